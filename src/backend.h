@@ -272,6 +272,9 @@ struct conn_ops {
     /* Blocks until the connection is ready. The worker therefore calls it in another thread. */
     enum op_result (*connect)(struct backend *, struct deadline, struct backend_conn **ret,
                               pawl_error *);
+    /* Optional, for a connect that does not wait for the server. Completes with OP_OK when the
+     * server has replied and accepted the credentials. Only pawl_connect uses it. */
+    call_submit_fn *check;
     /* Frees the connection. First completes each remaining call with OP_FAILED if it certainly had
      * no effect, and otherwise with OP_INDETERMINATE. The core supplies any missing error. */
     void (*disconnect)(struct backend_conn *, enum close_mode);

@@ -40,6 +40,8 @@ static void submit_nothing(struct backend_conn *conn, struct call *call) {
 
 static call_submit_fn *prepare_query(struct request *request, struct flight *flight) {
     struct query *query = container_of(request, struct query, request);
+    call_submit_fn *check = query->client->service.ops->conn->check;
+    if (query->type == QUERY_CONNECT && check) return check;
     if (!query->lock || query->part->state != LOCK_HELD) return submit_nothing;
     if (query->type == QUERY_EXTEND)
         return fixed_prepare_extension(query->part, flight, query->ttl_ms);

@@ -18,6 +18,7 @@ static const struct conn_ops conn_ops = {
     .start = start,
     .close = etcd_close,
     .connect = etcd_connect,
+    .check = etcd_check_conn,
     .disconnect = etcd_disconnect,
     .flush = etcd_flush,
     .wait_set = etcd_wait_set,

@@ -1,5 +1,6 @@
 #include "backends/etcd/conn.h"
 #include "backends/etcd/cluster.h"
+#include "backends/etcd/etcd.pb-c.h"
 #include "backends/etcd/server_clock.h"
 #include "net/resolve.h"
 #include "os/clock.h"
@@ -88,6 +89,22 @@ enum op_result etcd_connect_any(struct backend *backend, bool log_in, struct dea
     }
 
     return OP_FAILED;
+}
+
+static void on_checked(struct etcd_task *task, const void *reply) {
+    (void)reply;
+    etcd_task_finish(task, OP_OK);
+}
+
+/* gRPC's health check needs neither a permission nor a quorum. */
+void etcd_check_conn(struct backend_conn *conn, struct call *call) {
+    static const struct etcd_method method = {"/grpc.health.v1.Health/Check",
+                                              &pb__empty__descriptor, GRPC_UNIMPLEMENTED};
+    struct etcd_task *task = etcd_task_for_call(conn, call, "connect", NULL);
+    task->requires_login = true;
+
+    Pb__Empty request = PB__EMPTY__INIT;
+    etcd_task_send(task, &method, &request.base, on_checked);
 }
 
 void etcd_disconnect(struct backend_conn *conn, enum close_mode mode) {

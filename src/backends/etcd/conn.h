@@ -14,6 +14,9 @@ enum op_result etcd_connect_member(struct backend *backend, size_t i, bool log_i
                                    struct deadline deadline, struct backend_conn **ret,
                                    pawl_error *error);
 
+/* Implements conn_ops.check. */
+void etcd_check_conn(struct backend_conn *conn, struct call *call);
+
 /* Accepts NULL. */
 void etcd_disconnect(struct backend_conn *conn, enum close_mode mode);
 

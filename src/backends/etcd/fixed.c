@@ -4,8 +4,8 @@
 
 const struct etcd_method etcd_lease_grant = {
     "/etcdserverpb.Lease/LeaseGrant", &pb__lease_grant_response__descriptor, GRPC_PRECONDITION};
-const struct etcd_method etcd_lease_revoke = {
-    "/etcdserverpb.Lease/LeaseRevoke", &pb__lease_revoke_response__descriptor, GRPC_NOT_FOUND};
+const struct etcd_method etcd_lease_revoke = {"/etcdserverpb.Lease/LeaseRevoke",
+                                              &pb__empty__descriptor, GRPC_NOT_FOUND};
 
 static void on_revoked(struct etcd_task *task, const void *reply) {
     (void)reply;

@@ -216,11 +216,12 @@ void etcd_start_login(struct backend_conn *conn) {
 }
 
 static bool should_log_in(const struct etcd_task *task, const struct grpc_reply *reply) {
-    return task->conn->backend->config.user && task->method != &authenticate &&
-           task->login_retries < MAX_LOGIN_RETRIES && etcd_needs_login(reply, task->sent_token);
+    if (!task->conn->backend->config.user || task->method == &authenticate) return false;
+    if (task->requires_login && task->login_generation == 0) return true;
+    return task->login_retries < MAX_LOGIN_RETRIES && etcd_needs_login(reply, task->sent_token);
 }
 
-/* The server did not execute the request, so it is safe to send it again. All requests that used
+/* The request had no effect, so it is safe to send it again. All requests that used
  * the same token share one login. */
 static void resend_after_login(struct etcd_task *task) {
     struct etcd_login *login = &task->conn->login;
@@ -280,10 +281,10 @@ static void handle_closed_stream(struct etcd_task *task) {
     }
 
     task->conn->replied_ns = clock_now_ns();
-    if (reply.status == GRPC_OK)
-        handle_message(task, &reply);
-    else if (should_log_in(task, &reply))
+    if (should_log_in(task, &reply))
         resend_after_login(task);
+    else if (reply.status == GRPC_OK)
+        handle_message(task, &reply);
     else if (reply.status == task->method->expected_status)
         task->on_reply(task, NULL);
     else

@@ -30,6 +30,7 @@ struct etcd_task {
     struct call *call;                         /* the call to complete, or NULL */
     void (*on_finish)(struct etcd_task *task); /* optional */
     void *item;                                /* see etcd_for_each */
+    bool requires_login;                       /* Log in even if the server does not demand it. */
     bool no_failover; /* Wait for a slow reply even if there are other endpoints. */
 
     bool finished;

@@ -297,6 +297,19 @@ static void test_expired_login_is_renewed(void **state) {
                      port);
 }
 
+static void test_connect_checks_the_password(void **state) {
+    (void)state;
+    start_with_auth("--auth-token-ttl=60", NULL);
+    pawl_client *client = open_client(url, TTL_MS);
+    assert_int_equal(pawl_connect(client, 60000, NULL), PAWL_OK);
+    pawl_close(client);
+
+    snprintf(url, sizeof url, "etcd://app:wrong@127.0.0.1:%d/locks/", members[0].port);
+    client = open_client(url, TTL_MS);
+    assert_int_equal(pawl_connect(client, 60000, NULL), PAWL_EDENIED);
+    pawl_close(client);
+}
+
 static void test_lock_survives_user_changes_with_jwt(void **state) {
     (void)state;
     char token[400];
@@ -475,6 +488,7 @@ int main(void) {
                                         create_certificates, clean_up),
         cmocka_unit_test_setup_teardown(test_renewal_and_handover_work_over_tls,
                                         create_certificates, clean_up),
+        cmocka_unit_test_setup_teardown(test_connect_checks_the_password, NULL, clean_up),
         cmocka_unit_test_setup_teardown(test_expired_login_is_renewed, NULL, clean_up),
         cmocka_unit_test_setup_teardown(test_lock_survives_enabling_authentication, NULL, clean_up),
         cmocka_unit_test_setup_teardown(test_renewal_does_not_log_in_first, NULL, clean_up),
