@@ -31,6 +31,17 @@ void lookup_unref(struct lookup *lookup);
 enum op_result resolve_connect(const char *host, int port, struct deadline deadline, int *ret_fd,
                                pawl_error *error);
 
+/* Lets a client move on from an address that accepts connections but does not serve requests. */
+struct address_cursor {
+    uint64_t id;     /* identifies an address, or is 0 */
+    int n_addresses; /* the number of addresses of the host */
+};
+
+/* Like resolve_connect, but tries the address cursor->id last. Repeated calls visit all addresses,
+ * even if DNS changes their order. Afterwards the cursor describes the connected address. */
+enum op_result resolve_connect_next(const char *host, int port, struct address_cursor *cursor,
+                                    struct deadline deadline, int *ret_fd, pawl_error *error);
+
 /* Returns whether `host` is "localhost" or a loopback address. This does no DNS lookup. */
 bool resolve_is_loopback(const char *host);
 

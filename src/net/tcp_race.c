@@ -1,4 +1,5 @@
 #include "net/tcp_race.h"
+#include "base/map.h"
 #include "net/resolve.h"
 #include "os/clock.h"
 #include <errno.h>
@@ -23,6 +24,8 @@ struct tcp_race {
     int timer_fd;          /* starts the next address; -1 until it is needed */
     struct lookup *lookup; /* NULL when the addresses are known */
     struct address_list addresses;
+    uint64_t avoided_id; /* see struct address_cursor */
+    uint64_t connected_id;
     int sockets[RESOLVE_MAX]; /* -1 when an attempt has ended */
     int n_started;
     int n_connecting;
@@ -79,12 +82,33 @@ static enum op_result start_next_attempt(struct tcp_race *race, pawl_error *erro
     return OP_FAILED;
 }
 
+static uint64_t address_id(const struct address_list *list, int i) {
+    return map_hash(&list->address[i], list->length[i]);
+}
+
+/* Sorts the addresses into a cycle by ID that ends with `last_id`. */
+static void sort_addresses(struct address_list *list, uint64_t last_id) {
+    const struct address_list unsorted = *list;
+    uint64_t distance[RESOLVE_MAX];
+    for (int i = 0; i < list->n; i++)
+        distance[i] = address_id(list, i) - last_id - 1;
+
+    for (int i = 0; i < list->n; i++) {
+        int rank = 0;
+        for (int j = 0; j < list->n; j++)
+            rank += distance[j] < distance[i] || (distance[j] == distance[i] && j < i);
+        list->address[rank] = unsorted.address[i];
+        list->length[rank] = unsorted.length[i];
+    }
+}
+
 static enum op_result finish_lookup(struct tcp_race *race, pawl_error *error) {
     enum op_result result = lookup_result(race->lookup, &race->addresses, error);
 
     if (lookup_fd(race->lookup) >= 0) unwatch(race, lookup_fd(race->lookup));
     lookup_unref(race->lookup);
     race->lookup = NULL;
+    if (result == OP_OK && race->avoided_id) sort_addresses(&race->addresses, race->avoided_id);
     return result == OP_OK ? start_next_attempt(race, error) : OP_FAILED;
 }
 
@@ -124,6 +148,7 @@ static enum op_result finish_attempt(struct tcp_race *race, int i, int *ret_fd, 
 
     setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &enable, sizeof enable);
     setsockopt(fd, SOL_SOCKET, SO_KEEPALIVE, &enable, sizeof enable);
+    race->connected_id = address_id(&race->addresses, i);
     postpone_other_attempts(race);
     *ret_fd = fd;
     return OP_OK;
@@ -219,8 +244,15 @@ void tcp_race_explain_timeout(const struct tcp_race *race, pawl_error *error) {
 
 enum op_result resolve_connect(const char *host, int port, struct deadline deadline, int *ret_fd,
                                pawl_error *error) {
+    struct address_cursor cursor = {0};
+    return resolve_connect_next(host, port, &cursor, deadline, ret_fd, error);
+}
+
+enum op_result resolve_connect_next(const char *host, int port, struct address_cursor *cursor,
+                                    struct deadline deadline, int *ret_fd, pawl_error *error) {
     struct tcp_race *race;
     if (tcp_race_start(host, port, &race, error) != OP_OK) return OP_FAILED;
+    race->avoided_id = cursor->id;
 
     enum op_result result;
     int ready = 1;
@@ -232,6 +264,8 @@ enum op_result resolve_connect(const char *host, int port, struct deadline deadl
                   race->node);
     else if (ready != 1)
         tcp_race_explain_timeout(race, error);
+
+    if (result == OP_OK) *cursor = (struct address_cursor){race->connected_id, race->addresses.n};
     tcp_race_free(race);
     return result == OP_OK ? OP_OK : OP_FAILED;
 }

@@ -95,11 +95,11 @@ struct etcd_clock_probe {
 };
 
 struct etcd_clock_probe *etcd_clock_probe_start(const struct etcd_config *config, size_t endpoint,
-                                                const char *node, pawl_error *error) {
+                                                const struct http2 *http, pawl_error *error) {
     static struct etcd_clock_probe probe;
     (void)config;
     (void)endpoint;
-    (void)node;
+    (void)http;
     (void)error;
     probe.readable_fd = eventfd(1, EFD_CLOEXEC);
     return &probe;

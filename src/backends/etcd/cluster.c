@@ -41,13 +41,16 @@ size_t etcd_choose_endpoint(struct backend *backend) {
     /* The core repeats an overdue renewal on a new connection, which should use another member. */
     int64_t sent_ns = atomic_load(&backend->endpoints[preferred].renewal_sent_ns);
     if (sent_ns && clock_now_ns() - sent_ns > RENEWAL_SUSPECT_NS)
-        return (preferred + 1) % backend->config.n_hosts;
-    return preferred;
+        etcd_skip_endpoint(backend, preferred,
+                           atomic_load(&backend->endpoints[preferred].renewal_address));
+    return atomic_load(&backend->preferred_endpoint);
 }
 
 /* If several threads report the same failure, only the first one advances the index. Otherwise it
  * could wrap around to the failed endpoint. */
-void etcd_skip_endpoint(struct backend *backend, size_t endpoint) {
+void etcd_skip_endpoint(struct backend *backend, size_t endpoint, uint64_t address) {
+    if (address) atomic_store(&backend->endpoints[endpoint].avoided_address, address);
+
     unsigned expected = (unsigned)endpoint;
     atomic_compare_exchange_strong(&backend->preferred_endpoint, &expected,
                                    (expected + 1) % (unsigned)backend->config.n_hosts);

@@ -11,8 +11,9 @@ void etcd_close(struct backend *backend, bool forked);
 /* Returns the endpoint that a new connection should try first. */
 size_t etcd_choose_endpoint(struct backend *backend);
 
-/* Makes new connections try another endpoint before this one. */
-void etcd_skip_endpoint(struct backend *backend, size_t endpoint);
+/* Makes new connections try another endpoint before this one, and then another of its
+ * addresses. `address` is 0 if it is unknown. */
+void etcd_skip_endpoint(struct backend *backend, size_t endpoint, uint64_t address);
 
 /* Records how long a request took, or how long it waited without a reply. */
 void etcd_record_latency(struct backend *backend, int64_t sent_ns, int64_t now_ns);

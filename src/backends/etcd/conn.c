@@ -9,20 +9,39 @@
 #include <string.h>
 #include <unistd.h>
 
+/* Returns the deadline for the first of `n` alternatives. The last one gets all remaining time. */
+static struct deadline share_of(struct backend *backend, struct deadline deadline, int n) {
+    int64_t now = clock_now_ns();
+    if (n > 1)
+        deadline.at_ns =
+            now + min_i64((deadline.at_ns - now) / n, etcd_failover_timeout_ns(backend, now));
+    return deadline;
+}
+
 static enum op_result open_http2(struct backend *backend, const struct url_host *host,
-                                 struct deadline deadline, struct http2 **ret, pawl_error *error) {
+                                 struct address_cursor *address, struct deadline deadline,
+                                 struct http2 **ret, pawl_error *error) {
     struct tls *tls = NULL;
     char node[128];
     int fd;
 
     snprintf(node, sizeof node, strchr(host->host, ':') ? "[%.110s]:%d" : "%.110s:%d", host->host,
              host->port);
-    enum op_result result = resolve_connect(host->host, host->port, deadline, &fd, error);
-    if (result != OP_OK) return result;
-    if (backend->config.tls && (result = tls_connect(fd, &backend->config.tls_options, host->host,
-                                                     node, deadline, &tls, error)) != OP_OK) {
+
+    for (int tried = 1;; tried++) {
+        if (resolve_connect_next(host->host, host->port, address, deadline, &fd, error) != OP_OK)
+            return OP_FAILED;
+        if (!backend->config.tls) break;
+
+        struct deadline share = share_of(backend, deadline, address->n_addresses - tried + 1);
+        int64_t started_ns = clock_now_ns();
+        if (tls_connect(fd, &backend->config.tls_options, host->host, node, share, &tls, error) ==
+            OP_OK)
+            break;
+
         close(fd);
-        return result;
+        if (tried >= address->n_addresses) return OP_FAILED;
+        etcd_record_latency(backend, started_ns, clock_now_ns());
     }
 
     *ret = http2_open(fd, tls, node, backend->config.tls, node);
@@ -37,7 +56,12 @@ enum op_result etcd_connect_member(struct backend *backend, size_t i, bool log_i
                                    pawl_error *error) {
     struct backend_conn *conn = calloc(1, sizeof *conn);
     if (!conn) return etcd_out_of_memory(error);
-    if (open_http2(backend, &backend->config.hosts[i], deadline, &conn->http, error) != OP_OK) {
+
+    atomic_ullong *avoided_address = &backend->endpoints[i].avoided_address;
+    conn->address.id = atomic_load(avoided_address);
+    if (open_http2(backend, &backend->config.hosts[i], &conn->address, deadline, &conn->http,
+                   error) != OP_OK) {
+        atomic_store(avoided_address, conn->address.id);
         free(conn);
         return OP_FAILED;
     }
@@ -69,12 +93,8 @@ enum op_result etcd_connect_any(struct backend *backend, bool log_in, struct dea
     for (size_t i = 0; i < n; i++) {
         size_t endpoint = (first + i) % n;
 
-        /* Divide the remaining time among the endpoints that have not been tried. */
         int64_t now = clock_now_ns();
-        int64_t share_ns = (deadline.at_ns - now) / (int64_t)(n - i);
-        if (i + 1 < n) share_ns = min_i64(share_ns, etcd_failover_timeout_ns(backend, now));
-        struct deadline share = {.at_ns = now + share_ns, .cancel_fd = deadline.cancel_fd};
-
+        struct deadline share = share_of(backend, deadline, (int)(n - i));
         pawl_error member_error = PAWL_ERROR_INIT;
         if (etcd_connect_member(backend, endpoint, log_in, share, ret, &member_error) == OP_OK) {
             (*ret)->pinned = false;
@@ -85,7 +105,7 @@ enum op_result etcd_connect_any(struct backend *backend, bool log_in, struct dea
         error_all_failed(error, &member_error, i + 1, "members");
         if (member_error.code == PAWL_ECANCELLED) break;
         if (i + 1 < n) etcd_record_latency(backend, now, clock_now_ns());
-        etcd_skip_endpoint(backend, endpoint);
+        etcd_skip_endpoint(backend, endpoint, 0);
     }
 
     return OP_FAILED;

@@ -6,11 +6,15 @@
 #include <pthread.h>
 #include <stdatomic.h>
 
-/* What the client knows about one address in the URL. */
+/* What the client knows about one host in the URL. */
 struct etcd_endpoint {
     atomic_ullong cluster_id;     /* the last ID that it reported, or 0 */
     atomic_llong failed_ns;       /* when it last failed or stalled, or 0 */
     atomic_llong renewal_sent_ns; /* 0 unless a renewal is waiting for its reply */
+
+    /* A host name can stand for several members. See struct address_cursor. */
+    atomic_ullong avoided_address;
+    atomic_ullong renewal_address;
 };
 
 /* Passes watch requests from any thread to the notifier. */

@@ -52,6 +52,7 @@ static void renew_lease(struct backend_conn *conn, struct call *call) {
     /* The core repeats a slow renewal on another connection, and uses the first reply. */
     task->no_failover = true;
     task->on_finish = on_renewal_finished;
+    atomic_store(&conn->backend->endpoints[conn->endpoint].renewal_address, conn->address.id);
     atomic_store(&conn->backend->endpoints[conn->endpoint].renewal_sent_ns, clock_now_ns());
     send_keep_alive(task, call->renewals->lease, on_renewed);
 }

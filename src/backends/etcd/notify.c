@@ -492,7 +492,8 @@ static enum op_result notify_read(struct backend *backend, notify_wake_fn *wake,
     }
 
     if (ok && !http2_is_unusable(backend->notifier->conn->http)) return OP_OK;
-    etcd_skip_endpoint(backend, backend->notifier->conn->endpoint);
+    etcd_skip_endpoint(backend, backend->notifier->conn->endpoint,
+                       backend->notifier->conn->address.id);
     notify_close(backend, false);
     return OP_FAILED;
 }

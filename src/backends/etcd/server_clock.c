@@ -2,6 +2,7 @@
 #include "net/tcp_race.h"
 #include "os/clock.h"
 #include <errno.h>
+#include <netdb.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -42,8 +43,23 @@ static int64_t parse_date_us(const char *headers) {
     return max_i64(0, (int64_t)timegm(&date) * 1000000);
 }
 
+static bool format_peer_address(int fd, char ret[NI_MAXHOST]) {
+    struct sockaddr_storage peer;
+    socklen_t size = sizeof peer;
+    return getpeername(fd, (struct sockaddr *)&peer, &size) == 0 &&
+           getnameinfo((struct sockaddr *)&peer, size, ret, NI_MAXHOST, NULL, 0, NI_NUMERICHOST) ==
+               0;
+}
+
 struct etcd_clock_probe *etcd_clock_probe_start(const struct etcd_config *config, size_t endpoint,
-                                                const char *node, pawl_error *error) {
+                                                const struct http2 *http, pawl_error *error) {
+    const char *node = http2_node(http);
+    char address[NI_MAXHOST];
+    if (!format_peer_address(http2_fd(http), address)) {
+        error_set(error, PAWL_EUNREACHABLE, node, "%s: the connection was lost", node);
+        return NULL;
+    }
+
     struct etcd_clock_probe *probe = calloc(1, sizeof *probe);
     if (!probe) {
         error_set(error, PAWL_EINTERNAL, node, "out of memory");
@@ -56,7 +72,7 @@ struct etcd_clock_probe *etcd_clock_probe_start(const struct etcd_config *config
     probe->tls_options = config->tls_options;
     probe->tls_options.alpn = NULL;
     probe->fd = -1;
-    if (tcp_race_start(probe->host, config->hosts[endpoint].port, &probe->race, error) == OP_OK)
+    if (tcp_race_start(address, config->hosts[endpoint].port, &probe->race, error) == OP_OK)
         return probe;
 
     free(probe);

@@ -6,12 +6,14 @@
 #ifndef PAWL_BACKENDS_ETCD_SERVER_CLOCK_H
 #define PAWL_BACKENDS_ETCD_SERVER_CLOCK_H
 #include "backends/etcd/config.h"
+#include "net/http2.h"
 
 struct etcd_clock_probe;
 
-/* Starts to connect. Returns NULL on failure. The arguments must outlive the probe. */
+/* Starts to connect to the same address as `http`. Returns NULL on failure. The arguments must
+ * outlive the probe. */
 struct etcd_clock_probe *etcd_clock_probe_start(const struct etcd_config *config, size_t endpoint,
-                                                const char *node, pawl_error *error);
+                                                const struct http2 *http, pawl_error *error);
 struct pollfd etcd_clock_probe_pollfd(const struct etcd_clock_probe *probe);
 
 /* Never blocks. Returns OP_REJECTED until the probe has ended, and OP_FAILED if it cannot connect.

@@ -69,7 +69,7 @@ static void leave_endpoint(struct backend_conn *conn) {
     if (conn->draining) return;
     conn->draining = true;
     atomic_store(&conn->backend->endpoints[conn->endpoint].failed_ns, clock_now_ns());
-    etcd_skip_endpoint(conn->backend, conn->endpoint);
+    etcd_skip_endpoint(conn->backend, conn->endpoint, conn->address.id);
 }
 
 void etcd_task_protocol_error(struct etcd_task *task) {
@@ -102,8 +102,11 @@ static void remove_in_flight(struct etcd_task *task) {
 static bool endpoint_failed_elsewhere(const struct backend_conn *conn) {
     struct backend *backend = conn->backend;
     int64_t failed_ns = atomic_load(&backend->endpoints[conn->endpoint].failed_ns);
-    return !conn->pinned && failed_ns > max_i64(conn->connected_ns, conn->replied_ns) &&
-           atomic_load(&backend->preferred_endpoint) != conn->endpoint;
+    if (conn->pinned || failed_ns <= max_i64(conn->connected_ns, conn->replied_ns)) return false;
+
+    if (conn->address.n_addresses > 1)
+        return atomic_load(&backend->endpoints[conn->endpoint].avoided_address) == conn->address.id;
+    return atomic_load(&backend->preferred_endpoint) != conn->endpoint;
 }
 
 static void start_stream(struct etcd_task *task) {
@@ -150,8 +153,8 @@ void etcd_task_send(struct etcd_task *task, const struct etcd_method *method,
 void etcd_task_read_clock(struct etcd_task *task, etcd_reply_fn *on_reply) {
     struct backend_conn *conn = task->conn;
     assert(!conn->clock_task);
-    conn->clock_probe = etcd_clock_probe_start(&conn->backend->config, conn->endpoint,
-                                               http2_node(conn->http), task->error);
+    conn->clock_probe =
+        etcd_clock_probe_start(&conn->backend->config, conn->endpoint, conn->http, task->error);
     if (!conn->clock_probe) {
         leave_endpoint(conn);
         etcd_task_finish(task, OP_FAILED);
@@ -343,7 +346,7 @@ static void abandon(struct etcd_task *task) {
 void etcd_abandon_tasks(struct backend_conn *conn, const pawl_error *cause) {
     for (struct etcd_task *task; (task = list_first(&conn->in_flight));) {
         if (clock_now_ns() - task->sent_ns >= conn->failover_timeout_ns) leave_endpoint(conn);
-        etcd_skip_endpoint(conn->backend, conn->endpoint);
+        etcd_skip_endpoint(conn->backend, conn->endpoint, conn->address.id);
         if (cause) error_copy(task->error, cause);
         abandon(task);
     }
@@ -351,7 +354,8 @@ void etcd_abandon_tasks(struct backend_conn *conn, const pawl_error *cause) {
 
 /* Returns the oldest request that could be retried on another endpoint, or NULL. */
 static struct etcd_task *next_to_fail_over(const struct backend_conn *conn) {
-    if (conn->pinned || conn->backend->config.n_hosts < 2) return NULL;
+    bool has_alternative = conn->backend->config.n_hosts > 1 || conn->address.n_addresses > 1;
+    if (conn->pinned || !has_alternative) return NULL;
     list_for_each (task, &conn->in_flight, link)
         if (!task->no_failover) return task;
     return NULL;

@@ -6,6 +6,7 @@
 #ifndef PAWL_BACKENDS_ETCD_TASK_H
 #define PAWL_BACKENDS_ETCD_TASK_H
 #include "backends/etcd/errors.h"
+#include "net/resolve.h"
 #include <protobuf-c/protobuf-c.h>
 
 /* A JWT that is signed with a 4096-bit key has about 900 bytes. */
@@ -61,7 +62,8 @@ struct etcd_login {
 struct backend_conn {
     struct backend *backend;
     struct http2 *http;
-    size_t endpoint;              /* an index into config.hosts */
+    size_t endpoint; /* an index into config.hosts */
+    struct address_cursor address;
     bool pinned;                  /* Its user needs this endpoint, so no request fails over. */
     bool draining;                /* The core should replace this connection. */
     struct http2_context context; /* describes the current blocking operation */

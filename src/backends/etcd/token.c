@@ -155,7 +155,7 @@ static void compare_clocks(struct etcd_task *task, int64_t member_us) {
     }
 
     long long hours = (llabs(client_us - member_us) + TOKEN_HOUR_US / 2) / TOKEN_HOUR_US;
-    etcd_skip_endpoint(task->conn->backend, task->conn->endpoint);
+    etcd_skip_endpoint(task->conn->backend, task->conn->endpoint, task->conn->address.id);
     etcd_task_fail(task, OP_FAILED, PAWL_EUNSAFE,
                    "the clock of this client is %lld hours %s the server's, and tokens depend on "
                    "the time; correct the wrong clock (nothing was changed)",

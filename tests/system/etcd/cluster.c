@@ -1,5 +1,8 @@
 /* Tests on a three-member cluster whose members are killed, paused or partitioned. */
 #include "tests/system/etcd/common.h"
+#include <arpa/inet.h>
+#include <dlfcn.h>
+#include <netdb.h>
 #include <poll.h>
 
 static bool find_leader(void *data) {
@@ -58,6 +61,32 @@ static void assert_new_clients_fail_over(void) {
             fail_msg("operation %d failed: %s", (int)operation, error.message);
         pawl_close(client);
     }
+}
+
+/* Replaces the libc function, so that members.test has two addresses. */
+__attribute__((visibility("default"))) int getaddrinfo(const char *host, const char *port,
+                                                       const struct addrinfo *hints,
+                                                       struct addrinfo **ret) {
+    __typeof__(getaddrinfo) *real = __extension__(__typeof__(real)) dlsym(RTLD_NEXT, "getaddrinfo");
+    if (strcmp(host, "members.test") != 0 || hints->ai_flags & AI_NUMERICHOST)
+        return real(host, port, hints, ret);
+
+    int code = real("127.0.0.2", port, hints, ret);
+    return code ? code : real("127.0.0.1", port, hints, &(*ret)->ai_next);
+}
+
+static void test_silent_address_does_not_hide_another_of_the_same_name(void **state) {
+    (void)state;
+    struct sockaddr_in address = {.sin_family = AF_INET,
+                                  .sin_port = htons((uint16_t)members[0].port),
+                                  .sin_addr.s_addr = inet_addr("127.0.0.2")};
+    int silent = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
+    assert_int_equal(bind(silent, (struct sockaddr *)&address, sizeof address), 0);
+    assert_int_equal(listen(silent, 100), 0);
+
+    snprintf(url, sizeof url, "etcd://members.test:%d/locks/", members[0].port);
+    assert_new_clients_fail_over();
+    close(silent);
 }
 
 static void assert_no_event(pawl_client *waiter) {
@@ -391,6 +420,7 @@ static void test_leader_change_prints_no_warning(void **state) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
+        WITH_ONE_MEMBER(test_silent_address_does_not_hide_another_of_the_same_name),
         WITH_THREE_MEMBERS(test_lock_survives_killed_leader),
         WITH_THREE_MEMBERS(test_lock_survives_paused_leader),
         WITH_THREE_MEMBERS(test_holder_notices_if_resumed_leader_revokes_lease),
