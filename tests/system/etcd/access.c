@@ -297,6 +297,24 @@ static void test_expired_login_is_renewed(void **state) {
                      port);
 }
 
+static void test_lock_survives_rotation_of_password_file(void **state) {
+    (void)state;
+    start_with_auth("--auth-token-ttl=60", NULL);
+    char path[128];
+    snprintf(path, sizeof path, "%s/password", members[0].dir);
+    shell("umask 077; echo rootpw >%s", path);
+    snprintf(url, sizeof url, "etcd://root@127.0.0.1:%d/locks/?password-file=%s", members[0].port,
+             path);
+    pawl_client *client = open_client(url, TTL_MS);
+    pawl_lock *lock = must_acquire(client, "n", 60000);
+
+    shell("echo changed >%s", path);
+    etcdctl("--user root:rootpw user passwd root --interactive=false <%s", path);
+    assert_true(stays_held(lock, TTL_MS));
+    assert_int_equal(pawl_release(lock, 60000, NULL), PAWL_OK);
+    pawl_close(client);
+}
+
 static void test_connect_checks_the_password(void **state) {
     (void)state;
     start_with_auth("--auth-token-ttl=60", NULL);
@@ -489,6 +507,8 @@ int main(void) {
         cmocka_unit_test_setup_teardown(test_renewal_and_handover_work_over_tls,
                                         create_certificates, clean_up),
         cmocka_unit_test_setup_teardown(test_connect_checks_the_password, NULL, clean_up),
+        cmocka_unit_test_setup_teardown(test_lock_survives_rotation_of_password_file, NULL,
+                                        clean_up),
         cmocka_unit_test_setup_teardown(test_expired_login_is_renewed, NULL, clean_up),
         cmocka_unit_test_setup_teardown(test_lock_survives_enabling_authentication, NULL, clean_up),
         cmocka_unit_test_setup_teardown(test_renewal_does_not_log_in_first, NULL, clean_up),
