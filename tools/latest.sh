@@ -11,7 +11,7 @@ build_dir=$1
 shift
 [ $# -gt 0 ] || set -- redis valkey postgresql etcd
 
-redis_tests=({contract,calls}-{redis,redlock} guard-redis redis-{access,errors,shared}
+redis_tests=({contract,calls}-{redis,redlock} guard-redis redis-{access,errors,shared,tokens}
     redlock-doctor cli_doctor cli_redis_restricted contract-redis-{cluster,spread}
     redis-cluster-{slot,spread} cli_redis_cluster)
 postgresql_tests=({contract,calls,guard}-postgresql postgresql_{connect,fence,guard,install,protect}

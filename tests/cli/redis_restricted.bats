@@ -36,7 +36,7 @@ assert_token_rises() { # [OPTION...]
 }
 
 assert_rule() { # RULE [URL]
-    pawl doctor --json "${@:2}" | jq -r 'select(.id == "R16").seen' | grep "^$1 rule"
+    pawl doctor --json "${@:2}" | jq -r 'select(.id == "R16").about' | grep "^$1 rule"
 }
 
 has_waiter() { [ "$(redis ZCARD pawl:%q:n)" = 1 ]; }

@@ -442,19 +442,18 @@ enum op_result redis_check_node(struct backend_conn *conn, struct redis_node *no
 }
 
 static void report_clock_rule(const struct doctor *doctor, const struct token_info *counter) {
-    const char *observed =
-        "clock rule, because scripts cannot read the server's identity with INFO; "
-        "this user's first lock selects it for all clients of the prefix";
+    const char *observed = "needed because scripts cannot read the server's identity with INFO; "
+                           "this user's first lock selects it for all clients of the prefix";
     const char *fix = "allow INFO for this user, or accept the rule with token=clock in the URL";
     bool accepted = doctor->conn->backend->token_rule == TOKEN_RULE_CLOCK;
 
     if (accepted) {
-        observed = "clock rule, as the URL requests";
+        observed = "selected by the URL";
     } else if (doctor->conn->spread) {
-        observed = "clock rule, because the locks are spread over the cluster";
+        observed = "needed because the locks are spread over the cluster";
         fix = "use a prefix with a hash tag, or accept the rule with token=clock in the URL";
     } else if (strcmp(counter->stored_id, RULE_CLOCK) == 0) {
-        observed = "clock rule, selected by a client without INFO in scripts or with token=clock";
+        observed = "selected by a client without INFO in scripts or with token=clock";
         fix = "accept the rule with token=clock in the URL; or allow INFO for all users and run "
               "pawl token advance with token=count in the URL";
     }
@@ -476,5 +475,6 @@ void redis_check_token_rule(struct backend_conn *conn, doctor_report_fn *callbac
     if (strcmp(counter.server_id, RULE_CLOCK) == 0)
         report_clock_rule(&doctor, &counter);
     else
-        report(&doctor, "R16", PAWL_CHECK_OK, "token rule", "count rule", "", "");
+        report(&doctor, "R16", PAWL_CHECK_OK, "count rule",
+               "scripts can read the server's identity", "", "");
 }

@@ -60,6 +60,8 @@ static const struct known_error {
      "tokens would follow the weaker clock rule, which can lower them after a failover; add "
      "token=clock to the URL to accept that, or see pawl doctor"},
     {"PAWLEXHAUSTED", PAWL_EUNSAFE, "the token range is used up"},
+    {"not allowed from script", PAWL_EUNSUPPORTED,
+     "the server restricts scripts; redlock:// needs INFO and TIME in them, but redis:// does not"},
     {"unknown command", PAWL_EUNSUPPORTED, "a required command is missing; use Redis 5 or newer"},
 };
 

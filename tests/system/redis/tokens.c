@@ -374,8 +374,17 @@ static int64_t server_time_s(const struct server *server) {
     return server_redis_int(server->port, "EVAL return(redis.call('TIME')[1]+0) 0");
 }
 
+static bool is_valkey(const struct server *server) {
+    char *info = server_redis(server->port, "INFO server");
+    bool valkey = info && strstr(info, "valkey_version");
+    free(info);
+    return valkey;
+}
+
 static void test_clock_steps_matter_only_when_reseeding(void **state) {
     (void)state;
+    if (is_valkey(&server_a)) skip(); /* The preloaded library does not shift its TIME. */
+
     struct probe probe;
     server_b.preload = skew_library();
     server_start_redis(&server_b, NULL);
@@ -503,6 +512,25 @@ static void test_replica_is_detected_without_info(void **state) {
     probe_close(&restricted);
 }
 
+/* Version 0.1 increments the key that is named after the run ID, and parses the identity key. */
+static void test_counter_is_shared_with_version_0_1(void **state) {
+    (void)state;
+    issue_tokens(&client_a, 3);
+    char *identity = server_redis(server_a.port, "GET pawl:%%n");
+    char *info = server_redis(server_a.port, "INFO server");
+    char run_id[41];
+    int end = 0;
+    sscanf(identity, "%40[0-9a-f] %*40[0] %*16[0-9] -1%n", run_id, &end);
+    assert_int_equal(end, strlen(identity));
+    assert_non_null(strstr(info, run_id));
+    free(identity);
+    free(info);
+
+    last_token++;
+    assert_int_equal(server_redis_int(server_a.port, "INCR pawl:%%n:%s", run_id), last_token);
+    assert_consecutive(&client_a);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         CASE(counter_starts_at_current_time),
@@ -523,6 +551,7 @@ int main(void) {
         CASE(all_clients_follow_a_switch_to_the_clock_rule),
         CASE(clock_rule_survives_a_restore_without_reconnecting),
         CASE(clock_rule_survives_data_loss_without_time),
+        CASE(counter_is_shared_with_version_0_1),
         CASE(replica_is_detected_without_info),
     };
     return cmocka_run_group_tests_name("redis tokens", tests, NULL, NULL);
