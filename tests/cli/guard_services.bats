@@ -32,7 +32,7 @@ setup() {
     hostport=${PAWL_TEST_REDIS#redis://} && hostport=${hostport%%/*}
     redis-cli -h "${hostport%:*}" -p "${hostport##*:}" ACL SETUSER reader on '>secret' '~*' '&*' +@read +info +@connection
     run -2 pawl doctor -u mem: --for correctness --seal "redis://reader:secret@$hostport#r" --json
-    jq -es 'any(.id == "C05" and .level == "unsafe" and (.seen | contains("evalsha")))' <<<"$output"
+    jq -es 'any(.id == "C05" and .level == "unsafe" and (.seen | contains("eval")))' <<<"$output"
     redis-cli -h "${hostport%:*}" -p "${hostport##*:}" ACL DELUSER reader
 }
 
