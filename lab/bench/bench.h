@@ -8,8 +8,8 @@
 #include "lab/bench/histogram.h"
 #include "lab/harness/measure.h"
 #include "lab/harness/service.h"
-#include <stdio.h>
 #include <stdint.h>
+#include <stdio.h>
 
 enum { MAX_TRIALS = 15, MAX_COLUMNS = 10 };
 
