@@ -78,7 +78,7 @@ static int check_part(pawl_lock *lock, struct group_part *part, pawl_error *erro
     int64_t now = clock_now_ns();
     int64_t deadline_ns =
         min_i64(lock->attempt.wait_deadline_ns, now + rtt_timeout_ns(rtt, REQUEST_TIMEOUT_MS));
-    deadline_ns = max_i64(deadline_ns, now + rtt_timeout_ns(rtt, MIN_REQUEST_TIMEOUT_MS));
+    deadline_ns = max_i64(deadline_ns, clock_after_ms(now, MIN_REQUEST_TIMEOUT_MS));
 
     int code = query_start(lock->client, type, part->lock, deadline_ns, &part->check, error);
     if (code) return code;

@@ -10,6 +10,7 @@
 enum {
     DEFAULT_TIMEOUT_MS = 5000,
     TRY_LIMIT_MS = 30000, /* A try has no fixed timeout while the service replies to others. */
+    GROUP_GRACE_MS = 200, /* Each remaining request of a group gets a minimum timeout. */
     CLEANUP_MS = 50,      /* A failed pawl_acquire waits this long to leave the service's queue. */
     CONNECT_GRACE_MS = 350, /* A call outlasts its timeout to learn why a connect has failed. */
 };
@@ -31,6 +32,19 @@ static void sleep_ms(int64_t ms) {
 
 /* --- acquiring --- */
 
+static void choose_group(struct app_attempt *attempt) {
+    static const char *const names[CONTENDED_NAMES] = {"lock:0", "lock:1"};
+    pawl_acquire_options *options = &attempt->options;
+
+    options->fixed = world.fixed_leases && sched_chance(500);
+    if (sched_chance(400)) {
+        options->also = &names[1 - attempt->name];
+        options->n_also = 1;
+    } else if (!options->shared && sched_chance(700)) {
+        options->slots = SLOTS;
+    }
+}
+
 static struct app_attempt *new_attempt(struct client *client, bool contended) {
     static const int64_t waits_ms[] = {0, 20, 300, 3000, 10000, PAWL_FOREVER};
     int number = world.n_attempts++;
@@ -51,7 +65,24 @@ static struct app_attempt *new_attempt(struct client *client, bool contended) {
     options->wait_ms = waits_ms[sched_between(0, 5)];
     if (sched_chance(80)) options->max_hold_ms = sched_between(1, client->ttl_ms);
     expect_result(attempt, options->wait_ms ? options->wait_ms : TRY_LIMIT_MS);
+    if (!contended || !world.groups) return attempt;
+
+    choose_group(attempt);
+    attempt->grace_ms += GROUP_GRACE_MS;
     return attempt;
+}
+
+static void record_tokens(struct app_attempt *attempt) {
+    const pawl_lock *lock = attempt->lock;
+    int slot = (int)max_i64(pawl_slot(lock), 1);
+
+    attempt->token = pawl_token(lock);
+    if (attempt->name >= CONTENDED_NAMES) return;
+
+    attempt->tokens[attempt->name * SLOTS + slot - 1] = attempt->token;
+    attempt->tokens[(1 - attempt->name) * SLOTS] = pawl_token_at(lock, 1);
+    world.outcome->covered[COVERED_SECOND_SLOT] |= slot > 1;
+    world.outcome->covered[COVERED_SET] |= pawl_name_count(lock) > 1;
 }
 
 /* A result can arrive twice: from pawl_wait, and as an event. */
@@ -67,7 +98,7 @@ static void record_result(struct app_attempt *attempt, int code, const char *mes
         return;
     }
 
-    attempt->token = pawl_token(attempt->lock);
+    record_tokens(attempt);
     attempt->holding = true;
     world.outcome->grants++;
     check_grant(attempt);
@@ -92,8 +123,11 @@ static void start_attempt(struct app_attempt *attempt, enum style style) {
     if (style == STYLE_BLOCKING && sched_chance(150)) cancel_later(attempt);
     pawl_acquire_options options = attempt->options;
     options.label = label;
-    trace(attempt->client, "attempt %d of %s begins: style %d, shared %d, wait %lld ms",
-          attempt->number, name, style, options.shared, (long long)options.wait_ms);
+    trace(
+        attempt->client,
+        "attempt %d of %s begins: style %d, shared %d, slots %d, also %zu, fixed %d, wait %lld ms",
+        attempt->number, name, style, options.shared, options.slots, options.n_also, options.fixed,
+        (long long)options.wait_ms);
 
     int code;
     if (style == STYLE_BLOCKING) {
@@ -139,10 +173,31 @@ static void verify_lock(struct app_attempt *attempt) {
     attempt->due_ns = INT64_MAX;
 }
 
+static void extend_lease(struct app_attempt *attempt) {
+    int64_t ttl_ms = sched_between(100, 4 * attempt->client->ttl_ms);
+    int64_t wait_ms = sched_between(1, 500);
+    int64_t expected_ns = clock_after_ms(clock_now_ns(), ttl_ms) - validity_margin_ns(ttl_ms, 0);
+
+    trace(attempt->client, "extends attempt %d to %lld ms", attempt->number, (long long)ttl_ms);
+    expect_result(attempt, wait_ms);
+    bool extended = pawl_extend(attempt->lock, ttl_ms, wait_ms, NULL) == PAWL_OK;
+    attempt->due_ns = INT64_MAX;
+
+    int64_t until_ns = lock_valid_until(attempt->lock);
+    if (!extended || attempt->options.max_hold_ms || until_ns == INT64_MIN) return;
+    world.outcome->covered[COVERED_EXTENSION] = true;
+    if (until_ns < expected_ns)
+        report_violation(INVARIANT_CONTRACT, "attempt %d was not extended", attempt->number);
+}
+
 static void hold_lock(struct app_attempt *attempt) {
     if (!attempt->holding) return;
     if (sched_chance(300)) attempt->lost_fd = pawl_lost_fd(attempt->lock);
     sleep_ms(sched_between(0, sched_chance(300) ? 2 * attempt->client->ttl_ms : 60));
+    while (attempt->options.fixed && sched_chance(600)) {
+        extend_lease(attempt);
+        sleep_ms(sched_between(0, attempt->client->ttl_ms / 2));
+    }
     if (sched_chance(200)) verify_lock(attempt);
 }
 
@@ -155,6 +210,12 @@ static void release_lock(struct app_attempt *attempt, enum style style, int64_t 
     trace(attempt->client, "releases attempt %d: style %d, wait %lld ms", attempt->number, style,
           (long long)wait_ms);
     attempt->holding = attempt->pending = false;
+    attempt->released_later = attempt->options.fixed && sched_chance(300);
+    if (attempt->released_later) {
+        expect_result(attempt, DEFAULT_TIMEOUT_MS);
+        pawl_release_after(attempt->lock, sched_between(0, 500), DEFAULT_TIMEOUT_MS, NULL);
+    }
+
     expect_result(attempt, style == STYLE_BLOCKING ? wait_ms : DEFAULT_TIMEOUT_MS);
     if (!attempt->ended_ns) attempt->ended_ns = virtual_true_ns();
 

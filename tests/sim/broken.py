@@ -231,6 +231,34 @@ MUTANTS = {
         original="`reason == PAWL_LOST_MAX_HOLD`",
         replacement="false",
     ),
+    "set_not_sorted": Mutant(
+        invariant="WOKEN",
+        bug="a set acquires its names in the caller's order",
+        source="core/set.c",
+        original="`strcmp(a->name->text, b->name->text)`",
+        replacement="a->name < b->name ? -1 : 1",
+    ),
+    "set_survives_loss": Mutant(
+        invariant="SERVICE_AGREES",
+        bug="a set stays held after it has lost a name",
+        source="core/group_lifecycle.c",
+        original="`mark_lost(lock, lost)`",
+        replacement="(void)0",
+    ),
+    "turnstile_kept": Mutant(
+        invariant="WOKEN",
+        bug="the holder of a slot keeps the turnstile",
+        source="core/slots.c",
+        original="was_held) { `group_drop_part(&search->turnstile)`",
+        replacement="(void)0",
+    ),
+    "late_extension_shortens": Mutant(
+        invariant="SERVICE_AGREES",
+        bug="a delayed extension undoes a later one",
+        source="backends/mem/store.c",
+        original="`expires_ns > held->expires_ns`",
+        replacement="ttl_ms > 0",
+    ),
 }
 
 

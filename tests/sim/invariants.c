@@ -1,9 +1,10 @@
 /* Compares what the applications see with the true state of the service. */
-#include "core/lock.h"
+#include "core/group.h"
 #include "tests/lib/blocking.h"
 #include "tests/sim/model.h"
 #include "tests/sim/system.h"
 #include <limits.h>
+#include <stdio.h>
 #include <string.h>
 
 enum {
@@ -34,8 +35,7 @@ const char *const invariant_names[INVARIANTS] = {
 };
 
 static bool excludes(const struct app_attempt *attempt, const struct app_attempt *other) {
-    return attempt != other && attempt->name == other->name &&
-           !(attempt->options.shared && other->options.shared);
+    return attempt != other && !(attempt->options.shared && other->options.shared);
 }
 
 static bool passes_check(const struct app_attempt *attempt) {
@@ -46,15 +46,26 @@ static bool passes_check(const struct app_attempt *attempt) {
     return held;
 }
 
-static bool held_at_service(const struct app_attempt *attempt) {
-    struct lock_grant grant = {.request = &attempt->lock->request,
-                               .token = (uint64_t)attempt->token};
+static bool part_held_at_service(const pawl_lock *part, int64_t token) {
+    struct lock_grant grant = {.request = &part->request, .token = (uint64_t)token};
     struct call_list completed = {0};
     static struct call call; /* Not cleared each time, because this check runs very often. */
     call.grant = &grant;
     call.completed = &completed;
     mem_backend.lock->verify(world.conn, &call);
     return call.result == OP_OK;
+}
+
+static bool held_at_service(const struct app_attempt *attempt) {
+    pawl_lock *lock = attempt->lock;
+
+    for (size_t i = 0; i < pawl_name_count(lock); i++) {
+        const pawl_lock *part =
+            group_part(lock, group_of(lock) ? group_of(lock)->names[i].part : 0);
+        if (!part || strcmp(part->name, pawl_name_at(lock, i)) != 0) return false;
+        if (!part_held_at_service(part, pawl_token_at(lock, i))) return false;
+    }
+    return true;
 }
 
 /* Returns whether all threads of the client have been able to run for `ms` since `since_ns`. */
@@ -71,24 +82,30 @@ static bool network_is_reliable(void) {
 /* --- results --- */
 
 static bool overtook(const struct app_attempt *later, const struct app_attempt *earlier) {
+    if (world.groups) return false; /* A group joins each local queue at a different time. */
     return later->client == earlier->client && later->number >= earlier->first_successor &&
            later->token < earlier->token;
 }
 
-void check_grant(const struct app_attempt *attempt) {
+static void check_token(const struct app_attempt *attempt, int lock) {
     /* A client learns only afterwards that its session has ended. */
     bool current =
         passes_check(attempt) && (world.service != SERVICE_SESSIONS || network_is_reliable());
 
     for (int i = 0; i < world.n_attempts; i++) {
         const struct app_attempt *other = &world.attempts[i];
-        if (!other->token || !excludes(attempt, other)) continue;
+        if (!other->tokens[lock] || !excludes(attempt, other)) continue;
         if (other->ended_ns > attempt->began_ns) world.outcome->covered[COVERED_HANDOFF] = true;
-        if (current && attempt->token <= other->token)
+        if (current && attempt->tokens[lock] <= other->tokens[lock])
             report_violation(INVARIANT_TOKENS_INCREASE, "attempt %d after %d", attempt->number, i);
         if (overtook(attempt, other) || overtook(other, attempt))
             report_violation(INVARIANT_LOCAL_ORDER, "attempts %d and %d", attempt->number, i);
     }
+}
+
+void check_grant(const struct app_attempt *attempt) {
+    for (int lock = 0; lock < CONTENDED_NAMES * SLOTS; lock++)
+        if (attempt->tokens[lock]) check_token(attempt, lock);
 }
 
 static bool may_fail_with(const struct app_attempt *attempt, int code) {
@@ -123,6 +140,7 @@ void check_failure(const struct app_attempt *attempt, int code, const char *mess
 
 static bool may_be_lost(const struct app_attempt *attempt, int reason) {
     if (reason == PAWL_LOST_MAX_HOLD) return attempt->options.max_hold_ms > 0;
+    if (reason == PAWL_LOST_EXPIRED && attempt->options.fixed) return true;
     if (reason == PAWL_LOST_CLOSED) return attempt->client->shutting_down;
     if (world.service == SERVICE_SESSIONS) return !network_is_reliable();
     return world.scenario == SCENARIO_CHAOS;
@@ -141,7 +159,7 @@ void check_event(const struct app_attempt *attempt, const pawl_event *event) {
         report_violation(INVARIANT_LOCK_SURVIVES, "attempt %d: %s", attempt->number,
                          event->message);
     if (event->type == PAWL_EVENT_RELEASED && event->code == PAWL_ELOST &&
-        !may_be_lost(attempt, PAWL_LOST_REVOKED) && !attempt->options.max_hold_ms &&
+        !may_be_lost(attempt, PAWL_LOST_EXPIRED) && !attempt->options.max_hold_ms &&
         !attempt->client->shutting_down)
         report_violation(INVARIANT_NO_FALSE_LOSS, "attempt %d: %s", attempt->number,
                          event->message);
@@ -202,6 +220,14 @@ static void check_loss_is_reported(const struct app_attempt *attempt) {
         report_violation(INVARIANT_LOSS_REPORTED, "lost_fd of attempt %d", attempt->number);
 }
 
+/* Only semaphores use the second slot, so their waiters must get it as soon as it is free. */
+static void check_slot_waiter(const struct app_attempt *attempt) {
+    int64_t free_since_ns = max_i64(attempt->began_ns, world.second_slot_held_ns[attempt->name]);
+    if (world.scenario == SCENARIO_HEALTHY &&
+        has_run_for(attempt->client, free_since_ns, 2 * WOKEN_MS))
+        report_violation(INVARIANT_WOKEN, "attempt %d ignores a free slot", attempt->number);
+}
+
 static void check_waiter(struct app_attempt *attempt) {
     const struct client *client = attempt->client;
     if (attempt->first_successor == INT_MAX && has_run_for(client, attempt->began_ns, 0))
@@ -209,6 +235,10 @@ static void check_waiter(struct app_attempt *attempt) {
 
     if (attempt->name < CONTENDED_NAMES) {
         int64_t free_since_ns = max_i64(attempt->began_ns, world.last_held_ns[attempt->name]);
+        if (world.groups)
+            free_since_ns = max_i64(free_since_ns, world.last_held_ns[1 - attempt->name]);
+        if (world.fixed_leases) return; /* They keep a lock busy after its hold has ended. */
+        if (attempt->options.slots) check_slot_waiter(attempt);
         if (world.scenario == SCENARIO_HEALTHY && has_run_for(client, free_since_ns, WOKEN_MS))
             report_violation(INVARIANT_WOKEN, "attempt %d", attempt->number);
     } else if (network_is_reliable() && !world.server.caps.max_calls_per_conn &&
@@ -225,6 +255,8 @@ void check_progress(void) {
         if (!attempt->holding) continue;
         if (!attempt->lost_ns && attempt->name < CONTENDED_NAMES)
             world.last_held_ns[attempt->name] = virtual_true_ns();
+        if (!attempt->lost_ns && pawl_slot(attempt->lock) == SLOTS)
+            world.second_slot_held_ns[attempt->name] = virtual_true_ns();
         check_holder(attempt);
         check_loss_is_reported(attempt);
     }
@@ -241,7 +273,7 @@ void check_progress(void) {
 
 static bool may_be_orphaned(const struct app_attempt *attempt) {
     const struct client *client = attempt->client;
-    if (world.late_requests) return true;
+    if (world.late_requests || attempt->released_later) return true;
     if (client->shutting_down) return !network_is_reliable();
     if (world.scenario != SCENARIO_CHAOS) return false;
 
@@ -255,7 +287,9 @@ static bool may_be_orphaned(const struct app_attempt *attempt) {
 /* The lock must expire on the client first, even if no further message arrives. */
 static void check_expiry(const struct app_attempt *attempt, const struct lock_record *record) {
     if (!attempt->holding || attempt->lost_ns || world.service == SERVICE_SESSIONS) return;
-    if (record->token != (uint64_t)attempt->token) return;
+
+    size_t index = strcmp(record->name, pawl_name(attempt->lock)) == 0 ? 0 : 1;
+    if (record->token != (uint64_t)pawl_token_at(attempt->lock, index)) return;
 
     int64_t until_ns =
         virtual_when_ns(&attempt->client->host.clock, lock_valid_until(attempt->lock));
@@ -264,29 +298,35 @@ static void check_expiry(const struct app_attempt *attempt, const struct lock_re
                          attempt->number);
 }
 
+struct holder {
+    const struct app_attempt *attempt;
+    char name[40];
+};
+
 static bool check_record(const struct lock_record *record, void *data) {
-    const struct app_attempt **previous_holder = data;
+    struct holder *previous = data;
     const struct app_attempt *attempt = find_attempt(record->holder_info);
     const struct client *client = attempt->client;
 
     if (record->position == 0) {
-        if (*previous_holder && excludes(attempt, *previous_holder))
+        if (strcmp(previous->name, record->name) == 0 && excludes(attempt, previous->attempt))
             report_violation(INVARIANT_ONE_HOLDER, "attempts %d and %d", attempt->number,
-                             (*previous_holder)->number);
-        *previous_holder = attempt;
+                             previous->attempt->number);
+        previous->attempt = attempt;
+        snprintf(previous->name, sizeof previous->name, "%s", record->name);
         check_expiry(attempt, record);
     }
 
     int64_t ended_ns = attempt->lost_ns ? attempt->lost_ns : attempt->ended_ns;
-    if (world.scenario == SCENARIO_HEALTHY && ended_ns &&
+    if (world.scenario == SCENARIO_HEALTHY && ended_ns && !attempt->options.fixed &&
         has_run_for(client, ended_ns, 2 * WOKEN_MS))
         report_violation(INVARIANT_NO_ORPHANS, "attempt %d is not cleaned up", attempt->number);
     return true;
 }
 
 void check_service(void) {
-    const struct app_attempt *previous_holder = NULL;
-    mem_backend.admin->list(world.conn, NULL, check_record, &previous_holder, no_deadline, NULL);
+    struct holder previous = {0};
+    mem_backend.admin->list(world.conn, NULL, check_record, &previous, no_deadline, NULL);
 }
 
 static bool check_orphan(const struct lock_record *record, void *client) {

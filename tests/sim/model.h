@@ -14,6 +14,7 @@ enum {
     ROUNDS = 4, /* Each thread makes this many attempts, or bursts of attempts. */
     BURST_MAX = 16,
     CONTENDED_NAMES = 2, /* Each further name is used by only one attempt. */
+    SLOTS = 2,
     ATTEMPTS_MAX = CLIENTS * USERS * ROUNDS * BURST_MAX,
 };
 
@@ -54,6 +55,8 @@ struct app_attempt {
     int first_successor;
     int lost_fd;
     int64_t token;
+    int64_t tokens[CONTENDED_NAMES * SLOTS]; /* For each contended lock that was granted. */
+    bool released_later;
     int64_t began_ns;
     int64_t due_ns;              /* When the current call must have its result, or INT64_MAX. */
     int64_t grace_ms;            /* How much later than that the result may arrive. */
@@ -69,6 +72,8 @@ extern struct world {
     enum service_kind service;
     enum scenario scenario;
     bool late_requests;
+    bool groups;       /* Some attempts request a slot or a set. */
+    bool fixed_leases; /* Some attempts request a fixed lease. */
     struct backend_ops server;
     struct backend_conn *conn; /* Direct access to the service, without faults. */
     int64_t start_ns;
@@ -76,6 +81,7 @@ extern struct world {
     struct app_attempt attempts[ATTEMPTS_MAX];
     int n_attempts;
     int64_t last_held_ns[CONTENDED_NAMES];
+    int64_t second_slot_held_ns[CONTENDED_NAMES];
 } world;
 
 /* world.c */

@@ -19,6 +19,9 @@ static const char *const coverage_names[COVERAGES] = {
     [COVERED_HANDOFF] = "seeds with a handoff",
     [COVERED_DEEP_PIPELINE] = "seeds with many calls in flight",
     [COVERED_BROKEN_PIPELINE] = "seeds with a failure in the middle of a pipeline",
+    [COVERED_SECOND_SLOT] = "seeds with a second slot",
+    [COVERED_SET] = "seeds with a set",
+    [COVERED_EXTENSION] = "seeds with an extended lease",
 };
 
 static int test_number;
