@@ -103,6 +103,29 @@ def contention(session):
         yield summarize(library, [trial], ops_s=trial["n"] / seconds)
 
 
+def semaphore(session):
+    clients = 32
+    slots = 4
+    hold_ms = 50
+    seconds = 10 * session.seconds
+    rows = [lab_bench(backend, "slots", clients=clients, hold=f"{hold_ms}ms", tries=1,
+                      seconds=seconds) for backend in (*NODES, "file")]
+
+    for library in session.libraries:
+        if library.name == "redis-semaphore":
+            worker = session.warm_worker(library)
+            with worker.connected(rtt_ms=0, clients=clients):
+                worker.run("cycle", clients, 0.1)
+                trial = worker.run("slots", clients, seconds)
+
+            # The clients that are still waiting at the end release their slots at once.
+            holds = trial["n"] - (clients - slots)
+            rows.append(summarize(library, [trial], ops_s=holds / seconds))
+
+    for row in rows:
+        yield row | {"busy_percent": 100 * row.get("ops_s", 0) * hold_ms / 1000 / slots}
+
+
 def burst(session):
     yield lab_bench("redis", "many", locks=1000, rtt="5ms", tries=session.tries)
 
@@ -148,5 +171,6 @@ def hold(session):
 
 
 SECTIONS = {section.__name__: section
-            for section in (loopback, latency, scaling, peers, contention, burst, memory, hold)}
-SECTIONS_WITH_WORKERS = {"peers", "contention", "burst", "memory"}
+            for section in (loopback, latency, scaling, peers, contention, semaphore, burst,
+                            memory, hold)}
+SECTIONS_WITH_WORKERS = {"peers", "contention", "semaphore", "burst", "memory"}

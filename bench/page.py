@@ -25,6 +25,7 @@ COLUMNS = {
     "connections": ("connections per server", ".0f"),
     "requests_per_op": ("requests per cycle", ".2f"),
     "round_trips": ("cycle time / RTT", ".2f"),
+    "busy_percent": ("slots busy, %", ".0f"),
     "wait_p99_us": ("p99 wait, µs", ",.0f"),
     "acquire_ms": ("time to acquire, ms", ",.0f"),
     "bytes_per_lock": ("bytes per lock", ",.0f"),
@@ -36,6 +37,7 @@ TABLES = {
     "scaling": "backend scenario ops_s speedup connections cpu_us server_cpu_us",
     "peers": "backend library ops_s versus cpu_us server_cpu_us",
     "contention": "backend library ops_s ratio versus wait_p99_us requests_per_op server_cpu_us",
+    "semaphore": "backend library busy_percent ops_s wait_p99_us server_cpu_us",
     "burst": "library acquire_ms versus",
     "memory": "library bytes_per_lock",
     "hold": "backend locks lost bytes_per_lock acquire_ms ops_s server_cpu_percent connections",
@@ -45,6 +47,7 @@ TABLES = {
 COMPARED = {
     "peers": ("ops_s", "server_cpu_us"),
     "contention": ("ops_s", "wait_p99_us", "server_cpu_us"),
+    "semaphore": ("ops_s", "wait_p99_us", "server_cpu_us"),
     "burst": ("acquire_ms",),
     "memory": ("bytes_per_lock",),
 }

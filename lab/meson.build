@@ -106,6 +106,7 @@ lab_sources = files(
   'torture/cluster.c',
   'torture/nemesis.c',
   'torture/torture.c',
+  'torture/workload.c',
 )
 lab_args = []
 lab_deps = [history_json_dep, libpawl_dep, server_dep, jansson, threads, cc.find_library('m')]

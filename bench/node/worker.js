@@ -2,12 +2,15 @@
 import { createInterface } from 'node:readline';
 import { setTimeout as sleep } from 'node:timers/promises';
 import Redis from 'ioredis';
-import { Mutex } from 'redis-semaphore';
+import { Mutex, Semaphore } from 'redis-semaphore';
 import Redlock from 'redlock';
 
 const TTL_MS = 15000;
+const SLOTS = 4;
+const SLOT_HOLD_MS = 50;
 
 // An adapter has close() and acquire(name), which resolves to an object with release().
+// The optional acquireSlot(name) does the same for a semaphore.
 const adapters = {
   redlock(url) {
     const redis = new Redis(url);
@@ -22,13 +25,29 @@ const adapters = {
       await mutex.acquire();
       return mutex;
     }
-    return { acquire, close: () => redis.quit() };
+    async function acquireSlot(name) {
+      const options = { lockTimeout: TTL_MS, acquireTimeout: 60000 };
+      const semaphore = new Semaphore(redis, name, SLOTS, options);
+      await semaphore.acquire();
+      return semaphore;
+    }
+    return { acquire, acquireSlot, close: () => redis.quit() };
   },
 };
 
 let clients = [];
 let serial = 0;
 const held = [];
+
+async function useSlots(client, seconds, waits) {
+  const deadline = performance.now() + seconds * 1000;
+  for (let began; (began = performance.now()) < deadline; ) {
+    const slot = await client.acquireSlot('slots');
+    waits.push(performance.now() - began);
+    if (performance.now() < deadline) await sleep(SLOT_HOLD_MS);
+    await slot.release();
+  }
+}
 
 async function runCaller(command, caller, amount, waits) {
   async function acquire(name) {
@@ -62,6 +81,8 @@ for await (const line of createInterface({ input: process.stdin })) {
   if (command === 'open') {
     await Promise.all(clients.map((client) => client.close()));
     clients = indexes.map(() => adapters[process.argv[2]](argument));
+  } else if (command === 'slots') {
+    await Promise.all(clients.map((client) => useSlots(client, Number(argument), waits)));
   } else {
     await Promise.all(indexes.map((i) => runCaller(command, i, Number(argument), waits)));
   }

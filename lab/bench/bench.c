@@ -22,7 +22,8 @@
 
 static const char help[] =
     "usage: pawl-lab bench [options]\n"
-    "  --scenario S      cycle, 1000, handoff, relay, many, threads, async or hold; repeatable\n"
+    "  --scenario S      cycle, 1000, handoff, relay, many, threads, async, hold or slots; "
+    "repeatable\n"
     "                    (default: cycle, handoff and relay; with --callers, threads and async)\n"
     "  -u, --url URL     lock service; repeatable (default: file: in a temporary directory)\n"
     "  --backend NAME    start a temporary redis, redis-cluster, redis-spread, redlock,\n"
@@ -32,11 +33,11 @@ static const char help[] =
     "  --raw             also measure the service without pawl, and print the ratio\n"
     "  --json            print one JSON object per result\n"
     "  --report FILE     also write an HTML report with histograms\n"
-    "  --clients N       number of clients (default: 2 for handoff, 8 for relay)\n"
+    "  --clients N       number of clients (default: 2 for handoff, 8 for relay, 32 for slots)\n"
     "  --callers N       concurrent callers in threads, async and hold (default: 64)\n"
     "  --seconds S       duration of each measurement (default: 1)\n"
     "  --tries N         report the median of N trials (default: 3)\n"
-    "  --hold DUR        hold time in handoff and relay (default: 1ms)\n"
+    "  --hold DUR        hold time in handoff, relay and slots (default: 1ms)\n"
     "  --locks N         number of locks in many and hold (default: 10000)\n"
     "  --seed N          random seed for the measurement order and the pauses\n"
     "Exit status: 0 success, 1 violation or lost lock, 125 error, 130 interrupted,\n"
@@ -165,8 +166,8 @@ static int complete_options(struct bench *bench) {
 
     if (bench->plan.callers && !selected[THREADS] && !selected[ASYNC] && !selected[HOLD])
         return lab_error("--callers requires the scenario threads, async or hold");
-    if (bench->plan.clients && !selected[HANDOFF] && !selected[RELAY])
-        return lab_error("--clients requires the scenario handoff or relay");
+    if (bench->plan.clients && !selected[HANDOFF] && !selected[RELAY] && !selected[SLOTS])
+        return lab_error("--clients requires the scenario handoff, relay or slots");
     if (bench->plan.locks && !selected[MANY] && !selected[HOLD])
         return lab_error("--locks requires the scenario many or hold");
     if (bench->nodes && !bench->starts_servers) return lab_error("--nodes requires --backend");
@@ -221,6 +222,7 @@ static struct bench_plan make_plan(const struct bench *bench, enum bench_scenari
     if (scenario != THOUSAND && scenario != MANY) plan.duration_ns = given->duration_ns;
     if (scenario == HANDOFF) plan.clients = or_default(given->clients, 2);
     if (scenario == RELAY) plan.clients = or_default(given->clients, 8);
+    if (scenario == SLOTS) plan.clients = or_default(given->clients, 32);
     if (scenario == MANY || scenario == HOLD) plan.locks = or_default(given->locks, 10000);
     if (scenario == THREADS || scenario == ASYNC || scenario == HOLD)
         plan.callers = or_default(given->callers, 64);

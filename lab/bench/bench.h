@@ -13,7 +13,18 @@
 
 enum { MAX_TRIALS = 15, MAX_COLUMNS = 10 };
 
-enum bench_scenario { CYCLE, THOUSAND, HANDOFF, RELAY, MANY, THREADS, ASYNC, HOLD, SCENARIOS };
+enum bench_scenario {
+    CYCLE,
+    THOUSAND,
+    HANDOFF,
+    RELAY,
+    MANY,
+    THREADS,
+    ASYNC,
+    HOLD,
+    SLOTS,
+    SCENARIOS
+};
 
 /* pawl-lab(1) defines the metrics. An operation is a cycle, a turn or an acquisition. */
 enum metric {
@@ -29,6 +40,7 @@ enum metric {
     CONNECTIONS,
     SPEEDUP,
     HANDOFFS_S,
+    BUSY_PERCENT,
     WAIT_P99_US,
     GRANTS_MAX,
     GRANTS_MIN,

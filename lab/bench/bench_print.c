@@ -24,6 +24,7 @@ static const struct {
     [CONNECTIONS] = {"connections", "conns", 0},
     [SPEEDUP] = {"speedup", "speedup", 1},
     [HANDOFFS_S] = {"handoffs_s", "handoff/s", 0},
+    [BUSY_PERCENT] = {"busy_percent", "busy %", 1},
     [WAIT_P99_US] = {"wait_p99_us", "wait p99 us", 0},
     [GRANTS_MAX] = {"grants_max", "max turns", 0},
     [GRANTS_MIN] = {"grants_min", "min turns", 0},

@@ -1,6 +1,6 @@
 /* The handoff and relay benchmarks, in which several processes compete for one lock. In handoff, a
  * process requests the lock again immediately. In relay, it first pauses for about as long as the
- * others need the lock.
+ * others need the lock. The slots benchmark is handoff with a semaphore.
  *
  * The gap is the time from one process's release call until another process's acquire returns. If
  * no process was waiting, the gap starts at the first request. All holds also go through the
@@ -27,6 +27,7 @@ struct turn {
     int64_t begin;
     int64_t end;
     int64_t token;
+    int slot; /* 0 for a plain lock */
 };
 
 struct worker { /* in memory shared with the parent */
@@ -67,6 +68,7 @@ static int run_turns(struct contention *run, struct worker *worker, void *client
         if (code) return code;
         turn->begin = clock_now_ns();
         turn->token = driver->token ? driver->token(client) : 0;
+        turn->slot = driver->slot ? driver->slot(client) : 0;
         if (hold && turn->begin < run->stop) sleep_until(turn->begin + hold);
         turn->end = clock_now_ns();
         code = driver->release(client, &worker->error);
@@ -231,30 +233,66 @@ static void measure_gaps(const struct contention *run, const struct worker_turn 
     free(first);
 }
 
+/* The gaps between turns mean nothing here, so the latency is the wait. */
+static void measure_slots(const struct contention *run, const struct worker_turn *turns, size_t n,
+                          struct trial *ret) {
+    struct samples waits = {0};
+    int64_t busy_ns = 0;
+
+    for (size_t i = 0; i < n && turns[i].turn.begin < run->stop; i++) {
+        const struct turn *turn = &turns[i].turn;
+        samples_add(&waits, turn->begin - turn->requested);
+        busy_ns += min_i64(turn->end, run->stop) - turn->begin;
+    }
+
+    ret->n = waits.n;
+    ret->values[OPS_S] = (double)ret->n * 1e9 / (double)run->plan->duration_ns;
+    ret->values[BUSY_PERCENT] =
+        100.0 * (double)busy_ns / DRIVER_SLOTS / (double)run->plan->duration_ns;
+    ret->values[WAIT_P99_US] = samples_us(&waits, .99);
+    trial_set_latency(ret, &waits);
+    samples_free(&waits);
+}
+
+static void count_grants(const struct contention *run, struct trial *ret) {
+    int64_t most = 0;
+    int64_t least = INT64_MAX;
+
+    for (int i = 0; i < run->plan->clients; i++) {
+        most = max_i64(most, (int64_t)run->workers[i].n);
+        least = min_i64(least, (int64_t)run->workers[i].n);
+    }
+    ret->values[GRANTS_MAX] = (double)most;
+    ret->values[GRANTS_MIN] = (double)least;
+}
+
 /* Runs the history checker, stores the grant counts, and returns the number of violations. */
 static uint64_t check_turns(const struct contention *run, const struct worker_turn *turns, size_t n,
                             struct trial *ret, char *example, size_t size) {
     struct history *history = history_new();
     struct history_result result;
     char name[16];
+    char lock[96];
 
     for (size_t i = 0; i < n; i++) {
         snprintf(name, sizeof name, "%d", turns[i].worker);
-        history_add(history, &(struct history_event){.type = HISTORY_HOLD,
-                                                     .outcome = HISTORY_RELEASED,
-                                                     .worker = name,
-                                                     .lock = run->plan->key,
-                                                     .token = (uint64_t)turns[i].turn.token,
-                                                     .start = turns[i].turn.begin,
-                                                     .end = turns[i].turn.end,
-                                                     .requested = turns[i].turn.requested});
+        snprintf(lock, sizeof lock, "%s, slot %d", run->plan->key, turns[i].turn.slot);
+        history_add(history,
+                    &(struct history_event){.type = HISTORY_HOLD,
+                                            .outcome = HISTORY_RELEASED,
+                                            .worker = name,
+                                            .lock = run->driver->slot ? lock : run->plan->key,
+                                            .semaphore = run->driver->slot ? run->plan->key : NULL,
+                                            .slots = DRIVER_SLOTS,
+                                            .token = (uint64_t)turns[i].turn.token,
+                                            .start = turns[i].turn.begin,
+                                            .end = turns[i].turn.end,
+                                            .requested = turns[i].turn.requested});
     }
 
     history_check(history, NULL, &result);
     history_free(history);
-    ret->values[GRANTS_MAX] = (double)result.grants_max;
-    ret->values[GRANTS_MIN] =
-        result.workers == (uint64_t)run->plan->clients ? (double)result.grants_min : 0;
+    count_grants(run, ret);
 
     for (int fault = 0; fault < HISTORY_FAULTS; fault++)
         if (result.faults[fault])
@@ -285,13 +323,14 @@ static int measure(struct bench_row *row, const struct driver *driver, struct tr
         double server_us = service_cpu_us(plan->service) - run.server_cpu_before_us;
         ret->values[SERVER_CPU_US] = server_us / (double)n;
         ret->values[REQUESTS] = (plan_count_requests(plan) - requests_before) / (double)n;
-        measure_gaps(&run, turns, n, ret);
+        (driver->slot ? measure_slots : measure_gaps)(&run, turns, n, ret);
         row->faults += check_turns(&run, turns, n, ret, row->example, sizeof row->example);
         free(turns);
     }
 
     void *client;
-    if (driver != &driver_pawl && driver->open(url, plan->key, true, &client, NULL) == PAWL_OK)
+    if (driver == driver_baseline(url) &&
+        driver->open(url, plan->key, true, &client, NULL) == PAWL_OK)
         driver->close(client, true);
     munmap(run.workers, size);
     free(run.pids);
@@ -300,6 +339,8 @@ static int measure(struct bench_row *row, const struct driver *driver, struct tr
 
 int bench_contended(struct bench_row *row, int index) {
     struct bench_plan *plan = &row->plan;
+    if (plan->scenario == SLOTS) return measure(row, &driver_pawl_slots, &row->pawl[index]);
+
     int first = plan_random(plan) % 2;
     int code = PAWL_OK;
 

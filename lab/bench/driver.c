@@ -67,6 +67,29 @@ const struct driver driver_pawl = {
     .close = close_client,
 };
 
+static int acquire_slot(void *data, pawl_error *error) {
+    struct client *client = data;
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    options.slots = DRIVER_SLOTS;
+
+    int code = pawl_acquire(client->pawl, client->key, &options, &client->lock, error);
+    if (code == PAWL_OK) client->token = pawl_token(client->lock);
+    return code;
+}
+
+static int slot(const void *data) {
+    return pawl_slot(((const struct client *)data)->lock);
+}
+
+const struct driver driver_pawl_slots = {
+    .open = open_client,
+    .acquire = acquire_slot,
+    .release = release,
+    .token = token,
+    .slot = slot,
+    .close = close_client,
+};
+
 const struct driver *driver_baseline(const char *url) {
     static const struct {
         const char *scheme;

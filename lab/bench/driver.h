@@ -5,6 +5,8 @@
 #include "pawl.h"
 #include <stdbool.h>
 
+enum { DRIVER_SLOTS = 4 };
+
 struct driver {
     /* Connects. `contended` means that other clients compete for the lock. */
     int (*open)(const char *url, const char *key, bool contended, void **ret, pawl_error *error);
@@ -15,6 +17,9 @@ struct driver {
 
     /* Returns the token of the latest grant. NULL if the driver has no tokens. */
     int64_t (*token)(const void *client);
+
+    /* Returns the slot that the client holds. NULL unless the lock is a semaphore. */
+    int (*slot)(const void *client);
 
     /* Set `remove_files` only when no other client uses the lock files. */
     void (*close)(void *client, bool remove_files);
@@ -27,6 +32,7 @@ struct driver {
 };
 
 extern const struct driver driver_pawl;
+extern const struct driver driver_pawl_slots;
 extern const struct driver driver_file;
 extern const struct driver driver_redis;
 extern const struct driver driver_redlock;

@@ -73,4 +73,12 @@ const struct scenario_info bench_scenarios[SCENARIOS] = {
             .columns = {LOST, BYTES_PER_LOCK, ACQUIRE_MS, CLOSE_MS, OPS_S, P99_US,
                         SERVER_CPU_PERCENT, CONNECTIONS},
         },
+    [SLOTS] =
+        {
+            .name = "slots",
+            .description = "Like handoff, but the clients compete for a semaphore with four slots.",
+            .run = bench_contended,
+            .columns = {OPS_S, BUSY_PERCENT, WAIT_P99_US, GRANTS_MAX, GRANTS_MIN, REQUESTS,
+                        SERVER_CPU_US},
+        },
 };

@@ -147,7 +147,15 @@ static int acquire_with_pawl(struct caller *caller, const struct worker_request 
     const char *name = lock_name(request);
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
     pawl_lock *lock;
+    const char *also[WORKER_MAX_NAMES - 1];
+    for (int i = 0; i < request->n_also; i++)
+        also[i] = request->also[i];
+
     options.wait_ms = request->wait_ms;
+    options.shared = request->shared;
+    options.slots = request->slots;
+    options.also = also;
+    options.n_also = (size_t)request->n_also;
     int code = caller->async ? acquire_async(caller, name, &options, &lock, error)
                              : pawl_acquire(self.client, name, &options, &lock, error);
     if (code) return code;
@@ -247,6 +255,9 @@ static void *serve_requests(void *data) {
         reply.code = execute(caller, &request, &error);
         reply.done_ns = clock_now_ns();
         reply.token = caller->token;
+        reply.slot = caller->lock ? pawl_slot(caller->lock) : 0;
+        for (int i = 0; caller->lock && i < request.n_also; i++)
+            reply.also_tokens[i] = pawl_token_at(caller->lock, (size_t)i + 1);
         snprintf(reply.text, sizeof reply.text, "%.399s", error.message);
         if (send(caller->sock, &reply, sizeof reply, MSG_NOSIGNAL) < 0) break;
     }

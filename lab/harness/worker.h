@@ -3,10 +3,11 @@
 #ifndef PAWL_LAB_HARNESS_WORKER_H
 #define PAWL_LAB_HARNESS_WORKER_H
 #include "lab/naive/naive.h"
+#include <stdbool.h>
 #include <stdint.h>
 #include <sys/types.h>
 
-enum { WORKER_MAX_GROUP = 128 };
+enum { WORKER_MAX_GROUP = 128, WORKER_MAX_NAMES = 3, WORKER_NAME_SIZE = 24 };
 
 enum worker_op {
     WORKER_ACQUIRE,
@@ -18,14 +19,22 @@ enum worker_op {
 
 struct worker_request {
     enum worker_op op;
-    int64_t wait_ms; /* timeout of WORKER_ACQUIRE */
-    char lock[24];   /* empty for the default lock of the worker_config */
-    char data[64];   /* value for WORKER_WRITE */
+    int64_t wait_ms;             /* timeout of WORKER_ACQUIRE */
+    char lock[WORKER_NAME_SIZE]; /* empty for the default lock of the worker_config */
+    char data[64];               /* value for WORKER_WRITE */
+
+    /* As in pawl_acquire_options. */
+    bool shared;
+    int slots;
+    int n_also;
+    char also[WORKER_MAX_NAMES - 1][WORKER_NAME_SIZE];
 };
 
 struct worker_reply {
     int code; /* a pawl or guard result code */
     int64_t token;
+    int64_t also_tokens[WORKER_MAX_NAMES - 1];
+    int slot;
     int64_t began_ns;
     int64_t done_ns;
     char text[400];

@@ -9,7 +9,7 @@ static const char *const outcome_names[HISTORY_OUTCOMES] = {
     "cancelled", "failed", "done",   "accepted", "refused"};
 static const char *const fault_names[HISTORY_FAULTS] = {
     "overlap",  "shared_overlap", "token_fell", "token_repeated",
-    "late_act", "stale_write",    "starved"};
+    "late_act", "stale_write",    "starved",    "over_limit"};
 
 const char *history_type_name(enum history_type type) {
     return type_names[type];
@@ -117,4 +117,8 @@ void history_add(struct history *history, const struct history_event *event) {
                                                    .type = (uint8_t)event->type,
                                                    .outcome = (uint8_t)event->outcome,
                                                    .shared = event->shared};
+    if (!event->semaphore) return;
+
+    records->items[records->n - 1].semaphore = intern_name(history, event->semaphore);
+    records->items[records->n - 1].slots = (uint8_t)event->slots;
 }

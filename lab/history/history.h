@@ -2,7 +2,7 @@
  *
  * Events can be added in any order. history_check finds overlapping holds, tokens that decrease or
  * repeat, actions after the end of a hold, accepted stale writes, and starvation. It never reports
- * events whose order is ambiguous.
+ * events whose order is ambiguous. Record a set of names as one hold per name.
  *
  * Times are nanoseconds on a single clock. Record the start of a hold after the acquire returns and
  * its end before calling release, so that every reported overlap is real.
@@ -51,6 +51,8 @@ struct history_event {
     int64_t end;
     int64_t requested; /* for a hold, the time of the acquire call */
     bool shared;
+    const char *semaphore; /* for the hold of a slot, or NULL; `lock` is the name of the slot */
+    int slots;
 };
 
 /* The kinds of violation. */
@@ -62,6 +64,7 @@ enum history_fault {
     HISTORY_LATE_ACT,       /* an action outlasted its hold or overlapped a later grant */
     HISTORY_STALE_WRITE,    /* a write was accepted after one with a higher token */
     HISTORY_STARVED,        /* a limit in struct history_limits was exceeded */
+    HISTORY_OVER_LIMIT,     /* a semaphore had more holders than slots */
     HISTORY_FAULTS
 };
 
@@ -87,7 +90,8 @@ struct history_result {
     /* The highest and lowest grant count per worker, for the least fair lock. */
     uint64_t grants_max;
     uint64_t grants_min;
-    int64_t wait_max_ns; /* longest wait, whether or not it succeeded */
+    uint64_t holders_max; /* the most concurrent holders of any semaphore */
+    int64_t wait_max_ns;  /* longest wait, whether or not it succeeded */
     char examples[HISTORY_FAULTS][HISTORY_EXAMPLES][320]; /* describes the first violations */
 };
 

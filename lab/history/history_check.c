@@ -145,6 +145,46 @@ static void check_overlaps(struct checker *checker, const struct records *holds)
     }
 }
 
+static int by_semaphore(const void *x, const void *y) {
+    const struct record *a = *(const struct record *const *)x;
+    const struct record *b = *(const struct record *const *)y;
+    COMPARE(a->semaphore, b->semaphore);
+    COMPARE(a->start, b->start);
+    COMPARE(a->end, b->end);
+    return 0;
+}
+
+/* Counts the holders of each semaphore, whichever slots they claim to hold. If they disagree about
+ * the limit, the largest one applies. */
+static void check_semaphores(struct checker *checker, const struct records *holds) {
+    const struct record **sorted = sort_records(holds, NULL, by_semaphore);
+    const struct record **active = history_alloc(NULL, holds->n, sizeof *active);
+    size_t n_active = 0;
+
+    for (size_t i = 0; i < holds->n; i++) {
+        const struct record *hold = sorted[i];
+        size_t limit = hold->slots;
+        if (limit == 0) continue;
+
+        for (size_t k = n_active; k-- > 0;) {
+            if (active[k]->semaphore != hold->semaphore || active[k]->end <= hold->start)
+                active[k] = active[--n_active];
+            else if (active[k]->slots > limit)
+                limit = active[k]->slots;
+        }
+        active[n_active++] = hold;
+
+        if (n_active > checker->result->holders_max) checker->result->holders_max = n_active;
+        if (n_active > limit)
+            report_violation(checker, HISTORY_OVER_LIMIT,
+                             "%s: %s became holder %zu of %zu slots at %s (line %" PRIu32 ")",
+                             name_of(checker, hold->semaphore), name_of(checker, hold->worker),
+                             n_active, limit, format_time(checker, hold->start).text, hold->line);
+    }
+    free(active);
+    free(sorted);
+}
+
 static void report_lower_token(struct checker *checker, enum history_fault fault,
                                const struct record *earlier, const struct record *record) {
     bool write = fault == HISTORY_STALE_WRITE;
@@ -429,6 +469,7 @@ void history_check(struct history *history, const struct history_limits *limits,
     count_events(&checker);
 
     check_overlaps(&checker, holds);
+    check_semaphores(&checker, holds);
     bool *reported = history_alloc(NULL, holds->n, sizeof *reported);
     memset(reported, 0, holds->n * sizeof *reported);
     check_ended_before(&checker, holds, HISTORY_TOKEN_FELL, reported);

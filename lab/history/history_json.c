@@ -9,8 +9,9 @@
 #include <stdlib.h>
 #include <string.h>
 
-static const char *const known_fields[] = {"who", "what",  "lock",    "token", "start",
-                                           "end", "asked", "outcome", "shared"};
+static const char *const known_fields[] = {"who",    "what",      "lock",  "token",
+                                           "start",  "end",       "asked", "outcome",
+                                           "shared", "semaphore", "slots"};
 
 /* The current input position, for error messages. */
 struct history_location {
@@ -77,6 +78,21 @@ static int read_token(const struct history_location *location, json_t *object, u
     return PAWL_OK;
 }
 
+static int read_semaphore(const struct history_location *location, json_t *object,
+                          struct history_event *event) {
+    json_t *name = json_object_get(object, "semaphore");
+    json_t *slots = json_object_get(object, "slots");
+    json_int_t n = json_integer_value(slots);
+    if (!name && !slots) return PAWL_OK;
+    if (!json_is_string(name) || n < 1 || n > PAWL_MAX_SLOTS)
+        return parse_error(location, "\"semaphore\" must be a string, with \"slots\" from 1 to %d",
+                           PAWL_MAX_SLOTS);
+
+    event->semaphore = json_string_value(name);
+    event->slots = (int)n;
+    return PAWL_OK;
+}
+
 static const char *type_name(int i) {
     return history_type_name((enum history_type)i);
 }
@@ -121,7 +137,7 @@ static int read_event(const struct history_location *location, json_t *object,
     if (read_time(location, object, "start", 0, &event->start) ||
         read_time(location, object, "end", HISTORY_OPEN, &event->end) ||
         read_time(location, object, "asked", HISTORY_NEVER, &event->requested) ||
-        read_token(location, object, &event->token))
+        read_token(location, object, &event->token) || read_semaphore(location, object, event))
         return PAWL_EINVALID;
     if (event->end < event->start)
         return parse_error(location, "\"end\" is earlier than \"start\"");
@@ -138,6 +154,10 @@ size_t history_line(const struct history_event *event, char *ret, size_t size) {
     if (event->type == HISTORY_HOLD && event->requested != HISTORY_NEVER)
         json_object_set_new(object, "asked", json_integer(event->requested));
     if (event->shared) json_object_set_new(object, "shared", json_true());
+    if (event->semaphore) {
+        json_object_set_new(object, "semaphore", json_string(event->semaphore));
+        json_object_set_new(object, "slots", json_integer(event->slots));
+    }
     if (event->end != HISTORY_OPEN) json_object_set_new(object, "end", json_integer(event->end));
     json_object_set_new(object, "outcome", json_string(history_outcome_name(event->outcome)));
 

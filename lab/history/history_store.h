@@ -1,4 +1,4 @@
-/* The internal representation of a history. Names are interned, so an event needs 48 bytes. */
+/* The internal representation of a history. Names are interned, so an event needs 56 bytes. */
 #ifndef PAWL_LAB_HISTORY_HISTORY_STORE_H
 #define PAWL_LAB_HISTORY_HISTORY_STORE_H
 #include "lab/history/history.h"
@@ -8,9 +8,11 @@ struct record {
     int64_t end;
     int64_t requested;
     uint64_t token;
-    uint32_t worker; /* index into history.names */
-    uint32_t lock;   /* index into history.names */
+    uint32_t worker;    /* index into history.names */
+    uint32_t lock;      /* index into history.names */
+    uint32_t semaphore; /* index into history.names, unless `slots` is 0 */
     uint32_t line;
+    uint8_t slots;
     uint8_t type;
     uint8_t outcome;
     uint8_t shared;

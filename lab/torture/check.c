@@ -1,6 +1,6 @@
 /* Checks a torture run against the guarantees of its backend in docs/guarantees.md. */
 #include "lab/harness/command.h"
-#include "lab/torture/state.h"
+#include "lab/torture/workload.h"
 #include "os/clock.h"
 #include <inttypes.h>
 #include <jansson.h>
@@ -22,6 +22,7 @@ struct torture_result {
     struct history_result history;
     uint64_t overlaps;
     uint64_t permitted;
+    uint64_t concurrent_readers; /* pairs of overlapping shared holds */
     uint64_t stuck;
 };
 
@@ -47,27 +48,39 @@ static bool is_overlap_permitted(const struct torture_run *run, const struct his
     return false;
 }
 
+static void count_overlap(const struct torture_run *run, const struct history_event *first,
+                          const struct history_event *second, struct torture_result *result) {
+    if (is_overlap_permitted(run, first, second)) {
+        result->permitted++;
+        return;
+    }
+
+    result->overlaps++;
+    fprintf(stderr,
+            "  overlap: %s, token %" PRIu64 " from %.3f s to %.3f s, token %" PRIu64
+            " from %.3f s\n",
+            first->lock, first->token, (double)(first->start - run->began_ns) / 1e9,
+            (double)(first->end - run->began_ns) / 1e9, second->token,
+            (double)(second->start - run->began_ns) / 1e9);
+}
+
 static void count_overlaps(struct torture_run *run, struct torture_result *result) {
     if (run->n_holds) qsort(run->holds, (size_t)run->n_holds, sizeof *run->holds, by_lock);
-    const struct history_event *last = NULL; /* the hold with the latest end so far */
-    for (int i = 0; i < run->n_holds; i++) {
-        const struct history_event *hold = &run->holds[i];
-        bool same_lock = last && strcmp(last->lock, hold->lock) == 0;
-        if (same_lock && hold->start < last->end) {
-            if (is_overlap_permitted(run, last, hold))
-                result->permitted++;
-            else {
-                result->overlaps++;
-                fprintf(stderr,
-                        "  overlap: %s, token %" PRIu64 " from %.3f s to %.3f s, token %" PRIu64
-                        " from %.3f s\n",
-                        hold->lock, last->token, (double)(last->start - run->began_ns) / 1e9,
-                        (double)(last->end - run->began_ns) / 1e9, hold->token,
-                        (double)(hold->start - run->began_ns) / 1e9);
-            }
+    const struct history_event *holds = run->holds;
+
+    for (int i = 0; i < run->n_holds; i++)
+        for (int k = i + 1; k < run->n_holds; k++) {
+            if (strcmp(holds[i].lock, holds[k].lock) != 0 || holds[k].start >= holds[i].end) break;
+
+            if (holds[i].shared && holds[k].shared)
+                result->concurrent_readers++;
+            else
+                count_overlap(run, &holds[i], &holds[k], result);
         }
-        if (!same_lock || hold->end > last->end) last = hold;
-    }
+
+    /* Each permitted overlap of a slot can also put its semaphore over the limit. */
+    if (result->permitted == 0 && result->overlaps == 0)
+        result->overlaps = result->history.faults[HISTORY_OVER_LIMIT];
 }
 
 static bool is_stuck(const struct torture_run *run, const struct torture_worker *worker) {
@@ -112,6 +125,7 @@ static void print_json(const struct torture_run *run, const struct torture_resul
                   run->options->guard_on_service ? "service" : "dir");
     json_object_set_new(report, "rtt_ms", json_real((double)run->options->rtt_ns / 1e6));
     set_count(report, "callers", (uint64_t)run->options->callers);
+    json_object_set_new(report, "workload", json_string(workload_names[run->options->workload]));
     set_count(report, "grants", run->grants);
     set_count(report, "lost", run->lost);
     set_count(report, "overlaps", result->overlaps);
@@ -122,6 +136,9 @@ static void print_json(const struct torture_run *run, const struct torture_resul
     set_count(report, "unclear", run->indeterminate);
     set_count(report, "token_regressions", regressions);
     set_count(report, "stuck", result->stuck);
+    set_count(report, "leaked", run->leaked);
+    set_count(report, "holders_max", result->history.holders_max);
+    set_count(report, "concurrent_readers", result->concurrent_readers);
     set_count(report, "crashes", run->crashes);
     set_count(report, "unreachable", run->failed);
     set_count(report, "wrongs", (uint64_t)run->next_fault);
@@ -150,12 +167,16 @@ static void print_text(const struct torture_run *run, const struct torture_resul
     if (run->cluster.prefix)
         printf("\n  migrations %d, failovers %d", run->cluster.migrations, run->cluster.failovers);
 
+    if (run->options->workload == WORKLOAD_SLOTS)
+        printf("\n  most holders of a semaphore: %" PRIu64, result->history.holders_max);
+    if (run->options->workload == WORKLOAD_READERS)
+        printf("\n  pairs of concurrent readers: %" PRIu64, result->concurrent_readers);
     printf("\n  overlaps %" PRIu64 " (and %" PRIu64
            " that the guarantees permit), token regressions %" PRIu64
-           ", stale writes accepted %" PRIu64 ", stuck workers %" PRIu64 ", crashes %" PRIu64
-           "\n  %s\n",
-           result->overlaps, result->permitted, regressions, stale, result->stuck, run->crashes,
-           violated ? "VIOLATED" : "ok");
+           ", stale writes accepted %" PRIu64 ", stuck workers %" PRIu64 ", leaked locks %" PRIu64
+           ", crashes %" PRIu64 "\n  %s\n",
+           result->overlaps, result->permitted, regressions, stale, result->stuck, run->leaked,
+           run->crashes, violated ? "VIOLATED" : "ok");
     if (*run->last_failure) printf("  last failure: %s\n", run->last_failure);
 }
 
@@ -163,13 +184,14 @@ static int print_result(const struct torture_run *run, const struct torture_resu
     uint64_t regressions =
         result->history.faults[HISTORY_TOKEN_FELL] + result->history.faults[HISTORY_TOKEN_REPEATED];
     uint64_t stale = result->history.faults[HISTORY_STALE_WRITE];
-    bool violated = result->overlaps + regressions + stale + result->stuck + run->crashes > 0;
+    bool violated =
+        result->overlaps + regressions + stale + result->stuck + run->leaked + run->crashes > 0;
 
     (run->options->json ? print_json : print_text)(run, result, regressions, stale, violated);
     FILE *out = run->options->json ? stderr : stdout;
     for (int kind = 0; kind < HISTORY_FAULTS; kind++)
-        for (uint64_t i = 0;
-             kind != HISTORY_OVERLAP && i < result->history.faults[kind] && i < HISTORY_EXAMPLES;
+        for (uint64_t i = 0; violated && kind != HISTORY_OVERLAP &&
+                             i < result->history.faults[kind] && i < HISTORY_EXAMPLES;
              i++)
             fprintf(out, "  %s\n", result->history.examples[kind][i]);
     return violated ? LAB_VIOLATION : LAB_OK;

@@ -6,8 +6,18 @@
 #include "lab/torture/cluster.h"
 #include "lab/torture/torture.h"
 
+enum workload {
+    WORKLOAD_LOCKS,
+    WORKLOAD_SLOTS,
+    WORKLOAD_READERS,
+    WORKLOAD_SETS,
+    WORKLOAD_BANK,
+    WORKLOADS
+};
+
 struct torture_options {
     const struct torture_target *target;
+    enum workload workload;
     double minutes;
     int64_t seed;
     int64_t rtt_ns;
@@ -15,7 +25,6 @@ struct torture_options {
     bool schedule;
     bool json;
     bool guard_on_service;
-    bool bank;      /* --workload bank */
     bool unguarded; /* --guard none */
     const char *save;
 };
@@ -31,8 +40,10 @@ struct torture_worker {
     int64_t due_ns;
     int64_t requested_ns;
     int64_t last_grant_ns;
-    struct history_event hold; /* its type is HISTORY_HOLD only while the lock is held */
-    char lock[24];
+    struct history_event hold;     /* its type is HISTORY_HOLD only while the lock is held */
+    struct worker_request acquire; /* the last one */
+    struct worker_reply grant;
+    char lock[WORKER_NAME_SIZE]; /* the first name, or the slot */
 };
 
 /* A process with one pawl client. */
@@ -60,6 +71,8 @@ struct torture_run {
     int n_workers;
     uint64_t crashes; /* clients that exited without being killed */
     struct cluster_faults cluster;
+    uint64_t leaked; /* locks that stayed busy after all workers had released theirs */
+    bool draining;   /* workers start no further acquisitions */
     struct fault *faults;
     int n_faults;
     int next_fault;

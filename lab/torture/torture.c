@@ -6,7 +6,7 @@
 #include "lab/lab.h"
 #include "lab/scenarios/fixture.h"
 #include "lab/torture/bank.h"
-#include "lab/torture/state.h"
+#include "lab/torture/workload.h"
 #include "os/clock.h"
 #include "pawl_guard.h"
 #include <errno.h>
@@ -24,7 +24,8 @@ static const char help[] =
     "usage: pawl-lab torture --backend NAME [options]\n"
     "  --backend NAME   file, redis, redis-cluster, redis-spread, redlock, postgresql,\n"
     "                   pgbouncer or etcd\n"
-    "  --workload NAME  locks (library clients, default) or bank (jobs under pawl run --seal)\n"
+    "  --workload NAME  locks (default), slots, readers or sets use library clients;\n"
+    "                   bank uses jobs under pawl run --seal\n"
     "  --minutes N      duration, from 0.3 to 10000 (default: 1)\n"
     "  --rtt DUR        add this round-trip time for all clients, such as 5ms\n"
     "  --callers N      concurrent callers per client, half of them async (default: 1)\n"
@@ -53,6 +54,17 @@ static void record_event(struct torture_run *run, const struct history_event *ev
     run->holds[run->n_holds++].worker = NULL;
 }
 
+static void record_holds(struct torture_run *run, const struct torture_worker *worker) {
+    struct history_event hold = worker->hold;
+    record_event(run, &hold);
+
+    for (int i = 0; i < worker->acquire.n_also; i++) {
+        hold.lock = worker->acquire.also[i];
+        hold.token = (uint64_t)worker->grant.also_tokens[i];
+        record_event(run, &hold);
+    }
+}
+
 static void end_hold(struct torture_run *run, struct torture_worker *worker, int64_t at,
                      enum history_outcome outcome) {
     if (worker->hold.type != HISTORY_HOLD) return;
@@ -63,7 +75,7 @@ static void end_hold(struct torture_run *run, struct torture_worker *worker, int
     run->lost += lost_ns < at;
 
     /* A paused caller can receive a lock that pawl_check already reports as lost. */
-    if (lost_ns > worker->hold.start) record_event(run, &worker->hold);
+    if (lost_ns > worker->hold.start) record_holds(run, worker);
     worker->hold.type = HISTORY_TYPES;
 }
 
@@ -115,9 +127,9 @@ static int64_t next_request_ns(const struct torture_run *run, const struct tortu
     return (worker->due_ns / period_ns + 1) * period_ns;
 }
 
-static void send_request(struct torture_worker *worker, enum worker_op op, int64_t wait_ms,
+static void send_request(struct torture_worker *worker, enum worker_op op,
                          enum worker_state state) {
-    struct worker_request request = {.op = op, .wait_ms = wait_ms};
+    struct worker_request request = {.op = op};
     snprintf(request.lock, sizeof request.lock, "%s", worker->lock);
     snprintf(request.data, sizeof request.data, "%s", worker->name);
     worker->state = state;
@@ -126,20 +138,19 @@ static void send_request(struct torture_worker *worker, enum worker_op op, int64
 
 /* Sends the worker its next random request. */
 static void send_next_request(struct torture_run *run, struct torture_worker *worker, int64_t now) {
-    if (worker->state == IDLE) {
-        int64_t locks = max_i64(TORTURE_MIN_LOCKS, 2 * run->options->callers);
-        int64_t dice = pick_random(worker, 0, 9);
-        snprintf(worker->lock, sizeof worker->lock, "lock%d", (int)pick_random(worker, 1, locks));
+    if (worker->state == IDLE && !run->draining) {
+        worker->acquire = workload_choose_acquire(run->options, &worker->random);
+        memcpy(worker->lock, worker->acquire.lock, sizeof worker->lock);
         worker->requested_ns = now;
-        send_request(worker, WORKER_ACQUIRE, dice == 0 ? 0 : pick_random(worker, 50, 6000),
-                     ACQUIRING);
+        worker->state = ACQUIRING;
+        worker_send(worker->thread, &worker->acquire);
     } else if (worker->state == HOLDING) {
         int writes_in_four = run->options->callers == 1 ? 3 : 1;
-        if (pick_random(worker, 0, 3) >= 4 - writes_in_four)
-            send_request(worker, WORKER_WRITE, 0, WRITING);
+        if (!worker->hold.shared && pick_random(worker, 0, 3) >= 4 - writes_in_four)
+            send_request(worker, WORKER_WRITE, WRITING);
         else {
             end_hold(run, worker, now, HISTORY_RELEASED);
-            send_request(worker, WORKER_RELEASE, 0, RELEASING);
+            send_request(worker, WORKER_RELEASE, RELEASING);
         }
     }
 }
@@ -170,13 +181,19 @@ static void on_acquire_reply(struct torture_run *run, struct torture_worker *wor
     }
 
     run->grants++;
+    worker->grant = *reply;
+    if (reply->slot) workload_slot_name(worker->acquire.lock, reply->slot, worker->lock);
     worker->last_grant_ns = reply->done_ns;
-    worker->hold = (struct history_event){.type = HISTORY_HOLD,
-                                          .worker = worker->name,
-                                          .lock = worker->lock,
-                                          .token = (uint64_t)reply->token,
-                                          .start = reply->done_ns,
-                                          .requested = worker->requested_ns};
+    worker->hold =
+        (struct history_event){.type = HISTORY_HOLD,
+                               .worker = worker->name,
+                               .lock = worker->lock,
+                               .token = (uint64_t)reply->token,
+                               .start = reply->done_ns,
+                               .requested = worker->requested_ns,
+                               .shared = worker->acquire.shared,
+                               .semaphore = worker->acquire.slots ? worker->acquire.lock : NULL,
+                               .slots = worker->acquire.slots};
     if (fixture_bug_enabled("old-token"))
         worker->hold.token = (UINT64_C(1) << 53) - worker->hold.token;
 
@@ -418,6 +435,22 @@ static void run_workload(struct torture_run *run) {
     }
 }
 
+static bool all_workers_idle(const struct torture_run *run) {
+    for (int i = 0; i < run->n_workers; i++)
+        if (run->workers[i].state != IDLE) return false;
+    return true;
+}
+
+/* Deadlocked workers never become idle, so their locks count as leaked too. */
+static void check_for_leaks(struct torture_run *run) {
+    int64_t end = clock_now_ns() + 60 * NS_PER_S;
+    run->draining = true;
+
+    for (int64_t now; !all_workers_idle(run) && (now = clock_now_ns()) < end && !lab_interrupted;)
+        receive_replies(run, min_i64(run_due_events(run, now), now + 200 * NS_PER_MS));
+    run->leaked = workload_count_leaks(run);
+}
+
 /* --- set up and tear down --- */
 
 /* Network faults affect half of the clients. */
@@ -523,6 +556,7 @@ static int run_torture(const void *data) {
     int code = set_up(&run);
     if (code == LAB_OK) run_workload(&run);
     if (run.cluster.prefix) cluster_count_failovers(&run.cluster);
+    if (code == LAB_OK) check_for_leaks(&run);
     tear_down(&run);
     if (run.save && fclose(run.save))
         code = lab_error("cannot write %s: %s", options->save, strerror(errno));
@@ -543,6 +577,15 @@ static int check_bank_options(struct torture_options *options, const char *guard
     if (options->target->servers == 0)
         return lab_error("the bank workload needs a network backend: a file lock cannot expire");
     return LAB_OK;
+}
+
+static int parse_workload(const char *name, enum workload *ret) {
+    for (enum workload workload = 0; workload < WORKLOADS; workload++) {
+        if (strcmp(name, workload_names[workload]) != 0) continue;
+        *ret = workload;
+        return LAB_OK;
+    }
+    return lab_error("--workload must be locks, slots, readers, sets or bank, not %s", name);
 }
 
 static int parse_options(int argc, char **argv, struct torture_options *options) {
@@ -598,9 +641,7 @@ static int parse_options(int argc, char **argv, struct torture_options *options)
             guard = optarg;
             break;
         case WORKLOAD:
-            options->bank = strcmp(optarg, "bank") == 0;
-            if (!options->bank && strcmp(optarg, "locks") != 0)
-                return lab_error("--workload must be locks or bank, not %s", optarg);
+            if (parse_workload(optarg, &options->workload)) return LAB_FAILED;
             break;
         case SAVE:
             options->save = optarg;
@@ -618,7 +659,10 @@ static int parse_options(int argc, char **argv, struct torture_options *options)
         return lab_error("torture requires --backend\n%s", help);
     if (options->rtt_ns && !options->target->servers)
         return lab_error("--rtt needs a network backend");
-    if (options->bank) return check_bank_options(options, guard ? guard : "table");
+    if (options->workload == WORKLOAD_READERS && strcmp(options->target->name, "redlock") == 0)
+        return lab_error("the redlock backend has no shared mode; use another backend for readers");
+    if (options->workload == WORKLOAD_BANK)
+        return check_bank_options(options, guard ? guard : "table");
 
     options->guard_on_service = guard && strcmp(guard, "service") == 0;
     if (options->guard_on_service && options->target->cluster_prefix)
@@ -633,5 +677,5 @@ int lab_torture(int argc, char **argv) {
         .minutes = 1, .callers = 1, .seed = clock_wall_us() % 1000000};
     int code = parse_options(argc, argv, &options);
     if (code || options.schedule) return code ? code : print_schedule(&options);
-    return sandbox_run(options.bank ? bank_run : run_torture, &options, true);
+    return sandbox_run(options.workload == WORKLOAD_BANK ? bank_run : run_torture, &options, true);
 }

@@ -26,3 +26,16 @@ torture() {
     [ "$TORTURE_BACKEND" != file ] || rtt=0
     torture --rtt $rtt --callers 16
 }
+
+@test "torture finds no excess holder and no leaked slot in a semaphore" {
+    torture --workload slots --callers 4 --minutes 1
+}
+
+@test "torture finds no reader beside a writer" {
+    [ "$TORTURE_BACKEND" != redlock ] || skip "Redlock has no shared mode"
+    torture --workload readers --callers 4 --minutes 1
+}
+
+@test "torture finds no deadlock among sets of names" {
+    torture --workload sets --callers 4 --minutes 1
+}

@@ -516,6 +516,30 @@ static void test_rejects_malformed_lines(void **state) {
 }
 
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
+static void add_slot_hold(const char *slot, int slots, int64_t start, int64_t end) {
+    history_add(history, &(struct history_event){.type = HISTORY_HOLD,
+                                                 .worker = slot,
+                                                 .lock = slot,
+                                                 .start = start,
+                                                 .end = end,
+                                                 .requested = HISTORY_NEVER,
+                                                 .semaphore = "s",
+                                                 .slots = slots});
+}
+
+static void test_detects_more_holders_than_slots(void **state) {
+    (void)state;
+    add_slot_hold("s", 2, 0, 100);
+    add_slot_hold("s#2", 2, 10, 20);
+    add_slot_hold("s#3", 3, 15, 30);
+    add_slot_hold("s#2", 2, 20, 50);
+    expect(HISTORY_OVER_LIMIT, 0);
+    assert_int_equal(result.holders_max, 3);
+
+    add_slot_hold("s#3", 2, 40, 60);
+    expect(HISTORY_OVER_LIMIT, 1);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         TEST(test_valid_history_has_no_violations),
@@ -543,6 +567,7 @@ int main(void) {
         TEST(test_detects_unfair_grant_counts),
         TEST(test_detects_waits_over_the_limit),
         TEST(test_simultaneous_events_are_not_violations),
+        TEST(test_detects_more_holders_than_slots),
         TEST(test_clear_removes_all_events),
         TEST(test_finds_violation_in_random_histories),
         TEST(test_formats_events_as_json_lines),
