@@ -1,4 +1,5 @@
-/* Checks that a released or moved-from pawl::lock reports that it is not held. */
+/* Checks that a released or moved-from pawl::lock reports that it is not held, and that the options
+ * take effect. */
 #include <iostream>
 #include <pawl.hpp>
 
@@ -22,7 +23,25 @@ static void expect_not_held(pawl::lock &lock, const std::string &state) {
     lock.release(); /* A second release has no effect. */
 }
 
+static void check_options() {
+    pawl::client client("mem:options");
+    pawl::lock first(client, "pool", pawl::options().slots(2));
+    pawl::lock second(client, "pool", pawl::options().slots(2));
+    expect(first.slot() + second.slot() == 3, "two holders get different slots");
+
+    pawl::lock set(client, "b", pawl::options().shared().also("a"));
+    pawl::lock reader(client, "a", pawl::options().shared().wait_ms(0));
+    expect(set.name_count() == 2 && set.name(1) == "a" && set.token(1) > 0, "a set has its names");
+
+    pawl::lock fixed(client, "fixed", pawl::options().fixed().ttl_ms(60000));
+    fixed.extend(120000);
+    fixed.release_after(60000);
+    expect_not_held(fixed, "released with a delay");
+}
+
 int main() {
+    check_options();
+
     pawl::client client("mem:after-release");
     pawl::lock first(client, "n");
     const int64_t token = first.token();
