@@ -167,6 +167,31 @@ static void test_renew_does_not_recreate_released_lock(void **state) {
     assert_true(contender_release(suite, rival));
 }
 
+/* The short renewal stands for a delayed request that arrives after a longer extension. */
+static void check_fixed_lease_is_not_shortened(struct suite *suite, const char *name, bool shared) {
+    struct contender *holder = contender_new(suite, name);
+    holder->request.fixed = true;
+    holder->request.shared = shared;
+    assert_true(contender_acquire(suite, holder, false));
+
+    struct backend_lease *lease = &holder->lease;
+    enum op_result result = OP_INDETERMINATE;
+    int64_t remaining_ms;
+    lease->ttl_ms = 100;
+    blocking_renew(suite->backend, &holder->conn, &lease, 1, test_deadline(), &result,
+                   &remaining_ms, NULL);
+    assert_int_equal(result, OP_OK);
+
+    suite->fixture->advance_ms(2 * lease->ttl_ms);
+    assert_true(contender_verify(suite, holder));
+}
+
+static void test_renew_does_not_shorten_a_fixed_lease(void **state) {
+    struct suite *suite = *state;
+    check_fixed_lease_is_not_shortened(suite, "exclusive", false);
+    if (suite->backend->caps.shared) check_fixed_lease_is_not_shortened(suite, "shared", true);
+}
+
 static void test_batch_renew_reports_each_result(void **state) {
     struct suite *suite = *state;
     struct contender *first = contender_new(suite, "each-a");
@@ -349,6 +374,7 @@ const struct contract_case basic_cases[] = {
     CASE(test_old_grant_cannot_affect_new_holder, OWNERS),
     CASE(test_verify_confirms_held_lock, ALWAYS),
     CASE(test_renew_does_not_recreate_released_lock, LEASE_PER_LOCK),
+    CASE(test_renew_does_not_shorten_a_fixed_lease, LEASE_PER_LOCK),
     CASE(test_batch_renew_reports_each_result, LEASE_PER_LOCK),
     CASE(test_batch_release_reports_each_result, OWNERS),
     CASE(test_cancel_removes_own_grant, OWNERS),

@@ -55,7 +55,7 @@ static void test_set_that_fails_holds_no_name(void **state) {
     for (int busy = 0; busy < 3; busy++) {
         pawl_lock *blocker = call_acquire(other, names[busy], AWAIT_MS);
         call_expect_acquire(client, names[0], set_options(3, 0), PAWL_EBUSY);
-        if (busy == 0) call_expect_acquire(client, names[0], set_options(3, 1000), PAWL_ETIMEOUT);
+        if (busy == 0) call_expect_acquire(client, names[0], set_options(3, 2000), PAWL_ETIMEOUT);
 
         call_await_entries(other, NULL, 1);
         call_release(blocker);

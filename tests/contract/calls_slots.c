@@ -43,7 +43,7 @@ static void test_slots_admit_exactly_their_number_of_holders(void **state) {
     }
     acquire_slot(client, 3, 0, PAWL_EBUSY);
     acquire_slot(other, 3, 0, PAWL_EBUSY);
-    acquire_slot(other, 3, 1000, PAWL_ETIMEOUT);
+    acquire_slot(other, 3, 2000, PAWL_ETIMEOUT);
 
     int64_t token = pawl_token(by_slot[2]);
     call_release(by_slot[2]);

@@ -122,6 +122,20 @@ static void acquire_async_and_release(pawl_client *client) {
     release(lock);
 }
 
+static void acquire_group_and_release(pawl_client *client, int slots, size_t n_names) {
+    static const char *const names[] = {"oom/group", "oom/also"};
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    pawl_error error = PAWL_ERROR_INIT;
+    pawl_lock *lock = NULL;
+    if (!client) return;
+
+    options.slots = slots;
+    options.fixed = 1;
+    int code = pawl_acquire_all(client, names, n_names, &options, &lock, &error);
+    expect_ok_or_oom(code, &error, "pawl_acquire_all");
+    release(lock);
+}
+
 static int count_entry(const pawl_entry *entry, void *data) {
     (void)entry;
     ++*(int *)data;
@@ -141,6 +155,8 @@ static void exercise_api(void) {
         expect_ok_or_oom(pawl_inspect(holder, NULL, 1000, count_entry, &entries, &error), &error,
                          "pawl_inspect");
     acquire_async_and_release(holder);
+    acquire_group_and_release(holder, 1, 2);
+    acquire_group_and_release(holder, 2, 1);
     if (held) pawl_lost_fd(held);
     release(held);
     acquire(rival, "oom/closed", PAWL_OK); /* pawl_close releases this lock. */

@@ -252,13 +252,6 @@ MUTANTS = {
         original="was_held) { `group_drop_part(&search->turnstile)`",
         replacement="(void)0",
     ),
-    "late_extension_shortens": Mutant(
-        invariant="SERVICE_AGREES",
-        bug="a delayed extension undoes a later one",
-        source="backends/mem/store.c",
-        original="`expires_ns > held->expires_ns`",
-        replacement="ttl_ms > 0",
-    ),
 }
 
 
