@@ -127,7 +127,9 @@ static void acquire_group_and_release(pawl_client *client, int slots, size_t n_n
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
     pawl_error error = PAWL_ERROR_INIT;
     pawl_lock *lock = NULL;
-    if (!client) return;
+
+    /* Concurrent releases need memory, so these locks could remain until their TTL. */
+    if (!client || keep_failing) return;
 
     options.slots = slots;
     options.fixed = 1;
