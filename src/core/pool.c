@@ -415,7 +415,10 @@ void pool_read_hangups(struct pool *pool) {
 static void handle_connect_failure(struct pool *pool, const struct conn *conn, int64_t now_ns) {
     bool timed_out = now_ns >= conn->connector.deadline.at_ns;
     if (timed_out && !conn->short_connect) rtt_record_timeout(&pool->rtt);
-    pool->routes.no_growth_until_ns = clock_after_ms(now_ns, NO_GROWTH_MS);
+
+    /* A request's short deadline is no sign that the server has run out of connections. */
+    if (!timed_out || !conn->short_connect)
+        pool->routes.no_growth_until_ns = clock_after_ms(now_ns, NO_GROWTH_MS);
 
     /* The short deadline of one request must not fail those that have more time. */
     int64_t until_ns = timed_out && conn->short_connect ? now_ns : INT64_MAX;
