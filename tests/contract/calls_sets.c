@@ -155,7 +155,7 @@ static void *acquire_random_sets(void *client) {
         for (size_t i = 0; i < n; i++)
             if (holders[*chosen[i] - 'a']++ > 0) return "a name has two holders";
 
-        usleep(100);
+        if (pawl_verify(set, AWAIT_MS, NULL)) return "the service does not confirm a set";
         for (size_t i = 0; i < n; i++)
             holders[*chosen[i] - 'a']--;
         pawl_release(set, 0, NULL);

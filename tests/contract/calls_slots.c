@@ -132,7 +132,7 @@ static void *contend(void *client) {
         if (holders[slot]++ > 0) return "a slot has two holders";
         if (atomic_exchange(&last_tokens[slot], pawl_token(lock)) >= pawl_token(lock))
             return "a token did not increase";
-        usleep(5000);
+        if (pawl_verify(lock, AWAIT_MS, NULL)) return "the service does not confirm a slot";
         holders[slot]--;
         pawl_release(lock, 0, NULL);
     }
