@@ -76,6 +76,7 @@ refused() {
     works SQLAlchemy "postgresql+psycopg://$db"
     works asyncpg "postgresql+asyncpg://$db?ssl=prefer&prepared_statement_cache_size=0"
     works Prisma "postgresql://$db?schema=public&connection_limit=5&pool_timeout=2"
+    works Supabase "postgres://$db?pgbouncer=true&connection_limit=1"
     works Rails "postgresql://$db?pool=5&encoding=unicode"
     works Symfony "postgresql://$db?serverVersion=16&charset=utf8"
     works GeoDjango "postgis://$db"
