@@ -166,6 +166,10 @@ static void open_conn(struct pool *pool, struct request *request, int64_t now_ns
 
     int64_t timeout_ns = rtt_connect_timeout_ns(&pool->rtt);
     int64_t deadline_ns = limit_deadline(request, timeout_ns, now_ns);
+
+    /* If each lock needs a connection, requests queue for connects and extend their deadlines. */
+    if (pool->service->caps.max_grants_per_conn == 1 && pool->progress_ns > 0)
+        deadline_ns = now_ns + timeout_ns;
     conn->short_connect = deadline_ns < now_ns + timeout_ns;
     conn_start_connect(conn, deadline_ns);
 }

@@ -131,7 +131,7 @@ static void test_concurrent_async_acquires_are_all_granted(void **state) {
 
     for (int i = 0; i < LOCKS; i++) {
         snprintf(name, sizeof name, "many/%d", i);
-        locks[i] = acquire_async(client, name, PAWL_FOREVER, 0, NULL);
+        locks[i] = acquire_async(client, name, 120000, 0, NULL);
     }
 
     for (int i = 0; i < LOCKS; i++)

@@ -10,7 +10,6 @@
 #define FILTER_SIZE 2048
 #define KEY_FILTER_SIZE 1000
 #define IS_PAUSED_SQL "(a.state = 'idle' AND a.state_change < now() - interval '5s') IS TRUE"
-#define MAX_FIELD_BYTES 32 /* of a value in the holder info */
 #define BREAK_POLL_MS 20
 #define BREAK_GRACE_MS 2000 /* lets the last poll finish, so that the error can name the holder */
 
@@ -23,42 +22,6 @@ enum {
     LIST_SINCE_MS
 };
 enum { BREAK_PREPARED_NAME = HOLDER_COLUMN_COUNT };
-
-/* --- holders --- */
-
-/* Skips a value that is empty or does not fit. */
-static void append_field(char info[HOLDER_INFO_SIZE], const char *key, const char *value) {
-    if (!*value) return;
-
-    char field[128];
-    snprintf(field, sizeof field, "%s%s=", *info ? "&" : "", key);
-    if (!url_escape(field, sizeof field, value, strnlen(value, MAX_FIELD_BYTES), "-_.")) return;
-    if (strlen(info) + strlen(field) < HOLDER_INFO_SIZE) strcat(info, field);
-}
-
-static bool is_pawl_session(const PGresult *result, int row) {
-    const char *application = PQgetvalue(result, row, HOLDER_APPLICATION);
-    return strncmp(application, APPLICATION_PREFIX, strlen(APPLICATION_PREFIX)) == 0;
-}
-
-void pg_admin_format_holder(const PGresult *result, int row, char ret[HOLDER_INFO_SIZE]) {
-    *ret = 0;
-    if (row >= PQntuples(result)) return;
-
-    const char *application = PQgetvalue(result, row, HOLDER_APPLICATION);
-    if (is_pawl_session(result, row)) {
-        snprintf(ret, HOLDER_INFO_SIZE, "%s", application + strlen(APPLICATION_PREFIX));
-        return;
-    }
-
-    const char *command = *application ? application : "a session";
-    if (PQgetisnull(result, row, HOLDER_PID)) command = "a prepared transaction";
-
-    append_field(ret, "host", PQgetvalue(result, row, HOLDER_ADDRESS));
-    append_field(ret, "user", PQgetvalue(result, row, HOLDER_USER));
-    append_field(ret, "command", command);
-    append_field(ret, "pid", PQgetvalue(result, row, HOLDER_PID));
-}
 
 /* --- listing --- */
 
@@ -135,10 +98,10 @@ static void report_rows(enum key_mode mode, const PGresult *result, const char *
         char key[48];
         char holder_info[HOLDER_INFO_SIZE];
         format_key(mode, result, row, key, sizeof key);
-        pg_admin_format_holder(result, row, holder_info);
+        pg_holder_format(result, row, holder_info);
 
         /* For pawl's waiters, the server knows only when the current slice began (wait.h). */
-        bool start_is_known = position > 0 && !is_pawl_session(result, row);
+        bool start_is_known = position > 0 && !pg_holder_is_pawl(result, row);
         struct lock_record record = {
             .name = name ? name : key,
             .holder_info = holder_info,
@@ -249,7 +212,7 @@ enum op_result pg_admin_break_lock(struct backend_conn *conn, const struct lock_
     enum op_result status = query_holders(conn, request->name, true, deadline, &holders, error);
     if (status != OP_OK) return status;
     if (PQntuples(holders) == 0) return OP_REJECTED;
-    pg_admin_format_holder(holders, 0, ret->holder);
+    pg_holder_format(holders, 0, ret->holder);
 
     /* A prepared transaction has no session to terminate. */
     for (int row = 0; row < PQntuples(holders); row++) {

@@ -6,12 +6,10 @@
 #include "backends/postgresql/postgresql.h"
 #include "os/clock.h"
 #include "os/random.h"
-#include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
-#include <unistd.h>
 
 #define POOLER_WAIT_MS 200      /* for replies that pawl can do without */
 #define POOLED_SELFTEST_MS 5000 /* a pool of one connection cannot run the test */
@@ -226,45 +224,6 @@ static enum op_result apply_settings(struct backend_conn *conn, struct deadline 
     return run_generated(conn, write_set_commands, settings, deadline, &result, error);
 }
 
-/* A pooler closes the server connection if its client disconnects during a query or a transaction.
- */
-static void prevent_session_reuse(struct backend_conn *conn) {
-    if (PQpipelineStatus(conn->pq) != PQ_PIPELINE_OFF) {
-        PQsendQueryParams(conn->pq, "BEGIN", 0, NULL, NULL, NULL, NULL, 0);
-        PQpipelineSync(conn->pq);
-        return;
-    }
-
-    PQconsumeInput(conn->pq);
-    for (PGresult *unread; !PQisBusy(conn->pq) && (unread = PQgetResult(conn->pq));)
-        PQclear(unread);
-    PQsendQuery(conn->pq, "BEGIN");
-}
-
-/* Cleans up for a session pooler that has no reset query. */
-static void restore_session(struct backend_conn *conn) {
-    if (!pg_held_is_empty(&conn->held) || pg_is_broken(conn) || !pg_pipeline_is_idle(conn)) {
-        prevent_session_reuse(conn);
-        return;
-    }
-
-    char *sql = NULL;
-    size_t length;
-    FILE *file = open_memstream(&sql, &length);
-    if (!file) return;
-
-    fputs("RESET pawl.admitted;", file);
-    for (int i = 0; i < STATEMENT_COUNT; i++)
-        if (conn->pipeline.prepared & 1u << i)
-            fprintf(file, "DEALLOCATE " STATEMENT_NAME_FORMAT ";", i);
-    fputs(conn->restore_sql, file);
-
-    AUTO_RESULT result = NULL;
-    struct deadline deadline = {clock_after_ms(clock_now_ns(), POOLER_WAIT_MS), -1};
-    if (fclose(file) == 0 && sql) pg_query_script(conn, sql, deadline, &result, NULL);
-    free(sql);
-}
-
 static enum op_result handshake_without_schema(struct backend_conn *conn, struct deadline deadline,
                                                pawl_error *error) {
     int pid = 0;
@@ -397,30 +356,4 @@ enum op_result pg_init(struct backend *backend, uint64_t floor, struct deadline 
     PQclear(result);
     pg_disconnect(conn, CLOSE_NORMAL);
     return status;
-}
-
-/* PQfinish sends a Terminate message, which would end a session that is still in use. */
-static void detach_socket(struct backend_conn *conn) {
-    int null_fd = open("/dev/null", O_RDWR | O_CLOEXEC);
-    if (null_fd < 0) return;
-
-    if (PQsocket(conn->pq) >= 0) dup2(null_fd, PQsocket(conn->pq));
-    close(null_fd);
-}
-
-void pg_disconnect(struct backend_conn *conn, enum close_mode mode) {
-    bool forked = mode == CLOSE_FORKED;
-    if (!forked && conn->restore_sql && PQstatus(conn->pq) == CONNECTION_OK) restore_session(conn);
-    if (forked || pg_session_keep_open(conn)) detach_socket(conn);
-    PQfinish(conn->pq);
-    pg_session_unref(conn->session);
-    if (!forked) pg_call_abort_all(conn);
-
-    pg_pipeline_detach_cancel(conn);
-    pg_wait_reset(conn);
-    pg_held_free(&conn->held);
-    PQclear(conn->blocking_query.result);
-    free(conn->local_settings);
-    free(conn->restore_sql);
-    free(conn);
 }

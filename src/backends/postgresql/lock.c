@@ -100,7 +100,7 @@ static void on_holder(struct backend_conn *conn, struct pg_query *query) {
     if (pg_query_repeat_if_aborted(conn, query)) return;
 
     conn->holder_lookups--;
-    pg_admin_format_holder(query->result, 0, state->call->busy.holder);
+    pg_holder_format(query->result, 0, state->call->busy.holder);
     pg_call_finish(conn, state, OP_REJECTED);
 }
 

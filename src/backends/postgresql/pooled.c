@@ -20,10 +20,10 @@ struct script {
     bool failed;
 };
 
-static bool script_open(struct script *script) {
+static FILE *script_open(struct script *script) {
     *script = (struct script){0};
     script->file = open_memstream(&script->text, &script->length);
-    return script->file != NULL;
+    return script->file;
 }
 
 /* Returns the allocated text, or NULL after a failure. */
@@ -37,15 +37,16 @@ static char *script_close(struct script *script) {
 /* Appends `sql` with literals in place of the parameters $1 to $n. */
 static void script_bind(struct script *script, PGconn *pq, const char *sql, int n,
                         const char *const values[]) {
+    FILE *file = script->file;
     for (; *sql; sql++) {
         int index = *sql == '$' ? sql[1] - '1' : -1;
         if (index < 0 || index >= n) {
-            fputc(*sql, script->file);
+            fputc(*sql, file);
             continue;
         }
 
         char *literal = PQescapeLiteral(pq, values[index], strlen(values[index]));
-        if (!literal || fputs(literal, script->file) < 0) script->failed = true;
+        if (!literal || fputs(literal, file) < 0) script->failed = true;
         PQfreemem(literal);
         sql++;
     }
@@ -54,11 +55,12 @@ static void script_bind(struct script *script, PGconn *pq, const char *sql, int 
 char *pg_pooled_wrap(const struct backend_conn *conn, const char *sql, int n,
                      const char *const values[]) {
     struct script script;
-    if (!script_open(&script)) return NULL;
+    FILE *file = script_open(&script);
+    if (!file) return NULL;
 
-    fputs(conn->local_settings, script.file);
+    fputs(conn->local_settings, file);
     script_bind(&script, conn->pq, sql, n, values);
-    fputs("; RESET pawl.admitted", script.file);
+    fputs("; RESET pawl.admitted", file);
     return script_close(&script);
 }
 
@@ -77,18 +79,18 @@ static char *build_acquire(const struct backend_conn *conn, const struct lock_re
                            const char *application) {
     const struct backend *backend = conn->backend;
     struct script script;
-    if (!script_open(&script)) return NULL;
+    FILE *file = script_open(&script);
+    if (!file) return NULL;
 
     /* The pooler may have switched to another server since the handshake. */
-    fprintf(script.file, "BEGIN; %s", conn->local_settings);
+    fprintf(file, "BEGIN; %s", conn->local_settings);
     if (backend->tokens)
-        fprintf(script.file, "SELECT pawl.admit(%" PRId64 "); RESET pawl.admitted;",
-                clock_wall_us());
+        fprintf(file, "SELECT pawl.admit(%" PRId64 "); RESET pawl.admitted;", clock_wall_us());
 
-    fputs("SELECT set_config('pawl.issued', concat(token), false) FROM (", script.file);
+    fputs("SELECT set_config('pawl.issued', concat(token), false) FROM (", file);
     append_with_key(&script, conn, request,
                     conn->sql[statement_for_mode(STATEMENT_TRY, request->shared)]);
-    fprintf(script.file, ") attempt (token); COMMIT AND CHAIN; %s", conn->local_settings);
+    fprintf(file, ") attempt (token); COMMIT AND CHAIN; %s", conn->local_settings);
 
     char take_over[1024];
     const char *suffix = request->shared ? "_shared" : "";
@@ -101,17 +103,18 @@ static char *build_acquire(const struct backend_conn *conn, const struct lock_re
              suffix, arguments, suffix, arguments, pg_key_packed_sql(backend->key_mode));
     append_with_key(&script, conn, request, take_over);
 
-    fprintf(script.file, "RESET pawl.issued; SET LOCAL application_name = '%s'", application);
+    fprintf(file, "RESET pawl.issued; SET LOCAL application_name = '%s'", application);
     return script_close(&script);
 }
 
 static char *build_find_holder_and_commit(const struct backend_conn *conn,
                                           const struct lock_request *request) {
     struct script script;
-    if (!script_open(&script)) return NULL;
+    FILE *file = script_open(&script);
+    if (!file) return NULL;
 
     append_with_key(&script, conn, request, conn->sql[STATEMENT_HOLDER]);
-    fputs("; COMMIT", script.file);
+    fputs("; COMMIT", file);
     return script_close(&script);
 }
 
@@ -148,7 +151,7 @@ static bool check_reply(struct backend_conn *conn, const struct pg_query *query,
 static void on_busy_commit(struct backend_conn *conn, struct pg_query *query) {
     struct pg_call *state = pg_call_of(query);
     if (check_reply(conn, query, false))
-        pg_admin_format_holder(query->result, 0, state->call->busy.holder);
+        pg_holder_format(query->result, 0, state->call->busy.holder);
 
     state->call->busy.retry_after_ms = POLL_MS;
     pg_call_finish(conn, state, OP_REJECTED);

@@ -112,7 +112,7 @@ enum op_result pg_connect_to_server(struct backend *backend, pg_handshake_fn *ha
 
 int pg_host_count(const struct backend *backend);
 
-/* --- conn.c --- */
+/* --- conn.c and disconnect.c --- */
 
 enum op_result pg_connect(struct backend *backend, struct deadline deadline,
                           struct backend_conn **ret, pawl_error *error);
@@ -172,8 +172,12 @@ enum op_result pg_admin_tokens(struct backend_conn *conn, bool advance, uint64_t
 enum op_result pg_doctor(struct backend_conn *conn, doctor_report_fn *callback, void *data,
                          struct deadline deadline, pawl_error *error);
 
+/* --- holder.c --- */
+
+bool pg_holder_is_pawl(const PGresult *result, int row);
+
 /* Converts a row with HOLDER_COLUMNS_SQL to holder info. Stores "" if there is no such row. */
-void pg_admin_format_holder(const PGresult *result, int row, char ret[HOLDER_INFO_SIZE]);
+void pg_holder_format(const PGresult *result, int row, char ret[HOLDER_INFO_SIZE]);
 
 /* --- results --- */
 

@@ -127,7 +127,7 @@ static void send_slice(struct backend_conn *conn, bool saw_reader) {
 
 static void on_holder(struct backend_conn *conn, struct pg_query *query) {
     const PGresult *holder = query->result;
-    pg_admin_format_holder(holder, 0, pg_call_of(query)->call->busy.holder);
+    pg_holder_format(holder, 0, pg_call_of(query)->call->busy.holder);
     send_slice(conn, PQntuples(holder) > 0 && result_bool(holder, 0, HOLDER_IS_READER));
 }
 

@@ -1,0 +1,73 @@
+/* Closes a connection, and leaves nothing behind in a pooled session. */
+#include "backends/postgresql/postgresql.h"
+#include "os/clock.h"
+#include <fcntl.h>
+#include <stdio.h>
+#include <unistd.h>
+
+#define RESTORE_WAIT_MS 200
+
+/* A pooler closes the server connection if its client disconnects during a query or a transaction.
+ */
+static void prevent_session_reuse(struct backend_conn *conn) {
+    if (PQpipelineStatus(conn->pq) != PQ_PIPELINE_OFF) {
+        PQsendQueryParams(conn->pq, "BEGIN", 0, NULL, NULL, NULL, NULL, 0);
+        PQpipelineSync(conn->pq);
+        return;
+    }
+
+    PQconsumeInput(conn->pq);
+    for (PGresult *unread; !PQisBusy(conn->pq) && (unread = PQgetResult(conn->pq));)
+        PQclear(unread);
+    PQsendQuery(conn->pq, "BEGIN");
+}
+
+/* Cleans up for a session pooler that has no reset query. */
+static void restore_session(struct backend_conn *conn) {
+    if (!pg_held_is_empty(&conn->held) || pg_is_broken(conn) || !pg_pipeline_is_idle(conn)) {
+        prevent_session_reuse(conn);
+        return;
+    }
+
+    char *sql = NULL;
+    size_t length;
+    FILE *file = open_memstream(&sql, &length);
+    if (!file) return;
+
+    fputs("RESET pawl.admitted;", file);
+    for (int i = 0; i < STATEMENT_COUNT; i++)
+        if (conn->pipeline.prepared & 1u << i)
+            fprintf(file, "DEALLOCATE " STATEMENT_NAME_FORMAT ";", i);
+    fputs(conn->restore_sql, file);
+
+    AUTO_RESULT result = NULL;
+    struct deadline deadline = {clock_after_ms(clock_now_ns(), RESTORE_WAIT_MS), -1};
+    if (fclose(file) == 0 && sql) pg_query_script(conn, sql, deadline, &result, NULL);
+    free(sql);
+}
+
+/* PQfinish sends a Terminate message, which would end a session that is still in use. */
+static void detach_socket(struct backend_conn *conn) {
+    int null_fd = open("/dev/null", O_RDWR | O_CLOEXEC);
+    if (null_fd < 0) return;
+
+    if (PQsocket(conn->pq) >= 0) dup2(null_fd, PQsocket(conn->pq));
+    close(null_fd);
+}
+
+void pg_disconnect(struct backend_conn *conn, enum close_mode mode) {
+    bool forked = mode == CLOSE_FORKED;
+    if (!forked && conn->restore_sql && PQstatus(conn->pq) == CONNECTION_OK) restore_session(conn);
+    if (forked || pg_session_keep_open(conn)) detach_socket(conn);
+    PQfinish(conn->pq);
+    pg_session_unref(conn->session);
+    if (!forked) pg_call_abort_all(conn);
+
+    pg_pipeline_detach_cancel(conn);
+    pg_wait_reset(conn);
+    pg_held_free(&conn->held);
+    PQclear(conn->blocking_query.result);
+    free(conn->local_settings);
+    free(conn->restore_sql);
+    free(conn);
+}
