@@ -401,6 +401,7 @@ void lock_extend(pawl_lock *lock) {
 
     /* If this thread was paused, a descriptor may have reported the previous deadline. */
     if (clock_now_ns() >= previous) mark_expired(lock);
+    if (lock_handle(lock) != lock) lock_wake(lock_handle(lock));
 }
 
 void lock_check_loss(pawl_lock *lock) {

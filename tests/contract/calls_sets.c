@@ -110,6 +110,18 @@ static void test_set_reacquires_a_name_that_it_lost_while_waiting(void **state) 
     pawl_close(other);
 }
 
+static void test_set_stays_held_beyond_its_ttl(void **state) {
+    pawl_options options = PAWL_OPTIONS_INIT;
+    options.ttl_ms = 4000;
+    pawl_client *client = call_open_with(*state, &options);
+    pawl_lock *set = call_expect_acquire(client, names[0], set_options(2, AWAIT_MS), PAWL_OK);
+
+    if (pawl_remaining_ms(set) != PAWL_FOREVER)
+        assert_false(call_readable(pawl_lost_fd(set), options.ttl_ms));
+    call_release(set);
+    pawl_close(client);
+}
+
 static void test_set_can_be_shared(void **state) {
     pawl_client *client = call_open(*state);
     pawl_client *other = call_open(*state);
@@ -278,6 +290,7 @@ const struct contract_case set_cases[] = {
     CASE(test_set_that_fails_holds_no_name, ALWAYS),
     CASE(test_set_is_lost_with_any_of_its_names, ALWAYS),
     CASE(test_set_reacquires_a_name_that_it_lost_while_waiting, BREAKABLE),
+    CASE(test_set_stays_held_beyond_its_ttl, SERVERS),
     CASE(test_set_can_be_shared, SHARED),
     CASE(test_set_exports_a_descriptor_per_name, DESCRIPTORS),
     CASE(test_sets_in_random_order_do_not_deadlock, ALWAYS),
