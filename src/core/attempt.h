@@ -28,15 +28,15 @@ struct attempt {
     int late_ms;         /* latency of the last late grant */
     uint8_t late_grants; /* grants that had expired when they arrived */
     uint8_t failures;    /* consecutive failed requests, up to MAX_ATTEMPTS */
-    bool is_try;
-    bool was_blocked;   /* another lock of this client held the name */
-    bool saw_busy;      /* the service has replied "busy" at least once */
-    bool last_failed;   /* the most recent request failed */
-    bool must_poll;     /* no connection is available for waiting */
-    bool needs_cleanup; /* the service may have a grant or queue entry for this attempt */
-    bool indeterminate; /* the outcome of some request is unknown */
+    bool is_try : 1;
+    bool was_blocked : 1;   /* another lock of this client held the name */
+    bool saw_busy : 1;      /* the service has replied "busy" at least once */
+    bool last_failed : 1;   /* the most recent request failed */
+    bool must_poll : 1;     /* no connection is available for waiting */
+    bool needs_cleanup : 1; /* the service may have a grant or queue entry for this attempt */
+    bool indeterminate : 1; /* the outcome of some request is unknown */
     /* The caller does not need to know who holds a busy lock. */
-    bool ignores_holder;
+    bool ignores_holder : 1;
 };
 
 enum attempt_failure {

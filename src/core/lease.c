@@ -5,7 +5,7 @@
 static struct lease *new_lease(struct leases *leases, int64_t ttl_ms,
                                const struct lock_grant *grant) {
     if (!heap_reserve(&leases->schedule, leases->n)) return NULL;
-    struct lease *lease = malloc(sizeof *lease);
+    struct lease *lease = malloc(grant ? sizeof *lease : sizeof(struct shared_lease));
     if (!lease) return NULL;
 
     *lease = (struct lease){.backend = {.ttl_ms = ttl_ms, .grant = grant}};
@@ -15,13 +15,14 @@ static struct lease *new_lease(struct leases *leases, int64_t ttl_ms,
 }
 
 static struct lease *find_or_create_shared(struct leases *leases, int64_t ttl_ms) {
-    list_for_each (lease, &leases->shared, link)
-        if (!lease->retired && lease->backend.ttl_ms == ttl_ms) return lease;
+    list_for_each (shared, &leases->shared, link)
+        if (!shared->lease.retired && shared->lease.backend.ttl_ms == ttl_ms) return &shared->lease;
 
     struct lease *lease = new_lease(leases, ttl_ms, NULL);
     if (!lease) return NULL;
 
-    list_prepend(&leases->shared, lease, link);
+    struct shared_lease *shared = container_of(lease, struct shared_lease, lease);
+    list_prepend(&leases->shared, shared, link);
     lease_ref(lease);
     return lease;
 }
@@ -111,12 +112,13 @@ void lease_end(struct leases *leases, struct lease *lease) {
     lease->state = LEASE_ENDED;
     if (!lease_is_shared(lease)) return;
 
-    list_remove(&leases->shared, lease, link);
+    struct shared_lease *shared = container_of(lease, struct shared_lease, lease);
+    list_remove(&leases->shared, shared, link);
     lease_unref(leases, lease);
 }
 
 void lease_free_all(struct leases *leases) {
-    list_for_each_safe (lease, &leases->shared, link)
-        lease_end(leases, lease);
+    list_for_each_safe (shared, &leases->shared, link)
+        lease_end(leases, &shared->lease);
     heap_free(&leases->schedule);
 }

@@ -24,7 +24,6 @@ struct lease {
     int64_t confirmed_ns;   /* the send time of the latest confirmed request */
     struct heap_node timer; /* set while the lease is alive */
     LIST_OF(lease_member) members;
-    LIST_LINK(lease) link;
     enum lease_state state;
     int refs;       /* members, requests, and the list of shared leases */
     bool preparing; /* a member is creating or checking this shared lease */
@@ -32,10 +31,16 @@ struct lease {
     bool retired;   /* accepts no new members, so that it eventually ends */
 };
 
+/* Only shared leases are in a list. The others are far more numerous. */
+struct shared_lease {
+    struct lease lease; /* must be first */
+    LIST_LINK(shared_lease) link;
+};
+
 struct leases {
     const struct service *service;
     struct heap schedule;
-    LIST_OF(lease) shared; /* those that have not ended */
+    LIST_OF(shared_lease) shared; /* those that have not ended */
     size_t n;
 };
 

@@ -84,15 +84,15 @@ struct pawl_lock {
     uint8_t acquire_code;
     uint8_t release_code;
     uint8_t lost_reason;
-    bool returned;          /* the application has received the handle */
-    bool acquire_is_async;  /* the result goes to the event queue */
-    bool release_is_async;  /* likewise */
-    bool waiting;           /* PAWL_EVENT_WAITING has been reported */
-    bool maybe_released;    /* a release request was indeterminate */
-    bool session_degraded;  /* PAWL_EVENT_DEGRADED has reported an overdue ping */
-    atomic_bool was_held;   /* any thread may read grant.token */
-    bool has_wait_slot;     /* counts towards caps.max_waiters */
-    const char *lost_cause; /* static or part of pin.conn; NULL unless the lock was lost */
+    bool returned : 1;         /* the application has received the handle */
+    bool acquire_is_async : 1; /* the result goes to the event queue */
+    bool release_is_async : 1; /* likewise */
+    bool waiting : 1;          /* PAWL_EVENT_WAITING has been reported */
+    bool maybe_released : 1;   /* a release request was indeterminate */
+    bool session_degraded : 1; /* PAWL_EVENT_DEGRADED has reported an overdue ping */
+    bool has_wait_slot : 1;    /* counts towards caps.max_waiters */
+    atomic_bool was_held;      /* any thread may read grant.token */
+    const char *lost_cause;    /* static or part of pin.conn; NULL unless the lock was lost */
 
     /* INT64_MIN unless the lock is held. A thread that sees the deadline pass also stores that. */
     _Atomic int64_t valid_until_ns;

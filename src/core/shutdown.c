@@ -67,8 +67,8 @@ void shutdown_run(struct task *task) {
         if (keep_waiting(client, client->n_active, RELEASE_LIMIT_MS)) return;
         list_for_each (lock, &client->locks, link)
             release_abort(lock);
-        list_for_each_safe (lease, &client->leases.shared, link)
-            renew_revoke(client, lease);
+        list_for_each_safe (shared, &client->leases.shared, link)
+            renew_revoke(client, &shared->lease);
 
         int64_t elapsed_ms = (clock_now_ns() - client->shutdown.phase_started_ns) / NS_PER_MS;
         if (client->shutdown.revocation_frees_locks)
