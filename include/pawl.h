@@ -24,7 +24,7 @@
  * unref functions instead. Those are safe in any order while the caller owns a reference.
  *
  * Side effects: The library prints nothing, installs no signal handlers and reads no environment
- * variables. libpq, OpenSSL and the resolver do read their own variables. */
+ * variables. libpq, OpenSSL, tzset(3) and the resolver do read their own variables. */
 #ifndef PAWL_H
 #define PAWL_H
 #include <stddef.h>

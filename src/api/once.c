@@ -114,6 +114,8 @@ static int open_guard(const struct once *once, int64_t deadline_ns, pawl_guard *
 
     pawl_guard_options options = PAWL_GUARD_OPTIONS_INIT;
     options.wait_ms = max_i64((deadline_ns - clock_now_ns()) / NS_PER_MS, 1);
+    options.password = client->options.password;
+    options.password_data = client->options.password_data;
     int code = pawl_guard_open(text, &options, ret, error);
 
     explicit_bzero(text, size);
@@ -138,7 +140,7 @@ static int refuse_record(const struct once *once, const char *problem, pawl_erro
     const char *directory = once->location.directory;
     return error_set(error, PAWL_EUNSAFE, NULL,
                      "%s; to clear the record, run this under the lock: pawl guard put --lock '%s' "
-                     "%s%s '%s' </dev/null",
+                     "--token $PAWL_TOKEN %s%s '%s' </dev/null",
                      problem, once->location.name, *directory ? "dir:" : "URL", directory,
                      once->resource);
 }

@@ -19,6 +19,7 @@ unit_tests = {
   'metrics': {'dependencies': internal_dep},
   'registry': {'dependencies': internal_dep},
   'percent': {},
+  'period': {},
   'process': {},
   'random': {},
   'resolve': {'link_args': ['-Wl,--wrap=getaddrinfo', '-Wl,--wrap=freeaddrinfo']},

@@ -329,7 +329,7 @@ static int file_locate_record(const struct lock_grant *grant, struct record_loca
         return directory_errno(NULL, held->file.path, "resolve", error);
 
     char *slash = strrchr(location->directory, '/');
-    snprintf(location->name, sizeof location->name, ".%s", slash);
+    snprintf(location->name, sizeof location->name, "%s", slash + 1);
     slash[slash == location->directory ? 1 : 0] = 0;
     return PAWL_OK;
 }
