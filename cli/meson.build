@@ -26,6 +26,7 @@ cli_supervisor = files(
   'supervisor/deadlines.c',
   'supervisor/events.c',
   'supervisor/frontend.c',
+  'supervisor/grant.c',
   'supervisor/metrics.c',
   'supervisor/nested.c',
   'supervisor/process_tree.c',

@@ -36,7 +36,7 @@ _pawl_takes_value() {
     case $1 in
     -u | --url | --log | --for | --on-lost | --rule | --receipt | --metrics-dir | -t | --ttl | -w | --wait | --timeout | -E | \
         --conflict-exit-code | --label | --grace | --hold-at-least | --max-hold | --every | --seal | --to | --floor | --lock | \
-        --token | --by | --seq | --why | --rounds | --resource | --grant | --revoke) return 0 ;;
+        --token | --by | --seq | --why | --rounds | --resource | --grant | --revoke | --slots | --also | --once-per) return 0 ;;
     esac
     return 1
 }
@@ -51,6 +51,7 @@ _pawl_value() {
         *) _pawl_offer "file: redis:// rediss:// redis+unix:// redis+sentinel:// redlock:// redlocks:// postgresql:// etcd:// etcds:// mem:" ;;
         esac
         ;;
+    --also) _pawl_locks "${url[@]}" ;;
     --log) _pawl_offer "text json" ;;
     --for) _pawl_offer "efficiency correctness" ;;
     --on-lost) _pawl_offer "term kill" ;;
@@ -107,14 +108,14 @@ _pawl() {
     fi
     local general="-v --verbose -q --quiet --log -h --help" service="-u --url"
     local lock="-t --ttl --label --for" wait="-w --wait --timeout"
-    local acquire="-n --nb --nonblock --nonblocking --nowait $wait -s --shared -x -e --exclusive -E --conflict-exit-code --max-hold"
+    local acquire="-n --nb --nonblock --nonblocking --nowait $wait -s --shared -x -e --exclusive -E --conflict-exit-code --max-hold --slots --also"
     case $subcommand in
-    run) options="$general $service $lock --json $acquire -o --close --grace --on-lost --hold-at-least --repeat --receipt --metrics-dir --seal" ;;
+    run) options="$general $service $lock --json $acquire -o --close --grace --on-lost --hold-at-least --repeat --receipt --metrics-dir --seal --once-per" ;;
     hold) options="$general $service $lock --json $acquire -d --detach --metrics-dir" ;;
     release | version) options="$general --json" ;;
-    who | ls) options="$general $service --json $wait" ;;
+    who | ls) options="$general $service --json $wait --slots" ;;
     doctor) options="$general $service $lock --json --guarantees --acl --seal $wait" ;;
-    watch) options="$general $service --json $wait --every" ;;
+    watch) options="$general $service --json $wait --every --slots" ;;
     break) options="$general $service --json $wait --now --label" ;;
     init) options="$general $service $wait --print --floor" ;;
     token)

@@ -52,6 +52,9 @@ complete -c pawl -n '__pawl_using run hold' -s s -l shared -d 'share the lock'
 complete -c pawl -n '__pawl_using run hold' -s x -s e -l exclusive -d 'acquire an exclusive lock'
 complete -c pawl -n '__pawl_using run hold' -s E -l conflict-exit-code -x -d 'exit code instead of 123 and 124'
 complete -c pawl -n '__pawl_using run hold' -l max-hold -x -d 'hold at most this long'
+complete -c pawl -n '__pawl_using run hold who ls watch' -l slots -x -d 'number of slots of the semaphore'
+complete -c pawl -n '__pawl_using run hold' -l also -x -a '(__pawl_locks)' -d 'hold this lock too'
+complete -c pawl -n '__pawl_using run' -l once-per -x -d 'run only once in each period'
 complete -c pawl -n '__pawl_using hold' -s d -l detach -d 'hold the lock in the background'
 complete -c pawl -n '__pawl_using run hold who watch break' -a '(__pawl_locks)' -d lock
 

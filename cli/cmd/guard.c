@@ -2,6 +2,7 @@
 #include "cli/cmd/guard.h"
 #include "base/token.h"
 #include "cli/cmd/commands.h"
+#include "cli/common/lock_name.h"
 #include "cli/common/suggestion.h"
 #include "os/fs.h"
 #include <errno.h>
@@ -65,17 +66,28 @@ static bool is_same_lock(const char *given, const char *held) {
     return fs_is_path(given) && fs_resolve(given, resolved) && strcmp(resolved, held) == 0;
 }
 
+/* Selects the variables of `lock` if it is a name of --also, and otherwise those of NAME. */
+static struct lock_variables find_variables(const char *lock) {
+    for (int i = 1; lock && i < PAWL_MAX_NAMES; i++) {
+        struct lock_variables variables = lock_name_variables(i);
+        const char *held = getenv(variables.name);
+        if (held && is_same_lock(lock, held)) return variables;
+    }
+    return lock_name_variables(0);
+}
+
 /* Combines the options with the environment of `pawl run`. Returns 0 or an exit code. */
 static int build_write(const struct write_command *command, const char *resource,
                        pawl_guard_write *ret) {
-    const char *name = getenv("PAWL_NAME");
+    struct lock_variables variables = find_variables(command->lock);
+    const char *name = getenv(variables.name);
     const char *token = command->token;
     const char *service = NULL;
 
     /* PAWL_TOKEN belongs to the lock PAWL_NAME and must not be used for another lock. */
     bool other_lock = command->lock && name && !is_same_lock(command->lock, name);
     if (!token && !other_lock) {
-        token = getenv("PAWL_TOKEN");
+        token = getenv(variables.token);
         service = getenv("PAWL_SERVICE");
     }
 

@@ -36,6 +36,8 @@ static const char usage[] =
     "  -w, --wait DUR         wait at most this long; default: no limit\n"
     "  -s, --shared           acquire a shared lock\n"
     "  -x, --exclusive        acquire an exclusive lock (default)\n"
+    "      --slots N          allow N holders at once\n"
+    "      --also NAME        hold this lock too; repeatable\n"
     "  -E N                   exit with N instead of 123 (busy) and 124 (timed out)\n"
     "  -t, --ttl 15s          how long the lock outlives a dead holder (not for file:)\n"
     "      --max-hold DUR     treat the lock as lost after this long\n"
@@ -52,6 +54,7 @@ enum { INPUT_DELAY_MS = 2000, MAX_RELEASE_TIMEOUT_MS = 5000, CANCEL_TIMEOUT_MS =
 
 struct hold {
     struct common_options common;
+    struct run_options options; /* for the functions that `pawl run` uses too */
     pawl_acquire_options acquire;
     int conflict_code; /* -E, or -1 */
     const char *name;
@@ -108,6 +111,7 @@ static json_t *event_to_json(struct hold *hold, const char *event, int code, con
                             remaining_ms == PAWL_FOREVER ? json_null()
                                                          : json_integer(remaining_ms));
         json_object_set_new(object, "shared", json_boolean(hold->acquire.shared));
+        grant_add_to_json(&hold->options, &hold->run_result, object);
     }
 
     bool released = strcmp(event, "released") == 0;
@@ -119,26 +123,28 @@ static json_t *event_to_json(struct hold *hold, const char *event, int code, con
     return object;
 }
 
+static void print_event(struct hold *hold, const char *event, const char *line) {
+    /* After "held" the caller is doing its work and may have stopped reading. A failed write must
+     * not release the lock then; the exit status still reports a loss. */
+    if (hold->token && strcmp(event, "held") != 0) {
+        if (dprintf(STDOUT_FILENO, "%s\n", line) < 0 && errno != EPIPE)
+            log_warning(hold->name, "cannot write the event '%s' to stdout: %s", event,
+                        strerror(errno));
+        return;
+    }
+
+    puts(line);
+    hold->output_failed = !flush_stdout(hold->name);
+}
+
 /* Saves an event for `pawl release`, and prints it unless the hold is detached. */
 static void emit_event(struct hold *hold, const char *event, int code, const char *text) {
     char *line = jsonl_encode(event_to_json(hold, event, code, text));
     if (!line) return;
 
     snprintf(hold->result.json, sizeof hold->result.json, "%s", line);
+    if (!hold->detach) print_event(hold, event, line);
     free(line);
-    if (hold->detach) return;
-
-    /* After "held" the caller is doing its work and may have stopped reading. A failed write must
-     * not release the lock then; the exit status still reports a loss. */
-    if (hold->token && strcmp(event, "held") != 0) {
-        if (dprintf(STDOUT_FILENO, "%s\n", hold->result.json) < 0 && errno != EPIPE)
-            log_warning(hold->name, "cannot write the event '%s' to stdout: %s", event,
-                        strerror(errno));
-        return;
-    }
-
-    puts(hold->result.json);
-    hold->output_failed = !flush_stdout(hold->name);
 }
 
 /* Ends the loop, and saves the exit code and message for `pawl release`. */
@@ -182,15 +188,17 @@ static int handle_grant(struct hold *hold) {
     hold->token = pawl_token(hold->lock);
     hold->held_since_ns = clock_now_ns();
     hold->run_result.outcome = OUTCOME_RAN;
-    hold->run_result.token = hold->token;
+    grant_record(&hold->options, hold->lock, &hold->run_result);
     hold->run_result.waited_ms = (hold->held_since_ns - hold->start_ns) / NS_PER_MS;
     hold->input_from_ns = 0;
 
     emit_event(hold, "held", 0, NULL);
     if (!hold->detach) return 0;
     if (hold->common.json) {
-        print_json_line(json_pack("{s:s, s:o, s:o}", "handle", hold->handle, "name",
-                                  jsonl_string(hold->name), "token", jsonl_token(hold->token)));
+        json_t *object = json_pack("{s:s, s:o, s:o}", "handle", hold->handle, "name",
+                                   jsonl_string(hold->name), "token", jsonl_token(hold->token));
+        grant_add_to_json(&hold->options, &hold->run_result, object);
+        print_json_line(object);
     } else {
         puts(hold->handle);
     }
@@ -460,14 +468,16 @@ int cmd_hold(int argc, char **argv) {
                         .parent_fd = -1,
                         .listen_fd = -1,
                         .release_fd = -1};
-    bool nonblock = false, shared = false;
+    bool nonblock = false;
     const char *metrics_dir = NULL;
     const struct option_spec specs[] = {
         {"d detach", OPT_ON, &hold.detach},
         {"n nb nonblock nonblocking nowait", OPT_ON, &nonblock},
         {"w wait timeout", OPT_DURATION, &hold.acquire.wait_ms},
-        {"s shared", OPT_ON, &shared},
-        {"x e exclusive", OPT_OFF, &shared},
+        {"s shared", OPT_ON, &hold.options.shared},
+        {"x e exclusive", OPT_OFF, &hold.options.shared},
+        {"slots", OPT_NUMBER, &hold.options.slots, 1, PAWL_MAX_SLOTS},
+        {"also", OPT_LIST, &hold.options.also},
         {"max-hold", OPT_DURATION, &hold.acquire.max_hold_ms, 100},
         {"metrics-dir", OPT_TEXT, &metrics_dir},
         {"E conflict-exit-code", OPT_EXIT_CODE, &hold.conflict_code},
@@ -486,16 +496,18 @@ int cmd_hold(int argc, char **argv) {
 
     hold.name = argv[1];
     hold.input_fd = caller_controls_input() ? STDIN_FILENO : -1;
-    hold.acquire.shared = shared;
+    grant_set_acquire_options(&hold.options, &hold.acquire);
     if (nonblock) hold.acquire.wait_ms = 0;
 
-    struct run_options run_options = {
-        .common = hold.common, .name = hold.name, .shared = shared, .metrics_dir = metrics_dir};
-    code = nested_check(&run_options);
+    hold.options.common = hold.common;
+    hold.options.name = hold.name;
+    hold.options.metrics_dir = metrics_dir;
+    code = grant_check_options(&hold.options, "hold");
+    if (!code) code = nested_check(&hold.options);
     if (code) return code;
 
     /* The path must be absolute, because a detached hold may change its directory. */
-    metrics_check_dir(&run_options);
-    if (run_options.metrics_dir && !realpath(metrics_dir, hold.metrics_dir)) *hold.metrics_dir = 0;
+    metrics_check_dir(&hold.options);
+    if (hold.options.metrics_dir && !realpath(metrics_dir, hold.metrics_dir)) *hold.metrics_dir = 0;
     return hold.detach ? run_detached(&hold) : run_hold(&hold);
 }

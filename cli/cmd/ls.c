@@ -15,6 +15,7 @@ static const char usage[] =
     "Lists all locks that have a holder or a waiter, sorted by name. The columns are\n"
     "NAME TOKEN HELD-BY FOR LEFT WAITING. Unknown values are shown as -, and spaces as %20.\n"
     "\n"
+    "      --slots N     list each semaphore of up to N slots as one lock\n"
     "      --json        print one JSON object per lock\n"
     "  -w, --wait 5s     how long to wait for the service to reply\n"
     "  -u, --url URL   -v   -q   --log text|json\n"
@@ -150,9 +151,12 @@ static void print_json(const struct listing *listing, const struct common_option
 }
 
 int cmd_ls(int argc, char **argv) {
-    static const struct subcommand subcommand = {
+    int64_t slots = 0;
+    const struct option_spec options[] = {{"slots", OPT_NUMBER, &slots, 1, PAWL_MAX_SLOTS}, {NULL}};
+    const struct subcommand subcommand = {
         .name = "ls",
         .usage = usage,
+        .options = options,
         .common = COMMON_URL | COMMON_JSON,
         .default_timeout_ms = DEFAULT_TIMEOUT_MS,
         .interleaved = true,
@@ -161,7 +165,7 @@ int cmd_ls(int argc, char **argv) {
     int code = parse_options(&subcommand, argc, argv, &common, NULL);
     if (code != PARSE_CONTINUE) return code;
 
-    struct listing listing = {0};
+    struct listing listing = {.slots = (int)slots};
     code = listing_open_and_fetch(&common, NULL, &listing);
     if (!code && common.json)
         print_json(&listing, &common);

@@ -21,6 +21,9 @@ static const char usage[] =
     "  -w, --wait DUR            wait at most this long (also --timeout); default: no limit\n"
     "  -s, --shared              acquire a shared lock\n"
     "  -x, -e, --exclusive       acquire an exclusive lock (default)\n"
+    "      --slots N             allow N holders at once; CMD gets PAWL_SLOT, from 1 to N\n"
+    "      --also NAME           hold this lock too; CMD gets PAWL_TOKEN_2 and so on; repeatable\n"
+    "      --once-per DUR        exit with 0 if CMD has already succeeded in this period\n"
     "  -E, --conflict-exit-code N  exit with N instead of 123 (busy) and 124 (timed out)\n"
     "  -o, --close               accepted as in flock; CMD never inherits the lock\n"
     "  -t, --ttl 15s             how long the lock outlives a dead holder (not for file:)\n"
@@ -60,10 +63,6 @@ static int apply_raw_options(struct run_options *options, const struct raw_optio
         return log_error(EXIT_FAILED, NULL,
                          "run: --unlock is not supported: unlike flock, pawl does not lock "
                          "descriptors; use pawl hold -d and pawl release");
-    if (options->shared && options->seals.count)
-        return log_error(EXIT_FAILED, NULL,
-                         "run: --seal needs an exclusive lock, because shared holders would fence "
-                         "each other out; omit --shared or --seal");
 
     if (raw->no_wait) options->wait_ms = 0;
     if (raw->on_lost && strcmp(raw->on_lost, "kill") == 0)
@@ -115,6 +114,9 @@ static int parse_arguments(int argc, char **argv, struct run_options *options) {
         {"n nb nonblock nonblocking nowait", OPT_ON, &raw.no_wait, 0, 0},
         {"s shared", OPT_ON, &options->shared, 0, 0},
         {"x e exclusive", OPT_OFF, &options->shared, 0, 0},
+        {"slots", OPT_NUMBER, &options->slots, 1, PAWL_MAX_SLOTS},
+        {"also", OPT_LIST, &options->also, 0, 0},
+        {"once-per", OPT_DURATION, &options->period_ms, 1000, 0},
         {"o close", OPT_ON, &raw.close, 0, 0},
         {"F no-fork", OPT_ON, &raw.no_fork, 0, 0},
         {"unlock", OPT_ON, &raw.unlock, 0, 0},
@@ -141,6 +143,7 @@ static int parse_arguments(int argc, char **argv, struct run_options *options) {
     if (code != PARSE_CONTINUE) return code;
 
     code = apply_raw_options(options, &raw);
+    if (!code) code = grant_check_options(options, "run");
     if (!code) code = parse_command(options, n, argv + 1);
     return code ? code : PARSE_CONTINUE;
 }
@@ -158,6 +161,18 @@ static int reject_mem_url(const struct run_options *options) {
                      "cannot use mem: (from %s), because its locks do not exclude other processes; "
                      "use file: or a lock service",
                      options->common.url_source);
+}
+
+/* A seal binds its resource to a lock permanently, so that lock must not be guessed. */
+static int check_seal_of_set(const struct run_options *options, const struct seal *seal) {
+    char buffer[PATH_MAX];
+    for (int i = 0; i < grant_count_names(options); i++)
+        if (seal_applies_to(seal, grant_name(options, 0, i, buffer))) return 0;
+
+    return log_error(EXIT_FAILED, options->name,
+                     "with --also, the resource of --seal must be one of the lock names; omit "
+                     "#RESOURCE to seal all names, or start the command with "
+                     "pawl guard seal --lock NAME GUARD RESOURCE");
 }
 
 /* Records a run that failed validation. The error has already been logged. */
@@ -195,6 +210,7 @@ int cmd_run(int argc, char **argv) {
         char path[PATH_MAX];
         const char *name = lock_name_canonical(&run.options.common, run.options.name, path);
         code = seal_open(run.options.seals.values[i], name, run.options.common.url, &run.seals[i]);
+        if (!code && run.options.also.count) code = check_seal_of_set(&run.options, run.seals[i]);
     }
 
     if (code)

@@ -19,6 +19,7 @@ static const char usage[] =
     "If the service is unreachable, watch reports the state as unknown and continues.\n"
     "\n"
     "      --every 500ms polling interval\n"
+    "      --slots N     show NAME as a semaphore with N slots\n"
     "      --json        like pawl who --json, plus the time; held is null if it is unknown\n"
     "  -w, --wait 5s     how long to wait for each reply\n"
     "  -u, --url URL   -v   -q   --log text|json\n"
@@ -45,6 +46,7 @@ static void describe_entry(FILE *out, const pawl_entry *entry) {
         listing_print_process(out, entry);
         fputc(')', out);
     }
+    if (entry->held && entry->position) fprintf(out, ", slot %d", entry->position);
     if (entry->token) fprintf(out, ", token %" PRId64, entry->token);
 }
 
@@ -122,7 +124,9 @@ static int poll_lock(struct watch *watch, pawl_client *client, int64_t interval_
 
 int cmd_watch(int argc, char **argv) {
     int64_t interval_ms = 500;
+    int64_t slots = 0;
     const struct option_spec options[] = {{"every", OPT_DURATION, &interval_ms, 10, 3600000},
+                                          {"slots", OPT_NUMBER, &slots, 1, PAWL_MAX_SLOTS},
                                           {NULL}};
     const struct subcommand subcommand = {
         .name = "watch",
@@ -145,6 +149,7 @@ int cmd_watch(int argc, char **argv) {
 
     char *url = display_url(common.url);
     struct watch watch = {.common = &common, .name = argv[1], .url = url, .reachable = true};
+    watch.lock.slots = (int)slots;
     code = poll_lock(&watch, client, interval_ms);
 
     listing_free(&watch.lock);

@@ -11,6 +11,7 @@ static const char usage[] =
     "\n"
     "Shows the holders of a lock with their tokens, followed by its waiters.\n"
     "\n"
+    "      --slots N     show NAME as a semaphore with N slots\n"
     "      --json        print one JSON object\n"
     "  -w, --wait 5s     how long to wait for the service to reply\n"
     "  -q                print nothing and only set the exit status\n"
@@ -73,6 +74,7 @@ static void print_lock(const struct listing *lock, const char *name, const char 
     if (holders) {
         print_padding(name, NAME_WIDTH);
         printf("%s\n", url);
+        if (lock->slots) printf("  in use    %zu of %d slots\n", holders, lock->slots);
     } else {
         printf(" is free (%s)\n", url);
     }
@@ -81,6 +83,8 @@ static void print_lock(const struct listing *lock, const char *name, const char 
     int64_t now_ms = clock_wall_us() / 1000;
     int position_width = snprintf(NULL, 0, "%d", lock->entries[lock->count - 1].position);
     for (size_t i = 0; i < lock->count; i++) {
+        if (lock->slots && lock->entries[i].held)
+            printf("  slot      %d\n", lock->entries[i].position);
         if (lock->entries[i].held)
             print_holder(&lock->entries[i], now_ms);
         else
@@ -89,9 +93,12 @@ static void print_lock(const struct listing *lock, const char *name, const char 
 }
 
 int cmd_who(int argc, char **argv) {
-    static const struct subcommand subcommand = {
+    int64_t slots = 0;
+    const struct option_spec options[] = {{"slots", OPT_NUMBER, &slots, 1, PAWL_MAX_SLOTS}, {NULL}};
+    const struct subcommand subcommand = {
         .name = "who",
         .usage = usage,
+        .options = options,
         .common = COMMON_URL | COMMON_JSON,
         .default_timeout_ms = DEFAULT_TIMEOUT_MS,
         .interleaved = true,
@@ -104,7 +111,7 @@ int cmd_who(int argc, char **argv) {
     if (code != PARSE_CONTINUE) return code;
 
     const char *name = argv[1];
-    struct listing lock = {0};
+    struct listing lock = {.slots = (int)slots};
     code = listing_open_and_fetch(&common, name, &lock);
     if (!code && !log_settings.quiet) {
         char *url = display_url(common.url);

@@ -1,4 +1,5 @@
 #include "cli/common/listing.h"
+#include "cli/common/lock_name.h"
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
@@ -13,7 +14,7 @@ void listing_free(struct listing *listing) {
         free((char *)entry->command);
     }
     free(listing->entries);
-    *listing = (struct listing){0};
+    *listing = (struct listing){.slots = listing->slots};
 }
 
 static const char *copy_nonempty(const char *text) {
@@ -46,12 +47,63 @@ static int compare_entries(const void *first, const void *second) {
     const pawl_entry *left = first;
     const pawl_entry *right = second;
     int order = strcmp(left->name, right->name);
+    if (order == 0) order = right->held - left->held;
     return order ? order : (left->position > right->position) - (left->position < right->position);
+}
+
+/* Turns an entry of the lock that serves as `slot` into an entry of the semaphore. */
+static void assign_to_semaphore(pawl_entry *entry, int slot) {
+    char *suffix = strrchr((char *)entry->name, '#');
+    if (suffix && slot != 1) *suffix = 0;
+
+    if (slot == 0) {
+        /* The holder of NAME#0 is the first waiter. */
+        entry->held = 0;
+        entry->token = 0;
+        entry->position++;
+    } else if (entry->held) {
+        entry->position = slot;
+    }
+}
+
+static int slot_of_name(const char *name, int slots) {
+    const char *suffix = strrchr(name, '#');
+    long slot = suffix ? strtol(suffix + 1, NULL, 10) : 1;
+    if (!suffix || suffix == name || slot < 0 || slot > slots) return 1;
+
+    char buffer[PATH_MAX];
+    return strcmp(suffix, lock_name_of_slot("", (int)slot, buffer)) == 0 ? (int)slot : 1;
+}
+
+static int fetch_semaphore(pawl_client *client, const char *name, int64_t wait_ms,
+                           struct listing *ret, pawl_error *error) {
+    int code = PAWL_OK;
+    for (int slot = ret->slots; !code && slot >= 0; slot--) {
+        char buffer[PATH_MAX];
+        size_t first = ret->count;
+        code = pawl_inspect(client, lock_name_of_slot(name, slot, buffer), wait_ms, append_entry,
+                            ret, error);
+        for (size_t i = first; i < ret->count; i++)
+            assign_to_semaphore(&ret->entries[i], slot);
+    }
+    return code;
+}
+
+static int fetch_entries(pawl_client *client, const char *name, int64_t wait_ms,
+                         struct listing *ret, pawl_error *error) {
+    if (name && ret->slots > 1) return fetch_semaphore(client, name, wait_ms, ret, error);
+
+    int code = pawl_inspect(client, name, wait_ms, append_entry, ret, error);
+    for (size_t i = 0; ret->slots && i < ret->count; i++) {
+        pawl_entry *entry = &ret->entries[i];
+        assign_to_semaphore(entry, name ? 1 : slot_of_name(entry->name, ret->slots));
+    }
+    return code;
 }
 
 int listing_fetch(pawl_client *client, const char *name, int64_t wait_ms, struct listing *ret,
                   pawl_error *error) {
-    int code = pawl_inspect(client, name, wait_ms, append_entry, ret, error);
+    int code = fetch_entries(client, name, wait_ms, ret, error);
     if (!code && ret->out_of_memory) {
         snprintf(error->message, sizeof error->message, "out of memory");
         code = error->code = PAWL_EINTERNAL;
@@ -79,7 +131,8 @@ struct listing listing_lock_at(const struct listing *listing, size_t first) {
     while (end < listing->count &&
            strcmp(listing->entries[first].name, listing->entries[end].name) == 0)
         end++;
-    return (struct listing){.entries = listing->entries + first, .count = end - first};
+    return (struct listing){
+        .entries = listing->entries + first, .count = end - first, .slots = listing->slots};
 }
 
 size_t listing_count_holders(const struct listing *lock) {
@@ -135,7 +188,10 @@ void listing_print_json(const struct listing *lock, const char *name, const char
     json_t *waiters = json_array();
     for (size_t i = 0; lock && i < lock->count; i++) {
         const pawl_entry *entry = &lock->entries[i];
-        json_array_append_new(entry->held ? holders : waiters, entry_to_json(entry));
+        json_t *item = entry_to_json(entry);
+        if (lock->slots && entry->held)
+            json_object_set_new(item, "slot", json_integer(entry->position));
+        json_array_append_new(entry->held ? holders : waiters, item);
     }
 
     json_t *object = json_object();
@@ -144,6 +200,7 @@ void listing_print_json(const struct listing *lock, const char *name, const char
     json_object_set_new(object, "url", jsonl_string(url));
     json_object_set_new(object, "held",
                         lock ? json_boolean(listing_count_holders(lock)) : json_null());
+    if (lock && lock->slots) json_object_set_new(object, "slots", json_integer(lock->slots));
     json_object_set_new(object, "holders", holders);
     json_object_set_new(object, "waiting", waiters);
     print_json_line(object);

@@ -11,9 +11,13 @@ struct listing {
     pawl_entry *entries;
     size_t count;
     bool out_of_memory;
+
+    /* If the caller sets this, a semaphore with that many slots is listed as one lock. The position
+     * of a holder is then its slot. */
+    int slots;
 };
 
-/* Fills the zeroed *ret with one lock, or with all locks if `name` is NULL. Returns a PAWL_* code.
+/* Fills the empty *ret with one lock, or with all locks if `name` is NULL. Returns a PAWL_* code.
  * Call listing_free even after a failure. */
 int listing_fetch(pawl_client *client, const char *name, int64_t wait_ms, struct listing *ret,
                   pawl_error *error);

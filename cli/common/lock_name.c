@@ -14,6 +14,22 @@ const char *lock_name_canonical(const struct common_options *common, const char 
     return lock_name_is_file(common, name) && fs_resolve(name, buffer) ? buffer : name;
 }
 
+const char *lock_name_of_slot(const char *name, int slot, char buffer[PATH_MAX]) {
+    if (slot == 1) return name;
+
+    snprintf(buffer, PATH_MAX, "%s#%d", name, slot);
+    return buffer;
+}
+
+struct lock_variables lock_name_variables(int index) {
+    struct lock_variables variables = {"PAWL_NAME", "PAWL_TOKEN"};
+    if (index > 0) {
+        snprintf(variables.name, sizeof variables.name, "PAWL_NAME_%d", index + 1);
+        snprintf(variables.token, sizeof variables.token, "PAWL_TOKEN_%d", index + 1);
+    }
+    return variables;
+}
+
 static bool has_lock_suffix(const char *name) {
     const char *suffix = strrchr(name, '.');
     if (!suffix) return false;

@@ -12,6 +12,18 @@ bool lock_name_is_file(const struct common_options *common, const char *name);
 const char *lock_name_canonical(const struct common_options *common, const char *name,
                                 char buffer[PATH_MAX]);
 
+/* Returns the lock that serves as a slot of the semaphore `name` (see pawl_slot). Slot 0 is the
+ * queue of waiters. The result is either `name` or `buffer`. */
+const char *lock_name_of_slot(const char *name, int slot, char buffer[PATH_MAX]);
+
+struct lock_variables {
+    char name[32];
+    char token[32];
+};
+
+/* Returns "PAWL_NAME" and "PAWL_TOKEN" for index 0, "PAWL_NAME_2" and "PAWL_TOKEN_2" for 1, etc. */
+struct lock_variables lock_name_variables(int index);
+
 /* Refuses a NAME that appears to mean a file but would select a different lock. Returns 0, or an
  * exit code after printing the spellings to choose from. */
 int lock_name_check(const struct common_options *common, const char *name);

@@ -88,36 +88,56 @@ static int readdress_environment(pid_t frontend) {
     return 0;
 }
 
+static bool set_number(const char *variable, int64_t number) {
+    char text[24];
+    snprintf(text, sizeof text, "%" PRId64, number);
+    return setenv(variable, text, 1) == 0;
+}
+
+/* Sets the variables of one name, or removes those that an outer run has set. */
+static bool set_name_and_token(const struct run *run, int index) {
+    const struct run_result *result = &run->shared->result;
+    struct lock_variables variables = lock_name_variables(index);
+    if (index >= grant_count_names(&run->options))
+        return unsetenv(variables.name) == 0 && unsetenv(variables.token) == 0;
+
+    char buffer[PATH_MAX];
+    return setenv(variables.name, grant_name(&run->options, result->slot, index, buffer), 1) == 0 &&
+           set_number(variables.token, grant_token(result, index));
+}
+
 /* Sets the PAWL_* variables, replacing inherited values. Returns 0 or an errno. */
-static int set_environment(const struct run *run, pid_t supervisor, int64_t token) {
-    char number[24], service[32];
+static int set_environment(const struct run *run, pid_t supervisor) {
+    const struct run_result *result = &run->shared->result;
+    for (int i = 0; i < PAWL_MAX_NAMES; i++)
+        if (!set_name_and_token(run, i)) return ENOMEM;
+    if (result->slot && !set_number("PAWL_SLOT", result->slot)) return ENOMEM;
+    if (*result->period.id && setenv("PAWL_PERIOD", result->period.id, 1)) return ENOMEM;
+
+    char service[32];
     const char *url = run->options.common.url;
-    snprintf(number, sizeof number, "%" PRId64, token);
     snprintf(service, sizeof service, "%.*s", (int)strcspn(url, ":"), url);
 
-    char *chain = nested_chain(&run->options, supervisor, token);
-    char path[PATH_MAX];
-    const char *name = lock_name_canonical(&run->options.common, run->options.name, path);
-    int failed = !chain || setenv("PAWL_NAME", name, 1) || setenv("PAWL_TOKEN", number, 1) ||
-                 setenv("PAWL_SERVICE", service, 1) || setenv("PAWL_LOCK", chain, 1);
+    char *chain = nested_chain(&run->options, supervisor, result);
+    int failed = !chain || setenv("PAWL_SERVICE", service, 1) || setenv("PAWL_LOCK", chain, 1);
     free(chain);
     return failed ? ENOMEM : 0;
 }
 
 static _Noreturn void child_main(struct run *run, pid_t supervisor, int start_fd, int exec_fd) {
-    int64_t token;
+    char byte;
     prctl(PR_SET_PDEATHSIG, SIGKILL);
     if (getppid() != supervisor) _exit(0); /* the parent died before the prctl */
     if (!run->terminal) setpgid(0, 0);
 
     ssize_t n;
     do
-        n = read(start_fd, &token, sizeof token);
+        n = read(start_fd, &byte, 1);
     while (n < 0 && errno == EINTR);
-    if (n != sizeof token) _exit(0); /* the lock was not acquired */
+    if (n != 1) _exit(0); /* the lock was not acquired */
 
     int error = readdress_environment(run->frontend);
-    if (!error && !run->guard_only) error = set_environment(run, supervisor, token);
+    if (!error && !run->guard_only) error = set_environment(run, supervisor);
     if (!error) {
         sigprocmask(SIG_SETMASK, &run->mask, NULL);
         secrets_execvp(run->options.command);
@@ -153,10 +173,10 @@ int child_fork(struct run *run, struct child *ret) {
     return pid < 0 ? error : 0;
 }
 
-int child_start(struct child *child, int64_t token) {
-    ssize_t n = write(child->start_fd, &token, sizeof token);
+int child_start(struct child *child) {
+    ssize_t n = write(child->start_fd, "", 1);
     int error = 0;
-    if (n != sizeof token) error = n < 0 ? errno : EIO;
+    if (n != 1) error = n < 0 ? errno : EIO;
 
     close(child->start_fd);
     child->start_fd = -1;

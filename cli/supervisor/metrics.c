@@ -30,7 +30,7 @@ static const struct gauge {
 } gauges[] = {
     {"pawl_run_last_end_timestamp_seconds", "When the last command under the lock ended."},
     {"pawl_run_last_success_timestamp_seconds",
-     "When a command last exited with status 0, or 0 if none has."},
+     "When a command last exited with status 0 or found its period done, or 0 if none has."},
     {"pawl_run_last_exit_code", "The exit code of pawl run after the last command."},
     {"pawl_run_last_duration_seconds", "How long the last command held the lock."}};
 enum { LAST_END, LAST_SUCCESS, LAST_CODE, LAST_DURATION, N_GAUGES };
@@ -154,9 +154,15 @@ static void add_run(struct metrics_file *metrics, const struct run_result *resul
     if (result->outcome == OUTCOME_LOST ||
         (result->outcome == OUTCOME_RAN && result->code == PAWL_ELOST))
         metrics_lost(class, result->lost_reason);
-    if (result->outcome != OUTCOME_RAN && result->outcome != OUTCOME_LOST) return;
 
     double now = (double)(clock_wall_us() / 1000) / 1000;
+    if (result->outcome == OUTCOME_DONE) {
+        /* Otherwise every host that does not run the job would raise an alert. */
+        metrics->has_run = true;
+        metrics->gauge[LAST_SUCCESS] = now;
+    }
+    if (result->outcome != OUTCOME_RAN && result->outcome != OUTCOME_LOST) return;
+
     metrics->has_run = true;
     metrics->gauge[LAST_END] = now;
     metrics->gauge[LAST_CODE] = exit_code;

@@ -160,10 +160,11 @@ static bool append_libpq_variables(const char *text, char *ret, size_t size) {
 }
 
 /* Formats "URL,NAME", with commas escaped in both parts. Returns false if it does not fit. */
-static bool lock_identity(const struct run_options *options, char *ret, size_t size) {
+static bool lock_identity(const struct run_options *options, int slot, int index, char *ret,
+                          size_t size) {
     char path[PATH_MAX];
-    const char *name = lock_name_canonical(&options->common, options->name, path);
-    bool by_path = lock_name_is_file(&options->common, options->name);
+    const char *name = grant_name(options, slot, index, path);
+    bool by_path = lock_name_is_file(&options->common, name);
     char *redacted = by_path ? strdup("file:") : canonical_url(options->common.url);
     *ret = 0;
     bool fits = redacted && url_escape(ret, size, redacted, strlen(redacted), ":/._-@") &&
@@ -228,10 +229,12 @@ static bool entry_conflicts(const char *entry, size_t length, const char *identi
     return true;
 }
 
-bool nested_conflict(const struct run_options *options, int64_t *ret_token) {
+static bool ancestor_holds(const struct run_options *options, int slot, int index,
+                           int64_t *ret_token) {
     char identity[IDENTITY_SIZE];
     const char *chain = getenv("PAWL_LOCK");
-    if (!chain || !*chain || !lock_identity(options, identity, sizeof identity)) return false;
+    if (!chain || !*chain || !lock_identity(options, slot, index, identity, sizeof identity))
+        return false;
 
     for (const char *entry = chain; *entry;) {
         size_t length = strcspn(entry, " ");
@@ -241,25 +244,49 @@ bool nested_conflict(const struct run_options *options, int64_t *ret_token) {
     return false;
 }
 
+bool nested_conflict(const struct run_options *options, int64_t *ret_token) {
+    for (int slot = 2; slot <= options->slots; slot++) {
+        int64_t token;
+        if (!ancestor_holds(options, slot, 0, &token)) return false;
+    }
+
+    for (int i = 0; i < grant_count_names(options); i++)
+        if (ancestor_holds(options, 1, i, ret_token)) return true;
+    return false;
+}
+
 int nested_check(const struct run_options *options) {
     int64_t token;
     if (!nested_conflict(options, &token)) return 0;
 
+    const char *what = options->also.count ? "one of these locks" : "this lock";
+    if (options->slots > 1) what = "every slot of this lock";
     return log_error(EXIT_FAILED, options->name,
-                     "this process already runs under this lock (token %lld, see PAWL_LOCK), so "
+                     "this process already runs under %s (token %lld, see PAWL_LOCK), so "
                      "waiting for it would deadlock",
-                     (long long)token);
+                     what, (long long)token);
 }
 
-char *nested_chain(const struct run_options *options, pid_t supervisor, int64_t token) {
-    char identity[IDENTITY_SIZE], *chain = NULL;
+char *nested_chain(const struct run_options *options, pid_t supervisor,
+                   const struct run_result *result) {
+    char *chain = NULL;
+    size_t length;
+    FILE *out = open_memstream(&chain, &length);
+    if (!out) return NULL;
+
     const char *outer = getenv("PAWL_LOCK");
+    if (outer && *outer) fprintf(out, "%s ", outer);
+
     uint64_t start = 0;
-    if (!lock_identity(options, identity, sizeof identity)) *identity = 0;
     process_state(supervisor, NULL, NULL, &start, NULL);
-    if (asprintf(&chain, "%s%s%" PRId64 ",%c,%d,%" PRIu64 ",%s", outer ? outer : "",
-                 outer && *outer ? " " : "", token, options->shared ? 's' : 'x', (int)supervisor,
-                 start, identity) < 0)
-        return NULL;
-    return chain;
+    for (int i = 0; i < grant_count_names(options); i++) {
+        char identity[IDENTITY_SIZE];
+        if (!lock_identity(options, result->slot, i, identity, sizeof identity)) *identity = 0;
+        fprintf(out, "%s%" PRId64 ",%c,%d,%" PRIu64 ",%s", i ? " " : "", grant_token(result, i),
+                options->shared ? 's' : 'x', (int)supervisor, start, identity);
+    }
+
+    if (fclose(out) == 0) return chain;
+    free(chain);
+    return NULL;
 }

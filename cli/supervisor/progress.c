@@ -1,6 +1,7 @@
 /* Describes the current holder of a lock. While the supervisor waits for the lock, a thread
  * inspects it periodically and publishes the status text for the frontend. With -v, the thread also
  * logs when the service becomes unreachable and when it recovers. */
+#include "cli/common/listing.h"
 #include "cli/supervisor/supervisor.h"
 #include "os/clock.h"
 #include <poll.h>
@@ -40,12 +41,15 @@ static const char *ordinal_suffix(int64_t n) {
     return "th";
 }
 
-static int collect_entry(const pawl_entry *entry, void *data) {
-    struct progress *progress = data;
+static void collect_entry(struct progress *progress, const pawl_entry *entry) {
     char since[40] = "", user_host[104] = "";
     if (!entry->held && entry->pid == progress->own_pid && entry->position)
         progress->position = entry->position;
-    if (!entry->held || progress->holders++) return 0;
+
+    /* A set holds its earlier names while it waits. */
+    if (progress->run->options.also.count && entry->pid == progress->own_pid) return;
+    if (!entry->held || progress->holders++) return;
+
     if (entry->since_ms) {
         char duration[32];
         int64_t ms = clock_wall_us() / 1000 - entry->since_ms;
@@ -65,7 +69,27 @@ static int collect_entry(const pawl_entry *entry, void *data) {
                  (long long)entry->remaining_ms / 1000);
     else
         snprintf(progress->holder, sizeof progress->holder, "held by another program");
-    return 0;
+}
+
+/* Inspects the names until it finds one that another process holds. */
+static int inspect_holders(struct progress *progress, pawl_error *error) {
+    const struct run_options *options = &progress->run->options;
+    int code = PAWL_OK;
+
+    for (int i = 0; !code && !progress->holders && i < grant_count_names(options); i++) {
+        char buffer[PATH_MAX];
+        const char *name = grant_name(options, 0, i, buffer);
+        struct listing lock = {.slots = (int)options->slots};
+        code = listing_fetch(progress->client, name, INSPECT_TIMEOUT_MS, &lock, error);
+        for (size_t j = 0; j < lock.count; j++)
+            collect_entry(progress, &lock.entries[j]);
+        listing_free(&lock);
+
+        size_t used = strlen(progress->holder);
+        if (used && options->also.count)
+            snprintf(progress->holder + used, sizeof progress->holder - used, " ('%.60s')", name);
+    }
+    return code;
 }
 
 static void publish_status(struct run_shared *shared, const char *text) {
@@ -81,8 +105,7 @@ static int update_status(struct progress *progress) {
     pawl_error error = PAWL_ERROR_INIT;
     progress->position = progress->holders = 0;
     *progress->holder = 0;
-    int code = pawl_inspect(progress->client, progress->run->options.name, INSPECT_TIMEOUT_MS,
-                            collect_entry, progress, &error);
+    int code = inspect_holders(progress, &error);
     if (code == PAWL_EUNREACHABLE && !report_uses_status_line(progress->run))
         return POLL_INTERVAL_MS;
     if (code) {
@@ -105,10 +128,9 @@ void progress_describe_holder(pawl_client *client, struct run *run, int code) {
     struct run_result *result = &run->shared->result;
     struct progress progress = {.client = client, .run = run, .own_pid = run->frontend};
     if (!run->stderr_terminal && !log_settings.verbose && run->receipt_fd < 0) return;
-    if (pawl_inspect(client, run->options.name, INSPECT_TIMEOUT_MS, collect_entry, &progress,
-                     NULL) ||
-        !*progress.holder)
-        return;
+
+    pawl_error error = PAWL_ERROR_INIT;
+    if (inspect_holders(&progress, &error) || !*progress.holder) return;
     format_duration(result->waited_ms, waited, sizeof waited);
     if (code == PAWL_EBUSY)
         snprintf(result->text, sizeof result->text, "busy, %s", progress.holder);
@@ -135,8 +157,12 @@ static int append_successor(const pawl_entry *entry, void *data) {
 
 void progress_describe_successor(pawl_client *client, const struct run *run) {
     struct run_result *result = &run->shared->result;
-    if (result->lost_reason == PAWL_LOST_REVOKED)
-        pawl_inspect(client, run->options.name, INSPECT_TIMEOUT_MS, append_successor, result, NULL);
+    char buffer[PATH_MAX];
+
+    /* This process may still hold the first name of a set. */
+    if (result->lost_reason == PAWL_LOST_REVOKED && !run->options.also.count)
+        pawl_inspect(client, grant_name(&run->options, result->slot, 0, buffer), INSPECT_TIMEOUT_MS,
+                     append_successor, result, NULL);
 }
 
 /* Logs the start and end of an outage. On a terminal, the status line shows the error instead. */

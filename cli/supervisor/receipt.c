@@ -56,6 +56,8 @@ static const char *outcome_name(const struct run_result *result) {
     switch (result->outcome) {
     case OUTCOME_RAN:
         return result->code == PAWL_ELOST || result->unconfirmed ? "lost" : "ran";
+    case OUTCOME_DONE:
+        return "done";
     case OUTCOME_LOST:
         return "lost";
     case OUTCOME_CANCELLED:
@@ -72,6 +74,8 @@ static const char *outcome_name(const struct run_result *result) {
         return "busy";
     case PAWL_ETIMEOUT:
         return "timeout";
+    case PAWL_ELOST:
+        return "lost";
     case PAWL_EUNREACHABLE:
     case PAWL_EDENIED:
         return "unreachable";
@@ -101,6 +105,12 @@ static json_t *receipt_to_json(const struct run *run, const struct run_result *r
     json_object_set_new(receipt, "waited_ms", json_integer(result->waited_ms));
     if (result->token) json_object_set_new(receipt, "held_ms", json_integer(result->held_ms));
 
+    grant_add_to_json(&run->options, result, receipt);
+    if (*result->period.id) {
+        json_object_set_new(receipt, "period", json_string(result->period.id));
+        json_object_set_new(receipt, "recorded", json_boolean(result->period_recorded));
+    }
+
     json_object_set_new(receipt, "command", jsonl_string(run->options.command[0]));
     if (result->command_pid && result->status >= 0 && result->outcome != OUTCOME_CANCELLED) {
         if (WIFSIGNALED(result->status))
@@ -113,6 +123,8 @@ static json_t *receipt_to_json(const struct run *run, const struct run_result *r
         json_object_set_new(receipt, "left_behind", jsonl_string(result->left_behind));
     if (result->outcome == OUTCOME_CANNOT_EXEC)
         json_object_set_new(receipt, "reason", jsonl_string(strerror(result->exec_errno)));
+    else if (result->period_error.code)
+        json_object_set_new(receipt, "reason", jsonl_string(result->period_error.message));
     else if (*result->text)
         json_object_set_new(receipt, "reason", jsonl_string(result->text));
     return receipt;

@@ -187,6 +187,11 @@ static int report_ran(const struct run *run, const struct run_result *result) {
     if (*result->left_behind)
         log_warning(run->options.name, "left running without the lock: %s", result->left_behind);
     report_delays(run, result);
+    if (result->period_error.code)
+        return log_error(exit_code(result->period_error.code), run->options.name,
+                         "%s ran and succeeded, but may run again: %s", command_name(run),
+                         result->period_error.message);
+
     if (result->code == PAWL_OK) return code;
     if (result->code == PAWL_ELOST)
         return log_error(EXIT_LOST, run->options.name, "%s", result->text);
@@ -200,6 +205,10 @@ int report_result(const struct run *run, const struct run_result *result) {
     switch (result->outcome) {
     case OUTCOME_RAN:
         return report_ran(run, result);
+    case OUTCOME_DONE:
+        if (run->stderr_terminal || log_settings.verbose)
+            log_info(run->options.name, "already done in the period %s", result->period.id);
+        return 0;
     case OUTCOME_LOST:
         return report_lost(run, result);
     case OUTCOME_NOT_ACQUIRED:

@@ -6,6 +6,7 @@
 #include "os/clock.h"
 #include <errno.h>
 #include <libgen.h>
+#include <limits.h>
 #include <poll.h>
 #include <pthread.h>
 #include <stdio.h>
@@ -20,6 +21,7 @@ struct seal {
     char *resource;
     char *path;           /* NULL unless the guard is a file or directory */
     char service[32];     /* scheme of the lock's service */
+    bool has_resource;    /* otherwise the resource has the name of the lock */
     bool secret_resource; /* it may be part of a password, so never print it */
 };
 
@@ -88,6 +90,7 @@ int seal_open(const char *text, const char *name, const char *lock_url, struct s
         snprintf(seal->service, sizeof seal->service, "%.*s", (int)strcspn(lock_url, ":"),
                  lock_url);
         seal->secret_resource = secret_resource;
+        seal->has_resource = separator != NULL;
         seal->name = strdup(name);
         seal->resource = strdup(separator ? separator + 1 : name);
         seal->path = url ? guard_path(url) : NULL;
@@ -155,9 +158,15 @@ int seal_check(struct seal *seal, pawl_error *error) {
     return code;
 }
 
+bool seal_applies_to(const struct seal *seal, const char *name) {
+    return !seal->has_resource || strcmp(seal->resource, name) == 0;
+}
+
 /* A call to a busy guard cannot be cancelled, so it runs in a thread that can be abandoned. */
 struct seal_request {
     struct seal *seal;
+    char name[PATH_MAX];
+    const char *resource;
     char writer[256];
     int64_t token;
     int done_fd; /* eventfd */
@@ -168,8 +177,8 @@ struct seal_request {
 static void *seal_thread(void *data) {
     struct seal_request *request = data;
     pawl_guard_write write = PAWL_GUARD_WRITE_INIT;
-    write.resource = request->seal->resource;
-    write.lock = request->seal->name;
+    write.resource = request->resource;
+    write.lock = request->name;
     write.token = request->token;
     write.writer = request->writer;
     write.service = *request->seal->service ? request->seal->service : NULL;
@@ -178,14 +187,16 @@ static void *seal_thread(void *data) {
     return NULL;
 }
 
-int seal_apply(struct seal *seal, int64_t token, pid_t worker, const char *command, int cancel_fd,
-               pawl_error *error) {
+int seal_apply(struct seal *seal, const char *name, int64_t token, pid_t worker,
+               const char *command, int cancel_fd, pawl_error *error) {
     pthread_t thread;
     struct seal_request *request = calloc(1, sizeof *request);
     if (!request) return PAWL_EINTERNAL;
 
     *request = (struct seal_request){
         .seal = seal, .token = token, .done_fd = eventfd(0, EFD_CLOEXEC), .error = PAWL_ERROR_INIT};
+    snprintf(request->name, sizeof request->name, "%s", name);
+    request->resource = seal->has_resource ? seal->resource : request->name;
     describe_process(worker, command, request->writer, sizeof request->writer);
     if (request->done_fd < 0 || pthread_create(&thread, NULL, seal_thread, request)) {
         if (request->done_fd >= 0) close(request->done_fd);
@@ -199,10 +210,10 @@ int seal_apply(struct seal *seal, int64_t token, pid_t worker, const char *comma
     int code = request->code;
     if (code) {
         *error = request->error;
-        int available =
-            (int)(sizeof error->message - sizeof "cannot seal '': " - strnlen(seal->resource, 160));
+        int available = (int)(sizeof error->message - sizeof "cannot seal '': " -
+                              strnlen(request->resource, 160));
         snprintf(error->message, sizeof error->message, "cannot seal '%.160s': %.*s",
-                 seal->resource, available, request->error.message);
+                 request->resource, available, request->error.message);
         if (seal->secret_resource) redact_echo(error->message, seal->resource);
     }
 

@@ -3,6 +3,7 @@
 #ifndef PAWL_CLI_SUPERVISOR_SEAL_H
 #define PAWL_CLI_SUPERVISOR_SEAL_H
 #include "pawl.h"
+#include <stdbool.h>
 #include <stdint.h>
 #include <sys/types.h>
 
@@ -12,13 +13,18 @@ struct seal;
  * defaults to the lock name. Returns 0, or logs an error and returns the exit code. */
 int seal_open(const char *text, const char *name, const char *lock_url, struct seal **ret);
 
-/* Durably stores `token` in the guard, and records `worker` and `command` as the writer. On any
- * result other than PAWL_OK, the caller must release the lock without starting the command.
+/* With several names, a seal applies to the name that is its resource, or to each name if it was
+ * given without a resource. */
+bool seal_applies_to(const struct seal *seal, const char *name);
+
+/* Durably stores the `token` of the lock `name` in the guard, and records `worker` and `command` as
+ * the writer. On any result other than PAWL_OK, the caller must release the lock without starting
+ * the command.
  *
  * Returns PAWL_ECANCELLED if cancel_fd becomes readable. The write may then still complete in the
  * background, so the caller should exit soon. */
-int seal_apply(struct seal *seal, int64_t token, pid_t worker, const char *command, int cancel_fd,
-               pawl_error *error);
+int seal_apply(struct seal *seal, const char *name, int64_t token, pid_t worker,
+               const char *command, int cancel_fd, pawl_error *error);
 
 /* Checks for `pawl doctor` that the resource can be read and that the guard accepts a write to
  * doctor's own record. A missing record is not an error. Neither is a missing file or directory

@@ -16,12 +16,13 @@
 #define PAWL_CLI_SUPERVISOR_STATE_H
 #include "cli/common/options.h"
 #include "cli/supervisor/seal.h"
+#include <limits.h>
 #include <signal.h>
 #include <stdatomic.h>
 #include <sys/types.h>
 
 enum {
-    MAX_LOCK_FDS = 16,
+    MAX_LOCK_FDS = PAWL_MAX_NAMES, /* each name has at most one descriptor */
     DEFAULT_GRACE_MS = 2000,
     KILL_RETRY_MS = 100 /* between attempts to kill processes that survived SIGKILL */
 };
@@ -41,6 +42,9 @@ struct run_options {
     const char *receipt;     /* may be NULL */
     const char *metrics_dir; /* may be NULL */
     struct option_list seals;
+    struct option_list also;
+    int64_t slots;     /* 0 without --slots */
+    int64_t period_ms; /* 0 without --once-per */
 };
 
 enum run_phase {
@@ -53,6 +57,7 @@ enum run_phase {
 enum run_outcome {
     OUTCOME_NONE,
     OUTCOME_RAN,
+    OUTCOME_DONE, /* the command has already succeeded in this period */
     OUTCOME_LOST,
     OUTCOME_NOT_ACQUIRED, /* run_result.code has the reason */
     OUTCOME_CANNOT_EXEC,
@@ -67,8 +72,14 @@ struct run_result {
     char text[640];   /* the error message or the reason for the loss */
     bool unconfirmed; /* the release had to be confirmed, but it failed */
     int64_t token;
+    int64_t also_tokens[PAWL_MAX_NAMES - 1];
+    int slot; /* 0 without --slots */
     int64_t waited_ms;
     int64_t held_ms;
+
+    pawl_period period; /* its id is empty without --once-per */
+    bool period_recorded;
+    pawl_error period_error; /* why a successful command was not recorded */
 
     pid_t command_pid;
     int status; /* the wait status, -1 if unknown, or the signal that cancelled the run */
@@ -155,15 +166,16 @@ _Noreturn void supervisor_main(struct run *run, int sock);
 struct child {
     pid_t pid;
     pid_t group;
-    int start_fd; /* writing the token to this pipe starts the command */
+    int start_fd; /* writing to this pipe starts the command */
     int exec_fd;  /* yields an errno, or EOF if exec succeeded */
 };
 
 /* Forks the process that will execute the command. Returns 0 or an errno. */
 int child_fork(struct run *run, struct child *ret);
 
-/* Starts the command. Returns 0, or an errno if the child has already died. */
-int child_start(struct child *child, int64_t token);
+/* Starts the command with the grant in the shared result. Returns 0, or an errno if the child has
+ * already died. */
+int child_start(struct child *child);
 
 /* Waits for the child's exec. Returns its errno, or 0 if it succeeded. */
 int child_exec_errno(struct child *child);
@@ -175,9 +187,33 @@ void close_fds_except(int *keep, size_t n);
 /* Redirects stdin and stdout to /dev/null, so that only the command holds them open. */
 void detach_stdio(void);
 
+/* --- grant.c --- */
+
+/* Returns 0, or logs an error and returns the exit code if the options cannot be combined. */
+int grant_check_options(const struct run_options *options, const char *subcommand);
+
+/* Sets the mode, slots and further names. *acquire then points into *options. */
+void grant_set_acquire_options(const struct run_options *options, pawl_acquire_options *acquire);
+
+/* Index 0 is NAME or its slot, and the names of --also follow. A name has the spelling that guards
+ * use, and may be stored in `buffer`. */
+int grant_count_names(const struct run_options *options);
+const char *grant_name(const struct run_options *options, int slot, int index,
+                       char buffer[PATH_MAX]);
+int64_t grant_token(const struct run_result *result, int index);
+
+/* Copies the tokens and the slot of a held lock. */
+void grant_record(const struct run_options *options, const pawl_lock *lock,
+                  struct run_result *result);
+
+/* Adds the fields "slot" and "also" where they apply. */
+void grant_add_to_json(const struct run_options *options, const struct run_result *result,
+                       json_t *object);
+
 /* --- nested.c --- */
 
-/* Returns true and the token if an ancestor holds the same lock in a conflicting mode. */
+/* Returns true and the token if an ancestor holds one of the names in a conflicting mode, or if
+ * ancestors hold all slots. */
 bool nested_conflict(const struct run_options *options, int64_t *ret_token);
 
 /* Returns 0, or logs an error and returns the exit code if nested_conflict finds a conflict. */
@@ -185,7 +221,8 @@ int nested_check(const struct run_options *options);
 
 /* Returns the value of PAWL_LOCK with this grant appended. The caller frees the result, which is
  * NULL if memory is exhausted. */
-char *nested_chain(const struct run_options *options, pid_t supervisor, int64_t token);
+char *nested_chain(const struct run_options *options, pid_t supervisor,
+                   const struct run_result *result);
 
 /* --- deadlines.c --- */
 

@@ -22,6 +22,8 @@
 #include <unistd.h>
 
 enum {
+    PERIOD_CHECK_TIMEOUT_MS = 5000,
+    PERIOD_COMMIT_TIMEOUT_MS = 15000, /* longer, because a failure makes the job run again */
     RELEASE_TIMEOUT_MS = 2000,
     LOST_RELEASE_TIMEOUT_MS = 200, /* shorter, because releasing a lost lock rarely succeeds */
     CLEAR_TIMEOUT_MS = 300,        /* time for the frontend to erase the status line */
@@ -161,10 +163,13 @@ static bool open_and_acquire(struct supervisor *self) {
     options.observe_data = self;
 
     acquire_options.wait_ms = self->run->options.wait_ms;
-    acquire_options.shared = self->run->options.shared;
+    grant_set_acquire_options(&self->run->options, &acquire_options);
     acquire_options.cancel_fd = self->sock;
 
     int code = pawl_open(self->run->options.common.url, &options, &self->client, &error);
+    if (!code && self->run->options.period_ms)
+        code = pawl_once_period(self->client, self->run->options.period_ms,
+                                &self->shared->result.period, &error);
     if (!code) {
         struct progress *progress = NULL;
         if (report_status_interval_ms(self->run))
@@ -181,6 +186,46 @@ static bool open_and_acquire(struct supervisor *self) {
     return code == PAWL_OK;
 }
 
+/* Returns whether the command must run. */
+static bool check_period(struct supervisor *self) {
+    struct run_result *result = &self->shared->result;
+    if (!self->run->options.period_ms) return true;
+
+    pawl_error error = PAWL_ERROR_INIT;
+    int done = 0;
+    int code = pawl_once_check(self->lock, &result->period, PERIOD_CHECK_TIMEOUT_MS, &done, &error);
+    if (code) set_not_acquired(self, code, &error);
+    if (done) {
+        grant_record(&self->run->options, self->lock, result);
+        result->outcome = OUTCOME_DONE;
+    }
+    return code == PAWL_OK && !done;
+}
+
+static void commit_period(struct supervisor *self) {
+    struct run_result *result = &self->shared->result;
+    pawl_error error = PAWL_ERROR_INIT;
+    if (pawl_once_commit(self->lock, &result->period, PERIOD_COMMIT_TIMEOUT_MS, &error))
+        result->period_error = error;
+    else
+        result->period_recorded = true;
+}
+
+static int apply_seal(struct supervisor *self, struct seal *seal, pawl_error *error) {
+    const struct run_options *options = &self->run->options;
+    int code = PAWL_OK;
+
+    for (int i = 0; code == PAWL_OK && i < grant_count_names(options); i++) {
+        char buffer[PATH_MAX];
+        const char *name = grant_name(options, 0, i, buffer);
+        if (options->also.count && !seal_applies_to(seal, name)) continue;
+
+        code = seal_apply(seal, name, pawl_token_at(self->lock, (size_t)i), self->child.pid,
+                          options->command[0], self->sock, error);
+    }
+    return code;
+}
+
 /* Stores the token in each --seal resource. Returns false at the first failure. */
 static bool seal_resources(struct supervisor *self) {
     pawl_error error = PAWL_ERROR_INIT;
@@ -188,8 +233,7 @@ static bool seal_resources(struct supervisor *self) {
     int code = PAWL_OK;
 
     for (int i = 0; code == PAWL_OK && i < options->seals.count; i++)
-        code = seal_apply(self->run->seals[i], pawl_token(self->lock), self->child.pid,
-                          options->command[0], self->sock, &error);
+        code = apply_seal(self, self->run->seals[i], &error);
     if (code) set_not_acquired(self, code, &error);
     return code == PAWL_OK;
 }
@@ -254,7 +298,7 @@ static bool start_command(struct supervisor *self) {
     int fds[MAX_LOCK_FDS];
     struct run_result *result = &self->shared->result;
     int n = self->lock ? pawl_holding_fds(self->lock, fds, MAX_LOCK_FDS) : 0;
-    if (self->lock) result->token = pawl_token(self->lock);
+    if (self->lock) grant_record(&self->run->options, self->lock, result);
     result->command_pid = self->child.pid;
     if (!publish_deadline(self)) { /* --seal took too long */
         set_lost(self, events_lost_reason(PAWL_LOST_EXPIRED),
@@ -280,7 +324,7 @@ static bool start_command(struct supervisor *self) {
     if (self->lock)
         report_progress(self->run, "held, token %lld, after %lld ms", (long long)result->token,
                         (long long)result->waited_ms);
-    child_start(&self->child, result->token); /* a dead child is noticed through SIGCHLD */
+    child_start(&self->child); /* a dead child is noticed through SIGCHLD */
     return true;
 }
 
@@ -598,6 +642,7 @@ static void determine_outcome(struct supervisor *self) {
             report_warning(self->run, "killed descendants that did not end in time; see --grace");
         if (!self->tree_dead)
             tree_describe(getpid(), result->left_behind, sizeof result->left_behind);
+        if (self->run->options.period_ms && result->status == 0) commit_period(self);
         if (self->run->options.hold_at_least_ms) hold_minimum_time(self);
     }
 }
@@ -663,9 +708,11 @@ _Noreturn void supervisor_main(struct run *run, int sock) {
         .granted_ns = clock_now_ns(),
     };
     self.shared->result.status = -1;
+    self.shared->result.period = (pawl_period)PAWL_PERIOD_INIT;
     self.shared->result.min_remaining_ms = INT64_MAX;
     set_up(&self);
-    if (!run->guard_only && !(open_and_acquire(&self) && seal_resources(&self))) {
+    if (!run->guard_only &&
+        !(open_and_acquire(&self) && check_period(&self) && seal_resources(&self))) {
         discard_child(&self);
         finish(&self);
     }

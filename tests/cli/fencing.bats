@@ -72,25 +72,6 @@ break_reads() {
     [ "$("$bin" guard get dir:state partition-7)" = "1 second" ]
 }
 
-@test "the daily job runs once per day, and not when its record is unreadable" {
-    sed -n '/^### Once a day/,/^```$/s/^\$ //p' "$page" | head -n 2 >recipe
-    printf '#!/bin/sh\ncat today; cp tomorrow today\n' >bin/date
-    chmod +x bin/date
-    start_on() { echo "$1" >today; echo "${2:-$1}" >tomorrow; bash recipe; }
-
-    # Midnight passes during the first run.
-    [ "$(start_on 2030-01-01 2030-01-02)" = "the job runs" ]
-    [ "$(start_on 2030-01-02)" = "the job runs" ]
-    for day in 2030-01-01 2030-01-02; do
-        run -0 start_on "$day"
-        [ -z "$output" ]
-    done
-
-    break_reads
-    run -120 start_on 2030-01-02
-    [ -z "$output" ]
-}
-
 @test "the queue producer cannot append with a stale token" {
     [ -n "${PAWL_TEST_REDIS:-}" ] || skip "no redis-server"
     block "A queue producer" sh >recipe

@@ -24,6 +24,29 @@ teardown() { users_teardown; }
     done
 }
 
+@test "two paths of one file are one lock in a set" {
+    touch first
+    ln first second
+    as-user 0 pawl run -n --also ./second ./first sh -c \
+        '[ "$PAWL_TOKEN" = "$PAWL_TOKEN_2" ] && ! flock -n second true'
+}
+
+@test "the record of --once-per is shared by everyone who shares the lock" {
+    export TZ=TEST$(($(date -u +%-H) - 12)) # It is noon, so the day does not change.
+    install -d -m 2770 -g 4000 'odd ?%dir'
+    ln -s 'odd ?%dir/job.lock' link
+    run -1 as-user 4002 pawl run --once-per 24h ./link false
+    as-user 4001 pawl run --once-per 24h --also other './odd ?%dir/job.lock' true
+    as-user 4002 pawl run --once-per 24h ./link false
+
+    as-user 4001 pawl run --once-per 24h own true
+    as-user 4001 pawl run --once-per 24h own false
+    run -1 as-user 4002 pawl run --once-per 24h own false
+
+    run -0 as-user 4001 pawl ls
+    [ -z "$output" ]
+}
+
 @test "a shared path lock admits readers only" {
     start_holder as-user 0 pawl run -s ./job
     flock -n -s job true

@@ -4,7 +4,7 @@ cli_unit_tests = {
   'cli': [files('test_output.c') + cli_output, internal_dep],
   'cli_nested': [
     files('test_nested.c', '../../cli/supervisor/nested.c', '../../cli/supervisor/process_tree.c')
-    + cli_common,
+    + files('../../cli/supervisor/grant.c') + cli_common,
     internal_dep,
   ],
   'cli_process_tree': [
@@ -59,8 +59,13 @@ cli_tests = {
   'lock_directory': {},
   'lock_names': {'depends': skew_module, 'options': run_alone},
   'metrics': {},
+  'once_per': {
+    'servers': cli_guard_servers + (have_redis ? [['redis_cluster']] : []),
+    'depends': skew_module,
+  },
   'run': {},
   'shutdown': {'servers': cli_all_servers},
+  'slots_and_sets': {'servers': cli_all_servers},
   'token': {},
   'usage': {},
   'who': {'options': run_alone},

@@ -13,7 +13,7 @@ static void check_nesting(const char *outer, const char *inner, bool same) {
     struct run_options requested = {.common.url = (char *)inner, .name = "n"};
     int64_t token = 0;
 
-    char *chain = nested_chain(&held, getpid(), 7);
+    char *chain = nested_chain(&held, getpid(), &(struct run_result){.token = 7});
     assert_non_null(chain);
     setenv("PAWL_LOCK", chain, 1);
     if (nested_conflict(&requested, &token) != same)
@@ -74,7 +74,7 @@ static void test_conflict_requires_same_name_and_exclusive_mode(void **state) {
     struct run_options held = {.common.url = "redis://h", .name = "n", .shared = true};
     struct run_options requested = {.common.url = "redis://h", .name = "m"};
 
-    char *chain = nested_chain(&held, getpid(), 7);
+    char *chain = nested_chain(&held, getpid(), &(struct run_result){.token = 7});
     setenv("PAWL_LOCK", chain, 1);
     assert_false(nested_conflict(&requested, &token));
     requested.name = "n";

@@ -1,0 +1,175 @@
+# pawl run --once-per. A backend is omitted if its test server is not available.
+load helper
+
+setup_file() { [ -z "${PAWL_TEST_POSTGRESQL:-}" ] || pawl init "$PAWL_TEST_POSTGRESQL"; }
+
+setup() {
+    pawl_setup
+    cd "$BATS_TEST_TMPDIR"
+    mkdir -m 700 locks
+    PATH=$(dirname "$PAWL_BIN"):$PATH
+
+    # It is about noon in this time zone, so the day does not change during a test.
+    export TZ=TEST$(($(date -u +%-H) - 12))
+
+    urls=("$PAWL_URL" ${PAWL_TEST_REDIS:-} ${PAWL_TEST_ETCD:-} ${PAWL_TEST_POSTGRESQL:-})
+    [ -z "${PAWL_TEST_REDIS_CLUSTER_PORT:-}" ] ||
+        urls+=("redis://127.0.0.1:$PAWL_TEST_REDIS_CLUSTER_PORT?prefix=spread:")
+}
+
+daily() { pawl run --once-per 24h "$@"; }
+
+# set_clock HOST UNIX_TIME: writes the host's offset in milliseconds as a little-endian int64.
+set_clock() {
+    local ms=$((($2 - EPOCHSECONDS) * 1000)) bytes
+    printf -v bytes '\\x%02x' $((ms & 255)) $((ms >> 8 & 255)) $((ms >> 16 & 255)) \
+        $((ms >> 24 & 255)) $((ms >> 32 & 255)) $((ms >> 40 & 255)) $((ms >> 48 & 255)) $((ms >> 56 & 255))
+    printf '%b' "$bytes" 1<>"clock-$1"
+}
+
+# run_on HOST ARGUMENT...: runs a job once per ten minutes by the host's clock.
+run_on() {
+    LD_PRELOAD=$SKEW_LIBRARY PAWL_TEST_SKEW=$PWD/clock-$1 "$PAWL_BIN" run --once-per 10m "${@:2}"
+}
+
+@test "a job runs until it has succeeded once in the period" {
+    for url in "${urls[@]}"; do
+        rm -f receipt
+        run -3 daily -u "$url" --receipt receipt report sh -c 'exit 3'
+        run -0 daily -u "$url" --receipt receipt report printenv PAWL_PERIOD
+        assert_output_contains "$(date +%F)T00:00:00"
+        run -0 daily -u "$url" --receipt receipt report false
+        [ -z "$output" ]
+        jq -es 'map([.outcome, .recorded]) == [["ran", false], ["ran", true], ["done", false]]
+            and all(.period)' receipt
+    done
+}
+
+# start_hosts UNIX_TIME: starts the job on five hosts whose clocks are off by up to 30% of a period.
+start_hosts() {
+    local skew pids=()
+    for skew in -180 -120 0 120 180; do
+        set_clock "$skew" $(($1 + skew))
+        run_on "$skew" -u "$url" --receipt receipt skewed bash job 3>&- &
+        pids+=($!)
+    done
+    wait "${pids[@]}" || true
+}
+
+@test "five hosts with skewed clocks and failing jobs succeed exactly once in each period" {
+    periods=3
+    [ -z "${PAWL_TEST_FULL:-}" ] || periods=100
+
+    # The first 0 to 4 attempts in each period fail or are killed.
+    cat >job <<'EOF'
+echo >>"attempts/$PAWL_PERIOD"
+mapfile attempts <"attempts/$PAWL_PERIOD"
+if ((${#attempts[@]} <= ${PAWL_PERIOD:14:1} % 5)); then
+    ((${#attempts[@]} % 2)) || kill -KILL $$
+    exit 1
+fi
+echo "$PAWL_PERIOD" >>successes
+EOF
+
+    for url in "${urls[@]}"; do
+        rm -rf attempts successes expected receipt
+        mkdir attempts
+        first=$((EPOCHSECONDS / 600 * 600 + 600))
+        for ((start = first; start < first + periods * 600; start += 600)); do
+            date -u -d "@$start" +%FT%TZ >>expected
+
+            # Just after a boundary, two hosts are still in the previous period.
+            ((start == first)) || start_hosts $((start + 10))
+            start_hosts $((start + 300))
+        done
+
+        diff expected successes
+        jq -es 'all(.outcome == "ran" or .outcome == "done")' receipt
+        jq -rs '"# \(.[0].url): \(length) starts, \(map(select(.exit != 0)) | length) failures, "
+            + "\(map(select(.recorded)) | length) successes"' receipt >&3
+    done
+}
+
+@test "a wait across a boundary does not use up the next period" {
+    start=$((EPOCHSECONDS / 600 * 600 + 600))
+    set_clock a $((start + 10))
+    pawl run late timeout 60 sh -c 'until [ -e go ]; do sleep 0.05; done' 3>&- &
+    wait_until 30 pawl who late
+    run_on a late touch first 3>&- &
+    waiter=$!
+    wait_until 30 sh -c 'pawl who late | grep waiting'
+
+    set_clock a $((start + 610))
+    touch go
+    wait "$waiter"
+    run_on a late touch second
+    ls first second
+}
+
+@test "a record from the future is refused, and the suggested command clears it" {
+    set_clock ahead $((EPOCHSECONDS + 7200))
+    set_clock right "$EPOCHSECONDS"
+    run_on ahead future sleep 0
+
+    run -119 --separate-stderr run_on right future touch ran
+    assert_stderr_contains "sleep (pid"
+    assert_stderr_contains "in the future"
+    [ ! -e ran ]
+
+    pawl run future sh -c "${stderr##*under the lock: }"
+    run_on right future touch ran
+    [ -e ran ]
+}
+
+@test "nothing runs if the record is damaged" {
+    for url in "${urls[@]}"; do
+        pawl run -u "$url" damaged pawl guard put "${url/#file:/dir:}" pawl-once:damaged <<<yesterday
+        run -119 daily -u "$url" damaged touch ran
+        [ ! -e ran ]
+    done
+}
+
+@test "nothing runs until a PostgreSQL role may read the record" {
+    [ -n "${PAWL_TEST_POSTGRESQL:-}" ] || skip "no PostgreSQL"
+    psql -qX "$PAWL_TEST_POSTGRESQL" -c "CREATE ROLE cron LOGIN"
+    url=postgresql://cron@${PAWL_TEST_POSTGRESQL#*@}
+
+    run -120 --separate-stderr daily -u "$url" denied touch ran
+    assert_stderr_contains "--grant"
+    [ ! -e ran ]
+
+    pawl guard install "$PAWL_TEST_POSTGRESQL" --grant cron
+    daily -u "$url?pooler=transaction" denied touch ran
+    [ -e ran ]
+    daily -u "$url" denied false
+}
+
+@test "a success is recorded with a rotated password, and a failure to record it is reported" {
+    [ -n "${PAWL_TEST_REDIS:-}" ] || skip "no redis-server"
+    set_user="redis-cli -p $PAWL_TEST_REDIS_PORT ACL SETUSER cron"
+    $set_user on '>first' '~*' '&*' +@all
+    printf 'url = redis://cron@127.0.0.1:%s\npassword = first\n' "$PAWL_TEST_REDIS_PORT" >"$PAWL_CONFIG"
+    chmod 600 "$PAWL_CONFIG"
+    unset PAWL_URL
+
+    daily rotated sh -c "$set_user resetpass '>second'; sed -i s/first/second/ $PAWL_CONFIG"
+    daily rotated false
+
+    run -120 --separate-stderr daily --receipt receipt unrecorded $set_user resetpass
+    assert_stderr_contains "ran and succeeded, but may run again"
+    jq -e '.outcome == "ran" and .status == 0 and .recorded == false' receipt
+}
+
+@test "a period that is done seals nothing and counts as a success in the metrics" {
+    daily report true
+    daily --seal dir:state --metrics-dir . report false
+    [ ! -e state ]
+    grep '^pawl_run_last_success_timestamp_seconds.* [1-9]' pawl_report.prom
+}
+
+@test "a service without records is refused before it is contacted" {
+    [ -n "${PAWL_TEST_POSTGRESQL:-}" ] && pawl version | grep -qw redlock || skip "needs both backends"
+    run -119 daily -u 'postgresql://127.0.0.1:1/db?token=off' report true
+    assert_output_contains "remove token=off"
+    run -119 daily -u redlock://127.0.0.1:1,127.0.0.1:2,127.0.0.1:3 report true
+}
