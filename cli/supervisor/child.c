@@ -128,7 +128,6 @@ static _Noreturn void child_main(struct run *run, pid_t supervisor, int start_fd
     char byte;
     prctl(PR_SET_PDEATHSIG, SIGKILL);
     if (getppid() != supervisor) _exit(0); /* the parent died before the prctl */
-    if (!run->terminal) setpgid(0, 0);
 
     ssize_t n;
     do
@@ -170,6 +169,10 @@ int child_fork(struct run *run, struct child *ret) {
     close(exec_pipe[1]);
     *ret = (struct child){.pid = pid, .start_fd = go_pipe[1], .exec_fd = exec_pipe[0]};
     ret->group = run->terminal ? getpgrp() : pid;
+
+    /* The child could be killed before it moves itself. Its exit from the caller's process group
+     * could orphan that group, and the kernel would then send SIGHUP if a member is stopped. */
+    if (pid > 0 && !run->terminal) setpgid(pid, pid);
     return pid < 0 ? error : 0;
 }
 
