@@ -225,8 +225,7 @@ close_stdin() { exec {in}>&-; }
     run -124 pawl run -w 0.5 n true
     kill "$pid"
     exits_with 0
-    wait_until 20 listed holders
-    run pawl run -w 2 n true # outlasts --max-hold
+    pawl run -w 60 n true # is granted after the waiter's --max-hold
 
     [ "$(tr -d '\0' <&"$reader" | jq -r .event | xargs)" = "waiting lost" ]
     pid=$waiter
