@@ -1,7 +1,7 @@
 # Locks on one Redis primary, reached directly or through Sentinel, or on a Redis Cluster.
 redis_scripts = custom_target(
   'redis-scripts',
-  command: embed_lua,
+  command: [embed_lua, 'script'],
   input: files(
     'lua/acquire.lua',
     'lua/acquire_shared.lua',

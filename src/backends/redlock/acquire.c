@@ -248,7 +248,7 @@ static void commit(struct acquisition *acquisition) {
     char ttl[DECIMAL_SIZE];
     char token[DECIMAL_SIZE];
 
-    fanout_request_init(&request, &script_commit, 3);
+    fanout_request_init(&request, &redlock_script_commit, 3);
     keys_for_lock(backend, grant->name, grant->name_len, &keys);
     resp_arg_string(&request.args, backend->meta_key);
     keys_add_lock(&request.args, &keys);
@@ -337,7 +337,7 @@ static void request_proposals(void *data) {
     char hint[DECIMAL_SIZE];
 
     redlock_release_unsettled(conn, acquisition->call->request);
-    fanout_request_init(&request, &script_acquire, 5);
+    fanout_request_init(&request, &redlock_script_acquire, 5);
     keys_for_lock(conn->backend, grant->name, grant->name_len, &keys);
     keys_add_lock(&request.args, &keys);
     keys_add_counter(&request.args, &keys);

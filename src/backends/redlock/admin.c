@@ -148,7 +148,7 @@ static void read_locks(struct backend_conn *conn, const char *const names[], int
         redisReply *replies[NODES_MAX] = {0};
         struct fanout_request call;
 
-        fanout_request_init(&call, &script_list, 2 * n);
+        fanout_request_init(&call, &redlock_script_list, 2 * n);
         for (int i = 0; i < n; i++) {
             keys_for_lock(conn->backend, names[i], strlen(names[i]), &keys[i]);
             keys_add_lock(&call.args, &keys[i]);

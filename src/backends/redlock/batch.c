@@ -61,7 +61,7 @@ void batch_commit(struct batch *batch, const char *epoch, uint64_t new_ceiling,
                   const struct fanout_handlers *handlers) {
     struct fanout_request request;
     char ceiling[DECIMAL_SIZE];
-    struct entry_args *args = prepare_request(batch, &script_commit, handlers, &request);
+    struct entry_args *args = prepare_request(batch, &redlock_script_commit, handlers, &request);
     if (!args) return;
 
     fanout_add_epoch(&request, epoch);
@@ -81,7 +81,7 @@ void batch_commit(struct batch *batch, const char *epoch, uint64_t new_ceiling,
 
 void batch_repair(struct batch *batch, int node, const struct fanout_handlers *handlers) {
     struct fanout_request request;
-    struct entry_args *args = prepare_request(batch, &script_repair, handlers, &request);
+    struct entry_args *args = prepare_request(batch, &redlock_script_repair, handlers, &request);
     if (!args) return;
 
     request.epoch = "";

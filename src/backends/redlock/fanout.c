@@ -103,7 +103,7 @@ static bool append_command(struct resp_link *link, struct fanout_command *comman
 
 /* A release matters even if its reply does not. Without it, the lock would block the instance. */
 static bool is_release(const struct fanout_command *command) {
-    return command->script == &script_release;
+    return command->script == &redlock_script_release;
 }
 
 /* Reconnects at most once per command. After a failure, the link's error has the reason. */

@@ -22,7 +22,7 @@ redlock_lua_includes = files(
 )
 redlock_scripts = custom_target(
   'redlock-scripts',
-  command: embed_lua,
+  command: [embed_lua, 'redlock_script'],
   input: redlock_lua_files,
   depend_files: redlock_lua_includes,
   output: 'scripts.c',

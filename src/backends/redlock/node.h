@@ -75,6 +75,6 @@ static inline bool redlock_is_status_reply(const redisReply *reply, int lock_cou
     return redlock_reply_code(reply) == REPLY_STATUS && reply->len == (size_t)lock_count + 1;
 }
 
-extern const struct resp_script script_acquire, script_commit, script_list, script_recover,
-    script_release, script_repair, script_verify;
+extern const struct resp_script redlock_script_acquire, redlock_script_commit, redlock_script_list,
+    redlock_script_recover, redlock_script_release, redlock_script_repair, redlock_script_verify;
 #endif

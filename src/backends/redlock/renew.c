@@ -122,7 +122,7 @@ void redlock_verify(struct backend_conn *conn, struct call *call) {
     struct fanout_request request;
     struct redlock_keys keys;
     char ceiling[DECIMAL_SIZE];
-    fanout_request_init(&request, &script_verify, 2);
+    fanout_request_init(&request, &redlock_script_verify, 2);
     request.epoch = "";
     keys_for_lock(conn->backend, grant->name, grant->name_len, &keys);
     resp_arg_string(&request.args, conn->backend->meta_key);

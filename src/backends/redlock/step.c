@@ -15,7 +15,7 @@ void step_begin(struct step *step, const struct backend *backend, const char *co
 
     step->replied = 0;
     step->applied = 0;
-    fanout_request_init(request, &script_recover, 2);
+    fanout_request_init(request, &redlock_script_recover, 2);
     resp_arg_string(&request->args, backend->meta_key);
     resp_arg_string(&request->args, backend->marker_key);
     resp_arg_string(&request->args, code);

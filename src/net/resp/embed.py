@@ -1,7 +1,7 @@
 """Preprocesses Lua scripts and embeds them in C.
 
-    embed.py OUT.c SCRIPT.lua...   defines a struct resp_script (script.h) for each script
-    embed.py --print SCRIPT.lua    prints the text that is sent to the server
+    embed.py OUT.c NAME.lua... PREFIX   defines a struct resp_script PREFIX_NAME for each script
+    embed.py --print NAME.lua           prints the text that is sent to the server
 
 Comments and indentation are removed. Scripts can use these directives:
 
@@ -71,7 +71,7 @@ def expand(path, constants):
             yield code + "\n"
 
 
-def write_c(out, paths):
+def write_c(out, paths, prefix):
     out.write('#include "net/resp/script.h"\n')
     # ISO C guarantees string literals of only 4095 characters.
     out.write('#pragma GCC diagnostic ignored "-Woverlength-strings"\n')
@@ -80,16 +80,17 @@ def write_c(out, paths):
         lines = list(expand(path, {}))
         sha = hashlib.sha1("".join(lines).encode()).hexdigest()
         text = "\n    ".join(json.dumps(line) for line in lines)
-        out.write(f"const struct resp_script script_{path.stem} = {{\n")
+        out.write(f"const struct resp_script {prefix}_{path.stem} = {{\n")
         out.write(f'    "{sha}", {1 << index}u,\n    {text}}};\n')
 
 
-def main(target, *scripts):
+def main(target, *arguments):
     if target == "--print":
-        sys.stdout.writelines(expand(Path(scripts[0]), {}))
+        sys.stdout.writelines(expand(Path(arguments[0]), {}))
     else:
+        *scripts, prefix = arguments
         with open(target, "w", encoding="ascii") as out:
-            write_c(out, map(Path, scripts))
+            write_c(out, map(Path, scripts), prefix)
 
 
 if __name__ == "__main__":

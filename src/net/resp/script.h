@@ -1,4 +1,5 @@
-/* Lua scripts that embed.py compiles into a backend. NAME.lua becomes script_NAME. */
+/* Lua scripts that embed.py compiles into a backend. NAME.lua becomes script_NAME for Redis and
+ * redlock_script_NAME for Redlock, so that both backends can be linked into one library. */
 #ifndef PAWL_NET_RESP_SCRIPT_H
 #define PAWL_NET_RESP_SCRIPT_H
 

@@ -61,7 +61,7 @@ foreach mutant, replaced : {'no_commit': 'commit.lua', 'no_voting_delay': 'recov
 
   mutant_scripts = custom_target(
     mutant + '-scripts',
-    command: embed_lua,
+    command: [embed_lua, 'redlock_script'],
     input: mutant_lua,
     depend_files: [redlock_lua_files, redlock_lua_includes],
     output: mutant + '.c',

@@ -12,8 +12,8 @@
 
 #include <cmocka.h>
 
-extern const struct resp_script script_acquire, script_commit, script_recover, script_release,
-    script_repair;
+extern const struct resp_script redlock_script_acquire, redlock_script_commit,
+    redlock_script_recover, redlock_script_release, redlock_script_repair;
 
 #define FLOOR INT64_C(1000000000000000)
 #define KEYS "s:a", "s:%c:a", "s:%r", "s:%l:a", "s:%t:a"
@@ -65,7 +65,7 @@ int64_t acquire_at(int i, char owner, int64_t hint) {
                           format_number(steps_ttl_ms, ttl),
                           format_number(hint ? FLOOR + hint : 0, hint_text),
                           steps_epoch};
-    redisReply *reply = eval(i, &script_acquire, sizeof argv / sizeof *argv, argv);
+    redisReply *reply = eval(i, &redlock_script_acquire, sizeof argv / sizeof *argv, argv);
     int64_t result = reply->type == REDIS_REPLY_ARRAY ? BUSY : ABSTAINS;
     if (steps_reply_code == REPLY_GRANTED) result = strtoll(reply->str + 1, NULL, 10) - FLOOR;
     freeReplyObject(reply);
@@ -88,7 +88,7 @@ static bool commit_in_epoch(int i, char owner, int64_t token, const char *epoch,
                           format_number(FLOOR + token, token_text),
                           new_ceiling ? format_number(FLOOR + new_ceiling, ceiling_text) : ""};
     value[RESP_OWNER_LEN] = 0;
-    redisReply *reply = eval(i, &script_commit, sizeof argv / sizeof *argv, argv);
+    redisReply *reply = eval(i, &redlock_script_commit, sizeof argv / sizeof *argv, argv);
     bool committed = steps_reply_code == REPLY_STATUS && strcmp(reply->str, "S1") == 0;
     freeReplyObject(reply);
     return committed;
@@ -116,7 +116,7 @@ int64_t repair_at(int i, char owner, int64_t token) {
                           format_value(owner, value),
                           "60000",
                           format_number(FLOOR + token, token_text)};
-    redisReply *reply = eval(i, &script_repair, sizeof argv / sizeof *argv, argv);
+    redisReply *reply = eval(i, &redlock_script_repair, sizeof argv / sizeof *argv, argv);
     int64_t result = reply->type == REDIS_REPLY_ARRAY ? reply->element[0]->integer : ABSTAINS;
     freeReplyObject(reply);
     return result > 0 ? result - FLOOR : result;
@@ -126,7 +126,7 @@ void release_at(int i, char owner) {
     char value[80];
     const char *argv[] = {"3", "s:a", "s:%l:a", "s:%t:a", "s:%w:", format_value(owner, value)};
     value[RESP_OWNER_LEN] = 0;
-    freeReplyObject(eval(i, &script_release, sizeof argv / sizeof *argv, argv));
+    freeReplyObject(eval(i, &redlock_script_release, sizeof argv / sizeof *argv, argv));
 }
 
 void expire_at(int i) {
@@ -162,7 +162,7 @@ bool recover_at(int i, const char *step, const char *epoch, const char *marker, 
                           marker ? marker : "",
                           format_number(FLOOR + floor, floor_text),
                           format_number(steps_longest_ttl_ms, longest)};
-    redisReply *reply = eval(i, &script_recover, sizeof argv / sizeof *argv, argv);
+    redisReply *reply = eval(i, &redlock_script_recover, sizeof argv / sizeof *argv, argv);
     if (reply->type != REDIS_REPLY_ARRAY) fail_msg("recover.lua: %s", reply->str);
     bool applied = reply->element[0]->integer == 1;
     steps_floor = strtoll(reply->element[1]->str, NULL, 10) - FLOOR;
