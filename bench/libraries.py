@@ -28,7 +28,9 @@ LANGUAGES = {
     "python": Language("true", [sys.executable, "worker.py"], 0.2),
     "node": Language("npm install --silent --no-audit --no-fund",
                      ["node", "--expose-gc", "worker.js"], 1),
-    "go": Language("go build -buildvcs=false -o worker .", ["./worker"], 0.2),
+    # Go does not relink an existing program when only a C library has changed.
+    "go": Language("rm -f worker && PKG_CONFIG_PATH=$(../../bindings/build-libpawl)"
+                   " go build -buildvcs=false -o worker .", ["./worker"], 0.2),
     # A small young generation keeps garbage out of the memory measurement.
     "java": Language("rm -rf target && mvn -q -B dependency:copy-dependencies"
                      " && javac -cp 'target/dependency/*' Worker.java",
@@ -42,6 +44,7 @@ LIBRARIES = [
     Library("redlock", "node"),
     Library("redis-semaphore", "node"),
     Library("redsync", "go"),
+    Library("pawl-go", "go", rival="redsync"),
     Library("redisson", "java"),
     Library("etcd-mutex", "go", backend="etcd"),
 ]

@@ -20,6 +20,8 @@ import (
 	"github.com/redis/go-redis/v9"
 	etcd "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
+
+	"pawl"
 )
 
 const (
@@ -35,6 +37,17 @@ type client struct {
 var adapters = map[string]func(url string) client{
 	"redsync":    openRedsync,
 	"etcd-mutex": openEtcdMutex,
+	"pawl-go":    openPawl,
+}
+
+func openPawl(url string) client {
+	locks := must(pawl.Config{TTL: ttlSeconds * time.Second}.Open(url))
+
+	acquire := func(name string) func() {
+		lock := must(locks.Lock(context.Background(), name))
+		return func() { check(lock.Unlock()) }
+	}
+	return client{acquire, locks.Close}
 }
 
 func openRedsync(url string) client {

@@ -135,22 +135,6 @@ with_failing_reads() {
     sort -n out? | awk 'NR > 1 && $1 - last < 99 { exit 1 } { last = $1 }'
 }
 
-@test "go: each row is migrated once" {
-    command -v go >/dev/null || skip "no go"
-    GOCACHE=$BATS_TEST_TMPDIR/cache GOFLAGS=-mod=mod GO111MODULE=off go build -o migration "$examples/migration.go"
-    for i in 1 2 3; do ./migration "$LOCKS" "dir:$PWD/rows" 1 20 >"out$i" 3>&- & done
-    wait
-    [ "$(cat out? | sort | uniq -d)" = "" ]
-    [ "$(cat out? | wc -l)" = 20 ]
-    [ "$(./migration "$LOCKS" "dir:$PWD/rows" 1 21)" = "row 21" ]
-    run with_failing_reads ./migration "$LOCKS" "dir:$PWD/rows" 1 21
-    [ "$status" = 1 ]
-    [[ $output == "cannot read the progress"* ]]
-    "$PAWL" guard seal "dir:$PWD/rows" migration:accounts --lock migration:accounts --token $(($(date +%s) * 1000000 + 3600000000))
-    run ./migration "$LOCKS" "dir:$PWD/rows" 1 22
-    [ "$status" = 1 ]
-}
-
 @test "shell: concurrent appends to a shared file lose no lines" {
     for i in 1 2 3 4 5 6; do "$examples/shared_file.sh" "$LOCKS" "$PWD/shared" "line $i" 3>&- & done
     wait

@@ -1,0 +1,147 @@
+package pawl
+
+/*
+#include <pawl.h>
+
+static int start_acquire(pawl_client *client, const char *name, pawl_acquire_options options,
+                         uintptr_t id, int64_t budget_ms, pawl_lock **lock, pawl_error *error) {
+    if (budget_ms > 0)
+        return pawl_acquire_begin(client, name, &options, (void *)id, budget_ms, lock, error);
+
+    int code = pawl_acquire_async(client, name, &options, (void *)id, lock, error);
+    return code == PAWL_OK ? PAWL_EPENDING : code;
+}
+*/
+import "C"
+
+import (
+	"context"
+	"time"
+)
+
+const (
+	// A lone caller does its own I/O for this long, which saves two thread switches.
+	inlineBudgetMs = 5
+
+	// After a deadline, libpawl has this long to report who holds the lock or what failed.
+	explanationDelay = 10 * time.Millisecond
+)
+
+// Lock acquires the lock name (1 to 512 bytes of UTF-8), and waits until it is free or ctx is done.
+// The context limits only the wait. The caller must call [Lock.Unlock], even after a loss. Locks
+// are not reentrant.
+//
+// If ctx ends the wait, the error matches ctx.Err().
+//
+// With the URL "file:", a name that starts with "/", "./" or "../" locks that file. Use "file:DIR"
+// for untrusted names.
+func (c *Client) Lock(ctx context.Context, name string, options ...Option) (*Lock, error) {
+	return c.acquire(ctx, name, timeLeft(ctx, C.PAWL_FOREVER), collectOptions(options))
+}
+
+// TryLock is like [Client.Lock], but fails with [ErrBusy] if the lock is held.
+func (c *Client) TryLock(ctx context.Context, name string, options ...Option) (*Lock, error) {
+	return c.acquire(ctx, name, 0, collectOptions(options))
+}
+
+// beginOperation returns how long the caller may block in C. Concurrent callers wait for events
+// instead, so that they need no threads and their requests are sent together.
+func (c *Client) beginOperation() (budgetMs C.int64_t) {
+	if c.operations.Add(1) == 1 {
+		return inlineBudgetMs
+	}
+	return 0
+}
+
+func (c *Client) endOperation() {
+	c.operations.Add(-1)
+}
+
+func (c *Client) acquire(
+	ctx context.Context, name string, waitMs C.int64_t, options lockOptions,
+) (*Lock, error) {
+	if ctx.Err() != nil {
+		return nil, contextError(ctx)
+	}
+	budgetMs := c.beginOperation()
+	defer c.endOperation()
+
+	lock := &Lock{client: c, results: make(chan error, 1)}
+	lock.lifetime, lock.end = context.WithCancelCause(context.Background())
+
+	err := c.use(func(client *C.pawl_client) error {
+		var args arguments
+		cName := args.string(name)
+		cOptions := options.native(&args, waitMs)
+
+		c.register(lock)
+		id := C.uintptr_t(lock.id)
+		return args.call(func(e *C.pawl_error) C.int {
+			if budgetMs == 0 {
+				c.entry.Lock()
+				defer c.entry.Unlock()
+			}
+			return C.start_acquire(client, cName, cOptions, id, budgetMs, &lock.handle, e)
+		})
+	})
+	if err == errPending {
+		err = lock.awaitGrant(ctx)
+	}
+	if err != nil {
+		lock.free() // also leaves the queue, or releases a grant that raced with cancellation
+		return nil, noteDeadline(ctx, err)
+	}
+
+	lock.readGrants(1 + len(options.also))
+	return lock, nil
+}
+
+func (o lockOptions) native(args *arguments, waitMs C.int64_t) C.pawl_acquire_options {
+	return C.pawl_acquire_options{
+		size:        C.sizeof_pawl_acquire_options,
+		wait_ms:     waitMs,
+		ttl_ms:      milliseconds(o.ttl),
+		max_hold_ms: milliseconds(o.maxHold),
+		shared:      cBool(o.shared),
+		cancel_fd:   -1,
+		label:       args.optionalString(o.label),
+		slots:       C.int(max(-1, min(o.slots, C.INT32_MAX))),
+		also:        args.strings(o.also),
+		n_also:      C.size_t(len(o.also)),
+		fixed:       cBool(o.fixed),
+	}
+}
+
+func (l *Lock) awaitGrant(ctx context.Context) error {
+	select {
+	case err := <-l.results:
+		return err
+	case <-l.client.stopped:
+		return newError(ErrClosed, "the client is closed")
+	case <-ctx.Done():
+	}
+
+	if ctx.Err() == context.DeadlineExceeded {
+		select {
+		case err := <-l.results:
+			if err != nil {
+				return err
+			}
+		case <-time.After(explanationDelay):
+		}
+	}
+	return contextError(ctx)
+}
+
+// readGrants copies the values that remain available after Unlock.
+func (l *Lock) readGrants(count int) {
+	l.slot = int(C.pawl_slot(l.handle))
+	l.grants = make([]Grant, count)
+	for i := range l.grants {
+		l.grants[i] = Grant{
+			Name:  C.GoString(C.pawl_name_at(l.handle, C.size_t(i))),
+			Token: int64(C.pawl_token_at(l.handle, C.size_t(i))),
+		}
+	}
+	l.granted.Store(true)
+}

@@ -1,0 +1,139 @@
+package pawl
+
+// #include <pawl.h>
+import "C"
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// maxRequestThreads applies to requests such as Verify. Lock and Unlock need no thread.
+const maxRequestThreads = 32
+
+// A Config holds the settings of a client. Zero values select the defaults.
+type Config struct {
+	// TTL is how long a lock outlives a dead holder, from 100 ms to 24 h. The default is 15 s.
+	TTL time.Duration
+	// Margin is how long before the end of its lease a lock counts as lost, at most TTL/2.
+	Margin time.Duration
+	// Label is shown by `pawl who`.
+	Label string
+	// ForCorrectness makes Open refuse backends that can reassign the lock of a paused holder.
+	ForCorrectness bool
+	// Guarded states that a guard checks the tokens. ForCorrectness then accepts every backend.
+	Guarded bool
+	// MaxPending limits the acquisitions in progress. The default is 131072.
+	MaxPending int
+}
+
+// A Client owns the connections to one lock service. One client serves any number of locks.
+type Client struct {
+	threads    threadLimit
+	operations atomic.Int64  // acquisitions and releases in progress
+	stopped    chan struct{} // closed after the last event
+	closeOnce  sync.Once
+
+	// Short calls queue here. Each goroutine that waited for libpawl's mutex would need a thread.
+	entry sync.Mutex
+
+	handleMutex sync.RWMutex
+	handle      *C.pawl_client // nil after Close
+
+	// Events carry the ID of a lock, because C must not keep Go pointers.
+	locksMutex sync.Mutex
+	locks      map[uintptr]*Lock
+	lastID     uintptr
+}
+
+// Open creates a client with the default settings. See [Config.Open].
+func Open(url string) (*Client, error) {
+	return Config{}.Open(url)
+}
+
+// Open creates a client for a URL such as "file:" or "redis://host" (see pawl-url(7)). The client
+// connects on first use. Open fails with [ErrInvalid], [ErrUnsupported] or [ErrUnsafe].
+func (config Config) Open(url string) (*Client, error) {
+	var args arguments
+	var options C.pawl_options
+	C.pawl_options_init(&options, C.sizeof_pawl_options)
+	options.margin_ms = milliseconds(config.Margin)
+	options.label = args.optionalString(config.Label)
+	options.for_correctness = cBool(config.ForCorrectness)
+	options.max_pending = C.int64_t(config.MaxPending)
+	if config.TTL != 0 {
+		options.ttl_ms = milliseconds(config.TTL)
+	}
+	if config.Guarded {
+		options.flags |= C.PAWL_GUARDED
+	}
+
+	var handle *C.pawl_client
+	cURL := args.string(url)
+	err := args.call(func(e *C.pawl_error) C.int { return C.pawl_open(cURL, &options, &handle, e) })
+	if err != nil {
+		return nil, err
+	}
+
+	client := &Client{
+		threads: make(threadLimit, maxRequestThreads),
+		stopped: make(chan struct{}),
+		handle:  handle,
+		locks:   map[uintptr]*Lock{},
+	}
+	if err := client.startDispatcher(handle); err != nil {
+		C.pawl_client_unref(handle)
+		return nil, newError(ErrInternal, "cannot watch the event descriptor: "+err.Error())
+	}
+	return client, nil
+}
+
+// Connect detects a configuration problem early. It is optional, because other calls connect on
+// demand. If ctx has no deadline, the timeout is 5 s.
+func (c *Client) Connect(ctx context.Context) error {
+	return c.request(ctx, func(handle *C.pawl_client, waitMs C.int64_t) error {
+		return call(func(e *C.pawl_error) C.int { return C.pawl_connect(handle, waitMs, e) })
+	})
+}
+
+// Close reports all held locks lost, releases them and disconnects. Waiting and later calls fail
+// with [ErrClosed]. Close takes at most 5 s, may be repeated, and always returns nil.
+func (c *Client) Close() error {
+	c.closeOnce.Do(func() {
+		if c.handle == nil {
+			return
+		}
+		C.pawl_shutdown(c.handle)
+		<-c.stopped
+
+		for _, lock := range c.grantedLocks() {
+			lock.Unlock()
+		}
+
+		c.handleMutex.Lock()
+		defer c.handleMutex.Unlock()
+		C.pawl_client_unref(c.handle)
+		c.handle = nil
+	})
+	return nil
+}
+
+// use keeps the handle alive while the function runs.
+func (c *Client) use(function func(*C.pawl_client) error) error {
+	c.handleMutex.RLock()
+	defer c.handleMutex.RUnlock()
+
+	if c.handle == nil {
+		return newError(ErrClosed, "the client is closed")
+	}
+	return function(c.handle)
+}
+
+// request runs a function that blocks in C. See threadLimit.run.
+func (c *Client) request(ctx context.Context, send func(*C.pawl_client, C.int64_t) error) error {
+	return c.threads.run(ctx, func() error {
+		return c.use(func(handle *C.pawl_client) error { return send(handle, timeLeft(ctx, 0)) })
+	})
+}

@@ -1,0 +1,14 @@
+// Package pawl provides distributed locks with fencing tokens over files, Redis, Redlock,
+// PostgreSQL and etcd. It shares its locks, queues and tokens with the pawl command and with the
+// other bindings of libpawl.
+//
+// Create one [Client] per process and URL with [Open], and acquire locks with [Client.Lock]. The
+// client renews them in the background. Do the work under [Lock.Context], which is cancelled if
+// the lock is lost.
+//
+// A lock alone cannot stop a paused holder from writing after it has lost the lock. Make the
+// resource check the token, with [Tx.Guard] in PostgreSQL or with a [Guard] elsewhere.
+//
+// Test errors with [errors.Is] and the [Code] constants. Clients, locks and guards are safe for
+// concurrent use. Durations are rounded up to milliseconds.
+package pawl

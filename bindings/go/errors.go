@@ -1,0 +1,78 @@
+package pawl
+
+// #include <pawl_guard.h>
+import "C"
+
+import (
+	"context"
+	"errors"
+)
+
+// A Code classifies an error. Use it as the target of [errors.Is].
+type Code int
+
+// Errors of clients, locks and guards.
+const (
+	ErrBusy        Code = C.PAWL_EBUSY        // TryLock found the lock held
+	ErrTimeout     Code = C.PAWL_ETIMEOUT     // a deadline passed
+	ErrCanceled    Code = C.PAWL_ECANCELLED   // the context was cancelled
+	ErrLost        Code = C.PAWL_ELOST        // the lock expired or was revoked
+	ErrUnreachable Code = C.PAWL_EUNREACHABLE // the service is down or too slow
+	ErrDenied      Code = C.PAWL_EDENIED      // the service or file system denies access
+	ErrUnsafe      Code = C.PAWL_EUNSAFE      // the configuration cannot provide the guarantee
+	ErrInvalid     Code = C.PAWL_EINVALID     // an argument or URL is invalid
+	ErrUnsupported Code = C.PAWL_EUNSUPPORTED // the backend lacks the feature
+	ErrInternal    Code = C.PAWL_EINTERNAL    // out of memory or descriptors, or a bug in pawl
+	ErrOverload    Code = C.PAWL_EOVERLOAD    // Config.MaxPending acquisitions are in progress
+	ErrClosed      Code = C.PAWL_ECLOSED      // the client or guard is closed
+	ErrReleased    Code = -1                  // Unlock has been called
+)
+
+// Refusals of a guard.
+const (
+	ErrStaleToken Code = C.PAWL_GSTALE     // a later holder has used the resource
+	ErrWrongLock  Code = C.PAWL_GWRONGLOCK // the resource is bound to another lock
+	ErrBadToken   Code = C.PAWL_GBADTOKEN  // the token is out of range or too far ahead
+	ErrNoRecord   Code = C.PAWL_GNORECORD  // the resource has never been written or sealed
+	ErrNoToken    Code = C.PAWL_GNOTOKEN   // the write has no token
+)
+
+// errPending means that an event will deliver the result.
+const errPending Code = C.PAWL_EPENDING
+
+func (c Code) Error() string {
+	if c == ErrReleased {
+		return "pawl: the lock has been released"
+	}
+	return "pawl: " + C.GoString(C.pawl_strerror(C.int(c)))
+}
+
+// An Error describes a failure. [errors.Is] matches both its Code and its Cause.
+type Error struct {
+	Code    Code
+	Message string // never contains a secret
+	Cause   error  // the error of the context or SQL driver, or nil
+}
+
+func (e *Error) Error() string { return "pawl: " + e.Message }
+
+// Is reports whether target is the error's code.
+func (e *Error) Is(target error) bool { return target == e.Code }
+
+// Unwrap returns the cause.
+func (e *Error) Unwrap() error { return e.Cause }
+
+func newError(code Code, message string) error {
+	return &Error{Code: code, Message: message}
+}
+
+// contextError describes a context that is done. It matches both ctx.Err and the context's cause.
+func contextError(ctx context.Context) error {
+	code := ErrCanceled
+	if ctx.Err() == context.DeadlineExceeded {
+		code = ErrTimeout
+	}
+
+	cause := context.Cause(ctx)
+	return &Error{code, "stopped waiting: " + cause.Error(), errors.Join(ctx.Err(), cause)}
+}

@@ -1,0 +1,118 @@
+package pawl
+
+/*
+#include <pawl.h>
+
+// Clears `user`, because Go does not allow an integer in a pointer field.
+static int next_event(pawl_client *client, pawl_event *event, uintptr_t *id) {
+    pawl_event next = PAWL_EVENT_INIT;
+    int found = pawl_next_event(client, &next);
+
+    *id = (uintptr_t)next.user;
+    next.user = NULL;
+    *event = next;
+    return found;
+}
+*/
+import "C"
+
+import (
+	"os"
+	"syscall"
+)
+
+// startDispatcher starts the goroutine that delivers events. It sleeps in Go's network poller.
+func (c *Client) startDispatcher(handle *C.pawl_client) error {
+	file, err := duplicate(C.pawl_event_fd(handle))
+	if err != nil {
+		return err
+	}
+	poller, err := file.SyscallConn()
+	if err != nil {
+		file.Close()
+		return err
+	}
+
+	var event C.pawl_event
+	var id C.uintptr_t
+	drain := func(uintptr) (closed bool) {
+		for C.next_event(handle, &event, &id) != 0 {
+			if event._type == C.PAWL_EVENT_CLOSED {
+				return true
+			}
+			c.deliver(uintptr(id), &event)
+		}
+		return false
+	}
+
+	go func() {
+		defer close(c.stopped)
+		defer file.Close()
+
+		// Without the poller, no holder would learn of a loss.
+		if poller.Read(drain) != nil {
+			C.pawl_shutdown(handle)
+			drain(0)
+		}
+	}()
+	return nil
+}
+
+func duplicate(original C.int) (*os.File, error) {
+	if original < 0 {
+		return nil, syscall.EMFILE
+	}
+
+	fd, _, errno := syscall.Syscall(syscall.SYS_FCNTL, uintptr(original), syscall.F_DUPFD_CLOEXEC, 0)
+	if errno != 0 {
+		return nil, errno
+	}
+	if err := syscall.SetNonblock(int(fd), true); err != nil {
+		syscall.Close(int(fd))
+		return nil, err
+	}
+	return os.NewFile(fd, "pawl events"), nil
+}
+
+func (c *Client) deliver(id uintptr, event *C.pawl_event) {
+	c.locksMutex.Lock()
+	lock := c.locks[id]
+	c.locksMutex.Unlock()
+	if lock == nil {
+		return
+	}
+
+	switch event._type {
+	case C.PAWL_EVENT_GRANTED, C.PAWL_EVENT_FAILED, C.PAWL_EVENT_RELEASED:
+		lock.results <- resultError(event.code, &event.message[0])
+	case C.PAWL_EVENT_LOST:
+		lock.end(resultError(C.PAWL_ELOST, &event.message[0]))
+	}
+}
+
+func (c *Client) register(lock *Lock) {
+	c.locksMutex.Lock()
+	defer c.locksMutex.Unlock()
+
+	c.lastID++
+	lock.id = c.lastID
+	c.locks[lock.id] = lock
+}
+
+func (c *Client) unregister(lock *Lock) {
+	c.locksMutex.Lock()
+	defer c.locksMutex.Unlock()
+	delete(c.locks, lock.id)
+}
+
+func (c *Client) grantedLocks() (locks []*Lock) {
+	c.locksMutex.Lock()
+	defer c.locksMutex.Unlock()
+
+	for _, lock := range c.locks {
+		if lock.granted.Load() {
+			locks = append(locks, lock)
+		}
+	}
+	return locks
+}

@@ -1,0 +1,233 @@
+package pawl
+
+// #include <pawl_guard.h>
+import "C"
+
+import (
+	"bytes"
+	"context"
+	"sync"
+	"time"
+	"unsafe"
+)
+
+const maxGuardThreads = 16
+
+// A Rule decides which writes a resource accepts. Its first write or seal sets it permanently.
+type Rule int
+
+const (
+	RuleDefault Rule = C.PAWL_RULE_DEFAULT // the rule of the resource or store, or else RuleGE
+	RuleGE      Rule = C.PAWL_RULE_GE      // a holder may write many times
+	RuleGT      Rule = C.PAWL_RULE_GT      // each token may write once
+	RuleSeq     Rule = C.PAWL_RULE_SEQ     // the number given to Seq must rise with each write
+)
+
+// A WriteOption changes a guarded write.
+type WriteOption func(*writeOptions)
+
+type writeOptions struct {
+	rule Rule
+	seq  int64
+}
+
+// WithRule sets the rule of a new resource. An existing resource must have the same rule.
+func WithRule(rule Rule) WriteOption {
+	return func(o *writeOptions) { o.rule = rule }
+}
+
+// Seq numbers a write under [RuleSeq], starting at 1.
+func Seq(seq int64) WriteOption {
+	return func(o *writeOptions) { o.seq = seq }
+}
+
+// A Record is the stored state of a resource.
+type Record struct {
+	Data    []byte
+	Written bool  // false if the resource has only been sealed
+	Grant   Grant // the lock, and the highest accepted token
+	Seq     int64
+	Rule    Rule
+	Writer  string
+	Changed time.Time
+}
+
+// A Guard stores each resource's data with the highest token that it has accepted, and refuses
+// lower tokens with [ErrStaleToken]. A call waits up to 10 s for the store. The outcome of a write
+// is unknown after [ErrUnreachable], or if its context ends first.
+type Guard struct {
+	url     string
+	threads threadLimit
+
+	mutex  sync.Mutex
+	idle   []*C.pawl_guard // each handle serves one call at a time
+	closed bool
+}
+
+// OpenGuard creates a guard for a directory, SQLite, Redis, PostgreSQL or etcd, with a URL such as
+// "dir:/srv/guard" (see pawl-guard(1)). The store is not accessed until it is used.
+func OpenGuard(url string) (*Guard, error) {
+	guard := &Guard{url: url, threads: make(threadLimit, maxGuardThreads)}
+	handle, err := guard.takeHandle()
+	if err != nil {
+		return nil, err
+	}
+	guard.returnHandle(handle)
+	return guard, nil
+}
+
+// Close disconnects. Calls in progress finish, and later ones fail with [ErrClosed].
+func (g *Guard) Close() error {
+	g.mutex.Lock()
+	defer g.mutex.Unlock()
+
+	for _, handle := range g.idle {
+		C.pawl_guard_close(handle)
+	}
+	g.idle = nil
+	g.closed = true
+	return nil
+}
+
+// Seal stores the token without changing the data, so that earlier holders are refused from now
+// on. Call it before reading data that will be written back.
+func (g *Guard) Seal(
+	ctx context.Context, resource string, lock TokenSource, options ...WriteOption,
+) error {
+	return g.request(ctx, func(handle *C.pawl_guard) error {
+		var args arguments
+		write := newWrite(&args, resource, lock, options)
+		return args.call(func(e *C.pawl_error) C.int { return C.pawl_guard_seal(handle, write, e) })
+	})
+}
+
+// Put atomically checks the token and replaces the data. The first write or seal binds the
+// resource to the lock's name, and other names then fail with [ErrWrongLock].
+func (g *Guard) Put(
+	ctx context.Context, resource string, lock TokenSource, data []byte, options ...WriteOption,
+) error {
+	data = bytes.Clone(data) // the request can outlive this call
+	start := unsafe.Pointer(unsafe.SliceData(data))
+
+	return g.request(ctx, func(handle *C.pawl_guard) error {
+		var args arguments
+		write := newWrite(&args, resource, lock, options)
+		return args.call(func(e *C.pawl_error) C.int {
+			return C.pawl_guard_put(handle, write, start, C.size_t(len(data)), e)
+		})
+	})
+}
+
+// Exec checks the token, and blocks other writers of the resource while change runs. Use it for
+// data that is stored elsewhere. Only directories and SQLite support it.
+func (g *Guard) Exec(
+	resource string, lock TokenSource, change func() error, options ...WriteOption,
+) error {
+	return g.use(func(handle *C.pawl_guard) error {
+		var args arguments
+		write := newWrite(&args, resource, lock, options)
+		err := args.call(func(e *C.pawl_error) C.int { return C.pawl_guard_enter(handle, write, e) })
+		if err != nil {
+			return err
+		}
+
+		defer C.pawl_guard_leave(handle)
+		return change()
+	})
+}
+
+// Get reads a resource, or fails with [ErrNoRecord].
+func (g *Guard) Get(ctx context.Context, resource string) (Record, error) {
+	var record Record
+	err := g.request(ctx, func(handle *C.pawl_guard) error {
+		var args arguments
+		var native *C.pawl_guard_record
+		name := args.string(resource)
+		err := args.call(func(e *C.pawl_error) C.int {
+			return C.pawl_guard_get(handle, name, &native, e)
+		})
+		if err == nil {
+			record = copyRecord(native)
+			C.pawl_guard_free(native)
+		}
+		return err
+	})
+	if err != nil {
+		return Record{}, err
+	}
+	return record, nil
+}
+
+func copyRecord(native *C.pawl_guard_record) Record {
+	return Record{
+		Data:    bytes.Clone(unsafe.Slice((*byte)(native.data), native.length)),
+		Written: native.written != 0,
+		Grant:   Grant{C.GoString(native.lock), int64(native.token)},
+		Seq:     int64(native.seq),
+		Rule:    Rule(native.rule),
+		Writer:  C.GoString(native.writer),
+		Changed: time.UnixMilli(int64(native.at_ms)),
+	}
+}
+
+func newWrite(
+	args *arguments, resource string, lock TokenSource, options []WriteOption,
+) *C.pawl_guard_write {
+	var collected writeOptions
+	for _, apply := range options {
+		apply(&collected)
+	}
+
+	grant := grantOf(lock)
+	return &C.pawl_guard_write{
+		size:     C.sizeof_pawl_guard_write,
+		resource: args.string(resource),
+		lock:     args.string(grant.Name),
+		token:    C.int64_t(grant.Token),
+		seq:      C.int64_t(collected.seq),
+		rule:     C.int(collected.rule),
+	}
+}
+
+// request runs a function that blocks in C. See threadLimit.run.
+func (g *Guard) request(ctx context.Context, send func(*C.pawl_guard) error) error {
+	return g.threads.run(ctx, func() error { return g.use(send) })
+}
+
+func (g *Guard) use(function func(*C.pawl_guard) error) error {
+	handle, err := g.takeHandle()
+	if err != nil {
+		return err
+	}
+	defer g.returnHandle(handle)
+	return function(handle)
+}
+
+func (g *Guard) takeHandle() (handle *C.pawl_guard, err error) {
+	g.mutex.Lock()
+	defer g.mutex.Unlock()
+
+	if g.closed {
+		return nil, newError(ErrClosed, "the guard is closed")
+	}
+	if last := len(g.idle) - 1; last >= 0 {
+		handle, g.idle = g.idle[last], g.idle[:last]
+		return handle, nil
+	}
+
+	var args arguments
+	url := args.string(g.url)
+	err = args.call(func(e *C.pawl_error) C.int { return C.pawl_guard_open(url, nil, &handle, e) })
+	return handle, err
+}
+
+func (g *Guard) returnHandle(handle *C.pawl_guard) {
+	g.mutex.Lock()
+	defer g.mutex.Unlock()
+
+	if g.closed {
+		C.pawl_guard_close(handle)
+	} else {
+		g.idle = append(g.idle, handle)
+	}
+}

@@ -1,0 +1,75 @@
+package pawl
+
+// #include <pawl.h>
+import "C"
+
+import (
+	"context"
+	"time"
+)
+
+// A Period is the interval for which [Client.Once] runs a job.
+type Period struct {
+	ID    string // the start in RFC 3339 format
+	Start time.Time
+	End   time.Time
+}
+
+// A Job is the work of [Client.Once]. Its context is cancelled if the lock is lost.
+type Job func(ctx context.Context, lock *Lock, period Period) error
+
+// Once acquires the lock name and calls job, unless a job has already succeeded in the current
+// period on any host. It reports whether it called job. An error or a crash leaves the period
+// open, so use the period's ID as an idempotency key.
+//
+// The length must be a whole number of seconds that divides 24 hours. 24 hours mean the local
+// calendar day, and shorter periods are aligned to UTC. Redlock fails with [ErrUnsupported].
+func (c *Client) Once(
+	ctx context.Context, name string, length time.Duration, job Job, options ...Option,
+) (ran bool, err error) {
+	if collected := collectOptions(options); collected.shared || collected.slots > 1 {
+		return false, newError(ErrInvalid, "Once needs an exclusive lock; remove Shared and Slots")
+	}
+
+	period := C.pawl_period{size: C.sizeof_pawl_period}
+	err = c.use(func(handle *C.pawl_client) error {
+		return call(func(e *C.pawl_error) C.int {
+			return C.pawl_once_period(handle, milliseconds(length), &period, e)
+		})
+	})
+	if err != nil {
+		return false, err
+	}
+
+	lock, err := c.Lock(ctx, name, options...)
+	if err != nil {
+		return false, err
+	}
+	defer lock.Unlock()
+	return lock.runOnce(ctx, &period, job)
+}
+
+func (l *Lock) runOnce(ctx context.Context, period *C.pawl_period, job Job) (ran bool, err error) {
+	var done C.int
+	check := func(handle *C.pawl_lock, waitMs C.int64_t, e *C.pawl_error) C.int {
+		return C.pawl_once_check(handle, period, waitMs, &done, e)
+	}
+	if err := l.request(ctx, check); err != nil || done != 0 {
+		return false, err
+	}
+
+	err = job(l.Context(ctx), l, Period{
+		ID:    C.GoString(&period.id[0]),
+		Start: time.UnixMilli(int64(period.start_ms)),
+		End:   time.UnixMilli(int64(period.end_ms)),
+	})
+	if err != nil {
+		return true, err
+	}
+
+	// The work is done, so record it even if the caller has cancelled.
+	commit := func(handle *C.pawl_lock, waitMs C.int64_t, e *C.pawl_error) C.int {
+		return C.pawl_once_commit(handle, period, waitMs, e)
+	}
+	return true, l.request(context.WithoutCancel(ctx), commit)
+}

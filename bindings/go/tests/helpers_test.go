@@ -1,0 +1,95 @@
+package tests
+
+import (
+	"context"
+	"errors"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"pawl"
+)
+
+const patience = time.Minute
+
+var ctx = context.Background()
+
+func must[T any](value T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return value
+}
+
+func errorOf[T any](_ T, err error) error { return err }
+
+// expect requires that err matches target, which may be nil.
+func expect(t *testing.T, err, target error) {
+	t.Helper()
+	if !errors.Is(err, target) {
+		t.Fatalf("got error %v, want %v", err, target)
+	}
+}
+
+func equal[T comparable](t *testing.T, got, want T) {
+	t.Helper()
+	if got != want {
+		t.Fatalf("got %v, want %v", got, want)
+	}
+}
+
+func eventually(t *testing.T, condition func() bool) {
+	t.Helper()
+	for start := time.Now(); !condition(); time.Sleep(10 * time.Millisecond) {
+		if time.Since(start) > patience {
+			t.Fatal("the condition never became true")
+		}
+	}
+}
+
+func within(t *testing.T, timeout time.Duration) context.Context {
+	limited, cancel := context.WithTimeout(ctx, timeout)
+	t.Cleanup(cancel)
+	return limited
+}
+
+func serviceURL(t *testing.T, service string) string {
+	switch service {
+	case "file", "dir":
+		return service + ":" + t.TempDir()
+	case "sqlite":
+		return "sqlite:" + t.TempDir() + "/guard.db"
+	}
+
+	url := os.Getenv("PAWL_TEST_" + strings.ToUpper(service))
+	if url == "" {
+		t.Skipf("no %s server; run ./check bindings go", service)
+	}
+	return url
+}
+
+func open(t *testing.T, url string) *pawl.Client {
+	client := must(pawl.Config{Label: "go test"}.Open(url))
+	t.Cleanup(func() { client.Close() })
+	return client
+}
+
+func onEachBackend(t *testing.T, test func(t *testing.T, url string), except ...string) {
+	for _, backend := range []string{"file", "redis", "redlock", "postgresql", "etcd"} {
+		if !slices.Contains(except, backend) {
+			t.Run(backend, func(t *testing.T) { test(t, serviceURL(t, backend)) })
+		}
+	}
+}
+
+func run(t *testing.T, program string, args ...string) string {
+	t.Helper()
+	output, err := exec.Command(program, args...).CombinedOutput()
+	if err != nil {
+		t.Fatalf("%s %v: %v\n%s", program, args, err, output)
+	}
+	return string(output)
+}

@@ -1,0 +1,211 @@
+package tests
+
+import (
+	"context"
+	"errors"
+	"net"
+	"os"
+	"runtime"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"pawl"
+)
+
+func TestLockExcludesAndTokensRise(t *testing.T) {
+	onEachBackend(t, func(t *testing.T, url string) {
+		const name = "exclusive:🔒"
+		holder, rival := open(t, url), open(t, url)
+		expect(t, holder.Connect(within(t, patience)), nil)
+
+		first := must(holder.Lock(ctx, name))
+		equal(t, first.Name(), name)
+		expect(t, first.Err(), nil)
+		expect(t, first.Verify(ctx), nil)
+		expect(t, errorOf(rival.TryLock(ctx, name)), pawl.ErrBusy)
+		expect(t, errorOf(rival.Lock(within(t, 50*time.Millisecond), name)), context.DeadlineExceeded)
+
+		expect(t, first.Unlock(), nil)
+		equal(t, must(rival.Lock(ctx, name)).Token() > first.Token(), true)
+	})
+}
+
+func TestSharedHoldersExcludeAWriter(t *testing.T) {
+	onEachBackend(t, func(t *testing.T, url string) {
+		locks := open(t, url)
+		must(locks.Lock(ctx, "shared", pawl.Shared()))
+		must(locks.Lock(ctx, "shared", pawl.Shared()))
+		expect(t, errorOf(locks.TryLock(ctx, "shared")), pawl.ErrBusy)
+	}, "redlock")
+}
+
+func TestSlotsLimitHolders(t *testing.T) {
+	onEachBackend(t, func(t *testing.T, url string) {
+		locks := open(t, url)
+		first := must(locks.Lock(ctx, "slots", pawl.Slots(2)))
+		second := must(locks.Lock(ctx, "slots", pawl.Slots(2)))
+		equal(t, first.Slot()+second.Slot(), 3)
+		expect(t, errorOf(locks.TryLock(ctx, "slots", pawl.Slots(2))), pawl.ErrBusy)
+	})
+}
+
+func TestSeveralNamesAreHeldTogether(t *testing.T) {
+	onEachBackend(t, func(t *testing.T, url string) {
+		locks := open(t, url)
+		set := must(locks.Lock(ctx, "set:b", pawl.Also("set:a", "set:c")))
+		equal(t, set.Grants()[1].Name, "set:a")
+		expect(t, errorOf(locks.TryLock(ctx, "set:c")), pawl.ErrBusy)
+
+		expect(t, set.Unlock(), nil)
+		equal(t, must(locks.Lock(ctx, "set:c")).Token() > set.Grants()[2].Token, true)
+	})
+}
+
+func TestOnceRepeatsOnlyAFailedJob(t *testing.T) {
+	onEachBackend(t, func(t *testing.T, url string) {
+		locks := open(t, url)
+		failure := errors.New("the job failed")
+		fail := func(context.Context, *pawl.Lock, pawl.Period) error { return failure }
+		expect(t, errorOf(locks.Once(ctx, "once", time.Hour, fail)), failure)
+		expect(t, errorOf(locks.Once(ctx, "once", time.Hour, fail, pawl.Shared())), pawl.ErrInvalid)
+
+		done := map[string]bool{}
+		succeed := func(_ context.Context, _ *pawl.Lock, period pawl.Period) error {
+			equal(t, done[period.ID], false)
+			done[period.ID] = true
+			return nil
+		}
+		equal(t, must(locks.Once(ctx, "once", time.Hour, succeed)), true)
+		ranAgain := must(locks.Once(ctx, "once", time.Hour, succeed))
+		equal(t, ranAgain, len(done) == 2) // the hour may have ended
+	}, "redlock")
+}
+
+func TestInspectAndMetricsShowAHolder(t *testing.T) {
+	onEachBackend(t, func(t *testing.T, url string) {
+		locks := open(t, url)
+		must(locks.Lock(ctx, "inspected"))
+
+		entry := must(locks.Inspect(ctx, "inspected"))[0]
+		equal(t, entry.Held, true)
+		equal(t, entry.PID, os.Getpid())
+		equal(t, entry.Label, "go test")
+		equal(t, strings.Contains(pawl.Metrics(), `"inspected"`), true)
+	})
+}
+
+func expectLoss(t *testing.T, lock *pawl.Lock, work context.Context) {
+	t.Helper()
+	<-work.Done()
+	expect(t, context.Cause(work), pawl.ErrLost)
+	<-lock.Done()
+	expect(t, lock.Unlock(), pawl.ErrLost)
+	expect(t, lock.Err(), pawl.ErrLost)
+	expect(t, context.Cause(lock.Context(ctx)), pawl.ErrLost)
+}
+
+func TestMaxHoldCancelsTheContext(t *testing.T) {
+	onEachBackend(t, func(t *testing.T, url string) {
+		lock := must(open(t, url).Lock(ctx, "hung", pawl.MaxHold(100*time.Millisecond)))
+		expectLoss(t, lock, lock.Context(within(t, patience)))
+	})
+}
+
+func TestRevocationCancelsTheContext(t *testing.T) {
+	onEachBackend(t, func(t *testing.T, url string) {
+		lock := must(open(t, url).Lock(ctx, "revoked"))
+		work := lock.Context(within(t, patience))
+
+		run(t, os.Getenv("PAWL_BIN"), "break", "-u", url, "revoked")
+		lock.Verify(ctx) // avoids waiting for the next renewal
+		expectLoss(t, lock, work)
+	}, "file", "redlock")
+}
+
+func TestExtendLengthensAFixedLease(t *testing.T) {
+	lock := must(open(t, serviceURL(t, "redis")).Lock(ctx, "fixed", pawl.FixedLease()))
+	expect(t, lock.Extend(ctx, time.Hour), nil)
+	equal(t, lock.Remaining() > time.Minute, true)
+}
+
+func TestCancellationEndsOnlyTheWait(t *testing.T) {
+	url := serviceURL(t, "redis")
+	holder, waiter := open(t, url), open(t, url)
+	wait, cancel := context.WithCancel(ctx)
+	lock := must(holder.Lock(wait, "cancelled"))
+
+	result := make(chan error)
+	go func() { result <- errorOf(waiter.Lock(wait, "cancelled")) }()
+	eventually(t, func() bool { return len(must(holder.Inspect(ctx, "cancelled"))) == 2 })
+
+	cancel()
+	expect(t, <-result, context.Canceled)
+	eventually(t, func() bool { return len(must(holder.Inspect(ctx, "cancelled"))) == 1 })
+	expect(t, lock.Unlock(), nil)
+}
+
+func TestGrantThatRacesWithCancellationIsReleased(t *testing.T) {
+	locks := open(t, serviceURL(t, "redis"))
+	for range 100 {
+		holder := must(locks.Lock(within(t, patience), "raced"))
+		wait, cancel := context.WithCancel(ctx)
+		go func() {
+			holder.Unlock()
+			cancel()
+		}()
+
+		if lock, err := locks.Lock(wait, "raced"); err == nil {
+			expect(t, lock.Unlock(), nil)
+		}
+	}
+}
+
+func TestDeadlineAppliesToASilentServer(t *testing.T) {
+	listener := must(net.Listen("tcp", "127.0.0.1:0"))
+	defer listener.Close()
+	locks := open(t, "redis://"+listener.Addr().String())
+
+	const timeout = 50 * time.Millisecond
+	expect(t, locks.Connect(within(t, timeout)), context.DeadlineExceeded)
+	expect(t, errorOf(locks.Lock(within(t, timeout), "a")), context.DeadlineExceeded)
+	expect(t, errorOf(locks.TryLock(within(t, timeout), "b")), context.DeadlineExceeded)
+}
+
+func TestThousandWaitersUseFewThreads(t *testing.T) {
+	const waiters = 1000
+	countThreads := func() int { return len(must(os.ReadDir("/proc/self/task"))) }
+	locks := must(pawl.Config{MaxPending: waiters}.Open(serviceURL(t, "redis")))
+	defer locks.Close()
+	first := must(locks.Lock(ctx, "crowded"))
+	before := countThreads()
+
+	var holders atomic.Int32
+	results := make(chan error)
+	for range waiters + 1 {
+		go func() {
+			lock, err := locks.Lock(ctx, "crowded")
+			if err == nil {
+				if holders.Add(1) != 1 {
+					t.Error("two goroutines hold the lock")
+				}
+				runtime.Gosched()
+				holders.Add(-1)
+				err = lock.Unlock()
+			}
+			results <- err
+		}()
+	}
+
+	expect(t, <-results, pawl.ErrOverload) // all other goroutines are now waiting
+	expect(t, first.Unlock(), nil)
+	for range waiters {
+		expect(t, <-results, nil)
+	}
+
+	// The Go runtime keeps the threads that it has started.
+	added := countThreads() - before
+	t.Logf("%d waiters added %d threads to %d", waiters, added, before)
+	equal(t, added <= 16+runtime.GOMAXPROCS(0), true)
+}
