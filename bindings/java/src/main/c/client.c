@@ -1,0 +1,115 @@
+/* The native methods for clients. */
+#include "convert.h"
+#include "exit.h"
+#include <assert.h>
+#include <poll.h>
+
+static_assert(pawl_Native_GRANTED == PAWL_EVENT_GRANTED, "event type");
+static_assert(pawl_Native_FAILED == PAWL_EVENT_FAILED, "event type");
+static_assert(pawl_Native_LOST == PAWL_EVENT_LOST, "event type");
+static_assert(pawl_Native_RELEASED == PAWL_EVENT_RELEASED, "event type");
+static_assert(pawl_Native_CLOSED == PAWL_EVENT_CLOSED, "event type");
+
+jlong NATIVE(open, jbyteArray url, jlong ttl_ms, jbyteArray label, jboolean for_correctness,
+             jboolean guarded) {
+    name_buffer buffer;
+    pawl_options options = PAWL_OPTIONS_INIT;
+    if (ttl_ms) options.ttl_ms = ttl_ms;
+    options.label = read_name(env, label, buffer);
+    options.for_correctness = for_correctness;
+    options.flags = guarded ? PAWL_GUARDED : 0;
+
+    jbyte *text = (*env)->GetByteArrayElements(env, url, NULL);
+    if (!text) return 0;
+
+    pawl_client *client;
+    pawl_error error = PAWL_ERROR_INIT;
+    int code = pawl_open((const char *)text, &options, &client, &error);
+    (*env)->ReleaseByteArrayElements(env, url, text, JNI_ABORT);
+    if (!check(env, code, error.message)) return 0;
+
+    if (pawl_event_fd(client) < 0 || !exit_register(client)) {
+        pawl_client_unref(client);
+        check(env, PAWL_EINTERNAL, "cannot create a client: out of memory or file descriptors");
+        return 0;
+    }
+    return to_handle(client);
+}
+
+void NATIVE(connect, jlong client) {
+    pawl_error error = PAWL_ERROR_INIT;
+    check(env, pawl_connect(to_pointer(client), DEFAULT_WAIT, &error), error.message);
+}
+
+void NATIVE(shutdown, jlong client) {
+    pawl_shutdown_async(to_pointer(client));
+}
+
+void NATIVE(freeClient, jlong client) {
+    exit_unregister(to_pointer(client));
+    pawl_client_unref(to_pointer(client));
+}
+
+jobject NATIVE(nextEvent, jlong client) {
+    pawl_event event = PAWL_EVENT_INIT;
+    while (!pawl_next_event(to_pointer(client), &event)) {
+        struct pollfd events = {.fd = pawl_event_fd(to_pointer(client)), .events = POLLIN};
+        poll(&events, 1, -1);
+    }
+
+    jstring message = event.code ? new_string(env, event.message) : NULL;
+    return new_object(env, "pawl/Native$Event", "(IJI" STRING ")V", event.type,
+                      to_handle(event.user), event.code, message);
+}
+
+jboolean NATIVE(usesLease, jlong client) {
+    pawl_backend_info info = PAWL_BACKEND_INFO_INIT;
+    pawl_guarantees(to_pointer(client), &info);
+    return info.uses_lease != 0;
+}
+
+struct listing {
+    JNIEnv *env;
+    jobject list;
+    jmethodID add;
+};
+
+static int add_entry(const pawl_entry *entry, void *data) {
+    const struct listing *listing = data;
+    JNIEnv *env = listing->env;
+    if ((*env)->PushLocalFrame(env, 16) != JNI_OK) return 1;
+
+    jobject object =
+        new_object(env, "pawl/Entry", "(" STRING STRING STRING STRING STRING "JJJJZZI)V",
+                   new_string(env, entry->name), new_string(env, entry->label),
+                   new_string(env, entry->host), new_string(env, entry->user),
+                   new_string(env, entry->command), entry->pid, entry->token, entry->since_ms,
+                   entry->remaining_ms, entry->held != 0, entry->shared != 0, entry->position);
+    if (object) (*env)->CallBooleanMethod(env, listing->list, listing->add, object);
+
+    bool failed = (*env)->ExceptionCheck(env);
+    (*env)->PopLocalFrame(env, NULL);
+    return failed;
+}
+
+void NATIVE(inspect, jlong client, jbyteArray name, jobject list) {
+    jclass type = (*env)->GetObjectClass(env, list);
+    jmethodID add = (*env)->GetMethodID(env, type, "add", "(Ljava/lang/Object;)Z");
+    if (!add) return;
+
+    name_buffer buffer;
+    struct listing listing = {env, list, add};
+    pawl_error error = PAWL_ERROR_INIT;
+    int code = pawl_inspect(to_pointer(client), read_name(env, name, buffer), DEFAULT_WAIT,
+                            add_entry, &listing, &error);
+    check(env, code, error.message);
+}
+
+jint NATIVE(metrics, jbyteArray buffer) {
+    jbyte *text = (*env)->GetByteArrayElements(env, buffer, NULL);
+    if (!text) return 0;
+
+    size_t length = pawl_metrics((char *)text, (size_t)(*env)->GetArrayLength(env, buffer));
+    (*env)->ReleaseByteArrayElements(env, buffer, text, 0);
+    return (jint)length;
+}

@@ -1,0 +1,88 @@
+package pawl;
+
+import static pawl.Native.encodeName;
+
+import java.lang.ref.Cleaner;
+import java.time.Duration;
+import java.util.Objects;
+import java.util.Optional;
+
+/**
+ * A store that refuses writes from earlier holders with {@link StaleTokenException}. For your own
+ * PostgreSQL tables, use {@link Postgres}.
+ *
+ * <p>Calls on one guard run one at a time and ignore interrupts.
+ */
+public final class Guard implements AutoCloseable {
+    private static final Cleaner CLEANER = Cleaner.create();
+
+    private final Handle handle;
+
+    /** The work of {@link #run}. */
+    @FunctionalInterface
+    public interface Action<E extends Exception> {
+        void run() throws E;
+    }
+
+    /** Opens a store with a timeout of 10 seconds. */
+    public Guard(String url) {
+        this(url, Duration.ofSeconds(10));
+    }
+
+    /**
+     * Opens a store, such as "dir:/srv/guard" or "redis://host" (see pawl-guard(1)).
+     *
+     * @param timeout how long a call waits for other writers or for the server
+     */
+    public Guard(String url, Duration timeout) {
+        Native.load();
+        handle = new Handle(Native.openGuard(Native.encode(url), Native.millis(timeout)),
+                Native::freeGuard, () -> new ClosedException("the guard is closed"));
+        CLEANER.register(this, handle::close);
+    }
+
+    /** Refuses earlier holders from now on. Call it before reading data that you will change. */
+    public synchronized void seal(String resource, Fence fence) {
+        byte[] lock = encodeName(fence.name());
+        handle.run(guard -> Native.seal(guard, encodeName(resource), lock, fence.token()));
+    }
+
+    /** Returns the data of the resource, if it has been written. */
+    public synchronized Optional<byte[]> get(String resource) {
+        return Optional.ofNullable(handle.call(guard -> Native.get(guard, encodeName(resource))));
+    }
+
+    /** Atomically checks the token and replaces the data of the resource. */
+    public void put(String resource, Fence fence, byte[] data) {
+        put(resource, fence, 0, data);
+    }
+
+    /** Writes to a resource with the rule "seq". The sequence starts at 1 and must increase. */
+    public synchronized void put(String resource, Fence fence, long sequence, byte[] data) {
+        Objects.requireNonNull(data, "data");
+        byte[] lock = encodeName(fence.name());
+        handle.run(guard ->
+                Native.put(guard, encodeName(resource), lock, fence.token(), sequence, data));
+    }
+
+    /**
+     * Checks the token, and blocks other writers while the action changes data that is stored
+     * elsewhere. Requires a dir: or sqlite: store. The action must not use this guard.
+     */
+    public synchronized <E extends Exception> void run(
+            String resource, Fence fence, Action<E> action) throws E {
+        byte[] lock = encodeName(fence.name());
+        handle.run(guard -> Native.enter(guard, encodeName(resource), lock, fence.token()));
+        try {
+            action.run();
+        } finally {
+            handle.run(Native::leave);
+        }
+    }
+
+    /** Disconnects from the store. Idempotent. */
+    @Override
+    public synchronized void close() {
+        handle.close();
+    }
+}

@@ -1,0 +1,10 @@
+package pawl;
+
+/** A guard refused a token that is stale, invalid or from another lock. Nothing was written. */
+public class GuardException extends PawlException {
+    private static final long serialVersionUID = 1;
+
+    public GuardException(String message) {
+        super(message);
+    }
+}

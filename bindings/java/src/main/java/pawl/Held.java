@@ -1,0 +1,122 @@
+package pawl;
+
+import java.time.Duration;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionStage;
+import java.util.concurrent.atomic.AtomicBoolean;
+
+/**
+ * An acquired lock, slot or set of names. Any thread may close it. The garbage collector never
+ * releases it.
+ */
+public final class Held implements Fence, AutoCloseable {
+    final Acquisition acquisition;
+
+    private final Handle handle;
+    private final String name;
+    private final int slot;
+    private final long[] tokens;
+    private final AtomicBoolean closed = new AtomicBoolean();
+
+    Held(Acquisition acquisition) {
+        this.acquisition = acquisition;
+        handle = acquisition.handle;
+        slot = handle.call(Native::slot);
+        name = slot > 0 ? handle.call(Native::name) : acquisition.names.get(0);
+        tokens = new long[acquisition.names.size()];
+        handle.run(lock -> {
+            for (int i = 0; i < tokens.length; i++) tokens[i] = Native.token(lock, i);
+        });
+    }
+
+    /** Returns the name of the lock, of the slot (such as "api#2"), or the first of a set. */
+    @Override
+    public String name() {
+        return name;
+    }
+
+    @Override
+    public long token() {
+        return tokens[0];
+    }
+
+    /** Returns the fence for one name of a set. */
+    public Fence fence(String member) {
+        int index = member.equals(name) ? 0 : acquisition.names.indexOf(member);
+        if (index < 0) throw new IllegalArgumentException(member + " is not part of this lock");
+        return index == 0 ? this : Fence.of(member, tokens[index]);
+    }
+
+    /** Returns the slot of a semaphore, starting at 1, or 0 for a plain lock. */
+    public int slot() {
+        return slot;
+    }
+
+    /** Returns false once the lock is released or lost. Does no I/O. */
+    public boolean isHeld() {
+        return handle.callOrElse(Native::isHeld, false);
+    }
+
+    /** Throws {@link LockLostException} unless the lock {@linkplain #isHeld is held}. */
+    public void check() {
+        if (!isHeld()) throw acquisition.notHeld();
+    }
+
+    /** Like {@link #check}, but asks the service. Waits up to 5 seconds. */
+    public void verify() {
+        handle.run(Native::verify);
+    }
+
+    /** Returns the rest of the lease, or Long.MAX_VALUE milliseconds if there is no deadline. */
+    public Duration remaining() {
+        return Duration.ofMillis(handle.callOrElse(Native::remaining, 0L));
+    }
+
+    /** Completes with the reason if the lock is lost. A normal release does not complete it. */
+    public CompletionStage<LockLostException> lost() {
+        return acquisition.lost.thenApplyAsync(LockLostException::new, Threads.CALLBACKS);
+    }
+
+    /**
+     * Makes a {@linkplain LockOptions#withFixedLease fixed lease} last at least ttl from now.
+     *
+     * @throws LockLostException if the lease has already ended
+     */
+    public void extend(Duration ttl) {
+        handle.run(lock -> Native.extend(lock, Native.millis(ttl)));
+    }
+
+    /**
+     * Gives up a fixed lease, but keeps it unavailable for the delay even if this process exits.
+     * Call {@link #close} afterwards.
+     *
+     * @throws LockLostException if the lease has already ended
+     */
+    public void releaseAfter(Duration delay) {
+        handle.run(lock -> Native.releaseAfter(lock, Native.millis(delay)));
+    }
+
+    /**
+     * Releases the lock, even in an interrupted thread, and waits up to 5 seconds for the reply.
+     * Further calls do nothing.
+     *
+     * @throws LockLostException if the lock was lost before the release
+     * @throws UnreachableException if there was no reply; the lock then expires within its TTL
+     */
+    @Override
+    public void close() {
+        if (closed.getAndSet(true)) return;
+        Threads.awaitUninterruptibly(acquisition.release(Threads.budgetMs()));
+    }
+
+    /** Like {@link #close}, but does not block. */
+    public CompletableFuture<Void> closeAsync() {
+        if (closed.getAndSet(true)) return CompletableFuture.completedFuture(null);
+        return acquisition.release(0).whenCompleteAsync((ignored, error) -> {}, Threads.CALLBACKS);
+    }
+
+    @Override
+    public String toString() {
+        return "Held[name=" + name + ", token=" + token() + "]";
+    }
+}

@@ -1,0 +1,112 @@
+package pawl;
+
+import static org.junit.jupiter.api.Assertions.*;
+import static pawl.Services.*;
+
+import java.io.IOException;
+import java.time.Duration;
+import java.util.HashSet;
+import java.util.List;
+import java.util.Set;
+import java.util.concurrent.ExecutionException;
+import org.junit.jupiter.api.Timeout;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.MethodSource;
+import org.junit.jupiter.params.provider.ValueSource;
+
+@Timeout(120)
+class BackendTest {
+    private final String name = uniqueName();
+
+    @ParameterizedTest
+    @MethodSource("pawl.Services#all")
+    void excludesOthersAndRaisesTheToken(String service) throws Exception {
+        try (var client = open(service); var other = open(service)) {
+            client.connect();
+            Held first = client.acquire(name);
+            first.verify();
+            assertTrue(other.tryAcquire(name).isEmpty());
+            assertTrue(other.inspect(name).get(0).held());
+
+            var waiting = other.acquireAsync(name);
+            first.close();
+            assertTrue(waiting.get().token() > first.token());
+            waiting.get().closeAsync().get();
+            assertFalse(waiting.get().isHeld());
+        }
+    }
+
+    @ParameterizedTest
+    @MethodSource("pawl.Services#all")
+    void reportsLoss(String service) throws Exception {
+        try (var client = open(service)) {
+            Held lock = client.acquire(name, new LockOptions().withMaxHold(Duration.ofMillis(100)));
+            assertFalse(lock.lost().toCompletableFuture().get().getMessage().isEmpty());
+            assertThrows(LockLostException.class, lock::check);
+            assertThrows(LockLostException.class, lock::close);
+            lock.close();
+        }
+    }
+
+    @ParameterizedTest
+    @MethodSource("pawl.Services#all")
+    void acquiresSlotsAndSets(String service) throws Exception {
+        try (var client = open(service)) {
+            var two = new LockOptions().withSlots(2);
+            Held first = client.acquire(name, two);
+            Held second = client.acquire(name, two);
+            assertEquals(3, first.slot() + second.slot());
+            assertEquals(Set.of(name, name + "#2"), Set.of(first.name(), second.name()));
+            assertTrue(client.tryAcquire(name, two).isEmpty());
+
+            Held set = client.acquireAll(List.of(name + "b", name + "a"));
+            assertTrue(client.tryAcquire(name + "a").isEmpty());
+            assertTrue(set.fence(name + "a").token() > 0);
+            assertThrows(IllegalArgumentException.class, () -> set.fence("other"));
+        }
+    }
+
+    @ParameterizedTest
+    @ValueSource(strings = {"file", "redis", "postgresql", "etcd"})
+    void readersShareTheLock(String service) throws Exception {
+        try (var client = open(service)) {
+            client.acquire(name, new LockOptions().withSharedMode());
+            client.acquire(name, new LockOptions().withSharedMode());
+            assertTrue(client.tryAcquire(name).isEmpty());
+        }
+    }
+
+    @ParameterizedTest
+    @ValueSource(strings = {"file", "redis", "postgresql", "etcd"})
+    void jobSucceedsOncePerPeriod(String service) throws Exception {
+        try (var client = open(service)) {
+            var day = Duration.ofDays(1);
+            assertThrows(IOException.class, () -> client.runOnce(name, day, (lock, id) -> {
+                throw new IOException();
+            }));
+
+            // Midnight may pass between the calls.
+            var days = new HashSet<String>();
+            Client.Job<RuntimeException> job = (lock, id) -> assertTrue(days.add(id));
+            assertTrue(client.runOnce(name, day, job));
+            assertFalse(client.runOnce(name, day, job) && client.runOnce(name, day, job));
+        }
+    }
+
+    @ParameterizedTest
+    @MethodSource("pawl.Services#all")
+    void closingTheClientEndsLocksAndWaits(String service) throws Exception {
+        var client = open(service);
+        Held lock = client.acquire(name);
+        var waiting = client.acquireAsync(name);
+        client.close();
+        client.close();
+
+        var failure = assertThrows(ExecutionException.class, waiting::get);
+        assertInstanceOf(ClosedException.class, failure.getCause());
+        assertThrows(ClosedException.class, () -> client.acquire(name));
+        assertThrows(ClosedException.class, client::inspect);
+        lock.lost().toCompletableFuture().get();
+        assertThrows(LockLostException.class, lock::close);
+    }
+}

@@ -1,0 +1,204 @@
+package pawl;
+
+import static org.junit.jupiter.api.Assertions.*;
+import static pawl.Services.*;
+
+import java.time.Duration;
+import java.util.Collections;
+import java.util.List;
+import java.util.concurrent.Callable;
+import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.ExecutionException;
+import java.util.concurrent.ExecutorService;
+import java.util.concurrent.Executors;
+import java.util.concurrent.TimeUnit;
+import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.Timeout;
+
+@Timeout(120)
+class ClientTest {
+    private final String name = uniqueName();
+    private final Client client = open("redis");
+    private final ExecutorService threads = Executors.newCachedThreadPool();
+    private int counter;
+
+    @AfterEach
+    void close() {
+        client.close();
+        threads.shutdownNow();
+    }
+
+    private void waitForEntries(int count) throws InterruptedException {
+        waitUntil(() -> client.inspect(name).size() == count);
+    }
+
+    @Test
+    void interruptCancelsTheWait() throws Exception {
+        try (var other = open("redis"); Held lock = other.acquire(name)) {
+            var waiter = threads.submit(() -> client.acquire(name));
+            waitForEntries(2);
+            threads.shutdownNow();
+
+            var failure = assertThrows(ExecutionException.class, waiter::get);
+            assertInstanceOf(InterruptedException.class, failure.getCause());
+            waitForEntries(1);
+        }
+    }
+
+    @Test
+    void cancellationNeverLeaksAGrant() throws Exception {
+        for (int i = 0; i < 100; i++) {
+            Held holder = client.acquire(name);
+            var waiting = client.acquireAsync(name);
+            if (i % 2 == 0) holder.close();
+            if (!waiting.cancel(false)) waiting.get().close();
+            holder.close();
+        }
+        waitForEntries(0);
+    }
+
+    @Test
+    void callbacksMayBlockAndCloseTheClient() throws Exception {
+        Held holder = client.acquire(name);
+        var done = client.acquireAsync(name).thenAccept(lock -> {
+            lock.closeAsync().join();
+            client.close();
+        });
+        holder.close();
+        done.get();
+    }
+
+    @Test
+    void reentrantLockBelongsToItsThread() throws Exception {
+        FencedLock lock = client.reentrantLock(name);
+        lock.lockInterruptibly();
+        assertTrue(client.reentrantLock(name).tryLock());
+        lock.unlock();
+
+        assertFalse(threads.submit(() -> lock.tryLock(-1, TimeUnit.SECONDS)).get());
+        threads.submit(() -> assertThrows(IllegalMonitorStateException.class, lock::unlock)).get();
+        assertTrue(lock.isHeldByCurrentThread());
+
+        lock.unlock();
+        assertEquals(List.of(), client.inspect(name));
+    }
+
+    @Test
+    void lostLockCannotBeReentered() throws Exception {
+        FencedLock lock = client.reentrantLock(name);
+        lock.lock();
+        client.close();
+
+        assertThrows(LockLostException.class, lock::lock);
+        assertThrows(LockLostException.class, lock::unlock);
+        assertThrows(IllegalMonitorStateException.class, lock::unlock);
+    }
+
+    @Test
+    void interruptedThreadsStillLockAndUnlock() throws Exception {
+        FencedLock lock = client.reentrantLock(name);
+        Callable<Boolean> increment = () -> {
+            Thread.currentThread().interrupt();
+            lock.lock();
+            int before = counter;
+            lock.held().verify();
+            counter = before + 1;
+            lock.unlock();
+            return Thread.interrupted();
+        };
+
+        for (var result : threads.invokeAll(Collections.nCopies(50, increment))) {
+            assertTrue(result.get());
+        }
+        assertEquals(50, counter);
+    }
+
+    @Test
+    void closeIsSafeDuringOtherCalls() throws Exception {
+        var running = new CountDownLatch(200);
+        Callable<Void> cycle = () -> {
+            while (true) {
+                try (Held lock = client.acquire(uniqueName())) {
+                    threads.execute(lock::closeAsync);
+                    lock.remaining();
+                    running.countDown();
+                }
+            }
+        };
+        var callers = Collections.nCopies(8, cycle).stream().map(threads::submit).toList();
+        running.await();
+        client.close();
+
+        for (var caller : callers) {
+            var failure = assertThrows(ExecutionException.class, caller::get);
+            assertInstanceOf(PawlException.class, failure.getCause());
+        }
+    }
+
+    @Test
+    void releasedLockStaysSafeToUse() throws Exception {
+        Held lock = client.acquire(name);
+        lock.close();
+        lock.close();
+
+        assertEquals(Duration.ZERO, lock.remaining());
+        assertThrows(LockLostException.class, lock::verify);
+        assertFalse(lock.lost().toCompletableFuture().isDone());
+    }
+
+    @Test
+    void garbageCollectionKeepsLocks() throws Exception {
+        open("redis").acquire(name);
+        new Guard(url("redis")).get(name);
+        System.gc();
+        assertTrue(client.tryAcquire(name).isEmpty());
+    }
+
+    @Test
+    void refusesInvalidNames() {
+        for (String invalid : List.of("", "a\0b", "a\ud800", "\udc00", "é".repeat(257))) {
+            assertThrows(IllegalArgumentException.class, () -> client.acquire(invalid));
+            assertThrows(IllegalArgumentException.class, () -> client.inspect(invalid));
+            assertTrue(client.acquireAsync(invalid).isCompletedExceptionally());
+        }
+        for (int count : List.of(0, 16, 17)) {
+            var names = Collections.nCopies(count, name);
+            assertThrows(IllegalArgumentException.class, () -> client.acquireAll(names));
+        }
+        assertThrows(NullPointerException.class, () -> client.acquire(null));
+    }
+
+    @Test
+    void describesHoldersAndMetrics() throws Exception {
+        Held lock = client.acquire(name + "🔒");
+        Entry entry = client.inspect(lock.name()).get(0);
+
+        assertEquals(name + "🔒", entry.name());
+        assertEquals("junit", entry.label());
+        assertEquals(lock.token(), entry.token());
+        assertEquals(ProcessHandle.current().pid(), entry.pid());
+        assertTrue(Client.metrics().contains("\"java\""));
+    }
+
+    @Test
+    void errorsAreTyped() throws Exception {
+        var strict = new ClientOptions().forCorrectness();
+        assertThrows(UnsafeException.class, () -> new Client(url("redis"), strict));
+        new Client(url("redis"), strict.guarded()).close();
+        assertThrows(IllegalArgumentException.class, () -> new Client("redis://host?typo=1"));
+
+        try (var down = new Client("redis://127.0.0.1:1");
+             var stranger = new Client(url("redis").replace("//", "//nobody:wrong@"));
+             var local = new Client("mem:")) {
+            assertThrows(UnreachableException.class, () -> down.tryAcquire(name));
+            assertThrows(DeniedException.class, stranger::connect);
+
+            local.acquire(name);
+            var timeout = Duration.ofMillis(500);
+            assertThrows(LockTimeoutException.class, () -> local.acquire(name, timeout));
+            assertThrows(UnsupportedOperationException.class,
+                    () -> local.runOnce(name, LONG, (lock, id) -> {}));
+        }
+    }
+}

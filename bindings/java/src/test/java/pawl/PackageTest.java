@@ -1,0 +1,109 @@
+package pawl;
+
+import static org.junit.jupiter.api.Assertions.*;
+import static pawl.Services.*;
+
+import java.io.IOException;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.regex.Pattern;
+import javax.tools.ToolProvider;
+import org.junit.jupiter.api.BeforeAll;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.Timeout;
+import org.junit.jupiter.api.io.TempDir;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
+
+/** Runs separate programs against the jar. */
+@Timeout(300)
+class PackageTest {
+    private static final String CLASS_PATH = System.getProperty("java.class.path");
+    private static final String JDBC_URL = jdbcUrl(url("postgresql"));
+
+    @TempDir Path directory;
+
+    @BeforeAll
+    static void saveClassPathForBalanceWorker() throws IOException {
+        Files.writeString(Path.of("target/test-classpath"), CLASS_PATH);
+    }
+
+    private void compile(Path source) {
+        assertEquals(0, ToolProvider.getSystemJavaCompiler().run(
+                null, null, null, "-cp", CLASS_PATH, "-d", directory.toString(), source.toString()));
+    }
+
+    private String java(String... arguments) throws Exception {
+        var command = new ArrayList<>(List.of(System.getProperty("java.home") + "/bin/java",
+                "-XX:TieredStopAtLevel=1", "-cp", directory + ":" + CLASS_PATH));
+        command.addAll(List.of(arguments));
+        return run(command.toArray(String[]::new));
+    }
+
+    @Test
+    void versionMatchesTheLibrary() throws Exception {
+        String version = Client.class.getPackage().getImplementationVersion();
+        String project = Files.readAllLines(Path.of("../../meson.build")).get(0);
+        assertTrue(project.contains("version: '" + version + "'"), version);
+        assertTrue(Files.readString(Path.of("README.md")).contains("<version>" + version + "<"));
+    }
+
+    @Test
+    void readmeCodeRuns() throws Exception {
+        var imports = new StringBuilder();
+        var body = new StringBuilder();
+        Pattern.compile("(?s)```java\n(.*?)```").matcher(Files.readString(Path.of("README.md")))
+                .results()
+                .flatMap(block -> block.group(1).lines())
+                .forEach(line -> (line.startsWith("import ") ? imports : body).append(line + "\n"));
+        String program = """
+                %s
+                class Readme {
+                    public static void main(String[] args) throws Exception {
+                        var db = java.sql.DriverManager.getConnection(args[0]);
+                        %s
+                    }
+                }""".formatted(imports, body).replace("redis://localhost", url("redis"));
+
+        execute("CREATE TABLE accounts (id int, balance int)");
+        compile(Files.writeString(directory.resolve("Readme.java"), program));
+        assertTrue(java("Readme", JDBC_URL).contains("token "));
+    }
+
+    @Test
+    void paymentIsChargedOnce() throws Exception {
+        execute("CREATE TABLE payments (id text PRIMARY KEY, cents bigint)");
+        compile(Path.of("../../examples/Payment.java"));
+
+        String[] payment = {"Payment", url("redis"), JDBC_URL, "4711", "995"};
+        assertTrue(java(payment).contains("charging 9.95"));
+        assertTrue(java(payment).contains("already charged"));
+    }
+
+    @ParameterizedTest
+    @ValueSource(strings = {"return", "exit"})
+    void exitReleasesLocksAfterTheShutdownHooks(String ending) throws Exception {
+        String name = uniqueName();
+        assertTrue(java(Exiting.class.getName(), name, ending).contains("still held"));
+        try (var client = open("redis")) {
+            client.acquire(name, Duration.ofMinutes(1));
+        }
+    }
+
+    static final class Exiting {
+        public static void main(String[] args) throws Exception {
+            Client client = open("redis");
+            Held lock = client.acquire(args[0]);
+            client.acquireAsync(args[0]);
+
+            Runtime.getRuntime().addShutdownHook(new Thread(() -> {
+                lock.verify();
+                System.out.println("still held");
+            }));
+            if (args[1].equals("exit")) System.exit(0);
+        }
+    }
+}

@@ -1,0 +1,71 @@
+package pawl;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+import static org.junit.jupiter.api.Assertions.*;
+
+import java.net.URI;
+import java.nio.file.Path;
+import java.sql.Connection;
+import java.sql.DriverManager;
+import java.sql.SQLException;
+import java.time.Duration;
+import java.util.List;
+import java.util.Locale;
+import java.util.UUID;
+import java.util.function.BooleanSupplier;
+
+/** The servers that tools/bindings.sh starts. */
+final class Services {
+    static final Duration LONG = Duration.ofMinutes(5);
+
+    private Services() {}
+
+    static List<String> all() {
+        return List.of("file", "redis", "redlock", "postgresql", "etcd");
+    }
+
+    static String url(String service) {
+        if (service.equals("file")) return "file:" + Path.of("target").toAbsolutePath();
+        return System.getenv("PAWL_TEST_" + service.toUpperCase(Locale.ROOT));
+    }
+
+    static Client open(String service) {
+        return new Client(url(service), new ClientOptions().withTtl(LONG).withLabel("junit"));
+    }
+
+    static String jdbcUrl(String url) {
+        URI uri = URI.create(url);
+        return "jdbc:postgresql://%s:%d%s?user=%s"
+                .formatted(uri.getHost(), uri.getPort(), uri.getPath(), uri.getUserInfo());
+    }
+
+    static Connection transaction() throws SQLException {
+        Connection db = DriverManager.getConnection(jdbcUrl(url("postgresql")));
+        db.setAutoCommit(false);
+        return db;
+    }
+
+    static void execute(String sql) throws SQLException {
+        try (var db = transaction()) {
+            db.createStatement().execute(sql);
+            db.commit();
+        }
+    }
+
+    static String uniqueName() {
+        return "java:" + UUID.randomUUID();
+    }
+
+    /** The test's timeout limits the wait. */
+    static void waitUntil(BooleanSupplier condition) throws InterruptedException {
+        while (!condition.getAsBoolean()) Thread.sleep(10);
+    }
+
+    /** Runs a program that must succeed, and returns its output. */
+    static String run(String... command) throws Exception {
+        Process process = new ProcessBuilder(command).redirectErrorStream(true).start();
+        String output = new String(process.getInputStream().readAllBytes(), UTF_8);
+        assertEquals(0, process.waitFor(), output);
+        return output;
+    }
+}
