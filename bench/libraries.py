@@ -33,6 +33,8 @@ LANGUAGES = {
                    " go build -buildvcs=false -o worker .", ["./worker"], 0.2),
     # A small young generation keeps garbage out of the memory measurement.
     "java": Language("rm -rf target && mvn -q -B dependency:copy-dependencies"
+                     " && mvn -q -B -f ../../bindings/java package"
+                     " && cp ../../bindings/java/target/pawl-*.jar target/dependency"
                      " && javac -cp 'target/dependency/*' Worker.java",
                      ["java", "-XX:+UseParallelGC", "-Xmn32m", "-Dslf4j.internal.verbosity=ERROR",
                       "-cp", ".:target/dependency/*", "Worker"], 12),
@@ -46,6 +48,7 @@ LIBRARIES = [
     Library("redsync", "go"),
     Library("pawl-go", "go", rival="redsync"),
     Library("redisson", "java"),
+    Library("pawl-java", "java", rival="redisson"),
     Library("etcd-mutex", "go", backend="etcd"),
 ]
 

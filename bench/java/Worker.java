@@ -1,3 +1,4 @@
+import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Collections;
 import java.util.List;
@@ -23,9 +24,16 @@ public class Worker {
 
     static Client open(String library, String url) throws Exception {
         return switch (library) {
+            case "pawl-java" -> openPawl(url);
             case "redisson" -> openRedisson(url);
             default -> throw new IllegalArgumentException("unknown library: " + library);
         };
+    }
+
+    static Client openPawl(String url) {
+        var options = new pawl.ClientOptions().withTtl(Duration.ofMillis(TTL_MS));
+        var client = new pawl.Client(url, options);
+        return new Client(client::acquire, client);
     }
 
     static Client openRedisson(String url) {
