@@ -9,6 +9,7 @@ import java.nio.file.Path;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Properties;
 import java.util.regex.Pattern;
 import javax.tools.ToolProvider;
 import org.junit.jupiter.api.BeforeAll;
@@ -32,8 +33,8 @@ class PackageTest {
     }
 
     private void compile(Path source) {
-        assertEquals(0, ToolProvider.getSystemJavaCompiler().run(
-                null, null, null, "-cp", CLASS_PATH, "-d", directory.toString(), source.toString()));
+        assertEquals(0, ToolProvider.getSystemJavaCompiler().run(null, null, null,
+                "-cp", CLASS_PATH, "-d", directory.toString(), source.toString()));
     }
 
     private String java(String... arguments) throws Exception {
@@ -45,7 +46,10 @@ class PackageTest {
 
     @Test
     void versionMatchesTheLibrary() throws Exception {
-        String version = Client.class.getPackage().getImplementationVersion();
+        var pom = new Properties();
+        pom.load(Client.class.getResourceAsStream("/META-INF/maven/pawl/pawl/pom.properties"));
+        String version = pom.getProperty("version");
+
         String project = Files.readAllLines(Path.of("../../meson.build")).get(0);
         assertTrue(project.contains("version: '" + version + "'"), version);
         assertTrue(Files.readString(Path.of("README.md")).contains("<version>" + version + "<"));
