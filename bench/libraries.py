@@ -1,4 +1,5 @@
 """The libraries to compare, and how to build and start their workers."""
+import shlex
 import shutil
 import subprocess
 import sys
@@ -25,7 +26,8 @@ class Library:
 
 
 LANGUAGES = {
-    "python": Language("true", [sys.executable, "worker.py"], 0.2),
+    "python": Language(f"{shlex.quote(sys.executable)} -m pip install -q ../../bindings/python",
+                       [sys.executable, "worker.py"], 0.2),
     "node": Language("npm install --silent --no-audit --no-fund",
                      ["node", "--expose-gc", "worker.js"], 1),
     # Go does not relink an existing program when only a C library has changed.
@@ -41,7 +43,9 @@ LANGUAGES = {
 }
 
 LIBRARIES = [
+    Library("pawl-python", "python", rival="redis-py"),
     Library("redis-py", "python"),
+    Library("pawl-asyncio", "python", rival="redis-py-asyncio"),
     Library("redis-py-asyncio", "python"),
     Library("redlock", "node"),
     Library("redis-semaphore", "node"),

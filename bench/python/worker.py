@@ -7,6 +7,7 @@ import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+import pawl
 import redis
 import redis.asyncio
 
@@ -37,8 +38,8 @@ class RedisPyAsyncio:
 
 
 # An adapter has close() and acquire(name), which returns an object with release().
-BLOCKING = {"redis-py": RedisPy}
-ASYNCIO = {"redis-py-asyncio": RedisPyAsyncio}
+BLOCKING = {"redis-py": RedisPy, "pawl-python": pawl.Client}
+ASYNCIO = {"redis-py-asyncio": RedisPyAsyncio, "pawl-asyncio": pawl.AsyncClient}
 
 clients = []
 held = []

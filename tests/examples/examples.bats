@@ -113,20 +113,6 @@ with_failing_reads() {
     [[ $output == *"stale token"* ]]
 }
 
-@test "python: the scheduled job runs once per day" {
-    command -v python3 >/dev/null || skip "no python3"
-    job() { python3 "$examples/scheduled_job.py" "$LOCKS" "dir:$PWD/done" "$@"; }
-    for i in 1 2 3; do job 2026-11-30 >"out$i" 3>&- & done
-    wait
-    [ "$(cat out? | grep -c '^report for 2026-11-30$')" = 1 ]
-    [ "$(cat out? | grep -c '^already done')" = 2 ]
-    [ "$(job 2026-12-01)" = "report for 2026-12-01" ]
-    [ "$(job 2026-11-30)" = "already done for 2026-12-01" ]
-    run with_failing_reads job 2026-12-01
-    [ "$status" = 120 ]
-    [ -z "$output" ]
-}
-
 @test "node: concurrent callers respect the rate limit" {
     command -v node >/dev/null || skip "no node"
     for i in 1 2 3; do node "$examples/rate_limited.js" "$LOCKS" 2 >"out$i" 3>&- & done

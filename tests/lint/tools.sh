@@ -10,12 +10,12 @@ skip() {
 }
 
 check_format() {
-    find cli examples include lab src tests \( -name '*.[ch]' -o -name '*.[ch]pp' \) \
+    find bindings/python/native cli examples include lab src tests \( -name '*.[ch]' -o -name '*.[ch]pp' \) \
         -exec clang-format --dry-run --Werror {} +
 }
 
 check_shell() {
-    find .ci bench check run completions examples models tests tools -type f \
+    find .ci bench bindings/*/check check run completions examples models tests tools -type f \
         \( -name '*.sh' -o -name '*.bash' -o -name run -o -name check -o -name with-libpq \) \
         -exec shellcheck --external-sources --severity=warning {} + &&
         find tests -name '*.bats' -exec shellcheck --severity=error {} +

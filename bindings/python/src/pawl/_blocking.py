@@ -1,0 +1,257 @@
+"""The blocking interface."""
+from __future__ import annotations
+
+import functools
+import inspect
+import os
+import select
+import threading
+import time
+from collections.abc import Callable
+from typing import ParamSpec, Self, TypeVar, Unpack
+
+from . import _native
+from ._base import BaseClient, BaseLock, OpenBlocks, lock_ids, logger, unreleased
+from ._errors import Error
+from ._types import Duration, Entry, LockOptions, Names, OnLost, Request, lock_request, to_ms
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+# A signal normally interrupts a wait. This bounds the delay if another thread receives it.
+WAIT_BUDGET_MS = 200
+GREENLET_POLL_SECONDS = 0.002
+
+
+class Client(BaseClient):
+    """A client of one lock service. One per process is enough for any number of locks.
+
+    A native thread renews the locks, even while Python is blocked. Any method that contacts the
+    service can raise `Unreachable`, `Denied`, `Unsafe` or `ClientClosed`.
+    """
+
+    def lock(
+        self, name: Names, *, on_lost: OnLost = None, **options: Unpack[LockOptions]
+    ) -> LockContext:
+        """Return a context manager or decorator that holds a lock. See `acquire`.
+
+        Leaving the block raises the errors of `Lock.release`, unless the block itself raised.
+        """
+        return LockContext(self, lock_request(name, **options), on_lost)
+
+    def acquire(
+        self, name: Names, *, on_lost: OnLost = None, **options: Unpack[LockOptions]
+    ) -> Lock:
+        """Wait for a lock, which the caller must release. Locks are not reentrant.
+
+        An exception from a signal handler, such as KeyboardInterrupt, cancels the wait.
+
+        Args:
+            name: 1 to 512 bytes of UTF-8, or up to 16 such names to acquire all or none.
+            on_lost: Called once if the lock is lost, usually in another thread. Must not block.
+            **options: See `LockOptions`.
+
+        Raises:
+            Timeout: The lock did not become free in time.
+            InvalidArgument: A name or option is invalid.
+            Unsupported: The backend does not support an option.
+        """
+        return self._acquire(lock_request(name, **options), on_lost)
+
+    def once(
+        self,
+        name: Names,
+        period: Duration,
+        job: Callable[[Lock, str], object],
+        **options: Unpack[LockOptions],
+    ) -> bool:
+        """Call `job(lock, period_id)` under the lock, unless it has succeeded in this period.
+
+        `period` is a whole number of seconds that divides 24 hours. 24 hours mean the local
+        calendar day, and shorter periods are aligned to UTC. After an exception or a crash, the
+        next caller repeats the job. Use `period_id`, the period's start, as an idempotency key.
+
+        Returns:
+            Whether the job ran.
+
+        Raises:
+            Unsupported: The backend is Redlock or mem:, or has no tokens.
+        """
+        period_id, current = self._current_period(period, options)
+        with self.lock(name, **options) as lock:
+            if _native.once_check(lock._handle, current):
+                return False
+
+            if inspect.isawaitable(job(lock, period_id)):
+                raise TypeError("cannot run an asynchronous job; use AsyncClient")
+            _native.once_commit(lock._handle, current)
+            return True
+
+    def inspect(self, name: str | None = None) -> list[Entry]:
+        """Return the holders and waiters of one lock, or of all locks."""
+        return self._inspect(name)
+
+    def connect(self) -> None:
+        """Connect within 5 seconds, to detect a configuration problem early. Optional."""
+        _native.connect(self._handle)
+
+    def close(self) -> None:
+        """Release all locks and disconnect. Holders see a loss, and waiters get `ClientClosed`."""
+        self._close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def _open(self) -> None:
+        super()._open()
+        self._watcher = LossWatcher(self._handle)
+
+    def _acquire(self, request: Request, on_lost: OnLost) -> Lock:
+        lock_id = next(lock_ids)
+        handle, granted = _native.acquire_begin(self._handle, request, lock_id, _budget_ms())
+        try:
+            if not granted:
+                _wait(handle)
+            lock = unreleased[lock_id] = Lock(self, handle, lock_id)
+            if on_lost:
+                self._watcher.add(lock, on_lost)
+            return lock
+        except BaseException:
+            _native.release_async(handle)
+            unreleased.pop(lock_id, None)
+            self._watcher.remove(lock_id)
+            raise
+
+
+class Lock(BaseLock):
+    """A lock that a `Client` has acquired. Any thread may use or release it."""
+
+    __slots__ = ()
+    _client: Client
+
+    def release(self) -> None:
+        """Release the lock. Does nothing if called again, or in a forked child.
+
+        Raises:
+            LockLost: The lock had already been lost.
+            Unreachable: There was no reply within 5 seconds. The lock expires within its TTL.
+        """
+        if self._released:
+            return
+
+        self._mark_released()
+        self._client._watcher.remove(self._id)
+        if not _native.release_begin(self._handle, _budget_ms()):
+            _wait(self._handle)
+
+    def verify(self) -> None:
+        """Check with the service that the lock is held, or raise `LockLost` or `Unreachable`."""
+        _native.verify(self._handle)
+
+    def extend(self, ttl: Duration) -> None:
+        """Make a `fixed` lease last at least `ttl` from now. Raises like `verify`."""
+        _native.extend(self._handle, to_ms("ttl", ttl))
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, _type: object, error: BaseException | None, _traceback: object) -> None:
+        try:
+            self.release()
+        except Error as release_error:
+            if error is None:
+                raise
+            error.add_note(f"pawl: {release_error}")
+
+
+class LockContext:
+    """Acquires a lock for each `with` block or decorated call. Threads may share it."""
+
+    def __init__(self, client: Client, request: Request, on_lost: OnLost) -> None:
+        self._acquire = functools.partial(client._acquire, request, on_lost)
+        self._blocks: OpenBlocks[Lock] = OpenBlocks()
+
+    def __enter__(self) -> Lock:
+        lock = self._acquire()
+        try:
+            self._blocks.push(threading.get_ident(), lock)
+        except BaseException:  # KeyboardInterrupt
+            lock.release()
+            raise
+        return lock
+
+    def __exit__(self, _type: object, error: BaseException | None, _traceback: object) -> None:
+        self._blocks.pop(threading.get_ident()).__exit__(_type, error, _traceback)
+
+    def __call__(self, function: Callable[P, T]) -> Callable[P, T]:
+        # The bodies of these functions would run after the release.
+        if inspect.iscoroutinefunction(function):
+            raise TypeError("cannot decorate a coroutine function; use AsyncClient")
+        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+            raise TypeError("cannot decorate a generator; acquire the lock inside it")
+
+        @functools.wraps(function)
+        def locked(*args: P.args, **kwargs: P.kwargs) -> T:
+            with self._acquire():
+                return function(*args, **kwargs)
+
+        return locked
+
+
+class LossWatcher:
+    """Runs a client's `on_lost` callbacks. Its thread starts with the first callback."""
+
+    def __init__(self, handle: _native.Client) -> None:
+        self._handle = handle
+        self._callbacks: dict[int, Callable[[], object]] = {}
+        self._start_mutex = threading.Lock()
+        self._started = False
+
+    def add(self, lock: Lock, callback: Callable[[], object]) -> None:
+        with self._start_mutex:
+            if not self._started:
+                fd = _native.event_fd(self._handle)
+                threading.Thread(target=self._run, args=(fd,), name="pawl", daemon=True).start()
+                self._started = True
+
+        self._callbacks[lock._id] = callback
+        if not lock.held:  # the thread may have discarded the event already
+            self._notify(lock._id)
+
+    def remove(self, lock_id: int) -> OnLost:
+        return self._callbacks.pop(lock_id, None)
+
+    def _notify(self, lock_id: int) -> None:
+        try:
+            if callback := self.remove(lock_id):
+                callback()
+        except (Exception, SystemExit):
+            logger.exception("an on_lost callback failed")
+
+    def _run(self, fd: int) -> None:
+        poller = select.poll()
+        poller.register(fd, select.POLLIN)
+
+        pid = os.getpid()
+        while os.getpid() == pid:  # a greenlet survives fork
+            poller.poll()
+            for event, lock_id, _, _ in _native.events(self._handle):
+                if event == _native.CLOSED:
+                    return
+                if event == _native.LOST:
+                    self._notify(lock_id)
+
+
+def _budget_ms() -> int:
+    """Return how long libpawl may block this thread. Under gevent, the holder may share it."""
+    return 0 if time.sleep.__module__.startswith("gevent") else WAIT_BUDGET_MS
+
+
+def _wait(handle: _native.Lock) -> None:
+    budget_ms = _budget_ms()
+    while not _native.wait(handle, budget_ms):
+        if budget_ms == 0:
+            time.sleep(GREENLET_POLL_SECONDS)

@@ -1,0 +1,84 @@
+"""Exceptions."""
+
+
+class Error(Exception):
+    """The base class of pawl's exceptions."""
+
+
+class Timeout(Error, TimeoutError):
+    """The lock or resource did not become free within the timeout."""
+
+
+class Busy(Timeout):
+    """The lock is held, and the timeout was 0."""
+
+
+class LockLost(Error):
+    """The lock is no longer held. Another process may have acquired it."""
+
+
+class Unreachable(Error, ConnectionError):
+    """The service is down or did not reply in time."""
+
+
+class Denied(Error, PermissionError):
+    """The service or the file system denies access."""
+
+
+class Unsafe(Error):
+    """The configuration cannot provide the required guarantee."""
+
+
+class InvalidArgument(Error, ValueError):
+    """A name, URL, option or connection is invalid."""
+
+
+class Unsupported(Error):
+    """The backend lacks the feature."""
+
+
+class Overloaded(Error):
+    """The client already has `max_pending` acquisitions in progress."""
+
+
+class ClientClosed(Error):
+    """The client or guard has been closed."""
+
+
+class Refused(Error):
+    """A guard refused a write. Nothing was changed."""
+
+
+class StaleToken(Refused):
+    """A later holder has written or sealed the resource, or its rule forbids a repeat."""
+
+
+class WrongLock(Refused):
+    """The resource is bound to a different lock."""
+
+
+class BadToken(Refused):
+    """The token is missing, out of range or too far ahead."""
+
+
+# The stable codes of pawl.h and pawl_guard.h.
+_BY_CODE: dict[int, type[Error]] = {
+    1: Busy,
+    2: Timeout,
+    4: LockLost,
+    5: Unreachable,
+    6: Denied,
+    7: Unsafe,
+    8: InvalidArgument,
+    9: Unsupported,
+    11: Overloaded,
+    12: ClientClosed,
+    101: StaleToken,
+    102: WrongLock,
+    103: BadToken,
+    105: BadToken,
+}
+
+
+def from_code(code: int, message: str) -> Error:
+    return _BY_CODE.get(code, Error)(message)

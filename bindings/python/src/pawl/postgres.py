@@ -1,0 +1,184 @@
+"""Fenced writes and transaction-scoped locks on the application's own PostgreSQL connection.
+
+`db` is a psycopg or psycopg2 connection, or a SQLAlchemy Connection or Session. The functions that
+end in `_async` take the asyncio equivalents. No function commits or rolls back. Errors that are not
+specific to pawl remain the driver's exceptions. Run `pawl init URL` once per database.
+"""
+import re
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from typing import Any
+
+from . import _errors
+from ._native import check_text
+from ._types import FOREVER, Duration, Fence, Grant, to_ms
+
+__all__ = ["guard", "guard_async", "lock", "lock_async"]
+
+_Parameters = dict[str, object]
+
+_GUARD = "SELECT pawl.guard(%(resource)s, %(lock)s, %(token)s, %(seq)s) AS token"
+_LOCK = """SELECT pawl.take(%(name)s, pg_catalog.make_interval(secs => %(wait)s), %(key)s,
+                            %(shared)s) AS token"""
+_DEFAULT_KEY = "hashtextextended"
+
+_IN_TRANSACTION = (2, 3)  # libpq's PQTRANS_INTRANS and PQTRANS_INERROR
+_NO_SCHEMA = "3F000"
+_ERRORS: dict[str | None, type[_errors.Error]] = {
+    "PW001": _errors.StaleToken,
+    "PW002": _errors.WrongLock,
+    "PW003": _errors.BadToken,
+    "PW004": _errors.BadToken,
+    "PW005": _errors.Unsafe,
+    "PW006": _errors.Unsafe,
+    "PW007": _errors.InvalidArgument,
+    "PW008": _errors.Unsafe,
+    "PW009": _errors.Unsafe,
+    "PW010": _errors.Timeout,
+    "22023": _errors.InvalidArgument,  # invalid_parameter_value
+    "42501": _errors.Denied,  # insufficient_privilege
+    "55P03": _errors.Timeout,  # lock_not_available
+}
+
+
+def guard(db: Any, resource: str, lock: Fence, *, seq: int = 0) -> None:
+    """Fence the current transaction. Call this before reading or writing the resource's data.
+
+    The lock can come from any backend. A later holder waits until the transaction ends. `seq`
+    numbers the writes of one holder under the rule "seq".
+
+    Raises:
+        StaleToken: A later holder has used the resource. The transaction is aborted.
+        WrongLock: The resource is bound to another lock. The transaction is aborted.
+        InvalidArgument: The connection is in autocommit mode, outside of a transaction.
+        Denied: The role needs `pawl guard install URL --grant ROLE`.
+    """
+    _query(db, _GUARD, _guard_parameters(resource, lock, seq))
+
+
+async def guard_async(db: Any, resource: str, lock: Fence, *, seq: int = 0) -> None:
+    """Like `guard`, for asyncio."""
+    await _query_async(db, _GUARD, _guard_parameters(resource, lock, seq))
+
+
+def lock(
+    db: Any,
+    name: str,
+    *,
+    timeout: Duration | None = None,
+    shared: bool = False,
+    key: str = _DEFAULT_KEY,
+) -> Grant:
+    """Acquire a lock until the current transaction ends, and return its name and token.
+
+    The lock excludes all pawl clients with the same database, name and `key` (see pawl-url(7)).
+    Without a `timeout`, the session's lock_timeout applies.
+
+    Raises:
+        Timeout: The lock did not become free. If `timeout` was given, the transaction is usable.
+        InvalidArgument: The connection is in autocommit mode, outside of a transaction.
+        Unsafe: The isolation level is higher than READ COMMITTED.
+    """
+    token = _query(db, _LOCK, _lock_parameters(name, timeout, shared, key))
+    return _to_grant(name, token, timeout)
+
+
+async def lock_async(
+    db: Any,
+    name: str,
+    *,
+    timeout: Duration | None = None,
+    shared: bool = False,
+    key: str = _DEFAULT_KEY,
+) -> Grant:
+    """Like `lock`, for asyncio."""
+    token = await _query_async(db, _LOCK, _lock_parameters(name, timeout, shared, key))
+    return _to_grant(name, token, timeout)
+
+
+def _guard_parameters(resource: str, lock: Fence, seq: int) -> _Parameters:
+    return {"resource": check_text(resource), "lock": lock.name, "token": lock.token, "seq": seq}
+
+
+def _lock_parameters(name: str, timeout: Duration | None, shared: bool, key: str) -> _Parameters:
+    wait_ms = FOREVER if timeout is None else to_ms("timeout", timeout)
+    wait = None if wait_ms == FOREVER else wait_ms / 1000
+    return {"name": check_text(name), "wait": wait, "key": key, "shared": shared}
+
+
+def _to_grant(name: str, token: int | None, timeout: Duration | None) -> Grant:
+    if token is not None:
+        return Grant(name, token)
+    if timeout:
+        raise _errors.Timeout(f"timed out waiting for the lock {name!r}")
+    raise _errors.Busy(f"the lock {name!r} is held by another session")
+
+
+def _query(db: Any, sql: str, parameters: _Parameters) -> Any:
+    if hasattr(db, "__aenter__"):
+        raise TypeError("an asynchronous connection needs guard_async or lock_async")
+    if hasattr(db, "get_bind"):  # a SQLAlchemy Session
+        db = db.connection()
+    if hasattr(db, "exec_driver_sql"):
+        return _query_sqlalchemy(db, sql, parameters)
+    if not hasattr(db, "cursor"):
+        raise TypeError(f"expected a connection or session, not {type(db).__name__}")
+
+    with _typed_errors(), db.cursor() as cursor:
+        _refuse_autocommit(cursor.connection)
+        cursor.execute(sql, parameters)
+        return _token_of(cursor.fetchone())
+
+
+def _query_sqlalchemy(connection: Any, sql: str, parameters: _Parameters) -> Any:
+    from sqlalchemy import text
+
+    _refuse_autocommit(connection.connection.dbapi_connection)
+    with _typed_errors():
+        return connection.scalar(text(re.sub(r"%\((\w+)\)s", r":\1", sql)), parameters)
+
+
+async def _query_async(db: Any, sql: str, parameters: _Parameters) -> Any:
+    if hasattr(db, "run_sync"):  # SQLAlchemy
+        return await db.run_sync(_query, sql, parameters)
+    if not (hasattr(db, "__aenter__") and hasattr(db, "autocommit")):
+        raise TypeError("expected an asynchronous connection or session of psycopg or SQLAlchemy")
+
+    _refuse_autocommit(db)
+    with _typed_errors():
+        async with db.cursor() as cursor:
+            await cursor.execute(sql, parameters)
+            return _token_of(await cursor.fetchone())
+
+
+def _token_of(row: Any) -> Any:
+    """Read the only column, with a row factory for mappings, sequences or scalars."""
+    if isinstance(row, Mapping):
+        return row["token"]
+    return row[0] if isinstance(row, (tuple, list)) else row
+
+
+def _refuse_autocommit(connection: Any) -> None:
+    if not connection.autocommit:
+        return
+    if hasattr(connection, "info") and connection.info.transaction_status in _IN_TRANSACTION:
+        return
+
+    raise _errors.InvalidArgument(
+        "the connection is in autocommit mode, so later statements would not be protected; "
+        "begin a transaction first"
+    )
+
+
+@contextmanager
+def _typed_errors() -> Iterator[None]:
+    try:
+        yield
+    except Exception as error:
+        cause = getattr(error, "orig", error)  # SQLAlchemy wraps the driver's exception
+        state = getattr(cause, "sqlstate", None) or getattr(cause, "pgcode", None)
+        if state == _NO_SCHEMA:
+            raise _errors.Unsafe("the database has no pawl schema; run `pawl init URL`") from error
+        if state in _ERRORS:
+            raise _ERRORS[state](str(cause).partition("\nCONTEXT:")[0]) from error
+        raise

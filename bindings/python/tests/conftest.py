@@ -1,0 +1,45 @@
+import os
+import time
+import uuid
+
+import pytest
+from support import REDIS
+
+import pawl
+
+
+@pytest.fixture
+def name():
+    return f"test:{uuid.uuid4().hex}"
+
+
+@pytest.fixture(params=["file", "redis", "redlock", "postgresql", "etcd"])
+def url(request, tmp_path):
+    if request.param in ("file", "dir"):
+        return f"{request.param}:{tmp_path}"
+    if request.param == "sqlite":
+        return f"sqlite:{tmp_path}/store"
+    return os.environ[f"PAWL_TEST_{request.param.upper()}"]
+
+
+@pytest.fixture
+def client():
+    with pawl.Client(REDIS, ttl=3600) as client:
+        yield client
+
+
+@pytest.fixture
+def stale_and_current(client, name):
+    with client.lock(name) as stale:
+        pass
+    return stale, client.acquire(name)
+
+
+@pytest.fixture
+def at_noon():
+    """Select a time zone in which the day cannot end during the test."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("TZ", f"NOON{time.gmtime().tm_hour - 12:+}")
+        time.tzset()
+        yield
+    time.tzset()

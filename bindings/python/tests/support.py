@@ -1,0 +1,58 @@
+import asyncio
+import functools
+import os
+import subprocess
+import sys
+import textwrap
+import time
+from contextlib import contextmanager
+
+DEADLINE = 60
+REDIS = os.environ["PAWL_TEST_REDIS"]
+POSTGRESQL = os.environ["PAWL_TEST_POSTGRESQL"]
+
+
+def wait_until(condition):
+    deadline = time.monotonic() + DEADLINE
+    while not condition():
+        assert time.monotonic() < deadline
+        time.sleep(0.01)
+
+
+def wait_for_waiters(client, name, count):
+    wait_until(lambda: sum(not entry.held for entry in client.inspect(name)) == count)
+
+
+def revoke(name):
+    subprocess.run(["redis-cli", "-u", REDIS, "eval", _DELETE_KEYS, "0", f"*{name}*"], check=True)
+
+
+_DELETE_KEYS = "for _, key in ipairs(redis.call('keys', ARGV[1])) do redis.call('del', key) end"
+
+
+def in_event_loop(test):
+    @functools.wraps(test)
+    def run(**fixtures):
+        asyncio.run(asyncio.wait_for(test(**fixtures), DEADLINE))
+
+    return run
+
+
+@contextmanager
+def python(source, **variables):
+    """Start a program with common imports and the given global variables."""
+    prelude = f"import asyncio, os, signal, sys, pawl; globals().update({variables!r})\n"
+    command = [sys.executable, "-X", "dev", "-uc", prelude + textwrap.dedent(source)]
+    pipe = subprocess.PIPE
+    with subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def run_python(source, **variables):
+    with python(source, **variables) as process:
+        output, _ = process.communicate(timeout=DEADLINE)
+        assert process.returncode == 0
+        return output

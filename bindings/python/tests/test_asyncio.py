@@ -1,0 +1,141 @@
+import asyncio
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from support import REDIS, in_event_loop, revoke, wait_for_waiters, wait_until
+
+import pawl
+
+
+@pytest.fixture
+def locks():
+    locks = pawl.AsyncClient(REDIS, ttl=3600)
+    yield locks
+    asyncio.run(locks.close())
+
+
+@in_event_loop
+async def test_decorated_tasks_exclude_each_other(url, name):
+    count = 0
+    async with pawl.AsyncClient(url) as locks:
+
+        @locks.lock(name)
+        async def increment():
+            nonlocal count
+            before = count
+            await asyncio.sleep(0.001)
+            count = before + 1
+
+        await locks.connect()
+        await asyncio.gather(*(increment() for _ in range(10)))
+    assert count == 10
+
+
+@in_event_loop
+async def test_many_locks_need_no_threads(locks, name):
+    threads = threading.active_count()
+    held = await asyncio.gather(*(locks.acquire(f"{name}:{i}") for i in range(1000)))
+    await asyncio.gather(*(lock.release() for lock in held + held))
+    assert threading.active_count() <= threads
+
+
+@in_event_loop
+async def test_a_cancelled_waiter_leaves_the_queue(locks, client, name):
+    with client.lock(name):
+        waiter = asyncio.create_task(locks.acquire(name))
+        await asyncio.to_thread(wait_for_waiters, client, name, 1)
+        waiter.cancel()
+        await asyncio.to_thread(wait_for_waiters, client, name, 0)
+        assert waiter.cancelled()
+
+
+@pytest.mark.parametrize("steps_after_grant", range(6))
+@in_event_loop
+async def test_cancellation_at_any_step_releases_the_lock(locks, client, name, steps_after_grant):
+    task = asyncio.create_task(locks.lock(name)(asyncio.sleep)(0))
+    await asyncio.sleep(0)
+    wait_until(lambda: client.inspect(name))
+
+    for _ in range(steps_after_grant):
+        await asyncio.sleep(0)
+    task.cancel()
+    await locks.acquire(name)
+
+
+@in_event_loop
+async def test_a_loss_cancels_the_block(locks, name):
+    with pytest.raises(pawl.LockLost):
+        async with locks.lock(name, max_hold=0.1):
+            await asyncio.Future()
+    assert not asyncio.current_task().cancelling()
+
+
+@in_event_loop
+async def test_losing_nested_locks_raises_one_error(locks, name):
+    with pytest.raises(pawl.LockLost):
+        async with locks.lock(name), locks.lock(name + "b"):
+            await locks.close()
+            await asyncio.Future()
+    assert not asyncio.current_task().cancelling()
+
+
+@in_event_loop
+async def test_a_loss_does_not_swallow_another_cancellation(locks, name):
+    @locks.lock(name)
+    async def work():
+        try:
+            await locks.close()
+            await asyncio.Future()
+        finally:
+            task.cancel()
+            await asyncio.Future()
+
+    task = asyncio.create_task(work())
+    await asyncio.wait([task])
+    assert task.cancelled()
+
+
+@in_event_loop
+async def test_a_callback_replaces_the_cancellation(locks, name):
+    lost = asyncio.Event()
+    finished = False
+    with pytest.raises(pawl.LockLost):
+        async with locks.lock(name, on_lost=lost.set) as lock:
+            revoke(name)
+            with pytest.raises(pawl.LockLost):
+                await lock.verify()
+            finished = await lost.wait()
+    assert finished
+
+
+@in_event_loop
+async def test_closing_ends_waiters_and_later_calls(locks, client, name):
+    with client.lock(name):
+        waiter = asyncio.create_task(locks.acquire(name))
+        await locks.close()
+        for call in (waiter, locks.acquire(name)):
+            with pytest.raises(pawl.ClientClosed):
+                await call
+
+
+@in_event_loop
+async def test_a_job_runs_once_per_period(locks, name, at_noon):
+    async def job(lock, period):
+        assert (await locks.inspect(name))[0].token == lock.token
+
+    ran = await asyncio.gather(*(locks.once(name, 86400, job) for _ in range(3)))
+    assert sorted(ran) == [False, False, True]
+
+
+def test_event_loops_share_a_client(locks, name):
+    tokens = []
+
+    @in_event_loop
+    async def work():
+        async with locks.lock(name) as lock:
+            tokens.append(lock.token)
+
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(lambda _: work(), range(40)))
+    assert tokens == sorted(set(tokens))

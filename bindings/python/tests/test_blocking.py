@@ -1,0 +1,215 @@
+import ctypes
+import gc
+import itertools
+import math
+import os
+import socket
+import subprocess
+import threading
+import weakref
+from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
+
+import pytest
+from support import DEADLINE, REDIS, revoke, wait_for_waiters, wait_until
+
+import pawl
+
+
+def test_a_lock_excludes_others_and_tokens_rise(url, name):
+    name += "🔒"
+    with pawl.Client(url) as first, pawl.Client(url) as second:
+        first.connect()
+        with first.lock(name) as lock:
+            lock.verify()
+            assert lock.held and lock.remaining > 0 and lock.name == name
+            with pytest.raises(pawl.Busy):
+                second.acquire(name, timeout=0)
+
+        assert not lock.held
+        with second.lock(name) as later:
+            assert later.token > lock.token
+
+
+def test_a_wait_times_out(tmp_path, name):
+    client = pawl.Client(f"file:{tmp_path}")
+    with client.lock(name), pytest.raises(pawl.Timeout):
+        client.acquire(name, timeout=timedelta(milliseconds=500))
+
+
+def test_the_command_uses_the_same_locks(client, name):
+    command = [os.environ["PAWL_BIN"], "run", "-n", "-u", REDIS, name, "--", "true"]
+    with client.lock(name):
+        assert subprocess.call(command) != 0
+    assert subprocess.call(command) == 0
+
+
+def test_threads_share_a_context_manager_and_a_decorator(client, name, tmp_path):
+    locked = client.lock(name)
+    counter = tmp_path / "counter"
+    counter.write_text("0")
+
+    def increment():
+        counter.write_text(str(int(counter.read_text()) + 1))
+
+    def increment_twice(_):
+        locked(increment)()
+        with locked:
+            increment()
+
+    with ThreadPoolExecutor(8) as pool:
+        list(pool.map(increment_twice, range(40)))
+    assert counter.read_text() == "80"
+
+
+def test_another_thread_can_leave_a_block(client, name):
+    locked = client.lock(name)
+    with ThreadPoolExecutor(1) as pool:
+        lock = pool.submit(locked.__enter__).result()
+    locked.__exit__(None, None, None)
+    assert not lock.held
+
+
+def test_the_decorator_refuses_functions_that_run_after_the_release(client, name):
+    async def coroutine():
+        pass
+
+    def generator():
+        yield
+
+    for function in (coroutine, generator):
+        with pytest.raises(TypeError):
+            client.lock(name)(function)
+
+
+@pytest.mark.parametrize("options, slots", [({"shared": True}, {0}), ({"slots": 2}, {1, 2})])
+def test_readers_and_semaphores_admit_two_holders(client, name, options, slots):
+    with client.lock(name, **options) as first, client.lock(name, **options) as second:
+        assert {first.slot, second.slot} == slots
+        with pytest.raises(pawl.Busy):
+            client.acquire(name, timeout=0, slots=len(slots))
+
+
+def test_several_names_have_their_own_tokens(client, name):
+    names = [name + "b", name + "a"]
+    with client.lock(names) as lock:
+        assert lock.grants == [(each, client.inspect(each)[0].token) for each in names]
+
+
+def test_a_fixed_lease_can_be_extended(client, name):
+    with client.lock(name, fixed=True, ttl=60) as lock:
+        lock.extend(600)
+        assert 60 < lock.remaining <= 600
+
+
+@pytest.mark.parametrize("url", ["file", "redis", "postgresql", "etcd"], indirect=True)
+def test_once_repeats_only_a_failed_job(url, name, at_noon):
+    day = timedelta(days=1)
+    with pawl.Client(url) as client:
+        with pytest.raises(ZeroDivisionError):
+            client.once(name, day, lambda lock, period: 1 / 0)
+        with pytest.raises(pawl.InvalidArgument):
+            client.once(name, day, print, shared=True)
+
+        assert client.once(name, day, lambda lock, period: lock.check())
+        assert not client.once(name, day, lambda lock, period: 1 / 0)
+
+
+def test_inspection_and_metrics_show_a_holder(client, name):
+    with client.lock(name, label="backup") as lock:
+        (holder,) = client.inspect(name)
+    assert holder.held
+    assert (holder.label, holder.pid, holder.token) == ("backup", os.getpid(), lock.token)
+    assert '"test"' in pawl.metrics()
+
+
+def test_a_loss_is_reported_even_after_another_callback_failed(client, name, caplog):
+    client.acquire(name + "other", max_hold=0.05, on_lost=lambda: 1 / 0)
+    wait_until(lambda: "ZeroDivisionError" in caplog.text)
+
+    lost = threading.Event()
+    with pytest.raises(pawl.LockLost), client.lock(name, max_hold=0.05, on_lost=lost.set):
+        assert lost.wait(DEADLINE)
+
+
+def test_a_loss_does_not_hide_the_exception_of_the_block(client, name):
+    with pytest.raises(KeyError) as raised, client.lock(name):
+        revoke(name)
+        raise KeyError
+    assert raised.value.__notes__
+
+
+def test_renewal_does_not_need_the_interpreter(client, name):
+    with client.lock(name, ttl=5) as lock:
+        ctypes.PyDLL(None).sleep(5)  # keeps the GIL
+        lock.verify()
+
+
+def test_an_unreachable_service_is_not_a_busy_lock(name):
+    with socket.socket() as unused, pytest.raises(pawl.Unreachable):
+        unused.bind(("127.0.0.1", 0))
+        pawl.Client(f"redis://127.0.0.1:{unused.getsockname()[1]}").acquire(name, timeout=0)
+
+
+def test_correctness_on_a_lease_needs_a_guard():
+    with pytest.raises(pawl.Unsafe):
+        pawl.Client(REDIS, for_correctness=True)
+    pawl.Client(REDIS, for_correctness=True, guarded=True)
+
+
+@pytest.mark.parametrize("bad", ["", "a\0b", "\ud800", "x" * 513, [], ["a", "\0"], ["a"] * 17])
+def test_invalid_names_are_refused(client, bad):
+    with pytest.raises(pawl.InvalidArgument):
+        client.acquire(bad)
+
+
+@pytest.mark.parametrize(
+    "options", [{"timeout": -1}, {"timeout": math.nan}, {"ttl": 0}, {"slots": 0}, {"slots": 65}]
+)
+def test_invalid_options_are_refused(client, name, options):
+    with pytest.raises(pawl.InvalidArgument):
+        client.acquire(name, **options)
+
+
+def test_a_second_release_does_not_affect_the_next_holder(stale_and_current):
+    stale, current = stale_and_current
+    stale.release()
+    current.verify()
+
+
+def test_closing_ends_holders_waiters_and_later_calls(client, name):
+    lost = threading.Event()
+    lock = client.acquire(name + "own", on_lost=lost.set)
+    with ThreadPoolExecutor(1) as pool, pawl.Client(REDIS) as other, other.lock(name):
+        waiter = pool.submit(client.acquire, name)
+        wait_for_waiters(other, name, 1)
+        client.close()
+        assert isinstance(waiter.exception(), pawl.ClientClosed)
+
+    assert lost.wait(DEADLINE)
+    for call in (lock.check, lock.release):
+        with pytest.raises(pawl.LockLost):
+            call()
+    for call in (client.connect, client.inspect, lambda: client.acquire(name)):
+        with pytest.raises(pawl.ClientClosed):
+            call()
+
+
+def test_garbage_collection_frees_a_client_only_after_its_locks_are_released(client, name):
+    lock = weakref.ref(pawl.Client(REDIS).acquire(name, on_lost=print))
+    gc.collect()
+    assert client.inspect(name)
+
+    lock().release()
+    gc.collect()
+    wait_until(lambda: all(thread.name != "pawl" for thread in threading.enumerate()))
+
+
+def test_handles_can_be_finalized_in_any_order(name):
+    for order in itertools.permutations(range(3)):
+        client = pawl.Client(REDIS)
+        handles = [client._handle, client.acquire(name)._handle, client.acquire(name + "b")._handle]
+        client.close()
+        del client
+        for index in order:
+            handles[index] = None

@@ -1,0 +1,138 @@
+from contextlib import closing
+
+import psycopg
+import psycopg2
+import pytest
+import sqlalchemy
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy.orm import Session
+from support import DEADLINE, POSTGRESQL, in_event_loop
+
+import pawl
+
+SQLALCHEMY_URL = sqlalchemy.make_url(POSTGRESQL).set(drivername="postgresql+psycopg")
+
+each_driver = pytest.mark.parametrize("driver", ["psycopg", "psycopg2", "core", "orm"])
+
+
+def engine_options(autocommit):
+    level = "AUTOCOMMIT" if autocommit else "READ COMMITTED"
+    return {"isolation_level": level, "poolclass": sqlalchemy.NullPool}
+
+
+def connect(driver, autocommit=False):
+    if driver == "psycopg":
+        db = psycopg.connect(POSTGRESQL, autocommit=autocommit, row_factory=psycopg.rows.dict_row)
+    elif driver == "psycopg2":
+        db = psycopg2.connect(POSTGRESQL)
+        db.autocommit = autocommit
+    else:
+        engine = sqlalchemy.create_engine(SQLALCHEMY_URL, **engine_options(autocommit))
+        db = engine.connect() if driver == "core" else Session(engine)
+    return closing(db)
+
+
+async def connect_async(driver, autocommit=False):
+    if driver == "psycopg":
+        return await psycopg.AsyncConnection.connect(POSTGRESQL, autocommit=autocommit)
+
+    engine = create_async_engine(SQLALCHEMY_URL, **engine_options(autocommit))
+    return engine.connect() if driver == "core" else AsyncSession(engine)
+
+
+@each_driver
+def test_a_transaction_with_a_stale_token_is_refused(driver, name, stale_and_current):
+    stale, current = stale_and_current
+    with connect(driver) as db:
+        pawl.postgres.guard(db, name, current)
+        db.commit()
+        with pytest.raises(pawl.StaleToken):
+            pawl.postgres.guard(db, name, stale)
+
+        db.rollback()
+        with pytest.raises(pawl.WrongLock):
+            pawl.postgres.guard(db, name, pawl.Grant("other", current.token))
+
+
+@each_driver
+def test_a_transaction_lock_lasts_until_the_commit(driver, name):
+    with connect(driver) as first, connect(driver) as second, pawl.Client(POSTGRESQL) as client:
+        grant = pawl.postgres.lock(first, name)
+        with pytest.raises(pawl.Busy):
+            client.acquire(name, timeout=0)
+        with pytest.raises(pawl.Busy):
+            pawl.postgres.lock(second, name, timeout=0)
+        with pytest.raises(pawl.Timeout):
+            pawl.postgres.lock(second, name, timeout=0.01)
+
+        first.commit()
+        for db in (first, second):
+            assert pawl.postgres.lock(db, name, shared=True, timeout=DEADLINE).token > grant.token
+
+
+@each_driver
+def test_autocommit_is_refused(driver, client, name):
+    with connect(driver, autocommit=True) as db, client.lock(name) as lock:
+        with pytest.raises(pawl.InvalidArgument, match="autocommit"):
+            pawl.postgres.guard(db, name, lock)
+        with pytest.raises(pawl.InvalidArgument, match="autocommit"):
+            pawl.postgres.lock(db, name)
+
+
+def test_an_autocommit_connection_can_begin_a_transaction(name):
+    with connect("psycopg", autocommit=True) as db, db.transaction():
+        pawl.postgres.guard(db, name, pawl.postgres.lock(db, name))
+
+
+def test_a_transaction_lock_refuses_an_old_snapshot(name):
+    with connect("psycopg") as db, pytest.raises(pawl.Unsafe):
+        db.isolation_level = psycopg.IsolationLevel.REPEATABLE_READ
+        pawl.postgres.lock(db, name)
+
+
+@pytest.mark.parametrize("bad", ["", "a\0b", "\ud800"])
+def test_a_transaction_lock_refuses_invalid_names(bad):
+    with connect("psycopg") as db, pytest.raises(pawl.InvalidArgument):
+        pawl.postgres.lock(db, bad)
+
+
+@pytest.mark.parametrize("driver", ["psycopg", "core", "orm"])
+@in_event_loop
+async def test_asynchronous_connections_lock_and_guard(driver, name):
+    async with await connect_async(driver) as db:
+        grant = await pawl.postgres.lock_async(db, name)
+        await pawl.postgres.guard_async(db, name, grant)
+        with pytest.raises(pawl.StaleToken):
+            await pawl.postgres.guard_async(db, name, pawl.Grant(name, grant.token - 1))
+        with pytest.raises(TypeError):
+            pawl.postgres.guard(db, name, grant)
+
+    async with await connect_async(driver, autocommit=True) as db:
+        with pytest.raises(pawl.InvalidArgument, match="autocommit"):
+            await pawl.postgres.guard_async(db, name, grant)
+
+
+@pytest.mark.parametrize("url", ["dir", "sqlite", "redis", "postgresql", "etcd"], indirect=True)
+def test_a_store_refuses_a_stale_token(url, name, stale_and_current):
+    stale, current = stale_and_current
+    with pawl.Guard(url, writer="tester") as store:
+        store.seal(name, current)
+        with pytest.raises(pawl.StaleToken):
+            store.put(name, stale, b"old")
+        assert store.get(name).data is None
+        assert store.get(name + "missing") is None
+
+        for data in (b"", b"\0\xff"):
+            store.put(name, current, data)
+            assert store.get(name) == pawl.Record(data, name, current.token, 0, "tester")
+
+    with pytest.raises(pawl.ClientClosed):
+        store.get(name)
+
+
+def test_entering_a_resource_blocks_other_writers(tmp_path, name, stale_and_current):
+    stale, current = stale_and_current
+    with pawl.Guard(f"dir:{tmp_path}", timeout=0.05) as store:
+        with store.enter(name, stale), pytest.raises(pawl.Timeout):
+            store.seal(name, current)
+        store.seal(name, current)

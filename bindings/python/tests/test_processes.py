@@ -1,0 +1,139 @@
+import http.client
+import multiprocessing
+import signal
+import socket
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from support import DEADLINE, REDIS, python, run_python, wait_for_waiters
+
+import pawl
+
+INTERRUPTIBLE_WAITER = """
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    try:
+        pawl.Client(url).acquire(name)
+    except KeyboardInterrupt:
+        print("interrupted")
+        sys.stdin.read()
+"""
+
+WEB_APPLICATION = f"""
+import pawl
+
+locks = pawl.Client({REDIS!r})
+locks.acquire("preload").release()
+
+def application(environ, start_response):
+    with locks.lock("request") as lock:
+        start_response("200 OK", [])
+        return [b"%d" % lock.token]
+"""
+
+
+def test_ctrl_c_ends_a_wait_and_leaves_the_queue(client, name):
+    with client.lock(name), python(INTERRUPTIBLE_WAITER, url=REDIS, name=name) as waiter:
+        wait_for_waiters(client, name, 1)
+        waiter.send_signal(signal.SIGINT)
+        assert waiter.stdout.readline() == "interrupted\n"
+        wait_for_waiters(client, name, 0)
+
+
+def test_ctrl_c_ends_a_wait_for_a_silent_server(name):
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        server.settimeout(DEADLINE)
+        url = f"redis://127.0.0.1:{server.getsockname()[1]}"
+        with python(INTERRUPTIBLE_WAITER, url=url, name=name) as waiter, server.accept()[0]:
+            waiter.send_signal(signal.SIGINT)
+            assert waiter.stdout.readline() == "interrupted\n"
+
+
+def test_exit_releases_held_locks(client, name):
+    source = """
+        pawl.Client(url, ttl=3600).acquire(name, on_lost=lambda: None)
+        asyncio.run(pawl.AsyncClient(url, ttl=3600).acquire(name + "b"))
+    """
+    run_python(source, url=REDIS, name=name)
+    client.acquire([name, name + "b"], timeout=DEADLINE)
+
+
+def test_a_child_uses_the_clients_but_not_the_locks_of_its_parent(url, name):
+    source = """
+        locks, async_locks, unused = pawl.Client(url), pawl.AsyncClient(url), pawl.Client(url)
+        cycle = async_locks.lock(name + "b")(asyncio.sleep)
+        asyncio.run(cycle(0))
+
+        with locks.lock(name, on_lost=print) as lock:
+            if os.fork() == 0:
+                assert not lock.held
+                locks.acquire(name + "b").release()
+                unused.acquire(name + "b").release()
+                asyncio.run(cycle(0))
+                sys.exit()
+
+            assert os.wait()[1] == 0
+            lock.verify()
+    """
+    run_python(source, url=url, name=name)
+
+
+@pytest.mark.parametrize("url", ["file", "postgresql"], indirect=True)
+def test_an_idle_child_does_not_keep_the_lock_of_a_killed_parent(url, name):
+    source = """
+        pawl.Client(url, ttl=3600).acquire(name)
+        if os.fork() == 0:
+            print("forked")
+        sys.stdin.read()
+    """
+    with python(source, url=url, name=name) as parent, pawl.Client(url) as client:
+        assert parent.stdout.readline() == "forked\n"
+        parent.kill()
+        client.acquire(name, timeout=DEADLINE)
+
+
+def increment(client, name, counter):
+    with client.lock(name):
+        counter.write_text(str(int(counter.read_text()) + 1))
+
+
+@pytest.mark.parametrize("method", ["fork", "spawn", "forkserver"])
+def test_a_process_pool_receives_a_client(client, name, tmp_path, method):
+    counter = tmp_path / "counter"
+    counter.write_text("0")
+    client.connect()
+
+    with multiprocessing.get_context(method).Pool(2) as pool:
+        pool.starmap_async(increment, [(client, name, counter)] * 20).get(DEADLINE)
+    assert counter.read_text() == "20"
+
+
+def test_gunicorn_workers_use_a_preloaded_client(tmp_path):
+    (tmp_path / "web.py").write_text(WEB_APPLICATION)
+
+    def request_token(address):
+        connection = http.client.HTTPConnection(*address, timeout=DEADLINE)
+        connection.request("GET", "/")
+        return int(connection.getresponse().read())
+
+    with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor(4) as pool:
+        fd = listener.fileno()
+        command = [sys.executable, "-m", "gunicorn", "--preload", "--workers=2"]
+        command += ["--no-control-socket", "--graceful-timeout=1", f"--bind=fd://{fd}", "web"]
+        with subprocess.Popen(command, cwd=tmp_path, pass_fds=[fd]) as server:
+            try:
+                assert len(set(pool.map(request_token, [listener.getsockname()] * 20))) == 20
+            finally:
+                server.terminate()
+
+
+def test_a_waiting_greenlet_does_not_block_the_holder(name):
+    source = """
+        import gevent.monkey
+        gevent.monkey.patch_all(ssl=False)
+
+        work = pawl.Client(url).lock(name, on_lost=print)(gevent.sleep)
+        gevent.joinall([gevent.spawn(work, 0.01) for _ in range(5)], raise_error=True)
+    """
+    run_python(source, url=REDIS, name=name)
