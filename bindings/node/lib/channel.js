@@ -1,0 +1,146 @@
+// Turns the events of a native client into promises.
+'use strict';
+const { ClosedError, LockLostError } = require('./errors.js');
+const native = require('./native.js');
+
+// The values of pawl_event_type.
+const Event = {
+  GRANTED: 1,
+  FAILED: 2,
+  LOST: 3,
+  RELEASED: 6,
+  VERIFIED: 11,
+  CONNECTED: 12,
+  CLOSED: 13,
+};
+
+// process.exit() skips the addon's cleanup hooks, so release the remaining locks here.
+const openChannels = new Set();
+process.on('exit', () => {
+  for (const channel of openChannels) native.shutdown(channel);
+  for (const channel of openChannels) channel.free();
+});
+
+// The handle of a native client.
+class Channel {
+  // Maps IDs to targets. It also keeps the garbage collector from releasing held locks.
+  targets = new Map();
+  lastId = 0;
+  #activities = 0;
+  #closed = null;
+  #resolveClosed = null;
+
+  constructor(url, { ttl, margin, label, maxPending, forCorrectness, guarded }) {
+    const onEvents = (events) => this.#dispatch(events);
+    native.open(this, onEvents, url, ttl, margin, label, maxPending, forCorrectness, guarded);
+    openChannels.add(this);
+  }
+
+  // Keeps the event loop alive until the matching unref().
+  ref() {
+    if (this.#activities++ === 0 && openChannels.has(this)) native.keepAlive(this, true);
+  }
+
+  unref() {
+    if (--this.#activities === 0 && openChannels.has(this)) native.keepAlive(this, false);
+  }
+
+  close() {
+    this.#closed ??= new Promise((resolve) => {
+      this.#resolveClosed = resolve;
+      this.ref();
+      native.shutdown(this);
+    });
+    return this.#closed;
+  }
+
+  free() {
+    openChannels.delete(this);
+    native.freeClient(this);
+    this.#closed ??= Promise.resolve();
+    this.#resolveClosed?.();
+  }
+
+  #dispatch(events) {
+    for (let i = 0; i < events.length; i += 3) {
+      const type = events[i];
+      const id = events[i + 1];
+      const error = events[i + 2];
+
+      if (type === Event.CLOSED) {
+        this.free();
+        this.targets.forEach((target) => target.rejectAll(ClosedError, 'the client is closed'));
+      } else {
+        this.targets.get(id)?.receive(type, error);
+      }
+    }
+  }
+}
+
+// Receives the events with one ID. For an acquisition, it is also the handle of the native lock.
+class Target {
+  loss = null;
+  freed = false;
+  #controller = null;
+  #waiters = [];
+
+  constructor(channel) {
+    this.channel = channel;
+    this.id = ++channel.lastId;
+  }
+
+  // Created on demand, because an AbortController costs more than the rest of a lock.
+  get signal() {
+    this.#controller ??= new AbortController();
+    if (this.loss) this.#controller.abort(this.loss);
+    return this.#controller.signal;
+  }
+
+  // Returns a promise that the next event of this type settles.
+  expect(type) {
+    this.channel.targets.set(this.id, this);
+    this.channel.ref();
+    return new Promise((resolve, reject) => {
+      this.#waiters.push({ type, resolve, reject });
+    });
+  }
+
+  receive(type, error) {
+    if (type === Event.LOST) this.markLost(error);
+    else this.#settle(type === Event.FAILED ? Event.GRANTED : type, error);
+
+    // A lost lock may never be released, so allow it to be collected.
+    if (this.loss && this.#waiters.length === 0) this.channel.targets.delete(this.id);
+  }
+
+  markLost(error) {
+    this.loss ??= error;
+    this.#controller?.abort(this.loss);
+  }
+
+  rejectAll(ErrorClass, message) {
+    while (this.#waiters.length > 0) this.#settle(this.#waiters[0].type, new ErrorClass(message));
+    this.channel.targets.delete(this.id);
+  }
+
+  // Drops the native lock. If it is pending or held, libpawl releases it in the background.
+  free() {
+    if (this.freed) return;
+
+    this.freed = true;
+    this.rejectAll(LockLostError, 'the lock has been released');
+    native.freeLock(this);
+  }
+
+  #settle(type, error) {
+    const index = this.#waiters.findIndex((waiter) => waiter.type === type);
+    if (index < 0) return;
+
+    const [waiter] = this.#waiters.splice(index, 1);
+    this.channel.unref();
+    if (error) waiter.reject(error);
+    else waiter.resolve();
+  }
+}
+
+module.exports = { Channel, Event, Target };

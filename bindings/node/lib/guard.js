@@ -1,0 +1,80 @@
+'use strict';
+const { ClosedError } = require('./errors.js');
+const native = require('./native.js');
+const validate = require('./validate.js');
+
+const RULES = { ge: 1, gt: 2, seq: 3 };
+const WRITE_OPTIONS = { rule: validate.oneOf(...Object.keys(RULES)), seq: validate.integer };
+
+function writeArguments(resource, lock, options = {}) {
+  validate.grant(lock);
+  validate.text(resource, 'the resource');
+  validate.options(options, WRITE_OPTIONS);
+  return [resource, lock.name, lock.token, RULES[options.rule], options.seq];
+}
+
+class Guard {
+  #handle = {};
+  #settings;
+  #queue = Promise.resolve();
+  #closed = null;
+
+  constructor(url, options = {}) {
+    validate.text(url, 'the URL');
+    validate.options(options, { timeout: validate.duration, writer: validate.text });
+    this.#settings = [url, options.timeout, options.writer];
+    native.openGuard(this.#handle, ...this.#settings);
+  }
+
+  async get(resource) {
+    validate.text(resource, 'the resource');
+    return (await this.#enqueue(native.get, resource)) ?? null;
+  }
+
+  async put(resource, lock, data, options) {
+    validate.data(data, 'the data');
+    await this.#enqueue(native.put, ...writeArguments(resource, lock, options), Buffer.from(data));
+  }
+
+  async seal(resource, lock, options) {
+    await this.#enqueue(native.seal, ...writeArguments(resource, lock, options));
+  }
+
+  async enter(resource, lock, callback, options) {
+    validate.callback(callback, 'the callback');
+    this.#checkOpen();
+
+    // An entered handle refuses other calls, so use a separate one.
+    const handle = {};
+    native.openGuard(handle, ...this.#settings);
+    try {
+      await native.enter(handle, ...writeArguments(resource, lock, options));
+      return await callback();
+    } finally {
+      native.closeGuard(handle);
+    }
+  }
+
+  close() {
+    this.#closed ??= this.#enqueue(native.closeGuard);
+    return this.#closed;
+  }
+
+  [Symbol.asyncDispose]() {
+    return this.close();
+  }
+
+  #checkOpen() {
+    if (this.#closed) throw new ClosedError('the guard is closed');
+  }
+
+  // Only one thread at a time may use the native handle.
+  #enqueue(method, ...args) {
+    this.#checkOpen();
+    const result = this.#queue.then(() => method(this.#handle, ...args));
+    this.#queue = result.catch(() => {});
+    return result;
+  }
+}
+
+module.exports = { Guard };

@@ -1,0 +1,28 @@
+// index.d.ts documents the API. Each export is assigned separately so that `import` can find it.
+'use strict';
+const errors = require('./errors.js');
+const native = require('./native.js');
+const postgres = require('./postgres.js');
+
+exports.Client = require('./client.js').Client;
+exports.Guard = require('./guard.js').Guard;
+exports.fence = postgres.fence;
+exports.fencedTransaction = postgres.fencedTransaction;
+exports.transactionLock = postgres.transactionLock;
+exports.metrics = native.metrics;
+exports.version = native.version.split(' ')[0];
+
+exports.PawlError = errors.PawlError;
+exports.BusyError = errors.BusyError;
+exports.TimeoutError = errors.TimeoutError;
+exports.LockLostError = errors.LockLostError;
+exports.UnreachableError = errors.UnreachableError;
+exports.DeniedError = errors.DeniedError;
+exports.UnsafeError = errors.UnsafeError;
+exports.InvalidArgumentError = errors.InvalidArgumentError;
+exports.UnsupportedError = errors.UnsupportedError;
+exports.OverloadedError = errors.OverloadedError;
+exports.ClosedError = errors.ClosedError;
+exports.StaleTokenError = errors.StaleTokenError;
+exports.WrongLockError = errors.WrongLockError;
+exports.BadTokenError = errors.BadTokenError;

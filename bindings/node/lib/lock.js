@@ -1,0 +1,104 @@
+'use strict';
+const { Event } = require('./channel.js');
+const { ClosedError, InvalidArgumentError, LockLostError } = require('./errors.js');
+const native = require('./native.js');
+const validate = require('./validate.js');
+
+class Lock {
+  #target;
+  #released = null;
+
+  constructor(target, names, { mode = 'exclusive', slots = 1 }) {
+    const granted = slots > 1 ? [native.name(target)] : names;
+    const grants = granted.map((name, index) => ({ name, token: native.token(target, index) }));
+
+    this.#target = target;
+    this.name = grants[0].name;
+    this.token = grants[0].token;
+    this.mode = mode;
+    this.slot = slots > 1 ? native.slot(target) : 0;
+    this.grants = grants;
+  }
+
+  get signal() {
+    return this.#target.signal;
+  }
+
+  get held() {
+    return !this.#target.freed && native.held(this.#target);
+  }
+
+  get remaining() {
+    return this.#target.freed ? 0 : native.remaining(this.#target);
+  }
+
+  check() {
+    if (this.held) return;
+    throw this.#target.loss ?? new LockLostError(`the lock "${this.name}" is no longer held`);
+  }
+
+  async verify(options = {}) {
+    validate.options(options, { timeout: validate.duration });
+    this.check();
+    native.verify(this.#target, options.timeout);
+    await this.#target.expect(Event.VERIFIED);
+  }
+
+  async extend(ttl) {
+    validate.duration(ttl, 'ttl');
+    this.check();
+    await native.extend(this.#target, ttl);
+  }
+
+  release() {
+    // Only the first call reports an error, so that `await using` does not repeat it.
+    if (this.#released) {
+      return this.#released.catch(() => (this.#target.freed ? undefined : this.release()));
+    }
+
+    this.#released = this.#releaseNow();
+    return this.#released;
+  }
+
+  async releaseAfter(delay) {
+    validate.duration(delay, 'delay');
+    this.check();
+    this.#released ??= this.#releaseLater(delay);
+    await this.#released;
+  }
+
+  [Symbol.asyncDispose]() {
+    return this.release();
+  }
+
+  async #releaseNow() {
+    const target = this.#target;
+    try {
+      native.release(target);
+      await target.expect(Event.RELEASED);
+    } catch (error) {
+      if (error instanceof LockLostError) target.markLost(error);
+      if (error instanceof ClosedError) {
+        target.markLost(new LockLostError(`closing the client released the lock "${this.name}"`));
+      }
+      throw target.loss ?? error;
+    } finally {
+      target.free();
+    }
+  }
+
+  async #releaseLater(delay) {
+    try {
+      await native.releaseAfter(this.#target, delay);
+    } catch (error) {
+      // After an invalid request, the lock is still held and needs a release.
+      if (error instanceof InvalidArgumentError) this.#released = null;
+      if (error instanceof LockLostError) this.#target.markLost(error);
+      throw error;
+    } finally {
+      if (this.#released) this.#target.free();
+    }
+  }
+}
+
+module.exports = { Lock };

@@ -1,0 +1,72 @@
+// Checks that values reach C unchanged. libpawl checks their ranges.
+'use strict';
+const { isUint8Array } = require('node:util').types;
+const { InvalidArgumentError } = require('./errors.js');
+
+function rule(expected, accepts) {
+  return (value, what) => {
+    if (!accepts(value)) throw new InvalidArgumentError(`${what} must be ${expected}`);
+  };
+}
+
+// Conversion to a C string would merge names that differ after a NUL or in a lone surrogate.
+const text = rule(
+  'a string of valid Unicode without NUL',
+  (value) => typeof value === 'string' && !/[\0\p{Surrogate}]/u.test(value),
+);
+const duration = rule(
+  'a non-negative number of milliseconds',
+  (value) => typeof value === 'number' && value >= 0,
+);
+const count = rule(
+  'a positive 32-bit integer',
+  (value) => Number.isInteger(value) && value > 0 && value < 2 ** 31,
+);
+const integer = rule('a safe integer', Number.isSafeInteger);
+const flag = rule('a boolean', (value) => typeof value === 'boolean');
+const callback = rule('a function', (value) => typeof value === 'function');
+const object = rule('an object', (value) => typeof value === 'object' && value !== null);
+const signal = rule('an AbortSignal', (value) => typeof value?.throwIfAborted === 'function');
+const data = rule(
+  'a string or a Uint8Array',
+  (value) => typeof value === 'string' || isUint8Array(value),
+);
+
+function oneOf(...choices) {
+  return rule(`one of ${choices.join(', ')}`, (value) => choices.includes(value));
+}
+
+const mode = oneOf('exclusive', 'shared');
+
+function options(given, rules) {
+  object(given, 'options');
+  if (given instanceof AbortSignal) throw new InvalidArgumentError('pass the signal as { signal }');
+
+  for (const key in given) {
+    if (!Object.hasOwn(rules, key)) {
+      const known = Object.keys(rules).join(', ');
+      throw new InvalidArgumentError(`unknown option "${key}"; the options are ${known}`);
+    }
+    if (given[key] !== undefined) rules[key](given[key], key);
+  }
+}
+
+function grant(lock) {
+  text(lock?.name, 'lock.name');
+  integer(lock.token, 'lock.token');
+}
+
+module.exports = {
+  callback,
+  count,
+  data,
+  duration,
+  flag,
+  grant,
+  integer,
+  mode,
+  oneOf,
+  options,
+  signal,
+  text,
+};

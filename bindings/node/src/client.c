@@ -1,0 +1,247 @@
+/* Clients, and the delivery of their events to the event loop. */
+#include "addon.h"
+#include <string.h>
+#include <uv.h>
+
+enum { EVENTS_PER_POLL = 1024 };
+
+struct client {
+    uv_poll_t poll; /* must be first */
+    pawl_client *pawl;
+    napi_env env;
+    napi_ref on_events;
+    napi_async_cleanup_hook_handle cleanup;
+};
+
+pawl_client *get_client(struct call *call) {
+    struct client *client = call->handle;
+    return client->pawl;
+}
+
+/* Returns a flat array with the type, the ID and the error or null of each event. */
+static napi_value read_events(struct client *client) {
+    napi_env env = client->env;
+    napi_value events = new_array(env);
+    pawl_event event = PAWL_EVENT_INIT;
+
+    for (int i = 0; i < EVENTS_PER_POLL && pawl_next_event(client->pawl, &event); i++) {
+        int code = event.type == PAWL_EVENT_LOST ? PAWL_ELOST : event.code;
+        napi_value error = code ? new_error(env, code, event.message) : new_null(env);
+        napi_set_element(env, events, 3 * i, new_integer(env, event.type));
+        napi_set_element(env, events, 3 * i + 1, new_integer(env, (intptr_t)event.user));
+        napi_set_element(env, events, 3 * i + 2, error);
+    }
+    return events;
+}
+
+static void on_readable(uv_poll_t *poll, int status, int ready) {
+    (void)status;
+    (void)ready;
+    struct client *client = (struct client *)poll;
+    napi_env env = client->env;
+    napi_handle_scope scope;
+    if (napi_open_handle_scope(env, &scope) != napi_ok) return;
+
+    napi_value events = read_events(client);
+    napi_value callback = NULL;
+    napi_get_reference_value(env, client->on_events, &callback);
+    if (napi_make_callback(env, NULL, callback, callback, 1, &events, NULL) ==
+        napi_pending_exception) {
+        napi_value exception = NULL;
+        napi_get_and_clear_last_exception(env, &exception);
+        napi_fatal_exception(env, exception);
+    }
+    napi_close_handle_scope(env, scope);
+}
+
+static void on_poll_closed(uv_handle_t *poll) {
+    struct client *client = (struct client *)poll;
+    pawl_client_unref(client->pawl);
+    napi_remove_async_cleanup_hook(client->cleanup);
+    free(client);
+}
+
+/* Also runs when a worker thread exits, because its event loop cannot close with an open handle. */
+static void destroy_client(napi_async_cleanup_hook_handle hook, void *data) {
+    (void)hook;
+    struct client *client = data;
+    if (uv_is_closing((uv_handle_t *)&client->poll)) return;
+
+    pawl_shutdown(client->pawl);
+    napi_delete_reference(client->env, client->on_events);
+    uv_close((uv_handle_t *)&client->poll, on_poll_closed);
+}
+
+/* Takes over the reference to `pawl`. */
+static int watch_client(struct call *call, pawl_client *pawl) {
+    struct client *client = check_allocation(calloc(1, sizeof *client));
+    uv_loop_t *loop = NULL;
+    int fd = pawl_event_fd(pawl);
+
+    napi_get_uv_event_loop(call->env, &loop);
+    if (fd < 0 || uv_poll_init(loop, &client->poll, fd) != 0) {
+        pawl_client_unref(pawl);
+        free(client);
+        strcpy(call->error.message, "cannot create the client's event descriptor; check ulimit -n");
+        return PAWL_EINTERNAL;
+    }
+
+    client->pawl = pawl;
+    client->env = call->env;
+    napi_wrap(call->env, call->args[0], client, NULL, NULL, NULL);
+    napi_create_reference(call->env, call->args[1], 1, &client->on_events);
+    napi_add_async_cleanup_hook(call->env, destroy_client, client, &client->cleanup);
+    uv_poll_start(&client->poll, UV_READABLE, on_readable);
+    uv_unref((uv_handle_t *)&client->poll);
+    return PAWL_OK;
+}
+
+/* (client, onEvents, url, ttl, margin, label, maxPending, forCorrectness, guarded) */
+static int open_client(struct call *call) {
+    pawl_options options = PAWL_OPTIONS_INIT;
+    const char *url = get_string(call, call->args[2]);
+    options.ttl_ms = get_integer(call, call->args[3], options.ttl_ms);
+    options.margin_ms = get_integer(call, call->args[4], 0);
+    options.label = get_string(call, call->args[5]);
+    options.max_pending = get_integer(call, call->args[6], 0);
+    options.for_correctness = get_boolean(call, call->args[7]);
+    options.flags = get_boolean(call, call->args[8]) ? PAWL_GUARDED : 0;
+
+    pawl_client *pawl;
+    int code = pawl_open(url, &options, &pawl, &call->error);
+    return code ? code : watch_client(call, pawl);
+}
+
+/* (client, enabled) */
+static int keep_alive(struct call *call) {
+    if (get_boolean(call, call->args[1]))
+        uv_ref(call->handle);
+    else
+        uv_unref(call->handle);
+    return PAWL_OK;
+}
+
+/* (client, id, timeout) */
+static int connect_client(struct call *call) {
+    intptr_t id = get_integer(call, call->args[1], 0);
+    int64_t wait_ms = get_integer(call, call->args[2], 0);
+    return pawl_connect_async(get_client(call), wait_ms, (void *)id, &call->error);
+}
+
+/* (client) */
+static int shutdown_client(struct call *call) {
+    pawl_shutdown_async(get_client(call));
+    return PAWL_OK;
+}
+
+/* (client). Blocks until the client has shut down. */
+static int free_client(struct call *call) {
+    if (detach_handle(call)) destroy_client(NULL, call->handle);
+    return PAWL_OK;
+}
+
+/* (client, duration). `raw` is the struct for onceCheck and onceCommit. */
+static int once_period(struct call *call) {
+    napi_env env = call->env;
+    pawl_period period = PAWL_PERIOD_INIT;
+    int64_t period_ms = get_integer(call, call->args[1], 0);
+    int code = pawl_once_period(get_client(call), period_ms, &period, &call->error);
+    if (code) return code;
+
+    call->result = new_object(env);
+    napi_set_named_property(env, call->result, "id", new_string(env, period.id));
+    napi_set_named_property(env, call->result, "start", new_date(env, period.start_ms));
+    napi_set_named_property(env, call->result, "end", new_date(env, period.end_ms));
+    napi_set_named_property(env, call->result, "raw", new_buffer(env, &period, sizeof period));
+    return PAWL_OK;
+}
+
+struct inspect_job {
+    struct job job;
+    pawl_client *client;
+    const char *name;
+    int64_t wait_ms;
+    pawl_entry *entries; /* the job owns their strings */
+    size_t count;
+};
+
+static const char *copy_string(const char *text) {
+    return text ? check_allocation(strdup(text)) : NULL;
+}
+
+static int copy_entry(const pawl_entry *entry, void *data) {
+    struct inspect_job *job = data;
+    job->entries = check_allocation(reallocarray(job->entries, job->count + 1, sizeof *entry));
+
+    pawl_entry *copy = &job->entries[job->count++];
+    *copy = *entry;
+    copy->name = copy_string(entry->name);
+    copy->label = copy_string(entry->label);
+    copy->host = copy_string(entry->host);
+    copy->user = copy_string(entry->user);
+    copy->command = copy_string(entry->command);
+    return 0;
+}
+
+static int run_inspect(struct job *base) {
+    struct inspect_job *job = (struct inspect_job *)base;
+    return pawl_inspect(job->client, job->name, job->wait_ms, copy_entry, job, &base->call.error);
+}
+
+static void move_string(napi_env env, napi_value object, const char *key, const char *text) {
+    if (text && *text) napi_set_named_property(env, object, key, new_string(env, text));
+    free((char *)text);
+}
+
+static void set_if_known(napi_env env, napi_value object, const char *key, int64_t number) {
+    if (number) napi_set_named_property(env, object, key, new_integer(env, number));
+}
+
+static napi_value move_entry(napi_env env, pawl_entry *entry) {
+    napi_value info = new_object(env);
+    const char *mode = entry->shared ? "shared" : "exclusive";
+
+    move_string(env, info, "name", entry->name);
+    napi_set_named_property(env, info, "mode", new_string(env, mode));
+    napi_set_named_property(env, info, "held", new_boolean(env, entry->held));
+    move_string(env, info, "label", entry->label);
+    move_string(env, info, "host", entry->host);
+    move_string(env, info, "user", entry->user);
+    move_string(env, info, "command", entry->command);
+    set_if_known(env, info, "pid", entry->pid);
+    set_if_known(env, info, "token", entry->token);
+    set_if_known(env, info, "remaining", entry->remaining_ms);
+    set_if_known(env, info, "position", entry->position);
+    if (entry->since_ms)
+        napi_set_named_property(env, info, "since", new_date(env, entry->since_ms));
+    return info;
+}
+
+static napi_value finish_inspect(napi_env env, struct job *base) {
+    struct inspect_job *job = (struct inspect_job *)base;
+    napi_value entries = new_array(env);
+    for (size_t i = 0; i < job->count; i++)
+        napi_set_element(env, entries, i, move_entry(env, &job->entries[i]));
+
+    free(job->entries);
+    pawl_client_unref(job->client);
+    return entries;
+}
+
+/* (client, name, timeout) */
+static int inspect(struct call *call) {
+    struct inspect_job *job = check_allocation(calloc(1, sizeof *job));
+    job->job.run = run_inspect;
+    job->job.finish = finish_inspect;
+    job->client = pawl_client_ref(get_client(call));
+    job->name = get_string(call, call->args[1]);
+    job->wait_ms = get_integer(call, call->args[2], 0);
+    return job_start(&job->job, call);
+}
+
+const struct method client_methods[] = {
+    {"open", open_client, false},      {"keepAlive", keep_alive, true},
+    {"connect", connect_client, true}, {"shutdown", shutdown_client, true},
+    {"freeClient", free_client, true}, {"oncePeriod", once_period, true},
+    {"inspect", inspect, true},        {0},
+};

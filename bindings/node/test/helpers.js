@@ -1,0 +1,47 @@
+import assert from 'node:assert/strict';
+import { execFile } from 'node:child_process';
+import { randomUUID } from 'node:crypto';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { promisify } from 'node:util';
+import { Client } from 'pawl';
+
+export const HOUR = 3_600_000;
+export const urls = {
+  mem: 'mem:',
+  file: 'file:./locks',
+  redis: process.env.PAWL_TEST_REDIS,
+  redlock: process.env.PAWL_TEST_REDLOCK,
+  postgresql: process.env.PAWL_TEST_POSTGRESQL,
+  etcd: process.env.PAWL_TEST_ETCD,
+};
+
+export const unique = () => `test:${randomUUID().slice(0, 13)}`;
+
+export function open(t, url = urls.redis, options = {}) {
+  const client = new Client(url, options);
+  t.after(() => client.close());
+  return client;
+}
+
+export function isFree(client, name, options = {}) {
+  return client.request(name, { ...options, ifAvailable: true }, (lock) => lock !== null);
+}
+
+// Returns two released locks with the same name, the older one first.
+export async function twoHolders(client) {
+  const name = unique();
+  return [await client.request(name, (lock) => lock), await client.request(name, (lock) => lock)];
+}
+
+export async function until(condition) {
+  const deadline = performance.now() + 60_000;
+  while (!(await condition())) {
+    assert.ok(performance.now() < deadline, `timed out: ${condition}`);
+    await sleep(10);
+  }
+}
+
+export async function run(command, args, env = {}) {
+  const options = { env: { ...process.env, ...env }, timeout: 120_000 };
+  return (await promisify(execFile)(command, args, options)).stdout;
+}

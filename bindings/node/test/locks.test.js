@@ -1,0 +1,218 @@
+import assert from 'node:assert/strict';
+import { getEventListeners, once } from 'node:events';
+import { stat } from 'node:fs/promises';
+import { test } from 'node:test';
+import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promises';
+import * as pawl from 'pawl';
+import { HOUR, isFree, open, run, unique, until, urls } from './helpers.js';
+
+const block = (ms) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
+
+for (const [backend, url] of Object.entries(urls)) {
+  test(`${backend}: holders take turns with rising tokens`, async (t) => {
+    const client = open(t, url);
+    const name = unique();
+    let last = 0;
+    async function hold(lock) {
+      assert.ok(lock.token > last);
+      last = lock.token;
+      await lock.verify();
+      assert.equal(last, lock.token);
+    }
+
+    await client.connect();
+    await Promise.all(Array.from({ length: 5 }, () => client.request(name, hold)));
+  });
+
+  test(`${backend}: query shows the holder, and a waiter until it is aborted`, async (t) => {
+    const client = open(t, url, { label: 'web' });
+    const { name } = await client.acquire(unique());
+    const controller = new AbortController();
+    const waiter = open(t, url).acquire(name, { signal: controller.signal });
+    await until(async () => (await client.query(name)).pending.length === 1);
+
+    controller.abort(new RangeError());
+    await assert.rejects(waiter, RangeError);
+    await until(async () => (await client.query(name)).pending.length === 0);
+    assert.equal((await client.query(name)).held[0].label, 'web');
+    assert.equal(await isFree(client, name), false);
+  });
+
+  test(`${backend}: slots and sets`, async (t) => {
+    const client = open(t, url);
+    const name = unique();
+    const slot = () => client.acquire(name, { slots: 2 });
+    const slots = [await slot(), await slot()].map((lock) => `${lock.slot} ${lock.name}`);
+    assert.deepEqual(slots.sort(), [`1 ${name}`, `2 ${name}#2`]);
+    assert.equal(await isFree(client, name, { slots: 2 }), false);
+
+    const names = [unique(), unique()];
+    const { grants } = await client.acquire(names);
+    for (const [index, member] of names.entries()) {
+      assert.equal(grants[index].name, member);
+      assert.ok(grants[index].token > 0);
+      assert.equal(await isFree(client, member), false);
+    }
+  });
+
+  test(`${backend}: close loses held locks and fails pending and later calls`, async (t) => {
+    const client = open(t, url);
+    const lock = await client.acquire(unique());
+    const waiter = assert.rejects(client.acquire(lock.name), pawl.ClosedError);
+    const inFlight = Promise.allSettled([lock.verify(), client.query(), client.connect()]);
+    await Promise.all([client.close(), client.close(), waiter, inFlight]);
+
+    assert.ok(lock.signal.reason instanceof pawl.LockLostError);
+    await assert.rejects(lock.release(), pawl.LockLostError);
+    await assert.rejects(client.acquire('a'), pawl.ClosedError);
+    await assert.rejects(client.query(), pawl.ClosedError);
+    await assert.rejects(client.connect(), pawl.ClosedError);
+  });
+}
+
+for (const backend of ['file', 'redis', 'postgresql', 'etcd']) {
+  test(`${backend}: shared holders exclude only exclusive ones`, async (t) => {
+    const client = open(t, urls[backend]);
+    const { name } = await client.acquire(unique(), { mode: 'shared' });
+    assert.equal(await isFree(client, name, { mode: 'shared' }), true);
+    assert.equal(await isFree(client, name), false);
+  });
+
+  test(`${backend}: once repeats a failed job but not a completed one`, async (t) => {
+    const client = open(t, urls[backend]);
+    const name = unique();
+    const hourly = (job) => client.once(name, { period: HOUR }, job);
+    await assert.rejects(hourly(() => Promise.reject(new RangeError())), RangeError);
+
+    const { value: first } = await hourly((lock, period) => period);
+    assert.equal(first.end - first.start, HOUR);
+    await hourly((lock, period) => assert.notEqual(period.id, first.id));
+  });
+}
+
+test('request releases the lock before it returns a result or an error', async (t) => {
+  const client = open(t);
+  const name = unique();
+  assert.equal(await client.request(name, async () => 7), 7);
+  await assert.rejects(client.request(name, () => JSON.parse('')), SyntaxError);
+  assert.ok(await isFree(open(t), name));
+  assert.match(pawl.metrics(), /^pawl_.*"test"/m);
+});
+
+test('failures have their own classes', async (t) => {
+  const client = open(t, urls.mem, { maxPending: 1 });
+  const { name } = await client.acquire(unique());
+  await assert.rejects(client.acquire(name, { timeout: 0 }), pawl.BusyError);
+  await assert.rejects(client.acquire(name, { timeout: 0.5 }), pawl.TimeoutError);
+  await assert.rejects(client.once(name, { period: HOUR }, assert.fail), pawl.UnsupportedError);
+  client.acquire(name).catch(() => {});
+  await assert.rejects(client.acquire(name), pawl.OverloadedError);
+
+  const unreachable = open(t, 'redis://127.0.0.1:1');
+  await assert.rejects(unreachable.connect({ timeout: 50 }), pawl.UnreachableError);
+  await assert.rejects(open(t, urls.redis.replace('//', '//a:b@')).connect(), pawl.DeniedError);
+  assert.throws(() => new pawl.Client(urls.redis, { forCorrectness: true }), pawl.UnsafeError);
+});
+
+test('invalid names and options are refused', async (t) => {
+  const client = open(t);
+  const tooMany = Array.from({ length: 17 }, unique);
+  for (const name of ['', 'a\0b', '\ud800', 'a'.repeat(513), 7, null, [], ['a', '\udc00'], tooMany]) {
+    await assert.rejects(client.acquire(name), pawl.InvalidArgumentError);
+  }
+
+  const invalid = { ttl: Infinity, timeout: NaN, slots: 2 ** 32, mode: 'x', signal: 1, steal: true };
+  for (const [key, value] of Object.entries(invalid)) {
+    await assert.rejects(client.acquire('a', { [key]: value }), pawl.InvalidArgumentError);
+  }
+  await assert.rejects(client.request('a'), pawl.InvalidArgumentError);
+  assert.throws(() => new pawl.Client(), pawl.InvalidArgumentError);
+});
+
+test('the command sees the same lock, also with a Unicode name', async (t) => {
+  const { name, token } = await open(t).acquire(`${unique()}é🔒`);
+  const output = await run(process.env.PAWL_BIN, ['who', '--json', '-u', urls.redis, name]);
+  assert.ok(output.includes(token));
+});
+
+test('a released lock stays safe to use', async (t) => {
+  const lock = await open(t).acquire(unique());
+  await Promise.all([lock.verify().catch(() => {}), lock.release(), lock.release()]);
+  await lock.release();
+  assert.deepEqual([lock.held, lock.remaining, lock.signal.aborted], [false, 0, false]);
+  await assert.rejects(lock.verify(), pawl.LockLostError);
+  await assert.rejects(lock.extend(1000), pawl.LockLostError);
+});
+
+test('a signal applies only until the grant', async (t) => {
+  const client = open(t);
+  await assert.rejects(client.acquire('a', { signal: AbortSignal.abort() }), { name: 'AbortError' });
+
+  const controller = new AbortController();
+  const lock = await client.acquire(unique(), { signal: controller.signal });
+  assert.deepEqual(getEventListeners(controller.signal, 'abort'), []);
+  controller.abort();
+  await lock.verify();
+});
+
+test('a grant that races with an abort is released', async (t) => {
+  const client = open(t, urls.redis, { ttl: HOUR });
+  const name = unique();
+  for (let i = 0; i < 50; i++) {
+    const controller = new AbortController();
+    const attempt = client.acquire(name, { signal: controller.signal });
+    block(i / 25);
+    controller.abort();
+    await assert.rejects(attempt, { name: 'AbortError' });
+  }
+  await until(() => isFree(client, name));
+});
+
+test('a loss interrupts the callback, and fails request even if it is ignored', async (t) => {
+  const client = open(t);
+  const interrupted = ({ signal }) => sleep(HOUR, null, { signal });
+  const ignoring = ({ signal }) => once(signal, 'abort');
+  for (const callback of [interrupted, ignoring]) {
+    await assert.rejects(client.request(unique(), { maxHold: 100 }, callback), pawl.LockLostError);
+  }
+});
+
+test('release reports a revoked lock once', async (t) => {
+  const lock = await open(t).acquire(unique());
+  await run(process.env.PAWL_BIN, ['break', '--now', '-u', urls.redis, lock.name]);
+  await assert.rejects(lock.release(), pawl.LockLostError);
+  await lock.release();
+});
+
+test('the lease is renewed while the event loop is blocked', async (t) => {
+  const lock = await open(t).acquire(unique(), { ttl: 9000 });
+  let before;
+  do {
+    lock.check();
+    before = lock.remaining;
+    block(50);
+  } while (lock.remaining <= before);
+  await lock.verify();
+});
+
+test('a fixed lease can be extended, and kept after the client closes', async (t) => {
+  const client = open(t);
+  const lock = await client.acquire(unique(), { fixed: true, ttl: 60_000 });
+  await lock.extend(HOUR);
+  assert.ok(lock.remaining > 60_000);
+
+  await assert.rejects(lock.releaseAfter(Infinity), pawl.InvalidArgumentError);
+  await lock.releaseAfter(HOUR);
+  await lock.release();
+  await client.close();
+  assert.equal(await isFree(open(t), lock.name), false);
+});
+
+test('waiters leave the thread pool free', async (t) => {
+  const client = open(t);
+  const lock = await client.acquire(unique());
+  const waiters = Array.from({ length: 200 }, () => client.request(lock.name, () => nextTurn()));
+  await stat('.');
+  await lock.release();
+  await Promise.all(waiters);
+});

@@ -1,0 +1,36 @@
+// mixed-worker.js LOCK_URL POSTGRESQL_URL: the Node.js worker of bindings/mixed.
+import { createInterface } from 'node:readline';
+import { Client, fencedTransaction, LockLostError, StaleTokenError, UnreachableError } from 'pawl';
+import pg from 'pg';
+
+const locks = new Client(process.argv[2], { ttl: 1000 });
+const pool = new pg.Pool({ connectionString: process.argv[3] });
+const input = createInterface({ input: process.stdin }).on('close', () => process.exit());
+const lines = input[Symbol.asyncIterator]();
+
+async function increment(lock) {
+  const fenced = (callback) => fencedTransaction(pool, 'balance', lock, callback);
+  try {
+    const { rows } = await fenced((db) => db.query('SELECT amount FROM balance'));
+    console.log(`read ${lock.token}`);
+    await lines.next();
+
+    await fenced(async (db) => {
+      await db.query('UPDATE balance SET amount = $1', [Number(rows[0].amount) + 1]);
+      await db.query("INSERT INTO ledger(token, language) VALUES ($1, 'node')", [lock.token]);
+    });
+    console.log(`ok ${lock.token}`);
+  } catch (error) {
+    if (!(error instanceof StaleTokenError)) throw error;
+    console.log(`stale ${lock.token}`);
+  }
+}
+
+const errorsAfterPause = [LockLostError, UnreachableError];
+for (;;) {
+  try {
+    await locks.request('balance', increment);
+  } catch (error) {
+    if (!errorsAfterPause.includes(error.constructor)) throw error;
+  }
+}
