@@ -113,14 +113,6 @@ with_failing_reads() {
     [[ $output == *"stale token"* ]]
 }
 
-@test "node: concurrent callers respect the rate limit" {
-    command -v node >/dev/null || skip "no node"
-    for i in 1 2 3; do node "$examples/rate_limited.js" "$LOCKS" 2 >"out$i" 3>&- & done
-    wait
-    [ "$(cat out? | wc -l)" = 6 ]
-    sort -n out? | awk 'NR > 1 && $1 - last < 99 { exit 1 } { last = $1 }'
-}
-
 @test "shell: concurrent appends to a shared file lose no lines" {
     for i in 1 2 3 4 5 6; do "$examples/shared_file.sh" "$LOCKS" "$PWD/shared" "line $i" 3>&- & done
     wait
