@@ -49,6 +49,7 @@ LIBRARIES = [
     Library("redis-py-asyncio", "python"),
     Library("redlock", "node"),
     Library("redis-semaphore", "node"),
+    Library("pawl-node", "node", rival="redlock"),
     Library("redsync", "go"),
     Library("pawl-go", "go", rival="redsync"),
     Library("redisson", "java"),

@@ -2,6 +2,7 @@
 import { createInterface } from 'node:readline';
 import { setTimeout as sleep } from 'node:timers/promises';
 import Redis from 'ioredis';
+import { Client } from 'pawl';
 import { Mutex, Semaphore } from 'redis-semaphore';
 import Redlock from 'redlock';
 
@@ -12,6 +13,8 @@ const SLOT_HOLD_MS = 50;
 // An adapter has close() and acquire(name), which resolves to an object with release().
 // The optional acquireSlot(name) does the same for a semaphore.
 const adapters = {
+  'pawl-node': (url) => new Client(url, { ttl: TTL_MS }),
+
   redlock(url) {
     const redis = new Redis(url);
     const redlock = new Redlock([redis], { retryCount: -1 });
