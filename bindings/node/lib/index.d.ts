@@ -126,7 +126,7 @@ export class Client implements AsyncDisposable {
   constructor(url: string, options?: ClientOptions);
 
   /**
-   * Acquires a lock, awaits `callback`, releases the lock and returns the callback's result. Rejects
+   * Acquires a lock, awaits `callback`, releases the lock and returns the result. Rejects
    * with the callback's error, or else like {@link Lock.release}. Locks are not reentrant.
    */
   request<T>(name: LockName, callback: (lock: Lock) => T): Promise<Awaited<T>>;
@@ -146,7 +146,7 @@ export class Client implements AsyncDisposable {
   acquire(name: LockName, options: LockOptions): Promise<Lock | null>;
 
   /**
-   * Like `request`, but skips `callback` if any holder has completed it in the current period, or if
+   * Like `request`, but skips `callback` if a holder has completed it in this period, or if
    * `ifAvailable` finds the lock busy. After an error or a crash, the next caller runs it again.
    * @throws {UnsupportedError} The backend is Redlock or `mem:`.
    */
@@ -252,7 +252,7 @@ export interface FenceOptions {
 }
 
 /**
- * Checks and records the token in the open transaction of `db`, and supplies it to protected tables.
+ * Checks and records the token in the open transaction of `db`, also for protected tables.
  * A later holder waits until the transaction ends. Connection errors are those of the driver.
  * @throws {StaleTokenError} A later holder has fenced `resource`. The transaction is aborted.
  * @throws {InvalidArgumentError} No transaction is open, or `db` is a pool.
@@ -264,7 +264,7 @@ export function fence(
   options?: FenceOptions,
 ): Promise<void>;
 
-/** Runs BEGIN, {@link fence}, `callback` and COMMIT on a pooled connection. Rolls back on errors. */
+/** Runs BEGIN, {@link fence}, `callback` and COMMIT on a pooled connection, or rolls back. */
 export function fencedTransaction<Connection extends PgConnection, T>(
   pool: PgPool<Connection>,
   resource: string,

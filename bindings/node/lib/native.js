@@ -13,7 +13,9 @@ if (!existsSync(file)) {
 
 function hasReplacedAllocator() {
   const maps = '/proc/self/maps';
-  return !existsSync(maps) || /\/lib(\w*alloc|[alt]san)[^/\n]*\.so/.test(readFileSync(maps, 'utf8'));
+  return (
+    !existsSync(maps) || /\/lib(\w*alloc|[alt]san)[^/\n]*\.so/.test(readFileSync(maps, 'utf8'))
+  );
 }
 
 // Node.js exports its own OpenSSL, nghttp2 and SQLite. RTLD_DEEPBIND makes libpawl and libpq use

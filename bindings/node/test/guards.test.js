@@ -42,7 +42,9 @@ test('enter blocks other writers until the callback ends', async (t) => {
   const guard = new pawl.Guard('dir:guard');
   const impatient = new pawl.Guard('dir:guard', { timeout: 50 });
 
-  await guard.enter('a', older, () => assert.rejects(impatient.seal('a', newer), pawl.TimeoutError));
+  await guard.enter('a', older, () =>
+    assert.rejects(impatient.seal('a', newer), pawl.TimeoutError),
+  );
   await guard.seal('a', newer);
   await assert.rejects(guard.enter('a', older, assert.fail), pawl.StaleTokenError);
 });
@@ -52,11 +54,15 @@ test('a fence admits only the latest holder to a protected table', async (t) => 
   const pool = openPool(t);
   await pool.query('CREATE TABLE stock (id int PRIMARY KEY)');
   await run(process.env.PAWL_BIN, ['guard', 'install', urls.postgresql, '--protect', 'stock']);
-  await pawl.fencedTransaction(pool, 'stock', newer, (db) => db.query('INSERT INTO stock SELECT 1'));
+  await pawl.fencedTransaction(pool, 'stock', newer, (db) =>
+    db.query('INSERT INTO stock SELECT 1'),
+  );
 
   // The fence refuses the first resource. With the second, the table's trigger refuses the row.
   for (const resource of ['stock', unique()]) {
-    const write = pawl.fencedTransaction(pool, resource, older, (db) => db.query('DELETE FROM stock'));
+    const write = pawl.fencedTransaction(pool, resource, older, (db) =>
+      db.query('DELETE FROM stock'),
+    );
     await assert.rejects(write, pawl.StaleTokenError);
   }
 
@@ -72,7 +78,10 @@ test('fencedTransaction reports a transaction that did not commit', async (t) =>
   const pool = openPool(t);
   const fenced = (callback) => pawl.fencedTransaction(pool, lock.name, lock, callback);
 
-  await assert.rejects(fenced((db) => db.query('SELECT 1/0').catch(() => {})), /rolled back/);
+  await assert.rejects(
+    fenced((db) => db.query('SELECT 1/0').catch(() => {})),
+    /rolled back/,
+  );
   await assert.rejects(fenced((db) => db.query('SELECT pg_terminate_backend(pg_backend_pid())')));
   assert.equal(await fenced(() => 7), 7);
 });

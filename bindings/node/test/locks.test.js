@@ -82,7 +82,10 @@ for (const backend of ['file', 'redis', 'postgresql', 'etcd']) {
     const client = open(t, urls[backend]);
     const name = unique();
     const hourly = (job) => client.once(name, { period: HOUR }, job);
-    await assert.rejects(hourly(() => Promise.reject(new RangeError())), RangeError);
+    await assert.rejects(
+      hourly(() => Promise.reject(new RangeError())),
+      RangeError,
+    );
 
     const { value: first } = await hourly((lock, period) => period);
     assert.equal(first.end - first.start, HOUR);
@@ -94,7 +97,10 @@ test('request releases the lock before it returns a result or an error', async (
   const client = open(t);
   const name = unique();
   assert.equal(await client.request(name, async () => 7), 7);
-  await assert.rejects(client.request(name, () => JSON.parse('')), SyntaxError);
+  await assert.rejects(
+    client.request(name, () => JSON.parse('')),
+    SyntaxError,
+  );
   assert.ok(await isFree(open(t), name));
   assert.match(pawl.metrics(), /^pawl_.*"test"/m);
 });
@@ -117,11 +123,28 @@ test('failures have their own classes', async (t) => {
 test('invalid names and options are refused', async (t) => {
   const client = open(t);
   const tooMany = Array.from({ length: 17 }, unique);
-  for (const name of ['', 'a\0b', '\ud800', 'a'.repeat(513), 7, null, [], ['a', '\udc00'], tooMany]) {
+  for (const name of [
+    '',
+    'a\0b',
+    '\ud800',
+    'a'.repeat(513),
+    7,
+    null,
+    [],
+    ['a', '\udc00'],
+    tooMany,
+  ]) {
     await assert.rejects(client.acquire(name), pawl.InvalidArgumentError);
   }
 
-  const invalid = { ttl: Infinity, timeout: NaN, slots: 2 ** 32, mode: 'x', signal: 1, steal: true };
+  const invalid = {
+    ttl: Infinity,
+    timeout: NaN,
+    slots: 2 ** 32,
+    mode: 'x',
+    signal: 1,
+    steal: true,
+  };
   for (const [key, value] of Object.entries(invalid)) {
     await assert.rejects(client.acquire('a', { [key]: value }), pawl.InvalidArgumentError);
   }
@@ -146,7 +169,9 @@ test('a released lock stays safe to use', async (t) => {
 
 test('a signal applies only until the grant', async (t) => {
   const client = open(t);
-  await assert.rejects(client.acquire('a', { signal: AbortSignal.abort() }), { name: 'AbortError' });
+  await assert.rejects(client.acquire('a', { signal: AbortSignal.abort() }), {
+    name: 'AbortError',
+  });
 
   const controller = new AbortController();
   const lock = await client.acquire(unique(), { signal: controller.signal });
