@@ -142,10 +142,15 @@ class Lock(BaseLock):
         if self._released:
             return
 
-        self._mark_released()
-        self._client._watcher.remove(self._id)
-        if not _native.release_begin(self._handle, _budget_ms()):
-            _wait(self._handle)
+        try:
+            self._client._watcher.remove(self._id)
+            if not _native.release_begin(self._handle, _budget_ms()):
+                _wait(self._handle)
+        except BaseException:
+            _native.release_async(self._handle)  # KeyboardInterrupt may have come first
+            raise
+        finally:
+            self._mark_released()
 
     def verify(self) -> None:
         """Check with the service that the lock is held, or raise `LockLost` or `Unreachable`."""
