@@ -31,7 +31,8 @@ const (
 // The context limits only the wait. The caller must call [Lock.Unlock], even after a loss. Locks
 // are not reentrant.
 //
-// If ctx ends the wait, the error matches ctx.Err().
+// If ctx ends the wait, the error matches ctx.Err(). If ctx has a deadline, a failed connection is
+// retried until then. Otherwise it can end the call early with [ErrUnreachable].
 //
 // With the URL "file:", a name that starts with "/", "./" or "../" locks that file. Use "file:DIR"
 // for untrusted names.
