@@ -10,13 +10,13 @@ skip() {
 }
 
 check_format() {
-    find bindings/python/native cli examples include lab src tests \( -name '*.[ch]' -o -name '*.[ch]pp' \) \
+    find bindings/node/src bindings/python/native cli examples include lab src tests \( -name '*.[ch]' -o -name '*.[ch]pp' \) \
         -exec clang-format --dry-run --Werror {} +
 }
 
 check_shell() {
-    find .ci bench bindings/*/check check run completions examples models tests tools -type f \
-        \( -name '*.sh' -o -name '*.bash' -o -name run -o -name check -o -name with-libpq \) \
+    find .ci bench bindings/*/check bindings/node/build check run completions examples models tests tools -type f \
+        \( -name '*.sh' -o -name '*.bash' -o -name build -o -name run -o -name check -o -name with-libpq \) \
         -exec shellcheck --external-sources --severity=warning {} + &&
         find tests -name '*.bats' -exec shellcheck --severity=error {} +
 }

@@ -136,7 +136,8 @@ class Target {
     const index = this.#waiters.findIndex((waiter) => waiter.type === type);
     if (index < 0) return;
 
-    const [waiter] = this.#waiters.splice(index, 1);
+    const waiter = this.#waiters[index];
+    this.#waiters = this.#waiters.filter((other) => other !== waiter);
     this.channel.unref();
     if (error) waiter.reject(error);
     else waiter.resolve();
