@@ -1,5 +1,5 @@
 #!/bin/bash
-# bindings.sh BUILD_DIR [NAME...]: implements ./check bindings.
+# bindings.sh BUILD_DIR NAME...: implements ./check bindings.
 #
 # Runs each bindings/NAME/check in its directory, with its own servers and this environment:
 #   PAWL_TEST_REDIS, PAWL_TEST_REDLOCK, PAWL_TEST_POSTGRESQL, PAWL_TEST_ETCD   initialized services
@@ -11,7 +11,6 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 export PAWL_BIN=$PWD/$1/cli/pawl PAWL_WITH_SERVER=$PWD/$1/tests/lib/with-server
 shift
-[ $# -gt 0 ] || set -- python node java go mixed
 
 with_servers=()
 for service in redis redlock postgresql etcd; do

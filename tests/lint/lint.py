@@ -17,7 +17,6 @@ EXCEPTIONS = {
     ("clocks", "src/os/clock.c"): "implements the clock functions",
     ("clocks", "lab/harness/skew.c"): "emulates a wrong clock for servers",
     ("clocks", "lab/harness/measure.c"): "reads the CPU clocks of servers",
-    ("clocks", "src/core/pool.c"): "condition variables do not support CLOCK_BOOTTIME",
     ("headers_stand_alone", "src/backends/etcd/identity.h"): "includes a generated header",
     ("headers_stand_alone", "src/backends/etcd/token.h"): "includes a generated header",
     ("headers_stand_alone", "src/backends/etcd/txn.h"): "includes a generated header",
