@@ -66,7 +66,8 @@ void lease_ref(struct lease *lease) {
     lease->refs++;
 }
 
-void lease_unref(struct leases *leases, struct lease *lease) {
+/* After inlining, GCC takes two consecutive calls for a use after free. */
+__attribute__((noinline)) void lease_unref(struct leases *leases, struct lease *lease) {
     if (--lease->refs > 0) return;
 
     assert(lease->state == LEASE_ENDED);

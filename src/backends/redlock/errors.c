@@ -75,7 +75,8 @@ static void describe_failure(const struct fanout *fanout, int i, struct failures
     const char *reason = skip_prefix(error->message, "cannot connect to", " ");
     reason = skip_prefix(reason, node->link.name, ": ");
     reason = skip_prefix(reason, node->link.name, " ");
-    snprintf(ret->reason[i], REASON_SIZE, "%s", skip_prefix(reason, action, ": "));
+    snprintf(ret->reason[i], REASON_SIZE, "%.*s", REASON_SIZE - 1,
+             skip_prefix(reason, action, ": "));
 }
 
 static void elide_middle(const char *text, size_t width, char *ret) {
