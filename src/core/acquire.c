@@ -449,7 +449,7 @@ static void check_admission(pawl_lock *lock, int64_t now_ns) {
     if (lock->attempt.phase != ATTEMPT_QUEUED) return;
 
     if (lock->local.state == LOCAL_WAITING) {
-        lock->attempt.was_blocked |= local_queue_is_blocked(&lock->local);
+        lock->attempt.was_blocked |= local_queue_is_blocked(&client->local_queues, &lock->local);
         return;
     }
 

@@ -1,94 +1,78 @@
 #include "core/local_queue.h"
-#include <stdlib.h>
 #include <string.h>
 
-struct local_queue {
-    struct map_node node;
-    LIST_OF(local_node) waiters;
-    int n_admitted; /* includes n_leaving */
-    int n_leaving;
-    bool exclusive; /* the admitted node is exclusive */
-    char name[];
-};
-
-static struct local_queue *find_or_create(struct map *map, const struct lock_request *request) {
-    uint64_t hash = map_hash(request->name, request->name_len);
-    for (struct map_node *node = map_find(map, hash); node; node = map_next(node)) {
-        struct local_queue *queue = container_of(node, struct local_queue, node);
-        if (strcmp(queue->name, request->name) == 0) return queue;
+static struct local_node *find_first(const struct map *map, const char *name, uint64_t hash) {
+    for (struct map_node *entry = map_find(map, hash); entry; entry = map_next(entry)) {
+        struct local_node *node = container_of(entry, struct local_node, entry);
+        if (strcmp(node->name, name) == 0) return node;
     }
-
-    if (!map_reserve(map)) return NULL;
-    struct local_queue *queue = malloc(sizeof *queue + request->name_len + 1);
-    if (!queue) return NULL;
-
-    *queue = (struct local_queue){0};
-    memcpy(queue->name, request->name, request->name_len + 1);
-    map_add(map, &queue->node, hash);
-    return queue;
+    return NULL;
 }
 
-static bool can_admit(const struct local_queue *queue, const struct local_node *node) {
-    return queue->n_admitted == 0 || (node->shared && !queue->exclusive);
+static void make_first(struct local_queues *queues, struct local_node *node) {
+    node->is_first = true;
+    map_add(&queues->by_name, &node->entry, node->entry.hash);
 }
 
-static void admit(struct local_queue *queue, struct local_node *node) {
-    queue->n_admitted++;
-    queue->exclusive = !node->shared;
-    node->state = LOCAL_ADMITTED;
+static bool can_admit(const struct local_node *node) {
+    const struct local_node *ahead = node->previous;
+    return node->is_first || (node->shared && ahead->shared && ahead->state != LOCAL_WAITING);
 }
 
 bool local_queue_enter(struct local_queues *queues, struct local_node *node,
                        const struct lock_request *request) {
-    struct local_queue *queue = find_or_create(&queues->by_name, request);
-    if (!queue) return false;
+    uint64_t hash = map_hash(request->name, request->name_len);
+    struct local_node *first = find_first(&queues->by_name, request->name, hash);
+    if (!first && !map_reserve(&queues->by_name)) return false;
 
-    *node = (struct local_node){.queue = queue, .state = LOCAL_WAITING, .shared = request->shared};
-    if (list_is_empty(&queue->waiters) && can_admit(queue, node))
-        admit(queue, node);
-    else
-        list_append(&queue->waiters, node, link);
+    *node = (struct local_node){
+        .entry.hash = hash,
+        .name = request->name,
+        .next = first ? first : node,
+        .previous = first ? first->previous : node,
+        .shared = request->shared,
+    };
+    node->previous->next = node;
+    node->next->previous = node;
+    if (!first) make_first(queues, node);
+
+    node->state = can_admit(node) ? LOCAL_ADMITTED : LOCAL_WAITING;
     return true;
 }
 
 void local_queue_mark_leaving(struct local_node *node) {
-    if (node->state != LOCAL_ADMITTED) return;
-    node->state = LOCAL_LEAVING;
-    node->queue->n_leaving++;
+    if (node->state == LOCAL_ADMITTED) node->state = LOCAL_LEAVING;
 }
 
-bool local_queue_is_blocked(const struct local_node *node) {
+bool local_queue_is_blocked(const struct local_queues *queues, const struct local_node *node) {
     if (node->state != LOCAL_WAITING) return false;
-    if (node->queue->n_leaving < node->queue->n_admitted) return true;
 
-    const struct local_node *ahead = list_first(&node->queue->waiters);
+    const struct local_node *ahead = find_first(&queues->by_name, node->name, node->entry.hash);
+    while (ahead->state == LOCAL_LEAVING)
+        ahead = ahead->next;
+    if (ahead->state == LOCAL_ADMITTED) return true;
+
     while (ahead != node && ahead->shared && node->shared)
-        ahead = list_next(ahead, link);
+        ahead = ahead->next;
     return ahead != node;
 }
 
 void local_queue_leave(struct local_queues *queues, struct local_node *node,
                        void (*admitted)(struct local_node *)) {
-    struct local_queue *queue = node->queue;
+    struct local_node *next = node->next;
     if (node->state == LOCAL_OUTSIDE) return;
 
-    if (node->state == LOCAL_LEAVING) queue->n_leaving--;
-    if (node->state == LOCAL_WAITING)
-        list_remove(&queue->waiters, node, link);
-    else
-        queue->n_admitted--;
+    node->previous->next = next;
+    next->previous = node->previous;
+    if (node->is_first) {
+        map_remove(&queues->by_name, &node->entry);
+        if (next != node) make_first(queues, next);
+    }
     *node = (struct local_node){.state = LOCAL_OUTSIDE};
 
-    list_for_each_safe (next, &queue->waiters, link) {
-        if (!can_admit(queue, next)) break;
-        list_remove(&queue->waiters, next, link);
-        admit(queue, next);
+    for (; next->state == LOCAL_WAITING && can_admit(next); next = next->next) {
+        next->state = LOCAL_ADMITTED;
         admitted(next);
-    }
-
-    if (queue->n_admitted == 0) {
-        map_remove(&queues->by_name, &queue->node);
-        free(queue);
     }
 }
 
@@ -112,10 +96,5 @@ void local_queue_free_slot(struct local_queues *queues, struct lock_request *req
 }
 
 void local_queue_free(struct local_queues *queues) {
-    for (size_t i = 0; i < queues->by_name.n_slots; i++)
-        for (struct map_node *node = queues->by_name.slots[i], *next; node; node = next) {
-            next = node->next;
-            free(container_of(node, struct local_queue, node));
-        }
     map_free(&queues->by_name);
 }

@@ -125,7 +125,7 @@ MUTANTS = {
         invariant="LOCAL_ORDER",
         bug="threads of one client bypass the local queue",
         source="core/local_queue.c",
-        original="return `queue->n_admitted == 0` ||",
+        original="return `node->is_first` ||",
         replacement="true",
     ),
     "no_local_wake": Mutant(
