@@ -136,14 +136,13 @@ static int64_t limit_deadline(const struct request *request, int64_t timeout_ns,
     return min_i64(max_i64(request->deadline_ns, earliest_ns), now_ns + timeout_ns);
 }
 
-static void assign(struct pool *pool, struct request *request, struct conn *conn) {
-    int64_t now = clock_now_ns();
+static void assign(struct pool *pool, struct request *request, struct conn *conn, int64_t now_ns) {
     int64_t timeout_ns = rtt_timeout_ns(&pool->rtt, REQUEST_TIMEOUT_MS);
     struct caller *caller = direct_caller(pool, request);
 
     pool_withdraw(pool, request);
     if (!conn_is_in_use(conn)) conn->lane = request->conn ? LANE_LOCKS : route_lane(request->class);
-    if (!conn_add_request(conn, request, limit_deadline(request, timeout_ns, now), now)) {
+    if (!conn_add_request(conn, request, limit_deadline(request, timeout_ns, now_ns), now_ns)) {
         fail_out_of_memory(pool, request);
         return;
     }
@@ -182,7 +181,7 @@ static void dispatch_queue(struct pool *pool, struct request_queue *queue) {
 
         switch (route.action) {
         case ROUTE_SEND:
-            assign(pool, request, route.conn);
+            assign(pool, request, route.conn, now);
             break;
         case ROUTE_CONNECT:
             open_conn(pool, request, now);
@@ -215,7 +214,7 @@ static void dispatch(struct task *task) {
 
     list_for_each (conn, &pool->routes.conns, link)
         while (!list_is_empty(&conn->bound.requests) && route_accepts_bound(conn))
-            assign(pool, list_first(&conn->bound.requests), conn);
+            assign(pool, list_first(&conn->bound.requests), conn, clock_now_ns());
     for (int class = 0; class < N_CLASSES; class ++)
         dispatch_queue(pool, &pool->queues[class]);
 }
@@ -300,6 +299,8 @@ static void record_reply(struct pool *pool, const struct flight *flight, int64_t
 }
 
 static void run_completions(struct pool *pool, struct conn *conn) {
+    if (list_is_empty(&conn->completed.calls)) return;
+
     int64_t now = clock_now_ns();
     for (struct flight *flight; (flight = conn_next_completed(conn, now));) {
         if (request_completed(flight->call.result)) record_reply(pool, flight, now);

@@ -87,7 +87,7 @@ void scheduler_run_ready(struct scheduler *scheduler) {
         struct caller *callers = task->callers;
         list_remove(&scheduler->ready, task, link);
         task->is_ready = false;
-        scheduler_set_timer(scheduler, task, INT64_MAX);
+        if (task->timer.at_ns != INT64_MAX) scheduler_set_timer(scheduler, task, INT64_MAX);
         task->run(task);
 
         for (struct caller *caller = callers; caller; caller = caller->next)
