@@ -243,6 +243,8 @@ struct backend_caps {
     bool no_tokens; /* the URL has turned tokens off */
     /* The server ends a session that sends no request for the client's ttl. Waiters poll. */
     bool session_expires;
+    /* Pipelined acquires share one connection, so that the server receives them in order. */
+    bool single_pipeline;
     int renew_batch;         /* maximum number of leases per renew call */
     int max_calls_per_conn;  /* maximum number of calls in flight, or 0 for the core's default */
     int max_grants_per_conn; /* with session operations; includes acquires in flight */

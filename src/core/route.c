@@ -5,6 +5,7 @@
  * leases, and because releases must always find room. */
 #define WINDOW 2048
 #define ACQUIRE_WINDOW 256
+#define SINGLE_PIPELINE_ACQUIRE_WINDOW 512
 #define MAX_PARALLEL_CONNECTS 8
 
 static const int lane_limits[N_LANES] = {
@@ -60,10 +61,14 @@ bool route_accepts_bound(const struct conn *conn) {
            conn->n_flights < WINDOW;
 }
 
+static int acquire_window(const struct service *service) {
+    return service->caps.single_pipeline ? SINGLE_PIPELINE_ACQUIRE_WINDOW : ACQUIRE_WINDOW;
+}
+
 static bool has_window(const struct conn *conn, enum request_class class) {
     int limit = conn->service->caps.max_calls_per_conn;
     if (limit > 0 && conn->n_flights >= limit) return false;
-    if (class == CLASS_ACQUIRE && conn->n_acquires >= ACQUIRE_WINDOW) return false;
+    if (class == CLASS_ACQUIRE && conn->n_acquires >= acquire_window(conn->service)) return false;
     return route_accepts_bound(conn);
 }
 
@@ -100,6 +105,15 @@ static struct survey survey_conns(const struct routes *routes, enum request_clas
     return survey;
 }
 
+/* Returns a healthy connection on which the worker has acquires in flight, or NULL. */
+static struct conn *find_acquire_pipeline(const struct routes *routes) {
+    list_for_each (conn, &routes->conns, link)
+        if (conn->lane == LANE_LOCKS && conn->driver == DRIVER_WORKER &&
+            conn->n_acquires > conn->n_abandoned && can_serve(routes, conn, CLASS_ACQUIRE))
+            return conn;
+    return NULL;
+}
+
 /* One new connection serves a whole queue, unless each request needs its own. */
 static int connects_needed(const struct request *request) {
     int n = 1;
@@ -112,6 +126,12 @@ static int connects_needed(const struct request *request) {
 
 struct route route_request(const struct routes *routes, const struct service *service,
                            const struct request *request, bool direct, int64_t now_ns) {
+    if (request->class == CLASS_ACQUIRE && service->caps.single_pipeline) {
+        struct conn *conn = find_acquire_pipeline(routes);
+        if (conn)
+            return (struct route){has_window(conn, CLASS_ACQUIRE) ? ROUTE_SEND : ROUTE_WAIT, conn};
+    }
+
     enum lane lane = route_lane(request->class);
     struct survey survey = survey_conns(routes, request->class);
     bool has_room = survey.n_in_lane < lane_limits[lane];

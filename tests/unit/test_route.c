@@ -9,12 +9,13 @@
 enum { WINDOW = 4 };
 
 static const struct backend_ops backend;
-static const struct service service = {.ops = &backend, .caps.max_calls_per_conn = WINDOW};
+static struct service service = {.ops = &backend, .caps.max_calls_per_conn = WINDOW};
 static struct routes routes;
 
 static int set_up(void **state) {
     (void)state;
     routes = (struct routes){0};
+    service.caps.single_pipeline = false;
     return 0;
 }
 
@@ -52,6 +53,22 @@ static void test_only_a_lone_caller_avoids_the_pipeline(void **state) {
     struct conn *idle = add_conn(LANE_LOCKS, 0);
     assert_ptr_equal(route(CLASS_ACQUIRE, true).conn, idle);
     assert_ptr_equal(route(CLASS_ACQUIRE, false).conn, pipeline);
+}
+
+static void test_acquires_stay_in_a_single_pipeline_while_it_replies(void **state) {
+    (void)state;
+    service.caps.single_pipeline = true;
+    struct conn *idle = add_conn(LANE_LOCKS, 0);
+    struct conn *pipeline = add_conn(LANE_LOCKS, 1);
+    pipeline->n_acquires = 1;
+    assert_ptr_equal(route(CLASS_ACQUIRE, true).conn, pipeline);
+
+    pipeline->n_flights = WINDOW;
+    assert_int_equal(route(CLASS_ACQUIRE, false).action, ROUTE_WAIT);
+    assert_ptr_equal(route(CLASS_RELEASE, false).conn, idle);
+
+    pipeline->overdue = true;
+    assert_ptr_equal(route(CLASS_ACQUIRE, false).conn, idle);
 }
 
 static void test_renewal_shares_a_connection_only_if_connects_fail(void **state) {
@@ -93,6 +110,8 @@ static void test_blocking_requests_avoid_sessions_with_grants(void **state) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
+        cmocka_unit_test_setup_teardown(test_acquires_stay_in_a_single_pipeline_while_it_replies,
+                                        set_up, tear_down),
         cmocka_unit_test_setup_teardown(test_one_idle_connection_serves_every_class, set_up,
                                         tear_down),
         cmocka_unit_test_setup_teardown(test_only_a_lone_caller_avoids_the_pipeline, set_up,

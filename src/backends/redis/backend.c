@@ -108,6 +108,7 @@ static const struct admin_ops admin_ops = {
 const struct backend_ops redis_backend = {
     .caps = {.scheme = "redis",
              .lease_scope = LEASE_SCOPE_LOCK,
+             .single_pipeline = true,
              .shared = true,
              .fifo = true,
              .renew_batch = MAX_BATCH,

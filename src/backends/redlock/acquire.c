@@ -254,7 +254,7 @@ static void commit(struct acquisition *acquisition) {
     keys_add_lock(&request.args, &keys);
     keys_add_counter(&request.args, &keys);
     fanout_add_epoch(&request, acquisition->epoch);
-    resp_arg(&request.args, grant->value, RESP_OWNER_LEN);
+    resp_arg(&request.args, grant->owner, RESP_OWNER_LEN);
     fanout_add_number(&request, (uint64_t)grant->ttl_ms, ttl);
     fanout_add_number(&request, grant->token, token);
 
@@ -335,6 +335,7 @@ static void request_proposals(void *data) {
     struct queue_args queue_args;
     char ttl[DECIMAL_SIZE];
     char hint[DECIMAL_SIZE];
+    char value[GRANT_VALUE_SIZE];
 
     redlock_release_unsettled(conn, acquisition->call->request);
     fanout_request_init(&request, &redlock_script_acquire, 5);
@@ -343,7 +344,8 @@ static void request_proposals(void *data) {
     keys_add_counter(&request.args, &keys);
     resp_arg_string(&request.args, conn->backend->meta_key);
     keys_add_queue_and_turn(&request.args, &keys);
-    resp_arg_string(&request.args, grant->value);
+    redlock_grant_format_value(grant, value);
+    resp_arg_string(&request.args, value);
     fanout_add_number(&request, (uint64_t)grant->ttl_ms, ttl);
     fanout_add_number(&request, next_hint(conn), hint);
     fanout_add_epoch(&request, acquisition->epoch);

@@ -107,6 +107,7 @@ static void redlock_start(struct backend *backend, const struct client_info *cli
     hex_encode(client_id, sizeof client_id, backend->client_id);
 
     backend->ttl_ms = client->ttl_ms;
+    backend->holder_info = client->holder_info;
 }
 
 static const struct conn_ops conn_ops = {
@@ -151,6 +152,7 @@ static const struct admin_ops admin_ops = {
 const struct backend_ops redlock_backend = {
     .caps = {.scheme = "redlock",
              .lease_scope = LEASE_SCOPE_LOCK,
+             .single_pipeline = true,
              .renew_batch = RENEW_BATCH,
              .ttl_min_ms = 100,
              .ttl_max_ms = 24 * 3600 * 1000},

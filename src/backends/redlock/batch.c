@@ -11,6 +11,7 @@ _Static_assert(SCRIPT_HEADER_ARGS + 3 + 5 * RENEW_BATCH <= RESP_MAX_ARGS,
 struct entry_args {
     struct redlock_keys keys;
     char token[DECIMAL_SIZE];
+    char value[GRANT_VALUE_SIZE];
     char ttl[DECIMAL_SIZE];
 };
 
@@ -67,7 +68,7 @@ void batch_commit(struct batch *batch, const char *epoch, uint64_t new_ceiling,
     fanout_add_epoch(&request, epoch);
     for (int i = 0; i < batch->n; i++) {
         const struct batch_entry *entry = &batch->entries[i];
-        resp_arg(&request.args, entry->grant->value, RESP_OWNER_LEN);
+        resp_arg(&request.args, entry->grant->owner, RESP_OWNER_LEN);
         fanout_add_number(&request, (uint64_t)entry->ttl_ms, args[i].ttl);
         fanout_add_number(&request, entry->grant->ceiling, args[i].token);
     }
@@ -87,7 +88,8 @@ void batch_repair(struct batch *batch, int node, const struct fanout_handlers *h
     request.epoch = "";
     for (int i = 0; i < batch->n; i++) {
         const struct batch_entry *entry = &batch->entries[i];
-        resp_arg_string(&request.args, entry->grant->value);
+        redlock_grant_format_value(entry->grant, args[i].value);
+        resp_arg_string(&request.args, args[i].value);
         fanout_add_number(&request, (uint64_t)entry->ttl_ms, args[i].ttl);
         fanout_add_number(&request, entry->grant->token, args[i].token);
     }

@@ -8,26 +8,34 @@ struct redlock_grant *redlock_grant_new(const struct backend *backend,
                                         const struct lock_request *request) {
     const struct redlock_request *state = request->priv;
     const char *holder_info = request->holder_info ? request->holder_info : "";
-    size_t value_size = RESP_OWNER_LEN + RESP_TIME_LEN + strlen(holder_info) + 1;
+    size_t info_size = holder_info == backend->holder_info ? 0 : strlen(holder_info) + 1;
 
-    struct redlock_grant *grant = malloc(sizeof *grant + value_size + request->name_len);
+    struct redlock_grant *grant = malloc(sizeof *grant + request->name_len + info_size);
     if (!grant) return NULL;
 
     *grant = (struct redlock_grant){
         .refcount = 1,
         .queued = state->queued_at_ms != 0,
+        .name_len = (uint16_t)request->name_len,
         .ttl_ms = request->ttl_ms,
-        .name = grant->value + value_size,
-        .name_len = request->name_len,
+        .created_at_ms = (uint64_t)(clock_wall_us() / 1000),
+        .holder_info = holder_info,
     };
+    keys_format_owner(backend, request, state->attempt, grant->owner);
 
-    char now_ms[UINT64_DIGITS];
-    resp_format_decimal((uint64_t)(clock_wall_us() / 1000), RESP_TIME_LEN, now_ms);
-    keys_format_owner(backend, request, state->attempt, grant->value);
-    memcpy(grant->value + RESP_OWNER_LEN, now_ms, RESP_TIME_LEN);
-    strcpy(grant->value + RESP_OWNER_LEN + RESP_TIME_LEN, holder_info);
-    memcpy(grant->value + value_size, request->name, request->name_len);
+    char *name_end = mempcpy(grant->name, request->name, request->name_len);
+    if (info_size > 0) grant->holder_info = memcpy(name_end, holder_info, info_size);
     return grant;
+}
+
+void redlock_grant_format_value(const struct redlock_grant *grant, char ret[GRANT_VALUE_SIZE]) {
+    char created_at[UINT64_DIGITS];
+    resp_format_decimal(grant->created_at_ms, RESP_TIME_LEN, created_at);
+
+    char *end = mempcpy(ret, grant->owner, RESP_OWNER_LEN);
+    end = mempcpy(end, created_at, RESP_TIME_LEN);
+    end = mempcpy(end, grant->holder_info, strnlen(grant->holder_info, HOLDER_INFO_SIZE - 1));
+    *end = 0;
 }
 
 struct redlock_grant *redlock_grant_ref(struct redlock_grant *grant) {

@@ -2,33 +2,37 @@
 #ifndef PAWL_BACKENDS_REDLOCK_GRANT_H
 #define PAWL_BACKENDS_REDLOCK_GRANT_H
 #include "backends/redlock/redlock.h"
+#include "base/holder_info.h"
 
 #define RENEW_BATCH 48 /* leases per call of commit.lua */
+#define GRANT_VALUE_SIZE (RESP_OWNER_LEN + RESP_TIME_LEN + HOLDER_INFO_SIZE)
 
 /* Each attempt creates a grant, and a successful one stores it in lock_grant.priv. Late replies and
  * repairs keep references, because they can outlast the core's lock. Threads share the grant, so
  * only its atomic fields change after the attempt. */
 struct redlock_grant {
     atomic_int refcount;
+    atomic_bool ended; /* the lock was released, lost or freed */
+    bool queued;       /* the request has joined a queue */
+    uint16_t name_len;
     uint64_t token;
     /* No other grant has a token from `token` up to this value. An instance confirms the lock only
      * if its proposal is not above it. See repair.c. */
     _Atomic uint64_t ceiling;
     _Atomic int64_t expires_at_ns;
-    atomic_bool ended;            /* the lock was released, lost or freed */
     _Atomic uint64_t released_on; /* the ID of the connection that sent the release, or 0 */
-    bool queued;                  /* the request has joined a queue */
     int64_t ttl_ms;
-    const char *name;
-    size_t name_len;
-    char value[]; /* owner, time and holder info */
+    uint64_t created_at_ms; /* Unix time */
+    const char *holder_info;
+    char owner[RESP_OWNER_LEN + 1];
+    char name[]; /* followed by the holder info, unless that is the client's */
 };
 
 /* Stored in lock_request.priv. */
 struct redlock_request {
     unsigned attempt;      /* selects the owner value */
-    uint64_t queued_at_ms; /* the Unix time at which the request first queued, or 0 */
     unsigned unsettled;    /* this many of the latest attempts may not have been rolled back */
+    uint64_t queued_at_ms; /* the Unix time at which the request first queued, or 0 */
     struct redlock_grant *grant; /* the latest successful attempt, or NULL */
 };
 
@@ -43,6 +47,9 @@ struct redlock_grant *redlock_grant_new(const struct backend *backend,
                                         const struct lock_request *request);
 struct redlock_grant *redlock_grant_ref(struct redlock_grant *grant);
 void redlock_grant_unref(struct redlock_grant *grant); /* accepts NULL */
+
+/* Formats the lock value without the token: owner, time and holder info. */
+void redlock_grant_format_value(const struct redlock_grant *grant, char ret[GRANT_VALUE_SIZE]);
 
 void redlock_free_grant(struct lock_grant *grant, bool forked);
 void redlock_free_request(struct lock_request *request, bool forked);

@@ -44,6 +44,7 @@ struct backend {
     int64_t timeout_ms; /* how long to wait for a slow instance; 0 derives it from RTT and TTL */
     bool durable;       /* instances lose no writes when they restart */
     int64_t ttl_ms;     /* the client's default */
+    const char *holder_info; /* likewise */
     char client_id[RESP_CLIENT_ID_LEN + 1];
     char meta_key[INTERNAL_KEY_SIZE];
     char marker_key[INTERNAL_KEY_SIZE];

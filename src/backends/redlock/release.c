@@ -25,7 +25,7 @@ static void prepare_request(const struct backend *backend, const char *name, siz
 void redlock_prepare_release(const struct backend *backend, const struct redlock_grant *grant,
                              struct release_request *ret) {
     prepare_request(backend, grant->name, grant->name_len, ret);
-    resp_arg(&ret->request.args, grant->value, RESP_OWNER_LEN);
+    resp_arg(&ret->request.args, grant->owner, RESP_OWNER_LEN);
 }
 
 static void send_without_waiting(struct backend_conn *conn, const struct release_request *script,

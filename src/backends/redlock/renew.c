@@ -127,7 +127,7 @@ void redlock_verify(struct backend_conn *conn, struct call *call) {
     keys_for_lock(conn->backend, grant->name, grant->name_len, &keys);
     resp_arg_string(&request.args, conn->backend->meta_key);
     keys_add_lock(&request.args, &keys);
-    resp_arg(&request.args, grant->value, RESP_OWNER_LEN);
+    resp_arg(&request.args, grant->owner, RESP_OWNER_LEN);
     fanout_add_number(&request, grant->ceiling, ceiling);
     fanout_start(&batch->fanout, &request, redlock_all_nodes(conn), ALL_REPLIES, &handlers);
 }
