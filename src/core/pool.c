@@ -13,7 +13,7 @@
 /* --- queues --- */
 
 static void wake_dispatcher(struct pool *pool) {
-    scheduler_wake(pool->scheduler, &pool->dispatcher);
+    if (pool->n_queued > 0) scheduler_wake(pool->scheduler, &pool->dispatcher);
 }
 
 static struct request_queue *queue_of(struct pool *pool, const struct request *request) {
@@ -26,6 +26,7 @@ void pool_submit(struct pool *pool, struct request *request) {
     assert(!request->conn || request->conn->state != CONN_STATE_CLOSED);
 
     request->state = REQUEST_QUEUED;
+    pool->n_queued++;
     if (request->conn && request->class == CLASS_RENEW)
         list_prepend(&queue->requests, request, link);
     else
@@ -42,6 +43,7 @@ void pool_withdraw(struct pool *pool, struct request *request) {
     if (request->state != REQUEST_QUEUED) return;
     list_remove(&queue_of(pool, request)->requests, request, link);
     request->state = REQUEST_IDLE;
+    pool->n_queued--;
 }
 
 static void complete(struct pool *pool, struct request *request, const struct flight *flight) {

@@ -10,6 +10,7 @@
 struct pool {
     const struct service *service;
     struct scheduler *scheduler;
+    size_t n_queued; /* includes requests that are bound to a connection */
     struct task dispatcher;
     struct request_queue queues[N_CLASSES];
     struct routes routes;

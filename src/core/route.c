@@ -2,9 +2,10 @@
 #include <limits.h>
 
 /* Calls in flight per connection. Acquires get less, because time in the pipeline shortens their
- * leases, and because releases must always find room. */
+ * leases, because a call uses far more memory than a held lock, and because releases must always
+ * find room. */
 #define WINDOW 2048
-#define ACQUIRE_WINDOW 256
+#define ACQUIRE_WINDOW 128
 #define SINGLE_PIPELINE_ACQUIRE_WINDOW 512
 #define MAX_PARALLEL_CONNECTS 8
 

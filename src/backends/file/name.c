@@ -12,11 +12,11 @@ enum {
 };
 
 bool name_encode(const char *name, size_t length, char ret[NAME_FILE_SIZE]) {
-    char encoded[3 * NAME_MAX_LOCK + 1] = "";
     if (length == 0 || length > NAME_MAX_LOCK || memchr(name, 0, length)) return false;
 
+    char encoded[3 * NAME_MAX_LOCK + 1];
     size_t leading_dot = *name == '.' ? 1 : 0;
-    if (leading_dot) strcpy(encoded, "%2E");
+    strcpy(encoded, leading_dot ? "%2E" : "");
     if (!url_escape(encoded, sizeof encoded, name + leading_dot, length - leading_dot, "._-"))
         return false;
     if (strlen(encoded) < NAME_FILE_SIZE) {
