@@ -154,7 +154,7 @@ MUTANTS = {
         invariant="PIPELINED",
         bug="a connection carries one acquire at a time",
         source="core/route.c",
-        original=">= `ACQUIRE_WINDOW`",
+        original=">= `acquire_window(conn->service)`",
         replacement="1",
     ),
     "pipeline_tail_assumed_unsent": Mutant(

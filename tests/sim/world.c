@@ -206,6 +206,7 @@ static void choose_world(void) {
 
     const struct backend_ops *servers[] = {&mem_backend, lease_backend(), session_server()};
     world.server = *servers[world.service];
+    world.server.caps.single_pipeline = world.server.caps.lease_scope == LEASE_SCOPE_LOCK;
 
     /* Small limits make calls wait inside the client. */
     if (world.scenario != SCENARIO_SLOW && sched_chance(200))
