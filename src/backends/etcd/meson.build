@@ -25,6 +25,7 @@ etcd_lock_sources = files(
   'conn.c',
   'doctor.c',
   'errors.c',
+  'fixed.c',
   'identity.c',
   'lease.c',
   'lock.c',
@@ -36,7 +37,6 @@ etcd_deps = [base_dep, etcd_codec_dep, nghttp2, protobuf_c, tls_dep]
 etcd_module = shared_module(
   'pawl-etcd',
   'module.c',
-  'fixed.c',
   'guard.c',
   'notify.c',
   'server_clock.c',
