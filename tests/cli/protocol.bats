@@ -118,7 +118,7 @@ assert_quorum_matches() {
             case ${words[i]} in -) words[i]= ;; N) words[i]=$n ;; V1) words[i]=$V1 ;; V2) words[i]=$V2 ;; esac
         done
         [ "$script" != acquire ] || words[0]+=$wall
-        [ "$script" != release ] || words=("${words[@]:0:2}" v:%w: "${words[@]:2}")
+        [ "$script" != release ] || words=(v:%w: "${words[@]}")
         reply=$(redis-cli -p "$port" --eval "$script.lua" ${keys[$script]} , ${words[@]+"${words[@]}"} </dev/null | paste -sd' ')
         [[ $expected != GN || $reply != G* ]] || n=${reply:1}
         want=${expected//EPOCH/$epoch}
