@@ -84,10 +84,11 @@ finish_migration() {
 
     begin_migration spread:a
     redis-cli -p "$to" CONFIG SET maxmemory-policy volatile-lru
-    run pawl doctor -w 2m "${urls[1]}"
+    run pawl doctor -w 2m --json "${urls[1]}"
     redis-cli -p "$to" CONFIG SET maxmemory-policy noeviction
     finish_migration
     assert_output_contains "slot $slot is being migrated"
+    jq -r '"\(.id) \(.level)"' <<<"$output" | grep -x "R17 warning"
     assert_output_contains "policy volatile-lru (on 127.0.0.1:$to)"
 }
 

@@ -196,7 +196,7 @@ def reporting_statements(text, name):
 def findings_are_tested(root):
     """a test triggers every doctor finding that can be a warning or unsafe"""
     code = {path: read(root, path) for path in files(root, ("src", "cli"), ("doctor.c",))}
-    tests = "".join(read(root, path) for path in files(root, ("tests/cli", "tests/system"), (".bats", ".c")) if "doctor" in path)
+    tests = "".join(read(root, path) for path in files(root, ("tests/cli", "tests/system"), (".bats", ".c")))
     tested = set(re.findall(r"\b([A-Z]\d\d) (?:warning|unsafe)\b", tests))
     known = set()
     for path, text in code.items():
