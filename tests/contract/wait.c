@@ -16,6 +16,35 @@ static int64_t short_ttl(struct suite *suite) {
     return caps_of(suite)->ttl_min_ms > 1500 ? caps_of(suite)->ttl_min_ms : 1500;
 }
 
+/* Redis and Redlock reserve a released lock for the next waiter for this long. */
+#define TURN_MS 500
+
+static int64_t turn_ends_ns;
+
+static void release_to_next_waiter(struct suite *suite, struct contender *holder) {
+    bool expires = caps_of(suite)->lease_scope == LEASE_SCOPE_LOCK;
+    turn_ends_ns = expires ? clock_after_ms(clock_now_ns(), TURN_MS - 1) : INT64_MAX;
+    assert_true(contender_release(suite, holder));
+}
+
+/* The order is not guaranteed if the machine stalls for a whole turn. */
+static void skip_if_turn_has_ended(void) {
+    if (clock_now_ns() >= turn_ends_ns) skip();
+}
+
+static void assert_takes_turn(struct suite *suite, struct contender *waiter) {
+    if (contender_acquire(suite, waiter, true)) return;
+
+    skip_if_turn_has_ended();
+    assert_true(contender_await(suite, waiter));
+}
+
+static void assert_cannot_overtake(struct suite *suite, struct contender *contender, bool queue) {
+    bool acquired = contender_acquire(suite, contender, queue);
+    skip_if_turn_has_ended();
+    assert_false(acquired);
+}
+
 static void test_waiter_acquires_after_release(void **state) {
     struct suite *suite = *state;
     struct contender *holder = contender_new(suite, "served");
@@ -44,11 +73,11 @@ static void test_waiters_acquire_in_arrival_order(void **state) {
     }
 
     for (int i = 0; i < 5; i++) {
-        assert_true(contender_release(suite, queue[i]));
+        release_to_next_waiter(suite, queue[i]);
         for (int j = 5; j > i + 1; j--)
-            assert_false(contender_acquire(suite, queue[j], true));
-        assert_false(contender_acquire(suite, newcomer, false));
-        assert_true(contender_await(suite, queue[i + 1]));
+            assert_cannot_overtake(suite, queue[j], true);
+        assert_cannot_overtake(suite, newcomer, false);
+        assert_takes_turn(suite, queue[i + 1]);
         assert_true(queue[i + 1]->grant.token > queue[i]->grant.token);
     }
 
@@ -90,23 +119,25 @@ static void test_release_wakes_one_waiter(void **state) {
     contender_drain_notifications(suite);
     first->wakeups = second->wakeups = third->wakeups = 0;
 
-    assert_true(contender_release(suite, holder));
+    release_to_next_waiter(suite, holder);
     for (int64_t deadline_ns = test_deadline().at_ns;
          !first->wakeups && clock_now_ns() < deadline_ns;)
         contender_poll(suite, first, deadline_ns);
-    assert_true(contender_acquire(suite, first, true));
+    bool acquired = contender_acquire(suite, first, true);
     contender_poll(suite, first, 0);
     contender_poll(suite, third, 0);
+    skip_if_turn_has_ended();
+    assert_true(acquired);
     assert_int_equal(first->wakeups, 1);
     assert_int_equal(second->wakeups, 0);
     assert_int_equal(third->wakeups, 0);
 
-    assert_true(contender_release(suite, first));
+    release_to_next_waiter(suite, first);
     for (int64_t deadline_ns = test_deadline().at_ns;
          !second->wakeups && clock_now_ns() < deadline_ns;)
         contender_poll(suite, second, deadline_ns);
     assert_int_equal(second->wakeups, 1);
-    assert_true(contender_acquire(suite, second, true));
+    assert_takes_turn(suite, second);
 }
 
 static void test_cancel_passes_lock_to_next_waiter(void **state) {
@@ -145,8 +176,8 @@ static void test_unresponsive_waiter_loses_its_turn(void **state) {
     assert_false(contender_acquire(suite, second, true));
 
     /* The first waiter is notified but does not respond. */
-    assert_true(contender_release(suite, holder));
-    assert_false(contender_acquire(suite, second, true));
+    release_to_next_waiter(suite, holder);
+    assert_cannot_overtake(suite, second, true);
 
     suite->fixture->advance_ms(1000);
     assert_true(contender_await(suite, second));
@@ -286,15 +317,15 @@ static void test_adjacent_queued_readers_acquire_together(void **state) {
     assert_false(contender_acquire(suite, writer2, true));
     assert_false(contender_acquire(suite, reader3, true));
 
-    assert_true(contender_release(suite, writer));
-    assert_true(contender_await(suite, reader2));
-    assert_true(contender_await(suite, reader1));
+    release_to_next_waiter(suite, writer);
+    assert_takes_turn(suite, reader2);
+    assert_takes_turn(suite, reader1);
     assert_false(contender_acquire(suite, reader3, true)); /* A writer is ahead of this reader. */
 
     assert_true(contender_release(suite, reader1));
     assert_false(contender_acquire(suite, writer2, true));
-    assert_true(contender_release(suite, reader2));
-    assert_true(contender_await(suite, writer2));
+    release_to_next_waiter(suite, reader2);
+    assert_takes_turn(suite, writer2);
 
     assert_true(contender_release(suite, writer2));
     assert_true(contender_await(suite, reader3));
