@@ -1,6 +1,7 @@
 /* A parameter that decides where or how safely to connect is translated or refused. A parameter is
  * dropped only if it is listed here. All others reach the backend, which rejects unknown ones. */
 #include "base/url_alias.h"
+#include <ctype.h>
 #include <fnmatch.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -59,15 +60,19 @@ const char *url_scheme_alias(const char *text) {
 /* Shows the pawl form of a list such as "http://a:2379,http://b:2379". */
 static int reject_endpoint_list(const char *redacted, const char *advice, pawl_error *error) {
     char hosts[200] = "";
+    const char *settings = ""; /* The path and the query can select a database. */
 
     for (const char *item = redacted; (item = strstr(item, "://"));) {
         size_t used = strlen(hosts);
         item += strlen("://");
+        settings = item + strcspn(item, ",;/?");
         snprintf(hosts + used, sizeof hosts - used, "%s%.*s", used ? "," : "",
-                 (int)strcspn(item, ",;/?"), item);
+                 (int)(settings - item), item);
     }
-    return error_set(error, PAWL_EINVALID, NULL, "cannot use url %.200s: %s%s", redacted, advice,
-                     hosts);
+
+    if (strcmp(settings, "/") == 0) settings = "";
+    return error_set(error, PAWL_EINVALID, NULL, "cannot use url %.200s: %s%s%s", redacted, advice,
+                     hosts, settings);
 }
 
 int url_reject_foreign_form(const char *redacted, pawl_error *error) {
@@ -110,6 +115,7 @@ int url_reject_foreign_form(const char *redacted, pawl_error *error) {
 enum action {
     DROP,
     RENAME,       /* `text` is the new key */
+    RENAME_ENUM,  /* likewise, and a value such as VERIFY_CA becomes verify-ca */
     IMPLY,        /* `text` is "key=value", which applies unless the URL has that key */
     REFUSE,       /* `text` is the advice */
     REQUIRE_TLS,  /* the parameter is dropped, and the connection uses TLS */
@@ -137,8 +143,10 @@ static const struct rule redis_rules[] = {
      "pawl always verifies the server; write cacert=FILE to trust its certificate, and "
      "server-name=NAME if that has another name"},
     {"database virtual_host dbindex", "*", RENAME, "db"},
+    {"sentinel_username", "*", RENAME, "sentinel-user"},
+    {"sentinel_password", "*", RENAME, "sentinel-password"},
     {"addr", "*", REFUSE, "list the servers as in redis://HOST:PORT,HOST:PORT"},
-    {"master_name sentinelMasterId redis_sentinel", "*", REFUSE,
+    {"master_name sentinel sentinelMasterId redis_sentinel", "*", REFUSE,
      "write redis+sentinel://HOST,HOST/MASTER/DB"},
 
     /* pawl tries the addresses of both families. The others tune a client or its pool. */
@@ -154,7 +162,12 @@ static const struct rule postgresql_rules[] = {
     /* libpq itself would read ssl=true as "require", but JDBC and node-postgres verify. */
     {"ssl", TRUE_VALUES, IMPLY, "sslmode=verify-full"},
     {"ssl", FALSE_VALUES, IMPLY, "sslmode=disable"},
-    {"ssl sslMode", "disable allow prefer require verify-ca verify-full", RENAME, "sslmode"},
+    {"ssl sslMode", "disable allow prefer require verify[_-]ca verify[_-]full", RENAME_ENUM,
+     "sslmode"},
+    {"sslRootCert", "*", RENAME, "sslrootcert"},
+    {"sslCert", "*", RENAME, "sslcert"},
+    {"sslKey", "*", RENAME, "sslkey"},
+    {"sslPassword", "*", RENAME, "sslpassword"},
     {"sslmode", "no-verify", IMPLY, "sslmode=require"},
     {"sslaccept sslfactory", "*", REFUSE,
      "write sslmode=verify-full&sslrootcert=FILE, or sslmode=require to skip the verification"},
@@ -172,6 +185,13 @@ static const struct rule postgresql_rules[] = {
      "prepareThreshold reWriteBatchedInserts default_query_exec_mode serverVersion charset "
      "encoding TimeZone uselibpqcompat supa",
      "*", DROP, NULL},
+    {0},
+};
+
+static const struct rule etcd_rules[] = {
+    {"ca_cert", "*", RENAME, "cacert"},
+    {"cert_cert", "*", RENAME, "cert"},
+    {"cert_key", "*", RENAME, "key"},
     {0},
 };
 
@@ -207,6 +227,16 @@ static void append(struct translation *translation, const char *head, const char
         sprintf(translation->end, "%c%s%.*s", separator, head, (int)strcspn(raw, "&"), raw);
 }
 
+static void append_renamed(struct translation *translation, const struct rule *rule,
+                           const char *raw) {
+    char *start = translation->end;
+    append(translation, rule->text, raw + strcspn(raw, "=&"));
+    if (rule->action != RENAME_ENUM) return;
+
+    for (char *c = start; *c; c++)
+        *c = (char)(*c == '_' ? '-' : tolower((unsigned char)*c));
+}
+
 static int translate_query(struct translation *translation, const struct rule *rules,
                            pawl_error *error) {
     const struct url *url = translation->url;
@@ -224,7 +254,8 @@ static int translate_query(struct translation *translation, const struct rule *r
         translation->changed = true;
         translation->tls |= rule->action == REQUIRE_TLS;
         translation->plain |= rule->action == REQUIRE_PLAIN;
-        if (rule->action == RENAME) append(translation, rule->text, raw + strcspn(raw, "=&"));
+        if (rule->action == RENAME || rule->action == RENAME_ENUM)
+            append_renamed(translation, rule, raw);
         if (rule->action == IMPLY && !is_overridden(url, param, rule->text))
             append(translation, rule->text, "");
         if (rule->action == REFUSE)
@@ -255,6 +286,7 @@ int url_translate(const struct url *url, char **ret, pawl_error *error) {
     if (!scheme) scheme = url->scheme;
     if (matches("redis* redlock*", scheme)) rules = redis_rules;
     if (matches("postgres*", scheme)) rules = postgresql_rules;
+    if (matches("etcd*", scheme)) rules = etcd_rules;
 
     size_t size = strlen(url->rest) + (url->n_params + 1) * REPLACEMENT_MAX;
     char *query = calloc(1, size);

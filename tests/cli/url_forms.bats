@@ -48,6 +48,7 @@ refused() {
     works Predis "redis://$redis?database=2&username=app&password=S3CRET"
     works "an empty variable" "redis://:@$redis/2"
     run -120 pawl run -u "redis://$redis?username=app&password=wrong" other true
+    run -120 pawl run -n -u "redis+sentinel://$redis/m?sentinel_username=a&sentinel_password=b" n true
 }
 
 @test "Redis URLs with TLS or a socket work" {
@@ -81,10 +82,10 @@ refused() {
     works Symfony "postgresql://$db?serverVersion=16&charset=utf8"
     works GeoDjango "postgis://$db"
     works JDBC "jdbc:postgresql://$pg/postgres?user=postgres&password=S3CRET&currentSchema=app"
-    works R2DBC "r2dbc:postgresql://$db?sslMode=disable"
+    works R2DBC "r2dbc:postgresql://$db?sslMode=DISABLE&sslRootCert=/dev/null"
 
     # The server has no TLS, so a demand for it must fail.
-    for setting in ssl=true ssl=require sslMode=require sslmode=no-verify; do
+    for setting in ssl=true ssl=require sslMode=VERIFY_FULL sslmode=no-verify; do
         run -120 pawl run -u "postgresql://$db?$setting" other true
     done
 }
@@ -92,6 +93,11 @@ refused() {
 @test "etcd URLs of other clients work" {
     hold "etcd://$etcd"
     works tooz "etcd3+http://$etcd"
+
+    # The server has no TLS, so the parameters are accepted and the connection fails.
+    make_certificate client
+    files="ca_cert=client.crt&cert_cert=client.crt&cert_key=client.key"
+    run -120 pawl run -n -u "etcd3+https://$etcd?$files" other true
 }
 
 @test "other forms are refused with the right spelling" {
@@ -101,7 +107,9 @@ refused() {
     refused StackExchange.Redis "localhost:6380,password=S3CRET,ssl=True" "redis://:PASSWORD@HOST"
     refused redis-cli "redis://S3CRET@$redis" ":password@"
     refused "Heroku with Celery" "rediss://:S3CRET@$redis?ssl_cert_reqs=none" "cacert=FILE"
-    refused Laravel "tls://$redis" "write rediss://$redis"
+    refused Laravel "tls://app:S3CRET@$redis?database=1" "write rediss://app:***@$redis?database=1"
+    refused go-redis "redis://$redis/3?dial_timeout=3&db=1" "the database is given twice"
+    refused "tooz Sentinel" "redis://$redis?sentinel=main" "redis+sentinel://HOST"
     refused "Celery Sentinel" "sentinel://:S3CRET@$redis;sentinel://$redis" "redis+sentinel://HOST"
     refused Lettuce "redis-sentinel://S3CRET@$redis/0#mymaster" "redis+sentinel://HOST"
     refused Npgsql "Host=127.0.0.1;Username=app;Password=S3CRET" "postgresql://USER:PASSWORD@"
