@@ -114,6 +114,33 @@ static void test_extending_a_fixed_lease_never_shortens_it(void **state) {
     assert_true(server_redis_int(server.port, "PTTL pawl:n") > LONG_TTL_MS / 2);
 }
 
+/* An acquire on an abandoned connection can arrive after its retry and after an extension. */
+static void assert_late_acquire_keeps_extension(struct probe *holder) {
+    holder->request.fixed = true;
+    acquire(holder);
+
+    holder->request.ttl_ms = holder->lease.ttl_ms = 3 * LONG_TTL_MS;
+    assert_int_equal(probe_renew(holder), OP_OK);
+
+    holder->request.ttl_ms = LONG_TTL_MS;
+    acquire(holder);
+    assert_true(server_redis_int(server.port, "PTTL pawl:n") > 2 * LONG_TTL_MS);
+    assert_int_equal(probe_release(holder), OP_OK);
+}
+
+static void test_late_acquire_does_not_shorten_a_readers_lease(void **state) {
+    (void)state;
+    assert_late_acquire_keeps_extension(&readers[0]);
+}
+
+static void test_late_acquire_does_not_shorten_a_writers_lease(void **state) {
+    (void)state;
+    assert_late_acquire_keeps_extension(&writer);
+
+    run_redis(&server, "ACL SETUSER default -info"); /* The clock rule has no fast path. */
+    assert_late_acquire_keeps_extension(&writer);
+}
+
 static void test_readers_do_not_overtake_a_waiting_writer(void **state) {
     (void)state;
     acquire(&readers[0]);
@@ -280,6 +307,8 @@ int main(void) {
         CASE(each_reader_has_its_own_lease),
         CASE(released_reader_does_not_prolong_a_dead_one),
         CASE(extending_a_fixed_lease_never_shortens_it),
+        CASE(late_acquire_does_not_shorten_a_readers_lease),
+        CASE(late_acquire_does_not_shorten_a_writers_lease),
         CASE(readers_do_not_overtake_a_waiting_writer),
         CASE(cancelled_writer_lets_all_waiting_readers_in),
         CASE(dead_writer_does_not_block_readers),

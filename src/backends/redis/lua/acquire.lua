@@ -45,6 +45,9 @@ local owner = request:sub(1, RESP_OWNER_LEN)
 local value = redis.call('GET', lock_key)
 local already_owned = value and value:sub(VALUE_OWNER_FIRST, VALUE_OWNER_LAST) == owner
 
+-- A delayed duplicate of the request must not undo an extension of the lease.
+if already_owned then ttl_ms = math.max(tonumber(ttl_ms), redis.call('PTTL', lock_key)) end
+
 -- Fast path: the caller accepts a handover. The handover did not check the server's identity.
 if already_owned and check ~= CHECK_FULL and redis.call('EXISTS', counter_key) == 1
     and require_primary():find(INFO_NOT_PROMOTED, 1, true) then

@@ -75,10 +75,12 @@ if is_reader(value) and not value:find(GROUP_PATTERN) then now = form_group(valu
 
 if now then
   local writer_waits = admit_waiting_readers(now)
-  local own_value = find_reader(owner, now)
+  local own_value, remaining_ms = find_reader(owner, now)
   if own_value or not writer_waits then
     local token, note = next_token(own_value)
-    add_reader(token .. ':' .. request, now + ttl_ms)
+
+    -- A delayed duplicate of the request must not undo an extension of the lease.
+    add_reader(token .. ':' .. request, now + math.max(tonumber(ttl_ms), remaining_ms or 0))
     save_group(now)
     return token .. note
   end
