@@ -9,6 +9,7 @@
 #include <stdarg.h>
 #include <stddef.h>
 #include <stdint.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -77,7 +78,11 @@ static pawl_client *open_client(void) {
     pawl_options options = PAWL_OPTIONS_INIT;
     pawl_error error = PAWL_ERROR_INIT;
     options.label = "oom";
-    expect_ok_or_oom(pawl_open("mem:oom", &options, &client, &error), &error, "pawl_open");
+
+    /* A release without any memory leaves its lock until the TTL, so such runs share no store. */
+    char url[32];
+    snprintf(url, sizeof url, "mem:oom%ld", keep_failing ? fail_at : 0);
+    expect_ok_or_oom(pawl_open(url, &options, &client, &error), &error, "pawl_open");
     return client;
 }
 
@@ -128,8 +133,7 @@ static void acquire_group_and_release(pawl_client *client, int slots, size_t n_n
     pawl_error error = PAWL_ERROR_INIT;
     pawl_lock *lock = NULL;
 
-    /* Concurrent releases need memory, so these locks could remain until their TTL. */
-    if (!client || keep_failing) return;
+    if (!client) return;
 
     options.slots = slots;
     options.fixed = 1;
