@@ -40,8 +40,11 @@ void release_record(pawl_lock *lock, const struct flight *flight) {
 /* --- the result for the application --- */
 
 /* If a retry finds the lock gone, an earlier indeterminate request is assumed to have released
- * it. */
+ * it. That cannot be so before a delayed release is due. */
 static void report_confirmed(pawl_lock *lock, bool found) {
+    if (!found && lock->extra && clock_now_ns() < lock->extra->release_at_ns)
+        lock->maybe_released = false;
+
     if (lock->state == LOCK_RELEASING)
         lock_mark_released(lock, found || lock->maybe_released ? PAWL_OK : PAWL_ELOST);
 }

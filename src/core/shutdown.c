@@ -20,6 +20,12 @@ static void enter_state(pawl_client *client, enum client_state state) {
     scheduler_wake(&client->scheduler, &client->shutdown.task);
 }
 
+/* A fixed lock has a lease of its own, or may be moving to one. */
+static bool is_held_on_shared_lease(const pawl_lock *lock) {
+    const struct lease *lease = lock->member.lease;
+    return lock->state == LOCK_HELD && lease && lease_is_shared(lease) && !lock->request.fixed;
+}
+
 void shutdown_start(pawl_client *client) {
     pawl_error error = PAWL_ERROR_INIT;
     if (client->state != CLIENT_OPEN) return;
@@ -32,8 +38,7 @@ void shutdown_start(pawl_client *client) {
     context_closed_error(&error);
     int n_on_shared_leases = 0;
     list_for_each (lock, &client->locks, link) {
-        bool is_revocable =
-            lock->state == LOCK_HELD && client->service.caps.lease_scope == LEASE_SCOPE_SHARED;
+        bool is_revocable = is_held_on_shared_lease(lock);
         if (lock->state == LOCK_PENDING) lock_mark_failed(lock, &error);
         lock_check_loss(lock);
         lock_mark_lost(lock, PAWL_LOST_CLOSED, "the client has been shut down");

@@ -1,5 +1,7 @@
 /* Fixed leases. */
 #include "tests/contract/calls.h"
+#include "tests/contract/network.h"
+#include <poll.h>
 #include <string.h>
 
 #define SHORT_TTL_MS 3000
@@ -113,11 +115,53 @@ static void test_fixed_lease_is_refused_where_locks_do_not_expire(void **state) 
     pawl_close(client);
 }
 
+/* On etcd, a client with many locks revokes its shared lease, which a fixed lock has left. */
+static void test_fixed_lease_is_released_when_a_client_with_many_locks_closes(void **state) {
+    enum { N_RENEWED = 260 };
+    pawl_client *client = call_open(*state);
+    pawl_client *other = call_open(*state);
+    pawl_lock *renewed[N_RENEWED];
+
+    call_acquire_many(client, "renewed", 3 * AWAIT_MS, renewed, N_RENEWED);
+    call_expect_events(client, N_RENEWED, PAWL_EVENT_GRANTED, PAWL_OK);
+    acquire_fixed(client, "fixed", LONG_TTL_MS);
+    pawl_close(client);
+
+    call_acquire(other, "fixed", AWAIT_MS);
+    pawl_close(other);
+}
+
+static void *reset_connections_soon(void *unused) {
+    poll(NULL, 0, 200);
+    network_cut(true);
+    network_delay_replies(0);
+    network_cut(false);
+    return unused;
+}
+
+static void test_fixed_lease_reports_loss_when_delayed_release_is_retried(void **state) {
+    pawl_client *client = network_open(*state, NULL);
+    pawl_lock *lock = acquire_fixed(client, "gone", LONG_TTL_MS);
+
+    call_revoke(*state, "gone");
+    network_delay_replies(LONG_TTL_MS);
+    pthread_t thread;
+    assert_int_equal(pthread_create(&thread, NULL, reset_connections_soon, NULL), 0);
+    int code = pawl_release_after(lock, LONG_TTL_MS, 3 * AWAIT_MS, NULL);
+    pthread_join(thread, NULL);
+
+    assert_int_equal(code, PAWL_ELOST);
+    pawl_lock_unref(lock);
+    network_close(client);
+}
+
 const struct contract_case fixed_cases[] = {
     CASE(test_fixed_lease_expires_unless_extended, TTL),
     CASE(test_fixed_lease_with_delayed_release_outlives_its_client, TTL),
     CASE(test_fixed_lease_is_not_recreated_by_an_extension, TTL),
     CASE(test_fixed_lease_functions_check_their_arguments, TTL),
     CASE(test_fixed_lease_is_refused_where_locks_do_not_expire, DESCRIPTORS),
+    CASE(test_fixed_lease_is_released_when_a_client_with_many_locks_closes, TTL | MANY_LOCKS),
+    CASE(test_fixed_lease_reports_loss_when_delayed_release_is_retried, TTL | SERVERS | BREAKABLE),
     {0},
 };
