@@ -388,8 +388,8 @@ int pawl_slot(const pawl_lock *lock);
  * All clients acquire names in the same order, so sets cannot deadlock with each other (Havender
  * 1968). Earlier names stay held during the wait for a later one. wait_ms limits the whole
  * acquisition. Each name has its own token. If one name is lost, the set is lost, and the other
- * names stay held until the set is released. Names that refer to one lock, such as two paths of a
- * file, share a grant and a token.
+ * names stay held until the set is released or max_hold_ms has passed. Names that refer to one
+ * lock, such as two paths of a file, share a grant and a token.
  *
  * Errors: as for pawl_acquire, and PAWL_EINVALID if a name is given twice, or if two names collide
  * in one of the PostgreSQL server's hash functions. */

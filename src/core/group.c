@@ -6,6 +6,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#define UNRESPONSIVE_MS 1000
+
 bool group_init(pawl_lock *lock, const pawl_acquire_options *options) {
     size_t n = 1 + options->n_also;
     size_t size = sizeof(struct group) + strlen(lock->name);
@@ -53,6 +55,7 @@ pawl_lock *group_start_part(pawl_lock *lock, const char *name, bool is_try) {
     }
 
     inherit_deadline(&part->attempt, &lock->attempt, is_try);
+    lock->attempt.last_sent_ns = part->attempt.last_sent_ns;
     lock_hold(part);
     return part;
 }
@@ -66,8 +69,26 @@ void group_drop_part(pawl_lock **part) {
     *part = NULL;
 }
 
+bool group_ran_out_of_time(const pawl_lock *lock) {
+    const struct attempt *attempt = &lock->attempt;
+    int64_t limit_ns = rtt_timeout_ns(&lock->client->pool.rtt, UNRESPONSIVE_MS);
+    bool waited = attempt->saw_busy || attempt->was_blocked;
+
+    return waited && !attempt->last_failed && clock_now_ns() >= attempt->wait_deadline_ns &&
+           attempt->wait_deadline_ns - attempt->last_sent_ns < limit_ns;
+}
+
 void group_handle_failure(pawl_lock *lock, const pawl_error *error, enum attempt_failure failure) {
     struct attempt *attempt = &lock->attempt;
+    if (error->code == PAWL_EUNREACHABLE && !*lock_text(lock, TEXT_DEGRADED) &&
+        group_ran_out_of_time(lock)) {
+        pawl_error timeout = PAWL_ERROR_INIT;
+        error_set(&timeout, PAWL_ETIMEOUT, NULL,
+                  "the wait ended before the acquisition was complete; use a longer wait");
+        lock_mark_failed(lock, &timeout);
+        return;
+    }
+
     if (error->code != PAWL_EUNREACHABLE ||
         !attempt_retry_failure(attempt, failure, clock_now_ns())) {
         lock_mark_failed(lock, error);

@@ -66,6 +66,9 @@ pawl_lock *group_start_part(pawl_lock *lock, const char *name, bool is_try);
 /* Releases *part in the background, unless it is NULL, and sets it to NULL. */
 void group_drop_part(pawl_lock **part);
 
+/* Returns whether waiting has left the latest request too little time for a reply. */
+bool group_ran_out_of_time(const pawl_lock *lock);
+
 /* Sets attempt.retry_at_ns if a plain lock would retry after `error`. Otherwise fails the group. */
 void group_handle_failure(pawl_lock *lock, const pawl_error *error, enum attempt_failure failure);
 

@@ -83,6 +83,7 @@ static int check_part(pawl_lock *lock, struct group_part *part, pawl_error *erro
     int code = query_start(lock->client, type, part->lock, deadline_ns, &part->check, error);
     if (code) return code;
 
+    lock->attempt.last_sent_ns = now;
     part->check->ttl_ms = lock->request.ttl_ms;
     return PAWL_EPENDING;
 }
@@ -232,5 +233,6 @@ void group_lifecycle_run(struct task *task) {
     }
 
     if (lock->state == LOCK_PENDING) step_pending(lock);
+    lock_limit_lost_hold(lock);
     if (lock->cleanup != CLEANUP_NOT_STARTED) step_cleanup(lock);
 }

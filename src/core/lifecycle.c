@@ -82,6 +82,7 @@ void lifecycle_run_lock(struct task *task) {
 
     if (lock->state == LOCK_PENDING) acquire_step(lock);
     lock_check_loss(lock);
+    lock_limit_lost_hold(lock);
 
     if (lock->state == LOCK_HELD)
         step_held(lock);

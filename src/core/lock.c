@@ -413,6 +413,15 @@ void lock_check_loss(pawl_lock *lock) {
         mark_expired(lock);
 }
 
+void lock_limit_lost_hold(pawl_lock *lock) {
+    if (lock->state != LOCK_LOST || lock->cleanup != CLEANUP_NOT_STARTED) return;
+
+    if (clock_now_ns() >= max_hold_deadline(lock))
+        lock_start_cleanup(lock);
+    else
+        scheduler_set_timer(&lock->client->scheduler, &lock->task, max_hold_deadline(lock));
+}
+
 void lock_expire_overdue(pawl_client *client, int limit) {
     int64_t now = clock_now_ns();
     if (now < client->events.armed_ns) return;

@@ -197,6 +197,9 @@ void lock_extend(pawl_lock *lock);
 /* Marks a held lock as lost if its deadline has passed or its session has ended. */
 void lock_check_loss(pawl_lock *lock);
 
+/* Starts the cleanup of a lost lock at its maximum hold time, or sets the task's timer for that. */
+void lock_limit_lost_hold(pawl_lock *lock);
+
 /* Marks up to `limit` locks as lost whose deadlines have passed. */
 void lock_expire_overdue(pawl_client *client, int limit);
 

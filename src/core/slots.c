@@ -12,7 +12,6 @@
 #define SLOTS_PER_PAUSE 16 /* each further 16 slots lengthen both limits, to bound the load */
 
 #define BYPASS_INTERVAL_MS 5000
-#define UNRESPONSIVE_MS 1000
 
 static pawl_lock *start_slot(pawl_lock *lock, int slot) {
     char *name = group_of(lock)->names[0].text;
@@ -41,6 +40,7 @@ static void fail_busy(pawl_lock *lock, int64_t now_ns) {
 static void step_turnstile(pawl_lock *lock, int64_t now_ns) {
     struct slot_search *search = &group_of(lock)->search;
     pawl_lock *turnstile = search->turnstile;
+    if (turnstile) lock->attempt.was_blocked |= turnstile->attempt.was_blocked;
 
     if (!turnstile || turnstile->state == LOCK_LOST) {
         group_drop_part(&search->turnstile);
@@ -91,20 +91,16 @@ static void finish_scan(pawl_lock *lock, int64_t now_ns) {
 }
 
 /* Returns whether a probe failed only because the wait ended before its reply could arrive. */
-static bool ran_out_of_time(const pawl_lock *lock, const pawl_lock *probe, int64_t now_ns) {
-    const struct attempt *attempt = &lock->attempt;
-    int64_t limit_ns = rtt_timeout_ns(&lock->client->pool.rtt, UNRESPONSIVE_MS);
-
-    return probe->acquire_code == PAWL_EUNREACHABLE && now_ns >= attempt->wait_deadline_ns &&
-           attempt->saw_busy && !attempt->last_failed && !*lock_text(probe, TEXT_DEGRADED) &&
-           now_ns - attempt->last_sent_ns < limit_ns;
+static bool ran_out_of_time(const pawl_lock *lock, const pawl_lock *probe) {
+    return probe->acquire_code == PAWL_EUNREACHABLE && !*lock_text(probe, TEXT_DEGRADED) &&
+           group_ran_out_of_time(lock);
 }
 
 static void handle_failed_probe(pawl_lock *lock, int64_t now_ns) {
     struct group *group = group_of(lock);
     pawl_lock **probe = &group->parts[0].lock;
 
-    if (ran_out_of_time(lock, *probe, now_ns)) {
+    if (lock->attempt.saw_busy && ran_out_of_time(lock, *probe)) {
         fail_busy(lock, now_ns);
     } else if ((*probe)->acquire_code != PAWL_EBUSY) {
         group->search.untried = 0;
@@ -112,12 +108,13 @@ static void handle_failed_probe(pawl_lock *lock, int64_t now_ns) {
     } else {
         const char *holder = lock_text(*probe, TEXT_HOLDER);
         if (*holder) lock_set_text(lock, TEXT_HOLDER, holder);
+        lock->attempt.was_blocked = true;
         group_drop_part(probe);
         if (group->search.untried == 0) finish_scan(lock, now_ns);
     }
 }
 
-static void probe_next_slot(pawl_lock *lock, int64_t now_ns) {
+static void probe_next_slot(pawl_lock *lock) {
     struct group *group = group_of(lock);
     struct slot_search *search = &group->search;
 
@@ -127,7 +124,6 @@ static void probe_next_slot(pawl_lock *lock, int64_t now_ns) {
     }
     search->untried--;
     search->slot = search->slot % group->n_slots + 1;
-    lock->attempt.last_sent_ns = now_ns;
 
     pawl_lock *probe = start_slot(lock, search->slot);
     if (probe) probe->attempt.ignores_holder = search->found_all_busy || search->untried > 0;
@@ -158,7 +154,7 @@ bool slots_step(pawl_lock *lock) {
     if (search->first_since_ns && search->found_all_busy && now >= lock->attempt.wait_deadline_ns)
         fail_busy(lock, now);
     else if (search->untried > 0 || now >= scan_due_ns(lock))
-        probe_next_slot(lock, now);
+        probe_next_slot(lock);
     else
         scheduler_set_timer(&lock->client->scheduler, &lock->task, scan_due_ns(lock));
     return false;

@@ -42,11 +42,12 @@ static void assert_loss_is_reported(pawl_client *client, pawl_lock *lock) {
     assert_int_equal(pawl_release(lock, 0, NULL), PAWL_ELOST);
 }
 
-static void break_lock(pawl_client *client, const char *name) {
+/* Returns whether the lock was held. */
+static bool break_lock(pawl_client *client, const char *name) {
     pawl_break_result result = PAWL_BREAK_RESULT_INIT;
 
     assert_int_equal(pawl_break(client, name, PAWL_BREAK_IMMEDIATE, AWAIT_MS, &result, NULL), 0);
-    assert_true(result.was_held);
+    return result.was_held;
 }
 
 void call_revoke(struct suite *suite, const char *name) {
@@ -83,7 +84,7 @@ static void test_breaking_own_lock_is_reported_everywhere(void **state) {
     pawl_client *client = call_open(*state);
     pawl_lock *lock = acquire_async(client);
 
-    break_lock(client, NAME);
+    assert_true(break_lock(client, NAME));
 
     assert_loss_is_reported(client, lock);
     pawl_close(client);

@@ -285,6 +285,21 @@ static void test_set_identifies_the_paths_of_one_file(void **state) {
     pawl_close(client);
 }
 
+static void test_set_that_is_lost_is_freed_at_max_hold(void **state) {
+    pawl_client *client = call_open(*state);
+    pawl_client *other = call_open(*state);
+    pawl_acquire_options options = set_options(2, AWAIT_MS);
+    options.max_hold_ms = 1000;
+    pawl_lock *set = call_expect_acquire(client, names[0], options, PAWL_OK);
+
+    call_revoke(*state, names[0]);
+    pawl_verify(set, AWAIT_MS, NULL);
+    call_acquire(other, names[1], AWAIT_MS);
+    assert_int_equal(pawl_release(set, AWAIT_MS, NULL), PAWL_ELOST);
+    pawl_close(client);
+    pawl_close(other);
+}
+
 const struct contract_case set_cases[] = {
     CASE(test_set_holds_every_name_with_its_own_token, ALWAYS),
     CASE(test_set_that_fails_holds_no_name, ALWAYS),
@@ -298,5 +313,6 @@ const struct contract_case set_cases[] = {
     CASE(test_set_acquires_colliding_advisory_keys_once, ALWAYS),
     CASE(test_set_order_uses_the_hash_of_the_server, ALWAYS),
     CASE(test_set_identifies_the_paths_of_one_file, ALWAYS),
+    CASE(test_set_that_is_lost_is_freed_at_max_hold, ALWAYS),
     {0},
 };

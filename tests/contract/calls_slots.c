@@ -1,5 +1,6 @@
 /* Semaphores. */
 #include "tests/contract/calls.h"
+#include "tests/contract/network.h"
 #include <stdatomic.h>
 #include <stdio.h>
 #include <string.h>
@@ -167,6 +168,25 @@ static void test_slots_refuse_invalid_combinations(void **state) {
     pawl_close(client);
 }
 
+/* The last probe has less time than a round trip. That does not make the service unreachable. */
+static void test_slots_wait_times_out_on_a_distant_service(void **state) {
+    pawl_client *client = network_open(*state, NULL);
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    options.slots = 2;
+    options.wait_ms = 100;
+
+    call_acquire(client, "distant#0", AWAIT_MS);
+    call_acquire(client, "distant#2", AWAIT_MS);
+    pawl_client *other = call_open(*state);
+    call_acquire(other, "distant", AWAIT_MS);
+
+    network_delay_replies(200);
+    call_expect_acquire(client, "distant", options, PAWL_ETIMEOUT);
+    network_delay_replies(0);
+    network_close(client);
+    pawl_close(other);
+}
+
 const struct contract_case slot_cases[] = {
     CASE(test_slots_admit_exactly_their_number_of_holders, ALWAYS),
     CASE(test_slots_go_to_waiters_in_order, ALWAYS),
@@ -174,5 +194,6 @@ const struct contract_case slot_cases[] = {
     CASE(test_slots_waiter_that_gives_up_leaves_nothing, ALWAYS),
     CASE(test_slots_have_one_holder_each_under_contention, ALWAYS),
     CASE(test_slots_refuse_invalid_combinations, ALWAYS),
+    CASE(test_slots_wait_times_out_on_a_distant_service, SERVERS),
     {0},
 };
