@@ -512,8 +512,8 @@ void lock_mark_lost(pawl_lock *lock, enum pawl_lost_reason reason, const char *c
     set_state(lock, LOCK_LOST);
     lock_emit(lock, PAWL_EVENT_LOST);
 
-    /* After any other loss, whatever remains of the grant protects the holder while it stops. */
-    if (reason == PAWL_LOST_MAX_HOLD || reason == PAWL_LOST_CLOSED) lock_start_cleanup(lock);
+    /* Otherwise the rest of the grant protects the holder while it stops, up to max_hold_ms. */
+    if (reason == PAWL_LOST_CLOSED) lock_start_cleanup(lock);
 }
 
 void lock_mark_releasing(pawl_lock *lock, int64_t timeout_ms) {

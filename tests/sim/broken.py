@@ -228,8 +228,8 @@ MUTANTS = {
         invariant="WOKEN",
         bug="a lock is not freed after its maximum hold time",
         source="core/lock.c",
-        original="`reason == PAWL_LOST_MAX_HOLD`",
-        replacement="false",
+        original=">= max_hold_deadline(lock)) `lock_start_cleanup(lock)`",
+        replacement="(void)0",
     ),
     "set_not_sorted": Mutant(
         invariant="WOKEN",
