@@ -65,7 +65,8 @@ static enum op_result parse_path(const struct url *url, struct resp_config *conf
                 url, "the master name is missing; use redis+sentinel://HOST,HOST/mymaster", error);
     }
 
-    if (*path && db) return invalid_url(url, "the database is given twice", error);
+    if (*path && db)
+        return invalid_url(url, "the database is given twice; write either /N or ?db=N", error);
     if (*path) db = path;
     if (db && !parse_db(db, &config->db))
         return invalid_url(url, "the database must be a number", error);
