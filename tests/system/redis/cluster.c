@@ -490,6 +490,31 @@ static bool is_revoked(void *lock) {
     return pawl_verify(lock, WAIT_MS, NULL) == PAWL_ELOST;
 }
 
+static bool abandon_migration(void *data) {
+    const struct server *node = data;
+    char *reply = server_redis(node->port, "CLUSTER SETSLOT %d STABLE", shard.slot);
+    bool accepted = reply && strncmp(reply, "OK", 2) == 0;
+    free(reply);
+    return accepted;
+}
+
+/* The migration is abandoned, so the lock stays behind on a node that does not own its slot. */
+static void test_tokens_rise_after_a_primary_dies_during_a_migration(void **state) {
+    (void)state;
+    pawl_lock *lost = acquire(client, "n");
+    assert_true(redis_cluster_begin_migration(&shard));
+    assert_true(redis_cluster_move_key(&shard, lock_key));
+    assert_true(poll_until(replica_has_caught_up, NULL, WAIT_MS));
+
+    server_kill(shard.primary, SIGKILL);
+    assert_true(poll_until(abandon_migration, shard.other_primary, WAIT_MS));
+    promote_replica();
+    assert_true(poll_until(abandon_migration, shard.replica, WAIT_MS));
+
+    assert_true(poll_until(is_revoked, lost, WAIT_MS));
+    assert_true(cycle(other, "n") > pawl_token(lost));
+}
+
 static void test_tokens_rise_after_a_partition_loses_grants(void **state) {
     (void)state;
     cycle(other, "n");
@@ -519,6 +544,7 @@ int main(int argc, char **argv) {
         CASE(renewals_leave_a_hung_primary),
         CASE(client_outlives_the_node_in_its_url),
         CASE(tokens_rise_after_a_partition_loses_grants),
+        CASE(tokens_rise_after_a_primary_dies_during_a_migration),
     };
     if (getenv("ONLY")) cmocka_set_test_filter(getenv("ONLY"));
     spread = argc > 1 && strcmp(argv[1], "spread") == 0;
