@@ -93,7 +93,7 @@ EOF
     done
     run --separate-stderr -125 pawl run redis://127.0.0.1 touch "$BATS_TEST_TMPDIR/ran"
     [ ! -e "$BATS_TEST_TMPDIR/ran" ]
-    run -0 pawl run https://example.org/page true # other URLs are valid lock names
+    run -0 pawl run -u file:. https://example.org/page true # other URLs are valid lock names
 }
 
 @test "an unescaped @ / ? or # in a password is reported without showing the password" {
