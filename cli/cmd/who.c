@@ -1,6 +1,7 @@
 /* pawl who: shows the holders and waiters of one lock. */
 #include "cli/cmd/commands.h"
 #include "cli/common/listing.h"
+#include "cli/common/lock_name.h"
 #include "os/clock.h"
 #include <inttypes.h>
 #include <stdlib.h>
@@ -11,7 +12,7 @@ static const char usage[] =
     "\n"
     "Shows the holders of a lock with their tokens, followed by its waiters.\n"
     "\n"
-    "      --slots N     show NAME as a semaphore with N slots\n"
+    "      --slots N     examine exactly N slots; by default a semaphore is detected\n"
     "      --json        print one JSON object\n"
     "  -w, --wait 5s     how long to wait for the service to reply\n"
     "  -q                print nothing and only set the exit status\n"
@@ -74,7 +75,8 @@ static void print_lock(const struct listing *lock, const char *name, const char 
     if (holders) {
         print_padding(name, NAME_WIDTH);
         printf("%s\n", url);
-        if (lock->slots) printf("  in use    %zu of %d slots\n", holders, lock->slots);
+        if (lock->slots && !lock->detect_slots)
+            printf("  in use    %zu of %d slots\n", holders, lock->slots);
     } else {
         printf(" is free (%s)\n", url);
     }
@@ -112,6 +114,7 @@ int cmd_who(int argc, char **argv) {
 
     const char *name = argv[1];
     struct listing lock = {.slots = (int)slots};
+    lock.detect_slots = !slots && !lock_name_is_file(&common, name);
     code = listing_open_and_fetch(&common, name, &lock);
     if (!code && !log_settings.quiet) {
         char *url = display_url(common.url);

@@ -1,8 +1,13 @@
 #include "cli/common/listing.h"
 #include "cli/common/lock_name.h"
+#include "os/clock.h"
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
+
+/* Each slot costs a round trip, and most locks are not semaphores. The search for a first occupied
+ * slot therefore ends when it has exceeded both limits. */
+enum { DETECT_MIN_SLOTS = 8, DETECT_BUDGET_MS = 100 };
 
 void listing_free(struct listing *listing) {
     for (size_t i = 0; i < listing->count; i++) {
@@ -14,7 +19,7 @@ void listing_free(struct listing *listing) {
         free((char *)entry->command);
     }
     free(listing->entries);
-    *listing = (struct listing){.slots = listing->slots};
+    *listing = (struct listing){.slots = listing->slots, .detect_slots = listing->detect_slots};
 }
 
 static const char *copy_nonempty(const char *text) {
@@ -89,11 +94,41 @@ static int fetch_semaphore(pawl_client *client, const char *name, int64_t wait_m
     return code;
 }
 
+static int note_entry(const pawl_entry *entry, void *found) {
+    (void)entry;
+    *(bool *)found = true;
+    return 1;
+}
+
+/* Returns 0 if no slot above the first is occupied. An error ends the search, because the names of
+ * the slots can be invalid or forbidden where `name` is not. */
+static int find_highest_slot(pawl_client *client, const char *name, int64_t wait_ms) {
+    int64_t deadline_ns = clock_after_ms(clock_now_ns(), DETECT_BUDGET_MS);
+    int highest = 0;
+
+    for (int slot = 2; slot <= PAWL_MAX_SLOTS; slot++) {
+        if (!highest && slot > DETECT_MIN_SLOTS && clock_now_ns() > deadline_ns) break;
+
+        char buffer[PATH_MAX];
+        const char *slot_name = lock_name_of_slot(name, slot, buffer);
+        bool found = false;
+        if (pawl_inspect(client, slot_name, wait_ms, note_entry, &found, NULL)) break;
+        if (found) highest = slot;
+    }
+    return highest;
+}
+
 static int fetch_entries(pawl_client *client, const char *name, int64_t wait_ms,
                          struct listing *ret, pawl_error *error) {
     if (name && ret->slots > 1) return fetch_semaphore(client, name, wait_ms, ret, error);
 
     int code = pawl_inspect(client, name, wait_ms, append_entry, ret, error);
+    if (!code && ret->detect_slots) ret->slots = find_highest_slot(client, name, wait_ms);
+    if (name && ret->slots > 1) {
+        listing_free(ret);
+        return fetch_semaphore(client, name, wait_ms, ret, error);
+    }
+
     for (size_t i = 0; ret->slots && i < ret->count; i++) {
         pawl_entry *entry = &ret->entries[i];
         assign_to_semaphore(entry, name ? 1 : slot_of_name(entry->name, ret->slots));
@@ -200,7 +235,8 @@ void listing_print_json(const struct listing *lock, const char *name, const char
     json_object_set_new(object, "url", jsonl_string(url));
     json_object_set_new(object, "held",
                         lock ? json_boolean(listing_count_holders(lock)) : json_null());
-    if (lock && lock->slots) json_object_set_new(object, "slots", json_integer(lock->slots));
+    if (lock && lock->slots && !lock->detect_slots)
+        json_object_set_new(object, "slots", json_integer(lock->slots));
     json_object_set_new(object, "holders", holders);
     json_object_set_new(object, "waiting", waiters);
     print_json_line(object);

@@ -15,6 +15,10 @@ struct listing {
     /* If the caller sets this, a semaphore with that many slots is listed as one lock. The position
      * of a holder is then its slot. */
     int slots;
+
+    /* Sets `slots` to the highest occupied slot if the name turns out to be a semaphore. The
+     * service does not store the real number. */
+    bool detect_slots;
 };
 
 /* Fills the empty *ret with one lock, or with all locks if `name` is NULL. Returns a PAWL_* code.

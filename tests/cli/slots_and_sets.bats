@@ -52,6 +52,14 @@ has_waiter() { pawl who --json "$@" | jq -e '.waiting | length == 1'; }
     done
 }
 
+@test "who finds a semaphore whose first slot is free" {
+    for PAWL_URL in "${urls[@]}"; do
+        pawl run --also 'render#64' 'render#3' pawl who --json render >listing
+        jq -e '.held and .slots == null and [.holders[].slot] == [3, 64]' listing
+        run -1 pawl run 'render#3' pawl who --slots 1 render
+    done
+}
+
 @test "hold, who, watch, ls and the metrics know slots" {
     start hold --slots 1 encode >first
     wait_until 30 grep '"slot":1' first
