@@ -9,7 +9,7 @@ test_packages=("${quick_packages[@]}" bats curl iproute2 jq mandoc openssl procp
     python3-redis sqlite3 strace util-linux
     etcd-client etcd-server pgbouncer postgresql redis-sentinel redis-server redis-tools)
 full_packages=("${test_packages[@]}" clang cmake fish musl-tools prometheus
-    prometheus-node-exporter spin xz-utils zsh)
+    prometheus-node-exporter python3-venv spin xz-utils zsh)
 fuzz_packages=("${quick_packages[@]}" clang libclang-rt-dev)
 
 say() { printf '%s\n' "$*" >&2; }

@@ -82,6 +82,24 @@ EOF
     [ "$n" -gt 40 ]
 }
 
+code_of() { # LANGUAGE PAGE: prints the code blocks without indentation and blank lines
+    sed -n "/^\`\`\`$1\$/,/^\`\`\`\$/s/^\s*//p" "$top/$2" | grep -v '^```\|^$'
+}
+
+@test "the README's code is copied from guides whose code is tested" {
+    for pair in c:docs/tutorial.md {python:bindings/python,js:bindings/node,java:bindings/java,go:bindings/go}/README.md; do
+        excerpt=$(code_of "${pair%:*}" README.md)
+        [[ $(code_of "${pair%:*}" "${pair#*:}") == *"$excerpt"* ]] || { echo "$pair differs" && return 1; }
+    done
+}
+
+@test "the site builds without broken links, and its search covers bindings and man pages" {
+    full_only
+    "$top/tools/site.sh" build --site-dir "$BATS_TEST_TMPDIR/site"
+    jq -e '[.docs[].location] | index("man/pawl-run.1.html#once-per-period")
+        and index("bindings/python/index.html#asyncio")' "$BATS_TEST_TMPDIR/site/search/search_index.json"
+}
+
 @test "every subcommand is in pawl(1)" {
     n=0
     subcommands=$(subcommands)

@@ -4,7 +4,7 @@
     pages.py PAGE
 
 All console blocks run in one shell on a terminal. Their output must match the page, apart from
-values that vary between runs. Each C block must compile and print a token.
+values that vary between runs. Each complete C program must compile and print a token.
 
 pawl must be in PATH. BUILD and SOURCE are meson's directories. PAWL_TEST_REDIS replaces
 redis://localhost, and the ports in PAWL_TEST_REDLOCK replace 7001 to 7005.
@@ -125,7 +125,8 @@ def main():
     text = text.replace("redis://localhost", os.environ.get("PAWL_TEST_REDIS", ""))
     for number, port in enumerate(re.findall(r":(\d+)", os.environ.get("PAWL_TEST_REDLOCK", "")), 7001):
         text = re.sub(rf"\b{number}\b", port, text)
-    console, programs = blocks(text, "console"), blocks(text, "c")
+    console = blocks(text, "console")
+    programs = [block for block in blocks(text, "c") if block[0].startswith("#include")]
     print(f"1..{len(console) + len(programs)}")
     failures = 0
     with tempfile.TemporaryDirectory() as directory:
