@@ -95,7 +95,7 @@ const struct scenario scenario_pooler_leak = {
     .assumption = "A session lock belongs to the client that acquired it.",
     .explanation = "The lock belongs to the server session, which the pooler shares between "
                    "clients. pawl detects the pooler and refuses session locks. Transaction-scoped "
-                   "locks work through a pooler.",
+                   "locks and ?pooler=transaction work through a pooler.",
     .service = "postgresql",
     .needs = "initdb pgbouncer",
     .naive = &naive_postgresql,
