@@ -146,6 +146,17 @@ static int confirm_session(const struct supervisor *self, pawl_error *error) {
     return pawl_verify(self->lock, 0, error);
 }
 
+/* The library's advice is to name a guard, which is impossible with several holders. */
+static void explain_missing_seal(const struct run_options *options, pawl_error *error) {
+    if (error->code != PAWL_EUNSAFE || !options->common.for_correctness) return;
+    if (!options->slots && !options->shared) return;
+
+    size_t length = strlen(error->message);
+    snprintf(error->message + length, sizeof error->message - length,
+             " (--slots and --shared rule out --seal; use --for efficiency, and call pawl guard "
+             "in the command)");
+}
+
 static bool open_and_acquire(struct supervisor *self) {
     pawl_options options;
     pawl_acquire_options acquire_options = PAWL_ACQUIRE_INIT;
@@ -167,6 +178,7 @@ static bool open_and_acquire(struct supervisor *self) {
     acquire_options.cancel_fd = self->sock;
 
     int code = pawl_open(self->run->options.common.url, &options, &self->client, &error);
+    if (code) explain_missing_seal(&self->run->options, &error);
     if (!code && self->run->options.period_ms)
         code = pawl_once_period(self->client, self->run->options.period_ms,
                                 &self->shared->result.period, &error);

@@ -184,3 +184,11 @@ EOF
     [ ! -e ran ]
     [ -z "$(ls -A locks)" ]
 }
+
+@test "correctness with several holders is refused with advice that can be followed" {
+    [ -n "${PAWL_TEST_REDIS:-}" ] || skip "no redis-server"
+    for option in --slots=2 --shared; do
+        run -119 pawl run -u "$PAWL_TEST_REDIS" --for correctness $option a true
+        assert_output_contains "call pawl guard in the command"
+    done
+}
