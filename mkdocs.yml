@@ -16,7 +16,7 @@ theme:
   name: material
   font: false
   icon: {logo: material/lock}
-  features: [content.code.copy, navigation.footer, search.highlight]
+  features: [content.code.copy, navigation.footer, search.highlight, toc.integrate]
 
 markdown_extensions:
   - pymdownx.highlight
