@@ -115,6 +115,9 @@ void server_start_etcd_cluster(struct server members[], int n, const char *const
 void server_start_etcd_proxied(struct server members[], int n, const int listen[],
                                const int advertise[]);
 
+/* Returns whether the member reports that another member is the leader. */
+bool server_etcd_is_follower(const struct server *server);
+
 /* Polls condition(data) every 10 ms. Returns false if it is not true within `ms`. */
 bool poll_until(bool (*condition)(void *), void *data, int ms);
 #endif

@@ -5,20 +5,38 @@
 #include <string.h>
 #include <unistd.h>
 
+/* Returns the reply with its headers, or NULL. The caller frees it. */
+static char *http_get(const struct server *server, const char *path) {
+    int fd = server_connect(server->port);
+    if (fd < 0) return NULL;
+
+    FILE *file = fdopen(fd, "r");
+    if (!file) abort();
+
+    char *reply = NULL;
+    size_t size = 0;
+    if (dprintf(fd, "GET %s HTTP/1.0\r\n\r\n", path) < 0 || getdelim(&reply, &size, 0, file) < 0) {
+        free(reply);
+        reply = NULL;
+    }
+    fclose(file);
+    return reply;
+}
+
 /* etcd reports that it is healthy once the cluster has a leader. */
 static bool is_healthy(const struct server *server) {
-    char reply[1024] = "";
-    char request[] = "GET /health HTTP/1.0\r\n\r\n";
-    int fd = server_connect(server->port);
-    if (fd < 0) return false;
+    char *reply = http_get(server, "/health");
+    bool healthy = reply && strstr(reply, "\"health\":\"true\"");
+    free(reply);
+    return healthy;
+}
 
-    size_t used = 0;
-    if (write(fd, request, sizeof request - 1) > 0)
-        for (ssize_t n;
-             used < sizeof reply - 1 && (n = read(fd, reply + used, sizeof reply - 1 - used)) > 0;)
-            used += (size_t)n;
-    close(fd);
-    return strstr(reply, "\"health\":\"true\"") != NULL;
+bool server_etcd_is_follower(const struct server *server) {
+    char *metrics = http_get(server, "/metrics");
+    bool is_follower = metrics && strstr(metrics, "\netcd_server_has_leader 1") &&
+                       strstr(metrics, "\netcd_server_is_leader 0");
+    free(metrics);
+    return is_follower;
 }
 
 /* The client port uses TLS if the options include a certificate. */

@@ -125,6 +125,9 @@ static const struct torture_target pgbouncer = {.name = "pgbouncer",
                                                 .permitted = BIT(CUT) | BIT(RESTART),
                                                 .start = start_pgbouncer,
                                                 .naive = &naive_postgresql};
+
+/* A resumed leader can revoke valid leases (etcd issue 15247). Restarting it instead means that no
+ * overlap has to be permitted. */
 static const struct torture_target etcd = {.name = "etcd",
                                            .servers = 3,
                                            .restartable = 3,
@@ -132,6 +135,7 @@ static const struct torture_target etcd = {.name = "etcd",
                                            .faults = WORKER_FAULTS | NETWORK_FAULTS | BIT(STOP) |
                                                      BIT(RESTART),
                                            .start = start_etcd,
+                                           .can_resume = server_etcd_is_follower,
                                            .naive = &naive_etcd};
 const struct torture_target *const torture_targets[] = {
     &file, &redis, &redis_cluster, &redis_spread, &redlock, &postgresql, &pgbouncer, &etcd, NULL};

@@ -58,6 +58,8 @@ struct torture_client {
     int64_t stopped_until_ns; /* 0: not paused */
 };
 
+enum pause_state { NOT_PAUSED, PAUSED, PAUSED_UNTIL_RESTART };
+
 struct torture_run {
     const struct torture_options *options;
     char dir[64];
@@ -66,6 +68,7 @@ struct torture_run {
     struct proxy *proxies[TORTURE_SERVERS];
     struct proxy *reliable_proxies[TORTURE_SERVERS]; /* add only latency; NULL without --rtt */
     int64_t heal_ns[TORTURE_SERVERS][FAULT_KINDS];   /* end of each active fault, or 0 */
+    enum pause_state pauses[TORTURE_SERVERS];
     struct torture_client clients[TORTURE_CLIENTS];
     struct torture_worker workers[TORTURE_CLIENTS * WORKER_MAX_GROUP];
     int n_workers;

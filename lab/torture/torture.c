@@ -267,6 +267,27 @@ static void inject_network_fault(struct torture_run *run, struct fault *fault,
     fault->ended_ns = 0;
 }
 
+static void pause_server(struct torture_run *run, int i) {
+    const struct torture_target *target = run->options->target;
+    struct server *server = &run->servers[i];
+    if (!server->pid || run->pauses[i] != NOT_PAUSED) return;
+
+    bool can_resume = !target->can_resume || target->can_resume(server);
+    run->pauses[i] = can_resume ? PAUSED : PAUSED_UNTIL_RESTART;
+    server_kill(server, SIGSTOP);
+}
+
+static void resume_server(struct torture_run *run, int i) {
+    struct server *server = &run->servers[i];
+    if (run->pauses[i] == PAUSED_UNTIL_RESTART) {
+        server_kill(server, SIGKILL);
+        server_spawn(server);
+    } else {
+        server_kill(server, SIGCONT);
+    }
+    run->pauses[i] = NOT_PAUSED;
+}
+
 static void inject_fault(struct torture_run *run, struct fault *fault, int64_t now) {
     struct torture_client *client = &run->clients[fault->index % TORTURE_CLIENTS];
     struct server *server = &run->servers[fault->index % TORTURE_SERVERS];
@@ -294,7 +315,7 @@ static void inject_fault(struct torture_run *run, struct fault *fault, int64_t n
         start_client(run, client);
         return;
     case FAULT_STOP:
-        if (server->pid) server_kill(server, SIGSTOP);
+        pause_server(run, fault->index);
         break;
     case FAULT_RESTART:
         if (run->heal_ns[fault->index][FAULT_STOP]) return;
@@ -326,7 +347,7 @@ static void heal_fault(struct torture_run *run, int i, enum fault_kind kind) {
     if (kind >= FIRST_CLUSTER_FAULT)
         cluster_fault_end(&run->cluster, kind);
     else if (kind == FAULT_STOP)
-        server_kill(&run->servers[i], SIGCONT);
+        resume_server(run, i);
     else if (kind == FAULT_RESTART && !run->servers[i].pid)
         server_spawn(&run->servers[i]);
     else if (kind != FAULT_RESTART)

@@ -52,6 +52,8 @@ struct torture_target {
     const char *cluster_prefix; /* set for a Redis Cluster */
     void (*start)(struct server servers[]);
     void (*erase_data)(struct server *server);
+    /* Called before a pause. If it returns false, a restart ends the pause. May be NULL. */
+    bool (*can_resume)(const struct server *server);
     const struct naive *naive; /* replaces pawl in the lab's self-test */
 };
 
