@@ -223,9 +223,11 @@ static void hide_userinfo(struct scan *scan, const char *scheme, const char *fro
     while (is_word_char(*user_end) && strncasecmp(user_end, "%3a", 3) != 0)
         user_end++;
 
-    /* redis-cli reads "word@host" as a password. Only PostgreSQL accepts a user without one. */
+    /* redis-cli reads "word@host" as a password. The word is a user only for PostgreSQL, or if
+     * the password is in a file. */
     bool user_only = from + strcspn(from, ":,") > to && *user_end != '%';
-    if (user_only && word_contains(scheme, "postgres")) return;
+    bool has_file = strstr(to, "?password-file=") || strstr(to, "&password-file=");
+    if (user_only && (has_file || word_contains(scheme, "postgres"))) return;
     hide(scan, *user_end == ':' ? user_end + 1 : from, to);
 }
 

@@ -284,6 +284,8 @@ static void test_redaction_changes_only_secrets(void **data) {
         {"redis://h?a=b&password=x&db=1", "redis://h?a=b&password=***&db=1"},
         {"redis://h?password=x", "redis://h?password=***"},
         {"redis://ana@h/0", "redis://***@h/0"},
+        {"etcd://ana@h?password-file=/p", "etcd://ana@h?password-file=/p"},
+        {"etcd://ana:secret@h?password-file=/p", "etcd://ana:***@h?password-file=/p"},
         {"postgresql://ana@h/d", "postgresql://ana@h/d"},
         {"postgresql:host=h user=ana@web", "postgresql:host=h user=ana@web"},
         {"redis+unix:///run/redis@a/s", "redis+unix:///run/redis@a/s"},
