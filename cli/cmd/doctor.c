@@ -242,7 +242,7 @@ static void add_cluster_permissions(const struct findings *findings, char text[D
 static void add_notes(struct findings *findings, const struct common_options *common) {
     char text[DOCTOR_TEXT_SIZE];
     pawl_finding note = {sizeof note, PAWL_CHECK_OK, ID_COST, "cost", text, "", ""};
-    doctor_format_cost(backend_of_url(common->url), common->ttl_ms, text);
+    doctor_format_cost(backend_of_url(common->url), findings, common->ttl_ms, text);
     if (*text) add_finding(&note, findings);
     note.id = ID_PERMISSIONS;
     note.subject = "acl";

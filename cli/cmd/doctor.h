@@ -28,7 +28,8 @@ struct findings {
 };
 
 /* Describes the resources that a lock and a client use. The text is empty for mem:. */
-void doctor_format_cost(const char *backend, int64_t ttl_ms, char ret[DOCTOR_TEXT_SIZE]);
+void doctor_format_cost(const char *backend, const struct findings *findings, int64_t ttl_ms,
+                        char ret[DOCTOR_TEXT_SIZE]);
 
 /* Formats the commands that grant the minimum permissions. Returns false if there are none. */
 bool doctor_format_permissions(const char *url, char ret[DOCTOR_TEXT_SIZE]);

@@ -125,7 +125,8 @@ static const struct row {
     {"etcd", FAILOVER, "E03", "no", "a member is already down (E03)"},
     {"etcd", FAILOVER, "E01", "if",
      "no paused leader resumes, because it may revoke valid leases (E01)"},
-    {"etcd", FAILOVER, NULL, "yes", "while a majority of its members is running"},
+    {"etcd", FAILOVER, NULL, "yes",
+     "while a majority of its members is running, unless a paused leader resumes"},
     {"etcd", CLOCKS, NULL, "-", "leases do not use the wall clock (not tested)"},
     {"etcd", TOKEN_RISES, NULL, "yes", ""},
     {"etcd", TOKEN_SURVIVES, "E08", "no",
@@ -208,7 +209,8 @@ void doctor_print_guarantees(const char *backend, const struct findings *finding
 
 /* --- Cost --- */
 
-void doctor_format_cost(const char *backend, int64_t ttl_ms, char ret[DOCTOR_TEXT_SIZE]) {
+void doctor_format_cost(const char *backend, const struct findings *findings, int64_t ttl_ms,
+                        char ret[DOCTOR_TEXT_SIZE]) {
     char interval[FORMAT_SIZE];
     bool pings = strcmp(backend, "postgresql") == 0;
     format_duration_option(pings ? min_i64(ttl_ms / 6, 5000) : ttl_ms / 3, interval,
@@ -228,6 +230,10 @@ void doctor_format_cost(const char *backend, int64_t ttl_ms, char ret[DOCTOR_TEX
         snprintf(ret, DOCTOR_TEXT_SIZE,
                  "per lock and instance: 2 keys, 2 requests, 1 renewal every %s; per client and "
                  "instance: 1 connection, 2 while waiting",
+                 interval);
+    else if (has_problem(findings, "P15"))
+        snprintf(ret, DOCTOR_TEXT_SIZE,
+                 "per lock: 1 server connection of the pool, 2 requests, 1 ping every %s",
                  interval);
     else if (strcmp(backend, "postgresql") == 0)
         snprintf(ret, DOCTOR_TEXT_SIZE,

@@ -100,6 +100,8 @@ set_server_setting() { # SETTING VALUE
     assert_doctor_finds "postgresql: flush=off" "P08 warning" "$PAWL_URL?flush=off"
     assert_doctor_finds "postgresql: pooler=session" "P08 warning" "$PAWL_URL?pooler=session"
     assert_doctor_finds "postgresql: pooler=transaction" "P15 warning" "$PAWL_URL?pooler=transaction"
+    run pawl doctor "$PAWL_URL?pooler=transaction"
+    assert_output_contains "per lock: 1 server connection"
     assert_doctor_finds "any: correctness without a guard" "C05 unsafe" --for correctness
     assert_doctor_finds "postgresql: all settings restored" ""
 }
