@@ -17,6 +17,7 @@ class Guard {
   #handle = {};
   #settings;
   #queue = Promise.resolve();
+  #entering = new Map();
   #closed = null;
 
   constructor(url, options = {}) {
@@ -48,7 +49,7 @@ class Guard {
     const handle = {};
     native.openGuard(handle, ...this.#settings);
     try {
-      await native.enter(handle, ...writeArguments(resource, lock, options));
+      await this.#enterInTurn(handle, ...writeArguments(resource, lock, options));
       return await callback();
     } finally {
       native.closeGuard(handle);
@@ -66,6 +67,22 @@ class Guard {
 
   #checkOpen() {
     if (this.#closed) throw new ClosedError('the guard is closed');
+  }
+
+  // A waiting call occupies a pool thread, which the current holder's callback may need for its
+  // file I/O. So only one call waits for each resource, or for SQLite's single write lock.
+  async #enterInTurn(handle, resource, ...args) {
+    const [url] = this.#settings;
+    const key = url.startsWith('sqlite:') ? url : resource;
+    const start = () => native.enter(handle, resource, ...args);
+    const entered = this.#entering.get(key)?.then(start, start) ?? start();
+
+    this.#entering.set(key, entered);
+    try {
+      await entered;
+    } finally {
+      if (this.#entering.get(key) === entered) this.#entering.delete(key);
+    }
   }
 
   // Only one thread at a time may use the native handle.

@@ -218,7 +218,8 @@ export class Guard implements AsyncDisposable {
 
   /**
    * Checks the token, and blocks all writers of the resource while `callback` changes data that is
-   * stored elsewhere. Only `dir:` and `sqlite:` support this.
+   * stored elsewhere. Only `dir:` and `sqlite:` support this. Each resource with waiting calls
+   * occupies one thread of libuv's pool; see UV_THREADPOOL_SIZE.
    */
   enter<T>(
     resource: string,

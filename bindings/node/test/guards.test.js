@@ -1,4 +1,5 @@
 import assert from 'node:assert/strict';
+import { stat } from 'node:fs/promises';
 import { test } from 'node:test';
 import * as pawl from 'pawl';
 import pg from 'pg';
@@ -47,6 +48,16 @@ test('enter blocks other writers until the callback ends', async (t) => {
   );
   await guard.seal('a', newer);
   await assert.rejects(guard.enter('a', older, assert.fail), pawl.StaleTokenError);
+});
+
+test("calls that wait in enter leave pool threads for the holder's file I/O", async (t) => {
+  const lock = await open(t).acquire(unique());
+  const resources = { 'dir:guard': () => lock.name, 'sqlite:guard.db': unique };
+  for (const [url, resource] of Object.entries(resources)) {
+    const guard = new pawl.Guard(url, { timeout: 60_000 });
+    const enter = () => guard.enter(resource(), lock, () => stat('.'));
+    await Promise.all(Array.from({ length: 8 }, enter));
+  }
 });
 
 test('a fence admits only the latest holder to a protected table', async (t) => {
