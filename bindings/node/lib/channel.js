@@ -1,6 +1,8 @@
 // Turns the events of a native client into promises.
 'use strict';
+const { setImmediate } = require('node:timers');
 const { ClosedError, LockLostError } = require('./errors.js');
+const { InlinePolicy } = require('./inline.js');
 const native = require('./native.js');
 
 // The values of pawl_event_type.
@@ -31,8 +33,9 @@ class Channel {
   #resolveClosed = null;
 
   constructor(url, { ttl, margin, label, maxPending, forCorrectness, guarded }) {
-    const onEvents = (events) => this.#dispatch(events);
-    native.open(this, onEvents, url, ttl, margin, label, maxPending, forCorrectness, guarded);
+    const onEvent = this.#dispatch.bind(this);
+    native.open(this, onEvent, url, ttl, margin, label, maxPending, forCorrectness, guarded);
+    this.inline = new InlinePolicy(url);
     openChannels.add(this);
   }
 
@@ -61,18 +64,12 @@ class Channel {
     this.#resolveClosed?.();
   }
 
-  #dispatch(events) {
-    for (let i = 0; i < events.length; i += 3) {
-      const type = events[i];
-      const id = events[i + 1];
-      const error = events[i + 2];
-
-      if (type === Event.CLOSED) {
-        this.free();
-        this.targets.forEach((target) => target.rejectAll(ClosedError, 'the client is closed'));
-      } else {
-        this.targets.get(id)?.receive(type, error);
-      }
+  #dispatch(type, id, error) {
+    if (type === Event.CLOSED) {
+      this.free();
+      this.targets.forEach((target) => target.rejectAll(ClosedError, 'the client is closed'));
+    } else {
+      this.targets.get(id)?.receive(type, error);
     }
   }
 }
@@ -96,12 +93,21 @@ class Target {
     return this.#controller.signal;
   }
 
-  // Returns a promise that the next event of this type settles.
-  expect(type) {
-    this.channel.targets.set(this.id, this);
-    this.channel.ref();
+  // Calls start(budget), which returns true if the request has already succeeded. Otherwise the
+  // next event of this type has the result. An immediate result waits for the event loop too, so
+  // that a retry loop cannot starve timers and I/O.
+  request(type, start) {
     return new Promise((resolve, reject) => {
-      this.#waiters.push({ type, resolve, reject });
+      const waiter = { type, resolve, reject };
+      this.channel.targets.set(this.id, this);
+      this.channel.ref();
+
+      try {
+        if (start(this.channel.inline.start())) setImmediate(() => this.#finish(waiter, null));
+        else this.#waiters.push(waiter);
+      } catch (error) {
+        setImmediate(() => this.#finish(waiter, error));
+      }
     });
   }
 
@@ -138,6 +144,11 @@ class Target {
 
     const waiter = this.#waiters[index];
     this.#waiters = this.#waiters.filter((other) => other !== waiter);
+    this.#finish(waiter, error);
+  }
+
+  #finish(waiter, error) {
+    this.channel.inline.finish();
     this.channel.unref();
     if (error) waiter.reject(error);
     else waiter.resolve();

@@ -27,7 +27,7 @@ const LOCK_OPTIONS = { ...COMMON_OPTIONS, mode: validate.mode, slots: validate.c
 const ONCE_OPTIONS = { ...COMMON_OPTIONS, period: validate.duration };
 const REPLY_OPTIONS = { timeout: validate.duration };
 
-function startAcquire(target, names, options) {
+function startAcquire(target, names, options, budget) {
   const { ifAvailable, timeout, ttl, maxHold, mode, label, slots, fixed } = options;
   for (const name of names) validate.text(name, 'the lock name');
   if (ifAvailable && timeout !== undefined) {
@@ -37,7 +37,8 @@ function startAcquire(target, names, options) {
   const { channel, id } = target;
   const wait = ifAvailable ? 0 : timeout;
   const shared = mode === 'shared';
-  native.acquire(channel, target, id, names, wait, ttl, maxHold, shared, label, slots, fixed);
+  const settings = [wait, ttl, maxHold, shared, label, slots, fixed];
+  return native.acquire(channel, target, id, names, ...settings, budget);
 }
 
 async function acquire(target, name, options) {
@@ -45,12 +46,11 @@ async function acquire(target, name, options) {
   const { signal, ifAvailable, mode, slots } = options;
   const names = Array.isArray(name) ? [...name] : [name];
   signal?.throwIfAborted();
-  startAcquire(target, names, options);
 
   let listener;
   try {
     listener = signal && addAbortListener(signal, () => target.free());
-    await target.expect(Event.GRANTED);
+    await target.request(Event.GRANTED, (budget) => startAcquire(target, names, options, budget));
     signal?.throwIfAborted();
 
     // The lock may have been lost while the event loop was busy.
@@ -143,9 +143,9 @@ class Client {
   async connect(options = {}) {
     validate.options(options, REPLY_OPTIONS);
     const target = new Target(this.#channel);
-    native.connect(this.#channel, target.id, options.timeout);
+    const start = () => native.connect(this.#channel, target.id, options.timeout);
     try {
-      await target.expect(Event.CONNECTED);
+      await target.request(Event.CONNECTED, start);
     } finally {
       this.#channel.targets.delete(target.id);
     }

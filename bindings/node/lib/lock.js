@@ -40,8 +40,7 @@ class Lock {
   async verify(options = {}) {
     validate.options(options, { timeout: validate.duration });
     this.check();
-    native.verify(this.#target, options.timeout);
-    await this.#target.expect(Event.VERIFIED);
+    await this.#target.request(Event.VERIFIED, () => native.verify(this.#target, options.timeout));
   }
 
   async extend(ttl) {
@@ -74,8 +73,7 @@ class Lock {
   async #releaseNow() {
     const target = this.#target;
     try {
-      native.release(target);
-      await target.expect(Event.RELEASED);
+      await target.request(Event.RELEASED, (budget) => native.release(target, budget));
     } catch (error) {
       if (error instanceof LockLostError) target.markLost(error);
       if (error instanceof ClosedError) {

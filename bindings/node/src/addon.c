@@ -13,8 +13,7 @@ void *check_allocation(void *memory) {
 }
 
 bool detach_handle(struct call *call) {
-    void *pointer;
-    return napi_remove_wrap(call->env, call->args[0], &pointer) == napi_ok;
+    return napi_remove_wrap(call->env, call->args[0], &call->handle) == napi_ok;
 }
 
 static char *allocate_string(struct call *call, size_t length) {

@@ -7,7 +7,7 @@
 #include <pawl_guard.h>
 #include <stdlib.h>
 
-enum { MAX_ARGUMENTS = 11, MAX_STRINGS = PAWL_MAX_NAMES + 1 };
+enum { MAX_ARGUMENTS = 12, MAX_STRINGS = PAWL_MAX_NAMES + 1 };
 
 /* One call from JavaScript. It owns the strings that are read from its arguments. */
 struct call {

@@ -3,13 +3,13 @@
 #include <string.h>
 #include <uv.h>
 
-enum { EVENTS_PER_POLL = 1024 };
+enum { EVENTS_PER_POLL = 1024, EVENT_FIELDS = 3 };
 
 struct client {
     uv_poll_t poll; /* must be first */
     pawl_client *pawl;
     napi_env env;
-    napi_ref on_events;
+    napi_ref on_event;
     napi_async_cleanup_hook_handle cleanup;
 };
 
@@ -18,20 +18,27 @@ pawl_client *get_client(struct call *call) {
     return client->pawl;
 }
 
-/* Returns a flat array with the type, the ID and the error or null of each event. */
-static napi_value read_events(struct client *client) {
-    napi_env env = client->env;
-    napi_value events = new_array(env);
+/* Stores the type, the ID and the error or null of the next event, if there is one. */
+static bool read_event(struct client *client, napi_value ret[EVENT_FIELDS]) {
     pawl_event event = PAWL_EVENT_INIT;
+    if (!pawl_next_event(client->pawl, &event)) return false;
 
-    for (int i = 0; i < EVENTS_PER_POLL && pawl_next_event(client->pawl, &event); i++) {
-        int code = event.type == PAWL_EVENT_LOST ? PAWL_ELOST : event.code;
-        napi_value error = code ? new_error(env, code, event.message) : new_null(env);
-        napi_set_element(env, events, 3 * i, new_integer(env, event.type));
-        napi_set_element(env, events, 3 * i + 1, new_integer(env, (intptr_t)event.user));
-        napi_set_element(env, events, 3 * i + 2, error);
-    }
-    return events;
+    napi_env env = client->env;
+    ret[0] = new_integer(env, event.type);
+    ret[1] = new_integer(env, (intptr_t)event.user);
+    ret[2] = event.code ? new_error(env, event.code, event.message) : new_null(env);
+    return ret[2] != NULL; /* NULL if the worker thread is being terminated */
+}
+
+/* Promise reactions run after each event, so their requests leave before the batch ends. */
+static void deliver_event(napi_env env, napi_value callback, napi_value event[EVENT_FIELDS]) {
+    napi_status status =
+        napi_make_callback(env, NULL, callback, callback, EVENT_FIELDS, event, NULL);
+    if (status != napi_pending_exception) return;
+
+    napi_value exception = NULL;
+    napi_get_and_clear_last_exception(env, &exception);
+    napi_fatal_exception(env, exception);
 }
 
 static void on_readable(uv_poll_t *poll, int status, int ready) {
@@ -42,15 +49,16 @@ static void on_readable(uv_poll_t *poll, int status, int ready) {
     napi_handle_scope scope;
     if (napi_open_handle_scope(env, &scope) != napi_ok) return;
 
-    napi_value events = read_events(client);
+    /* Read the batch first. Events that the callbacks cause must wait for timers and other I/O. */
+    napi_value events[EVENTS_PER_POLL][EVENT_FIELDS];
+    int count = 0;
+    while (count < EVENTS_PER_POLL && read_event(client, events[count]))
+        count++;
+
     napi_value callback = NULL;
-    napi_get_reference_value(env, client->on_events, &callback);
-    if (napi_make_callback(env, NULL, callback, callback, 1, &events, NULL) ==
-        napi_pending_exception) {
-        napi_value exception = NULL;
-        napi_get_and_clear_last_exception(env, &exception);
-        napi_fatal_exception(env, exception);
-    }
+    napi_get_reference_value(env, client->on_event, &callback);
+    for (int i = 0; i < count; i++)
+        deliver_event(env, callback, events[i]);
     napi_close_handle_scope(env, scope);
 }
 
@@ -68,7 +76,7 @@ static void destroy_client(napi_async_cleanup_hook_handle hook, void *data) {
     if (uv_is_closing((uv_handle_t *)&client->poll)) return;
 
     pawl_shutdown(client->pawl);
-    napi_delete_reference(client->env, client->on_events);
+    napi_delete_reference(client->env, client->on_event);
     uv_close((uv_handle_t *)&client->poll, on_poll_closed);
 }
 
@@ -89,14 +97,14 @@ static int watch_client(struct call *call, pawl_client *pawl) {
     client->pawl = pawl;
     client->env = call->env;
     napi_wrap(call->env, call->args[0], client, NULL, NULL, NULL);
-    napi_create_reference(call->env, call->args[1], 1, &client->on_events);
+    napi_create_reference(call->env, call->args[1], 1, &client->on_event);
     napi_add_async_cleanup_hook(call->env, destroy_client, client, &client->cleanup);
     uv_poll_start(&client->poll, UV_READABLE, on_readable);
     uv_unref((uv_handle_t *)&client->poll);
     return PAWL_OK;
 }
 
-/* (client, onEvents, url, ttl, margin, label, maxPending, forCorrectness, guarded) */
+/* (client, onEvent, url, ttl, margin, label, maxPending, forCorrectness, guarded) */
 static int open_client(struct call *call) {
     pawl_options options = PAWL_OPTIONS_INIT;
     const char *url = get_string(call, call->args[2]);

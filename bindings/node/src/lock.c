@@ -1,4 +1,5 @@
-/* Locks. The results of acquire, release and verify arrive as events; see client.c. */
+/* Locks. The results of acquire, release and verify arrive as events; see client.c. If acquire or
+ * release succeeds within its budget, it returns true instead. */
 #include "addon.h"
 #include <stdio.h>
 #include <string.h>
@@ -25,9 +26,9 @@ static int get_names(struct call *call, napi_value array, const char *names[], u
     return PAWL_OK;
 }
 
-/* (client, lock, id, names, timeout, ttl, maxHold, shared, label, slots, fixed) */
+/* (client, lock, id, names, timeout, ttl, maxHold, shared, label, slots, fixed, budget) */
 static int acquire(struct call *call) {
-    intptr_t id = get_integer(call, call->args[2], 0);
+    void *id = (void *)(intptr_t)get_integer(call, call->args[2], 0);
     const char *names[PAWL_MAX_NAMES];
     uint32_t count = 0;
     int code = get_names(call, call->args[3], names, &count);
@@ -45,20 +46,30 @@ static int acquire(struct call *call) {
     options.fixed = get_boolean(call, call->args[10]);
 
     pawl_lock *lock;
-    code =
-        pawl_acquire_async(get_client(call), names[0], &options, (void *)id, &lock, &call->error);
-    if (code) return code;
+    pawl_client *client = get_client(call);
+    int64_t budget_ms = get_integer(call, call->args[11], 0);
+    if (budget_ms > 0)
+        code = pawl_acquire_begin(client, names[0], &options, id, budget_ms, &lock, &call->error);
+    else
+        code = pawl_acquire_async(client, names[0], &options, id, &lock, &call->error);
+    if (code && code != PAWL_EPENDING) return code;
 
     if (napi_wrap(call->env, call->args[1], lock, finalize_lock, NULL, NULL) != napi_ok) {
         pawl_lock_unref(lock);
         return PAWL_EINTERNAL;
     }
+    call->result = new_boolean(call->env, budget_ms > 0 && code == PAWL_OK);
     return PAWL_OK;
 }
 
-/* (lock) */
+/* (lock, budget) */
 static int release(struct call *call) {
-    return pawl_release_async(call->handle, &call->error);
+    int64_t budget_ms = get_integer(call, call->args[1], 0);
+    if (budget_ms == 0) return pawl_release_async(call->handle, &call->error);
+
+    int code = pawl_release_begin(call->handle, budget_ms, &call->error);
+    call->result = new_boolean(call->env, code == PAWL_OK);
+    return code == PAWL_EPENDING ? PAWL_OK : code;
 }
 
 /* (lock, timeout) */
@@ -66,7 +77,7 @@ static int verify(struct call *call) {
     return pawl_verify_async(call->handle, get_integer(call, call->args[1], 0), &call->error);
 }
 
-/* (lock) */
+/* (lock). The handle wraps nothing if acquire has thrown. */
 static int free_lock(struct call *call) {
     if (detach_handle(call)) pawl_lock_unref(call->handle);
     return PAWL_OK;
@@ -171,7 +182,7 @@ const struct method lock_methods[] = {
     {"acquire", acquire, true},
     {"release", release, true},
     {"verify", verify, true},
-    {"freeLock", free_lock, true},
+    {"freeLock", free_lock, false},
     {"token", token, true},
     {"name", name, true},
     {"slot", slot, true},

@@ -241,3 +241,14 @@ test('waiters leave the thread pool free', async (t) => {
   await lock.release();
   await Promise.all(waiters);
 });
+
+test('a loop that retries a refused request lets the event loop run', async (t) => {
+  const client = open(t, urls.mem, { maxPending: 1 });
+  const { name } = await client.acquire(unique());
+  client.acquire(name).catch(() => {});
+
+  let turned = false;
+  setImmediate(() => (turned = true));
+  await assert.rejects(client.acquire(name), pawl.OverloadedError);
+  assert.ok(turned);
+});
