@@ -139,6 +139,7 @@ const struct backend_ops file_backend = {
              .shared = true,
              .fifo = true,
              .safe_without_guard = true,
+             .max_calls_per_conn = 8, /* There is no latency to hide, and each call uses memory. */
              .ttl_min_ms = 100,
              .ttl_max_ms = INT64_C(86400000)},
     .conn = &conn_ops,
