@@ -63,7 +63,7 @@ static int run_turns(struct contention *run, struct worker *worker, void *client
     while (worker->n < MAX_TURNS) {
         struct turn *turn = &worker->turns[worker->n];
         turn->requested = clock_now_ns();
-        if (turn->requested >= run->stop) return PAWL_OK;
+        if (worker->n > 0 && turn->requested >= run->stop) return PAWL_OK;
         int code = driver->acquire(client, &worker->error);
         if (code) return code;
         turn->begin = clock_now_ns();
@@ -204,6 +204,16 @@ static struct worker_turn *merge_turns(const struct contention *run, size_t *ret
     return turns;
 }
 
+/* An unfair lock or a busy machine can delay the first handoff beyond the planned duration. Every
+ * worker takes at least one turn, so there is always a handoff to measure. */
+static void extend_to_first_handoff(struct contention *run, const struct worker_turn *turns,
+                                    size_t n) {
+    size_t i = 1;
+    while (i < n && turns[i].worker == turns[0].worker)
+        i++;
+    if (i < n) run->stop = max_i64(run->stop, turns[i].turn.begin + 1);
+}
+
 static void measure_gaps(const struct contention *run, const struct worker_turn *turns, size_t n,
                          struct trial *ret) {
     struct samples gaps = {0};
@@ -224,8 +234,8 @@ static void measure_gaps(const struct contention *run, const struct worker_turn 
         samples_add(&gaps, turns[i].turn.begin - free_from);
     }
 
-    ret->values[OPS_S] = (double)ret->n * 1e9 / (double)run->plan->duration_ns;
-    ret->values[HANDOFFS_S] = (double)gaps.n * 1e9 / (double)run->plan->duration_ns;
+    ret->values[OPS_S] = (double)ret->n * 1e9 / (double)(run->stop - run->start);
+    ret->values[HANDOFFS_S] = (double)gaps.n * 1e9 / (double)(run->stop - run->start);
     trial_set_latency(ret, &gaps);
     ret->values[WAIT_P99_US] = samples_us(&waits, .99);
     samples_free(&gaps);
@@ -246,9 +256,9 @@ static void measure_slots(const struct contention *run, const struct worker_turn
     }
 
     ret->n = waits.n;
-    ret->values[OPS_S] = (double)ret->n * 1e9 / (double)run->plan->duration_ns;
+    ret->values[OPS_S] = (double)ret->n * 1e9 / (double)(run->stop - run->start);
     ret->values[BUSY_PERCENT] =
-        100.0 * (double)busy_ns / DRIVER_SLOTS / (double)run->plan->duration_ns;
+        100.0 * (double)busy_ns / DRIVER_SLOTS / (double)(run->stop - run->start);
     ret->values[WAIT_P99_US] = samples_us(&waits, .99);
     trial_set_latency(ret, &waits);
     samples_free(&waits);
@@ -323,6 +333,7 @@ static int measure(struct bench_row *row, const struct driver *driver, struct tr
         double server_us = service_cpu_us(plan->service) - run.server_cpu_before_us;
         ret->values[SERVER_CPU_US] = server_us / (double)n;
         ret->values[REQUESTS] = (plan_count_requests(plan) - requests_before) / (double)n;
+        extend_to_first_handoff(&run, turns, n);
         (driver->slot ? measure_slots : measure_gaps)(&run, turns, n, ret);
         row->faults += check_turns(&run, turns, n, ret, row->example, sizeof row->example);
         free(turns);
