@@ -411,7 +411,7 @@ os.execv(sys.argv[1], ["pawl", "run", "n", "sh", "-c", "sh -c \"exit 3\"; exit $
 }
 
 @test "--max-hold sends SIGTERM, then SIGKILL after the grace period" {
-    run --separate-stderr -122 timeout 30 "$PAWL" run --max-hold 2 n bash -c 'trap "touch terminated; exit 0" TERM; while :; do read -rt 0.05 <> <(:); done'
+    run --separate-stderr -122 timeout 30 "$PAWL" run --max-hold 2 n bash -c 'trap "touch terminated; exit 0" TERM; while :; do sleep 0.05; done'
     [ -e terminated ]
     assert_stderr_contains "pawl: n: ENDED after "
     assert_stderr_contains "held for as long as --max-hold allows"

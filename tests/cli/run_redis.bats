@@ -5,6 +5,7 @@ setup() {
     pawl_setup
     export PAWL_URL=$PAWL_TEST_REDIS
     cd "$BATS_TEST_TMPDIR"
+    mkfifo never
     PAWL=${PAWL_BIN:-$BATS_TEST_DIRNAME/../../build/cli/pawl}
 }
 teardown() {
@@ -31,7 +32,9 @@ exits_with() {
     pid=
     [ "$code" = "$1" ] || { echo "exit $code, expected $1; $(cat stderr)" && return 1; }
 }
-LOOP='while :; do read -rt 0.02 <> <(:); done'
+
+# The loop reads a FIFO because bash 5.2 can fail to parse a trap during a process substitution.
+LOOP='while :; do read -rt 0.02 <>never; done'
 
 @test "a deleted key terminates the command at the next renewal, with exit code 122" {
     start -t 24s --grace 4s --receipt r n bash -c "trap 'date +%s%N >terminated; exit 0' TERM; touch up; $LOOP"
@@ -65,7 +68,7 @@ LOOP='while :; do read -rt 0.02 <> <(:); done'
 @test "if the server stops responding, the command is killed before the lease expires" {
     server=$(server_pid)
     start -t 15s --grace 6s n bash -c "trap 'date +%s%N >terminated' TERM; touch up
-        while :; do date +%s%N >>last; read -rt 0.02 <> <(:); done"
+        while :; do date +%s%N >>last; sleep 0.02; done"
     kill -STOP "$server"
     stopped=$(now_ms)
     exits_with 122 || { kill -CONT "$server" && return 1; }
