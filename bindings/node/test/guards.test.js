@@ -82,6 +82,10 @@ test('a fence admits only the latest holder to a protected table', async (t) => 
   await pawl.fence(db, 'stock', newer);
   assert.equal((await db.query('DELETE FROM stock')).rowCount, 1);
   await assert.rejects(pawl.fence(db, 'stock', older), pawl.StaleTokenError);
+
+  await db.query('ROLLBACK; BEGIN');
+  await pawl.fence(db, unique(), await pawl.transactionLock(db, unique()));
+  assert.equal((await db.query('INSERT INTO stock SELECT 2')).rowCount, 1);
 });
 
 test('fencedTransaction reports a transaction that did not commit', async (t) => {
