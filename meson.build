@@ -1,4 +1,4 @@
-project('pawl', 'c', version: '0.1.0', license: 'Apache-2.0', meson_version: '>= 1.0.0',
+project('pawl', 'c', version: '0.2.0', license: 'Apache-2.0', meson_version: '>= 1.0.0',
         default_options: ['c_std=gnu11', 'warning_level=3', 'buildtype=debugoptimized',
         'b_ndebug=if-release', 'b_pie=true'])
 
@@ -36,6 +36,8 @@ include = include_directories('include')
 # Internal headers are included by path: "base/url.h", "cli/common/options.h".
 source = include_directories('src', '.')
 modules_dir = get_option('libdir') / 'pawl'
+# Raise this, the symbol versions and the Debian package names when the C ABI changes incompatibly.
+abi_version = 1
 
 subdir('src')
 if get_option('cli')

@@ -124,8 +124,7 @@ libpawl = library(
   link_depends: 'libpawl.map',
   objects: linked_objects,
   dependencies: [threads, dl, linked_deps],
-  version: meson.project_version(),
-  soversion: 0,
+  soversion: abi_version,
   install: true,
 )
 libpawl_dep = declare_dependency(link_with: libpawl, include_directories: include)

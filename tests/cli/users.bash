@@ -16,7 +16,7 @@ users_setup() {
     local build=${PAWL_BIN%/cli/pawl} uid
     mkdir -p bin build/cli build/src/backends/sqlite var-lib
     cp "$PAWL_BIN" build/cli
-    cp "$build/src/libpawl.so.0" build/src
+    cp "$build/src/libpawl.so.1" build/src
     cp "$build"/src/backends/sqlite/*.so build/src/backends/sqlite
     chmod -R a+rX build
 

@@ -16,7 +16,7 @@ setup_file() {
     [ -x "$PREFIX/bin/pawl-lab" ]
     [ -f "$PREFIX/include/pawl.h" ]
     [ -f "$PREFIX/include/pawl_guard.h" ]
-    [ -L "$LIB/libpawl.so.0" ]
+    [ -f "$LIB/libpawl.so.1" ]
     [ -z "$(find "$ROOT" -name '*.a' -o -path '*internal*')" ]
 }
 
@@ -52,10 +52,10 @@ EOF
 }
 
 @test "symbols: libpawl.so exports only versioned pawl_ symbols" {
-    run bash -c 'nm -D --defined-only "$LIB/libpawl.so.0" | awk "\$2 != \"A\" { print \$3 }"'
+    run bash -c 'nm -D --defined-only "$LIB/libpawl.so.1" | awk "\$2 != \"A\" { print \$3 }"'
     echo "$output"
     [ -n "$output" ]
-    ! grep -v '^pawl_[a-z_]*@@LIBPAWL_0$' <<<"$output" || return 1
+    ! grep -v '^pawl_[a-z_]*@@LIBPAWL_1$' <<<"$output" || return 1
 }
 
 assert_exports_match_headers() { # LIBRARY HEADER...
@@ -69,8 +69,8 @@ assert_exports_match_headers() { # LIBRARY HEADER...
 }
 
 @test "symbols: the libraries export exactly the functions in their headers" {
-    assert_exports_match_headers "$LIB/libpawl.so.0" "$PREFIX/include/pawl.h" "$PREFIX/include/pawl_guard.h"
-    [ ! -e "$LIB/libpawl-postgres.so" ] || assert_exports_match_headers "$LIB/libpawl-postgres.so.0" "$PREFIX/include/pawl_postgres.h"
+    assert_exports_match_headers "$LIB/libpawl.so.1" "$PREFIX/include/pawl.h" "$PREFIX/include/pawl_guard.h"
+    [ ! -e "$LIB/libpawl-postgres.so" ] || assert_exports_match_headers "$LIB/libpawl-postgres.so.1" "$PREFIX/include/pawl_postgres.h"
 }
 
 @test "pkg-config: the flags for libpawl-postgres build working C and C++ programs" {
@@ -107,7 +107,7 @@ EOF
 @test "libraries: pawl does not link any service's client library" {
     run ldd "$PREFIX/bin/pawl"
     echo "$output"
-    [[ "$output" == *libpawl.so.0* ]]
+    [[ "$output" == *libpawl.so.1* ]]
     ! grep -E 'libpq|hiredis|libssl|libcrypto|nghttp2|protobuf|sqlite|not found' <<<"$output" || return 1
 
     # Only the command needs jansson.
@@ -115,9 +115,9 @@ EOF
     [[ "$output" == *libc.so* && "$output" != *jansson* ]]
 }
 
-@test "the soname is libpawl.so.0" {
+@test "the soname is libpawl.so.1" {
     run readelf -d "$LIB/libpawl.so"
-    [[ "$output" == *"soname: [libpawl.so.0]"* ]]
+    [[ "$output" == *"soname: [libpawl.so.1]"* ]]
 }
 
 @test "installed binaries are hardened" {

@@ -85,8 +85,7 @@ libpawl_postgres = library(
   dependencies: [base_dep, libpq],
   link_args: '-Wl,--version-script=' + meson.current_source_dir() / 'libpawl-postgres.map',
   link_depends: 'libpawl-postgres.map',
-  version: meson.project_version(),
-  soversion: 0,
+  soversion: abi_version,
   install: true,
 )
 libpawl_postgres_dep = declare_dependency(
