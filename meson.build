@@ -36,6 +36,8 @@ include = include_directories('include')
 # Internal headers are included by path: "base/url.h", "cli/common/options.h".
 source = include_directories('src', '.')
 modules_dir = get_option('libdir') / 'pawl'
+# The dynamic linker already searches /usr, and distributions forbid a run path there.
+install_rpath = get_option('prefix') == '/usr' ? '' : get_option('prefix') / get_option('libdir')
 # Raise this, the symbol versions and the Debian package names when the C ABI changes incompatibly.
 abi_version = 1
 

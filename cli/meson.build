@@ -60,5 +60,5 @@ pawl = executable(
   cli_common,
   dependencies: [base_dep, libpawl_dep, jansson],
   install: true,
-  install_rpath: get_option('prefix') / get_option('libdir'),
+  install_rpath: install_rpath,
 )

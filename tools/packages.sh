@@ -8,7 +8,7 @@ quick_packages=("${build_packages[@]}" clang-format shellcheck g++ libcmocka-dev
 test_packages=("${quick_packages[@]}" bats curl iproute2 jq mandoc openssl procps python3-psycopg
     python3-redis sqlite3 strace util-linux
     etcd-client etcd-server pgbouncer postgresql redis-sentinel redis-server redis-tools)
-full_packages=("${test_packages[@]}" clang cmake fish musl-tools prometheus
+full_packages=("${test_packages[@]}" clang cmake fish git musl-tools prometheus
     prometheus-node-exporter python3-venv spin xz-utils zsh)
 fuzz_packages=("${quick_packages[@]}" clang libclang-rt-dev)
 
@@ -122,6 +122,19 @@ link_libpq() {
         xargs -d '\n' ln -sf -t "$2" "$1/lib/libpq.so.5"
 }
 
+# Prints the URL of the Debian mirror that apt uses.
+debian_mirror() {
+    local mirror
+    # shellcheck disable=SC2016 # apt-get expands the fields
+    mirror=$(apt-get indextargets --no-release-info --format '$(REPO_URI) $(RELEASE)' |
+        awk '($2 == "bookworm" || $2 == "trixie") && !found++ { print $1 }')
+    if [ -z "$mirror" ]; then
+        say "pawl: cannot find a Debian mirror: apt has no source for Debian 12 or 13"
+        return 1
+    fi
+    echo "$mirror"
+}
+
 # deb|deb-src COMMAND...: runs an apt-get command that downloads from Debian 13 into the current
 # directory. Uses the system's mirror and keys, but its own package lists.
 apt_get_debian13() {
@@ -131,14 +144,7 @@ apt_get_debian13() {
         -o Dir::State::Status=/dev/null -o "APT::Sandbox::User=$(id -un)" -o Acquire::Languages=none)
     shift
 
-    # shellcheck disable=SC2016 # apt-get expands the fields
-    mirror=$(apt-get indextargets --no-release-info --format '$(REPO_URI) $(RELEASE)' |
-        awk '$2 == "bookworm" || $2 == "trixie" { print $1; exit }')
-    if [ -z "$mirror" ]; then
-        say "pawl: cannot run apt-get $*: apt has no source for Debian 12 or 13"
-        return 1
-    fi
-
+    mirror=$(debian_mirror) || return
     mkdir -p apt/lists/partial
     echo "$type [signed-by=$keyring] $mirror trixie main" >apt/list
     { apt-get "${options[@]}" update && apt-get "${options[@]}" "$@"; } >&2

@@ -51,6 +51,20 @@ EOF
     [[ "$output" == "$(pkg-config --modversion libpawl) "* ]]
 }
 
+@test "CMake: the project in docs/installing.md builds a working program" {
+    command -v cmake || skip "needs cmake"
+    cd "$BATS_TEST_TMPDIR"
+    sed -n '/^```cmake/,/^```$/{/^```/!p}' "$SOURCE/docs/installing.md" >CMakeLists.txt
+    cat >app.c <<'EOF'
+#include <pawl.h>
+#include <stdio.h>
+int main(void) { return puts(pawl_version()) < 0; }
+EOF
+    cmake -G Ninja -S . -B build
+    cmake --build build
+    [[ $(build/app) == "$(pkg-config --modversion libpawl) "* ]]
+}
+
 @test "symbols: libpawl.so exports only versioned pawl_ symbols" {
     run bash -c 'nm -D --defined-only "$LIB/libpawl.so.1" | awk "\$2 != \"A\" { print \$3 }"'
     echo "$output"
