@@ -279,11 +279,39 @@ def standard_terms(root):
                     "use the standard term; see the glossary in docs/concepts.md", suffixes)
 
 
+def one_version(root):
+    """the header, manual pages, changelogs and bindings have the version of meson.build"""
+    version = re.search(r" version: '(.+?)'", read(root, "meson.build"))[1]
+    number = "0x" + "".join(f"{int(part):02x}" for part in version.split("."))
+
+    # Python reads meson.build, and Go reports the version of the library.
+    places = [
+        ("include/pawl.h", r"#define PAWL_VERSION (\w+)", number),
+        ("include/pawl.h", r"version of this header, (\S+)\.", version),
+        ("CHANGELOG.md", r"\n## (\S+)", version),
+        ("debian/changelog", r"pawl \((.+?)\)", version),
+        ("bindings/java/pom.xml", r"<version>(.+?)<", version),
+        ("bindings/java/README.md", r"<version>(.+?)<", version),
+        ("bindings/node/package.json", r'"version": "(.+?)"', version),
+    ]
+    for page in files(root, ("man",), (".1", ".3", ".5", ".7")):
+        places.append((page, r"\.Os pawl (\S+)", version))
+
+    for path, pattern, expected in places:
+        if not os.path.exists(os.path.join(root, path)):
+            continue
+        match = re.search(pattern, read(root, path))
+        if not match or match[1] != expected:
+            yield f"{path}: the version must be {expected}"
+
+
 RULES = (layers, standard_terms, clocks, library_side_effects, short_functions, no_sleeps_in_tests, headers_stand_alone, nothing_unfinished,
          links_resolve, named_tests_exist, every_test_is_registered, findings_are_tested,
-         c_tests_do_not_return, bats_checks_can_fail)
+         c_tests_do_not_return, bats_checks_can_fail, one_version)
 
 VIOLATIONS = (  # rule, file, text
+    (one_version, "debian/changelog", "pawl (1.2.2) unstable; urgency=medium\n"),
+    (one_version, "man/a.1", ".Os\n"),
     (layers, "src/backends/redlock/a.c", '#include "backends/redis/redis.h"\n'),
     (layers, "src/core/a.c", '#include "api/registry.h"\n'),
     (standard_terms, "src/a.c", "void keeper_run(void);\n"),
@@ -318,6 +346,7 @@ VIOLATIONS = (  # rule, file, text
     (named_tests_exist, "docs/a.md", "[`nothing`](../tests/ok.bats)\n"),
 )
 CLEAN_TREE = {
+    "meson.build": "project('pawl', 'c', version: '1.2.3')\n",
     "src/ok.c": '/* time(NULL), getenv("x") */\nint f(void) {\n    log->printf("time(NULL)");\n    uptime(0);\n'
                 '    snprintf(a, b, "printf()");\n' + "    g();\n" * (FUNCTION_LINES - 5) + "}\n",
     "src/os/clock.c": "    clock_gettime(CLOCK_REALTIME, &t);\n",
