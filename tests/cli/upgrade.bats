@@ -183,8 +183,13 @@ assert_versions_share_guard() {
     assert_readers_exclude_old_writers
 }
 
-@test "file: a name that looks like a path keeps its meaning if the URL names a directory" {
-    assert_handover "$PWD/job.lock" "$old" -x "$new" -x
+@test "a name that is a path is refused, unless -u names a server" {
+    PAWL_URL=$PAWL_TEST_REDIS?prefix=$prefix
+    start_holder "$old" "$PWD/job.lock"
+    assert_granted
+    run -123 "$new" run -n -u "$PAWL_URL" "$PWD/job.lock" -- true
+    run -125 "$new" run -n "$PWD/job.lock" -- true
+    assert_output_contains "this path is only a name"
 }
 
 @test "redis: the clock rule keeps an old holder's lock, and refuses old clients afterwards" {
@@ -197,7 +202,7 @@ assert_versions_share_guard() {
     assert_acquires "$new"
 
     run -119 "$old" run job -- true
-    echo "# $output" >&3
+    assert_output_contains "was not written by pawl"
 
     "$new" token advance "$PAWL_URL&token=count"
     assert_acquires "$old"
@@ -221,11 +226,30 @@ assert_versions_share_guard() {
     redis-cli -u "redis://${instances[2]}" DEL "${prefix}job"
     run -123 "$old" run -n job -- true
     wait_until 60 has_lock "${instances[2]}"
-    run "$old" who job
-    echo "# $status $last_token $output" >&3
+    run -0 "$old" who job
     stop_holder "$holder"
     assert_acquires "$old"
     assert_acquires "$new"
+}
+
+@test "redlock: each version recovers an instance that lost the other's lock" {
+    IFS=, read -ra instances <<<"${PAWL_TEST_REDLOCK#redlock://}"
+    programs=("$old" "$new")
+    for round in 0 1; do
+        PAWL_URL="$PAWL_TEST_REDLOCK?prefix=$prefix$round&timeout=10000" last_token=0
+        owner=${programs[round]} other=${programs[1 - round]}
+        "$owner" init "$PAWL_URL"
+        start_holder "$owner" --ttl 120s job
+        assert_granted
+
+        redis-cli -u "redis://${instances[0]}" FLUSHALL
+        run -0 "$other" init "$PAWL_URL"
+        run "$owner" doctor
+        assert_output_contains "votes again"
+        run -123 "$other" run -n job -- true
+        stop_holder "$holder"
+        assert_acquires "$other"
+    done
 }
 
 use_old_database() {
@@ -281,8 +305,7 @@ use_old_database() {
     use_old_database
     export PAWL_NAME=job
     "$old" guard put "$PAWL_URL" r --token 10 <<<first
-    run ! "$new" guard seal "$PAWL_URL" r --token 20
-    echo "# $status $output" >&3
+    run -119 "$new" guard seal "$PAWL_URL" r --token 20
     assert_output_contains "pawl init"
 
     "$new" init "$PAWL_URL"
@@ -293,6 +316,6 @@ use_old_database() {
     "$old" guard put "$PAWL_URL" r --token 20 <<<second
     [ "$("$new" guard get "$PAWL_URL" r)" = second ]
 
-    run -120 "$old" guard seal "$PAWL_URL" r --token 30
-    echo "# $output" >&3
+    run -119 "$old" guard seal "$PAWL_URL" r --token 30
+    assert_output_contains "upgrade the client"
 }

@@ -276,7 +276,7 @@ static void test_search_path_attacks_gain_no_privileges(void **state) {
         "SELECT pawl.guard('r', 'l', 7)",
         "SELECT pawl.guard('r', 'l', 8)",
         "SELECT pawl.guard('r', 'l', 6)",
-        "SELECT pawl.guard_step('seal', 's', 'm', 8, 0, '', 'w', '', false, NULL, 1000)",
+        "SELECT pawl.guard_step('fence', 's', 'm', 8, 0, '', 'w', '', false, NULL, 1000)",
         "SELECT pawl.guard_step('put', 's', 'l', 8, 0, '', 'w', '', false, '', 1000)",
         "BEGIN; SET LOCAL pawl.lock = 'l'; SET LOCAL pawl.token = '8'; "
         "INSERT INTO public.kept SELECT count(*), 1 FROM public.kept; "
