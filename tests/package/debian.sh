@@ -97,7 +97,10 @@ test_development_files() {
 
 test_removal() {
     apt_get purge --autoremove libpawl1 libpawl-postgres1
-    [ -z "$(find "$root/etc" "$root/usr" "$root/var/lib" -name '*pawl*')" ]
+    [ -z "$(find "$root/etc" "$root/usr" "$root/var/lib/dpkg" -name '*pawl*')" ]
+
+    # Tokens must keep rising after a reinstallation.
+    [ -e "$root/var/lib/pawl/.pawl.tokens" ]
 }
 
 lintian --allow-root --fail-on error "$changes"
