@@ -22,7 +22,7 @@ setup_file() {
 setup() {
     pids=()
     full_only
-    [ -n "${PAWL_OLD_BIN:-}" ] || skip "needs commit $OLD_COMMIT in the git history"
+    [ -n "${PAWL_OLD_BIN:-}" ] || skip "needs ./check --full in a clone with commit $OLD_COMMIT"
     pawl_setup
     mkdir "${PAWL_URL#file:}"
     cd "$BATS_TEST_TMPDIR"

@@ -295,7 +295,8 @@ def one_version(root):
         ("bindings/node/package.json", r'"version": "(.+?)"', version),
     ]
     for page in files(root, ("man",), (".1", ".3", ".5", ".7")):
-        places.append((page, r"\.Os pawl (\S+)", version))
+        if not read(root, page).startswith(".so "):
+            places.append((page, r"\.Os pawl (\S+)", version))
 
     for path, pattern, expected in places:
         if not os.path.exists(os.path.join(root, path)):

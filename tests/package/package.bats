@@ -31,7 +31,7 @@ setup_file() {
     for module in "$LIB"/pawl/pawl-*.so; do
         [ -e "$module" ] || skip "this build has no modules"
         name=${module##*/pawl-}
-        case $name in guard*) continue ;; esac
+        [ "$name" != sqlite.so ] || continue # it has guards, but no locks
         [[ " $output " == *" ${name%.so}"[\ \;,]* ]]
     done
 }
@@ -52,7 +52,7 @@ EOF
 }
 
 @test "CMake: the project in docs/installing.md builds a working program" {
-    command -v cmake || skip "needs cmake"
+    command -v cmake || skip "needs cmake, which ./check --full installs"
     cd "$BATS_TEST_TMPDIR"
     sed -n '/^```cmake/,/^```$/{/^```/!p}' "$SOURCE/docs/installing.md" >CMakeLists.txt
     cat >app.c <<'EOF'
@@ -109,10 +109,10 @@ EOF
     "$BATS_TEST_TMPDIR/pp"
 }
 
-@test "symbols: modules export only pawl_ symbols" {
+@test "symbols: modules export only their descriptor" {
     for module in "$LIB"/pawl/pawl-*.so; do
         [ -e "$module" ] || skip "this build has no modules"
-        run bash -c "nm -D --defined-only '$module' | awk '{ print \$3 }' | grep -v '^\(__odr_asan\.\)\?pawl_[a-z_]*$'"
+        run bash -c "nm -D --defined-only '$module' | awk '{ print \$3 }' | grep -v '^\(__odr_asan\.\)\?pawlmodule_[a-z_]*$'"
         echo "$module: $output"
         [ -z "$output" ]
     done
