@@ -1,3 +1,4 @@
+import contextlib
 import ctypes
 import gc
 import itertools
@@ -77,9 +78,24 @@ def test_the_decorator_refuses_functions_that_run_after_the_release(client, name
     def generator():
         yield
 
-    for function in (coroutine, generator):
+    for function in (coroutine, generator, contextlib.contextmanager(generator)):
         with pytest.raises(TypeError):
             client.lock(name)(function)
+    with pytest.raises(TypeError):
+        client.lock(name)(lambda: coroutine())()
+
+
+def test_callbacks_that_would_never_run_are_refused(client, name):
+    async def on_lost():
+        pass
+
+    def job(lock, period):
+        yield
+
+    with pytest.raises(TypeError):
+        client.acquire(name, on_lost=on_lost)
+    with pytest.raises(TypeError):
+        client.once(name, 3600, job)
 
 
 @pytest.mark.parametrize("options, slots", [({"shared": True}, {0}), ({"slots": 2}, {1, 2})])

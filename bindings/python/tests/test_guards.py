@@ -1,10 +1,11 @@
+import asyncio
 from contextlib import closing
 
 import psycopg
 import psycopg2
 import pytest
 import sqlalchemy
-from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session, create_async_engine
 from sqlalchemy.orm import Session
 from support import DEADLINE, POSTGRESQL, in_event_loop
 
@@ -40,6 +41,13 @@ async def connect_async(driver, autocommit=False):
     return engine.connect() if driver == "core" else AsyncSession(engine)
 
 
+def execute(db, sql):
+    if hasattr(db, "cursor"):
+        db.cursor().execute(sql)
+    else:
+        db.execute(sqlalchemy.text(sql))
+
+
 @each_driver
 def test_a_transaction_with_a_stale_token_is_refused(driver, name, stale_and_current):
     stale, current = stale_and_current
@@ -52,6 +60,25 @@ def test_a_transaction_with_a_stale_token_is_refused(driver, name, stale_and_cur
         db.rollback()
         with pytest.raises(pawl.WrongLock):
             pawl.postgres.guard(db, name, pawl.Grant("other", current.token))
+
+
+@each_driver
+def test_a_protected_table_receives_the_token(driver, name, stale_and_current):
+    stale, current = stale_and_current
+    table = name.replace(":", "_")
+    with connect(driver) as db:
+        execute(db, f"CREATE TABLE {table} (id int PRIMARY KEY); SELECT pawl.protect('{table}')")
+        pawl.postgres.guard(db, f"{table}:1", current)
+        execute(db, f"INSERT INTO {table} VALUES (1)")
+        db.commit()
+
+        with pytest.raises(pawl.BadToken), pawl.postgres.refusals():
+            execute(db, f"DELETE FROM {table}")
+        db.rollback()
+
+        pawl.postgres.set_token(db, stale)
+        with pytest.raises(pawl.StaleToken), pawl.postgres.refusals():
+            execute(db, f"DELETE FROM {table}")
 
 
 @each_driver
@@ -101,6 +128,7 @@ def test_a_transaction_lock_refuses_invalid_names(bad):
 async def test_asynchronous_connections_lock_and_guard(driver, name):
     async with await connect_async(driver) as db:
         grant = await pawl.postgres.lock_async(db, name)
+        await pawl.postgres.set_token_async(db, grant)
         await pawl.postgres.guard_async(db, name, grant)
         with pytest.raises(pawl.StaleToken):
             await pawl.postgres.guard_async(db, name, pawl.Grant(name, grant.token - 1))
@@ -110,6 +138,14 @@ async def test_asynchronous_connections_lock_and_guard(driver, name):
     async with await connect_async(driver, autocommit=True) as db:
         with pytest.raises(pawl.InvalidArgument, match="autocommit"):
             await pawl.postgres.guard_async(db, name, grant)
+
+
+@in_event_loop
+async def test_a_scoped_session_holds_a_lock(name):
+    async with await connect_async("orm") as db:
+        await pawl.postgres.lock_async(async_scoped_session(lambda: db, asyncio.current_task), name)
+        with connect("psycopg") as other, pytest.raises(pawl.Busy):
+            pawl.postgres.lock(other, name, timeout=0)
 
 
 @pytest.mark.parametrize("url", ["dir", "sqlite", "redis", "postgresql", "etcd"], indirect=True)

@@ -4,13 +4,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
-import inspect
 import weakref
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, ParamSpec, Self, TypeVar, Unpack
 
 from . import _native
-from ._base import BaseClient, BaseLock, OpenBlocks, lock_ids, unreleased
+from ._base import BaseClient, BaseLock, OpenBlocks, check_on_lost, lock_ids, unreleased
 from ._errors import Error, LockLost, from_code
 from ._types import Duration, Entry, LockOptions, Names, OnLost, Request, lock_request, to_ms
 
@@ -83,9 +82,7 @@ class AsyncClient(BaseClient):
         self._dispatcher = Dispatcher(self._handle)
 
     async def _acquire(self, request: Request, on_lost: OnLost) -> AsyncLock:
-        if on_lost and inspect.iscoroutinefunction(on_lost):
-            raise TypeError("on_lost must be a plain function, such as the set method of an Event")
-
+        check_on_lost(on_lost)
         lock_id = next(lock_ids)
         listener = self._dispatcher.add(lock_id, on_lost)
         handle = None

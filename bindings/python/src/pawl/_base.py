@@ -1,6 +1,7 @@
 """What the blocking and asyncio interfaces share: handle lifetimes, fork and local state."""
 from __future__ import annotations
 
+import inspect
 import itertools
 import logging
 import math
@@ -11,7 +12,7 @@ from typing import Any, Generic, TypeVar
 
 from . import _native
 from ._errors import Error, InvalidArgument, LockLost
-from ._types import FOREVER, Duration, Entry, Grant, LockOptions, to_ms, to_positive_ms
+from ._types import FOREVER, Duration, Entry, Grant, LockOptions, OnLost, to_ms, to_positive_ms
 
 T = TypeVar("T")
 
@@ -160,6 +161,11 @@ class OpenBlocks(Generic[T]):
         if not self._by_owner[owner]:
             del self._by_owner[owner]
         return block
+
+
+def check_on_lost(on_lost: OnLost) -> None:
+    if on_lost and inspect.iscoroutinefunction(on_lost):
+        raise TypeError("on_lost must be a plain function, such as the set method of an Event")
 
 
 def _reopen_in_child() -> None:

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import ParamSpec, Self, TypeVar, Unpack
 
 from . import _native
-from ._base import BaseClient, BaseLock, OpenBlocks, lock_ids, logger, unreleased
+from ._base import BaseClient, BaseLock, OpenBlocks, check_on_lost, lock_ids, logger, unreleased
 from ._errors import Error
 from ._types import Duration, Entry, LockOptions, Names, OnLost, Request, lock_request, to_ms
 
@@ -77,6 +77,7 @@ class Client(BaseClient):
         Raises:
             Unsupported: The backend is Redlock or mem:, or has no tokens.
         """
+        _refuse_generator(job)
         period_id, current = self._current_period(period, options)
         with self.lock(name, **options) as lock:
             if _native.once_check(lock._handle, current):
@@ -110,6 +111,7 @@ class Client(BaseClient):
         self._watcher = LossWatcher(self._handle)
 
     def _acquire(self, request: Request, on_lost: OnLost) -> Lock:
+        check_on_lost(on_lost)
         lock_id = next(lock_ids)
         handle, granted = _native.acquire_begin(self._handle, request, lock_id, _budget_ms())
         try:
@@ -195,13 +197,12 @@ class LockContext:
         # The bodies of these functions would run after the release.
         if inspect.iscoroutinefunction(function):
             raise TypeError("cannot decorate a coroutine function; use AsyncClient")
-        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
-            raise TypeError("cannot decorate a generator; acquire the lock inside it")
+        _refuse_generator(function)
 
         @functools.wraps(function)
         def locked(*args: P.args, **kwargs: P.kwargs) -> T:
             with self._acquire():
-                return function(*args, **kwargs)
+                return _refuse_coroutine(function(*args, **kwargs))
 
         return locked
 
@@ -248,6 +249,20 @@ class LossWatcher:
                     return
                 if event == _native.LOST:
                     self._notify(lock_id)
+
+
+def _refuse_generator(function: Callable[..., object]) -> None:
+    for layer in (function, inspect.unwrap(function)):
+        if inspect.isgeneratorfunction(layer) or inspect.isasyncgenfunction(layer):
+            raise TypeError("a generator would run after the release; acquire the lock inside it")
+
+
+def _refuse_coroutine(result: T) -> T:
+    """Detect a coroutine function that another decorator has hidden."""
+    if inspect.iscoroutine(result):
+        result.close()
+        raise TypeError("a coroutine would run after the release; use AsyncClient")
+    return result
 
 
 def _budget_ms() -> int:

@@ -6,29 +6,36 @@ specific to pawl remain the driver's exceptions. Run `pawl init URL` once per da
 """
 import re
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from typing import Any
 
 from . import _errors
 from ._native import check_text
 from ._types import FOREVER, Duration, Fence, Grant, to_ms
 
-__all__ = ["guard", "guard_async", "lock", "lock_async"]
+__all__ = ["guard", "guard_async", "lock", "lock_async", "refusals", "set_token", "set_token_async"]
 
 _Parameters = dict[str, object]
+_ErrorsByState = dict[str | None, type[_errors.Error]]
 
-_GUARD = "SELECT pawl.guard(%(resource)s, %(lock)s, %(token)s, %(seq)s) AS token"
+_SETTINGS = """FROM pg_catalog.set_config('pawl.lock', %(lock)s, true) AS lock_name,
+                    pg_catalog.set_config('pawl.token', %(digits)s, true) AS token"""
+_SET_TOKEN = f"SELECT token {_SETTINGS}"
+_GUARD = f"SELECT pawl.guard(%(resource)s, %(lock)s, %(token)s, %(seq)s) AS token {_SETTINGS}"
 _LOCK = """SELECT pawl.take(%(name)s, pg_catalog.make_interval(secs => %(wait)s), %(key)s,
                             %(shared)s) AS token"""
 _DEFAULT_KEY = "hashtextextended"
 
 _IN_TRANSACTION = (2, 3)  # libpq's PQTRANS_INTRANS and PQTRANS_INERROR
 _NO_SCHEMA = "3F000"
-_ERRORS: dict[str | None, type[_errors.Error]] = {
+_REFUSALS: _ErrorsByState = {
     "PW001": _errors.StaleToken,
     "PW002": _errors.WrongLock,
     "PW003": _errors.BadToken,
     "PW004": _errors.BadToken,
+}
+_ERRORS: _ErrorsByState = {
+    **_REFUSALS,
     "PW005": _errors.Unsafe,
     "PW006": _errors.Unsafe,
     "PW007": _errors.InvalidArgument,
@@ -36,6 +43,7 @@ _ERRORS: dict[str | None, type[_errors.Error]] = {
     "PW009": _errors.Unsafe,
     "PW010": _errors.Timeout,
     "22023": _errors.InvalidArgument,  # invalid_parameter_value
+    _NO_SCHEMA: _errors.Unsafe,
     "42501": _errors.Denied,  # insufficient_privilege
     "55P03": _errors.Timeout,  # lock_not_available
 }
@@ -45,7 +53,7 @@ def guard(db: Any, resource: str, lock: Fence, *, seq: int = 0) -> None:
     """Fence the current transaction. Call this before reading or writing the resource's data.
 
     The lock can come from any backend. A later holder waits until the transaction ends. `seq`
-    numbers the writes of one holder under the rule "seq".
+    numbers the writes of one holder under the rule "seq". Includes `set_token`.
 
     Raises:
         StaleToken: A later holder has used the resource. The transaction is aborted.
@@ -59,6 +67,27 @@ def guard(db: Any, resource: str, lock: Fence, *, seq: int = 0) -> None:
 async def guard_async(db: Any, resource: str, lock: Fence, *, seq: int = 0) -> None:
     """Like `guard`, for asyncio."""
     await _query_async(db, _GUARD, _guard_parameters(resource, lock, seq))
+
+
+def set_token(db: Any, lock: Fence) -> None:
+    """Supply the token for this transaction's following writes to protected tables.
+
+    The role needs no grant. Triggers check each write (see pawl-guard(1) and `refusals`).
+    """
+    _query(db, _SET_TOKEN, _token_parameters(lock))
+
+
+async def set_token_async(db: Any, lock: Fence) -> None:
+    """Like `set_token`, for asyncio."""
+    await _query_async(db, _SET_TOKEN, _token_parameters(lock))
+
+
+def refusals() -> AbstractContextManager[None]:
+    """Return a context manager that converts the driver's exception if a trigger refuses a write.
+
+    The block then raises `StaleToken`, `WrongLock` or `BadToken`. Other exceptions are unchanged.
+    """
+    return _typed_errors(_REFUSALS)
 
 
 def lock(
@@ -96,8 +125,12 @@ async def lock_async(
     return _to_grant(name, token, timeout)
 
 
+def _token_parameters(lock: Fence) -> _Parameters:
+    return {"lock": check_text(lock.name), "token": lock.token, "digits": str(lock.token)}
+
+
 def _guard_parameters(resource: str, lock: Fence, seq: int) -> _Parameters:
-    return {"resource": check_text(resource), "lock": lock.name, "token": lock.token, "seq": seq}
+    return {"resource": check_text(resource), "seq": seq, **_token_parameters(lock)}
 
 
 def _lock_parameters(name: str, timeout: Duration | None, shared: bool, key: str) -> _Parameters:
@@ -139,6 +172,8 @@ def _query_sqlalchemy(connection: Any, sql: str, parameters: _Parameters) -> Any
 
 
 async def _query_async(db: Any, sql: str, parameters: _Parameters) -> Any:
+    if hasattr(db, "session_factory"):  # a scoped session of SQLAlchemy
+        db = db()
     if hasattr(db, "run_sync"):  # SQLAlchemy
         return await db.run_sync(_query, sql, parameters)
     if not (hasattr(db, "__aenter__") and hasattr(db, "autocommit")):
@@ -171,14 +206,14 @@ def _refuse_autocommit(connection: Any) -> None:
 
 
 @contextmanager
-def _typed_errors() -> Iterator[None]:
+def _typed_errors(errors: _ErrorsByState = _ERRORS) -> Iterator[None]:
     try:
         yield
     except Exception as error:
         cause = getattr(error, "orig", error)  # SQLAlchemy wraps the driver's exception
         state = getattr(cause, "sqlstate", None) or getattr(cause, "pgcode", None)
+        if state not in errors:
+            raise
         if state == _NO_SCHEMA:
             raise _errors.Unsafe("the database has no pawl schema; run `pawl init URL`") from error
-        if state in _ERRORS:
-            raise _ERRORS[state](str(cause).partition("\nCONTEXT:")[0]) from error
-        raise
+        raise errors[state](str(cause).partition("\nCONTEXT:")[0]) from error
