@@ -59,8 +59,12 @@ func main() {
 	db := must(pgx.Connect(ctx, os.Args[2]))
 
 	for {
-		lock := must(locks.Lock(ctx, "balance"))
-		switch err := increment(db, lock); {
+		lock, err := locks.Lock(ctx, "balance")
+		if errors.Is(err, pawl.ErrUnreachable) {
+			continue // the machine can be too slow for the TTL
+		}
+
+		switch err := increment(db, must(lock, err)); {
 		case err == nil:
 			fmt.Println("ok", lock.Token())
 		case errors.Is(err, pawl.ErrStaleToken):
