@@ -31,6 +31,13 @@ type writeOptions struct {
 	seq  int64
 }
 
+func collectWriteOptions(options []WriteOption) (collected writeOptions) {
+	for _, apply := range options {
+		apply(&collected)
+	}
+	return collected
+}
+
 // WithRule sets the rule of a new resource. An existing resource must have the same rule.
 func WithRule(rule Rule) WriteOption {
 	return func(o *writeOptions) { o.rule = rule }
@@ -173,11 +180,7 @@ func copyRecord(native *C.pawl_guard_record) Record {
 func newWrite(
 	args *arguments, resource string, lock TokenSource, options []WriteOption,
 ) *C.pawl_guard_write {
-	var collected writeOptions
-	for _, apply := range options {
-		apply(&collected)
-	}
-
+	collected := collectWriteOptions(options)
 	grant := grantOf(lock)
 	return &C.pawl_guard_write{
 		size:     C.sizeof_pawl_guard_write,

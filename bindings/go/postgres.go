@@ -10,6 +10,10 @@ import (
 	"unicode/utf8"
 )
 
+// tokenSettings supplies a lock name and its token to the triggers of protected tables.
+const tokenSettings = " FROM pg_catalog.set_config('pawl.lock', $1, true) AS lock_name," +
+	" pg_catalog.set_config('pawl.token', $2, true) AS token"
+
 // A Tx adds fencing and locks to the application's own PostgreSQL transaction. Create it with
 // [SQL] or [Pgx]. They accept no pool or connection, because a check in autocommit mode protects
 // nothing. Run `pawl init URL` once per database.
@@ -60,21 +64,27 @@ func (tx Tx) WithKeyMode(mode string) Tx {
 // later holder then waits until the transaction ends. If a later holder came first, Guard fails
 // with [ErrStaleToken] and the transaction is aborted. The lock can be on any backend.
 //
-// The role needs access: `pawl guard install URL --grant ROLE`.
-func (tx Tx) Guard(ctx context.Context, resource string, lock TokenSource) error {
+// Guard includes [Tx.SetToken]. The only accepted option is [Seq]. The role needs access:
+// `pawl guard install URL --grant ROLE`.
+func (tx Tx) Guard(
+	ctx context.Context, resource string, lock TokenSource, options ...WriteOption,
+) error {
+	write := collectWriteOptions(options)
+	if write.rule != RuleDefault {
+		return newError(ErrUnsupported, "a transaction's guard accepts only the option Seq")
+	}
+
 	grant := grantOf(lock)
-	return tx.query(ctx, new(int64), "SELECT pawl.guard($1, $2, $3)",
-		resource, grant.Name, grant.Token)
+	return tx.query(ctx, new(int64), "SELECT pawl.guard($3, $1, $2::bigint, $4)"+tokenSettings,
+		grant.Name, strconv.FormatInt(grant.Token, 10), resource, write.seq)
 }
 
-// SetToken supplies the token for writes to protected tables (see pawl-guard(1)). Their triggers
-// check it, so pass the error of each write to [SQLError].
+// SetToken supplies the token for the following writes to protected tables (see pawl-guard(1)).
+// Their triggers check it, so pass the error of each write to [SQLError].
 func (tx Tx) SetToken(ctx context.Context, lock TokenSource) error {
-	const query = "SELECT pg_catalog.set_config('pawl.lock', $1, true)" +
-		" FROM pg_catalog.set_config('pawl.token', $2, true)"
-
 	grant := grantOf(lock)
-	return tx.query(ctx, new(string), query, grant.Name, strconv.FormatInt(grant.Token, 10))
+	return tx.query(ctx, new(int64), "SELECT 1"+tokenSettings,
+		grant.Name, strconv.FormatInt(grant.Token, 10))
 }
 
 // Lock acquires a lock until the transaction ends. It conflicts with a [Client] of the same

@@ -43,6 +43,20 @@ func TestStaleTransactionCannotCommit(t *testing.T) {
 	})
 }
 
+func TestTransactionNumbersItsWrites(t *testing.T) {
+	withEachDriver(t, func(t *testing.T, db *sql.DB) {
+		_, current := twoHolders(t)
+		store := must(pawl.OpenGuard(serviceURL(t, "postgresql")))
+		defer store.Close()
+		expect(t, store.Seal(ctx, t.Name(), current, pawl.WithRule(pawl.RuleSeq)), nil)
+
+		tx := pawl.SQL(begin(t, db))
+		expect(t, tx.Guard(ctx, t.Name(), current, pawl.WithRule(pawl.RuleGT)), pawl.ErrUnsupported)
+		expect(t, tx.Guard(ctx, t.Name(), current, pawl.Seq(2)), nil)
+		expect(t, tx.Guard(ctx, t.Name(), current, pawl.Seq(1)), pawl.ErrStaleToken)
+	})
+}
+
 func TestProtectedTableChecksTheToken(t *testing.T) {
 	withEachDriver(t, func(t *testing.T, db *sql.DB) {
 		must(db.Exec("CREATE TABLE IF NOT EXISTS items (id text PRIMARY KEY)"))
@@ -51,7 +65,7 @@ func TestProtectedTableChecksTheToken(t *testing.T) {
 		stale, current := twoHolders(t)
 
 		tx := begin(t, db)
-		expect(t, pawl.SQL(tx).SetToken(ctx, current), nil)
+		expect(t, pawl.SQL(tx).Guard(ctx, t.Name(), current), nil)
 		must(tx.Exec("INSERT INTO items VALUES ($1)", t.Name()))
 		expect(t, tx.Commit(), nil)
 

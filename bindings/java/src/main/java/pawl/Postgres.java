@@ -14,12 +14,14 @@ import java.time.Duration;
  */
 public final class Postgres {
     private static final String DEFAULT_KEY = "hashtextextended";
+    private static final String SET_TOKEN = "SELECT pg_catalog.set_config('pawl.lock', ?, true),"
+            + " pg_catalog.set_config('pawl.token', ?, true)";
 
     private Postgres() {}
 
     /**
      * Fences the current transaction. Call it before reading or writing the resource. A later
-     * holder waits until the transaction ends.
+     * holder waits until the transaction ends. Includes {@link #setToken}.
      *
      * @throws StaleTokenException if a later holder has used the resource
      */
@@ -30,8 +32,9 @@ public final class Postgres {
     /** Fences a resource with the rule "seq". The sequence starts at 1 and must increase. */
     public static void guard(Connection db, String resource, Fence fence, long sequence)
             throws SQLException {
-        select(db, "SELECT pawl.guard(?, ?, ?, ?)",
-                checked(resource), checked(fence.name()), fence.token(), sequence);
+        select(db, SET_TOKEN + ", pawl.guard(?, ?, ?, ?)",
+                checked(fence.name()), Long.toString(fence.token()),
+                checked(resource), fence.name(), fence.token(), sequence);
     }
 
     /** Calls {@link #guard}, executes a statement and returns the number of changed rows. */
@@ -48,11 +51,9 @@ public final class Postgres {
         }
     }
 
-    /** Supplies the token for this transaction's writes to tables that a trigger protects. */
+    /** Supplies the token for this transaction's following writes to protected tables. */
     public static void setToken(Connection db, Fence fence) throws SQLException {
-        select(db, "SELECT pg_catalog.set_config('pawl.lock', ?, true),"
-                + " pg_catalog.set_config('pawl.token', ?, true)",
-                checked(fence.name()), Long.toString(fence.token()));
+        select(db, SET_TOKEN, checked(fence.name()), Long.toString(fence.token()));
     }
 
     /** Throws the matching {@link PawlException} if pawl refused a statement of yours. */
@@ -128,8 +129,25 @@ public final class Postgres {
             return row.getString(1);
         } catch (SQLException error) {
             throwIfRefused(error);
+            throwIfMisconfigured(error);
             throw error;
         }
+    }
+
+    /** These standard states have a specific meaning only in a call of a pawl function. */
+    private static void throwIfMisconfigured(SQLException error) {
+        RuntimeException typed = switch (String.valueOf(error.getSQLState())) {
+            case "22023" -> new IllegalArgumentException(error.getMessage());
+            case "3F000" -> new UnsafeException(
+                    "the database has no pawl schema; run `pawl init URL`");
+            case "42501" -> new DeniedException(
+                    error.getMessage() + "; guards need `pawl guard install URL --grant ROLE`");
+            default -> null;
+        };
+        if (typed == null) return;
+
+        typed.initCause(error);
+        throw typed;
     }
 
     private static void bind(PreparedStatement statement, Object[] parameters) throws SQLException {

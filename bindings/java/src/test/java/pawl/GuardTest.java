@@ -69,14 +69,26 @@ class GuardTest {
     void suppliesTheTokenToProtectedTables() throws Exception {
         execute("CREATE TABLE stock (id int PRIMARY KEY); SELECT pawl.protect('stock')");
         try (var db = transaction(); var statement = db.createStatement()) {
-            Postgres.setToken(db, later);
-            statement.execute("INSERT INTO stock VALUES (1)");
+            Postgres.update(db, "stock:1", later, "INSERT INTO stock VALUES (1)");
             db.commit();
 
             Postgres.setToken(db, earlier);
             var error =
                     assertThrows(SQLException.class, () -> statement.execute("DELETE FROM stock"));
             assertThrows(StaleTokenException.class, () -> Postgres.throwIfRefused(error));
+        }
+    }
+
+    @Test
+    void missingGrantAndSchemaAreTyped() throws Exception {
+        try (var db = transaction(); var statement = db.createStatement()) {
+            statement.execute("CREATE ROLE stranger; SET LOCAL ROLE stranger");
+            assertThrows(DeniedException.class, () -> Postgres.guard(db, name, later));
+            db.rollback();
+
+            statement.execute("ALTER SCHEMA pawl RENAME TO hidden");
+            assertThrows(UnsafeException.class, () -> Postgres.lock(db, name));
+            db.rollback();
         }
     }
 
