@@ -12,6 +12,9 @@ import java.util.concurrent.locks.Lock;
  *
  * <p>After a loss, a nested acquisition and the last {@link #unlock} throw {@link
  * LockLostException}. The thread can acquire the lock again after that last call.
+ *
+ * <p>A timed {@code tryLock} throws {@link UnreachableException} if no reply arrives in time, so
+ * allow enough time to connect.
  */
 public final class FencedLock implements Lock {
     record Owner(String name, Thread thread) {}
