@@ -33,6 +33,7 @@ nav:
       - docs/comparison.md
       - docs/failures.md
   - Use:
+      - docs/installing.md
       - docs/recipes.md
       - docs/migrating.md
       - ops/README.md
