@@ -106,7 +106,7 @@ assert_hold_exits() { # CODE
 
 @test "the error reports how many servers were tried" {
     run --separate-stderr -120 pawl who -u redis://127.0.0.1:1,127.0.0.1:2 n
-    [ "$stderr" = "pawl: n: none of the 2 servers can be used; the last one: cannot connect to 127.0.0.1:2: Connection refused" ]
+    [ "$stderr" = "pawl: n: none of the 2 servers can be used; the last one: cannot connect to 127.0.0.1:2: Connection refused; also tried 127.0.0.1:1" ]
     run --separate-stderr -120 pawl who -u redis+sentinel://127.0.0.1:1,127.0.0.1:2,127.0.0.1:3/main n
     assert_stderr_contains "none of the 3 sentinels can be used; the last one: "
     run --separate-stderr -120 pawl who -u redis://127.0.0.1:1 n
