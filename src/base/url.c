@@ -207,6 +207,18 @@ static int refuse_misplaced_secret(const struct url *url, pawl_error *error) {
                      url->redacted, url->scheme);
 }
 
+static int refuse_repeated_key(const struct url *url, const char *key, pawl_error *error) {
+    /* SQLAlchemy lists several servers in this way. */
+    if (strcmp(key, "host") == 0)
+        return error_set(error, PAWL_EINVALID, NULL,
+                         "url %s: parameter 'host' is given twice; write several servers as "
+                         "%s://HOST1:PORT,HOST2:PORT",
+                         url->redacted, url->scheme);
+
+    return error_set(error, PAWL_EINVALID, NULL, "url %s: parameter '%s' is given twice",
+                     url->redacted, shown_key(url, key));
+}
+
 static int parse_components(struct url *url, const char *text, pawl_error *error) {
     const char *end = text + strlen(text);
     const char *colon = text;
@@ -248,9 +260,7 @@ static int parse_components(struct url *url, const char *text, pawl_error *error
     for (size_t i = 0; i < url->n_params; i++)
         for (size_t j = 0; j < i; j++)
             if (strcmp(url->params[i].key, url->params[j].key) == 0)
-                return error_set(error, PAWL_EINVALID, NULL,
-                                 "url %s: parameter '%s' is given twice", url->redacted,
-                                 shown_key(url, url->params[i].key));
+                return refuse_repeated_key(url, url->params[i].key, error);
     return has_misplaced_secret(url) ? refuse_misplaced_secret(url, error) : PAWL_OK;
 }
 

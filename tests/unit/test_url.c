@@ -141,6 +141,7 @@ static void test_malformed_urls_are_rejected(void **data) {
     assert_rejected("mem:?=x", "key=value");
     assert_rejected("mem:?a=1&&b=2", "key=value");
     assert_rejected("mem:?a=%", "key=value");
+    assert_rejected("postgresql:///db?host=a:1&host=b:2", "postgresql://HOST1:PORT,HOST2:PORT");
     assert_rejected("mem:?a=1&a=2", "'a' is given twice");
     assert_rejected("mem:?a=1&%61=2", "'a' is given twice");
 }
