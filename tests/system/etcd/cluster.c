@@ -139,12 +139,10 @@ static bool client_agrees_with_server(void *data) {
     return (count_lock_keys("/locks/n/") == 1) == (pawl_check(watched) == PAWL_OK);
 }
 
-/* Before etcd 3.4.31 and 3.5.13, a former leader that resumes may revoke valid leases (etcd issue
- * 15247). If that happens, the holder must notice it. */
+/* A former leader that resumes may revoke valid leases (etcd issue 15247), even in etcd 3.5.30.
+ * If that happens, the holder must notice it. */
 static void test_holder_notices_if_resumed_leader_revokes_lease(void **state) {
     (void)state;
-    int version = etcd_version();
-    bool is_fixed = version >= 30513 || (version >= 30431 && version < 30500);
     int i = wait_for_leader();
 
     list_member_first((i + 1) % 3);
@@ -157,8 +155,7 @@ static void test_holder_notices_if_resumed_leader_revokes_lease(void **state) {
     server_kill(&members[i], SIGCONT);
     assert_true(held);
 
-    held = stays_held(watched, 2000);
-    if (is_fixed) assert_true(held);
+    (void)stays_held(watched, 2000); /* Give the former leader time to revoke the lease. */
     assert_true(poll_until(client_agrees_with_server, NULL, 60000));
 
     int64_t token = pawl_token(watched);
