@@ -24,7 +24,8 @@
 enum {
     PERIOD_CHECK_TIMEOUT_MS = 5000,
     PERIOD_COMMIT_TIMEOUT_MS = 15000, /* longer, because a failure makes the job run again */
-    RELEASE_TIMEOUT_MS = 2000,
+    MIN_RELEASE_TIMEOUT_MS = 2000,
+    MAX_RELEASE_TIMEOUT_MS = 10000,
     LOST_RELEASE_TIMEOUT_MS = 200, /* shorter, because releasing a lost lock rarely succeeds */
     CLEAR_TIMEOUT_MS = 300,        /* time for the frontend to erase the status line */
     STOPPED_POLL_MS = 100,         /* interval between checks of a stopped frontend */
@@ -118,6 +119,12 @@ static bool frontend_is_stopped(const struct supervisor *self, int wait_ms) {
            process_state(self->run->frontend, NULL, NULL, NULL, NULL) == 'T';
 }
 
+/* A longer ttl tolerates slower renewals, so it also tolerates a slower release. */
+static int64_t release_timeout_ms(const struct supervisor *self) {
+    int64_t renewal_interval_ms = self->run->options.common.ttl_ms / 3;
+    return max_i64(MIN_RELEASE_TIMEOUT_MS, min_i64(renewal_interval_ms, MAX_RELEASE_TIMEOUT_MS));
+}
+
 /* Acquires the lock. If the user stopped pawl during the wait, the lock would be held with nothing
  * running. It is therefore released, and requested again when pawl continues. */
 static int acquire_lock(struct supervisor *self, pawl_acquire_options *acquire_options,
@@ -127,7 +134,7 @@ static int acquire_lock(struct supervisor *self, pawl_acquire_options *acquire_o
         int code = pawl_acquire(self->client, self->run->options.name, acquire_options, &self->lock,
                                 error);
         if (code || !frontend_is_stopped(self, 0)) return code;
-        pawl_release(self->lock, RELEASE_TIMEOUT_MS, NULL);
+        pawl_release(self->lock, release_timeout_ms(self), NULL);
         self->lock = NULL;
 
         while (frontend_is_stopped(self, STOPPED_POLL_MS))
@@ -615,9 +622,9 @@ static void release_lock(struct supervisor *self) {
     if (self->lock || self->run->guard_only)
         result->held_ms = (clock_now_ns() - self->granted_ns) / NS_PER_MS;
     if (self->lock) {
-        code = pawl_release(
-            self->lock,
-            result->outcome == OUTCOME_LOST ? LOST_RELEASE_TIMEOUT_MS : RELEASE_TIMEOUT_MS, &error);
+        int64_t timeout_ms =
+            result->outcome == OUTCOME_LOST ? LOST_RELEASE_TIMEOUT_MS : release_timeout_ms(self);
+        code = pawl_release(self->lock, timeout_ms, &error);
         if (code && result->outcome == OUTCOME_RAN) {
             result->code = code;
             result->lost_reason = events_lost_reason(PAWL_LOST_REVOKED);

@@ -147,6 +147,11 @@ renewal_is_retried() { grep -q 'renewals are failing' stderr; }
     jq -e '.outcome == "lost" and .status == 0 and .exit == 122' r
 }
 
+@test "the release timeout grows with the ttl" {
+    run -0 pawl run -t 60s --receipt r n redis-cli -p "$PAWL_TEST_REDIS_PORT" CLIENT PAUSE 2700
+    jq -e '.outcome == "ran"' r
+}
+
 @test "a loss that is discovered at release exits with 122" {
     start -t 20s n sh -c 'touch up; until [ -e go ]; do sleep 0.02; done'
     redis SET pawl:n other-owner
