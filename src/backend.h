@@ -210,6 +210,9 @@ struct wait_set {
     /* Makes the worker poll the descriptors although no call is in flight. This costs a lone caller
      * a thread switch, so prefer wake_at_ns in the common case. */
     bool background;
+    /* Completed calls have left requests that closing the connection could discard. A shutdown
+     * waits for them briefly. */
+    bool backlog;
 };
 #define WAIT_SET_INIT                                                                              \
     { .wake_at_ns = INT64_MAX }

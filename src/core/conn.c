@@ -229,6 +229,7 @@ void conn_exchange(struct conn *conn, int64_t now_ns) {
     if (status == CONN_OK && can_send) status = send_calls(conn, &batch, &error);
     if (status != CONN_BROKEN && conn->handle) refresh_wait_set(conn);
     end_io(conn);
+    conn->has_backlog = conn->wait_set.backlog;
 
     /* A pause of this process before the write is not the server's delay. */
     if (sends_oldest && conn->wait_set.n_fds > 0) conn->progress_ns = clock_now_ns();

@@ -57,6 +57,7 @@ struct conn {
 
     /* Only the driver uses these fields. */
     struct wait_set wait_set;
+    bool has_backlog; /* a copy of wait_set.backlog that the mutex protects */
     struct call_list completed;
     uint64_t n_exchanges;
     uint64_t worker_pass;

@@ -9,6 +9,7 @@
 #define RELEASE_LIMIT_MS 4000
 #define SILENCE_LIMIT_MS 1000
 #define REVOKE_LIMIT_MS 400
+#define BACKLOG_POLL_MS 5
 
 /* Revoking a shared lease frees all its locks at once. The first locks are still released one by
  * one, because those requests are retried until they find a working connection. */
@@ -65,11 +66,25 @@ static bool keep_waiting(pawl_client *client, size_t remaining, int64_t limit_ms
     return true;
 }
 
+/* A quorum can confirm the releases long before the slowest server has read them. */
+static bool keep_waiting_for_backlog(pawl_client *client) {
+    size_t remaining = 0;
+    list_for_each (conn, &client->pool.routes.conns, link)
+        remaining += conn->has_backlog;
+    if (!keep_waiting(client, remaining, RELEASE_LIMIT_MS)) return false;
+
+    scheduler_set_timer(&client->scheduler, &client->shutdown.task,
+                        clock_after_ms(clock_now_ns(), BACKLOG_POLL_MS));
+    return true;
+}
+
 void shutdown_run(struct task *task) {
     pawl_client *client = container_of(task, pawl_client, shutdown.task);
 
     if (client->state == CLIENT_RELEASING) {
         if (keep_waiting(client, client->n_active, RELEASE_LIMIT_MS)) return;
+        if (keep_waiting_for_backlog(client)) return;
+
         list_for_each (lock, &client->locks, link)
             release_abort(lock);
         list_for_each_safe (shared, &client->leases.shared, link)

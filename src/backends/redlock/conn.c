@@ -63,6 +63,7 @@ void redlock_wait_set(struct backend_conn *conn, struct wait_set *set) {
         const struct redlock_node *node = &conn->nodes[i];
         set->fds[set->n_fds++] = resp_link_pollfd(&node->link);
         if (node->link.n_pending == 0) continue;
+        if (node->backlogged && node_is_ready(node)) set->backlog = true;
 
         int64_t wake_at_ns = clock_after_ms(node->waiting_since_ns, BACKGROUND_AFTER_MS);
         if (now >= wake_at_ns || !node->ready) {

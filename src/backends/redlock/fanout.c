@@ -12,6 +12,9 @@
 /* An instance with this much unanswered data receives only releases, up to twice the amount. */
 #define PENDING_BYTES_MAX ((size_t)4 << 20)
 
+/* Redis reads 16 KiB at a time, and discards the rest when it finds the connection closed. */
+#define BACKLOG_BYTES 8192
+
 /* A copy of a request. It outlives its fanout until every instance has replied or failed. */
 struct fanout_command {
     struct backend_conn *conn;
@@ -128,6 +131,7 @@ static bool send_command(struct fanout_command *command, int i) {
     if (link->n_pending == 0) node->waiting_since_ns = clock_now_ns();
     if (!append_command(link, command)) return false;
     node->pending_bytes += command->size;
+    if (node->pending_bytes > BACKLOG_BYTES) node->backlogged = true;
     command->refcount++;
     return true;
 }
@@ -322,6 +326,7 @@ static void on_outcome(struct resp_outcome *outcome, void *data) {
     struct redlock_node *node = &command->conn->nodes[i];
 
     node->pending_bytes -= command->size;
+    if (node->pending_bytes == 0) node->backlogged = false;
     if (outcome->reply) node_record_progress(node, command->submitted_ns);
 
     if (!outcome->reply) {

@@ -21,6 +21,7 @@ struct redlock_node {
     int64_t keep_until_ns;    /* postpones the replacement of a stalled link */
     int stalls;               /* links that were replaced since the last reply */
     size_t pending_bytes;
+    bool backlogged; /* pending_bytes has exceeded BACKLOG_BYTES since it was last 0 */
 
     /* The state that the instance last reported. */
     char epoch[EPOCH_LEN + 1]; /* empty if unknown */

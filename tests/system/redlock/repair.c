@@ -143,6 +143,27 @@ static void test_lock_survives_death_of_all_connections(void **state) {
     pawl_close(client);
 }
 
+static void test_close_delivers_releases_to_lagging_instance(void **state) {
+    (void)state;
+    initialize();
+    pawl_client *client = open_client(cluster_url, NO_RENEWAL_TTL_MS);
+    char key[256];
+    for (int i = 0; i < 500; i++) {
+        sprintf(key, "pawl:%0150d", i);
+        must_acquire(client, key + strlen("pawl:"));
+    }
+    await_key_everywhere(key);
+
+    proxy_delay(proxies[2], PROXY_TO_SERVER, 300);
+    int64_t start_ns = clock_now_ns();
+    pawl_close(client);
+
+    /* On a busy machine, the client may give up, but not within a second. */
+    bool gave_up = ms_since(start_ns) >= 1000;
+    int64_t left = server_redis_int(servers[2].port, "EVAL return#redis.call('KEYS','pawl:0*') 0");
+    assert_true(left == 0 || gave_up);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         CLUSTER_TEST(test_lock_reaches_instance_that_connects_late),
@@ -150,6 +171,7 @@ int main(void) {
         CLUSTER_TEST(test_lock_survives_rolling_restart),
         CLUSTER_TEST(test_dead_connection_to_one_instance_is_replaced),
         CLUSTER_TEST(test_lock_survives_death_of_all_connections),
+        CLUSTER_TEST(test_close_delivers_releases_to_lagging_instance),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
