@@ -24,7 +24,10 @@ PAWL_EXPORT int pawl_lost_fd(pawl_lock *lock) {
 
 static void consume_query(struct query *query, int type, pawl_event *ret) {
     pawl_error error = PAWL_ERROR_INIT;
-    if (query->lock) report_event(query->lock, type, ret);
+    if (query->lock) {
+        lock_check_loss(query->lock);
+        report_event(query->lock, type, ret);
+    }
 
     ret->user = query->user;
     ret->code = query_result(query, &error);

@@ -214,10 +214,20 @@ static int update_with_retries(struct once *once, int64_t deadline_ns, pawl_erro
     }
 }
 
+/* A newer token in the record counts as a loss, unless the service confirms the lock. */
+static bool verify_or_mark_lost(pawl_lock *lock, int64_t wait_ms) {
+    if (pawl_verify(lock, wait_ms, NULL) == PAWL_OK) return true;
+
+    scheduler_lock(&lock->client->scheduler);
+    lock_mark_lost(lock, PAWL_LOST_REVOKED, "a later holder has sealed the record of the period");
+    client_leave(lock->client);
+    return false;
+}
+
 /* Translates the guard's results into those of a lock. */
 static int translate_code(pawl_lock *lock, int code, int64_t wait_ms) {
     if (code == PAWL_ETIMEOUT || code == PAWL_GNORECORD) return PAWL_EUNREACHABLE;
-    if (code == PAWL_GSTALE && pawl_verify(lock, wait_ms, NULL) != PAWL_OK) return PAWL_ELOST;
+    if (code == PAWL_GSTALE && !verify_or_mark_lost(lock, wait_ms)) return PAWL_ELOST;
     return code >= PAWL_GSTALE ? PAWL_EUNSAFE : code;
 }
 

@@ -111,6 +111,7 @@ static bool replaces_lease(const struct query *query) {
 static bool submit(struct query *query) {
     if (query->lock) {
         pawl_lock *part = group_part(query->lock, query->n_parts_done);
+        lock_check_loss(part); /* its session may have ended with the previous reply */
         if (part->state != LOCK_HELD) return false;
 
         if (replaces_lease(query)) {

@@ -2,17 +2,22 @@
  * The tests control the clock. */
 #include "api/client.h"
 #include "os/clock.h"
+#include <ftw.h>
 #include <poll.h>
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
 
 #include <cmocka.h>
 
 #define TTL_MS 3600000
+#define WAIT_MS 60000
 
+extern const struct backend_ops file_backend;
 extern const struct backend_ops mem_backend;
 
-static struct backend_ops backend; /* mem_backend, with operations that a test replaces */
+static struct backend_ops backend; /* a copy, with operations that a test replaces */
 static struct conn_ops conn_ops;
 static struct lock_ops lock_ops;
 static pawl_client *client;
@@ -26,17 +31,21 @@ int64_t __wrap_clock_now_ns(void) {
     return clock_after_ms(__real_clock_now_ns(), offset_ms);
 }
 
-static int open_client(void **state) {
-    (void)state;
+static int open_copy(const struct backend_ops *original, const char *url) {
     pawl_options options = PAWL_OPTIONS_INIT;
     options.ttl_ms = TTL_MS;
 
-    backend = mem_backend;
+    backend = *original;
     conn_ops = *backend.conn;
     lock_ops = *backend.lock;
     backend.conn = &conn_ops;
     backend.lock = &lock_ops;
-    return client_open(&backend, "mem:loss", &options, &client, NULL);
+    return client_open(&backend, url, &options, &client, NULL);
+}
+
+static int open_client(void **state) {
+    (void)state;
+    return open_copy(&mem_backend, "mem:loss");
 }
 
 static int close_client(void **state) {
@@ -101,6 +110,89 @@ static void test_paused_renewal_does_not_revive_a_lost_lock(void **state) {
     renew_with_pause(false);
 }
 
+/* One call of pawl_next_event expires only some of the overdue locks. */
+static void test_unread_verification_reports_a_later_expiry(void **state) {
+    (void)state;
+    for (int i = 0; i < 200; i++) {
+        char name[32];
+        snprintf(name, sizeof name, "job-%d", i);
+        assert_int_equal(pawl_acquire(client, name, NULL, &lock, NULL), PAWL_OK);
+    }
+
+    struct pollfd events = {.fd = pawl_event_fd(client), .events = POLLIN};
+    assert_int_equal(pawl_verify_async(lock, WAIT_MS, NULL), PAWL_OK);
+    assert_int_equal(poll(&events, 1, WAIT_MS), 1);
+    assert_int_equal(pawl_verify(lock, WAIT_MS, NULL), PAWL_OK);
+    offset_ms += TTL_MS;
+    assert_int_equal(pawl_check(lock), PAWL_ELOST);
+
+    pawl_event event = PAWL_EVENT_INIT;
+    while (event.type != PAWL_EVENT_VERIFIED)
+        assert_int_equal(pawl_next_event(client, &event), 1);
+    assert_int_equal(event.code, PAWL_ELOST);
+}
+
+static atomic_bool session_ended;
+
+static void reply_and_end_session(struct backend_conn *conn, struct call *call) {
+    (void)conn;
+    session_ended = true;
+    call_complete(call, OP_OK);
+}
+
+static enum conn_status flush_session(struct backend_conn *conn, pawl_error *error) {
+    (void)conn;
+    (void)error;
+    return session_ended ? CONN_BROKEN : CONN_OK;
+}
+
+static void test_verify_reports_a_session_that_ends_between_two_names(void **state) {
+    (void)state;
+    static const struct session_ops session_ops = {.ping = reply_and_end_session};
+    const char *const names[] = {"first", "second"};
+    backend.session = &session_ops;
+    conn_ops.flush = flush_session;
+    lock_ops.verify = reply_and_end_session;
+
+    assert_int_equal(pawl_acquire_all(client, names, 2, NULL, &lock, NULL), PAWL_OK);
+    assert_int_equal(pawl_verify(lock, WAIT_MS, NULL), PAWL_ELOST);
+    assert_int_equal(pawl_check(lock), PAWL_ELOST);
+}
+
+static int remove_entry(const char *path, const struct stat *status, int type, struct FTW *walk) {
+    (void)status;
+    (void)type;
+    (void)walk;
+    return remove(path);
+}
+
+static void test_fenced_commit_is_a_loss_when_the_server_is_unreachable(void **state) {
+    (void)state;
+    char url[512];
+    snprintf(url, sizeof url, "file:%s/pawl-XXXXXX", getenv("TMPDIR") ? getenv("TMPDIR") : "/tmp");
+    const char *directory = mkdtemp(url + sizeof "file:" - 1);
+    assert_non_null(directory);
+    assert_int_equal(open_copy(&file_backend, url), PAWL_OK);
+    lock_ops.verify = verify_times_out;
+    acquire();
+
+    /* Seal the record as the next holder would. */
+    pawl_period period = PAWL_PERIOD_INIT;
+    int done;
+    assert_int_equal(pawl_once_period(client, TTL_MS, &period, NULL), PAWL_OK);
+    lock->grant.token++;
+    assert_int_equal(pawl_once_check(lock, &period, WAIT_MS, &done, NULL), PAWL_OK);
+    lock->grant.token--;
+
+    struct pollfd lost = {.fd = pawl_lost_fd(lock), .events = POLLIN};
+    assert_int_equal(pawl_once_commit(lock, &period, WAIT_MS, NULL), PAWL_ELOST);
+    assert_int_equal(pawl_check(lock), PAWL_ELOST);
+    assert_int_equal(poll(&lost, 1, 0), 1);
+
+    pawl_close(client);
+    assert_int_equal(nftw(directory, remove_entry, 8, FTW_DEPTH | FTW_PHYS), 0);
+}
+
 static enum op_result connect_is_denied(struct backend *handle, struct deadline deadline,
                                         struct backend_conn **conn, pawl_error *error) {
     (void)handle;
@@ -131,6 +223,9 @@ int main(void) {
         TEST(test_verify_reports_expiry_when_the_server_is_unreachable),
         TEST(test_release_reports_expiry_before_the_worker_notices),
         TEST(test_paused_renewal_does_not_revive_a_lost_lock),
+        TEST(test_unread_verification_reports_a_later_expiry),
+        cmocka_unit_test(test_fenced_commit_is_a_loss_when_the_server_is_unreachable),
+        TEST(test_verify_reports_a_session_that_ends_between_two_names),
         TEST(test_result_does_not_depend_on_the_error_argument),
     };
     return cmocka_run_group_tests_name("loss", tests, NULL, NULL);
