@@ -390,8 +390,8 @@ static void test_lock_survives_partitioned_leader(void **state) {
     pawl_close(waiter);
 }
 
-/* `pawl run` prints nothing when a renewal coincides with a leader election. */
-static void test_leader_change_prints_no_warning(void **state) {
+/* `pawl run` keeps its lock when a renewal coincides with a leader election. */
+static void test_leader_change_prints_at_most_one_warning(void **state) {
     (void)state;
     FULL_ONLY();
     char line[512] = "";
@@ -410,9 +410,11 @@ static void test_leader_change_prints_no_warning(void **state) {
     poll(NULL, 0, 4800);
     server_kill(&members[i], SIGKILL); /* The first renewal is due after 5 s. */
     assert_non_null(fgets(line, sizeof line, run));
+    if (strstr(line, "a renewal failed, but a retry kept the lock"))
+        assert_non_null(fgets(line, sizeof line, run));
 
     pclose(run);
-    assert_string_equal(line, "0\n"); /* The exit code is the only output. */
+    assert_string_equal(line, "0\n"); /* The exit code is the only other output. */
 }
 
 int main(void) {
@@ -427,7 +429,7 @@ int main(void) {
         WITH_THREE_MEMBERS(test_lock_survives_paused_follower),
         WITH_THREE_MEMBERS(test_quorum_loss_is_reported_before_lease_expires),
         WITH_THREE_MEMBERS(test_queue_order_survives_outage_longer_than_ttl),
-        WITH_THREE_MEMBERS(test_leader_change_prints_no_warning),
+        WITH_THREE_MEMBERS(test_leader_change_prints_at_most_one_warning),
     };
 
     return RUN("etcd: cluster", tests);

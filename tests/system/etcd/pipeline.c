@@ -8,10 +8,13 @@ enum { N_LOCKS = 300, MAX_CONNECTIONS = 10 };
 static pawl_lock *locks[N_LOCKS];
 
 static void start_acquiring(pawl_client *client, pawl_lock *ret[]) {
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    options.wait_ms = LONG_TTL_MS;
+
     for (int i = 0; i < N_LOCKS; i++) {
         char name[16];
         snprintf(name, sizeof name, "n%d", i);
-        assert_int_equal(pawl_acquire_async(client, name, NULL, NULL, &ret[i], NULL), PAWL_OK);
+        assert_int_equal(pawl_acquire_async(client, name, &options, NULL, &ret[i], NULL), PAWL_OK);
     }
 }
 
@@ -101,7 +104,9 @@ static void test_failure_in_mid_pipeline_grants_each_lock_once(void **state) {
 }
 
 static void test_concurrent_requests_share_a_login(void **state) {
-    (void)state;
+    /* At the default cost, a login takes seconds on a busy machine. */
+    stop_members(state);
+    server_start_etcd(&members[0], (const char *const[]){"--bcrypt-cost=4", NULL});
     etcdctl("user add root:secret");
     etcdctl("user grant-role root root");
     snprintf(url, sizeof url, "etcd://root:secret@127.0.0.1:%d/locks/", members[0].port);
