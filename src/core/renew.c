@@ -76,10 +76,17 @@ static void watch_for_deletion(pawl_lock *lock) {
         notifier_subscribe(&lock->client->notifier, &lock->subscriber, SUBSCRIBER_HOLDING);
 }
 
+/* etcd refuses to renew a lease while it needs more than a second to apply its pending writes. A
+ * separate connection does not help, so the client must reduce its own writes. */
+static void throttle_writes(pawl_client *client, const struct lease *lease, int64_t until_ns) {
+    if (lease_is_shared(lease)) client->pool.routes.throttled_until_ns = until_ns;
+}
+
 static void extend(pawl_client *client, struct lease *lease, int64_t sent_ns,
                    int64_t remaining_ms) {
     int64_t lag = lag_ns(lease, clock_now_ns());
     bool was_degraded = lease_confirm(&client->leases, lease, sent_ns, remaining_ms);
+    if (was_degraded) throttle_writes(client, lease, 0);
 
     list_for_each (member, &lease->members, link) {
         pawl_lock *lock = lock_of(member);
@@ -98,6 +105,7 @@ static void degrade(pawl_client *client, struct lease *lease, const char *cause)
     int64_t now = clock_now_ns();
     bool first_failure = validity_mark_degraded(&lease->validity, now);
     lease_schedule(&client->leases, lease, lease->validity.next_ns);
+    throttle_writes(client, lease, lease->validity.valid_until_ns);
     if (!first_failure) return;
 
     list_for_each (member, &lease->members, link)

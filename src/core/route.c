@@ -7,6 +7,7 @@
 #define WINDOW 2048
 #define ACQUIRE_WINDOW 128
 #define SINGLE_PIPELINE_ACQUIRE_WINDOW 512
+#define THROTTLED_WINDOW 16 /* for the whole lane */
 #define MAX_PARALLEL_CONNECTS 8
 
 static const int lane_limits[N_LANES] = {
@@ -25,6 +26,7 @@ struct survey {
     int n_in_lane;
     int n_silent;
     int n_connecting;
+    int n_flights; /* excludes silent connections */
 };
 
 enum lane route_lane(enum request_class class) {
@@ -92,6 +94,7 @@ static struct survey survey_conns(const struct routes *routes, enum request_clas
             survey.n_in_lane++;
             survey.n_silent += silent;
             survey.n_connecting += conn->state == CONN_STATE_CONNECTING && !silent;
+            if (!silent) survey.n_flights += conn->n_flights;
         }
         if (!can_serve(routes, conn, class) || !has_window(conn, class)) continue;
 
@@ -136,6 +139,9 @@ struct route route_request(const struct routes *routes, const struct service *se
     enum lane lane = route_lane(request->class);
     struct survey survey = survey_conns(routes, request->class);
     bool has_room = survey.n_in_lane < lane_limits[lane];
+
+    bool throttled = lane == LANE_LOCKS && now_ns < routes->throttled_until_ns;
+    if (throttled && survey.n_flights >= THROTTLED_WINDOW) return (struct route){ROUTE_WAIT, NULL};
 
     /* A local backend works in the calling thread, and its connections cost little. */
     if (direct && service->caps.local)

@@ -16,6 +16,7 @@ struct routes {
     int64_t silent_before_ns[N_LANES];
     /* After a failed connect, the open connections must suffice until this time. */
     int64_t no_growth_until_ns;
+    int64_t throttled_until_ns; /* few acquires and releases are in flight until then */
 };
 
 enum route_action {

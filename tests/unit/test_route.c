@@ -92,6 +92,22 @@ static void test_newest_silent_connection_makes_room_for_a_renewal(void **state)
     assert_ptr_equal(route(CLASS_RENEW, false).conn, newest);
 }
 
+static void test_throttling_delays_only_acquires_and_releases(void **state) {
+    (void)state;
+    struct conn *idle = add_conn(LANE_LOCKS, 0);
+    struct conn *busy = add_conn(LANE_LOCKS, 64);
+    assert_ptr_equal(route(CLASS_ACQUIRE, false).conn, idle);
+
+    routes.throttled_until_ns = 1;
+    assert_int_equal(route(CLASS_ACQUIRE, false).action, ROUTE_WAIT);
+    assert_int_equal(route(CLASS_RELEASE, false).action, ROUTE_WAIT);
+    assert_ptr_equal(route(CLASS_RENEW, false).conn, idle);
+
+    /* Calls to a failed server must not block those to its replacement. */
+    busy->overdue = true;
+    assert_ptr_equal(route(CLASS_ACQUIRE, false).conn, idle);
+}
+
 static void test_connections_are_limited(void **state) {
     (void)state;
     int n = 0;
@@ -120,6 +136,8 @@ int main(void) {
                                         set_up, tear_down),
         cmocka_unit_test_setup_teardown(test_newest_silent_connection_makes_room_for_a_renewal,
                                         set_up, tear_down),
+        cmocka_unit_test_setup_teardown(test_throttling_delays_only_acquires_and_releases, set_up,
+                                        tear_down),
         cmocka_unit_test_setup_teardown(test_connections_are_limited, set_up, tear_down),
         cmocka_unit_test_setup_teardown(test_blocking_requests_avoid_sessions_with_grants, set_up,
                                         tear_down),
