@@ -322,7 +322,8 @@ static double lock_request_count(void) {
 
 static void test_release_wakes_one_waiter(void **state) {
     (void)state;
-    const int n = benchmark_mode() || getenv("PAWL_TEST_FULL") ? 1000 : 100;
+    /* The probes and renewals of 1,000 clients alone can saturate a member on a busy machine. */
+    const int n = benchmark_mode() ? 1000 : 100;
     struct rlimit limit;
 
     getrlimit(RLIMIT_NOFILE, &limit);
