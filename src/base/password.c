@@ -1,5 +1,6 @@
 #include "base/password.h"
 #include "base/url.h"
+#include "os/compat.h"
 #include "os/fs.h"
 #include <errno.h>
 #include <fcntl.h>

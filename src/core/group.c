@@ -166,7 +166,7 @@ static void forward_event(pawl_lock *lock, pawl_lock *part, enum pawl_event_type
 void group_forward_events(pawl_lock *lock, pawl_lock *part) {
     if (!part) return;
 
-    for (int type = PAWL_EVENT_GRANTED; type < PAWL_EVENT_CLOSED; type++)
+    for (enum pawl_event_type type = PAWL_EVENT_GRANTED; type < PAWL_EVENT_CLOSED; type++)
         if (part->extra->unforwarded_events & (1u << type)) forward_event(lock, part, type);
     part->extra->unforwarded_events = 0;
 }
