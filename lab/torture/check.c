@@ -48,9 +48,25 @@ static bool is_overlap_permitted(const struct torture_run *run, const struct his
     return false;
 }
 
+/* A Redis Cluster can finish an election seconds after the failed primary has returned. Automatic
+ * failover stays enabled until the next planned change. The tokens of one primary are consecutive,
+ * whereas a new primary starts at the current time in microseconds. */
+static bool spans_late_failover(const struct torture_run *run, const struct history_event *first,
+                                const struct history_event *second) {
+    enum { MIN_TOKEN_JUMP = 500000 };
+    if (llabs((long long)second->token - (long long)first->token) < MIN_TOKEN_JUMP) return false;
+
+    for (int i = run->next_fault - 1; i >= 0; i--) {
+        const struct fault *fault = &run->faults[i];
+        if (fault->kind >= FIRST_CLUSTER_FAULT && fault->began_ns && fault->began_ns < first->start)
+            return run->options->target->permitted & 1u << fault->kind;
+    }
+    return false;
+}
+
 static void count_overlap(const struct torture_run *run, const struct history_event *first,
                           const struct history_event *second, struct torture_result *result) {
-    if (is_overlap_permitted(run, first, second)) {
+    if (is_overlap_permitted(run, first, second) || spans_late_failover(run, first, second)) {
         result->permitted++;
         return;
     }
