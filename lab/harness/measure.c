@@ -136,19 +136,6 @@ long anonymous_bytes(void) {
     return (pages - file_pages) * sysconf(_SC_PAGESIZE);
 }
 
-int count_sockets(void) {
-    DIR *dir = opendir("/proc/self/fd");
-    int n = 0;
-
-    for (struct dirent *entry; dir && (entry = readdir(dir));) {
-        char target[64];
-        ssize_t length = readlinkat(dirfd(dir), entry->d_name, target, sizeof target - 1);
-        n += length > 7 && strncmp(target, "socket:", 7) == 0;
-    }
-    if (dir) closedir(dir);
-    return n;
-}
-
 int count_connections_per_server(void) {
     enum { MAX_CONNECTIONS = 1024 };
     struct sockaddr_storage peers[MAX_CONNECTIONS];

@@ -35,7 +35,6 @@ struct noise noise_probe(void);
 
 int64_t cpu_ns(void);       /* CPU time used by all threads of this process */
 long anonymous_bytes(void); /* resident memory, excluding mapped files */
-int count_sockets(void);
 
 /* Returns the highest number of TCP connections that this process has to one address and port. */
 int count_connections_per_server(void);

@@ -7,7 +7,6 @@
 /* The gRPC status codes that pawl handles. */
 enum {
     GRPC_OK,
-    GRPC_UNKNOWN = 2,
     GRPC_INVALID = 3,
     GRPC_NOT_FOUND = 5,
     GRPC_DENIED = 7,

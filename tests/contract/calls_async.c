@@ -1,6 +1,5 @@
 /* Tests the async API, loss events and their file descriptors. */
 #include "tests/contract/calls.h"
-#include <dirent.h>
 #include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -217,15 +216,6 @@ static void test_held_lock_is_renewed(void **state) {
     call_release(lock);
     pawl_close(holder);
     pawl_close(rival);
-}
-
-static int count_open_fds(void) {
-    DIR *dir = opendir("/proc/self/fd");
-    int n = 0;
-    while (readdir(dir))
-        n++;
-    closedir(dir);
-    return n;
 }
 
 static void test_close_leaks_no_descriptors(void **state) {

@@ -93,6 +93,9 @@ void contender_free(struct suite *, struct contender *);
 
 struct deadline test_deadline(void); /* Returns a deadline 10 s from now. */
 
+/* The result includes a constant offset, so use it only in comparisons. */
+int count_open_fds(void);
+
 /* The backend features that a test can require. */
 enum {
     ALWAYS = 0,

@@ -4,7 +4,6 @@
 #include "tests/lib/active_clock.h"
 #include "tests/lib/blocking.h"
 #include "tests/lib/timing.h"
-#include <dirent.h>
 #include <fcntl.h>
 #include <stdio.h>
 #include <string.h>
@@ -138,15 +137,6 @@ static void test_expired_deadline_returns_immediately(void **state) {
     }
 
     assert_true(contender_release(suite, holder));
-}
-
-static int count_open_fds(void) {
-    DIR *dir = opendir("/proc/self/fd");
-    int n = 0;
-    while (readdir(dir))
-        n++;
-    closedir(dir);
-    return n;
 }
 
 static void test_backend_leaks_no_descriptors(void **state) {

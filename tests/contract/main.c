@@ -6,6 +6,7 @@
 #include "api/registry.h"
 #include "tests/contract/contract.h"
 #include "tests/lib/load_backend.h"
+#include <dirent.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -62,6 +63,15 @@ static void add_tests(struct CMUnitTest *tests, size_t *count, const struct cont
             .initial_state = suite,
         };
     }
+}
+
+int count_open_fds(void) {
+    DIR *dir = opendir("/proc/self/fd");
+    int n = 0;
+    while (readdir(dir))
+        n++;
+    closedir(dir);
+    return n;
 }
 
 int main(int argc, char **argv) {

@@ -184,11 +184,4 @@ static inline enum op_result blocking_revoke_lease(const struct backend_ops *ops
     struct call call = {.lease = lease};
     return blocking_call(ops, conn, ops->lease->revoke, &call, deadline, error);
 }
-
-static inline enum op_result blocking_ping(const struct backend_ops *ops,
-                                           struct backend_conn **conn, struct deadline deadline,
-                                           pawl_error *error) {
-    struct call call = {0};
-    return blocking_call(ops, conn, ops->session->ping, &call, deadline, error);
-}
 #endif

@@ -6,6 +6,7 @@
  * but ratios still apply. */
 #include "os/clock.h"
 #include "tests/lib/bench_runner.h"
+#include "tests/lib/compare.h"
 #include <fcntl.h>
 #include <setjmp.h>
 #include <spawn.h>
@@ -87,12 +88,6 @@ static int64_t time_command(char *const argv[]) {
     int64_t elapsed_ns = clock_now_ns() - begin;
     if (status) fail_msg("%s ended with status %#x", argv[0], (unsigned)status);
     return elapsed_ns;
-}
-
-static int compare_int64(const void *x, const void *y) {
-    const int64_t *a = x;
-    const int64_t *b = y;
-    return (*a > *b) - (*a < *b);
 }
 
 static void test_run_is_at_most_1500_us_slower_than_flock(void **state) {

@@ -1,6 +1,7 @@
 /* Checks that an uncontended acquire and release is at least a quarter as fast as open, flock
  * and close. The ratio depends on the machine, so the tests run only in benchmark mode. */
 #include "os/clock.h"
+#include "tests/lib/compare.h"
 #include "tests/lib/timing.h"
 #include "tests/system/file/contenders.h"
 #include <fcntl.h>
@@ -47,10 +48,6 @@ static int64_t time_batch(void (*cycle)(void)) {
     for (int i = 0; i < BATCH; i++)
         cycle();
     return clock_now_ns() - start;
-}
-
-static int compare_doubles(const void *a, const void *b) {
-    return *(const double *)a < *(const double *)b ? -1 : 1;
 }
 
 static void assert_speed_ratio(void (*cycle)(void)) {

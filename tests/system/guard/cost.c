@@ -3,6 +3,7 @@
  * 1.3. */
 #include "os/clock.h"
 #include "pawl_guard.h"
+#include "tests/lib/compare.h"
 #include <fcntl.h>
 #include <setjmp.h>
 #include <stdarg.h>
@@ -79,12 +80,6 @@ static void raw_write(void) {
 }
 
 /* --- measurement --- */
-
-static int compare_doubles(const void *a, const void *b) {
-    double x = *(const double *)a;
-    double y = *(const double *)b;
-    return x < y ? -1 : x > y;
-}
 
 static double median(double *values, size_t n) {
     qsort(values, n, sizeof *values, compare_doubles);

@@ -11,6 +11,7 @@
 #include "lab/harness/server.h"
 #include "os/clock.h"
 #include "pawl_postgres.h"
+#include "tests/lib/compare.h"
 #include <hiredis/hiredis.h>
 #include <libpq-fe.h>
 #include <pthread.h>
@@ -24,12 +25,6 @@
 
 enum { PAIRS = 300, WRITERS = 8, BLOCK = 40 };
 static const char *store = "redis";
-
-static int compare_doubles(const void *a, const void *b) {
-    double x = *(const double *)a;
-    double y = *(const double *)b;
-    return x < y ? -1 : x > y;
-}
 
 static double median(double *values, size_t n) {
     qsort(values, n, sizeof *values, compare_doubles);

@@ -1,4 +1,5 @@
 /* Tests many locks and waiters, and servers that run out of connections or lock table entries. */
+#include "tests/lib/compare.h"
 #include "tests/lib/timing.h"
 #include "tests/system/postgresql/locking.h"
 #include <poll.h>
@@ -35,12 +36,6 @@ static int start_small_server(void **state) {
 static int64_t count_pawl_connections(void) {
     return sql_server_int(
         &primary, "SELECT count(*) FROM pg_stat_activity WHERE application_name LIKE 'pawl%'");
-}
-
-static int compare_int64(const void *x, const void *y) {
-    const int64_t *left = x;
-    const int64_t *right = y;
-    return (*left > *right) - (*left < *right);
 }
 
 /* A low percentile filters out scheduling delays. */
