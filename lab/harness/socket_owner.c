@@ -1,29 +1,46 @@
 #include "lab/harness/socket_owner.h"
 #include <arpa/inet.h>
 #include <dirent.h>
+#include <linux/inet_diag.h>
+#include <linux/netlink.h>
+#include <linux/sock_diag.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
-/* Returns the inode of the TCP socket with these ports, or 0 if there is none. */
-static unsigned long find_socket_inode(int local_port, int remote_port) {
-    char line[256];
-    unsigned long found = 0;
-    FILE *file = fopen("/proc/net/tcp", "re");
+/* Returns the inode of the TCP socket with these addresses, or 0 if there is none. This uses
+ * sock_diag(7), because reading /proc/net/tcp can stall the proxy for seconds on a busy machine. */
+static unsigned long find_socket_inode(struct sockaddr_in local, struct sockaddr_in remote) {
+    struct {
+        struct nlmsghdr header;
+        struct inet_diag_req_v2 body;
+    } request = {
+        .header.nlmsg_len = sizeof request,
+        .header.nlmsg_type = SOCK_DIAG_BY_FAMILY,
+        .header.nlmsg_flags = NLM_F_REQUEST,
+        .body.sdiag_family = AF_INET,
+        .body.sdiag_protocol = IPPROTO_TCP,
+        .body.id.idiag_sport = local.sin_port,
+        .body.id.idiag_dport = remote.sin_port,
+        .body.id.idiag_src = {local.sin_addr.s_addr},
+        .body.id.idiag_dst = {remote.sin_addr.s_addr},
+        .body.id.idiag_cookie = {INET_DIAG_NOCOOKIE, INET_DIAG_NOCOOKIE},
+    };
+    struct {
+        struct nlmsghdr header;
+        struct inet_diag_msg body;
+    } reply;
 
-    while (file && !found && fgets(line, sizeof line, file)) {
-        unsigned local;
-        unsigned remote;
-        unsigned long inode;
-        if (sscanf(line, "%*d: %*x:%x %*x:%x %*x %*x:%*x %*x:%*x %*x %*u %*u %lu", &local, &remote,
-                   &inode) == 3 &&
-            (int)local == local_port && (int)remote == remote_port)
-            found = inode;
-    }
-    if (file) fclose(file);
-    return found;
+    int fd = socket(AF_NETLINK, SOCK_DGRAM | SOCK_CLOEXEC, NETLINK_SOCK_DIAG);
+    if (fd < 0) return 0;
+
+    bool found = send(fd, &request, sizeof request, 0) == (ssize_t)sizeof request &&
+                 recv(fd, &reply, sizeof reply, 0) == (ssize_t)sizeof reply &&
+                 reply.header.nlmsg_type == SOCK_DIAG_BY_FAMILY;
+    close(fd);
+    return found ? reply.body.idiag_inode : 0;
 }
 
 static bool has_socket(pid_t pid, unsigned long inode) {
@@ -53,6 +70,6 @@ bool socket_peer_is_process(int fd, pid_t pid) {
         getpeername(fd, (struct sockaddr *)&peer, &size))
         return false;
 
-    unsigned long inode = find_socket_inode(ntohs(peer.sin_port), ntohs(local.sin_port));
+    unsigned long inode = find_socket_inode(peer, local);
     return inode && has_socket(pid, inode);
 }

@@ -1,4 +1,4 @@
-/* Uses /proc to identify the process at the other end of a loopback connection. */
+/* Identifies the process at the other end of a loopback connection. */
 #ifndef PAWL_LAB_HARNESS_SOCKET_OWNER_H
 #define PAWL_LAB_HARNESS_SOCKET_OWNER_H
 #include <stdbool.h>
