@@ -33,6 +33,12 @@ static int by_lock(const void *a, const void *b) {
     return order ? order : (x->start > y->start) - (x->start < y->start);
 }
 
+/* Returns how long a fault can still have effects after it has ended. A Redis Cluster can promote a
+ * replica seconds after the failed primary has returned. */
+static int64_t aftermath_ns(const struct fault *fault) {
+    return (fault->caused_failover ? 3000 : 500) * NS_PER_MS;
+}
+
 /* Returns whether a fault that permits overlaps was active between the two grants. */
 static bool is_overlap_permitted(const struct torture_run *run, const struct history_event *first,
                                  const struct history_event *second) {
@@ -40,7 +46,7 @@ static bool is_overlap_permitted(const struct torture_run *run, const struct his
         const struct fault *fault = &run->faults[i];
         if (!fault->began_ns) continue; /* skipped */
 
-        bool is_over = fault->ended_ns && fault->ended_ns + 500 * NS_PER_MS < first->start;
+        bool is_over = fault->ended_ns && fault->ended_ns + aftermath_ns(fault) < first->start;
         if (run->options->target->permitted & 1u << fault->kind && !is_over &&
             fault->began_ns < second->start)
             return true;
@@ -48,25 +54,9 @@ static bool is_overlap_permitted(const struct torture_run *run, const struct his
     return false;
 }
 
-/* A Redis Cluster can finish an election seconds after the failed primary has returned. Automatic
- * failover stays enabled until the next planned change. The tokens of one primary are consecutive,
- * whereas a new primary starts at the current time in microseconds. */
-static bool spans_late_failover(const struct torture_run *run, const struct history_event *first,
-                                const struct history_event *second) {
-    enum { MIN_TOKEN_JUMP = 500000 };
-    if (llabs((long long)second->token - (long long)first->token) < MIN_TOKEN_JUMP) return false;
-
-    for (int i = run->next_fault - 1; i >= 0; i--) {
-        const struct fault *fault = &run->faults[i];
-        if (fault->kind >= FIRST_CLUSTER_FAULT && fault->began_ns && fault->began_ns < first->start)
-            return run->options->target->permitted & 1u << fault->kind;
-    }
-    return false;
-}
-
 static void count_overlap(const struct torture_run *run, const struct history_event *first,
                           const struct history_event *second, struct torture_result *result) {
-    if (is_overlap_permitted(run, first, second) || spans_late_failover(run, first, second)) {
+    if (is_overlap_permitted(run, first, second)) {
         result->permitted++;
         return;
     }

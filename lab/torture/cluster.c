@@ -13,12 +13,13 @@ void cluster_count_failovers(struct cluster_faults *cluster) {
         free(role);
     }
 
-    if (cluster->primaries)
-        cluster->failovers += __builtin_popcount(primaries & ~cluster->primaries);
+    unsigned promoted = cluster->primaries ? primaries & ~cluster->primaries : 0;
+    cluster->failovers += __builtin_popcount(promoted);
+    if (promoted && cluster->latest) cluster->latest->caused_failover = true;
     cluster->primaries = primaries;
 }
 
-bool cluster_fault_begin(struct cluster_faults *cluster, const struct fault *fault) {
+bool cluster_fault_begin(struct cluster_faults *cluster, struct fault *fault) {
     struct redis_shard *shard = &cluster->shard;
     if (cluster->active || !redis_cluster_is_healthy(cluster->nodes)) return false;
 
@@ -33,6 +34,7 @@ bool cluster_fault_begin(struct cluster_faults *cluster, const struct fault *fau
                                      planned ? 5 * NODE_TIMEOUT_MS : NODE_TIMEOUT_MS, !planned);
     cluster_count_failovers(cluster);
     cluster->active = true;
+    cluster->latest = fault;
 
     if (fault->kind == FAULT_MIGRATE && redis_cluster_begin_migration(shard))
         redis_cluster_move_key(shard, key);

@@ -9,6 +9,7 @@ struct cluster_faults {
     struct server *nodes;
     const char *prefix;
     bool active;
+    struct fault *latest;
     struct redis_shard shard; /* the target of the latest fault */
     unsigned primaries;       /* a bit mask of the nodes at the latest count, or 0 */
     int migrations;           /* completed */
@@ -16,7 +17,7 @@ struct cluster_faults {
 };
 
 /* Returns false, and does nothing, unless the cluster has recovered from the previous fault. */
-bool cluster_fault_begin(struct cluster_faults *cluster, const struct fault *fault);
+bool cluster_fault_begin(struct cluster_faults *cluster, struct fault *fault);
 void cluster_fault_end(struct cluster_faults *cluster, enum fault_kind kind);
 
 /* Adds the promotions since the previous count to `failovers`. */

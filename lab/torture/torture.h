@@ -38,7 +38,8 @@ struct fault {
      * servers. */
     int index;
     int64_t began_ns;
-    int64_t ended_ns; /* 0 while the fault is active */
+    int64_t ended_ns;     /* 0 while the fault is active */
+    bool caused_failover; /* a replica was promoted before the next cluster fault */
 };
 
 /* A lock service and the faults that apply to it. */
