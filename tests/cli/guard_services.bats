@@ -206,7 +206,7 @@ SQL
     [ -n "${PAWL_TEST_REDIS-}" ] || skip "needs Redis"
     page=$BATS_TEST_DIRNAME/../../docs/backends/redis.md
     permissions=$(sed -n 's/^    ACL SETUSER app on >PASSWORD //p' "$page")
-    guard_permissions=$(sed -n 's/^Guards need `\([^`]*\)`.*/\1/p' "$page")
+    guard_permissions=$(sed -n 's/^Guards .*need `\([^`]*\)`.*/\1/p' "$page")
     [ -n "$permissions" ]
     [ -n "$guard_permissions" ]
     # shellcheck disable=SC2086

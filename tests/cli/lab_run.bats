@@ -43,6 +43,7 @@ assert_expected_results() {
     for name in $names; do
         SECONDS=0
         run --separate-stderr lab run --json "$name"
+        [ "$status" = 0 ] || echo "$name: $output $stderr"
         [ "$status" = 0 ] || jq -se 'all(.verdict == "skipped")' <<<"$output"
         [ -z "${PAWL_TEST_BENCH:-}" ] || [ "$SECONDS" -lt 40 ]
         assert_expected_results "$output"
@@ -57,6 +58,20 @@ assert_expected_results() {
     [ "$(jq -r '.verdict, (.token_regressions > 0)' <<<"$output" | tr '\n' ' ')" = "broke true " ]
 }
 
+# find_descendant PID NAME
+# Sets $server. On a busy machine, a search with pgrep can take longer than a scenario.
+find_descendant() {
+    local name child children=()
+    read -r name <"/proc/$1/comm" || return 1
+    [ "$name" != "$2" ] || { server=$1 && return; }
+
+    read -ra children <"/proc/$1/task/$1/children" || true
+    for child in "${children[@]}"; do
+        find_descendant "$child" "$2" && return
+    done
+    return 1
+}
+
 # assert_interrupt_cleans_up SCENARIO SERVER
 # Sends SIGINT as soon as SERVER is running.
 assert_interrupt_cleans_up() {
@@ -64,8 +79,9 @@ assert_interrupt_cleans_up() {
     pid=$!
     # Sets $server and $dir in one step, because a scenario may restart its servers.
     find_server() {
-        server=$(for variant in $(pgrep -P "$(pgrep -P $pid)"); do pgrep -P "$variant" "$1"; done | grep -m1 .) &&
-            dir=$(readlink "/proc/$server/cwd" | grep -oE '^/tmp/pawl-lab-[A-Za-z0-9]+')
+        find_descendant $pid "$1" &&
+            [[ $(readlink "/proc/$server/cwd") =~ ^/tmp/pawl-lab-[A-Za-z0-9]+ ]] &&
+            dir=${BASH_REMATCH[0]}
     }
     wait_until 60 find_server "$2"
     kill -INT $pid
