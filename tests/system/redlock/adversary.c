@@ -138,7 +138,7 @@ static void renew_repeatedly(struct worker *worker, struct backend_lease *lease)
     pawl_error error = PAWL_ERROR_INIT;
 
     for (int n = random_between(0, 7) ? 0 : (int)random_between(1, 8); n > 0 && worker->conn; n--) {
-        int64_t remaining_ms;
+        int64_t remaining_ms = 0;
         int64_t sent_ns = clock_now_ns();
         if (blocking_renew(backend, &worker->conn, leases, 1, request_deadline(), &result,
                            &remaining_ms, &error) != OP_OK ||
