@@ -46,7 +46,8 @@ struct notifier {
     size_t n_links;
     const struct resp_link *missing; /* A link that could not subscribe, or NULL. */
     int64_t resubscribe_ns;          /* When to start over because of it, or INT64_MAX. */
-    struct recent_message recent[RECENT_MESSAGES];
+    struct recent_message recent[RECENT_MESSAGES]; /* A ring buffer. */
+    size_t n_messages;
     notify_wake_fn *wake; /* Set during redis_notify_read(). */
     void *wake_data;
     int epoll_fd;
@@ -142,10 +143,15 @@ static void handle_message(struct notifier *notifier, const char *text, notify_w
 
 /* Every link receives a copy of each message. Only the link that was first delivers it. */
 static bool is_copy(struct notifier *notifier, const struct resp_link *link, const char *text) {
+    if (notifier->n_links == 1) return false;
+
     uint64_t hash = map_hash(text, strlen(text));
-    struct recent_message *recent = &notifier->recent[hash % RECENT_MESSAGES];
-    if (recent->hash != hash) *recent = (struct recent_message){hash, link};
-    return recent->first_link != link;
+    for (size_t i = 0; i < RECENT_MESSAGES; i++)
+        if (notifier->recent[i].hash == hash) return notifier->recent[i].first_link != link;
+
+    notifier->recent[notifier->n_messages++ % RECENT_MESSAGES] =
+        (struct recent_message){hash, link};
+    return false;
 }
 
 static void on_message(struct resp_outcome *outcome, void *data) {
