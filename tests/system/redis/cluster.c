@@ -438,7 +438,8 @@ static void test_planned_changes_under_load_keep_mutual_exclusion(void **state) 
 
     int n_changes = getenv("PAWL_TEST_FULL") ? 40 : 4;
     for (int i = 0; i < n_changes; i++) {
-        if (i % 4 == 2)
+        /* Redis votes on a shard only once in two node timeouts, so fail over only once. */
+        if (i == n_changes / 2)
             fail_over_as_planned();
         else
             migrate();
