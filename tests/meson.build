@@ -21,7 +21,8 @@ if get_option('fuzz')
 endif
 
 # For tests that identify a flock(1) holder through /proc/locks. The kernel can omit entries while
-# other programs release many locks, so these tests run alone, at the end.
+# other programs release many locks, so these tests run alone, at the end. So do tests that hold
+# thousands of file locks, because reading such a table slows down every flock(2) on the machine.
 run_alone = {'is_parallel': false, 'priority': -1}
 
 subdir('unit')

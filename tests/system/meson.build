@@ -8,12 +8,12 @@ subdir('file')
 if with_redis
   test('async_api', executable('async_api', 'async_api.c', files('../../lab/harness/measure.c'),
       dependencies: [libpawl_dep, history_dep, server_dep, cmocka]), suite: 'system',
-      protocol: 'tap', env: ['CMOCKA_MESSAGE_OUTPUT=TAP'], timeout: 480)
+      protocol: 'tap', env: ['CMOCKA_MESSAGE_OUTPUT=TAP'], timeout: 480, kwargs: run_alone)
 endif
 if with_redis
   test('listing', executable('listing', 'listing.c', files('../../lab/harness/measure.c'),
       dependencies: [libpawl_dep, history_dep, server_dep, cmocka]), suite: 'system',
-      protocol: 'tap', env: ['CMOCKA_MESSAGE_OUTPUT=TAP'], timeout: 480, priority: 1)
+      protocol: 'tap', env: ['CMOCKA_MESSAGE_OUTPUT=TAP'], timeout: 480, kwargs: run_alone)
 endif
 test('bench_targets', executable('bench_targets', 'bench_targets.c', bench_runner,
     dependencies: [base_dep, jansson, cmocka], include_directories: include_directories('../lib')),

@@ -225,6 +225,11 @@ enum op_result file_list_locks(struct file_directory *dir, const char *name,
     if (directory_refresh(dir, error)) return OP_FAILED;
     if (name && lockfile_check_name(dir, name, error)) return OP_FAILED;
 
+    /* Reading /proc/locks delays all file locks, and `pawl who` probes many unused slot names. */
+    struct stat status;
+    if (name && fstatat(dir->fd, file, &status, AT_SYMLINK_NOFOLLOW) != 0 && errno == ENOENT)
+        return OP_OK;
+
     struct proc_locks locks = {.dev = directory_kernel_dev(dir->fd)};
     enum op_result result = OP_OK;
     proc_locks_read(&locks);
