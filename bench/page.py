@@ -149,7 +149,8 @@ def losses_text(sections):
 def run_text(results):
     rows = [row for section in results["sections"].values() for row in section]
     servers = sorted({row["server"] for row in rows if "server" in row})
-    shares = sorted(row["ours_percent"] for row in rows if "ours_percent" in row)
+    key = "available_cpu_percent"
+    shares = sorted(row[key] for row in rows if key in row)
     return (f"Measured with `{results['command']}` on {results['date']}: {results['machine']},\n"
             f"{', '.join(servers)}.\n"
             f"Between measurements, a median of {shares[len(shares) // 2]:.0f}% of the CPU time "

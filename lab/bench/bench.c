@@ -22,7 +22,7 @@
 
 static const char help[] =
     "usage: pawl-lab bench [options]\n"
-    "  --scenario S      cycle, 1000, handoff, relay, many, threads, async, hold or slots; "
+    "  --scenario S      cycle, handoff, relay, many, threads, async, hold or slots; "
     "repeatable\n"
     "                    (default: cycle, handoff and relay; with --callers, threads and async)\n"
     "  -u, --url URL     lock service; repeatable (default: file: in a temporary directory)\n"
@@ -219,7 +219,7 @@ static struct bench_plan make_plan(const struct bench *bench, enum bench_scenari
                               .hold_ns = given->hold_ns,
                               .rtt_ns = given->rtt_ns};
 
-    if (scenario != THOUSAND && scenario != MANY) plan.duration_ns = given->duration_ns;
+    if (scenario != MANY) plan.duration_ns = given->duration_ns;
     if (scenario == HANDOFF) plan.clients = or_default(given->clients, 2);
     if (scenario == RELAY) plan.clients = or_default(given->clients, 8);
     if (scenario == SLOTS) plan.clients = or_default(given->clients, 32);

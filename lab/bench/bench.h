@@ -13,18 +13,7 @@
 
 enum { MAX_TRIALS = 15, MAX_COLUMNS = 10 };
 
-enum bench_scenario {
-    CYCLE,
-    THOUSAND,
-    HANDOFF,
-    RELAY,
-    MANY,
-    THREADS,
-    ASYNC,
-    HOLD,
-    SLOTS,
-    SCENARIOS
-};
+enum bench_scenario { CYCLE, HANDOFF, RELAY, MANY, THREADS, ASYNC, HOLD, SLOTS, SCENARIOS };
 
 /* pawl-lab(1) defines the metrics. An operation is a cycle, a turn or an acquisition. */
 enum metric {

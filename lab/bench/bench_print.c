@@ -140,7 +140,7 @@ void bench_print_json(const struct bench_row *row, const struct noise *noise) {
         set_results(object, row);
     }
 
-    json_object_set_new(object, "ours_percent", json_real(noise->ours_percent));
+    json_object_set_new(object, "available_cpu_percent", json_real(noise->available_cpu_percent));
     json_object_set_new(object, "stall_ms", json_real(noise->stall_ms));
     json_object_set_new(object, "load", json_real(noise->load));
     lab_print_json(object, JSON_REAL_PRECISION(6));
@@ -155,6 +155,6 @@ void bench_print_machine(const struct noise *before, const struct noise *after, 
            sysconf(_SC_NPROCESSORS_ONLN), name.release, *version ? ", " : "", version, spread);
     printf("noise: CPU %.0f %% available before the run and %.0f %% after; longest stall %.1f and "
            "%.1f ms; load %.1f and %.1f\n",
-           before->ours_percent, after->ours_percent, before->stall_ms, after->stall_ms,
-           before->load, after->load);
+           before->available_cpu_percent, after->available_cpu_percent, before->stall_ms,
+           after->stall_ms, before->load, after->load);
 }

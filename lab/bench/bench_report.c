@@ -224,8 +224,9 @@ static void write_machine(FILE *out, const struct bench_page *page) {
             ". CPU %.0f %% available before the run and %.0f %% after; longest stall "
             "%.1f and %.1f ms; load %.1f and %.1f; spread between trials up to %.0f %%.</p>\n"
             "<p class=\"mute\"><code>",
-            page->before.ours_percent, page->after.ours_percent, page->before.stall_ms,
-            page->after.stall_ms, page->before.load, page->after.load, page->spread);
+            page->before.available_cpu_percent, page->after.available_cpu_percent,
+            page->before.stall_ms, page->after.stall_ms, page->before.load, page->after.load,
+            page->spread);
     html_write_escaped(out, page->command);
     fputs("</code></p>\n", out);
 }

@@ -9,14 +9,6 @@ const struct scenario_info bench_scenarios[SCENARIOS] = {
             .has_baseline = true,
             .columns = {OPS_S, P50_US, P99_US, CPU_US, SERVER_CPU_US, ROUND_TRIPS, RATIO},
         },
-    [THOUSAND] =
-        {
-            .name = "1000",
-            .description = "One client acquires and releases an uncontended lock 1,000 times.",
-            .run = bench_uncontended,
-            .has_baseline = true,
-            .columns = {OPS_S, P50_US, P99_US, CPU_US, SERVER_CPU_US, ROUND_TRIPS, RATIO},
-        },
     [HANDOFF] =
         {
             .name = "handoff",

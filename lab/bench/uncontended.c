@@ -1,11 +1,10 @@
-/* The "cycle" and "1000" benchmarks, in which one client repeatedly acquires and releases a lock.
+/* The "cycle" benchmark, in which one client repeatedly acquires and releases a lock.
  * pawl and the baseline alternate in short slices, so that background load affects both equally. */
 #include "base/error.h"
 #include "lab/bench/bench.h"
 #include "os/clock.h"
 
 #define SLICE_NS (25 * NS_PER_MS)
-#define SLICE_CYCLES 50
 
 struct runner {
     const struct driver *driver;
@@ -16,14 +15,8 @@ struct runner {
     struct samples cycles;
 };
 
-static bool is_slice_over(const struct bench_plan *plan, int cycles, int64_t elapsed_ns) {
-    return plan->scenario == THOUSAND ? cycles == SLICE_CYCLES : elapsed_ns >= SLICE_NS;
-}
-
 static bool is_finished(const struct bench_plan *plan, const struct runner *runner) {
-    if (!runner->client) return true;
-    return plan->scenario == THOUSAND ? runner->cycles.n >= 1000
-                                      : runner->elapsed_ns >= plan->duration_ns;
+    return !runner->client || runner->elapsed_ns >= plan->duration_ns;
 }
 
 static int run_slice(const struct bench_plan *plan, struct runner *runner, pawl_error *error) {
@@ -32,7 +25,7 @@ static int run_slice(const struct bench_plan *plan, struct runner *runner, pawl_
     int64_t began_ns = clock_now_ns();
     int64_t now = began_ns;
 
-    for (int cycles = 0; !is_slice_over(plan, cycles, now - began_ns); cycles++) {
+    while (now - began_ns < SLICE_NS) {
         int64_t cycle_began_ns = now;
         int code = runner->driver->acquire(runner->client, error);
         if (code == PAWL_OK) code = runner->driver->release(runner->client, error);
@@ -90,10 +83,8 @@ int bench_uncontended(struct bench_row *row, int index) {
     close_runner(plan, &runners[0], &row->pawl[index]);
     close_runner(plan, &runners[1], &row->baseline[index]);
 
-    /* Compare the medians of a short run, because a single stall would dominate its total time. */
     double *pawl = row->pawl[index].values;
     const double *baseline = row->baseline[index].values;
-    pawl[RATIO] = plan->scenario == THOUSAND ? baseline[P50_US] / pawl[P50_US]
-                                             : pawl[OPS_S] / baseline[OPS_S];
+    pawl[RATIO] = pawl[OPS_S] / baseline[OPS_S];
     return code;
 }

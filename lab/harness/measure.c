@@ -117,7 +117,7 @@ struct noise noise_probe(void) {
         if (spinners[i].max_stall_ns > max_stall_ns) max_stall_ns = spinners[i].max_stall_ns;
     }
 
-    noise.ours_percent =
+    noise.available_cpu_percent =
         started ? 100.0 * (double)cpu / (double)(clock_now_ns() - begin) / started : 0;
     noise.stall_ms = (double)max_stall_ns / 1e6;
     getloadavg(&noise.load, 1);

@@ -25,9 +25,9 @@ double median(const double *values, int n);
 double spread_percent(const double *values, int n);
 
 struct noise {
-    double ours_percent; /* CPU share obtained by one spinning thread per core */
-    double stall_ms;     /* longest time that a spinning thread was descheduled */
-    double load;         /* load average of the last minute */
+    double available_cpu_percent; /* CPU share obtained by one spinning thread per core */
+    double stall_ms;              /* longest time that a spinning thread was descheduled */
+    double load;                  /* load average of the last minute */
 };
 
 /* Measures how busy the machine is. Blocks for 0.2 s. */

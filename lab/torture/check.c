@@ -135,11 +135,11 @@ static void print_json(const struct torture_run *run, const struct torture_resul
     set_count(report, "grants", run->grants);
     set_count(report, "lost", run->lost);
     set_count(report, "overlaps", result->overlaps);
-    set_count(report, "overlaps_admitted", result->permitted);
+    set_count(report, "overlaps_permitted", result->permitted);
     set_count(report, "accepted", run->accepted);
     set_count(report, "stale_accepted", stale);
     set_count(report, "stale_refused", run->refused);
-    set_count(report, "unclear", run->indeterminate);
+    set_count(report, "indeterminate", run->indeterminate);
     set_count(report, "token_regressions", regressions);
     set_count(report, "stuck", result->stuck);
     set_count(report, "leaked", run->leaked);
@@ -147,7 +147,7 @@ static void print_json(const struct torture_run *run, const struct torture_resul
     set_count(report, "concurrent_readers", result->concurrent_readers);
     set_count(report, "crashes", run->crashes);
     set_count(report, "unreachable", run->failed);
-    set_count(report, "wrongs", (uint64_t)run->next_fault);
+    set_count(report, "faults_scheduled", (uint64_t)run->next_fault);
     if (run->cluster.prefix) {
         set_count(report, "migrations", (uint64_t)run->cluster.migrations);
         set_count(report, "failovers", (uint64_t)run->cluster.failovers);

@@ -34,21 +34,15 @@ setup() { pawl_setup; }
     [[ $output =~ mem\ +[0-9,]+.*\ -$'\n' ]]
 }
 
-@test "the 1000 scenario runs 1,000 cycles per trial" {
-    run --separate-stderr -0 lab bench --raw --json --tries 2 --scenario 1000 -u file:
-    jq -e '.backend == "file" and .scenario == "1000" and .n == 2000 and .ops_s > 0 and .p50_us > 0 and .p99_us >= .p50_us
-        and .raw_p50_us > 0 and .ratio > 0' <<<"$output"
-}
-
 @test "--report writes a self-contained page with a histogram per service" {
     page=$BATS_TEST_TMPDIR/page.html
-    run --separate-stderr -0 lab bench --raw --seconds 0.05 --tries 2 --scenario 1000 --scenario handoff --report "$page" -u file: -u mem:
+    run --separate-stderr -0 lab bench --raw --seconds 0.05 --tries 2 --scenario cycle --scenario handoff --report "$page" -u file: -u mem:
     python3 - "$page" <<'END'
 import re, sys, xml.etree.ElementTree as tree
 text = open(sys.argv[1]).read()
 assert not re.search(r'<script|src=|href=|url\(http|@import', text)
 body = tree.fromstring(re.sub(r'&nbsp;', ' ', text[text.index('<body>'):text.index('</html>')]))
-assert [h.text for h in body.iter('h2')] == ['1000', 'handoff']
+assert [h.text for h in body.iter('h2')] == ['cycle', 'handoff']
 assert len(list(body.iter('figure'))) == 3  # mem: has no handoff between processes
 rows = [[cell.text or cell[0].text for cell in row] for row in body.iter('tr')]
 assert [r[0] for r in rows] == ['service', 'file', 'mem', 'service', 'file'] and float(rows[1][1]) > 0 and rows[2][1] == '-'
@@ -57,9 +51,9 @@ for figure in body.iter('figure'):
     assert bars and abs(max(bars) - 90) < 0.1
 assert 'prefers-color-scheme:dark' in text and '@media print' in text and 'name="viewport"' in text
 END
-    run --separate-stderr -125 lab bench --seconds 0.02 --tries 1 --scenario 1000 --report /nowhere/page.html
+    run --separate-stderr -125 lab bench --seconds 0.02 --tries 1 --scenario cycle --report /nowhere/page.html
     assert_stderr_contains "/nowhere/page.html"
-    run --separate-stderr -125 lab bench --seconds 0.02 --tries 1 --scenario 1000 --report "$page" -u "redis://app:secret@127.0.0.1:1"
+    run --separate-stderr -125 lab bench --seconds 0.02 --tries 1 --scenario cycle --report "$page" -u "redis://app:secret@127.0.0.1:1"
     [[ $output != *secret* ]]
     ! grep secret "$page" || return 1
 }

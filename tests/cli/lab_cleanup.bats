@@ -93,7 +93,7 @@ assert_signal_cleans_up() {
     mkdir -p "$abandoned" # the parent may have cleaned up between the two kills
     wait_until 20 test -z "$(users_of "$abandoned")"
     [ -e "$abandoned/.lock" ] || : >"$abandoned/.lock"
-    wait_until 60 sh -c '"$1" bench --scenario 1000 --tries 1 >/dev/null && [ ! -e "$2" ]' - "$PAWL_LAB" "$abandoned"
+    wait_until 60 sh -c '"$1" bench --scenario cycle --seconds 0.05 --tries 1 >/dev/null && [ ! -e "$2" ]' - "$PAWL_LAB" "$abandoned"
     [ -d "$active" ]
     kill -INT $pid
     wait $pid || :
@@ -136,7 +136,7 @@ assert_signal_cleans_up() {
 @test "unwritable output exits 125, and output files are checked before the run" {
     echo '{"who":"a","what":"hold","lock":"n","token":"11","start":1000,"end":2000,"outcome":"released"}' >clean
     for arguments in --version list "list -v" "list --markdown" "check clean" "check --json clean" \
-        "torture --backend file --schedule" "bench --scenario 1000 --tries 1" "up redis"; do
+        "torture --backend file --schedule" "bench --scenario cycle --seconds 0.05 --tries 1" "up redis"; do
         [ "$arguments" != "up redis" ] || command -v redis-server >/dev/null || continue
         run --separate-stderr -125 sh -c '"$@" >/dev/full' - "$PAWL_LAB" $arguments
         assert_stderr_contains "cannot write"

@@ -170,7 +170,7 @@ assert_interrupt_cleans_up() {
     run --separate-stderr -0 lab torture --backend redis --minutes 0.3 --seed 1 --guard service --save history --json \
         --rtt 2ms --callers 4
     [ "$(jq -r '.verdict, .overlaps, .stale_accepted, .token_regressions, .stuck' <<<"$output" | tr '\n' ' ')" = "ok 0 0 0 0 " ]
-    jq -e '.grants > 20 and .accepted > 20 and .wrongs > 3' <<<"$output"
+    jq -e '.grants > 20 and .accepted > 20 and .faults_scheduled > 3' <<<"$output"
     # The saved history agrees. Overlaps are excluded, because the injected data loss permits them.
     [ "$(lab check --json history | jq '.faults | .token_fell + .token_repeated + .stale_write')" = 0 ]
     wait %1 && status=0 || status=$?

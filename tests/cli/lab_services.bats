@@ -11,10 +11,10 @@ assert_all_scenarios_run() { # BACKEND URL
     [ -n "$2" ] || skip "$1 is not available"
     [ "$1" != postgresql ] || pawl init -q "$2"
     run --separate-stderr -0 lab bench --raw --json --seconds 1 --tries 1 --locks 600 -u "$2" \
-        --scenario cycle --scenario 1000 --scenario handoff --scenario relay --scenario many
-    jq -se --arg backend "$1" 'map(.scenario) == ["cycle", "1000", "handoff", "relay", "many"]
+        --scenario cycle --scenario handoff --scenario relay --scenario many
+    jq -se --arg backend "$1" 'map(.scenario) == ["cycle", "handoff", "relay", "many"]
         and all(.backend == $backend and .n > 0 and .ops_s > 0 and .ratio > 0 and (.error | not))
-        and all(.[:4][]; .p50_us > 0 and .p99_us >= .p50_us and .raw_p50_us > 0)' <<<"$output"
+        and all(.[:3][]; .p50_us > 0 and .p99_us >= .p50_us and .raw_p50_us > 0)' <<<"$output"
 }
 
 @test "every benchmark scenario runs on file" {

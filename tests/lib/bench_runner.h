@@ -3,8 +3,8 @@
 #define PAWL_TESTS_LIB_BENCH_RUNNER_H
 #include <jansson.h>
 
-/* If a run got less of the CPU than this (see "ours_percent" in its row), the machine was too busy
- * for its times to be meaningful. */
+/* If a run got less of the CPU than this (see "available_cpu_percent" in its row), the machine was
+ * too busy for its times to be meaningful. */
 #define BENCH_MIN_CPU_PERCENT 80.0
 
 /* Returns the result row, or fails the test. `options` is a printf format. */

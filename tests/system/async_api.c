@@ -186,7 +186,7 @@ static void let_max_hold_expire(void *data) {
  * mutex. */
 static void assert_call_limit(int64_t best_ns) {
     if (best_ns > CALL_LIMIT_NS)
-        skip_unless(noise_probe().ours_percent >= 80, "the machine is busy");
+        skip_unless(noise_probe().available_cpu_percent >= 80, "the machine is busy");
     assert_true(best_ns <= CALL_LIMIT_NS);
 }
 

@@ -1,9 +1,8 @@
 /* Checks the performance targets of docs/benchmarks.md. This needs an idle machine, so it runs only
  * with PAWL_TEST_BENCH=1.
  *
- * Each result is the median of three tries. The cycle and handoff tests warm up first, and measure
- * again with more tries if they miss the target. On a busy machine, the handoff test is skipped,
- * but ratios still apply. */
+ * Each result is the median of several trials. On a busy machine, the handoff test is skipped, but
+ * ratios still apply. */
 #include "os/clock.h"
 #include "tests/lib/bench_runner.h"
 #include "tests/lib/compare.h"
@@ -25,15 +24,9 @@ extern char **environ;
 
 static void test_cycle_rate_is_at_least_a_quarter_of_flock(void **state) {
     (void)state;
-    double ratio = 0;
-
-    json_decref(bench_run("--raw --tries 1 --scenario cycle -u file: --seconds 0.2"));
-
-    for (int tries = 3; ratio < 0.25 && tries <= 9; tries += 3) {
-        json_t *row = bench_run("--raw --tries %d --scenario cycle -u file: --seconds 1", tries);
-        ratio = bench_number(row, "ratio");
-        json_decref(row);
-    }
+    json_t *row = bench_run("--raw --tries 5 --scenario cycle -u file: --seconds 1");
+    double ratio = bench_number(row, "ratio");
+    json_decref(row);
 
     if (ratio < 0.25)
         fail_msg("file: reaches %.3f of the rate of open + flock + close; the target is 0.25",
@@ -42,18 +35,11 @@ static void test_cycle_rate_is_at_least_a_quarter_of_flock(void **state) {
 
 static void test_handoff_takes_less_than_100_us(void **state) {
     (void)state;
-    double handoff_us = 100;
-    double cpu_percent = 0;
-
-    json_decref(bench_run("--raw --tries 1 --scenario handoff -u file: --seconds 0.2"));
-
-    for (int tries = 3; handoff_us >= 100 && tries <= 9; tries += 3) {
-        json_t *row = bench_run("--raw --tries %d --scenario handoff -u file: --seconds 1", tries);
-        handoff_us = bench_number(row, "p50_us");
-        cpu_percent = bench_number(row, "ours_percent");
-        assert_true(bench_number(row, "faults") == 0);
-        json_decref(row);
-    }
+    json_t *row = bench_run("--raw --tries 5 --scenario handoff -u file: --seconds 1");
+    double handoff_us = bench_number(row, "p50_us");
+    double cpu_percent = bench_number(row, "available_cpu_percent");
+    assert_true(bench_number(row, "faults") == 0);
+    json_decref(row);
 
     if (handoff_us >= 100) {
         if (cpu_percent < BENCH_MIN_CPU_PERCENT) {
@@ -92,7 +78,7 @@ static int64_t time_command(char *const argv[]) {
 
 static void test_run_is_at_most_1500_us_slower_than_flock(void **state) {
     (void)state;
-    char directory[] = "/tmp/pawl-bars-XXXXXX";
+    char directory[] = "/tmp/pawl-bench-XXXXXX";
     char url[64];
     char file[64];
 
@@ -127,7 +113,7 @@ static void test_run_is_at_most_1500_us_slower_than_flock(void **state) {
     qsort(min_overhead, 3, sizeof *min_overhead, compare_int64);
     if (median_overhead[1] > 3 * NS_PER_MS / 2) {
         json_t *row = bench_run("--raw --tries 3 --scenario cycle -u file: --seconds 0.1");
-        double cpu_percent = bench_number(row, "ours_percent");
+        double cpu_percent = bench_number(row, "available_cpu_percent");
         json_decref(row);
         if (cpu_percent >= BENCH_MIN_CPU_PERCENT)
             fail_msg("pawl run costs %.2f ms more than flock; the target is 1.5",

@@ -15,7 +15,7 @@
 /* Fails the test if the target is missed on an idle machine, and returns false on a busy one. */
 static bool meets_target(const char *label, const json_t *row, double target) {
     double ratio = bench_number(row, "ratio");
-    double cpu_percent = bench_number(row, "ours_percent");
+    double cpu_percent = bench_number(row, "available_cpu_percent");
     print_message("# %s: %.2f of libpq, target %.2f (%.0f %% of the CPU available)\n", label, ratio,
                   target, cpu_percent);
     if (ratio >= target) return true;
@@ -48,7 +48,7 @@ static void test_contended_throughput_and_fairness_meet_targets(void **state) {
         bench_run("--scenario relay -u %s --raw --clients 32 --tries 3 --seconds 3", primary.url);
     double max_grants = bench_number(row, "grants_max");
     double min_grants = bench_number(row, "grants_min");
-    double cpu_percent = bench_number(row, "ours_percent");
+    double cpu_percent = bench_number(row, "available_cpu_percent");
     assert_true(bench_number(row, "faults") == 0);
     bool on_target = meets_target("handoffs between 32 clients", row, .85);
     json_decref(row);
