@@ -444,6 +444,12 @@ static bool is_request_due(const pawl_lock *lock, int64_t now_ns) {
            (conn_pin_is_broken(&lock->pin) || !lease_is_ready(lock->member.lease));
 }
 
+/* A shared lease can end while thousands of its acquires are still queued in the pool. */
+static void withdraw_if_lease_ended(pawl_lock *lock) {
+    if (lock->io.ops == &acquire_ops && !lease_is_ready(lock->member.lease))
+        pool_withdraw(&lock->client->pool, &lock->io);
+}
+
 static void check_admission(pawl_lock *lock, int64_t now_ns) {
     pawl_client *client = lock->client;
     if (lock->attempt.phase != ATTEMPT_QUEUED) return;
@@ -478,6 +484,7 @@ void acquire_step(pawl_lock *lock) {
     if (lock->cancel_fd >= 0)
         scheduler_set_watch(scheduler, &lock->extra->watch, WATCH_CANCEL, lock->cancel_fd);
     check_admission(lock, now);
+    withdraw_if_lease_ended(lock);
     int64_t next_ns = give_up_ns(lock, now);
 
     if (lock->extra && lock->extra->watch.readable[WATCH_CANCEL])

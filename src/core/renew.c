@@ -265,10 +265,14 @@ static call_submit_fn *prepare_revocation(struct request *request, struct flight
     return batch->client->service.ops->lease->revoke;
 }
 
-/* Errors are ignored, because the lease expires anyway. */
 static void complete_revocation(struct request *request, const struct flight *flight) {
-    (void)flight;
     pawl_client *client = container_of(request, struct batch, request)->client;
+    if (flight->stale_conn && !client->pool.closed) {
+        pool_submit(&client->pool, request);
+        return;
+    }
+
+    /* Other errors are ignored, because the lease expires anyway. */
     client->n_revocations--;
     scheduler_wake(&client->scheduler, &client->shutdown.task);
 }
@@ -282,8 +286,10 @@ void renew_revoke(pawl_client *client, struct lease *lease) {
     lease_end(&client->leases, lease);
     if (!batch) return;
 
+    /* At a shutdown, the revocation must not wait behind the releases that it replaces. */
+    batch->request.class = client->shutdown.revocation_frees_locks ? CLASS_RENEW : CLASS_RELEASE;
     batch->request.ops = &ops;
-    batch->request.class = CLASS_RELEASE;
+    batch->superseded = true; /* prevents hedging */
     batch->request.deadline_ns = INT64_MAX;
     client->n_revocations++;
     pool_submit(&client->pool, &batch->request);

@@ -15,6 +15,9 @@
  * one, because those requests are retried until they find a working connection. */
 #define MAX_SINGLE_RELEASES 256
 
+/* The releases that the application has started get this long, because they report a result. */
+#define SINGLE_RELEASES_MS 1000
+
 static void enter_state(pawl_client *client, enum client_state state) {
     client->state = state;
     client->shutdown.phase_started_ns = clock_now_ns();
@@ -22,9 +25,22 @@ static void enter_state(pawl_client *client, enum client_state state) {
 }
 
 /* A fixed lock has a lease of its own, or may be moving to one. */
-static bool is_held_on_shared_lease(const pawl_lock *lock) {
+static bool is_revocable(const pawl_lock *lock) {
     const struct lease *lease = lock->member.lease;
-    return lock->state == LOCK_HELD && lease && lease_is_shared(lease) && !lock->request.fixed;
+    return lease && lease_is_shared(lease) && lease->state == LEASE_ALIVE && !lock->request.fixed;
+}
+
+/* Stops the cleanup of revocable locks beyond the first MAX_SINGLE_RELEASES. */
+static void leave_to_revocation(pawl_client *client, bool include_releasing) {
+    int n = 0;
+    list_for_each (lock, &client->locks, link) {
+        if (lock->cleanup == CLEANUP_FINISHED || !is_revocable(lock)) continue;
+        if (++n <= MAX_SINGLE_RELEASES) continue;
+        if (lock->state == LOCK_RELEASING && !include_releasing) continue;
+
+        release_abort(lock);
+        client->shutdown.revocation_frees_locks = true;
+    }
 }
 
 void shutdown_start(pawl_client *client) {
@@ -37,17 +53,14 @@ void shutdown_start(pawl_client *client) {
     }
 
     context_closed_error(&error);
-    int n_on_shared_leases = 0;
     list_for_each (lock, &client->locks, link) {
-        bool is_revocable = is_held_on_shared_lease(lock);
         if (lock->state == LOCK_PENDING) lock_mark_failed(lock, &error);
         lock_check_loss(lock);
         lock_mark_lost(lock, PAWL_LOST_CLOSED, "the client has been shut down");
         lock_start_cleanup(lock);
-        if (is_revocable && ++n_on_shared_leases > MAX_SINGLE_RELEASES) release_abort(lock);
         lock_wake(lock);
     }
-    client->shutdown.revocation_frees_locks = n_on_shared_leases > MAX_SINGLE_RELEASES;
+    leave_to_revocation(client, false);
 
     list_for_each (query, &client->queries, link)
         scheduler_wake(&client->scheduler, &query->task);
@@ -57,8 +70,11 @@ void shutdown_start(pawl_client *client) {
 /* Returns true, and sets the timer, if there is still time for the `remaining` requests. */
 static bool keep_waiting(pawl_client *client, size_t remaining, int64_t limit_ms) {
     int64_t started_ns = client->shutdown.phase_started_ns;
+
+    /* The revocation of many locks is a single slow request. */
+    int64_t silence_ms = SILENCE_LIMIT_MS + client->shutdown.spare_ms;
     int64_t silent_ns = max_i64(started_ns, client->pool.progress_ns) +
-                        rtt_timeout_ns(&client->pool.rtt, SILENCE_LIMIT_MS);
+                        rtt_timeout_ns(&client->pool.rtt, silence_ms);
     int64_t deadline_ns = min_i64(silent_ns, clock_after_ms(started_ns, limit_ms));
     if (remaining == 0 || clock_now_ns() >= deadline_ns) return false;
 
@@ -78,10 +94,21 @@ static bool keep_waiting_for_backlog(pawl_client *client) {
     return true;
 }
 
+static int64_t extra_revocation_ms(const pawl_client *client) {
+    if (!client->shutdown.revocation_frees_locks) return 0;
+
+    int64_t started_ns = client->shutdown.phase_started_ns;
+    int64_t spare_ms = max_i64(0, RELEASE_LIMIT_MS - (clock_now_ns() - started_ns) / NS_PER_MS);
+    bool is_silent = client->pool.reply_ns[CLASS_RELEASE] < started_ns;
+    return is_silent ? min_i64(spare_ms, SILENCE_LIMIT_MS - REVOKE_LIMIT_MS) : spare_ms;
+}
+
 void shutdown_run(struct task *task) {
     pawl_client *client = container_of(task, pawl_client, shutdown.task);
 
     if (client->state == CLIENT_RELEASING) {
+        if (keep_waiting(client, client->n_active, SINGLE_RELEASES_MS)) return;
+        leave_to_revocation(client, true);
         if (keep_waiting(client, client->n_active, RELEASE_LIMIT_MS)) return;
         if (keep_waiting_for_backlog(client)) return;
 
@@ -90,9 +117,7 @@ void shutdown_run(struct task *task) {
         list_for_each_safe (shared, &client->leases.shared, link)
             renew_revoke(client, &shared->lease);
 
-        int64_t elapsed_ms = (clock_now_ns() - client->shutdown.phase_started_ns) / NS_PER_MS;
-        if (client->shutdown.revocation_frees_locks)
-            client->shutdown.spare_ms = max_i64(0, RELEASE_LIMIT_MS - elapsed_ms);
+        client->shutdown.spare_ms = extra_revocation_ms(client);
         enter_state(client, CLIENT_REVOKING);
     } else if (client->state == CLIENT_REVOKING) {
         int64_t limit_ms = REVOKE_LIMIT_MS + client->shutdown.spare_ms;

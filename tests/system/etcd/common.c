@@ -126,6 +126,11 @@ int count_lock_keys(const char *prefix) {
     return n;
 }
 
+void assert_no_leases(void) {
+    etcdctl("put barrier 1"); /* The list of leases is not linearizable. */
+    assert_string_equal(etcdctl("lease list"), "found 0 leases\n");
+}
+
 double metric_at(const struct server *server, const char *name, const char *label) {
     char command[256];
     char line[1024];

@@ -56,6 +56,9 @@ const char *etcdctl(const char *format, ...) __attribute__((format(printf, 1, 2)
 /* Counts the keys under `prefix`, except for %token. */
 int count_lock_keys(const char *prefix);
 
+/* Asserts that the first member has no lease once it has applied its pending writes. */
+void assert_no_leases(void);
+
 /* Sums the samples of a Prometheus metric that contain `label`. metric() uses the first member. */
 double metric(const char *name, const char *label);
 double metric_at(const struct server *server, const char *name, const char *label);

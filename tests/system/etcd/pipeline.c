@@ -3,24 +3,24 @@
 #include <poll.h>
 #include <sys/wait.h>
 
-enum { N_LOCKS = 300, MAX_CONNECTIONS = 10 };
+enum { N_LOCKS = 300, N_BACKLOG = 2000, MAX_CONNECTIONS = 10 };
 
-static pawl_lock *locks[N_LOCKS];
+static pawl_lock *locks[N_BACKLOG];
 
-static void start_acquiring(pawl_client *client, pawl_lock *ret[]) {
+static void start_acquiring(pawl_client *client, pawl_lock *ret[], int n) {
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
     options.wait_ms = LONG_TTL_MS;
 
-    for (int i = 0; i < N_LOCKS; i++) {
+    for (int i = 0; i < n; i++) {
         char name[16];
         snprintf(name, sizeof name, "n%d", i);
         assert_int_equal(pawl_acquire_async(client, name, &options, NULL, &ret[i], NULL), PAWL_OK);
     }
 }
 
-static void wait_for_all_grants(pawl_client *client) {
+static void wait_for_grants(pawl_client *client, int n) {
     struct pollfd events = {.fd = pawl_event_fd(client), .events = POLLIN};
-    for (int granted = 0; granted < N_LOCKS;) {
+    for (int granted = 0; granted < n;) {
         assert_int_equal(poll(&events, 1, 60000), 1);
         for (pawl_event event = PAWL_EVENT_INIT; pawl_next_event(client, &event);) {
             if (event.type == PAWL_EVENT_FAILED) fail_msg("%s", event.message);
@@ -35,8 +35,8 @@ static void release_all(pawl_lock *held[]) {
 }
 
 static void cycle_all(pawl_client *client) {
-    start_acquiring(client, locks);
-    wait_for_all_grants(client);
+    start_acquiring(client, locks, N_LOCKS);
+    wait_for_grants(client, N_LOCKS);
     release_all(locks);
 }
 
@@ -65,12 +65,48 @@ static bool has_no_keys(void *data) {
 static void test_close_frees_many_locks_by_revoking_their_lease(void **state) {
     (void)state;
     pawl_client *client = open_client(url, LONG_TTL_MS);
-    start_acquiring(client, locks);
-    wait_for_all_grants(client);
+    start_acquiring(client, locks, N_LOCKS);
+    wait_for_grants(client, N_LOCKS);
     pawl_close(client);
 
     assert_true(poll_until(has_no_keys, NULL, 30000));
     assert_true(count_requests("DeleteRange") < N_LOCKS);
+}
+
+/* At this latency, the releases would take longer than pawl_close may block. */
+static void test_close_frees_a_backlog_of_releases(void **state) {
+    (void)state;
+    struct proxy *proxy = proxy_start(members[0].port);
+    pawl_client *client = open_client_via(proxy, LONG_TTL_MS);
+    start_acquiring(client, locks, N_BACKLOG);
+    wait_for_grants(client, N_BACKLOG);
+
+    proxy_delay(proxy, PROXY_TO_SERVER, 600);
+    for (int i = 0; i < N_BACKLOG; i++)
+        pawl_release(locks[i], 0, NULL);
+    pawl_close(client);
+    proxy_stop(proxy);
+    assert_no_leases();
+}
+
+static void test_queued_acquires_are_not_sent_with_a_revoked_lease(void **state) {
+    (void)state;
+    struct proxy *proxy = proxy_start(members[0].port);
+    pawl_client *client = open_client_via(proxy, LONG_TTL_MS);
+    pawl_release(must_acquire(client, "first", 60000), 60000, NULL);
+
+    char id[32];
+    assert_int_equal(sscanf(etcdctl("lease list"), "found %*d leases %31s", id), 1);
+    etcdctl("lease revoke %s", id);
+
+    proxy_freeze(proxy, true);
+    start_acquiring(client, locks, N_BACKLOG);
+    proxy_freeze(proxy, false);
+    wait_for_grants(client, 1);
+
+    assert_in_range(metric("grpc_server_handled_total", "NotFound"), 0, N_BACKLOG * 3 / 4);
+    pawl_close(client);
+    proxy_stop(proxy);
 }
 
 static bool has_more_keys_than_connections(void *data) {
@@ -86,13 +122,13 @@ static void test_failure_in_mid_pipeline_grants_each_lock_once(void **state) {
     cycle_all(client);
 
     proxy_drop(proxy, PROXY_TO_CLIENT, true);
-    start_acquiring(client, locks);
+    start_acquiring(client, locks, N_LOCKS);
     assert_true(poll_until(has_more_keys_than_connections, NULL, 60000));
     proxy_cut(proxy, true);
     proxy_drop(proxy, PROXY_TO_CLIENT, false);
     proxy_cut(proxy, false);
 
-    wait_for_all_grants(client);
+    wait_for_grants(client, N_LOCKS);
     assert_int_equal(count_lock_keys("/locks/"), N_LOCKS);
     for (int i = 0; i < N_LOCKS; i++)
         assert_int_equal(pawl_verify(locks[i], 60000, NULL), PAWL_OK);
@@ -131,14 +167,14 @@ static void test_one_client_waits_for_hundreds_of_locks(void **state) {
     (void)state;
     pawl_client *holder = open_client(url, LONG_TTL_MS);
     pawl_client *waiter = open_client(url, LONG_TTL_MS);
-    start_acquiring(holder, locks);
-    wait_for_all_grants(holder);
+    start_acquiring(holder, locks, N_LOCKS);
+    wait_for_grants(holder, N_LOCKS);
 
     pawl_lock *next[N_LOCKS];
-    start_acquiring(waiter, next);
+    start_acquiring(waiter, next, N_LOCKS);
     assert_true(poll_until(all_waiters_are_queued, NULL, 60000));
     release_all(locks);
-    wait_for_all_grants(waiter);
+    wait_for_grants(waiter, N_LOCKS);
 
     release_all(next);
     pawl_close(holder);
@@ -195,6 +231,8 @@ int main(void) {
     const struct CMUnitTest tests[] = {
         WITH_ONE_MEMBER(test_concurrent_cycles_take_two_requests_each),
         WITH_ONE_MEMBER(test_close_frees_many_locks_by_revoking_their_lease),
+        WITH_ONE_MEMBER(test_close_frees_a_backlog_of_releases),
+        WITH_ONE_MEMBER(test_queued_acquires_are_not_sent_with_a_revoked_lease),
         WITH_ONE_MEMBER(test_failure_in_mid_pipeline_grants_each_lock_once),
         WITH_ONE_MEMBER(test_concurrent_requests_share_a_login),
         WITH_ONE_MEMBER(test_one_client_waits_for_hundreds_of_locks),

@@ -90,11 +90,6 @@ static void assert_deletion_is_noticed(pawl_client *client, pawl_lock *lock, int
     assert_true(lost);
 }
 
-static bool has_no_leases(void *data) {
-    (void)data;
-    return strcmp(etcdctl("lease list"), "found 0 leases\n") == 0;
-}
-
 static void hold_many(int n, int64_t ttl_ms, int64_t held_ms) {
     pawl_lock **locks = calloc((size_t)n, sizeof *locks);
     pawl_error error = PAWL_ERROR_INIT;
@@ -138,9 +133,7 @@ static void hold_many(int n, int64_t ttl_ms, int64_t held_ms) {
         pawl_release(locks[i], 0, NULL);
     pawl_close(client);
     free(locks);
-
-    /* A slow member needs longer to delete the keys than pawl_close waits. */
-    assert_true(poll_until(has_no_leases, NULL, 120000));
+    assert_no_leases();
 }
 
 static void test_thousands_of_locks_share_one_lease(void **state) {
