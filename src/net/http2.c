@@ -261,10 +261,6 @@ const char *http2_error_prefix(struct http2 *http) {
     return http->error_prefix;
 }
 
-bool http2_wants_write(const struct http2 *http) {
-    return http->out_used > 0 || nghttp2_session_want_write(http->session);
-}
-
 bool http2_is_unusable(const struct http2 *http) {
     return http->failure || http->received_goaway ||
            nghttp2_session_get_next_stream_id(http->session) > LAST_STREAM_ID;

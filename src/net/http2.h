@@ -58,8 +58,6 @@ const char *http2_error_prefix(struct http2 *http);
 /* Returns true after a connection failure or a GOAWAY, or when the stream IDs are used up. */
 bool http2_is_unusable(const struct http2 *http);
 
-bool http2_wants_write(const struct http2 *http);
-
 /* Queues a request for http2_run_io. Returns false if the connection accepts no more requests. */
 bool http2_start(struct http2 *http, struct http2_call *call, const char *path,
                  const struct http2_header *headers, int n);

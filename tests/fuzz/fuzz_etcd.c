@@ -36,10 +36,6 @@ bool http2_is_unusable(const struct http2 *http) {
     return http != NULL;
 }
 
-bool http2_wants_write(const struct http2 *http) {
-    return http != NULL;
-}
-
 void http2_close(struct http2 *http, bool quiet) {
     (void)http;
     (void)quiet;
@@ -237,13 +233,11 @@ static void fuzz_notifier(struct backend_conn *conn) {
     notifier->budget = HOLDER_WATCHES_PER_S;
     backend->notifier = notifier;
     backend->last_watch_id = 0;
-    backend->revision = 0;
 
     for (int i = 1; i <= 3; i++) {
         const unsigned char owner[16] = {0};
         struct watch *watch = new_watch(owner, "/locks/n/", 9, 30);
         MUST(watch);
-        watch->replays = i == 3;
         MUST(add_watch(notifier, watch, next_watch_id(backend)));
     }
 

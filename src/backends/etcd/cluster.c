@@ -71,9 +71,3 @@ void etcd_record_latency(struct backend *backend, int64_t sent_ns, int64_t now_n
 int64_t etcd_failover_timeout_ns(struct backend *backend, int64_t now_ns) {
     return max_i64(FAILOVER_TIMEOUT_MIN_NS, 2 * peak_latency_ns(backend, now_ns));
 }
-
-void etcd_record_revision(struct backend *backend, int64_t revision) {
-    long long known = atomic_load(&backend->revision);
-    while (known < revision && !atomic_compare_exchange_weak(&backend->revision, &known, revision))
-        continue;
-}

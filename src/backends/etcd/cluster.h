@@ -21,7 +21,4 @@ void etcd_record_latency(struct backend *backend, int64_t sent_ns, int64_t now_n
 /* Returns how long to wait for one endpoint before trying another: twice the recent peak latency.
  * Each expiry therefore doubles the timeout, until the replies of a slow cluster arrive in time. */
 int64_t etcd_failover_timeout_ns(struct backend *backend, int64_t now_ns);
-
-/* Raises backend->revision to at least `revision`. */
-void etcd_record_revision(struct backend *backend, int64_t revision);
 #endif

@@ -31,9 +31,12 @@ enum op_result etcd_map_error(const struct etcd_config *config, struct http2 *ht
         break;
     case GRPC_EXHAUSTED:
         code = PAWL_EUNREACHABLE;
-        if (strstr(text, "space"))
+        if (strstr(text, "space")) {
+            /* etcd can apply the write that exceeds the quota, and still report this error. */
+            result = OP_INDETERMINATE;
             advice = "; held locks can still be renewed and released; to allow new locks, compact, "
                      "defragment and run 'etcdctl alarm disarm'";
+        }
         break;
     case GRPC_UNAVAILABLE:
         code = PAWL_EUNREACHABLE;

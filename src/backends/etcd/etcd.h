@@ -26,8 +26,7 @@ struct etcd_watch_inbox {
 
 struct backend {
     struct etcd_config config;
-    int64_t ttl_ms;        /* the client's TTL, or 0 if it is not configured */
-    atomic_llong revision; /* the highest store revision received so far */
+    int64_t ttl_ms; /* the client's TTL, or 0 if it is not configured */
 
     struct etcd_endpoint *endpoints; /* parallel to config.hosts */
     atomic_uint preferred_endpoint;  /* New connections try this endpoint first. */
@@ -43,7 +42,6 @@ struct backend {
 /* The key of a waiter or holder. It is stored in request->priv, and moves to grant->priv. */
 struct queue_entry {
     int64_t revision;                /* the create revision of the key */
-    int64_t seen_revision;           /* the store revision at which the queue was last read */
     struct predecessor *predecessor; /* the key that a waiter watches, or NULL */
     uint64_t token;
     int64_t watch_id; /* 0 if there is no watch */

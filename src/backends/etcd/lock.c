@@ -109,7 +109,6 @@ static void grant_lock(struct etcd_task *task, const Pb__TxnResponse *response) 
     }
 
     stop_watching(backend, entry);
-    entry->seen_revision = response->header->revision;
     call->request->priv = NULL;
     call->grant->token = entry->token;
     call->grant->remaining_ms = -1;
@@ -134,7 +133,7 @@ static void report_busy(struct etcd_task *task, const Pb__KeyValue *holder,
 }
 
 /* Watches the predecessor if possible, and returns the time until the next check. */
-static int64_t watch_predecessor(struct etcd_task *task) {
+static int64_t watch_predecessor(struct etcd_task *task, int64_t seen_revision) {
     struct backend *backend = task->conn->backend;
     struct queue_entry *entry = task->call->request->priv;
     const struct predecessor *predecessor = entry->predecessor;
@@ -143,7 +142,7 @@ static int64_t watch_predecessor(struct etcd_task *task) {
     if (!etcd_notify_is_watching(backend, entry->watch_id)) {
         entry->watch_id =
             etcd_notify_add_watch(backend, task->call->request->owner, predecessor->key,
-                                  predecessor->key_length, entry->seen_revision);
+                                  predecessor->key_length, seen_revision);
     }
 
     /* The core clears `queue` while the stream is down. */
@@ -152,9 +151,7 @@ static int64_t watch_predecessor(struct etcd_task *task) {
 
 static void keep_waiting(struct etcd_task *task, const Pb__TxnResponse *response,
                          const Pb__KeyValue *holder) {
-    struct queue_entry *entry = task->call->request->priv;
-    entry->seen_revision = response->header->revision;
-    report_busy(task, holder, watch_predecessor(task));
+    report_busy(task, holder, watch_predecessor(task, response->header->revision));
 }
 
 static bool queue_is_short(const Pb__TxnResponse *response) {
@@ -386,10 +383,13 @@ static bool has_granted_token(const struct lock_grant *grant) {
 static void release(struct backend_conn *conn, struct call *call) {
     const struct lock_request *request = call->grant->request;
     struct etcd_task *task = etcd_task_for_call(conn, call, "release", request->name);
-    if (has_granted_token(call->grant))
-        delete_own_key(task, request);
-    else
+    if (!has_granted_token(call->grant)) {
         etcd_task_finish(task, OP_REJECTED);
+        return;
+    }
+
+    stop_watching(conn->backend, call->grant->priv);
+    delete_own_key(task, request);
 }
 
 static void on_verified(struct etcd_task *task, const void *reply) {

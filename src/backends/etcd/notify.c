@@ -1,11 +1,10 @@
 /* Notifications. Each client has one watch stream, on a dedicated connection.
  *
- * A waiter watches the key that precedes its own. The watch starts at the current revision,
- * because etcd 3.4 serves watches on past revisions only every 100 ms. If the store has changed
- * since the waiter read the key, the waiter is woken once to check it again.
+ * A waiter watches the key that precedes its own, and a holder watches its own key. A watch starts
+ * at the current revision, and its owner is then woken once to check the key. Replaying the history
+ * would not be enough, because a restore removes keys without an event.
  *
- * A holder watches its own key from the revision of the grant, so it cannot miss a deletion.
- * These watches are rate limited, because each costs the server as much as an acquisition.
+ * Holders' watches are rate limited, because each costs the server as much as an acquisition.
  *
  * If the stream ends, holders and waiters check their locks and request new watches. */
 #include "backends/etcd/notify.h"
@@ -28,9 +27,6 @@
 /* Creating this many watches costs the server about 20 ms. */
 #define HOLDER_WATCHES_PER_S 256
 
-/* To start a watch in the past, the server reads all later revisions and delays other clients. */
-#define MAX_REPLAYED_REVISIONS 10000
-
 struct watch_request {
     LIST_LINK(watch_request) link;
     int64_t id;
@@ -39,11 +35,10 @@ struct watch_request {
 
 struct watch {
     struct map_node node;  /* Must be first. Its hash is the watch ID. */
-    int64_t seen_revision; /* The key existed at this revision. */
+    int64_t seen_revision; /* No check is needed up to this revision. It is 0 for a holder. */
     unsigned char owner[16];
     uint16_t length;
     bool sent;
-    bool replays; /* It starts after seen_revision instead of at the current revision. */
     unsigned char key[];
 };
 
@@ -52,6 +47,7 @@ struct etcd_notifier {
     struct grpc_stream stream;
     struct map watches;
     int epoll;
+    short socket_events;
     int wake_fd; /* readable if there are requests to send */
 
     /* Probes detect a server that has stopped replying. */
@@ -173,7 +169,6 @@ static bool send_create(struct etcd_notifier *notifier, const struct watch *watc
     create.filters = only_deletes;
     create.n_filters = 1;
     create.watch_id = (int64_t)watch->node.hash;
-    create.start_revision = watch->replays ? watch->seen_revision + 1 : 0;
     request.request_union_case = PB__WATCH_REQUEST__REQUEST_UNION_CREATE_REQUEST;
     request.create_request = &create;
     return send_request(notifier, &request);
@@ -225,7 +220,6 @@ static void start_watch(struct etcd_notifier *notifier, struct watch *watch) {
 static void start_holder_watches(struct backend *backend) {
     struct etcd_notifier *notifier = backend->notifier;
     int64_t last_id = atomic_load(&backend->last_watch_id);
-    int64_t revision = atomic_load(&backend->revision);
     struct itimerspec once = {.it_value.tv_sec = 1};
 
     while (notifier->unsent > 0 && notifier->budget > 0 && notifier->last_sent_id < last_id) {
@@ -233,23 +227,8 @@ static void start_holder_watches(struct backend *backend) {
         if (!watch || watch->sent) continue;
         if (notifier->budget-- == HOLDER_WATCHES_PER_S)
             timerfd_settime(notifier->refill_timer, 0, &once, NULL);
-        /* Avoid a long replay. The holder is woken to verify its lock instead. */
-        if (revision - watch->seen_revision > MAX_REPLAYED_REVISIONS) watch->replays = false;
         start_watch(notifier, watch);
     }
-}
-
-/* Restarts a watch at the current revision, which also makes its owner check the lock. This is
- * needed after a compaction, or when a restore has moved the store back before the start revision.
- */
-static void restart_watch(struct backend *backend, struct watch *watch) {
-    if (!watch->sent) return; /* Ignore replies about watches that were never sent. */
-    send_cancel(backend->notifier, (int64_t)watch->node.hash);
-    map_remove(&backend->notifier->watches, &watch->node);
-    watch->replays = false;
-    watch->seen_revision = 0;
-    map_add(&backend->notifier->watches, &watch->node, (uint64_t)next_watch_id(backend));
-    send_create(backend->notifier, watch);
 }
 
 static void notify_watch(struct backend *backend, const struct lock_grant *grant) {
@@ -259,10 +238,8 @@ static void notify_watch(struct backend *backend, const struct lock_grant *grant
 
     struct lock_keys keys;
     lock_keys_for_request(backend, grant->request, &keys);
-    struct watch *watch =
-        new_watch(grant->request->owner, keys.own, strlen(keys.own), entry->seen_revision);
+    struct watch *watch = new_watch(grant->request->owner, keys.own, strlen(keys.own), 0);
     if (!watch) return;
-    watch->replays = true;
 
     int64_t id = next_watch_id(backend);
     if (notifier->unsent == 0) {
@@ -284,22 +261,9 @@ static void read_inbox(struct backend *backend) {
     }
 }
 
-static void update_watch(struct backend *backend, struct watch *watch,
-                         const Pb__WatchResponse *response, notify_wake_fn *wake, void *data) {
-    const Pb__Header *header = response->header;
-    bool store_rolled_back = header && watch->replays && header->revision < watch->seen_revision;
-    bool store_unchanged = header && header->revision <= watch->seen_revision;
-
-    if (response->canceled || (response->created && store_rolled_back)) {
-        restart_watch(backend, watch);
-    } else if (response->n_events > 0) {
-        /* The watch reports only deletions, so the key no longer exists. */
-        wake(watch->owner, data);
-        remove_watch(backend->notifier, watch);
-    } else if (response->created && !watch->replays && !store_unchanged) {
-        /* The key may have been deleted before the watch started. */
-        if (!wake(watch->owner, data)) remove_watch(backend->notifier, watch);
-    }
+static bool may_be_deleted(const struct watch *watch, const Pb__WatchResponse *response) {
+    bool store_unchanged = response->header && response->header->revision <= watch->seen_revision;
+    return response->n_events > 0 || (response->created && !store_unchanged);
 }
 
 /* Returns false if the stream has become unusable. */
@@ -316,16 +280,17 @@ static bool handle_response(struct backend *backend, const unsigned char *body, 
         return false;
     }
 
-    if (response->header) etcd_record_revision(backend, response->header->revision);
-
-    /* The server refuses new watches when, for example, the login has expired. */
-    bool refused = response->canceled && (response->created || response->watch_id < 0);
+    /* The server cancels a watch if the login has expired, or if a compaction overtakes it. */
     struct watch *watch = find_watch(notifier, response->watch_id);
-    if (refused)
+    bool refused = response->canceled && (watch || response->created || response->watch_id < 0);
+    if (refused) {
         error_set(error, PAWL_EUNREACHABLE, http2_node(notifier->conn->http), "%s: %.200s",
                   http2_error_prefix(notifier->conn->http), response->cancel_reason);
-    else if (watch)
-        update_watch(backend, watch, response, wake, data);
+    } else if (watch && may_be_deleted(watch, response)) {
+        /* The watch stays while it has an owner. Keys are reused, so a member that lags can report
+         * the deletion of an earlier key with this name. */
+        if (!wake(watch->owner, data)) remove_watch(notifier, watch);
+    }
 
     pb__watch_response__free_unpacked(response, NULL);
     return !refused;
@@ -360,6 +325,19 @@ static bool add_to_epoll(struct etcd_notifier *notifier, int fd) {
     return epoll_ctl(notifier->epoll, EPOLL_CTL_ADD, fd, &event) == 0;
 }
 
+/* Sends what the socket accepts, and polls for writability if more remains. */
+static bool flush(struct etcd_notifier *notifier, pawl_error *error) {
+    struct http2 *http = notifier->conn->http;
+    if (http2_flush(http, error) != OP_OK) return false;
+
+    short events = http2_poll_events(http);
+    struct epoll_event event = {.events = (uint32_t)events, .data.fd = http2_fd(http)};
+    if (events != notifier->socket_events)
+        epoll_ctl(notifier->epoll, EPOLL_CTL_MOD, event.data.fd, &event);
+    notifier->socket_events = events;
+    return true;
+}
+
 static bool open_stream(struct etcd_notifier *notifier, pawl_error *error) {
     const char *token = notifier->conn->login.token;
     struct itimerspec interval = {.it_interval.tv_sec = PROBE_INTERVAL_S,
@@ -382,7 +360,7 @@ static bool open_stream(struct etcd_notifier *notifier, pawl_error *error) {
 
     if (grpc_stream_open(notifier->conn->http, &notifier->stream, "/etcdserverpb.Watch/Watch",
                          *token ? token : NULL))
-        return http2_flush(notifier->conn->http, error) == OP_OK;
+        return flush(notifier, error);
 
     error_set(error, PAWL_EUNREACHABLE, http2_node(notifier->conn->http),
               "%s: the connection is closed", http2_error_prefix(notifier->conn->http));
@@ -462,38 +440,30 @@ static bool handle_responses(struct backend *backend, notify_wake_fn *wake, void
 
 static enum op_result notify_read(struct backend *backend, notify_wake_fn *wake, void *data,
                                   pawl_error *error) {
-    struct deadline now = {.at_ns = 0, .cancel_fd = -1};
-    struct epoll_event ready[4];
+    struct etcd_notifier *notifier = backend->notifier;
+    if (!notifier) return OP_FAILED;
 
-    if (!backend->notifier) return OP_FAILED;
-    bool ok = true;
+    struct epoll_event ready[4];
     bool probe_due = false;
-    for (int i = epoll_wait(backend->notifier->epoll, ready, 4, 0) - 1; i >= 0; i--) {
-        if (ready[i].data.fd == backend->notifier->wake_fd)
-            eventfd_read(ready[i].data.fd, &(eventfd_t){0});
-        if (ready[i].data.fd == backend->notifier->probe_timer) probe_due = true;
-        if (ready[i].data.fd == backend->notifier->refill_timer) on_refill_timer(backend);
+    for (int i = epoll_wait(notifier->epoll, ready, 4, 0) - 1; i >= 0; i--) {
+        if (ready[i].data.fd == notifier->wake_fd) eventfd_read(notifier->wake_fd, &(eventfd_t){0});
+        if (ready[i].data.fd == notifier->probe_timer) probe_due = true;
+        if (ready[i].data.fd == notifier->refill_timer) on_refill_timer(backend);
     }
 
     read_inbox(backend);
     start_holder_watches(backend);
 
-    /* Handling a response can queue new requests. Loop until they have been sent. */
-    for (enum op_result io_result = OP_OK; ok && io_result == OP_OK;) {
-        io_result = http2_run_io(backend->notifier->conn->http, false, now, error);
-        ok = handle_responses(backend, wake, data, error) && io_result != OP_FAILED;
-        /* Check the probe only after reading, because its reply may have been in the socket. */
-        if (ok && probe_due) {
-            ok = on_probe_timer(backend->notifier, error);
-            probe_due = false;
-            io_result = OP_OK;
-        }
-        if (!http2_wants_write(backend->notifier->conn->http)) break;
-    }
+    /* flush reports a failed connection. */
+    struct backend_conn *conn = notifier->conn;
+    http2_run_io(conn->http, false, (struct deadline){.cancel_fd = -1}, NULL);
+    bool ok = handle_responses(backend, wake, data, error);
 
-    if (ok && !http2_is_unusable(backend->notifier->conn->http)) return OP_OK;
-    etcd_skip_endpoint(backend, backend->notifier->conn->endpoint,
-                       backend->notifier->conn->address.id);
+    /* Check the probe only after reading, because its reply may have been in the socket. */
+    if (ok && probe_due) ok = on_probe_timer(notifier, error);
+    if (ok && flush(notifier, error) && !http2_is_unusable(conn->http)) return OP_OK;
+
+    etcd_skip_endpoint(backend, conn->endpoint, conn->address.id);
     notify_close(backend, false);
     return OP_FAILED;
 }

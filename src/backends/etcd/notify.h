@@ -13,6 +13,6 @@ int64_t etcd_notify_add_watch(struct backend *backend, const unsigned char owner
 /* Returns false for the ID 0, and if the watch's stream has been closed. Thread-safe. */
 bool etcd_notify_is_watching(struct backend *backend, int64_t watch_id);
 
-/* Cancels a watch from etcd_notify_add_watch. Thread-safe. */
+/* Cancels the watch of a waiter or holder. Thread-safe. */
 void etcd_notify_cancel_watch(struct backend *backend, int64_t watch_id);
 #endif

@@ -249,7 +249,8 @@ static void handle_error_status(struct etcd_task *task, struct grpc_reply *reply
     }
 
     enum op_result result = etcd_map_error(config, http_for(task), reply, task->error);
-    if (result == OP_INDETERMINATE || reply->status == GRPC_UNAVAILABLE) leave_endpoint(task->conn);
+    bool timed_out = result == OP_INDETERMINATE && reply->status != GRPC_EXHAUSTED;
+    if (timed_out || reply->status == GRPC_UNAVAILABLE) leave_endpoint(task->conn);
     etcd_task_finish(task, result);
 }
 

@@ -1,5 +1,4 @@
 #include "backends/etcd/txn.h"
-#include "backends/etcd/cluster.h"
 #include "os/random.h"
 #include <assert.h>
 #include <inttypes.h>
@@ -149,13 +148,10 @@ void txn_send(struct etcd_task *task, const struct txn *txn, etcd_reply_fn *on_r
 
 const Pb__TxnResponse *txn_check_reply(struct etcd_task *task, const void *reply) {
     const Pb__TxnResponse *response = reply;
-    if (!response->header) {
-        etcd_task_protocol_error(task);
-        return NULL;
-    }
+    if (response->header) return response;
 
-    etcd_record_revision(task->conn->backend, response->header->revision);
-    return response;
+    etcd_task_protocol_error(task);
+    return NULL;
 }
 
 static bool has_writes(const struct txn *txn) {

@@ -51,8 +51,7 @@ static void test_holder_notices_deleted_key(void **state) {
     assert_true(stays_held(other, 100)); /* This lock shares the lease. */
 
     lock = must_acquire(client, "n", 0);
-    /* Delete the key before it is watched. The watch starts at the grant's revision and reports it.
-     */
+    /* Delete the key before it is watched. */
     etcdctl("del --prefix /locks/n/");
     assert_true(lost_within(lock, 20000));
 
@@ -72,7 +71,7 @@ static void test_holder_notices_key_deleted_while_disconnected(void **state) {
     etcdctl("del --prefix /locks/n/");
     proxy_cut(proxy, false);
 
-    /* The new watch replays the deletion that the client missed. */
+    /* The holder verifies its lock when the new watch starts. */
     assert_true(lost_within(lock, 20000));
     pawl_release(lock, 20000, NULL);
     pawl_close(client);
@@ -88,44 +87,6 @@ static void wait_for_requests(const char *method, double n, pawl_lock *held) {
         assert_true(i < 300);
         assert_true(stays_held(held, 100));
     }
-}
-
-/* Replaying many revisions is expensive for the server. The holder must start its watch at the
- * current revision and verify the lock instead. */
-static void test_reconnected_watch_does_not_replay_long_history(void **state) {
-    (void)state;
-    struct proxy *proxy = proxy_start(members[0].port);
-    pawl_client *client = open_client_via(proxy, 2 * TTL_MS);
-    pawl_client *other_client = open_client(url, TTL_MS);
-    pawl_lock *kept = must_acquire(client, "kept", 0);
-    pawl_lock *removed = must_acquire(client, "removed", 0);
-    pawl_error error = PAWL_ERROR_INIT;
-
-    wait_for_requests("\"Watch\"", 2, kept);
-    /* Each cycle adds two revisions, so the total exceeds MAX_REPLAYED_REVISIONS. */
-    for (int i = 0; i < 5001; i++)
-        assert_int_equal(try_and_release(other_client, "busy", &error), PAWL_OK);
-    pawl_close(other_client);
-
-    /* The reply gives the client the current revision. */
-    assert_int_equal(pawl_verify(kept, 20000, &error), PAWL_OK);
-    double before = request_count("\"Txn\"");
-    proxy_cut(proxy, true);
-    etcdctl("del --prefix /locks/removed/");
-    proxy_cut(proxy, false);
-
-    /* The lease is still valid, so a renewal would not detect the deletion. */
-    assert_true(lost_within(removed, 20000));
-
-    /* Both locks are verified. With a replay, only the deleted one would be. */
-    wait_for_requests("\"Txn\"", before + 2, kept);
-    pawl_release(removed, 20000, NULL);
-    etcdctl("del --prefix /locks/kept/");
-    assert_true(lost_within(kept, 20000));
-
-    pawl_release(kept, 20000, NULL);
-    pawl_close(client);
-    proxy_stop(proxy);
 }
 
 static void test_break_frees_lock_and_notifies_holder(void **state) {
@@ -459,7 +420,6 @@ int main(void) {
         WITH_ONE_MEMBER(test_closing_the_client_frees_its_locks),
         WITH_ONE_MEMBER(test_holder_notices_deleted_key),
         WITH_ONE_MEMBER(test_holder_notices_key_deleted_while_disconnected),
-        WITH_ONE_MEMBER(test_reconnected_watch_does_not_replay_long_history),
         WITH_ONE_MEMBER(test_break_frees_lock_and_notifies_holder),
         WITH_ONE_MEMBER(test_holder_notices_revoked_lease_before_next_renewal),
         WITH_ONE_MEMBER(test_lock_inherits_deadline_of_shared_lease),

@@ -130,34 +130,45 @@ static void *serve(void *data) {
     return NULL;
 }
 
-static void test_idle_watch_stream_stays_open(void **state) {
-    (void)state;
+/* Opens a notifier whose connection is pending on *ret_listener. */
+static struct backend *open_notifier(struct url **ret_url, int *ret_listener) {
     struct sockaddr_in address = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
     socklen_t size = sizeof address;
-    pthread_t thread;
-    char text[64];
-    struct url *url;
-    struct backend *backend;
-    pawl_error error = PAWL_ERROR_INIT;
     int listener = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
-
-    assert_int_equal(bind(listener, (struct sockaddr *)&address, size) | listen(listener, 1), 0);
+    setsockopt(listener, SOL_SOCKET, SO_RCVBUF, &(int){4096}, sizeof(int));
+    assert_int_equal(bind(listener, (struct sockaddr *)&address, size), 0);
+    assert_int_equal(listen(listener, 1), 0);
     assert_int_equal(getsockname(listener, (struct sockaddr *)&address, &size), 0);
+
+    char text[64];
+    struct backend *backend;
+    snprintf(text, sizeof text, "etcd://127.0.0.1:%d", ntohs(address.sin_port));
+    assert_int_equal(url_parse(text, ret_url, NULL), PAWL_OK);
+    assert_int_equal(etcd_open(*ret_url, NULL, &backend, NULL), OP_OK);
+
+    struct deadline deadline = {clock_after_ms(clock_now_ns(), 60000), -1};
+    assert_int_equal(etcd_notify_ops.open(backend, deadline, NULL), OP_OK);
+    *ret_listener = listener;
+    return backend;
+}
+
+static void read_notifier(struct backend *backend) {
+    pawl_error error = PAWL_ERROR_INIT;
+    if (etcd_notify_ops.read(backend, NULL, NULL, &error) != OP_OK) fail_msg("%s", error.message);
+}
+
+static void test_idle_watch_stream_stays_open(void **state) {
+    (void)state;
+    struct url *url;
+    int listener;
+    struct backend *backend = open_notifier(&url, &listener);
+    pthread_t thread;
     assert_int_equal(pthread_create(&thread, NULL, serve, &listener), 0);
 
-    snprintf(text, sizeof text, "etcd://127.0.0.1:%d", ntohs(address.sin_port));
-    assert_int_equal(url_parse(text, &url, NULL), PAWL_OK);
-    assert_int_equal(etcd_open(url, NULL, &backend, NULL), OP_OK);
-
-    int64_t now = clock_now_ns();
-    int64_t end = clock_after_ms(now, 9500);
-    assert_int_equal(
-        etcd_notify_ops.open(backend, (struct deadline){.at_ns = end, .cancel_fd = -1}, &error),
-        OP_OK);
-
+    int64_t end = clock_after_ms(clock_now_ns(), 9500);
     while (clock_wait_fd(etcd_notify_ops.fd(backend), POLLIN, end, -1) == 1)
-        if (etcd_notify_ops.read(backend, NULL, NULL, &error) != OP_OK)
-            fail_msg("%s", error.message);
+        read_notifier(backend);
+
     etcd_notify_ops.close(backend, false);
     pthread_join(thread, NULL);
     close(listener);
@@ -165,11 +176,54 @@ static void test_idle_watch_stream_stays_open(void **state) {
     url_free(url);
 }
 
+/* The server sends nothing, so only free space in the socket can wake the notifier. */
+static void test_notifier_resumes_a_blocked_write(void **state) {
+    (void)state;
+    enum { N_WATCHES = 60 };
+    static const unsigned char key[1000];
+    struct url *url;
+    int listener;
+    struct backend *backend = open_notifier(&url, &listener);
+    int server = accept(listener, NULL, NULL);
+
+    for (int fd = listener; fd < listener + 16; fd++) /* One of these is the notifier's socket. */
+        setsockopt(fd, SOL_SOCKET, SO_SNDBUF, &(int){4096}, sizeof(int));
+    for (int i = 0; i < N_WATCHES; i++)
+        assert_true(etcd_notify_add_watch(backend, key, key, sizeof key, 1));
+
+    for (size_t received = 0; received < N_WATCHES * sizeof key;) {
+        char buffer[4096];
+        struct pollfd fds[] = {{server, POLLIN, 0}, {etcd_notify_ops.fd(backend), POLLIN, 0}};
+        assert_true(poll(fds, 2, 60000) > 0);
+        if (fds[0].revents) received += (size_t)recv(server, buffer, sizeof buffer, 0);
+        if (fds[1].revents) read_notifier(backend);
+    }
+
+    etcd_notify_ops.close(backend, false);
+    close(server);
+    close(listener);
+    etcd_close(backend, false);
+    url_free(url);
+}
+
+static void test_write_that_exceeds_the_quota_is_indeterminate(void **state) {
+    (void)state;
+    struct etcd_config config = {0};
+    struct http2 *http = http2_open(-1, NULL, "server:2379", false, "server:2379");
+    struct grpc_reply reply = {.status = GRPC_EXHAUSTED,
+                               .message = "etcdserver: mvcc: database space exceeded"};
+
+    assert_int_equal(etcd_map_error(&config, http, &reply, NULL), OP_INDETERMINATE);
+    http2_close(http, true);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_failover_timeout_follows_recent_latency),
         cmocka_unit_test(test_disconnect_reports_only_sent_calls_as_indeterminate),
         cmocka_unit_test(test_idle_watch_stream_stays_open),
+        cmocka_unit_test(test_notifier_resumes_a_blocked_write),
+        cmocka_unit_test(test_write_that_exceeds_the_quota_is_indeterminate),
     };
     return cmocka_run_group_tests_name("etcd: offline", tests, NULL, NULL);
 }

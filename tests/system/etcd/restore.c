@@ -38,7 +38,8 @@ static const char *peer_url(void) {
  * in the snapshot. The next holder gets a higher token. */
 static void check_snapshot_restore(const char *cluster_token) {
     const char *dir = members[0].dir;
-    pawl_client *holder = open_client(url, RESTORE_TTL_MS);
+    struct proxy *proxy = proxy_start(members[0].port);
+    pawl_client *holder = open_client_via(proxy, RESTORE_TTL_MS);
     pawl_client *contender = open_client(url, RESTORE_TTL_MS);
     pawl_lock *kept = must_acquire(holder, "kept", 0);
 
@@ -51,11 +52,17 @@ static void check_snapshot_restore(const char *cluster_token) {
     int64_t token = pawl_token(gone);
     assert_true(token > pawl_token(kept));
 
+    proxy_cut(proxy, true);
     server_kill(&members[0], SIGKILL);
     shell("cd '%s' && rm -rf data && ETCDCTL_API=3 etcdctl snapshot restore snapshot --data-dir "
           "data %s --initial-cluster default=%s --initial-advertise-peer-urls %s >/dev/null 2>&1",
           dir, cluster_token, peer_url(), peer_url());
     server_run(&members[0]);
+
+    /* The revision passes its old value, so it does not reveal the restore to the holder. */
+    for (int i = 0; i < 6; i++)
+        pawl_release(must_acquire(contender, "other", 20000), 20000, NULL);
+    proxy_cut(proxy, false);
     assert_true(lost_within(later, RESTORE_TTL_MS));
     assert_true(lost_within(gone, RESTORE_TTL_MS));
 
@@ -73,6 +80,7 @@ static void check_snapshot_restore(const char *cluster_token) {
 
     pawl_close(holder);
     pawl_close(contender);
+    proxy_stop(proxy);
 }
 
 static void test_restore_with_same_cluster_id_is_safe(void **state) {
