@@ -187,6 +187,11 @@ static int report_ran(const struct run *run, const struct run_result *result) {
     if (*result->left_behind)
         log_warning(run->options.name, "left running without the lock: %s", result->left_behind);
     report_delays(run, result);
+    if (result->interrupting_signal)
+        code = log_error(128 + result->interrupting_signal, run->options.name,
+                         "%s exited with 0 after a signal, so the period %s is not recorded and "
+                         "the job may run again",
+                         command_name(run), result->period.id);
     if (result->period_error.code)
         return log_error(exit_code(result->period_error.code), run->options.name,
                          "%s ran and succeeded, but may run again: %s", command_name(run),
@@ -196,7 +201,7 @@ static int report_ran(const struct run *run, const struct run_result *result) {
     if (result->code == PAWL_ELOST)
         return log_error(EXIT_LOST, run->options.name, "%s", result->text);
     log_error(code, run->options.name, "%s exited with %d, but the release failed: %s",
-              command_name(run), code, result->text);
+              command_name(run), code_of_status(result->status), result->text);
     return result->unconfirmed ? EXIT_LOST : code;
 }
 

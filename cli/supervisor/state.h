@@ -80,6 +80,7 @@ struct run_result {
     pawl_period period; /* its id is empty without --once-per */
     bool period_recorded;
     pawl_error period_error; /* why a successful command was not recorded */
+    int interrupting_signal; /* if not 0, exit status 0 does not complete the period */
 
     pid_t command_pid;
     int status; /* the wait status, -1 if unknown, or the signal that cancelled the run */

@@ -28,6 +28,7 @@ enum {
     MAX_RELEASE_TIMEOUT_MS = 10000,
     LOST_RELEASE_TIMEOUT_MS = 200, /* shorter, because releasing a lost lock rarely succeeds */
     CLEAR_TIMEOUT_MS = 300,        /* time for the frontend to erase the status line */
+    FLUSH_TIMEOUT_MS = 10000,      /* time for the frontend to handle its pending signals */
     STOPPED_POLL_MS = 100,         /* interval between checks of a stopped frontend */
     SPARE_FDS = 6,                 /* for the timer, loss notification and reading /proc */
 };
@@ -62,6 +63,17 @@ static int read_frontend(const struct supervisor *self) {
     ssize_t n = recv(self->sock, message, sizeof message, MSG_DONTWAIT);
     if (n <= 0) return n < 0 ? 0 : -1;
     return n == 2 && message[0] == MESSAGE_CANCEL ? message[1] : 0;
+}
+
+/* Returns whether the frontend has handled the signals that arrived before the first call. The
+ * command can react to Ctrl-C before the frontend has seen the same signal. */
+static bool flush_signals(struct supervisor *self) {
+    if (!self->flush_requested) {
+        self->flush_requested = true;
+        send_message(self->sock, MESSAGE_FLUSH, NULL, 0);
+        kill(self->run->frontend, SIGCONT);
+    }
+    return atomic_load(&self->shared->signals_flushed);
 }
 
 /* --- the lock --- */
@@ -219,15 +231,6 @@ static bool check_period(struct supervisor *self) {
         result->outcome = OUTCOME_DONE;
     }
     return code == PAWL_OK && !done;
-}
-
-static void commit_period(struct supervisor *self) {
-    struct run_result *result = &self->shared->result;
-    pawl_error error = PAWL_ERROR_INIT;
-    if (pawl_once_commit(self->lock, &result->period, PERIOD_COMMIT_TIMEOUT_MS, &error))
-        result->period_error = error;
-    else
-        result->period_recorded = true;
 }
 
 static int apply_seal(struct supervisor *self, struct seal *seal, pawl_error *error) {
@@ -443,14 +446,7 @@ static bool ended_by_signal(const struct supervisor *self) {
 
 /* The command has ended but descendants remain. Returns true if they may be left running. */
 static bool handle_descendants(struct supervisor *self) {
-    /* The command can react to Ctrl-C before the frontend has seen the same signal. */
-    if (!self->flush_requested) {
-        self->flush_requested = true;
-        send_message(self->sock, MESSAGE_FLUSH, NULL, 0);
-        kill(self->run->frontend, SIGCONT);
-    }
-
-    if (!atomic_load(&self->shared->signals_flushed)) return false;
+    if (!flush_signals(self)) return false;
     if (!ended_by_signal(self)) return true;
 
     struct job_signal job = {
@@ -595,6 +591,29 @@ static void supervise(struct supervisor *self) {
 }
 
 /* --- finishing the run --- */
+
+/* Returns the signal that asked the job or its remaining descendants to end, or 0. */
+static int interrupting_signal(struct supervisor *self) {
+    int64_t deadline_ns = clock_after_ms(clock_now_ns(), FLUSH_TIMEOUT_MS);
+    while (!flush_signals(self) && clock_wait_fd(self->sock, POLLIN, deadline_ns, -1) == 1)
+        if (read_frontend(self) < 0) break;
+
+    int sig = atomic_load(&self->shared->termination_signal);
+    return !sig && shutting_down(self) ? SIGTERM : sig;
+}
+
+/* Many programs exit with 0 after a graceful shutdown, although their work is unfinished. */
+static void commit_period(struct supervisor *self) {
+    struct run_result *result = &self->shared->result;
+    result->interrupting_signal = interrupting_signal(self);
+    if (result->interrupting_signal) return;
+
+    pawl_error error = PAWL_ERROR_INIT;
+    if (pawl_once_commit(self->lock, &result->period, PERIOD_COMMIT_TIMEOUT_MS, &error))
+        result->period_error = error;
+    else
+        result->period_recorded = true;
+}
 
 /* Waits until --hold-at-least has elapsed, the lock is lost, or a signal cancels the wait. */
 static void hold_minimum_time(struct supervisor *self) {

@@ -45,6 +45,26 @@ run_on() {
     done
 }
 
+@test "an interrupted job that exits with 0 records nothing" {
+    job() {
+        env --default-signal "$PAWL_BIN" run --once-per 24h --grace 60 report \
+            sh -c 'frontend=$(cut -d" " -f4 /proc/$PPID/stat); '"$1"
+    }
+
+    run -143 job 'trap "exit 0" TERM; kill $frontend; while :; do sleep 0.05; done'
+    assert_output_contains "not recorded"
+    run -143 job 'sleep 60 & trap "exit 0" USR1; kill -USR1 $frontend; wait'
+
+    # As after Ctrl-C, the job has ended before the frontend reads the signal.
+    run -130 job 'kill -STOP $frontend
+        until grep -q "^State:.T" /proc/$frontend/status; do sleep 0.05; done
+        kill -INT $frontend'
+
+    job 'trap "" USR1; kill -USR1 $frontend; touch ran'
+    [ -e ran ]
+    job false
+}
+
 # start_hosts UNIX_TIME: starts the job on five hosts whose clocks are off by up to 30% of a period.
 start_hosts() {
     local skew pids=()
