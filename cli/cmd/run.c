@@ -164,10 +164,16 @@ static int reject_mem_url(const struct run_options *options) {
 }
 
 /* A seal binds its resource to a lock permanently, so that lock must not be guessed. */
-static int check_seal_of_set(const struct run_options *options, const struct seal *seal) {
+static int check_seal_resource(const struct run_options *options, const char *resource) {
+    if (resource && options->slots)
+        return log_error(EXIT_FAILED, options->name,
+                         "with --slots, each slot needs its own resource; omit #RESOURCE to seal "
+                         "the name of the slot, which the command gets as PAWL_NAME");
+    if (!resource || options->also.count == 0) return 0;
+
     char buffer[PATH_MAX];
     for (int i = 0; i < grant_count_names(options); i++)
-        if (seal_applies_to(seal, grant_name(options, 0, i, buffer))) return 0;
+        if (strcmp(resource, grant_name(options, 0, i, buffer)) == 0) return 0;
 
     return log_error(EXIT_FAILED, options->name,
                      "with --also, the resource of --seal must be one of the lock names; omit "
@@ -210,7 +216,7 @@ int cmd_run(int argc, char **argv) {
         char path[PATH_MAX];
         const char *name = lock_name_canonical(&run.options.common, run.options.name, path);
         code = seal_open(run.options.seals.values[i], name, run.options.common.url, &run.seals[i]);
-        if (!code && run.options.also.count) code = check_seal_of_set(&run.options, run.seals[i]);
+        if (!code) code = check_seal_resource(&run.options, seal_resource(run.seals[i]));
     }
 
     if (code)

@@ -15,9 +15,6 @@ static const char *find_conflict(const struct run_options *options) {
     if (options->slots && options->also.count)
         return "--slots cannot be combined with --also; use "
                "pawl run --slots N NAME pawl run --also B A";
-    if (options->slots && options->seals.count)
-        return "--slots cannot be combined with --seal, because a token fences only its own slot; "
-               "start the command with pawl guard seal GUARD RESOURCE-$PAWL_SLOT";
 
     if (options->period_ms && options->shared)
         return "--once-per needs a single holder; omit --shared, or use "

@@ -158,8 +158,8 @@ int seal_check(struct seal *seal, pawl_error *error) {
     return code;
 }
 
-bool seal_applies_to(const struct seal *seal, const char *name) {
-    return !seal->has_resource || strcmp(seal->resource, name) == 0;
+const char *seal_resource(const struct seal *seal) {
+    return seal->has_resource ? seal->resource : NULL;
 }
 
 /* A call to a busy guard cannot be cancelled, so it runs in a thread that can be abandoned. */

@@ -13,9 +13,8 @@ struct seal;
  * defaults to the lock name. Returns 0, or logs an error and returns the exit code. */
 int seal_open(const char *text, const char *name, const char *lock_url, struct seal **ret);
 
-/* With several names, a seal applies to the name that is its resource, or to each name if it was
- * given without a resource. */
-bool seal_applies_to(const struct seal *seal, const char *name);
+/* Returns the part after '#', or NULL. It may be the end of a password, so do not print it. */
+const char *seal_resource(const struct seal *seal);
 
 /* Durably stores the `token` of the lock `name` in the guard, and records `worker` and `command` as
  * the writer. On any result other than PAWL_OK, the caller must release the lock without starting

@@ -165,15 +165,13 @@ static int confirm_session(const struct supervisor *self, pawl_error *error) {
     return pawl_verify(self->lock, 0, error);
 }
 
-/* The library's advice is to name a guard, which is impossible with several holders. */
+/* The library's advice is to name a guard, which is impossible with a shared lock. */
 static void explain_missing_seal(const struct run_options *options, pawl_error *error) {
-    if (error->code != PAWL_EUNSAFE || !options->common.for_correctness) return;
-    if (!options->slots && !options->shared) return;
+    if (error->code != PAWL_EUNSAFE || !options->common.for_correctness || !options->shared) return;
 
     size_t length = strlen(error->message);
     snprintf(error->message + length, sizeof error->message - length,
-             " (--slots and --shared rule out --seal; use --for efficiency, and call pawl guard "
-             "in the command)");
+             " (--shared rules out --seal; omit --shared, or use --for efficiency)");
 }
 
 static bool open_and_acquire(struct supervisor *self) {
@@ -233,14 +231,16 @@ static bool check_period(struct supervisor *self) {
     return code == PAWL_OK && !done;
 }
 
+/* In a set, a seal applies to the name that is its resource, or to each name if it has none. */
 static int apply_seal(struct supervisor *self, struct seal *seal, pawl_error *error) {
     const struct run_options *options = &self->run->options;
+    const char *resource = seal_resource(seal);
     int code = PAWL_OK;
 
     for (int i = 0; code == PAWL_OK && i < grant_count_names(options); i++) {
         char buffer[PATH_MAX];
-        const char *name = grant_name(options, 0, i, buffer);
-        if (options->also.count && !seal_applies_to(seal, name)) continue;
+        const char *name = grant_name(options, pawl_slot(self->lock), i, buffer);
+        if (options->also.count && resource && strcmp(resource, name) != 0) continue;
 
         code = seal_apply(seal, name, pawl_token_at(self->lock, (size_t)i), self->child.pid,
                           options->command[0], self->sock, error);

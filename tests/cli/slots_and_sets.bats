@@ -166,7 +166,7 @@ has_waiter() { pawl who --json "$@" | jq -e '.waiting | length == 1'; }
 -s --seal dir:state|omit --shared or --seal
 --slots 2 -s|to limit readers
 --slots 2 --also b|pawl run --also
---slots 2 --seal dir:state|pawl guard seal
+--slots 2 --seal dir:state#a|omit #RESOURCE
 --slots 65|from 1 to 64
 --once-per 1h -s|omit --shared
 --once-per 1h --slots 2|omit --slots
@@ -185,10 +185,19 @@ EOF
     [ -z "$(ls -A locks)" ]
 }
 
-@test "correctness with several holders is refused with advice that can be followed" {
-    [ -n "${PAWL_TEST_REDIS:-}" ] || skip "no redis-server"
-    for option in --slots=2 --shared; do
-        run -119 pawl run -u "$PAWL_TEST_REDIS" --for correctness $option a true
-        assert_output_contains "call pawl guard in the command"
+@test "a seal fences the earlier holders of its own slot" {
+    for PAWL_URL in "${urls[@]}"; do
+        rm -rf state
+        old_token=$(pawl run 'gpu#2' printenv PAWL_TOKEN)
+        pawl run gpu pawl run --for correctness --slots 2 --seal dir:state gpu true
+
+        run -121 pawl guard put --lock 'gpu#2' --token "$old_token" dir:state 'gpu#2' </dev/null
+        pawl guard put --lock gpu --token "$old_token" dir:state gpu </dev/null
     done
+}
+
+@test "correctness with a shared lock is refused with advice that can be followed" {
+    [ -n "${PAWL_TEST_REDIS:-}" ] || skip "no redis-server"
+    run -119 pawl run -u "$PAWL_TEST_REDIS" --for correctness --shared a true
+    assert_output_contains "omit --shared"
 }
