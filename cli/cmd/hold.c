@@ -320,6 +320,11 @@ static void handle_signal(struct hold *hold) {
     if (read(hold->signal_fd, &info, sizeof info) != sizeof info) return;
 
     end_hold(hold, (int)info.ssi_signo, names[info.ssi_signo]);
+
+    /* The script relies on the lock until it calls `pawl release`. */
+    if (hold->detach && hold->result.code == 0)
+        finish(hold, EXIT_LOST, "LOST: %s ended the hold before pawl release",
+               names[info.ssi_signo]);
 }
 
 static void run_event_loop(struct hold *hold) {

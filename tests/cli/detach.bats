@@ -97,11 +97,11 @@ has_exited() { ! kill -0 "$1" 2>/dev/null; }
     jq -e '.event == "released"' <<<"$output"
 }
 
-@test "after SIGTERM ends a hold, release reports the result once" {
+@test "after SIGTERM ends a hold, release reports the loss once" {
     handle=$(pawl hold -d n)
     kill -TERM "${handle%-*}"
     wait_until 10 has_exited "${handle%-*}"
-    run --separate-stderr -0 pawl release --json "$handle"
+    run --separate-stderr -122 pawl release --json "$handle"
     jq -e '.event == "released" and .text == "SIGTERM"' <<<"$output"
     run -125 pawl release "$handle"
 }
@@ -119,7 +119,7 @@ has_exited() { ! kill -0 "$1" 2>/dev/null; }
     wait_until 10 has_exited "${handle%-*}"
     old=$(socket_dir)/1-0123456789abcdef.end
     touch -d '25 hours ago' "$old"
-    run -0 pawl release "$handle"
+    run -122 pawl release "$handle"
     [ ! -e "$old" ]
 }
 
