@@ -361,6 +361,18 @@ static void run_event_loop(struct hold *hold) {
     }
 }
 
+/* A script learns of a loss only from `pawl release`. The remaining names of its set protect it
+ * until then. */
+static void keep_remaining_names(struct hold *hold) {
+    int64_t deadline_ns = INT64_MAX;
+    if (hold->acquire.max_hold_ms)
+        deadline_ns = clock_after_ms(hold->held_since_ns, hold->acquire.max_hold_ms);
+
+    while (hold->release_fd < 0 &&
+           clock_wait_fd(hold->listen_fd, POLLIN, deadline_ns, hold->signal_fd) == 1)
+        hold->release_fd = hold_socket_accept(hold->listen_fd);
+}
+
 /* --- startup --- */
 
 /* End of input requests a release only if the caller controls when it comes. A shell gives its
@@ -418,7 +430,10 @@ static int run_hold(struct hold *hold) {
     else
         run_event_loop(hold);
 
-    if (hold->lock) pawl_release(hold->lock, 0, NULL);
+    bool lost = hold->lock && hold->held_since_ns;
+    if (lost && hold->detach && hold->options.also.count) keep_remaining_names(hold);
+
+    pawl_release(hold->lock, 0, NULL);
     pawl_close(hold->client);
     code = hold->output_failed ? EXIT_FAILED : hold->result.code;
     record_metrics(hold, code);

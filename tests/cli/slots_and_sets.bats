@@ -138,6 +138,17 @@ has_waiter() { pawl who --json "$@" | jq -e '.waiting | length == 1'; }
     done
 }
 
+@test "a detached hold that loses one name keeps the others until its release" {
+    handle=$(pawl hold -d -t 300ms --also lost kept)
+    pids+=("${handle%-*}")
+    rm locks/lost
+
+    run -124 pawl run -w 1s kept true
+    run -122 pawl release "$handle"
+    pids=()
+    pawl run -w 60s kept true
+}
+
 @test "no name of a set is free before the job is gone, if the supervisor is killed" {
     for PAWL_URL in "$PAWL_URL" ${PAWL_TEST_POSTGRESQL:-} ${PAWL_TEST_POSTGRESQL:+"$PAWL_TEST_POSTGRESQL?pooler=transaction"}; do
         rm -f job
