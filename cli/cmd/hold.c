@@ -522,7 +522,8 @@ int cmd_hold(int argc, char **argv) {
     hold.options.common = hold.common;
     hold.options.name = hold.name;
     hold.options.metrics_dir = metrics_dir;
-    code = grant_check_options(&hold.options, "hold");
+    code = reject_url_as_name(hold.name);
+    if (!code) code = grant_check_options(&hold.options, "hold");
     if (!code) code = nested_check(&hold.options);
     if (code) return code;
 

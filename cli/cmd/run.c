@@ -143,8 +143,8 @@ static int parse_arguments(int argc, char **argv, struct run_options *options) {
     if (code != PARSE_CONTINUE) return code;
 
     code = apply_raw_options(options, &raw);
-    if (!code) code = grant_check_options(options, "run");
     if (!code) code = parse_command(options, n, argv + 1);
+    if (!code) code = grant_check_options(options, "run");
     return code ? code : PARSE_CONTINUE;
 }
 
@@ -152,15 +152,6 @@ static void log_url(const struct run *run) {
     char *url = display_url(run->options.common.url);
     report_progress(run, "url %s (from %s)", url ? url : "?", run->options.common.url_source);
     free(url);
-}
-
-static int reject_mem_url(const struct run_options *options) {
-    if (strncmp(options->common.url, "mem:", 4) != 0) return 0;
-
-    return log_error(EXIT_FAILED, options->name,
-                     "cannot use mem: (from %s), because its locks do not exclude other processes; "
-                     "use file: or a lock service",
-                     options->common.url_source);
 }
 
 /* A seal binds its resource to a lock permanently, so that lock must not be guessed. */
@@ -203,8 +194,7 @@ int cmd_run(int argc, char **argv) {
     run.stderr_terminal = isatty(2);
     if (log_settings.verbose) log_url(&run);
 
-    code = reject_mem_url(&run.options);
-    if (!code) code = lock_name_check(&run.options.common, run.options.name);
+    code = lock_name_check(&run.options.common, run.options.name);
     if (!code) code = nested_check(&run.options);
     if (!code) code = receipt_open(&run);
     if (code) return code;

@@ -2,6 +2,7 @@
 #include "cli/common/lock_name.h"
 #include "cli/common/open.h"
 #include "cli/supervisor/state.h"
+#include <string.h>
 
 /* Returns the explanation if two options cannot be combined, or NULL. */
 static const char *find_conflict(const struct run_options *options) {
@@ -35,6 +36,12 @@ int grant_check_options(const struct run_options *options, const char *subcomman
                          "%s: --also can be given at most %d times; use one lock that covers "
                          "several resources",
                          subcommand, PAWL_MAX_NAMES - 1);
+
+    if (strncmp(options->common.url, "mem:", 4) == 0)
+        return log_error(EXIT_FAILED, options->name,
+                         "cannot use mem: (from %s), because its locks do not exclude other "
+                         "processes; use file: or a lock service",
+                         options->common.url_source);
 
     int code = 0;
     for (int i = 0; !code && i < options->also.count; i++) {

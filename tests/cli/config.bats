@@ -90,11 +90,11 @@ END
 }
 
 @test "-t overrides the configured TTL" {
-    printf 'url = mem:\nttl = 40s\n' | configure
-    run -0 pawl hold n < <(:)
-    jq -es '.[0].remaining_ms | . > 30000 and . <= 40000' <<<"$output"
-    run -0 pawl hold -t 2m n < <(:)
-    jq -es '.[0].remaining_ms | . > 100000 and . <= 120000' <<<"$output"
+    printf 'url = redis://127.0.0.1:1\nttl = 40s\n' | configure
+    run -119 pawl run --grace 1h n true
+    assert_output_contains "into a ttl of 40s"
+    run -119 pawl run --grace 1h -t 50s n true
+    assert_output_contains "into a ttl of 50s"
 }
 
 @test "configuration errors name the file, line and key" {

@@ -145,7 +145,8 @@ has_exited() { ! kill -0 "$1" 2>/dev/null; }
     run -0 pawl run -u file:locks n -- "$PAWL" run -u file:other n -- true
 }
 
-@test "run rejects a mem: URL" {
+@test "run and hold reject a mem: URL" {
+    run -125 pawl hold -u mem: --max-hold 1s n
     run --separate-stderr -125 pawl run -u mem: n touch ran
     assert_stderr_contains "pawl: n: cannot use mem: (from -u), because its locks do not exclude other processes"
     [ ! -e ran ]
