@@ -56,11 +56,9 @@ struct hold {
     struct common_options common;
     struct run_options options; /* for the functions that `pawl run` uses too */
     pawl_acquire_options acquire;
-    int conflict_code; /* -E, or -1 */
     const char *name;
     pawl_client *client;
     pawl_lock *lock;
-    int64_t token;
     int64_t start_ns;
     int64_t held_since_ns;
     char last_error[512]; /* from the last PAWL_EVENT_DEGRADED */
@@ -103,7 +101,8 @@ static json_t *event_to_json(struct hold *hold, const char *event, int code, con
     json_object_set_new(object, "event", json_string(event));
     json_object_set_new(object, "time", jsonl_time(clock_wall_us() / 1000));
     json_object_set_new(object, "name", jsonl_string(hold->name));
-    if (hold->token) json_object_set_new(object, "token", jsonl_token(hold->token));
+    if (hold->run_result.token)
+        json_object_set_new(object, "token", jsonl_token(hold->run_result.token));
 
     if (strcmp(event, "held") == 0) {
         int64_t remaining_ms = pawl_remaining_ms(hold->lock);
@@ -126,7 +125,7 @@ static json_t *event_to_json(struct hold *hold, const char *event, int code, con
 static void print_event(struct hold *hold, const char *event, const char *line) {
     /* After "held" the caller is doing its work and may have stopped reading. A failed write must
      * not release the lock then; the exit status still reports a loss. */
-    if (hold->token && strcmp(event, "held") != 0) {
+    if (hold->run_result.token && strcmp(event, "held") != 0) {
         if (dprintf(STDOUT_FILENO, "%s\n", line) < 0 && errno != EPIPE)
             log_warning(hold->name, "cannot write the event '%s' to stdout: %s", event,
                         strerror(errno));
@@ -165,7 +164,8 @@ static void finish(struct hold *hold, int exit_status, const char *format, const
 
 static void handle_failure(struct hold *hold, int code, const char *text) {
     bool conflict = code == PAWL_EBUSY || code == PAWL_ETIMEOUT;
-    int exit_status = conflict && hold->conflict_code >= 0 ? hold->conflict_code : exit_code(code);
+    int exit_status = conflict && hold->options.conflict_code >= 0 ? hold->options.conflict_code
+                                                                   : exit_code(code);
     hold->run_result.outcome = OUTCOME_NOT_ACQUIRED;
     hold->run_result.code = code;
     emit_event(hold, "failed", code, text);
@@ -185,7 +185,6 @@ static void handle_loss(struct hold *hold, int reason, const char *text) {
 
 /* Reports the grant, and detaches with -d. Returns -1 if the handle cannot be delivered. */
 static int handle_grant(struct hold *hold) {
-    hold->token = pawl_token(hold->lock);
     hold->held_since_ns = clock_now_ns();
     hold->run_result.outcome = OUTCOME_RAN;
     grant_record(&hold->options, hold->lock, &hold->run_result);
@@ -195,8 +194,9 @@ static int handle_grant(struct hold *hold) {
     emit_event(hold, "held", 0, NULL);
     if (!hold->detach) return 0;
     if (hold->common.json) {
-        json_t *object = json_pack("{s:s, s:o, s:o}", "handle", hold->handle, "name",
-                                   jsonl_string(hold->name), "token", jsonl_token(hold->token));
+        json_t *object =
+            json_pack("{s:s, s:o, s:o}", "handle", hold->handle, "name", jsonl_string(hold->name),
+                      "token", jsonl_token(hold->run_result.token));
         grant_add_to_json(&hold->options, &hold->run_result, object);
         print_json_line(object);
     } else {
@@ -222,7 +222,7 @@ static int handle_grant(struct hold *hold) {
 /* Releases the lock or cancels the wait. `signal` is the signal that caused this, or 0. */
 static void end_hold(struct hold *hold, int signal, const char *reason) {
     pawl_error error = PAWL_ERROR_INIT;
-    bool held = hold->token != 0;
+    bool held = hold->run_result.token != 0;
     int64_t timeout_ms =
         held ? min_i64(hold->common.ttl_ms, MAX_RELEASE_TIMEOUT_MS) : CANCEL_TIMEOUT_MS;
     int code = pawl_release(hold->lock, timeout_ms, &error);
@@ -267,7 +267,7 @@ static void handle_progress(struct hold *hold, const pawl_event *event) {
         report_progress_event(hold, "waiting", PAWL_OK, text);
         break;
     case PAWL_EVENT_DEGRADED:
-        hold->run_result.renewal_failures += hold->token != 0;
+        hold->run_result.renewal_failures += hold->run_result.token != 0;
         snprintf(hold->last_error, sizeof hold->last_error, "%s", event->message);
         report_progress_event(hold, "doubt", event->code, event->message);
         break;
@@ -483,24 +483,23 @@ static int run_detached(struct hold *hold) {
 
 int cmd_hold(int argc, char **argv) {
     struct hold hold = {.common = COMMON_INIT,
+                        .options = {.wait_ms = PAWL_FOREVER, .conflict_code = -1},
                         .acquire = PAWL_ACQUIRE_INIT,
-                        .conflict_code = -1,
                         .parent_fd = -1,
                         .listen_fd = -1,
                         .release_fd = -1};
     bool nonblock = false;
-    const char *metrics_dir = NULL;
     const struct option_spec specs[] = {
         {"d detach", OPT_ON, &hold.detach},
         {"n nb nonblock nonblocking nowait", OPT_ON, &nonblock},
-        {"w wait timeout", OPT_DURATION, &hold.acquire.wait_ms},
+        {"w wait timeout", OPT_DURATION, &hold.options.wait_ms},
         {"s shared", OPT_ON, &hold.options.shared},
         {"x e exclusive", OPT_OFF, &hold.options.shared},
         {"slots", OPT_NUMBER, &hold.options.slots, 1, PAWL_MAX_SLOTS},
         {"also", OPT_LIST, &hold.options.also},
         {"max-hold", OPT_DURATION, &hold.acquire.max_hold_ms, 100},
-        {"metrics-dir", OPT_TEXT, &metrics_dir},
-        {"E conflict-exit-code", OPT_EXIT_CODE, &hold.conflict_code},
+        {"metrics-dir", OPT_TEXT, &hold.options.metrics_dir},
+        {"E conflict-exit-code", OPT_EXIT_CODE, &hold.options.conflict_code},
         {NULL}};
     const struct subcommand subcommand = {.name = "hold",
                                           .usage = usage,
@@ -516,19 +515,20 @@ int cmd_hold(int argc, char **argv) {
 
     hold.name = argv[1];
     hold.input_fd = caller_controls_input() ? STDIN_FILENO : -1;
-    grant_set_acquire_options(&hold.options, &hold.acquire);
-    if (nonblock) hold.acquire.wait_ms = 0;
+    if (nonblock) hold.options.wait_ms = 0;
 
     hold.options.common = hold.common;
     hold.options.name = hold.name;
-    hold.options.metrics_dir = metrics_dir;
     code = reject_url_as_name(hold.name);
     if (!code) code = grant_check_options(&hold.options, "hold");
     if (!code) code = nested_check(&hold.options);
     if (code) return code;
 
+    grant_set_acquire_options(&hold.options, &hold.acquire);
+
     /* The path must be absolute, because a detached hold may change its directory. */
     metrics_check_dir(&hold.options);
-    if (hold.options.metrics_dir && !realpath(metrics_dir, hold.metrics_dir)) *hold.metrics_dir = 0;
+    if (hold.options.metrics_dir && !realpath(hold.options.metrics_dir, hold.metrics_dir))
+        *hold.metrics_dir = 0;
     return hold.detach ? run_detached(&hold) : run_hold(&hold);
 }

@@ -52,6 +52,7 @@ int grant_check_options(const struct run_options *options, const char *subcomman
 }
 
 void grant_set_acquire_options(const struct run_options *options, pawl_acquire_options *acquire) {
+    acquire->wait_ms = options->wait_ms;
     acquire->shared = options->shared;
     acquire->slots = (int)options->slots;
     acquire->also = options->also.values;

@@ -255,8 +255,19 @@ bool nested_conflict(const struct run_options *options, int64_t *ret_token) {
     return false;
 }
 
-int nested_check(const struct run_options *options) {
+/* A nested reader queues behind a waiting writer, and that writer waits for the outer reader. */
+static void limit_wait_of_reader(struct run_options *options) {
+    struct run_options as_writer = *options;
     int64_t token;
+
+    as_writer.shared = false;
+    if (options->wait_ms == PAWL_FOREVER && nested_conflict(&as_writer, &token))
+        options->wait_ms = options->common.ttl_ms;
+}
+
+int nested_check(struct run_options *options) {
+    int64_t token;
+    if (options->shared) limit_wait_of_reader(options);
     if (!nested_conflict(options, &token)) return 0;
 
     const char *what = options->also.count ? "one of these locks" : "this lock";

@@ -193,7 +193,7 @@ void detach_stdio(void);
 /* Returns 0, or logs an error and returns the exit code if the options cannot be combined. */
 int grant_check_options(const struct run_options *options, const char *subcommand);
 
-/* Sets the mode, slots and further names. *acquire then points into *options. */
+/* Sets the wait, mode, slots and further names. *acquire then points into *options. */
 void grant_set_acquire_options(const struct run_options *options, pawl_acquire_options *acquire);
 
 /* Index 0 is NAME or its slot, and the names of --also follow. A name has the spelling that guards
@@ -217,8 +217,9 @@ void grant_add_to_json(const struct run_options *options, const struct run_resul
  * ancestors hold all slots. */
 bool nested_conflict(const struct run_options *options, int64_t *ret_token);
 
-/* Returns 0, or logs an error and returns the exit code if nested_conflict finds a conflict. */
-int nested_check(const struct run_options *options);
+/* Returns 0, or logs an error and returns the exit code if nested_conflict finds a conflict.
+ * Limits the wait for a shared lock that an ancestor holds too. */
+int nested_check(struct run_options *options);
 
 /* Returns the value of PAWL_LOCK with this grant appended. The caller frees the result, which is
  * NULL if memory is exhausted. */

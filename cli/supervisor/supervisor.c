@@ -190,7 +190,6 @@ static bool open_and_acquire(struct supervisor *self) {
     options.pid = self->run->frontend;
     options.observe_data = self;
 
-    acquire_options.wait_ms = self->run->options.wait_ms;
     grant_set_acquire_options(&self->run->options, &acquire_options);
     acquire_options.cancel_fd = self->sock;
 

@@ -92,6 +92,19 @@ has_waiter() { pawl who --json "$@" | jq -e '.waiting | length == 1'; }
     run -1 pawl run --also b a pawl run c printenv PAWL_TOKEN_2
 }
 
+@test "a nested reader does not deadlock with a waiting writer" {
+    start run -s a sh -c 'until [ -e go ]; do sleep 0.05; done
+        pawl run -s -t 100ms a true || pawl hold -s -t 100ms a; echo $? >status'
+    wait_until 30 pawl who a
+    start run a touch written
+    wait_until 30 has_waiter a
+    wait_until 30 sh -c '! pawl run -n -s a true'
+
+    touch go
+    wait_until 20 test -e written
+    [ "$(cat status)" != 0 ]
+}
+
 @test "each name of a set is held, sealed and written with its own token" {
     for PAWL_URL in "${urls[@]}"; do
         rm -rf state receipt
