@@ -170,6 +170,11 @@ class lock {
         handle = nullptr;
         if (released) status.throw_if_failed(pawl_release(released, wait_ms, &status));
     }
+    /* Returns the C handle, as for pawl_once_check, or nullptr after release() or a move. This
+     * object still owns it. */
+    pawl_lock *get() const {
+        return handle;
+    }
 
   private:
     pawl_lock *handle = nullptr;
@@ -190,7 +195,7 @@ class guard {
     guard(const guard &) = delete;
     guard &operator=(const guard &) = delete;
 
-    /* Writes `data` to `resource` with the token of `lock`. */
+    /* Writes `data` to `resource` with the token of `lock`, or of the first name of a set. */
     void put(const std::string &resource, const lock &lock, const std::string &data) {
         put(resource, lock.name(), lock.token(), data);
     }
@@ -203,9 +208,12 @@ class guard {
     }
     /* Makes `resource` reject tokens older than that of `lock`, without changing its data. */
     void seal(const std::string &resource, const lock &lock) {
+        seal(resource, lock.name(), lock.token());
+    }
+    /* Seals `resource` with an explicit lock name and token, such as a further name of a set. */
+    void seal(const std::string &resource, const std::string &lock, int64_t token) {
         detail::call_status status;
-        const std::string name = lock.name();
-        pawl_guard_write write = make_write(resource, name, lock.token());
+        pawl_guard_write write = make_write(resource, lock, token);
         status.throw_if_failed(pawl_guard_seal(handle, &write, &status));
     }
     /* Reads `resource` into `ret`. Returns false if it has never been written. */

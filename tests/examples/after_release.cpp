@@ -32,6 +32,7 @@ static void check_options() {
     pawl::lock set(client, "b", pawl::options().shared().also("a"));
     pawl::lock reader(client, "a", pawl::options().shared().wait_ms(0));
     expect(set.name_count() == 2 && set.name(1) == "a" && set.token(1) > 0, "a set has its names");
+    expect(pawl_token_at(set.get(), 1) == set.token(1), "get() returns the C handle");
 
     pawl::lock fixed(client, "fixed", pawl::options().fixed().ttl_ms(60000));
     fixed.extend(120000);
