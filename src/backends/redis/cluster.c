@@ -168,7 +168,8 @@ void redis_cluster_use_node(struct redis_cluster *cluster, struct redis_node *no
 
     int64_t now = clock_now_ns();
     node->progress_ns = now;
-    if (node->link.state != LINK_CLOSED || now < node->reconnect_at_ns) return;
+    if (node->link.state != LINK_CLOSED) return;
+    if (node->link.error.code && now < node->reconnect_at_ns) return;
 
     struct url_host host = {.host = node->address.host, .port = node->address.port};
     node->reconnect_at_ns = now + RECONNECT_INTERVAL_NS;
