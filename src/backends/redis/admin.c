@@ -255,6 +255,7 @@ enum op_result redis_list(struct backend_conn *conn, const char *name, lock_reco
     struct listing listing = {
         .conn = conn, .deadline = deadline, .callback = callback, .data = data};
     listing.action = name ? "inspect" : "list locks";
+    redis_require_primary(conn);
     if (!name && conn->cluster) return list_cluster(&listing, error);
     if (!name) return list_node(&listing, conn->node, error);
 

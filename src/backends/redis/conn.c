@@ -137,6 +137,17 @@ void redis_conn_confirm_primary(struct backend_conn *conn, struct deadline deadl
         code = poll_once(conn, deadline);
 }
 
+static void on_hello(struct resp_outcome *outcome, void *conn) {
+    pawl_error cause = PAWL_ERROR_INIT;
+    if (outcome->reply && resp_hello_reports_replica(&outcome->link->resp, outcome->reply, &cause))
+        abort_conn(conn, &cause);
+}
+
+void redis_require_primary(struct backend_conn *conn) {
+    const char *const argv[] = {"HELLO", "2", NULL};
+    if (!conn->cluster) resp_link_send_argv(&conn->node->link, argv, on_hello, conn);
+}
+
 static bool has_awaited_request(const struct backend_conn *conn) {
     list_for_each (request, &conn->requests, link)
         if (request->handler) return true;

@@ -23,6 +23,10 @@ enum op_result redis_run_argv(struct backend_conn *conn, struct redis_command co
 /* Waits for a sentinel poll if one is due. A failover breaks the connection. */
 void redis_conn_confirm_primary(struct backend_conn *conn, struct deadline deadline);
 
+/* Makes the commands that follow fail if the server has become a replica, which would still serve
+ * reads. This adds no round trip. Scripts and cluster nodes check the role themselves. */
+void redis_require_primary(struct backend_conn *conn);
+
 /* These functions implement struct conn_ops. */
 void redis_disconnect(struct backend_conn *conn, enum close_mode mode);
 enum conn_status redis_flush(struct backend_conn *conn, pawl_error *error);

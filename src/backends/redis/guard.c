@@ -108,10 +108,10 @@ struct record_keys {
 static void format_keys(const struct guard_store *store, const char *resource,
                         struct record_keys *ret) {
     const struct resp_config *config = store->conn->config;
-    struct resp_keys keys;
-    resp_lock_keys(config, resource, strlen(resource), &keys);
-    snprintf(ret->record, sizeof ret->record, "%s%%g:%.*s", config->prefix,
-             (int)(keys.lock_length - config->prefix_length), keys.lock + config->prefix_length);
+    char key[RESP_KEY_SIZE];
+    resp_lock_key(config, resource, strlen(resource), key);
+    snprintf(ret->record, sizeof ret->record, "%s%%g:%s", config->prefix,
+             key + config->prefix_length);
     snprintf(ret->default_rule, sizeof ret->default_rule, "%s%%g", config->prefix);
 }
 
@@ -269,10 +269,12 @@ static pawl_guard_record *parse_record(const char *resource, const redisReply *h
     const char *fields[N_FIELDS] = {"", "", "", "", "", "", "", "", ""};
     const char *data = "";
     struct guard_mark mark;
-    size_t length = 0, n_parsed = 0, n_resets = 0;
+    size_t length = 0, n_resets = 0;
 
-    for (size_t i = 0; i + 1 < hash->elements; i += 2)
+    for (size_t i = 0; i + 1 < hash->elements; i += 2) {
+        if (!hash->element[i]->str || !hash->element[i + 1]->str) return NULL;
         n_resets += is_reset_field(hash->element[i]->str);
+    }
 
     pawl_guard_reset_entry *resets = calloc(n_resets + 1, sizeof *resets);
     bool valid = resets;
@@ -289,34 +291,44 @@ static pawl_guard_record *parse_record(const char *resource, const redisReply *h
         if (!is_reset_field(name)) continue;
 
         size_t number = strtoul(name + strlen(RESET_FIELD_PREFIX), NULL, 10);
-        if (number == 0) continue;
-
-        valid = number <= n_resets && parse_reset(value->str, &resets[number - 1]);
-        n_parsed++;
+        bool is_new = number >= 1 && number <= n_resets && !resets[number - 1].reason;
+        valid = is_new && parse_reset(value->str, &resets[number - 1]);
     }
 
     parse_mark(fields, &mark);
-    if (!valid || n_parsed != n_resets || !mark.rule || !*mark.lock || !mark.token) {
+    if (!valid || !mark.rule || !*mark.lock || !mark.token) {
         free(resets);
         return NULL;
     }
 
-    pawl_guard_record *record = guard_record_new(resource, &mark, data, length, resets, n_parsed);
+    pawl_guard_record *record = guard_record_new(resource, &mark, data, length, resets, n_resets);
     free(resets);
     return record;
+}
+
+/* Sets store->error on failure. */
+static int read_hash(struct guard_store *store, const struct guard_target *target,
+                     struct record_keys *ret_keys, redisReply **ret) {
+    struct deadline deadline = {target->deadline_ns, -1};
+    int code = prepare_connection(store, "read", target->resource, deadline, NULL);
+    if (code) return code;
+
+    format_keys(store, target->resource, ret_keys);
+    redis_require_primary(store->conn);
+    return run_command(store, (const char *const[]){"HGETALL", ret_keys->record, NULL}, ret, NULL);
 }
 
 static int redis_guard_read(struct guard_store *store, const struct guard_target *target,
                             pawl_guard_record **ret, pawl_error *error) {
     AUTO_REPLY hash = NULL;
-    struct deadline deadline = {target->deadline_ns, -1};
     struct record_keys keys;
-    int code = prepare_connection(store, "read", target->resource, deadline, error);
-    if (code) return code;
+    int code = read_hash(store, target, &keys, &hash);
 
-    format_keys(store, target->resource, &keys);
-    code = run_command(store, (const char *const[]){"HGETALL", keys.record, NULL}, &hash, error);
-    if (code) return code;
+    /* A new connection looks for the primary again. */
+    bool connection_broke = code && !hash && store->conn;
+    if (connection_broke && clock_now_ns() < target->deadline_ns)
+        code = read_hash(store, target, &keys, &hash);
+    if (code) return report_failure(store, error);
     if (hash->elements == 0) return PAWL_GNORECORD;
 
     *ret = parse_record(target->resource, hash);

@@ -124,17 +124,23 @@ static const char *hello_field(const redisReply *reply, const char *key) {
     return "";
 }
 
+bool resp_hello_reports_replica(const struct resp_conn *conn, const redisReply *reply,
+                                pawl_error *error) {
+    if (strcmp(hello_field(reply, "role"), "replica") != 0) return false;
+
+    error_set(error, PAWL_EUNREACHABLE, conn->node,
+              "%s is a replica; connect to the primary or use redis+sentinel://", conn->node);
+    return true;
+}
+
 static enum op_result check_hello(const struct resp_conn *conn, const redisReply *reply,
                                   struct resp_handshake *handshake, pawl_error *error) {
     if (!handshake->knows_mode &&
         check_mode(conn, hello_field(reply, "mode"), handshake, error) == OP_FAILED)
         return OP_FAILED;
-    if (handshake->cluster || strcmp(hello_field(reply, "role"), "replica") != 0) return OP_OK;
 
-    handshake->replica = true;
-    error_set(error, PAWL_EUNREACHABLE, conn->node,
-              "%s is a replica; connect to the primary or use redis+sentinel://", conn->node);
-    return OP_FAILED;
+    handshake->replica = !handshake->cluster && resp_hello_reports_replica(conn, reply, error);
+    return handshake->replica ? OP_FAILED : OP_OK;
 }
 
 void resp_handshake_start(const struct resp_config *config, struct resp_conn *conn) {

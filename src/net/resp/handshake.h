@@ -42,6 +42,10 @@ enum op_result resp_check_sentinel_auth(const struct resp_config *config,
                                         const struct resp_conn *conn, const redisReply *reply,
                                         pawl_error *error);
 
+/* Returns true, and sets `error`, if a reply to HELLO is that of a replica. */
+bool resp_hello_reports_replica(const struct resp_conn *conn, const redisReply *reply,
+                                pawl_error *error);
+
 /* Copies a field of an INFO reply. Returns false and leaves `ret` unchanged if it is missing. */
 bool resp_info_field(const char *info, const char *key, char *ret, size_t size);
 #endif

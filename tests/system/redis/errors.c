@@ -1,5 +1,6 @@
 /* Provokes each Redis error and checks the result, error code and message of the lock operations.
  */
+#include "pawl_guard.h"
 #include "tests/system/redis/assertions.h"
 #include "tests/system/redis/probe.h"
 #include <netinet/in.h>
@@ -96,6 +97,59 @@ static void test_replica_never_reports_busy_or_lost(void **state) {
                      OP_FAILED);
     probe_close(&at_replica);
     server_stop(&other);
+}
+
+static void put_balance(const char *url, int64_t token, const char *text) {
+    pawl_error error = PAWL_ERROR_INIT;
+    pawl_guard_write write = PAWL_GUARD_WRITE_INIT;
+    write.resource = "balance";
+    write.lock = "account";
+    write.token = token;
+
+    pawl_guard *guard;
+    assert_ok(pawl_guard_open(url, NULL, &guard, &error));
+    assert_ok(pawl_guard_put(guard, &write, text, strlen(text), &error));
+    pawl_guard_close(guard);
+}
+
+/* Redis keeps its connections when it becomes a replica. */
+static void test_guard_does_not_read_from_a_demoted_server(void **state) {
+    (void)state;
+    pawl_error error = PAWL_ERROR_INIT;
+    server_start_redis(&other, NULL);
+    put_balance(server.url, 1, "old");
+    put_balance(other.url, 2, "new");
+    run_redis(&other, "REPLICAOF 127.0.0.1 1");
+
+    char url[64];
+    pawl_guard *guard;
+    pawl_guard_record *record;
+    snprintf(url, sizeof url, "redis://127.0.0.1:%d,127.0.0.1:%d", server.port, other.port);
+    assert_ok(pawl_guard_open(url, NULL, &guard, &error));
+    assert_ok(pawl_guard_get(guard, "balance", &record, &error));
+    pawl_guard_free(record);
+
+    run_redis(&server, "REPLICAOF 127.0.0.1 1");
+    run_redis(&other, "REPLICAOF NO ONE");
+    assert_ok(pawl_guard_get(guard, "balance", &record, &error));
+    assert_memory_equal(record->data, "new", 3);
+    pawl_guard_free(record);
+    pawl_guard_close(guard);
+    server_stop(&other);
+}
+
+static bool refuse_record(const struct lock_record *record, void *data) {
+    (void)data;
+    fail_msg("'%s' was listed", record->name);
+    return false;
+}
+
+static void test_demoted_server_lists_no_holders(void **state) {
+    (void)state;
+    run_redis(&server, "REPLICAOF 127.0.0.1 1");
+    assert_failed(probe_backend->admin->list(holder.conn, "probe", refuse_record, NULL,
+                                             probe_soon(60000), &holder.error),
+                  PAWL_EUNREACHABLE, "replica");
 }
 
 static void test_too_few_replicas_fails_without_effect(void **state) {
@@ -387,14 +441,24 @@ static void test_sentinel_is_refused_as_a_server(void **state) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        CASE(demoted_server_fails_all_operations),   CASE(replica_never_reports_busy_or_lost),
-        CASE(too_few_replicas_fails_without_effect), CASE(full_server_still_renews_and_releases),
-        CASE(save_error_fails_without_effect),       CASE(busy_server_fails_without_effect),
-        CASE(loading_server_is_unreachable),         CASE(flushed_scripts_are_reloaded),
-        CASE(key_of_wrong_type_is_preserved),        CASE(foreign_identity_key_is_refused),
-        CASE(connection_limit_is_reported),          CASE(protected_mode_is_reported),
-        CASE(other_protocols_are_recognized),        CASE(only_the_correct_password_connects),
-        CASE(rejected_auth_does_not_leak_password),  CASE(cluster_without_slots_is_reported),
+        CASE(demoted_server_fails_all_operations),
+        CASE(replica_never_reports_busy_or_lost),
+        CASE(guard_does_not_read_from_a_demoted_server),
+        CASE(demoted_server_lists_no_holders),
+        CASE(too_few_replicas_fails_without_effect),
+        CASE(full_server_still_renews_and_releases),
+        CASE(save_error_fails_without_effect),
+        CASE(busy_server_fails_without_effect),
+        CASE(loading_server_is_unreachable),
+        CASE(flushed_scripts_are_reloaded),
+        CASE(key_of_wrong_type_is_preserved),
+        CASE(foreign_identity_key_is_refused),
+        CASE(connection_limit_is_reported),
+        CASE(protected_mode_is_reported),
+        CASE(other_protocols_are_recognized),
+        CASE(only_the_correct_password_connects),
+        CASE(rejected_auth_does_not_leak_password),
+        CASE(cluster_without_slots_is_reported),
         CASE(sentinel_is_refused_as_a_server),
     };
     return cmocka_run_group_tests_name("redis errors", tests, NULL, NULL);
