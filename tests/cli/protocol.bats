@@ -165,6 +165,18 @@ assert_quorum_matches() {
     [ -s block ]
 }
 
+@test "guard.lua refuses a padded sequence number and an unknown operation" {
+    [ -n "${PAWL_TEST_REDIS-}" ] || skip "no Redis"
+    guarded_set() {
+        redis-cli -p "$PAWL_TEST_REDIS_PORT" --eval "$BATS_TEST_DIRNAME/../../src/backends/redis/lua/guard.lua" \
+            pawl:%g:ordered pawl:%g ordered , "$1" acct 7 "$2" seq worker redis 0 SET "$3"
+    }
+    guarded_set put 9 current
+    guarded_set put 08 stale
+    guarded_set PUT 0 unordered
+    [ "$(redis-cli -p "$PAWL_TEST_REDIS_PORT" GET ordered)" = current ]
+}
+
 @test "pawl.guard returns the documented results" {
     [ -n "${PAWL_TEST_POSTGRESQL-}" ] || skip "no PostgreSQL"
     pawl init -q "$PAWL_TEST_POSTGRESQL"

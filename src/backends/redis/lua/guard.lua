@@ -8,7 +8,7 @@
 -- ARGV[1]  operation: put, seal or reset
 -- ARGV[2]  lock name. For reset, '' keeps the current name.
 -- ARGV[3]  token. For reset, the new high-water mark.
--- ARGV[4]  sequence number, or 0 for none
+-- ARGV[4]  sequence number without leading zeros, or 0 for none
 -- ARGV[5]  rule: ge, gt, seq, or '' for the resource's rule
 -- ARGV[6]  writer
 -- ARGV[7]  lock service, or '' if unknown
@@ -79,6 +79,9 @@ if operation == 'reset' then
 end
 
 -- Validate the request.
+if operation ~= 'put' and operation ~= 'seal' then
+  return redis.error_reply('ERR the operation must be put, seal or reset')
+end
 if token == '' or token == '0' then return reject('no-token') end
 if stored_token then
   if stored_lock ~= lock then return reject('wrong-lock') end
@@ -93,7 +96,7 @@ end
 
 local is_put = operation == 'put'
 local needs_seq, has_seq = is_put and rule == 'seq', seq ~= '0'
-if needs_seq ~= has_seq or not seq:find('^%d+$') then return reject('seq') end
+if needs_seq ~= has_seq or (has_seq and not seq:find('^[1-9]%d*$')) then return reject('seq') end
 
 if not token:find('^[1-9]%d*$') or is_greater(token, MAX_TOKEN) then return reject('damaged') end
 local accept_jump = options:match('^%S*') == '1'
