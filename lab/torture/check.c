@@ -33,8 +33,15 @@ static int by_lock(const void *a, const void *b) {
     return order ? order : (x->start > y->start) - (x->start < y->start);
 }
 
-/* Returns how long a fault can still have effects after it has ended. A Redis Cluster can promote a
- * replica seconds after the failed primary has returned. */
+/* A cluster primary that hangs or is cut off loses no grants unless a replica replaces it. */
+static bool can_lose_grants(const struct torture_run *run, const struct fault *fault) {
+    if (fault->kind == FAULT_HANG || fault->kind == FAULT_ISOLATE) return fault->caused_failover;
+    return run->options->target->permitted & 1u << fault->kind;
+}
+
+/* Returns how long a fault can still have effects after it has ended. A cluster replica starts its
+ * election up to a second after the primary is marked as failed, even if that has returned. The
+ * primary then acknowledges writes until it learns the result. */
 static int64_t aftermath_ns(const struct fault *fault) {
     return (fault->caused_failover ? 3000 : 500) * NS_PER_MS;
 }
@@ -47,9 +54,7 @@ static bool is_overlap_permitted(const struct torture_run *run, const struct his
         if (!fault->began_ns) continue; /* skipped */
 
         bool is_over = fault->ended_ns && fault->ended_ns + aftermath_ns(fault) < first->start;
-        if (run->options->target->permitted & 1u << fault->kind && !is_over &&
-            fault->began_ns < second->start)
-            return true;
+        if (can_lose_grants(run, fault) && !is_over && fault->began_ns < second->start) return true;
     }
     return false;
 }

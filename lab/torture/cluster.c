@@ -5,6 +5,19 @@
 
 enum { NODE_TIMEOUT_MS = 1000 };
 
+static long long highest_config_epoch(const struct server nodes[]) {
+    static const char field[] = "cluster_my_epoch:";
+    long long highest = 0;
+    for (int i = 0; i < REDIS_CLUSTER_NODES; i++) {
+        char *info = server_redis(nodes[i].port, "CLUSTER INFO");
+        const char *line = info ? strstr(info, field) : NULL;
+        long long epoch = line ? atoll(line + strlen(field)) : 0;
+        if (epoch > highest) highest = epoch;
+        free(info);
+    }
+    return highest;
+}
+
 void cluster_count_failovers(struct cluster_faults *cluster) {
     unsigned primaries = 0;
     for (int i = 0; i < REDIS_CLUSTER_NODES; i++) {
@@ -15,8 +28,13 @@ void cluster_count_failovers(struct cluster_faults *cluster) {
 
     unsigned promoted = cluster->primaries ? primaries & ~cluster->primaries : 0;
     cluster->failovers += __builtin_popcount(promoted);
-    if (promoted && cluster->latest) cluster->latest->caused_failover = true;
     cluster->primaries = primaries;
+
+    /* Two failovers can restore the roles, but each raises the epoch. So does a migration. */
+    long long epoch = highest_config_epoch(cluster->nodes);
+    if (cluster->latest && cluster->latest->kind != FAULT_MIGRATE)
+        cluster->latest->caused_failover = epoch > cluster->epoch;
+    cluster->epoch = epoch;
 }
 
 bool cluster_fault_begin(struct cluster_faults *cluster, struct fault *fault) {

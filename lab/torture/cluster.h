@@ -12,6 +12,7 @@ struct cluster_faults {
     struct fault *latest;
     struct redis_shard shard; /* the target of the latest fault */
     unsigned primaries;       /* a bit mask of the nodes at the latest count, or 0 */
+    long long epoch;          /* the highest configuration epoch at that count */
     int migrations;           /* completed */
     int failovers;            /* observed */
 };
