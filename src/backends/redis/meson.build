@@ -12,6 +12,7 @@ redis_scripts = custom_target(
     'lua/release.lua',
     'lua/release_shared.lua',
     'lua/renew.lua',
+    'lua/renew_by_key.lua',
     'lua/renew_shared.lua',
     'lua/tokens.lua',
     'lua/verify.lua',

@@ -6,7 +6,10 @@
 #include "net/resp/errors.h"
 #include "os/clock.h"
 #include <assert.h>
+#include <stdio.h>
 #include <stdlib.h>
+
+#define RENEWAL_STEPS 4 /* See lua/renew_by_key.lua. */
 
 _Static_assert(SCRIPT_HEADER_ARGS + 3 * MAX_BATCH <= RESP_MAX_ARGS,
                "a renewal needs a key, a grant and a TTL for each lock");
@@ -21,6 +24,7 @@ struct buffers {
 struct single_renewal {
     struct split_batch *batch;
     struct lease_renewal *renewal;
+    int n_steps; /* the calls of renew_by_key.lua so far */
 };
 
 /* A call with one request per lock. It succeeds if any of them does. */
@@ -88,9 +92,48 @@ static void fail_out_of_memory(struct call *call) {
     call_complete(call, OP_FAILED);
 }
 
+static redis_handler_fn on_single_renewal;
+
+static void submit_next_step(struct backend_conn *conn, struct single_renewal *single,
+                             long long group_time) {
+    const struct lock_request *request = request_of(single->renewal);
+    struct redis_keys keys;
+    redis_format_keys(conn, request->name, request->name_len, &keys);
+
+    static const char *const kinds[RENEWAL_STEPS] = {"lock", "leases", "lock", "readers"};
+    const char *step_keys[RENEWAL_STEPS] = {keys.lock, keys.leases, keys.lock, keys.readers};
+    int step = single->n_steps++;
+
+    struct buffers buffers;
+    struct resp_args args = {.n = SCRIPT_HEADER_ARGS};
+    resp_arg_string(&args, step_keys[step]);
+    struct redis_command command =
+        build_command(conn, single->batch->call, single->renewal, 1, &buffers, &args);
+    command.script = &script_renew_by_key;
+    command.give_up_ns = &single->batch->give_up_ns;
+
+    char time_text[UINT64_DIGITS + 1];
+    snprintf(time_text, sizeof time_text, "%lld", group_time);
+    resp_arg_string(&args, kinds[step]);
+    resp_arg_string(&args, time_text);
+    redis_submit(conn, &command, on_single_renewal, single);
+}
+
+/* A reader whose keys are on different nodes renews them one at a time. */
+static bool needs_next_step(const struct single_renewal *single, const redisReply *reply) {
+    if (!reply || !request_of(single->renewal)->shared || single->renewal->may_shorten)
+        return false;
+    if (single->n_steps == 0) return resp_reply_has_code(reply, "TRYAGAIN");
+    return single->n_steps < RENEWAL_STEPS && reply->type == REDIS_REPLY_INTEGER;
+}
+
 static void on_single_renewal(struct redis_result *result, void *data) {
     struct single_renewal *single = data;
     struct split_batch *batch = single->batch;
+    if (needs_next_step(single, result->reply)) {
+        submit_next_step(result->conn, single, result->reply->integer);
+        return;
+    }
 
     if (parse_reply(result, single->renewal, 1, &batch->call->error) == OP_OK) {
         batch->result = OP_OK;
@@ -135,7 +178,7 @@ static void renew_separately(struct backend_conn *conn, struct call *call) {
         struct redis_command command =
             build_command(conn, call, &call->renewals[i], 1, &buffers, &args);
         command.give_up_ns = &batch->give_up_ns;
-        batch->singles[i] = (struct single_renewal){batch, &call->renewals[i]};
+        batch->singles[i] = (struct single_renewal){.batch = batch, .renewal = &call->renewals[i]};
         redis_submit(conn, &command, on_single_renewal, &batch->singles[i]);
     }
 }

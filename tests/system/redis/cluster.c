@@ -2,7 +2,7 @@
  *
  * The argument selects the layout: "slot" for the default prefix, or "spread". All tests share one
  * cluster, and each leaves it healthy. */
-#include "backends/redis/slot.h"
+#include "backends/redis/cluster.h"
 #include "lab/harness/redis_cluster.h"
 #include "pawl.h"
 #include "tests/system/redis/assertions.h"
@@ -206,6 +206,24 @@ static void test_load_follows_the_layout_with_two_requests_per_cycle(void **stat
     assert_int_equal(n_loaded, spread ? REDIS_CLUSTER_PRIMARIES : 1);
 }
 
+/* An idle link is closed while its node has no slots, as with a replica before its promotion. */
+static void test_link_that_was_closed_as_idle_reopens_at_once(void **state) {
+    (void)state;
+    struct probe probe;
+    probe_ready(&probe, "%s", url);
+    struct redis_cluster *view = probe.conn->cluster;
+    struct redis_node *node = view->nodes[view->owner[shard.slot]];
+
+    node->owns_slots = false;
+    probe_backend->conn->flush(probe.conn, NULL);
+    node->owns_slots = true;
+    node->reconnect_at_ns = INT64_MAX;
+
+    probe_name(&probe, "n");
+    assert_int_equal(probe_acquire(&probe, false), OP_OK);
+    probe_close(&probe);
+}
+
 static void test_settings_that_cannot_apply_are_refused(void **state) {
     (void)state;
     static const char *const cases[][2] = {
@@ -331,32 +349,70 @@ static void test_stalled_migration_allows_release_but_not_acquire(void **state) 
     assert_true(cycle(other, "n") > token);
 }
 
+static void start_reader(struct probe *reader) {
+    probe_ready(reader, "%s", url);
+    probe_name(reader, "n");
+    reader->request.shared = true;
+    reader->request.ttl_ms = reader->lease.ttl_ms = LONG_TTL_MS;
+    assert_int_equal(probe_acquire(reader, false), OP_OK);
+}
+
+static bool note_remaining(const struct lock_record *record, void *remaining_ms) {
+    *(int64_t *)remaining_ms = record->remaining_ms;
+    return true;
+}
+
 static void test_readers_keep_their_lock_across_a_migration(void **state) {
     (void)state;
     struct probe readers[2];
-    for (int i = 0; i < 2; i++) {
-        probe_ready(&readers[i], "%s", url);
-        probe_name(&readers[i], "n");
-        readers[i].request.shared = true;
-        readers[i].request.ttl_ms = readers[i].lease.ttl_ms = 10 * WAIT_MS;
-        assert_int_equal(probe_acquire(&readers[i], false), OP_OK);
-    }
+    for (int i = 0; i < 2; i++)
+        start_reader(&readers[i]);
 
     assert_true(redis_cluster_begin_migration(&shard));
     assert_int_equal(probe_release(&readers[0]), OP_OK);
     assert_int_equal(probe_renew(&readers[1]), OP_OK);
 
-    /* While the keys are on different nodes, a renewal must not report the lease as lost. */
+    /* The three keys are on different nodes. */
     assert_true(redis_cluster_move_key(&shard, lock_key));
-    assert_int_equal(probe_renew(&readers[1]), OP_INDETERMINATE);
+    readers[1].lease.ttl_ms = 3 * LONG_TTL_MS;
+    assert_int_equal(probe_renew(&readers[1]), OP_OK);
+    assert_int_equal(probe_renew(&readers[0]), OP_REJECTED);
     assert_true(redis_cluster_finish_migration(nodes, &shard));
     settle();
 
-    assert_int_equal(probe_renew(&readers[1]), OP_OK);
+    int64_t remaining_ms = 0;
+    probe_backend->admin->list(readers[1].conn, "n", note_remaining, &remaining_ms,
+                               probe_soon(WAIT_MS), &error);
+    assert_true(remaining_ms > 2 * LONG_TTL_MS);
+
+    char *keys = server_redis(shard.primary->port, "KEYS *[:}]n");
+    int n_extended = 0;
+    for (char *rest = keys, *key; (key = strsep(&rest, "\n"));)
+        n_extended += server_redis_int(shard.primary->port, "PTTL %s", key) > 2 * LONG_TTL_MS;
+    free(keys);
+    assert_int_equal(n_extended, 3);
+
     assert_int_equal(probe_release(&readers[1]), OP_OK);
     assert_true((uint64_t)cycle(other, "n") > readers[1].grant.token);
     for (int i = 0; i < 2; i++)
         probe_close(&readers[i]);
+}
+
+static void test_migration_does_not_revive_a_reader(void **state) {
+    (void)state;
+    struct probe reader;
+    start_reader(&reader);
+    assert_int_equal(server_redis_int(shard.primary->port, "DEL %s", lock_key), 1);
+    pawl_lock *writer = acquire(client, "n");
+
+    assert_true(redis_cluster_begin_migration(&shard));
+    assert_true(redis_cluster_move_key(&shard, lock_key));
+    enum op_result renewed = probe_renew(&reader);
+    assert_true(redis_cluster_finish_migration(nodes, &shard));
+
+    assert_int_equal(renewed, OP_REJECTED);
+    assert_ok(pawl_release(writer, WAIT_MS, &error));
+    probe_close(&reader);
 }
 
 static bool count_wakeup(const unsigned char owner[16], void *count) {
@@ -516,6 +572,27 @@ static void test_tokens_rise_after_a_primary_dies_during_a_migration(void **stat
     assert_true(cycle(other, "n") > pawl_token(lost));
 }
 
+/* The target restarts without the lock and the token counter. */
+static void test_tokens_rise_after_the_target_of_a_migration_dies(void **state) {
+    (void)state;
+    pawl_lock *lost = acquire(client, "n");
+    assert_true(redis_cluster_begin_migration(&shard));
+    assert_true(redis_cluster_move_key(&shard, lock_key));
+    char *counter_key = server_redis(shard.primary->port, "KEYS *%%n:*");
+    assert_true(redis_cluster_move_key(&shard, counter_key));
+    free(counter_key);
+
+    pawl_lock *lock;
+    server_kill(shard.other_primary, SIGKILL);
+    assert_int_not_equal(try_acquire(other, "n", 100, &lock, &error), PAWL_OK);
+
+    server_restart(shard.other_primary);
+    assert_true(poll_until(abandon_migration, shard.other_primary, WAIT_MS));
+    assert_true(poll_until(abandon_migration, shard.primary, WAIT_MS));
+    assert_true(poll_until(is_revoked, lost, WAIT_MS));
+    assert_true(cycle(other, "n") > pawl_token(lost));
+}
+
 static void test_tokens_rise_after_a_partition_loses_grants(void **state) {
     (void)state;
     cycle(other, "n");
@@ -536,15 +613,18 @@ int main(int argc, char **argv) {
         CASE(slots_match_the_server),
         CASE(every_node_leads_to_the_same_lock),
         CASE(load_follows_the_layout_with_two_requests_per_cycle),
+        CASE(link_that_was_closed_as_idle_reopens_at_once),
         CASE(settings_that_cannot_apply_are_refused),
         CASE(locks_stay_held_in_every_phase_of_a_migration),
         CASE(stalled_migration_allows_release_but_not_acquire),
         CASE(readers_keep_their_lock_across_a_migration),
+        CASE(migration_does_not_revive_a_reader),
         CASE(notifications_follow_the_lock),
         CASE(planned_changes_under_load_keep_mutual_exclusion),
         CASE(renewals_leave_a_hung_primary),
         CASE(client_outlives_the_node_in_its_url),
         CASE(tokens_rise_after_a_partition_loses_grants),
+        CASE(tokens_rise_after_the_target_of_a_migration_dies),
         CASE(tokens_rise_after_a_primary_dies_during_a_migration),
     };
     if (getenv("ONLY")) cmocka_set_test_filter(getenv("ONLY"));
