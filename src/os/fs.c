@@ -141,6 +141,19 @@ int fs_check_symlink(const char *path, pawl_error *error) {
     return PAWL_OK;
 }
 
+int fs_check_not_replaced(const char *path, const struct stat *opened, pawl_error *error) {
+    struct stat found;
+    if (stat(path, &found) == 0) {
+        if (found.st_dev == opened->st_dev && found.st_ino == opened->st_ino) return PAWL_OK;
+    } else if (errno == EACCES) {
+        return PAWL_OK; /* The process may have dropped its privileges. */
+    }
+
+    return error_set(error, PAWL_EUNSAFE, path,
+                     "%s was removed, renamed or replaced while it was in use; open it again",
+                     path);
+}
+
 /* --- creating files --- */
 
 bool fs_share_with_group(int fd, const struct stat *dir) {

@@ -38,6 +38,8 @@ int fs_check_file(const char *what, const char *dir_path, const char *name, cons
                   const struct stat *file, pawl_error *error);
 /* Refuses a symbolic link that an untrusted user created in a public directory. */
 int fs_check_symlink(const char *path, pawl_error *error);
+/* Refuses an open file or directory if its absolute `path` no longer refers to it. */
+int fs_check_not_replaced(const char *path, const struct stat *opened, pawl_error *error);
 
 /* In a group directory, gives the group the owner's access to `fd`, whatever the umask was. */
 bool fs_share_with_group(int fd, const struct stat *dir);

@@ -19,6 +19,14 @@ put() {
     printf %s "$data" | pawl guard put "$url" balance --token "$token" "$@"
 }
 
+@test "SQLite's special file names are refused, because they can select a temporary database" {
+    [ -n "${stores[1]:-}" ] || skip "needs SQLite"
+    for url in sqlite::memory: sqlite:file: sqlite:file:bank%3Fmode=memory; do
+        run -125 put $url 7 data
+        assert_output_contains "expected sqlite:FILE"
+    done
+}
+
 @test "put reads the lock and token from the environment, and get returns the record" {
     for url in "${stores[@]}"; do
         printf 2500 | PAWL_TOKEN=7 pawl guard put "$url" balance

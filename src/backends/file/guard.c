@@ -31,9 +31,11 @@
 
 struct guard_store {
     char *path;
-    int dir_fd; /* -1 until first use */
+    char absolute_path[PATH_MAX]; /* set at first use */
+    int dir_fd;                   /* -1 until first use */
     struct stat dir_status;
     int lock_fd; /* -1 unless a resource is locked */
+    char lock_name[FILE_NAME_SIZE];
     char resource[GUARD_NAME_MAX + 1];
     char encoded[MAX_STEM_LENGTH + 1];
 };
@@ -103,12 +105,15 @@ static int open_directory(struct guard_store *store, bool create, pawl_error *er
         if (code == PAWL_OK && access(store->path, F_OK) < 0 && errno == ENOENT)
             code = create ? create_directory(store, error) : PAWL_GNORECORD;
         if (code) return code;
-        store->dir_fd = open(store->path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+        if (fs_absolute(store->path, store->absolute_path))
+            store->dir_fd = open(store->path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     }
 
     if (store->dir_fd < 0 || fstat(store->dir_fd, &store->dir_status) < 0)
         return system_error(store, error, "open", "");
-    return fs_check_directory(store->path, &store->dir_status, error);
+
+    int code = fs_check_not_replaced(store->absolute_path, &store->dir_status, error);
+    return code ? code : fs_check_directory(store->path, &store->dir_status, error);
 }
 
 /* Computes the resource's unique file name, without a suffix. */
@@ -188,11 +193,31 @@ static bool write_content(const struct guard_store *store, int fd,
     return is_new || copy_to_eof(content->old_fd, fd);
 }
 
+/* Returns whether `name` still refers to the open file. A cleanup job may have removed it. */
+static bool is_current(const struct guard_store *store, int fd, const char *name) {
+    struct stat opened;
+    struct stat at_path;
+    return fstat(fd, &opened) == 0 &&
+           fstatat(store->dir_fd, name, &at_path, AT_SYMLINK_NOFOLLOW) == 0 &&
+           opened.st_dev == at_path.st_dev && opened.st_ino == at_path.st_ino;
+}
+
+static int check_still_locked(const struct guard_store *store, pawl_error *error) {
+    if (is_current(store, store->lock_fd, store->lock_name)) return PAWL_OK;
+
+    return error_set(error, PAWL_EUNREACHABLE, store->path,
+                     "cannot write '%s': %s/%s was removed during the write; try again, and never "
+                     "remove a guard's lock files",
+                     store->resource, store->path, store->lock_name);
+}
+
 /* Replaces `name` atomically and durably, through the temporary file STEM.new. */
 static int replace_file(struct guard_store *store, const char *name, const char *stem,
                         const struct file_content *content, pawl_error *error) {
     char temporary[FILE_NAME_SIZE + FS_RANDOM_SUFFIX_SIZE];
     add_suffix(stem, ".new", temporary);
+    int code = check_still_locked(store, error);
+    if (code) return code;
 
     /* A crashed writer may have left the temporary file. In a sticky directory only its owner
      * can remove it, so use a random name there. */
@@ -204,10 +229,10 @@ static int replace_file(struct guard_store *store, const char *name, const char 
     AUTO_CLOSE int fd = create_file(store, temporary, content->old_fd < 0 ? 0664 : 0600);
     if (fd < 0) return system_error(store, error, "create", temporary);
 
-    int code = PAWL_OK;
     if (!write_content(store, fd, content) || fsync(fd) < 0)
         code = system_error(store, error, "write", temporary);
-    else if (renameat(store->dir_fd, temporary, store->dir_fd, name) < 0)
+    if (!code) code = check_still_locked(store, error);
+    if (!code && renameat(store->dir_fd, temporary, store->dir_fd, name) < 0)
         code = system_error(store, error, "rename", temporary);
     if (code) {
         unlinkat(store->dir_fd, temporary, 0);
@@ -219,15 +244,6 @@ static int replace_file(struct guard_store *store, const char *name, const char 
 }
 
 /* --- Locking a resource --- */
-
-/* Returns whether `name` still refers to the open file. A cleanup job may have removed it. */
-static bool is_current(const struct guard_store *store, int fd, const char *name) {
-    struct stat opened;
-    struct stat at_path;
-    return fstat(fd, &opened) == 0 &&
-           fstatat(store->dir_fd, name, &at_path, AT_SYMLINK_NOFOLLOW) == 0 &&
-           opened.st_dev == at_path.st_dev && opened.st_ino == at_path.st_ino;
-}
 
 /* Only writers get access to a lock file, because a read lock would block them. */
 static int open_lock_file(struct guard_store *store, const char *name, int *ret_fd,
@@ -280,6 +296,7 @@ static int lock_file(struct guard_store *store, const char *name, const struct g
         wait_queue_leave(&waiter, fd);
 
         if (is_current(store, fd, name)) {
+            snprintf(store->lock_name, sizeof store->lock_name, "%s", name);
             store->lock_fd = fd;
             fd = -1;
             return PAWL_OK;

@@ -99,13 +99,17 @@ static const char *const statement_sql[N_STATEMENTS] = {
 struct guard_store {
     char *path;
     sqlite3 *db; /* NULL until first use */
+    char absolute_path[PATH_MAX];
+    struct stat status; /* of the open database */
     sqlite3_stmt *statements[N_STATEMENTS];
     bool created_tables; /* the open transaction created the tables */
     char resource[GUARD_NAME_MAX + 1];
 };
 
 static int sqlite_open(const struct url *url, struct guard_store **ret, pawl_error *error) {
-    if (url->authority || !*url->path)
+    /* With these names, SQLite can open a private database, which would fence nobody. */
+    bool is_special = strcmp(url->path, ":memory:") == 0 || strncmp(url->path, "file:", 5) == 0;
+    if (url->authority || !*url->path || is_special)
         return error_set(error, PAWL_EINVALID, NULL, "url %s: expected sqlite:FILE", url->redacted);
 
     struct guard_store *store = calloc(1, sizeof *store);
@@ -214,8 +218,8 @@ static int open_database(struct guard_store *store, bool create, int64_t deadlin
     int wait_ms = busy_timeout_ms(deadline_ns);
     if (store->db) {
         sqlite3_busy_timeout(store->db, wait_ms);
-        const char *path = sqlite3_db_filename(store->db, "main");
-        return path && *path ? check_files(path, false, error) : PAWL_OK;
+        int code = fs_check_not_replaced(store->absolute_path, &store->status, error);
+        return code ? code : check_files(sqlite3_db_filename(store->db, "main"), false, error);
     }
 
     if (!create && access(store->path, F_OK) < 0 && errno == ENOENT) return PAWL_GNORECORD;
@@ -228,10 +232,13 @@ static int open_database(struct guard_store *store, bool create, int64_t deadlin
         sqlite3_busy_timeout(store->db, wait_ms) != SQLITE_OK ||
         sqlite3_exec(store->db, "PRAGMA synchronous = EXTRA", NULL, NULL, NULL) != SQLITE_OK) {
         code = db_error(store, "open", error);
-        disconnect(store);
-        return code;
+    } else if (!fs_absolute(store->path, store->absolute_path) ||
+               stat(store->path, &store->status) != 0) {
+        code = error_errno(error, PAWL_EDENIED, store->path, "cannot open %s", store->path);
     }
-    return PAWL_OK;
+
+    if (code) disconnect(store);
+    return code;
 }
 
 /* Returns a cached statement with ?1 bound to `argument`, unless that is NULL. Returns NULL if

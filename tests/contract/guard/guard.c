@@ -485,6 +485,27 @@ static void test_forked_child_can_use_only_an_unused_guard(void **data) {
     assert_record("r", 9, "d");
 }
 
+static void test_open_handle_refuses_a_replaced_store(void **data) {
+    (void)data;
+    if (is_service()) skip();
+    assert_int_equal(put("r", 7, "a"), PAWL_OK);
+
+    char command[160];
+    snprintf(command, sizeof command, "cd %s && mkdir old && mv set* old && cp -a old/* .",
+             temp_dir);
+    assert_int_equal(system(command), 0);
+
+    pawl_guard *old_handle = guard;
+    assert_int_equal(pawl_guard_open(url, NULL, &guard, &error), PAWL_OK);
+    assert_int_equal(seal("r", 8), PAWL_OK);
+
+    pawl_guard_write stale = make_write("r", 7);
+    assert_int_equal(pawl_guard_enter(old_handle, &stale, &error), PAWL_EUNSAFE);
+    assert_error_contains("replaced");
+    pawl_guard_close(old_handle);
+    assert_record("r", 8, "a");
+}
+
 static void test_invalid_arguments_are_refused(void **data) {
     (void)data;
     pawl_guard *opened = NULL;
@@ -558,6 +579,7 @@ int main(int argc, char **argv) {
         GUARD_TEST(test_foreign_content_is_not_overwritten),
         GUARD_TEST(test_stale_error_explains_change_of_service),
         GUARD_TEST(test_forked_child_can_use_only_an_unused_guard),
+        GUARD_TEST(test_open_handle_refuses_a_replaced_store),
         GUARD_TEST(test_invalid_arguments_are_refused),
         GUARD_TEST(test_random_operations_match_reference_model),
         GUARD_TEST(test_busy_old_holder_cannot_starve_a_seal),
