@@ -15,7 +15,7 @@ static const char usage[] =
     "Lists all locks that have a holder or a waiter, sorted by name. The columns are\n"
     "NAME TOKEN HELD-BY FOR LEFT WAITING. Unknown values are shown as -, and spaces as %20.\n"
     "\n"
-    "      --slots N     list each semaphore of up to N slots as one lock\n"
+    "      --slots N     combine exactly N slots of each name; by default semaphores are detected\n"
     "      --json        print one JSON object per lock\n"
     "  -w, --wait 5s     how long to wait for the service to reply\n"
     "  -u, --url URL   -v   -q   --log text|json\n"
@@ -165,7 +165,7 @@ int cmd_ls(int argc, char **argv) {
     int code = parse_options(&subcommand, argc, argv, &common, NULL);
     if (code != PARSE_CONTINUE) return code;
 
-    struct listing listing = {.slots = (int)slots};
+    struct listing listing = {.slots = (int)slots, .detect_slots = !slots};
     code = listing_open_and_fetch(&common, NULL, &listing);
     if (!code && common.json)
         print_json(&listing, &common);

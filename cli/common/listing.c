@@ -74,77 +74,116 @@ static void assign_to_semaphore(pawl_entry *entry, int slot) {
 static int slot_of_name(const char *name, int slots) {
     const char *suffix = strrchr(name, '#');
     long slot = suffix ? strtol(suffix + 1, NULL, 10) : 1;
-    if (!suffix || suffix == name || slot < 0 || slot > slots) return 1;
+    if (!suffix || suffix == name || slot < 0 || slot > slots || slots == 1) return 1;
 
     char buffer[PATH_MAX];
     return strcmp(suffix, lock_name_of_slot("", (int)slot, buffer)) == 0 ? (int)slot : 1;
 }
 
-static int fetch_semaphore(pawl_client *client, const char *name, int64_t wait_ms,
-                           struct listing *ret, pawl_error *error) {
-    int code = PAWL_OK;
-    for (int slot = ret->slots; !code && slot >= 0; slot--) {
-        char buffer[PATH_MAX];
-        size_t first = ret->count;
-        code = pawl_inspect(client, lock_name_of_slot(name, slot, buffer), wait_ms, append_entry,
-                            ret, error);
-        for (size_t i = first; i < ret->count; i++)
-            assign_to_semaphore(&ret->entries[i], slot);
-    }
+static void sort_entries(struct listing *listing) {
+    if (listing->count > 1)
+        qsort(listing->entries, listing->count, sizeof *listing->entries, compare_entries);
+}
+
+/* --- One lock --- */
+
+static int fetch_slot(pawl_client *client, const char *name, int slot, int64_t wait_ms,
+                      struct listing *ret, pawl_error *error) {
+    char buffer[PATH_MAX];
+    const char *slot_name = lock_name_of_slot(name, slot, buffer);
+    size_t first = ret->count;
+    int code = pawl_inspect(client, slot_name, wait_ms, append_entry, ret, error);
+
+    for (size_t i = first; i < ret->count; i++)
+        assign_to_semaphore(&ret->entries[i], slot);
     return code;
 }
 
-static int note_entry(const pawl_entry *entry, void *found) {
-    (void)entry;
-    *(bool *)found = true;
-    return 1;
-}
-
-/* Returns 0 if no slot above the first is occupied. An error ends the search, because the names of
- * the slots can be invalid or forbidden where `name` is not. */
-static int find_highest_slot(pawl_client *client, const char *name, int64_t wait_ms) {
+/* An error ends the search, because the names of the slots can be invalid or forbidden where
+ * `name` is not. */
+static void search_slots(pawl_client *client, const char *name, int64_t wait_ms,
+                         struct listing *ret) {
     int64_t deadline_ns = clock_after_ms(clock_now_ns(), DETECT_BUDGET_MS);
-    int highest = 0;
 
     for (int slot = 2; slot <= PAWL_MAX_SLOTS; slot++) {
-        if (!highest && slot > DETECT_MIN_SLOTS && clock_now_ns() > deadline_ns) break;
+        if (!ret->slots && slot > DETECT_MIN_SLOTS && clock_now_ns() > deadline_ns) break;
 
-        char buffer[PATH_MAX];
-        const char *slot_name = lock_name_of_slot(name, slot, buffer);
-        bool found = false;
-        if (pawl_inspect(client, slot_name, wait_ms, note_entry, &found, NULL)) break;
-        if (found) highest = slot;
+        size_t count = ret->count;
+        if (fetch_slot(client, name, slot, wait_ms, ret, NULL)) break;
+        if (ret->count > count) ret->slots = slot;
     }
-    return highest;
 }
 
-static int fetch_entries(pawl_client *client, const char *name, int64_t wait_ms,
-                         struct listing *ret, pawl_error *error) {
-    if (name && ret->slots > 1) return fetch_semaphore(client, name, wait_ms, ret, error);
-
+static int fetch_one(pawl_client *client, const char *name, int64_t wait_ms, struct listing *ret,
+                     pawl_error *error) {
     int code = pawl_inspect(client, name, wait_ms, append_entry, ret, error);
-    if (!code && ret->detect_slots) ret->slots = find_highest_slot(client, name, wait_ms);
-    if (name && ret->slots > 1) {
-        listing_free(ret);
-        return fetch_semaphore(client, name, wait_ms, ret, error);
-    }
+    size_t in_first_slot = ret->count;
 
-    for (size_t i = 0; ret->slots && i < ret->count; i++) {
-        pawl_entry *entry = &ret->entries[i];
-        assign_to_semaphore(entry, name ? 1 : slot_of_name(entry->name, ret->slots));
-    }
+    for (int slot = 2; !code && slot <= ret->slots; slot++)
+        code = fetch_slot(client, name, slot, wait_ms, ret, error);
+    if (!code && ret->detect_slots) search_slots(client, name, wait_ms, ret);
+    if (!code && ret->slots > 1) code = fetch_slot(client, name, 0, wait_ms, ret, error);
+
+    for (size_t i = 0; ret->slots && i < in_first_slot; i++)
+        assign_to_semaphore(&ret->entries[i], 1);
     return code;
 }
+
+/* --- All locks --- */
+
+static int compare_name_to_entry(const void *name, const void *entry) {
+    return strcmp(name, ((const pawl_entry *)entry)->name);
+}
+
+/* Returns whether the sorted listing has `slot` of the semaphore that `other_slot` belongs to. */
+static bool has_slot(const struct listing *listing, const char *other_slot, int slot) {
+    char name[PATH_MAX];
+    char buffer[PATH_MAX];
+    snprintf(name, sizeof name, "%.*s", (int)(strrchr(other_slot, '#') - other_slot), other_slot);
+    return bsearch(lock_name_of_slot(name, slot, buffer), listing->entries, listing->count,
+                   sizeof *listing->entries, compare_name_to_entry);
+}
+
+/* "ticket#7" may be a plain lock. It counts as a slot if the first slot or the queue is in use. */
+static int detect_slot(const struct listing *listing, const char *name) {
+    int slot = slot_of_name(name, PAWL_MAX_SLOTS);
+    return slot != 1 && (has_slot(listing, name, 1) || has_slot(listing, name, 0)) ? slot : 1;
+}
+
+static void combine_detected_slots(struct listing *listing) {
+    int *slots = calloc(listing->count + 1, sizeof *slots);
+    listing->out_of_memory |= !slots;
+    if (!slots) return;
+
+    sort_entries(listing);
+    for (size_t i = 0; i < listing->count; i++)
+        slots[i] = detect_slot(listing, listing->entries[i].name);
+    for (size_t i = 0; i < listing->count; i++)
+        assign_to_semaphore(&listing->entries[i], slots[i]);
+    free(slots);
+}
+
+static int fetch_all(pawl_client *client, int64_t wait_ms, struct listing *ret, pawl_error *error) {
+    int code = pawl_inspect(client, NULL, wait_ms, append_entry, ret, error);
+    if (ret->detect_slots) combine_detected_slots(ret);
+
+    for (size_t i = 0; ret->slots && i < ret->count; i++)
+        assign_to_semaphore(&ret->entries[i], slot_of_name(ret->entries[i].name, ret->slots));
+    return code;
+}
+
+/* --- Entry points --- */
 
 int listing_fetch(pawl_client *client, const char *name, int64_t wait_ms, struct listing *ret,
                   pawl_error *error) {
-    int code = fetch_entries(client, name, wait_ms, ret, error);
+    int code = name ? fetch_one(client, name, wait_ms, ret, error)
+                    : fetch_all(client, wait_ms, ret, error);
     if (!code && ret->out_of_memory) {
         snprintf(error->message, sizeof error->message, "out of memory");
         code = error->code = PAWL_EINTERNAL;
     }
 
-    if (ret->count > 1) qsort(ret->entries, ret->count, sizeof *ret->entries, compare_entries);
+    sort_entries(ret);
     return code;
 }
 
@@ -166,8 +205,14 @@ struct listing listing_lock_at(const struct listing *listing, size_t first) {
     while (end < listing->count &&
            strcmp(listing->entries[first].name, listing->entries[end].name) == 0)
         end++;
-    return (struct listing){
-        .entries = listing->entries + first, .count = end - first, .slots = listing->slots};
+
+    struct listing lock = *listing;
+    lock.entries += first;
+    lock.count = end - first;
+    for (size_t i = 0; lock.detect_slots && i < lock.count; i++)
+        if (lock.entries[i].held && lock.entries[i].position > 1)
+            lock.slots = lock.entries[i].position;
+    return lock;
 }
 
 size_t listing_count_holders(const struct listing *lock) {

@@ -72,7 +72,9 @@ has_waiter() { pawl who --json "$@" | jq -e '.waiting | length == 1'; }
     assert_output_contains "2 of 3 slots"
     pawl watch --slots 2 encode | head -n 1 | grep 'slot 1.*slot 2.*waiting: true'
     [ "$(pawl ls --slots 2 | awk '{ print $1, $6 }')" = "encode 1" ]
-    [ "$(pawl ls | wc -l)" = 3 ]
+    [ "$(pawl ls --slots 1 | awk '{ print $1 }' | xargs)" = "encode encode#0 encode#2" ]
+    pawl run 'ticket#7' pawl ls --json |
+        jq -e -s 'map([.name, .holders[].slot]) == [["encode", 1, 2], ["ticket#7", null]]'
 
     stop_all
     [ "$(echo ./*.prom)" = ./pawl_encode.prom ]
