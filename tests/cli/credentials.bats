@@ -3,13 +3,11 @@ load helper
 load tls
 
 setup() {
-    pawl_setup
-    cd "$BATS_TEST_TMPDIR"
-    pids=()
+    tls_setup
     chmod 600 "$PAWL_CONFIG"
 }
 
-teardown() { [ ${#pids[@]} = 0 ] || kill "${pids[@]}"; }
+teardown() { tls_teardown; }
 
 configure() { printf '[p]\nurl = %s\npassword = %s\n' "$1" "$2" >"$PAWL_CONFIG"; }
 

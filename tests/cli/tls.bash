@@ -1,5 +1,14 @@
 # tls.bash: a Redis server that requires TLS and a client certificate.
 
+# Enters the test's directory. tls_teardown stops the processes in $pids.
+tls_setup() {
+    pawl_setup
+    cd "$BATS_TEST_TMPDIR" || return
+    pids=()
+}
+
+tls_teardown() { [ ${#pids[@]} = 0 ] || kill "${pids[@]}"; }
+
 # make_certificate NAME: creates the self-signed NAME.crt and NAME.key for 127.0.0.1.
 make_certificate() {
     openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj "/CN=$1" \

@@ -4,15 +4,13 @@ load helper
 load tls
 
 setup() {
-    pawl_setup
-    cd "$BATS_TEST_TMPDIR"
-    pids=()
+    tls_setup
     redis=127.0.0.1:$PAWL_TEST_REDIS_PORT
     pg=127.0.0.1:$PAWL_TEST_POSTGRESQL_PORT
     etcd=127.0.0.1:$PAWL_TEST_ETCD_PORT
 }
 
-teardown() { [ ${#pids[@]} = 0 ] || kill "${pids[@]}"; }
+teardown() { tls_teardown; }
 
 # hold URL: holds the lock n through pawl's own spelling.
 hold() {
