@@ -24,6 +24,21 @@ teardown() { users_teardown; }
     done
 }
 
+@test "a path lock also excludes the file that version 0.1 locks for its name" {
+    old_file=var-lib/pawl/%2E%2Fjob
+    mkdir elsewhere
+    start_holder as-user 0 pawl run ./job
+    run -1 flock -n $old_file true
+    (cd elsewhere && pawl run -n ./job true)
+    [ "$(pawl ls | wc -l)" = 1 ]
+    finish_holder
+
+    start_holder flock $old_file
+    run -123 pawl run -n ./job true
+    run -124 pawl run -w 100ms ./job true
+    finish_holder
+}
+
 @test "two paths of one file are one lock in a set" {
     touch first
     ln first second

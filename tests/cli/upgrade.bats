@@ -183,6 +183,29 @@ assert_versions_share_guard() {
     assert_readers_exclude_old_writers
 }
 
+# Prints the path of a script that runs PROGRAM with a temporary default lock directory.
+with_default_directory() {
+    local script
+    script=$(mktemp "$PWD/pawl.XXXXXX")
+    cat >"$script" <<END
+#!/bin/sh
+exec unshare -rm sh -c 'mount -n --bind locks /var/lib && exec "\$0" "\$@"' "$1" "\$@"
+END
+    chmod +x "$script"
+    echo "$script"
+}
+
+@test "file: a path lock and the old lock of the same name exclude each other" {
+    unshare -rm true || skip "needs user namespaces"
+    PAWL_URL=file:
+    old=$(with_default_directory "$old") new=$(with_default_directory "$new")
+    for name in "$PWD/job.lock" ./other.lock; do
+        assert_handover "$name" "$new" -x "$old" -x
+        assert_handover "$name" "$old" -x "$new" -x
+        assert_handover "$name" "$old" -x "$new" -s
+    done
+}
+
 @test "a name that is a path is refused, unless -u names a server" {
     PAWL_URL=$PAWL_TEST_REDIS?prefix=$prefix
     start_holder "$old" "$PWD/job.lock"

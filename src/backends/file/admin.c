@@ -153,39 +153,56 @@ static void add_recorded(int fd, int64_t size, struct slot_list *slots) {
     remove_holder_from_waiters(slots);
 }
 
+/* Reading /proc/locks delays every flock on the machine, so a listing does it at most once. */
+struct kernel_table {
+    struct proc_locks locks;
+    bool is_read;
+};
+
+static const struct proc_locks *read_once(struct kernel_table *table, int dir_fd) {
+    if (!table->is_read) {
+        table->locks.dev = directory_kernel_dev(dir_fd);
+        proc_locks_read(&table->locks);
+        table->is_read = true;
+    }
+    return &table->locks;
+}
+
+/* flock(1) does not use the files of semaphore slots, or the companions of paths. However, readers
+ * can outnumber their records. */
+static bool records_are_complete(const char *name, const struct slot_list *slots) {
+    if (!strchr(name, '#') && !fs_is_path(name)) return false;
+    return slots->count == 0 || slots->items[0].kind == SLOT_EXCLUSIVE_HOLDER;
+}
+
 /* Lists one lock file. If `name` is NULL, it is derived from the file. Returns false to stop. */
 static bool list_file(struct file_directory *dir, const char *file, const char *name,
-                      const struct proc_locks *locks, lock_record_fn *callback, void *data) {
+                      struct kernel_table *table, lock_record_fn *callback, void *data) {
     struct stat status;
-    struct slot_list slots = {NULL, 0};
-    char decoded_name[NAME_MAX_LOCK + 1] = "";
-    bool keep_going = true;
-    int fd = openat(dir->fd, file, O_RDONLY | O_NOFOLLOW | O_NONBLOCK | O_NOCTTY | O_CLOEXEC);
+    if (fstatat(dir->fd, file, &status, AT_SYMLINK_NOFOLLOW) != 0 || !S_ISREG(status.st_mode))
+        return true;
+
+    char decoded[NAME_MAX_LOCK + 1];
+    if (!name && name_decode(file, decoded)) name = decoded;
 
     /* Without read permission, /proc/locks still shows the holders. */
-    if (fd < 0 && (errno == EACCES || errno == EPERM) &&
-        fstatat(dir->fd, file, &status, AT_SYMLINK_NOFOLLOW) == 0 && S_ISREG(status.st_mode)) {
-        if (!name && name_decode(file, decoded_name)) name = decoded_name;
-        add_foreign(locks, &status, &slots);
-        if (name) keep_going = report_slots(name, &slots, callback, data);
-    }
-
-    if (fd >= 0 && fstat(fd, &status) == 0 && S_ISREG(status.st_mode)) {
-        bool has_header = lockfile_has_header(fd) > 0;
-        if (!name && has_header && name_is_short(file) && lockfile_name(fd, decoded_name))
-            name = decoded_name;
-        if (!name && name_decode(file, decoded_name)) name = decoded_name;
-        if (has_header) add_recorded(fd, status.st_size, &slots);
-        add_foreign(locks, &status, &slots);
-        if (name) keep_going = report_slots(name, &slots, callback, data);
-    }
-
+    struct slot_list slots = {NULL, 0};
+    int fd = openat(dir->fd, file, O_RDONLY | O_NOFOLLOW | O_NONBLOCK | O_NOCTTY | O_CLOEXEC);
+    bool has_records = fd >= 0 && lockfile_has_header(fd);
+    if (has_records && !name && name_is_short(file) && lockfile_name(fd, decoded)) name = decoded;
+    if (has_records && name) add_recorded(fd, status.st_size, &slots);
     if (fd >= 0) close(fd);
+    if (!name) return true;
+
+    if (!has_records || !records_are_complete(name, &slots))
+        add_foreign(read_once(table, dir->fd), &status, &slots);
+
+    bool keep_going = report_slots(name, &slots, callback, data);
     free(slots.items);
     return keep_going;
 }
 
-static enum op_result list_directory(struct file_directory *dir, const struct proc_locks *locks,
+static enum op_result list_directory(struct file_directory *dir, struct kernel_table *table,
                                      lock_record_fn *callback, void *data, struct deadline deadline,
                                      pawl_error *error) {
     int fd = openat(dir->fd, ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
@@ -205,7 +222,7 @@ static enum op_result list_directory(struct file_directory *dir, const struct pr
             result = OP_FAILED;
             break;
         }
-        if (!list_file(dir, entry->d_name, NULL, locks, callback, data)) break;
+        if (!list_file(dir, entry->d_name, NULL, table, callback, data)) break;
     }
 
     closedir(listing);
@@ -225,19 +242,13 @@ enum op_result file_list_locks(struct file_directory *dir, const char *name,
     if (directory_refresh(dir, error)) return OP_FAILED;
     if (name && lockfile_check_name(dir, name, error)) return OP_FAILED;
 
-    /* Reading /proc/locks delays all file locks, and `pawl who` probes many unused slot names. */
-    struct stat status;
-    if (name && fstatat(dir->fd, file, &status, AT_SYMLINK_NOFOLLOW) != 0 && errno == ENOENT)
-        return OP_OK;
-
-    struct proc_locks locks = {.dev = directory_kernel_dev(dir->fd)};
+    struct kernel_table table = {0};
     enum op_result result = OP_OK;
-    proc_locks_read(&locks);
     if (name)
-        list_file(dir, file, name, &locks, callback, data);
+        list_file(dir, file, name, &table, callback, data);
     else
-        result = list_directory(dir, &locks, callback, data, deadline, error);
-    free(locks.items);
+        result = list_directory(dir, &table, callback, data, deadline, error);
+    free(table.locks.items);
     return result;
 }
 
@@ -272,6 +283,8 @@ enum op_result file_list_path_lock(struct file_directory *dir, const char *name,
     struct slot_list slots = {0};
     proc_locks_read(&locks);
     if (dir) add_from_companion(dir, resolved, &slots);
+    /* Version 0.1 records its holders under the name as given. */
+    if (dir && strcmp(name, resolved) != 0) add_from_companion(dir, name, &slots);
     add_foreign(&locks, &status, &slots);
     report_slots(name, &slots, callback, data);
 

@@ -15,7 +15,8 @@ static inline void put_text(char **cursor, const char *text, size_t length) {
 /* Writes `prefix`, then `n` padded with zeros to `digits` digits. */
 static inline void put_number(char **cursor, const char *prefix, int digits, uint64_t n) {
     put_text(cursor, prefix, strlen(prefix));
-    for (int i = digits - 1; i >= 0; i--, n /= 10)
+    memset(*cursor, '0', (size_t)digits);
+    for (int i = digits - 1; i >= 0 && n > 0; i--, n /= 10)
         (*cursor)[i] = (char)('0' + n % 10);
     *cursor += digits;
 }

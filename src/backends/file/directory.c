@@ -438,11 +438,9 @@ bool directory_stat_inode(int fd, const char *path, dev_t *ret_dev, ino_t *ret_i
     return true;
 }
 
-bool fd_is_linked(int fd, int64_t *ret_size) {
+bool fd_is_linked(int fd) {
     struct statx status;
-    if (statx(fd, "", AT_EMPTY_PATH, STATX_NLINK | STATX_SIZE, &status) != 0) return false;
-    *ret_size = (int64_t)status.stx_size;
-    return status.stx_nlink > 0;
+    return statx(fd, "", AT_EMPTY_PATH, STATX_NLINK, &status) == 0 && status.stx_nlink > 0;
 }
 
 int directory_check_file(const struct file_directory *dir, const char *file, const char *what,

@@ -85,7 +85,7 @@ bool directory_stat_inode(int fd, const char *path, dev_t *ret_dev, ino_t *ret_i
 
 /* Returns false if the open file has been deleted. This costs half as much as a path lookup, but
  * does not detect a rename. */
-bool fd_is_linked(int fd, int64_t *ret_size);
+bool fd_is_linked(int fd);
 
 /* Returns PAWL_EUNSAFE unless the file is a regular file with one link and a trusted owner. */
 int directory_check_file(const struct file_directory *dir, const char *file, const char *what,

@@ -77,14 +77,13 @@ static void cache_file(struct backend_conn *conn, struct lockfile *file) {
     memcpy(&conn->cached, file, lockfile_size(file)); /* *file is not allocated in full */
     /* Other processes may change the file while it is cached. */
     conn->cached.header_checked = false;
-    conn->cached_fork_count = atomic_load(&fork_count);
     file->fd = file->lock_fd = -1;
 }
 
 static bool reuse_cached_file(struct backend_conn *conn, const struct lock_request *request,
                               struct lockfile *ret) {
     char file[NAME_FILE_SIZE];
-    if (conn->cached.fd < 0 || conn->cached_fork_count != atomic_load(&fork_count) ||
+    if (conn->cached.fd < 0 || conn->cached.fork_count != atomic_load(&fork_count) ||
         !name_encode(request->name, request->name_len, file) ||
         strcmp(file, conn->cached.file) != 0)
         return false;
@@ -100,8 +99,11 @@ static int open_lock_file(struct backend_conn *conn, const struct lock_request *
     if (file_is_path_lock(conn, request->name))
         return path_open(conn->dir, request->name, ret, error);
 
+    unsigned forks_before_open = atomic_load(&fork_count);
     int code = lockfile_check_name(conn->dir, request->name, error);
-    return code ? code : lockfile_open(conn->dir, request->name, request->name_len, ret, error);
+    if (!code) code = lockfile_open(conn->dir, request->name, request->name_len, ret, error);
+    if (!code) ret->fork_count = forks_before_open;
+    return code;
 }
 
 static bool issue_token(struct backend_conn *conn, const struct lockfile *file,
@@ -246,7 +248,7 @@ static enum op_result unlock_file(struct backend_conn *conn, struct lockfile *fi
     if (file->lock_fd < 0) return OP_REJECTED; /* already released */
 
     /* If the file was removed, renamed or replaced, another client may have held the lock too. */
-    bool current = lockfile_is_still_current(file);
+    bool current = lockfile_is_current(file) || lockfile_is_intact(file);
     lockfile_unlock(file);
     if (current && !file->fd_exported && !file->by_path) cache_file(conn, file);
     return current ? OP_OK : OP_REJECTED;

@@ -16,7 +16,6 @@ struct backend_conn {
     /* The most recently released file stays open, which saves a third of the cost of acquiring it
      * again. Its fd is -1 if there is none. */
     struct lockfile cached;
-    unsigned cached_fork_count;
 };
 
 bool file_is_path_lock(const struct backend_conn *conn, const char *name);

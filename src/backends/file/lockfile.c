@@ -102,7 +102,7 @@ int lockfile_check_name(const struct file_directory *dir, const char *name, pawl
 
 int lockfile_open(struct file_directory *dir, const char *name, size_t length, struct lockfile *ret,
                   pawl_error *error) {
-    struct lockfile file = {0};
+    struct lockfile file = {.legacy_fd = -1};
     if (!name_encode(name, length, file.file))
         return error_set(error, PAWL_EINVALID, NULL,
                          "a lock name must have 1 to %d bytes and contain no NUL", NAME_MAX_LOCK);
@@ -135,6 +135,7 @@ int lockfile_open(struct file_directory *dir, const char *name, size_t length, s
 
 void lockfile_unlock(struct lockfile *file) {
     /* Release the flock first, so that it is free when the next waiter wakes. */
+    if (file->legacy_fd >= 0) flock(file->legacy_fd, LOCK_UN);
     flock(file->lock_fd, LOCK_UN);
     byte_lock(file->fd, F_OFD_SETLK, F_UNLCK, 0, 0);
     file->slot = 0;
@@ -143,12 +144,13 @@ void lockfile_unlock(struct lockfile *file) {
 
 void lockfile_close(struct lockfile *file) {
     if (file->by_path && file->lock_fd >= 0) close(file->lock_fd);
+    if (file->legacy_fd >= 0) close(file->legacy_fd);
     if (file->fd >= 0) close(file->fd);
     if (file->parent) directory_unref(file->parent);
     free(file->path);
     file->parent = NULL;
     file->path = NULL;
-    file->fd = file->lock_fd = -1;
+    file->fd = file->lock_fd = file->legacy_fd = -1;
 }
 
 const char *lockfile_path(const struct lockfile *file, char buffer[PATH_MAX]) {
@@ -165,13 +167,12 @@ bool lockfile_is_intact(const struct lockfile *file) {
     char buffer[PATH_MAX];
     const char *path = lockfile_path(file, buffer);
     struct stat found;
-    int64_t size;
     if (fstatat(AT_FDCWD, path, &found, file->by_path ? 0 : AT_SYMLINK_NOFOLLOW) == 0)
         return found.st_dev == file->dev && found.st_ino == file->ino;
     if (errno == ENOENT || errno == ENOTDIR || errno == ELOOP) return false;
 
     /* A process that has dropped its privileges cannot see the path, but still holds the lock. */
-    return fd_is_linked(file->lock_fd, &size);
+    return fd_is_linked(file->lock_fd);
 }
 
 bool lockfile_is_current(struct lockfile *file) {
@@ -180,17 +181,8 @@ bool lockfile_is_current(struct lockfile *file) {
     if (file->by_path) return lockfile_is_intact(file);
 
     char buffer[PATH_MAX];
-    bool current =
-        directory_stat_inode(AT_FDCWD, lockfile_path(file, buffer), &dev, &ino, &file->size) &&
-        dev == file->dev && ino == file->ino;
-    file->path_checked_ns = current ? clock_now_ns() : 0;
-    return current;
-}
-
-bool lockfile_is_still_current(struct lockfile *file) {
-    if (clock_now_ns() - file->path_checked_ns < NS_PER_MS)
-        return fd_is_linked(file->fd, &file->size);
-    return lockfile_is_current(file) || lockfile_is_intact(file);
+    return directory_stat_inode(AT_FDCWD, lockfile_path(file, buffer), &dev, &ino, &file->size) &&
+           dev == file->dev && ino == file->ino;
 }
 
 int lockfile_recheck(const struct file_directory *dir, struct lockfile *file, pawl_error *error) {
@@ -201,6 +193,11 @@ int lockfile_recheck(const struct file_directory *dir, struct lockfile *file, pa
 }
 
 /* --- Locking and queueing --- */
+
+static int try_flock(int fd, bool shared) {
+    if (flock(fd, (shared ? LOCK_SH : LOCK_EX) | LOCK_NB) == 0) return 0;
+    return errno == EWOULDBLOCK ? 1 : -1;
+}
 
 int lockfile_try_lock(struct lockfile *file, bool shared) {
     struct flock queue = {.l_type = F_WRLCK,
@@ -213,8 +210,13 @@ int lockfile_try_lock(struct lockfile *file, bool shared) {
     if (file->by_path) skip_queue = file->fd < 0;
     if (!skip_queue && fcntl(file->fd, F_OFD_GETLK, &queue) != 0) return -1;
     if (!skip_queue && queue.l_type != F_UNLCK) return 1;
-    if (flock(file->lock_fd, (shared ? LOCK_SH : LOCK_EX) | LOCK_NB) == 0) return 0;
-    return errno == EWOULDBLOCK ? 1 : -1;
+
+    int busy = try_flock(file->lock_fd, shared);
+    if (busy || file->legacy_fd < 0) return busy;
+
+    busy = try_flock(file->legacy_fd, true);
+    if (busy > 0) flock(file->lock_fd, LOCK_UN);
+    return busy;
 }
 
 static int next_slot(int fd, int last);
@@ -282,8 +284,7 @@ int lockfile_wait_for_turn(struct lockfile *file) {
     return errnum;
 }
 
-int lockfile_wait_for_lock(struct lockfile *file, bool shared) {
-    int fd = file->lock_fd;
+static int await_flock(int fd, bool shared) {
     int result;
     int old_type;
 
@@ -295,6 +296,11 @@ int lockfile_wait_for_lock(struct lockfile *file, bool shared) {
         pthread_setcanceltype(PTHREAD_CANCEL_DEFERRED, &old_type);
     } while (result != 0 && errno == EINTR);
     return result == 0 ? 0 : errno;
+}
+
+int lockfile_wait_for_lock(struct lockfile *file, bool shared) {
+    int errnum = await_flock(file->lock_fd, shared);
+    return errnum || file->legacy_fd < 0 ? errnum : await_flock(file->legacy_fd, true);
 }
 
 void lockfile_leave_queue(struct lockfile *file) {

@@ -28,21 +28,22 @@
 #include <string.h>
 
 struct lockfile {
-    int fd;      /* holds the queue and the records; -1 for a path lock without a companion */
-    int lock_fd; /* holds the flock; equal to fd unless by_path; -1 when closed */
-    char *path;  /* absolute path if by_path, otherwise NULL; freed by lockfile_close */
+    int fd;        /* holds the queue and the records; -1 for a path lock without a companion */
+    int lock_fd;   /* holds the flock; equal to fd unless by_path; -1 when closed */
+    int legacy_fd; /* the lock of version 0.1 (see path.h), or -1 */
+    char *path;    /* absolute path if by_path, otherwise NULL; freed by lockfile_close */
     struct file_directory *parent; /* a reference to the lock directory; NULL if by_path */
     dev_t dev;
     ino_t ino;
-    int64_t size;            /* as of the last check */
-    int64_t path_checked_ns; /* when the path was last confirmed to refer to this file */
-    bool has_header;         /* false if the file is empty */
-    bool by_path;            /* see path.h */
-    int slot;                /* the ring slot in use, or 0 */
-    bool header_checked;     /* the header was just verified and need not be read again */
-    bool fd_exported;        /* other processes may have duplicates of the descriptor */
-    int64_t arrival;         /* the arrival time if a queue byte is locked, otherwise 0 */
-    int64_t predecessor;     /* a hint: the previous waiter's arrival time, or 0 */
+    int64_t size;        /* as of the last check */
+    unsigned fork_count; /* how often the process had forked when it opened the file */
+    bool has_header;     /* false if the file is empty */
+    bool by_path;        /* see path.h */
+    int slot;            /* the ring slot in use, or 0 */
+    bool header_checked; /* the header was just verified and need not be read again */
+    bool fd_exported;    /* other processes may have duplicates of the descriptor */
+    int64_t arrival;     /* the arrival time if a queue byte is locked, otherwise 0 */
+    int64_t predecessor; /* a hint: the previous waiter's arrival time, or 0 */
     char file[NAME_FILE_SIZE];
 };
 
@@ -112,10 +113,6 @@ void lockfile_leave_queue(struct lockfile *file);
 
 /* Returns whether the path still refers to the open file. Updates file->size. */
 bool lockfile_is_current(struct lockfile *file);
-
-/* A cheaper lockfile_is_current for use at release. It misses a rename if the path was checked
- * less than a millisecond ago. */
-bool lockfile_is_still_current(struct lockfile *file);
 
 /* Returns false if the file was removed, renamed or replaced. Safe to call from any thread. */
 bool lockfile_is_intact(const struct lockfile *file);

@@ -55,10 +55,21 @@ static int open_target(const char *name, struct lockfile *file, pawl_error *erro
     return directory_check_filesystem(file->lock_fd, name, error);
 }
 
+/* Returns a descriptor for the ordinary lock file of `name`, or -1. */
+static int open_in_directory(struct file_directory *dir, const char *name) {
+    struct lockfile file;
+    if (!dir || lockfile_open(dir, name, strlen(name), &file, NULL) != PAWL_OK) return -1;
+
+    int fd = file.fd;
+    file.fd = -1;
+    lockfile_close(&file);
+    return fd;
+}
+
 int path_open(struct file_directory *dir, const char *name, struct lockfile *ret,
               pawl_error *error) {
     char resolved[PATH_MAX];
-    struct lockfile file = {.fd = -1, .lock_fd = -1, .by_path = true};
+    struct lockfile file = {.fd = -1, .lock_fd = -1, .legacy_fd = -1, .by_path = true};
 
     int code = path_resolve(name, resolved, error);
     if (code == PAWL_OK) code = fs_check_symlink(name, error);
@@ -68,14 +79,9 @@ int path_open(struct file_directory *dir, const char *name, struct lockfile *ret
         return code;
     }
 
-    struct lockfile companion;
-    if (dir && lockfile_open(dir, resolved, strlen(resolved), &companion, NULL) == PAWL_OK) {
-        file.fd = companion.fd;
-        file.has_header = companion.has_header;
-        companion.fd = -1;
-        lockfile_close(&companion);
-    }
-
+    file.fd = open_in_directory(dir, resolved);
+    file.has_header = file.fd >= 0 && lockfile_has_header(file.fd);
+    file.legacy_fd = open_in_directory(dir, name);
     *ret = file;
     return PAWL_OK;
 }

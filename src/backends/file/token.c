@@ -212,7 +212,7 @@ static bool is_current(struct file_directory *dir) {
     ino_t ino;
     int64_t size;
     int64_t now = clock_now_ns();
-    if (now - counter->path_checked_ns < NS_PER_MS) return fd_is_linked(counter->fd, &size);
+    if (now - counter->path_checked_ns < NS_PER_MS) return fd_is_linked(counter->fd);
 
     counter->path_checked_ns = now;
     return directory_stat_inode(dir->fd, dir->counter_file, &dev, &ino, &size) &&

@@ -2,6 +2,7 @@
  * and listing. */
 #include "backends/file/proc_locks.h"
 #include "backends/file/token.h"
+#include "guard/store.h"
 #include "os/clock.h"
 #include "tests/lib/blocking.h"
 #include "tests/system/file/contenders.h"
@@ -85,9 +86,10 @@ static void test_close_in_forked_child_keeps_parent_lock(void **state) {
     contender_close(&other);
 }
 
-/* Kills a holder whose forked child keeps running, and returns whether the lock is then free.
- * The holder acquires the lock either before or after the fork. */
-static bool is_free_after_kill(bool acquire_before_fork) {
+enum fork_time { DURING_EARLIER_GRANT, BETWEEN_GRANTS, DURING_LAST_GRANT };
+
+/* Kills a holder whose forked child keeps running, and returns whether the lock is then free. */
+static bool is_free_after_kill(enum fork_time when) {
     struct contender other;
     char byte;
     int progress[2], keep_alive[2];
@@ -99,9 +101,10 @@ static bool is_free_after_kill(bool acquire_before_fork) {
         close(keep_alive[1]);
         contender_open(&contender, dir, "x");
         if (contender_acquire(&contender, false) != OP_OK) _exit(1);
-        if (!acquire_before_fork) contender_release(&contender);
+        if (when == BETWEEN_GRANTS) contender_release(&contender);
         if (fork() == 0) _exit(read(keep_alive[0], &byte, 1) == 0 ? 0 : 1);
-        if (!acquire_before_fork && contender_acquire(&contender, false) != OP_OK) _exit(1);
+        if (when == DURING_EARLIER_GRANT) contender_release(&contender);
+        if (when != DURING_LAST_GRANT && contender_acquire(&contender, false) != OP_OK) _exit(1);
         if (write(progress[1], "x", 1) == 1) pause();
         _exit(1);
     }
@@ -126,9 +129,10 @@ static bool is_free_after_kill(bool acquire_before_fork) {
 static void test_killed_holder_frees_lock_unless_child_inherited_it(void **state) {
     (void)state;
     /* A child that was forked while the lock was held keeps it, as documented. */
-    assert_false(is_free_after_kill(true));
+    assert_false(is_free_after_kill(DURING_LAST_GRANT));
     /* A child that was forked earlier must not keep the lock through a cached descriptor. */
-    assert_true(is_free_after_kill(false));
+    assert_true(is_free_after_kill(BETWEEN_GRANTS));
+    assert_true(is_free_after_kill(DURING_EARLIER_GRANT));
 }
 
 static void test_exported_descriptor_affects_only_its_own_grant(void **state) {
@@ -537,6 +541,29 @@ static void test_list_shows_flock_holder_that_proc_locks_skips(void **state) {
     contender_close(&watcher);
 }
 
+static void test_slots_and_unused_names_are_listed_without_proc_locks(void **state) {
+    (void)state;
+    struct contender holder;
+    struct listed_record listed;
+    contender_open(&holder, dir, "x#2");
+    assert_int_equal(contender_acquire(&holder, false), OP_OK);
+
+    FILE *(*real_open)(void) = proc_locks_open;
+    proc_locks_open = open_changing_table;
+    scans = 0;
+    int unused = contender_list(&holder, "x", &listed, 1);
+    int held = contender_list(&holder, "x#2", &listed, 1);
+    contender_release(&holder);
+    int released = contender_list(&holder, "x#2", &listed, 1);
+    proc_locks_open = real_open;
+
+    assert_int_equal(unused, 0);
+    assert_int_equal(held, 1);
+    assert_int_equal(released, 0);
+    assert_int_equal(scans, 0);
+    contender_close(&holder);
+}
+
 static void test_listing_never_makes_a_lock_busy(void **state) {
     (void)state;
     struct contender contender, watcher;
@@ -600,6 +627,26 @@ static void test_unusual_names_are_distinct_and_listed(void **state) {
     contender_close(&holder_b);
 }
 
+/* A newer holder may have written in the meantime, through a new lock file. */
+static void test_dir_guard_does_not_commit_after_its_lock_file_is_removed(void **state) {
+    (void)state;
+    extern const struct guard_store_ops guard_dir;
+    struct guard_store *store;
+    struct guard_state before;
+    struct guard_target target = {.resource = "r", .deadline_ns = default_deadline().at_ns};
+    assert_int_equal(guard_dir.open(&(struct url){.path = dir}, &store, NULL), PAWL_OK);
+    assert_int_equal(guard_dir.begin(store, &target, &before, NULL), PAWL_OK);
+    assert_int_equal(unlink(in_dir("r.lock")), 0);
+
+    struct guard_mark mark = {.rule = PAWL_RULE_GE, .token = 7, .lock = "x"};
+    struct guard_change change = {.mark = &mark};
+    assert_int_equal(guard_dir.commit(store, &change, NULL), PAWL_EUNREACHABLE);
+    assert_int_equal(access(in_dir("r.record"), F_OK), -1);
+
+    guard_dir.end(store);
+    guard_dir.close(store);
+}
+
 int main(void) {
 #define TEST(f) cmocka_unit_test_setup_teardown(f, dir_setup, dir_teardown)
     const struct CMUnitTest tests[] = {
@@ -618,8 +665,10 @@ int main(void) {
         TEST(test_list_shows_readers_and_waiters_in_order),
         TEST(test_list_shows_flock_waiter_after_handover),
         TEST(test_list_shows_flock_holder_that_proc_locks_skips),
+        TEST(test_slots_and_unused_names_are_listed_without_proc_locks),
         TEST(test_listing_never_makes_a_lock_busy),
         TEST(test_unusual_names_are_distinct_and_listed),
+        TEST(test_dir_guard_does_not_commit_after_its_lock_file_is_removed),
     };
     return cmocka_run_group_tests_name("file_holding", tests, NULL, NULL);
 }

@@ -52,6 +52,23 @@ static void test_every_interface_reports_a_missing_lock_file(void **state) {
     }
 }
 
+static void test_release_reports_a_rename_after_a_short_hold(void **state) {
+    (void)state;
+    char from[128];
+    char to[128];
+    pawl_client *client = open_client();
+    snprintf(from, sizeof from, "%s/parent/locks/job", dir);
+    snprintf(to, sizeof to, "%s/parent/locks/old", dir);
+
+    for (int i = 0; i < 10; i++) {
+        pawl_lock *lock;
+        assert_int_equal(pawl_acquire(client, "job", NULL, &lock, NULL), PAWL_OK);
+        assert_int_equal(rename(from, to), 0);
+        assert_int_equal(pawl_release(lock, 30000, NULL), PAWL_ELOST);
+    }
+    pawl_close(client);
+}
+
 static void test_removing_one_file_loses_only_that_lock(void **state) {
     (void)state;
     enum { LOCKS = 600 }; /* enough for several polling batches */
@@ -74,6 +91,7 @@ static void test_removing_one_file_loses_only_that_lock(void **state) {
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_every_interface_reports_a_missing_lock_file),
+        cmocka_unit_test(test_release_reports_a_rename_after_a_short_hold),
         cmocka_unit_test(test_removing_one_file_loses_only_that_lock),
     };
     return cmocka_run_group_tests_name("file_loss", tests, dir_setup, dir_teardown);
