@@ -7,6 +7,7 @@ struct pg_held_key {
     LIST_LINK(pg_held_key) link;
     int64_t key;
     int counts[2]; /* indexed by `shared` */
+    bool uncertain[2];
 };
 
 static struct pg_held_key *find(const struct pg_held *held, int64_t key) {
@@ -32,7 +33,7 @@ bool pg_held_add(struct pg_held *held, int64_t key, bool shared) {
 void pg_held_remove(struct pg_held *held, int64_t key, bool shared) {
     struct pg_held_key *entry = find(held, key);
     assert(entry && entry->counts[shared] > 0);
-    entry->counts[shared]--;
+    if (--entry->counts[shared] == 0) entry->uncertain[shared] = false;
     if (entry->counts[false] > 0 || entry->counts[true] > 0) return;
 
     map_remove(&held->by_key, &entry->node);
@@ -43,6 +44,14 @@ void pg_held_remove(struct pg_held *held, int64_t key, bool shared) {
 int pg_held_count(const struct pg_held *held, int64_t key, bool shared) {
     const struct pg_held_key *entry = find(held, key);
     return entry ? entry->counts[shared] : 0;
+}
+
+void pg_held_mark_uncertain(struct pg_held *held, int64_t key, bool shared) {
+    find(held, key)->uncertain[shared] = true;
+}
+
+bool pg_held_is_uncertain(const struct pg_held *held, int64_t key, bool shared) {
+    return find(held, key)->uncertain[shared];
 }
 
 bool pg_held_conflicts(const struct pg_held *held, int64_t key, bool shared) {

@@ -18,6 +18,11 @@ bool pg_held_add(struct pg_held *held, int64_t key, bool shared);
 void pg_held_remove(struct pg_held *held, int64_t key, bool shared);
 int pg_held_count(const struct pg_held *held, int64_t key, bool shared);
 
+/* After a cancelled statement, the server's count can be higher than the client's. The mark lasts
+ * until the client's count is 0. Both functions require that the key is held. */
+void pg_held_mark_uncertain(struct pg_held *held, int64_t key, bool shared);
+bool pg_held_is_uncertain(const struct pg_held *held, int64_t key, bool shared);
+
 /* Returns whether another session would be refused this lock. */
 bool pg_held_conflicts(const struct pg_held *held, int64_t key, bool shared);
 

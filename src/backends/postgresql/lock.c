@@ -33,17 +33,26 @@ static void on_leftover_check(struct backend_conn *conn, struct pg_query *query)
     struct pg_call *state = pg_call_of(query);
     if (pg_query_repeat_if_aborted(conn, query)) return;
 
-    if (pg_query_succeeded(query) && !result_is_grant(query->result)) {
+    if (!pg_query_succeeded(query)) {
+        pg_pipeline_fail(conn, "the session's locks are unknown after a cancelled statement");
+        return;
+    }
+    if (!result_is_grant(query->result)) {
         state->after_unlock(conn, state);
         return;
     }
 
-    /* The server does not reveal how often a session holds a key. */
-    if (pg_query_succeeded(query) && pg_call_track_lock(conn, state, query->result) &&
-        pg_held_count(&conn->held, state->key, state->request->shared) == 1)
-        unlock_then(conn, state, state->after_unlock);
+    /* The server does not reveal how often a session holds a key. If another call uses the key,
+     * its unlock repeats this check. */
+    int64_t key = result_int(query->result, 0, GRANT_KEY);
+    bool is_in_use = pg_held_count(&conn->held, key, state->request->shared) > 0;
+    if (!is_in_use && !pg_call_track_lock(conn, state, query->result)) return;
+
+    pg_held_mark_uncertain(&conn->held, key, state->request->shared);
+    if (is_in_use)
+        state->after_unlock(conn, state);
     else
-        pg_pipeline_fail(conn, "the session's locks are unknown after a cancelled statement");
+        unlock_then(conn, state, state->after_unlock);
 }
 
 static void handle_missing_lock(struct backend_conn *conn, struct pg_call *state) {
@@ -58,13 +67,17 @@ static void on_unlock(struct backend_conn *conn, struct pg_query *query) {
         return;
     }
 
+    bool is_uncertain = pg_held_is_uncertain(&conn->held, state->key, state->request->shared);
     pg_held_remove(&conn->held, state->key, state->request->shared);
+
     if (pg_query_was_cancelled(query))
         send_in_mode(conn, state, STATEMENT_HELD, on_leftover_check);
     else if (!pg_query_succeeded(query))
         pg_error_from_result(query->result, conn->node, &conn->failure);
     else if (!result_bool(query->result, 0, 0))
         handle_missing_lock(conn, state);
+    else if (is_uncertain)
+        send_in_mode(conn, state, STATEMENT_HELD, on_leftover_check);
     else
         state->after_unlock(conn, state);
 }

@@ -163,6 +163,62 @@ static bool has_wait_event(void *event) {
     return sql_server_int(&primary, sql) > 0;
 }
 
+static bool has_logged_more_errors(void *count) {
+    return count_logged_errors(&primary) > *(int *)count;
+}
+
+static void test_a_cancelled_reader_does_not_cost_another_reader_its_lock(void **state) {
+    (void)state;
+    pawl_client *client = connect_through_proxy("postgres", LONG_TTL_MS);
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    options.shared = true;
+    pawl_lock *first;
+    pawl_lock *second;
+    assert_ok(pawl_acquire(client, "read", &options, &first, &last_error));
+
+    int errors_before = count_logged_errors(&primary);
+    sql_exec(admin, "BEGIN; SELECT pawl.advance()");
+    assert_ok(pawl_acquire_async(client, "read", &options, NULL, &second, &last_error));
+    assert_true(poll_until(has_logged_more_errors, &errors_before, 30000));
+    sql_exec(admin, "COMMIT");
+
+    assert_int_equal(wait_for_event(client).type, PAWL_EVENT_GRANTED);
+    release(first);
+    assert_int_equal(count_holders(), 1);
+    release(second);
+    assert_int_equal(count_holders(), 0);
+    pawl_close(client);
+}
+
+static void test_cancelled_unlocks_of_readers_leave_no_lock(void **state) {
+    (void)state;
+    enum { READERS = 3 };
+    sql_exec(admin, "CREATE DATABASE cancelling");
+    PGconn *conn = sql_connect(primary.port, "dbname=cancelling");
+    sql_exec(conn, "CREATE SEQUENCE calls;"
+                   "ALTER FUNCTION pg_advisory_unlock_shared(bigint) RENAME TO original;"
+                   "CREATE FUNCTION pg_catalog.pg_advisory_unlock_shared(key bigint) "
+                   "RETURNS boolean LANGUAGE plpgsql AS $$BEGIN"
+                   "  IF nextval('public.calls') <= 2 THEN RAISE query_canceled; END IF;"
+                   "  RETURN original(key);"
+                   "END$$");
+    PQfinish(conn);
+
+    pawl_client *client = connect_through_proxy("cancelling?token=off", LONG_TTL_MS);
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    options.shared = true;
+    pawl_lock *readers[READERS];
+    for (int i = 0; i < READERS; i++)
+        assert_ok(pawl_acquire(client, "read", &options, &readers[i], &last_error));
+
+    for (int i = 0; i < READERS; i++) {
+        assert_true(count_holders() > 0);
+        release(readers[i]);
+    }
+    assert_int_equal(count_holders(), 0);
+    pawl_close(client);
+}
+
 static void test_blocked_statements_do_not_cost_held_locks(void **state) {
     (void)state;
     enum { TTL_MS = 6000 };
@@ -267,6 +323,8 @@ int main(void) {
         PROXY_TEST(test_concurrent_names_with_one_key_get_one_grant),
         PROXY_TEST(test_a_reply_that_takes_over_a_third_of_the_ttl_keeps_the_lock),
         PROXY_TEST(test_a_missing_synchronous_standby_does_not_cost_held_locks),
+        PROXY_TEST(test_a_cancelled_reader_does_not_cost_another_reader_its_lock),
+        PROXY_TEST(test_cancelled_unlocks_of_readers_leave_no_lock),
         PROXY_TEST(test_blocked_statements_do_not_cost_held_locks),
         PROXY_TEST(test_a_connection_that_fails_in_a_pipeline_leaks_no_lock),
     };
