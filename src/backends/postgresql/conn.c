@@ -179,7 +179,7 @@ static enum op_result build_local_settings(struct backend_conn *conn, pawl_error
 }
 
 /* Overrides the defaults that would end a lock early or change the meaning of a statement. The
- * keepalive times are longer than the client's (connect.c). */
+ * server keeps an unresponsive session for the ttl. */
 static enum op_result apply_settings(struct backend_conn *conn, struct deadline deadline,
                                      pawl_error *error) {
     char application[PG_NAME_SIZE + 2];

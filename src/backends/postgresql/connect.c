@@ -142,13 +142,13 @@ static void receive_notice(void *data, const PGresult *notice) {
     pg_error_check_session(notice, conn->node, &conn->failure);
 }
 
-/* The client must detect a dead network before the server frees its locks. It probes from ttl/3 and
- * gives up at 2/3 of the ttl. The server probes from ttl/2 and gives up at the ttl (conn.c). */
+/* The kernel must not give up before the ttl. It would reset the connection, and the server would
+ * free locks whose holders still have time to stop. Pings detect a dead network earlier. */
 static PGconn *start_connection(const struct backend *backend, const struct target *target) {
     char idle_s[24];
     char timeout_ms[24];
     snprintf(idle_s, sizeof idle_s, "%lld", (long long)MAX(backend->ttl_ms / 3000, 1));
-    snprintf(timeout_ms, sizeof timeout_ms, "%lld", (long long)MAX(backend->ttl_ms * 2 / 3, 1000));
+    snprintf(timeout_ms, sizeof timeout_ms, "%lld", (long long)MAX(backend->ttl_ms, 1000));
 
     /* No application name: PgBouncer would pass it on to later clients that set none. */
     const struct setting overrides[] = {

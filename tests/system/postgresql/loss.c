@@ -15,6 +15,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/ioctl.h>
 #include <sys/socket.h>
 #include <sys/syscall.h>
 #include <sys/wait.h>
@@ -139,6 +140,60 @@ static void test_holder_detects_a_partition_before_the_lock_is_freed(void **stat
 
     pawl_close(contender);
     pawl_close(holder);
+}
+
+/* If the client's kernel gave up first, it would answer the server's retransmission after about
+ * 3 s with a reset. */
+static void test_a_one_way_partition_frees_no_lock_early(void **state) {
+    (void)state;
+    pawl_client *holder = open_client(primary.url, 3900);
+    pawl_client *contender = open_client(primary.url, 0);
+    pawl_lock *held = acquire_now(holder, "assured");
+    int fd;
+    assert_int_equal(pawl_holding_fds(held, &fd, 1), 1);
+
+    int64_t start_ns = clock_now_ns();
+    int64_t assured_ms = pawl_assured_ms(held);
+    assert_true(drop_incoming_packets(fd));
+    assert_int_not_equal(pawl_verify(held, 100, NULL), PAWL_OK);
+
+    pawl_lock *next = acquire_within(contender, "assured", 60000);
+    assert_in_range(ms_since(start_ns), assured_ms > 0 ? assured_ms : 0, INT32_MAX);
+    release(next);
+    pawl_close(contender);
+    pawl_close(holder);
+}
+
+static int unacknowledged_bytes(int fd) {
+    int count = 0;
+    ioctl(fd, TIOCOUTQ, &count);
+    return count;
+}
+
+/* The server would free the lock while the holder waits for the ping's reply. */
+static void test_a_resumed_holder_detects_a_partition_without_a_ping(void **state) {
+    (void)state;
+    enum { TTL_MS = 4000 };
+    pid_t holder = fork();
+    if (holder == 0) {
+        pawl_lock *lock = acquire_now(open_client(primary.url, TTL_MS), "resumed");
+        int fd;
+        if (pawl_holding_fds(lock, &fd, 1) != 1 || !drop_incoming_packets(fd)) _exit(2);
+
+        int kept_fd = dup(fd);
+        int before = unacknowledged_bytes(kept_fd);
+        raise(SIGSTOP);
+        _exit(lost_within(lock, 30000) && unacknowledged_bytes(kept_fd) <= before ? 0 : 1);
+    }
+
+    int status;
+    assert_int_equal(waitpid(holder, &status, WUNTRACED), holder);
+    assert_true(WIFSTOPPED(status));
+    poll(NULL, 0, TTL_MS * 3 / 4);
+    kill(holder, SIGCONT);
+    assert_int_equal(waitpid(holder, &status, 0), holder);
+    assert_int_equal(status, 0);
+    wait_for_holders(0);
 }
 
 static void test_a_paused_holder_keeps_its_lock(void **state) {
@@ -466,6 +521,8 @@ int main(void) {
     const struct CMUnitTest tests[] = {
 #define PROXY_TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
         PROXY_TEST(test_holder_detects_a_partition_before_the_lock_is_freed),
+        PROXY_TEST(test_a_one_way_partition_frees_no_lock_early),
+        PROXY_TEST(test_a_resumed_holder_detects_a_partition_without_a_ping),
         PROXY_TEST(test_a_paused_holder_keeps_its_lock),
         PROXY_TEST(test_an_unread_grant_of_a_terminated_session_is_discarded),
         PROXY_TEST(test_a_half_open_connection_is_detected_within_the_ttl),
