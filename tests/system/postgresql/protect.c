@@ -57,7 +57,9 @@ static void test_marks_survive_repeated_replacement(void **state) {
     }
 
     assert_accepted(400, "INSERT INTO a VALUES (3)");
-    sql_exec(admin, "DROP TABLE a; CREATE TABLE a (id int PRIMARY KEY); SELECT pawl.protect('a')");
+    sql_exec(admin, "DROP TABLE a;"
+                    "CREATE TABLE other (id int PRIMARY KEY); SELECT pawl.protect('other');"
+                    "CREATE TABLE a (id int PRIMARY KEY); SELECT pawl.protect('a')");
     assert_stale(399, "INSERT INTO a VALUES (3)");
 }
 
@@ -304,6 +306,25 @@ static void test_protect_refuses_a_table_that_is_swapped_meanwhile(void **state)
                "40001");
 }
 
+static void test_protect_blocks_renaming_the_schema_of_another_role(void **state) {
+    (void)state;
+    sql_exec(admin, "CREATE SCHEMA moved AUTHORIZATION app CREATE TABLE t (id int PRIMARY KEY);"
+                    "CREATE ROLE installer; GRANT USAGE ON SCHEMA moved TO installer;"
+                    "ALTER TABLE moved.t OWNER TO installer;"
+                    "GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA pawl TO installer");
+    static const char *const calls[] = {
+        "SAVEPOINT s; SELECT pawl.protect('moved.t')",
+        "SET LOCAL ROLE installer; SELECT pawl.lock_family('moved.t')",
+    };
+
+    sql_exec(writer, "SET lock_timeout = 20");
+    for (size_t i = 0; i < sizeof calls / sizeof *calls; i++) {
+        sql_exec(admin, "BEGIN; %s", calls[i]);
+        assert_sql_fails(writer, "ALTER SCHEMA moved RENAME TO swapped", "55P03", "");
+        sql_exec(admin, "COMMIT");
+    }
+}
+
 static void test_protect_checks_a_partition_that_is_added_meanwhile(void **state) {
     (void)state;
     const char *add = "CREATE TABLE sub PARTITION OF p DEFAULT PARTITION BY LIST ((id + trap(1)));"
@@ -352,6 +373,7 @@ int main(void) {
         FENCED_TEST(test_protect_covers_a_child_that_is_added_meanwhile),
         FENCED_TEST(test_protect_uses_a_key_that_is_changed_meanwhile),
         FENCED_TEST(test_protect_refuses_a_table_that_is_swapped_meanwhile),
+        FENCED_TEST(test_protect_blocks_renaming_the_schema_of_another_role),
         FENCED_TEST(test_protect_checks_a_partition_that_is_added_meanwhile),
         FENCED_TEST(test_a_seal_fences_a_write_that_waits_for_a_schema_change),
     };

@@ -12,6 +12,7 @@
 -- The tables that pawl's owner has protected. pawl.unprotect keeps the row, and so the names.
 -- The row of a dropped table is dumped as a bare OID, which another cluster may give to another
 -- table. So relation is not unique, and kept names are only reused in the same cluster.
+-- pawl.unprotect sets the relation of dropped tables to 0; a replacement may need their prefix.
 CREATE TABLE IF NOT EXISTS pawl.protected (
   relation regclass,
   naming jsonb NOT NULL,
@@ -84,7 +85,8 @@ BEGIN
     IF prefix = '' THEN
       is_foreign := EXISTS (SELECT FROM pawl.guarded g WHERE g.resource = name AND g.written)
         OR EXISTS (SELECT FROM pawl.protected p, jsonb_extract_path_text(p.naming, 'prefix') other
-          WHERE other <> '' AND starts_with(name, other) AND strpos(expression, '''' || other) = 0);
+          WHERE p.relation <> 0 AND other <> '' AND starts_with(name, other)
+            AND strpos(expression, '''' || other) = 0);
     END IF;
     IF is_foreign THEN
       RAISE insufficient_privilege USING
@@ -294,6 +296,31 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
   FROM tree JOIN pg_class c ON c.oid = tree.id
 $$;
 
+-- DDL finds a table by name, so the owner of its schema could substitute another table by renaming
+-- schemas. Blocks that until the transaction ends. Returns false if it has just happened.
+CREATE OR REPLACE FUNCTION pawl.lock_schema_names(tables regclass[]) RETURNS boolean
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = error AS $$
+DECLARE
+  names text[] := tables::text[];
+  schema_name text;
+BEGIN
+  -- The names of this session's temporary tables have no schema.
+  FOR schema_name IN SELECT DISTINCT quote_ident(parts[1])
+      FROM unnest(names) name, parse_ident(name) parts WHERE cardinality(parts) = 2 LOOP
+    CONTINUE WHEN EXISTS (SELECT FROM pg_namespace
+      WHERE oid = schema_name::regnamespace AND pg_has_role(nspowner, current_user, 'MEMBER'));
+
+    -- There is no LOCK SCHEMA. This changes no privilege, but it updates the schema's catalog row.
+    EXECUTE format('REVOKE GRANT OPTION FOR USAGE ON SCHEMA %s FROM PUBLIC', schema_name);
+    PERFORM FROM pg_namespace n JOIN pg_locks l ON l.transactionid = n.xmin
+      WHERE n.oid = schema_name::regnamespace AND l.pid = pg_backend_pid();
+    IF NOT FOUND THEN
+      RETURN false;
+    END IF;
+  END LOOP;
+  RETURN names::regclass[] = tables;
+END $$;
+
 -- Blocks schema changes of the table and its descendants until the transaction ends.
 CREATE OR REPLACE FUNCTION pawl.lock_family(target regclass) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -312,7 +339,8 @@ BEGIN
   members := ARRAY(SELECT member::oid FROM pawl.family(target));
   IF NOT EXISTS (SELECT FROM pg_locks WHERE pid = pg_backend_pid() AND relation = target
                    AND mode IN ('AccessExclusiveLock', 'ShareRowExclusiveLock'))
-      OR EXISTS (SELECT FROM pg_partition_tree(target) WHERE relid::oid <> ALL (members)) THEN
+      OR EXISTS (SELECT FROM pg_partition_tree(target) WHERE relid::oid <> ALL (members))
+      OR NOT pawl.lock_schema_names(members::regclass[]) THEN
     RAISE serialization_failure USING
       MESSAGE = format('pawl: another transaction has just altered %s; try again', target);
   END IF;
@@ -475,7 +503,8 @@ BEGIN
         AND NOT EXISTS (SELECT FROM pg_trigger WHERE tgfoid = p.oid) LOOP
     EXECUTE command;
   END LOOP;
-  DELETE FROM pawl.protected WHERE NOT EXISTS (SELECT FROM pg_class WHERE oid = relation);
+  UPDATE pawl.protected SET relation = 0
+    WHERE relation <> 0 AND NOT EXISTS (SELECT FROM pg_class WHERE oid = relation);
 END $$;
 
 -- Protects a table. resource is an SQL expression over its columns; the default is TABLE:KEY.
@@ -544,6 +573,7 @@ BEGIN
 
   PERFORM pawl.unprotect(target);
   PERFORM pawl.attach_triggers(target, naming);
+  DELETE FROM pawl.protected p WHERE p.relation = 0 AND p.naming->>'table' = target::text;
 
   -- A table that has taken over the name of another one also takes over its marks.
   inherited_prefixes := array_remove(inherited_prefixes, naming->>'prefix');
