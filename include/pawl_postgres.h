@@ -104,6 +104,7 @@ int pawl_postgres_guard_set_token(struct pg_conn *conn, const pawl_guard_write *
  *   PAWL_GWRONGLOCK    the resource belongs to another lock
  *   PAWL_GNOTOKEN      no token was supplied
  *   PAWL_GBADTOKEN     the token is out of range or too far ahead of the clock
+ *   PAWL_EINVALID      the statement was skipped in an aborted pipeline
  *   PAWL_EUNREACHABLE  `result` is NULL or the connection has failed
  *   another PAWL_E*    the server reported another error; the message contains its SQLSTATE
  *

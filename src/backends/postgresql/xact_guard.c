@@ -35,6 +35,10 @@ PAWL_EXPORT int pawl_postgres_guard_result(const PGresult *result, pawl_error *e
                     {SQLSTATE_BAD_TOKEN, PAWL_GBADTOKEN}};
 
     ExecStatusType status = PQresultStatus(result);
+    if (status == PGRES_PIPELINE_ABORTED)
+        return error_set(
+            error, PAWL_EINVALID, NULL,
+            "the statement did not run, because an earlier one in its pipeline failed");
     if (status != PGRES_FATAL_ERROR && status != PGRES_BAD_RESPONSE) return PAWL_OK;
 
     const char *state = result ? PQresultErrorField(result, PG_DIAG_SQLSTATE) : NULL;

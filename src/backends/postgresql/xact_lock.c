@@ -135,9 +135,10 @@ PAWL_EXPORT int pawl_postgres_lock(struct pg_conn *conn, const char *name,
     code = check_state(conn, node, error);
     if (code) return code;
 
+    /* %f would use the decimal separator of the application's locale. */
     char seconds[32];
     bool forever = options.wait_ms == PAWL_FOREVER;
-    snprintf(seconds, sizeof seconds, "%.3f", (double)options.wait_ms / 1000);
+    snprintf(seconds, sizeof seconds, "%de-3", (int)min_i64(options.wait_ms, MAX_LOCK_TIMEOUT_MS));
 
     /* Call pawl.take directly. check_state has already ruled out autocommit. */
     char sql[192];

@@ -590,6 +590,10 @@ static void test_c_api_rejects_stale_writes(void **state) {
     PGresult *result = PQexec(conn, "UPDATE acct SET balance = 2");
     assert_int_equal(pawl_postgres_guard_result(result, &error), PAWL_GNOTOKEN);
     PQclear(result);
+
+    PGresult *skipped = PQmakeEmptyPGresult(NULL, PGRES_PIPELINE_ABORTED);
+    assert_int_equal(pawl_postgres_guard_result(skipped, &error), PAWL_EINVALID);
+    PQclear(skipped);
 }
 
 int main(void) {
