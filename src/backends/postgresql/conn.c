@@ -11,8 +11,9 @@
 #include <string.h>
 #include <sys/param.h>
 
-#define POOLER_WAIT_MS 200      /* for replies that pawl can do without */
-#define POOLED_SELFTEST_MS 5000 /* a pool of one connection cannot run the test */
+#define POOLER_WAIT_MS 200         /* for replies that pawl can do without */
+#define POOLED_SELFTEST_MS 5000    /* a pool of one connection cannot run the test */
+#define MAX_KEEPALIVE_IDLE_S 32767 /* the limit of Linux */
 
 static struct deadline within_ms(struct deadline deadline, int64_t ms) {
     int64_t limit_ns = clock_after_ms(clock_now_ns(), ms);
@@ -182,11 +183,12 @@ static enum op_result build_local_settings(struct backend_conn *conn, pawl_error
  * server keeps an unresponsive session for the ttl. */
 static enum op_result apply_settings(struct backend_conn *conn, struct deadline deadline,
                                      pawl_error *error) {
+    int64_t half_ttl_s = MAX(conn->backend->ttl_ms / 2000, 2);
     char application[PG_NAME_SIZE + 2];
     char idle_s[24];
     char timeout_ms[24];
     snprintf(application, sizeof application, "'%s'", conn->backend->application);
-    snprintf(idle_s, sizeof idle_s, "%lld", (long long)MAX(conn->backend->ttl_ms / 2000, 2));
+    snprintf(idle_s, sizeof idle_s, "%lld", (long long)MIN(half_ttl_s, MAX_KEEPALIVE_IDLE_S));
     snprintf(timeout_ms, sizeof timeout_ms, "%lld", (long long)MAX(conn->backend->ttl_ms, 2000));
 
     int version = PQserverVersion(conn->pq);

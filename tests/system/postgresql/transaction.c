@@ -124,6 +124,13 @@ static void test_the_next_holder_sees_committed_writes(void **state) {
     PQfinish(waiter);
 }
 
+static void test_autocommit_is_refused_with_nonstandard_strings(void **state) {
+    (void)state;
+    PGconn *legacy = sql_connect(primary.port, "options=-cstandard_conforming_strings=off");
+    assert_sql_fails(legacy, "SELECT pawl.lock('legacy')", "PW007", "no transaction");
+    PQfinish(legacy);
+}
+
 static void test_unsafe_transactions_and_invalid_names_are_refused(void **state) {
     (void)state;
     PGconn *conn = sql_connect(primary.port, "");
@@ -460,6 +467,7 @@ int main(void) {
         cmocka_unit_test(test_a_lock_ends_with_its_transaction),
         cmocka_unit_test(test_a_timed_out_wait_leaves_no_lock_or_setting),
         cmocka_unit_test(test_the_next_holder_sees_committed_writes),
+        cmocka_unit_test(test_autocommit_is_refused_with_nonstandard_strings),
         cmocka_unit_test(test_unsafe_transactions_and_invalid_names_are_refused),
         cmocka_unit_test(test_a_pipelined_begin_is_not_mistaken_for_autocommit),
         cmocka_unit_test(test_rolling_back_a_subtransaction_releases_its_lock),

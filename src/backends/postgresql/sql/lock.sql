@@ -212,7 +212,7 @@ DECLARE
     $r$\m[eE]'([^'\\]|\\.|'')*'|'[^']*'|--[^\n]*|/\*([^*]|\*+[^*/])*\*+/$r$;
   code text := regexp_replace(current_query(), literal_or_comment, '', 'g');
 BEGIN
-  RETURN code !~ ';\s*\S' AND code ~* 'pawl"?\s*\.\s*"?(try_)?lock(_shared)?"?\s*\(';
+  RETURN code !~ $r$;\s*\S$r$ AND code ~* $r$pawl"?\s*\.\s*"?(try_)?lock(_shared)?"?\s*\($r$;
 END $$;
 
 -- Refuses a snapshot that may be older than the lock, and autocommit with the simple protocol,
