@@ -22,6 +22,7 @@ struct tls {
     char host[256]; /* the name that the server's certificate must contain */
     char node[288];
     int fd;
+    bool key_is_encrypted;
 };
 
 static int bio_write(BIO *bio, const char *data, int size) {
@@ -77,6 +78,33 @@ static bool is_unreadable(const char *path, const char *what, pawl_error *error)
     return true;
 }
 
+/* By default, OpenSSL prompts on the terminal or consumes the application's standard input. */
+static int refuse_passphrase(char *buffer, int size, int writing, void *tls) {
+    (void)buffer;
+    (void)size;
+    (void)writing;
+    ((struct tls *)tls)->key_is_encrypted = true;
+    return -1;
+}
+
+static enum op_result load_client_certificate(struct tls *tls, const struct tls_options *options,
+                                              pawl_error *error) {
+    SSL_CTX_set_default_passwd_cb(tls->context, refuse_passphrase);
+    SSL_CTX_set_default_passwd_cb_userdata(tls->context, tls);
+    if (SSL_CTX_use_certificate_chain_file(tls->context, options->cert) != 1)
+        return fail_with_ssl_error(options->cert, PAWL_EINVALID,
+                                   "cannot read this client certificate", error);
+
+    const char *key = options->key ? options->key : options->cert;
+    if (SSL_CTX_use_PrivateKey_file(tls->context, key, SSL_FILETYPE_PEM) == 1) return OP_OK;
+    if (!tls->key_is_encrypted)
+        return fail_with_ssl_error(key, PAWL_EINVALID, "cannot use this private key", error);
+
+    error_set(error, PAWL_EINVALID, NULL,
+              "the private key %s is encrypted; decrypt it with 'openssl pkey'", key);
+    return OP_FAILED;
+}
+
 static enum op_result create_context(struct tls *tls, const struct tls_options *options,
                                      const char *node, pawl_error *error) {
     tls->context = SSL_CTX_new(TLS_client_method());
@@ -97,15 +125,7 @@ static enum op_result create_context(struct tls *tls, const struct tls_options *
                         : !SSL_CTX_set_default_verify_paths(tls->context))
         return fail_with_ssl_error(options->cacert ? options->cacert : node, PAWL_EINVALID,
                                    "cannot read the CA certificates", error);
-    if (options->cert && SSL_CTX_use_certificate_chain_file(tls->context, options->cert) != 1)
-        return fail_with_ssl_error(options->cert, PAWL_EINVALID,
-                                   "cannot read this client certificate", error);
-    if (options->cert &&
-        SSL_CTX_use_PrivateKey_file(tls->context, options->key ? options->key : options->cert,
-                                    SSL_FILETYPE_PEM) != 1)
-        return fail_with_ssl_error(options->key ? options->key : options->cert, PAWL_EINVALID,
-                                   "cannot use this private key", error);
-    return OP_OK;
+    return options->cert ? load_client_certificate(tls, options, error) : OP_OK;
 }
 
 static enum op_result create_ssl(struct tls *tls, const char *host, const char *node,

@@ -105,6 +105,10 @@ static void test_tls_verifies_server_certificate(void **state) {
     assert_url_fails(PAWL_EINVALID, "write etcds://", "etcd://127.0.0.1:%d?cacert=%s/ca.crt", port,
                      dir);
 
+    shell("cd %s && openssl pkey -in client.key -aes128 -passout pass:secret -out aes.key", dir);
+    assert_url_fails(PAWL_EINVALID, "is encrypted",
+                     "etcds://127.0.0.1:%d?cert=%s/client.crt&key=%s/aes.key", port, dir, dir);
+
     server_start_etcd(&members[2], NULL);
     assert_url_fails(PAWL_EUNREACHABLE, "TLS", "etcds://127.0.0.1:%d?cacert=%s/ca.crt",
                      members[2].port, dir);
