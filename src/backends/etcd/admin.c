@@ -3,14 +3,15 @@
 #include "backends/etcd/token.h"
 #include "backends/etcd/txn.h"
 #include "base/holder_info.h"
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 /* Each lookup costs one request, so a listing limits their number. */
 #define MAX_HISTORY_LOOKUPS 64
 
-/* The positions of the two reads in this file's transactions. */
-enum { LOCK_KEYS, TOKEN_BASE };
+/* The positions of the reads in this file's transactions. */
+enum { LOCK_KEYS, TOKEN_BASE, KEYS_AFTER_GUARDS };
 
 struct listed_key {
     const Pb__KeyValue *kv;
@@ -69,6 +70,8 @@ static int compare_lock_and_age(const void *a, const void *b, void *prefix_lengt
 
 /* The oldest key of a lock holds it, and so does every reader that has no writer before it. */
 static void assign_positions(struct key_listing *listing, const Pb__RangeResponse *range) {
+    if (!range_first(range)) return;
+
     size_t prefix_length = strlen(listing->conn->backend->config.prefix);
     qsort_r(range->kvs, range->n_kvs, sizeof(Pb__KeyValue *), compare_lock_and_age, &prefix_length);
 
@@ -93,23 +96,34 @@ static enum op_result read_keys(struct key_listing *listing, const char *name) {
     struct lock_keys keys;
     lock_keys_for_name(conn->backend, name, name ? strlen(name) : 0, &keys);
 
+    /* The records of guards lie between the locks, and can be large. */
+    char guards_start[INTERNAL_KEY_SIZE];
+    char guards_end[INTERNAL_KEY_SIZE];
+    snprintf(guards_start, sizeof guards_start, "%s%%guard/", conn->backend->config.prefix);
+    snprintf(guards_end, sizeof guards_end, "%s%%guard0", conn->backend->config.prefix);
+
     struct txn txn;
     txn_init(&txn);
-    txn_get(&txn, TXN_THEN, keys.start)->range_end = text_bytes(keys.end);
+    txn_get(&txn, TXN_THEN, keys.start)->range_end = text_bytes(name ? keys.end : guards_start);
     txn_get(&txn, TXN_THEN, keys.token_base);
+    if (!name) txn_get(&txn, TXN_THEN, guards_end)->range_end = text_bytes(keys.end);
     enum op_result result =
         txn_execute(conn, &txn, listing->deadline, &listing->response, listing->error);
     if (result != OP_OK) return result;
 
     const Pb__RangeResponse *range = txn_range_at(listing->response, LOCK_KEYS);
     if (!range) return etcd_protocol_error(conn->http, listing->error);
-    if (range->n_kvs == 0) return OP_OK;
+
+    const Pb__RangeResponse *rest = txn_range_at(listing->response, KEYS_AFTER_GUARDS);
+    size_t n_keys = range->n_kvs + (rest ? rest->n_kvs : 0);
+    if (n_keys == 0) return OP_OK;
 
     if (!conn->backend->config.revision_tokens)
         etcd_token_parse_base(txn_range_at(listing->response, TOKEN_BASE), &listing->base);
-    listing->keys = calloc(range->n_kvs, sizeof *listing->keys);
+    listing->keys = calloc(n_keys, sizeof *listing->keys);
     if (!listing->keys) return etcd_out_of_memory(listing->error);
     assign_positions(listing, range);
+    assign_positions(listing, rest);
     return OP_OK;
 }
 

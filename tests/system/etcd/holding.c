@@ -412,10 +412,29 @@ static void test_foreign_keys_are_listed_and_can_be_broken(void **state) {
     pawl_close(client);
 }
 
+/* A few dozen large records would exceed the size limit of a reply. */
+static void test_listing_does_not_read_guard_records(void **state) {
+    (void)state;
+    enum { RECORD_SIZE = 1000000 };
+    shell("head -c %d /dev/zero >%s/record", RECORD_SIZE, members[0].dir);
+    etcdctl("put /locks/%%guard/resource/ <%s/record", members[0].dir);
+
+    struct proxy *proxy = proxy_start(members[0].port);
+    pawl_client *client = open_client_via(proxy, LONG_TTL_MS);
+    must_acquire(client, "!before", 20000);
+    must_acquire(client, "after", 20000);
+    assert_string_equal(describe_locks(client, NULL), "!before held, after held, ");
+    assert_true(proxy_bytes(proxy, PROXY_TO_CLIENT) < RECORD_SIZE);
+
+    pawl_close(client);
+    proxy_stop(proxy);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         WITH_ONE_MEMBER(test_break_deletes_long_foreign_key),
         WITH_ONE_MEMBER(test_foreign_keys_are_listed_and_can_be_broken),
+        WITH_ONE_MEMBER(test_listing_does_not_read_guard_records),
         WITH_ONE_MEMBER(test_lease_is_renewed_and_revoked_on_close),
         WITH_ONE_MEMBER(test_closing_the_client_frees_its_locks),
         WITH_ONE_MEMBER(test_holder_notices_deleted_key),
