@@ -248,10 +248,8 @@ const char *http2_node(const struct http2 *http) {
     return http->node;
 }
 
-struct http2_context http2_set_context(struct http2 *http, const char *action, const char *name) {
-    struct http2_context previous = http->context;
+void http2_set_context(struct http2 *http, const char *action, const char *name) {
     http->context = (struct http2_context){action, name};
-    return previous;
 }
 
 const char *http2_error_prefix(struct http2 *http) {

@@ -49,8 +49,7 @@ struct http2_context {
     const char *name;
 };
 
-/* Returns the previous context. */
-struct http2_context http2_set_context(struct http2 *http, const char *action, const char *name);
+void http2_set_context(struct http2 *http, const char *action, const char *name);
 
 /* Returns "NODE: cannot ACTION 'NAME'". The next call overwrites the text. */
 const char *http2_error_prefix(struct http2 *http);

@@ -23,9 +23,10 @@ const char *http2_node(const struct http2 *http) {
     return http ? "a" : "server";
 }
 
-struct http2_context http2_set_context(struct http2 *http, const char *action, const char *name) {
+void http2_set_context(struct http2 *http, const char *action, const char *name) {
     (void)http;
-    return (struct http2_context){action, name};
+    (void)action;
+    (void)name;
 }
 
 const char *http2_error_prefix(struct http2 *http) {

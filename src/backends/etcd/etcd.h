@@ -34,6 +34,7 @@ struct backend {
     atomic_llong peak_expires_ns;
 
     struct etcd_notifier *notifier; /* NULL while closed */
+    int64_t probe_timeout_ns;       /* Only the notifier uses this, but it outlasts a reconnect. */
     struct etcd_watch_inbox inbox;
     atomic_llong last_watch_id;
     atomic_llong last_closed_watch_id; /* The watches up to this ID have ended with their stream. */

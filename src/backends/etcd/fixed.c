@@ -4,22 +4,22 @@
 
 const struct etcd_method etcd_lease_grant = {
     "/etcdserverpb.Lease/LeaseGrant", &pb__lease_grant_response__descriptor, GRPC_PRECONDITION};
-const struct etcd_method etcd_lease_revoke = {"/etcdserverpb.Lease/LeaseRevoke",
-                                              &pb__empty__descriptor, GRPC_NOT_FOUND};
+static const struct etcd_method lease_revoke = {"/etcdserverpb.Lease/LeaseRevoke",
+                                                &pb__empty__descriptor, GRPC_NOT_FOUND};
 
 static void on_revoked(struct etcd_task *task, const void *reply) {
     (void)reply;
     etcd_task_finish(task, OP_OK);
 }
 
-void etcd_fixed_revoke_and_finish(struct etcd_task *task, int64_t lease) {
+void etcd_revoke_and_finish(struct etcd_task *task, int64_t lease) {
     Pb__LeaseRevokeRequest request = PB__LEASE_REVOKE_REQUEST__INIT;
     request.id = lease;
 
     if (lease == NO_LEASE)
         etcd_task_finish(task, OP_OK);
     else
-        etcd_task_send(task, &etcd_lease_revoke, &request.base, on_revoked);
+        etcd_task_send(task, &lease_revoke, &request.base, on_revoked);
 }
 
 static void on_moved(struct etcd_task *task, const void *reply) {
@@ -34,14 +34,14 @@ static void on_moved(struct etcd_task *task, const void *reply) {
     if (response->succeeded) {
         renewal->result = OP_OK;
         entry->moved_revision = response->header->revision;
-        etcd_fixed_revoke_and_finish(task, atomic_exchange(&entry->own_lease, state->new_lease));
+        etcd_revoke_and_finish(task, atomic_exchange(&entry->own_lease, state->new_lease));
     } else if (own && own->create_revision == entry->revision) {
         /* Another request has moved the key. The core decides whether this one still applies. */
         entry->moved_revision = own->mod_revision;
         etcd_task_fail(task, OP_FAILED, PAWL_EUNREACHABLE, "an earlier extension arrived late");
     } else {
         renewal->result = OP_REJECTED;
-        etcd_fixed_revoke_and_finish(task, state->new_lease);
+        etcd_revoke_and_finish(task, state->new_lease);
     }
 }
 

@@ -12,11 +12,10 @@ struct etcd_fixed_task {
 };
 
 extern const struct etcd_method etcd_lease_grant;
-extern const struct etcd_method etcd_lease_revoke;
 
 /* Implements lease_ops.renew for the lease of one grant. */
 void etcd_fixed_replace_lease(struct backend_conn *conn, struct call *call);
 
-/* Revokes an empty lease, unless it is NO_LEASE, and then finishes the task with OP_OK. */
-void etcd_fixed_revoke_and_finish(struct etcd_task *task, int64_t lease);
+/* Revokes the lease, unless it is NO_LEASE, and then finishes the task with OP_OK. */
+void etcd_revoke_and_finish(struct etcd_task *task, int64_t lease);
 #endif

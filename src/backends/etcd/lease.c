@@ -1,6 +1,6 @@
 #include "backends/etcd/lease.h"
-#include "backends/etcd/etcd.pb-c.h"
 #include "backends/etcd/fixed.h"
+#include "backends/etcd/txn.h"
 #include "os/clock.h"
 #include "os/random.h"
 #include <assert.h>
@@ -120,21 +120,9 @@ static void create_lease(struct backend_conn *conn, struct call *call) {
     etcd_task_send(task, &etcd_lease_grant, &request.base, on_created);
 }
 
-static void on_revoked(struct etcd_task *task, const void *reply) {
-    (void)reply;
-    etcd_task_finish(task, OP_OK);
-}
-
 static void revoke_lease(struct backend_conn *conn, struct call *call) {
     struct etcd_task *task = etcd_task_for_call(conn, call, "revoke the lease", NULL);
-    if (!call->lease->priv) {
-        etcd_task_finish(task, OP_OK);
-        return;
-    }
-
-    Pb__LeaseRevokeRequest request = PB__LEASE_REVOKE_REQUEST__INIT;
-    request.id = lease_id(call->lease);
-    etcd_task_send(task, &etcd_lease_revoke, &request.base, on_revoked);
+    etcd_revoke_and_finish(task, call->lease->priv ? lease_id(call->lease) : NO_LEASE);
 }
 
 static void free_lease(struct backend_lease *lease) {

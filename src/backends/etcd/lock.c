@@ -283,6 +283,11 @@ static void on_checked(struct etcd_task *task, const void *reply) {
     }
 }
 
+static void if_predecessor_exists(struct txn *txn, const struct predecessor *predecessor) {
+    txn_if_created_at(txn, binary_bytes(predecessor->key, predecessor->key_length),
+                      predecessor->revision);
+}
+
 /* Checks a request that has a key. While its predecessor exists, there is no need to search the
  * queue, so the load of n waiters grows only linearly. */
 static void check_queue(struct etcd_task *task, const struct lock_keys *keys) {
@@ -292,8 +297,7 @@ static void check_queue(struct etcd_task *task, const struct lock_keys *keys) {
     struct txn txn;
     txn_init(&txn);
     if (predecessor) {
-        txn_if_created_at(&txn, binary_bytes(predecessor->key, predecessor->key_length),
-                          predecessor->revision);
+        if_predecessor_exists(&txn, predecessor);
         txn_get(&txn, TXN_THEN, keys->own);
         if (predecessor->queue_is_short) txn_get_oldest(&txn, TXN_THEN, keys);
     }
@@ -319,6 +323,31 @@ static void send_acquire(struct etcd_task *task, const void *unused) {
         try_acquire(task, &keys);
 }
 
+static void on_position_checked(struct etcd_task *task, const void *reply) {
+    const Pb__TxnResponse *response = txn_check_reply(task, reply);
+    if (!response) return;
+
+    if (response->succeeded)
+        keep_waiting(task, response, NULL);
+    else
+        etcd_token_prepare(task, send_acquire);
+}
+
+/* Preparing a connection costs a second connection and a write. If an overloaded member makes all
+ * waiters reconnect, those that must keep waiting avoid that cost. */
+static void check_position(struct etcd_task *task) {
+    const struct queue_entry *entry = task->call->request->priv;
+    struct lock_keys keys;
+    lock_keys_for_request(task->conn->backend, task->call->request, &keys);
+
+    struct txn txn;
+    txn_init(&txn);
+    if_predecessor_exists(&txn, entry->predecessor);
+    txn_if_created_at(&txn, text_bytes(keys.own), entry->revision);
+    txn_get(&txn, TXN_THEN, keys.own); /* Without a read, the transaction is not linearizable. */
+    txn_send(task, &txn, on_position_checked);
+}
+
 static bool has_lease(const struct lock_request *request) {
     return request->lease && request->lease->priv;
 }
@@ -326,11 +355,14 @@ static bool has_lease(const struct lock_request *request) {
 static void acquire(struct backend_conn *conn, struct call *call) {
     const struct lock_request *request = call->request;
     struct etcd_task *task = etcd_task_for_call(conn, call, "acquire", request->name);
+    const struct queue_entry *entry = request->priv;
 
     if (!has_lease(request))
         etcd_task_fail(task, OP_FAILED, PAWL_EINTERNAL, "the request has no lease");
     else if (etcd_check_name(&conn->backend->config, request->name, task->error))
         etcd_task_finish(task, OP_FAILED);
+    else if (!conn->ready_to_grant && entry && entry->predecessor)
+        check_position(task);
     else
         etcd_token_prepare(task, send_acquire);
 }
@@ -343,7 +375,7 @@ static void on_deleted(struct etcd_task *task, const void *reply) {
     const struct queue_entry *entry = grant ? grant->priv : NULL;
 
     if (response->deleted > 0)
-        etcd_fixed_revoke_and_finish(task, entry ? entry->own_lease : NO_LEASE);
+        etcd_revoke_and_finish(task, entry ? entry->own_lease : NO_LEASE);
     else
         etcd_task_finish(task, OP_REJECTED);
 }

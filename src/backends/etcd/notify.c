@@ -22,6 +22,9 @@
 /* Probes also keep the connection from looking idle to a proxy. */
 #define PROBE_INTERVAL_S 4
 
+/* Each timeout doubles the next one, because reconnecting adds load to an overloaded member. */
+#define MAX_PROBE_TIMEOUT_NS (30 * NS_PER_S)
+
 #define MAX_PENDING_CANCELS 16
 
 /* Creating this many watches costs the server about 20 ms. */
@@ -300,10 +303,16 @@ static bool on_probe_timer(struct etcd_notifier *notifier, pawl_error *error) {
     uint64_t ticks;
     if (read(notifier->probe_timer, &ticks, sizeof ticks) < 0) return true;
 
+    struct backend *backend = notifier->conn->backend;
     int64_t now = clock_now_ns();
-    if (!notifier->received_since_probe && !notifier->probe.call.status) {
-        if (now - notifier->probe_sent_ns < etcd_failover_timeout_ns(notifier->conn->backend, now))
+    if (notifier->probe.call.status) {
+        backend->probe_timeout_ns /= 2;
+    } else if (!notifier->received_since_probe) {
+        int64_t waited_ns = now - notifier->probe_sent_ns;
+        if (waited_ns < max_i64(backend->probe_timeout_ns, etcd_failover_timeout_ns(backend, now)))
             return true;
+
+        backend->probe_timeout_ns = min_i64(2 * waited_ns, MAX_PROBE_TIMEOUT_NS);
         error_set(error, PAWL_EUNREACHABLE, http2_node(notifier->conn->http),
                   "%s: the server did not reply in time", http2_error_prefix(notifier->conn->http));
         return false;

@@ -80,8 +80,7 @@ struct backend_conn {
 
     /* See token.h. */
     bool ready_to_grant;
-    bool clusters_confirmed; /* Endpoints with different cluster IDs have just reported them again.
-                              */
+    bool clusters_confirmed; /* The conflicting cluster IDs are up to date. */
     struct token_update *token_update;
 };
 

@@ -266,7 +266,8 @@ static void on_prepared(struct etcd_task *task) {
 void etcd_token_prepare(struct etcd_task *task, etcd_reply_fn *on_ready) {
     struct backend_conn *conn = task->conn;
     const struct etcd_config *config = &conn->backend->config;
-    if (conn->ready_to_grant || (config->revision_tokens && config->n_hosts < 2)) {
+    if (config->revision_tokens && config->n_hosts < 2) conn->ready_to_grant = true;
+    if (conn->ready_to_grant) {
         on_ready(task, NULL);
         return;
     }

@@ -346,9 +346,6 @@ static void test_release_wakes_one_waiter(void **state) {
     int64_t token = pawl_token(locks[0]);
     double before = lock_request_count();
 
-    /* Wait until the waiters have stopped sending requests. */
-    for (double now; (now = lock_request_count()) > before; before = now)
-        poll(NULL, 0, 200);
     bool *served = calloc((size_t)n, sizeof *served);
     struct pollfd *event_fds = calloc((size_t)n, sizeof *event_fds);
     for (int i = 1; i < n; i++)
@@ -391,6 +388,41 @@ static void test_release_wakes_one_waiter(void **state) {
     free(locks);
     free(served);
     free(event_fds);
+}
+
+static bool has_watch(void *data) {
+    (void)data;
+    return metric("etcd_debugging_mvcc_watcher_total", "") > 0;
+}
+
+static bool has_more_lock_requests(void *before) {
+    return lock_request_count() > *(double *)before;
+}
+
+/* An overloaded member makes all waiters reconnect, so that must not add much load. */
+static void test_reconnected_waiter_raises_token_base_only_for_its_grant(void **state) {
+    (void)state;
+    const char *base_reads = "grpc_method=\"Range\"";
+    struct proxy *proxy = proxy_start(members[0].port);
+    pawl_client *holder = open_client(url, LONG_TTL_MS);
+    pawl_client *waiter = open_client_via(proxy, LONG_TTL_MS);
+    pawl_lock *lock = must_acquire(holder, "n", 20000);
+    pawl_lock *next;
+    assert_int_equal(pawl_acquire_async(waiter, "n", NULL, NULL, &next, NULL), PAWL_OK);
+    assert_true(poll_until(has_watch, NULL, 30000));
+
+    double reads = metric("grpc_server_started_total", base_reads);
+    double requests = lock_request_count();
+    proxy_cut(proxy, false);
+    assert_true(poll_until(has_more_lock_requests, &requests, 60000));
+    assert_int_equal(metric("grpc_server_started_total", base_reads), reads);
+
+    pawl_release(lock, 20000, NULL);
+    wait_and_release(waiter, next);
+    assert_true(metric("grpc_server_started_total", base_reads) > reads);
+    pawl_close(holder);
+    pawl_close(waiter);
+    proxy_stop(proxy);
 }
 
 static atomic_llong slowest_ns;
@@ -542,6 +574,7 @@ int main(void) {
         WITH_ONE_MEMBER(test_waiter_requeues_after_its_key_is_deleted),
         WITH_ONE_MEMBER(test_waiter_polls_if_key_is_too_long_to_watch),
         WITH_ONE_MEMBER(test_release_wakes_one_waiter),
+        WITH_ONE_MEMBER(test_reconnected_waiter_raises_token_base_only_for_its_grant),
         WITH_ONE_MEMBER(test_waiter_never_misses_a_release),
         WITH_ONE_MEMBER(test_waiter_requeues_after_its_lease_expires),
         WITH_ONE_MEMBER(test_half_open_watch_stream_is_detected),

@@ -191,7 +191,7 @@ static void test_holder_watch_survives_compaction(void **state) {
     pawl_client *client = open_client(url, TTL_MS);
     pawl_lock *lock = must_acquire(client, "n", 0);
 
-    write_and_compact(); /* Compact the revision at which the watch will start. */
+    write_and_compact(); /* Compact the revision of the grant. */
     assert_true(stays_held(lock, TTL_MS / 3 + 500));
     etcdctl("del --prefix /locks/n/");
     assert_true(lost_within(lock, 20000));
