@@ -48,7 +48,7 @@ static int count_requests(const char *method) {
 
 static void test_concurrent_cycles_take_two_requests_each(void **state) {
     (void)state;
-    pawl_client *client = open_client(url, LONG_TTL_MS);
+    pawl_client *client = open_client(url, 10 * LONG_TTL_MS); /* A renewal would verify locks. */
     cycle_all(client);
 
     /* A connection may also raise the token base, and conflict with another one in doing so. */
