@@ -78,6 +78,12 @@ static void finish(void *data) {
     free(release);
 }
 
+/* As in commit.lua, a proposal above the ceiling may have followed another client's grant. */
+static bool was_held(const struct release *release, uint64_t proposal) {
+    if (proposal == 0) return false;
+    return release->cancelling || proposal <= redlock_grant_of(release->call->grant)->ceiling;
+}
+
 /* A release completes as soon as its result is known. A cancellation waits for every responsive
  * instance. */
 static void on_reply(void *data, int i, redisReply **reply) {
@@ -86,7 +92,7 @@ static void on_reply(void *data, int i, redisReply **reply) {
 
     if ((*reply)->type != REDIS_REPLY_INTEGER) {
         fanout_record_bad_reply(fanout, i, *reply);
-    } else if ((*reply)->integer) {
+    } else if (was_held(release, (uint64_t)(*reply)->integer)) {
         release->released++;
     } else if (release->cancelling || !node_set_has(fanout->interrupted, i)) {
         release->not_held++;

@@ -12,7 +12,7 @@
 -- ARGV[3]  optional queue member of the caller, which is removed unless ARGV[4] is given
 -- ARGV[4]  optional score, with which the caller rejoins the queue after a failed attempt
 --
--- Returns 1 if the caller owned the lock, and 0 otherwise.
+-- Returns the proposal of the lock if the caller owned it, and 0 otherwise.
 --@include constants.lua
 --@define TURN_MS 500
 --@define OWNER_PADDING '0' * (RESP_OWNER_LEN - OWNER_PREFIX_LEN)
@@ -59,4 +59,4 @@ if owned or (grant == '' and (had_turn or (member and not turn))) then
     end
   end
 end
-return owned and 1 or 0
+return owned and tonumber(grant:sub(1, RESP_TOKEN_LEN)) or 0
