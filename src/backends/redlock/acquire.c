@@ -11,7 +11,6 @@
  *
  * After a success, the remaining replies show which instances need a repair. */
 #include "backends/redlock/acquire.h"
-#include "backends/redlock/conn.h"
 #include "backends/redlock/errors.h"
 #include "backends/redlock/recovery.h"
 #include "backends/redlock/release.h"
@@ -322,7 +321,6 @@ static void request_proposals(void *data) {
     struct acquisition *acquisition = data;
     struct backend_conn *conn = acquisition->fanout.conn;
 
-    acquisition->fanout.awaits_recovery = false;
     if (!reset_attempt(acquisition)) {
         redlock_out_of_memory(&acquisition->call->error);
         finish(acquisition, acquisition->failure);
@@ -359,15 +357,13 @@ static void start_attempt(struct acquisition *acquisition) {
     struct fanout *fanout = &acquisition->fanout;
     bool is_retry = acquisition->attempts++ > 0;
 
-    if (!recovery_start_for_acquire(fanout->conn, is_retry)) {
+    if (!recovery_start(fanout->conn, is_retry)) {
         request_proposals(acquisition);
         return;
     }
 
-    /* Leave half of the time for the attempt itself. */
     acquisition->recovered = true;
-    fanout->awaits_recovery = true;
-    fanout_sleep(fanout, redlock_split_deadline(acquisition->call->deadline, 2).at_ns, &handlers);
+    recovery_await(fanout, acquisition->call->deadline, &handlers);
 }
 
 void redlock_acquire(struct backend_conn *conn, struct call *call) {

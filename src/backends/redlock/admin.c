@@ -15,7 +15,7 @@
 #define PATTERN_SIZE (2 * RESP_PREFIX_MAX + 2)
 #define INITIAL_CAPACITY 64
 
-/* The elements of each entry in the reply of list.lua. */
+/* list.lua returns one array for each lock. These are the indexes into that array. */
 enum { ENTRY_VALUE, ENTRY_REMAINING_MS, ENTRY_QUEUE };
 
 struct listing {

@@ -15,6 +15,8 @@ struct batch {
     struct fanout fanout;
     struct call *call; /* valid until it completes; NULL for a repair */
     bool may_shorten;  /* see lease_renewal */
+    bool repeatable;   /* an instance did not vote, but may do so right after a recovery */
+    int repeats;
     int n;
     struct batch_entry entries[];
 };

@@ -298,8 +298,8 @@ void redlock_explain_timeout(struct backend_conn *conn, const struct call *call,
         error_set(error, PAWL_EUNREACHABLE, NULL, "the instances replied too late");
     else if (state->fanout->awaits_recovery)
         error_set(error, PAWL_EUNREACHABLE, NULL,
-                  "cannot acquire '%s': timed out while recovering instances that have no data",
-                  state->fanout->lock_name);
+                  "cannot %s '%s': timed out while recovering instances that have no data",
+                  state->fanout->action, state->fanout->lock_name);
     else if (call->error.code)
         error_copy(error, &call->error); /* The attempt has failed and is being rolled back. */
     else

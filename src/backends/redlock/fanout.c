@@ -252,6 +252,7 @@ static void retry_skipped_nodes(struct fanout *fanout) {
 
 void fanout_stop(struct fanout *fanout) {
     move_to_list(fanout, NULL);
+    fanout->awaits_recovery = false;
     if (!fanout->command) return;
 
     fanout->command->fanout = NULL;

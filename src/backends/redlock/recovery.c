@@ -160,6 +160,7 @@ static void update_outdated(struct recovery *recovery) {
 }
 
 static void poll_first_start(void *data);
+static void trust_restarted(void *data);
 
 /* Another client's unfinished first start is indistinguishable from data loss on a majority. Give
  * that client time to finish before an error is reported. */
@@ -194,7 +195,10 @@ static void initialize(void *data) {
     struct recovery *recovery = data;
     struct step *step = &recovery->step;
 
-    if (step->applied == redlock_all_nodes(recovery->conn)) {
+    /* The survey may have been old, and STEP_PREPARE also marks instances that have stale data. */
+    if (step->with_metadata & step->applied) {
+        trust_restarted(recovery);
+    } else if (step->applied == redlock_all_nodes(recovery->conn)) {
         step->floor = token_advanced_value(0, step_median_time_us(step), 0);
         run_step(recovery, STEP_RESTORE, step->applied, ALL_REPLIES, on_initialized);
     } else {
@@ -317,16 +321,21 @@ static bool start(struct backend_conn *conn, const struct survey *survey, bool m
     return true;
 }
 
-bool recovery_start_for_acquire(struct backend_conn *conn, bool urgent) {
+bool recovery_start(struct backend_conn *conn, bool urgent) {
     struct survey survey = survey_all(conn);
     if (!is_needed(&survey)) return false;
 
     urgent = urgent || !has_intact_quorum(conn, &survey);
     if (conn->recovery) return urgent;
 
-    /* The caller that starts a recovery waits, because its process may exit right after the call.
-     */
+    /* The caller that starts a recovery waits, because its process may exit after the call. */
     return (urgent || clock_now_ns() >= conn->next_recovery_ns) && start(conn, &survey, true);
+}
+
+void recovery_await(struct fanout *fanout, struct deadline deadline,
+                    const struct fanout_handlers *handlers) {
+    fanout_sleep(fanout, redlock_split_deadline(deadline, 2).at_ns, handlers);
+    fanout->awaits_recovery = true;
 }
 
 void recovery_start_in_background(struct backend_conn *conn) {

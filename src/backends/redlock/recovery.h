@@ -25,7 +25,11 @@ bool recovery_may_help(const struct backend_conn *conn);
 
 /* Starts a first start or a recovery if one is needed. With `urgent`, ignores the pause after the
  * previous one. Returns true if the caller should wait for the end. */
-bool recovery_start_for_acquire(struct backend_conn *conn, bool urgent);
+bool recovery_start(struct backend_conn *conn, bool urgent);
+
+/* Runs the `end` handler when the recovery ends, or after half of the time until the deadline. */
+void recovery_await(struct fanout *fanout, struct deadline deadline,
+                    const struct fanout_handlers *handlers);
 
 /* Starts a recovery if one is needed and a quorum is intact. */
 void recovery_start_in_background(struct backend_conn *conn);

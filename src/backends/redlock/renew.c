@@ -9,6 +9,42 @@
 #include "os/clock.h"
 #include <assert.h>
 
+#define REPEATS_MAX 3
+
+static void send_renewal(void *data);
+static void send_verification(void *data);
+
+static void record_vote(struct batch *batch, int i, const redisReply *reply) {
+    const struct backend *backend = batch->fanout.conn->backend;
+    char code = redlock_reply_code(reply);
+
+    batch_record_statuses(batch, i, reply);
+    if (batch->repeats == REPEATS_MAX) return;
+
+    if (code == REPLY_WRONG_EPOCH || (code == REPLY_RESTARTED && backend->durable)) {
+        batch->repeatable = true;
+        batch->fanout.required_replies = backend->quorum;
+    }
+}
+
+/* Returns false if the votes are final. Otherwise the `end` handler will repeat the request. */
+static bool repeat_after_recovery(struct batch *batch, const struct fanout_handlers *handlers) {
+    struct fanout *fanout = &batch->fanout;
+    int confirmed = 0;
+
+    for (int i = 0; i < batch->n; i++)
+        confirmed += batch_result(batch, i) == OP_OK;
+    if (confirmed == batch->n || !batch->repeatable) return false;
+
+    batch->repeatable = false;
+    batch->repeats++;
+    if (recovery_start(fanout->conn, true))
+        recovery_await(fanout, batch->call->deadline, handlers);
+    else
+        fanout_sleep(fanout, 0, handlers);
+    return true;
+}
+
 static void repair_instances(struct batch *batch, node_set nodes) {
     struct redlock_grant *grants[RENEW_BATCH];
     node_set targets = 0;
@@ -34,15 +70,20 @@ static void on_late_reply(void *data, int node, redisReply **reply) {
 
 static void finish_renewal(void *data) {
     static const struct fanout_handlers late_handlers = {on_late_reply, batch_free};
+    static const struct fanout_handlers repeat = {.end = send_renewal};
     struct batch *batch = data;
     struct call *call = batch->call;
     int undecided = 0;
+    if (repeat_after_recovery(batch, &repeat)) return;
 
     for (int i = 0; i < batch->n; i++) {
         struct lease_renewal *renewal = &call->renewals[i];
         struct redlock_grant *grant = batch->entries[i].grant;
 
         renewal->result = batch_result(batch, i);
+        if (renewal->result == OP_REJECTED && batch->fanout.wrong_epoch)
+            renewal->result = OP_INDETERMINATE;
+
         if (renewal->result == OP_OK) {
             renewal->remaining_ms = renewal->lease->ttl_ms;
             grant->expires_at_ns = clock_after_ms(batch->fanout.started_ns, renewal->remaining_ms);
@@ -61,7 +102,7 @@ static void finish_renewal(void *data) {
 
 static void on_renewal_reply(void *data, int node, redisReply **reply) {
     struct batch *batch = data;
-    batch_record_statuses(batch, node, *reply);
+    record_vote(batch, node, *reply);
 
     /* A confirmed lease must not expire while another one waits for a stalled instance. */
     for (int i = 0; i < batch->n; i++)
@@ -69,8 +110,20 @@ static void on_renewal_reply(void *data, int node, redisReply **reply) {
     if (batch_is_decided(batch)) finish_renewal(batch);
 }
 
-void redlock_renew(struct backend_conn *conn, struct call *call) {
+/* An ordinary renewal is valid in any epoch, because every recovery already knows its TTL. A fixed
+ * lease can get a longer TTL, which a recovery between two votes would leave out of its delay. */
+static void send_renewal(void *data) {
     static const struct fanout_handlers handlers = {on_renewal_reply, finish_renewal};
+    struct batch *batch = data;
+    const char *epoch = "";
+
+    for (int i = 0; i < batch->n; i++)
+        if (batch->call->renewals[i].lease->grant->request->fixed)
+            epoch = recovery_current_epoch(batch->fanout.conn);
+    batch_commit(batch, epoch, 0, &handlers);
+}
+
+void redlock_renew(struct backend_conn *conn, struct call *call) {
     int n = call->n_renewals;
     assert(n > 0 && n <= RENEW_BATCH);
 
@@ -87,27 +140,46 @@ void redlock_renew(struct backend_conn *conn, struct call *call) {
                      call->renewals[0].lease->grant->request, batch);
     for (int i = 0; i < n; i++)
         batch_add(batch, call->renewals[i].lease->grant->priv, call->renewals[i].lease->ttl_ms);
-
-    /* A renewal issues no token, so it is valid in any epoch. */
-    batch_commit(batch, "", 0, &handlers);
+    send_renewal(batch);
 }
 
 static void finish_verification(void *data) {
+    static const struct fanout_handlers repeat = {.end = send_verification};
     struct batch *batch = data;
-    enum op_result result = batch_result(batch, 0);
+    if (repeat_after_recovery(batch, &repeat)) return;
 
+    enum op_result result = batch_result(batch, 0);
     if (result == OP_INDETERMINATE) redlock_explain_failure(&batch->fanout, &batch->call->error);
     fanout_complete_call(batch->call, result);
     batch_free(batch);
 }
 
 static void on_verification_reply(void *data, int node, redisReply **reply) {
-    batch_record_statuses(data, node, *reply);
+    record_vote(data, node, *reply);
     if (batch_is_decided(data)) finish_verification(data);
 }
 
-void redlock_verify(struct backend_conn *conn, struct call *call) {
+static void send_verification(void *data) {
     static const struct fanout_handlers handlers = {on_verification_reply, finish_verification};
+    struct batch *batch = data;
+    const struct backend_conn *conn = batch->fanout.conn;
+    const struct redlock_grant *grant = batch->entries[0].grant;
+    struct fanout_request request;
+    struct redlock_keys keys;
+    char ceiling[DECIMAL_SIZE];
+
+    batch->entries[0].held = batch->entries[0].not_held = 0;
+    fanout_request_init(&request, &redlock_script_verify, 2);
+    request.epoch = "";
+    keys_for_lock(conn->backend, grant->name, grant->name_len, &keys);
+    resp_arg_string(&request.args, conn->backend->meta_key);
+    keys_add_lock(&request.args, &keys);
+    resp_arg(&request.args, grant->owner, RESP_OWNER_LEN);
+    fanout_add_number(&request, grant->ceiling, ceiling);
+    fanout_start(&batch->fanout, &request, redlock_all_nodes(conn), ALL_REPLIES, &handlers);
+}
+
+void redlock_verify(struct backend_conn *conn, struct call *call) {
     struct redlock_grant *grant = redlock_grant_of(call->grant);
     struct batch *batch = grant ? batch_new(1) : NULL;
     if (!batch) {
@@ -118,16 +190,5 @@ void redlock_verify(struct backend_conn *conn, struct call *call) {
     batch->call = call;
     batch_add(batch, grant, 0);
     fanout_init_call(&batch->fanout, conn, call, "verify", call->grant->request, batch);
-
-    struct fanout_request request;
-    struct redlock_keys keys;
-    char ceiling[DECIMAL_SIZE];
-    fanout_request_init(&request, &redlock_script_verify, 2);
-    request.epoch = "";
-    keys_for_lock(conn->backend, grant->name, grant->name_len, &keys);
-    resp_arg_string(&request.args, conn->backend->meta_key);
-    keys_add_lock(&request.args, &keys);
-    resp_arg(&request.args, grant->owner, RESP_OWNER_LEN);
-    fanout_add_number(&request, grant->ceiling, ceiling);
-    fanout_start(&batch->fanout, &request, redlock_all_nodes(conn), ALL_REPLIES, &handlers);
+    send_verification(batch);
 }

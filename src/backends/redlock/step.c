@@ -15,6 +15,7 @@ void step_begin(struct step *step, const struct backend *backend, const char *co
 
     step->replied = 0;
     step->applied = 0;
+    step->with_metadata = 0;
     fanout_request_init(request, &redlock_script_recover, 2);
     resp_arg_string(&request->args, backend->meta_key);
     resp_arg_string(&request->args, backend->marker_key);
@@ -68,6 +69,7 @@ void step_record_reply(struct step *step, struct fanout *fanout, int node,
     parse_step_reply(&fanout->conn->nodes[node], reply->element, &step->replies[node]);
     step->replied |= node_set_of(node);
     if (reply->element[FIELD_APPLIED]->integer == 1) step->applied |= node_set_of(node);
+    if (reply->element[FIELD_META]->len == META_LEN) step->with_metadata |= node_set_of(node);
 
     const char *marker = reply->element[FIELD_MARKER]->str;
     size_t used = strlen(step->markers);

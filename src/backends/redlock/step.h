@@ -24,6 +24,7 @@ struct step {
     /* Results of the latest step. */
     node_set replied;
     node_set applied;
+    node_set with_metadata;
     struct step_reply replies[NODES_MAX];
 };
 

@@ -33,7 +33,7 @@ static void run_step(struct backend_conn *conn, struct step *step, const char *c
 /* Leaves half of the time for the caller's own operation. */
 static void run_recovery(struct backend_conn *conn, struct deadline deadline) {
     deadline = redlock_split_deadline(deadline, 2);
-    recovery_start_for_acquire(conn, true);
+    recovery_start(conn, true);
     while (conn->recovery && redlock_poll(conn, deadline))
         continue;
 }
@@ -141,6 +141,9 @@ static int merge_token_info(struct backend_conn *conn, const struct step *step, 
             info->last = max_u64(info->last, reply->floor);
             info->since = max_u64(info->since, reply->base);
             if (!info->clock_us) info->clock_us = reply->clock_us;
+        } else {
+            error_set(fanout_error(&conn->fanout, i), PAWL_EUNREACHABLE, NULL,
+                      "is in a different recovery epoch");
         }
     }
     return count;
@@ -205,6 +208,8 @@ enum op_result redlock_tokens(struct backend_conn *conn, bool advance, uint64_t 
 
     redlock_set_action(conn, advance ? "advance the token counter" : "read the token counter", "");
     if (advance) {
+        /* The connection may not know yet that an instance is in an old epoch. */
+        run_step(conn, &step, STEP_READ, redlock_all_nodes(conn), false, deadline);
         run_recovery(conn, deadline);
     } else {
         redlock_trust_restarted(conn, deadline);
@@ -218,6 +223,7 @@ enum op_result redlock_tokens(struct backend_conn *conn, bool advance, uint64_t 
     int votes = merge_token_info(conn, &step, step.replied, &info);
     if (advance && votes >= conn->backend->quorum) {
         step.floor = token_advanced_value(info.last, step_median_time_us(&step), target);
+        strcpy(step.epoch, recovery_current_epoch(conn));
         run_step(conn, &step, STEP_ADVANCE, redlock_all_nodes(conn), false, deadline);
         votes = merge_token_info(conn, &step, step.applied, &info);
     }

@@ -534,6 +534,13 @@ static void test_acquire_is_idempotent_and_ignores_excessive_hint(void **state) 
     assert_int_equal(acquire_at(I1, 'B', INT64_C(3000000000000000)), 8);
 }
 
+/* Another instance may have confirmed the request, and then been recovered with the old floor. */
+static void test_advance_in_old_epoch_is_rejected(void **state) {
+    (void)state;
+    assert_true(recover_at(I1, STEP_BUMP_EPOCH, EPOCH2, NULL, 0));
+    assert_false(recover_at(I1, STEP_ADVANCE, steps_epoch, NULL, 5000000));
+}
+
 int main(void) {
 #define TEST(name) cmocka_unit_test_setup(name, setup)
     const struct CMUnitTest tests[] = {
@@ -565,6 +572,7 @@ int main(void) {
         TEST(test_recovery_does_not_change_intact_instance),
         TEST(test_tokens_increase_after_counter_expires),
         TEST(test_acquire_is_idempotent_and_ignores_excessive_hint),
+        TEST(test_advance_in_old_epoch_is_rejected),
     };
     steps_start();
     int failed = cmocka_run_group_tests(tests, NULL, NULL);

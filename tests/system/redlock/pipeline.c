@@ -223,6 +223,69 @@ static void test_undecided_lease_does_not_hold_up_its_batch(void **state) {
     assert_int_equal(results[1], OP_INDETERMINATE);
 }
 
+static void acquire_job(void) {
+    struct lock_busy_info busy;
+
+    strcpy(names[0], "job");
+    requests[0].name_len = strlen(names[0]);
+    assert_int_equal(blocking_acquire(ops, &conn, &requests[0], false, within_ms(60000), &grants[0],
+                                      &busy, &error),
+                     OP_OK);
+}
+
+/* Submits the call. The second instance confirms it, loses its data and is recovered before the
+ * request reaches the first instance. */
+static void renew_across_recovery(struct backend_conn *connection, struct call *call) {
+    proxy_freeze(proxies[0], true);
+    ops->lease->renew(connection, call);
+    while (connection->nodes[1].link.n_pending)
+        assert_int_equal(blocking_step(ops, connection, call->deadline, &error), PAWL_OK);
+
+    char direct_url[128];
+    sprintf(direct_url, "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d", servers[0].port,
+            servers[1].port, servers[2].port);
+    pawl_client *other_client = open_client(direct_url, 60000);
+    flush_instance(1);
+    recover_instance(1, other_client, "other");
+    pawl_close(other_client);
+    proxy_freeze(proxies[0], false);
+}
+
+/* The recovery did not see the longer TTL, so the instance votes before the extension would end. */
+static void test_extension_does_not_count_votes_across_a_recovery(void **state) {
+    (void)state;
+    struct backend_lease lease = {.ttl_ms = 10 * requests[0].ttl_ms, .grant = &grants[0]};
+    struct lease_renewal renewal = {.lease = &lease};
+    struct call call = {.renewals = &renewal, .n_renewals = 1};
+    requests[0].fixed = true;
+    acquire_job();
+    read_remaining_replies();
+
+    free(server_redis(servers[2].port, "DEL pawl:job"));
+    blocking_call(ops, &conn, renew_across_recovery, &call, within_ms(60000), &error);
+    assert_int_not_equal(renewal.result, OP_OK);
+}
+
+/* The lock expires early on the second instance, and another client uses it on the last two. Only
+ * then does the third instance receive the first request. */
+static void test_late_grant_does_not_hide_a_loss_from_the_release(void **state) {
+    (void)state;
+    backend->timeout_ms = 60000;
+    proxy_freeze(proxies[2], true);
+    acquire_job();
+
+    free(server_redis(servers[1].port, "DEL pawl:job"));
+    for (int i = 1; i < INSTANCE_COUNT; i++)
+        free(
+            server_redis(servers[i].port, "SET pawl:%%c:job %lld", (long long)grants[0].token + 1));
+    proxy_freeze(proxies[2], false);
+    read_remaining_replies();
+
+    backend->slow = 0;
+    assert_int_equal(blocking_release(ops, &conn, &grants[0], within_ms(60000), &error),
+                     OP_REJECTED);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         PIPELINE_TEST(test_concurrent_cycles_take_two_requests_each),
@@ -232,6 +295,8 @@ int main(void) {
         PIPELINE_TEST(test_grant_that_arrives_after_its_release_is_removed),
         PIPELINE_TEST(test_slow_renewal_counts),
         PIPELINE_TEST(test_undecided_lease_does_not_hold_up_its_batch),
+        PIPELINE_TEST(test_extension_does_not_count_votes_across_a_recovery),
+        PIPELINE_TEST(test_late_grant_does_not_hide_a_loss_from_the_release),
     };
     ops = load_backend_file(REDLOCK_MODULE);
     return cmocka_run_group_tests(tests, NULL, NULL);

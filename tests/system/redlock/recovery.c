@@ -84,6 +84,11 @@ static void test_held_lock_survives_recovery(void **state) {
     pawl_close(contender);
 }
 
+static void restart_with_data(int i) {
+    free(server_redis(servers[i].port, "SAVE"));
+    server_restart(&servers[i]);
+}
+
 static void must_set_floor(pawl_client *client, int64_t floor) {
     assert_ok(pawl_init_above(client, floor, 10000, &error));
 }
@@ -115,10 +120,8 @@ static void test_majority_restart_requires_floor_or_durable_data(void **state) {
     pawl_close(client);
 
     char durable[300];
-    for (int i = 0; i < INSTANCE_COUNT; i++) {
-        free(server_redis(servers[i].port, "SAVE"));
-        server_restart(&servers[i]);
-    }
+    for (int i = 0; i < INSTANCE_COUNT; i++)
+        restart_with_data(i);
 
     client = open_long_timeout_client(10000, NULL, NULL);
     assert_int_equal(try_acquire(client, "many", 0, &lock), PAWL_EUNSAFE);
@@ -515,6 +518,68 @@ static void test_init_fails_without_quorum_of_voters(void **state) {
     pawl_close(client);
 }
 
+/* The idle client last saw the instances when they were empty. */
+static void test_restarted_instances_are_not_taken_for_a_first_start(void **state) {
+    (void)state;
+    pawl_lock *lock;
+    pawl_client *idle_client = open_long_timeout_client(600000, NULL, NULL);
+    pawl_client *holder = open_client(cluster_url, 600000);
+    assert_ok(pawl_connect(idle_client, 30000, &error));
+    acquire_and_release(holder, "first-start");
+
+    for (int i = 0; i < INSTANCE_COUNT; i++)
+        free(server_redis(servers[i].port, "SAVE"));
+    must_acquire(holder, "job");
+    for (int i = 0; i < INSTANCE_COUNT; i++)
+        server_restart(&servers[i]);
+
+    assert_int_equal(try_acquire(idle_client, "job", 0, &lock), PAWL_EUNSAFE);
+    pawl_close(idle_client);
+    pawl_close(holder);
+}
+
+static pawl_lock *acquire_fixed_lease(pawl_client *client) {
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    pawl_lock *lock;
+
+    options.fixed = 1;
+    assert_ok(pawl_acquire(client, "job", &options, &lock, &error));
+    await_key_everywhere("pawl:job");
+    return lock;
+}
+
+static void test_extension_follows_a_new_epoch(void **state) {
+    (void)state;
+    pawl_client *holder = open_client(cluster_url, 600000);
+    pawl_client *other_client = open_client(cluster_url, 600000);
+    pawl_lock *lock = acquire_fixed_lease(holder);
+    assert_ok(pawl_extend(lock, 700000, 30000, &error));
+
+    flush_instance(1);
+    recover_instance(1, other_client, "other");
+    assert_ok(pawl_extend(lock, 800000, 30000, &error));
+    pawl_close(other_client);
+    pawl_close(holder);
+}
+
+static void test_held_lock_survives_durable_restart_of_a_majority(void **state) {
+    (void)state;
+    char url[300];
+    snprintf(url, sizeof url, "%s?durable=yes", cluster_url);
+    pawl_client *client = open_client(url, 600000);
+    pawl_lock *lock = acquire_fixed_lease(client);
+
+    restart_with_data(0);
+    restart_with_data(1);
+    assert_ok(pawl_extend(lock, 600000, 30000, &error));
+
+    restart_with_data(1);
+    restart_with_data(2);
+    assert_ok(pawl_verify(lock, 30000, &error));
+    must_release(lock);
+    pawl_close(client);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         CLUSTER_TEST(test_read_only_operations_do_not_initialize),
@@ -533,6 +598,9 @@ int main(void) {
         CLUSTER_TEST(test_floor_is_refused_while_intact_quorum_may_exist),
         CLUSTER_TEST(test_floor_ends_voting_delay),
         CLUSTER_TEST(test_floor_does_not_cover_later_data_loss),
+        CLUSTER_TEST(test_restarted_instances_are_not_taken_for_a_first_start),
+        CLUSTER_TEST(test_extension_follows_a_new_epoch),
+        CLUSTER_TEST(test_held_lock_survives_durable_restart_of_a_majority),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -4,7 +4,7 @@
 -- KEYS[1]     metadata
 -- KEYS[2i]    lock i, counting from 1
 -- KEYS[2i+1]  its token counter
--- ARGV[1]     epoch for an acquisition or a repair, or '' for a renewal
+-- ARGV[1]     epoch, or '' for a renewal that keeps the TTL of the acquisition
 -- ARGV[3i-1]  owner of lock i
 -- ARGV[3i]    its TTL in milliseconds
 -- ARGV[3i+1]  its token, or its ceiling after a repair

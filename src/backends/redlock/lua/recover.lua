@@ -113,7 +113,8 @@ if step == STEP_TRUST and state == REPLY_RESTARTED and not promoted then
 elseif step == STEP_RESTORE and not intact
     and marker and expected_markers:find(marker, 1, true) then
   restore_metadata()
-elseif step == STEP_ADVANCE and intact then
+elseif step == STEP_ADVANCE and intact and epoch == new_epoch then
+  -- A recovery between two votes could restore the first voter with the old floor.
   advance_floor_and_base()
 elseif step == STEP_FORCE and intact and epoch == new_epoch then
   -- The epoch check prevents a late request from ending the delay of a later recovery.
