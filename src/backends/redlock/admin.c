@@ -189,6 +189,15 @@ static void emit_holder(struct listing *listing, const char *name, const struct 
     listing->stopped = !listing->callback(&record, listing->data);
 }
 
+/* The holder stays in the queues of the instances that did not grant its request. */
+static bool is_holder(const struct backend *backend, const struct lock_view *view,
+                      const redisReply *member) {
+    const redisReply *value = view->values[view->leader.node_index];
+
+    return view->leader.votes >= backend->quorum && is_pawl_lock(value) && member->str &&
+           strncmp(member->str, value->str + RESP_VALUE_OWNER_OFFSET, OWNER_PREFIX_LEN) == 0;
+}
+
 /* The queues of the instances can differ, so the longest one is reported. */
 static void emit_waiters(struct listing *listing, const char *name, const struct lock_view *view) {
     const redisReply *longest = NULL;
@@ -198,10 +207,13 @@ static void emit_waiters(struct listing *listing, const char *name, const struct
         if (!longest || queue->elements > longest->elements) longest = queue;
     }
 
+    int position = 0;
     for (size_t i = 0; longest && i < longest->elements && !listing->stopped; i++) {
         const redisReply *member = longest->element[i];
+        if (is_holder(listing->conn->backend, view, member)) continue;
+
         struct lock_record record = {
-            .name = name, .holder_info = "", .remaining_ms = -1, .position = (int)i + 1};
+            .name = name, .holder_info = "", .remaining_ms = -1, .position = ++position};
         if (member->str && member->len >= RESP_OWNER_LEN)
             record.holder_info = member->str + RESP_OWNER_LEN;
         listing->stopped = !listing->callback(&record, listing->data);

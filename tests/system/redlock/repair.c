@@ -1,4 +1,5 @@
 /* Tests that a held lock reaches every healthy instance, and then survives the loss of another. */
+#include "backends/redlock/layout.h"
 #include "os/clock.h"
 #include "tests/system/redlock/cluster.h"
 #include <poll.h>
@@ -164,6 +165,24 @@ static void test_close_delivers_releases_to_lagging_instance(void **state) {
     assert_true(left == 0 || gave_up);
 }
 
+static void test_holder_is_not_listed_as_a_waiter(void **state) {
+    (void)state;
+    int entries = 0;
+    pawl_client *client = open_long_timeout_client(NO_RENEWAL_TTL_MS, NULL, NULL);
+    must_acquire(client, "job");
+    await_key_everywhere("pawl:job");
+
+    /* A request stays in the queue of an instance that was busy. */
+    char *owner = server_redis(servers[0].port, "GETRANGE pawl:job %d %d", RESP_VALUE_OWNER_OFFSET,
+                               RESP_GRANT_LEN - 1);
+    free(server_redis(servers[0].port, "ZADD pawl:%%l:job 1 %s", owner));
+    free(owner);
+
+    assert_ok(pawl_inspect(client, "job", 30000, count_entry, &entries, &error));
+    assert_int_equal(entries, 1);
+    pawl_close(client);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         CLUSTER_TEST(test_lock_reaches_instance_that_connects_late),
@@ -172,6 +191,7 @@ int main(void) {
         CLUSTER_TEST(test_dead_connection_to_one_instance_is_replaced),
         CLUSTER_TEST(test_lock_survives_death_of_all_connections),
         CLUSTER_TEST(test_close_delivers_releases_to_lagging_instance),
+        CLUSTER_TEST(test_holder_is_not_listed_as_a_waiter),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
