@@ -1,7 +1,7 @@
 /* An attempt to acquire a lock has up to three steps:
  *
  * 1. Run acquire.lua on all instances. Each instance that grants the lock proposes a token. If a
- *    quorum proposes the same token and no higher proposal has arrived, the attempt succeeds.
+ *    quorum proposes the same token, the attempt succeeds.
  * 2. Otherwise, if a quorum granted the lock, send the highest proposal to commit.lua. The attempt
  *    succeeds if a quorum has proposed or committed that token.
  * 3. If the attempt fails, release the lock wherever it may have been granted.
@@ -108,7 +108,7 @@ static void on_late_reply(void *data, int node, redisReply **reply) {
     struct acquisition *acquisition = data;
     struct fanout *fanout = &acquisition->fanout;
     struct redlock_grant *grant = acquisition->grant;
-    uint64_t released_on = grant->released_on;
+    uint32_t released_on = grant->released_on;
 
     if (redlock_reply_code(*reply) == REPLY_GRANTED)
         remember_token(fanout->conn->backend, strtoull((*reply)->str + 1, NULL, 10));
@@ -143,7 +143,8 @@ static void succeed(struct acquisition *acquisition) {
     *conn->warning = 0;
     fanout_complete_call(call, OP_OK);
 
-    node_set lacking = redlock_all_nodes(conn) & ~acquisition->votes.granted;
+    node_set lacking =
+        redlock_all_nodes(conn) & ~votes_confirming(&acquisition->votes, grant->token);
     lacking &= ~(fanout_pending(fanout) | fanout->failed);
     if (lacking) recovery_start_in_background(conn);
     redlock_repair(conn, &grant, 1, lacking);
@@ -246,6 +247,7 @@ static void commit(struct acquisition *acquisition) {
     struct redlock_keys keys;
     char ttl[DECIMAL_SIZE];
     char token[DECIMAL_SIZE];
+    char owner[RESP_OWNER_LEN + 1];
 
     fanout_request_init(&request, &redlock_script_commit, 3);
     keys_for_lock(backend, grant->name, grant->name_len, &keys);
@@ -253,7 +255,8 @@ static void commit(struct acquisition *acquisition) {
     keys_add_lock(&request.args, &keys);
     keys_add_counter(&request.args, &keys);
     fanout_add_epoch(&request, acquisition->epoch);
-    resp_arg(&request.args, grant->owner, RESP_OWNER_LEN);
+    keys_format_owner(backend, grant->owner, owner);
+    resp_arg(&request.args, owner, RESP_OWNER_LEN);
     fanout_add_number(&request, (uint64_t)grant->ttl_ms, ttl);
     fanout_add_number(&request, grant->token, token);
 
@@ -272,7 +275,7 @@ static void choose_token(void *data) {
 
     acquisition->unknown = fanout_pending(fanout) | fanout->interrupted;
     acquisition->wrong_epoch = fanout->wrong_epoch != 0;
-    acquisition->grant->token = votes_highest_proposal(votes);
+    acquisition->grant->token = votes_choose_token(votes);
 
     if (votes_have_quorum(votes, acquisition->grant->token))
         succeed(acquisition);
@@ -342,7 +345,7 @@ static void request_proposals(void *data) {
     keys_add_counter(&request.args, &keys);
     resp_arg_string(&request.args, conn->backend->meta_key);
     keys_add_queue_and_turn(&request.args, &keys);
-    redlock_grant_format_value(grant, value);
+    redlock_grant_format_value(conn->backend, grant, value);
     resp_arg_string(&request.args, value);
     fanout_add_number(&request, (uint64_t)grant->ttl_ms, ttl);
     fanout_add_number(&request, next_hint(conn), hint);

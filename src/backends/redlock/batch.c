@@ -10,6 +10,7 @@ _Static_assert(SCRIPT_HEADER_ARGS + 3 + 5 * RENEW_BATCH <= RESP_MAX_ARGS,
 /* Storage for the script arguments of one grant. */
 struct entry_args {
     struct redlock_keys keys;
+    char owner[RESP_OWNER_LEN + 1];
     char token[DECIMAL_SIZE];
     char value[GRANT_VALUE_SIZE];
     char ttl[DECIMAL_SIZE];
@@ -68,7 +69,8 @@ void batch_commit(struct batch *batch, const char *epoch, uint64_t new_ceiling,
     fanout_add_epoch(&request, epoch);
     for (int i = 0; i < batch->n; i++) {
         const struct batch_entry *entry = &batch->entries[i];
-        resp_arg(&request.args, entry->grant->owner, RESP_OWNER_LEN);
+        keys_format_owner(batch->fanout.conn->backend, entry->grant->owner, args[i].owner);
+        resp_arg(&request.args, args[i].owner, RESP_OWNER_LEN);
         fanout_add_number(&request, (uint64_t)entry->ttl_ms, args[i].ttl);
         fanout_add_number(&request, entry->grant->ceiling, args[i].token);
     }
@@ -88,7 +90,7 @@ void batch_repair(struct batch *batch, int node, const struct fanout_handlers *h
     request.epoch = "";
     for (int i = 0; i < batch->n; i++) {
         const struct batch_entry *entry = &batch->entries[i];
-        redlock_grant_format_value(entry->grant, args[i].value);
+        redlock_grant_format_value(batch->fanout.conn->backend, entry->grant, args[i].value);
         resp_arg_string(&request.args, args[i].value);
         fanout_add_number(&request, (uint64_t)entry->ttl_ms, args[i].ttl);
         fanout_add_number(&request, entry->grant->token, args[i].token);

@@ -17,23 +17,24 @@ struct redlock_grant *redlock_grant_new(const struct backend *backend,
         .refcount = 1,
         .queued = state->queued_at_ms != 0,
         .name_len = (uint16_t)request->name_len,
-        .ttl_ms = request->ttl_ms,
+        .ttl_ms = (int32_t)request->ttl_ms,
         .created_at_ms = (uint64_t)(clock_wall_us() / 1000),
         .holder_info = holder_info,
     };
-    keys_format_owner(backend, request, state->attempt, grant->owner);
+    keys_derive_owner(request, state->attempt, grant->owner);
 
     char *name_end = mempcpy(grant->name, request->name, request->name_len);
     if (info_size > 0) grant->holder_info = memcpy(name_end, holder_info, info_size);
     return grant;
 }
 
-void redlock_grant_format_value(const struct redlock_grant *grant, char ret[GRANT_VALUE_SIZE]) {
+void redlock_grant_format_value(const struct backend *backend, const struct redlock_grant *grant,
+                                char ret[GRANT_VALUE_SIZE]) {
     char created_at[UINT64_DIGITS];
     resp_format_decimal(grant->created_at_ms, RESP_TIME_LEN, created_at);
 
-    char *end = mempcpy(ret, grant->owner, RESP_OWNER_LEN);
-    end = mempcpy(end, created_at, RESP_TIME_LEN);
+    keys_format_owner(backend, grant->owner, ret);
+    char *end = mempcpy(ret + RESP_OWNER_LEN, created_at, RESP_TIME_LEN);
     end = mempcpy(end, grant->holder_info, strnlen(grant->holder_info, HOLDER_INFO_SIZE - 1));
     *end = 0;
 }

@@ -1,7 +1,7 @@
 /* The client's state for requests and grants. */
 #ifndef PAWL_BACKENDS_REDLOCK_GRANT_H
 #define PAWL_BACKENDS_REDLOCK_GRANT_H
-#include "backends/redlock/redlock.h"
+#include "backends/redlock/keys.h"
 #include "base/holder_info.h"
 
 #define RENEW_BATCH 48 /* leases per call of commit.lua */
@@ -20,11 +20,11 @@ struct redlock_grant {
      * if its proposal is not above it. See repair.c. */
     _Atomic uint64_t ceiling;
     _Atomic int64_t expires_at_ns;
-    _Atomic uint64_t released_on; /* the ID of the connection that sent the release, or 0 */
-    int64_t ttl_ms;
+    _Atomic uint32_t released_on; /* the ID of the connection that sent the release, or 0 */
+    int32_t ttl_ms;
     uint64_t created_at_ms; /* Unix time */
     const char *holder_info;
-    char owner[RESP_OWNER_LEN + 1];
+    unsigned char owner[OWNER_BYTES];
     char name[]; /* followed by the holder info, unless that is the client's */
 };
 
@@ -49,7 +49,8 @@ struct redlock_grant *redlock_grant_ref(struct redlock_grant *grant);
 void redlock_grant_unref(struct redlock_grant *grant); /* accepts NULL */
 
 /* Formats the lock value without the token: owner, time and holder info. */
-void redlock_grant_format_value(const struct redlock_grant *grant, char ret[GRANT_VALUE_SIZE]);
+void redlock_grant_format_value(const struct backend *backend, const struct redlock_grant *grant,
+                                char ret[GRANT_VALUE_SIZE]);
 
 void redlock_free_grant(struct lock_grant *grant, bool forked);
 void redlock_free_request(struct lock_request *request, bool forked);

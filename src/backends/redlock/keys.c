@@ -37,24 +37,26 @@ void keys_init(struct backend *backend) {
     snprintf(backend->channel_prefix, INTERNAL_KEY_SIZE, "%s%s", prefix, RESP_CHANNEL_TAG);
 }
 
-void keys_format_owner(const struct backend *backend, const struct lock_request *request,
-                       unsigned attempt, char ret[RESP_OWNER_LEN + 1]) {
-    unsigned char owner[OWNER_BYTES];
-    memcpy(owner, request->owner, sizeof owner);
+void keys_derive_owner(const struct lock_request *request, unsigned attempt,
+                       unsigned char ret[OWNER_BYTES]) {
+    memcpy(ret, request->owner, OWNER_BYTES);
 
     /* Add the attempt number to the last two bytes. */
-    unsigned char *suffix = owner + OWNER_BYTES - 2;
+    unsigned char *suffix = ret + OWNER_BYTES - 2;
     unsigned sum = ((unsigned)suffix[0] << 8 | suffix[1]) + attempt;
     suffix[0] = (unsigned char)(sum >> 8);
     suffix[1] = (unsigned char)sum;
+}
 
+void keys_format_owner(const struct backend *backend, const unsigned char owner[OWNER_BYTES],
+                       char ret[RESP_OWNER_LEN + 1]) {
     memcpy(ret, backend->client_id, RESP_CLIENT_ID_LEN);
-    hex_encode(owner, sizeof owner, ret + RESP_CLIENT_ID_LEN);
+    hex_encode(owner, OWNER_BYTES, ret + RESP_CLIENT_ID_LEN);
 }
 
 void keys_format_member(const struct backend *backend, const struct lock_request *request,
                         char ret[QUEUE_MEMBER_SIZE]) {
-    keys_format_owner(backend, request, 0, ret);
+    keys_format_owner(backend, request->owner, ret);
     snprintf(ret + RESP_OWNER_LEN, HOLDER_INFO_SIZE, "%s",
              request->holder_info ? request->holder_info : "");
 }

@@ -26,8 +26,10 @@ void keys_add_queue_and_turn(struct resp_args *args, const struct redlock_keys *
 void keys_init(struct backend *backend);
 
 /* Each attempt has its own owner value, so that a delayed release cannot affect a later attempt. */
-void keys_format_owner(const struct backend *backend, const struct lock_request *request,
-                       unsigned attempt, char ret[RESP_OWNER_LEN + 1]);
+void keys_derive_owner(const struct lock_request *request, unsigned attempt,
+                       unsigned char ret[OWNER_BYTES]);
+void keys_format_owner(const struct backend *backend, const unsigned char owner[OWNER_BYTES],
+                       char ret[RESP_OWNER_LEN + 1]);
 
 /* Formats the request's entry in the queue of waiters, which is the same for all its attempts. */
 void keys_format_member(const struct backend *backend, const struct lock_request *request,

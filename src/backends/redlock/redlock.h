@@ -52,7 +52,7 @@ struct backend {
 
     _Atomic uint64_t highest_token; /* the highest token that was reported or sent as a hint */
     _Atomic node_set slow;          /* these instances timed out and have not caught up since */
-    _Atomic uint64_t connections;   /* the number of connections opened so far */
+    _Atomic uint32_t connections;   /* the number of connections opened so far */
     struct redlock_notifier *notifier;
 };
 
@@ -100,7 +100,7 @@ struct redlock_call {
 /* One link to each instance. */
 struct backend_conn {
     struct backend *backend;
-    uint64_t id; /* starts at 1 */
+    uint32_t id; /* starts at 1 */
     bool closing;
 
     struct fanout_list active;

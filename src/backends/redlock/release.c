@@ -25,7 +25,8 @@ static void prepare_request(const struct backend *backend, const char *name, siz
 void redlock_prepare_release(const struct backend *backend, const struct redlock_grant *grant,
                              struct release_request *ret) {
     prepare_request(backend, grant->name, grant->name_len, ret);
-    resp_arg(&ret->request.args, grant->owner, RESP_OWNER_LEN);
+    keys_format_owner(backend, grant->owner, ret->owner);
+    resp_arg(&ret->request.args, ret->owner, RESP_OWNER_LEN);
 }
 
 static void send_without_waiting(struct backend_conn *conn, const struct release_request *script,
@@ -50,11 +51,12 @@ void redlock_release_unsettled(struct backend_conn *conn, const struct lock_requ
 
     for (unsigned age = 1; age <= state->unsettled && age <= UNSETTLED_MAX; age++) {
         struct release_request script;
-        char owner[RESP_OWNER_LEN + 1];
+        unsigned char owner[OWNER_BYTES];
 
-        keys_format_owner(conn->backend, request, state->attempt - age, owner);
+        keys_derive_owner(request, state->attempt - age, owner);
+        keys_format_owner(conn->backend, owner, script.owner);
         prepare_request(conn->backend, request->name, request->name_len, &script);
-        resp_arg_string(&script.request.args, owner);
+        resp_arg_string(&script.request.args, script.owner);
         send_without_waiting(conn, &script, redlock_all_nodes(conn));
     }
 }

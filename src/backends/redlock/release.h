@@ -12,6 +12,7 @@ call_submit_fn redlock_cancel;
 struct release_request {
     struct fanout_request request;
     struct redlock_keys keys;
+    char owner[RESP_OWNER_LEN + 1];
 };
 
 /* The caller may append the optional arguments. */

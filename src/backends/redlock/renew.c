@@ -166,6 +166,7 @@ static void send_verification(void *data) {
     const struct redlock_grant *grant = batch->entries[0].grant;
     struct fanout_request request;
     struct redlock_keys keys;
+    char owner[RESP_OWNER_LEN + 1];
     char ceiling[DECIMAL_SIZE];
 
     batch->entries[0].held = batch->entries[0].not_held = 0;
@@ -174,7 +175,8 @@ static void send_verification(void *data) {
     keys_for_lock(conn->backend, grant->name, grant->name_len, &keys);
     resp_arg_string(&request.args, conn->backend->meta_key);
     keys_add_lock(&request.args, &keys);
-    resp_arg(&request.args, grant->owner, RESP_OWNER_LEN);
+    keys_format_owner(conn->backend, grant->owner, owner);
+    resp_arg(&request.args, owner, RESP_OWNER_LEN);
     fanout_add_number(&request, grant->ceiling, ceiling);
     fanout_start(&batch->fanout, &request, redlock_all_nodes(conn), ALL_REPLIES, &handlers);
 }

@@ -62,11 +62,20 @@ bool votes_have_quorum(const struct votes *votes, uint64_t token) {
     return node_set_count(votes_supporters(votes, token)) >= votes->backend->quorum;
 }
 
-uint64_t votes_highest_proposal(const struct votes *votes) {
-    uint64_t highest = 0;
+node_set votes_confirming(const struct votes *votes, uint64_t token) {
+    node_set confirming = 0;
     for (int i = 0; i < votes->backend->node_count; i++)
-        if (node_set_has(votes->granted, i) && votes->tokens[i] > highest)
-            highest = votes->tokens[i];
+        if (votes->tokens[i] <= token) confirming |= node_set_of(i);
+    return confirming & votes->granted;
+}
+
+uint64_t votes_choose_token(const struct votes *votes) {
+    uint64_t highest = 0;
+    for (int i = 0; i < votes->backend->node_count; i++) {
+        if (!node_set_has(votes->granted, i)) continue;
+        if (votes_have_quorum(votes, votes->tokens[i])) return votes->tokens[i];
+        if (votes->tokens[i] > highest) highest = votes->tokens[i];
+    }
     return highest;
 }
 

@@ -17,11 +17,15 @@ struct votes {
 bool votes_record(struct votes *votes, int node, redisReply **reply, int64_t ttl_ms);
 void votes_record_grant(struct votes *votes, int node, uint64_t token, int64_t remaining_ms);
 
-uint64_t votes_highest_proposal(const struct votes *votes);
+/* Returns the proposal of a quorum, or otherwise the highest proposal. */
+uint64_t votes_choose_token(const struct votes *votes);
 
 /* Returns the instances that have proposed or committed the token. */
 node_set votes_supporters(const struct votes *votes, uint64_t token);
 bool votes_have_quorum(const struct votes *votes, uint64_t token);
+
+/* Returns the instances that would renew the lock, because their proposal is not higher. */
+node_set votes_confirming(const struct votes *votes, uint64_t token);
 
 /* Returns the longest time for which a quorum still has the lock with this token. */
 int64_t votes_remaining_ms(const struct votes *votes, uint64_t token);

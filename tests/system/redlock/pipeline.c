@@ -1,5 +1,5 @@
 /* Drives the backend directly, with many calls in flight on one connection. */
-#include "backends/redlock/redlock.h"
+#include "backends/redlock/grant.h"
 #include "os/random.h"
 #include "tests/lib/blocking.h"
 #include "tests/lib/load_backend.h"
@@ -223,11 +223,15 @@ static void test_undecided_lease_does_not_hold_up_its_batch(void **state) {
     assert_int_equal(results[1], OP_INDETERMINATE);
 }
 
+static void name_first_request(const char *name) {
+    strcpy(names[0], name);
+    requests[0].name_len = strlen(name);
+}
+
 static void acquire_job(void) {
     struct lock_busy_info busy;
 
-    strcpy(names[0], "job");
-    requests[0].name_len = strlen(names[0]);
+    name_first_request("job");
     assert_int_equal(blocking_acquire(ops, &conn, &requests[0], false, within_ms(60000), &grants[0],
                                       &busy, &error),
                      OP_OK);
@@ -286,6 +290,32 @@ static void test_late_grant_does_not_hide_a_loss_from_the_release(void **state) 
                      OP_REJECTED);
 }
 
+static void acquire_with_first_reply_ahead(struct backend_conn *connection, struct call *call) {
+    proxy_freeze(proxies[1], true);
+    ops->lock->acquire(connection, call);
+    while (connection->nodes[0].link.n_pending)
+        assert_int_equal(blocking_step(ops, connection, call->deadline, &error), PAWL_OK);
+    proxy_freeze(proxies[1], false);
+}
+
+static void test_higher_proposal_of_a_minority_needs_no_commit(void **state) {
+    (void)state;
+    long long counter = clock_wall_us() + 600000000;
+    backend->timeout_ms = 60000;
+    backend->slow = 0;
+    name_first_request("job");
+    free(server_redis(servers[0].port, "SET pawl:%%c:job %lld", counter));
+
+    blocking_call(ops, &conn, acquire_with_first_reply_ahead, &calls[0], within_ms(60000), &error);
+    assert_int_equal(calls[0].result, OP_OK);
+    assert_in_range(grants[0].token, 1, counter);
+
+    /* A repair makes the first instance count. */
+    struct deadline deadline = within_ms(60000);
+    while (redlock_grant_of(&grants[0])->ceiling <= (uint64_t)counter)
+        assert_int_equal(blocking_step(ops, conn, deadline, &error), PAWL_OK);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         PIPELINE_TEST(test_concurrent_cycles_take_two_requests_each),
@@ -297,6 +327,7 @@ int main(void) {
         PIPELINE_TEST(test_undecided_lease_does_not_hold_up_its_batch),
         PIPELINE_TEST(test_extension_does_not_count_votes_across_a_recovery),
         PIPELINE_TEST(test_late_grant_does_not_hide_a_loss_from_the_release),
+        PIPELINE_TEST(test_higher_proposal_of_a_minority_needs_no_commit),
     };
     ops = load_backend_file(REDLOCK_MODULE);
     return cmocka_run_group_tests(tests, NULL, NULL);
