@@ -10,6 +10,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
+#define IDLE_OUTPUT_SIZE 32768
 #define MAX_REPLY_BYTES (64u << 20)
 #define FRAMING_BYTES 32 /* An upper bound on the RESP overhead of one argument. */
 #define TLS_ALERT_RECORD 21
@@ -178,6 +179,16 @@ static ssize_t send_some(struct resp_conn *conn, const char *data, size_t size) 
                      : send(conn->fd, data, size, MSG_NOSIGNAL | MSG_DONTWAIT);
 }
 
+/* A connection does not keep the memory that a burst of requests needed. */
+static void shrink_output(struct resp_conn *conn) {
+    if (conn->out_used > 0 || conn->out_size <= IDLE_OUTPUT_SIZE) return;
+
+    char *out = realloc(conn->out, IDLE_OUTPUT_SIZE);
+    if (!out) return;
+    conn->out = out;
+    conn->out_size = IDLE_OUTPUT_SIZE;
+}
+
 enum op_result resp_send(struct resp_conn *conn, size_t size, pawl_error *error) {
     if (size == 0) return OP_OK;
 
@@ -194,6 +205,7 @@ enum op_result resp_send(struct resp_conn *conn, size_t size, pawl_error *error)
     conn->bytes_sent += sent;
     conn->out_used -= sent;
     memmove(conn->out, conn->out + sent, conn->out_used);
+    shrink_output(conn);
     if (sent == size) return OP_OK;
     if (errno == EAGAIN) return OP_REJECTED;
 
