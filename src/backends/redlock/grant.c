@@ -4,6 +4,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+_Static_assert(sizeof(struct redlock_grant) <= 72, "a held lock must fit in 1 KiB");
+
 struct redlock_grant *redlock_grant_new(const struct backend *backend,
                                         const struct lock_request *request) {
     const struct redlock_request *state = request->priv;

@@ -32,7 +32,8 @@ elseif member and not score then
   redis.call('ZREM', queue_key, member)
 end
 
-local turn = redis.call('GET', turn_key)
+-- A grant ends the reservation, so a holder has none.
+local turn = not owned and redis.call('GET', turn_key)
 local had_turn = turn and turn:sub(OWNER_START, OWNER_PREFIX_END) == owner:sub(1, OWNER_PREFIX_LEN)
 if had_turn then redis.call('DEL', turn_key) end
 
