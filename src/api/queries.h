@@ -13,7 +13,7 @@ struct admin_call {
     int failures;
 };
 
-/* Sets call->conn to a connection without calls or grants. */
+/* Checks out an idle connection that holds no locks, and stores it in call->conn. */
 int queries_check_out(struct admin_call *call, pawl_error *error);
 
 /* Returns true if the connection broke and there is time to retry on another. */

@@ -7,8 +7,6 @@
 #include "os/random.h"
 #include <stdio.h>
 
-/* If the wait ends during a request that is younger than this, the previous result still stands. */
-#define UNRESPONSIVE_MS 1000
 #define FALLBACK_POLL_MS 1000
 #define LONG_WAIT_MS 2000
 #define LEASE_GONE_MESSAGE "the lease no longer exists on the server"

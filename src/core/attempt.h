@@ -9,8 +9,10 @@
 #define MAX_ATTEMPTS 5
 #define MAX_LATE_GRANTS 3 /* after this many, the ttl is reported as too short */
 
-enum attempt_phase {
+/* If the wait ends during a request that is younger than this, the previous result still stands. */
+#define UNRESPONSIVE_MS 1000
 
+enum attempt_phase {
     ATTEMPT_QUEUED,    /* has not passed the local queue */
     ATTEMPT_ACTIVE,    /* sends acquire requests */
     ATTEMPT_RESTARTING /* cleans up, and then continues with a new owner ID */

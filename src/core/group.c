@@ -6,8 +6,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define UNRESPONSIVE_MS 1000
-
 bool group_init(pawl_lock *lock, const pawl_acquire_options *options) {
     size_t n = 1 + options->n_also;
     size_t size = sizeof(struct group) + strlen(lock->name);

@@ -1,6 +1,6 @@
 #include "core/query.h"
 #include "core/fixed.h"
-#include "core/group.h"
+#include "core/parts.h"
 #include "core/report.h"
 #include "core/session.h"
 #include "os/clock.h"

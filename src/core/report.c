@@ -1,5 +1,5 @@
 #include "core/report.h"
-#include "core/group.h"
+#include "core/parts.h"
 #include <stdio.h>
 
 int report_stored_error(const pawl_lock *lock, int code, pawl_error *error) {

@@ -7,8 +7,6 @@
 #include <poll.h>
 #include <string.h>
 
-#define FALLBACK_SLEEP_MS 10 /* limits a sleep that no other thread can interrupt */
-
 void scheduler_init(struct scheduler *scheduler) {
     *scheduler = (struct scheduler){.worker_fd = -1, .alarm_ns = INT64_MAX};
     pthread_mutex_init(&scheduler->mutex, NULL);

@@ -17,6 +17,9 @@
 #define SCHEDULER_MAX_WAKEUPS 16
 #define SCHEDULER_MAX_UNPARKS 256
 
+/* Limits a sleep that could miss its wakeup, because memory or descriptors are exhausted. */
+#define FALLBACK_SLEEP_MS 10
+
 struct task {
     void (*run)(struct task *); /* may free a task that has no callers */
     struct heap_node timer;     /* at_ns is INT64_MAX if no timer is set */

@@ -9,8 +9,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define LOSSES_PER_RUN 256    /* the worker then lets other threads run */
-#define FALLBACK_SLEEP_MS 100 /* limits the sleep while the poll set is incomplete */
+#define LOSSES_PER_RUN 256 /* the worker then lets other threads run */
 
 /* --- the poll set --- */
 
