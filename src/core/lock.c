@@ -347,12 +347,15 @@ static int64_t compute_deadline(const pawl_lock *lock) {
     return min_i64(lease_deadline, max_hold_deadline(lock));
 }
 
+static void schedule_expiry(pawl_lock *lock, int64_t at_ns) {
+    event_queue_set_deadline(&lock->client->events, &lock->deadline, at_ns);
+    scheduler_set_alarm(&lock->client->scheduler, at_ns);
+}
+
 /* Makes the descriptors and the worker report the deadline or the loss. */
 static void arm_timers(pawl_lock *lock) {
-    pawl_client *client = lock->client;
     int64_t at_ns = lock->state == LOCK_HELD ? lock_valid_until(lock) : VALIDITY_UNLIMITED;
-    event_queue_set_deadline(&client->events, &lock->deadline, at_ns);
-    scheduler_set_alarm(&client->scheduler, at_ns);
+    schedule_expiry(lock, at_ns);
 
     if (lock->lost_fd < 0) return;
     if (lock->lost_cause)
@@ -395,12 +398,17 @@ static void mark_expired(pawl_lock *lock) {
 void lock_extend(pawl_lock *lock) {
     assert(lock->state == LOCK_HELD);
     int64_t previous = lock_valid_until(lock);
-    if (previous != INT64_MIN &&
-        atomic_compare_exchange_strong(&lock->valid_until_ns, &previous, compute_deadline(lock)))
-        arm_timers(lock);
+    int64_t next = compute_deadline(lock);
 
-    /* If this thread was paused, a descriptor may have reported the previous deadline. */
-    if (clock_now_ns() >= previous) mark_expired(lock);
+    /* This thread can pause at any point. Publish the deadline only if the descriptor was moved
+     * before it could report the previous one. */
+    if (lock->lost_fd >= 0 && clock_now_ns() < previous) clock_arm_timer(lock->lost_fd, next);
+    bool in_time = clock_now_ns() < previous;
+
+    if (in_time && atomic_compare_exchange_strong(&lock->valid_until_ns, &previous, next))
+        schedule_expiry(lock, next);
+    else
+        mark_expired(lock);
     if (lock_handle(lock) != lock) lock_wake(lock_handle(lock));
 }
 

@@ -62,8 +62,8 @@ MUTANTS = {
         invariant="LOSS_IS_FINAL",
         bug="a renewal confirmed after the deadline extends the lock",
         source="core/lock.c",
-        original="`clock_now_ns() >= previous`",
-        replacement="false",
+        original="in_time = `clock_now_ns() < previous`",
+        replacement="previous != INT64_MIN",
         also=[
             ("core/renew.c", "`lease_is_expired(lease, clock_now_ns())`", "false"),
             (

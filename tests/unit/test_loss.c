@@ -23,11 +23,13 @@ static struct lock_ops lock_ops;
 static pawl_client *client;
 static pawl_lock *lock;
 static _Atomic int64_t offset_ms;
+static _Thread_local void (*on_clock_read)(void);
 
 int64_t __real_clock_now_ns(void);
 int64_t __wrap_clock_now_ns(void);
 
 int64_t __wrap_clock_now_ns(void) {
+    if (on_clock_read) on_clock_read();
     return clock_after_ms(__real_clock_now_ns(), offset_ms);
 }
 
@@ -85,6 +87,12 @@ static void test_release_reports_expiry_before_the_worker_notices(void **state) 
     }
 }
 
+static int64_t latest_deadline_ns;
+
+static void record_deadline(void) {
+    latest_deadline_ns = max_i64(latest_deadline_ns, lock_valid_until(lock));
+}
+
 /* The renewing thread confirms the lease in time, but pauses before it publishes the deadline. */
 static void renew_with_pause(bool check_during_pause) {
     acquire();
@@ -95,10 +103,13 @@ static void renew_with_pause(bool check_during_pause) {
     lease_confirm(&client->leases, lock->member.lease, clock_now_ns(), TTL_MS);
     offset_ms += TTL_MS / 2;
     bool was_held = check_during_pause && pawl_check(lock) == PAWL_OK;
+    on_clock_read = record_deadline;
     lock_extend(lock);
+    on_clock_read = NULL;
     scheduler_unlock(&client->scheduler);
 
     assert_false(was_held);
+    assert_true(latest_deadline_ns < clock_now_ns());
     assert_int_equal(pawl_check(lock), PAWL_ELOST);
     assert_int_equal(poll(&lost, 1, 0), 1);
     assert_int_equal(pawl_release(lock, 10000, NULL), PAWL_ELOST);
