@@ -1,5 +1,6 @@
 /* The doctor checks that apply to every backend: a test lock, its latency, the clocks and the token
  * counter. Each backend adds its own checks. */
+#include "api/client.h"
 #include "api/queries.h"
 #include "base/export.h"
 #include "base/token.h"
@@ -42,7 +43,7 @@ static int compare_durations(const void *a, const void *b) {
 }
 
 /* Measures the median time to acquire and release a test lock. Returns false if that fails. */
-static bool check_test_lock(pawl_client *client, int64_t deadline_ns, struct report *report) {
+static bool check_test_lock(pawl_client *client, int64_t wait_ms, struct report *report) {
     char observed[96];
     char name[32] = DOCTOR_LOCK_NAME;
     unsigned char suffix[8];
@@ -64,10 +65,10 @@ static bool check_test_lock(pawl_client *client, int64_t deadline_ns, struct rep
          * that has been used. */
         if (client->service.caps.lease_scope == LEASE_SCOPE_LOCK &&
             client->options.ttl_ms > TEST_LOCK_TTL_MS)
-            options.ttl_ms = TEST_LOCK_TTL_MS;
-        options.wait_ms = started_ns < deadline_ns ? (deadline_ns - started_ns) / NS_PER_MS : 0;
+            options.ttl_ms = max_i64(TEST_LOCK_TTL_MS, 2 * client->options.margin_ms);
+        options.wait_ms = wait_ms > 0 ? wait_ms : REQUEST_TIMEOUT_MS;
         int code = pawl_acquire(client, name, &options, &lock, &error);
-        if (!code) code = pawl_release(lock, REQUEST_TIMEOUT_MS, &error);
+        if (!code) code = pawl_release(lock, options.wait_ms, &error);
         durations_ns[i] = clock_now_ns() - started_ns;
         if (!code) continue;
         /* A busy test lock does not indicate a problem with the service. */
@@ -145,7 +146,7 @@ static void check_token_counter(pawl_client *client, int64_t wait_ms, struct rep
     }
 }
 
-static int check_backend(pawl_client *client, int64_t deadline_ns, struct report *report,
+static int check_backend(pawl_client *client, int64_t wait_ms, struct report *report,
                          pawl_error *error) {
     const struct admin_ops *ops = queries_admin_ops(client);
     if (!ops->doctor) {
@@ -154,8 +155,7 @@ static int check_backend(pawl_client *client, int64_t deadline_ns, struct report
         return PAWL_OK;
     }
 
-    struct admin_call call = {.client = client,
-                              .deadline = {.at_ns = deadline_ns, .cancel_fd = -1}};
+    struct admin_call call = {.client = client, .deadline = client_deadline(wait_ms)};
     int code = queries_check_out(&call, error);
     if (code) return code;
 
@@ -170,10 +170,8 @@ PAWL_EXPORT int pawl_doctor(pawl_client *client, int64_t wait_ms, pawl_finding_f
     struct report report = {.fn = fn, .data = data};
     int code = pawl_connect(client, wait_ms, error);
     if (code) return code;
-    int64_t now = clock_now_ns();
-    int64_t deadline_ns = clock_after_ms(now, wait_ms > 0 ? wait_ms : REQUEST_TIMEOUT_MS);
-    /* Give the test lock half of the time. If it fails, the backend's checks may explain why. */
-    if (check_test_lock(client, now + (deadline_ns - now) / 2, &report))
-        check_token_counter(client, wait_ms, &report);
-    return check_backend(client, deadline_ns, &report, error);
+
+    /* If the test lock fails, the backend's checks may explain why. */
+    if (check_test_lock(client, wait_ms, &report)) check_token_counter(client, wait_ms, &report);
+    return check_backend(client, wait_ms, &report, error);
 }
