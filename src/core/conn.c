@@ -112,6 +112,11 @@ bool conn_add_request(struct conn *conn, struct request *request, int64_t deadli
     return true;
 }
 
+void conn_submit_nothing(struct backend_conn *handle, struct call *call) {
+    (void)handle;
+    call_complete(call, OP_OK);
+}
+
 static void supply_error(const struct conn *conn, pawl_error *error) {
     if (!error->code) *error = conn->error;
     if (!error->code) error_set(error, PAWL_EUNREACHABLE, NULL, "the connection was closed");

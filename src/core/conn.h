@@ -84,6 +84,9 @@ void conn_start_connect(struct conn *conn, int64_t deadline_ns);
 bool conn_add_request(struct conn *conn, struct request *request, int64_t deadline_ns,
                       int64_t now_ns);
 
+/* A call that sends nothing. Its completion shows that a connection is open. */
+call_submit_fn conn_submit_nothing;
+
 /* Returns when conn_exchange has work, unless a descriptor becomes ready earlier. */
 int64_t conn_next_ns(const struct conn *conn);
 

@@ -6,7 +6,8 @@
 
 #define SILENT_MS 1000         /* new requests avoid a connection that is silent for this long */
 #define ABANDONED_STALL_MS 250 /* the stall timeout if no caller is waiting */
-#define MAX_LATE_RENEWAL_MS 60000
+#define OVERTAKE_MS 500        /* a reply to a request that is this much younger exposes a stall */
+#define MAX_LATE_REPLY_MS 60000
 #define NO_GROWTH_MS 1000
 #define ERROR_GRACE_MS 250 /* time for a backend to report that it has reached its deadline */
 
@@ -104,7 +105,8 @@ void pool_discard(struct pool *pool, struct conn *conn) {
 }
 
 static bool is_spare(const struct conn *conn) {
-    return !conn_is_in_use(conn) && conn->n_pins == 0 && !conn->must_close;
+    return !conn_is_in_use(conn) && conn->n_pins == 0 && !conn->must_close &&
+           list_is_empty(&conn->bound.requests);
 }
 
 static bool has_too_many_spares(const struct pool *pool) {
@@ -141,9 +143,10 @@ static int64_t limit_deadline(const struct request *request, int64_t timeout_ns,
 static void assign(struct pool *pool, struct request *request, struct conn *conn, int64_t now_ns) {
     int64_t timeout_ns = rtt_timeout_ns(&pool->rtt, REQUEST_TIMEOUT_MS);
     struct caller *caller = direct_caller(pool, request);
+    bool in_session = request->conn && request != &pool->probe;
 
     pool_withdraw(pool, request);
-    if (!conn_is_in_use(conn)) conn->lane = request->conn ? LANE_LOCKS : route_lane(request->class);
+    if (!conn_is_in_use(conn)) conn->lane = in_session ? LANE_LOCKS : route_lane(request->class);
     if (!conn_add_request(conn, request, limit_deadline(request, timeout_ns, now_ns), now_ns)) {
         fail_out_of_memory(pool, request);
         return;
@@ -153,16 +156,23 @@ static void assign(struct pool *pool, struct request *request, struct conn *conn
     wake_driver(pool, conn);
 }
 
-static void open_conn(struct pool *pool, struct request *request, int64_t now_ns) {
+/* Returns NULL if memory is exhausted. */
+static struct conn *add_conn(struct pool *pool, enum lane lane) {
     struct conn *conn = conn_new(pool->service, pool->scheduler);
+    if (!conn) return NULL;
+
+    conn->id = ++pool->last_conn_id;
+    conn->lane = lane;
+    list_append(&pool->routes.conns, conn, link);
+    return conn;
+}
+
+static void open_conn(struct pool *pool, struct request *request, int64_t now_ns) {
+    struct conn *conn = add_conn(pool, route_lane(request->class));
     if (!conn) {
         fail_out_of_memory(pool, request);
         return;
     }
-
-    conn->id = ++pool->last_conn_id;
-    conn->lane = route_lane(request->class);
-    list_append(&pool->routes.conns, conn, link);
     if (pool->service->caps.local) return;
 
     int64_t timeout_ns = rtt_connect_timeout_ns(&pool->rtt);
@@ -264,6 +274,23 @@ void pool_avoid_silent(struct pool *pool, int64_t since_ns) {
             conn->overdue = true;
 }
 
+/* --- stalls ---
+ *
+ * Silence does not show whether a connection is dead or the service is slow. A stalled connection
+ * is therefore kept until a later request overtakes it. The probe provides such a request. */
+
+static int64_t silent_since_ns(const struct conn *conn) {
+    return max_i64(conn->progress_ns, conn->input_ns);
+}
+
+static int64_t stalled_at_ns(const struct pool *pool, const struct conn *conn) {
+    return silent_since_ns(conn) + rtt_stall_timeout_ns(&pool->rtt, pool->service->ttl_ms);
+}
+
+static bool is_renewal(const struct request *request) {
+    return request->class == CLASS_RENEW && !request->conn;
+}
+
 /* Returns when to close a connection whose oldest call gets no reply. */
 static int64_t stall_deadline_ns(const struct pool *pool, const struct conn *conn) {
     const struct flight *oldest = list_first(&conn->flights);
@@ -272,20 +299,73 @@ static int64_t stall_deadline_ns(const struct pool *pool, const struct conn *con
     if (conn->n_abandoned == conn->n_flights)
         return conn->progress_ns + rtt_timeout_ns(&pool->rtt, ABANDONED_STALL_MS);
 
-    int64_t at_ns = max_i64(conn->progress_ns, conn->input_ns) +
-                    rtt_stall_timeout_ns(&pool->rtt, pool->service->ttl_ms);
-    if (oldest->request->class != CLASS_RENEW || oldest->request->conn) return at_ns;
+    int64_t since_ns = silent_since_ns(conn);
+    bool overtaken = pool->answered_ns >= clock_after_ms(since_ns, OVERTAKE_MS);
+    int64_t keep_until_ns = 0;
 
-    /* The renewal is repeated elsewhere, but a late reply still counts. */
-    int64_t limit_ns = clock_after_ms(conn->progress_ns, MAX_LATE_RENEWAL_MS);
-    return max_i64(at_ns, min_i64(oldest->request->deadline_ns, limit_ns));
+    /* A renewal is repeated elsewhere while it stays in flight, so waiting costs nothing. */
+    if (is_renewal(oldest->request))
+        keep_until_ns = oldest->request->deadline_ns;
+    else if (!overtaken && oldest->request != &pool->probe)
+        keep_until_ns =
+            clock_after_ms(since_ns, max_i64(pool->service->ttl_ms, REQUEST_TIMEOUT_MS));
+
+    keep_until_ns = min_i64(keep_until_ns, clock_after_ms(since_ns, MAX_LATE_REPLY_MS));
+    return max_i64(stalled_at_ns(pool, conn), keep_until_ns);
+}
+
+static int64_t probe_at_ns(const struct pool *pool, const struct conn *conn) {
+    const struct flight *oldest = list_first(&conn->flights);
+    if (!oldest || is_renewal(oldest->request) || conn_has_grants(conn)) return INT64_MAX;
+    if (pool->probe.state != REQUEST_IDLE || pool->closed) return INT64_MAX;
+    return stalled_at_ns(pool, conn);
+}
+
+static call_submit_fn *prepare_probe(struct request *request, struct flight *flight) {
+    (void)flight;
+    call_submit_fn *check = request->conn->service->ops->conn->check;
+    return check ? check : conn_submit_nothing;
+}
+
+static void complete_probe(struct request *request, const struct flight *flight) {
+    struct pool *pool = container_of(request, struct pool, probe);
+    request->conn = NULL;
+
+    /* A prompt refusal is an answer too. After a timeout, the drivers start another probe. */
+    bool prompt = clock_now_ns() < clock_after_ms(pool->probe_started_ns, OVERTAKE_MS);
+    if (flight->call.result == OP_OK || prompt)
+        pool->answered_ns = max_i64(pool->answered_ns, pool->probe_started_ns);
+
+    list_for_each (conn, &pool->routes.conns, link)
+        if (conn->n_flights > 0) wake_driver(pool, conn);
+}
+
+static void start_probe(struct pool *pool, int64_t now_ns) {
+    static const struct request_ops ops = {prepare_probe, complete_probe};
+    pool->probe_started_ns = now_ns;
+    pool->probe = (struct request){
+        .ops = &ops,
+        .task = &pool->dispatcher,
+        .conn = add_conn(pool, LANE_ADMIN),
+        .deadline_ns = INT64_MAX,
+        .class = CLASS_ADMIN,
+    };
+    if (!pool->probe.conn) {
+        fail_out_of_memory(pool, &pool->probe);
+        return;
+    }
+
+    conn_start_connect(pool->probe.conn, now_ns + rtt_connect_timeout_ns(&pool->rtt));
+    pool_submit(pool, &pool->probe);
 }
 
 static void handle_stall(struct pool *pool, struct conn *conn) {
     conn_explain_timeout(pool->service, list_first(&conn->flights), &conn->error);
     conn->state = CONN_STATE_CLOSED;
 
-    bool others_reply = pool->progress_ns > conn->progress_ns;
+    /* A probe can succeed although all real requests are slow. */
+    bool others_reply =
+        pool->reply_ns[list_first(&conn->flights)->request->class] > conn->progress_ns;
     if (conn->n_abandoned < conn->n_flights && !others_reply) rtt_record_timeout(&pool->rtt);
     discard_spares(pool, conn->progress_ns);
 }
@@ -297,7 +377,10 @@ static void record_reply(struct pool *pool, const struct flight *flight, int64_t
     pool->reply_ns[flight->request->class] = now_ns;
 
     bool waited_for_network = flight->exchange != flight->conn->n_exchanges;
-    if (waited_for_network) rtt_record_reply(&pool->rtt, now_ns - flight->sent_ns);
+    if (!waited_for_network || flight->request == &pool->probe) return;
+
+    rtt_record_reply(&pool->rtt, now_ns - flight->sent_ns);
+    pool->answered_ns = max_i64(pool->answered_ns, flight->sent_ns);
 }
 
 static void run_completions(struct pool *pool, struct conn *conn) {
@@ -329,20 +412,22 @@ static void close_conn(struct pool *pool, struct conn *conn) {
 }
 
 int64_t pool_drive_at_ns(const struct pool *pool, const struct conn *conn) {
-    return min_i64(conn_next_ns(conn), stall_deadline_ns(pool, conn));
+    int64_t stall_ns = min_i64(probe_at_ns(pool, conn), stall_deadline_ns(pool, conn));
+    return min_i64(conn_next_ns(conn), stall_ns);
 }
 
 void pool_drive(struct pool *pool, struct conn *conn) {
     /* Read once more before giving up, because this process may have been paused. */
     int64_t now = clock_now_ns();
     bool last_chance = now >= stall_deadline_ns(pool, conn);
-    if (last_chance) conn->must_check = true;
+    if (last_chance || now >= probe_at_ns(pool, conn)) conn->must_check = true;
 
     conn_exchange(conn, now);
     pool->progress_ns = max_i64(pool->progress_ns, conn->input_ns);
     run_completions(pool, conn);
     if (conn->state != CONN_STATE_CLOSED && last_chance && now >= stall_deadline_ns(pool, conn))
         handle_stall(pool, conn);
+    if (conn->state != CONN_STATE_CLOSED && now >= probe_at_ns(pool, conn)) start_probe(pool, now);
 
     bool unusable = conn->state == CONN_STATE_DRAINING || conn->must_close;
     if (conn->state == CONN_STATE_CLOSED || (unusable && conn->n_flights == 0))
@@ -446,7 +531,7 @@ static void finish_connect(struct pool *pool, struct conn *conn) {
     }
 
     rtt_record_connect(&pool->rtt, now - conn->progress_ns);
-    pool->progress_ns = now;
+    if (conn != pool->probe.conn) pool->progress_ns = now; /* only its reply proves anything */
     conn->progress_ns = now;
     conn->overdue = false;
     conn->state = CONN_STATE_OPEN;

@@ -17,6 +17,9 @@ struct pool {
     struct rtt rtt;
     int64_t progress_ns;         /* when a call or a connect last succeeded */
     int64_t reply_ns[N_CLASSES]; /* when the service last replied to each class */
+    int64_t answered_ns;         /* the latest send time of a request that got a reply */
+    struct request probe;        /* tests whether a new connection is faster than a stalled one */
+    int64_t probe_started_ns;
     uint64_t last_conn_id;
     uint64_t worker_pass;
     int hangup_fd; /* a set of the session sockets, or -1 */

@@ -32,17 +32,11 @@ static void finish_unless_held(struct query *query) {
     finish(query);
 }
 
-/* A call that sends nothing. Its completion shows that the pool has provided a connection. */
-static void submit_nothing(struct backend_conn *conn, struct call *call) {
-    (void)conn;
-    call_complete(call, OP_OK);
-}
-
 static call_submit_fn *prepare_query(struct request *request, struct flight *flight) {
     struct query *query = container_of(request, struct query, request);
     call_submit_fn *check = query->client->service.ops->conn->check;
     if (query->type == QUERY_CONNECT && check) return check;
-    if (!query->lock || query->part->state != LOCK_HELD) return submit_nothing;
+    if (!query->lock || query->part->state != LOCK_HELD) return conn_submit_nothing;
     if (query->type == QUERY_EXTEND)
         return fixed_prepare_extension(query->part, flight, query->ttl_ms);
 
@@ -52,7 +46,9 @@ static call_submit_fn *prepare_query(struct request *request, struct flight *fli
 }
 
 static void handle_failure(struct query *query, const struct flight *flight) {
-    bool transient = flight->exchange && flight->call.error.code == PAWL_EUNREACHABLE;
+    bool timed_out = clock_now_ns() >= clock_after_ms(query->submitted_ns, REQUEST_TIMEOUT_MS);
+    bool refused = !flight->exchange && !timed_out;
+    bool transient = !refused && flight->call.error.code == PAWL_EUNREACHABLE;
     int64_t delay_ms = query->type == QUERY_RECHECK ? RECHECK_RETRY_MS : RETRY_MS;
     query->error = flight->call.error;
     if (!query->error.code)
@@ -122,6 +118,7 @@ static bool submit(struct query *query) {
         query->part = part;
         query->request.conn = part->pin.conn;
     }
+    query->submitted_ns = clock_now_ns();
     pool_submit(&query->client->pool, &query->request);
     return true;
 }
@@ -144,7 +141,9 @@ static void step(struct query *query) {
         context_closed_error(&query->error);
         finish(query);
     } else if (now >= next_ns) {
-        pool_explain_timeout(&client->pool, request, &query->error);
+        /* An earlier failure says more than a retry that was never sent. */
+        if (!query->error.code || request->state == REQUEST_IN_FLIGHT)
+            pool_explain_timeout(&client->pool, request, &query->error);
         finish(query);
     } else if (now < query->retry_at_ns) {
         scheduler_set_timer(&client->scheduler, &query->task, query->retry_at_ns);

@@ -24,6 +24,7 @@ struct query {
     struct request request;
     struct event_source events;
     struct pin pin;
+    int64_t submitted_ns;
     int64_t retry_at_ns;
     int failures;
     bool is_async; /* the result goes to the event queue */

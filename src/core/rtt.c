@@ -51,7 +51,7 @@ int64_t rtt_stall_timeout_ns(const struct rtt *rtt, int64_t ttl_ms) {
 
 int64_t rtt_connect_timeout_ns(const struct rtt *rtt) {
     /* A handshake takes several round trips. */
-    return 2 * rtt_timeout_ns(rtt, rtt->doublings ? REQUEST_TIMEOUT_MS : REQUEST_TIMEOUT_MS / 2);
+    return 2 * rtt_timeout_ns(rtt, (REQUEST_TIMEOUT_MS / 2) << rtt->doublings);
 }
 
 int64_t rtt_hedge_delay_ns(const struct rtt *rtt, int64_t ttl_ns) {

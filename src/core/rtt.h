@@ -26,7 +26,7 @@ void rtt_record_timeout(struct rtt *rtt);
 /* Returns a time within which a reply is very likely, but at least `min_ms`. */
 int64_t rtt_timeout_ns(const struct rtt *rtt, int64_t min_ms);
 
-/* Returns the time without a reply after which a connection is replaced. */
+/* Returns the time without a reply after which a connection may be dead. */
 int64_t rtt_stall_timeout_ns(const struct rtt *rtt, int64_t ttl_ms);
 int64_t rtt_connect_timeout_ns(const struct rtt *rtt);
 

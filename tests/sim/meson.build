@@ -14,6 +14,8 @@ sim_options = {'include_directories': test_inc, 'link_with': [sim_world, core, b
     'dependencies': [base_dep, dl], 'link_args': sim_wraps}
 test('sim', executable('sim', 'sim.c', kwargs: sim_options), suite: 'sim', protocol: 'tap',
     timeout: 900)
+test('latency', executable('sim-latency', 'latency.c', kwargs: sim_options), suite: 'sim',
+    protocol: 'tap', timeout: 60)
 
 # One program contains all mutants. The mutated files precede the archive on the link line, so they
 # replace the originals.

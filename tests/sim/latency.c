@@ -1,0 +1,159 @@
+/* Slow replies count, and dead connections are replaced. These cases run in virtual time. */
+#include "api/client.h"
+#include "backends/mem/mem.h"
+#include "os/clock.h"
+#include "tests/lib/fault.h"
+#include "tests/sim/scheduler.h"
+#include "tests/sim/system.h"
+#include <stdio.h>
+#include <stdlib.h>
+
+#define TTL_MS 60000
+#define START_NS (1000 * NS_PER_S)
+#define END_NS (2000 * NS_PER_S)
+
+extern const struct backend_ops mem_backend;
+
+static struct fault *network;
+static int64_t rtt_ms;
+static pawl_client *client;
+static pawl_lock *lock;
+static pawl_error error;
+
+/* --- operations --- */
+
+static int acquire(int64_t wait_ms) {
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    options.wait_ms = wait_ms;
+    return pawl_acquire(client, "second", &options, &lock, &error);
+}
+
+static int verify(int64_t wait_ms) {
+    return pawl_verify(lock, wait_ms, &error);
+}
+
+static int extend(int64_t wait_ms) {
+    return pawl_extend(lock, TTL_MS, wait_ms, &error);
+}
+
+static int release(int64_t wait_ms) {
+    return pawl_release(lock, wait_ms, &error);
+}
+
+static int connect_client(int64_t wait_ms) {
+    return pawl_connect(client, wait_ms, &error);
+}
+
+static int count_unsafe(const pawl_finding *finding, void *count) {
+    *(int *)count += finding->level == PAWL_CHECK_UNSAFE;
+    return 0;
+}
+
+static int doctor(int64_t wait_ms) {
+    int n_unsafe = 0;
+    int code = pawl_doctor(client, wait_ms, count_unsafe, &n_unsafe, &error);
+    return n_unsafe > 0 ? PAWL_EUNSAFE : code;
+}
+
+/* --- conditions --- */
+
+static void hold_lock(void) {
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    options.fixed = 1;
+    if (pawl_acquire(client, "first", &options, &lock, NULL)) abort();
+}
+
+static void kill_connections(void) {
+    hold_lock();
+    fault_silence_connections(network);
+}
+
+static void lose_first_probe(void) {
+    kill_connections();
+    fault_inject_once(network, FAULT_CONNECT, FAULT_REQUEST_LOST);
+}
+
+static struct test {
+    const char *name;
+    void (*prepare)(void); /* optional; runs while the network is fast */
+    int (*operation)(int64_t wait_ms);
+    int64_t rtt_ms;
+    int64_t wait_ms;
+} tests[] = {
+    {"a try awaits a slow reply", hold_lock, acquire, 4500, 0},
+    {"an acquire awaits a slow reply", hold_lock, acquire, 19000, 20000},
+    {"a verification awaits a slow reply", hold_lock, verify, 4500, 5000},
+    {"an extension awaits a slow reply", hold_lock, extend, 4500, 5000},
+    {"a release awaits a slow reply", hold_lock, release, 4500, 5000},
+    {"a try replaces a dead connection", kill_connections, acquire, 100, 0},
+    {"a verification replaces a dead connection", kill_connections, verify, 100, 5000},
+    {"an extension replaces a dead connection", kill_connections, extend, 100, 5000},
+    {"a release replaces a dead connection", kill_connections, release, 100, 5000},
+    {"a lost probe is repeated", lose_first_probe, acquire, 100, 10000},
+    {"a try reaches a distant service", NULL, acquire, 4000, 0},
+    {"an acquire reaches a distant service", NULL, acquire, 12000, 60000},
+    {"a connect reaches a distant service", NULL, connect_client, 7000, 15000},
+    {"doctor accepts a distant service", NULL, doctor, 600, 5000},
+};
+
+static int64_t one_way_ns(enum fault_op op, void *data) {
+    (void)op;
+    (void)data;
+    return rtt_ms * NS_PER_MS / 2;
+}
+
+static void *run_client(void *data) {
+    const struct test *test = data;
+    pawl_options options = PAWL_OPTIONS_INIT;
+    options.ttl_ms = TTL_MS;
+    options.margin_ms = 3000; /* more than half of doctor's usual ttl */
+    if (client_open(fault_backend(network, &mem_backend), "mem:", &options, &client, NULL)) abort();
+
+    rtt_ms = 2;
+    if (test->prepare) test->prepare();
+
+    rtt_ms = test->rtt_ms;
+    error.code = test->operation(test->wait_ms);
+    pawl_close(client);
+    return NULL;
+}
+
+static bool keep_running(void *data) {
+    (void)data;
+    return true;
+}
+
+static bool passes(struct test *test) {
+    static struct host host;
+    error = (pawl_error)PAWL_ERROR_INIT;
+    virtual_set_ns(START_NS);
+    sched_start(1);
+    system_start(0);
+    network = fault_new(1);
+    fault_configure(network, &(struct fault_options){.delay_ns = one_way_ns});
+
+    sched_spawn(&host, run_client, test, false);
+    bool finished = sched_run(END_NS, keep_running, keep_running, NULL);
+
+    fault_free(network);
+    mem_free_stores();
+    return finished && error.code == PAWL_OK;
+}
+
+int main(void) {
+#if defined(__SANITIZE_THREAD__)
+    puts("1..0 # SKIP the simulation has one real thread");
+    return 0;
+#endif
+    size_t n = sizeof tests / sizeof *tests;
+    int failures = 0;
+
+    printf("1..%zu\n", n);
+    for (size_t i = 0; i < n; i++) {
+        bool ok = passes(&tests[i]);
+        printf("%s %zu - %s\n", ok ? "ok" : "not ok", i + 1, tests[i].name);
+        if (!ok) printf("# %s\n", error.message);
+        failures += !ok;
+    }
+    return failures > 0;
+}
