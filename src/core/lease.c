@@ -98,7 +98,7 @@ struct lease *lease_next(const struct leases *leases) {
 }
 
 bool lease_is_expired(const struct lease *lease, int64_t now_ns) {
-    return validity_next_action(&lease->validity, now_ns) == VALIDITY_EXPIRED;
+    return validity_is_expired(&lease->validity, now_ns);
 }
 
 void lease_suspend(struct leases *leases, struct lease *lease) {

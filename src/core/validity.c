@@ -69,8 +69,6 @@ void validity_end(struct validity *validity) {
     validity->next_ns = INT64_MAX;
 }
 
-enum validity_action validity_next_action(const struct validity *validity, int64_t now_ns) {
-    int64_t deadline_ns = validity->valid_until_ns;
-    if (deadline_ns == INT64_MIN || now_ns >= deadline_ns) return VALIDITY_EXPIRED;
-    return now_ns >= validity->next_ns ? VALIDITY_RENEW : VALIDITY_WAIT;
+bool validity_is_expired(const struct validity *validity, int64_t now_ns) {
+    return now_ns >= validity->valid_until_ns;
 }

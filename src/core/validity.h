@@ -16,8 +16,6 @@ struct validity {
     int64_t backoff_ns; /* retry delay while degraded, otherwise 0 */
 };
 
-enum validity_action { VALIDITY_WAIT, VALIDITY_RENEW, VALIDITY_EXPIRED };
-
 /* A margin of 0 selects max(ttl/100 + 2 ms, 20 ms). */
 int64_t validity_margin_ns(int64_t ttl_ms, int64_t margin_ms);
 void validity_init(struct validity *validity, int64_t ttl_ms, int64_t margin_ms);
@@ -32,5 +30,5 @@ bool validity_mark_degraded(struct validity *validity, int64_t now_ns);
 
 /* Marks the lease as lost. */
 void validity_end(struct validity *validity);
-enum validity_action validity_next_action(const struct validity *validity, int64_t now_ns);
+bool validity_is_expired(const struct validity *validity, int64_t now_ns);
 #endif

@@ -14,7 +14,7 @@ static struct validity confirmed_lease(int64_t ttl_ms, int64_t margin_ms, int64_
     struct validity validity;
     validity_init(&validity, ttl_ms, margin_ms);
     /* A lease is invalid until its first confirmation. */
-    assert_int_equal(validity_next_action(&validity, START_NS), VALIDITY_EXPIRED);
+    assert_true(validity_is_expired(&validity, START_NS));
     assert_false(validity_confirm(&validity, START_NS, remaining_ms));
     return validity;
 }
@@ -35,7 +35,7 @@ static void test_only_minus_one_means_unlimited(void **data) {
     struct validity validity = confirmed_lease(3000, 100, -1);
     assert_int_equal(validity.valid_until_ns, VALIDITY_UNLIMITED);
     validity = confirmed_lease(3000, 100, -2); /* other negative values mean expired */
-    assert_int_equal(validity_next_action(&validity, START_NS), VALIDITY_EXPIRED);
+    assert_true(validity_is_expired(&validity, START_NS));
 }
 
 static void test_deadline_counts_from_the_send_time(void **data) {
@@ -43,10 +43,8 @@ static void test_deadline_counts_from_the_send_time(void **data) {
     struct validity validity = confirmed_lease(3000, 100, 3000);
     assert_int_equal(validity.valid_until_ns, START_NS + 2900 * MS);
     assert_int_equal(validity.next_ns, START_NS + 1000 * MS);
-    assert_int_equal(validity_next_action(&validity, START_NS + 999 * MS), VALIDITY_WAIT);
-    assert_int_equal(validity_next_action(&validity, START_NS + 1000 * MS), VALIDITY_RENEW);
-    assert_int_equal(validity_next_action(&validity, START_NS + 2900 * MS - 1), VALIDITY_RENEW);
-    assert_int_equal(validity_next_action(&validity, START_NS + 2900 * MS), VALIDITY_EXPIRED);
+    assert_false(validity_is_expired(&validity, START_NS + 2900 * MS - 1));
+    assert_true(validity_is_expired(&validity, START_NS + 2900 * MS));
 }
 
 static void test_deadline_uses_the_reported_remaining_time(void **data) {
@@ -57,15 +55,16 @@ static void test_deadline_uses_the_reported_remaining_time(void **data) {
     assert_int_equal(validity.next_ns, START_NS); /* the renewal is already due */
     validity = confirmed_lease(3000, 100, 50);
     /* The remaining time is less than the margin. */
-    assert_int_equal(validity_next_action(&validity, START_NS), VALIDITY_EXPIRED);
+    assert_true(validity_is_expired(&validity, START_NS));
 }
 
 static void test_unlimited_lease_needs_no_renewal(void **data) {
     (void)data;
     struct validity validity = confirmed_lease(3000, 0, -1);
-    assert_int_equal(validity_next_action(&validity, INT64_MAX - 1), VALIDITY_WAIT);
+    assert_false(validity_is_expired(&validity, INT64_MAX - 1));
+    assert_int_equal(validity.next_ns, INT64_MAX);
     validity_end(&validity);
-    assert_int_equal(validity_next_action(&validity, START_NS), VALIDITY_EXPIRED);
+    assert_true(validity_is_expired(&validity, START_NS));
 }
 
 static void test_failed_renewal_keeps_the_deadline(void **data) {
@@ -76,9 +75,9 @@ static void test_failed_renewal_keeps_the_deadline(void **data) {
     assert_true(validity_mark_degraded(&validity, now)); /* true only for the first failure */
     int attempts = 1;
 
-    while (validity_next_action(&validity, now) != VALIDITY_EXPIRED) {
+    while (!validity_is_expired(&validity, now)) {
         now = validity.next_ns;
-        if (validity_next_action(&validity, now) != VALIDITY_RENEW) break;
+        if (validity_is_expired(&validity, now)) break;
         assert_false(validity_mark_degraded(&validity, now));
         assert_int_equal(validity.valid_until_ns, end);
         assert_true(validity.next_ns <= end);
@@ -100,7 +99,7 @@ static void test_loss_is_final(void **data) {
     validity_end(&validity);
     assert_false(validity_mark_degraded(&validity, START_NS));
     assert_int_equal(validity.valid_until_ns, INT64_MIN);
-    assert_int_equal(validity_next_action(&validity, START_NS), VALIDITY_EXPIRED);
+    assert_true(validity_is_expired(&validity, START_NS));
 }
 
 /* After any sequence of results, the deadline comes from the last confirmation, and the next
@@ -113,8 +112,7 @@ static void test_invariants_hold_for_random_results(void **data) {
         struct validity validity = confirmed_lease(ttl, 0, ttl);
         int64_t sent_ns = START_NS;
         int64_t remaining_ms = ttl;
-        for (int step = 0; step < 50 && validity_next_action(&validity, now) != VALIDITY_EXPIRED;
-             step++) {
+        for (int step = 0; step < 50 && !validity_is_expired(&validity, now); step++) {
             now = validity.next_ns > now ? validity.next_ns : now;
             if (random_between(0, 2)) {
                 validity_mark_degraded(&validity, now);
