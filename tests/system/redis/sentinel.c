@@ -257,7 +257,8 @@ static void test_discovery_errors_name_their_cause(void **state) {
 
     server_kill(&sentinel[0], SIGSTOP); /* A hung sentinel must leave time to try the others. */
     assert_connect_result(url, PAWL_OK, "");
-    server_kill(&sentinel[0], SIGCONT);
+
+    server_kill(&sentinel[2], SIGSTOP); /* One sentinel cannot start a failover. */
     server_kill(&redis[0], SIGSTOP);
     snprintf(text, sizeof text, "redis+sentinel://127.0.0.1:%d/mymaster", sentinel[1].port);
     char expected[64];
@@ -266,6 +267,8 @@ static void test_discovery_errors_name_their_cause(void **state) {
     assert_connect_result(text, PAWL_EUNREACHABLE,
                           expected); /* The error names the unreachable primary. */
     server_kill(&redis[0], SIGCONT);
+    server_kill(&sentinel[0], SIGCONT);
+    server_kill(&sentinel[2], SIGCONT);
 }
 
 static void test_sentinel_uses_its_own_password(void **state) {
