@@ -30,11 +30,11 @@
 #define SHARE_WAIT_MS 1000 /* how long to wait for a new lock file to become group-writable */
 
 struct guard_store {
-    char *path;
-    char absolute_path[PATH_MAX]; /* set at first use */
-    int dir_fd;                   /* -1 until first use */
+    char *path; /* absolute */
+    int dir_fd; /* -1 until first use */
     struct stat dir_status;
-    int lock_fd; /* -1 unless a resource is locked */
+    int lock_fd;      /* -1 unless a resource is locked */
+    pid_t lock_owner; /* 0 if lock_fd was exported, so that its duplicates keep the lock */
     char lock_name[FILE_NAME_SIZE];
     char resource[GUARD_NAME_MAX + 1];
     char encoded[MAX_STEM_LENGTH + 1];
@@ -56,8 +56,12 @@ static int dir_open(const struct url *url, struct guard_store **ret, pawl_error 
         return error_set(error, PAWL_EINVALID, NULL, "url %s: expected dir:DIRECTORY",
                          url->redacted);
 
+    char path[PATH_MAX];
+    if (!fs_absolute(url->path, path))
+        return error_errno(error, PAWL_EINVALID, NULL, "cannot resolve %s", url->redacted);
+
     struct guard_store *store = calloc(1, sizeof *store);
-    if (!store || !(store->path = strdup(url->path))) {
+    if (!store || !(store->path = strdup(path))) {
         free(store);
         return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
     }
@@ -105,14 +109,13 @@ static int open_directory(struct guard_store *store, bool create, pawl_error *er
         if (code == PAWL_OK && access(store->path, F_OK) < 0 && errno == ENOENT)
             code = create ? create_directory(store, error) : PAWL_GNORECORD;
         if (code) return code;
-        if (fs_absolute(store->path, store->absolute_path))
-            store->dir_fd = open(store->path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+        store->dir_fd = open(store->path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     }
 
     if (store->dir_fd < 0 || fstat(store->dir_fd, &store->dir_status) < 0)
         return system_error(store, error, "open", "");
 
-    int code = fs_check_not_replaced(store->absolute_path, &store->dir_status, error);
+    int code = fs_check_not_replaced(store->path, &store->dir_status, error);
     return code ? code : fs_check_directory(store->path, &store->dir_status, error);
 }
 
@@ -297,6 +300,7 @@ static int lock_file(struct guard_store *store, const char *name, const struct g
 
         if (is_current(store, fd, name)) {
             snprintf(store->lock_name, sizeof store->lock_name, "%s", name);
+            store->lock_owner = getpid();
             store->lock_fd = fd;
             fd = -1;
             return PAWL_OK;
@@ -368,7 +372,12 @@ static int read_default_rule(struct guard_store *store, int *ret_rule, pawl_erro
 /* --- Store operations --- */
 
 static void dir_end(struct guard_store *store) {
-    if (store->lock_fd >= 0) close(store->lock_fd);
+    if (store->lock_fd < 0) return;
+
+    /* Closing is not enough if a forked child has inherited the descriptor. */
+    struct flock unlock = {.l_type = F_UNLCK};
+    if (store->lock_owner == getpid()) fcntl(store->lock_fd, F_OFD_SETLK, &unlock);
+    close(store->lock_fd);
     store->lock_fd = -1;
 }
 
@@ -429,6 +438,7 @@ static int dir_commit(struct guard_store *store, const struct guard_change *chan
 }
 
 static int dir_fd(struct guard_store *store) {
+    store->lock_owner = 0;
     return store->lock_fd;
 }
 

@@ -97,9 +97,8 @@ static const char *const statement_sql[N_STATEMENTS] = {
          "resource = ?1 ORDER BY rowid")};
 
 struct guard_store {
-    char *path;
-    sqlite3 *db; /* NULL until first use */
-    char absolute_path[PATH_MAX];
+    char *path;         /* absolute */
+    sqlite3 *db;        /* NULL until first use */
     struct stat status; /* of the open database */
     sqlite3_stmt *statements[N_STATEMENTS];
     bool created_tables; /* the open transaction created the tables */
@@ -112,8 +111,12 @@ static int sqlite_open(const struct url *url, struct guard_store **ret, pawl_err
     if (url->authority || !*url->path || is_special)
         return error_set(error, PAWL_EINVALID, NULL, "url %s: expected sqlite:FILE", url->redacted);
 
+    char path[PATH_MAX];
+    if (!fs_absolute(url->path, path))
+        return error_errno(error, PAWL_EINVALID, NULL, "cannot resolve %s", url->redacted);
+
     struct guard_store *store = calloc(1, sizeof *store);
-    if (!store || !(store->path = strdup(url->path))) {
+    if (!store || !(store->path = strdup(path))) {
         free(store);
         return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
     }
@@ -218,7 +221,7 @@ static int open_database(struct guard_store *store, bool create, int64_t deadlin
     int wait_ms = busy_timeout_ms(deadline_ns);
     if (store->db) {
         sqlite3_busy_timeout(store->db, wait_ms);
-        int code = fs_check_not_replaced(store->absolute_path, &store->status, error);
+        int code = fs_check_not_replaced(store->path, &store->status, error);
         return code ? code : check_files(sqlite3_db_filename(store->db, "main"), false, error);
     }
 
@@ -232,8 +235,7 @@ static int open_database(struct guard_store *store, bool create, int64_t deadlin
         sqlite3_busy_timeout(store->db, wait_ms) != SQLITE_OK ||
         sqlite3_exec(store->db, "PRAGMA synchronous = EXTRA", NULL, NULL, NULL) != SQLITE_OK) {
         code = db_error(store, "open", error);
-    } else if (!fs_absolute(store->path, store->absolute_path) ||
-               stat(store->path, &store->status) != 0) {
+    } else if (stat(store->path, &store->status) != 0) {
         code = error_errno(error, PAWL_EDENIED, store->path, "cannot open %s", store->path);
     }
 

@@ -506,6 +506,43 @@ static void test_open_handle_refuses_a_replaced_store(void **data) {
     assert_record("r", 8, "a");
 }
 
+static void test_relative_path_is_resolved_at_open(void **data) {
+    (void)data;
+    if (is_service()) skip();
+    assert_int_equal(seal("r", 8), PAWL_OK);
+    pawl_guard_close(guard);
+
+    char relative[64];
+    char elsewhere[] = "elsewhere.XXXXXX";
+    int original = open(".", O_PATH | O_CLOEXEC);
+    snprintf(relative, sizeof relative, "%s:%s", store, strrchr(url, '/') + 1);
+    assert_int_equal(chdir(temp_dir), 0);
+    assert_int_equal(pawl_guard_open(relative, NULL, &guard, &error), PAWL_OK);
+    assert_non_null(mkdtemp(elsewhere));
+    assert_int_equal(chdir(elsewhere), 0);
+
+    int code = put("r", 7, "stale");
+    assert_int_equal(fchdir(original), 0);
+    close(original);
+    assert_int_equal(code, PAWL_GSTALE);
+}
+
+static void test_leave_admits_writers_despite_forked_child(void **data) {
+    (void)data;
+    if (is_service()) skip();
+    pawl_guard_write write = make_write("r", 7);
+    assert_int_equal(pawl_guard_enter(guard, &write, &error), PAWL_OK);
+    pid_t child = fork();
+    assert_true(child >= 0);
+    if (child == 0) _exit(pause());
+
+    pawl_guard_leave(guard);
+    int code = seal("r", 8);
+    kill(child, SIGKILL);
+    waitpid(child, NULL, 0);
+    assert_int_equal(code, PAWL_OK);
+}
+
 static void test_invalid_arguments_are_refused(void **data) {
     (void)data;
     pawl_guard *opened = NULL;
@@ -580,6 +617,8 @@ int main(int argc, char **argv) {
         GUARD_TEST(test_stale_error_explains_change_of_service),
         GUARD_TEST(test_forked_child_can_use_only_an_unused_guard),
         GUARD_TEST(test_open_handle_refuses_a_replaced_store),
+        GUARD_TEST(test_relative_path_is_resolved_at_open),
+        GUARD_TEST(test_leave_admits_writers_despite_forked_child),
         GUARD_TEST(test_invalid_arguments_are_refused),
         GUARD_TEST(test_random_operations_match_reference_model),
         GUARD_TEST(test_busy_old_holder_cannot_starve_a_seal),
