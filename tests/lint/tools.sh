@@ -10,7 +10,7 @@ skip() {
 }
 
 check_format() {
-    find bindings/node/src bindings/python/native cli examples include lab src tests \( -name '*.[ch]' -o -name '*.[ch]pp' \) \
+    find bindings/common bindings/node/src bindings/python/native cli examples include lab src tests \( -name '*.[ch]' -o -name '*.[ch]pp' \) \
         -exec clang-format --dry-run --Werror {} +
 }
 

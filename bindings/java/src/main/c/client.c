@@ -10,11 +10,17 @@ static_assert(pawl_Native_LOST == PAWL_EVENT_LOST, "event type");
 static_assert(pawl_Native_RELEASED == PAWL_EVENT_RELEASED, "event type");
 static_assert(pawl_Native_CLOSED == PAWL_EVENT_CLOSED, "event type");
 
-jlong NATIVE(open, jbyteArray url, jlong ttl_ms, jbyteArray label, jboolean for_correctness,
-             jboolean guarded) {
+JNIEXPORT jint JNICALL JNI_OnLoad(JavaVM *vm, void *reserved) {
+    return exit_install_handler() ? JNI_VERSION_10 : JNI_ERR;
+}
+
+jlong NATIVE(open, jbyteArray url, jlong ttl_ms, jlong margin_ms, jint max_pending,
+             jbyteArray label, jboolean for_correctness, jboolean guarded) {
     name_buffer buffer;
     pawl_options options = PAWL_OPTIONS_INIT;
     if (ttl_ms) options.ttl_ms = ttl_ms;
+    options.margin_ms = margin_ms;
+    options.max_pending = max_pending;
     options.label = read_name(env, label, buffer);
     options.for_correctness = for_correctness;
     options.flags = guarded ? PAWL_GUARDED : 0;
@@ -46,8 +52,7 @@ void NATIVE(shutdown, jlong client) {
 }
 
 void NATIVE(freeClient, jlong client) {
-    exit_unregister(to_pointer(client));
-    pawl_client_unref(to_pointer(client));
+    exit_drop_client(to_pointer(client));
 }
 
 jobject NATIVE(nextEvent, jlong client) {

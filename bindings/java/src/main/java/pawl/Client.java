@@ -47,8 +47,8 @@ public final class Client implements AutoCloseable {
     /** Creates a client for a URL such as "redis://host" (see pawl-url(7)). Connects on demand. */
     public Client(String url, ClientOptions options) {
         Native.load();
-        long pointer = Native.open(Native.encode(url), options.ttlMs, options.label,
-                options.forCorrectness, options.guarded);
+        long pointer = Native.open(Native.encode(url), options.ttlMs, options.marginMs,
+                options.maxPending, options.label, options.forCorrectness, options.guarded);
         handle = new Handle(pointer, this::free, () -> new ClosedException("the client is closed"));
         Threads.daemon("pawl-events", this::dispatchEvents).start();
     }

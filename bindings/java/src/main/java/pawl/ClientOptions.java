@@ -5,6 +5,8 @@ import java.time.Duration;
 /** Settings of a client. Immutable: each method returns a changed copy. */
 public final class ClientOptions {
     long ttlMs;
+    long marginMs;
+    int maxPending;
     byte[] label;
     boolean forCorrectness;
     boolean guarded;
@@ -14,6 +16,8 @@ public final class ClientOptions {
 
     private ClientOptions(ClientOptions other) {
         ttlMs = other.ttlMs;
+        marginMs = other.marginMs;
+        maxPending = other.maxPending;
         label = other.label;
         forCorrectness = other.forCorrectness;
         guarded = other.guarded;
@@ -23,6 +27,22 @@ public final class ClientOptions {
     public ClientOptions withTtl(Duration ttl) {
         var copy = new ClientOptions(this);
         copy.ttlMs = Native.positiveMillis(ttl);
+        return copy;
+    }
+
+    /** Sets how long before the end of its lease a lock counts as lost, at most half the TTL. */
+    public ClientOptions withMargin(Duration margin) {
+        var copy = new ClientOptions(this);
+        copy.marginMs = Native.positiveMillis(margin);
+        return copy;
+    }
+
+    /** Limits the acquisitions in progress, including waiting ones. The default is 131072. */
+    public ClientOptions withMaxPending(int count) {
+        if (count < 1) throw new IllegalArgumentException("maxPending must be at least 1");
+
+        var copy = new ClientOptions(this);
+        copy.maxPending = count;
         return copy;
     }
 

@@ -111,8 +111,8 @@ final class Native {
         throw exception(code, message);
     }
 
-    static native long open(
-            byte[] url, long ttlMs, byte[] label, boolean forCorrectness, boolean guarded);
+    static native long open(byte[] url, long ttlMs, long marginMs, int maxPending, byte[] label,
+            boolean forCorrectness, boolean guarded);
     static native void connect(long client);
     static native void shutdown(long client);
     static native void freeClient(long client);

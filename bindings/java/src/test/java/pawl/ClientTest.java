@@ -182,6 +182,19 @@ class ClientTest {
     }
 
     @Test
+    void appliesTheMarginAndThePendingLimit() throws Exception {
+        var options = new ClientOptions()
+                .withMargin(Duration.ofMinutes(20))
+                .withMaxPending(1)
+                .withTtl(Duration.ofHours(1));
+        try (var limited = new Client(url("redis"), options)) {
+            assertTrue(limited.acquire(name).remaining().toMinutes() <= 40);
+            limited.acquireAsync(name);
+            assertThrows(OverloadedException.class, () -> limited.acquire(name));
+        }
+    }
+
+    @Test
     void errorsAreTyped() throws Exception {
         var strict = new ClientOptions().forCorrectness();
         assertThrows(UnsafeException.class, () -> new Client(url("redis"), strict));

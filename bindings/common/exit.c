@@ -1,5 +1,4 @@
 #include "exit.h"
-#include <jni.h>
 #include <openssl/crypto.h>
 #include <pthread.h>
 #include <stdlib.h>
@@ -23,19 +22,21 @@ bool exit_register(pawl_client *client) {
     return true;
 }
 
-void exit_unregister(pawl_client *client) {
+void exit_drop_client(pawl_client *client) {
     pthread_mutex_lock(&mutex);
     struct registration **link = &first;
-    while ((*link)->client != client)
+    while (*link && (*link)->client != client)
         link = &(*link)->next;
 
     struct registration *removed = *link;
-    *link = removed->next;
+    if (removed) *link = removed->next;
     pthread_mutex_unlock(&mutex);
+
     free(removed);
+    pawl_client_unref(client);
 }
 
-static void shut_down_clients(void) {
+void exit_shut_down_clients(void) {
     pthread_mutex_lock(&mutex);
     for (struct registration *at = first; at; at = at->next)
         pawl_shutdown_async(at->client);
@@ -44,8 +45,8 @@ static void shut_down_clients(void) {
     pthread_mutex_unlock(&mutex);
 }
 
-JNIEXPORT jint JNICALL JNI_OnLoad(JavaVM *vm, void *reserved) {
+bool exit_install_handler(void) {
     /* OpenSSL's own exit handler would free its state before the locks are released. */
     OPENSSL_init_crypto(OPENSSL_INIT_NO_ATEXIT, NULL);
-    return atexit(shut_down_clients) == 0 ? JNI_VERSION_10 : JNI_ERR;
+    return atexit(exit_shut_down_clients) == 0;
 }
