@@ -34,7 +34,8 @@ setup(
     ext_modules=[
         Extension(
             "pawl._native",
-            sorted(glob("native/*.c")),
+            sorted(glob("native/*.c") + glob("../common/*.c")),
+            include_dirs=["../common"],
             py_limited_api=True,
             extra_compile_args=["-fvisibility=hidden"],
             extra_link_args=["-Wl,--exclude-libs,ALL"],

@@ -12,7 +12,7 @@ int to_client(PyObject *object, pawl_client **ret) {
 }
 
 static void drop_client(PyObject *capsule) {
-    pawl_client_unref(PyCapsule_GetPointer(capsule, CAPSULE));
+    exit_drop_client(PyCapsule_GetPointer(capsule, CAPSULE));
 }
 
 static PyObject *client_open(PyObject *module, PyObject *args) {
@@ -30,8 +30,9 @@ static PyObject *client_open(PyObject *module, PyObject *args) {
     int code = pawl_open(url, &options, &client, &error);
     if (code) return raise_error(code, error.message);
 
-    PyObject *capsule = PyCapsule_New(client, CAPSULE, drop_client);
-    if (!capsule) pawl_client_unref(client);
+    PyObject *capsule =
+        exit_register(client) ? PyCapsule_New(client, CAPSULE, drop_client) : PyErr_NoMemory();
+    if (!capsule) exit_drop_client(client);
     return capsule;
 }
 

@@ -81,6 +81,10 @@ static PyModuleDef definition = {
 };
 
 PyMODINIT_FUNC PyInit__native(void) {
+    /* After Ctrl-C, Python kills itself with SIGINT, which would skip an atexit(3) handler. */
+    if (Py_AtExit(exit_shut_down_clients) != 0)
+        return PyErr_Format(PyExc_ImportError, "cannot register pawl's exit handler");
+
     PyObject *module = PyModule_Create(&definition);
     if (!module) return NULL;
 

@@ -7,6 +7,7 @@
 #define Py_LIMITED_API 0x030b0000
 #define PY_SSIZE_T_CLEAN
 #include <Python.h>
+#include <exit.h>
 #include <pawl_guard.h>
 
 #define DEFAULT_WAIT 0

@@ -6,6 +6,7 @@ import math
 import os
 import socket
 import subprocess
+import sys
 import threading
 import weakref
 from concurrent.futures import ThreadPoolExecutor
@@ -71,6 +72,35 @@ def test_another_thread_can_leave_a_block(client, name):
     assert not lock.held
 
 
+def test_interleaved_blocks_release_their_own_locks(client, name):
+    semaphore = client.lock(name, slots=2)
+
+    def hold():
+        with semaphore as lock:
+            yield lock
+
+    holders = [hold(), hold()]
+    first, second = map(next, holders)
+    holders[0].close()
+    assert second.held and not first.held
+
+
+def test_an_interrupt_at_any_call_of_the_decorator_releases_the_lock(tmp_path, name):
+    def interrupt(frame, event, _):
+        if event in ("call", "c_return") and next(calls) == step:
+            raise KeyboardInterrupt
+
+    locked = pawl.Client(f"file:{tmp_path}").lock(name, timeout=DEADLINE)(int)
+    gc.collect()  # a finalizer would swallow the exception
+    for step in range(100):
+        calls = itertools.count()
+        with contextlib.suppress(KeyboardInterrupt):
+            sys.setprofile(interrupt)
+            locked()
+            sys.setprofile(None)
+        locked()
+
+
 def test_the_decorator_refuses_functions_that_run_after_the_release(client, name):
     async def coroutine():
         pass
@@ -81,8 +111,9 @@ def test_the_decorator_refuses_functions_that_run_after_the_release(client, name
     for function in (coroutine, generator, contextlib.contextmanager(generator)):
         with pytest.raises(TypeError):
             client.lock(name)(function)
-    with pytest.raises(TypeError):
-        client.lock(name)(lambda: coroutine())()
+    for wrapper in (lambda: coroutine(), lambda: generator()):
+        with pytest.raises(TypeError):
+            client.lock(name)(wrapper)()
 
 
 def test_callbacks_that_would_never_run_are_refused(client, name):
@@ -96,6 +127,8 @@ def test_callbacks_that_would_never_run_are_refused(client, name):
         client.acquire(name, on_lost=on_lost)
     with pytest.raises(TypeError):
         client.once(name, 3600, job)
+    with pytest.raises(TypeError):
+        client.once(name, 3600, lambda *args: job(*args))
 
 
 @pytest.mark.parametrize("options, slots", [({"shared": True}, {0}), ({"slots": 2}, {1, 2})])

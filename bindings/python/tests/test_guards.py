@@ -1,8 +1,9 @@
 import asyncio
 from contextlib import closing
+from types import SimpleNamespace
 
 import psycopg
-import psycopg2
+import psycopg2.extras
 import pytest
 import sqlalchemy
 from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session, create_async_engine
@@ -23,9 +24,10 @@ def engine_options(autocommit):
 
 def connect(driver, autocommit=False):
     if driver == "psycopg":
-        db = psycopg.connect(POSTGRESQL, autocommit=autocommit, row_factory=psycopg.rows.dict_row)
+        db = psycopg.connect(POSTGRESQL, autocommit=autocommit)
+        db.row_factory = psycopg.rows.class_row(SimpleNamespace)
     elif driver == "psycopg2":
-        db = psycopg2.connect(POSTGRESQL)
+        db = psycopg2.connect(POSTGRESQL, cursor_factory=psycopg2.extras.RealDictCursor)
         db.autocommit = autocommit
     else:
         engine = sqlalchemy.create_engine(SQLALCHEMY_URL, **engine_options(autocommit))

@@ -59,6 +59,36 @@ def test_exit_releases_held_locks(client, name):
     client.acquire([name, name + "b"], timeout=DEADLINE)
 
 
+@pytest.mark.parametrize("ending", ["sys.exit()", "raise KeyboardInterrupt"])
+def test_a_daemon_thread_keeps_its_lock_until_python_has_stopped(client, name, ending):
+    source = f"""
+        import atexit, threading
+        atexit.register(lambda: print(lock.held))
+        lock = pawl.Client(url, ttl=3600).acquire(name)
+        threading.Thread(target=lambda lock=lock: signal.pause(), daemon=True).start()
+        {ending}
+    """
+    with python(source, url=REDIS, name=name) as process:
+        assert process.communicate(timeout=DEADLINE)[0] == "True\n"
+    client.acquire(name, timeout=DEADLINE)
+
+
+def test_relative_urls_keep_their_meaning_in_a_child_after_chdir(tmp_path):
+    source = """
+        os.chdir(directory)
+        locks, store = pawl.Client("file:."), pawl.Guard("dir:store")
+        store.seal("a", locks.acquire("a"))
+        os.chdir("..")
+        if os.fork() == 0:
+            print(bool(locks.inspect("a")), bool(store.get("a")))
+        else:
+            os.wait()
+    """
+    directory = tmp_path / "100%?"
+    directory.mkdir()
+    assert run_python(source, directory=str(directory)) == "True True\n"
+
+
 def test_a_child_uses_the_clients_but_not_the_locks_of_its_parent(url, name):
     source = """
         locks, async_locks, unused = pawl.Client(url), pawl.AsyncClient(url), pawl.Client(url)

@@ -9,7 +9,15 @@ from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, ParamSpec, Self, TypeVar, Unpack
 
 from . import _native
-from ._base import BaseClient, BaseLock, OpenBlocks, check_on_lost, lock_ids, unreleased
+from ._base import (
+    BaseClient,
+    BaseLock,
+    OpenBlocks,
+    check_on_lost,
+    lock_ids,
+    refuse_deferred,
+    unreleased,
+)
 from ._errors import Error, LockLost, from_code
 from ._types import Duration, Entry, LockOptions, Names, OnLost, Request, lock_request, to_ms
 
@@ -55,7 +63,8 @@ class AsyncClient(BaseClient):
             if await asyncio.to_thread(_native.once_check, lock._handle, current):
                 return False
 
-            await job(lock, period_id)
+            lock.check()  # the event loop may have been blocked
+            refuse_deferred(await job(lock, period_id))
             await asyncio.to_thread(_native.once_commit, lock._handle, current)
             return True
 
@@ -150,7 +159,7 @@ class AsyncLockContext:
         @functools.wraps(function)
         async def locked(*args: P.args, **kwargs: P.kwargs) -> T:
             async with self:
-                return await function(*args, **kwargs)
+                return refuse_deferred(await function(*args, **kwargs))
 
         return locked
 

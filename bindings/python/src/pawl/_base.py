@@ -6,13 +6,24 @@ import itertools
 import logging
 import math
 import os
+import sys
 import weakref
-from collections.abc import Hashable
+from types import FrameType
 from typing import Any, Generic, TypeVar
 
 from . import _native
 from ._errors import Error, InvalidArgument, LockLost
-from ._types import FOREVER, Duration, Entry, Grant, LockOptions, OnLost, to_ms, to_positive_ms
+from ._types import (
+    FOREVER,
+    Duration,
+    Entry,
+    Grant,
+    LockOptions,
+    OnLost,
+    absolute_url,
+    to_ms,
+    to_positive_ms,
+)
 
 T = TypeVar("T")
 
@@ -55,6 +66,7 @@ class BaseClient:
             InvalidArgument: The URL is malformed, or an option is out of range.
             Unsafe: The backend does not satisfy `for_correctness`.
         """
+        url = absolute_url(url)
         ttl_ms = to_positive_ms("ttl", ttl)
         margin_ms = 0 if margin is None else to_positive_ms("margin", margin)
         self._settings = (url, ttl_ms, margin_ms, label, for_correctness, guarded, max_pending)
@@ -70,6 +82,7 @@ class BaseClient:
     def _open(self) -> None:
         self._handle = _native.open(*self._settings)
         self._finalize = weakref.finalize(self, _native.shutdown, self._handle)
+        self._finalize.atexit = False  # too early; see common/exit.h
         _open_clients.add(self)
 
     def _close(self) -> None:
@@ -142,30 +155,50 @@ class BaseLock:
 
 
 class OpenBlocks(Generic[T]):
-    """The `with` blocks that use one context manager, which threads or tasks may share."""
+    """The open blocks of one context manager, whose enter and exit methods call `push` and `pop`.
+
+    Generators and coroutines can leave their blocks in any order, and in another thread or task.
+    So a block is identified by the frame that runs its `with` statement.
+    """
 
     def __init__(self) -> None:
-        self._by_owner: dict[Hashable, list[T]] = {}
+        self._origins: dict[T, tuple[FrameType | None, object]] = {}
 
-    def push(self, owner: Hashable, block: T) -> None:
-        self._by_owner.setdefault(owner, []).append(block)
+    def push(self, owner: object, block: T) -> None:
+        self._origins[block] = (sys._getframe(1).f_back, owner)
 
-    def pop(self, owner: Hashable) -> T:
-        # Some frameworks enter a block in one thread or task and leave it in another.
-        if owner not in self._by_owner:
-            if len(self._by_owner) != 1:
-                raise RuntimeError("this thread or task has not entered the lock")
-            (owner,) = self._by_owner
-
-        block = self._by_owner[owner].pop()
-        if not self._by_owner[owner]:
-            del self._by_owner[owner]
+    def pop(self, owner: object) -> T:
+        block = self._find(sys._getframe(1).f_back, owner)
+        del self._origins[block]
         return block
+
+    def _find(self, frame: FrameType | None, owner: object) -> T:
+        origins = self._origins.copy()
+        for block, (entered_in, _) in reversed(origins.items()):
+            if entered_in is frame:
+                return block
+
+        # A wrapper such as ExitStack enters and leaves in different frames.
+        for block, (_, entered_by) in reversed(origins.items()):
+            if entered_by == owner or len(origins) == 1:
+                return block
+        raise RuntimeError("this thread or task has not entered the lock")
 
 
 def check_on_lost(on_lost: OnLost) -> None:
     if on_lost and inspect.iscoroutinefunction(on_lost):
         raise TypeError("on_lost must be a plain function, such as the set method of an Event")
+
+
+def refuse_deferred(result: T) -> T:
+    """Refuse the result of a call whose body has not run yet. A wrapper can hide such a call."""
+    if inspect.iscoroutine(result):
+        result.close()
+    if inspect.isawaitable(result):
+        raise TypeError("an awaitable would run after the release; use AsyncClient and await it")
+    if inspect.isgenerator(result) or inspect.isasyncgen(result):
+        raise TypeError("a generator would run after the release; acquire the lock inside it")
+    return result
 
 
 def _reopen_in_child() -> None:

@@ -11,7 +11,16 @@ from collections.abc import Callable
 from typing import ParamSpec, Self, TypeVar, Unpack
 
 from . import _native
-from ._base import BaseClient, BaseLock, OpenBlocks, check_on_lost, lock_ids, logger, unreleased
+from ._base import (
+    BaseClient,
+    BaseLock,
+    OpenBlocks,
+    check_on_lost,
+    lock_ids,
+    logger,
+    refuse_deferred,
+    unreleased,
+)
 from ._errors import Error
 from ._types import Duration, Entry, LockOptions, Names, OnLost, Request, lock_request, to_ms
 
@@ -83,8 +92,7 @@ class Client(BaseClient):
             if _native.once_check(lock._handle, current):
                 return False
 
-            if inspect.isawaitable(job(lock, period_id)):
-                raise TypeError("cannot run an asynchronous job; use AsyncClient")
+            refuse_deferred(job(lock, period_id))
             _native.once_commit(lock._handle, current)
             return True
 
@@ -178,7 +186,8 @@ class LockContext:
     """Acquires a lock for each `with` block or decorated call. Threads may share it."""
 
     def __init__(self, client: Client, request: Request, on_lost: OnLost) -> None:
-        self._acquire = functools.partial(client._acquire, request, on_lost)
+        # Python checks for signals after a C call such as functools.partial, but not a lambda.
+        self._acquire: Callable[[], Lock] = lambda: client._acquire(request, on_lost)
         self._blocks: OpenBlocks[Lock] = OpenBlocks()
 
     def __enter__(self) -> Lock:
@@ -201,8 +210,12 @@ class LockContext:
 
         @functools.wraps(function)
         def locked(*args: P.args, **kwargs: P.kwargs) -> T:
-            with self._acquire():
-                return _refuse_coroutine(function(*args, **kwargs))
+            lock = self._acquire()
+            try:
+                with lock:
+                    return refuse_deferred(function(*args, **kwargs))
+            finally:
+                lock.release()  # KeyboardInterrupt can skip __exit__
 
         return locked
 
@@ -255,14 +268,6 @@ def _refuse_generator(function: Callable[..., object]) -> None:
     for layer in (function, inspect.unwrap(function)):
         if inspect.isgeneratorfunction(layer) or inspect.isasyncgenfunction(layer):
             raise TypeError("a generator would run after the release; acquire the lock inside it")
-
-
-def _refuse_coroutine(result: T) -> T:
-    """Detect a coroutine function that another decorator has hidden."""
-    if inspect.iscoroutine(result):
-        result.close()
-        raise TypeError("a coroutine would run after the release; use AsyncClient")
-    return result
 
 
 def _budget_ms() -> int:

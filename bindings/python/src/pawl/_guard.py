@@ -8,7 +8,7 @@ from typing import NamedTuple, Self
 
 from . import _native
 from ._errors import ClientClosed
-from ._types import Duration, Fence, to_ms
+from ._types import Duration, Fence, absolute_url, to_ms
 
 
 class Record(NamedTuple):
@@ -37,7 +37,7 @@ class Guard:
     """
 
     def __init__(self, url: str, *, timeout: Duration = 10, writer: str | None = None) -> None:
-        self._settings = (url, to_ms("timeout", timeout), writer)
+        self._settings = (absolute_url(url), to_ms("timeout", timeout), writer)
         self._idle_by_pid = {os.getpid(): [_native.guard_open(*self._settings)]}
         self._closed = False
 

@@ -1,8 +1,11 @@
 """Options and results, and their conversion for libpawl."""
 import math
+import os
+import re
 from collections.abc import Callable, Iterable
 from datetime import timedelta
 from typing import NamedTuple, Protocol, TypedDict
+from urllib.parse import quote
 
 from ._errors import InvalidArgument
 
@@ -74,6 +77,15 @@ class Entry(NamedTuple):
     pid: int
     since: float
     remaining: float
+
+
+def absolute_url(url: str) -> str:
+    """Resolve a relative path, so that handles opened after a chdir use the same files."""
+    if not re.match(r"(file|dir|sqlite):(?![/:?]|%2[Ff]|$)", url):
+        return url
+
+    directory = quote(os.getcwdb()).rstrip("/")
+    return url.replace(":", f":{directory}/", 1)
 
 
 def to_ms(option: str, duration: Duration) -> int:

@@ -24,7 +24,7 @@ _SET_TOKEN = f"SELECT token {_SETTINGS}"
 _GUARD = f"SELECT pawl.guard(%(resource)s, %(lock)s, %(token)s, %(seq)s) AS token {_SETTINGS}"
 _LOCK = """SELECT pawl.take(%(name)s, pg_catalog.make_interval(secs => %(wait)s), %(key)s,
                             %(shared)s) AS token"""
-_DEFAULT_KEY = "hashtextextended"
+_KEY = "hashtextextended"
 
 _IN_TRANSACTION = (2, 3)  # libpq's PQTRANS_INTRANS and PQTRANS_INERROR
 _NO_SCHEMA = "3F000"
@@ -91,12 +91,7 @@ def refusals() -> AbstractContextManager[None]:
 
 
 def lock(
-    db: Any,
-    name: str,
-    *,
-    timeout: Duration | None = None,
-    shared: bool = False,
-    key: str = _DEFAULT_KEY,
+    db: Any, name: str, *, timeout: Duration | None = None, shared: bool = False, key: str = _KEY
 ) -> Grant:
     """Acquire a lock until the current transaction ends, and return its name and token.
 
@@ -113,12 +108,7 @@ def lock(
 
 
 async def lock_async(
-    db: Any,
-    name: str,
-    *,
-    timeout: Duration | None = None,
-    shared: bool = False,
-    key: str = _DEFAULT_KEY,
+    db: Any, name: str, *, timeout: Duration | None = None, shared: bool = False, key: str = _KEY
 ) -> Grant:
     """Like `lock`, for asyncio."""
     token = await _query_async(db, _LOCK, _lock_parameters(name, timeout, shared, key))
@@ -159,6 +149,7 @@ def _query(db: Any, sql: str, parameters: _Parameters) -> Any:
 
     with _typed_errors(), db.cursor() as cursor:
         _refuse_autocommit(cursor.connection)
+        _ignore_row_factory(cursor)
         cursor.execute(sql, parameters)
         return _token_of(cursor.fetchone())
 
@@ -182,15 +173,19 @@ async def _query_async(db: Any, sql: str, parameters: _Parameters) -> Any:
     _refuse_autocommit(db)
     with _typed_errors():
         async with db.cursor() as cursor:
+            _ignore_row_factory(cursor)
             await cursor.execute(sql, parameters)
             return _token_of(await cursor.fetchone())
 
 
+def _ignore_row_factory(cursor: Any) -> None:
+    """Select tuples in psycopg 3, where a row can otherwise be any object of the application."""
+    if hasattr(cursor, "pgresult"):
+        cursor.row_factory = lambda _: tuple
+
+
 def _token_of(row: Any) -> Any:
-    """Read the only column, with a row factory for mappings, sequences or scalars."""
-    if isinstance(row, Mapping):
-        return row["token"]
-    return row[0] if isinstance(row, (tuple, list)) else row
+    return row["token"] if isinstance(row, Mapping) else row[0]
 
 
 def _refuse_autocommit(connection: Any) -> None:
