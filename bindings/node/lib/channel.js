@@ -16,19 +16,13 @@ const Event = {
   CLOSED: 13,
 };
 
-// process.exit() skips the addon's cleanup hooks, so release the remaining locks here.
-const openChannels = new Set();
-process.on('exit', () => {
-  for (const channel of openChannels) native.shutdown(channel);
-  for (const channel of openChannels) channel.free();
-});
-
 // The handle of a native client.
 class Channel {
   // Maps IDs to targets. It also keeps the garbage collector from releasing held locks.
   targets = new Map();
   lastId = 0;
   #activities = 0;
+  #freed = false;
   #closed = null;
   #resolveClosed = null;
 
@@ -36,16 +30,15 @@ class Channel {
     const onEvent = this.#dispatch.bind(this);
     native.open(this, onEvent, url, ttl, margin, label, maxPending, forCorrectness, guarded);
     this.inline = new InlinePolicy(url);
-    openChannels.add(this);
   }
 
   // Keeps the event loop alive until the matching unref().
   ref() {
-    if (this.#activities++ === 0 && openChannels.has(this)) native.keepAlive(this, true);
+    if (this.#activities++ === 0 && !this.#freed) native.keepAlive(this, true);
   }
 
   unref() {
-    if (--this.#activities === 0 && openChannels.has(this)) native.keepAlive(this, false);
+    if (--this.#activities === 0 && !this.#freed) native.keepAlive(this, false);
   }
 
   close() {
@@ -57,16 +50,11 @@ class Channel {
     return this.#closed;
   }
 
-  free() {
-    openChannels.delete(this);
-    native.freeClient(this);
-    this.#closed ??= Promise.resolve();
-    this.#resolveClosed?.();
-  }
-
   #dispatch(type, id, error) {
     if (type === Event.CLOSED) {
-      this.free();
+      this.#freed = true;
+      native.freeClient(this);
+      this.#resolveClosed?.();
       this.targets.forEach((target) => target.rejectAll(ClosedError, 'the client is closed'));
     } else {
       this.targets.get(id)?.receive(type, error);

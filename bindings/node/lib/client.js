@@ -7,8 +7,8 @@ const native = require('./native.js');
 const validate = require('./validate.js');
 
 const CLIENT_OPTIONS = {
-  ttl: validate.duration,
-  margin: validate.duration,
+  ttl: validate.positiveDuration,
+  margin: validate.positiveDuration,
   label: validate.text,
   maxPending: validate.count,
   forCorrectness: validate.flag,
@@ -18,8 +18,8 @@ const COMMON_OPTIONS = {
   ifAvailable: validate.flag,
   timeout: validate.duration,
   signal: validate.signal,
-  ttl: validate.duration,
-  maxHold: validate.duration,
+  ttl: validate.positiveDuration,
+  maxHold: validate.positiveDuration,
   label: validate.text,
   fixed: validate.flag,
 };
@@ -77,8 +77,9 @@ async function runLocked(target, name, options, callback) {
   // The callback may be waiting only for lock.signal.
   target.channel.ref();
   try {
-    const result = await callback(lock);
+    const result = validate.finished(await callback(lock));
     await lock.release();
+    if (target.loss) throw target.loss; // an earlier release() has received the error
     return result;
   } catch (error) {
     // An API that lock.signal has interrupted wraps the loss in an AbortError.
@@ -121,7 +122,8 @@ class Client {
     return await runLocked(target, name, lockOptions, async (lock) => {
       if (!lock || (await native.onceCheck(target, raw))) return { ran: false };
 
-      const value = await callback(lock, period);
+      lock.check(); // the event loop may have been blocked
+      const value = validate.finished(await callback(lock, period));
       lock.check();
       await native.onceCommit(target, raw);
       return { ran: true, value };

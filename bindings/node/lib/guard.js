@@ -1,4 +1,5 @@
 'use strict';
+const { pathToFileURL } = require('node:url');
 const { ClosedError } = require('./errors.js');
 const native = require('./native.js');
 const validate = require('./validate.js');
@@ -13,6 +14,14 @@ function writeArguments(resource, lock, options = {}) {
   return [resource, lock.name, lock.token, RULES[options.rule], options.seq];
 }
 
+// Resolves a relative path, so that handles opened after a chdir use the same store.
+function absoluteUrl(url) {
+  if (!/^(dir|sqlite):(?![/:?]|%2[Ff]|$)/.test(url)) return url;
+
+  const directory = pathToFileURL('./').pathname;
+  return url.replace(':', () => `:${directory}`);
+}
+
 class Guard {
   #handle = {};
   #settings;
@@ -23,7 +32,7 @@ class Guard {
   constructor(url, options = {}) {
     validate.text(url, 'the URL');
     validate.options(options, { timeout: validate.duration, writer: validate.text });
-    this.#settings = [url, options.timeout, options.writer];
+    this.#settings = [absoluteUrl(url), options.timeout, options.writer];
     native.openGuard(this.#handle, ...this.#settings);
   }
 
@@ -50,7 +59,7 @@ class Guard {
     native.openGuard(handle, ...this.#settings);
     try {
       await this.#enterInTurn(handle, ...writeArguments(resource, lock, options));
-      return await callback();
+      return validate.finished(await callback());
     } finally {
       native.closeGuard(handle);
     }

@@ -87,7 +87,7 @@ export interface Lock extends Grant, AsyncDisposable {
   /** Throws a LockLostError unless the lock is `held`. */
   check(): void;
 
-  /** Like `check`, but asks the service. This does not replace a guard. */
+  /** Like `check`, but asks the service, one call at a time. This does not replace a guard. */
   verify(options?: ReplyOptions): Promise<void>;
 
   /** Makes a `fixed` lease end `ttl` from now, unless it already ends later. */
@@ -128,6 +128,7 @@ export class Client implements AsyncDisposable {
   /**
    * Acquires a lock, awaits `callback`, releases the lock and returns the result. Rejects
    * with the callback's error, or else like {@link Lock.release}. Locks are not reentrant.
+   * A result that is a generator is refused, because its body would run after the release.
    */
   request<T>(name: LockName, callback: (lock: Lock) => T): Promise<Awaited<T>>;
   request<T>(
@@ -265,7 +266,10 @@ export function fence(
   options?: FenceOptions,
 ): Promise<void>;
 
-/** Runs BEGIN, {@link fence}, `callback` and COMMIT on a pooled connection, or rolls back. */
+/**
+ * Runs BEGIN, {@link fence}, `callback` and COMMIT on a pooled connection, or rolls back. Once
+ * `callback` has settled, `db.query` throws an InvalidArgumentError.
+ */
 export function fencedTransaction<Connection extends PgConnection, T>(
   pool: PgPool<Connection>,
   resource: string,

@@ -7,6 +7,7 @@ const validate = require('./validate.js');
 class Lock {
   #target;
   #released = null;
+  #lastVerify = null;
 
   constructor(target, names, { mode = 'exclusive', slots = 1 }) {
     const granted = slots > 1 ? [native.name(target)] : names;
@@ -39,8 +40,16 @@ class Lock {
 
   async verify(options = {}) {
     validate.options(options, { timeout: validate.duration });
-    this.check();
-    await this.#target.request(Event.VERIFIED, () => native.verify(this.#target, options.timeout));
+    const start = () => {
+      this.check();
+      return this.#target.request(Event.VERIFIED, () =>
+        native.verify(this.#target, options.timeout),
+      );
+    };
+
+    // An event does not identify its call, so concurrent calls could exchange their results.
+    this.#lastVerify = this.#lastVerify?.then(start, start) ?? start();
+    await this.#lastVerify;
   }
 
   async extend(ttl) {

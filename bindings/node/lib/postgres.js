@@ -85,6 +85,23 @@ async function commit(db) {
   }
 }
 
+// Work can outlast the callback, for example if one branch of Promise.all fails. Its statements
+// would run after the transaction, without the fence.
+async function lend(db, callback) {
+  let ended = false;
+  function checkedQuery(...args) {
+    if (ended) throw new errors.InvalidArgumentError('the fenced transaction has already ended');
+    return db.query(...args);
+  }
+
+  const loan = new Proxy(db, { get: (_, key) => (key === 'query' ? checkedQuery : db[key]) });
+  try {
+    return validate.finished(await callback(loan));
+  } finally {
+    ended = true;
+  }
+}
+
 async function fencedTransaction(pool, resource, lock, callback, options) {
   const values = fenceValues(resource, lock, options);
   validate.callback(callback, 'the callback');
@@ -103,7 +120,7 @@ async function fencedTransaction(pool, resource, lock, callback, options) {
   try {
     await db.query('BEGIN');
     await query(db, FENCE, values);
-    const result = await callback(db);
+    const result = await lend(db, callback);
     await commit(db);
     return result;
   } catch (error) {

@@ -1,6 +1,6 @@
 // Checks that values reach C unchanged. libpawl checks their ranges.
 'use strict';
-const { isUint8Array } = require('node:util').types;
+const { isGeneratorObject, isUint8Array } = require('node:util').types;
 const { InvalidArgumentError } = require('./errors.js');
 
 function rule(expected, accepts) {
@@ -17,6 +17,11 @@ const text = rule(
 const duration = rule(
   'a non-negative number of milliseconds',
   (value) => typeof value === 'number' && value >= 0,
+);
+// libpawl would replace 0 with its default.
+const positiveDuration = rule(
+  'a positive number of milliseconds',
+  (value) => typeof value === 'number' && value > 0,
 );
 const count = rule(
   'a positive 32-bit integer',
@@ -56,17 +61,25 @@ function grant(lock) {
   integer(lock.token, 'lock.token');
 }
 
+// Returns the result of a callback, unless the callback's body has not run yet.
+function finished(result) {
+  if (!isGeneratorObject(result)) return result;
+  throw new InvalidArgumentError('a generator would run unprotected; iterate it in the callback');
+}
+
 module.exports = {
   callback,
   count,
   data,
   duration,
+  finished,
   flag,
   grant,
   integer,
   mode,
   oneOf,
   options,
+  positiveDuration,
   signal,
   text,
 };

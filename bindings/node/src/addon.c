@@ -217,6 +217,11 @@ static void export_methods(napi_env env, napi_value exports, const struct method
     }
 }
 
+/* process.exit() skips the cleanup hooks. A constructor runs once for all worker threads. */
+__attribute__((constructor)) static void install_exit_handler(void) {
+    if (!exit_install_handler()) check_allocation(NULL);
+}
+
 NAPI_MODULE_INIT() {
     export_methods(env, exports, module_methods);
     export_methods(env, exports, client_methods);

@@ -3,6 +3,7 @@
 #ifndef PAWL_NODE_ADDON_H
 #define PAWL_NODE_ADDON_H
 #define NAPI_VERSION 8
+#include <exit.h>
 #include <node_api.h>
 #include <pawl_guard.h>
 #include <stdlib.h>

@@ -64,7 +64,7 @@ static void on_readable(uv_poll_t *poll, int status, int ready) {
 
 static void on_poll_closed(uv_handle_t *poll) {
     struct client *client = (struct client *)poll;
-    pawl_client_unref(client->pawl);
+    exit_drop_client(client->pawl);
     napi_remove_async_cleanup_hook(client->cleanup);
     free(client);
 }
@@ -87,8 +87,8 @@ static int watch_client(struct call *call, pawl_client *pawl) {
     int fd = pawl_event_fd(pawl);
 
     napi_get_uv_event_loop(call->env, &loop);
-    if (fd < 0 || uv_poll_init(loop, &client->poll, fd) != 0) {
-        pawl_client_unref(pawl);
+    if (fd < 0 || !exit_register(pawl) || uv_poll_init(loop, &client->poll, fd) != 0) {
+        exit_drop_client(pawl);
         free(client);
         strcpy(call->error.message, "cannot create the client's event descriptor; check ulimit -n");
         return PAWL_EINTERNAL;
@@ -142,7 +142,7 @@ static int shutdown_client(struct call *call) {
     return PAWL_OK;
 }
 
-/* (client). Blocks until the client has shut down. */
+/* (client) */
 static int free_client(struct call *call) {
     if (detach_handle(call)) destroy_client(NULL, call->handle);
     return PAWL_OK;

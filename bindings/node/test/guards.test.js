@@ -101,6 +101,12 @@ test('fencedTransaction reports a transaction that did not commit', async (t) =>
   assert.equal(await fenced(() => 7), 7);
 });
 
+test('work that outlasts fencedTransaction cannot use its connection', async (t) => {
+  const lock = await open(t).acquire(unique());
+  const leaked = await pawl.fencedTransaction(openPool(t), lock.name, lock, (db) => db);
+  await assert.rejects(async () => leaked.query('SELECT 1'), pawl.InvalidArgumentError);
+});
+
 test('autocommit and pools are refused', async (t) => {
   const lock = await open(t).acquire(unique());
   for (const db of [await connect(t), openPool(t)]) {

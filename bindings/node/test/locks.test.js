@@ -1,6 +1,8 @@
 import assert from 'node:assert/strict';
 import { getEventListeners, once } from 'node:events';
 import { stat } from 'node:fs/promises';
+import { connect, createServer } from 'node:net';
+import { pipeline } from 'node:stream';
 import { test } from 'node:test';
 import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promises';
 import * as pawl from 'pawl';
@@ -105,6 +107,31 @@ test('request releases the lock before it returns a result or an error', async (
   assert.match(pawl.metrics(), /^pawl_.*"test"/m);
 });
 
+test('a generator is refused, because it would run after the release', async (t) => {
+  const client = open(t);
+  async function* job() {}
+  await assert.rejects(client.once(unique(), { period: HOUR }, job), pawl.InvalidArgumentError);
+  await assert.rejects(client.request(unique(), job), pawl.InvalidArgumentError);
+});
+
+test('concurrent calls of verify receive their own results', async (t) => {
+  const { hostname, port } = new URL(urls.redis);
+  const sockets = [];
+  const proxy = createServer((socket) => {
+    sockets.push(socket);
+    pipeline(socket, connect(port, hostname), socket, () => {});
+  });
+  await once(proxy.listen(0, '127.0.0.1').unref(), 'listening');
+  const client = open(t, `redis://127.0.0.1:${proxy.address().port}`, { ttl: HOUR });
+  const lock = await client.acquire(unique());
+
+  sockets.forEach((socket) => socket.cork());
+  const results = Promise.allSettled([lock.verify({ timeout: HOUR }), lock.verify({ timeout: 1 })]);
+  await sleep(300);
+  sockets.forEach((socket) => socket.uncork());
+  assert.equal((await results)[0].status, 'fulfilled');
+});
+
 test('failures have their own classes', async (t) => {
   const client = open(t, urls.mem, { maxPending: 1 });
   const { name } = await client.acquire(unique());
@@ -139,6 +166,7 @@ test('invalid names and options are refused', async (t) => {
 
   const invalid = {
     ttl: Infinity,
+    maxHold: 0,
     timeout: NaN,
     slots: 2 ** 32,
     mode: 'x',
@@ -197,7 +225,8 @@ test('a loss interrupts the callback, and fails request even if it is ignored', 
   const client = open(t);
   const interrupted = ({ signal }) => sleep(HOUR, null, { signal });
   const ignoring = ({ signal }) => once(signal, 'abort');
-  for (const callback of [interrupted, ignoring]) {
+  const releasing = (lock) => ignoring(lock).then(() => lock.release().catch(() => {}));
+  for (const callback of [interrupted, ignoring, releasing]) {
     await assert.rejects(client.request(unique(), { maxHold: 100 }, callback), pawl.LockLostError);
   }
 });

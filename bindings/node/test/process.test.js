@@ -40,6 +40,21 @@ for (const [cause, [code, expected]] of Object.entries(exits)) {
   });
 }
 
+test('exit listeners still hold their locks', async () => {
+  const code = 'process.on("exit", () => console.log(`${lock.held}`)); process.exit()';
+  assert.equal(await runProgram(program(unique(), code)), 'true\n');
+});
+
+test('a guard with a relative URL keeps its store after chdir', async () => {
+  const code = `
+    const guard = new pawl.Guard('dir:relative');
+    await guard.seal(lock.name, lock);
+    process.chdir(require('node:fs').mkdtempSync('elsewhere'));
+    const stale = { name: lock.name, token: lock.token - 1 };
+    await guard.enter(lock.name, stale, () => {}).catch((error) => console.log(error.name));`;
+  assert.equal(await runProgram(program(unique(), code)), 'StaleTokenError\n');
+});
+
 test('terminating a busy worker releases its locks', async (t) => {
   const client = open(t);
   const code = `
