@@ -120,15 +120,26 @@ func (c *Client) Close() error {
 	return nil
 }
 
-// use keeps the handle alive while the function runs.
+// use keeps the handle alive while the function runs. Close does not wait for the function.
 func (c *Client) use(function func(*C.pawl_client) error) error {
+	handle := c.ref()
+	if handle == nil {
+		return newError(ErrClosed, "the client is closed")
+	}
+
+	defer C.pawl_client_unref(handle)
+	return function(handle)
+}
+
+// ref returns a new reference to the handle, or nil after Close.
+func (c *Client) ref() *C.pawl_client {
 	c.handleMutex.RLock()
 	defer c.handleMutex.RUnlock()
 
 	if c.handle == nil {
-		return newError(ErrClosed, "the client is closed")
+		return nil
 	}
-	return function(c.handle)
+	return C.pawl_client_ref(c.handle)
 }
 
 // request runs a function that blocks in C. See threadLimit.run.

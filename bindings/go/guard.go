@@ -6,6 +6,9 @@ import "C"
 import (
 	"bytes"
 	"context"
+	"os"
+	"regexp"
+	"strings"
 	"sync"
 	"time"
 	"unsafe"
@@ -74,6 +77,11 @@ type Guard struct {
 // OpenGuard creates a guard for a directory, SQLite, Redis, PostgreSQL or etcd, with a URL such as
 // "dir:/srv/guard" (see pawl-guard(1)). The store is not accessed until it is used.
 func OpenGuard(url string) (*Guard, error) {
+	url, err := absoluteURL(url)
+	if err != nil {
+		return nil, err
+	}
+
 	guard := &Guard{url: url, threads: make(threadLimit, maxGuardThreads)}
 	handle, err := guard.takeHandle()
 	if err != nil {
@@ -81,6 +89,25 @@ func OpenGuard(url string) (*Guard, error) {
 	}
 	guard.returnHandle(handle)
 	return guard, nil
+}
+
+var (
+	relativeURL = regexp.MustCompile(`^(dir|sqlite):([^/:?%]|%[^2]|%2[^Ff])`)
+	pathEscaper = strings.NewReplacer("%", "%25", "?", "%3F", "#", "%23")
+)
+
+// absoluteURL resolves a relative path, so that handles opened after a chdir use the same store.
+func absoluteURL(url string) (string, error) {
+	if !relativeURL.MatchString(url) {
+		return url, nil
+	}
+
+	directory, err := os.Getwd()
+	if err != nil {
+		return "", newError(ErrInvalid, "cannot resolve a relative URL: "+err.Error())
+	}
+	directory = pathEscaper.Replace(strings.TrimSuffix(directory, "/"))
+	return strings.Replace(url, ":", ":"+directory+"/", 1), nil
 }
 
 // Close disconnects. Calls in progress finish, and later ones fail with [ErrClosed].

@@ -37,6 +37,18 @@ func TestGuardRefusesAStaleToken(t *testing.T) {
 	}
 }
 
+func TestRelativeURLKeepsItsStoreAfterChdir(t *testing.T) {
+	stale, current := twoHolders(t)
+	t.Chdir(t.TempDir())
+	guard := must(pawl.OpenGuard("dir:store"))
+	defer guard.Close()
+	expect(t, guard.Seal(ctx, "record", current), nil)
+
+	t.Chdir(t.TempDir())
+	onSecondHandle := func() error { return guard.Put(ctx, "record", stale, nil) }
+	expect(t, guard.Exec("other", current, onSecondHandle), pawl.ErrStaleToken)
+}
+
 func TestExecRunsOnlyAnAcceptedChange(t *testing.T) {
 	guard := must(pawl.OpenGuard(serviceURL(t, "dir")))
 	defer guard.Close()

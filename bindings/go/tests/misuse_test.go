@@ -3,10 +3,14 @@ package tests
 import (
 	"errors"
 	"fmt"
+	"io"
+	"net"
+	"net/url"
 	"os"
 	"runtime"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	"pawl"
@@ -83,6 +87,45 @@ func TestCloseRacesWithOtherCalls(t *testing.T) {
 		locks.Close()
 		group.Wait()
 	}
+}
+
+// forwardUntilStalled proxies a connection up to a request that contains "stalled".
+func forwardUntilStalled(client net.Conn, address string, onStall func()) {
+	defer client.Close()
+	server := must(net.Dial("tcp", address))
+	defer server.Close()
+	go io.Copy(client, server)
+
+	buffer := make([]byte, 1<<16)
+	for n, err := client.Read(buffer); err == nil; n, err = client.Read(buffer) {
+		if strings.Contains(string(buffer[:n]), "stalled") {
+			onStall()
+			io.Copy(io.Discard, client)
+			return
+		}
+		server.Write(buffer[:n])
+	}
+}
+
+func TestCloseDoesNotWaitForAStalledRequest(t *testing.T) {
+	redis := must(url.Parse(serviceURL(t, "redis"))).Host
+	listener := must(net.Listen("tcp", "127.0.0.1:0"))
+	defer listener.Close()
+
+	var stalled atomic.Bool
+	go func() {
+		for client, err := listener.Accept(); err == nil; client, err = listener.Accept() {
+			go forwardUntilStalled(client, redis, func() { stalled.Store(true) })
+		}
+	}()
+
+	locks := open(t, "redis://"+listener.Addr().String())
+	go locks.Inspect(within(t, 2*patience), "stalled")
+	eventually(t, stalled.Load)
+
+	wait := within(t, patience)
+	locks.Close()
+	expect(t, wait.Err(), nil)
 }
 
 func TestCloseFreesDescriptors(t *testing.T) {
