@@ -332,12 +332,14 @@ static void test_release_wakes_one_waiter(void **state) {
     pawl_client **clients = calloc((size_t)n, sizeof *clients);
     pawl_lock **locks = calloc((size_t)n, sizeof *locks);
     pawl_error error = PAWL_ERROR_INIT;
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    options.wait_ms = 600000; /* Without a limit, a waiter gives up if its first reply is late. */
     for (int i = 0; i < n; i++) { /* Separate clients simulate separate processes. */
         clients[i] = open_client(url, 60000);
         if (i == 0)
             locks[0] = must_acquire(clients[0], "n", 0);
         else
-            assert_int_equal(pawl_acquire_async(clients[i], "n", NULL, NULL, &locks[i], &error),
+            assert_int_equal(pawl_acquire_async(clients[i], "n", &options, NULL, &locks[i], &error),
                              PAWL_OK);
         if (i % 20 == 0 || i == n - 1) wait_for_keys(i + 1);
     }

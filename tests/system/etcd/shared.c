@@ -4,6 +4,7 @@
 static pawl_lock *start_reader(pawl_client *client) {
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
     options.shared = 1;
+    options.wait_ms = LONG_TTL_MS; /* Without a limit, errors before the first reply are final. */
     pawl_lock *lock;
     assert_int_equal(pawl_acquire_async(client, "n", &options, NULL, &lock, NULL), PAWL_OK);
     return lock;
