@@ -98,7 +98,7 @@ var (
 
 // absoluteURL resolves a relative path, so that handles opened after a chdir use the same store.
 func absoluteURL(url string) (string, error) {
-	if !relativeURL.MatchString(url) {
+	if !relativeURL.MatchString(url) || strings.HasPrefix(url, "sqlite:file:") {
 		return url, nil
 	}
 

@@ -16,7 +16,7 @@ function writeArguments(resource, lock, options = {}) {
 
 // Resolves a relative path, so that handles opened after a chdir use the same store.
 function absoluteUrl(url) {
-  if (!/^(dir|sqlite):(?![/:?]|%2[Ff]|$)/.test(url)) return url;
+  if (!/^(dir|sqlite):(?![/:?]|%2[Ff]|file:|$)/.test(url)) return url;
 
   const directory = pathToFileURL('./').pathname;
   return url.replace(':', () => `:${directory}`);
