@@ -371,6 +371,10 @@ static void test_lock_from_old_snapshot_is_not_renewed(void **state) {
     assert_false(renew_at(I1, 'A', 1)); /* A renewal here would give A a quorum after B's grant. */
     assert_int_equal(steps_reply_code, REPLY_STATUS);
     assert_true(renew_at(I3, 'A', 1));
+
+    /* A repeated acquisition must not find the old token either. */
+    strcpy(steps_epoch, EPOCH2);
+    assert_true(acquire_at(I1, 'A', 0) > 2);
 }
 
 static void test_longest_ttl_is_kept_for_two_periods(void **state) {

@@ -29,6 +29,13 @@ local holder, holder_key = redis.call('GET', lock_key), lock_key
 local stored = redis.call('MGET', counter_key, turn_key)
 local counter, turn = stored[1], stored[2]
 
+-- As in commit.lua, a proposal up to the cutoff comes from an old snapshot. Replace it.
+local owned = holder and holder:sub(OWNER_START, RESP_GRANT_LEN) == value:sub(1, RESP_OWNER_LEN)
+if owned and tonumber(holder:sub(1, RESP_TOKEN_LEN))
+    <= tonumber(meta:sub(META_CUTOFF_OFFSET + 1, META_CUTOFF_END)) then
+  holder, owned = nil, false
+end
+
 -- A lock that is reserved for another waiter counts as held.
 if not holder and turn
     and turn:sub(OWNER_START, OWNER_PREFIX_END) ~= value:sub(1, OWNER_PREFIX_LEN) then
@@ -40,7 +47,7 @@ counter = counter and math.max(tonumber(counter), base) or floor
 
 if holder then
   local remaining_ms = redis.call('PTTL', holder_key)
-  if string.sub(holder, OWNER_START, RESP_GRANT_LEN) == string.sub(value, 1, RESP_OWNER_LEN) then
+  if owned then
     return REPLY_GRANTED .. string.sub(holder, 1, RESP_TOKEN_LEN) .. ' ' .. remaining_ms
   end
 
