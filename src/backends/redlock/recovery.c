@@ -195,15 +195,27 @@ static void initialize(void *data) {
     struct recovery *recovery = data;
     struct step *step = &recovery->step;
 
-    /* The survey may have been old, and STEP_PREPARE also marks instances that have stale data. */
-    if (step->with_metadata & step->applied) {
-        trust_restarted(recovery);
-    } else if (step->applied == redlock_all_nodes(recovery->conn)) {
+    if (step->replied == redlock_all_nodes(recovery->conn) && !step->with_metadata) {
         step->floor = token_advanced_value(0, step_median_time_us(step), 0);
-        run_step(recovery, STEP_RESTORE, step->applied, ALL_REPLIES, on_initialized);
+        run_step(recovery, STEP_RESTORE, step->replied, ALL_REPLIES, on_initialized);
     } else {
         wait_for_first_start(recovery);
     }
+}
+
+/* Between two markers, another client can initialize the instances, and one of them can lose that
+ * client's locks. They must therefore still be empty when all are marked. */
+static void confirm_all_empty(void *data) {
+    struct recovery *recovery = data;
+    struct step *step = &recovery->step;
+
+    /* The survey may have been old, and STEP_PREPARE also marks instances that have stale data. */
+    if (step->with_metadata & step->applied)
+        trust_restarted(recovery);
+    else if (step->applied == redlock_all_nodes(recovery->conn))
+        run_step(recovery, STEP_READ, step->applied, ALL_REPLIES, initialize);
+    else
+        wait_for_first_start(recovery);
 }
 
 static void on_restored(void *data) {
@@ -282,7 +294,7 @@ static void prepare(void *data) {
 
     if (survey->all_empty && recovery->may_initialize) {
         strcpy(recovery->step.epoch, FIRST_EPOCH);
-        run_step(recovery, STEP_PREPARE, survey->need_recovery, ALL_REPLIES, initialize);
+        run_step(recovery, STEP_PREPARE, survey->need_recovery, ALL_REPLIES, confirm_all_empty);
     } else if (has_intact_quorum(conn, survey)) {
         step_generate_epoch(&recovery->step, survey->epoch_number + 1);
         run_step(recovery, STEP_PREPARE, survey->need_recovery, ALL_REPLIES, on_prepared);

@@ -237,6 +237,13 @@ static void acquire_job(void) {
                      OP_OK);
 }
 
+static pawl_client *open_direct_client(void) {
+    char direct_url[128];
+    sprintf(direct_url, "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d", servers[0].port,
+            servers[1].port, servers[2].port);
+    return open_client(direct_url, 60000);
+}
+
 /* Submits the call. The second instance confirms it, loses its data and is recovered before the
  * request reaches the first instance. */
 static void renew_across_recovery(struct backend_conn *connection, struct call *call) {
@@ -245,10 +252,7 @@ static void renew_across_recovery(struct backend_conn *connection, struct call *
     while (connection->nodes[1].link.n_pending)
         assert_int_equal(blocking_step(ops, connection, call->deadline, &error), PAWL_OK);
 
-    char direct_url[128];
-    sprintf(direct_url, "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d", servers[0].port,
-            servers[1].port, servers[2].port);
-    pawl_client *other_client = open_client(direct_url, 60000);
+    pawl_client *other_client = open_direct_client();
     flush_instance(1);
     recover_instance(1, other_client, "other");
     pawl_close(other_client);
@@ -290,6 +294,38 @@ static void test_late_grant_does_not_hide_a_loss_from_the_release(void **state) 
                      OP_REJECTED);
 }
 
+/* Another client initializes the instances after the first two were marked. The third loses that
+ * client's lock before it is marked. */
+static void acquire_across_first_start(struct backend_conn *connection, struct call *call) {
+    proxy_freeze(proxies[2], true);
+    ops->lock->acquire(connection, call);
+    while (connection->nodes[0].link.n_pending || connection->nodes[1].link.n_pending)
+        assert_int_equal(blocking_step(ops, connection, call->deadline, &error), PAWL_OK);
+
+    pawl_client *other_client = open_direct_client();
+    pawl_lock *lock = must_acquire(other_client, "other");
+    await_key_everywhere("pawl:other");
+    flush_instance(2);
+    proxy_freeze(proxies[2], false);
+    while (connection->recovery)
+        assert_int_equal(blocking_step(ops, connection, call->deadline, &error), PAWL_OK);
+
+    must_release(lock);
+    pawl_close(other_client);
+}
+
+static void test_first_start_does_not_count_votes_across_another_one(void **state) {
+    (void)state;
+    blocking_disconnect(ops, &conn);
+    flush_all_instances();
+    connect_all();
+
+    blocking_call(ops, &conn, acquire_across_first_start, &calls[0], within_ms(60000), &error);
+    assert_int_equal(calls[0].result, OP_OK);
+    read_remaining_replies();
+    assert_int_equal(count_locks(2), 0);
+}
+
 static void acquire_with_first_reply_ahead(struct backend_conn *connection, struct call *call) {
     proxy_freeze(proxies[1], true);
     ops->lock->acquire(connection, call);
@@ -327,6 +363,7 @@ int main(void) {
         PIPELINE_TEST(test_undecided_lease_does_not_hold_up_its_batch),
         PIPELINE_TEST(test_extension_does_not_count_votes_across_a_recovery),
         PIPELINE_TEST(test_late_grant_does_not_hide_a_loss_from_the_release),
+        PIPELINE_TEST(test_first_start_does_not_count_votes_across_another_one),
         PIPELINE_TEST(test_higher_proposal_of_a_minority_needs_no_commit),
     };
     ops = load_backend_file(REDLOCK_MODULE);
