@@ -138,6 +138,8 @@ static void succeed(struct acquisition *acquisition) {
     grant->expires_at_ns = clock_after_ms(fanout->started_ns, call->grant->remaining_ms);
     redlock_grant_unref(state->grant);
     state->grant = redlock_grant_ref(grant);
+    state->release_undecided = false;
+    state->release_reached = state->release_denied = 0;
 
     strcpy(call->warning, conn->warning);
     *conn->warning = 0;
@@ -209,7 +211,8 @@ static void fail(void *data) {
      * or a delayed grant of this attempt could be counted in another epoch. */
     if (possible_grants || acquisition->wrong_epoch) {
         state->attempt++;
-        if (acquisition->failure != OP_REJECTED) state->unsettled++;
+        if (acquisition->failure != OP_REJECTED && state->unsettled < UNSETTLED_MAX)
+            state->unsettled++;
     }
 
     if (possible_grants)

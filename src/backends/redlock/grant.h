@@ -4,7 +4,8 @@
 #include "backends/redlock/keys.h"
 #include "base/holder_info.h"
 
-#define RENEW_BATCH 48 /* leases per call of commit.lua */
+#define RENEW_BATCH 48  /* leases per call of commit.lua */
+#define UNSETTLED_MAX 8 /* the grants of older attempts are left to expire */
 #define GRANT_VALUE_SIZE (RESP_OWNER_LEN + RESP_TIME_LEN + HOLDER_INFO_SIZE)
 
 /* Each attempt creates a grant, and a successful one stores it in lock_grant.priv. Late replies and
@@ -30,9 +31,15 @@ struct redlock_grant {
 
 /* Stored in lock_request.priv. */
 struct redlock_request {
-    unsigned attempt;      /* selects the owner value */
-    unsigned unsettled;    /* this many of the latest attempts may not have been rolled back */
-    uint64_t queued_at_ms; /* the Unix time at which the request first queued, or 0 */
+    uint16_t attempt;  /* selects the owner value */
+    uint8_t unsettled; /* this many of the latest attempts may not have been rolled back */
+
+    /* What earlier releases of the grant have found. The sets are narrow to save memory. */
+    bool release_undecided;
+    uint16_t release_reached; /* a release may have run on these instances */
+    uint16_t release_denied;  /* these instances had lost the lock */
+
+    uint64_t queued_at_ms;       /* the Unix time at which the request first queued, or 0 */
     struct redlock_grant *grant; /* the latest successful attempt, or NULL */
 };
 

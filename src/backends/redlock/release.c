@@ -1,25 +1,31 @@
 #include "backends/redlock/release.h"
 #include "backends/redlock/errors.h"
+#include "os/clock.h"
 #include <stdlib.h>
 
-#define UNSETTLED_MAX 8 /* the grants of older attempts are left to expire */
+/* A release waits for a deciding vote for a third of the TTL, within these limits. */
+#define DECIDING_VOTE_MIN_MS 1000
+#define DECIDING_VOTE_MAX_MS 10000
 
 struct release {
     struct fanout fanout;
     struct call *call;
-    bool cancelling;
-    int released; /* the number of instances that had the lock */
-    int not_held;
+    struct redlock_request *state; /* may be NULL for a cancellation */
+    node_set released;             /* these instances had the lock */
+    node_set gone;                 /* an earlier call may have released it on these instances */
+    node_set denied;               /* these instances did not have it */
 };
 
 /* The caller appends the owner. */
 static void prepare_request(const struct backend *backend, const char *name, size_t name_len,
                             struct release_request *ret) {
-    fanout_request_init(&ret->request, &redlock_script_release, 3);
+    fanout_request_init(&ret->request, &redlock_script_release, 4);
     keys_for_lock(backend, name, name_len, &ret->keys);
     keys_add_lock(&ret->request.args, &ret->keys);
     keys_add_queue_and_turn(&ret->request.args, &ret->keys);
+    resp_arg_string(&ret->request.args, backend->meta_key);
     resp_arg_string(&ret->request.args, backend->channel_prefix);
+    resp_arg_string(&ret->request.args, backend->durable ? "yes" : "no");
 }
 
 void redlock_prepare_release(const struct backend *backend, const struct redlock_grant *grant,
@@ -49,7 +55,7 @@ void redlock_release_late_grant(struct backend_conn *conn, const struct redlock_
 void redlock_release_unsettled(struct backend_conn *conn, const struct lock_request *request) {
     const struct redlock_request *state = request->priv;
 
-    for (unsigned age = 1; age <= state->unsettled && age <= UNSETTLED_MAX; age++) {
+    for (unsigned age = 1; age <= state->unsettled; age++) {
         struct release_request script;
         unsigned char owner[OWNER_BYTES];
 
@@ -61,18 +67,7 @@ void redlock_release_unsettled(struct backend_conn *conn, const struct lock_requ
     }
 }
 
-static enum op_result current_result(const struct release *release) {
-    const struct backend *backend = release->fanout.conn->backend;
-    int replies = release->released + release->not_held;
-
-    if (release->cancelling && release->released && replies >= backend->quorum) return OP_OK;
-    return redlock_tally(backend, release->released, release->not_held);
-}
-
-static void finish(void *data) {
-    struct release *release = data;
-    enum op_result result = current_result(release);
-
+static void finish(struct release *release, enum op_result result) {
     if (result == OP_INDETERMINATE)
         redlock_explain_failure(&release->fanout, &release->call->error);
     fanout_complete_call(release->call, result);
@@ -80,35 +75,102 @@ static void finish(void *data) {
     free(release);
 }
 
-/* As in commit.lua, a proposal above the ceiling may have followed another client's grant. */
-static bool was_held(const struct release *release, uint64_t proposal) {
-    if (proposal == 0) return false;
-    return release->cancelling || proposal <= redlock_grant_of(release->call->grant)->ceiling;
+static void finish_cancellation(void *data) {
+    struct release *release = data;
+    int yes = release->released ? node_set_count(release->released | release->denied) : 0;
+
+    finish(release,
+           redlock_tally(release->fanout.conn->backend, yes, node_set_count(release->denied)));
 }
 
-/* A release completes as soon as its result is known. A cancellation waits for every responsive
- * instance. */
-static void on_reply(void *data, int i, redisReply **reply) {
+/* A cancellation waits for every responsive instance. */
+static void on_cancellation_reply(void *data, int i, redisReply **reply) {
     struct release *release = data;
-    struct fanout *fanout = &release->fanout;
 
-    if ((*reply)->type != REDIS_REPLY_INTEGER) {
-        fanout_record_bad_reply(fanout, i, *reply);
-    } else if (was_held(release, (uint64_t)(*reply)->integer)) {
-        release->released++;
-    } else if (release->cancelling || !node_set_has(fanout->interrupted, i)) {
-        release->not_held++;
-    } else {
-        /* The request was sent twice, and the first copy may have released the lock. */
-        error_set(fanout_error(fanout, i), PAWL_EUNREACHABLE, NULL, "the reply was lost");
+    if ((*reply)->type != REDIS_REPLY_INTEGER)
+        fanout_record_bad_reply(&release->fanout, i, *reply);
+    else if ((*reply)->integer > 0)
+        release->released |= node_set_of(i);
+    else
+        release->denied |= node_set_of(i);
+}
+
+static bool is_lost(const struct release *release) {
+    return redlock_blocks_quorum(release->fanout.conn->backend,
+                                 node_set_count(release->denied | release->state->release_denied));
+}
+
+static enum op_result release_result(const struct release *release) {
+    int quorum = release->fanout.conn->backend->quorum;
+
+    if (node_set_count(release->released) >= quorum) return OP_OK;
+    if (is_lost(release) || node_set_count(release->released | release->gone) >= quorum)
+        return OP_REJECTED;
+    return OP_INDETERMINATE;
+}
+
+static void finish_release(void *data) {
+    struct release *release = data;
+    struct redlock_request *state = release->state;
+    const struct fanout *fanout = &release->fanout;
+    enum op_result result = release_result(release);
+
+    /* After an undecided call, the core takes OP_REJECTED to mean that it had succeeded. */
+    if (state->release_undecided && is_lost(release)) {
+        error_set(&release->call->error, PAWL_ELOST, NULL, "no quorum had the lock");
+        result = OP_FAILED;
     }
 
-    if (!release->cancelling && current_result(release) != OP_INDETERMINATE) finish(release);
+    state->release_undecided = result == OP_INDETERMINATE;
+    state->release_reached |=
+        (uint16_t)(release->released | fanout->interrupted | fanout_pending(fanout));
+    state->release_denied |= (uint16_t)release->denied;
+    finish(release, result);
+}
+
+static void record_denial(struct release *release, int i) {
+    struct fanout *fanout = &release->fanout;
+    int64_t wait_ms =
+        max_i64(DECIDING_VOTE_MIN_MS, min_i64(fanout->ttl_ms / 3, DECIDING_VOTE_MAX_MS));
+
+    release->denied |= node_set_of(i);
+    error_set(fanout_error(fanout, i), PAWL_ELOST, NULL, "does not have the lock");
+
+    /* The lock may be lost. A retry cannot find that out, so the slow replies are needed. */
+    fanout->required_replies = ALL_REPLIES;
+    fanout->deadline_ns = clock_after_ms(clock_now_ns(), wait_ms);
+}
+
+/* A release completes as soon as its result is known. As in commit.lua, a proposal above the
+ * ceiling does not count, because it may have followed another client's grant. */
+static void on_release_reply(void *data, int i, redisReply **reply) {
+    struct release *release = data;
+    struct fanout *fanout = &release->fanout;
+    if ((*reply)->type != REDIS_REPLY_INTEGER) {
+        fanout_record_bad_reply(fanout, i, *reply);
+        return;
+    }
+
+    int64_t proposal = (*reply)->integer;
+    int64_t ceiling = (int64_t)redlock_grant_of(release->call->grant)->ceiling;
+
+    if (proposal < 0 || proposal > ceiling || node_set_has(release->state->release_denied, i))
+        record_denial(release, i);
+    else if (proposal > 0)
+        release->released |= node_set_of(i);
+    else if (node_set_has(release->state->release_reached, i))
+        release->gone |= node_set_of(i);
+    else if (node_set_has(fanout->interrupted, i))
+        error_set(fanout_error(fanout, i), PAWL_EUNREACHABLE, NULL, "the reply was lost");
+    else
+        record_denial(release, i);
+
+    if (release_result(release) != OP_INDETERMINATE) finish_release(release);
 }
 
 static void start(struct backend_conn *conn, struct call *call, const struct lock_request *request,
-                  const struct release_request *script, bool cancelling) {
-    static const struct fanout_handlers handlers = {on_reply, finish};
+                  const struct release_request *script, const char *action,
+                  const struct fanout_handlers *handlers) {
     struct release *release = malloc(sizeof *release);
     if (!release) {
         call_complete(call, redlock_out_of_memory(&call->error));
@@ -119,11 +181,10 @@ static void start(struct backend_conn *conn, struct call *call, const struct loc
     struct redlock_request *state = request->priv;
     if (state) state->attempt++;
 
-    *release = (struct release){.call = call, .cancelling = cancelling};
-    fanout_init_call(&release->fanout, conn, call,
-                     cancelling ? "cancel the request for" : "release", request, release);
+    *release = (struct release){.call = call, .state = state};
+    fanout_init_call(&release->fanout, conn, call, action, request, release);
     fanout_start(&release->fanout, &script->request, redlock_all_nodes(conn), conn->backend->quorum,
-                 &handlers);
+                 handlers);
 }
 
 static void mark_released(const struct backend_conn *conn, struct redlock_grant *grant) {
@@ -132,11 +193,12 @@ static void mark_released(const struct backend_conn *conn, struct redlock_grant 
 }
 
 void redlock_release(struct backend_conn *conn, struct call *call) {
+    static const struct fanout_handlers handlers = {on_release_reply, finish_release};
     const struct lock_request *request = call->grant->request;
     struct redlock_grant *grant = redlock_grant_of(call->grant);
     struct release_request script;
     char member[QUEUE_MEMBER_SIZE];
-    if (!grant) {
+    if (!grant || !request->priv) {
         call_complete(call, OP_REJECTED);
         return;
     }
@@ -149,10 +211,11 @@ void redlock_release(struct backend_conn *conn, struct call *call) {
         keys_format_member(conn->backend, request, member);
         resp_arg_string(&script.request.args, member);
     }
-    start(conn, call, request, &script, false);
+    start(conn, call, request, &script, "release", &handlers);
 }
 
 void redlock_cancel(struct backend_conn *conn, struct call *call) {
+    static const struct fanout_handlers handlers = {on_cancellation_reply, finish_cancellation};
     const struct lock_request *request = call->request;
     struct redlock_request *state = request->priv;
     struct release_request script;
@@ -164,5 +227,5 @@ void redlock_cancel(struct backend_conn *conn, struct call *call) {
     prepare_request(conn->backend, request->name, request->name_len, &script);
     resp_arg(&script.request.args, member, OWNER_PREFIX_LEN);
     resp_arg_string(&script.request.args, member);
-    start(conn, call, request, &script, true);
+    start(conn, call, request, &script, "cancel the request for", &handlers);
 }

@@ -24,6 +24,7 @@ redlock_tests = {
     'c_args': '-DREDLOCK_MODULE="@0@"'.format(redlock_module.full_path()),
   },
   'recovery': {},
+  'release': {},
   'repair': {},
   'tls': {},
 }

@@ -124,7 +124,8 @@ int64_t repair_at(int i, char owner, int64_t token) {
 
 void release_at(int i, char owner) {
     char value[80];
-    const char *argv[] = {"3", "s:a", "s:%l:a", "s:%t:a", "s:%w:", format_value(owner, value)};
+    const char *argv[] = {"4",    "s:a",   "s:%l:a", "s:%t:a",
+                          "s:%r", "s:%w:", "no",     format_value(owner, value)};
     value[RESP_OWNER_LEN] = 0;
     freeReplyObject(eval(i, &redlock_script_release, sizeof argv / sizeof *argv, argv));
 }

@@ -7,20 +7,27 @@
 -- KEYS[1]  lock
 -- KEYS[2]  queue of waiters
 -- KEYS[3]  turn, which stores the reservation in the format of a lock value
+-- KEYS[4]  metadata
 -- ARGV[1]  prefix of the notification channels
--- ARGV[2]  owner, or its first OWNER_PREFIX_LEN characters to match any attempt
--- ARGV[3]  optional queue member of the caller, which is removed unless ARGV[4] is given
--- ARGV[4]  optional score, with which the caller rejoins the queue after a failed attempt
+-- ARGV[2]  'yes' if the instance keeps all data when it restarts, and 'no' otherwise
+-- ARGV[3]  owner, or its first OWNER_PREFIX_LEN characters to match any attempt
+-- ARGV[4]  optional queue member of the caller, which is removed unless ARGV[5] is given
+-- ARGV[5]  optional score, with which the caller rejoins the queue after a failed attempt
 --
--- Returns the proposal of the lock if the caller owned it, and 0 otherwise.
+-- Returns one of:
+--   the proposal  the caller owned the lock
+--   0             the caller did not own it
+--   -1            the instance lost data, or the lock came from an old snapshot
 --@include constants.lua
 --@define TURN_MS 500
 --@define OWNER_PADDING '0' * (RESP_OWNER_LEN - OWNER_PREFIX_LEN)
 
-local lock_key, queue_key, turn_key = KEYS[1], KEYS[2], KEYS[3]
-local channel_prefix, owner, member, score = ARGV[1], ARGV[2], ARGV[3], ARGV[4]
---@include read_grant.lua
+local lock_key, queue_key, turn_key, meta_key = KEYS[1], KEYS[2], KEYS[3], KEYS[4]
+local channel_prefix, durable = ARGV[1], ARGV[2] == 'yes'
+local owner, member, score = ARGV[3], ARGV[4], ARGV[5]
 
+local stored = redis.call('MGET', lock_key, meta_key)
+local grant, meta = (stored[1] or ''):sub(1, RESP_GRANT_LEN), stored[2]
 local owned = grant:sub(OWNER_START, RESP_VALUE_OWNER_OFFSET + #owner) == owner
 if owned then redis.call('DEL', lock_key) end
 
@@ -60,4 +67,20 @@ if owned or (grant == '' and (had_turn or (member and not turn))) then
     end
   end
 end
-return owned and tonumber(grant:sub(1, RESP_TOKEN_LEN)) or 0
+
+-- Accept the same instances as check_voter.lua and STEP_TRUST. The voting delay needs no check,
+-- because all locks are then from before the cutoff.
+if not meta or #meta ~= META_LEN then return -1 end
+
+local replication = redis.call('INFO', 'replication')
+local repl_id = meta:sub(META_REPL_ID_OFFSET + 1, META_REPL_ID_END)
+if not replication:find('master_replid:' .. repl_id, 1, true) then
+  local run_id = redis.call('INFO', 'server'):match('run_id:(%x+)')
+  local restarted = run_id ~= meta:sub(META_RUN_ID_OFFSET + 1, META_RUN_ID_END)
+  if (restarted and not durable) or not replication:find(NOT_PROMOTED, 1, true) then return -1 end
+end
+if not owned then return 0 end
+
+local proposal = tonumber(grant:sub(1, RESP_TOKEN_LEN))
+local cutoff = tonumber(meta:sub(META_CUTOFF_OFFSET + 1, META_CUTOFF_END))
+return proposal > cutoff and proposal or -1
