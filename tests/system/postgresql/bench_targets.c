@@ -3,14 +3,9 @@
 #include "tests/lib/bench_runner.h"
 #include "tests/lib/timing.h"
 #include "tests/system/postgresql/sql.h"
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-
-#include <cmocka.h>
 
 /* Fails the test if the target is missed on an idle machine, and returns false on a busy one. */
 static bool meets_target(const char *label, const json_t *row, double target) {

@@ -1,16 +1,11 @@
 /* Tests connection options, refused servers, and how locks appear to other clients. */
 #include "lab/harness/proxy.h"
 #include "tests/system/postgresql/locking.h"
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
 #include <unistd.h>
-
-#include <cmocka.h>
 
 static struct server standby;
 static struct server pooler;
@@ -59,21 +54,6 @@ static int group_teardown(void **state) {
     return 0;
 }
 
-static int try_connect(const char *url) {
-    pawl_client *client = open_client(url, 0);
-    last_error = (pawl_error)PAWL_ERROR_INIT;
-    int code = pawl_connect(client, 5000, &last_error);
-    pawl_close(client);
-    return code;
-}
-
-static void assert_connect_fails(const char *url, int code, const char *fragment) {
-    int actual = try_connect(url);
-    if (actual != code || !strstr(last_error.message, fragment))
-        fail_msg("%s: got code %d, expected %d with '%s': %s", url, actual, code, fragment,
-                 last_error.message);
-}
-
 static void assert_can_lock(const char *url) {
     pawl_client *client = open_client(url, 0);
     release(acquire_now(client, "cycle"));
@@ -118,9 +98,7 @@ static void test_only_a_declared_pooler_is_accepted(void **state) {
 
 static void test_selftest_detects_unenforced_locks(void **state) {
     (void)state;
-    char url[128];
-    run_sql("CREATE DATABASE fake_locks");
-    snprintf(url, sizeof url, "postgresql://postgres@%s/fake_locks", address);
+    const char *url = create_database("fake_locks");
     assert_can_lock(url_with(url, "token=off&selftest=on"));
 
     PGconn *conn = sql_connect(primary.port, "dbname=fake_locks");
@@ -134,10 +112,7 @@ static void test_selftest_detects_unenforced_locks(void **state) {
 
 static void test_release_reports_a_loss_if_unlock_returns_false(void **state) {
     (void)state;
-    char url[128];
-    pawl_error error = PAWL_ERROR_INIT;
-    run_sql("CREATE DATABASE fake_unlock");
-    snprintf(url, sizeof url, "postgresql://postgres@%s/fake_unlock", address);
+    const char *url = create_database("fake_unlock");
     PGconn *conn = sql_connect(primary.port, "dbname=fake_unlock");
     pawl_client *client = open_client(url_with(url, "token=off"), 0);
     pawl_lock *held = acquire_now(client, "n");
@@ -145,8 +120,8 @@ static void test_release_reports_a_loss_if_unlock_returns_false(void **state) {
     sql_exec(conn, "SET allow_system_table_mods = on; "
                    "CREATE OR REPLACE FUNCTION pg_catalog.pg_advisory_unlock(bigint) "
                    "RETURNS boolean LANGUAGE sql AS 'SELECT false'");
-    assert_int_equal(pawl_release(held, 10000, &error), PAWL_ELOST);
-    assert_true(*error.message);
+    assert_int_equal(pawl_release(held, 10000, &last_error), PAWL_ELOST);
+    assert_true(*last_error.message);
 
     pawl_close(client);
     PQfinish(conn);
@@ -197,9 +172,9 @@ static void test_service_file_supplies_connection_options(void **state) {
                         primary.port) > 0);
     assert_int_equal(fclose(file) | setenv("PGSERVICEFILE", path, 1), 0);
     assert_can_lock("postgresql:service=mine");
-    pawl_client *client;
 
     /* A connection string without a scheme does not select a backend. */
+    pawl_client *client;
     assert_int_equal(pawl_open("service=mine", NULL, &client, &last_error), PAWL_EINVALID);
     assert_int_equal(pawl_open("postgresql:///?service=other", NULL, &client, &last_error),
                      PAWL_EINVALID);
@@ -209,24 +184,21 @@ static void test_service_file_supplies_connection_options(void **state) {
 
 static void test_server_certificate_is_verified(void **state) {
     (void)state;
-    char url[128];
-    snprintf(url, sizeof url, "postgresql://postgres@%s/postgres", address);
+    const char *url = primary.url;
     assert_can_lock(url_with(url, "sslmode=verify-full&sslrootcert=%s/ca.crt", primary.dir));
     assert_connect_fails(url_with(url, "sslmode=verify-full&sslrootcert=%s/other.crt", primary.dir),
                          PAWL_EDENIED, "certificate verify failed");
 
-    snprintf(url, sizeof url, "postgresql://postgres@localhost:%d/postgres", primary.port);
-    assert_connect_fails(url_with(url, "sslmode=verify-full&sslrootcert=%s/ca.crt", primary.dir),
-                         PAWL_EDENIED, "does not match");
-    assert_can_lock(url_with(url, "sslmode=verify-ca&sslrootcert=%s/ca.crt", primary.dir));
+    assert_connect_fails(
+        url_with(url, "host=localhost&sslmode=verify-full&sslrootcert=%s/ca.crt", primary.dir),
+        PAWL_EDENIED, "does not match");
+    assert_can_lock(
+        url_with(url, "host=localhost&sslmode=verify-ca&sslrootcert=%s/ca.crt", primary.dir));
 }
 
 static bool standby_is_ready(void *data) {
     (void)data;
-    char *text = server_sql(standby.port, "SELECT count(*) FROM pawl.meta");
-    bool ready = text && *text == '1';
-    free(text);
-    return ready;
+    return sql_try_int(&standby, "SELECT count(*) FROM pawl.meta") == 1;
 }
 
 static void test_a_host_list_selects_the_primary(void **state) {
@@ -284,17 +256,14 @@ static void assert_settings_are_overridden(const char *target, const char *url) 
 
 static void test_role_defaults_do_not_affect_locks(void **state) {
     (void)state;
-    char url[128];
     run_sql("CREATE ROLE timeouts LOGIN");
-    snprintf(url, sizeof url, "postgresql://timeouts@%s/postgres", address);
+    const char *url = database_url("timeouts", "postgres");
     assert_settings_are_overridden("ROLE timeouts", url);
 }
 
 static void test_database_defaults_do_not_affect_locks(void **state) {
     (void)state;
-    char url[128];
-    run_sql("CREATE DATABASE timeouts");
-    snprintf(url, sizeof url, "postgresql://postgres@%s/timeouts", address);
+    const char *url = create_database("timeouts");
     sql_install(url);
     assert_settings_are_overridden("DATABASE timeouts", url);
 }
@@ -302,9 +271,7 @@ static void test_database_defaults_do_not_affect_locks(void **state) {
 static void test_token_off_needs_no_schema_and_writes_nothing(void **state) {
     (void)state;
     static const char *const modes[] = {"", "&key=int4x2", "&key=hashtext"};
-    char url[128];
-    run_sql("CREATE DATABASE bare");
-    snprintf(url, sizeof url, "postgresql://postgres@%s/bare", address);
+    const char *url = create_database("bare");
     PGconn *conn = sql_connect(primary.port, "dbname=bare");
     for (size_t i = 0; i < sizeof modes / sizeof *modes; i++) {
         const char *name = i == 1 ? "-7/2147483647" : "it's $$ bare";
@@ -321,12 +288,10 @@ static void test_token_off_needs_no_schema_and_writes_nothing(void **state) {
         release(held);
         assert_ok(acquire(contender, name, 10000, &held));
 
-        pawl_acquire_options options = PAWL_ACQUIRE_INIT;
-        assert_ok(pawl_acquire_async(holder, name, &options, NULL, &lock, &last_error));
+        lock = acquire_async(holder, name);
         wait_for_waiters(1);
         release(held);
-        pawl_event event = wait_for_event(holder);
-        assert_int_equal(event.type, PAWL_EVENT_GRANTED);
+        wait_for_grant(holder);
         release(lock);
         assert_int_equal(sql_int(conn, "SELECT txid_snapshot_xmax(txid_current_snapshot())"),
                          next_xid);
@@ -545,8 +510,7 @@ static void test_tokens_are_flushed_without_wal_functions(void **state) {
     (void)state;
     run_sql("CREATE ROLE tenant LOGIN");
     run_sql("CREATE DATABASE restricted OWNER tenant");
-    char url[128];
-    snprintf(url, sizeof url, "postgresql://tenant@%s/restricted", address);
+    const char *url = database_url("tenant", "restricted");
     sql_install(url);
     int64_t before = next_token(url);
 

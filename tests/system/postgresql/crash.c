@@ -1,18 +1,10 @@
 /* Tests that tokens keep increasing after a crash, a restore or a failover. */
-#include "lab/harness/server.h"
-#include "os/clock.h"
-#include "pawl.h"
 #include "tests/system/postgresql/locking.h"
-#include <setjmp.h>
 #include <signal.h>
-#include <stdarg.h>
-#include <stddef.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
-
-#include <cmocka.h>
 
 /* With these settings, only commits flush the WAL. */
 #define SETTINGS "autovacuum = off\nwal_writer_delay = 10s\n"
@@ -25,19 +17,13 @@ static int group_teardown(void **state) {
     return sql_group_teardown(state);
 }
 
-static int64_t issue_token(const struct server *server, const char *parameters) {
-    char url[160];
-    snprintf(url, sizeof url, "%s%s", server->url, parameters);
-    return next_token(url);
-}
-
 /* Leaves a transaction open that has written, but not flushed, the WAL record for the next 32
  * sequence values. Returns a token from that range, and the transaction's server process. */
-static int64_t issue_token_from_unflushed_wal(const char *parameters, pid_t *ret_pid) {
+static int64_t issue_token_from_unflushed_wal(const char *url, pid_t *ret_pid) {
     static PGconn *uncommitted;
 
     PQfinish(uncommitted);
-    issue_token(&primary, parameters); /* reseeds the counter */
+    next_token(url); /* reseeds the counter */
     uncommitted = sql_connect(primary.port, "");
     while (sql_int(uncommitted, "SELECT log_cnt FROM pawl.token") > 0)
         sql_exec(uncommitted, "SELECT pawl.next_token()");
@@ -45,7 +31,7 @@ static int64_t issue_token_from_unflushed_wal(const char *parameters, pid_t *ret
     *ret_pid = PQbackendPID(uncommitted);
 
     /* The connection stays open until the server crashes. */
-    return issue_token(&primary, parameters);
+    return next_token(url);
 }
 
 static bool accepts_queries(void *data) {
@@ -63,10 +49,10 @@ static void wait_for_recovery(struct server *server) {
 
 /* Killing a backend starts crash recovery without changing the server's identity. The counter is
  * not reseeded, so only the WAL flush prevents a duplicate token. */
-static int64_t token_increase_after_crash(const char *parameters) {
+static int64_t token_increase_after_crash(const char *url) {
     pid_t backend_pid;
     char *before = server_sql(primary.port, "SELECT pawl.identity()");
-    int64_t issued = issue_token_from_unflushed_wal(parameters, &backend_pid);
+    int64_t issued = issue_token_from_unflushed_wal(url, &backend_pid);
     assert_int_equal(kill(backend_pid, SIGKILL), 0);
     assert_true(poll_until(is_reaped, &backend_pid, 30000)); /* crash recovery has begun */
     wait_for_recovery(&primary);
@@ -76,21 +62,18 @@ static int64_t token_increase_after_crash(const char *parameters) {
     free(before);
     free(after);
 
-    int64_t next = issue_token(&primary, parameters);
-    print_message("# %s: %lld before the crash, %lld after it\n",
-                  *parameters ? parameters : "flushed", (long long)issued, (long long)next);
-    return next - issued;
+    return next_token(url) - issued;
 }
 
 static void test_tokens_increase_after_a_backend_crash(void **state) {
     (void)state;
     for (int i = 0; i < 2; i++)
-        assert_true(token_increase_after_crash("") > 0);
+        assert_true(token_increase_after_crash(primary.url) > 0);
 
     /* With flush=off a token repeats, which shows that this test can detect the fault. */
     bool repeated = false;
     for (int i = 0; i < 10 && !repeated; i++)
-        repeated = token_increase_after_crash("?flush=off") <= 0;
+        repeated = token_increase_after_crash(url_with(primary.url, "flush=off")) <= 0;
     assert_true(repeated);
 }
 
@@ -100,16 +83,16 @@ static void test_tokens_increase_after_an_immediate_shutdown(void **state) {
     bool lost = false;
     for (int i = 0; i < 12; i++) {
         bool flush = i % 2;
-        const char *parameters = flush ? "" : "?flush=off";
+        const char *url = flush ? primary.url : url_with(primary.url, "flush=off");
         pid_t ignored;
-        int64_t issued = issue_token_from_unflushed_wal(parameters, &ignored);
+        int64_t issued = issue_token_from_unflushed_wal(url, &ignored);
         server_kill(&primary, SIGQUIT);
         server_run(&primary);
 
         int64_t recovered = sql_try_int(&primary, "SELECT last_value + log_cnt FROM pawl.token");
         assert_true(!flush || recovered >= issued); /* the token was durable */
         lost = lost || recovered < issued;
-        assert_true(issue_token(&primary, parameters) > issued);
+        assert_true(next_token(url) > issued);
         if (lost && flush) break;
     }
     assert_true(lost);
@@ -122,42 +105,34 @@ static void copy_directory(const char *from, const char *to) {
 
 static void test_tokens_increase_after_restoring_the_data_directory(void **state) {
     (void)state;
-    issue_token(&primary, "");
+    next_token(primary.url);
     server_kill(&primary, SIGINT);
     copy_directory("data", "copy");
     server_run(&primary);
 
-    int64_t last = 0;
-    for (int i = 0; i < 50; i++)
-        last = issue_token(&primary, "");
+    int64_t last = sql_server_int(&primary, ISSUE_100_TOKENS_SQL);
     server_kill(&primary, SIGINT);
     copy_directory("copy", "data");
     server_run(&primary);
     assert_true(sql_try_int(&primary, "SELECT last_value FROM pawl.token") < last);
-    assert_true(issue_token(&primary, "") > last);
+    assert_true(next_token(primary.url) > last);
 }
 
 /* The server keeps running. The dump first replaces the schema, and then the whole database. */
 static void test_tokens_increase_after_restoring_a_dump(void **state) {
     (void)state;
-    char conninfo[64];
-    char url[128];
-    char conn_options[16] = "dbname=dumped";
-    snprintf(conninfo, sizeof conninfo, "-h 127.0.0.1 -p %d -U postgres", primary.port);
-    snprintf(url, sizeof url, "postgresql://postgres@127.0.0.1:%d/dumped", primary.port);
-    free(server_sql(primary.port, "CREATE DATABASE dumped"));
+    const char *url = create_database("dumped");
     sql_install(url);
 
-    PGconn *conn = sql_connect(primary.port, conn_options);
-    int64_t last = sql_int(conn, "SELECT pawl.next_token()");
-    shell("pg_dump %s dumped > '%s/dump'", conninfo, primary.dir);
-    for (int i = 0; i < 50; i++)
-        last = sql_int(conn, "SELECT pawl.next_token()");
+    PGconn *conn = sql_connect(primary.port, "dbname=dumped");
+    sql_exec(conn, "SELECT pawl.next_token()");
+    shell("pg_dump %s > '%s/dump'", url, primary.dir);
+    int64_t last = sql_int(conn, ISSUE_100_TOKENS_SQL);
 
     sql_exec(conn, "SET client_min_messages = warning; DROP SCHEMA pawl CASCADE");
-    shell("psql -q -v ON_ERROR_STOP=1 %s -d dumped -f '%s/dump' >/dev/null", conninfo, primary.dir);
+    shell("psql -q -v ON_ERROR_STOP=1 %s -f '%s/dump' >/dev/null", url, primary.dir);
     assert_true(sql_int(conn, "SELECT last_value FROM pawl.token") < last);
-    PGconn *fresh = sql_connect(primary.port, conn_options);
+    PGconn *fresh = sql_connect(primary.port, "dbname=dumped");
     int64_t first = sql_int(fresh, "SELECT pawl.next_token()");
     int64_t second = sql_int(conn, "SELECT pawl.next_token()");
     assert_true(first > last);
@@ -166,9 +141,9 @@ static void test_tokens_increase_after_restoring_a_dump(void **state) {
     PQfinish(fresh);
 
     free(server_sql(primary.port, "DROP DATABASE dumped WITH (FORCE)"));
-    free(server_sql(primary.port, "CREATE DATABASE dumped"));
-    shell("psql -q -v ON_ERROR_STOP=1 %s -d dumped -f '%s/dump' >/dev/null", conninfo, primary.dir);
-    conn = sql_connect(primary.port, conn_options);
+    create_database("dumped");
+    shell("psql -q -v ON_ERROR_STOP=1 %s -f '%s/dump' >/dev/null", url, primary.dir);
+    conn = sql_connect(primary.port, "dbname=dumped");
     assert_true(sql_int(conn, "SELECT last_value FROM pawl.token") < last);
     assert_true(sql_int(conn, "SELECT pawl.next_token()") > second);
     PQfinish(conn);
@@ -201,36 +176,25 @@ static void test_the_last_promoted_standby_has_the_highest_tokens(void **state) 
     standby_disconnect(&standbys[0]);
     standby_disconnect(&standbys[1]);
 
-    int64_t old = 0;
-    int64_t first;
-    int64_t second;
-    for (int i = 0; i < 100; i++)
-        old = issue_token(&primary, "");
+    int64_t old = sql_server_int(&primary, ISSUE_100_TOKENS_SQL);
     assert_true(sql_try_int(&standbys[0], "SELECT last_value FROM pawl.token") < old);
 
     standby_promote(&standbys[0]);
-    first = issue_token(&standbys[0], "");
+    int64_t first = next_token(standbys[0].url);
     assert_true(first > old);
 
     /* The old primary still issues tokens, but they are lower, so a guard rejects them. */
-    assert_true(issue_token(&primary, "") < first);
+    assert_true(next_token(primary.url) < first);
 
     standby_promote(&standbys[1]);
-    second = issue_token(&standbys[1], "");
+    int64_t second = next_token(standbys[1].url);
     assert_true(second > first);
-    assert_true(issue_token(&primary, "") < first);
-    assert_true(issue_token(&standbys[0], "") < second);
+    assert_true(next_token(primary.url) < first);
+    assert_true(next_token(standbys[0].url) < second);
 
-    char *first_timeline = server_sql(standbys[0].port, "SELECT substr(pawl.identity(), 1, 8)");
-    char *second_timeline = server_sql(standbys[1].port, "SELECT substr(pawl.identity(), 1, 8)");
-    assert_string_equal(first_timeline, "00000002");
-    assert_string_equal(second_timeline, first_timeline); /* the timeline alone is not unique */
-    print_message("# primary %lld, first %lld, second %lld; old primary now %lld, first now %lld\n",
-                  (long long)old, (long long)first, (long long)second,
-                  (long long)issue_token(&primary, ""), (long long)issue_token(&standbys[0], ""));
-
-    free(first_timeline);
-    free(second_timeline);
+    /* The timeline alone does not distinguish the two. */
+    assert_int_equal(sql_server_int(&standbys[0], "SELECT pawl.timeline()"), 2);
+    assert_int_equal(sql_server_int(&standbys[1], "SELECT pawl.timeline()"), 2);
 }
 
 int main(void) {

@@ -74,9 +74,7 @@ static void test_a_busy_holder_cannot_starve_a_later_write(void **state) {
 
     assert_sql_fails(admin, "SELECT pawl.guard('r', 'l', 7)", "PW001", "a later holder");
     sql_exec(writer, "SELECT pawl.guard('r', 'l', 7); COMMIT");
-    PGresult *result = PQgetResult(later);
-    assert_int_equal(PQresultStatus(result), PGRES_TUPLES_OK);
-    PQclear(result);
+    sql_await(later, "");
     PQfinish(later);
 }
 

@@ -3,11 +3,6 @@
 #define PAWL_TESTS_SYSTEM_POSTGRESQL_FENCED_H
 #include "pawl_guard.h"
 #include "tests/system/postgresql/sql.h"
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-
-#include <cmocka.h>
 
 /* Each test gets a new installation, two superuser connections, and the protected table
  * a (id int PRIMARY KEY, v int) with the unmarked rows 1 and 2. */

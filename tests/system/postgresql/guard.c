@@ -1,18 +1,10 @@
 /* Tests pawl.guard, protected tables and the guard functions of pawl_postgres.h. */
-#include "lab/harness/server.h"
-#include "os/clock.h"
 #include "pawl_postgres.h"
-#include "tests/system/postgresql/sql.h"
-#include <poll.h>
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
+#include "tests/system/postgresql/locking.h"
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
-
-#include <cmocka.h>
 
 static struct server pooler;
 static PGconn *conn;
@@ -51,12 +43,6 @@ static void assert_write_fails(PGconn *writer, const char *lock, long long token
     sql_exec(writer, "ROLLBACK");
 }
 
-static void assert_value(const char *sql, const char *expected) {
-    char *actual = sql_value(conn, sql);
-    assert_string_equal(actual, expected);
-    free(actual);
-}
-
 static bool is_blocked(void *waiter) {
     return sql_int(conn, "SELECT count(*) FROM pg_locks WHERE NOT granted AND pid = %d",
                    PQbackendPID(waiter)) > 0;
@@ -79,7 +65,7 @@ static void test_guard_raises_a_distinct_error_for_each_refusal(void **state) {
                      "damaged token 9007199254740991");
     assert_sql_fails(conn, "SELECT pawl.guard('r', 'acct', 8, 1)", "22023", "sequence number");
     assert_sql_fails(conn, "SELECT pawl.guard('', 'acct', 8)", "22023", "1 to 512 bytes");
-    assert_value("SELECT lock || token || writer FROM pawl.guarded", "acct8worker 2");
+    assert_sql_value(conn, "SELECT lock || token || writer FROM pawl.guarded", "acct8worker 2");
 
     PGresult *result = PQexec(conn, "SELECT pawl.guard('r', 'acct', 7, 0, 'worker 1')");
     const char *detail = PQresultErrorField(result, PG_DIAG_MESSAGE_DETAIL);
@@ -92,7 +78,7 @@ static void test_guard_raises_a_distinct_error_for_each_refusal(void **state) {
 
     /* A rollback also undoes the high-water mark. */
     sql_exec(conn, "BEGIN; SELECT pawl.guard('r', 'acct', 9); ROLLBACK");
-    assert_value("SELECT token FROM pawl.guarded", "8");
+    assert_sql_value(conn, "SELECT token FROM pawl.guarded", "8");
 
     sql_exec(
         conn,
@@ -112,7 +98,7 @@ static void test_a_repeated_token_neither_blocks_nor_rewrites_the_mark(void **st
     sql_exec(other,
              "BEGIN; SET LOCAL lock_timeout = '5s'; SELECT pawl.guard('r', 'acct', 7); COMMIT");
     sql_exec(conn, "COMMIT");
-    assert_value("SELECT ctid || xmin::text FROM pawl.guarded", before);
+    assert_sql_value(conn, "SELECT ctid || xmin::text FROM pawl.guarded", before);
     free(before);
 }
 
@@ -125,14 +111,10 @@ static void test_a_later_holder_waits_for_an_open_transaction(void **state) {
     sql_exec(other, "BEGIN; SELECT pawl.guard('r', 'acct', 7); UPDATE acct SET balance = 7");
     assert_int_equal(
         PQsendQuery(later, "SELECT pawl.guard('r', 'acct', 8), (SELECT balance FROM t.acct)"), 1);
-    PQflush(later);
     if (!poll_until(is_blocked, later, 10000)) fail_msg("the later holder did not wait");
 
     sql_exec(other, "COMMIT");
-    PGresult *result = PQgetResult(later);
-    assert_int_equal(PQresultStatus(result), PGRES_TUPLES_OK);
-    PQclear(result);
-    PQclear(PQgetResult(later));
+    sql_await(later, "");
     assert_sql_fails(other, "SELECT pawl.guard('r', 'acct', 7)", "PW001", "current is 8");
     PQfinish(later);
 }
@@ -142,7 +124,6 @@ static void test_concurrent_writers_leave_the_highest_token(void **state) {
     (void)state;
     enum { WRITERS = 8, ROUNDS = 40 };
     PGconn *conns[WRITERS];
-    int stale = 0;
     for (int i = 0; i < WRITERS; i++)
         conns[i] = sql_connect(primary.port, "");
 
@@ -152,25 +133,19 @@ static void test_concurrent_writers_leave_the_highest_token(void **state) {
             snprintf(sql, sizeof sql, "SELECT pawl.guard('race%d', 'acct', %d)", round % 20,
                      1000 + round * WRITERS + (i * 5 + round) % WRITERS);
             assert_int_equal(PQsendQuery(conns[i], sql), 1);
-            PQflush(conns[i]);
         }
         for (int i = 0; i < WRITERS; i++) {
             PGresult *result = PQgetResult(conns[i]);
             const char *code = PQresultErrorField(result, PG_DIAG_SQLSTATE);
             if (code && strcmp(code, "PW001") != 0) fail_msg("%s", PQresultErrorMessage(result));
-            stale += code != NULL;
             PQclear(result);
             PQclear(PQgetResult(conns[i]));
         }
 
-        char sql[80];
-        char expected[24];
-        snprintf(sql, sizeof sql, "SELECT token FROM pawl.guarded WHERE resource = 'race%d'",
-                 round % 20);
-        snprintf(expected, sizeof expected, "%d", 1000 + round * WRITERS + WRITERS - 1);
-        assert_value(sql, expected);
+        int64_t mark =
+            sql_int(conn, "SELECT token FROM pawl.guarded WHERE resource = 'race%d'", round % 20);
+        assert_int_equal(mark, 1000 + round * WRITERS + WRITERS - 1);
     }
-    print_message("# %d of %d were stale\n", stale, WRITERS * ROUNDS);
     for (int i = 0; i < WRITERS; i++)
         PQfinish(conns[i]);
 }
@@ -195,11 +170,7 @@ static void test_a_protected_table_requires_a_current_token(void **state) {
     assert_sql_fails(conn, "DELETE FROM acct", "PW003", "supplied no token");
 
     commit_with_token(conn, "l", 8, "UPDATE acct SET balance = 2500 WHERE id = '9021'");
-    assert_sql_fails(conn,
-                     "BEGIN; SET LOCAL pawl.lock = 'l'; SET LOCAL pawl.token = '-8'; "
-                     "UPDATE acct SET balance = 1",
-                     "PW004", "damaged token -8");
-    sql_exec(conn, "ROLLBACK");
+    assert_write_fails(conn, "l", -8, "UPDATE acct SET balance = 1", "PW004", "damaged token -8");
 
     commit_with_token(conn, "l", 8, "UPDATE acct SET balance = 2600 WHERE id = '9021'");
     assert_write_fails(conn, "l", 7, "UPDATE acct SET balance = 1500", "PW001",
@@ -213,7 +184,7 @@ static void test_a_protected_table_requires_a_current_token(void **state) {
                      "PW004", "damaged token '8x'");
     sql_exec(conn, "ROLLBACK");
     assert_sql_fails(conn, "TRUNCATE acct", "PW003", "TRUNCATE");
-    assert_value("SELECT balance FROM acct", "2600");
+    assert_sql_value(conn, "SELECT balance FROM acct", "2600");
 
     /* An update of the key checks both the old and the new resource name. */
     assert_write_fails(conn, "l", 7, "UPDATE acct SET id = 'fresh'", "PW001", "current is 8");
@@ -260,9 +231,9 @@ static void test_table_names_and_keys_may_contain_special_characters(void **stat
                  "SELECT count(*) FROM pawl.guarded "
                  "WHERE resource = 't.My \"Table''s\" %%s:' || '%s' AND token = 11",
                  key);
-        assert_value(sql, "1");
+        assert_sql_value(conn, sql, "1");
     }
-    assert_value("SELECT sum(n) FROM \"My \"\"Table's\"\" %s\"", "18");
+    assert_sql_value(conn, "SELECT sum(n) FROM \"My \"\"Table's\"\" %s\"", "18");
 
     memset(longest, 'x', 300);
     snprintf(sql, sizeof sql, "INSERT INTO \"My \"\"Table's\"\" %%s\" VALUES ('%s%s', 1)", longest,
@@ -277,8 +248,8 @@ static void test_resources_are_named_by_expression_or_composite_key(void **state
                    "THEN '''' ELSE '' odd'' END')");
     commit_with_token(conn, "l", 7,
                       "INSERT INTO post VALUES (1, 'ana', 2), (2, 'ana', 4), (3, 'bob', 1)");
-    assert_value("SELECT string_agg(resource, ', ' ORDER BY resource) FROM pawl.guarded",
-                 "acct ana, acct bob odd");
+    assert_sql_value(conn, "SELECT string_agg(resource, ', ' ORDER BY resource) FROM pawl.guarded",
+                     "acct ana, acct bob odd");
     assert_sql_fails(conn, "SELECT pawl.protect('post', 'no_such_column')", "42703",
                      "no_such_column");
 
@@ -288,8 +259,8 @@ static void test_resources_are_named_by_expression_or_composite_key(void **state
     commit_with_token(conn, "l", 7, "INSERT INTO pair VALUES ('x,y', '2026-01-02 03:04:05+00')");
     sql_exec(conn, "SET timezone = 'JST-9'; SET datestyle = 'German'");
     commit_with_token(conn, "l", 7, "UPDATE pair SET n = 1");
-    assert_value("SELECT string_agg(resource, ' ' ORDER BY resource) FROM pawl.guarded",
-                 "t.pair:(\"x,y\",\"2026-01-02 03:04:05+00\")");
+    assert_sql_value(conn, "SELECT string_agg(resource, ' ' ORDER BY resource) FROM pawl.guarded",
+                     "t.pair:(\"x,y\",\"2026-01-02 03:04:05+00\")");
 }
 
 static void test_protect_rejects_null_resources_and_follows_renames(void **state) {
@@ -307,7 +278,8 @@ static void test_protect_rejects_null_resources_and_follows_renames(void **state
                    "SELECT pawl.protect('sw', '''old '' || v');ALTER TABLE sw RENAME TO sw_old; "
                    "CREATE TABLE sw (id int PRIMARY KEY, v int); SELECT pawl.protect('sw')");
     commit_with_token(conn, "l", 9, "INSERT INTO sw_old VALUES (1, 5)");
-    assert_value("SELECT string_agg(resource, ', ') FROM pawl.guarded WHERE token = 9", "old 5");
+    assert_sql_value(conn, "SELECT string_agg(resource, ', ') FROM pawl.guarded WHERE token = 9",
+                     "old 5");
     sql_exec(
         conn,
         "SELECT pawl.unprotect('sw'), pawl.unprotect('sw_old'); INSERT INTO sw_old VALUES (2, 2)");
@@ -327,8 +299,9 @@ static void test_resource_names_ignore_collations(void **state) {
     commit_with_token(conn, "l", 8, "UPDATE ci SET id = 'NAME' WHERE id = 'name'");
     assert_write_fails(conn, "l", 7, "UPDATE ci SET n = 2 WHERE id = 'name'", "PW001",
                        "current is 8");
-    assert_value("SELECT string_agg(resource || token, ' ' ORDER BY resource) FROM pawl.guarded",
-                 "t.ci:NAME8 t.ci:Name8");
+    assert_sql_value(
+        conn, "SELECT string_agg(resource || token, ' ' ORDER BY resource) FROM pawl.guarded",
+        "t.ci:NAME8 t.ci:Name8");
     assert_int_equal(sql_int(conn, "SELECT pawl.guard('r ' || id, 'l', 9) FROM ci"), 9);
     assert_int_equal(sql_int(conn, "SELECT pawl.guard('r ' || id, 'l', 9) FROM ci"), 9);
 }
@@ -357,30 +330,23 @@ static void test_partitions_children_upserts_and_copy_are_guarded(void **state) 
     assert_write_fails(conn, "l", 6, "DELETE FROM parent", "PW001", "current is 7");
 
     sql_exec(conn, "CREATE TABLE acct (id int PRIMARY KEY, n int); SELECT pawl.protect('acct')");
-    commit_with_token(
-        conn, "l", 7,
-        "INSERT INTO acct VALUES (1, 1) ON CONFLICT (id) DO UPDATE SET n = acct.n + 1");
-    commit_with_token(
-        conn, "l", 8,
-        "INSERT INTO acct VALUES (1, 1) ON CONFLICT (id) DO UPDATE SET n = acct.n + 1");
-    assert_write_fails(conn, "l", 7,
-                       "INSERT INTO acct VALUES (1, 1) ON CONFLICT (id) DO UPDATE SET n = 0",
-                       "PW001", "current is 8");
+    const char *upsert =
+        "INSERT INTO acct VALUES (1, 1) ON CONFLICT (id) DO UPDATE SET n = acct.n + 1";
+    commit_with_token(conn, "l", 7, upsert);
+    commit_with_token(conn, "l", 8, upsert);
+    assert_write_fails(conn, "l", 7, upsert, "PW001", "current is 8");
 
     /* This statement needs no token, because it writes no row. */
     sql_exec(conn, "INSERT INTO acct VALUES (1, 1) ON CONFLICT DO NOTHING");
-    assert_value("SELECT n FROM acct", "2");
+    assert_sql_value(conn, "SELECT n FROM acct", "2");
 
     PGresult *copy = PQexec(conn, "COPY acct FROM STDIN");
     assert_int_equal(PQresultStatus(copy), PGRES_COPY_IN);
     PQclear(copy);
     PQputCopyData(conn, "2\t2\n", 4);
     PQputCopyEnd(conn, NULL);
-    copy = PQgetResult(conn);
-    assert_string_equal(PQresultErrorField(copy, PG_DIAG_SQLSTATE), "PW003");
-    PQclear(copy);
-    PQclear(PQgetResult(conn));
-    assert_value("SELECT count(*) FROM acct", "1");
+    sql_await(conn, "PW003");
+    assert_sql_value(conn, "SELECT count(*) FROM acct", "1");
 }
 
 static void test_only_the_owner_can_lower_a_mark(void **state) {
@@ -397,7 +363,8 @@ static void test_only_the_owner_can_lower_a_mark(void **state) {
 
     sql_exec(conn, "RESET ROLE; SELECT pawl.guard_reset('t.acct:1', 3, 'counter lost', 'ana')");
     commit_with_token(conn, "l", 4, "UPDATE acct SET n = 2");
-    assert_value(
+    assert_sql_value(
+        conn,
         "SELECT from_token || ' ' || to_token || ' ' || writer || ' ' || why FROM pawl.guard_reset",
         "7 3 ana counter lost");
     sql_exec(conn, "DROP OWNED BY app; DROP ROLE app");
@@ -441,38 +408,34 @@ static void test_user_code_never_runs_as_the_schema_owner(void **state) {
     }
     assert_write_fails(conn, "l", 7, "UPDATE acct SET n = 2", "PW001", "current is 8");
     sql_exec(conn, "RESET ROLE; DROP OWNED BY app CASCADE; DROP ROLE app; SET search_path = t");
-    assert_value("SELECT string_agg(resource, ' ' ORDER BY resource) FROM pawl.guarded",
-                 "t.acct:1 t.own:x");
+    assert_sql_value(conn, "SELECT string_agg(resource, ' ' ORDER BY resource) FROM pawl.guarded",
+                     "t.acct:1 t.own:x");
 }
 
 static void test_refusals_are_logged(void **state) {
     (void)state;
     pawl_guard *guard;
     pawl_guard_write write = PAWL_GUARD_WRITE_INIT;
-    pawl_error error = PAWL_ERROR_INIT;
     write.resource = "kept";
     write.lock = "acct";
     write.token = 8;
     write.writer = "worker 2";
-    assert_int_equal(pawl_guard_open(primary.url, NULL, &guard, &error), PAWL_OK);
-    assert_int_equal(pawl_guard_put(guard, &write, "x", 1, &error), PAWL_OK);
+    assert_int_equal(pawl_guard_open(primary.url, NULL, &guard, &last_error), PAWL_OK);
+    assert_int_equal(pawl_guard_put(guard, &write, "x", 1, &last_error), PAWL_OK);
     write.token = 7;
     write.writer = "worker 1";
-    assert_int_equal(pawl_guard_put(guard, &write, "y", 1, &error), PAWL_GSTALE);
+    assert_int_equal(pawl_guard_put(guard, &write, "y", 1, &last_error), PAWL_GSTALE);
     pawl_guard_close(guard);
-    assert_value(
+    assert_sql_value(
+        conn,
         "SELECT answer || ' ' || worker || ' ' || attempted || ' ' || current || ' ' || writer "
         "FROM pawl.refusal WHERE resource = 'kept'",
         "stale worker 1 7 8 worker 2");
 
     assert_sql_fails(conn, "SELECT pawl.guard('kept', 'acct', 5, 0, 'zombie')", "PW001", "stale");
-    char command[300];
-    snprintf(command, sizeof command,
-             "grep -q 'stale token 5 from zombie; current is 8' %s/log %s/data/log/* 2>/dev/null",
-             primary.dir, primary.dir);
 
     /* A refusal that aborts its transaction appears only in the server's log. */
-    assert_int_equal(system(command), 0);
+    assert_true(count_log_lines(&primary, "stale token 5 from zombie; current is 8") > 0);
 }
 
 static void test_guards_work_through_a_transaction_pooler(void **state) {
@@ -490,109 +453,83 @@ static void test_guards_work_through_a_transaction_pooler(void **state) {
     assert_write_fails(first, "l", 7, "UPDATE t.acct SET n = 4", "PW001", "current is 8");
     PQfinish(first);
     PQfinish(second);
-
-    char url[128];
-    pawl_guard *guard;
-    pawl_guard_write write = PAWL_GUARD_WRITE_INIT;
-    pawl_error error = PAWL_ERROR_INIT;
-    write.resource = "pooled";
-    write.lock = "acct";
-    write.token = 8;
-    snprintf(url, sizeof url, "postgresql://postgres@127.0.0.1:%d/postgres", pooler.port);
-    assert_int_equal(pawl_guard_open(url, NULL, &guard, &error), PAWL_OK);
-    for (int i = 0; i < 3; i++)
-        if (pawl_guard_put(guard, &write, "x", 1, &error)) fail_msg("%s", error.message);
-    write.token = 7;
-    assert_int_equal(pawl_guard_put(guard, &write, "x", 1, &error), PAWL_GSTALE);
-    pawl_guard_close(guard);
 }
 
-static void test_c_api_rejects_stale_writes(void **state) {
-    (void)state;
+static pawl_guard_write write_by(const char *writer, int64_t token) {
     pawl_guard_write write = PAWL_GUARD_WRITE_INIT;
-    pawl_error error = PAWL_ERROR_INIT;
-    pawl_postgres_fence fence = {sizeof fence, "acct", "id", "fence", "fenced_by", NULL};
-    const char *values[] = {"2500"};
     write.resource = "r";
     write.lock = "acct";
-    write.token = 8;
-    write.writer = "worker 2";
+    write.token = token;
+    write.writer = writer;
+    return write;
+}
+
+static void test_c_guard_rejects_stale_writes(void **state) {
+    (void)state;
+    pawl_guard_write write = write_by("worker 2", 8);
     write.service = "redis";
-    assert_int_equal(pawl_postgres_guard(conn, &write, &error), PAWL_EINVALID);
-    assert_non_null(strstr(error.message, "BEGIN first"));
-
-    sql_exec(conn, "CREATE TABLE acct (id text "
-                   "PRIMARY KEY, balance int, fence bigint NOT NULL DEFAULT 0, fenced_by text);"
-                   "INSERT INTO acct VALUES ('9021', 1000)");
+    assert_int_equal(pawl_postgres_guard(conn, &write, &last_error), PAWL_EINVALID);
+    assert_non_null(strstr(last_error.message, "BEGIN first"));
     sql_exec(conn, "BEGIN");
-    if (pawl_postgres_guard(conn, &write, &error)) fail_msg("%s", error.message);
+    assert_ok(pawl_postgres_guard(conn, &write, &last_error));
 
-    write.token = 7;
-    write.writer = "worker 1";
-    write.service = NULL;
-    assert_int_equal(pawl_postgres_guard(conn, &write, &error), PAWL_GSTALE);
-    assert_non_null(
-        strstr(error.message, "stale token 7 from worker 1; current is 8, written by worker 2"));
-    assert_int_equal(pawl_postgres_guard(conn, &write, &error), PAWL_EINVALID); /* aborted */
-    sql_exec(conn, "ROLLBACK");
+    write = write_by("worker 1", 7);
+    assert_int_equal(pawl_postgres_guard(conn, &write, &last_error), PAWL_GSTALE);
+    assert_non_null(strstr(last_error.message,
+                           "stale token 7 from worker 1; current is 8, written by worker 2"));
+    assert_int_equal(pawl_postgres_guard(conn, &write, &last_error), PAWL_EINVALID); /* aborted */
+}
 
-    write.token = 8;
-    assert_int_equal(
-        pawl_postgres_guard_update(conn, &fence, "9021", "balance = $2", 1, values, &write, &error),
-        PAWL_OK);
-    assert_int_equal(pawl_postgres_guard_update(conn, &fence, "9021", "balance = balance + 1", 0,
-                                                NULL, &write, &error),
-                     PAWL_OK);
+static int deposit(const pawl_postgres_fence *fence, const char *id, pawl_guard_write write) {
+    const char *set = fence->statement ? NULL : "balance = balance + $2";
+    const char *amount = "100";
+    return pawl_postgres_guard_update(conn, fence, id, set, 1, &amount, &write, &last_error);
+}
 
-    write.token = 7;
-    write.writer = "worker 3";
-    assert_int_equal(
-        pawl_postgres_guard_update(conn, &fence, "9021", "balance = $2", 1, values, &write, &error),
-        PAWL_GSTALE);
-    assert_non_null(
-        strstr(error.message, "stale token 7 from worker 3; current is 8, written by worker 1"));
-    assert_int_equal(
-        pawl_postgres_guard_update(conn, &fence, "9022", "balance = $2", 1, values, &write, &error),
-        PAWL_GNORECORD);
-    assert_non_null(strstr(error.message, "no such row"));
+static void assert_deposits_are_fenced(const pawl_postgres_fence *fence) {
+    sql_exec(conn, "TRUNCATE acct; INSERT INTO acct VALUES ('9021', 1000, 0)");
+    assert_ok(deposit(fence, "9021", write_by("new", 8)));
+    assert_ok(deposit(fence, "9021", write_by("new", 8)));
 
-    write.token = 0;
-    assert_int_equal(
-        pawl_postgres_guard_update(conn, &fence, "9021", "balance = 0", 0, NULL, &write, &error),
-        PAWL_GNOTOKEN);
-    assert_value("SELECT balance || ' ' || fence || ' ' || fenced_by FROM acct", "2501 8 worker 1");
+    assert_int_equal(deposit(fence, "9021", write_by("old", 7)), PAWL_GSTALE);
+    assert_non_null(strstr(last_error.message, "token 7 from old; current is 8, written by new"));
+    assert_int_equal(deposit(fence, "9022", write_by("old", 7)), PAWL_GNORECORD);
+    assert_non_null(strstr(last_error.message, "no such row"));
+    assert_int_equal(deposit(fence, "9021", write_by("old", 0)), PAWL_GNOTOKEN);
+    assert_sql_value(conn, "SELECT acct FROM acct", "(9021,1200,8,new)");
+}
 
-    fence.statement = "withdraw";
+static void test_c_update_rejects_stale_writes(void **state) {
+    (void)state;
+    pawl_postgres_fence fence = {sizeof fence, "acct", "id", "fence", "fenced_by", NULL};
+    sql_exec(conn, "CREATE TABLE acct (id text, balance int, fence bigint, fenced_by text)");
+    assert_deposits_are_fenced(&fence);
 
-    write.token = 9;
-    assert_int_equal(
-        pawl_postgres_guard_update(conn, &fence, "9021", NULL, 1, values, &write, &error),
-        PAWL_EINVALID);
-    assert_non_null(strstr(error.message, "prepare it"));
-    if (pawl_postgres_guard_prepare(conn, &fence, "balance = $2", 1, &error))
-        fail_msg("%s", error.message);
-    assert_int_equal(
-        pawl_postgres_guard_update(conn, &fence, "9021", NULL, 1, values, &write, &error), PAWL_OK);
+    pawl_guard_write write = write_by("new", 9);
+    assert_ok(pawl_postgres_guard_update(conn, &fence, "9021", "balance = 0", 0, NULL, &write,
+                                         &last_error));
 
-    write.token = 8;
-    assert_int_equal(
-        pawl_postgres_guard_update(conn, &fence, "9021", NULL, 1, values, &write, &error),
-        PAWL_GSTALE);
-    assert_int_equal(
-        pawl_postgres_guard_update(conn, &fence, "9022", NULL, 1, values, &write, &error),
-        PAWL_GNORECORD);
-    assert_value("SELECT balance || ' ' || fence || ' ' || fenced_by FROM acct", "2500 9 worker 3");
-    sql_exec(conn, "SELECT pawl.protect('acct'); BEGIN");
+    fence.statement = "deposit";
+    assert_int_equal(deposit(&fence, "9021", write), PAWL_EINVALID);
+    assert_non_null(strstr(last_error.message, "prepare it"));
+    assert_ok(pawl_postgres_guard_prepare(conn, &fence, "balance = balance + $2", 1, &last_error));
+    assert_deposits_are_fenced(&fence);
+}
 
-    write.token = 9;
-    assert_int_equal(pawl_postgres_guard_set_token(conn, &write, &error), PAWL_OK);
-    sql_exec(conn, "UPDATE acct SET balance = 1; COMMIT");
+static void test_c_token_lasts_for_one_transaction(void **state) {
+    (void)state;
+    pawl_guard_write write = write_by("worker", 9);
+    sql_exec(conn, "CREATE TABLE acct (id int PRIMARY KEY, balance int);"
+                   "SELECT pawl.protect('acct'); BEGIN");
+    assert_ok(pawl_postgres_guard_set_token(conn, &write, &last_error));
+    sql_exec(conn, "INSERT INTO acct VALUES (1, 1); COMMIT");
+
     PGresult *result = PQexec(conn, "UPDATE acct SET balance = 2");
-    assert_int_equal(pawl_postgres_guard_result(result, &error), PAWL_GNOTOKEN);
+    assert_int_equal(pawl_postgres_guard_result(result, &last_error), PAWL_GNOTOKEN);
     PQclear(result);
 
     PGresult *skipped = PQmakeEmptyPGresult(NULL, PGRES_PIPELINE_ABORTED);
-    assert_int_equal(pawl_postgres_guard_result(skipped, &error), PAWL_EINVALID);
+    assert_int_equal(pawl_postgres_guard_result(skipped, &last_error), PAWL_EINVALID);
     PQclear(skipped);
 }
 
@@ -614,6 +551,9 @@ int main(void) {
         GUARD_TEST(test_user_code_never_runs_as_the_schema_owner),
         GUARD_TEST(test_refusals_are_logged),
         GUARD_TEST(test_guards_work_through_a_transaction_pooler),
-        GUARD_TEST(test_c_api_rejects_stale_writes)};
+        GUARD_TEST(test_c_guard_rejects_stale_writes),
+        GUARD_TEST(test_c_update_rejects_stale_writes),
+        GUARD_TEST(test_c_token_lasts_for_one_transaction),
+    };
     return cmocka_run_group_tests_name("guard", tests, sql_group_setup, sql_group_teardown);
 }

@@ -1,38 +1,18 @@
 /* Tests `pawl init`, schema upgrades and the privileges of ordinary roles. */
-#include "lab/harness/server.h"
-#include "os/clock.h"
-#include "pawl.h"
 #include "pawl_postgres.h"
 #include "tests/lib/active_clock.h"
-#include "tests/system/postgresql/sql.h"
+#include "tests/system/postgresql/locking.h"
 #include <pthread.h>
-#include <setjmp.h>
 #include <signal.h>
-#include <stdarg.h>
-#include <stddef.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
 
-#include <cmocka.h>
-
 static int group_setup(void **state) {
     (void)state;
     server_start_postgres(&primary, "");
     return 0;
-}
-
-static void format_url(const char *user, const char *database, char ret[128]) {
-    snprintf(ret, 128, "postgresql://%s@127.0.0.1:%d/%s", user, primary.port, database);
-}
-
-static PGconn *create_database(const char *name, char url[128]) {
-    char conn_options[64];
-    free(server_sql(primary.port, "CREATE DATABASE %s", name));
-    snprintf(conn_options, sizeof conn_options, "dbname=%s", name);
-    format_url("postgres", name, url);
-    return sql_connect(primary.port, conn_options);
 }
 
 /* Returns the schema's objects, privileges and counter values as one string. */
@@ -51,8 +31,8 @@ static char *describe_schema(PGconn *conn) {
 
 static void test_repeated_init_changes_nothing(void **state) {
     (void)state;
-    char url[128];
-    PGconn *conn = create_database("again", url);
+    const char *url = create_database("again");
+    PGconn *conn = sql_connect(primary.port, "dbname=again");
     sql_install(url);
     sql_exec(conn, "SELECT pawl.admit()");
     char *before = describe_schema(conn);
@@ -75,12 +55,12 @@ static void test_concurrent_inits_succeed(void **state) {
     (void)state;
     for (int round = 0; round < 3; round++) {
         char name[16];
-        char url[128];
         pthread_t threads[4];
         snprintf(name, sizeof name, "atonce%d", round);
-        PGconn *conn = create_database(name, url);
+        const char *url = create_database(name);
+        PGconn *conn = PQconnectdb(url);
         for (int i = 0; i < 4; i++)
-            assert_int_equal(pthread_create(&threads[i], NULL, install, url), 0);
+            assert_int_equal(pthread_create(&threads[i], NULL, install, (void *)url), 0);
         for (int i = 0; i < 4; i++)
             pthread_join(threads[i], NULL);
         assert_int_equal(sql_int(conn, "SELECT layout FROM pawl.meta"), 3);
@@ -90,24 +70,20 @@ static void test_concurrent_inits_succeed(void **state) {
 
 static void test_init_script_runs_inside_a_transaction(void **state) {
     (void)state;
-    char url[128];
-    PGconn *conn = create_database("astext", url);
-    pawl_client *client;
-    assert_int_equal(pawl_open(url, NULL, &client, NULL), PAWL_OK);
+    const char *url = create_database("astext");
+    PGconn *conn = sql_connect(primary.port, "dbname=astext");
+    pawl_client *client = open_client(url, 0);
     const char *text = pawl_init_script(client);
     for (int i = 0; i < 2; i++) {
         sql_exec(conn, "BEGIN");
-        PGresult *result = PQexec(conn, text);
-        if (PQresultStatus(result) != PGRES_COMMAND_OK) fail_msg("%s", PQerrorMessage(conn));
-        PQclear(result);
+        sql_exec(conn, "%s", text);
 
         /* The script must not end the transaction of a migration tool. */
         assert_int_equal(PQtransactionStatus(conn), PQTRANS_INTRANS);
         sql_exec(conn, "COMMIT");
     }
 
-    pawl_error error = PAWL_ERROR_INIT;
-    if (pawl_connect(client, 5000, &error)) fail_msg("%s", error.message);
+    assert_ok(pawl_connect(client, 5000, &last_error));
 
     pawl_close(client);
     PQfinish(conn);
@@ -115,10 +91,8 @@ static void test_init_script_runs_inside_a_transaction(void **state) {
 
 static void test_init_upgrades_an_older_layout_and_refuses_a_newer_one(void **state) {
     (void)state;
-    char url[128];
-    PGconn *conn = create_database("layouts", url);
-    pawl_client *client;
-    pawl_error error = PAWL_ERROR_INIT;
+    const char *url = create_database("layouts");
+    PGconn *conn = sql_connect(primary.port, "dbname=layouts");
 
     /* Create the objects that were different in layout 1. */
     sql_exec(conn, "CREATE SCHEMA pawl; CREATE SEQUENCE pawl.token MAXVALUE 9007199254740991;"
@@ -128,12 +102,12 @@ static void test_init_upgrades_an_older_layout_and_refuses_a_newer_one(void **st
                    "CREATE FUNCTION pawl.admit(client_us bigint DEFAULT 0) RETURNS void "
                    "LANGUAGE sql AS ''");
     sql_exec(conn, "SELECT setval('pawl.token', 4000000000000000)"); /* ahead of the clock */
-    assert_int_equal(pawl_open(url, NULL, &client, NULL), PAWL_OK);
-    assert_int_equal(pawl_connect(client, 5000, &error), PAWL_EUNSAFE);
-    assert_non_null(strstr(error.message, "older layout"));
+    pawl_client *client = open_client(url, 0);
+    assert_int_equal(pawl_connect(client, 5000, &last_error), PAWL_EUNSAFE);
+    assert_non_null(strstr(last_error.message, "older layout"));
 
-    if (pawl_init(client, 20000, &error)) fail_msg("%s", error.message);
-    if (pawl_connect(client, 5000, &error)) fail_msg("%s", error.message);
+    assert_ok(pawl_init(client, 20000, &last_error));
+    assert_ok(pawl_connect(client, 5000, &last_error));
     assert_int_equal(sql_int(conn, "SELECT layout FROM pawl.meta"), 3);
     sql_exec(conn, "BEGIN");
 
@@ -142,33 +116,26 @@ static void test_init_upgrades_an_older_layout_and_refuses_a_newer_one(void **st
 
     sql_exec(conn, "COMMIT; UPDATE pawl.meta SET layout = 4");
     char *before = describe_schema(conn);
-    assert_int_equal(pawl_init(client, 20000, &error), PAWL_EUNSAFE);
-    assert_non_null(strstr(error.message, "newer"));
+    assert_int_equal(pawl_init(client, 20000, &last_error), PAWL_EUNSAFE);
+    assert_non_null(strstr(last_error.message, "newer"));
     char *after = describe_schema(conn);
     assert_string_equal(before, after);
     free(before);
     free(after);
     pawl_close(client);
 
-    /* A new lock connection also refuses the newer layout. */
-    assert_int_equal(pawl_open(url, NULL, &client, NULL), PAWL_OK);
-    assert_int_equal(pawl_connect(client, 5000, &error), PAWL_EUNSAFE);
-    assert_non_null(strstr(error.message, "newer"));
-
-    pawl_close(client);
+    assert_connect_fails(url, PAWL_EUNSAFE, "newer");
     PQfinish(conn);
 }
 
-static int use_lock(const char *url, pawl_error *error) {
-    pawl_client *client;
+static int use_lock(const char *url) {
+    pawl_client *client = open_client(url, 0);
     pawl_lock *lock;
     pawl_tokens tokens = PAWL_TOKENS_INIT;
-    int code = pawl_open(url, NULL, &client, error);
-    if (code) return code;
-    code = pawl_acquire(client, "n", NULL, &lock, error);
-    if (code == PAWL_OK) code = pawl_release(lock, 2000, error);
-    if (code == PAWL_OK) code = pawl_tokens_get(client, 2000, &tokens, error);
-    if (code == PAWL_OK) code = pawl_inspect(client, NULL, 2000, NULL, NULL, error);
+    int code = acquire(client, "n", PAWL_FOREVER, &lock);
+    if (code == PAWL_OK) code = pawl_release(lock, 2000, &last_error);
+    if (code == PAWL_OK) code = pawl_tokens_get(client, 2000, &tokens, &last_error);
+    if (code == PAWL_OK) code = pawl_inspect(client, NULL, 2000, NULL, NULL, &last_error);
     pawl_close(client);
     return code;
 }
@@ -185,15 +152,13 @@ static void test_lock_users_cannot_alter_the_counter_or_schema(void **state) {
         "CREATE TABLE pawl.mine ()",
         "CREATE OR REPLACE FUNCTION pawl.clock_us() RETURNS bigint LANGUAGE sql "
         "AS 'SELECT 1::bigint'"};
-    char owner[128];
-    char app[128];
-    pawl_error error = PAWL_ERROR_INIT;
-    PGconn *conn = create_database("roles", owner);
+    create_database("roles");
+    PGconn *conn = sql_connect(primary.port, "dbname=roles");
     sql_exec(
         conn,
         "CREATE ROLE owner LOGIN; CREATE ROLE app LOGIN; GRANT CREATE ON DATABASE roles TO owner");
-    format_url("owner", "roles", owner);
-    format_url("app", "roles", app);
+    const char *owner = database_url("owner", "roles");
+    const char *app = database_url("app", "roles");
     sql_install(owner);
     PQfinish(conn);
 
@@ -202,17 +167,16 @@ static void test_lock_users_cannot_alter_the_counter_or_schema(void **state) {
     PGconn *app_conn = sql_connect(primary.port, "dbname=roles user=app");
     int64_t token;
     sql_exec(app_conn, "BEGIN");
-    if (pawl_postgres_lock(app_conn, "n", NULL, &token, &error)) fail_msg("%s", error.message);
+    assert_ok(pawl_postgres_lock(app_conn, "n", NULL, &token, &last_error));
     sql_exec(app_conn, "COMMIT");
-    if (use_lock(app, &error)) fail_msg("%s", error.message);
+    assert_ok(use_lock(app));
 
     for (size_t i = 0; i < sizeof forbidden / sizeof *forbidden; i++)
         assert_sql_fails(app_conn, forbidden[i], "42501", "");
-    pawl_client *client;
     pawl_tokens tokens = PAWL_TOKENS_INIT;
-    assert_int_equal(pawl_open(app, NULL, &client, NULL), PAWL_OK);
-    assert_int_equal(pawl_init(client, 5000, &error), PAWL_EUNSAFE);
-    assert_int_equal(pawl_tokens_advance(client, 0, 5000, &tokens, &error), PAWL_EDENIED);
+    pawl_client *client = open_client(app, 0);
+    assert_int_equal(pawl_init(client, 5000, &last_error), PAWL_EUNSAFE);
+    assert_int_equal(pawl_tokens_advance(client, 0, 5000, &tokens, &last_error), PAWL_EDENIED);
     pawl_close(client);
 
     PGconn *owner_conn = sql_connect(primary.port, "dbname=roles user=owner");
@@ -221,10 +185,10 @@ static void test_lock_users_cannot_alter_the_counter_or_schema(void **state) {
     /* Another `pawl init` must not restore a revoked privilege. */
     sql_exec(owner_conn, "REVOKE USAGE ON SCHEMA pawl FROM PUBLIC");
     sql_install(owner);
-    assert_int_equal(use_lock(app, &error), PAWL_EDENIED);
+    assert_int_equal(use_lock(app), PAWL_EDENIED);
     assert_sql_fails(app_conn, "SELECT pawl.lock('n')", "42501", "schema pawl");
     sql_exec(owner_conn, "GRANT USAGE ON SCHEMA pawl TO app");
-    if (use_lock(app, &error)) fail_msg("%s", error.message);
+    assert_ok(use_lock(app));
 
     PQfinish(app_conn);
     PQfinish(owner_conn);
@@ -232,28 +196,26 @@ static void test_lock_users_cannot_alter_the_counter_or_schema(void **state) {
 
 static void test_advance_is_busy_while_a_transaction_has_a_token(void **state) {
     (void)state;
-    char url[128];
-    PGconn *conn = create_database("advance", url);
+    const char *url = create_database("advance");
+    PGconn *conn = sql_connect(primary.port, "dbname=advance");
     PGconn *other = sql_connect(primary.port, "dbname=advance");
-    pawl_client *client;
     pawl_tokens tokens = PAWL_TOKENS_INIT;
-    pawl_error error = PAWL_ERROR_INIT;
     sql_install(url);
-    assert_int_equal(pawl_open(url, NULL, &client, NULL), PAWL_OK);
+    pawl_client *client = open_client(url, 0);
 
     sql_exec(conn, "BEGIN");
     int64_t issued = sql_int(conn, "SELECT pawl.lock('n')");
     int64_t start_ns = active_clock_ns();
-    assert_int_equal(pawl_tokens_advance(client, 0, 10000, &tokens, &error), PAWL_EBUSY);
-    assert_non_null(strstr(error.message, "still open"));
+    assert_int_equal(pawl_tokens_advance(client, 0, 10000, &tokens, &last_error), PAWL_EBUSY);
+    assert_non_null(strstr(last_error.message, "still open"));
     assert_in_range(active_clock_ns() - start_ns, 0, 8000 * NS_PER_MS);
     sql_exec(other, "BEGIN");
     assert_int_equal(sql_int(other, "SELECT pawl.lock('m')"), issued + 1);
     sql_exec(other, "COMMIT");
     sql_exec(conn, "COMMIT");
 
-    if (pawl_tokens_advance(client, issued + INT64_C(5000000000), 10000, &tokens, &error))
-        fail_msg("%s", error.message);
+    assert_ok(
+        pawl_tokens_advance(client, issued + INT64_C(5000000000), 10000, &tokens, &last_error));
     sql_exec(other, "BEGIN");
     assert_true(sql_int(other, "SELECT pawl.lock('m')") > issued + INT64_C(5000000000));
     sql_exec(other, "COMMIT");
@@ -281,8 +243,8 @@ static void test_search_path_attacks_gain_no_privileges(void **state) {
         "BEGIN; SET LOCAL pawl.lock = 'l'; SET LOCAL pawl.token = '8'; "
         "INSERT INTO public.kept SELECT count(*), 1 FROM public.kept; "
         "UPDATE public.kept SET n = 2; COMMIT"};
-    char url[128];
-    PGconn *conn = create_database("eve", url);
+    const char *url = create_database("eve");
+    PGconn *conn = sql_connect(primary.port, "dbname=eve");
     sql_install(url);
     sql_exec(conn, "CREATE ROLE eve LOGIN; "
                    "CREATE TABLE public.kept (id int PRIMARY KEY, n int); "
@@ -336,62 +298,50 @@ static void test_search_path_attacks_gain_no_privileges(void **state) {
  * exempt, because they qualify every name with its schema. */
 static void test_functions_do_not_depend_on_the_search_path(void **state) {
     (void)state;
-    char url[128];
-    PGconn *conn = create_database("paths", url);
+    const char *url = create_database("paths");
+    PGconn *conn = sql_connect(primary.port, "dbname=paths");
     sql_install(url);
     sql_exec(
         conn,
         "CREATE TABLE public.kept (id int PRIMARY KEY, n int); SELECT pawl.protect('public.kept')");
-    char *names = sql_value(
-        conn, "SELECT string_agg(proname, ' ' ORDER BY proname) FROM pg_proc "
-              "WHERE pronamespace = 'pawl'::regnamespace AND array_to_string(proconfig, ';"
-              "') IS DISTINCT FROM NULL "
-              "AND NOT 'search_path=pg_catalog, pg_temp' = ANY (proconfig)");
-    assert_string_equal(names, "");
-    free(names);
+    assert_sql_value(conn,
+                     "SELECT string_agg(proname, ' ') FROM pg_proc "
+                     "WHERE pronamespace = 'pawl'::regnamespace "
+                     "AND 'search_path=pg_catalog, pg_temp' <> ALL (proconfig)",
+                     "");
+    assert_sql_value(conn,
+                     "SELECT string_agg(proname, ' ') FROM pg_proc "
+                     "WHERE prosecdef AND proconfig IS NULL",
+                     "");
 
     /* Owner-only functions may rely on the search path of the function that calls them. */
-    names = sql_value(conn, "SELECT string_agg(proname, ' ' ORDER BY proname) "
-                            "FROM pg_proc p JOIN pawl.objects() o ON o.id = p.oid "
-                            "WHERE proconfig IS NULL AND (prosecdef OR o.level <> 'owner')");
-    assert_string_equal(names, "clock_us lock lock_shared next_token take try_lock "
-                               "try_lock_shared try_xact_lock xact_lock");
-    free(names);
-
-    /* Find unqualified casts, collations and operators in SECURITY DEFINER functions. */
-    names = sql_value(
-        conn,
-        "SELECT string_agg(proname || ': ' || m[1], '; "
-        "') "
-        "FROM pg_proc, regexp_matches(prosrc, '(::(?!pg_catalog\\.|bigint|integer)\\w+|COLLATE "
-        "\"C\"|[^:]=[^>]|<[>=]?|\\|\\|)', 'g') m "
-        "WHERE pronamespace = 'pawl'::regnamespace AND prosecdef "
-        "AND proconfig IS NULL AND m[1] !~ '[.]=|:='");
-    assert_string_equal(names, "");
-
-    free(names);
+    assert_sql_value(conn,
+                     "SELECT string_agg(proname, ' ' ORDER BY proname) "
+                     "FROM pg_proc p JOIN pawl.objects() o ON o.id = p.oid "
+                     "WHERE proconfig IS NULL AND o.level <> 'owner'",
+                     "clock_us lock lock_shared next_token take try_lock "
+                     "try_lock_shared try_xact_lock xact_lock");
     PQfinish(conn);
 }
 
 static void test_an_exhausted_counter_is_reported(void **state) {
     (void)state;
-    char url[128];
-    pawl_error error = PAWL_ERROR_INIT;
-    PGconn *conn = create_database("far", url);
+    const char *url = create_database("far");
+    PGconn *conn = sql_connect(primary.port, "dbname=far");
     sql_install(url);
     assert_sql_fails(conn, "SELECT pawl.advance(9007199254740991)", "22023", "ten years ahead");
-    assert_int_equal(use_lock(url, &error), PAWL_OK);
+    assert_int_equal(use_lock(url), PAWL_OK);
 
     sql_exec(conn, "SELECT setval('pawl.token', 9007199254740991), setval('pawl.server', 0)");
     assert_sql_fails(conn, "SELECT pawl.admit()", "2200H", "the token counter is exhausted");
-    assert_int_equal(use_lock(url, &error), PAWL_EUNSAFE);
-    assert_non_null(strstr(error.message, "exhausted"));
+    assert_int_equal(use_lock(url), PAWL_EUNSAFE);
+    assert_non_null(strstr(last_error.message, "exhausted"));
 
     sql_exec(
         conn,
         "SELECT setval('pawl.token', 7), pawl.admit(), setval('pawl.token', 9007199254740991)");
-    assert_int_equal(use_lock(url, &error), PAWL_EUNSAFE);
-    assert_non_null(strstr(error.message, "exhausted"));
+    assert_int_equal(use_lock(url), PAWL_EUNSAFE);
+    assert_non_null(strstr(last_error.message, "exhausted"));
     PQfinish(conn);
 }
 

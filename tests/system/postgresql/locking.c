@@ -1,13 +1,8 @@
 #include "tests/system/postgresql/locking.h"
 #include <poll.h>
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-
-#include <cmocka.h>
 
 pawl_error last_error = PAWL_ERROR_INIT;
 
@@ -48,6 +43,16 @@ pawl_lock *acquire_now(pawl_client *client, const char *name) {
     return acquire_within(client, name, 0);
 }
 
+pawl_lock *acquire_async(pawl_client *client, const char *name) {
+    pawl_lock *lock;
+    assert_ok(pawl_acquire_async(client, name, NULL, NULL, &lock, &last_error));
+    return lock;
+}
+
+void wait_for_grant(pawl_client *client) {
+    assert_int_equal(wait_for_event(client).type, PAWL_EVENT_GRANTED);
+}
+
 void release(pawl_lock *lock) {
     assert_ok(pawl_release(lock, 10000, &last_error));
 }
@@ -59,6 +64,15 @@ int64_t next_token(const char *url) {
     release(lock);
     pawl_close(client);
     return token;
+}
+
+void assert_connect_fails(const char *url, int code, const char *fragment) {
+    pawl_client *client = open_client(url, 0);
+    int actual = pawl_connect(client, 5000, &last_error);
+    pawl_close(client);
+    if (actual != code || !strstr(last_error.message, fragment))
+        fail_msg("%s: got code %d, expected %d with '%s': %s", url, actual, code, fragment,
+                 last_error.message);
 }
 
 void assert_busy(pawl_client *client, const char *name) {

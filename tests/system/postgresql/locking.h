@@ -28,11 +28,14 @@ int acquire(pawl_client *client, const char *name, int64_t wait_ms, pawl_lock **
 /* These assert success. */
 pawl_lock *acquire_within(pawl_client *client, const char *name, int64_t wait_ms);
 pawl_lock *acquire_now(pawl_client *client, const char *name);
+pawl_lock *acquire_async(pawl_client *client, const char *name);
+void wait_for_grant(pawl_client *client);
 void release(pawl_lock *lock);
 
 /* Acquires and releases a lock with a new client, and returns its token. */
 int64_t next_token(const char *url);
 
+void assert_connect_fails(const char *url, int code, const char *fragment);
 void assert_busy(pawl_client *client, const char *name);
 bool lost_within(pawl_lock *lock, int64_t ms);
 pawl_event wait_for_event(pawl_client *client);

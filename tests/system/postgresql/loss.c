@@ -8,10 +8,7 @@
 #include <dirent.h>
 #include <linux/filter.h>
 #include <poll.h>
-#include <setjmp.h>
 #include <signal.h>
-#include <stdarg.h>
-#include <stddef.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -20,8 +17,6 @@
 #include <sys/syscall.h>
 #include <sys/wait.h>
 #include <unistd.h>
-
-#include <cmocka.h>
 
 static struct proxy *proxy;
 static char proxy_url[128];
@@ -103,10 +98,8 @@ static void test_holder_detects_a_partition_before_the_lock_is_freed(void **stat
     pawl_client *holder = open_client(primary.url, TTL_MS);
     pawl_client *contender = open_client(primary.url, 0);
     pawl_lock *held = acquire_now(holder, "vanished");
-    pawl_lock *next;
-    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    pawl_lock *next = acquire_async(contender, "vanished");
     int client_fds[8];
-    assert_ok(pawl_acquire_async(contender, "vanished", &options, NULL, &next, &last_error));
     assert_int_equal(pawl_holding_fds(held, client_fds, 8), 1);
 
     int server_fd = duplicate_server_socket(find_holder_backend("vanished"), client_fds[0]);
@@ -120,21 +113,16 @@ static void test_holder_detects_a_partition_before_the_lock_is_freed(void **stat
 
     struct pollfd pollfd[] = {{.fd = pawl_event_fd(contender), .events = POLLIN},
                               {.fd = pawl_lost_fd(held), .events = POLLIN}};
-    int64_t start = clock_now_ns();
     int64_t active_start = active_clock_ns();
     assert_true(drop_incoming_packets(client_fds[0]) && drop_incoming_packets(server_fd));
     close(server_fd);
     assert_int_equal(poll(pollfd, 2, 20000), 1);
-    print_message("# loss detected after %lld ms\n", (long long)ms_since(start));
     assert_int_equal(pollfd[0].revents, 0); /* the contender has no grant yet */
     assert_int_equal(pawl_check(held), PAWL_ELOST);
 
     assert_int_equal(poll(pollfd, 1, 20000), 1);
-    print_message("# free after %lld ms\n", (long long)ms_since(start));
     assert_true(active_elapsed_ms(active_start) <= TTL_MS + 2000);
-    pawl_event event = PAWL_EVENT_INIT;
-    assert_int_equal(pawl_next_event(contender, &event), 1);
-    assert_int_equal(event.type, PAWL_EVENT_GRANTED);
+    wait_for_grant(contender);
     pawl_release(held, 0, NULL);
     release(next);
 
@@ -164,6 +152,19 @@ static void test_a_one_way_partition_frees_no_lock_early(void **state) {
     pawl_close(holder);
 }
 
+static void wait_until_paused(pid_t child) {
+    int status;
+    assert_int_equal(waitpid(child, &status, WUNTRACED), child);
+    assert_true(WIFSTOPPED(status));
+}
+
+static void resume_and_assert_success(pid_t child) {
+    int status;
+    kill(child, SIGCONT);
+    assert_int_equal(waitpid(child, &status, 0), child);
+    assert_int_equal(status, 0);
+}
+
 static int unacknowledged_bytes(int fd) {
     int count = 0;
     ioctl(fd, TIOCOUTQ, &count);
@@ -186,48 +187,30 @@ static void test_a_resumed_holder_detects_a_partition_without_a_ping(void **stat
         _exit(lost_within(lock, 30000) && unacknowledged_bytes(kept_fd) <= before ? 0 : 1);
     }
 
-    int status;
-    assert_int_equal(waitpid(holder, &status, WUNTRACED), holder);
-    assert_true(WIFSTOPPED(status));
+    wait_until_paused(holder);
     poll(NULL, 0, TTL_MS * 3 / 4);
-    kill(holder, SIGCONT);
-    assert_int_equal(waitpid(holder, &status, 0), holder);
-    assert_int_equal(status, 0);
+    resume_and_assert_success(holder);
     wait_for_holders(0);
 }
 
 static void test_a_paused_holder_keeps_its_lock(void **state) {
     (void)state;
-    int to_child[2];
-    int from_child[2];
-    int status;
-    char byte;
-    assert_int_equal(pipe(to_child) | pipe(from_child), 0);
     pid_t holder = fork();
     if (holder == 0) {
         pawl_lock *lock = acquire_now(open_client(primary.url, 3000), "paused");
-        bool ok = write(from_child[1], "x", 1) == 1 && read(to_child[0], &byte, 1) == 1 &&
-                  pawl_check(lock) == PAWL_OK && pawl_verify(lock, 5000, NULL) == PAWL_OK;
-        _exit(ok ? 0 : 1);
+        raise(SIGSTOP);
+        _exit(pawl_check(lock) == PAWL_OK && pawl_verify(lock, 5000, NULL) == PAWL_OK ? 0 : 1);
     }
-    assert_int_equal(read(from_child[0], &byte, 1), 1);
 
-    kill(holder, SIGSTOP);
+    /* The pause is longer than TTL + 2 s. */
+    wait_until_paused(holder);
     pawl_client *contender = open_client(primary.url, 0);
     pawl_lock *lock;
-    assert_int_equal(acquire(contender, "paused", 6000, &lock),
-                     PAWL_ETIMEOUT); /* more than TTL + 2 s */
-    kill(holder, SIGCONT);
-    assert_int_equal(write(to_child[1], "x", 1), 1);
-    assert_int_equal(waitpid(holder, &status, 0), holder);
-    assert_int_equal(status, 0);
-    assert_ok(acquire(contender, "paused", 5000, &lock));
-    release(lock);
+    assert_int_equal(acquire(contender, "paused", 6000, &lock), PAWL_ETIMEOUT);
+
+    resume_and_assert_success(holder);
+    release(acquire_within(contender, "paused", 5000));
     pawl_close(contender);
-    for (int i = 0; i < 2; i++) {
-        close(to_child[i]);
-        close(from_child[i]);
-    }
 }
 
 static pid_t waiter;
@@ -256,7 +239,6 @@ static bool is_idle(void *data) {
 static void test_an_unread_grant_of_a_terminated_session_is_discarded(void **state) {
     (void)state;
     int from_child[2];
-    int status;
     int64_t token = 0;
     assert_int_equal(pipe(from_child), 0);
     pawl_client *holder = open_client(primary.url, 0);
@@ -280,10 +262,8 @@ static void test_an_unread_grant_of_a_terminated_session_is_discarded(void **sta
     int64_t later = pawl_token(lock);
     release(lock);
 
-    kill(waiter, SIGCONT);
+    resume_and_assert_success(waiter);
     assert_int_equal(read(from_child[0], &token, sizeof token), sizeof token);
-    assert_int_equal(waitpid(waiter, &status, 0), waiter);
-    assert_int_equal(status, 0);
     assert_true(token > later);
 
     pawl_close(holder);
@@ -299,12 +279,10 @@ static void test_a_half_open_connection_is_detected_within_the_ttl(void **state)
     pawl_lock *held = acquire_now(holder, "half");
     pawl_lock *lock;
 
-    int64_t start = clock_now_ns();
     int64_t active_start = active_clock_ns();
     proxy_half_open(proxy);
     assert_ok(acquire(contender, "half", 10000, &lock));
     assert_true(lost_within(held, 10000));
-    print_message("# loss detected after %lld ms\n", (long long)ms_since(start));
     assert_true(active_elapsed_ms(active_start) <= 6000);
     assert_int_equal(pawl_release(held, 10000, NULL), PAWL_ELOST);
     release(lock);
@@ -360,13 +338,9 @@ static void test_reconnecting_does_not_restore_a_lost_lock(void **state) {
     pawl_close(holder);
 }
 
-static void assert_timeout_spares_other_locks(const char *parameters) {
-    char proxied_url[160];
-    char direct_url[160];
-    snprintf(proxied_url, sizeof proxied_url, "%s%s", proxy_url, parameters);
-    snprintf(direct_url, sizeof direct_url, "%s%s", primary.url, parameters);
-    pawl_client *holder = open_client(proxied_url, 30000);
-    pawl_client *contender = open_client(direct_url, 0);
+static void assert_timeout_spares_other_locks(const char *key_mode) {
+    pawl_client *holder = open_client(url_with(proxy_url, "key=%s", key_mode), 30000);
+    pawl_client *contender = open_client(url_with(primary.url, "key=%s", key_mode), 0);
     pawl_lock *first = acquire_now(holder, "1/spared");
     pawl_lock *second;
     pawl_lock *lock;
@@ -397,15 +371,12 @@ static void assert_timeout_spares_other_locks(const char *parameters) {
 
 static void test_a_timed_out_request_does_not_affect_other_locks(void **state) {
     (void)state;
-    assert_timeout_spares_other_locks("");
-    assert_timeout_spares_other_locks("?key=int4x2");
+    assert_timeout_spares_other_locks("hashtextextended");
+    assert_timeout_spares_other_locks("int4x2");
 }
 
 static int64_t server_time_s(void) {
-    char *text = server_sql(primary.port, "SELECT extract(epoch FROM clock_timestamp())::int8");
-    int64_t seconds = text ? strtoll(text, NULL, 10) : 0;
-    free(text);
-    return seconds;
+    return sql_server_int(&primary, "SELECT extract(epoch FROM clock_timestamp())::int8");
 }
 
 static void test_server_clock_jumps_do_not_affect_locks_or_tokens(void **state) {
@@ -444,18 +415,12 @@ static void test_a_waiter_is_granted_after_the_server_clock_jumps_back(void **st
     pawl_client *holder = open_client(primary.url, 0);
     pawl_client *contender = open_client(primary.url, 3000);
     pawl_lock *held = acquire_now(holder, "back");
-    pawl_lock *lock;
-    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
-    pawl_event event = PAWL_EVENT_INIT;
-    assert_ok(pawl_acquire_async(contender, "back", &options, NULL, &lock, &last_error));
+    pawl_lock *lock = acquire_async(contender, "back");
     wait_for_waiters(1);
 
     skew_set(&primary, -3600000);
     release(held);
-    struct pollfd pollfd = {.fd = pawl_event_fd(contender), .events = POLLIN};
-    assert_int_equal(poll(&pollfd, 1, 10000), 1);
-    assert_int_equal(pawl_next_event(contender, &event), 1);
-    assert_int_equal(event.type, PAWL_EVENT_GRANTED);
+    wait_for_grant(contender);
     release(lock);
     skew_set(&primary, 0);
 
@@ -464,11 +429,10 @@ static void test_a_waiter_is_granted_after_the_server_clock_jumps_back(void **st
 }
 
 static void assert_lost_with_message(pawl_lock *lock, const char *fragment) {
-    pawl_error error = PAWL_ERROR_INIT;
     assert_true(lost_within(lock, 20000));
-    assert_int_equal(pawl_release(lock, 0, &error), PAWL_ELOST);
-    if (!strstr(error.message, fragment))
-        fail_msg("'%s' does not contain '%s'", error.message, fragment);
+    assert_int_equal(pawl_release(lock, 0, &last_error), PAWL_ELOST);
+    if (!strstr(last_error.message, fragment))
+        fail_msg("'%s' does not contain '%s'", last_error.message, fragment);
 }
 
 static void test_break_frees_the_lock_or_names_the_remaining_holder(void **state) {
@@ -476,7 +440,6 @@ static void test_break_frees_the_lock_or_names_the_remaining_holder(void **state
     pawl_client *holder = open_client(primary.url, 0);
     pawl_client *contender = open_client(primary.url, 0);
     pawl_break_result result = PAWL_BREAK_RESULT_INIT;
-    pawl_error error = PAWL_ERROR_INIT;
     char pid[32];
     pawl_lock *held = acquire_now(holder, "stuck");
     pawl_lock *lock;
@@ -489,7 +452,8 @@ static void test_break_frees_the_lock_or_names_the_remaining_holder(void **state
     held = acquire_now(holder, "stuck");
     pid_t stopped = find_holder_backend("stuck");
     kill(stopped, SIGSTOP);
-    int code = pawl_break(contender, "stuck", 0, 1500, &result, &error);
+    int code = pawl_break(contender, "stuck", 0, 1500, &result, &last_error);
+    pawl_error error = last_error;
     int busy = acquire(contender, "stuck", 0, &lock);
     kill(stopped, SIGCONT);
     assert_int_equal(code, PAWL_ETIMEOUT);
@@ -501,8 +465,8 @@ static void test_break_frees_the_lock_or_names_the_remaining_holder(void **state
     /* A prepared transaction has no session to terminate. */
     PGconn *conn = sql_connect(primary.port, "");
     sql_exec(conn, "BEGIN; SELECT pawl.lock('twophase'); PREPARE TRANSACTION 'it''s'");
-    assert_int_equal(pawl_break(contender, "twophase", 0, 5000, &result, &error), PAWL_EBUSY);
-    assert_non_null(strstr(error.message, "ROLLBACK PREPARED 'it''s'"));
+    assert_int_equal(pawl_break(contender, "twophase", 0, 5000, &result, &last_error), PAWL_EBUSY);
+    assert_non_null(strstr(last_error.message, "ROLLBACK PREPARED 'it''s'"));
     assert_int_equal(acquire(contender, "twophase", 0, &lock), PAWL_EBUSY);
     assert_non_null(strstr(last_error.message, "a prepared transaction"));
     assert_sql_fails(conn, "BEGIN; SELECT pawl.lock('twophase', '1ms')", "55P03",

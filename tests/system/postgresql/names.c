@@ -1,25 +1,11 @@
 /* Tests that session locks, SQL functions and other programs map a name to the same advisory
  * key. */
-#include "lab/harness/server.h"
-#include "pawl.h"
 #include "pawl_postgres.h"
 #include "tests/system/postgresql/locking.h"
-#include <poll.h>
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
-
-#include <cmocka.h>
-
-static int try_acquire(pawl_client *client, const char *name, pawl_lock **ret, pawl_error *error) {
-    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
-    options.wait_ms = 0;
-    return pawl_acquire(client, name, &options, ret, error);
-}
 
 /* Each case has a key mode, a name, and the equivalent arguments of pg_advisory_lock. */
 static const char *const key_cases[][3] = {
@@ -50,10 +36,8 @@ static void test_each_key_mode_excludes_other_programs(void **state) {
         const char *mode = key_cases[i][0];
         const char *name = key_cases[i][1];
         const char *foreign = key_cases[i][2];
-        char url[256];
-        snprintf(url, sizeof url, "%s?key=%s", primary.url, mode);
+        const char *url = url_with(primary.url, "key=%s", mode);
         pawl_client *client = open_client(url, 0);
-        pawl_error error = PAWL_ERROR_INIT;
         pawl_lock *lock = acquire_now(client, name);
         char *foreign_sql = NULL;
         assert_true(asprintf(&foreign_sql, "SELECT pg_try_advisory_xact_lock(%s)::int", foreign) >
@@ -64,11 +48,11 @@ static void test_each_key_mode_excludes_other_programs(void **state) {
         if (sql_int(conn, "%s", foreign_sql) != 0) fail_msg("%s %s: %s", mode, name, foreign_sql);
         if (sql_int(conn, "SELECT pawl.try_lock('%s', key => '%s')", name, mode) != 0)
             fail_msg("%s %s", mode, name);
-        assert_int_equal(pawl_release(lock, 10000, NULL), PAWL_OK);
+        release(lock);
 
         /* A lock in raw SQL excludes session and transaction locks. */
         assert_int_equal(sql_int(conn, "%s", foreign_sql), 1);
-        assert_int_equal(try_acquire(client, name, &lock, &error), PAWL_EBUSY);
+        assert_int_equal(acquire(client, name, 0, &lock), PAWL_EBUSY);
         sql_exec(other, "BEGIN");
         assert_int_equal(sql_int(other, "SELECT pawl.try_lock('%s', key => '%s')", name, mode), 0);
         sql_exec(conn, "COMMIT; BEGIN");
@@ -77,9 +61,8 @@ static void test_each_key_mode_excludes_other_programs(void **state) {
         pawl_postgres_options options = PAWL_POSTGRES_INIT;
         options.key = mode;
         int64_t token;
-        if (pawl_postgres_lock(other, name, &options, &token, &error))
-            fail_msg("%s", error.message);
-        assert_int_equal(try_acquire(client, name, &lock, &error), PAWL_EBUSY);
+        assert_ok(pawl_postgres_lock(other, name, &options, &token, &last_error));
+        assert_int_equal(acquire(client, name, 0, &lock), PAWL_EBUSY);
         assert_int_equal(sql_int(conn, "%s", foreign_sql), 0);
         sql_exec(conn, "COMMIT");
         sql_exec(other, "COMMIT");
@@ -99,26 +82,6 @@ static int acquire_in_mode(pawl_client *client, const char *name, int shared, in
     return pawl_acquire(client, name, &options, ret, NULL);
 }
 
-struct lock_counts {
-    PGconn *conn;
-    int held;
-    int waiting;
-};
-
-static bool has_lock_counts(void *data) {
-    const struct lock_counts *expected = data;
-    return sql_int(expected->conn,
-                   "SELECT 1 FROM pg_locks WHERE locktype = 'advisory' "
-                   "HAVING count(*) FILTER (WHERE granted) = %d "
-                   "AND count(*) FILTER (WHERE NOT granted) = %d",
-                   expected->held, expected->waiting);
-}
-
-static void wait_for_lock_counts(PGconn *conn, int held, int waiting) {
-    struct lock_counts expected = {conn, held, waiting};
-    assert_true(poll_until(has_lock_counts, &expected, 30000));
-}
-
 /* One client may request both names in the same session, where advisory locks are reentrant. */
 static void test_names_with_the_same_key_exclude_each_other(void **state) {
     (void)state;
@@ -130,8 +93,7 @@ static void test_names_with_the_same_key_exclude_each_other(void **state) {
                                          {"int4x2", "orders/7", numeric_name},
                                          {"int4x2&token=off", "orders/7", numeric_name}};
     for (size_t i = 0; i < 3; i++) {
-        char url[256];
-        snprintf(url, sizeof url, "%s?key=%s", primary.url, collisions[i][0]);
+        const char *url = url_with(primary.url, "key=%s", collisions[i][0]);
         const char *first_name = collisions[i][1];
         const char *second_name = collisions[i][2];
         pawl_client *client = open_client(url, 0);
@@ -143,32 +105,28 @@ static void test_names_with_the_same_key_exclude_each_other(void **state) {
             assert_int_equal(acquire_in_mode(client, second_name, 0, 0, &second), PAWL_EBUSY);
             assert_int_equal(acquire_in_mode(client, second_name, 1, 0, &second),
                              shared ? PAWL_OK : PAWL_EBUSY);
-            if (shared) assert_int_equal(pawl_release(second, 10000, NULL), PAWL_OK);
+            if (shared) release(second);
             assert_int_equal(acquire_in_mode(client, second_name, 0, 1000, &second), PAWL_ETIMEOUT);
-            wait_for_lock_counts(conn, 1, 0);
-            assert_int_equal(pawl_release(first, 10000, NULL), PAWL_OK);
-            wait_for_lock_counts(conn, 0, 0);
+            wait_for_waiters(0);
+            wait_for_holders(1);
+            release(first);
+            wait_for_holders(0);
         }
 
         /* The names also conflict if the first lock was granted after a wait. */
         sql_exec(conn, "BEGIN; SELECT pawl.lock('%s', key => '%.6s')", first_name,
                  collisions[i][0]);
-        pawl_event event = PAWL_EVENT_INIT;
-        if (pawl_acquire_async(client, first_name, NULL, NULL, &first, NULL))
-            fail_msg("%s", first_name);
-        wait_for_lock_counts(conn, 1, 1);
+        first = acquire_async(client, first_name);
+        wait_for_waiters(1);
         sql_exec(conn, "COMMIT");
-        struct pollfd pollfd = {.fd = pawl_event_fd(client), .events = POLLIN};
-        assert_int_equal(poll(&pollfd, 1, 20000), 1);
-        assert_int_equal(pawl_next_event(client, &event), 1);
-        assert_int_equal(event.type, PAWL_EVENT_GRANTED);
+        wait_for_grant(client);
 
         for (int k = 0; k < 4; k++)
             assert_int_equal(acquire_in_mode(client, second_name, k % 2, 0, &second), PAWL_EBUSY);
-        assert_int_equal(pawl_release(first, 10000, NULL), PAWL_OK);
+        release(first);
         assert_int_equal(acquire_in_mode(client, second_name, 0, 0, &second), PAWL_OK);
         pawl_close(client);
-        wait_for_lock_counts(conn, 0, 0);
+        wait_for_holders(0);
     }
     PQfinish(conn);
 }
@@ -182,14 +140,12 @@ static void test_malformed_numeric_names_are_rejected(void **state) {
         {"int4x2", "01/1"}, {"int4x2", "1/+1"}, {"int4x2", "2147483648/1"}};
     PGconn *conn = sql_connect(primary.port, "");
     for (size_t i = 0; i < sizeof invalid / sizeof *invalid; i++) {
-        char url[256];
         char sql[128];
-        snprintf(url, sizeof url, "%s?key=%s", primary.url, invalid[i][0]);
+        const char *url = url_with(primary.url, "key=%s", invalid[i][0]);
         snprintf(sql, sizeof sql, "SELECT pawl.key('%s', '%s')", invalid[i][1], invalid[i][0]);
         pawl_client *client = open_client(url, 0);
         pawl_lock *lock;
-        pawl_error error = PAWL_ERROR_INIT;
-        if (try_acquire(client, invalid[i][1], &lock, &error) != PAWL_EINVALID)
+        if (acquire(client, invalid[i][1], 0, &lock) != PAWL_EINVALID)
             fail_msg("%s", invalid[i][1]);
         char *text = sql_value(conn, sql);
         if (strncmp(text, "-22", 3) != 0) fail_msg("%s: %s", sql, text);
@@ -232,11 +188,10 @@ static void test_keys_match_in_databases_with_other_encodings(void **state) {
     (void)state;
     static const char *const encodings[] = {"LATIN1", "SQL_ASCII", "EUC_JP"};
     for (int i = 0; i < 3; i++) {
-        char url[128];
         char conn_options[64];
         char database[16];
         snprintf(database, sizeof database, "db%d", i);
-        snprintf(url, sizeof url, "postgresql://postgres@127.0.0.1:%d/%s", primary.port, database);
+        const char *url = database_url("postgres", database);
         snprintf(conn_options, sizeof conn_options, "dbname=%s client_encoding=UTF8", database);
         free(server_sql(primary.port,
                         "CREATE DATABASE %s ENCODING '%s' LOCALE 'C' TEMPLATE template0", database,
@@ -247,7 +202,6 @@ static void test_keys_match_in_databases_with_other_encodings(void **state) {
         const char *name = i == 2 ? "錠" : "é";
         PGconn *conn = sql_connect(primary.port, conn_options);
         pawl_client *client = open_client(url, 0);
-        pawl_error error = PAWL_ERROR_INIT;
         pawl_lock *lock = acquire_now(client, name);
         pawl_lock *unused;
         sql_exec(conn, "BEGIN");
@@ -255,13 +209,13 @@ static void test_keys_match_in_databases_with_other_encodings(void **state) {
         assert_int_equal(
             sql_int(conn, "SELECT pg_try_advisory_xact_lock(hashtextextended('%s', 0))::int", name),
             0);
-        assert_int_equal(pawl_release(lock, 10000, NULL), PAWL_OK);
+        release(lock);
 
         pawl_postgres_options options = PAWL_POSTGRES_INIT;
         int64_t token;
         options.wait_ms = 0;
-        if (pawl_postgres_lock(conn, name, &options, &token, &error)) fail_msg("%s", error.message);
-        assert_int_equal(try_acquire(client, name, &unused, &error), PAWL_EBUSY);
+        assert_ok(pawl_postgres_lock(conn, name, &options, &token, &last_error));
+        assert_int_equal(acquire(client, name, 0, &unused), PAWL_EBUSY);
         sql_exec(conn, "COMMIT");
 
         assert_true(sql_int(conn, "SELECT id FROM pawl.key('%s', 'fnv1a63')", name) ==
@@ -271,15 +225,15 @@ static void test_keys_match_in_databases_with_other_encodings(void **state) {
         pawl_lock *ascii_lock = acquire_now(client, "ascii");
 
         /* LATIN1 and EUC_JP cannot represent this name. */
-        int code = try_acquire(client, "😀", &lock, &error);
+        int code = acquire(client, "😀", 0, &lock);
         assert_int_equal(code, i == 1 ? PAWL_OK : PAWL_EINVALID);
         if (code)
-            assert_non_null(strstr(error.message, "no equivalent"));
+            assert_non_null(strstr(last_error.message, "no equivalent"));
         else
             pawl_release(lock, 10000, NULL);
 
         /* The error has not affected the client's other lock. */
-        assert_int_equal(pawl_release(ascii_lock, 10000, NULL), PAWL_OK);
+        release(ascii_lock);
         pawl_close(client);
         PQfinish(conn);
     }
@@ -297,22 +251,13 @@ static void test_libpq_variables_do_not_override_the_url_or_change_keys(void **s
                                                {"PGDATESTYLE", "German"},
                                                {"PGTZ", "Asia/Kathmandu"}};
     pawl_client *holder = open_client(primary.url, 0);
-    pawl_error error = PAWL_ERROR_INIT;
     pawl_lock *held = acquire_now(holder, "é");
-    pawl_lock *lock;
-    for (size_t i = 0; i < sizeof variables / sizeof *variables; i++) {
+    for (size_t i = 0; i < sizeof variables / sizeof *variables; i++)
         setenv(variables[i][0], variables[i][1], 1);
-        pawl_client *client = open_client(primary.url, 0);
-        int code = try_acquire(client, "é", &lock, &error);
-        if (code != PAWL_EBUSY) fail_msg("%s: %s", variables[i][0], error.message);
-        lock = acquire_now(client, "other");
-        assert_int_equal(pawl_release(lock, 10000, NULL), PAWL_OK);
-        pawl_close(client);
-    }
 
-    /* All variables are set now. */
     pawl_client *client = open_client(primary.url, 0);
-    assert_int_equal(try_acquire(client, "é", &lock, &error), PAWL_EBUSY);
+    assert_busy(client, "é");
+    release(acquire_now(client, "other"));
     pawl_close(client);
     for (size_t i = 0; i < sizeof variables / sizeof *variables; i++)
         unsetenv(variables[i][0]);

@@ -1,16 +1,11 @@
 /* Tests that calls which share a session do not affect each other. */
 #include "lab/harness/proxy.h"
 #include "tests/system/postgresql/locking.h"
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/wait.h>
 #include <unistd.h>
-
-#include <cmocka.h>
 
 enum { BURST = 64, LONG_TTL_MS = 120000, LONG_WAIT_MS = 120000 };
 
@@ -81,10 +76,8 @@ static void verify_and_release(struct attempt attempts[BURST]) {
 
 static void test_a_failed_statement_does_not_affect_its_batch(void **state) {
     (void)state;
-    char url[128];
     sql_exec(admin, "CREATE DATABASE latin ENCODING LATIN1 TEMPLATE template0");
-    snprintf(url, sizeof url, "postgresql://postgres@127.0.0.1:%d/latin", primary.port);
-    sql_install(url);
+    sql_install(database_url("postgres", "latin"));
     pawl_client *client = connect_through_proxy("latin", LONG_TTL_MS);
 
     /* The server cannot convert the euro sign in every eighth name. */
@@ -182,7 +175,7 @@ static void test_a_cancelled_reader_does_not_cost_another_reader_its_lock(void *
     assert_true(poll_until(has_logged_more_errors, &errors_before, 30000));
     sql_exec(admin, "COMMIT");
 
-    assert_int_equal(wait_for_event(client).type, PAWL_EVENT_GRANTED);
+    wait_for_grant(client);
     release(first);
     assert_int_equal(count_holders(), 1);
     release(second);

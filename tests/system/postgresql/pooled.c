@@ -1,17 +1,12 @@
 /* Tests locks with ?pooler=transaction, through PgBouncer. */
 #include "tests/system/postgresql/locking.h"
-#include <setjmp.h>
 #include <signal.h>
-#include <stdarg.h>
-#include <stddef.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/prctl.h>
 #include <sys/wait.h>
 #include <unistd.h>
-
-#include <cmocka.h>
 
 static struct server pooler;
 static char pooled_url[256];

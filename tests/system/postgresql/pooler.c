@@ -1,15 +1,10 @@
 /* Tests that pawl leaves PgBouncer's server connections unchanged in every pool mode. */
 #include "pawl_postgres.h"
 #include "tests/system/postgresql/sql.h"
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
-
-#include <cmocka.h>
 
 enum { MAX_POOL_SIZE = 4, ANY_STATUS = -1, REFUSED = 119 };
 

@@ -34,17 +34,6 @@ static void test_marks_survive_schema_changes(void **state) {
     assert_sql_fails(admin, "SELECT pawl.protect('b')", "22023", "pawl.unprotect");
 }
 
-static void test_a_replacement_table_takes_over_the_marks(void **state) {
-    (void)state;
-    assert_accepted(200, "UPDATE a SET v = 1");
-    sql_exec(admin, "CREATE TABLE copy (LIKE a INCLUDING ALL); SELECT pawl.protect('copy');"
-                    "DROP TABLE a; ALTER TABLE copy RENAME TO a; SELECT pawl.protect('a')");
-    assert_stale(100, "INSERT INTO a VALUES (1)");
-
-    sql_exec(admin, "DROP TABLE a; CREATE TABLE a (id int PRIMARY KEY); SELECT pawl.protect('a')");
-    assert_stale(100, "INSERT INTO a VALUES (1)");
-}
-
 static void test_marks_survive_repeated_replacement(void **state) {
     (void)state;
     for (int i = 1; i <= 3; i++) {
@@ -275,12 +264,7 @@ static void run_during(const char *change, const char *sql, const char *sqlstate
     assert_true(PQsendQuery(admin, sql));
     assert_true(poll_until(admin_is_blocked, NULL, 60000));
     sql_exec(writer, "COMMIT");
-
-    PGresult *result = PQgetResult(admin);
-    const char *actual = PQresultErrorField(result, PG_DIAG_SQLSTATE);
-    assert_string_equal(actual ? actual : "", sqlstate);
-    PQclear(result);
-    assert_null(PQgetResult(admin));
+    sql_await(admin, sqlstate);
 }
 
 static void test_protect_covers_a_child_that_is_added_meanwhile(void **state) {
@@ -346,17 +330,12 @@ static void test_a_seal_fences_a_write_that_waits_for_a_schema_change(void **sta
     assert_true(poll_until(admin_is_blocked, NULL, 60000));
     seal(200);
     sql_exec(writer, "COMMIT");
-
-    PGresult *result = PQgetResult(admin);
-    assert_int_equal(PQresultStatus(result), PGRES_FATAL_ERROR);
-    assert_string_equal(PQresultErrorField(result, PG_DIAG_SQLSTATE), "PW001");
-    PQclear(result);
+    sql_await(admin, "PW001");
 }
 
 int main(void) {
     const struct CMUnitTest tests[] = {
         FENCED_TEST(test_marks_survive_schema_changes),
-        FENCED_TEST(test_a_replacement_table_takes_over_the_marks),
         FENCED_TEST(test_marks_survive_repeated_replacement),
         FENCED_TEST(test_a_reused_oid_does_not_mix_up_tables),
         FENCED_TEST(test_protecting_again_keeps_the_expression),

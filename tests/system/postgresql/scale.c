@@ -4,15 +4,10 @@
 #include "tests/system/postgresql/locking.h"
 #include <poll.h>
 #include <pthread.h>
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
-
-#include <cmocka.h>
 
 enum {
     MAX_LOCKS = 10000,
@@ -103,7 +98,6 @@ static void test_a_full_lock_table_does_not_affect_held_locks(void **state) {
         snprintf(name, sizeof name, "full:%d", n);
         code = acquire(client, name, 0, &locks[n]);
     }
-    print_message("# %s\n", last_error.message);
     assert_int_equal(code, PAWL_EUNREACHABLE);
     assert_non_null(strstr(last_error.message, "53200"));
     assert_non_null(strstr(last_error.message, "max_locks_per_transaction"));
@@ -134,9 +128,8 @@ static void test_the_connection_limit_does_not_affect_connected_clients(void **s
     (void)state;
     PGconn *fillers[20];
     int n = 0;
-    char url[128];
     free(server_sql(primary.port, "CREATE ROLE app LOGIN"));
-    snprintf(url, sizeof url, "postgresql://app@127.0.0.1:%d/postgres", primary.port);
+    const char *url = database_url("app", "postgres");
     pawl_client *client = open_client(url, 0);
     pawl_client *late = open_client(url, 0);
     pawl_client *holder = open_client(primary.url, 0);
@@ -145,17 +138,13 @@ static void test_the_connection_limit_does_not_affect_connected_clients(void **s
     pawl_lock *lock;
 
     for (; n < 20; n++) {
-        char conninfo[128];
-        snprintf(conninfo, sizeof conninfo, "host=127.0.0.1 port=%d user=app dbname=postgres",
-                 primary.port);
-        fillers[n] = PQconnectdb(conninfo);
+        fillers[n] = PQconnectdb(url);
         if (PQstatus(fillers[n]) != CONNECTION_OK) break;
     }
     assert_true(n > 5 && n < 20);
     PQfinish(fillers[n]);
 
     assert_int_equal(pawl_connect(late, 2000, &last_error), PAWL_EUNREACHABLE);
-    print_message("# %s\n", last_error.message);
     assert_non_null(strstr(last_error.message, "53300"));
     assert_non_null(strstr(last_error.message, "max_connections"));
     assert_int_equal(acquire(late, "free", 500, &lock), PAWL_EUNREACHABLE);
@@ -165,15 +154,11 @@ static void test_the_connection_limit_does_not_affect_connected_clients(void **s
 
     /* It can also wait, although it cannot open another connection. */
     assert_int_equal(acquire(client, "other", 1500, &lock), PAWL_ETIMEOUT);
-    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
-    pawl_event event = PAWL_EVENT_INIT;
-    assert_ok(pawl_acquire_async(client, "other", &options, NULL, &lock, &last_error));
+    lock = acquire_async(client, "other");
     struct pollfd pollfd = {.fd = pawl_event_fd(client), .events = POLLIN};
     assert_int_equal(poll(&pollfd, 1, 1200), 0);
     release(other_lock);
-    assert_int_equal(poll(&pollfd, 1, 10000), 1);
-    assert_int_equal(pawl_next_event(client, &event), 1);
-    assert_int_equal(event.type, PAWL_EVENT_GRANTED);
+    wait_for_grant(client);
     release(lock);
 
     other_lock = acquire_now(holder, "other");
@@ -249,8 +234,6 @@ static void test_waiting_threads_use_a_bounded_number_of_connections(void **stat
     }
 
     wait_for_waiters(CLIENTS * WAITERS);
-    int64_t used = count_pawl_connections();
-    print_message("# %d threads wait in %lld connections\n", n, (long long)used);
     assert_true(poll_until(within_connection_limit, NULL, 10000));
 
     for (int i = 0; i < NAMES; i++)

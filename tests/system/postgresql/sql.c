@@ -1,13 +1,8 @@
 #include "tests/system/postgresql/sql.h"
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
-
-#include <cmocka.h>
 
 struct server primary;
 const char *sql_settings = "";
@@ -101,6 +96,36 @@ void assert_sql_fails(PGconn *conn, const char *sql, const char *state, const ch
     char *text = sql_value(conn, sql);
     if (strncmp(text + 1, state, 5) != 0 || !strstr(text, fragment)) fail_msg("%s: %s", sql, text);
     free(text);
+}
+
+void assert_sql_value(PGconn *conn, const char *sql, const char *expected) {
+    char *actual = sql_value(conn, sql);
+    assert_string_equal(actual, expected);
+    free(actual);
+}
+
+int64_t sql_await(PGconn *conn, const char *state) {
+    PGresult *result = PQgetResult(conn);
+    const char *actual = PQresultErrorField(result, PG_DIAG_SQLSTATE);
+    assert_string_equal(actual ? actual : PQerrorMessage(conn), state);
+
+    int64_t value = PQntuples(result) ? strtoll(PQgetvalue(result, 0, 0), NULL, 10) : 0;
+    PQclear(result);
+    assert_null(PQgetResult(conn));
+    return value;
+}
+
+const char *database_url(const char *user, const char *database) {
+    static char urls[8][128];
+    static int next;
+    char *url = urls[next++ % 8];
+    snprintf(url, sizeof urls[0], "postgresql://%s@127.0.0.1:%d/%s", user, primary.port, database);
+    return url;
+}
+
+const char *create_database(const char *name) {
+    free(server_sql(primary.port, "CREATE DATABASE %s", name));
+    return database_url("postgres", name);
 }
 
 void sql_install(const char *url) {

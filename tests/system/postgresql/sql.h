@@ -4,8 +4,14 @@
 #include "lab/harness/server.h"
 #include "pawl.h"
 #include <libpq-fe.h>
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
 #include <stdint.h>
 
+#include <cmocka.h>
+
+#define ISSUE_100_TOKENS_SQL "SELECT max(pawl.next_token()) FROM generate_series(1, 100)"
 #define COUNT_ADVISORY_SQL "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'"
 
 /* The group fixture starts `primary` with the configuration lines in sql_settings and installs the
@@ -36,6 +42,18 @@ int64_t sql_try_int(const struct server *server, const char *sql);
 
 /* Asserts that the SQL fails with this SQLSTATE and a message that contains `fragment`. */
 void assert_sql_fails(PGconn *conn, const char *sql, const char *state, const char *fragment);
+
+void assert_sql_value(PGconn *conn, const char *sql, const char *expected);
+
+/* Reads the reply to PQsendQuery and asserts its SQLSTATE, which is "" for success. Returns the
+ * first value as a number, or 0. */
+int64_t sql_await(PGconn *conn, const char *state);
+
+/* Returns a URL of `primary`, in one of eight rotating buffers. */
+const char *database_url(const char *user, const char *database);
+
+/* Creates a database without pawl's schema, and returns the superuser's URL. */
+const char *create_database(const char *name);
 
 /* Runs `pawl init` as the URL's user. */
 void sql_install(const char *url);

@@ -1,19 +1,11 @@
 /* Tests that each grant issues one durable token, and that a restart reseeds the counter once. */
 #include "backends/postgresql/postgresql.h"
-#include "lab/harness/server.h"
-#include "os/clock.h"
-#include "pawl.h"
-#include "tests/system/postgresql/sql.h"
-#include <setjmp.h>
+#include "tests/system/postgresql/locking.h"
 #include <signal.h>
-#include <stdarg.h>
-#include <stddef.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
-
-#include <cmocka.h>
 
 /* Settings that could change the order in which a statement is evaluated. */
 static const char *const planner_settings[] = {
@@ -122,8 +114,9 @@ static void test_a_grant_issues_one_token_and_a_busy_lock_none(void **state) {
     PQfinish(holder);
 }
 
-/* Runs the statements of one slice. `key` is a number or a pair with a comma. */
-static char *wait_without_token(PGconn *conn, const char *key, bool shared) {
+/* Runs the statements of one slice and returns whether it was granted. `key` is a number or a pair
+ * with a comma. */
+static bool wait_without_token(PGconn *conn, const char *key, bool shared) {
     struct backend backend = {.key_mode = strchr(key, ',') ? KEY_INT4X2 : KEY_INT8};
     assert_true(pg_statements_build(&backend));
     sql_exec(conn, "DEALLOCATE ALL; PREPARE held AS %s",
@@ -134,7 +127,11 @@ static char *wait_without_token(PGconn *conn, const char *key, bool shared) {
 
     char sql[64];
     snprintf(sql, sizeof sql, "EXECUTE held(%s)", key);
-    return sql_value(conn, sql);
+    char *token = sql_value(conn, sql);
+    bool granted = *token != 0;
+    if (granted) assert_string_equal(token, "0");
+    free(token);
+    return granted;
 }
 
 /* The wait must not mistake another key, or the same key in the other mode, for its grant. */
@@ -148,21 +145,15 @@ static void test_a_tokenless_wait_reports_only_the_requested_lock(void **state) 
             sql_exec(conn, "SELECT pg_advisory_lock_shared(4711), pg_advisory_lock(4712), "
                            "pg_advisory_lock(0, 7)");
             sql_exec(holder, "SELECT pg_advisory_lock(%s)", keys[i]);
-            char *token = wait_without_token(conn, keys[i], shared);
-            assert_string_equal(token, "");
-            free(token);
+            assert_false(wait_without_token(conn, keys[i], shared));
 
             sql_exec(holder, "SELECT pg_advisory_unlock_all()");
-            token = wait_without_token(conn, keys[i], shared);
-            assert_string_equal(token, "0");
-            free(token);
+            assert_true(wait_without_token(conn, keys[i], shared));
             sql_exec(holder, "SELECT pg_try_advisory_lock_shared(%s)", keys[i]);
-            token = wait_without_token(conn, keys[i], !shared);
 
             /* Upgrading a shared lock blocks on the other reader. Adding a shared lock to an
              * exclusive one succeeds. */
-            assert_string_equal(token, shared ? "" : "0");
-            free(token);
+            assert_int_equal(wait_without_token(conn, keys[i], !shared), !shared);
 
             sql_exec(holder, "SELECT pg_advisory_unlock_all()");
             sql_exec(conn, "SELECT pg_advisory_unlock_all()");
@@ -181,20 +172,14 @@ static void test_an_idle_server_uses_one_transaction_id_per_32_tokens(void **sta
     (void)state;
     enum { GRANTS = 320 };
     PGconn *conn = sql_connect(primary.port, "");
-    pawl_client *client;
-    pawl_error error = PAWL_ERROR_INIT;
-    assert_int_equal(pawl_open(primary.url, NULL, &client, &error), PAWL_OK);
-    if (pawl_connect(client, 5000, &error)) fail_msg("%s", error.message);
+    pawl_client *client = open_client(primary.url, 0);
+    assert_ok(pawl_connect(client, 5000, &last_error));
     sql_exec(conn, "CHECKPOINT");
     int64_t before = next_transaction_id(conn);
 
-    for (int i = 0; i < GRANTS; i++) {
-        pawl_lock *lock;
-        if (pawl_acquire(client, "n", NULL, &lock, &error)) fail_msg("%s", error.message);
-        assert_int_equal(pawl_release(lock, 2000, &error), PAWL_OK);
-    }
+    for (int i = 0; i < GRANTS; i++)
+        release(acquire_within(client, "n", PAWL_FOREVER));
     int64_t after = next_transaction_id(conn);
-    print_message("# %d session locks: %d transaction ids\n", GRANTS, (int)(after - before));
     assert_in_range(after - before, GRANTS / 32 - 1, GRANTS / 32 + 5);
 
     for (int i = 0; i < GRANTS; i++) {
@@ -202,8 +187,6 @@ static void test_an_idle_server_uses_one_transaction_id_per_32_tokens(void **sta
         sql_exec(conn, "SELECT pawl.lock('n')");
         sql_exec(conn, "COMMIT");
     }
-    print_message("# %d transaction locks: %d transaction ids\n", GRANTS,
-                  (int)(next_transaction_id(conn) - after));
     assert_in_range(next_transaction_id(conn) - after, GRANTS / 32 - 1, GRANTS / 32 + 5);
 
     pawl_close(client);
@@ -291,13 +274,8 @@ static void test_concurrent_sessions_reseed_only_once(void **state) {
             conns[i] = sql_connect(primary.port, "");
         for (int i = 0; i < 8; i++)
             assert_int_equal(PQsendQuery(conns[i], "SELECT pawl.next_token()"), 1);
-        for (int i = 0; i < 8; i++) {
-            PGresult *result = PQgetResult(conns[i]);
-            if (PQresultStatus(result) != PGRES_TUPLES_OK) fail_msg("%s", PQerrorMessage(conns[i]));
-            tokens[i] = strtoll(PQgetvalue(result, 0, 0), NULL, 10);
-            PQclear(result);
-            assert_null(PQgetResult(conns[i]));
-        }
+        for (int i = 0; i < 8; i++)
+            tokens[i] = sql_await(conns[i], "");
 
         int64_t since = sql_int(conns[0], "SELECT last_value FROM pawl.since");
         uint64_t seen = 0;

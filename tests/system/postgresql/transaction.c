@@ -1,20 +1,12 @@
 /* Tests transaction-level locks in SQL and through pawl_postgres.h, directly and with PgBouncer. */
-#include "lab/harness/server.h"
-#include "os/clock.h"
-#include "pawl.h"
 #include "pawl_postgres.h"
 #include "tests/lib/timing.h"
 #include "tests/system/postgresql/locking.h"
-#include <setjmp.h>
 #include <signal.h>
-#include <stdarg.h>
-#include <stddef.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
-
-#include <cmocka.h>
 
 static struct server pooler;
 
@@ -68,9 +60,7 @@ static void test_a_timed_out_wait_leaves_no_lock_or_setting(void **state) {
     /* A timeout of try_lock does not abort the transaction. */
     assert_int_equal(sql_int(waiter, "SELECT pawl.try_lock('n', '200ms')"), 0);
     assert_in_range(clock_now_ns() - start_ns, 190 * NS_PER_MS, 5000 * NS_PER_MS);
-    char *text = sql_value(waiter, "SHOW lock_timeout");
-    assert_string_equal(text, "7s");
-    free(text);
+    assert_sql_value(waiter, "SHOW lock_timeout", "7s");
     assert_int_equal(sql_int(waiter, COUNT_ADVISORY_SQL), 1);
 
     /* A timeout of pawl.lock raises an error that names the holder. */
@@ -111,11 +101,7 @@ static void test_the_next_holder_sees_committed_writes(void **state) {
 
     sql_exec(holder, "UPDATE account SET balance = 900");
     sql_exec(holder, "COMMIT");
-    PGresult *result = PQgetResult(waiter);
-    assert_int_equal(PQresultStatus(result), PGRES_TUPLES_OK);
-    assert_true(strtoll(PQgetvalue(result, 0, 0), NULL, 10) > first);
-    PQclear(result);
-    assert_null(PQgetResult(waiter));
+    assert_true(sql_await(waiter, "") > first);
     assert_int_equal(sql_int(waiter, "SELECT balance FROM account"), 900);
     assert_int_equal(sql_int(waiter, "SHOW lock_timeout"), 7); /* the setting was restored */
     sql_exec(waiter, "COMMIT; DROP TABLE account");
@@ -217,25 +203,20 @@ static void test_a_pipelined_begin_is_not_mistaken_for_autocommit(void **state) 
 static void test_transaction_and_session_locks_exclude_each_other(void **state) {
     (void)state;
     PGconn *conn = sql_connect(primary.port, "");
-    pawl_client *client;
-    pawl_lock *lock;
-    pawl_error error = PAWL_ERROR_INIT;
-    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
-    options.wait_ms = 0;
-    assert_int_equal(pawl_open(primary.url, NULL, &client, &error), PAWL_OK);
-    assert_int_equal(pawl_acquire(client, "n", &options, &lock, &error), PAWL_OK);
+    pawl_client *client = open_client(primary.url, 0);
+    pawl_lock *lock = acquire_now(client, "n");
     sql_exec(conn, "BEGIN");
     assert_int_equal(sql_int(conn, "SELECT pawl.try_lock('n')"), 0);
-    assert_int_equal(pawl_release(lock, 2000, &error), PAWL_OK);
+    release(lock);
 
     int64_t token = sql_int(conn, "SELECT pawl.try_lock('n')");
     assert_true(token > 0);
-    assert_int_equal(pawl_acquire(client, "n", &options, &lock, &error), PAWL_EBUSY);
+    assert_busy(client, "n");
 
     sql_exec(conn, "COMMIT");
-    assert_int_equal(pawl_acquire(client, "n", &options, &lock, &error), PAWL_OK);
+    lock = acquire_now(client, "n");
     assert_true(pawl_token(lock) > token);
-    assert_int_equal(pawl_release(lock, 2000, &error), PAWL_OK);
+    release(lock);
 
     pawl_close(client);
     PQfinish(conn);
@@ -280,32 +261,29 @@ static void test_sql_locks_work_through_a_transaction_pooler(void **state) {
 
 /* --- C --- */
 
-static int lock_within(PGconn *conn, const char *name, int64_t wait_ms, int64_t *token,
-                       pawl_error *error) {
+static int lock_within(PGconn *conn, const char *name, int64_t wait_ms, int64_t *token) {
     pawl_postgres_options options = PAWL_POSTGRES_INIT;
     options.wait_ms = wait_ms;
-    return pawl_postgres_lock(conn, name, &options, token, error);
+    return pawl_postgres_lock(conn, name, &options, token, &last_error);
 }
 
 static void test_c_lock_preserves_the_transaction_and_its_settings(void **state) {
     (void)state;
     PGconn *first_conn = sql_connect(primary.port, "");
     PGconn *second_conn = sql_connect(primary.port, "client_encoding=LATIN1");
-    pawl_error error = PAWL_ERROR_INIT;
     int64_t token = 0;
     int64_t later = 0;
 
     sql_exec(first_conn, "BEGIN");
-    if (pawl_postgres_lock(first_conn, "zażółć", NULL, &token, &error))
-        fail_msg("%s", error.message);
+    assert_ok(pawl_postgres_lock(first_conn, "zażółć", NULL, &token, &last_error));
     assert_int_equal(PQtransactionStatus(first_conn), PQTRANS_INTRANS);
     sql_exec(second_conn, "BEGIN");
 
     /* The connections have different client encodings but compute the same key. */
-    assert_int_equal(lock_within(second_conn, "zażółć", 0, &later, &error), PAWL_EBUSY);
+    assert_int_equal(lock_within(second_conn, "zażółć", 0, &later), PAWL_EBUSY);
     sql_exec(second_conn, "SET LOCAL lock_timeout = '77s'");
     int64_t start_ns = clock_now_ns();
-    assert_int_equal(lock_within(second_conn, "zażółć", 1000, &later, &error), PAWL_ETIMEOUT);
+    assert_int_equal(lock_within(second_conn, "zażółć", 1000, &later), PAWL_ETIMEOUT);
     assert_elapsed_ms((clock_now_ns() - start_ns) / NS_PER_MS, 990, 2000);
     assert_int_equal(sql_int(second_conn, "SHOW lock_timeout"), 77);
     assert_int_equal(sql_int(second_conn,
@@ -317,7 +295,7 @@ static void test_c_lock_preserves_the_transaction_and_its_settings(void **state)
 
     sql_exec(first_conn, "COMMIT");
     PQsetnonblocking(second_conn, 1);
-    assert_int_equal(lock_within(second_conn, "zażółć", 10000, &later, &error), PAWL_OK);
+    assert_int_equal(lock_within(second_conn, "zażółć", 10000, &later), PAWL_OK);
     assert_int_equal(PQisnonblocking(second_conn), 1);
     PQsetnonblocking(second_conn, 0);
     assert_true(later > token);
@@ -326,11 +304,14 @@ static void test_c_lock_preserves_the_transaction_and_its_settings(void **state)
     pawl_postgres_options shared = PAWL_POSTGRES_INIT;
     shared.shared = 1;
     shared.wait_ms = 0;
-    assert_int_equal(pawl_postgres_lock(first_conn, "zażółć", &shared, &later, &error), PAWL_EBUSY);
+    assert_int_equal(pawl_postgres_lock(first_conn, "zażółć", &shared, &later, &last_error),
+                     PAWL_EBUSY);
     sql_exec(second_conn, "ROLLBACK");
     sql_exec(second_conn, "BEGIN");
-    assert_int_equal(pawl_postgres_lock(first_conn, "zażółć", &shared, &later, &error), PAWL_OK);
-    assert_int_equal(pawl_postgres_lock(second_conn, "zażółć", &shared, &later, &error), PAWL_OK);
+    assert_int_equal(pawl_postgres_lock(first_conn, "zażółć", &shared, &later, &last_error),
+                     PAWL_OK);
+    assert_int_equal(pawl_postgres_lock(second_conn, "zażółć", &shared, &later, &last_error),
+                     PAWL_OK);
     sql_exec(second_conn, "COMMIT");
 
     PQfinish(first_conn);
@@ -341,52 +322,51 @@ static void test_c_lock_maps_each_failure_to_its_error_code(void **state) {
     (void)state;
     PGconn *conn = sql_connect(primary.port, "");
     PGconn *other = sql_connect(primary.port, "");
-    pawl_error error = PAWL_ERROR_INIT;
     int64_t token = 0;
-    assert_int_equal(lock_within(NULL, "n", 0, &token, &error), PAWL_EINVALID);
-    assert_int_equal(lock_within(conn, "n", 0, &token, &error), PAWL_EINVALID);
-    assert_non_null(strstr(error.message, "BEGIN first"));
+    assert_int_equal(lock_within(NULL, "n", 0, &token), PAWL_EINVALID);
+    assert_int_equal(lock_within(conn, "n", 0, &token), PAWL_EINVALID);
+    assert_non_null(strstr(last_error.message, "BEGIN first"));
 
     sql_exec(conn, "BEGIN");
-    assert_int_equal(lock_within(conn, "", 0, &token, &error), PAWL_EINVALID);
-    assert_int_equal(lock_within(conn, "n", -1, &token, &error), PAWL_EINVALID);
+    assert_int_equal(lock_within(conn, "", 0, &token), PAWL_EINVALID);
+    assert_int_equal(lock_within(conn, "n", -1, &token), PAWL_EINVALID);
     free(sql_value(conn, "SELECT 1 / 0"));
-    assert_int_equal(lock_within(conn, "n", 0, &token, &error), PAWL_EINVALID);
-    assert_non_null(strstr(error.message, "ROLLBACK first"));
+    assert_int_equal(lock_within(conn, "n", 0, &token), PAWL_EINVALID);
+    assert_non_null(strstr(last_error.message, "ROLLBACK first"));
 
     sql_exec(conn, "ROLLBACK; BEGIN ISOLATION LEVEL REPEATABLE READ");
-    assert_int_equal(lock_within(conn, "n", 0, &token, &error), PAWL_EUNSAFE);
-    assert_non_null(strstr(error.message, "PW005"));
+    assert_int_equal(lock_within(conn, "n", 0, &token), PAWL_EUNSAFE);
+    assert_non_null(strstr(last_error.message, "PW005"));
 
     sql_exec(conn, "ROLLBACK; BEGIN ISOLATION LEVEL SERIALIZABLE");
-    assert_int_equal(lock_within(conn, "n", 0, &token, &error), PAWL_EUNSAFE);
+    assert_int_equal(lock_within(conn, "n", 0, &token), PAWL_EUNSAFE);
 
     sql_exec(conn, "ROLLBACK; BEGIN");
-    assert_int_equal(lock_within(conn, "bad \xff", 0, &token, &error), PAWL_EINVALID);
+    assert_int_equal(lock_within(conn, "bad \xff", 0, &token), PAWL_EINVALID);
 
     sql_exec(conn, "ROLLBACK; BEGIN");
     assert_int_equal(PQsendQuery(conn, "SELECT 1"), 1);
-    assert_int_equal(lock_within(conn, "n", 0, &token, &error), PAWL_EINVALID);
+    assert_int_equal(lock_within(conn, "n", 0, &token), PAWL_EINVALID);
     PQclear(PQgetResult(conn));
     assert_null(PQgetResult(conn));
     assert_int_equal(PQenterPipelineMode(conn), 1);
-    assert_int_equal(lock_within(conn, "n", 0, &token, &error), PAWL_EINVALID);
-    assert_non_null(strstr(error.message, "pipeline"));
+    assert_int_equal(lock_within(conn, "n", 0, &token), PAWL_EINVALID);
+    assert_non_null(strstr(last_error.message, "pipeline"));
     assert_int_equal(PQexitPipelineMode(conn), 1);
 
     sql_exec(other, "BEGIN");
-    assert_int_equal(lock_within(other, "n", 0, &token, &error), PAWL_OK);
+    assert_int_equal(lock_within(other, "n", 0, &token), PAWL_OK);
     sql_exec(conn, "SET LOCAL lock_timeout = '100ms'");
-    assert_int_equal(lock_within(conn, "n", PAWL_FOREVER, &token, &error), PAWL_ETIMEOUT);
-    assert_int_equal(error.code, PAWL_ETIMEOUT);
+    assert_int_equal(lock_within(conn, "n", PAWL_FOREVER, &token), PAWL_ETIMEOUT);
+    assert_int_equal(last_error.code, PAWL_ETIMEOUT);
 
     sql_exec(conn, "ROLLBACK; BEGIN; SET LOCAL statement_timeout = '100ms'");
-    assert_int_equal(lock_within(conn, "n", PAWL_FOREVER, &token, &error), PAWL_ECANCELLED);
+    assert_int_equal(lock_within(conn, "n", PAWL_FOREVER, &token), PAWL_ECANCELLED);
 
     sql_exec(conn, "ROLLBACK; BEGIN");
     sql_exec(other, "SELECT pg_terminate_backend(%d)", PQbackendPID(conn));
-    assert_int_equal(lock_within(conn, "n", 0, &token, &error), PAWL_EUNREACHABLE);
-    assert_int_equal(lock_within(conn, "n", 0, &token, &error), PAWL_EUNREACHABLE);
+    assert_int_equal(lock_within(conn, "n", 0, &token), PAWL_EUNREACHABLE);
+    assert_int_equal(lock_within(conn, "n", 0, &token), PAWL_EUNREACHABLE);
 
     PQfinish(conn);
     PQfinish(other);
@@ -396,13 +376,12 @@ static void test_c_lock_times_out_on_an_unresponsive_server(void **state) {
     (void)state;
     skip_unless(getenv("PAWL_TEST_FULL"), "takes 10 s; set PAWL_TEST_FULL=1");
     PGconn *conn = sql_connect(primary.port, "");
-    pawl_error error = PAWL_ERROR_INIT;
     int64_t token = 0;
     sql_exec(conn, "BEGIN");
     pid_t backend = PQbackendPID(conn);
     assert_int_equal(kill(backend, SIGSTOP), 0);
     int64_t start_ns = clock_now_ns();
-    assert_int_equal(lock_within(conn, "n", 0, &token, &error), PAWL_EUNREACHABLE);
+    assert_int_equal(lock_within(conn, "n", 0, &token), PAWL_EUNREACHABLE);
     assert_in_range(clock_now_ns() - start_ns, 9000 * NS_PER_MS, 20000 * NS_PER_MS);
     kill(backend, SIGCONT);
     PQfinish(conn);
@@ -414,18 +393,17 @@ static void test_c_lock_works_through_a_transaction_pooler(void **state) {
     server_start_pgbouncer(&pooler, &primary, "transaction", "");
     PGconn *first_conn = sql_connect(pooler.port, "");
     PGconn *second_conn = sql_connect(pooler.port, "");
-    pawl_error error = PAWL_ERROR_INIT;
     int64_t token = 0;
     int64_t later = 0;
     sql_exec(first_conn, "BEGIN");
-    assert_int_equal(lock_within(first_conn, "n", 0, &token, &error), PAWL_OK);
+    assert_int_equal(lock_within(first_conn, "n", 0, &token), PAWL_OK);
     sql_exec(second_conn, "BEGIN");
-    assert_int_equal(lock_within(second_conn, "n", 1000, &later, &error), PAWL_ETIMEOUT);
+    assert_int_equal(lock_within(second_conn, "n", 1000, &later), PAWL_ETIMEOUT);
     sql_exec(first_conn, "COMMIT");
-    assert_int_equal(lock_within(second_conn, "n", 10000, &later, &error), PAWL_OK);
+    assert_int_equal(lock_within(second_conn, "n", 10000, &later), PAWL_OK);
     assert_true(later > token);
     sql_exec(second_conn, "COMMIT");
-    assert_int_equal(lock_within(second_conn, "n", 0, &later, &error), PAWL_EINVALID);
+    assert_int_equal(lock_within(second_conn, "n", 0, &later), PAWL_EINVALID);
     PQfinish(first_conn);
     PQfinish(second_conn);
 
@@ -437,7 +415,7 @@ static void test_c_lock_works_through_a_transaction_pooler(void **state) {
     char *reply = sql_value(first_conn, "BEGIN");
     assert_non_null(strstr(reply, "statement pooling mode"));
     free(reply);
-    assert_int_equal(lock_within(first_conn, "n", 0, &token, &error), PAWL_EUNREACHABLE);
+    assert_int_equal(lock_within(first_conn, "n", 0, &token), PAWL_EUNREACHABLE);
     PQfinish(first_conn);
 }
 
