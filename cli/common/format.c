@@ -24,7 +24,8 @@ struct unit {
 /* Returns the length of a unit in milliseconds, or 0 if the unit is unknown. */
 static int64_t parse_unit(const char *text) {
     static const struct unit units[] = {
-        {"ms", 1}, {"s", SECOND_MS}, {"", SECOND_MS}, {"m", MINUTE_MS}, {"h", HOUR_MS},
+        {"ms", 1},        {"s", SECOND_MS}, {"", SECOND_MS},
+        {"m", MINUTE_MS}, {"h", HOUR_MS},   {"d", DAY_MS},
     };
     for (size_t i = 0; i < sizeof units / sizeof *units; i++)
         if (strcmp(text, units[i].name) == 0) return units[i].ms;
