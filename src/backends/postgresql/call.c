@@ -2,7 +2,6 @@
 #include "backends/postgresql/errors.h"
 #include "backends/postgresql/postgresql.h"
 #include "base/token.h"
-#include <fcntl.h>
 #include <unistd.h>
 
 struct pg_call *pg_call_begin(struct backend_conn *conn, struct call *call,
@@ -85,13 +84,6 @@ void pg_call_abort_all(struct backend_conn *conn) {
         bool refused = call->error.code && call->error.code != PAWL_EUNREACHABLE;
         pg_call_finish(conn, call->state, refused ? OP_FAILED : OP_INDETERMINATE);
     }
-}
-
-bool pg_session_keep_open(struct backend_conn *conn) {
-    if (!conn->session || atomic_load(&conn->session->refcount) == 1) return false;
-
-    conn->session->kept_socket = fcntl(PQsocket(conn->pq), F_DUPFD_CLOEXEC, STDERR_FILENO + 1);
-    return true;
 }
 
 void pg_session_unref(struct pg_session *session) {

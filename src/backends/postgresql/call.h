@@ -63,11 +63,6 @@ void pg_call_grant(struct backend_conn *conn, struct pg_call *state);
 /* Completes the calls of a connection that is being closed. */
 void pg_call_abort_all(struct backend_conn *conn);
 
-/* Keeps the socket of a connection that is being closed open while it has grants, and returns
- * whether it has any. Their holders may still be working, so the server should not free the locks.
- */
-bool pg_session_keep_open(struct backend_conn *conn);
-
 /* `session` may be NULL. */
 void pg_session_unref(struct pg_session *session);
 

@@ -46,20 +46,43 @@ static void restore_session(struct backend_conn *conn) {
     free(sql);
 }
 
-/* PQfinish sends a Terminate message, which would end a session that is still in use. */
-static void detach_socket(struct backend_conn *conn) {
-    int null_fd = open("/dev/null", O_RDWR | O_CLOEXEC);
-    if (null_fd < 0) return;
+/* Frees `pq` without the Terminate message that would end its session. Returns a descriptor of its
+ * socket, or -1 if it had none. At the descriptor limit, this leaks `pq` instead. */
+static int take_socket(PGconn *pq) {
+    int socket = PQsocket(pq);
+    if (socket < 0) {
+        PQfinish(pq);
+        return -1;
+    }
 
-    if (PQsocket(conn->pq) >= 0) dup2(null_fd, PQsocket(conn->pq));
+    int null_fd = open("/dev/null", O_RDWR | O_CLOEXEC);
+    if (null_fd < 0) return socket;
+
+    int copy = fcntl(socket, F_DUPFD_CLOEXEC, STDERR_FILENO + 1);
+    if (copy >= 0 && dup2(null_fd, socket) >= 0) {
+        PQfinish(pq);
+        socket = copy;
+    } else if (copy >= 0) {
+        close(copy);
+    }
     close(null_fd);
+    return socket;
 }
 
 void pg_disconnect(struct backend_conn *conn, enum close_mode mode) {
     bool forked = mode == CLOSE_FORKED;
     if (!forked && conn->restore_sql && PQstatus(conn->pq) == CONNECTION_OK) restore_session(conn);
-    if (forked || pg_session_keep_open(conn)) detach_socket(conn);
-    PQfinish(conn->pq);
+
+    if (forked) {
+        int socket = take_socket(conn->pq);
+        if (socket >= 0) close(socket);
+    } else if (conn->session && atomic_load(&conn->session->refcount) > 1) {
+        /* The holders of its grants may still be working, so the server must keep their locks. */
+        conn->session->kept_socket = take_socket(conn->pq);
+    } else {
+        PQfinish(conn->pq);
+    }
+
     pg_session_unref(conn->session);
     if (!forked) pg_call_abort_all(conn);
 

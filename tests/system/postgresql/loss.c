@@ -13,6 +13,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/ioctl.h>
+#include <sys/resource.h>
 #include <sys/socket.h>
 #include <sys/syscall.h>
 #include <sys/wait.h>
@@ -315,6 +316,44 @@ static void test_dropped_traffic_is_detected_within_the_ttl(void **state) {
     pawl_close(contender);
 }
 
+static void use_up_descriptors(void) {
+    struct rlimit limit;
+    getrlimit(RLIMIT_NOFILE, &limit);
+    limit.rlim_cur = 256;
+    setrlimit(RLIMIT_NOFILE, &limit);
+    while (dup(STDERR_FILENO) >= 0)
+        continue;
+}
+
+/* After giving up on a connection, the client must leave its session open until the release. */
+static void test_a_holder_at_the_descriptor_limit_frees_no_lock_early(void **state) {
+    (void)state;
+    pid_t holder = fork();
+    if (holder == 0) {
+        pawl_lock *lock = acquire_within(open_client(proxy_url, 3000), "limit", 30000);
+        pawl_lost_fd(lock);
+        use_up_descriptors();
+        raise(SIGSTOP);
+
+        bool lost = lost_within(lock, 30000);
+        poll(NULL, 0, 200); /* the client disconnects */
+        raise(SIGSTOP);
+        _exit(lost ? 0 : 1);
+    }
+
+    wait_until_paused(holder);
+    proxy_drop(proxy, PROXY_TO_CLIENT, true);
+    kill(holder, SIGCONT);
+    wait_until_paused(holder);
+
+    pawl_client *contender = open_client(primary.url, 0);
+    pawl_lock *lock;
+    int code = acquire(contender, "limit", 0, &lock);
+    resume_and_assert_success(holder);
+    pawl_close(contender);
+    assert_int_equal(code, PAWL_EBUSY);
+}
+
 static void test_reconnecting_does_not_restore_a_lost_lock(void **state) {
     (void)state;
     pawl_client *holder = open_client(proxy_url, 0);
@@ -491,6 +530,7 @@ int main(void) {
         PROXY_TEST(test_an_unread_grant_of_a_terminated_session_is_discarded),
         PROXY_TEST(test_a_half_open_connection_is_detected_within_the_ttl),
         PROXY_TEST(test_dropped_traffic_is_detected_within_the_ttl),
+        PROXY_TEST(test_a_holder_at_the_descriptor_limit_frees_no_lock_early),
         PROXY_TEST(test_reconnecting_does_not_restore_a_lost_lock),
         PROXY_TEST(test_a_timed_out_request_does_not_affect_other_locks),
         PROXY_TEST(test_break_frees_the_lock_or_names_the_remaining_holder),
