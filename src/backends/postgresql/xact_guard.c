@@ -139,18 +139,18 @@ static pawl_postgres_fence copy_fence(const pawl_postgres_fence *given) {
     return fence;
 }
 
+static int check_parameter_count(int n, pawl_error *error) {
+    if (n >= 0 && n <= MAX_SET_PARAMETERS) return PAWL_OK;
+    return error_set(error, PAWL_EINVALID, NULL, "the number of parameters must be 0 to %d, not %d",
+                     MAX_SET_PARAMETERS, n);
+}
+
 /* Returns an allocated UPDATE statement, or NULL after an error. Its parameters are the key, the
  * `n` parameters of `set`, the token and the writer. */
 static char *build_update(const pawl_postgres_fence *fence, const char *set, int n,
                           pawl_error *error) {
     char *sql = NULL;
     char writer_value[64] = "";
-    if (n < 0 || n > MAX_SET_PARAMETERS) {
-        error_set(error, PAWL_EINVALID, NULL, "the number of parameters must be 0 to %d, not %d",
-                  MAX_SET_PARAMETERS, n);
-        return NULL;
-    }
-
     if (fence->writer) snprintf(writer_value, sizeof writer_value, " = $%d", n + 3);
     if (asprintf(&sql, "UPDATE %s SET %s, %s = $%d%s%s%s WHERE %s = $1 AND %s <= $%d", fence->table,
                  set, fence->fence, n + 2, fence->writer ? ", " : "",
@@ -168,6 +168,8 @@ PAWL_EXPORT int pawl_postgres_guard_prepare(PGconn *conn, const pawl_postgres_fe
     if (!fence.statement)
         return error_set(error, PAWL_EINVALID, NULL,
                          "cannot prepare the update: fence->statement is NULL");
+
+    if (check_parameter_count(n, error)) return PAWL_EINVALID;
 
     char *sql = build_update(&fence, set, n, &cause);
     if (!sql) return error_set(error, cause.code, NULL, "%s", cause.message);
@@ -199,6 +201,7 @@ PAWL_EXPORT int pawl_postgres_guard_update(PGconn *conn, const pawl_postgres_fen
     pawl_postgres_fence fence = copy_fence(given);
     pawl_guard_write write = PAWL_GUARD_WRITE_INIT;
     int code = abi_struct_read(&write, given_write, "guarded write", error);
+    if (!code) code = check_parameter_count(n, error);
     if (code) return code;
 
     if (write.token == 0)
@@ -208,7 +211,7 @@ PAWL_EXPORT int pawl_postgres_guard_update(PGconn *conn, const pawl_postgres_fen
         return error_set(error, PAWL_GBADTOKEN, NULL,
                          "damaged token %" PRId64 ": must be 1 to 2^53-1", write.token);
 
-    const char **parameters = calloc(n < 0 ? 1 : (size_t)n + 3, sizeof *parameters);
+    const char **parameters = calloc((size_t)n + 3, sizeof *parameters);
     if (!parameters) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
 
     char token[24];
@@ -216,10 +219,8 @@ PAWL_EXPORT int pawl_postgres_guard_update(PGconn *conn, const pawl_postgres_fen
     parameters[0] = key;
     for (int i = 0; i < n; i++)
         parameters[i + 1] = values[i];
-    if (n >= 0) {
-        parameters[n + 1] = token;
-        parameters[n + 2] = write.writer;
-    }
+    parameters[n + 1] = token;
+    parameters[n + 2] = write.writer;
 
     PGresult *result = execute_update(conn, &fence, set, n, parameters, &cause);
     free(parameters);

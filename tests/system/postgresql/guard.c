@@ -514,6 +514,9 @@ static void test_c_update_rejects_stale_writes(void **state) {
     assert_non_null(strstr(last_error.message, "prepare it"));
     assert_ok(pawl_postgres_guard_prepare(conn, &fence, "balance = balance + $2", 1, &last_error));
     assert_deposits_are_fenced(&fence);
+
+    assert_int_equal(pawl_postgres_guard_update(conn, &fence, "9021", NULL, -1, NULL, &write, NULL),
+                     PAWL_EINVALID);
 }
 
 static void test_c_token_lasts_for_one_transaction(void **state) {

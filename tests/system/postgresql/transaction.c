@@ -140,6 +140,8 @@ static void test_unsafe_transactions_and_invalid_names_are_refused(void **state)
         "SELECT pawl.lock('n'); -- comment",
         "SELECT pawl.lock('n'); /* comment */",
         "SELECT pawl.lock('order;7')",
+        "SELECT pawl.lock($$order;7$$)",
+        "SELECT pawl.lock('n');;",
         "SELECT pawl.lock(E'it\\'s;7')",
         "-- don't; stop\nSELECT pawl.lock('a;b') -- ; it's"};
     for (size_t i = 0; i < sizeof autocommit_queries / sizeof *autocommit_queries; i++)

@@ -208,11 +208,12 @@ END $$;
 CREATE OR REPLACE FUNCTION pawl.is_direct_call() RETURNS boolean LANGUAGE plpgsql
 SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-  literal_or_comment CONSTANT text :=
+  literal_or_comment CONSTANT text := '[$][a-zA-Z_]*[$][^$]*[$][a-zA-Z_]*[$]|' ||
     $r$\m[eE]'([^'\\]|\\.|'')*'|'[^']*'|--[^\n]*|/\*([^*]|\*+[^*/])*\*+/$r$;
   code text := regexp_replace(current_query(), literal_or_comment, '', 'g');
 BEGIN
-  RETURN code !~ $r$;\s*\S$r$ AND code ~* $r$pawl"?\s*\.\s*"?(try_)?lock(_shared)?"?\s*\($r$;
+  RETURN code !~ $r$;\s*[^;\s]$r$
+    AND code ~* $r$pawl"?\s*\.\s*"?(try_)?lock(_shared)?"?\s*\($r$;
 END $$;
 
 -- Refuses a snapshot that may be older than the lock, and autocommit with the simple protocol,
