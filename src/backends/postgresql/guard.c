@@ -1,6 +1,7 @@
 /* The PostgreSQL guard store. Each operation calls a function of sql/guard.sql in its own
  * transaction. The connection keeps no session state, so it works through any pooler. */
 #include "backends/postgresql/errors.h"
+#include "backends/postgresql/pooled.h"
 #include "backends/postgresql/postgresql.h"
 #include "guard/store.h"
 #include "os/clock.h"
@@ -329,24 +330,37 @@ static int store_install(struct guard_store *store, int rule, int64_t deadline_n
                      values[0]);
 }
 
+/* Uses a script, because the database may have another default isolation level. */
+static int call_protect(struct guard_store *store, const char *table, const char *expression,
+                        struct deadline deadline, pawl_error *error) {
+    static const char sql[] = "SET LOCAL TRANSACTION ISOLATION LEVEL READ COMMITTED;"
+                              "SELECT pawl.protect($1::pg_catalog.text::pg_catalog.regclass, $2)";
+    const char *values[] = {table, expression};
+    char *script = pg_script_bind(store->conn, sql, 2, values);
+    if (!script)
+        return error_set(error, PAWL_EINVALID, NULL,
+                         "the table name and the expression must be valid UTF-8");
+
+    AUTO_RESULT result = NULL;
+    int code = run_query(store, script, 0, NULL, table, deadline, &result, error);
+    free(script);
+    return code;
+}
+
 static int store_protect(struct guard_store *store, const char *table, const char *expression,
                          int64_t deadline_ns, pawl_error *error) {
     static const char check_sql[] =
         "SELECT layout, "
         "'pawl.protect(pg_catalog.regclass,pg_catalog.text)'::pg_catalog.regprocedure "
         "FROM pawl.meta";
-    static const char protect_sql[] =
-        "SELECT pawl.protect($1::pg_catalog.text::pg_catalog.regclass, $2)";
 
     AUTO_RESULT layout = NULL;
     struct deadline deadline = {deadline_ns, -1};
     int code = run_query(store, check_sql, 0, NULL, table, deadline, &layout, error);
     if (code) return code;
 
-    AUTO_RESULT result = NULL;
-    const char *values[] = {table, expression};
     pawl_error cause = PAWL_ERROR_INIT;
-    code = run_query(store, protect_sql, 2, values, table, deadline, &result, &cause);
+    code = call_protect(store, table, expression, deadline, &cause);
     if (code != PAWL_EUNSAFE) {
         error_copy(error, &cause);
         return code;

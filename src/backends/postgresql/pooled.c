@@ -34,6 +34,18 @@ static char *script_close(struct script *script) {
     return NULL;
 }
 
+static void script_quote(struct script *script, PGconn *pq, const char *value) {
+    FILE *file = script->file;
+    if (!value) {
+        fputs("NULL", file);
+        return;
+    }
+
+    char *literal = PQescapeLiteral(pq, value, strlen(value));
+    if (!literal || fputs(literal, file) < 0) script->failed = true;
+    PQfreemem(literal);
+}
+
 /* Appends `sql` with literals in place of the parameters $1 to $n. */
 static void script_bind(struct script *script, PGconn *pq, const char *sql, int n,
                         const char *const values[]) {
@@ -45,11 +57,18 @@ static void script_bind(struct script *script, PGconn *pq, const char *sql, int 
             continue;
         }
 
-        char *literal = PQescapeLiteral(pq, values[index], strlen(values[index]));
-        if (!literal || fputs(literal, file) < 0) script->failed = true;
-        PQfreemem(literal);
+        script_quote(script, pq, values[index]);
         sql++;
     }
+}
+
+char *pg_script_bind(const struct backend_conn *conn, const char *sql, int n,
+                     const char *const values[]) {
+    struct script script;
+    if (!script_open(&script)) return NULL;
+
+    script_bind(&script, conn->pq, sql, n, values);
+    return script_close(&script);
 }
 
 char *pg_pooled_wrap(const struct backend_conn *conn, const char *sql, int n,

@@ -19,4 +19,8 @@ void pg_pooled_ping(struct backend_conn *conn, struct pg_call *state);
  * caller frees it. */
 char *pg_pooled_wrap(const struct backend_conn *conn, const char *sql, int n,
                      const char *const values[]);
+
+/* Returns an allocated copy of `sql` with literals in place of $1 to $n, or NULL on failure. */
+char *pg_script_bind(const struct backend_conn *conn, const char *sql, int n,
+                     const char *const values[]);
 #endif

@@ -52,6 +52,35 @@ static void test_marks_survive_repeated_replacement(void **state) {
     assert_stale(399, "INSERT INTO a VALUES (3)");
 }
 
+static void test_a_replacement_finds_marks_after_the_old_table_is_protected_again(void **state) {
+    (void)state;
+    sql_exec(admin, "ALTER TABLE a RENAME TO b; SELECT pawl.protect('b')");
+    assert_accepted(200, "UPDATE b SET v = 1");
+    sql_exec(admin, "ALTER TABLE b RENAME TO retired; SELECT pawl.protect('retired');"
+                    "CREATE TABLE b (id int PRIMARY KEY); SELECT pawl.protect('b')");
+    assert_stale(100, "INSERT INTO b VALUES (1)");
+}
+
+static void test_a_replacement_finds_marks_whatever_the_session_defaults(void **state) {
+    (void)state;
+    sql_exec(admin, "ALTER TABLE a RENAME TO b; SELECT pawl.protect('b')");
+    assert_accepted(200, "UPDATE b SET v = 1");
+    sql_exec(admin, "DROP TABLE b; CREATE TABLE b (id int PRIMARY KEY)");
+    shell("PGOPTIONS='-cdefault_transaction_isolation=serializable -cquote_all_identifiers=on' "
+          "PAWL_CONFIG=/dev/null \"$PAWL_BIN\" guard install '%s' --protect b >&2",
+          primary.url);
+    assert_stale(100, "INSERT INTO b VALUES (1)");
+}
+
+static void test_protect_refuses_a_snapshot_that_could_hide_marks(void **state) {
+    (void)state;
+    sql_exec(admin, "CREATE TABLE copy (LIKE a INCLUDING ALL); SELECT pawl.protect('copy')");
+    sql_exec(admin, "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1");
+    assert_accepted(200, "UPDATE a SET v = 1");
+    sql_exec(admin, "DROP TABLE a; ALTER TABLE copy RENAME TO a");
+    assert_sql_fails(admin, "SELECT pawl.protect('a')", "PW005", "READ COMMITTED");
+}
+
 /* A restore into another cluster gives the OIDs of old tables to new ones. */
 static void test_a_reused_oid_does_not_mix_up_tables(void **state) {
     (void)state;
@@ -316,10 +345,6 @@ static void test_protect_checks_a_partition_that_is_added_meanwhile(void **state
     create_traps();
     sql_exec(writer, "CREATE TABLE p (id int) PARTITION BY LIST (id)");
     run_during(add, "SELECT pawl.protect('p', 'id')", "42501");
-
-    sql_exec(writer, "DROP TABLE sub");
-    sql_exec(admin, "SET default_transaction_isolation = 'repeatable read'");
-    run_during(add, "SELECT pawl.protect('p', 'id')", "40001");
 }
 
 static void test_a_seal_fences_a_write_that_waits_for_a_schema_change(void **state) {
@@ -337,6 +362,9 @@ int main(void) {
     const struct CMUnitTest tests[] = {
         FENCED_TEST(test_marks_survive_schema_changes),
         FENCED_TEST(test_marks_survive_repeated_replacement),
+        FENCED_TEST(test_a_replacement_finds_marks_after_the_old_table_is_protected_again),
+        FENCED_TEST(test_a_replacement_finds_marks_whatever_the_session_defaults),
+        FENCED_TEST(test_protect_refuses_a_snapshot_that_could_hide_marks),
         FENCED_TEST(test_a_reused_oid_does_not_mix_up_tables),
         FENCED_TEST(test_protecting_again_keeps_the_expression),
         FENCED_TEST(test_names_do_not_depend_on_session_settings),

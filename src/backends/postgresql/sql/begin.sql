@@ -18,6 +18,12 @@ PERFORM pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true);
 PERFORM set_config('client_min_messages', 'warning', true);
 PERFORM pg_advisory_xact_lock(@INSTALL_LOCK_CLASS@, 1); -- one installation at a time
 
+-- An older snapshot could hide a trigger from the checks, or a mark from the upgrade.
+IF current_setting('transaction_isolation') NOT LIKE 'read%' THEN
+  RAISE EXCEPTION 'pawl: the installation requires READ COMMITTED'
+    USING ERRCODE = @SQLSTATE_WRONG_ISOLATION@, HINT = 'Use BEGIN ISOLATION LEVEL READ COMMITTED.';
+END IF;
+
 DECLARE
   installer name := current_user;
   own_table regclass;

@@ -12,7 +12,7 @@
 -- The tables that pawl's owner has protected. pawl.unprotect keeps the row, and so the names.
 -- The row of a dropped table is dumped as a bare OID, which another cluster may give to another
 -- table. So relation is not unique, and kept names are only reused in the same cluster.
--- pawl.unprotect sets the relation of dropped tables to 0; a replacement may need their prefix.
+-- Rows with relation 0 keep the prefix of a dropped or renamed table for its replacement.
 CREATE TABLE IF NOT EXISTS pawl.protected (
   relation regclass,
   naming jsonb NOT NULL,
@@ -264,15 +264,12 @@ CREATE OR REPLACE FUNCTION pawl.expression_error(target regclass, naming jsonb,
 LANGUAGE plpgsql STRICT SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
   -- Parsing an array, range or row literal runs the domain checks of its elements.
-  IF naming->>'expression' ~ $re$['$]\s*[[({]$re$ THEN
-    -- An older snapshot could hide a new column.
-    IF current_setting('transaction_isolation') <> 'read committed' OR EXISTS (
-        SELECT FROM pg_attribute WHERE attrelid = target AND pawl.is_untrusted_type(atttypid)) THEN
-      RAISE EXCEPTION 'pawl: a literal in the resource expression of % could run another role''s '
-        'domain checks; write it as ARRAY[...], ROW(...) or a function call', target
-        USING ERRCODE = 'insufficient_privilege',
-          HINT = 'Or use READ COMMITTED, and review and take ownership of the column types.';
-    END IF;
+  IF naming->>'expression' ~ $re$['$]\s*[[({]$re$ AND EXISTS (
+      SELECT FROM pg_attribute WHERE attrelid = target AND pawl.is_untrusted_type(atttypid)) THEN
+    RAISE EXCEPTION 'pawl: a literal in the resource expression of % could run another role''s '
+      'domain checks; write it as ARRAY[...], ROW(...) or a function call', target
+      USING ERRCODE = 'insufficient_privilege',
+        HINT = 'Or review the column types and take ownership of them.';
   END IF;
 
   BEGIN
@@ -324,8 +321,6 @@ END $$;
 -- Blocks schema changes of the table and its descendants until the transaction ends.
 CREATE OR REPLACE FUNCTION pawl.lock_family(target regclass) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-  members oid[];
 BEGIN
   -- DROP TRIGGER needs the stronger lock. Upgrading to it later could deadlock with a writer.
   IF EXISTS (SELECT FROM pg_trigger WHERE tgrelid = target AND tgname = 'pawl_guard') THEN
@@ -334,13 +329,10 @@ BEGIN
     EXECUTE format('LOCK %s IN SHARE ROW EXCLUSIVE MODE', target);
   END IF;
 
-  -- LOCK follows the name, which may now belong to another table. pg_partition_tree also shows
-  -- partitions that are newer than the transaction's snapshot.
-  members := ARRAY(SELECT member::oid FROM pawl.family(target));
+  -- LOCK follows the name, which may now belong to another table.
   IF NOT EXISTS (SELECT FROM pg_locks WHERE pid = pg_backend_pid() AND relation = target
                    AND mode IN ('AccessExclusiveLock', 'ShareRowExclusiveLock'))
-      OR EXISTS (SELECT FROM pg_partition_tree(target) WHERE relid::oid <> ALL (members))
-      OR NOT pawl.lock_schema_names(members::regclass[]) THEN
+      OR NOT pawl.lock_schema_names(ARRAY(SELECT member FROM pawl.family(target))) THEN
     RAISE serialization_failure USING
       MESSAGE = format('pawl: another transaction has just altered %s; try again', target);
   END IF;
@@ -402,7 +394,7 @@ END $$;
 
 -- Creates the triggers that the table and its descendants lack.
 CREATE OR REPLACE FUNCTION pawl.attach_triggers(target regclass, naming jsonb) RETURNS void
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off AS $$
 DECLARE
   on_write text := 'CREATE TRIGGER %I %s INSERT OR UPDATE OR DELETE ON %s FOR EACH %s '
     'EXECUTE FUNCTION pawl.%I(%s)';
@@ -510,7 +502,7 @@ END $$;
 -- Protects a table. resource is an SQL expression over its columns; the default is TABLE:KEY.
 -- Protecting a table again keeps its resource names.
 CREATE OR REPLACE FUNCTION pawl.protect(target regclass, resource text DEFAULT NULL) RETURNS void
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off AS $$
 DECLARE
   fresh jsonb;
   active jsonb;
@@ -524,6 +516,13 @@ BEGIN
   END IF;
   IF NOT EXISTS (SELECT FROM pg_class WHERE oid = target AND relkind IN ('r', 'p')) THEN
     RAISE wrong_object_type USING MESSAGE = format('pawl: %s is not a table', target);
+  END IF;
+
+  -- An older snapshot could hide columns, partitions, and the marks of a replaced table.
+  IF current_setting('transaction_isolation') NOT LIKE 'read%' THEN
+    RAISE EXCEPTION 'pawl: protecting a table requires READ COMMITTED'
+      USING ERRCODE = @SQLSTATE_WRONG_ISOLATION@,
+        HINT = 'Use BEGIN ISOLATION LEVEL READ COMMITTED.';
   END IF;
 
   LOCK pawl.protected IN SHARE ROW EXCLUSIVE MODE;
@@ -572,6 +571,7 @@ BEGIN
     UNION SELECT fresh->>'prefix');
 
   PERFORM pawl.unprotect(target);
+  UPDATE pawl.protected p SET relation = 0 WHERE p.relation = target;
   PERFORM pawl.attach_triggers(target, naming);
   DELETE FROM pawl.protected p WHERE p.relation = 0 AND p.naming->>'table' = target::text;
 
