@@ -35,12 +35,22 @@ plant() {
 @test "a guard never writes through a planted temporary file" {
     for dir in public group; do
         for kind in file fifo symlink hardlink; do
-            plant $kind $dir/r.new
+            plant $kind $dir/.pawl.new.r
             put 0 dir:$dir
             [ "$(stat -c '%u %h' $dir/r.record)" = "0 1" ]
         done
     done
     [ "$(<protected)" = precious ]
+}
+
+@test "a guard keeps the job's own temporary file" {
+    echo report >r.new
+    pawl guard exec --lock job --token 7 dir:. r -- mv r.new r
+}
+
+@test "another user cannot block a guard by occupying its temporary file" {
+    plant file public/.pawl.new.r
+    put 4002 dir:public
 }
 
 @test "guards and receipts refuse files that another user planted" {

@@ -1,9 +1,9 @@
 /* The dir: guard store. Each resource has one record file, which is replaced by rename.
  *
- *   NAME.record   the token and data (see record_codec.h); never changed in place
- *   NAME.new      the next record before the rename; has a random suffix in a sticky directory
- *   NAME.lock     an empty file that is locked during an update; pawl never removes it
- *   .pawl-guard   the default rule
+ *   NAME.record     the token and data (see record_codec.h); never changed in place
+ *   NAME.lock       an empty file that is locked during an update; pawl never removes it
+ *   .pawl.new.NAME  the next record before the rename
+ *   .pawl-guard     the default rule
  *
  * NAME is the resource name. Bytes other than [A-Za-z0-9._-], and a leading dot, are written as
  * %XX, so a name cannot escape the directory. A commit flushes the file before the rename and
@@ -36,6 +36,7 @@ struct guard_store {
     int lock_fd;      /* -1 unless a resource is locked */
     pid_t lock_owner; /* 0 if lock_fd was exported, so that its duplicates keep the lock */
     char lock_name[FILE_NAME_SIZE];
+    char temporary_name[FILE_NAME_SIZE];
     char resource[GUARD_NAME_MAX + 1];
     char encoded[MAX_STEM_LENGTH + 1];
 };
@@ -206,7 +207,8 @@ static bool is_current(const struct guard_store *store, int fd, const char *name
 }
 
 static int check_still_locked(const struct guard_store *store, pawl_error *error) {
-    if (is_current(store, store->lock_fd, store->lock_name)) return PAWL_OK;
+    int code = fs_check_not_replaced(store->path, &store->dir_status, error);
+    if (code || is_current(store, store->lock_fd, store->lock_name)) return code;
 
     return error_set(error, PAWL_EUNREACHABLE, store->path,
                      "cannot write '%s': %s/%s was removed during the write; try again, and never "
@@ -214,22 +216,21 @@ static int check_still_locked(const struct guard_store *store, pawl_error *error
                      store->resource, store->path, store->lock_name);
 }
 
-/* Replaces `name` atomically and durably, through the temporary file STEM.new. */
-static int replace_file(struct guard_store *store, const char *name, const char *stem,
+/* Replaces `name` atomically and durably. */
+static int replace_file(struct guard_store *store, const char *name,
                         const struct file_content *content, pawl_error *error) {
     char temporary[FILE_NAME_SIZE + FS_RANDOM_SUFFIX_SIZE];
-    add_suffix(stem, ".new", temporary);
+    strcpy(temporary, store->temporary_name);
     int code = check_still_locked(store, error);
     if (code) return code;
 
-    /* A crashed writer may have left the temporary file. In a sticky directory only its owner
-     * can remove it, so use a random name there. */
-    if (store->dir_status.st_mode & S_ISVTX)
+    mode_t mode = content->old_fd < 0 ? 0664 : 0600;
+    AUTO_CLOSE int fd = create_file(store, temporary, mode);
+    if (fd < 0 && errno == EEXIST) {
+        /* In a sticky directory, another user can occupy the name. */
         fs_append_random(temporary, sizeof temporary);
-    else
-        unlinkat(store->dir_fd, temporary, 0);
-
-    AUTO_CLOSE int fd = create_file(store, temporary, content->old_fd < 0 ? 0664 : 0600);
+        fd = create_file(store, temporary, mode);
+    }
     if (fd < 0) return system_error(store, error, "create", temporary);
 
     if (!write_content(store, fd, content) || fsync(fd) < 0)
@@ -243,7 +244,7 @@ static int replace_file(struct guard_store *store, const char *name, const char 
     }
 
     if (fsync(store->dir_fd) < 0) return system_error(store, error, "flush the directory of", name);
-    return PAWL_OK;
+    return check_still_locked(store, error);
 }
 
 /* --- Locking a resource --- */
@@ -307,6 +308,21 @@ static int lock_file(struct guard_store *store, const char *name, const struct g
         }
     } while (clock_now_ns() < target->deadline_ns);
     return timeout_error(store, name, error);
+}
+
+/* An earlier writer may have left the temporary file. That writer may even be running, if its lock
+ * file was removed. Removing the file before the record is read makes its rename fail. */
+static int lock_resource(struct guard_store *store, const char *stem,
+                         const struct guard_target *target, pawl_error *error) {
+    char name[FILE_NAME_SIZE];
+    add_suffix(stem, ".lock", name);
+    int code = lock_file(store, name, target, error);
+    if (code) return code;
+
+    snprintf(name, sizeof name, ".pawl.new.%s", stem);
+    strcpy(store->temporary_name, name);
+    unlinkat(store->dir_fd, store->temporary_name, 0);
+    return PAWL_OK;
 }
 
 /* --- Reading --- */
@@ -383,14 +399,12 @@ static void dir_end(struct guard_store *store) {
 
 static int dir_begin(struct guard_store *store, const struct guard_target *target,
                      struct guard_state *ret, pawl_error *error) {
-    char name[FILE_NAME_SIZE];
     int code = open_directory(store, true, error);
     if (code) return code;
 
     snprintf(store->resource, sizeof store->resource, "%s", target->resource);
     encode_name(target->resource, store->encoded);
-    add_suffix(store->encoded, ".lock", name);
-    code = lock_file(store, name, target, error);
+    code = lock_resource(store, store->encoded, target, error);
     if (code) return code;
 
     struct guard_state state = {.now_us = clock_wall_us()};
@@ -398,7 +412,9 @@ static int dir_begin(struct guard_store *store, const struct guard_target *targe
     AUTO_FREE char *text = NULL;
     AUTO_CLOSE int fd = -1;
 
-    code = read_header(store, target->resource, store->encoded, &header, &text, &fd, error);
+    code = check_still_locked(store, error);
+    if (!code)
+        code = read_header(store, target->resource, store->encoded, &header, &text, &fd, error);
     if (code == PAWL_OK && fd < 0) code = read_default_rule(store, &state.default_rule, error);
     if (code)
         dir_end(store);
@@ -434,7 +450,7 @@ static int dir_commit(struct guard_store *store, const struct guard_change *chan
                                    .data = change->data,
                                    .data_length = change->length,
                                    .old_fd = fd};
-    return replace_file(store, name, store->encoded, &content, error);
+    return replace_file(store, name, &content, error);
 }
 
 static int dir_fd(struct guard_store *store) {
@@ -483,14 +499,14 @@ static int dir_install(struct guard_store *store, int rule, int64_t deadline_ns,
 
     snprintf(store->resource, sizeof store->resource, "%s", RULE_FILE);
     struct guard_target target = {.deadline_ns = deadline_ns};
-    code = lock_file(store, RULE_FILE ".lock", &target, error);
+    code = lock_resource(store, RULE_FILE, &target, error);
     if (code) return code;
 
     code = read_default_rule(store, &installed, error);
     if (!code && installed == PAWL_RULE_DEFAULT) {
         int n = snprintf(text, sizeof text, "pawl guard set 1\nrule %s\n", guard_rule_name(rule));
         struct file_content content = {.header = text, .header_length = (size_t)n, .old_fd = -1};
-        code = replace_file(store, RULE_FILE, RULE_FILE, &content, error);
+        code = replace_file(store, RULE_FILE, &content, error);
     } else if (!code && installed != rule)
         code = error_set(error, PAWL_EINVALID, store->path, "%s was installed with rule %s, not %s",
                          store->path, guard_rule_name(installed), guard_rule_name(rule));

@@ -10,6 +10,8 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/resource.h>
+#include <sys/stat.h>
+#include <sys/syscall.h>
 #include <sys/wait.h>
 #include <time.h>
 #include <unistd.h>
@@ -543,6 +545,55 @@ static void test_leave_admits_writers_despite_forked_child(void **data) {
     assert_int_equal(code, PAWL_OK);
 }
 
+static void (*before_next_rename)(void);
+
+/* Replaces the function in libpawl, to interrupt a dir: write at its last step. */
+__attribute__((visibility("default"))) int renameat(int from_dir, const char *from, int to_dir,
+                                                    const char *to) {
+    void (*interrupt)(void) = before_next_rename;
+    before_next_rename = NULL;
+    if (interrupt) interrupt();
+    return (int)syscall(SYS_renameat2, from_dir, from, to_dir, to, 0);
+}
+
+static void change_store_and_write(const char *change) {
+    char command[160];
+    snprintf(command, sizeof command, "cd %s && %s", temp_dir, change);
+    assert_int_equal(system(command), 0);
+
+    pawl_guard *other;
+    pawl_guard_write write = make_write("r", 8);
+    assert_int_equal(pawl_guard_open(url, NULL, &other, NULL), PAWL_OK);
+    assert_int_equal(pawl_guard_put(other, &write, "new", 3, NULL), PAWL_OK);
+    pawl_guard_close(other);
+}
+
+static void remove_lock_file_and_write(void) {
+    change_store_and_write("rm set/r.lock");
+}
+
+static void replace_directory_and_write(void) {
+    change_store_and_write("mv set old && cp -a old set");
+}
+
+static void test_paused_write_fails_if_its_lock_file_was_removed(void **data) {
+    (void)data;
+    if (strcmp(store, "dir") != 0) skip();
+    assert_int_equal(mkdir(url + strlen("dir:"), S_ISVTX | 0700), 0);
+
+    before_next_rename = remove_lock_file_and_write;
+    assert_int_equal(put("r", 7, "old"), PAWL_EUNREACHABLE);
+    assert_record("r", 8, "new");
+}
+
+static void test_paused_write_fails_if_its_directory_was_replaced(void **data) {
+    (void)data;
+    if (strcmp(store, "dir") != 0) skip();
+
+    before_next_rename = replace_directory_and_write;
+    assert_int_equal(put("r", 7, "old"), PAWL_EUNSAFE);
+}
+
 static void test_invalid_arguments_are_refused(void **data) {
     (void)data;
     pawl_guard *opened = NULL;
@@ -619,6 +670,8 @@ int main(int argc, char **argv) {
         GUARD_TEST(test_open_handle_refuses_a_replaced_store),
         GUARD_TEST(test_relative_path_is_resolved_at_open),
         GUARD_TEST(test_leave_admits_writers_despite_forked_child),
+        GUARD_TEST(test_paused_write_fails_if_its_lock_file_was_removed),
+        GUARD_TEST(test_paused_write_fails_if_its_directory_was_replaced),
         GUARD_TEST(test_invalid_arguments_are_refused),
         GUARD_TEST(test_random_operations_match_reference_model),
         GUARD_TEST(test_busy_old_holder_cannot_starve_a_seal),
