@@ -21,6 +21,7 @@
 #include <unistd.h>
 
 #define ACCOUNT "account:us-east:9021"
+#define ENCODED_ACCOUNT "account%3Aus-east%3A9021"
 enum { WAIT_MS = 60000, STALE_BALANCE = 1500, CURRENT_BALANCE = 2500 };
 
 struct timing {
@@ -420,23 +421,21 @@ static void choose_storage(struct demo *demo) {
 }
 
 static void remove_storage(const struct demo *demo) {
-    static const char *const names[] = {"/account", "/accounts.db", "/accounts.db-journal", NULL};
-    char path[192];
-    for (int i = 0; names[i]; i++) {
-        snprintf(path, sizeof path, "%s%s", demo->directory, names[i]);
-        unlink(path);
-    }
+    static const char *const names[] = {
+        "account",
+        "accounts.db",
+        "accounts.db-journal",
+        "accounts/" ENCODED_ACCOUNT ".record",
+        "accounts/" ENCODED_ACCOUNT ".lock",
+        "accounts/.pawl.new." ENCODED_ACCOUNT,
+        "accounts",
+    };
 
-    if (strncmp(demo->guard_url, "dir:", 4) == 0) {
-        static const char *const suffixes[] = {".record", ".new", ".lock"};
-        for (int i = 0; i < 3; i++) {
-            snprintf(path, sizeof path, "%s/account%%3Aus-east%%3A9021%s", demo->guard_url + 4,
-                     suffixes[i]);
-            unlink(path);
-        }
-        rmdir(demo->guard_url + 4);
+    for (size_t i = 0; i < sizeof names / sizeof *names; i++) {
+        char path[192];
+        snprintf(path, sizeof path, "%s/%s", demo->directory, names[i]);
+        remove(path);
     }
-
     rmdir(demo->directory);
 }
 
@@ -481,7 +480,7 @@ int cmd_demo(int argc, char **argv) {
     int n;
     int code = parse_options(&subcommand, argc, argv, &common, &n);
     if (code != PARSE_CONTINUE) return code;
-    if (n && is_lab_demo(argv[1]) && strcmp(common.url_source, "-u") == 0)
+    if (n && is_lab_demo(argv[1]) && common.url_is_explicit)
         return log_error(EXIT_FAILED, "demo", "%s starts its own servers; omit -u", argv[1]);
     if (n && is_lab_demo(argv[1])) return exec_lab(argv[1]);
     if (n && strcmp(argv[1], "zombie") != 0)
@@ -495,7 +494,7 @@ int cmd_demo(int argc, char **argv) {
     if (!base || !*base || strlen(base) > sizeof demo.directory - sizeof "/pawl-demo-XXXXXX")
         base = "/tmp";
     snprintf(demo.directory, sizeof demo.directory, "%.46s/pawl-demo-XXXXXX", base);
-    if (strcmp(common.url_source, "-u") == 0 && strncmp(common.url, "mem:", 4) != 0) {
+    if (common.url_is_explicit && strncmp(common.url, "mem:", 4) != 0) {
         demo.url = common.url;
         demo.use_processes = true;
     }

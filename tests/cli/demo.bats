@@ -55,6 +55,12 @@ masked() {
     done
 }
 
+@test "the demo uses the service of a profile" {
+    export PAWL_CONFIG=$BATS_TEST_TMPDIR/config
+    printf '[down]\nurl = redis://127.0.0.1:1\n' >"$PAWL_CONFIG"
+    run -120 pawl demo -u @down
+}
+
 @test "the demo ignores PAWL_URL and reports a wrong address or demo name" {
     run --separate-stderr -0 env PAWL_URL=redis://127.0.0.1:1 "$PAWL_BIN" demo
     # A refused connection must fail without the 60 s wait for the lock.
