@@ -4,9 +4,11 @@
 #include "cli/cmd/doctor.h"
 #include "os/clock.h"
 #include <inttypes.h>
+#include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/stat.h>
 
 /* --- Guarantees --- */
 
@@ -280,7 +282,7 @@ static void quote_for_shell(const char *text, char ret[QUOTED_SIZE]) {
         "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_./:@+=,-";
     size_t n = 0;
     if (*text && text[strspn(text, safe)] == 0) {
-        snprintf(ret, QUOTED_SIZE, "%s", text);
+        snprintf(ret, QUOTED_SIZE, "%.*s", QUOTED_SIZE - 1, text);
         return;
     }
 
@@ -373,8 +375,15 @@ static void postgresql_permissions(const struct url *url, char ret[DOCTOR_TEXT_S
 }
 
 static void file_permissions(const struct url *url, char ret[DOCTOR_TEXT_SIZE]) {
+    char path[PATH_MAX];
+    snprintf(path, sizeof path, "%s%s", url->authority ? "/" : "", url->path);
+
+    /* On a directory such as /tmp, the command would lock out all other users. */
+    struct stat status;
+    bool is_public = stat(path, &status) == 0 && (status.st_mode & S_ISVTX);
+
     char quoted[QUOTED_SIZE];
-    quote_for_shell(*url->path ? url->path : "DIR", quoted);
+    quote_for_shell(*url->path && !is_public ? path : "DIR", quoted);
     snprintf(ret, DOCTOR_TEXT_SIZE, "install -d -m 2770 -g GROUP %s", quoted);
 }
 

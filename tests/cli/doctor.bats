@@ -303,6 +303,12 @@ start_redis() {
     run -125 pawl doctor --acl 'redis://a%20b@h'
 }
 
+@test "file: the printed permissions name the right directory, and spare a public one" {
+    mkdir -m 1777 public
+    [ "$(pawl doctor --acl file:public)" = "install -d -m 2770 -g GROUP DIR" ]
+    [ "$(pawl doctor --acl file:///no/locks)" = "install -d -m 2770 -g GROUP /no/locks" ]
+}
+
 @test "redis: the printed ACL is sufficient, and missing permissions are reported" {
     need_redis
     redis CONFIG SET appendonly yes appendfsync always
