@@ -39,6 +39,34 @@ teardown() { users_teardown; }
     finish_holder
 }
 
+@test "an absolute path also excludes the readers of version 0.1" {
+    start_holder as-user 0 pawl run "$PWD/job"
+    old_file=$(echo var-lib/pawl/%2F*)
+    run -1 flock -n -s "$old_file" true
+    finish_holder
+
+    start_holder flock -s "$old_file"
+    pawl run -n -s "$PWD/job" true
+    run -123 pawl run -n "$PWD/job" true
+    run -124 pawl run -w 100ms "$PWD/job" true
+    finish_holder
+}
+
+@test "version 0.1 stays excluded from a path if the supervisor is killed" {
+    start_holder as-user 0 pawl run ./job
+    supervisor=$(pgrep -P "$holder")
+    kill -STOP "$holder"
+    wait_until 30 grep '^State:.T' "/proc/$holder/status"
+    kill -KILL "$supervisor"
+    wait_until 30 grep -x 'Threads:.1' "/proc/$supervisor/status"
+    wait_until 30 grep '^State:.Z' "/proc/$supervisor/status"
+
+    run flock -n var-lib/pawl/%2E%2Fjob true
+    kill -CONT "$holder"
+    wait "$holder" || true
+    [ "$status" = 1 ]
+}
+
 @test "two paths of one file are one lock in a set" {
     touch first
     ln first second

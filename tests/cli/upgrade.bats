@@ -204,6 +204,8 @@ END
         assert_handover "$name" "$old" -x "$new" -x
         assert_handover "$name" "$old" -x "$new" -s
     done
+    assert_handover "$PWD/job.lock" "$old" -s "$new" -x
+    assert_handover "$PWD/job.lock" "$new" -x "$old" -s
 }
 
 @test "a name that is a path is refused, unless -u names a server" {

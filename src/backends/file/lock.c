@@ -28,9 +28,15 @@ static void before_fork(void) {
     atomic_fetch_add(&fork_count, 1);
 }
 
+/* Another thread may have opened a file between before_fork and the fork itself. */
+static void after_fork(void) {
+    atomic_fetch_add(&fork_count, 1);
+    waiter_after_fork();
+}
+
 /* The order of the fork handlers matters. See api/client.c. */
 __attribute__((constructor)) static void register_fork_handlers(void) {
-    pthread_atfork(before_fork, waiter_after_fork, waiter_after_fork);
+    pthread_atfork(before_fork, after_fork, after_fork);
 }
 
 bool file_is_path_lock(const struct backend_conn *conn, const char *name) {
@@ -291,9 +297,11 @@ static int file_grant_fds(const struct lock_grant *grant, int *ret, int max) {
     struct file_grant *held = grant->priv;
     pthread_mutex_lock(&held->mutex);
     held->file.fd_exported = true;
-    *ret = held->file.lock_fd;
+    int count = 0;
+    if (held->file.lock_fd >= 0) ret[count++] = held->file.lock_fd;
+    if (held->file.legacy_fd >= 0 && count < max) ret[count++] = held->file.legacy_fd;
     pthread_mutex_unlock(&held->mutex);
-    return *ret >= 0 ? 1 : 0;
+    return count;
 }
 
 /* The inode comes first, because the hosts of a network file system have different device IDs. */

@@ -214,7 +214,7 @@ int lockfile_try_lock(struct lockfile *file, bool shared) {
     int busy = try_flock(file->lock_fd, shared);
     if (busy || file->legacy_fd < 0) return busy;
 
-    busy = try_flock(file->legacy_fd, true);
+    busy = try_flock(file->legacy_fd, shared || file->ambiguous_name);
     if (busy > 0) flock(file->lock_fd, LOCK_UN);
     return busy;
 }
@@ -300,7 +300,8 @@ static int await_flock(int fd, bool shared) {
 
 int lockfile_wait_for_lock(struct lockfile *file, bool shared) {
     int errnum = await_flock(file->lock_fd, shared);
-    return errnum || file->legacy_fd < 0 ? errnum : await_flock(file->legacy_fd, true);
+    if (errnum || file->legacy_fd < 0) return errnum;
+    return await_flock(file->legacy_fd, shared || file->ambiguous_name);
 }
 
 void lockfile_leave_queue(struct lockfile *file) {

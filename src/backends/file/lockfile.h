@@ -39,6 +39,7 @@ struct lockfile {
     unsigned fork_count; /* how often the process had forked when it opened the file */
     bool has_header;     /* false if the file is empty */
     bool by_path;        /* see path.h */
+    bool ambiguous_name; /* the path, as given, can mean another file in another process */
     int slot;            /* the ring slot in use, or 0 */
     bool header_checked; /* the header was just verified and need not be read again */
     bool fd_exported;    /* other processes may have duplicates of the descriptor */

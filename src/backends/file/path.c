@@ -66,6 +66,13 @@ static int open_in_directory(struct file_directory *dir, const char *name) {
     return fd;
 }
 
+static bool depends_on_process(const char *name) {
+    static const char *const prefixes[] = {".", "/proc/", "/dev/fd/", "/dev/std"};
+    for (size_t i = 0; i < sizeof prefixes / sizeof *prefixes; i++)
+        if (strncmp(name, prefixes[i], strlen(prefixes[i])) == 0) return true;
+    return false;
+}
+
 int path_open(struct file_directory *dir, const char *name, struct lockfile *ret,
               pawl_error *error) {
     char resolved[PATH_MAX];
@@ -82,6 +89,7 @@ int path_open(struct file_directory *dir, const char *name, struct lockfile *ret
     file.fd = open_in_directory(dir, resolved);
     file.has_header = file.fd >= 0 && lockfile_has_header(file.fd);
     file.legacy_fd = open_in_directory(dir, name);
+    file.ambiguous_name = depends_on_process(name);
     *ret = file;
     return PAWL_OK;
 }

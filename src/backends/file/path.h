@@ -7,7 +7,7 @@
  * Mutual exclusion never depends on the companion, so `dir` may be NULL.
  *
  * Version 0.1 treated a path as an ordinary name. To exclude such clients, a holder also locks the
- * lock file of that name. This lock is always shared, because "./job" can mean several files. */
+ * lock file of that name. That lock is shared if the name can mean several files, like "./job". */
 #ifndef PAWL_BACKENDS_FILE_PATH_H
 #define PAWL_BACKENDS_FILE_PATH_H
 #include "backend.h"
