@@ -114,7 +114,9 @@ static int build_write(const struct write_command *command, const char *resource
     return 0;
 }
 
-static int report_result(int code, const char *resource, const pawl_error *error) {
+int guard_report(int code, const char *resource, const pawl_error *error) {
+    if (code == PAWL_GNORECORD) return log_error(EXIT_NO_RECORD, resource, "%s", error->message);
+
     /* Codes above PAWL_EINTERNAL are rejections by the guard, so the server is not named. */
     if (code > PAWL_EINTERNAL) return log_error(exit_code(code), resource, "%s", error->message);
     return code ? log_pawl_error(resource, error) : 0;
@@ -193,8 +195,8 @@ static int cmd_guard_put(int argc, char **argv) {
 
     code = read_stdin(argv[2], &data, &length);
     if (code == 0) {
-        code = report_result(pawl_guard_put(command.guard, &command.write, data, length, &error),
-                             argv[2], &error);
+        code = guard_report(pawl_guard_put(command.guard, &command.write, data, length, &error),
+                            argv[2], &error);
         free(data);
     }
 
@@ -213,7 +215,7 @@ static int cmd_guard_seal(int argc, char **argv) {
     int code = prepare_write("guard seal", usage, WRITE_SEAL, argc, argv, &command);
     if (code != PARSE_CONTINUE) return code;
 
-    code = report_result(pawl_guard_seal(command.guard, &command.write, &error), argv[2], &error);
+    code = guard_report(pawl_guard_seal(command.guard, &command.write, &error), argv[2], &error);
     pawl_guard_close(command.guard);
     return code;
 }
@@ -231,7 +233,7 @@ static int cmd_guard_exec(int argc, char **argv) {
     int code = prepare_write("guard exec", usage, WRITE_EXEC, argc, argv, &command);
     if (code != PARSE_CONTINUE) return code;
 
-    code = report_result(pawl_guard_enter(command.guard, &command.write, &error), argv[2], &error);
+    code = guard_report(pawl_guard_enter(command.guard, &command.write, &error), argv[2], &error);
     if (code == 0) code = guard_exec(command.guard, argv[2], command.grace_ms, argv + 3);
     pawl_guard_close(command.guard);
     return code;
@@ -304,7 +306,7 @@ static int run_install(pawl_guard *guard, const struct install_options *install,
     if (!result && install->grant) result = pawl_guard_set_access(guard, install->grant, 1, &error);
     if (!result && install->revoke)
         result = pawl_guard_set_access(guard, install->revoke, 0, &error);
-    return report_result(result, NULL, &error);
+    return guard_report(result, NULL, &error);
 }
 
 static int cmd_guard_install(int argc, char **argv) {
@@ -337,9 +339,7 @@ static int cmd_guard_install(int argc, char **argv) {
             "125 failed, or installed before with another rule.\n",
         .options = options,
         .interleaved = true,
-        .min_operands = 1,
-        .max_operands = 1,
-        .operands = "URL",
+        SUBCOMMAND_OPERANDS(1, "URL"),
     };
     struct common_options common = COMMON_INIT;
     int code = parse_options(&subcommand, argc, argv, &common, NULL);
@@ -385,9 +385,7 @@ static int cmd_guard_reset(int argc, char **argv) {
             "124 other writers kept the resource busy; 125 failed.\n",
         .options = options,
         .interleaved = true,
-        .min_operands = 2,
-        .max_operands = 2,
-        .operands = "URL RESOURCE",
+        SUBCOMMAND_OPERANDS(2, "URL RESOURCE"),
     };
     struct common_options common = COMMON_INIT;
     int code = parse_options(&subcommand, argc, argv, &common, NULL);
@@ -406,10 +404,8 @@ static int cmd_guard_reset(int argc, char **argv) {
     if (code) return code;
 
     code = pawl_guard_rebind(guard, argv[2], lock, (int64_t)parsed_token, writer, reason, &error);
-    code = code == PAWL_GNORECORD ? log_error(EXIT_NO_RECORD, argv[2], "%s", error.message)
-                                  : report_result(code, argv[2], &error);
     pawl_guard_close(guard);
-    return code;
+    return guard_report(code, argv[2], &error);
 }
 
 int cmd_guard(int argc, char **argv) {

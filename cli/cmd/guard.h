@@ -5,6 +5,9 @@
 
 enum { EXIT_NO_RECORD = 1 };
 
+/* Logs the error of a guard call, unless `code` is PAWL_OK. */
+int guard_report(int code, const char *resource, const pawl_error *error);
+
 /* Runs the NULL-terminated `command`. The caller must have called pawl_guard_enter. */
 int guard_exec(pawl_guard *guard, const char *resource, int64_t grace_ms, char **command);
 

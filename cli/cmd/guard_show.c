@@ -71,9 +71,7 @@ static int fetch_record(const char *name, const char *usage, int argc, char **ar
         .usage = usage,
         .common = COMMON_JSON,
         .interleaved = true,
-        .min_operands = 2,
-        .max_operands = 2,
-        .operands = "URL RESOURCE",
+        SUBCOMMAND_OPERANDS(2, "URL RESOURCE"),
     };
     struct common_options common = COMMON_INIT;
     int code = parse_options(&subcommand, argc, argv, &common, NULL);
@@ -87,8 +85,7 @@ static int fetch_record(const char *name, const char *usage, int argc, char **ar
 
     code = pawl_guard_get(guard, argv[2], ret, &error);
     pawl_guard_close(guard);
-    if (code == PAWL_GNORECORD) return log_error(EXIT_NO_RECORD, argv[2], "%s", error.message);
-    return code ? log_pawl_error(argv[2], &error) : PARSE_CONTINUE;
+    return code ? guard_report(code, argv[2], &error) : PARSE_CONTINUE;
 }
 
 #define EXIT_HELP                                                                                  \

@@ -157,9 +157,7 @@ int cmd_ls(int argc, char **argv) {
         .name = "ls",
         .usage = usage,
         .options = options,
-        .common = COMMON_URL | COMMON_JSON,
-        .default_timeout_ms = DEFAULT_TIMEOUT_MS,
-        .interleaved = true,
+        SUBCOMMAND_QUERY,
     };
     struct common_options common = COMMON_INIT;
     int code = parse_options(&subcommand, argc, argv, &common, NULL);

@@ -132,12 +132,8 @@ int cmd_watch(int argc, char **argv) {
         .name = "watch",
         .usage = usage,
         .options = options,
-        .common = COMMON_URL | COMMON_JSON,
-        .default_timeout_ms = DEFAULT_TIMEOUT_MS,
-        .interleaved = true,
-        .min_operands = 1,
-        .max_operands = 1,
-        .operands = "NAME",
+        SUBCOMMAND_QUERY,
+        SUBCOMMAND_OPERANDS(1, "NAME"),
     };
     struct common_options common = COMMON_INIT;
     int code = parse_options(&subcommand, argc, argv, &common, NULL);

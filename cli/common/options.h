@@ -71,6 +71,15 @@ struct subcommand {
 
 enum { PARSE_CONTINUE = -1, DEFAULT_TIMEOUT_MS = 5000 };
 
+/* The fields of a subcommand that sends requests to a service and prints the result. */
+#define SUBCOMMAND_QUERY                                                                           \
+    .common = COMMON_URL | COMMON_JSON, .default_timeout_ms = DEFAULT_TIMEOUT_MS,                  \
+    .interleaved = true
+
+/* The fields of a subcommand that takes exactly `count` operands. */
+#define SUBCOMMAND_OPERANDS(count, names)                                                          \
+    .min_operands = (count), .max_operands = (count), .operands = (names)
+
 /* Parses the arguments, moves the operands to argv[1..n] and terminates them with NULL. Stores n in
  * *ret_operands unless that is NULL. Returns PARSE_CONTINUE on success. Any other result is the
  * exit code after --help or after a logged error. */
