@@ -8,6 +8,7 @@
 #define ABANDONED_STALL_MS 250 /* the stall timeout if no caller is waiting */
 #define OVERTAKE_MS 500        /* a reply to a request that is this much younger exposes a stall */
 #define MAX_LATE_REPLY_MS 60000
+#define PROBE_INTERVAL_MS 50
 #define NO_GROWTH_MS 1000
 #define ERROR_GRACE_MS 250 /* time for a backend to report that it has reached its deadline */
 
@@ -318,7 +319,8 @@ static int64_t probe_at_ns(const struct pool *pool, const struct conn *conn) {
     const struct flight *oldest = list_first(&conn->flights);
     if (!oldest || is_renewal(oldest->request) || conn_has_grants(conn)) return INT64_MAX;
     if (pool->probe.state != REQUEST_IDLE || pool->closed) return INT64_MAX;
-    return stalled_at_ns(pool, conn);
+    return max_i64(stalled_at_ns(pool, conn),
+                   clock_after_ms(pool->probe_started_ns, PROBE_INTERVAL_MS));
 }
 
 static call_submit_fn *prepare_probe(struct request *request, struct flight *flight) {
@@ -343,6 +345,11 @@ static void complete_probe(struct request *request, const struct flight *flight)
 static void start_probe(struct pool *pool, int64_t now_ns) {
     static const struct request_ops ops = {prepare_probe, complete_probe};
     pool->probe_started_ns = now_ns;
+    if (!route_can_probe(&pool->routes)) {
+        discard_spares(pool, now_ns);
+        return;
+    }
+
     pool->probe = (struct request){
         .ops = &ops,
         .task = &pool->dispatcher,

@@ -109,6 +109,16 @@ static struct survey survey_conns(const struct routes *routes, enum request_clas
     return survey;
 }
 
+bool route_can_probe(const struct routes *routes) {
+    int n = 0;
+    list_for_each (conn, &routes->conns, link) {
+        bool is_waiting = conn_is_in_use(conn) && conn->lane == LANE_WAIT;
+        n += !is_waiting && !conn_has_grants(conn);
+    }
+    return n < ROUTE_MAX_CONNS &&
+           survey_conns(routes, CLASS_ADMIN).n_in_lane < lane_limits[LANE_ADMIN];
+}
+
 /* Returns a healthy connection on which the worker has acquires in flight, or NULL. */
 static struct conn *find_acquire_pipeline(const struct routes *routes) {
     list_for_each (conn, &routes->conns, link)

@@ -42,4 +42,7 @@ bool route_accepts_bound(const struct conn *conn);
 
 /* Returns whether a responsive connection can serve the class when its current calls are done. */
 bool route_has_alternative(const struct routes *routes, enum request_class class);
+
+/* Returns whether the limits allow a new connection in the admin lane, besides any unused ones. */
+bool route_can_probe(const struct routes *routes);
 #endif

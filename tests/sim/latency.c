@@ -5,10 +5,12 @@
 #include "tests/lib/fault.h"
 #include "tests/sim/scheduler.h"
 #include "tests/sim/system.h"
+#include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
 
 #define TTL_MS 60000
+#define BURST 512 /* this many acquires fill their lane */
 #define START_NS (1000 * NS_PER_S)
 #define END_NS (2000 * NS_PER_S)
 
@@ -16,6 +18,7 @@ extern const struct backend_ops mem_backend;
 
 static struct fault *network;
 static int64_t rtt_ms;
+static bool connects_are_fast;
 static pawl_client *client;
 static pawl_lock *lock;
 static pawl_error error;
@@ -53,6 +56,35 @@ static int doctor(int64_t wait_ms) {
     int n_unsafe = 0;
     int code = pawl_doctor(client, wait_ms, count_unsafe, &n_unsafe, &error);
     return n_unsafe > 0 ? PAWL_EUNSAFE : code;
+}
+
+/* Stalls as many connections as renewals and acquires may use. */
+static int stall_lock_requests(const pawl_entry *entry, void *wait_ms) {
+    (void)entry;
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    options.ttl_ms = 24000;
+    if (pawl_acquire(client, "renewed", &options, &lock, NULL)) abort();
+
+    connects_are_fast = true;
+    rtt_ms = TTL_MS;
+    poll(NULL, 0, 15000); /* until the renewal has been repeated twice */
+
+    for (int i = 0; i < BURST; i++) {
+        char name[16];
+        snprintf(name, sizeof name, "%d", i);
+        if (pawl_acquire_async(client, name, NULL, NULL, &lock, NULL)) abort();
+    }
+    poll(NULL, 0, (int)*(int64_t *)wait_ms);
+    return 1;
+}
+
+static int inspect_again(const pawl_entry *entry, void *wait_ms) {
+    return pawl_inspect(client, entry->name, 0, stall_lock_requests, wait_ms, NULL);
+}
+
+/* A listing keeps its connection during the callback. */
+static int fill_all_lanes(int64_t wait_ms) {
+    return pawl_inspect(client, "first", 0, inspect_again, &wait_ms, &error);
 }
 
 /* --- conditions --- */
@@ -94,11 +126,12 @@ static struct test {
     {"an acquire reaches a distant service", NULL, acquire, 12000, 60000},
     {"a connect reaches a distant service", NULL, connect_client, 7000, 15000},
     {"doctor accepts a distant service", NULL, doctor, 600, 5000},
+    {"a probe respects the connection limit", hold_lock, fill_all_lanes, 2, 10000},
 };
 
 static int64_t one_way_ns(enum fault_op op, void *data) {
-    (void)op;
     (void)data;
+    if (op == FAULT_CONNECT && connects_are_fast) return NS_PER_MS;
     return rtt_ms * NS_PER_MS / 2;
 }
 
@@ -110,6 +143,7 @@ static void *run_client(void *data) {
     if (client_open(fault_backend(network, &mem_backend), "mem:", &options, &client, NULL)) abort();
 
     rtt_ms = 2;
+    connects_are_fast = false;
     if (test->prepare) test->prepare();
 
     rtt_ms = test->rtt_ms;
@@ -118,9 +152,11 @@ static void *run_client(void *data) {
     return NULL;
 }
 
-static bool keep_running(void *data) {
+static bool check_connections(void *data) {
     (void)data;
-    return true;
+    int n = fault_get_stats(network).open_connections;
+    if (n > ROUTE_MAX_CONNS) error_set(&error, PAWL_EINTERNAL, NULL, "%d connections are open", n);
+    return n <= ROUTE_MAX_CONNS;
 }
 
 static bool passes(struct test *test) {
@@ -133,7 +169,7 @@ static bool passes(struct test *test) {
     fault_configure(network, &(struct fault_options){.delay_ns = one_way_ns});
 
     sched_spawn(&host, run_client, test, false);
-    bool finished = sched_run(END_NS, keep_running, keep_running, NULL);
+    bool finished = sched_run(END_NS, check_connections, check_connections, NULL);
 
     fault_free(network);
     mem_free_stores();
