@@ -162,7 +162,7 @@ typedef struct {
 typedef struct {
     size_t size;
     int64_t wait_ms; /* 0 tries once, and PAWL_FOREVER waits indefinitely */
-    int64_t ttl_ms;  /* 0 selects the client's ttl */
+    int64_t ttl_ms;  /* 0 selects the client's ttl; PostgreSQL accepts no other */
     /* After this time the lock is reported lost and then released. 0 means no limit. */
     int64_t max_hold_ms;
     /* If nonzero, other shared holders can hold the lock at the same time. */
@@ -242,7 +242,7 @@ void pawl_close_after_fork(pawl_client *client);
  *   PAWL_ECANCELLED    cancel_fd became readable.
  *   PAWL_EOVERLOAD     The client has too many acquisitions in progress.
  *   PAWL_EINVALID      The name is NULL or invalid, or an option is out of range.
- *   PAWL_EUNSUPPORTED  The backend does not support `shared`, `slots` or `fixed`. */
+ *   PAWL_EUNSUPPORTED  The backend does not support an option, such as `shared` or `fixed`. */
 int pawl_acquire(pawl_client *client, const char *name, const pawl_acquire_options *options,
                  pawl_lock **ret_lock, pawl_error *error);
 

@@ -39,7 +39,7 @@ func Also(names ...string) Option {
 	return func(o *lockOptions) { o.also = append(o.also, names...) }
 }
 
-// TTL overrides the TTL of the client's [Config].
+// TTL overrides the TTL of the client's [Config]. PostgreSQL refuses that.
 func TTL(ttl time.Duration) Option {
 	return func(o *lockOptions) { o.ttl = ttl }
 }

@@ -83,8 +83,11 @@ static int acquire_lock(struct worker *worker, const struct task *task, struct r
     if (!code) code = pawl_connect(worker->client, DEFAULT_TIMEOUT_MS, error);
     if (code) return code;
 
+    pawl_backend_info backend = PAWL_BACKEND_INFO_INIT;
+    pawl_guarantees(worker->client, &backend);
+
     pawl_acquire_options acquire = PAWL_ACQUIRE_INIT;
-    acquire.ttl_ms = task->ttl_ms;
+    if (backend.uses_lease) acquire.ttl_ms = task->ttl_ms;
     acquire.max_hold_ms = task->max_hold_ms;
     acquire.wait_ms = WAIT_MS;
     code = pawl_acquire(worker->client, ACCOUNT, &acquire, &worker->lock, error);

@@ -60,6 +60,21 @@ static void drop_and_leave(pawl_lock *lock) {
 
 /* --- acquire --- */
 
+static int check_ttl(const pawl_client *client, const pawl_acquire_options *options,
+                     pawl_error *error) {
+    const struct service *service = &client->service;
+    int code = client_check_ttl(client, options->ttl_ms, error);
+
+    /* group_create refuses a fixed lease, with better advice. */
+    if (code || !service->ops->session || options->fixed) return code;
+    if (options->ttl_ms == 0 || options->ttl_ms == service->ttl_ms) return PAWL_OK;
+
+    return error_set(error, PAWL_EUNSUPPORTED, NULL,
+                     "the %s backend cannot give a lock its own ttl, because the ttl belongs to "
+                     "the session; set it on the client",
+                     service->caps.scheme);
+}
+
 static int check_arguments(pawl_client *client, const char *name,
                            const pawl_acquire_options *options, bool is_async, pawl_error *error) {
     const struct backend_caps *caps = &client->service.caps;
@@ -81,7 +96,7 @@ static int check_arguments(pawl_client *client, const char *name,
             error, PAWL_EUNSUPPORTED, NULL,
             "the %s backend has no shared mode; use file:, redis:, postgresql: or etcd:",
             caps->scheme);
-    return client_check_ttl(client, options->ttl_ms, error);
+    return check_ttl(client, options, error);
 }
 
 /* Creates a pending lock. After PAWL_OK, the caller must leave the client. */

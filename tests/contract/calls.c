@@ -555,8 +555,10 @@ static bool acquire_and_break(pawl_client *holder, pawl_client *breaker, unsigne
                               pawl_lock **ret_lock, pawl_break_result *ret, int64_t *ret_since_ms) {
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
     pawl_error error = PAWL_ERROR_INIT;
+    pawl_backend_info backend = PAWL_BACKEND_INFO_INIT;
 
-    options.ttl_ms = 2000;
+    pawl_guarantees(holder, &backend);
+    if (backend.uses_lease) options.ttl_ms = 2000;
     if (pawl_acquire(holder, "stuck", &options, ret_lock, &error))
         fail_msg("pawl_acquire: %s", error.message);
     *ret_since_ms = call_now_ms();

@@ -80,8 +80,21 @@ static void test_invalid_option_structs_are_refused(void **state) {
     pawl_close(valid_client);
 }
 
+static void test_ttl_of_a_lock_is_applied_or_refused(void **state) {
+    struct suite *suite = *state;
+    pawl_client *client = call_open(suite);
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    options.ttl_ms = 20000; /* less than the client's */
+
+    int expected = suite->backend->session ? PAWL_EUNSUPPORTED : PAWL_OK;
+    pawl_lock *lock = call_expect_acquire(client, "own-ttl", options, expected);
+    if (lock) assert_in_range(pawl_assured_ms(lock), 1, options.ttl_ms);
+    pawl_close(client);
+}
+
 const struct contract_case argument_cases[] = {
     CASE(test_invalid_names_and_ranges_are_refused, ALWAYS),
     CASE(test_invalid_option_structs_are_refused, ALWAYS),
+    CASE(test_ttl_of_a_lock_is_applied_or_refused, SERVERS),
     {0},
 };

@@ -9,12 +9,17 @@
 #define NAME "revoked"
 
 /* The TTL is so long that no renewal can discover the loss first. */
+static pawl_client *open_client(struct suite *suite) {
+    pawl_options options = PAWL_OPTIONS_INIT;
+    options.ttl_ms = TTL_MS;
+    return call_open_with(suite, &options);
+}
+
 static pawl_lock *acquire_async(pawl_client *client) {
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
     pawl_event event = PAWL_EVENT_INIT;
     pawl_lock *lock;
 
-    options.ttl_ms = TTL_MS;
     options.wait_ms = AWAIT_MS;
     assert_int_equal(pawl_acquire_async(client, NAME, &options, NULL, &lock, NULL), PAWL_OK);
     while (!pawl_next_event(client, &event))
@@ -70,7 +75,7 @@ void call_revoke(struct suite *suite, const char *name) {
 }
 
 static void test_loss_found_by_verify_is_reported_everywhere(void **state) {
-    pawl_client *client = call_open(*state);
+    pawl_client *client = open_client(*state);
     pawl_lock *lock = acquire_async(client);
 
     call_revoke(*state, NAME);
@@ -81,7 +86,7 @@ static void test_loss_found_by_verify_is_reported_everywhere(void **state) {
 }
 
 static void test_breaking_own_lock_is_reported_everywhere(void **state) {
-    pawl_client *client = call_open(*state);
+    pawl_client *client = open_client(*state);
     pawl_lock *lock = acquire_async(client);
 
     assert_true(break_lock(client, NAME));
@@ -91,7 +96,7 @@ static void test_breaking_own_lock_is_reported_everywhere(void **state) {
 }
 
 static void test_async_release_reports_unnoticed_loss(void **state) {
-    pawl_client *client = call_open(*state);
+    pawl_client *client = open_client(*state);
     pawl_lock *lock = acquire_async(client);
 
     call_revoke(*state, NAME);

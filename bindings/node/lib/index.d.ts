@@ -34,7 +34,7 @@ export interface LockOptions {
   timeout?: number;
   /** Cancels the wait, which then fails with `signal.reason`. It has no effect after the grant. */
   signal?: AbortSignal;
-  /** Replaces the client's TTL. */
+  /** Replaces the client's TTL. PostgreSQL refuses that. */
   ttl?: number;
   /** After this time the lock is reported lost and released, even if the event loop hangs. */
   maxHold?: number;

@@ -22,7 +22,7 @@ class LockOptions(TypedDict, total=False):
 
     Attributes:
         timeout: How long to wait. 0 tries once. By default, there is no limit.
-        ttl: Replaces the client's TTL.
+        ttl: Replaces the client's TTL. PostgreSQL refuses that.
         max_hold: After this time, the lock is reported lost and then released.
         shared: Admits other shared holders at the same time.
         slots: Makes the name a semaphore for 1 to 64 holders. A token fences only its own slot.

@@ -32,7 +32,7 @@ public final class LockOptions {
         return copy;
     }
 
-    /** Overrides {@link ClientOptions#withTtl}. */
+    /** Overrides {@link ClientOptions#withTtl}. PostgreSQL refuses that. */
     public LockOptions withTtl(Duration ttl) {
         var copy = new LockOptions(this);
         copy.ttlMs = Native.positiveMillis(ttl);
