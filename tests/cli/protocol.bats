@@ -177,6 +177,19 @@ assert_quorum_matches() {
     [ "$(redis-cli -p "$PAWL_TEST_REDIS_PORT" GET ordered)" = current ]
 }
 
+@test "guard.lua refuses a reset with a malformed token or without a reason" {
+    [ -n "${PAWL_TEST_REDIS-}" ] || skip "no Redis"
+    guard() {
+        redis-cli -p "$PAWL_TEST_REDIS_PORT" --eval "$BATS_TEST_DIRNAME/../../src/backends/redis/lua/guard.lua" \
+            pawl:%g:unreset , "$1" acct "$2" 0 ge worker redis 0 "${@:3}"
+    }
+    guard put 7 data
+    before=$(redis-cli -p "$PAWL_TEST_REDIS_PORT" HGETALL pawl:%g:unreset)
+    guard reset 1.8e+15 restored
+    guard reset 8
+    [ "$(redis-cli -p "$PAWL_TEST_REDIS_PORT" HGETALL pawl:%g:unreset)" = "$before" ]
+}
+
 @test "pawl.guard returns the documented results" {
     [ -n "${PAWL_TEST_POSTGRESQL-}" ] || skip "no PostgreSQL"
     pawl init -q "$PAWL_TEST_POSTGRESQL"

@@ -68,8 +68,12 @@ local function is_greater(left, right)
   return #left > #right or (#left == #right and left > right)
 end
 
+local is_valid_token = token:find('^[1-9]%d*$') and not is_greater(token, MAX_TOKEN)
+
 if operation == 'reset' then
   if not stored_token then return reject('no-record') end
+  if not is_valid_token then return reject('damaged') end
+  if not payload then return redis.error_reply('ERR a reset needs a reason') end
 
   local log_field = 'reset:' .. redis.call('HINCRBY', record_key, 'resets', 1)
   local log_entry = now .. ' ' .. stored_token .. ' ' .. token .. '\n' .. payload .. '\n' .. writer
@@ -98,7 +102,7 @@ local is_put = operation == 'put'
 local needs_seq, has_seq = is_put and rule == 'seq', seq ~= '0'
 if needs_seq ~= has_seq or (has_seq and not seq:find('^[1-9]%d*$')) then return reject('seq') end
 
-if not token:find('^[1-9]%d*$') or is_greater(token, MAX_TOKEN) then return reject('damaged') end
+if not is_valid_token then return reject('damaged') end
 local accept_jump = options:match('^%S*') == '1'
 if not accept_jump and tonumber(token) > math.max(stored_token or 0, now) + MAX_JUMP_US then
   return reject('damaged')
