@@ -73,6 +73,11 @@ static bool awaits_sentinel(const struct backend_conn *conn) {
     return conn->watch && conn->watch->hold_until_ns;
 }
 
+static bool awaits_primary(const struct backend_conn *conn) {
+    const struct resp_link *link = &conn->node->link;
+    return link->state != LINK_CLOSED && (link->state != LINK_READY || link->n_pending > 0);
+}
+
 void redis_wait_set(struct backend_conn *conn, struct wait_set *set) {
     if (conn->cluster) {
         if (!list_is_empty(&conn->requests)) set->wake_at_ns = conn->timer_ns;
@@ -89,6 +94,8 @@ void redis_wait_set(struct backend_conn *conn, struct wait_set *set) {
     if (awaits_sentinel(conn)) {
         set->fds[PRIMARY_FD].fd = -1;
         set->wake_at_ns = conn->watch->hold_until_ns;
+    } else if (awaits_primary(conn)) {
+        set->wake_at_ns = redis_sentinel_next_poll_ns(conn->watch);
     }
 }
 
@@ -110,6 +117,7 @@ enum conn_status redis_process(struct backend_conn *conn, const struct wait_set 
     if (conn->watch) process_sentinel(conn, !ready || ready->fds[SENTINEL_FD].revents);
     if (!awaits_sentinel(conn) && (!ready || ready->fds[PRIMARY_FD].revents))
         resp_link_process(&conn->node->link);
+    if (conn->watch && awaits_primary(conn)) redis_sentinel_poll(conn->watch);
     return redis_flush(conn, error);
 }
 
@@ -128,6 +136,23 @@ static int poll_once(struct backend_conn *conn, struct deadline deadline) {
     return clock_now_ns() < deadline.at_ns ? PAWL_OK : PAWL_ETIMEOUT;
 }
 
+bool redis_conn_await_handshake(struct backend_conn *conn, struct deadline deadline) {
+    struct resp_link *link = &conn->node->link;
+    int64_t start_ns = clock_now_ns();
+    int code = PAWL_OK;
+
+    redis_process(conn, NULL, NULL);
+    while (awaits_primary(conn) && code == PAWL_OK)
+        code = poll_once(conn, deadline);
+    if (!awaits_primary(conn)) return link->state == LINK_READY;
+
+    if (code == PAWL_ECANCELLED)
+        error_set(&link->error, code, link->name, "cancelled while connecting to %s", link->name);
+    else
+        resp_link_explain_timeout(link, clock_now_ns() - start_ns, &link->error);
+    return false;
+}
+
 void redis_conn_confirm_primary(struct backend_conn *conn, struct deadline deadline) {
     if (!conn->watch) return;
 
@@ -137,15 +162,19 @@ void redis_conn_confirm_primary(struct backend_conn *conn, struct deadline deadl
         code = poll_once(conn, deadline);
 }
 
-static void on_hello(struct resp_outcome *outcome, void *conn) {
+static void on_role(struct resp_outcome *outcome, void *conn) {
     pawl_error cause = PAWL_ERROR_INIT;
-    if (outcome->reply && resp_hello_reports_replica(&outcome->link->resp, outcome->reply, &cause))
+    if (outcome->reply && resp_reports_replica(&outcome->link->resp, outcome->reply, &cause))
         abort_conn(conn, &cause);
 }
 
 void redis_require_primary(struct backend_conn *conn) {
-    const char *const argv[] = {"HELLO", "2", NULL};
-    if (!conn->cluster) resp_link_send_argv(&conn->node->link, argv, on_hello, conn);
+    static const char *const hello[] = {"HELLO", "2", NULL};
+    static const char *const info[] = {"INFO", "replication", NULL};
+    if (conn->cluster) return;
+
+    struct resp_link *link = &conn->node->link;
+    resp_link_send_argv(link, link->handshake.has_hello ? hello : info, on_role, conn);
 }
 
 static bool has_awaited_request(const struct backend_conn *conn) {

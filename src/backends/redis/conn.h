@@ -20,11 +20,15 @@ enum op_result redis_run(struct backend_conn *conn, const struct redis_command *
 enum op_result redis_run_argv(struct backend_conn *conn, struct redis_command command,
                               const char *const argv[], redisReply **ret);
 
+/* Waits until the link of conn->node is ready, while polling the sentinel. Returns false, and sets
+ * the link's error, after a failure or a failover. */
+bool redis_conn_await_handshake(struct backend_conn *conn, struct deadline deadline);
+
 /* Waits for a sentinel poll if one is due. A failover breaks the connection. */
 void redis_conn_confirm_primary(struct backend_conn *conn, struct deadline deadline);
 
 /* Makes the commands that follow fail if the server has become a replica, which would still serve
- * reads. This adds no round trip. Scripts and cluster nodes check the role themselves. */
+ * reads. This adds no round trip. Lock scripts and cluster nodes check it themselves. */
 void redis_require_primary(struct backend_conn *conn);
 
 /* These functions implement struct conn_ops. */

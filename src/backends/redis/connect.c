@@ -4,6 +4,7 @@
 #include "backends/redis/race.h"
 #include "backends/redis/sentinel.h"
 #include "net/resp/errors.h"
+#include "os/clock.h"
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -46,17 +47,20 @@ static enum op_result connect_via_sentinel(struct backend_conn *conn, struct dea
     struct sentinel_watch *watch = conn->watch;
     if (redis_sentinel_find_primary(config, deadline, watch, error) != OP_OK) return OP_FAILED;
 
-    char address[RESP_HOST_SIZE];
-    struct url_host primary = {.host = address, .port = watch->primary_port};
-    strcpy(address, watch->primary_host);
-    resp_config_map_address(config, address, &primary.port);
+    struct redis_address *address = &conn->node->address;
+    strcpy(address->host, watch->primary_host);
+    address->port = watch->primary_port;
+    resp_config_map_address(config, address->host, &address->port);
 
-    pawl_error cause = PAWL_ERROR_INIT;
-    if (connect_first(conn, &primary, 1, RESP_PRIMARY, deadline, &cause) == OP_OK) return OP_OK;
+    struct resp_link *link = &conn->node->link;
+    struct url_host primary = {.host = address->host, .port = address->port};
+    if (resp_link_open(link, config, &primary, RESP_PRIMARY) &&
+        redis_conn_await_handshake(conn, deadline))
+        return OP_OK;
 
-    error_set(error, cause.code, cause.node, "sentinel %s reports that '%s' is at %s:%d: %.330s",
-              watch->link.name, config->master, watch->primary_host, watch->primary_port,
-              cause.message);
+    error_set(error, link->error.code, link->error.node,
+              "sentinel %s reports that '%s' is at %s:%d: %.330s", watch->link.name, config->master,
+              watch->primary_host, watch->primary_port, link->error.message);
     return OP_FAILED;
 }
 
@@ -157,20 +161,31 @@ static enum op_result use_primary(struct backend_conn *conn, pawl_error *error) 
     return OP_OK;
 }
 
+static enum op_result establish(struct backend_conn *conn, struct deadline deadline,
+                                pawl_error *error) {
+    if (connect_node(conn, deadline, error) != OP_OK) return OP_FAILED;
+
+    bool is_cluster = conn->node->link.handshake.cluster;
+    return is_cluster ? use_cluster(conn, deadline, error) : use_primary(conn, error);
+}
+
 enum op_result redis_connect(struct backend *backend, struct deadline deadline,
                              struct backend_conn **ret, pawl_error *error) {
-    struct backend_conn *conn = redis_conn_new(backend);
-    if (!conn) return out_of_memory(error);
+    pawl_error cause = PAWL_ERROR_INIT;
+    bool primary_moved;
+    do {
+        struct backend_conn *conn = redis_conn_new(backend);
+        if (!conn) return out_of_memory(error);
 
-    const struct resp_handshake *server = &conn->node->link.handshake;
-    enum op_result result = connect_node(conn, deadline, error);
-    if (result == OP_OK)
-        result = server->cluster ? use_cluster(conn, deadline, error) : use_primary(conn, error);
-    if (result != OP_OK) {
+        if (establish(conn, deadline, &cause) == OP_OK) {
+            *ret = conn;
+            return OP_OK;
+        }
+
+        primary_moved = conn->watch && conn->watch->failover.code;
         redis_disconnect(conn, CLOSE_NORMAL);
-        return OP_FAILED;
-    }
+    } while (primary_moved && clock_now_ns() < deadline.at_ns);
 
-    *ret = conn;
-    return OP_OK;
+    error_copy(error, &cause);
+    return OP_FAILED;
 }

@@ -15,6 +15,7 @@
 
 #define MAX_DATA_BYTES (INT64_C(32) << 20) /* Half of the maximum reply size. */
 #define IDLE_NS (10 * NS_PER_MS)
+#define ROLE_CHECK_NS (10 * NS_PER_MS)
 #define RESET_FIELD_PREFIX "reset:"
 
 /* The fields of a record, in the order in which guard.lua returns them. */
@@ -38,6 +39,7 @@ struct guard_store {
     struct backend *backend;
     struct backend_conn *conn; /* NULL when disconnected. */
     int64_t last_used_ns;
+    int64_t role_checked_ns;
     struct redis_command command; /* The context of the current operation. */
     pawl_error error;
 };
@@ -216,6 +218,16 @@ static int run_with_default_rule(struct guard_store *store, const struct record_
     return code ? code : parse_script_reply(store, reply, ret, error);
 }
 
+/* A replica may be writable. A failover can lose the latest writes anyway, so a busy writer does
+ * not check the role every time. */
+static void check_role_when_due(struct guard_store *store) {
+    int64_t now = clock_now_ns();
+    if (now - store->role_checked_ns < ROLE_CHECK_NS) return;
+
+    store->role_checked_ns = now;
+    redis_require_primary(store->conn);
+}
+
 static int redis_guard_execute(struct guard_store *store, const struct guard_target *target,
                                const struct guard_request *request, struct guard_state *ret,
                                pawl_error *error) {
@@ -232,6 +244,7 @@ static int redis_guard_execute(struct guard_store *store, const struct guard_tar
     AUTO_REPLY reply = NULL;
     struct record_keys keys;
     format_keys(store, target->resource, &keys);
+    check_role_when_due(store);
     code = run_script(store, &keys, request, NULL, &reply, error);
     if (code) return code;
 

@@ -172,10 +172,14 @@ static void switch_sentinel(struct sentinel_watch *watch) {
     resp_link_open(&watch->link, config, &config->hosts[watch->host_index], RESP_SENTINEL);
 }
 
+int64_t redis_sentinel_next_poll_ns(const struct sentinel_watch *watch) {
+    return watch->polled_ns + (watch->link.n_pending > 0 ? SWITCH_SENTINEL_NS : POLL_INTERVAL_NS);
+}
+
 void redis_sentinel_poll(struct sentinel_watch *watch) {
     int64_t now = clock_now_ns();
     bool unanswered = watch->link.n_pending > 0;
-    if (now - watch->polled_ns < (unanswered ? SWITCH_SENTINEL_NS : POLL_INTERVAL_NS)) return;
+    if (now < redis_sentinel_next_poll_ns(watch)) return;
 
     if (unanswered || watch->link.state == LINK_CLOSED) switch_sentinel(watch);
     watch->polled_ns = now;

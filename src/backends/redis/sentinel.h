@@ -2,7 +2,8 @@
  *
  * An old primary stays writable for about ten seconds after a failover. A connection that is in use
  * therefore keeps polling a sentinel. The poll is sent together with a request, and the primary's
- * replies are not read until the sentinel has replied or is overdue. */
+ * replies are not read until the sentinel has replied or is overdue. The poll is repeated
+ * while the primary is silent. */
 #ifndef PAWL_BACKENDS_REDIS_SENTINEL_H
 #define PAWL_BACKENDS_REDIS_SENTINEL_H
 #include "net/resp/link.h"
@@ -25,4 +26,5 @@ enum op_result redis_sentinel_find_primary(const struct resp_config *config,
 
 /* Starts a poll, at most twice per second. */
 void redis_sentinel_poll(struct sentinel_watch *watch);
+int64_t redis_sentinel_next_poll_ns(const struct sentinel_watch *watch);
 #endif

@@ -124,9 +124,12 @@ static const char *hello_field(const redisReply *reply, const char *key) {
     return "";
 }
 
-bool resp_hello_reports_replica(const struct resp_conn *conn, const redisReply *reply,
-                                pawl_error *error) {
-    if (strcmp(hello_field(reply, "role"), "replica") != 0) return false;
+bool resp_reports_replica(const struct resp_conn *conn, const redisReply *reply,
+                          pawl_error *error) {
+    char info_role[16] = "";
+    if (reply->str) resp_info_field(reply->str, "role", info_role, sizeof info_role);
+    if (strcmp(info_role, "slave") != 0 && strcmp(hello_field(reply, "role"), "replica") != 0)
+        return false;
 
     error_set(error, PAWL_EUNREACHABLE, conn->node,
               "%s is a replica; connect to the primary or use redis+sentinel://", conn->node);
@@ -139,7 +142,8 @@ static enum op_result check_hello(const struct resp_conn *conn, const redisReply
         check_mode(conn, hello_field(reply, "mode"), handshake, error) == OP_FAILED)
         return OP_FAILED;
 
-    handshake->replica = !handshake->cluster && resp_hello_reports_replica(conn, reply, error);
+    handshake->has_hello = *hello_field(reply, "role") != '\0';
+    handshake->replica = !handshake->cluster && resp_reports_replica(conn, reply, error);
     return handshake->replica ? OP_FAILED : OP_OK;
 }
 

@@ -16,6 +16,7 @@ struct resp_handshake {
     enum resp_role role;
     bool cluster;
     bool knows_mode;
+    bool has_hello;                           /* Redis 5 has no HELLO. */
     char run_id[RESP_SERVER_ID_SIZE];         /* Changes on restart. Empty if it is hidden. */
     char replication_id[RESP_SERVER_ID_SIZE]; /* Changes on restart and on promotion. */
     bool promoted; /* The server still has the replication ID of its former primary. */
@@ -42,9 +43,8 @@ enum op_result resp_check_sentinel_auth(const struct resp_config *config,
                                         const struct resp_conn *conn, const redisReply *reply,
                                         pawl_error *error);
 
-/* Returns true, and sets `error`, if a reply to HELLO is that of a replica. */
-bool resp_hello_reports_replica(const struct resp_conn *conn, const redisReply *reply,
-                                pawl_error *error);
+/* Returns true, and sets `error`, if a reply to HELLO or INFO replication is that of a replica. */
+bool resp_reports_replica(const struct resp_conn *conn, const redisReply *reply, pawl_error *error);
 
 /* Copies a field of an INFO reply. Returns false and leaves `ret` unchanged if it is missing. */
 bool resp_info_field(const char *info, const char *key, char *ret, size_t size);

@@ -1,5 +1,6 @@
 /* Provokes each Redis error and checks the result, error code and message of the lock operations.
  */
+#include "os/clock.h"
 #include "pawl_guard.h"
 #include "tests/system/redis/assertions.h"
 #include "tests/system/redis/probe.h"
@@ -150,6 +151,58 @@ static void test_demoted_server_lists_no_holders(void **state) {
     assert_failed(probe_backend->admin->list(holder.conn, "probe", refuse_record, NULL,
                                              probe_soon(60000), &holder.error),
                   PAWL_EUNREACHABLE, "replica");
+}
+
+/* This emulates Redis 5. */
+static void test_demotion_is_noticed_without_hello(void **state) {
+    teardown(state);
+    server_start_redis(&server, (const char *[]){"--rename-command", "HELLO", "HIDDEN", NULL});
+    probe_ready(&holder, "%s", server.url);
+    assert_int_equal(probe_acquire(&holder, false), OP_OK);
+    test_demoted_server_lists_no_holders(state);
+}
+
+static void demote_to_writable_replica(void) {
+    run_redis(&server, "CONFIG SET replica-read-only no");
+    run_redis(&server, "REPLICAOF 127.0.0.1 1");
+}
+
+static void test_writable_replica_confirms_no_renewal(void **state) {
+    (void)state;
+    struct probe reader;
+    probe_ready(&reader, "%s", server.url);
+    probe_name(&reader, "shared");
+    reader.request.shared = true;
+    assert_int_equal(probe_acquire(&reader, false), OP_OK);
+
+    demote_to_writable_replica();
+    assert_failed(probe_renew(&holder), PAWL_EUNREACHABLE, "replica");
+    assert_int_not_equal(probe_renew(&reader), OP_OK);
+    assert_non_null(strstr(reader.error.message, "replica"));
+    probe_close(&reader);
+}
+
+static void test_writable_replica_confirms_no_guarded_write(void **state) {
+    (void)state;
+    pawl_error error = PAWL_ERROR_INIT;
+    pawl_guard_write write = PAWL_GUARD_WRITE_INIT;
+    write.resource = "balance";
+    write.lock = "account";
+    write.token = 1;
+
+    pawl_guard *guard;
+    assert_ok(pawl_guard_open(server.url, NULL, &guard, &error));
+    assert_ok(pawl_guard_seal(guard, &write, &error));
+
+    /* A guard trusts the role for 10 ms. */
+    struct deadline trust = probe_soon(10);
+    demote_to_writable_replica();
+    while (clock_now_ns() < trust.at_ns)
+        pawl_guard_put(guard, &write, "x", 1, NULL);
+
+    assert_int_equal(pawl_guard_put(guard, &write, "x", 1, &error), PAWL_EUNREACHABLE);
+    assert_non_null(strstr(error.message, "replica"));
+    pawl_guard_close(guard);
 }
 
 static void test_too_few_replicas_fails_without_effect(void **state) {
@@ -445,6 +498,9 @@ int main(void) {
         CASE(replica_never_reports_busy_or_lost),
         CASE(guard_does_not_read_from_a_demoted_server),
         CASE(demoted_server_lists_no_holders),
+        CASE(demotion_is_noticed_without_hello),
+        CASE(writable_replica_confirms_no_renewal),
+        CASE(writable_replica_confirms_no_guarded_write),
         CASE(too_few_replicas_fails_without_effect),
         CASE(full_server_still_renews_and_releases),
         CASE(save_error_fails_without_effect),

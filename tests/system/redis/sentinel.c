@@ -2,11 +2,13 @@
 #include "lab/harness/proxy.h"
 #include "lab/harness/server.h"
 #include "os/clock.h"
+#include "pawl_guard.h"
 #include "tests/lib/active_clock.h"
 #include "tests/lib/timing.h"
 #include "tests/system/redis/assertions.h"
 #include "tests/system/redis/contenders.h"
 #include <poll.h>
+#include <pthread.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -193,6 +195,36 @@ static void test_resumed_old_primary_issues_lower_tokens(void **state) {
     skip_unless(stale_grants > 0, "the old primary was demoted before it granted a lock");
 }
 
+/* Returns `guard` if a server has replied, and otherwise NULL. */
+static void *read_missing_record(void *guard) {
+    pawl_guard_record *record;
+    return pawl_guard_get(guard, "missing", &record, NULL) == PAWL_GNORECORD ? guard : NULL;
+}
+
+/* Guards have no timeout but their deadline, so only a sentinel can end these waits in time. */
+static void test_request_and_connect_leave_a_hung_primary(void **state) {
+    (void)state;
+    pawl_guard *connected, *unconnected;
+    pawl_guard_options options = PAWL_GUARD_OPTIONS_INIT;
+    options.wait_ms = 60000;
+    assert_ok(pawl_guard_open(url, &options, &connected, &error));
+    assert_ok(pawl_guard_open(url, &options, &unconnected, &error));
+    assert_non_null(read_missing_record(connected));
+
+    pthread_t thread;
+    void *after_connect;
+    server_kill(&redis[0], SIGSTOP);
+    assert_int_equal(pthread_create(&thread, NULL, read_missing_record, unconnected), 0);
+    void *after_request = read_missing_record(connected);
+    pthread_join(thread, &after_connect);
+    server_kill(&redis[0], SIGCONT);
+
+    assert_non_null(after_request);
+    assert_non_null(after_connect);
+    pawl_guard_close(connected);
+    pawl_guard_close(unconnected);
+}
+
 static bool is_lost(void *lock) {
     return pawl_check(lock) == PAWL_ELOST;
 }
@@ -305,9 +337,13 @@ static void test_map_translates_primary_address(void **state) {
 int main(int argc, char **argv) {
     contenders_main(argc, argv);
     const struct CMUnitTest tests[] = {
-        CASE(tokens_increase_after_primary_dies),      CASE(waiters_follow_failover),
-        CASE(resumed_old_primary_issues_lower_tokens), CASE(holder_leaves_old_primary_on_failover),
-        CASE(discovery_errors_name_their_cause),       CASE(sentinel_uses_its_own_password),
+        CASE(request_and_connect_leave_a_hung_primary),
+        CASE(tokens_increase_after_primary_dies),
+        CASE(waiters_follow_failover),
+        CASE(resumed_old_primary_issues_lower_tokens),
+        CASE(holder_leaves_old_primary_on_failover),
+        CASE(discovery_errors_name_their_cause),
+        CASE(sentinel_uses_its_own_password),
         CASE(map_translates_primary_address),
     };
     return cmocka_run_group_tests_name("redis sentinel", tests, NULL, NULL);

@@ -10,8 +10,11 @@
 --@include constants.lua
 --@include primary.lua
 --@include grant.lua
-local results, any_lost = {}, false
 
+-- A replica may lag, and may be writable.
+require_primary()
+
+local results = {}
 for i, lock_key in ipairs(KEYS) do
   if read_grant(lock_key) == ARGV[2 * i - 1] then
     local ttl_ms = ARGV[2 * i]
@@ -23,10 +26,6 @@ for i, lock_key in ipairs(KEYS) do
     results[i] = '1'
   else
     results[i] = '0'
-    any_lost = true
   end
 end
-
--- A replica may lag, so only the primary can report a lock as lost.
-if any_lost then require_primary() end
 return table.concat(results)

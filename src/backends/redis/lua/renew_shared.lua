@@ -13,12 +13,10 @@ local caller, ttl_ms = ARGV[1], ARGV[2]
 --@include grant.lua
 --@include group_update.lua
 
+require_primary()
 local now = group_time(read_grant(lock_key))
 local value, remaining_ms = find_reader(caller, now)
-if not value then
-  require_primary()
-  return '0'
-end
+if not value then return '0' end
 
 if ttl_ms:sub(1, 1) == '>' then ttl_ms = math.max(tonumber(ttl_ms:sub(2)), remaining_ms) end
 
