@@ -31,6 +31,13 @@ struct call_status : pawl_error {
         if (result != PAWL_OK) throw error(result, message);
     }
 };
+
+/* A truncated string would name another lock or resource. */
+inline const char *c_string(const std::string &text) {
+    if (text.find('\0') != std::string::npos)
+        throw error(PAWL_EINVALID, "a name or URL must not contain a NUL character");
+    return text.c_str();
+}
 } // namespace detail
 
 /* Owns a reference to a pawl_client. Threads may share it. The connections close when this object
@@ -40,7 +47,7 @@ class client {
     /* Opens a client for `url`. Throws the errors of pawl_open. */
     explicit client(const std::string &url, const pawl_options *options = nullptr) {
         detail::call_status status;
-        status.throw_if_failed(pawl_open(url.c_str(), options, &handle, &status));
+        status.throw_if_failed(pawl_open(detail::c_string(url), options, &handle, &status));
     }
     ~client() {
         pawl_client_unref(handle);
@@ -108,9 +115,9 @@ class lock {
         : lock(client, name, options().wait_ms(wait_ms)) {
     }
     lock(const client &client, const std::string &name, const options &settings) {
-        std::vector<const char *> names(1, name.c_str());
+        std::vector<const char *> names(1, detail::c_string(name));
         for (const std::string &further : settings.names)
-            names.push_back(further.c_str());
+            names.push_back(detail::c_string(further));
 
         detail::call_status status;
         status.throw_if_failed(pawl_acquire_all(client.get(), names.data(), names.size(),
@@ -187,7 +194,7 @@ class guard {
     /* Opens the store at `url`. */
     explicit guard(const std::string &url) {
         detail::call_status status;
-        status.throw_if_failed(pawl_guard_open(url.c_str(), nullptr, &handle, &status));
+        status.throw_if_failed(pawl_guard_open(detail::c_string(url), nullptr, &handle, &status));
     }
     ~guard() {
         pawl_guard_close(handle);
@@ -220,7 +227,7 @@ class guard {
     bool get(const std::string &resource, std::string &ret) {
         detail::call_status status;
         pawl_guard_record *record = nullptr;
-        const int code = pawl_guard_get(handle, resource.c_str(), &record, &status);
+        const int code = pawl_guard_get(handle, detail::c_string(resource), &record, &status);
         if (code == PAWL_GNORECORD) return false;
         status.throw_if_failed(code);
         const bool written = record->written != 0;
@@ -233,8 +240,8 @@ class guard {
     static pawl_guard_write make_write(const std::string &resource, const std::string &lock,
                                        int64_t token) {
         pawl_guard_write write = PAWL_GUARD_WRITE_INIT;
-        write.resource = resource.c_str();
-        write.lock = lock.c_str();
+        write.resource = detail::c_string(resource);
+        write.lock = detail::c_string(lock);
         write.token = token;
         return write;
     }

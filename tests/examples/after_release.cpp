@@ -40,8 +40,20 @@ static void check_options() {
     expect_not_held(fixed, "released with a delay");
 }
 
+static void check_name_with_nul() {
+    pawl::client client("mem:nul");
+    int code = PAWL_OK;
+    try {
+        pawl::lock lock(client, std::string("a\0b", 3));
+    } catch (const pawl::error &error) {
+        code = error.code;
+    }
+    expect(code == PAWL_EINVALID, "a name is not truncated at a NUL character");
+}
+
 int main() {
     check_options();
+    check_name_with_nul();
 
     pawl::client client("mem:after-release");
     pawl::lock first(client, "n");
