@@ -125,7 +125,7 @@ static json_t *event_to_json(struct hold *hold, const char *event, int code, con
 static void print_event(struct hold *hold, const char *event, const char *line) {
     /* After "held" the caller is doing its work and may have stopped reading. A failed write must
      * not release the lock then; the exit status still reports a loss. */
-    if (hold->run_result.token && strcmp(event, "held") != 0) {
+    if (hold->held_since_ns && strcmp(event, "held") != 0) {
         if (dprintf(STDOUT_FILENO, "%s\n", line) < 0 && errno != EPIPE)
             log_warning(hold->name, "cannot write the event '%s' to stdout: %s", event,
                         strerror(errno));
@@ -219,16 +219,21 @@ static int handle_grant(struct hold *hold) {
     return 0;
 }
 
+static int release_lock(struct hold *hold, pawl_error *error) {
+    int64_t timeout_ms = CANCEL_TIMEOUT_MS;
+    if (hold->held_since_ns) timeout_ms = min_i64(hold->common.ttl_ms, MAX_RELEASE_TIMEOUT_MS);
+
+    int code = pawl_release(hold->lock, timeout_ms, error);
+    hold->lock = NULL;
+    return code;
+}
+
 /* Releases the lock or cancels the wait. `signal` is the signal that caused this, or 0. */
 static void end_hold(struct hold *hold, int signal, const char *reason) {
     pawl_error error = PAWL_ERROR_INIT;
-    bool held = hold->run_result.token != 0;
-    int64_t timeout_ms =
-        held ? min_i64(hold->common.ttl_ms, MAX_RELEASE_TIMEOUT_MS) : CANCEL_TIMEOUT_MS;
-    int code = pawl_release(hold->lock, timeout_ms, &error);
-    hold->lock = NULL;
+    int code = release_lock(hold, &error);
 
-    if (!held) {
+    if (!hold->held_since_ns) {
         hold->run_result.outcome = OUTCOME_CANCELLED;
         emit_event(hold, "cancelled", PAWL_ECANCELLED, reason);
         log_verbose(hold->name, "left the queue: %s", reason);
@@ -267,7 +272,7 @@ static void handle_progress(struct hold *hold, const pawl_event *event) {
         report_progress_event(hold, "waiting", PAWL_OK, text);
         break;
     case PAWL_EVENT_DEGRADED:
-        hold->run_result.renewal_failures += hold->run_result.token != 0;
+        hold->run_result.renewal_failures += hold->held_since_ns != 0;
         snprintf(hold->last_error, sizeof hold->last_error, "%s", event->message);
         report_progress_event(hold, "doubt", event->code, event->message);
         break;
@@ -313,18 +318,36 @@ static void read_input(struct hold *hold) {
         hold->input_fd = -1;
 }
 
+static bool is_disconnected(int fd) {
+    struct pollfd poll_fd = {.fd = fd};
+    return poll(&poll_fd, 1, 0) > 0;
+}
+
+/* A caller relies on the lock until it runs `pawl release` or closes its pipe. It knows of a signal
+ * only if it has sent that signal, or has received it from the terminal too. */
+static bool caller_is_unaware(const struct hold *hold, const struct signalfd_siginfo *info) {
+    if (hold->detach) return true;
+    if (hold->input_fd < 0 || isatty(hold->input_fd) || is_disconnected(hold->input_fd))
+        return false;
+    return info->ssi_code != SI_KERNEL && (pid_t)info->ssi_pid != getppid();
+}
+
 static void handle_signal(struct hold *hold) {
     static const char *const names[] = {
         [SIGHUP] = "SIGHUP", [SIGINT] = "SIGINT", [SIGQUIT] = "SIGQUIT", [SIGTERM] = "SIGTERM"};
     struct signalfd_siginfo info;
     if (read(hold->signal_fd, &info, sizeof info) != sizeof info) return;
 
-    end_hold(hold, (int)info.ssi_signo, names[info.ssi_signo]);
+    const char *name = names[info.ssi_signo];
+    if (!hold->held_since_ns || !caller_is_unaware(hold, &info)) {
+        end_hold(hold, (int)info.ssi_signo, name);
+        return;
+    }
 
-    /* The script relies on the lock until it calls `pawl release`. */
-    if (hold->detach && hold->result.code == 0)
-        finish(hold, EXIT_LOST, "LOST: %s ended the hold before pawl release",
-               names[info.ssi_signo]);
+    char text[64];
+    snprintf(text, sizeof text, "%s from pid %d ended the hold", name, (int)info.ssi_pid);
+    release_lock(hold, NULL);
+    handle_loss(hold, PAWL_LOST_REVOKED, text);
 }
 
 static void run_event_loop(struct hold *hold) {
@@ -440,18 +463,14 @@ static int run_hold(struct hold *hold) {
     return code;
 }
 
-/* Returns true if `pawl release` has disconnected. The result must then be saved for a retry. */
-static bool is_disconnected(int fd) {
-    struct pollfd poll_fd = {.fd = fd};
-    return poll(&poll_fd, 1, 0) > 0;
-}
-
 /* Runs in the background process. The parent waits for one byte on parent_fd, or for an exit. */
 static int run_background(struct hold *hold) {
     hold->listen_fd = hold_socket_listen(hold->handle);
     if (hold->listen_fd < 0) return EXIT_FAILED;
 
     int code = run_hold(hold);
+
+    /* If `pawl release` has disconnected, the result is saved for its retry. */
     bool release_waiting = hold->release_fd >= 0 && !is_disconnected(hold->release_fd);
     bool handle_delivered = hold->held_since_ns && hold->parent_fd < 0;
     bool save_result = !release_waiting && handle_delivered;
@@ -463,6 +482,7 @@ static int run_background(struct hold *hold) {
 static int run_detached(struct hold *hold) {
     int pipe_fds[2], status;
     char byte;
+    signal(SIGCHLD, SIG_DFL); /* SIG_IGN would discard the exit status */
     pid_t child = pipe2(pipe_fds, O_CLOEXEC) ? -1 : fork();
     if (child < 0)
         return log_error(EXIT_FAILED, hold->name, "cannot start a process: %s", strerror(errno));

@@ -52,6 +52,9 @@ int cmd_release(int argc, char **argv) {
     if (common.json) puts(result.json);
     if (result.code) return log_error(result.code, NULL, "%s", result.text);
 
-    log_verbose(NULL, "%s", result.text);
+    if (strstr(result.json, "\"proven\":false"))
+        log_warning(NULL, "%s", result.text);
+    else
+        log_verbose(NULL, "%s", result.text);
     return 0;
 }

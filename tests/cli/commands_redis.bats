@@ -113,6 +113,16 @@ assert_hold_exits() { # CODE
     [ "$stderr" = "pawl: n: cannot connect to 127.0.0.1:1: Connection refused" ]
 }
 
+@test "release warns about an unconfirmed release" {
+    handle=$(pawl hold -d -t 5m n)
+    kill -STOP "$server"
+    run --separate-stderr pawl release "$handle"
+    kill -CONT "$server"
+    [[ $stderr != *"$handle does not respond"* ]] || skip "the machine is too slow"
+    [ "$status" = 0 ]
+    assert_stderr_contains "cannot release the lock"
+}
+
 @test "hold warns about an unconfirmed release and exits with 0" {
     start_hold -t 4s n
     next_event held

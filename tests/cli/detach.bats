@@ -71,6 +71,7 @@ has_exited() { ! kill -0 "$1" 2>/dev/null; }
     handle=$(pawl hold -d n)
     run --separate-stderr -123 pawl hold -d -n n
     [ -z "$output" ]
+    run -123 env --ignore-signal=CHLD "$PAWL_BIN" hold -d -n n
     run --separate-stderr -124 pawl hold -d -w 100ms -v n
     assert_stderr_contains "waited"
     [ "$(pawl who --json n | jq -c '[(.holders | length), (.waiting | length)]')" = "[1,0]" ]
@@ -102,7 +103,7 @@ has_exited() { ! kill -0 "$1" 2>/dev/null; }
     kill -TERM "${handle%-*}"
     wait_until 10 has_exited "${handle%-*}"
     run --separate-stderr -122 pawl release --json "$handle"
-    jq -e '.event == "released" and .text == "SIGTERM"' <<<"$output"
+    jq -e '.event == "lost" and (.text | test("SIGTERM"))' <<<"$output"
     run -125 pawl release "$handle"
 }
 

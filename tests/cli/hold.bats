@@ -126,6 +126,16 @@ close_stdin() { exec {in}>&-; }
     done
 }
 
+@test "a signal from another process is a loss while the caller keeps stdin open" {
+    start_hold n
+    exec {out}<&"$out"
+    next_event held
+    sh -c "kill $pid"
+    next_event lost
+    exits_with 122
+    run -1 pawl who -q n
+}
+
 @test "SIGINT and SIGTERM cancel a wait with exit codes 130 and 143" {
     start_hold n
     next_event held
