@@ -170,6 +170,17 @@ static void schedule_resume(struct frontend *frontend) {
             clock_after_ms(clock_now_ns(), frontend->run->options.common.ttl_ms / 3);
 }
 
+/* The command can install a handler for a signal that it inherited as ignored, such as SIGINT in a
+ * background job. The terminal's signal may have ended it already, which matters for --once-per. */
+static bool command_may_handle(const struct frontend *frontend, int sig) {
+    int current = phase(frontend);
+    if (current == PHASE_HELD)
+        return !process_ignores_signal(atomic_load(&frontend->shared->command_pid), sig);
+
+    return current == PHASE_ENDED && frontend->run->options.period_ms &&
+           frontend->shared->result.status == 0 && !atomic_load(&frontend->shared->signals_flushed);
+}
+
 static void handle_signal(struct frontend *frontend, const struct signalfd_siginfo *info) {
     int sig = (int)info->ssi_signo;
     pid_t sender = (pid_t)info->ssi_pid;
@@ -183,8 +194,8 @@ static void handle_signal(struct frontend *frontend, const struct signalfd_sigin
     /* Record the signal before the command can react to it. */
     bool ignored = sigismember(&frontend->run->ignored, sig);
     bool delivered = reached_command(frontend, info);
-    if (is_termination_signal(sig) && !ignored) {
-        frontend->stop_requested = true;
+    if (is_termination_signal(sig) && (!ignored || command_may_handle(frontend, sig))) {
+        if (!ignored) frontend->stop_requested = true;
         atomic_store(&frontend->shared->group_signalled, delivered);
         atomic_store(&frontend->shared->termination_signal, sig);
     }

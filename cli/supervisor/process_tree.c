@@ -196,7 +196,7 @@ static int open_entry(const struct tree_entry *entry, pid_t root) {
     return -1;
 }
 
-static bool ignores_signal(pid_t pid, int sig) {
+bool process_ignores_signal(pid_t pid, int sig) {
     static const char key[] = "\nSigIgn:";
     char path[40], text[4096];
     snprintf(path, sizeof path, "/proc/%d/status", (int)pid);
@@ -227,7 +227,8 @@ int64_t tree_pass_signal(pid_t root, struct job_signal job, int64_t deadline_ns)
         int fd = open_entry(&list.entries[i], root);
         if (fd < 0) continue;
 
-        bool in_job = job.number && getpgid(pid) == job.group && !ignores_signal(pid, job.number);
+        bool in_job =
+            job.number && getpgid(pid) == job.group && !process_ignores_signal(pid, job.number);
         if (!in_job)
             pidfd_send_signal(fd, SIGTERM, NULL, 0);
         else if (!job.delivered)

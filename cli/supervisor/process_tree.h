@@ -51,4 +51,7 @@ bool tree_kill(pid_t leader, struct tree_kill_result *ret);
  * NULL. The start time is in clock ticks since boot. `ret_name` needs PROCESS_NAME_SIZE bytes. */
 char process_state(pid_t pid, pid_t *ret_parent, pid_t *ret_group, uint64_t *ret_start,
                    char *ret_name);
+
+/* Returns false if the process does not exist. */
+bool process_ignores_signal(pid_t pid, int sig);
 #endif

@@ -76,6 +76,25 @@ static bool flush_signals(struct supervisor *self) {
     return atomic_load(&self->shared->signals_flushed);
 }
 
+/* A stopped process cannot kill the job before the lock expires. The death of either process
+ * therefore sends SIGCONT to the other. For the frontend it comes from a pipe: when the kernel
+ * closes one end, it signals the owner of the other end. */
+static void arm_death_signals(struct supervisor *self) {
+    prctl(PR_SET_PDEATHSIG, SIGCONT);
+    if (pipe2(self->death_pipe, O_CLOEXEC)) return; /* check_spare_fds reports the shortage */
+
+    for (int i = 0; i < 2; i++) {
+        fcntl(self->death_pipe[i], F_SETOWN, self->run->frontend);
+        fcntl(self->death_pipe[i], F_SETSIG, SIGCONT);
+        fcntl(self->death_pipe[i], F_SETFL, O_ASYNC);
+    }
+}
+
+static void disarm_death_pipe(const struct supervisor *self) {
+    for (int i = 0; i < 2; i++)
+        if (self->death_pipe[i] >= 0) fcntl(self->death_pipe[i], F_SETFL, 0);
+}
+
 /* --- the lock --- */
 
 /* A guard (guard exec) cannot be lost. */
@@ -109,6 +128,12 @@ static void arm_timer(struct supervisor *self, int64_t at_ns) {
     self->armed_ns = at_ns;
 }
 
+/* `sig` is the result of read_frontend. */
+static void set_cancelled(struct supervisor *self, int sig) {
+    self->shared->result.outcome = OUTCOME_CANCELLED;
+    self->shared->result.status = sig > 0 ? sig : SIGTERM;
+}
+
 static void set_not_acquired(struct supervisor *self, int code, const pawl_error *error) {
     struct run_result *result = &self->shared->result;
     result->outcome = OUTCOME_NOT_ACQUIRED;
@@ -117,11 +142,7 @@ static void set_not_acquired(struct supervisor *self, int code, const pawl_error
              *error->message ? error->message : pawl_strerror(code));
     if (code == PAWL_EBUSY || code == PAWL_ETIMEOUT)
         progress_describe_holder(self->client, self->run, code);
-    if (code != PAWL_ECANCELLED) return;
-
-    result->outcome = OUTCOME_CANCELLED;
-    int sig = read_frontend(self);
-    result->status = sig > 0 ? sig : SIGTERM;
+    if (code == PAWL_ECANCELLED) set_cancelled(self, read_frontend(self));
 }
 
 /* Returns true if the frontend is stopped and no message from it arrives within `wait_ms`. */
@@ -188,7 +209,6 @@ static bool open_and_acquire(struct supervisor *self) {
 
     /* Listings show the frontend's pid, because only the frontend forwards signals. */
     options.pid = self->run->frontend;
-    options.observe_data = self;
 
     grant_set_acquire_options(&self->run->options, &acquire_options);
     acquire_options.cancel_fd = self->sock;
@@ -255,6 +275,10 @@ static bool seal_resources(struct supervisor *self) {
 
     for (int i = 0; code == PAWL_OK && i < options->seals.count; i++)
         code = apply_seal(self, self->run->seals[i], &error);
+
+    /* A stale token ends --repeat, unless it is stale because the lock has passed on. */
+    if (code == PAWL_GSTALE && options->repeat && pawl_verify(self->lock, 0, NULL) != PAWL_OK)
+        code = PAWL_ELOST;
     if (code) set_not_acquired(self, code, &error);
     return code == PAWL_OK;
 }
@@ -327,6 +351,7 @@ static bool start_command(struct supervisor *self) {
         return false;
     }
 
+    if (atomic_load(&self->shared->safe_ns) != INT64_MAX) arm_death_signals(self);
     if (!check_time_remaining(self) || !check_spare_fds(self)) return false;
 
     atomic_store(&self->shared->command_pid, self->child.pid);
@@ -335,10 +360,9 @@ static bool start_command(struct supervisor *self) {
     wait_for_status_cleared(self);
     events_report_warning(self);
 
-    int sig = read_frontend(self); /* the main loop handles a dead frontend */
-    if (sig > 0) {
-        result->outcome = OUTCOME_CANCELLED;
-        result->status = sig;
+    int sig = read_frontend(self);
+    if (sig) {
+        set_cancelled(self, sig);
         return false;
     }
 
@@ -685,6 +709,7 @@ static void determine_outcome(struct supervisor *self) {
 }
 
 static _Noreturn void finish(struct supervisor *self) {
+    disarm_death_pipe(self);
     release_lock(self);
     events_report_warning(self);
     bool orphan = self->frontend_dead || getppid() != self->run->frontend;
@@ -739,6 +764,7 @@ _Noreturn void supervisor_main(struct run *run, int sock) {
         .shared = run->shared,
         .sock = sock,
         .lost_fd = -1,
+        .death_pipe = {-1, -1},
         .timer_fd = -1,
         .max_hold_ns = INT64_MAX,
         .kill_ns = INT64_MAX,

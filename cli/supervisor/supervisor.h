@@ -16,6 +16,7 @@ struct supervisor {
     int signal_fd;
     int timer_fd;
     int lost_fd;
+    int death_pipe[2]; /* continues the frontend if this process dies */
 
     int64_t granted_ns;
     int64_t armed_ns;    /* when the timer is due */

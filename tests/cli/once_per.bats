@@ -65,6 +65,35 @@ run_on() {
     job false
 }
 
+@test "a signal that pawl inherits as ignored interrupts only a job that handles it" {
+    job() {
+        env --ignore-signal=INT "$PAWL_BIN" run --once-per 24h report \
+            env "$1" sh -c 'trap "exit 0" INT; kill -INT $(cut -d" " -f4 /proc/$PPID/stat); '"$2"
+    }
+
+    run -130 job --default-signal=INT 'while :; do sleep 0.05; done'
+
+    # pawl forwards signals in order, so USR1 arrives after it has handled INT.
+    job --ignore-signal=INT 'trap "exit 0" USR1; kill -USR1 $(cut -d" " -f4 /proc/$PPID/stat)
+        while :; do sleep 0.05; done'
+    daily report false
+}
+
+@test "the job does not start if pawl is killed while it reads the record" {
+    pawl guard exec --lock report --token 1 dir:locks pawl-once:report -- \
+        timeout 60 sh -c 'touch entered; until [ -e go ]; do sleep 0.05; done' 3>&- &
+    wait_until 30 test -e entered
+    "$PAWL_BIN" run -v --once-per 24h --receipt receipt report true 2>log 3>&- &
+    frontend=$!
+    wait_until 30 sh -c 'pawl who report || test -s receipt'
+
+    kill -KILL "$frontend" || skip "the read timed out on a slow machine"
+    wait "$frontend" || true
+    touch go
+    pawl run -w 60 report true
+    run -1 grep 'held, token' log
+}
+
 # start_hosts UNIX_TIME: starts the job on five hosts whose clocks are off by up to 30% of a period.
 start_hosts() {
     local skew pids=()

@@ -285,3 +285,41 @@ renewal_is_retried() { grep -q 'renewals are failing' stderr; }
     kill "$holder" "${pids[@]}"
     grep -m1 'n: waiting ' waiter | grep -q 'held by bash'
 }
+
+@test "a stopped pawl process ends the job when the other one is killed" {
+    # The outer run adopts the supervisor, so the kernel does not continue an orphaned group.
+    cat >job <<'EOF'
+sleep 100 &
+echo "$(cut -d' ' -f4 /proc/$PPID/stat) $PPID $!" >pids
+touch up
+wait
+EOF
+    for roles in "killed stopped" "stopped killed"; do
+        rm -f up
+        start -t 5m outer sh -c '"$0" run -t 5m "$1" sh job; exec sleep 100' "$PAWL" "$roles"
+        read -r $roles worker <pids
+        kill -STOP "$stopped"
+        wait_until 30 grep '^State:.T' "/proc/$stopped/status"
+        kill -KILL "$killed"
+
+        outlived=false
+        wait_until 20 test ! -e "/proc/$worker" || outlived=true
+        kill "$pid"
+        exits_with 143
+        [ "$outlived" = false ]
+    done
+}
+
+@test "--repeat continues if a later holder seals the resource first" {
+    start -t 5m other "$PAWL" guard exec --lock n --token 1 dir:first n -- \
+        timeout 60 sh -c 'touch up; until [ -e go ]; do sleep 0.05; done'
+    "$PAWL" run -t 5m --repeat --receipt r --seal dir:first --seal dir:second n touch ran 3>&- &
+    candidate=$!
+    wait_until 30 pawl who n
+
+    redis DEL pawl:n
+    pawl run --seal dir:second n touch go
+    wait_until 20 test -e ran
+    kill "$candidate"
+    wait "$candidate" || true
+}

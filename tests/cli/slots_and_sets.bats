@@ -172,6 +172,12 @@ has_waiter() { pawl who --json "$@" | jq -e '.waiting | length == 1'; }
         read -r supervisor worker <job
         echo "testing $PAWL_URL"
 
+        # Keep the supervisor's pipes open. Otherwise its death would continue the frontend.
+        pipes=()
+        for path in "/proc/$supervisor/fd/"*; do
+            if [ -p "$path" ] && exec {pipe}<>"$path"; then pipes+=("$pipe"); fi
+        done
+
         kill -STOP "$started"
         wait_until 30 grep '^State:.T' "/proc/$started/status"
         kill -KILL "$supervisor"
@@ -179,6 +185,7 @@ has_waiter() { pawl who --json "$@" | jq -e '.waiting | length == 1'; }
         for name in n{1..16}; do run -123 pawl run -n "$name" true; done
 
         kill -CONT "$started"
+        for pipe in "${pipes[@]}"; do exec {pipe}>&-; done
         pawl run -w 60s n9 test ! -e "/proc/$worker"
         stop_all
     done
@@ -226,4 +233,10 @@ EOF
     [ -n "${PAWL_TEST_REDIS:-}" ] || skip "no redis-server"
     run -119 pawl run -u "$PAWL_TEST_REDIS" --for correctness --shared a true
     assert_output_contains "omit --shared"
+}
+
+@test "a hold without tokens reports its release" {
+    [ -n "${PAWL_TEST_POSTGRESQL:-}" ] || skip "no PostgreSQL"
+    handle=$(pawl hold -d -u "$PAWL_TEST_POSTGRESQL?token=off" --also b a)
+    pawl release --json "$handle" | jq -e '.event == "released"'
 }
