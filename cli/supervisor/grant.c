@@ -77,6 +77,7 @@ int64_t grant_token(const struct run_result *result, int index) {
 
 void grant_record(const struct run_options *options, const pawl_lock *lock,
                   struct run_result *result) {
+    result->granted = true;
     result->token = pawl_token(lock);
     for (int i = 0; i < options->also.count; i++)
         result->also_tokens[i] = pawl_token_at(lock, (size_t)i + 1);

@@ -134,7 +134,7 @@ static void read_metrics(int dir, struct metrics_file *metrics) {
 
 static void add_run(struct metrics_file *metrics, const struct run_result *result, int exit_code) {
     struct metrics_class *class = metrics_class(&metrics->counters, metrics->class);
-    bool granted = result->token != 0;
+    bool granted = result->granted;
     if (result->outcome == OUTCOME_NOT_ACQUIRED &&
         result->code >= PAWL_GSTALE) { /* --seal was refused */
         granted = true;

@@ -103,7 +103,7 @@ static json_t *receipt_to_json(const struct run *run, const struct run_result *r
     json_object_set_new(receipt, "exit", json_integer(exit_code));
     if (result->token) json_object_set_new(receipt, "token", jsonl_token(result->token));
     json_object_set_new(receipt, "waited_ms", json_integer(result->waited_ms));
-    if (result->token) json_object_set_new(receipt, "held_ms", json_integer(result->held_ms));
+    if (result->granted) json_object_set_new(receipt, "held_ms", json_integer(result->held_ms));
 
     grant_add_to_json(&run->options, result, receipt);
     if (*result->period.id) {

@@ -71,7 +71,8 @@ struct run_result {
     int lost_reason;  /* PAWL_LOST_* or METRICS_LOST_SUPERVISOR */
     char text[640];   /* the error message or the reason for the loss */
     bool unconfirmed; /* the release had to be confirmed, but it failed */
-    int64_t token;
+    bool granted;
+    int64_t token; /* 0 if the service issues no tokens */
     int64_t also_tokens[PAWL_MAX_NAMES - 1];
     int slot; /* 0 without --slots */
     int64_t waited_ms;

@@ -235,8 +235,12 @@ EOF
     assert_output_contains "omit --shared"
 }
 
-@test "a hold without tokens reports its release" {
+@test "a grant without a token counts as a grant" {
     [ -n "${PAWL_TEST_POSTGRESQL:-}" ] || skip "no PostgreSQL"
     handle=$(pawl hold -d -u "$PAWL_TEST_POSTGRESQL?token=off" --also b a)
     pawl release --json "$handle" | jq -e '.event == "released"'
+
+    pawl run -u "$PAWL_TEST_POSTGRESQL?token=off" --metrics-dir . --receipt receipt a true
+    grep '^pawl_run_last_success_timestamp_seconds.* [1-9]' pawl_a.prom
+    jq -e 'has("held_ms")' receipt
 }
