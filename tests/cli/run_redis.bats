@@ -289,7 +289,7 @@ renewal_is_retried() { grep -q 'renewals are failing' stderr; }
 @test "a stopped pawl process ends the job when the other one is killed" {
     # The outer run adopts the supervisor, so the kernel does not continue an orphaned group.
     cat >job <<'EOF'
-sleep 100 &
+timeout 100 cat never &
 echo "$(cut -d' ' -f4 /proc/$PPID/stat) $PPID $!" >pids
 touch up
 wait
