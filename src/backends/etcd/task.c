@@ -140,6 +140,7 @@ void etcd_task_send(struct etcd_task *task, const struct etcd_method *method,
     task->method = method;
     task->on_reply = on_reply;
     task->login_retries = 0;
+    task->progress_at_send = task->conn->progress;
     task->packed = malloc(protobuf_c_message_get_packed_size(request) + 1);
     if (!task->packed) {
         etcd_task_finish(task, etcd_out_of_memory(task->error));

@@ -18,6 +18,13 @@ struct etcd_method {
     int expected_status; /* This gRPC error reaches the handler, as a NULL reply. */
 };
 
+/* The newest state of the store that a connection has seen. See etcd_check_header. */
+struct etcd_progress {
+    uint64_t cluster; /* 0 until the first reply */
+    uint64_t term;
+    int64_t revision;
+};
+
 struct etcd_task;
 typedef void etcd_reply_fn(struct etcd_task *task, const void *reply);
 
@@ -43,6 +50,7 @@ struct etcd_task {
     unsigned char *packed; /* kept so that it can be sent again after a login */
     size_t packed_size;
     int64_t sent_ns;
+    struct etcd_progress progress_at_send;
     bool sent_token;
     unsigned login_generation;
     int login_retries;
@@ -79,6 +87,8 @@ struct backend_conn {
     struct etcd_task *clock_task;
 
     /* See token.h. */
+    struct etcd_progress progress;
+    bool store_replaced;
     bool ready_to_grant;
     bool clusters_confirmed; /* The conflicting cluster IDs are up to date. */
     struct token_update *token_update;

@@ -80,10 +80,7 @@ static void read_base(struct etcd_task *task, etcd_reply_fn *on_reply) {
 /* Stores the reply to read_base. If it is invalid, this fails the task and returns false. */
 static bool store_base(struct etcd_task *task, const Pb__RangeResponse *range) {
     const struct etcd_config *config = &task->conn->backend->config;
-    if (!range->header) {
-        etcd_task_protocol_error(task);
-        return false;
-    }
+    if (!etcd_check_header(task, range->header)) return false;
 
     struct token_update *update = update_of(task);
     update->header = *range->header;

@@ -1,9 +1,9 @@
 /* A token is a stored base plus the create revision of the holder's key.
  *
  * Restoring a snapshot lowers the revision, and may leave the cluster ID and the term unchanged.
- * It always breaks connections, though. So each new connection raises the base until base +
+ * It breaks direct connections, though. So each new connection raises the base until base +
  * revision equals the current time, which is above all earlier tokens (base/token.h). The time is
- * the member's, checked against the client's.
+ * the member's, checked against the client's. For proxies, see etcd_check_header.
  *
  * Grants only read the base, so concurrent acquisitions never conflict on it. */
 #ifndef PAWL_BACKENDS_ETCD_TOKEN_H

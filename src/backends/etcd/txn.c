@@ -146,12 +146,34 @@ void txn_send(struct etcd_task *task, const struct txn *txn, etcd_reply_fn *on_r
     etcd_task_send(task, &method, &txn->request.base, on_reply);
 }
 
+bool etcd_check_header(struct etcd_task *task, const Pb__Header *header) {
+    struct backend_conn *conn = task->conn;
+    if (!header) {
+        etcd_task_protocol_error(task);
+        return false;
+    }
+
+    /* Concurrent requests can complete in any order, so only earlier replies are a lower bound. */
+    const struct etcd_progress *before = &task->progress_at_send;
+    bool went_back = header->raft_term < before->term || header->revision < before->revision;
+    bool other_cluster = conn->progress.cluster && header->cluster_id != conn->progress.cluster;
+    if (went_back || other_cluster || conn->store_replaced) {
+        conn->store_replaced = true;
+        conn->draining = true;
+        etcd_task_fail(task, OP_INDETERMINATE, PAWL_EUNREACHABLE,
+                       "the cluster behind this address was restored or replaced; try again");
+        return false;
+    }
+
+    conn->progress.cluster = header->cluster_id;
+    if (header->raft_term > conn->progress.term) conn->progress.term = header->raft_term;
+    if (header->revision > conn->progress.revision) conn->progress.revision = header->revision;
+    return true;
+}
+
 const Pb__TxnResponse *txn_check_reply(struct etcd_task *task, const void *reply) {
     const Pb__TxnResponse *response = reply;
-    if (response->header) return response;
-
-    etcd_task_protocol_error(task);
-    return NULL;
+    return etcd_check_header(task, response->header) ? response : NULL;
 }
 
 static bool has_writes(const struct txn *txn) {
@@ -173,7 +195,10 @@ enum op_result txn_execute(struct backend_conn *conn, const struct txn *txn,
 
     txn_send(&task, txn, on_executed);
     enum op_result result = etcd_wait(&task, deadline);
-    *ret = (Pb__TxnResponse *)reply;
+    if (result == OP_OK)
+        *ret = (Pb__TxnResponse *)reply;
+    else
+        protobuf_c_message_free_unpacked(reply, NULL);
     return result;
 }
 

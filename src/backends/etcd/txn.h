@@ -65,11 +65,14 @@ void txn_delete(struct txn *txn, ProtobufCBinaryData key);
 /* Sends the transaction as the next request of the task. */
 void txn_send(struct etcd_task *task, const struct txn *txn, etcd_reply_fn *on_reply);
 
-/* Validates the reply to txn_send. If it is malformed, this fails the task and returns NULL. */
+/* Fails the task and returns false if the header is missing or reveals a restore. A connection to
+ * an HTTP/2 proxy can outlive a restore, and must then be replaced (token.h). */
+bool etcd_check_header(struct etcd_task *task, const Pb__Header *header);
+
+/* Validates the reply to txn_send. If it is unusable, this fails the task and returns NULL. */
 const Pb__TxnResponse *txn_check_reply(struct etcd_task *task, const void *reply);
 
-/* Runs the transaction and waits for the reply. Declare the response with AUTO_TXN, because it must
- * be freed even after a failure. */
+/* Runs the transaction and waits for the reply. The caller frees it, usually with AUTO_TXN. */
 enum op_result txn_execute(struct backend_conn *conn, const struct txn *txn,
                            struct deadline deadline, Pb__TxnResponse **ret, pawl_error *error);
 

@@ -3,6 +3,7 @@
 #include "backends/etcd/conn.h"
 #include "backends/etcd/lock.h"
 #include "backends/etcd/notify.h"
+#include "backends/etcd/txn.h"
 #include "base/url.h"
 #include "os/clock.h"
 #include <netinet/in.h>
@@ -25,6 +26,17 @@ static struct backend *open_backend(struct url **ret_url) {
     assert_int_equal(url_parse("etcd://localhost/locks/", ret_url, NULL), PAWL_OK);
     assert_int_equal(etcd_open(*ret_url, NULL, &backend, NULL), OP_OK);
     return backend;
+}
+
+static struct backend_conn *open_conn(struct backend *backend, int *ret_server) {
+    int sockets[2];
+    assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, sockets), 0);
+    *ret_server = sockets[1];
+
+    struct backend_conn *conn = calloc(1, sizeof *conn);
+    conn->backend = backend;
+    conn->http = http2_open(sockets[0], NULL, "server:2379", false, "server:2379");
+    return conn;
 }
 
 static void test_failover_timeout_follows_recent_latency(void **state) {
@@ -53,11 +65,8 @@ static void test_disconnect_reports_only_sent_calls_as_indeterminate(void **stat
     struct backend_lease lease = {.ttl_ms = 6000, .priv = &lease_id};
     struct lock_request request = {.name = "n", .name_len = 1, .lease = &lease};
 
-    int sockets[2];
-    assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, sockets), 0);
-    struct backend_conn *conn = calloc(1, sizeof *conn);
-    conn->backend = backend;
-    conn->http = http2_open(sockets[0], NULL, "server:2379", false, "server:2379");
+    int server;
+    struct backend_conn *conn = open_conn(backend, &server);
 
     enum { SENT, WAITS_FOR_TOKEN_BASE, UNSENT, N_CALLS };
     struct call_list completed = {0};
@@ -79,9 +88,82 @@ static void test_disconnect_reports_only_sent_calls_as_indeterminate(void **stat
     assert_int_equal(calls[WAITS_FOR_TOKEN_BASE].result, OP_FAILED);
     assert_int_equal(calls[UNSENT].result, OP_FAILED);
 
-    close(sockets[1]);
+    close(server);
     etcd_close(backend, false);
     url_free(url);
+}
+
+static void send_frame(int fd, uint8_t type, uint8_t flags, int stream, const void *payload,
+                       size_t size) {
+    uint8_t header[] = {0, 0, (uint8_t)size, type, flags, 0, 0, 0, (uint8_t)stream};
+    assert_int_equal(write(fd, header, sizeof header), sizeof header);
+    assert_int_equal(write(fd, payload, size), size);
+}
+
+static void ignore_reply(struct etcd_task *task, const void *reply) {
+    if (txn_check_reply(task, reply)) etcd_task_finish(task, OP_OK);
+}
+
+static void start_txn(struct backend_conn *conn, struct etcd_task *task) {
+    struct txn txn;
+    txn_init(&txn);
+    *task = etcd_blocking_task(conn, NULL);
+    txn_send(task, &txn, ignore_reply);
+    assert_int_equal(etcd_flush(conn, NULL), CONN_OK);
+}
+
+static enum op_result reply_to_txn(int server, struct etcd_task *task, uint64_t cluster,
+                                   uint64_t term, int64_t revision) {
+    Pb__Header header = PB__HEADER__INIT;
+    header.cluster_id = cluster;
+    header.raft_term = term;
+    header.revision = revision;
+
+    Pb__TxnResponse response = PB__TXN_RESPONSE__INIT;
+    response.header = &header;
+    uint8_t message[64] = {0};
+    message[4] = (uint8_t)pb__txn_response__pack(&response, message + 5);
+
+    static const char ok[] = "\210\000\013grpc-status\0010"; /* HPACK, with :status 200 */
+    int stream = task->stream.id;
+    send_frame(server, NGHTTP2_HEADERS, NGHTTP2_FLAG_END_HEADERS, stream, ok, sizeof ok - 1);
+    send_frame(server, NGHTTP2_DATA, NGHTTP2_FLAG_END_STREAM, stream, message, message[4] + 5U);
+    return etcd_wait(task, (struct deadline){clock_after_ms(clock_now_ns(), 60000), -1});
+}
+
+/* Before the restore, cluster 1 has reached term 5 and revision 100. */
+static void check_restore_is_detected(uint64_t cluster, uint64_t term, int64_t revision) {
+    struct url *url;
+    struct backend *backend = open_backend(&url);
+    int server;
+    struct backend_conn *conn = open_conn(backend, &server);
+    struct etcd_task first;
+    struct etcd_task second;
+    send_frame(server, NGHTTP2_SETTINGS, 0, 0, "", 0);
+
+    /* Concurrent replies may arrive in any order. */
+    start_txn(conn, &first);
+    start_txn(conn, &second);
+    assert_int_equal(reply_to_txn(server, &second, 1, 5, 100), OP_OK);
+    assert_int_equal(reply_to_txn(server, &first, 1, 4, 99), OP_OK);
+
+    start_txn(conn, &first);
+    start_txn(conn, &second);
+    assert_int_equal(reply_to_txn(server, &first, cluster, term, revision), OP_INDETERMINATE);
+    assert_int_equal(reply_to_txn(server, &second, cluster, term, 200), OP_INDETERMINATE);
+    assert_int_equal(etcd_flush(conn, NULL), CONN_DRAINING);
+
+    etcd_disconnect(conn, CLOSE_NORMAL);
+    close(server);
+    etcd_close(backend, false);
+    url_free(url);
+}
+
+static void test_connection_that_outlives_a_restore_is_replaced(void **state) {
+    (void)state;
+    check_restore_is_detected(2, 5, 101);
+    check_restore_is_detected(1, 4, 101);
+    check_restore_is_detected(1, 5, 99);
 }
 
 /* Like a newer etcd, this fake server sends nothing on an idle watch stream. */
@@ -221,6 +303,7 @@ int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_failover_timeout_follows_recent_latency),
         cmocka_unit_test(test_disconnect_reports_only_sent_calls_as_indeterminate),
+        cmocka_unit_test(test_connection_that_outlives_a_restore_is_replaced),
         cmocka_unit_test(test_idle_watch_stream_stays_open),
         cmocka_unit_test(test_notifier_resumes_a_blocked_write),
         cmocka_unit_test(test_write_that_exceeds_the_quota_is_indeterminate),
