@@ -1,4 +1,5 @@
 #include "core/fixed.h"
+#include "core/renew.h"
 #include "os/clock.h"
 #include <assert.h>
 
@@ -69,4 +70,5 @@ void fixed_confirm_extension(pawl_lock *part, const struct flight *flight) {
     fixed_stop_renewal(part);
     lock_extend(part);
     lock_emit(part, PAWL_EVENT_RENEWED);
+    if (part->state == LOCK_HELD) renew_watch_for_deletion(part);
 }

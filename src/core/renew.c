@@ -69,8 +69,7 @@ static int64_t lag_ns(const struct lease *lease, int64_t now_ns) {
     return now_ns - lease->confirmed_ns - lease->validity.ttl_ns / 3;
 }
 
-/* Watching starts after the first renewal, so that short-lived locks avoid the cost. */
-static void watch_for_deletion(pawl_lock *lock) {
+void renew_watch_for_deletion(pawl_lock *lock) {
     const struct notify_ops *notify = lock->client->service.ops->notify;
     if (notify && notify->watch)
         notifier_subscribe(&lock->client->notifier, &lock->subscriber, SUBSCRIBER_HOLDING);
@@ -96,7 +95,7 @@ static void extend(pawl_client *client, struct lease *lease, int64_t sent_ns,
         stats_count_renewal(&lock_handle(lock)->stats, true, lag);
         if (was_degraded) lock_emit(lock, PAWL_EVENT_RECOVERED);
         lock_emit(lock, PAWL_EVENT_RENEWED);
-        watch_for_deletion(lock);
+        renew_watch_for_deletion(lock);
     }
 }
 

@@ -17,4 +17,8 @@ void renew_end_lease(pawl_client *client, struct lease *lease, enum pawl_lost_re
 /* Ends a shared lease without holders, and deletes it from the service if possible. */
 void renew_revoke(pawl_client *client, struct lease *lease);
 void renew_wake_members(struct lease *lease);
+
+/* Watches a held lock if the backend can. This follows a renewal or an extension, so that most
+ * short-lived locks avoid the cost. */
+void renew_watch_for_deletion(pawl_lock *lock);
 #endif

@@ -33,6 +33,25 @@ static void test_closing_the_client_frees_its_locks(void **state) {
     pawl_close(other);
 }
 
+static void test_fixed_holder_notices_deleted_key(void **state) {
+    (void)state;
+    pawl_client *client = open_client(url, LONG_TTL_MS);
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    pawl_lock *lock;
+    options.fixed = 1;
+    options.wait_ms = 20000;
+    assert_int_equal(pawl_acquire(client, "n", &options, &lock, NULL), PAWL_OK);
+
+    /* Moving the key to another lease is not a deletion. */
+    assert_int_equal(pawl_extend(lock, LONG_TTL_MS, 20000, NULL), PAWL_OK);
+    assert_true(stays_held(lock, 200));
+
+    etcdctl("del --prefix /locks/n/");
+    assert_true(lost_within(lock, 20000));
+    assert_int_equal(pawl_release(lock, 20000, NULL), PAWL_ELOST);
+    pawl_close(client);
+}
+
 static void test_holder_notices_deleted_key(void **state) {
     (void)state;
     pawl_client *client = open_client(url, SHORT_TTL_MS);
@@ -437,6 +456,7 @@ int main(void) {
         WITH_ONE_MEMBER(test_listing_does_not_read_guard_records),
         WITH_ONE_MEMBER(test_lease_is_renewed_and_revoked_on_close),
         WITH_ONE_MEMBER(test_closing_the_client_frees_its_locks),
+        WITH_ONE_MEMBER(test_fixed_holder_notices_deleted_key),
         WITH_ONE_MEMBER(test_holder_notices_deleted_key),
         WITH_ONE_MEMBER(test_holder_notices_key_deleted_while_disconnected),
         WITH_ONE_MEMBER(test_break_frees_lock_and_notifies_holder),
