@@ -7,13 +7,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-/* Every worker must acquire a lock during this final part of the run. */
-enum { LIVENESS_WINDOW_MS = 8000 };
-
-int64_t torture_recovery_ms(const struct torture_options *options) {
-    return LIVENESS_WINDOW_MS + 2 * options->target->ttl_ms;
-}
-
 int64_t torture_length_ms(const struct torture_options *options) {
     return (int64_t)(options->minutes * 60e3);
 }
@@ -94,15 +87,14 @@ static void count_overlaps(struct torture_run *run, struct torture_result *resul
         result->overlaps = result->history.faults[HISTORY_OVER_LIMIT];
 }
 
-static bool is_stuck(const struct torture_run *run, const struct torture_worker *worker) {
-    return worker->last_grant_ns <
-           run->began_ns + (torture_length_ms(run->options) - LIVENESS_WINDOW_MS) * NS_PER_MS;
+bool torture_has_recovered(const struct torture_run *run, const struct torture_worker *worker) {
+    return run->recovery_ns && worker->last_grant_ns >= run->recovery_ns;
 }
 
 uint64_t torture_count_stuck(const struct torture_run *run) {
     uint64_t n = 0;
     for (int i = 0; i < run->n_workers; i++)
-        n += is_stuck(run, &run->workers[i]);
+        n += !torture_has_recovered(run, &run->workers[i]);
     return n;
 }
 
@@ -112,9 +104,9 @@ static struct torture_result check_run(struct torture_run *run) {
     count_overlaps(run, &result);
 
     for (int i = 0; i < run->n_workers; i++)
-        if (is_stuck(run, &run->workers[i]))
-            fprintf(stderr, "  stuck: %s, last acquired a lock at %.3f s\n", run->workers[i].name,
-                    (double)(run->workers[i].last_grant_ns - run->began_ns) / 1e9);
+        if (!torture_has_recovered(run, &run->workers[i]))
+            fprintf(stderr, "  stuck: %s acquired no lock after the faults ended\n",
+                    run->workers[i].name);
     return result;
 }
 

@@ -1,5 +1,6 @@
 #include "lab/harness/redis_cluster.h"
 #include "lab/torture/torture.h"
+#include "os/clock.h"
 #include <signal.h>
 #include <stdlib.h>
 #include <string.h>
@@ -206,23 +207,32 @@ static int64_t max_duration_ms(const struct torture_target *target, enum fault_k
     return is_brief ? 400 : target->ttl_ms * 2;
 }
 
+/* Faults last longer with a longer TTL. They must then be rarer, or the service is never up. */
+static int64_t draw_gap_ms(const struct torture_target *target, uint64_t *state) {
+    return torture_random_between(state, 100, max_i64(1800, target->ttl_ms * 9 / 10));
+}
+
 int torture_schedule(const struct torture_target *target, uint64_t seed, int64_t ms,
-                     int64_t recovery_ms, struct fault **ret) {
+                     struct fault **ret) {
     uint64_t state = seed;
     uint64_t n_kinds = target->cluster_prefix ? FAULT_KINDS : FIRST_CLUSTER_FAULT;
+    int64_t end_ms = ms - TORTURE_QUIET_MS;
     int n = 0;
     struct fault *schedule = NULL;
 
     for (int64_t at = 500;;) {
-        at += torture_random_between(&state, 100, 1800);
+        at += draw_gap_ms(target, &state);
+        if (at >= end_ms) break;
+
         struct fault fault = {.at_ms = at};
         do
             fault.kind = (enum fault_kind)(torture_random(&state) % n_kinds);
         while (!(target->faults & 1u << fault.kind));
         fault.duration_ms = torture_random_between(&state, 20, max_duration_ms(target, fault.kind));
+        fault.duration_ms = min_i64(fault.duration_ms, end_ms - at);
         int choices = count_choices(target, fault.kind);
         fault.index = (int)(torture_random(&state) % (uint64_t)choices);
-        if (at + fault.duration_ms > ms - recovery_ms) break;
+
         schedule = realloc(schedule, ((size_t)n + 1) * sizeof *schedule);
         if (!schedule) abort();
         schedule[n++] = fault;

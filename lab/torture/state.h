@@ -81,6 +81,7 @@ struct torture_run {
     int next_fault;
     int fault_counts[FAULT_KINDS];
     int64_t began_ns;
+    int64_t recovery_ns; /* when the time was up and all faults had ended, or 0 */
     struct history *history;
     FILE *save;
     struct history_event *holds; /* a copy of the holds, used to classify overlaps */
@@ -95,11 +96,12 @@ struct torture_run {
     char last_failure[300];
 };
 
-/* Returns the length of the final period without faults, in which every worker must get a lock. */
-int64_t torture_recovery_ms(const struct torture_options *options);
 int64_t torture_length_ms(const struct torture_options *options);
 
-/* Counts the workers that have not acquired a lock since the faults ended. */
+/* Returns whether the worker has acquired a lock since run->recovery_ns. */
+bool torture_has_recovered(const struct torture_run *run, const struct torture_worker *worker);
+
+/* Counts the workers that have not recovered. */
 uint64_t torture_count_stuck(const struct torture_run *run);
 
 /* Checks the recorded history and prints the result. Returns LAB_OK or LAB_VIOLATION. */

@@ -20,6 +20,9 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+/* This limit only detects hangs, so it allows for an overloaded machine. */
+enum { RECOVERY_TIMEOUT_MS = 180000 };
+
 static const char help[] =
     "usage: pawl-lab torture --backend NAME [options]\n"
     "  --backend NAME   file, redis, redis-cluster, redis-spread, redlock, postgresql,\n"
@@ -136,9 +139,9 @@ static void send_request(struct torture_worker *worker, enum worker_op op,
     worker_send(worker->thread, &request);
 }
 
-/* Sends the worker its next random request. */
+/* Sends the worker its next random request. Recovered workers stop competing with the others. */
 static void send_next_request(struct torture_run *run, struct torture_worker *worker, int64_t now) {
-    if (worker->state == IDLE && !run->draining) {
+    if (worker->state == IDLE && !run->draining && !torture_has_recovered(run, worker)) {
         worker->acquire = workload_choose_acquire(run->options, &worker->random);
         memcpy(worker->lock, worker->acquire.lock, sizeof worker->lock);
         worker->requested_ns = now;
@@ -155,10 +158,8 @@ static void send_next_request(struct torture_run *run, struct torture_worker *wo
     }
 }
 
-static bool is_recovering(const struct torture_run *run, int64_t now) {
-    return now >
-           run->began_ns +
-               (torture_length_ms(run->options) - torture_recovery_ms(run->options)) * NS_PER_MS;
+static bool is_quiet(const struct torture_run *run, int64_t now) {
+    return now > clock_after_ms(run->began_ns, torture_length_ms(run->options) - TORTURE_QUIET_MS);
 }
 
 static void on_acquire_reply(struct torture_run *run, struct torture_worker *worker,
@@ -199,7 +200,7 @@ static void on_acquire_reply(struct torture_run *run, struct torture_worker *wor
 
     worker->state = HOLDING;
     /* Most holds are short. One in ten may last long enough to need renewals. */
-    bool is_short = pick_random(worker, 0, 9) || is_recovering(run, reply->done_ns);
+    bool is_short = pick_random(worker, 0, 9) || is_quiet(run, reply->done_ns);
     int64_t max_hold_ms = is_short ? 40 : 2 * run->options->target->ttl_ms;
     worker->due_ns = reply->done_ns + pick_random(worker, 0, max_hold_ms) * NS_PER_MS;
 }
@@ -414,9 +415,16 @@ static void print_progress(const struct torture_run *run, int64_t now, int64_t e
             run->refused, run->next_fault, run->options->seed);
 }
 
-/* The run is extended by up to a minute for stuck workers, in case the machine is merely slow. */
-static bool is_over(const struct torture_run *run, int64_t now, int64_t end) {
-    return now >= end && (torture_count_stuck(run) == 0 || now >= end + 60 * NS_PER_S);
+static bool has_active_fault(const struct torture_run *run) {
+    for (int i = 0; i < run->next_fault; i++)
+        if (run->faults[i].began_ns && !run->faults[i].ended_ns) return true;
+    return false;
+}
+
+static bool is_over(const struct torture_run *run, int64_t now) {
+    if (!run->recovery_ns) return false;
+    return torture_count_stuck(run) == 0 ||
+           now >= clock_after_ms(run->recovery_ns, RECOVERY_TIMEOUT_MS);
 }
 
 static void receive_replies(struct torture_run *run, int64_t deadline) {
@@ -439,8 +447,10 @@ static void run_workload(struct torture_run *run) {
     int64_t report = run->began_ns + 10 * NS_PER_S;
     int64_t check = 0;
 
-    for (int64_t now; !is_over(run, now = clock_now_ns(), end) && !lab_interrupted;) {
+    for (int64_t now; !is_over(run, now = clock_now_ns()) && !lab_interrupted;) {
         int64_t due = run_due_events(run, now);
+        if (!run->recovery_ns && now >= end && !has_active_fault(run)) run->recovery_ns = now;
+
         if (check < now) {
             restart_exited_servers(run);
             check = now + 200 * NS_PER_MS;
@@ -494,7 +504,7 @@ static void configure_clients(struct torture_run *run) {
         else
             snprintf(client->guard, sizeof client->guard, "dir:%s/guard", run->dir);
 
-        /* The default guard timeout could outlast the final recovery period. */
+        /* The default guard timeout would keep a worker waiting for much of a short run. */
         client->config = (struct worker_config){.url = client->url,
                                                 .naive = naive ? target->naive : NULL,
                                                 .ttl_ms = target->ttl_ms,
@@ -550,7 +560,7 @@ static void tear_down(struct torture_run *run) {
 static int print_schedule(const struct torture_options *options) {
     struct fault *faults;
     int n = torture_schedule(options->target, (uint64_t)options->seed, torture_length_ms(options),
-                             torture_recovery_ms(options), &faults);
+                             &faults);
 
     printf("torture %s, %g minutes, seed %" PRId64 "\n", options->target->name, options->minutes,
            options->seed);
@@ -568,9 +578,8 @@ static int run_torture(const void *data) {
     lab_raise_fd_limit();
     run.options = options;
     run.history = history_new();
-    run.n_faults =
-        torture_schedule(options->target, (uint64_t)options->seed, torture_length_ms(options),
-                         torture_recovery_ms(options), &run.faults);
+    run.n_faults = torture_schedule(options->target, (uint64_t)options->seed,
+                                    torture_length_ms(options), &run.faults);
     if (options->save && !(run.save = fopen(options->save, "we")))
         return lab_error("cannot write %s: %s", options->save, strerror(errno));
 

@@ -10,6 +10,9 @@
 
 enum { TORTURE_CLIENTS = 6, TORTURE_MIN_LOCKS = 3, TORTURE_SERVERS = 6 };
 
+/* A kill resolves a deadlock, so the end of a run has the full load but no faults. */
+enum { TORTURE_QUIET_MS = 5000 };
+
 enum fault_kind {
     FAULT_PAUSE,     /* a client is paused */
     FAULT_KILL,      /* a client is killed and replaced */
@@ -60,10 +63,10 @@ struct torture_target {
 
 extern const struct torture_target *const torture_targets[]; /* ends with NULL */
 
-/* Generates the faults for a run of `ms`, in time order. The last `recovery_ms` have no faults.
+/* Generates the faults for a run of `ms`, in time order. The last TORTURE_QUIET_MS have none.
  * Returns the number of faults. The caller frees *ret. */
 int torture_schedule(const struct torture_target *target, uint64_t seed, int64_t ms,
-                     int64_t recovery_ms, struct fault **ret);
+                     struct fault **ret);
 const char *fault_name(enum fault_kind kind);
 
 /* Starts a proxy that delays each direction by half of `rtt_ns`. */
