@@ -104,6 +104,7 @@ lab_sources = files(
   'torture/bank_job.c',
   'torture/check.c',
   'torture/cluster.c',
+  'torture/failover.c',
   'torture/nemesis.c',
   'torture/torture.c',
   'torture/workload.c',

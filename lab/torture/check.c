@@ -39,6 +39,16 @@ static int64_t aftermath_ns(const struct fault *fault) {
     return (fault->caused_failover ? 3000 : 500) * NS_PER_MS;
 }
 
+static bool ended_before_grants(const struct torture_run *run, const struct fault *fault,
+                                const struct history_event *first,
+                                const struct history_event *second) {
+    if (!fault->ended_ns) return false;
+
+    /* The crashed primary returns as a replica, so it can only have granted earlier requests. */
+    if (run->failover.ops) return fault->ended_ns < min_i64(first->requested, second->requested);
+    return fault->ended_ns + aftermath_ns(fault) < first->start;
+}
+
 /* Returns whether a fault that permits overlaps was active between the two grants. */
 static bool is_overlap_permitted(const struct torture_run *run, const struct history_event *first,
                                  const struct history_event *second) {
@@ -46,7 +56,7 @@ static bool is_overlap_permitted(const struct torture_run *run, const struct his
         const struct fault *fault = &run->faults[i];
         if (!fault->began_ns) continue; /* skipped */
 
-        bool is_over = fault->ended_ns && fault->ended_ns + aftermath_ns(fault) < first->start;
+        bool is_over = ended_before_grants(run, fault, first, second);
         if (can_lose_grants(run, fault) && !is_over && fault->began_ns < second->start) return true;
     }
     return false;
@@ -149,6 +159,7 @@ static void print_json(const struct torture_run *run, const struct torture_resul
         set_count(report, "migrations", (uint64_t)run->cluster.migrations);
         set_count(report, "failovers", (uint64_t)run->cluster.failovers);
     }
+    if (run->failover.ops) set_count(report, "failovers", (uint64_t)run->failover.completed);
     json_object_set_new(report, "faults", faults);
     json_object_set_new(report, "last_failure", json_string(run->last_failure));
     json_object_set_new(report, "verdict", json_string(violated ? "violated" : "ok"));
@@ -169,6 +180,7 @@ static void print_text(const struct torture_run *run, const struct torture_resul
             printf(" %s %d", fault_name((enum fault_kind)kind), run->fault_counts[kind]);
     if (run->cluster.prefix)
         printf("\n  migrations %d, failovers %d", run->cluster.migrations, run->cluster.failovers);
+    if (run->failover.ops) printf("\n  failovers %d", run->failover.completed);
 
     if (run->options->workload == WORKLOAD_SLOTS)
         printf("\n  most holders of a semaphore: %" PRIu64, result->history.holders_max);

@@ -78,6 +78,15 @@ static const struct torture_target redis = {.name = "redis",
                                             .start = start_redis,
                                             .erase_data = flush_redis,
                                             .naive = &naive_redis};
+static const struct torture_target redis_sentinel = {
+    .name = "redis-sentinel",
+    .servers = 3,
+    .ttl_ms = 2000,
+    .faults = WORKER_FAULTS | NETWORK_FAULTS | BIT(CRASH),
+    .permitted = BIT(CRASH),
+    .failover = &failover_sentinel,
+    .start = failover_start_sentinel,
+};
 static const struct torture_target redis_cluster = {
     .name = "redis-cluster",
     .servers = REDIS_CLUSTER_NODES,
@@ -117,6 +126,18 @@ static const struct torture_target postgresql = {
     .permitted = BIT(CUT) | BIT(FREEZE) | BIT(RESTART) | BIT(STOP),
     .start = start_postgres,
     .naive = &naive_postgresql};
+
+/* This target omits the other faults that end sessions, so only a failover can excuse an overlap.
+ */
+static const struct torture_target postgresql_standby = {
+    .name = "postgresql-standby",
+    .servers = 2,
+    .ttl_ms = 2000,
+    .faults = WORKER_FAULTS | BIT(DELAY) | BIT(CRASH),
+    .permitted = BIT(CRASH),
+    .failover = &failover_postgresql,
+    .start = failover_start_postgresql,
+};
 static const struct torture_target pgbouncer = {.name = "pgbouncer",
                                                 .servers = 2, /* the pooler and its server */
                                                 .restartable = 2,
@@ -139,13 +160,29 @@ static const struct torture_target etcd = {.name = "etcd",
                                            .can_resume = server_etcd_is_follower,
                                            .naive = &naive_etcd};
 const struct torture_target *const torture_targets[] = {
-    &file, &redis, &redis_cluster, &redis_spread, &redlock, &postgresql, &pgbouncer, &etcd, NULL};
+    &file,    &redis,      &redis_sentinel,     &redis_cluster, &redis_spread,
+    &redlock, &postgresql, &postgresql_standby, &pgbouncer,     &etcd,
+    NULL};
 
 struct proxy *torture_start_proxy(const struct server *server, int64_t rtt_ns) {
     struct proxy *proxy = proxy_start(server->port);
     proxy_set_latency(proxy, PROXY_TO_SERVER, rtt_ns / 2);
     proxy_set_latency(proxy, PROXY_TO_CLIENT, rtt_ns / 2);
     return proxy;
+}
+
+static void sentinel_url(const struct server servers[], struct proxy *const proxies[], char *ret,
+                         size_t size) {
+    if (!proxies) {
+        snprintf(ret, size, "%s", servers[FAILOVER_SENTINEL].url);
+        return;
+    }
+
+    snprintf(ret, size,
+             "redis+sentinel://127.0.0.1:%d/mymaster"
+             "?map=127.0.0.1:%d>127.0.0.1:%d,127.0.0.1:%d>127.0.0.1:%d",
+             proxy_port(proxies[FAILOVER_SENTINEL]), servers[0].port, proxy_port(proxies[0]),
+             servers[1].port, proxy_port(proxies[1]));
 }
 
 void target_lock_url(const struct torture_target *target, const struct server servers[],
@@ -160,14 +197,20 @@ void target_lock_url(const struct torture_target *target, const struct server se
         return;
     }
 
+    if (target == &redis_sentinel) {
+        sentinel_url(servers, proxies, ret, size);
+        return;
+    }
+
     if (target == &pgbouncer) {
         snprintf(ret, size, "postgresql://postgres@127.0.0.1:%d/postgres?pooler=transaction",
                  proxies ? proxy_port(proxies[0]) : servers[0].port);
         return;
     }
 
-    bool database = strcmp(target->name, "postgresql") == 0;
-    snprintf(ret, size, "%s://%s", target->name, database ? "postgres@" : "");
+    bool database = target == &postgresql || target == &postgresql_standby;
+    snprintf(ret, size, "%s://%s", database ? "postgresql" : target->name,
+             database ? "postgres@" : "");
     for (int i = 0; i < target->servers; i++) {
         size_t used = strlen(ret);
         snprintf(ret + used, size - used, "%s127.0.0.1:%d", i ? "," : "",
@@ -215,7 +258,7 @@ static int64_t draw_gap_ms(const struct torture_target *target, uint64_t *state)
 int torture_schedule(const struct torture_target *target, uint64_t seed, int64_t ms,
                      struct fault **ret) {
     uint64_t state = seed;
-    uint64_t n_kinds = target->cluster_prefix ? FAULT_KINDS : FIRST_CLUSTER_FAULT;
+    uint64_t n_kinds = target->faults & BIT(CRASH) ? FAULT_KINDS : FIRST_CLUSTER_FAULT;
     int64_t end_ms = ms - TORTURE_QUIET_MS;
     int n = 0;
     struct fault *schedule = NULL;

@@ -74,6 +74,7 @@ struct torture_run {
     int n_workers;
     uint64_t crashes; /* clients that exited without being killed */
     struct cluster_faults cluster;
+    struct failover failover;
     uint64_t leaked; /* locks that stayed busy after all workers had released theirs */
     bool draining;   /* workers start no further acquisitions */
     struct fault *faults;

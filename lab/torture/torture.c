@@ -25,8 +25,8 @@ enum { RECOVERY_TIMEOUT_MS = 180000 };
 
 static const char help[] =
     "usage: pawl-lab torture --backend NAME [options]\n"
-    "  --backend NAME   file, redis, redis-cluster, redis-spread, redlock, postgresql,\n"
-    "                   pgbouncer or etcd\n"
+    "  --backend NAME   file, redis, redis-sentinel, redis-cluster, redis-spread, redlock,\n"
+    "                   postgresql, postgresql-standby, pgbouncer or etcd\n"
     "  --workload NAME  locks (default), slots, readers or sets use library clients;\n"
     "                   bank uses jobs under pawl run --seal\n"
     "  --minutes N      duration, from 0.3 to 10000 (default: 1)\n"
@@ -295,6 +295,14 @@ static void inject_fault(struct torture_run *run, struct fault *fault, int64_t n
     int64_t deadline = now + fault->duration_ms * NS_PER_MS;
     int64_t *heal_ns = &run->heal_ns[fault->index % TORTURE_SERVERS][fault->kind];
 
+    if (fault->kind == FAULT_CRASH && run->failover.ops) {
+        if (!failover_begin(&run->failover)) return;
+        run->fault_counts[fault->kind]++;
+        fault->began_ns = now;
+        fault->ended_ns = clock_now_ns();
+        return;
+    }
+
     if (fault->kind >= FIRST_CLUSTER_FAULT) {
         if (!cluster_fault_begin(&run->cluster, fault)) return;
         run->fault_counts[fault->kind]++;
@@ -453,6 +461,7 @@ static void run_workload(struct torture_run *run) {
 
         if (check < now) {
             restart_exited_servers(run);
+            if (run->failover.ops) failover_poll(&run->failover);
             check = now + 200 * NS_PER_MS;
         }
         if (check < due) due = check;
@@ -528,6 +537,7 @@ static int set_up(struct torture_run *run) {
 
     target->start(run->servers);
     run->cluster = (struct cluster_faults){.nodes = run->servers, .prefix = target->cluster_prefix};
+    run->failover = (struct failover){.ops = target->failover, .servers = run->servers};
     for (int i = 0; i < target->servers; i++) {
         int64_t rtt_ns = run->options->rtt_ns;
         run->proxies[i] = torture_start_proxy(&run->servers[i], rtt_ns);
@@ -604,6 +614,8 @@ static int check_bank_options(struct torture_options *options, const char *guard
         return lab_error("--guard must be table or none for the bank workload, not %s", guard);
     if (options->schedule || options->save || options->callers > 1)
         return lab_error("the bank workload does not support --callers, --schedule or --save");
+    if (options->target->failover)
+        return lab_error("the bank workload has no failovers; use --backend redis or postgresql");
     if (options->target->servers == 0)
         return lab_error("the bank workload needs a network backend: a file lock cannot expire");
     return LAB_OK;
@@ -643,8 +655,9 @@ static int parse_options(int argc, char **argv, struct torture_options *options)
                 if (strcmp(torture_targets[i]->name, optarg) == 0)
                     options->target = torture_targets[i];
             if (!options->target)
-                return lab_error("--backend must be file, redis, redis-cluster, redis-spread, "
-                                 "redlock, postgresql, pgbouncer or etcd, not %s",
+                return lab_error("--backend must be file, redis, redis-sentinel, redis-cluster, "
+                                 "redis-spread, redlock, postgresql, postgresql-standby, "
+                                 "pgbouncer or etcd, not %s",
                                  optarg);
             break;
         case MINUTES:
@@ -695,8 +708,9 @@ static int parse_options(int argc, char **argv, struct torture_options *options)
         return check_bank_options(options, guard ? guard : "table");
 
     options->guard_on_service = guard && strcmp(guard, "service") == 0;
-    if (options->guard_on_service && options->target->cluster_prefix)
-        return lab_error("a Redis Cluster can lose guard records in a failover; use --guard dir");
+    if (options->guard_on_service && (options->target->cluster_prefix || options->target->failover))
+        return lab_error("%s can lose guard records in a failover; use --guard dir",
+                         options->target->name);
     if (guard && !options->guard_on_service && strcmp(guard, "dir") != 0)
         return lab_error("--guard must be dir or service, not %s", guard);
     return LAB_OK;

@@ -4,6 +4,7 @@
 #include "lab/harness/proxy.h"
 #include "lab/harness/server.h"
 #include "lab/naive/naive.h"
+#include "lab/torture/failover.h"
 #include <stdbool.h>
 #include <stdint.h>
 #include <stdio.h>
@@ -23,7 +24,7 @@ enum fault_kind {
     FAULT_RESTART,   /* a server is killed, and started again with its data */
     FAULT_DATA_LOSS, /* a server loses its data */
 
-    /* Redis Cluster only. The index selects a lock. */
+    /* For Redis Cluster, where the index selects a lock. FAULT_CRASH also applies to failover.h. */
     FAULT_MIGRATE, /* its slot moves to another primary */
     FAULT_SWITCH,  /* its primary hands over to the replica */
     FAULT_CRASH,   /* its primary is killed and restarted */
@@ -51,9 +52,10 @@ struct torture_target {
     int servers;
     int restartable; /* restarts and data loss affect only the first `restartable` servers */
     int64_t ttl_ms;
-    unsigned faults;            /* bit mask of the faults to inject */
-    unsigned permitted;         /* faults that may cause overlaps (docs/guarantees.md) */
-    const char *cluster_prefix; /* set for a Redis Cluster */
+    unsigned faults;                     /* bit mask of the faults to inject */
+    unsigned permitted;                  /* faults that may cause overlaps (docs/guarantees.md) */
+    const char *cluster_prefix;          /* set for a Redis Cluster */
+    const struct failover_ops *failover; /* set for a primary with one replica */
     void (*start)(struct server servers[]);
     void (*erase_data)(struct server *server);
     /* Called before a pause. If it returns false, a restart ends the pause. May be NULL. */
