@@ -149,7 +149,14 @@ foreach name, settings : cli_tests
        kwargs: settings.get('options', {}))
 endforeach
 
-foreach backend : ['file'] + cli_backends + (have_redis ? ['redis-cluster', 'redis-spread'] : [])
+torture_backends = ['file'] + cli_backends
+if have_redis
+  torture_backends += ['redis-sentinel', 'redis-cluster', 'redis-spread']
+endif
+if 'postgresql' in cli_backends
+  torture_backends += ['postgresql-standby', 'pgbouncer']
+endif
+foreach backend : torture_backends
   test('cli_lab_torture_' + backend, bats, args: ['--tap', files('lab_torture.bats')],
        suite: 'cli', protocol: 'tap', depends: [pawl, pawl_lab], timeout: 900,
        env: cli_env + ['TORTURE_BACKEND=' + backend], priority: 2)
