@@ -58,8 +58,9 @@ static void start_pgbouncer(struct server servers[]) {
         "default_pool_size = 150\nmax_client_conn = 800\nserver_login_retry = 1");
 }
 
+/* On a busy disk, fsync would limit the run to a few grants per second. */
 static void start_etcd(struct server servers[]) {
-    server_start_etcd_cluster(servers, 3, NULL);
+    server_start_etcd_cluster(servers, 3, (const char *[]){"--unsafe-no-fsync", NULL});
 }
 
 static void flush_redis(struct server *server) {
