@@ -386,7 +386,7 @@ static void record_reply(struct pool *pool, const struct flight *flight, int64_t
     bool waited_for_network = flight->exchange != flight->conn->n_exchanges;
     if (!waited_for_network || flight->request == &pool->probe) return;
 
-    rtt_record_reply(&pool->rtt, now_ns - flight->sent_ns);
+    rtt_record_reply(&pool->rtt, flight->sent_ns, now_ns);
     pool->answered_ns = max_i64(pool->answered_ns, flight->sent_ns);
 }
 

@@ -16,10 +16,14 @@ static int64_t upper_estimate_ns(const struct rtt *rtt) {
     return rtt->smoothed_ns + max_i64(4 * rtt->variation_ns, rtt->smoothed_ns / 2);
 }
 
-void rtt_record_reply(struct rtt *rtt, int64_t elapsed_ns) {
-    /* The time includes any pause of this process. One such sample must not stretch all timeouts,
-     * but the estimate still follows a service that stays slow. */
-    elapsed_ns = min_i64(elapsed_ns, rtt_timeout_ns(rtt, MIN_STALL_MS));
+void rtt_record_reply(struct rtt *rtt, int64_t sent_ns, int64_t now_ns) {
+    /* A pause of this process delays every reply in flight, and must not stretch all timeouts. The
+     * limit grows once per round trip, so the estimate still follows a service that stays slow. */
+    if (sent_ns >= rtt->round_began_ns) {
+        rtt->max_sample_ns = rtt_timeout_ns(rtt, MIN_STALL_MS);
+        rtt->round_began_ns = now_ns;
+    }
+    int64_t elapsed_ns = min_i64(now_ns - sent_ns, rtt->max_sample_ns);
 
     if (rtt->measured) {
         rtt->variation_ns += (llabs(elapsed_ns - rtt->smoothed_ns) - rtt->variation_ns) / 4;

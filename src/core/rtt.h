@@ -11,11 +11,13 @@
 struct rtt {
     int64_t smoothed_ns;
     int64_t variation_ns;
-    bool measured; /* the estimate comes from replies */
-    int doublings; /* counts the timeouts since the last reply */
+    int64_t max_sample_ns;
+    int64_t round_began_ns; /* when max_sample_ns was computed */
+    bool measured;          /* the estimate comes from replies */
+    int doublings;          /* counts the timeouts since the last reply */
 };
 
-void rtt_record_reply(struct rtt *rtt, int64_t elapsed_ns);
+void rtt_record_reply(struct rtt *rtt, int64_t sent_ns, int64_t now_ns);
 
 /* Provides a rough estimate until the first reply arrives. */
 void rtt_record_connect(struct rtt *rtt, int64_t elapsed_ns);
