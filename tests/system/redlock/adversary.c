@@ -331,7 +331,8 @@ static int choose_goal(void) {
     bool full = getenv("PAWL_TEST_FULL");
     if (expect_violation) return 100000;
     if (check_exclusion) return full ? 2000 : 300;
-    return full ? 100000 : 5000;
+    if (getenv("PAWL_TEST_SOAK")) return 100000;
+    return full ? 25000 : 5000;
 }
 
 int main(int argc, char **argv) {
