@@ -79,17 +79,6 @@ static int etcd_guard_open(const struct url *url, struct guard_store **ret, pawl
     return code;
 }
 
-static int handle_failure(struct guard_store *store, enum op_result result,
-                          const pawl_error *local_error, pawl_error *error) {
-    if (result == OP_INDETERMINATE || store->conn->draining ||
-        local_error->code == PAWL_EUNREACHABLE) {
-        etcd_disconnect(store->conn, CLOSE_NORMAL);
-        store->conn = NULL;
-    }
-    error_copy(error, local_error);
-    return local_error->code;
-}
-
 static int execute_with_retry(struct guard_store *store, const struct txn *txn,
                               struct deadline deadline, bool read_only, Pb__TxnResponse **ret,
                               pawl_error *error) {
@@ -107,8 +96,14 @@ static int execute_with_retry(struct guard_store *store, const struct txn *txn,
             is_new_conn ? etcd_check_cluster(store->conn, deadline, &local_error) : OP_OK;
         if (result == OP_OK) result = txn_execute(store->conn, txn, deadline, ret, &local_error);
         if (result == OP_OK) return PAWL_OK;
-        int code = handle_failure(store, result, &local_error, error);
+
+        /* The connection may be broken, or may not have passed the cluster check. */
+        etcd_disconnect(store->conn, CLOSE_NORMAL);
+        store->conn = NULL;
+        error_copy(error, &local_error);
+
         /* Retry on a new connection only if the request certainly changed nothing. */
+        int code = local_error.code;
         bool can_retry = code == PAWL_EUNREACHABLE && (result == OP_FAILED || read_only);
         if (!can_retry || clock_now_ns() >= deadline.at_ns) return code;
         if (is_new_conn) poll(NULL, 0, RETRY_DELAY_MS);

@@ -1,4 +1,5 @@
 /* Tests for TLS, client certificates, passwords and expiring authentication tokens. */
+#include "pawl_guard.h"
 #include "tests/system/etcd/common.h"
 #include <poll.h>
 #include <stdatomic.h>
@@ -332,6 +333,24 @@ static void test_connect_checks_the_password(void **state) {
     pawl_close(client);
 }
 
+/* With two endpoints, a guard reads %token to learn the cluster ID. The role forbids only that. */
+static void test_guard_repeats_a_denied_cluster_check(void **state) {
+    (void)state;
+    start_with_auth("--auth-token-ttl=60", NULL);
+    etcdctl("--user root:rootpw role grant-permission locks readwrite --prefix=true /pawl/%%guard");
+    snprintf(url, sizeof url, "etcd://" APP_CREDENTIALS "@127.0.0.1:%d,localhost:%d",
+             members[0].port, members[0].port);
+
+    pawl_guard_options options = PAWL_GUARD_OPTIONS_INIT;
+    options.wait_ms = 60000;
+    pawl_guard *guard;
+    pawl_guard_record *record;
+    assert_int_equal(pawl_guard_open(url, &options, &guard, NULL), PAWL_OK);
+    for (int i = 0; i < 2; i++)
+        assert_int_equal(pawl_guard_get(guard, "r", &record, NULL), PAWL_EDENIED);
+    pawl_guard_close(guard);
+}
+
 static void test_lock_survives_user_changes_with_jwt(void **state) {
     (void)state;
     char token[400];
@@ -513,6 +532,7 @@ int main(void) {
         cmocka_unit_test_setup_teardown(test_connect_checks_the_password, NULL, clean_up),
         cmocka_unit_test_setup_teardown(test_lock_survives_rotation_of_password_file, NULL,
                                         clean_up),
+        cmocka_unit_test_setup_teardown(test_guard_repeats_a_denied_cluster_check, NULL, clean_up),
         cmocka_unit_test_setup_teardown(test_expired_login_is_renewed, NULL, clean_up),
         cmocka_unit_test_setup_teardown(test_lock_survives_enabling_authentication, NULL, clean_up),
         cmocka_unit_test_setup_teardown(test_renewal_does_not_log_in_first, NULL, clean_up),
