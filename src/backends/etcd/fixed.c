@@ -32,6 +32,7 @@ static void on_moved(struct etcd_task *task, const void *reply) {
     const Pb__KeyValue *own = range_first(txn_range_at(response, 0));
 
     if (response->succeeded) {
+        task->had_effect = true;
         renewal->result = OP_OK;
         entry->moved_revision = response->header->revision;
         etcd_revoke_and_finish(task, atomic_exchange(&entry->own_lease, state->new_lease));

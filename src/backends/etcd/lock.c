@@ -374,7 +374,8 @@ static void on_deleted(struct etcd_task *task, const void *reply) {
     const struct lock_grant *grant = task->call->grant;
     const struct queue_entry *entry = grant ? grant->priv : NULL;
 
-    if (response->deleted > 0)
+    task->had_effect = response->deleted > 0;
+    if (task->had_effect)
         etcd_revoke_and_finish(task, entry ? entry->own_lease : NO_LEASE);
     else
         etcd_task_finish(task, OP_REJECTED);

@@ -42,6 +42,8 @@ static void free_request(struct etcd_task *task) {
 
 void etcd_task_finish(struct etcd_task *task, enum op_result result) {
     assert(!task->finished && !task->stream.id);
+    if (result == OP_FAILED && task->had_effect) result = OP_INDETERMINATE;
+
     free_request(task);
     task->finished = true;
     task->result = result;

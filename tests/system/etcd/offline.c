@@ -100,6 +100,16 @@ static void send_frame(int fd, uint8_t type, uint8_t flags, int stream, const vo
     assert_int_equal(write(fd, payload, size), size);
 }
 
+static void send_reply(int server, const struct etcd_task *task, const ProtobufCMessage *reply) {
+    uint8_t message[64] = {0};
+    message[4] = (uint8_t)protobuf_c_message_pack(reply, message + 5);
+
+    static const char ok[] = "\210\000\013grpc-status\0010"; /* HPACK, with :status 200 */
+    int stream = task->stream.id;
+    send_frame(server, NGHTTP2_HEADERS, NGHTTP2_FLAG_END_HEADERS, stream, ok, sizeof ok - 1);
+    send_frame(server, NGHTTP2_DATA, NGHTTP2_FLAG_END_STREAM, stream, message, message[4] + 5U);
+}
+
 static void ignore_reply(struct etcd_task *task, const void *reply) {
     if (txn_check_reply(task, reply)) etcd_task_finish(task, OP_OK);
 }
@@ -121,13 +131,7 @@ static enum op_result reply_to_txn(int server, struct etcd_task *task, uint64_t 
 
     Pb__TxnResponse response = PB__TXN_RESPONSE__INIT;
     response.header = &header;
-    uint8_t message[64] = {0};
-    message[4] = (uint8_t)pb__txn_response__pack(&response, message + 5);
-
-    static const char ok[] = "\210\000\013grpc-status\0010"; /* HPACK, with :status 200 */
-    int stream = task->stream.id;
-    send_frame(server, NGHTTP2_HEADERS, NGHTTP2_FLAG_END_HEADERS, stream, ok, sizeof ok - 1);
-    send_frame(server, NGHTTP2_DATA, NGHTTP2_FLAG_END_STREAM, stream, message, message[4] + 5U);
+    send_reply(server, task, &response.base);
     return etcd_wait(task, (struct deadline){clock_after_ms(clock_now_ns(), 60000), -1});
 }
 
@@ -164,6 +168,44 @@ static void test_connection_that_outlives_a_restore_is_replaced(void **state) {
     check_restore_is_detected(2, 5, 101);
     check_restore_is_detected(1, 4, 101);
     check_restore_is_detected(1, 5, 99);
+}
+
+/* After OP_FAILED, the core would take the missing key for a lost lock. */
+static void test_refused_revocation_does_not_hide_the_release(void **state) {
+    (void)state;
+    struct url *url;
+    struct backend *backend = open_backend(&url);
+    int server;
+    struct backend_conn *conn = open_conn(backend, &server);
+    send_frame(server, NGHTTP2_SETTINGS, 0, 0, "", 0);
+
+    struct backend_lease lease = {.priv = &(int64_t){77}};
+    struct lock_request request = {.name = "n", .name_len = 1, .lease = &lease};
+    struct queue_entry entry = {.token = 1, .own_lease = 78};
+    struct lock_grant grant = {.request = &request, .token = 1, .priv = &entry};
+    struct call_list completed = {0};
+    struct etcd_task task = {0};
+    struct call call = {
+        .grant = &grant, .error = PAWL_ERROR_INIT, .completed = &completed, .state = &task};
+    etcd_lock_ops.release(conn, &call);
+    assert_int_equal(etcd_flush(conn, NULL), CONN_OK);
+
+    Pb__DeleteRangeResponse response = PB__DELETE_RANGE_RESPONSE__INIT;
+    response.deleted = 1;
+    send_reply(server, &task, &response.base);
+    assert_int_equal(etcd_process(conn, NULL, NULL), CONN_OK);
+    assert_non_null(strstr(task.method->path, "LeaseRevoke"));
+
+    static const char overloaded[] = "\210\000\013grpc-status\0018";
+    send_frame(server, NGHTTP2_HEADERS, NGHTTP2_FLAG_END_HEADERS | NGHTTP2_FLAG_END_STREAM,
+               task.stream.id, overloaded, sizeof overloaded - 1);
+    assert_int_equal(etcd_process(conn, NULL, NULL), CONN_OK);
+    assert_int_equal(call.result, OP_INDETERMINATE);
+
+    etcd_disconnect(conn, CLOSE_NORMAL);
+    close(server);
+    etcd_close(backend, false);
+    url_free(url);
 }
 
 /* Like a newer etcd, this fake server sends nothing on an idle watch stream. */
@@ -304,6 +346,7 @@ int main(void) {
         cmocka_unit_test(test_failover_timeout_follows_recent_latency),
         cmocka_unit_test(test_disconnect_reports_only_sent_calls_as_indeterminate),
         cmocka_unit_test(test_connection_that_outlives_a_restore_is_replaced),
+        cmocka_unit_test(test_refused_revocation_does_not_hide_the_release),
         cmocka_unit_test(test_idle_watch_stream_stays_open),
         cmocka_unit_test(test_notifier_resumes_a_blocked_write),
         cmocka_unit_test(test_write_that_exceeds_the_quota_is_indeterminate),
