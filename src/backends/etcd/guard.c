@@ -54,7 +54,7 @@ static int parse_while_parameter(struct guard_store *store, const struct url *ur
 }
 
 static void etcd_guard_close(struct guard_store *store) {
-    if (store->conn) etcd_disconnect(store->conn, CLOSE_NORMAL);
+    etcd_disconnect(store->conn, CLOSE_NORMAL);
     if (store->backend) etcd_close(store->backend, false);
     free(store->lock_key);
     free(store);
@@ -67,7 +67,6 @@ static int etcd_guard_open(const struct url *url, struct guard_store **ret, pawl
     if (!store) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
     int code = parse_while_parameter(store, url, error);
     if (code == PAWL_OK && etcd_open(url, NULL, &store->backend, &local_error) != OP_OK) {
-        store->backend = NULL;
         error_copy(error, &local_error);
         code = local_error.code;
     }
@@ -87,7 +86,6 @@ static int execute_with_retry(struct guard_store *store, const struct txn *txn,
         bool is_new_conn = !store->conn;
         if (is_new_conn &&
             etcd_connect(store->backend, deadline, &store->conn, &local_error) != OP_OK) {
-            store->conn = NULL;
             error_copy(error, &local_error);
             return local_error.code;
         }

@@ -206,17 +206,6 @@ static void test_mutual_tls_requires_valid_client_certificate(void **state) {
                      port, dir, dir, dir);
 }
 
-static int count_entry(const pawl_entry *entry, void *count) {
-    (void)entry;
-    ++*(int *)count;
-    return 0;
-}
-
-static bool has_waiter(void *client) {
-    int count = 0;
-    return pawl_inspect(client, "n", 20000, count_entry, &count, NULL) == PAWL_OK && count == 2;
-}
-
 static void test_renewal_and_handover_work_over_tls(void **state) {
     (void)state;
     char client_url[256];
@@ -231,7 +220,7 @@ static void test_renewal_and_handover_work_over_tls(void **state) {
     pawl_error error = PAWL_ERROR_INIT;
     assert_true(stays_held(lock, 6500));
     assert_int_equal(pawl_acquire_async(other_client, "n", NULL, NULL, &next, &error), PAWL_OK);
-    assert_true(poll_until(has_waiter, client, 30000));
+    assert_true(poll_until(has_one_waiter, client, 30000));
     assert_int_equal(pawl_release(lock, 20000, &error), PAWL_OK);
     wait_for_grant(other_client, 20000);
 
@@ -431,12 +420,6 @@ static void record_degraded_event(const pawl_event *event, const char *name, voi
 static bool is_degraded(void *data) {
     (void)data;
     return degraded;
-}
-
-static int ignore_entry(const pawl_entry *entry, void *data) {
-    (void)entry;
-    (void)data;
-    return 0;
 }
 
 static void assert_error_names(int code, const char *operation, int actual,

@@ -7,10 +7,6 @@
 #include <sys/socket.h>
 #include <sys/wait.h>
 
-static double delete_request_count(void) {
-    return metric("grpc_server_started_total", "grpc_method=\"DeleteRange\"");
-}
-
 static void read_holder_key(char ret[512]) {
     snprintf(ret, 512, "%s", etcdctl("get --prefix --keys-only /locks/n/"));
     ret[strcspn(ret, "\n")] = 0;
@@ -33,12 +29,13 @@ static void test_delayed_release_does_not_affect_next_grant(void **state) {
     pawl_lock *lock = must_acquire(client, "n", 0);
     read_holder_key(key);
     proxy_freeze(proxy, true);
-    double before = delete_request_count();
+    int before = count_requests("DeleteRange");
     pawl_release(lock, 500, NULL);
 
     for (int i = 0; i < 3; i++) {
         lock = must_acquire(client, "n", 20000);
-        assert_true(delete_request_count() > before); /* The retry used the other endpoint. */
+        assert_true(count_requests("DeleteRange") >
+                    before); /* The retry used the other endpoint. */
         read_holder_key(next);
         assert_string_not_equal(next, key);
         if (i < 2) assert_int_equal(pawl_release(lock, 20000, &error), PAWL_OK);

@@ -24,12 +24,6 @@ static void list_member_first(int i) {
              members[i].port, members[(i + 1) % 3].port, members[(i + 2) % 3].port);
 }
 
-static int ignore_entry(const pawl_entry *entry, void *data) {
-    (void)entry;
-    (void)data;
-    return 0;
-}
-
 enum operation { ACQUIRE, INSPECT, LIST, GET_TOKENS, ADVANCE_TOKENS, BREAK, N_OPERATIONS };
 
 static int run_operation(pawl_client *client, enum operation operation, pawl_error *error) {
@@ -87,11 +81,6 @@ static void test_silent_address_does_not_hide_another_of_the_same_name(void **st
     snprintf(url, sizeof url, "etcd://members.test:%d/locks/", members[0].port);
     assert_new_clients_fail_over();
     close(silent);
-}
-
-static void assert_no_event(pawl_client *waiter) {
-    pawl_event event = PAWL_EVENT_INIT;
-    assert_int_equal(pawl_next_event(waiter, &event), 0);
 }
 
 /* The member that holder and waiter use fails. The holder keeps the lock for longer than a TTL, the

@@ -72,6 +72,36 @@ int64_t wait_for_grant(pawl_client *client, int timeout_ms) {
     return event.token;
 }
 
+int ignore_entry(const pawl_entry *entry, void *data) {
+    (void)entry;
+    (void)data;
+    return 0;
+}
+
+void assert_no_event(pawl_client *client) {
+    pawl_event event = PAWL_EVENT_INIT;
+    assert_int_equal(pawl_next_event(client, &event), 0);
+}
+
+bool has_no_lock_keys(void *data) {
+    (void)data;
+    return count_lock_keys("/locks/") == 0;
+}
+
+bool file_exists(void *path) {
+    return access(path, F_OK) == 0;
+}
+
+static int count_waiting(const pawl_entry *entry, void *data) {
+    *(int *)data += !entry->held;
+    return 0;
+}
+
+bool has_one_waiter(void *client) {
+    int n = 0;
+    return pawl_inspect(client, "n", 20000, count_waiting, &n, NULL) == PAWL_OK && n == 1;
+}
+
 static bool has_key_count(void *count) {
     return count_lock_keys("/locks/n/") == *(int *)count;
 }
@@ -147,6 +177,17 @@ double metric_at(const struct server *server, const char *name, const char *labe
 
 double metric(const char *name, const char *label) {
     return metric_at(&members[0], name, label);
+}
+
+int count_requests(const char *method) {
+    char label[64];
+    snprintf(label, sizeof label, "grpc_method=\"%s\"", method);
+    return (int)metric("grpc_server_started_total", label);
+}
+
+int64_t store_revision(void) {
+    const char *field = strstr(etcdctl("get x -w json"), "\"revision\":");
+    return field ? atoll(field + strlen("\"revision\":")) : -1;
 }
 
 int etcd_version(void) {

@@ -39,6 +39,13 @@ pawl_lock *must_acquire(pawl_client *client, const char *name, int64_t wait_ms);
 int try_and_release(pawl_client *client, const char *name, pawl_error *error);
 /* Asserts that the client's next event is a grant, and returns its token. */
 int64_t wait_for_grant(pawl_client *client, int timeout_ms);
+void assert_no_event(pawl_client *client);
+int ignore_entry(const pawl_entry *entry, void *data);
+
+/* Conditions for poll_until. */
+bool has_no_lock_keys(void *data);
+bool has_one_waiter(void *client); /* for the lock "n" */
+bool file_exists(void *path);
 
 /* Waits until the lock "n" has `count` keys, including the holder's. */
 void wait_for_keys(int count);
@@ -62,6 +69,10 @@ void assert_no_leases(void);
 /* Sums the samples of a Prometheus metric that contain `label`. metric() uses the first member. */
 double metric(const char *name, const char *label);
 double metric_at(const struct server *server, const char *name, const char *label);
+
+/* Counts the first member's calls of a gRPC method, such as "Txn". */
+int count_requests(const char *method);
+int64_t store_revision(void);
 
 /* Returns the version of the first member, such as 30423 for 3.4.23. */
 int etcd_version(void);

@@ -164,16 +164,6 @@ static void test_lock_inherits_deadline_of_shared_lease(void **state) {
     pawl_close(client);
 }
 
-static int64_t store_revision(void) {
-    const char *field = strstr(etcdctl("get x -w json"), "\"revision\":");
-    return field ? atoll(field + strlen("\"revision\":")) : -1;
-}
-
-static bool has_no_lock_keys(void *data) {
-    (void)data;
-    return count_lock_keys("/locks/") == 0;
-}
-
 static void test_acquire_with_lost_reply_is_cleaned_up(void **state) {
     (void)state;
     struct proxy *proxy = proxy_start(members[0].port);
@@ -321,10 +311,6 @@ static void test_short_ttl_causes_warning(void **state) {
 
     pawl_release(lock, 20000, NULL);
     pawl_close(client);
-}
-
-static bool file_exists(void *data) {
-    return access(data, R_OK) == 0;
 }
 
 /* The command ignores SIGTERM, so pawl must use SIGKILL before the lease can expire. */

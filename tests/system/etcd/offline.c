@@ -21,10 +21,12 @@
 
 #include <cmocka.h>
 
-static struct backend *open_backend(struct url **ret_url) {
+static struct backend *open_backend(const char *text) {
+    struct url *url;
     struct backend *backend = NULL;
-    assert_int_equal(url_parse("etcd://localhost/locks/", ret_url, NULL), PAWL_OK);
-    assert_int_equal(etcd_open(*ret_url, NULL, &backend, NULL), OP_OK);
+    assert_int_equal(url_parse(text, &url, NULL), PAWL_OK);
+    assert_int_equal(etcd_open(url, NULL, &backend, NULL), OP_OK);
+    url_free(url);
     return backend;
 }
 
@@ -41,8 +43,7 @@ static struct backend_conn *open_conn(struct backend *backend, int *ret_server) 
 
 static void test_failover_timeout_follows_recent_latency(void **state) {
     (void)state;
-    struct url *url;
-    struct backend *backend = open_backend(&url);
+    struct backend *backend = open_backend("etcd://localhost");
 
     etcd_record_latency(backend, 0, NS_PER_MS);
     assert_int_equal(etcd_failover_timeout_ns(backend, NS_PER_MS), NS_PER_S);
@@ -54,13 +55,11 @@ static void test_failover_timeout_follows_recent_latency(void **state) {
     assert_int_equal(etcd_failover_timeout_ns(backend, 60 * NS_PER_S), NS_PER_S);
 
     etcd_close(backend, false);
-    url_free(url);
 }
 
 static void test_disconnect_reports_only_sent_calls_as_indeterminate(void **state) {
     (void)state;
-    struct url *url;
-    struct backend *backend = open_backend(&url);
+    struct backend *backend = open_backend("etcd://localhost");
     int64_t lease_id = 77;
     struct backend_lease lease = {.ttl_ms = 6000, .priv = &lease_id};
     struct lock_request request = {.name = "n", .name_len = 1, .lease = &lease};
@@ -90,7 +89,6 @@ static void test_disconnect_reports_only_sent_calls_as_indeterminate(void **stat
 
     close(server);
     etcd_close(backend, false);
-    url_free(url);
 }
 
 static void send_frame(int fd, uint8_t type, uint8_t flags, int stream, const void *payload,
@@ -137,8 +135,7 @@ static enum op_result reply_to_txn(int server, struct etcd_task *task, uint64_t 
 
 /* Before the restore, cluster 1 has reached term 5 and revision 100. */
 static void check_restore_is_detected(uint64_t cluster, uint64_t term, int64_t revision) {
-    struct url *url;
-    struct backend *backend = open_backend(&url);
+    struct backend *backend = open_backend("etcd://localhost");
     int server;
     struct backend_conn *conn = open_conn(backend, &server);
     struct etcd_task first;
@@ -160,7 +157,6 @@ static void check_restore_is_detected(uint64_t cluster, uint64_t term, int64_t r
     etcd_disconnect(conn, CLOSE_NORMAL);
     close(server);
     etcd_close(backend, false);
-    url_free(url);
 }
 
 static void test_connection_that_outlives_a_restore_is_replaced(void **state) {
@@ -173,8 +169,7 @@ static void test_connection_that_outlives_a_restore_is_replaced(void **state) {
 /* After OP_FAILED, the core would take the missing key for a lost lock. */
 static void test_refused_revocation_does_not_hide_the_release(void **state) {
     (void)state;
-    struct url *url;
-    struct backend *backend = open_backend(&url);
+    struct backend *backend = open_backend("etcd://localhost");
     int server;
     struct backend_conn *conn = open_conn(backend, &server);
     send_frame(server, NGHTTP2_SETTINGS, 0, 0, "", 0);
@@ -205,7 +200,6 @@ static void test_refused_revocation_does_not_hide_the_release(void **state) {
     etcd_disconnect(conn, CLOSE_NORMAL);
     close(server);
     etcd_close(backend, false);
-    url_free(url);
 }
 
 /* Like a newer etcd, this fake server sends nothing on an idle watch stream. */
@@ -255,7 +249,7 @@ static void *serve(void *data) {
 }
 
 /* Opens a notifier whose connection is pending on *ret_listener. */
-static struct backend *open_notifier(struct url **ret_url, int *ret_listener) {
+static struct backend *open_notifier(int *ret_listener) {
     struct sockaddr_in address = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
     socklen_t size = sizeof address;
     int listener = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
@@ -265,10 +259,8 @@ static struct backend *open_notifier(struct url **ret_url, int *ret_listener) {
     assert_int_equal(getsockname(listener, (struct sockaddr *)&address, &size), 0);
 
     char text[64];
-    struct backend *backend;
     snprintf(text, sizeof text, "etcd://127.0.0.1:%d", ntohs(address.sin_port));
-    assert_int_equal(url_parse(text, ret_url, NULL), PAWL_OK);
-    assert_int_equal(etcd_open(*ret_url, NULL, &backend, NULL), OP_OK);
+    struct backend *backend = open_backend(text);
 
     struct deadline deadline = {clock_after_ms(clock_now_ns(), 60000), -1};
     assert_int_equal(etcd_notify_ops.open(backend, deadline, NULL), OP_OK);
@@ -283,9 +275,8 @@ static void read_notifier(struct backend *backend) {
 
 static void test_idle_watch_stream_stays_open(void **state) {
     (void)state;
-    struct url *url;
     int listener;
-    struct backend *backend = open_notifier(&url, &listener);
+    struct backend *backend = open_notifier(&listener);
     pthread_t thread;
     assert_int_equal(pthread_create(&thread, NULL, serve, &listener), 0);
 
@@ -297,7 +288,6 @@ static void test_idle_watch_stream_stays_open(void **state) {
     pthread_join(thread, NULL);
     close(listener);
     etcd_close(backend, false);
-    url_free(url);
 }
 
 /* The server sends nothing, so only free space in the socket can wake the notifier. */
@@ -305,9 +295,8 @@ static void test_notifier_resumes_a_blocked_write(void **state) {
     (void)state;
     enum { N_WATCHES = 60 };
     static const unsigned char key[1000];
-    struct url *url;
     int listener;
-    struct backend *backend = open_notifier(&url, &listener);
+    struct backend *backend = open_notifier(&listener);
     int server = accept(listener, NULL, NULL);
 
     for (int fd = listener; fd < listener + 16; fd++) /* One of these is the notifier's socket. */
@@ -327,7 +316,6 @@ static void test_notifier_resumes_a_blocked_write(void **state) {
     close(server);
     close(listener);
     etcd_close(backend, false);
-    url_free(url);
 }
 
 static void test_write_that_exceeds_the_quota_is_indeterminate(void **state) {

@@ -40,12 +40,6 @@ static void cycle_all(pawl_client *client) {
     release_all(locks);
 }
 
-static int count_requests(const char *method) {
-    char label[64];
-    snprintf(label, sizeof label, "grpc_method=\"%s\"", method);
-    return (int)metric("grpc_server_started_total", label);
-}
-
 static void test_concurrent_cycles_take_two_requests_each(void **state) {
     (void)state;
     pawl_client *client = open_client(url, 10 * LONG_TTL_MS); /* A renewal would verify locks. */
@@ -57,11 +51,6 @@ static void test_concurrent_cycles_take_two_requests_each(void **state) {
     pawl_close(client);
 }
 
-static bool has_no_keys(void *data) {
-    (void)data;
-    return count_lock_keys("/locks/") == 0;
-}
-
 static void test_close_frees_many_locks_by_revoking_their_lease(void **state) {
     (void)state;
     pawl_client *client = open_client(url, LONG_TTL_MS);
@@ -69,7 +58,7 @@ static void test_close_frees_many_locks_by_revoking_their_lease(void **state) {
     wait_for_grants(client, N_LOCKS);
     pawl_close(client);
 
-    assert_true(poll_until(has_no_keys, NULL, 30000));
+    assert_true(poll_until(has_no_lock_keys, NULL, 30000));
     assert_true(count_requests("DeleteRange") < N_LOCKS);
 }
 

@@ -214,16 +214,6 @@ static void test_names_with_common_prefix_are_independent(void **state) {
     pawl_close(client);
 }
 
-static int count_waiting(const pawl_entry *entry, void *data) {
-    *(int *)data += !entry->held;
-    return 0;
-}
-
-static bool has_one_waiter(void *client) {
-    int n = 0;
-    return pawl_inspect(client, "n", 10000, count_waiting, &n, NULL) == PAWL_OK && n == 1;
-}
-
 struct reconnect {
     struct proxy *proxy;
     int previous_connections;
@@ -316,8 +306,7 @@ static void test_waiter_polls_if_key_is_too_long_to_watch(void **state) {
 }
 
 static double lock_request_count(void) {
-    return metric("grpc_server_started_total", "grpc_method=\"Txn\"") +
-           metric("grpc_server_started_total", "grpc_method=\"DeleteRange\"");
+    return count_requests("Txn") + count_requests("DeleteRange");
 }
 
 static void test_release_wakes_one_waiter(void **state) {
@@ -404,7 +393,6 @@ static bool has_more_lock_requests(void *before) {
 /* An overloaded member makes all waiters reconnect, so that must not add much load. */
 static void test_reconnected_waiter_raises_token_base_only_for_its_grant(void **state) {
     (void)state;
-    const char *base_reads = "grpc_method=\"Range\"";
     struct proxy *proxy = proxy_start(members[0].port);
     pawl_client *holder = open_client(url, LONG_TTL_MS);
     pawl_client *waiter = open_client_via(proxy, LONG_TTL_MS);
@@ -413,15 +401,15 @@ static void test_reconnected_waiter_raises_token_base_only_for_its_grant(void **
     assert_int_equal(pawl_acquire_async(waiter, "n", NULL, NULL, &next, NULL), PAWL_OK);
     assert_true(poll_until(has_watch, NULL, 30000));
 
-    double reads = metric("grpc_server_started_total", base_reads);
+    int reads = count_requests("Range"); /* Only the token base is read this way. */
     double requests = lock_request_count();
     proxy_cut(proxy, false);
     assert_true(poll_until(has_more_lock_requests, &requests, 60000));
-    assert_int_equal(metric("grpc_server_started_total", base_reads), reads);
+    assert_int_equal(count_requests("Range"), reads);
 
     pawl_release(lock, 20000, NULL);
     wait_and_release(waiter, next);
-    assert_true(metric("grpc_server_started_total", base_reads) > reads);
+    assert_true(count_requests("Range") > reads);
     pawl_close(holder);
     pawl_close(waiter);
     proxy_stop(proxy);

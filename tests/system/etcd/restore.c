@@ -142,13 +142,9 @@ static void test_url_with_two_clusters_is_refused(void **state) {
 }
 
 static void write_and_compact(void) {
-    long revision = 0;
-    for (int i = 0; i < 5; i++) {
+    for (int i = 0; i < 5; i++)
         etcdctl("put x %d", i);
-        const char *field = strstr(etcdctl("get x -w json"), "\"revision\":");
-        revision = field ? atol(field + strlen("\"revision\":")) : 0;
-    }
-    etcdctl("compact --physical %ld", revision);
+    etcdctl("compact --physical %lld", (long long)store_revision());
 }
 
 static void test_waiters_survive_compaction(void **state) {

@@ -34,15 +34,6 @@ static void assert_queue(pawl_client *client, const char *expected) {
     assert_string_equal(text, expected);
 }
 
-static void assert_still_waiting(pawl_client *client) {
-    pawl_event event = PAWL_EVENT_INIT;
-    assert_int_equal(pawl_next_event(client, &event), 0);
-}
-
-static bool file_exists(void *path) {
-    return access(path, F_OK) == 0;
-}
-
 static void test_etcdctl_waits_for_readers_and_blocks_later_ones(void **state) {
     (void)state;
     pawl_client *client = open_client(url, LONG_TTL_MS);
@@ -69,7 +60,7 @@ static void test_etcdctl_waits_for_readers_and_blocks_later_ones(void **state) {
     assert_false(file_exists(held));
     assert_int_equal(pawl_release(first, 60000, NULL), PAWL_OK);
     assert_true(poll_until(file_exists, held, 60000));
-    assert_still_waiting(client);
+    assert_no_event(client);
 
     unlink(held);
     wait_for_grant(client, 60000);
@@ -86,7 +77,7 @@ static void test_reader_joins_when_the_writer_ahead_gives_up(void **state) {
     wait_for_keys(2);
     start_reader(readers);
     wait_for_keys(3);
-    assert_still_waiting(readers);
+    assert_no_event(readers);
 
     pawl_close(writer);
     wait_for_grant(readers, 25000); /* The fallback poll would take 30 s. */
@@ -110,7 +101,7 @@ static void test_expired_reader_does_not_affect_other_readers(void **state) {
     etcdctl("lease revoke %s", lease);
     assert_int_equal(pawl_verify(expired, 60000, NULL), PAWL_ELOST);
     assert_int_equal(pawl_verify(kept, 60000, NULL), PAWL_OK);
-    assert_still_waiting(writer);
+    assert_no_event(writer);
 
     int64_t token = pawl_token(kept);
     pawl_close(reader);
