@@ -182,6 +182,18 @@ static void test_writable_replica_confirms_no_renewal(void **state) {
     probe_close(&reader);
 }
 
+static void test_writable_replica_grants_nothing_under_the_clock_rule(void **state) {
+    (void)state;
+    struct probe probe;
+    probe_ready(&probe, "%s?token=clock", server.url);
+    probe_name(&probe, "another");
+
+    demote_to_writable_replica();
+    assert_int_equal(probe_acquire(&probe, false), OP_FAILED);
+    assert_non_null(strstr(probe.error.message, "replica"));
+    probe_close(&probe);
+}
+
 static void test_writable_replica_confirms_no_guarded_write(void **state) {
     (void)state;
     pawl_error error = PAWL_ERROR_INIT;
@@ -500,6 +512,7 @@ int main(void) {
         CASE(demoted_server_lists_no_holders),
         CASE(demotion_is_noticed_without_hello),
         CASE(writable_replica_confirms_no_renewal),
+        CASE(writable_replica_grants_nothing_under_the_clock_rule),
         CASE(writable_replica_confirms_no_guarded_write),
         CASE(too_few_replicas_fails_without_effect),
         CASE(full_server_still_renews_and_releases),

@@ -43,6 +43,9 @@ local function next_token(own_value)
   if identity then return format_token(next_by_count(counter, identity, candidate)), '' end
   if options:find(OPTION_COUNT) then error('PAWLRULE') end
 
+  -- A replica may be writable. A run ID shows that INFO is allowed and that this is no cluster.
+  if #counter_suffix == RESP_SERVER_ID_LEN then require_primary() end
+
   if counter.rule ~= RULE_CLOCK and options:find(OPTION_KEEP_RULE) then
     local token = counter.last > 0 and redis.call('INCR', counter.key) or token_time(counter)
     return format_token(token), NOTE_CLOCK
