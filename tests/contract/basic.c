@@ -5,13 +5,9 @@
 #include <stdio.h>
 #include <string.h>
 
-static const struct backend_caps *caps_of(struct suite *suite) {
-    return &suite->backend->caps;
-}
-
 static void test_capabilities_match_operations(void **state) {
     struct suite *suite = *state;
-    const struct backend_caps *caps = caps_of(suite);
+    const struct backend_caps *caps = &suite->backend->caps;
     const struct backend_ops *ops = suite->backend;
 
     assert_string_equal(caps->scheme, suite->fixture->scheme);
@@ -128,7 +124,7 @@ static void test_old_grant_cannot_affect_new_holder(void **state) {
 
     assert_false(contender_release(suite, old));
     assert_false(contender_verify(suite, old));
-    if (caps_of(suite)->lease_scope == LEASE_SCOPE_LOCK) {
+    if (suite->backend->caps.lease_scope == LEASE_SCOPE_LOCK) {
         struct lock_record record;
         contender_set_ttl(old, 10 * TTL_MS);
         assert_false(contender_renew(suite, old));

@@ -7,13 +7,9 @@
 #include <stdio.h>
 #include <string.h>
 
-static const struct backend_caps *caps_of(struct suite *suite) {
-    return &suite->backend->caps;
-}
-
 /* Returns a TTL that is short, but outlasts a stall between two steps of a test. */
 static int64_t short_ttl(struct suite *suite) {
-    return caps_of(suite)->ttl_min_ms > 1500 ? caps_of(suite)->ttl_min_ms : 1500;
+    return suite->backend->caps.ttl_min_ms > 1500 ? suite->backend->caps.ttl_min_ms : 1500;
 }
 
 /* Redis and Redlock reserve a released lock for the next waiter for this long. */
@@ -22,7 +18,7 @@ static int64_t short_ttl(struct suite *suite) {
 static int64_t turn_ends_ns;
 
 static void release_to_next_waiter(struct suite *suite, struct contender *holder) {
-    bool expires = caps_of(suite)->lease_scope == LEASE_SCOPE_LOCK;
+    bool expires = suite->backend->caps.lease_scope == LEASE_SCOPE_LOCK;
     turn_ends_ns = expires ? clock_after_ms(clock_now_ns(), TURN_MS - 1) : INT64_MAX;
     assert_true(contender_release(suite, holder));
 }
@@ -155,7 +151,7 @@ static void test_cancel_passes_lock_to_next_waiter(void **state) {
     contender_cancel(suite, second); /* This waiter leaves the middle of the queue. */
     assert_true(contender_release(suite, holder));
     contender_cancel(suite, first); /* The lock may already have been handed to this waiter. */
-    if (suite->backend->notify && caps_of(suite)->fifo) /* Only the third waiter remains. */
+    if (suite->backend->notify && suite->backend->caps.fifo) /* Only the third waiter remains. */
         assert_true(contender_count_records(suite, holder, "hands-on", NULL) <= 1);
 
     int64_t sent = active_clock_ns();
@@ -208,7 +204,7 @@ static void test_expiry_frees_lock(void **state) {
     assert_true(waiter->grant.token > holder->grant.token);
     assert_false(contender_verify(suite, holder));
     assert_false(contender_release(suite, holder));
-    if (caps_of(suite)->lease_scope == LEASE_SCOPE_LOCK)
+    if (suite->backend->caps.lease_scope == LEASE_SCOPE_LOCK)
         assert_false(contender_renew(suite, holder));
     assert_true(contender_verify(suite, waiter));
     assert_true(contender_release(suite, waiter));
@@ -224,7 +220,7 @@ static void test_waiter_acquires_after_expiry(void **state) {
     assert_false(contender_acquire(suite, waiter, true));
 
     /* Other backends notify the waiter of the expiry, so their retry delay may be longer. */
-    if (caps_of(suite)->lease_scope == LEASE_SCOPE_LOCK)
+    if (suite->backend->caps.lease_scope == LEASE_SCOPE_LOCK)
         assert_true(waiter->busy.retry_after_ms <= short_ttl(suite) + 1000);
 
     suite->fixture->advance_ms(short_ttl(suite) + 50);

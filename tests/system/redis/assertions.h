@@ -28,15 +28,19 @@ static inline void run_redis(const struct server *server, const char *command) {
     free(reply);
 }
 
-/* Counts EVAL and EVALSHA since CONFIG RESETSTAT. */
-static inline int64_t count_script_calls(const struct server *server) {
+/* Sums the calls in the lines of INFO commandstats that start with `prefix`. */
+static inline int64_t count_calls(const struct server *server, const char *prefix) {
     char *stats = server_redis(server->port, "INFO commandstats");
     assert_non_null(stats);
 
     int64_t n = 0;
-    for (const char *line = stats; (line = strstr(line, "cmdstat_eval")); line++)
+    for (const char *line = stats; (line = strstr(line, prefix)); line++)
         n += atoll(strchr(line, '=') + 1);
     free(stats);
     return n;
+}
+
+static inline int64_t count_script_calls(const struct server *server) {
+    return count_calls(server, "cmdstat_eval");
 }
 #endif

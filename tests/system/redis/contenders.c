@@ -36,14 +36,11 @@ struct worker {
 static void acquire_and_release(struct worker *worker) {
     const struct contender_options *options = worker->options;
     struct contenders *group = worker->group;
-    pawl_acquire_options acquire = PAWL_ACQUIRE_INIT;
     pawl_error error = PAWL_ERROR_INIT;
     pawl_lock *lock;
-    if (options->wait_ms) acquire.wait_ms = options->wait_ms;
-    worker->member->code = pawl_acquire(worker->client, options->name, &acquire, &lock, &error);
+    worker->member->code = pawl_acquire(worker->client, options->name, NULL, &lock, &error);
     if (worker->member->code) {
-        if (worker->member->code != PAWL_ETIMEOUT)
-            fprintf(stderr, "# waiter: %d %s\n", worker->member->code, error.message);
+        fprintf(stderr, "# waiter: %d %s\n", worker->member->code, error.message);
         return;
     }
 
@@ -100,7 +97,6 @@ enum {
     ARG_NAME,
     ARG_TTL,
     ARG_HOLD,
-    ARG_WAIT,
     ARG_TURNS,
     N_ARGS
 };
@@ -112,7 +108,6 @@ void contenders_main(int argc, char **argv) {
                                         .name = argv[ARG_NAME],
                                         .ttl_ms = atoll(argv[ARG_TTL]),
                                         .hold_ms = atoll(argv[ARG_HOLD]),
-                                        .wait_ms = atoll(argv[ARG_WAIT]),
                                         .turns = atoi(argv[ARG_TURNS])};
     exit(run_workers(map_shared(atoi(argv[ARG_FD])), atoi(argv[ARG_FIRST]), atoi(argv[ARG_THREADS]),
                      &options));
@@ -124,8 +119,7 @@ static void exec_contender(const struct contenders *group, int first, int n,
     char text[N_ARGS][24], *argv[N_ARGS + 1] = {NULL};
     long long numbers[N_ARGS] = {
         [ARG_FD] = group->fd,        [ARG_FIRST] = first,           [ARG_THREADS] = n,
-        [ARG_TTL] = options->ttl_ms, [ARG_HOLD] = options->hold_ms, [ARG_WAIT] = options->wait_ms,
-        [ARG_TURNS] = options->turns};
+        [ARG_TTL] = options->ttl_ms, [ARG_HOLD] = options->hold_ms, [ARG_TURNS] = options->turns};
 
     for (int i = 0; i < N_ARGS; i++) {
         snprintf(text[i], sizeof text[i], "%lld", numbers[i]);

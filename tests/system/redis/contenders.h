@@ -33,9 +33,8 @@ struct contender_options {
     const char *name;
     int64_t ttl_ms;
     int64_t hold_ms;
-    int64_t wait_ms; /* 0 waits without a timeout. */
-    int turns;       /* Acquisitions per thread. The default is 1. */
-    int threads;     /* Threads that share the process's client. The default is 1. */
+    int turns;   /* Acquisitions per thread. The default is 1. */
+    int threads; /* Threads that share the process's client. The default is 1. */
 };
 
 /* Call this first in main(). Contenders re-execute the test program and exit in this function. */

@@ -93,9 +93,7 @@ static void test_replica_never_reports_busy_or_lost(void **state) {
     assert_int_equal(probe_renew(&at_replica), OP_FAILED);
     assert_int_equal(probe_release(&at_replica), OP_FAILED);
     assert_int_equal(probe_cancel(&at_replica), OP_FAILED);
-    assert_int_equal(blocking_verify(probe_backend, &at_replica.conn, &at_replica.grant,
-                                     probe_soon(10000), &at_replica.error),
-                     OP_FAILED);
+    assert_int_equal(probe_verify(&at_replica), OP_FAILED);
     probe_close(&at_replica);
     server_stop(&other);
 }

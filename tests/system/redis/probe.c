@@ -80,6 +80,12 @@ enum op_result probe_renew(struct probe *probe) {
     return result == OP_OK ? lock_result : result;
 }
 
+enum op_result probe_verify(struct probe *probe) {
+    clear_error(probe);
+    return blocking_verify(probe_backend, &probe->conn, &probe->grant, probe_soon(60000),
+                           &probe->error);
+}
+
 enum op_result probe_release(struct probe *probe) {
     clear_error(probe);
     return blocking_release(probe_backend, &probe->conn, &probe->grant, probe_soon(10000),

@@ -36,6 +36,7 @@ void probe_ready(struct probe *probe, const char *format, ...)
 void probe_name(struct probe *probe, const char *name);
 enum op_result probe_acquire(struct probe *probe, bool queue);
 enum op_result probe_renew(struct probe *probe);
+enum op_result probe_verify(struct probe *probe);
 enum op_result probe_release(struct probe *probe);
 enum op_result probe_cancel(struct probe *probe);
 void probe_drop(struct probe *probe); /* Closes only the connection. */

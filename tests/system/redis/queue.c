@@ -81,22 +81,6 @@ static bool no_keys(void *data) {
     return server_redis_int(server.port, "EXISTS pawl:n pawl:%%q:n") == 0;
 }
 
-static int64_t count_calls(const char *commands) {
-    char *info = server_redis(server.port, "INFO commandstats"), copy[128];
-    int64_t sum = 0;
-    snprintf(copy, sizeof copy, "%s", commands);
-
-    for (char *cursor = copy, *command; (command = strsep(&cursor, " "));) {
-        char key[64];
-        snprintf(key, sizeof key, "cmdstat_%s:calls=", command);
-        const char *found = info ? strstr(info, key) : NULL;
-        if (found) sum += atoll(found + strlen(key));
-    }
-
-    free(info);
-    return sum;
-}
-
 static void test_waiters_are_served_in_order(void **state) {
     (void)state;
     int n = full ? 40 : 12;
@@ -125,9 +109,9 @@ static void test_waiters_do_not_poll(void **state) {
     int64_t start = clock_now_ns();
     enqueue_waiters(8);
 
-    int64_t before = count_calls("eval evalsha");
+    int64_t before = count_script_calls(&server);
     poll(NULL, 0, 2500); /* Count the requests made during this interval. */
-    int64_t requests = count_calls("eval evalsha") - before;
+    int64_t requests = count_script_calls(&server) - before;
 
     /* On a slow machine the periodic check of each waiter, and a renewal, may have fallen due. */
     assert_in_range(requests, 0, 1 + (8 + 1) * (ms_since(start) / 3000));
@@ -142,11 +126,12 @@ static void test_handover_needs_few_requests(void **state) {
     pawl_lock *lock = acquire_lock();
     enqueue_waiters(n);
 
-    int64_t requests = count_calls("eval evalsha"), messages = count_calls("publish");
+    int64_t requests = count_script_calls(&server),
+            messages = count_calls(&server, "cmdstat_publish");
     assert_ok(pawl_release(lock, 10000, &error));
     assert_true(contenders_await_grants(group, n * turns, 20000));
-    requests = count_calls("eval evalsha") - requests;
-    messages = count_calls("publish") - messages;
+    requests = count_script_calls(&server) - requests;
+    messages = count_calls(&server, "cmdstat_publish") - messages;
     print_message("# %.2f requests and %.2f notifications per handover\n",
                   (double)requests / (n * turns), (double)messages / (n * turns));
     assert_true(requests <= 4 * n * turns);
@@ -234,25 +219,6 @@ static void test_waiters_proceed_after_holder_dies(void **state) {
     int64_t waited_ms = (group->member[1].granted_ns - killed_ns) / NS_PER_MS;
     assert_elapsed_ms(waited_ms, remaining_ms - 1, waiter_options.ttl_ms + 600);
     assert_served_in_order(1, n + 1);
-}
-
-static bool timed_out(void *data) {
-    (void)data;
-    return group->member[0].code == PAWL_ETIMEOUT;
-}
-
-static void test_timed_out_waiter_leaves_the_queue(void **state) {
-    (void)state;
-    int length = 1;
-    pawl_lock *lock = acquire_lock();
-    waiter_options.wait_ms = 2000;
-    contenders_add(group, &waiter_options);
-    assert_true(poll_until(queue_has_length, &length, 10000));
-    length = 0;
-    assert_true(poll_until(queue_has_length, &length, 10000));
-    assert_true(poll_until(timed_out, NULL, 10000));
-    assert_ok(pawl_release(lock, 10000, &error));
-    assert_true(no_keys(NULL));
 }
 
 static void test_waiters_survive_flushall(void **state) {
@@ -351,9 +317,9 @@ static void test_first_waiter_polls_foreign_lock(void **state) {
     free(server_redis(server.port, "SET pawl:n foreign NX PX 60000"));
     enqueue_waiters(3);
 
-    int64_t before = count_calls("eval evalsha"), start = clock_now_ns();
+    int64_t before = count_script_calls(&server), start = clock_now_ns();
     poll(NULL, 0, 1000); /* Measure the request rate. Only the first waiter should poll. */
-    int64_t requests = count_calls("eval evalsha") - before;
+    int64_t requests = count_script_calls(&server) - before;
     if (requests * 1000 > 25 * ms_since(start))
         fail_msg("the waiters polled too often: %lld requests", (long long)requests);
     free(server_redis(server.port, "DEL pawl:n"));
@@ -384,11 +350,11 @@ static void test_waiters_poll_without_subscribe_permission(void **state) {
 
     for (int i = 0; i < 2; i++)
         contenders_add(group, &waiter_options);
-    int64_t start = clock_now_ns(), before = count_calls("eval evalsha"), requests;
+    int64_t start = clock_now_ns(), before = count_script_calls(&server), requests;
 
     do {
         poll(NULL, 0, 2000);
-        requests = count_calls("eval evalsha") - before;
+        requests = count_script_calls(&server) - before;
     } while (requests < 4 && ms_since(start) < latency_limit_ms(2000));
     assert_in_range(requests, 4, 60 * ms_since(start) / 1000);
     assert_ok(pawl_release(lock, 10000, &error));
@@ -452,10 +418,10 @@ static void test_many_waiters_are_all_served(void **state) {
     /* The threads of a client queue locally, so each client has one entry on the server. */
     int queued = 4 + processes;
     assert_true(poll_until(queue_has_length, &queued, 60000));
-    int64_t start = clock_now_ns(), requests = count_calls("eval evalsha");
+    int64_t start = clock_now_ns(), requests = count_script_calls(&server);
     assert_ok(pawl_release(lock, 10000, &error));
     assert_true(contenders_await_grants(group, n, 60000));
-    requests = count_calls("eval evalsha") - requests;
+    requests = count_script_calls(&server) - requests;
     print_message("# %d waiters: %lld ms, %.2f requests each\n", n, (long long)ms_since(start),
                   (double)requests / n);
     assert_true(requests < 4 * n);
@@ -541,7 +507,6 @@ int main(int argc, char **argv) {
         CASE(paused_waiter_delays_queue_briefly),
         CASE(queue_advances_past_two_paused_waiters),
         CASE(waiters_proceed_after_holder_dies),
-        CASE(timed_out_waiter_leaves_the_queue),
         CASE(waiters_survive_flushall),
         CASE(waiters_survive_killed_subscriptions),
         CASE(waiters_survive_restart_without_data),

@@ -44,13 +44,8 @@ static uint64_t acquire(struct probe *probe) {
     return probe->grant.token;
 }
 
-static enum op_result verify(struct probe *probe) {
-    return blocking_verify(probe_backend, &probe->conn, &probe->grant, probe_soon(WAIT_MS),
-                           &probe->error);
-}
-
 static bool is_lost(void *probe) {
-    return verify(probe) == OP_REJECTED;
+    return probe_verify(probe) == OP_REJECTED;
 }
 
 static bool is_granted(void *probe) {
@@ -186,7 +181,7 @@ static void test_repeated_acquire_keeps_the_grant(void **state) {
     assert_int_equal(acquire(&readers[0]), token);
     assert_int_equal(probe_release(&readers[0]), OP_OK);
     assert_int_equal(probe_release(&readers[0]), OP_REJECTED);
-    assert_int_equal(verify(&readers[1]), OP_OK);
+    assert_int_equal(probe_verify(&readers[1]), OP_OK);
 }
 
 static void test_cancel_removes_a_waiter_a_handover_and_a_grant(void **state) {
@@ -202,7 +197,7 @@ static void test_cancel_removes_a_waiter_a_handover_and_a_grant(void **state) {
     acquire(&readers[0]);
     acquire(&readers[1]);
     assert_int_equal(probe_cancel(&readers[1]), OP_OK);
-    assert_int_equal(verify(&readers[0]), OP_OK);
+    assert_int_equal(probe_verify(&readers[0]), OP_OK);
     assert_int_equal(probe_cancel(&readers[0]), OP_OK);
     assert_int_equal(count_lock_keys(), 0);
 }
@@ -237,7 +232,7 @@ static void test_break_ends_every_reader(void **state) {
     acquire(&readers[2]);
     assert_int_equal(probe_renew(&readers[1]), OP_REJECTED);
     assert_int_equal(probe_release(&readers[1]), OP_REJECTED);
-    assert_int_equal(verify(&readers[2]), OP_OK);
+    assert_int_equal(probe_verify(&readers[2]), OP_OK);
 }
 
 static void test_joining_after_a_promotion_reseeds(void **state) {

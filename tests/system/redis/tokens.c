@@ -501,9 +501,7 @@ static void test_replica_is_detected_without_info(void **state) {
     assert_int_equal(probe_acquire(&restricted, false), OP_OK);
 
     run_redis(&server_a, "REPLICAOF 127.0.0.1 1");
-    assert_int_equal(blocking_verify(probe_backend, &restricted.conn, &restricted.grant,
-                                     probe_soon(60000), &restricted.error),
-                     OP_FAILED);
+    assert_int_equal(probe_verify(&restricted), OP_FAILED);
     assert_non_null(strstr(restricted.error.message, "the server is a replica"));
 
     probe_drop(&restricted);
