@@ -63,6 +63,23 @@ const char *recovery_current_epoch(const struct backend_conn *conn) {
     return newest;
 }
 
+uint64_t recovery_next_epoch_number(const struct backend_conn *conn, node_set intact) {
+    uint64_t reached = 0;
+
+    for (int i = 0; i < conn->backend->node_count; i++) {
+        const char *epoch = conn->nodes[i].epoch;
+        if (!node_set_has(intact, i)) continue;
+
+        int count = 0;
+        for (int j = 0; j < conn->backend->node_count; j++)
+            if (node_set_has(intact, j) && compare_epoch_numbers(conn->nodes[j].epoch, epoch) >= 0)
+                count++;
+        if (count >= conn->backend->quorum)
+            reached = max_u64(reached, resp_parse_digits(epoch, EPOCH_NUMBER_LEN));
+    }
+    return reached + 1;
+}
+
 struct survey recovery_survey(const struct backend_conn *conn, node_set nodes) {
     const char *epoch = recovery_current_epoch(conn);
     struct survey survey = {0};
@@ -259,14 +276,19 @@ static void on_bumped(void *data) {
     struct recovery *recovery = data;
     struct step *step = &recovery->step;
 
-    if (step->applied) {
-        const struct step_reply *reply = &step->replies[node_set_first(step->applied)];
+    if (step->replied) {
+        int i = node_set_first(step->replied);
+        const struct step_reply *reply = &step->replies[i];
+
+        /* The instance also counts if another client has moved it to this recovery's epoch. */
+        if (!reply->intact || strcmp(recovery->conn->nodes[i].epoch, step->epoch) != 0) {
+            finish(recovery);
+            return;
+        }
+
         recovery->bumped++;
         step->floor = max_u64(step->floor, reply->floor);
         step->delay_ms = max_u64(step->delay_ms, reply->longest_ttl_ms);
-    } else if (step->replied) {
-        finish(recovery);
-        return;
     }
     bump_next(recovery);
 }
@@ -296,10 +318,26 @@ static void prepare(void *data) {
         strcpy(recovery->step.epoch, FIRST_EPOCH);
         run_step(recovery, STEP_PREPARE, survey->need_recovery, ALL_REPLIES, confirm_all_empty);
     } else if (has_intact_quorum(conn, survey)) {
-        step_generate_epoch(&recovery->step, survey->epoch_number + 1);
+        step_generate_epoch(&recovery->step, recovery_next_epoch_number(conn, survey->intact));
         run_step(recovery, STEP_PREPARE, survey->need_recovery, ALL_REPLIES, on_prepared);
     } else {
         wait_for_first_start(recovery);
+    }
+}
+
+/* An unfinished recovery leaves its epoch on a minority. A quorum must enter that epoch before the
+ * next one can start. */
+static void complete_current_epoch(void *data) {
+    struct recovery *recovery = data;
+    const struct backend_conn *conn = recovery->conn;
+    struct survey survey = recovery_survey(conn, recovery->responsive);
+    int entered = node_set_count(survey.intact & ~survey.outdated);
+
+    if (has_intact_quorum(conn, &survey) && entered < conn->backend->quorum) {
+        strcpy(recovery->step.epoch, recovery_current_epoch(conn));
+        run_step(recovery, STEP_BUMP_EPOCH, survey.outdated, ALL_REPLIES, prepare);
+    } else {
+        prepare(recovery);
     }
 }
 
@@ -314,7 +352,7 @@ static void trust_restarted(void *data) {
         wake_waiters(conn);
 
     run_step(recovery, STEP_TRUST, conn->backend->durable ? survey.restarted : 0, ALL_REPLIES,
-             prepare);
+             complete_current_epoch);
 }
 
 static bool start(struct backend_conn *conn, const struct survey *survey, bool may_initialize) {

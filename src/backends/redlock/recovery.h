@@ -20,6 +20,11 @@ struct survey recovery_survey(const struct backend_conn *conn, node_set nodes);
 /* Returns the newest known epoch. The string changes when the next reply is processed. */
 const char *recovery_current_epoch(const struct backend_conn *conn);
 
+/* Returns one more than the highest epoch number that a quorum has reached. `intact` must contain
+ * a quorum. No instance is then two epochs ahead, so a recovery never restores an instance with a
+ * lower number than it had. Otherwise a vote that it forgot could count in a later epoch. */
+uint64_t recovery_next_epoch_number(const struct backend_conn *conn, node_set intact);
+
 /* Returns true if a recovery would let instances vote without a delay. */
 bool recovery_may_help(const struct backend_conn *conn);
 

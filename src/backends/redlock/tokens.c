@@ -174,7 +174,9 @@ static enum op_result force_recovery(struct backend_conn *conn, uint64_t floor,
     if (intact < required) return redlock_report_failure(conn, intact, error);
 
     struct token_info bumped = {0};
-    step_generate_epoch(&step, survey.epoch_number + 1);
+    uint64_t epoch_number =
+        quorum_lost ? survey.epoch_number + 1 : recovery_next_epoch_number(conn, survey.intact);
+    step_generate_epoch(&step, epoch_number);
     run_step(conn, &step, STEP_BUMP_EPOCH, survey.intact, true, deadline);
     if (merge_token_info(conn, &step, step.applied, &bumped) < required ||
         step.applied != step.replied)

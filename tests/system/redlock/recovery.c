@@ -580,8 +580,36 @@ static void test_held_lock_survives_durable_restart_of_a_majority(void **state) 
     pawl_close(client);
 }
 
+static int64_t epoch_number(int i) {
+    return server_redis_int(servers[i].port, "GETRANGE pawl:%%r %d %d", META_EPOCH_OFFSET,
+                            META_EPOCH_OFFSET + EPOCH_NUMBER_LEN - 1);
+}
+
+/* An instance that is two epochs ahead could vote, lose its data and be restored in a lower epoch.
+ * Its forgotten vote would count when the others reach the higher one. */
+static void test_interrupted_recoveries_advance_at_most_one_epoch(void **state) {
+    (void)state;
+    pawl_client *client = open_long_timeout_client(60000, NULL, NULL);
+    assert_ok(pawl_init(client, 30000, &error));
+
+    /* Each recovery fails after it has moved the first instance to a new epoch. */
+    flush_instance(2);
+    free(server_redis(servers[1].port, "ACL SETUSER default -setrange"));
+    for (int i = 0; i < 3; i++)
+        pawl_init(client, 30000, &error);
+    assert_int_equal(epoch_number(0), epoch_number(1) + 1);
+
+    assert_int_not_equal(pawl_init_above(client, 1, 30000, &error), PAWL_OK);
+    assert_int_equal(epoch_number(0), epoch_number(1) + 1);
+
+    free(server_redis(servers[1].port, "ACL SETUSER default +setrange"));
+    recover_instance(2, client, "job");
+    pawl_close(client);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
+        CLUSTER_TEST(test_interrupted_recoveries_advance_at_most_one_epoch),
         CLUSTER_TEST(test_read_only_operations_do_not_initialize),
         CLUSTER_TEST(test_init_fails_without_quorum_of_voters),
         CLUSTER_TEST(test_emptied_instance_votes_after_longest_ttl),
