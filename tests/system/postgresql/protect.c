@@ -72,6 +72,44 @@ static void test_a_replacement_finds_marks_whatever_the_session_defaults(void **
     assert_stale(100, "INSERT INTO b VALUES (1)");
 }
 
+static void test_a_replacement_finds_marks_after_the_old_table_becomes_a_child(void **state) {
+    (void)state;
+    sql_exec(admin, "ALTER TABLE a RENAME TO b; SELECT pawl.protect('b')");
+    assert_accepted(200, "UPDATE b SET v = 1");
+    sql_exec(admin, "ALTER TABLE b RENAME TO retired; SELECT pawl.unprotect('retired');"
+                    "CREATE TABLE archive (id int PRIMARY KEY);"
+                    "ALTER TABLE retired INHERIT archive; SELECT pawl.protect('archive');"
+                    "CREATE TABLE b (id int PRIMARY KEY); SELECT pawl.protect('b')");
+    assert_stale(100, "INSERT INTO b VALUES (1)");
+}
+
+static void test_a_replacement_needs_the_same_key(void **state) {
+    (void)state;
+    assert_accepted(200, "UPDATE a SET v = 1");
+    sql_exec(admin, "ALTER TABLE a RENAME TO retired; SELECT pawl.protect('retired');"
+                    "CREATE TABLE a (id int, v int, PRIMARY KEY (id, v))");
+    assert_sql_fails(admin, "SELECT pawl.protect('a')", "22023", "replaces");
+    assert_sql_fails(admin, "SELECT pawl.protect('a', 'v')", "22023", "replaces");
+
+    sql_exec(admin, "ALTER TABLE a RENAME TO copy; SELECT pawl.protect('copy');"
+                    "ALTER TABLE copy RENAME TO a");
+    assert_sql_fails(admin, "SELECT pawl.protect('a')", "22023", "replaces");
+    sql_exec(admin, "SELECT pawl.unprotect('a'); SELECT pawl.protect('a')");
+}
+
+/* The upgrade from 0.1 gives an expression the settings of its session. */
+static void test_a_replacement_needs_the_same_expression_and_keeps_its_settings(void **state) {
+    (void)state;
+    sql_exec(admin, "CREATE TABLE e (at timestamptz PRIMARY KEY);"
+                    "SELECT pawl.attach_triggers('e', jsonb_set(pawl.new_naming('e', 'at'),"
+                    "  '{settings,timezone}', '\"JST-9\"'))");
+    assert_accepted(200, "INSERT INTO e VALUES ('epoch')");
+    sql_exec(admin, "DROP TABLE e; CREATE TABLE e (at timestamptz PRIMARY KEY)");
+    assert_sql_fails(admin, "SELECT pawl.protect('e')", "22023", "replaces");
+    sql_exec(admin, "SELECT pawl.protect('e', 'at')");
+    assert_stale(100, "INSERT INTO e VALUES ('epoch')");
+}
+
 static void test_protect_refuses_a_snapshot_that_could_hide_marks(void **state) {
     (void)state;
     sql_exec(admin, "CREATE TABLE copy (LIKE a INCLUDING ALL); SELECT pawl.protect('copy')");
@@ -364,6 +402,9 @@ int main(void) {
         FENCED_TEST(test_marks_survive_repeated_replacement),
         FENCED_TEST(test_a_replacement_finds_marks_after_the_old_table_is_protected_again),
         FENCED_TEST(test_a_replacement_finds_marks_whatever_the_session_defaults),
+        FENCED_TEST(test_a_replacement_finds_marks_after_the_old_table_becomes_a_child),
+        FENCED_TEST(test_a_replacement_needs_the_same_key),
+        FENCED_TEST(test_a_replacement_needs_the_same_expression_and_keeps_its_settings),
         FENCED_TEST(test_protect_refuses_a_snapshot_that_could_hide_marks),
         FENCED_TEST(test_a_reused_oid_does_not_mix_up_tables),
         FENCED_TEST(test_protecting_again_keeps_the_expression),

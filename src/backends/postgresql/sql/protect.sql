@@ -12,12 +12,13 @@
 -- The tables that pawl's owner has protected. pawl.unprotect keeps the row, and so the names.
 -- The row of a dropped table is dumped as a bare OID, which another cluster may give to another
 -- table. So relation is not unique, and kept names are only reused in the same cluster.
--- Rows with relation 0 keep the prefix of a dropped or renamed table for its replacement.
+-- Rows with relation 0 keep the naming of a dropped or renamed table for its replacement.
 CREATE TABLE IF NOT EXISTS pawl.protected (
   relation regclass,
   naming jsonb NOT NULL,
   protected_at timestamptz DEFAULT clock_timestamp(),
   unprotected_in bigint, -- the cluster's system identifier
+  is_current boolean NOT NULL DEFAULT true, -- no table of this name was unprotected since
   PRIMARY KEY (relation, protected_at)
 );
 
@@ -450,7 +451,7 @@ BEGIN
     EXECUTE format(on_write, 'pawl_guard', 'AFTER', entry.member, 'ROW', function_name,
       quote_literal(naming));
 
-    DELETE FROM pawl.protected WHERE relation = entry.member;
+    UPDATE pawl.protected SET relation = 0 WHERE relation = entry.member;
     INSERT INTO pawl.protected VALUES (entry.member, naming);
   END LOOP;
 END $$;
@@ -469,7 +470,7 @@ $$;
 
 -- Removes the triggers. The marks stay. A child that was protected separately stays protected.
 CREATE OR REPLACE FUNCTION pawl.unprotect(target regclass) RETURNS void
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off AS $$
 DECLARE
   active jsonb;
   command text;
@@ -488,6 +489,7 @@ BEGIN
 
   UPDATE pawl.protected p SET unprotected_in = pawl.system_id()
     WHERE p.relation = target AND p.naming = active;
+  UPDATE pawl.protected p SET is_current = false WHERE p.naming->>'table' = target::text;
 
   -- This also cleans up after tables that were dropped.
   FOR command IN SELECT format('DROP FUNCTION %s', p.oid::regprocedure) FROM pg_proc p
@@ -499,6 +501,26 @@ BEGIN
     WHERE relation <> 0 AND NOT EXISTS (SELECT FROM pg_class WHERE oid = relation);
 END $$;
 
+-- Refuses a naming under which the marks of the replaced table, if any, would match no row.
+CREATE OR REPLACE FUNCTION pawl.check_replacement(target regclass, naming jsonb, replaced jsonb)
+RETURNS void LANGUAGE plpgsql STRICT SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  IF naming->'columns' = replaced->'columns' THEN
+    RETURN;
+  END IF;
+  IF naming->'expression' = replaced->'expression'
+      AND naming->'settings' = replaced->'settings' THEN
+    RETURN;
+  END IF;
+
+  IF EXISTS (SELECT FROM pawl.guarded WHERE starts_with(resource, replaced->>'prefix')) THEN
+    RAISE EXCEPTION 'pawl: % replaces a table whose marks are named after %, and they would no '
+      'longer apply; use that key or expression, or call pawl.unprotect first',
+      target, coalesce(replaced->>'columns', replaced->>'expression')
+      USING ERRCODE = 'invalid_parameter_value';
+  END IF;
+END $$;
+
 -- Protects a table. resource is an SQL expression over its columns; the default is TABLE:KEY.
 -- Protecting a table again keeps its resource names.
 CREATE OR REPLACE FUNCTION pawl.protect(target regclass, resource text DEFAULT NULL) RETURNS void
@@ -507,6 +529,7 @@ DECLARE
   fresh jsonb;
   active jsonb;
   previous jsonb;
+  replaced jsonb;
   naming jsonb;
   problem record;
   inherited_prefixes text[];
@@ -535,8 +558,15 @@ BEGIN
   previous := coalesce(active, (SELECT p.naming FROM pawl.protected p
     WHERE p.relation = target AND p.unprotected_in = pawl.system_id()));
 
+  -- A table that returns to an earlier name does not replace itself, even with a renamed key.
+  SELECT p.naming INTO replaced FROM pawl.protected p
+    WHERE p.naming->>'table' = target::text AND p.is_current
+      AND p.naming - 'table' - 'columns' IS DISTINCT FROM active - 'table' - 'columns';
+
   IF resource = previous->>'expression' THEN
     naming := previous;
+  ELSIF resource = replaced->>'expression' THEN
+    naming := replaced;
   ELSIF resource IS NOT NULL THEN
     naming := jsonb_set(fresh, '{settings}',
       (fresh->'settings') || coalesce(active->'settings', '{}'));
@@ -564,6 +594,8 @@ BEGIN
       USING ERRCODE = 'invalid_parameter_value';
   END IF;
 
+  PERFORM pawl.check_replacement(target, naming, replaced);
+
   -- Earlier tables of this name have other prefixes if they were first protected under other names.
   inherited_prefixes := ARRAY(
     SELECT p.naming->>'prefix' FROM pawl.protected p
@@ -571,13 +603,12 @@ BEGIN
     UNION SELECT fresh->>'prefix');
 
   PERFORM pawl.unprotect(target);
-  UPDATE pawl.protected p SET relation = 0 WHERE p.relation = target;
   PERFORM pawl.attach_triggers(target, naming);
   DELETE FROM pawl.protected p WHERE p.relation = 0 AND p.naming->>'table' = target::text;
 
   -- A table that has taken over the name of another one also takes over its marks.
   inherited_prefixes := array_remove(inherited_prefixes, naming->>'prefix');
-  IF resource IS NULL AND naming ? 'columns' AND inherited_prefixes <> '{}' THEN
+  IF naming ? 'columns' AND inherited_prefixes <> '{}' THEN
     PERFORM pawl.copy_mark(g.resource,
         (naming->>'prefix') || substr(g.resource, length(inherited) + 1))
       FROM unnest(inherited_prefixes) inherited, pawl.guarded g
