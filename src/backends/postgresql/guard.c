@@ -181,7 +181,7 @@ static int reset(struct guard_store *store, const struct guard_target *target,
     int code = run_query(store, "SELECT pawl.guard_reset($1, $2, $3, $4, $5)", 5, values,
                          target->resource, deadline, &result, error);
     if (code) return code;
-    return PQntuples(result) == 1 && *PQgetvalue(result, 0, 0) == 't' ? PAWL_OK : PAWL_GNORECORD;
+    return PQntuples(result) == 1 && result_bool(result, 0, 0) ? PAWL_OK : PAWL_GNORECORD;
 }
 
 /* Calls pawl.guard_step once. data is in bytea's text format, or NULL for a seal. */
@@ -303,23 +303,28 @@ static int store_read(struct guard_store *store, const struct guard_target *targ
 
 /* --- installing --- */
 
+static int install_schema(struct guard_store *store, struct deadline deadline, pawl_error *error) {
+    pawl_error cause = PAWL_ERROR_INIT;
+    if (pg_init(store->backend, 0, deadline, &cause) == OP_OK) return PAWL_OK;
+
+    error_copy(error, &cause);
+    return cause.code;
+}
+
 static int store_install(struct guard_store *store, int rule, int64_t deadline_ns,
                          pawl_error *error) {
     AUTO_RESULT result = NULL;
     struct deadline deadline = {deadline_ns, -1};
     const char *values[] = {guard_rule_name(rule)};
 
-    pawl_error cause = PAWL_ERROR_INIT;
-    if (pg_init(store->backend, 0, deadline, &cause) != OP_OK) {
-        error_copy(error, &cause);
-        return cause.code;
-    }
+    int code = install_schema(store, deadline, error);
+    if (code) return code;
 
-    int code = run_query(store,
-                         "WITH inserted AS (INSERT INTO pawl.guard_set (rule) VALUES ($1) "
-                         "ON CONFLICT DO NOTHING RETURNING rule) "
-                         "SELECT rule FROM inserted UNION ALL SELECT rule FROM pawl.guard_set",
-                         1, values, "guards", deadline, &result, error);
+    code = run_query(store,
+                     "WITH inserted AS (INSERT INTO pawl.guard_set (rule) VALUES ($1) "
+                     "ON CONFLICT DO NOTHING RETURNING rule) "
+                     "SELECT rule FROM inserted UNION ALL SELECT rule FROM pawl.guard_set",
+                     1, values, "guards", deadline, &result, error);
     if (code) return code;
 
     /* The result is empty if a concurrent installation has just inserted the rule. */
@@ -378,11 +383,8 @@ static int store_protect(struct guard_store *store, const char *table, const cha
 static int store_set_access(struct guard_store *store, const char *role, bool allow,
                             int64_t deadline_ns, pawl_error *error) {
     struct deadline deadline = {deadline_ns, -1};
-    pawl_error init_error = PAWL_ERROR_INIT;
-    if (pg_init(store->backend, 0, deadline, &init_error) != OP_OK) {
-        error_copy(error, &init_error);
-        return init_error.code;
-    }
+    int code = install_schema(store, deadline, error);
+    if (code) return code;
 
     AUTO_RESULT result = NULL;
     const char *sql = allow ? "SELECT pawl.grant_guard($1)" : "SELECT pawl.revoke_guard($1)";

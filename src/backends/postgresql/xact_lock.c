@@ -9,6 +9,7 @@
 #include <poll.h>
 #include <stdbool.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 #define GRACE_MS 10000 /* time allowed for the reply after wait_ms has passed */
@@ -101,18 +102,15 @@ static int parse_result(const PGconn *conn, const PGresult *result,
                              "%s: %.200s is busy%s", node, name,
                              options->wait_ms > 0 ? " and the wait timed out" : "");
 
-        long long token = 0;
-        sscanf(PQgetvalue(result, 0, 0), "%lld", &token);
-        *ret_token = token;
+        *ret_token = strtoll(PQgetvalue(result, 0, 0), NULL, 10);
         return PAWL_OK;
     }
 
     if (PQstatus(conn) != CONNECTION_OK) return connection_error(conn, node, error);
 
-    const char *state = PQresultErrorField(result, PG_DIAG_SQLSTATE);
     int code = pg_error_from_result(result, node, error);
-    if (state && strcmp(state, SQLSTATE_QUERY_CANCELED) == 0) code = PAWL_ECANCELLED;
-    if (state && strcmp(state, SQLSTATE_LOCK_NOT_AVAILABLE) == 0) code = PAWL_ETIMEOUT;
+    if (pg_error_has_state(result, SQLSTATE_QUERY_CANCELED)) code = PAWL_ECANCELLED;
+    if (pg_error_has_state(result, SQLSTATE_LOCK_NOT_AVAILABLE)) code = PAWL_ETIMEOUT;
     if (error) error->code = code;
     return code;
 }
