@@ -307,20 +307,20 @@ static void handle_events(struct hold *hold) {
     }
 }
 
-/* Discards input and stops at EOF. After a read error, as in a background job that may not read the
- * terminal, the hold continues without stdin. */
-static void read_input(struct hold *hold) {
-    char buffer[4096];
-    ssize_t n = read(hold->input_fd, buffer, sizeof buffer);
-    if (n == 0)
-        end_hold(hold, 0, "stdin ended");
-    else if (n < 0 && errno != EINTR && errno != EAGAIN)
-        hold->input_fd = -1;
-}
-
 static bool is_disconnected(int fd) {
     struct pollfd poll_fd = {.fd = fd};
     return poll(&poll_fd, 1, 0) > 0;
+}
+
+/* Discards input until it ends. A socket ends with an error if the caller left events unread. After
+ * other errors, as in a background job that may not read the terminal, stdin is ignored. */
+static void read_input(struct hold *hold) {
+    char buffer[4096];
+    ssize_t n = read(hold->input_fd, buffer, sizeof buffer);
+    if (n == 0 || (n < 0 && is_disconnected(hold->input_fd)))
+        end_hold(hold, 0, "stdin ended");
+    else if (n < 0 && errno != EINTR && errno != EAGAIN)
+        hold->input_fd = -1;
 }
 
 /* A caller relies on the lock until it runs `pawl release` or closes its pipe. It knows of a signal

@@ -70,6 +70,20 @@ close_stdin() { exec {in}>&-; }
     done
 }
 
+@test "hold releases the lock when its caller closes a socket with unread events" {
+    python3 - <<'EOF'
+import os, socket, subprocess
+caller, stream = socket.socketpair()
+hold = subprocess.Popen([os.environ["PAWL_BIN"], "hold", "n"], stdin=stream, stdout=stream)
+caller.recv(1)
+caller.close()
+try:
+    assert hold.wait(30) == 0
+finally:
+    hold.kill()
+EOF
+}
+
 @test "data on stdin is ignored" {
     start_hold n
     next_event held
