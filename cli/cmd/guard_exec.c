@@ -21,5 +21,9 @@ int guard_exec(pawl_guard *guard, const char *resource, int64_t grace_ms, char *
     int fd = pawl_guard_fd(guard);
     if (fd >= 0) fcntl(fd, F_SETFD, 0);
 
-    return frontend_run(&run);
+    code = frontend_run(&run);
+
+    /* A daemon that the command left running still has the descriptor. */
+    if (fd >= 0) fcntl(fd, F_OFD_SETLK, &(struct flock){.l_type = F_UNLCK});
+    return code;
 }

@@ -49,8 +49,12 @@ void detach_stdio(void) {
     int null = open("/dev/null", O_RDWR | O_CLOEXEC);
     if (null < 0) return;
 
-    dup2(null, 0);
-    dup2(null, 1);
+    for (int fd = STDIN_FILENO; fd <= STDOUT_FILENO; fd++) {
+        /* The file may be a guard's database. Closing it would drop SQLite's locks. */
+        struct stat status;
+        bool is_file = fstat(fd, &status) == 0 && S_ISREG(status.st_mode);
+        if (!is_file) dup2(null, fd);
+    }
     if (null > 2) close(null);
 }
 

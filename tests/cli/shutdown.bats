@@ -261,6 +261,21 @@ EOF
     done
 }
 
+@test "guard exec keeps writers out if its input is the guard's database" {
+    guard=(guard exec sqlite:guard.db r --lock n --token 1 --)
+    pawl "${guard[@]}" true
+    run -124 pawl "${guard[@]}" timeout 1 "$PAWL" "${guard[@]}" true <guard.db
+}
+
+@test "guard exec admits writers once the command has exited by itself" {
+    for store in dir:guard sqlite:guard.db; do
+        guard=(guard exec "$store" r --lock n --token 1 --)
+        start "$PAWL" "${guard[@]}" sh -c 'perl worker &'
+        exits_with 0
+        pawl "${guard[@]}" sh -c 'kill -KILL $(cat ready)'
+    done
+}
+
 @test "with few file descriptors, a job is either refused or can be ended" {
     # The supervisor would reuse the descriptors that it inherits from bats.
     local close_fds=(perl -MPOSIX -e 'POSIX::close($_) for 3 .. 64; exec @ARGV')
