@@ -53,7 +53,6 @@ static const char usage[] =
 enum { INPUT_DELAY_MS = 2000, MAX_RELEASE_TIMEOUT_MS = 5000, CANCEL_TIMEOUT_MS = 1000 };
 
 struct hold {
-    struct common_options common;
     struct run_options options; /* for the functions that `pawl run` uses too */
     pawl_acquire_options acquire;
     const char *name;
@@ -193,7 +192,7 @@ static int handle_grant(struct hold *hold) {
 
     emit_event(hold, "held", 0, NULL);
     if (!hold->detach) return 0;
-    if (hold->common.json) {
+    if (hold->options.common.json) {
         json_t *object =
             json_pack("{s:s, s:o, s:o}", "handle", hold->handle, "name", jsonl_string(hold->name),
                       "token", jsonl_token(hold->run_result.token));
@@ -205,7 +204,7 @@ static int handle_grant(struct hold *hold) {
 
     hold->output_failed = !flush_stdout(hold->name);
     if (hold->output_failed) return -1;
-    if (strncmp(hold->common.url, "file:", 5) == 0 && chdir("/"))
+    if (strncmp(hold->options.common.url, "file:", 5) == 0 && chdir("/"))
         log_verbose(hold->name, "cannot change to /; keeping the working directory");
     int null = open("/dev/null", O_RDWR | O_CLOEXEC);
     for (int fd = 0; fd < 3; fd++)
@@ -221,7 +220,8 @@ static int handle_grant(struct hold *hold) {
 
 static int release_lock(struct hold *hold, pawl_error *error) {
     int64_t timeout_ms = CANCEL_TIMEOUT_MS;
-    if (hold->held_since_ns) timeout_ms = min_i64(hold->common.ttl_ms, MAX_RELEASE_TIMEOUT_MS);
+    if (hold->held_since_ns)
+        timeout_ms = min_i64(hold->options.common.ttl_ms, MAX_RELEASE_TIMEOUT_MS);
 
     int code = pawl_release(hold->lock, timeout_ms, error);
     hold->lock = NULL;
@@ -245,7 +245,7 @@ static void end_hold(struct hold *hold, int signal, const char *reason) {
         if (code)
             log_warning(hold->name, "cannot release the lock, which will expire within its ttl: %s",
                         error.message);
-        bool unconfirmed = code && hold->common.for_correctness;
+        bool unconfirmed = code && hold->options.common.for_correctness;
         finish(hold, unconfirmed ? EXIT_LOST : 0,
                code ? "cannot release the lock, which will expire within its ttl: %s"
                     : "released: %s",
@@ -428,9 +428,9 @@ static int set_up(struct hold *hold) {
 
 static int open_hold_client(struct hold *hold) {
     pawl_options options;
-    make_client_options(&hold->common, &options);
+    make_client_options(&hold->options.common, &options);
     options.flags |= PAWL_ALL_EVENTS;
-    return open_client_with(&hold->common, &options, hold->name, &hold->client);
+    return open_client_with(&hold->options.common, &options, hold->name, &hold->client);
 }
 
 /* Records the same metrics as `pawl run`, with the hold time as the command's duration. */
@@ -502,12 +502,12 @@ static int run_detached(struct hold *hold) {
 }
 
 int cmd_hold(int argc, char **argv) {
-    struct hold hold = {.common = COMMON_INIT,
-                        .options = {.wait_ms = PAWL_FOREVER, .conflict_code = -1},
-                        .acquire = PAWL_ACQUIRE_INIT,
-                        .parent_fd = -1,
-                        .listen_fd = -1,
-                        .release_fd = -1};
+    struct hold hold = {
+        .options = {.common = COMMON_INIT, .wait_ms = PAWL_FOREVER, .conflict_code = -1},
+        .acquire = PAWL_ACQUIRE_INIT,
+        .parent_fd = -1,
+        .listen_fd = -1,
+        .release_fd = -1};
     bool nonblock = false;
     const struct option_spec specs[] = {
         {"d detach", OPT_ON, &hold.detach},
@@ -530,14 +530,13 @@ int cmd_hold(int argc, char **argv) {
                                           .max_operands = 1,
                                           .operands = "NAME"};
 
-    int code = parse_options(&subcommand, argc, argv, &hold.common, NULL);
+    int code = parse_options(&subcommand, argc, argv, &hold.options.common, NULL);
     if (code != PARSE_CONTINUE) return code;
 
     hold.name = argv[1];
     hold.input_fd = caller_controls_input() ? STDIN_FILENO : -1;
     if (nonblock) hold.options.wait_ms = 0;
 
-    hold.options.common = hold.common;
     hold.options.name = hold.name;
     code = reject_url_as_name(hold.name);
     if (!code) code = grant_check_options(&hold.options, "hold");

@@ -180,14 +180,10 @@ int child_fork(struct run *run, struct child *ret) {
     return pid < 0 ? error : 0;
 }
 
-int child_start(struct child *child) {
-    ssize_t n = write(child->start_fd, "", 1);
-    int error = 0;
-    if (n != 1) error = n < 0 ? errno : EIO;
-
+void child_start(struct child *child) {
+    if (write(child->start_fd, "", 1) != 1) kill(child->pid, SIGKILL);
     close(child->start_fd);
     child->start_fd = -1;
-    return error;
 }
 
 int child_exec_errno(struct child *child) {

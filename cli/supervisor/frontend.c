@@ -126,7 +126,7 @@ static void handle_continue(struct frontend *frontend) {
     while (sigtimedwait(&set, &info, &(struct timespec){0}) == SIGCONT)
         external = external || info.si_pid != frontend->supervisor;
     if (external && phase(frontend) == PHASE_HELD &&
-        process_state(atomic_load(&frontend->shared->command_pid), NULL, NULL, NULL, NULL) == 'T')
+        process_inspect(atomic_load(&frontend->shared->command_pid)).state == 'T')
         forward_signal(frontend, &(struct signalfd_siginfo){.ssi_signo = SIGCONT});
 }
 
@@ -153,7 +153,7 @@ static void command_stopped(struct frontend *frontend) {
     /* Set the flag first, so that the supervisor wakes this process if the command continues after
      * the check. */
     atomic_store(&frontend->shared->frontend_stopping, 1);
-    if (process_state(atomic_load(&frontend->shared->command_pid), NULL, NULL, NULL, NULL) == 'T')
+    if (process_inspect(atomic_load(&frontend->shared->command_pid)).state == 'T')
         stop_self(frontend, sig);
     atomic_store(&frontend->shared->frontend_stopping, 0);
 }
@@ -508,7 +508,6 @@ static int run_once(struct frontend *frontend, struct run_result *ret) {
     frontend->kill_duration_ns = 0;
     frontend->n_lock_fds = 0;
     frontend->shown_version = 0;
-    atomic_store(&frontend->shared->status_version, 0);
 
     int error = start_supervisor(frontend);
     if (error)

@@ -215,7 +215,7 @@ static bool entry_conflicts(const char *entry, size_t length, const char *identi
     int64_t token;
     char mode;
     int pid, used = 0;
-    uint64_t start, actual_start;
+    uint64_t start;
     int fields =
         sscanf(entry, "%" SCNd64 ",%c,%d,%" SCNu64 ",%n", &token, &mode, &pid, &start, &used);
     if (fields != 4 || !used) return false;
@@ -223,7 +223,9 @@ static bool entry_conflicts(const char *entry, size_t length, const char *identi
     if ((size_t)used > length || !is_same_lock(entry + used, length - (size_t)used, identity))
         return false;
     if (mode == 's' && shared) return false;
-    if (!process_state(pid, NULL, NULL, &actual_start, NULL) || actual_start != start) return false;
+
+    struct process_info supervisor = process_inspect(pid);
+    if (!supervisor.state || supervisor.start_ticks != start) return false;
 
     *ret_token = token;
     return true;
@@ -288,8 +290,7 @@ char *nested_chain(const struct run_options *options, pid_t supervisor,
     const char *outer = getenv("PAWL_LOCK");
     if (outer && *outer) fprintf(out, "%s ", outer);
 
-    uint64_t start = 0;
-    process_state(supervisor, NULL, NULL, &start, NULL);
+    uint64_t start = process_inspect(supervisor).start_ticks;
     for (int i = 0; i < grant_count_names(options); i++) {
         char identity[IDENTITY_SIZE];
         if (!lock_identity(options, result->slot, i, identity, sizeof identity)) *identity = 0;

@@ -38,27 +38,24 @@ static ssize_t read_file(const char *path, char *buffer, size_t size) {
     return (ssize_t)length;
 }
 
-char process_state(pid_t pid, pid_t *ret_parent, pid_t *ret_group, uint64_t *ret_start,
-                   char *ret_name) {
-    char path[40], text[1024], state;
-    int parent, group;
-    uint64_t start;
+struct process_info process_inspect(pid_t pid) {
+    struct process_info info = {0};
+    char path[40], text[1024];
     snprintf(path, sizeof path, "/proc/%d/stat", (int)pid);
-    if (read_file(path, text, sizeof text) <= 0) return 0;
+    if (read_file(path, text, sizeof text) <= 0) return info;
 
     /* the name may contain ')' */
     char *name = strchr(text, '('), *end = strrchr(text, ')');
     if (!name || !end ||
-        sscanf(end + 1,
-               " %c %d %d %*d %*d %*d %*u %*u %*u %*u %*u %*u %*u %*d %*d %*d %*d %*d %*d %" SCNu64,
-               &state, &parent, &group, &start) != 4)
-        return 0;
+        sscanf(
+            end + 1,
+            " %c %d %*d %*d %*d %*d %*u %*u %*u %*u %*u %*u %*u %*d %*d %*d %*d %*d %*d %" SCNu64,
+            &info.state, &info.parent, &info.start_ticks) != 3)
+        return (struct process_info){0};
+
     *end = 0;
-    if (ret_parent) *ret_parent = parent;
-    if (ret_group) *ret_group = group;
-    if (ret_start) *ret_start = start;
-    if (ret_name) snprintf(ret_name, PROCESS_NAME_SIZE, "%s", name + 1);
-    return state;
+    snprintf(info.name, sizeof info.name, "%s", name + 1);
+    return info;
 }
 
 /* --- listing --- */
@@ -111,10 +108,8 @@ static void scan_for_children(struct process_list *list, pid_t parent) {
     if (!proc) return;
 
     for (struct dirent *entry; (entry = readdir(proc));) {
-        pid_t pid = atoi(entry->d_name), actual_parent;
-        if (pid > 0 && process_state(pid, &actual_parent, NULL, NULL, NULL) &&
-            actual_parent == parent)
-            append_process(list, pid, parent);
+        pid_t pid = atoi(entry->d_name);
+        if (pid > 0 && process_inspect(pid).parent == parent) append_process(list, pid, parent);
     }
     closedir(proc);
 }
@@ -142,7 +137,7 @@ static void add_children(struct process_list *list, pid_t pid) {
 bool tree_visible(void) {
     char self[32];
     return read_file("/proc/self/stat", self, sizeof self) > 0 && atoi(self) == getpid() &&
-           process_state(getpid(), NULL, NULL, NULL, NULL);
+           process_inspect(getpid()).state;
 }
 
 /* Returns a pidfd, or -1 if the process has exited. A stopped supervisor can collect thousands of
@@ -186,12 +181,12 @@ static struct process_list list_tree(pid_t root, int64_t deadline_ns) {
 /* Returns a pidfd for the entry, or -1 if the process has exited. An unexpected parent means that
  * the pid has been reused. */
 static int open_entry(const struct tree_entry *entry, pid_t root) {
-    pid_t parent;
     int fd = open_if_alive(entry->pid);
     if (fd < 0) return -1;
-    if (process_state(entry->pid, &parent, NULL, NULL, NULL) &&
-        (parent == entry->parent || parent == root || parent == getpid()))
-        return fd;
+
+    pid_t parent = process_inspect(entry->pid).parent;
+    if (parent == entry->parent || parent == root || parent == getpid()) return fd;
+
     close(fd);
     return -1;
 }
@@ -209,9 +204,8 @@ bool process_ignores_signal(pid_t pid, int sig) {
 /* The supervisor of a nested pawl must outlive its job, or the inner lock would be free too early.
  * It kills that job itself once its frontend is dead, so it only needs to be running. */
 static int kill_signal_for(pid_t pid) {
-    char name[PROCESS_NAME_SIZE];
-    if (!process_state(pid, NULL, NULL, NULL, name) || strcmp(name, SUPERVISOR_NAME) != 0)
-        return SIGKILL;
+    struct process_info info = process_inspect(pid);
+    if (strcmp(info.name, SUPERVISOR_NAME) != 0) return SIGKILL;
 
     struct process_list children = {0};
     add_children(&children, pid);
@@ -318,10 +312,10 @@ void tree_describe(pid_t root, char *ret, size_t size) {
     struct tree_entry *entries = list.entries;
     size_t length = 0;
     for (size_t i = 0; i < list.count && length < size - MAX_ENTRY_TEXT; i++) {
-        char name[PROCESS_NAME_SIZE], state = process_state(entries[i].pid, NULL, NULL, NULL, name);
-        if (state && state != 'Z')
+        struct process_info info = process_inspect(entries[i].pid);
+        if (info.state && info.state != 'Z')
             length += (size_t)snprintf(ret + length, size - length, "%s%s (pid %d)",
-                                       length ? ", " : "", name, (int)entries[i].pid);
+                                       length ? ", " : "", info.name, (int)entries[i].pid);
     }
     free(entries);
 }

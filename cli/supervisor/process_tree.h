@@ -12,8 +12,6 @@
 
 #define SUPERVISOR_NAME "pawl-holder"
 
-enum { PROCESS_NAME_SIZE = 16 };
-
 /* Returns false if /proc is not mounted or belongs to another pid namespace. */
 bool tree_visible(void);
 
@@ -47,10 +45,15 @@ struct tree_kill_result {
  * then retry. `leader` is the process whose status is reported, or 0. */
 bool tree_kill(pid_t leader, struct tree_kill_result *ret);
 
-/* Returns the state of a process ('R', 'S', 'T', ...), or 0 if it does not exist. Any output may be
- * NULL. The start time is in clock ticks since boot. `ret_name` needs PROCESS_NAME_SIZE bytes. */
-char process_state(pid_t pid, pid_t *ret_parent, pid_t *ret_group, uint64_t *ret_start,
-                   char *ret_name);
+struct process_info {
+    char state; /* 'R', 'S', 'T', ... */
+    pid_t parent;
+    uint64_t start_ticks; /* since boot */
+    char name[16];
+};
+
+/* All fields are zero if the process does not exist. */
+struct process_info process_inspect(pid_t pid);
 
 /* Returns false if the process does not exist. */
 bool process_ignores_signal(pid_t pid, int sig);

@@ -89,7 +89,7 @@ void report_status(const struct run *run, int64_t waited_ms, const char *text) {
 
     if (!stderr_is_writable() || tcgetpgrp(STDERR_FILENO) != getpgrp()) return;
     if (!text) {
-        if (write(STDERR_FILENO, "\r\033[K", 4) < 0) return;
+        dprintf(STDERR_FILENO, "\r\033[K");
         return;
     }
 

@@ -175,9 +175,8 @@ struct child {
 /* Forks the process that will execute the command. Returns 0 or an errno. */
 int child_fork(struct run *run, struct child *ret);
 
-/* Starts the command with the grant in the shared result. Returns 0, or an errno if the child has
- * already died. */
-int child_start(struct child *child);
+/* Starts the command with the grant in the shared result. */
+void child_start(struct child *child);
 
 /* Waits for the child's exec. Returns its errno, or 0 if it succeeded. */
 int child_exec_errno(struct child *child);

@@ -148,8 +148,7 @@ static void set_not_acquired(struct supervisor *self, int code, const pawl_error
 /* Returns true if the frontend is stopped and no message from it arrives within `wait_ms`. */
 static bool frontend_is_stopped(const struct supervisor *self, int wait_ms) {
     struct pollfd poll_fd = {.fd = self->sock, .events = POLLIN};
-    return poll(&poll_fd, 1, wait_ms) == 0 &&
-           process_state(self->run->frontend, NULL, NULL, NULL, NULL) == 'T';
+    return poll(&poll_fd, 1, wait_ms) == 0 && process_inspect(self->run->frontend).state == 'T';
 }
 
 /* A longer ttl tolerates slower renewals, so it also tolerates a slower release. */
@@ -682,10 +681,9 @@ static void release_lock(struct supervisor *self) {
 
 static void determine_outcome(struct supervisor *self) {
     struct run_result *result = &self->shared->result;
-    bool interrupted = result->outcome == OUTCOME_LOST;
     atomic_store(&self->shared->phase, PHASE_ENDED);
 
-    if (interrupted) {
+    if (result->outcome == OUTCOME_LOST) {
         result->ended_wall_ms = clock_wall_us() / 1000;
         if (self->client) progress_describe_successor(self->client, self->run);
     } else if (result->exec_errno) {
@@ -770,7 +768,6 @@ _Noreturn void supervisor_main(struct run *run, int sock) {
         .kill_ns = INT64_MAX,
         .granted_ns = clock_now_ns(),
     };
-    self.shared->result.status = -1;
     self.shared->result.period = (pawl_period)PAWL_PERIOD_INIT;
     self.shared->result.min_remaining_ms = INT64_MAX;
     set_up(&self);
