@@ -26,7 +26,7 @@ next_event() {
     [ "$(jq -r .event <<<"$line")" = "$1" ] || { echo "expected $1, got $line" && return 1; }
 }
 start_hold() {
-    coproc HOLD { exec "${PAWL_BIN:-pawl}" hold "$@" 3>&- 2>"$BATS_TEST_TMPDIR/stderr"; }
+    coproc HOLD { exec "$PAWL_BIN" hold "$@" 3>&- 2>"$BATS_TEST_TMPDIR/stderr"; }
     pid=$HOLD_PID
     in=${HOLD[1]}
     exec {out}<&"${HOLD[0]}" # This copy stays open after the coprocess exits.

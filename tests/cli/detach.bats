@@ -41,7 +41,7 @@ has_exited() { ! kill -0 "$1" 2>/dev/null; }
 
 @test "release works with an empty environment" {
     handle=$(pawl hold -d n)
-    run -0 env -i "${PAWL_BIN:-pawl}" release "$handle"
+    run -0 env -i "$PAWL_BIN" release "$handle"
     run -1 pawl who -q n
 }
 
@@ -79,7 +79,7 @@ has_exited() { ! kill -0 "$1" 2>/dev/null; }
 
 @test "killing hold -d during the wait cancels the background waiter" {
     handle=$(pawl hold -d n)
-    "${PAWL_BIN:-pawl}" hold -d n 3>&- >"$BATS_TEST_TMPDIR/out" &
+    "$PAWL_BIN" hold -d n 3>&- >"$BATS_TEST_TMPDIR/out" &
     parent=$!
     has_waiter() { pawl who --json n | jq -e '.waiting | length == 1'; }
     wait_until 10 has_waiter
@@ -91,7 +91,7 @@ has_exited() { ! kill -0 "$1" 2>/dev/null; }
 @test "an interrupted release can be retried" {
     handle=$(pawl hold -d n)
     kill -STOP "${handle%-*}"
-    run -124 timeout 1 "${PAWL_BIN:-pawl}" release "$handle"
+    run -124 timeout 1 "$PAWL_BIN" release "$handle"
     kill -CONT "${handle%-*}"
     wait_until 10 has_exited "${handle%-*}"
     run --separate-stderr -0 pawl release --json "$handle"
@@ -108,7 +108,7 @@ has_exited() { ! kill -0 "$1" 2>/dev/null; }
 }
 
 @test "hold -d releases the lock and fails if it cannot print the handle" {
-    run --separate-stderr -125 bash -c '"$0" hold -d n >/dev/full' "${PAWL_BIN:-pawl}"
+    run --separate-stderr -125 bash -c '"$0" hold -d n >/dev/full' "$PAWL_BIN"
     assert_stderr_contains "pawl: n: cannot write to stdout: No space left on device"
     [ "$(wc -l <<<"$stderr")" = 1 ]
     run -1 pawl who -q n
@@ -154,7 +154,7 @@ has_exited() { ! kill -0 "$1" 2>/dev/null; }
     handle=$(pawl hold -d n)
     kill -STOP "${handle%-*}"
     for i in 1 2 3 4 5 6 7 8; do
-        timeout 100 "${PAWL_BIN:-pawl}" release "$handle" 2>"$BATS_TEST_TMPDIR/stderr$i" 3>&- &
+        timeout 100 "$PAWL_BIN" release "$handle" 2>"$BATS_TEST_TMPDIR/stderr$i" 3>&- &
         releases[i]=$!
     done
     for i in 1 2 3 4 5 6 7 8; do
@@ -184,14 +184,14 @@ has_exited() { ! kill -0 "$1" 2>/dev/null; }
 }
 
 @test "a detached hold outlives the shell that started it" {
-    handle=$(bash -c '"$0" hold -d n' "${PAWL_BIN:-pawl}")
+    handle=$(bash -c '"$0" hold -d n' "$PAWL_BIN")
     run -0 pawl who -q n
 }
 
 @test "the documented trap releases the lock on exit and on signals, in sh and bash" {
     root=$BATS_TEST_DIRNAME/../..
     cd "$BATS_TEST_TMPDIR"
-    PATH=$(dirname "$(realpath "${PAWL_BIN:-$root/build/cli/pawl}")"):$PATH
+    PATH=$(dirname "$(realpath "$PAWL_BIN")"):$PATH
     sed -n '/^    handle=$(pawl hold -d report)/,/^$/p' "$root/docs/recipes.md" >script
     [ "$(wc -l <script)" = 3 ]
     echo 'touch held; [ "$1" = none ] || sleep 20 & wait' >>script

@@ -5,7 +5,7 @@ setup() {
     pawl_setup
     cd "$BATS_TEST_TMPDIR"
     mkdir -m 700 locks
-    PAWL=${PAWL_BIN:-$(readlink -f "$BATS_TEST_DIRNAME/../../build/cli/pawl")}
+    PAWL=$PAWL_BIN
     pids=()
 }
 teardown() {

@@ -4,7 +4,7 @@ setup() {
     command -v etcd >/dev/null && command -v etcdctl >/dev/null || skip "etcd is not installed"
     pawl_setup
     cd "$BATS_TEST_TMPDIR"
-    PAWL=${PAWL_BIN:-$(readlink -f "$BATS_TEST_DIRNAME/../../build/cli/pawl")}
+    PAWL=$PAWL_BIN
     pids=()
     export ETCDCTL_API=3
     version=$(etcd --version | sed -n 's/^etcd Version: //p')

@@ -5,7 +5,7 @@ setup() {
     [ -n "${PAWL_TEST_POSTGRESQL:-}" ] || skip "PostgreSQL is not available"
     pawl_setup
     cd "$BATS_TEST_TMPDIR" || return
-    PAWL=${PAWL_BIN:-$(readlink -f "$BATS_TEST_DIRNAME/../../build/cli/pawl")}
+    PAWL=$PAWL_BIN
     export PAWL_URL=${PAWL_TEST_POSTGRESQL/postgres@/app@} # has only the privileges from --acl
     pids=()
 }

@@ -20,7 +20,7 @@ setup() {
     export PAWL_URL=etcd://app:secret@127.0.0.1:$PAWL_TEST_ETCD_PORT/locks/
     pids=() handle=''
     # Background jobs run the binary directly, so that $! is the process to kill.
-    PAWL=${PAWL_BIN:-$BATS_TEST_DIRNAME/../../build/cli/pawl}
+    PAWL=$PAWL_BIN
 }
 
 teardown() {

@@ -5,7 +5,7 @@ teardown() { [ -z "${HOLD_PID:-}" ] || kill "$HOLD_PID" 2>/dev/null || true; }
 
 # Starts pawl hold as the coprocess $pid. $in writes to its stdin, and $out reads its stdout.
 start_hold() {
-    coproc HOLD { exec "${PAWL_BIN:-$BATS_TEST_DIRNAME/../../build/cli/pawl}" hold "$@" 2>"$BATS_TEST_TMPDIR/stderr" 3>&-; }
+    coproc HOLD { exec "$PAWL_BIN" hold "$@" 2>"$BATS_TEST_TMPDIR/stderr" 3>&-; }
     pid=$HOLD_PID out=${HOLD[0]} in=${HOLD[1]}
 }
 
@@ -103,7 +103,7 @@ EOF
     assert_stderr_contains "pawl: n: busy, held by pawl (pid $pid"
     run -123 pawl hold -w 0 n < <(:)
     run -7 pawl hold -n -E 7 n < <(:)
-    run --separate-stderr -124 bash -c 'exec "$0" hold -w 0.2 n < <(sleep 5)' "${PAWL_BIN:-pawl}"
+    run --separate-stderr -124 bash -c 'exec "$0" hold -w 0.2 n < <(sleep 5)' "$PAWL_BIN"
     [ "$(jq -r .event <<<"$output" | tr '\n' ' ')" = "waiting failed " ]
     jq -es '.[1].code == "timeout"' <<<"$output"
     kill -TERM "$pid"
@@ -114,7 +114,7 @@ EOF
     start_hold n
     next_event held
     mkfifo "$BATS_TEST_TMPDIR/fifo"
-    "${PAWL_BIN:-pawl}" hold n <"$BATS_TEST_TMPDIR/fifo" >"$BATS_TEST_TMPDIR/second" 3>&- &
+    "$PAWL_BIN" hold n <"$BATS_TEST_TMPDIR/fifo" >"$BATS_TEST_TMPDIR/second" 3>&- &
     second=$!
     exec {hold_open}>"$BATS_TEST_TMPDIR/fifo"
     wait_until 10 grep -q waiting "$BATS_TEST_TMPDIR/second"
@@ -155,7 +155,7 @@ EOF
     next_event held
     for pair in INT:130 TERM:143; do
         mkfifo "$BATS_TEST_TMPDIR/fifo"
-        env --default-signal=INT "${PAWL_BIN:-pawl}" hold n <"$BATS_TEST_TMPDIR/fifo" >"$BATS_TEST_TMPDIR/second" 3>&- &
+        env --default-signal=INT "$PAWL_BIN" hold n <"$BATS_TEST_TMPDIR/fifo" >"$BATS_TEST_TMPDIR/second" 3>&- &
         second=$!
         exec {hold_open}>"$BATS_TEST_TMPDIR/fifo"
         wait_until 10 grep -q waiting "$BATS_TEST_TMPDIR/second"
@@ -204,13 +204,13 @@ EOF
 }
 
 @test "hold releases the lock and exits with 125 if stdout is not writable" {
-    run -125 bash -c 'exec "$0" hold n < <(sleep 5) >/dev/full' "${PAWL_BIN:-pawl}"
+    run -125 bash -c 'exec "$0" hold n < <(sleep 5) >/dev/full' "$PAWL_BIN"
     run -1 pawl who -q n
 }
 
 @test "the reader may close stdout after the held event" {
     mkfifo "$BATS_TEST_TMPDIR/fifo"
-    "${PAWL_BIN:-pawl}" hold n 3>&- < <(exec sleep 20) > >(read -r line; exec <&-; echo "$line" >"$BATS_TEST_TMPDIR/fifo") &
+    "$PAWL_BIN" hold n 3>&- < <(exec sleep 20) > >(read -r line; exec <&-; echo "$line" >"$BATS_TEST_TMPDIR/fifo") &
     pid=$!
     read -rt 20 line <"$BATS_TEST_TMPDIR/fifo"
     [ "$(jq -r .event <<<"$line")" = held ]

@@ -6,7 +6,7 @@ setup() {
     export PAWL_URL=$PAWL_TEST_REDIS
     cd "$BATS_TEST_TMPDIR"
     mkdir locks
-    PAWL=${PAWL_BIN:-$(readlink -f "$BATS_TEST_DIRNAME/../../build/cli/pawl")}
+    PAWL=$PAWL_BIN
     pids=()
 }
 teardown() {

@@ -125,7 +125,7 @@ assert_signal_cleans_up() {
     assert_stderr_contains "no scenario matches"
     mkdir bin
     for program in rm sh; do ln -s "$(command -v $program)" bin/; done
-    run --separate-stderr -125 env PATH="$PWD/bin" "${PAWL_BIN:-$BATS_TEST_DIRNAME/../../build/cli/pawl}" demo partition
+    run --separate-stderr -125 env PATH="$PWD/bin" "$PAWL_BIN" demo partition
     run --separate-stderr -125 pawl demo partition -u mem:
     assert_stderr_contains "omit -u"
     run --separate-stderr -125 "$PAWL_LAB" bench --scenario cycle -u redis://127.0.0.1:1
@@ -183,7 +183,7 @@ assert_signal_cleans_up() {
 
 @test "pawl demo removes its temporary files after a signal" {
     for signal in INT TERM QUIT; do
-        env --default-signal=INT,QUIT "${PAWL_BIN:-$BATS_TEST_DIRNAME/../../build/cli/pawl}" demo >out 2>err 3>&- &
+        env --default-signal=INT,QUIT "$PAWL_BIN" demo >out 2>err 3>&- &
         pid=$!
         wait_until 20 grep -q "acquires the lock" out
         kill -$signal $pid

@@ -20,7 +20,7 @@ setup() {
     mkdir -m 700 "${PAWL_URL#file:}"
     cd "$BATS_TEST_TMPDIR"
     mkfifo never
-    PAWL=${PAWL_BIN:-$(readlink -f "$BATS_TEST_DIRNAME/../../build/cli/pawl")}
+    PAWL=$PAWL_BIN
     lease_urls=(${PAWL_TEST_REDIS:+"$PAWL_TEST_REDIS"} ${PAWL_TEST_ETCD:+"$PAWL_TEST_ETCD"} ${redlock_url:+"$redlock_url"})
     urls=("$PAWL_URL" "${lease_urls[@]}" ${PAWL_TEST_POSTGRESQL:+"$PAWL_TEST_POSTGRESQL"})
     [ -z "${PAWL_TEST_POSTGRESQL:-}" ] || pawl init "$PAWL_TEST_POSTGRESQL"

@@ -4,7 +4,7 @@ load helper
 setup() {
     pawl_setup
     unset PAWL_URL PAWL_CONFIG
-    PAWL=${PAWL_BIN:-$(readlink -f "$BATS_TEST_DIRNAME/../../build/cli/pawl")}
+    PAWL=$PAWL_BIN
     cd "$BATS_TEST_TMPDIR"
     [ "$(id -u)" = 0 ] && unshare -m true 2>/dev/null || skip "needs root and mount namespaces"
 }

@@ -3,7 +3,7 @@
 load helper
 setup() {
     pawl_setup
-    PAWL=${PAWL_BIN:-$(readlink -f "$BATS_TEST_DIRNAME/../../build/cli/pawl")}
+    PAWL=$PAWL_BIN
     ops=$BATS_TEST_DIRNAME/../../ops
     cd "$BATS_TEST_TMPDIR"
     mkdir -p locks metrics

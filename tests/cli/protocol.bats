@@ -76,7 +76,7 @@ assert_quorum_matches() {
         [[ $(node_command "$port" INFO replication) == *"master_replid:${meta:109:40}"* ]]
     done
     handle=$(pawl hold -d line)
-    "${PAWL_BIN:-pawl}" run -w 60s line -- true 3>&- &
+    "$PAWL_BIN" run -w 60s line -- true 3>&- &
     waiter=$!
     wait_until 60 assert_quorum_matches '^[0-9a-f]{48}host=.*'$'\n''[0-9]{13}$' ZRANGE pawl:%l:line 0 -1 WITHSCORES
     owner=${matched:0:48}

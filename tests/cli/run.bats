@@ -4,7 +4,7 @@ setup() {
     pawl_setup
     mkdir "$BATS_TEST_TMPDIR/locks"
     cd "$BATS_TEST_TMPDIR"
-    PAWL=${PAWL_BIN:-$BATS_TEST_DIRNAME/../../build/cli/pawl}
+    PAWL=$PAWL_BIN
 }
 teardown() {
     touch "$BATS_TEST_TMPDIR/free"

@@ -6,7 +6,7 @@ setup() {
     export PAWL_URL=$PAWL_TEST_REDIS
     cd "$BATS_TEST_TMPDIR"
     mkfifo never
-    PAWL=${PAWL_BIN:-$BATS_TEST_DIRNAME/../../build/cli/pawl}
+    PAWL=$PAWL_BIN
 }
 teardown() {
     [ -n "${PAWL_TEST_REDIS:-}" ] || return 0
