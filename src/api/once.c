@@ -239,6 +239,10 @@ static int run_once(struct once *once, const pawl_period *period, int64_t wait_m
 
     pawl_error cause = PAWL_ERROR_INIT;
     code = update_with_retries(once, client_deadline(wait_ms).at_ns, &cause);
+
+    /* The job starts next, but reading the record can take longer than the lock lasts. */
+    if (!code && !once->commit && !once->done && pawl_check(once->lock) != PAWL_OK)
+        code = error_set(&cause, PAWL_ELOST, NULL, "the lock was lost while its record was read");
     if (code == PAWL_OK) return PAWL_OK;
 
     return error_set(error, translate_code(once->lock, code, wait_ms), cause.node,

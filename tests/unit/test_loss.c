@@ -177,13 +177,20 @@ static int remove_entry(const char *path, const struct stat *status, int type, s
     return remove(path);
 }
 
+static int open_file_client(void **state) {
+    static char url[512];
+    snprintf(url, sizeof url, "file:%s/pawl-XXXXXX", getenv("TMPDIR") ? getenv("TMPDIR") : "/tmp");
+    *state = mkdtemp(url + sizeof "file:" - 1);
+    return *state ? open_copy(&file_backend, url) : -1;
+}
+
+static int close_file_client(void **state) {
+    pawl_close(client);
+    return nftw(*state, remove_entry, 8, FTW_DEPTH | FTW_PHYS);
+}
+
 static void test_fenced_commit_is_a_loss_when_the_server_is_unreachable(void **state) {
     (void)state;
-    char url[512];
-    snprintf(url, sizeof url, "file:%s/pawl-XXXXXX", getenv("TMPDIR") ? getenv("TMPDIR") : "/tmp");
-    const char *directory = mkdtemp(url + sizeof "file:" - 1);
-    assert_non_null(directory);
-    assert_int_equal(open_copy(&file_backend, url), PAWL_OK);
     lock_ops.verify = verify_times_out;
     acquire();
 
@@ -199,9 +206,24 @@ static void test_fenced_commit_is_a_loss_when_the_server_is_unreachable(void **s
     assert_int_equal(pawl_once_commit(lock, &period, WAIT_MS, NULL), PAWL_ELOST);
     assert_int_equal(pawl_check(lock), PAWL_ELOST);
     assert_int_equal(poll(&lost, 1, 0), 1);
+}
 
-    pawl_close(client);
-    assert_int_equal(nftw(directory, remove_entry, 8, FTW_DEPTH | FTW_PHYS), 0);
+static int lose_while_locating(const struct lock_grant *grant, struct record_location *location,
+                               pawl_error *error) {
+    int code = file_backend.lock->locate_record(grant, location, error);
+    lock_mark_lost(lock, PAWL_LOST_REVOKED, "the test revoked it");
+    return code;
+}
+
+static void test_period_check_reports_a_loss_during_the_check(void **state) {
+    (void)state;
+    lock_ops.locate_record = lose_while_locating;
+    acquire();
+
+    pawl_period period = PAWL_PERIOD_INIT;
+    int done;
+    assert_int_equal(pawl_once_period(client, TTL_MS, &period, NULL), PAWL_OK);
+    assert_int_equal(pawl_once_check(lock, &period, WAIT_MS, &done, NULL), PAWL_ELOST);
 }
 
 static enum op_result connect_is_denied(struct backend *handle, struct deadline deadline,
@@ -228,6 +250,7 @@ static void test_result_does_not_depend_on_the_error_argument(void **state) {
 }
 
 #define TEST(function) cmocka_unit_test_setup_teardown(function, open_client, close_client)
+#define FILE_TEST(test) cmocka_unit_test_setup_teardown(test, open_file_client, close_file_client)
 
 int main(void) {
     const struct CMUnitTest tests[] = {
@@ -235,7 +258,8 @@ int main(void) {
         TEST(test_release_reports_expiry_before_the_worker_notices),
         TEST(test_paused_renewal_does_not_revive_a_lost_lock),
         TEST(test_unread_verification_reports_a_later_expiry),
-        cmocka_unit_test(test_fenced_commit_is_a_loss_when_the_server_is_unreachable),
+        FILE_TEST(test_fenced_commit_is_a_loss_when_the_server_is_unreachable),
+        FILE_TEST(test_period_check_reports_a_loss_during_the_check),
         TEST(test_verify_reports_a_session_that_ends_between_two_names),
         TEST(test_result_does_not_depend_on_the_error_argument),
     };
