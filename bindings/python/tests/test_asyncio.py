@@ -110,6 +110,17 @@ async def test_a_callback_replaces_the_cancellation(locks, name):
 
 
 @in_event_loop
+async def test_an_earlier_release_does_not_hide_a_loss(locks, name):
+    async with locks.lock(name) as lock:
+        await lock.release()
+
+    with pytest.raises(pawl.LockLost):
+        async with locks.lock(name) as lock:
+            revoke(name)
+            await asyncio.gather(lock.release(), return_exceptions=True)
+
+
+@in_event_loop
 async def test_closing_ends_waiters_and_later_calls(locks, client, name):
     with client.lock(name):
         waiter = asyncio.create_task(locks.acquire(name))

@@ -181,6 +181,15 @@ def test_a_loss_is_reported_even_after_another_callback_failed(client, name, cap
         assert lost.wait(DEADLINE)
 
 
+def test_an_earlier_release_does_not_hide_a_loss(client, name):
+    with client.lock(name) as lock:
+        lock.release()
+
+    with pytest.raises(pawl.LockLost), client.lock(name) as lock, ThreadPoolExecutor(1) as pool:
+        revoke(name)
+        pool.submit(lock.release)
+
+
 def test_a_loss_does_not_hide_the_exception_of_the_block(client, name):
     with pytest.raises(KeyError) as raised, client.lock(name):
         revoke(name)

@@ -119,12 +119,16 @@ class AsyncLock(BaseLock):
         if self._released:
             return
 
+        self._lost = not self.held
         self._mark_released()
         listener = self._client._dispatcher.add(self._id, on_lost=None)
         try:
             if not _native.release_async(self._handle):
                 raise LockLost(f"the lock {self.name!r} was lost because its client was closed")
             await listener.result
+        except LockLost:
+            self._lost = True
+            raise
         finally:
             self._client._dispatcher.remove(self._id)
 
@@ -199,8 +203,8 @@ class Block:
 
         try:
             await self._lock.release()
-            if self._cancelled:
-                self._lock.check()  # the block may have released the lock itself
+            if self._lock._lost:
+                self._lock.check()
         except Error as release_error:
             if error is None:
                 raise

@@ -21,7 +21,7 @@ from ._base import (
     refuse_deferred,
     unreleased,
 )
-from ._errors import Error
+from ._errors import Error, LockLost
 from ._types import Duration, Entry, LockOptions, Names, OnLost, Request, lock_request, to_ms
 
 P = ParamSpec("P")
@@ -156,6 +156,9 @@ class Lock(BaseLock):
             self._client._watcher.remove(self._id)
             if not _native.release_begin(self._handle, _budget_ms()):
                 _wait(self._handle)
+        except LockLost:
+            self._lost = True
+            raise
         except BaseException:
             _native.release_async(self._handle)  # KeyboardInterrupt may have come first
             raise
@@ -176,6 +179,8 @@ class Lock(BaseLock):
     def __exit__(self, _type: object, error: BaseException | None, _traceback: object) -> None:
         try:
             self.release()
+            if self._lost:
+                self.check()
         except Error as release_error:
             if error is None:
                 raise

@@ -27,7 +27,7 @@ class LockOptions(TypedDict, total=False):
         shared: Admits other shared holders at the same time.
         slots: Makes the name a semaphore for 1 to 64 holders. A token fences only its own slot.
         fixed: Turns renewal off. The lock is lost after its TTL, unless it is extended.
-        label: Replaces the client's label.
+        label: Replaces the client's label. On PostgreSQL, this needs `?pooler=transaction`.
     """
 
     timeout: Duration | None

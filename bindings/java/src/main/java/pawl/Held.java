@@ -3,7 +3,6 @@ package pawl;
 import java.time.Duration;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionStage;
-import java.util.concurrent.atomic.AtomicBoolean;
 
 /**
  * An acquired lock, slot or set of names. Any thread may close it. The garbage collector never
@@ -16,7 +15,7 @@ public final class Held implements Fence, AutoCloseable {
     private final String name;
     private final int slot;
     private final long[] tokens;
-    private final AtomicBoolean closed = new AtomicBoolean();
+    private volatile Thread closedBy;
 
     Held(Acquisition acquisition) {
         this.acquisition = acquisition;
@@ -98,20 +97,22 @@ public final class Held implements Fence, AutoCloseable {
 
     /**
      * Releases the lock, even in an interrupted thread, and waits up to 5 seconds for the reply.
-     * Further calls do nothing.
+     * If another thread or {@link #closeAsync} has started the release, this reports its result.
+     * Repeating the call in the same thread does nothing.
      *
      * @throws LockLostException if the lock was lost before the release
      * @throws UnreachableException if there was no reply; the lock then expires within its TTL
      */
     @Override
     public void close() {
-        if (closed.getAndSet(true)) return;
+        if (closedBy == Thread.currentThread()) return;
+
+        closedBy = Thread.currentThread();
         Threads.awaitUninterruptibly(acquisition.release(Threads.budgetMs()));
     }
 
-    /** Like {@link #close}, but does not block. */
+    /** Like {@link #close}, but does not block. Every call reports the same result. */
     public CompletableFuture<Void> closeAsync() {
-        if (closed.getAndSet(true)) return CompletableFuture.completedFuture(null);
         return acquisition.release(0).whenCompleteAsync((ignored, error) -> {}, Threads.CALLBACKS);
     }
 

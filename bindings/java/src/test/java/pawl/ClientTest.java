@@ -12,6 +12,7 @@ import java.util.concurrent.ExecutionException;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.TimeUnit;
+import java.util.function.Consumer;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
@@ -145,6 +146,17 @@ class ClientTest {
         assertEquals(Duration.ZERO, lock.remaining());
         assertThrows(LockLostException.class, lock::verify);
         assertFalse(lock.lost().toCompletableFuture().isDone());
+    }
+
+    @Test
+    void closeReportsALossAfterACallbackReleasedTheLock() throws Exception {
+        var brief = new LockOptions().withMaxHold(Duration.ofMillis(100));
+        for (var release : List.<Consumer<Held>>of(Held::close, Held::closeAsync)) {
+            Held lock = client.acquire(name, brief);
+            var callback = lock.lost().thenRunAsync(() -> release.accept(lock), threads);
+            waitUntil(callback.toCompletableFuture()::isDone);
+            assertThrows(LockLostException.class, lock::close);
+        }
     }
 
     @Test
