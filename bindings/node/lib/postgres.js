@@ -141,7 +141,9 @@ async function transactionLock(db, name, options = {}) {
   const wait = timeout === Infinity ? null : `${Math.ceil(timeout)} ms`;
   const verb = wait ? 'try_lock' : 'lock';
   const suffix = mode === 'shared' ? '_shared' : '';
-  const sql = `SELECT pawl.${verb}${suffix}($1, $2, $3) AS token`;
+
+  // In binary mode, node-postgres corrupts a bigint.
+  const sql = `SELECT pawl.${verb}${suffix}($1, $2, $3)::text AS token`;
   const { rows } = await query(db, sql, [name, wait, key]);
 
   if (rows[0].token !== null) return { name, token: Number(rows[0].token) };

@@ -11,8 +11,8 @@ function openPool(t) {
   return pool;
 }
 
-async function connect(t) {
-  const db = new pg.Client(urls.postgresql);
+async function connect(t, options) {
+  const db = new pg.Client({ connectionString: urls.postgresql, ...options });
   await db.connect();
   t.after(() => db.end());
   return db;
@@ -131,6 +131,19 @@ test('a transaction lock excludes clients and transactions until the commit', as
 
   await first.query('BEGIN ISOLATION LEVEL SERIALIZABLE');
   await assert.rejects(pawl.transactionLock(first, unique()), pawl.UnsafeError);
+});
+
+test('a transaction lock returns its exact token in binary mode', async (t) => {
+  const name = unique();
+  let previous = 0;
+  for (const binary of [false, true, true, false]) {
+    const db = await connect(t, { binary });
+    await db.query('BEGIN');
+    const { token } = await pawl.transactionLock(db, name);
+    await db.query('COMMIT');
+    assert.ok(token > previous);
+    previous = token;
+  }
 });
 
 test("the README's code runs", async (t) => {
