@@ -61,6 +61,9 @@ func (c *Client) endOperation() {
 func (c *Client) acquire(
 	ctx context.Context, name string, waitMs C.int64_t, options lockOptions,
 ) (*Lock, error) {
+	if options.err != nil {
+		return nil, options.err
+	}
 	if ctx.Err() != nil {
 		return nil, contextError(ctx)
 	}

@@ -6,10 +6,10 @@ import "C"
 import (
 	"bytes"
 	"context"
-	"os"
 	"regexp"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 	"unsafe"
 )
@@ -102,7 +102,8 @@ func absoluteURL(url string) (string, error) {
 		return url, nil
 	}
 
-	directory, err := os.Getwd()
+	// os.Getwd can return $PWD, whose symbolic links may point elsewhere later.
+	directory, err := syscall.Getwd()
 	if err != nil {
 		return "", newError(ErrInvalid, "cannot resolve a relative URL: "+err.Error())
 	}

@@ -13,6 +13,7 @@ type lockOptions struct {
 	maxHold time.Duration
 	fixed   bool
 	label   string
+	err     error
 }
 
 func collectOptions(options []Option) (collected lockOptions) {
@@ -20,6 +21,13 @@ func collectOptions(options []Option) (collected lockOptions) {
 		apply(&collected)
 	}
 	return collected
+}
+
+// refuseZero records an error for a value that libpawl would replace with its default.
+func (o *lockOptions) refuseZero(option string, value int64) {
+	if value == 0 {
+		o.err = newError(ErrInvalid, option+" must be more than 0; omit it to use the default")
+	}
 }
 
 // Shared allows other shared holders to hold the lock at the same time.
@@ -30,7 +38,10 @@ func Shared() Option {
 // Slots makes the name a semaphore for n holders, up to 64. A token fences only its own slot; see
 // [Lock.Slot]. Slots cannot be combined with [Shared] or [Also].
 func Slots(n int) Option {
-	return func(o *lockOptions) { o.slots = n }
+	return func(o *lockOptions) {
+		o.refuseZero("Slots", int64(n))
+		o.slots = n
+	}
 }
 
 // Also acquires up to 15 further names, all or none. Such sets cannot deadlock with each other. If
@@ -41,13 +52,19 @@ func Also(names ...string) Option {
 
 // TTL overrides the TTL of the client's [Config]. PostgreSQL refuses that.
 func TTL(ttl time.Duration) Option {
-	return func(o *lockOptions) { o.ttl = ttl }
+	return func(o *lockOptions) {
+		o.refuseZero("TTL", int64(ttl))
+		o.ttl = ttl
+	}
 }
 
 // MaxHold reports the lock lost and releases it after the limit. Without it, a goroutine that
 // hangs keeps its lock.
 func MaxHold(limit time.Duration) Option {
-	return func(o *lockOptions) { o.maxHold = limit }
+	return func(o *lockOptions) {
+		o.refuseZero("MaxHold", int64(limit))
+		o.maxHold = limit
+	}
 }
 
 // FixedLease disables renewal, so the lock is lost after its TTL unless [Lock.Extend] is called.

@@ -1,6 +1,7 @@
 package tests
 
 import (
+	"os"
 	"testing"
 
 	"pawl"
@@ -47,6 +48,21 @@ func TestRelativeURLKeepsItsStoreAfterChdir(t *testing.T) {
 	t.Chdir(t.TempDir())
 	onSecondHandle := func() error { return guard.Put(ctx, "record", stale, nil) }
 	expect(t, guard.Exec("other", current, onSecondHandle), pawl.ErrStaleToken)
+}
+
+func TestRelativeURLKeepsItsStoreAfterASymlinkChanges(t *testing.T) {
+	stale, current := twoHolders(t)
+	link := t.TempDir() + "/current"
+	expect(t, os.Symlink(t.TempDir(), link), nil)
+	t.Chdir(link)
+	first, second := must(pawl.OpenGuard("dir:store")), must(pawl.OpenGuard("dir:store"))
+	defer first.Close()
+	defer second.Close()
+	expect(t, first.Seal(ctx, "record", current), nil)
+
+	expect(t, os.Remove(link), nil)
+	expect(t, os.Symlink(t.TempDir(), link), nil)
+	expect(t, second.Put(ctx, "record", stale, nil), pawl.ErrStaleToken)
 }
 
 func TestExecRunsOnlyAnAcceptedChange(t *testing.T) {

@@ -24,6 +24,7 @@ func TestInvalidArgumentsAreRefused(t *testing.T) {
 	}
 	for _, option := range []pawl.Option{
 		pawl.TTL(15), pawl.MaxHold(-1), pawl.Slots(-1), pawl.Slots(1 << 32), pawl.Label("\x00"),
+		pawl.TTL(0), pawl.MaxHold(0), pawl.Slots(0),
 	} {
 		expect(t, errorOf(locks.Lock(ctx, "valid", option)), pawl.ErrInvalid)
 	}
