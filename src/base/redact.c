@@ -274,10 +274,11 @@ static void scan_text(struct scan *scan, bool is_url) {
         const char *scheme = word_start(scan->text, at);
         bool service = is_service(scheme);
         names_service |= service && *at == ':';
+        bool is_socket = strncasecmp(scheme, "unix:", 5) == 0;
 
         if (strncmp(at, "://", 3) != 0) {
             if (service && at[1] == '/') hide_mistyped_password(scan, scheme);
-        } else if (service || (is_url && scheme == scan->text)) {
+        } else if (service || is_socket || (is_url && scheme == scan->text)) {
             hide_authority(scan, scheme, at + 3);
         } else {
             hide_foreign_password(scan, at + 3);

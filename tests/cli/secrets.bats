@@ -25,6 +25,13 @@ teardown() {
     python3 "$BATS_TEST_DIRNAME/secrets_matrix.py" misplaced
 }
 
+@test "a misplaced unix: URL does not leak a malformed password" {
+    for malformed in unix://:S3CRET/x@/socket unix://S3CRET@/socket; do
+        run -125 pawl "$malformed"
+        assert_output_contains "***@/socket"
+    done
+}
+
 @test "the service receives the password from every position" {
     pawl run -u "$url" --seal "$url#r" n true
     pawl run "-u$url" "--seal=$url" n true
