@@ -30,14 +30,19 @@ static void free_url(struct url **url) {
     url_free(*url);
 }
 
+/* NULL selects the default writer. */
+static int check_writer(const char *writer, const char *node, pawl_error *error) {
+    if (!writer || (*writer && strlen(writer) <= GUARD_WRITER_MAX)) return PAWL_OK;
+    return error_set(error, PAWL_EINVALID, node, "a writer name must have 1 to %d bytes",
+                     GUARD_WRITER_MAX);
+}
+
 PAWL_EXPORT int pawl_guard_open(const char *text, const pawl_guard_options *given,
                                 pawl_guard **ret_guard, pawl_error *error) {
     pawl_guard_options options = PAWL_GUARD_OPTIONS_INIT;
     int code = abi_struct_read(&options, given, "guard options", error);
+    if (!code) code = check_writer(options.writer, NULL, error);
     if (code) return code;
-    if (options.writer && (!*options.writer || strlen(options.writer) > GUARD_WRITER_MAX))
-        return error_set(error, PAWL_EINVALID, NULL, "a writer name must have 1 to %d bytes",
-                         GUARD_WRITER_MAX);
 
     __attribute__((cleanup(free_url))) struct url *url = NULL;
     code = url_parse(text, &url, error);
@@ -109,10 +114,8 @@ static int check_name(const pawl_guard *guard, const char *what, const char *nam
 static int check_write(const pawl_guard *guard, const pawl_guard_write *write, pawl_error *error) {
     int code = check_name(guard, "resource", write->resource, error);
     if (!code) code = check_name(guard, "lock", write->lock, error);
+    if (!code) code = check_writer(write->writer, guard->redacted_url, error);
     if (code) return code;
-    if (write->writer && (!*write->writer || strlen(write->writer) > GUARD_WRITER_MAX))
-        return error_set(error, PAWL_EINVALID, guard->redacted_url,
-                         "a writer name must have 1 to %d bytes", GUARD_WRITER_MAX);
     if (write->rule && !guard_rule_name(write->rule))
         return error_set(error, PAWL_EINVALID, guard->redacted_url, "unknown guard rule %d",
                          write->rule);
@@ -397,16 +400,14 @@ PAWL_EXPORT int pawl_guard_rebind(pawl_guard *guard, const char *resource, const
                                   pawl_error *error) {
     int code = check_name(guard, "resource", resource, error);
     if (!code && lock) code = check_name(guard, "lock", lock, error);
+    if (!code) code = check_writer(writer, guard->redacted_url, error);
     if (code) return code;
     if (to < 1 || (uint64_t)to > TOKEN_MAX)
         return error_set(error, PAWL_EINVALID, guard->redacted_url,
                          "a token must be from 1 to %" PRIu64 ", not %" PRId64, TOKEN_MAX, to);
-    if (!reason || !*reason || strlen(reason) > GUARD_WRITER_MAX || strpbrk(reason, "\r\n") ||
-        (writer && (!*writer || strlen(writer) > GUARD_WRITER_MAX)))
+    if (!reason || !*reason || strlen(reason) > GUARD_WRITER_MAX || strpbrk(reason, "\r\n"))
         return error_set(error, PAWL_EINVALID, guard->redacted_url,
-                         "a reset requires a one-line reason; the reason and the writer name must "
-                         "have 1 to %d bytes",
-                         GUARD_WRITER_MAX);
+                         "a reset requires a one-line reason of 1 to %d bytes", GUARD_WRITER_MAX);
     code = check_handle(guard, error);
     if (code) return code;
 
