@@ -354,6 +354,7 @@ int directory_open(const char *path, bool create, struct file_directory **ret, p
     }
 
     dir->references = 1;
+    dir->is_default = create;
     dir->fd = dir->counter.fd = -1;
     int code = initialize(dir, create, error);
     if (code) {

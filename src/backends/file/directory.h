@@ -44,6 +44,7 @@ struct file_directory {
     _Atomic unsigned references;
     int fd;
     struct stat status; /* as of the time the directory was opened */
+    bool is_default;    /* the directory of the URL `file:` */
     char boot_id[BOOT_ID_LENGTH + 1];
     char counter_file[24 + FS_RANDOM_SUFFIX_SIZE];
     struct counter counter;

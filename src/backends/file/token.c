@@ -224,7 +224,7 @@ static int lock_and_read(struct file_directory *dir, struct deadline deadline,
                          struct counter_state *ret, pawl_error *error) {
     struct counter *counter = &dir->counter;
     for (int tries = 0;; tries++) {
-        int code = counter->fd < 0 ? open_counter(dir, error) : PAWL_OK;
+        int code = counter_ensure_open(dir, error);
         if (code == PAWL_OK) code = lock_counter(dir, deadline, error);
         if (code) return code;
         if (is_current(dir)) break;
@@ -297,12 +297,38 @@ static bool is_same_file(const struct file_directory *dir, const struct counter_
     return state->ino == dir->counter.ino && state->birth_ns == dir->counter.birth_ns;
 }
 
+static bool is_same_boot(const struct file_directory *dir, const struct counter_state *state) {
+    return memcmp(state->boot_id, dir->boot_id, BOOT_ID_LENGTH) == 0;
+}
+
+/* After a quick reboot, the reserved range still ends in the future. Only the clock orders the
+ * counters of different users, so such a counter waits until the clock has passed that range. */
+static int wait_after_reboot(const struct file_directory *dir, const struct counter_state *state,
+                             struct deadline deadline, int64_t *now_us, pawl_error *error) {
+    bool is_per_user = dir->is_default || (dir->status.st_mode & S_IWOTH);
+    if (!is_per_user || is_same_boot(dir, state)) return PAWL_OK;
+
+    int64_t wait_us = (int64_t)state->bound + 1 - *now_us;
+    if (wait_us <= 0 || wait_us > (int64_t)COUNTER_RESERVATION) return PAWL_OK;
+
+    int64_t end_ns = clock_now_ns() + wait_us * 1000;
+    bool cancelled =
+        clock_wait_fd(-1, 0, min_i64(end_ns, deadline.at_ns), deadline.cancel_fd) == -1;
+    if (clock_now_ns() < end_ns)
+        return error_set(error, cancelled ? PAWL_ECANCELLED : PAWL_EUNREACHABLE, dir->counter_file,
+                         "cannot use the token counter %s/%s so soon after a reboot; retry in 5 s",
+                         dir->path, dir->counter_file);
+
+    *now_us += wait_us;
+    return PAWL_OK;
+}
+
 /* Raises the counter above any lost tokens if the machine has rebooted or the file is new or
  * restored. */
 static int recover_state(const struct file_directory *dir, struct counter_state *state,
                          int64_t now_us, pawl_error *error) {
     bool same_file = is_same_file(dir, state);
-    bool same_boot = memcmp(state->boot_id, dir->boot_id, BOOT_ID_LENGTH) == 0;
+    bool same_boot = is_same_boot(dir, state);
     if (same_file && same_boot) return PAWL_OK;
 
     struct token_state tokens = {.since = state->since,
@@ -335,6 +361,7 @@ enum op_result counter_next_token(struct file_directory *dir, struct deadline de
     if (lock_and_read(dir, deadline, &state, error)) return OP_FAILED;
 
     int code = counter_time(dir, state.last, !is_same_file(dir, &state), 0, &now, error);
+    if (code == PAWL_OK) code = wait_after_reboot(dir, &state, deadline, &now, error);
     if (code == PAWL_OK) code = recover_state(dir, &state, now, error);
     struct token_state tokens = {.since = state.since, .last = state.last};
     if (code == PAWL_OK && token_grant(&tokens, now) == 0) code = exhausted_error(dir, error);

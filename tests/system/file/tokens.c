@@ -310,6 +310,31 @@ static void test_reboots_do_not_push_tokens_ahead_of_clock(void **state) {
     directory_close(directory);
 }
 
+static int64_t running_wall(void) {
+    return sim.wall_us + clock_now_ns() / 1000;
+}
+
+/* Another user's next token is the current time, so this user's token must not be ahead of it. */
+static void test_quick_reboot_keeps_tokens_of_users_in_order(void **state) {
+    (void)state;
+    counter_io = virtual_clocks;
+    counter_io.wall_us = running_wall;
+    counter_io.sync = simulated_sync;
+
+    for (int is_default = 0; is_default <= 1; is_default++) {
+        struct file_directory *directory;
+        assert_int_equal(chmod(dir, is_default ? 0700 : 01777), 0);
+        assert_int_equal(directory_open(dir, is_default, &directory, NULL), PAWL_OK);
+        uint64_t before = next_token(directory);
+
+        directory->boot_id[0] = 'x';
+        sim.wall_us += (int64_t)COUNTER_RESERVATION - 200000;
+        uint64_t after = next_token(directory);
+        assert_in_range(after, before + 1, running_wall());
+        directory_close(directory);
+    }
+}
+
 static int advance(struct file_directory *directory, uint64_t to) {
     pawl_error error = PAWL_ERROR_INIT;
     struct token_info tokens;
@@ -591,6 +616,7 @@ int main(void) {
         TEST(test_tokens_rise_when_clock_steps_back),
         TEST(test_new_counter_refuses_clock_before_2020),
         TEST(test_reboots_do_not_push_tokens_ahead_of_clock),
+        TEST(test_quick_reboot_keeps_tokens_of_users_in_order),
         TEST(test_counter_ignores_large_clock_jump),
         TEST(test_operator_can_confirm_clock_jump),
         TEST(test_counter_from_previous_version_continues),
