@@ -10,7 +10,6 @@
  */
 #include "backends/postgresql/errors.h"
 #include "backends/postgresql/postgresql.h"
-#include "base/holder_info.h"
 #include "base/redact.h"
 #include "net/pg_conninfo.h"
 #include <stdio.h>

@@ -145,25 +145,22 @@ static int check_parameter_count(int n, pawl_error *error) {
                      MAX_SET_PARAMETERS, n);
 }
 
-/* Returns an allocated UPDATE statement, or NULL after an error. Its parameters are the key, the
- * `n` parameters of `set`, the token and the writer. */
-static char *build_update(const pawl_postgres_fence *fence, const char *set, int n,
-                          pawl_error *error) {
-    char *sql = NULL;
+/* Returns an allocated UPDATE statement, or NULL if memory runs out. Its parameters are the key,
+ * the `n` parameters of `set`, the token and the writer. */
+static char *build_update(const pawl_postgres_fence *fence, const char *set, int n) {
     char writer_value[64] = "";
     if (fence->writer) snprintf(writer_value, sizeof writer_value, " = $%d", n + 3);
-    if (asprintf(&sql, "UPDATE %s SET %s, %s = $%d%s%s%s WHERE %s = $1 AND %s <= $%d", fence->table,
+
+    char *sql;
+    int length =
+        asprintf(&sql, "UPDATE %s SET %s, %s = $%d%s%s%s WHERE %s = $1 AND %s <= $%d", fence->table,
                  set, fence->fence, n + 2, fence->writer ? ", " : "",
-                 fence->writer ? fence->writer : "", writer_value, fence->key, fence->fence,
-                 n + 2) >= 0)
-        return sql;
-    error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-    return NULL;
+                 fence->writer ? fence->writer : "", writer_value, fence->key, fence->fence, n + 2);
+    return length < 0 ? NULL : sql;
 }
 
 PAWL_EXPORT int pawl_postgres_guard_prepare(PGconn *conn, const pawl_postgres_fence *given,
                                             const char *set, int n, pawl_error *error) {
-    pawl_error cause = PAWL_ERROR_INIT;
     pawl_postgres_fence fence = copy_fence(given);
     if (!fence.statement)
         return error_set(error, PAWL_EINVALID, NULL,
@@ -171,8 +168,8 @@ PAWL_EXPORT int pawl_postgres_guard_prepare(PGconn *conn, const pawl_postgres_fe
 
     if (check_parameter_count(n, error)) return PAWL_EINVALID;
 
-    char *sql = build_update(&fence, set, n, &cause);
-    if (!sql) return error_set(error, cause.code, NULL, "%s", cause.message);
+    char *sql = build_update(&fence, set, n);
+    if (!sql) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
 
     PGresult *result = PQprepare(conn, fence.statement, sql, 0, NULL);
     free(sql);
@@ -181,23 +178,26 @@ PAWL_EXPORT int pawl_postgres_guard_prepare(PGconn *conn, const pawl_postgres_fe
     return code;
 }
 
-static PGresult *execute_update(PGconn *conn, const pawl_postgres_fence *fence, const char *set,
-                                int n, const char *const parameters[], pawl_error *error) {
+static int execute_update(PGconn *conn, const pawl_postgres_fence *fence, const char *set, int n,
+                          const char *const parameters[], PGresult **ret, pawl_error *error) {
     int count = n + (fence->writer ? 3 : 2);
-    if (fence->statement)
-        return PQexecPrepared(conn, fence->statement, count, parameters, NULL, NULL, 0);
+    if (fence->statement) {
+        *ret = PQexecPrepared(conn, fence->statement, count, parameters, NULL, NULL, 0);
+        return pawl_postgres_guard_result(*ret, error);
+    }
 
-    char *sql = build_update(fence, set, n, error);
-    PGresult *result = sql ? PQexecParams(conn, sql, count, NULL, parameters, NULL, NULL, 0) : NULL;
+    char *sql = build_update(fence, set, n);
+    if (!sql) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+
+    *ret = PQexecParams(conn, sql, count, NULL, parameters, NULL, NULL, 0);
     free(sql);
-    return result;
+    return pawl_postgres_guard_result(*ret, error);
 }
 
 PAWL_EXPORT int pawl_postgres_guard_update(PGconn *conn, const pawl_postgres_fence *given,
                                            const char *key, const char *set, int n,
                                            const char *const values[],
                                            const pawl_guard_write *given_write, pawl_error *error) {
-    pawl_error cause = PAWL_ERROR_INIT;
     pawl_postgres_fence fence = copy_fence(given);
     pawl_guard_write write = PAWL_GUARD_WRITE_INIT;
     int code = abi_struct_read(&write, given_write, "guarded write", error);
@@ -222,10 +222,10 @@ PAWL_EXPORT int pawl_postgres_guard_update(PGconn *conn, const pawl_postgres_fen
     parameters[n + 1] = token;
     parameters[n + 2] = write.writer;
 
-    PGresult *result = execute_update(conn, &fence, set, n, parameters, &cause);
+    PGresult *result = NULL;
+    code = execute_update(conn, &fence, set, n, parameters, &result, error);
     free(parameters);
-    code = cause.code ? error_set(error, cause.code, NULL, "%s", cause.message)
-                      : pawl_postgres_guard_result(result, error);
+
     bool no_rows = code == PAWL_OK && strcmp(PQcmdTuples(result), "0") == 0;
     PQclear(result);
     return no_rows ? explain_missed_update(conn, &fence, key, &write, error) : code;
