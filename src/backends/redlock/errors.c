@@ -155,10 +155,9 @@ static bool format_failures(const struct backend_conn *conn, const struct failur
         if (!starts_group(failures, i)) continue;
 
         int members = format_group(conn, failures, i, NODES_MAX, width, group, sizeof group);
-        size_t available =
-            size - used - (remaining > members ? OMITTED_COUNT_SIZE : 0) - sizeof "; ";
+        size_t reserved = sizeof "; " + (remaining > members ? OMITTED_COUNT_SIZE : 0);
         int max_names = members;
-        while (strlen(group) > available && max_names > 0) {
+        while (used + strlen(group) + reserved > size && max_names > 0) {
             complete = false;
             max_names--;
             if (max_names) format_group(conn, failures, i, max_names, width, group, sizeof group);

@@ -19,6 +19,16 @@ static int count_occurrences(const char *text, const char *part) {
     return n;
 }
 
+/* Returns N from "and N more", or 0. */
+static int count_omitted(const char *text) {
+    const char *match = strstr(text, " more");
+    if (!match) return 0;
+
+    while (match > text && match[-1] >= '0' && match[-1] <= '9')
+        match--;
+    return atoi(match);
+}
+
 /* The message must account for every unreachable instance, even with 15 long host names. */
 static void test_every_failed_instance_is_named_or_counted(void **state) {
     (void)state;
@@ -30,7 +40,6 @@ static void test_every_failed_instance_is_named_or_counted(void **state) {
             char url[3000] = "redlock://";
             char port[120];
             int named = 0;
-            int counted = 0;
             for (int i = 0; i < n; i++)
                 snprintf(url + strlen(url), sizeof url - strlen(url), "%s127.0.0.%d%s:%d",
                          i ? "," : "", i + 1, is_long ? long_name : "", 100 + i);
@@ -42,15 +51,45 @@ static void test_every_failed_instance_is_named_or_counted(void **state) {
                 snprintf(port, sizeof port, "%s:%d", is_long ? "ost" : "", 100 + i);
                 named += count_occurrences(error.message, port);
             }
-            const char *match = strstr(error.message, " more");
-            while (match && match > error.message && match[-1] >= '0' && match[-1] <= '9')
-                match--;
-            if (match) counted = atoi(match);
+            int counted = count_omitted(error.message);
             if (named == 0 || named + counted < n ||
                 strlen(error.message) >= sizeof error.message - 1)
                 fail_msg("the error names %d and counts %d of %d instances in %zu bytes: %s", named,
                          counted, n, strlen(error.message), error.message);
         }
+}
+
+/* Each length of the lock name leaves a different amount of space for the reasons. */
+static void test_different_reasons_never_overflow_the_message(void **state) {
+    (void)state;
+    struct server extra_servers[2] = {{0}, {0}};
+    char url[300];
+    char name[121] = "";
+
+    for (int i = 0; i < 2; i++)
+        server_start_redis(&extra_servers[i], NULL);
+    snprintf(url, sizeof url, "%s,127.0.0.1:%d,127.0.0.1:%d?timeout=10000", cluster_url,
+             extra_servers[0].port, extra_servers[1].port);
+    pawl_client *client = open_client(url, 60000);
+    acquire_and_release(client, "job");
+
+    free(server_redis(servers[0].port, "SET pawl:%%r damaged"));
+    free(server_redis(servers[1].port, "ACL SETUSER default -time"));
+    free(server_redis(servers[2].port, "ACL SETUSER default -eval -evalsha"));
+    free(server_redis(extra_servers[0].port, "CONFIG SET min-replicas-to-write 1"));
+    free(server_redis(extra_servers[1].port, "CONFIG SET maxmemory 1"));
+
+    while (strlen(name) < sizeof name - 1) {
+        pawl_lock *lock;
+        strcat(name, "n");
+        assert_int_not_equal(try_acquire(client, name, 0, &lock), PAWL_OK);
+        if (count_occurrences(error.message, "127.0.0.1:") + count_omitted(error.message) != 5)
+            fail_msg("the error does not account for 5 instances: %s", error.message);
+    }
+
+    pawl_close(client);
+    for (int i = 0; i < 2; i++)
+        server_stop(&extra_servers[i]);
 }
 
 static void test_shared_reason_is_reported_once(void **state) {
@@ -331,6 +370,7 @@ static void test_key_of_wrong_type_is_named(void **state) {
 int main(void) {
     const struct CMUnitTest tests[] = {
         CLUSTER_TEST(test_every_failed_instance_is_named_or_counted),
+        CLUSTER_TEST(test_different_reasons_never_overflow_the_message),
         CLUSTER_TEST(test_shared_reason_is_reported_once),
         CLUSTER_TEST(test_unresolved_hosts_share_one_reason),
         CLUSTER_TEST(test_nonvoting_instances_are_reported_with_advice),
