@@ -65,7 +65,13 @@ expect_model sound p4-repair-loss reseed.pml "-DMODE=2 -DHOLD=1 -DREPAIR=1 -DCLO
 expect_model sound p5-repair-hold reseed.pml "-DMODE=2 -DHOLD=1 -DREPAIR=1 -DROLL=1" "-DHC4"
 expect_model broken s0-mode0 reseed.pml "-DMODE=0" "-DCOLLAPSE -DBFS"
 expect_model sound s5c-member-5to3-c1 reseed.pml "-DMODE=5 -DN=5 -DOLDM=31 -DOLDQ=3 -DNEWM=7 -DNEWQ=2 -DCMAX=1" "-DHC4"
+expect_model sound h8-helped reseed.pml "-DMODE=2 -DHOLD=1 -DHELPED=1 -DROLL=1 -DCMAX=2" "-DHC4"
+expect_model broken e1-two-ahead epochs.pml "-DN=5 -DAHEAD=1" "-DHC4"
+expect_model broken e2-any-id epochs.pml "-DANYID=1" "-DHC4"
+expect_model sound e3-five epochs.pml "-DN=5" "-DHC4"
 if [ -n "$large" ]; then
+    expect_model sound e4-overlap epochs.pml "-DRN=2 -DLMAX=3 -DEPOCHS=4" "-DHC4"
+    expect_model sound e5-five-loses2 epochs.pml "-DN=5 -DLMAX=2" "-DHC4"
     expect_model broken b4-owner-masked-dup redlock.pml "-DA=2 -DCMAX=4 -DCOMMIT=2 -DDUP=1" "-DCOLLAPSE -DBFS"
     expect_model broken b7-renew-owner-only redlock.pml "-DA=2 -DCMAX=4 -DRENEW=1" "-DCOLLAPSE -DBFS"
     expect_model broken b10-lose1-N3-inc redlock.pml "-DA=2 -DCMAX=3 -DLOSE=1 -DINC=1" "-DCOLLAPSE -DBFS"
