@@ -9,6 +9,13 @@
 #include <stdlib.h>
 #include <string.h>
 
+/* The hosts of the URL, followed by the cluster nodes that earlier connections have found. */
+struct seeds {
+    struct known_nodes known;
+    struct url_host *hosts;
+    size_t n;
+};
+
 static enum op_result out_of_memory(pawl_error *error) {
     error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
     return OP_FAILED;
@@ -71,35 +78,46 @@ static bool is_in_url(const struct resp_config *config, const struct url_host *h
     return false;
 }
 
-/* Tries the hosts of the URL, and then the cluster nodes that earlier connections have found. */
-static enum op_result connect_to_hosts(struct backend_conn *conn, struct deadline deadline,
-                                       pawl_error *error) {
-    const struct resp_config *config = conn->config;
-    struct known_nodes known;
-    redis_topology_get_known(&conn->backend->topology, &known);
+/* Returns false if memory is exhausted. The caller frees ret->hosts. */
+static bool list_seeds(struct backend *backend, struct seeds *ret) {
+    const struct resp_config *config = &backend->config;
+    struct known_nodes *known = &ret->known;
+    redis_topology_get_known(&backend->topology, known);
 
-    size_t n = config->n_hosts;
-    struct url_host *hosts = calloc(n + known.n, sizeof *hosts);
-    if (!hosts) return out_of_memory(error);
+    ret->n = 0;
+    ret->hosts = calloc(config->n_hosts + MAX_KNOWN_NODES, sizeof *ret->hosts);
+    if (!ret->hosts) return false;
 
-    memcpy(hosts, config->hosts, n * sizeof *hosts);
-    for (size_t i = 0; i < known.n; i++) {
-        struct url_host host = {.host = known.address[i].host, .port = known.address[i].port};
-        if (!is_in_url(config, &host)) hosts[n++] = host;
+    for (size_t i = 0; i < config->n_hosts; i++)
+        ret->hosts[ret->n++] = config->hosts[i];
+    for (size_t i = 0; i < known->n; i++) {
+        struct url_host host = {.host = known->address[i].host, .port = known->address[i].port};
+        if (!is_in_url(config, &host)) ret->hosts[ret->n++] = host;
     }
-
-    enum resp_role role = known.n ? RESP_CLUSTER_NODE : RESP_PRIMARY_OR_CLUSTER_NODE;
-    enum op_result result = connect_first(conn, hosts, n, role, deadline, error);
-    free(hosts);
-    return result;
+    return true;
 }
 
-static enum op_result connect_node(struct backend_conn *conn, struct deadline deadline,
-                                   pawl_error *error) {
+/* Returns false if the address is not a seed. */
+static bool remove_seed(struct seeds *seeds, const struct redis_address *address) {
+    for (size_t i = 0; i < seeds->n; i++) {
+        struct url_host *host = &seeds->hosts[i];
+        if (host->port != address->port || strcmp(host->host, address->host) != 0) continue;
+
+        seeds->n--;
+        memmove(host, host + 1, (seeds->n - i) * sizeof *host);
+        return true;
+    }
+    return false;
+}
+
+static enum op_result connect_node(struct backend_conn *conn, const struct seeds *seeds,
+                                   struct deadline deadline, pawl_error *error) {
     if (conn->config->master) return connect_via_sentinel(conn, deadline, error);
     if (conn->config->socket_path)
         return connect_first(conn, NULL, 1, RESP_PRIMARY_OR_CLUSTER_NODE, deadline, error);
-    return connect_to_hosts(conn, deadline, error);
+
+    enum resp_role role = seeds->known.n ? RESP_CLUSTER_NODE : RESP_PRIMARY_OR_CLUSTER_NODE;
+    return connect_first(conn, seeds->hosts, seeds->n, role, deadline, error);
 }
 
 static enum op_result load_slots(struct backend_conn *conn, struct deadline deadline,
@@ -161,31 +179,46 @@ static enum op_result use_primary(struct backend_conn *conn, pawl_error *error) 
     return OP_OK;
 }
 
-static enum op_result establish(struct backend_conn *conn, struct deadline deadline,
-                                pawl_error *error) {
-    if (connect_node(conn, deadline, error) != OP_OK) return OP_FAILED;
+static enum op_result establish(struct backend_conn *conn, const struct seeds *seeds,
+                                struct deadline deadline, pawl_error *error) {
+    if (connect_node(conn, seeds, deadline, error) != OP_OK) return OP_FAILED;
 
     bool is_cluster = conn->node->link.handshake.cluster;
     return is_cluster ? use_cluster(conn, deadline, error) : use_primary(conn, error);
 }
 
-enum op_result redis_connect(struct backend *backend, struct deadline deadline,
-                             struct backend_conn **ret, pawl_error *error) {
+static enum op_result try_seeds(struct backend *backend, struct seeds *seeds,
+                                struct deadline deadline, struct backend_conn **ret,
+                                pawl_error *error) {
     pawl_error cause = PAWL_ERROR_INIT;
-    bool primary_moved;
+    bool try_again;
     do {
         struct backend_conn *conn = redis_conn_new(backend);
         if (!conn) return out_of_memory(error);
 
-        if (establish(conn, deadline, &cause) == OP_OK) {
+        if (establish(conn, seeds, deadline, &cause) == OP_OK) {
             *ret = conn;
             return OP_OK;
         }
 
-        primary_moved = conn->watch && conn->watch->failover.code;
+        try_again = conn->watch && conn->watch->failover.code;
+
+        /* A node that was removed from the cluster or restarted empty knows no slots. */
+        if (conn->cluster && cause.code == PAWL_EUNREACHABLE)
+            try_again = remove_seed(seeds, &conn->node->address) && seeds->n > 0;
         redis_disconnect(conn, CLOSE_NORMAL);
-    } while (primary_moved && clock_now_ns() < deadline.at_ns);
+    } while (try_again && clock_now_ns() < deadline.at_ns);
 
     error_copy(error, &cause);
     return OP_FAILED;
+}
+
+enum op_result redis_connect(struct backend *backend, struct deadline deadline,
+                             struct backend_conn **ret, pawl_error *error) {
+    struct seeds seeds;
+    if (!list_seeds(backend, &seeds)) return out_of_memory(error);
+
+    enum op_result result = try_seeds(backend, &seeds, deadline, ret, error);
+    free(seeds.hosts);
+    return result;
 }

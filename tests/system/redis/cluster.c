@@ -543,6 +543,24 @@ static void test_client_outlives_the_node_in_its_url(void **state) {
     assert_true(cycle(client, "n") > token);
 }
 
+static void test_node_without_slots_does_not_hide_the_cluster(void **state) {
+    (void)state;
+    struct server empty = {0};
+    char bus_port[8];
+    snprintf(bus_port, sizeof bus_port, "%d", server_free_port());
+    const char *const options[] = {"--cluster-enabled", "yes", "--cluster-port", bus_port, NULL};
+    server_start_redis(&empty, options);
+
+    char text[256];
+    snprintf(text, sizeof text, "redis://127.0.0.1:%d,127.0.0.1:%d", empty.port, nodes[0].port);
+    pawl_close(client);
+    client = open_client(text, LONG_TTL_MS);
+    int code = pawl_connect(client, WAIT_MS, &error);
+
+    server_stop(&empty);
+    assert_ok(code);
+}
+
 static bool is_revoked(void *lock) {
     return pawl_verify(lock, WAIT_MS, NULL) == PAWL_ELOST;
 }
@@ -623,6 +641,7 @@ int main(int argc, char **argv) {
         CASE(planned_changes_under_load_keep_mutual_exclusion),
         CASE(renewals_leave_a_hung_primary),
         CASE(client_outlives_the_node_in_its_url),
+        CASE(node_without_slots_does_not_hide_the_cluster),
         CASE(tokens_rise_after_a_partition_loses_grants),
         CASE(tokens_rise_after_the_target_of_a_migration_dies),
         CASE(tokens_rise_after_a_primary_dies_during_a_migration),
