@@ -60,8 +60,9 @@ static bool can_serve(const struct routes *routes, const struct conn *conn,
 }
 
 bool route_accepts_bound(const struct conn *conn) {
-    return conn->state == CONN_STATE_OPEN && conn->driver != DRIVER_CALLER &&
-           conn->n_flights < WINDOW;
+    /* A caller has its connection to itself until a ping is due, which cannot wait for it. */
+    bool is_private = conn->driver == DRIVER_CALLER && conn->ping.state == REQUEST_IDLE;
+    return conn->state == CONN_STATE_OPEN && !is_private && conn->n_flights < WINDOW;
 }
 
 static int acquire_window(const struct service *service) {

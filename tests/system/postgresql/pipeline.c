@@ -235,6 +235,22 @@ static void test_blocked_statements_do_not_cost_held_locks(void **state) {
     pawl_close(client);
 }
 
+static void test_a_blocked_caller_does_not_hold_back_pings(void **state) {
+    (void)state;
+    enum { TTL_MS = 6000 };
+    pawl_client *client = connect_through_proxy("postgres", TTL_MS);
+    pawl_lock *kept = acquire_now(client, "kept");
+    pawl_lock *blocked;
+
+    sql_exec(admin, "BEGIN; SELECT pawl.advance()");
+    assert_int_not_equal(acquire(client, "blocked", TTL_MS, &blocked), PAWL_OK);
+    sql_exec(admin, "COMMIT");
+
+    assert_ok(pawl_verify(kept, 30000, &last_error));
+    release(kept);
+    pawl_close(client);
+}
+
 /* The setting takes effect asynchronously. The first token after a checkpoint writes WAL. */
 static bool a_commit_was_cancelled(void *client) {
     pawl_lock *lock;
@@ -319,6 +335,7 @@ int main(void) {
         PROXY_TEST(test_a_cancelled_reader_does_not_cost_another_reader_its_lock),
         PROXY_TEST(test_cancelled_unlocks_of_readers_leave_no_lock),
         PROXY_TEST(test_blocked_statements_do_not_cost_held_locks),
+        PROXY_TEST(test_a_blocked_caller_does_not_hold_back_pings),
         PROXY_TEST(test_a_connection_that_fails_in_a_pipeline_leaks_no_lock),
     };
     return cmocka_run_group_tests_name("postgresql pipeline", tests, sql_group_setup,
