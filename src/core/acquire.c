@@ -221,6 +221,18 @@ static void record_effects(pawl_lock *lock, const struct flight *flight) {
 
 /* --- the acquire request --- */
 
+/* Time in a backlog does not count while the service is replying to other requests. Returns whether
+ * the deadline has moved. */
+static bool discount_backlog(pawl_lock *lock) {
+    const struct pool *pool = &lock->client->pool;
+    int64_t old_deadline_ns = lock->attempt.deadline_ns;
+
+    attempt_extend(&lock->attempt,
+                   pool->progress_ns + rtt_timeout_ns(&pool->rtt, REQUEST_TIMEOUT_MS));
+    lock->io.deadline_ns = lock->attempt.deadline_ns;
+    return lock->attempt.deadline_ns > old_deadline_ns;
+}
+
 static call_submit_fn *prepare_acquire(struct request *request, struct flight *flight) {
     pawl_lock *lock = lock_of(request);
     struct attempt *attempt = &lock->attempt;
@@ -235,6 +247,10 @@ static call_submit_fn *prepare_acquire(struct request *request, struct flight *f
     call->grant = &lock->grant;
     call->queue = lock->state == LOCK_PENDING && should_queue(lock) && subscribe(lock);
     lock->subscriber.notified = false;
+
+    /* A backend may enforce the deadline, of which a backlog can have left almost nothing. */
+    if (discount_backlog(lock))
+        call->deadline.at_ns = max_i64(call->deadline.at_ns, attempt->deadline_ns);
 
     bool is_local = lock->client->service.caps.local;
     if (is_local && lock->task.callers)
@@ -465,12 +481,7 @@ static void check_admission(pawl_lock *lock, int64_t now_ns) {
 static int64_t give_up_ns(pawl_lock *lock, int64_t now_ns) {
     const struct pool *pool = &lock->client->pool;
 
-    /* Time in a backlog does not count while the service is replying to other requests. */
-    if (now_ns >= lock->attempt.deadline_ns) {
-        attempt_extend(&lock->attempt,
-                       pool->progress_ns + rtt_timeout_ns(&pool->rtt, REQUEST_TIMEOUT_MS));
-        lock->io.deadline_ns = lock->attempt.deadline_ns;
-    }
+    if (now_ns >= lock->attempt.deadline_ns) discount_backlog(lock);
     return pool_give_up_ns(pool, &lock->io, lock->attempt.deadline_ns, now_ns);
 }
 

@@ -87,6 +87,35 @@ static int fill_all_lanes(int64_t wait_ms) {
     return pawl_inspect(client, "first", 0, inspect_again, &wait_ms, &error);
 }
 
+static call_submit_fn *submit_acquire;
+
+/* Redlock abandons a call at its deadline, so the deadline must allow a round trip. */
+static void check_deadline(struct backend_conn *conn, struct call *call) {
+    if (call->deadline.at_ns < clock_after_ms(clock_now_ns(), rtt_ms))
+        error_set(&error, PAWL_EUNREACHABLE, NULL, "an acquire has no time for its reply");
+    submit_acquire(conn, call);
+}
+
+static int drain_backlog(int64_t wait_ms) {
+    static struct backend_ops ops;
+    static struct lock_ops lock_ops;
+    ops = *client->service.ops;
+    lock_ops = *ops.lock;
+    submit_acquire = lock_ops.acquire;
+    lock_ops.acquire = check_deadline;
+    ops.lock = &lock_ops;
+    client->service.ops = &ops;
+
+    for (int i = 0; i < 7 * BURST; i++) {
+        char name[16];
+        snprintf(name, sizeof name, "%d", i);
+        if (pawl_acquire_async(client, name, NULL, NULL, &lock, NULL)) abort();
+    }
+
+    int code = pawl_wait(lock, wait_ms, &error);
+    return code ? code : error.code;
+}
+
 /* --- conditions --- */
 
 static void hold_lock(void) {
@@ -126,6 +155,7 @@ static struct test {
     {"an acquire reaches a distant service", NULL, acquire, 12000, 60000},
     {"a connect reaches a distant service", NULL, connect_client, 7000, 15000},
     {"doctor accepts a distant service", NULL, doctor, 600, 5000},
+    {"a backlog leaves each acquire time for its reply", hold_lock, drain_backlog, 900, 60000},
     {"a probe respects the connection limit", hold_lock, fill_all_lanes, 2, 10000},
 };
 
