@@ -108,7 +108,7 @@ assert_quorum_matches() {
     printf -v V2 'a%047d' 2
     printf -v wall '%013d' 0
     declare -A keys=([acquire]='v:n v:%c:n v:%r v:%l:n v:%t:n' [commit]='v:%r v:n v:%c:n' [verify]='v:%r v:n'
-        [release]='v:n v:%l:n v:%t:n' [list]='v:n v:%l:n')
+        [release]='v:n v:%l:n v:%t:n v:%r' [list]='v:n v:%l:n')
     shopt -s extglob
     epoch=$(node_command "$port" GETRANGE v:%r 34 66) n=
     while IFS='|' read -r arguments expected; do
@@ -118,7 +118,7 @@ assert_quorum_matches() {
             case ${words[i]} in -) words[i]= ;; N) words[i]=$n ;; V1) words[i]=$V1 ;; V2) words[i]=$V2 ;; esac
         done
         [ "$script" != acquire ] || words[0]+=$wall
-        [ "$script" != release ] || words=(v:%w: "${words[@]}")
+        [ "$script" != release ] || words=(v:%w: no "${words[@]}")
         reply=$(redis-cli -p "$port" --eval "$script.lua" ${keys[$script]} , ${words[@]+"${words[@]}"} </dev/null | paste -sd' ')
         [[ $expected != GN || $reply != G* ]] || n=${reply:1}
         want=${expected//EPOCH/$epoch}
