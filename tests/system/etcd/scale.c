@@ -144,7 +144,7 @@ static void test_thousands_of_locks_share_one_lease(void **state) {
 static void test_25000_locks_stay_held(void **state) {
     (void)state;
     FULL_ONLY();
-    hold_many(25000, 20000, 300000);
+    hold_many(25000, 20000, getenv("PAWL_TEST_SOAK") ? 300000 : 60000);
 }
 
 int main(void) {
