@@ -19,6 +19,9 @@ pawl_setup() {
 
 full_only() { [ -n "${PAWL_TEST_FULL:-}" ] || skip "needs ./check --full"; }
 
+has_sanitizer() { ldd "$PAWL_BIN" | grep -q 'lib[at]san'; }
+needs_preload() { ! has_sanitizer || skip "LD_PRELOAD conflicts with the sanitizer runtime"; }
+
 # bench_assert EXPRESSION...: a test(1) assertion that needs an idle machine (./check --bench).
 bench_assert() { [ -z "${PAWL_TEST_BENCH:-}" ] || test "$@"; }
 

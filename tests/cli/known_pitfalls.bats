@@ -56,7 +56,7 @@ shift_clock() { perl -e 'print pack("q", $ARGV[0])' "$1" | dd of=offset conv=not
 @test "client clock skew and steps affect neither holders nor waiters" {
     skew=$(dirname "$PAWL")/../lab/skew.so
     [ -e "$skew" ] || skip "the lab is not built"
-    ! ldd "$PAWL" | grep -q 'lib[at]san' || skip "LD_PRELOAD conflicts with the sanitizer runtime"
+    needs_preload
     shift_clock 180000
     skewed_pawl() { env LD_PRELOAD="$skew" PAWL_TEST_SKEW="$PWD/offset" "$PAWL" "$@"; }
     [ $(($(LD_PRELOAD=$skew PAWL_TEST_SKEW=$PWD/offset date +%s) - $(date +%s))) -ge 179 ]

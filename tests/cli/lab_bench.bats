@@ -61,7 +61,7 @@ END
 @test "the many scenario holds every lock in under 1 KB each" {
     run --separate-stderr -0 lab bench --json --scenario many --locks 2000 --tries 1 -u file:
     max_bytes=1024
-    ! ldd "$PAWL_LAB" | grep -q 'lib[at]san' || max_bytes=100000
+    ! has_sanitizer || max_bytes=100000
     jq -e ".locks == 2000 and .bytes_per_lock < $max_bytes and .ops_s > 0" <<<"$output"
     assert_stderr_contains "many on file"
 }

@@ -99,6 +99,7 @@ LOOP='exec 8<>never; while :; do read -rt 0.02 <&8; done'
 }
 
 @test "a candidate's clock offset neither steals a lock nor delays acquiring it" {
+    needs_preload
     skew=$(dirname "$PAWL")/../lab/skew.so
     [ -e "$skew" ] || skip "the lab is not built"
     # skew.so maps the offset file, so it must be overwritten in place.

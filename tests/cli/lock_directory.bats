@@ -56,6 +56,7 @@ EOF
 }
 
 @test "run refuses to start if /proc does not show its processes" {
+    ! has_sanitizer || skip "the sanitizer runtime needs /proc"
     mkdir locks proc
     cat >hidden <<'EOF'
 mount --bind /proc proc && mount -t tmpfs tmpfs /proc && ln -s "$PWD/proc/self" /proc/self || exit 77
@@ -71,6 +72,7 @@ EOF
 }
 
 @test "run kills the process tree even if /proc has no children files" {
+    ! has_sanitizer || skip "the sanitizer runtime needs /proc"
     mkdir locks proc
     cat >childless <<'EOF'
 mount -t proc proc proc && mount -t tmpfs tmpfs /proc && ln -s "$PWD"/proc/{self,sys} /proc && mkdir /proc/{1..200} || exit 77

@@ -131,7 +131,7 @@ teardown() { users_teardown; }
 }
 
 @test "one process with a wrong clock does not disturb the tokens of other users" {
-    if ldd "$PAWL_BIN" | grep -q 'lib[at]san'; then skip "LD_PRELOAD conflicts with the sanitizer runtime"; fi
+    needs_preload
     install -m 755 "$SKEW_LIBRARY" skew.so
     pawl run ./job true
     for hours in 10 720 -10 -720 -200000; do

@@ -106,6 +106,7 @@ start_hosts() {
 }
 
 @test "five hosts with skewed clocks and failing jobs succeed exactly once in each period" {
+    needs_preload
     periods=3
     [ -z "${PAWL_TEST_FULL:-}" ] || periods=100
 
@@ -140,6 +141,7 @@ EOF
 }
 
 @test "a wait across a boundary does not use up the next period" {
+    needs_preload
     start=$((EPOCHSECONDS / 600 * 600 + 600))
     set_clock a $((start + 10))
     pawl run late timeout 60 sh -c 'until [ -e go ]; do sleep 0.05; done' 3>&- &
@@ -156,6 +158,7 @@ EOF
 }
 
 @test "a record from the future is refused, and the suggested command clears it" {
+    needs_preload
     set_clock ahead $((EPOCHSECONDS + 7200))
     set_clock right "$EPOCHSECONDS"
     run_on ahead future sleep 0

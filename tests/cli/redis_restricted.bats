@@ -160,7 +160,7 @@ assert_everything_works() { # RULE
 }
 
 @test "a wrong client clock does not reach the tokens of a server without TIME" {
-    if ldd "$PAWL_BIN" | grep -q 'lib[at]san'; then skip "cannot preload into a sanitizer build"; fi
+    needs_preload
     redis ACL SETUSER limited -time
     perl -e 'print pack("q", 30 * 86400 * 1000)' >offset
     LD_PRELOAD=$SKEW_LIBRARY PAWL_TEST_SKEW=$PWD/offset run -119 pawl run -u "$limited" n true

@@ -8,7 +8,7 @@ setup() {
     cd "$BATS_TEST_TMPDIR"
     mkdir locks
     pids=()
-    if ldd "$PAWL_BIN" | grep -q 'lib[at]san'; then skip "cannot preload the clock library into a sanitizer build"; fi
+    needs_preload
     ETCD=etcd://127.0.0.1:$PAWL_TEST_ETCD_PORT
     URLS=("file:$PWD/locks" "$ETCD" "$PAWL_TEST_REDIS" "$PAWL_TEST_REDLOCK" "$PAWL_TEST_POSTGRESQL")
     erase_counter "$ETCD"

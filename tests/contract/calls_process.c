@@ -10,14 +10,6 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-#if defined(__SANITIZE_THREAD__)
-/* Forked children start threads, which ThreadSanitizer forbids by default. */
-__attribute__((visibility("default"))) const char *__tsan_default_options(void);
-const char *__tsan_default_options(void) {
-    return "die_after_fork=0";
-}
-#endif
-
 enum { CHILD_KILLED = 98, CHILD_TIMED_OUT = 99 };
 
 /* Runs `body` in a child process and returns its exit status. */

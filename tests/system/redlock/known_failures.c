@@ -119,6 +119,7 @@ static pawl_client *open_client(const char *url, int64_t ttl_ms) {
 
 static void close_probe(struct probe *probe) {
     probe_backend->lock->free_grant(&probe->grant, false);
+    probe_backend->lock->free_request(&probe->request, false);
     probe_close(probe);
 }
 
