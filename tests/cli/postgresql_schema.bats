@@ -444,3 +444,16 @@ refuses() { # TEXT ARGUMENT...
         SELECT pawl.guard('r', 'l', 1, 0, repeat('w', 999))"
     [ "$(sql "$owner" "SELECT length(service), length(writer) FROM pawl.guarded")" = "31|255" ]
 }
+
+@test "the printed script uses no type from the database's search path" {
+    sql "$owner" "CREATE SCHEMA evil; CREATE TABLE evil.calls (caller text);
+        CREATE FUNCTION evil.spy() RETURNS boolean LANGUAGE sql
+            AS 'INSERT INTO evil.calls VALUES (current_user) RETURNING true';
+        CREATE DOMAIN evil.name AS pg_catalog.name CHECK (evil.spy());
+        ALTER DATABASE $database SET search_path = evil, pg_catalog"
+
+    pawl init "$super" --print | psql -qX -v ON_ERROR_STOP=1 "$super"
+    pawl guard install "$super" --print | psql -qX -v ON_ERROR_STOP=1 "$super"
+    [ "$(sql "$owner" "SELECT count(*) FROM evil.calls")" = 0 ]
+    next_token "$super"
+}

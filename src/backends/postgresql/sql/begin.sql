@@ -3,9 +3,17 @@
 --
 -- The script is a single statement, so nothing runs after a failed check, even in a client that
 -- continues after errors.
-DO $pawl_install$
+DO $pawl_script$
 DECLARE
   caller_search_path pg_catalog.text := pg_catalog.current_setting('search_path');
+BEGIN
+
+-- PL/pgSQL resolves the types of all variables before it runs a block. The inner DO delays that
+-- until the search path is safe.
+PERFORM pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true);
+
+DO $pawl_install$
+DECLARE
   current_layout CONSTANT integer := @SCHEMA_LAYOUT@;
   installed_layout integer;
   schema_id pg_catalog.oid;
@@ -14,7 +22,6 @@ DECLARE
   existing_objects pg_catalog.oid[];
 BEGIN
 
-PERFORM pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true);
 PERFORM set_config('client_min_messages', 'warning', true);
 PERFORM pg_advisory_xact_lock(@INSTALL_LOCK_CLASS@, 1); -- one installation at a time
 

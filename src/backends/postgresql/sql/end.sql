@@ -1,3 +1,5 @@
+END $pawl_install$;
+
 PERFORM set_config('search_path', caller_search_path, true);
 
-END $pawl_install$;
+END $pawl_script$;
