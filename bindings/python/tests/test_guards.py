@@ -174,3 +174,11 @@ def test_entering_a_resource_blocks_other_writers(tmp_path, name, stale_and_curr
         with store.enter(name, stale), pytest.raises(pawl.Timeout):
             store.seal(name, current)
         store.seal(name, current)
+
+
+def test_enter_is_refused_as_a_decorator(tmp_path, name, stale_and_current):
+    async def write():
+        pass
+
+    with pawl.Guard(f"dir:{tmp_path}") as store, pytest.raises(TypeError):
+        store.enter(name, stale_and_current[1])(write)

@@ -3,8 +3,8 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager
-from typing import NamedTuple, Self
+from contextlib import AbstractContextManager, contextmanager
+from typing import Any, NamedTuple, Self
 
 from . import _native
 from ._errors import ClientClosed
@@ -19,6 +19,19 @@ class Record(NamedTuple):
     token: int
     seq: int
     writer: str
+
+
+class _Block:
+    """A context manager that is not a decorator, which would not cover a coroutine's body."""
+
+    def __init__(self, manager: AbstractContextManager[None]) -> None:
+        self._manager = manager
+
+    def __enter__(self) -> None:
+        self._manager.__enter__()
+
+    def __exit__(self, *error: Any) -> None:
+        self._manager.__exit__(*error)
 
 
 class Guard:
@@ -57,13 +70,16 @@ class Guard:
         with self._borrow() as handle:
             _native.guard_put(handle, (resource, lock.name, lock.token, seq), data)
 
-    @contextmanager
-    def enter(self, resource: str, lock: Fence, *, seq: int = 0) -> Iterator[None]:
+    def enter(self, resource: str, lock: Fence, *, seq: int = 0) -> AbstractContextManager[None]:
         """Check the token, and block other writers while a `with` block changes external data.
 
         Raises:
             Unsupported: The store is not dir: or sqlite:.
         """
+        return _Block(self._enter(resource, lock, seq))
+
+    @contextmanager
+    def _enter(self, resource: str, lock: Fence, seq: int) -> Iterator[None]:
         pid = os.getpid()
         with self._borrow() as handle:
             try:
