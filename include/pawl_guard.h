@@ -142,7 +142,7 @@ const char *pawl_guard_install_script(pawl_guard *guard);
  * the token, but not a role that forges one. The store must be installed.
  *
  * `expression` is SQL that computes a row's resource name from its columns. NULL selects "TABLE:"
- * followed by the primary key. Calling the function again replaces the expression.
+ * followed by the primary key. To change the expression, unprotect the table first.
  *
  * Errors: PAWL_EUNSUPPORTED for other stores. */
 int pawl_guard_protect(pawl_guard *guard, const char *table, const char *expression,

@@ -343,7 +343,7 @@ static void etcd_permissions(const struct url *url, char ret[DOCTOR_TEXT_SIZE]) 
              quoted, user, user);
 }
 
-/* This holds a quoted identifier of 63 bytes, even if each must be doubled. */
+/* Fits a quoted SQL identifier of 63 bytes, even if every byte is a quote that needs escaping. */
 #define SQL_NAME_SIZE 130
 
 static void quote_identifier(const char *name, char ret[SQL_NAME_SIZE]) {

@@ -26,7 +26,7 @@ struct redlock_node {
     /* The state that the instance last reported. */
     char epoch[EPOCH_LEN + 1]; /* empty if unknown */
     uint64_t floor;            /* 0 if unknown */
-    bool needs_recovery;       /* the metadata is missing or was written by another process */
+    bool needs_recovery;       /* the metadata is missing or from an earlier server process */
     bool empty;                /* the metadata is missing */
     bool clock_differs;        /* the clock is off by more than a day, which prevents recovery */
     int64_t votes_at_ns;       /* the end of the voting delay after a recovery, or 0 */
