@@ -8,6 +8,16 @@
 #include "os/clock.h"
 #include <string.h>
 
+/* Enough to reconnect and repeat a renewal at a round-trip time of 100 ms. */
+#define MIN_RETRY_MS 500
+
+/* With a short ttl, most of the grace is given up so that one slow renewal does not end the job. */
+static int64_t default_grace_ms(const struct run *run) {
+    int64_t ttl = run->options.common.ttl_ms;
+    int64_t spare_ms = ttl * 2 / 3 - MIN_RETRY_MS - run->kill_ms - run->margin_ms;
+    return min_i64(DEFAULT_GRACE_MS, min_i64(ttl / 3, max_i64(spare_ms, ttl / 10)));
+}
+
 int deadlines_init(struct run *run) {
     const struct run_options *options = &run->options;
     int64_t ttl = options->common.ttl_ms;
@@ -22,7 +32,7 @@ int deadlines_init(struct run *run) {
     if (!expires)
         run->grace_ms = run->shutdown_ms;
     else if (options->grace_ms < 0)
-        run->grace_ms = max_i64(0, min_i64(DEFAULT_GRACE_MS, min_i64(ttl / 3, max_grace_ms)));
+        run->grace_ms = max_i64(0, min_i64(default_grace_ms(run), max_grace_ms));
     else if (options->kill_on_loss || options->grace_ms <= max_grace_ms)
         run->grace_ms = options->grace_ms;
     else {

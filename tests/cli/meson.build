@@ -7,6 +7,10 @@ cli_unit_tests = {
     + files('../../cli/supervisor/grant.c') + cli_common,
     internal_dep,
   ],
+  'cli_deadlines': [
+    files('test_deadlines.c', '../../cli/supervisor/deadlines.c') + cli_common,
+    internal_dep,
+  ],
   'cli_process_tree': [
     files('test_process_tree.c', '../../cli/supervisor/process_tree.c'),
     internal_dep,

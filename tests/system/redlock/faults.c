@@ -294,8 +294,9 @@ static void test_late_grant_does_not_start_command(void **state) {
 
     delay_all_replies(200);
     snprintf(file, sizeof file, "%s/started", servers[0].dir);
-    snprintf(command, sizeof command, "'%s' run -n -t 320ms -u '%s' late -- touch %s 2>&1",
-             getenv("PAWL_BIN"), cluster_url, file);
+    snprintf(command, sizeof command,
+             "'%s' run -n -t 320ms --grace 106ms -u '%s' late -- touch %s 2>&1", getenv("PAWL_BIN"),
+             cluster_url, file);
     FILE *output = popen(command, "r");
     error.message[fread(error.message, 1, sizeof error.message - 1, output)] = 0;
     assert_int_equal(pclose(output), 120 << 8);
