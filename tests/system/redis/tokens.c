@@ -41,11 +41,19 @@ static void wait_for_sync(struct server *replica, struct server *primary) {
     assert_true(poll_until(is_synced, pair, 10000));
 }
 
+/* Valkey's TIME can be slightly ahead of the system clock. */
+static int64_t max_clock_lead_us;
+
 static int setup(void **state) {
     (void)state;
     server_start_redis(&server_a, NULL);
     probe_ready(&client_a, "%s", server_a.url);
     last_token = 0;
+
+    char *info = server_redis(server_a.port, "INFO server");
+    assert_non_null(info);
+    max_clock_lead_us = strstr(info, "valkey_version:") ? 2000 : 0;
+    free(info);
     return 0;
 }
 
@@ -92,7 +100,7 @@ static void assert_consecutive(struct probe *probe) {
 static void assert_reseeded(struct probe *probe) {
     int64_t before_us = clock_wall_us();
     uint64_t token = next_token(probe);
-    assert_in_range(token, before_us, clock_wall_us());
+    assert_in_range(token, before_us, clock_wall_us() + max_clock_lead_us);
 }
 
 static void reconnect(struct probe *probe) {
