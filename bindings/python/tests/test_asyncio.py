@@ -120,6 +120,19 @@ async def test_an_earlier_release_does_not_hide_a_loss(locks, name):
             await asyncio.gather(lock.release(), return_exceptions=True)
 
 
+@pytest.mark.parametrize("cancel", [False, True])
+@in_event_loop
+async def test_an_unfinished_release_does_not_hide_a_loss(locks, name, cancel):
+    with pytest.raises(pawl.LockLost):
+        async with locks.lock(name) as lock:
+            revoke(name)
+            release = asyncio.create_task(lock.release())
+            await asyncio.sleep(0)
+            if cancel:
+                release.cancel()
+    await asyncio.gather(release, return_exceptions=True)
+
+
 @in_event_loop
 async def test_closing_ends_waiters_and_later_calls(locks, client, name):
     with client.lock(name):

@@ -190,6 +190,12 @@ def test_an_earlier_release_does_not_hide_a_loss(client, name):
         pool.submit(lock.release)
 
 
+def test_a_released_lock_cannot_start_a_block(stale_and_current):
+    stale, _ = stale_and_current
+    with pytest.raises(pawl.LockLost), stale:
+        pytest.fail("the block ran beside another holder")
+
+
 def test_a_loss_does_not_hide_the_exception_of_the_block(client, name):
     with pytest.raises(KeyError) as raised, client.lock(name):
         revoke(name)

@@ -10,6 +10,7 @@ from typing import Any, ParamSpec, Self, TypeVar, Unpack
 
 from . import _native
 from ._base import (
+    POLL_SECONDS,
     BaseClient,
     BaseLock,
     OpenBlocks,
@@ -18,7 +19,7 @@ from ._base import (
     refuse_deferred,
     unreleased,
 )
-from ._errors import Error, LockLost, from_code
+from ._errors import Error, InvalidArgument, LockLost, from_code
 from ._types import Duration, Entry, LockOptions, Names, OnLost, Request, lock_request, to_ms
 
 P = ParamSpec("P")
@@ -116,19 +117,23 @@ class AsyncLock(BaseLock):
 
     async def release(self) -> None:
         """Like `Lock.release`. If this call is cancelled, the release continues."""
+        if not self._released:
+            await self._finish_release()
+
+    async def _finish_release(self) -> None:
+        """Start the release unless another call has, and report its result."""
         if self._released:
+            with contextlib.suppress(InvalidArgument):  # raised in a forked child
+                while not _native.release_begin(self._handle, 0):
+                    await asyncio.sleep(POLL_SECONDS)
             return
 
-        self._lost = not self.held
         self._mark_released()
         listener = self._client._dispatcher.add(self._id, on_lost=None)
         try:
             if not _native.release_async(self._handle):
                 raise LockLost(f"the lock {self.name!r} was lost because its client was closed")
             await listener.result
-        except LockLost:
-            self._lost = True
-            raise
         finally:
             self._client._dispatcher.remove(self._id)
 
@@ -202,9 +207,7 @@ class Block:
             error = None
 
         try:
-            await self._lock.release()
-            if self._lock._lost:
-                self._lock.check()
+            await self._lock._finish_release()
         except Error as release_error:
             if error is None:
                 raise

@@ -27,6 +27,9 @@ from ._types import (
 
 T = TypeVar("T")
 
+# The interval of a wait that can neither block its thread nor receive an event.
+POLL_SECONDS = 0.002
+
 logger = logging.getLogger("pawl")
 lock_ids = itertools.count(1)
 
@@ -102,14 +105,13 @@ class BaseClient:
 
 
 class BaseLock:
-    __slots__ = ("_client", "_handle", "_id", "_released", "_lost", "__weakref__")
+    __slots__ = ("_client", "_handle", "_id", "_released", "__weakref__")
 
     def __init__(self, client: BaseClient, handle: _native.Lock, lock_id: int) -> None:
         self._client = client
         self._handle = handle
         self._id = lock_id
         self._released = False
-        self._lost = False  # set by the release, whose caller may not be the `with` block
 
     def __repr__(self) -> str:
         return f"<pawl.{type(self).__name__} {self.name!r} token={self.token} held={self.held}>"

@@ -12,6 +12,7 @@ from typing import ParamSpec, Self, TypeVar, Unpack
 
 from . import _native
 from ._base import (
+    POLL_SECONDS,
     BaseClient,
     BaseLock,
     OpenBlocks,
@@ -21,7 +22,7 @@ from ._base import (
     refuse_deferred,
     unreleased,
 )
-from ._errors import Error, LockLost
+from ._errors import Error, InvalidArgument
 from ._types import Duration, Entry, LockOptions, Names, OnLost, Request, lock_request, to_ms
 
 P = ParamSpec("P")
@@ -29,7 +30,6 @@ T = TypeVar("T")
 
 # A signal normally interrupts a wait. This bounds the delay if another thread receives it.
 WAIT_BUDGET_MS = 200
-GREENLET_POLL_SECONDS = 0.002
 
 
 class Client(BaseClient):
@@ -149,16 +149,17 @@ class Lock(BaseLock):
             LockLost: The lock had already been lost.
             Unreachable: There was no reply within 5 seconds. The lock expires within its TTL.
         """
-        if self._released:
-            return
+        if not self._released:
+            self._finish_release()
 
+    def _finish_release(self) -> None:
+        """Start the release unless another call has, and report its result."""
         try:
             self._client._watcher.remove(self._id)
             if not _native.release_begin(self._handle, _budget_ms()):
                 _wait(self._handle)
-        except LockLost:
-            self._lost = True
-            raise
+        except InvalidArgument:
+            pass  # this is a forked child
         except BaseException:
             _native.release_async(self._handle)  # KeyboardInterrupt may have come first
             raise
@@ -174,13 +175,13 @@ class Lock(BaseLock):
         _native.extend(self._handle, to_ms("ttl", ttl))
 
     def __enter__(self) -> Self:
+        if self._released:
+            self.check()  # the block would run without the lock
         return self
 
     def __exit__(self, _type: object, error: BaseException | None, _traceback: object) -> None:
         try:
-            self.release()
-            if self._lost:
-                self.check()
+            self._finish_release()
         except Error as release_error:
             if error is None:
                 raise
@@ -284,4 +285,4 @@ def _wait(handle: _native.Lock) -> None:
     budget_ms = _budget_ms()
     while not _native.wait(handle, budget_ms):
         if budget_ms == 0:
-            time.sleep(GREENLET_POLL_SECONDS)
+            time.sleep(POLL_SECONDS)
