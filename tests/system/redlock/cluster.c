@@ -12,6 +12,7 @@
 #include <cmocka.h>
 
 struct server servers[INSTANCE_COUNT];
+struct server extra_servers[2];
 struct proxy *proxies[INSTANCE_COUNT];
 char cluster_url[256];
 pawl_error error;
@@ -19,6 +20,7 @@ pawl_error error;
 int cluster_start(void **state) {
     (void)state;
     memset(servers, 0, sizeof servers);
+    memset(extra_servers, 0, sizeof extra_servers);
     for (int i = 0; i < INSTANCE_COUNT; i++)
         server_start_redis(&servers[i], NULL);
 
@@ -37,7 +39,16 @@ int cluster_stop(void **state) {
 
     for (int i = 0; i < INSTANCE_COUNT; i++)
         server_stop(&servers[i]);
+    for (int i = 0; i < 2; i++)
+        if (extra_servers[i].port) server_stop(&extra_servers[i]);
     return 0;
+}
+
+void add_extra_instances(void) {
+    for (int i = 0; i < 2; i++) {
+        server_start_redis(&extra_servers[i], NULL);
+        sprintf(cluster_url + strlen(cluster_url), ",127.0.0.1:%d", extra_servers[i].port);
+    }
 }
 
 pawl_client *open_observed_client(const char *url, int64_t ttl_ms, pawl_observer *observer,
@@ -53,6 +64,12 @@ pawl_client *open_observed_client(const char *url, int64_t ttl_ms, pawl_observer
 
 pawl_client *open_client(const char *url, int64_t ttl_ms) {
     return open_observed_client(url, ttl_ms, NULL, NULL);
+}
+
+pawl_client *open_client_with(const char *query, int64_t ttl_ms) {
+    char url[400];
+    snprintf(url, sizeof url, "%s%s", cluster_url, query);
+    return open_client(url, ttl_ms);
 }
 
 pawl_client *open_long_timeout_client(int64_t ttl_ms, pawl_observer *observer, void *data) {
@@ -124,6 +141,21 @@ int count_entry(const pawl_entry *entry, void *data) {
 
 void acquire_and_release(pawl_client *client, const char *name) {
     must_release(must_acquire(client, name));
+}
+
+void warm_up(pawl_client *client) {
+    pawl_lock *lock = must_acquire(client, "warm-up");
+    await_key_everywhere("pawl:warm-up");
+
+    must_release(lock);
+    for (int i = 0; i < INSTANCE_COUNT; i++)
+        await_key(i, "pawl:warm-up", false);
+}
+
+void initialize_cluster(int64_t ttl_ms) {
+    pawl_client *client = open_client(cluster_url, ttl_ms);
+    warm_up(client);
+    pawl_close(client);
 }
 
 void recover_instance(int i, pawl_client *client, const char *name) {

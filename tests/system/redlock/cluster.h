@@ -18,6 +18,7 @@
     } while (0)
 
 extern struct server servers[INSTANCE_COUNT];
+extern struct server extra_servers[2];
 extern struct proxy *proxies[INSTANCE_COUNT];
 extern char cluster_url[256];
 extern pawl_error error;
@@ -29,6 +30,9 @@ pawl_client *open_client(const char *url, int64_t ttl_ms);
 pawl_client *open_observed_client(const char *url, int64_t ttl_ms, pawl_observer *observer,
                                   void *data);
 
+/* Appends `query` to cluster_url. */
+pawl_client *open_client_with(const char *query, int64_t ttl_ms);
+
 /* The client waits 2 s for a slow instance, so its locks reach all instances on a busy machine. */
 pawl_client *open_long_timeout_client(int64_t ttl_ms, pawl_observer *observer, void *data);
 
@@ -38,6 +42,16 @@ void must_release(pawl_lock *lock);
 void acquire_and_release(pawl_client *client, const char *name);
 void assert_error_contains(const char *expected);
 int64_t ms_since(int64_t start_ns);
+
+/* Acquires and releases a lock, and waits until no instance lags behind. A late request could
+ * otherwise meet the fault that the test injects next. */
+void warm_up(pawl_client *client);
+
+/* Does the same with a temporary client. */
+void initialize_cluster(int64_t ttl_ms);
+
+/* Starts two more instances without proxies, and appends them to cluster_url. */
+void add_extra_instances(void);
 
 void flush_instance(int i);
 void flush_all_instances(void);

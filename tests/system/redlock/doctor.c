@@ -95,9 +95,7 @@ static void step_clock(void) {
 }
 
 static void use_long_ttl(void) {
-    pawl_client *client = open_client(cluster_url, 1200000);
-    acquire_and_release(client, "long");
-    pawl_close(client);
+    initialize_cluster(1200000);
 }
 
 static const struct scenario {
@@ -151,16 +149,12 @@ static const struct scenario {
 static void test_scenario_has_expected_findings(void **state) {
     const struct scenario *scenario = *state;
     struct findings findings = {.passed = 0};
-    char url[300];
-    pawl_client *first = open_client(cluster_url, 60000);
-    acquire_and_release(first, "first-start");
-    pawl_close(first);
+    initialize_cluster(60000);
 
     if (scenario->command)
         free(server_redis(servers[scenario->instance].port, "%s", scenario->command));
     if (scenario->inject_fault) scenario->inject_fault();
-    snprintf(url, sizeof url, "%s%s", cluster_url, scenario->parameter);
-    pawl_client *client = open_client(url, 60000);
+    pawl_client *client = open_client_with(scenario->parameter, 60000);
 
     int64_t start_ns = active_clock_ns();
     if (pawl_doctor(client, scenario->wait_ms ? scenario->wait_ms : 20000, record_finding,
@@ -189,9 +183,7 @@ static void test_each_missing_permission_is_reported(void **state) {
     char app_url[300];
     char granted[400] = "";
     (void)state;
-    pawl_client *first = open_client(cluster_url, 10000);
-    acquire_and_release(first, "first-start");
-    pawl_close(first);
+    initialize_cluster(10000);
 
     for (size_t i = 0; i < sizeof permissions / sizeof *permissions; i++)
         snprintf(granted + strlen(granted), sizeof granted - strlen(granted), " +%s",

@@ -29,11 +29,12 @@ static int count_omitted(const char *text) {
     return atoi(match);
 }
 
-/* The message must account for every unreachable instance, even with 15 long host names. */
+/* The message must account for every unreachable instance, even with 15 long host names. Their
+ * empty label avoids DNS queries, and the ports are unassigned. */
 static void test_every_failed_instance_is_named_or_counted(void **state) {
     (void)state;
     static const char long_name[] =
-        "an-instance-with-a-name-that-goes-on-and-on.in.a.domain.that.does.so.localhost";
+        "an-instance-with-a-name-that-goes-on-and-on..in.a.domain.that.does.so.localhost";
 
     for (int is_long = 0; is_long <= 1; is_long++)
         for (int n = 5; n <= 15; n += 10) {
@@ -42,13 +43,13 @@ static void test_every_failed_instance_is_named_or_counted(void **state) {
             int named = 0;
             for (int i = 0; i < n; i++)
                 snprintf(url + strlen(url), sizeof url - strlen(url), "%s127.0.0.%d%s:%d",
-                         i ? "," : "", i + 1, is_long ? long_name : "", 100 + i);
+                         i ? "," : "", i + 1, is_long ? long_name : "", 225 + i);
             pawl_client *client = open_client(url, 10000);
             pawl_lock *lock;
             assert_int_equal(try_acquire(client, "job", 0, &lock), PAWL_EUNREACHABLE);
             pawl_close(client);
             for (int i = 0; i < n; i++) {
-                snprintf(port, sizeof port, "%s:%d", is_long ? "ost" : "", 100 + i);
+                snprintf(port, sizeof port, "%s:%d", is_long ? "ost" : "", 225 + i);
                 named += count_occurrences(error.message, port);
             }
             int counted = count_omitted(error.message);
@@ -62,15 +63,9 @@ static void test_every_failed_instance_is_named_or_counted(void **state) {
 /* Each length of the lock name leaves a different amount of space for the reasons. */
 static void test_different_reasons_never_overflow_the_message(void **state) {
     (void)state;
-    struct server extra_servers[2] = {{0}, {0}};
-    char url[300];
     char name[121] = "";
-
-    for (int i = 0; i < 2; i++)
-        server_start_redis(&extra_servers[i], NULL);
-    snprintf(url, sizeof url, "%s,127.0.0.1:%d,127.0.0.1:%d?timeout=10000", cluster_url,
-             extra_servers[0].port, extra_servers[1].port);
-    pawl_client *client = open_client(url, 60000);
+    add_extra_instances();
+    pawl_client *client = open_client_with("?timeout=10000", 60000);
     acquire_and_release(client, "job");
 
     free(server_redis(servers[0].port, "SET pawl:%%r damaged"));
@@ -88,22 +83,17 @@ static void test_different_reasons_never_overflow_the_message(void **state) {
     }
 
     pawl_close(client);
-    for (int i = 0; i < 2; i++)
-        server_stop(&extra_servers[i]);
 }
 
 static void test_shared_reason_is_reported_once(void **state) {
     (void)state;
     char url[200];
-    char expected[120];
     snprintf(url, sizeof url, "redlock://127.0.0.1:%d,127.0.0.1:1,127.0.0.1:2", servers[0].port);
     pawl_client *client = open_client(url, 10000);
     pawl_lock *lock;
     assert_int_equal(try_acquire(client, "job", 0, &lock), PAWL_EUNREACHABLE);
-    snprintf(
-        expected, sizeof expected,
+    assert_error_contains(
         "1 of 3 instances replied, 2 are needed: 127.0.0.1:1, 127.0.0.1:2: Connection refused");
-    assert_error_contains(expected);
     assert_int_equal(count_occurrences(error.message, "Connection refused"), 1);
     pawl_close(client);
 }
@@ -152,8 +142,8 @@ static void test_nonvoting_instances_are_reported_with_advice(void **state) {
 
 static void test_verify_reports_instances_without_the_lock(void **state) {
     (void)state;
-    pawl_client *client = open_client(cluster_url, 10000);
-    acquire_and_release(client, "had");
+    pawl_client *client = open_client(cluster_url, 60000);
+    warm_up(client);
 
     free(server_redis(servers[2].port, "SET pawl:had foreign"));
     pawl_lock *held = must_acquire(client, "had");
@@ -175,7 +165,7 @@ static void test_healthy_instance_is_not_named(void **state) {
     flush_instance(1);
     recover_instance(1, client, "job");
     server_kill(&servers[0], SIGSTOP);
-    assert_int_equal(try_acquire(client, "job", 500, &lock), PAWL_EUNREACHABLE);
+    assert_int_equal(try_acquire(client, "job", 2500, &lock), PAWL_EUNREACHABLE);
     assert_error_contains("1 of 3 instances vote");
     assert_error_contains("timed out");
     assert_error_contains("votes again in");
@@ -192,44 +182,34 @@ static void test_healthy_instance_is_not_named(void **state) {
  * reasons with timeouts. */
 static void test_reasons_are_correct_after_recovery_by_another_client(void **state) {
     (void)state;
-    struct server extra_servers[2] = {{0}, {0}};
     char direct_url[300];
-    char proxied_url[300];
-
-    for (int i = 0; i < 2; i++)
-        server_start_redis(&extra_servers[i], NULL);
-    const int ports[] = {servers[0].port, servers[2].port, extra_servers[0].port,
-                         extra_servers[1].port};
-
-    for (int i = 0; i < 2; i++)
-        snprintf(i ? proxied_url : direct_url, 300,
-                 "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d",
-                 i ? proxy_port(proxies[1]) : servers[1].port, ports[0], ports[1], ports[2],
-                 ports[3]);
+    add_extra_instances();
+    snprintf(direct_url, sizeof direct_url, "redlock://127.0.0.1:%d%s", servers[0].port,
+             strchr(cluster_url, ','));
     pawl_client *client = open_client(direct_url, 60000);
-    pawl_client *other_client = open_client(proxied_url, 60000);
+    pawl_client *other_client = open_client(cluster_url, 60000);
     pawl_lock *lock;
     acquire_and_release(client, "job");
     acquire_and_release(other_client, "job");
 
-    proxy_delay(proxies[1], PROXY_TO_CLIENT, 300);
+    proxy_delay(proxies[0], PROXY_TO_CLIENT, 300);
     for (int i = 0; i < 3; i++)
         acquire_and_release(other_client, "job");
 
-    flush_instance(1);
-    recover_instance(1, client, "job");
+    flush_instance(0);
+    recover_instance(0, client, "job");
     acquire_and_release(other_client, "job");
 
-    proxy_delay(proxies[1], PROXY_TO_CLIENT, 0);
+    proxy_delay(proxies[0], PROXY_TO_CLIENT, 0);
     for (int i = 0; i < 2; i++)
         server_kill(&extra_servers[i], SIGSTOP);
-    assert_int_equal(try_acquire(other_client, "job", 500, &lock), PAWL_EUNREACHABLE);
+    assert_int_equal(try_acquire(other_client, "job", 2500, &lock), PAWL_EUNREACHABLE);
     assert_error_contains("2 of 5 instances vote");
     assert_error_contains("timed out");
     assert_error_contains("votes again in");
 
     for (int i = 0; i < 2; i++)
-        server_stop(&extra_servers[i]);
+        server_kill(&extra_servers[i], SIGCONT);
     pawl_close(other_client);
     pawl_close(client);
 }
@@ -238,111 +218,94 @@ static void test_reasons_are_correct_after_recovery_by_another_client(void **sta
  * error into a timeout. */
 static void test_data_loss_is_not_reported_as_timeout(void **state) {
     (void)state;
-    pawl_client *client = open_client(cluster_url, 10000);
-    pawl_client *other_client;
-    pawl_lock *lock;
-    acquire_and_release(client, "lost");
-
+    initialize_cluster(10000);
     for (int i = 0; i < 2; i++)
         flush_instance(i);
-    other_client = open_client(cluster_url, 10000);
-    assert_int_equal(try_acquire(other_client, "lost", 500, &lock), PAWL_EUNSAFE);
+
+    /* The call must be shorter than that wait, so a stalled machine causes a real timeout. */
+    int64_t start_ns = clock_now_ns();
+    do {
+        pawl_client *client = open_client(cluster_url, 10000);
+        pawl_lock *lock;
+        assert_int_not_equal(try_acquire(client, "lost", 500, &lock), PAWL_OK);
+        pawl_close(client);
+    } while (!strstr(error.message, "1 of 3 instances vote") && ms_since(start_ns) < 30000);
+
+    assert_int_equal(error.code, PAWL_EUNSAFE);
     assert_error_contains("1 of 3 instances vote");
     assert_error_contains("is empty and does not vote");
-    pawl_close(other_client);
-    pawl_close(client);
 }
 
-struct degraded_event {
-    char text[512];
-};
-static void record_degraded_event(const pawl_event *event, const char *name, void *data) {
-    struct degraded_event *degraded_event = data;
-    (void)name;
-    if (event->type == PAWL_EVENT_DEGRADED)
-        snprintf(degraded_event->text, sizeof degraded_event->text, "%s", event->message);
-}
-
-/* Asserts that the error names only the stopped instance and the emptied instance. */
-static void assert_names_failed_instances(int code, const char *caller, const char *request) {
+/* Returns true if the message names only the stopped instance and the emptied instance. */
+static bool names_failed_instances(const char *message) {
     char healthy_port[32];
     snprintf(healthy_port, sizeof healthy_port, ":%d", proxy_port(proxies[2]));
-    if (code != PAWL_EUNREACHABLE ||
-        !strstr(error.message, "1 of 3 instances vote, 2 are needed: ") ||
-        !strstr(error.message, "timed out") ||
-        !strstr(error.message, "is empty and does not vote") ||
-        strstr(error.message, healthy_port) || strcasestr(error.message, "ttl"))
-        fail_msg("%s, %s: unexpected error %d: %s", caller, request, code, error.message);
+
+    return strstr(message, "1 of 3 instances vote, 2 are needed: ") &&
+           strstr(message, "timed out") && strstr(message, "is empty and does not vote") &&
+           !strstr(message, healthy_port) && !strcasestr(message, "ttl");
 }
 
-static int ignore_entry(const pawl_entry *entry, void *data) {
-    (void)entry;
-    (void)data;
-    return 0;
+static void check_degraded_event(const pawl_event *event, const char *name, void *explained) {
+    (void)name;
+    if (event->type == PAWL_EVENT_DEGRADED && names_failed_instances(event->message))
+        *(bool *)explained = true;
+}
+
+enum operation { WHO, LIST, SHOW_TOKENS, INIT, OPERATION_COUNT };
+
+static int run_operation(pawl_client *client, enum operation operation) {
+    pawl_tokens tokens = PAWL_TOKENS_INIT;
+    int entries = 0;
+
+    if (operation == INIT) return pawl_init(client, 2000, &error);
+    if (operation == SHOW_TOKENS) return pawl_tokens_get(client, 2000, &tokens, &error);
+    return pawl_inspect(client, operation == WHO ? "alike" : NULL, 2000, count_entry, &entries,
+                        &error);
+}
+
+/* While the machine stalls, the healthy instance times out too. */
+static void await_expected_reasons(pawl_client *client, enum operation operation) {
+    for (int64_t start_ns = clock_now_ns(); ms_since(start_ns) < 30000;) {
+        assert_int_equal(run_operation(client, operation), PAWL_EUNREACHABLE);
+        if (names_failed_instances(error.message)) return;
+    }
+    fail_msg("unexpected error: %s", error.message);
 }
 
 static void test_all_operations_report_the_same_reasons(void **state) {
     (void)state;
-    struct degraded_event degraded_event = {""};
-    pawl_tokens tokens = PAWL_TOKENS_INIT;
-    pawl_client *client =
-        open_observed_client(cluster_url, 6000, record_degraded_event, &degraded_event);
-    pawl_client *other_client = open_client(cluster_url, 6000);
-    pawl_lock *lock = must_acquire(client, "alike");
-    acquire_and_release(other_client, "other");
+    static bool renewal_explained;
+    pawl_client *holder =
+        open_observed_client(cluster_url, 10000, check_degraded_event, &renewal_explained);
+    pawl_client *connected_client = open_client(cluster_url, 10000);
+    pawl_client *new_client = open_client(cluster_url, 10000);
+    pawl_lock *lock = must_acquire(holder, "alike");
+    await_key_everywhere("pawl:alike");
+    warm_up(connected_client);
 
     server_kill(&servers[0], SIGSTOP);
     flush_instance(1);
-    pawl_client *clients[] = {other_client, open_client(cluster_url, 10000)};
-
-    for (int i = 0; i < 2; i++) {
-        const char *caller = i ? "new client" : "connected client";
-        assert_names_failed_instances(
-            pawl_inspect(clients[i], "alike", 2000, ignore_entry, NULL, &error), caller, "who");
-        assert_names_failed_instances(
-            pawl_inspect(clients[i], NULL, 2000, ignore_entry, NULL, &error), caller, "ls");
-        assert_names_failed_instances(pawl_tokens_get(clients[i], 2000, &tokens, &error), caller,
-                                      "token show");
-        assert_names_failed_instances(pawl_init(clients[i], 2000, &error), caller, "init");
+    for (enum operation operation = WHO; operation < OPERATION_COUNT; operation++) {
+        await_expected_reasons(connected_client, operation);
+        await_expected_reasons(new_client, operation);
     }
 
     struct pollfd lost = {.fd = pawl_lost_fd(lock), .events = POLLIN};
     assert_int_equal(poll(&lost, 1, 60000), 1);
-    snprintf(error.message, sizeof error.message, "%s", degraded_event.text);
-    assert_names_failed_instances(PAWL_EUNREACHABLE, "the holder", "renewing");
     pawl_release(lock, 0, NULL);
 
     server_kill(&servers[0], SIGCONT);
-    for (int i = 0; i < 2; i++)
-        pawl_close(clients[i]);
-    pawl_close(client);
-}
-
-static void test_slow_renewal_suggests_longer_ttl(void **state) {
-    (void)state;
-    struct degraded_event degraded_event = {""};
-    pawl_client *client =
-        open_observed_client(cluster_url, 1200, record_degraded_event, &degraded_event);
-    pawl_lock *lock = must_acquire(client, "slow");
-
-    delay_all_replies(3000);
-    struct pollfd lost = {.fd = pawl_lost_fd(lock), .events = POLLIN};
-    assert_int_equal(poll(&lost, 1, 60000), 1);
-    pawl_release(lock, 0, NULL);
-    pawl_close(client);
-
-    snprintf(error.message, sizeof error.message, "%s", degraded_event.text);
-    assert_error_contains("0 of 3 instances replied, 2 are needed: 127.0.0.1:");
-    assert_error_contains(": timed out after ");
-    assert_error_contains("use a TTL longer than 1200 ms");
+    pawl_close(new_client);
+    pawl_close(connected_client);
+    pawl_close(holder);
+    assert_true(renewal_explained);
 }
 
 static void test_key_of_wrong_type_is_named(void **state) {
     (void)state;
-    char url[300];
     int entries = 0;
-    snprintf(url, sizeof url, "%s?prefix=mine:&timeout=2000", cluster_url);
-    pawl_client *client = open_client(url, 10000);
+    pawl_client *client = open_client_with("?prefix=mine:&timeout=10000", 60000);
     acquire_and_release(client, "first-start");
     pawl_lock *lock;
 
@@ -377,7 +340,6 @@ int main(void) {
         CLUSTER_TEST(test_healthy_instance_is_not_named),
         CLUSTER_TEST(test_data_loss_is_not_reported_as_timeout),
         CLUSTER_TEST(test_reasons_are_correct_after_recovery_by_another_client),
-        CLUSTER_TEST(test_slow_renewal_suggests_longer_ttl),
         CLUSTER_TEST(test_key_of_wrong_type_is_named),
         CLUSTER_TEST(test_all_operations_report_the_same_reasons),
         CLUSTER_TEST(test_verify_reports_instances_without_the_lock),

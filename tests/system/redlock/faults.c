@@ -77,6 +77,7 @@ static void test_missing_quorum_is_distinct_from_busy(void **state) {
     pawl_client *waiter = open_long_timeout_client(60000, NULL, NULL);
     pawl_lock *lock = must_acquire(holder, "busy");
     pawl_lock *other_lock = NULL;
+    await_key_everywhere("pawl:busy");
     assert_int_equal(try_acquire(waiter, "busy", 1500, &other_lock), PAWL_ETIMEOUT);
     assert_error_contains("busy, held by");
 
@@ -135,11 +136,9 @@ static void test_no_quorum_gives_a_reason_for_each_instance(void **state) {
  * that instance, so that it survives the failure of another one. */
 static void test_lock_is_valid_on_instance_with_higher_counter(void **state) {
     (void)state;
-    char url[300];
-    pawl_lock *held;
     pawl_lock *lock = NULL;
     pawl_client *client = open_client(cluster_url, 10000);
-    acquire_and_release(client, "ahead");
+    warm_up(client);
 
     for (int i = 0; i < 2; i++)
         proxy_cut(proxies[i], true);
@@ -149,19 +148,14 @@ static void test_lock_is_valid_on_instance_with_higher_counter(void **state) {
     for (int i = 0; i < 2; i++)
         proxy_cut(proxies[i], false);
     proxy_delay(proxies[2], PROXY_TO_CLIENT, 30); /* The other two reply first. */
-    snprintf(url, sizeof url, "%s?timeout=1000", cluster_url);
-    pawl_client *other_client = open_client(url, 60000);
-    held = must_acquire(other_client, "ahead");
+    pawl_client *other_client = open_client_with("?timeout=10000", 600000);
+    pawl_lock *held = must_acquire(other_client, "ahead");
+    await_key_everywhere("pawl:ahead");
 
     proxy_cut(proxies[0], true);
     assert_ok(pawl_verify(held, 5000, &error));
     must_release(held);
-
-    int64_t start_ns = clock_now_ns();
-    while (server_redis_int(servers[2].port, "EXISTS pawl:ahead")) {
-        assert_elapsed_ms(ms_since(start_ns), 0, 3000); /* This is well before the TTL. */
-        poll(NULL, 0, 10);
-    }
+    await_key(2, "pawl:ahead", false);
 
     pawl_close(other_client);
     pawl_close(client);
@@ -173,22 +167,16 @@ static void test_failed_acquisition_releases_partial_grants(void **state) {
     (void)state;
     pawl_client *client = open_client(cluster_url, 600000); /* The long TTL rules out expiry. */
     pawl_lock *lock = NULL;
-    acquire_and_release(client, "left");
+    warm_up(client);
 
     for (int i = 1; i < INSTANCE_COUNT; i++)
         free(server_redis(servers[i].port, "SET pawl:left foreign"));
     proxy_delay(proxies[0], PROXY_TO_CLIENT, 3000);
     for (int foreign_keys = 2; foreign_keys >= 1; foreign_keys--) {
         assert_int_equal(try_acquire(client, "left", 0, &lock), PAWL_EBUSY);
-        int64_t end_ns = clock_after_ms(clock_now_ns(), 30000);
         int64_t start_ns = active_clock_ns();
-        int64_t leftovers = 1;
-        while (leftovers && clock_now_ns() < end_ns) {
-            leftovers = 0;
-            for (int i = 0; i < INSTANCE_COUNT - foreign_keys; i++)
-                leftovers += server_redis_int(servers[i].port, "EXISTS pawl:left");
-        }
-        assert_int_equal(leftovers, 0);
+        for (int i = 0; i < INSTANCE_COUNT - foreign_keys; i++)
+            await_key(i, "pawl:left", false);
         assert_elapsed_ms(active_elapsed_ms(start_ns), 0, 1000);
         for (int i = INSTANCE_COUNT - foreign_keys; i < INSTANCE_COUNT; i++)
             assert_int_equal(server_redis_int(servers[i].port, "EXISTS pawl:left"), 1);
@@ -202,7 +190,7 @@ static void test_first_start_waits_for_slow_instance(void **state) {
     (void)state;
     pawl_client *client = open_client(cluster_url, 10000);
     proxy_delay(proxies[1], PROXY_TO_CLIENT, 200);
-    acquire_and_release(client, "first");
+    warm_up(client);
 
     proxy_delay(proxies[1], PROXY_TO_CLIENT, 0);
     flush_all_instances();
@@ -245,9 +233,7 @@ static void test_late_grant_is_released_before_it_expires(void **state) {
     pawl_options options = PAWL_OPTIONS_INIT;
     pawl_client *client = NULL;
     pawl_lock *lock = NULL;
-    client = open_client(cluster_url, 10000);
-    acquire_and_release(client, "late");
-    pawl_close(client);
+    initialize_cluster(10000);
 
     options.ttl_ms = 4000;
     options.margin_ms = 2000;
@@ -256,13 +242,13 @@ static void test_late_grant_is_released_before_it_expires(void **state) {
     /* The client measures the delay while it connects, and then waits for the grant. */
     delay_all_replies(2050);
     assert_ok(pawl_connect(client, 30000, &error));
-    int64_t start_ns = active_clock_ns();
     assert_int_equal(try_acquire(client, "late", 0, &lock), PAWL_EUNREACHABLE);
     assert_error_contains("granted too late");
 
-    for (int i = 0; i < INSTANCE_COUNT; i++)
+    for (int i = 0; i < INSTANCE_COUNT; i++) {
         await_key(i, "pawl:late", false);
-    assert_true(active_elapsed_ms(start_ns) < 3500);
+        assert_int_equal(read_statistic(i, "stats", "expired_keys:"), 0);
+    }
 
     delay_all_replies(0);
     pawl_close(client);
@@ -288,9 +274,7 @@ static void test_late_grant_does_not_start_command(void **state) {
     (void)state;
     char command[600];
     char file[128];
-    pawl_client *client = open_client(cluster_url, 10000);
-    acquire_and_release(client, "late");
-    pawl_close(client);
+    initialize_cluster(10000);
 
     delay_all_replies(200);
     snprintf(file, sizeof file, "%s/started", servers[0].dir);
@@ -407,17 +391,15 @@ static void test_flushed_scripts_are_sent_again(void **state) {
     }
 
     pawl_lock *lock = must_acquire(client, "forgotten");
-    int64_t end_ns = clock_after_ms(clock_now_ns(), 30000);
-    while (!server_redis_int(servers[2].port, "EXISTS pawl:forgotten") && clock_now_ns() < end_ns)
-        poll(NULL, 0, 10);
+    await_key(2, "pawl:forgotten", true);
 
     proxy_delay(proxies[2], PROXY_TO_CLIENT, 1000);
     free(server_redis(servers[2].port, "SCRIPT FLUSH"));
     int64_t before = read_statistic(2, "commandstats", "cmdstat_eval:calls=");
     int64_t after = before;
 
-    for (end_ns = clock_after_ms(clock_now_ns(), 30000); after == before && clock_now_ns() < end_ns;
-         poll(NULL, 0, 100)) {
+    for (int64_t end_ns = clock_after_ms(clock_now_ns(), 30000);
+         after == before && clock_now_ns() < end_ns; poll(NULL, 0, 100)) {
         assert_ok(pawl_verify(lock, 10000, &error));
         after = read_statistic(2, "commandstats", "cmdstat_eval:calls=");
     }

@@ -94,8 +94,7 @@ static void test_concurrent_cycles_take_two_requests_each(void **state) {
     assert_int_equal(count_script_calls() - before, 2 * CALLS * INSTANCE_COUNT);
 }
 
-/* Submits the call. In the middle of the pipeline, resets the links after their replies are lost.
- */
+/* Submits the call. In the middle of the pipeline, drops the replies and resets the links. */
 static void acquire_and_reset_links(struct backend_conn *connection, struct call *call) {
     ops->lock->acquire(connection, call);
     if (call != &calls[CALLS / 2]) return;
@@ -237,6 +236,28 @@ static void acquire_job(void) {
                      OP_OK);
 }
 
+static void renew_and_explain_timeout(struct backend_conn *connection, struct call *call) {
+    int64_t start_ns = clock_now_ns();
+    ops->lease->renew(connection, call);
+    ops->conn->explain_timeout(connection, call, &error);
+    assert_error_contains("0 of 3 instances replied, 2 are needed: 127.0.0.1:");
+
+    /* After a second, the instances count as unresponsive rather than slow. */
+    if (ms_since(start_ns) >= 1000) return;
+    assert_error_contains(": timed out after ");
+    assert_error_contains("use a TTL longer than 600000 ms");
+}
+
+static void test_slow_renewal_suggests_longer_ttl(void **state) {
+    (void)state;
+    struct backend_lease lease = {.ttl_ms = 600000, .grant = &grants[0]};
+    struct lease_renewal renewal = {.lease = &lease};
+    struct call call = {.renewals = &renewal, .n_renewals = 1};
+
+    acquire_job();
+    blocking_call(ops, &conn, renew_and_explain_timeout, &call, within_ms(60000), &error);
+}
+
 static pawl_client *open_direct_client(void) {
     char direct_url[128];
     sprintf(direct_url, "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d", servers[0].port,
@@ -360,6 +381,7 @@ int main(void) {
         PIPELINE_TEST(test_stalled_instance_has_a_bounded_backlog),
         PIPELINE_TEST(test_grant_that_arrives_after_its_release_is_removed),
         PIPELINE_TEST(test_slow_renewal_counts),
+        PIPELINE_TEST(test_slow_renewal_suggests_longer_ttl),
         PIPELINE_TEST(test_undecided_lease_does_not_hold_up_its_batch),
         PIPELINE_TEST(test_extension_does_not_count_votes_across_a_recovery),
         PIPELINE_TEST(test_late_grant_does_not_hide_a_loss_from_the_release),

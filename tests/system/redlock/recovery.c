@@ -19,12 +19,13 @@ static void test_emptied_instance_votes_after_longest_ttl(void **state) {
     (void)state;
     struct events events = {0};
     pawl_client *client = open_observed_client(cluster_url, 5000, record_event, &events);
-    pawl_client *other_client = open_observed_client(cluster_url, 3000, record_event, &events);
+    pawl_client *other_client = open_long_timeout_client(4000, record_event, &events);
     pawl_lock *lock = must_acquire(client, "wiped");
     pawl_lock *other_lock = NULL;
     assert_non_null(strstr(events.warning, FIRST_START_WARNING));
     int64_t token = pawl_token(lock);
     must_release(lock);
+    pawl_close(client);
 
     int64_t start_ns = clock_now_ns();
     server_restart(&servers[1]);
@@ -48,7 +49,6 @@ static void test_emptied_instance_votes_after_longest_ttl(void **state) {
     must_release(lock);
 
     server_kill(&servers[0], SIGCONT);
-    pawl_close(client);
     pawl_close(other_client);
 }
 
@@ -96,7 +96,7 @@ static void must_set_floor(pawl_client *client, int64_t floor) {
 static void test_majority_restart_requires_floor_or_durable_data(void **state) {
     (void)state;
     pawl_tokens tokens = PAWL_TOKENS_INIT;
-    pawl_client *client = open_client(cluster_url, 2000);
+    pawl_client *client = open_client(cluster_url, 10000);
     pawl_lock *lock = must_acquire(client, "many");
     int64_t token = pawl_token(lock);
     must_release(lock);
@@ -119,7 +119,6 @@ static void test_majority_restart_requires_floor_or_durable_data(void **state) {
     must_release(lock);
     pawl_close(client);
 
-    char durable[300];
     for (int i = 0; i < INSTANCE_COUNT; i++)
         restart_with_data(i);
 
@@ -128,8 +127,7 @@ static void test_majority_restart_requires_floor_or_durable_data(void **state) {
     assert_error_contains("was restarted");
     pawl_close(client);
 
-    snprintf(durable, sizeof durable, "%s?durable=yes&timeout=2000", cluster_url);
-    client = open_client(durable, 10000);
+    client = open_client_with("?durable=yes&timeout=2000", 10000);
 
     /* With durable=yes there is no voting delay. */
     assert_int_equal(try_acquire(client, "restarted", 0, &lock), PAWL_OK);
@@ -145,30 +143,21 @@ static void test_majority_restart_requires_floor_or_durable_data(void **state) {
 static void test_promotion_without_restart_is_detected(void **state) {
     (void)state;
     struct events events = {0};
-    pawl_client *client = open_client(cluster_url, 5000);
-    pawl_client *other_client;
-    acquire_and_release(client, "job");
+    initialize_cluster(5000);
 
     free(server_redis(servers[2].port, "REPLICAOF 127.0.0.1 1"));
     free(server_redis(servers[2].port, "REPLICAOF NO ONE"));
-    other_client = open_long_timeout_client(5000, record_event, &events);
-    acquire_and_release(other_client, "job");
+    pawl_client *client = open_long_timeout_client(5000, record_event, &events);
+    acquire_and_release(client, "job");
     assert_non_null(strstr(events.warning, "lost data and will vote again in 5 s"));
-    pawl_close(other_client);
     pawl_close(client);
 }
 
 /* Of five instances, one is stopped and one is emptied. Locking must work throughout. */
 static void test_recovery_works_while_another_instance_is_stopped(void **state) {
     (void)state;
-    struct server extra_servers[2] = {{0}, {0}};
-    char url[300];
-
-    for (int i = 0; i < 2; i++)
-        server_start_redis(&extra_servers[i], NULL);
-    snprintf(url, sizeof url, "%s,127.0.0.1:%d,127.0.0.1:%d", cluster_url, extra_servers[0].port,
-             extra_servers[1].port);
-    pawl_client *client = open_client(url, 10000);
+    add_extra_instances();
+    pawl_client *client = open_client(cluster_url, 10000);
     acquire_and_release(client, "job");
 
     server_kill(&extra_servers[0], SIGSTOP);
@@ -182,9 +171,6 @@ static void test_recovery_works_while_another_instance_is_stopped(void **state) 
     assert_true(has_metadata(1));
     server_kill(&extra_servers[0], SIGCONT);
     pawl_close(client);
-
-    for (int i = 0; i < 2; i++)
-        server_stop(&extra_servers[i]);
 }
 
 /* The client never waits for a slow instance, so only stale replies reveal the data loss. */
@@ -260,7 +246,7 @@ static void test_durable_does_not_trust_promoted_replica(void **state) {
 static void test_total_data_loss_restarts_tokens_from_clock(void **state) {
     (void)state;
     struct events events = {0};
-    pawl_client *client = open_client(cluster_url, 2000);
+    pawl_client *client = open_client(cluster_url, 10000);
     pawl_client *other_client;
     pawl_lock *lock = must_acquire(client, "all");
     int64_t token = pawl_token(lock);
@@ -269,7 +255,7 @@ static void test_total_data_loss_restarts_tokens_from_clock(void **state) {
 
     flush_all_instances();
     int64_t clock_us = clock_wall_us();
-    other_client = open_observed_client(cluster_url, 2000, record_event, &events);
+    other_client = open_observed_client(cluster_url, 10000, record_event, &events);
     lock = must_acquire(other_client, "all");
     assert_true(pawl_token(lock) > token);
     assert_in_range(pawl_token(lock), clock_us, clock_wall_us() + 2000000);
@@ -286,7 +272,7 @@ static void test_total_data_loss_restarts_tokens_from_clock(void **state) {
 static void test_init_reports_voting_delay(void **state) {
     (void)state;
     char expected[40];
-    pawl_client *client = open_client(cluster_url, 60000);
+    pawl_client *client = open_client_with("?timeout=10000", 600000);
     error = (pawl_error)PAWL_ERROR_INIT;
     assert_int_equal(pawl_init(client, 10000, &error), PAWL_OK);
     assert_error_contains(FIRST_START_WARNING);
@@ -321,6 +307,7 @@ static void test_floor_is_refused_while_intact_quorum_may_exist(void **state) {
     pawl_lock *held = must_acquire(client, "away");
     pawl_lock *lock = NULL;
     int64_t token = pawl_token(held);
+    await_key_everywhere("pawl:away");
 
     proxy_cut(proxies[1], true);
     server_restart(&servers[2]);
@@ -388,7 +375,7 @@ static void test_floor_does_not_cover_later_data_loss(void **state) {
     void *failure;
     pawl_client *client = open_client(cluster_url, 60000);
     pawl_client *admin = open_client(cluster_url, 10000);
-    acquire_and_release(client, "first-start");
+    warm_up(client);
 
     flush_instance(0);
     server_kill(&servers[2], SIGSTOP);
@@ -432,8 +419,7 @@ static void test_held_lock_is_never_listed_as_free(void **state) {
     (void)state;
     int entries = 0;
     pawl_client *client = open_client(cluster_url, 600000);
-    pawl_client *other_client = open_client(cluster_url, 60000);
-    acquire_and_release(client, "first-start");
+    pawl_client *other_client = open_client_with("?timeout=10000", 60000);
 
     pawl_lock *held = must_acquire(client, "held");
     await_key_everywhere("pawl:held");
@@ -489,14 +475,12 @@ static void test_read_only_operations_do_not_initialize(void **state) {
     pawl_close(client);
 
     /* Read-only operations do not recover an emptied instance either. */
-    client = open_client(cluster_url, 10000);
     flush_instance(1);
     pawl_client *other_client = open_client(cluster_url, 10000);
     assert_ok(pawl_inspect(other_client, "job", 10000, count_entry, &entries, &error));
     assert_ok(pawl_tokens_get(other_client, 10000, &tokens, &error));
     assert_true(tokens.last > 0);
     assert_int_equal(server_redis_int(servers[1].port, "DBSIZE"), 0);
-    pawl_close(client);
     pawl_close(other_client);
 }
 
@@ -564,9 +548,7 @@ static void test_extension_follows_a_new_epoch(void **state) {
 
 static void test_held_lock_survives_durable_restart_of_a_majority(void **state) {
     (void)state;
-    char url[300];
-    snprintf(url, sizeof url, "%s?durable=yes", cluster_url);
-    pawl_client *client = open_client(url, 600000);
+    pawl_client *client = open_client_with("?durable=yes", 600000);
     pawl_lock *lock = acquire_fixed_lease(client);
 
     restart_with_data(0);

@@ -6,7 +6,6 @@
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
-#include <stdio.h>
 #include <stdlib.h>
 
 #include <cmocka.h>
@@ -23,10 +22,8 @@ static int teardown(void **state) {
     return cluster_stop(state);
 }
 
-static void acquire_job(const char *parameter) {
-    char url[300];
-    snprintf(url, sizeof url, "%s?%s", cluster_url, parameter);
-    client = open_client(url, 600000);
+static void acquire_job(const char *query) {
+    client = open_client_with(query, 600000);
     lock = must_acquire(client, "job");
     await_key_everywhere("pawl:job");
 }
@@ -37,7 +34,7 @@ static void expire_job(int i) {
 
 /* The lock expires early on a quorum, and then reappears on the second instance. */
 static void restore_expired_lock(void) {
-    acquire_job("durable=no");
+    acquire_job("");
     free(server_redis(servers[1].port, "SAVE"));
     expire_job(1);
     expire_job(2);
@@ -89,7 +86,7 @@ static void test_lock_from_snapshot_is_lost_after_recovery(void **state) {
 
 static void test_lock_on_promoted_instance_is_lost(void **state) {
     (void)state;
-    acquire_job("durable=yes");
+    acquire_job("?durable=yes");
     expire_job(2);
     free(server_redis(servers[1].port, "REPLICAOF 127.0.0.1 1"));
     free(server_redis(servers[1].port, "REPLICAOF NO ONE"));
@@ -98,7 +95,7 @@ static void test_lock_on_promoted_instance_is_lost(void **state) {
 
 static void test_lock_is_lost_if_a_majority_restarts_empty(void **state) {
     (void)state;
-    acquire_job("durable=no");
+    acquire_job("");
     server_restart(&servers[1]);
     server_restart(&servers[2]);
     assert_int_equal(pawl_release(lock, WAIT_MS, &error), PAWL_ELOST);
@@ -106,7 +103,7 @@ static void test_lock_is_lost_if_a_majority_restarts_empty(void **state) {
 
 static void test_durable_restart_is_not_a_loss(void **state) {
     (void)state;
-    acquire_job("durable=yes");
+    acquire_job("?durable=yes");
     for (int i = 1; i < INSTANCE_COUNT; i++) {
         free(server_redis(servers[i].port, "SAVE"));
         server_restart(&servers[i]);
@@ -116,7 +113,7 @@ static void test_durable_restart_is_not_a_loss(void **state) {
 
 static void test_unreachable_instance_does_not_hide_a_loss(void **state) {
     (void)state;
-    acquire_job("durable=no");
+    acquire_job("");
     expire_job(1);
     expire_job(2);
     proxy_cut(proxies[2], true);
@@ -125,7 +122,7 @@ static void test_unreachable_instance_does_not_hide_a_loss(void **state) {
 
 static void test_slow_instance_does_not_hide_a_loss(void **state) {
     (void)state;
-    acquire_job("timeout=1");
+    acquire_job("?timeout=1");
     expire_job(1);
     expire_job(2);
     proxy_delay(proxies[2], PROXY_TO_CLIENT, 200);
@@ -134,14 +131,14 @@ static void test_slow_instance_does_not_hide_a_loss(void **state) {
 
 static void test_returning_instance_reveals_a_loss(void **state) {
     (void)state;
-    acquire_job("durable=no");
+    acquire_job("");
     expire_job(2);
     assert_int_equal(release_while_last_instance_returns(), PAWL_ELOST);
 }
 
 static void test_returning_instance_confirms_the_release(void **state) {
     (void)state;
-    acquire_job("durable=no");
+    acquire_job("");
     assert_ok(release_while_last_instance_returns());
 }
 

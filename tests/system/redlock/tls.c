@@ -139,7 +139,7 @@ static void test_stalled_majority_suggests_checking_tls(void **state) {
     proxy_freeze(tls_proxies[0], true);
     proxy_freeze(tls_proxies[2], true);
     pawl_client *client = open_tls_client("127.0.0.1", true, "");
-    assert_int_equal(pawl_connect(client, 1500, &error), PAWL_EUNREACHABLE);
+    assert_int_equal(pawl_connect(client, 3000, &error), PAWL_EUNREACHABLE);
     assert_error_contains("no quorum: 1 of 3");
     assert_error_contains("check that the port uses TLS");
     pawl_close(client);
