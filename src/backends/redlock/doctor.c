@@ -210,6 +210,14 @@ static void check_last_save(const struct doctor *doctor, int i) {
                 "check the Redis log for a full disk or missing file permissions");
 }
 
+/* redlock_connect waits only for a quorum, which would leave a distant instance unchecked. */
+static void await_reachable_nodes(const struct doctor *doctor, struct backend_conn *conn,
+                                  struct deadline deadline) {
+    for (int i = 0; i < conn->backend->node_count; i++)
+        while (doctor->info[i] && node_is_connecting(&conn->nodes[i]))
+            if (!redlock_poll(conn, deadline)) return;
+}
+
 /* Uses separate connections, because the channel check leaves them in subscriber mode. */
 static void check_permissions(const struct doctor *doctor, struct deadline deadline) {
     struct backend *backend = doctor->conn->backend;
@@ -217,6 +225,7 @@ static void check_permissions(const struct doctor *doctor, struct deadline deadl
 
     /* Other checks report connection failures. */
     if (redlock_connect(backend, redlock_split_deadline(deadline, 2), &conn, NULL) != OP_OK) return;
+    await_reachable_nodes(doctor, conn, redlock_split_deadline(deadline, 2));
 
     for (int i = 0; i < backend->node_count; i++) {
         struct redlock_node *node = &conn->nodes[i];

@@ -94,6 +94,10 @@ static void step_clock(void) {
     skew_set(&servers[2], 5000);
 }
 
+static void delay_third(void) {
+    proxy_delay(proxies[2], PROXY_TO_CLIENT, 80);
+}
+
 static void use_long_ttl(void) {
     initialize_cluster(1200000);
 }
@@ -142,6 +146,8 @@ static const struct scenario {
      "L01 warning L07 warning L08 warning L09 warning ", " is ahead of "},
     {"corrupt metadata causes a warning", 1, "SET pawl:%r junk", NULL, "",
      "L01 warning L07 warning L08 warning ", "the key 'pawl:%r' is damaged"},
+    {"the permissions of a distant instance are checked", 2, "ACL SETUSER default -scan",
+     delay_third, "", "L08 warning L11 warning ", ": +scan;"},
     {"a long TTL causes a warning", 0, NULL, use_long_ttl, "", "L08 warning L10 warning ",
      "longest recent TTL is 1200 s"},
 };
