@@ -128,17 +128,20 @@ static void finish_release(void *data) {
     finish(release, result);
 }
 
-static void record_denial(struct release *release, int i) {
-    struct fanout *fanout = &release->fanout;
+/* An instance has not confirmed the lock, so it may be lost. A retry cannot find that out, which
+ * makes the slow replies to this request necessary. */
+static void await_deciding_votes(struct fanout *fanout) {
     int64_t wait_ms =
         max_i64(DECIDING_VOTE_MIN_MS, min_i64(fanout->ttl_ms / 3, DECIDING_VOTE_MAX_MS));
 
-    release->denied |= node_set_of(i);
-    error_set(fanout_error(fanout, i), PAWL_ELOST, NULL, "does not have the lock");
-
-    /* The lock may be lost. A retry cannot find that out, so the slow replies are needed. */
     fanout->required_replies = ALL_REPLIES;
     fanout->deadline_ns = clock_after_ms(clock_now_ns(), wait_ms);
+}
+
+static void record_denial(struct release *release, int i) {
+    release->denied |= node_set_of(i);
+    error_set(fanout_error(&release->fanout, i), PAWL_ELOST, NULL, "does not have the lock");
+    await_deciding_votes(&release->fanout);
 }
 
 /* A release completes as soon as its result is known. As in commit.lua, a proposal above the
@@ -148,6 +151,7 @@ static void on_release_reply(void *data, int i, redisReply **reply) {
     struct fanout *fanout = &release->fanout;
     if ((*reply)->type != REDIS_REPLY_INTEGER) {
         fanout_record_bad_reply(fanout, i, *reply);
+        await_deciding_votes(fanout);
         return;
     }
 

@@ -129,6 +129,16 @@ static void test_slow_instance_does_not_hide_a_loss(void **state) {
     assert_int_equal(pawl_release(lock, WAIT_MS, &error), PAWL_ELOST);
 }
 
+static void test_error_reply_does_not_hide_a_loss(void **state) {
+    (void)state;
+    acquire_job("");
+    expire_job(1);
+    expire_job(2);
+    free(server_redis(servers[1].port, "ACL SETUSER default -mget"));
+    proxy_delay(proxies[2], PROXY_TO_CLIENT, 100);
+    assert_int_equal(pawl_release(lock, 2000, &error), PAWL_EUNREACHABLE);
+}
+
 static void test_returning_instance_reveals_a_loss(void **state) {
     (void)state;
     acquire_job("");
@@ -151,6 +161,7 @@ int main(void) {
         RELEASE_TEST(test_durable_restart_is_not_a_loss),
         RELEASE_TEST(test_unreachable_instance_does_not_hide_a_loss),
         RELEASE_TEST(test_slow_instance_does_not_hide_a_loss),
+        RELEASE_TEST(test_error_reply_does_not_hide_a_loss),
         RELEASE_TEST(test_returning_instance_reveals_a_loss),
         RELEASE_TEST(test_returning_instance_confirms_the_release),
     };
