@@ -240,7 +240,7 @@ static int lock_and_read(struct file_directory *dir, struct deadline deadline,
     char text[COUNTER_SIZE];
     ssize_t n = pread(counter->fd, text, COUNTER_SIZE, 0);
     int code = PAWL_OK;
-    if (n == COUNTER_SIZE && memcmp(text, counter->text, COUNTER_SIZE) == 0)
+    if (n == COUNTER_SIZE && counter->text[0] && memcmp(text, counter->text, COUNTER_SIZE) == 0)
         *ret = counter->state;
     else if (n < 0)
         code = counter_error(dir, "read the token counter", error);

@@ -509,6 +509,11 @@ static void test_damaged_counter_is_refused_unchanged(void **state) {
         assert_refused_unchanged(directory, path, good, i, i); /* truncated to i bytes */
     }
 
+    /* A new connection must not mistake a zeroed file for the contents of its empty cache. */
+    directory_close(directory);
+    directory = open_directory(0);
+    assert_refused_unchanged(directory, path, (char[COUNTER_SIZE]){0}, size, 0);
+
     write_file(path, good, size);
     next_token(directory);
     directory_close(directory);
