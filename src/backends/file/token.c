@@ -305,7 +305,7 @@ static bool is_same_boot(const struct file_directory *dir, const struct counter_
  * counters of different users, so such a counter waits until the clock has passed that range. */
 static int wait_after_reboot(const struct file_directory *dir, const struct counter_state *state,
                              struct deadline deadline, int64_t *now_us, pawl_error *error) {
-    bool is_per_user = dir->is_default || (dir->status.st_mode & S_IWOTH);
+    bool is_per_user = dir->is_default || fs_is_public(&dir->status);
     if (!is_per_user || is_same_boot(dir, state)) return PAWL_OK;
 
     int64_t wait_us = (int64_t)state->bound + 1 - *now_us;
@@ -379,10 +379,11 @@ enum op_result counter_next_token(struct file_directory *dir, struct deadline de
 }
 
 static int advance_to(struct file_directory *dir, struct counter_state *state, uint64_t to,
-                      pawl_error *error) {
+                      struct deadline deadline, pawl_error *error) {
     int64_t now;
     int code = counter_time(dir, state->last, true, to, &now, error);
     if (code == PAWL_OK) code = check_clock_is_set(dir, now, error);
+    if (code == PAWL_OK) code = wait_after_reboot(dir, state, deadline, &now, error);
     if (code == PAWL_OK) code = recover_state(dir, state, now, error);
     struct token_state tokens = {.since = state->since, .last = state->last};
     if (code) return code;
@@ -401,7 +402,7 @@ enum op_result counter_get_or_advance(struct file_directory *dir, bool advance, 
     struct counter_state state;
     if (lock_and_read(dir, deadline, &state, error)) return OP_FAILED;
 
-    int code = advance ? advance_to(dir, &state, to, error) : PAWL_OK;
+    int code = advance ? advance_to(dir, &state, to, deadline, error) : PAWL_OK;
     unlock_counter(dir);
     if (code) return OP_FAILED;
 

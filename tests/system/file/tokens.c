@@ -124,6 +124,14 @@ static uint64_t next_token(struct file_directory *directory) {
     return token;
 }
 
+static int advance(struct file_directory *directory, uint64_t to) {
+    pawl_error error = PAWL_ERROR_INIT;
+    struct token_info tokens;
+    return counter_get_or_advance(directory, true, to, default_deadline(), &tokens, &error) == OP_OK
+               ? PAWL_OK
+               : error.code;
+}
+
 static void counter_path(char ret[100]) {
     snprintf(ret, 100, "%s/%s", dir, COUNTER_FILE);
 }
@@ -331,16 +339,14 @@ static void test_quick_reboot_keeps_tokens_of_users_in_order(void **state) {
         sim.wall_us += (int64_t)COUNTER_RESERVATION - 200000;
         uint64_t after = next_token(directory);
         assert_in_range(after, before + 1, running_wall());
+
+        directory->boot_id[0] = 'y';
+        sim.wall_us += (int64_t)COUNTER_RESERVATION - 200000;
+        assert_int_equal(advance(directory, 0), PAWL_OK);
+        uint64_t advanced = next_token(directory);
+        assert_in_range(advanced, after + 1, running_wall());
         directory_close(directory);
     }
-}
-
-static int advance(struct file_directory *directory, uint64_t to) {
-    pawl_error error = PAWL_ERROR_INIT;
-    struct token_info tokens;
-    return counter_get_or_advance(directory, true, to, default_deadline(), &tokens, &error) == OP_OK
-               ? PAWL_OK
-               : error.code;
 }
 
 static void test_counter_ignores_large_clock_jump(void **state) {
