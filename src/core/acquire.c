@@ -94,6 +94,10 @@ static void fail_at_deadline(pawl_lock *lock, int64_t now_ns) {
 static enum attempt_failure classify_failure(const struct flight *flight) {
     if (flight->stale_conn) return FAILURE_STALE_CONN;
 
+    /* WORKER_BLOCK_MS ends a request early, but the attempt keeps its own deadline. */
+    bool is_local = flight->conn && flight->conn->service->caps.local;
+    if (is_local && clock_now_ns() >= flight->call.deadline.at_ns) return FAILURE_TRANSIENT;
+
     /* A backend drains a connection in order to move to another server. */
     bool failing_over = flight->conn && flight->conn->state == CONN_STATE_DRAINING;
     return failing_over || flight->call.result == OP_INDETERMINATE ? FAILURE_TRANSIENT

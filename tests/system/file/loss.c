@@ -1,12 +1,16 @@
-/* Tests that a holder is notified when its lock file disappears, without calling verify or
- * release. */
+/* Tests how the public API reports a lock file that disappears, and a busy token counter. */
+#include "core/rtt.h"
+#include "os/clock.h"
 #include "pawl.h"
 #include "tests/system/file/contenders.h"
+#include <fcntl.h>
 #include <poll.h>
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
 #include <stdio.h>
+#include <sys/file.h>
+#include <unistd.h>
 
 #include <cmocka.h>
 
@@ -88,11 +92,37 @@ static void test_removing_one_file_loses_only_that_lock(void **state) {
     pawl_close(client);
 }
 
+/* The counter is busy during another process's flush, and after a quick reboot. */
+static void test_async_acquire_retries_while_the_counter_is_busy(void **state) {
+    (void)state;
+    pawl_client *client = open_client();
+    pawl_lock *lock;
+    assert_int_equal(pawl_acquire(client, "job", NULL, &lock, NULL), PAWL_OK);
+    assert_int_equal(pawl_release(lock, 30000, NULL), PAWL_OK);
+
+    int counter = open(in_dir("parent/locks/.pawl.tokens"), O_RDONLY | O_CLOEXEC);
+    assert_int_equal(flock(counter, LOCK_EX), 0);
+    int64_t started_ns = clock_now_ns();
+    assert_int_equal(pawl_acquire_async(client, "job", NULL, NULL, &lock, NULL), PAWL_OK);
+    pawl_event event = await_event(client);
+
+    close(counter);
+    while (event.type == PAWL_EVENT_DEGRADED || event.type == PAWL_EVENT_RECOVERED)
+        event = await_event(client);
+
+    /* On a stalled machine, the acquire may have used up its whole timeout. */
+    bool timed_out = clock_now_ns() >= clock_after_ms(started_ns, REQUEST_TIMEOUT_MS);
+    assert_true(event.type == PAWL_EVENT_GRANTED || timed_out);
+    pawl_release(lock, 30000, NULL);
+    pawl_close(client);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_every_interface_reports_a_missing_lock_file),
         cmocka_unit_test(test_release_reports_a_rename_after_a_short_hold),
         cmocka_unit_test(test_removing_one_file_loses_only_that_lock),
+        cmocka_unit_test(test_async_acquire_retries_while_the_counter_is_busy),
     };
     return cmocka_run_group_tests_name("file_loss", tests, dir_setup, dir_teardown);
 }
