@@ -126,7 +126,7 @@ static enum op_result complete_grant(struct backend_conn *conn, struct call *cal
     uint64_t token;
     struct file_grant *held = malloc(offsetof(struct file_grant, file) + lockfile_size(file));
     if (!held) error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-    if (!held || (!file->header_checked && lockfile_recheck(conn->dir, file, error)) ||
+    if (!held || lockfile_recheck(conn->dir, file, error) ||
         !issue_token(conn, file, call->deadline, &token, error)) {
         unlock_and_close(file);
         free(held);
@@ -170,6 +170,11 @@ static enum op_result handle_busy(const struct backend_conn *conn, struct call *
                                   .queued = queue};
     describe_holder(file->fd, &busy);
     if (queue && !waiter) {
+        if (lockfile_recheck(conn->dir, file, error)) {
+            lockfile_close(file);
+            return OP_FAILED;
+        }
+
         int errnum = lockfile_join_queue(file);
         if (errnum) return fail_acquire(file, errnum, error);
         write_record(file, request, 0);

@@ -64,6 +64,23 @@ static void format_header(const char *name, size_t length, char ret[HEADER_SIZE]
     strcat(ret, "\n");
 }
 
+/* The shell idiom `flock 9 9>FILE` empties the file before it locks it. If pawl is about to write a
+ * record at that moment, the record ends up behind a hole. The next holder restores the header. */
+static bool was_truncated(int fd) {
+    static const char hole[TAIL_OFFSET];
+    char start[TAIL_OFFSET];
+    struct slot last;
+
+    off_t size = lseek(fd, 0, SEEK_END);
+    bool ends_in_record = lockfile_read(fd, lockfile_slots(size) - 1, &last);
+    ssize_t n = pread(fd, start, sizeof start, 0);
+    if (size == 0 || n == 0) return true;
+    if (n != (ssize_t)sizeof start) return false;
+
+    if (memcmp(start, MAGIC, MAGIC_SIZE) == 0) return true; /* already restored */
+    return memcmp(start, hole, sizeof hole) == 0 && (size == HEADER_SIZE || ends_in_record);
+}
+
 static int validate(const struct file_directory *dir, struct lockfile *file, pawl_error *error) {
     struct stat status;
     if (fstat(file->fd, &status) != 0)
@@ -75,13 +92,12 @@ static int validate(const struct file_directory *dir, struct lockfile *file, paw
     file->dev = status.st_dev;
     file->ino = status.st_ino;
     file->size = status.st_size;
-    file->has_header = status.st_size > 0;
-    if (file->has_header && !lockfile_has_header(file->fd))
-        return errno ? directory_errno(dir, file->file, "read the lock file", error)
-                     : foreign_content_error(dir, file->file, error);
+    file->has_header = file->header_checked = lockfile_has_header(file->fd);
+    if (file->has_header) return PAWL_OK;
 
-    file->header_checked = file->has_header;
-    return PAWL_OK;
+    if (errno) return directory_errno(dir, file->file, "read the lock file", error);
+    if (status.st_size == 0 || was_truncated(file->fd)) return PAWL_OK;
+    return foreign_content_error(dir, file->file, error);
 }
 
 int lockfile_check_name(const struct file_directory *dir, const char *name, pawl_error *error) {
@@ -186,7 +202,7 @@ bool lockfile_is_current(struct lockfile *file) {
 }
 
 int lockfile_recheck(const struct file_directory *dir, struct lockfile *file, pawl_error *error) {
-    if (file->by_path) return PAWL_OK;
+    if (file->by_path || file->header_checked) return PAWL_OK;
     /* The inode has not changed, so the ownership check need not be repeated. */
     if (file->has_header && lockfile_has_header(file->fd)) return PAWL_OK;
     return validate(dir, file, error);

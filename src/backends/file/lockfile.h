@@ -37,7 +37,7 @@ struct lockfile {
     ino_t ino;
     int64_t size;        /* as of the last check */
     unsigned fork_count; /* how often the process had forked when it opened the file */
-    bool has_header;     /* false if the file is empty */
+    bool has_header;     /* false if the file is empty or was truncated */
     bool by_path;        /* see path.h */
     bool ambiguous_name; /* the path, as given, can mean another file in another process */
     int slot;            /* the ring slot in use, or 0 */
@@ -118,7 +118,7 @@ bool lockfile_is_current(struct lockfile *file);
 /* Returns false if the file was removed, renamed or replaced. Safe to call from any thread. */
 bool lockfile_is_intact(const struct lockfile *file);
 
-/* Validates the file again after locking it, because it may have changed since it was opened. */
+/* Validates the file again before a write, because it may have changed since it was opened. */
 int lockfile_recheck(const struct file_directory *dir, struct lockfile *file, pawl_error *error);
 
 /* Writes the record of a holder, or of a waiter in the queue. */

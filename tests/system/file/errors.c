@@ -130,6 +130,49 @@ static void test_overwritten_lock_file_is_refused(void **state) {
     contender_close(&contender);
 }
 
+static void test_waiter_does_not_write_to_an_overwritten_lock_file(void **state) {
+    (void)state;
+    struct contender contender;
+    contender_open(&contender, dir, "job");
+    assert_int_equal(contender_acquire(&contender, false), OP_OK);
+    contender_release(&contender);
+
+    write_file(in_dir("job"), "4711\n", 5);
+    int fd = open(in_dir("job"), O_RDONLY | O_CLOEXEC);
+    assert_int_equal(flock(fd, LOCK_EX), 0);
+    assert_int_equal(contender_acquire(&contender, true), OP_FAILED);
+    assert_int_equal(lseek(fd, 0, SEEK_END), 5);
+
+    close(fd);
+    contender_close(&contender);
+}
+
+static void test_lock_file_stays_usable_if_truncated_before_a_write(void **state) {
+    (void)state;
+    struct file_directory *directory;
+    struct lockfile file;
+    assert_int_equal(directory_open(dir, false, &directory, NULL), PAWL_OK);
+
+    for (int is_waiter = 0; is_waiter <= 1; is_waiter++) {
+        assert_int_equal(lockfile_open(directory, "job", 3, &file, NULL), PAWL_OK);
+        assert_true(file.has_header);
+        assert_int_equal(truncate(in_dir("job"), 0), 0);
+        if (is_waiter) assert_int_equal(lockfile_join_queue(&file), 0);
+        lockfile_write_record(&file, "job", 3, &(struct slot){.kind = slot_kind(is_waiter, false)});
+        lockfile_close(&file);
+
+        struct contender contender;
+        contender_open(&contender, dir, "job");
+        assert_int_equal(contender_acquire(&contender, false), OP_OK);
+        contender_close(&contender);
+    }
+    directory_close(directory);
+
+    /* Other files can start with zeros too. */
+    write_file(in_dir("image"), (char[4096]){[3584] = 'x'}, 4096);
+    assert_refused("image", PAWL_EUNSAFE, "content that pawl did not write");
+}
+
 static void test_empty_file_keeps_its_inode_and_mode(void **state) {
     (void)state;
     struct contender contender;
@@ -519,6 +562,8 @@ int main(void) {
         TEST(test_file_with_foreign_content_is_refused_unchanged),
         TEST(test_content_written_during_wait_is_preserved),
         TEST(test_overwritten_lock_file_is_refused),
+        TEST(test_waiter_does_not_write_to_an_overwritten_lock_file),
+        TEST(test_lock_file_stays_usable_if_truncated_before_a_write),
         TEST(test_empty_file_keeps_its_inode_and_mode),
         TEST(test_other_users_file_in_public_directory_is_refused),
         TEST(test_public_directory_has_one_counter_per_user),
