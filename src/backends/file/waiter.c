@@ -10,6 +10,7 @@
 #include "base/list.h"
 #include <dlfcn.h>
 #include <errno.h>
+#include <link.h>
 #include <pthread.h>
 #include <semaphore.h>
 #include <signal.h>
@@ -18,7 +19,9 @@
 #include <sys/eventfd.h>
 #include <unistd.h>
 
-enum { STACK_SIZE = 64 * 1024, MAX_IDLE_THREADS = 8 };
+enum { MAX_IDLE_THREADS = 8 };
+
+static size_t stack_size = 64 * 1024;
 
 struct file_waiter {
     struct lockfile file; /* lock_fd is -1 while the thread is idle */
@@ -88,6 +91,18 @@ bool waiter_is_supported(void) {
     return cancellable;
 }
 
+/* glibc stores the thread-local variables of the program and its libraries on each stack. */
+static int add_thread_local_size(struct dl_phdr_info *object, size_t info_size, void *total) {
+    (void)info_size;
+    for (int i = 0; i < object->dlpi_phnum; i++)
+        if (object->dlpi_phdr[i].p_type == PT_TLS) *(size_t *)total += object->dlpi_phdr[i].p_memsz;
+    return 0;
+}
+
+__attribute__((constructor)) static void compute_stack_size(void) {
+    dl_iterate_phdr(add_thread_local_size, &stack_size);
+}
+
 /* The thread blocks all signals, so that they are delivered to the application's threads. */
 static int start_thread(struct file_waiter *waiter) {
     sigset_t all_signals;
@@ -96,7 +111,7 @@ static int start_thread(struct file_waiter *waiter) {
     int errnum = pthread_attr_init(&attributes);
     if (errnum) return errnum;
 
-    pthread_attr_setstacksize(&attributes, STACK_SIZE);
+    pthread_attr_setstacksize(&attributes, stack_size);
     sigfillset(&all_signals);
     pthread_sigmask(SIG_SETMASK, &all_signals, &old_mask);
     errnum = pthread_create(&waiter->thread, &attributes, thread_main, waiter);

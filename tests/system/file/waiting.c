@@ -29,6 +29,9 @@
 
 enum { PROCESSES = 200, MAX_GAPS = 100000 };
 
+/* Waiter threads must also start in a program that has large thread-local variables. */
+__attribute__((used)) static _Thread_local char large_variable[64 * 1024];
+
 static bool is_full_run(void) {
     return getenv("PAWL_TEST_FULL") != NULL;
 }
