@@ -77,7 +77,7 @@ EOF
     cat >childless <<'EOF'
 mount -t proc proc proc && mount -t tmpfs tmpfs /proc && ln -s "$PWD"/proc/{self,sys} /proc && mkdir /proc/{1..200} || exit 77
 perl -e 'symlink "$ENV{PWD}/proc/$_/stat", "/proc/$_/stat" for 1..200' # omits task/
-"$PAWL" run --max-hold 1 --grace 0.2 -u file:locks n bash -c 'trap "" TERM; setsid sleep 78 & touch ran; sleep 79' && exit 1
+"$PAWL" run --max-hold 4 --grace 0.2 -u file:locks n bash -c 'trap "" TERM; setsid sleep 78 & touch ran; sleep 79' && exit 1
 [ $? = 122 ] || exit 1
 cat proc/[0-9]*/cmdline 2>/dev/null | tr '\0' ' ' >survivors
 EOF

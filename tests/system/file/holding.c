@@ -233,15 +233,17 @@ static void test_replaced_directory_is_reopened(void **state) {
     contender_close(&other);
 }
 
-/* Removes a lock file safely, as examples/collect-locks.sh does. */
-static void remove_if_unused(const char *path) {
+/* Removes a lock file safely, as examples/collect-locks.sh does. Returns whether it did. */
+static bool remove_if_unused(const char *path) {
     struct stat opened, at_path;
     int fd = open(path, O_RDWR | O_CLOEXEC);
-    if (fd < 0) return;
-    if (flock(fd, LOCK_EX | LOCK_NB) == 0 && fstat(fd, &opened) == 0 && stat(path, &at_path) == 0 &&
-        opened.st_ino == at_path.st_ino)
-        unlink(path);
+    if (fd < 0) return false;
+
+    bool unused = flock(fd, LOCK_EX | LOCK_NB) == 0 && fstat(fd, &opened) == 0 &&
+                  stat(path, &at_path) == 0 && opened.st_ino == at_path.st_ino;
+    if (unused) unlink(path);
     close(fd);
+    return unused;
 }
 
 static void acquire_until_stopped(int stop, atomic_int *grants) {
@@ -263,7 +265,7 @@ static void acquire_until_stopped(int stop, atomic_int *grants) {
 
 static void test_removing_unused_files_preserves_mutual_exclusion(void **state) {
     (void)state;
-    enum { WORKERS = 3, MIN_GRANTS = 3000, MIN_REMOVALS = 20 };
+    enum { WORKERS = 3, GRANTS_PER_REMOVAL = 30 };
     int stop[2];
     int removed = 0;
     atomic_int *grants =
@@ -276,12 +278,10 @@ static void test_removing_unused_files_preserves_mutual_exclusion(void **state) 
             acquire_until_stopped(stop[0], grants);
         }
 
-    for (int64_t deadline = default_deadline().at_ns;
-         clock_now_ns() < deadline && (*grants < MIN_GRANTS || removed < MIN_REMOVALS);) {
-        bool existed = access(in_dir("x"), F_OK) == 0;
-        remove_if_unused(in_dir("x"));
-        removed += existed && access(in_dir("x"), F_OK) != 0;
-    }
+    /* An acquire gives up after MAX_REOPENS removals, so the total stays below that. */
+    int64_t deadline_ns = clock_after_ms(clock_now_ns(), 20000);
+    while (removed < MAX_REOPENS - 1 && clock_now_ns() < deadline_ns)
+        if (*grants > removed * GRANTS_PER_REMOVAL) removed += remove_if_unused(in_dir("x"));
 
     printf("# acquired %d times, removed %d times\n", *grants, removed);
     close(stop[1]);
