@@ -124,9 +124,9 @@ static int open_directory(struct guard_store *store, bool create, pawl_error *er
 static void encode_name(const char *resource, char ret[MAX_STEM_LENGTH + 1]) {
     size_t length = strlen(resource);
     char escaped[3 * GUARD_NAME_MAX + 1] = "";
-    if (*resource == '.') snprintf(escaped, sizeof escaped, "%%2E");
-    url_escape(escaped, sizeof escaped, resource + (*resource == '.'), length - (*resource == '.'),
-               "._-");
+    size_t leading_dot = *resource == '.' ? 1 : 0;
+    if (leading_dot) strcpy(escaped, "%2E");
+    url_escape(escaped, sizeof escaped, resource + leading_dot, length - leading_dot, "._-");
     if (strlen(escaped) <= MAX_STEM_LENGTH) {
         strcpy(ret, escaped);
         return;

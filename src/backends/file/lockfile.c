@@ -41,7 +41,7 @@ static int byte_lock(int fd, int command, short type, int64_t offset, int64_t le
 
 /* --- Opening and validation --- */
 
-int lockfile_has_header(int fd) {
+bool lockfile_has_header(int fd) {
     char magic[MAGIC_SIZE];
     errno = 0;
     ssize_t n = pread(fd, magic, sizeof magic, 0);
@@ -139,12 +139,12 @@ int lockfile_open(struct file_directory *dir, const char *name, size_t length, s
 
     file.lock_fd = file.fd;
     int code = validate(dir, &file, error);
-    if (code == PAWL_OK) file.parent = directory_ref(dir);
     if (code) {
         close(file.fd);
         return code;
     }
 
+    file.parent = directory_ref(dir);
     *ret = file;
     return PAWL_OK;
 }

@@ -141,5 +141,5 @@ int lockfile_slots(int64_t file_size);
 bool lockfile_name(int fd, char ret[NAME_MAX_LOCK + 1]);
 
 /* Returns whether the file starts with pawl's header. Sets errno if it cannot be read. */
-int lockfile_has_header(int fd);
+bool lockfile_has_header(int fd);
 #endif

@@ -103,12 +103,6 @@ static void test_pawl_and_flock_share_a_read_lock(void **state) {
     contender_close(&contender);
 }
 
-static const char *job_path(void) {
-    static char path[100];
-    snprintf(path, sizeof path, "%s/job.sh", dir);
-    return path;
-}
-
 /* Waits until both the holder and a waiter are listed. */
 static void await_waiter(struct contender *contender, struct listed_record *listed) {
     for (int64_t end = clock_after_ms(clock_now_ns(), 10000);
@@ -246,7 +240,7 @@ static void test_cleanup_script_preserves_mutual_exclusion(void **state) {
     if (!script) skip();
     snprintf(file, sizeof file, "%s/x", dir);
     snprintf(stop, sizeof stop, "%s/.stop", dir);
-    write_file(job_path(), "content", 7);
+    write_file(in_dir("job.sh"), "content", 7);
 
     for (int i = 0; i < WORKERS; i++)
         if (fork() == 0) acquire_until_stopped(stop);
@@ -266,7 +260,7 @@ static void test_cleanup_script_preserves_mutual_exclusion(void **state) {
     }
 
     assert_int_equal(removed, REMOVALS);
-    assert_int_equal(access(job_path(), F_OK), 0); /* other files are not removed */
+    assert_int_equal(access(in_dir("job.sh"), F_OK), 0); /* other files are not removed */
 }
 
 /* The script must keep a locked file, and also a file that has replaced the one it opened. */

@@ -1,6 +1,5 @@
 exe = executable('interop_flock', 'flock.c', link_with: file_contenders,
-    include_directories: file_contenders_inc,
-                 dependencies: [internal_dep, cmocka])
+    dependencies: [internal_dep, cmocka])
 test('interop_flock', exe, suite: 'interop', protocol: 'tap', kwargs: run_alone,
      env: ['CMOCKA_MESSAGE_OUTPUT=TAP',
      'COLLECT_LOCKS=' + meson.project_source_root() / 'examples/collect-locks.sh'], timeout: 60)

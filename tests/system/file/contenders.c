@@ -2,7 +2,6 @@
 #include "os/clock.h"
 #include "os/random.h"
 #include "tests/lib/blocking.h"
-#include <dirent.h>
 #include <fcntl.h>
 #include <poll.h>
 #include <stdarg.h>
@@ -18,37 +17,17 @@ static _Noreturn void die(const char *what, const char *detail) {
     _exit(99);
 }
 
-const char *create_temp_dir(char ret[64]) {
-    strcpy(ret, "/tmp/pawl-file-XXXXXX");
-    if (!mkdtemp(ret)) die("mkdtemp", ret);
-    return ret;
-}
-
-void remove_dir(const char *path) {
-    DIR *listing = opendir(path);
-    for (struct dirent *entry; listing && (entry = readdir(listing));) {
-        char child[600];
-        if (strcmp(entry->d_name, ".") == 0 || strcmp(entry->d_name, "..") == 0) continue;
-        snprintf(child, sizeof child, "%s/%s", path, entry->d_name);
-        if (unlink(child) != 0) remove_dir(child);
-    }
-
-    if (listing) closedir(listing);
-    rmdir(path);
-}
-
 char dir[64];
 
 int dir_setup(void **state) {
     (void)state;
-    create_temp_dir(dir);
-    return 0;
+    strcpy(dir, "/tmp/pawl-file-XXXXXX");
+    return mkdtemp(dir) ? 0 : -1;
 }
 
 int dir_teardown(void **state) {
     (void)state;
-    remove_dir(dir);
-    return 0;
+    return shell("rm -rf %s", dir);
 }
 
 const char *in_dir(const char *file) {

@@ -17,12 +17,6 @@ struct contender {
     bool held;
 };
 
-/* Creates an empty directory with mode 0700 under /tmp. */
-const char *create_temp_dir(char ret[64]);
-
-/* Removes a directory recursively. */
-void remove_dir(const char *path);
-
 /* These cmocka fixtures create and remove the temporary directory `dir`. */
 extern char dir[64];
 int dir_setup(void **state);

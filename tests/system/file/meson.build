@@ -1,6 +1,5 @@
 # Tests of the file: backend. They need no server.
 file_contenders = static_library('file_contenders', 'contenders.c', dependencies: internal_dep)
-file_contenders_inc = include_directories('.')
 foreach name : ['holding', 'loss', 'errors', 'speed', 'tokens', 'waiting']
   exe = executable('file_' + name, name + '.c', link_with: file_contenders,
       dependencies: [internal_dep, test_support_dep, cmocka])

@@ -89,20 +89,16 @@ static struct counter_io real_io;
 #define START_US INT64_C(1790000000000000)
 
 static int setup(void **state) {
-    (void)state;
     real_io = counter_io;
     memset(&sim, 0, sizeof sim);
     sim.wall_us = START_US;
     sim.random = 7;
-    create_temp_dir(dir);
-    return 0;
+    return dir_setup(state);
 }
 
 static int teardown(void **state) {
-    (void)state;
     counter_io = real_io;
-    remove_dir(dir);
-    return 0;
+    return dir_teardown(state);
 }
 
 /* A nonzero `boot` selects a fake boot ID. */
@@ -132,17 +128,12 @@ static int advance(struct file_directory *directory, uint64_t to) {
                : error.code;
 }
 
-static void counter_path(char ret[100]) {
-    snprintf(ret, 100, "%s/%s", dir, COUNTER_FILE);
-}
-
 /* Resets the file to the last synced state or to a random later one. */
 static void cut_power(void) {
-    char path[100];
+    const char *path = in_dir(COUNTER_FILE);
     int keep = (int)random_below((uint64_t)sim.n_pending + 1);
     const char *content = keep ? sim.pending[keep - 1] : sim.disk;
 
-    counter_path(path);
     int fd = open(path, O_WRONLY | O_CLOEXEC);
     assert_true(fd >= 0);
     assert_int_equal(pwrite(fd, content, COUNTER_SIZE, 0), COUNTER_SIZE);
@@ -155,8 +146,7 @@ static void cut_power(void) {
 /* Resets the counter to its unused state and installs the simulated disk. */
 static void reset_simulation(void) {
     static char unused[COUNTER_SIZE];
-    char path[100];
-    counter_path(path);
+    const char *path = in_dir(COUNTER_FILE);
     sim.n_pending = 0;
     sim.sync_fails = false;
     counter_io = real_io;
@@ -383,7 +373,7 @@ static void test_operator_can_confirm_clock_jump(void **state) {
 /* Version 0.1 wrote no boot time, and may have left the counter ahead of the clock. */
 static void test_counter_from_previous_version_continues(void **state) {
     (void)state;
-    char path[100];
+    const char *path = in_dir(COUNTER_FILE);
     counter_io = virtual_clocks;
     struct file_directory *directory = open_directory(1);
     assert_int_equal(advance(directory, START_US + 4 * TOKEN_DAY_US), PAWL_OK);
@@ -391,7 +381,6 @@ static void test_counter_from_previous_version_continues(void **state) {
     uint64_t last = next_token(directory);
     directory_close(directory);
 
-    counter_path(path);
     assert_int_equal(truncate(path, COUNTER_SIZE), 0);
     directory = open_directory(1);
     assert_int_equal(next_token(directory), last + 1);
@@ -448,13 +437,12 @@ static void test_tokens_rise_after_restore_from_backup(void **state) {
 
 static void test_tokens_rise_after_restore_in_place(void **state) {
     (void)state;
-    char path[100];
+    const char *path = in_dir(COUNTER_FILE);
     size_t size;
 
     counter_io = virtual_clocks;
     struct file_directory *directory = open_directory(0);
     next_token(directory);
-    counter_path(path);
     char *backup = read_file(path, &size);
     uint64_t last = 0;
 
@@ -497,12 +485,11 @@ static void assert_refused_unchanged(struct file_directory *directory, const cha
 
 static void test_damaged_counter_is_refused_unchanged(void **state) {
     (void)state;
-    char path[100];
+    const char *path = in_dir(COUNTER_FILE);
     size_t size;
     struct file_directory *directory = open_directory(0);
 
     next_token(directory);
-    counter_path(path);
     char *good = read_file(path, &size);
     assert_true(size >= COUNTER_SIZE);
 
@@ -547,14 +534,12 @@ static void test_full_disk_is_reported(void **state) {
 
 static void test_wait_for_locked_counter_times_out_or_is_cancelled(void **state) {
     (void)state;
-    char path[100];
+    const char *path = in_dir(COUNTER_FILE);
     struct file_directory *directory = open_directory(0);
     uint64_t token;
     pawl_error error = PAWL_ERROR_INIT;
 
     next_token(directory);
-    counter_path(path);
-    assert_int_equal(shell("true"), 0);
 
     int cancel[2];
     int fd = open(path, O_RDWR | O_CLOEXEC);
