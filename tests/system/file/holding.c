@@ -258,7 +258,9 @@ static void acquire_until_stopped(int stop, atomic_int *grants) {
         close(marker);
         if (unlink(in_dir(".in")) != 0) _exit(3);
         contender_release(&contender);
-        atomic_fetch_add(grants, 1);
+
+        /* Without pauses, a single CPU would rarely find the file unused. */
+        if (atomic_fetch_add(grants, 1) % 8 == 0) poll(NULL, 0, 1);
     }
     _exit(0);
 }
