@@ -11,6 +11,7 @@ base = static_library(
   'base/map.c',
   'base/metrics.c',
   'base/password.c',
+  'base/password_pipe.c',
   'base/percent.c',
   'base/period.c',
   'base/redact.c',

@@ -1,4 +1,6 @@
 #include "cli/common/open.h"
+#include "base/list.h"
+#include "base/password_pipe.h"
 #include "base/url_alias.h"
 #include "cli/common/lock_name.h"
 #include <pwd.h>
@@ -82,11 +84,59 @@ void describe_process(pid_t pid, const char *command, char *ret, size_t size) {
              user ? "@" : "", host);
 }
 
-int resolve_guard_url(const char *argument, struct config *config, const char **ret) {
-    if (*argument != '@') return reveal_url(argument, ret);
+/* Entries live until the process exits, because a lock and its guards may name the same pipe. */
+struct piped_url {
+    LIST_LINK(piped_url) link;
+    struct url *parsed;
+    char *text;
+};
 
-    int code = config_read(argument + 1, config);
-    *ret = config->url;
+static LIST_OF(piped_url) piped_urls;
+
+static const char *find_piped_password(const char *file) {
+    list_for_each (entry, &piped_urls, link) {
+        const struct url *url = entry->parsed;
+        if (url->password && strcmp(url_param(url, "password-file"), file) == 0)
+            return url->password;
+    }
+    return NULL;
+}
+
+int read_piped_password(const char **url) {
+    /* The library reports an invalid URL. */
+    struct url *parsed = NULL;
+    if (url_parse(*url, &parsed, NULL) || parsed->password || !password_needs_embedding(parsed)) {
+        url_free(parsed);
+        return 0;
+    }
+
+    struct piped_url *entry = calloc(1, sizeof *entry);
+    if (!entry) {
+        url_free(parsed);
+        return log_error(EXIT_FAILED, NULL, "out of memory");
+    }
+    entry->parsed = parsed;
+    list_prepend(&piped_urls, entry, link);
+
+    pawl_error error = PAWL_ERROR_INIT;
+    const char *password = find_piped_password(url_param(parsed, "password-file"));
+    if (!password && password_attach(parsed, NULL, NULL, &error))
+        return log_pawl_error(NULL, &error);
+    if (!password) password = parsed->password;
+    if (!password) return 0; /* the scheme has no login */
+
+    *url = entry->text = password_embed(parsed, password);
+    return entry->text ? 0 : log_error(EXIT_FAILED, NULL, "out of memory");
+}
+
+int resolve_guard_url(const char *argument, struct config *config, const char **ret) {
+    bool is_profile = *argument == '@';
+    int code = is_profile ? config_read(argument + 1, config) : reveal_url(argument, ret);
+    if (code) return code;
+
+    if (is_profile) *ret = config->url;
+    code = read_piped_password(ret);
+    if (code) config_free(config);
     return code;
 }
 

@@ -30,4 +30,9 @@ int resolve_guard_url(const char *argument, struct config *config, const char **
 
 /* Opens a guard that records the parent process as the default writer. */
 int open_guard(const char *url, const char *name, pawl_guard **ret);
+
+/* If the password-file of *url can be read only once, reads it now and points *url at a URL that
+ * contains the password. pawl closes inherited descriptors, and may open a URL repeatedly. Returns
+ * 0, or logs an error and returns the exit code. */
+int read_piped_password(const char **url);
 #endif

@@ -1,6 +1,7 @@
 #include "cli/common/options.h"
 #include "base/redact.h"
 #include "cli/common/config.h"
+#include "cli/common/open.h"
 #include "cli/common/secrets.h"
 #include "cli/common/suggestion.h"
 #include <assert.h>
@@ -322,6 +323,7 @@ static int apply_options(const struct subcommand *subcommand, struct common_opti
 
     if (subcommand->common & COMMON_URL) {
         int code = select_url(subcommand, common, given->url, &config);
+        if (!code) code = read_piped_password(&common->url);
         if (code) return code;
     }
 

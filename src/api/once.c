@@ -7,6 +7,7 @@
 #include "api/registry.h"
 #include "base/abi_struct.h"
 #include "base/export.h"
+#include "base/password_pipe.h"
 #include "base/period.h"
 #include "base/sha256.h"
 #include "core/group.h"
@@ -94,14 +95,13 @@ static int locate_record(struct once *once, pawl_error *error) {
     return code;
 }
 
-static int open_guard(const struct once *once, int64_t deadline_ns, pawl_guard **ret,
-                      pawl_error *error) {
-    const pawl_client *client = once->lock->client;
-    const struct url *url = client->service.url;
-    const char *directory = once->location.directory;
+/* Returns NULL if memory is exhausted. The result may contain a password. */
+static char *guard_url(const struct url *url, const char *directory) {
+    if (password_needs_embedding(url)) return password_embed(url, url->password);
+
     size_t size = sizeof "dir:" + 3 * strlen(directory) + strlen(url->scheme) + strlen(url->rest);
     char *text = malloc(size);
-    if (!text) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+    if (!text) return NULL;
 
     if (*directory) {
         /* Two leading slashes would introduce a host. */
@@ -111,14 +111,22 @@ static int open_guard(const struct once *once, int64_t deadline_ns, pawl_guard *
     } else {
         snprintf(text, size, "%s:%s", url->scheme, url->rest);
     }
+    return text;
+}
+
+static int open_guard(const struct once *once, int64_t deadline_ns, pawl_guard **ret,
+                      pawl_error *error) {
+    const struct url *url = once->lock->client->service.url;
+    char *text = guard_url(url, once->location.directory);
+    if (!text) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
 
     pawl_guard_options options = PAWL_GUARD_OPTIONS_INIT;
     options.wait_ms = max_i64((deadline_ns - clock_now_ns()) / NS_PER_MS, 1);
-    options.password = client->options.password;
-    options.password_data = client->options.password_data;
+    options.password = url->password_source.callback;
+    options.password_data = url->password_source.data;
     int code = pawl_guard_open(text, &options, ret, error);
 
-    explicit_bzero(text, size);
+    explicit_bzero(text, strlen(text));
     free(text);
     return code;
 }

@@ -1,5 +1,5 @@
 #include "base/password.h"
-#include "base/url.h"
+#include "base/password_pipe.h"
 #include "os/compat.h"
 #include "os/fs.h"
 #include <errno.h>
@@ -42,18 +42,16 @@ const char *password_read(const struct password_source *source, const char *fall
 static int attach_file(struct url *url, const char *file, struct password_buffer *buffer,
                        pawl_error *error) {
     char path[PATH_MAX];
-    struct stat status;
 
     if (url->password || url_param(url, "password"))
         return error_set(error, PAWL_EINVALID, NULL,
                          "url %s: give either a password or password-file", url->redacted);
-    if (!fs_absolute(file, path) || stat(path, &status) != 0 || !read_file(path, buffer))
+    if (!fs_absolute(file, path) || !read_file(path, buffer))
         return error_errno(error, PAWL_EINVALID, NULL, "cannot read the password file %s", file);
     if (strlen(path) >= PASSWORD_PATH_SIZE)
         return error_set(error, PAWL_EINVALID, NULL, "the path of the password file is too long");
 
-    /* A pipe can be read only once. */
-    if (S_ISREG(status.st_mode)) strcpy(url->password_source.file, path);
+    if (!password_is_read_once(path)) strcpy(url->password_source.file, path);
     return PAWL_OK;
 }
 

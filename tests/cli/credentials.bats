@@ -42,6 +42,32 @@ start_waiter() {
     wait_until 30 sh -c '"$PAWL_BIN" who -u "$0" n | grep -qi wait' "$1"
 }
 
+# assert_pipe_works URL PASSWORD: the URL ends with "password-file=".
+assert_pipe_works() {
+    pawl run -w 60 -u "$1/dev/fd/7" piped true 7< <(echo "$2")
+    echo "$2" | pawl run -w 60 -u "$1/dev/stdin" piped true
+    handle=$(pawl hold -d -w 60 -u "$1"<(echo "$2") piped 3>&-)
+    pawl release "$handle"
+}
+
+@test "a password from a pipe or a descriptor serves every connection" {
+    password='s3cret:/@?&#%'
+    set_redis_password "$password" "$PAWL_TEST_REDIS_PORT"
+    url="redis://app@127.0.0.1:$PAWL_TEST_REDIS_PORT?db=1&password-file="
+    assert_pipe_works "$url" "$password"
+
+    url+="/dev/fd/7&prefix=piped:"
+    echo "$password" >secret
+    pawl run -u "$url" --seal "$url" n true 7<secret
+    run -0 pawl run -v -u "$url" --seal "$url" --once-per 1h n env 7< <(cat secret)
+    assert_output_contains "?db=1&prefix=piped:"
+    [[ $output != *s3cret* ]]
+
+    "$PAWL_BIN" run --repeat -u "$url" n sh -c 'echo >>rounds' 7< <(cat secret) 3>&- &
+    pids=($!)
+    wait_until 60 awk 'END { exit NR < 2 }' rounds
+}
+
 @test "a holder and its guard use the changed password of the configuration" {
     url=redis://app@127.0.0.1:$PAWL_TEST_REDIS_PORT
     set_redis_password old "$PAWL_TEST_REDIS_PORT"
@@ -100,6 +126,7 @@ start_waiter() {
     sql "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'app'"
     finish_job
     wait "$waiter"
+    assert_pipe_works "${url%secret}" changed
 }
 
 @test "etcd reads the password file again" {
@@ -114,6 +141,7 @@ start_waiter() {
     ctl --user root:old user passwd root --interactive=false <secret
     finish_job
     run -1 pawl who -u "etcd://root:changed@$host" n
+    assert_pipe_works "etcd://root@$host?password-file=" changed
 }
 
 @test "rotated certificates are read again" {
