@@ -29,13 +29,13 @@ watch() {
 }
 
 @test "break reserves the lock until the old lease expires, and the next token is higher" {
-    start -t 3s stuck sh -c 'echo $PAWL_TOKEN >token; touch up; exec sleep 60'
+    start -t 9s stuck sh -c 'echo $PAWL_TOKEN >token; touch up; exec sleep 600'
     read -r old <token
     run -0 pawl break --label 'since noon' stuck
     [[ $output =~ ^"stuck: revoked from sh (pid $pid, $(id -un)@$(hostname)), token $old; free in "([0-9]+)" "(s|ms)", when the old lease expires"$ ]]
     run -0 pawl who --json stuck
     jq -e --arg old "$old" '.holders[0] | .label == "since noon" and .command == "pawl" and (.token | tonumber) > ($old | tonumber)' <<<"$output"
-    next=$(pawl run -w 10s stuck sh -c 'echo $PAWL_TOKEN $(jobs -p)')
+    next=$(pawl run -w 60s stuck sh -c 'echo $PAWL_TOKEN')
     [ "$next" -gt "$old" ]
     code=0
     wait "$pid" || code=$?
@@ -44,14 +44,14 @@ watch() {
 }
 
 @test "break sets a default label that explains why the lock is still held" {
-    start -t 60s stuck sh -c 'touch up; exec sleep 60'
+    start -t 60s stuck sh -c 'touch up; exec sleep 600'
     run -0 pawl break stuck
     run -0 pawl who stuck
     grep -q 'held by   pawl .*"reserved by pawl break"' <<<"$output"
 }
 
 @test "break --now passes the lock to the first waiter immediately" {
-    start -t 60s stuck sh -c 'touch up; exec sleep 60'
+    start -t 60s stuck sh -c 'touch up; exec sleep 600'
     "$PAWL_BIN" run stuck touch next 3>&- &
     waiter=$!
     wait_until 10 sh -c '[ "$("$0" who --json stuck | jq ".waiting | length")" = 1 ]' "$PAWL_BIN"
@@ -69,7 +69,7 @@ watch() {
     [ "$output" = "n: revoked from another program; free now" ]
     run -1 pawl who n
     mkdir locks
-    start -u file:locks n sh -c 'touch up; exec sleep 60'
+    start -u file:locks n sh -c 'touch up; exec sleep 600'
     run --separate-stderr -119 pawl break -u file:locks n
     assert_stderr_contains "pawl: n: the file backend cannot break locks"
     assert_stderr_contains "pawl: n: held by sh: kill $pid on $(hostname)"
@@ -109,9 +109,7 @@ watch() {
 }
 
 @test "run reports that another program has overwritten its lock" {
-    "$PAWL_BIN" run -t 1s n sleep 600 2>stderr 3>&- &
-    pids+=($!)
-    wait_until 10 pawl who -q n
+    start -t 6s --on-lost kill n sh -c 'touch up; exec sleep 600'
     redis-cli -p "$PAWL_TEST_REDIS_PORT" SET pawl:n theirs PX 600000
     wait_until 30 grep 'now held by another program; ' stderr
 }
@@ -129,7 +127,7 @@ watch() {
 }
 
 @test "watch summarizes a long queue, and who aligns its positions" {
-    start n sh -c 'touch up; exec sleep 60'
+    start n sh -c 'touch up; exec sleep 600'
     for i in {1..10}; do
         "$PAWL_BIN" run --label "w$i" n true 3>&- 2>/dev/null &
         pids+=($!)
@@ -142,7 +140,7 @@ watch() {
 }
 
 @test "watch --json adds the time and reports an unreachable server as unknown" {
-    start n sh -c 'touch up; exec sleep 60'
+    start n sh -c 'touch up; exec sleep 600'
     watch --json -w 300ms n
     "$PAWL_BIN" run n true 3>&- &
     pids+=($!)

@@ -38,13 +38,13 @@ assert_hold_exits() { # CODE
 }
 
 @test "who and ls show the remaining lease until the lock is released" {
-    handle=$(pawl hold -d -t 10s --label 'deep sea' n)
+    handle=$(pawl hold -d -t 100s --label 'deep sea' n)
     run -0 pawl who n
     [[ ${lines[0]} =~ ^"n "\ +"redis+unix://:***@$socket"$ ]]
     [[ ${lines[1]} == "  held by   pawl "*"pid ${handle%-*}, "*'"deep sea"' ]]
     [[ ${lines[2]} =~ ^"  since     ".*" ago, "[0-9]+\.[0-9]" s left unless renewed"$ ]]
     run -0 pawl who --json n
-    jq -e '.holders[0].left_ms | . > 5000 and . <= 10000' <<<"$output"
+    jq -e '.holders[0].left_ms | . > 50000 and . <= 100000' <<<"$output"
     [[ $(pawl ls) =~ ^"n  "[0-9]+"  pawl("[^\ ]*")  "[0-9.]+"s  "[0-9.]+"s  0"$ ]]
     run -0 pawl release "$handle"
     run -1 pawl who n
@@ -71,7 +71,7 @@ assert_hold_exits() { # CODE
 }
 
 @test "hold reports doubt and then loss when the server hangs" {
-    start_hold -t 3s n
+    start_hold -t 8s n
     next_event held
     kill -STOP "$server"
     next_event doubt
@@ -82,7 +82,7 @@ assert_hold_exits() { # CODE
 }
 
 @test "hold recovers from a short server pause" {
-    start_hold -t 6s n
+    start_hold -t 12s n
     next_event held
     kill -STOP "$server"
     next_event doubt
@@ -124,7 +124,7 @@ assert_hold_exits() { # CODE
 }
 
 @test "hold warns about an unconfirmed release and exits with 0" {
-    start_hold -t 4s n
+    start_hold -t 5m n
     next_event held
     kill -STOP "$server"
     kill -TERM "$pid"

@@ -91,7 +91,15 @@ has_exited() { ! kill -0 "$1" 2>/dev/null; }
 @test "an interrupted release can be retried" {
     handle=$(pawl hold -d n)
     kill -STOP "${handle%-*}"
-    run -124 timeout 1 "$PAWL_BIN" release "$handle"
+    wait_until 20 grep '^State:.T' "/proc/${handle%-*}/status"
+    "$PAWL_BIN" release "$handle" 3>&- &
+    release=$!
+
+    # Once it has opened the directory, release sleeps only to wait for the reply.
+    wait_until 20 sh -c "ls -l /proc/$release/fd | grep pawl-hold"
+    wait_until 20 grep '^State:.S' "/proc/$release/status"
+    kill "$release"
+    wait "$release" || true
     kill -CONT "${handle%-*}"
     wait_until 10 has_exited "${handle%-*}"
     run --separate-stderr -0 pawl release --json "$handle"

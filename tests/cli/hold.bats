@@ -103,7 +103,7 @@ EOF
     assert_stderr_contains "pawl: n: busy, held by pawl (pid $pid"
     run -123 pawl hold -w 0 n < <(:)
     run -7 pawl hold -n -E 7 n < <(:)
-    run --separate-stderr -124 bash -c 'exec "$0" hold -w 0.2 n < <(sleep 5)' "$PAWL_BIN"
+    run --separate-stderr -124 pawl hold -w 3 n </dev/null
     [ "$(jq -r .event <<<"$output" | tr '\n' ' ')" = "waiting failed " ]
     jq -es '.[1].code == "timeout"' <<<"$output"
     kill -TERM "$pid"
@@ -166,7 +166,7 @@ EOF
         jq -es '.[1].event == "cancelled"' "$BATS_TEST_TMPDIR/second"
         [ "$(pawl who --json n | jq -c .waiting)" = "[]" ]
         exec {hold_open}>&-
-        rm "$BATS_TEST_TMPDIR/fifo"
+        rm "$BATS_TEST_TMPDIR"/{fifo,second}
     done
     kill -TERM "$pid"
     exits_with 0
@@ -204,13 +204,13 @@ EOF
 }
 
 @test "hold releases the lock and exits with 125 if stdout is not writable" {
-    run -125 bash -c 'exec "$0" hold n < <(sleep 5) >/dev/full' "$PAWL_BIN"
+    run -125 timeout 60 bash -c 'exec "$0" hold n </dev/null >/dev/full' "$PAWL_BIN"
     run -1 pawl who -q n
 }
 
 @test "the reader may close stdout after the held event" {
     mkfifo "$BATS_TEST_TMPDIR/fifo"
-    "$PAWL_BIN" hold n 3>&- < <(exec sleep 20) > >(read -r line; exec <&-; echo "$line" >"$BATS_TEST_TMPDIR/fifo") &
+    "$PAWL_BIN" hold n 3>&- </dev/null > >(read -r line; exec <&-; echo "$line" >"$BATS_TEST_TMPDIR/fifo") &
     pid=$!
     read -rt 20 line <"$BATS_TEST_TMPDIR/fifo"
     [ "$(jq -r .event <<<"$line")" = held ]

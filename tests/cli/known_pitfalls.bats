@@ -64,7 +64,7 @@ shift_clock() { perl -e 'print pack("q", $ARGV[0])' "$1" | dd of=offset conv=not
     urls=(file:locks "$PAWL_TEST_REDIS")
     assert_locks_busy() { for url in "${urls[@]}"; do run -123 pawl run -u "$url" -n n touch ran; done; }
     for i in 0 1; do
-        skewed_pawl run -t 3s -u "${urls[i]}" n sh -c "touch up$i; until [ -e go ]; do sleep 0.05; done" 2>stderr$i 3>&- &
+        skewed_pawl run -t 3s --on-lost kill -u "${urls[i]}" n sh -c "touch up$i; until [ -e go ]; do sleep 0.05; done" 2>stderr$i 3>&- &
         holders+=($!)
         wait_until 20 test -e up$i
     done

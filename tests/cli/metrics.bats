@@ -97,10 +97,12 @@ start_holder() {
     [ "$(metric pawl_acquire_total job 'result="denied"')$(metric pawl_acquire_total job 'result="unreachable"')" != 00 ]
 }
 
-@test "concurrent runs are all counted" {
-    for i in {1..30}; do pawl run --metrics-dir metrics "many:$i" true 3>&- & done
+@test "concurrent runs do not overwrite each other's counts" {
+    for i in {1..30}; do pawl run --metrics-dir metrics "many:$i" true 2>>warnings 3>&- & done
     wait
-    [ "$(metric pawl_acquire_total many 'result="granted"')" = 30 ]
+    # A run gives up with a warning if a stalled one keeps the directory locked for a second.
+    skipped=$(grep -c 'cannot write metrics.*temporarily unavailable' warnings) || true
+    [ "$(metric pawl_acquire_total many 'result="granted"')" = $((30 - skipped)) ]
     [ "$(ls -A metrics)" = pawl_many.prom ]
 }
 

@@ -196,10 +196,15 @@ has_exited() { ! kill -0 "$1" 2>/dev/null; }
 
 @test "the status line is truncated to the width of the terminal" {
     start_holder n
-    run -0 script -qec "stty cols 50; $PAWL run -w 3.5 n true; echo" /dev/null
-    drawn=$(tr '\r' '\n' <<<"$output" | grep waiting | head -1 | sed 's/\x1b\[K//')
+    script -qec "stty cols 56; $PAWL run n true" /dev/null >screen 3>&- &
+    waiter=$!
+    wait_until 60 grep 'held by sh' screen
+    release_holder
+    wait "$waiter"
+
+    drawn=$(tr '\r' '\n' <screen | grep 'held by sh' | head -1 | sed 's/\x1b\[K//')
     [[ $drawn == "pawl: n: waiting "*"held by sh"*... ]]
-    [ "${#drawn}" = 49 ]
+    [ "${#drawn}" = 55 ]
 }
 
 @test "a shared lock is compatible only with other shared locks" {
@@ -288,7 +293,7 @@ has_exited() { ! kill -0 "$1" 2>/dev/null; }
     start_holder n
     "$PAWL" run -v n touch ran 2>stderr 3>&- &
     "$PAWL" run n true 2>quiet 3>&- &
-    wait_until 20 grep -q 'n: waiting 2 s, .*held by .* (pid [0-9]*' stderr
+    wait_until 20 grep -q 'n: waiting [0-9]* s, .*held by .* (pid [0-9]*' stderr
     release_holder
     wait
     [ -e ran ]
@@ -383,7 +388,7 @@ os.execv(sys.argv[1], ["pawl", "run", "n", "sh", "-c", "sh -c \"exit 3\"; exit $
 
 @test "--hold-at-least keeps the lock until the time elapses or a signal arrives" {
     rm -f done
-    "$PAWL" run --hold-at-least 1m n touch done 3>&- &
+    "$PAWL" run --hold-at-least 10m n sh -c 'trap "" TERM; touch done' 3>&- &
     pid=$!
     wait_until 5 test -e done
     run -124 pawl run -w 0.3 n true

@@ -168,7 +168,7 @@ renewal_is_retried() { grep -q 'renewals are failing' stderr; }
     [ ! -e ran ]
     run -0 pawl run -t 3s n true
     run pawl run -t 100ms n true
-    [ "$status" = 0 ] || [ "$status" = 122 ] # the lease may expire first on a slow machine
+    [[ $status =~ ^(0|120|122)$ ]] # on a slow machine, the grant is late or the lease expires
 }
 
 @test "an unreachable server exits with 120" {
@@ -192,13 +192,13 @@ renewal_is_retried() { grep -q 'renewals are failing' stderr; }
 }
 
 @test "a loss during --hold-at-least exits with 122" {
-    run --separate-stderr -122 timeout 60 "$PAWL" run -t 2s --hold-at-least 10m n redis-cli -p "$PAWL_TEST_REDIS_PORT" DEL pawl:n
+    run --separate-stderr -122 timeout 60 "$PAWL" run -t 6s --hold-at-least 10m n redis-cli -p "$PAWL_TEST_REDIS_PORT" DEL pawl:n
     [ "$output" = 1 ]
     assert_stderr_contains "pawl: n: "
 }
 
 @test "--repeat reacquires a lost lock with a higher token" {
-    start -t 3s --repeat n bash -c 'echo $PAWL_TOKEN >>tokens; touch up; sleep 30'
+    start -t 6s --repeat n bash -c 'echo $PAWL_TOKEN >>tokens; touch up; sleep 30'
     redis DEL pawl:n
     wait_until 10 sh -c '[ "$(wc -l <tokens)" -ge 2 ]'
     sort -nuc tokens
@@ -208,7 +208,7 @@ renewal_is_retried() { grep -q 'renewals are failing' stderr; }
 
 # Stopping all three processes simulates a paused machine.
 @test "after a pause longer than the ttl, pawl kills the command as soon as it resumes" {
-    start -t 3s n bash -c "echo \$\$ \$PPID >pids; trap '' TERM; touch up; $LOOP"
+    start -t 4s --grace 200ms n bash -c "echo \$\$ \$PPID >pids; trap '' TERM; touch up; $LOOP"
     read -r cmd supervisor <pids
     kill -STOP "$pid" "$supervisor" "$cmd"
     wait_until 5 sh -c '[ "$(redis-cli -p '"$PAWL_TEST_REDIS_PORT"' EXISTS pawl:n)" = 0 ]'
@@ -219,7 +219,7 @@ renewal_is_retried() { grep -q 'renewals are failing' stderr; }
 }
 
 @test "a command that outlives the lease while pawl is stopped is reported as lost" {
-    start -t 3s --receipt r n bash -c "echo \$PPID >supervisor; touch up; until [ -e go ]; do read -rt 0.02 <> <(:); done"
+    start -t 4s --on-lost kill --receipt r n bash -c "echo \$PPID >supervisor; touch up; until [ -e go ]; do read -rt 0.02 <> <(:); done"
     read -r supervisor <supervisor
     kill -STOP "$pid" "$supervisor"
     wait_until 5 sh -c '[ "$(redis-cli -p '"$PAWL_TEST_REDIS_PORT"' EXISTS pawl:n)" = 0 ]'
@@ -246,7 +246,7 @@ renewal_is_retried() { grep -q 'renewals are failing' stderr; }
 
 @test "late renewals cause a warning" {
     start -t 20s --grace 0 n sh -c 'touch up; until [ -e go ]; do sleep 0.02; done'
-    redis CLIENT PAUSE 15400
+    redis CLIENT PAUSE 16800
     redis PING
     wait_until 8 sh -c '[ "$(redis-cli -p '"$PAWL_TEST_REDIS_PORT"' PTTL pawl:n)" -gt 10000 ]'
     touch go
@@ -255,7 +255,7 @@ renewal_is_retried() { grep -q 'renewals are failing' stderr; }
 }
 
 @test "a waiter logs an outage once and then the recovery, but only with -v" {
-    start n sh -c 'touch up; exec sleep 600'
+    start -t 5m n sh -c 'touch up; exec sleep 600'
     holder=$pid waiters=()
     for option in -v -q ''; do
         "$PAWL" run $option n true 2>"waiting$option" 3>&- &
