@@ -12,13 +12,11 @@
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
-#include <inttypes.h>
 #include <poll.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/file.h>
 #include <sys/stat.h>
-#include <sys/wait.h>
 #include <unistd.h>
 
 enum { LOCK_TRIES = 100, LOCK_RETRY_MS = 10, FILE_NAME_SIZE = 3 * METRICS_CLASS_NAME + 16 };
@@ -64,24 +62,23 @@ static void set_file_name(struct metrics_file *metrics) {
     snprintf(metrics->file, sizeof metrics->file, "pawl_%s.prom", escaped);
 }
 
+static int count_classes(const char *path) {
+    DIR *listing = opendir(path);
+    if (!listing) return 0;
+
+    int count = 0;
+    for (const struct dirent *entry; (entry = readdir(listing));)
+        count += strncmp(entry->d_name, "pawl_", 5) == 0 && strstr(entry->d_name, ".prom") != NULL;
+    closedir(listing);
+    return count;
+}
+
 /* Selects the file for a lock. Once the class limit is reached, new classes count as "other". */
-static void choose_file(int dir, const char *lock, struct metrics_file *metrics) {
-    int listing_fd = openat(dir, ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    int n = 0;
-    metrics_class_name(lock, metrics->class);
+static void choose_file(int dir, const struct run_options *options, struct metrics_file *metrics) {
+    metrics_class_name(options->name, metrics->class);
     set_file_name(metrics);
-
-    DIR *listing = faccessat(dir, metrics->file, F_OK, 0) == 0 || listing_fd < 0
-                       ? NULL
-                       : fdopendir(listing_fd);
-    for (const struct dirent *entry; listing && (entry = readdir(listing));)
-        n += strncmp(entry->d_name, "pawl_", 5) == 0 && strstr(entry->d_name, ".prom") != NULL;
-    if (listing)
-        closedir(listing);
-    else if (listing_fd >= 0)
-        close(listing_fd);
-
-    if (n < METRICS_CLASSES) return;
+    if (faccessat(dir, metrics->file, F_OK, 0) == 0) return;
+    if (count_classes(options->metrics_dir) < METRICS_CLASSES) return;
 
     snprintf(metrics->class, sizeof metrics->class, METRICS_OTHER);
     set_file_name(metrics);
@@ -225,7 +222,7 @@ void metrics_add_run(const struct run *run, const struct run_result *result, int
     if (!error && !metrics) error = ENOMEM;
     if (metrics) {
         pthread_mutex_init(&metrics->counters.mutex, NULL);
-        choose_file(dir, run->options.name, metrics);
+        choose_file(dir, &run->options, metrics);
         read_metrics(dir, metrics);
         add_run(metrics, result, exit_code);
         error = write_metrics(dir, metrics);
