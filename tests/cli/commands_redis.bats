@@ -1,5 +1,6 @@
 # Tests `pawl hold`, `who`, `ls` and `token` against a private Redis server.
 load helper
+load hold
 
 setup() {
     command -v redis-server >/dev/null || skip "no redis-server here"
@@ -20,22 +21,6 @@ teardown() {
     [ -z "${directory:-}" ] || rm -rf "$directory"
 }
 redis() { REDISCLI_AUTH=hush-hush redis-cli -s "$socket" "$@" | grep .; }
-# EVENT: reads the next JSON line into $line and checks its event type.
-next_event() {
-    read -rt 20 line <&"$out" || { echo "timed out waiting for event $1" && return 1; }
-    [ "$(jq -r .event <<<"$line")" = "$1" ] || { echo "expected $1, got $line" && return 1; }
-}
-start_hold() {
-    coproc HOLD { exec "$PAWL_BIN" hold "$@" 3>&- 2>"$BATS_TEST_TMPDIR/stderr"; }
-    pid=$HOLD_PID
-    in=${HOLD[1]}
-    exec {out}<&"${HOLD[0]}" # This copy stays open after the coprocess exits.
-}
-assert_hold_exits() { # CODE
-    local code=0
-    wait "$pid" || code=$?
-    [ "$code" = "$1" ] || { echo "expected exit $1, got $code" && return 1; }
-}
 
 @test "who and ls show the remaining lease until the lock is released" {
     handle=$(pawl hold -d -t 100s --label 'deep sea' n)
@@ -66,7 +51,7 @@ assert_hold_exits() { # CODE
     redis DEL pawl:n
     next_event lost
     jq -e '.code == "lost" and .held_ms < 14000' <<<"$line"
-    assert_hold_exits 122
+    exits_with 122
     grep -q '^pawl: n: LOST: ' "$BATS_TEST_TMPDIR/stderr"
 }
 
@@ -78,7 +63,7 @@ assert_hold_exits() { # CODE
     next_event lost
     kill -CONT "$server"
     jq -e '.held_ms >= 500 and .code == "lost"' <<<"$line"
-    assert_hold_exits 122
+    exits_with 122
 }
 
 @test "hold recovers from a short server pause" {
@@ -88,9 +73,9 @@ assert_hold_exits() { # CODE
     next_event doubt
     kill -CONT "$server"
     next_event doubt_over
-    exec {in}>&-
+    close_stdin
     next_event released
-    assert_hold_exits 0
+    exits_with 0
 }
 
 @test "commands exit with 120 and name the server when it is down" {
@@ -130,7 +115,7 @@ assert_hold_exits() { # CODE
     kill -TERM "$pid"
     next_event released
     jq -e '.proven == false and .code == "unreachable"' <<<"$line"
-    assert_hold_exits 0
+    exits_with 0
     grep -q 'cannot release the lock, which will expire within its ttl' "$BATS_TEST_TMPDIR/stderr"
 }
 

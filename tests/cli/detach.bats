@@ -6,7 +6,6 @@ socket_dir() {
     [ "$(id -u)" != 0 ] || { echo /run/pawl-hold && return; }
     echo "$(getent passwd "$(id -u)" | cut -d: -f6)/.local/state/pawl-hold"
 }
-has_exited() { ! kill -0 "$1" 2>/dev/null; }
 
 @test "hold -d prints a handle that release accepts once" {
     run --separate-stderr -0 pawl hold -d --label 'deep sea' n
@@ -81,10 +80,9 @@ has_exited() { ! kill -0 "$1" 2>/dev/null; }
     handle=$(pawl hold -d n)
     "$PAWL_BIN" hold -d n 3>&- >"$BATS_TEST_TMPDIR/out" &
     parent=$!
-    has_waiter() { pawl who --json n | jq -e '.waiting | length == 1'; }
-    wait_until 10 has_waiter
+    wait_until 10 has_waiter n
     kill -KILL "$parent"
-    wait_until 10 eval '! has_waiter'
+    wait_until 10 eval '! has_waiter n'
     [ ! -s "$BATS_TEST_TMPDIR/out" ]
 }
 
@@ -149,7 +147,7 @@ has_exited() { ! kill -0 "$1" 2>/dev/null; }
 }
 
 @test "release exits with 125 if the hold does not respond" {
-    [ -n "${PAWL_TEST_FULL:-}" ] || skip "takes 10 s; see ./check --full"
+    full_only
     handle=$(pawl hold -d n)
     kill -STOP "${handle%-*}"
     run --separate-stderr -125 pawl release "$handle"
@@ -158,7 +156,7 @@ has_exited() { ! kill -0 "$1" 2>/dev/null; }
 }
 
 @test "release times out and keeps the socket when the listen backlog is full" {
-    [ -n "${PAWL_TEST_FULL:-}" ] || skip "takes 10 s; see ./check --full"
+    full_only
     handle=$(pawl hold -d n)
     kill -STOP "${handle%-*}"
     for i in 1 2 3 4 5 6 7 8; do

@@ -45,6 +45,10 @@ wait_until() {
     done
 }
 
+now_ms() { date +%s%3N; }
+has_exited() { [ ! -e "/proc/$1" ]; }
+has_waiter() { pawl who --json "$@" | jq -e '.waiting | length == 1'; }
+
 # Requires a preceding `run --separate-stderr`.
 assert_stderr_contains() {
     [[ $stderr != *"$1"* ]] || return 0

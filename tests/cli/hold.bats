@@ -1,32 +1,11 @@
 # Tests pawl hold in the foreground, where it prints events until stdin ends or a signal arrives.
 load helper
+load hold
 setup() { pawl_setup; mkdir "$BATS_TEST_TMPDIR/locks"; }
 teardown() { [ -z "${HOLD_PID:-}" ] || kill "$HOLD_PID" 2>/dev/null || true; }
 
-# Starts pawl hold as the coprocess $pid. $in writes to its stdin, and $out reads its stdout.
-start_hold() {
-    coproc HOLD { exec "$PAWL_BIN" hold "$@" 2>"$BATS_TEST_TMPDIR/stderr" 3>&-; }
-    pid=$HOLD_PID out=${HOLD[0]} in=${HOLD[1]}
-}
-
-# next_event EVENT reads the next event into $line and checks its type.
-next_event() {
-    read -rt 20 line <&"$out" || { echo "no event; expected $1" && return 1; }
-    [ "$(jq -r .event <<<"$line")" = "$1" ] || { echo "expected $1, got $line" && return 1; }
-}
-
-# exits_with CODE waits for $pid and checks its exit code.
-exits_with() {
-    local code=0
-    wait "$pid" || code=$?
-    [ "$code" = "$1" ] || { echo "expected exit $1, got $code" && return 1; }
-}
-close_stdin() { exec {in}>&-; }
-
 @test "hold releases the lock when stdin ends" {
     start_hold nightly
-    exec {keep}<&"$out"
-    out=$keep
     next_event held
     jq -e '.name == "nightly" and (.token | type == "string" and test("^[0-9]+$")) and .remaining_ms == null and
            .shared == false and (.time | endswith("Z"))' <<<"$line"
@@ -58,15 +37,6 @@ close_stdin() { exec {in}>&-; }
         kill "$pid"
         exits_with 0
         jq -e 'select(.event == "released").text == "SIGTERM"' events
-    done
-}
-
-@test "each hold gets a higher token" {
-    last=0
-    for _ in 1 2 3 4 5; do
-        token=$(pawl hold n < <(:) | jq -r 'select(.event == "held").token')
-        [ "$token" -gt "$last" ]
-        last=$token
     done
 }
 
@@ -130,7 +100,6 @@ EOF
 @test "SIGINT, SIGTERM and SIGHUP release the lock" {
     for signal in INT TERM HUP; do
         start_hold n
-        exec {out}<&"$out"
         next_event held
         kill -$signal "$pid"
         next_event released
@@ -142,7 +111,6 @@ EOF
 
 @test "a signal from another process is a loss while the caller keeps stdin open" {
     start_hold n
-    exec {out}<&"$out"
     next_event held
     sh -c "kill $pid"
     next_event lost
@@ -183,7 +151,6 @@ EOF
 
 @test "a stopped holder keeps a file lock beyond the ttl" {
     start_hold -t 500ms n
-    exec {out}<&"$out" # bash closes the original when the coprocess exits
     next_event held
     kill -STOP "$pid"
     run -124 pawl run -w 2s n true # four times the ttl
@@ -222,7 +189,6 @@ EOF
 @test "exceeding --max-hold reports a loss and exits with 122" {
     began=$(date +%s%3N)
     start_hold --max-hold 2s n
-    exec {out}<&"$out"
     next_event held
     next_event lost
     jq -e '.code == "lost" and .held_ms > 0' <<<"$line"

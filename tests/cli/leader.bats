@@ -32,7 +32,6 @@ teardown() {
     for pid in "${pids[@]}"; do kill -KILL "$pid" && wait "$pid" || true; done 2>/dev/null
     for handle in "${handles[@]}"; do pawl release "$handle" 2>/dev/null || true; done
 }
-now_ms() { echo $(($(date +%s%N) / 1000000)); }
 
 # start_candidate URL ARGUMENT... starts pawl run in the background as $candidate.
 start_candidate() {

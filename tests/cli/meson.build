@@ -97,13 +97,11 @@ if have_redis
     'break': {'servers': cli_all_servers},
     'doctor': {'servers': cli_redis, 'options': {'priority': 1}},
     'known_pitfalls': {'servers': cli_redis, 'depends': skew_module},
+    'redis_cluster': {'servers': [['redis_cluster']], 'depends': redis_module},
     'redis_restricted': {'servers': cli_redis, 'depends': [redis_module, skew_module]},
     'run_redis': {'servers': cli_redis, 'options': {'priority': 2}},
     'secrets': {'servers': cli_redis, 'depends': pawl_lab},
   }
-endif
-if have_redis
-  cli_tests += {'redis_cluster': {'servers': [['redis_cluster']], 'depends': redis_module}}
 endif
 if cli_redlock.length() > 0
   cli_tests += {'redlock_restricted': {'servers': cli_redlock, 'depends': redlock_module}}

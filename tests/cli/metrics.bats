@@ -145,15 +145,14 @@ need_promtool() {
     promtool check rules dashboard.yml
 }
 
-port() { python3 -c 'import socket; s = socket.socket(); s.bind(("127.0.0.1", 0)); print(s.getsockname()[1])'; }
 firing() { curl -s "http://127.0.0.1:$prometheus/api/v1/alerts" | jq -e ".data.alerts[] | select(.labels.alertname == \"$1\" and .state == \"firing\")"; }
 query() { curl -sG "http://127.0.0.1:$prometheus/api/v1/query" --data-urlencode "query=$1" | jq -e '.data.result[0].value[1]'; }
 
 @test "contention fires an alert in a real Prometheus" {
-    [ -n "${PAWL_TEST_FULL:-}" ] || skip "takes half a minute; see ./check --full"
+    full_only
     for program in prometheus prometheus-node-exporter curl; do command -v $program >/dev/null || skip "$program is not installed"; done
     umask 077
-    exporter=$(port) prometheus=$(port)
+    exporter=$(free_port) prometheus=$(free_port)
     # Shorten the alert windows from minutes to seconds.
     sed -e 's/\[10m\]/[10s]/g; s/for: .*m$/for: 1s/' "$ops/alerts.yml" >alerts.yml
     cp "$ops/rules.yml" rules.yml

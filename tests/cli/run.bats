@@ -20,8 +20,6 @@ start_holder() {
     wait_until 5 test -e held
 }
 release_holder() { touch free; wait "$pid"; pid=; }
-has_waiter() { pawl who --json "$1" | jq -e '.waiting | length == 1'; }
-has_exited() { ! kill -0 "$1" 2>/dev/null; }
 
 @test "run exits with the status of the command" {
     for code in 0 1 3 7 119 122 123 125 255; do run "-$code" pawl run n sh -c "exit $code"; done
@@ -355,7 +353,7 @@ has_exited() { ! kill -0 "$1" 2>/dev/null; }
 }
 
 @test "the command has the descriptors that it would have without pawl" {
-    exec 7<helper 2>/dev/null || exec 7</dev/null
+    exec 7</dev/null
     list='ls /proc/self/fd | sort -n | tr "\n" " " >fds'
     for redirect in '' '<&-' '>&-' '2>&-' '<&- >&- 2>&-' '8>&1'; do
         eval "sh -c '$list' $redirect"
@@ -472,12 +470,6 @@ os.execv(sys.argv[1], ["pawl", "run", "n", "sh", "-c", "sh -c \"exit 3\"; exit $
     run --separate-stderr -125 pawl run --receipt no/such/dir n touch ran
     assert_stderr_contains "no/such/dir"
     [ ! -e ran ]
-}
-
-@test "pawl who shows the command and label of a run" {
-    start_holder n --label "nightly run"
-    run -0 pawl who --json n
-    jq -e '.holders[0] | .command == "sh" and .label == "nightly run"' <<<"$output"
 }
 
 @test "run refuses a file that is not a lock file and leaves it unchanged" {

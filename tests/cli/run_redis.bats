@@ -16,7 +16,6 @@ teardown() {
 }
 redis() { redis-cli -p "$PAWL_TEST_REDIS_PORT" "$@"; }
 server_pid() { redis-cli -p "$PAWL_TEST_REDIS_PORT" INFO server 2>/dev/null | sed -n 's/^process_id:\([0-9]*\).*/\1/p'; }
-now_ms() { echo $(($(date +%s%N) / 1000000)); }
 
 # start ARGUMENT... runs pawl in the background as $pid, and waits for the file `up`.
 start() {

@@ -49,8 +49,6 @@ runs_after_worker() {
     [ "$(cat order)" = $'old\nnew' ]
 }
 
-has_exited() { [ ! -e "/proc/$1" ]; }
-
 # on_terminal ACTION COMMAND...: starts it as a terminal's controlling process. Once the worker
 # runs, types Ctrl-C (interrupt) or closes the terminal (hangup).
 on_terminal() {

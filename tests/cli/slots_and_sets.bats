@@ -28,8 +28,6 @@ stop_all() {
     pids=()
 }
 
-has_waiter() { pawl who --json "$@" | jq -e '.waiting | length == 1'; }
-
 @test "a semaphore admits one job per slot, and who shows it as one lock" {
     for PAWL_URL in "${urls[@]}"; do
         rm -f slot-* receipt
