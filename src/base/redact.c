@@ -266,6 +266,11 @@ static void hide_mistyped_password(struct scan *scan, const char *url) {
     if (at_sign) hide(scan, rest, at_sign);
 }
 
+static bool is_socket_url(const char *url) {
+    return strncasecmp(url, "unix:", 5) == 0 || strncasecmp(url, "unix//", 6) == 0 ||
+           strncasecmp(url, "redis+unix:", 11) == 0;
+}
+
 static void scan_text(struct scan *scan, bool is_url) {
     bool names_service = false;
     if (is_url) hide_mistyped_password(scan, scan->text);
@@ -274,7 +279,10 @@ static void scan_text(struct scan *scan, bool is_url) {
         const char *scheme = word_start(scan->text, at);
         bool service = is_service(scheme);
         names_service |= service && *at == ':';
-        bool is_socket = strncasecmp(scheme, "unix:", 5) == 0;
+
+        /* With the wrong number of slashes, the password is at the start of the socket's path. */
+        bool is_socket = is_socket_url(scheme);
+        if (is_socket) hide_foreign_password(scan, at + 1 + strspn(at + 1, "/"));
 
         if (strncmp(at, "://", 3) != 0) {
             if (service && at[1] == '/') hide_mistyped_password(scan, scheme);

@@ -185,8 +185,15 @@ static const char *shown_key(const struct url *url, const char *key) {
     return strstr(url->redacted, key) ? key : "***";
 }
 
+static bool begins_with_password(const char *path) {
+    path += strspn(path, "/");
+    const char *end = path + strcspn(path, "/");
+    return find_or_end(find_or_end(path, end, ':'), end, '@') < end;
+}
+
 /* Fields other than the password are sent to resolvers and servers, and appear in messages. */
 static bool has_misplaced_secret(const struct url *url) {
+    if (strcmp(url->scheme, "redis+unix") == 0 && begins_with_password(url->path)) return true;
     if (url->user && redact_finds_secret(url->user)) return true;
     for (size_t i = 0; i < url->n_hosts; i++)
         if (redact_finds_secret(url->hosts[i].host)) return true;

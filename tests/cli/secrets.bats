@@ -25,9 +25,12 @@ teardown() {
     python3 "$BATS_TEST_DIRNAME/secrets_matrix.py" misplaced
 }
 
-@test "a misplaced unix: URL does not leak a malformed password" {
-    for malformed in unix://:S3CRET/x@/socket unix://S3CRET@/socket; do
+@test "a malformed unix: URL does not leak its password" {
+    for malformed in unix://:S3CRET/x@/socket unix://S3CRET@/socket \
+        {unix,redis+unix}{:,:/,:///,//}{,app}:S3CRET@/socket; do
         run -125 pawl "$malformed"
+        assert_output_contains "***@/socket"
+        run -125 pawl who -u "$malformed" n
         assert_output_contains "***@/socket"
     done
 }
