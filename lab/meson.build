@@ -22,7 +22,7 @@ history_json_dep = declare_dependency(link_with: history_json, dependencies: his
 skew_module = shared_module(
   'skew',
   'harness/skew.c',
-  dependencies: dl,
+  include_directories: [include, source],
   override_options: 'b_sanitize=none',
   kwargs: module_options,
 )

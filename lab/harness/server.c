@@ -11,6 +11,7 @@
 #include <poll.h>
 #include <signal.h>
 #include <stdarg.h>
+#include <stddef.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -238,13 +239,24 @@ const char *skew_library(void) {
     return access(SKEW_BUILT, R_OK) == 0 ? SKEW_BUILT : SKEW_INSTALLED;
 }
 
-void skew_set(const struct server *server, int64_t ms) {
+static void write_skew(const struct server *server, off_t offset, const void *value, size_t size) {
     char path[sizeof server->dir + 8];
     snprintf(path, sizeof path, "%s/skew", server->dir);
     int fd = open(path, O_WRONLY | O_CREAT | O_CLOEXEC, 0644);
-    if (fd < 0 || pwrite(fd, &ms, sizeof ms, 0) != sizeof ms)
+    if (fd < 0 || pwrite(fd, value, size, offset) != (ssize_t)size)
         die("cannot write %s: %s", path, strerror(errno));
     close(fd);
+}
+
+void skew_set(const struct server *server, int64_t ms) {
+    write_skew(server, offsetof(struct skew_file, offset_ms), &ms, sizeof ms);
+}
+
+void skew_set_stopped(const struct server *server, bool stopped) {
+    int64_t now_us = clock_wall_us();
+    if (stopped)
+        write_skew(server, offsetof(struct skew_file, stopped_at_us), &now_us, sizeof now_us);
+    write_skew(server, offsetof(struct skew_file, stopped), &stopped, sizeof stopped);
 }
 
 void server_kill(struct server *server, int signal) {

@@ -1,5 +1,5 @@
 /* The LD_PRELOAD library that shifts the wall clock. See skew.h. */
-#include <dlfcn.h>
+#include "lab/harness/skew.h"
 #include <fcntl.h>
 #include <stdint.h>
 #include <stdlib.h>
@@ -15,27 +15,32 @@ EXPORT int clock_gettime(clockid_t clock, struct timespec *ret);
 EXPORT int gettimeofday(struct timeval *ret, void *zone);
 EXPORT time_t time(time_t *ret);
 
-static const volatile int64_t *offset_ms; /* NULL if the offset file is not mapped */
+static const volatile struct skew_file *skew; /* NULL if the file is not mapped */
 
 __attribute__((constructor)) static void map_file(void) {
     const char *path = getenv("PAWL_TEST_SKEW");
     int fd = path ? open(path, O_RDONLY | O_CLOEXEC) : -1;
     if (fd < 0) return;
-    void *page = mmap(NULL, sizeof *offset_ms, PROT_READ, MAP_SHARED, fd, 0);
+    void *page = mmap(NULL, sizeof *skew, PROT_READ, MAP_SHARED, fd, 0);
     close(fd);
-    if (page != MAP_FAILED) offset_ms = page;
+    if (page != MAP_FAILED) skew = page;
 }
 
 int clock_gettime(clockid_t clock, struct timespec *ret) {
     if (syscall(SYS_clock_gettime, clock, ret)) return -1;
-    if ((clock == CLOCK_REALTIME || clock == CLOCK_REALTIME_COARSE) && offset_ms) {
-        int64_t ns = ret->tv_nsec + *offset_ms % 1000 * 1000000;
-        ret->tv_sec += *offset_ms / 1000 + ns / 1000000000;
-        ret->tv_nsec = ns % 1000000000;
-        if (ret->tv_nsec < 0) {
-            ret->tv_nsec += 1000000000;
-            ret->tv_sec--;
-        }
+    if (!skew || (clock != CLOCK_REALTIME && clock != CLOCK_REALTIME_COARSE)) return 0;
+
+    if (skew->stopped) {
+        ret->tv_sec = skew->stopped_at_us / 1000000;
+        ret->tv_nsec = skew->stopped_at_us % 1000000 * 1000;
+    }
+
+    int64_t ns = ret->tv_nsec + skew->offset_ms % 1000 * 1000000;
+    ret->tv_sec += skew->offset_ms / 1000 + ns / 1000000000;
+    ret->tv_nsec = ns % 1000000000;
+    if (ret->tv_nsec < 0) {
+        ret->tv_nsec += 1000000000;
+        ret->tv_sec--;
     }
     return 0;
 }

@@ -307,6 +307,9 @@ static void test_wait_times_out_and_leaves_queue(void **state) {
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
     pawl_error error = PAWL_ERROR_INIT;
 
+    /* Connecting must not use up the wait. */
+    assert_int_equal(call_try(rival, "timeout"), PAWL_EBUSY);
+
     options.wait_ms = 2000;
     int64_t start = call_now_ms();
     int64_t active_start = call_active_ms();
@@ -481,9 +484,9 @@ static void test_shared_holders_coexist(void **state) {
     pawl_client *holder = call_open(suite);
     pawl_client *rival = call_open(suite);
     struct call_thread readers[3] = {
-        {.client = holder, .name = "shared", .shared = 1, .wait_ms = 5000},
-        {.client = holder, .name = "shared", .shared = 1, .wait_ms = 5000},
-        {.client = rival, .name = "shared", .shared = 1, .wait_ms = 5000}};
+        {.client = holder, .name = "shared", .shared = 1, .wait_ms = AWAIT_MS},
+        {.client = holder, .name = "shared", .shared = 1, .wait_ms = AWAIT_MS},
+        {.client = rival, .name = "shared", .shared = 1, .wait_ms = AWAIT_MS}};
 
     for (int i = 0; i < 3; i++)
         call_thread_start(&readers[i]);

@@ -85,6 +85,10 @@ static void test_async_timeout_emits_failed_event(void **state) {
     pawl_client *holder = call_open(suite);
     pawl_client *rival = call_open(suite);
     pawl_lock *held = call_acquire(holder, "event-fail", 0);
+
+    /* Connecting must not use up the wait. */
+    assert_int_equal(call_try(rival, "event-fail"), PAWL_EBUSY);
+
     pawl_lock *lock = acquire_async(rival, "event-fail", 1500, 0, NULL);
     pawl_event event = call_next_event(rival, AWAIT_MS);
 
@@ -114,7 +118,9 @@ static void test_release_cancels_pending_acquire(void **state) {
     assert_int_equal(pawl_release(lock, 0, NULL), PAWL_OK);
     call_await_entries(holder, "event-cancel", 1);
     call_release(held);
-    assert_int_equal(call_try(holder, "event-cancel"), PAWL_OK);
+
+    /* The cancelled request may still be in flight. A leaked grant would outlast this wait. */
+    call_release(call_acquire(holder, "event-cancel", AWAIT_MS));
     assert_int_equal(call_next_event(rival, 50).type, 0);
 
     pawl_close(holder);
@@ -144,13 +150,14 @@ static void test_concurrent_async_acquires_are_all_granted(void **state) {
 static void test_max_hold_expiry_is_reported_everywhere(void **state) {
     struct suite *suite = *state;
     pawl_client *client = call_open(suite);
+    int64_t earliest_loss_ms = call_now_ms() + 1500;
     pawl_lock *lock = acquire_async(client, "loss", PAWL_FOREVER, 1500, NULL);
 
     assert_int_equal(call_next_event(client, AWAIT_MS).type, PAWL_EVENT_GRANTED);
     int fd = pawl_lost_fd(lock);
     assert_true(fd >= 0);
     assert_int_equal(pawl_lost_fd(lock), fd);
-    assert_int_equal(pawl_check(lock), PAWL_OK);
+    assert_true(pawl_check(lock) == PAWL_OK || call_now_ms() >= earliest_loss_ms);
 
     assert_true(call_readable(fd, AWAIT_MS));
     assert_int_equal(pawl_check(lock), PAWL_ELOST);
@@ -174,8 +181,11 @@ static void test_blocking_lock_reports_loss_as_event(void **state) {
     pawl_lock *lock = NULL;
 
     options.max_hold_ms = 1500;
+    int64_t earliest_loss_ms = call_now_ms() + options.max_hold_ms;
     assert_int_equal(pawl_acquire(client, "loss2", &options, &lock, NULL), PAWL_OK);
-    assert_in_range(pawl_remaining_ms(lock), 1, 1500);
+    assert_in_range(pawl_remaining_ms(lock), 0, options.max_hold_ms);
+    assert_true(pawl_remaining_ms(lock) > 0 || call_now_ms() >= earliest_loss_ms);
+
     assert_true(call_readable(pawl_lost_fd(lock), AWAIT_MS));
     assert_int_equal(pawl_check(lock), PAWL_ELOST);
     assert_int_equal(call_next_event(client, AWAIT_MS).type, PAWL_EVENT_LOST);
@@ -225,7 +235,7 @@ static void test_close_leaks_no_descriptors(void **state) {
     for (int i = 0; i < 6; i++) {
         pawl_client *holder = call_open(suite);
         pawl_client *rival = call_open(suite);
-        pawl_lock *lock = call_acquire(holder, "descriptors", 0);
+        pawl_lock *lock = call_acquire(holder, "descriptors", AWAIT_MS);
         pawl_lock *pending = acquire_async(rival, "descriptors", PAWL_FOREVER, 0, NULL);
         pawl_event_fd(rival);
         pawl_lost_fd(lock);

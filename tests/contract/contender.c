@@ -112,6 +112,7 @@ bool contender_acquire(struct suite *suite, struct contender *contender, bool qu
     pawl_error error = PAWL_ERROR_INIT;
     const struct backend_ops *backend = suite->backend;
 
+    if (queue) fixture_set_clock_stopped(true);
     if (queue && backend->notify && !contender->notifier_open)
         contender->notifier_open =
             backend->notify->fd(contender->backend) >= 0 || /* A sibling may have opened it. */
@@ -165,34 +166,17 @@ void contender_poll(struct suite *suite, struct contender *contender, int64_t at
     if (polls[1].revents) contender->wakeups++;
 }
 
-void contender_drain_notifications(struct suite *suite) {
-    for (int quiet = 0; quiet < 2;) {
-        int before = 0;
-        int after = 0;
-        for (struct contender *contender = suite->contenders; contender;
-             contender = contender->next)
-            before += contender->wakeups;
-        for (struct contender *contender = suite->contenders; contender;
-             contender = contender->next)
-            if (contender->notifier_open)
-                contender_poll(suite, contender, clock_after_ms(clock_now_ns(), 30));
-        for (struct contender *contender = suite->contenders; contender;
-             contender = contender->next)
-            after += contender->wakeups;
-        quiet = before == after ? quiet + 1 : 0;
-    }
-}
-
 bool contender_await(struct suite *suite, struct contender *contender) {
     int64_t deadline_ns = test_deadline().at_ns;
 
     while (!contender_acquire(suite, contender, true)) {
         int64_t now = clock_now_ns();
-        int64_t retry_ns = clock_after_ms(now, contender->busy.retry_after_ms);
+        int64_t retry_ns =
+            min_i64(clock_after_ms(now, contender->busy.retry_after_ms), deadline_ns);
         if (now >= deadline_ns) return false;
         contender->wakeups = 0;
         while (!contender->wakeups && clock_now_ns() < retry_ns)
-            contender_poll(suite, contender, retry_ns < deadline_ns ? retry_ns : deadline_ns);
+            contender_poll(suite, contender, retry_ns);
     }
     return true;
 }
@@ -294,6 +278,8 @@ int case_setup(void **state) {
 int case_teardown(void **state) {
     struct suite *suite = *state;
     pawl_error error = PAWL_ERROR_INIT;
+
+    fixture_set_clock_stopped(false);
     while (suite->contenders) {
         struct contender *contender = suite->contenders;
         if (contender->conn)

@@ -26,9 +26,16 @@ struct fixture {
     const struct backend_ops *(*wrap)(const struct backend_ops *);
     /* Optional. Blocks until `waiting` requests are queued at the service. */
     void (*await_waiters)(int waiting);
+    /* A waiter is woken once when its watch starts, if any lock has changed since its request. */
+    bool wakes_new_watch;
 };
 
 extern const struct fixture fixtures[]; /* The last entry has no name. */
+
+/* A waiter loses its position after 500 ms of its turn on Redis, and after 1 s on PostgreSQL. The
+ * clock of these servers therefore stops when a contender queues. It runs again during advance_ms
+ * and after the test. This has no effect on other fixtures. */
+void fixture_set_clock_stopped(bool stopped);
 
 #define TTL_MS 60000
 
@@ -84,9 +91,6 @@ int contender_count_records(struct suite *, struct contender *, const char *name
 
 /* Waits for notifications until at_ns, and counts them in `wakeups`. */
 void contender_poll(struct suite *, struct contender *, int64_t at_ns);
-
-/* Reads the notifications of all contenders until no more arrive. */
-void contender_drain_notifications(struct suite *);
 
 /* Disconnects and frees the contender without sending a release. */
 void contender_free(struct suite *, struct contender *);

@@ -19,7 +19,21 @@
 
 static char url[256];
 
+static struct server *stoppable; /* the server whose clock can be stopped, or NULL */
+
+static void make_clock_stoppable(struct server *server) {
+    server->preload = skew_library();
+    stoppable = server;
+}
+
+void fixture_set_clock_stopped(bool stopped) {
+    static bool was_stopped;
+    if (stoppable && stopped != was_stopped) skew_set_stopped(stoppable, stopped);
+    was_stopped = stopped;
+}
+
 static void wait_real_time(int64_t ms) {
+    fixture_set_clock_stopped(false);
     for (int64_t end = clock_after_ms(clock_now_ns(), ms), now; (now = clock_now_ns()) < end;)
         poll(NULL, 0, clock_poll_ms(now, end));
 }
@@ -88,6 +102,7 @@ static struct server redis;
 
 static const char *redis_start(void) {
     if (access("/usr/bin/redis-server", X_OK)) return "redis-server is not installed";
+    make_clock_stoppable(&redis);
     server_start_redis(&redis, NULL);
     return NULL;
 }
@@ -197,7 +212,7 @@ static struct server postgres;
 static const char *postgres_start(void) {
     char command[512];
     if (access("/usr/lib/postgresql", X_OK)) return "PostgreSQL is not installed";
-    postgres.preload = skew_library();
+    make_clock_stoppable(&postgres);
     server_start_postgres(&postgres, "");
     snprintf(command, sizeof command,
              "psql -q -v ON_ERROR_STOP=1 -h 127.0.0.1 -p %d -U postgres -d template1 -f '%s' "
@@ -230,13 +245,8 @@ static bool waiters_are_queued(void *data) {
     return queued;
 }
 
-/* A waiter loses its position when its statement times out, first after 1 s. Setting the server's
- * clock back postpones that timeout, so tests of the order do not have to finish in a second. */
 static void postgres_await_waiters(int waiting) {
-    static int64_t offset_ms;
     assert_true(poll_until(waiters_are_queued, &waiting, 10000));
-    offset_ms -= 10000;
-    skew_set(&postgres, offset_ms);
 }
 
 /* --- postgresql behind PgBouncer in transaction mode --- */
@@ -309,21 +319,19 @@ static const char *etcd_url(void) {
 }
 
 const struct fixture fixtures[] = {
-    {"file", "file", file_start, file_stop, file_url, wait_real_time, NULL, NULL},
-    {"mem", "mem", mem_start, mem_stop, mem_url, advance_virtual_time, NULL, NULL},
-    {"fault", "mem", fault_start, fault_stop, mem_url, advance_virtual_time, inject_faults, NULL},
-    {"leased", "mem", mem_start, mem_stop, mem_url, advance_virtual_time, use_shared_leases, NULL},
-    {"minimal", "mem", mem_start, mem_stop, mem_url, advance_virtual_time, remove_optional_groups,
-     NULL},
-    {"postgresql", "postgresql", postgres_start, postgres_stop, postgres_url, wait_real_time, NULL,
-     postgres_await_waiters},
+    {"file", "file", file_start, file_stop, file_url, wait_real_time},
+    {"mem", "mem", mem_start, mem_stop, mem_url, advance_virtual_time},
+    {"fault", "mem", fault_start, fault_stop, mem_url, advance_virtual_time, inject_faults},
+    {"leased", "mem", mem_start, mem_stop, mem_url, advance_virtual_time, use_shared_leases},
+    {"minimal", "mem", mem_start, mem_stop, mem_url, advance_virtual_time, remove_optional_groups},
+    {"postgresql", "postgresql", postgres_start, postgres_stop, postgres_url, wait_real_time,
+     .await_waiters = postgres_await_waiters},
     {"pgbouncer", "postgresql", pgbouncer_start, pgbouncer_stop, pgbouncer_url, wait_real_time,
-     apply_pooler_caps, NULL},
-    {"etcd", "etcd", etcd_start, etcd_stop, etcd_url, wait_real_time, NULL, NULL},
-    {"redlock", "redlock", redlock_start, redlock_stop, redlock_url, wait_real_time, NULL, NULL},
-    {"redis", "redis", redis_start, redis_stop, redis_url, wait_real_time, NULL, NULL},
-    {"redis-cluster", "redis", cluster_start, cluster_stop, one_slot_url, wait_real_time, NULL,
-     NULL},
-    {"redis-spread", "redis", cluster_start, cluster_stop, spread_url, wait_real_time, NULL, NULL},
+     apply_pooler_caps},
+    {"etcd", "etcd", etcd_start, etcd_stop, etcd_url, wait_real_time, .wakes_new_watch = true},
+    {"redlock", "redlock", redlock_start, redlock_stop, redlock_url, wait_real_time},
+    {"redis", "redis", redis_start, redis_stop, redis_url, wait_real_time},
+    {"redis-cluster", "redis", cluster_start, cluster_stop, one_slot_url, wait_real_time},
+    {"redis-spread", "redis", cluster_start, cluster_stop, spread_url, wait_real_time},
     {0},
 };

@@ -144,8 +144,12 @@ static void test_backend_leaks_no_descriptors(void **state) {
     int before = 0;
 
     for (int i = 0; i < 12; i++) {
-        struct contender *holder = contender_new(suite, "descriptors");
-        struct contender *waiter = contender_new(suite, "descriptors");
+        /* The server may not have noticed yet that the previous holder has disconnected. */
+        char name[32];
+        snprintf(name, sizeof name, "descriptors-%d", i);
+
+        struct contender *holder = contender_new(suite, name);
+        struct contender *waiter = contender_new(suite, name);
         assert_true(contender_acquire(suite, holder, false));
         assert_false(contender_acquire(suite, waiter, true));
         if (i % 2) assert_true(contender_release(suite, holder));

@@ -1,6 +1,7 @@
 /* Runs the public API on mem: and fails the n-th allocation, for every n. Each call must succeed or
  * report that it is out of memory. The linker redirects the library's allocations to this file with
  * --wrap. */
+#include "core/rtt.h"
 #include "os/clock.h"
 #include "pawl.h"
 #include <errno.h>
@@ -14,6 +15,8 @@
 #include <string.h>
 
 #include <cmocka.h>
+
+#define TIMEOUT_MS 10000
 
 static long fail_at; /* The number of the allocation that fails, or 0 for none. */
 static long allocations;
@@ -91,17 +94,22 @@ static pawl_lock *acquire(pawl_client *client, const char *name, int expected) {
     pawl_error error = PAWL_ERROR_INIT;
     pawl_lock *lock = NULL;
 
+    if (!client) return NULL;
+
     options.wait_ms = expected == PAWL_OK ? 0 : 20;
     options.label = "lock label";
-    int code = client ? pawl_acquire(client, name, &options, &lock, &error) : PAWL_OK;
-    if (code != expected || code == PAWL_OK)
-        expect_ok_or_oom(client ? code : PAWL_OK, &error, "pawl_acquire");
+    int64_t deadline_ns = clock_after_ms(clock_now_ns(), MIN_REQUEST_TIMEOUT_MS);
+    int code = pawl_acquire(client, name, &options, &lock, &error);
+
+    /* After a stall, a short wait can end before its first request has been sent. */
+    if (code == PAWL_EUNREACHABLE && clock_now_ns() >= deadline_ns) code = PAWL_ETIMEOUT;
+    if (code != expected) expect_ok_or_oom(code, &error, "pawl_acquire");
     return lock;
 }
 
 static void release(pawl_lock *lock) {
     pawl_error error = PAWL_ERROR_INIT;
-    if (lock) expect_ok_or_oom(pawl_release(lock, 1000, &error), &error, "pawl_release");
+    if (lock) expect_ok_or_oom(pawl_release(lock, TIMEOUT_MS, &error), &error, "pawl_release");
 }
 
 static void acquire_async_and_release(pawl_client *client) {
@@ -114,7 +122,8 @@ static void acquire_async_and_release(pawl_client *client) {
                          "pawl_acquire_async"))
         return;
 
-    for (int64_t end = clock_after_ms(clock_now_ns(), 10000); !pawl_next_event(client, &event);) {
+    for (int64_t end = clock_after_ms(clock_now_ns(), TIMEOUT_MS);
+         !pawl_next_event(client, &event);) {
         if (clock_now_ns() > end) fail_msg("no event at allocation %ld", fail_at);
         struct pollfd pollfd = {.fd = pawl_event_fd(client), .events = POLLIN};
         poll(&pollfd, 1, 100);
@@ -158,8 +167,8 @@ static void exercise_api(void) {
     /* Waiting also exercises the notifier. */
     if (held) release(acquire(rival, "oom", PAWL_ETIMEOUT));
     if (holder)
-        expect_ok_or_oom(pawl_inspect(holder, NULL, 1000, count_entry, &entries, &error), &error,
-                         "pawl_inspect");
+        expect_ok_or_oom(pawl_inspect(holder, NULL, TIMEOUT_MS, count_entry, &entries, &error),
+                         &error, "pawl_inspect");
     acquire_async_and_release(holder);
     acquire_group_and_release(holder, 1, 2);
     acquire_group_and_release(holder, 2, 1);
@@ -173,7 +182,7 @@ static void exercise_api(void) {
 static void assert_no_locks_remain(long allocation) {
     int entries = 0;
     pawl_client *client = open_client();
-    assert_int_equal(pawl_inspect(client, NULL, 1000, count_entry, &entries, NULL), PAWL_OK);
+    assert_int_equal(pawl_inspect(client, NULL, TIMEOUT_MS, count_entry, &entries, NULL), PAWL_OK);
     if (entries) fail_msg("%d entries remain after allocation %ld failed", entries, allocation);
     pawl_close(client);
 }

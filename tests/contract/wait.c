@@ -9,7 +9,7 @@
 
 /* Returns a TTL that is short, but outlasts a stall between two steps of a test. */
 static int64_t short_ttl(struct suite *suite) {
-    return suite->backend->caps.ttl_min_ms > 1500 ? suite->backend->caps.ttl_min_ms : 1500;
+    return max_i64(suite->backend->caps.ttl_min_ms, 1500);
 }
 
 /* Redis and Redlock reserve a released lock for the next waiter for this long. */
@@ -37,8 +37,15 @@ static void assert_takes_turn(struct suite *suite, struct contender *waiter) {
 
 static void assert_cannot_overtake(struct suite *suite, struct contender *contender, bool queue) {
     bool acquired = contender_acquire(suite, contender, queue);
-    skip_if_turn_has_ended();
+    if (acquired) skip_if_turn_has_ended();
     assert_false(acquired);
+}
+
+static void await_wakeup(struct suite *suite, struct contender *waiter) {
+    int64_t deadline_ns = test_deadline().at_ns;
+    while (!waiter->wakeups && clock_now_ns() < deadline_ns)
+        contender_poll(suite, waiter, deadline_ns);
+    assert_true(waiter->wakeups > 0);
 }
 
 static void test_waiter_acquires_after_release(void **state) {
@@ -111,14 +118,16 @@ static void test_release_wakes_one_waiter(void **state) {
     assert_false(contender_acquire(suite, second, true));
     assert_false(contender_acquire(suite, third, true));
 
-    /* Some backends notify a waiter when its watch is established. */
-    contender_drain_notifications(suite);
-    first->wakeups = second->wakeups = third->wakeups = 0;
+    if (suite->fixture->wakes_new_watch) {
+        assert_true(contender_acquire(suite, contender_new(suite, "unrelated"), false));
+        await_wakeup(suite, first);
+        await_wakeup(suite, second);
+        await_wakeup(suite, third);
+        first->wakeups = second->wakeups = third->wakeups = 0;
+    }
 
     release_to_next_waiter(suite, holder);
-    for (int64_t deadline_ns = test_deadline().at_ns;
-         !first->wakeups && clock_now_ns() < deadline_ns;)
-        contender_poll(suite, first, deadline_ns);
+    await_wakeup(suite, first);
     bool acquired = contender_acquire(suite, first, true);
     contender_poll(suite, first, 0);
     contender_poll(suite, third, 0);
@@ -129,9 +138,8 @@ static void test_release_wakes_one_waiter(void **state) {
     assert_int_equal(third->wakeups, 0);
 
     release_to_next_waiter(suite, first);
-    for (int64_t deadline_ns = test_deadline().at_ns;
-         !second->wakeups && clock_now_ns() < deadline_ns;)
-        contender_poll(suite, second, deadline_ns);
+    await_wakeup(suite, second);
+    skip_if_turn_has_ended();
     assert_int_equal(second->wakeups, 1);
     assert_takes_turn(suite, second);
 }
@@ -216,8 +224,12 @@ static void test_waiter_acquires_after_expiry(void **state) {
     struct contender *waiter = contender_new(suite, "expiry-wait");
 
     contender_set_ttl(holder, short_ttl(suite));
+    int64_t earliest_expiry_ns = clock_after_ms(clock_now_ns(), short_ttl(suite) - 1);
     assert_true(contender_acquire(suite, holder, false));
-    assert_false(contender_acquire(suite, waiter, true));
+    if (contender_acquire(suite, waiter, true)) {
+        assert_true(clock_now_ns() >= earliest_expiry_ns);
+        skip(); /* The machine stalled for the whole TTL. */
+    }
 
     /* Other backends notify the waiter of the expiry, so their retry delay may be longer. */
     if (suite->backend->caps.lease_scope == LEASE_SCOPE_LOCK)
