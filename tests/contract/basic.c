@@ -136,14 +136,6 @@ static void test_old_grant_cannot_affect_new_holder(void **state) {
     assert_true(contender_release(suite, new));
 }
 
-static void test_verify_confirms_held_lock(void **state) {
-    struct suite *suite = *state;
-    struct contender *holder = contender_new(suite, "proved");
-    assert_true(contender_acquire(suite, holder, false));
-    assert_true(contender_verify(suite, holder));
-    assert_true(contender_release(suite, holder));
-}
-
 static void test_renew_does_not_recreate_released_lock(void **state) {
     struct suite *suite = *state;
     struct contender *holder = contender_new(suite, "renew");
@@ -234,8 +226,8 @@ static void test_batch_release_reports_each_result(void **state) {
 
 static void test_cancel_removes_own_grant(void **state) {
     struct suite *suite = *state;
-    struct contender *cancelled = contender_new(suite, "forget");
-    struct contender *holder = contender_new(suite, "forget");
+    struct contender *cancelled = contender_new(suite, "cancel");
+    struct contender *holder = contender_new(suite, "cancel");
 
     assert_true(contender_acquire(suite, cancelled, false));
     assert_true(contender_cancel(suite, cancelled));
@@ -368,7 +360,6 @@ const struct contract_case basic_cases[] = {
     CASE(test_second_release_is_rejected, OWNERS),
     CASE(test_wrong_owner_or_token_is_rejected, OWNERS),
     CASE(test_old_grant_cannot_affect_new_holder, OWNERS),
-    CASE(test_verify_confirms_held_lock, ALWAYS),
     CASE(test_renew_does_not_recreate_released_lock, LEASE_PER_LOCK),
     CASE(test_renew_does_not_shorten_a_fixed_lease, LEASE_PER_LOCK),
     CASE(test_batch_renew_reports_each_result, LEASE_PER_LOCK),

@@ -8,6 +8,7 @@
 #include <libgen.h>
 #include <limits.h>
 #include <poll.h>
+#include <stdatomic.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -85,12 +86,8 @@ pawl_event call_expect_events(pawl_client *client, int n, int type, int code) {
 
 pawl_lock *call_acquire(pawl_client *client, const char *name, int64_t wait_ms) {
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
-    pawl_error error = PAWL_ERROR_INIT;
-    pawl_lock *lock = NULL;
     options.wait_ms = wait_ms;
-    if (pawl_acquire(client, name, &options, &lock, &error))
-        fail_msg("pawl_acquire: %d %s", error.code, error.message);
-    return lock;
+    return call_expect_acquire(client, name, options, PAWL_OK);
 }
 
 pawl_lock *call_expect_acquire(pawl_client *client, const char *name, pawl_acquire_options options,
@@ -404,8 +401,7 @@ static void test_waiting_does_not_shorten_ttl(void **state) {
     pawl_event event = PAWL_EVENT_INIT;
     pawl_lock *lock;
 
-    options.ttl_ms =
-        suite->backend->caps.ttl_min_ms > 3000 ? suite->backend->caps.ttl_min_ms : 3000;
+    options.ttl_ms = 3000;
     assert_int_equal(pawl_acquire_async(rival, "late", &options, NULL, &lock, NULL), PAWL_OK);
     assert_false(call_readable(pawl_event_fd(rival), options.ttl_ms + 500));
 
@@ -426,57 +422,33 @@ static void test_waiting_does_not_shorten_ttl(void **state) {
     pawl_close(rival);
 }
 
-struct worker {
-    pawl_client *client;
-    int *holders;
-    int *grants;
-    int64_t *last_token;
-    bool failed;
-};
+static struct {
+    atomic_int holders;
+    int grants;
+    int64_t last_token;
+} crowd;
 
-static void *run_worker(void *data) {
-    struct worker *worker = data;
+static void *contend(void *client) {
+    char *failure = NULL;
 
     for (int i = 0; i < 20; i++) {
         pawl_lock *lock;
-        if (pawl_acquire(worker->client, "crowd", NULL, &lock, NULL))
-            worker->failed = true;
-        else {
-            worker->failed = worker->failed ||
-                             __atomic_fetch_add(worker->holders, 1, __ATOMIC_SEQ_CST) != 0 ||
-                             pawl_token(lock) <= *worker->last_token;
-            *worker->last_token = pawl_token(lock);
-            ++*worker->grants;
-            __atomic_fetch_sub(worker->holders, 1, __ATOMIC_SEQ_CST);
-            if (pawl_release(lock, AWAIT_MS, NULL)) worker->failed = true;
-        }
+        if (pawl_acquire(client, "crowd", NULL, &lock, NULL)) return "an acquisition failed";
+
+        if (crowd.holders++ > 0) failure = "the lock has two holders";
+        if (pawl_token(lock) <= crowd.last_token) failure = "a token did not increase";
+        crowd.last_token = pawl_token(lock);
+        crowd.grants++;
+        crowd.holders--;
+
+        if (pawl_release(lock, AWAIT_MS, NULL)) failure = "a release failed";
     }
-    return NULL;
+    return failure;
 }
 
 static void test_threads_hold_lock_one_at_a_time(void **state) {
-    struct suite *suite = *state;
-    pawl_client *clients[2] = {call_open(suite), call_open(suite)};
-    pthread_t threads[6];
-    struct worker workers[6];
-    int holders = 0;
-    int grants = 0;
-    int64_t last_token = 0;
-
-    for (int i = 0; i < 6; i++) {
-        workers[i] = (struct worker){clients[i % 2], &holders, &grants, &last_token, false};
-        assert_int_equal(pthread_create(&threads[i], NULL, run_worker, &workers[i]), 0);
-    }
-
-    for (int i = 0; i < 6; i++) {
-        pthread_join(threads[i], NULL);
-        assert_false(workers[i].failed);
-    }
-
-    assert_int_equal(grants, 120);
-
-    pawl_close(clients[0]);
-    pawl_close(clients[1]);
+    call_run_threads(*state, 6, contend);
+    assert_int_equal(crowd.grants, 120);
 }
 
 static void test_shared_holders_coexist(void **state) {
@@ -513,12 +485,9 @@ static void test_unsupported_shared_mode_is_refused(void **state) {
     struct suite *suite = *state;
     pawl_client *client = call_open(suite);
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
-    pawl_error error = PAWL_ERROR_INIT;
-    pawl_lock *lock = NULL;
 
     options.shared = 1;
-    assert_int_equal(pawl_acquire(client, "shared", &options, &lock, &error), PAWL_EUNSUPPORTED);
-    assert_null(lock);
+    assert_null(call_expect_acquire(client, "shared", options, PAWL_EUNSUPPORTED));
     pawl_close(client);
 }
 

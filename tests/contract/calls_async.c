@@ -46,10 +46,8 @@ static void test_async_try_emits_busy_event(void **state) {
 
     for (int i = 0; i < 2; i++) {
         pawl_client *client = i ? rival : holder;
-        pawl_lock *lock = acquire_async(client, "event-try", 0, 0, NULL);
-        pawl_event event = call_next_event(client, AWAIT_MS);
-        assert_int_equal(event.type, PAWL_EVENT_FAILED);
-        assert_int_equal(event.code, PAWL_EBUSY);
+        pawl_lock *lock = call_acquire_async(client, "event-try", 0);
+        pawl_event event = call_expect_events(client, 1, PAWL_EVENT_FAILED, PAWL_EBUSY);
         assert_ptr_equal(event.lock, lock);
         assert_int_equal(pawl_release(lock, AWAIT_MS, NULL), PAWL_OK);
     }
@@ -66,7 +64,7 @@ static void test_async_waiter_is_granted_after_release(void **state) {
     pawl_client *holder = call_open(suite);
     pawl_client *rival = call_open(suite);
     pawl_lock *held = call_acquire(holder, "event-wait", 0);
-    pawl_lock *lock = acquire_async(rival, "event-wait", PAWL_FOREVER, 0, NULL);
+    pawl_lock *lock = call_acquire_async(rival, "event-wait", PAWL_FOREVER);
 
     assert_int_equal(call_next_event(rival, 100).type, 0);
     assert_int_equal(pawl_token(lock), 0);
@@ -89,11 +87,8 @@ static void test_async_timeout_emits_failed_event(void **state) {
     /* Connecting must not use up the wait. */
     assert_int_equal(call_try(rival, "event-fail"), PAWL_EBUSY);
 
-    pawl_lock *lock = acquire_async(rival, "event-fail", 1500, 0, NULL);
-    pawl_event event = call_next_event(rival, AWAIT_MS);
-
-    assert_int_equal(event.type, PAWL_EVENT_FAILED);
-    assert_int_equal(event.code, PAWL_ETIMEOUT);
+    pawl_lock *lock = call_acquire_async(rival, "event-fail", 1500);
+    pawl_event event = call_expect_events(rival, 1, PAWL_EVENT_FAILED, PAWL_ETIMEOUT);
     assert_ptr_equal(event.lock, lock);
     assert_true(*event.message);
 
@@ -111,7 +106,7 @@ static void test_release_cancels_pending_acquire(void **state) {
     pawl_client *holder = call_open(suite);
     pawl_client *rival = call_open(suite);
     pawl_lock *held = call_acquire(holder, "event-cancel", 0);
-    pawl_lock *lock = acquire_async(rival, "event-cancel", PAWL_FOREVER, 0, NULL);
+    pawl_lock *lock = call_acquire_async(rival, "event-cancel", PAWL_FOREVER);
 
     assert_int_equal(call_next_event(rival, 100).type, 0);
 
@@ -132,15 +127,9 @@ static void test_concurrent_async_acquires_are_all_granted(void **state) {
     enum { LOCKS = 50 };
     pawl_client *client = call_open(suite);
     pawl_lock *locks[LOCKS];
-    char name[32];
 
-    for (int i = 0; i < LOCKS; i++) {
-        snprintf(name, sizeof name, "many/%d", i);
-        locks[i] = acquire_async(client, name, 120000, 0, NULL);
-    }
-
-    for (int i = 0; i < LOCKS; i++)
-        assert_int_equal(call_next_event(client, AWAIT_MS).type, PAWL_EVENT_GRANTED);
+    call_acquire_many(client, "many", 120000, locks, LOCKS);
+    call_expect_events(client, LOCKS, PAWL_EVENT_GRANTED, PAWL_OK);
     for (int i = 0; i < LOCKS; i++)
         assert_int_equal(pawl_release(locks[i], 0, NULL), PAWL_OK);
     call_await_entries(client, NULL, 0);
@@ -163,9 +152,7 @@ static void test_max_hold_expiry_is_reported_everywhere(void **state) {
     assert_int_equal(pawl_check(lock), PAWL_ELOST);
     assert_true(pawl_remaining_ms(lock) <= 0);
 
-    pawl_event event = call_next_event(client, AWAIT_MS);
-    assert_int_equal(event.type, PAWL_EVENT_LOST);
-    assert_int_equal(event.code, PAWL_ELOST);
+    call_expect_events(client, 1, PAWL_EVENT_LOST, PAWL_ELOST);
     assert_int_equal(call_next_event(client, 50).type, 0);
     assert_true(call_readable(fd, 0)); /* The descriptor stays readable. */
 
@@ -211,8 +198,7 @@ static void test_held_lock_is_renewed(void **state) {
 
     observed.observe = count_renewals;
     observed.observe_data = &renewals;
-    observed.ttl_ms =
-        suite->backend->caps.ttl_min_ms > 3000 ? suite->backend->caps.ttl_min_ms : 3000;
+    observed.ttl_ms = 3000;
     options.ttl_ms = observed.ttl_ms;
     holder = call_open_with(suite, &observed);
     assert_int_equal(pawl_acquire(holder, "renewed", &options, &lock, NULL), PAWL_OK);
@@ -236,7 +222,7 @@ static void test_close_leaks_no_descriptors(void **state) {
         pawl_client *holder = call_open(suite);
         pawl_client *rival = call_open(suite);
         pawl_lock *lock = call_acquire(holder, "descriptors", AWAIT_MS);
-        pawl_lock *pending = acquire_async(rival, "descriptors", PAWL_FOREVER, 0, NULL);
+        pawl_lock *pending = call_acquire_async(rival, "descriptors", PAWL_FOREVER);
         pawl_event_fd(rival);
         pawl_lost_fd(lock);
         assert_int_equal(call_next_event(rival, 20).type, 0);
@@ -255,7 +241,7 @@ static void *start_and_release(void *data) {
     for (int i = 0; i < 200; i++) {
         char name[24];
         snprintf(name, sizeof name, "abandoned/%d", i % 7);
-        pawl_release(acquire_async(data, name, PAWL_FOREVER, 0, NULL), 0, NULL);
+        pawl_release(call_acquire_async(data, name, PAWL_FOREVER), 0, NULL);
     }
     return NULL;
 }

@@ -16,15 +16,8 @@ static pawl_client *open_client(struct suite *suite) {
 }
 
 static pawl_lock *acquire_async(pawl_client *client) {
-    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
-    pawl_event event = PAWL_EVENT_INIT;
-    pawl_lock *lock;
-
-    options.wait_ms = AWAIT_MS;
-    assert_int_equal(pawl_acquire_async(client, NAME, &options, NULL, &lock, NULL), PAWL_OK);
-    while (!pawl_next_event(client, &event))
-        assert_true(call_readable(pawl_event_fd(client), 2 * AWAIT_MS));
-    assert_int_equal(event.type, PAWL_EVENT_GRANTED);
+    pawl_lock *lock = call_acquire_async(client, NAME, AWAIT_MS);
+    call_expect_events(client, 1, PAWL_EVENT_GRANTED, PAWL_OK);
 
     assert_true(pawl_event_fd(client) >= 0);
     assert_false(call_readable(pawl_lost_fd(lock), 0));

@@ -99,8 +99,8 @@ static void test_once_needs_a_single_holder_and_a_valid_period(void **state) {
 }
 
 const struct contract_case once_cases[] = {
-    CASE(test_once_record_only_advances, 0),
-    CASE(test_once_refuses_the_commit_of_an_earlier_holder, 0),
-    CASE(test_once_needs_a_single_holder_and_a_valid_period, 0),
+    CASE(test_once_record_only_advances, ALWAYS),
+    CASE(test_once_refuses_the_commit_of_an_earlier_holder, ALWAYS),
+    CASE(test_once_needs_a_single_holder_and_a_valid_period, ALWAYS),
     {0},
 };

@@ -146,10 +146,10 @@ static void test_release_wakes_one_waiter(void **state) {
 
 static void test_cancel_passes_lock_to_next_waiter(void **state) {
     struct suite *suite = *state;
-    struct contender *holder = contender_new(suite, "hands-on");
-    struct contender *first = contender_new(suite, "hands-on");
-    struct contender *second = contender_new(suite, "hands-on");
-    struct contender *third = contender_new(suite, "hands-on");
+    struct contender *holder = contender_new(suite, "handover");
+    struct contender *first = contender_new(suite, "handover");
+    struct contender *second = contender_new(suite, "handover");
+    struct contender *third = contender_new(suite, "handover");
 
     assert_true(contender_acquire(suite, holder, false));
     assert_false(contender_acquire(suite, first, true));
@@ -160,13 +160,13 @@ static void test_cancel_passes_lock_to_next_waiter(void **state) {
     assert_true(contender_release(suite, holder));
     contender_cancel(suite, first); /* The lock may already have been handed to this waiter. */
     if (suite->backend->notify && suite->backend->caps.fifo) /* Only the third waiter remains. */
-        assert_true(contender_count_records(suite, holder, "hands-on", NULL) <= 1);
+        assert_true(contender_count_records(suite, holder, "handover", NULL) <= 1);
 
     int64_t sent = active_clock_ns();
     assert_true(contender_await(suite, third));
     if (suite->backend->notify) assert_elapsed_ms(active_elapsed_ms(sent), 0, 400);
     assert_true(contender_release(suite, third));
-    assert_int_equal(contender_count_records(suite, third, "hands-on", NULL), 0);
+    assert_int_equal(contender_count_records(suite, third, "handover", NULL), 0);
 }
 
 static void test_unresponsive_waiter_loses_its_turn(void **state) {
@@ -242,8 +242,8 @@ static void test_waiter_acquires_after_expiry(void **state) {
 
 static void test_renewals_keep_lock_beyond_ttl(void **state) {
     struct suite *suite = *state;
-    struct contender *holder = contender_new(suite, "holds-on");
-    struct contender *waiter = contender_new(suite, "holds-on");
+    struct contender *holder = contender_new(suite, "renewed");
+    struct contender *waiter = contender_new(suite, "renewed");
     int64_t ttl = 2 * short_ttl(suite);
 
     contender_set_ttl(holder, ttl);
