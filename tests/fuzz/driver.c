@@ -1,6 +1,7 @@
 /* Runs a fuzz target without libFuzzer. The inputs are the corpus files and mutations of them from
  * a fixed seed. The output is TAP. `./check --fuzz SECONDS` links libFuzzer instead. */
 #include "tests/fuzz/fuzz.h"
+#include "tests/lib/xorshift.h"
 #include <dirent.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -10,10 +11,7 @@
 
 static uint64_t random_state = 0x9E3779B97F4A7C15u;
 static size_t random_below(size_t n) {
-    random_state ^= random_state >> 12;
-    random_state ^= random_state << 25;
-    random_state ^= random_state >> 27;
-    return (size_t)((random_state * 2685821657736338717u) >> 33) % n;
+    return (size_t)(xorshift_next(&random_state) >> 33) % n;
 }
 
 /* Flips bits, writes delimiters, deletes or duplicates bytes, or truncates. Returns the new

@@ -2,6 +2,7 @@
 #include "base/list.h"
 #include "os/clock.h"
 #include "tests/lib/blocking.h"
+#include "tests/lib/xorshift.h"
 #include <pthread.h>
 #include <stdatomic.h>
 #include <stdio.h>
@@ -141,10 +142,7 @@ static void trace(const struct backend_conn *conn, const struct message *message
 /* --- choosing faults --- */
 
 static unsigned random_below(struct fault *fault, unsigned limit) {
-    fault->random ^= fault->random >> 12; /* xorshift64* */
-    fault->random ^= fault->random << 25;
-    fault->random ^= fault->random >> 27;
-    return (unsigned)((fault->random * UINT64_C(2685821657736338717)) >> 33) % limit;
+    return (unsigned)(xorshift_next(&fault->random) >> 33) % limit;
 }
 
 static enum fault_kind pop_injected(struct fault *fault, enum fault_op op) {
@@ -187,10 +185,9 @@ static int64_t delay_ns(const struct fault *fault, enum fault_op op) {
 
 /* Sets *error and returns true if the server turns the request down. */
 static bool is_refused(enum fault_kind kind, pawl_error *error) {
-    if (kind == FAULT_DENIED) error_set(error, PAWL_EDENIED, "fault", "request denied on purpose");
     if (kind == FAULT_REFUSED)
         error_set(error, PAWL_EUNREACHABLE, "fault", "request refused on purpose");
-    return kind == FAULT_DENIED || kind == FAULT_REFUSED;
+    return kind == FAULT_REFUSED;
 }
 
 /* --- late requests --- */

@@ -23,7 +23,6 @@ enum fault_op {
 enum fault_kind {
     FAULT_NONE,
     FAULT_REFUSED, /* Fails with PAWL_EUNREACHABLE and has no effect. */
-    FAULT_DENIED,  /* Fails with PAWL_EDENIED and has no effect. */
     /* The connection drops this request and all later ones. For FAULT_NOTIFY, one read drops its
      * notifications. */
     FAULT_REQUEST_LOST,

@@ -1,5 +1,6 @@
 #include "tests/sim/scheduler.h"
 #include "os/clock.h"
+#include "tests/lib/xorshift.h"
 #include <stdlib.h>
 #include <ucontext.h>
 
@@ -41,10 +42,7 @@ struct host *sched_host;
 /* --- random numbers --- */
 
 uint64_t sched_random(void) {
-    random_state ^= random_state >> 12; /* xorshift64* */
-    random_state ^= random_state << 25;
-    random_state ^= random_state >> 27;
-    return random_state * UINT64_C(2685821657736338717);
+    return xorshift_next(&random_state);
 }
 
 int64_t sched_between(int64_t low, int64_t high) {

@@ -4,6 +4,7 @@
  * A zombie is a former primary that keeps granting locks. Times are in microseconds, and each grant
  * takes 10 us. */
 #include "base/token.h"
+#include "tests/lib/xorshift.h"
 #include <math.h>
 #include <stddef.h>
 #include <stdio.h>
@@ -222,23 +223,17 @@ enum {
 
 static uint64_t random_state;
 
-static uint64_t random_bits(void) {
-    random_state ^= random_state >> 12; /* xorshift64* */
-    random_state ^= random_state << 25;
-    random_state ^= random_state >> 27;
-    return random_state * UINT64_C(2685821657736338717);
-}
-
 static int64_t uniform(int64_t low, int64_t high) {
-    return low + (int64_t)((random_bits() >> 11) % (uint64_t)(high - low + 1));
+    return low + (int64_t)((xorshift_next(&random_state) >> 11) % (uint64_t)(high - low + 1));
 }
 
 /* Returns a value that is equally likely to fall in each order of magnitude. */
 static int64_t log_uniform(int64_t low, int64_t high) {
     double log_low = log((double)(low > 1 ? low : 1));
     double log_high = log((double)(high > 2 ? high : 2));
-    return (int64_t)exp(log_low + (log_high - log_low) * ((double)(random_bits() >> 11) /
-                                                          (double)(UINT64_C(1) << 53)));
+    return (int64_t)exp(
+        log_low + (log_high - log_low) *
+                      ((double)(xorshift_next(&random_state) >> 11) / (double)(UINT64_C(1) << 53)));
 }
 
 struct event {

@@ -1,6 +1,7 @@
 /* Tests of the history checker. Most tests assert the exact set of violations, because a checker
  * that misses them would let every torture run pass. */
 #include "lab/history/history.h"
+#include "tests/lib/xorshift.h"
 #include <inttypes.h>
 #include <setjmp.h>
 #include <stdarg.h>
@@ -386,20 +387,13 @@ static void test_clear_removes_all_events(void **state) {
     assert_int_equal(result.workers, 1);
 }
 
-static uint64_t next_random(uint64_t *seed) {
-    *seed ^= *seed << 13;
-    *seed ^= *seed >> 7;
-    *seed ^= *seed << 17;
-    return *seed;
-}
-
 /* Generates valid histories and injects one violation at a random position. */
 static void test_finds_violation_in_random_histories(void **state) {
     (void)state;
     for (uint64_t round = 1; round <= 300; round++) {
         uint64_t seed = round * UINT64_C(0x9E3779B97F4A7C15);
         uint64_t token = 1000;
-        uint64_t position = next_random(&seed) % 100;
+        uint64_t position = xorshift_next(&seed) % 100;
         static const enum history_fault kinds[] = {HISTORY_OVERLAP, HISTORY_TOKEN_REPEATED,
                                                    HISTORY_LATE_ACT, HISTORY_STALE_WRITE};
         enum history_fault fault = kinds[round % 4];
@@ -407,10 +401,10 @@ static void test_finds_violation_in_random_histories(void **state) {
         int64_t now = 0;
         for (uint64_t i = 0; i < 100; i++) {
             char worker[8];
-            snprintf(worker, sizeof worker, "w%" PRIu64, next_random(&seed) % 7);
-            token += 1 + next_random(&seed) % 5;
-            int64_t start = now + (int64_t)(next_random(&seed) % 3);
-            int64_t end = start + 4 + (int64_t)(next_random(&seed) % 9);
+            snprintf(worker, sizeof worker, "w%" PRIu64, xorshift_next(&seed) % 7);
+            token += 1 + xorshift_next(&seed) % 5;
+            int64_t start = now + (int64_t)(xorshift_next(&seed) % 3);
+            int64_t end = start + 4 + (int64_t)(xorshift_next(&seed) % 9);
             bool here = i == position && i > 0;
             bool overlaps = here && fault == HISTORY_OVERLAP;
             bool repeats = here && fault == HISTORY_TOKEN_REPEATED;
