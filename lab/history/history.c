@@ -35,19 +35,11 @@ struct history *history_new(void) {
     return history;
 }
 
-void history_clear(struct history *history) {
-    for (size_t i = 0; i < history->n_names; i++)
-        free(history->names[i].text);
-    history->n_names = 0;
-    history->lines = 0;
-    if (history->slots) memset(history->slots, 0, history->n_slots * sizeof *history->slots);
-    for (int i = 0; i < HISTORY_TYPES; i++)
-        history->by_type[i].n = 0;
-}
-
 void history_free(struct history *history) {
     if (!history) return;
-    history_clear(history);
+
+    for (size_t i = 0; i < history->n_names; i++)
+        free(history->names[i].text);
     for (int i = 0; i < HISTORY_TYPES; i++)
         free(history->by_type[i].items);
     free(history->names);

@@ -102,9 +102,6 @@ void history_free(struct history *history);
 /* Copies an event into the history. Examples refer to the nth added event as line n. */
 void history_add(struct history *history, const struct history_event *event);
 
-/* Removes all events and keeps the allocated capacity. */
-void history_clear(struct history *history);
-
 /* Checks the history. `limits` may be NULL. More events can be added and checked afterwards. */
 void history_check(struct history *history, const struct history_limits *limits,
                    struct history_result *ret);

@@ -3,25 +3,23 @@
 #include <signal.h>
 #include <string.h>
 
+#define URL_SIZE 160
+
 struct cluster {
     struct server *redis[5];
     /* The proxies between each worker and the nodes. NULL means a direct connection. */
     struct proxy *proxy_a[5];
     struct proxy *proxy_b[5];
-    char url_a[160];
-    char url_b[160];
+    char url_a[URL_SIZE];
+    char url_b[URL_SIZE];
 };
 
-static void format_urls(struct cluster *cluster) {
-    strcpy(cluster->url_a, "redlock://");
-    strcpy(cluster->url_b, "redlock://");
+static void format_url(const struct cluster *cluster, struct proxy *const proxies[],
+                       char ret[URL_SIZE]) {
+    strcpy(ret, "redlock://");
     for (int i = 0; i < 5; i++) {
-        char *a = cluster->url_a + strlen(cluster->url_a);
-        char *b = cluster->url_b + strlen(cluster->url_b);
-        snprintf(a, 24, "%s127.0.0.1:%d", i ? "," : "",
-                 cluster->proxy_a[i] ? proxy_port(cluster->proxy_a[i]) : cluster->redis[i]->port);
-        snprintf(b, 24, "%s127.0.0.1:%d", i ? "," : "",
-                 cluster->proxy_b[i] ? proxy_port(cluster->proxy_b[i]) : cluster->redis[i]->port);
+        int port = proxies && proxies[i] ? proxy_port(proxies[i]) : cluster->redis[i]->port;
+        snprintf(ret + strlen(ret), URL_SIZE - strlen(ret), "%s127.0.0.1:%d", i ? "," : "", port);
     }
 }
 
@@ -39,12 +37,20 @@ static void start_cluster(struct fixture *fixture, struct cluster *cluster, cons
     for (int i = 0; i < 2; i++)
         cluster->proxy_b[i] = fixture_proxy(fixture, cluster->redis[i]->port);
 
-    char direct[160] = "redlock://";
-    for (int i = 0; i < 5; i++)
-        snprintf(direct + strlen(direct), 24, "%s127.0.0.1:%d", i ? "," : "",
-                 cluster->redis[i]->port);
+    char direct[URL_SIZE];
+    format_url(cluster, NULL, direct);
     fixture_init(fixture, direct);
-    format_urls(cluster);
+    format_url(cluster, cluster->proxy_a, cluster->url_a);
+    format_url(cluster, cluster->proxy_b, cluster->url_b);
+}
+
+static void acquire_on_three_nodes(struct fixture *fixture, struct cluster *cluster,
+                                   struct worker *a) {
+    for (int i = 3; i < 5; i++)
+        proxy_cut(cluster->proxy_a[i], true);
+    fixture_fault(fixture, "network of A", "A cannot reach nodes 4 and 5");
+
+    worker_must_acquire(fixture, a, 5000);
 }
 
 static void run_clock(struct fixture *fixture) {
@@ -55,11 +61,7 @@ static void run_clock(struct fixture *fixture) {
     struct worker *a = fixture_worker(fixture, "A", cluster.url_a);
     struct worker *b = fixture_worker(fixture, "B", cluster.url_b);
 
-    for (int i = 3; i < 5; i++)
-        proxy_cut(cluster.proxy_a[i], true);
-    fixture_fault(fixture, "network of A", "A cannot reach nodes 4 and 5");
-
-    worker_must_acquire(fixture, a, 5000);
+    acquire_on_three_nodes(fixture, &cluster, a);
     skew_set(cluster.redis[2], 5000);
     fixture_fault(fixture, "redis 3", "the clock of node 3 is set 5 s ahead");
 
@@ -75,15 +77,11 @@ static void run_partition(struct fixture *fixture) {
     for (int i = 0; i < 2; i++)
         cluster.proxy_a[i] = fixture_proxy(fixture, cluster.redis[i]->port);
 
-    format_urls(&cluster);
+    format_url(&cluster, cluster.proxy_a, cluster.url_a);
     struct worker *a = fixture_worker(fixture, "A", cluster.url_a);
     struct worker *b = fixture_worker(fixture, "B", cluster.url_b);
 
-    for (int i = 3; i < 5; i++)
-        proxy_cut(cluster.proxy_a[i], true);
-    fixture_fault(fixture, "network of A", "A cannot reach nodes 4 and 5");
-
-    worker_must_acquire(fixture, a, 5000);
+    acquire_on_three_nodes(fixture, &cluster, a);
     worker_write(fixture, a);
     for (int i = 0; i < 2; i++) {
         proxy_freeze(cluster.proxy_a[i], true);
@@ -115,11 +113,7 @@ static void run_restart(struct fixture *fixture) {
     struct worker *a = fixture_worker(fixture, "A", cluster.url_a);
     struct worker *b = fixture_worker(fixture, "B", cluster.url_b);
 
-    for (int i = 3; i < 5; i++)
-        proxy_cut(cluster.proxy_a[i], true);
-    fixture_fault(fixture, "network of A", "A cannot reach nodes 4 and 5");
-
-    worker_must_acquire(fixture, a, 5000);
+    acquire_on_three_nodes(fixture, &cluster, a);
     server_kill(cluster.redis[2], SIGKILL);
     fixture_fault(fixture, "redis 3", "node 3 dies");
 

@@ -217,16 +217,20 @@ static void test_grant_lost_on_arrival_is_ordered_by_request_time(void **state) 
     expect(HISTORY_TOKEN_FELL, 2);
 }
 
+static void add_hold_of_other_lock(void) {
+    history_add(history, &(struct history_event){.worker = "z",
+                                                 .lock = "other",
+                                                 .token = 1,
+                                                 .start = 100 * MS,
+                                                 .end = 900 * MS,
+                                                 .requested = 50 * MS,
+                                                 .shared = true});
+}
+
 static void test_other_lock_does_not_hide_regression(void **state) {
     (void)state;
     for (int i = 0; i < 2; i++) { /* events of one lock must not hide those of the next */
-        history_add(history, &(struct history_event){.worker = "z",
-                                                     .lock = "other",
-                                                     .token = 1,
-                                                     .start = 100 * MS,
-                                                     .end = 900 * MS,
-                                                     .requested = 50 * MS,
-                                                     .shared = true});
+        add_hold_of_other_lock();
         add_hold("a", 10 + (uint64_t)i * 10, i * 4, i * 4 + 1);
         add_event(HISTORY_HOLD, "b", 9 + (uint64_t)i * 10, i * 4 + 2, i * 4 + 3, HISTORY_RELEASED,
                   false, i ? i * 4 + 1 : -1);
@@ -237,13 +241,7 @@ static void test_other_lock_does_not_hide_regression(void **state) {
 
 static void test_other_lock_does_not_hide_shared_regression(void **state) {
     (void)state;
-    history_add(history, &(struct history_event){.worker = "z",
-                                                 .lock = "other",
-                                                 .token = 1,
-                                                 .start = 100 * MS,
-                                                 .end = 900 * MS,
-                                                 .requested = 50 * MS,
-                                                 .shared = true});
+    add_hold_of_other_lock();
     add_event(HISTORY_HOLD, "a", 7, 5, 50, HISTORY_RELEASED, true, 1);
     add_event(HISTORY_HOLD, "b", 6, 8, 50, HISTORY_RELEASED, true, 7);
     expect(HISTORY_TOKEN_FELL, 1);
@@ -376,17 +374,6 @@ static void test_simultaneous_events_are_not_violations(void **state) {
     expect_clean();
 }
 
-static void test_clear_removes_all_events(void **state) {
-    (void)state;
-    add_hold("a", 1, 0, 10);
-    add_hold("b", 1, 0, 10);
-    history_clear(history);
-    add_hold("c", 1, 0, 10);
-    expect_clean();
-    assert_int_equal(result.events, 1);
-    assert_int_equal(result.workers, 1);
-}
-
 /* Generates valid histories and injects one violation at a random position. */
 static void test_finds_violation_in_random_histories(void **state) {
     (void)state;
@@ -397,7 +384,9 @@ static void test_finds_violation_in_random_histories(void **state) {
         static const enum history_fault kinds[] = {HISTORY_OVERLAP, HISTORY_TOKEN_REPEATED,
                                                    HISTORY_LATE_ACT, HISTORY_STALE_WRITE};
         enum history_fault fault = kinds[round % 4];
-        history_clear(history);
+
+        history_free(history);
+        history = history_new();
         int64_t now = 0;
         for (uint64_t i = 0; i < 100; i++) {
             char worker[8];
@@ -509,7 +498,6 @@ static void test_rejects_malformed_lines(void **state) {
     expect_read("{", "not JSON");
 }
 
-#define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 static void add_slot_hold(const char *slot, int slots, int64_t start, int64_t end) {
     history_add(history, &(struct history_event){.type = HISTORY_HOLD,
                                                  .worker = slot,
@@ -533,6 +521,8 @@ static void test_detects_more_holders_than_slots(void **state) {
     add_slot_hold("s#3", 2, 40, 60);
     expect(HISTORY_OVER_LIMIT, 1);
 }
+
+#define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
 int main(void) {
     const struct CMUnitTest tests[] = {
@@ -562,7 +552,6 @@ int main(void) {
         TEST(test_detects_waits_over_the_limit),
         TEST(test_simultaneous_events_are_not_violations),
         TEST(test_detects_more_holders_than_slots),
-        TEST(test_clear_removes_all_events),
         TEST(test_finds_violation_in_random_histories),
         TEST(test_formats_events_as_json_lines),
         TEST(test_reads_events_with_line_numbers),
