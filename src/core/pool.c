@@ -333,7 +333,7 @@ static void complete_probe(struct request *request, const struct flight *flight)
     struct pool *pool = container_of(request, struct pool, probe);
     request->conn = NULL;
 
-    /* A prompt refusal is an answer too. After a timeout, the drivers start another probe. */
+    /* A prompt refusal is a reply too. After a timeout, the drivers start another probe. */
     bool prompt = clock_now_ns() < clock_after_ms(pool->probe_started_ns, OVERTAKE_MS);
     if (flight->call.result == OP_OK || prompt)
         pool->answered_ns = max_i64(pool->answered_ns, pool->probe_started_ns);
