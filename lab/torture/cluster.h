@@ -10,11 +10,12 @@ struct cluster_faults {
     const char *prefix;
     bool active;
     struct fault *latest;
-    struct redis_shard shard; /* the target of the latest fault */
-    unsigned primaries;       /* a bit mask of the nodes at the latest count, or 0 */
-    long long epoch;          /* the highest configuration epoch at that count */
-    int migrations;           /* completed */
-    int failovers;            /* observed */
+    int64_t switch_deadline_ns; /* when the latest planned failover is abandoned, or 0 */
+    struct redis_shard shard;   /* the target of the latest fault */
+    unsigned primaries;         /* a bit mask of the nodes at the latest count, or 0 */
+    long long epoch;            /* the highest configuration epoch at that count */
+    int migrations;             /* completed */
+    int failovers;              /* observed */
 };
 
 /* Returns false, and does nothing, unless the cluster has recovered from the previous fault. */

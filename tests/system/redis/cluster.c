@@ -4,6 +4,7 @@
  * cluster, and each leaves it healthy. */
 #include "backends/redis/cluster.h"
 #include "lab/harness/redis_cluster.h"
+#include "lab/torture/cluster.h"
 #include "pawl.h"
 #include "tests/system/redis/assertions.h"
 #include "tests/system/redis/probe.h"
@@ -508,6 +509,26 @@ static void test_planned_changes_under_load_keep_mutual_exclusion(void **state) 
     assert_int_equal(load.violations, 0);
 }
 
+/* A denied CLUSTER FAILOVER looks like one whose election has not started yet. */
+static void test_torture_starts_no_migration_while_a_failover_is_pending(void **state) {
+    (void)state;
+    struct cluster_faults faults = {.nodes = nodes, .prefix = "pawl:"};
+    struct fault failover = {.kind = FAULT_SWITCH};
+    struct fault migration = {.kind = FAULT_MIGRATE};
+
+    run_everywhere("ACL SETUSER default -cluster|failover");
+    while (!cluster_fault_begin(&faults, &failover))
+        settle();
+    run_everywhere("ACL SETUSER default +@all");
+
+    int64_t abandoned_ns = clock_after_ms(clock_now_ns(), 5000);
+    cluster_fault_end(&faults, FAULT_SWITCH);
+    if (!cluster_fault_begin(&faults, &migration)) return;
+
+    cluster_fault_end(&faults, FAULT_MIGRATE);
+    assert_true(clock_now_ns() > abandoned_ns);
+}
+
 /* --- failures --- */
 
 static void test_renewals_leave_a_hung_primary(void **state) {
@@ -639,6 +660,7 @@ int main(int argc, char **argv) {
         CASE(migration_does_not_revive_a_reader),
         CASE(notifications_follow_the_lock),
         CASE(planned_changes_under_load_keep_mutual_exclusion),
+        CASE(torture_starts_no_migration_while_a_failover_is_pending),
         CASE(renewals_leave_a_hung_primary),
         CASE(client_outlives_the_node_in_its_url),
         CASE(node_without_slots_does_not_hide_the_cluster),

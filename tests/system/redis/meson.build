@@ -10,7 +10,8 @@ if 'redis' in get_option('backends')
   endforeach
 
   exe = executable('redis_cluster', 'cluster.c', 'probe.c', '../../../src/backends/redis/slot.c',
-      dependencies: [libpawl_dep, server_dep, test_support_dep, cmocka, dl],
+      '../../../lab/harness/command.c', '../../../lab/torture/cluster.c',
+      dependencies: [libpawl_dep, server_dep, test_support_dep, cmocka, dl, jansson],
       c_args: '-DREDIS_MODULE="' + redis_module.full_path() + '"')
   foreach layout : ['slot', 'spread']
     test('redis-cluster-' + layout, exe, args: layout, depends: redis_module, suite: 'system',
