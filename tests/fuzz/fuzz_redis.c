@@ -52,13 +52,12 @@ static void feed_notifier(const uint8_t *data, size_t size) {
 }
 
 /* Only updates the view. A request would connect to the addresses in the input. */
-static void feed_cluster(struct backend *backend, const uint8_t *data, size_t size) {
+static void feed_cluster(struct backend *backend, struct resp_conn *input) {
     struct redis_node seed = {.address = {"seed", 1}};
     struct redis_cluster *cluster = redis_cluster_new(backend, &backend->config, &seed);
-    redisReader *reader = redisReaderCreate();
-    MUST(cluster && reader && redisReaderFeed(reader, (const char *)data, size) == REDIS_OK);
+    MUST(cluster);
 
-    for (void *next; redisReaderGetReply(reader, &next) == REDIS_OK && next;) {
+    for (redisReply *next; resp_poll_reply(input, &next, NULL) == OP_OK;) {
         AUTO_REPLY reply = next;
         if (reply->type == REDIS_REPLY_ERROR)
             redis_cluster_redirect(cluster, &seed, reply->str);
@@ -68,7 +67,6 @@ static void feed_cluster(struct backend *backend, const uint8_t *data, size_t si
 
     for (int slot = 0; slot < CLUSTER_SLOTS; slot++)
         MUST(cluster->owner[slot] < cluster->n_nodes);
-    redisReaderFree(reader);
     redis_cluster_free(cluster);
 }
 
@@ -125,11 +123,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     int sockets[2];
 
     if (size < 1 || size > 60000) return 0;
-    if (data[0] == 'c') {
-        feed_cluster(backend, data + 1, size - 1);
-        return 0;
-    }
-    if (data[0] % 10 == 9) {
+    if (data[0] != 'c' && data[0] % 10 == 9) {
         feed_notifier(data + 1, size - 1);
         return 0;
     }
@@ -141,7 +135,11 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     MUST(conn);
     conn->node->link = (struct resp_link){.state = LINK_READY, .error = PAWL_ERROR_INIT};
     MUST(resp_open(&conn->node->link.resp, sockets[0], NULL, "server", "pawl:"));
-    run_operation(&conn, data[0] % 10, "nightly");
+
+    if (data[0] == 'c')
+        feed_cluster(backend, &conn->node->link.resp);
+    else
+        run_operation(&conn, data[0] % 10, "nightly");
     blocking_disconnect(&redis_backend, &conn);
     close(sockets[1]);
     return 0;

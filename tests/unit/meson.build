@@ -31,6 +31,9 @@ foreach component : ['attempt', 'event_queue', 'lease', 'local_queue', 'notifier
                      'scheduler', 'session']
   unit_tests += {component: {'dependencies': internal_dep}}
 endforeach
+if needs_resp
+  unit_tests += {'resp': {'dependencies': [base_dep, resp_dep]}}
+endif
 foreach name, needs : unit_tests
   exe = executable('test_' + name, 'test_' + name + '.c', needs.get('sources', []),
       include_directories: test_inc, link_args: needs.get('link_args', []),

@@ -12,6 +12,8 @@
 
 #define IDLE_OUTPUT_SIZE 32768
 #define MAX_REPLY_BYTES (64u << 20)
+#define MAX_ARRAY_LENGTH (1 << 20)
+#define MAX_ARRAY_DEPTH 7
 #define FRAMING_BYTES 32 /* An upper bound on the RESP overhead of one argument. */
 #define TLS_ALERT_RECORD 21
 
@@ -240,19 +242,56 @@ enum op_result resp_flush(struct resp_conn *conn, struct deadline deadline, pawl
     return conn->bytes_exposed > start ? OP_INDETERMINATE : OP_FAILED;
 }
 
+#if HIREDIS_MAJOR >= 1
+typedef size_t array_length;
+#else
+typedef int array_length;
+#endif
+
+/* hiredis allocates an array as soon as it has read the length, and frees nested arrays
+ * recursively. Version 0.14 cannot limit the length, and version 1 does not limit the depth. */
+static void *create_bounded_array(const redisReadTask *task, array_length length) {
+    int depth = 0;
+    for (const redisReadTask *level = task; level; level = level->parent)
+        depth++;
+    if (length > MAX_ARRAY_LENGTH || depth > MAX_ARRAY_DEPTH) return NULL;
+
+    const redisReplyObjectFunctions *defaults = task->privdata;
+    return defaults->createArray(task, length);
+}
+
+/* The default functions are shared with other users of hiredis, so this changes a copy. */
+static int get_bounded_reply(redisReader *reader, void **ret) {
+    redisReplyObjectFunctions *defaults = reader->fn;
+    redisReplyObjectFunctions bounded = *defaults;
+    bounded.createArray = create_bounded_array;
+
+    reader->privdata = defaults;
+    reader->fn = &bounded;
+    int status = redisReaderGetReply(reader, ret);
+    reader->fn = defaults;
+    return status;
+}
+
+static const char *explain_parse_failure(const struct resp_conn *conn) {
+    if (conn->foreign_protocol) return conn->foreign_protocol;
+    if (conn->reader->err == REDIS_ERR_PROTOCOL)
+        return "the server does not speak the Redis protocol";
+    return "the server sent a reply that is too large";
+}
+
 /* Returns OP_REJECTED if the buffered input has no complete reply. */
 static enum op_result parse_reply(struct resp_conn *conn, redisReply **ret, pawl_error *error) {
     void *reply = NULL;
-    if (redisReaderGetReply(conn->reader, &reply) != REDIS_OK ||
-        conn->reader->len > MAX_REPLY_BYTES) {
-        const char *reason = conn->foreign_protocol;
-        if (!reason) reason = "the server does not speak the Redis protocol";
-        resp_set_error(conn, PAWL_EUNREACHABLE, reason, error);
+    if (conn->reply_bytes > MAX_REPLY_BYTES ||
+        get_bounded_reply(conn->reader, &reply) != REDIS_OK) {
+        resp_set_error(conn, PAWL_EUNREACHABLE, explain_parse_failure(conn), error);
         return OP_FAILED;
     }
 
     if (!reply) return OP_REJECTED;
 
+    conn->reply_bytes = 0;
     *ret = reply;
     return OP_OK;
 }
@@ -286,7 +325,6 @@ static enum op_result receive(struct resp_conn *conn, pawl_error *error) {
     do
         n = conn->tls ? tls_recv(conn->tls, buffer, sizeof buffer, &conn->events)
                       : recv(conn->fd, buffer, sizeof buffer, MSG_DONTWAIT);
-
     while (n < 0 && errno == EINTR);
     if (n < 0 && errno == EAGAIN) return OP_REJECTED;
     if (n <= 0) {
@@ -297,6 +335,7 @@ static enum op_result receive(struct resp_conn *conn, pawl_error *error) {
 
     if (!conn->received_data) conn->foreign_protocol = detect_foreign_protocol(buffer, (size_t)n);
     conn->received_data = true;
+    conn->reply_bytes += (size_t)n;
     if (redisReaderFeed(conn->reader, buffer, (size_t)n) == REDIS_OK) return OP_OK;
 
     resp_set_error(conn, PAWL_EINTERNAL, "out of memory", error);

@@ -14,6 +14,7 @@ struct resp_conn {
     int fd; /* -1 when closed. */
     struct tls *tls;
     redisReader *reader;
+    size_t reply_bytes; /* Received since the last complete reply. */
     char *out;
     size_t out_used;
     size_t out_size;
