@@ -43,4 +43,8 @@ static inline int64_t count_calls(const struct server *server, const char *prefi
 static inline int64_t count_script_calls(const struct server *server) {
     return count_calls(server, "cmdstat_eval");
 }
+
+static inline int64_t server_time_s(const struct server *server) {
+    return server_redis_int(server->port, "EVAL return(redis.call('TIME')[1]+0) 0");
+}
 #endif

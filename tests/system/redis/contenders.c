@@ -46,8 +46,10 @@ static void acquire_and_release(struct worker *worker) {
 
     if (atomic_fetch_add(&group->holders, 1) > 0) atomic_fetch_add(&group->overlaps, 1);
     worker->member->token = pawl_token(lock);
-    worker->member->order = atomic_fetch_add(&group->grants, 1) + 1;
+    worker->member->order = group->grants + 1;
     worker->member->granted_ns = clock_now_ns();
+    atomic_fetch_add(&group->grants, 1); /* The test may read the fields above from here on. */
+
     if (options->hold_ms) poll(NULL, 0, (int)options->hold_ms);
     atomic_fetch_sub(&group->holders, 1);
     worker->member->code = pawl_release(lock, 10000, &error);
@@ -165,6 +167,7 @@ void contenders_kill(struct contenders *group, int i, int signal) {
     if (!group->member[i].pid) return;
 
     kill(group->member[i].pid, signal);
+    if (signal == SIGSTOP) waitpid(group->member[i].pid, NULL, WUNTRACED);
     if (signal != SIGKILL) return;
 
     waitpid(group->member[i].pid, NULL, 0);

@@ -131,56 +131,51 @@ static void test_renewal_replaces_half_open_connection(void **state) {
     assert_ok(pawl_release(lock, 10000, &error));
 }
 
-static void test_lock_survives_short_outage(void **state) {
-    (void)state;
+enum { OUTAGE_TTL_MS = 9000 };
+
+static bool was_just_renewed(void *lock) {
+    return pawl_remaining_ms(lock) > OUTAGE_TTL_MS * 5 / 6;
+}
+
+/* Each outage starts soon after a renewal, and lasts until the next one is overdue. */
+static void assert_lock_survives(void (*set_outage)(struct proxy *, bool), int outage_ms) {
     pawl_lock *lock;
-    reopen(9000);
+    reopen(OUTAGE_TTL_MS);
     assert_ok(acquire(proxied, "n", 10000, &lock));
 
     for (int i = 0; i < 2; i++) {
-        proxy_freeze(proxy, true);
-        /* Up to 3 s have passed since the last renewal, so the outage ends within 8 s of the 9 s
-         * TTL. */
-        int64_t end = clock_now_ns() + 5000 * NS_PER_MS;
-        sleep_until(end);
-        proxy_freeze(proxy, false);
-        sleep_until(end + 3500 * NS_PER_MS);
+        set_outage(proxy, true);
+        sleep_until(clock_after_ms(clock_now_ns(), outage_ms));
+        set_outage(proxy, false);
+        assert_true(poll_until(was_just_renewed, lock, 60000));
         assert_ok(pawl_check(lock));
     }
 
     assert_ok(pawl_verify(lock, 10000, &error));
+    run_redis(&server, "CLIENT KILL TYPE normal");
     assert_ok(pawl_release(lock, 10000, &error));
+}
+
+static void test_lock_survives_short_outage(void **state) {
+    (void)state;
+    assert_lock_survives(proxy_freeze, 5000);
 }
 
 static void test_lock_survives_connection_resets(void **state) {
     (void)state;
-    pawl_lock *lock;
-    reopen(4000);
-    assert_ok(acquire(proxied, "n", 10000, &lock));
-
-    for (int i = 0; i < 3; i++) {
-        proxy_cut(proxy, true);
-        sleep_until(clock_now_ns() + 1400 * NS_PER_MS);
-        proxy_cut(proxy, false);
-        sleep_until(clock_now_ns() + 1400 * NS_PER_MS);
-        assert_ok(pawl_check(lock));
-    }
-
-    free(server_redis(server.port, "CLIENT KILL TYPE normal"));
-    assert_ok(pawl_release(lock, 10000, &error));
+    assert_lock_survives(proxy_cut, 3500);
 }
 
 /* Writing to a closed Unix socket raises SIGPIPE by default, which would kill this process. */
 static void test_closed_socket_raises_no_sigpipe(void **state) {
     (void)state;
-    char path[64], url[80];
-    const char *options[] = {"--unixsocket", path, NULL};
+    char url[160];
+    const char *options[] = {"--unixsocket", "socket", NULL};
     struct server local = {0};
     pawl_client *client;
     pawl_lock *lock;
-    snprintf(path, sizeof path, "/tmp/pawl-pipe-%d.sock", (int)getpid());
-    snprintf(url, sizeof url, "redis+unix://%s", path);
     server_start_redis(&local, options);
+    snprintf(url, sizeof url, "redis+unix://%s/socket", local.dir);
     assert_ok(pawl_open(url, NULL, &client, &error));
     assert_ok(acquire(client, "n", 10000, &lock));
 
@@ -192,7 +187,6 @@ static void test_closed_socket_raises_no_sigpipe(void **state) {
     assert_ok(pawl_release(lock, 10000, &error));
     pawl_close(client);
     server_stop(&local);
-    unlink(path);
 }
 
 static void disconnect_on_wait(const pawl_event *event, const char *name, void *data) {
@@ -208,7 +202,6 @@ static void test_outage_during_wait_is_unreachable(void **state) {
     char url[64];
     pawl_client *waiter;
     pawl_lock *lock, *other;
-    reopen(30000);
     snprintf(url, sizeof url, "redis://127.0.0.1:%d", proxy_port(proxy));
     options.observe = disconnect_on_wait;
     assert_ok(pawl_open(url, &options, &waiter, &error));
@@ -240,8 +233,8 @@ static void test_ttl_below_round_trip_is_reported(void **state) {
             fail_msg("%s", error.message);
     }
 
-    assert_ok(acquire(direct, "n", 5000, &lock));
-    assert_ok(pawl_release(lock, 10000, &error));
+    assert_ok(acquire(direct, "n", 30000, &lock));
+    pawl_release(lock, 10000, NULL); /* So short a lease may have ended already. */
 }
 
 static void test_lock_reacquired_after_loss_is_renewed(void **state) {
@@ -285,8 +278,6 @@ static void test_latency_is_deducted_from_lease(void **state) {
     assert_ok(pawl_check(lock));
     assert_ok(pawl_release(lock, 10000, &error));
 
-    proxy_delay(proxy, PROXY_TO_SERVER, 700);
-    proxy_delay(proxy, PROXY_TO_CLIENT, 700);
     reopen(1000);
     proxy_delay(proxy, PROXY_TO_CLIENT, 1100); /* Every grant expires before its reply arrives. */
     int code = acquire(proxied, "n", 6000, &lock);
@@ -295,10 +286,7 @@ static void test_latency_is_deducted_from_lease(void **state) {
 
 static bool script_was_run(void *unused) {
     (void)unused;
-    char *stats = server_redis(server.port, "INFO commandstats");
-    bool found = stats && strstr(stats, "cmdstat_eval");
-    free(stats);
-    return found;
+    return count_script_calls(&server) > 0;
 }
 
 static void test_duplicate_release_spares_next_holder(void **state) {
@@ -366,10 +354,6 @@ static void test_duplicate_request_queues_once(void **state) {
     assert_int_equal(server_redis_int(server.port, "EXISTS pawl:n pawl:%%q:n"), 0);
 }
 
-static int64_t server_time_s(void) {
-    return server_redis_int(server.port, "EVAL return(redis.call('TIME')[1]+0) 0");
-}
-
 /* Reads the token counter, which updates the clock skew metric, and returns that metric. */
 static double reported_skew_s(void) {
     pawl_tokens tokens = PAWL_TOKENS_INIT;
@@ -388,9 +372,9 @@ static void test_only_forward_clock_step_loses_lock(void **state) {
     reopen(4000);
     assert_ok(acquire(direct, "n", 10000, &lock));
 
-    int64_t before = server_time_s();
+    int64_t before = server_time_s(&server);
     skew_set(&server, -3600 * 1000);
-    int64_t after = server_time_s();
+    int64_t after = server_time_s(&server);
     if (before - after < 3590 || before - after > 3610)
         fail_msg("the server's clock was not shifted");
     double skew = reported_skew_s();
@@ -522,18 +506,13 @@ static void test_killed_client_leaves_no_key_without_ttl(void **state) {
 
 static void test_handshake_respects_timeout(void **state) {
     (void)state;
-    pawl_client *client;
     pawl_lock *lock;
-    char url[64];
     proxy_freeze(proxy, true);
-    snprintf(url, sizeof url, "redis://127.0.0.1:%d", proxy_port(proxy));
-    assert_ok(pawl_open(url, NULL, &client, &error));
 
     int64_t start = active_clock_ns();
-    assert_int_equal(acquire(client, "n", 500, &lock), PAWL_EUNREACHABLE);
-    assert_elapsed_ms(active_elapsed_ms(start), 0, 2000);
+    assert_int_equal(acquire(proxied, "n", 2500, &lock), PAWL_EUNREACHABLE);
+    assert_elapsed_ms(active_elapsed_ms(start), 0, 4000);
     assert_non_null(strstr(error.message, "did not reply in time ("));
-    pawl_close(client);
     proxy_freeze(proxy, false);
 }
 

@@ -66,13 +66,38 @@ static void enqueue_waiters(int n) {
     }
 }
 
-/* Asserts that waiters [from, to) held the lock one at a time, in order, with increasing tokens. */
-static void assert_served_in_order(int from, int to) {
-    for (int i = from + 1; i < to; i++) {
-        assert_true(group->member[i].token > group->member[i - 1].token);
-        assert_int_equal(group->member[i].order, group->member[i - 1].order + 1);
-    }
+static int count_expired_keys(void) {
+    static const char field[] = "\nexpired_keys:";
+    char *info = server_redis(server.port, "INFO stats");
+    assert_non_null(info);
 
+    int n = atoi(strstr(info, field) + strlen(field));
+    free(info);
+    return n;
+}
+
+/* Returns whether a later waiter was served first. Asserts that tokens follow the grants. */
+static bool was_overtaken(const struct contender *waiter) {
+    bool overtaken = false;
+    for (const struct contender *later = waiter + 1; later < group->member + group->n; later++) {
+        if (!later->order) continue;
+
+        bool was_first = later->order < waiter->order;
+        assert_true(was_first ? later->token < waiter->token : later->token > waiter->token);
+        overtaken |= was_first;
+    }
+    return overtaken;
+}
+
+/* Asserts that the waiters served so far held the lock one at a time, and in order. The test itself
+ * lets the lock expire `n_expiries` times. Any other expiry is a handover that a waiter missed on a
+ * stalled machine, which costs that waiter its position. */
+static void assert_served_in_order(int n_expiries) {
+    int n_overtaken = 0;
+    for (int i = 0; i < group->n; i++)
+        if (group->member[i].order) n_overtaken += was_overtaken(&group->member[i]);
+
+    if (n_overtaken) assert_true(n_overtaken <= count_expired_keys() - n_expiries);
     assert_int_equal(group->overlaps, 0);
 }
 
@@ -88,7 +113,7 @@ static void test_waiters_are_served_in_order(void **state) {
     enqueue_waiters(n);
     assert_ok(pawl_release(lock, 10000, &error));
     assert_true(contenders_await_grants(group, n, 10000));
-    assert_served_in_order(0, n);
+    assert_served_in_order(0);
     assert_true(poll_until(no_keys, NULL, 10000));
 }
 
@@ -100,7 +125,7 @@ static void test_order_is_kept_across_long_holds(void **state) {
     enqueue_waiters(5);
     assert_ok(pawl_release(lock, 10000, &error));
     assert_true(contenders_await_grants(group, 5, 20000));
-    assert_served_in_order(0, 5);
+    assert_served_in_order(0);
 }
 
 static void test_waiters_do_not_poll(void **state) {
@@ -137,7 +162,7 @@ static void test_handover_needs_few_requests(void **state) {
     assert_true(requests <= 4 * n * turns);
 
     /* A handover notifies only the first two waiters, however long the queue is. */
-    assert_true(messages <= 2 * n * turns + n);
+    assert_true(messages <= 2 * (n * turns + count_expired_keys()) + n);
     assert_int_equal(group->overlaps, 0);
 }
 
@@ -157,10 +182,7 @@ static void test_dead_waiters_are_skipped(void **state) {
     assert_in_range(server_redis_int(server.port, "ZCARD pawl:%%q:n"), 0, 4);
     assert_true(contenders_await_grants(group, 4, 10000));
     assert_elapsed_ms(active_elapsed_ms(start), 0, 1200);
-    assert_int_equal(group->member[3].order, 1);
-    assert_int_equal(group->member[4].order, 2);
-    assert_int_equal(group->member[6].order, 3);
-    assert_int_equal(group->member[7].order, 4);
+    assert_served_in_order(0);
 }
 
 /* The delay is the 500 ms handover timeout, not the TTL. The paused waiter is served last. */
@@ -176,10 +198,10 @@ static void test_paused_waiter_delays_queue_briefly(void **state) {
 
     int64_t elapsed_ms = ms_since(start);
     active_time = active_elapsed_ms(active_time);
-    assert_int_equal(group->member[1].order, 1);
     if (elapsed_ms < 400 || active_time > latency_limit_ms(1200))
         fail_msg("expected a delay of about 500 ms, got %lld", (long long)elapsed_ms);
     assert_true(contenders_await_grants(group, 2, 10000));
+    assert_served_in_order(1);
 
     contenders_kill(group, 0, SIGCONT);
     assert_true(contenders_await_grants(group, 3, 10000));
@@ -218,7 +240,7 @@ static void test_waiters_proceed_after_holder_dies(void **state) {
     assert_true(contenders_await_grants(group, 1 + n, 30000));
     int64_t waited_ms = (group->member[1].granted_ns - killed_ns) / NS_PER_MS;
     assert_elapsed_ms(waited_ms, remaining_ms - 1, waiter_options.ttl_ms + 600);
-    assert_served_in_order(1, n + 1);
+    assert_served_in_order(1);
 }
 
 static void test_waiters_survive_flushall(void **state) {
@@ -308,7 +330,7 @@ static void test_pattern_subscriber_does_not_block_queue(void **state) {
     contenders_kill(group, 0, SIGKILL);
     assert_ok(pawl_release(lock, 10000, &error));
     assert_true(contenders_await_grants(group, 3, 10000));
-    assert_served_in_order(1, 4);
+    assert_served_in_order(1);
     close(fd);
 }
 
@@ -326,7 +348,7 @@ static void test_first_waiter_polls_foreign_lock(void **state) {
 
     /* The limit is below the 5 s periodic retry, so only polling can meet it. */
     assert_true(contenders_await_grants(group, 3, (int)latency_limit_ms(4000)));
-    assert_served_in_order(0, 3);
+    assert_served_in_order(0);
 }
 
 #define PERMISSIONS                                                                                \

@@ -14,6 +14,9 @@
 #include <stdlib.h>
 #include <string.h>
 
+/* After a stall of two seconds, a sentinel does nothing for 30 seconds. */
+enum { FAILOVER_MS = 120000 };
+
 static struct server redis[3], sentinel[3];
 static pawl_client *client;
 static pawl_error error = PAWL_ERROR_INIT;
@@ -57,7 +60,8 @@ static int setup(void **state) {
         server_start_redis(&redis[i], options);
 
     for (int i = 0; i < 3; i++)
-        server_start_sentinel(&sentinel[i], redis[0].port, "");
+        server_start_sentinel(&sentinel[i], redis[0].port,
+                              "sentinel down-after-milliseconds mymaster 60000");
     assert_true(poll_until(topology_is_ready, NULL, 60000));
     snprintf(url, sizeof url, "redis+sentinel://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d/mymaster",
              sentinel[0].port, sentinel[1].port, sentinel[2].port);
@@ -78,6 +82,13 @@ static int teardown(void **state) {
     for (int i = 0; i < 3; i++)
         server_stop(&redis[i]);
     return 0;
+}
+
+/* The timeout is long until now, so that a stall of the machine cannot cause a failover. */
+static void fail_primary(int signal) {
+    for (int i = 0; i < 3; i++)
+        run_redis(&sentinel[i], "SENTINEL SET mymaster down-after-milliseconds 2000");
+    server_kill(&redis[0], signal);
 }
 
 static bool primary_has_moved(void *data) {
@@ -106,11 +117,11 @@ static pawl_lock *acquire_lock(void) {
 static void test_tokens_increase_after_primary_dies(void **state) {
     (void)state;
     int64_t before = next_token();
-    server_kill(&redis[0], SIGKILL);
+    fail_primary(SIGKILL);
     int64_t start = clock_now_ns(), after = 0;
 
     /* Each attempt must fail within its timeout until the failover completes. */
-    while (after == 0 && clock_now_ns() - start < 30 * NS_PER_S) {
+    while (after == 0 && clock_now_ns() < clock_after_ms(start, FAILOVER_MS)) {
         pawl_lock *lock;
         pawl_acquire_options options = PAWL_ACQUIRE_INIT;
         options.wait_ms = 1000;
@@ -149,8 +160,8 @@ static void test_waiters_follow_failover(void **state) {
     for (int i = 0; i < 4; i++)
         contenders_add(group, &options);
     assert_true(poll_until(all_queued, NULL, 20000));
-    server_kill(&redis[0], SIGKILL);
-    assert_true(poll_until(primary_has_moved, NULL, 30000));
+    fail_primary(SIGKILL);
+    assert_true(poll_until(primary_has_moved, NULL, FAILOVER_MS));
     pawl_release(lock, 5000, NULL); /* The lock survives only if it was replicated. */
     assert_true(contenders_await_grants(group, 4, 20000));
     assert_int_equal(group->overlaps, 0);
@@ -172,8 +183,8 @@ static void test_resumed_old_primary_issues_lower_tokens(void **state) {
     assert_ok(pawl_release(lock, 10000, &error));
 
     int64_t before = next_token();
-    server_kill(&redis[0], SIGSTOP);
-    assert_true(poll_until(primary_has_moved, NULL, 30000));
+    fail_primary(SIGSTOP);
+    assert_true(poll_until(primary_has_moved, NULL, FAILOVER_MS));
     int64_t promoted = next_token();
     assert_true(promoted > before);
 
@@ -206,14 +217,14 @@ static void test_request_and_connect_leave_a_hung_primary(void **state) {
     (void)state;
     pawl_guard *connected, *unconnected;
     pawl_guard_options options = PAWL_GUARD_OPTIONS_INIT;
-    options.wait_ms = 60000;
+    options.wait_ms = FAILOVER_MS;
     assert_ok(pawl_guard_open(url, &options, &connected, &error));
     assert_ok(pawl_guard_open(url, &options, &unconnected, &error));
     assert_non_null(read_missing_record(connected));
 
     pthread_t thread;
     void *after_connect;
-    server_kill(&redis[0], SIGSTOP);
+    fail_primary(SIGSTOP);
     assert_int_equal(pthread_create(&thread, NULL, read_missing_record, unconnected), 0);
     void *after_request = read_missing_record(connected);
     pthread_join(thread, &after_connect);
@@ -243,8 +254,8 @@ static void test_holder_leaves_old_primary_on_failover(void **state) {
     (void)state;
     pawl_lock *lock = acquire_lock();
     int64_t token = pawl_token(lock);
-    assert_true(poll_until(failover_started, NULL, 30000));
-    assert_true(poll_until(primary_has_moved, NULL, 30000));
+    assert_true(poll_until(failover_started, NULL, FAILOVER_MS));
+    assert_true(poll_until(primary_has_moved, NULL, FAILOVER_MS));
 
     /* The lock is either renewed on the new primary or reported as lost. */
     bool was_lost = poll_until(is_lost, lock, 5000);
@@ -290,17 +301,14 @@ static void test_discovery_errors_name_their_cause(void **state) {
     server_kill(&sentinel[0], SIGSTOP); /* A hung sentinel must leave time to try the others. */
     assert_connect_result(url, PAWL_OK, "");
 
-    server_kill(&sentinel[2], SIGSTOP); /* One sentinel cannot start a failover. */
     server_kill(&redis[0], SIGSTOP);
     snprintf(text, sizeof text, "redis+sentinel://127.0.0.1:%d/mymaster", sentinel[1].port);
     char expected[64];
     snprintf(expected, sizeof expected, "reports that 'mymaster' is at 127.0.0.1:%d",
              redis[0].port);
-    assert_connect_result(text, PAWL_EUNREACHABLE,
-                          expected); /* The error names the unreachable primary. */
+    assert_connect_result(text, PAWL_EUNREACHABLE, expected);
     server_kill(&redis[0], SIGCONT);
     server_kill(&sentinel[0], SIGCONT);
-    server_kill(&sentinel[2], SIGCONT);
 }
 
 static void test_sentinel_uses_its_own_password(void **state) {

@@ -1,4 +1,6 @@
 /* Tests that tokens keep increasing after data loss, and are consecutive otherwise. */
+#include "backends/redis/node.h"
+#include "backends/redis/redis.h"
 #include "base/token.h"
 #include "lab/harness/proxy.h"
 #include "lab/harness/skew.h"
@@ -14,6 +16,7 @@
 static struct server server_a, server_b, server_c;
 static struct probe client_a;
 static uint64_t last_token;
+static bool is_valkey;
 
 static void start_replication(const struct server *replica, const struct server *primary) {
     char text[64];
@@ -41,9 +44,6 @@ static void wait_for_sync(struct server *replica, struct server *primary) {
     assert_true(poll_until(is_synced, pair, 10000));
 }
 
-/* Valkey's TIME can be slightly ahead of the system clock. */
-static int64_t max_clock_lead_us;
-
 static int setup(void **state) {
     (void)state;
     server_start_redis(&server_a, NULL);
@@ -52,7 +52,7 @@ static int setup(void **state) {
 
     char *info = server_redis(server_a.port, "INFO server");
     assert_non_null(info);
-    max_clock_lead_us = strstr(info, "valkey_version:") ? 2000 : 0;
+    is_valkey = strstr(info, "valkey_version:") != NULL;
     free(info);
     return 0;
 }
@@ -98,6 +98,7 @@ static void assert_consecutive(struct probe *probe) {
 
 /* Asserts that the counter restarts at the current time. */
 static void assert_reseeded(struct probe *probe) {
+    int64_t max_clock_lead_us = is_valkey ? 2000 : 0; /* Its TIME can be slightly ahead. */
     int64_t before_us = clock_wall_us();
     uint64_t token = next_token(probe);
     assert_in_range(token, before_us, clock_wall_us() + max_clock_lead_us);
@@ -204,7 +205,11 @@ static uint64_t last_promotion_us;
 
 /* The request is buffered before the promotion, and sent more than 10 ms later. */
 static void acquire_across_promotion(struct backend_conn *conn, struct call *call) {
+    /* Emulate a very close server, for which the client skips the identity check. */
+    conn->node->acquire_latency_ns = 0;
+    conn->node->trusted_until_ns = clock_after_ms(clock_now_ns(), 10);
     probe_backend->lock->acquire(conn, call);
+
     demote_and_promote();
     run_redis(&server_a, "CONFIG RESETSTAT");
     last_promotion_us = (uint64_t)clock_wall_us();
@@ -216,7 +221,7 @@ static void test_late_unchecked_grant_is_rechecked(void **state) {
     struct probe *probe = &client_a;
     int64_t n_requests = 0;
 
-    /* Repeat until the server replies so fast that the client skips the identity check. */
+    /* A client that is preempted just before the request does not skip the check. */
     for (int i = 0; i < 500 && n_requests != 2; i++) {
         issue_tokens(probe, 2);
         probe_name(probe, "n");
@@ -378,20 +383,9 @@ static void test_failover_can_grant_a_held_lock(void **state) {
     probe_close(&client_b);
 }
 
-static int64_t server_time_s(const struct server *server) {
-    return server_redis_int(server->port, "EVAL return(redis.call('TIME')[1]+0) 0");
-}
-
-static bool is_valkey(const struct server *server) {
-    char *info = server_redis(server->port, "INFO server");
-    bool valkey = info && strstr(info, "valkey_version");
-    free(info);
-    return valkey;
-}
-
 static void test_clock_steps_matter_only_when_reseeding(void **state) {
     (void)state;
-    if (is_valkey(&server_a)) skip(); /* The preloaded library does not shift its TIME. */
+    if (is_valkey) skip(); /* The preloaded library does not shift its TIME. */
 
     struct probe probe;
     server_b.preload = skew_library();
