@@ -184,7 +184,7 @@ static enum op_result force_recovery(struct backend_conn *conn, uint64_t floor,
 
     step.floor = token_advanced_value(bumped.last, time_us, floor);
     run_step(conn, &step, STEP_RESTORE, prepared, true, deadline);
-    run_step(conn, &step, STEP_FORCE, redlock_all_nodes(conn), false, deadline);
+    run_step(conn, &step, STEP_FORCE, survey.intact | prepared, true, deadline);
 
     int voters = merge_token_info(conn, &step, step.applied, &unused);
     return voters >= backend->quorum ? OP_OK : redlock_report_failure(conn, voters, error);
