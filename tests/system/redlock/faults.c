@@ -96,7 +96,9 @@ static void test_missing_quorum_is_distinct_from_busy(void **state) {
         assert_int_equal(try_acquire(wait_ms ? waiter : fresh, "busy", wait_ms, &other_lock),
                          PAWL_EUNREACHABLE);
         assert_elapsed_ms(active_elapsed_ms(start_ns), 0, 5000 + wait_ms);
-        assert_error_contains("no quorum: 1 of 3");
+
+        /* A wait can end before the healthy instance has replied to the last attempt. */
+        assert_error_contains(wait_ms ? "no quorum: " : "no quorum: 1 of 3");
         char node[32];
         for (int i = 1; i < INSTANCE_COUNT; i++) {
             snprintf(node, sizeof node, "127.0.0.1:%d", proxy_port(proxies[i]));

@@ -476,7 +476,7 @@ static void test_read_only_operations_do_not_initialize(void **state) {
 
     /* Read-only operations do not recover an emptied instance either. */
     flush_instance(1);
-    pawl_client *other_client = open_client(cluster_url, 10000);
+    pawl_client *other_client = open_client_with("?timeout=10000", 10000);
     assert_ok(pawl_inspect(other_client, "job", 10000, count_entry, &entries, &error));
     assert_ok(pawl_tokens_get(other_client, 10000, &tokens, &error));
     assert_true(tokens.last > 0);
