@@ -5,6 +5,7 @@ import "C"
 
 import (
 	"context"
+	"errors"
 	"math"
 	"slices"
 	"sync"
@@ -75,6 +76,7 @@ func (l *Lock) Done() <-chan struct{} { return l.lifetime.Done() }
 
 // Err returns nil while the lock is held, and then an error that matches [ErrLost] or
 // [ErrReleased]. It checks the clock, so it is accurate right after a pause. It does no I/O.
+// A loss that the release itself discovers is reported only by [Lock.Unlock].
 func (l *Lock) Err() error {
 	if l.Remaining() == 0 {
 		l.end(newError(ErrLost, "the lock "+l.Name()+" was lost"))
@@ -82,7 +84,7 @@ func (l *Lock) Err() error {
 	return context.Cause(l.lifetime)
 }
 
-// Context returns a copy of parent that is also cancelled when the lock is lost or unlocked.
+// Context returns a copy of parent that is also cancelled just after [Lock.Done] is closed.
 // [context.Cause] then returns the same error as [Lock.Err].
 func (l *Lock) Context(parent context.Context) context.Context {
 	ctx, cancel := context.WithCancelCause(parent)
@@ -208,6 +210,10 @@ func (l *Lock) request(
 		}
 		defer C.pawl_lock_unref(handle)
 
-		return call(func(e *C.pawl_error) C.int { return send(handle, timeLeft(ctx, 0), e) })
+		err := call(func(e *C.pawl_error) C.int { return send(handle, timeLeft(ctx, 0), e) })
+		if errors.Is(err, ErrLost) {
+			l.end(err) // the event may not have arrived yet
+		}
+		return err
 	})
 }
