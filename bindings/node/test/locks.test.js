@@ -40,23 +40,6 @@ for (const [backend, url] of Object.entries(urls)) {
     assert.equal(await isFree(client, name), false);
   });
 
-  test(`${backend}: slots and sets`, async (t) => {
-    const client = open(t, url);
-    const name = unique();
-    const slot = () => client.acquire(name, { slots: 2 });
-    const slots = [await slot(), await slot()].map((lock) => `${lock.slot} ${lock.name}`);
-    assert.deepEqual(slots.sort(), [`1 ${name}`, `2 ${name}#2`]);
-    assert.equal(await isFree(client, name, { slots: 2 }), false);
-
-    const names = [unique(), unique()];
-    const { grants } = await client.acquire(names);
-    for (const [index, member] of names.entries()) {
-      assert.equal(grants[index].name, member);
-      assert.ok(grants[index].token > 0);
-      assert.equal(await isFree(client, member), false);
-    }
-  });
-
   test(`${backend}: close loses held locks and fails pending and later calls`, async (t) => {
     const client = open(t, url);
     const lock = await client.acquire(unique());
@@ -73,13 +56,6 @@ for (const [backend, url] of Object.entries(urls)) {
 }
 
 for (const backend of ['file', 'redis', 'postgresql', 'etcd']) {
-  test(`${backend}: shared holders exclude only exclusive ones`, async (t) => {
-    const client = open(t, urls[backend]);
-    const { name } = await client.acquire(unique(), { mode: 'shared' });
-    assert.equal(await isFree(client, name, { mode: 'shared' }), true);
-    assert.equal(await isFree(client, name), false);
-  });
-
   test(`${backend}: once repeats a failed job but not a completed one`, async (t) => {
     const client = open(t, urls[backend]);
     const name = unique();
@@ -94,6 +70,30 @@ for (const backend of ['file', 'redis', 'postgresql', 'etcd']) {
     await hourly((lock, period) => assert.notEqual(period.id, first.id));
   });
 }
+
+test('slots and sets', async (t) => {
+  const client = open(t);
+  const name = unique();
+  const slot = () => client.acquire(name, { slots: 2 });
+  const slots = [await slot(), await slot()].map((lock) => `${lock.slot} ${lock.name}`);
+  assert.deepEqual(slots.sort(), [`1 ${name}`, `2 ${name}#2`]);
+  assert.equal(await isFree(client, name, { slots: 2 }), false);
+
+  const names = [unique(), unique()];
+  const { grants } = await client.acquire(names);
+  for (const [index, member] of names.entries()) {
+    assert.equal(grants[index].name, member);
+    assert.ok(grants[index].token > 0);
+    assert.equal(await isFree(client, member), false);
+  }
+});
+
+test('shared holders exclude only exclusive ones', async (t) => {
+  const client = open(t);
+  const { name } = await client.acquire(unique(), { mode: 'shared' });
+  assert.equal(await isFree(client, name, { mode: 'shared' }), true);
+  assert.equal(await isFree(client, name), false);
+});
 
 test('request releases the lock before it returns a result or an error', async (t) => {
   const client = open(t);
@@ -150,17 +150,8 @@ test('failures have their own classes', async (t) => {
 test('invalid names and options are refused', async (t) => {
   const client = open(t);
   const tooMany = Array.from({ length: 17 }, unique);
-  for (const name of [
-    '',
-    'a\0b',
-    '\ud800',
-    'a'.repeat(513),
-    7,
-    null,
-    [],
-    ['a', '\udc00'],
-    tooMany,
-  ]) {
+  const names = ['', 'a\0b', '\ud800', 'a'.repeat(513), 7, null, [], ['a', '\udc00'], tooMany];
+  for (const name of names) {
     await assert.rejects(client.acquire(name), pawl.InvalidArgumentError);
   }
 

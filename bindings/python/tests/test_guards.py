@@ -170,9 +170,12 @@ def test_a_store_refuses_a_stale_token(url, name, stale_and_current):
 
 def test_entering_a_resource_blocks_other_writers(tmp_path, name, stale_and_current):
     stale, current = stale_and_current
-    with pawl.Guard(f"dir:{tmp_path}", timeout=0.05) as store:
-        with store.enter(name, stale), pytest.raises(pawl.Timeout):
-            store.seal(name, current)
+    url = f"dir:{tmp_path}"
+    with pawl.Guard(url) as store, pawl.Guard(url, timeout=0.05) as impatient:
+        with store.enter(name, stale):
+            assert store.get(name).token == stale.token  # needs a second handle
+            with pytest.raises(pawl.Timeout):
+                impatient.seal(name, current)
         store.seal(name, current)
 
 

@@ -14,7 +14,7 @@ import pawl
 INTERRUPTIBLE_WAITER = """
     signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
-        pawl.Client(url).acquire(name)
+        pawl.Client(url).acquire(name, timeout=600)
     except KeyboardInterrupt:
         print("interrupted")
         sys.stdin.read()

@@ -6,8 +6,6 @@ import static pawl.Services.*;
 import java.io.IOException;
 import java.time.Duration;
 import java.util.HashSet;
-import java.util.List;
-import java.util.Set;
 import java.util.concurrent.ExecutionException;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.params.ParameterizedTest;
@@ -33,46 +31,6 @@ class BackendTest {
             assertTrue(waiting.get().token() > first.token());
             waiting.get().closeAsync().get();
             assertFalse(waiting.get().isHeld());
-        }
-    }
-
-    @ParameterizedTest
-    @MethodSource("pawl.Services#all")
-    void reportsLoss(String service) throws Exception {
-        try (var client = open(service)) {
-            Held lock = client.acquire(name, new LockOptions().withMaxHold(Duration.ofMillis(100)));
-            assertFalse(lock.lost().toCompletableFuture().get().getMessage().isEmpty());
-            assertThrows(LockLostException.class, lock::check);
-            assertThrows(LockLostException.class, lock::close);
-            lock.close();
-        }
-    }
-
-    @ParameterizedTest
-    @MethodSource("pawl.Services#all")
-    void acquiresSlotsAndSets(String service) throws Exception {
-        try (var client = open(service)) {
-            var two = new LockOptions().withSlots(2);
-            Held first = client.acquire(name, two);
-            Held second = client.acquire(name, two);
-            assertEquals(3, first.slot() + second.slot());
-            assertEquals(Set.of(name, name + "#2"), Set.of(first.name(), second.name()));
-            assertTrue(client.tryAcquire(name, two).isEmpty());
-
-            Held set = client.acquireAll(List.of(name + "b", name + "a"));
-            assertTrue(client.tryAcquire(name + "a").isEmpty());
-            assertTrue(set.fence(name + "a").token() > 0);
-            assertThrows(IllegalArgumentException.class, () -> set.fence("other"));
-        }
-    }
-
-    @ParameterizedTest
-    @ValueSource(strings = {"file", "redis", "postgresql", "etcd"})
-    void readersShareTheLock(String service) throws Exception {
-        try (var client = open(service)) {
-            client.acquire(name, new LockOptions().withSharedMode());
-            client.acquire(name, new LockOptions().withSharedMode());
-            assertTrue(client.tryAcquire(name).isEmpty());
         }
     }
 

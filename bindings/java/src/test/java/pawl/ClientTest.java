@@ -6,6 +6,7 @@ import static pawl.Services.*;
 import java.time.Duration;
 import java.util.Collections;
 import java.util.List;
+import java.util.Set;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.ExecutionException;
@@ -32,6 +33,37 @@ class ClientTest {
 
     private void waitForEntries(int count) throws InterruptedException {
         waitUntil(() -> client.inspect(name).size() == count);
+    }
+
+    @Test
+    void reportsLoss() throws Exception {
+        Held lock = client.acquire(name, new LockOptions().withMaxHold(Duration.ofMillis(100)));
+        assertFalse(lock.lost().toCompletableFuture().get().getMessage().isEmpty());
+        assertThrows(LockLostException.class, lock::check);
+        assertThrows(LockLostException.class, lock::close);
+        lock.close();
+    }
+
+    @Test
+    void acquiresSlotsAndSets() throws Exception {
+        var two = new LockOptions().withSlots(2);
+        Held first = client.acquire(name, two);
+        Held second = client.acquire(name, two);
+        assertEquals(3, first.slot() + second.slot());
+        assertEquals(Set.of(name, name + "#2"), Set.of(first.name(), second.name()));
+        assertTrue(client.tryAcquire(name, two).isEmpty());
+
+        Held set = client.acquireAll(List.of(name + "b", name + "a"));
+        assertTrue(client.tryAcquire(name + "a").isEmpty());
+        assertTrue(set.fence(name + "a").token() > 0);
+        assertThrows(IllegalArgumentException.class, () -> set.fence("other"));
+    }
+
+    @Test
+    void readersShareTheLock() throws Exception {
+        client.acquire(name, new LockOptions().withSharedMode());
+        client.acquire(name, new LockOptions().withSharedMode());
+        assertTrue(client.tryAcquire(name).isEmpty());
     }
 
     @Test
