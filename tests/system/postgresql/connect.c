@@ -196,16 +196,11 @@ static void test_server_certificate_is_verified(void **state) {
         url_with(url, "host=localhost&sslmode=verify-ca&sslrootcert=%s/ca.crt", primary.dir));
 }
 
-static bool standby_is_ready(void *data) {
-    (void)data;
-    return sql_try_int(&standby, "SELECT count(*) FROM pawl.meta") == 1;
-}
-
 static void test_a_host_list_selects_the_primary(void **state) {
     (void)state;
     char url[256];
     server_start_standby(&standby, &primary, "ssl = off\n");
-    assert_true(poll_until(standby_is_ready, NULL, 20000));
+    sql_wait_until(&standby, "SELECT true FROM pawl.meta");
 
     snprintf(url, sizeof url, "postgresql://postgres@127.0.0.1:1,127.0.0.1:%d,%s/postgres",
              standby.port, address);

@@ -149,15 +149,9 @@ static void test_tokens_increase_after_restoring_a_dump(void **state) {
     PQfinish(conn);
 }
 
-static bool is_streaming(void *data) {
-    const struct server *server = data;
-    return sql_try_int(server,
-                       "SELECT count(*) FROM pg_stat_wal_receiver WHERE status = 'streaming'") == 1;
-}
-
 static void start_standby(struct server *server) {
     server_start_standby(server, &primary, SETTINGS);
-    assert_true(poll_until(is_streaming, server, 20000));
+    sql_wait_until(server, "SELECT status = 'streaming' FROM pg_stat_wal_receiver");
 }
 
 static void assert_refuses_locks(const struct server *server) {

@@ -5,13 +5,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-/* Whether a call of a guard function is waiting for another transaction. */
-static bool a_guard_waits(void *unused) {
-    (void)unused;
-    return sql_int(admin, "SELECT count(*) FROM pg_stat_activity WHERE query ~ 'pawl.guard' "
-                          "AND wait_event_type IN ('Lock', 'Timeout')") > 0;
-}
-
 static void *seal_in_background(void *code) {
     *(int *)code = seal_within("r", "l", 8, 60000);
     return NULL;
@@ -56,7 +49,7 @@ static void test_a_busy_holder_cannot_starve_a_seal(void **state) {
     begin_with(writer, 7);
     sql_exec(writer, "SELECT pawl.guard('r', 'l', 7)");
     assert_int_equal(pthread_create(&thread, NULL, seal_in_background, &code), 0);
-    assert_true(poll_until(a_guard_waits, NULL, 30000));
+    sql_wait_until(&primary, "SELECT true FROM pg_stat_activity WHERE wait_event = 'PgSleep'");
 
     assert_sql_fails(admin, "SELECT pawl.guard('r', 'l', 7)", "PW001", "current is 8");
     sql_exec(writer, "UPDATE a SET v = 7; COMMIT");
@@ -70,7 +63,7 @@ static void test_a_busy_holder_cannot_starve_a_later_write(void **state) {
     sql_exec(writer, "SELECT pawl.guard('r', 'l', 7)");
     sql_exec(writer, "BEGIN; SELECT pawl.guard('r', 'l', 7)");
     assert_true(PQsendQuery(later, "SELECT pawl.guard('r', 'l', 8)"));
-    assert_true(poll_until(a_guard_waits, NULL, 30000));
+    sql_wait_until_blocked(later);
 
     assert_sql_fails(admin, "SELECT pawl.guard('r', 'l', 7)", "PW001", "a later holder");
     sql_exec(writer, "SELECT pawl.guard('r', 'l', 7); COMMIT");

@@ -43,11 +43,6 @@ static void assert_write_fails(PGconn *writer, const char *lock, long long token
     sql_exec(writer, "ROLLBACK");
 }
 
-static bool is_blocked(void *waiter) {
-    return sql_int(conn, "SELECT count(*) FROM pg_locks WHERE NOT granted AND pid = %d",
-                   PQbackendPID(waiter)) > 0;
-}
-
 static void test_guard_raises_a_distinct_error_for_each_refusal(void **state) {
     (void)state;
     assert_int_equal(sql_int(conn, "SELECT pawl.guard('r', 'acct', 7)"), 7);
@@ -111,7 +106,7 @@ static void test_a_later_holder_waits_for_an_open_transaction(void **state) {
     sql_exec(other, "BEGIN; SELECT pawl.guard('r', 'acct', 7); UPDATE acct SET balance = 7");
     assert_int_equal(
         PQsendQuery(later, "SELECT pawl.guard('r', 'acct', 8), (SELECT balance FROM t.acct)"), 1);
-    if (!poll_until(is_blocked, later, 10000)) fail_msg("the later holder did not wait");
+    sql_wait_until_blocked(later);
 
     sql_exec(other, "COMMIT");
     sql_await(later, "");

@@ -101,24 +101,12 @@ int64_t count_holders(void) {
     return sql_server_int(&primary, COUNT_ADVISORY_SQL " AND granted");
 }
 
-int64_t count_waiters(void) {
-    return sql_server_int(&primary, COUNT_ADVISORY_SQL " AND NOT granted");
-}
-
-static bool has_holders(void *count) {
-    return count_holders() == *(int *)count;
-}
-
 void wait_for_holders(int count) {
-    assert_true(poll_until(has_holders, &count, 30000));
-}
-
-static bool has_waiters(void *count) {
-    return count_waiters() == *(int *)count;
+    sql_wait_until(&primary, "SELECT (" COUNT_ADVISORY_SQL " AND granted) = %d", count);
 }
 
 void wait_for_waiters(int count) {
-    assert_true(poll_until(has_waiters, &count, 30000));
+    sql_wait_until(&primary, "SELECT (" COUNT_ADVISORY_SQL " AND NOT granted) = %d", count);
 }
 
 int count_log_lines(const struct server *server, const char *fragment) {

@@ -43,7 +43,6 @@ int64_t ms_since(int64_t start_ns);
 
 /* These count the advisory locks on `primary`. */
 int64_t count_holders(void);
-int64_t count_waiters(void);
 void wait_for_holders(int count);
 void wait_for_waiters(int count);
 

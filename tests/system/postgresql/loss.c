@@ -23,11 +23,9 @@ static struct proxy *proxy;
 static char proxy_url[128];
 
 static int group_setup(void **state) {
-    (void)state;
     primary.preload = skew_library();
-    server_start_postgres(&primary, "max_prepared_transactions = 4\n");
-    sql_install(primary.url);
-    return 0;
+    sql_settings = "max_prepared_transactions = 4\n";
+    return sql_group_setup(state);
 }
 
 static int setup(void **state) {
@@ -227,14 +225,6 @@ static bool pause_while_queued(void *unused) {
     return waiter_backend > 0;
 }
 
-static bool is_idle(void *data) {
-    char *text = server_sql(primary.port, "SELECT state FROM pg_stat_activity WHERE pid = %d",
-                            (int)*(pid_t *)data);
-    bool idle = text && strcmp(text, "idle") == 0;
-    free(text);
-    return idle;
-}
-
 /* A paused waiter is granted the lock. Then its session is terminated and another client
  * acquires the lock. When the waiter resumes, it must not trust the old reply in its socket. */
 static void test_an_unread_grant_of_a_terminated_session_is_discarded(void **state) {
@@ -257,7 +247,8 @@ static void test_an_unread_grant_of_a_terminated_session_is_discarded(void **sta
     release(held);
 
     /* An idle backend has sent its reply. */
-    assert_true(poll_until(is_idle, &waiter_backend, 60000));
+    sql_wait_until(&primary, "SELECT state = 'idle' FROM pg_stat_activity WHERE pid = %d",
+                   (int)waiter_backend);
     free(server_sql(primary.port, "SELECT pg_terminate_backend(%d)", (int)waiter_backend));
     assert_ok(acquire(holder, "unread", 10000, &lock));
     int64_t later = pawl_token(lock);

@@ -121,11 +121,6 @@ static void test_concurrent_names_with_one_key_get_one_grant(void **state) {
     pawl_close(client);
 }
 
-static bool has_several_holders(void *unused) {
-    (void)unused;
-    return count_holders() > 1;
-}
-
 static void test_a_connection_that_fails_in_a_pipeline_leaks_no_lock(void **state) {
     (void)state;
     pawl_client *client = connect_through_proxy("postgres", LONG_TTL_MS);
@@ -134,7 +129,7 @@ static void test_a_connection_that_fails_in_a_pipeline_leaks_no_lock(void **stat
 
     proxy_drop(proxy, PROXY_TO_CLIENT, true);
     start_burst(client, attempts);
-    assert_true(poll_until(has_several_holders, NULL, 20000));
+    sql_wait_until(&primary, "SELECT (" COUNT_ADVISORY_SQL ") > 1");
     proxy_cut(proxy, true);
     wait_for_holders(0);
     int64_t last_unread_token = sql_int(admin, "SELECT last_value FROM pawl.token");
@@ -147,13 +142,6 @@ static void test_a_connection_that_fails_in_a_pipeline_leaks_no_lock(void **stat
     verify_and_release(attempts);
     assert_int_equal(count_holders(), 0);
     pawl_close(client);
-}
-
-static bool has_wait_event(void *event) {
-    char sql[128];
-    snprintf(sql, sizeof sql, "SELECT count(*) FROM pg_stat_activity WHERE wait_event = '%s'",
-             (const char *)event);
-    return sql_server_int(&primary, sql) > 0;
 }
 
 static bool has_logged_more_errors(void *count) {
@@ -222,7 +210,7 @@ static void test_blocked_statements_do_not_cost_held_locks(void **state) {
 
     sql_exec(admin, "BEGIN; SELECT pawl.advance()");
     start_burst(client, attempts);
-    assert_true(poll_until(has_wait_event, "relation", 20000));
+    sql_wait_until(&primary, "SELECT true FROM pg_stat_activity WHERE wait_event = 'relation'");
     release(released);
     assert_false(lost_within(kept, TTL_MS + 500));
     assert_ok(pawl_verify(kept, 30000, &last_error));

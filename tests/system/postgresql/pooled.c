@@ -141,7 +141,7 @@ static void test_a_killed_pooler_ends_its_locks(void **state) {
 /* The acquisition fails at the point where the lock belongs to the session. */
 static void test_a_failed_acquisition_leaves_no_lock_in_the_pool(void **state) {
     (void)state;
-    free(server_sql(primary.port, "CREATE DATABASE faulty"));
+    create_database("faulty");
     PGconn *conn = sql_connect(primary.port, "dbname=faulty");
     sql_exec(conn, "ALTER FUNCTION pg_advisory_unlock(bigint) RENAME TO original;"
                    "CREATE FUNCTION pg_catalog.pg_advisory_unlock(bigint) "

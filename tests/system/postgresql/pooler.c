@@ -4,7 +4,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <unistd.h>
 
 enum { MAX_POOL_SIZE = 4, ANY_STATUS = -1, REFUSED = 119 };
 
@@ -143,8 +142,9 @@ static int stop_pooler(void **state) {
 }
 
 int main(void) {
-    if (access("/usr/lib/postgresql", X_OK) || !server_has_pgbouncer()) {
-        printf("1..0 # SKIP needs PostgreSQL and PgBouncer\n");
+    sql_require_server();
+    if (!server_has_pgbouncer()) {
+        printf("1..0 # SKIP needs PgBouncer\n");
         return 0;
     }
     const struct CMUnitTest tests[] = {

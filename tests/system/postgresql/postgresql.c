@@ -130,14 +130,10 @@ static void test_tokens_increase_after_a_restart(void **state) {
     assert_true(after > before + 1000);
 }
 
-static bool has_schema(void *data) {
-    return sql_try_int(data, "SELECT count(*) FROM pawl.meta") == 1;
-}
-
 static void test_failover_loses_locks_but_increases_tokens(void **state) {
     (void)state;
     server_start_standby(&standby, &primary, "");
-    assert_true(poll_until(has_schema, &standby, 10000));
+    sql_wait_until(&standby, "SELECT true FROM pawl.meta");
     assert_connect_fails(standby.url, PAWL_EUNREACHABLE, "standby");
 
     /* The standby misses the following tokens. */

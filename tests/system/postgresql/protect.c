@@ -351,16 +351,11 @@ static void test_protect_runs_no_domain_check_of_another_role(void **state) {
     assert_accepted(1, "INSERT INTO e VALUES (NULL)");
 }
 
-static bool admin_is_blocked(void *data) {
-    (void)data;
-    return sql_int(writer, "SELECT cardinality(pg_blocking_pids(%d))", PQbackendPID(admin)) > 0;
-}
-
 /* Commits `change` while `sql` waits for it. `sqlstate` is "" if `sql` must succeed. */
 static void run_during(const char *change, const char *sql, const char *sqlstate) {
     sql_exec(writer, "BEGIN; %s", change);
     assert_true(PQsendQuery(admin, sql));
-    assert_true(poll_until(admin_is_blocked, NULL, 60000));
+    sql_wait_until_blocked(admin);
     sql_exec(writer, "COMMIT");
     sql_await(admin, sqlstate);
 }
@@ -421,7 +416,7 @@ static void test_a_seal_fences_a_write_that_waits_for_a_schema_change(void **sta
     sql_exec(writer, "BEGIN; ALTER TABLE a ALTER id TYPE bigint; SELECT pawl.protect('a')");
     begin_with(admin, 100);
     assert_true(PQsendQuery(admin, "UPDATE a SET v = 1"));
-    assert_true(poll_until(admin_is_blocked, NULL, 60000));
+    sql_wait_until_blocked(admin);
     seal(200);
     sql_exec(writer, "COMMIT");
     sql_await(admin, "PW001");

@@ -242,7 +242,7 @@ static void test_waiting_threads_use_a_bounded_number_of_connections(void **stat
         pthread_join(threads[i].id, NULL);
         if (threads[i].code) fail_msg("%d: %s", threads[i].code, threads[i].error.message);
     }
-    assert_int_equal(count_holders() + count_waiters(), 0);
+    assert_int_equal(sql_server_int(&primary, COUNT_ADVISORY_SQL), 0);
     for (int i = 0; i < CLIENTS; i++)
         pawl_close(clients[i]);
 

@@ -29,7 +29,7 @@ void sql_require_server(void) {
 PGconn *sql_connect(int port, const char *options) {
     char conninfo[256];
     snprintf(conninfo, sizeof conninfo,
-             "host=127.0.0.1 port=%d user=postgres dbname=postgres connect_timeout=5 %s", port,
+             "host=127.0.0.1 port=%d user=postgres dbname=postgres connect_timeout=60 %s", port,
              options);
     PGconn *conn = PQconnectdb(conninfo);
     if (PQstatus(conn) != CONNECTION_OK) fail_msg("%s", PQerrorMessage(conn));
@@ -79,7 +79,7 @@ int64_t sql_int(PGconn *conn, const char *format, ...) {
 }
 
 int64_t sql_server_int(const struct server *server, const char *sql) {
-    PGconn *conn = sql_connect(server->port, "connect_timeout=60");
+    PGconn *conn = sql_connect(server->port, "");
     int64_t value = sql_int(conn, "%s", sql);
     PQfinish(conn);
     return value;
@@ -90,6 +90,34 @@ int64_t sql_try_int(const struct server *server, const char *sql) {
     int64_t value = text && *text != '-' ? strtoll(text, NULL, 10) : -1;
     free(text);
     return value;
+}
+
+struct condition {
+    const struct server *server;
+    char *sql;
+};
+
+static bool is_true(void *data) {
+    const struct condition *condition = data;
+    char *value = server_sql(condition->server->port, "%s", condition->sql);
+    bool result = value && strcmp(value, "t") == 0;
+    free(value);
+    return result;
+}
+
+void sql_wait_until(const struct server *server, const char *format, ...) {
+    struct condition condition = {.server = server};
+    va_list arguments;
+    va_start(arguments, format);
+    assert_true(vasprintf(&condition.sql, format, arguments) > 0);
+    va_end(arguments);
+
+    if (!poll_until(is_true, &condition, 60000)) fail_msg("timed out: %s", condition.sql);
+    free(condition.sql);
+}
+
+void sql_wait_until_blocked(PGconn *conn) {
+    sql_wait_until(&primary, "SELECT pg_blocking_pids(%d) <> '{}'", PQbackendPID(conn));
 }
 
 void assert_sql_fails(PGconn *conn, const char *sql, const char *state, const char *fragment) {
@@ -136,23 +164,15 @@ void sql_install(const char *url) {
     pawl_close(client);
 }
 
-static bool is_disconnected(void *standby) {
-    return sql_try_int(standby, "SELECT count(*) FROM pg_stat_wal_receiver") == 0;
-}
-
 void standby_disconnect(struct server *standby) {
     free(server_sql(standby->port, "ALTER SYSTEM SET primary_conninfo = ''"));
     free(server_sql(standby->port, "SELECT pg_reload_conf()"));
-    assert_true(poll_until(is_disconnected, standby, 20000));
-}
-
-static bool is_promoted(void *standby) {
-    return sql_try_int(standby, "SELECT count(*) WHERE NOT pg_is_in_recovery()") == 1;
+    sql_wait_until(standby, "SELECT count(*) = 0 FROM pg_stat_wal_receiver");
 }
 
 void standby_promote(struct server *standby) {
     free(server_sql(standby->port, "SELECT pg_promote(false)"));
-    assert_true(poll_until(is_promoted, standby, 60000));
+    sql_wait_until(standby, "SELECT NOT pg_is_in_recovery()");
 }
 
 void shell(const char *format, ...) {

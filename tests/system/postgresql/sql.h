@@ -40,6 +40,13 @@ int64_t sql_int(PGconn *conn, const char *format, ...) __attribute__((format(pri
 int64_t sql_server_int(const struct server *server, const char *sql);
 int64_t sql_try_int(const struct server *server, const char *sql);
 
+/* Repeats a query on new connections until it returns true. Fails the test after a minute. */
+void sql_wait_until(const struct server *server, const char *format, ...)
+    __attribute__((format(printf, 2, 3)));
+
+/* Waits until a connection to `primary` waits for a lock. */
+void sql_wait_until_blocked(PGconn *conn);
+
 /* Asserts that the SQL fails with this SQLSTATE and a message that contains `fragment`. */
 void assert_sql_fails(PGconn *conn, const char *sql, const char *state, const char *fragment);
 
