@@ -15,6 +15,10 @@ sql() { psql -qAtX "$PAWL_TEST_POSTGRESQL" -c "$1"; }
 
 sql_returns() { [ "$(sql "$1")" = "$2" ]; }
 
+wait_for_sessions_to_end() {
+    wait_until 60 sql_returns "SELECT count(client_port) FROM pg_stat_activity" 1
+}
+
 set_server_setting() { # SETTING VALUE
     sql "ALTER SYSTEM SET $1 = $2" && sql 'SELECT pg_reload_conf()'
     wait_until 30 sql_returns "SHOW $1" "$2"
@@ -113,6 +117,7 @@ set_server_setting() { # SETTING VALUE
     read -rt 60 _ <&"${HOLD[0]}"
     assert_doctor_finds "postgresql: nine tenths of the lock table are used" "P04 warning"
     kill "$HOLD_PID"
+    wait_for_sessions_to_end
 
     mkfifo idle_input
     exec {idle_input}<>idle_input
@@ -128,6 +133,7 @@ set_server_setting() { # SETTING VALUE
     wait "${pids[@]}" || true
     pids=()
     exec {idle_input}>&-
+    wait_for_sessions_to_end
     sql "ALTER DATABASE postgres CONNECTION LIMIT -1"
 
     sql "ALTER ROLE app CONNECTION LIMIT 1"

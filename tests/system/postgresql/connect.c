@@ -237,9 +237,10 @@ static void assert_settings_are_overridden(const char *target, const char *url) 
 
     pawl_client *holder = open_client(url, 0);
     pawl_client *contender = open_client(url, 0);
-    pawl_lock *held = acquire_now(holder, "timeouts");
+    pawl_lock *held = acquire_within(holder, "timeouts", 30000);
+    release(acquire_within(contender, "connected", 30000));
     pawl_lock *lock;
-    assert_int_equal(acquire(contender, "timeouts", 1500, &lock), PAWL_ETIMEOUT);
+    assert_times_out(contender, "timeouts", 1500);
     assert_ok(pawl_verify(held, 10000, &last_error));
     release(held);
     assert_ok(acquire(contender, "timeouts", 10000, &lock));
@@ -279,7 +280,7 @@ static void test_token_off_needs_no_schema_and_writes_nothing(void **state) {
         assert_int_equal(pawl_token(held), 0);
 
         /* The wait outlasts the first waiting statement, which times out after 1 s. */
-        assert_int_equal(acquire(contender, name, 1500, &lock), PAWL_ETIMEOUT);
+        assert_times_out(contender, name, 1500);
         release(held);
         assert_ok(acquire(contender, name, 10000, &held));
 
@@ -380,9 +381,9 @@ static void test_listings_and_errors_identify_the_holder(void **state) {
     assert_non_null(strstr(last_error.message, pid));
 
     /* One wait ends during the first waiting statement, and one after it. */
-    static const int64_t waits_ms[] = {300, 2300};
+    static const int64_t waits_ms[] = {300, 4500};
     for (size_t i = 0; i < 2; i++) {
-        assert_int_equal(acquire(contender, "shown", waits_ms[i], &lock), PAWL_ETIMEOUT);
+        assert_times_out(contender, "shown", waits_ms[i]);
         assert_non_null(strstr(last_error.message, pid));
     }
     release(held);

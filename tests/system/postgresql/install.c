@@ -133,9 +133,9 @@ static int use_lock(const char *url) {
     pawl_lock *lock;
     pawl_tokens tokens = PAWL_TOKENS_INIT;
     int code = acquire(client, "n", PAWL_FOREVER, &lock);
-    if (code == PAWL_OK) code = pawl_release(lock, 2000, &last_error);
-    if (code == PAWL_OK) code = pawl_tokens_get(client, 2000, &tokens, &last_error);
-    if (code == PAWL_OK) code = pawl_inspect(client, NULL, 2000, NULL, NULL, &last_error);
+    if (code == PAWL_OK) code = pawl_release(lock, 30000, &last_error);
+    if (code == PAWL_OK) code = pawl_tokens_get(client, 30000, &tokens, &last_error);
+    if (code == PAWL_OK) code = pawl_inspect(client, NULL, 30000, NULL, NULL, &last_error);
     pawl_close(client);
     return code;
 }

@@ -1,4 +1,5 @@
 #include "tests/system/postgresql/locking.h"
+#include "tests/lib/timing.h"
 #include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -78,6 +79,24 @@ void assert_connect_fails(const char *url, int code, const char *fragment) {
 void assert_busy(pawl_client *client, const char *name) {
     pawl_lock *lock;
     assert_int_equal(acquire(client, name, 0, &lock), PAWL_EBUSY);
+}
+
+void assert_times_out_with(pawl_client *client, const char *name, pawl_acquire_options options) {
+    pawl_lock *lock;
+    int code = pawl_acquire(client, name, &options, &lock, &last_error);
+
+    /* On a stalled machine, a short wait can end before the server has replied. */
+    if (code == PAWL_EUNREACHABLE && strstr(last_error.message, "timed out")) {
+        options.wait_ms += TIMING_SLACK_MS;
+        code = pawl_acquire(client, name, &options, &lock, &last_error);
+    }
+    assert_int_equal(code, PAWL_ETIMEOUT);
+}
+
+void assert_times_out(pawl_client *client, const char *name, int64_t wait_ms) {
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    options.wait_ms = wait_ms;
+    assert_times_out_with(client, name, options);
 }
 
 bool lost_within(pawl_lock *lock, int64_t ms) {

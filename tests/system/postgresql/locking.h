@@ -37,6 +37,8 @@ int64_t next_token(const char *url);
 
 void assert_connect_fails(const char *url, int code, const char *fragment);
 void assert_busy(pawl_client *client, const char *name);
+void assert_times_out(pawl_client *client, const char *name, int64_t wait_ms);
+void assert_times_out_with(pawl_client *client, const char *name, pawl_acquire_options options);
 bool lost_within(pawl_lock *lock, int64_t ms);
 pawl_event wait_for_event(pawl_client *client);
 int64_t ms_since(int64_t start_ns);

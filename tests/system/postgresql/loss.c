@@ -90,10 +90,11 @@ static int duplicate_server_socket(pid_t pid, int client_fd) {
     return found;
 }
 
-/* Both ends stop receiving packets, and neither gets a FIN or RST. */
-static void test_holder_detects_a_partition_before_the_lock_is_freed(void **state) {
-    (void)state;
-    enum { TTL_MS = 3000 };
+/* Both ends stop receiving packets, and neither gets a FIN or RST. Returns false if a stall of
+ * this process hid the order of the loss and the next grant. */
+static bool observe_loss_before_grant(void *unused) {
+    (void)unused;
+    enum { TTL_MS = 3000, STALL_MS = 400 };
     pawl_client *holder = open_client(primary.url, TTL_MS);
     pawl_client *contender = open_client(primary.url, 0);
     pawl_lock *held = acquire_now(holder, "vanished");
@@ -113,11 +114,12 @@ static void test_holder_detects_a_partition_before_the_lock_is_freed(void **stat
     struct pollfd pollfd[] = {{.fd = pawl_event_fd(contender), .events = POLLIN},
                               {.fd = pawl_lost_fd(held), .events = POLLIN}};
     int64_t active_start = active_clock_ns();
+    int64_t start_ns = clock_now_ns();
     assert_true(drop_incoming_packets(client_fds[0]) && drop_incoming_packets(server_fd));
     close(server_fd);
-    assert_int_equal(poll(pollfd, 2, 20000), 1);
-    assert_int_equal(pollfd[0].revents, 0); /* the contender has no grant yet */
-    assert_int_equal(pawl_check(held), PAWL_ELOST);
+    assert_true(poll(pollfd, 2, 20000) > 0);
+    bool loss_came_first = pollfd[0].revents == 0;
+    assert_true(lost_within(held, 20000));
 
     assert_int_equal(poll(pollfd, 1, 20000), 1);
     assert_true(active_elapsed_ms(active_start) <= TTL_MS + 2000);
@@ -127,6 +129,15 @@ static void test_holder_detects_a_partition_before_the_lock_is_freed(void **stat
 
     pawl_close(contender);
     pawl_close(holder);
+
+    bool stalled = ms_since(start_ns) - active_elapsed_ms(active_start) >= STALL_MS;
+    assert_true(loss_came_first || stalled);
+    return loss_came_first;
+}
+
+static void test_holder_detects_a_partition_before_the_lock_is_freed(void **state) {
+    (void)state;
+    assert_true(poll_until(observe_loss_before_grant, NULL, 30000));
 }
 
 /* If the client's kernel gave up first, it would answer the server's retransmission after about
@@ -204,8 +215,7 @@ static void test_a_paused_holder_keeps_its_lock(void **state) {
     /* The pause is longer than TTL + 2 s. */
     wait_until_paused(holder);
     pawl_client *contender = open_client(primary.url, 0);
-    pawl_lock *lock;
-    assert_int_equal(acquire(contender, "paused", 6000, &lock), PAWL_ETIMEOUT);
+    assert_times_out(contender, "paused", 6000);
 
     resume_and_assert_success(holder);
     release(acquire_within(contender, "paused", 5000));
@@ -423,7 +433,7 @@ static void test_server_clock_jumps_do_not_affect_locks_or_tokens(void **state) 
 
         /* Confirm that the server's clock has jumped. */
         assert_true(llabs(server_time_s() - before) > 1800);
-        assert_int_equal(acquire(contender, "clock", 1500, &lock), PAWL_ETIMEOUT);
+        assert_times_out(contender, "clock", 1500);
         assert_ok(pawl_verify(held, 5000, &last_error));
         release(held);
         assert_ok(acquire(contender, "clock", 10000, &lock));

@@ -106,7 +106,7 @@ static void test_names_with_the_same_key_exclude_each_other(void **state) {
             assert_int_equal(acquire_in_mode(client, second_name, 1, 0, &second),
                              shared ? PAWL_OK : PAWL_EBUSY);
             if (shared) release(second);
-            assert_int_equal(acquire_in_mode(client, second_name, 0, 1000, &second), PAWL_ETIMEOUT);
+            assert_times_out(client, second_name, 1000);
             wait_for_waiters(0);
             wait_for_holders(1);
             release(first);

@@ -59,6 +59,7 @@ static void test_a_cancelled_wait_leaves_no_trace(void **state) {
     pawl_lock *held = acquire_now(holder, "n");
     pawl_lock *lock;
 
+    assert_ok(pawl_connect(waiter, 30000, &last_error));
     int64_t start_ns = active_clock_ns();
     assert_int_equal(acquire(waiter, "n", 2000, &lock), PAWL_ETIMEOUT);
     assert_elapsed_ms(active_elapsed_ms(start_ns), 0, 3000);

@@ -55,7 +55,7 @@ static void test_a_killed_waiter_leaves_the_queue(void **state) {
     /* Both limits are below 5 s, so the statement's timeout cannot have removed the waiters. */
     assert_in_range(active_elapsed_ms(start), 0, benchmark_mode() ? 2000 : 4000);
     release(held);
-    release(acquire_now(client, "killed"));
+    release(acquire_within(client, "killed", 30000));
     pawl_close(client);
 }
 
@@ -103,7 +103,10 @@ static void assert_writer_keeps_priority(const char *url) {
 
     /* This wait outlasts the writer's first slice. The server would also let the first reader's
      * session pass the queue. */
-    assert_int_equal(acquire_shared(late_reader, 1500, &lock), PAWL_ETIMEOUT);
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    options.shared = true;
+    options.wait_ms = 1500;
+    assert_times_out_with(late_reader, "report", options);
     assert_int_equal(acquire_shared(reader, 0, &lock), PAWL_EBUSY);
 
     release(reading);
@@ -112,7 +115,7 @@ static void assert_writer_keeps_priority(const char *url) {
     assert_ok(acquire_shared(late_reader, 10000, &reading));
 
     /* A writer that gives up admits readers again. */
-    assert_int_equal(acquire(writer, "report", 300, &lock), PAWL_ETIMEOUT);
+    assert_times_out(writer, "report", 300);
     assert_ok(acquire_shared(reader, 10000, &lock));
 
     pawl_close(late_reader);

@@ -23,9 +23,14 @@ static int start_large_server(void **state) {
     return sql_group_setup(state);
 }
 
+/* No other session may free a connection or an entry of the lock table during the test. */
 static int start_small_server(void **state) {
-    sql_settings = "max_locks_per_transaction = 10\nmax_connections = 20\n";
+    sql_settings = "max_locks_per_transaction = 10\nmax_connections = 20\nautovacuum = off\n";
     return sql_group_setup(state);
+}
+
+static bool is_only_session(void *conn) {
+    return sql_int(conn, "SELECT count(client_port) FROM pg_stat_activity") == 1;
 }
 
 static int64_t count_pawl_connections(void) {
@@ -128,7 +133,10 @@ static void test_the_connection_limit_does_not_affect_connected_clients(void **s
     (void)state;
     PGconn *fillers[20];
     int n = 0;
-    free(server_sql(primary.port, "CREATE ROLE app LOGIN"));
+    PGconn *admin = sql_connect(primary.port, "");
+    sql_exec(admin, "CREATE ROLE app LOGIN");
+    assert_true(poll_until(is_only_session, admin, 60000));
+
     const char *url = database_url("app", "postgres");
     pawl_client *client = open_client(url, 0);
     pawl_client *late = open_client(url, 0);
@@ -153,7 +161,7 @@ static void test_the_connection_limit_does_not_affect_connected_clients(void **s
     release(acquire_now(client, "free"));
 
     /* It can also wait, although it cannot open another connection. */
-    assert_int_equal(acquire(client, "other", 1500, &lock), PAWL_ETIMEOUT);
+    assert_times_out(client, "other", 1500);
     lock = acquire_async(client, "other");
     struct pollfd pollfd = {.fd = pawl_event_fd(client), .events = POLLIN};
     assert_int_equal(poll(&pollfd, 1, 1200), 0);
@@ -164,7 +172,7 @@ static void test_the_connection_limit_does_not_affect_connected_clients(void **s
     other_lock = acquire_now(holder, "other");
     assert_ok(pawl_verify(held, 5000, &last_error));
     assert_ok(pawl_verify(other_lock, 5000, &last_error));
-    assert_int_equal(count_holders(), 2);
+    assert_int_equal(sql_int(admin, COUNT_ADVISORY_SQL " AND granted"), 2);
 
     while (n > 0)
         PQfinish(fillers[--n]);
@@ -173,6 +181,7 @@ static void test_the_connection_limit_does_not_affect_connected_clients(void **s
     release(held);
     release(other_lock);
 
+    PQfinish(admin);
     pawl_close(client);
     pawl_close(late);
     pawl_close(holder);

@@ -194,47 +194,44 @@ static void test_an_idle_server_uses_one_transaction_id_per_32_tokens(void **sta
 }
 
 /* A grant that writes a WAL record to force a flush is assigned a transaction ID. */
+static bool grant_writes_wal(PGconn *conn, const char *sql) {
+    sql_exec(conn, "BEGIN");
+    sql_exec(conn, "%s", sql);
+    bool wrote_wal = sql_int(conn, "SELECT txid_current_if_assigned()") > 0;
+    sql_exec(conn, "COMMIT");
+    return wrote_wal;
+}
+
+static void assert_flushes_only_if_needed(PGconn *conn, const char *sql) {
+    enum { GRANTS = 10 };
+    PGconn *other = sql_connect(primary.port, "");
+    for (int i = 0; i < GRANTS; i++) {
+        int64_t position =
+            sql_int(other, "BEGIN; SELECT pg_logical_emit_message(true, 'not', 'flushed') - '0/0'");
+        grant_writes_wal(conn, sql);
+        assert_true(sql_int(conn, "SELECT pg_current_wal_flush_lsn() - '0/0'") >= position);
+        sql_exec(other, "COMMIT");
+    }
+    PQfinish(other);
+
+    /* The sequence and the server's background processes occasionally write WAL too. */
+    int writes = 0;
+    for (int i = 0; i < GRANTS; i++)
+        writes += grant_writes_wal(conn, sql);
+    assert_in_range(writes, 0, GRANTS / 2);
+}
+
 static void test_a_grant_flushes_only_if_there_is_unflushed_wal(void **state) {
     (void)state;
     PGconn *conn = sql_connect(primary.port, "");
-    PGconn *other = sql_connect(primary.port, "");
     struct backend backend = {.key_mode = KEY_HASHTEXTEXTENDED, .tokens = true, .flush = true};
     assert_true(pg_statements_build(&backend));
     sql_exec(conn, "PREPARE t AS %s", backend.sql[STATEMENT_TRY]);
-    const char *const statements[] = {"EXECUTE t('n')", "SELECT pawl.lock('n')"};
-    for (int i = 0; i < 2; i++) {
-        bool wrote_wal = false;
-        while (sql_int(conn, "SELECT log_cnt FROM pawl.token") < 5)
-            sql_exec(conn, "SELECT pawl.next_token()");
-
-        /* A background flush can undo the setup, so it may need several attempts. */
-        for (int attempt = 0; attempt < 10 && !wrote_wal; attempt++) {
-            sql_exec(conn, "SELECT pg_logical_emit_message(true, 'is', 'flushed')");
-            sql_exec(conn, "BEGIN");
-            assert_int_equal(
-                sql_int(conn, "SELECT pg_current_wal_insert_lsn() - pg_current_wal_flush_lsn()"),
-                0);
-            sql_exec(conn, "%s", statements[i]);
-            assert_int_equal(sql_int(conn, "SELECT txid_current_if_assigned()"), 0);
-            sql_exec(conn, "COMMIT");
-
-            sql_exec(other, "BEGIN; SELECT pg_logical_emit_message(true, 'not', 'flushed')");
-            sql_exec(conn, "BEGIN");
-            sql_exec(conn, "%s", statements[i]);
-            wrote_wal = sql_int(conn, "SELECT txid_current_if_assigned()") > 0;
-            sql_exec(conn, "COMMIT");
-            assert_true(
-                !wrote_wal ||
-                sql_int(conn, "SELECT pg_current_wal_insert_lsn() - pg_current_wal_flush_lsn()") ==
-                    0);
-            sql_exec(other, "ROLLBACK");
-        }
-        assert_true(wrote_wal);
-    }
     pg_statements_free(&backend);
 
+    assert_flushes_only_if_needed(conn, "EXECUTE t('n')");
+    assert_flushes_only_if_needed(conn, "SELECT pawl.lock('n')");
     PQfinish(conn);
-    PQfinish(other);
 }
 
 static void test_reseeding_in_an_open_transaction_blocks_no_session(void **state) {

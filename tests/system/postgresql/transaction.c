@@ -54,13 +54,13 @@ static void test_a_timed_out_wait_leaves_no_lock_or_setting(void **state) {
     sql_exec(holder, "BEGIN");
     sql_int(holder, "SELECT pawl.lock('n')");
     sql_exec(waiter, "BEGIN");
-    sql_exec(waiter, "SET LOCAL lock_timeout = '7s'");
+    sql_exec(waiter, "SET LOCAL lock_timeout = '77s'");
     int64_t start_ns = clock_now_ns();
 
     /* A timeout of try_lock does not abort the transaction. */
     assert_int_equal(sql_int(waiter, "SELECT pawl.try_lock('n', '200ms')"), 0);
-    assert_in_range(clock_now_ns() - start_ns, 190 * NS_PER_MS, 5000 * NS_PER_MS);
-    assert_sql_value(waiter, "SHOW lock_timeout", "7s");
+    assert_elapsed_ms(ms_since(start_ns), 190, 5000);
+    assert_sql_value(waiter, "SHOW lock_timeout", "77s");
     assert_int_equal(sql_int(waiter, COUNT_ADVISORY_SQL), 1);
 
     /* A timeout of pawl.lock raises an error that names the holder. */
@@ -286,7 +286,7 @@ static void test_c_lock_preserves_the_transaction_and_its_settings(void **state)
     sql_exec(second_conn, "SET LOCAL lock_timeout = '77s'");
     int64_t start_ns = clock_now_ns();
     assert_int_equal(lock_within(second_conn, "zażółć", 1000, &later), PAWL_ETIMEOUT);
-    assert_elapsed_ms((clock_now_ns() - start_ns) / NS_PER_MS, 990, 2000);
+    assert_elapsed_ms(ms_since(start_ns), 990, 2000);
     assert_int_equal(sql_int(second_conn, "SHOW lock_timeout"), 77);
     assert_int_equal(sql_int(second_conn,
                              "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' "
