@@ -12,6 +12,7 @@
 #include <string.h>
 
 #define DATA_MAX (INT64_C(128) << 20) /* hex encoding doubles the size on the wire */
+#define GRACE_MS 500 /* lets the server time out first, because its error names the cause */
 
 /* The columns of a high-water mark. MARK_DATA follows them only when a record is read. */
 enum {
@@ -85,10 +86,44 @@ static int handle_query_error(struct guard_store *store, enum op_result result,
     return cause->code;
 }
 
+/* Like pg_query_unprepared, but in READ COMMITTED, and the server also enforces the deadline.
+ * Otherwise an abandoned statement would block other sessions, and take effect much later. */
+static enum op_result query_with_timeout(struct backend_conn *conn, const char *sql, int n,
+                                         const char *const values[], struct deadline deadline,
+                                         PGresult **ret, pawl_error *error) {
+    int wait_ms = clock_poll_ms(clock_now_ns(), deadline.at_ns);
+    char unbound[512];
+    snprintf(unbound, sizeof unbound,
+             "SET LOCAL TRANSACTION ISOLATION LEVEL READ COMMITTED;"
+             "SET LOCAL statement_timeout = %d; %s",
+             wait_ms < 0 ? 0 : (int)max_i64(wait_ms, 1), sql);
+
+    char *script = pg_script_bind(conn, unbound, n, values);
+    if (!script) {
+        error_set(error, PAWL_EINVALID, NULL, "names, reasons and expressions must be valid UTF-8");
+        return OP_FAILED;
+    }
+
+    deadline.at_ns = clock_after_ms(deadline.at_ns, GRACE_MS);
+    enum op_result result = pg_query_script(conn, script, deadline, ret, error);
+    free(script);
+
+    if (result == OP_FAILED && pg_query_was_cancelled(&conn->blocking_query))
+        error_set(error, PAWL_ETIMEOUT, conn->node,
+                  "%s: the change timed out and was rolled back; end any transaction that blocks "
+                  "it, and try again",
+                  conn->node);
+    return result;
+}
+
+typedef enum op_result query_fn(struct backend_conn *conn, const char *sql, int n,
+                                const char *const values[], struct deadline deadline,
+                                PGresult **ret, pawl_error *error);
+
 /* Connects if necessary, runs one statement and returns a PAWL_* code. */
-static int run_query(struct guard_store *store, const char *sql, int n, const char *const values[],
-                     const char *resource, struct deadline deadline, PGresult **ret,
-                     pawl_error *error) {
+static int run_query(struct guard_store *store, query_fn *query, const char *sql, int n,
+                     const char *const values[], const char *resource, struct deadline deadline,
+                     PGresult **ret, pawl_error *error) {
     for (;;) {
         pawl_error cause = PAWL_ERROR_INIT;
         if (store->conn && is_closed_by_server(store)) disconnect(store);
@@ -98,8 +133,7 @@ static int run_query(struct guard_store *store, const char *sql, int n, const ch
             return cause.code;
         }
 
-        enum op_result result =
-            pg_query_unprepared(store->conn, sql, n, values, deadline, ret, &cause);
+        enum op_result result = query(store->conn, sql, n, values, deadline, ret, &cause);
         if (result == OP_OK) return PAWL_OK;
 
         /* A serialization failure (40001) or a deadlock (40P01) rolls the statement back, so it
@@ -178,8 +212,8 @@ static int reset(struct guard_store *store, const struct guard_target *target,
 
     AUTO_RESULT result = NULL;
     struct deadline deadline = {target->deadline_ns, -1};
-    int code = run_query(store, "SELECT pawl.guard_reset($1, $2, $3, $4, $5)", 5, values,
-                         target->resource, deadline, &result, error);
+    int code = run_query(store, query_with_timeout, "SELECT pawl.guard_reset($1, $2, $3, $4, $5)",
+                         5, values, target->resource, deadline, &result, error);
     if (code) return code;
     return PQntuples(result) == 1 && result_bool(result, 0, 0) ? PAWL_OK : PAWL_GNORECORD;
 }
@@ -208,12 +242,10 @@ static int call_step(struct guard_store *store, const struct guard_target *targe
                             data,
                             wait_ms < 0 ? NULL : wait};
 
-    /* Let the server time out first, because its error names the cause. */
-    struct deadline deadline = {target->deadline_ns, -1};
-    if (deadline.at_ns < INT64_MAX - NS_PER_S) deadline.at_ns += NS_PER_S / 2;
-
+    struct deadline deadline = {clock_after_ms(target->deadline_ns, GRACE_MS), -1};
     const char *sql = "SELECT * FROM pawl.guard_step($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)";
-    return run_query(store, sql, 11, values, target->resource, deadline, ret, error);
+    return run_query(store, pg_query_unprepared, sql, 11, values, target->resource, deadline, ret,
+                     error);
 }
 
 /* A seal commits the lock's fence in one transaction and waits for older writers in the next. */
@@ -283,14 +315,14 @@ static int store_read(struct guard_store *store, const struct guard_target *targ
     const char *values[] = {target->resource};
 
     int code =
-        run_query(store,
+        run_query(store, pg_query_unprepared,
                   "SELECT lock, token, seq, rule, used, written, writer, at_us, service, data "
                   "FROM pawl.guarded WHERE resource OPERATOR(pg_catalog.=) $1::pg_catalog.text",
                   1, values, target->resource, deadline, &result, error);
     if (code) return code;
     if (PQntuples(result) == 0) return PAWL_GNORECORD;
 
-    code = run_query(store,
+    code = run_query(store, pg_query_unprepared,
                      "SELECT at_us, from_token, to_token, writer, why FROM pawl.guard_reset "
                      "WHERE resource OPERATOR(pg_catalog.=) $1::pg_catalog.text ORDER BY id",
                      1, values, target->resource, deadline, &resets, error);
@@ -320,7 +352,7 @@ static int store_install(struct guard_store *store, int rule, int64_t deadline_n
     int code = install_schema(store, deadline, error);
     if (code) return code;
 
-    code = run_query(store,
+    code = run_query(store, query_with_timeout,
                      "WITH inserted AS (INSERT INTO pawl.guard_set (rule) VALUES ($1) "
                      "ON CONFLICT DO NOTHING RETURNING rule) "
                      "SELECT rule FROM inserted UNION ALL SELECT rule FROM pawl.guard_set",
@@ -335,23 +367,6 @@ static int store_install(struct guard_store *store, int rule, int64_t deadline_n
                      values[0]);
 }
 
-/* Uses a script, because the database may have another default isolation level. */
-static int call_protect(struct guard_store *store, const char *table, const char *expression,
-                        struct deadline deadline, pawl_error *error) {
-    static const char sql[] = "SET LOCAL TRANSACTION ISOLATION LEVEL READ COMMITTED;"
-                              "SELECT pawl.protect($1::pg_catalog.text::pg_catalog.regclass, $2)";
-    const char *values[] = {table, expression};
-    char *script = pg_script_bind(store->conn, sql, 2, values);
-    if (!script)
-        return error_set(error, PAWL_EINVALID, NULL,
-                         "the table name and the expression must be valid UTF-8");
-
-    AUTO_RESULT result = NULL;
-    int code = run_query(store, script, 0, NULL, table, deadline, &result, error);
-    free(script);
-    return code;
-}
-
 static int store_protect(struct guard_store *store, const char *table, const char *expression,
                          int64_t deadline_ns, pawl_error *error) {
     static const char check_sql[] =
@@ -361,11 +376,16 @@ static int store_protect(struct guard_store *store, const char *table, const cha
 
     AUTO_RESULT layout = NULL;
     struct deadline deadline = {deadline_ns, -1};
-    int code = run_query(store, check_sql, 0, NULL, table, deadline, &layout, error);
+    int code =
+        run_query(store, pg_query_unprepared, check_sql, 0, NULL, table, deadline, &layout, error);
     if (code) return code;
 
     pawl_error cause = PAWL_ERROR_INIT;
-    code = call_protect(store, table, expression, deadline, &cause);
+    AUTO_RESULT result = NULL;
+    const char *values[] = {table, expression};
+    code = run_query(store, query_with_timeout,
+                     "SELECT pawl.protect($1::pg_catalog.text::pg_catalog.regclass, $2)", 2, values,
+                     table, deadline, &result, &cause);
     if (code != PAWL_EUNSAFE) {
         error_copy(error, &cause);
         return code;
@@ -388,7 +408,7 @@ static int store_set_access(struct guard_store *store, const char *role, bool al
 
     AUTO_RESULT result = NULL;
     const char *sql = allow ? "SELECT pawl.grant_guard($1)" : "SELECT pawl.revoke_guard($1)";
-    return run_query(store, sql, 1, &role, "guards", deadline, &result, error);
+    return run_query(store, query_with_timeout, sql, 1, &role, "guards", deadline, &result, error);
 }
 
 const struct guard_store_ops guard_postgresql = {.scheme = "postgresql",

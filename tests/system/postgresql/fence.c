@@ -157,6 +157,30 @@ static void test_only_a_reset_of_the_seal_lowers_the_fence(void **state) {
     assert_stale(49, "INSERT INTO a VALUES (5, 0)");
 }
 
+/* On a stalled machine, the client can time out before the server. */
+static void assert_timed_out(int code) {
+    assert_true(code == PAWL_ETIMEOUT || code == PAWL_EUNREACHABLE);
+}
+
+static void test_a_timed_out_reset_or_protect_has_no_later_effect(void **state) {
+    (void)state;
+    sql_exec(admin, "CREATE TABLE t (id int PRIMARY KEY); SELECT pawl.guard('r', 'l', 7)");
+    sql_exec(writer, "BEGIN; INSERT INTO t VALUES (1); SELECT pawl.guard('r', 'l', 7)");
+
+    pawl_guard *guard;
+    pawl_guard_options options = PAWL_GUARD_OPTIONS_INIT;
+    options.wait_ms = 1000;
+    assert_int_equal(pawl_guard_open(primary.url, &options, &guard, NULL), PAWL_OK);
+    assert_timed_out(pawl_guard_reset(guard, "r", 1, NULL, "test", NULL));
+    assert_timed_out(pawl_guard_protect(guard, "t", NULL, NULL));
+    pawl_guard_close(guard);
+
+    /* Only the fixture's two sessions and that of this query remain. */
+    sql_wait_until(&primary, "SELECT count(client_port) = 3 FROM pg_stat_activity");
+    sql_exec(writer, "COMMIT; INSERT INTO t VALUES (2)");
+    assert_stale(6, "SELECT pawl.guard('r', 'l', 6)");
+}
+
 static void test_every_guarded_write_commits_synchronously(void **state) {
     (void)state;
     static const char *const writes[] = {"UPDATE a SET v = 1", "SELECT pawl.guard('r', 'l', 8)"};
@@ -190,6 +214,7 @@ int main(void) {
         FENCED_TEST(test_bulk_writes_use_few_server_locks),
         FENCED_TEST(test_copied_advisory_keys_block_nothing),
         FENCED_TEST(test_only_a_reset_of_the_seal_lowers_the_fence),
+        FENCED_TEST(test_a_timed_out_reset_or_protect_has_no_later_effect),
         FENCED_TEST(test_every_guarded_write_commits_synchronously),
         FENCED_TEST(test_an_unknown_rule_is_refused),
     };
