@@ -68,11 +68,10 @@ static int connection_error(const PGconn *conn, const char *node, pawl_error *er
                      *reason ? reason : "the connection was closed");
 }
 
-/* Flushes the request and reads its result. Works on blocking and non-blocking connections. */
-static int wait_for_result(PGconn *conn, int64_t deadline_ns, const char *node, PGresult **ret,
-                           pawl_error *error) {
-    PGresult *next;
-    for (;;) {
+/* Flushes the request and waits until PQgetResult cannot block. Works on blocking and non-blocking
+ * connections. */
+static int wait_for_result(PGconn *conn, int64_t deadline_ns, const char *node, pawl_error *error) {
+    while (PQisBusy(conn)) {
         int unsent = PQflush(conn);
         if (unsent < 0 || !PQconsumeInput(conn)) return connection_error(conn, node, error);
         if (!PQisBusy(conn)) break;
@@ -84,13 +83,22 @@ static int wait_for_result(PGconn *conn, int64_t deadline_ns, const char *node, 
                              "the state of its transaction is unknown",
                              node);
     }
+    return PAWL_OK;
+}
 
-    *ret = PQgetResult(conn);
-    while ((next = PQgetResult(conn))) {
+/* Reads the whole reply and keeps its last result. The caller clears *ret, even after an error. */
+static int read_reply(PGconn *conn, int64_t deadline_ns, const char *node, PGresult **ret,
+                      pawl_error *error) {
+    for (;;) {
+        int code = wait_for_result(conn, deadline_ns, node, error);
+        if (code) return code;
+
+        PGresult *next = PQgetResult(conn);
+        if (!next) return *ret ? PAWL_OK : connection_error(conn, node, error);
+
         PQclear(*ret);
         *ret = next;
     }
-    return *ret ? PAWL_OK : connection_error(conn, node, error);
 }
 
 static int parse_result(const PGconn *conn, const PGresult *result,
@@ -158,7 +166,7 @@ PAWL_EXPORT int pawl_postgres_lock(struct pg_conn *conn, const char *name,
     int64_t deadline_ns =
         forever ? INT64_MAX
                 : clock_after_ms(clock_after_ms(clock_now_ns(), options.wait_ms), GRACE_MS);
-    code = wait_for_result(conn, deadline_ns, node, &result, error);
+    code = read_reply(conn, deadline_ns, node, &result, error);
     if (code == PAWL_OK) code = parse_result(conn, result, &options, name, node, ret_token, error);
     PQclear(result);
     return code;

@@ -2,10 +2,10 @@
 #include "pawl_postgres.h"
 #include "tests/lib/timing.h"
 #include "tests/system/postgresql/locking.h"
-#include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/socket.h>
 #include <unistd.h>
 
 static struct server pooler;
@@ -374,19 +374,27 @@ static void test_c_lock_maps_each_failure_to_its_error_code(void **state) {
     PQfinish(other);
 }
 
-static void test_c_lock_times_out_on_an_unresponsive_server(void **state) {
+static void test_c_lock_times_out_on_an_incomplete_reply(void **state) {
     (void)state;
     skip_unless(getenv("PAWL_TEST_FULL"), "takes 10 s; set PAWL_TEST_FULL=1");
     PGconn *conn = sql_connect(primary.port, "");
-    int64_t token = 0;
     sql_exec(conn, "BEGIN");
-    pid_t backend = PQbackendPID(conn);
-    assert_int_equal(kill(backend, SIGSTOP), 0);
+
+    /* Replace the server with a socket that sends CommandComplete, but no ReadyForQuery. */
+    static const char reply[] = "C\0\0\0\015SELECT 1";
+    int sockets[2];
+    assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, sockets), 0);
+    assert_true(dup2(sockets[0], PQsocket(conn)) >= 0);
+    assert_int_equal(write(sockets[1], reply, sizeof reply), sizeof reply);
+
+    int64_t token;
     int64_t start_ns = clock_now_ns();
     assert_int_equal(lock_within(conn, "n", 0, &token), PAWL_EUNREACHABLE);
-    assert_in_range(clock_now_ns() - start_ns, 9000 * NS_PER_MS, 20000 * NS_PER_MS);
-    kill(backend, SIGCONT);
+    assert_elapsed_ms(ms_since(start_ns), 10000, 11000);
+
     PQfinish(conn);
+    close(sockets[0]);
+    close(sockets[1]);
 }
 
 static void test_c_lock_works_through_a_transaction_pooler(void **state) {
@@ -455,7 +463,7 @@ int main(void) {
         cmocka_unit_test_teardown(test_sql_locks_work_through_a_transaction_pooler, teardown),
         cmocka_unit_test(test_c_lock_preserves_the_transaction_and_its_settings),
         cmocka_unit_test(test_c_lock_maps_each_failure_to_its_error_code),
-        cmocka_unit_test(test_c_lock_times_out_on_an_unresponsive_server),
+        cmocka_unit_test(test_c_lock_times_out_on_an_incomplete_reply),
         cmocka_unit_test_teardown(test_c_lock_works_through_a_transaction_pooler, teardown),
     };
     return cmocka_run_group_tests_name("transaction", tests, sql_group_setup, sql_group_teardown);
