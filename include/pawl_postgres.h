@@ -48,8 +48,8 @@ void pawl_postgres_options_init(pawl_postgres_options *options, size_t size);
  *   options    NULL selects PAWL_POSTGRES_INIT
  *   ret_token  receives the fencing token, 1 to 2^53-1, on success; must not be NULL
  *
- * The token increases with every grant. It is durable once the transaction commits. If the server
- * crashes before that, a later transaction may receive the same token.
+ * The token increases with every grant. It is as durable as the transaction. If the server crashes
+ * before the commit is on disk, a later transaction may receive the same token.
  *
  * Returns PAWL_OK on success. If another session holds the lock, it returns PAWL_EBUSY (wait_ms
  * is 0) or PAWL_ETIMEOUT, and the transaction remains usable. The following errors may abort the
