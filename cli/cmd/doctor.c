@@ -33,6 +33,8 @@ static const char usage[] =
 static const char ID_COST[] = "C06";
 static const char ID_PERMISSIONS[] = "C07";
 
+static const char ID_PROXY_LIMIT[] = "P16"; /* a note of the PostgreSQL backend */
+
 static const char *const text_levels[] = {"ok", "warn", "UNSAFE", "skipped"};
 static const char *const json_levels[] = {"ok", "warning", "unsafe", "unseen"};
 
@@ -118,7 +120,8 @@ enum fence { FENCE_NONE, FENCE_BACKEND, FENCE_GUARD };
 
 /* Notes are informational, and are printed in full after the findings. */
 static bool is_note(const struct finding *finding) {
-    return strcmp(finding->id, ID_COST) == 0 || strcmp(finding->id, ID_PERMISSIONS) == 0;
+    return strcmp(finding->id, ID_COST) == 0 || strcmp(finding->id, ID_PERMISSIONS) == 0 ||
+           strcmp(finding->id, ID_PROXY_LIMIT) == 0;
 }
 
 static void print_level(const struct findings *findings, int level) {
@@ -191,12 +194,14 @@ static void print_passed(const struct findings *findings) {
 
 /* Permission commands are not wrapped, so that the user can copy them. */
 static void print_note(const struct finding *finding) {
+    char prefix[16];
+    snprintf(prefix, sizeof prefix, "%-8s", finding->subject);
     if (strcmp(finding->id, ID_PERMISSIONS) != 0) {
-        print_line("cost    ", finding->observed);
+        print_line(prefix, finding->observed);
         return;
     }
 
-    printf("%-8s", finding->subject);
+    fputs(prefix, stdout);
     for (const char *cursor = finding->observed; *cursor; cursor++)
         if (*cursor == '\n')
             fputs("\n        ", stdout);

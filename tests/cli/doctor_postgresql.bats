@@ -58,6 +58,7 @@ set_server_setting() { # SETTING VALUE
     [[ ${lines[1]} == "good for   efficiency: yes"* ]]
     [[ $status = 1 || ${lines[2]} == "ok      C01 "* ]]
     grep -q '^ok .*P10 role' <<<"$output"
+    assert_output_contains "limit   behind a TCP proxy"
     assert_output_contains "GRANT USAGE ON SCHEMA pawl TO \"app\";"
     assert_doctor_finds "postgresql: a superuser" "P10 warning" "$PAWL_TEST_POSTGRESQL"
 

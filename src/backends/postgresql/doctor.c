@@ -169,6 +169,16 @@ static void check_transaction_pooler(const struct doctor *doctor) {
         "use the server's direct endpoint; or use a guard, and give pawl a role with its own pool");
 }
 
+/* pawl cannot detect a TCP proxy, so this is a note and not a warning. */
+static void report_proxy_limit(const struct doctor *doctor) {
+    if (doctor->backend->pooler == POOLER_TRANSACTION) return;
+
+    report(doctor, "P16", PAWL_CHECK_OK, "limit",
+           "behind a TCP proxy or session pooler, the lock of a vanished host stays held until the "
+           "proxy closes its connection, or until pawl break",
+           "", "");
+}
+
 static void check_subscriptions(const struct doctor *doctor) {
     const char *names = fact(doctor, "subscriptions");
     report(doctor, "P12", level_if(doctor->backend->tokens && *names, PAWL_CHECK_WARNING),
@@ -229,5 +239,6 @@ enum op_result pg_doctor(struct backend_conn *conn, doctor_report_fn *callback, 
     check_subscriptions(&doctor);
     check_privileges(&doctor);
     check_exclusion(&doctor, conn, deadline);
+    report_proxy_limit(&doctor);
     return OP_OK;
 }
