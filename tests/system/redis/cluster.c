@@ -523,10 +523,10 @@ static void test_torture_starts_no_migration_while_a_failover_is_pending(void **
 
     int64_t abandoned_ns = clock_after_ms(clock_now_ns(), 5000);
     cluster_fault_end(&faults, FAULT_SWITCH);
-    if (!cluster_fault_begin(&faults, &migration)) return;
+    bool migrating = cluster_fault_begin(&faults, &migration);
+    if (migrating) cluster_fault_end(&faults, FAULT_MIGRATE);
 
-    cluster_fault_end(&faults, FAULT_MIGRATE);
-    assert_true(clock_now_ns() > abandoned_ns);
+    assert_true(!migrating || clock_now_ns() > abandoned_ns);
 }
 
 /* --- failures --- */
