@@ -14,8 +14,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define LAG_MAX_US 100000 /* A smaller lag is not worth a write. */
-#define MAX_CONFLICTS 20  /* Updates only raise the base, so conflicts end soon. */
+#define CONFLICT_LAG_US 100000 /* How far a concurrent update may be behind this one. */
+#define MAX_CONFLICTS 20       /* Updates only raise the base, so conflicts end soon. */
 
 struct token_update {
     struct etcd_task task; /* Must be first. */
@@ -115,7 +115,10 @@ static void on_base_written(struct etcd_task *task, const void *reply) {
 static void raise_base(struct etcd_task *task, int64_t now_us) {
     struct token_update *update = update_of(task);
     update->now_us = now_us;
-    if (!is_restart(update) && last_token(update) + LAG_MAX_US >= now_us) {
+
+    /* Even a recent base may be from a snapshot, unless it was written during this update. */
+    int64_t allowed_lag_us = update->conflicts > 0 ? CONFLICT_LAG_US : 0;
+    if (!is_restart(update) && last_token(update) + allowed_lag_us >= now_us) {
         etcd_task_finish(task, OP_OK);
         return;
     }
@@ -218,11 +221,8 @@ static void on_base_read(struct etcd_task *task, const void *reply) {
         return;
     }
 
-    bool restart = is_restart(update);
-    if (!restart && update->conflicts > 0)
+    if (!is_restart(update) && update->conflicts > 0)
         raise_base(task, update->now_us); /* The winner has usually reached this time. */
-    else if (!restart && llabs(clock_wall_us() - last_token(update)) <= LAG_MAX_US)
-        etcd_task_finish(task, OP_OK);
     else
         etcd_task_read_clock(task, on_clock_read);
 }

@@ -26,6 +26,20 @@ static void test_tokens_increase_after_data_loss(void **state) {
     pawl_close(client);
 }
 
+/* A restore can take less than 0.1 s, so even a recent base may be from a snapshot. */
+static void test_each_new_connection_raises_tokens_to_the_clock(void **state) {
+    (void)state;
+    for (int i = 0; i < 10; i++) {
+        int64_t before_us = clock_wall_us();
+        pawl_client *client = open_client(url, LONG_TTL_MS);
+        pawl_lock *lock = must_acquire(client, "n", 20000);
+        assert_true(pawl_token(lock) > before_us);
+
+        pawl_release(lock, 20000, NULL);
+        pawl_close(client);
+    }
+}
+
 static const char *peer_url(void) {
     const char flag[] = "--listen-peer-urls=";
     for (char **arg = members[0].argv; *arg; arg++)
@@ -235,6 +249,7 @@ static void test_full_store_refuses_new_locks_but_keeps_held_ones(void **state) 
 int main(void) {
     const struct CMUnitTest tests[] = {
         WITH_ONE_MEMBER(test_tokens_increase_after_data_loss),
+        WITH_ONE_MEMBER(test_each_new_connection_raises_tokens_to_the_clock),
         WITH_ONE_MEMBER(test_restore_with_same_cluster_id_is_safe),
         WITH_ONE_MEMBER(test_restore_with_new_cluster_id_is_safe),
         WITH_ONE_MEMBER(test_advance_applies_to_a_queued_waiter),
