@@ -428,9 +428,9 @@ static void remove_storage(const struct demo *demo) {
         "account",
         "accounts.db",
         "accounts.db-journal",
-        "accounts/" ENCODED_ACCOUNT ".record",
-        "accounts/" ENCODED_ACCOUNT ".lock",
-        "accounts/.pawl.new." ENCODED_ACCOUNT,
+        ("accounts/" ENCODED_ACCOUNT ".record"),
+        ("accounts/" ENCODED_ACCOUNT ".lock"),
+        ("accounts/.pawl.new." ENCODED_ACCOUNT),
         "accounts",
     };
 
