@@ -173,7 +173,8 @@ static int64_t children_cpu_us(void) {
            usage.ru_utime.tv_usec + usage.ru_stime.tv_usec;
 }
 
-static struct result contend(void (*worker)(int), int processes, int64_t ms) {
+/* Runs for at least `ms`, and on a slow machine until there have been `handovers`. */
+static struct result contend(void (*worker)(int), int processes, int ms, int handovers) {
     stats = mmap(NULL, sizeof *stats, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     assert_true(stats != MAP_FAILED);
     stats->last_holder = -1;
@@ -190,7 +191,11 @@ static struct result contend(void (*worker)(int), int processes, int64_t ms) {
         sched_yield();
     memset(stats->grants, 0, sizeof stats->grants);
     stats->n_gaps = stats->handovers = 0;
-    stats->stop_ns = clock_after_ms(clock_now_ns(), ms);
+
+    poll(NULL, 0, ms);
+    for (; stats->handovers < handovers && ms < 120000; ms += 100)
+        poll(NULL, 0, 100);
+    stats->stop_ns = clock_now_ns();
 
     for (int i = 0, status; i < processes; i++) {
         assert_true(wait(&status) > 0);
@@ -211,46 +216,36 @@ static struct result contend(void (*worker)(int), int processes, int64_t ms) {
     qsort(stats->gaps, (size_t)stats->n_gaps, sizeof *stats->gaps, compare_gaps);
     if (stats->n_gaps) result.gap_us = (double)stats->gaps[stats->n_gaps / 2] / 1000;
     if (result.grants) result.cpu_us = (double)(children_cpu_us() - before) / result.grants;
-    printf("# %d processes, %lld ms: %d grants, %d to %d each, %d handovers, median gap %.1f us, "
+    printf("# %d processes, %d ms: %d grants, %d to %d each, %d handovers, median gap %.1f us, "
            "%.0f us CPU per grant\n",
-           processes, (long long)ms, result.grants, result.min_grants, result.max_grants,
-           result.handovers, result.gap_us, result.cpu_us);
+           processes, ms, result.grants, result.min_grants, result.max_grants, result.handovers,
+           result.gap_us, result.cpu_us);
     assert_int_equal(stats->overlaps, 0);
     assert_int_equal(stats->token_regressions, 0);
     assert_int_equal(stats->failed, 0);
+    assert_true(result.handovers >= handovers);
 
     munmap(stats, sizeof *stats);
     return result;
 }
 
-static bool is_fair(struct result result) {
-    return result.max_grants < 3 * result.min_grants;
-}
-
-/* Doubles the duration until there are enough handovers, and until it outweighs the turns that a
- * stalled process has missed. */
-static struct result contend_until(void (*worker)(int), int processes, int ms, int handovers) {
-    struct result result = contend(worker, processes, ms);
-    for (; (result.handovers <= handovers || !is_fair(result)) && ms < 30000; ms *= 2)
-        result = contend(worker, processes, 2 * ms);
-    return result;
+/* The run is long enough to outweigh the turns that a stalled process has missed. */
+static void assert_fair(void (*worker)(int), int processes) {
+    struct result result = contend(worker, processes, is_full_run() ? 15000 : 0, 4000);
+    assert_true(result.max_grants < 3 * result.min_grants);
 }
 
 static void test_contending_processes_get_exclusive_and_fair_access(void **state) {
     (void)state;
-    int min_handovers = is_full_run() ? 1000 : 600;
-    struct result result =
-        contend_until(backend_worker, PROCESSES, is_full_run() ? 20000 : 2500, min_handovers);
-    assert_true(result.handovers > min_handovers);
-    assert_true(is_fair(result));
+    assert_fair(backend_worker, PROCESSES);
 }
 
 static void test_handover_is_fast_and_uses_little_cpu(void **state) {
     (void)state;
     skip_unless(benchmark_mode(), "needs an idle machine");
-    struct result result = contend_until(backend_worker, PROCESSES, 5000, 1000);
-    struct result kernel = contend(flock_worker, PROCESSES, 5000);
-    struct result inotify = contend(inotify_worker, PROCESSES / 2, 5000);
+    struct result result = contend(backend_worker, PROCESSES, 5000, 1000);
+    struct result kernel = contend(flock_worker, PROCESSES, 5000, 0);
+    struct result inotify = contend(inotify_worker, PROCESSES / 2, 5000, 0);
 
     /* A handover needs two wakeups. Where those are slow, compare with flock(2) instead of a
      * fixed limit. */
@@ -260,8 +255,7 @@ static void test_handover_is_fast_and_uses_little_cpu(void **state) {
 
 static void test_public_api_is_fair_under_contention(void **state) {
     (void)state;
-    struct result result = contend_until(library_worker, 50, is_full_run() ? 10000 : 1500, 200);
-    assert_true(is_fair(result));
+    assert_fair(library_worker, 50);
 }
 
 /* --- Cancellation and queue order --- */
