@@ -196,6 +196,13 @@ def test_a_released_lock_cannot_start_a_block(stale_and_current):
         pytest.fail("the block ran beside another holder")
 
 
+def test_a_lost_lock_cannot_start_a_block(client, name):
+    lock = client.acquire(name)
+    client.close()
+    with pytest.raises(pawl.LockLost), lock:
+        pytest.fail("the block ran without the lock")
+
+
 def test_a_loss_does_not_hide_the_exception_of_the_block(client, name):
     with pytest.raises(KeyError) as raised, client.lock(name):
         revoke(name)

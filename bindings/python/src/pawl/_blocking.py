@@ -175,8 +175,9 @@ class Lock(BaseLock):
         _native.extend(self._handle, to_ms("ttl", ttl))
 
     def __enter__(self) -> Self:
-        if self._released:
-            self.check()  # the block would run without the lock
+        if not self.held:
+            self.release()  # __exit__ will not run
+            self.check()
         return self
 
     def __exit__(self, _type: object, error: BaseException | None, _traceback: object) -> None:
