@@ -78,8 +78,7 @@ async function runLocked(target, name, options, callback) {
   target.channel.ref();
   try {
     const result = validate.finished(await callback(lock));
-    await lock.release();
-    if (target.loss) throw target.loss; // an earlier release() has received the error
+    await lock[Symbol.asyncDispose]();
     return result;
   } catch (error) {
     // An API that lock.signal has interrupted wraps the loss in an AbortError.

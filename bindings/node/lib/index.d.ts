@@ -102,6 +102,9 @@ export interface Lock extends Grant, AsyncDisposable {
 
   /** Gives up a `fixed` lease, but keeps others out for `delay`, even if this process exits. */
   releaseAfter(delay: number): Promise<void>;
+
+  /** Like `release`, but reports a loss even if an earlier call has reported it. */
+  [Symbol.asyncDispose](): Promise<void>;
 }
 
 /** A holder or waiter. Fields that the backend does not know are absent. */

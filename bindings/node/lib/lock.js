@@ -35,7 +35,7 @@ class Lock {
 
   check() {
     if (this.held) return;
-    throw this.#target.loss ?? new LockLostError(`the lock "${this.name}" is no longer held`);
+    this.#fail(this.#target.loss ?? new LockLostError(`the lock "${this.name}" is no longer held`));
   }
 
   async verify(options = {}) {
@@ -49,17 +49,17 @@ class Lock {
 
     // An event does not identify its call, so concurrent calls could exchange their results.
     this.#lastVerify = this.#lastVerify?.then(start, start) ?? start();
-    await this.#lastVerify;
+    await this.#lastVerify.catch((error) => this.#fail(error));
   }
 
   async extend(ttl) {
     validate.duration(ttl, 'ttl');
     this.check();
-    await native.extend(this.#target, ttl);
+    await native.extend(this.#target, ttl).catch((error) => this.#fail(error));
   }
 
   release() {
-    // Only the first call reports an error, so that `await using` does not repeat it.
+    // Only the first call reports an error.
     if (this.#released) {
       return this.#released.catch(() => (this.#target.freed ? undefined : this.release()));
     }
@@ -75,8 +75,15 @@ class Lock {
     await this.#released;
   }
 
-  [Symbol.asyncDispose]() {
-    return this.release();
+  async [Symbol.asyncDispose]() {
+    await this.release();
+    if (this.#target.loss) throw this.#target.loss; // an earlier release() has received the error
+  }
+
+  // Aborts the signal before it throws a loss, because the event may not have arrived yet.
+  #fail(error) {
+    if (error instanceof LockLostError && !this.#released) this.#target.markLost(error);
+    throw error;
   }
 
   async #releaseNow() {

@@ -229,6 +229,22 @@ test('release reports a revoked lock once', async (t) => {
   await lock.release();
 });
 
+test('an earlier release does not hide a loss from `await using`', async (t) => {
+  const lock = await open(t).acquire(unique());
+  await run(process.env.PAWL_BIN, ['break', '--now', '-u', urls.redis, lock.name]);
+  lock.release().catch(() => {});
+  await assert.rejects(lock[Symbol.asyncDispose](), pawl.LockLostError);
+});
+
+test('the signal aborts before a call reports the loss', async (t) => {
+  const client = open(t);
+  const lock = await client.acquire(unique());
+  client.close();
+  while (lock.held); // keeps the event loop from reading the event
+  await assert.rejects(lock.verify(), pawl.LockLostError);
+  assert.ok(lock.signal.aborted);
+});
+
 test('the lease is renewed while the event loop is blocked', async (t) => {
   const lock = await open(t).acquire(unique(), { ttl: 9000 });
   let before;
