@@ -12,6 +12,7 @@ int to_client(PyObject *object, pawl_client **ret) {
 }
 
 static void drop_client(PyObject *capsule) {
+    if (!Py_IsInitialized()) return; /* Python is exiting; see exit.h */
     exit_drop_client(PyCapsule_GetPointer(capsule, CAPSULE));
 }
 

@@ -44,6 +44,7 @@ static int to_period(PyObject *object, pawl_period *ret) {
 }
 
 static void drop_lock(PyObject *capsule) {
+    if (!Py_IsInitialized()) return; /* Python is exiting; see exit.h */
     pawl_lock_unref(PyCapsule_GetPointer(capsule, CAPSULE));
 }
 

@@ -73,6 +73,24 @@ def test_a_daemon_thread_keeps_its_lock_until_python_has_stopped(client, name, e
     client.acquire(name, timeout=DEADLINE)
 
 
+def test_a_file_lock_is_held_for_as_long_as_native_code_can_run(tmp_path):
+    source = """
+        import ctypes
+        pawl.Client("file:").acquire(path)
+        os.environ["LOCK"] = path
+
+        # The C library runs this command after Python has stopped.
+        libc = ctypes.CDLL(None)
+        libc.strdup.restype = ctypes.POINTER(ctypes.c_char)
+        command = libc.strdup(b'flock -n -E 75 "$LOCK" true; echo $?')
+        libc.__cxa_atexit(libc.system, command, None)
+    """
+    path = str(tmp_path / "lock")
+    assert run_python(source, path=path) == "75\n"
+    with pawl.Client("file:") as client:
+        client.acquire(path, timeout=DEADLINE)
+
+
 def test_relative_urls_keep_their_meaning_in_a_child_after_chdir(tmp_path):
     source = """
         os.chdir(directory)
