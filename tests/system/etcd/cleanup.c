@@ -13,47 +13,10 @@ static void read_holder_key(char ret[512]) {
     assert_true(*ret);
 }
 
-/* A release is delayed in the network and retried through another endpoint. The original request
- * arrives after the client has acquired the lock again. */
-static void test_delayed_release_does_not_affect_next_grant(void **state) {
-    (void)state;
-    char client_url[96];
-    char key[512];
-    char next[512];
-    pawl_error error = PAWL_ERROR_INIT;
-    struct proxy *proxy = proxy_start(members[0].port);
-
-    snprintf(client_url, sizeof client_url, "etcd://127.0.0.1:%d,127.0.0.1:%d/locks/",
-             proxy_port(proxy), members[0].port);
-    pawl_client *client = open_client(client_url, 30000);
-    pawl_lock *lock = must_acquire(client, "n", 0);
-    read_holder_key(key);
-    proxy_freeze(proxy, true);
-    int before = count_requests("DeleteRange");
-    pawl_release(lock, 500, NULL);
-
-    for (int i = 0; i < 3; i++) {
-        lock = must_acquire(client, "n", 20000);
-        assert_true(count_requests("DeleteRange") >
-                    before); /* The retry used the other endpoint. */
-        read_holder_key(next);
-        assert_string_not_equal(next, key);
-        if (i < 2) assert_int_equal(pawl_release(lock, 20000, &error), PAWL_OK);
-    }
-
-    proxy_freeze(proxy, false);
-    etcdctl("del '%s'", key); /* This has the same effect as the delayed request. */
-    assert_true(stays_held(lock, 300));
-    if (pawl_verify(lock, 20000, &error)) fail_msg("%s", error.message);
-
-    assert_int_equal(pawl_release(lock, 20000, &error), PAWL_OK);
-    pawl_close(client);
-    proxy_stop(proxy);
-}
-
-/* Here the retry is confirmed, and the lock is freed, before the client acquires the name again. */
-static void test_key_is_not_reused_after_a_retried_release(void **state) {
-    (void)state;
+/* A release gets no reply and is retried through another endpoint. The original request arrives
+ * after the client has acquired the lock again. Both endpoints use the proxy, because a slow reply
+ * can make the client switch between them at any time. */
+static void check_delayed_release(bool wait_for_retry) {
     struct proxy *proxy = proxy_start(members[0].port);
     snprintf(url, sizeof url, "etcd://127.0.0.1:%d,localhost:%d/locks/", proxy_port(proxy),
              proxy_port(proxy));
@@ -63,14 +26,31 @@ static void test_key_is_not_reused_after_a_retried_release(void **state) {
     read_holder_key(key);
 
     proxy_half_open(proxy); /* The client cannot know whether its first request will arrive. */
-    assert_int_equal(pawl_release(lock, 60000, NULL), PAWL_OK);
-    wait_for_keys(0);
+    if (wait_for_retry) {
+        assert_int_equal(pawl_release(lock, 60000, NULL), PAWL_OK);
+        wait_for_keys(0);
+    } else {
+        pawl_release(lock, 500, NULL);
+    }
 
-    lock = must_acquire(client, "n", 60000);
-    etcdctl("del '%s'", key); /* This has the same effect as the delayed request. */
-    assert_int_equal(pawl_verify(lock, 60000, NULL), PAWL_OK);
+    for (int i = 0; i < 3; i++) {
+        lock = must_acquire(client, "n", 60000);
+        etcdctl("del '%s'", key); /* This has the same effect as the delayed request. */
+        assert_int_equal(pawl_verify(lock, 60000, NULL), PAWL_OK);
+        assert_int_equal(pawl_release(lock, 60000, NULL), PAWL_OK);
+    }
     pawl_close(client);
     proxy_stop(proxy);
+}
+
+static void test_delayed_release_does_not_affect_next_grant(void **state) {
+    (void)state;
+    check_delayed_release(false);
+}
+
+static void test_key_is_not_reused_after_a_retried_release(void **state) {
+    (void)state;
+    check_delayed_release(true);
 }
 
 struct waiter {
@@ -96,8 +76,8 @@ static void vary_timing_us(long us) {
 static void test_cancel_racing_with_grant_reports_true_outcome(void **state) {
     (void)state;
     const int n = getenv("PAWL_TEST_FULL") ? 1000 : 60;
-    pawl_client *client = open_client(url, 30000);
-    pawl_client *other_client = open_client(url, 30000);
+    pawl_client *client = open_client(url, LONG_TTL_MS);
+    pawl_client *other_client = open_client(url, LONG_TTL_MS);
     pawl_error error = PAWL_ERROR_INIT;
     int held = 0;
 
@@ -126,18 +106,14 @@ static void test_cancel_racing_with_grant_reports_true_outcome(void **state) {
     }
 
     print_message("# %d waits were cancelled, and %d of them acquired the lock first\n", n, held);
+    assert_true(poll_until(has_no_lock_keys, NULL, 30000));
     pawl_close(client);
     pawl_close(other_client);
-    assert_int_equal(count_lock_keys("/locks/"), 0);
-}
-
-static int count_leases(void) {
-    return atoi(etcdctl("lease list") + strlen("found "));
 }
 
 static bool has_no_lease(void *data) {
     (void)data;
-    return strcmp(etcdctl("lease list"), "found 0 leases\n") == 0;
+    return count_leases() == 0;
 }
 
 static bool has_lease(void *data) {

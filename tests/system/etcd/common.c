@@ -156,9 +156,11 @@ int count_lock_keys(const char *prefix) {
     return n;
 }
 
-void assert_no_leases(void) {
+int count_leases(void) {
+    int n;
     etcdctl("put barrier 1"); /* The list of leases is not linearizable. */
-    assert_string_equal(etcdctl("lease list"), "found 0 leases\n");
+    assert_int_equal(sscanf(etcdctl("lease list"), "found %d leases", &n), 1);
+    return n;
 }
 
 double metric_at(const struct server *server, const char *name, const char *label) {

@@ -63,8 +63,8 @@ const char *etcdctl(const char *format, ...) __attribute__((format(printf, 1, 2)
 /* Counts the keys under `prefix`, except for %token. */
 int count_lock_keys(const char *prefix);
 
-/* Asserts that the first member has no lease once it has applied its pending writes. */
-void assert_no_leases(void);
+/* Counts the leases of the first member once it has applied its pending writes. */
+int count_leases(void);
 
 /* Sums the samples of a Prometheus metric that contain `label`. metric() uses the first member. */
 double metric(const char *name, const char *label);

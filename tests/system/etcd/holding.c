@@ -19,7 +19,7 @@ static void test_lease_is_renewed_and_revoked_on_close(void **state) {
 
     pawl_close(client);
     pawl_close(other_client);
-    assert_string_equal(etcdctl("lease list"), "found 0 leases\n");
+    assert_int_equal(count_leases(), 0);
 }
 
 static void test_closing_the_client_frees_its_locks(void **state) {
@@ -170,15 +170,15 @@ static void test_acquire_with_lost_reply_is_cleaned_up(void **state) {
     pawl_client *client = open_client_via(proxy, LONG_TTL_MS);
     pawl_client *other_client = open_client(url, LONG_TTL_MS);
     pawl_lock *lock = must_acquire(client, "other", 0);
-    pawl_error error = PAWL_ERROR_INIT;
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
-    pawl_lock *not_granted;
+    pawl_lock *pending;
 
-    options.wait_ms = 900;
-    int64_t before = store_revision();
+    options.wait_ms = LONG_TTL_MS;
     proxy_drop(proxy, PROXY_TO_CLIENT, true);
-    assert_int_equal(pawl_acquire(client, "n", &options, &not_granted, &error), PAWL_EUNREACHABLE);
-    assert_true(store_revision() > before); /* The server executed the request. */
+    assert_int_equal(pawl_acquire_async(client, "n", &options, NULL, &pending, NULL), PAWL_OK);
+    wait_for_keys(1); /* The server executed the request. */
+    assert_no_event(client);
+    pawl_release(pending, 0, NULL);
 
     proxy_drop(proxy, PROXY_TO_CLIENT, false);
     assert_int_equal(pawl_release(lock, 20000, NULL), PAWL_OK);
@@ -189,7 +189,7 @@ static void test_acquire_with_lost_reply_is_cleaned_up(void **state) {
     pawl_release(lock, 20000, NULL);
     pawl_close(client);
     pawl_close(other_client);
-    assert_string_equal(etcdctl("lease list"), "found 0 leases\n");
+    assert_int_equal(count_leases(), 0);
     proxy_stop(proxy);
 }
 
@@ -250,7 +250,7 @@ static void test_failed_try_leaves_no_key_or_lease(void **state) {
     }
 
     assert_int_equal(count_lock_keys("/locks/"), 1);
-    assert_non_null(strstr(etcdctl("lease list"), "found 1 leases"));
+    assert_int_equal(count_leases(), 1);
     pawl_release(lock, 20000, NULL);
     pawl_close(client);
 }

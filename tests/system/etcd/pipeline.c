@@ -75,7 +75,7 @@ static void test_close_frees_a_backlog_of_releases(void **state) {
         pawl_release(locks[i], 0, NULL);
     pawl_close(client);
     proxy_stop(proxy);
-    assert_no_leases();
+    assert_int_equal(count_leases(), 0);
 }
 
 static void test_queued_acquires_are_not_sent_with_a_revoked_lease(void **state) {

@@ -112,7 +112,7 @@ static void hold_many(int n, int64_t ttl_ms, int64_t held_ms) {
     double elapsed_ttls = (double)(clock_now_ns() - started_ns) / 1e6 / (double)ttl_ms;
     print_message("# %d locks: %ld bytes each, %.1f renewals per TTL, %d connections\n", n,
                   bytes_per_lock, renewals / elapsed_ttls, connections);
-    assert_non_null(strstr(etcdctl("lease list"), "found 1 leases"));
+    assert_int_equal(count_leases(), 1);
     assert_true(renewals >= elapsed_ttls); /* With fewer, the lease would have expired. */
     assert_true(renewals <= 3 * elapsed_ttls + 2);
     assert_in_range(connections, 1, 10);
@@ -133,7 +133,7 @@ static void hold_many(int n, int64_t ttl_ms, int64_t held_ms) {
         pawl_release(locks[i], 0, NULL);
     pawl_close(client);
     free(locks);
-    assert_no_leases();
+    assert_int_equal(count_leases(), 0);
 }
 
 static void test_thousands_of_locks_share_one_lease(void **state) {
