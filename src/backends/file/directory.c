@@ -429,10 +429,10 @@ int directory_open_error(const struct file_directory *dir, const char *file, con
     return directory_errno(dir, file, action, error);
 }
 
-bool directory_stat_inode(int fd, const char *path, dev_t *ret_dev, ino_t *ret_ino,
-                          int64_t *ret_size) {
+bool directory_stat_inode(const char *path, dev_t *ret_dev, ino_t *ret_ino, int64_t *ret_size) {
     struct statx status;
-    if (statx(fd, path, AT_SYMLINK_NOFOLLOW, STATX_INO | STATX_SIZE, &status) != 0) return false;
+    if (statx(AT_FDCWD, path, AT_SYMLINK_NOFOLLOW, STATX_INO | STATX_SIZE, &status) != 0)
+        return false;
     *ret_dev = makedev(status.stx_dev_major, status.stx_dev_minor);
     *ret_ino = status.stx_ino;
     *ret_size = (int64_t)status.stx_size;

@@ -78,11 +78,10 @@ int directory_openat(const struct file_directory *dir, const char *file, int fla
 int directory_open_error(const struct file_directory *dir, const char *file, const char *what,
                          pawl_error *error);
 
-/* Gets the device, inode and size of a path relative to `fd`, without following a symbolic link.
+/* Gets the device, inode and size of a path, without following a symbolic link.
  * Timestamps are not requested, because on kernels with fine-grained timestamps that slows down
  * the next write. */
-bool directory_stat_inode(int fd, const char *path, dev_t *ret_dev, ino_t *ret_ino,
-                          int64_t *ret_size);
+bool directory_stat_inode(const char *path, dev_t *ret_dev, ino_t *ret_ino, int64_t *ret_size);
 
 /* Returns false if the open file has been deleted. This costs half as much as a path lookup, but
  * does not detect a rename. */

@@ -197,7 +197,7 @@ bool lockfile_is_current(struct lockfile *file) {
     if (file->by_path) return lockfile_is_intact(file);
 
     char buffer[PATH_MAX];
-    return directory_stat_inode(AT_FDCWD, lockfile_path(file, buffer), &dev, &ino, &file->size) &&
+    return directory_stat_inode(lockfile_path(file, buffer), &dev, &ino, &file->size) &&
            dev == file->dev && ino == file->ino;
 }
 

@@ -166,7 +166,10 @@ static int open_counter(struct file_directory *dir, pawl_error *error) {
 }
 
 int counter_ensure_open(struct file_directory *dir, pawl_error *error) {
-    return dir->counter.fd < 0 ? open_counter(dir, error) : PAWL_OK;
+    if (dir->counter.fd >= 0) return PAWL_OK;
+
+    int code = directory_refresh(dir, error);
+    return code ? code : open_counter(dir, error);
 }
 
 static void unlock_counter(struct file_directory *dir) {
@@ -205,7 +208,7 @@ static int lock_counter(struct file_directory *dir, struct deadline deadline, pa
 }
 
 /* Returns whether the counter's path still refers to the open file. Detects removal and
- * replacement immediately, and a rename within a millisecond. */
+ * replacement immediately, and a rename of the file or its directory within a millisecond. */
 static bool is_current(struct file_directory *dir) {
     struct counter *counter = &dir->counter;
     dev_t dev;
@@ -214,9 +217,11 @@ static bool is_current(struct file_directory *dir) {
     int64_t now = clock_now_ns();
     if (now - counter->path_checked_ns < NS_PER_MS) return fd_is_linked(counter->fd);
 
+    char path[PATH_MAX];
+    snprintf(path, sizeof path, "%s/%s", dir->path, dir->counter_file);
     counter->path_checked_ns = now;
-    return directory_stat_inode(dir->fd, dir->counter_file, &dev, &ino, &size) &&
-           ino == counter->ino && dev == counter->dev;
+    return directory_stat_inode(path, &dev, &ino, &size) && ino == counter->ino &&
+           dev == counter->dev;
 }
 
 /* Locks and reads the counter. On success the caller must unlock it. */
@@ -400,6 +405,7 @@ enum op_result counter_get_or_advance(struct file_directory *dir, bool advance, 
                                       struct deadline deadline, struct token_info *ret,
                                       pawl_error *error) {
     struct counter_state state;
+    if (directory_refresh(dir, error)) return OP_FAILED;
     if (lock_and_read(dir, deadline, &state, error)) return OP_FAILED;
 
     int code = advance ? advance_to(dir, &state, to, deadline, error) : PAWL_OK;

@@ -411,7 +411,6 @@ static void test_tokens_rise_after_restore_from_backup(void **state) {
 
     for (size_t i = 0; i < sizeof commands / sizeof *commands; i++) {
         char command[600];
-        pawl_error error = PAWL_ERROR_INIT;
         snprintf(command, sizeof command, commands[i], dir);
         assert_int_equal(shell("%s", command), 0);
         sim.wall_us += 2000000;
@@ -423,8 +422,7 @@ static void test_tokens_rise_after_restore_from_backup(void **state) {
         last = token;
         directory_close(fresh);
         directory->counter.path_checked_ns = 0; /* force a path check */
-        assert_int_equal(directory_refresh(directory, &error), PAWL_OK);
-        token = next_token(directory); /* this connection had the old files open */
+        token = next_token(directory);          /* this connection had the old files open */
         if (token <= last)
             fail_msg("restore %zu, existing connection: token %llu is not above %llu", i,
                      (unsigned long long)token, (unsigned long long)last);
@@ -433,6 +431,51 @@ static void test_tokens_rise_after_restore_from_backup(void **state) {
 
     directory_close(directory);
     shell("rm -r %s.backup", dir);
+}
+
+/* Moves the lock directory into a new one with the same path. */
+static void replace_directory(void) {
+    assert_int_equal(shell("d=%s && mv $d $d.old && mkdir -m 700 $d && mv $d.old $d/old", dir), 0);
+}
+
+static void test_advance_applies_to_a_replaced_directory(void **state) {
+    (void)state;
+    counter_io = virtual_clocks;
+    struct file_directory *existing = open_directory(0);
+    next_token(existing);
+
+    replace_directory();
+    assert_int_equal(advance(existing, START_US + TOKEN_HOUR_US), PAWL_OK);
+
+    struct file_directory *fresh = open_directory(0);
+    assert_true(next_token(fresh) > START_US + TOKEN_HOUR_US);
+    directory_close(fresh);
+    directory_close(existing);
+}
+
+/* A client may release a lock on any of its connections, which then reuses the open file. */
+static void test_older_connection_uses_the_counter_of_a_replaced_directory(void **state) {
+    (void)state;
+    struct contender older;
+    struct contender newer;
+    counter_io = virtual_clocks;
+    contender_open(&older, dir, "job");
+    replace_directory();
+
+    contender_open(&newer, dir, "job");
+    assert_int_equal(contender_acquire(&newer, false), OP_OK);
+    uint64_t last = newer.grant.token;
+
+    struct backend_conn *conn = newer.conn;
+    newer.conn = older.conn;
+    contender_release(&newer);
+    newer.conn = conn;
+
+    sim.wall_us -= 1000;
+    assert_int_equal(contender_acquire(&older, false), OP_OK);
+    assert_true(older.grant.token > last);
+    contender_close(&older);
+    contender_close(&newer);
 }
 
 static void test_tokens_rise_after_restore_in_place(void **state) {
@@ -617,6 +660,8 @@ int main(void) {
         TEST(test_operator_can_confirm_clock_jump),
         TEST(test_counter_from_previous_version_continues),
         TEST(test_tokens_rise_after_restore_from_backup),
+        TEST(test_advance_applies_to_a_replaced_directory),
+        TEST(test_older_connection_uses_the_counter_of_a_replaced_directory),
         TEST(test_tokens_rise_after_restore_in_place),
         TEST(test_damaged_counter_is_refused_unchanged),
         TEST(test_full_disk_is_reported),
