@@ -146,7 +146,7 @@ redis() { REDISCLI_AUTH=hush-hush redis-cli -s "$socket" "$@" | grep .; }
 @test "token advance keeps tokens increasing when migrating from file to Redis" {
     mkdir "$BATS_TEST_TMPDIR/locks"
     files=file:$BATS_TEST_TMPDIR/locks
-    pawl token advance --to 1900000000000000 "$files"
+    pawl token advance --to "$(date -d tomorrow +%s)000000" "$files"
     old=$(pawl hold -u "$files" n < <(:) | jq -r 'select(.event == "held").token')
     run -0 pawl token advance --to "$(pawl token show --json "$files" | jq -r .last)"
     new=$(pawl hold n < <(:) | jq -r 'select(.event == "held").token')

@@ -40,12 +40,12 @@ put() {
 
 @test "a stale put exits 121, names the current writer and changes nothing" {
     for url in "${stores[@]}"; do
-        put "$url" 1796043852633178 2500
+        put "$url" 1596043852633178 2500
         run --separate-stderr -121 put "$url" 1 1500
         [ -z "$output" ]
-        [[ $stderr =~ ^"pawl: balance: stale token 1; current is 1796043852633178, written by "[^\ ]+" (pid "[0-9]+", "[^\ ]+") "[0-9]+" "m?s" ago. Nothing was changed."$ ]]
+        [[ $stderr =~ ^"pawl: balance: stale token 1; current is 1596043852633178, written by "[^\ ]+" (pid "[0-9]+", "[^\ ]+") "[0-9]+" "m?s" ago. Nothing was changed."$ ]]
         run --separate-stderr -121 put "$url" 2 1500 --by "worker 1"
-        assert_stderr_contains "stale token 2 from worker 1; current is 1796043852633178"
+        assert_stderr_contains "stale token 2 from worker 1; current is 1596043852633178"
         [ "$(pawl guard get "$url" balance)" = 2500 ]
     done
 }

@@ -189,7 +189,7 @@ SQL
     # An incompatible schema named pawl is a setup problem rather than a usage error.
     sql -c "CREATE DATABASE foreigner"
     psql -qX -c "CREATE SCHEMA pawl; CREATE TABLE pawl.guarded (x int)" -h 127.0.0.1 -p "$PAWL_TEST_POSTGRESQL_PORT" -U postgres foreigner
-    run --separate-stderr -119 pawl guard put "${PAWL_TEST_POSTGRESQL%/*}/foreigner" r --lock l --token 1796043852633178 <<<x
+    run --separate-stderr -119 pawl guard put "${PAWL_TEST_POSTGRESQL%/*}/foreigner" r --lock l --token 1596043852633178 <<<x
     [[ $stderr == *"pawl init"* ]]
     # The output of --print must work in a new database.
     sql -c "CREATE DATABASE other"

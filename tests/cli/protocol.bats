@@ -203,7 +203,7 @@ assert_quorum_matches() {
 @test "dir and etcd guards store the documented record format" {
     vectors record >want
     write() {
-        printf 2500 | pawl guard put "$1" 'a b/c' --lock acct --token 1796043852633178
+        printf 2500 | pawl guard put "$1" 'a b/c' --lock acct --token 1596043852633178
         pawl guard reset "$1" 'a b/c' --to 7 --why 'lost it' --by ana
     }
     mask() { sed -E 's/^(at|reset) [0-9]{16}/\1 TIME/'; }

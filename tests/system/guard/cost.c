@@ -90,7 +90,7 @@ static double measure_ratio(pawl_guard *guard) {
     static double raw[PAIRS];
     static double guarded[PAIRS];
     static double ratios[PAIRS];
-    static int64_t token = 1796043852633178;
+    static int64_t token = 1596043852633178;
     pawl_guard_write request = PAWL_GUARD_WRITE_INIT;
 
     request.resource = "balance";

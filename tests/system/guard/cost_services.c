@@ -70,7 +70,7 @@ static void redis_set(int i) {
 }
 
 static void redis_put(int i) {
-    static int64_t token = 1796043852633178;
+    static int64_t token = 1596043852633178;
     pawl_guard_write request = PAWL_GUARD_WRITE_INIT;
     request.resource = "balance";
     request.lock = "acct";
@@ -133,7 +133,7 @@ static void baseline_update(int i) {
 }
 
 static void conditional_update(int i) {
-    static int64_t token = 1796043852633178;
+    static int64_t token = 1596043852633178;
     char number[16];
     const char *values[] = {number};
     pawl_guard_write request = PAWL_GUARD_WRITE_INIT;

@@ -29,7 +29,7 @@
 #include <cmocka.h>
 
 enum { WRITERS = 50, KILLS = 40 };
-#define BASE INT64_C(1796043852000000)
+#define BASE INT64_C(1596043852000000)
 
 static const char *store = "dir";
 static const char *injected_fault;
