@@ -68,6 +68,16 @@ static void on_late_reply(void *data, int node, redisReply **reply) {
     repair_instances(data, node_set_of(node));
 }
 
+/* After OP_INDETERMINATE, the core attributes a missing lock to its delayed release. That is only
+ * justified if a quorum may have accepted the request. */
+static enum op_result undecided_result(const struct batch *batch) {
+    const struct fanout *fanout = &batch->fanout;
+    if (!batch->may_shorten) return OP_INDETERMINATE;
+
+    node_set accepted = batch->entries[0].held | fanout->interrupted | fanout_pending(fanout);
+    return node_set_count(accepted) >= fanout->conn->backend->quorum ? OP_INDETERMINATE : OP_FAILED;
+}
+
 static void finish_renewal(void *data) {
     static const struct fanout_handlers late_handlers = {on_late_reply, batch_free};
     static const struct fanout_handlers repeat = {.end = send_renewal};
@@ -95,7 +105,7 @@ static void finish_renewal(void *data) {
     }
 
     if (undecided) redlock_explain_failure(&batch->fanout, &call->error);
-    fanout_complete_call(call, undecided == batch->n ? OP_INDETERMINATE : OP_OK);
+    fanout_complete_call(call, undecided == batch->n ? undecided_result(batch) : OP_OK);
     repair_instances(batch, batch->fanout.replied);
     fanout_continue_in_background(&batch->fanout, &late_handlers);
 }

@@ -152,6 +152,25 @@ static void test_returning_instance_confirms_the_release(void **state) {
     assert_ok(release_while_last_instance_returns());
 }
 
+/* The retry arrives after the delay, when a successful request would have left no lock either. */
+static void test_retry_of_delayed_release_does_not_hide_a_loss(void **state) {
+    (void)state;
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    options.wait_ms = WAIT_MS;
+    options.fixed = true;
+    client = open_client(cluster_url, 600000);
+    warm_up(client);
+    assert_ok(pawl_acquire(client, "job", &options, &lock, &error));
+    await_key_everywhere("pawl:job");
+
+    proxy_cut(proxies[2], true);
+    acquire_and_release(client, "other"); /* notices the reset */
+    expire_job(1);
+    expire_job(2);
+    assert_int_equal(pawl_release_after(lock, 1, WAIT_MS, &error), PAWL_ELOST);
+    pawl_lock_unref(lock);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         RELEASE_TEST(test_lock_from_snapshot_is_lost),
@@ -164,6 +183,7 @@ int main(void) {
         RELEASE_TEST(test_error_reply_does_not_hide_a_loss),
         RELEASE_TEST(test_returning_instance_reveals_a_loss),
         RELEASE_TEST(test_returning_instance_confirms_the_release),
+        RELEASE_TEST(test_retry_of_delayed_release_does_not_hide_a_loss),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
