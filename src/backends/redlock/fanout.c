@@ -221,13 +221,21 @@ static int64_t grace_end_ns(const struct fanout *fanout, int64_t now) {
     return fanout->ttl_ms ? min_i64(end_ns, clock_after_ms(now, fanout->ttl_ms / 4)) : end_ns;
 }
 
+/* Returns the instances whose replies are not votes, so that others must replace them. Errors that
+ * rule out a quorum are a result, and need no replacement. */
+static node_set missing_votes(const struct fanout *fanout) {
+    if (redlock_blocks_quorum(fanout->conn->backend, node_set_count(fanout->refused)))
+        return fanout->nonvoters;
+    return fanout->nonvoters | fanout->refused;
+}
+
 static int64_t compute_end_ns(struct fanout *fanout) {
     node_set pending = fanout_pending(fanout);
     if (!pending) return 0;
     if (node_set_count(fanout->replied) < fanout->required_replies) return INT64_MAX;
 
     if (fanout->slow_at_ns == INT64_MAX) fanout->slow_at_ns = grace_end_ns(fanout, clock_now_ns());
-    if (node_set_count(fanout->replied & ~fanout->nonvoters) < fanout->required_replies)
+    if (node_set_count(fanout->replied & ~missing_votes(fanout)) < fanout->required_replies)
         return clock_after_ms(fanout->slow_at_ns,
                               max_i64(MISSING_VOTE_GRACE_MS, fanout->ttl_ms / 3));
     return pending & ~atomic_load(&fanout->conn->backend->slow) ? fanout->slow_at_ns : 0;
@@ -236,7 +244,7 @@ static int64_t compute_end_ns(struct fanout *fanout) {
 /* The reconnect backoff must not make a request fail, because the instance may be back. */
 static void retry_skipped_nodes(struct fanout *fanout) {
     struct backend_conn *conn = fanout->conn;
-    node_set possible = fanout->targets & ~(fanout->failed | fanout->nonvoters);
+    node_set possible = fanout->targets & ~(fanout->failed | missing_votes(fanout));
     if (node_set_count(possible) >= fanout->required_replies) return;
 
     for (int i = 0; i < conn->backend->node_count; i++) {
@@ -316,6 +324,7 @@ static void deliver_reply(struct fanout_command *command, int i, redisReply **re
     if (!fanout) return;
 
     fanout->replied |= node_set_of(i);
+    if ((*reply)->type == REDIS_REPLY_ERROR) fanout->refused |= node_set_of(i);
     if (command->checks_voter) record_abstention(fanout, i, *reply);
     if (fanout->handlers->reply) fanout->handlers->reply(fanout->data, i, reply);
     if (command->fanout) update_timer(fanout);
@@ -386,7 +395,7 @@ void fanout_start(struct fanout *fanout, const struct fanout_request *request, n
     fanout->background = false;
     fanout->required_replies = required_replies;
     fanout->targets = targets;
-    fanout->replied = fanout->nonvoters = fanout->wrong_epoch = 0;
+    fanout->replied = fanout->nonvoters = fanout->wrong_epoch = fanout->refused = 0;
     fanout->failed = fanout->skipped = fanout->interrupted = fanout->resent = 0;
     fanout->started_ns = clock_now_ns();
     fanout->slow_at_ns = INT64_MAX;

@@ -76,6 +76,7 @@ struct fanout {
     node_set replied;
     node_set nonvoters;   /* these instances replied that they do not vote */
     node_set wrong_epoch; /* these instances replied that they are in another epoch */
+    node_set refused;     /* these instances replied with an error */
     node_set failed;
     node_set skipped;     /* these instances failed without an attempt to connect */
     node_set interrupted; /* a link broke after sending, so the request may have run */

@@ -188,6 +188,19 @@ static void test_failed_acquisition_releases_partial_grants(void **state) {
     pawl_close(client);
 }
 
+static void test_error_reply_does_not_end_the_wait_for_a_quorum(void **state) {
+    (void)state;
+    pawl_client *client = open_client_with("?timeout=1", 600000);
+    pawl_lock *lock = NULL;
+    initialize_cluster(600000);
+
+    free(server_redis(servers[1].port, "CONFIG SET maxmemory 1"));
+    proxy_delay(proxies[2], PROXY_TO_CLIENT, 100);
+    assert_ok(try_acquire(client, "job", 30000, &lock));
+    must_release(lock);
+    pawl_close(client);
+}
+
 static void test_first_start_waits_for_slow_instance(void **state) {
     (void)state;
     pawl_client *client = open_client(cluster_url, 10000);
@@ -561,6 +574,7 @@ int main(void) {
         CLUSTER_TEST(test_no_quorum_gives_a_reason_for_each_instance),
         CLUSTER_TEST(test_lock_is_valid_on_instance_with_higher_counter),
         CLUSTER_TEST(test_failed_acquisition_releases_partial_grants),
+        CLUSTER_TEST(test_error_reply_does_not_end_the_wait_for_a_quorum),
         CLUSTER_TEST(test_first_start_waits_for_slow_instance),
         CLUSTER_TEST(test_grant_that_arrives_after_ttl_is_rejected),
         CLUSTER_TEST(test_late_grant_is_released_before_it_expires),
