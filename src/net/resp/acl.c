@@ -113,6 +113,9 @@ enum op_result resp_acl_check(const struct resp_config *config, int service, str
         result = resp_read_reply(conn, deadline, &reply, error);
         if (result == OP_OK) record_probe_result(config, reply, &permissions[i], report);
     }
+
+    /* The Redlock scripts fail without the commands for the queue. */
+    if (service == RESP_ACL_REDLOCK && report->affects_waiting) report->affects_locking = true;
     return result;
 }
 

@@ -219,7 +219,7 @@ static void test_each_missing_permission_is_reported(void **state) {
             if (!strstr(findings.texts, expected))
                 fail_msg("expected '%s' in the findings:\n%s", expected, findings.texts);
         }
-        if (strcmp(revoked, "pexpire") == 0)
+        if (strcmp(revoked, "pexpire") == 0 || strcmp(revoked, "zrange") == 0)
             assert_non_null(strstr(findings.problems, "L11 unsafe L11 unsafe L11 unsafe "));
         if (strcmp(revoked, "scan") == 0)
             assert_non_null(strstr(findings.problems, "L11 warning L11 warning L11 warning "));
