@@ -205,11 +205,9 @@ static bool list_file(struct file_directory *dir, const char *file, const char *
 static enum op_result list_directory(struct file_directory *dir, struct kernel_table *table,
                                      lock_record_fn *callback, void *data, struct deadline deadline,
                                      pawl_error *error) {
-    int fd = openat(dir->fd, ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    DIR *listing = fd < 0 ? NULL : fdopendir(fd);
+    DIR *listing = opendir(dir->path);
     if (!listing) {
         directory_errno(dir, NULL, "list the directory", error);
-        if (fd >= 0) close(fd);
         return OP_FAILED;
     }
 

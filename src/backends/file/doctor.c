@@ -2,7 +2,6 @@
 #include "backends/file/doctor.h"
 #include "pawl.h"
 #include <dirent.h>
-#include <fcntl.h>
 #include <linux/magic.h>
 #include <stdio.h>
 #include <string.h>
@@ -120,12 +119,10 @@ static void check_location(const struct doctor_context *context) {
 }
 
 static void check_file_count(const struct doctor_context *context) {
-    int fd = openat(context->dir->fd, ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    DIR *listing = fd < 0 ? NULL : fdopendir(fd);
+    DIR *listing = opendir(context->dir->path);
     char observed[64];
     int n = 0;
     if (!listing) {
-        if (fd >= 0) close(fd);
         report_finding(context, "F05", PAWL_CHECK_SKIPPED, "lock files",
                        "the directory cannot be listed", "", "");
         return;

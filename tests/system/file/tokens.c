@@ -6,6 +6,7 @@
 #include "backends/file/token.h"
 #include "base/token.h"
 #include "os/clock.h"
+#include "tests/lib/xorshift.h"
 #include "tests/system/file/contenders.h"
 #include <errno.h>
 #include <fcntl.h>
@@ -38,8 +39,7 @@ static struct {
 } sim;
 
 static uint64_t random_below(uint64_t limit) {
-    sim.random = sim.random * UINT64_C(6364136223846793005) + UINT64_C(1442695040888963407);
-    return (sim.random >> 33) % limit;
+    return (xorshift_next(&sim.random) >> 33) % limit;
 }
 
 static ssize_t simulated_write(int fd, const void *data, size_t size, off_t offset) {
@@ -92,7 +92,6 @@ static int setup(void **state) {
     real_io = counter_io;
     memset(&sim, 0, sizeof sim);
     sim.wall_us = START_US;
-    sim.random = 7;
     return dir_setup(state);
 }
 
@@ -279,14 +278,12 @@ static void test_new_counter_refuses_clock_before_2020(void **state) {
     sim.wall_us = INT64_C(946684800000000); /* 2000-01-01 */
     struct file_directory *directory = open_directory(0);
     pawl_error error = PAWL_ERROR_INIT;
-    struct token_info tokens;
     uint64_t token;
 
     assert_int_equal(counter_next_token(directory, default_deadline(), &token, &error), OP_FAILED);
     assert_int_equal(error.code, PAWL_EUNSAFE);
     assert_non_null(strstr(error.message, "2020"));
-    assert_int_equal(
-        counter_get_or_advance(directory, true, 0, default_deadline(), &tokens, &error), OP_FAILED);
+    assert_int_equal(advance(directory, 0), PAWL_EUNSAFE);
 
     sim.wall_us = START_US;
     assert_in_range(next_token(directory), START_US, START_US + 2);
@@ -508,7 +505,6 @@ static void test_tokens_rise_after_restore_in_place(void **state) {
 static void assert_refused_unchanged(struct file_directory *directory, const char *path,
                                      const char *content, size_t size, size_t offset) {
     uint64_t token;
-    struct token_info tokens;
     pawl_error error = PAWL_ERROR_INIT;
 
     write_file(path, content, size);
@@ -516,8 +512,7 @@ static void assert_refused_unchanged(struct file_directory *directory, const cha
         fail_msg("a counter that is damaged at byte %zu was accepted", offset);
     assert_int_equal(error.code, PAWL_EUNSAFE);
     assert_non_null(strstr(error.message, "damaged"));
-    assert_int_equal(
-        counter_get_or_advance(directory, true, 0, default_deadline(), &tokens, &error), OP_FAILED);
+    assert_int_equal(advance(directory, 0), PAWL_EUNSAFE);
 
     size_t after_size;
     char *after = read_file(path, &after_size);
