@@ -5,6 +5,7 @@
 #include "base/redact.h"
 #include "base/percent.h"
 #include <ctype.h>
+#include <fnmatch.h>
 #include <stdlib.h>
 #include <string.h>
 #include <strings.h>
@@ -78,13 +79,15 @@ static bool is_password_key(const char *key) {
 }
 
 bool redact_is_secret_key(const char *key) {
-    static const char *const parts[] = {"passw",       "secret", "passphrase",
-                                        "requirepass", "scram_", "_token"};
+    /* The first three patterns also match "password" with one mistyped letter. */
+    static const char *const patterns[] = {"*passw*",      "*sword",        "*pas*ord", "*secret*",
+                                           "*passphrase*", "*requirepass*", "*scram_*", "*_token*",
+                                           "pass",         "auth"};
     if (strcmp(key, "password-file") == 0) return false;
 
-    for (size_t i = 0; i < sizeof parts / sizeof *parts; i++)
-        if (strcasestr(key, parts[i])) return true;
-    return is_password_key(key) || strcasecmp(key, "pass") == 0 || strcasecmp(key, "auth") == 0;
+    for (size_t i = 0; i < sizeof patterns / sizeof *patterns; i++)
+        if (fnmatch(patterns[i], key, FNM_CASEFOLD) == 0) return true;
+    return is_password_key(key);
 }
 
 /* Distinguishes a parameter from the rest of an unescaped password. A parameter that is not listed
@@ -144,15 +147,21 @@ static const char *keyword_value_end(const char *at) {
 }
 
 static void hide_parameters(struct scan *scan, bool is_url) {
+    const char *first_equals = scan->text + strcspn(scan->text, "=");
+
     for (const char *at = scan->text; *at; at++) {
         char key[KEY_SIZE];
         char before = at > scan->text ? at[-1] : 0;
         if (!is_word_char(*at) || is_word_char(before)) continue;
 
+        bool in_query = is_one_of(before, "?&");
         const char *value = read_key(at, key);
+
+        /* Without the '=', it is unknown where the key ends. */
+        bool is_parameter = in_query || (before == ' ' && first_equals < at);
+        if (!value && is_url && is_parameter && strcasestr(key, "password")) value = at;
         if (!value || !(is_url ? redact_is_secret_key(key) : is_password_key(key))) continue;
 
-        bool in_query = is_one_of(before, "?&");
         if (!in_query) value += strspn(value, SPACES);
         hide(scan, value, in_query ? query_value_end(value) : keyword_value_end(value));
     }
@@ -160,18 +169,12 @@ static void hide_parameters(struct scan *scan, bool is_url) {
 
 /* --- user:password@host --- */
 
-static bool is_service(const char *scheme) {
+bool redact_is_service(const char *scheme) {
     static const char *const names[] = {"redis", "redlock", "valkey", "postg",
                                         "pgsql", "psql",    "pgx",    "etcd"};
     for (size_t i = 0; i < sizeof names / sizeof *names; i++)
         if (word_contains(scheme, names[i])) return true;
     return false;
-}
-
-static bool is_local(const char *url) {
-    return strncmp(url, "file:", 5) == 0 || strncmp(url, "dir:", 4) == 0 ||
-           strncmp(url, "sqlite:", 7) == 0 || strncmp(url, "redis+unix:", 11) == 0 ||
-           strncmp(url, "unix:", 5) == 0;
 }
 
 /* The value of these parameters is a number or a keyword, so an '@' there ends a password. */
@@ -186,11 +189,10 @@ static bool parameter_allows_at_sign(const char *at) {
     return starts_with_parameter(at);
 }
 
-const char *redact_userinfo_end(const char *scheme, const char *authority) {
+static const char *last_at_sign(const char *authority) {
     const char *last = NULL;
     bool in_query = false;
     bool in_parameter = false;
-    if (is_local(scheme) && *authority == '/') return NULL;
 
     for (const char *at = authority; *at; at++) {
         in_query |= *at == '?';
@@ -198,6 +200,27 @@ const char *redact_userinfo_end(const char *scheme, const char *authority) {
         if (*at == '@' && !in_parameter) last = at;
     }
     return last;
+}
+
+static bool is_socket_url(const char *url) {
+    return strncasecmp(url, "unix:", 5) == 0 || strncasecmp(url, "unix//", 6) == 0 ||
+           strncasecmp(url, "redis+unix:", 11) == 0;
+}
+
+/* Returns true if an '@' in the URL is part of a file name. */
+static bool is_local(const char *url) {
+    if (!is_socket_url(url))
+        return strncmp(url, "file:", 5) == 0 || strncmp(url, "dir:", 4) == 0 ||
+               strncmp(url, "sqlite:", 7) == 0;
+
+    /* With mistyped slashes, ":password@" or "password@/" is in the place of the socket's path. */
+    const char *path = strpbrk(url, ":/") + 1;
+    const char *at_sign = last_at_sign(path);
+    return !at_sign || (at_sign[1] != '/' && !memchr(path, ':', (size_t)(at_sign - path)));
+}
+
+const char *redact_userinfo_end(const char *scheme, const char *authority) {
+    return is_local(scheme) && *authority == '/' ? NULL : last_at_sign(authority);
 }
 
 const char *redact_invalid_host(const char *at) {
@@ -260,37 +283,37 @@ static void hide_mistyped_password(struct scan *scan, const char *url) {
 
     char key[KEY_SIZE];
     const char *keywords = rest + strspn(rest, SPACES);
-    if (word_contains(url, "postgres") && read_key(keywords, key)) return;
+    if (word_contains(url, "postgres") && read_key(keywords, key) && *key) return;
 
-    const char *at_sign = redact_userinfo_end(url, rest);
+    /* In "password@host:port", the first separator follows the password. */
+    bool has_scheme = !memchr(url, '@', (size_t)(separator - url));
+    if (!has_scheme && !read_key(url, key)) rest = url;
+
+    const char *at_sign = last_at_sign(rest);
     if (at_sign) hide(scan, rest, at_sign);
 }
 
-static bool is_socket_url(const char *url) {
-    return strncasecmp(url, "unix:", 5) == 0 || strncasecmp(url, "unix//", 6) == 0 ||
-           strncasecmp(url, "redis+unix:", 11) == 0;
-}
-
 static void scan_text(struct scan *scan, bool is_url) {
+    const char *first_separator = strpbrk(scan->text, ":/");
     bool names_service = false;
     if (is_url) hide_mistyped_password(scan, scan->text);
 
     for (const char *at = scan->text; (at = strpbrk(at, ":/")); at++) {
         const char *scheme = word_start(scan->text, at);
-        bool service = is_service(scheme);
+        bool is_socket = is_socket_url(scheme);
+        bool service = is_socket || redact_is_service(scheme);
         names_service |= service && *at == ':';
 
-        /* With the wrong number of slashes, the password is at the start of the socket's path. */
-        bool is_socket = is_socket_url(scheme);
-        if (is_socket) hide_foreign_password(scan, at + 1 + strspn(at + 1, "/"));
-
         if (strncmp(at, "://", 3) != 0) {
-            if (service && at[1] == '/') hide_mistyped_password(scan, scheme);
-        } else if (service || is_socket || (is_url && scheme == scan->text)) {
+            if (is_socket || (service && at[1] == '/')) hide_mistyped_password(scan, scheme);
+        } else if (service || (is_url && at == first_separator)) {
             hide_authority(scan, scheme, at + 3);
         } else {
             hide_foreign_password(scan, at + 3);
         }
+
+        bool lacks_colon = at == scan->text || !is_one_of(at[-1], ":/");
+        if (lacks_colon && strncmp(at, "//", 2) == 0) hide_foreign_password(scan, at + 2);
     }
     hide_parameters(scan, is_url || names_service);
 }
@@ -331,6 +354,14 @@ bool redact_finds_secret(const char *text) {
     struct scan scan = {.text = text, .allow_resource = true};
     scan_text(&scan, false);
     return scan.found;
+}
+
+bool redact_is_misplaced(const char *key, const char *value) {
+    if (redact_is_secret_key(key)) return false;
+
+    /* The separator is missing in "user=apppassword=x". libpq's options have keys of their own. */
+    if (strcmp(key, "options") != 0 && strcasestr(value, "password=")) return true;
+    return redact_finds_secret(value);
 }
 
 void redact_echo(char *reply, const char *secret) {

@@ -20,11 +20,17 @@ char *redact_text(const char *text);
 /* Returns true if redact_text would hide something. */
 bool redact_finds_secret(const char *text);
 
+/* Returns true if a parameter that is not secret has a secret inside its value. */
+bool redact_is_misplaced(const char *key, const char *value);
+
 /* Overwrites each occurrence of `secret` (NULL allowed) as a whole word in a server's reply. */
 void redact_echo(char *reply, const char *secret);
 
 /* Returns true if the parameter with this decoded name holds a secret. */
 bool redact_is_secret_key(const char *key);
+
+/* Returns true if the scheme names Redis, PostgreSQL or etcd, in any spelling. */
+bool redact_is_service(const char *scheme);
 
 /* Returns the '@' that ends "user:password", or NULL. `authority` points after "scheme://". */
 const char *redact_userinfo_end(const char *scheme, const char *authority);

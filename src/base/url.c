@@ -185,15 +185,17 @@ static const char *shown_key(const struct url *url, const char *key) {
     return strstr(url->redacted, key) ? key : "***";
 }
 
-static bool begins_with_password(const char *path) {
-    path += strspn(path, "/");
-    const char *end = path + strcspn(path, "/");
-    return find_or_end(find_or_end(path, end, ':'), end, '@') < end;
+/* Returns true if redaction hides a part of the path of a server's URL. */
+static bool has_hidden_path(const struct url *url) {
+    if (!redact_is_service(url->scheme)) return false;
+
+    const char *path = url->rest;
+    if (url->authority) path += 2 + strcspn(path + 2, "/?");
+    return !memmem(url->redacted, strlen(url->redacted), path, strcspn(path, "?"));
 }
 
 /* Fields other than the password are sent to resolvers and servers, and appear in messages. */
 static bool has_misplaced_secret(const struct url *url) {
-    if (strcmp(url->scheme, "redis+unix") == 0 && begins_with_password(url->path)) return true;
     if (url->user && redact_finds_secret(url->user)) return true;
     for (size_t i = 0; i < url->n_hosts; i++)
         if (redact_finds_secret(url->hosts[i].host)) return true;
@@ -203,9 +205,9 @@ static bool has_misplaced_secret(const struct url *url) {
 
     for (size_t i = 0; i < url->n_params; i++) {
         const struct url_param *param = &url->params[i];
-        if (!redact_is_secret_key(param->key) && redact_finds_secret(param->value)) return true;
+        if (redact_is_misplaced(param->key, param->value)) return true;
     }
-    return redact_finds_secret(url->path);
+    return has_hidden_path(url) || redact_finds_secret(url->path);
 }
 
 static int refuse_misplaced_secret(const struct url *url, pawl_error *error) {

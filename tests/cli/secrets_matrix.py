@@ -23,6 +23,7 @@ SPELLINGS = [
     "redis://u:" + "X" * 100 + "@H:1",
     "redis://u:X",
     "redis:/u:X@H:1",
+    "redis;//u:X@H:1",
     "redis://H:1 -a X",
     "redis://H,password=X",
     "redis://H:1?Password=X&X",

@@ -1,4 +1,5 @@
 /* Tests of parsing, escaping and redacting URLs. */
+#include "base/redact.h"
 #include "base/url.h"
 #include <setjmp.h>
 #include <stdarg.h>
@@ -256,25 +257,98 @@ static const char *const with_secret[] = {
     "postgresql:host=h password=a\\ SECRET port=1",
     "postgresql:password='a SECRET",
     "host=h Password = SECRET",
+    "password='SECRET x' host=h",
+    "postgresql:host=h password:SECRET",
+    "redis:user:SECRET@host/1",
+    "redis//:SECRET@host?password=SECRET",
+    "SECRET@h:1",
 };
+
+static void assert_hidden(const char *text, const char *output) {
+    if (strstr(output, "SECRET")) fail_msg("%s: the secret is shown: %s", text, output);
+}
+
+/* Backends quote these fields in messages, and send them to servers. */
+static void assert_no_secret_in_fields(const char *text, const struct url *url) {
+    bool is_parsed_by_libpq = !url->authority && strstr(url->scheme, "postgres");
+    if (is_parsed_by_libpq || !redact_is_service(url->scheme)) return;
+
+    assert_hidden(text, url->path);
+    for (size_t i = 0; i < url->n_hosts; i++)
+        assert_hidden(text, url->hosts[i].host);
+    for (size_t i = 0; i < url->n_params; i++)
+        if (!redact_is_secret_key(url->params[i].key)) assert_hidden(text, url->params[i].value);
+}
+
+static void assert_no_leak(const char *text) {
+    struct url *url = NULL;
+    pawl_error error = PAWL_ERROR_INIT;
+
+    if (url_parse(text, &url, &error) == PAWL_OK) {
+        assert_hidden(text, url->redacted);
+        assert_non_null(strstr(url->redacted, "***"));
+        assert_no_secret_in_fields(text, url);
+        url_reject_unknown_params(url, &error);
+    }
+
+    assert_hidden(text, error.message);
+    url_free(url);
+}
 
 static void test_no_secret_is_shown(void **data) {
     (void)data;
-    for (size_t i = 0; i < sizeof with_secret / sizeof *with_secret; i++) {
-        struct url *url = NULL;
-        pawl_error error = PAWL_ERROR_INIT;
-        url_parse(with_secret[i], &url, &error);
-        if (strstr(error.message, "SECRET"))
-            fail_msg("%s: the error shows the secret: %s", with_secret[i], error.message);
-        if (url && strstr(url->redacted, "SECRET"))
-            fail_msg("%s: shown as %s", with_secret[i], url->redacted);
-        if (url && !strstr(url->redacted, "***"))
-            fail_msg("%s: shown without *** as %s", with_secret[i], url->redacted);
-        if (url) {
-            url_reject_unknown_params(url, &error);
-            if (strstr(error.message, "SECRET")) fail_msg("%s: %s", with_secret[i], error.message);
+    for (size_t i = 0; i < sizeof with_secret / sizeof *with_secret; i++)
+        assert_no_leak(with_secret[i]);
+}
+
+/* Checks each deletion, insertion and replacement of one character in `part`. */
+static void check_typos(const char *head, const char *part, const char *tail, const char *keys) {
+    char text[200];
+
+    for (int at = 0; part[at]; at++) {
+        /* The terminator of `keys` yields the deletion. */
+        for (size_t key = 0; key <= strlen(keys); key++) {
+            for (int removed = 0; removed <= 1; removed++) {
+                snprintf(text, sizeof text, "%s%.*s%.1s%s%s", head, at, part, keys + key,
+                         part + at + removed, tail);
+                assert_no_leak(text);
+            }
         }
-        url_free(url);
+    }
+}
+
+static void test_no_typo_reveals_a_password(void **data) {
+    (void)data;
+    static const char keys[] = ":/@?&=#,; '\"%[]\\x1";
+    static const char *const forms[][2] = {
+        {"redis://", "@h:1/0"},         {"valkeys://", "@[::1]"}, {"redis+sentinel://", "@a,b/m"},
+        {"redlock://", "@a,b,c"},       {"unix://", "@/s"},       {"redis+unix://", "@/s"},
+        {"redis+socket://", "@/s"},     {"etcd://", "@h/p"},      {"postgresql://", "@h/d"},
+        {"jdbc:postgresql://", "@h/d"}, {"https://", "@h"},
+    };
+    static const char *const logins[] = {"u:SECRET", ":SECRET", "u:SECRET/SECRET"};
+    char text[100];
+
+    for (size_t i = 0; i < sizeof forms / sizeof *forms; i++) {
+        const char *scheme = forms[i][0];
+        const char *address = forms[i][1];
+
+        for (size_t j = 0; j < sizeof logins / sizeof *logins; j++) {
+            snprintf(text, sizeof text, "%s%s", logins[j], address);
+            check_typos("", scheme, text, keys);
+            snprintf(text, sizeof text, "%s%s", scheme, logins[j]);
+            check_typos(text, address, "", keys);
+        }
+
+        snprintf(text, sizeof text, "%s%s", scheme, address + 1);
+        check_typos("", text, "?password=SECRET", keys);
+        check_typos(text, "?", "password=SECRET", keys);
+        check_typos(text, "?user=u&", "password=SECRET", keys);
+
+        strcat(text, "?");
+        check_typos(text, "password", "=SECRET", "asx1");
+        strcat(text, "password");
+        check_typos(text, "=", "SECRET", keys);
     }
 }
 
@@ -339,28 +413,6 @@ static void test_escaped_bytes_round_trip(void **data) {
     url_free_params(params, n);
 }
 
-static void test_mistyped_urls_do_not_leak_passwords(void **data) {
-    (void)data;
-    static const char *const texts[] = {
-        "redis:/:s3cr3t@host",
-        "redis:user:s3cr3t@host/1",
-        "host=h password=s3cr3t port=1",
-        "password='s3cr3t x' host=h",
-        "postgresql:host=h password=s3cr3t",
-        "redis//:s3cr3t@host?password=s3cr3t",
-    };
-
-    for (size_t i = 0; i < sizeof texts / sizeof *texts; i++) {
-        struct url *url = NULL;
-        pawl_error error = PAWL_ERROR_INIT;
-        if (url_parse(texts[i], &url, &error) != PAWL_OK)
-            assert_null(strstr(error.message, "s3cr3t"));
-        else if (strstr(url->redacted, "s3cr3t"))
-            fail_msg("%s is shown as %s", texts[i], url->redacted);
-        url_free(url);
-    }
-}
-
 static void test_tls_parameters_select_tls_for_every_redis_scheme(void **state) {
     (void)state;
     static const char *const cases[][2] = {
@@ -391,7 +443,7 @@ int main(void) {
         cmocka_unit_test(test_redaction_changes_only_secrets),
         cmocka_unit_test(test_escape_appends_all_or_nothing),
         cmocka_unit_test(test_escaped_bytes_round_trip),
-        cmocka_unit_test(test_mistyped_urls_do_not_leak_passwords),
+        cmocka_unit_test(test_no_typo_reveals_a_password),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

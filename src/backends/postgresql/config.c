@@ -212,8 +212,7 @@ static void report_syntax_error(const struct url *url, pawl_error *error) {
 static bool check_misplaced_secrets(const struct url *url, const struct backend *backend,
                                     pawl_error *error) {
     for (const PQconninfoOption *option = backend->dsn; option->keyword; option++) {
-        if (!option->val || redact_is_secret_key(option->keyword)) continue;
-        if (!redact_finds_secret(option->val)) continue;
+        if (!option->val || !redact_is_misplaced(option->keyword, option->val)) continue;
 
         error_set(error, PAWL_EINVALID, NULL,
                   "url %s: the value of '%s' contains a password; check the separators in the URL, "
