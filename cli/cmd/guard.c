@@ -156,6 +156,11 @@ static int prepare_write(const char *name, const char *usage, enum write_kind ki
 
 /* Reads stdin to its end. The caller frees *ret. Returns 0 or an exit code. */
 static int read_stdin(const char *resource, char **ret, size_t *ret_length) {
+    if (stdin_holds_password())
+        return log_error(
+            EXIT_FAILED, resource,
+            "cannot read both the password and the data from stdin; use password-file=/dev/fd/3");
+
     size_t size = 65536, used = 0;
     char *data = malloc(size);
     for (;;) {

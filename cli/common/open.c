@@ -6,6 +6,7 @@
 #include <pwd.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 const char *backend_of_url(const char *url) {
@@ -92,6 +93,17 @@ struct piped_url {
 };
 
 static LIST_OF(piped_url) piped_urls;
+static bool password_on_stdin;
+
+bool stdin_holds_password(void) {
+    return password_on_stdin;
+}
+
+static bool is_stdin(const char *path) {
+    struct stat file, input;
+    return path && stat(path, &file) == 0 && fstat(STDIN_FILENO, &input) == 0 &&
+           file.st_dev == input.st_dev && file.st_ino == input.st_ino;
+}
 
 static const char *find_piped_password(const char *file) {
     list_for_each (entry, &piped_urls, link) {
@@ -105,7 +117,10 @@ static const char *find_piped_password(const char *file) {
 int read_piped_password(const char **url) {
     /* The library reports an invalid URL. */
     struct url *parsed = NULL;
-    if (url_parse(*url, &parsed, NULL) || parsed->password || !password_needs_embedding(parsed)) {
+    if (url_parse(*url, &parsed, NULL)) return 0;
+
+    password_on_stdin |= is_stdin(url_param(parsed, "password-file"));
+    if (parsed->password || !password_needs_embedding(parsed)) {
         url_free(parsed);
         return 0;
     }

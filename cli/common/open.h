@@ -35,4 +35,7 @@ int open_guard(const char *url, const char *name, pawl_guard **ret);
  * contains the password. pawl closes inherited descriptors, and may open a URL repeatedly. Returns
  * 0, or logs an error and returns the exit code. */
 int read_piped_password(const char **url);
+
+/* Returns true if stdin was the password-file of a URL given to read_piped_password. */
+bool stdin_holds_password(void);
 #endif
