@@ -20,7 +20,6 @@
 
 enum {
     REPLY_TIMEOUT_MS = 30000,
-    ARGUMENTS_MAX = 32,
     REQUEST_ARGUMENTS_MAX = 8,
     READ_SIZE = 65536,
     REPLY_MAX = 4 << 20,
@@ -63,15 +62,25 @@ static enum adapter_result record_unreachable(struct adapter *adapter, const cha
     return UNREACHABLE;
 }
 
-static bool start_program(struct adapter *adapter, const char *const *arguments,
-                          struct program_run *ret) {
-    char *argv[ARGUMENTS_MAX];
-    int n = 0, in[2], out[2];
-    for (; adapter->program[n] && n < ARGUMENTS_MAX - REQUEST_ARGUMENTS_MAX; n++)
-        argv[n] = adapter->program[n];
+/* Appends `arguments` to those of the program. Returns only on failure. */
+static void exec_program(char *const *program, const char *const *arguments) {
+    size_t n = 0;
+    while (program[n])
+        n++;
+
+    char **argv = calloc(n + REQUEST_ARGUMENTS_MAX, sizeof *argv);
+    if (!argv) return;
+
+    memcpy(argv, program, n * sizeof *argv);
     for (; *arguments; arguments++)
         argv[n++] = (char *)*arguments;
-    argv[n] = NULL;
+    secrets_execvp(argv);
+    free(argv);
+}
+
+static bool start_program(struct adapter *adapter, const char *const *arguments,
+                          struct program_run *ret) {
+    int in[2], out[2];
     if (pipe2(in, O_CLOEXEC) < 0) return false;
     if (pipe2(out, O_CLOEXEC) < 0) {
         close(in[0]);
@@ -84,7 +93,7 @@ static bool start_program(struct adapter *adapter, const char *const *arguments,
         dup2(in[0], 0);
         dup2(out[1], 1);
         signal(SIGPIPE, SIG_DFL);
-        secrets_execvp(argv);
+        exec_program(adapter->program, arguments);
         _exit(EXIT_NOT_FOUND);
     }
 

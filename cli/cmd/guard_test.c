@@ -231,7 +231,7 @@ static const char *check_seal(struct test *test) {
 static const char *check_reset(struct test *test) {
     struct name resource = resource_name(test, "reset");
     static const char reason[] = "the counter was lost with its disk";
-    char from[24], to[24];
+    char from[24];
     TRY(expect_put(test, ACCEPTED, &resource, test->now, "kept"));
     TRY(expect(test, ACCEPTED, adapter_reset(&test->adapter, resource.text, 50, "ana", reason),
                "reset", 50));
@@ -244,8 +244,7 @@ static const char *check_reset(struct test *test) {
     struct adapter_reply reply;
     TRY(expect(test, ACCEPTED, adapter_audit(&test->adapter, resource.text, &reply), "audit", 50));
     snprintf(from, sizeof from, "%" PRId64, test->now);
-    snprintf(to, sizeof to, "50");
-    bool listed = reply.data && strstr(reply.data, from) && strstr(reply.data, to) &&
+    bool listed = reply.data && strstr(reply.data, from) && strstr(reply.data, "50") &&
                   strstr(reply.data, "ana") && strstr(reply.data, reason);
     if (!listed)
         fail(test,

@@ -90,3 +90,8 @@ EOF
     assert_output_contains "exit code 127"
     run --separate-stderr -125 pawl guard test redis:x
 }
+
+@test "the tested program gets all of its arguments" {
+    run -1 pawl guard test --rounds 1 --exec sh -c 'echo "${40}"; exit 9' {0..39} last
+    assert_output_contains "exit code 9, output 'last"
+}
