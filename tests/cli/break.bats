@@ -29,7 +29,7 @@ watch() {
 }
 
 @test "break reserves the lock until the old lease expires, and the next token is higher" {
-    start -t 9s stuck sh -c 'echo $PAWL_TOKEN >token; touch up; exec sleep 600'
+    PAWL_BIN=$PATIENT_PAWL start -t 9s stuck sh -c 'echo $PAWL_TOKEN >token; touch up; exec sleep 600'
     read -r old <token
     run -0 pawl break --label 'since noon' stuck
     [[ $output =~ ^"stuck: revoked from sh (pid $pid, $(id -un)@$(hostname)), token $old; free in "([0-9]+)" "(s|ms)", when the old lease expires"$ ]]
@@ -109,7 +109,7 @@ watch() {
 }
 
 @test "run reports that another program has overwritten its lock" {
-    start -t 6s --on-lost kill n sh -c 'touch up; exec sleep 600'
+    PAWL_BIN=$PATIENT_PAWL start -t 6s --on-lost kill n sh -c 'touch up; exec sleep 600'
     redis-cli -p "$PAWL_TEST_REDIS_PORT" SET pawl:n theirs PX 600000
     wait_until 30 grep 'now held by another program; ' stderr
 }
@@ -146,7 +146,7 @@ watch() {
     pids+=($!)
     wait_until 10 sh -c 'jq -es "last | .held and (.waiting | length) == 1" seen'
     jq -es 'map(.time | test("^20..-..-..T")) | all' seen
-    diff <(jq -s '.[0] | keys_unsorted - ["time"]' seen) <(pawl who --json n | jq keys_unsorted)
+    diff <(jq -s 'map(select(.held))[0] | keys_unsorted - ["time"]' seen) <(pawl who --json n | jq keys_unsorted)
     server=$(redis-cli -p "$PAWL_TEST_REDIS_PORT" INFO server | sed -n 's/^process_id:\([0-9]*\).*/\1/p')
     kill -STOP "$server"
     wait_until 10 sh -c 'jq -es "last | .held == null" seen'

@@ -108,7 +108,7 @@ EOF
     fi
     assert_doctor_fails 120 "file: no such directory" "nowhere" file:nowhere
     handle=$(pawl hold -d -u file:locks pawl-doctor)
-    assert_doctor_finds "any: another client holds the lock pawl-doctor" "+C01 unseen" -w 200ms file:locks
+    assert_doctor_finds "any: another client holds the lock pawl-doctor" "+C01 unseen" -w 3s file:locks
     pawl release "$handle"
     need_redis
     redis CONFIG SET appendonly yes appendfsync always

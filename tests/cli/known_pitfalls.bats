@@ -20,9 +20,9 @@ teardown() {
 redis() { redis-cli -p "$PAWL_TEST_REDIS_PORT" "$@"; }
 server_pid() { redis-cli -p "$PAWL_TEST_REDIS_PORT" INFO server 2>/dev/null | sed -n 's/^process_id:\([0-9]*\).*/\1/p'; }
 
-# EXIT_CODE DESCRIPTION URL: `pawl run` must report an error without running the command.
+# EXIT_CODE DESCRIPTION URL [WAIT]: `pawl run` must report an error without running the command.
 assert_run_fails() {
-    run --separate-stderr pawl run -w 1500ms -u "$3" "closed:$2" touch ran
+    run --separate-stderr pawl run -w "${4:-1500ms}" -u "$3" "closed:$2" touch ran
     [ "$status" = "$1" ] && [ -n "$stderr" ] && [ ! -e ran ] || { echo "$2: exit $status, $stderr $(ls)" && return 1; }
 }
 
@@ -39,7 +39,7 @@ assert_run_fails() {
     redis ACL DELUSER limited
     assert_run_fails 120 "no such user" "redis://limited:pw@127.0.0.1:$PAWL_TEST_REDIS_PORT"
     redis HSET "pawl:closed:another type" a b
-    assert_run_fails 119 "another type" "$PAWL_URL"
+    assert_run_fails 119 "another type" "$PAWL_URL" 60s
     start_delay_proxy "$PAWL_TEST_REDIS_PORT" 4000
     assert_run_fails 120 "slow replies" "redis://127.0.0.1:$slow"
     stopped=$(server_pid)

@@ -26,8 +26,16 @@ endforeach
 bats = find_program('bats')
 faulty_guard = executable('faulty_guard', 'faulty_guard.c', dependencies: base_dep)
 deny_syscall = executable('deny_syscall', 'deny_syscall.c')
+patient_pawl = executable(
+  'patient_pawl',
+  'patient_inspect.c',
+  objects: pawl.extract_all_objects(recursive: false),
+  link_args: '-Wl,--wrap=pawl_inspect',
+  dependencies: [base_dep, libpawl_dep, jansson],
+)
 cli_env = [
   'DENY_SYSCALL=' + deny_syscall.full_path(),
+  'PATIENT_PAWL=' + patient_pawl.full_path(),
   'PAWL_BIN=' + pawl.full_path(),
   'PAWL_LAB=' + pawl_lab.full_path(),
   'FAULTY_GUARD=' + faulty_guard.full_path(),
@@ -67,7 +75,7 @@ cli_tests = {
     'servers': cli_guard_servers + (have_redis ? [['redis_cluster']] : []),
     'depends': skew_module,
   },
-  'run': {},
+  'run': {'depends': patient_pawl},
   'shutdown': {'servers': cli_all_servers},
   'slots_and_sets': {'servers': cli_all_servers},
   'token': {},
@@ -94,7 +102,7 @@ endif
 if have_redis
   cli_tests += {
     'addresses': {},
-    'break': {'servers': cli_all_servers},
+    'break': {'servers': cli_all_servers, 'depends': patient_pawl},
     'doctor': {'servers': cli_redis, 'options': {'priority': 1}},
     'known_pitfalls': {'servers': cli_redis, 'depends': skew_module},
     'redis_cluster': {'servers': [['redis_cluster']], 'depends': redis_module},

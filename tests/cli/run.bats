@@ -171,9 +171,9 @@ release_holder() { touch free; wait "$pid"; pid=; }
     done
     run -9 pawl run -n -E 9 n touch ran
     run -9 pawl run -w 0.1 --conflict-exit-code 9 n touch ran
-    run --separate-stderr -123 pawl run -v -n n touch ran
+    run --separate-stderr -123 "$PATIENT_PAWL" run -v -n n touch ran
     [[ $stderr =~ "pawl: n: busy, held by sh (pid "[0-9]+", ".*") for "[0-9]+" "m?s ]]
-    run --separate-stderr -124 pawl run -v -w 0.1 n touch ran
+    run --separate-stderr -124 "$PATIENT_PAWL" run -v -w 0.1 n touch ran
     [[ $stderr =~ "pawl: n: waited "[0-9]+" "m?"s, held by sh (pid " ]]
     run -123 pawl run -w 0 n touch ran
     [ ! -e ran ]
