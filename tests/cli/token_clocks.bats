@@ -144,6 +144,12 @@ succeeds_or_blames_clock() {
     done
 }
 
+@test "etcd: advances by a client with a slow clock do not put tokens ahead of the time" {
+    token "$ETCD"
+    for _ in 1 2 3 4 5; do with_clock_offset -5 pawl token advance "$ETCD"; done
+    [ "$(token "$ETCD")" -le "$(now_us)" ]
+}
+
 @test "etcd: a member with a wrong clock does not affect tokens, and doctor reports it" {
     last=$(token "$ETCD")
     for offset in $MONTH -$MONTH; do

@@ -15,6 +15,7 @@
 #include <string.h>
 
 #define CONFLICT_LAG_US 100000 /* How far a concurrent update may be behind this one. */
+#define CLOCK_ERROR_US 2000000 /* How far two readings of the same time can differ. */
 #define MAX_CONFLICTS 20       /* Updates only raise the base, so conflicts end soon. */
 
 struct token_update {
@@ -122,6 +123,10 @@ static void raise_base(struct etcd_task *task, int64_t now_us) {
         etcd_task_finish(task, OP_OK);
         return;
     }
+
+    /* A counter that is ahead of the clock skips a second. A coarse reading must not cause that. */
+    int64_t lead_us = last_token(update) - now_us;
+    if (lead_us > 0 && lead_us < CLOCK_ERROR_US) now_us += lead_us;
 
     int64_t raised =
         (int64_t)token_advanced_value((uint64_t)last_token(update), now_us, update->advance_to);

@@ -138,8 +138,10 @@ static void test_url_with_two_clusters_is_refused(void **state) {
     server_start_etcd(&members[1], fast_election_options);
     snprintf(mixed_url, sizeof mixed_url, "etcd://127.0.0.1:%d,127.0.0.1:%d/locks/",
              members[0].port, members[1].port);
+    server_kill(&members[1], SIGKILL); /* A slow first reply must not cause a failover. */
     pawl_client *client = open_client(mixed_url, TTL_MS);
-    assert_int_equal(try_and_release(client, "n", &error), PAWL_OK);
+    pawl_release(must_acquire(client, "n", 20000), 20000, NULL);
+    server_run(&members[1]);
 
     server_kill(&members[0], SIGSTOP);
     int code;
