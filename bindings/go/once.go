@@ -19,8 +19,9 @@ type Period struct {
 type Job func(ctx context.Context, lock *Lock, period Period) error
 
 // Once acquires the lock name and calls job, unless a job has already succeeded in the current
-// period on any host. It reports whether it called job. An error or a crash leaves the period
-// open, so use the period's ID as an idempotency key.
+// period on any host. It reports whether it called job. If job fails or crashes, the period stays
+// open, so use the period's ID as an idempotency key. If Once fails after job has succeeded, the
+// period may have been recorded.
 //
 // The length must be a whole number of seconds that divides 24 hours. 24 hours mean the local
 // calendar day, and shorter periods are aligned to UTC. Redlock fails with [ErrUnsupported].

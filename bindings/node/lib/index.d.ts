@@ -151,7 +151,8 @@ export class Client implements AsyncDisposable {
 
   /**
    * Like `request`, but skips `callback` if a holder has completed it in this period, or if
-   * `ifAvailable` finds the lock busy. After an error or a crash, the next caller runs it again.
+   * `ifAvailable` finds the lock busy. If `callback` fails or crashes, the next caller repeats it.
+   * If this call rejects after `callback` has succeeded, the period may have been recorded.
    * @throws {UnsupportedError} The backend is Redlock or `mem:`.
    */
   once<T>(

@@ -77,8 +77,9 @@ class Client(BaseClient):
         """Call `job(lock, period_id)` under the lock, unless it has succeeded in this period.
 
         `period` is a whole number of seconds that divides 24 hours. 24 hours mean the local
-        calendar day, and shorter periods are aligned to UTC. After an exception or a crash, the
-        next caller repeats the job. Use `period_id`, the period's start, as an idempotency key.
+        calendar day, and shorter periods are aligned to UTC. If the job raises or crashes, the
+        next caller repeats it. Use `period_id`, the period's start, as an idempotency key.
+        If this call raises after the job has succeeded, the period may have been recorded.
 
         Returns:
             Whether the job ran.

@@ -142,7 +142,8 @@ public final class Client implements AutoCloseable {
 
     /**
      * Runs a job under an exclusive lock, unless it has already succeeded in the current period.
-     * After an exception or a crash, the next call runs it again. Redlock and mem: lack this.
+     * If the job throws or crashes, the next call runs it again. If this call throws after the job
+     * has succeeded, the period may have been recorded. Redlock and mem: are not supported.
      *
      * @param period whole seconds that divide 24 hours; 24 hours mean the operating system's local
      *     calendar day, and shorter periods are aligned to UTC
