@@ -207,8 +207,8 @@ static int lock_counter(struct file_directory *dir, struct deadline deadline, pa
     return PAWL_OK;
 }
 
-/* Returns whether the counter's path still refers to the open file. Detects removal and
- * replacement immediately, and a rename of the file or its directory within a millisecond. */
+/* Returns whether the counter's path still refers to the open file. Detects its removal
+ * immediately, and a rename of the file or its directory within a millisecond. */
 static bool is_current(struct file_directory *dir) {
     struct counter *counter = &dir->counter;
     dev_t dev;
@@ -405,7 +405,7 @@ enum op_result counter_get_or_advance(struct file_directory *dir, bool advance, 
                                       struct deadline deadline, struct token_info *ret,
                                       pawl_error *error) {
     struct counter_state state;
-    if (directory_refresh(dir, error)) return OP_FAILED;
+    dir->counter.path_checked_ns = 0; /* an advance of a renamed counter would be lost */
     if (lock_and_read(dir, deadline, &state, error)) return OP_FAILED;
 
     int code = advance ? advance_to(dir, &state, to, deadline, error) : PAWL_OK;

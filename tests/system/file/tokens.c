@@ -435,6 +435,14 @@ static void replace_directory(void) {
     assert_int_equal(shell("d=%s && mv $d $d.old && mkdir -m 700 $d && mv $d.old $d/old", dir), 0);
 }
 
+static void assert_advance_reaches_new_connection(struct file_directory *existing) {
+    assert_int_equal(advance(existing, START_US + TOKEN_HOUR_US), PAWL_OK);
+
+    struct file_directory *fresh = open_directory(0);
+    assert_true(next_token(fresh) > START_US + TOKEN_HOUR_US);
+    directory_close(fresh);
+}
+
 static void test_advance_applies_to_a_replaced_directory(void **state) {
     (void)state;
     counter_io = virtual_clocks;
@@ -442,11 +450,19 @@ static void test_advance_applies_to_a_replaced_directory(void **state) {
     next_token(existing);
 
     replace_directory();
-    assert_int_equal(advance(existing, START_US + TOKEN_HOUR_US), PAWL_OK);
+    assert_advance_reaches_new_connection(existing);
+    directory_close(existing);
+}
 
-    struct file_directory *fresh = open_directory(0);
-    assert_true(next_token(fresh) > START_US + TOKEN_HOUR_US);
-    directory_close(fresh);
+static void test_advance_applies_to_a_replaced_counter(void **state) {
+    (void)state;
+    counter_io = virtual_clocks;
+    struct file_directory *existing = open_directory(0);
+    next_token(existing);
+
+    assert_int_equal(shell("cd %s && mv .pawl.tokens .old && cp -a .old .pawl.tokens", dir), 0);
+    existing->counter.path_checked_ns = INT64_MAX; /* no path check is due */
+    assert_advance_reaches_new_connection(existing);
     directory_close(existing);
 }
 
@@ -656,6 +672,7 @@ int main(void) {
         TEST(test_counter_from_previous_version_continues),
         TEST(test_tokens_rise_after_restore_from_backup),
         TEST(test_advance_applies_to_a_replaced_directory),
+        TEST(test_advance_applies_to_a_replaced_counter),
         TEST(test_older_connection_uses_the_counter_of_a_replaced_directory),
         TEST(test_tokens_rise_after_restore_in_place),
         TEST(test_damaged_counter_is_refused_unchanged),
