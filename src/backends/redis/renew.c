@@ -135,9 +135,13 @@ static void on_single_renewal(struct redis_result *result, void *data) {
         return;
     }
 
-    if (parse_reply(result, single->renewal, 1, &batch->call->error) == OP_OK) {
+    enum op_result status = parse_reply(result, single->renewal, 1, &batch->call->error);
+    bool may_have_run = status == OP_INDETERMINATE || single->n_steps > 1;
+    if (status == OP_OK) {
         batch->result = OP_OK;
         batch->give_up_ns = batch->overdue_ns;
+    } else if (may_have_run && batch->result == OP_FAILED) {
+        batch->result = OP_INDETERMINATE;
     }
     if (--batch->n_pending > 0) return;
 
@@ -163,7 +167,7 @@ static void renew_separately(struct backend_conn *conn, struct call *call) {
     *batch = (struct split_batch){
         .call = call,
         .n_pending = n,
-        .result = OP_INDETERMINATE,
+        .result = OP_FAILED,
         .overdue_ns = clock_after_ms(clock_now_ns(), shortest_ttl_ms(call) / 8),
         .give_up_ns = INT64_MAX,
     };

@@ -99,6 +99,14 @@ static void test_released_reader_does_not_prolong_a_dead_one(void **state) {
     assert_true(is_lost(&readers[1]));
 }
 
+/* A delayed release is a renewal. If it were indeterminate, its retry would hide a loss. */
+static void test_refused_renewal_is_not_indeterminate(void **state) {
+    (void)state;
+    acquire(&readers[0]);
+    free(server_redis(server.port, "REPLICAOF 127.0.0.1 1"));
+    assert_int_equal(probe_renew(&readers[0]), OP_FAILED);
+}
+
 static void test_extending_a_fixed_lease_never_shortens_it(void **state) {
     (void)state;
     readers[0].request.fixed = true;
@@ -301,6 +309,7 @@ int main(void) {
     const struct CMUnitTest tests[] = {
         CASE(each_reader_has_its_own_lease),
         CASE(released_reader_does_not_prolong_a_dead_one),
+        CASE(refused_renewal_is_not_indeterminate),
         CASE(extending_a_fixed_lease_never_shortens_it),
         CASE(late_acquire_does_not_shorten_a_readers_lease),
         CASE(late_acquire_does_not_shorten_a_writers_lease),
