@@ -41,6 +41,7 @@ static void on_moved(struct etcd_task *task, const void *reply) {
         entry->moved_revision = own->mod_revision;
         etcd_task_fail(task, OP_FAILED, PAWL_EUNREACHABLE, "an earlier extension arrived late");
     } else {
+        task->lock_unchanged = true;
         renewal->result = OP_REJECTED;
         etcd_revoke_and_finish(task, state->new_lease);
     }
@@ -58,6 +59,7 @@ static void move_key(struct etcd_task *task) {
     txn_if_modified_at(&txn, text_bytes(keys.own), state->expected_revision);
     txn_put(&txn, keys.own, text_bytes(request->holder_info), state->new_lease);
     txn_get(&txn, TXN_ELSE, keys.own);
+    task->lock_unchanged = false;
     txn_send(task, &txn, on_moved);
 }
 
@@ -83,6 +85,9 @@ void etcd_fixed_replace_lease(struct backend_conn *conn, struct call *call) {
 
     etcd_task_for_call(conn, call, "set the lease of", lease->grant->request->name);
     state->expected_revision = max_i64(entry->revision, entry->moved_revision);
+
+    /* After OP_INDETERMINATE, the core would attribute a missing key to its delayed release. */
+    state->task.lock_unchanged = true;
 
     Pb__LeaseGrantRequest request = PB__LEASE_GRANT_REQUEST__INIT;
     request.ttl = (lease->ttl_ms + 999) / 1000;

@@ -43,6 +43,7 @@ static void free_request(struct etcd_task *task) {
 void etcd_task_finish(struct etcd_task *task, enum op_result result) {
     assert(!task->finished && !task->stream.id);
     if (result == OP_FAILED && task->had_effect) result = OP_INDETERMINATE;
+    if (result == OP_INDETERMINATE && task->lock_unchanged) result = OP_FAILED;
 
     free_request(task);
     task->finished = true;

@@ -41,7 +41,8 @@ struct etcd_task {
     bool requires_login;                       /* Log in even if the server does not demand it. */
     bool no_failover; /* Wait for a slow reply even if there are other endpoints. */
 
-    bool had_effect; /* An earlier request changed a lock, so the result cannot be OP_FAILED. */
+    bool had_effect;     /* An earlier request changed a lock, so the result cannot be OP_FAILED. */
+    bool lock_unchanged; /* No request can have changed a lock, so an error is OP_FAILED. */
     bool finished;
     enum op_result result;
 

@@ -52,6 +52,27 @@ static void test_fixed_holder_notices_deleted_key(void **state) {
     pawl_close(client);
 }
 
+/* The unanswered request only creates a lease, so it cannot have removed the key. */
+static void test_retry_of_delayed_release_does_not_hide_a_loss(void **state) {
+    (void)state;
+    struct proxy *proxy = proxy_start(members[0].port);
+    pawl_client *client = open_client_via(proxy, LONG_TTL_MS);
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    pawl_lock *lock;
+    options.fixed = 1;
+    options.wait_ms = 20000;
+    assert_int_equal(pawl_acquire(client, "n", &options, &lock, NULL), PAWL_OK);
+    assert_true(stays_held(lock, 200));
+
+    proxy_half_open(proxy);
+    etcdctl("del --prefix /locks/n/");
+    assert_int_equal(pawl_release_after(lock, 1, 60000, NULL), PAWL_ELOST);
+
+    pawl_lock_unref(lock);
+    pawl_close(client);
+    proxy_stop(proxy);
+}
+
 static void test_holder_notices_deleted_key(void **state) {
     (void)state;
     pawl_client *client = open_client(url, SHORT_TTL_MS);
@@ -443,6 +464,7 @@ int main(void) {
         WITH_ONE_MEMBER(test_lease_is_renewed_and_revoked_on_close),
         WITH_ONE_MEMBER(test_closing_the_client_frees_its_locks),
         WITH_ONE_MEMBER(test_fixed_holder_notices_deleted_key),
+        WITH_ONE_MEMBER(test_retry_of_delayed_release_does_not_hide_a_loss),
         WITH_ONE_MEMBER(test_holder_notices_deleted_key),
         WITH_ONE_MEMBER(test_holder_notices_key_deleted_while_disconnected),
         WITH_ONE_MEMBER(test_break_frees_lock_and_notifies_holder),
