@@ -189,6 +189,9 @@ static const char *shown_key(const struct url *url, const char *key) {
 static bool has_hidden_path(const struct url *url) {
     if (!redact_is_service(url->scheme)) return false;
 
+    /* A valid password such as "secret==" resembles a parameter, and hides all that follows it. */
+    if (url->password && !strchr(url->redacted, '@')) return false;
+
     const char *path = url->rest;
     if (url->authority) path += 2 + strcspn(path + 2, "/?");
     return !memmem(url->redacted, strlen(url->redacted), path, strcspn(path, "?"));

@@ -430,6 +430,19 @@ static void test_tls_parameters_select_tls_for_every_redis_scheme(void **state) 
     }
 }
 
+static void test_password_may_resemble_a_parameter(void **data) {
+    (void)data;
+    struct url *url;
+
+    assert_int_equal(url_parse("postgresql://u:mysecret==@h/d", &url, NULL), PAWL_OK);
+    assert_string_equal(url->password, "mysecret==");
+    assert_string_equal(url->path, "d");
+    assert_null(strstr(url->redacted, "mysecret"));
+    url_free(url);
+
+    assert_int_equal(url_parse("redis://u:p@h/0&auth=x", &url, NULL), PAWL_EINVALID);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_tls_parameters_select_tls_for_every_redis_scheme),
@@ -444,6 +457,7 @@ int main(void) {
         cmocka_unit_test(test_escape_appends_all_or_nothing),
         cmocka_unit_test(test_escaped_bytes_round_trip),
         cmocka_unit_test(test_no_typo_reveals_a_password),
+        cmocka_unit_test(test_password_may_resemble_a_parameter),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
