@@ -286,6 +286,17 @@ static void print_call(const char *function, const char *first, const char *seco
     puts(");");
 }
 
+/* This SQL runs with the caller's search path, so it qualifies the operator. */
+static void print_rule(const char *rule) {
+    printf("INSERT INTO pawl.guard_set (rule) VALUES ('%s') ON CONFLICT DO NOTHING;\n"
+           "IF (SELECT rule FROM pawl.guard_set) OPERATOR(pg_catalog.<>) '%s' THEN\n"
+           "  RAISE EXCEPTION 'pawl: the guard was installed with rule %%, not %s',\n"
+           "    (SELECT rule FROM pawl.guard_set)\n"
+           "    USING ERRCODE = 'invalid_parameter_value', HINT = 'Give that rule with --rule.';\n"
+           "END IF;\n",
+           rule, rule, rule);
+}
+
 /* Prints a single statement, so that psql cannot continue after a refused installation. */
 static int print_install(pawl_guard *guard, const struct install_options *install) {
     const char *text = pawl_guard_install_script(guard);
@@ -293,9 +304,7 @@ static int print_install(pawl_guard *guard, const struct install_options *instal
         return log_error(EXIT_FAILED, NULL, "guard install --print is for postgresql: URLs only");
 
     printf("DO " INSTALL_QUOTE " BEGIN\n%s", text);
-    if (install->rule)
-        printf("INSERT INTO pawl.guard_set (rule) VALUES ('%s') ON CONFLICT DO NOTHING;\n",
-               install->rule);
+    if (install->rule) print_rule(install->rule);
     print_call("protect", install->table, install->expression);
     print_call("grant_guard", install->grant, NULL);
     print_call("revoke_guard", install->revoke, NULL);

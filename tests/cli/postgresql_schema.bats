@@ -457,3 +457,31 @@ refuses() { # TEXT ARGUMENT...
     [ "$(sql "$owner" "SELECT count(*) FROM evil.calls")" = 0 ]
     next_token "$super"
 }
+
+@test "the printed script refuses another rule and changes nothing" {
+    pawl guard install "$owner" --rule gt
+    sql "$owner" "CREATE SCHEMA evil;
+        CREATE OPERATOR evil.<> (LEFTARG = text, RIGHTARG = text, FUNCTION = texteq);
+        ALTER DATABASE $database SET search_path = evil, pg_catalog"
+
+    pawl guard install "$owner" --rule seq --grant app --print >install.sql
+    run -3 psql -qX -v ON_ERROR_STOP=1 "$owner" -f install.sql
+    assert_output_contains "installed with rule gt, not seq"
+    denied "$app" "TABLE pawl.guarded"
+
+    pawl guard install "$owner" --rule gt --print | psql -qX -v ON_ERROR_STOP=1 "$owner"
+}
+
+@test "guard install refuses a rule that differs from a concurrent one" {
+    pawl init "$owner"
+    coproc RIVAL { exec psql -qAtX "$owner" 3>&-; }
+    echo "BEGIN; INSERT INTO pawl.guard_set (rule) VALUES ('ge') RETURNING rule;
+        DO 'BEGIN WHILE NOT EXISTS (
+            SELECT FROM pg_locks WHERE pg_backend_pid() = ANY (pg_blocking_pids(pid)))
+            LOOP PERFORM pg_sleep(0.02); END LOOP; END';
+        COMMIT; \q" >&"${RIVAL[1]}"
+    read -rt 60 _ <&"${RIVAL[0]}"
+
+    run --separate-stderr -125 pawl guard install "$owner" --rule gt
+    assert_stderr_contains "installed with rule ge, not gt"
+}

@@ -352,15 +352,14 @@ static int store_install(struct guard_store *store, int rule, int64_t deadline_n
     int code = install_schema(store, deadline, error);
     if (code) return code;
 
+    /* Only a separate statement sees the rule of a concurrent installation. */
     code = run_query(store, query_with_timeout,
-                     "WITH inserted AS (INSERT INTO pawl.guard_set (rule) VALUES ($1) "
-                     "ON CONFLICT DO NOTHING RETURNING rule) "
-                     "SELECT rule FROM inserted UNION ALL SELECT rule FROM pawl.guard_set",
+                     "INSERT INTO pawl.guard_set (rule) VALUES ($1) ON CONFLICT DO NOTHING;"
+                     "SELECT rule FROM pawl.guard_set",
                      1, values, "guards", deadline, &result, error);
     if (code) return code;
 
-    /* The result is empty if a concurrent installation has just inserted the rule. */
-    const char *installed_rule = PQntuples(result) > 0 ? PQgetvalue(result, 0, 0) : values[0];
+    const char *installed_rule = PQntuples(result) > 0 ? PQgetvalue(result, 0, 0) : "?";
     if (strcmp(installed_rule, values[0]) == 0) return PAWL_OK;
     return error_set(error, PAWL_EINVALID, store->conn->node,
                      "%s was installed with rule %s, not %s", store->conn->node, installed_rule,
