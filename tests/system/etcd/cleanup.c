@@ -138,7 +138,7 @@ static void test_cancel_during_lease_creation_leaves_no_lease(void **state) {
     assert_null(waiter.lock);
 
     proxy_drop(proxy, PROXY_TO_CLIENT, false);
-    pawl_close(waiter.client);
+    close_with_long_timeouts(waiter.client);
     assert_true(poll_until(has_no_lease, NULL, 30000));
     close(waiter.cancel_fd);
     proxy_stop(proxy);

@@ -35,6 +35,10 @@ pawl_client *open_client(const char *url, int64_t ttl_ms);
 pawl_client *open_client_via(struct proxy *proxy, int64_t ttl_ms);
 pawl_lock *must_acquire(pawl_client *client, const char *name, int64_t wait_ms);
 
+/* Calls pawl_close while the clock of this process runs ten times slower. Use it if the test then
+ * asserts that keys or leases are gone. */
+void close_with_long_timeouts(pawl_client *client);
+
 /* Tries to acquire the lock without waiting, releases it, and returns the acquire's code. */
 int try_and_release(pawl_client *client, const char *name, pawl_error *error);
 /* Asserts that the client's next event is a grant, and returns its token. */

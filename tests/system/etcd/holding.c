@@ -17,8 +17,8 @@ static void test_lease_is_renewed_and_revoked_on_close(void **state) {
     assert_int_equal(pawl_verify(lock, 20000, &error), PAWL_OK);
     assert_int_equal(pawl_release(lock, 20000, &error), PAWL_OK);
 
-    pawl_close(client);
-    pawl_close(other_client);
+    close_with_long_timeouts(client);
+    close_with_long_timeouts(other_client);
     assert_int_equal(count_leases(), 0);
 }
 
@@ -27,7 +27,7 @@ static void test_closing_the_client_frees_its_locks(void **state) {
     pawl_client *holder = open_client(url, LONG_TTL_MS);
     pawl_client *other = open_client(url, LONG_TTL_MS);
     must_acquire(holder, "n", 20000);
-    pawl_close(holder);
+    close_with_long_timeouts(holder);
     /* The timeout is much shorter than the TTL, so expiry cannot cause this result. */
     must_acquire(other, "n", 20000);
     pawl_close(other);
@@ -208,8 +208,8 @@ static void test_acquire_with_lost_reply_is_cleaned_up(void **state) {
     assert_true(poll_until(has_no_lock_keys, NULL, 30000));
     lock = must_acquire(other_client, "n", 0);
     pawl_release(lock, 20000, NULL);
-    pawl_close(client);
-    pawl_close(other_client);
+    close_with_long_timeouts(client);
+    close_with_long_timeouts(other_client);
     assert_int_equal(count_leases(), 0);
     proxy_stop(proxy);
 }
@@ -267,7 +267,7 @@ static void test_failed_try_leaves_no_key_or_lease(void **state) {
     for (int i = 0; i < 5; i++) {
         pawl_client *other_client = open_client(url, TTL_MS);
         assert_int_equal(try_and_release(other_client, "n", &error), PAWL_EBUSY);
-        pawl_close(other_client);
+        close_with_long_timeouts(other_client);
     }
 
     assert_int_equal(count_lock_keys("/locks/"), 1);

@@ -2,7 +2,7 @@
 if 'etcd' in get_option('backends')
   foreach name, timeout : {'access': 600, 'cluster': 600, 'cleanup': 300, 'holding': 600,
       'pipeline': 600, 'queue': 600, 'restore': 600, 'scale': 600, 'shared': 300}
-    exe = executable('etcd_' + name, name + '.c', 'common.c',
+    exe = executable('etcd_' + name, name + '.c', 'common.c', 'slow_close.c',
         dependencies: [libpawl_dep, base_dep, server_dep, test_support_dep, cmocka])
     test('etcd-' + name, exe, depends: [etcd_module, pawl], suite: 'system', protocol: 'tap',
         timeout: timeout,

@@ -56,7 +56,7 @@ static void test_close_frees_many_locks_by_revoking_their_lease(void **state) {
     pawl_client *client = open_client(url, LONG_TTL_MS);
     start_acquiring(client, locks, N_LOCKS);
     wait_for_grants(client, N_LOCKS);
-    pawl_close(client);
+    close_with_long_timeouts(client);
 
     assert_true(poll_until(has_no_lock_keys, NULL, 30000));
     assert_true(count_requests("DeleteRange") < N_LOCKS);

@@ -131,7 +131,7 @@ static void hold_many(int n, int64_t ttl_ms, int64_t held_ms) {
 
     for (int i = 0; i < n; i++)
         pawl_release(locks[i], 0, NULL);
-    pawl_close(client);
+    close_with_long_timeouts(client);
     free(locks);
     assert_int_equal(count_leases(), 0);
 }

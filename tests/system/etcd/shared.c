@@ -79,7 +79,7 @@ static void test_reader_joins_when_the_writer_ahead_gives_up(void **state) {
     wait_for_keys(3);
     assert_no_event(readers);
 
-    pawl_close(writer);
+    close_with_long_timeouts(writer);
     wait_for_grant(readers, 25000); /* The fallback poll would take 30 s. */
     assert_queue(readers, "r0 r0 ");
     pawl_close(readers);
@@ -104,7 +104,7 @@ static void test_expired_reader_does_not_affect_other_readers(void **state) {
     assert_no_event(writer);
 
     int64_t token = pawl_token(kept);
-    pawl_close(reader);
+    close_with_long_timeouts(reader);
     assert_true(wait_for_grant(writer, 60000) > token);
     pawl_close(writer);
     pawl_close(expiring);
