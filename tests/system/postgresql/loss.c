@@ -222,6 +222,13 @@ static void test_a_paused_holder_keeps_its_lock(void **state) {
     pawl_close(contender);
 }
 
+/* ThreadSanitizer aborts if a thread of the child gets the ID of a thread of the parent. */
+static void skip_under_thread_sanitizer(void) {
+#if defined(__SANITIZE_THREAD__)
+    skip();
+#endif
+}
+
 static pid_t waiter;
 static pid_t waiter_backend;
 
@@ -239,6 +246,7 @@ static bool pause_while_queued(void *unused) {
  * acquires the lock. When the waiter resumes, it must not trust the old reply in its socket. */
 static void test_an_unread_grant_of_a_terminated_session_is_discarded(void **state) {
     (void)state;
+    skip_under_thread_sanitizer();
     int from_child[2];
     int64_t token = 0;
     assert_int_equal(pipe(from_child), 0);
@@ -329,6 +337,7 @@ static void use_up_descriptors(void) {
 /* After giving up on a connection, the client must leave its session open until the release. */
 static void test_a_holder_at_the_descriptor_limit_frees_no_lock_early(void **state) {
     (void)state;
+    skip_under_thread_sanitizer();
     pid_t holder = fork();
     if (holder == 0) {
         pawl_lock *lock = acquire_within(open_client(proxy_url, 3000), "limit", 30000);
