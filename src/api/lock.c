@@ -54,8 +54,11 @@ static void wait_for_lock(pawl_lock *lock, bool (*is_done)(const struct task *),
 static void drop_and_leave(pawl_lock *lock) {
     pawl_client *client = lock->client;
     bool was_last = client_drop_lock(lock);
+
+    /* Another thread can drop the remaining references before this one has left the client. */
+    if (!was_last) pawl_client_ref(client);
     client_leave(client);
-    if (was_last) pawl_client_unref(client);
+    pawl_client_unref(client);
 }
 
 /* --- acquire --- */

@@ -154,11 +154,43 @@ static void test_finalizers_can_run_in_any_order_and_thread(void **state) {
     }
 }
 
+static _Thread_local pawl_lock *other_reference;
+
+static void drop_other_reference(void) {
+    pthread_t thread;
+    assert_int_equal(pthread_create(&thread, NULL, drop_lock, other_reference), 0);
+    pthread_join(thread, NULL);
+    other_reference = NULL;
+}
+
+/* Simulates a thread that is preempted in the observer. */
+static void drop_during_event(const pawl_event *event, const char *name, void *data) {
+    (void)name;
+    (void)data;
+    if (other_reference && event->type == PAWL_EVENT_FAILED) drop_other_reference();
+}
+
+static void test_last_reference_can_be_dropped_during_a_release(void **state) {
+    pawl_options options = PAWL_OPTIONS_INIT;
+    options.observe = drop_during_event;
+    pawl_client *client = call_open_with(*state, &options);
+    pawl_client *rival = call_open(*state);
+    call_acquire(rival, "dropped", AWAIT_MS);
+    pawl_lock *pending = call_acquire_async(client, "dropped", PAWL_FOREVER);
+    other_reference = pawl_lock_ref(pending);
+    pawl_client_unref(client);
+
+    assert_int_equal(pawl_release(pending, 0, NULL), PAWL_OK);
+    if (other_reference) drop_other_reference(); /* the worker has delivered the event */
+    pawl_close(rival);
+}
+
 const struct contract_case handle_cases[] = {
     CASE(test_handles_stay_valid_after_shutdown, ALWAYS),
     CASE(test_async_shutdown_ends_with_closed_event, ALWAYS),
     CASE(test_lock_keeps_its_client_alive, ALWAYS),
     CASE(test_lock_of_event_outlives_its_last_reference, ALWAYS),
     CASE(test_finalizers_can_run_in_any_order_and_thread, ALWAYS),
+    CASE(test_last_reference_can_be_dropped_during_a_release, ALWAYS),
     {0},
 };
