@@ -35,7 +35,8 @@ static void on_moved(struct etcd_task *task, const void *reply) {
         task->had_effect = true;
         renewal->result = OP_OK;
         entry->moved_revision = response->header->revision;
-        etcd_revoke_and_finish(task, atomic_exchange(&entry->own_lease, state->new_lease));
+        entry->own_lease = state->new_lease;
+        etcd_revoke_and_finish(task, state->old_lease);
     } else if (own && own->create_revision == entry->revision) {
         /* Another request has moved the key. The core decides whether this one still applies. */
         entry->moved_revision = own->mod_revision;
@@ -85,6 +86,9 @@ void etcd_fixed_replace_lease(struct backend_conn *conn, struct call *call) {
 
     etcd_task_for_call(conn, call, "set the lease of", lease->grant->request->name);
     state->expected_revision = max_i64(entry->revision, entry->moved_revision);
+
+    /* When the reply arrives, own_lease may already be the lease of a later request. */
+    state->old_lease = entry->own_lease;
 
     /* After OP_INDETERMINATE, the core would attribute a missing key to its delayed release. */
     state->task.lock_unchanged = true;

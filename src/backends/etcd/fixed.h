@@ -7,6 +7,7 @@
 /* The largest state of any call. */
 struct etcd_fixed_task {
     struct etcd_task task; /* Must be first. */
+    int64_t old_lease;
     int64_t new_lease;
     int64_t expected_revision;
 };

@@ -2,6 +2,7 @@
 #include "tests/lib/active_clock.h"
 #include "tests/system/etcd/common.h"
 #include <poll.h>
+#include <pthread.h>
 
 #define SHORT_TTL_MS 6000
 
@@ -33,14 +34,19 @@ static void test_closing_the_client_frees_its_locks(void **state) {
     pawl_close(other);
 }
 
-static void test_fixed_holder_notices_deleted_key(void **state) {
-    (void)state;
-    pawl_client *client = open_client(url, LONG_TTL_MS);
+static pawl_lock *must_acquire_fixed(pawl_client *client) {
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
     pawl_lock *lock;
     options.fixed = 1;
     options.wait_ms = 20000;
     assert_int_equal(pawl_acquire(client, "n", &options, &lock, NULL), PAWL_OK);
+    return lock;
+}
+
+static void test_fixed_holder_notices_deleted_key(void **state) {
+    (void)state;
+    pawl_client *client = open_client(url, LONG_TTL_MS);
+    pawl_lock *lock = must_acquire_fixed(client);
 
     /* Moving the key to another lease is not a deletion. */
     assert_int_equal(pawl_extend(lock, LONG_TTL_MS, 20000, NULL), PAWL_OK);
@@ -57,16 +63,44 @@ static void test_retry_of_delayed_release_does_not_hide_a_loss(void **state) {
     (void)state;
     struct proxy *proxy = proxy_start(members[0].port);
     pawl_client *client = open_client_via(proxy, LONG_TTL_MS);
-    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
-    pawl_lock *lock;
-    options.fixed = 1;
-    options.wait_ms = 20000;
-    assert_int_equal(pawl_acquire(client, "n", &options, &lock, NULL), PAWL_OK);
+    pawl_lock *lock = must_acquire_fixed(client);
     assert_true(stays_held(lock, 200));
 
     proxy_half_open(proxy);
     etcdctl("del --prefix /locks/n/");
     assert_int_equal(pawl_release_after(lock, 1, 60000, NULL), PAWL_ELOST);
+
+    pawl_lock_unref(lock);
+    pawl_close(client);
+    proxy_stop(proxy);
+}
+
+static void *extend_lock(void *lock) {
+    pawl_extend(lock, LONG_TTL_MS, 60000, NULL);
+    return NULL;
+}
+
+static bool store_has_changed(void *revision) {
+    return store_revision() > *(int64_t *)revision;
+}
+
+static void test_late_reply_to_extension_does_not_end_a_delayed_release(void **state) {
+    (void)state;
+    struct proxy *proxy = proxy_start(members[0].port);
+    pawl_client *client = open_client_via(proxy, LONG_TTL_MS);
+    pawl_lock *lock = must_acquire_fixed(client);
+    int64_t revision = store_revision();
+
+    pthread_t thread;
+    proxy_delay(proxy, PROXY_TO_CLIENT, 1000);
+    assert_int_equal(pthread_create(&thread, NULL, extend_lock, lock), 0);
+    assert_true(poll_until(store_has_changed, &revision, 60000));
+
+    /* The release uses another connection, and overtakes the reply. */
+    proxy_delay(proxy, PROXY_TO_CLIENT, 0);
+    assert_int_equal(pawl_release_after(lock, LONG_TTL_MS, 60000, NULL), PAWL_OK);
+    pthread_join(thread, NULL);
+    assert_false(poll_until(has_no_lock_keys, NULL, 1500));
 
     pawl_lock_unref(lock);
     pawl_close(client);
@@ -465,6 +499,7 @@ int main(void) {
         WITH_ONE_MEMBER(test_closing_the_client_frees_its_locks),
         WITH_ONE_MEMBER(test_fixed_holder_notices_deleted_key),
         WITH_ONE_MEMBER(test_retry_of_delayed_release_does_not_hide_a_loss),
+        WITH_ONE_MEMBER(test_late_reply_to_extension_does_not_end_a_delayed_release),
         WITH_ONE_MEMBER(test_holder_notices_deleted_key),
         WITH_ONE_MEMBER(test_holder_notices_key_deleted_while_disconnected),
         WITH_ONE_MEMBER(test_break_frees_lock_and_notifies_holder),
