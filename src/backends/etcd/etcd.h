@@ -50,5 +50,7 @@ struct queue_entry {
     /* These are 0 until the key moves to a lease of its own. See fixed.h. */
     atomic_llong own_lease;
     atomic_llong moved_revision;
+
+    atomic_bool releasing; /* a delayed release has started */
 };
 #endif

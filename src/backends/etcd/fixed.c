@@ -81,11 +81,19 @@ static void on_created(struct etcd_task *task, const void *reply) {
 
 void etcd_fixed_replace_lease(struct backend_conn *conn, struct call *call) {
     const struct backend_lease *lease = call->renewals->lease;
-    const struct queue_entry *entry = lease->grant->priv;
+    struct queue_entry *entry = lease->grant->priv;
     struct etcd_fixed_task *state = call->state;
 
     etcd_task_for_call(conn, call, "set the lease of", lease->grant->request->name);
     state->expected_revision = max_i64(entry->revision, entry->moved_revision);
+
+    /* An extension that has read the revision of a delayed release would replace its lease. */
+    if (call->renewals->may_shorten) {
+        entry->releasing = true;
+    } else if (entry->releasing) {
+        etcd_task_fail(&state->task, OP_FAILED, PAWL_ELOST, "the lock has been released");
+        return;
+    }
 
     /* When the reply arrives, own_lease may already be the lease of a later request. */
     state->old_lease = entry->own_lease;

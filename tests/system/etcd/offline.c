@@ -1,6 +1,7 @@
 /* Tests that link the backend's sources directly and need no etcd server. */
 #include "backends/etcd/cluster.h"
 #include "backends/etcd/conn.h"
+#include "backends/etcd/fixed.h"
 #include "backends/etcd/lock.h"
 #include "backends/etcd/notify.h"
 #include "backends/etcd/txn.h"
@@ -202,6 +203,39 @@ static void test_refused_revocation_does_not_hide_the_release(void **state) {
     etcd_close(backend, false);
 }
 
+/* The thread that extends can be paused after the core has checked that the lock is held. */
+static void test_extension_is_refused_after_a_delayed_release(void **state) {
+    (void)state;
+    struct backend *backend = open_backend("etcd://localhost");
+    int server;
+    struct backend_conn *conn = open_conn(backend, &server);
+
+    struct lock_request request = {.name = "n", .name_len = 1};
+    struct queue_entry entry = {0};
+    struct lock_grant grant = {.request = &request, .priv = &entry};
+    struct backend_lease lease = {.ttl_ms = 6000, .grant = &grant};
+
+    enum { RELEASE, EXTENSION, N_CALLS };
+    struct call_list completed = {0};
+    struct etcd_fixed_task tasks[N_CALLS] = {0};
+    struct lease_renewal renewals[N_CALLS];
+    struct call calls[N_CALLS];
+    for (int i = 0; i < N_CALLS; i++) {
+        renewals[i] = (struct lease_renewal){.lease = &lease, .may_shorten = i == RELEASE};
+        calls[i] = (struct call){.renewals = &renewals[i],
+                                 .error = PAWL_ERROR_INIT,
+                                 .completed = &completed,
+                                 .state = &tasks[i]};
+        etcd_fixed_replace_lease(conn, &calls[i]);
+    }
+    assert_false(tasks[RELEASE].task.finished);
+    assert_int_equal(calls[EXTENSION].result, OP_FAILED);
+
+    etcd_disconnect(conn, CLOSE_ABORT);
+    close(server);
+    etcd_close(backend, false);
+}
+
 /* Like a newer etcd, this fake server sends nothing on an idle watch stream. */
 
 static int on_path(nghttp2_session *conn, const nghttp2_frame *frame, const uint8_t *name,
@@ -335,6 +369,7 @@ int main(void) {
         cmocka_unit_test(test_disconnect_reports_only_sent_calls_as_indeterminate),
         cmocka_unit_test(test_connection_that_outlives_a_restore_is_replaced),
         cmocka_unit_test(test_refused_revocation_does_not_hide_the_release),
+        cmocka_unit_test(test_extension_is_refused_after_a_delayed_release),
         cmocka_unit_test(test_idle_watch_stream_stays_open),
         cmocka_unit_test(test_notifier_resumes_a_blocked_write),
         cmocka_unit_test(test_write_that_exceeds_the_quota_is_indeterminate),
