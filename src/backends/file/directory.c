@@ -389,8 +389,11 @@ int directory_refresh(struct file_directory *dir, pawl_error *error) {
         status.st_ino == dir->status.st_ino)
         return PAWL_OK;
 
+    /* After a change of user, the new directory would have the wrong owner. */
+    bool create = dir->is_default && dir->status.st_uid == geteuid();
     int fd;
-    int code = open_and_check(dir, &fd, &status, error);
+    int code = create ? create_with_parents(dir->path, error) : PAWL_OK;
+    if (code == PAWL_OK) code = open_and_check(dir, &fd, &status, error);
     if (code) return code;
 
     set_descriptor(dir, fd, &status);

@@ -62,7 +62,7 @@ void directory_close(struct file_directory *dir);
 struct file_directory *directory_ref(struct file_directory *dir);
 void directory_unref(struct file_directory *dir);
 
-/* Reopens the directory if it has been replaced. */
+/* Reopens the directory if it has been replaced. Recreates a deleted default directory. */
 int directory_refresh(struct file_directory *dir, pawl_error *error);
 
 /* Renumbers `fd` if it is 0, 1 or 2, and returns it. Otherwise a program that was started

@@ -247,6 +247,20 @@ static void test_default_directory_of_another_user_is_refused(void **state) {
     assert_int_equal(try_open_directory(dir, true, "belongs to user 65534"), PAWL_EUNSAFE);
 }
 
+static void test_only_default_directory_is_recreated(void **state) {
+    (void)state;
+    for (int is_default = 0; is_default <= 1; is_default++) {
+        struct file_directory *directory;
+        assert_int_equal(mkdir(in_dir("locks"), 0700), 0);
+        assert_int_equal(directory_open(in_dir("locks"), is_default, &directory, NULL), PAWL_OK);
+
+        assert_int_equal(rmdir(in_dir("locks")), 0);
+        assert_int_equal(directory_refresh(directory, NULL), is_default ? PAWL_OK : PAWL_EDENIED);
+        assert_int_equal(access(in_dir("locks"), F_OK) == 0, is_default);
+        directory_close(directory);
+    }
+}
+
 /* Runs `function` in a child process as an unprivileged user and returns its result. */
 static int run_unprivileged(int (*function)(void)) {
     int status;
@@ -570,6 +584,7 @@ int main(void) {
         TEST(test_no_lock_file_is_created_if_counter_is_unusable),
         TEST(test_open_validates_or_creates_directory),
         TEST(test_default_directory_of_another_user_is_refused),
+        TEST(test_only_default_directory_is_recreated),
         TEST(test_missing_permissions_are_reported),
         TEST(test_default_directory_of_root_ignores_home),
         TEST(test_full_disk_fails_without_leaving_files),
