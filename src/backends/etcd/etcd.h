@@ -6,6 +6,8 @@
 #include <pthread.h>
 #include <stdatomic.h>
 
+#define RETIRED_BUCKETS 1024
+
 /* What the client knows about one host in the URL. */
 struct etcd_endpoint {
     atomic_ullong cluster_id;     /* the last ID that it reported, or 0 */
@@ -38,6 +40,9 @@ struct backend {
     struct etcd_watch_inbox inbox;
     atomic_llong last_watch_id;
     atomic_llong last_closed_watch_id; /* The watches up to this ID have ended with their stream. */
+
+    /* The highest create revision of a released or cancelled key, by hash of name and key slot. */
+    atomic_llong retired_revisions[RETIRED_BUCKETS];
 };
 
 /* The key of a waiter or holder. It is stored in request->priv, and moves to grant->priv. */

@@ -29,15 +29,18 @@ static void on_moved(struct etcd_task *task, const void *reply) {
     struct etcd_fixed_task *state = task->call->state;
     struct lease_renewal *renewal = task->call->renewals;
     struct queue_entry *entry = renewal->lease->grant->priv;
-    const Pb__KeyValue *own = range_first(txn_range_at(response, 0));
+    const Pb__KeyValue *found = range_first(txn_range_at(response, 0));
+    const Pb__KeyValue *blocker = response->succeeded ? found : NULL;
+    const Pb__KeyValue *own = response->succeeded ? NULL : found;
 
-    if (response->succeeded) {
+    if (response->succeeded && !blocker) {
         task->had_effect = true;
         renewal->result = OP_OK;
         entry->moved_revision = response->header->revision;
         entry->own_lease = state->new_lease;
         etcd_revoke_and_finish(task, state->old_lease);
-    } else if (own && own->create_revision == entry->revision) {
+    } else if (own && own->create_revision == entry->revision &&
+               own->mod_revision > state->expected_revision) {
         /* Another request has moved the key. The core decides whether this one still applies. */
         entry->moved_revision = own->mod_revision;
         etcd_task_fail(task, OP_FAILED, PAWL_EUNREACHABLE, "an earlier extension arrived late");
@@ -52,12 +55,14 @@ static void on_moved(struct etcd_task *task, const void *reply) {
 static void move_key(struct etcd_task *task) {
     const struct etcd_fixed_task *state = task->call->state;
     const struct lock_request *request = task->call->renewals->lease->grant->request;
+    const struct queue_entry *entry = task->call->renewals->lease->grant->priv;
     struct lock_keys keys;
     lock_keys_for_request(task->conn->backend, request, &keys);
 
     struct txn txn;
     txn_init(&txn);
     txn_if_modified_at(&txn, text_bytes(keys.own), state->expected_revision);
+    txn_get_blocker(&txn, TXN_THEN, &keys, entry->revision); /* A restore can bring one back. */
     txn_put(&txn, keys.own, text_bytes(request->holder_info), state->new_lease);
     txn_get(&txn, TXN_ELSE, keys.own);
     task->lock_unchanged = false;

@@ -14,6 +14,7 @@
 #include "backends/etcd/notify.h"
 #include "backends/etcd/token.h"
 #include "backends/etcd/txn.h"
+#include "base/map.h"
 #include "base/token.h"
 #include <stdlib.h>
 
@@ -71,6 +72,20 @@ static bool create_entry(struct etcd_task *task, int64_t revision) {
     entry->revision = revision;
     task->call->request->priv = entry;
     return true;
+}
+
+static atomic_llong *retired_revision(struct backend *backend, const struct lock_request *request) {
+    uint64_t hash = map_hash(request->name, request->name_len) + (uint64_t)request->key_slot;
+    return &backend->retired_revisions[hash % RETIRED_BUCKETS];
+}
+
+/* Keeps later requests in the same key slot from adopting this key. */
+static void retire_key(struct backend *backend, const struct lock_request *request,
+                       const struct queue_entry *entry) {
+    atomic_llong *retired = retired_revision(backend, request);
+    long long known = *retired;
+    while (known < entry->revision)
+        if (atomic_compare_exchange_weak(retired, &known, entry->revision)) break;
 }
 
 static const Pb__KeyValue *key_at(const Pb__TxnResponse *response, size_t i) {
@@ -202,6 +217,24 @@ static void put_own_key(struct txn *txn, const struct lock_request *request,
     txn_put(txn, keys->own, text_bytes(value), *(int64_t *)request->lease->priv);
 }
 
+/* An earlier attempt has usually created the key, and its reply was lost. But a restore can also
+ * bring back the key of an earlier request, which is ahead of the current holder's. Replacing a key
+ * in doubt only costs its queue position. */
+static void adopt_or_replace_key(struct etcd_task *task, const Pb__KeyValue *own) {
+    const struct lock_request *request = task->call->request;
+    if (request->key_slot == 0 ||
+        own->create_revision > *retired_revision(task->conn->backend, request)) {
+        if (create_entry(task, own->create_revision)) send_acquire(task, NULL);
+        return;
+    }
+
+    struct txn txn;
+    txn_init(&txn);
+    txn_if_created_at(&txn, own->key, own->create_revision);
+    txn_delete(&txn, own->key);
+    txn_send(task, &txn, send_acquire);
+}
+
 static void on_tried(struct etcd_task *task, const void *reply) {
     const Pb__TxnResponse *response = txn_check_reply(task, reply);
     if (!response) return;
@@ -217,8 +250,7 @@ static void on_tried(struct etcd_task *task, const void *reply) {
         return;
     }
 
-    /* An earlier attempt created the key, but its reply was lost. */
-    if (create_entry(task, own->create_revision)) send_acquire(task, NULL);
+    adopt_or_replace_key(task, own);
 }
 
 /* Acquires a free lock. If the lock is busy, this writes nothing. */
@@ -244,12 +276,11 @@ static void on_joined(struct etcd_task *task, const void *reply) {
         return;
     }
 
-    /* An earlier attempt created the key, but its reply was lost. */
     const Pb__KeyValue *own = key_at(response, OWN_KEY);
     if (!own)
         etcd_task_protocol_error(task);
-    else if (create_entry(task, own->create_revision))
-        send_acquire(task, NULL);
+    else
+        adopt_or_replace_key(task, own);
 }
 
 /* Appends the request to the queue, and grants the lock if nothing blocks it. */
@@ -399,6 +430,7 @@ static void cancel(struct backend_conn *conn, struct call *call) {
     struct lock_request *request = call->request;
     struct etcd_task *task =
         etcd_task_for_call(conn, call, "cancel the request for", request->name);
+    if (request->priv) retire_key(conn->backend, request, request->priv);
     forget_entry(conn->backend, request);
 
     /* A request without a lease cannot have created a key. */
@@ -421,6 +453,7 @@ static void release(struct backend_conn *conn, struct call *call) {
         return;
     }
 
+    retire_key(conn->backend, request, call->grant->priv);
     stop_watching(conn->backend, call->grant->priv);
     delete_own_key(task, request);
 }
@@ -446,10 +479,12 @@ static void verify(struct backend_conn *conn, struct call *call) {
     struct lock_keys keys;
     lock_keys_for_request(conn->backend, request, &keys);
 
-    /* The key alone is no proof, because a restore can bring back an older key. */
+    /* The key alone is no proof. A restore can bring back an older key, or undo an extension. */
     struct txn txn;
     txn_init(&txn);
     txn_if_created_at(&txn, text_bytes(keys.own), entry->revision);
+    int64_t moved_revision = entry->moved_revision;
+    if (moved_revision > 0) txn_if_modified_since(&txn, text_bytes(keys.own), moved_revision);
     txn_get_blocker(&txn, TXN_THEN, &keys, entry->revision);
     txn_send(task, &txn, on_verified);
 }

@@ -72,6 +72,11 @@ void txn_if_modified_at(struct txn *txn, ProtobufCBinaryData key, int64_t revisi
     condition->mod_revision = revision;
 }
 
+void txn_if_modified_since(struct txn *txn, ProtobufCBinaryData key, int64_t revision) {
+    txn_if_modified_at(txn, key, revision - 1);
+    txn->conditions[txn->request.n_compare - 1].result = PB__COMPARE__RESULT__GREATER;
+}
+
 void txn_if_lock_is_free(struct txn *txn, const struct lock_keys *keys) {
     txn_if_created_at(txn, text_bytes(keys->start), 0);
     txn->conditions[txn->request.n_compare - 1].range_end = text_bytes(keys->blockers_end);

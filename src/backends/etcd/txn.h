@@ -47,6 +47,7 @@ void txn_init(struct txn *txn);
 /* These add a condition. The revision 0 requires that the key does not exist. */
 void txn_if_created_at(struct txn *txn, ProtobufCBinaryData key, int64_t revision);
 void txn_if_modified_at(struct txn *txn, ProtobufCBinaryData key, int64_t revision);
+void txn_if_modified_since(struct txn *txn, ProtobufCBinaryData key, int64_t revision);
 void txn_if_lock_is_free(struct txn *txn, const struct lock_keys *keys);
 
 /* These add a read of one key. The caller may adjust the returned request. */

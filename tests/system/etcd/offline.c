@@ -203,6 +203,57 @@ static void test_refused_revocation_does_not_hide_the_release(void **state) {
     etcd_close(backend, false);
 }
 
+/* A restore can bring back the key of the previous holder. */
+static void test_extension_is_rejected_behind_an_older_key(void **state) {
+    (void)state;
+    struct backend *backend = open_backend("etcd://localhost");
+    int server;
+    struct backend_conn *conn = open_conn(backend, &server);
+    send_frame(server, NGHTTP2_SETTINGS, 0, 0, "", 0);
+
+    struct backend_lease first_lease = {.priv = &(int64_t){77}};
+    struct lock_request request = {
+        .name = "n", .name_len = 1, .holder_info = "", .lease = &first_lease};
+    struct queue_entry entry = {.revision = 5};
+    struct lock_grant grant = {.request = &request, .priv = &entry};
+    struct backend_lease lease = {.ttl_ms = 6000, .grant = &grant};
+    struct lease_renewal renewal = {.lease = &lease};
+    struct call_list completed = {0};
+    struct etcd_fixed_task fixed = {0};
+    struct call call = {
+        .renewals = &renewal, .error = PAWL_ERROR_INIT, .completed = &completed, .state = &fixed};
+    etcd_fixed_replace_lease(conn, &call);
+    assert_int_equal(etcd_flush(conn, NULL), CONN_OK);
+
+    Pb__LeaseGrantResponse created = PB__LEASE_GRANT_RESPONSE__INIT;
+    created.id = 78;
+    created.ttl = 6;
+    send_reply(server, &fixed.task, &created.base);
+    assert_int_equal(etcd_process(conn, NULL, NULL), CONN_OK);
+
+    Pb__KeyValue older = PB__KEY_VALUE__INIT;
+    Pb__RangeResponse blockers = PB__RANGE_RESPONSE__INIT;
+    blockers.n_kvs = 1;
+    blockers.kvs = (Pb__KeyValue *[]){&older};
+    Pb__ResponseOp result = PB__RESPONSE_OP__INIT;
+    result.response_case = PB__RESPONSE_OP__RESPONSE_RESPONSE_RANGE;
+    result.response_range = &blockers;
+
+    Pb__Header header = PB__HEADER__INIT;
+    Pb__TxnResponse moved = PB__TXN_RESPONSE__INIT;
+    moved.header = &header;
+    moved.succeeded = true;
+    moved.n_responses = 1;
+    moved.responses = (Pb__ResponseOp *[]){&result};
+    send_reply(server, &fixed.task, &moved.base);
+    assert_int_equal(etcd_process(conn, NULL, NULL), CONN_OK);
+    assert_int_equal(renewal.result, OP_REJECTED);
+
+    etcd_disconnect(conn, CLOSE_ABORT);
+    close(server);
+    etcd_close(backend, false);
+}
+
 /* The thread that extends can be paused after the core has checked that the lock is held. */
 static void test_extension_is_refused_after_a_delayed_release(void **state) {
     (void)state;
@@ -369,6 +420,7 @@ int main(void) {
         cmocka_unit_test(test_disconnect_reports_only_sent_calls_as_indeterminate),
         cmocka_unit_test(test_connection_that_outlives_a_restore_is_replaced),
         cmocka_unit_test(test_refused_revocation_does_not_hide_the_release),
+        cmocka_unit_test(test_extension_is_rejected_behind_an_older_key),
         cmocka_unit_test(test_extension_is_refused_after_a_delayed_release),
         cmocka_unit_test(test_idle_watch_stream_stays_open),
         cmocka_unit_test(test_notifier_resumes_a_blocked_write),

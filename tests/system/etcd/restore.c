@@ -48,6 +48,14 @@ static const char *peer_url(void) {
     return NULL;
 }
 
+static void restore_snapshot(const char *cluster_token) {
+    server_kill(&members[0], SIGKILL);
+    shell("cd '%s' && rm -rf data && ETCDCTL_API=3 etcdctl snapshot restore snapshot --data-dir "
+          "data %s --initial-cluster default=%s --initial-advertise-peer-urls %s >/dev/null 2>&1",
+          members[0].dir, cluster_token, peer_url(), peer_url());
+    server_run(&members[0]);
+}
+
 /* A lock in the snapshot stays held. A lock that was acquired later is lost, even if its lease is
  * in the snapshot. The next holder gets a higher token. */
 static void check_snapshot_restore(const char *cluster_token) {
@@ -67,11 +75,7 @@ static void check_snapshot_restore(const char *cluster_token) {
     assert_true(token > pawl_token(kept));
 
     proxy_cut(proxy, true);
-    server_kill(&members[0], SIGKILL);
-    shell("cd '%s' && rm -rf data && ETCDCTL_API=3 etcdctl snapshot restore snapshot --data-dir "
-          "data %s --initial-cluster default=%s --initial-advertise-peer-urls %s >/dev/null 2>&1",
-          dir, cluster_token, peer_url(), peer_url());
-    server_run(&members[0]);
+    restore_snapshot(cluster_token);
 
     /* The revision passes its old value, so it does not reveal the restore to the holder. */
     for (int i = 0; i < 6; i++)
@@ -105,6 +109,55 @@ static void test_restore_with_same_cluster_id_is_safe(void **state) {
 static void test_restore_with_new_cluster_id_is_safe(void **state) {
     (void)state;
     check_snapshot_restore("--initial-cluster-token new");
+}
+
+/* The second holder is a waiter in the snapshot. Its key survives, so it would never learn that the
+ * first client has acquired and released the lock again. */
+static void test_restored_key_does_not_grant_a_later_request(void **state) {
+    (void)state;
+    struct proxy *proxy = proxy_start(members[0].port);
+    pawl_client *first = open_client(url, LONG_TTL_MS);
+    pawl_client *second = open_client_via(proxy, LONG_TTL_MS);
+    pawl_lock *lock = must_acquire(first, "n", 20000);
+    pawl_lock *next;
+
+    assert_int_equal(pawl_acquire_async(second, "n", NULL, NULL, &next, NULL), PAWL_OK);
+    wait_for_keys(2);
+    etcdctl("snapshot save %s/snapshot 2>/dev/null", members[0].dir);
+    assert_int_equal(pawl_release(lock, 20000, NULL), PAWL_OK);
+    wait_for_grant(second, 60000);
+
+    proxy_cut(proxy, true);
+    restore_snapshot("");
+    pawl_release(must_acquire(first, "other", 20000), 20000, NULL); /* Reconnect. */
+    pawl_error error = PAWL_ERROR_INIT;
+    assert_int_equal(try_and_release(first, "n", &error), PAWL_EBUSY);
+
+    proxy_cut(proxy, false);
+    pawl_release(next, 20000, NULL);
+    pawl_close(first);
+    pawl_close(second);
+    proxy_stop(proxy);
+}
+
+/* The key is back on its previous lease, which ends before the holder's deadline. */
+static void test_restored_key_without_its_extension_is_lost(void **state) {
+    (void)state;
+    pawl_client *client = open_client(url, LONG_TTL_MS);
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    pawl_lock *lock;
+    options.fixed = 1;
+    options.wait_ms = 20000;
+    assert_int_equal(pawl_acquire(client, "n", &options, &lock, NULL), PAWL_OK);
+
+    etcdctl("snapshot save %s/snapshot 2>/dev/null", members[0].dir);
+    assert_int_equal(pawl_extend(lock, 10 * LONG_TTL_MS, 20000, NULL), PAWL_OK);
+    assert_int_equal(pawl_verify(lock, 20000, NULL), PAWL_OK);
+    restore_snapshot("");
+    assert_int_equal(pawl_verify(lock, 60000, NULL), PAWL_ELOST);
+
+    pawl_release(lock, 20000, NULL);
+    pawl_close(client);
 }
 
 static void test_advance_applies_to_a_queued_waiter(void **state) {
@@ -254,6 +307,8 @@ int main(void) {
         WITH_ONE_MEMBER(test_each_new_connection_raises_tokens_to_the_clock),
         WITH_ONE_MEMBER(test_restore_with_same_cluster_id_is_safe),
         WITH_ONE_MEMBER(test_restore_with_new_cluster_id_is_safe),
+        WITH_ONE_MEMBER(test_restored_key_does_not_grant_a_later_request),
+        WITH_ONE_MEMBER(test_restored_key_without_its_extension_is_lost),
         WITH_ONE_MEMBER(test_advance_applies_to_a_queued_waiter),
         WITH_ONE_MEMBER(test_url_with_two_clusters_is_refused),
         WITH_ONE_MEMBER(test_waiters_survive_compaction),
