@@ -154,6 +154,7 @@ static void test_restored_key_without_its_extension_is_lost(void **state) {
     assert_int_equal(pawl_extend(lock, 10 * LONG_TTL_MS, 20000, NULL), PAWL_OK);
     assert_int_equal(pawl_verify(lock, 20000, NULL), PAWL_OK);
     restore_snapshot("");
+    assert_true(lost_within(lock, 60000));
     assert_int_equal(pawl_verify(lock, 60000, NULL), PAWL_ELOST);
 
     pawl_release(lock, 20000, NULL);
