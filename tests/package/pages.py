@@ -79,12 +79,20 @@ class Shell:
                     break
         return text
 
+    def start_job(self, command):
+        """Waits until the job runs sleep. The sleep of a killed job may still exist."""
+        self.send("export old_pids=$(pgrep -s 0 -x sleep)")
+        self.send(command)
+        started = 'pgrep -s 0 -x sleep | grep -qvxF "$old_pids"'
+        self.send(f"timeout 20 bash -c 'until {started}; do read -rt 0.02 <> <(:); done'")
+
     def run(self, command, expected):
         self.count += 1
         end_marker = f"@{self.count}@"
-        self.send(command)
         if command.endswith("&"):
-            self.send("timeout 20 bash -c 'until pgrep -s 0 -x sleep; do read -rt 0.02 <> <(:); done' >/dev/null")
+            self.start_job(command)
+        else:
+            self.send(command)
         self.send(f"printf '%s%s\\n' '@{self.count}' '@'")
 
         def lines(text):
