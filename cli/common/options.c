@@ -265,7 +265,7 @@ char *display_url(const char *url) {
 int reveal_url(const char *url, const char **ret) {
     *ret = secrets_reveal(url);
 
-    /* An outer pawl passes PAWL_URL on in redacted form. */
+    /* A job under `pawl run` inherits PAWL_URL with its password masked. */
     char *redacted = redact_url(*ret);
     bool already_redacted = redacted && strcmp(redacted, *ret) == 0 && redact_finds_secret(*ret);
     free(redacted);

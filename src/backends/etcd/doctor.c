@@ -351,7 +351,8 @@ static bool same_host(const struct health *health, int i, int j) {
     return same_member(health, i, j) || strcmp(health->address[i], health->address[j]) == 0;
 }
 
-/* Returns the size of the largest group of endpoints, and stores the index of one of them. */
+/* Groups the endpoints with `in_same_group`, for example by host. Returns the size of the largest
+ * group, and stores the index of one of its endpoints. */
 static int largest_group(const struct health *health, int n,
                          bool (*in_same_group)(const struct health *, int, int),
                          int *ret_endpoint) {

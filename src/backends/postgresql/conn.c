@@ -39,7 +39,7 @@ static enum op_result check_pool_mode(struct backend_conn *conn, int pid, struct
         pg_query_wait(other, within_ms(deadline, MIN(half_ms / 2, POOLER_WAIT_MS)), NULL);
     }
 
-    /* Repeat, because a pooler that rotates its connections can return to the same one. */
+    /* A changed PID reveals a pooler. One query is not enough: it may reach the same process. */
     enum op_result status = OP_OK;
     bool shared = false;
     for (int i = 0; i < 4 && status == OP_OK && !shared; i++) {

@@ -77,7 +77,7 @@ void pg_disconnect(struct backend_conn *conn, enum close_mode mode) {
         int socket = take_socket(conn->pq);
         if (socket >= 0) close(socket);
     } else if (conn->session && atomic_load(&conn->session->refcount) > 1) {
-        /* The holders of its grants may still be working, so the server must keep their locks. */
+        /* Closing the socket would free locks that the application may still be using. */
         conn->session->kept_socket = take_socket(conn->pq);
     } else {
         PQfinish(conn->pq);

@@ -25,7 +25,8 @@ void redlock_set_action(struct backend_conn *conn, const char *action, const cha
 /* Waits for one event and processes it. Returns false after the deadline or a cancellation. */
 bool redlock_poll(struct backend_conn *conn, struct deadline deadline);
 
-/* Waits until conn->fanout ends. Its handlers receive `data`. */
+/* Waits for the instances to reply to the request in conn->fanout, until its result is known or
+ * it times out. `data` is passed to its handlers. */
 void redlock_wait(struct backend_conn *conn, void *data, struct deadline deadline);
 
 /* Runs a fanout until it ends, and stores the replies in the zeroed array `ret`. */
