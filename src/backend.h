@@ -156,6 +156,9 @@ struct call_list {
     LIST_OF(call) calls;
 };
 
+/* Starts a call. The backend may buffer it until the next flush, or complete it at once. */
+typedef void call_submit_fn(struct backend_conn *, struct call *);
+
 /* One operation in flight, which may take several round trips. The backend owns the call from its
  * submission until call_complete, and everything that it points to stays valid for that time.
  *
@@ -186,10 +189,20 @@ struct call {
     struct call_list *completed; /* where call_complete puts the call */
     LIST_LINK(call) link;        /* free for the backend's use while it owns the call */
     void *state;                 /* backend_ops.call_state_size zeroed bytes for the backend */
-};
 
-/* Starts a call. The backend may buffer it until the next flush, or complete it at once. */
-typedef void call_submit_fn(struct backend_conn *, struct call *);
+    /* The remaining fields are private to the core. */
+    struct request *origin; /* receives the result */
+    struct conn *conn;      /* NULL if the request failed before it had a connection */
+    call_submit_fn *submit;
+    int64_t sent_ns;   /* read before the call is submitted */
+    uint64_t exchange; /* the number of the conn_exchange that submitted the call, or 0 */
+    bool reused_conn;
+    bool stale_conn; /* a reused connection was closed, so an immediate retry may succeed */
+    bool abandoned;  /* no caller is waiting for the result */
+    LIST_LINK(call) conn_link;
+    struct lease_renewal renewal;     /* what `renewals` points to if there is only one */
+    struct backend_lease fixed_lease; /* what `renewal` points to for a fixed lease */
+};
 
 /* Returns the call to the core. Use it only inside an operation on the call's connection. */
 static inline void call_complete(struct call *call, enum op_result result) {

@@ -91,30 +91,29 @@ static void fail_at_deadline(pawl_lock *lock, int64_t now_ns) {
 
 /* --- results --- */
 
-static enum attempt_failure classify_failure(const struct flight *flight) {
-    if (flight->stale_conn) return FAILURE_STALE_CONN;
+static enum attempt_failure classify_failure(const struct call *call) {
+    if (call->stale_conn) return FAILURE_STALE_CONN;
 
     /* WORKER_BLOCK_MS ends a request early, but the attempt keeps its own deadline. */
-    bool is_local = flight->conn && flight->conn->service->caps.local;
-    if (is_local && clock_now_ns() >= flight->call.deadline.at_ns) return FAILURE_TRANSIENT;
+    bool is_local = call->conn && call->conn->service->caps.local;
+    if (is_local && clock_now_ns() >= call->deadline.at_ns) return FAILURE_TRANSIENT;
 
     /* A backend drains a connection in order to move to another server. */
-    bool failing_over = flight->conn && flight->conn->state == CONN_STATE_DRAINING;
-    return failing_over || flight->call.result == OP_INDETERMINATE ? FAILURE_TRANSIENT
-                                                                   : FAILURE_REFUSED;
+    bool failing_over = call->conn && call->conn->state == CONN_STATE_DRAINING;
+    return failing_over || call->result == OP_INDETERMINATE ? FAILURE_TRANSIENT : FAILURE_REFUSED;
 }
 
-static void handle_failure(pawl_lock *lock, const struct flight *flight) {
+static void handle_failure(pawl_lock *lock, const struct call *call) {
     struct attempt *attempt = &lock->attempt;
-    const pawl_error *error = &flight->call.error;
+    const pawl_error *error = &call->error;
     int64_t now = clock_now_ns();
     bool recently_busy = attempt->saw_busy && !attempt->last_failed && !is_unresponsive(lock, now);
 
     if (error->code != PAWL_EUNREACHABLE) {
         lock_mark_failed(lock, error);
-    } else if (attempt_retry_failure(attempt, classify_failure(flight), now)) {
+    } else if (attempt_retry_failure(attempt, classify_failure(call), now)) {
         lock_set_error(lock, error);
-        if (flight->stale_conn) return;
+        if (call->stale_conn) return;
         lock_set_text(lock, TEXT_DEGRADED, error->message);
         lock_emit(lock, PAWL_EVENT_DEGRADED);
     } else if (recently_busy) {
@@ -184,31 +183,30 @@ static void handle_grant(pawl_lock *lock, int64_t sent_ns) {
 }
 
 /* Pins a granted or waiting request to its session. */
-static void update_pin(pawl_lock *lock, const struct flight *flight) {
+static void update_pin(pawl_lock *lock, const struct call *call) {
     struct pool *pool = &lock->client->pool;
     bool was_waiting = lock->pin.conn != NULL;
-    if (!flight->conn || !lock->client->service.ops->session) return;
+    if (!call->conn || !lock->client->service.ops->session) return;
 
     pool_unpin(pool, &lock->pin);
-    if (flight->call.result != OP_OK) {
-        if (lock->request.pinned_conn) pool_pin(pool, &lock->pin, flight->conn, true);
+    if (call->result != OP_OK) {
+        if (lock->request.pinned_conn) pool_pin(pool, &lock->pin, call->conn, true);
         return;
     }
 
     /* The reply to a waiting request may have been in transit or unread for any time. */
     if (was_waiting)
-        session_schedule_ping(flight->conn, flight->sent_ns);
+        session_schedule_ping(call->conn, call->sent_ns);
     else
-        session_confirm(flight->conn, flight->sent_ns);
+        session_confirm(call->conn, call->sent_ns);
     lock->request.pinned_conn = NULL;
-    pool_pin(pool, &lock->pin, flight->conn, false);
+    pool_pin(pool, &lock->pin, call->conn, false);
 }
 
 /* Records what the cleanup must undo. This also applies if the caller has given up. */
-static void record_effects(pawl_lock *lock, const struct flight *flight) {
+static void record_effects(pawl_lock *lock, const struct call *call) {
     struct attempt *attempt = &lock->attempt;
-    const struct call *call = &flight->call;
-    update_pin(lock, flight);
+    update_pin(lock, call);
 
     if (call->result == OP_OK) {
         lock->grant.request = &lock->request;
@@ -237,15 +235,14 @@ static bool discount_backlog(pawl_lock *lock) {
     return lock->attempt.deadline_ns > old_deadline_ns;
 }
 
-static call_submit_fn *prepare_acquire(struct request *request, struct flight *flight) {
+static call_submit_fn *prepare_acquire(struct request *request, struct call *call) {
     pawl_lock *lock = lock_of(request);
     struct attempt *attempt = &lock->attempt;
-    struct call *call = &flight->call;
 
-    attempt->last_sent_ns = flight->sent_ns;
+    attempt->last_sent_ns = call->sent_ns;
     lock->request.will_wait =
         !attempt->is_try && !attempt->saw_busy &&
-        clock_after_ms(flight->sent_ns, LONG_WAIT_MS) < attempt->wait_deadline_ns;
+        clock_after_ms(call->sent_ns, LONG_WAIT_MS) < attempt->wait_deadline_ns;
     lock->request.will_wait |= attempt->ignores_holder;
     call->request = &lock->request;
     call->grant = &lock->grant;
@@ -261,16 +258,15 @@ static call_submit_fn *prepare_acquire(struct request *request, struct flight *f
         call->deadline.cancel_fd = lock->cancel_fd;
     else if (is_local)
         call->deadline.at_ns =
-            min_i64(call->deadline.at_ns, clock_after_ms(flight->sent_ns, WORKER_BLOCK_MS));
+            min_i64(call->deadline.at_ns, clock_after_ms(call->sent_ns, WORKER_BLOCK_MS));
     return lock->client->service.ops->lock->acquire;
 }
 
-static void complete_acquire(struct request *request, const struct flight *flight) {
+static void complete_acquire(struct request *request, const struct call *call) {
     pawl_lock *lock = lock_of(request);
-    const struct call *call = &flight->call;
     struct lease *lease = lock->member.lease;
 
-    record_effects(lock, flight);
+    record_effects(lock, call);
     if (call->result == OP_FAILED && call->error.code == PAWL_ELOST && lease &&
         lease_is_shared(lease)) {
         if (lease->state != LEASE_ENDED)
@@ -281,13 +277,13 @@ static void complete_acquire(struct request *request, const struct flight *fligh
 
     lock_warn(lock, call->warning);
     if (call->result == OP_OK)
-        handle_grant(lock, flight->sent_ns);
+        handle_grant(lock, call->sent_ns);
     else if (call->result == OP_REJECTED)
         handle_busy(lock, call);
-    else if (request->class == CLASS_WAIT && !flight->conn && call->error.code == PAWL_EUNREACHABLE)
+    else if (request->class == CLASS_WAIT && !call->conn && call->error.code == PAWL_EUNREACHABLE)
         lock->attempt.must_poll = true; /* the server has no connection left for waiting */
     else
-        handle_failure(lock, flight);
+        handle_failure(lock, call);
 }
 
 static const struct request_ops acquire_ops = {prepare_acquire, complete_acquire};
@@ -297,17 +293,15 @@ static const struct request_ops acquire_ops = {prepare_acquire, complete_acquire
  * One member creates a new lease, or renews an indeterminate one to check that it still exists. The
  * other members wait for the result. */
 
-static call_submit_fn *prepare_lease(struct request *request, struct flight *flight) {
+static call_submit_fn *prepare_lease(struct request *request, struct call *call) {
     pawl_lock *lock = lock_of(request);
     struct lease *lease = lock->member.lease;
     const struct lease_ops *ops = lock->client->service.ops->lease;
 
-    flight->call.lease = &lease->backend;
+    call->lease = &lease->backend;
     if (lease->state == LEASE_NEW) return ops->create;
 
-    flight->renewal = (struct lease_renewal){.lease = &lease->backend, .result = OP_INDETERMINATE};
-    flight->call.renewals = &flight->renewal;
-    flight->call.n_renewals = 1;
+    request_renew_one(call, &lease->backend);
     return ops->renew;
 }
 
@@ -321,10 +315,10 @@ static void confirm_lease(pawl_lock *lock, int64_t sent_ns, int64_t remaining_ms
     scheduler_set_alarm(&client->scheduler, renew_next_ns(client));
 }
 
-static void share_lease_failure(pawl_lock *sender, const struct flight *flight) {
-    struct flight failure = *flight;
-    if (!failure.call.error.code)
-        error_set(&failure.call.error, PAWL_EUNREACHABLE, NULL, "cannot renew the lease");
+static void share_lease_failure(pawl_lock *sender, const struct call *call) {
+    struct call failure = *call;
+    if (!failure.error.code)
+        error_set(&failure.error, PAWL_EUNREACHABLE, NULL, "cannot renew the lease");
 
     /* The short deadline of one member must not fail those that have more time. */
     bool applies_to_all = clock_now_ns() < sender->attempt.wait_deadline_ns;
@@ -335,39 +329,39 @@ static void share_lease_failure(pawl_lock *sender, const struct flight *flight) 
     }
 }
 
-static void complete_lease(struct request *request, const struct flight *flight) {
+static void complete_lease(struct request *request, const struct call *call) {
     pawl_lock *lock = lock_of(request);
     struct lease *lease = lock->member.lease;
-    bool renewed = flight->call.renewals != NULL;
-    enum op_result result = request_result(flight);
+    bool renewed = call->renewals != NULL;
+    enum op_result result = request_result(call);
 
     lease->preparing = false;
     renew_wake_members(lease);
     if (lease->state == LEASE_ENDED) return;
 
-    lock_warn(lock, flight->call.warning);
+    lock_warn(lock, call->warning);
     if (result == OP_OK)
-        confirm_lease(lock, flight->sent_ns,
-                      renewed ? flight->renewal.remaining_ms : flight->call.remaining_ms);
+        confirm_lease(lock, call->sent_ns,
+                      renewed ? call->renewal.remaining_ms : call->remaining_ms);
     else if (result == OP_REJECTED)
         renew_end_lease(lock->client, lease, PAWL_LOST_REVOKED, LEASE_GONE_MESSAGE);
     else
-        share_lease_failure(lock, flight);
+        share_lease_failure(lock, call);
 }
 
 static const struct request_ops lease_ops = {prepare_lease, complete_lease};
 
 /* --- restarting --- */
 
-static void complete_restart(struct request *request, const struct flight *flight) {
+static void complete_restart(struct request *request, const struct call *call) {
     pawl_lock *lock = lock_of(request);
-    release_record(lock, flight);
+    release_record(lock, call);
     if (lock->state != LOCK_PENDING) return;
 
-    if (request_completed(flight->call.result))
+    if (request_completed(call->result))
         lock->attempt.needs_cleanup = false;
     else
-        handle_failure(lock, flight);
+        handle_failure(lock, call);
 }
 
 static const struct request_ops restart_ops = {release_prepare, complete_restart};

@@ -12,9 +12,9 @@
 /* Limits how long partial replies count as progress, because they may belong to other calls. */
 #define MAX_CALL_NS (20 * NS_PER_S)
 
-struct flight_storage {
-    struct flight flight;
-    max_align_t call_state[];
+struct call_storage {
+    struct call call;
+    max_align_t state[];
 };
 
 struct conn *conn_new(const struct service *service, struct scheduler *scheduler) {
@@ -35,7 +35,7 @@ struct conn *conn_new(const struct service *service, struct scheduler *scheduler
 }
 
 void conn_free(struct conn *conn) {
-    free(conn->spare_flight);
+    free(conn->spare_call);
     free(conn);
 }
 
@@ -68,46 +68,46 @@ void conn_start_connect(struct conn *conn, int64_t deadline_ns) {
 
 /* --- calls --- */
 
-static struct flight_storage *new_flight(struct conn *conn) {
-    size_t size = sizeof(struct flight_storage) + conn->service->ops->call_state_size;
-    void *storage = conn->spare_flight ? conn->spare_flight : malloc(size);
-    conn->spare_flight = NULL;
+static struct call_storage *new_call(struct conn *conn) {
+    size_t size = sizeof(struct call_storage) + conn->service->ops->call_state_size;
+    void *storage = conn->spare_call ? conn->spare_call : malloc(size);
+    conn->spare_call = NULL;
     return storage ? memset(storage, 0, size) : NULL;
 }
 
-void conn_free_flight(struct conn *conn, struct flight *flight) {
-    free(conn->spare_flight);
-    conn->spare_flight = flight;
+void conn_free_call(struct conn *conn, struct call *call) {
+    free(conn->spare_call);
+    conn->spare_call = call;
 }
 
 bool conn_add_request(struct conn *conn, struct request *request, int64_t deadline_ns,
                       int64_t now_ns) {
-    struct flight_storage *storage = new_flight(conn);
+    struct call_storage *storage = new_call(conn);
     if (!storage) return false;
 
     if (!conn_is_in_use(conn) && now_ns - conn->progress_ns > IDLE_CHECK_NS) {
         conn->must_check = true;
         conn->used = true;
     }
-    if (conn->n_flights == 0) conn->progress_ns = now_ns;
+    if (conn->n_calls == 0) conn->progress_ns = now_ns;
 
-    struct flight *flight = &storage->flight;
-    flight->request = request;
-    flight->conn = conn;
-    flight->sent_ns = now_ns;
-    flight->reused_conn = conn->used;
-    flight->call.deadline = (struct deadline){.at_ns = deadline_ns, .cancel_fd = -1};
-    flight->call.busy.wake_fd = -1;
-    flight->call.error.size = sizeof flight->call.error;
-    flight->call.completed = &conn->completed;
-    flight->call.state = storage->call_state;
-    flight->submit = request->ops->prepare(request, flight);
+    struct call *call = &storage->call;
+    call->origin = request;
+    call->conn = conn;
+    call->sent_ns = now_ns;
+    call->reused_conn = conn->used;
+    call->deadline = (struct deadline){.at_ns = deadline_ns, .cancel_fd = -1};
+    call->busy.wake_fd = -1;
+    call->error.size = sizeof call->error;
+    call->completed = &conn->completed;
+    call->state = storage->state;
+    call->submit = request->ops->prepare(request, call);
 
     request->state = REQUEST_IN_FLIGHT;
-    request->flight = flight;
-    list_append(&conn->flights, flight, link);
-    list_append(&conn->outbox.calls, &flight->call, link);
-    conn->n_flights++;
+    request->call = call;
+    list_append(&conn->calls, call, conn_link);
+    list_append(&conn->outbox.calls, call, link);
+    conn->n_calls++;
     conn->n_acquires += request->class == CLASS_ACQUIRE;
     return true;
 }
@@ -122,31 +122,30 @@ static void supply_error(const struct conn *conn, pawl_error *error) {
     if (!error->code) error_set(error, PAWL_EUNREACHABLE, NULL, "the connection was closed");
 }
 
-struct flight *conn_next_completed(struct conn *conn, int64_t now_ns) {
+struct call *conn_next_completed(struct conn *conn, int64_t now_ns) {
     struct call *call = list_first(&conn->completed.calls);
     if (!call) return NULL;
 
     /* Replies to later calls must not hide that the oldest one is stuck. */
-    struct flight *flight = container_of(call, struct flight, call);
-    if (flight == list_first(&conn->flights)) {
+    if (call == list_first(&conn->calls)) {
         conn->progress_ns = now_ns;
         conn->overdue = false;
     }
 
     list_remove(&conn->completed.calls, call, link);
-    list_remove(&conn->flights, flight, link);
-    conn->n_flights--;
-    conn->n_abandoned -= flight->abandoned;
-    conn->n_acquires -= flight->request->class == CLASS_ACQUIRE;
+    list_remove(&conn->calls, call, conn_link);
+    conn->n_calls--;
+    conn->n_abandoned -= call->abandoned;
+    conn->n_acquires -= call->origin->class == CLASS_ACQUIRE;
     conn->used = true;
     conn->had_indeterminate |= call->result == OP_INDETERMINATE;
 
     if (!request_completed(call->result)) {
         supply_error(conn, &call->error);
-        flight->stale_conn = flight->reused_conn && conn->state != CONN_STATE_OPEN &&
-                             call->error.code == PAWL_EUNREACHABLE;
+        call->stale_conn = call->reused_conn && conn->state != CONN_STATE_OPEN &&
+                           call->error.code == PAWL_EUNREACHABLE;
     }
-    return flight;
+    return call;
 }
 
 static void fail_unsent(struct call_list *unsent) {
@@ -165,12 +164,12 @@ static bool has_ready_fd(const struct wait_set *set) {
 
 /* A call can take several round trips. With several servers, input from one proves nothing. */
 static bool has_partial_reply(const struct conn *conn, int64_t now_ns) {
-    return conn->n_flights > 0 && conn->wait_set.n_fds == 1 &&
+    return conn->n_calls > 0 && conn->wait_set.n_fds == 1 &&
            conn->wait_set.fds[0].revents == POLLIN && now_ns - conn->progress_ns < MAX_CALL_NS;
 }
 
 int64_t conn_next_ns(const struct conn *conn) {
-    bool drained = conn->state == CONN_STATE_DRAINING && conn->n_flights == 0;
+    bool drained = conn->state == CONN_STATE_DRAINING && conn->n_calls == 0;
     if (!list_is_empty(&conn->outbox.calls) || conn->must_close || drained) return 0;
     return has_ready_fd(&conn->wait_set) ? 0 : conn->wait_set.wake_at_ns;
 }
@@ -195,9 +194,8 @@ static enum conn_status send_calls(struct conn *conn, struct call_list *batch, p
         return CONN_BROKEN;
 
     list_for_each_safe (call, &batch->calls, link) {
-        struct flight *flight = container_of(call, struct flight, call);
-        flight->exchange = conn->n_exchanges;
-        flight->submit(conn->handle, call);
+        call->exchange = conn->n_exchanges;
+        call->submit(conn->handle, call);
     }
     list_reset(&batch->calls);
     return ops->flush ? ops->flush(conn->handle, error) : CONN_OK;
@@ -220,7 +218,7 @@ void conn_exchange(struct conn *conn, int64_t now_ns) {
     bool must_close = conn->must_close;
     bool check = conn->must_check || must_close; /* the server may have sent a reason */
     bool can_send = conn->state == CONN_STATE_OPEN && !must_close;
-    bool sends_oldest = conn->n_flights > 0 && !list_first(&conn->flights)->exchange;
+    bool sends_oldest = conn->n_calls > 0 && !list_first(&conn->calls)->exchange;
     bool had_input = has_partial_reply(conn, now_ns);
 
     list_for_each_safe (call, &conn->outbox.calls, link)
@@ -249,7 +247,7 @@ void conn_exchange(struct conn *conn, int64_t now_ns) {
 
 void conn_disconnect(struct conn *conn) {
     enum close_mode mode =
-        conn->n_flights > 0 || conn->had_indeterminate ? CLOSE_ABORT : CLOSE_NORMAL;
+        conn->n_calls > 0 || conn->had_indeterminate ? CLOSE_ABORT : CLOSE_NORMAL;
     const char *cause = conn->error.message;
 
     conn->state = CONN_STATE_CLOSED;
@@ -293,12 +291,12 @@ static void list_hosts(const struct url *url, char *ret, size_t size) {
     }
 }
 
-void conn_explain_timeout(const struct service *service, const struct flight *flight,
+void conn_explain_timeout(const struct service *service, const struct call *call,
                           pawl_error *error) {
     /* The driver cannot enter the backend while this thread holds the mutex. */
     const struct conn_ops *ops = service->ops->conn;
-    if (flight && !flight->conn->in_io && flight->exchange && ops->explain_timeout) {
-        ops->explain_timeout(flight->conn->handle, &flight->call, error);
+    if (call && !call->conn->in_io && call->exchange && ops->explain_timeout) {
+        ops->explain_timeout(call->conn->handle, call, error);
         return;
     }
 

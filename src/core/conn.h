@@ -39,11 +39,11 @@ struct conn {
     bool short_connect; /* a request's deadline has shortened the connect timeout */
     pawl_error error;   /* why the connection is not open */
 
-    struct request_queue bound;  /* queued requests that need this connection */
-    LIST_OF(flight) flights;     /* oldest first */
-    struct call_list outbox;     /* calls that have not been submitted */
-    struct flight *spare_flight; /* lets a release proceed when memory is exhausted */
-    int n_flights;
+    struct request_queue bound; /* queued requests that need this connection */
+    LIST_OF(call) calls;        /* oldest first */
+    struct call_list outbox;    /* calls that have not been submitted */
+    struct call *spare_call;    /* lets a release proceed when memory is exhausted */
+    int n_calls;
     int n_abandoned;
     int n_acquires;
     int64_t progress_ns; /* when the oldest call became the oldest, or the last call completed */
@@ -93,21 +93,21 @@ int64_t conn_next_ns(const struct conn *conn);
 /* Reads replies and sends the outbox, without blocking. Unlocks the mutex. */
 void conn_exchange(struct conn *conn, int64_t now_ns);
 
-/* Removes and returns a completed flight, which the caller frees. Returns NULL if there is none. */
-struct flight *conn_next_completed(struct conn *conn, int64_t now_ns);
-void conn_free_flight(struct conn *conn, struct flight *flight);
+/* Removes and returns a completed call, which the caller frees. Returns NULL if there is none. */
+struct call *conn_next_completed(struct conn *conn, int64_t now_ns);
+void conn_free_call(struct conn *conn, struct call *call);
 
 /* Closes the connection, and completes all calls. Unlocks the mutex. The tasks of the pins run
  * first, so their locks are reported lost before the server can free them. */
 void conn_disconnect(struct conn *conn);
 void conn_close_after_fork(struct conn *conn);
 
-/* Sets an error that names the servers that have not replied. `flight` may be NULL. */
-void conn_explain_timeout(const struct service *service, const struct flight *flight,
+/* Sets an error that names the servers that have not replied. `call` may be NULL. */
+void conn_explain_timeout(const struct service *service, const struct call *call,
                           pawl_error *error);
 
 static inline bool conn_is_in_use(const struct conn *conn) {
-    return conn->n_flights > 0 || conn->reserved || conn->state != CONN_STATE_OPEN;
+    return conn->n_calls > 0 || conn->reserved || conn->state != CONN_STATE_OPEN;
 }
 
 static inline bool conn_has_grants(const struct conn *conn) {

@@ -11,34 +11,29 @@ void fixed_stop_renewal(pawl_lock *part) {
     lease_schedule(&part->client->leases, lease, lease->validity.valid_until_ns);
 }
 
-static call_submit_fn *prepare_renewal(pawl_lock *part, struct flight *flight, int64_t ttl_ms,
+static call_submit_fn *prepare_renewal(pawl_lock *part, struct call *call, int64_t ttl_ms,
                                        bool may_shorten) {
-    flight->lease = (struct backend_lease){.ttl_ms = ttl_ms, .grant = &part->grant};
-    flight->renewal = (struct lease_renewal){
-        .lease = &flight->lease,
-        .may_shorten = may_shorten,
-        .result = OP_INDETERMINATE,
-    };
-    flight->call.renewals = &flight->renewal;
-    flight->call.n_renewals = 1;
+    call->fixed_lease = (struct backend_lease){.ttl_ms = ttl_ms, .grant = &part->grant};
+    request_renew_one(call, &call->fixed_lease);
+    call->renewal.may_shorten = may_shorten;
     return part->client->service.ops->lease->renew;
 }
 
-static int64_t ms_until(int64_t at_ns, const struct flight *flight) {
-    return max_i64((at_ns - flight->sent_ns + NS_PER_MS - 1) / NS_PER_MS, 1);
+static int64_t ms_until(int64_t at_ns, const struct call *call) {
+    return max_i64((at_ns - call->sent_ns + NS_PER_MS - 1) / NS_PER_MS, 1);
 }
 
-call_submit_fn *fixed_prepare_extension(pawl_lock *part, struct flight *flight, int64_t ttl_ms) {
+call_submit_fn *fixed_prepare_extension(pawl_lock *part, struct call *call, int64_t ttl_ms) {
     const struct validity *validity = &part->member.lease->validity;
-    if (!part->member.lease->fixed) return prepare_renewal(part, flight, ttl_ms, false);
+    if (!part->member.lease->fixed) return prepare_renewal(part, call, ttl_ms, false);
 
     /* A backend with shared leases replaces the lease, and cannot compare the durations. */
-    int64_t remaining_ms = ms_until(validity->valid_until_ns + validity->margin_ns, flight);
-    return prepare_renewal(part, flight, max_i64(ttl_ms, remaining_ms), false);
+    int64_t remaining_ms = ms_until(validity->valid_until_ns + validity->margin_ns, call);
+    return prepare_renewal(part, call, max_i64(ttl_ms, remaining_ms), false);
 }
 
-call_submit_fn *fixed_prepare_release(pawl_lock *part, struct flight *flight) {
-    return prepare_renewal(part, flight, ms_until(part->extra->release_at_ns, flight), true);
+call_submit_fn *fixed_prepare_release(pawl_lock *part, struct call *call) {
+    return prepare_renewal(part, call, ms_until(part->extra->release_at_ns, call), true);
 }
 
 /* Returns false if memory is exhausted. */
@@ -51,9 +46,9 @@ static bool leave_shared_lease(pawl_lock *part) {
     return lease_attach_own(leases, &part->member, part->request.ttl_ms, &part->grant);
 }
 
-void fixed_confirm_extension(pawl_lock *part, const struct flight *flight) {
+void fixed_confirm_extension(pawl_lock *part, const struct call *call) {
     pawl_client *client = part->client;
-    int64_t ttl_ms = flight->renewal.remaining_ms;
+    int64_t ttl_ms = call->renewal.remaining_ms;
 
     lock_check_loss(part);
     if (part->state == LOCK_HELD && lease_is_shared(part->member.lease) &&
@@ -64,7 +59,7 @@ void fixed_confirm_extension(pawl_lock *part, const struct flight *flight) {
     struct lease *lease = part->member.lease;
     struct validity previous = lease->validity;
     validity_init(&lease->validity, ttl_ms, client->service.margin_ms);
-    lease_confirm(&client->leases, lease, flight->sent_ns, ttl_ms);
+    lease_confirm(&client->leases, lease, call->sent_ns, ttl_ms);
     if (lease->validity.valid_until_ns < previous.valid_until_ns) lease->validity = previous;
 
     fixed_stop_renewal(part);

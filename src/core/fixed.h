@@ -10,9 +10,9 @@
 void fixed_stop_renewal(pawl_lock *part);
 
 /* These fill a call that extends the lease, or that makes it end at extra->release_at_ns. */
-call_submit_fn *fixed_prepare_extension(pawl_lock *part, struct flight *flight, int64_t ttl_ms);
-call_submit_fn *fixed_prepare_release(pawl_lock *part, struct flight *flight);
+call_submit_fn *fixed_prepare_extension(pawl_lock *part, struct call *call, int64_t ttl_ms);
+call_submit_fn *fixed_prepare_release(pawl_lock *part, struct call *call);
 
 /* Publishes the deadline of a confirmed extension. A member of a shared lease gets its own. */
-void fixed_confirm_extension(pawl_lock *part, const struct flight *flight);
+void fixed_confirm_extension(pawl_lock *part, const struct call *call);
 #endif

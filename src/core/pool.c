@@ -48,18 +48,18 @@ void pool_withdraw(struct pool *pool, struct request *request) {
     pool->n_queued--;
 }
 
-static void complete(struct pool *pool, struct request *request, const struct flight *flight) {
+static void complete(struct pool *pool, struct request *request, const struct call *call) {
     request->state = REQUEST_IDLE;
-    request->ops->complete(request, flight);
+    request->ops->complete(request, call);
     scheduler_wake(pool->scheduler, request->task);
 }
 
 static void fail_request(struct pool *pool, struct request *request, const pawl_error *error) {
-    struct flight flight = {.call = {.result = OP_FAILED, .error = *error}};
-    if (!error->code) flight.call.error.code = PAWL_EUNREACHABLE;
+    struct call call = {.result = OP_FAILED, .error = *error};
+    if (!error->code) call.error.code = PAWL_EUNREACHABLE;
 
     pool_withdraw(pool, request);
-    complete(pool, request, &flight);
+    complete(pool, request, &call);
 }
 
 static void fail_out_of_memory(struct pool *pool, struct request *request) {
@@ -235,11 +235,11 @@ static void dispatch(struct task *task) {
 /* --- timeouts --- */
 
 void pool_abandon(struct pool *pool, struct request *request) {
-    if (request->state != REQUEST_IN_FLIGHT || request->flight->abandoned) return;
+    if (request->state != REQUEST_IN_FLIGHT || request->call->abandoned) return;
 
-    struct conn *conn = request->flight->conn;
-    request->flight->abandoned = true;
-    if (++conn->n_abandoned == conn->n_flights) wake_driver(pool, conn);
+    struct conn *conn = request->call->conn;
+    request->call->abandoned = true;
+    if (++conn->n_abandoned == conn->n_calls) wake_driver(pool, conn);
 }
 
 int64_t pool_give_up_ns(const struct pool *pool, const struct request *request, int64_t deadline_ns,
@@ -259,7 +259,7 @@ int64_t pool_give_up_ns(const struct pool *pool, const struct request *request, 
 void pool_explain_timeout(const struct pool *pool, const struct request *request,
                           pawl_error *error) {
     bool in_flight = request->state == REQUEST_IN_FLIGHT;
-    conn_explain_timeout(pool->service, in_flight ? request->flight : NULL, error);
+    conn_explain_timeout(pool->service, in_flight ? request->call : NULL, error);
 }
 
 /* Whatever has silenced one connection, such as a NAT, has probably affected the idle ones too. */
@@ -294,10 +294,10 @@ static bool is_renewal(const struct request *request) {
 
 /* Returns when to close a connection whose oldest call gets no reply. */
 static int64_t stall_deadline_ns(const struct pool *pool, const struct conn *conn) {
-    const struct flight *oldest = list_first(&conn->flights);
+    const struct call *oldest = list_first(&conn->calls);
     if (!oldest) return INT64_MAX;
     if (conn_has_grants(conn)) return session_deadline_ns(conn);
-    if (conn->n_abandoned == conn->n_flights)
+    if (conn->n_abandoned == conn->n_calls)
         return conn->progress_ns + rtt_timeout_ns(&pool->rtt, ABANDONED_STALL_MS);
 
     int64_t since_ns = silent_since_ns(conn);
@@ -305,9 +305,9 @@ static int64_t stall_deadline_ns(const struct pool *pool, const struct conn *con
     int64_t keep_until_ns = 0;
 
     /* A renewal is repeated elsewhere while it stays in flight, so waiting costs nothing. */
-    if (is_renewal(oldest->request))
-        keep_until_ns = oldest->request->deadline_ns;
-    else if (!overtaken && oldest->request != &pool->probe)
+    if (is_renewal(oldest->origin))
+        keep_until_ns = oldest->origin->deadline_ns;
+    else if (!overtaken && oldest->origin != &pool->probe)
         keep_until_ns =
             clock_after_ms(since_ns, max_i64(pool->service->ttl_ms, REQUEST_TIMEOUT_MS));
 
@@ -316,30 +316,30 @@ static int64_t stall_deadline_ns(const struct pool *pool, const struct conn *con
 }
 
 static int64_t probe_at_ns(const struct pool *pool, const struct conn *conn) {
-    const struct flight *oldest = list_first(&conn->flights);
-    if (!oldest || is_renewal(oldest->request) || conn_has_grants(conn)) return INT64_MAX;
+    const struct call *oldest = list_first(&conn->calls);
+    if (!oldest || is_renewal(oldest->origin) || conn_has_grants(conn)) return INT64_MAX;
     if (pool->probe.state != REQUEST_IDLE || pool->closed) return INT64_MAX;
     return max_i64(stalled_at_ns(pool, conn),
                    clock_after_ms(pool->probe_started_ns, PROBE_INTERVAL_MS));
 }
 
-static call_submit_fn *prepare_probe(struct request *request, struct flight *flight) {
-    (void)flight;
+static call_submit_fn *prepare_probe(struct request *request, struct call *call) {
+    (void)call;
     call_submit_fn *check = request->conn->service->ops->conn->check;
     return check ? check : conn_submit_nothing;
 }
 
-static void complete_probe(struct request *request, const struct flight *flight) {
+static void complete_probe(struct request *request, const struct call *call) {
     struct pool *pool = container_of(request, struct pool, probe);
     request->conn = NULL;
 
     /* A prompt refusal is a reply too. After a timeout, the drivers start another probe. */
     bool prompt = clock_now_ns() < clock_after_ms(pool->probe_started_ns, OVERTAKE_MS);
-    if (flight->call.result == OP_OK || prompt)
+    if (call->result == OP_OK || prompt)
         pool->answered_ns = max_i64(pool->answered_ns, pool->probe_started_ns);
 
     list_for_each (conn, &pool->routes.conns, link)
-        if (conn->n_flights > 0) wake_driver(pool, conn);
+        if (conn->n_calls > 0) wake_driver(pool, conn);
 }
 
 static void start_probe(struct pool *pool, int64_t now_ns) {
@@ -367,37 +367,36 @@ static void start_probe(struct pool *pool, int64_t now_ns) {
 }
 
 static void handle_stall(struct pool *pool, struct conn *conn) {
-    conn_explain_timeout(pool->service, list_first(&conn->flights), &conn->error);
+    conn_explain_timeout(pool->service, list_first(&conn->calls), &conn->error);
     conn->state = CONN_STATE_CLOSED;
 
     /* A probe can succeed although all real requests are slow. */
-    bool others_reply =
-        pool->reply_ns[list_first(&conn->flights)->request->class] > conn->progress_ns;
-    if (conn->n_abandoned < conn->n_flights && !others_reply) rtt_record_timeout(&pool->rtt);
+    bool others_reply = pool->reply_ns[list_first(&conn->calls)->origin->class] > conn->progress_ns;
+    if (conn->n_abandoned < conn->n_calls && !others_reply) rtt_record_timeout(&pool->rtt);
     discard_spares(pool, conn->progress_ns);
 }
 
 /* --- driving --- */
 
-static void record_reply(struct pool *pool, const struct flight *flight, int64_t now_ns) {
+static void record_reply(struct pool *pool, const struct call *call, int64_t now_ns) {
     pool->progress_ns = now_ns;
-    pool->reply_ns[flight->request->class] = now_ns;
+    pool->reply_ns[call->origin->class] = now_ns;
 
-    bool waited_for_network = flight->exchange != flight->conn->n_exchanges;
-    if (!waited_for_network || flight->request == &pool->probe) return;
+    bool waited_for_network = call->exchange != call->conn->n_exchanges;
+    if (!waited_for_network || call->origin == &pool->probe) return;
 
-    rtt_record_reply(&pool->rtt, flight->sent_ns, now_ns);
-    pool->answered_ns = max_i64(pool->answered_ns, flight->sent_ns);
+    rtt_record_reply(&pool->rtt, call->sent_ns, now_ns);
+    pool->answered_ns = max_i64(pool->answered_ns, call->sent_ns);
 }
 
 static void run_completions(struct pool *pool, struct conn *conn) {
     if (list_is_empty(&conn->completed.calls)) return;
 
     int64_t now = clock_now_ns();
-    for (struct flight *flight; (flight = conn_next_completed(conn, now));) {
-        if (request_completed(flight->call.result)) record_reply(pool, flight, now);
-        complete(pool, flight->request, flight);
-        conn_free_flight(conn, flight);
+    for (struct call *call; (call = conn_next_completed(conn, now));) {
+        if (request_completed(call->result)) record_reply(pool, call, now);
+        complete(pool, call->origin, call);
+        conn_free_call(conn, call);
     }
 }
 
@@ -409,7 +408,7 @@ static void free_if_unused(struct conn *conn) {
 static void close_conn(struct pool *pool, struct conn *conn) {
     conn_disconnect(conn);
     run_completions(pool, conn);
-    assert(conn->n_flights == 0);
+    assert(conn->n_calls == 0);
     fail_queue(pool, &conn->bound, INT64_MAX, &conn->error);
 
     list_remove(&pool->routes.conns, conn, link);
@@ -437,9 +436,9 @@ void pool_drive(struct pool *pool, struct conn *conn) {
     if (conn->state != CONN_STATE_CLOSED && now >= probe_at_ns(pool, conn)) start_probe(pool, now);
 
     bool unusable = conn->state == CONN_STATE_DRAINING || conn->must_close;
-    if (conn->state == CONN_STATE_CLOSED || (unusable && conn->n_flights == 0))
+    if (conn->state == CONN_STATE_CLOSED || (unusable && conn->n_calls == 0))
         close_conn(pool, conn);
-    else if (conn->n_flights == 0)
+    else if (conn->n_calls == 0)
         check_in(pool, conn);
     wake_dispatcher(pool);
 }

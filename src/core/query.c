@@ -32,30 +32,30 @@ static void finish_unless_held(struct query *query) {
     finish(query);
 }
 
-static call_submit_fn *prepare_query(struct request *request, struct flight *flight) {
+static call_submit_fn *prepare_query(struct request *request, struct call *call) {
     struct query *query = container_of(request, struct query, request);
     call_submit_fn *check = query->client->service.ops->conn->check;
     if (query->type == QUERY_CONNECT && check) return check;
     if (!query->lock || query->part->state != LOCK_HELD) return conn_submit_nothing;
     if (query->type == QUERY_EXTEND)
-        return fixed_prepare_extension(query->part, flight, query->ttl_ms);
+        return fixed_prepare_extension(query->part, call, query->ttl_ms);
 
-    flight->call.request = &query->part->request;
-    flight->call.grant = &query->part->grant;
+    call->request = &query->part->request;
+    call->grant = &query->part->grant;
     return query->client->service.ops->lock->verify;
 }
 
-static void handle_failure(struct query *query, const struct flight *flight) {
+static void handle_failure(struct query *query, const struct call *call) {
     bool timed_out = clock_now_ns() >= clock_after_ms(query->submitted_ns, REQUEST_TIMEOUT_MS);
-    bool refused = !flight->exchange && !timed_out;
-    bool transient = !refused && flight->call.error.code == PAWL_EUNREACHABLE;
+    bool refused = !call->exchange && !timed_out;
+    bool transient = !refused && call->error.code == PAWL_EUNREACHABLE;
     int64_t delay_ms = query->type == QUERY_RECHECK ? RECHECK_RETRY_MS : RETRY_MS;
-    query->error = flight->call.error;
+    query->error = call->error;
     if (!query->error.code)
         error_set(&query->error, PAWL_EUNREACHABLE, NULL,
                   "the service did not confirm the request");
     if (query->error.code == PAWL_ELOST) query->error.code = PAWL_EUNREACHABLE; /* a new lease */
-    if (flight->stale_conn) return;
+    if (call->stale_conn) return;
 
     query->retry_at_ns = clock_after_ms(clock_now_ns(), delay_ms);
     if (query->type == QUERY_RECHECK) return;
@@ -64,26 +64,25 @@ static void handle_failure(struct query *query, const struct flight *flight) {
         finish(query);
 }
 
-static void handle_success(struct query *query, const struct flight *flight) {
-    struct conn *conn = flight->conn;
-    if (query->request.conn) session_confirm(conn, flight->sent_ns);
+static void handle_success(struct query *query, const struct call *call) {
+    struct conn *conn = call->conn;
+    if (query->request.conn) session_confirm(conn, call->sent_ns);
 
     if (query->type == QUERY_CHECKOUT) {
         if (conn->state != CONN_STATE_OPEN || conn->must_close) return;
         pool_pin(&query->client->pool, &query->pin, conn, true);
-        query->reused_conn = flight->reused_conn;
+        query->reused_conn = call->reused_conn;
     }
 
     query->error = (pawl_error)PAWL_ERROR_INIT;
     if (!query->lock || ++query->n_parts_done == group_count_parts(query->lock)) finish(query);
 }
 
-static void complete_query(struct request *request, const struct flight *flight) {
+static void complete_query(struct request *request, const struct call *call) {
     struct query *query = container_of(request, struct query, request);
-    enum op_result result = request_result(flight);
+    enum op_result result = request_result(call);
 
-    if (result == OP_OK && query->type == QUERY_EXTEND)
-        fixed_confirm_extension(query->part, flight);
+    if (result == OP_OK && query->type == QUERY_EXTEND) fixed_confirm_extension(query->part, call);
     if (result == OP_REJECTED)
         lock_mark_lost(query->part, PAWL_LOST_REVOKED,
                        query->type == QUERY_RECHECK
@@ -93,9 +92,9 @@ static void complete_query(struct request *request, const struct flight *flight)
     if (query->finished || (query->part && query->part->state != LOCK_HELD)) return;
 
     if (result == OP_OK)
-        handle_success(query, flight);
+        handle_success(query, call);
     else
-        handle_failure(query, flight);
+        handle_failure(query, call);
 }
 
 static bool replaces_lease(const struct query *query) {

@@ -12,26 +12,26 @@ bool release_is_needed(const pawl_lock *lock) {
     return lock->attempt.needs_cleanup;
 }
 
-call_submit_fn *release_prepare(struct request *request, struct flight *flight) {
+call_submit_fn *release_prepare(struct request *request, struct call *call) {
     pawl_lock *lock = container_of(request, pawl_lock, io);
     const struct lock_ops *ops = lock->client->service.ops->lock;
-    if (lock->extra && lock->extra->release_at_ns) return fixed_prepare_release(lock, flight);
+    if (lock->extra && lock->extra->release_at_ns) return fixed_prepare_release(lock, call);
 
-    flight->call.request = &lock->request;
-    flight->call.grant = &lock->grant;
+    call->request = &lock->request;
+    call->grant = &lock->grant;
     return lock->grant_state == GRANT_ACTIVE ? ops->release : ops->cancel;
 }
 
-void release_record(pawl_lock *lock, const struct flight *flight) {
+void release_record(pawl_lock *lock, const struct call *call) {
     struct pool *pool = &lock->client->pool;
-    enum op_result result = request_result(flight);
+    enum op_result result = request_result(call);
     lock->attempt.indeterminate |= result == OP_INDETERMINATE;
 
     if (request_completed(result)) {
         if (lock->grant_state == GRANT_ACTIVE) lock->grant_state = GRANT_RELEASED;
         lock->request.pinned_conn = NULL;
         pool_unpin(pool, &lock->pin);
-        lock_warn(lock, flight->call.warning);
+        lock_warn(lock, call->warning);
     } else if (lock->pin.conn && lock->pin.conn->reserved) {
         pool_discard(pool, lock->pin.conn); /* closing the session ends its wait */
     }
@@ -87,19 +87,18 @@ static bool has_expired(const pawl_lock *lock, int64_t now_ns) {
     return now_ns >= clock_after_ms(lock->attempt.last_sent_ns, lock_ttl_ms(lock));
 }
 
-static void complete_cleanup(struct request *request, const struct flight *flight) {
+static void complete_cleanup(struct request *request, const struct call *call) {
     pawl_lock *lock = container_of(request, pawl_lock, io);
-    const struct call *call = &flight->call;
-    enum op_result result = request_result(flight);
+    enum op_result result = request_result(call);
     bool completed = request_completed(result);
     int64_t now = clock_now_ns();
 
-    release_record(lock, flight);
+    release_record(lock, call);
 
     /* A session that has ended may have lost the lock long before this request. */
     lock->maybe_released |= result == OP_INDETERMINATE && !conn_pin_is_broken(&lock->pin);
     if (lock->cleanup == CLEANUP_FINISHED) return;
-    if (!completed && (flight->stale_conn || !release_is_needed(lock))) return;
+    if (!completed && (call->stale_conn || !release_is_needed(lock))) return;
 
     bool retry = attempt_retry_cleanup(&lock->attempt, completed, has_expired(lock, now), now) &&
                  lock->client->state == CLIENT_OPEN;

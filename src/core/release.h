@@ -11,6 +11,6 @@ void release_abort(pawl_lock *lock);
 
 /* These are the parts of one cleanup request. A restarted acquisition uses them too. */
 bool release_is_needed(const pawl_lock *lock);
-call_submit_fn *release_prepare(struct request *request, struct flight *flight);
-void release_record(pawl_lock *lock, const struct flight *flight);
+call_submit_fn *release_prepare(struct request *request, struct call *call);
+void release_record(pawl_lock *lock, const struct call *call);
 #endif

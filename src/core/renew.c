@@ -117,47 +117,47 @@ static bool is_responsible(const struct batch *batch, const struct lease *lease)
            lease->timer.at_ns == lease->validity.valid_until_ns;
 }
 
-static void handle_failure(struct batch *batch, struct lease *lease, const struct flight *flight) {
-    const char *cause = flight->call.error.message;
+static void handle_failure(struct batch *batch, struct lease *lease, const struct call *call) {
+    const char *cause = call->error.message;
     if (!is_responsible(batch, lease)) return;
 
     /* A connection that the server closed while it was idle does not deserve a warning. */
-    if (!flight->stale_conn || flight->call.result != OP_FAILED)
+    if (!call->stale_conn || call->result != OP_FAILED)
         degrade(batch->client, lease, *cause ? cause : "the service did not confirm the renewal");
-    if (flight->stale_conn) lease_schedule(&batch->client->leases, lease, clock_now_ns());
+    if (call->stale_conn) lease_schedule(&batch->client->leases, lease, clock_now_ns());
 }
 
 static void apply_result(struct batch *batch, const struct lease_renewal *entry,
-                         const struct flight *flight) {
+                         const struct call *call) {
     pawl_client *client = batch->client;
     struct lease *lease = lease_of(entry);
-    enum op_result result = flight->call.result == OP_OK ? entry->result : OP_INDETERMINATE;
+    enum op_result result = call->result == OP_OK ? entry->result : OP_INDETERMINATE;
     if (lease->state != LEASE_ALIVE || lease->fixed) return;
 
     if (result == OP_REJECTED)
         renew_end_lease(client, lease, PAWL_LOST_REVOKED, LOST_REVOKED_MESSAGE);
     else if (result != OP_OK)
-        handle_failure(batch, lease, flight);
+        handle_failure(batch, lease, call);
     else if (lease_is_expired(lease, clock_now_ns()))
         expire(client, lease, "the renewal was confirmed after the deadline");
-    else if (flight->sent_ns >= lease->confirmed_ns) /* replies can arrive out of order */
-        extend(client, lease, flight->sent_ns, entry->remaining_ms);
+    else if (call->sent_ns >= lease->confirmed_ns) /* replies can arrive out of order */
+        extend(client, lease, call->sent_ns, entry->remaining_ms);
 }
 
 /* --- batches --- */
 
-static call_submit_fn *prepare_renewal(struct request *request, struct flight *flight) {
+static call_submit_fn *prepare_renewal(struct request *request, struct call *call) {
     struct batch *batch = container_of(request, struct batch, request);
-    flight->call.renewals = batch->entries;
-    flight->call.n_renewals = batch->n;
-    flight->call.deadline.at_ns = request->deadline_ns;
+    call->renewals = batch->entries;
+    call->n_renewals = batch->n;
+    call->deadline.at_ns = request->deadline_ns;
     return batch->client->service.ops->lease->renew;
 }
 
-static void complete_renewal(struct request *request, const struct flight *flight) {
+static void complete_renewal(struct request *request, const struct call *call) {
     struct batch *batch = container_of(request, struct batch, request);
     for (int i = 0; i < batch->n; i++)
-        apply_result(batch, &batch->entries[i], flight);
+        apply_result(batch, &batch->entries[i], call);
     event_queue_rearm(&batch->client->events);
 }
 
@@ -175,7 +175,7 @@ static void free_batch(struct batch *batch) {
 /* A batch is not overdue while the replies to earlier batches keep arriving. */
 static int64_t overdue_at_ns(const struct batch *batch) {
     int64_t progress_ns = batch->request.state == REQUEST_IN_FLIGHT
-                              ? batch->request.flight->conn->progress_ns
+                              ? batch->request.call->conn->progress_ns
                               : batch->client->pool.reply_ns[CLASS_RENEW];
     return max_i64(batch->started_ns, progress_ns) + batch->hedge_delay_ns;
 }
@@ -258,15 +258,15 @@ static void send_renewals(pawl_client *client, struct lease *const leases[], int
 
 /* --- revocation --- */
 
-static call_submit_fn *prepare_revocation(struct request *request, struct flight *flight) {
+static call_submit_fn *prepare_revocation(struct request *request, struct call *call) {
     struct batch *batch = container_of(request, struct batch, request);
-    flight->call.lease = batch->entries[0].lease;
+    call->lease = batch->entries[0].lease;
     return batch->client->service.ops->lease->revoke;
 }
 
-static void complete_revocation(struct request *request, const struct flight *flight) {
+static void complete_revocation(struct request *request, const struct call *call) {
     pawl_client *client = container_of(request, struct batch, request)->client;
-    if (flight->stale_conn && !client->pool.closed) {
+    if (call->stale_conn && !client->pool.closed) {
         pool_submit(&client->pool, request);
         return;
     }

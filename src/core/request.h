@@ -16,26 +16,11 @@ enum request_class {
 
 enum request_state { REQUEST_IDLE, REQUEST_QUEUED, REQUEST_IN_FLIGHT };
 
-struct flight {
-    struct request *request;
-    struct conn *conn; /* NULL if the request failed before it had a connection */
-    call_submit_fn *submit;
-    int64_t sent_ns;   /* read before the call is submitted */
-    uint64_t exchange; /* the number of the conn_exchange that submitted the call, or 0 */
-    bool reused_conn;
-    bool stale_conn; /* a reused connection was closed, so an immediate retry may succeed */
-    bool abandoned;  /* no caller is waiting for the result */
-    LIST_LINK(flight) link;
-    struct lease_renewal renewal; /* storage for the renewal of a single lease */
-    struct backend_lease lease;   /* likewise, for a fixed lease */
-    struct call call;
-};
-
 struct request_ops {
-    /* Fills the arguments of flight->call, and returns the operation. */
-    call_submit_fn *(*prepare)(struct request *, struct flight *);
+    /* Fills the arguments of the call, and returns the operation. */
+    call_submit_fn *(*prepare)(struct request *, struct call *);
     /* Receives the result. The request is idle again, and its task runs afterwards. */
-    void (*complete)(struct request *, const struct flight *);
+    void (*complete)(struct request *, const struct call *);
 };
 
 struct request {
@@ -47,7 +32,7 @@ struct request {
     enum request_state state;
     union {
         LIST_LINK(request) link; /* while queued */
-        struct flight *flight;   /* while in flight */
+        struct call *call;       /* while in flight */
     };
 };
 
@@ -55,10 +40,17 @@ struct request_queue {
     LIST_OF(request) requests;
 };
 
+/* Makes the call renew only `lease`. */
+static inline void request_renew_one(struct call *call, struct backend_lease *lease) {
+    call->renewal = (struct lease_renewal){.lease = lease, .result = OP_INDETERMINATE};
+    call->renewals = &call->renewal;
+    call->n_renewals = 1;
+}
+
 /* Returns the result of the call, or of its single renewal. */
-static inline enum op_result request_result(const struct flight *flight) {
-    bool renewed = flight->call.result == OP_OK && flight->call.renewals == &flight->renewal;
-    return renewed ? flight->renewal.result : flight->call.result;
+static inline enum op_result request_result(const struct call *call) {
+    bool renewed = call->result == OP_OK && call->renewals == &call->renewal;
+    return renewed ? call->renewal.result : call->result;
 }
 
 /* Returns whether the service processed the request, even if it declined. */

@@ -26,7 +26,7 @@ struct survey {
     int n_in_lane;
     int n_silent;
     int n_connecting;
-    int n_flights; /* excludes silent connections */
+    int n_calls; /* excludes silent connections */
 };
 
 enum lane route_lane(enum request_class class) {
@@ -62,7 +62,7 @@ static bool can_serve(const struct routes *routes, const struct conn *conn,
 bool route_accepts_bound(const struct conn *conn) {
     /* A caller has its connection to itself until a ping is due, which cannot wait for it. */
     bool is_private = conn->driver == DRIVER_CALLER && conn->ping.state == REQUEST_IDLE;
-    return conn->state == CONN_STATE_OPEN && !is_private && conn->n_flights < WINDOW;
+    return conn->state == CONN_STATE_OPEN && !is_private && conn->n_calls < WINDOW;
 }
 
 static int acquire_window(const struct service *service) {
@@ -71,7 +71,7 @@ static int acquire_window(const struct service *service) {
 
 static bool has_window(const struct conn *conn, enum request_class class) {
     int limit = conn->service->caps.max_calls_per_conn;
-    if (limit > 0 && conn->n_flights >= limit) return false;
+    if (limit > 0 && conn->n_calls >= limit) return false;
     if (class == CLASS_ACQUIRE && conn->n_acquires >= acquire_window(conn->service)) return false;
     return route_accepts_bound(conn);
 }
@@ -95,7 +95,7 @@ static struct survey survey_conns(const struct routes *routes, enum request_clas
             survey.n_in_lane++;
             survey.n_silent += silent;
             survey.n_connecting += conn->state == CONN_STATE_CONNECTING && !silent;
-            if (!silent) survey.n_flights += conn->n_flights;
+            if (!silent) survey.n_calls += conn->n_calls;
         }
         if (!can_serve(routes, conn, class) || !has_window(conn, class)) continue;
 
@@ -152,7 +152,7 @@ struct route route_request(const struct routes *routes, const struct service *se
     bool has_room = survey.n_in_lane < lane_limits[lane];
 
     bool throttled = lane == LANE_LOCKS && now_ns < routes->throttled_until_ns;
-    if (throttled && survey.n_flights >= THROTTLED_WINDOW) return (struct route){ROUTE_WAIT, NULL};
+    if (throttled && survey.n_calls >= THROTTLED_WINDOW) return (struct route){ROUTE_WAIT, NULL};
 
     /* A local backend works in the calling thread, and its connections cost little. */
     if (direct && service->caps.local)

@@ -56,13 +56,13 @@ int64_t session_next_ping_ns(const struct conn *conn) {
     return can_ping && conn_has_grants(conn) ? conn->ping_at_ns : INT64_MAX;
 }
 
-static call_submit_fn *prepare_ping(struct request *request, struct flight *flight) {
-    flight->call.deadline.at_ns = session_deadline_ns(request->conn);
+static call_submit_fn *prepare_ping(struct request *request, struct call *call) {
+    call->deadline.at_ns = session_deadline_ns(request->conn);
     return request->conn->service->ops->session->ping;
 }
 
-static void complete_ping(struct request *request, const struct flight *flight) {
-    if (flight->call.result == OP_OK) session_confirm(request->conn, flight->sent_ns);
+static void complete_ping(struct request *request, const struct call *call) {
+    if (call->result == OP_OK) session_confirm(request->conn, call->sent_ns);
     session_set_late(request->conn, false);
 }
 

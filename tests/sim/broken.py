@@ -20,14 +20,14 @@ MUTANTS = {
         invariant="SERVICE_AGREES",
         bug="a grant's deadline counts from the reply instead of the request",
         source="core/acquire.c",
-        original="handle_grant(lock, `flight->sent_ns`)",
+        original="handle_grant(lock, `call->sent_ns`)",
         replacement="clock_now_ns()",
     ),
     "renewal_timed_from_reply": Mutant(
         invariant="SERVICE_AGREES",
         bug="a renewal's deadline counts from the reply instead of the request",
         source="core/renew.c",
-        original="extend(client, lease, `flight->sent_ns`,",
+        original="extend(client, lease, `call->sent_ns`,",
         replacement="clock_now_ns()",
     ),
     "failed_renewal_rejected": Mutant(
@@ -41,7 +41,7 @@ MUTANTS = {
         invariant="SERVICE_AGREES",
         bug="a renewal without a reply counts as confirmed",
         source="core/renew.c",
-        original="`handle_failure(batch, lease, flight)`",
+        original="`handle_failure(batch, lease, call)`",
         replacement="extend(client, lease, clock_now_ns(), lease->backend.ttl_ms)",
     ),
     "indeterminate_acquire_ignored": Mutant(
@@ -118,7 +118,7 @@ MUTANTS = {
         original="OP_INDETERMINATE; if (`lease->state != LEASE_ALIVE`",
         replacement="({ list_for_each (member, &lease->members, link)"
         " if (result == OP_OK && lock_of(member)->state == LOCK_LOST)"
-        " lock_of(member)->valid_until_ns = clock_after_ms(flight->sent_ns, entry->remaining_ms);"
+        " lock_of(member)->valid_until_ns = clock_after_ms(call->sent_ns, entry->remaining_ms);"
         " lease->state != LEASE_ALIVE; })",
     ),
     "no_local_queue": Mutant(
@@ -162,7 +162,7 @@ MUTANTS = {
         bug="when a pipeline fails, only its last call counts as sent",
         source="core/conn.c",
         original="`supply_error(conn, &call->error)`",
-        replacement="({ supply_error(conn, &call->error); if (conn->n_flights > 0) call->result ="
+        replacement="({ supply_error(conn, &call->error); if (conn->n_calls > 0) call->result ="
         " OP_FAILED; })",
     ),
     "pipeline_not_repeated": Mutant(
@@ -183,9 +183,9 @@ MUTANTS = {
         invariant="NO_ORPHANS",
         bug="a grant that arrives after its caller gave up is not released",
         source="core/acquire.c",
-        original="`record_effects(lock, flight)`",
+        original="`record_effects(lock, call)`",
         replacement="lock->state == LOCK_PENDING || call->result != OP_OK || lock->pin.conn ? "
-        "record_effects(lock, flight) : (void)0",
+        "record_effects(lock, call) : (void)0",
     ),
     "deadline_waits_for_reply": Mutant(
         invariant="DEADLINES",
@@ -199,9 +199,9 @@ MUTANTS = {
         invariant="LOCK_SURVIVES",
         bug="the reply to an overdue renewal is ignored",
         source="core/renew.c",
-        original="`apply_result(batch, &batch->entries[i], flight)`",
+        original="`apply_result(batch, &batch->entries[i], call)`",
         replacement="batch->superseded ? (void)0 : apply_result(batch, &batch->entries[i], "
-        "flight)",
+        "call)",
     ),
     "dead_connection_reused": Mutant(
         invariant="LOCK_SURVIVES",

@@ -26,12 +26,12 @@ static int tear_down(void **state) {
     return 0;
 }
 
-static struct conn *add_conn(enum lane lane, int n_flights) {
+static struct conn *add_conn(enum lane lane, int n_calls) {
     struct conn *conn = conn_new(&service, NULL);
     assert_non_null(conn);
     conn->lane = lane;
-    conn->n_flights = n_flights;
-    conn->driver = n_flights ? DRIVER_WORKER : DRIVER_NONE;
+    conn->n_calls = n_calls;
+    conn->driver = n_calls ? DRIVER_WORKER : DRIVER_NONE;
     list_append(&routes.conns, conn, link);
     return conn;
 }
@@ -63,7 +63,7 @@ static void test_acquires_stay_in_a_single_pipeline_while_it_replies(void **stat
     pipeline->n_acquires = 1;
     assert_ptr_equal(route(CLASS_ACQUIRE, true).conn, pipeline);
 
-    pipeline->n_flights = WINDOW;
+    pipeline->n_calls = WINDOW;
     assert_int_equal(route(CLASS_ACQUIRE, false).action, ROUTE_WAIT);
     assert_ptr_equal(route(CLASS_RELEASE, false).conn, idle);
 
