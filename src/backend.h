@@ -212,7 +212,7 @@ static inline void call_complete(struct call *call, enum op_result result) {
 
 /* --- connections --- */
 
-#define WAIT_SET_MAX_FDS 16 /* a connection with more sockets needs an epoll descriptor */
+#define WAIT_SET_MAX_FDS 16 /* for more sockets, see wait_set_add in net/drive.h */
 
 /* What a connection is waiting for. */
 struct wait_set {

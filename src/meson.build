@@ -24,6 +24,7 @@ base = static_library(
   'guard/record_codec.c',
   'guard/rule.c',
   'guard/wait_queue.c',
+  'net/drive.c',
   'net/tcp_race.c',
   'net/resolve.c',
   'os/clock.c',

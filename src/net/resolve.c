@@ -1,23 +1,21 @@
 #include "net/resolve.h"
-#include "os/clock.h"
+#include "net/drive.h"
+#include "os/poller.h"
+#include "os/thread.h"
 #include <arpa/inet.h>
-#include <errno.h>
+#include <assert.h>
 #include <netdb.h>
 #include <netinet/in.h>
-#include <poll.h>
-#include <pthread.h>
-#include <signal.h>
 #include <stdatomic.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/eventfd.h>
-#include <unistd.h>
 
 /* The calling thread and the resolver thread each hold a reference to the lookup. */
 struct lookup {
     atomic_int refcount;
-    int done_fd;
+    atomic_bool done;
+    int done_fd; /* -1 if there is no thread */
     int status;
     char *host;
     char port[8];
@@ -27,7 +25,7 @@ struct lookup {
 void lookup_unref(struct lookup *lookup) {
     if (atomic_fetch_sub(&lookup->refcount, 1) > 1) return;
     if (lookup->found) freeaddrinfo(lookup->found);
-    if (lookup->done_fd >= 0) close(lookup->done_fd);
+    poller_close(&lookup->done_fd);
     free(lookup->host);
     free(lookup);
 }
@@ -39,33 +37,24 @@ static void run_getaddrinfo(struct lookup *lookup, int flags) {
 
 static void *resolver_main(void *data) {
     struct lookup *lookup = data;
+    pthread_detach(pthread_self());
     run_getaddrinfo(lookup, AI_ADDRCONFIG);
     if (lookup->status) run_getaddrinfo(lookup, 0);
-    uint64_t one = 1;
-    if (write(lookup->done_fd, &one, sizeof one) < 0) {
-        /* The caller will time out instead. */
-    }
 
+    lookup->done = true;
+    poller_signal(lookup->done_fd);
     lookup_unref(lookup);
     return NULL;
 }
 
-static int start_resolver(struct lookup *lookup) {
-    pthread_attr_t attributes;
+static bool start_resolver(struct lookup *lookup) {
     pthread_t thread;
-    sigset_t all_signals;
-    sigset_t old_mask;
+    lookup->done_fd = poller_open_wakeup();
+    lookup->refcount = 2;
+    if (lookup->done_fd >= 0 && thread_start(&thread, resolver_main, lookup)) return true;
 
-    sigfillset(&all_signals);
-    pthread_attr_init(&attributes);
-    pthread_attr_setdetachstate(&attributes, PTHREAD_CREATE_DETACHED);
-    pthread_sigmask(SIG_SETMASK, &all_signals, &old_mask);
-    atomic_fetch_add(&lookup->refcount, 1);
-    int error_code = pthread_create(&thread, &attributes, resolver_main, lookup);
-    if (error_code) atomic_fetch_sub(&lookup->refcount, 1);
-    pthread_sigmask(SIG_SETMASK, &old_mask, NULL);
-    pthread_attr_destroy(&attributes);
-    return error_code;
+    lookup->refcount = 1;
+    return false;
 }
 
 struct lookup *lookup_start(const char *host, int port, pawl_error *error) {
@@ -79,18 +68,20 @@ struct lookup *lookup_start(const char *host, int port, pawl_error *error) {
 
     snprintf(lookup->port, sizeof lookup->port, "%d", port);
     run_getaddrinfo(lookup, AI_NUMERICHOST);
-    if (lookup->status == 0) return lookup;
-
-    lookup->done_fd = eventfd(0, EFD_CLOEXEC);
-    if (lookup->done_fd >= 0 && (errno = start_resolver(lookup)) == 0) return lookup;
+    lookup->done = lookup->status == 0;
+    if (lookup->done || start_resolver(lookup)) return lookup;
 
     error_errno(error, PAWL_EINTERNAL, host, "cannot start resolving %s", host);
     lookup_unref(lookup);
     return NULL;
 }
 
-int lookup_fd(const struct lookup *lookup) {
-    return lookup->done_fd;
+bool lookup_is_done(const struct lookup *lookup) {
+    return lookup->done;
+}
+
+void lookup_wait_set(const struct lookup *lookup, struct wait_set *set) {
+    wait_set_add(set, lookup->done_fd, POLLIN);
 }
 
 void lookup_explain_timeout(const struct lookup *lookup, pawl_error *error) {
@@ -99,13 +90,7 @@ void lookup_explain_timeout(const struct lookup *lookup, pawl_error *error) {
 }
 
 enum op_result lookup_result(struct lookup *lookup, struct address_list *ret, pawl_error *error) {
-    /* The read shows ThreadSanitizer that the resolver has finished writing. */
-    uint64_t one;
-    if (lookup->done_fd >= 0 && read(lookup->done_fd, &one, sizeof one) < 0) {
-        error_errno(error, PAWL_EINTERNAL, lookup->host, "cannot resolve %s", lookup->host);
-        return OP_FAILED;
-    }
-
+    assert(lookup_is_done(lookup));
     if (lookup->status) {
         error_set(error, PAWL_EUNREACHABLE, lookup->host, "cannot resolve %s: %s", lookup->host,
                   gai_strerror(lookup->status));
@@ -123,19 +108,22 @@ enum op_result lookup_result(struct lookup *lookup, struct address_list *ret, pa
     return OP_OK;
 }
 
+static bool step_lookup(void *lookup, const struct wait_set *ready, struct wait_set *next) {
+    (void)ready;
+    lookup_wait_set(lookup, next);
+    return lookup_is_done(lookup);
+}
+
 enum op_result resolve(const char *host, int port, struct deadline deadline,
                        struct address_list *ret, pawl_error *error) {
     struct lookup *lookup = lookup_start(host, port, error);
     if (!lookup) return OP_FAILED;
 
-    int ready = 1;
-    if (lookup->done_fd >= 0)
-        ready = clock_wait_fd(lookup->done_fd, POLLIN, deadline.at_ns, deadline.cancel_fd);
-
+    int code = drive(step_lookup, lookup, deadline);
     enum op_result result = OP_FAILED;
-    if (ready == 1)
+    if (code == PAWL_OK)
         result = lookup_result(lookup, ret, error);
-    else if (ready == -1)
+    else if (code == PAWL_ECANCELLED)
         error_set(error, PAWL_ECANCELLED, host, "cancelled while resolving %s", host);
     else
         lookup_explain_timeout(lookup, error);

@@ -17,11 +17,12 @@ struct address_list {
 enum op_result resolve(const char *host, int port, struct deadline deadline,
                        struct address_list *ret, pawl_error *error);
 
-/* The non-blocking form of resolve. lookup_start returns NULL on failure. Call lookup_result once,
- * when lookup_fd is -1 or readable. A lookup may be released at any time. */
+/* The non-blocking form of resolve. lookup_start returns NULL on failure. Call lookup_result when
+ * the lookup is done. A lookup may be released at any time. */
 struct lookup;
 struct lookup *lookup_start(const char *host, int port, pawl_error *error);
-int lookup_fd(const struct lookup *lookup);
+bool lookup_is_done(const struct lookup *lookup);
+void lookup_wait_set(const struct lookup *lookup, struct wait_set *set);
 enum op_result lookup_result(struct lookup *lookup, struct address_list *ret, pawl_error *error);
 void lookup_explain_timeout(const struct lookup *lookup, pawl_error *error);
 void lookup_unref(struct lookup *lookup);

@@ -1,27 +1,22 @@
 #include "net/tcp_race.h"
 #include "base/map.h"
+#include "net/drive.h"
 #include "net/resolve.h"
 #include "os/clock.h"
+#include <assert.h>
 #include <errno.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/epoll.h>
-#include <sys/timerfd.h>
 #include <unistd.h>
 
 #define STAGGER_MS 100
 #define HANDSHAKE_PATIENCE_MS 1000
 
-/* The epoll events of the sockets carry the index of their address. */
-enum { EVENT_LOOKUP = RESOLVE_MAX, EVENT_TIMER, EVENT_CALLER, EVENT_COUNT };
-
 struct tcp_race {
     char node[128];
-    int epoll_fd;
-    int timer_fd;          /* starts the next address; -1 until it is needed */
     struct lookup *lookup; /* NULL when the addresses are known */
     struct address_list addresses;
     uint64_t avoided_id; /* see struct address_cursor */
@@ -29,24 +24,15 @@ struct tcp_race {
     int sockets[RESOLVE_MAX]; /* -1 when an attempt has ended */
     int n_started;
     int n_connecting;
+    int64_t next_attempt_ns; /* INT64_MAX if no address is left */
     int last_errno;
 };
-
-static bool watch(struct tcp_race *race, int fd, uint32_t events, int id) {
-    struct epoll_event event = {.events = events, .data.u32 = (uint32_t)id};
-    return epoll_ctl(race->epoll_fd, EPOLL_CTL_ADD, fd, &event) == 0;
-}
-
-static void unwatch(struct tcp_race *race, int fd) {
-    epoll_ctl(race->epoll_fd, EPOLL_CTL_DEL, fd, NULL);
-}
 
 static bool start_attempt(struct tcp_race *race, int i) {
     const struct sockaddr *address = (const struct sockaddr *)&race->addresses.address[i];
     int fd = socket(address->sa_family, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
 
-    if (fd >= 0 && (connect(fd, address, race->addresses.length[i]) == 0 || errno == EINPROGRESS) &&
-        watch(race, fd, EPOLLOUT, i)) {
+    if (fd >= 0 && (connect(fd, address, race->addresses.length[i]) == 0 || errno == EINPROGRESS)) {
         race->sockets[i] = fd;
         race->n_connecting++;
         return true;
@@ -58,17 +44,9 @@ static bool start_attempt(struct tcp_race *race, int i) {
     return false;
 }
 
-/* If no timer can be created, the next attempt starts when the current one fails. */
 static void schedule_next_attempt(struct tcp_race *race, int64_t delay_ms) {
     bool more = race->n_started < race->addresses.n;
-
-    if (more && race->timer_fd < 0) {
-        race->timer_fd = timerfd_create(CLOCK_BOOTTIME, TFD_CLOEXEC | TFD_NONBLOCK);
-        watch(race, race->timer_fd, EPOLLIN, EVENT_TIMER);
-    }
-    if (race->timer_fd >= 0)
-        clock_arm_timer(race->timer_fd,
-                        more ? clock_after_ms(clock_now_ns(), delay_ms) : INT64_MAX);
+    race->next_attempt_ns = more ? clock_after_ms(clock_now_ns(), delay_ms) : INT64_MAX;
 }
 
 static enum op_result start_next_attempt(struct tcp_race *race, pawl_error *error) {
@@ -105,7 +83,6 @@ static void sort_addresses(struct address_list *list, uint64_t last_id) {
 static enum op_result finish_lookup(struct tcp_race *race, pawl_error *error) {
     enum op_result result = lookup_result(race->lookup, &race->addresses, error);
 
-    if (lookup_fd(race->lookup) >= 0) unwatch(race, lookup_fd(race->lookup));
     lookup_unref(race->lookup);
     race->lookup = NULL;
     if (result == OP_OK && race->avoided_id) sort_addresses(&race->addresses, race->avoided_id);
@@ -117,7 +94,6 @@ static void postpone_other_attempts(struct tcp_race *race) {
     for (int i = race->n_started - 1; i >= 0; i--) {
         if (race->sockets[i] < 0) continue;
 
-        unwatch(race, race->sockets[i]);
         close(race->sockets[i]);
         race->sockets[i] = -1;
         race->n_started--;
@@ -135,9 +111,9 @@ static enum op_result finish_attempt(struct tcp_race *race, int i, int *ret_fd, 
     int socket_error = 0;
     socklen_t size = sizeof socket_error;
 
-    unwatch(race, fd);
     race->sockets[i] = -1;
     race->n_connecting--;
+    assert(race->n_connecting >= 0);
 
     if (getsockopt(fd, SOL_SOCKET, SO_ERROR, &socket_error, &size) != 0) socket_error = errno;
     if (socket_error) {
@@ -154,22 +130,8 @@ static enum op_result finish_attempt(struct tcp_race *race, int i, int *ret_fd, 
     return OP_OK;
 }
 
-static enum op_result start_lookup(struct tcp_race *race, const char *host, int port,
-                                   pawl_error *error) {
-    race->epoll_fd = epoll_create1(EPOLL_CLOEXEC);
-    if (race->epoll_fd >= 0) {
-        race->lookup = lookup_start(host, port, error);
-        if (!race->lookup) return OP_FAILED;
-        if (lookup_fd(race->lookup) < 0) return finish_lookup(race, error);
-        if (watch(race, lookup_fd(race->lookup), EPOLLIN, EVENT_LOOKUP)) return OP_REJECTED;
-    }
-
-    error_errno(error, PAWL_EUNREACHABLE, race->node, "cannot connect to %s", race->node);
-    return OP_FAILED;
-}
-
-enum op_result tcp_race_start(const char *host, int port, struct tcp_race **ret,
-                              pawl_error *error) {
+enum op_result tcp_race_start(const char *host, int port, uint64_t avoided_id,
+                              struct tcp_race **ret, pawl_error *error) {
     struct tcp_race *race = calloc(1, sizeof *race);
     if (!race) {
         error_set(error, PAWL_EINTERNAL, host, "out of memory");
@@ -178,9 +140,12 @@ enum op_result tcp_race_start(const char *host, int port, struct tcp_race **ret,
 
     snprintf(race->node, sizeof race->node, strchr(host, ':') ? "[%.110s]:%d" : "%.110s:%d", host,
              port);
-    race->timer_fd = -1;
+    race->avoided_id = avoided_id;
+    race->next_attempt_ns = INT64_MAX;
     race->last_errno = EADDRNOTAVAIL;
-    if (start_lookup(race, host, port, error) == OP_FAILED) {
+    race->lookup = lookup_start(host, port, error);
+    if (!race->lookup ||
+        (lookup_is_done(race->lookup) && finish_lookup(race, error) == OP_FAILED)) {
         tcp_race_free(race);
         return OP_FAILED;
     }
@@ -189,34 +154,32 @@ enum op_result tcp_race_start(const char *host, int port, struct tcp_race **ret,
     return OP_OK;
 }
 
-int tcp_race_fd(const struct tcp_race *race) {
-    return race->epoll_fd;
+void tcp_race_wait_set(const struct tcp_race *race, struct wait_set *set) {
+    if (race->lookup) lookup_wait_set(race->lookup, set);
+    for (int i = 0; i < race->n_started; i++)
+        if (race->sockets[i] >= 0) wait_set_add(set, race->sockets[i], POLLOUT);
+    wait_set_wake_at(set, race->next_attempt_ns);
+}
+
+static bool is_writable(int fd) {
+    return poll(&(struct pollfd){.fd = fd, .events = POLLOUT}, 1, 0) == 1;
 }
 
 enum op_result tcp_race_continue(struct tcp_race *race, int *ret_fd, pawl_error *error) {
     enum op_result result = OP_REJECTED;
-    struct epoll_event events[EVENT_COUNT];
-    int n = epoll_wait(race->epoll_fd, events, EVENT_COUNT, 0);
+    if (race->lookup && lookup_is_done(race->lookup)) result = finish_lookup(race, error);
 
-    for (int i = 0; i < n && result == OP_REJECTED; i++) {
-        int id = (int)events[i].data.u32;
-        if (id == EVENT_LOOKUP)
-            result = finish_lookup(race, error);
-        else if (id == EVENT_TIMER)
-            result = start_next_attempt(race, error);
-        else if (id != EVENT_CALLER)
-            result = finish_attempt(race, id, ret_fd, error);
-    }
+    for (int i = 0; i < race->n_started && result == OP_REJECTED; i++)
+        if (race->sockets[i] >= 0 && is_writable(race->sockets[i]))
+            result = finish_attempt(race, i, ret_fd, error);
+
+    if (result == OP_REJECTED && clock_now_ns() >= race->next_attempt_ns)
+        result = start_next_attempt(race, error);
     return result;
 }
 
 bool tcp_race_has_more_addresses(const struct tcp_race *race) {
-    return race->n_connecting > 0 || (race->n_started < race->addresses.n && race->timer_fd >= 0);
-}
-
-void tcp_race_watch(struct tcp_race *race, int fd, short events) {
-    unwatch(race, fd);
-    if (events) watch(race, fd, (uint32_t)events, EVENT_CALLER);
+    return race->n_connecting > 0 || race->n_started < race->addresses.n;
 }
 
 void tcp_race_skip_delay(struct tcp_race *race) {
@@ -229,8 +192,6 @@ void tcp_race_free(struct tcp_race *race) {
     for (int i = 0; i < race->n_started; i++)
         if (race->sockets[i] >= 0) close(race->sockets[i]);
     if (race->lookup) lookup_unref(race->lookup);
-    if (race->timer_fd >= 0) close(race->timer_fd);
-    if (race->epoll_fd >= 0) close(race->epoll_fd);
     free(race);
 }
 
@@ -248,24 +209,35 @@ enum op_result resolve_connect(const char *host, int port, struct deadline deadl
     return resolve_connect_next(host, port, &cursor, deadline, ret_fd, error);
 }
 
+struct blocking_connect {
+    struct tcp_race *race;
+    enum op_result result;
+    int *ret_fd;
+    pawl_error *error;
+};
+
+static bool step_connect(void *data, const struct wait_set *ready, struct wait_set *next) {
+    struct blocking_connect *wait = data;
+    (void)ready;
+
+    wait->result = tcp_race_continue(wait->race, wait->ret_fd, wait->error);
+    tcp_race_wait_set(wait->race, next);
+    return wait->result != OP_REJECTED;
+}
+
 enum op_result resolve_connect_next(const char *host, int port, struct address_cursor *cursor,
                                     struct deadline deadline, int *ret_fd, pawl_error *error) {
     struct tcp_race *race;
-    if (tcp_race_start(host, port, &race, error) != OP_OK) return OP_FAILED;
-    race->avoided_id = cursor->id;
+    if (tcp_race_start(host, port, cursor->id, &race, error) != OP_OK) return OP_FAILED;
 
-    enum op_result result;
-    int ready = 1;
-    while (ready == 1 && (result = tcp_race_continue(race, ret_fd, error)) == OP_REJECTED)
-        ready = clock_wait_fd(race->epoll_fd, POLLIN, deadline.at_ns, deadline.cancel_fd);
+    struct blocking_connect wait = {.race = race, .ret_fd = ret_fd, .error = error};
+    int code = drive(step_connect, &wait, deadline);
+    if (code == PAWL_ECANCELLED)
+        error_set(error, code, race->node, "cancelled while connecting to %s", race->node);
+    if (code == PAWL_ETIMEOUT) tcp_race_explain_timeout(race, error);
 
-    if (ready == -1)
-        error_set(error, PAWL_ECANCELLED, race->node, "cancelled while connecting to %s",
-                  race->node);
-    else if (ready != 1)
-        tcp_race_explain_timeout(race, error);
-
-    if (result == OP_OK) *cursor = (struct address_cursor){race->connected_id, race->addresses.n};
+    bool connected = wait.result == OP_OK;
+    if (connected) *cursor = (struct address_cursor){race->connected_id, race->addresses.n};
     tcp_race_free(race);
-    return result == OP_OK ? OP_OK : OP_FAILED;
+    return connected ? OP_OK : OP_FAILED;
 }

@@ -8,11 +8,13 @@
 
 struct tcp_race;
 
-/* Starts to resolve and connect. Returns OP_OK or OP_FAILED. */
-enum op_result tcp_race_start(const char *host, int port, struct tcp_race **ret, pawl_error *error);
+/* Starts to resolve and connect. The address `avoided_id`, unless that is 0, is tried last (see
+ * struct address_cursor). Returns OP_OK or OP_FAILED. */
+enum op_result tcp_race_start(const char *host, int port, uint64_t avoided_id,
+                              struct tcp_race **ret, pawl_error *error);
 
-/* Returns a descriptor that is readable when tcp_race_continue can make progress. */
-int tcp_race_fd(const struct tcp_race *race);
+/* Adds what tcp_race_continue is waiting for. */
+void tcp_race_wait_set(const struct tcp_race *race, struct wait_set *set);
 
 /* Returns OP_REJECTED while connecting, and OP_FAILED when no address is left. After OP_OK, the
  * caller owns the socket. It is non-blocking and close-on-exec, and has TCP_NODELAY set. */
@@ -20,11 +22,8 @@ enum op_result tcp_race_continue(struct tcp_race *race, int *ret_fd, pawl_error 
 
 /* A server can accept connections and still be frozen or unusable. The caller may therefore keep
  * the race during its handshake. tcp_race_continue then connects to another address after a second,
- * or at once after tcp_race_skip_delay. tcp_race_watch makes tcp_race_fd report the poll events of
- * a socket too.
- */
+ * or at once after tcp_race_skip_delay. */
 bool tcp_race_has_more_addresses(const struct tcp_race *race);
-void tcp_race_watch(struct tcp_race *race, int fd, short events);
 void tcp_race_skip_delay(struct tcp_race *race);
 
 /* Sets an error that names the step that has not finished. */

@@ -1,5 +1,5 @@
 #include "net/tls.h"
-#include "os/clock.h"
+#include "net/drive.h"
 #include <arpa/inet.h>
 #include <errno.h>
 #include <openssl/err.h>
@@ -266,27 +266,38 @@ enum op_result tls_open(int fd, const struct tls_options *options, const char *h
     return result;
 }
 
+struct blocking_handshake {
+    struct tls *tls;
+    enum op_result result;
+    pawl_error *error;
+};
+
+static bool step_handshake(void *data, const struct wait_set *ready, struct wait_set *next) {
+    struct blocking_handshake *wait = data;
+    int events = 0;
+    (void)ready;
+
+    wait->result = tls_handshake(wait->tls, &events, wait->error);
+    wait_set_add(next, wait->tls->fd, (short)events);
+    return wait->result != OP_REJECTED;
+}
+
 enum op_result tls_connect(int fd, const struct tls_options *options, const char *host,
                            const char *node, struct deadline deadline, struct tls **ret,
                            pawl_error *error) {
-    struct tls *tls;
-    int events;
-    int ready = 1;
-    enum op_result result = tls_open(fd, options, host, node, &tls, error);
+    struct blocking_handshake wait = {.error = error};
+    if (tls_open(fd, options, host, node, &wait.tls, error) != OP_OK) return OP_FAILED;
 
-    if (result != OP_OK) return result;
-    while (ready == 1 && (result = tls_handshake(tls, &events, error)) == OP_REJECTED)
-        ready = clock_wait_fd(fd, (short)events, deadline.at_ns, deadline.cancel_fd);
-    if (ready == -1)
-        error_set(error, PAWL_ECANCELLED, node, "%s: the TLS handshake was cancelled", node);
-    else if (ready != 1)
-        tls_timeout_error(options, node, error);
-    if (result == OP_OK) {
-        *ret = tls;
+    int code = drive(step_handshake, &wait, deadline);
+    if (wait.result == OP_OK) {
+        *ret = wait.tls;
         return OP_OK;
     }
 
-    tls_close(tls, true);
+    if (code == PAWL_ECANCELLED)
+        error_set(error, code, node, "%s: the TLS handshake was cancelled", node);
+    if (code == PAWL_ETIMEOUT) tls_timeout_error(options, node, error);
+    tls_close(wait.tls, true);
     return OP_FAILED;
 }
 

@@ -10,6 +10,7 @@ unit_tests = {
   'client': {'dependencies': internal_dep,
       'sources': files('../lib/session_backend.c', '../lib/fault.c', '../lib/lease_backend.c')},
   'clock': {},
+  'drive': {},
   'error': {'dependencies': internal_dep},
   'file_name': {'dependencies': internal_dep},
   'heap_map': {'dependencies': internal_dep},

@@ -2,6 +2,7 @@
 #include "backends/etcd/cluster.h"
 #include "backends/etcd/etcd.pb-c.h"
 #include "backends/etcd/server_clock.h"
+#include "net/drive.h"
 #include "net/resolve.h"
 #include "os/clock.h"
 #include <stdio.h>
@@ -153,37 +154,22 @@ struct etcd_task etcd_blocking_task(struct backend_conn *conn, pawl_error *error
     return (struct etcd_task){.conn = conn, .context = conn->context, .error = error};
 }
 
-/* Returns false if the wait was cancelled. */
-static bool poll_conn(struct backend_conn *conn, struct deadline deadline) {
-    struct wait_set set = WAIT_SET_INIT;
-    etcd_wait_set(conn, &set);
-
-    struct pollfd *cancel = &set.fds[set.n_fds++];
-    *cancel = (struct pollfd){.fd = deadline.cancel_fd, .events = POLLIN};
-    int64_t wake_at_ns = min_i64(deadline.at_ns, set.wake_at_ns);
-    poll(set.fds, (nfds_t)set.n_fds, clock_poll_ms(clock_now_ns(), wake_at_ns));
-    return !cancel->revents;
+static bool is_finished(const void *task) {
+    return ((const struct etcd_task *)task)->finished;
 }
 
 enum op_result etcd_wait(struct etcd_task *task, struct deadline deadline) {
+    static const struct conn_ops ops = {
+        .flush = etcd_flush, .wait_set = etcd_wait_set, .process = etcd_process};
     struct backend_conn *conn = task->conn;
     const char *node = http2_node(conn->http);
     pawl_error cause = PAWL_ERROR_INIT;
 
-    enum conn_status status = etcd_flush(conn, &cause);
-    while (!task->finished && status != CONN_BROKEN) {
-        if (clock_now_ns() >= deadline.at_ns) {
-            etcd_task_explain_timeout(task, &cause);
-            break;
-        }
-        if (!poll_conn(conn, deadline)) {
-            error_set(&cause, PAWL_ECANCELLED, node, "%s: the request was cancelled", node);
-            break;
-        }
-        status = etcd_process(conn, NULL, &cause);
-    }
-
-    if (!task->finished) etcd_abandon_tasks(conn, &cause);
+    int code = drive_conn(&ops, conn, is_finished, task, deadline, &cause);
+    if (code == PAWL_ETIMEOUT) etcd_task_explain_timeout(task, &cause);
+    if (code == PAWL_ECANCELLED)
+        error_set(&cause, code, node, "%s: the request was cancelled", node);
+    if (code != PAWL_OK) etcd_abandon_tasks(conn, &cause);
 
     /* The caller may find a problem in the reply. */
     http2_set_context(conn->http, task->context.action, task->context.name);

@@ -72,7 +72,7 @@ struct etcd_clock_probe *etcd_clock_probe_start(const struct etcd_config *config
     probe->tls_options = config->tls_options;
     probe->tls_options.alpn = NULL;
     probe->fd = -1;
-    if (tcp_race_start(address, config->hosts[endpoint].port, &probe->race, error) == OP_OK)
+    if (tcp_race_start(address, config->hosts[endpoint].port, 0, &probe->race, error) == OP_OK)
         return probe;
 
     free(probe);
@@ -80,7 +80,9 @@ struct etcd_clock_probe *etcd_clock_probe_start(const struct etcd_config *config
 }
 
 struct pollfd etcd_clock_probe_pollfd(const struct etcd_clock_probe *probe) {
-    if (probe->race) return (struct pollfd){.fd = tcp_race_fd(probe->race), .events = POLLIN};
+    struct wait_set set = WAIT_SET_INIT;
+    if (probe->race) tcp_race_wait_set(probe->race, &set); /* there is only one address */
+    if (set.n_fds) return set.fds[0];
     return (struct pollfd){.fd = probe->fd, .events = (short)probe->events};
 }
 

@@ -4,6 +4,7 @@
  * queries that change nothing. Settings are changed only in a session that belongs to pawl. */
 #include "backends/postgresql/errors.h"
 #include "backends/postgresql/postgresql.h"
+#include "net/drive.h"
 #include "os/clock.h"
 #include "os/random.h"
 #include <stdio.h>
@@ -14,12 +15,6 @@
 #define POOLER_WAIT_MS 200         /* for replies that pawl can do without */
 #define POOLED_SELFTEST_MS 5000    /* a pool of one connection cannot run the test */
 #define MAX_KEEPALIVE_IDLE_S 32767 /* the limit of Linux */
-
-static struct deadline within_ms(struct deadline deadline, int64_t ms) {
-    int64_t limit_ns = clock_after_ms(clock_now_ns(), ms);
-    deadline.at_ns = MIN(deadline.at_ns, limit_ns);
-    return deadline;
-}
 
 static int backend_pid(const PGresult *result) {
     return PQntuples(result) == 1 ? atoi(PQgetvalue(result, 0, 0)) : 0;
@@ -33,10 +28,10 @@ static enum op_result check_pool_mode(struct backend_conn *conn, int pid, struct
     struct backend_conn *other = NULL;
     struct pg_query other_query = {.sql = query};
     int64_t half_ms = (deadline.at_ns - clock_now_ns()) / NS_PER_MS / 2;
-    if (pg_connect_to_server(conn->backend, NULL, within_ms(deadline, MIN(half_ms, 5000)), &other,
-                             NULL) == OP_OK) {
+    if (pg_connect_to_server(conn->backend, NULL, deadline_within_ms(deadline, MIN(half_ms, 5000)),
+                             &other, NULL) == OP_OK) {
         pg_pipeline_submit(other, &other_query);
-        pg_query_wait(other, within_ms(deadline, MIN(half_ms / 2, POOLER_WAIT_MS)), NULL);
+        pg_query_wait(other, deadline_within_ms(deadline, MIN(half_ms / 2, POOLER_WAIT_MS)), NULL);
     }
 
     /* A changed PID reveals a pooler. One query is not enough: it may reach the same process. */
@@ -272,7 +267,7 @@ static enum op_result contend_for_key(struct backend_conn *first, struct backend
         lock = "BEGIN; SELECT pg_try_advisory_xact_lock($1::int8)";
         unlock = "SELECT true; COMMIT";
         probe = "SELECT pg_try_advisory_xact_lock($1::int8)";
-        deadline = within_ms(deadline, POOLED_SELFTEST_MS);
+        deadline = deadline_within_ms(deadline, POOLED_SELFTEST_MS);
     }
 
     static const char expected[] = "tfttt";

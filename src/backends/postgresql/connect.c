@@ -4,11 +4,10 @@
  * file walks the host list and gives libpq one address at a time. */
 #include "backends/postgresql/errors.h"
 #include "backends/postgresql/postgresql.h"
+#include "net/drive.h"
 #include "net/resolve.h"
-#include "os/clock.h"
 #include "os/random.h"
 #include <netdb.h>
-#include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -48,13 +47,6 @@ static unsigned first_index(const struct backend *backend, int last_success, int
     if (strcmp(pg_config_value(backend, "load_balance_hosts"), "random") == 0)
         random_bytes(&index, sizeof index);
     return index % (unsigned)count;
-}
-
-/* Divides the remaining time, so that an unresponsive server cannot use all of it. */
-static struct deadline time_share(struct deadline deadline, int candidates) {
-    int64_t now = clock_now_ns();
-    if (deadline.at_ns != INT64_MAX) deadline.at_ns = now + (deadline.at_ns - now) / candidates;
-    return deadline;
 }
 
 /* Finds the code in "FATAL:  28P01: password ...". Returns "" for libpq's own errors. */
@@ -111,29 +103,34 @@ static enum attempt report_failure(const struct backend_conn *conn, pawl_error *
     return is_down && !denied ? TRY_NEXT : GIVE_UP;
 }
 
+/* libpq allows PQconnectPoll only when the socket is ready. */
+static bool step_connect(void *pq, const struct wait_set *ready, struct wait_set *next) {
+    short events = ready ? ready->fds[0].events : POLLOUT;
+    if (ready && ready->fds[0].revents) {
+        PostgresPollingStatusType status = PQconnectPoll(pq);
+        if (status == PGRES_POLLING_OK) return true;
+        events = status == PGRES_POLLING_READING ? POLLIN : POLLOUT;
+    }
+
+    wait_set_add(next, PQsocket(pq), events);
+    return PQstatus(pq) == CONNECTION_BAD || PQsocket(pq) < 0;
+}
+
 static enum attempt wait_connected(struct backend_conn *conn, struct deadline deadline,
                                    pawl_error *error) {
-    PostgresPollingStatusType status = PGRES_POLLING_WRITING;
-    for (; status != PGRES_POLLING_OK; status = PQconnectPoll(conn->pq)) {
-        if (PQstatus(conn->pq) == CONNECTION_BAD || PQsocket(conn->pq) < 0)
-            return report_failure(conn, error);
-
-        short events = status == PGRES_POLLING_READING ? POLLIN : POLLOUT;
-        int ready = clock_wait_fd(PQsocket(conn->pq), events, deadline.at_ns, deadline.cancel_fd);
-        if (ready == -1) {
-            error_set(error, PAWL_ECANCELLED, conn->node,
-                      "cancelled while connecting to PostgreSQL");
-            return GIVE_UP;
-        }
-        if (ready != 1) {
-            bool accepted = PQstatus(conn->pq) != CONNECTION_STARTED;
-            error_set(error, PAWL_EUNREACHABLE, conn->node,
-                      "cannot connect to PostgreSQL at %s: timed out%s", conn->node,
-                      accepted ? "; check that this is a PostgreSQL server" : "");
-            return TRY_NEXT;
-        }
+    int code = drive(step_connect, conn->pq, deadline);
+    if (code == PAWL_ECANCELLED) {
+        error_set(error, code, conn->node, "cancelled while connecting to PostgreSQL");
+        return GIVE_UP;
     }
-    return CONNECTED;
+    if (code == PAWL_ETIMEOUT) {
+        bool accepted = PQstatus(conn->pq) != CONNECTION_STARTED;
+        error_set(error, PAWL_EUNREACHABLE, conn->node,
+                  "cannot connect to PostgreSQL at %s: timed out%s", conn->node,
+                  accepted ? "; check that this is a PostgreSQL server" : "");
+        return TRY_NEXT;
+    }
+    return PQstatus(conn->pq) == CONNECTION_OK ? CONNECTED : report_failure(conn, error);
 }
 
 /* Keeps the reason why the server closes the connection. libpq would print every notice. */
@@ -168,10 +165,8 @@ static PGconn *start_connection(const struct backend *backend, const struct targ
 
 static enum attempt log_in(struct backend_conn *conn, const struct target *target,
                            struct deadline deadline, pawl_error *error) {
-    if (conn->backend->connect_timeout_ms > 0) {
-        int64_t limit_ns = clock_after_ms(clock_now_ns(), conn->backend->connect_timeout_ms);
-        deadline.at_ns = MIN(deadline.at_ns, limit_ns);
-    }
+    if (conn->backend->connect_timeout_ms > 0)
+        deadline = deadline_within_ms(deadline, conn->backend->connect_timeout_ms);
 
     conn->pq = start_connection(conn->backend, target);
     if (!conn->pq) {
@@ -235,7 +230,7 @@ static enum attempt try_host(struct search *search, int index, struct deadline d
         int current = (first + i) % found.n;
         if (getnameinfo((struct sockaddr *)&found.address[current], found.length[current],
                         target.address, sizeof target.address, NULL, 0, NI_NUMERICHOST) == 0)
-            result = try_address(search, &target, time_share(deadline, found.n - i), error);
+            result = try_address(search, &target, deadline_share(deadline, found.n - i), error);
         else
             error_set(error, PAWL_EUNREACHABLE, target.host, "invalid address of %s", target.host);
         if (result == CONNECTED) atomic_store(&backend->last_address, current);
@@ -259,7 +254,8 @@ enum op_result pg_connect_to_server(struct backend *backend, pg_handshake_fn *ha
     enum attempt result = TRY_NEXT;
     for (int i = 0; i < count && result == TRY_NEXT; i++) {
         pawl_error latest = PAWL_ERROR_INIT;
-        result = try_host(&search, (first + i) % count, time_share(deadline, count - i), &latest);
+        result =
+            try_host(&search, (first + i) % count, deadline_share(deadline, count - i), &latest);
         if (result == CONNECTED) {
             atomic_store(&backend->last_host, (first + i) % count);
             *ret = search.conn;

@@ -2,7 +2,7 @@
 #include "backends/postgresql/errors.h"
 #include "backends/postgresql/pooled.h"
 #include "backends/postgresql/postgresql.h"
-#include "os/clock.h"
+#include "net/drive.h"
 
 void pg_explain_timeout(struct backend_conn *conn, const struct call *call, pawl_error *error) {
     (void)call;
@@ -14,31 +14,27 @@ void pg_explain_timeout(struct backend_conn *conn, const struct call *call, pawl
               conn->node, advice);
 }
 
+static enum conn_status process(struct backend_conn *conn, const struct wait_set *ready,
+                                pawl_error *error) {
+    (void)ready;
+    return pg_pipeline_process(conn, error);
+}
+
+static bool is_idle(const void *conn) {
+    return pg_pipeline_is_idle(conn);
+}
+
 bool pg_query_wait(struct backend_conn *conn, struct deadline deadline, pawl_error *error) {
+    static const struct conn_ops ops = {
+        .flush = pg_pipeline_flush, .wait_set = pg_pipeline_wait_set, .process = process};
+
     pg_pipeline_detach_cancel(conn);
-    pg_pipeline_flush(conn, NULL);
-
-    while (!pg_pipeline_is_idle(conn)) {
-        if (pg_is_broken(conn)) {
-            error_copy(error, &conn->failure);
-            return false;
-        }
-
-        struct wait_set set = WAIT_SET_INIT;
-        pg_pipeline_wait_set(conn, &set);
-        int ready = clock_wait_fd(set.fds->fd, set.fds->events, deadline.at_ns, deadline.cancel_fd);
-        if (ready == -1) {
-            error_set(error, PAWL_ECANCELLED, conn->node, "cancelled while waiting for %s",
-                      conn->node);
-            return false;
-        }
-        if (ready != 1) {
-            pg_explain_timeout(conn, NULL, error);
-            return false;
-        }
-        pg_pipeline_process(conn, NULL);
-    }
-    return true;
+    int code = drive_conn(&ops, conn, is_idle, conn, deadline, NULL);
+    if (code == PAWL_EUNREACHABLE) error_copy(error, &conn->failure);
+    if (code == PAWL_ETIMEOUT) pg_explain_timeout(conn, NULL, error);
+    if (code == PAWL_ECANCELLED)
+        error_set(error, code, conn->node, "cancelled while waiting for %s", conn->node);
+    return code == PAWL_OK;
 }
 
 static enum op_result run_query(struct backend_conn *conn, const char *sql, int n,

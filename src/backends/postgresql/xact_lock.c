@@ -4,6 +4,7 @@
 #include "backends/postgresql/errors.h"
 #include "base/abi_struct.h"
 #include "base/export.h"
+#include "net/drive.h"
 #include "os/clock.h"
 #include "pawl_postgres.h"
 #include <poll.h>
@@ -68,37 +69,49 @@ static int connection_error(const PGconn *conn, const char *node, pawl_error *er
                      *reason ? reason : "the connection was closed");
 }
 
-/* Flushes the request and waits until PQgetResult cannot block. Works on blocking and non-blocking
- * connections. */
-static int wait_for_result(PGconn *conn, int64_t deadline_ns, const char *node, pawl_error *error) {
-    while (PQisBusy(conn)) {
-        int unsent = PQflush(conn);
-        if (unsent < 0 || !PQconsumeInput(conn)) return connection_error(conn, node, error);
-        if (!PQisBusy(conn)) break;
+struct reply {
+    PGconn *conn;
+    PGresult *last; /* the last result so far */
+    bool complete;
+};
 
-        short events = unsent > 0 ? POLLIN | POLLOUT : POLLIN;
-        if (clock_wait_fd(PQsocket(conn), events, deadline_ns, -1) != 1)
-            return error_set(error, PAWL_EUNREACHABLE, node,
-                             "timed out waiting for a reply from %s; close the connection, because "
-                             "the state of its transaction is unknown",
-                             node);
+/* Flushes the request and reads its results. Works on blocking and non-blocking connections. */
+static bool step_reply(void *data, const struct wait_set *ready, struct wait_set *next) {
+    struct reply *reply = data;
+    (void)ready;
+
+    for (;;) {
+        if (PQisBusy(reply->conn)) {
+            int unsent = PQflush(reply->conn);
+            if (unsent < 0 || !PQconsumeInput(reply->conn)) return true;
+            if (!PQisBusy(reply->conn)) continue;
+
+            wait_set_add(next, PQsocket(reply->conn), unsent > 0 ? POLLIN | POLLOUT : POLLIN);
+            return false;
+        }
+
+        PGresult *result = PQgetResult(reply->conn);
+        reply->complete = !result;
+        if (reply->complete) return true;
+
+        PQclear(reply->last);
+        reply->last = result;
     }
-    return PAWL_OK;
 }
 
 /* Reads the whole reply and keeps its last result. The caller clears *ret, even after an error. */
 static int read_reply(PGconn *conn, int64_t deadline_ns, const char *node, PGresult **ret,
                       pawl_error *error) {
-    for (;;) {
-        int code = wait_for_result(conn, deadline_ns, node, error);
-        if (code) return code;
+    struct reply reply = {.conn = conn, .last = *ret};
+    int code = drive(step_reply, &reply, (struct deadline){.at_ns = deadline_ns, .cancel_fd = -1});
+    *ret = reply.last;
 
-        PGresult *next = PQgetResult(conn);
-        if (!next) return *ret ? PAWL_OK : connection_error(conn, node, error);
-
-        PQclear(*ret);
-        *ret = next;
-    }
+    if (code != PAWL_OK)
+        return error_set(error, PAWL_EUNREACHABLE, node,
+                         "timed out waiting for a reply from %s; close the connection, because "
+                         "the state of its transaction is unknown",
+                         node);
+    return reply.complete && reply.last ? PAWL_OK : connection_error(conn, node, error);
 }
 
 static int parse_result(const PGconn *conn, const PGresult *result,

@@ -8,7 +8,6 @@
 #define REFRESH_INTERVAL_NS (200 * NS_PER_MS)
 #define RECONNECT_INTERVAL_NS (100 * NS_PER_MS)
 #define SILENCE_NS (500 * NS_PER_MS)
-#define MAX_POLLED_LINKS (WAIT_SET_MAX_FDS - 1) /* A blocking wait adds its cancel_fd. */
 
 /* The elements of a range in CLUSTER SLOTS. The replicas follow the primary. */
 enum { RANGE_FIRST, RANGE_LAST, RANGE_PRIMARY };
@@ -54,7 +53,6 @@ static int find_node(struct redis_cluster *cluster, const struct redis_node *sou
     if (!node) return -1;
 
     node->address = address;
-    node->wait_index = -1;
     cluster->nodes[cluster->n_nodes] = node;
     return cluster->n_nodes++;
 }
@@ -193,36 +191,19 @@ void redis_cluster_flush(struct redis_cluster *cluster) {
     }
 }
 
-/* Returns false if some links do not fit. */
-static bool add_links(struct redis_cluster *cluster, bool busy, struct wait_set *set) {
-    for (int i = 0; i < cluster->n_nodes; i++) {
-        struct redis_node *node = cluster->nodes[i];
-        if (node->link.state == LINK_CLOSED || (node->link.n_pending > 0) != busy) continue;
-        if (set->n_fds == MAX_POLLED_LINKS) return false;
-
-        node->wait_index = set->n_fds++;
-        set->fds[node->wait_index] = resp_link_pollfd(&node->link);
-    }
-    return true;
-}
-
-/* Busy links that do not fit in the set are read every millisecond. */
+/* Busy links come first. An idle link that does not fit in the set is not watched. */
 void redis_cluster_wait_set(struct redis_cluster *cluster, struct wait_set *set) {
-    for (int i = 0; i < cluster->n_nodes; i++)
-        cluster->nodes[i]->wait_index = -1;
-
-    if (!add_links(cluster, true, set))
-        set->wake_at_ns = min_i64(set->wake_at_ns, clock_now_ns() + NS_PER_MS);
-    add_links(cluster, false, set);
-}
-
-static bool may_be_ready(const struct redis_node *node, const struct wait_set *ready) {
-    if (!ready) return true;
-    if (node->wait_index < 0) return node->link.n_pending > 0;
-    return ready->fds[node->wait_index].revents != 0;
+    for (int i = 0; i < cluster->n_nodes; i++) {
+        const struct resp_link *link = &cluster->nodes[i]->link;
+        if (resp_link_is_busy(link)) resp_link_wait_set(link, set);
+    }
+    for (int i = 0; i < cluster->n_nodes && set->n_fds < WAIT_SET_MAX_FDS; i++) {
+        const struct resp_link *link = &cluster->nodes[i]->link;
+        if (link->state == LINK_READY && !link->n_pending) resp_link_wait_set(link, set);
+    }
 }
 
 void redis_cluster_process(struct redis_cluster *cluster, const struct wait_set *ready) {
     for (int i = 0; i < cluster->n_nodes; i++)
-        if (may_be_ready(cluster->nodes[i], ready)) resp_link_process(&cluster->nodes[i]->link);
+        resp_link_process_ready(&cluster->nodes[i]->link, ready);
 }

@@ -1,11 +1,10 @@
 #include "backends/redis/conn.h"
 #include "backends/redis/cluster.h"
 #include "backends/redis/sentinel.h"
+#include "net/drive.h"
 #include "os/clock.h"
+#include <assert.h>
 #include <stdlib.h>
-
-/* Positions in the wait set. */
-enum { PRIMARY_FD, SENTINEL_FD };
 
 static void free_conn(struct backend_conn *conn) {
     free(conn->node);
@@ -73,11 +72,6 @@ static bool awaits_sentinel(const struct backend_conn *conn) {
     return conn->watch && conn->watch->hold_until_ns;
 }
 
-static bool awaits_primary(const struct backend_conn *conn) {
-    const struct resp_link *link = &conn->node->link;
-    return link->state != LINK_CLOSED && (link->state != LINK_READY || link->n_pending > 0);
-}
-
 void redis_wait_set(struct backend_conn *conn, struct wait_set *set) {
     if (conn->cluster) {
         if (!list_is_empty(&conn->requests)) set->wake_at_ns = conn->timer_ns;
@@ -85,23 +79,20 @@ void redis_wait_set(struct backend_conn *conn, struct wait_set *set) {
         return;
     }
 
-    set->fds[PRIMARY_FD] = resp_link_pollfd(&conn->node->link);
-    set->n_fds = PRIMARY_FD + 1;
-    if (!conn->watch) return;
-
-    set->fds[SENTINEL_FD] = resp_link_pollfd(&conn->watch->link);
-    set->n_fds = SENTINEL_FD + 1;
     if (awaits_sentinel(conn)) {
-        set->fds[PRIMARY_FD].fd = -1;
-        set->wake_at_ns = conn->watch->hold_until_ns;
-    } else if (awaits_primary(conn)) {
-        set->wake_at_ns = redis_sentinel_next_poll_ns(conn->watch);
+        wait_set_add(set, -1, 0); /* in place of the primary */
+        wait_set_wake_at(set, conn->watch->hold_until_ns);
+    } else {
+        resp_link_wait_set(&conn->node->link, set);
+        if (conn->watch && resp_link_is_busy(&conn->node->link))
+            wait_set_wake_at(set, redis_sentinel_next_poll_ns(conn->watch));
     }
+    if (conn->watch) resp_link_wait_set(&conn->watch->link, set);
 }
 
-static void process_sentinel(struct backend_conn *conn, bool ready) {
+static void process_sentinel(struct backend_conn *conn, const struct wait_set *ready) {
     struct sentinel_watch *watch = conn->watch;
-    if (ready) resp_link_process(&watch->link);
+    resp_link_process_ready(&watch->link, ready);
     if (clock_now_ns() >= watch->hold_until_ns) watch->hold_until_ns = 0;
     if (watch->failover.code) abort_conn(conn, &watch->failover);
 }
@@ -114,52 +105,42 @@ enum conn_status redis_process(struct backend_conn *conn, const struct wait_set 
         return redis_flush(conn, error);
     }
 
-    if (conn->watch) process_sentinel(conn, !ready || ready->fds[SENTINEL_FD].revents);
-    if (!awaits_sentinel(conn) && (!ready || ready->fds[PRIMARY_FD].revents))
-        resp_link_process(&conn->node->link);
-    if (conn->watch && awaits_primary(conn)) redis_sentinel_poll(conn->watch);
+    if (conn->watch) process_sentinel(conn, ready);
+    if (!awaits_sentinel(conn)) resp_link_process_ready(&conn->node->link, ready);
+    if (conn->watch && resp_link_is_busy(&conn->node->link)) redis_sentinel_poll(conn->watch);
     return redis_flush(conn, error);
 }
 
-/* Returns PAWL_OK, PAWL_ETIMEOUT or PAWL_ECANCELLED. */
-static int poll_once(struct backend_conn *conn, struct deadline deadline) {
-    struct wait_set set = WAIT_SET_INIT;
-    redis_wait_set(conn, &set);
+/* --- blocking operations --- */
 
-    struct pollfd *cancel = &set.fds[set.n_fds];
-    *cancel = (struct pollfd){.fd = deadline.cancel_fd, .events = POLLIN};
-    poll(set.fds, (nfds_t)set.n_fds + 1,
-         clock_poll_ms(clock_now_ns(), min_i64(deadline.at_ns, set.wake_at_ns)));
-    redis_process(conn, &set, NULL);
+static const struct conn_ops io_ops = {
+    .flush = redis_flush, .wait_set = redis_wait_set, .process = redis_process};
 
-    if (cancel->revents) return PAWL_ECANCELLED;
-    return clock_now_ns() < deadline.at_ns ? PAWL_OK : PAWL_ETIMEOUT;
+static bool is_idle(const void *link) {
+    return !resp_link_is_busy(link);
 }
 
 bool redis_conn_await_handshake(struct backend_conn *conn, struct deadline deadline) {
     struct resp_link *link = &conn->node->link;
     int64_t start_ns = clock_now_ns();
-    int code = PAWL_OK;
 
-    redis_process(conn, NULL, NULL);
-    while (awaits_primary(conn) && code == PAWL_OK)
-        code = poll_once(conn, deadline);
-    if (!awaits_primary(conn)) return link->state == LINK_READY;
-
+    int code = drive_conn(&io_ops, conn, is_idle, link, deadline, NULL);
     if (code == PAWL_ECANCELLED)
         error_set(&link->error, code, link->name, "cancelled while connecting to %s", link->name);
-    else
+    if (code == PAWL_ETIMEOUT)
         resp_link_explain_timeout(link, clock_now_ns() - start_ns, &link->error);
-    return false;
+    return code == PAWL_OK && link->state == LINK_READY;
+}
+
+static bool is_poll_over(const void *conn) {
+    return !awaits_sentinel(conn);
 }
 
 void redis_conn_confirm_primary(struct backend_conn *conn, struct deadline deadline) {
     if (!conn->watch) return;
 
-    int code = PAWL_OK;
     redis_sentinel_poll(conn->watch);
-    while (awaits_sentinel(conn) && code == PAWL_OK)
-        code = poll_once(conn, deadline);
+    drive_conn(&io_ops, conn, is_poll_over, conn, deadline, NULL);
 }
 
 static void on_role(struct resp_outcome *outcome, void *conn) {
@@ -177,18 +158,17 @@ void redis_require_primary(struct backend_conn *conn) {
     resp_link_send_argv(link, link->handshake.has_hello ? hello : info, on_role, conn);
 }
 
-static bool has_awaited_request(const struct backend_conn *conn) {
+static bool has_all_replies(const void *data) {
+    const struct backend_conn *conn = data;
     list_for_each (request, &conn->requests, link)
-        if (request->handler) return true;
-    return false;
+        if (request->handler) return false;
+    return true;
 }
 
 void redis_wait(struct backend_conn *conn, struct deadline deadline) {
-    int code = PAWL_OK;
-    redis_flush(conn, NULL);
-    while (has_awaited_request(conn) && code == PAWL_OK)
-        code = poll_once(conn, deadline);
-    if (!has_awaited_request(conn)) return;
+    int code = drive_conn(&io_ops, conn, has_all_replies, conn, deadline, NULL);
+    if (code == PAWL_OK) return;
+    assert(code != PAWL_EUNREACHABLE); /* a link that closes completes its requests */
 
     const struct redis_request *oldest = list_first(&conn->requests);
     pawl_error cause = PAWL_ERROR_INIT;

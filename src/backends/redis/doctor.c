@@ -275,8 +275,7 @@ static void check_channel_permissions(const struct doctor *doctor, struct deadli
     /* In a cluster, the link to the first node may have been closed as unneeded. */
     struct redis_node *node = conn->node;
     if (conn->cluster) redis_cluster_use_node(conn->cluster, node);
-    if (resp_link_wait(&node->link, deadline))
-        resp_acl_check_channel(conn->config, &node->link.resp, deadline, missing);
+    resp_acl_check_channel(conn->config, &node->link, deadline, missing);
     redis_disconnect(conn, CLOSE_NORMAL);
 }
 
@@ -286,7 +285,7 @@ static enum op_result check_permissions(const struct doctor *doctor, struct dead
     struct resp_acl_report missing = {.affects_locking = false};
     char fix[440];
     int services = RESP_ACL_REDIS | (doctor->conn->cluster ? RESP_ACL_CLUSTER : 0);
-    enum op_result result = resp_acl_check(doctor->conn->config, services, &doctor->node->link.resp,
+    enum op_result result = resp_acl_check(doctor->conn->config, services, &doctor->node->link,
                                            deadline, &missing, error);
     if (result != OP_OK) return result;
 

@@ -20,7 +20,6 @@ struct redis_node {
     /* The remaining fields are used only in a cluster. */
     bool is_member;
     bool owns_slots;     /* or is importing one */
-    int wait_index;      /* the link's position in the latest wait set, or -1 */
     int64_t progress_ns; /* when the link last received a reply or became busy */
     int64_t reconnect_at_ns;
 };

@@ -1,4 +1,5 @@
 #include "backends/redis/race.h"
+#include "net/drive.h"
 #include "os/clock.h"
 #include <stdio.h>
 #include <stdlib.h>
@@ -9,11 +10,12 @@
 struct progress {
     const struct redis_race *race;
     struct resp_link *links;
-    struct pollfd *fds; /* one per link, and the cancel descriptor */
     size_t n_started;
     size_t n_open;
     size_t n_finished;
-    bool cancelled;
+    int64_t deadline_ns;
+    int64_t stagger_ns;
+    int64_t slow_at_ns; /* when to stop waiting for the latest server, or INT64_MAX */
 };
 
 static bool has_finished(const struct resp_link *link) {
@@ -41,43 +43,38 @@ static void start_next(struct progress *progress) {
     resp_link_process(link);
 }
 
-static void poll_links(struct progress *progress, int64_t until_ns, int cancel_fd) {
-    size_t n = progress->n_started;
-    for (size_t i = 0; i < n; i++)
-        progress->fds[i] = resp_link_pollfd(&progress->links[i]);
-    progress->fds[n] = (struct pollfd){.fd = cancel_fd, .events = POLLIN};
-    if (poll(progress->fds, n + 1, clock_poll_ms(clock_now_ns(), until_ns)) <= 0) return;
-
-    for (size_t i = 0; i < n; i++)
-        if (progress->fds[i].revents) resp_link_process(&progress->links[i]);
-    progress->cancelled = progress->fds[n].revents != 0;
+static bool should_start_next(const struct progress *progress, int64_t now) {
+    const struct redis_race *race = progress->race;
+    if (progress->n_started == 0) return true;
+    if (progress->n_started == race->n_hosts || now >= progress->deadline_ns) return false;
+    if (progress->n_finished >= race->n_wanted) return false;
+    return progress->n_open < race->n_wanted || now >= progress->slow_at_ns;
 }
 
-static void run(struct progress *progress, struct deadline deadline) {
-    const struct redis_race *race = progress->race;
+static bool step_race(void *data, const struct wait_set *ready, struct wait_set *next) {
+    struct progress *progress = data;
+    for (size_t i = 0; i < progress->n_started; i++)
+        resp_link_process_ready(&progress->links[i], ready);
+
     int64_t now = clock_now_ns();
-    int64_t stagger_ns = min_i64(STAGGER_NS, (deadline.at_ns - now) / (2 * (int64_t)race->n_hosts));
-    int64_t slow_at_ns = now;
+    for (count_links(progress); should_start_next(progress, now); count_links(progress)) {
+        start_next(progress);
+        progress->slow_at_ns = now + progress->stagger_ns;
+    }
+    if (progress->n_finished >= progress->race->n_wanted) return true;
+    if (progress->n_finished == progress->n_open) return true;
 
-    do {
-        bool can_start = progress->n_started < race->n_hosts;
-        if (can_start && (progress->n_open < race->n_wanted || now >= slow_at_ns)) {
-            start_next(progress);
-            slow_at_ns = now + stagger_ns;
-        } else if (progress->n_open == progress->n_finished) {
-            return;
-        } else if (!can_start && progress->n_finished == 0) {
-            poll_links(progress, deadline.at_ns, deadline.cancel_fd);
-            slow_at_ns = clock_now_ns() + stagger_ns;
-        } else if (now < slow_at_ns) {
-            poll_links(progress, min_i64(slow_at_ns, deadline.at_ns), deadline.cancel_fd);
-        } else {
-            return;
-        }
+    /* With no server left to try, only the deadline limits the wait for the first usable one. The
+     * others then get a little more time. */
+    if (progress->n_started == progress->race->n_hosts && progress->n_finished == 0)
+        progress->slow_at_ns = INT64_MAX;
+    else if (progress->slow_at_ns == INT64_MAX)
+        progress->slow_at_ns = now + progress->stagger_ns;
 
-        count_links(progress);
-        now = clock_now_ns();
-    } while (progress->n_finished < race->n_wanted && now < deadline.at_ns && !progress->cancelled);
+    for (size_t i = 0; i < progress->n_started; i++)
+        if (progress->links[i].state != LINK_CLOSED) resp_link_wait_set(&progress->links[i], next);
+    wait_set_wake_at(next, progress->slow_at_ns);
+    return now >= progress->slow_at_ns;
 }
 
 static void close_losers(struct progress *progress, int64_t waited_ns) {
@@ -108,20 +105,24 @@ static void report_failures(const struct progress *progress, pawl_error *error) 
 
 struct resp_link *redis_race_run(const struct redis_race *race, struct deadline deadline,
                                  pawl_error *error) {
+    int64_t start_ns = clock_now_ns();
     struct progress progress = {
         .race = race,
         .links = calloc(race->n_hosts, sizeof *progress.links),
-        .fds = calloc(race->n_hosts + 1, sizeof *progress.fds),
+        .deadline_ns = deadline.at_ns,
+        .stagger_ns =
+            min_i64(STAGGER_NS, (deadline.at_ns - start_ns) / (2 * (int64_t)race->n_hosts)),
     };
-    int64_t start_ns = clock_now_ns();
-    if (progress.links && progress.fds) run(&progress, deadline);
+    if (!progress.links) {
+        error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+        return NULL;
+    }
+
+    int code = drive(step_race, &progress, deadline);
     close_losers(&progress, clock_now_ns() - start_ns);
-    free(progress.fds);
     if (progress.n_finished) return progress.links;
 
-    if (progress.n_started == 0)
-        error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-    else if (progress.cancelled)
+    if (code == PAWL_ECANCELLED)
         error_set(error, PAWL_ECANCELLED, progress.links->name, "cancelled while connecting to %s",
                   progress.links->name);
     else

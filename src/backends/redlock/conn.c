@@ -9,7 +9,7 @@
  * takes over only after this time. */
 #define BACKGROUND_AFTER_MS 10
 
-_Static_assert(NODES_MAX < WAIT_SET_MAX_FDS, "a wait set must fit all instances and cancel_fd");
+_Static_assert(NODES_MAX <= WAIT_SET_MAX_FDS, "a wait set must fit all instances");
 
 /* --- I/O --- */
 
@@ -61,7 +61,7 @@ void redlock_wait_set(struct backend_conn *conn, struct wait_set *set) {
 
     for (int i = 0; i < conn->backend->node_count; i++) {
         const struct redlock_node *node = &conn->nodes[i];
-        set->fds[set->n_fds++] = resp_link_pollfd(&node->link);
+        resp_link_wait_set(&node->link, set);
         if (node->link.n_pending == 0) continue;
         if (node->backlogged && node_is_ready(node)) set->backlog = true;
 
@@ -70,7 +70,7 @@ void redlock_wait_set(struct backend_conn *conn, struct wait_set *set) {
             set->background = true;
             wake_at_ns = node_stalled_at_ns(node);
         }
-        set->wake_at_ns = min_i64(set->wake_at_ns, wake_at_ns);
+        wait_set_wake_at(set, wake_at_ns);
     }
 }
 
@@ -79,7 +79,7 @@ enum conn_status redlock_process(struct backend_conn *conn, const struct wait_se
     int64_t now = clock_now_ns();
 
     for (int i = 0; i < conn->backend->node_count; i++) {
-        if (!ready || ready->fds[i].revents) resp_link_process(&conn->nodes[i].link);
+        resp_link_process_ready(&conn->nodes[i].link, ready);
         replace_stalled_link(conn, i, now);
     }
     fanout_run_timers(conn, now);
@@ -94,17 +94,17 @@ void redlock_set_action(struct backend_conn *conn, const char *action, const cha
     conn->cancelled = false;
 }
 
-bool redlock_poll(struct backend_conn *conn, struct deadline deadline) {
-    struct wait_set set = WAIT_SET_INIT;
+void redlock_drive(struct backend_conn *conn, drive_condition_fn *is_done, const void *data,
+                   struct deadline deadline) {
+    static const struct conn_ops ops = {
+        .flush = redlock_flush, .wait_set = redlock_wait_set, .process = redlock_process};
 
-    redlock_wait_set(conn, &set);
-    set.fds[set.n_fds] = (struct pollfd){.fd = deadline.cancel_fd, .events = POLLIN};
-    poll(set.fds, (nfds_t)set.n_fds + 1,
-         clock_poll_ms(clock_now_ns(), min_i64(set.wake_at_ns, deadline.at_ns)));
-    redlock_process(conn, &set, NULL);
+    if (drive_conn(&ops, conn, is_done, data, deadline, NULL) == PAWL_ECANCELLED)
+        conn->cancelled = true;
+}
 
-    conn->cancelled = set.fds[set.n_fds].revents != 0;
-    return !conn->cancelled && clock_now_ns() < deadline.at_ns;
+static bool has_ended(const void *fanout) {
+    return !((const struct fanout *)fanout)->command;
 }
 
 void redlock_wait(struct backend_conn *conn, void *data, struct deadline deadline) {
@@ -112,9 +112,7 @@ void redlock_wait(struct backend_conn *conn, void *data, struct deadline deadlin
 
     fanout->data = data;
     fanout->useful_until_ns = deadline.at_ns;
-    redlock_flush(conn, NULL);
-    while (fanout->command && redlock_poll(conn, deadline))
-        continue;
+    redlock_drive(conn, has_ended, fanout, deadline);
     fanout_stop(fanout);
     fanout->data = NULL;
 
@@ -156,6 +154,11 @@ struct deadline redlock_limit_deadline(const struct backend_conn *conn, struct d
 
 /* --- connecting --- */
 
+struct connect_wait {
+    struct backend_conn *conn;
+    int64_t grace_ends_ns; /* INT64_MAX until a quorum has connected */
+};
+
 /* Returns how long to wait for the remaining instances after a quorum has connected. */
 static int64_t grace_period_ms(const struct backend *backend, bool first_start) {
     if (first_start) return ALL_NODES_TIMEOUT_MS;
@@ -163,28 +166,34 @@ static int64_t grace_period_ms(const struct backend *backend, bool first_start) 
 }
 
 /* An instance that misses the grace period continues to connect, and receives every request. */
-static void wait_for_connections(struct backend_conn *conn, struct deadline deadline) {
-    struct backend *backend = conn->backend;
+static bool step_connect(void *data, const struct wait_set *events, struct wait_set *next) {
+    struct connect_wait *wait = data;
+    struct backend *backend = wait->conn->backend;
+    node_set connecting = 0;
+    int ready = 0;
+    int empty = 0;
 
-    do {
-        node_set connecting = 0;
-        int ready = 0;
-        int empty = 0;
+    if (events) redlock_process(wait->conn, events, NULL);
+    for (int i = 0; i < backend->node_count; i++) {
+        const struct redlock_node *node = &wait->conn->nodes[i];
+        ready += node_is_ready(node);
+        empty += node_is_ready(node) && node->empty;
+        if (node_is_connecting(node)) connecting |= node_set_of(i);
+    }
+    if (!connecting) return true;
 
-        for (int i = 0; i < backend->node_count; i++) {
-            const struct redlock_node *node = &conn->nodes[i];
-            ready += node_is_ready(node);
-            empty += node_is_ready(node) && node->empty;
-            if (node_is_connecting(node)) connecting |= node_set_of(i);
-        }
-        if (!connecting) return;
-        if (ready < backend->quorum) continue;
-
+    int64_t now = clock_now_ns();
+    if (ready >= backend->quorum) {
         bool first_start = empty == ready;
-        if (!first_start && !(connecting & ~atomic_load(&backend->slow))) return;
+        if (!first_start && !(connecting & ~atomic_load(&backend->slow))) return true;
+
         int64_t grace_ms = grace_period_ms(backend, first_start);
-        deadline.at_ns = min_i64(deadline.at_ns, clock_after_ms(clock_now_ns(), grace_ms));
-    } while (redlock_poll(conn, deadline));
+        wait->grace_ends_ns = min_i64(wait->grace_ends_ns, clock_after_ms(now, grace_ms));
+    }
+
+    redlock_wait_set(wait->conn, next);
+    wait_set_wake_at(next, wait->grace_ends_ns);
+    return now >= wait->grace_ends_ns;
 }
 
 /* Returns the number of connected instances. */
@@ -196,7 +205,9 @@ static int connect_nodes(struct backend_conn *conn, struct deadline deadline) {
         node_connect(&conn->nodes[i]);
         conn->nodes[i].keep_until_ns = INT64_MAX;
     }
-    wait_for_connections(conn, deadline);
+
+    struct connect_wait wait = {.conn = conn, .grace_ends_ns = INT64_MAX};
+    conn->cancelled = drive(step_connect, &wait, deadline) == PAWL_ECANCELLED;
 
     for (int i = 0; i < backend->node_count; i++) {
         struct redlock_node *node = &conn->nodes[i];

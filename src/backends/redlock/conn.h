@@ -2,6 +2,7 @@
 #ifndef PAWL_BACKENDS_REDLOCK_CONN_H
 #define PAWL_BACKENDS_REDLOCK_CONN_H
 #include "backends/redlock/fanout.h"
+#include "net/drive.h"
 
 /* Returns a connection whose nodes are closed, or NULL if out of memory. */
 struct backend_conn *redlock_new_conn(struct backend *backend);
@@ -22,8 +23,9 @@ enum conn_status redlock_process(struct backend_conn *conn, const struct wait_se
 /* Starts an operation. Its errors begin with "cannot ACTION 'LOCK_NAME'". */
 void redlock_set_action(struct backend_conn *conn, const char *action, const char *lock_name);
 
-/* Waits for one event and processes it. Returns false after the deadline or a cancellation. */
-bool redlock_poll(struct backend_conn *conn, struct deadline deadline);
+/* Calls drive_conn, and records a cancellation for the operation's error. */
+void redlock_drive(struct backend_conn *conn, drive_condition_fn *is_done, const void *data,
+                   struct deadline deadline);
 
 /* Waits for the instances to reply to the request in conn->fanout, until its result is known or
  * it times out. `data` is passed to its handlers. */

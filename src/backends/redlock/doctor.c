@@ -210,12 +210,15 @@ static void check_last_save(const struct doctor *doctor, int i) {
                 "check the Redis log for a full disk or missing file permissions");
 }
 
+static bool has_connected(const void *node) {
+    return !node_is_connecting(node);
+}
+
 /* redlock_connect waits only for a quorum, which would leave a distant instance unchecked. */
 static void await_reachable_nodes(const struct doctor *doctor, struct backend_conn *conn,
                                   struct deadline deadline) {
     for (int i = 0; i < conn->backend->node_count; i++)
-        while (doctor->info[i] && node_is_connecting(&conn->nodes[i]))
-            if (!redlock_poll(conn, deadline)) return;
+        if (doctor->info[i]) redlock_drive(conn, has_connected, &conn->nodes[i], deadline);
 }
 
 /* Uses separate connections, because the channel check leaves them in subscriber mode. */
@@ -234,10 +237,10 @@ static void check_permissions(const struct doctor *doctor, struct deadline deadl
         struct resp_acl_report missing = {.affects_locking = false};
         struct deadline node_deadline =
             redlock_split_deadline(deadline, backend->node_count - i + 1);
-        if (resp_acl_check(&backend->config, RESP_ACL_REDLOCK, &node->link.resp, node_deadline,
-                           &missing, NULL) != OP_OK)
+        if (resp_acl_check(&backend->config, RESP_ACL_REDLOCK, &node->link, node_deadline, &missing,
+                           NULL) != OP_OK)
             continue;
-        resp_acl_check_channel(&backend->config, &node->link.resp, node_deadline, &missing);
+        resp_acl_check_channel(&backend->config, &node->link, node_deadline, &missing);
 
         char fix[sizeof missing.text + sizeof "ACL SETUSER ... "];
         snprintf(fix, sizeof fix, "ACL SETUSER ... %s", missing.text);

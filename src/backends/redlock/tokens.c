@@ -30,12 +30,15 @@ static void run_step(struct backend_conn *conn, struct step *step, const char *c
     redlock_wait(conn, &context, deadline);
 }
 
+static bool has_recovery_ended(const void *conn) {
+    return !((const struct backend_conn *)conn)->recovery;
+}
+
 /* Leaves half of the time for the caller's own operation. */
 static void run_recovery(struct backend_conn *conn, struct deadline deadline) {
     deadline = redlock_split_deadline(deadline, 2);
     recovery_start(conn, true);
-    while (conn->recovery && redlock_poll(conn, deadline))
-        continue;
+    redlock_drive(conn, has_recovery_ended, conn, deadline);
 }
 
 void redlock_trust_restarted(struct backend_conn *conn, struct deadline deadline) {

@@ -67,7 +67,7 @@ static void add_missing(struct resp_acl_report *report, const char *permission,
 }
 
 static bool is_denied(const redisReply *reply) {
-    return reply->type == REDIS_REPLY_ERROR && resp_error_has_code(reply->str, "NOPERM");
+    return resp_reply_has_code(reply, "NOPERM");
 }
 
 /* Redis says "no permissions to access" for a key or channel, and "to run" for a command. */
@@ -88,13 +88,14 @@ static void record_probe_result(const struct resp_config *config, const redisRep
         add_missing(report, permission->name, permission->purpose);
 }
 
-enum op_result resp_acl_check(const struct resp_config *config, int service, struct resp_conn *conn,
+enum op_result resp_acl_check(const struct resp_config *config, int service, struct resp_link *link,
                               struct deadline deadline, struct resp_acl_report *report,
                               pawl_error *error) {
+    redisReply *replies[N_PERMISSIONS] = {0};
     char key[RESP_PREFIX_MAX + 16];
     snprintf(key, sizeof key, "%s%%doctor", config->prefix);
-    conn->action = "check permissions";
-    conn->name = "";
+    link->resp.action = "check permissions";
+    link->resp.name = "";
 
     for (int i = 0; i < N_PERMISSIONS; i++) {
         struct resp_args args = {.n = 0};
@@ -102,37 +103,39 @@ enum op_result resp_acl_check(const struct resp_config *config, int service, str
 
         for (const char *const *arg = permissions[i].probe; *arg; arg++)
             resp_arg_string(&args, **arg == '=' ? key : *arg);
-        resp_append(conn, &args);
+        resp_link_send(link, &args, resp_store_reply, &replies[i]);
     }
 
-    enum op_result result = resp_flush(conn, deadline, error);
-    for (int i = 0; i < N_PERMISSIONS && result == OP_OK; i++) {
-        AUTO_REPLY reply = NULL;
-        if (!(permissions[i].services & service)) continue;
-
-        result = resp_read_reply(conn, deadline, &reply, error);
-        if (result == OP_OK) record_probe_result(config, reply, &permissions[i], report);
+    bool replied = resp_link_wait(link, deadline);
+    for (int i = 0; i < N_PERMISSIONS; i++) {
+        AUTO_REPLY reply = replies[i];
+        record_probe_result(config, reply, &permissions[i], report);
     }
 
     /* The Redlock scripts fail without the commands for the queue. */
     if (service == RESP_ACL_REDLOCK && report->affects_waiting) report->affects_locking = true;
-    return result;
+    if (replied) return OP_OK;
+
+    error_copy(error, &link->error);
+    return OP_INDETERMINATE;
 }
 
-void resp_acl_check_channel(const struct resp_config *config, struct resp_conn *conn,
+void resp_acl_check_channel(const struct resp_config *config, struct resp_link *link,
                             struct deadline deadline, struct resp_acl_report *report) {
     static const char *const names[] = {"+publish", "+subscribe"};
+    redisReply *replies[2] = {0};
     char channel[RESP_PREFIX_MAX + 32], pattern[RESP_PREFIX_MAX + 8];
     snprintf(channel, sizeof channel, "%s%%w:0000000000000000", config->prefix);
     snprintf(pattern, sizeof pattern, "&%s*", config->prefix);
-    resp_append_argv(conn, (const char *const[]){"PUBLISH", channel, "", NULL});
-    resp_append_argv(conn, (const char *const[]){"SUBSCRIBE", channel, NULL});
-    enum op_result result = resp_flush(conn, deadline, NULL);
+    resp_link_send_argv(link, (const char *const[]){"PUBLISH", channel, "", NULL}, resp_store_reply,
+                        &replies[0]);
+    resp_link_send_argv(link, (const char *const[]){"SUBSCRIBE", channel, NULL}, resp_store_reply,
+                        &replies[1]);
+    resp_link_wait(link, deadline);
 
-    for (int i = 0; i < 2 && result == OP_OK; i++) {
-        AUTO_REPLY reply = NULL;
-        result = resp_read_reply(conn, deadline, &reply, NULL);
-        if (result == OP_OK && is_denied(reply))
+    for (int i = 0; i < 2; i++) {
+        AUTO_REPLY reply = replies[i];
+        if (is_denied(reply))
             add_missing(report, lacks_pattern(reply) ? pattern : names[i], FOR_WAITING);
     }
 }

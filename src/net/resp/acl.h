@@ -1,8 +1,7 @@
 /* Finds a user's missing ACL permissions by running each required command on a scratch key. */
 #ifndef PAWL_NET_RESP_ACL_H
 #define PAWL_NET_RESP_ACL_H
-#include "net/resp/config.h"
-#include "net/resp/conn.h"
+#include "net/resp/link.h"
 
 enum { RESP_ACL_REDIS = 1, RESP_ACL_REDLOCK = 2, RESP_ACL_CLUSTER = 4 };
 
@@ -15,12 +14,12 @@ struct resp_acl_report {
 };
 
 /* Adds missing command and key permissions to the report. Fails only on a connection error. */
-enum op_result resp_acl_check(const struct resp_config *config, int service, struct resp_conn *conn,
+enum op_result resp_acl_check(const struct resp_config *config, int service, struct resp_link *link,
                               struct deadline deadline, struct resp_acl_report *report,
                               pawl_error *error);
 
-/* Adds missing pub/sub permissions. The connection stays subscribed, so close it afterwards. */
-void resp_acl_check_channel(const struct resp_config *config, struct resp_conn *conn,
+/* Adds missing pub/sub permissions. The link stays subscribed, so close it afterwards. */
+void resp_acl_check_channel(const struct resp_config *config, struct resp_link *link,
                             struct deadline deadline, struct resp_acl_report *report);
 
 /* Return the level and the explanation of the doctor finding for a report. */

@@ -1,5 +1,4 @@
 #include "net/resp/conn.h"
-#include "os/clock.h"
 #include <errno.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
@@ -149,20 +148,6 @@ static void report_errno(const struct resp_conn *conn, int code, const char *rea
         error_copy(error, &context);
 }
 
-void resp_report_wait_failure(const struct resp_conn *conn, int result, int64_t waited_ns,
-                              pawl_error *error) {
-    if (result == 0) {
-        char reason[80];
-        snprintf(reason, sizeof reason, "the server did not reply in time (%.1f s)",
-                 (double)waited_ns / NS_PER_S);
-        resp_set_error(conn, PAWL_EUNREACHABLE, reason, error);
-    } else if (result == -1) {
-        resp_set_error(conn, PAWL_ECANCELLED, "cancelled", error);
-    } else {
-        report_errno(conn, PAWL_EINTERNAL, "poll failed", error);
-    }
-}
-
 /* Returns false, and reports nothing, unless the server rejected the client certificate. */
 static bool report_rejected_certificate(const struct resp_conn *conn, pawl_error *error) {
     if (!conn->tls || !tls_certificate_rejected(conn->tls)) return false;
@@ -214,32 +199,6 @@ enum op_result resp_send(struct resp_conn *conn, size_t size, pawl_error *error)
     if (!report_rejected_certificate(conn, error))
         report_errno(conn, PAWL_EUNREACHABLE, "the connection broke", error);
     return OP_FAILED;
-}
-
-/* Waits until the last send or receive can continue. */
-static bool wait_ready(const struct resp_conn *conn, int64_t start_ns, struct deadline deadline,
-                       pawl_error *error) {
-    int ready = clock_wait_fd(conn->fd, (short)conn->events, deadline.at_ns, deadline.cancel_fd);
-    if (ready != 1) resp_report_wait_failure(conn, ready, clock_now_ns() - start_ns, error);
-    return ready == 1;
-}
-
-enum op_result resp_flush(struct resp_conn *conn, struct deadline deadline, pawl_error *error) {
-    if (conn->out_of_memory) {
-        resp_set_error(conn, PAWL_EINTERNAL, "out of memory", error);
-        return OP_FAILED;
-    }
-
-    uint64_t start = conn->bytes_sent;
-    int64_t start_ns = clock_now_ns();
-    enum op_result result;
-    do {
-        result = resp_send(conn, conn->out_used, error);
-    } while (result == OP_REJECTED && wait_ready(conn, start_ns, deadline, error));
-    if (result == OP_OK) return OP_OK;
-
-    conn->out_used = 0;
-    return conn->bytes_exposed > start ? OP_INDETERMINATE : OP_FAILED;
 }
 
 #if HIREDIS_MAJOR >= 1
@@ -354,14 +313,4 @@ enum op_result resp_poll_reply(struct resp_conn *conn, redisReply **ret, pawl_er
 
 bool resp_has_buffered(const struct resp_conn *conn) {
     return conn->tls || conn->reader->pos < conn->reader->len;
-}
-
-enum op_result resp_read_reply(struct resp_conn *conn, struct deadline deadline, redisReply **ret,
-                               pawl_error *error) {
-    int64_t start_ns = clock_now_ns();
-    enum op_result result;
-    do {
-        result = resp_poll_reply(conn, ret, error);
-    } while (result == OP_REJECTED && wait_ready(conn, start_ns, deadline, error));
-    return result == OP_OK ? OP_OK : OP_INDETERMINATE;
 }

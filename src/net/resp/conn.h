@@ -21,7 +21,7 @@ struct resp_conn {
     uint64_t bytes_sent;
     uint64_t bytes_exposed; /* Also counts a TLS record that may have been sent in part. */
     int events;             /* The poll events that the last send or receive is waiting for. */
-    bool out_of_memory;     /* An append failed. resp_flush() reports the error. */
+    bool out_of_memory;     /* An append failed. The next flush reports the error. */
     bool received_data;
     const char *foreign_protocol; /* An error message if the first bytes were HTTP or TLS. */
 
@@ -58,10 +58,6 @@ void resp_enable_keepalive(struct resp_conn *conn);
 /* Sets an error that names the connection's node and current action. */
 void resp_set_error(const struct resp_conn *conn, int code, const char *reason, pawl_error *error);
 
-/* `result` is the return value of clock_wait_fd(). */
-void resp_report_wait_failure(const struct resp_conn *conn, int result, int64_t waited_ns,
-                              pawl_error *error);
-
 static inline void resp_arg(struct resp_args *args, const char *value, size_t length) {
     args->value[args->n] = value;
     args->length[args->n++] = length;
@@ -81,16 +77,8 @@ void resp_append_argv(struct resp_conn *conn, const char *const argv[]);
  * full, and OP_FAILED if the connection is broken. */
 enum op_result resp_send(struct resp_conn *conn, size_t size, pawl_error *error);
 
-/* Sends the buffer. On error, returns OP_FAILED if nothing was sent, or else OP_INDETERMINATE. */
-enum op_result resp_flush(struct resp_conn *conn, struct deadline deadline, pawl_error *error);
-
-/* Returns OP_OK with a reply, which may be an error reply, or OP_INDETERMINATE. The caller frees
- * the reply with freeReplyObject(). */
-enum op_result resp_read_reply(struct resp_conn *conn, struct deadline deadline, redisReply **ret,
-                               pawl_error *error);
-
 /* Reads a reply without blocking. Returns OP_REJECTED if none is complete yet, and OP_FAILED if the
- * connection is broken. */
+ * connection is broken. The caller frees the reply, which may be an error reply. */
 enum op_result resp_poll_reply(struct resp_conn *conn, redisReply **ret, pawl_error *error);
 
 /* Returns whether another reply may be available even though the socket is not readable. */

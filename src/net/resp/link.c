@@ -1,4 +1,5 @@
 #include "net/resp/link.h"
+#include "net/drive.h"
 #include "net/resp/errors.h"
 #include "net/tcp_race.h"
 #include "os/clock.h"
@@ -58,7 +59,6 @@ void resp_link_close(struct resp_link *link, enum close_mode mode) {
 
 /* Leaves the current address during the handshake. No other command has been sent yet. */
 static bool rewind_handshake(struct resp_link *link) {
-    tcp_race_watch(link->race, link->resp.fd, 0);
     bool rewound = resp_rewind(&link->resp, link->handshake_copy);
 
     erase_handshake_copy(link);
@@ -139,7 +139,8 @@ bool resp_link_open(struct resp_link *link, const struct resp_config *config,
     if (!host) return connect_unix(link, config->socket_path);
 
     snprintf(link->host, sizeof link->host, "%s", host->host);
-    return tcp_race_start(host->host, host->port, &link->race, &link->error) == OP_OK || fail(link);
+    return tcp_race_start(host->host, host->port, 0, &link->race, &link->error) == OP_OK ||
+           fail(link);
 }
 
 /* If an earlier address got as far as the handshake, its error is the more useful one. */
@@ -334,38 +335,64 @@ bool resp_link_process(struct resp_link *link) {
 
 /* --- waiting --- */
 
-struct pollfd resp_link_pollfd(const struct resp_link *link) {
-    if (link->state == LINK_CLOSED) return (struct pollfd){.fd = -1};
+void resp_link_wait_set(const struct resp_link *link, struct wait_set *set) {
+    if (link->race) tcp_race_wait_set(link->race, set);
 
-    short events = sendable_bytes(link) ? POLLIN | POLLOUT : POLLIN;
-    if (link->state == LINK_TLS_HANDSHAKE) events = (short)link->resp.events;
-    if (!link->race) return (struct pollfd){.fd = link->resp.fd, .events = events};
+    if (link->state == LINK_CLOSED)
+        wait_set_add(set, -1, 0);
+    else if (link->state == LINK_TLS_HANDSHAKE)
+        wait_set_add(set, link->resp.fd, (short)link->resp.events);
+    else if (link->state != LINK_CONNECTING)
+        wait_set_add(set, link->resp.fd, sendable_bytes(link) ? POLLIN | POLLOUT : POLLIN);
+}
 
-    if (link->state != LINK_CONNECTING) tcp_race_watch(link->race, link->resp.fd, events);
-    return (struct pollfd){.fd = tcp_race_fd(link->race), .events = POLLIN};
+bool resp_link_is_busy(const struct resp_link *link) {
+    return link->state != LINK_CLOSED && (link->state != LINK_READY || link->n_pending > 0);
+}
+
+bool resp_link_process_ready(struct resp_link *link, const struct wait_set *ready) {
+    if (link->state == LINK_CLOSED) return false;
+    if (!ready || link->race) return resp_link_process(link);
+
+    const struct pollfd *entry = wait_set_find(ready, link->resp.fd);
+    bool may_be_ready = entry ? entry->revents != 0 : resp_link_is_busy(link);
+    return !may_be_ready || resp_link_process(link);
 }
 
 void resp_link_explain_timeout(const struct resp_link *link, int64_t waited_ns, pawl_error *error) {
-    if (link->state == LINK_CONNECTING)
+    if (link->state == LINK_CONNECTING) {
         tcp_race_explain_timeout(link->race, error);
-    else if (link->state == LINK_TLS_HANDSHAKE)
+    } else if (link->state == LINK_TLS_HANDSHAKE) {
         tls_timeout_error(&link->config->tls_options, link->name, error);
+    } else {
+        char reason[80];
+        snprintf(reason, sizeof reason, "the server did not reply in time (%.1f s)",
+                 (double)waited_ns / NS_PER_S);
+        resp_set_error(&link->resp, PAWL_EUNREACHABLE, reason, error);
+    }
+}
+
+static bool step_link(void *link, const struct wait_set *ready, struct wait_set *next) {
+    if (ready)
+        resp_link_process_ready(link, ready);
     else
-        resp_report_wait_failure(&link->resp, 0, waited_ns, error);
+        resp_link_flush(link);
+
+    resp_link_wait_set(link, next);
+    return !resp_link_is_busy(link);
 }
 
 bool resp_link_wait(struct resp_link *link, struct deadline deadline) {
     int64_t start_ns = clock_now_ns();
-    bool open = link->state == LINK_CONNECTING ? resp_link_process(link) : resp_link_flush(link);
+    int code = drive(step_link, link, deadline);
+    if (code == PAWL_OK) return link->state == LINK_READY;
 
-    while (open && (link->state != LINK_READY || link->n_pending)) {
-        struct pollfd wanted = resp_link_pollfd(link);
-        int ready = clock_wait_fd(wanted.fd, wanted.events, deadline.at_ns, deadline.cancel_fd);
-        if (ready == 0) resp_link_explain_timeout(link, clock_now_ns() - start_ns, &link->error);
-        if (ready < 0) resp_report_wait_failure(&link->resp, ready, 0, &link->error);
-        open = ready == 1 ? resp_link_process(link) : fail(link);
-    }
-    return open;
+    if (code == PAWL_ECANCELLED)
+        resp_set_error(&link->resp, code, "cancelled", &link->error);
+    else
+        resp_link_explain_timeout(link, clock_now_ns() - start_ns, &link->error);
+    resp_link_close(link, CLOSE_ABORT);
+    return false;
 }
 
 void resp_store_reply(struct resp_outcome *outcome, void *data) {

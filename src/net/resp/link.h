@@ -3,8 +3,7 @@
  * Each command has a handler, and the handlers run in the order of their commands. Commands can be
  * added as soon as the link is open. They are held back until the handshake has succeeded.
  *
- * A link that fails closes itself and leaves the cause in `error`. While a link is ready and has no
- * pending commands, the blocking functions of conn.h may be used on `resp`. */
+ * A link that fails closes itself and leaves the cause in `error`. */
 #ifndef PAWL_NET_RESP_LINK_H
 #define PAWL_NET_RESP_LINK_H
 #include "net/resp/handshake.h"
@@ -84,13 +83,21 @@ bool resp_link_send_script(struct resp_link *link, const struct resp_script *scr
  * the server runs them even if the handshake fails. */
 void resp_link_join_handshake(struct resp_link *link);
 
-/* Returns what to poll for. The descriptor changes while connecting, and is -1 when closed. */
-struct pollfd resp_link_pollfd(const struct resp_link *link);
+/* Adds what the link is waiting for. A link that is connecting can add several descriptors and a
+ * wakeup. A closed link adds -1, so that the core can still tell that there are several servers. */
+void resp_link_wait_set(const struct resp_link *link, struct wait_set *set);
+
+/* Returns whether the link is connecting or has pending commands. */
+bool resp_link_is_busy(const struct resp_link *link);
 
 /* resp_link_flush sends what the socket accepts. resp_link_process also continues to connect and
  * handles replies. Both return false if the link is closed afterwards. */
 bool resp_link_flush(struct resp_link *link);
 bool resp_link_process(struct resp_link *link);
+
+/* Calls resp_link_process unless `ready` shows that it has nothing to do. `ready` is as in
+ * conn_ops.process. A link that did not fit in the set is processed only while it is busy. */
+bool resp_link_process_ready(struct resp_link *link, const struct wait_set *ready);
 
 /* Blocks until the link is ready and has no pending commands. Closes the link on failure. */
 bool resp_link_wait(struct resp_link *link, struct deadline deadline);
