@@ -8,6 +8,7 @@
 #include "cli/supervisor/state.h"
 #include "os/clock.h"
 #include "os/compat.h"
+#include "os/poller.h"
 #include <errno.h>
 #include <fcntl.h>
 #include <poll.h>
@@ -20,7 +21,6 @@
 #include <sys/signalfd.h>
 #include <sys/socket.h>
 #include <sys/syscall.h>
-#include <sys/timerfd.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -559,7 +559,7 @@ static int set_up(struct frontend *frontend) {
     frontend->shared = frontend->run->shared = mmap(
         NULL, sizeof *frontend->shared, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     frontend->signal_fd = signalfd(-1, &all, SFD_CLOEXEC | SFD_NONBLOCK);
-    frontend->timer_fd = timerfd_create(CLOCK_BOOTTIME, TFD_CLOEXEC | TFD_NONBLOCK);
+    frontend->timer_fd = poller_open_timer();
     if (frontend->shared == MAP_FAILED || frontend->signal_fd < 0 || frontend->timer_fd < 0)
         return log_error(EXIT_FAILED, frontend->run->options.name,
                          "cannot start the supervisor: %s", strerror(errno));

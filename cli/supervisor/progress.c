@@ -4,12 +4,12 @@
 #include "cli/common/listing.h"
 #include "cli/supervisor/supervisor.h"
 #include "os/clock.h"
+#include "os/poller.h"
 #include <poll.h>
 #include <pthread.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/eventfd.h>
 #include <unistd.h>
 
 enum {
@@ -205,11 +205,11 @@ struct progress *progress_start(pawl_client *client, struct run *run) {
 
     *progress = (struct progress){
         .client = client, .run = run, .own_pid = run->frontend, .start_ns = clock_now_ns()};
-    progress->stop_fd = eventfd(0, EFD_CLOEXEC);
+    progress->stop_fd = poller_open_wakeup();
     if (progress->stop_fd >= 0 &&
         pthread_create(&progress->thread, NULL, progress_thread, progress) == 0)
         return progress;
-    if (progress->stop_fd >= 0) close(progress->stop_fd);
+    poller_close(&progress->stop_fd);
     free(progress);
     return NULL;
 }
@@ -217,8 +217,8 @@ struct progress *progress_start(pawl_client *client, struct run *run) {
 void progress_stop(struct progress *progress) {
     if (!progress) return;
 
-    eventfd_write(progress->stop_fd, 1);
+    poller_signal(progress->stop_fd);
     pthread_join(progress->thread, NULL);
-    close(progress->stop_fd);
+    poller_close(&progress->stop_fd);
     free(progress);
 }

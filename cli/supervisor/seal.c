@@ -4,6 +4,7 @@
 #include "cli/common/open.h"
 #include "cli/common/options.h"
 #include "os/clock.h"
+#include "os/poller.h"
 #include <errno.h>
 #include <libgen.h>
 #include <limits.h>
@@ -12,7 +13,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/eventfd.h>
 #include <unistd.h>
 
 struct seal {
@@ -169,7 +169,7 @@ struct seal_request {
     const char *resource;
     char writer[256];
     int64_t token;
-    int done_fd; /* eventfd */
+    int done_fd; /* a wakeup */
     int code;
     pawl_error error;
 };
@@ -183,7 +183,7 @@ static void *seal_thread(void *data) {
     write.writer = request->writer;
     write.service = *request->seal->service ? request->seal->service : NULL;
     request->code = pawl_guard_seal(request->seal->guard, &write, &request->error);
-    eventfd_write(request->done_fd, 1);
+    poller_signal(request->done_fd);
     return NULL;
 }
 
@@ -194,12 +194,12 @@ int seal_apply(struct seal *seal, const char *name, int64_t token, pid_t worker,
     if (!request) return PAWL_EINTERNAL;
 
     *request = (struct seal_request){
-        .seal = seal, .token = token, .done_fd = eventfd(0, EFD_CLOEXEC), .error = PAWL_ERROR_INIT};
+        .seal = seal, .token = token, .done_fd = poller_open_wakeup(), .error = PAWL_ERROR_INIT};
     snprintf(request->name, sizeof request->name, "%s", name);
     request->resource = seal->has_resource ? seal->resource : request->name;
     describe_process(worker, command, request->writer, sizeof request->writer);
     if (request->done_fd < 0 || pthread_create(&thread, NULL, seal_thread, request)) {
-        if (request->done_fd >= 0) close(request->done_fd);
+        poller_close(&request->done_fd);
         free(request);
         return PAWL_EINTERNAL;
     }
@@ -217,7 +217,7 @@ int seal_apply(struct seal *seal, const char *name, int64_t token, pid_t worker,
         if (seal->secret_resource) redact_echo(error->message, seal->resource);
     }
 
-    close(request->done_fd);
+    poller_close(&request->done_fd);
     free(request);
     return code == PAWL_ETIMEOUT ? PAWL_EUNREACHABLE : code; /* the lock itself was not busy */
 }

@@ -8,6 +8,7 @@
 #include "cli/supervisor/process_tree.h"
 #include "os/clock.h"
 #include "os/compat.h"
+#include "os/poller.h"
 #include <errno.h>
 #include <fcntl.h>
 #include <poll.h>
@@ -17,7 +18,6 @@
 #include <sys/prctl.h>
 #include <sys/signalfd.h>
 #include <sys/socket.h>
-#include <sys/timerfd.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -117,7 +117,7 @@ static bool publish_deadline(struct supervisor *self) {
 }
 
 static void open_event_fds(struct supervisor *self) {
-    self->timer_fd = timerfd_create(CLOCK_BOOTTIME, TFD_CLOEXEC | TFD_NONBLOCK);
+    self->timer_fd = poller_open_timer();
 
     /* A lock without a lease can be lost too, when its session ends. */
     if (self->lock) self->lost_fd = pawl_lost_fd(self->lock);

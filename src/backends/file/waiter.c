@@ -8,6 +8,7 @@
  * pthread_cancel uses glibc's internal signal. */
 #include "backends/file/waiter.h"
 #include "base/list.h"
+#include "os/poller.h"
 #include <dlfcn.h>
 #include <errno.h>
 #include <link.h>
@@ -16,7 +17,6 @@
 #include <signal.h>
 #include <stdatomic.h>
 #include <stdlib.h>
-#include <sys/eventfd.h>
 #include <unistd.h>
 
 enum { MAX_IDLE_THREADS = 8 };
@@ -26,9 +26,9 @@ static size_t stack_size = 64 * 1024;
 struct file_waiter {
     struct lockfile file; /* lock_fd is -1 while the thread is idle */
     bool shared;
-    int fd;               /* eventfd; drained when the next wait begins */
+    int fd;               /* a wakeup; drained when the next wait begins */
     int error;            /* an errno value; valid once `finished` is set */
-    atomic_bool finished; /* set before the eventfd is written */
+    atomic_bool finished; /* set before `fd` is signalled */
     sem_t wakeup;         /* posted to start each wait, and to stop the thread */
     atomic_bool quit;
     pthread_t thread;
@@ -70,7 +70,7 @@ static void *thread_main(void *data) {
         if (waiter->quit) return NULL;
         block_until_locked(waiter);
         atomic_store(&waiter->finished, true);
-        eventfd_write(waiter->fd, 1);
+        poller_signal(waiter->fd);
     }
 }
 
@@ -126,7 +126,7 @@ static int create_waiter(struct file_waiter **ret) {
     if (!waiter) return ENOMEM;
 
     sem_init(&waiter->wakeup, 0, 0);
-    waiter->fd = fd_move_above_stdio(eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK));
+    waiter->fd = fd_move_above_stdio(poller_open_wakeup());
     int errnum = waiter->fd < 0 ? errno : start_thread(waiter);
     if (errnum) {
         if (waiter->fd >= 0) close(waiter->fd);
@@ -182,8 +182,7 @@ int waiter_start(struct waiter_pool *pool, const struct lockfile *file, bool sha
         return code;
     }
 
-    eventfd_t discarded;
-    eventfd_read(waiter->fd, &discarded);
+    poller_drain(waiter->fd);
     waiter->finished = false;
     waiter->file = copy;
     waiter->shared = shared;

@@ -1,13 +1,12 @@
 /* PQcancel blocks without a timeout, and libpq has no alternative before version 17. So it runs in
  * a thread that can outlive the connection. */
 #include "backends/postgresql/cancel.h"
+#include "os/poller.h"
+#include "os/thread.h"
 #include <poll.h>
-#include <pthread.h>
-#include <signal.h>
 #include <stdatomic.h>
 #include <stdbool.h>
 #include <stdlib.h>
-#include <sys/eventfd.h>
 #include <unistd.h>
 
 struct pg_cancel {
@@ -21,7 +20,7 @@ struct pg_cancel {
 static void unref(struct pg_cancel *cancel) {
     if (atomic_fetch_sub(&cancel->refcount, 1) > 1) return;
 
-    if (cancel->done_fd >= 0) close(cancel->done_fd);
+    poller_close(&cancel->done_fd);
     PQfreeCancel(cancel->handle);
     free(cancel);
 }
@@ -30,23 +29,9 @@ static void *cancel_in_thread(void *data) {
     struct pg_cancel *cancel = data;
     char message[256];
     PQcancel(cancel->handle, message, sizeof message);
-    eventfd_write(cancel->done_fd, 1);
+    poller_signal(cancel->done_fd);
     unref(cancel);
     return NULL;
-}
-
-static bool start_thread(struct pg_cancel *cancel) {
-    sigset_t all_signals;
-    sigset_t old_mask;
-    sigfillset(&all_signals);
-    pthread_sigmask(SIG_SETMASK, &all_signals, &old_mask);
-
-    atomic_fetch_add(&cancel->refcount, 1);
-    bool started = pthread_create(&cancel->thread, NULL, cancel_in_thread, cancel) == 0;
-    if (!started) atomic_fetch_sub(&cancel->refcount, 1);
-
-    pthread_sigmask(SIG_SETMASK, &old_mask, NULL);
-    return started;
 }
 
 struct pg_cancel *pg_cancel_start(PGconn *conn) {
@@ -54,13 +39,16 @@ struct pg_cancel *pg_cancel_start(PGconn *conn) {
     if (!cancel) return NULL;
 
     *cancel = (struct pg_cancel){
-        .refcount = 1,
-        .done_fd = eventfd(0, EFD_CLOEXEC),
+        .refcount = 2, /* the caller and the thread */
+        .done_fd = poller_open_wakeup(),
         .handle = PQgetCancel(conn),
         .pid = getpid(),
     };
-    if (cancel->handle && cancel->done_fd >= 0 && start_thread(cancel)) return cancel;
+    if (cancel->handle && cancel->done_fd >= 0 &&
+        thread_start(&cancel->thread, cancel_in_thread, cancel))
+        return cancel;
 
+    cancel->refcount = 1;
     unref(cancel);
     return NULL;
 }
