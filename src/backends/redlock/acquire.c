@@ -1,15 +1,3 @@
-/* An attempt to acquire a lock has up to three steps:
- *
- * 1. Run acquire.lua on all instances. Each instance that grants the lock proposes a token. If a
- *    quorum proposes the same token, the attempt succeeds.
- * 2. Otherwise, if a quorum granted the lock, send the highest proposal to commit.lua. The attempt
- *    succeeds if a quorum has proposed or committed that token.
- * 3. If the attempt fails, release the lock wherever it may have been granted.
- *
- * Safety does not depend on which proposals arrive in time. However, all votes must come from one
- * epoch, so a failed attempt that discovers a newer epoch is repeated in that epoch.
- *
- * After a success, the remaining replies show which instances need a repair. */
 #include "backends/redlock/acquire.h"
 #include "backends/redlock/errors.h"
 #include "backends/redlock/recovery.h"
@@ -18,6 +6,7 @@
 #include "backends/redlock/votes.h"
 #include "base/token.h"
 #include "os/clock.h"
+#include <assert.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -131,6 +120,7 @@ static void succeed(struct acquisition *acquisition) {
     struct redlock_grant *grant = acquisition->grant;
     struct call *call = acquisition->call;
 
+    assert(votes_have_quorum(&acquisition->votes, grant->token));
     call->grant->token = grant->token;
     call->grant->remaining_ms = votes_remaining_ms(&acquisition->votes, grant->token);
     call->grant->priv = redlock_grant_ref(grant);
@@ -264,6 +254,8 @@ static void commit(struct acquisition *acquisition) {
     fanout_add_number(&request, grant->token, token);
 
     node_set supporters = votes_supporters(&acquisition->votes, grant->token);
+    assert(node_set_count(acquisition->votes.granted) >= backend->quorum);
+    assert(node_set_count(supporters) < backend->quorum);
     node_set targets = (acquisition->votes.granted | acquisition->unknown) & ~supporters;
     fanout_start(&acquisition->fanout, &request, targets,
                  backend->quorum - node_set_count(supporters), &handlers);
@@ -363,6 +355,7 @@ static void start_attempt(struct acquisition *acquisition) {
     struct fanout *fanout = &acquisition->fanout;
     bool is_retry = acquisition->attempts++ > 0;
 
+    assert(acquisition->attempts <= ATTEMPTS_MAX);
     if (!recovery_start(fanout->conn, is_retry)) {
         request_proposals(acquisition);
         return;

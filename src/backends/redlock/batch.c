@@ -1,5 +1,6 @@
 #include "backends/redlock/batch.h"
 #include "backends/redlock/keys.h"
+#include <assert.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -39,6 +40,7 @@ static struct entry_args *prepare_request(struct batch *batch, const struct resp
                                           const struct fanout_handlers *handlers,
                                           struct fanout_request *ret) {
     const struct backend *backend = batch->fanout.conn->backend;
+    assert(batch->n > 0 && batch->n <= RENEW_BATCH);
     for (int i = 0; i < batch->n; i++)
         batch->entries[i].held = batch->entries[i].not_held = 0;
 
@@ -120,6 +122,7 @@ void batch_record_statuses(struct batch *batch, int node, const redisReply *repl
 }
 
 enum op_result batch_result(const struct batch *batch, int i) {
+    assert(i >= 0 && i < batch->n);
     return redlock_tally(batch->fanout.conn->backend, node_set_count(batch->entries[i].held),
                          node_set_count(batch->entries[i].not_held));
 }

@@ -1,4 +1,9 @@
-/* Runs one script for several grants, and counts the votes for each of them. */
+/* Runs one script for several grants, and counts the votes for each of them.
+ *
+ * The grants of a batch can be on different instances, so each entry is a separate vote. It is
+ * confirmed when a quorum has the lock, and rejected when so many instances lack it or do not vote
+ * that no quorum can have it. A missing or malformed reply counts for neither side. A batch holds a
+ * reference to each grant, because late replies and repairs can outlast the lock. */
 #ifndef PAWL_BACKENDS_REDLOCK_BATCH_H
 #define PAWL_BACKENDS_REDLOCK_BATCH_H
 #include "backends/redlock/fanout.h"

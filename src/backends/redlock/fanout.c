@@ -1,6 +1,7 @@
 #include "backends/redlock/fanout.h"
 #include "net/resp/errors.h"
 #include "os/clock.h"
+#include <assert.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -88,6 +89,7 @@ static struct fanout_command *new_command(struct fanout *fanout,
 }
 
 static void unref_command(struct fanout_command *command) {
+    assert(command->refcount > 0);
     if (--command->refcount == 0) free(command);
 }
 
@@ -238,7 +240,8 @@ static int64_t compute_end_ns(struct fanout *fanout) {
     if (node_set_count(fanout->replied & ~missing_votes(fanout)) < fanout->required_replies)
         return clock_after_ms(fanout->slow_at_ns,
                               max_i64(MISSING_VOTE_GRACE_MS, fanout->ttl_ms / 3));
-    return pending & ~atomic_load(&fanout->conn->backend->slow) ? fanout->slow_at_ns : 0;
+    if (pending & ~atomic_load(&fanout->conn->backend->slow)) return fanout->slow_at_ns;
+    return 0;
 }
 
 /* The reconnect backoff must not make a request fail, because the instance may be back. */
@@ -263,6 +266,7 @@ void fanout_stop(struct fanout *fanout) {
     fanout->awaits_recovery = false;
     if (!fanout->command) return;
 
+    assert(fanout->command->fanout == fanout);
     fanout->command->fanout = NULL;
     unref_command(fanout->command);
     fanout->command = NULL;
@@ -323,6 +327,7 @@ static void deliver_reply(struct fanout_command *command, int i, redisReply **re
         node_update_voting_state(&command->conn->nodes[i], *reply, command->epoch);
     if (!fanout) return;
 
+    assert(fanout->command == command); /* replies to a replaced request never count */
     fanout->replied |= node_set_of(i);
     if ((*reply)->type == REDIS_REPLY_ERROR) fanout->refused |= node_set_of(i);
     if (command->checks_voter) record_abstention(fanout, i, *reply);
@@ -335,6 +340,7 @@ static void on_outcome(struct resp_outcome *outcome, void *data) {
     int i = redlock_node_index(command->conn, outcome->link);
     struct redlock_node *node = &command->conn->nodes[i];
 
+    assert(node->pending_bytes >= command->size);
     node->pending_bytes -= command->size;
     if (node->pending_bytes == 0) node->backlogged = false;
     if (outcome->reply) node_record_progress(node, command->submitted_ns);
@@ -378,6 +384,7 @@ void fanout_init_call(struct fanout *fanout, struct backend_conn *conn, struct c
 void fanout_complete_call(struct call *call, enum op_result result) {
     struct redlock_call *state = call->state;
 
+    assert(state->fanout); /* a call completes once */
     state->fanout = NULL;
     call_complete(call, result);
 }
@@ -390,6 +397,7 @@ void fanout_destroy(struct fanout *fanout) {
 
 void fanout_start(struct fanout *fanout, const struct fanout_request *request, node_set targets,
                   int required_replies, const struct fanout_handlers *handlers) {
+    assert((targets & ~redlock_all_nodes(fanout->conn)) == 0);
     fanout_stop(fanout);
     fanout->handlers = handlers;
     fanout->background = false;
@@ -438,6 +446,7 @@ void fanout_sleep(struct fanout *fanout, int64_t until_ns, const struct fanout_h
 }
 
 void fanout_wake(struct fanout *fanout) {
+    assert(!fanout->command);
     set_timer(fanout, 0);
 }
 

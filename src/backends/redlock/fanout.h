@@ -1,8 +1,24 @@
 /* Sends one request to several instances in parallel. Many fanouts can share a connection.
  *
- * A fanout ends when every target has replied or failed. After enough instances have replied, the
- * others get a short grace period. An instance that exceeds it is marked as slow, and delays no
- * further requests until it has caught up. It still receives them. */
+ * The hard part is when to stop waiting. Waiting for every instance would let one stalled instance
+ * delay every call. Stopping at the first quorum of replies would fail calls whose first replies
+ * disagree. So a `reply` handler finishes the operation as soon as the votes decide it. Otherwise
+ * the fanout ends when every target has replied or failed, at its deadline, or after a grace period
+ * that starts with `required_replies` replies. An instance that exceeds the grace period is marked
+ * as slow. It still receives every request, but gets no grace period until it has caught up. If too
+ * few of the replies are votes, the fanout waits longer, even for a slow instance.
+ *
+ * For example, an acquire on three instances requires two replies:
+ *
+ *     0 ms     the request is sent to A, B and C
+ *     1 ms     A grants the lock and B is busy; C could decide, so the grace period starts
+ *     52 ms    C is marked as slow, and the `end` handler runs
+ *     later    a request with the same two replies ends without waiting for C
+ *
+ * A link cannot take back a request, so the request can outlive its fanout. It is kept in a
+ * reference-counted copy, which is sent again if a link breaks or an instance lacks the script.
+ * Every request must therefore be safe to run twice. After its fanout has stopped, only a release
+ * is sent again. */
 #ifndef PAWL_BACKENDS_REDLOCK_FANOUT_H
 #define PAWL_BACKENDS_REDLOCK_FANOUT_H
 #include "backends/redlock/redlock.h"
@@ -49,7 +65,8 @@ void fanout_complete_call(struct call *call, enum op_result result);
 void fanout_stop(struct fanout *fanout);
 void fanout_destroy(struct fanout *fanout);
 
-/* Replaces the fanout's previous request. The grace period starts after `required_replies`. */
+/* Replaces the fanout's previous request. No handler runs before this function returns, even if
+ * `targets` is empty or nothing could be sent. */
 void fanout_start(struct fanout *fanout, const struct fanout_request *request, node_set targets,
                   int required_replies, const struct fanout_handlers *handlers);
 

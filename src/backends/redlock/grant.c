@@ -1,6 +1,7 @@
 #include "backends/redlock/grant.h"
 #include "backends/redlock/keys.h"
 #include "os/clock.h"
+#include <assert.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -42,6 +43,7 @@ void redlock_grant_format_value(const struct backend *backend, const struct redl
 }
 
 struct redlock_grant *redlock_grant_ref(struct redlock_grant *grant) {
+    assert(grant->refcount > 0);
     atomic_fetch_add(&grant->refcount, 1);
     return grant;
 }

@@ -18,7 +18,7 @@ struct redlock_grant {
     uint16_t name_len;
     uint64_t token;
     /* No other grant has a token from `token` up to this value. An instance confirms the lock only
-     * if its proposal is not above it. See repair.c. */
+     * if its proposal is not above it. See repair.h. */
     _Atomic uint64_t ceiling;
     _Atomic int64_t expires_at_ns;
     _Atomic uint32_t released_on; /* the ID of the connection that sent the release, or 0 */

@@ -1,20 +1,11 @@
-/* This file decides when to run the steps of recover.lua. There are three cases:
- *
- * - First start. All instances are reachable and empty. Tokens start from the wall clock.
- * - A quorum still has its data. A client starts a new epoch, which invalidates unfinished
- *   attempts, and restores the other instances above the quorum's highest token. They vote after
- *   the longest TTL in use. By then, any lock that they lost has expired or was renewed elsewhere.
- * - No quorum has its data. An operator must supply a token floor with `pawl init --floor`. The
- *   operator also guarantees that no lock is held, so the instances vote immediately. See
- *   tokens.c.
- *
- * The functions for the steps are in reverse order. Each one runs when the previous step ends. */
+/* The functions for the steps are in reverse order. Each one runs when the previous step ends. */
 #include "backends/redlock/recovery.h"
 #include "backends/redlock/conn.h"
 #include "backends/redlock/step.h"
 #include "base/token.h"
 #include "os/clock.h"
 #include "os/random.h"
+#include <assert.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -164,6 +155,7 @@ static void finish(void *data) {
     conn->next_recovery_ns =
         clock_after_ms(now + RETRY_DURATION_FACTOR * (now - recovery->started_ns), jitter_ms);
 
+    assert(conn->recovery == recovery);
     fanout_destroy(&recovery->fanout);
     free(recovery);
     conn->recovery = NULL;
@@ -359,6 +351,7 @@ static bool start(struct backend_conn *conn, const struct survey *survey, bool m
     struct recovery *recovery = conn->closing ? NULL : calloc(1, sizeof *recovery);
     if (!recovery) return false;
 
+    assert(!conn->recovery);
     conn->recovery = recovery;
     recovery->conn = conn;
     recovery->may_initialize = may_initialize;

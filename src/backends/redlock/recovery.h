@@ -1,5 +1,32 @@
 /* Initializes new instances and recovers instances that lost their data. A recovery runs on its
- * connection alongside the calls, and never blocks. */
+ * connection alongside the calls, and never blocks.
+ *
+ * Tokens rise because any two quorums share an instance that remembers the earlier token. An
+ * instance that was restarted, emptied or promoted may not remember, so check_voter.lua stops it
+ * from voting. What happens next depends on the other instances:
+ *
+ * - All are reachable and empty. This is a first start, and tokens start from the wall clock.
+ * - A quorum still has its data. Any client recovers the rest, as described below.
+ * - No quorum has its data. An operator must supply a token floor with `pawl init --floor`, and
+ *   guarantees that no lock is held, so the instances vote immediately. See tokens.c.
+ *
+ * Copying the highest token from a quorum is not enough, because an attempt may be in flight.
+ * Suppose that A votes for token T and then loses its data. It is restored from B and C, which have
+ * not seen T. The delayed request then reaches B and completes a quorum for T, although A and C can
+ * form a quorum that knows nothing of T. To prevent that, an acquire names an epoch, and instances
+ * in another epoch refuse it. A recovery of A starts a new epoch:
+ *
+ *     STEP_PREPARE      A stores a marker, which a second data loss would invalidate
+ *     STEP_BUMP_EPOCH   B enters the new epoch and returns its floor and longest TTL
+ *     STEP_BUMP_EPOCH   C does the same, which makes a quorum
+ *     STEP_RESTORE      if A still has the marker, it enters the epoch above both floors
+ *
+ * If the delayed request reaches B before the new epoch, B's floor covers T. Otherwise B refuses
+ * it. A has also forgotten which locks it granted, so it votes only after the longest TTL. By then,
+ * each of those locks has expired or was renewed by a quorum without A.
+ *
+ * Clients do not coordinate their recoveries, and may die at any step. The next recovery continues
+ * from the state that it finds. models/reseed.pml checks the protocol. */
 #ifndef PAWL_BACKENDS_REDLOCK_RECOVERY_H
 #define PAWL_BACKENDS_REDLOCK_RECOVERY_H
 #include "backends/redlock/redlock.h"

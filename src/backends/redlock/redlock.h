@@ -4,11 +4,12 @@
  * token is committed on a quorum, whose members then issue only higher tokens. Any two quorums
  * overlap, so tokens are unique and increasing regardless of clocks. See docs/backends/redlock.md.
  *
- * For locking, read acquire.lua, commit.lua, acquire.c, fanout.c and repair.c. For recovery after
- * data loss, read check_voter.lua, recover.lua and recovery.c. */
+ * For locking, read acquire.h, fanout.h, batch.h and repair.h. For data loss, read recovery.h and
+ * step.h. The scripts in lua/ are the instances' half of each protocol. */
 #ifndef PAWL_BACKENDS_REDLOCK_REDLOCK_H
 #define PAWL_BACKENDS_REDLOCK_REDLOCK_H
 #include "backends/redlock/node.h"
+#include <assert.h>
 #include <stdatomic.h>
 
 #define NODES_MAX 15
@@ -32,8 +33,8 @@ static inline int node_set_count(node_set set) {
     return __builtin_popcount(set);
 }
 
-/* The set must not be empty. */
 static inline int node_set_first(node_set set) {
+    assert(set != 0);
     return __builtin_ctz(set);
 }
 
@@ -136,6 +137,7 @@ static inline bool redlock_blocks_quorum(const struct backend *backend, int coun
 
 /* Decides a vote on whether the client holds a lock. */
 static inline enum op_result redlock_tally(const struct backend *backend, int yes, int no) {
+    assert(2 * backend->quorum > backend->node_count); /* any two quorums overlap */
     if (yes >= backend->quorum) return OP_OK;
     return redlock_blocks_quorum(backend, no) ? OP_REJECTED : OP_INDETERMINATE;
 }

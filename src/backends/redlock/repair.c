@@ -1,17 +1,9 @@
-/* An instance lacks a lock if it was busy, unreachable or restarted. A repair has two steps:
- *
- * 1. repair.lua stores the lock there with a new proposal, like a late copy of acquire.lua. The
- *    proposal is usually above the grant's ceiling, so the instance does not confirm the lock yet.
- * 2. commit.lua raises the counters to that proposal on a quorum that confirms the lock under the
- *    old ceiling, all in one epoch. No other attempt can then receive a token up to the proposal,
- *    so it becomes the new ceiling.
- *
- * The holder's token does not change, and no lease is extended. See REPAIR in models/reseed.pml. */
 #include "backends/redlock/repair.h"
 #include "backends/redlock/batch.h"
 #include "backends/redlock/recovery.h"
 #include "backends/redlock/release.h"
 #include "os/clock.h"
+#include <assert.h>
 #include <stdlib.h>
 
 /* By this time, a competitor has usually rolled back, and a short-lived lock is already gone. */
@@ -156,6 +148,7 @@ static void start(struct backend_conn *conn, struct redlock_grant *const grants[
 
 void redlock_repair(struct backend_conn *conn, struct redlock_grant *const grants[], int n,
                     node_set targets) {
+    assert(n > 0 && n <= RENEW_BATCH);
     for (int i = 0; i < conn->backend->node_count; i++)
         if (node_set_has(targets, i)) start(conn, grants, n, i);
 }

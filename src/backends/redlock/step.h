@@ -1,4 +1,14 @@
-/* Runs one step of recover.lua on several instances. */
+/* Runs one step of recover.lua on several instances.
+ *
+ * Recovery (recovery.c) and the commands that read or set tokens (tokens.c) are sequences of such
+ * steps. One `struct step` serves a whole sequence. Its arguments carry over from step to step, and
+ * the caller updates them from the results, which each step replaces. The markers accumulate, so
+ * STEP_RESTORE presents those that STEP_PREPARE returned.
+ *
+ * A step is conditional, because another client may be recovering the same instance. An instance
+ * whose state no longer fits the step changes nothing and is in `replied` but not in `applied`.
+ * Every reply contains the instance's current metadata, so any step also refreshes what the
+ * connection knows about that instance. */
 #ifndef PAWL_BACKENDS_REDLOCK_STEP_H
 #define PAWL_BACKENDS_REDLOCK_STEP_H
 #include "backends/redlock/fanout.h"

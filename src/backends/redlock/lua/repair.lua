@@ -1,7 +1,7 @@
 -- Stores locks that the client holds on a quorum of other instances, unless they are busy here.
 --
 -- Each lock receives a new proposal, as in acquire.lua. commit.lua therefore does not confirm it
--- until the client has excluded every other token up to that proposal. See repair.c.
+-- until the client has excluded every other token up to that proposal. See repair.h.
 --
 -- KEYS[1]     metadata
 -- KEYS[2i]    lock i, counting from 1
