@@ -1,6 +1,7 @@
 #include "backends/redis/cluster.h"
 #include "net/resp/errors.h"
 #include "os/clock.h"
+#include <assert.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -27,8 +28,10 @@ struct redis_cluster *redis_cluster_new(struct backend *backend, const struct re
 }
 
 void redis_cluster_free(struct redis_cluster *cluster) {
-    for (int i = 1; i < cluster->n_nodes; i++)
+    for (int i = 1; i < cluster->n_nodes; i++) {
+        assert(cluster->nodes[i]->link.state == LINK_CLOSED);
         free(cluster->nodes[i]);
+    }
     free(cluster);
 }
 
@@ -69,6 +72,7 @@ static bool is_valid_range(const redisReply *range) {
 static void assign_range(struct redis_cluster *cluster, const redisReply *range, int owner) {
     int first = (int)range->element[RANGE_FIRST]->integer;
     int last = (int)range->element[RANGE_LAST]->integer;
+    assert(first >= 0 && last < CLUSTER_SLOTS); /* see is_valid_range */
     for (int slot = first; slot <= last; slot++)
         cluster->owner[slot] = (uint16_t)owner;
 

@@ -1,7 +1,16 @@
 /* One connection's view of a Redis Cluster: its nodes, their links, and the owner of each slot.
  *
- * The view is only a hint, because a node redirects requests for slots that it does not own. It is
- * refreshed in the background after a redirection, and while a node fails or does not reply. */
+ * All keys of a lock are in one slot (keys.h), so one script on the slot's owner serves a request.
+ * The owner can change at any time. The view is therefore only a hint, and correctness rests on the
+ * nodes, which refuse a request for a slot that they do not serve. request.c reacts to the refusal:
+ *
+ *     MOVED      the slot has a new owner; update the view and send the request there
+ *     ASK        the slot is migrating and the keys are not here; send only this request there
+ *     TRYAGAIN   the slot is migrating and only some of the keys are here; retry after a delay
+ *
+ * Redirections alone are not enough, because a primary that has failed sends none. So the view is
+ * also refreshed in the background, with CLUSTER SLOTS, while a node fails or does not reply. Nodes
+ * are never removed from the view, so requests can keep pointers to them. */
 #ifndef PAWL_BACKENDS_REDIS_CLUSTER_H
 #define PAWL_BACKENDS_REDIS_CLUSTER_H
 #include "backends/redis/redis.h"

@@ -4,6 +4,7 @@
 #include "base/holder_info.h"
 #include "net/resp/errors.h"
 #include "os/clock.h"
+#include <assert.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -161,9 +162,11 @@ static enum op_result parse_busy_reply(const struct redis_result *result, struct
 
 /* The identity check
  *
- * acquire.lua checks the server's identity atomically with the grant. The check is expensive, so a
- * grant without it is accepted for TRUST_NS after a checked request was sent to the node. This
- * assumes that a server is not demoted and promoted again within that time.
+ * A promoted server must reseed the counter before its first grant (lua/next_token.lua), so
+ * acquire.lua checks the server's identity atomically with the grant. The check calls INFO, which
+ * is expensive. A grant without it is therefore accepted for TRUST_NS after a checked request was
+ * sent to the node. This assumes that a server is not demoted and promoted again within that
+ * time.
  *
  * An unchecked grant that arrives later is requested again with the check, which replaces the token
  * if necessary. To make that rare, the check is skipped only if the server is very close and most
@@ -183,7 +186,8 @@ static bool needs_full_check(const struct backend_conn *conn) {
 
 static const char *identity_check(const struct backend_conn *conn, bool trusted) {
     if (trusted) return CHECK_NONE;
-    return conn->cluster || needs_full_check(conn) ? CHECK_FULL : CHECK_PROMOTION;
+    if (conn->cluster || needs_full_check(conn)) return CHECK_FULL;
+    return CHECK_PROMOTION;
 }
 
 static bool is_doctor_lock(const struct lock_request *request) {
@@ -222,6 +226,7 @@ static uint64_t parse_grant_reply(const struct redis_result *result, struct call
 static void on_granted(const struct redis_result *result, struct call *call) {
     struct acquire_state *state = call->state;
     int64_t now_ns = clock_now_ns();
+    assert(!state->granted || !state->trusted_until_ns); /* a repeated request is checked */
     result->node->acquire_latency_ns = now_ns - state->sent_ns;
     state->granted = true;
     uint64_t token = parse_grant_reply(result, call);

@@ -1,5 +1,12 @@
 /* Locks on a Redis primary or cluster. A lock is a key with a TTL, and each change to it is one Lua
- * script. Start reading at lua/acquire.lua and lua/release.lua, then lock.c and notify.c. */
+ * script. Start reading at lua/acquire.lua and lua/release.lua, then lock.c. The harder parts are
+ * explained where they are implemented:
+ *
+ *     lua/handover.lua     the queue, and how a lock passes to a waiter
+ *     lua/next_token.lua   how tokens keep rising after a failover
+ *     lua/group.lua        shared locks
+ *     cluster.h            routing in a Redis Cluster
+ *     sentinel.h           following the primary through Redis Sentinel */
 #ifndef PAWL_BACKENDS_REDIS_REDIS_H
 #define PAWL_BACKENDS_REDIS_REDIS_H
 #include "backends/redis/layout.h"

@@ -127,6 +127,7 @@ static bool postpone(struct redis_request *request) {
     int64_t at_ns = clock_after_ms(clock_now_ns(), backoff_jitter(request->backoff_ms));
     if (at_ns >= limit_ns) return false;
 
+    assert(request->conn->cluster); /* other connections run no timers */
     request->retry_at_ns = at_ns;
     request->conn->timer_ns = min_i64(request->conn->timer_ns, at_ns);
     return true;
@@ -165,6 +166,7 @@ static bool retry_in_cluster(struct redis_request *request, redisReply **reply) 
     if (redirected && follow_redirect(request, (*reply)->str)) return true;
     if (!postpone(request)) return false;
 
+    assert(!request->refusal);
     request->refusal = *reply;
     *reply = NULL;
     return true;
@@ -208,7 +210,11 @@ static int first_stored_arg(const struct redis_command *command) {
 
 struct redis_node *redis_route(const struct backend_conn *conn, const char *key, size_t length) {
     const struct redis_cluster *cluster = conn->cluster;
-    return cluster ? cluster->nodes[cluster->owner[redis_key_slot(key, length)]] : conn->node;
+    if (!cluster) return conn->node;
+
+    int owner = cluster->owner[redis_key_slot(key, length)];
+    assert(owner < cluster->n_nodes);
+    return cluster->nodes[owner];
 }
 
 /* Returns the number of keys. The arguments may point into `counter_key`. */
@@ -241,6 +247,7 @@ static void send_request(struct redis_request *request) {
     int n_keys = restore_args(request, counter_key, &args);
 
     int key = command->script ? SCRIPT_HEADER_ARGS : 1;
+    assert(!request->retry_at_ns); /* the timer would send it a second time */
     if (!request->node) request->node = redis_route(conn, args.value[key], args.length[key]);
     if (conn->cluster && conn->status != CONN_BROKEN)
         redis_cluster_use_node(conn->cluster, request->node);
@@ -248,10 +255,12 @@ static void send_request(struct redis_request *request) {
     struct resp_link *link = &request->node->link;
     if (request->asking)
         resp_link_send_argv(link, (const char *const[]){"ASKING", NULL}, NULL, NULL);
-    bool buffered = command->script
-                        ? resp_link_send_script(link, command->script, request->send_source, &args,
-                                                n_keys, on_reply, request)
-                        : resp_link_send(link, &args, on_reply, request);
+    bool buffered;
+    if (command->script)
+        buffered = resp_link_send_script(link, command->script, request->send_source, &args, n_keys,
+                                         on_reply, request);
+    else
+        buffered = resp_link_send(link, &args, on_reply, request);
     if (!buffered) on_link_failure(request, false);
 }
 

@@ -1,6 +1,7 @@
 #include "backends/redis/sentinel.h"
 #include "backends/redis/race.h"
 #include "os/clock.h"
+#include <assert.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -111,6 +112,7 @@ static void keep_highest_epoch(const struct resp_config *config, struct resp_lin
     for (size_t i = 0; i < config->n_hosts; i++)
         if (i != best) resp_link_close(&links[i], CLOSE_NORMAL);
 
+    assert(links[best].state == LINK_READY); /* the race has at least one winner */
     *ret = (struct sentinel_watch){
         .config = config,
         .link = links[best],

@@ -1,9 +1,15 @@
 /* Finds the primary through Redis Sentinel. Tokens do not depend on the sentinels.
  *
- * An old primary stays writable for about ten seconds after a failover. A connection that is in use
- * therefore keeps polling a sentinel. The poll is sent together with a request, and the primary's
- * replies are not read until the sentinel has replied or is overdue. The poll is repeated
- * while the primary is silent. */
+ * A sentinel that is cut off from the others can still name an old primary. A new connection
+ * therefore asks two sentinels if it can, and believes the one with the higher configuration epoch.
+ *
+ * Asking once is not enough. An old primary stays writable for about ten seconds after a failover,
+ * and would keep confirming locks that the new primary can grant to others. A connection that is in
+ * use therefore keeps polling a sentinel. The poll is sent together with a request, and the
+ * primary's replies are not read until the sentinel has replied or is overdue. If it names another
+ * primary, the connection breaks and those replies are discarded. The poll is repeated while the
+ * primary is silent. Polls are at least half a second apart, so they shorten the overlap of two
+ * primaries but do not remove it. */
 #ifndef PAWL_BACKENDS_REDIS_SENTINEL_H
 #define PAWL_BACKENDS_REDIS_SENTINEL_H
 #include "net/resp/link.h"

@@ -1,5 +1,18 @@
 -- Issues fencing tokens by the rules in base/token.h. The including script defines `options` and
 -- everything that counter.lua needs.
+--
+-- Replication and persistence can lose the latest increments of a counter, so INCR alone would
+-- repeat tokens after a failover or a restart. The count rule therefore stores the identity of the
+-- server that seeded the counter. A restart changes the run ID, and a promotion changes replid2 and
+-- its offset. A server that finds another identity reseeds the counter from its clock, in
+-- microseconds. Grants are slower than that clock, so the seed is above the tokens that were lost.
+--
+--     time 1000   primary A seeds the counter, and then issues 1001 to 1005
+--     time 9000   replica B is promoted with the counter at 1003; it reseeds and issues 9001
+--     time 9500   A is still running and issues 1006, which a guard that has seen 9001 rejects
+--
+-- The clock rule issues max(last + 1, now) instead. It needs no identity, so it works where INFO is
+-- denied. It is weaker, because A would issue 9500 and overtake B.
 --@include counter.lua
 
 -- Returns whether the server may have lost grants since it seeded the counter.
