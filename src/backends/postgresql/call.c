@@ -2,6 +2,7 @@
 #include "backends/postgresql/errors.h"
 #include "backends/postgresql/postgresql.h"
 #include "base/token.h"
+#include <assert.h>
 #include <unistd.h>
 
 struct pg_call *pg_call_begin(struct backend_conn *conn, struct call *call,
@@ -66,6 +67,7 @@ void pg_call_grant(struct backend_conn *conn, struct pg_call *state) {
         pg_pipeline_fail(conn, "out of memory");
         return;
     }
+    assert(pg_held_count(&conn->held, state->key, state->request->shared) > 0);
     *priv = (struct pg_grant){.key = state->key, .session = conn->session};
     atomic_fetch_add(&conn->session->refcount, 1);
 

@@ -1,5 +1,3 @@
-/* PQcancel blocks without a timeout, and libpq has no alternative before version 17. So it runs in
- * a thread that can outlive the connection. */
 #include "backends/postgresql/cancel.h"
 #include "os/poller.h"
 #include "os/thread.h"

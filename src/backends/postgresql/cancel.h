@@ -1,4 +1,12 @@
-/* Asks the server to cancel the statement that a connection is running, without blocking. */
+/* Asks the server to cancel the statement that a connection is running, without blocking. PQcancel
+ * blocks without a timeout, and libpq has no alternative before version 17. So it runs in a thread
+ * that can outlive the connection.
+ *
+ * The request travels on a connection of its own, and names a session but no statement. If it
+ * arrives early, the session is idle and ignores it. If it arrives late, it cancels a later
+ * statement. pipeline.c therefore repeats it while the statement runs, and briefly holds back new
+ * queries. A cancelled statement may already have taken or released its lock, so lock.c then asks
+ * the server what the session holds. */
 #ifndef PAWL_BACKENDS_POSTGRESQL_CANCEL_H
 #define PAWL_BACKENDS_POSTGRESQL_CANCEL_H
 #include <libpq-fe.h>

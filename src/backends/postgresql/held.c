@@ -47,11 +47,15 @@ int pg_held_count(const struct pg_held *held, int64_t key, bool shared) {
 }
 
 void pg_held_mark_uncertain(struct pg_held *held, int64_t key, bool shared) {
-    find(held, key)->uncertain[shared] = true;
+    struct pg_held_key *entry = find(held, key);
+    assert(entry && entry->counts[shared] > 0);
+    entry->uncertain[shared] = true;
 }
 
 bool pg_held_is_uncertain(const struct pg_held *held, int64_t key, bool shared) {
-    return find(held, key)->uncertain[shared];
+    const struct pg_held_key *entry = find(held, key);
+    assert(entry && entry->counts[shared] > 0);
+    return entry->uncertain[shared];
 }
 
 bool pg_held_conflicts(const struct pg_held *held, int64_t key, bool shared) {

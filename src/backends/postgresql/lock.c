@@ -8,6 +8,7 @@
 #include "backends/postgresql/pooled.h"
 #include "backends/postgresql/postgresql.h"
 #include "os/clock.h"
+#include <assert.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
 
@@ -116,6 +117,7 @@ static void on_holder(struct backend_conn *conn, struct pg_query *query) {
     struct pg_call *state = pg_call_of(query);
     if (pg_query_repeat_if_aborted(conn, query)) return;
 
+    assert(conn->holder_lookups > 0);
     conn->holder_lookups--;
     pg_holder_format(query->result, 0, state->call->busy.holder);
     pg_call_finish(conn, state, OP_REJECTED);

@@ -3,6 +3,7 @@
 #include "backends/postgresql/errors.h"
 #include "backends/postgresql/postgresql.h"
 #include "os/clock.h"
+#include <assert.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -10,6 +11,8 @@
 #define MIN_STALL_MS 250
 #define MAX_STALL_MS 1000
 #define FRESH_REPLY_MS 10 /* after a slower reply, check that the session is still alive */
+
+_Static_assert(STATEMENT_COUNT <= 32, "each statement needs a bit in pg_pipeline.prepared");
 
 static struct pg_query *first_query(const struct pg_query_list *list) {
     return list_first(&list->queries);
@@ -106,6 +109,7 @@ static void cancel_if_due(struct backend_conn *conn) {
     /* The server ignores a cancellation that overtakes its statement, so plan another one. */
     int64_t retry_ns = stall_time(conn, clock_now_ns());
     first_query(&pipeline->sent)->cancel_at_ns = retry_ns;
+    assert(!pipeline->cancel);
     pipeline->cancel = pg_cancel_start(conn->pq);
     if (pipeline->cancel) pipeline->resume_ns = retry_ns;
 }
@@ -215,6 +219,7 @@ static void end_batch(struct pg_pipeline *pipeline) {
     } while (!query->ends_batch);
 
     if (issues_token(query)) pipeline->token_batches--;
+    assert(pipeline->token_batches >= 0);
     pipeline->last_read = NULL;
     pipeline->rolled_back = false;
     pipeline->interrupted = false;

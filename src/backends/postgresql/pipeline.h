@@ -1,14 +1,24 @@
 /* Sends queries and dispatches their replies without blocking.
  *
- * Lock statements use libpq's pipeline mode. Those that are submitted together form a batch, which
- * is one transaction, so that their tokens share one commit. Their handlers run after that commit,
- * in the order of execution. After an error the server skips the rest of the batch. The earlier
- * statements keep their effect, because neither session locks nor sequences are rolled back.
+ * Many locks share one session, and each token must reach the disk before its lock counts as held.
+ * One transaction per lock would make them wait for one flush after another. So lock statements use
+ * libpq's pipeline mode. Those that are submitted together form a batch, which is one transaction,
+ * and their tokens share one commit. Their handlers run after that commit, in the order of
+ * execution. After an error the server skips the rest of the batch. The earlier statements keep
+ * their effect, because neither session locks nor sequences are rolled back. For example:
+ *
+ *     try A   granted   the session holds A, but its token was not flushed; lock.c commits again
+ *     try B   error     the call fails
+ *     try C   skipped   lock.c submits it again
  *
  * A statement that issues a token can block, on the sequence or on a synchronous standby. It would
  * delay the pings that the session's other locks depend on. So such statements have their own
- * batches, few of those are in flight, and one that stalls is cancelled. A cancellation can arrive
- * late, so the handler of every lock statement must expect one. */
+ * batches, few of those are in flight, and one that stalls is cancelled if the session holds locks.
+ * A cancellation can arrive late (cancel.h), so the handler of every lock statement must expect
+ * one.
+ *
+ * A query moves from `unsent` or `unsent_tokens` to `sent`, and with its whole batch to `answered`.
+ * It must stay valid until its handler runs or the connection is closed. */
 #ifndef PAWL_BACKENDS_POSTGRESQL_PIPELINE_H
 #define PAWL_BACKENDS_POSTGRESQL_PIPELINE_H
 #include "backend.h"

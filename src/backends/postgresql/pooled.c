@@ -92,8 +92,8 @@ static void append_with_key(struct script *script, const struct backend_conn *co
         script->failed = true;
 }
 
-/* The first transaction acquires a session lock and commits its token. The second one takes over
- * the lock. The setting pawl.issued carries the token between them. */
+/* Builds the script that pooled.h describes. The setting pawl.issued carries the token from the
+ * first transaction to the second. */
 static char *build_acquire(const struct backend_conn *conn, const struct lock_request *request,
                            const char *application) {
     const struct backend *backend = conn->backend;
@@ -208,6 +208,7 @@ static void on_simple_reply(struct backend_conn *conn, struct pg_query *query) {
 
 void pg_pooled_release(struct backend_conn *conn, struct pg_call *state) {
     pg_held_remove(&conn->held, state->key, state->request->shared);
+    assert(pg_held_is_empty(&conn->held)); /* the COMMIT would release any other lock too */
     send_script(conn, state, strdup("COMMIT"), on_simple_reply);
 }
 

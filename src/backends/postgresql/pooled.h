@@ -5,7 +5,15 @@
  * if it receives no ping for a ttl. All settings are local to it, and nothing is prepared.
  *
  * The transaction must not delay VACUUM, so it has no transaction ID and no snapshot. The token
- * therefore comes from an earlier transaction, and every request is a simple query. */
+ * therefore comes from an earlier transaction, and every request is a simple query.
+ *
+ * Between two transactions, the pooler could give the session to another client. An acquire is
+ * therefore one script, and the server never reports an idle session in the middle of it:
+ *
+ *     BEGIN              take a session lock, and then a token
+ *     COMMIT AND CHAIN   the token is committed, and the session lock bridges the gap
+ *     ...                take the same lock for the new transaction, and drop the session lock
+ *     COMMIT             sent later, as the release */
 #ifndef PAWL_BACKENDS_POSTGRESQL_POOLED_H
 #define PAWL_BACKENDS_POSTGRESQL_POOLED_H
 #include "backends/postgresql/call.h"

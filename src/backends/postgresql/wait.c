@@ -64,6 +64,7 @@ static void on_gate_opened(struct backend_conn *conn, struct pg_query *query) {
 
 static void accept_lock(struct backend_conn *conn, const PGresult *grant_row) {
     struct pg_call *state = conn->wait.caller;
+    assert(pg_held_is_empty(&conn->held)); /* so the grant cannot be a reentrant one */
     if (!pg_call_track_lock(conn, state, grant_row)) return;
 
     if (conn->wait.closed_gate) {

@@ -4,6 +4,18 @@
  * keep its snapshot open and block CREATE INDEX CONCURRENTLY. A slice stays in flight between two
  * acquire calls, and its reply makes the socket readable.
  *
+ * Unlike other calls, these complete while their statement is still running:
+ *
+ *     acquire   sends a slice of 1 s, and reports a busy lock with the socket as `wake_fd`
+ *     ...       the wait is parked: nobody reads the connection, and the waiter polls the socket
+ *     acquire   reads that the slice has timed out, looks up the holder and sends a slice of 2 s
+ *     ...       the holder releases, and the server grants the lock to the slice
+ *     acquire   reads the token and reports the grant
+ *
+ * A slice that fails or is cancelled may still have acquired the lock. A wait that ends without a
+ * grant therefore releases all advisory locks of the session, which is why it must have no
+ * others.
+ *
  * Between two slices, new readers could overtake a writer forever. So a writer that waits for
  * readers closes the lock's gate, a second advisory lock, until its wait ends. Readers do not
  * acquire the lock while its gate is closed. No gate closes while a writer holds the lock, so

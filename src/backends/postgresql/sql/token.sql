@@ -1,5 +1,13 @@
--- Fencing tokens. The state is stored in sequences because they are not transactional: a change is
--- visible immediately, survives a rollback, and does not block other sessions until the commit.
+-- Fencing tokens, by the rules in base/token.h.
+--
+-- A sequence alone can repeat values. A promoted standby or a restored backup may lack the latest
+-- ones, and a crash loses those whose WAL was not flushed. So pawl.admit reseeds the counter from
+-- the clock when the server's identity has changed, and by default a token is flushed before it is
+-- used. A grant only adds 1 and reads no clock, so an old primary that keeps running stays below
+-- the tokens of the new one.
+--
+-- The state is stored in sequences because they are not transactional: a change is visible
+-- immediately, survives a rollback, and does not block other sessions until the commit.
 --   token   the last token that was issued
 --   since   the counter's value after the last reseed or advance
 --   server  a hash of pawl.identity() at the last reseed, or 0
