@@ -1,4 +1,4 @@
-/* The state that all connections of a client share. lock.c describes the algorithm. */
+/* The state that all connections of a client share. lock.h describes the algorithm. */
 #ifndef PAWL_BACKENDS_ETCD_ETCD_H
 #define PAWL_BACKENDS_ETCD_ETCD_H
 #include "backends/etcd/config.h"

@@ -2,6 +2,8 @@
 #include "backends/etcd/txn.h"
 #include "os/clock.h"
 
+#include <assert.h>
+
 const struct etcd_method etcd_lease_grant = {
     "/etcdserverpb.Lease/LeaseGrant", &pb__lease_grant_response__descriptor, GRPC_PRECONDITION};
 static const struct etcd_method lease_revoke = {"/etcdserverpb.Lease/LeaseRevoke",
@@ -51,7 +53,6 @@ static void on_moved(struct etcd_task *task, const void *reply) {
     }
 }
 
-/* The condition keeps a delayed request from undoing a later one, and from recreating the key. */
 static void move_key(struct etcd_task *task) {
     const struct etcd_fixed_task *state = task->call->state;
     const struct lock_request *request = task->call->renewals->lease->grant->request;
@@ -63,6 +64,7 @@ static void move_key(struct etcd_task *task) {
     txn_init(&txn);
     txn_if_modified_at(&txn, text_bytes(keys.own), state->expected_revision);
     txn_get_blocker(&txn, TXN_THEN, &keys, entry->revision); /* A restore can bring one back. */
+    assert(state->new_lease != NO_LEASE);                    /* the key would never expire */
     txn_put(&txn, keys.own, text_bytes(request->holder_info), state->new_lease);
     txn_get(&txn, TXN_ELSE, keys.own);
     task->lock_unchanged = false;

@@ -1,5 +1,15 @@
 /* Fixed leases. etcd cannot change the TTL of a lease, so each extension moves the key to a new
- * one. That keeps the key's create revision, and with it the token and the queue position. */
+ * one. That keeps the key's create revision, and with it the token and the queue position. An
+ * extension has three requests:
+ *
+ * 1. Create a lease with the new TTL.
+ * 2. Put the key with that lease, if its modification revision is still the one that the client
+ *    knows.
+ * 3. Revoke the key's previous lease, unless that is the client's shared one.
+ *
+ * A request that timed out can still arrive later. Without the condition, it could replace a newer
+ * lease with a shorter one, or recreate a key that was released. If the client fails between two
+ * steps, it only leaves a lease without keys, which expires. */
 #ifndef PAWL_BACKENDS_ETCD_FIXED_H
 #define PAWL_BACKENDS_ETCD_FIXED_H
 #include "backends/etcd/conn.h"

@@ -1,4 +1,9 @@
-/* Leases. All keys of a client that have the same TTL share one lease. */
+/* Leases. All keys of a client that have the same TTL share one lease, so one keepalive renews any
+ * number of locks and queue positions. When the lease expires, etcd deletes all of them together.
+ *
+ * A keepalive shows that the lease exists, but not that a key does. Verifying a lock therefore
+ * reads its key (lock.c). A lock that needs an expiry of its own moves to another lease
+ * (fixed.h). */
 #ifndef PAWL_BACKENDS_ETCD_LEASE_H
 #define PAWL_BACKENDS_ETCD_LEASE_H
 #include "backends/etcd/conn.h"

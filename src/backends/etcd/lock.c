@@ -1,14 +1,3 @@
-/* Lock operations.
- *
- * Every holder and waiter has one key under the lock's prefix, attached to its client's lease. The
- * key with the lowest create revision holds the lock. Each waiter watches only its predecessor, so
- * a release wakes one waiter.
- *
- * Only writers' keys block a reader. It holds the lock if none of them is older than its own key,
- * so it cannot overtake a waiting writer.
- *
- * The token is the key's create revision plus a base (token.c). Every transaction that can grant
- * the lock also reads the base. */
 #include "backends/etcd/lock.h"
 #include "backends/etcd/fixed.h"
 #include "backends/etcd/notify.h"
@@ -16,6 +5,7 @@
 #include "backends/etcd/txn.h"
 #include "base/map.h"
 #include "base/token.h"
+#include <assert.h>
 #include <stdlib.h>
 
 /* How often a waiter checks the queue with and without a watch. */
@@ -69,6 +59,7 @@ static bool create_entry(struct etcd_task *task, int64_t revision) {
         return false;
     }
 
+    assert(!task->call->request->priv); /* a request has at most one key */
     entry->revision = revision;
     task->call->request->priv = entry;
     return true;
@@ -202,6 +193,7 @@ static void grant_or_wait(struct etcd_task *task, const Pb__TxnResponse *respons
         return;
     }
 
+    assert(blocker->create_revision < entry->revision); /* so waiters cannot form a cycle */
     stop_watching(task->conn->backend, entry);
     entry->predecessor = new_predecessor(blocker, queue_is_short(response));
     keep_waiting(task, response, key_at(response, HOLDER));
@@ -214,7 +206,10 @@ static etcd_reply_fn send_acquire;
 static void put_own_key(struct txn *txn, const struct lock_request *request,
                         const struct lock_keys *keys) {
     const char *value = request->holder_info ? request->holder_info : "";
-    txn_put(txn, keys->own, text_bytes(value), *(int64_t *)request->lease->priv);
+    int64_t lease = *(int64_t *)request->lease->priv;
+
+    assert(lease != NO_LEASE); /* the key would never expire */
+    txn_put(txn, keys->own, text_bytes(value), lease);
 }
 
 /* An earlier attempt has usually created the key, and its reply was lost. But a restore can also

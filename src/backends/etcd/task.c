@@ -92,6 +92,7 @@ static void add_in_flight(struct etcd_task *task) {
 
 static void remove_in_flight(struct etcd_task *task) {
     struct backend_conn *conn = task->conn;
+    assert(!task->finished);
     list_remove(&conn->in_flight, task, link);
     http2_finish(http_for(task), &task->stream);
     if (task != conn->clock_task) return;
@@ -139,6 +140,7 @@ static void start_stream(struct etcd_task *task) {
 
 void etcd_task_send(struct etcd_task *task, const struct etcd_method *method,
                     const ProtobufCMessage *request, etcd_reply_fn *on_reply) {
+    assert(!task->finished && !task->stream.id);
     free_request(task);
     task->method = method;
     task->on_reply = on_reply;
@@ -203,6 +205,7 @@ static void on_login_finished(struct etcd_task *task) {
 void etcd_start_login(struct backend_conn *conn) {
     const struct etcd_config *config = &conn->backend->config;
     struct etcd_login *login = &conn->login;
+    assert(!login->running);
     login->running = true;
     login->token[0] = 0;
     login->error = (pawl_error)PAWL_ERROR_INIT;
@@ -228,8 +231,6 @@ static bool should_log_in(const struct etcd_task *task, const struct grpc_reply 
     return task->login_retries < MAX_LOGIN_RETRIES && etcd_needs_login(reply, task->sent_token);
 }
 
-/* The request had no effect, so it is safe to send it again. All requests that used
- * the same token share one login. */
 static void resend_after_login(struct etcd_task *task) {
     struct etcd_login *login = &task->conn->login;
     task->login_retries++;

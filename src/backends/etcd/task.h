@@ -1,8 +1,17 @@
 /* Runs many operations concurrently on one connection.
  *
- * A task is a sequence of requests. Each request uses its own HTTP/2 stream and names the function
- * that handles its reply. That function either sends the next request or finishes the task. An
- * error finishes the task without calling it. Logins are transparent to tasks. */
+ * An operation can need several round trips, and must not block the others in between. So it is a
+ * task: a sequence of requests, of which at most one is in flight. Each request uses its own HTTP/2
+ * stream and names the function that handles its reply. That function either sends the next request
+ * or finishes the task. An error finishes the task without calling it.
+ *
+ * Logins are transparent to tasks. A request that etcd refuses for its authentication token has had
+ * no effect. It waits for a login, which all such requests share, and is then sent again.
+ *
+ * The core needs to know whether a failed operation may have changed a lock, and the last request
+ * alone does not show that. For example, a release deletes the key and then fails to revoke its
+ * lease. Handlers therefore set `had_effect` or `lock_unchanged`, and etcd_task_finish corrects the
+ * result. */
 #ifndef PAWL_BACKENDS_ETCD_TASK_H
 #define PAWL_BACKENDS_ETCD_TASK_H
 #include "backends/etcd/errors.h"

@@ -24,8 +24,6 @@ void lock_keys_ignore_readers(struct lock_keys *keys) {
     strcpy(stpcpy(keys->blockers_end, keys->start), READER_MARK);
 }
 
-/* Key slots let later requests reuse a key. This keeps range reads fast, because deleted keys stay
- * in etcd's index until the next compaction. */
 void lock_keys_for_request(const struct backend *backend, const struct lock_request *request,
                            struct lock_keys *ret) {
     char suffix[2 * sizeof request->owner + 1];

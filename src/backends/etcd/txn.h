@@ -1,5 +1,11 @@
 /* A builder for etcd transactions. If all conditions are true, or there are none, etcd runs the
- * TXN_THEN operations. Otherwise it runs the TXN_ELSE operations. */
+ * TXN_THEN operations. Otherwise it runs the TXN_ELSE operations.
+ *
+ * A transaction is atomic, so its reads show the state in which its conditions were tested, and any
+ * write that precedes them in the branch. The reply lists the results of the branch that ran, in
+ * the order in which the operations were added. A write takes a position too, which is why callers
+ * address results by index (txn_range_at). A `struct txn` contains all of its messages and points
+ * into itself, so it needs no allocation and must not be copied. */
 #ifndef PAWL_BACKENDS_ETCD_TXN_H
 #define PAWL_BACKENDS_ETCD_TXN_H
 #include "backends/etcd/conn.h"
