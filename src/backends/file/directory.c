@@ -3,6 +3,7 @@
 #include "backends/file/directory.h"
 #include "backends/file/token.h"
 #include "os/compat.h"
+#include <assert.h>
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -378,6 +379,7 @@ struct file_directory *directory_ref(struct file_directory *dir) {
 }
 
 void directory_unref(struct file_directory *dir) {
+    assert(dir->references > 0);
     if (--dir->references > 0) return;
     free(dir->path);
     free(dir);

@@ -1,4 +1,12 @@
-/* The lock directory: locating it, checking that it is safe, and creating files in it. */
+/* The lock directory: locating it, checking that it is safe, and creating files in it.
+ *
+ * Other users may be able to write to the directory, and pawl writes its files in place. A planted
+ * link could therefore make it overwrite another file. So files are opened relative to the checked
+ * directory's descriptor, without following symbolic links. Their type, owner and link count are
+ * checked on the open descriptor, where they cannot be swapped after the check.
+ *
+ * A file is created under a temporary name and then renamed without replacing anything. No process
+ * sees it without its content, and two that create it at once end up with the same inode. */
 #ifndef PAWL_BACKENDS_FILE_DIRECTORY_H
 #define PAWL_BACKENDS_FILE_DIRECTORY_H
 #include "backends/file/name.h"

@@ -2,6 +2,7 @@
 #include "backends/file/path.h"
 #include "backends/file/token.h"
 #include "os/clock.h"
+#include <assert.h>
 #include <errno.h>
 #include <pthread.h>
 #include <stdatomic.h>
@@ -93,6 +94,7 @@ static bool reuse_cached_file(struct backend_conn *conn, const struct lock_reque
         !name_encode(request->name, request->name_len, file) ||
         strcmp(file, conn->cached.file) != 0)
         return false;
+    assert(!conn->cached.arrival && !conn->cached.fd_exported); /* not queued, and not shared */
     *ret = conn->cached;
     conn->cached.fd = -1;
     return true;

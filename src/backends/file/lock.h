@@ -1,4 +1,16 @@
-/* The lock operations of the file: backend, and the state that they use. */
+/* The lock operations of the file: backend, and the state that they use.
+ *
+ * flock(2) locks an inode, but clients find that inode by its path. If the file is deleted or
+ * replaced, two clients can each lock a file of the same name:
+ *
+ *     A opens the file, and waits for its holder
+ *     the file is deleted; B creates a new one and locks it
+ *     the holder releases, and A locks the deleted file
+ *
+ * So an acquire compares the path with its descriptor after it has the lock, and starts again if
+ * they differ. pawl never deletes a lock file itself. It cannot stop others from doing so, but the
+ * same comparison then reports the holder's lock as lost. The token is issued after the comparison,
+ * while the lock is held, so tokens rise in the order of the grants. */
 #ifndef PAWL_BACKENDS_FILE_LOCK_H
 #define PAWL_BACKENDS_FILE_LOCK_H
 #include "backend.h"

@@ -4,6 +4,7 @@
 #include "base/token.h"
 #include "base/url.h"
 #include "os/clock.h"
+#include <assert.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
@@ -270,6 +271,7 @@ int lockfile_join_queue(struct lockfile *file) {
         arrival++;
     }
 
+    assert(!file->arrival); /* a file has one place in the queue */
     file->arrival = arrival;
     file->predecessor = tail.arrival < arrival ? tail.arrival : 0;
     file->slot = next_slot(file->fd, (int)tail.slot);
@@ -354,6 +356,7 @@ static int next_slot(int fd, int last) {
             !lockfile_slot_is_live(fd, &slot))
             break;
     }
+    assert(next > 0 && next < MAX_SLOTS); /* slot 0 belongs to the exclusive holder */
     return next;
 }
 
@@ -385,6 +388,7 @@ void lockfile_write_record(struct lockfile *file, const char *name, size_t lengt
     put_number(&cursor, " ", ARRIVAL_DIGITS, (uint64_t)slot->arrival);
     *cursor++ = ' ';
     put_text(&cursor, slot->holder_info, strnlen(slot->holder_info, HOLDER_INFO_SIZE - 1));
+    assert(cursor < text + sizeof text);
     *cursor = '\n';
 
     /* Lock the liveness byte only after a complete write. Otherwise an old record could appear

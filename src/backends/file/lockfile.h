@@ -1,6 +1,9 @@
 /* A lock file, with its queue of waiters and its holder records.
  *
- * The lock itself is flock(2) on the file, so pawl and flock(1) exclude each other.
+ * The lock itself is flock(2) on the file, so pawl and flock(1) exclude each other. flock alone is
+ * unfair: a process that releases the lock can take it again before a waiter has woken, and readers
+ * can starve a writer. A queue in front of it sets the order, but plays no part in mutual
+ * exclusion.
  *
  * Queue. A waiter locks one byte far past the end of the file, at an offset given by its arrival
  * time. It blocks until no earlier byte is locked, and then blocks in flock. These byte locks
@@ -14,6 +17,11 @@
  * To wake only one waiter at a time, each waiter blocks on its predecessor's byte. The header
  * stores the latest arrival as a hint. After each wakeup, the waiter checks for other earlier
  * bytes.
+ *
+ *     A arrives at 100   locks byte 100, finds no earlier byte, and blocks in flock
+ *     B arrives at 170   locks byte 170 and blocks on byte 100
+ *     C arrives at 230   locks byte 230 and blocks on byte 170
+ *     B dies             C wakes, finds that byte 100 is still locked, and blocks on it
  *
  * Layout. A 2048-byte header ("pawl lock 1" and the lock name) is followed by 512-byte slots
  * with one record each. Slot 0 describes the exclusive holder. The others form a ring for shared

@@ -5,6 +5,7 @@
 #include "base/token.h"
 #include "os/clock.h"
 #include "os/compat.h"
+#include <assert.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
@@ -64,6 +65,7 @@ static void print_state(const struct counter_state *state, char ret[COUNTER_SIZE
     put_number(&cursor, "\nfile ", INODE_DIGITS, state->ino);
     put_number(&cursor, " ", BIRTH_DIGITS, state->birth_ns);
     put_text(&cursor, "\n", 1);
+    assert(cursor == ret + CHECKSUM_OFFSET);
     put_checksum(&cursor, ret);
 }
 
@@ -372,13 +374,16 @@ enum op_result counter_next_token(struct file_directory *dir, struct deadline de
     if (code == PAWL_OK && token_grant(&tokens, now) == 0) code = exhausted_error(dir, error);
     if (code == PAWL_OK) {
         state.last = tokens.last;
-        code = tokens.last > state.synced ? reserve_range(dir, &state, error)
-                                          : write_state(dir, &state, error);
+        if (tokens.last > state.synced)
+            code = reserve_range(dir, &state, error);
+        else
+            code = write_state(dir, &state, error);
     }
 
     unlock_counter(dir);
     if (code) return OP_FAILED;
 
+    assert(tokens.last <= state.synced); /* no token is issued before its range is on disk */
     *ret = tokens.last;
     return OP_OK;
 }

@@ -5,6 +5,10 @@
  * file, and sets synced = bound. Both fields are needed because a process can die between the
  * write and the flush.
  *
+ * Tokens are microseconds, so a range lasts about four seconds. For example, token 1000 reserves
+ * and flushes the range up to 4195304. Token 2000 changes only the page cache. After a power
+ * failure, the file may still say that the last token was 1000, but no token was above 4195304.
+ *
  * The file also records the boot ID and its own inode and creation time:
  *
  *   - After a reboot, the counter continues from `bound`, because `last` may have been lost.
