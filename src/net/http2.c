@@ -2,6 +2,7 @@
 #include "base/list.h"
 #include "base/percent.h"
 #include "os/clock.h"
+#include <assert.h>
 #include <errno.h>
 #include <nghttp2/nghttp2.h>
 #include <poll.h>
@@ -60,6 +61,7 @@ static struct http2_call *find_call(const struct http2 *http, int32_t id) {
 }
 
 static void close_call(struct http2 *http, struct http2_call *call) {
+    assert(!call->closed);
     call->closed = true;
     list_remove(&http->open_calls, call, link);
     list_append(&http->closed_calls, call, link);
@@ -468,6 +470,8 @@ bool http2_start(struct http2 *http, struct http2_call *call, const char *path,
                                          {"user-agent", "pawl/" PAWL_VERSION_TEXT}};
     const int n_fixed = sizeof fixed / sizeof *fixed;
 
+    assert(call->id == 0);
+    assert((size_t)(n_fixed + n) <= sizeof fields / sizeof *fields);
     for (int i = 0; i < n_fixed + n; i++) {
         const struct http2_header *from = i < n_fixed ? &fixed[i] : &headers[i - n_fixed];
         bool is_secret = strcmp(from->name, "token") == 0;

@@ -1,5 +1,18 @@
 /* An HTTP/2 client connection, built on nghttp2 and a non-blocking socket with optional TLS. Only
- * one thread may use a connection at a time. */
+ * one thread may use a connection at a time.
+ *
+ * nghttp2 does no I/O. This module moves bytes between it and the socket, and collects each
+ * response in its call. No code of the caller runs inside an nghttp2 callback, where it could not
+ * safely send or close the connection. A call whose stream ends moves to a list instead, which the
+ * caller drains afterwards:
+ *
+ *     http2_start, http2_write   the call is open, and its request is queued
+ *     the stream ends            the call is closed, and http2_first_closed returns it
+ *     http2_finish               the call is forgotten; if it was still open, its stream is reset
+ *
+ * A failure of the connection closes every open call in the same way, so the caller has one path
+ * for all results. `refused` and `interrupted` tell a request that certainly did not run from one
+ * that may have run. */
 #ifndef PAWL_NET_HTTP2_H
 #define PAWL_NET_HTTP2_H
 #include "backend.h"

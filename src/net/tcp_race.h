@@ -1,7 +1,11 @@
 /* Opens a TCP connection without blocking.
  *
- * The addresses of the host race with staggered starts, as in RFC 8305 (Happy Eyeballs). An
- * unresponsive address therefore causes only a short delay, and a slow one is never abandoned. */
+ * A host name can have several addresses, and one that drops packets gives no error. Trying them in
+ * turn needs a timeout for each. A long one uses up the caller's deadline, and a short one fails on
+ * a slow network. So the addresses race with staggered starts, as in RFC 8305 (Happy Eyeballs). The
+ * next attempt starts after 100 ms, or as soon as one fails, and the earlier ones continue. The
+ * first to connect wins, and the others are closed. An unresponsive address therefore causes only a
+ * short delay, and a slow one is not given up while there is no winner. */
 #ifndef PAWL_NET_TCP_RACE_H
 #define PAWL_NET_TCP_RACE_H
 #include "backend.h"

@@ -190,10 +190,12 @@ static void continue_tls(struct resp_link *link) {
 }
 
 static void continue_handshake(struct resp_link *link, const redisReply *reply) {
-    enum op_result result =
-        link->handshake.role == RESP_SENTINEL
-            ? resp_check_sentinel_auth(link->config, &link->resp, reply, &link->error)
-            : resp_handshake_step(link->config, &link->resp, reply, &link->handshake, &link->error);
+    enum op_result result;
+    if (link->handshake.role == RESP_SENTINEL)
+        result = resp_check_sentinel_auth(link->config, &link->resp, reply, &link->error);
+    else
+        result =
+            resp_handshake_step(link->config, &link->resp, reply, &link->handshake, &link->error);
     if (result == OP_FAILED) fail(link);
     if (result != OP_OK) return;
 
@@ -240,6 +242,7 @@ bool resp_link_send(struct resp_link *link, const struct resp_args *args, resp_h
         return false; /* The next flush closes the link. */
     }
 
+    assert(link->n_pending < link->capacity);
     size_t last = (link->first_pending + link->n_pending++) % link->capacity;
     link->pending[last] = (struct resp_pending){handler, data, output_end(link)};
     return true;
