@@ -5,6 +5,7 @@
 #include "cli/common/secrets.h"
 #include "cli/supervisor/state.h"
 #include "os/compat.h"
+#include <assert.h>
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -181,6 +182,7 @@ int child_fork(struct run *run, struct child *ret) {
 }
 
 void child_start(struct child *child) {
+    assert(child->pid > 0 && child->start_fd >= 0);
     if (write(child->start_fd, "", 1) != 1) kill(child->pid, SIGKILL);
     close(child->start_fd);
     child->start_fd = -1;

@@ -3,7 +3,18 @@
  *     last renewal      renewal due        SIGTERM         SIGKILL   safe deadline    expiry
  *     |----- TTL/3 -----|----- retries ----|---- grace ----|-- kill -|---- margin ----|
  *
- * The grace period is limited, because SIGTERM must leave time for a renewal and its retries. */
+ * The grace period is limited, because SIGTERM must leave time for a renewal and its retries.
+ *
+ * A job that was stopped only after the loss would overlap with the next holder, so the shutdown
+ * begins while the lock is still held. It is final, even if a renewal then succeeds. For example,
+ * with a TTL of 15 s, in milliseconds after the last confirmed renewal was sent:
+ *
+ *      5000   the next renewal is sent, and retried if it fails
+ *     12748   the supervisor sends SIGTERM; at 12798, the frontend does if the supervisor has not
+ *     14748   the supervisor sends SIGKILL; at 14798, the frontend kills the job and the supervisor
+ *     14848   the safe deadline
+ *
+ * SIGKILL comes earlier for a job with many processes, which takes longer to kill. */
 #include "cli/supervisor/state.h"
 #include "os/clock.h"
 #include <string.h>

@@ -9,6 +9,7 @@
 #include "os/clock.h"
 #include "os/compat.h"
 #include "os/poller.h"
+#include <assert.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <poll.h>
@@ -399,6 +400,7 @@ static void take_over(struct frontend *frontend, const char *reason) {
     int last_phase = phase(frontend);
     bool holds_lock =
         frontend->run->guard_only || (frontend->n_lock_fds > 0 && frontend->closed_ns == INT64_MAX);
+    assert(frontend->supervisor > 0); /* kill(2) would signal other processes */
     kill(frontend->supervisor, SIGKILL);
     kill_tree(frontend, holds_lock);
 
@@ -500,9 +502,9 @@ static int start_supervisor(struct frontend *frontend) {
 static int run_once(struct frontend *frontend, struct run_result *ret) {
     struct run *run = frontend->run;
     frontend->start_ns = clock_now_ns();
-    frontend->status_ns = report_status_interval_ms(run)
-                              ? clock_after_ms(frontend->start_ns, STATUS_DELAY_MS)
-                              : INT64_MAX;
+    frontend->status_ns = INT64_MAX;
+    if (report_status_interval_ms(run))
+        frontend->status_ns = clock_after_ms(frontend->start_ns, STATUS_DELAY_MS);
     frontend->closed_ns = INT64_MAX;
     frontend->resume_ns = INT64_MAX;
     frontend->kill_duration_ns = 0;

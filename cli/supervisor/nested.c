@@ -1,5 +1,10 @@
 /* Detects a request for a lock that an ancestor process holds, which would deadlock.
  *
+ * In `pawl run a -- pawl run a -- true`, the inner run would wait for the outer one, which waits
+ * for its command. The service cannot detect that, because it sees two unrelated clients. So each
+ * run passes its grants down in the environment. URLs are compared in a canonical form, because two
+ * spellings can name the same service.
+ *
  * PAWL_LOCK lists the enclosing grants, outermost first and separated by spaces:
  *
  *     TOKEN,MODE,PID,START,URL,NAME

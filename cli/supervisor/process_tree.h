@@ -1,8 +1,14 @@
 /* Lists, signals and kills the descendants of a process.
  *
- * The caller must be a child subreaper, so that orphaned descendants become its children. The tree
- * is then dead once waitpid reports that no children remain. The pid of an indirect descendant can
- * be reused at any time, so it is signalled through a pidfd that is validated after opening. */
+ * Signalling the job's process group is not enough, because a descendant can leave it with
+ * setsid(2) or setpgid(2). On a terminal, the group also contains the frontend and the rest of its
+ * pipeline. So this module follows the parent links in /proc. The caller must be a child subreaper,
+ * so that orphaned descendants become its children and stay in the tree.
+ *
+ * A listing can be incomplete, because processes can fork while it is read. It only finds processes
+ * to signal. The proof that the tree is dead is that waitpid reports no remaining children. The pid
+ * of an indirect descendant can be reused at any time, so it is signalled through a pidfd that is
+ * validated after opening. */
 #ifndef PAWL_CLI_SUPERVISOR_PROCESS_TREE_H
 #define PAWL_CLI_SUPERVISOR_PROCESS_TREE_H
 #include <stdbool.h>

@@ -7,9 +7,17 @@
  *     command       Forked before the supervisor has any thread or connection. It waits for the
  *                   token and then calls exec. The command and its descendants form the job.
  *
+ * One process would not be enough. It has to stop with the command on Ctrl-Z, so that the shell
+ * sees a stopped job, but the renewals must continue. If it were killed, nothing would stop the
+ * command's descendants before the lock passed to another client.
+ *
  * The frontend and the supervisor are both subreapers and monitor each other. If one dies, the
  * other kills the job. Both keep the lock's descriptors open until the job is dead. They share
  * state through a memory mapping and wake each other through a socket pair.
+ *
+ * The supervisor may also hang or be stopped. It therefore publishes `safe_ns`, the time until
+ * which the lock is certainly held, and moves it after renewals. The frontend ends the job if that
+ * time comes near, so it needs no answer from the supervisor. deadlines.c has the schedule.
  *
  * `pawl guard exec` uses the same processes with a guard instead of a lock. */
 #ifndef PAWL_CLI_SUPERVISOR_STATE_H

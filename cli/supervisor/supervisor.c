@@ -9,6 +9,7 @@
 #include "os/clock.h"
 #include "os/compat.h"
 #include "os/poller.h"
+#include <assert.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <poll.h>
@@ -42,6 +43,7 @@ static void send_message(int sock, char message, int *fds, size_t n) {
     } control = {0};
     struct iovec iov = {.iov_base = &message, .iov_len = 1};
     struct msghdr msg = {.msg_iov = &iov, .msg_iovlen = 1};
+    assert(n <= MAX_LOCK_FDS);
     if (n) {
         msg.msg_control = &control;
         msg.msg_controllen = (socklen_t)CMSG_SPACE(n * sizeof(int));
@@ -354,6 +356,7 @@ static bool start_command(struct supervisor *self) {
     if (!check_time_remaining(self) || !check_spare_fds(self)) return false;
 
     atomic_store(&self->shared->command_pid, self->child.pid);
+    assert(atomic_load(&self->shared->safe_ns) != 0); /* the frontend enforces it from now on */
     atomic_store(&self->shared->phase, PHASE_HELD);
     send_message(self->sock, MESSAGE_HELD, fds, n > 0 ? (size_t)n : 0);
     wait_for_status_cleared(self);
@@ -720,6 +723,7 @@ static _Noreturn void finish(struct supervisor *self) {
 
 /* Kills and reaps a child that was never started, so that it does not outlive pawl. */
 static void discard_child(const struct supervisor *self) {
+    assert(self->child.pid > 0); /* kill(2) would signal other processes */
     kill(self->child.pid, SIGKILL);
     waitpid(self->child.pid, NULL, 0);
 }
