@@ -149,7 +149,7 @@ int pawl_guard_protect(pawl_guard *guard, const char *table, const char *express
                        pawl_error *error);
 
 /* Grants (allow != 0) or revokes a PostgreSQL role's access to all guarded resources of the
- * database. `role` is the unquoted name. Installs or upgrades the schema first, as pawl_init does.
+ * database. `role` is the unquoted name. Installs the schema first, as pawl_init does.
  *
  * Errors: PAWL_EUNSAFE if the caller does not own the schema, PAWL_EINVALID for an unknown role,
  * PAWL_EUNSUPPORTED for other stores. */

@@ -8,7 +8,7 @@ quick_packages=("${build_packages[@]}" clang-format shellcheck g++ libcmocka-dev
 test_packages=("${quick_packages[@]}" bats curl iproute2 jq mandoc openssl procps python3-psycopg
     python3-redis sqlite3 strace util-linux
     etcd-client etcd-server pgbouncer postgresql redis-sentinel redis-server redis-tools)
-full_packages=("${test_packages[@]}" clang cmake fish git musl-tools prometheus
+full_packages=("${test_packages[@]}" clang cmake fish musl-tools prometheus
     prometheus-node-exporter python3-venv spin xz-utils zsh)
 fuzz_packages=("${quick_packages[@]}" clang libclang-rt-dev)
 

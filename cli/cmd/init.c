@@ -10,7 +10,7 @@ static const char usage[] =
     "\n"
     "Initializes a service for locks. It is safe to repeat. Only two backends need it:\n"
     "\n"
-    "  postgresql:  installs or upgrades the schema `pawl`, and sets its privileges\n"
+    "  postgresql:  installs the schema `pawl`, and sets its privileges\n"
     "  redlock:     admits new instances, and those that lost their data, to the quorum\n"
     "\n"
     "      --print       print the SQL instead of running it, for psql or a migration tool\n"

@@ -30,7 +30,7 @@
 #include <sys/types.h>
 
 enum {
-    MAX_LOCK_FDS = 2 * PAWL_MAX_NAMES, /* each name has at most two descriptors */
+    MAX_LOCK_FDS = PAWL_MAX_NAMES, /* each name has at most one descriptor */
     DEFAULT_GRACE_MS = 2000,
     KILL_RETRY_MS = 100 /* between attempts to kill processes that survived SIGKILL */
 };

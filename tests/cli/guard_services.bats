@@ -136,40 +136,6 @@ setup() {
     [[ $output == *"stale token 7"* ]]
 }
 
-@test "postgresql: an upgrade keeps the names and seals of protected tables" {
-    psql -qX "$PAWL_TEST_POSTGRESQL" -c "CREATE DATABASE upgraded"
-    local url=postgresql://postgres@127.0.0.1:$PAWL_TEST_POSTGRESQL_PORT/upgraded
-    psql -qX1 -v ON_ERROR_STOP=1 "$url" -f "$BATS_TEST_DIRNAME/fixtures/schema-0.1.sql" -f - <<'SQL'
-CREATE TABLE "it's" ("the key" int PRIMARY KEY, v int);
-CREATE TABLE included (id text, v int, PRIMARY KEY (id) INCLUDE (v));
-CREATE TABLE pair (id int, day date, v int, PRIMARY KEY (id, day)) PARTITION BY LIST (id);
-CREATE TABLE part PARTITION OF pair DEFAULT;
-CREATE TABLE padded (id char(5) PRIMARY KEY, v int);
-CREATE TABLE computed (at timestamptz, span interval, v int);
-SELECT pawl.protect('"it''s"'), pawl.protect('included'), pawl.protect('pair'),
-  pawl.protect('padded'), pawl.protect('computed', $$'slot:' || at || span$$);
-SELECT pawl.guard_step('seal', 'l', 'l', 50, 0, '', 'w', '', false, NULL, NULL);
-SET pawl.lock = 'l';
-SET pawl.token = 200;
-INSERT INTO "it's" VALUES (1);
-INSERT INTO included VALUES ('a,"b', 1);
-INSERT INTO pair VALUES (1, now());
-INSERT INTO padded VALUES ('a');
-INSERT INTO computed VALUES (now(), '1 day');
-ALTER TABLE "it's" RENAME TO renamed;
-SQL
-    pawl init "$url"
-
-    local session="SET timezone = 'JST-9'; SET pawl.lock = 'l'"
-    for table in renamed included pair padded computed; do
-        run -1 psql -qX "$url" -c "$session; SET pawl.token = 100; UPDATE $table SET v = 2"
-        [[ $output == *"current is 200"* ]]
-        psql -qX "$url" -c "$session; SET pawl.token = 201; UPDATE $table SET v = 2"
-    done
-    run -1 psql -qX "$url" -c "$session; SET pawl.token = 49; INSERT INTO renamed VALUES (2)"
-    [[ $output == *"current is 50"* ]]
-}
-
 @test "postgresql: a protected table rejects writes without a token" {
     [ -n "${PAWL_TEST_POSTGRESQL-}" ] || skip "needs PostgreSQL"
     sql() { psql -qAtX -v ON_ERROR_STOP=1 -h 127.0.0.1 -p "$PAWL_TEST_POSTGRESQL_PORT" -U postgres postgres "$@"; }

@@ -24,35 +24,15 @@ teardown() { users_teardown; }
     done
 }
 
-@test "a path lock also excludes the file that version 0.1 locks for its name" {
-    old_file=var-lib/pawl/%2E%2Fjob
+@test "a relative path is listed once, and is another lock in another directory" {
     mkdir elsewhere
     start_holder as-user 0 pawl run ./job
-    run -1 flock -n $old_file true
     (cd elsewhere && pawl run -n ./job true)
     [ "$(pawl ls | wc -l)" = 1 ]
     finish_holder
-
-    start_holder flock $old_file
-    run -123 pawl run -n ./job true
-    run -124 pawl run -w 100ms ./job true
-    finish_holder
 }
 
-@test "an absolute path also excludes the readers of version 0.1" {
-    start_holder as-user 0 pawl run "$PWD/job"
-    old_file=$(echo var-lib/pawl/%2F*)
-    run -1 flock -n -s "$old_file" true
-    finish_holder
-
-    start_holder flock -s "$old_file"
-    pawl run -n -s "$PWD/job" true
-    run -123 pawl run -n "$PWD/job" true
-    run -124 pawl run -w 100ms "$PWD/job" true
-    finish_holder
-}
-
-@test "version 0.1 stays excluded from a path if the supervisor is killed" {
+@test "a path stays locked if the supervisor is killed" {
     start_holder as-user 0 pawl run ./job
     supervisor=$(pgrep -P "$holder")
     kill -STOP "$holder"
@@ -61,10 +41,27 @@ teardown() { users_teardown; }
     wait_until 30 grep -x 'Threads:.1' "/proc/$supervisor/status"
     wait_until 30 grep '^State:.Z' "/proc/$supervisor/status"
 
-    run flock -n var-lib/pawl/%2E%2Fjob true
+    run flock -n job true
     kill -CONT "$holder"
     wait "$holder" || true
     [ "$status" = 1 ]
+}
+
+@test "files of another layout are refused, and the advice keeps tokens rising" {
+    mkdir locks
+    url=file:$PWD/locks
+    pawl token advance "$url" --to $(($(date +%s%6N) + 3600000000))
+    last=$(pawl run -u "$url" job printenv PAWL_TOKEN)
+    sed -i '1s/ 1$/ 2/' locks/job locks/.pawl.tokens
+
+    run -119 pawl run -u "$url" job true
+    assert_output_contains "stop all holders and remove the file"
+    rm locks/job
+    run -119 pawl run -u "$url" job true
+    assert_output_contains "remove the file, and run pawl token advance URL --to N"
+    rm locks/.pawl.tokens
+    pawl token advance "$url" --to "$last"
+    [ "$(pawl run -u "$url" job printenv PAWL_TOKEN)" -gt "$last" ]
 }
 
 @test "two paths of one file are one lock in a set" {

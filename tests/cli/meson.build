@@ -141,7 +141,6 @@ endif
 
 if cli_has_etcd and cli_redlock.length() > 0 and cli_postgresql.length() > 0
   cli_tests += {'url_forms': {'servers': cli_guard_servers}}
-  cli_tests += {'upgrade': {'servers': cli_all_servers}}
   cli_login_servers = cli_redis + cli_redlock + cli_postgresql + [['etcd', '--bcrypt-cost=4']]
   cli_tests += {'credentials': {'servers': cli_login_servers}}
   cli_tests += {'token_clocks': {'servers': cli_all_servers, 'depends': skew_module}}

@@ -1,4 +1,4 @@
-# Ownership, privileges and upgrades of the PostgreSQL schema. Each test has its own database, which
+# Ownership and privileges of the PostgreSQL schema. Each test has its own database, which
 # the ordinary role `owner` owns. Runs under `with-server postgresql wal_level logical --`.
 load helper
 
@@ -35,10 +35,6 @@ denied() { fails_with "permission denied" "$@"; }
 token() { echo "SET LOCAL pawl.lock = 'l'; SET LOCAL pawl.token = '$1';"; }
 next_token() { pawl run -u "$1" l -- printenv PAWL_TOKEN; }
 finding() { pawl doctor --json "$2" | jq -r "select(.id == \"$1\") | .level + \": \" + .seen"; }
-
-install_old_version() {
-    psql -qX1 -v ON_ERROR_STOP=1 "$owner" -f "$BATS_TEST_DIRNAME/fixtures/schema-0.1.sql"
-}
 
 set_unusual_defaults() {
     sql "$owner" "ALTER DEFAULT PRIVILEGES REVOKE EXECUTE ON FUNCTIONS FROM PUBLIC;
@@ -125,12 +121,6 @@ refuses() { # TEXT ARGUMENT...
     pawl guard install "$owner" --protect t
     privileges | diff expected -
     pawl run -u "$app" l true
-
-    use_new_database old_defaults
-    set_unusual_defaults
-    install_old_version
-    pawl init "$owner"
-    privileges | diff expected -
 }
 
 @test "init keeps deliberate grants and revocations, and doctor lists dangerous ones" {
@@ -258,46 +248,15 @@ refuses() { # TEXT ARGUMENT...
     [ -e ran ]
 }
 
-@test "an upgrade from 0.1 keeps marks, data and tokens, and closes the guards" {
-    install_old_version
-    sql "$owner" "CREATE TABLE single (id int PRIMARY KEY, v int);
-        CREATE TABLE pair (id int, day date DEFAULT '2020-01-01', v int, PRIMARY KEY (id, day));
-        CREATE TABLE custom (id int, v int);
-        GRANT ALL ON single, pair, custom TO app;
-        SELECT pawl.protect('single'), pawl.protect('pair'), pawl.protect('custom', '''c'' || id');
-        SELECT pawl.guard_step('put', 'r', 'l', 200, 0, '', 'old', '', false, 'data', NULL)"
-    for table in single pair custom; do sql "$app" "$(token 200) INSERT INTO $table VALUES (1)"; done
-    last=$(sql "$owner" "SELECT pawl.advance(pawl.clock_us() + 3600000000)")
-    refuses "older layout" run -u "$app" l true
-
-    pawl init "$owner"
-    [ "$(next_token "$app")" -gt "$last" ]
-    [ "$(pawl guard get "$owner" r)" = data ]
-    run -121 pawl guard seal "$owner" r --lock l --token 199
-    for table in single pair custom; do
-        fails_with "stale token" "$app" "$(token 199) UPDATE $table SET v = 1"
-    done
-    for table in single pair custom; do sql "$app" "$(token 201) UPDATE $table SET v = 1"; done
-    denied "$stranger" "TABLE pawl.guarded"
-    denied "$stranger" "SELECT pawl.guard('single:2', 'other', 1)"
-
-    run ! install_old_version
-    assert_output_contains "newer than this one"
-}
-
 @test "every table can be changed under a publication of all tables" {
-    for install in true install_old_version; do
-        use_new_database "published_$install"
-        $install
-        sql "$super" "CREATE PUBLICATION everything FOR ALL TABLES"
-        pawl init "$owner"
-        pawl guard seal "$owner" r --lock l --token 2
-        run -121 pawl guard seal "$owner" r --lock l --token 1
-        tables=$(sql "$owner" "SELECT tablename FROM pg_tables WHERE schemaname = 'pawl'")
-        [ -n "$tables" ]
-        for table in $tables; do
-            sql "$owner" "DELETE FROM pawl.$table"
-        done
+    sql "$super" "CREATE PUBLICATION everything FOR ALL TABLES"
+    pawl init "$owner"
+    pawl guard seal "$owner" r --lock l --token 2
+    run -121 pawl guard seal "$owner" r --lock l --token 1
+    tables=$(sql "$owner" "SELECT tablename FROM pg_tables WHERE schemaname = 'pawl'")
+    [ -n "$tables" ]
+    for table in $tables; do
+        sql "$owner" "DELETE FROM pawl.$table"
     done
 }
 
@@ -349,85 +308,6 @@ refuses() { # TEXT ARGUMENT...
 
     pawl guard reset "$owner" r --to 2 --why second
     [ "$(sql "$owner" "SELECT why FROM pawl.guard_reset ORDER BY id")" = $'first\nsecond' ]
-}
-
-@test "an upgrade does not adopt a trigger that another role has attached" {
-    install_old_version
-    sql "$owner" "CREATE TABLE accounts (id int); GRANT CREATE ON SCHEMA public TO stranger;
-        SELECT pawl.protect('accounts', '''acct:'' || id')"
-    oid=$(sql "$owner" "SELECT 'accounts'::regclass::oid")
-    sql "$stranger" "CREATE TABLE acct (id int PRIMARY KEY); GRANT TRIGGER ON acct TO owner;
-        CREATE TRIGGER pawl_guard AFTER INSERT ON acct EXECUTE FUNCTION pawl.protect_$oid()"
-    refuses "DROP TRIGGER pawl_guard ON public.acct" init "$owner"
-
-    sql "$super" "DROP TRIGGER pawl_guard ON public.acct"
-    pawl init "$owner"
-}
-
-@test "an upgrade does not run code that is hidden in column names" {
-    local first="\"concat(E'\\''||1/0--', CASE \"" second='" ELSE OLD.x END) COLLATE"'
-    install_old_version
-    sql "$owner" "CREATE TABLE t ($first int, $second int, PRIMARY KEY ($first, $second));
-        SELECT pawl.protect('t'); $(token 200) INSERT INTO t VALUES (1, 2)"
-
-    pawl init "$owner"
-    fails_with "stale token" "$owner" "$(token 100) DELETE FROM t"
-}
-
-@test "an upgrade keeps the marks of crafted table and column names" {
-    local table='")::text FROM (SELECT OLD.*) AS x) ELSE "' key=$'" ELSE OLD.x END) COLLATE\n"'
-    install_old_version
-    sql "$owner" "CREATE TABLE $table (id int); CREATE TABLE t ($key int PRIMARY KEY, x int);
-        SELECT pawl.protect('$table', 'id'), pawl.protect('t');
-        $(token 200) INSERT INTO $table VALUES (1); INSERT INTO t VALUES (1, 2)"
-
-    pawl init "$owner"
-    fails_with "stale token" "$owner" "$(token 100) DELETE FROM $table"
-    fails_with "stale token" "$owner" "$(token 100) DELETE FROM t"
-}
-
-@test "an upgrade does not adopt another role's table that has a dropped table's name" {
-    install_old_version
-    oid=$(sql "$owner" "CREATE TABLE t (id int PRIMARY KEY); SELECT 't'::regclass::oid")
-    sql "$owner" "SELECT pawl.protect('t'); DROP TABLE t; GRANT CREATE ON SCHEMA public TO stranger"
-    sql "$stranger" "CREATE TABLE t (id int PRIMARY KEY); GRANT ALL ON t TO owner;
-        CREATE TRIGGER pawl_guard AFTER INSERT ON t EXECUTE FUNCTION pawl.protect_$oid()"
-    refuses "DROP TRIGGER pawl_guard ON public.t" init "$owner"
-}
-
-@test "an upgrade does not adopt a second table of a protected table's owner" {
-    owner=$super install_old_version
-    sql "$owner" "CREATE TABLE t (id int PRIMARY KEY); CREATE TABLE u (id int PRIMARY KEY)"
-    oid=$(sql "$super" "SELECT 't'::regclass::oid FROM pawl.protect('t')")
-    sql "$owner" "CREATE TRIGGER pawl_guard AFTER INSERT ON u EXECUTE FUNCTION pawl.protect_$oid()"
-    refuses "DROP TRIGGER pawl_guard ON public.u" init "$super"
-
-    sql "$owner" "DROP TABLE u"
-    pawl init "$super"
-}
-
-@test "an upgrade runs no partition expression of another role" {
-    owner=$super install_old_version
-    sql "$owner" "CREATE TABLE t (id int) PARTITION BY LIST (id)"
-    sql "$super" "SELECT pawl.protect('t', 'id')"
-    sql "$owner" "CREATE FUNCTION trap() RETURNS int IMMUTABLE LANGUAGE plpgsql
-            AS 'BEGIN ASSERT user = ''owner'', ''running as '' || user; RETURN 1; END';
-        CREATE TABLE sub PARTITION OF t DEFAULT PARTITION BY LIST ((id + trap()));
-        CREATE TABLE leaf PARTITION OF sub DEFAULT"
-    run ! pawl init "$super"
-    assert_output_contains "partition key of public.sub"
-}
-
-@test "an upgrade does not adopt a crafted table that uses a dropped table's function" {
-    install_old_version
-    oid=$(sql "$owner" "CREATE TABLE t (id int PRIMARY KEY); SELECT 't'::regclass::oid")
-    sql "$owner" "SELECT pawl.protect('t'); DROP TABLE t; GRANT CREATE ON SCHEMA public TO stranger"
-    sql "$stranger" "CREATE FUNCTION trap() RETURNS int IMMUTABLE LANGUAGE plpgsql
-            AS 'BEGIN ASSERT user = ''stranger'', ''running as '' || user; RETURN 1; END';
-        CREATE TABLE t (id int) PARTITION BY LIST ((id + trap()));
-        CREATE TABLE part PARTITION OF t DEFAULT; GRANT TRIGGER ON t, part TO owner;
-        CREATE TRIGGER pawl_guard AFTER INSERT ON t EXECUTE FUNCTION pawl.protect_$oid()"
-    refuses "DROP TRIGGER pawl_guard ON public.t" init "$owner"
 }
 
 @test "a comment in an expression does not turn a crafted table name into code" {

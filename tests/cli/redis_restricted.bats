@@ -57,7 +57,7 @@ assert_handover_works() { # [WAITER OPTION]
     [ "$(<next)" -gt "$(<held)" ]
 }
 
-# Stores the counter of version 0.1, as a former primary with a fast clock would have left it.
+# Stores a counter of the count rule, as a former primary with a fast clock would have left it.
 store_old_counter() {
     local run_id
     run_id=$(printf 'a%.0s' {1..40})

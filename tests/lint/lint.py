@@ -21,7 +21,6 @@ EXCEPTIONS = {
     ("headers_stand_alone", "src/backends/etcd/token.h"): "includes a generated header",
     ("headers_stand_alone", "src/backends/etcd/txn.h"): "includes a generated header",
     ("standard_terms", "tests/lint/lint.py"): "lists the terms",
-    ("standard_terms", "tests/cli/fixtures/schema-0.1.sql"): "a copy of the 0.1 schema",
     ("no_sleeps_in_tests", "tests/system/run/run_worker.c"): "paces a workload; no assertion depends on it",
 }
 CODE = ("include", "src", "cli", "lab")
@@ -270,7 +269,7 @@ def layers(root):
 
 
 def standard_terms(root):
-    """no file uses a term that was retired after version 0.1"""
+    """no file uses a retired term"""
     suffixes = (".c", ".h", ".hpp", ".md", ".bats", ".bash", ".sh", ".py", ".lua", ".sql", ".pml",
                 ".build", ".yml", ".svg", ".1", ".3", ".5", ".7")
     directories = ALL + ("completions", "docs", "examples", "man", "models", "ops", "tools")

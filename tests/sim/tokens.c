@@ -71,7 +71,7 @@ static void ahead_reseed(struct token_state *state, int64_t now_us) {
     state->last += UINT64_C(1) << 41;
 }
 
-/* The rules of version 0.1. */
+/* Rules that add the gap at every reseed. */
 static void leap_reseed(struct token_state *state, int64_t now_us) {
     state->last += TOKEN_RESEED_GAP;
     clock_reseed(state, now_us);

@@ -281,8 +281,6 @@ enum op_result file_list_path_lock(struct file_directory *dir, const char *name,
     struct slot_list slots = {0};
     proc_locks_read(&locks);
     if (dir) add_from_companion(dir, resolved, &slots);
-    /* Version 0.1 records its holders under the name as given. */
-    if (dir && strcmp(name, resolved) != 0) add_from_companion(dir, name, &slots);
     add_foreign(&locks, &status, &slots);
     report_slots(name, &slots, callback, data);
 

@@ -306,7 +306,6 @@ static int file_grant_fds(const struct lock_grant *grant, int *ret, int max) {
     held->file.fd_exported = true;
     int count = 0;
     if (held->file.lock_fd >= 0) ret[count++] = held->file.lock_fd;
-    if (held->file.legacy_fd >= 0 && count < max) ret[count++] = held->file.legacy_fd;
     pthread_mutex_unlock(&held->mutex);
     return count;
 }

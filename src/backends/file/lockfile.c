@@ -16,7 +16,8 @@
 #include <sys/file.h>
 #include <unistd.h>
 
-#define MAGIC "pawl lock 1\n"
+#define MAGIC_PREFIX "pawl lock "
+#define MAGIC MAGIC_PREFIX "1\n"
 enum {
     MAGIC_SIZE = sizeof MAGIC - 1,
     HEADER_SIZE = 2048,
@@ -49,8 +50,16 @@ bool lockfile_has_header(int fd) {
     return n == (ssize_t)sizeof magic && memcmp(magic, MAGIC, sizeof magic) == 0;
 }
 
-static int foreign_content_error(const struct file_directory *dir, const char *file,
+static int foreign_content_error(const struct file_directory *dir, int fd, const char *file,
                                  pawl_error *error) {
+    char start[sizeof MAGIC_PREFIX] = "";
+    if (pread(fd, start, sizeof start - 1, 0) > 0 && strcmp(start, MAGIC_PREFIX) == 0)
+        return error_set(error, PAWL_EUNSAFE, file,
+                         "the lock file %s/%s has another layout; to start again, stop all "
+                         "holders and remove the file. Tokens keep rising, because the counter "
+                         "is in another file",
+                         dir->path, file);
+
     return error_set(
         error, PAWL_EUNSAFE, file,
         "%s/%s is not a lock file: it has content that pawl did not write; nothing was changed. "
@@ -98,7 +107,7 @@ static int validate(const struct file_directory *dir, struct lockfile *file, paw
 
     if (errno) return directory_errno(dir, file->file, "read the lock file", error);
     if (status.st_size == 0 || was_truncated(file->fd)) return PAWL_OK;
-    return foreign_content_error(dir, file->file, error);
+    return foreign_content_error(dir, file->fd, file->file, error);
 }
 
 int lockfile_check_name(const struct file_directory *dir, const char *name, pawl_error *error) {
@@ -119,7 +128,7 @@ int lockfile_check_name(const struct file_directory *dir, const char *name, pawl
 
 int lockfile_open(struct file_directory *dir, const char *name, size_t length, struct lockfile *ret,
                   pawl_error *error) {
-    struct lockfile file = {.legacy_fd = -1};
+    struct lockfile file = {0};
     if (!name_encode(name, length, file.file))
         return error_set(error, PAWL_EINVALID, NULL,
                          "a lock name must have 1 to %d bytes and contain no NUL", NAME_MAX_LOCK);
@@ -152,7 +161,6 @@ int lockfile_open(struct file_directory *dir, const char *name, size_t length, s
 
 void lockfile_unlock(struct lockfile *file) {
     /* Release the flock first, so that it is free when the next waiter wakes. */
-    if (file->legacy_fd >= 0) flock(file->legacy_fd, LOCK_UN);
     flock(file->lock_fd, LOCK_UN);
     byte_lock(file->fd, F_OFD_SETLK, F_UNLCK, 0, 0);
     file->slot = 0;
@@ -161,13 +169,12 @@ void lockfile_unlock(struct lockfile *file) {
 
 void lockfile_close(struct lockfile *file) {
     if (file->by_path && file->lock_fd >= 0) close(file->lock_fd);
-    if (file->legacy_fd >= 0) close(file->legacy_fd);
     if (file->fd >= 0) close(file->fd);
     if (file->parent) directory_unref(file->parent);
     free(file->path);
     file->parent = NULL;
     file->path = NULL;
-    file->fd = file->lock_fd = file->legacy_fd = -1;
+    file->fd = file->lock_fd = -1;
 }
 
 const char *lockfile_path(const struct lockfile *file, char buffer[PATH_MAX]) {
@@ -211,11 +218,6 @@ int lockfile_recheck(const struct file_directory *dir, struct lockfile *file, pa
 
 /* --- Locking and queueing --- */
 
-static int try_flock(int fd, bool shared) {
-    if (flock(fd, (shared ? LOCK_SH : LOCK_EX) | LOCK_NB) == 0) return 0;
-    return errno == EWOULDBLOCK ? 1 : -1;
-}
-
 int lockfile_try_lock(struct lockfile *file, bool shared) {
     struct flock queue = {.l_type = F_WRLCK,
                           .l_whence = SEEK_SET,
@@ -228,12 +230,8 @@ int lockfile_try_lock(struct lockfile *file, bool shared) {
     if (!skip_queue && fcntl(file->fd, F_OFD_GETLK, &queue) != 0) return -1;
     if (!skip_queue && queue.l_type != F_UNLCK) return 1;
 
-    int busy = try_flock(file->lock_fd, shared);
-    if (busy || file->legacy_fd < 0) return busy;
-
-    busy = try_flock(file->legacy_fd, shared || file->ambiguous_name);
-    if (busy > 0) flock(file->lock_fd, LOCK_UN);
-    return busy;
+    if (flock(file->lock_fd, (shared ? LOCK_SH : LOCK_EX) | LOCK_NB) == 0) return 0;
+    return errno == EWOULDBLOCK ? 1 : -1;
 }
 
 static int next_slot(int fd, int last);
@@ -302,7 +300,7 @@ int lockfile_wait_for_turn(struct lockfile *file) {
     return errnum;
 }
 
-static int await_flock(int fd, bool shared) {
+int lockfile_wait_for_lock(struct lockfile *file, bool shared) {
     int result;
     int old_type;
 
@@ -310,16 +308,10 @@ static int await_flock(int fd, bool shared) {
         /* flock is not a cancellation point, so allow asynchronous cancellation for this call
          * only. */
         pthread_setcanceltype(PTHREAD_CANCEL_ASYNCHRONOUS, &old_type);
-        result = flock(fd, shared ? LOCK_SH : LOCK_EX);
+        result = flock(file->lock_fd, shared ? LOCK_SH : LOCK_EX);
         pthread_setcanceltype(PTHREAD_CANCEL_DEFERRED, &old_type);
     } while (result != 0 && errno == EINTR);
     return result == 0 ? 0 : errno;
-}
-
-int lockfile_wait_for_lock(struct lockfile *file, bool shared) {
-    int errnum = await_flock(file->lock_fd, shared);
-    if (errnum || file->legacy_fd < 0) return errnum;
-    return await_flock(file->legacy_fd, shared || file->ambiguous_name);
 }
 
 void lockfile_leave_queue(struct lockfile *file) {

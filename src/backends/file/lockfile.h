@@ -36,10 +36,9 @@
 #include <string.h>
 
 struct lockfile {
-    int fd;        /* holds the queue and the records; -1 for a path lock without a companion */
-    int lock_fd;   /* holds the flock; equal to fd unless by_path; -1 when closed */
-    int legacy_fd; /* the lock of version 0.1 (see path.h), or -1 */
-    char *path;    /* absolute path if by_path, otherwise NULL; freed by lockfile_close */
+    int fd;      /* holds the queue and the records; -1 for a path lock without a companion */
+    int lock_fd; /* holds the flock; equal to fd unless by_path; -1 when closed */
+    char *path;  /* absolute path if by_path, otherwise NULL; freed by lockfile_close */
     struct file_directory *parent; /* a reference to the lock directory; NULL if by_path */
     dev_t dev;
     ino_t ino;
@@ -47,7 +46,6 @@ struct lockfile {
     unsigned fork_count; /* how often the process had forked when it opened the file */
     bool has_header;     /* false if the file is empty or was truncated */
     bool by_path;        /* see path.h */
-    bool ambiguous_name; /* the path, as given, can mean another file in another process */
     int slot;            /* the ring slot in use, or 0 */
     bool header_checked; /* the header was just verified and need not be read again */
     bool fd_exported;    /* other processes may have duplicates of the descriptor */

@@ -56,7 +56,7 @@ static int open_target(const char *name, struct lockfile *file, pawl_error *erro
 }
 
 /* Returns a descriptor for the ordinary lock file of `name`, or -1. */
-static int open_in_directory(struct file_directory *dir, const char *name) {
+static int open_companion(struct file_directory *dir, const char *name) {
     struct lockfile file;
     if (!dir || lockfile_open(dir, name, strlen(name), &file, NULL) != PAWL_OK) return -1;
 
@@ -66,17 +66,10 @@ static int open_in_directory(struct file_directory *dir, const char *name) {
     return fd;
 }
 
-static bool depends_on_process(const char *name) {
-    static const char *const prefixes[] = {".", "/proc/", "/dev/fd/", "/dev/std"};
-    for (size_t i = 0; i < sizeof prefixes / sizeof *prefixes; i++)
-        if (strncmp(name, prefixes[i], strlen(prefixes[i])) == 0) return true;
-    return false;
-}
-
 int path_open(struct file_directory *dir, const char *name, struct lockfile *ret,
               pawl_error *error) {
     char resolved[PATH_MAX];
-    struct lockfile file = {.fd = -1, .lock_fd = -1, .legacy_fd = -1, .by_path = true};
+    struct lockfile file = {.fd = -1, .lock_fd = -1, .by_path = true};
 
     int code = path_resolve(name, resolved, error);
     if (code == PAWL_OK) code = fs_check_symlink(name, error);
@@ -86,10 +79,8 @@ int path_open(struct file_directory *dir, const char *name, struct lockfile *ret
         return code;
     }
 
-    file.fd = open_in_directory(dir, resolved);
+    file.fd = open_companion(dir, resolved);
     file.has_header = file.fd >= 0 && lockfile_has_header(file.fd);
-    file.legacy_fd = open_in_directory(dir, name);
-    file.ambiguous_name = depends_on_process(name);
     *ret = file;
     return PAWL_OK;
 }

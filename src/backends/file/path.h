@@ -4,10 +4,7 @@
  * The file is not pawl's: it may be a script, a directory or another user's data. It is opened
  * read-only and gets no byte locks, which would conflict with the job's own fcntl(2) locks. The
  * queue and the holder records go into a companion lock file in the user's default directory.
- * Mutual exclusion never depends on the companion, so `dir` may be NULL.
- *
- * Version 0.1 treated a path as an ordinary name. To exclude such clients, a holder also locks the
- * lock file of that name. That lock is shared if the name can mean several files, like "./job". */
+ * Mutual exclusion never depends on the companion, so `dir` may be NULL. */
 #ifndef PAWL_BACKENDS_FILE_PATH_H
 #define PAWL_BACKENDS_FILE_PATH_H
 #include "backend.h"

@@ -252,11 +252,13 @@ static int lock_and_read(struct file_directory *dir, struct deadline deadline,
     else if (n < 0)
         code = counter_error(dir, "read the token counter", error);
     else if (n != COUNTER_SIZE || !parse_state(text, ret))
-        code =
-            error_set(error, PAWL_EUNSAFE, dir->counter_file,
-                      "the token counter %s/%s is damaged; restore it from a backup, or check the "
-                      "system clock and remove the file to restart tokens from the current time",
-                      dir->path, dir->counter_file);
+        code = error_set(
+            error, PAWL_EUNSAFE, dir->counter_file,
+            "the token counter %s/%s is damaged or has another layout; to start again with "
+            "rising tokens, check the system clock, remove the file, and run pawl token advance "
+            "URL "
+            "--to N, where N is the highest token that any resource has seen",
+            dir->path, dir->counter_file);
     if (code) unlock_counter(dir);
     return code;
 }

@@ -5,8 +5,8 @@
  *
  *     booted BOOT-ID MICROSECONDS
  *
- * Boot time plus uptime is a second clock that cannot be set. The line lies outside the checksum,
- * where version 0.1 ignores it. It needs no sync, because it is useless after a reboot. */
+ * Boot time plus uptime is a second clock that cannot be set. The line lies outside the checksum.
+ * It needs no sync, because it is useless after a reboot. */
 #include "backends/file/token.h"
 #include "base/token.h"
 #include "os/clock.h"

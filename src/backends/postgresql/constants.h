@@ -3,7 +3,7 @@
 #ifndef PAWL_BACKENDS_POSTGRESQL_CONSTANTS_H
 #define PAWL_BACKENDS_POSTGRESQL_CONSTANTS_H
 
-/* Stored in pawl.meta. Increment it whenever an older client would misread the schema. */
+/* Stored in pawl.meta. Increment it whenever a table or the meaning of a function changes. */
 #define SCHEMA_LAYOUT 3
 
 #define MAX_NAME_BYTES 512 /* for lock and resource names */

@@ -230,7 +230,7 @@ static int call_step(struct guard_store *store, const struct guard_target *targe
     snprintf(token, sizeof token, "%" PRId64, fence->token);
     snprintf(seq, sizeof seq, "%" PRId64, fence->seq);
     snprintf(wait, sizeof wait, "%d", wait_ms);
-    const char *values[] = {request->intent == GUARD_WRITE ? "put" : "fence",
+    const char *values[] = {request->intent == GUARD_WRITE ? "put" : "seal",
                             target->resource,
                             fence->lock,
                             token,

@@ -5,6 +5,7 @@ embed_sql = [find_program('python3'), files('embed.py')]
 sql_includes = files(
   '../../base/token.h',
   'constants.h',
+  'sql/layout.sql',
   'sql/lock_session.sql',
   'sql/ownership.sql',
   'sql/restricted.sql',
@@ -22,7 +23,6 @@ pawl_sql = custom_target(
     'sql/fence.sql',
     'sql/guard.sql',
     'sql/protect.sql',
-    'sql/upgrade_guards.sql',
     'sql/privileges.sql',
     'sql/end.sql',
   ),

@@ -367,8 +367,8 @@ static void test_operator_can_confirm_clock_jump(void **state) {
     directory_close(directory);
 }
 
-/* Version 0.1 wrote no boot time, and may have left the counter ahead of the clock. */
-static void test_counter_from_previous_version_continues(void **state) {
+/* The line with the boot time is not synced, so a crash can lose it. */
+static void test_counter_ahead_of_the_clock_continues_without_boot_time(void **state) {
     (void)state;
     const char *path = in_dir(COUNTER_FILE);
     counter_io = virtual_clocks;
@@ -669,7 +669,7 @@ int main(void) {
         TEST(test_quick_reboot_keeps_tokens_of_users_in_order),
         TEST(test_counter_ignores_large_clock_jump),
         TEST(test_operator_can_confirm_clock_jump),
-        TEST(test_counter_from_previous_version_continues),
+        TEST(test_counter_ahead_of_the_clock_continues_without_boot_time),
         TEST(test_tokens_rise_after_restore_from_backup),
         TEST(test_advance_applies_to_a_replaced_directory),
         TEST(test_advance_applies_to_a_replaced_counter),

@@ -14,7 +14,7 @@ static void *seal_in_background(void *code) {
 static void assert_seal_times_out(const char *lock, int token, const char *advice) {
     char sql[200];
     snprintf(sql, sizeof sql,
-             "SELECT pawl.guard_step('fence', '%s', '%s', %d, 0, '', 'w', '', false, NULL, 50)",
+             "SELECT pawl.guard_step('seal', '%s', '%s', %d, 0, '', 'w', '', false, NULL, 50)",
              lock, lock, token);
     sql_exec(admin, "%s", sql);
     assert_sql_fails(admin, sql, "PW010", advice);

@@ -1,4 +1,4 @@
-/* Tests `pawl init`, schema upgrades and the privileges of ordinary roles. */
+/* Tests `pawl init`, the layout number and the privileges of ordinary roles. */
 #include "pawl_postgres.h"
 #include "tests/lib/active_clock.h"
 #include "tests/system/postgresql/locking.h"
@@ -89,42 +89,36 @@ static void test_init_script_runs_inside_a_transaction(void **state) {
     PQfinish(conn);
 }
 
-static void test_init_upgrades_an_older_layout_and_refuses_a_newer_one(void **state) {
+static void test_another_layout_is_refused_and_the_advice_keeps_tokens_rising(void **state) {
     (void)state;
     const char *url = create_database("layouts");
     PGconn *conn = sql_connect(primary.port, "dbname=layouts");
-
-    /* Create the objects that were different in layout 1. */
-    sql_exec(conn, "CREATE SCHEMA pawl; CREATE SEQUENCE pawl.token MAXVALUE 9007199254740991;"
-                   "CREATE TABLE pawl.meta (one boolean PRIMARY KEY DEFAULT true CHECK (one), "
-                   "layout integer NOT NULL, id text NOT NULL, since bigint NOT NULL); "
-                   "INSERT INTO pawl.meta (layout, id, since) VALUES (1, 'new', 0);"
-                   "CREATE FUNCTION pawl.admit(client_us bigint DEFAULT 0) RETURNS void "
-                   "LANGUAGE sql AS ''");
-    sql_exec(conn, "SELECT setval('pawl.token', 4000000000000000)"); /* ahead of the clock */
     pawl_client *client = open_client(url, 0);
-    assert_int_equal(pawl_connect(client, 5000, &last_error), PAWL_EUNSAFE);
-    assert_non_null(strstr(last_error.message, "older layout"));
+    sql_install(url);
+    int64_t layout = sql_int(conn, "SELECT layout FROM pawl.meta");
+    int64_t last = sql_int(conn, "SELECT pawl.advance(pawl.clock_us() + 3600000000)");
 
+    for (int64_t other = layout - 1; other <= layout + 1; other += 2) {
+        sql_exec(conn, "UPDATE pawl.meta SET layout = %d", (int)other);
+        char *before = describe_schema(conn);
+        assert_int_equal(pawl_init(client, 20000, &last_error), PAWL_EUNSAFE);
+        assert_non_null(strstr(last_error.message, "pawl token advance URL --to N"));
+        assert_connect_fails(url, PAWL_EUNSAFE, "pawl token advance URL --to N");
+        char *after = describe_schema(conn);
+        assert_string_equal(before, after);
+        free(before);
+        free(after);
+    }
+
+    int64_t noted = sql_int(conn, "SELECT last_value FROM pawl.token");
+    sql_exec(conn, "DROP SCHEMA pawl CASCADE");
     assert_ok(pawl_init(client, 20000, &last_error));
-    assert_ok(pawl_connect(client, 5000, &last_error));
-    assert_int_equal(sql_int(conn, "SELECT layout FROM pawl.meta"), 3);
+    pawl_tokens tokens = PAWL_TOKENS_INIT;
+    assert_ok(pawl_tokens_advance(client, noted, 20000, &tokens, &last_error));
     sql_exec(conn, "BEGIN");
+    assert_true(sql_int(conn, "SELECT pawl.lock('n')") > last);
 
-    /* The upgrade has preserved the counter. */
-    assert_true(sql_int(conn, "SELECT pawl.lock('n')") > INT64_C(4000000000000000));
-
-    sql_exec(conn, "COMMIT; UPDATE pawl.meta SET layout = 4");
-    char *before = describe_schema(conn);
-    assert_int_equal(pawl_init(client, 20000, &last_error), PAWL_EUNSAFE);
-    assert_non_null(strstr(last_error.message, "newer"));
-    char *after = describe_schema(conn);
-    assert_string_equal(before, after);
-    free(before);
-    free(after);
     pawl_close(client);
-
-    assert_connect_fails(url, PAWL_EUNSAFE, "newer");
     PQfinish(conn);
 }
 
@@ -238,7 +232,7 @@ static void test_search_path_attacks_gain_no_privileges(void **state) {
         "SELECT pawl.guard('r', 'l', 7)",
         "SELECT pawl.guard('r', 'l', 8)",
         "SELECT pawl.guard('r', 'l', 6)",
-        "SELECT pawl.guard_step('fence', 's', 'm', 8, 0, '', 'w', '', false, NULL, 1000)",
+        "SELECT pawl.guard_step('seal', 's', 'm', 8, 0, '', 'w', '', false, NULL, 1000)",
         "SELECT pawl.guard_step('put', 's', 'l', 8, 0, '', 'w', '', false, '', 1000)",
         "BEGIN; SET LOCAL pawl.lock = 'l'; SET LOCAL pawl.token = '8'; "
         "INSERT INTO public.kept SELECT count(*), 1 FROM public.kept; "
@@ -351,7 +345,7 @@ int main(void) {
         cmocka_unit_test(test_repeated_init_changes_nothing),
         cmocka_unit_test(test_concurrent_inits_succeed),
         cmocka_unit_test(test_init_script_runs_inside_a_transaction),
-        cmocka_unit_test(test_init_upgrades_an_older_layout_and_refuses_a_newer_one),
+        cmocka_unit_test(test_another_layout_is_refused_and_the_advice_keeps_tokens_rising),
         cmocka_unit_test(test_lock_users_cannot_alter_the_counter_or_schema),
         cmocka_unit_test(test_search_path_attacks_gain_no_privileges),
         cmocka_unit_test(test_functions_do_not_depend_on_the_search_path),

@@ -97,48 +97,15 @@ static void test_a_replacement_needs_the_same_key(void **state) {
     sql_exec(admin, "SELECT pawl.unprotect('a'); SELECT pawl.protect('a')");
 }
 
-/* The upgrade from 0.1 gives an expression the settings of its session. */
-static void test_a_replacement_needs_the_same_expression_and_keeps_its_settings(void **state) {
+static void test_a_replacement_needs_the_same_expression(void **state) {
     (void)state;
     sql_exec(admin, "CREATE TABLE e (at timestamptz PRIMARY KEY);"
-                    "SELECT pawl.attach_triggers('e', jsonb_set(pawl.new_naming('e', 'at'),"
-                    "  '{settings,timezone}', '\"JST-9\"'))");
+                    "SELECT pawl.protect('e', 'at')");
     assert_accepted(200, "INSERT INTO e VALUES ('epoch')");
     sql_exec(admin, "DROP TABLE e; CREATE TABLE e (at timestamptz PRIMARY KEY)");
     assert_sql_fails(admin, "SELECT pawl.protect('e')", "22023", "replaces");
     sql_exec(admin, "SELECT pawl.protect('e', 'at')");
     assert_stale(100, "INSERT INTO e VALUES ('epoch')");
-}
-
-/* The upgrade from 0.1 gives a key the lc_monetary of its session. A time zone stands in for it
- * here, because the machine may have no other locale. */
-static void test_a_key_keeps_its_settings(void **state) {
-    (void)state;
-    sql_exec(admin, "CREATE TABLE e (at timestamptz, price money, PRIMARY KEY (at, price));"
-                    "CREATE TABLE copy (LIKE e INCLUDING ALL); SELECT pawl.protect('copy');"
-                    "SELECT pawl.attach_triggers('e', jsonb_set(pawl.new_naming('e', NULL),"
-                    "  '{settings,timezone}', '\"JST-9\"'))");
-    assert_accepted(200, "INSERT INTO e VALUES ('epoch', 1)");
-
-    sql_exec(admin, "SELECT pawl.unprotect('e'); SELECT pawl.protect('e')");
-    assert_stale(100, "DELETE FROM e");
-
-    sql_exec(admin, "SELECT pawl.unprotect('e'); DROP TABLE e;"
-                    "CREATE TABLE e (LIKE copy INCLUDING ALL);"
-                    "SELECT pawl.protect('e')");
-    assert_stale(100, "INSERT INTO e VALUES ('epoch', 1)");
-
-    sql_exec(admin, "DROP TABLE e; ALTER TABLE copy RENAME TO e");
-    assert_sql_fails(admin, "SELECT pawl.protect('e')", "22023", "settings");
-}
-
-static void test_init_upgrades_the_list_of_protected_tables(void **state) {
-    (void)state;
-    assert_accepted(200, "UPDATE a SET v = 1");
-    sql_exec(admin, "ALTER TABLE pawl.protected DROP is_current");
-    sql_install(primary.url);
-    sql_exec(admin, "SELECT pawl.protect('a')");
-    assert_stale(100, "UPDATE a SET v = 0");
 }
 
 static void test_protect_refuses_a_snapshot_that_could_hide_marks(void **state) {
@@ -430,9 +397,7 @@ int main(void) {
         FENCED_TEST(test_a_replacement_finds_marks_whatever_the_session_defaults),
         FENCED_TEST(test_a_replacement_finds_marks_after_the_old_table_becomes_a_child),
         FENCED_TEST(test_a_replacement_needs_the_same_key),
-        FENCED_TEST(test_a_replacement_needs_the_same_expression_and_keeps_its_settings),
-        FENCED_TEST(test_a_key_keeps_its_settings),
-        FENCED_TEST(test_init_upgrades_the_list_of_protected_tables),
+        FENCED_TEST(test_a_replacement_needs_the_same_expression),
         FENCED_TEST(test_protect_refuses_a_snapshot_that_could_hide_marks),
         FENCED_TEST(test_a_reused_oid_does_not_mix_up_tables),
         FENCED_TEST(test_protecting_again_keeps_the_expression),

@@ -512,8 +512,8 @@ static void test_replica_is_detected_without_info(void **state) {
     probe_close(&restricted);
 }
 
-/* Version 0.1 increments the key that is named after the run ID, and parses the identity key. */
-static void test_counter_is_shared_with_version_0_1(void **state) {
+/* Other clients increment the key that is named after the run ID, and parse the identity key. */
+static void test_counter_is_shared_with_other_clients(void **state) {
     (void)state;
     issue_tokens(&client_a, 3);
     char *identity = server_redis(server_a.port, "GET pawl:%%n");
@@ -551,7 +551,7 @@ int main(void) {
         CASE(all_clients_follow_a_switch_to_the_clock_rule),
         CASE(clock_rule_survives_a_restore_without_reconnecting),
         CASE(clock_rule_survives_data_loss_without_time),
-        CASE(counter_is_shared_with_version_0_1),
+        CASE(counter_is_shared_with_other_clients),
         CASE(replica_is_detected_without_info),
     };
     return cmocka_run_group_tests_name("redis tokens", tests, NULL, NULL);

@@ -1,4 +1,4 @@
--- Installs or upgrades the schema pawl (PostgreSQL 12 or newer, no extensions).
+-- Installs the schema pawl (PostgreSQL 12 or newer, no extensions).
 -- Run it as the role that owns the schema, or is to own it. It is safe to repeat.
 --
 -- The script is a single statement, so nothing runs after a failed check, even in a client that
@@ -14,7 +14,6 @@ PERFORM pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true);
 
 DO $pawl_install$
 DECLARE
-  current_layout CONSTANT integer := @SCHEMA_LAYOUT@;
   installed_layout integer;
   schema_id pg_catalog.oid;
   schema_owner pg_catalog.regrole;
@@ -25,7 +24,7 @@ BEGIN
 PERFORM set_config('client_min_messages', 'warning', true);
 PERFORM pg_advisory_xact_lock(@INSTALL_LOCK_CLASS@, 1); -- one installation at a time
 
--- An older snapshot could hide a trigger from the checks, or a mark from the upgrade.
+-- An older snapshot could hide a trigger from the checks.
 IF current_setting('transaction_isolation') NOT LIKE 'read%' THEN
   RAISE EXCEPTION 'pawl: the installation requires READ COMMITTED'
     USING ERRCODE = @SQLSTATE_WRONG_ISOLATION@, HINT = 'Use BEGIN ISOLATION LEVEL READ COMMITTED.';
@@ -75,26 +74,14 @@ END IF;
 existing_objects := ARRAY(SELECT objid FROM pg_depend
                           WHERE refclassid = 'pg_namespace'::regclass AND refobjid = schema_id);
 
--- The layout number changes whenever an older client would misread the schema.
 CREATE TABLE IF NOT EXISTS pawl.meta (
   one boolean PRIMARY KEY DEFAULT true CHECK (one),
-  layout integer NOT NULL,
+  layout integer NOT NULL, -- see layout.sql
   installation text -- see privileges.sql
 );
 
 SELECT layout INTO installed_layout FROM pawl.meta;
-IF installed_layout > current_layout THEN
-  RAISE EXCEPTION 'pawl: schema pawl has layout %, which is newer than this version supports (%)',
-    installed_layout, current_layout
-    USING ERRCODE = @SQLSTATE_WRONG_LAYOUT@, HINT = 'Upgrade pawl on this machine.';
-END IF;
-
-IF installed_layout IS DISTINCT FROM current_layout THEN
-  ALTER TABLE pawl.meta
-    DROP COLUMN IF EXISTS id,
-    DROP COLUMN IF EXISTS since,
-    ADD COLUMN IF NOT EXISTS installation text;
-END IF;
+-- include layout.sql
 
 -- Gives a function that was generated after the installation to the schema's owner alone.
 CREATE OR REPLACE FUNCTION pawl.make_private(target regprocedure) RETURNS void

@@ -2,7 +2,6 @@
 -- any function at any time, so an administrator must not call those of a less privileged role.
 -- Input: expected_owner, the URL's owner parameter, or ''.
 DECLARE
-  current_layout CONSTANT integer := @SCHEMA_LAYOUT@;
   installed_layout integer;
   schema_id oid;
   schema_owner regrole;
@@ -44,13 +43,7 @@ BEGIN
   IF installed_layout IS NULL THEN
     RAISE EXCEPTION 'pawl: database "%" is not initialised for pawl', current_database()
       USING ERRCODE = @SQLSTATE_WRONG_LAYOUT@, HINT = 'Run: pawl init URL';
-  ELSIF installed_layout < current_layout THEN
-    RAISE EXCEPTION 'pawl: schema pawl has an older layout (%)', installed_layout
-      USING ERRCODE = @SQLSTATE_WRONG_LAYOUT@,
-        HINT = format('Upgrade it as role %s: pawl init URL', schema_owner);
-  ELSIF installed_layout > current_layout THEN
-    RAISE EXCEPTION 'pawl: schema pawl has layout %, which is newer than this version supports (%)',
-      installed_layout, current_layout
-      USING ERRCODE = @SQLSTATE_WRONG_LAYOUT@, HINT = 'Upgrade pawl on this machine.';
   END IF;
+
+  -- include layout.sql
 END;

@@ -227,16 +227,9 @@ DECLARE
 BEGIN
   PERFORM pawl.check_privileges();
 
-  -- Version 0.1 sends 'seal' and cannot repeat the call, so newer clients send 'fence'.
-  IF verb = 'seal' THEN
-    RAISE EXCEPTION USING ERRCODE = @SQLSTATE_WRONG_LAYOUT@,
-      MESSAGE = 'pawl: version 0.1 cannot seal in this database; upgrade the client';
-  ELSIF verb = 'fence' THEN
-    verb := 'seal';
-  END IF;
   IF (verb = 'put' OR (verb IN ('seal', 'guard') AND data IS NULL)) IS NOT TRUE THEN
     RAISE invalid_parameter_value USING
-      MESSAGE = 'pawl: the operation must be put, fence or guard, and only put accepts data';
+      MESSAGE = 'pawl: the operation must be put, seal or guard, and only put accepts data';
   END IF;
 
   IF current_setting('synchronous_commit') = 'off' THEN

@@ -76,12 +76,11 @@ BEGIN
   END IF;
 END $$;
 
--- Sets the privileges of new objects. Existing objects are only changed after an upgrade or a
--- restore, and then keep every grant that does not come from ALTER DEFAULT PRIVILEGES.
+-- Sets the privileges of new objects. Existing objects are only changed after a restore, and then
+-- keep every grant that does not come from ALTER DEFAULT PRIVILEGES.
 DECLARE
   -- A restored dump carries the value of the database that it was made from.
-  this_installation text := concat_ws(' ', current_layout,
-    pawl.system_id(), 'pawl.meta'::regclass::oid);
+  this_installation text := concat_ws(' ', pawl.system_id(), 'pawl.meta'::regclass::oid);
   is_configured boolean := EXISTS (SELECT FROM pawl.meta WHERE installation = this_installation);
   item record;
   unwanted record;
@@ -132,9 +131,8 @@ BEGIN
     END IF;
   END LOOP;
 
-  IF NOT is_configured OR installed_layout <> current_layout THEN
-    INSERT INTO pawl.meta (layout, installation) VALUES (current_layout, this_installation)
-      ON CONFLICT (one) DO UPDATE SET layout = excluded.layout,
-        installation = excluded.installation;
+  IF NOT is_configured THEN
+    INSERT INTO pawl.meta (layout, installation) VALUES (@SCHEMA_LAYOUT@, this_installation)
+      ON CONFLICT (one) DO UPDATE SET installation = excluded.installation;
   END IF;
 END;

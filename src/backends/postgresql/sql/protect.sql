@@ -22,13 +22,6 @@ CREATE TABLE IF NOT EXISTS pawl.protected (
   PRIMARY KEY (relation, protected_at)
 );
 
--- Prereleases of 0.2 lack this column. Check first, because ALTER TABLE would block writers.
-IF NOT EXISTS (SELECT FROM pg_attribute
-               WHERE attrelid = 'pawl.protected'::regclass AND attname = 'is_current') THEN
-  ALTER TABLE pawl.protected ADD is_current boolean NOT NULL DEFAULT true;
-  UPDATE pawl.protected SET is_current = false WHERE unprotected_in IS NOT NULL;
-END IF;
-
 -- Refuses a trigger that another role has attached. That is possible after a restore without
 -- privileges, and for the owner of a partitioned table.
 CREATE OR REPLACE FUNCTION pawl.check_protected(target regclass, table_name text, prefix text)
@@ -511,18 +504,8 @@ END $$;
 -- Refuses a naming under which the marks of the replaced table, if any, would match no row.
 CREATE OR REPLACE FUNCTION pawl.check_replacement(target regclass, naming jsonb, replaced jsonb)
 RETURNS void LANGUAGE plpgsql STRICT SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-  same_settings boolean := naming->'settings' = replaced->'settings';
-  -- The settings of two keys can differ only in lc_monetary, after an upgrade from 0.1.
-  may_contain_money boolean := EXISTS (
-    SELECT FROM pg_attribute a JOIN pg_type y ON y.oid = a.atttypid
-    WHERE a.attrelid = target AND naming->'columns' ? a.attname::text
-      AND y.typoutput::text ~ '^(cash|array|record|range|multirange)_out$');
 BEGIN
-  IF naming->'columns' = replaced->'columns' AND (same_settings OR NOT may_contain_money) THEN
-    RETURN;
-  END IF;
-  IF naming->'expression' = replaced->'expression' AND same_settings THEN
+  IF naming->'columns' = replaced->'columns' OR naming->'expression' = replaced->'expression' THEN
     RETURN;
   END IF;
 
@@ -530,8 +513,7 @@ BEGIN
     RAISE EXCEPTION 'pawl: % replaces a table whose marks are named after %, and they would no '
       'longer apply; use that key or expression, or call pawl.unprotect first',
       target, coalesce(replaced->>'columns', replaced->>'expression')
-      USING ERRCODE = 'invalid_parameter_value',
-        HINT = 'Only a table that was never protected inherits the settings of an upgraded one.';
+      USING ERRCODE = 'invalid_parameter_value';
   END IF;
 END $$;
 
@@ -584,17 +566,13 @@ BEGIN
   ELSIF resource = replaced->>'expression' AND (replaced_is_current OR active IS NULL) THEN
     naming := replaced;
   ELSIF resource IS NOT NULL THEN
-    naming := jsonb_set(fresh, '{settings}',
-      (fresh->'settings') || coalesce(active->'settings', '{}'));
+    naming := fresh;
   ELSIF active ? 'columns' THEN
     naming := pawl.follow_key(target, active) - 'expression' - 'alias';
   ELSIF active IS NOT NULL THEN
     naming := active;
   ELSIF previous ? 'columns' THEN
-    naming := fresh || jsonb_build_object('prefix', previous->'prefix',
-      'settings', previous->'settings');
-  ELSIF replaced ? 'columns' THEN
-    naming := jsonb_set(fresh, '{settings}', replaced->'settings');
+    naming := fresh || jsonb_build_object('prefix', previous->'prefix');
   END IF;
 
   IF naming ? 'expression' THEN
