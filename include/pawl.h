@@ -504,6 +504,9 @@ typedef int pawl_entry_fn(const pawl_entry *entry, void *data);
 /* Calls `fn` with `data` for each holder and waiter of the lock `name`, or of all locks if `name`
  * is NULL. The callback runs in the calling thread. Listing never blocks a lock. Thread-safe.
  *
+ * With file:, an empty listing does not prove that a lock is free. It omits programs that call
+ * flock(2) without pawl and, for a path, the processes of other users.
+ *
  * Errors: PAWL_EINVALID if the name is invalid. */
 int pawl_inspect(pawl_client *client, const char *name, int64_t wait_ms, pawl_entry_fn *fn,
                  void *data, pawl_error *error);

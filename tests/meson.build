@@ -20,9 +20,7 @@ if get_option('fuzz')
   subdir_done()
 endif
 
-# For tests that identify a flock(1) holder through /proc/locks. The kernel can omit entries while
-# other programs release many locks, so these tests run alone, at the end. So do tests that hold
-# thousands of file locks, because reading such a table slows down every flock(2) on the machine.
+# For tests that measure time or hold thousands of file locks, which slows down other programs.
 run_alone = {'is_parallel': false, 'priority': -1}
 
 subdir('unit')

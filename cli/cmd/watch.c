@@ -64,7 +64,8 @@ static char *describe_lock(const struct watch *watch) {
     bool summarize = !watch->common->json && waiters > LISTED_WAITERS_MAX;
     size_t listed = summarize ? holders : watch->lock.count;
 
-    fputs(holders ? "held by " : "free", out);
+    const char *unheld = listing_is_complete(watch->url) ? "free" : "has no known holder";
+    fputs(holders ? "held by " : unheld, out);
     for (size_t i = 0; i < listed; i++) {
         if (i == holders)
             fputs("; waiting: ", out);

@@ -18,7 +18,8 @@ static const char usage[] =
     "  -q                print nothing and only set the exit status\n"
     "  -u, --url URL   -v   --log text|json\n"
     "\n"
-    "Exit: 0 held; 1 free; 119 unsafe or unsupported; 120 unreachable or denied; 125 failed.\n";
+    "Exit: 0 held; 1 no holder found; 119 unsafe or unsupported; 120 unreachable or denied;\n"
+    "125 failed.\n";
 
 enum { NAME_WIDTH = 26, HOLDER_WIDTH = 14, WAITER_WIDTH = 11 };
 
@@ -69,7 +70,8 @@ static void print_waiter(const pawl_entry *entry, bool first, int position_width
     fputc('\n', stdout);
 }
 
-static void print_lock(const struct listing *lock, const char *name, const char *url) {
+static void print_lock(const struct listing *lock, const char *name, const char *url,
+                       bool is_path) {
     size_t holders = listing_count_holders(lock);
     print_escaped(stdout, name);
     if (holders) {
@@ -77,8 +79,12 @@ static void print_lock(const struct listing *lock, const char *name, const char 
         printf("%s\n", url);
         if (lock->slots && !lock->detect_slots)
             printf("  in use    %zu of %d slots\n", holders, lock->slots);
-    } else {
+    } else if (listing_is_complete(url)) {
         printf(" is free (%s)\n", url);
+    } else if (is_path) {
+        printf(" has no pawl holder of this user (%s); see lslocks(8) for others\n", url);
+    } else {
+        printf(" has no pawl holder (%s); see lslocks(8) for other programs\n", url);
     }
     if (lock->count == 0) return;
 
@@ -117,7 +123,7 @@ int cmd_who(int argc, char **argv) {
         if (common.json)
             listing_print_json(&lock, name, url, 0);
         else
-            print_lock(&lock, name, url);
+            print_lock(&lock, name, url, lock_name_is_file(&common, name));
         free(url);
     }
 

@@ -222,6 +222,10 @@ size_t listing_count_holders(const struct listing *lock) {
     return holders;
 }
 
+bool listing_is_complete(const char *url) {
+    return strcmp(backend_of_url(url), "file") != 0;
+}
+
 void listing_print_process(FILE *file, const pawl_entry *entry) {
     const char *separator = "";
     if (entry->pid) {
@@ -274,12 +278,13 @@ void listing_print_json(const struct listing *lock, const char *name, const char
         json_array_append_new(entry->held ? holders : waiters, item);
     }
 
+    bool held = lock && listing_count_holders(lock) > 0;
+    bool is_known = held || (lock && listing_is_complete(url));
     json_t *object = json_object();
     if (time_ms) json_object_set_new(object, "time", jsonl_time(time_ms));
     json_object_set_new(object, "name", jsonl_string(name));
     json_object_set_new(object, "url", jsonl_string(url));
-    json_object_set_new(object, "held",
-                        lock ? json_boolean(listing_count_holders(lock)) : json_null());
+    json_object_set_new(object, "held", is_known ? json_boolean(held) : json_null());
     if (lock && lock->slots && !lock->detect_slots)
         json_object_set_new(object, "slots", json_integer(lock->slots));
     json_object_set_new(object, "holders", holders);

@@ -39,6 +39,10 @@ struct listing listing_lock_at(const struct listing *listing, size_t first);
 
 size_t listing_count_holders(const struct listing *lock);
 
+/* Returns whether a lock without listed holders is free. The file backend cannot list flock(1), or
+ * the other users of a path. */
+bool listing_is_complete(const char *url);
+
 /* Prints the known parts of `pid 4711, ana@web1, "label"`. */
 void listing_print_process(FILE *file, const pawl_entry *entry);
 

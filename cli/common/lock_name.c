@@ -2,7 +2,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/sysmacros.h>
 #include <unistd.h>
 
 bool lock_name_is_file(const struct common_options *common, const char *name) {
@@ -37,21 +36,6 @@ static bool has_lock_suffix(const char *name) {
            strcmp(suffix, ".pid") == 0;
 }
 
-/* Reads the kernel's table, because a trial lock could make another job's `flock -n` fail. */
-static bool is_flocked(const struct stat *file) {
-    char id[64], line[256];
-    bool found = false;
-    FILE *locks = fopen("/proc/locks", "re");
-    if (!locks) return false;
-
-    snprintf(id, sizeof id, " %02x:%02x:%llu ", major(file->st_dev), minor(file->st_dev),
-             (unsigned long long)file->st_ino);
-    while (!found && fgets(line, sizeof line, locks))
-        found = strstr(line, "FLOCK") && strstr(line, id);
-    fclose(locks);
-    return found;
-}
-
 /* Returns whether `name` starts with a directory that exists, other than the root directory. */
 static bool has_existing_directory(const char *name) {
     char parent[PATH_MAX];
@@ -69,7 +53,7 @@ static bool looks_like_lock_file(const char *name) {
     if (is_dots || name[strlen(name) - 1] == '/') return true;
 
     bool empty = S_ISREG(file.st_mode) && file.st_size == 0;
-    return has_lock_suffix(name) || (empty && strcasestr(name, "lock")) || is_flocked(&file);
+    return has_lock_suffix(name) || (empty && strcasestr(name, "lock"));
 }
 
 static int check_default_url(const char *name) {

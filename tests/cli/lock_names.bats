@@ -117,7 +117,8 @@ teardown() { users_teardown; }
     start_holder as-user 4001 pawl run ./public/job
     for uid in 0 4002 4003; do
         run -124 as-user $uid pawl run -w 100ms ./public/job true
-        wait_until 30 as-user $uid pawl who ./public/job
+        run -1 as-user $uid pawl who ./public/job
+        assert_output_contains "has no pawl holder of this user"
     done
     finish_holder
 

@@ -69,7 +69,7 @@ cli_tests = {
   'guard_zombie': {'servers': cli_redis},
   'hold': {},
   'lock_directory': {},
-  'lock_names': {'depends': skew_module, 'options': run_alone},
+  'lock_names': {'depends': skew_module},
   'metrics': {},
   'once_per': {
     'servers': cli_guard_servers + (have_redis ? [['redis_cluster']] : []),
@@ -80,7 +80,7 @@ cli_tests = {
   'slots_and_sets': {'servers': cli_all_servers},
   'token': {},
   'usage': {},
-  'who': {'options': run_alone},
+  'who': {},
 }
 
 cli_lab = {'depends': pawl_lab, 'options': {'priority': 2}}

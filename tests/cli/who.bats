@@ -21,9 +21,9 @@ start_waiter() {
 
 has_waiters() { pawl who --json "$1" | jq -e ".waiting | length == $2"; }
 
-@test "who exits 0 if the lock is held, 1 if it is free and 120 if that is unknown" {
+@test "who exits 0 if the lock is held, 1 if it finds no holder and 120 if that is unknown" {
     run --separate-stderr -1 pawl who n
-    [ "$output" = "n is free (file:$BATS_TEST_TMPDIR/locks)" ]
+    [ "$output" = "n has no pawl holder (file:$BATS_TEST_TMPDIR/locks); see lslocks(8) for other programs" ]
     hold n
     run --separate-stderr -0 pawl who n
     [ -z "$stderr" ]
@@ -69,36 +69,23 @@ has_waiters() { pawl who --json "$1" | jq -e ".waiting | length == $2"; }
                        (.token | type) == "string" and .left_ms == null and (.since | test("^20..-..-..T..:..:..[.]...Z$")))
         ' <<<"$output"
     run -1 pawl who --json free
-    jq -e '.held == false and .holders == []' <<<"$output"
+    jq -e '.held == null and .holders == []' <<<"$output"
 }
 
-@test "who shows a flock(1) holder without a token" {
-    mkfifo "$BATS_TEST_TMPDIR/fifo"
-    flock "$BATS_TEST_TMPDIR/locks/report" cat "$BATS_TEST_TMPDIR/fifo" 3>&- >/dev/null &
-    other=$!
-    exec {hold_open}>"$BATS_TEST_TMPDIR/fifo"
-    wait_until 10 pawl who -q report
-    run -0 pawl who report
-    [[ ${lines[1]} == "  held by   flock  "*"pid "* || ${lines[1]} == "  held by   another program"* ]]
-    [[ $output != *token* ]]
-    ! grep -n ' $' <<<"$output" || return 1
-    exec {hold_open}>&-
-    wait "$other"
-    run -1 pawl who report
-}
-
-@test "who reports a locked file as held even if it has foreign content" {
+@test "who never calls a file free that flock(1) may hold" {
     file=$BATS_TEST_TMPDIR/locks/mine
-    echo 4711 >"$file"
-    run -1 pawl who mine
-    exec {held}<"$file"
+    exec {held}>"$file"
     flock "$held"
-    run -0 pawl who mine
-    run -0 pawl ls
-    [[ $output == *mine* ]]
-    run --separate-stderr -119 pawl run -n mine true
-    exec {held}<&-
     run -1 pawl who mine
+    [[ $output == "mine has no pawl holder "*"lslocks(8)"* ]]
+    run -1 pawl who -u file: "$file"
+    [[ $output == "$file has no pawl holder of this user "*"lslocks(8)"* ]]
+    run -1 pawl who --json -u file: "$file"
+    jq -e '.held == null' <<<"$output"
+    exec {held}<&-
+}
+
+@test "who reports a pawl holder even if its file was overwritten" {
     mkfifo "$BATS_TEST_TMPDIR/end"
     "$PAWL_BIN" run n sh -c 'touch "$1/up"; read -r _ <"$1/end"' sh "$BATS_TEST_TMPDIR" 3>&- &
     holder=$!

@@ -19,7 +19,6 @@ if with_redis and with_sqlite
   foreach page : ['README', 'docs/tutorial', 'docs/recipes', 'docs/migrating']
     test(page.to_lower().replace('docs/', 'page-'), with_server,
        args: ['redis', '--', 'python3', files('pages.py', '../..' / page + '.md')],
-       kwargs: page in ['README', 'docs/migrating'] ? run_alone : {},
        suite: 'cli', protocol: 'tap', timeout: 300, depends: pawl, env: package_env)
   endforeach
   if 'redlock' in get_option('backends')

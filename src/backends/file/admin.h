@@ -5,12 +5,13 @@
 #include "backends/file/directory.h"
 
 /* Reports the holders and then the waiters, in order, of one lock or of all locks (`name` is
- * NULL). Includes processes that call flock(2) without pawl. */
+ * NULL). Omits processes that call flock(2) without pawl. */
 enum op_result file_list_locks(struct file_directory *dir, const char *name,
                                lock_record_fn *callback, void *data, struct deadline deadline,
                                pawl_error *error);
 
-/* Like file_list_locks, for a path lock. Does not create the file. `dir` may be NULL. */
+/* Like file_list_locks, for a path lock. Reports only the processes that use the companion in
+ * `dir`, which may be NULL. Does not create the file. */
 enum op_result file_list_path_lock(struct file_directory *dir, const char *name,
                                    lock_record_fn *callback, void *data, pawl_error *error);
 #endif

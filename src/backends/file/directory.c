@@ -126,28 +126,6 @@ static char *read_text_file(const char *path) {
     return text;
 }
 
-dev_t directory_kernel_dev(int fd) {
-    char path[64];
-    unsigned mount_id = 0, id, major, minor;
-    dev_t found = 0;
-
-    snprintf(path, sizeof path, "/proc/self/fdinfo/%d", fd);
-    char *info = read_text_file(path);
-    char *table = read_text_file("/proc/self/mountinfo");
-    const char *id_field = info ? strstr(info, "mnt_id:") : NULL;
-    bool has_id = id_field && sscanf(id_field, "mnt_id: %u", &mount_id) == 1;
-
-    for (char *rest = table; has_id && rest && !found;) {
-        const char *line = strsep(&rest, "\n");
-        if (sscanf(line, "%u %*u %u:%u", &id, &major, &minor) == 3 && id == mount_id)
-            found = makedev(major, minor);
-    }
-
-    free(info);
-    free(table);
-    return found;
-}
-
 static int refuse_mount(const char *path, const char *type, const char *mount, pawl_error *error) {
     return error_set(
         error, PAWL_EUNSAFE, path,

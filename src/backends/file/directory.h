@@ -109,10 +109,6 @@ int directory_create_file(struct file_directory *dir, const char *file, const vo
 int directory_errno(const struct file_directory *dir, const char *file, const char *action,
                     pawl_error *error);
 
-/* Returns the device number that /proc uses for `fd`, or 0 if it is unknown. On btrfs it differs
- * from the number that stat reports. */
-dev_t directory_kernel_dev(int fd);
-
 /* Both functions refuse network and FUSE file systems. The first does not access the absolute
  * path, so it cannot hang. The second also detects a mount that is reached through a symbolic
  * link. */

@@ -421,8 +421,7 @@ bool lockfile_read(int fd, int index, struct slot *ret) {
            (index == 0) == (ret->kind == SLOT_EXCLUSIVE_HOLDER);
 }
 
-/* Returns false during a handover, until the new holder has written its record. */
-static bool has_live_holder(int fd) {
+bool lockfile_has_live_holder(int fd) {
     struct flock holders = {.l_type = F_WRLCK, .l_whence = SEEK_SET, .l_start = HOLDERS_START};
     return fcntl(fd, F_OFD_GETLK, &holders) == 0 && holders.l_type != F_UNLCK;
 }
@@ -430,7 +429,7 @@ static bool has_live_holder(int fd) {
 bool lockfile_holder(int fd, struct slot *ret) {
     enum { SLOTS_PER_READ = 16 };
     char text[SLOTS_PER_READ * SLOT_SIZE];
-    if (!has_live_holder(fd)) return false;
+    if (!lockfile_has_live_holder(fd)) return false;
     if (lockfile_read(fd, 0, ret) && lockfile_slot_is_live(fd, ret)) return true;
 
     for (int first = 1; first < MAX_SLOTS; first += SLOTS_PER_READ) {

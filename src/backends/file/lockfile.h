@@ -137,6 +137,10 @@ bool lockfile_read(int fd, int index, struct slot *ret);
 /* Returns whether the record's process still holds or waits for the lock. */
 bool lockfile_slot_is_live(int fd, const struct slot *slot);
 
+/* Returns whether a pawl process holds the lock, even if its record was overwritten. Returns false
+ * during a handover, until the new holder has written its record. */
+bool lockfile_has_live_holder(int fd);
+
 /* Finds the record of a current holder. Returns false, and may overwrite *ret, if there is none. */
 bool lockfile_holder(int fd, struct slot *ret);
 

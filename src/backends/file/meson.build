@@ -8,7 +8,6 @@ file_sources = files(
   'lockfile.c',
   'name.c',
   'path.c',
-  'proc_locks.c',
   'token.c',
   'token_clock.c',
   'waiter.c',

@@ -103,13 +103,6 @@ static void test_pawl_and_flock_share_a_read_lock(void **state) {
     contender_close(&contender);
 }
 
-/* Waits until both the holder and a waiter are listed. */
-static void await_waiter(struct contender *contender, struct listed_record *listed) {
-    for (int64_t end = clock_after_ms(clock_now_ns(), 10000);
-         contender_list(contender, "x", listed, 4) < 2;)
-        assert_true(clock_now_ns() < end);
-}
-
 static void test_pawl_and_flock_wait_for_each_other(void **state) {
     (void)state;
     struct contender contender;
@@ -121,11 +114,7 @@ static void test_pawl_and_flock_wait_for_each_other(void **state) {
     stop_flock(&other);
     assert_true(contender_wait(&contender));
     other = start_flock("-x");
-    struct listed_record listed[4];
-    await_waiter(&contender, listed);
-    assert_int_equal(listed[1].record.position, 1);
-    assert_non_null(strstr(listed[1].holder_info, "command=flock"));
-    assert_false(flock_acquires(&other, 0));
+    assert_false(flock_acquires(&other, 200));
 
     contender_release(&contender);
     assert_true(flock_acquires(&other, 10000));
@@ -154,32 +143,6 @@ static void test_file_created_by_flock_keeps_inode_and_mode(void **state) {
     assert_int_equal(after.st_ino, before.st_ino);
     assert_int_equal(after.st_mode, before.st_mode);
     assert_int_equal(try_flock("-x"), 0); /* the file now contains pawl's records */
-    contender_close(&contender);
-}
-
-static void test_list_shows_flock_holder(void **state) {
-    (void)state;
-    char pid[32];
-    struct listed_record listed[4];
-    struct contender contender;
-    struct flock_process other = start_flock("-x");
-
-    assert_true(flock_acquires(&other, 10000));
-    contender_open(&contender, dir, "x");
-    assert_int_equal(contender_list(&contender, "x", listed, 4), 1);
-
-    snprintf(pid, sizeof pid, "pid=%d&", (int)other.pid);
-    assert_non_null(strstr(listed[0].holder_info, pid));
-    assert_non_null(strstr(listed[0].holder_info, "command=flock"));
-    assert_int_equal(listed[0].record.token, 0);
-    assert_int_equal(contender_acquire(&contender, true), OP_REJECTED);
-
-    /* pawl does not write to the empty file while flock holds it, so this waiter is found in
-     * /proc/locks. */
-    await_waiter(&contender, listed);
-    assert_int_equal(listed[1].record.position, 1);
-
-    stop_flock(&other);
     contender_close(&contender);
 }
 
@@ -296,7 +259,6 @@ int main(void) {
         TEST(test_pawl_and_flock_share_a_read_lock),
         TEST(test_pawl_and_flock_wait_for_each_other),
         TEST(test_file_created_by_flock_keeps_inode_and_mode),
-        TEST(test_list_shows_flock_holder),
         TEST(test_pawl_and_flock_never_overlap_under_contention),
         TEST(test_cleanup_script_preserves_mutual_exclusion),
         TEST(test_cleanup_script_keeps_files_in_use),

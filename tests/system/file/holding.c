@@ -1,6 +1,5 @@
 /* Tests of held locks: duplicated descriptors, dead holders, replaced files, shared directories
  * and listing. */
-#include "backends/file/proc_locks.h"
 #include "backends/file/token.h"
 #include "guard/store.h"
 #include "os/clock.h"
@@ -21,7 +20,6 @@
 #include <sys/file.h>
 #include <sys/mman.h>
 #include <sys/stat.h>
-#include <sys/sysmacros.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -390,31 +388,36 @@ static void test_list_omits_dead_holders(void **state) {
     contender_close(&watcher);
 }
 
-static void test_list_shows_holder_without_read_permission(void **state) {
+static bool ignore_record(const struct lock_record *record, void *data) {
+    (void)record;
+    (void)data;
+    return true;
+}
+
+static bool list_is_denied(struct contender *contender, const char *name) {
+    return file_backend.admin->list(contender->conn, name, ignore_record, NULL, default_deadline(),
+                                    &contender->error) == OP_FAILED &&
+           contender->error.code == PAWL_EDENIED;
+}
+
+static void test_list_fails_without_read_permission(void **state) {
     (void)state;
     struct contender contender;
-    struct listed_record listed[8];
     int status;
     if (geteuid() != 0) skip();
     assert_int_equal(chmod(dir, 0755), 0);
 
     contender_open(&contender, dir, "x");
-    for (int held = 0; held < 2; held++) {
-        if (held) assert_int_equal(contender_acquire(&contender, false), OP_OK);
-        pid_t pid = fork();
-        if (pid == 0) {
-            struct contender outsider;
-            if (setgroups(0, NULL) || setgid(5001) || setuid(5001)) _exit(98);
-            contender_open(&outsider, dir, "x");
-            int n = contender_list(&outsider, "x", listed, 8);
-            _exit(n == contender_list(&outsider, NULL, listed + n, 8 - n) &&
-                          (n == 0 || strstr(listed[0].holder_info, "pid="))
-                      ? n
-                      : 97);
-        }
-        assert_int_equal(waitpid(pid, &status, 0), pid);
-        assert_int_equal(status, held << 8);
+    assert_int_equal(contender_acquire(&contender, false), OP_OK);
+    pid_t pid = fork();
+    if (pid == 0) {
+        struct contender outsider;
+        if (setgroups(0, NULL) || setgid(5001) || setuid(5001)) _exit(98);
+        contender_open(&outsider, dir, "x");
+        _exit(list_is_denied(&outsider, "x") && list_is_denied(&outsider, NULL) ? 0 : 97);
     }
+    assert_int_equal(waitpid(pid, &status, 0), pid);
+    assert_int_equal(status, 0);
     contender_close(&contender);
 }
 
@@ -471,99 +474,6 @@ static void test_list_shows_readers_and_waiters_in_order(void **state) {
     for (int i = 0; i < 3; i++)
         contender_close(waiter + i);
     contender_close(&watcher);
-}
-
-/* A holder that had to wait keeps its queue byte, so the next pawl waiter is not in /proc/locks.
- * The foreign waiter's entry there must not be attributed to the pawl waiter. */
-static void test_list_shows_flock_waiter_after_handover(void **state) {
-    (void)state;
-    struct contender contender[3];
-    struct listed_record listed[8];
-    int n = 0;
-
-    for (int i = 0; i < 3; i++)
-        contender_open(contender + i, dir, "x");
-    assert_int_equal(contender_acquire(contender, false), OP_OK);
-    assert_int_equal(contender_acquire(contender + 1, true), OP_REJECTED);
-
-    contender_release(contender);
-    assert_true(contender_wait(contender + 1));
-    assert_int_equal(contender_acquire(contender + 2, true), OP_REJECTED);
-    assert_int_equal(contender_list(contender, "x", listed, 8), 2);
-
-    pid_t outsider = fork();
-    if (outsider == 0) _exit(flock(open(in_dir("x"), O_RDWR), LOCK_EX) != 0);
-    for (int64_t deadline = default_deadline().at_ns; n != 3 && clock_now_ns() < deadline;
-         poll(NULL, 0, 1))
-        n = contender_list(contender, "x", listed, 8);
-    assert_int_equal(n, 3);
-
-    for (int i = 0; i < 3; i++)
-        assert_int_equal(listed[i].record.position, i);
-    kill(outsider, SIGKILL);
-    assert_child_status(SIGKILL);
-
-    for (int i = 0; i < 3; i++)
-        contender_close(contender + i);
-}
-
-static char flock_entry[128];
-static int scans;
-
-/* Simulates a /proc/locks that always changes, and shows `flock_entry` in the third scan only. */
-static FILE *open_changing_table(void) {
-    static char table[256];
-    scans++;
-    snprintf(table, sizeof table, "1: POSIX ADVISORY WRITE %d 00:00:1 0 EOF\n%s", scans,
-             scans == 3 ? flock_entry : "");
-    return fmemopen(table, strlen(table), "r");
-}
-
-/* A single scan would report the lock as free. */
-static void test_list_shows_flock_holder_that_proc_locks_skips(void **state) {
-    (void)state;
-    struct stat info;
-    int fd = open(in_dir("x"), O_RDWR | O_CREAT | O_CLOEXEC, 0600);
-    assert_int_equal(fstat(fd, &info), 0);
-    dev_t dev = directory_kernel_dev(fd);
-    close(fd);
-    snprintf(flock_entry, sizeof flock_entry, "2: FLOCK ADVISORY WRITE 4711 %x:%x:%ju 0 EOF\n",
-             major(dev), minor(dev), (uintmax_t)info.st_ino);
-
-    struct contender watcher;
-    struct listed_record holder;
-    contender_open(&watcher, dir, "x");
-    FILE *(*real_open)(void) = proc_locks_open;
-    proc_locks_open = open_changing_table;
-    int count = contender_list(&watcher, "x", &holder, 1);
-    proc_locks_open = real_open;
-
-    assert_int_equal(count, 1);
-    assert_non_null(strstr(holder.holder_info, "pid=4711"));
-    contender_close(&watcher);
-}
-
-static void test_slots_and_unused_names_are_listed_without_proc_locks(void **state) {
-    (void)state;
-    struct contender holder;
-    struct listed_record listed;
-    contender_open(&holder, dir, "x#2");
-    assert_int_equal(contender_acquire(&holder, false), OP_OK);
-
-    FILE *(*real_open)(void) = proc_locks_open;
-    proc_locks_open = open_changing_table;
-    scans = 0;
-    int unused = contender_list(&holder, "x", &listed, 1);
-    int held = contender_list(&holder, "x#2", &listed, 1);
-    contender_release(&holder);
-    int released = contender_list(&holder, "x#2", &listed, 1);
-    proc_locks_open = real_open;
-
-    assert_int_equal(unused, 0);
-    assert_int_equal(held, 1);
-    assert_int_equal(released, 0);
-    assert_int_equal(scans, 0);
-    contender_close(&holder);
 }
 
 static void test_listing_never_makes_a_lock_busy(void **state) {
@@ -663,11 +573,8 @@ int main(void) {
         TEST(test_group_members_share_locks),
         TEST(test_files_are_private_by_default),
         TEST(test_list_omits_dead_holders),
-        TEST(test_list_shows_holder_without_read_permission),
+        TEST(test_list_fails_without_read_permission),
         TEST(test_list_shows_readers_and_waiters_in_order),
-        TEST(test_list_shows_flock_waiter_after_handover),
-        TEST(test_list_shows_flock_holder_that_proc_locks_skips),
-        TEST(test_slots_and_unused_names_are_listed_without_proc_locks),
         TEST(test_listing_never_makes_a_lock_busy),
         TEST(test_unusual_names_are_distinct_and_listed),
         TEST(test_dir_guard_does_not_commit_after_its_lock_file_is_removed),

@@ -5,5 +5,5 @@ foreach name : ['holding', 'loss', 'errors', 'speed', 'tokens', 'waiting']
       dependencies: [internal_dep, test_support_dep, cmocka])
   test('file_' + name, exe, suite: 'system', protocol: 'tap', env: ['CMOCKA_MESSAGE_OUTPUT=TAP'],
       timeout: 120,
-       kwargs: name in ['holding', 'errors', 'speed'] ? run_alone : {})
+       kwargs: name == 'speed' ? run_alone : {})
 endforeach
