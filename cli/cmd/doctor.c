@@ -251,7 +251,7 @@ static void add_notes(struct findings *findings, const struct common_options *co
     if (*text) add_finding(&note, findings);
     note.id = ID_PERMISSIONS;
     note.subject = "acl";
-    if (!doctor_format_permissions(common->url, text)) return;
+    if (!doctor_format_permissions(common->url, findings, text)) return;
 
     add_cluster_permissions(findings, text);
     add_finding(&note, findings);
@@ -260,7 +260,7 @@ static void add_notes(struct findings *findings, const struct common_options *co
 /* This does not connect, because the missing permissions may prevent that. */
 static int print_permissions(const struct common_options *common) {
     char text[DOCTOR_TEXT_SIZE];
-    if (!doctor_format_permissions(common->url, text))
+    if (!doctor_format_permissions(common->url, NULL, text))
         return log_error(EXIT_FAILED, NULL, "doctor: cannot list permissions for %s",
                          *backend_of_url(common->url) ? backend_of_url(common->url) : "this URL");
 

@@ -31,8 +31,10 @@ struct findings {
 void doctor_format_cost(const char *backend, const struct findings *findings, int64_t ttl_ms,
                         char ret[DOCTOR_TEXT_SIZE]);
 
-/* Formats the commands that grant the minimum permissions. Returns false if there are none. */
-bool doctor_format_permissions(const char *url, char ret[DOCTOR_TEXT_SIZE]);
+/* Formats the commands that grant the minimum permissions. `findings` is NULL without a
+ * connection. Returns false if there are no such commands. */
+bool doctor_format_permissions(const char *url, const struct findings *findings,
+                               char ret[DOCTOR_TEXT_SIZE]);
 
 /* Prints whether each guarantee holds, given the findings. */
 void doctor_print_guarantees(const char *backend, const struct findings *findings, bool json);

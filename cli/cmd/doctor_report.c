@@ -258,8 +258,15 @@ static const char redlock_commands[] =
     "+info +evalsha +eval +time +get +mget +getrange +set +setrange +del +pexpire "
     "+pttl +zadd +zrem +zrange +zrank +publish +subscribe +scan";
 
+/* Returns what a check has found, or NULL if it did not run. */
+static const char *observed(const struct findings *findings, const char *id) {
+    for (int i = 0; findings && i < findings->count; i++)
+        if (strcmp(findings->items[i].id, id) == 0) return findings->items[i].observed;
+    return NULL;
+}
+
 static const char *user_of(const struct url *url) {
-    return url->user && *url->user ? url->user : "app";
+    return url->user_is_public ? url->user : "app";
 }
 
 /* Any Redis database other than 0 requires the SELECT permission. */
@@ -360,11 +367,19 @@ static void quote_identifier(const char *name, char ret[SQL_NAME_SIZE]) {
 
 /* Suggests a dedicated role even if the URL names the default superuser. PUBLIC can use the schema
  * until that privilege is revoked. */
-static void postgresql_permissions(const struct url *url, char ret[DOCTOR_TEXT_SIZE]) {
-    const char *user = strcmp(user_of(url), "postgres") == 0 ? "app" : user_of(url);
+static void postgresql_permissions(const struct url *url, const struct findings *findings,
+                                   char ret[DOCTOR_TEXT_SIZE]) {
+    const char *user = observed(findings, "P18");
+    if (!user) user = url_param(url, "user");
+    if (!user) user = user_of(url);
+
+    const char *name = observed(findings, "P17");
+    if (!name) name = url_param(url, "dbname");
+    if (!name) name = *url->path ? url->path : "DATABASE";
+
     char role[SQL_NAME_SIZE], database[SQL_NAME_SIZE];
-    quote_identifier(user, role);
-    quote_identifier(*url->path ? url->path : user_of(url), database);
+    quote_identifier(strcmp(user, "postgres") == 0 ? "app" : user, role);
+    quote_identifier(name, database);
     snprintf(ret, DOCTOR_TEXT_SIZE,
              "CREATE ROLE %s LOGIN PASSWORD 'PASSWORD';\n"
              "GRANT CONNECT ON DATABASE %s TO %s;\n"
@@ -387,7 +402,8 @@ static void file_permissions(const struct url *url, char ret[DOCTOR_TEXT_SIZE]) 
     snprintf(ret, DOCTOR_TEXT_SIZE, "install -d -m 2770 -g GROUP %s", quoted);
 }
 
-bool doctor_format_permissions(const char *text, char ret[DOCTOR_TEXT_SIZE]) {
+bool doctor_format_permissions(const char *text, const struct findings *findings,
+                               char ret[DOCTOR_TEXT_SIZE]) {
     const char *backend = backend_of_url(text);
     struct url *url;
     *ret = 0;
@@ -401,7 +417,7 @@ bool doctor_format_permissions(const char *text, char ret[DOCTOR_TEXT_SIZE]) {
     else if (strcmp(backend, "etcd") == 0)
         etcd_permissions(url, ret);
     else if (strcmp(backend, "postgresql") == 0)
-        postgresql_permissions(url, ret);
+        postgresql_permissions(url, findings, ret);
     url_free(url);
     return *ret != 0;
 }

@@ -105,7 +105,8 @@ static int read_pair(struct section *section, char *text, int line, bool *has_se
     if (i == KEY_PASSWORD) *has_secret = true;
     if (i == KEY_URL) {
         char *redacted = redact_url(value);
-        if (redacted && strcmp(redacted, value) != 0) *has_secret = true;
+        /* A malformed URL is redacted as a whole, even if it cannot contain a password. */
+        if (redacted && strcmp(redacted, value) != 0 && strpbrk(value, "@=")) *has_secret = true;
         free(redacted);
     }
 

@@ -114,7 +114,7 @@ static int store_in_list(const struct subcommand *subcommand, struct option_list
 int reject_secret(const char *description, const char *argument) {
     if (!secrets_hidden_in(argument)) return 0;
     return log_error(EXIT_FAILED, NULL,
-                     "%s '%s' looks like a connection string with a password; check the order of "
+                     "%s '%s' looks like a connection string; check the order of "
                      "the arguments",
                      description, argument);
 }
@@ -267,15 +267,15 @@ int reveal_url(const char *url, const char **ret) {
 
     /* A job under `pawl run` inherits PAWL_URL with its password masked. */
     char *redacted = redact_url(*ret);
-    bool already_redacted = redacted && strcmp(redacted, *ret) == 0 && redact_finds_secret(*ret);
+    bool already_redacted = redacted && strcmp(redacted, *ret) == 0 && strstr(*ret, REDACTED);
     free(redacted);
     if (already_redacted)
         return log_error(
             EXIT_FAILED, NULL,
-            "cannot use %s: its password was redacted; use a profile instead, see pawl.conf(5)",
-            url);
+            "cannot use the URL: its password was redacted; use a profile instead, see "
+            "pawl.conf(5)");
 
-    if (*ret != url && url != getenv("PAWL_URL"))
+    if (*ret != url && url != getenv("PAWL_URL") && strpbrk(*ret, "@="))
         log_verbose(NULL,
                     "a password in an argument is briefly visible in ps: put it into a profile "
                     "of pawl.conf(5), and use -u @profile");

@@ -2,6 +2,7 @@
 #include "base/list.h"
 #include "base/redact.h"
 #include <stdint.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
@@ -32,7 +33,7 @@ static bool save_and_overwrite(char *text, const char *redacted) {
 
 static bool hide_environment(void) {
     char *url = getenv("PAWL_URL");
-    if (!url) return true;
+    if (!url || !*url || *url == '@') return true;
 
     char *redacted = redact_url(url);
     bool ok = redacted != NULL;
@@ -44,14 +45,33 @@ static bool hide_environment(void) {
     return ok;
 }
 
-bool secrets_hide(int argc, char **argv) {
-    for (int i = 1; i < argc; i++) {
-        if (!redact_finds_secret(argv[i])) continue;
+/* Returns the length of a leading "--option=", "-u" or "-nu". */
+static int option_length(const char *argument) {
+    if (*argument != '-') return 0;
 
-        char *original = argv[i];
-        argv[i] = redact_text(original);
-        if (!argv[i] || !save_and_overwrite(original, argv[i])) return false;
-    }
+    const char *last = strchr(argument, argument[1] == '-' ? '=' : 'u');
+    int length = last ? (int)(last - argument) + 1 : 0;
+    return strcspn(argument, ":/") < (size_t)length ? 0 : length;
+}
+
+static bool hide_argument(char **argument) {
+    char *original = *argument;
+    int length = option_length(original);
+    const char *value = original + length;
+    if (!redact_is_connection_string(value)) return true;
+
+    char *redacted = redact_url(value);
+    bool ok = redacted != NULL;
+    if (ok && strcmp(redacted, value) != 0)
+        ok = asprintf(argument, "%.*s%s", length, original, redacted) >= 0 &&
+             save_and_overwrite(original, *argument);
+    free(redacted);
+    return ok;
+}
+
+bool secrets_hide(int argc, char **argv) {
+    for (int i = 1; i < argc; i++)
+        if (!hide_argument(&argv[i])) return false;
     return hide_environment();
 }
 

@@ -1,8 +1,9 @@
 /* Removes secrets from the arguments and from PAWL_URL before anything else runs.
  *
- * The rest of the program sees only redacted text. It therefore cannot leak a password into a
- * message, a file, a server or a child's environment, wherever the user put the URL. Code that
- * opens a connection or starts a command calls secrets_reveal. */
+ * An argument that is a connection string is replaced by its redacted form (redact.h), or by ***
+ * if it is malformed. The rest of the program therefore cannot leak its password into a message, a
+ * file, a server or a child's environment, wherever the user put it. A URL inside other text is not
+ * searched for. Code that opens a connection or starts a command calls secrets_reveal. */
 #ifndef PAWL_CLI_COMMON_SECRETS_H
 #define PAWL_CLI_COMMON_SECRETS_H
 #include <stdbool.h>

@@ -35,52 +35,35 @@ static char *guard_path(const char *text) {
     return path;
 }
 
-/* In "redis://user:a#b@host", the '#' belongs to the password. A resource may contain '@' only
- * after a complete URL that has a path and no user. */
-static bool splits_userinfo(const char *text, const char *separator) {
-    if (!strchr(separator, '@')) return false;
+/* Checks the resource of GUARD#RESOURCE, where `guard` is the text before the last '#'. *ret_secret
+ * is set if the resource could also be the end of a password, as in "?password=a#b". Returns 0, or
+ * prints an error and returns the exit code. */
+static int check_resource(const char *guard, const char *resource, const char *name,
+                          bool *ret_secret) {
+    if (!*resource)
+        return log_error(EXIT_FAILED, name, "--seal: the resource after '#' is missing");
 
-    const char *hosts = strstr(text, "://");
-    if (!hosts || hosts > separator) return !strchr(text, '=') && *text != '@';
+    bool is_ambiguous = redact_is_connection_string(resource);
+    struct url *url;
+    if (url_parse(guard, &url, NULL) == PAWL_OK) { /* otherwise a profile, or open_guard fails */
+        /* In "redis://user:12#b@host", the '#' belongs to the password. A resource may contain '@'
+         * only after a complete URL that has a path and no user. */
+        bool may_end_userinfo = url->n_hosts && strchr(resource, '@');
+        is_ambiguous |= may_end_userinfo && (url->user || url->password || !*url->path);
+        *ret_secret = may_end_userinfo || url_matches("*[*]", url->redacted);
+        url_free(url);
+    }
+    if (!is_ambiguous) return 0;
 
-    hosts += 3;
-    bool has_path = hosts + strcspn(hosts, "/") < separator;
-    return !has_path || *hosts == ':' || strchr(hosts, '@') < separator ||
-           redact_invalid_host(hosts);
-}
-
-/* Finds the '#' of GUARD#RESOURCE (NULL if absent). *ret_secret is set if the resource could
- * also be the end of a password. Returns 0, or prints an error and returns the exit code. */
-static int find_resource(const char *text, const char *name, const char **ret_separator,
-                         bool *ret_secret) {
-    const char *separator = *ret_separator = strrchr(text, '#');
-    if (!separator) return 0;
-
-    char *redacted = redact_url_with_resource(text);
-    if (!redacted) return log_error(EXIT_FAILED, name, "out of memory");
-
-    int code = 0;
-    *ret_secret = !strstr(redacted, separator);
-    if (!separator[1])
-        code =
-            log_error(EXIT_FAILED, name, "--seal %s: the resource after '#' is missing", redacted);
-    else if (redact_finds_secret(separator + 1) ||
-             (*ret_secret && splits_userinfo(text, separator)))
-        code =
-            log_error(EXIT_FAILED, name,
-                      "--seal %s: cannot distinguish the resource from a password; write '#' in a "
-                      "password as %%23, or use @PROFILE#RESOURCE",
-                      redacted);
-    free(redacted);
-    return code;
+    return log_error(EXIT_FAILED, name,
+                     "--seal: cannot distinguish the resource from a password; write '#' in a "
+                     "password as %%23, or use @PROFILE#RESOURCE");
 }
 
 int seal_open(const char *text, const char *name, const char *lock_url, struct seal **ret) {
-    const char *separator;
-    bool secret_resource = false;
     if (*text == '@' ? reject_secret("--seal", text) : reveal_url(text, &text)) return EXIT_FAILED;
-    if (find_resource(text, name, &separator, &secret_resource)) return EXIT_FAILED;
 
+    const char *separator = strrchr(text, '#');
     struct seal *seal = calloc(1, sizeof *seal);
     char *url = separator ? strndup(text, (size_t)(separator - text)) : strdup(text);
     int code = 0;
@@ -89,7 +72,6 @@ int seal_open(const char *text, const char *name, const char *lock_url, struct s
         if (alias) lock_url = alias;
         snprintf(seal->service, sizeof seal->service, "%.*s", (int)strcspn(lock_url, ":"),
                  lock_url);
-        seal->secret_resource = secret_resource;
         seal->has_resource = separator != NULL;
         seal->name = strdup(name);
         seal->resource = strdup(separator ? separator + 1 : name);
@@ -98,8 +80,9 @@ int seal_open(const char *text, const char *name, const char *lock_url, struct s
 
     if (!seal || !url || !seal->name || !seal->resource)
         code = log_error(EXIT_FAILED, name, "out of memory");
-    else
-        code = open_guard(url, name, &seal->guard);
+    else if (separator)
+        code = check_resource(url, seal->resource, name, &seal->secret_resource);
+    if (!code) code = open_guard(url, name, &seal->guard);
     free(url);
     if (code)
         seal_close(seal);

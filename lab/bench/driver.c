@@ -24,7 +24,7 @@ static int open_client(const char *url, const char *key, bool contended, void **
                        pawl_error *error) {
     (void)contended;
     struct client *client = calloc(1, sizeof *client);
-    if (!client) return error_errno(error, PAWL_EINTERNAL, NULL, "cannot open %s", url);
+    if (!client) return error_errno(error, PAWL_EINTERNAL, NULL, "cannot allocate a client");
 
     snprintf(client->key, sizeof client->key, "%s", key);
     pawl_options options = PAWL_OPTIONS_INIT;

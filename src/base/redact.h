@@ -1,40 +1,38 @@
-/* redact.h: finds the secrets in URLs and connection strings, including malformed ones.
+/* Decides which parts of a URL may be shown.
  *
- * This is the only code that decides what is secret. The URL parser uses the same rules, so text
- * that is hidden here never becomes a host name. */
+ * pawl does not search for the password in a malformed URL, because users paste passwords without
+ * escaping them, and a delimiter then proves nothing. Such a URL is never shown at all. The parser
+ * (url.c) refuses every URL in which a part of a password could have become a host, a path or the
+ * value of another parameter. The fields of a URL that it accepts are therefore public, except the
+ * password and the secret parameters:
+ *
+ *     redis://ana:x@h/0?prefix=p        redis://ana:***@h/0?prefix=p
+ *     redis://h?password=x&y=z&db=1     redis://h?password=***&db=1
+ *     redis://ana:x/y@h                 ***
+ *
+ * In the second URL, "&y=z" could be the rest of an unescaped password. After a secret, only the
+ * parameters that pawl knows are shown. */
 #ifndef PAWL_BASE_REDACT_H
 #define PAWL_BASE_REDACT_H
 #include <stdbool.h>
 
-/* Returns a copy of a URL with *** in place of everything that may be a secret. The caller frees
- * it. Returns NULL if memory is exhausted. */
-char *redact_url(const char *url);
+#define REDACTED "***"
 
-/* Like redact_url, but reads "a:1#b" as host, port and resource rather than user and password. */
-char *redact_url_with_resource(const char *text);
-
-/* Like redact_url, for arbitrary text. Only recognizable connection strings are changed, so a
- * name such as "user:ana@example.com" stays as it is. */
-char *redact_text(const char *text);
-
-/* Returns true if redact_text would hide something. */
-bool redact_finds_secret(const char *text);
-
-/* Returns true if a parameter that is not secret has a secret inside its value. */
-bool redact_is_misplaced(const char *key, const char *value);
-
-/* Overwrites each occurrence of `secret` (NULL allowed) as a whole word in a server's reply. */
-void redact_echo(char *reply, const char *secret);
+/* Returns the URL as it may be shown: unchanged if it has no secret, with *** in place of each
+ * secret, or only *** if it is malformed. The caller frees it. Returns NULL without memory. */
+char *redact_url(const char *text);
 
 /* Returns true if the parameter with this decoded name holds a secret. */
 bool redact_is_secret_key(const char *key);
 
-/* Returns true if the scheme names Redis, PostgreSQL or etcd, in any spelling. */
-bool redact_is_service(const char *scheme);
+/* Returns true if the text as a whole looks like the URL of a lock service, or like another
+ * connection string with a password. Names such as "user:ana@example.com" do not. */
+bool redact_is_connection_string(const char *text);
 
-/* Returns the '@' that ends "user:password", or NULL. `authority` points after "scheme://". */
-const char *redact_userinfo_end(const char *scheme, const char *authority);
+/* Returns true if a decoded field that is not secret contains credentials, as in "h;password=x".
+ * `key` is the name of the parameter, or "" for another field. */
+bool redact_is_misplaced(const char *key, const char *value);
 
-/* Returns the first character that is invalid in "host:port,host:port", or NULL. */
-const char *redact_invalid_host(const char *hosts);
+/* Overwrites each occurrence of `secret` (NULL allowed) as a whole word in a server's reply. */
+void redact_echo(char *reply, const char *secret);
 #endif

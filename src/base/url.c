@@ -22,10 +22,14 @@ static char *decode_range(const char *from, const char *to) {
 }
 
 /* Reports a failure of decode_range, based on errno. */
-static int decode_error(const struct url *url, const char *component, pawl_error *error) {
+static int decode_error(const char *component, pawl_error *error) {
     if (errno == ENOMEM) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-    return error_set(error, PAWL_EINVALID, NULL, "url %s: bad %%XX in %s", url->redacted,
-                     component);
+    return error_set(error, PAWL_EINVALID, NULL, "invalid URL: bad %%XX in %s", component);
+}
+
+static void free_secret(char *secret) {
+    if (secret) explicit_bzero(secret, strlen(secret));
+    free(secret);
 }
 
 static const char *find_or_end(const char *from, const char *to, char byte) {
@@ -89,20 +93,19 @@ static int add_host(struct url *url, const char *from, const char *to, pawl_erro
     if (from < to && *from == '[') {
         host_end = find_or_end(from, to, ']');
         if (host_end == to)
-            return error_set(error, PAWL_EINVALID, NULL, "url %s: '[' without ']'", url->redacted);
+            return error_set(error, PAWL_EINVALID, NULL, "invalid URL: '[' without ']'");
         from++;
         if (host_end + 1 < to && host_end[1] == ':')
             port = host_end + 2;
         else if (host_end + 1 < to)
-            return error_set(error, PAWL_EINVALID, NULL, "url %s: unexpected text after ']'",
-                             url->redacted);
+            return error_set(error, PAWL_EINVALID, NULL, "invalid URL: unexpected text after ']'");
     } else {
         host_end = find_or_end(from, to, ':');
         if (host_end < to) port = host_end + 1;
     }
 
     struct url_host host = {.host = decode_range(from, host_end)};
-    if (!host.host) return decode_error(url, "a host", error);
+    if (!host.host) return decode_error("a host", error);
     if (port) {
         char text[8];
         if (to - port >= (long)sizeof text) port = to;
@@ -110,7 +113,7 @@ static int add_host(struct url *url, const char *from, const char *to, pawl_erro
         if (parse_port(text, &host.port)) {
             free(host.host);
             return error_set(error, PAWL_EINVALID, NULL,
-                             "url %s: the port must be a number from 1 to 65535", url->redacted);
+                             "invalid URL: the port must be a number from 1 to 65535");
         }
     }
 
@@ -134,25 +137,26 @@ static bool begins_with_host(const char *from, const char *comma) {
 
 /* Rejects unescaped characters in user:password that other URL parsers would treat as
  * delimiters. */
-static int check_userinfo(const struct url *url, const char *text, const char *from,
-                          const char *at_sign, pawl_error *error) {
+static int check_userinfo(const char *text, const char *from, const char *at_sign,
+                          pawl_error *error) {
     const char *delimiter = from + strcspn(from, "@/?#[]");
     const char *comma = find_or_end(from, at_sign, ',');
     const char *last_comma = memrchr(from, ',', (size_t)(at_sign - from));
     if (last_comma &&
         (find_or_end(from, last_comma, '@') < last_comma || begins_with_host(from, comma)))
-        return error_set(
-            error, PAWL_EINVALID, NULL,
-            "url %s: a second user or password starts at character %d; give them once, before the "
-            "first host (inside them, write ',' as %%2C and '@' as %%40)",
-            url->redacted, (int)(last_comma - text) + 2);
+        return error_set(error, PAWL_EINVALID, NULL,
+                         "invalid URL: a second user or password starts at character %d; give them "
+                         "once, before the "
+                         "first host (inside them, write ',' as %%2C and '@' as %%40)",
+                         (int)(last_comma - text) + 2);
     if (delimiter >= at_sign) return PAWL_OK;
-    return error_set(
-        error, PAWL_EINVALID, NULL,
-        "url %s: character %d is an unescaped '%c' in the user or password; write it as %%%02X%s",
-        url->redacted, (int)(delimiter - text) + 1, *delimiter, (unsigned)*delimiter,
-        find_or_end(from, at_sign, '/') < at_sign ? " (or write an '@' after the host as %40)"
-                                                  : "");
+    return error_set(error, PAWL_EINVALID, NULL,
+                     "invalid URL: character %d is an unescaped '%c' in the user or password; "
+                     "write it as %%%02X%s",
+                     (int)(delimiter - text) + 1, *delimiter, (unsigned)*delimiter,
+                     find_or_end(from, at_sign, '/') < at_sign
+                         ? " (or write an '@' after the host as %40)"
+                         : "");
 }
 
 static int parse_authority(struct url *url, const char *from, const char *to, pawl_error *error) {
@@ -162,7 +166,7 @@ static int parse_authority(struct url *url, const char *from, const char *to, pa
         if (colon > from) url->user = decode_range(from, colon);
         if (colon < at_sign) url->password = decode_range(colon + 1, at_sign);
         if ((colon > from && !url->user) || (colon < at_sign && !url->password))
-            return decode_error(url, "the user or password (write % as %25, @ as %40)", error);
+            return decode_error("the user or password (write % as %25, @ as %40)", error);
         from = at_sign + 1;
     }
 
@@ -170,8 +174,8 @@ static int parse_authority(struct url *url, const char *from, const char *to, pa
     for (int position = 1; from < to || (is_list && from == to); position++) {
         const char *stop = find_or_end(from, to, ',');
         if (is_list && (from == stop || *from == ':'))
-            return error_set(error, PAWL_EINVALID, NULL, "url %s: host %d of the list is empty",
-                             url->redacted, position);
+            return error_set(error, PAWL_EINVALID, NULL,
+                             "invalid URL: host %d of the list is empty", position);
         int code = add_host(url, from, stop, error);
         if (code) return code;
         if (stop == to) break;
@@ -180,55 +184,239 @@ static int parse_authority(struct url *url, const char *from, const char *to, pa
     return PAWL_OK;
 }
 
-/* A parameter name that was redacted may be the rest of a password with an unescaped '&'. */
-static const char *shown_key(const struct url *url, const char *key) {
-    return strstr(url->redacted, key) ? key : "***";
+/* --- Refusing URLs that could reveal a password (see redact.h) --- */
+
+#define SPACES " \t\r\n\f\v"
+
+/* The parameters whose value is free text, and may contain '@'. */
+#define TEXT_KEYS                                                                                  \
+    "application_name cacert cert dbname host key oauth_* options owner passfile password-file "   \
+    "prefix sentinel-user server-name service sslc* sslkey sslrootcert user while"
+
+/* The parameters that are shown even after a secret. */
+#define KNOWN_KEYS TEXT_KEYS " connect_timeout db hostaddr pooler port sslmode tls token"
+
+/* Any other secret key is a guess, and may itself contain the password, as in "password:x". */
+#define EXACT_SECRET_KEYS "password sslpassword sentinel-password"
+
+static bool is_local(const struct url *url) {
+    return url_matches("file dir sqlite mem", url->scheme);
 }
 
-/* Returns true if redaction hides a part of the path of a server's URL. */
-static bool has_hidden_path(const struct url *url) {
-    if (!redact_is_service(url->scheme)) return false;
+static bool has_keywords(const struct url *url) {
+    return !url->authority && url_matches("postgres postgresql", url->scheme);
+}
 
-    /* A valid password such as "secret==" resembles a parameter, and hides all that follows it. */
-    if (url->password && !strchr(url->redacted, '@')) return false;
+/* Returns the last '@' that is not in the value of a text parameter or a secret, or NULL. It ends
+ * the user and password, even if they contain an unescaped '/' or '?'. */
+static const char *last_at_sign(const char *text) {
+    const char *query = strchrnul(text, '?');
+    const char *last = memrchr(text, '@', (size_t)(query - text));
 
-    const char *path = url->rest;
-    if (url->authority) path += 2 + strcspn(path + 2, "/?");
-    return !memmem(url->redacted, strlen(url->redacted), path, strcspn(path, "?"));
+    for (const char *from = query, *to; *from; from = to) {
+        char key[64];
+        to = strchrnul(++from, '&');
+        const char *equals = find_or_end(from, to, '=');
+        snprintf(key, sizeof key, "%.*s", (int)(equals - from), from);
+        bool is_text =
+            url_matches(TEXT_KEYS " ApplicationName ssl_*", key) || redact_is_secret_key(key);
+
+        const char *at_sign = memrchr(from, '@', (size_t)((is_text ? equals : to) - from));
+        if (at_sign) last = at_sign;
+    }
+    return last;
+}
+
+/* Returns whether every '@' after the scheme is part of a file name or a keyword's value. */
+static bool has_no_userinfo(const struct url *url) {
+    const char *path = url->authority ? url->rest + strlen("//") : url->rest;
+    const char *at_sign = last_at_sign(path);
+    if (!at_sign || has_keywords(url)) return true;
+    if (url->authority && *path != '/') return false;
+    if (is_local(url)) return true;
+
+    /* With mistyped slashes, ":password@" or "password@/" is in the place of a socket's path. */
+    return url_matches("unix redis+unix", url->scheme) && at_sign[1] != '/' &&
+           !memchr(path, ':', (size_t)(at_sign - path));
+}
+
+/* Refuses text such as "host -a password". `hosts` is not decoded yet. */
+static bool has_valid_host_characters(const char *hosts, const char *end) {
+    for (; hosts < end; hosts++) {
+        unsigned char byte = (unsigned char)*hosts;
+        if (byte < 0x80 && !isalnum(byte) && !strchr("_-+.%[]:,", byte)) return false;
+    }
+    return true;
 }
 
 /* Fields other than the password are sent to resolvers and servers, and appear in messages. */
 static bool has_misplaced_secret(const struct url *url) {
-    if (url->user && redact_finds_secret(url->user)) return true;
+    if (url->user && redact_is_misplaced("", url->user)) return true;
     for (size_t i = 0; i < url->n_hosts; i++)
-        if (redact_finds_secret(url->hosts[i].host)) return true;
-
-    /* libpq's keyword form has other fields, which the PostgreSQL backend checks. */
-    if (!url->authority && strncmp(url->scheme, "postgres", 8) == 0) return false;
+        if (redact_is_misplaced("", url->hosts[i].host)) return true;
 
     for (size_t i = 0; i < url->n_params; i++) {
         const struct url_param *param = &url->params[i];
         if (redact_is_misplaced(param->key, param->value)) return true;
+        if (!redact_is_secret_key(param->key) && redact_is_connection_string(param->key))
+            return true;
     }
-    return has_hidden_path(url) || redact_finds_secret(url->path);
+    return is_local(url) ? redact_is_connection_string(url->path)
+                         : redact_is_misplaced("", url->path);
 }
 
-static int refuse_misplaced_secret(const struct url *url, pawl_error *error) {
+static int refuse_misplaced_secret(pawl_error *error) {
     return error_set(error, PAWL_EINVALID, NULL,
-                     "url %s: a password is inside another field; write %s://USER:PASSWORD@HOST",
-                     url->redacted, url->scheme);
+                     "invalid URL: a password is inside another field; check the separators, or "
+                     "write SCHEME://USER:PASSWORD@HOST");
 }
 
-static int refuse_repeated_key(const struct url *url, const char *key, pawl_error *error) {
-    /* SQLAlchemy lists several servers in this way. */
-    if (strcmp(key, "host") == 0)
-        return error_set(error, PAWL_EINVALID, NULL,
-                         "url %s: parameter 'host' is given twice; write several servers as "
-                         "%s://HOST1:PORT,HOST2:PORT",
-                         url->redacted, url->scheme);
+/* --- The redacted form --- */
 
-    return error_set(error, PAWL_EINVALID, NULL, "url %s: parameter '%s' is given twice",
-                     url->redacted, shown_key(url, key));
+struct display {
+    FILE *out;
+    bool after_secret; /* what follows may be the rest of an unescaped password */
+};
+
+/* Writes the raw pair [from, to), which starts with its separator. Its value starts at `value`. */
+static void show_pair(struct display *display, const char *key, const char *from, const char *value,
+                      const char *to) {
+    if (url_matches(EXACT_SECRET_KEYS, key)) {
+        fprintf(display->out, "%.*s" REDACTED, (int)(value - from), from);
+        display->after_secret = true;
+    } else if (redact_is_secret_key(key)) {
+        if (!display->after_secret)
+            fprintf(display->out, "%.*s" REDACTED, (int)strspn(from, "?& "), from);
+        display->after_secret = true;
+    } else if (!display->after_secret || (value < to && url_matches(KNOWN_KEYS, key))) {
+        fprintf(display->out, "%.*s", (int)(to - from), from);
+    }
+}
+
+/* A value in libpq's keyword form may use single quotes and backslashes. */
+static const char *keyword_value_end(const char *at, const char *end) {
+    bool quoted = *at == '\'';
+    for (at += quoted; at < end; at++) {
+        if (*at == '\\' && at + 1 < end)
+            at++;
+        else if (quoted && *at == '\'')
+            return at + 1;
+        else if (!quoted && strchr(SPACES, *at))
+            break;
+    }
+    return at;
+}
+
+/* Checks and shows "keyword = value keyword = value". The PostgreSQL backend passes it to libpq. */
+static int show_keywords(struct display *display, const char *text, pawl_error *error) {
+    const char *end = strchrnul(text, '?');
+    for (const char *from = text, *to; from + strspn(from, SPACES) < end; from = to) {
+        const char *name = from + strspn(from, SPACES);
+        const char *name_end = name;
+        while (isalnum((unsigned char)*name_end) || *name_end == '_')
+            name_end++;
+
+        const char *equals = name_end + strspn(name_end, SPACES);
+        bool is_pair = name < name_end && *equals == '=';
+        if (!is_pair && display->after_secret) {
+            to = name + strcspn(name, SPACES "?");
+            continue;
+        }
+        if (!is_pair)
+            return error_set(error, PAWL_EINVALID, NULL,
+                             "invalid URL: write postgresql://HOST/DATABASE or "
+                             "postgresql:KEY=VALUE KEY=VALUE");
+
+        const char *value = equals + 1 + strspn(equals + 1, SPACES);
+        to = keyword_value_end(value, end);
+        char *key = strndup(name, (size_t)(name_end - name));
+        char *copy = strndup(value + (*value == '\''), (size_t)(to - value) - (*value == '\''));
+        int code = key && copy ? PAWL_OK : error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+        if (!code && redact_is_misplaced(key, copy)) code = refuse_misplaced_secret(error);
+        if (!code) show_pair(display, key, from, value, to);
+        free(key);
+        free_secret(copy);
+        if (code) return code;
+    }
+    return PAWL_OK;
+}
+
+/* Returns whether "word@host" names a user. For redis-cli, the word is a password. */
+static bool user_is_public(const struct url *url) {
+    if (strchr(url->user, ':') && !url->password) return false;
+    for (size_t i = 0; i < url->n_params; i++)
+        if (strcmp(url->params[i].key, "password-file") == 0) return true;
+    return url->password || url_matches("postg* pgsql psql pgx*", url->scheme);
+}
+
+static void show_address(struct url *url, FILE *out) {
+    const char *from = url->rest;
+    if (url->user || url->password) {
+        const char *user = from + strlen("//");
+        const char *at_sign = strchr(user, '@');
+        const char *secret = user;
+        url->user_is_public = url->user && user_is_public(url);
+        if (!url->user || url->user_is_public) secret += strcspn(user, ":@");
+        if (*secret == ':') secret++;
+
+        url->has_secret = secret < at_sign;
+        fprintf(out, "%.*s%s", (int)(secret - from), from, url->has_secret ? REDACTED : "");
+        from = at_sign;
+    }
+    fprintf(out, "%.*s", (int)strcspn(from, "?"), from);
+}
+
+/* Sets url->redacted and url->has_secret from the fields that the parser has accepted. */
+static int build_redacted(struct url *url, pawl_error *error) {
+    size_t length;
+    struct display display = {.out = open_memstream(&url->redacted, &length)};
+    if (!display.out) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+
+    int code = PAWL_OK;
+    fprintf(display.out, "%s:", url->scheme);
+    if (has_keywords(url))
+        code = show_keywords(&display, url->rest, error);
+    else
+        show_address(url, display.out);
+
+    const char *from = strchr(url->rest, '?');
+    for (size_t i = 0; !code && i < url->n_params; i++) {
+        const char *to = strchrnul(from + 1, '&');
+        const char *equals = find_or_end(from, to, '=');
+        show_pair(&display, url->params[i].key, from, equals < to ? equals + 1 : to, to);
+        from = to;
+    }
+
+    url->has_secret |= display.after_secret;
+    if (fclose(display.out) != 0 || !url->redacted)
+        return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+    return code;
+}
+
+/* A parameter name that was redacted may be the rest of a password with an unescaped '&'. */
+static const char *shown_key(const struct url *url, const char *key) {
+    return !url->has_secret || strstr(url->redacted, key) ? key : REDACTED;
+}
+
+/* --- Parsing --- */
+
+static int check_repeated_keys(const struct url *url, pawl_error *error) {
+    for (size_t i = 0; i < url->n_params; i++) {
+        const char *key = url->params[i].key;
+        for (size_t j = 0; j < i; j++) {
+            if (strcmp(key, url->params[j].key) != 0) continue;
+
+            /* SQLAlchemy lists several servers in this way. */
+            if (strcmp(key, "host") == 0)
+                return error_set(error, PAWL_EINVALID, NULL,
+                                 "invalid URL: parameter 'host' is given twice; write several "
+                                 "servers as %s://HOST1:PORT,HOST2:PORT",
+                                 url->scheme);
+            return error_set(error, PAWL_EINVALID, NULL,
+                             "invalid URL: parameter '%s' is given twice", shown_key(url, key));
+        }
+    }
+    return PAWL_OK;
 }
 
 static int parse_components(struct url *url, const char *text, pawl_error *error) {
@@ -238,54 +426,49 @@ static int parse_components(struct url *url, const char *text, pawl_error *error
         colon++;
     if (colon == text || *colon != ':' || !isalpha((unsigned char)*text))
         return error_set(error, PAWL_EINVALID, NULL,
-                         "url '%s' has no scheme: write file:DIR, redis://HOST, postgresql:%s, ...",
-                         url->redacted, *colon == '=' ? "KEY=VALUE" : "//HOST");
+                         "the URL has no scheme: write file:DIR, redis://HOST, postgresql:%s, ...",
+                         *colon == '=' ? "KEY=VALUE" : "//HOST");
     url->scheme = strndup(text, (size_t)(colon - text));
     const char *from = colon + 1;
     const char *query = find_or_end(from, end, '?');
     url->rest = strdup(from);
     if (!url->scheme || !url->rest) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-    if (strncmp(from, "//", 2) == 0) {
+
+    url->authority = strncmp(from, "//", 2) == 0;
+    const char *at_sign = has_no_userinfo(url) ? NULL : last_at_sign(from);
+    if (at_sign && !url->authority) return refuse_misplaced_secret(error);
+    if (url->authority) {
         const char *slash = find_or_end(from + 2, query, '/');
-        const char *at_sign = redact_userinfo_end(text, from + 2);
-        url->authority = true;
-        int code = at_sign ? check_userinfo(url, text, from + 2, at_sign, error) : PAWL_OK;
+        int code = at_sign ? check_userinfo(text, from + 2, at_sign, error) : PAWL_OK;
         if (code == PAWL_OK) code = parse_authority(url, from + 2, slash, error);
         if (code) return code;
-        if (redact_invalid_host(at_sign ? at_sign + 1 : from + 2))
-            return error_set(
-                error, PAWL_EINVALID, NULL,
-                "url %s: invalid host name; write %s://USER:PASSWORD@HOST:PORT?KEY=VALUE",
-                url->redacted, url->scheme);
+        if (!has_valid_host_characters(at_sign ? at_sign + 1 : from + 2, slash))
+            return error_set(error, PAWL_EINVALID, NULL,
+                             "invalid URL: invalid host name; write "
+                             "SCHEME://USER:PASSWORD@HOST:PORT?KEY=VALUE");
         from = slash < query ? slash + 1 : query;
     }
 
-    url->path = decode_range(from, query);
-    if (!url->path) return decode_error(url, "the path", error);
+    /* Keywords can include the password, so they are only in `rest`. */
+    url->path = has_keywords(url) ? strdup("") : decode_range(from, query);
+    if (!url->path) return decode_error("the path", error);
     int code = query < end ? url_parse_params(query + 1, &url->params, &url->n_params) : PAWL_OK;
     if (code == PAWL_EINTERNAL) return error_set(error, code, NULL, "out of memory");
     if (code)
         return error_set(error, code, NULL,
-                         "url %s: parameters must have the form key=value&key=value",
-                         url->redacted);
+                         "invalid URL: parameters must have the form key=value&key=value");
 
-    for (size_t i = 0; i < url->n_params; i++)
-        for (size_t j = 0; j < i; j++)
-            if (strcmp(url->params[i].key, url->params[j].key) == 0)
-                return refuse_repeated_key(url, url->params[i].key, error);
-    return has_misplaced_secret(url) ? refuse_misplaced_secret(url, error) : PAWL_OK;
+    return has_misplaced_secret(url) ? refuse_misplaced_secret(error) : PAWL_OK;
 }
 
 static int parse_literally(const char *text, struct url **ret, pawl_error *error) {
     struct url *url = calloc(1, sizeof *url);
-    if (url) url->redacted = redact_url(text);
-    if (!url || !url->redacted) {
-        free(url);
-        return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-    }
+    if (!url) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
 
-    int code = url_reject_foreign_form(url->redacted, error);
+    int code = url_reject_foreign_form(text, error);
     if (code == PAWL_OK) code = parse_components(url, text, error);
+    if (code == PAWL_OK) code = build_redacted(url, error);
+    if (code == PAWL_OK) code = check_repeated_keys(url, error);
     if (code) {
         url_free(url);
         return code;
@@ -293,11 +476,6 @@ static int parse_literally(const char *text, struct url **ret, pawl_error *error
 
     *ret = url;
     return PAWL_OK;
-}
-
-static void free_secret(char *secret) {
-    if (secret) explicit_bzero(secret, strlen(secret));
-    free(secret);
 }
 
 int url_parse(const char *text, struct url **ret, pawl_error *error) {

@@ -1,10 +1,14 @@
 /* Parses backend URLs, which have one of these forms:
  *
  *     scheme:path[?key=value&...]
+ *     postgresql:keyword=value ...[?key=value&...]
  *     scheme://[user[:password]@]host[:port][,host...][/path][?key=value&...]
  *
  * All components are percent-decoded, except `rest` and `redacted`. The spellings of other clients
- * are translated first (url_alias.h), so backends see only pawl's own. */
+ * are translated first (url_alias.h), so backends see only pawl's own.
+ *
+ * Messages may quote every field except `rest`, `password`, secret parameters, and a user that is
+ * not public (redact.h). */
 #ifndef PAWL_BASE_URL_H
 #define PAWL_BASE_URL_H
 #include "base/error.h"
@@ -21,21 +25,24 @@ struct url_param {
     bool read;
 };
 struct url {
-    char *redacted; /* the URL with secrets replaced by ***, for messages */
+    char *redacted;  /* the URL with secrets replaced by ***, for messages */
+    bool has_secret; /* `redacted` omits something */
     char *scheme;
     char *rest;                             /* the raw text after "scheme:", including secrets */
     char *user;                             /* NULL if absent */
+    bool user_is_public;                    /* false if `user` may be a password */
     char *password;                         /* NULL if absent */
     struct password_source password_source; /* set by password_attach */
     struct url_host *hosts;
     size_t n_hosts;
-    char *path;     /* excludes the '/' that ends the host list; "" if absent */
+    char *path;     /* excludes the '/' that ends the host list; "" if absent, or with keywords */
     bool authority; /* the scheme is followed by "//" */
     struct url_param *params;
     size_t n_params;
 };
 
-/* Returns PAWL_EINVALID if `text` is malformed or has no scheme. Free *ret with url_free. */
+/* Returns PAWL_EINVALID if `text` is malformed or has no scheme. The error does not quote it. Free
+ * *ret with url_free. */
 int url_parse(const char *text, struct url **ret, pawl_error *error);
 
 /* Erases the secrets and frees the URL. NULL is ignored. */

@@ -14,8 +14,7 @@
 #define TRUE_VALUES "true yes on 1"
 #define FALSE_VALUES "false no off 0"
 
-/* `patterns` is a list of shell patterns, separated by spaces. Case is ignored. */
-static bool matches(const char *patterns, const char *text) {
+bool url_matches(const char *patterns, const char *text) {
     while (*patterns) {
         char pattern[PATTERN_SIZE];
         int length = (int)strcspn(patterns, " ");
@@ -30,7 +29,7 @@ static bool matches(const char *patterns, const char *text) {
 /* --- schemes --- */
 
 const char *url_skip_api_prefix(const char *text) {
-    return matches("jdbc:postgresql://* r2dbc:postgres://* r2dbc:postgresql://*", text)
+    return url_matches("jdbc:postgresql://* r2dbc:postgres://* r2dbc:postgresql://*", text)
                ? strchr(text, ':') + 1
                : text;
 }
@@ -51,63 +50,41 @@ const char *url_scheme_alias(const char *text) {
     };
 
     for (size_t i = 0; i < COUNT(schemes); i++)
-        if (matches(schemes[i].aliases, url_skip_api_prefix(text))) return schemes[i].scheme;
+        if (url_matches(schemes[i].aliases, url_skip_api_prefix(text))) return schemes[i].scheme;
     return NULL;
 }
 
 /* --- forms that pawl refuses --- */
 
-/* Shows the pawl form of a list such as "http://a:2379,http://b:2379". */
-static int reject_endpoint_list(const char *redacted, const char *advice, pawl_error *error) {
-    char hosts[200] = "";
-    const char *settings = ""; /* The path and the query can select a database. */
-
-    for (const char *item = redacted; (item = strstr(item, "://"));) {
-        size_t used = strlen(hosts);
-        item += strlen("://");
-        settings = item + strcspn(item, ",;/?");
-        snprintf(hosts + used, sizeof hosts - used, "%s%.*s", used ? "," : "",
-                 (int)(settings - item), item);
-    }
-
-    if (strcmp(settings, "/") == 0) settings = "";
-    return error_set(error, PAWL_EINVALID, NULL, "cannot use url %.200s: %s%s%s", redacted, advice,
-                     hosts, settings);
-}
-
-int url_reject_foreign_form(const char *redacted, pawl_error *error) {
+int url_reject_foreign_form(const char *text, pawl_error *error) {
     static const struct {
         const char *patterns;
         const char *advice;
-        bool append_hosts;
     } forms[] = {
-        {"http://*", "for etcd, write etcd://", true},
-        {"https://*", "for etcd, write etcds://", true},
-        {"redis://*[,;]redis://*", "name the scheme once, as in redis://", true},
-        {"rediss://*[,;]rediss://*", "name the scheme once, as in rediss://", true},
-        {"tcp://*", "for Redis, write redis://", true},
-        {"tls://*", "for Redis, write rediss://", true},
-        {"sentinel://* redis-sentinel://*", "write redis+sentinel://HOST,HOST/MASTER/DB", false},
-        {"rediss[+-]sentinel://*", "write redis+sentinel://HOST,HOST/MASTER/DB?tls=yes", false},
+        {"http://*", "for etcd, write etcd://HOST:PORT,HOST:PORT"},
+        {"https://*", "for etcd, write etcds://HOST:PORT,HOST:PORT"},
+        {"redis://*[,;]redis://*", "name the scheme once, as in redis://HOST:PORT,HOST:PORT"},
+        {"rediss://*[,;]rediss://*", "name the scheme once, as in rediss://HOST:PORT,HOST:PORT"},
+        {"tcp://*", "for Redis, write redis://HOST:PORT"},
+        {"tls://*", "for Redis, write rediss://HOST:PORT"},
+        {"sentinel://* redis-sentinel://*", "write redis+sentinel://HOST,HOST/MASTER/DB"},
+        {"rediss[+-]sentinel://*", "write redis+sentinel://HOST,HOST/MASTER/DB?tls=yes"},
         {"ecto://* pgsql:[!/]* host=*;* server=*;* user?id=*;* jdbc:postgresql:[!/]*",
-         "for PostgreSQL, write postgresql://USER:PASSWORD@HOST:PORT/DATABASE", false},
+         "for PostgreSQL, write postgresql://USER:PASSWORD@HOST:PORT/DATABASE"},
     };
 
-    for (size_t i = 0; i < COUNT(forms); i++) {
-        if (!matches(forms[i].patterns, redacted)) continue;
-        if (forms[i].append_hosts) return reject_endpoint_list(redacted, forms[i].advice, error);
-        return error_set(error, PAWL_EINVALID, NULL, "cannot use url %.300s: %s", redacted,
-                         forms[i].advice);
-    }
+    for (size_t i = 0; i < COUNT(forms); i++)
+        if (url_matches(forms[i].patterns, text))
+            return error_set(error, PAWL_EINVALID, NULL, "invalid URL: %s", forms[i].advice);
 
     /* "HOST:PORT" or, in .NET, "HOST:PORT,password=...". */
-    if (matches("*://* file:* mem:* dir:* sqlite:* postgres:*=* postgresql:*", redacted) ||
-        !matches("*:[0-9]* *,*=*", redacted))
+    if (url_matches("*://* file:* mem:* dir:* sqlite:* postgres:*=* postgresql:*", text) ||
+        !url_matches("*:[0-9]* *,*=*", text))
         return PAWL_OK;
-    return error_set(error, PAWL_EINVALID, NULL,
-                     "url '%.200s' has no scheme: write redis://:PASSWORD@HOST:PORT (rediss:// for "
-                     "TLS), postgresql://HOST:PORT/DATABASE or etcd://HOST:PORT",
-                     redacted);
+    return error_set(
+        error, PAWL_EINVALID, NULL,
+        "the URL has no scheme: write redis://:PASSWORD@HOST:PORT (rediss:// for TLS), "
+        "postgresql://HOST:PORT/DATABASE or etcd://HOST:PORT");
 }
 
 /* --- parameters --- */
@@ -206,7 +183,8 @@ struct translation {
 
 static const struct rule *find_rule(const struct rule *rule, const struct url_param *param) {
     for (; rule && rule->keys; rule++)
-        if (matches(rule->keys, param->key) && matches(rule->values, param->value)) return rule;
+        if (url_matches(rule->keys, param->key) && url_matches(rule->values, param->value))
+            return rule;
     return NULL;
 }
 
@@ -266,7 +244,7 @@ static int translate_query(struct translation *translation, const struct rule *r
 }
 
 static int apply_tls(struct translation *translation, const char **scheme, pawl_error *error) {
-    bool tls = translation->tls || matches("rediss redlocks", *scheme);
+    bool tls = translation->tls || url_matches("rediss redlocks", *scheme);
     if (!tls) return PAWL_OK;
     if (translation->plain || strcmp(*scheme, "redis+unix") == 0)
         return error_set(error, PAWL_EINVALID, NULL,
@@ -284,9 +262,9 @@ int url_translate(const struct url *url, char **ret, pawl_error *error) {
     const struct rule *rules = NULL;
 
     if (!scheme) scheme = url->scheme;
-    if (matches("redis* redlock*", scheme)) rules = redis_rules;
-    if (matches("postgres*", scheme)) rules = postgresql_rules;
-    if (matches("etcd*", scheme)) rules = etcd_rules;
+    if (url_matches("redis* redlock*", scheme)) rules = redis_rules;
+    if (url_matches("postgres*", scheme)) rules = postgresql_rules;
+    if (url_matches("etcd*", scheme)) rules = etcd_rules;
 
     size_t size = strlen(url->rest) + (url->n_params + 1) * REPLACEMENT_MAX;
     char *query = calloc(1, size);

@@ -292,7 +292,7 @@ start_redis() {
 @test "--acl quotes shell arguments and escapes Redis patterns" {
     etcdctl() { printf '<%s>' "$@"; echo; }
     install() { printf '<%s>' "$@"; echo; }
-    eval "$(pawl doctor --acl "etcd://o'k@h?prefix=/x%20y%27%24(z)/")" >stdout
+    eval "$(pawl doctor --acl "etcd://o'k:@h?prefix=/x%20y%27%24(z)/")" >stdout
     grep -qxF "<role><grant-permission><locks><readwrite><--prefix=true></x y'\$(z)/>" stdout
     grep -qxF "<user><add><o'k>" stdout
     eval "$(pawl doctor --acl "file:/srv/my%20%26%20locks")" >stdout
@@ -300,7 +300,7 @@ start_redis() {
     [ "$(pawl doctor --acl etcd://h/app/locks/ | sed -n 2p)" = 'etcdctl role grant-permission locks readwrite --prefix=true /app/locks/' ]
     run -0 pawl doctor --acl 'redis://h?prefix=a%20b%5B%2A%5C:'
     [[ $output == 'ACL SETUSER app on >PASSWORD ~a?b\[\*\\:* resetchannels &a?b\[\*\\:* +info '* ]]
-    run -125 pawl doctor --acl 'redis://a%20b@h'
+    run -125 pawl doctor --acl 'redis://a%20b:@h'
 }
 
 @test "file: the printed permissions name the right directory, and spare a public one" {
@@ -312,7 +312,7 @@ start_redis() {
 @test "redis: the printed ACL is sufficient, and missing permissions are reported" {
     need_redis
     redis CONFIG SET appendonly yes appendfsync always
-    run -0 pawl doctor --acl redis://limited@127.0.0.1
+    run -0 pawl doctor --acl redis://limited:@127.0.0.1
     permissions=${output#"ACL SETUSER limited on >PASSWORD "}
     [ "    ACL SETUSER app on >PASSWORD $permissions" = "$(grep '^    ACL SETUSER' "$BATS_TEST_DIRNAME/../../docs/backends/redis.md")" ]
     [ "    $(pawl doctor --acl redlock://a,b,c)" = "$(grep '^    ACL SETUSER' "$BATS_TEST_DIRNAME/../../docs/backends/redlock.md")" ]
@@ -346,10 +346,10 @@ start_redis() {
     jq -es 'map(select(.id == "R12"))[0] | .seen == "~pawl:* &pawl:*"' <<<"$output"
     [ "$(redis EXISTS pawl:%doctor)" = 0 ]
     # shellcheck disable=SC2046
-    redis ACL SETUSER limited reset on '>secret' $(pawl doctor --acl "redis://limited@h/3?prefix=mine:" | sed 's/.*PASSWORD //')
+    redis ACL SETUSER limited reset on '>secret' $(pawl doctor --acl "redis://limited:@h/3?prefix=mine:" | sed 's/.*PASSWORD //')
     assert_doctor_finds "redis: --acl with a database and a prefix" "R09 unseen R10 unseen" "$limited/3?prefix=mine:"
     # The output must work when it is pasted into redis-cli.
-    pawl doctor --acl "redis://limited@h?prefix=a%20b%5B%22x%22%5D:" | sed 's/on >PASSWORD/reset on >secret/' | redis
+    pawl doctor --acl "redis://limited:@h?prefix=a%20b%5B%22x%22%5D:" | sed 's/on >PASSWORD/reset on >secret/' | redis
     assert_doctor_finds "redis: --acl with spaces and brackets in the prefix" "R09 unseen R10 unseen" "$limited?prefix=a%20b%5B%22x%22%5D:"
     assert_doctor_finds "redis: access to another prefix" "+R12 unsafe" "$limited?prefix=a%20bx:"
 }

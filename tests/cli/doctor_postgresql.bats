@@ -51,6 +51,24 @@ set_server_setting() { # SETTING VALUE
     sql "DROP OWNED BY other" && sql "DROP ROLE other"
 }
 
+@test "doctor names the database and role of the connection, and never its password" {
+    sql "CREATE ROLE reader LOGIN IN ROLE app"
+    local keywords="postgresql:host=127.0.0.1 port=$PAWL_TEST_POSTGRESQL_PORT"
+    printf '[p]\nurl = %s\n' "$keywords user=reader dbname=postgres password=S3CRET" >"$PAWL_CONFIG"
+    chmod 600 "$PAWL_CONFIG"
+
+    for url in "$keywords password=S3CRET dbname=postgres user=reader" @p \
+        "$keywords user=reader dbname=postgres sslpassword=S3CRET" "$keywords password=S3CRET" \
+        "postgresql://127.0.0.1:$PAWL_TEST_POSTGRESQL_PORT?dbname=postgres&password=S3CRET"; do
+        for view in --json --acl -v; do
+            PGUSER=reader PGDATABASE=postgres run pawl doctor $view "$url"
+            assert_output_contains "GRANT CONNECT ON DATABASE"
+            [[ $output != *S3CRET* ]]
+        done
+        assert_output_contains 'GRANT CONNECT ON DATABASE "postgres" TO "reader"'
+    done
+}
+
 @test "doctor accepts a correct setup and reports each risky setting by its ID" {
     assert_doctor_finds "postgresql: only the privileges from --acl" ""
     run pawl doctor

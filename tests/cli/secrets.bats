@@ -29,9 +29,9 @@ teardown() {
     for malformed in unix://:S3CRET/x@/socket unix://S3CRET@/socket \
         {unix,redis+unix}{:,:/,:///,//}{,app}:S3CRET@/socket; do
         run -125 pawl "$malformed"
-        assert_output_contains "***@/socket"
+        [[ $output != *S3CRET* ]]
         run -125 pawl who -u "$malformed" n
-        assert_output_contains "***@/socket"
+        [[ $output != *S3CRET* ]]
     done
 }
 

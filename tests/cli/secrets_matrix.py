@@ -40,6 +40,8 @@ SPELLINGS = [
     "postgresql:host=H port=1 password='X\\' ?X'",
     "postgresql:host=H;password=X",
     "postgresql:host=postgres://u:X@H",
+    "postgresql:host=H port=1 sslpassword=X",
+    "postgresql://H:1/?dbname=postgres%3A%2F%2Fu%3AX%40H",
     "jdbc:postgresql://H:1/d?user=u&password=X",
     "host=H password=X",
 ]
@@ -74,6 +76,7 @@ COMMANDS = {
         "env PAWL_URL=URL pawl who -v -w 100ms n",
         "pawl ls --json -w 100ms -uURL",
         "pawl doctor --json -w 100ms URL",
+        "pawl doctor --acl URL",
         "pawl guard get -v URL r",
         "pawl-lab bench --raw --scenario cycle --tries 1 -u URL",
     ],

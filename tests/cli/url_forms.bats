@@ -99,13 +99,13 @@ refused() {
 }
 
 @test "other forms are refused with the right spelling" {
-    refused etcdctl "http://$etcd,http://127.0.0.2:2379" "write etcd://$etcd,127.0.0.2:2379"
-    refused Kubernetes "https://$etcd" "write etcds://$etcd"
+    refused etcdctl "http://$etcd,http://127.0.0.2:2379" "write etcd://HOST:PORT,HOST:PORT"
+    refused Kubernetes "https://$etcd" "write etcds://HOST:PORT"
     refused "etcdctl without a scheme" "$etcd" "etcd://HOST:PORT"
     refused StackExchange.Redis "localhost:6380,password=S3CRET,ssl=True" "redis://:PASSWORD@HOST"
     refused redis-cli "redis://S3CRET@$redis" ":password@"
     refused "Heroku with Celery" "rediss://:S3CRET@$redis?ssl_cert_reqs=none" "cacert=FILE"
-    refused Laravel "tls://app:S3CRET@$redis?database=1" "write rediss://app:***@$redis?database=1"
+    refused Laravel "tls://app:S3CRET@$redis?database=1" "write rediss://HOST:PORT"
     refused go-redis "redis://$redis/3?dial_timeout=3&db=1" "the database is given twice"
     refused "tooz Sentinel" "redis://$redis?sentinel=main" "redis+sentinel://HOST"
     refused "Celery Sentinel" "sentinel://:S3CRET@$redis;sentinel://$redis" "redis+sentinel://HOST"

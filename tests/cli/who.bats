@@ -166,7 +166,7 @@ has_waiters() { pawl who --json "$1" | jq -e ".waiting | length == $2"; }
     run --separate-stderr -125 pawl ls a
     assert_stderr_contains "extra operand 'a'"
     run --separate-stderr -125 pawl who -u invalid n
-    assert_stderr_contains "'invalid' has no scheme"
+    assert_stderr_contains "the URL has no scheme"
     run --separate-stderr -125 pawl who -u file:x?zebra=1 n
     assert_stderr_contains "zebra"
     run --separate-stderr -125 pawl who -u gopher://h n

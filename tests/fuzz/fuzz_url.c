@@ -9,13 +9,9 @@
 #define MARKER "S3CRET"
 
 static void must_hide_marker(const char *text) {
-    char *as_url = redact_url(text);
-    char *as_text = redact_text(text);
-
-    MUST(as_url && !strstr(as_url, MARKER));
-    MUST(as_text && !strstr(as_text, MARKER));
-    free(as_url);
-    free(as_text);
+    char *shown = redact_url(text);
+    MUST(shown && !strstr(shown, MARKER));
+    free(shown);
 
     struct url *url = NULL;
     pawl_error error = PAWL_ERROR_INIT;

@@ -130,7 +130,7 @@ static void test_malformed_urls_are_rejected(void **data) {
     assert_rejected("redis://a%:b@h", "%XX in the user");
     assert_rejected("redis://a:b%@h", "%XX in the user");
     assert_rejected("redis://:p@w@h",
-                    "url redis://:***@h: character 11 is an unescaped '@' in the user or "
+                    "invalid URL: character 11 is an unescaped '@' in the user or "
                     "password; write it as %40");
     assert_rejected("redis://ana:p#w@h/1",
                     "character 14 is an unescaped '#' in the user or password; write it as %23");
@@ -262,6 +262,10 @@ static const char *const with_secret[] = {
     "redis:user:SECRET@host/1",
     "redis//:SECRET@host?password=SECRET",
     "SECRET@h:1",
+    "postgresql:///?dbname=postgres%3A%2F%2Fu%3ASECRET%40h",
+    "postgresql:///?dbname=host%3Dh%20password%3DSECRET",
+    "postgresql:dbname='host=h password=SECRET'",
+    "redis://h?password=a&SECRET=b&db=1",
 };
 
 static void assert_hidden(const char *text, const char *output) {
@@ -270,9 +274,6 @@ static void assert_hidden(const char *text, const char *output) {
 
 /* Backends quote these fields in messages, and send them to servers. */
 static void assert_no_secret_in_fields(const char *text, const struct url *url) {
-    bool is_parsed_by_libpq = !url->authority && strstr(url->scheme, "postgres");
-    if (is_parsed_by_libpq || !redact_is_service(url->scheme)) return;
-
     assert_hidden(text, url->path);
     for (size_t i = 0; i < url->n_hosts; i++)
         assert_hidden(text, url->hosts[i].host);

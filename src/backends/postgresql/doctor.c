@@ -40,10 +40,14 @@ static void report(const struct doctor *doctor, const char *id, int level, const
 }
 
 /* The server is always a primary, because connecting to a standby fails. */
-static void report_version(const struct doctor *doctor) {
+static void report_server(const struct doctor *doctor) {
     char observed[OBSERVED_SIZE];
     snprintf(observed, sizeof observed, "PostgreSQL %.60s, primary", fact(doctor, "version"));
     report(doctor, "P01", PAWL_CHECK_OK, "server", observed, "", "");
+
+    /* libpq can take these from the URL, the environment or a service file. */
+    report(doctor, "P17", PAWL_CHECK_OK, "database", fact(doctor, "database"), "", "");
+    report(doctor, "P18", PAWL_CHECK_OK, "login", fact(doctor, "login"), "", "");
 }
 
 static void check_standbys(const struct doctor *doctor) {
@@ -226,7 +230,7 @@ enum op_result pg_doctor(struct backend_conn *conn, doctor_report_fn *callback, 
     if (status != OP_OK) return status;
 
     const struct doctor doctor = {conn->backend, facts, callback, data};
-    report_version(&doctor);
+    report_server(&doctor);
     check_standbys(&doctor);
     check_capacity(&doctor);
     check_durability(&doctor);

@@ -30,6 +30,8 @@ WITH this_database AS (
 )
 SELECT
   current_setting('server_version') AS version,
+  current_database() AS database,
+  session_user AS login,
   current_setting('fsync') AS fsync,
   current_setting('full_page_writes') AS full_page_writes,
   current_setting('synchronous_standby_names') AS synchronous_standbys,
