@@ -36,7 +36,7 @@ _pawl_takes_value() {
     case $1 in
     -u | --url | --log | --for | --on-lost | --rule | --receipt | --metrics-dir | -t | --ttl | -w | --wait | --timeout | -E | \
         --conflict-exit-code | --label | --grace | --hold-at-least | --max-hold | --every | --seal | --to | --floor | --lock | \
-        --token | --by | --seq | --why | --rounds | --resource | --grant | --revoke | --slots | --also | --once-per) return 0 ;;
+        --token | --by | --seq | --why | --resource | --grant | --revoke | --slots | --also | --once-per) return 0 ;;
     esac
     return 1
 }
@@ -124,10 +124,10 @@ _pawl() {
         ;;
     guard)
         if [ "$cword" = 2 ]; then
-            _pawl_offer "put get seal exec audit install reset test --help"
+            _pawl_offer "put get seal exec audit install reset --help"
             return
         fi
-        options="$general --json --lock --token --by --rule --accept-jump --seq --grace --to --why --exec --rounds --print --protect --resource --grant --revoke"
+        options="$general --json --lock --token --by --rule --accept-jump --seq --grace --to --why --print --protect --resource --grant --revoke"
         ;;
     demo) options="zombie partition stale-release redis-failover pooler-leak $general $service" ;;
     help) options=$subcommands ;;

@@ -5,8 +5,7 @@
     s3_guard.py BUCKET_URL seal RESOURCE LOCK TOKEN BY
     s3_guard.py BUCKET_URL cat RESOURCE        prints the data
     s3_guard.py BUCKET_URL get RESOURCE        prints token, lock and writer, then the data
-    s3_guard.py BUCKET_URL reset RESOURCE TO BY WHY
-    s3_guard.py BUCKET_URL audit RESOURCE
+    s3_guard.py BUCKET_URL reset RESOURCE TO BY
 
 BUCKET_URL is https://ENDPOINT/BUCKET[/PREFIX]. Set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY,
 and if needed AWS_SESSION_TOKEN and AWS_REGION.
@@ -36,11 +35,6 @@ TIMEOUT_S = 25
 def fail(status, message):
     print(f"s3_guard: {message}", file=sys.stderr)
     sys.exit(status)
-
-
-def refuse(reason):
-    print(reason)  # `pawl guard test` reads the reason from stdout
-    fail(REFUSED, reason)
 
 
 def sha256(data):
@@ -122,9 +116,9 @@ def update(address, change_header, new_data=None):
 
 def parse_token(text):
     if text in ("", "0"):
-        refuse("no-token")
+        fail(REFUSED, "no token")
     if not text.isdecimal() or int(text) > MAX_TOKEN:
-        refuse("damaged")
+        fail(REFUSED, f"damaged token {text!r}: must be a number from 1 to {MAX_TOKEN}")
     return int(text)
 
 
@@ -135,9 +129,9 @@ def write(address, data, lock, token_text, by, option=None):
     def check_and_advance(header):
         current = int(header["token"]) if header else 0
         if header and header["lock"] != lock:
-            refuse("wrong-lock")
+            fail(REFUSED, f"wrong lock: the resource belongs to lock {header['lock']!r}")
         if token > max(current, time.time_ns() // 1000) + DAY_US and option != "accept-jump":
-            refuse("damaged")
+            fail(REFUSED, f"damaged token {token}: more than a day ahead; see accept-jump")
         if token < current:
             fail(STALE, f"stale token {token}; current is {current}, from {header['by']}")
         header.update(token=str(token), lock=lock, by=by)
@@ -145,16 +139,15 @@ def write(address, data, lock, token_text, by, option=None):
     update(address, check_and_advance, data)
 
 
-def reset(address, token_text, by, why):
+def reset(address, token_text, by):
     token = parse_token(token_text)
 
-    def record_reset(header):
+    def set_token(header):
         if not header:
             fail(NO_RECORD, "no such record")
-        header.setdefault("resets", []).append(f"{header['token']} {token} {by} {why}")
         header.update(token=str(token), by=by)
 
-    update(address, record_reset)
+    update(address, set_token)
 
 
 def show(address, command):
@@ -162,10 +155,6 @@ def show(address, command):
     if not header:
         fail(NO_RECORD, "no such record")
 
-    if command == "audit":
-        for line in header.get("resets", []):
-            print(line)
-        return
     if command == "get":
         print(header["token"], header["lock"], header["by"], sep="\n", flush=True)
     sys.stdout.buffer.write(data)
@@ -182,7 +171,7 @@ def main(bucket_url, command, resource, *arguments):
         write(address, None, *arguments)
     elif command == "reset":
         reset(address, *arguments)
-    elif command in ("cat", "get", "audit"):
+    elif command in ("cat", "get"):
         show(address, command)
     else:
         fail(FAILED, __doc__)

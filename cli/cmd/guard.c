@@ -429,10 +429,10 @@ int cmd_guard(int argc, char **argv) {
     } commands[] = {{"put", cmd_guard_put},         {"get", cmd_guard_get},
                     {"seal", cmd_guard_seal},       {"exec", cmd_guard_exec},
                     {"install", cmd_guard_install}, {"audit", cmd_guard_audit},
-                    {"reset", cmd_guard_reset},     {"test", cmd_guard_test}};
+                    {"reset", cmd_guard_reset}};
     static const struct subcommand subcommand = {
         .name = "guard",
-        .usage = "pawl guard put|seal|exec|get|audit|install|reset|test ...\n\n"
+        .usage = "pawl guard put|seal|exec|get|audit|install|reset ...\n\n"
                  "A guard stores the highest fencing token with the data and rejects lower ones.\n"
                  "\n"
                  "  put URL RESOURCE < DATA          write data unless the token is stale\n"
@@ -442,7 +442,6 @@ int cmd_guard(int argc, char **argv) {
                  "  audit URL RESOURCE [--json]      list the resets of the record\n"
                  "  install URL [--rule ge|gt|seq]   initialize a guard or protect a table\n"
                  "  reset URL RESOURCE --to N ...    overwrite the stored token\n"
-                 "  test URL | --exec PROGRAM        check that a guard works correctly\n"
                  "\n"
                  "URL is dir:DIRECTORY, sqlite:FILE, or a Redis, PostgreSQL or etcd URL.\n"
                  "See pawl guard SUBCOMMAND --help for details.\n",

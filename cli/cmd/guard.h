@@ -13,5 +13,4 @@ int guard_exec(pawl_guard *guard, const char *resource, int64_t grace_ms, char *
 
 int cmd_guard_get(int argc, char **argv);
 int cmd_guard_audit(int argc, char **argv);
-int cmd_guard_test(int argc, char **argv);
 #endif

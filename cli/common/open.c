@@ -144,7 +144,8 @@ int read_piped_password(const char **url) {
     return entry->text ? 0 : log_error(EXIT_FAILED, NULL, "out of memory");
 }
 
-int resolve_guard_url(const char *argument, struct config *config, const char **ret) {
+/* Resolves a URL or @profile argument. *ret may point into *config, which the caller frees. */
+static int resolve_guard_url(const char *argument, struct config *config, const char **ret) {
     bool is_profile = *argument == '@';
     int code = is_profile ? config_read(argument + 1, config) : reveal_url(argument, ret);
     if (code) return code;

@@ -25,9 +25,6 @@ int open_client_with(const struct common_options *common, const pawl_options *op
  * the name is read from /proc. */
 void describe_process(pid_t pid, const char *command, char *ret, size_t size);
 
-/* Resolves a URL or @profile argument. *ret may point into *config, which the caller frees. */
-int resolve_guard_url(const char *argument, struct config *config, const char **ret);
-
 /* Opens a guard that records the parent process as the default writer. */
 int open_guard(const char *url, const char *name, pawl_guard **ret);
 

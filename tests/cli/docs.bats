@@ -134,7 +134,7 @@ codes_in() { grep -oE '\<1[12][0-9]\>(\+|\\)?' | grep -v '128' | sort -u | tr '\
             { echo "$subcommand: --help: $help, the page: $(codes_in <<<"$section")" && return 1; }
         [[ $help == *125* ]]
     done
-    help=$(for subcommand in put get seal exec audit install reset test; do pawl guard $subcommand --help | sed -n '/^Exit/,$p'; done | codes_in)
+    help=$(for subcommand in put get seal exec audit install reset; do pawl guard $subcommand --help | sed -n '/^Exit/,$p'; done | codes_in)
     [ "$(sed -n '/^\.Sh EXIT/,/^\.Sh [A-DF-Z]/p' "$top/man/pawl-guard.1" | codes_in)" = "$help" ]
 }
 

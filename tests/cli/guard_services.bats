@@ -11,13 +11,6 @@ setup() {
     [ ${#stores[@]} -gt 0 ] || skip "needs server"
 }
 
-@test "every service passes guard test" {
-    for url in "${stores[@]}"; do
-        run -0 pawl guard test --rounds 2 "$url"
-        [[ $output == *"checks passed" ]]
-    done
-}
-
 @test "doctor checks that a guard is writable without touching the user's resource" {
     for url in "${stores[@]}"; do
         run -0 pawl doctor -u mem: --for correctness --seal "$url#untouched" --json
@@ -188,10 +181,10 @@ setup() {
     [[ $stderr == *"lacks"* ]]
 }
 
-@test "guard test exits 120 for an unreachable service and reports no failed check" {
+@test "a guard exits 120 for an unreachable service" {
     for url in redis://127.0.0.1:1 etcd://127.0.0.1:1 postgresql://127.0.0.1:1/x; do
-        run --separate-stderr -120 pawl guard test "$url"
-        [[ $stderr == *"refused"*"Not tested"* && $output != *FAIL* && $output != *"checks failed"* ]]
+        run --separate-stderr -120 pawl guard seal "$url" r --token 1
+        assert_stderr_contains refused
     done
 }
 

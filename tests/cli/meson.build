@@ -24,7 +24,6 @@ foreach name, inputs : cli_unit_tests
 endforeach
 
 bats = find_program('bats')
-faulty_guard = executable('faulty_guard', 'faulty_guard.c', dependencies: base_dep)
 deny_syscall = executable('deny_syscall', 'deny_syscall.c')
 patient_pawl = executable(
   'patient_pawl',
@@ -38,7 +37,6 @@ cli_env = [
   'PATIENT_PAWL=' + patient_pawl.full_path(),
   'PAWL_BIN=' + pawl.full_path(),
   'PAWL_LAB=' + pawl_lab.full_path(),
-  'FAULTY_GUARD=' + faulty_guard.full_path(),
   'SKEW_LIBRARY=' + skew_module.full_path(),
 ]
 
@@ -65,7 +63,6 @@ cli_tests = {
   'fencing': {'servers': cli_redis},
   'file_safety': {},
   'guard': {},
-  'guard_test': {'depends': faulty_guard},
   'guard_zombie': {'servers': cli_redis},
   'hold': {},
   'lock_directory': {},

@@ -41,11 +41,11 @@ teardown() {
     PAWL_URL=$url pawl run n true
     pawl token show "$url"
     pawl guard get "$url" r
-    pawl guard test --rounds 1 "$url"
+    pawl guard put "$url" written --lock n --token 1 <<<data
 
     printf '[p]\nurl = %s\n' "$url" >"$PAWL_CONFIG"
     chmod 600 "$PAWL_CONFIG"
-    pawl guard test --rounds 1 @p
+    pawl guard put @p written --lock n --token 2 <<<data
     pawl run --seal @p#ana@example.com n true
 }
 
@@ -54,7 +54,7 @@ teardown() {
     printf '#!/bin/sh\necho "$1" >argument; env >seen; cat /proc/$PPID/cmdline >>seen\n' >child
     chmod +x child
 
-    for parent in "run n" "guard exec dir:set r --lock n --token 1 --" "guard test --rounds 1 --exec"; do
+    for parent in "run n" "guard exec dir:set r --lock n --token 1 --"; do
         rm -f argument seen
         run pawl $parent ./child "$url"
         [ "$(cat argument)" = "$url" ]

@@ -10,6 +10,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
+#include <sys/wait.h>
 #include <unistd.h>
 #include <cmocka.h>
 
@@ -112,6 +113,44 @@ int tear_down(void **data) {
     pawl_guard_close(guard);
     remove_tree(temp_dir);
     return 0;
+}
+
+pawl_guard_write make_write(const char *resource, int64_t token) {
+    pawl_guard_write write = PAWL_GUARD_WRITE_INIT;
+    write.resource = resource;
+    write.lock = "acct";
+    write.token = token;
+    write.writer = "worker 1";
+    return write;
+}
+
+int put(const char *resource, int64_t token, const char *data) {
+    pawl_guard_write write = make_write(resource, token);
+    return pawl_guard_put(guard, &write, data, strlen(data), &error);
+}
+
+int seal(const char *resource, int64_t token) {
+    pawl_guard_write write = make_write(resource, token);
+    return pawl_guard_seal(guard, &write, &error);
+}
+
+void assert_record(const char *resource, int64_t token, const char *data) {
+    pawl_guard_record *record = NULL;
+    if (pawl_guard_get(guard, resource, &record, &error))
+        fail_msg("get %s: %s", resource, error.message);
+    assert_string_equal(record->resource, resource);
+    assert_int_equal(record->token, token);
+    assert_int_equal(record->written, data != NULL);
+    assert_int_equal(record->length, data ? strlen(data) : 0);
+    assert_string_equal(record->data, data ? data : "");
+    pawl_guard_free(record);
+}
+
+int exit_status(pid_t pid) {
+    int status;
+    assert_int_equal(waitpid(pid, &status, 0), pid);
+    assert_true(WIFEXITED(status));
+    return WEXITSTATUS(status);
 }
 
 int count_dir_entries(const char *path) {

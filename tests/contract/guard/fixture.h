@@ -3,6 +3,7 @@
 #define PAWL_TESTS_CONTRACT_GUARD_FIXTURE_H
 #include "guard/store.h"
 #include <stdbool.h>
+#include <sys/types.h>
 
 extern const char *store; /* "dir", "sqlite", "redis", "etcd" or "postgresql" */
 extern char temp_dir[64];
@@ -21,6 +22,15 @@ void service_signal(int signal);
 void service_restart(void); /* The service keeps its data. */
 int count_dir_entries(const char *path);
 
+/* These functions use `guard` and `error`, with the lock "acct" and the writer "worker 1". */
+pawl_guard_write make_write(const char *resource, int64_t token);
+int put(const char *resource, int64_t token, const char *data);
+int seal(const char *resource, int64_t token);
+void assert_record(const char *resource, int64_t token, const char *data); /* NULL: only sealed */
+
+/* Waits for a child process, which must not die from a signal. */
+int exit_status(pid_t pid);
+
 /* Writes another program's data to the location of the record of resource "r". */
 void foreign_write(const char *text);
 const char *foreign_location(void);
@@ -37,6 +47,10 @@ struct mirror {
 /* Applies one random operation to the guard and the mirror. Returns NULL if they agree, and a
  * description of the difference otherwise. */
 const char *mirror_step(struct mirror *mirror, unsigned *seed);
+
+/* race.c */
+void test_highest_token_wins_among_concurrent_writers(void **state);
+void test_concurrent_put_cannot_undo_a_seal(void **state);
 
 /* starvation.c */
 void test_busy_old_holder_cannot_starve_a_seal(void **state);

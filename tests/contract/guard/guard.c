@@ -20,37 +20,6 @@
 #define MAX_TOKEN INT64_C(9007199254740991) /* 2^53 - 1 */
 #define DAY_US INT64_C(86400000000)
 
-static pawl_guard_write make_write(const char *resource, int64_t token) {
-    pawl_guard_write write = PAWL_GUARD_WRITE_INIT;
-    write.resource = resource;
-    write.lock = "acct";
-    write.token = token;
-    write.writer = "worker 1";
-    return write;
-}
-
-static int put(const char *resource, int64_t token, const char *data) {
-    pawl_guard_write write = make_write(resource, token);
-    return pawl_guard_put(guard, &write, data, strlen(data), &error);
-}
-
-static int seal(const char *resource, int64_t token) {
-    pawl_guard_write write = make_write(resource, token);
-    return pawl_guard_seal(guard, &write, &error);
-}
-
-static void assert_record(const char *resource, int64_t token, const char *data) {
-    pawl_guard_record *record = NULL;
-    if (pawl_guard_get(guard, resource, &record, &error))
-        fail_msg("get %s: %s", resource, error.message);
-    assert_string_equal(record->resource, resource);
-    assert_int_equal(record->token, token);
-    assert_int_equal(record->written, data != NULL);
-    assert_int_equal(record->length, data ? strlen(data) : 0);
-    assert_string_equal(record->data, data ? data : "");
-    pawl_guard_free(record);
-}
-
 static void assert_error_contains(const char *part) {
     if (!strstr(error.message, part)) fail_msg("'%s' does not contain '%s'", error.message, part);
 }
@@ -97,6 +66,9 @@ static void test_rejections_have_distinct_codes_and_change_nothing(void **data) 
     assert_int_equal(pawl_guard_put(guard, &write, "x", 1, &error), PAWL_GWRONGLOCK);
     assert_error_contains("belongs to lock 'acct', not 'other'");
     assert_int_equal(pawl_guard_seal(guard, &write, &error), PAWL_GWRONGLOCK);
+    write.token = 5; /* Tokens of different locks are not comparable, so this one is not stale. */
+    assert_int_equal(pawl_guard_put(guard, &write, "x", 1, &error), PAWL_GWRONGLOCK);
+    assert_int_equal(pawl_guard_seal(guard, &write, &error), PAWL_GWRONGLOCK);
     assert_int_equal(put("r", 0, "x"), PAWL_GNOTOKEN);
     assert_int_equal(put("r", -1, "x"), PAWL_GBADTOKEN);
     assert_int_equal(put("r", MAX_TOKEN, "x"), PAWL_GBADTOKEN);
@@ -123,6 +95,11 @@ static void test_rejections_have_distinct_codes_and_change_nothing(void **data) 
     assert_int_equal(pawl_guard_get(guard, "new", &after, &error), PAWL_GNORECORD);
 
     assert_int_equal(put("r", (int64_t)time(NULL) * 1000000 + DAY_US - 60000000, "y"), PAWL_OK);
+
+    write = make_write("r", MAX_TOKEN);
+    write.flags = PAWL_GUARD_ACCEPT_JUMP;
+    assert_int_equal(pawl_guard_put(guard, &write, "z", 1, &error), PAWL_OK);
+    assert_record("r", MAX_TOKEN, "z");
 }
 
 static void test_largest_tokens_compare_exactly(void **data) {
@@ -216,6 +193,10 @@ static void test_gt_and_seq_rules_reject_repeated_writes(void **data) {
     assert_int_equal(put("once", 7, "b"), PAWL_GSTALE);
     assert_error_contains("allows one write per token");
     assert_record("once", 7, "a");
+    assert_int_equal(seal("once", 8), PAWL_OK);
+    assert_int_equal(put("once", 8, "c"), PAWL_OK);
+    assert_int_equal(put("once", 8, "d"), PAWL_GSTALE);
+    assert_record("once", 8, "c");
 
     write.rule = PAWL_RULE_GE;
     write.token = 9;
@@ -277,6 +258,8 @@ static void test_unusual_names_and_large_data_round_trip(void **data) {
                            "\xC3\xA9t\xC3\xA9 \xE2\x82\xAC",
                            "new\nline",
                            "A",
+                           "a b",
+                           "a.",
                            longest,
                            other,
                            "'; DROP TABLE pawl_guard; --"};
@@ -674,6 +657,8 @@ int main(int argc, char **argv) {
         GUARD_TEST(test_paused_write_fails_if_its_directory_was_replaced),
         GUARD_TEST(test_invalid_arguments_are_refused),
         GUARD_TEST(test_random_operations_match_reference_model),
+        GUARD_TEST(test_highest_token_wins_among_concurrent_writers),
+        GUARD_TEST(test_concurrent_put_cannot_undo_a_seal),
         GUARD_TEST(test_busy_old_holder_cannot_starve_a_seal),
         GUARD_TEST(test_failed_write_leaves_the_old_record)};
     size_t last = sizeof tests / sizeof *tests - 1;

@@ -1,6 +1,6 @@
 # The same suite runs for every guard store, through the public API of libpawl.so.
-guard_contract = executable('guard_contract', 'fixture.c', 'guard.c', 'mirror.c', 'starvation.c',
-    dependencies: [base_dep, libpawl_dep, server_dep, cmocka])
+guard_contract = executable('guard_contract', 'fixture.c', 'guard.c', 'mirror.c', 'race.c',
+    'starvation.c', dependencies: [base_dep, libpawl_dep, server_dep, cmocka])
 guard_services = {}
 foreach name : ['redis', 'etcd', 'postgresql']
   if name in server_backends

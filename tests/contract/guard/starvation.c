@@ -8,7 +8,6 @@
 #include <stdio.h>
 #include <string.h>
 #include <sys/prctl.h>
-#include <sys/wait.h>
 #include <unistd.h>
 #include <cmocka.h>
 
@@ -63,13 +62,6 @@ static void start_writers(pid_t writers[], int count) {
     close(started[1]);
     assert_int_equal(read(started[0], &byte, 1), 0);
     close(started[0]);
-}
-
-static int exit_status(pid_t pid) {
-    int status;
-    assert_int_equal(waitpid(pid, &status, 0), pid);
-    assert_true(WIFEXITED(status));
-    return WEXITSTATUS(status);
 }
 
 /* A service is reached over a slow link, so that the old holder wins every race. */
