@@ -1,6 +1,6 @@
 /* Charges a payment once, even if the request is duplicated or a worker stalls.
  *
- *   payment LOCKS GUARD ID CENTS        payment file:/srv/locks sqlite:/srv/payments.db 4711 995
+ *   payment LOCKS GUARD ID CENTS        payment file:/srv/locks dir:/srv/payments 4711 995
  *
  * The lock serializes the workers. A guarded record stores whether the payment was charged, and a
  * stale worker cannot overwrite it. A lock cannot undo a request to the bank, so that request also

@@ -2,7 +2,7 @@
 //
 // Copy this file into a module that is set up as in bindings/go/README.md, and run:
 //
-//	go run . file: sqlite:payments.db 4711 995
+//	go run . file: dir:payments 4711 995
 //
 // The lock serializes the workers. A guarded record stores whether the payment was charged, and a
 // stale worker cannot overwrite it. A lock cannot undo a request to the bank, so that request also

@@ -183,7 +183,7 @@ void pawl_guard_leave(pawl_guard *guard);
 
 /* Returns the descriptor that locks the entered resource. A process with a duplicate of it keeps
  * other writers blocked, even after the caller has died. The handle owns the descriptor, and
- * pawl_guard_leave closes it. Returns -1 if no resource is entered or the store is not dir:. */
+ * pawl_guard_leave closes it. Returns -1 if no resource is entered. */
 int pawl_guard_fd(pawl_guard *guard);
 
 /* Reads the token, data and reset history of `resource`. The caller must free *ret_record with

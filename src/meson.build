@@ -23,7 +23,6 @@ base = static_library(
   'guard/record.c',
   'guard/record_codec.c',
   'guard/rule.c',
-  'guard/wait_queue.c',
   'net/drive.c',
   'net/tcp_race.c',
   'net/resolve.c',
@@ -50,7 +49,6 @@ subdir('backends/file')
 subdir('backends/mem')
 
 # Every other service is a module. It is loaded from pawl-NAME.so on first use, or linked in.
-sqlite = dependency('sqlite3', required: get_option('sqlite'))
 load_modules = get_option('modules') == 'loaded'
 module_options = {
   'name_prefix': '',
@@ -61,7 +59,7 @@ module_options = {
 linked_objects = []
 linked_deps = []
 linked_names = ''
-foreach module_name : backends + (sqlite.found() ? ['sqlite'] : [])
+foreach module_name : backends
   subdir('backends' / module_name)
   if not load_modules
     linked_objects += get_variable(module_name + '_module').extract_all_objects(recursive: false)

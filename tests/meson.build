@@ -11,7 +11,6 @@ add_test_setup('default', exe_wrapper: find_program('../tools/tap.sh'), is_defau
 # The backends whose contract tests run against a server.
 server_backends = get_option('tests') == 'all' ? get_option('backends') : []
 with_redis = 'redis' in get_option('backends')
-with_sqlite = sqlite.found()
 have_redis = with_redis and find_program('redis-server', required: false).found()
 
 # Build only the fuzz targets, so that other programs need not link with the fuzzer's runtime.

@@ -3,7 +3,7 @@
 # shellcheck shell=bash disable=SC2034
 
 build_packages=(gcc libc6-dev meson ninja-build pkg-config libhiredis-dev libjansson-dev
-    libnghttp2-dev libpq-dev libprotobuf-c-dev libssl-dev libsqlite3-dev protobuf-c-compiler python3)
+    libnghttp2-dev libpq-dev libprotobuf-c-dev libssl-dev protobuf-c-compiler python3)
 quick_packages=("${build_packages[@]}" clang-format shellcheck g++ libcmocka-dev lua-check)
 test_packages=("${quick_packages[@]}" bats curl iproute2 jq mandoc openssl procps python3-psycopg
     python3-redis sqlite3 strace util-linux
@@ -86,7 +86,7 @@ check_build_dependencies() {
     for program in "${compiler%% *}" meson ninja pkg-config python3 protoc-c flock; do
         command -v "$program" >/dev/null || missing+=("the program $program")
     done
-    for library in hiredis jansson libnghttp2 libpq libprotobuf-c openssl sqlite3; do
+    for library in hiredis jansson libnghttp2 libpq libprotobuf-c openssl; do
         pkg-config --exists "$library" 2>/dev/null || missing+=("the development files of $library")
     done
     [ "${#missing[@]}" -gt 0 ] || return 0

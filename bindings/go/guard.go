@@ -74,7 +74,7 @@ type Guard struct {
 	closed bool
 }
 
-// OpenGuard creates a guard for a directory, SQLite, Redis, PostgreSQL or etcd, with a URL such as
+// OpenGuard creates a guard for a directory, Redis, PostgreSQL or etcd, with a URL such as
 // "dir:/srv/guard" (see pawl-guard(1)). The store is not accessed until it is used.
 func OpenGuard(url string) (*Guard, error) {
 	url, err := absoluteURL(url)
@@ -92,13 +92,13 @@ func OpenGuard(url string) (*Guard, error) {
 }
 
 var (
-	relativeURL = regexp.MustCompile(`^(dir|sqlite):([^/:?%]|%[^2]|%2[^Ff])`)
+	relativeURL = regexp.MustCompile(`^dir:([^/:?%]|%[^2]|%2[^Ff])`)
 	pathEscaper = strings.NewReplacer("%", "%25", "?", "%3F", "#", "%23")
 )
 
 // absoluteURL resolves a relative path, so that handles opened after a chdir use the same store.
 func absoluteURL(url string) (string, error) {
-	if !relativeURL.MatchString(url) || strings.HasPrefix(url, "sqlite:file:") {
+	if !relativeURL.MatchString(url) {
 		return url, nil
 	}
 
@@ -154,7 +154,7 @@ func (g *Guard) Put(
 }
 
 // Exec checks the token, and blocks other writers of the resource while change runs. Use it for
-// data that is stored elsewhere. Only directories and SQLite support it.
+// data that is stored elsewhere. Only directories support it.
 func (g *Guard) Exec(
 	resource string, lock TokenSource, change func() error, options ...WriteOption,
 ) error {

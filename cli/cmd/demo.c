@@ -340,8 +340,7 @@ static int run_timeline(struct demo *demo, struct worker *first, struct worker *
 static int run_round(struct demo *demo, bool guarded, struct outcome *ret) {
     struct worker first, second;
     demo->guarded = guarded;
-    printf(guarded ? "\nWith a guard (%.*s):\n" : "\nWithout a guard:\n",
-           (int)strcspn(demo->guard_url, ":"), demo->guard_url);
+    puts(guarded ? "\nWith a guard:" : "\nWithout a guard:");
     if (!worker_start(&first, demo, "worker 1"))
         return log_error(EXIT_FAILED, "demo", "cannot start a worker: %s", strerror(errno));
 
@@ -412,22 +411,13 @@ static int exec_lab(const char *name) {
 /* --- Command --- */
 
 static void choose_storage(struct demo *demo) {
-    pawl_guard *guard;
     snprintf(demo->unguarded_path, sizeof demo->unguarded_path, "%s/account", demo->directory);
-    snprintf(demo->guard_url, sizeof demo->guard_url, "sqlite:%s/accounts.db", demo->directory);
-
-    /* Fall back to a directory if this build has no SQLite module. */
-    if (pawl_guard_open(demo->guard_url, NULL, &guard, NULL))
-        snprintf(demo->guard_url, sizeof demo->guard_url, "dir:%s/accounts", demo->directory);
-    else
-        pawl_guard_close(guard);
+    snprintf(demo->guard_url, sizeof demo->guard_url, "dir:%s/accounts", demo->directory);
 }
 
 static void remove_storage(const struct demo *demo) {
     static const char *const names[] = {
         "account",
-        "accounts.db",
-        "accounts.db-journal",
         ("accounts/" ENCODED_ACCOUNT ".record"),
         ("accounts/" ENCODED_ACCOUNT ".lock"),
         ("accounts/.pawl.new." ENCODED_ACCOUNT),

@@ -189,7 +189,7 @@ static int cmd_guard_put(int argc, char **argv) {
     static const char usage[] =
         "pawl guard put URL RESOURCE [options] < DATA\n\n"
         "Replaces the data of RESOURCE with stdin, unless the token is stale.\n"
-        "URL is dir:DIRECTORY, sqlite:FILE, redis://HOST, postgresql://HOST, or "
+        "URL is dir:DIRECTORY, redis://HOST, postgresql://HOST, or "
         "etcd://HOST.\n\n" WRITE_OPTIONS_HELP SEQ_HELP "\nExit: 0 written; " EXIT_HELP;
     struct write_command command = {0};
     pawl_error error = PAWL_ERROR_INIT;
@@ -229,8 +229,8 @@ static int cmd_guard_exec(int argc, char **argv) {
     static const char usage[] =
         "pawl guard exec URL RESOURCE [options] -- CMD [ARG...]\n\n"
         "Checks the token, then runs CMD while other writers of RESOURCE wait. Use it for data\n"
-        "that is stored outside the guard. It supports only dir: and sqlite: URLs.\n"
-        "With sqlite:FILE, CMD must not write to FILE.\n\n" WRITE_OPTIONS_HELP SEQ_HELP
+        "that is stored outside the guard. It supports only dir: URLs.\n\n" WRITE_OPTIONS_HELP
+            SEQ_HELP
         "  --grace 2s      time between SIGTERM and SIGKILL for descendants of a signalled CMD\n"
         "\nExit: the status of CMD (126, 127: it cannot be run), or\n" EXIT_HELP;
     struct write_command command = {.grace_ms = -1};
@@ -443,7 +443,7 @@ int cmd_guard(int argc, char **argv) {
                  "  install URL [--rule ge|gt|seq]   initialize a guard or protect a table\n"
                  "  reset URL RESOURCE --to N ...    overwrite the stored token\n"
                  "\n"
-                 "URL is dir:DIRECTORY, sqlite:FILE, or a Redis, PostgreSQL or etcd URL.\n"
+                 "URL is dir:DIRECTORY, or a Redis, PostgreSQL or etcd URL.\n"
                  "See pawl guard SUBCOMMAND --help for details.\n",
         .min_operands = 1,
         .max_operands = -1,

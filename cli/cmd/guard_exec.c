@@ -2,6 +2,7 @@
  * so other writers wait until the job is gone, however it ends. */
 #include "cli/cmd/guard.h"
 #include "cli/supervisor/state.h"
+#include <assert.h>
 #include <fcntl.h>
 
 int guard_exec(pawl_guard *guard, const char *resource, int64_t grace_ms, char **command) {
@@ -19,11 +20,12 @@ int guard_exec(pawl_guard *guard, const char *resource, int64_t grace_ms, char *
 
     /* An inherited descriptor keeps other writers out even if both pawl processes are killed. */
     int fd = pawl_guard_fd(guard);
-    if (fd >= 0) fcntl(fd, F_SETFD, 0);
+    assert(fd >= 0);
+    fcntl(fd, F_SETFD, 0);
 
     code = frontend_run(&run);
 
     /* A daemon that the command left running still has the descriptor. */
-    if (fd >= 0) fcntl(fd, F_OFD_SETLK, &(struct flock){.l_type = F_UNLCK});
+    fcntl(fd, F_OFD_SETLK, &(struct flock){.l_type = F_UNLCK});
     return code;
 }

@@ -50,12 +50,8 @@ void detach_stdio(void) {
     int null = open("/dev/null", O_RDWR | O_CLOEXEC);
     if (null < 0) return;
 
-    for (int fd = STDIN_FILENO; fd <= STDOUT_FILENO; fd++) {
-        /* The file may be a guard's database. Closing it would drop SQLite's locks. */
-        struct stat status;
-        bool is_file = fstat(fd, &status) == 0 && S_ISREG(status.st_mode);
-        if (!is_file) dup2(null, fd);
-    }
+    dup2(null, STDIN_FILENO);
+    dup2(null, STDOUT_FILENO);
     if (null > 2) close(null);
 }
 

@@ -13,7 +13,6 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <poll.h>
-#include <sched.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -21,7 +20,6 @@
 #include <sys/prctl.h>
 #include <sys/signalfd.h>
 #include <sys/socket.h>
-#include <sys/syscall.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -460,31 +458,20 @@ static void monitor_supervisor(struct frontend *frontend) {
     take_over(frontend, reason);
 }
 
-/* Like fork, but both processes share one descriptor table. SQLite's record locks belong to that
- * table and cannot be passed on with a descriptor. This way they last until both have exited. */
-static pid_t fork_sharing_descriptors(void) {
-#ifdef __s390__
-    return (pid_t)syscall(SYS_clone, NULL, (long)(CLONE_FILES | SIGCHLD), NULL, NULL, NULL);
-#else
-    return (pid_t)syscall(SYS_clone, (long)(CLONE_FILES | SIGCHLD), NULL, NULL, NULL, NULL);
-#endif
-}
-
 static int start_supervisor(struct frontend *frontend) {
     int pair[2];
     *frontend->shared = (struct run_shared){0};
     frontend->shared->result.status = -1;
     if (socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, pair)) return errno;
 
-    bool shared_table = frontend->run->guard_only;
-    frontend->supervisor = shared_table ? fork_sharing_descriptors() : fork();
+    frontend->supervisor = fork();
     if (frontend->supervisor == 0) {
-        if (!shared_table) close(pair[0]); /* so that the frontend's exit causes EOF */
+        close(pair[0]); /* so that the frontend's exit causes EOF */
         supervisor_main(frontend->run, pair[1]);
     }
 
     int error = errno;
-    if (!shared_table) close(pair[1]);
+    close(pair[1]);
     frontend->sock = pair[0];
     if (frontend->supervisor > 0 &&
         (frontend->supervisor_fd = pidfd_open(frontend->supervisor, 0)) >= 0)

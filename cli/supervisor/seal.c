@@ -19,7 +19,7 @@ struct seal {
     pawl_guard *guard;
     char *name;
     char *resource;
-    char *path;           /* NULL unless the guard is a file or directory */
+    char *path;           /* NULL unless the guard is a directory */
     char service[32];     /* scheme of the lock's service */
     bool has_resource;    /* otherwise the resource has the name of the lock */
     bool secret_resource; /* it may be part of a password, so never print it */
@@ -27,9 +27,7 @@ struct seal {
 
 static char *guard_path(const char *text) {
     struct url *url;
-    if ((strncmp(text, "dir:", 4) != 0 && strncmp(text, "sqlite:", 7) != 0) ||
-        url_parse(text, &url, NULL))
-        return NULL;
+    if (strncmp(text, "dir:", 4) != 0 || url_parse(text, &url, NULL)) return NULL;
     char *path = strdup(url->path);
     url_free(url);
     return path;

@@ -9,7 +9,7 @@
 
 struct seal;
 
-/* Parses an argument such as "sqlite:bank.db#balance" without opening any file. The resource
+/* Parses an argument such as "dir:bank#balance" without opening any file. The resource
  * defaults to the lock name. Returns 0, or logs an error and returns the exit code. */
 int seal_open(const char *text, const char *name, const char *lock_url, struct seal **ret);
 
@@ -26,7 +26,7 @@ int seal_apply(struct seal *seal, const char *name, int64_t token, pid_t worker,
                const char *command, int cancel_fd, pawl_error *error);
 
 /* Checks for `pawl doctor` that the resource can be read and that the guard accepts a write to
- * doctor's own record. A missing record is not an error. Neither is a missing file or directory
+ * doctor's own record. A missing record is not an error. Neither is a missing directory
  * that the first write could create; this function does not create it. */
 int seal_check(struct seal *seal, pawl_error *error);
 void seal_close(struct seal *seal); /* NULL is allowed */

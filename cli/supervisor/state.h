@@ -193,8 +193,7 @@ int child_exec_errno(struct child *child);
  * pipes open, and their readers would not see EOF. Sorts `keep` and ignores entries of -1. */
 void close_fds_except(int *keep, size_t n);
 
-/* Redirects stdin and stdout to /dev/null, so that only the command holds them open. Regular files
- * stay open. */
+/* Redirects stdin and stdout to /dev/null, so that only the command holds them open. */
 void detach_stdio(void);
 
 /* --- grant.c --- */

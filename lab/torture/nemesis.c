@@ -223,9 +223,7 @@ void target_lock_url(const struct torture_target *target, const struct server se
 void target_guard_url(const struct torture_target *target, const struct server servers[],
                       struct proxy *const proxies[], const char *dir, char *ret, size_t size) {
     int last = target->servers - 1;
-    if (target->servers == 0)
-        snprintf(ret, size, "sqlite:%s/guard.db", dir);
-    else if (target->erase_data) /* use database 1, because data loss flushes database 0 */
+    if (target->erase_data) /* use database 1, because data loss flushes database 0 */
         snprintf(ret, size, "redis://127.0.0.1:%d/1",
                  proxies ? proxy_port(proxies[last]) : servers[last].port);
     else

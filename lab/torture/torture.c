@@ -507,7 +507,7 @@ static void configure_clients(struct torture_run *run) {
         struct proxy *const *proxies = i >= TORTURE_CLIENTS / 2 ? run->proxies : reliable;
         client->workers = &run->workers[i * run->options->callers];
         target_lock_url(target, run->servers, proxies, run->dir, client->url, sizeof client->url);
-        if (run->options->guard_on_service)
+        if (run->options->guard_on_service && target->servers > 0)
             target_guard_url(target, run->servers, proxies, run->dir, client->guard,
                              sizeof client->guard);
         else

@@ -78,8 +78,8 @@ struct proxy *torture_start_proxy(const struct server *server, int64_t rtt_ns);
 void target_lock_url(const struct torture_target *target, const struct server servers[],
                      struct proxy *const proxies[], const char *dir, char *ret, size_t size);
 
-/* Formats the URL of a guard on the lock service. Injected data loss does not affect it. The file
- * backend uses an SQLite guard. */
+/* Formats the URL of a guard on the lock service. Injected data loss does not affect it. The
+ * target must have servers. */
 void target_guard_url(const struct torture_target *target, const struct server servers[],
                       struct proxy *const proxies[], const char *dir, char *ret, size_t size);
 

@@ -88,7 +88,7 @@ PAWL_EXPORT int pawl_guard_open(const char *text, const pawl_guard_options *give
 PAWL_EXPORT void pawl_guard_close(pawl_guard *guard) {
     if (!guard) return;
 
-    /* SQLite does not allow a forked child even to close an inherited connection. */
+    /* A forked child must neither unlock its parent's resource nor end its connection. */
     if (guard->owner_pid == 0 || guard->owner_pid == getpid()) {
         pawl_guard_leave(guard);
         guard->ops->close(guard->store);
@@ -334,7 +334,7 @@ PAWL_EXPORT int pawl_guard_enter(pawl_guard *guard, const pawl_guard_write *give
     if (guard->ops->execute)
         return error_set(error, PAWL_EUNSUPPORTED, guard->redacted_url,
                          "%s guards cannot block other writers, because the server cannot detect "
-                         "whether this client is still writing; use a dir: or sqlite: guard",
+                         "whether this client is still writing; use a dir: guard",
                          guard->ops->scheme);
 
     code = write_or_seal(guard, &write, GUARD_WRITE, NULL, 0, error);

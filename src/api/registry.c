@@ -22,7 +22,6 @@ static const struct scheme {
     {"file", LOCKS, "file", &file_module},
     {"dir", GUARDS, "file", &file_module},
     {"mem", LOCKS, "mem", &mem_module},
-    {"sqlite", GUARDS, "sqlite"},
     {"redis", LOCKS | GUARDS, "redis"},
     {"rediss", LOCKS | GUARDS, "redis"},
     {"redis+unix", LOCKS | GUARDS, "redis"},
@@ -47,11 +46,10 @@ static int load_module(const struct scheme *scheme, const struct module **ret, p
     if (scheme->builtin) return PAWL_OK;
     if (loader_has_module(scheme->module)) return loader_load_module(scheme->module, ret, error);
 
-    bool is_backend = scheme->uses & LOCKS;
-    return error_set(error, PAWL_EUNSUPPORTED, NULL,
-                     "this build of pawl has no module '%s' (install it, or build with -D%s=%s)",
-                     scheme->module, is_backend ? "backends" : scheme->module,
-                     is_backend ? scheme->module : "enabled");
+    return error_set(
+        error, PAWL_EUNSUPPORTED, NULL,
+        "this build of pawl has no module '%s' (install it, or build with -Dbackends=%s)",
+        scheme->module, scheme->module);
 }
 
 /* Appends a word to a space-separated list, unless it does not fit. */

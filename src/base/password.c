@@ -56,8 +56,7 @@ static int attach_file(struct url *url, const char *file, struct password_buffer
 }
 
 static bool has_login(const char *scheme) {
-    return strcmp(scheme, "file") != 0 && strcmp(scheme, "mem") != 0 &&
-           strcmp(scheme, "dir") != 0 && strcmp(scheme, "sqlite") != 0;
+    return strcmp(scheme, "file") != 0 && strcmp(scheme, "mem") != 0 && strcmp(scheme, "dir") != 0;
 }
 
 int password_attach(struct url *url, pawl_password_fn *callback, void *data, pawl_error *error) {

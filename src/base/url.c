@@ -200,7 +200,7 @@ static int parse_authority(struct url *url, const char *from, const char *to, pa
 #define EXACT_SECRET_KEYS "password sslpassword sentinel-password"
 
 static bool is_local(const struct url *url) {
-    return url_matches("file dir sqlite mem", url->scheme);
+    return url_matches("file dir mem", url->scheme);
 }
 
 static bool has_keywords(const struct url *url) {

@@ -78,7 +78,7 @@ int url_reject_foreign_form(const char *text, pawl_error *error) {
             return error_set(error, PAWL_EINVALID, NULL, "invalid URL: %s", forms[i].advice);
 
     /* "HOST:PORT" or, in .NET, "HOST:PORT,password=...". */
-    if (url_matches("*://* file:* mem:* dir:* sqlite:* postgres:*=* postgresql:*", text) ||
+    if (url_matches("*://* file:* mem:* dir:* postgres:*=* postgresql:*", text) ||
         !url_matches("*:[0-9]* *,*=*", text))
         return PAWL_OK;
     return error_set(

@@ -282,7 +282,7 @@ assert_tested_version() { # BACKEND VERSION
 }
 
 @test "each field of the JSON that pawl prints is in a man page" {
-    local url=file:$BATS_TEST_TMPDIR seal="sqlite:$BATS_TEST_TMPDIR/data.db"
+    local url=file:$BATS_TEST_TMPDIR seal="dir:$BATS_TEST_TMPDIR/data"
     cd "$BATS_TEST_TMPDIR"
     {
         pawl run -u "$url" --seal "$seal#x" --receipt receipts n -- sh -c "printf '\\377' | '$PAWL_BIN' guard put '$seal' x; '$PAWL_BIN' who -u '$url' --json n"

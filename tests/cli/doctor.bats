@@ -131,11 +131,9 @@ EOF
     assert_doctor_finds "any: --for correctness with a working guard" "" --for correctness --seal dir:data
     assert_doctor_finds "any: a guard that cannot be reached" "C05 unsafe" --for correctness --seal redis://127.0.0.1:1
     assert_doctor_finds "any: a guard in a directory that cannot be created" "C05 unsafe" --for correctness --seal dir:gone/data
-    assert_doctor_finds "any: a guard in a file that cannot be created" "C05 unsafe" --for correctness --seal sqlite:gone/data.db#r
     : >regular-file
     assert_doctor_finds "any: a guard whose directory is a file" "C05 unsafe" --for correctness --seal dir:regular-file
     assert_doctor_finds "any: a guard whose directory's parent is a file" "C05 unsafe" --for correctness --seal dir:regular-file/data
-    assert_doctor_finds "any: a guard whose file is not a database" "C05 unsafe" --for correctness --seal sqlite:"$BATS_TEST_FILENAME"
     run -2 doctor --for correctness --seal dir:gone/data
     assert_output_contains "correctness: with a guard only"
     assert_output_contains "cannot create the guard gone/data: No such file or directory"
@@ -143,9 +141,8 @@ EOF
     run pawl doctor --seal dir:data file:locks
     [[ ${lines[1]} == "good for   efficiency: yes        correctness: yes" ]]
     # doctor must not create a guard's storage.
-    for seal in dir:later sqlite:later.db#r; do run -0 doctor --for correctness --seal "$seal"; done
+    for seal in dir:later dir:later#r; do run -0 doctor --for correctness --seal "$seal"; done
     [ ! -e later ]
-    [ ! -e later.db ]
     run --separate-stderr -125 pawl doctor --acl --guarantees
     assert_stderr_contains "not both"
     start_delay_proxy "$PAWL_TEST_REDIS_PORT" 400

@@ -58,7 +58,7 @@ guarantee_status() {
 @test "redlock: healthy instances need a guard for correctness" {
     assert_summary "healthy" 1 yes "$guarded" ""
     assert_summary "healthy, with a guard" 1 yes "yes, with that guard" "" \
-        --seal "sqlite:$PWD/guard.db#r"
+        --seal "dir:$PWD/guard#r"
     assert_summary "--for correctness without a guard" 2 yes "$guarded" \
         "C05 unsafe" --for correctness
     [ "$(guarantee_status 'one holder, service failover')" = yes ]

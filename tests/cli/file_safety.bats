@@ -55,7 +55,7 @@ plant() {
 
 @test "guards and receipts refuse files that another user planted" {
     for kind in file fifo symlink hardlink; do
-        for target in r.lock=dir:public r.record=dir:public db{,-journal}=sqlite:public/db; do
+        for target in r.lock=dir:public r.record=dir:public; do
             plant $kind "public/${target%=*}"
             run -119 put 0 "${target#*=}"
             rm public/*
@@ -69,7 +69,6 @@ plant() {
 @test "guards refuse a directory in which anyone can remove files" {
     mkdir -m 777 open
     run -119 put 0 dir:open
-    run -119 put 0 sqlite:open/db
     [ -z "$(ls -A open)" ]
 }
 
@@ -84,7 +83,7 @@ plant() {
 @test "members of a group share guards and receipts, whatever the umask" {
     umask 077
     for uid in 4001 4002 4001; do
-        for guard in dir:group dir:group/new sqlite:group/db; do put $uid $guard; done
+        for guard in dir:group dir:group/new; do put $uid $guard; done
         as-user $uid pawl run --receipt group/receipt job true
     done
     [ -z "$(find group -perm /007)" ]

@@ -1,4 +1,4 @@
-# Tests pawl guard and pawl run --seal with the dir: and sqlite: stores.
+# Tests pawl guard and pawl run --seal with the dir: store.
 load helper
 
 setup() {
@@ -7,9 +7,7 @@ setup() {
     export PAWL_NAME=acct
     mkdir -p "${PAWL_URL#file:}"
     cd "$BATS_TEST_TMPDIR"
-    stores=("dir:$BATS_TEST_TMPDIR/bank" "sqlite:$BATS_TEST_TMPDIR/bank.db")
-    pawl guard audit "${stores[1]}" x 2>&1 | grep -q "no module" && unset 'stores[1]' # SQLite is optional
-    return 0
+    url=dir:$BATS_TEST_TMPDIR/bank
 }
 
 # put URL TOKEN DATA [OPTION...]
@@ -19,161 +17,132 @@ put() {
     printf %s "$data" | pawl guard put "$url" balance --token "$token" "$@"
 }
 
-@test "SQLite's special file names are refused, because they can select a temporary database" {
-    [ -n "${stores[1]:-}" ] || skip "needs SQLite"
-    for url in sqlite::memory: sqlite:file: sqlite:file:bank%3Fmode=memory; do
-        run -125 put $url 7 data
-        assert_output_contains "expected sqlite:FILE"
-    done
-}
-
 @test "put reads the lock and token from the environment, and get returns the record" {
-    for url in "${stores[@]}"; do
-        printf 2500 | PAWL_TOKEN=7 pawl guard put "$url" balance
-        [ "$(pawl guard get "$url" balance)" = 2500 ]
-        run -0 pawl guard get "$url" balance --json
-        [ "$(jq -r '[.resource, .lock, .token, .rule, .data, .written] | join(" ")' <<<"$output")" = "balance acct 7 ge 2500 true" ]
-        [ "$(jq -r '.token | type' <<<"$output")" = string ]
-        [[ $(jq -r .by <<<"$output") == *"(pid "*"@"* ]]
-    done
+    printf 2500 | PAWL_TOKEN=7 pawl guard put "$url" balance
+    [ "$(pawl guard get "$url" balance)" = 2500 ]
+    run -0 pawl guard get "$url" balance --json
+    [ "$(jq -r '[.resource, .lock, .token, .rule, .data, .written] | join(" ")' <<<"$output")" = "balance acct 7 ge 2500 true" ]
+    [ "$(jq -r '.token | type' <<<"$output")" = string ]
+    [[ $(jq -r .by <<<"$output") == *"(pid "*"@"* ]]
 }
 
 @test "a stale put exits 121, names the current writer and changes nothing" {
-    for url in "${stores[@]}"; do
-        put "$url" 1596043852633178 2500
-        run --separate-stderr -121 put "$url" 1 1500
-        [ -z "$output" ]
-        [[ $stderr =~ ^"pawl: balance: stale token 1; current is 1596043852633178, written by "[^\ ]+" (pid "[0-9]+", "[^\ ]+") "[0-9]+" "m?s" ago. Nothing was changed."$ ]]
-        run --separate-stderr -121 put "$url" 2 1500 --by "worker 1"
-        assert_stderr_contains "stale token 2 from worker 1; current is 1596043852633178"
-        [ "$(pawl guard get "$url" balance)" = 2500 ]
-    done
+    put "$url" 1596043852633178 2500
+    run --separate-stderr -121 put "$url" 1 1500
+    [ -z "$output" ]
+    [[ $stderr =~ ^"pawl: balance: stale token 1; current is 1596043852633178, written by "[^\ ]+" (pid "[0-9]+", "[^\ ]+") "[0-9]+" "m?s" ago. Nothing was changed."$ ]]
+    run --separate-stderr -121 put "$url" 2 1500 --by "worker 1"
+    assert_stderr_contains "stale token 2 from worker 1; current is 1596043852633178"
+    [ "$(pawl guard get "$url" balance)" = 2500 ]
 }
 
 @test "a wrong lock, invalid token or missing token exits 119 with its own message" {
-    for url in "${stores[@]}"; do
-        put "$url" 7 a
-        run --separate-stderr -119 put "$url" 9 x --lock other
-        assert_stderr_contains "wrong lock: the resource belongs to lock 'acct', not 'other'"
-        run --separate-stderr -119 put "$url" 9007199254740991 x
-        assert_stderr_contains "damaged token 9007199254740991"
-        run --separate-stderr -119 put "$url" 1.5e3 x
-        assert_stderr_contains "damaged token '1.5e3'"
-        run --separate-stderr -119 put "$url" 9007199254740992 x
-        assert_stderr_contains "damaged token '9007199254740992'"
-        run --separate-stderr -119 put "$url" "" x
-        assert_stderr_contains "no token"
-        PAWL_TOKEN=9 run --separate-stderr -119 bash -c '"$0" guard put "$1" fresh --lock other </dev/null' "$PAWL_BIN" "$url"
-        assert_stderr_contains "no token" # PAWL_TOKEN belongs to the lock acct
-        run --separate-stderr -125 env -u PAWL_NAME bash -c '"$0" guard put "$1" balance --token 9 </dev/null' "$PAWL_BIN" "$url"
-        assert_stderr_contains "no lock specified"
-        [ "$(pawl guard get "$url" balance)" = a ]
-    done
+    put "$url" 7 a
+    run --separate-stderr -119 put "$url" 9 x --lock other
+    assert_stderr_contains "wrong lock: the resource belongs to lock 'acct', not 'other'"
+    run --separate-stderr -119 put "$url" 9007199254740991 x
+    assert_stderr_contains "damaged token 9007199254740991"
+    run --separate-stderr -119 put "$url" 1.5e3 x
+    assert_stderr_contains "damaged token '1.5e3'"
+    run --separate-stderr -119 put "$url" 9007199254740992 x
+    assert_stderr_contains "damaged token '9007199254740992'"
+    run --separate-stderr -119 put "$url" "" x
+    assert_stderr_contains "no token"
+    PAWL_TOKEN=9 run --separate-stderr -119 bash -c '"$0" guard put "$1" fresh --lock other </dev/null' "$PAWL_BIN" "$url"
+    assert_stderr_contains "no token" # PAWL_TOKEN belongs to the lock acct
+    run --separate-stderr -125 env -u PAWL_NAME bash -c '"$0" guard put "$1" balance --token 9 </dev/null' "$PAWL_BIN" "$url"
+    assert_stderr_contains "no lock specified"
+    [ "$(pawl guard get "$url" balance)" = a ]
 }
 
 @test "get and reset exit 1 for a missing record" {
-    for url in "${stores[@]}"; do
-        run --separate-stderr -1 pawl guard get "$url" nothing
-        assert_stderr_contains "no such record"
-        [ -z "$output" ]
-        run --separate-stderr -1 pawl guard reset "$url" nothing --to 5 --why test
-        put "$url" 1 x
-        run --separate-stderr -1 pawl guard get "$url" nothing
-    done
+    run --separate-stderr -1 pawl guard get "$url" nothing
+    assert_stderr_contains "no such record"
+    [ -z "$output" ]
+    run --separate-stderr -1 pawl guard reset "$url" nothing --to 5 --why test
+    put "$url" 1 x
+    run --separate-stderr -1 pawl guard get "$url" nothing
 }
 
 @test "tokens up to 2^53-1 keep their last digit" {
-    for url in "${stores[@]}"; do
-        put "$url" 9007199254740990 a --accept-jump
-        [ "$(pawl guard get "$url" balance --json | jq -r .token)" = 9007199254740990 ]
-        run --separate-stderr -121 put "$url" 9007199254740989 b
-        assert_stderr_contains "current is 9007199254740990"
-        put "$url" 9007199254740991 c
-        run -121 put "$url" 9007199254740990 d
-        [ "$(pawl guard get "$url" balance --json | jq -r .token)" = 9007199254740991 ]
-    done
+    put "$url" 9007199254740990 a --accept-jump
+    [ "$(pawl guard get "$url" balance --json | jq -r .token)" = 9007199254740990 ]
+    run --separate-stderr -121 put "$url" 9007199254740989 b
+    assert_stderr_contains "current is 9007199254740990"
+    put "$url" 9007199254740991 c
+    run -121 put "$url" 9007199254740990 d
+    [ "$(pawl guard get "$url" balance --json | jq -r .token)" = 9007199254740991 ]
 }
 
 @test "a sealed resource refuses the old holder although the new one has not written" {
-    for url in "${stores[@]}"; do
-        put "$url" 7 old
-        pawl guard seal "$url" balance --token 8
-        run --separate-stderr -121 put "$url" 7 zombie
-        assert_stderr_contains "current is 8, sealed by"
-        [ "$(pawl guard get "$url" balance)" = old ]
-        put "$url" 8 new
-        [ "$(pawl guard get "$url" balance)" = new ]
-        run -121 pawl guard seal "$url" balance --token 7
-    done
+    put "$url" 7 old
+    pawl guard seal "$url" balance --token 8
+    run --separate-stderr -121 put "$url" 7 zombie
+    assert_stderr_contains "current is 8, sealed by"
+    [ "$(pawl guard get "$url" balance)" = old ]
+    put "$url" 8 new
+    [ "$(pawl guard get "$url" balance)" = new ]
+    run -121 pawl guard seal "$url" balance --token 7
 }
 
 @test "a reset stays in the audit log after later writes" {
-    for url in "${stores[@]}"; do
-        put "$url" 100 data
-        run --separate-stderr -125 pawl guard reset "$url" balance --to 50
-        assert_stderr_contains "--why"
-        pawl guard reset "$url" balance --to 50 --why "counter lost with db1" --by ana
-        [ "$(pawl guard get "$url" balance)" = data ]
-        run -121 put "$url" 49 x
-        put "$url" 51 more
-        run -0 pawl guard audit "$url" balance
-        [[ $output =~ ^20[0-9-]+T[0-9:.]+Z"  100 -> 50  ana: counter lost with db1"$ ]]
-        [ "$(pawl guard audit "$url" balance --json | jq -r '.from + .to + .why')" = "10050counter lost with db1" ]
-        [ "$(pawl guard get "$url" balance --json | jq '.resets | length')" = 1 ]
-    done
+    put "$url" 100 data
+    run --separate-stderr -125 pawl guard reset "$url" balance --to 50
+    assert_stderr_contains "--why"
+    pawl guard reset "$url" balance --to 50 --why "counter lost with db1" --by ana
+    [ "$(pawl guard get "$url" balance)" = data ]
+    run -121 put "$url" 49 x
+    put "$url" 51 more
+    run -0 pawl guard audit "$url" balance
+    [[ $output =~ ^20[0-9-]+T[0-9:.]+Z"  100 -> 50  ana: counter lost with db1"$ ]]
+    [ "$(pawl guard audit "$url" balance --json | jq -r '.from + .to + .why')" = "10050counter lost with db1" ]
+    [ "$(pawl guard get "$url" balance --json | jq '.resets | length')" = 1 ]
 }
 
 @test "the rules gt and seq reject repeated writes and cannot be changed later" {
-    for url in "${stores[@]}"; do
-        pawl guard install "$url" --rule gt
-        run --separate-stderr -125 pawl guard install "$url" --rule ge
-        assert_stderr_contains "installed with rule gt, not ge"
-        put "$url" 7 a
-        run --separate-stderr -121 put "$url" 7 b
-        assert_stderr_contains "allows one write per token"
-        run --separate-stderr -125 put "$url" 8 b --rule ge
-        assert_stderr_contains "rule of this resource from gt to ge"
-        printf 1 | pawl guard put "$url" counted --token 7 --rule seq --seq 1
-        printf 2 | pawl guard put "$url" counted --token 7 --seq 2
-        run --separate-stderr -121 bash -c 'printf 2 | "$0" guard put "$1" counted --token 7 --seq 2' "$PAWL_BIN" "$url"
-        assert_stderr_contains "stale sequence 2 of token 7"
-        run --separate-stderr -125 pawl guard install "$url" --rule gte
-    done
+    pawl guard install "$url" --rule gt
+    run --separate-stderr -125 pawl guard install "$url" --rule ge
+    assert_stderr_contains "installed with rule gt, not ge"
+    put "$url" 7 a
+    run --separate-stderr -121 put "$url" 7 b
+    assert_stderr_contains "allows one write per token"
+    run --separate-stderr -125 put "$url" 8 b --rule ge
+    assert_stderr_contains "rule of this resource from gt to ge"
+    printf 1 | pawl guard put "$url" counted --token 7 --rule seq --seq 1
+    printf 2 | pawl guard put "$url" counted --token 7 --seq 2
+    run --separate-stderr -121 bash -c 'printf 2 | "$0" guard put "$1" counted --token 7 --seq 2' "$PAWL_BIN" "$url"
+    assert_stderr_contains "stale sequence 2 of token 7"
+    run --separate-stderr -125 pawl guard install "$url" --rule gte
 }
 
 @test "exec checks the token, blocks other writers and returns the command's exit code" {
-    for url in "${stores[@]}"; do
-        put "$url" 7 a
-        run --separate-stderr -121 pawl guard exec "$url" balance --token 6 -- touch "$BATS_TEST_TMPDIR/ran"
-        [ ! -e "$BATS_TEST_TMPDIR/ran" ]
-        run -3 pawl guard exec "$url" balance --token 8 -- sh -c 'exit 3'
-        run -143 pawl guard exec "$url" balance --token 8 -- sh -c 'kill -TERM $$'
-        run -127 --separate-stderr pawl guard exec "$url" balance --token 8 -- /nonesuch
-        run -126 --separate-stderr pawl guard exec "$url" balance --token 8 -- /tmp
-        run --separate-stderr -121 put "$url" 7 zombie
-        assert_stderr_contains "current is 8"
-        mkfifo "$BATS_TEST_TMPDIR/go"
-        pawl guard exec "$url" balance --token 9 -- sh -c "echo in; read x <$BATS_TEST_TMPDIR/go" >"$BATS_TEST_TMPDIR/out" 3>&- &
-        wait_until 10 grep -q in "$BATS_TEST_TMPDIR/out"
-        put "$url" 10 later 3>&- &
-        [ "$(pawl guard get "$url" balance --json | jq -r .token)" = 9 ]
-        echo >"$BATS_TEST_TMPDIR/go"
-        wait
-        [ "$(pawl guard get "$url" balance)" = later ]
-        rm "$BATS_TEST_TMPDIR/go" "$BATS_TEST_TMPDIR/out"
-    done
+    put "$url" 7 a
+    run --separate-stderr -121 pawl guard exec "$url" balance --token 6 -- touch "$BATS_TEST_TMPDIR/ran"
+    [ ! -e "$BATS_TEST_TMPDIR/ran" ]
+    run -3 pawl guard exec "$url" balance --token 8 -- sh -c 'exit 3'
+    run -143 pawl guard exec "$url" balance --token 8 -- sh -c 'kill -TERM $$'
+    run -127 --separate-stderr pawl guard exec "$url" balance --token 8 -- /nonesuch
+    run -126 --separate-stderr pawl guard exec "$url" balance --token 8 -- /tmp
+    run --separate-stderr -121 put "$url" 7 zombie
+    assert_stderr_contains "current is 8"
+    mkfifo "$BATS_TEST_TMPDIR/go"
+    pawl guard exec "$url" balance --token 9 -- sh -c "echo in; read x <$BATS_TEST_TMPDIR/go" >"$BATS_TEST_TMPDIR/out" 3>&- &
+    wait_until 10 grep -q in "$BATS_TEST_TMPDIR/out"
+    put "$url" 10 later 3>&- &
+    [ "$(pawl guard get "$url" balance --json | jq -r .token)" = 9 ]
+    echo >"$BATS_TEST_TMPDIR/go"
+    wait
+    [ "$(pawl guard get "$url" balance)" = later ]
 }
 
 @test "binary and empty data are preserved, also in JSON" {
-    for url in "${stores[@]}"; do
-        printf '\xff\x00\n' | pawl guard put "$url" balance --token 1
-        [ "$(pawl guard get "$url" balance | od -An -tx1 | tr -d ' ')" = ff000a ]
-        [ "$(pawl guard get "$url" balance --json | jq -r .data_base64)" = /wAK ]
-        put "$url" 1 ""
-        run -0 pawl guard get "$url" balance
-        [ -z "$output" ]
-        [ "$(pawl guard get "$url" balance --json | jq -c '[.data, .length, .written]')" = '["",0,true]' ]
-    done
+    printf '\xff\x00\n' | pawl guard put "$url" balance --token 1
+    [ "$(pawl guard get "$url" balance | od -An -tx1 | tr -d ' ')" = ff000a ]
+    [ "$(pawl guard get "$url" balance --json | jq -r .data_base64)" = /wAK ]
+    put "$url" 1 ""
+    run -0 pawl guard get "$url" balance
+    [ -z "$output" ]
+    [ "$(pawl guard get "$url" balance --json | jq -c '[.data, .length, .written]')" = '["",0,true]' ]
 }
 
 @test "a resource name cannot escape the guard's directory" {
@@ -187,7 +156,7 @@ put() {
     run --separate-stderr -125 pawl guard pot x y
     assert_stderr_contains "did you mean 'put'?"
     run --separate-stderr -125 pawl guard put nothing:x y --token 1
-    assert_stderr_contains "dir: sqlite:"
+    assert_stderr_contains "dir: redis:"
     for subcommand in put get seal exec install audit reset; do
         run --separate-stderr -0 pawl guard $subcommand --help
         assert_output_contains "pawl guard $subcommand URL"
@@ -196,52 +165,46 @@ put() {
 }
 
 @test "run --seal stores the token before the command starts" {
-    for url in "${stores[@]}"; do
-        put "$url" 7 old
-        run -0 pawl run --seal "$url#balance" acct -- sh -c '"$0" guard get "$1" balance --json' "$PAWL_BIN" "$url"
-        token=$(jq -r .token <<<"$output")
-        [ "$token" -gt 7 ]
-        [ "$(jq -r .data <<<"$output")" = old ]
-        [[ $(jq -r .by <<<"$output") == "sh (pid "* ]]
-        run -121 put "$url" 7 zombie
-        run -0 pawl run --seal "$url#balance" acct -- sh -c 'printf new | "$0" guard put "$1" balance' "$PAWL_BIN" "$url"
-        [ "$(pawl guard get "$url" balance)" = new ]
-    done
+    put "$url" 7 old
+    run -0 pawl run --seal "$url#balance" acct -- sh -c '"$0" guard get "$1" balance --json' "$PAWL_BIN" "$url"
+    token=$(jq -r .token <<<"$output")
+    [ "$token" -gt 7 ]
+    [ "$(jq -r .data <<<"$output")" = old ]
+    [[ $(jq -r .by <<<"$output") == "sh (pid "* ]]
+    run -121 put "$url" 7 zombie
+    run -0 pawl run --seal "$url#balance" acct -- sh -c 'printf new | "$0" guard put "$1" balance' "$PAWL_BIN" "$url"
+    [ "$(pawl guard get "$url" balance)" = new ]
 }
 
 @test "run --seal: every given resource is sealed, or the command does not start" {
-    for url in "${stores[@]}"; do
-        pawl run --seal "$url#first" --seal "$url#second" acct true
-        run -121 pawl guard put "$url" first --token 7 <<<stale
-        run -121 pawl guard put "$url" second --token 7 <<<stale
+    pawl run --seal "$url#first" --seal "$url#second" acct true
+    run -121 pawl guard put "$url" first --token 7 <<<stale
+    run -121 pawl guard put "$url" second --token 7 <<<stale
 
-        run -119 pawl run --seal "$url#first" --seal "$url#new" other touch ran
-        run -119 pawl run --seal "$url#new" --seal "$url#first" other touch ran
-        [ ! -e ran ]
-    done
+    run -119 pawl run --seal "$url#first" --seal "$url#new" other touch ran
+    run -119 pawl run --seal "$url#new" --seal "$url#first" other touch ran
+    [ ! -e ran ]
 
     run -125 pawl run "--seal=$url#"{1..33} acct true
     run -125 pawl doctor --seal "$url#first" --seal "$url#second"
 }
 
 @test "run --seal releases the lock and skips the command if the guard refuses" {
-    for url in "${stores[@]}"; do
-        printf x | pawl guard put "$url" acct --token 9007199254740000 --accept-jump
-        run --separate-stderr -121 pawl run --seal "$url" --receipt "$BATS_TEST_TMPDIR/receipt" acct -- touch "$BATS_TEST_TMPDIR/ran"
-        assert_stderr_contains "pawl: acct: cannot seal 'acct': stale token"
-        [ ! -e "$BATS_TEST_TMPDIR/ran" ]
-        [ "$(tail -n1 "$BATS_TEST_TMPDIR/receipt" | jq -c '[.outcome, .exit]')" = '["refused",121]' ]
-        run -1 --separate-stderr pawl who acct
-        run --separate-stderr -119 pawl run --seal "$url#acct" other -- touch "$BATS_TEST_TMPDIR/ran"
-        assert_stderr_contains "wrong lock"
-        [ ! -e "$BATS_TEST_TMPDIR/ran" ]
-    done
+    printf x | pawl guard put "$url" acct --token 9007199254740000 --accept-jump
+    run --separate-stderr -121 pawl run --seal "$url" --receipt "$BATS_TEST_TMPDIR/receipt" acct -- touch "$BATS_TEST_TMPDIR/ran"
+    assert_stderr_contains "pawl: acct: cannot seal 'acct': stale token"
+    [ ! -e "$BATS_TEST_TMPDIR/ran" ]
+    [ "$(tail -n1 "$BATS_TEST_TMPDIR/receipt" | jq -c '[.outcome, .exit]')" = '["refused",121]' ]
+    run -1 --separate-stderr pawl who acct
+    run --separate-stderr -119 pawl run --seal "$url#acct" other -- touch "$BATS_TEST_TMPDIR/ran"
+    assert_stderr_contains "wrong lock"
+    [ ! -e "$BATS_TEST_TMPDIR/ran" ]
     run --separate-stderr -125 pawl run --seal nothing:x acct -- true
     run --separate-stderr -125 pawl run --seal "dir:$BATS_TEST_TMPDIR/x#" acct -- true
 }
 
 @test "run --seal does not truncate the migration hint when writer names are long" {
-    url=${stores[0]} token=$(($(date +%s%6N) + 3600000000)) long=$(printf 'w%.0s' {1..90})
+    token=$(($(date +%s%6N) + 3600000000)) long=$(printf 'w%.0s' {1..90})
     PAWL_SERVICE=redis PAWL_TOKEN=$token pawl guard seal "$url" balance --by "$long"
     cp "$(type -P true)" "nightly-backup-of-all-the-databases-and-their-logs"
     run --separate-stderr -121 pawl run --seal "$url#balance" acct "./nightly-backup-of-all-the-databases-and-their-logs"
@@ -251,7 +214,6 @@ put() {
 
 @test "run --seal handles signals while it waits for a busy guard" {
     mkfifo "$BATS_TEST_TMPDIR/fifo"
-    url=${stores[0]}
     "$PAWL_BIN" guard exec "$url" acct --lock acct --token 7 -- cat "$BATS_TEST_TMPDIR/fifo" 3>&- &
     exec {busy}>"$BATS_TEST_TMPDIR/fifo" # blocks until the command runs inside the guard
     "$PAWL_BIN" run --seal "$url" acct -- touch "$BATS_TEST_TMPDIR/ran" 3>&- &

@@ -1,13 +1,11 @@
-# Tests local guards with Redis locks, when the holder is paused or Redis loses its data.
+# Tests a dir: guard with Redis locks, when the holder is paused or Redis loses its data.
 load helper
 
 setup() {
     pawl_setup
     [ -n "${PAWL_TEST_REDIS:-}" ] || skip "needs redis-server"
     export PAWL_URL=$PAWL_TEST_REDIS
-    stores=("dir:$BATS_TEST_TMPDIR/bank" "sqlite:$BATS_TEST_TMPDIR/bank.db")
-    pawl guard audit "${stores[1]}" x 2>&1 | grep -q "no module" && unset 'stores[1]' # SQLite is optional
-    return 0
+    url=dir:$BATS_TEST_TMPDIR/bank
 }
 
 # hold TTL NAME
@@ -29,54 +27,46 @@ kill_holder() {
 
 # Without fencing, the resumed holder would overwrite newer data.
 @test "a paused holder's write is rejected after the next holder has written" {
-    for url in "${stores[@]}"; do
-        name=acct-${url%%:*}
-        hold 3s "$name"
-        printf 1000 | pawl guard put "$url" balance --lock "$name" --token "$token"
-        kill -STOP "$holder"
-        run -0 pawl run -w 20s "$name" -- sh -c 'printf 2500 | "$0" guard put "$1" balance --by "worker 2"; echo "$PAWL_TOKEN"' "$PAWL_BIN" "$url"
-        second=$output
-        [ "$second" -gt "$token" ]
-        kill -CONT "$holder"
-        run --separate-stderr -121 bash -c 'printf 1500 | "$0" guard put "$1" balance --lock "$2" --token "$3" --by "worker 1"' "$PAWL_BIN" "$url" "$name" "$token"
-        assert_stderr_contains "stale token $token from worker 1; current is $second, written by worker 2"
-        [ "$(pawl guard get "$url" balance)" = 2500 ]
-        kill_holder
-    done
+    name=acct
+    hold 3s "$name"
+    printf 1000 | pawl guard put "$url" balance --lock "$name" --token "$token"
+    kill -STOP "$holder"
+    run -0 pawl run -w 20s "$name" -- sh -c 'printf 2500 | "$0" guard put "$1" balance --by "worker 2"; echo "$PAWL_TOKEN"' "$PAWL_BIN" "$url"
+    second=$output
+    [ "$second" -gt "$token" ]
+    kill -CONT "$holder"
+    run --separate-stderr -121 bash -c 'printf 1500 | "$0" guard put "$1" balance --lock "$2" --token "$3" --by "worker 1"' "$PAWL_BIN" "$url" "$name" "$token"
+    assert_stderr_contains "stale token $token from worker 1; current is $second, written by worker 2"
+    [ "$(pawl guard get "$url" balance)" = 2500 ]
+    kill_holder
 }
 
 @test "a seal rejects a paused holder before the next holder writes" {
-    for url in "${stores[@]}"; do
-        name=seal-${url%%:*}
-        hold 3s "$name"
-        printf old | pawl guard put "$url" acct --lock "$name" --token "$token"
-        kill -STOP "$holder"
-        run --separate-stderr -121 pawl run -w 20s --seal "$url#acct" "$name" -- \
-            sh -c 'printf zombie | "$0" guard put "$1" acct --token "$2"' "$PAWL_BIN" "$url" "$token"
-        assert_stderr_contains "stale token $token"
-        [ "$(pawl guard get "$url" acct)" = old ]
-        kill_holder
-    done
+    name=seal
+    hold 3s "$name"
+    printf old | pawl guard put "$url" acct --lock "$name" --token "$token"
+    kill -STOP "$holder"
+    run --separate-stderr -121 pawl run -w 20s --seal "$url#acct" "$name" -- \
+        sh -c 'printf zombie | "$0" guard put "$1" acct --token "$2"' "$PAWL_BIN" "$url" "$token"
+    assert_stderr_contains "stale token $token"
+    [ "$(pawl guard get "$url" acct)" = old ]
+    kill_holder
 }
 
 # A counter that restarted from zero would lock every new holder out of the resource.
 @test "the guard accepts new tokens after Redis loses all data" {
-    for url in "${stores[@]}"; do
-        for round in 1 2 3; do
-            run --separate-stderr -0 pawl run "lost-${url%%:*}" -- sh -c 'printf %s "$2" | "$0" guard put "$1" data' "$PAWL_BIN" "$url" "$round"
-            [ "$(pawl guard get "$url" data)" = $round ]
-            redis-cli -p "$PAWL_TEST_REDIS_PORT" FLUSHALL >/dev/null
-        done
+    for round in 1 2 3; do
+        run --separate-stderr -0 pawl run "lost" -- sh -c 'printf %s "$2" | "$0" guard put "$1" data' "$PAWL_BIN" "$url" "$round"
+        [ "$(pawl guard get "$url" data)" = $round ]
+        redis-cli -p "$PAWL_TEST_REDIS_PORT" FLUSHALL >/dev/null
     done
 }
 
 @test "--for correctness refuses an expiring lock unless --seal is given" {
-    for url in "${stores[@]}"; do
-        run --separate-stderr -119 pawl run --for correctness strict -- touch "$BATS_TEST_TMPDIR/ran"
-        [ ! -e "$BATS_TEST_TMPDIR/ran" ]
-        [ -n "$stderr" ]
-        run -0 pawl run --for correctness --seal "$url" strict -- echo ran
-        assert_output_contains ran
-        [ "$(pawl guard get "$url" strict --json | jq -r .lock)" = strict ]
-    done
+    run --separate-stderr -119 pawl run --for correctness strict -- touch "$BATS_TEST_TMPDIR/ran"
+    [ ! -e "$BATS_TEST_TMPDIR/ran" ]
+    [ -n "$stderr" ]
+    run -0 pawl run --for correctness --seal "$url" strict -- echo ran
+    assert_output_contains ran
+    [ "$(pawl guard get "$url" strict --json | jq -r .lock)" = strict ]
 }

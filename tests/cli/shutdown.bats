@@ -221,7 +221,7 @@ EOF
     chmod 644 worker
 
     # A worker that cannot be killed makes the order observable.
-    for inner in "run n" "guard exec sqlite:locks/guard.db r --lock n --token 1 --"; do
+    for inner in "run n" "guard exec dir:locks/guard r --lock n --token 1 --"; do
         start "${without_kill[@]}" "$PAWL" run outer "$PAWL" $inner \
             sh -c 'setpriv --reuid 65534 perl worker; true'
         kill -KILL "$job"
@@ -230,48 +230,36 @@ EOF
 }
 
 @test "guard exec keeps writers out until the workers have finished" {
-    for store in dir:guard sqlite:guard.db; do
-        guard=(guard exec "$store" r --lock n --token 1)
-        start "$PAWL" "${guard[@]}" --grace 60 -- sh -c 'setsid perl worker; true'
-        kill "$job"
-        wait_until 20 test -s signals
-        runs_after_worker "${guard[@]}" --
-        exits_with 143
-    done
+    guard=(guard exec dir:guard r --lock n --token 1)
+    start "$PAWL" "${guard[@]}" --grace 60 -- sh -c 'setsid perl worker; true'
+    kill "$job"
+    wait_until 20 test -s signals
+    runs_after_worker "${guard[@]}" --
+    exits_with 143
 }
 
 @test "guard exec keeps writers out when either of its processes is killed" {
-    for store in dir:guard sqlite:guard.db; do
-        guard=(guard exec "$store" r --lock n --token 1 --)
-        start "$PAWL" "${guard[@]}" sh -c 'setsid perl worker; true'
-        kill -KILL "$job"
-        run -0 pawl "${guard[@]}" test ! -e "/proc/$(cat ready)"
+    guard=(guard exec dir:guard r --lock n --token 1 --)
+    start "$PAWL" "${guard[@]}" sh -c 'setsid perl worker; true'
+    kill -KILL "$job"
+    run -0 pawl "${guard[@]}" test ! -e "/proc/$(cat ready)"
 
-        # The stopped frontend cannot kill the worker, so it must keep the guard.
-        start "$PAWL" "${guard[@]}" sh -c 'setsid perl worker; true'
-        kill -STOP "$job"
-        wait_until 20 grep -q '^State:.T' "/proc/$job/status"
-        kill -KILL "$(pgrep -P "$job")"
-        run -124 timeout 0.3 "$PAWL" "${guard[@]}" true
-        kill -CONT "$job"
-        run -0 pawl "${guard[@]}" test ! -e "/proc/$(cat ready)"
-        exits_with 122
-    done
-}
-
-@test "guard exec keeps writers out if its input is the guard's database" {
-    guard=(guard exec sqlite:guard.db r --lock n --token 1 --)
-    pawl "${guard[@]}" true
-    run -124 pawl "${guard[@]}" timeout 1 "$PAWL" "${guard[@]}" true <guard.db
+    # The stopped frontend cannot kill the worker, so it must keep the guard.
+    start "$PAWL" "${guard[@]}" sh -c 'setsid perl worker; true'
+    kill -STOP "$job"
+    wait_until 20 grep -q '^State:.T' "/proc/$job/status"
+    kill -KILL "$(pgrep -P "$job")"
+    run -124 timeout 0.3 "$PAWL" "${guard[@]}" true
+    kill -CONT "$job"
+    run -0 pawl "${guard[@]}" test ! -e "/proc/$(cat ready)"
+    exits_with 122
 }
 
 @test "guard exec admits writers once the command has exited by itself" {
-    for store in dir:guard sqlite:guard.db; do
-        guard=(guard exec "$store" r --lock n --token 1 --)
-        start "$PAWL" "${guard[@]}" sh -c 'perl worker &'
-        exits_with 0
-        pawl "${guard[@]}" sh -c 'kill -KILL $(cat ready)'
-    done
+    guard=(guard exec dir:guard r --lock n --token 1 --)
+    start "$PAWL" "${guard[@]}" sh -c 'perl worker &'
+    exits_with 0
+    pawl "${guard[@]}" sh -c 'kill -KILL $(cat ready)'
 }
 
 @test "with few file descriptors, a job is either refused or can be ended" {

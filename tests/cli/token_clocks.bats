@@ -116,7 +116,7 @@ succeeds_or_blames_clock() {
 @test "a guard's writer or doctor with a wrong clock does not block later holders" {
     mkdir guard
     token "$PAWL_URL"
-    for guard in "dir:$PWD/guard" "sqlite:$PWD/guard.db" "$ETCD"; do
+    for guard in "dir:$PWD/guard" "$ETCD"; do
         with_clock_offset $MONTH token "$PAWL_URL" --seal "$guard"
         run with_clock_offset $MONTH pawl doctor --seal "$guard"
         token "$PAWL_URL" --seal "$guard"

@@ -14,10 +14,9 @@ users_setup() {
 
     # Other users may have no access to the build directory.
     local build=${PAWL_BIN%/cli/pawl} uid
-    mkdir -p bin build/cli build/src/backends/sqlite var-lib
+    mkdir -p bin build/cli build/src var-lib
     cp "$PAWL_BIN" build/cli
     cp "$build/src/libpawl.so.1" build/src
-    cp "$build"/src/backends/sqlite/*.so build/src/backends/sqlite
     chmod -R a+rX build
 
     echo "root:x:0:0::/root:/bin/sh" >passwd

@@ -110,8 +110,6 @@ test_module pawl-redis "${PAWL_TEST_REDIS:-}" redis://127.0.0.1:1
 test_module pawl-redis "${PAWL_TEST_REDLOCK:-}" redlock://127.0.0.1:1,127.0.0.1:2,127.0.0.1:3
 test_module pawl-postgresql "${PAWL_TEST_POSTGRESQL:-}" postgresql://127.0.0.1:1/db
 test_module pawl-etcd "${PAWL_TEST_ETCD:-}" etcd://127.0.0.1:1
-install_packages pawl-sqlite.deb
-use_lock_and_guard file: sqlite:/tmp/guard.db
 test_development_files
 test_removal
 echo "ok: installed, used and removed on $suite"

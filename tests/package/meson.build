@@ -15,7 +15,7 @@ test('toolchains', bats, args: ['--tap', files('toolchains.bats')], suite: 'cli'
     timeout: 900, env: package_env, priority: 3)
 
 package_env.prepend('PATH', meson.project_build_root() / 'cli')
-if with_redis and with_sqlite
+if with_redis
   foreach page : ['README', 'docs/tutorial', 'docs/recipes', 'docs/migrating']
     test(page.to_lower().replace('docs/', 'page-'), with_server,
        args: ['redis', '--', 'python3', files('pages.py', '../..' / page + '.md')],

@@ -31,7 +31,6 @@ setup_file() {
     for module in "$LIB"/pawl/pawl-*.so; do
         [ -e "$module" ] || skip "this build has no modules"
         name=${module##*/pawl-}
-        [ "$name" != sqlite.so ] || continue # it has guards, but no locks
         [[ " $output " == *" ${name%.so}"[\ \;,]* ]]
     done
 }
@@ -122,7 +121,7 @@ EOF
     run ldd "$PREFIX/bin/pawl"
     echo "$output"
     [[ "$output" == *libpawl.so.1* ]]
-    ! grep -E 'libpq|hiredis|libssl|libcrypto|nghttp2|protobuf|sqlite|not found' <<<"$output" || return 1
+    ! grep -E 'libpq|hiredis|libssl|libcrypto|nghttp2|protobuf|not found' <<<"$output" || return 1
 
     # Only the command needs jansson.
     run ldd "$LIB/libpawl.so"

@@ -47,8 +47,7 @@ make_musl_sysroot() {
     export CC=musl-gcc
     make_musl_sysroot
     CFLAGS="-isystem $PWD/sysroot/include" PKG_CONFIG_LIBDIR=$PWD/sysroot/lib/pkgconfig \
-        meson setup build "$SOURCE" -Dwerror=true -Dtests=quick -Dbackends= -Dsqlite=disabled \
-        -Db_pie=false
+        meson setup build "$SOURCE" -Dwerror=true -Dtests=quick -Dbackends= -Db_pie=false
     ninja -k 0 -C build cli/pawl tests/contract/{contract,calls}
     readelf -l build/cli/pawl | grep ld-musl
 

@@ -61,7 +61,7 @@ func TestPaymentIsChargedOnce(t *testing.T) {
 	t.Chdir(t.TempDir())
 
 	output := run(t, "sh", "-c", `"$@" & "$@" & "$@" & wait`, "sh",
-		payment, serviceURL(t, "redis"), "sqlite:payments.db", "4711", "995")
+		payment, serviceURL(t, "redis"), "dir:payments", "4711", "995")
 	t.Log(output)
 	equal(t, strings.Count(output, "charged 995"), 1)
 	equal(t, strings.Count(output, "already paid"), 2)

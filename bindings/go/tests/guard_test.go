@@ -15,7 +15,7 @@ func twoHolders(t *testing.T) (stale, current *pawl.Lock) {
 }
 
 func TestGuardRefusesAStaleToken(t *testing.T) {
-	for _, store := range []string{"dir", "sqlite", "redis", "postgresql", "etcd"} {
+	for _, store := range []string{"dir", "redis", "postgresql", "etcd"} {
 		t.Run(store, func(t *testing.T) {
 			guard := must(pawl.OpenGuard(serviceURL(t, store)))
 			stale, current := twoHolders(t)

@@ -60,8 +60,6 @@ func serviceURL(t *testing.T, service string) string {
 	switch service {
 	case "file", "dir":
 		return service + ":" + t.TempDir()
-	case "sqlite":
-		return "sqlite:" + t.TempDir() + "/guard.db"
 	}
 
 	url := os.Getenv("PAWL_TEST_" + strings.ToUpper(service))

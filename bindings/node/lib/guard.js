@@ -16,7 +16,7 @@ function writeArguments(resource, lock, options = {}) {
 
 // Resolves a relative path, so that handles opened after a chdir use the same store.
 function absoluteUrl(url) {
-  if (!/^(dir|sqlite):(?![/:?]|%2[Ff]|file:|$)/.test(url)) return url;
+  if (!/^dir:(?![/:?]|%2[Ff]|$)/.test(url)) return url;
 
   const directory = pathToFileURL('./').pathname;
   return url.replace(':', () => `:${directory}`);
@@ -79,18 +79,16 @@ class Guard {
   }
 
   // A waiting call occupies a pool thread, which the current holder's callback may need for its
-  // file I/O. So only one call waits for each resource, or for SQLite's single write lock.
+  // file I/O. So only one call waits for each resource.
   async #enterInTurn(handle, resource, ...args) {
-    const [url] = this.#settings;
-    const key = url.startsWith('sqlite:') ? url : resource;
     const start = () => native.enter(handle, resource, ...args);
-    const entered = this.#entering.get(key)?.then(start, start) ?? start();
+    const entered = this.#entering.get(resource)?.then(start, start) ?? start();
 
-    this.#entering.set(key, entered);
+    this.#entering.set(resource, entered);
     try {
       await entered;
     } finally {
-      if (this.#entering.get(key) === entered) this.#entering.delete(key);
+      if (this.#entering.get(resource) === entered) this.#entering.delete(resource);
     }
   }
 

@@ -204,7 +204,7 @@ export interface GuardRecord {
  * guard runs one `get`, `put` or `seal` at a time, in order.
  */
 export class Guard implements AsyncDisposable {
-  /** `url` is `dir:PATH`, `sqlite:FILE`, or a Redis, PostgreSQL or etcd URL. See pawl-guard(1). */
+  /** `url` is `dir:PATH`, or a Redis, PostgreSQL or etcd URL. See pawl-guard(1). */
   constructor(url: string, options?: GuardOptions);
 
   /** Reads a resource. Returns null if it has never been written or sealed. */
@@ -223,7 +223,7 @@ export class Guard implements AsyncDisposable {
 
   /**
    * Checks the token, and blocks all writers of the resource while `callback` changes data that is
-   * stored elsewhere. Only `dir:` and `sqlite:` support this. Each resource with waiting calls
+   * stored elsewhere. Only `dir:` supports this. Each resource with waiting calls
    * occupies one thread of libuv's pool; see UV_THREADPOOL_SIZE.
    */
   enter<T>(

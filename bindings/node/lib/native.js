@@ -18,7 +18,7 @@ function hasReplacedAllocator() {
   );
 }
 
-// Node.js exports its own OpenSSL, nghttp2 and SQLite. RTLD_DEEPBIND makes libpawl and libpq use
+// Node.js exports its own OpenSSL and nghttp2. RTLD_DEEPBIND makes libpawl and libpq use
 // the system's, which they were compiled for. It would also bypass a replacement for malloc.
 const addon = { exports: {} };
 const isolate = !process.env.LD_PRELOAD && !hasReplacedAllocator();

@@ -18,7 +18,7 @@ async function connect(t, options) {
   return db;
 }
 
-for (const url of ['dir:guard', 'sqlite:guard.db', urls.redis, urls.postgresql, urls.etcd]) {
+for (const url of ['dir:guard', urls.redis, urls.postgresql, urls.etcd]) {
   test(`${url.split(':')[0]}: a guard refuses stale tokens`, async (t) => {
     const [older, newer] = await twoHolders(open(t));
     const guard = new pawl.Guard(url);
@@ -52,12 +52,9 @@ test('enter blocks other writers until the callback ends', async (t) => {
 
 test("calls that wait in enter leave pool threads for the holder's file I/O", async (t) => {
   const lock = await open(t).acquire(unique());
-  const resources = { 'dir:guard': () => lock.name, 'sqlite:guard.db': unique };
-  for (const [url, resource] of Object.entries(resources)) {
-    const guard = new pawl.Guard(url, { timeout: 60_000 });
-    const enter = () => guard.enter(resource(), lock, () => stat('.'));
-    await Promise.all(Array.from({ length: 8 }, enter));
-  }
+  const guard = new pawl.Guard('dir:guard', { timeout: 60_000 });
+  const enter = () => guard.enter(lock.name, lock, () => stat('.'));
+  await Promise.all(Array.from({ length: 8 }, enter));
 });
 
 test('a fence admits only the latest holder to a protected table', async (t) => {

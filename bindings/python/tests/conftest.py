@@ -17,8 +17,6 @@ def name():
 def url(request, tmp_path):
     if request.param in ("file", "dir"):
         return f"{request.param}:{tmp_path}"
-    if request.param == "sqlite":
-        return f"sqlite:{tmp_path}/store"
     return os.environ[f"PAWL_TEST_{request.param.upper()}"]
 
 

@@ -150,7 +150,7 @@ async def test_a_scoped_session_holds_a_lock(name):
             pawl.postgres.lock(other, name, timeout=0)
 
 
-@pytest.mark.parametrize("url", ["dir", "sqlite", "redis", "postgresql", "etcd"], indirect=True)
+@pytest.mark.parametrize("url", ["dir", "redis", "postgresql", "etcd"], indirect=True)
 def test_a_store_refuses_a_stale_token(url, name, stale_and_current):
     stale, current = stale_and_current
     with pawl.Guard(url, writer="tester") as store:

@@ -8,10 +8,10 @@
  * NAME is the resource name. Bytes other than [A-Za-z0-9._-], and a leading dot, are written as
  * %XX, so a name cannot escape the directory. A commit flushes the file before the rename and
  * the directory after it. */
+#include "backends/file/wait_queue.h"
 #include "base/sha256.h"
 #include "guard/record_codec.h"
 #include "guard/store.h"
-#include "guard/wait_queue.h"
 #include "os/clock.h"
 #include "os/fs.h"
 #include "os/random.h"

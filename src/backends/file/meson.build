@@ -10,5 +10,6 @@ file_sources = files(
   'path.c',
   'token.c',
   'token_clock.c',
+  'wait_queue.c',
   'waiter.c',
 )

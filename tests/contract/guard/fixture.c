@@ -19,17 +19,15 @@ char temp_dir[64];
 char url[192];
 pawl_guard *guard;
 pawl_error error;
-static bool wal;
 static struct server server;
 static int test_number; /* Gives each test its own key prefix or database. */
 
 bool is_service(void) {
-    return strcmp(store, "dir") != 0 && strcmp(store, "sqlite") != 0;
+    return strcmp(store, "dir") != 0;
 }
 
 void start_store(const char *name) {
     store = name;
-    if ((wal = strcmp(store, "sqlite-wal") == 0)) store = "sqlite";
     static const char *const durable[] = {"--appendonly", "yes", "--appendfsync", "always", NULL};
     if (strcmp(store, "redis") == 0) server_start_redis(&server, durable);
     if (strcmp(store, "etcd") == 0) server_start_etcd(&server, NULL);
@@ -75,14 +73,7 @@ int set_up(void **data) {
         snprintf(url, sizeof url, "%s%sprefix=t%d:", server.url,
                  strchr(server.url, '?') ? "&" : "?", test_number);
     else
-        snprintf(url, sizeof url, strcmp(store, "dir") == 0 ? "dir:%s/set" : "sqlite:%s/set.db",
-                 temp_dir);
-    if (wal) {
-        char command[160];
-        snprintf(command, sizeof command,
-                 "sqlite3 %s/set.db 'PRAGMA journal_mode = WAL' >/dev/null", temp_dir);
-        if (system(command) != 0) return -1;
-    }
+        snprintf(url, sizeof url, "dir:%s/set", temp_dir);
 
     error = (pawl_error)PAWL_ERROR_INIT;
     int code = pawl_guard_open(url, NULL, &guard, &error);
@@ -171,8 +162,7 @@ const char *foreign_location(void) {
     else if (strcmp(store, "postgresql") == 0)
         snprintf(location, sizeof location, "127.0.0.1:%d", server.port);
     else
-        snprintf(location, sizeof location,
-                 strcmp(store, "dir") == 0 ? "%s/set/r.record" : "%s/set.db", temp_dir);
+        snprintf(location, sizeof location, "%s/set/r.record", temp_dir);
     return location;
 }
 

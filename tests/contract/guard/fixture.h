@@ -5,13 +5,13 @@
 #include <stdbool.h>
 #include <sys/types.h>
 
-extern const char *store; /* "dir", "sqlite", "redis", "etcd" or "postgresql" */
+extern const char *store; /* "dir", "redis", "etcd" or "postgresql" */
 extern char temp_dir[64];
 extern char url[192];
 extern pawl_guard *guard;
 extern pawl_error error;
 
-void start_store(const char *name); /* The name "sqlite-wal" selects SQLite in WAL mode. */
+void start_store(const char *name);
 void stop_store(void);
 int set_up(void **data);
 int tear_down(void **data);

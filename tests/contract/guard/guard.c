@@ -280,8 +280,8 @@ static void test_unusual_names_and_large_data_round_trip(void **data) {
     assert_int_equal(put(too_long, 1, "x"), PAWL_EINVALID);
     assert_int_equal(put("a", 0, "x"), PAWL_GNOTOKEN);
 
-    /* No name escaped from the store. SQLite may add two journal files. */
-    if (!is_service()) assert_in_range(count_dir_entries(temp_dir), 1, 3);
+    /* No name escaped from the store. */
+    if (!is_service()) assert_int_equal(count_dir_entries(temp_dir), 1);
 
     size_t length = 1 << 20;
     char *big = malloc(length);
@@ -326,7 +326,7 @@ static void test_enter_blocks_other_writers(void **data) {
     if (pawl_guard_enter(guard, &write, &error)) fail_msg("enter: %s", error.message);
     assert_int_equal(put("r", 8, "x"), PAWL_EINVALID);
     assert_int_equal(pawl_guard_put(second, &later, "b", 1, &error), PAWL_ETIMEOUT);
-    assert_int_equal(pawl_guard_fd(guard) >= 0, strcmp(store, "dir") == 0);
+    assert_true(pawl_guard_fd(guard) >= 0);
 
     pawl_guard_leave(guard);
     assert_int_equal(pawl_guard_fd(guard), -1);
@@ -343,8 +343,7 @@ static void test_foreign_content_is_not_overwritten(void **data) {
     static const char text[] = "unrelated content";
     char *stored;
 
-    /* SQLite must not open the file yet, or it would use cached pages and miss the change. */
-    if (strncmp(store, "sqlite", 6) != 0) assert_int_equal(put("other", 1, "x"), PAWL_OK);
+    assert_int_equal(put("other", 1, "x"), PAWL_OK);
     foreign_write(text);
     assert_int_equal(put("r", 5, "x"), PAWL_EUNSAFE);
     assert_error_contains(foreign_location());
@@ -561,7 +560,7 @@ static void replace_directory_and_write(void) {
 
 static void test_paused_write_fails_if_its_lock_file_was_removed(void **data) {
     (void)data;
-    if (strcmp(store, "dir") != 0) skip();
+    if (is_service()) skip();
     assert_int_equal(mkdir(url + strlen("dir:"), S_ISVTX | 0700), 0);
 
     before_next_rename = remove_lock_file_and_write;
@@ -571,7 +570,7 @@ static void test_paused_write_fails_if_its_lock_file_was_removed(void **data) {
 
 static void test_paused_write_fails_if_its_directory_was_replaced(void **data) {
     (void)data;
-    if (strcmp(store, "dir") != 0) skip();
+    if (is_service()) skip();
 
     before_next_rename = replace_directory_and_write;
     assert_int_equal(put("r", 7, "old"), PAWL_EUNSAFE);
@@ -582,7 +581,7 @@ static void test_invalid_arguments_are_refused(void **data) {
     pawl_guard *opened = NULL;
 
     assert_int_equal(pawl_guard_open("nothing:x", NULL, &opened, &error), PAWL_EINVALID);
-    assert_error_contains("dir: sqlite:");
+    assert_error_contains("dir: redis:");
     assert_error_contains("redis+sentinel: postgresql: postgres: etcd: etcds:");
     assert_int_equal(pawl_guard_open("dir:", NULL, &opened, &error), PAWL_EINVALID);
 

@@ -7,13 +7,8 @@ foreach name : ['redis', 'etcd', 'postgresql']
     guard_services += {name: contract_modules[name]}
   endif
 endforeach
-guard_file_stores = ['dir'] + (sqlite.found() ? ['sqlite'] : [])
-guard_store_variants = guard_file_stores + (sqlite.found() and find_program('sqlite3',
-    required: false).found() ? ['sqlite-wal'] : [])
-foreach store : guard_store_variants
-  test('guard-' + store, guard_contract, args: [store], suite: 'contract', protocol: 'tap',
-      env: ['CMOCKA_MESSAGE_OUTPUT=TAP'], timeout: 180)
-endforeach
+test('guard-dir', guard_contract, args: ['dir'], suite: 'contract', protocol: 'tap',
+    env: ['CMOCKA_MESSAGE_OUTPUT=TAP'], timeout: 180)
 foreach store, module : guard_services
   test('guard-' + store, guard_contract, args: [store], depends: module, suite: 'contract',
       protocol: 'tap', env: ['CMOCKA_MESSAGE_OUTPUT=TAP'], timeout: 180)

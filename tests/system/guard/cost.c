@@ -14,69 +14,31 @@
 #include <string.h>
 #include <sys/stat.h>
 #include <unistd.h>
-#ifdef WITH_SQLITE
-#include <sqlite3.h>
-#endif
 #include <cmocka.h>
 
 enum { TRIES = 3, PAIRS = 100 };
-static const char *store = "dir";
 static char temp_dir[] = "/tmp/pawl-cost-XXXXXX";
 static char data[100];
 
 /* --- the write without a guard --- */
 
 static int dir_fd;
-#ifdef WITH_SQLITE
-static sqlite3 *db;
-static sqlite3_stmt *upsert;
-#endif
 
 static void raw_open(void) {
     char path[64];
-    if (strcmp(store, "dir") == 0) {
-        snprintf(path, sizeof path, "%s/raw", temp_dir);
-        mkdir(path, 0777);
-        dir_fd = open(path, O_RDONLY | O_DIRECTORY);
-        assert_true(dir_fd >= 0);
-        return;
-    }
-#ifdef WITH_SQLITE
-    snprintf(path, sizeof path, "%s/raw.db", temp_dir);
-    assert_int_equal(sqlite3_open(path, &db), SQLITE_OK);
-    assert_int_equal(
-        sqlite3_exec(
-            db, "PRAGMA synchronous = EXTRA; CREATE TABLE t (name TEXT PRIMARY KEY, data BLOB)",
-            NULL, NULL, NULL),
-        SQLITE_OK);
-    assert_int_equal(
-        sqlite3_prepare_v2(
-            db,
-            "INSERT INTO t VALUES ('balance', ?1) ON CONFLICT (name) DO UPDATE SET data = "
-            "excluded.data",
-            -1, &upsert, NULL),
-        SQLITE_OK);
-#endif
+    snprintf(path, sizeof path, "%s/raw", temp_dir);
+    mkdir(path, 0777);
+    dir_fd = open(path, O_RDONLY | O_DIRECTORY);
+    assert_true(dir_fd >= 0);
 }
 
 static void raw_write(void) {
-    if (strcmp(store, "dir") == 0) {
-        int fd = openat(dir_fd, "balance.new", O_WRONLY | O_CREAT | O_TRUNC, 0666);
-        assert_int_equal(write(fd, data, sizeof data), sizeof data);
-        assert_int_equal(fsync(fd), 0);
-        close(fd);
-        assert_int_equal(renameat(dir_fd, "balance.new", dir_fd, "balance"), 0);
-        assert_int_equal(fsync(dir_fd), 0);
-        return;
-    }
-#ifdef WITH_SQLITE
-    assert_int_equal(sqlite3_exec(db, "BEGIN IMMEDIATE", NULL, NULL, NULL), SQLITE_OK);
-    sqlite3_reset(upsert);
-    sqlite3_bind_blob(upsert, 1, data, sizeof data, SQLITE_STATIC);
-    assert_int_equal(sqlite3_step(upsert), SQLITE_DONE);
-    sqlite3_reset(upsert);
-    assert_int_equal(sqlite3_exec(db, "COMMIT", NULL, NULL, NULL), SQLITE_OK);
-#endif
+    int fd = openat(dir_fd, "balance.new", O_WRONLY | O_CREAT | O_TRUNC, 0666);
+    assert_int_equal(write(fd, data, sizeof data), sizeof data);
+    assert_int_equal(fsync(fd), 0);
+    close(fd);
+    assert_int_equal(renameat(dir_fd, "balance.new", dir_fd, "balance"), 0);
+    assert_int_equal(fsync(dir_fd), 0);
 }
 
 /* --- measurement --- */
@@ -99,8 +61,6 @@ static double measure_ratio(pawl_guard *guard) {
 
     for (int i = 0; i < PAIRS; i++) {
         request.token = ++token;
-        /* The data must differ, because SQLite skips a write that changes nothing. */
-        snprintf(data, sizeof data, "%099ld", (long)token);
         /* Alternate which write goes first, because both use the same disk. */
         for (int turn = 0; turn < 2; turn++) {
             int64_t start_ns = clock_now_ns();
@@ -117,9 +77,9 @@ static double measure_ratio(pawl_guard *guard) {
     double raw_us = median(raw, PAIRS);
     double guarded_us = median(guarded, PAIRS);
     double ratio = median(ratios, PAIRS);
-    print_message("%s: put %.0f us, the same write without a guard %.0f us (p50 of %d), ratio of "
+    print_message("put %.0f us, the same write without a guard %.0f us (p50 of %d), ratio of "
                   "pairs %.2f\n",
-                  store, guarded_us, raw_us, PAIRS, ratio);
+                  guarded_us, raw_us, PAIRS, ratio);
     return ratio;
 }
 
@@ -131,8 +91,7 @@ static void test_put_overhead_meets_target(void **unused) {
     pawl_guard *guard;
 
     assert_non_null(mkdtemp(temp_dir));
-    snprintf(url, sizeof url, strcmp(store, "dir") == 0 ? "dir:%s/set" : "sqlite:%s/set.db",
-             temp_dir);
+    snprintf(url, sizeof url, "dir:%s/set", temp_dir);
     assert_int_equal(pawl_guard_open(url, NULL, &guard, NULL), PAWL_OK);
     raw_open();
     for (int i = 0; i < TRIES; i++)
@@ -144,12 +103,11 @@ static void test_put_overhead_meets_target(void **unused) {
     if (ratio > 1.3) fail_msg("a put costs %.2f times the write without a guard", ratio);
 }
 
-int main(int argc, char **argv) {
-    if (argc > 1) store = argv[1];
+int main(void) {
     if (!getenv("PAWL_TEST_BENCH")) { /* The measurement needs an idle machine. */
         puts("1..0 # SKIP PAWL_TEST_BENCH=1");
         return 0;
     }
     const struct CMUnitTest tests[] = {cmocka_unit_test(test_put_overhead_meets_target)};
-    return cmocka_run_group_tests_name(store, tests, NULL, NULL);
+    return cmocka_run_group_tests(tests, NULL, NULL);
 }

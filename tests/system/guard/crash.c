@@ -28,13 +28,11 @@
 #include <unistd.h>
 #include <cmocka.h>
 
-enum { WRITERS = 50, KILLS = 40 };
+enum { WRITERS = 50, KILLS = 40, STEPS = 600 /* operations per round */ };
 #define BASE INT64_C(1596043852000000)
 
 static const char *store = "dir";
 static const char *injected_fault;
-static bool wal;         /* Run SQLite in WAL mode. */
-static long steps = 600; /* The total number of operations per round. */
 static struct server server;
 static char service_url[160]; /* Empty for file stores. */
 
@@ -70,7 +68,7 @@ static void guard_url(char *ret, size_t size, const char *directory) {
     if (is_service())
         snprintf(ret, size, "%s", service_url);
     else
-        snprintf(ret, size, strcmp(store, "dir") == 0 ? "dir:%s" : "sqlite:%s/set.db", directory);
+        snprintf(ret, size, "dir:%s", directory);
 }
 
 static bool service_is_up(void *unused) {
@@ -156,7 +154,7 @@ static void run_writers(const char *url, unsigned *seed) {
         pids[i] = start_writer(url);
     for (int kills = 1;
          kills <= (is_service() ? KILLS / 2 : KILLS) && !atomic_load(&shared->failed); kills++) {
-        wait_steps(steps / KILLS);
+        wait_steps(STEPS / KILLS);
         if (is_service() && kills % (getenv("PAWL_TEST_FULL") ? 8 : 12) == 0) {
             kill_service();
             server_restart(&server);
@@ -229,10 +227,6 @@ static void remove_tree(const char *path) {
 }
 
 static void first_write(const char *url) {
-    char command[160];
-    snprintf(command, sizeof command, "sqlite3 '%s' 'PRAGMA journal_mode = WAL' >/dev/null",
-             strchr(url, ':') + 1);
-    if (wal) assert_int_equal(system(command), 0);
     pawl_guard *guard;
     pawl_guard_write write = PAWL_GUARD_WRITE_INIT;
     write.resource = "acct/../1";
@@ -249,7 +243,7 @@ static const char *round_with_files(unsigned *seed) {
     char root[64];
     char shadow[64];
     char out[64];
-    char url[128];
+    char url[256];
     static char failure[1200];
 
     memset(shared, 0, sizeof *shared);
@@ -259,11 +253,7 @@ static const char *round_with_files(unsigned *seed) {
     mkdir(root, 0777);
     mkdir(shadow, 0777);
     guard_url(url, sizeof url, root);
-
-    /* To detect missing directory flushes with SQLite, the database must be created during the
-     * round. An existing database would lose data only if the power failed during a commit. */
-    if (!injected_fault || strcmp(injected_fault, "files") == 0 || strcmp(store, "dir") == 0)
-        first_write(url);
+    first_write(url);
 
     powercut_begin(root, shadow);
     if (injected_fault)
@@ -341,7 +331,7 @@ static void test_accepted_writes_survive_crashes(void **data) {
     const char *lost = NULL;
 
     print_message("# PAWL_TEST_SEED=%u\n", seed);
-    bool file = strcmp(store, "dir") == 0 || strcmp(store, "sqlite") == 0;
+    bool file = strcmp(store, "dir") == 0;
     if (!file) rounds = 1;
     if (getenv("PAWL_TEST_FULL")) rounds = 20;
 
@@ -355,10 +345,7 @@ static void test_accepted_writes_survive_crashes(void **data) {
 int main(int argc, char **argv) {
     if (argc > 1) store = argv[1];
     if (argc > 2) injected_fault = argv[2];
-    if ((wal = strcmp(store, "sqlite-wal") == 0)) store = "sqlite";
 
-    /* SQLite runs fewer steps because it is slow under contention. */
-    if (strcmp(store, "sqlite") == 0 && !getenv("PAWL_TEST_FULL")) steps = 300;
     shared = mmap(NULL, sizeof *shared, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     if (shared == MAP_FAILED) return 1;
     const struct CMUnitTest tests[] = {cmocka_unit_test(test_accepted_writes_survive_crashes)};

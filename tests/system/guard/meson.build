@@ -2,12 +2,10 @@
 guard_crash = executable('guard_crash', 'crash.c', '../../lib/powercut.c',
     include_directories: test_inc, export_dynamic: true,
     dependencies: [libpawl_dep, server_dep, dl, cmocka])
-foreach store : guard_store_variants
-  foreach injected : store == 'sqlite-wal' ? ['', 'files'] : ['', 'files', 'dirs']
-    test('guard-crash-' + store + (injected == '' ? '' : '-unflushed-' + injected), guard_crash,
-        args: [store] + (injected == '' ? [] : [injected]), suite: 'system', protocol: 'tap',
-        env: ['CMOCKA_MESSAGE_OUTPUT=TAP'], timeout: 300)
-  endforeach
+foreach injected : ['', 'files', 'dirs']
+  test('guard-crash-dir' + (injected == '' ? '' : '-unflushed-' + injected), guard_crash,
+      args: ['dir'] + (injected == '' ? [] : [injected]), suite: 'system', protocol: 'tap',
+      env: ['CMOCKA_MESSAGE_OUTPUT=TAP'], timeout: 300)
 endforeach
 foreach store, module : guard_services
   foreach injected : store == 'redis' ? ['', 'unsaved'] : ['']
@@ -25,12 +23,9 @@ if 'postgresql' in get_option('backends') and 'redis' in get_option('backends')
 endif
 # The performance targets do not apply to sanitizer builds.
 if get_option('b_sanitize') == 'none'
-  guard_cost = executable('guard_cost', 'cost.c', c_args: sqlite.found() ? ['-DWITH_SQLITE'] : [],
-      dependencies: [base_dep, libpawl_dep, cmocka] + (sqlite.found() ? [sqlite] : []))
-  foreach store : guard_file_stores
-    test('guard-cost-' + store, guard_cost, args: [store], suite: 'system', protocol: 'tap',
-        env: ['CMOCKA_MESSAGE_OUTPUT=TAP'], timeout: 300, is_parallel: false, priority: -1)
-  endforeach
+  guard_cost = executable('guard_cost', 'cost.c', dependencies: [base_dep, libpawl_dep, cmocka])
+  test('guard-cost-dir', guard_cost, suite: 'system', protocol: 'tap',
+      env: ['CMOCKA_MESSAGE_OUTPUT=TAP'], timeout: 300, is_parallel: false, priority: -1)
   if 'postgresql' in get_option('backends') and 'redis' in get_option('backends')
     cost_services = executable('guard_cost_services', 'cost_services.c',
         dependencies: [base_dep, libpawl_dep, libpawl_postgres_dep, server_dep, cmocka, hiredis])

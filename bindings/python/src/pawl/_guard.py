@@ -44,7 +44,7 @@ class Guard:
     its outcome is unknown. `seq` numbers the writes of one holder under the rule "seq".
 
     Args:
-        url: A dir:, sqlite:, Redis, PostgreSQL or etcd URL. See pawl-guard(1).
+        url: A dir:, Redis, PostgreSQL or etcd URL. See pawl-guard(1).
         timeout: How long a call waits for other writers or for the server.
         writer: The name that refusals show. The default describes this process.
     """
@@ -74,7 +74,7 @@ class Guard:
         """Check the token, and block other writers while a `with` block changes external data.
 
         Raises:
-            Unsupported: The store is not dir: or sqlite:.
+            Unsupported: The store is not dir:.
         """
         return _Block(self._enter(resource, lock, seq))
 

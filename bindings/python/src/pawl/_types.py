@@ -81,7 +81,7 @@ class Entry(NamedTuple):
 
 def absolute_url(url: str) -> str:
     """Resolve a relative path, so that handles opened after a chdir use the same files."""
-    if not re.match(r"(file|dir|sqlite):(?![/:?]|%2[Ff]|file:|$)", url):
+    if not re.match(r"(file|dir):(?![/:?]|%2[Ff]|$)", url):
         return url
 
     directory = quote(os.getcwdb()).rstrip("/")

@@ -67,7 +67,7 @@ public final class Guard implements AutoCloseable {
 
     /**
      * Checks the token, and blocks other writers while the action changes data that is stored
-     * elsewhere. Requires a dir: or sqlite: store. The action must not use this guard.
+     * elsewhere. Requires a dir: store. The action must not use this guard.
      */
     public synchronized <E extends Exception> void run(
             String resource, Fence fence, Action<E> action) throws E {

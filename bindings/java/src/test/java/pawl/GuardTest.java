@@ -23,7 +23,7 @@ class GuardTest {
     @TempDir Path directory;
 
     @ParameterizedTest
-    @ValueSource(strings = {"dir:", "sqlite:", "redis", "postgresql", "etcd"})
+    @ValueSource(strings = {"dir:", "redis", "postgresql", "etcd"})
     void refusesEarlierHolders(String store) {
         byte[] data = {0, -1, 7};
         var guard = new Guard(store.endsWith(":") ? store + directory + "/store" : url(store));

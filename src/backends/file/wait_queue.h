@@ -1,4 +1,4 @@
-/* Orders the writers that poll for a file lock.
+/* Orders the writers of a dir: guard that poll for a lock file.
  *
  * Polling alone is unfair: a busy writer locks again microseconds after it unlocks. So a waiter
  * publishes a ticket, and tries the lock only when no earlier ticket exists. Seals go first.
@@ -6,8 +6,8 @@
  * A ticket is a shared lock on one byte after byte 0, so it disappears with its process. It must be
  * renewed, so a stopped waiter delays the others for one second at most. The queue affects only
  * the order of writers. Mutual exclusion never depends on it, and its errors are ignored. */
-#ifndef PAWL_GUARD_WAIT_QUEUE_H
-#define PAWL_GUARD_WAIT_QUEUE_H
+#ifndef PAWL_BACKENDS_FILE_WAIT_QUEUE_H
+#define PAWL_BACKENDS_FILE_WAIT_QUEUE_H
 #include "guard/store.h"
 
 struct waiter {
@@ -18,7 +18,7 @@ struct waiter {
 
 struct waiter wait_queue_arrive(const struct guard_target *target);
 
-/* `fd` is the file that carries the tickets, or -1 if there is none. */
+/* `fd` is the file that carries the tickets. */
 bool wait_queue_is_first(const struct waiter *waiter, int fd);
 
 /* Publishes the ticket, and sleeps until the caller should try the lock again. Returns false if

@@ -1,6 +1,6 @@
 /* Each half-second period has its own range of bytes, with one byte per ticket.
  * Waiters move their lock into the current range. The wall clock is used because hosts share it. */
-#include "guard/wait_queue.h"
+#include "backends/file/wait_queue.h"
 #include "os/clock.h"
 #include <fcntl.h>
 
@@ -32,8 +32,6 @@ struct waiter wait_queue_arrive(const struct guard_target *target) {
 }
 
 bool wait_queue_is_first(const struct waiter *waiter, int fd) {
-    if (fd < 0) return true;
-
     /* Check in the direction in which tickets move, so that a moving ticket is not missed. */
     int64_t now = clock_wall_us() / PERIOD_US;
     for (int64_t period = now - 1; period <= now + 1; period++)
@@ -43,7 +41,7 @@ bool wait_queue_is_first(const struct waiter *waiter, int fd) {
 
 static void publish(struct waiter *waiter, int fd) {
     int64_t offset = range_start(clock_wall_us() / PERIOD_US) + waiter->ticket;
-    if (fd < 0 || offset == waiter->offset || !set_byte(fd, offset, F_RDLCK)) return;
+    if (offset == waiter->offset || !set_byte(fd, offset, F_RDLCK)) return;
 
     wait_queue_leave(waiter, fd);
     waiter->offset = offset;
