@@ -276,6 +276,16 @@ struct client_info {
     bool for_correctness;    /* refuse a weaker token rule unless the URL selects it */
 };
 
+#define WAKE_NOW 0
+
+/* Receives the notifications of a subscription. */
+struct waker {
+    /* Makes the waiter `owner` retry at `at_ns`, in place of any time that is still pending for it.
+     * With WAKE_NOW, `owner` can also be a holder, which verifies its lock, or NULL for all waiters
+     * if notifications may have been missed. Returns false if `owner` no longer waits or holds. */
+    bool (*wake)(struct waker *, const unsigned char owner[16], int64_t at_ns);
+};
+
 /* In all groups, `forked` is true in a forked child. Close descriptors, but send nothing. */
 struct conn_ops {
     /* Parses the URL, which stays valid until close. Creates no descriptor and no random ID,
@@ -290,6 +300,12 @@ struct conn_ops {
     /* Blocks until the connection is ready. The worker therefore calls it in another thread. */
     enum op_result (*connect)(struct backend *, struct deadline, struct backend_conn **ret,
                               pawl_error *);
+    /* Optional. Like connect, but opens the subscription, of which a client has at most one.
+     * Requests that join a queue afterwards receive notifications. The subscription carries no
+     * calls and is not flushed. Only its process operation may use the waker. The core calls
+     * wait_set again after a rejected acquire and after watch, which can add work for it. */
+    enum op_result (*subscribe)(struct backend *, struct waker *, struct deadline,
+                                struct backend_conn **ret, pawl_error *);
     /* Optional, for a connect that does not wait for the server. Completes with OP_OK when the
      * server has replied and accepted the credentials. Only pawl_connect uses it. */
     call_submit_fn *check;
@@ -297,9 +313,9 @@ struct conn_ops {
      * no effect, and otherwise with OP_INDETERMINATE. The core supplies any missing error. */
     void (*disconnect)(struct backend_conn *, enum close_mode);
 
-    /* The remaining operations are NULL if every call completes during its submission. A failed
-     * call does not close its connection. Only flush and process can request that, and they then
-     * describe the cause in the error. */
+    /* The remaining operations are NULL if every call completes during its submission, except that
+     * a subscription needs wait_set and process. A failed call does not close its connection. Only
+     * flush and process can request that, and they then describe the cause in the error. */
 
     /* Sends as much of the submitted calls as the socket accepts. */
     enum conn_status (*flush)(struct backend_conn *, pawl_error *);
@@ -333,6 +349,9 @@ struct lock_ops {
 
     /* Returns false if the lock file is gone. The core polls this for each held lock. */
     bool (*is_intact)(const struct lock_grant *);
+    /* Requests a notification when the grant is deleted, or if it already has been. The core calls
+     * this after each renewal and each new subscription, so it must be cheap and do no I/O. */
+    void (*watch)(struct backend *, const struct lock_grant *);
     /* Stores up to `max` descriptors that keep the grant alive, and returns their number. */
     int (*grant_fds)(const struct lock_grant *, int *ret, int max);
     /* Frees grant->priv, once per successful acquire. The grant's connection may be closed. */
@@ -376,24 +395,6 @@ struct session_ops {
     call_submit_fn *ping;
 };
 
-/* Makes the waiter `owner` retry, or the holder `owner` verify its lock. Pass NULL to wake all
- * waiters if notifications may have been missed. Returns false if `owner` is no longer waiting or
- * holding. */
-typedef bool notify_wake_fn(const unsigned char owner[16], void *data);
-
-/* Each client has one notification channel, and the core serializes these operations. */
-struct notify_ops {
-    /* Blocks like connect. Requests that join a queue afterwards receive notifications. */
-    enum op_result (*open)(struct backend *, struct deadline, pawl_error *);
-    int (*fd)(struct backend *); /* -1 if the channel is closed */
-    /* Delivers pending notifications without blocking. After OP_FAILED the channel is closed. */
-    enum op_result (*read)(struct backend *, notify_wake_fn *, void *data, pawl_error *);
-    /* Optional. Requests a notification when the grant is deleted, or if it already has been. The
-     * worker calls this after each renewal and reconnect, so it must be cheap and do no I/O. */
-    void (*watch)(struct backend *, const struct lock_grant *);
-    void (*close)(struct backend *, bool forked);
-};
-
 /* Each operation is optional. It blocks the calling thread, on a connection without calls or
  * grants. After OP_INDETERMINATE, or OP_FAILED with PAWL_EUNREACHABLE, the core closes the
  * connection. */
@@ -427,7 +428,6 @@ struct backend_ops {
     const struct lock_ops *lock;
     const struct lease_ops *lease;
     const struct session_ops *session;
-    const struct notify_ops *notify;
     const struct admin_ops *admin;
 };
 #endif

@@ -129,13 +129,13 @@ static bool init_client(pawl_client *client, const pawl_options *options) {
 
     client->service = (struct service){.ttl_ms = options->ttl_ms, .margin_ms = options->margin_ms};
     client->leases = (struct leases){.service = &client->service};
-    client->notifier = (struct notifier){.service = &client->service, .scheduler = scheduler};
     scheduler_init(scheduler);
     event_queue_init(&client->events);
     event_queue_init(&client->observed);
 
     if (options->label && !(client->label = strdup(options->label))) return false;
     return pool_init(&client->pool, &client->service, scheduler) &&
+           notifier_init(&client->notifier, &client->service, scheduler) &&
            scheduler_add(scheduler, &client->file_check.task, lifecycle_check_files) &&
            scheduler_add(scheduler, &client->shutdown.task, shutdown_run);
 }

@@ -125,7 +125,7 @@ static void handle_failure(pawl_lock *lock, const struct call *call) {
 
 /* Returns false if memory is exhausted. */
 static bool subscribe(pawl_lock *lock) {
-    if (!lock->client->service.ops->notify) return true;
+    if (!lock->client->service.ops->conn->subscribe) return true;
 
     return notifier_subscribe(&lock->client->notifier, &lock->subscriber,
                               lock->attempt.saw_busy ? SUBSCRIBER_WAITING : SUBSCRIBER_JOINING);
@@ -137,7 +137,7 @@ static bool should_queue(const pawl_lock *lock) {
 
     /* Waiting occupies a whole session, so the first request only tries the lock. */
     if (client->service.ops->session) return lock->attempt.saw_busy && !lock->attempt.must_poll;
-    return !client->service.ops->notify || client->notifier.state == CHANNEL_OPEN;
+    return !client->service.ops->conn->subscribe || client->notifier.state == CHANNEL_OPEN;
 }
 
 static void handle_busy(pawl_lock *lock, const struct call *call) {
@@ -493,6 +493,7 @@ void acquire_step(pawl_lock *lock) {
     check_admission(lock, now);
     withdraw_if_lease_ended(lock);
     int64_t next_ns = give_up_ns(lock, now);
+    int64_t notify_at_ns = notifier_check_delayed(&lock->subscriber, now);
 
     if (lock->extra && lock->extra->watch.readable[WATCH_CANCEL])
         fail_with(lock, PAWL_ECANCELLED, "cancelled while waiting");
@@ -503,6 +504,7 @@ void acquire_step(pawl_lock *lock) {
     else if (is_request_due(lock, now))
         send_next_request(lock, now);
 
+    next_ns = min_i64(next_ns, notify_at_ns);
     if (attempt->retry_at_ns > now) next_ns = min_i64(next_ns, attempt->retry_at_ns);
     if (lock->state == LOCK_PENDING) scheduler_set_timer(scheduler, &lock->task, next_ns);
 }

@@ -70,8 +70,7 @@ static int64_t lag_ns(const struct lease *lease, int64_t now_ns) {
 }
 
 void renew_watch_for_deletion(pawl_lock *lock) {
-    const struct notify_ops *notify = lock->client->service.ops->notify;
-    if (notify && notify->watch)
+    if (lock->client->service.ops->lock->watch)
         notifier_subscribe(&lock->client->notifier, &lock->subscriber, SUBSCRIBER_HOLDING);
 }
 

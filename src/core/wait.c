@@ -2,13 +2,12 @@
 #include "core/report.h"
 #include "os/clock.h"
 
-/* Positions in the poll set. */
+/* Positions in the poll set. The descriptors of the notifier follow those of the connection. */
 enum {
     SLOT_WAKEUP,
-    SLOT_NOTIFIER,
     SLOT_WATCH,
     SLOT_CONN = SLOT_WATCH + WATCH_FDS,
-    N_SLOTS = SLOT_CONN + WAIT_SET_MAX_FDS
+    N_SLOTS = SLOT_CONN + 2 * WAIT_SET_MAX_FDS
 };
 
 /* Returns the size of the set, which is 1 if the thread has nothing to poll. */
@@ -23,11 +22,11 @@ static size_t fill_poll_set(pawl_client *client, struct caller *caller, pawl_loc
         fds[n++] = caller->conn->wait_set.fds[i];
 
     if (lock && lock->subscriber.state == SUBSCRIBER_WAITING)
-        fds[SLOT_NOTIFIER].fd = notifier_caller_fd(&client->notifier, caller);
+        n += notifier_caller_fds(&client->notifier, caller, fds + n);
     else
         notifier_remove_caller(&client->notifier, caller);
 
-    bool must_poll = n > SLOT_CONN || fds[SLOT_NOTIFIER].fd >= 0;
+    bool must_poll = n > SLOT_CONN;
     if (!extra || scheduler_watch_is_empty(&extra->watch)) return must_poll ? n : 1;
 
     /* Each polling thread needs a wakeup descriptor, and there may be thousands of threads. */
@@ -47,6 +46,7 @@ static bool sleep_once(pawl_client *client, const struct wait *wait, struct call
     struct conn *conn = caller->conn;
     struct pollfd fds[N_SLOTS];
     size_t n = fill_poll_set(client, caller, wait->lock, fds);
+    size_t notifier_slot = SLOT_CONN + (conn ? (size_t)conn->wait_set.n_fds : 0);
     int64_t until_ns = wait->until_ns;
     if (conn) until_ns = min_i64(until_ns, pool_drive_at_ns(&client->pool, conn));
 
@@ -58,7 +58,7 @@ static bool sleep_once(pawl_client *client, const struct wait *wait, struct call
     for (int i = 0; extra && i < WATCH_FDS; i++)
         if (fds[SLOT_WATCH + i].revents)
             scheduler_report_readable(&client->scheduler, &extra->watch, i);
-    if (fds[SLOT_NOTIFIER].revents) notifier_read(&client->notifier);
+    if (n > notifier_slot) notifier_read(&client->notifier, fds + notifier_slot, n - notifier_slot);
     return undisturbed;
 }
 

@@ -13,16 +13,18 @@
 
 /* --- the poll set --- */
 
-enum { SLOT_WAKEUP, SLOT_NOTIFIER, SLOT_HANGUPS, N_FIXED_SLOTS };
+/* The descriptors of the notifier start at SLOT_NOTIFIER. */
+enum { SLOT_WAKEUP, SLOT_HANGUPS, SLOT_NOTIFIER };
 
 /* The set is rebuilt before each sleep. */
 struct poll_set {
     struct pollfd *fds;
     size_t n;
+    size_t n_notifier_fds;
     size_t capacity;
     bool incomplete; /* an allocation failed */
     /* Initial storage, so that the pipelined connections need no allocation. */
-    struct pollfd storage[N_FIXED_SLOTS + ROUTE_MAX_CONNS * WAIT_SET_MAX_FDS];
+    struct pollfd storage[SLOT_NOTIFIER + (1 + ROUTE_MAX_CONNS) * WAIT_SET_MAX_FDS];
 };
 
 static void free_poll_set(struct poll_set *set) {
@@ -68,10 +70,11 @@ static void add_watches(struct poll_set *set, struct scheduler *scheduler, int i
 }
 
 static void fill_poll_set(pawl_client *client, struct poll_set *set) {
-    set->n = SLOT_NOTIFIER;
+    set->n = SLOT_HANGUPS;
     set->incomplete = false;
-    add_input(set, notifier_worker_fd(&client->notifier));
     add_input(set, client->pool.hangup_fd);
+    set->n_notifier_fds = notifier_worker_fds(&client->notifier, set->fds + SLOT_NOTIFIER);
+    set->n += set->n_notifier_fds;
 
     list_for_each (conn, &client->pool.routes.conns, link)
         if (conn->driver == DRIVER_WORKER)
@@ -90,7 +93,7 @@ static void dispatch_poll_set(pawl_client *client, const struct poll_set *set) {
             if (watch->slots[i] >= 0 && set->fds[watch->slots[i]].revents)
                 scheduler_report_readable(&client->scheduler, watch, i);
 
-    if (set->fds[SLOT_NOTIFIER].revents) notifier_read(&client->notifier);
+    notifier_read(&client->notifier, set->fds + SLOT_NOTIFIER, set->n_notifier_fds);
     if (set->fds[SLOT_HANGUPS].revents) pool_read_hangups(&client->pool);
 }
 

@@ -20,6 +20,7 @@ if needs_resp
     'resp/errors.c',
     'resp/handshake.c',
     'resp/link.c',
+    'resp/subscriber.c',
     dependencies: [base_dep, hiredis, tls_dep],
     pic: true,
   )

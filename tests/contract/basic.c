@@ -15,9 +15,8 @@ static void test_capabilities_match_operations(void **state) {
     assert_true(conn->open && conn->close && conn->connect && conn->disconnect);
     if (conn->flush) assert_true(conn->wait_set && conn->process && conn->explain_timeout);
     assert_true(ops->lock->acquire && ops->lock->cancel && ops->lock->release && ops->lock->verify);
-    if (ops->notify)
-        assert_true(ops->notify->open && ops->notify->fd && ops->notify->read &&
-                    ops->notify->close);
+    if (conn->subscribe) assert_true(conn->wait_set && conn->process);
+    if (ops->lock->watch) assert_non_null(conn->subscribe);
 
     assert_int_equal(caps->lease_scope != LEASE_SCOPE_NONE, ops->lease != NULL);
     if (ops->lease) {

@@ -23,19 +23,22 @@ static void open_backend(struct suite *suite, struct contender *contender) {
     if (ops->start) ops->start(contender->backend, &client);
 }
 
-static struct contender *create_contender(struct suite *suite, struct backend *backend,
+static struct contender *create_contender(struct suite *suite, struct contender *client,
                                           const char *name) {
     static int last_pid;
     pawl_error error = PAWL_ERROR_INIT;
     struct contender *contender = calloc(1, sizeof *contender);
 
     assert_non_null(contender);
-    contender->backend = backend;
+    contender->suite = suite;
+    contender->client = client ? client : contender;
+    contender->backend = contender->client->backend;
+    contender->wake_at_ns = INT64_MAX;
     snprintf(contender->name, sizeof contender->name, "%s", name);
     snprintf(contender->holder_info, sizeof contender->holder_info,
              "host=h&pid=%d&command=contract", ++last_pid);
 
-    if (!backend) open_backend(suite, contender);
+    if (!client) open_backend(suite, contender);
     if (suite->backend->conn->connect(contender->backend, test_deadline(), &contender->conn,
                                       &error) != OP_OK)
         fail_msg("connect: %s", error.message);
@@ -59,9 +62,7 @@ struct contender *contender_new(struct suite *suite, const char *name) {
 
 struct contender *contender_new_sibling(struct suite *suite, struct contender *other,
                                         const char *name) {
-    struct contender *contender = create_contender(suite, other->backend, name);
-    contender->notifier_open = other->notifier_open;
-    return contender;
+    return create_contender(suite, other->client, name);
 }
 
 void contender_set_shared(struct contender *contender) {
@@ -108,16 +109,35 @@ void contender_create_lease(struct suite *suite, struct contender *contender) {
     check_result(result, "create lease", &error);
 }
 
+static bool count_wakeup(struct waker *waker, const unsigned char owner[16], int64_t at_ns) {
+    struct suite *suite = container_of(waker, struct contender, waker)->suite;
+    bool found = false;
+    for (struct contender *contender = suite->contenders; contender; contender = contender->next) {
+        if (owner && memcmp(owner, contender->request.owner, 16) != 0) continue;
+        contender->wakeups += at_ns == WAKE_NOW;
+        contender->wake_at_ns = at_ns == WAKE_NOW ? INT64_MAX : at_ns;
+        found = true;
+    }
+    return found;
+}
+
+static void subscribe(struct suite *suite, struct contender *client) {
+    const struct conn_ops *ops = suite->backend->conn;
+    pawl_error error = PAWL_ERROR_INIT;
+    if (!ops->subscribe || client->subscription) return;
+
+    client->waker.wake = count_wakeup;
+    check_result(ops->subscribe(client->backend, &client->waker, test_deadline(),
+                                &client->subscription, &error),
+                 "subscribe", &error);
+}
+
 bool contender_acquire(struct suite *suite, struct contender *contender, bool queue) {
     pawl_error error = PAWL_ERROR_INIT;
     const struct backend_ops *backend = suite->backend;
 
     if (queue) fixture_set_clock_stopped(true);
-    if (queue && backend->notify && !contender->notifier_open)
-        contender->notifier_open =
-            backend->notify->fd(contender->backend) >= 0 || /* A sibling may have opened it. */
-            check_result(backend->notify->open(contender->backend, test_deadline(), &error),
-                         "notify_open", &error);
+    if (queue) subscribe(suite, contender->client);
 
     struct lock_grant grant = {0};
     bool was_queued = contender->request.pinned_conn;
@@ -142,28 +162,22 @@ bool contender_acquire(struct suite *suite, struct contender *contender, bool qu
     return true;
 }
 
-static bool count_wakeup(const unsigned char owner[16], void *data) {
-    struct suite *suite = data;
-    bool found = false;
-    for (struct contender *contender = suite->contenders; contender; contender = contender->next) {
-        if (owner && memcmp(owner, contender->request.owner, 16) != 0) continue;
-        contender->wakeups++;
-        found = true;
-    }
-    return found;
-}
-
 void contender_poll(struct suite *suite, struct contender *contender, int64_t at_ns) {
     pawl_error error = PAWL_ERROR_INIT;
-    int fds[2] = {contender->notifier_open ? suite->backend->notify->fd(contender->backend) : -1,
-                  contender->busy.queued ? contender->busy.wake_fd : -1};
-    struct pollfd polls[2] = {{.fd = fds[0], .events = POLLIN}, {.fd = fds[1], .events = POLLIN}};
+    struct backend_conn *subscription = contender->client->subscription;
+    struct deadline deadline = {min_i64(at_ns, contender->wake_at_ns),
+                                contender->busy.queued ? contender->busy.wake_fd : -1};
 
-    poll(polls, 2, clock_poll_ms(clock_now_ns(), at_ns));
-    if (polls[0].revents &&
-        suite->backend->notify->read(contender->backend, count_wakeup, suite, &error) != OP_OK)
-        fail_msg("notify_read: %s", error.message);
-    if (polls[1].revents) contender->wakeups++;
+    if (!subscription)
+        contender->wakeups += clock_wait_fd(deadline.cancel_fd, POLLIN, at_ns, -1) == 1;
+    else if (blocking_step(suite->backend, subscription, deadline, &error) == PAWL_EUNREACHABLE)
+        fail_msg("subscription: %s", error.message);
+
+    for (struct contender *each = suite->contenders; each; each = each->next) {
+        if (each->client != contender->client || clock_now_ns() < each->wake_at_ns) continue;
+        each->wakeups++;
+        each->wake_at_ns = INT64_MAX;
+    }
 }
 
 bool contender_await(struct suite *suite, struct contender *contender) {
@@ -254,7 +268,7 @@ void contender_free(struct suite *suite, struct contender *contender) {
     if (suite->backend->caps.lease_scope == LEASE_SCOPE_SHARED)
         suite->backend->lease->free(&contender->lease);
     if (contender->url) {
-        if (contender->notifier_open) suite->backend->notify->close(contender->backend, false);
+        blocking_disconnect(suite->backend, &contender->subscription);
         suite->backend->conn->close(contender->backend, false);
         url_free(contender->url);
     }

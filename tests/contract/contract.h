@@ -41,16 +41,20 @@ void fixture_set_clock_stopped(bool stopped);
 
 struct contender {
     struct contender *next;
+    struct suite *suite;
     struct backend *backend;
-    struct url *url; /* NULL if another contender owns the backend. */
-    bool notifier_open;
+    struct contender *client; /* The contender that owns the backend and the next three fields. */
+    struct url *url;
+    struct backend_conn *subscription; /* NULL until a contender of this client queues. */
+    struct waker waker;
     struct backend_conn *conn;
     struct lock_request request;
     struct backend_lease lease;
     struct lock_grant grant;
     struct lock_busy_info busy;
     bool held;
-    int wakeups; /* The number of notifications received. */
+    int wakeups;        /* The number of notifications received. */
+    int64_t wake_at_ns; /* When a delayed notification is due, or INT64_MAX. */
     char name[520];
     char holder_info[64];
 };

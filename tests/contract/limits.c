@@ -186,13 +186,15 @@ static void test_descriptors_are_close_on_exec(void **state) {
     assert_false(contender_acquire(suite, waiter, true));
 
     const struct backend_ops *ops = suite->backend;
-    int fds[WAIT_SET_MAX_FDS + 5];
+    int fds[2 * WAIT_SET_MAX_FDS + 4];
     int n = ops->lock->grant_fds ? ops->lock->grant_fds(&holder->grant, fds, 4) : 0;
-    struct wait_set set = WAIT_SET_INIT;
-    if (ops->conn->wait_set) ops->conn->wait_set(holder->conn, &set);
-    for (int i = 0; i < set.n_fds; i++)
-        if (set.fds[i].fd >= 0) fds[n++] = set.fds[i].fd;
-    if (waiter->notifier_open) fds[n++] = suite->backend->notify->fd(waiter->backend);
+    struct backend_conn *conns[] = {holder->conn, waiter->subscription};
+    for (int c = 0; c < 2; c++) {
+        struct wait_set set = WAIT_SET_INIT;
+        if (conns[c] && ops->conn->wait_set) ops->conn->wait_set(conns[c], &set);
+        for (int i = 0; i < set.n_fds; i++)
+            if (set.fds[i].fd >= 0) fds[n++] = set.fds[i].fd;
+    }
 
     for (int i = 0; i < n; i++) {
         char path[64];

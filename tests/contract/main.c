@@ -38,7 +38,7 @@ static unsigned backend_features(const struct backend_ops *backend) {
     if (caps->lease_scope == LEASE_SCOPE_NONE) features |= DESCRIPTORS;
     if (caps->fifo) features |= FIFO;
     if (caps->max_grants_per_conn != 1) features |= MANY_LOCKS;
-    if (backend->notify) features |= NOTIFIER;
+    if (backend->conn->subscribe) features |= NOTIFIER;
     if (backend->admin) features |= ADMIN;
     if (backend->admin && backend->admin->break_lock) features |= BREAKABLE;
     if (strcmp(caps->scheme, "file") != 0 && strcmp(caps->scheme, "mem") != 0) features |= SERVERS;

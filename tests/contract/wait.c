@@ -159,12 +159,13 @@ static void test_cancel_passes_lock_to_next_waiter(void **state) {
     contender_cancel(suite, second); /* This waiter leaves the middle of the queue. */
     assert_true(contender_release(suite, holder));
     contender_cancel(suite, first); /* The lock may already have been handed to this waiter. */
-    if (suite->backend->notify && suite->backend->caps.fifo) /* Only the third waiter remains. */
+    if (suite->backend->conn->subscribe &&
+        suite->backend->caps.fifo) /* Only the third waiter remains. */
         assert_true(contender_count_records(suite, holder, "handover", NULL) <= 1);
 
     int64_t sent = active_clock_ns();
     assert_true(contender_await(suite, third));
-    if (suite->backend->notify) assert_elapsed_ms(active_elapsed_ms(sent), 0, 400);
+    if (suite->backend->conn->subscribe) assert_elapsed_ms(active_elapsed_ms(sent), 0, 400);
     assert_true(contender_release(suite, third));
     assert_int_equal(contender_count_records(suite, third, "handover", NULL), 0);
 }

@@ -1,11 +1,16 @@
 /* Fuzzes the etcd backend with arbitrary replies and watch messages. The first byte selects the
  * operation. Each reply then consists of a status byte, a two-byte length and a body. */
-#include "backends/etcd/notify.c" /* included to build a notifier without a server */
+#include "backends/etcd/cluster.h"
+#include "backends/etcd/conn.h"
+#include "backends/etcd/notify.h"
 #include "backends/etcd/server_clock.h"
 #include "module.h"
 #include "tests/fuzz/fuzz.h"
 #include "tests/lib/blocking.h"
 #include <stdio.h>
+#include <string.h>
+#include <sys/eventfd.h>
+#include <unistd.h>
 
 extern const struct backend_ops etcd_backend;
 
@@ -205,9 +210,11 @@ static bool check_record(const struct lock_record *record, void *data) {
     return true;
 }
 
-static bool wake(const unsigned char owner[16], void *data) {
-    MUST(owner);
-    return ++*(int *)data % 2;
+static int n_wakeups;
+
+static bool wake(struct waker *waker, const unsigned char owner[16], int64_t at_ns) {
+    MUST(waker && owner && at_ns == WAKE_NOW);
+    return ++n_wakeups % 2;
 }
 
 static struct backend *shared_backend(void) {
@@ -220,33 +227,20 @@ static struct backend *shared_backend(void) {
 }
 
 static void fuzz_notifier(struct backend_conn *conn) {
-    struct backend *backend = conn->backend;
-    int woken = 0;
+    struct waker waker = {wake};
     pawl_error error = PAWL_ERROR_INIT;
-    struct etcd_notifier *notifier = calloc(1, sizeof *notifier);
+    n_wakeups = 0;
+    conn->backend->inbox.last_id = 0; /* The corpus refers to the first IDs. */
+    MUST(etcd_notify_start(conn, &waker, &error) == OP_OK);
 
-    MUST(notifier);
-    notifier->conn = conn;
-    notifier->epoll = -1;
-    notifier->wake_fd = -1;
-    notifier->probe_timer = timerfd_create(CLOCK_BOOTTIME, TFD_CLOEXEC | TFD_NONBLOCK);
-    notifier->refill_timer = timerfd_create(CLOCK_BOOTTIME, TFD_CLOEXEC | TFD_NONBLOCK);
-    notifier->budget = HOLDER_WATCHES_PER_S;
-    backend->notifier = notifier;
-    backend->last_watch_id = 0;
+    const unsigned char owner[16] = {0};
+    for (int id = 1; id <= 4; id++)
+        MUST(etcd_notify_add_watch(conn->backend, owner, "/locks/n/", 9,
+                                   id < 4 ? 30 : WATCH_OF_HOLDER) == id);
 
-    for (int i = 1; i <= 3; i++) {
-        const unsigned char owner[16] = {0};
-        struct watch *watch = new_watch(owner, "/locks/n/", 9, 30);
-        MUST(watch);
-        MUST(add_watch(notifier, watch, next_watch_id(backend)));
-    }
-
-    start_holder_watches(backend);
-    MUST(notifier->unsent == 0);
-    if (notify_read(backend, wake, &woken, &error) == OP_FAILED)
-        MUST(error.code && !backend->notifier);
-    notify_close(backend, true);
+    if (etcd_process(conn, NULL, &error) != CONN_OK) MUST(error.code);
+    MUST(etcd_notify_next_ns(conn) > 0);
+    etcd_disconnect(conn, CLOSE_NORMAL);
 }
 
 /* The corpus depends on these values. */

@@ -1,11 +1,13 @@
 /* Fuzzes the Redis backend with arbitrary replies and notifications. The first byte selects the
  * operation. */
 #include "backends/redis/cluster.h"
-#include "backends/redis/notify.c" /* Included to build a notifier without a server. */
+#include "backends/redis/conn.h"
 #include "module.h"
 #include "tests/fuzz/fuzz.h"
 #include "tests/lib/blocking.h"
+#include <string.h>
 #include <sys/socket.h>
+#include <unistd.h>
 
 extern const struct backend_ops redis_backend;
 
@@ -15,9 +17,10 @@ static bool check_record(const struct lock_record *record, void *data) {
     return true;
 }
 
-static bool count_wakeup(const unsigned char owner[16], void *data) {
-    (void)owner;
-    return ++*(int *)data > 0;
+static bool check_wakeup(struct waker *waker, const unsigned char owner[16], int64_t at_ns) {
+    MUST(waker && owner);
+    MUST(at_ns >= 0 && at_ns <= clock_after_ms(clock_now_ns(), MAX_RETRY_MS + EXPIRY_MARGIN_MS));
+    return true;
 }
 
 static struct backend *get_backend(void) {
@@ -30,25 +33,27 @@ static struct backend *get_backend(void) {
     return backend;
 }
 
-static void feed_notifier(const uint8_t *data, size_t size) {
-    char text[256];
-    int woken = 0;
-    struct notifier *notifier = calloc(1, sizeof *notifier);
+/* Each line is one message, and the links take turns. A quorum selects the rules of Redlock. */
+static void feed_subscriber(const uint8_t *data, size_t size, int quorum) {
+    static struct resp_link links[3];
+    struct resp_link *const pointers[] = {&links[0], &links[1], &links[2]};
+    struct waker waker = {check_wakeup};
+    struct resp_subscriber *subscriber = resp_subscriber_new(pointers, 3, quorum, &waker, NULL);
+    MUST(subscriber);
 
-    MUST(notifier);
-    notifier->epoll_fd = -1;
-    notifier->timer_fd = timerfd_create(CLOCK_BOOTTIME, TFD_CLOEXEC | TFD_NONBLOCK);
-    for (size_t i = 0; i < size;) { /* Each line is one message. */
+    char text[256];
+    redisReply payload = {.str = text};
+    redisReply message = {.element = (redisReply *[]){NULL, NULL, &payload}};
+    for (size_t i = 0, line = 0; i < size; i++, line++) {
         size_t n = 0;
         while (i < size && data[i] != '\n' && n < sizeof text - 1)
             text[n++] = (char)data[i++];
         text[n] = 0;
-        handle_message(notifier, text, count_wakeup, &woken);
-        i++;
-    }
 
-    MUST(notifier->n_retries <= notifier->capacity);
-    free_notifier(notifier, CLOSE_NORMAL);
+        struct resp_outcome outcome = {.link = &links[line % 3], .reply = &message};
+        outcome.link->on_message(&outcome, outcome.link->message_data);
+    }
+    resp_subscriber_free(subscriber);
 }
 
 /* Only updates the view. A request would connect to the addresses in the input. */
@@ -124,7 +129,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
 
     if (size < 1 || size > 60000) return 0;
     if (data[0] != 'c' && data[0] % 10 == 9) {
-        feed_notifier(data + 1, size - 1);
+        feed_subscriber(data + 1, size - 1, 0);
+        feed_subscriber(data + 1, size - 1, 2);
         return 0;
     }
 

@@ -12,20 +12,14 @@ fuzz_targets = {
   'url': [[], base_dep],
 }
 if 'redis' in get_option('backends')
-  fuzz_redis = [redis_scripts]
-  foreach redis_source : redis_sources[0]
-    if not '@0@'.format(redis_source).contains('notify.c') # included by the target
-      fuzz_redis += redis_source
-    endif
-  endforeach
-  fuzz_targets += {'redis': [fuzz_redis, [internal_dep, resp_dep]]}
+  fuzz_targets += {'redis': [[redis_scripts, redis_sources[0]], [internal_dep, resp_dep]]}
 endif
 if 'redlock' in get_option('backends')
   fuzz_targets += {'redlock': [redlock_sources, [internal_dep, resp_dep]]}
 endif
 if 'etcd' in get_option('backends')
   fuzz_targets += {'etcd': [[etcd_lock_sources, etcd_messages[0]],
-      [base_dep, protobuf_c, tls_dep, etcd_codec_dep]], # includes notify.c
+      [base_dep, protobuf_c, tls_dep, etcd_codec_dep]],
                    'http2': [grpc_sources, [base_dep, nghttp2, tls_dep]]}
 endif
 

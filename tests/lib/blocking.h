@@ -46,6 +46,12 @@ static inline int blocking_step(const struct backend_ops *ops, struct backend_co
     return clock_now_ns() < deadline.at_ns ? PAWL_OK : PAWL_ETIMEOUT;
 }
 
+/* Processes a subscription once, without waiting. Closes it and sets *conn to NULL if it breaks. */
+static inline void blocking_read_notifications(const struct backend_ops *ops,
+                                               struct backend_conn **conn, pawl_error *error) {
+    if (ops->conn->process(*conn, NULL, error) != CONN_OK) blocking_disconnect(ops, conn);
+}
+
 /* Frees the state of the completed calls, which marks them as complete. Returns their number. */
 static inline int blocking_collect(struct call_list *completed, const pawl_error *cause) {
     int n = 0;

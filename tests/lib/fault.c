@@ -65,11 +65,17 @@ struct backend_conn {
     enum conn_status status;
     enum conn_status reported; /* The status that the caller has seen. */
     atomic_int users;
+
+    /* A subscription uses only these fields, `inner` and `fault`. It is not in the list. */
+    struct waker *client_waker;
+    struct waker filter;
+    bool drops_notifications;
 };
 
 struct fault {
     pthread_mutex_t mutex;
     struct backend_ops ops;
+    struct conn_ops conn_ops;
     struct lease_ops lease_ops;
     const struct backend_ops *inner;
     struct fault_options options;
@@ -553,8 +559,53 @@ static enum op_result fault_connect(struct backend *backend, struct deadline dea
     return OP_OK;
 }
 
+static bool filter_notification(struct waker *filter, const unsigned char owner[16],
+                                int64_t at_ns) {
+    struct backend_conn *conn = container_of(filter, struct backend_conn, filter);
+    return conn->drops_notifications || conn->client_waker->wake(conn->client_waker, owner, at_ns);
+}
+
+static enum op_result fault_subscribe(struct backend *backend, struct waker *waker,
+                                      struct deadline deadline, struct backend_conn **ret,
+                                      pawl_error *error) {
+    struct fault *fault = backend->fault;
+    if (handshake(fault, deadline, error) != OP_OK) return OP_FAILED;
+
+    struct backend_conn *conn = malloc(sizeof *conn);
+    if (!conn) abort();
+    *conn = (struct backend_conn){
+        .fault = fault, .client_waker = waker, .filter = {filter_notification}};
+    if (fault->inner->conn->subscribe(backend->inner, &conn->filter, deadline, &conn->inner,
+                                      error) != OP_OK) {
+        free(conn);
+        return OP_FAILED;
+    }
+    *ret = conn;
+    return OP_OK;
+}
+
+static enum conn_status process_subscription(struct backend_conn *conn,
+                                             const struct wait_set *ready, pawl_error *error) {
+    pthread_mutex_lock(&conn->fault->mutex);
+    enum fault_kind kind = choose_fault(conn->fault, FAULT_NOTIFY);
+    pthread_mutex_unlock(&conn->fault->mutex);
+
+    if (kind == FAULT_REFUSED) {
+        error_set(error, PAWL_EUNREACHABLE, "fault", "subscription closed on purpose");
+        return CONN_BROKEN;
+    }
+    conn->drops_notifications = kind == FAULT_REQUEST_LOST;
+    return conn->fault->inner->conn->process(conn->inner, ready, error);
+}
+
 static void fault_disconnect(struct backend_conn *conn, enum close_mode mode) {
     struct fault *fault = conn->fault;
+    if (conn->client_waker) {
+        fault->inner->conn->disconnect(conn->inner, mode);
+        free(conn);
+        return;
+    }
+
     enter_conn(conn);
     trace(conn, NULL, "closed");
     if (conn->n_messages > 1) fault->stats.broken_pipelines++;
@@ -598,6 +649,11 @@ static enum conn_status fault_flush(struct backend_conn *conn, pawl_error *error
 }
 
 static void fault_wait_set(struct backend_conn *conn, struct wait_set *set) {
+    if (conn->client_waker) {
+        conn->fault->inner->conn->wait_set(conn->inner, set);
+        return;
+    }
+
     enter_conn(conn);
     set->fds[set->n_fds++] = (struct pollfd){.fd = conn->fd, .events = POLLIN};
     if (!conn->fault->options.now_ns) set->wake_at_ns = move_messages(conn);
@@ -606,7 +662,8 @@ static void fault_wait_set(struct backend_conn *conn, struct wait_set *set) {
 
 static enum conn_status fault_process(struct backend_conn *conn, const struct wait_set *ready,
                                       pawl_error *error) {
-    (void)ready;
+    if (conn->client_waker) return process_subscription(conn, ready, error);
+
     enter_conn(conn);
     if (!conn->fault->options.now_ns) move_messages(conn);
 
@@ -627,7 +684,7 @@ static void fault_explain_timeout(struct backend_conn *conn, const struct call *
     error_set(error, PAWL_EUNREACHABLE, "fault", "no reply in time");
 }
 
-/* --- administration and notifications --- */
+/* --- administration --- */
 
 static enum op_result fault_list(struct backend_conn *conn, const char *name,
                                  lock_record_fn *callback, void *data, struct deadline deadline,
@@ -639,40 +696,6 @@ static enum op_result fault_tokens(struct backend_conn *conn, bool advance, uint
                                    struct deadline deadline, struct token_info *ret,
                                    pawl_error *error) {
     return conn->fault->inner->admin->tokens(conn->inner, advance, to, deadline, ret, error);
-}
-
-static enum op_result fault_notify_open(struct backend *backend, struct deadline deadline,
-                                        pawl_error *error) {
-    if (handshake(backend->fault, deadline, error) != OP_OK) return OP_FAILED;
-    return backend->fault->inner->notify->open(backend->inner, deadline, error);
-}
-
-static int fault_notify_fd(struct backend *backend) {
-    return backend->fault->inner->notify->fd(backend->inner);
-}
-
-static bool drop_notification(const unsigned char owner[16], void *data) {
-    return owner || data;
-}
-
-static enum op_result fault_notify_read(struct backend *backend, notify_wake_fn *wake, void *data,
-                                        pawl_error *error) {
-    const struct backend_ops *inner = backend->fault->inner;
-    pthread_mutex_lock(&backend->fault->mutex);
-    enum fault_kind kind = choose_fault(backend->fault, FAULT_NOTIFY);
-    pthread_mutex_unlock(&backend->fault->mutex);
-
-    if (kind == FAULT_REFUSED) {
-        inner->notify->close(backend->inner, false);
-        error_set(error, PAWL_EUNREACHABLE, "fault", "notification channel closed on purpose");
-        return OP_FAILED;
-    }
-    return inner->notify->read(backend->inner,
-                               kind == FAULT_REQUEST_LOST ? drop_notification : wake, data, error);
-}
-
-static void fault_notify_close(struct backend *backend, bool forked) {
-    backend->fault->inner->notify->close(backend->inner, forked);
 }
 
 static const struct conn_ops conn_ops = {
@@ -696,13 +719,6 @@ static const struct lock_ops lock_ops = {
 
 static const struct session_ops session_ops = {
     .ping = fault_ping,
-};
-
-static const struct notify_ops notify_ops = {
-    .open = fault_notify_open,
-    .fd = fault_notify_fd,
-    .read = fault_notify_read,
-    .close = fault_notify_close,
 };
 
 static const struct admin_ops admin_ops = {
@@ -735,6 +751,9 @@ const struct backend_ops *fault_backend(struct fault *fault, const struct backen
     if (fault->inner == inner) return &fault->ops;
 
     fault->inner = inner;
+    fault->conn_ops = conn_ops;
+    if (inner->conn->subscribe) fault->conn_ops.subscribe = fault_subscribe;
+
     fault->lease_ops = (struct lease_ops){.renew = fault_renew};
     if (inner->caps.lease_scope == LEASE_SCOPE_SHARED) {
         fault->lease_ops.create = fault_create;
@@ -745,11 +764,10 @@ const struct backend_ops *fault_backend(struct fault *fault, const struct backen
     fault->ops = (struct backend_ops){
         .caps = inner->caps,
         .call_state_size = sizeof(struct message),
-        .conn = &conn_ops,
+        .conn = &fault->conn_ops,
         .lock = &lock_ops,
         .lease = inner->lease ? &fault->lease_ops : NULL,
         .session = inner->session ? &session_ops : NULL,
-        .notify = inner->notify ? &notify_ops : NULL,
         .admin = inner->admin ? &admin_ops : NULL,
     };
     fault->ops.caps.local = false;

@@ -1,12 +1,12 @@
 #include "tests/lib/session_backend.h"
 #include "os/clock.h"
+#include "os/poller.h"
 #include "os/random.h"
 #include "tests/lib/blocking.h"
 #include "tests/lib/fault.h"
 #include <stdatomic.h>
 #include <stdio.h>
 #include <string.h>
-#include <sys/eventfd.h>
 
 enum { MAX_GRANTS = 4, UNLIMITED_TTL_MS = 86400000 };
 
@@ -28,6 +28,7 @@ struct entry {
 struct backend_conn {
     struct backend *mem;
     struct backend_conn *mem_conn;
+    struct backend_conn *subscription; /* NULL until a request waits */
     LIST_OF(entry) entries;
 };
 
@@ -84,16 +85,34 @@ static enum op_result remove_entry(struct backend_conn *conn, struct entry *entr
     return result;
 }
 
+static int subscription_fd(struct backend_conn *conn) {
+    struct wait_set set = WAIT_SET_INIT;
+    mem_backend.conn->wait_set(conn->subscription, &set);
+    return set.fds[0].fd;
+}
+
 void session_server_end(struct backend_conn *conn) {
     list_for_each_safe (entry, &conn->entries, link)
         remove_entry(conn, entry);
 
-    int wake_fd = mem_backend.notify->fd(conn->mem);
-    if (wake_fd >= 0) eventfd_write(wake_fd, 1);
+    if (conn->subscription) poller_signal(subscription_fd(conn));
 }
 
-static bool ignore_notification(const unsigned char owner[16], void *data) {
-    return owner || data;
+static bool ignore_notification(struct waker *waker, const unsigned char owner[16], int64_t at_ns) {
+    (void)waker;
+    (void)owner;
+    (void)at_ns;
+    return true;
+}
+
+/* Makes the descriptor of the subscription report only later notifications. */
+static void prepare_subscription(struct backend_conn *conn, bool queue) {
+    static struct waker waker = {ignore_notification};
+    if (conn->subscription)
+        blocking_read_notifications(&mem_backend, &conn->subscription, NULL);
+    else if (queue &&
+             mem_backend.conn->subscribe(conn->mem, &waker, no_deadline, &conn->subscription, NULL))
+        abort();
 }
 
 static void session_acquire(struct backend_conn *conn, struct call *call) {
@@ -103,8 +122,7 @@ static void session_acquire(struct backend_conn *conn, struct call *call) {
         entry = add_entry(conn, call->request);
     }
 
-    if (call->queue && mem_backend.notify->open(conn->mem, no_deadline, NULL) != OP_OK) abort();
-    mem_backend.notify->read(conn->mem, ignore_notification, NULL, NULL);
+    prepare_subscription(conn, call->queue);
     struct lock_grant grant = {0};
     enum op_result result =
         blocking_acquire(&mem_backend, &conn->mem_conn, &entry->request, call->queue, no_deadline,
@@ -118,7 +136,7 @@ static void session_acquire(struct backend_conn *conn, struct call *call) {
         call->grant->remaining_ms = -1;
     } else if (call->busy.queued) {
         call->request->pinned_conn = conn;
-        call->busy.wake_fd = mem_backend.notify->fd(conn->mem);
+        call->busy.wake_fd = subscription_fd(conn);
     } else {
         remove_entry(conn, entry);
     }
@@ -172,6 +190,7 @@ static enum op_result session_connect(struct backend *backend, struct deadline d
 
 static void session_disconnect(struct backend_conn *conn, enum close_mode mode) {
     session_server_end(conn);
+    blocking_disconnect(&mem_backend, &conn->subscription);
     mem_backend.conn->disconnect(conn->mem_conn, mode);
     mem_backend.conn->close(conn->mem, false);
     free(conn);

@@ -212,7 +212,11 @@ static void choose_world(void) {
     if (world.scenario != SCENARIO_SLOW && sched_chance(200))
         world.server.caps.max_calls_per_conn = 4;
     if (sched_chance(300)) world.server.caps.renew_batch = 3;
-    if (world.scenario != SCENARIO_HEALTHY && sched_chance(50)) world.server.notify = NULL;
+
+    static struct conn_ops conn_ops;
+    conn_ops = *world.server.conn;
+    if (world.scenario != SCENARIO_HEALTHY && sched_chance(50)) conn_ops.subscribe = NULL;
+    world.server.conn = &conn_ops;
 }
 
 static void start_client(struct client *client, int number) {

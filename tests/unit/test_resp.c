@@ -1,5 +1,6 @@
-/* The limits on the size of a Redis reply. */
-#include "net/resp/conn.h"
+/* The limits on the size of a Redis reply, and the wakeups that a subscriber makes of messages. */
+#include "net/resp/subscriber.h"
+#include "os/clock.h"
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stdio.h>
@@ -78,6 +79,102 @@ static void test_size_limit_applies_to_each_reply_separately(void **state) {
     }
 }
 
+/* --- the subscriber --- */
+
+#define WAITER "cccccccccccccccc0102030405060708090a0b0c0d0e0f10"
+#define N_LINKS (SUBSCRIBER_MAX_FDS + 1)
+#define NO_WAKEUP (-1)
+
+static struct resp_link links[N_LINKS];
+static int server_fds[N_LINKS];
+static size_t n_links;
+static struct resp_subscriber *subscriber;
+static int64_t wake_at_ns;
+
+static bool record_wakeup(struct waker *waker, const unsigned char owner[16], int64_t at_ns) {
+    (void)waker;
+    assert_true(owner[0] == 1 && owner[15] == 16);
+    wake_at_ns = at_ns;
+    return true;
+}
+
+static void subscribe(size_t n, int quorum) {
+    static struct waker waker = {record_wakeup};
+    struct resp_link *pointers[N_LINKS];
+    for (n_links = 0; n_links < n; n_links++) {
+        int sockets[2];
+        assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, sockets), 0);
+        links[n_links] = (struct resp_link){.state = LINK_READY, .error = PAWL_ERROR_INIT};
+        assert_true(resp_open(&links[n_links].resp, sockets[0], NULL, "server", "pawl:"));
+        pointers[n_links] = &links[n_links];
+        server_fds[n_links] = sockets[1];
+    }
+    subscriber = resp_subscriber_new(pointers, n, quorum, &waker, NULL);
+    assert_non_null(subscriber);
+}
+
+static int unsubscribe(void **state) {
+    (void)state;
+    resp_subscriber_free(subscriber);
+    for (size_t i = 0; i < n_links; i++) {
+        resp_link_close(&links[i], CLOSE_NORMAL);
+        close(server_fds[i]);
+    }
+    return 0;
+}
+
+static enum conn_status process_subscriber(void) {
+    struct wait_set set = WAIT_SET_INIT;
+    resp_subscriber_wait_set(subscriber, &set);
+    assert_int_equal(poll(set.fds, (nfds_t)set.n_fds, 0), 1);
+    return resp_subscriber_process(subscriber, &set, NULL);
+}
+
+/* Returns the time of the wakeup that the message causes. */
+static int64_t publish(int server, const char *text) {
+    dprintf(server_fds[server], "*3\r\n+message\r\n+channel\r\n+%s " WAITER "\r\n", text);
+    wake_at_ns = NO_WAKEUP;
+    assert_int_equal(process_subscriber(), CONN_OK);
+    return wake_at_ns;
+}
+
+static enum conn_status hang_up(int server) {
+    shutdown(server_fds[server], SHUT_WR);
+    return process_subscriber();
+}
+
+static void test_large_cluster_delivers_each_message_once(void **state) {
+    (void)state;
+    subscribe(N_LINKS, 0);
+    int64_t earliest_ns = clock_after_ms(clock_now_ns(), 500);
+    assert_true(publish(0, "n 500") > earliest_ns);
+    assert_int_equal(publish(N_LINKS - 1, "g"), WAKE_NOW);
+    assert_int_equal(publish(1, "n 500"), NO_WAKEUP);
+    assert_int_equal(publish(1, "g"), NO_WAKEUP);
+    assert_int_equal(publish(N_LINKS - 1, "g"), WAKE_NOW);
+    assert_int_equal(hang_up(2), CONN_BROKEN);
+}
+
+static void test_quorum_of_messages_wakes_at_once(void **state) {
+    (void)state;
+    subscribe(5, 3);
+    for (int i = 0; i < 2; i++) {
+        const char *text = i == 0 ? "g first-holder" : "g second-holder";
+        assert_true(publish(1, text) > WAKE_NOW);
+        assert_int_equal(publish(1, text), NO_WAKEUP);
+        assert_int_equal(publish(4, text), NO_WAKEUP);
+        assert_int_equal(publish(2, text), WAKE_NOW);
+        assert_int_equal(publish(0, text), NO_WAKEUP);
+    }
+
+    assert_int_equal(hang_up(0), CONN_OK);
+    struct wait_set set = WAIT_SET_INIT;
+    resp_subscriber_wait_set(subscriber, &set);
+    assert_true(set.wake_at_ns < INT64_MAX);
+    assert_int_equal(hang_up(1), CONN_OK);
+    assert_int_equal(hang_up(2), CONN_BROKEN);
+}
+
 #define CONN_TEST(test) cmocka_unit_test_setup_teardown(test, open_conn, close_conn)
 
 int main(void) {
@@ -86,6 +183,8 @@ int main(void) {
         CONN_TEST(test_deep_nesting_is_refused),
         CONN_TEST(test_elements_count_towards_the_size_limit),
         CONN_TEST(test_size_limit_applies_to_each_reply_separately),
+        cmocka_unit_test_teardown(test_large_cluster_delivers_each_message_once, unsubscribe),
+        cmocka_unit_test_teardown(test_quorum_of_messages_wakes_at_once, unsubscribe),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

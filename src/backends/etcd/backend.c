@@ -6,7 +6,6 @@
 #include "backends/etcd/identity.h"
 #include "backends/etcd/lease.h"
 #include "backends/etcd/lock.h"
-#include "backends/etcd/notify.h"
 #include "backends/etcd/token.h"
 
 static void start(struct backend *backend, const struct client_info *client) {
@@ -18,6 +17,7 @@ static const struct conn_ops conn_ops = {
     .start = start,
     .close = etcd_close,
     .connect = etcd_connect,
+    .subscribe = etcd_subscribe,
     .check = etcd_check_conn,
     .disconnect = etcd_disconnect,
     .flush = etcd_flush,
@@ -46,6 +46,5 @@ const struct backend_ops etcd_backend = {
     .conn = &conn_ops,
     .lock = &etcd_lock_ops,
     .lease = &etcd_lease_ops,
-    .notify = &etcd_notify_ops,
     .admin = &admin_ops,
 };

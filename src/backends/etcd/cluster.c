@@ -20,7 +20,6 @@ enum op_result etcd_open(const struct url *url, struct backend_caps *caps, struc
     struct backend *backend = calloc(1, sizeof *backend);
     if (!backend) return etcd_out_of_memory(error);
     pthread_mutex_init(&backend->inbox.mutex, NULL);
-    backend->inbox.wake_fd = -1;
 
     enum op_result result = etcd_config_parse(url, &backend->config, error);
     if (result == OP_OK) {

@@ -1,6 +1,7 @@
 #include "backends/etcd/conn.h"
 #include "backends/etcd/cluster.h"
 #include "backends/etcd/etcd.pb-c.h"
+#include "backends/etcd/notify.h"
 #include "backends/etcd/server_clock.h"
 #include "net/drive.h"
 #include "net/resolve.h"
@@ -112,6 +113,20 @@ enum op_result etcd_connect_any(struct backend *backend, bool log_in, struct dea
     return OP_FAILED;
 }
 
+enum op_result etcd_subscribe(struct backend *backend, struct waker *waker,
+                              struct deadline deadline, struct backend_conn **ret,
+                              pawl_error *error) {
+    struct backend_conn *conn;
+    if (etcd_connect_any(backend, true, deadline, &conn, error) != OP_OK) return OP_FAILED;
+
+    if (etcd_notify_start(conn, waker, error) != OP_OK) {
+        etcd_disconnect(conn, CLOSE_NORMAL);
+        return OP_FAILED;
+    }
+    *ret = conn;
+    return OP_OK;
+}
+
 static void on_checked(struct etcd_task *task, const void *reply) {
     (void)reply;
     etcd_task_finish(task, OP_OK);
@@ -130,6 +145,7 @@ void etcd_check_conn(struct backend_conn *conn, struct call *call) {
 
 void etcd_disconnect(struct backend_conn *conn, enum close_mode mode) {
     if (!conn) return;
+    if (conn->notifier) etcd_notify_stop(conn, mode == CLOSE_FORKED);
 
     if (mode == CLOSE_FORKED) {
         etcd_clock_probe_free(conn->clock_probe);

@@ -14,7 +14,10 @@ enum op_result etcd_connect_member(struct backend *backend, size_t i, bool log_i
                                    struct deadline deadline, struct backend_conn **ret,
                                    pawl_error *error);
 
-/* Implements conn_ops.check. */
+/* These implement conn_ops.subscribe and conn_ops.check. */
+enum op_result etcd_subscribe(struct backend *backend, struct waker *waker,
+                              struct deadline deadline, struct backend_conn **ret,
+                              pawl_error *error);
 void etcd_check_conn(struct backend_conn *conn, struct call *call);
 
 /* Accepts NULL. */

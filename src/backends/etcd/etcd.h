@@ -19,11 +19,14 @@ struct etcd_endpoint {
     atomic_ullong renewal_address;
 };
 
-/* Passes watch requests from any thread to the notifier. */
+/* Passes watches from any thread to the subscription. See notify.h. */
 struct etcd_watch_inbox {
     pthread_mutex_t mutex;
-    LIST_OF(watch_request) requests;
-    int wake_fd; /* -1 while the notifier is closed */
+    LIST_OF(watch) watches;
+    bool is_open;       /* there is a subscription */
+    bool has_new_watch; /* cancellations alone can wait */
+    int64_t last_id;
+    atomic_llong last_closed_id; /* The watches up to this ID have ended with their stream. */
 };
 
 struct backend {
@@ -35,11 +38,8 @@ struct backend {
     atomic_llong peak_latency_ns;
     atomic_llong peak_expires_ns;
 
-    struct etcd_notifier *notifier; /* NULL while closed */
-    int64_t probe_timeout_ns;       /* Only the notifier uses this, but it outlasts a reconnect. */
+    int64_t probe_timeout_ns; /* Only the subscription uses this, but it outlasts a reconnect. */
     struct etcd_watch_inbox inbox;
-    atomic_llong last_watch_id;
-    atomic_llong last_closed_watch_id; /* The watches up to this ID have ended with their stream. */
 
     /* The highest create revision of a released or cancelled key, by hash of name and key slot. */
     atomic_llong retired_revisions[RETIRED_BUCKETS];

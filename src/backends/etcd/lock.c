@@ -496,11 +496,22 @@ static void free_request(struct lock_request *request, bool forked) {
     request->priv = NULL;
 }
 
+static void watch(struct backend *backend, const struct lock_grant *grant) {
+    struct queue_entry *entry = grant->priv;
+    if (etcd_notify_is_watching(backend, entry->watch_id)) return;
+
+    struct lock_keys keys;
+    lock_keys_for_request(backend, grant->request, &keys);
+    entry->watch_id = etcd_notify_add_watch(backend, grant->request->owner, keys.own,
+                                            strlen(keys.own), WATCH_OF_HOLDER);
+}
+
 const struct lock_ops etcd_lock_ops = {
     .acquire = acquire,
     .cancel = cancel,
     .release = release,
     .verify = verify,
+    .watch = watch,
     .free_grant = free_grant,
     .free_request = free_request,
 };

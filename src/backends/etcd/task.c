@@ -1,6 +1,7 @@
 #include "backends/etcd/task.h"
 #include "backends/etcd/cluster.h"
 #include "backends/etcd/etcd.pb-c.h"
+#include "backends/etcd/notify.h"
 #include "backends/etcd/server_clock.h"
 #include "base/redact.h"
 #include "os/clock.h"
@@ -408,6 +409,10 @@ enum conn_status etcd_flush(struct backend_conn *conn, pawl_error *error) {
 void etcd_wait_set(struct backend_conn *conn, struct wait_set *set) {
     set->fds[set->n_fds++] =
         (struct pollfd){.fd = http2_fd(conn->http), .events = http2_poll_events(conn->http)};
+    if (conn->notifier) {
+        set->wake_at_ns = etcd_notify_next_ns(conn);
+        return;
+    }
     if (conn->clock_probe) set->fds[set->n_fds++] = etcd_clock_probe_pollfd(conn->clock_probe);
 
     const struct etcd_task *oldest = next_to_fail_over(conn);
@@ -417,6 +422,7 @@ void etcd_wait_set(struct backend_conn *conn, struct wait_set *set) {
 enum conn_status etcd_process(struct backend_conn *conn, const struct wait_set *ready,
                               pawl_error *error) {
     (void)ready;
+    if (conn->notifier) return etcd_notify_process(conn, error);
 
     /* etcd_flush reports a failed connection. */
     http2_run_io(http_for_conn(conn), false, (struct deadline){.cancel_fd = -1}, NULL);

@@ -87,6 +87,7 @@ struct backend_conn {
     bool draining;                /* The core should replace this connection. */
     struct http2_context context; /* describes the current blocking operation */
     struct etcd_login login;
+    struct etcd_notifier *notifier; /* NULL unless this is the subscription */
 
     LIST_OF(etcd_task) in_flight; /* oldest request first */
     int64_t failover_timeout_ns;

@@ -6,12 +6,13 @@
 #include "backends/mem/store.h"
 #include "base/list.h"
 #include "os/clock.h"
+#include "os/poller.h"
+#include <assert.h>
 #include <errno.h>
 #include <pthread.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/eventfd.h>
 #include <unistd.h>
 
 int64_t (*mem_clock)(void) = clock_now_ns;
@@ -21,7 +22,7 @@ typedef unsigned char owner_id[16];
 struct backend {
     const char *name;
     struct store *store; /* NULL until the first connection, because the process may still fork */
-    int wake_fd;         /* -1 while the notification channel is closed */
+    int wake_fd;         /* -1 without a subscription */
     owner_id *woken;     /* notifications that have not been read */
     size_t n_woken;
     size_t woken_capacity;
@@ -30,6 +31,7 @@ struct backend {
 
 struct backend_conn {
     struct backend *backend;
+    struct waker *waker; /* NULL unless this is the subscription */
 };
 
 static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER;
@@ -94,26 +96,8 @@ static enum op_result mem_open(const struct url *url, struct backend_caps *caps,
     return OP_OK;
 }
 
-static void close_notifier(struct backend *backend) {
-    if (backend->wake_fd >= 0) close(backend->wake_fd);
-    backend->wake_fd = -1;
-    free(backend->woken);
-    backend->woken = NULL;
-    backend->n_woken = backend->woken_capacity = 0;
-}
-
-static void mem_notify_close(struct backend *backend, bool forked) {
-    if (forked) { /* the store belongs to the parent */
-        close_notifier(backend);
-        return;
-    }
-    LOCK_STORES;
-    if (backend->store && backend->wake_fd >= 0) store_remove_listener(backend->store, backend);
-    close_notifier(backend);
-}
-
 static void mem_close(struct backend *backend, bool forked) {
-    mem_notify_close(backend, forked);
+    (void)forked;
     free(backend);
 }
 
@@ -128,13 +112,26 @@ static enum op_result mem_connect(struct backend *backend, struct deadline deadl
         error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
         return OP_FAILED;
     }
-    conn->backend = backend;
+    *conn = (struct backend_conn){.backend = backend};
     *ret = conn;
     return OP_OK;
 }
 
+static void close_notifications(struct backend *backend) {
+    poller_close(&backend->wake_fd);
+    free(backend->woken);
+    backend->woken = NULL;
+    backend->n_woken = backend->woken_capacity = 0;
+}
+
 static void mem_disconnect(struct backend_conn *conn, enum close_mode mode) {
-    (void)mode;
+    if (conn->waker && mode == CLOSE_FORKED) { /* the store belongs to the parent */
+        close_notifications(conn->backend);
+    } else if (conn->waker) {
+        LOCK_STORES;
+        store_remove_listener(conn->backend->store, conn->backend);
+        close_notifications(conn->backend);
+    }
     free(conn);
 }
 
@@ -156,33 +153,47 @@ static void queue_notification(void *listener, const unsigned char owner[16]) {
         memcpy(backend->woken[backend->n_woken++], owner, 16);
     else
         backend->missed = true;
-    if (eventfd_write(backend->wake_fd, 1)) backend->missed = true;
+    poller_signal(backend->wake_fd);
 }
 
-static enum op_result mem_notify_open(struct backend *backend, struct deadline deadline,
-                                      pawl_error *error) {
-    (void)deadline;
+static enum op_result mem_subscribe(struct backend *backend, struct waker *waker,
+                                    struct deadline deadline, struct backend_conn **ret,
+                                    pawl_error *error) {
+    struct backend_conn *conn;
+    if (mem_connect(backend, deadline, &conn, error) != OP_OK) return OP_FAILED;
+
     LOCK_STORES;
-    if (backend->wake_fd < 0) backend->wake_fd = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
-    if (backend->wake_fd >= 0) return OP_OK;
-    error_errno(error, PAWL_EINTERNAL, "mem", "cannot create the notification descriptor");
-    return OP_FAILED;
+    assert(backend->wake_fd < 0);
+    backend->wake_fd = poller_open_wakeup();
+    if (backend->wake_fd < 0) {
+        error_errno(error, PAWL_EINTERNAL, "mem", "cannot create the notification descriptor");
+        free(conn);
+        return OP_FAILED;
+    }
+
+    conn->waker = waker;
+    *ret = conn;
+    return OP_OK;
 }
 
-static int mem_notify_fd(struct backend *backend) {
-    return backend->wake_fd;
+static void mem_wait_set(struct backend_conn *conn, struct wait_set *set) {
+    if (conn->waker)
+        set->fds[set->n_fds++] = (struct pollfd){.fd = conn->backend->wake_fd, .events = POLLIN};
 }
 
-static enum op_result mem_notify_read(struct backend *backend, notify_wake_fn *wake, void *data,
-                                      pawl_error *error) {
+static enum conn_status mem_process(struct backend_conn *conn, const struct wait_set *ready,
+                                    pawl_error *error) {
+    (void)ready;
     (void)error;
+    if (!conn->waker) return CONN_OK;
+
+    struct backend *backend = conn->backend;
     owner_id *woken;
     size_t n;
     bool missed;
     {
         LOCK_STORES;
-        eventfd_t count;
-        if (backend->wake_fd >= 0) (void)!eventfd_read(backend->wake_fd, &count);
+        poller_drain(backend->wake_fd);
         woken = backend->woken;
         n = backend->n_woken;
         missed = backend->missed;
@@ -192,10 +203,10 @@ static enum op_result mem_notify_read(struct backend *backend, notify_wake_fn *w
     }
 
     for (size_t i = 0; i < n; i++)
-        wake(woken[i], data);
-    if (missed) wake(NULL, data);
+        conn->waker->wake(conn->waker, woken[i], WAKE_NOW);
+    if (missed) conn->waker->wake(conn->waker, NULL, WAKE_NOW);
     free(woken);
-    return OP_OK;
+    return CONN_OK;
 }
 
 /* --- lock operations --- */
@@ -293,7 +304,10 @@ static const struct conn_ops conn_ops = {
     .open = mem_open,
     .close = mem_close,
     .connect = mem_connect,
+    .subscribe = mem_subscribe,
     .disconnect = mem_disconnect,
+    .wait_set = mem_wait_set,
+    .process = mem_process,
 };
 
 static const struct lock_ops lock_ops = {
@@ -305,13 +319,6 @@ static const struct lock_ops lock_ops = {
 
 static const struct lease_ops lease_ops = {
     .renew = mem_renew,
-};
-
-static const struct notify_ops notify_ops = {
-    .open = mem_notify_open,
-    .fd = mem_notify_fd,
-    .read = mem_notify_read,
-    .close = mem_notify_close,
 };
 
 static const struct admin_ops admin_ops = {
@@ -333,6 +340,5 @@ const struct backend_ops mem_backend = {
     .conn = &conn_ops,
     .lock = &lock_ops,
     .lease = &lease_ops,
-    .notify = &notify_ops,
     .admin = &admin_ops,
 };

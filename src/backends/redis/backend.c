@@ -62,7 +62,7 @@ static void redis_start(struct backend *backend, const struct client_info *clien
 }
 
 static void redis_close(struct backend *backend, bool forked) {
-    redis_notify_close(backend, forked);
+    (void)forked;
     if (backend->topology.changed_fd >= 0) close(backend->topology.changed_fd);
     resp_config_free(&backend->config);
     free(backend);
@@ -73,6 +73,7 @@ const struct conn_ops redis_conn_ops = {
     .start = redis_start,
     .close = redis_close,
     .connect = redis_connect,
+    .subscribe = redis_subscribe,
     .disconnect = redis_disconnect,
     .flush = redis_flush,
     .wait_set = redis_wait_set,
@@ -89,13 +90,6 @@ static const struct lock_ops lock_ops = {
 
 static const struct lease_ops lease_ops = {
     .renew = redis_renew,
-};
-
-static const struct notify_ops notify_ops = {
-    .open = redis_notify_open,
-    .fd = redis_notify_fd,
-    .read = redis_notify_read,
-    .close = redis_notify_close,
 };
 
 static const struct admin_ops admin_ops = {
@@ -118,6 +112,5 @@ const struct backend_ops redis_backend = {
     .conn = &redis_conn_ops,
     .lock = &lock_ops,
     .lease = &lease_ops,
-    .notify = &notify_ops,
     .admin = &admin_ops,
 };

@@ -3,10 +3,12 @@
 #include "backends/redis/sentinel.h"
 #include "net/drive.h"
 #include "os/clock.h"
+#include "os/poller.h"
 #include <assert.h>
 #include <stdlib.h>
 
 static void free_conn(struct backend_conn *conn) {
+    resp_subscriber_free(conn->subscriber);
     free(conn->node);
     free(conn->watch);
     free(conn);
@@ -73,6 +75,12 @@ static bool awaits_sentinel(const struct backend_conn *conn) {
 }
 
 void redis_wait_set(struct backend_conn *conn, struct wait_set *set) {
+    if (conn->subscriber) {
+        resp_subscriber_wait_set(conn->subscriber, set);
+        wait_set_add(set, conn->backend->topology.changed_fd, POLLIN);
+        return;
+    }
+
     if (conn->cluster) {
         if (!list_is_empty(&conn->requests)) set->wake_at_ns = conn->timer_ns;
         redis_cluster_wait_set(conn->cluster, set);
@@ -97,8 +105,21 @@ static void process_sentinel(struct backend_conn *conn, const struct wait_set *r
     if (watch->failover.code) abort_conn(conn, &watch->failover);
 }
 
+static enum conn_status process_subscription(struct backend_conn *conn,
+                                             const struct wait_set *ready, pawl_error *error) {
+    struct redis_topology *topology = &conn->backend->topology;
+    const struct pollfd *changed = ready ? wait_set_find(ready, topology->changed_fd) : NULL;
+    if (!changed || changed->revents) poller_drain(topology->changed_fd);
+    if (topology->primaries == conn->subscribed_primaries)
+        return resp_subscriber_process(conn->subscriber, ready, error);
+
+    error_set(error, PAWL_EUNREACHABLE, NULL, "the locks have moved to another primary");
+    return CONN_BROKEN;
+}
+
 enum conn_status redis_process(struct backend_conn *conn, const struct wait_set *ready,
                                pawl_error *error) {
+    if (conn->subscriber) return process_subscription(conn, ready, error);
     if (conn->cluster) {
         redis_cluster_process(conn->cluster, ready);
         redis_run_timers(conn);

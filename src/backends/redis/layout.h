@@ -44,8 +44,4 @@
 #define RELEASE_NOT_HELD 0
 #define RELEASE_DONE 1
 #define RELEASE_NOT_NOTIFIED 2
-
-/* A notification is "g OWNER" or "n MILLISECONDS OWNER". */
-#define MESSAGE_RETRY_NOW 'g'
-#define MESSAGE_RETRY_AFTER 'n'
 #endif

@@ -14,13 +14,8 @@
 #include "net/resp/config.h"
 #include "net/resp/conn.h"
 #include "net/resp/script.h"
+#include "net/resp/subscriber.h"
 #include <stdatomic.h>
-
-/* The first waiter retries at least this often, in case a notification is lost. */
-#define MAX_RETRY_MS 5000
-
-/* A waiter retries this long after the lock expires, so that the key is really gone. */
-#define EXPIRY_MARGIN_MS 2
 
 /* The number of locks per renewal. Larger batches would delay other clients. */
 #define MAX_BATCH 100
@@ -37,7 +32,6 @@ struct backend {
     enum token_rule token_rule;
     bool for_correctness;
     char client_id[RESP_CLIENT_ID_LEN + 1];
-    struct notifier *notifier; /* NULL when closed. */
     struct redis_topology topology;
     atomic_bool permission_warning_sent;
 };
@@ -54,6 +48,9 @@ struct backend_conn {
     enum conn_status status;
     pawl_error error;    /* why the status is not CONN_OK */
     bool saw_clock_rule; /* the latest token did not come from the count rule */
+
+    struct resp_subscriber *subscriber; /* NULL unless this is the subscription */
+    uint64_t subscribed_primaries;      /* see struct redis_topology */
 
     /* The latest result's origin, for error messages. */
     struct redis_node *last_node;
@@ -116,10 +113,7 @@ enum op_result redis_doctor(struct backend_conn *conn, doctor_report_fn *callbac
                             struct deadline deadline, pawl_error *error);
 
 /* notify.c */
-enum op_result redis_notify_open(struct backend *backend, struct deadline deadline,
-                                 pawl_error *error);
-int redis_notify_fd(struct backend *backend);
-enum op_result redis_notify_read(struct backend *backend, notify_wake_fn *wake, void *data,
-                                 pawl_error *error);
-void redis_notify_close(struct backend *backend, bool forked);
+enum op_result redis_subscribe(struct backend *backend, struct waker *waker,
+                               struct deadline deadline, struct backend_conn **ret,
+                               pawl_error *error);
 #endif

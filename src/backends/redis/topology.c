@@ -1,8 +1,8 @@
 #include "backends/redis/topology.h"
 #include "base/map.h"
+#include "os/poller.h"
 #include <stdio.h>
 #include <string.h>
-#include <sys/eventfd.h>
 
 /* A server outside a cluster is identified by its run ID, because its address can stay the same in
  * a failover. A sum does not depend on the order of the nodes. */
@@ -24,7 +24,7 @@ static void set_primaries(struct redis_topology *topology, uint64_t hash) {
     if (atomic_exchange(&topology->primaries, hash) == hash) return;
 
     int changed_fd = topology->changed_fd;
-    if (changed_fd >= 0) eventfd_write(changed_fd, 1);
+    if (changed_fd >= 0) poller_signal(changed_fd);
 }
 
 void redis_topology_set_primary(struct redis_topology *topology, struct redis_node *primary) {

@@ -17,9 +17,9 @@ struct redis_topology {
     pthread_mutex_t mutex; /* protects `known` */
     struct known_nodes known;
 
-    /* A notifier closes itself if it is subscribed to other primaries than these. */
+    /* The subscription breaks if it is on other primaries than these. */
     _Atomic uint64_t primaries; /* a hash */
-    atomic_int changed_fd;      /* an eventfd that the first notifier creates, or -1 */
+    atomic_int changed_fd;      /* a wakeup that the first subscription creates, or -1 */
 };
 
 /* Hashes the primaries that serve locks. */

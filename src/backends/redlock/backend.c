@@ -80,7 +80,7 @@ static enum op_result parse_url(const struct url *url, struct backend *backend, 
 }
 
 static void redlock_close(struct backend *backend, bool forked) {
-    redlock_notify_close(backend, forked);
+    (void)forked;
     resp_config_free(&backend->config);
     free(backend);
 }
@@ -115,6 +115,7 @@ static const struct conn_ops conn_ops = {
     .start = redlock_start,
     .close = redlock_close,
     .connect = redlock_connect,
+    .subscribe = redlock_subscribe,
     .disconnect = redlock_disconnect,
     .flush = redlock_flush,
     .wait_set = redlock_wait_set,
@@ -135,13 +136,6 @@ static const struct lease_ops lease_ops = {
     .renew = redlock_renew,
 };
 
-static const struct notify_ops notify_ops = {
-    .open = redlock_notify_open,
-    .fd = redlock_notify_fd,
-    .read = redlock_notify_read,
-    .close = redlock_notify_close,
-};
-
 static const struct admin_ops admin_ops = {
     .list = redlock_list,
     .doctor = redlock_doctor,
@@ -160,7 +154,6 @@ const struct backend_ops redlock_backend = {
     .conn = &conn_ops,
     .lock = &lock_ops,
     .lease = &lease_ops,
-    .notify = &notify_ops,
     .admin = &admin_ops,
 };
 MODULE_DEFINE(redlock, &redlock_backend, NULL);

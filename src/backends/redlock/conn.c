@@ -55,6 +55,11 @@ enum conn_status redlock_flush(struct backend_conn *conn, pawl_error *error) {
 }
 
 void redlock_wait_set(struct backend_conn *conn, struct wait_set *set) {
+    if (conn->subscriber) {
+        resp_subscriber_wait_set(conn->subscriber, set);
+        return;
+    }
+
     int64_t now = clock_now_ns();
     if (!list_is_empty(&conn->active.fanouts)) set->wake_at_ns = conn->next_timer_ns;
     set->background = conn->recovery != NULL;
@@ -76,8 +81,9 @@ void redlock_wait_set(struct backend_conn *conn, struct wait_set *set) {
 
 enum conn_status redlock_process(struct backend_conn *conn, const struct wait_set *ready,
                                  pawl_error *error) {
-    int64_t now = clock_now_ns();
+    if (conn->subscriber) return resp_subscriber_process(conn->subscriber, ready, error);
 
+    int64_t now = clock_now_ns();
     for (int i = 0; i < conn->backend->node_count; i++) {
         resp_link_process_ready(&conn->nodes[i].link, ready);
         replace_stalled_link(conn, i, now);
@@ -294,5 +300,6 @@ void redlock_disconnect(struct backend_conn *conn, enum close_mode mode) {
 
     for (int i = 0; i < conn->backend->node_count; i++)
         resp_link_close(&conn->nodes[i].link, mode == CLOSE_FORKED ? mode : CLOSE_NORMAL);
+    resp_subscriber_free(conn->subscriber);
     free(conn);
 }

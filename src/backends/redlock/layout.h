@@ -62,9 +62,6 @@
 #define STATUS_HELD '1'
 #define STATUS_NOT_HELD '0'
 
-/* The first character of the notification that release.lua publishes. */
-#define MESSAGE_RELEASED 'g'
-
 /* The steps of recover.lua. */
 #define STEP_READ "L"
 #define STEP_PREPARE "P"

@@ -9,6 +9,7 @@
 #ifndef PAWL_BACKENDS_REDLOCK_REDLOCK_H
 #define PAWL_BACKENDS_REDLOCK_REDLOCK_H
 #include "backends/redlock/node.h"
+#include "net/resp/subscriber.h"
 #include <assert.h>
 #include <stdatomic.h>
 
@@ -54,7 +55,6 @@ struct backend {
     _Atomic uint64_t highest_token; /* the highest token that was reported or sent as a hint */
     _Atomic node_set slow;          /* these instances timed out and have not caught up since */
     _Atomic uint32_t connections;   /* the number of connections opened so far */
-    struct redlock_notifier *notifier;
 };
 
 struct fanout_list {
@@ -104,6 +104,7 @@ struct backend_conn {
     struct backend *backend;
     uint32_t id; /* starts at 1 */
     bool closing;
+    struct resp_subscriber *subscriber; /* NULL unless this is the subscription */
 
     struct fanout_list active;
     struct fanout_list due;

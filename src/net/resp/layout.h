@@ -25,4 +25,9 @@
 
 /* A client receives notifications on the channel PREFIX RESP_CHANNEL_TAG CLIENT_ID. */
 #define RESP_CHANNEL_TAG "%w:"
+
+/* A Redis notification is "g OWNER" or "n MILLISECONDS OWNER". A Redlock notification is
+ * "g RELEASED_OWNER OWNER". */
+#define MESSAGE_RETRY_NOW 'g'
+#define MESSAGE_RETRY_AFTER 'n'
 #endif

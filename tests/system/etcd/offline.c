@@ -333,8 +333,8 @@ static void *serve(void *data) {
     return NULL;
 }
 
-/* Opens a notifier whose connection is pending on *ret_listener. */
-static struct backend *open_notifier(int *ret_listener) {
+/* Opens a subscription that is pending on *ret_listener. */
+static struct backend_conn *open_subscription(int *ret_listener) {
     struct sockaddr_in address = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
     socklen_t size = sizeof address;
     int listener = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
@@ -348,31 +348,42 @@ static struct backend *open_notifier(int *ret_listener) {
     struct backend *backend = open_backend(text);
 
     struct deadline deadline = {clock_after_ms(clock_now_ns(), 60000), -1};
-    assert_int_equal(etcd_notify_ops.open(backend, deadline, NULL), OP_OK);
+    struct backend_conn *conn;
+    assert_int_equal(etcd_subscribe(backend, NULL, deadline, &conn, NULL), OP_OK);
     *ret_listener = listener;
-    return backend;
+    return conn;
 }
 
-static void read_notifier(struct backend *backend) {
+static void close_subscription(struct backend_conn *conn) {
+    struct backend *backend = conn->backend;
+    etcd_disconnect(conn, CLOSE_NORMAL);
+    etcd_close(backend, false);
+}
+
+static void process_subscription(struct backend_conn *conn) {
     pawl_error error = PAWL_ERROR_INIT;
-    if (etcd_notify_ops.read(backend, NULL, NULL, &error) != OP_OK) fail_msg("%s", error.message);
+    if (etcd_process(conn, NULL, &error) != CONN_OK) fail_msg("%s", error.message);
 }
 
 static void test_idle_watch_stream_stays_open(void **state) {
     (void)state;
     int listener;
-    struct backend *backend = open_notifier(&listener);
+    struct backend_conn *conn = open_subscription(&listener);
     pthread_t thread;
     assert_int_equal(pthread_create(&thread, NULL, serve, &listener), 0);
 
     int64_t end = clock_after_ms(clock_now_ns(), 9500);
-    while (clock_wait_fd(etcd_notify_ops.fd(backend), POLLIN, end, -1) == 1)
-        read_notifier(backend);
+    while (clock_now_ns() < end) {
+        struct wait_set set = WAIT_SET_INIT;
+        etcd_wait_set(conn, &set);
+        poll(set.fds, (nfds_t)set.n_fds,
+             clock_poll_ms(clock_now_ns(), min_i64(end, set.wake_at_ns)));
+        process_subscription(conn);
+    }
 
-    etcd_notify_ops.close(backend, false);
+    close_subscription(conn);
     pthread_join(thread, NULL);
     close(listener);
-    etcd_close(backend, false);
 }
 
 /* The server sends nothing, so only free space in the socket can wake the notifier. */
@@ -381,26 +392,28 @@ static void test_notifier_resumes_a_blocked_write(void **state) {
     enum { N_WATCHES = 60 };
     static const unsigned char key[1000];
     int listener;
-    struct backend *backend = open_notifier(&listener);
+    struct backend_conn *conn = open_subscription(&listener);
     int server = accept(listener, NULL, NULL);
 
     for (int fd = listener; fd < listener + 16; fd++) /* One of these is the notifier's socket. */
         setsockopt(fd, SOL_SOCKET, SO_SNDBUF, &(int){4096}, sizeof(int));
     for (int i = 0; i < N_WATCHES; i++)
-        assert_true(etcd_notify_add_watch(backend, key, key, sizeof key, 1));
+        assert_true(etcd_notify_add_watch(conn->backend, key, key, sizeof key, 1));
+    process_subscription(conn);
 
     for (size_t received = 0; received < N_WATCHES * sizeof key;) {
         char buffer[4096];
-        struct pollfd fds[] = {{server, POLLIN, 0}, {etcd_notify_ops.fd(backend), POLLIN, 0}};
+        struct wait_set set = WAIT_SET_INIT;
+        etcd_wait_set(conn, &set);
+        struct pollfd fds[] = {{server, POLLIN, 0}, set.fds[0]};
         assert_true(poll(fds, 2, 60000) > 0);
         if (fds[0].revents) received += (size_t)recv(server, buffer, sizeof buffer, 0);
-        if (fds[1].revents) read_notifier(backend);
+        if (fds[1].revents) process_subscription(conn);
     }
 
-    etcd_notify_ops.close(backend, false);
+    close_subscription(conn);
     close(server);
     close(listener);
-    etcd_close(backend, false);
 }
 
 static void test_write_that_exceeds_the_quota_is_indeterminate(void **state) {

@@ -226,7 +226,7 @@ static enum op_result run_all_operations(bool queues, pawl_error *ret) {
 
     STEP(first, probe_connect(&first));
     STEP(second, probe_connect(&second));
-    STEP(second, probe_backend->notify->open(second.backend, probe_soon(10000), &second.error));
+    STEP(second, probe_subscribe(&second));
     STEP(first, probe_acquire(&first, false));
     STEP(first, probe_acquire(&first, false)); /* A repeated request uses other commands. */
     STEP(second, probe_acquire(&second, true));
@@ -345,8 +345,7 @@ static void assert_waiting_works_without(const char *permission, const char *exp
         if (pawl_acquire(client, "probe", &acquire, &lock, &error))
             fail_msg("without %s: %s", permission, error.message);
         probe_ready(&waiter, "%s", server.url);
-        assert_int_equal(
-            probe_backend->notify->open(waiter.backend, probe_soon(10000), &waiter.error), OP_OK);
+        assert_int_equal(probe_subscribe(&waiter), OP_OK);
         assert_int_equal(probe_acquire(&waiter, true), OP_REJECTED);
         if (pawl_release(lock, 10000, &error))
             fail_msg("without %s: %s", permission, error.message);

@@ -416,23 +416,11 @@ static void test_migration_does_not_revive_a_reader(void **state) {
     probe_close(&reader);
 }
 
-static bool count_wakeup(const unsigned char owner[16], void *count) {
-    (void)owner;
-    return ++*(int *)count > 0;
-}
-
-static bool is_woken(void *data) {
-    struct probe *waiter = data;
-    int n = 0;
-    probe_backend->notify->read(waiter->backend, count_wakeup, &n, &error);
-    return n > 0;
-}
-
 static bool is_unsubscribed(void *data) {
     struct probe *waiter = data;
     probe_acquire(waiter, false);
-    is_woken(waiter);
-    return probe_backend->notify->fd(waiter->backend) < 0;
+    probe_is_woken(waiter);
+    return !waiter->subscription;
 }
 
 static void test_notifications_follow_the_lock(void **state) {
@@ -441,13 +429,12 @@ static void test_notifications_follow_the_lock(void **state) {
     pawl_lock *lock = acquire(client, "n");
     probe_ready(&waiter, "%s", url);
     probe_name(&waiter, "n");
-    assert_int_equal(probe_backend->notify->open(waiter.backend, probe_soon(WAIT_MS), &error),
-                     OP_OK);
+    assert_int_equal(probe_subscribe(&waiter), OP_OK);
     assert_int_equal(probe_acquire(&waiter, true), OP_REJECTED);
 
     migrate();
     assert_ok(pawl_release(lock, WAIT_MS, &error));
-    assert_true(poll_until(is_woken, &waiter, WAIT_MS));
+    assert_true(poll_until(probe_is_woken, &waiter, WAIT_MS));
 
     fail_over_as_planned();
     assert_true(poll_until(is_unsubscribed, &waiter, WAIT_MS));

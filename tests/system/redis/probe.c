@@ -56,6 +56,30 @@ void probe_ready(struct probe *probe, const char *format, ...) {
     if (probe_connect(probe) != OP_OK) fail_msg("%s", probe->error.message);
 }
 
+static bool note_wakeup(struct waker *waker, const unsigned char owner[16], int64_t at_ns) {
+    struct probe *probe = container_of(waker, struct probe, waker);
+    if (owner && probe->wake_at_ns != WAKE_NOW) probe->wake_at_ns = at_ns;
+    return true;
+}
+
+enum op_result probe_subscribe(struct probe *probe) {
+    clear_error(probe);
+    probe->waker.wake = note_wakeup;
+    probe->wake_at_ns = INT64_MAX;
+    return probe_backend->conn->subscribe(probe->backend, &probe->waker, probe_soon(60000),
+                                          &probe->subscription, &probe->error);
+}
+
+bool probe_is_woken(void *data) {
+    struct probe *probe = data;
+    if (probe->subscription)
+        blocking_read_notifications(probe_backend, &probe->subscription, &probe->error);
+    if (clock_now_ns() < probe->wake_at_ns) return false;
+
+    probe->wake_at_ns = INT64_MAX;
+    return true;
+}
+
 void probe_name(struct probe *probe, const char *name) {
     snprintf(probe->name, sizeof probe->name, "%s", name);
     probe->request.name = probe->name;
@@ -104,6 +128,7 @@ void probe_drop(struct probe *probe) {
 
 void probe_close(struct probe *probe) {
     probe_drop(probe);
+    blocking_disconnect(probe_backend, &probe->subscription);
     probe_backend->conn->close(probe->backend, false);
     url_free(probe->url);
     probe->backend = NULL;

@@ -14,6 +14,9 @@ struct probe {
     struct url *url;
     struct backend *backend;
     struct backend_conn *conn;
+    struct backend_conn *subscription; /* NULL if there is none, or if it has broken. */
+    struct waker waker;
+    int64_t wake_at_ns;
     char name[64];
     char holder_info[64];
     struct lock_request request;
@@ -32,6 +35,9 @@ enum op_result probe_connect(struct probe *probe);
 /* Opens and connects. Fails the test on error. */
 void probe_ready(struct probe *probe, const char *format, ...)
     __attribute__((format(printf, 2, 3)));
+enum op_result probe_subscribe(struct probe *probe);
+/* Reads notifications, and returns whether one has become due since the last call. */
+bool probe_is_woken(void *probe);
 /* Starts a new request for `name`, with a new owner ID. */
 void probe_name(struct probe *probe, const char *name);
 enum op_result probe_acquire(struct probe *probe, bool queue);

@@ -13,8 +13,7 @@ static struct probe writer;
 
 static void start_client(struct probe *probe, bool shared) {
     probe_ready(probe, "%s", server.url);
-    assert_int_equal(
-        probe_backend->notify->open(probe->backend, probe_soon(WAIT_MS), &probe->error), OP_OK);
+    assert_int_equal(probe_subscribe(probe), OP_OK);
     probe_name(probe, "n");
     probe->request.shared = shared;
     probe->request.ttl_ms = LONG_TTL_MS;
@@ -52,18 +51,6 @@ static bool is_granted(void *probe) {
     return probe_acquire(probe, true) == OP_OK;
 }
 
-static bool note_wakeup(const unsigned char owner[16], void *woken) {
-    if (owner) *(bool *)woken = true;
-    return true;
-}
-
-static bool is_woken(void *data) {
-    struct probe *probe = data;
-    bool woken = false;
-    probe_backend->notify->read(probe->backend, note_wakeup, &woken, &probe->error);
-    return woken;
-}
-
 static int64_t count_lock_keys(void) {
     return server_redis_int(server.port, "EXISTS pawl:n pawl:%%s:n pawl:%%h:n pawl:%%q:n");
 }
@@ -93,7 +80,7 @@ static void test_released_reader_does_not_prolong_a_dead_one(void **state) {
     assert_int_equal(probe_acquire(&writer, true), OP_REJECTED);
 
     assert_int_equal(probe_release(&readers[0]), OP_OK);
-    assert_true(poll_until(is_woken, &writer, WAIT_MS));
+    assert_true(poll_until(probe_is_woken, &writer, WAIT_MS));
     assert_true(poll_until(is_granted, &writer, WAIT_MS));
     assert_true(writer.grant.token > readers[1].grant.token);
     assert_true(is_lost(&readers[1]));
@@ -153,7 +140,7 @@ static void test_readers_do_not_overtake_a_waiting_writer(void **state) {
 
     assert_int_equal(probe_renew(&readers[0]), OP_OK);
     assert_int_equal(probe_release(&readers[0]), OP_OK);
-    assert_true(poll_until(is_woken, &writer, WAIT_MS));
+    assert_true(poll_until(probe_is_woken, &writer, WAIT_MS));
     assert_true(poll_until(is_granted, &writer, WAIT_MS));
 }
 
@@ -166,7 +153,7 @@ static void test_cancelled_writer_lets_all_waiting_readers_in(void **state) {
 
     probe_cancel(&writer);
     for (int i = 1; i < N_READERS; i++) {
-        assert_true(poll_until(is_woken, &readers[i], WAIT_MS));
+        assert_true(poll_until(probe_is_woken, &readers[i], WAIT_MS));
         assert_true(acquire(&readers[i]) > readers[i - 1].grant.token);
     }
 }
@@ -176,7 +163,7 @@ static void test_dead_writer_does_not_block_readers(void **state) {
     acquire(&readers[0]);
     assert_int_equal(probe_acquire(&writer, true), OP_REJECTED);
 
-    probe_backend->notify->close(writer.backend, false);
+    blocking_disconnect(probe_backend, &writer.subscription);
     assert_true(poll_until(is_granted, &readers[1], WAIT_MS));
 }
 

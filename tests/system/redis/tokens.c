@@ -242,8 +242,7 @@ static void test_handover_after_promotion_reseeds(void **state) {
     (void)state;
     struct probe waiter;
     probe_ready(&waiter, "%s", server_a.url);
-    assert_int_equal(probe_backend->notify->open(waiter.backend, probe_soon(10000), &waiter.error),
-                     OP_OK);
+    assert_int_equal(probe_subscribe(&waiter), OP_OK);
     probe_name(&client_a, "n");
     assert_int_equal(probe_acquire(&client_a, false), OP_OK);
     probe_name(&waiter, "n");

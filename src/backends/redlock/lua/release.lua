@@ -54,7 +54,7 @@ if owned or (grant == '' and (had_turn or (member and not turn))) then
       or (owner .. OWNER_PADDING):sub(1, RESP_OWNER_LEN)
     local next_owner = waiter:sub(1, RESP_OWNER_LEN)
     local receivers = redis.pcall('PUBLISH', channel_prefix .. waiter:sub(1, RESP_CLIENT_ID_LEN),
-      MESSAGE_RELEASED .. ' ' .. released .. ' ' .. next_owner)
+      MESSAGE_RETRY_NOW .. ' ' .. released .. ' ' .. next_owner)
 
     -- Without permission to publish, the waiters find the free lock by polling.
     if type(receivers) ~= 'number' then break end
