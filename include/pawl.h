@@ -543,7 +543,7 @@ typedef struct {
     size_t size;
     int64_t last;       /* the most recent token, or 0 */
     int64_t since;      /* the value at which the counter last restarted, or 0 */
-    int64_t clock_us;   /* the service's clock, microseconds since 1970 */
+    int64_t clock_us;   /* the service's clock, microseconds since 1970, or 0 on etcd */
     char stored_id[96]; /* the server identity stored with the counter, or "" */
     char server_id[96]; /* the identity of the server that replied, or "" */
 } pawl_tokens;

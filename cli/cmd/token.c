@@ -28,7 +28,8 @@ static void print_json(const char *url, const pawl_tokens *tokens) {
     json_object_set_new(object, "last", jsonl_token(tokens->last));
     json_object_set_new(object, "since",
                         tokens->last ? json_sprintf("%" PRId64, tokens->since) : json_null());
-    json_object_set_new(object, "clock", jsonl_time(tokens->clock_us / 1000));
+    json_object_set_new(object, "clock",
+                        tokens->clock_us ? jsonl_time(tokens->clock_us / 1000) : json_null());
     json_object_set_new(object, "stored", jsonl_nonempty(tokens->stored_id));
     json_object_set_new(object, "answering", jsonl_nonempty(tokens->server_id));
     print_json_line(object);
@@ -50,7 +51,7 @@ static void print_text(const char *url, const pawl_tokens *tokens) {
         puts("  last      none yet");
     }
 
-    print_token("clock", tokens->clock_us);
+    if (tokens->clock_us) print_token("clock", tokens->clock_us);
     if (*tokens->stored_id || *tokens->server_id) {
         bool same = strcmp(tokens->stored_id, tokens->server_id) == 0;
         fputs("  identity  ", stdout);

@@ -113,8 +113,10 @@ static void check_clock_skew(const pawl_tokens *tokens, struct report *report) {
 }
 
 static void check_last_token(const pawl_tokens *tokens, struct report *report) {
+    int64_t now_us = tokens->clock_us ? tokens->clock_us : clock_wall_us();
+
     /* Reseeding can legitimately put the counter slightly ahead of the clock. */
-    int64_t ahead_ms = (tokens->last - tokens->clock_us) / 1000;
+    int64_t ahead_ms = (tokens->last - now_us) / 1000;
     if (!tokens->last || ahead_ms <= MAX_SKEW_MS + (int64_t)TOKEN_RESEED_GAP / 1000) {
         report_status(report, "C03", PAWL_CHECK_OK, "tokens", "the last token is behind the clock");
         return;
@@ -135,7 +137,7 @@ static void check_token_counter(pawl_client *client, int64_t wait_ms, struct rep
     pawl_error error = PAWL_ERROR_INIT;
 
     if (pawl_tokens_get(client, wait_ms, &tokens, &error) == PAWL_OK) {
-        check_clock_skew(&tokens, report);
+        if (tokens.clock_us) check_clock_skew(&tokens, report);
         check_last_token(&tokens, report);
     } else if (error.code == PAWL_EUNSAFE) {
         report_problem(report, "C03", PAWL_CHECK_UNSAFE, "tokens", error.message,

@@ -63,6 +63,12 @@ bool token_choose_time(uint64_t last, int64_t service_us, int64_t client_us, int
     return true;
 }
 
+bool token_choose_start_time(uint64_t last, int64_t start_us, int64_t client_us, int64_t *ret_us) {
+    if (start_us > client_us) return token_choose_time(last, start_us, client_us, ret_us);
+    *ret_us = start_us;
+    return true;
+}
+
 int64_t token_limit_time(int64_t wall_us, int64_t steady_us) {
     return wall_us - steady_us > TOKEN_SKEW_US ? steady_us : wall_us;
 }

@@ -10,7 +10,7 @@
  *   GRANT    redis, postgresql:  last + 1
  *            file, mem:          max(last + 1, now)
  *            redis, clock rule:  the same; used if the server's identity cannot be checked
- *            etcd:               the same, but the clock is read once per connection
+ *            etcd:               max(last + 1, the member's start time); see etcd/token.h
  *
  * A counter cannot be lowered, so backends check `now` against a second clock. */
 #ifndef PAWL_BASE_TOKEN_H
@@ -49,6 +49,9 @@ bool token_clocks_agree(int64_t a_us, int64_t b_us);
 /* Chooses the time that a counter follows: the service's, if the client agrees with it. Otherwise
  * the last token decides between them. Returns false if it supports neither. */
 bool token_choose_time(uint64_t last, int64_t service_us, int64_t client_us, int64_t *ret_us);
+
+/* The same for a service that reports only when it started. Any time in the past is plausible. */
+bool token_choose_start_time(uint64_t last, int64_t start_us, int64_t client_us, int64_t *ret_us);
 
 /* Returns wall_us, or steady_us if the wall clock is far ahead of that unsettable clock. */
 int64_t token_limit_time(int64_t wall_us, int64_t steady_us);

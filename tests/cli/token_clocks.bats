@@ -40,16 +40,24 @@ erase_counter() { # URL: deletes the token counter.
     esac
 }
 
-# Moves the etcd counter SECONDS into the past, as idleness or an undetected restore does.
+# The start time in a lease ID, in microseconds. The ID holds the low 40 bits of the milliseconds.
+etcd_start_us() {
+    local id now_ms
+    id=$(ctl lease grant 1 | cut -d ' ' -f 2)
+    now_ms=$(date +%s%3N)
+    echo $(((now_ms - ((now_ms - (0x$id >> 8)) & ((1 << 40) - 1))) * 1000))
+}
+
+# Moves the etcd counter SECONDS into the past, as an undetected restore does.
 age_etcd() {
     read -r since base identity < <(ctl get --print-value-only /pawl/%token)
     ctl put /pawl/%token "$((since - $1 * 1000000)) $((base - $1 * 1000000)) $identity"
 }
 
-start_relay() { # SECONDS|none: sets $relay to the URL of an etcd endpoint with that clock error
+start_relay() { # START_ERROR_MS DATE_ERROR_S: sets $relay to the URL of an etcd_relay.py
     local port
     port=$(free_port)
-    python3 "$BATS_TEST_DIRNAME/etcd_clock_relay.py" "$port" "$PAWL_TEST_ETCD_PORT" "$1" \
+    python3 "$BATS_TEST_DIRNAME/etcd_relay.py" "$port" "$PAWL_TEST_ETCD_PORT" "$@" \
         2>/dev/null 3>&- &
     pids+=($!)
     wait_until 30 bash -c "exec 4<>/dev/tcp/127.0.0.1/$port"
@@ -87,6 +95,8 @@ succeeds_or_blames_clock() {
         last=$(now_us)
         for offset in $MONTH -$MONTH; do
             erase_counter "$url"
+            # etcd cannot tell a client that is ahead from a member that has run for long.
+            if [[ $url == etcd:* && $offset == "$MONTH" ]]; then token "$url"; fi
             succeeds_or_blames_clock with_clock_offset "$offset" pawl init "$url"
             succeeds_or_blames_clock with_clock_offset "$offset" pawl run -n -u "$url" other true
             assert_healthy "$url"
@@ -102,10 +112,10 @@ succeeds_or_blames_clock() {
 }
 
 @test "a new counter starts at the server's clock, not the client's" {
-    for url in "${URLS[@]:1}"; do
+    for url in "${URLS[@]:2}"; do
         for offset in $HOUR -$HOUR; do
             erase_counter "$url"
-            last=$(($(now_us) - 1000000)) # etcd reports whole seconds
+            last=$(now_us)
             first=$(with_clock_offset "$offset" token "$url")
             [ "$first" -gt "$last" ]
             assert_healthy "$url"
@@ -124,24 +134,65 @@ succeeds_or_blames_clock() {
     done
 }
 
-@test "etcd: after a year of idleness a wrong clock is refused and a correct one works" {
-    last=$(token "$ETCD")
+@test "etcd: a new counter starts at the member's start time if the client is behind" {
+    last=$(etcd_start_us)
+    for offset in -$MONTH -$(($(date +%s) - 60)); do
+        run --separate-stderr -119 with_clock_offset "$offset" token "$ETCD"
+        assert_stderr_contains "hours behind the server's start time"
+    done
+    [ "$(with_clock_offset $((-11 * HOUR)) token "$ETCD")" -gt "$last" ]
+    assert_healthy "$ETCD"
+}
+
+@test "etcd: a counter that is a year old rises to the member's start time" {
+    token "$ETCD"
     age_etcd $YEAR
-    run --separate-stderr -119 with_clock_offset $MONTH token "$ETCD"
-    assert_stderr_contains "720 hours ahead of the server's"
     run --separate-stderr -119 with_clock_offset -$MONTH token "$ETCD"
     assert_stderr_contains "720 hours behind the server's"
+    start=$(etcd_start_us)
+    last=$(with_clock_offset $MONTH token "$ETCD")
+    [ "$last" -gt "$start" ]
     assert_healthy "$ETCD"
 }
 
 @test "etcd: tokens rise after a restore even if the first client has a wrong clock" {
     token "$ETCD"
     for offset in $MONTH -$MONTH $HOUR -$HOUR; do
-        last=$(($(now_us) - 1000000)) # the highest token before a second of downtime
+        last=$(etcd_start_us) # Every token before a restore is lower.
         age_etcd $((2 * HOUR))
         [ "$(with_clock_offset "$offset" token "$ETCD")" -gt "$last" ]
         assert_healthy "$ETCD"
     done
+}
+
+@test "etcd: a restore with a new cluster ID does not trust the client's clock" {
+    last=$(token "$ETCD")
+    read -r since base term _ < <(ctl get --print-value-only /pawl/%token)
+    ctl put /pawl/%token "$since $base $term 1"
+    next=$(with_clock_offset $MONTH token "$ETCD")
+    [ "$next" -gt $((last + 1000000)) ] # A counter that is ahead of the start time skips a second.
+    [ "$next" -lt $((last + 2000000)) ]
+}
+
+@test "etcd: a client that is ahead does not move the base, even if its proxy shows the same time" {
+    last=$(token "$ETCD")
+    base=$(ctl get /pawl/%token)
+    start_relay 0 $MONTH
+    with_clock_offset $MONTH token "$relay"
+    [ "$(ctl get /pawl/%token)" = "$base" ]
+    assert_healthy "$ETCD"
+}
+
+@test "etcd: advance needs --to if the member has run for long, and no clock is shown" {
+    token "$ETCD"
+    age_etcd $MONTH
+    start_relay $((-MONTH * 1000)) 0
+    run --separate-stderr -119 pawl token advance "$relay"
+    assert_stderr_contains 'pass --to $(date +%s%6N)'
+    last=$(now_us)
+    with_clock_offset $MONTH pawl token advance "$relay" --to "$last"
+    assert_healthy "$relay"
+    pawl token show --json "$ETCD" | jq -e '.clock == null'
 }
 
 @test "etcd: advances by a client with a slow clock do not put tokens ahead of the time" {
@@ -150,25 +201,23 @@ succeeds_or_blames_clock() {
     [ "$(token "$ETCD")" -le "$(now_us)" ]
 }
 
-@test "etcd: a member with a wrong clock does not affect tokens, and doctor reports it" {
+@test "etcd: a member with a wrong clock does not affect tokens" {
     last=$(token "$ETCD")
     for offset in $MONTH -$MONTH; do
-        start_relay "$offset"
-        age_etcd $HOUR
+        start_relay $((offset * 1000)) 0
         assert_healthy "$relay"
-        run -119 pawl token advance "$relay"
-        [[ $(doctor_problems "$relay") == *"C02 warning"* ]]
     done
 }
 
-@test "etcd: without HTTP, tokens rise to the member's start time" {
-    start_relay none
-    token "$relay"
-    age_etcd $YEAR
-    run -119 with_clock_offset -$MONTH token "$relay"
-    last=$(with_clock_offset $MONTH token "$relay")
-    [ "$last" -gt $(($(now_us) - HOUR * 1000000)) ]
-    assert_healthy "$relay"
+@test "etcd: doctor reports a start time in the future, and lease IDs of another layout" {
+    token "$ETCD"
+    [[ $(doctor_problems "$ETCD") != *E16* ]]
+    start_relay $((MONTH * 1000)) 0
+    run -119 pawl token advance "$relay"
+    [[ $(doctor_problems "$relay") == *"E16 warning"* ]]
+    start_relay $((1 << 40)) 0 # This changes only the bits of the member ID.
+    run pawl doctor "$relay"
+    assert_output_contains "does not have etcd's layout"
 }
 
 @test "etcd: a holder keeps its lock while client clocks jump" {

@@ -3,7 +3,6 @@
 #include "backends/etcd/cluster.h"
 #include "backends/etcd/conn.h"
 #include "backends/etcd/notify.h"
-#include "backends/etcd/server_clock.h"
 #include "module.h"
 #include "tests/fuzz/fuzz.h"
 #include "tests/lib/blocking.h"
@@ -90,37 +89,6 @@ void http2_finish(struct http2 *http, struct http2_call *call) {
     (void)http;
     if (call->id) list_remove(&started_calls, call, link);
     call->id = 0;
-}
-
-struct etcd_clock_probe {
-    int readable_fd;
-};
-
-struct etcd_clock_probe *etcd_clock_probe_start(const struct etcd_config *config, size_t endpoint,
-                                                const struct http2 *http, pawl_error *error) {
-    static struct etcd_clock_probe probe;
-    (void)config;
-    (void)endpoint;
-    (void)http;
-    (void)error;
-    probe.readable_fd = eventfd(1, EFD_CLOEXEC);
-    return &probe;
-}
-
-struct pollfd etcd_clock_probe_pollfd(const struct etcd_clock_probe *probe) {
-    return (struct pollfd){.fd = probe->readable_fd, .events = POLLIN};
-}
-
-enum op_result etcd_clock_probe_continue(struct etcd_clock_probe *probe, int64_t *ret_us,
-                                         pawl_error *error) {
-    (void)probe;
-    (void)error;
-    *ret_us = input_size % 2 ? clock_wall_us() : 0;
-    return OP_OK;
-}
-
-void etcd_clock_probe_free(struct etcd_clock_probe *probe) {
-    if (probe) close(probe->readable_fd);
 }
 
 static bool next_reply(int *ret_status, unsigned char **ret, size_t *ret_size) {

@@ -51,6 +51,7 @@ struct rule {
     int64_t bound_us;
     /* Chooses between two clocks, or refuses the grant. If NULL, the client's clock is used. */
     bool (*choose_time)(uint64_t last, int64_t service_us, int64_t client_us, int64_t *ret_us);
+    bool uses_start_time; /* After first use, grants see only the time when the service started. */
 };
 
 static uint64_t count_grant(struct token_state *state, int64_t now_us) {
@@ -114,7 +115,7 @@ enum {
 };
 static const struct rule rules[] = {
     {"file: the clock, limited by uptime", token_reseed, token_grant, DAY, limit_time},
-    {"etcd: the clock, cross-checked", token_reseed, token_grant, DAY, token_choose_time},
+    {"etcd: the start time", token_reseed, token_grant, DAY, token_choose_start_time, true},
     {"redis, postgresql: count", token_reseed, count_grant, DAY, NULL},
     {"redis: the clock rule", seed_if_empty, token_grant, DAY, checked_server_time},
     {"wrong: the clock alone", clock_reseed, clock_grant, DAY, NULL},
@@ -356,7 +357,8 @@ struct node {
     struct stored stored;
     int id;
     int64_t offset;
-    int64_t ended_us; /* When the node was replaced, or 0 while it is the primary. */
+    int64_t started_us; /* by its own clock */
+    int64_t ended_us;   /* When the node was replaced, or 0 while it is the primary. */
     struct node *successor;
     struct {
         int64_t at_us;
@@ -411,11 +413,13 @@ static struct node *new_node(int64_t offset) {
     node->accepted = 0;
     node->id = ++world.last_id;
     node->offset = offset;
+    node->started_us = world.now_us + offset;
     return node;
 }
 
 static void grant(struct node *node, int64_t count, uint64_t *first, uint64_t *last) {
     int64_t clock_us = world.now_us + node->offset;
+    if (world.rule->uses_start_time && node->stored.id) clock_us = node->started_us;
     if (node->stored.id != node->id) {
         world.rule->reseed(&node->stored.tokens, clock_us);
         node->stored.id = node->id;
@@ -466,16 +470,34 @@ static void wrong_clock_grant(const struct event *event) {
         if (!world.rule->choose_time(last, service_us, client_us, &chosen_us)) return;
     }
 
-    /* Skip a documented limit: a wrong clock cannot be detected if it agrees with the time of an
-     * old snapshot. */
-    int64_t wrong_us = true_us + event->client_error_us + event->service_error_us;
-    if (last < world.highest && wrong_us < true_us && token_clocks_agree(wrong_us, (int64_t)last) &&
-        !token_clocks_agree(true_us, (int64_t)last))
-        return;
-
     node->offset += chosen_us - true_us;
     primary_grant(1);
     node->offset -= chosen_us - true_us;
+}
+
+static void wrong_start_time_grant(const struct event *event) {
+    struct node *node = world.primary;
+    uint64_t last = node->stored.id == node->id ? node->stored.tokens.last : 0;
+    int64_t true_us = world.now_us + node->offset;
+    int64_t true_start_us = node->started_us;
+    int64_t chosen_us;
+    if (!world.rule->choose_time(last, true_start_us + event->service_error_us,
+                                 true_us + event->client_error_us, &chosen_us))
+        return;
+
+    /* Skip the documented limits. First use trusts the client. A start time can be up to 12 hours
+     * in the future. After a restore, a start time that is too early is not noticed, and neither is
+     * a client that shows the time of the snapshot. */
+    if (!node->stored.id) return;
+    if (chosen_us > true_us && token_clocks_agree(chosen_us, true_us)) return;
+    if (node->stored.tokens.last < world.highest &&
+        (event->service_error_us < 0 ||
+         token_clocks_agree(true_us + event->client_error_us, (int64_t)last)))
+        return;
+
+    node->started_us = chosen_us;
+    primary_grant(1);
+    node->started_us = true_start_us;
 }
 
 static void zombie_grant(const struct event *event) {
@@ -525,6 +547,7 @@ static void roll_back(const struct event *event) {
         if (event->kind != RESTART) node->offset = event->skew;
     }
 
+    node->started_us = world.now_us + node->offset;
     save_snapshot(node);
 }
 
@@ -548,7 +571,10 @@ static unsigned replay(const struct history *history, const struct rule *rule) {
             primary_grant(event->amount);
             break;
         case WRONG_CLOCK:
-            wrong_clock_grant(event);
+            if (rule->uses_start_time)
+                wrong_start_time_grant(event);
+            else
+                wrong_clock_grant(event);
             break;
         case ADVANCE:
             world.rule->reseed(&world.primary->stored.tokens, world.now_us + world.primary->offset);
@@ -603,7 +629,9 @@ static const struct expectation {
     {FILE_RULE, ADVANCES, ALL, 0},
     {FILE_RULE, QUICK_LOSSES, ALL, 0},
     {FILE_RULE, CLIENT_AHEAD, ALL, 0},
+    /* On etcd, a revert is a restore that keeps the cluster ID. It restarts the members. */
     {ETCD_RULE, ADVANCES, ALL, 0},
+    {ETCD_RULE, QUICK_LOSSES, ALL, 0},
     {ETCD_RULE, CLIENT_AHEAD, ALL, 0},
     {ETCD_RULE, ANY_CLOCK_WRONG, ALL, 0},
     {COUNT_RULE, QUICK_LOSSES, ALL, 0},

@@ -2,7 +2,6 @@
 #include "backends/etcd/cluster.h"
 #include "backends/etcd/etcd.pb-c.h"
 #include "backends/etcd/notify.h"
-#include "backends/etcd/server_clock.h"
 #include "net/drive.h"
 #include "net/resolve.h"
 #include "os/clock.h"
@@ -147,9 +146,7 @@ void etcd_disconnect(struct backend_conn *conn, enum close_mode mode) {
     if (!conn) return;
     if (conn->notifier) etcd_notify_stop(conn, mode == CLOSE_FORKED);
 
-    if (mode == CLOSE_FORKED) {
-        etcd_clock_probe_free(conn->clock_probe);
-    } else {
+    if (mode != CLOSE_FORKED) {
         http2_shut_down(conn->http);
         etcd_abandon_tasks(conn, NULL);
     }

@@ -3,6 +3,7 @@
 #include "backends/etcd/admin.h"
 #include "backends/etcd/identity.h"
 #include "backends/etcd/lease.h"
+#include "backends/etcd/token.h"
 #include "net/resolve.h"
 #include "os/clock.h"
 #include <inttypes.h>
@@ -570,6 +571,42 @@ static void check_tokens(const struct doctor *doctor) {
            "remove token=revision, or reset the guards after a restore");
 }
 
+static void on_lease_id(struct etcd_task *task, const void *reply) {
+    const Pb__LeaseGrantResponse *lease = reply;
+    const uint64_t member_bits = 0x7fff;
+    char *problem = task->item;
+    int64_t now_us = clock_wall_us();
+    int64_t ahead_s = (etcd_token_start_us(lease->id, now_us) - now_us) / 1000000;
+
+    if (!lease->header || (uint64_t)lease->id >> 48 != (lease->header->member_id & member_bits))
+        snprintf(problem, TEXT_SIZE, "the lease ID %" PRIx64 " does not have etcd's layout",
+                 (uint64_t)lease->id);
+    else if (ahead_s > 0)
+        snprintf(problem, TEXT_SIZE, "the member started %" PRId64 " s ahead of the local clock",
+                 ahead_s);
+    etcd_task_finish(task, OP_OK);
+}
+
+static void check_start_time(const struct doctor *doctor, struct deadline deadline) {
+    if (doctor->conn->backend->config.revision_tokens) return;
+
+    char problem[TEXT_SIZE] = "";
+    pawl_error error = PAWL_ERROR_INIT;
+    struct etcd_task task = etcd_blocking_task(doctor->conn, &error);
+    task.item = problem;
+    etcd_token_request_lease_id(&task, on_lease_id);
+    if (etcd_wait(&task, deadline) != OP_OK) {
+        report_skipped(doctor, "E16", "start time", &error);
+        return;
+    }
+
+    report(doctor, "E16", level_if(*problem, PAWL_CHECK_WARNING), "start time",
+           *problem ? problem : "lease IDs contain the member's start time",
+           "pawl reads the start time from a lease ID to keep tokens rising after a restore",
+           "correct the wrong clock, and restart the member if it was the server's; with another "
+           "layout, use token=revision");
+}
+
 struct overdue_holders {
     int count;
     int64_t worst_ms;
@@ -642,6 +679,7 @@ enum op_result etcd_doctor(struct backend_conn *conn, doctor_report_fn *callback
         check_ttl(&doctor, deadline);
     check_leader(&doctor, deadline, &health);
     check_tokens(&doctor);
+    if (!no_majority(&health)) check_start_time(&doctor, deadline);
     check_encryption(&doctor);
     check_login(&doctor, deadline);
     check_latency(&doctor, &health);

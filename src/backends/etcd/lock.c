@@ -359,7 +359,7 @@ static void on_position_checked(struct etcd_task *task, const void *reply) {
         etcd_token_prepare(task, send_acquire);
 }
 
-/* Preparing a connection costs a second connection and a write. If an overloaded member makes all
+/* Preparing a connection costs a read and a lease. If an overloaded member makes all
  * waiters reconnect, those that must keep waiting avoid that cost. */
 static void check_position(struct etcd_task *task) {
     const struct queue_entry *entry = task->call->request->priv;

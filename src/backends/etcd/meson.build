@@ -39,7 +39,6 @@ etcd_module = shared_module(
   'pawl-etcd',
   'module.c',
   'guard.c',
-  'server_clock.c',
   etcd_lock_sources,
   etcd_messages[0],
   grpc_sources,

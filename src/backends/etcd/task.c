@@ -2,7 +2,6 @@
 #include "backends/etcd/cluster.h"
 #include "backends/etcd/etcd.pb-c.h"
 #include "backends/etcd/notify.h"
-#include "backends/etcd/server_clock.h"
 #include "base/redact.h"
 #include "os/clock.h"
 #include <assert.h>
@@ -96,11 +95,6 @@ static void remove_in_flight(struct etcd_task *task) {
     assert(!task->finished);
     list_remove(&conn->in_flight, task, link);
     http2_finish(http_for(task), &task->stream);
-    if (task != conn->clock_task) return;
-
-    etcd_clock_probe_free(conn->clock_probe);
-    conn->clock_probe = NULL;
-    conn->clock_task = NULL;
 }
 
 /* Without this check, each idle connection to a stalled member would cost another timeout. */
@@ -155,22 +149,6 @@ void etcd_task_send(struct etcd_task *task, const struct etcd_method *method,
 
     task->packed_size = protobuf_c_message_pack(request, task->packed);
     start_stream(task);
-}
-
-void etcd_task_read_clock(struct etcd_task *task, etcd_reply_fn *on_reply) {
-    struct backend_conn *conn = task->conn;
-    assert(!conn->clock_task);
-    conn->clock_probe =
-        etcd_clock_probe_start(&conn->backend->config, conn->endpoint, conn->http, task->error);
-    if (!conn->clock_probe) {
-        leave_endpoint(conn);
-        etcd_task_finish(task, OP_FAILED);
-        return;
-    }
-
-    conn->clock_task = task;
-    task->on_reply = on_reply;
-    add_in_flight(task);
 }
 
 /* --- logins --- */
@@ -307,21 +285,6 @@ static void handle_closed_streams(struct backend_conn *conn) {
         handle_closed_stream((struct etcd_task *)(void *)stream);
 }
 
-static void continue_clock_probe(struct backend_conn *conn) {
-    struct etcd_task *task = conn->clock_task;
-    int64_t date_us;
-    enum op_result result = etcd_clock_probe_continue(conn->clock_probe, &date_us, task->error);
-    if (result == OP_REJECTED) return;
-
-    remove_in_flight(task);
-    if (result == OP_OK) {
-        task->on_reply(task, &date_us);
-    } else {
-        leave_endpoint(conn);
-        etcd_task_finish(task, result);
-    }
-}
-
 /* --- timeouts --- */
 
 void etcd_task_explain_timeout(const struct etcd_task *task, pawl_error *error) {
@@ -330,13 +293,12 @@ void etcd_task_explain_timeout(const struct etcd_task *task, pawl_error *error) 
     /* The task may be waiting for another task's request. */
     const struct etcd_task *pending = task->stream.id ? task : list_first(&conn->in_flight);
     int64_t waited_ns = pending ? clock_now_ns() - pending->sent_ns : 0;
-    const char *advice = "check that the member is running and that the cluster has a quorum";
-    if (conn->clock_task) advice = "pawl reads the member's clock with GET /version";
 
     struct http2 *http = http_for(task);
     error_set(error, PAWL_EUNREACHABLE, http2_node(http),
-              "%s: the server did not reply in time (%.1f s); %s", http2_error_prefix(http),
-              (double)waited_ns / NS_PER_S, advice);
+              "%s: the server did not reply in time (%.1f s); check that the member is running "
+              "and that the cluster has a quorum",
+              http2_error_prefix(http), (double)waited_ns / NS_PER_S);
 }
 
 void etcd_explain_timeout(struct backend_conn *conn, const struct call *call, pawl_error *error) {
@@ -413,7 +375,6 @@ void etcd_wait_set(struct backend_conn *conn, struct wait_set *set) {
         set->wake_at_ns = etcd_notify_next_ns(conn);
         return;
     }
-    if (conn->clock_probe) set->fds[set->n_fds++] = etcd_clock_probe_pollfd(conn->clock_probe);
 
     const struct etcd_task *oldest = next_to_fail_over(conn);
     if (oldest) set->wake_at_ns = oldest->sent_ns + conn->failover_timeout_ns;
@@ -427,7 +388,6 @@ enum conn_status etcd_process(struct backend_conn *conn, const struct wait_set *
     /* etcd_flush reports a failed connection. */
     http2_run_io(http_for_conn(conn), false, (struct deadline){.cancel_fd = -1}, NULL);
     handle_closed_streams(conn);
-    if (conn->clock_probe) continue_clock_probe(conn);
     fail_over_stalled_requests(conn);
     return etcd_flush(conn, error);
 }

@@ -94,10 +94,6 @@ struct backend_conn {
     int64_t connected_ns;
     int64_t replied_ns; /* 0 until the first reply */
 
-    /* At most one task at a time reads the member's clock. */
-    struct etcd_clock_probe *clock_probe;
-    struct etcd_task *clock_task;
-
     /* See token.h. */
     struct etcd_progress progress;
     bool store_replaced;
@@ -114,10 +110,6 @@ struct etcd_task *etcd_task_for_call(struct backend_conn *conn, struct call *cal
 
 void etcd_task_send(struct etcd_task *task, const struct etcd_method *method,
                     const ProtobufCMessage *request, etcd_reply_fn *on_reply);
-
-/* Reads the member's wall clock, rounded down to a second. The reply points to an int64_t with
- * microseconds since 1970, which is 0 if the endpoint serves only gRPC. */
-void etcd_task_read_clock(struct etcd_task *task, etcd_reply_fn *on_reply);
 
 void etcd_task_finish(struct etcd_task *task, enum op_result result);
 

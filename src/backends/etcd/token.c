@@ -1,6 +1,6 @@
 /* An update of the base has these steps:
  *
- *   read the base -> read the member's clock -> [read its start time] -> write the base
+ *   read the base -> read the member's start time -> write the base
  *
  * It ends early if the base is current, and starts again if another client wrote first. */
 #include "backends/etcd/token.h"
@@ -9,14 +9,14 @@
 #include "backends/etcd/txn.h"
 #include "base/token.h"
 #include "os/clock.h"
+#include <assert.h>
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
-#define CONFLICT_LAG_US 100000 /* How far a concurrent update may be behind this one. */
-#define CLOCK_ERROR_US 2000000 /* How far two readings of the same time can differ. */
-#define MAX_CONFLICTS 20       /* Updates only raise the base, so conflicts end soon. */
+#define SLOW_CLIENT_US 60000000 /* A client that is this far behind still counts as correct. */
+#define MAX_CONFLICTS 20        /* Updates only raise the base, so conflicts end soon. */
 
 struct token_update {
     struct etcd_task task; /* Must be first. */
@@ -26,7 +26,7 @@ struct token_update {
 
     struct token_base base;
     Pb__Header header; /* from the reply that contained the base */
-    int64_t now_us;    /* the time to raise the counter to */
+    int64_t start_us;  /* the start time of the member */
 
     LIST_OF(etcd_task) waiting;
     pawl_error error;
@@ -40,10 +40,13 @@ static int64_t last_token(const struct token_update *update) {
     return update->base.base + update->header.revision;
 }
 
-/* If the counter restarts, the last token cannot confirm either clock. The clocks of the client and
- * the member must then agree. */
+static bool is_first_use(const struct token_update *update) {
+    return update->base.mod_revision == 0;
+}
+
+/* Whether the counter starts again: at first use, in an advance, or after a visible restore. */
 static bool is_restart(const struct token_update *update) {
-    return update->advance || update->base.mod_revision == 0 ||
+    return update->advance || is_first_use(update) ||
            update->base.cluster != update->header.cluster_id ||
            update->header.raft_term < update->base.term;
 }
@@ -82,6 +85,10 @@ static void read_base(struct etcd_task *task, etcd_reply_fn *on_reply) {
 static bool store_base(struct etcd_task *task, const Pb__RangeResponse *range) {
     const struct etcd_config *config = &task->conn->backend->config;
     if (!etcd_check_header(task, range->header)) return false;
+    if (range->header->revision > (int64_t)TOKEN_MAX) {
+        etcd_task_protocol_error(task);
+        return false;
+    }
 
     struct token_update *update = update_of(task);
     update->header = *range->header;
@@ -114,25 +121,19 @@ static void on_base_written(struct etcd_task *task, const void *reply) {
 }
 
 static void raise_base(struct etcd_task *task, int64_t now_us) {
-    struct token_update *update = update_of(task);
-    update->now_us = now_us;
-
-    /* Even a recent base may be from a snapshot, unless it was written during this update. */
-    int64_t allowed_lag_us = update->conflicts > 0 ? CONFLICT_LAG_US : 0;
-    if (!is_restart(update) && last_token(update) + allowed_lag_us >= now_us) {
+    const struct token_update *update = update_of(task);
+    if (!is_restart(update) && last_token(update) >= now_us) {
         etcd_task_finish(task, OP_OK);
         return;
     }
-
-    /* A counter that is ahead of the clock skips a second. A coarse reading must not cause that. */
-    int64_t lead_us = last_token(update) - now_us;
-    if (lead_us > 0 && lead_us < CLOCK_ERROR_US) now_us += lead_us;
 
     int64_t raised =
         (int64_t)token_advanced_value((uint64_t)last_token(update), now_us, update->advance_to);
     int64_t since = is_restart(update) ? raised : update->base.since;
     /* A waiter has an older revision, and its token must be above advance_to as well. */
     int64_t base = max_i64(raised - update->header.revision, (int64_t)update->advance_to);
+    assert(base >= update->base.base);
+    assert(base + update->header.revision >= now_us);
 
     char key[INTERNAL_KEY_SIZE];
     char value[128];
@@ -147,72 +148,82 @@ static void raise_base(struct etcd_task *task, int64_t now_us) {
     txn_send(task, &txn, on_base_written);
 }
 
-static void compare_clocks(struct etcd_task *task, int64_t member_us) {
+static long long hours_between(int64_t earlier_us, int64_t later_us) {
+    return (later_us - earlier_us + TOKEN_HOUR_US / 2) / TOKEN_HOUR_US;
+}
+
+/* Only the start time and the counter can confirm the client's clock. On a member that has run for
+ * long, a correct clock looks like one that is ahead, so the user must name the time. */
+static void advance_to_client_clock(struct etcd_task *task, int64_t client_us) {
     const struct token_update *update = update_of(task);
-    int64_t client_us = clock_wall_us();
-    int64_t now_us = member_us;
-    bool trusted = is_restart(update) ? token_clocks_agree(member_us, client_us)
-                                      : token_choose_time((uint64_t)last_token(update), member_us,
-                                                          client_us, &now_us);
-    if (trusted) {
-        raise_base(task, now_us);
+    int64_t known_us = max_i64(update->start_us, last_token(update));
+    if (client_us - known_us > TOKEN_SKEW_US) {
+        etcd_task_fail(task, OP_FAILED, PAWL_EUNSAFE,
+                       "etcd cannot confirm this client's clock, which is %lld hours after the "
+                       "member's start and the last token; if the clock is correct, pass --to "
+                       "$(date +%%s%%6N) (nothing was changed)",
+                       hours_between(known_us, client_us));
         return;
     }
 
-    long long hours = (llabs(client_us - member_us) + TOKEN_HOUR_US / 2) / TOKEN_HOUR_US;
-    etcd_skip_endpoint(task->conn->backend, task->conn->endpoint, task->conn->address.id);
-    etcd_task_fail(task, OP_FAILED, PAWL_EUNSAFE,
-                   "the clock of this client is %lld hours %s the server's, and tokens depend on "
-                   "the time; correct the wrong clock (nothing was changed)",
-                   hours, client_us > member_us ? "ahead of" : "behind");
-}
-
-/* Bits 8 to 47 of a lease ID that etcd chooses hold the member's start time in milliseconds, plus
- * one for every 256 requests since. near_us must be within 17 years of that time. */
-static int64_t member_start_us(int64_t lease_id, int64_t near_us) {
-    const int64_t period_ms = INT64_C(1) << 40;
-    int64_t earliest_ms = near_us / 1000 - period_ms / 2;
-    return (earliest_ms + (((lease_id >> 8) - earliest_ms) & (period_ms - 1))) * 1000;
-}
-
-/* The member's start time is enough to cover a restore, which restarts all members. It also exposes
- * a client that is behind, but not one that is ahead. */
-static void on_start_time_read(struct etcd_task *task, const void *reply) {
-    const Pb__LeaseGrantResponse *lease = reply;
-    bool restart = is_restart(update_of(task));
-    int64_t client_us = clock_wall_us();
-    int64_t start_us =
-        member_start_us(lease->id, restart ? client_us : last_token(update_of(task)));
-
-    if (start_us <= client_us)
-        raise_base(task, restart ? client_us : start_us);
+    /* A counter that is ahead of the clock skips a second. A slow client must not cause that. */
+    if (known_us - client_us > SLOW_CLIENT_US)
+        raise_base(task, max_i64(client_us, update->start_us));
     else
-        compare_clocks(task, start_us);
+        raise_base(task, max_i64(client_us, known_us));
 }
 
-/* The lease has no keys and expires by itself. */
-static void read_start_time(struct etcd_task *task) {
+static void choose_time(struct etcd_task *task) {
+    const struct token_update *update = update_of(task);
+    int64_t client_us = clock_wall_us();
+    int64_t now_us = update->start_us;
+
+    /* A counter that starts again cannot decide between two clocks. */
+    bool plausible = is_restart(update)
+                         ? update->start_us - client_us <= TOKEN_SKEW_US
+                         : token_choose_start_time((uint64_t)last_token(update), update->start_us,
+                                                   client_us, &now_us);
+    if (!plausible) {
+        etcd_skip_endpoint(task->conn->backend, task->conn->endpoint, task->conn->address.id);
+        etcd_task_fail(task, OP_FAILED, PAWL_EUNSAFE,
+                       "the clock of this client is %lld hours behind the server's start time, and "
+                       "tokens depend on the time; correct the wrong clock, and restart the member "
+                       "if it was the server's (nothing was changed)",
+                       hours_between(client_us, update->start_us));
+        return;
+    }
+
+    if (is_first_use(update))
+        raise_base(task, max_i64(now_us, client_us));
+    else if (update->advance_to)
+        raise_base(task, max_i64(now_us, last_token(update)));
+    else if (update->advance)
+        advance_to_client_clock(task, client_us);
+    else
+        raise_base(task, now_us);
+}
+
+void etcd_token_request_lease_id(struct etcd_task *task, etcd_reply_fn *on_reply) {
     static const struct etcd_method method = {"/etcdserverpb.Lease/LeaseGrant",
                                               &pb__lease_grant_response__descriptor, GRPC_OK};
     Pb__LeaseGrantRequest request = PB__LEASE_GRANT_REQUEST__INIT;
     request.ttl = 1;
-    etcd_task_send(task, &method, &request.base, on_start_time_read);
+    etcd_task_send(task, &method, &request.base, on_reply);
 }
 
-/* The member reports whole seconds. If the client's clock is consistent with that, it supplies the
- * fraction. */
-static int64_t refine_date_us(const struct etcd_task *task, int64_t date_us) {
-    int64_t client_us = clock_wall_us();
-    int64_t latest_us = date_us + 1000000 + (clock_now_ns() - task->sent_ns) / 1000;
-    return client_us >= date_us && client_us <= latest_us ? client_us : date_us;
+int64_t etcd_token_start_us(int64_t lease_id, int64_t near_us) {
+    const int64_t period_ms = INT64_C(1) << 40;
+    const int64_t year_2026_ms = INT64_C(1767225600000); /* An unset clock shows 1970. */
+    int64_t earliest_ms = max_i64(near_us / 1000, year_2026_ms) - period_ms / 2;
+    return (earliest_ms + (((lease_id >> 8) - earliest_ms) & (period_ms - 1))) * 1000;
 }
 
-static void on_clock_read(struct etcd_task *task, const void *reply) {
-    int64_t date_us = *(const int64_t *)reply;
-    if (date_us)
-        compare_clocks(task, refine_date_us(task, date_us));
-    else
-        read_start_time(task);
+static void on_lease_id(struct etcd_task *task, const void *reply) {
+    const Pb__LeaseGrantResponse *lease = reply;
+    struct token_update *update = update_of(task);
+    int64_t near_us = is_first_use(update) ? clock_wall_us() : last_token(update);
+    update->start_us = etcd_token_start_us(lease->id, near_us);
+    choose_time(task);
 }
 
 static void on_base_read(struct etcd_task *task, const void *reply) {
@@ -226,10 +237,10 @@ static void on_base_read(struct etcd_task *task, const void *reply) {
         return;
     }
 
-    if (!is_restart(update) && update->conflicts > 0)
-        raise_base(task, update->now_us); /* The winner has usually reached this time. */
+    if (update->conflicts > 0)
+        choose_time(task);
     else
-        etcd_task_read_clock(task, on_clock_read);
+        etcd_token_request_lease_id(task, on_lease_id);
 }
 
 /* --- preparing a connection --- */
@@ -300,14 +311,8 @@ void etcd_token_prepare(struct etcd_task *task, etcd_reply_fn *on_ready) {
 
 /* --- pawl token --- */
 
-static void on_clock_inspected(struct etcd_task *task, const void *reply) {
-    int64_t date_us = *(const int64_t *)reply;
-    update_of(task)->now_us = date_us ? refine_date_us(task, date_us) : clock_wall_us();
-    etcd_task_finish(task, OP_OK);
-}
-
 static void on_base_inspected(struct etcd_task *task, const void *reply) {
-    if (store_base(task, reply)) etcd_task_read_clock(task, on_clock_inspected);
+    if (store_base(task, reply)) etcd_task_finish(task, OP_OK);
 }
 
 static enum op_result advance_base(struct backend_conn *conn, uint64_t to, struct deadline deadline,
@@ -338,8 +343,7 @@ enum op_result etcd_token_get_or_advance(struct backend_conn *conn, bool advance
     if (result != OP_OK) return result;
 
     *ret = (struct token_info){.since = (uint64_t)state.base.since,
-                               .last = (uint64_t)last_token(&state),
-                               .clock_us = state.now_us};
+                               .last = (uint64_t)last_token(&state)};
     snprintf(ret->stored_id, sizeof ret->stored_id, "cluster %" PRIx64 " term %" PRIu64,
              state.base.cluster, state.base.term);
     snprintf(ret->server_id, sizeof ret->server_id, "cluster %" PRIx64 " term %" PRIu64,

@@ -156,11 +156,32 @@ int count_lock_keys(const char *prefix) {
     return n;
 }
 
-int count_leases(void) {
-    int n;
+/* Omits the leases from which connections read the start time. They have etcd's minimum TTL, which
+ * no test asks for, and may expire at any moment. */
+static int list_leases(char ret_last[LEASE_ID_SIZE]) {
+    char list[65536];
+    int n = 0;
     etcdctl("put barrier 1"); /* The list of leases is not linearizable. */
-    assert_int_equal(sscanf(etcdctl("lease list"), "found %d leases", &n), 1);
+    snprintf(list, sizeof list, "%s", etcdctl("lease list"));
+    assert_non_null(strstr(strtok(list, "\n"), "found "));
+
+    for (const char *id; (id = strtok(NULL, "\n"));) {
+        int ttl_s = 0;
+        sscanf(etcdctl("lease timetolive %s", id), "lease %*s granted with TTL(%d", &ttl_s);
+        if (ttl_s <= 2) continue;
+        snprintf(ret_last, LEASE_ID_SIZE, "%s", id);
+        n++;
+    }
     return n;
+}
+
+int count_leases(void) {
+    char id[LEASE_ID_SIZE];
+    return list_leases(id);
+}
+
+void get_only_lease(char ret_id[LEASE_ID_SIZE]) {
+    assert_int_equal(list_leases(ret_id), 1);
 }
 
 double metric_at(const struct server *server, const char *name, const char *label) {

@@ -67,8 +67,12 @@ const char *etcdctl(const char *format, ...) __attribute__((format(printf, 1, 2)
 /* Counts the keys under `prefix`, except for %token. */
 int count_lock_keys(const char *prefix);
 
-/* Counts the leases of the first member once it has applied its pending writes. */
+/* Counts the leases for locks, once the first member has applied its pending writes. */
 int count_leases(void);
+
+/* Asserts that there is one such lease, and stores its ID in hexadecimal. */
+#define LEASE_ID_SIZE 32
+void get_only_lease(char ret_id[LEASE_ID_SIZE]);
 
 /* Sums the samples of a Prometheus metric that contain `label`. metric() uses the first member. */
 double metric(const char *name, const char *label);

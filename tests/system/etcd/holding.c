@@ -185,12 +185,12 @@ static void test_break_frees_lock_and_notifies_holder(void **state) {
 
 static void test_holder_notices_revoked_lease_before_next_renewal(void **state) {
     (void)state;
-    char id[32] = "";
+    char id[LEASE_ID_SIZE] = "";
     pawl_client *client = open_client(url, 24000);
     pawl_lock *lock = must_acquire(client, "n", 0);
 
     wait_for_requests("\"Watch\"", 1, lock);
-    assert_int_equal(sscanf(etcdctl("lease list"), "found 1 leases %31s", id), 1);
+    get_only_lease(id);
     etcdctl("lease revoke %s", id);
     assert_true(lost_within(lock, 20000));
 

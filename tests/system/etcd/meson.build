@@ -13,7 +13,6 @@ if 'etcd' in get_option('backends')
   test('etcd-transport', etcd_transport, suite: 'system', protocol: 'tap', timeout: 120,
       env: ['CMOCKA_MESSAGE_OUTPUT=TAP'])
   etcd_offline = executable('etcd_offline', 'offline.c', etcd_lock_sources,
-      '../../../src/backends/etcd/server_clock.c',
       grpc_sources, etcd_messages[0],
       dependencies: [base_dep, nghttp2, protobuf_c, tls_dep, etcd_codec_dep, cmocka])
   test('etcd-offline', etcd_offline, suite: 'system', protocol: 'tap', timeout: 60,

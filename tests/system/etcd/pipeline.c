@@ -84,8 +84,8 @@ static void test_queued_acquires_are_not_sent_with_a_revoked_lease(void **state)
     pawl_client *client = open_client_via(proxy, LONG_TTL_MS);
     pawl_release(must_acquire(client, "first", 60000), 60000, NULL);
 
-    char id[32];
-    assert_int_equal(sscanf(etcdctl("lease list"), "found %*d leases %31s", id), 1);
+    char id[LEASE_ID_SIZE];
+    get_only_lease(id);
     etcdctl("lease revoke %s", id);
 
     proxy_freeze(proxy, true);

@@ -26,18 +26,119 @@ static void test_tokens_increase_after_data_loss(void **state) {
     pawl_close(client);
 }
 
-/* A restore can take less than 0.1 s, so even a recent base may be from a snapshot. */
-static void test_each_new_connection_raises_tokens_to_the_clock(void **state) {
-    (void)state;
-    for (int i = 0; i < 10; i++) {
-        int64_t before_us = clock_wall_us();
-        pawl_client *client = open_client(url, LONG_TTL_MS);
-        pawl_lock *lock = must_acquire(client, "n", 20000);
-        assert_true(pawl_token(lock) > before_us);
+/* Acquires and releases a lock with a new client, and returns the token. */
+static int64_t token_of_new_client(const char *client_url) {
+    pawl_client *client = open_client(client_url, LONG_TTL_MS);
+    pawl_lock *lock = must_acquire(client, "n", 20000);
+    int64_t token = pawl_token(lock);
+    pawl_release(lock, 20000, NULL);
+    pawl_close(client);
+    return token;
+}
 
-        pawl_release(lock, 20000, NULL);
-        pawl_close(client);
+static void assert_new_clients_keep_the_base(void) {
+    char base[128];
+    snprintf(base, sizeof base, "%s", etcdctl("get /locks/%%token"));
+    for (int i = 0; i < 5; i++)
+        token_of_new_client(url);
+    assert_string_equal(etcdctl("get /locks/%%token"), base);
+}
+
+static void test_base_is_written_only_at_first_use_and_after_a_start(void **state) {
+    (void)state;
+    int64_t before_us = clock_wall_us();
+    assert_true(token_of_new_client(url) > before_us);
+    assert_new_clients_keep_the_base();
+
+    server_kill(&members[0], SIGKILL);
+    before_us = clock_wall_us();
+    server_run(&members[0]);
+    int64_t token = token_of_new_client(url);
+    assert_in_range(token, before_us, clock_wall_us());
+    assert_new_clients_keep_the_base();
+}
+
+/* The carry in lease IDs moves the start time, but it must not pass the clock. */
+static void test_tokens_stay_behind_the_clock_on_a_busy_member(void **state) {
+    (void)state;
+    token_of_new_client(url);
+    server_kill(&members[0], SIGKILL);
+    server_run(&members[0]);
+    int64_t first = token_of_new_client(url);
+
+    pawl_client *client = open_client(url, LONG_TTL_MS);
+    for (int i = 0; i < 256; i++)
+        pawl_release(must_acquire(client, "n", 20000), 20000, NULL);
+    pawl_close(client);
+
+    /* The 512 writes alone would add less than the two milliseconds of the carry. */
+    int64_t token = token_of_new_client(url);
+    assert_in_range(token, first + 1500, clock_wall_us());
+}
+
+/* Replaces the data of all `n` members with a prepared copy. That is as fast as a restart, and
+ * leaves no trace of the restore. */
+static void restore_backups(int n) {
+    for (int i = 0; i < n; i++)
+        server_kill(&members[i], SIGKILL);
+    for (int i = 0; i < n; i++) {
+        shell("cd '%s' && mv data lost && mv next data", members[i].dir);
+        server_spawn(&members[i]);
     }
+    for (int i = 0; i < n; i++)
+        server_wait_ready(&members[i]);
+}
+
+static void prepare_backups(int n) {
+    for (int i = 0; i < n; i++)
+        shell("cd '%s' && rm -rf lost && cp -a backup next", members[i].dir);
+}
+
+/* The members start at different times, and the first client may reach any of them. In the last
+ * round, it is a client that was connected before the restore. */
+static void check_fast_restores(int n) {
+    pawl_client *client = open_client(url, LONG_TTL_MS);
+    pawl_release(must_acquire(client, "first", 20000), 20000, NULL);
+    for (int i = 0; i < n; i++)
+        server_kill(&members[i], SIGKILL);
+    for (int i = 0; i < n; i++)
+        shell("cd '%s' && cp -a data backup", members[i].dir);
+    prepare_backups(n);
+    restore_backups(n);
+
+    for (int i = 0; i <= n; i++) {
+        prepare_backups(n);
+
+        /* The advance makes the last token as high as a token can be. */
+        pawl_tokens tokens = PAWL_TOKENS_INIT;
+        pawl_release(must_acquire(client, "reconnect", 20000), 20000, NULL);
+        assert_int_equal(pawl_tokens_advance(client, 0, 20000, &tokens, NULL), PAWL_OK);
+        pawl_lock *lock = must_acquire(client, "n", 20000);
+        int64_t before = pawl_token(lock);
+        pawl_release(lock, 20000, NULL);
+        restore_backups(n);
+
+        char member_url[64];
+        snprintf(member_url, sizeof member_url, "etcd://127.0.0.1:%d/locks/", members[i % n].port);
+        if (i < n) {
+            assert_true(token_of_new_client(member_url) > before);
+        } else {
+            lock = must_acquire(client, "n", 20000);
+            assert_true(pawl_token(lock) > before);
+            pawl_release(lock, 20000, NULL);
+        }
+    }
+    pawl_close(client);
+}
+
+static void test_tokens_increase_after_a_fast_restore(void **state) {
+    (void)state;
+    check_fast_restores(1);
+}
+
+static void test_tokens_increase_on_each_member_after_a_restore(void **state) {
+    (void)state;
+    check_fast_restores(3);
 }
 
 static const char *peer_url(void) {
@@ -305,7 +406,10 @@ static void test_full_store_refuses_new_locks_but_keeps_held_ones(void **state) 
 int main(void) {
     const struct CMUnitTest tests[] = {
         WITH_ONE_MEMBER(test_tokens_increase_after_data_loss),
-        WITH_ONE_MEMBER(test_each_new_connection_raises_tokens_to_the_clock),
+        WITH_ONE_MEMBER(test_base_is_written_only_at_first_use_and_after_a_start),
+        WITH_ONE_MEMBER(test_tokens_stay_behind_the_clock_on_a_busy_member),
+        WITH_ONE_MEMBER(test_tokens_increase_after_a_fast_restore),
+        WITH_THREE_MEMBERS(test_tokens_increase_on_each_member_after_a_restore),
         WITH_ONE_MEMBER(test_restore_with_same_cluster_id_is_safe),
         WITH_ONE_MEMBER(test_restore_with_new_cluster_id_is_safe),
         WITH_ONE_MEMBER(test_restored_key_does_not_grant_a_later_request),

@@ -89,8 +89,8 @@ static void test_expired_reader_does_not_affect_other_readers(void **state) {
     (void)state;
     pawl_client *expiring = open_client(url, LONG_TTL_MS);
     pawl_lock *expired = acquire_reader(expiring);
-    char lease[32];
-    assert_int_equal(sscanf(etcdctl("lease list"), "found 1 leases %31s", lease), 1);
+    char lease[LEASE_ID_SIZE];
+    get_only_lease(lease);
 
     pawl_client *reader = open_client(url, LONG_TTL_MS);
     pawl_client *writer = open_client(url, LONG_TTL_MS);
