@@ -1,5 +1,4 @@
 #include "base/percent.h"
-#include <string.h>
 
 size_t percent_encode_byte(char *out, unsigned char byte) {
     static const char digits[] = "0123456789ABCDEF";
@@ -9,12 +8,12 @@ size_t percent_encode_byte(char *out, unsigned char byte) {
     return 3;
 }
 
-size_t percent_encode(char *out, const char *text, size_t length, const char *reserved) {
+size_t percent_encode(char *out, const char *text, size_t length, const char reserved[2]) {
+    const char first = reserved[0], second = reserved[1];
     size_t used = 0;
     for (size_t i = 0; i < length; i++) {
         unsigned char byte = (unsigned char)text[i];
-        bool escape = byte < ' ' || byte == 0x7F || byte == '%' || strchr(reserved, byte);
-        if (escape)
+        if (byte < ' ' || byte == 0x7F || byte == '%' || byte == first || byte == second)
             used += percent_encode_byte(out + used, byte);
         else
             out[used++] = text[i];

@@ -89,7 +89,8 @@ static void submit_read(struct listing *listing, struct lock_state *state, const
 
 static void request_lock_state(struct listing *listing, struct lock_state *state) {
     struct redis_keys keys;
-    redis_format_keys(listing->conn, state->name, strlen(state->name), &keys);
+    struct resp_args unused;
+    redis_declare_keys(listing->conn, state->name, KEYS_HANDOVER, false, &keys, &unused);
 
     state->error = (pawl_error)PAWL_ERROR_INIT;
     submit_read(listing, state, (const char *const[]){"GET", keys.lock, NULL}, &state->value);
@@ -102,11 +103,10 @@ static void request_lock_state(struct listing *listing, struct lock_state *state
 static void emit_readers(struct listing *listing, struct lock_state *state) {
     struct redis_keys keys;
     struct resp_args args;
-    redis_format_keys(listing->conn, state->name, strlen(state->name), &keys);
     const struct redis_command command = {
         .script = &script_list_readers,
         .args = &args,
-        .n_keys = redis_declare_keys(&keys, KEYS_HOLDER, true, &args),
+        .n_keys = redis_declare_keys(listing->conn, state->name, KEYS_HOLDER, true, &keys, &args),
         .deadline = listing->deadline,
         .action = "list the readers of",
         .name = state->name,

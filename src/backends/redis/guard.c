@@ -177,13 +177,13 @@ static int run_script(struct guard_store *store, const struct record_keys *keys,
     snprintf(options, sizeof options, "%d now=%" PRId64 "%s%.8s", request->fence.accept_jump != 0,
              clock_wall_us(), default_rule ? " default=" : "", default_rule ? default_rule : "");
 
-    struct resp_args args = {.n = SCRIPT_HEADER_ARGS};
+    struct resp_args args = {0};
     struct redis_command command = store->command;
     command.script = &script_guard;
     command.args = &args;
     resp_arg_string(&args, keys->record);
     if (!store->conn->cluster) resp_arg_string(&args, keys->default_rule);
-    command.n_keys = args.n - SCRIPT_HEADER_ARGS;
+    command.n_keys = args.n;
 
     resp_arg_string(&args, operations[request->intent]);
     resp_arg_string(&args, request->fence.lock);

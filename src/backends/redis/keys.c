@@ -8,7 +8,7 @@ static char *append_slot_tag(const struct backend_conn *conn, int slot, char *en
     if (!conn->spread) return end;
 
     *end++ = '{';
-    end += resp_format_decimal(redis_slot_tag(slot), 1, end);
+    end += resp_format_decimal(redis_slot_tag(slot), end);
     return stpcpy(end, "}");
 }
 
@@ -21,47 +21,45 @@ static const char *counter_suffix(const struct backend_conn *conn) {
 
 void redis_format_token_keys(const struct backend_conn *conn, int slot,
                              struct redis_token_keys *ret) {
-    char *end = stpcpy(ret->identity, conn->config->prefix);
-    end = stpcpy(end, conn->spread ? IDENTITY_TAG ":" : IDENTITY_TAG);
-    end = append_slot_tag(conn, slot, end);
+    char *end = mempcpy(ret->identity, conn->config->prefix, conn->config->prefix_length);
+    end = stpcpy(end, IDENTITY_TAG);
+    if (conn->spread) end = append_slot_tag(conn, slot, stpcpy(end, ":"));
+    ret->identity_length = (size_t)(end - ret->identity);
 
-    end = mempcpy(ret->counter, ret->identity, (size_t)(end - ret->identity));
+    end = mempcpy(ret->counter, ret->identity, ret->identity_length);
     *end++ = ':';
-    strcpy(end, counter_suffix(conn));
+    ret->counter_length = (size_t)(stpcpy(end, counter_suffix(conn)) - ret->counter);
 }
 
-static void format_related_key(const struct backend_conn *conn, const char *lock_key, int slot,
-                               const char *tag, char ret[REDIS_KEY_SIZE]) {
+/* Declares a key that has the lock's encoded name, after `tag`. */
+static void declare_related_key(const struct backend_conn *conn, int slot, const char *tag,
+                                char key[REDIS_KEY_SIZE], struct resp_args *args) {
     size_t prefix_length = conn->config->prefix_length;
-    char *end = mempcpy(ret, lock_key, prefix_length);
-    end = stpcpy(end, tag);
-    end = append_slot_tag(conn, slot, end);
-    strcpy(end, lock_key + prefix_length);
+    const char *lock_key = args->value[0];
+    size_t name_length = args->length[0] - prefix_length;
+
+    char *end = mempcpy(key, lock_key, prefix_length);
+    end = append_slot_tag(conn, slot, stpcpy(end, tag));
+    memcpy(end, lock_key + prefix_length, name_length + 1);
+    resp_arg(args, key, (size_t)(end - key) + name_length);
 }
 
-void redis_format_keys(const struct backend_conn *conn, const char *name, size_t length,
-                       struct redis_keys *ret) {
-    size_t lock_length = resp_lock_key(conn->config, name, length, ret->lock);
-    int slot = conn->spread ? redis_key_slot(ret->lock, lock_length) : 0;
+int redis_declare_keys(const struct backend_conn *conn, const char *name, enum key_scope scope,
+                       bool shared, struct redis_keys *keys, struct resp_args *ret) {
+    size_t length = resp_lock_key(conn->config, name, strlen(name), keys->lock);
+    int slot = conn->spread ? redis_key_slot(keys->lock, length) : 0;
 
-    format_related_key(conn, ret->lock, slot, LEASES_TAG, ret->leases);
-    format_related_key(conn, ret->lock, slot, READERS_TAG, ret->readers);
-    format_related_key(conn, ret->lock, slot, RESP_QUEUE_TAG, ret->queue);
-    redis_format_token_keys(conn, slot, &ret->token);
-}
-
-int redis_declare_keys(const struct redis_keys *keys, enum key_scope scope, bool shared,
-                       struct resp_args *ret) {
-    ret->n = SCRIPT_HEADER_ARGS;
-    resp_arg_string(ret, keys->lock);
+    ret->n = 0;
+    resp_arg(ret, keys->lock, length);
     if (shared) {
-        resp_arg_string(ret, keys->leases);
-        resp_arg_string(ret, keys->readers);
+        declare_related_key(conn, slot, LEASES_TAG, keys->leases, ret);
+        declare_related_key(conn, slot, READERS_TAG, keys->readers, ret);
     }
     if (scope >= KEYS_HANDOVER) {
-        resp_arg_string(ret, keys->queue);
-        resp_arg_string(ret, keys->token.counter);
+        declare_related_key(conn, slot, RESP_QUEUE_TAG, keys->queue, ret);
+        redis_format_token_keys(conn, slot, &keys->token);
+        resp_arg(ret, keys->token.counter, keys->token.counter_length);
     }
-    if (scope == KEYS_GRANT) resp_arg_string(ret, keys->token.identity);
-    return ret->n - SCRIPT_HEADER_ARGS;
+    if (scope == KEYS_GRANT) resp_arg(ret, keys->token.identity, keys->token.identity_length);
+    return ret->n;
 }

@@ -10,6 +10,8 @@
 struct redis_token_keys {
     char identity[COUNTER_KEY_SIZE];
     char counter[COUNTER_KEY_SIZE];
+    size_t identity_length;
+    size_t counter_length;
 };
 
 /* In a cluster, all of these are in the slot of the lock key. */
@@ -28,14 +30,12 @@ enum key_scope {
     KEYS_GRANT     /* the identity */
 };
 
-void redis_format_keys(const struct backend_conn *conn, const char *name, size_t length,
-                       struct redis_keys *ret);
-
 /* `slot` matters only if the locks are spread over a cluster. */
 void redis_format_token_keys(const struct backend_conn *conn, int slot,
                              struct redis_token_keys *ret);
 
-/* Starts the arguments of a script with its keys, and returns their number. */
-int redis_declare_keys(const struct redis_keys *keys, enum key_scope scope, bool shared,
-                       struct resp_args *ret);
+/* Starts the arguments of a script with the keys in `scope`, and returns their number. The
+ * arguments point into `keys`, whose other members are left undefined. */
+int redis_declare_keys(const struct backend_conn *conn, const char *name, enum key_scope scope,
+                       bool shared, struct redis_keys *keys, struct resp_args *ret);
 #endif

@@ -4,9 +4,9 @@
 #include "base/holder_info.h"
 #include "net/resp/errors.h"
 #include "os/clock.h"
+#include "os/random.h"
 #include <assert.h>
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
 
@@ -30,18 +30,13 @@ struct lock_call {
 
 static void format_owner(const struct backend *backend, const struct lock_request *request,
                          char ret[RESP_OWNER_LEN + 1]) {
-    static const char hex[] = "0123456789abcdef";
-    char *out = mempcpy(ret, backend->client_id, RESP_CLIENT_ID_LEN);
-    for (int i = 0; i < REQUEST_ID_BYTES; i++) {
-        *out++ = hex[request->owner[i] >> 4];
-        *out++ = hex[request->owner[i] & 0xf];
-    }
-    *out = '\0';
+    hex_encode(request->owner, REQUEST_ID_BYTES,
+               mempcpy(ret, backend->client_id, RESP_CLIENT_ID_LEN));
 }
 
 void redis_format_grant(const struct backend *backend, const struct lock_grant *grant,
                         char ret[RESP_GRANT_LEN + 1]) {
-    resp_format_decimal(grant->token, RESP_TOKEN_LEN, ret);
+    resp_format_digits(grant->token, RESP_TOKEN_LEN, ret);
     ret[RESP_TOKEN_LEN] = ':';
     format_owner(backend, grant->request, ret + RESP_VALUE_OWNER_OFFSET);
 }
@@ -50,7 +45,7 @@ void redis_format_grant(const struct backend *backend, const struct lock_grant *
 static void format_wall_time(char ret[RESP_TIME_LEN]) {
     int64_t now_ms = clock_wall_us() / 1000;
     if (now_ms < 0 || now_ms > MAX_WALL_MS) now_ms = 0;
-    resp_format_decimal((uint64_t)now_ms, RESP_TIME_LEN, ret);
+    resp_format_digits((uint64_t)now_ms, RESP_TIME_LEN, ret);
 }
 
 static const char *holder_info_of(const struct lock_request *request) {
@@ -82,11 +77,11 @@ static void init_call(struct lock_call *call, struct backend_conn *conn, enum op
     const struct operation *operation = &operations[id];
     bool shared = request->shared && operation->shared;
 
-    redis_format_keys(conn, request->name, request->name_len, &call->keys);
     call->command = (struct redis_command){
         .script = shared ? operation->shared : operation->exclusive,
         .args = &call->args,
-        .n_keys = redis_declare_keys(&call->keys, operation->scope, shared, &call->args),
+        .n_keys = redis_declare_keys(conn, request->name, operation->scope, shared, &call->keys,
+                                     &call->args),
         .action = operation->action,
         .name = request->name,
     };
@@ -211,16 +206,16 @@ static void add_options_arg(struct lock_call *script, const struct backend *back
 /* Returns the token, or 0 if the reply has none. */
 static uint64_t parse_grant_reply(const struct redis_result *result, struct call *call) {
     struct backend_conn *conn = result->conn;
-    char *note;
-    uint64_t token = strtoull(result->reply->str, &note, 10);
+    if (result->reply->len < RESP_TOKEN_LEN) return 0;
 
+    const char *note = result->reply->str + RESP_TOKEN_LEN;
     conn->saw_clock_rule = *note != '\0';
     if (strcmp(note, NOTE_SWITCHED) == 0 && conn->backend->token_rule == TOKEN_RULE_AUTO)
         snprintf(call->warning, sizeof call->warning,
                  "%s: cannot read the server's identity with INFO, so all locks with this prefix "
                  "now use the weaker clock rule for tokens; see pawl doctor",
                  result->node->link.name);
-    return token;
+    return resp_parse_digits(result->reply->str, RESP_TOKEN_LEN);
 }
 
 static void on_granted(const struct redis_result *result, struct call *call) {
@@ -261,8 +256,7 @@ void redis_acquire(struct backend_conn *conn, struct call *call) {
     struct lock_call script;
     init_call(&script, conn, ACQUIRE, request);
     add_request_arg(&script, conn->backend, request);
-    resp_arg(&script.args, script.ttl,
-             resp_format_decimal((uint64_t)request->ttl_ms, 1, script.ttl));
+    resp_arg(&script.args, script.ttl, resp_format_decimal((uint64_t)request->ttl_ms, script.ttl));
 
     struct acquire_state *state = call->state;
     state->node = redis_route(conn, script.keys.lock, strlen(script.keys.lock));

@@ -11,7 +11,7 @@
 
 #define RENEWAL_STEPS 4 /* See lua/renew_by_key.lua. */
 
-_Static_assert(SCRIPT_HEADER_ARGS + 3 * MAX_BATCH <= RESP_MAX_ARGS,
+_Static_assert(3 * MAX_BATCH <= RESP_MAX_ARGS,
                "a renewal needs a key, a grant and a TTL for each lock");
 
 /* The buffers for one lock in a renewal batch. */
@@ -48,13 +48,13 @@ static const struct lock_request *request_of(const struct lease_renewal *renewal
 static struct redis_command build_command(const struct backend_conn *conn, struct call *call,
                                           const struct lease_renewal renewals[], int n,
                                           struct buffers buffers[], struct resp_args *args) {
-    int n_keys = args->n - SCRIPT_HEADER_ARGS;
+    int n_keys = args->n;
     for (int i = 0; i < n; i++) {
         const struct backend_lease *lease = renewals[i].lease;
         size_t ttl_length = 0;
         if (lease->grant->request->fixed && !renewals[i].may_shorten)
             buffers[i].ttl[ttl_length++] = '>';
-        ttl_length += resp_format_decimal((uint64_t)lease->ttl_ms, 1, buffers[i].ttl + ttl_length);
+        ttl_length += resp_format_decimal((uint64_t)lease->ttl_ms, buffers[i].ttl + ttl_length);
         redis_format_grant(conn->backend, lease->grant, buffers[i].grant);
         resp_arg(args, buffers[i].grant, RESP_GRANT_LEN);
         resp_arg(args, buffers[i].ttl, ttl_length);
@@ -98,14 +98,15 @@ static void submit_next_step(struct backend_conn *conn, struct single_renewal *s
                              long long group_time) {
     const struct lock_request *request = request_of(single->renewal);
     struct redis_keys keys;
-    redis_format_keys(conn, request->name, request->name_len, &keys);
+    struct resp_args args;
+    redis_declare_keys(conn, request->name, KEYS_HOLDER, true, &keys, &args);
 
     static const char *const kinds[RENEWAL_STEPS] = {"lock", "leases", "lock", "readers"};
     const char *step_keys[RENEWAL_STEPS] = {keys.lock, keys.leases, keys.lock, keys.readers};
     int step = single->n_steps++;
 
     struct buffers buffers;
-    struct resp_args args = {.n = SCRIPT_HEADER_ARGS};
+    args.n = 0; /* this step declares only one of the keys */
     resp_arg_string(&args, step_keys[step]);
     struct redis_command command =
         build_command(conn, single->batch->call, single->renewal, 1, &buffers, &args);
@@ -175,8 +176,7 @@ static void renew_separately(struct backend_conn *conn, struct call *call) {
         const struct lock_request *request = request_of(&call->renewals[i]);
         struct redis_keys keys;
         struct resp_args args;
-        redis_format_keys(conn, request->name, request->name_len, &keys);
-        redis_declare_keys(&keys, KEYS_HOLDER, request->shared, &args);
+        redis_declare_keys(conn, request->name, KEYS_HOLDER, request->shared, &keys, &args);
 
         struct buffers buffers;
         struct redis_command command =
@@ -203,7 +203,7 @@ static void renew_together(struct backend_conn *conn, struct call *call) {
         return;
     }
 
-    struct resp_args args = {.n = SCRIPT_HEADER_ARGS};
+    struct resp_args args = {0};
     for (int i = 0; i < call->n_renewals; i++) {
         const struct lock_request *request = request_of(&call->renewals[i]);
         char *key = buffers[i].key;

@@ -204,104 +204,68 @@ static void on_reply(struct resp_outcome *outcome, void *data) {
 
 /* --- sending --- */
 
-static int first_stored_arg(const struct redis_command *command) {
-    return command->script ? SCRIPT_HEADER_ARGS : 0;
+static struct redis_node *slot_owner(const struct redis_cluster *cluster, int slot) {
+    assert(cluster->owner[slot] < cluster->n_nodes);
+    return cluster->nodes[cluster->owner[slot]];
 }
 
 struct redis_node *redis_route(const struct backend_conn *conn, const char *key, size_t length) {
-    const struct redis_cluster *cluster = conn->cluster;
-    if (!cluster) return conn->node;
-
-    int owner = cluster->owner[redis_key_slot(key, length)];
-    assert(owner < cluster->n_nodes);
-    return cluster->nodes[owner];
-}
-
-/* Returns the number of keys. The arguments may point into `counter_key`. */
-static int restore_args(const struct redis_request *request, char counter_key[COUNTER_KEY_SIZE],
-                        struct resp_args *ret) {
-    int n_keys = request->command.n_keys;
-    const char *bytes = (const char *)&request->lengths[request->n_args];
-
-    ret->n = first_stored_arg(&request->command);
-    for (int i = 0; i < request->n_args; i++) {
-        if (i == request->command.n_keys && *request->counter_run_id) {
-            snprintf(counter_key, COUNTER_KEY_SIZE, "%s%s:%s", request->conn->config->prefix,
-                     IDENTITY_TAG, request->counter_run_id);
-            resp_arg_string(ret, counter_key);
-            n_keys++;
-        }
-        resp_arg(ret, bytes, request->lengths[i]);
-        bytes += request->lengths[i];
-    }
-    return n_keys;
+    return conn->cluster ? slot_owner(conn->cluster, redis_key_slot(key, length)) : conn->node;
 }
 
 /* Selects a node if the request has none. */
 static void send_request(struct redis_request *request) {
     struct backend_conn *conn = request->conn;
-    const struct redis_command *command = &request->command;
-
-    struct resp_args args;
-    char counter_key[COUNTER_KEY_SIZE];
-    int n_keys = restore_args(request, counter_key, &args);
-
-    int key = command->script ? SCRIPT_HEADER_ARGS : 1;
+    struct redis_cluster *cluster = conn->cluster;
     assert(!request->retry_at_ns); /* the timer would send it a second time */
-    if (!request->node) request->node = redis_route(conn, args.value[key], args.length[key]);
-    if (conn->cluster && conn->status != CONN_BROKEN)
-        redis_cluster_use_node(conn->cluster, request->node);
+    if (!request->node) request->node = slot_owner(cluster, request->slot);
+    if (cluster && conn->status != CONN_BROKEN) redis_cluster_use_node(cluster, request->node);
+
+    struct resp_command wire = request->wire;
+    char counter_key[COUNTER_KEY_SIZE];
+    if (*request->counter_run_id) {
+        snprintf(counter_key, sizeof counter_key, "%s%s:%s", conn->config->prefix, IDENTITY_TAG,
+                 request->counter_run_id);
+        wire.extra_key = counter_key;
+    }
 
     struct resp_link *link = &request->node->link;
     if (request->asking)
         resp_link_send_argv(link, (const char *const[]){"ASKING", NULL}, NULL, NULL);
-    bool buffered;
-    if (command->script)
-        buffered = resp_link_send_script(link, command->script, request->send_source, &args, n_keys,
-                                         on_reply, request);
-    else
-        buffered = resp_link_send(link, &args, on_reply, request);
-    if (!buffered) on_link_failure(request, false);
-}
-
-static struct redis_request *copy_command(const struct redis_command *command) {
-    const struct resp_args *args = command->args;
-    int first = first_stored_arg(command);
-    size_t size = sizeof(struct redis_request);
-    for (int i = first; i < args->n; i++)
-        size += sizeof(size_t) + args->length[i];
-
-    struct redis_request *request = malloc(size);
-    if (!request) return NULL;
-
-    *request = (struct redis_request){.command = *command, .n_args = args->n - first};
-    request->command.args = NULL;
-    char *bytes = (char *)&request->lengths[request->n_args];
-    for (int i = first; i < args->n; i++) {
-        request->lengths[i - first] = args->length[i];
-        bytes = mempcpy(bytes, args->value[i], args->length[i]);
-    }
-    return request;
+    if (!resp_link_send_command(link, &wire, request->send_source, on_reply, request))
+        on_link_failure(request, false);
 }
 
 void redis_submit(struct backend_conn *conn, const struct redis_command *command,
                   redis_handler_fn *handler, void *data) {
+    const struct resp_args *args = command->args;
     assert(command->node || command->n_keys > 0);
-    struct redis_request *request = copy_command(command);
+    struct redis_request *request = malloc(sizeof *request + resp_encoded_size(args));
     if (!request) {
         error_set(command->error, PAWL_EINTERNAL, NULL, "out of memory");
         handler(&(struct redis_result){conn, conn->node, OP_FAILED, NULL}, data);
         return;
     }
 
-    request->conn = conn;
-    request->node = command->node;
-    request->handler = handler;
-    request->data = data;
-    request->submitted_ns = clock_now_ns();
+    *request = (struct redis_request){
+        .conn = conn,
+        .node = command->node,
+        .command = *command,
+        .handler = handler,
+        .data = data,
+        .submitted_ns = clock_now_ns(),
+    };
+    request->command.args = NULL;
+    request->wire = resp_command_encode(command->script, command->n_keys, args, request->bytes);
+
+    int key = command->script ? 0 : 1;
+    if (!request->node && conn->cluster)
+        request->slot = redis_key_slot(args->value[key], args->length[key]);
+    else if (!request->node)
+        request->node = conn->node;
+
     if (list_is_empty(&conn->requests)) conn->timer_ns = request->submitted_ns + TIMER_INTERVAL_NS;
     list_append(&conn->requests, request, link);
-
     if (conn->watch) redis_sentinel_poll(conn->watch);
     send_request(request);
 }

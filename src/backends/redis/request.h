@@ -12,8 +12,8 @@
 /* The arguments are copied on submission. `name` and `error` must outlive the request. */
 struct redis_command {
     const struct resp_script *script; /* NULL for an ordinary command */
-    /* A script's keys follow SCRIPT_HEADER_ARGS unused entries. Otherwise they follow the command's
-     * name. The first key selects the node. */
+    /* A script's arguments start with its keys. Otherwise the keys follow the command's name. The
+     * first key selects the node. */
     struct resp_args *args;
     int n_keys;
     struct redis_node *node; /* overrides the selection */
@@ -56,8 +56,9 @@ struct redis_request {
     int64_t backoff_ms;
     redisReply *refusal; /* why it is postponed, or NULL if the link failed */
     char counter_run_id[RESP_SERVER_ID_LEN + 1]; /* see UNDECLARED_COUNTER; or "" */
-    int n_args;
-    size_t lengths[]; /* followed by the bytes of the arguments */
+    int slot; /* of the first key, if that selects the node in a cluster */
+    struct resp_command wire;
+    char bytes[]; /* the storage of `wire` */
 };
 
 void redis_submit(struct backend_conn *conn, const struct redis_command *command,

@@ -60,12 +60,12 @@ static void submit_counter(struct backend_conn *conn, int slot, struct survey *s
 
     struct resp_args args;
     char now_ms[UINT64_DIGITS], target[UINT64_DIGITS];
-    args.n = SCRIPT_HEADER_ARGS;
+    args.n = 0;
     resp_arg_string(&args, keys.identity);
     if (!conn->spread) resp_arg_string(&args, keys.counter);
-    resp_arg(&args, now_ms, resp_format_decimal((uint64_t)clock_wall_us() / 1000, 1, now_ms));
+    resp_arg(&args, now_ms, resp_format_decimal((uint64_t)clock_wall_us() / 1000, now_ms));
     resp_arg_string(&args, rule_names[conn->backend->token_rule]);
-    if (survey->advance) resp_arg(&args, target, resp_format_decimal(survey->target, 1, target));
+    if (survey->advance) resp_arg(&args, target, resp_format_decimal(survey->target, target));
 
     const struct redis_command command = {
         .script = &script_tokens,

@@ -10,7 +10,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define LIST_BATCH ((RESP_MAX_ARGS - SCRIPT_HEADER_ARGS) / 2) /* locks per call of list.lua */
+#define LIST_BATCH (RESP_MAX_ARGS / 2) /* locks per call of list.lua */
 #define REREAD_TIMEOUT_MS 1000
 #define PATTERN_SIZE (2 * RESP_PREFIX_MAX + 2)
 #define INITIAL_CAPACITY 64

@@ -5,8 +5,7 @@
 #include <string.h>
 
 /* commit.lua receives the metadata key, the epoch, the new ceiling, and five values per grant. */
-_Static_assert(SCRIPT_HEADER_ARGS + 3 + 5 * RENEW_BATCH <= RESP_MAX_ARGS,
-               "a batch must fit in one command");
+_Static_assert(3 + 5 * RENEW_BATCH <= RESP_MAX_ARGS, "a batch must fit in one command");
 
 /* Storage for the script arguments of one grant. */
 struct entry_args {

@@ -26,12 +26,10 @@ struct fanout_command {
     node_set reconnected;
     node_set reloaded; /* the script was sent again after NOSCRIPT */
 
-    const struct resp_script *script;
-    int key_count;
     bool checks_voter;
     char epoch[EPOCH_LEN + 1];
-    int n_args;
-    size_t lengths[]; /* followed by the arguments */
+    struct resp_command wire;
+    char bytes[]; /* the storage of `wire` */
 };
 
 static resp_handler_fn on_outcome;
@@ -44,8 +42,6 @@ void fanout_request_init(struct fanout_request *request, const struct resp_scrip
     request->key_count = key_count;
     request->epoch = NULL;
     request->args.n = 0;
-    while (script && request->args.n < SCRIPT_HEADER_ARGS)
-        resp_arg(&request->args, "", 0);
 }
 
 void fanout_add_epoch(struct fanout_request *request, const char *epoch) {
@@ -54,37 +50,26 @@ void fanout_add_epoch(struct fanout_request *request, const char *epoch) {
 }
 
 void fanout_add_number(struct fanout_request *request, uint64_t value, char buffer[DECIMAL_SIZE]) {
-    resp_arg(&request->args, buffer, resp_format_decimal(value, 1, buffer));
+    resp_arg(&request->args, buffer, resp_format_decimal(value, buffer));
 }
 
 static struct fanout_command *new_command(struct fanout *fanout,
                                           const struct fanout_request *request) {
     const struct resp_args *args = &request->args;
-    size_t size = sizeof(struct fanout_command);
-    for (int i = 0; i < args->n; i++)
-        size += sizeof(size_t) + args->length[i];
-
-    struct fanout_command *command = malloc(size);
+    struct fanout_command *command = malloc(sizeof *command + resp_encoded_size(args));
     if (!command) return NULL;
 
     *command = (struct fanout_command){
         .conn = fanout->conn,
         .fanout = fanout,
         .refcount = 1,
-        .size = size,
         .submitted_ns = fanout->started_ns,
-        .script = request->script,
-        .key_count = request->key_count,
         .checks_voter = request->epoch != NULL,
-        .n_args = args->n,
     };
     if (request->epoch) strcpy(command->epoch, request->epoch);
 
-    char *text = (char *)(command->lengths + args->n);
-    for (int i = 0; i < args->n; i++) {
-        command->lengths[i] = args->length[i];
-        text = mempcpy(text, args->value[i], args->length[i]);
-    }
+    command->wire = resp_command_encode(request->script, request->key_count, args, command->bytes);
+    command->size = sizeof *command + command->wire.size;
     return command;
 }
 
@@ -93,22 +78,9 @@ static void unref_command(struct fanout_command *command) {
     if (--command->refcount == 0) free(command);
 }
 
-static bool append_command(struct resp_link *link, struct fanout_command *command) {
-    const char *text = (const char *)(command->lengths + command->n_args);
-    struct resp_args args;
-
-    args.n = 0;
-    for (int i = 0; i < command->n_args; text += command->lengths[i++])
-        resp_arg(&args, text, command->lengths[i]);
-
-    if (!command->script) return resp_link_send(link, &args, on_outcome, command);
-    return resp_link_send_script(link, command->script, false, &args, command->key_count,
-                                 on_outcome, command);
-}
-
 /* A release matters even if its reply does not. Without it, the lock would block the instance. */
 static bool is_release(const struct fanout_command *command) {
-    return command->script == &redlock_script_release;
+    return command->wire.script == &redlock_script_release;
 }
 
 /* Reconnects at most once per command. After a failure, the link's error has the reason. */
@@ -131,7 +103,7 @@ static bool send_command(struct fanout_command *command, int i) {
     }
 
     if (link->n_pending == 0) node->waiting_since_ns = clock_now_ns();
-    if (!append_command(link, command)) return false;
+    if (!resp_link_send_command(link, &command->wire, false, on_outcome, command)) return false;
     node->pending_bytes += command->size;
     if (node->pending_bytes > BACKLOG_BYTES) node->backlogged = true;
     command->refcount++;

@@ -34,7 +34,7 @@ struct redlock_grant *redlock_grant_new(const struct backend *backend,
 void redlock_grant_format_value(const struct backend *backend, const struct redlock_grant *grant,
                                 char ret[GRANT_VALUE_SIZE]) {
     char created_at[UINT64_DIGITS];
-    resp_format_decimal(grant->created_at_ms, RESP_TIME_LEN, created_at);
+    resp_format_digits(grant->created_at_ms, RESP_TIME_LEN, created_at);
 
     keys_format_owner(backend, grant->owner, ret);
     char *end = mempcpy(ret + RESP_OWNER_LEN, created_at, RESP_TIME_LEN);

@@ -304,7 +304,8 @@ bool resp_value_is_lock(const char *value, size_t length) {
 }
 
 uint64_t resp_parse_digits(const char *text, size_t digits) {
-    char copy[24];
-    snprintf(copy, sizeof copy, "%.*s", (int)digits, text);
-    return strtoull(copy, NULL, 10);
+    uint64_t value = 0;
+    for (; digits > 0 && *text >= '0' && *text <= '9'; digits--)
+        value = value * 10 + (uint64_t)(*text++ - '0');
+    return value;
 }

@@ -1,4 +1,5 @@
 #include "net/resp/conn.h"
+#include <assert.h>
 #include <errno.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
@@ -14,6 +15,7 @@
 #define MAX_ARRAY_LENGTH (1 << 20)
 #define MAX_ARRAY_DEPTH 7
 #define FRAMING_BYTES 32 /* An upper bound on the RESP overhead of one argument. */
+#define SCRIPT_HEADER_BYTES (5 * FRAMING_BYTES + sizeof "EVALSHA" + RESP_SHA_LEN + UINT64_DIGITS)
 #define TLS_ALERT_RECORD 21
 
 bool resp_open(struct resp_conn *conn, int fd, struct tls *tls, const char *node,
@@ -50,25 +52,23 @@ void resp_enable_keepalive(struct resp_conn *conn) {
     setsockopt(conn->fd, IPPROTO_TCP, TCP_KEEPCNT, &probes, sizeof probes);
 }
 
-void resp_arg_string(struct resp_args *args, const char *value) {
-    resp_arg(args, value, strlen(value));
-}
-
 void resp_args_from_argv(struct resp_args *ret, const char *const argv[]) {
     for (ret->n = 0; *argv; argv++)
         resp_arg_string(ret, *argv);
 }
 
-size_t resp_format_decimal(uint64_t value, int width, char *ret) {
-    char digits[UINT64_DIGITS];
-    size_t start = sizeof digits;
-    for (; value || width > 0; width--) {
-        digits[--start] = (char)('0' + value % 10);
-        value /= 10;
-    }
+void resp_format_digits(uint64_t value, size_t width, char *ret) {
+    for (char *digit = ret + width; digit > ret; value /= 10)
+        *--digit = (char)('0' + value % 10);
+}
 
-    memcpy(ret, digits + start, sizeof digits - start);
-    return sizeof digits - start;
+size_t resp_format_decimal(uint64_t value, char *ret) {
+    size_t width = 1;
+    for (uint64_t rest = value; rest >= 10; rest /= 10)
+        width++;
+
+    resp_format_digits(value, width, ret);
+    return width;
 }
 
 static bool reserve_output(struct resp_conn *conn, size_t extra) {
@@ -99,27 +99,79 @@ bool resp_rewind(struct resp_conn *conn, const char *sent) {
     return ok;
 }
 
-static void append_header(struct resp_conn *conn, char type, size_t count) {
-    conn->out[conn->out_used++] = type;
-    conn->out_used += resp_format_decimal(count, 1, conn->out + conn->out_used);
-    conn->out[conn->out_used++] = '\r';
-    conn->out[conn->out_used++] = '\n';
+/* The write functions return the end of their output. */
+static char *write_header(char *out, char type, size_t count) {
+    *out++ = type;
+    out += resp_format_decimal(count, out);
+    return mempcpy(out, "\r\n", 2);
+}
+
+static char *write_arg(char *out, const char *value, size_t length) {
+    out = mempcpy(write_header(out, '$', length), value, length);
+    return mempcpy(out, "\r\n", 2);
+}
+
+static char *write_args(char *out, const struct resp_args *args, int first, int end) {
+    for (int i = first; i < end; i++)
+        out = write_arg(out, args->value[i], args->length[i]);
+    return out;
+}
+
+size_t resp_encoded_size(const struct resp_args *args) {
+    size_t size = 0;
+    for (int i = 0; i < args->n; i++)
+        size += args->length[i] + FRAMING_BYTES;
+    return size;
+}
+
+struct resp_command resp_command_encode(const struct resp_script *script, int n_keys,
+                                        const struct resp_args *args, char *storage) {
+    assert(n_keys <= args->n && args->n <= RESP_MAX_ARGS);
+    char *keys_end = write_args(storage, args, 0, n_keys);
+    char *end = write_args(keys_end, args, n_keys, args->n);
+
+    return (struct resp_command){
+        .script = script,
+        .bytes = storage,
+        .size = (size_t)(end - storage),
+        .keys_size = (size_t)(keys_end - storage),
+        .n_args = args->n,
+        .n_keys = n_keys,
+    };
 }
 
 void resp_append(struct resp_conn *conn, const struct resp_args *args) {
-    size_t needed = FRAMING_BYTES;
-    for (int i = 0; i < args->n; i++)
-        needed += args->length[i] + FRAMING_BYTES;
-    if (!reserve_output(conn, needed)) return;
+    if (!reserve_output(conn, FRAMING_BYTES + resp_encoded_size(args))) return;
 
-    append_header(conn, '*', (size_t)args->n);
-    for (int i = 0; i < args->n; i++) {
-        append_header(conn, '$', args->length[i]);
-        memcpy(conn->out + conn->out_used, args->value[i], args->length[i]);
-        conn->out_used += args->length[i];
-        conn->out[conn->out_used++] = '\r';
-        conn->out[conn->out_used++] = '\n';
+    char *out = write_header(conn->out + conn->out_used, '*', (size_t)args->n);
+    conn->out_used = (size_t)(write_args(out, args, 0, args->n) - conn->out);
+}
+
+void resp_append_command(struct resp_conn *conn, const struct resp_command *command,
+                         bool with_source) {
+    const struct resp_script *script = command->script;
+    size_t source_length = script && with_source ? strlen(script->text) : 0;
+    size_t key_length = command->extra_key ? strlen(command->extra_key) : 0;
+    if (!reserve_output(conn, SCRIPT_HEADER_BYTES + source_length + key_length + command->size))
+        return;
+
+    int n_extra = command->extra_key ? 1 : 0;
+    int n_args = (script ? 3 : 0) + command->n_args + n_extra;
+    char *out = write_header(conn->out + conn->out_used, '*', (size_t)n_args);
+    if (script) {
+        char n_keys[UINT64_DIGITS];
+        if (with_source)
+            out = write_arg(write_arg(out, "EVAL", 4), script->text, source_length);
+        else
+            out = write_arg(write_arg(out, "EVALSHA", 7), script->sha, RESP_SHA_LEN);
+        out = write_arg(out, n_keys,
+                        resp_format_decimal((uint64_t)(command->n_keys + n_extra), n_keys));
     }
+
+    out = mempcpy(out, command->bytes, command->keys_size);
+    if (command->extra_key) out = write_arg(out, command->extra_key, key_length);
+    out = mempcpy(out, command->bytes + command->keys_size, command->size - command->keys_size);
+    conn->out_used = (size_t)(out - conn->out);
 }
 
 void resp_append_argv(struct resp_conn *conn, const char *const argv[]) {
@@ -242,6 +294,7 @@ static const char *explain_parse_failure(const struct resp_conn *conn) {
 /* Returns OP_REJECTED if the buffered input has no complete reply. */
 static enum op_result parse_reply(struct resp_conn *conn, redisReply **ret, pawl_error *error) {
     void *reply = NULL;
+    if (conn->reader->pos == conn->reader->len) return OP_REJECTED;
     if (conn->reply_bytes > MAX_REPLY_BYTES ||
         get_bounded_reply(conn->reader, &reply) != REDIS_OK) {
         resp_set_error(conn, PAWL_EUNREACHABLE, explain_parse_failure(conn), error);

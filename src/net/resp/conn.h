@@ -3,8 +3,10 @@
 #ifndef PAWL_NET_RESP_CONN_H
 #define PAWL_NET_RESP_CONN_H
 #include "backend.h"
+#include "net/resp/script.h"
 #include "net/tls.h"
 #include <hiredis/hiredis.h>
+#include <string.h>
 
 #define RESP_MAX_ARGS 320
 #define RESP_NODE_SIZE 128
@@ -32,11 +34,23 @@ struct resp_conn {
     const char *prefix;
 };
 
-/* The arguments are borrowed until resp_append() copies them. */
+/* The arguments are borrowed until resp_append() or resp_command_encode() copies them. */
 struct resp_args {
     const char *value[RESP_MAX_ARGS];
     size_t length[RESP_MAX_ARGS];
     int n;
+};
+
+/* A command in wire format, which can be sent more than once and to several servers. The arguments
+ * of a script are its keys and then its values. "EVALSHA HASH NUMKEYS" is added when it is sent. */
+struct resp_command {
+    const struct resp_script *script; /* NULL for an ordinary command */
+    const char *bytes;
+    size_t size;
+    size_t keys_size; /* the part of `bytes` that holds the keys of a script */
+    int n_args;
+    int n_keys;
+    const char *extra_key; /* a key that follows the others, or NULL */
 };
 
 /* Takes ownership of `fd` and the optional `tls`. Closes them and returns false if out of memory.
@@ -62,16 +76,31 @@ static inline void resp_arg(struct resp_args *args, const char *value, size_t le
     args->value[args->n] = value;
     args->length[args->n++] = length;
 }
-void resp_arg_string(struct resp_args *args, const char *value);
+
+static inline void resp_arg_string(struct resp_args *args, const char *value) {
+    resp_arg(args, value, strlen(value));
+}
+
 void resp_args_from_argv(struct resp_args *ret, const char *const argv[]);
 
-/* Writes `value` padded with zeros to `width`, without a terminator, and returns the length. Using
- * snprintf() instead would add about 10% to the client's cost of a lock. */
-size_t resp_format_decimal(uint64_t value, int width, char *ret);
+/* These functions write a number without a terminator. resp_format_digits pads it with zeros to
+ * `width`, and resp_format_decimal returns its length. Using snprintf() instead would add about 10%
+ * to the client's cost of a lock. */
+void resp_format_digits(uint64_t value, size_t width, char *ret);
+size_t resp_format_decimal(uint64_t value, char *ret);
+
+/* Returns an upper bound on the size of the arguments in wire format. */
+size_t resp_encoded_size(const struct resp_args *args);
+
+/* `storage` has resp_encoded_size() bytes, and must outlive the result. */
+struct resp_command resp_command_encode(const struct resp_script *script, int n_keys,
+                                        const struct resp_args *args, char *storage);
 
 /* These functions buffer one command. `argv` ends with NULL. */
 void resp_append(struct resp_conn *conn, const struct resp_args *args);
 void resp_append_argv(struct resp_conn *conn, const char *const argv[]);
+void resp_append_command(struct resp_conn *conn, const struct resp_command *command,
+                         bool with_source);
 
 /* Sends the first `size` bytes of the buffer without blocking. Returns OP_REJECTED if the socket is
  * full, and OP_FAILED if the connection is broken. */

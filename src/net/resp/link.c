@@ -229,23 +229,26 @@ static bool reserve_pending(struct resp_link *link) {
     return true;
 }
 
-bool resp_link_send(struct resp_link *link, const struct resp_args *args, resp_handler_fn *handler,
-                    void *data) {
-    if (link->state == LINK_CLOSED) return false;
-
-    if (reserve_pending(link))
-        resp_append(&link->resp, args);
-    else
-        link->resp.out_of_memory = true;
+/* Records the handler of the command that has just been appended. */
+static bool add_pending(struct resp_link *link, resp_handler_fn *handler, void *data) {
+    if (!reserve_pending(link)) link->resp.out_of_memory = true;
     if (link->resp.out_of_memory) {
         error_set(&link->error, PAWL_EINTERNAL, link->name, "out of memory");
-        return false; /* The next flush closes the link. */
+        return false; /* The next flush closes the link, and sends nothing. */
     }
 
     assert(link->n_pending < link->capacity);
     size_t last = (link->first_pending + link->n_pending++) % link->capacity;
     link->pending[last] = (struct resp_pending){handler, data, output_end(link)};
     return true;
+}
+
+bool resp_link_send(struct resp_link *link, const struct resp_args *args, resp_handler_fn *handler,
+                    void *data) {
+    if (link->state == LINK_CLOSED) return false;
+
+    resp_append(&link->resp, args);
+    return add_pending(link, handler, data);
 }
 
 bool resp_link_send_argv(struct resp_link *link, const char *const argv[], resp_handler_fn *handler,
@@ -255,21 +258,14 @@ bool resp_link_send_argv(struct resp_link *link, const char *const argv[], resp_
     return resp_link_send(link, &args, handler, data);
 }
 
-bool resp_link_send_script(struct resp_link *link, const struct resp_script *script,
-                           bool force_source, struct resp_args *args, int n_keys,
-                           resp_handler_fn *handler, void *data) {
-    bool send_source = force_source || !(link->loaded_scripts & script->bit);
-    link->loaded_scripts |= script->bit;
+bool resp_link_send_command(struct resp_link *link, const struct resp_command *command,
+                            bool force_source, resp_handler_fn *handler, void *data) {
+    unsigned script_bit = command->script ? command->script->bit : 0;
+    if (link->state == LINK_CLOSED) return false;
 
-    char key_count[UINT64_DIGITS];
-    int n_args = args->n;
-    args->n = 0;
-    resp_arg_string(args, send_source ? "EVAL" : "EVALSHA");
-    resp_arg_string(args, send_source ? script->text : script->sha);
-    resp_arg(args, key_count, resp_format_decimal((uint64_t)n_keys, 1, key_count));
-    args->n = n_args;
-
-    return resp_link_send(link, args, handler, data);
+    resp_append_command(&link->resp, command, force_source || !(link->loaded_scripts & script_bit));
+    link->loaded_scripts |= script_bit;
+    return add_pending(link, handler, data);
 }
 
 static size_t sendable_bytes(const struct resp_link *link) {

@@ -7,10 +7,6 @@
 #ifndef PAWL_NET_RESP_LINK_H
 #define PAWL_NET_RESP_LINK_H
 #include "net/resp/handshake.h"
-#include "net/resp/script.h"
-
-/* Callers of resp_link_send_script reserve this many arguments for "EVALSHA HASH NUMKEYS". */
-#define SCRIPT_HEADER_ARGS 3
 
 enum resp_link_state {
     LINK_CLOSED,
@@ -73,11 +69,10 @@ bool resp_link_send(struct resp_link *link, const struct resp_args *args, resp_h
 bool resp_link_send_argv(struct resp_link *link, const char *const argv[], resp_handler_fn *handler,
                          void *data);
 
-/* Buffers a script call. It carries the source if `force_source` is set, or if the script has not
- * been sent since the link was opened or last received NOSCRIPT. */
-bool resp_link_send_script(struct resp_link *link, const struct resp_script *script,
-                           bool force_source, struct resp_args *args, int n_keys,
-                           resp_handler_fn *handler, void *data);
+/* Likewise for an encoded command. A script carries its source if `force_source` is set, or if it
+ * has not been sent since the link was opened or last received NOSCRIPT. */
+bool resp_link_send_command(struct resp_link *link, const struct resp_command *command,
+                            bool force_source, resp_handler_fn *handler, void *data);
 
 /* Lets the commands buffered so far share the handshake's round trip. They must not write, because
  * the server runs them even if the handshake fails. */
