@@ -45,7 +45,7 @@ struct lock_request {
     bool shared;
     bool fixed;     /* renewals can have different ttls; see lease_ops.renew */
     bool will_wait; /* the caller will wait, so holder info may be deferred */
-    /* A small positive number that is unique among attempts with this name and lease, or 0. */
+    /* With a shared lease, a small number that is unique among its attempts on this name, or 0. */
     int key_slot;
     int64_t ttl_ms;
     /* Describes the caller for `pawl who`. See base/holder_info.h. */

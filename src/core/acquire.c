@@ -5,6 +5,7 @@
 #include "core/session.h"
 #include "os/clock.h"
 #include "os/random.h"
+#include <assert.h>
 #include <stdio.h>
 
 #define FALLBACK_POLL_MS 1000
@@ -334,6 +335,7 @@ static void complete_lease(struct request *request, const struct call *call) {
     struct lease *lease = lock->member.lease;
     bool renewed = call->renewals != NULL;
     enum op_result result = request_result(call);
+    assert(lease->preparing && lease_is_shared(lease));
 
     lease->preparing = false;
     renew_wake_members(lease);
@@ -368,6 +370,7 @@ static const struct request_ops restart_ops = {release_prepare, complete_restart
 
 /* The new attempt gets no key slot, because requests of the old one may still arrive. */
 static void start_new_attempt(pawl_lock *lock) {
+    assert(!release_is_needed(lock));
     notifier_unsubscribe(&lock->client->notifier, &lock->subscriber);
     lock_end_attempt(lock);
 
@@ -417,6 +420,7 @@ static void limit_waiting_sessions(pawl_lock *lock) {
 
 static void send_next_request(pawl_lock *lock, int64_t now_ns) {
     struct attempt *attempt = &lock->attempt;
+    assert(lock->io.state == REQUEST_IDLE && lock->local.state == LOCAL_ADMITTED);
     attempt->retry_at_ns = now_ns;
     attempt->last_sent_ns = now_ns;
 
@@ -472,7 +476,8 @@ static void check_admission(pawl_lock *lock, int64_t now_ns) {
     }
 
     /* The key of a fixed lease can outlive its lock, so it must not be reused. */
-    if (!lock->request.fixed) local_queue_assign_slot(&client->local_queues, &lock->request);
+    if (client->service.caps.lease_scope == LEASE_SCOPE_SHARED && !lock->request.fixed)
+        local_queue_assign_slot(&client->local_queues, &lock->request);
     attempt_activate(&lock->attempt, rtt_timeout_ns(&client->pool.rtt, REQUEST_TIMEOUT_MS), now_ns);
 }
 
@@ -487,6 +492,7 @@ void acquire_step(pawl_lock *lock) {
     struct scheduler *scheduler = &lock->client->scheduler;
     const struct attempt *attempt = &lock->attempt;
     int64_t now = clock_now_ns();
+    assert(lock->state == LOCK_PENDING && lock->cleanup == CLEANUP_NOT_STARTED);
 
     if (lock->cancel_fd >= 0)
         scheduler_set_watch(scheduler, &lock->extra->watch, WATCH_CANCEL, lock->cancel_fd);

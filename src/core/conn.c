@@ -26,6 +26,7 @@ struct conn *conn_new(const struct service *service, struct scheduler *scheduler
         .scheduler = scheduler,
         .state = CONN_STATE_OPEN,
         .error = PAWL_ERROR_INIT,
+        .io_error = PAWL_ERROR_INIT,
         .progress_ns = clock_now_ns(),
         .wait_set = WAIT_SET_INIT,
         .poll_slot = -1,
@@ -62,6 +63,7 @@ static enum op_result connect_backend(struct connector *connector, struct deadli
 }
 
 void conn_start_connect(struct conn *conn, int64_t deadline_ns) {
+    assert(!conn->handle && conn->n_calls == 0);
     conn->state = CONN_STATE_CONNECTING;
     connector_start(&conn->connector, conn->scheduler, connect_backend, deadline_ns);
 }
@@ -82,6 +84,7 @@ void conn_free_call(struct conn *conn, struct call *call) {
 
 bool conn_add_request(struct conn *conn, struct request *request, int64_t deadline_ns,
                       int64_t now_ns) {
+    assert(conn->state == CONN_STATE_OPEN && request->state == REQUEST_IDLE);
     struct call_storage *storage = new_call(conn);
     if (!storage) return false;
 
@@ -125,6 +128,7 @@ static void supply_error(const struct conn *conn, pawl_error *error) {
 struct call *conn_next_completed(struct conn *conn, int64_t now_ns) {
     struct call *call = list_first(&conn->completed.calls);
     if (!call) return NULL;
+    assert(call->conn == conn && call->origin->call == call);
 
     /* Replies to later calls must not hide that the oldest one is stuck. */
     if (call == list_first(&conn->calls)) {
@@ -137,6 +141,7 @@ struct call *conn_next_completed(struct conn *conn, int64_t now_ns) {
     conn->n_calls--;
     conn->n_abandoned -= call->abandoned;
     conn->n_acquires -= call->origin->class == CLASS_ACQUIRE;
+    assert(conn->n_abandoned <= conn->n_calls && conn->n_acquires <= conn->n_calls);
     conn->used = true;
     conn->had_indeterminate |= call->result == OP_INDETERMINATE;
 
@@ -213,23 +218,22 @@ static void end_io(struct conn *conn) {
 }
 
 void conn_exchange(struct conn *conn, int64_t now_ns) {
-    pawl_error error = PAWL_ERROR_INIT;
-    struct call_list batch = {0};
+    pawl_error *error = &conn->io_error;
+    struct call_list batch = conn->outbox;
     bool must_close = conn->must_close;
     bool check = conn->must_check || must_close; /* the server may have sent a reason */
     bool can_send = conn->state == CONN_STATE_OPEN && !must_close;
     bool sends_oldest = conn->n_calls > 0 && !list_first(&conn->calls)->exchange;
     bool had_input = has_partial_reply(conn, now_ns);
 
-    list_for_each_safe (call, &conn->outbox.calls, link)
-        list_append(&batch.calls, call, link);
     list_reset(&conn->outbox.calls);
+    error->code = PAWL_OK;
     conn->must_check = false;
     conn->n_exchanges++;
 
     begin_io(conn);
-    enum conn_status status = receive(conn, check, now_ns, &error);
-    if (status == CONN_OK && can_send) status = send_calls(conn, &batch, &error);
+    enum conn_status status = receive(conn, check, now_ns, error);
+    if (status == CONN_OK && can_send) status = send_calls(conn, &batch, error);
     if (status != CONN_BROKEN && conn->handle) refresh_wait_set(conn);
     end_io(conn);
     conn->has_backlog = conn->wait_set.backlog;
@@ -240,7 +244,7 @@ void conn_exchange(struct conn *conn, int64_t now_ns) {
         conn->input_ns = now_ns;
 
     fail_unsent(&batch);
-    if (status != CONN_OK && error.code) conn->error = error;
+    if (status != CONN_OK && error->code) conn->error = *error;
     if (status == CONN_DRAINING) conn->state = CONN_STATE_DRAINING;
     if (status == CONN_BROKEN || must_close) conn->state = CONN_STATE_CLOSED;
 }

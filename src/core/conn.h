@@ -1,5 +1,16 @@
-/* One connection and its calls in flight. Any thread can add a call under the mutex. Only the
- * connection's driver does I/O, and it unlocks the mutex for that. */
+/* One connection and its calls in flight.
+ *
+ * Any thread can add a call under the mutex. The call waits in `outbox` until the connection's
+ * driver runs conn_exchange. The driver takes the whole outbox, unlocks the mutex, and enters the
+ * backend, which reads replies and sends the new calls. The backend puts finished calls in
+ * `completed`, which only the driver uses. With the mutex locked again, the driver passes them to
+ * their owners. Backend code thus needs no locking for a connection, and slow I/O delays no other
+ * thread.
+ *
+ *     conn_add_request      conn_exchange        call_complete      conn_next_completed
+ *     ---------------> outbox ---------> backend ---------> completed --------------->
+ *
+ * A call is in `calls` for this whole time. Closing the connection completes all of them. */
 #ifndef PAWL_CORE_CONN_H
 #define PAWL_CORE_CONN_H
 #include "core/connector.h"
@@ -57,7 +68,8 @@ struct conn {
 
     /* Only the driver uses these fields. */
     struct wait_set wait_set;
-    bool has_backlog; /* a copy of wait_set.backlog that the mutex protects */
+    pawl_error io_error; /* what the backend has reported during this exchange */
+    bool has_backlog;    /* a copy of wait_set.backlog that the mutex protects */
     struct call_list completed;
     uint64_t n_exchanges;
     uint64_t worker_pass;

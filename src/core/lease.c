@@ -68,9 +68,10 @@ void lease_ref(struct lease *lease) {
 
 /* After inlining, GCC takes two consecutive calls for a use after free. */
 __attribute__((noinline)) void lease_unref(struct leases *leases, struct lease *lease) {
+    assert(lease->refs > 0);
     if (--lease->refs > 0) return;
 
-    assert(lease->state == LEASE_ENDED);
+    assert(lease->state == LEASE_ENDED && list_is_empty(&lease->members));
     if (lease_is_shared(lease)) leases->service->ops->lease->free(&lease->backend);
     leases->n--;
     free(lease);

@@ -1,5 +1,12 @@
-/* Leases, their members and their schedule. On Redis each lock has its own lease. On etcd, a
- * client's locks with the same ttl share one. File and PostgreSQL locks have none. */
+/* Leases, their members and their schedule.
+ *
+ * A lease is the unit of renewal. On Redis each lock has its own. On etcd, a client's locks with
+ * the same ttl share one, so that a single request renews any number of them. File and PostgreSQL
+ * locks have none.
+ *
+ * Sharing has a price: a key that the client has lost track of is renewed with all the others. A
+ * shared lease on which a request was indeterminate is therefore retired. It takes no new members,
+ * and is revoked when its last member has left, which also deletes such keys. */
 #ifndef PAWL_CORE_LEASE_H
 #define PAWL_CORE_LEASE_H
 #include "base/heap.h"

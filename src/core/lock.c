@@ -215,8 +215,7 @@ void lock_hold(pawl_lock *lock) {
 
 void lock_unhold(pawl_lock *lock) {
     assert(lock->n_holds > 0);
-    lock->n_holds--;
-    lock_wake(lock);
+    if (--lock->n_holds == 0 && lock->refs == 0) lock_wake(lock); /* the task frees it */
 }
 
 void lock_add_reader(pawl_lock *lock) {
@@ -226,8 +225,10 @@ void lock_add_reader(pawl_lock *lock) {
 }
 
 void lock_remove_reader(pawl_lock *lock) {
+    assert(lock->n_readers > 0);
     lock->n_readers--;
     lock_unhold(lock);
+    lock_wake(lock); /* the task may now free the grant */
 }
 
 struct lock_extra *lock_extra(pawl_lock *lock) {

@@ -9,7 +9,16 @@
  *                 RELEASED
  *
  * The cleanup removes a grant or queue entry from the service. It has its own state, because it can
- * start before the application releases the lock, and can continue after the release times out. */
+ * start before the application releases the lock, and can continue after the release times out.
+ *
+ * The lock is the only object of an acquisition. It embeds the arguments that the backend reads
+ * (`request`), the retry state (`attempt`), and its node in each queue and heap. Scheduling it and
+ * reporting its loss therefore cannot fail for lack of memory.
+ *
+ * pawl_check reads `valid_until_ns` without the mutex, and a loss must be final. The race is
+ * between a thread that sees the deadline pass and a renewal that moves it. Both use
+ * compare-and-swap on the old deadline, the former to store INT64_MIN. If the reader wins, the
+ * renewal marks the lock as lost. If the renewal wins, the reader checks the new deadline. */
 #ifndef PAWL_CORE_LOCK_H
 #define PAWL_CORE_LOCK_H
 #include "core/attempt.h"

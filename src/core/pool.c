@@ -78,6 +78,7 @@ static void fail_queue(struct pool *pool, struct request_queue *queue, int64_t u
 /* --- drivers --- */
 
 static void set_driver(struct conn *conn, enum conn_driver driver, struct caller *caller) {
+    assert(!caller || (driver == DRIVER_CALLER && !caller->conn));
     if (conn->caller) conn->caller->conn = NULL;
     if (caller) caller->conn = conn;
     conn->driver = driver;
@@ -119,6 +120,7 @@ static bool has_too_many_spares(const struct pool *pool) {
 
 /* Dismisses the driver of a connection without calls. */
 static void check_in(struct pool *pool, struct conn *conn) {
+    assert(conn->n_calls == 0 && conn->state == CONN_STATE_OPEN);
     set_driver(conn, DRIVER_NONE, NULL);
     if (conn->reserved) return;
 
@@ -145,6 +147,7 @@ static void assign(struct pool *pool, struct request *request, struct conn *conn
     int64_t timeout_ns = rtt_timeout_ns(&pool->rtt, REQUEST_TIMEOUT_MS);
     struct caller *caller = direct_caller(pool, request);
     bool in_session = request->conn && request != &pool->probe;
+    assert(request->state == REQUEST_QUEUED && (!request->conn || request->conn == conn));
 
     pool_withdraw(pool, request);
     if (!conn_is_in_use(conn)) conn->lane = in_session ? LANE_LOCKS : route_lane(request->class);
@@ -275,52 +278,47 @@ void pool_avoid_silent(struct pool *pool, int64_t since_ns) {
             conn->overdue = true;
 }
 
-/* --- stalls ---
- *
- * Silence does not show whether a connection is dead or the service is slow. A stalled connection
- * is therefore kept until a later request overtakes it. The probe provides such a request. */
+/* --- stalls --- */
 
-static int64_t silent_since_ns(const struct conn *conn) {
-    return max_i64(conn->progress_ns, conn->input_ns);
-}
+/* What to do about a connection whose oldest call gets no reply. INT64_MAX means never. */
+struct stall_plan {
+    int64_t probe_at_ns;
+    int64_t close_at_ns;
+};
 
-static int64_t stalled_at_ns(const struct pool *pool, const struct conn *conn) {
-    return silent_since_ns(conn) + rtt_stall_timeout_ns(&pool->rtt, pool->service->ttl_ms);
-}
+static struct stall_plan plan_stall(const struct pool *pool, const struct conn *conn) {
+    struct stall_plan plan = {INT64_MAX, INT64_MAX};
+    if (conn->n_calls == 0) return plan;
+    if (conn_has_grants(conn)) {
+        plan.close_at_ns = session_deadline_ns(conn);
+        return plan;
+    }
 
-static bool is_renewal(const struct request *request) {
-    return request->class == CLASS_RENEW && !request->conn;
-}
+    const struct request *oldest = list_first(&conn->calls)->origin;
+    bool is_renewal = oldest->class == CLASS_RENEW && !oldest->conn;
+    int64_t ttl_ms = pool->service->ttl_ms;
+    int64_t silent_ns = max_i64(conn->progress_ns, conn->input_ns);
+    int64_t stalled_ns = silent_ns + rtt_stall_timeout_ns(&pool->rtt, ttl_ms);
 
-/* Returns when to close a connection whose oldest call gets no reply. */
-static int64_t stall_deadline_ns(const struct pool *pool, const struct conn *conn) {
-    const struct call *oldest = list_first(&conn->calls);
-    if (!oldest) return INT64_MAX;
-    if (conn_has_grants(conn)) return session_deadline_ns(conn);
-    if (conn->n_abandoned == conn->n_calls)
-        return conn->progress_ns + rtt_timeout_ns(&pool->rtt, ABANDONED_STALL_MS);
-
-    int64_t since_ns = silent_since_ns(conn);
-    bool overtaken = pool->answered_ns >= clock_after_ms(since_ns, OVERTAKE_MS);
-    int64_t keep_until_ns = 0;
+    if (!is_renewal && pool->probe.state == REQUEST_IDLE && !pool->closed)
+        plan.probe_at_ns =
+            max_i64(stalled_ns, clock_after_ms(pool->probe_started_ns, PROBE_INTERVAL_MS));
+    if (conn->n_abandoned == conn->n_calls) {
+        plan.close_at_ns = conn->progress_ns + rtt_timeout_ns(&pool->rtt, ABANDONED_STALL_MS);
+        return plan;
+    }
 
     /* A renewal is repeated elsewhere while it stays in flight, so waiting costs nothing. */
-    if (is_renewal(oldest->origin))
-        keep_until_ns = oldest->origin->deadline_ns;
-    else if (!overtaken && oldest->origin != &pool->probe)
-        keep_until_ns =
-            clock_after_ms(since_ns, max_i64(pool->service->ttl_ms, REQUEST_TIMEOUT_MS));
+    bool overtaken = pool->answered_ns >= clock_after_ms(silent_ns, OVERTAKE_MS);
+    int64_t keep_until_ns = 0;
+    if (is_renewal)
+        keep_until_ns = oldest->deadline_ns;
+    else if (!overtaken && oldest != &pool->probe)
+        keep_until_ns = clock_after_ms(silent_ns, max_i64(ttl_ms, REQUEST_TIMEOUT_MS));
 
-    keep_until_ns = min_i64(keep_until_ns, clock_after_ms(since_ns, MAX_LATE_REPLY_MS));
-    return max_i64(stalled_at_ns(pool, conn), keep_until_ns);
-}
-
-static int64_t probe_at_ns(const struct pool *pool, const struct conn *conn) {
-    const struct call *oldest = list_first(&conn->calls);
-    if (!oldest || is_renewal(oldest->origin) || conn_has_grants(conn)) return INT64_MAX;
-    if (pool->probe.state != REQUEST_IDLE || pool->closed) return INT64_MAX;
-    return max_i64(stalled_at_ns(pool, conn),
-                   clock_after_ms(pool->probe_started_ns, PROBE_INTERVAL_MS));
+    keep_until_ns = min_i64(keep_until_ns, clock_after_ms(silent_ns, MAX_LATE_REPLY_MS));
+    plan.close_at_ns = max_i64(stalled_ns, keep_until_ns);
+    return plan;
 }
 
 static call_submit_fn *prepare_probe(struct request *request, struct call *call) {
@@ -344,6 +342,7 @@ static void complete_probe(struct request *request, const struct call *call) {
 
 static void start_probe(struct pool *pool, int64_t now_ns) {
     static const struct request_ops ops = {prepare_probe, complete_probe};
+    assert(pool->probe.state == REQUEST_IDLE);
     pool->probe_started_ns = now_ns;
     if (!route_can_probe(&pool->routes)) {
         discard_spares(pool, now_ns);
@@ -366,7 +365,8 @@ static void start_probe(struct pool *pool, int64_t now_ns) {
     pool_submit(pool, &pool->probe);
 }
 
-static void handle_stall(struct pool *pool, struct conn *conn) {
+static void close_stalled(struct pool *pool, struct conn *conn) {
+    assert(conn->n_calls > 0);
     conn_explain_timeout(pool->service, list_first(&conn->calls), &conn->error);
     conn->state = CONN_STATE_CLOSED;
 
@@ -418,22 +418,30 @@ static void close_conn(struct pool *pool, struct conn *conn) {
 }
 
 int64_t pool_drive_at_ns(const struct pool *pool, const struct conn *conn) {
-    int64_t stall_ns = min_i64(probe_at_ns(pool, conn), stall_deadline_ns(pool, conn));
-    return min_i64(conn_next_ns(conn), stall_ns);
+    int64_t io_ns = conn_next_ns(conn);
+    if (io_ns == 0) return 0;
+
+    struct stall_plan plan = plan_stall(pool, conn);
+    return min_i64(io_ns, min_i64(plan.probe_at_ns, plan.close_at_ns));
 }
 
-void pool_drive(struct pool *pool, struct conn *conn) {
+void pool_drive(struct pool *pool, struct conn *conn, int64_t now_ns) {
     /* Read once more before giving up, because this process may have been paused. */
-    int64_t now = clock_now_ns();
-    bool last_chance = now >= stall_deadline_ns(pool, conn);
-    if (last_chance || now >= probe_at_ns(pool, conn)) conn->must_check = true;
+    struct stall_plan plan = plan_stall(pool, conn);
+    bool last_chance = now_ns >= plan.close_at_ns;
+    bool stalled = last_chance || now_ns >= plan.probe_at_ns;
+    if (stalled) conn->must_check = true;
 
-    conn_exchange(conn, now);
+    conn_exchange(conn, now_ns);
     pool->progress_ns = max_i64(pool->progress_ns, conn->input_ns);
     run_completions(pool, conn);
-    if (conn->state != CONN_STATE_CLOSED && last_chance && now >= stall_deadline_ns(pool, conn))
-        handle_stall(pool, conn);
-    if (conn->state != CONN_STATE_CLOSED && now >= probe_at_ns(pool, conn)) start_probe(pool, now);
+    if (stalled && conn->state != CONN_STATE_CLOSED) {
+        plan = plan_stall(pool, conn);
+        if (last_chance && now_ns >= plan.close_at_ns)
+            close_stalled(pool, conn);
+        else if (now_ns >= plan.probe_at_ns)
+            start_probe(pool, now_ns);
+    }
 
     bool unusable = conn->state == CONN_STATE_DRAINING || conn->must_close;
     if (conn->state == CONN_STATE_CLOSED || (unusable && conn->n_calls == 0))
@@ -468,6 +476,7 @@ void pool_pin(struct pool *pool, struct pin *pin, struct conn *conn, bool exclus
 void pool_unpin(struct pool *pool, struct pin *pin) {
     struct conn *conn = pin->conn;
     if (!conn) return;
+    assert(conn->n_pins > 0);
 
     pin->conn = NULL;
     list_remove(&conn->pins, pin, link);
@@ -479,13 +488,14 @@ void pool_unpin(struct pool *pool, struct pin *pin) {
 
 void pool_return(struct pool *pool, struct pin *pin, bool broken) {
     struct conn *conn = pin->conn;
+    assert(conn->reserved && conn->n_calls == 0);
     set_driver(conn, DRIVER_CALLER, NULL);
     pool_unpin(pool, pin);
 
     if (broken)
         close_conn(pool, conn);
     else
-        pool_drive(pool, conn);
+        pool_drive(pool, conn, clock_now_ns());
 }
 
 /* --- new connections --- */
@@ -584,7 +594,7 @@ void pool_run(struct pool *pool) {
             finish_connect(pool, conn);
         } else {
             set_driver(conn, DRIVER_WORKER, NULL);
-            pool_drive(pool, conn);
+            pool_drive(pool, conn, clock_now_ns());
         }
     }
 }

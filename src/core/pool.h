@@ -1,7 +1,32 @@
 /* Queues requests, assigns them to connections, and replaces connections that fail.
  *
- * If a request has a blocked caller and a connection is idle, that caller drives the connection.
- * All other requests are pipelined on connections that the worker drives. route.c has the rules. */
+ * A request waits in the queue of its class until the dispatcher, a task, has found a connection
+ * for it (route.h). There it becomes a call. The result goes to the request's `complete` function,
+ * and the task of its owner runs next. The pool never repeats a request, because only the owner
+ * knows whether that is safe.
+ *
+ * A connection with calls in flight has exactly one driver, the thread that does its I/O. If the
+ * request has a blocked caller and a connection is idle, that caller becomes the driver. It writes,
+ * polls and reads by itself, so an uncontended lock needs no thread switch. The worker drives all
+ * other connections, and pipelines their calls. A caller that stops waiting hands its connection
+ * to the worker, which then receives the late reply.
+ *
+ * Silence does not show whether a connection is dead or the service is slow. Closing at a fixed
+ * timeout would make a slow service unusable, because every retry would be cut off too. Never
+ * closing would hang on a connection that a NAT has forgotten. The pool therefore closes a silent
+ * connection only when a later request has overtaken it, and sends a probe to provide such a
+ * request. With a ttl of 15 s and a short round-trip time:
+ *
+ *     0 s   An acquire is sent on connection A. No reply arrives.
+ *     1 s   New requests avoid A.
+ *     3 s   A is stalled. The probe opens connection B.
+ *           If B replies, A is dead. It closes, and the acquire completes as indeterminate.
+ *           If B is silent too, the service is slow or down, and A stays open.
+ *     15 s  A closes in any case.
+ *
+ * Three kinds of connection follow other rules. A renewal is repeated elsewhere (renew.h), so its
+ * connection stays open until the lease's deadline. A session that holds locks stays open until
+ * session_deadline_ns. A connection whose callers have all given up closes after 250 ms. */
 #ifndef PAWL_CORE_POOL_H
 #define PAWL_CORE_POOL_H
 #include "core/route.h"
@@ -75,7 +100,7 @@ int64_t pool_drive_at_ns(const struct pool *pool, const struct conn *conn);
 
 /* Does the pending I/O and runs completions. Unlocks the mutex. If no call remains, the thread is
  * no longer the driver, and `conn` may have been freed. */
-void pool_drive(struct pool *pool, struct conn *conn);
+void pool_drive(struct pool *pool, struct conn *conn, int64_t now_ns);
 
 /* Passes a caller's connection, with its call in flight, to the worker. May unlock the mutex. */
 void pool_hand_over(struct pool *pool, struct conn *conn);

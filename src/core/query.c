@@ -4,6 +4,7 @@
 #include "core/report.h"
 #include "core/session.h"
 #include "os/clock.h"
+#include <assert.h>
 #include <stdlib.h>
 
 #define RETRY_MS 50
@@ -155,6 +156,7 @@ static void step(struct query *query) {
 
 static void free_query(struct query *query) {
     pawl_client *client = query->client;
+    assert(query->request.state == REQUEST_IDLE && !query->part);
     if (query->lock) lock_unhold(query->lock);
 
     list_remove(&client->queries, query, link);

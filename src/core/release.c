@@ -2,6 +2,7 @@
 #include "core/fixed.h"
 #include "core/report.h"
 #include "os/clock.h"
+#include <assert.h>
 
 /* --- one request --- */
 
@@ -71,6 +72,7 @@ static void report_timeout(pawl_lock *lock) {
 
 static void finish(pawl_lock *lock) {
     pawl_client *client = lock->client;
+    assert(lock->cleanup != CLEANUP_FINISHED && client->n_active > 0);
     lock->cleanup = CLEANUP_FINISHED;
     lock_leave_local_queue(lock);
     lock_wake(lock);
@@ -150,6 +152,7 @@ static int64_t check_result(pawl_lock *lock, int64_t now_ns) {
 }
 
 void release_step(pawl_lock *lock) {
+    assert(lock->state != LOCK_PENDING && lock->state != LOCK_HELD);
     if (lock->cleanup == CLEANUP_FINISHED && lock->state != LOCK_RELEASING) return;
 
     int64_t now = clock_now_ns();

@@ -1,4 +1,19 @@
-/* The cleanup of a lock: releases its grant, or cancels its request if it has no grant. */
+/* The cleanup of a lock: releases its grant, or cancels its request if it has no grant.
+ *
+ * The cleanup is independent of the application's release. pawl_release returns when the service
+ * has confirmed it or its time is up. The cleanup continues in the background until it is confirmed
+ * or the grant must have expired.
+ *
+ * Even a confirmed cancellation is not final if an earlier acquire was indeterminate. That request
+ * may still be in the network, and would create a grant without a holder:
+ *
+ *     acquire(owner 7f)  ->  delayed; the connection is closed
+ *     cancel(owner 7f)   ->  nothing to remove
+ *     acquire(owner 7f)  ->  arrives, and is granted
+ *     cancel(owner 7f)   ->  removes the grant
+ *
+ * The cleanup therefore repeats the cancellation, with backoff, for one ttl after the lost reply.
+ */
 #ifndef PAWL_CORE_RELEASE_H
 #define PAWL_CORE_RELEASE_H
 #include "core/lock.h"

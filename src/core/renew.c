@@ -1,6 +1,7 @@
 #include "core/renew.h"
 #include "core/lock.h"
 #include "os/clock.h"
+#include <assert.h>
 #include <stdlib.h>
 
 #define BATCH_MAX 256
@@ -82,6 +83,7 @@ static void throttle_writes(pawl_client *client, const struct lease *lease, int6
 
 static void extend(pawl_client *client, struct lease *lease, int64_t sent_ns,
                    int64_t remaining_ms) {
+    assert(lease->state == LEASE_ALIVE && sent_ns >= lease->confirmed_ns);
     int64_t lag = lag_ns(lease, clock_now_ns());
     bool was_degraded = lease_confirm(&client->leases, lease, sent_ns, remaining_ms);
     if (was_degraded) throttle_writes(client, lease, 0);
@@ -161,6 +163,7 @@ static void complete_renewal(struct request *request, const struct call *call) {
 }
 
 static void free_batch(struct batch *batch) {
+    assert(batch->request.state == REQUEST_IDLE);
     for (int i = 0; i < batch->n; i++) {
         struct lease *lease = lease_of(&batch->entries[i]);
         if (!lease_is_shared(lease)) lock_remove_reader(lock_of(list_first(&lease->members)));
@@ -277,6 +280,7 @@ static void complete_revocation(struct request *request, const struct call *call
 
 void renew_revoke(pawl_client *client, struct lease *lease) {
     static const struct request_ops ops = {prepare_revocation, complete_revocation};
+    assert(lease_is_shared(lease));
 
     /* This includes a lease whose creation was never confirmed. */
     bool may_exist = !lease->preparing && lease->backend.priv;

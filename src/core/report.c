@@ -82,8 +82,9 @@ void report_event(pawl_lock *lock, int type, pawl_event *ret) {
     snprintf(ret->message, sizeof ret->message, "%s", message);
 }
 
-static void call_observer(pawl_lock *lock, int type) {
-    pawl_client *client = lock->client;
+void report_next_observed(pawl_client *client) {
+    int type;
+    pawl_lock *lock = container_of(event_queue_pop(&client->observed, &type), pawl_lock, observed);
     pawl_event event;
     report_event(lock, type, &event);
 
@@ -93,14 +94,4 @@ static void call_observer(pawl_lock *lock, int type) {
     scheduler_lock(&client->scheduler);
     event_queue_set_paused(&client->observed, &lock->observed, false);
     lock_wake(lock);
-}
-
-void report_flush(pawl_client *client) {
-    for (;;) {
-        int type;
-        scheduler_run_ready(&client->scheduler);
-        struct event_source *source = event_queue_pop(&client->observed, &type);
-        if (!source) return;
-        call_observer(container_of(source, pawl_lock, observed), type);
-    }
 }

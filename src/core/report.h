@@ -17,9 +17,18 @@ int report_stored_error(const pawl_lock *lock, int code, pawl_error *error);
 int report_unconfirmed_release(const pawl_lock *lock, const pawl_error *cause, pawl_error *error);
 void report_event(pawl_lock *lock, int type, pawl_event *ret);
 
+/* Passes the oldest pending event to the observer. Unlocks the mutex. */
+void report_next_observed(pawl_client *client);
+
 /* Runs the woken tasks and calls the observer until nothing is left to do. Unlocks the mutex around
  * each call. The observer receives the events of one lock in order, and one at a time. */
-void report_flush(pawl_client *client);
+static inline void report_flush(pawl_client *client) {
+    scheduler_run_ready(&client->scheduler);
+    while (!event_queue_is_empty(&client->observed)) {
+        report_next_observed(client);
+        scheduler_run_ready(&client->scheduler);
+    }
+}
 
 /* Returns whether the observer has received all events of the lock. */
 static inline bool report_is_flushed(const pawl_lock *lock) {

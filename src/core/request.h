@@ -1,5 +1,11 @@
-/* A request for the pool to make one backend call. A request is small and embedded in its owner.
- * The larger struct call exists only while the request is in flight. */
+/* A request for the pool to make one backend call.
+ *
+ * A request is small and embedded in its owner: a lock, a renewal batch, a query or a session. It
+ * can wait in a queue without using more memory, and can be withdrawn from there without I/O. The
+ * struct call, which is larger than a whole lock, exists only while the request is in flight. The
+ * owner fills it at the last moment, in `prepare`, so that it reflects the owner's current state.
+ *
+ *     IDLE --pool_submit--> QUEUED --prepare--> IN_FLIGHT --complete--> IDLE */
 #ifndef PAWL_CORE_REQUEST_H
 #define PAWL_CORE_REQUEST_H
 #include "backend.h"

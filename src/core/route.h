@@ -1,9 +1,23 @@
 /* Chooses the connection for a request, and decides when to open another. These functions change
  * nothing.
  *
- * Each lane limits its connections. A connection is opened only if none is unused, so the limits
- * and the notification channel add up to 10 connections per server. Sessions that wait for a lock
- * or are full of grants do not count. */
+ * A server answers the requests of one connection in order. A renewal behind ten thousand acquires
+ * would miss its deadline, and so would a release behind a listing. Connections are therefore
+ * divided into lanes, and a busy connection takes only requests of its own lane:
+ *
+ *     lane    connections     requests
+ *     renew   3               renewals; the second and third serve overdue ones
+ *     locks   4               releases first, then acquires
+ *     admin   2               one blocking operation each, or the probe
+ *     wait    one per waiter  an acquire that blocks its session
+ *
+ * An idle connection belongs to no lane, and a connection is opened only if none is idle. A client
+ * with one lock thus acquires, renews and releases it on a single connection. The limits and the
+ * subscription add up to 10 connections per server. Sessions that wait for a lock or are full of
+ * grants do not count.
+ *
+ * Within a lane, a request joins an existing pipeline, because one write then carries many
+ * requests. Only a caller that can drive a connection by itself prefers an idle one. */
 #ifndef PAWL_CORE_ROUTE_H
 #define PAWL_CORE_ROUTE_H
 #include "core/conn.h"

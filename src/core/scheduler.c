@@ -80,17 +80,16 @@ void scheduler_set_timer(struct scheduler *scheduler, struct task *task, int64_t
         if (at_ns < caller->sleeps_until_ns) scheduler_wake_caller(scheduler, caller);
 }
 
-void scheduler_run_ready(struct scheduler *scheduler) {
-    for (struct task *task; (task = list_first(&scheduler->ready));) {
-        struct caller *callers = task->callers;
-        list_remove(&scheduler->ready, task, link);
-        task->is_ready = false;
-        if (task->timer.at_ns != INT64_MAX) scheduler_set_timer(scheduler, task, INT64_MAX);
-        task->run(task);
+void scheduler_run_first(struct scheduler *scheduler) {
+    struct task *task = list_first(&scheduler->ready);
+    struct caller *callers = task->callers;
+    list_remove(&scheduler->ready, task, link);
+    task->is_ready = false;
+    if (task->timer.at_ns != INT64_MAX) scheduler_set_timer(scheduler, task, INT64_MAX);
+    task->run(task);
 
-        for (struct caller *caller = callers; caller; caller = caller->next)
-            if (caller->is_done(task)) scheduler_wake_caller(scheduler, caller);
-    }
+    for (struct caller *caller = callers; caller; caller = caller->next)
+        if (caller->is_done(task)) scheduler_wake_caller(scheduler, caller);
 }
 
 void scheduler_run_timers(struct scheduler *scheduler, int64_t now_ns) {

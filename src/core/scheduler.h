@@ -89,8 +89,14 @@ void scheduler_wake(struct scheduler *scheduler, struct task *task);
 
 /* Replaces the task's timer. INT64_MAX clears it, and so does running the task. */
 void scheduler_set_timer(struct scheduler *scheduler, struct task *task, int64_t at_ns);
-void scheduler_run_ready(struct scheduler *scheduler);
 void scheduler_run_timers(struct scheduler *scheduler, int64_t now_ns);
+void scheduler_run_first(struct scheduler *scheduler);
+
+/* Runs the woken tasks in order, including those that they wake. */
+static inline void scheduler_run_ready(struct scheduler *scheduler) {
+    while (!list_is_empty(&scheduler->ready))
+        scheduler_run_first(scheduler);
+}
 
 /* --- watches --- */
 

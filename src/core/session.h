@@ -1,5 +1,11 @@
-/* Heartbeats and deadlines of a connection that holds session-scoped grants. The server keeps an
- * unresponsive session for at least the client's ttl. */
+/* Heartbeats and deadlines of a connection that holds session-scoped grants.
+ *
+ * A session lock has no lease. The server frees it when the connection ends, and keeps an
+ * unresponsive session for at least the client's ttl. A client that is cut off gets no notice of
+ * that, so it pings the server every sixth of the ttl, or every 5 s if that is sooner. Each reply
+ * proves that the session will last for one ttl from the time when its request was sent. If no
+ * reply arrives for five sixths of that time, the client reports the locks as lost and then closes
+ * the connection. The holder thus learns of the loss before the server can grant the lock again. */
 #ifndef PAWL_CORE_SESSION_H
 #define PAWL_CORE_SESSION_H
 #include "core/conn.h"

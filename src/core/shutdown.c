@@ -4,6 +4,7 @@
 #include "core/renew.h"
 #include "core/report.h"
 #include "os/clock.h"
+#include <assert.h>
 
 /* pawl.h promises 5 s in total, and about 1 s if the service does not reply. */
 #define RELEASE_LIMIT_MS 4000
@@ -19,6 +20,7 @@
 #define SINGLE_RELEASES_MS 1000
 
 static void enter_state(pawl_client *client, enum client_state state) {
+    assert(state > client->state);
     client->state = state;
     client->shutdown.phase_started_ns = clock_now_ns();
     scheduler_wake(&client->scheduler, &client->shutdown.task);

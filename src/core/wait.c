@@ -80,7 +80,7 @@ void wait_for_task(pawl_client *client, const struct wait *wait) {
         /* I/O comes before the timer, because a reply that has arrived still counts. */
         int64_t now = clock_now_ns();
         if (caller.conn && now >= pool_drive_at_ns(&client->pool, caller.conn))
-            pool_drive(&client->pool, caller.conn);
+            pool_drive(&client->pool, caller.conn, now);
         if (now >= wait->task->timer.at_ns) scheduler_wake(&client->scheduler, wait->task);
         report_flush(client);
 

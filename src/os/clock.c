@@ -17,10 +17,6 @@ int64_t clock_wall_us(void) {
     return now.tv_sec * 1000000 + now.tv_nsec / 1000;
 }
 
-int64_t clock_after_ms(int64_t now_ns, int64_t ms) {
-    return ms >= (INT64_MAX - now_ns) / NS_PER_MS ? INT64_MAX : now_ns + ms * NS_PER_MS;
-}
-
 int clock_poll_ms(int64_t now_ns, int64_t at_ns) {
     if (at_ns == INT64_MAX) return -1;
     if (at_ns <= now_ns) return 0;

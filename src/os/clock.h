@@ -17,8 +17,11 @@ static inline int64_t max_i64(int64_t a, int64_t b) {
 
 int64_t clock_now_ns(void);
 int64_t clock_wall_us(void); /* microseconds since 1970 */
+
 /* Adds `ms` to `now_ns`, saturating at INT64_MAX. */
-int64_t clock_after_ms(int64_t now_ns, int64_t ms);
+static inline int64_t clock_after_ms(int64_t now_ns, int64_t ms) {
+    return ms >= (INT64_MAX - now_ns) / NS_PER_MS ? INT64_MAX : now_ns + ms * NS_PER_MS;
+}
 
 /* Converts a deadline to a poll(2) timeout, rounding up. INT64_MAX means no deadline. */
 int clock_poll_ms(int64_t now_ns, int64_t at_ns);
