@@ -7,7 +7,7 @@
 #include "base/error.h"
 #include "base/url.h"
 #include "lab/bench/driver.h"
-#include "net/grpc.h"
+#include "lab/harness/grpc_blocking.h"
 #include "net/resolve.h"
 #include "os/clock.h"
 #include "os/random.h"
@@ -258,6 +258,7 @@ static void end_watch(struct client *client) {
 
 /* Waits for the next message of the current watch. */
 static int wait_for_watch(struct client *client, pawl_error *error) {
+    const struct http2_call *call = &client->watch.call;
     for (;;) {
         unsigned char *message;
         size_t size;
@@ -265,7 +266,7 @@ static int wait_for_watch(struct client *client, pawl_error *error) {
             grpc_stream_next(client->conn, &client->watch, &message, &size, error);
         if (result == OP_FAILED ||
             (result == OP_REJECTED &&
-             http2_run_io(client->conn, true, request_deadline(), error) != OP_OK))
+             !grpc_wait(client->conn, call, call->in_used + 1, request_deadline(), error)))
             return PAWL_EUNREACHABLE;
         if (result != OP_OK) continue;
         Pb__WatchResponse *response = pb__watch_response__unpack(NULL, size, message);

@@ -96,21 +96,6 @@ enum op_result grpc_start(struct http2 *http, struct http2_call *call, const cha
     return OP_FAILED;
 }
 
-enum op_result grpc_call(struct http2 *http, const char *path, const char *token,
-                         const void *message, size_t size, struct deadline deadline,
-                         struct grpc_reply *ret, pawl_error *error) {
-    struct http2_call call = {0};
-    if (grpc_start(http, &call, path, token, message, size, error) != OP_OK) return OP_FAILED;
-
-    while (!call.closed && http2_run_io(http, true, deadline, error) == OP_OK)
-        continue;
-
-    enum op_result result =
-        call.closed ? grpc_read_reply(http, &call, ret, error) : OP_INDETERMINATE;
-    http2_finish(http, &call);
-    return result;
-}
-
 bool grpc_stream_open(struct http2 *http, struct grpc_stream *stream, const char *path,
                       const char *token) {
     memset(stream, 0, sizeof *stream);

@@ -36,11 +36,6 @@ enum op_result grpc_start(struct http2 *http, struct http2_call *call, const cha
 enum op_result grpc_read_reply(struct http2 *http, struct http2_call *call, struct grpc_reply *ret,
                                pawl_error *error);
 
-/* Makes a unary call and waits for its reply. */
-enum op_result grpc_call(struct http2 *http, const char *path, const char *token,
-                         const void *message, size_t size, struct deadline deadline,
-                         struct grpc_reply *ret, pawl_error *error);
-
 struct grpc_stream {
     struct http2_call call;
 };

@@ -402,37 +402,13 @@ static int receive_all(struct http2 *http, bool *progressed) {
     }
 }
 
-static bool wait_for_socket(struct http2 *http, int events, struct deadline deadline,
-                            pawl_error *error) {
-    int ready =
-        clock_wait_fd(http->fd, (short)(POLLIN | events), deadline.at_ns, deadline.cancel_fd);
-
-    if (ready == 1) return true;
-    if (ready == -1)
-        error_set(error, PAWL_ECANCELLED, http->node, "%s: cancelled", http2_error_prefix(http));
-    else if (ready == 0)
-        error_set(error, PAWL_EUNREACHABLE, http->node,
-                  "%s: the server did not reply in time (%.1f s)", http2_error_prefix(http),
-                  http->sent_ns ? (double)(clock_now_ns() - http->sent_ns) / NS_PER_S : 0);
-    else
-        error_errno(error, PAWL_EINTERNAL, http->node, "%s: poll failed", http2_error_prefix(http));
-    return false;
-}
-
-enum op_result http2_run_io(struct http2 *http, bool may_block, struct deadline deadline,
-                            pawl_error *error) {
+enum op_result http2_run_io(struct http2 *http, pawl_error *error) {
     bool progressed = false;
     errno = 0;
     if (http->failure) return fail_connection(http, "the connection is closed", error);
 
     int sent = send_all(http, &progressed);
     int send_errno = errno;
-    int events = sent == 0 ? http->events : 0;
-
-    /* The previous call drained the socket, so polling first saves a read. That is unsafe with TLS,
-     * which may buffer bytes that poll cannot see. */
-    bool wait_first = may_block && sent >= 0 && !http->tls;
-    if (wait_first && !wait_for_socket(http, events, deadline, error)) return OP_REJECTED;
 
     /* Read even after a failed send, because the server may have sent its reason for closing. */
     if (receive_all(http, &progressed) < 0)
@@ -443,8 +419,7 @@ enum op_result http2_run_io(struct http2 *http, bool may_block, struct deadline 
         return fail_connection(http, "the connection was lost", error);
     }
 
-    if (progressed || wait_first) return OP_OK;
-    return may_block && wait_for_socket(http, events, deadline, error) ? OP_OK : OP_REJECTED;
+    return progressed ? OP_OK : OP_REJECTED;
 }
 
 enum op_result http2_flush(struct http2 *http, pawl_error *error) {

@@ -78,13 +78,11 @@ bool http2_start(struct http2 *http, struct http2_call *call, const char *path,
 bool http2_write(struct http2 *http, struct http2_call *call, const void *data, size_t size,
                  bool end);
 
-/* Sends queued data and reads available data. Returns OP_OK after progress. Otherwise it returns
- * OP_REJECTED, and sets the error if it blocked until a timeout or cancellation. If the connection
- * fails, it closes all calls and returns OP_FAILED. */
-enum op_result http2_run_io(struct http2 *http, bool may_block, struct deadline deadline,
-                            pawl_error *error);
+/* Sends queued data and reads available data. Returns OP_OK after progress, and otherwise
+ * OP_REJECTED. If the connection fails, it closes all calls and returns OP_FAILED. */
+enum op_result http2_run_io(struct http2 *http, pawl_error *error);
 
-/* Sends queued data without blocking. Fails like http2_run_io. */
+/* Only sends queued data. Fails like http2_run_io. */
 enum op_result http2_flush(struct http2 *http, pawl_error *error);
 
 /* Returns the poll events to wait for after http2_flush. */

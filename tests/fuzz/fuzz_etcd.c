@@ -56,11 +56,8 @@ struct http2 *http2_open(int fd, struct tls *tls, const char *authority, bool se
     return NULL;
 }
 
-enum op_result http2_run_io(struct http2 *http, bool may_block, struct deadline deadline,
-                            pawl_error *error) {
+enum op_result http2_run_io(struct http2 *http, pawl_error *error) {
     (void)http;
-    (void)may_block;
-    (void)deadline;
     (void)error;
     return OP_REJECTED;
 }

@@ -1,6 +1,6 @@
 /* Fuzzes the HTTP/2 and gRPC client with arbitrary bytes from the server. The first byte selects
  * one call, two calls or a stream. */
-#include "net/grpc.h"
+#include "lab/harness/grpc_blocking.h"
 #include "os/clock.h"
 #include "tests/fuzz/fuzz.h"
 #include <stdlib.h>
@@ -22,7 +22,6 @@ static void fuzz_calls(struct http2 *http, int n) {
 }
 
 static void fuzz_stream(struct http2 *http) {
-    struct deadline now = {.at_ns = 0, .cancel_fd = -1};
     struct grpc_stream stream;
     pawl_error error = PAWL_ERROR_INIT;
     enum op_result result = OP_OK;
@@ -33,7 +32,7 @@ static void fuzz_stream(struct http2 *http) {
     while (io_result == OP_OK && result != OP_FAILED) {
         unsigned char *body;
         size_t size;
-        io_result = http2_run_io(http, false, now, &error);
+        io_result = http2_run_io(http, &error);
         while ((result = grpc_stream_next(http, &stream, &body, &size, &error)) == OP_OK)
             free(body);
         if (result != OP_FAILED) grpc_stream_send(http, &stream, "more", 4);

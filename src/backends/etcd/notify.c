@@ -346,7 +346,7 @@ enum conn_status etcd_notify_process(struct backend_conn *conn, pawl_error *erro
 
     /* http2_flush reports a failed connection. */
     pawl_error cause = PAWL_ERROR_INIT;
-    http2_run_io(conn->http, false, (struct deadline){.cancel_fd = -1}, NULL);
+    http2_run_io(conn->http, NULL);
     bool ok = handle_responses(notifier, &cause);
 
     /* Check the probe only after reading, because its reply may have been in the socket. */

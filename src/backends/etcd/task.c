@@ -386,7 +386,7 @@ enum conn_status etcd_process(struct backend_conn *conn, const struct wait_set *
     if (conn->notifier) return etcd_notify_process(conn, error);
 
     /* etcd_flush reports a failed connection. */
-    http2_run_io(http_for_conn(conn), false, (struct deadline){.cancel_fd = -1}, NULL);
+    http2_run_io(http_for_conn(conn), NULL);
     handle_closed_streams(conn);
     fail_over_stalled_requests(conn);
     return etcd_flush(conn, error);

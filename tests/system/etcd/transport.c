@@ -1,6 +1,6 @@
 /* Tests http2.c and grpc.c against a fake nghttp2 server that misbehaves in various ways. The
  * server runs in a thread at the other end of a socket pair. */
-#include "net/grpc.h"
+#include "lab/harness/grpc_blocking.h"
 #include "net/http2.c" /* included for access to the stream ID and the ping state */
 #include <pthread.h>
 #include <setjmp.h>
@@ -263,24 +263,23 @@ static void test_liveness_ping_is_acknowledged_immediately(void **state) {
     (void)state;
     struct fake_server server;
     pawl_error error = PAWL_ERROR_INIT;
-    struct deadline now = {.at_ns = 0, .cancel_fd = -1};
     struct http2 *http = start_server(&server, REPLIES);
     assert_int_equal(send_request(http, 10, 5000, NULL, &error), OP_OK);
     /* Send the SETTINGS acknowledgement, and then let the connection become idle. */
-    while (http2_run_io(http, false, now, &error) == OP_OK)
+    while (http2_run_io(http, &error) == OP_OK)
         continue;
     poll(NULL, 0, (int)(PING_ACK_DELAY_NS / NS_PER_MS) + 10);
     static const uint8_t ping[] = {0,   0,   8,   6,   0,   0,   0,   0,  0,
                                    'p', 'i', 'n', 'g', 'p', 'i', 'n', 'g'};
     assert_int_equal(send(server.fd, ping, sizeof ping, 0), sizeof ping);
-    while (http2_run_io(http, false, now, &error) == OP_OK)
+    while (http2_run_io(http, &error) == OP_OK)
         continue;
     assert_true(http->pinged_ns == 0);
 
     /* Right after a send, the first acknowledgement is delayed, but the second is not. */
     for (int i = 0; i < 2; i++) {
         assert_int_equal(send(server.fd, ping, sizeof ping, 0), sizeof ping);
-        while (http2_run_io(http, false, now, &error) == OP_OK)
+        while (http2_run_io(http, &error) == OP_OK)
             continue;
     }
     stop_server(&server, http);
