@@ -93,6 +93,14 @@ def clocks(root):
     yield from grep(root, "clocks", ALL, r"\bCLOCK_MONOTONIC\w*", "excludes suspended time; use CLOCK_BOOTTIME")
 
 
+def linux_descriptors(root):
+    """only src/os uses epoll, eventfd and timerfd"""
+    found = grep(root, "linux_descriptors", ("src", "cli", "include"),
+                 r"\b(epoll|eventfd|timerfd)\w*|\b(EPOLL|EFD_|TFD_)\w+",
+                 "exists only on Linux; use a wait set or os/poller.h")
+    yield from (problem for problem in found if not problem.startswith("src/os/"))
+
+
 def library_side_effects(root):
     """the library prints nothing, reads no environment, installs no handler, never exits or sleeps"""
     yield from grep(root, "library_side_effects", ("src", "include"),
@@ -305,8 +313,8 @@ def one_version(root):
             yield f"{path}: the version must be {expected}"
 
 
-RULES = (layers, standard_terms, clocks, library_side_effects, short_functions, no_sleeps_in_tests, headers_stand_alone, nothing_unfinished,
-         links_resolve, named_tests_exist, every_test_is_registered, findings_are_tested,
+RULES = (layers, standard_terms, clocks, linux_descriptors, library_side_effects, short_functions, no_sleeps_in_tests,
+         headers_stand_alone, nothing_unfinished, links_resolve, named_tests_exist, every_test_is_registered, findings_are_tested,
          c_tests_do_not_return, bats_checks_can_fail, one_version)
 
 VIOLATIONS = (  # rule, file, text
@@ -319,6 +327,9 @@ VIOLATIONS = (  # rule, file, text
     (clocks, "src/a.c", "    clock_gettime(CLOCK_REALTIME, &t);\n"),
     (clocks, "tests/a.c", "    clock_gettime(CLOCK_MONOTONIC_RAW, &t);\n"),
     (clocks, "cli/a.c", "    gettimeofday(&t, NULL);\n"),
+    (linux_descriptors, "src/net/a.c", "#include <sys/epoll.h>\n"),
+    (linux_descriptors, "cli/a.c", "    eventfd_write(fd, 1);\n"),
+    (linux_descriptors, "include/a.h", "int timerfd_create(int, int);\n"),
     (library_side_effects, "src/x/a.c", '    fprintf(stderr, "x");\n'),
     (library_side_effects, "src/a.c", 'const char *f(void) { return getenv("HOME"); }\n'),
     (library_side_effects, "src/a.c", "    signal(SIGPIPE, SIG_IGN);\n"),
@@ -349,7 +360,7 @@ CLEAN_TREE = {
     "meson.build": "project('pawl', 'c', version: '1.2.3')\n",
     "src/ok.c": '/* time(NULL), getenv("x") */\nint f(void) {\n    log->printf("time(NULL)");\n    uptime(0);\n'
                 '    snprintf(a, b, "printf()");\n' + "    g();\n" * (FUNCTION_LINES - 5) + "}\n",
-    "src/os/clock.c": "    clock_gettime(CLOCK_REALTIME, &t);\n",
+    "src/os/clock.c": "    clock_gettime(CLOCK_REALTIME, &t);\n    timerfd_settime(fd, 0, &t, NULL);\n",
     "src/api/doctor.c": '    report(doctor, "E01", PAWL_CHECK_OK, "version", seen, "", "");\n',
     "tests/meson.build": "files('cli/doctor.bats')\ntest('ok', bats, args: files('ok.bats'))\ntest('a', files('a.c', 'a.bats'))\n",
     "tests/ok.bats": '    pawl run n -- sleep 60 &\n',
