@@ -1,5 +1,12 @@
 /* Tracks the health of the endpoints and the latency of the cluster. All functions except open and
- * close are thread-safe. */
+ * close are thread-safe.
+ *
+ * A request to a paused member, or one that a member forwarded to a failed leader, stays silent for
+ * too long. The client therefore gives it up after a timeout, and new connections prefer another
+ * endpoint. A fixed timeout would not work. A short one gives up every request of a cluster that is
+ * only slow, and the retries add to its load. A long one uses up the lease. So the timeout is twice
+ * the recent peak latency, and at least a second. A request that was given up counts as a sample,
+ * so the timeout doubles until the replies of a slow cluster arrive in time. */
 #ifndef PAWL_BACKENDS_ETCD_CLUSTER_H
 #define PAWL_BACKENDS_ETCD_CLUSTER_H
 #include "backends/etcd/etcd.h"
@@ -18,7 +25,6 @@ void etcd_skip_endpoint(struct backend *backend, size_t endpoint, uint64_t addre
 /* Records how long a request took, or how long it waited without a reply. */
 void etcd_record_latency(struct backend *backend, int64_t sent_ns, int64_t now_ns);
 
-/* Returns how long to wait for one endpoint before trying another: twice the recent peak latency.
- * Each expiry therefore doubles the timeout, until the replies of a slow cluster arrive in time. */
+/* Returns how long to wait for one endpoint before trying another. */
 int64_t etcd_failover_timeout_ns(struct backend *backend, int64_t now_ns);
 #endif

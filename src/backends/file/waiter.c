@@ -9,6 +9,7 @@
 #include "backends/file/waiter.h"
 #include "base/list.h"
 #include "os/poller.h"
+#include <assert.h>
 #include <dlfcn.h>
 #include <errno.h>
 #include <link.h>
@@ -160,6 +161,7 @@ static struct file_waiter *pop_idle(struct waiter_pool *pool) {
     struct file_waiter *waiter = list_first(&pool->idle);
     if (waiter) {
         list_remove(&pool->idle, waiter, link);
+        assert(pool->n_idle > 0);
         pool->n_idle--;
     }
     pthread_mutex_unlock(&pools_mutex);
@@ -184,6 +186,7 @@ int waiter_start(struct waiter_pool *pool, const struct lockfile *file, bool sha
 
     poller_drain(waiter->fd);
     waiter->finished = false;
+    assert(copy.lock_fd >= 0); /* -1 marks an idle thread */
     waiter->file = copy;
     waiter->shared = shared;
     waiter->pool = pool;

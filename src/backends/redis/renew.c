@@ -104,6 +104,7 @@ static void submit_next_step(struct backend_conn *conn, struct single_renewal *s
     static const char *const kinds[RENEWAL_STEPS] = {"lock", "leases", "lock", "readers"};
     const char *step_keys[RENEWAL_STEPS] = {keys.lock, keys.leases, keys.lock, keys.readers};
     int step = single->n_steps++;
+    assert(step < RENEWAL_STEPS);
 
     struct buffers buffers;
     args.n = 0; /* this step declares only one of the keys */
@@ -144,6 +145,7 @@ static void on_single_renewal(struct redis_result *result, void *data) {
     } else if (may_have_run && batch->result == OP_FAILED) {
         batch->result = OP_INDETERMINATE;
     }
+    assert(batch->n_pending > 0);
     if (--batch->n_pending > 0) return;
 
     call_complete(batch->call, batch->result);

@@ -121,6 +121,7 @@ static void succeed(struct acquisition *acquisition) {
     struct call *call = acquisition->call;
 
     assert(votes_have_quorum(&acquisition->votes, grant->token));
+    assert(grant->token != 0);
     call->grant->token = grant->token;
     call->grant->remaining_ms = votes_remaining_ms(&acquisition->votes, grant->token);
     call->grant->priv = redlock_grant_ref(grant);

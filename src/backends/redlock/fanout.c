@@ -299,7 +299,8 @@ static void deliver_reply(struct fanout_command *command, int i, redisReply **re
         node_update_voting_state(&command->conn->nodes[i], *reply, command->epoch);
     if (!fanout) return;
 
-    assert(fanout->command == command); /* replies to a replaced request never count */
+    assert(fanout->command == command);        /* replies to a replaced request never count */
+    assert(!node_set_has(fanout->replied, i)); /* an instance votes once, even after a resend */
     fanout->replied |= node_set_of(i);
     if ((*reply)->type == REDIS_REPLY_ERROR) fanout->refused |= node_set_of(i);
     if (command->checks_voter) record_abstention(fanout, i, *reply);

@@ -6,6 +6,7 @@
 #include <string.h>
 
 _Static_assert(sizeof(struct redlock_grant) <= 72, "a held lock must fit in 1 KiB");
+_Static_assert(NODES_MAX <= 16, "the sets in struct redlock_request have 16 bits");
 
 struct redlock_grant *redlock_grant_new(const struct backend *backend,
                                         const struct lock_request *request) {

@@ -268,6 +268,7 @@ static void on_bumped(void *data) {
     struct recovery *recovery = data;
     struct step *step = &recovery->step;
 
+    assert(node_set_count(step->replied) <= 1); /* bump_next asks one instance at a time */
     if (step->replied) {
         int i = node_set_first(step->replied);
         const struct step_reply *reply = &step->replies[i];

@@ -1,6 +1,7 @@
 #include "backends/redlock/release.h"
 #include "backends/redlock/errors.h"
 #include "os/clock.h"
+#include <assert.h>
 #include <stdlib.h>
 
 /* A release waits for a deciding vote for a third of the TTL, within these limits. */
@@ -48,6 +49,7 @@ void redlock_release_late_grant(struct backend_conn *conn, const struct redlock_
                                 int node) {
     struct release_request script;
 
+    assert(grant->released_on); /* a held lock must keep its instances */
     redlock_prepare_release(conn->backend, grant, &script);
     send_without_waiting(conn, &script, node_set_of(node));
 }

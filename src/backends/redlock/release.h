@@ -1,4 +1,14 @@
-/* Releases grants and cancels requests. */
+/* Releases grants and cancels requests.
+ *
+ * A release also tells the caller whether it still held the lock, so it is a vote like a renewal.
+ * Unlike a renewal, it destroys its own evidence. If a reply is lost, the retry finds no lock on
+ * that instance, just as after an expiry. The request therefore remembers which instances an
+ * earlier release may have reached, and which ones had lost the lock (struct redlock_request). A
+ * missing lock on one of the former does not count as a loss.
+ *
+ * A release can also overtake the acquire or repair that it should undo, if they use different
+ * links. The late reply then shows a grant that was already released, and the client releases it
+ * again. */
 #ifndef PAWL_BACKENDS_REDLOCK_RELEASE_H
 #define PAWL_BACKENDS_REDLOCK_RELEASE_H
 #include "backends/redlock/fanout.h"
