@@ -1,6 +1,23 @@
-/* Decides whether a guard accepts a token. These functions do no I/O and read no clock. */
+/* Decides whether a guard accepts a token. These functions do no I/O and read no clock.
+ *
+ * A lock cannot stop a holder that was paused beyond its lease from writing later. So the resource
+ * stores a mark, the highest token that it has accepted, and refuses lower ones. The rule `ge`
+ * accepts any number of writes with the mark's token, and `gt` accepts one. The tokens of different
+ * locks say nothing about each other, so the mark also names its lock.
+ *
+ * Checking writes is not enough for a holder that reads first, because the mark rises only with its
+ * first write. A seal raises the mark without writing:
+ *
+ *     without a seal                     with a seal
+ *     B (token 8) reads                  B (token 8) seals, and then reads
+ *     A (token 7) writes: accepted       A (token 7) writes: refused
+ *     B writes, and A's update is lost   B writes
+ *
+ * The Redis and PostgreSQL stores repeat these rules in guard.lua and guard.sql, which run in the
+ * server. tests/contract/guard compares each store with guard_check. */
 #include "base/token.h"
 #include "guard/store.h"
+#include <assert.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -55,6 +72,7 @@ int guard_check(const struct guard_state *state, const struct guard_fence *fence
     snprintf(mark.lock, sizeof mark.lock, "%s", fence->lock);
     if (fence->service || !same_token)
         snprintf(mark.service, sizeof mark.service, "%s", fence->service ? fence->service : "");
+    assert(!exists || mark.token >= state->mark.token); /* only a reset lowers the mark */
     *ret = mark;
     return PAWL_OK;
 }

@@ -1,7 +1,9 @@
 /* Orders the writers of a dir: guard that poll for a lock file.
  *
  * Polling alone is unfair: a busy writer locks again microseconds after it unlocks. So a waiter
- * publishes a ticket, and tries the lock only when no earlier ticket exists. Seals go first.
+ * publishes a ticket, and tries the lock only when no earlier ticket exists. A ticket is the
+ * arrival time, plus an hour for anything but a seal. A new holder's seal thus overtakes the writes
+ * that the previous holder has queued, and they are refused.
  *
  * A ticket is a shared lock on one byte after byte 0, so it disappears with its process. It must be
  * renewed, so a stopped waiter delays the others for one second at most. The queue affects only
