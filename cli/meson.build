@@ -3,7 +3,7 @@ cli_commands = files(
   'cmd/break.c',
   'cmd/demo.c',
   'cmd/doctor.c',
-  'cmd/doctor_report.c',
+  'cmd/doctor_acl.c',
   'cmd/guard.c',
   'cmd/guard_exec.c',
   'cmd/guard_show.c',

@@ -114,7 +114,7 @@ _pawl() {
     hold) options="$general $service $lock --json $acquire -d --detach --metrics-dir" ;;
     release | version) options="$general --json" ;;
     who | ls) options="$general $service --json $wait --slots" ;;
-    doctor) options="$general $service $lock --json --guarantees --acl --seal $wait" ;;
+    doctor) options="$general $service $lock --json --acl --seal $wait" ;;
     watch) options="$general $service --json $wait --every --slots" ;;
     break) options="$general $service --json $wait --now --label" ;;
     init) options="$general $service $wait --print --floor" ;;

@@ -41,7 +41,6 @@ complete -c pawl -n '__pawl_using run hold who ls watch break doctor init token 
 complete -c pawl -n '__pawl_using run hold release who ls watch break doctor token guard version' -l json -d 'print results as JSON'
 complete -c pawl -n '__pawl_using run hold who ls watch break doctor init token' -s w -l wait -l timeout -x -d 'how long to wait'
 
-complete -c pawl -n '__pawl_using doctor' -l guarantees -d 'print which guarantees hold'
 complete -c pawl -n '__pawl_using doctor' -l seal -x -d 'check this guard, too'
 complete -c pawl -n '__pawl_using doctor' -l acl -d 'print the required permissions'
 complete -c pawl -n '__pawl_using run hold doctor' -s t -l ttl -x -d 'how long a lock outlives a crashed holder'

@@ -565,12 +565,18 @@ int pawl_tokens_advance(pawl_client *client, int64_t to, int64_t wait_ms, pawl_t
                         pawl_error *error);
 
 /* Levels of a finding. SKIPPED means that the check could not run, for example without
- * permission. */
-enum pawl_check_level { PAWL_CHECK_OK, PAWL_CHECK_WARNING, PAWL_CHECK_UNSAFE, PAWL_CHECK_SKIPPED };
+ * permission. A NOTE is a fact or a limit that is neither a pass nor a problem. */
+enum pawl_check_level {
+    PAWL_CHECK_OK,
+    PAWL_CHECK_WARNING,
+    PAWL_CHECK_UNSAFE,
+    PAWL_CHECK_SKIPPED,
+    PAWL_CHECK_NOTE
+};
 typedef struct {
     size_t size;
     int level;            /* PAWL_CHECK_* */
-    const char *id;       /* a stable identifier, such as "R04" */
+    const char *id;       /* a stable identifier, such as "R03" */
     const char *subject;  /* such as "eviction" */
     const char *observed; /* what the check found */
     const char *reason;   /* why that is a problem, or "" */

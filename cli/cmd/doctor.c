@@ -1,5 +1,5 @@
 /* pawl doctor: checks whether a service is safe for locks. The report shows a summary, then the
- * problems, the passed checks and the skipped checks. */
+ * problems, the passed checks, the skipped checks and the notes. */
 #include "cli/cmd/doctor.h"
 #include "cli/cmd/commands.h"
 #include "cli/common/open.h"
@@ -18,9 +18,8 @@ static const char usage[] =
     "      --for efficiency   ignore problems that only cause occasional duplicate work\n"
     "      --seal GUARD[#RESOURCE]  also check the guard that you will use with pawl run --seal;\n"
     "                         this leaves a record named pawl-doctor in the guard\n"
-    "      --guarantees       print which guarantees hold in this setup\n"
     "      --acl              print the permissions that locks need, without connecting\n"
-    "      --json             print one JSON object per finding, guarantee or line\n"
+    "      --json             print one JSON object per finding or line\n"
     "  -t, --ttl 15s          the TTL that your locks will use\n"
     "  -w, --wait 10s         how long to wait for the service to reply\n"
     "  -u, --url URL   -v   -q   --label TEXT   --log text|json\n"
@@ -28,15 +27,15 @@ static const char usage[] =
     "Exit: 0 no problems; 1 warnings; 2 unsafe; 119 refused; 120 unreachable or denied;\n"
     "125 failed.\n";
 
-/* The command adds one check and two notes to the findings of the library. */
+/* The command adds this check, and the note C07, to the findings of the library. */
 #define ID_GUARD "C05"
-static const char ID_COST[] = "C06";
-static const char ID_PERMISSIONS[] = "C07";
-
-static const char ID_PROXY_LIMIT[] = "P16"; /* a note of the PostgreSQL backend */
 
 static const char *const text_levels[] = {"ok", "warn", "UNSAFE", "skipped"};
-static const char *const json_levels[] = {"ok", "warning", "unsafe", "unseen"};
+static const char *const json_levels[] = {"ok", "warning", "unsafe", "unseen", "note"};
+
+static bool is_problem(int level) {
+    return level == PAWL_CHECK_WARNING || level == PAWL_CHECK_UNSAFE;
+}
 
 /* Returns false for findings whose only effect is an occasional double grant or a lower token. */
 static bool affects_efficiency(const char *id, int level) {
@@ -65,7 +64,7 @@ static int add_finding(const pawl_finding *finding, void *data) {
                                                           strdup(finding->observed),
                                                           strdup(finding->reason),
                                                           strdup(finding->fix)};
-    if (level == PAWL_CHECK_SKIPPED) return 0;
+    if (!is_problem(level)) return 0;
     if (level > findings->worst) findings->worst = level;
     if (level > findings->worst_of_service && strcmp(finding->id, ID_GUARD) != 0)
         findings->worst_of_service = level;
@@ -118,12 +117,6 @@ static void print_finding(const struct finding *finding) {
 /* The mechanism that prevents writes by a stale holder. */
 enum fence { FENCE_NONE, FENCE_BACKEND, FENCE_GUARD };
 
-/* Notes are informational, and are printed in full after the findings. */
-static bool is_note(const struct finding *finding) {
-    return strcmp(finding->id, ID_COST) == 0 || strcmp(finding->id, ID_PERMISSIONS) == 0 ||
-           strcmp(finding->id, ID_PROXY_LIMIT) == 0;
-}
-
 static void print_level(const struct findings *findings, int level) {
     for (int i = 0; i < findings->count; i++)
         if (findings->items[i].level == level) print_finding(&findings->items[i]);
@@ -133,7 +126,7 @@ static void print_level(const struct findings *findings, int level) {
  * first such pass, so that each check is listed once. */
 static int count_passes(const struct findings *findings, int index) {
     const struct finding *finding = &findings->items[index];
-    if (finding->level != PAWL_CHECK_OK || is_note(finding)) return 0;
+    if (finding->level != PAWL_CHECK_OK) return 0;
 
     int passes = 0;
     for (int i = 0; i < findings->count; i++) {
@@ -146,24 +139,7 @@ static int count_passes(const struct findings *findings, int index) {
     return passes;
 }
 
-static bool is_next_id(const char *id, const char *previous) {
-    return *id == *previous && atoi(id + 1) == atoi(previous + 1) + 1;
-}
-
-/* Returns the index of the last consecutive check that passed on the same number of instances. */
-static int find_range_end(const struct findings *findings, int first, int instances) {
-    int last = first;
-    for (int i = first + 1; i < findings->count; i++) {
-        int passes = count_passes(findings, i);
-        if (passes == 0) continue;
-        if (passes != instances || !is_next_id(findings->items[i].id, findings->items[last].id))
-            break;
-        last = i;
-    }
-    return last;
-}
-
-/* Prints the passed checks on one line. Repeated checks are merged: "L01-L06 on 5 instances". */
+/* Prints the passed checks on one line. Repeated checks are merged: "L01 on 5 instances". */
 static void print_passed(const struct findings *findings) {
     char *line = NULL;
     size_t length = 0;
@@ -177,37 +153,33 @@ static void print_passed(const struct findings *findings) {
 
         fprintf(out, "%s%s", separator, findings->items[i].id);
         separator = "  ";
-        if (instances == 1) {
+        if (instances == 1)
             fprintf(out, " %s", findings->items[i].subject);
-            continue;
-        }
-
-        int last = find_range_end(findings, i, instances);
-        if (last != i) fprintf(out, "-%s", findings->items[last].id);
-        fprintf(out, " on %d instances", instances);
-        i = last;
+        else
+            fprintf(out, " on %d instances", instances);
     }
 
     if (fclose(out) == 0) print_wrapped("ok      ", line, "  ");
     free(line);
 }
 
-/* Permission commands are not wrapped, so that the user can copy them. */
-static void print_note(const struct finding *finding) {
-    char prefix[16];
-    snprintf(prefix, sizeof prefix, "%-8s", finding->subject);
-    if (strcmp(finding->id, ID_PERMISSIONS) != 0) {
-        print_line(prefix, finding->observed);
-        return;
-    }
+static void print_notes(const struct findings *findings) {
+    for (int i = 0; i < findings->count; i++) {
+        if (findings->items[i].level != PAWL_CHECK_NOTE) continue;
 
-    fputs(prefix, stdout);
-    for (const char *cursor = finding->observed; *cursor; cursor++)
-        if (*cursor == '\n')
-            fputs("\n        ", stdout);
-        else
-            putchar(*cursor);
-    putchar('\n');
+        char prefix[32];
+        snprintf(prefix, sizeof prefix, "%-7s ", findings->items[i].subject);
+        print_line(prefix, findings->items[i].observed);
+    }
+}
+
+/* The commands are not wrapped, so that the user can copy them. Modifies `text`. */
+static void print_commands(char *text, const char *label) {
+    for (char *line; (line = strsep(&text, "\n")); label = "") {
+        printf("%-8s", label);
+        print_escaped(stdout, line);
+        putchar('\n');
+    }
 }
 
 static const char *correctness_summary(const struct findings *findings, enum fence fence) {
@@ -229,32 +201,7 @@ static void print_findings(const struct findings *findings, enum fence fence) {
     print_passed(findings);
     print_level(findings, PAWL_CHECK_SKIPPED);
     puts("");
-    for (int i = 0; i < findings->count; i++)
-        if (is_note(&findings->items[i])) print_note(&findings->items[i]);
-}
-
-/* Only a connection shows that a Redis URL leads to a cluster. */
-static void add_cluster_permissions(const struct findings *findings, char text[DOCTOR_TEXT_SIZE]) {
-    for (int i = 0; i < findings->count; i++) {
-        if (strcmp(findings->items[i].id, "R17") != 0) continue;
-
-        size_t used = strlen(text);
-        const char *default_prefix = strstr(text, " ~pawl:* ") ? " ~{pawl}:* &{pawl}:*" : "";
-        snprintf(text + used, DOCTOR_TEXT_SIZE - used, " +cluster|slots +asking%s", default_prefix);
-    }
-}
-
-static void add_notes(struct findings *findings, const struct common_options *common) {
-    char text[DOCTOR_TEXT_SIZE];
-    pawl_finding note = {sizeof note, PAWL_CHECK_OK, ID_COST, "cost", text, "", ""};
-    doctor_format_cost(backend_of_url(common->url), findings, common->ttl_ms, text);
-    if (*text) add_finding(&note, findings);
-    note.id = ID_PERMISSIONS;
-    note.subject = "acl";
-    if (!doctor_format_permissions(common->url, findings, text)) return;
-
-    add_cluster_permissions(findings, text);
-    add_finding(&note, findings);
+    print_notes(findings);
 }
 
 /* This does not connect, because the missing permissions may prevent that. */
@@ -306,8 +253,7 @@ static void add_guard_finding(struct findings *findings, enum fence fence,
 static void ignore_correctness_findings(struct findings *findings) {
     for (int i = 0; i < findings->count; i++) {
         struct finding *finding = &findings->items[i];
-        if (finding->level != PAWL_CHECK_SKIPPED &&
-            !affects_efficiency(finding->id, finding->level))
+        if (is_problem(finding->level) && !affects_efficiency(finding->id, finding->level))
             finding->level = PAWL_CHECK_OK;
     }
 
@@ -315,26 +261,26 @@ static void ignore_correctness_findings(struct findings *findings) {
 }
 
 static void print_report(const struct findings *findings, const struct common_options *common,
-                         bool guarantees, enum fence fence) {
-    if (common->json && !guarantees) {
+                         enum fence fence) {
+    char acl[DOCTOR_TEXT_SIZE];
+    bool has_acl = doctor_format_permissions(common->url, findings, acl);
+
+    if (common->json) {
         for (int i = 0; i < findings->count; i++)
             print_json(&findings->items[i]);
+        char id[] = "C07", subject[] = "acl";
+        if (has_acl) print_json(&(struct finding){PAWL_CHECK_NOTE, id, subject, acl, NULL, NULL});
         return;
     }
-
     if (log_settings.quiet) return;
 
-    if (!common->json) {
-        char *url = display_url(common->url);
-        print_escaped(stdout, url ? url : "?");
-        putchar('\n');
-        free(url);
-    }
+    char *url = display_url(common->url);
+    print_escaped(stdout, url ? url : "?");
+    putchar('\n');
+    free(url);
 
-    if (guarantees)
-        doctor_print_guarantees(backend_of_url(common->url), findings, common->json);
-    else
-        print_findings(findings, fence);
+    print_findings(findings, fence);
+    if (has_acl) print_commands(acl, "acl");
 }
 
 /* Logs the warnings that acquiring the test lock causes. */
@@ -357,7 +303,7 @@ static enum fence check_fencing(pawl_client *client, struct seal *seal, bool for
     return fence;
 }
 
-static int run_checks(const struct common_options *common, struct seal *seal, bool guarantees) {
+static int run_checks(const struct common_options *common, struct seal *seal) {
     pawl_options options;
     make_client_options(common, &options);
     options.for_correctness = 0; /* report an unsafe service instead of refusing to open it */
@@ -373,9 +319,8 @@ static int run_checks(const struct common_options *common, struct seal *seal, bo
         code = log_pawl_error(NULL, &error);
     } else {
         enum fence fence = check_fencing(client, seal, common->for_correctness, &findings);
-        add_notes(&findings, common);
-        if (common->for_efficiency && !guarantees) ignore_correctness_findings(&findings);
-        print_report(&findings, common, guarantees, fence);
+        if (common->for_efficiency) ignore_correctness_findings(&findings);
+        print_report(&findings, common, fence);
         code = findings.worst;
     }
 
@@ -385,13 +330,10 @@ static int run_checks(const struct common_options *common, struct seal *seal, bo
 }
 
 int cmd_doctor(int argc, char **argv) {
-    bool guarantees = false;
     bool acl = false;
     const char *guard = NULL;
-    const struct option_spec options[] = {{"guarantees", OPT_ON, &guarantees},
-                                          {"acl", OPT_ON, &acl},
-                                          {"seal", OPT_ONCE, &guard},
-                                          {NULL}};
+    const struct option_spec options[] = {
+        {"acl", OPT_ON, &acl}, {"seal", OPT_ONCE, &guard}, {NULL}};
     const struct subcommand subcommand = {
         .name = "doctor",
         .usage = usage,
@@ -406,15 +348,13 @@ int cmd_doctor(int argc, char **argv) {
     int code = parse_options(&subcommand, argc, argv, &common, NULL);
     if (code != PARSE_CONTINUE) return code;
 
-    if (acl && guarantees)
-        return log_error(EXIT_FAILED, NULL, "doctor: use --acl or --guarantees, not both");
     if (acl) return print_permissions(&common);
 
     struct seal *seal = NULL;
     code = guard ? seal_open(guard, "pawl-doctor", common.url, &seal) : 0;
     if (code) return code;
 
-    code = run_checks(&common, seal, guarantees);
+    code = run_checks(&common, seal);
     seal_close(seal);
     return code;
 }

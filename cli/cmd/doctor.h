@@ -1,4 +1,4 @@
-/* Declarations shared by doctor.c and doctor_report.c. */
+/* Declarations shared by doctor.c and doctor_acl.c. */
 #ifndef PAWL_CLI_CMD_DOCTOR_H
 #define PAWL_CLI_CMD_DOCTOR_H
 #include "cli/common/open.h"
@@ -22,20 +22,13 @@ struct findings {
     struct finding items[DOCTOR_FINDINGS_MAX];
     int count;
     bool for_correctness;
-    int worst;            /* the highest level, ignoring skipped checks */
+    int worst;            /* the highest level, ignoring skipped checks and notes */
     int worst_of_service; /* like `worst`, but ignores the guard check */
     int worst_efficiency; /* like `worst`, but ignores findings that affect only correctness */
 };
-
-/* Describes the resources that a lock and a client use. The text is empty for mem:. */
-void doctor_format_cost(const char *backend, const struct findings *findings, int64_t ttl_ms,
-                        char ret[DOCTOR_TEXT_SIZE]);
 
 /* Formats the commands that grant the minimum permissions. `findings` is NULL without a
  * connection. Returns false if there are no such commands. */
 bool doctor_format_permissions(const char *url, const struct findings *findings,
                                char ret[DOCTOR_TEXT_SIZE]);
-
-/* Prints whether each guarantee holds, given the findings. */
-void doctor_print_guarantees(const char *backend, const struct findings *findings, bool json);
 #endif

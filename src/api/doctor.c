@@ -1,5 +1,5 @@
-/* The doctor checks that apply to every backend: a test lock, its latency, the clocks and the token
- * counter. Each backend adds its own checks. */
+/* The doctor checks that apply to every backend: a test lock, the clocks and the token counter.
+ * Each backend adds its own checks. */
 #include "api/client.h"
 #include "api/queries.h"
 #include "base/export.h"
@@ -8,9 +8,8 @@
 #include "os/random.h"
 #include <inttypes.h>
 #include <stdio.h>
-#include <stdlib.h>
 
-enum { ROUNDS = 5, MAX_SKEW_MS = 1000, TEST_LOCK_TTL_MS = 5000 };
+enum { MAX_SKEW_MS = 1000, TEST_LOCK_TTL_MS = 5000 };
 
 struct report {
     pawl_finding_fn *fn;
@@ -36,18 +35,10 @@ static void report_status(struct report *report, const char *id, int level, cons
     report_problem(report, id, level, subject, observed, "", "");
 }
 
-static int compare_durations(const void *a, const void *b) {
-    const int64_t left = *(const int64_t *)a;
-    const int64_t right = *(const int64_t *)b;
-    return (left > right) - (left < right);
-}
-
-/* Measures the median time to acquire and release a test lock. Returns false if that fails. */
+/* Acquires and releases a test lock. Returns false if that fails. */
 static bool check_test_lock(pawl_client *client, int64_t wait_ms, struct report *report) {
-    char observed[96];
     char name[32] = DOCTOR_LOCK_NAME;
     unsigned char suffix[8];
-    int64_t durations_ns[ROUNDS];
     pawl_error error = PAWL_ERROR_INIT;
     random_bytes(suffix, sizeof suffix);
     /* Lock files are never removed, so only leased locks get a random name. */
@@ -57,45 +48,27 @@ static bool check_test_lock(pawl_client *client, int64_t wait_ms, struct report 
         hex_encode(suffix, sizeof suffix, name + length + 1);
     }
 
-    for (int i = 0; i < ROUNDS; i++) {
-        pawl_acquire_options options = PAWL_ACQUIRE_INIT;
-        pawl_lock *lock;
-        int64_t started_ns = clock_now_ns();
-        /* Keep the ttl short. A Redlock node that restarts empty cannot vote for the longest ttl
-         * that has been used. */
-        if (client->service.caps.lease_scope == LEASE_SCOPE_LOCK &&
-            client->options.ttl_ms > TEST_LOCK_TTL_MS)
-            options.ttl_ms = max_i64(TEST_LOCK_TTL_MS, 2 * client->options.margin_ms);
-        options.wait_ms = wait_ms > 0 ? wait_ms : REQUEST_TIMEOUT_MS;
-        int code = pawl_acquire(client, name, &options, &lock, &error);
-        if (!code) code = pawl_release(lock, options.wait_ms, &error);
-        durations_ns[i] = clock_now_ns() - started_ns;
-        if (!code) continue;
-        /* A busy test lock does not indicate a problem with the service. */
-        if (code == PAWL_EBUSY || code == PAWL_ETIMEOUT)
-            report_status(report, "C01", PAWL_CHECK_SKIPPED, "test lock", error.message);
-        else
-            report_problem(report, "C01", PAWL_CHECK_UNSAFE, "test lock", error.message,
-                           "a test lock could not be acquired and released",
-                           "correct this error; other findings may show its cause");
-        return false;
-    }
+    /* Keep the ttl short. A Redlock node that restarts empty cannot vote for the longest ttl that
+     * has been used. */
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    if (client->service.caps.lease_scope == LEASE_SCOPE_LOCK &&
+        client->options.ttl_ms > TEST_LOCK_TTL_MS)
+        options.ttl_ms = max_i64(TEST_LOCK_TTL_MS, 2 * client->options.margin_ms);
+    options.wait_ms = wait_ms > 0 ? wait_ms : REQUEST_TIMEOUT_MS;
 
-    qsort(durations_ns, ROUNDS, sizeof *durations_ns, compare_durations);
-    int64_t median_us = durations_ns[ROUNDS / 2] / 1000;
-    int64_t ttl_ms = client->options.ttl_ms;
-    snprintf(observed, sizeof observed, "acquired and released in %" PRId64 ".%03d ms",
-             median_us / 1000, (int)(median_us % 1000));
-    bool slow =
-        client->service.caps.lease_scope != LEASE_SCOPE_NONE && median_us / 1000 > ttl_ms / 20;
-    if (slow)
-        report_problem(
-            report, "C01", PAWL_CHECK_WARNING, "test lock", observed,
-            "this is more than 5% of the ttl, so a latency spike could cause a lock to be lost",
-            "use a longer ttl, or a service with lower latency");
+    pawl_lock *lock;
+    int code = pawl_acquire(client, name, &options, &lock, &error);
+    if (!code) code = pawl_release(lock, options.wait_ms, &error);
+
+    if (!code)
+        report_status(report, "C01", PAWL_CHECK_OK, "test lock", "acquired and released");
+    else if (code == PAWL_EBUSY || code == PAWL_ETIMEOUT) /* not a problem with the service */
+        report_status(report, "C01", PAWL_CHECK_SKIPPED, "test lock", error.message);
     else
-        report_status(report, "C01", PAWL_CHECK_OK, "test lock", observed);
-    return true;
+        report_problem(report, "C01", PAWL_CHECK_UNSAFE, "test lock", error.message,
+                       "a test lock could not be acquired and released",
+                       "correct this error; other findings may show its cause");
+    return code == PAWL_OK;
 }
 
 static void check_clock_skew(const pawl_tokens *tokens, struct report *report) {

@@ -17,6 +17,7 @@ if needs_resp
     'resp/acl.c',
     'resp/config.c',
     'resp/conn.c',
+    'resp/doctor.c',
     'resp/errors.c',
     'resp/handshake.c',
     'resp/link.c',

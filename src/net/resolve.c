@@ -132,12 +132,6 @@ enum op_result resolve(const char *host, int port, struct deadline deadline,
     return result;
 }
 
-bool resolve_is_loopback(const char *host) {
-    struct in6_addr ipv6;
-    if (strcmp(host, "localhost") == 0 || strncmp(host, "127.", 4) == 0) return true;
-    return inet_pton(AF_INET6, host, &ipv6) == 1 && IN6_IS_ADDR_LOOPBACK(&ipv6);
-}
-
 static void *ip_of(struct sockaddr_storage *address) {
     return address->ss_family == AF_INET ? (void *)&((struct sockaddr_in *)address)->sin_addr
                                          : (void *)&((struct sockaddr_in6 *)address)->sin6_addr;

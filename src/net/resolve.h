@@ -43,9 +43,6 @@ struct address_cursor {
 enum op_result resolve_connect_next(const char *host, int port, struct address_cursor *cursor,
                                     struct deadline deadline, int *ret_fd, pawl_error *error);
 
-/* Returns whether `host` is "localhost" or a loopback address. This does no DNS lookup. */
-bool resolve_is_loopback(const char *host);
-
 /* resolve_peer writes the remote address of a socket, or THIS_MACHINE if it is the same as the
  * local address. It writes an empty string if the socket is not connected. */
 #define THIS_MACHINE "this machine"

@@ -99,50 +99,11 @@ cell() { awk -F ' *[|] *' -v n="$(($1 + 1))" '{ print $n }'; }
     run -0 pawl run -u file:locks --for correctness strict -- echo alone
 }
 
-@test "the documented operating costs match doctor's report" {
-    pawl init "$PAWL_TEST_POSTGRESQL"
-    start_redlock
-    n=0
-    for url in file:locks "$PAWL_TEST_REDIS" "$redlock" "$PAWL_TEST_ETCD" "$PAWL_TEST_POSTGRESQL"; do
-        kind=${url%%:*}
-        row=$(sed -n '/^## Operating costs/,/^## Production/p' "$page" | grep "^| \`$kind:\`")
-        cost=$(pawl doctor --json -w 30s "$url" | jq -r 'select(.id == "C06").seen') || true
-        [ "$(cell 4 <<<"$row")" = "$cost" ]
-        n=$((n + 1))
-    done
-    [ "$n" = 5 ]
-
-    # PostgreSQL findings explain how many lock table entries and connections a workload needs.
-    pawl doctor --json "$PAWL_TEST_POSTGRESQL" >all || true
-    jq -es 'map(select(.id == "P04"))[0].seen | contains("acquisitions per second times seconds held")' all
-    jq -es 'map(select(.id == "P03"))[0].seen | test("enough for [0-9]+ more holders or waiters")' all
-
-    # The Redis server receives two requests per lock.
+@test "a Redis lock costs two requests, as documented" {
     pawl run -u "$PAWL_TEST_REDIS" cost true
     redis-cli -p "$PAWL_TEST_REDIS_PORT" CONFIG RESETSTAT
     pawl run -u "$PAWL_TEST_REDIS" cost true
     [ "$(redis-cli -p "$PAWL_TEST_REDIS_PORT" INFO commandstats | sed -n 's/^cmdstat_eval[a-z]*:calls=\([0-9]*\).*/\1/p' | paste -sd+)" = 2 ]
-}
-
-# doctor.bats covers file: and Redis.
-@test "doctor's guarantees match the README for PostgreSQL, etcd and Redlock" {
-    pawl init "$PAWL_TEST_POSTGRESQL"
-    start_redlock
-    n=0
-    while IFS= read -r row; do
-        guarantee=$(cell 1 <<<"$row")
-        column=3
-        for url in "$PAWL_TEST_POSTGRESQL" "$PAWL_TEST_ETCD" "$redlock"; do
-            column=$((column + 1))
-            [ "$guarantee $column" != "service failover 5" ] || continue # A single etcd member cannot fail over.
-            kept=$(pawl doctor --guarantees --json -w 30s "$url" | jq -r --arg p "$guarantee" 'select(.promise == $p or .promise == "one holder, " + $p).kept') || true
-            [ -n "$kept" ]
-            case $(cell "$column" <<<"$row") in *'**no**'*) [ "$kept" = no ] ;; *) [ "$kept" != no ] ;; esac ||
-                { echo "$guarantee: $url: $kept, README: $row" && return 1; }
-            n=$((n + 1))
-        done
-    done < <(grep -E '^\| (one holder|holder paused|service failover|clocks jump|freed after|order of)' "$BATS_TEST_DIRNAME/../../README.md")
-    [ "$n" = 17 ]
 }
 
 @test "the cycle benchmark and its baseline run on every service" {

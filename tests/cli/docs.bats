@@ -291,7 +291,7 @@ assert_tested_version() { # BACKEND VERSION
         pawl guard get --json "$seal" x
         pawl run -u "$url" -v --log json n -- true 2>&1
         pawl hold -u "$url" n < <(:)
-        for subcommand in "token show" version doctor "doctor --guarantees"; do PAWL_URL=$url pawl $subcommand --json || true; done
+        for subcommand in "token show" version doctor; do PAWL_URL=$url pawl $subcommand --json || true; done
         cat receipts
     } >objects
     jq -r '.. | objects | keys[]' objects | sort -u >fields

@@ -13,7 +13,7 @@ teardown() {
     [ -z "${PAWL_TEST_REDIS:-}" ] || {
         redis ACL DELUSER limited
         redis REPLICAOF NO ONE
-        redis CONFIG SET maxmemory 0 maxmemory-policy noeviction appendonly no timeout 0 maxclients 10000 min-replicas-to-write 0
+        redis CONFIG SET maxmemory 0 maxmemory-policy noeviction appendonly no min-replicas-to-write 0
         redis FLUSHALL
     }
 }
@@ -22,8 +22,6 @@ need_redis() {
     [ -n "${PAWL_TEST_REDIS:-}" ] || skip "no redis-server"
     export PAWL_URL=$PAWL_TEST_REDIS
 }
-# With this TTL, a slow machine cannot trigger the latency warning (C01).
-doctor() { pawl doctor -t 1h "$@"; }
 need_mount_namespace() { [ "$(id -u)" = 0 ] && unshare -m true 2>/dev/null || skip "needs root and mount namespaces"; }
 
 @test "file: a healthy directory passes, and the test lock leaves one file" {
@@ -54,22 +52,16 @@ need_mount_namespace() { [ "$(id -u)" = 0 ] && unshare -m true 2>/dev/null || sk
     assert_doctor_finds "file: another user's directory" "+F02 warning" file:locks
 }
 
-@test "file: volatile file systems, low space and too many files are reported" {
+@test "file: volatile file systems are reported" {
     need_mount_namespace
     cat >mounts <<'EOF'
-doctor_problems() { "$PAWL" doctor --json "$@" | jq -r '"\(.id) \(.level)"' | grep -v ' ok$' | tr '\n' ' '; }
+doctor_problems() { "$PAWL" doctor --json "$@" | jq -r '"\(.id) \(.level)"' | grep -vE ' (ok|note)$' | tr '\n' ' '; }
 finds() { # DESCRIPTION DIRECTORY EXPECTED_FINDINGS
     [ "$(doctor_problems "file:$2")" = "$3" ] || { doctor_problems "file:$2"; exit 1; }
     printf '# %-62s %s\n' "file: $1" "$3" >>"$TABLE"
 }
-mount -t tmpfs -o size=900k,mode=700,nr_inodes=60000 tmpfs /mnt || exit 77
-finds "less than 1 MiB free" /mnt "F01 warning F03 unsafe "
-mount -t tmpfs -o size=200m,mode=700,nr_inodes=90 tmpfs /mnt || exit 77
-finds "fewer than 100 free inodes" /mnt "F01 warning F03 unsafe "
-mount -t tmpfs -o size=200m,mode=700,nr_inodes=60000 tmpfs /mnt || exit 77
+mount -t tmpfs -o size=200m,mode=700 tmpfs /mnt || exit 77
 finds "tmpfs" /mnt "F01 warning "
-(cd /mnt && seq 50001 | xargs touch)
-finds "more than 50,000 lock files" /mnt "F01 warning F05 warning "
 mkdir -m 700 /mnt/up /mnt/work /mnt/low /mnt/merged
 mount -t overlay -o lowerdir=/mnt/low,upperdir=/mnt/up,workdir=/mnt/work overlay /mnt/merged || exit 0
 finds "a container's overlay file system" /mnt/merged "F01 warning "
@@ -83,21 +75,19 @@ EOF
 
 @test "long lines wrap on a terminal but not in a pipe" {
     command -v script >/dev/null || skip "no script(1)"
-    for view in doctor "doctor --guarantees"; do
-        run script -qec "stty cols 76; '$PAWL' $view file:locks" /dev/null
-        folded=$(tr -d '\r' <<<"$output" | grep -v '^file:\|^acl')
-        [ "$(awk '{ if (length > most) most = length } END { print most }' <<<"$folded")" -le 76 ]
-        run pawl $view file:locks
-        [ "$(tr -s ' \n' ' ' <<<"$folded")" = "$(grep -v '^file:\|^acl' <<<"$output" | tr -s ' \n' ' ')" ]
-        [ "$(grep -v '^file:\|^acl' <<<"$output" | wc -l)" -lt "$(wc -l <<<"$folded")" ]
-    done
+    run script -qec "stty cols 76; '$PAWL' doctor file:locks" /dev/null
+    folded=$(tr -d '\r' <<<"$output" | grep -v '^file:\|^acl')
+    [ "$(awk '{ if (length > most) most = length } END { print most }' <<<"$folded")" -le 76 ]
+    run pawl doctor file:locks
+    [ "$(tr -s ' \n' ' ' <<<"$folded")" = "$(grep -v '^file:\|^acl' <<<"$output" | tr -s ' \n' ' ')" ]
+    [ "$(grep -v '^file:\|^acl' <<<"$output" | wc -l)" -lt "$(wc -l <<<"$folded")" ]
 }
 
 @test "mem: service checks are skipped for a backend that has none" {
     assert_doctor_finds "mem: no service to check" "C04 unseen" mem:
 }
 
-@test "common checks report failed locks, future tokens, unusable guards and latency" {
+@test "common checks report failed locks, future tokens and unusable guards" {
     pawl token advance file:locks --to $(($(date +%s%6N) + 3600000000))
     assert_doctor_finds "any: tokens are an hour ahead of the clock" "+C03 warning" file:locks
     mkdir -m 555 others
@@ -118,14 +108,14 @@ EOF
     [[ $(doctor_problems) != *C05* ]]
     assert_doctor_finds "any: --for correctness without a required guard" "C05 unsafe" --for correctness
     [[ $(doctor_problems file:locks --for correctness) != *C05* ]]
-    run -2 doctor --for correctness
+    run -2 pawl doctor --for correctness
     [[ ${lines[1]} == "good for   efficiency: yes        correctness: with a guard only"* ]]
     assert_output_contains "no guard is specified"
     [[ $output != *postgresql:* ]]
     mkdir data
     printf a | pawl guard put --lock n --token 2000000000000 dir:data a
     for seal in dir:data dir:data#a dir:data#never; do
-        run -0 doctor --for correctness --seal "$seal"
+        run -0 pawl doctor --for correctness --seal "$seal"
         [[ ${lines[1]} == "good for   efficiency: yes        correctness: yes, with that guard" ]]
     done
     assert_doctor_finds "any: --for correctness with a working guard" "" --for correctness --seal dir:data
@@ -134,63 +124,47 @@ EOF
     : >regular-file
     assert_doctor_finds "any: a guard whose directory is a file" "C05 unsafe" --for correctness --seal dir:regular-file
     assert_doctor_finds "any: a guard whose directory's parent is a file" "C05 unsafe" --for correctness --seal dir:regular-file/data
-    run -2 doctor --for correctness --seal dir:gone/data
+    run -2 pawl doctor --for correctness --seal dir:gone/data
     assert_output_contains "correctness: with a guard only"
     assert_output_contains "cannot create the guard gone/data: No such file or directory"
     assert_doctor_finds "any: a missing guard on a backend that needs no guard" "+C05 unsafe" --seal dir:gone/data file:locks
     run pawl doctor --seal dir:data file:locks
     [[ ${lines[1]} == "good for   efficiency: yes        correctness: yes" ]]
     # doctor must not create a guard's storage.
-    for seal in dir:later dir:later#r; do run -0 doctor --for correctness --seal "$seal"; done
+    for seal in dir:later dir:later#r; do run -0 pawl doctor --for correctness --seal "$seal"; done
     [ ! -e later ]
-    run --separate-stderr -125 pawl doctor --acl --guarantees
-    assert_stderr_contains "not both"
-    start_delay_proxy "$PAWL_TEST_REDIS_PORT" 400
-    assert_doctor_finds "any: 0.4 s of latency with a TTL of 10 s" "+C01 warning" -t 10s -w 60s "redis://127.0.0.1:$slow"
 }
 
 @test "redis: a healthy server passes, and each bad setting is reported" {
     need_redis
     redis CONFIG SET appendonly yes appendfsync always
-    run -0 doctor
+    run -0 pawl doctor
     [[ ${lines[0]} == redis://* ]]
     [[ ${lines[1]} == "good for   efficiency: yes        correctness: with a guard only"* ]]
     [[ ${lines[2]} == "ok      C01 test lock  C02 clock"*"R12 permissions"* ]]
-    [[ ${lines[3]} == "cost    per lock: 1 key"* ]]
-    [[ ${lines[4]} == "acl     ACL SETUSER app on >PASSWORD ~pawl:* resetchannels &pawl:* +info"* ]]
-    [ "${#lines[@]}" = 5 ]
-    run pawl doctor # The renewal interval depends on the TTL, so use the default here.
-    assert_output_contains "1 renewal every 5s"
+    [[ ${lines[3]} == "acl     ACL SETUSER app on >PASSWORD ~pawl:* resetchannels &pawl:* +info"* ]]
+    [ "${#lines[@]}" = 4 ]
 
     redis SET pawl:%n 7 # Locks keep working until the next restart.
     assert_doctor_finds "redis: the token identity key was overwritten" "C03 unsafe"
-    run -2 doctor --for efficiency
+    run -2 pawl doctor --for efficiency
     redis DEL pawl:%n
     redis CONFIG SET maxmemory-policy allkeys-lru
     assert_doctor_finds "redis: maxmemory-policy allkeys-lru, no maxmemory" "R03 warning"
     redis CONFIG SET maxmemory 500mb
     assert_doctor_finds "redis: maxmemory-policy allkeys-lru" "R03 unsafe"
-    run -2 doctor --guarantees
-    [[ ${lines[1]} == "one holder, nothing failing "*" NO   Redis may evict locks when its memory is full (R03)" ]]
     redis CONFIG SET maxmemory-policy volatile-ttl
     assert_doctor_finds "redis: maxmemory-policy volatile-ttl" "R03 unsafe"
-    run -2 doctor
+    run -2 pawl doctor
     [[ ${lines[1]} == "good for   efficiency: NO        correctness: NO" ]]
     redis CONFIG SET maxmemory-policy noeviction
     assert_doctor_finds "redis: healthy" ""
-    redis CONFIG SET maxmemory "$(redis INFO memory | sed -n 's/^used_memory:\([0-9]*\).*/\1/p' | awk '{ print int($1 * 1.08) }')"
-    assert_doctor_finds "redis: more than 90 % of maxmemory is used" "R04 warning"
-    redis CONFIG SET maxmemory 0 timeout 60
-    assert_doctor_finds "redis: timeout 60 closes idle connections" "R09 warning"
-    redis CONFIG SET timeout 0 appendfsync everysec
+    redis CONFIG SET maxmemory 0 appendfsync everysec
     assert_doctor_finds "redis: appendfsync everysec" "R10 warning"
-    run -0 doctor --for efficiency
-    run -1 doctor
+    run -0 pawl doctor --for efficiency
+    run -1 pawl doctor
     redis CONFIG SET appendonly no
     assert_doctor_finds "redis: appendonly no" "R05 warning"
-    redis CONFIG SET appendonly yes appendfsync always maxclients 5
-    for _ in 1 2 3; do exec {idle}<>"/dev/tcp/127.0.0.1/$PAWL_TEST_REDIS_PORT"; done
-    assert_doctor_finds "redis: more than 80 % of maxclients are connected" "R08 warning"
 }
 
 # OPTION...: starts another server in the directory `own`, and sets $port.
@@ -208,7 +182,7 @@ start_redis() {
     start_redis --replicaof 127.0.0.1 "$PAWL_TEST_REDIS_PORT"
     wait_until 30 sh -c "redis-cli -p $PAWL_TEST_REDIS_PORT INFO replication | grep -q connected_slaves:1"
     assert_doctor_finds "redis: a replica without sentinels" "R02 unsafe"
-    run -0 doctor --for efficiency
+    run -0 pawl doctor --for efficiency
     [[ ${lines[1]} == "good for   efficiency: yes        correctness: NO" ]]
     assert_doctor_fails 120 "redis: the address of a replica" "replica" "redis://127.0.0.1:$port"
     redis CONFIG SET min-replicas-to-write 2
@@ -234,7 +208,7 @@ start_redis() {
         --loading-process-events-interval-bytes 1024 >log 2>&1 3>&- &
     pids+=($!)
     wait_until 30 sh -c "redis-cli -p $port INFO persistence | grep -q '^loading:1'"
-    assert_doctor_finds "redis: the server is loading its data" "+C01 unsafe R05 warning R07 warning" -w 4s "redis://127.0.0.1:$port"
+    assert_doctor_finds "redis: the server is loading its data" "+C01 unsafe R07 warning R05 warning" -w 4s "redis://127.0.0.1:$port"
 }
 
 @test "redis: fragile sentinel setups and clock skew are reported" {
@@ -260,15 +234,15 @@ start_redis() {
     assert_doctor_finds "redis: healthy, with three sentinels" "" "$sentinels"
     twice=redis+sentinel://${addresses[0]},${addresses[1]},${addresses[1]/127.0.0/127.0.1}/m
     assert_doctor_finds "redis: two addresses of the URL lead to one sentinel" "R15 warning" "$twice"
-    run -1 doctor "$twice"
+    run -1 pawl doctor "$twice"
     assert_output_contains "R15  sentinels: the URL names 3, but only 2 distinct by ID"
     one_host=${addresses[*]/#127.0.0.?/127.0.0.1}
     assert_doctor_finds "redis: three sentinels on the host of the primary" "R15 warning" "redis+sentinel://${one_host// /,}/m"
     kill "${sentinel_pids[2]}" && wait "${sentinel_pids[2]}" || true
     assert_doctor_finds "redis: one of three sentinels is down" "R15 warning" "$sentinels"
-    run -1 doctor "$sentinels"
+    run -1 pawl doctor "$sentinels"
     assert_output_contains "R15  sentinels: the URL names 3; unreachable: ${addresses[2]}"
-    run -1 doctor "redis+sentinel://127.0.0.1:$local_sentinel,127.0.0.1:$local_sentinel,127.0.0.1:$local_sentinel/m"
+    run -1 pawl doctor "redis+sentinel://127.0.0.1:$local_sentinel,127.0.0.1:$local_sentinel,127.0.0.1:$local_sentinel/m"
     assert_output_contains "R15  sentinels: the URL names 3, but only 1 distinct by ID; all are on the primary's host"
     skew=$(dirname "$PAWL")/../lab/skew.so
     [ -e "$skew" ] || skip "the lab is not built"
@@ -316,17 +290,17 @@ start_redis() {
     # shellcheck disable=SC2086
     redis ACL SETUSER limited on '>secret' $permissions
     limited=redis://limited:secret@127.0.0.1:$PAWL_TEST_REDIS_PORT
-    assert_doctor_finds "redis: exactly the permissions from --acl" "R09 unseen R10 unseen" "$limited"
-    run -0 doctor "$limited"
+    assert_doctor_finds "redis: exactly the permissions from --acl" "R10 unseen" "$limited"
+    run -0 pawl doctor "$limited"
     [[ $output != *secret* ]]
-    assert_output_contains "CONFIG GET timeout is not allowed for this user"
+    assert_output_contains "CONFIG GET appendfsync is not allowed for this user"
     redis ACL SETUSER limited -publish
-    assert_doctor_finds "redis: no permission for PUBLISH" "R09 unseen R10 unseen R11 warning R12 warning" "$limited"
-    run --separate-stderr doctor --json "$limited?prefix=pawl:a:"
-    jq -es 'map(select(.id == "R11"))[0].fix | endswith(" &pawl:a:*")' <<<"$output"
+    assert_doctor_finds "redis: no permission for PUBLISH" "R10 unseen R12 warning" "$limited"
+    run --separate-stderr pawl doctor --json "$limited"
+    jq -es 'map(select(.id == "R12"))[0].fix | endswith(" +publish")' <<<"$output"
     redis ACL SETUSER limited +publish -scan
-    assert_doctor_finds "redis: no permission for SCAN" "R09 unseen R10 unseen R12 warning" "$limited"
-    run --separate-stderr -1 doctor --json "$limited"
+    assert_doctor_finds "redis: no permission for SCAN" "R10 unseen R12 warning" "$limited"
+    run --separate-stderr -1 pawl doctor --json "$limited"
     jq -es 'map(select(.id == "R12"))[0] | .seen == "+scan" and .why == "only pawl ls needs this permission"' <<<"$output"
     redis ACL SETUSER limited +scan -set
     assert_doctor_finds "redis: no permission for SET" "+C01 unsafe" "$limited"
@@ -334,56 +308,25 @@ start_redis() {
     # shellcheck disable=SC2086
     redis ACL SETUSER limited +set ${missing//+/-}
     assert_doctor_finds "redis: six permissions are missing" "+R12 unsafe" "$limited"
-    run --separate-stderr -2 doctor --json "$limited"
+    run --separate-stderr -2 pawl doctor --json "$limited"
     jq -es --arg missing "$missing" 'map(select(.id == "R12"))[0] | .seen == $missing and .fix == "ACL SETUSER ... " + $missing' <<<"$output"
     # shellcheck disable=SC2086
     redis ACL SETUSER limited $missing resetkeys '~other:*' resetchannels
     assert_doctor_finds "redis: access to other keys and channels only" "+R12 unsafe" "$limited"
-    run --separate-stderr -2 doctor --json "$limited"
+    run --separate-stderr -2 pawl doctor --json "$limited"
     jq -es 'map(select(.id == "R12"))[0] | .seen == "~pawl:* &pawl:*"' <<<"$output"
     [ "$(redis EXISTS pawl:%doctor)" = 0 ]
     # shellcheck disable=SC2046
     redis ACL SETUSER limited reset on '>secret' $(pawl doctor --acl "redis://limited:@h/3?prefix=mine:" | sed 's/.*PASSWORD //')
-    assert_doctor_finds "redis: --acl with a database and a prefix" "R09 unseen R10 unseen" "$limited/3?prefix=mine:"
+    assert_doctor_finds "redis: --acl with a database and a prefix" "R10 unseen" "$limited/3?prefix=mine:"
     # The output must work when it is pasted into redis-cli.
     pawl doctor --acl "redis://limited:@h?prefix=a%20b%5B%22x%22%5D:" | sed 's/on >PASSWORD/reset on >secret/' | redis
-    assert_doctor_finds "redis: --acl with spaces and brackets in the prefix" "R09 unseen R10 unseen" "$limited?prefix=a%20b%5B%22x%22%5D:"
+    assert_doctor_finds "redis: --acl with spaces and brackets in the prefix" "R10 unseen" "$limited?prefix=a%20b%5B%22x%22%5D:"
     assert_doctor_finds "redis: access to another prefix" "+R12 unsafe" "$limited?prefix=a%20bx:"
 }
 
-@test "redis: a remote server without TLS or a password causes warnings" {
+@test "redis: a lock costs one small key and one connection" {
     need_redis
-    [ "$(id -u)" = 0 ] && command -v ip >/dev/null && unshare -n true 2>/dev/null || skip "needs root and network namespaces"
-    # Use a non-loopback address inside an isolated network namespace.
-    unshare -n bash -uc "ip link set lo up; ip address add 10.99.0.1/32 dev lo
-        redis-server --port 7777 --bind 10.99.0.1 --protected-mode no --save '' --appendonly yes --appendfsync always --dir '$PWD' >/dev/null 3>&- &
-        for i in {1..600}; do redis-cli -h 10.99.0.1 -p 7777 PING 2>/dev/null && break; sleep 0.1; done
-        '$PAWL' doctor -t 1h --json redis://10.99.0.1:7777 >all
-        kill \$!; wait \$!" || true
-    [ "$(jq -r '"\(.id) \(.level)"' all | grep -v ' ok$' | tr '\n' ' ')" = "R13 warning R14 warning " ]
-    record_doctor_case "redis: another host, no TLS" "R13 warning"
-    record_doctor_case "redis: another host, no password" "R14 warning"
-}
-
-@test "guarantees match the README, and costs match the server's usage" {
-    run pawl doctor --guarantees --json file:locks
-    [ "$(jq -r .kept <<<"$output" | tr '\n' ' ')" = "yes yes - yes yes yes yes yes " ]
-    need_redis
-    redis CONFIG SET appendonly yes appendfsync always
-    redis_guarantees=$(pawl doctor --guarantees --json)
-    [ "$(jq -r .kept <<<"$redis_guarantees" | tr '\n' ' ')" = "yes no no no yes yes yes yes yes " ]
-    n=0
-    while IFS='|' read -r _ promise file redis _; do # doctor must report "no" exactly where the README does.
-        promise=$(sed 's/^ *//; s/ *$//; s/^one holder, //' <<<"$promise")
-        for kind in file redis; do
-            [ $kind = file ] && guarantees=$output || guarantees=$redis_guarantees
-            kept=$(jq -r --arg p "$promise" 'select(.promise == $p or .promise == "one holder, " + $p).kept' <<<"$guarantees")
-            [ -n "$kept" ]
-            case ${!kind} in *'**no**'*) [ "$kept" = no ] ;; *) [ "$kept" != no ] ;; esac
-            n=$((n + 1))
-        done
-    done < <(grep -E '^\| (one holder|holder paused|service failover|clocks jump|freed after|order of)' "$BATS_TEST_DIRNAME/../../README.md")
-    [ $n = 12 ]
     pawl run warm true
     before=$(redis DBSIZE) connections=$(redis CLIENT LIST | wc -l)
     "$PAWL" run costs sleep 100 3>&- &
@@ -394,22 +337,13 @@ start_redis() {
     wait_until 10 sh -c "[ \$(redis-cli -p $PAWL_TEST_REDIS_PORT CLIENT LIST | wc -l) = $((connections + 1)) ]"
 }
 
-@test "a guarantee is conditional if its check was skipped" {
-    need_redis
-    redis CONFIG SET appendonly yes appendfsync everysec
-    redis ACL SETUSER noconfig on '>secret' '~*' '&*' +@all -config
-    run --separate-stderr pawl doctor --guarantees --json "redis://noconfig:secret@127.0.0.1:$PAWL_TEST_REDIS_PORT"
-    redis ACL DELUSER noconfig
-    [ "$(jq -r 'select(.promise == "one holder, service restarts").kept' <<<"$output")" = if ]
-}
-
 @test "documented check IDs exist, and the man page covers every ID" {
     root=$BATS_TEST_DIRNAME/../..
     named=$(grep -ohE '\b[CFRLPE][0-9]{2}\b' "$root/docs/choosing.md" | sort -u)
     [ "$(wc -l <<<"$named")" -gt 15 ]
-    for id in $named; do grep -rqF "\"$id\"" "$root"/src/api/doctor.c "$root"/src/backends/*/doctor*.c "$root"/cli/cmd/doctor.c || { echo "$id is documented but not implemented" && return 1; }; done
+    for id in $named; do grep -rqF "\"$id\"" "$root"/src/api/doctor.c "$root"/src/{backends,net}/*/doctor*.c "$root"/cli/cmd/doctor.c || { echo "$id is documented but not implemented" && return 1; }; done
     for letter in C F R L P E; do
-        last=$(cat "$root"/src/api/doctor.c "$root"/src/backends/*/doctor*.c "$root"/cli/cmd/doctor.c | grep -oE "\"${letter}[0-9]{2}\"" | sort -u | tail -1 | tr -d '"')
+        last=$(cat "$root"/src/api/doctor.c "$root"/src/{backends,net}/*/doctor*.c "$root"/cli/cmd/doctor.c | grep -oE "\"${letter}[0-9]{2}\"" | sort -u | tail -1 | tr -d '"')
         grep -q "^.It Li ${letter}01-$last" "$root/man/pawl-doctor.1" || { echo "not in the man page: $last" && return 1; }
     done
 }

@@ -47,15 +47,10 @@ ctl() { etcdctl --endpoints "${address[$1]}:${port[$1]}" --command-timeout 30s "
     start_cluster 3 --heartbeat-interval 300 --election-timeout 3000
     assert_doctor_finds "etcd: a healthy cluster" "" -w 60s "$url"
     run pawl doctor -w 60s "$url"
-    # A slow machine can add a latency warning, so compare the exit code with this run's findings.
+    # An old etcd causes a warning, so compare the exit code with this run's findings.
     if grep -q '^warn' <<<"$output"; then [ "$status" = 1 ]; else [ "$status" = 0 ]; fi
     assert_output_contains "E14 renewal"
-    assert_output_contains "cost    per lock: 1 key"
     assert_output_contains "        etcdctl role grant-permission locks readwrite --prefix=true /pawl/"
-    run pawl doctor --guarantees --json "$url"
-    survives_failover=yes
-    [ -z "${usual-}" ] || survives_failover=if
-    [ "$(jq -r .kept <<<"$output" | tr '\n' ' ')" = "yes no $survives_failover - yes yes yes yes " ]
     assert_doctor_finds "etcd: the URL names one of three members" "E04 warning" -w 60s "etcd://127.0.0.1:${port[0]}"
     duplicate_url=etcd://127.0.0.1:${port[0]},127.0.1.0:${port[0]},127.0.0.2:${port[1]}
     assert_doctor_finds "etcd: two addresses of the URL lead to one member" "E04 warning E12 warning" -w 60s "$duplicate_url"
@@ -64,7 +59,6 @@ ctl() { etcdctl --endpoints "${address[$1]}:${port[$1]}" --command-timeout 30s "
     assert_output_contains "E12  independence: 2 of 3 endpoints are the same member"
     assert_doctor_finds "etcd: ttl 3 s, the cluster's minimum is 5 s" "+E06 warning" -w 60s -t 3s "$url"
     assert_doctor_finds "etcd: token=revision" "+E08 warning" -w 60s "$url?token=revision"
-    assert_doctor_finds "etcd: a user, but authentication is off" "E10 warning" -w 60s "${url/etcd:\/\//etcd://app:secret@}"
     assert_doctor_finds "any: --for correctness without a guard" "C05 unsafe" -w 60s --for correctness "$url"
     kill -KILL "${member[2]}"
     wait_until 60 ctl 0 endpoint health # Wait for a possible leader election.
@@ -72,11 +66,10 @@ ctl() { etcdctl --endpoints "${address[$1]}:${port[$1]}" --command-timeout 30s "
     kill -STOP "${member[1]}"
     run --separate-stderr pawl doctor -w 8s "$url"
     [ "$status" = 2 ] || [ "$status" = 120 ]
-    [[ $output != *"E07 leader"* ]] # The leader check must not be listed as passed.
     record_doctor_case "etcd: two of three members are down" "exit $status"
 }
 
-@test "doctor reports too few members, a full store and high latency" {
+@test "doctor reports too few members and a full store" {
     start_cluster 1 --quota-backend-bytes 400000
     pawl run -u "$url" warm true
     head -c 100000 /dev/zero | tr '\0' x >value
@@ -90,8 +83,6 @@ ctl() { etcdctl --endpoints "${address[$1]}:${port[$1]}" --command-timeout 30s "
     pawl release "$handle" || true
     assert_doctor_finds "etcd: one member" "E02 warning" -w 60s "$url"
     assert_doctor_finds "etcd: ttl 2 s" "+E06 warning" -w 60s -t 2s "$url"
-    start_delay_proxy "${port[0]}" 300
-    assert_doctor_finds "etcd: a latency of 0.3 s, ttl 5 s" "+E11 warning" -t 5s -w 60s "etcd://127.0.0.1:$slow"
     start_cluster 2
     assert_doctor_finds "etcd: two members" "+E02 warning" -w 60s "$url"
     host=127.0.0.1 start_cluster 2
@@ -174,20 +165,6 @@ ctl() { etcdctl --endpoints "${address[$1]}:${port[$1]}" --command-timeout 30s "
     assert_doctor_finds "etcd: the URL names a member that does not vote" "+E04 warning" -w 60s "$url,127.0.0.2:$learner"
 }
 
-@test "doctor warns about frequent leader changes" {
-    start_cluster 3 --heartbeat-interval 300 --election-timeout 3000
-    pawl run -u "$url" warm true
-    # Keep transferring the leadership from member to member.
-    while for i in 0 1 2; do
-        id=$(ctl "$i" endpoint status -w simple | cut -d, -f2)
-        for j in 0 1 2; do [ "$j" = "$i" ] || ctl "$j" move-leader $id || true; done
-    done; do :; done >/dev/null 2>&1 3>&- &
-    pids+=($!)
-    changes() { pawl doctor -w 60s --json "$url" | grep '"E07","level":"warning"'; }
-    wait_until 120 changes
-    record_doctor_case "etcd: the leader changes repeatedly" "E07 warning"
-}
-
 @test "the permissions from --acl are sufficient, and doctor reports missing ones" {
     start_cluster 3 --heartbeat-interval 300 --election-timeout 3000
     ctl 0 user add root:root
@@ -204,22 +181,6 @@ ctl() { etcdctl --endpoints "${address[$1]}:${port[$1]}" --command-timeout 30s "
     assert_doctor_finds "etcd: a login is needed, and none is given" "+C01 unsafe" -w 20s "$url"
     assert_doctor_finds "etcd: the login check finds missing credentials" "+E10 unsafe" -w 20s "$url"
     assert_doctor_finds "etcd: no permission for another prefix" "+C01 unsafe" -w 20s "${url/etcd:\/\//etcd://app:secret@}/other/"
-}
-
-@test "doctor warns about a remote server without TLS or authentication" {
-    [ "$(id -u)" = 0 ] && command -v ip >/dev/null && unshare -n true 2>/dev/null || skip "needs root and network namespaces"
-    unshare -n bash -uc "ip link set lo up; ip address add 10.99.0.1/32 dev lo
-        etcd --data-dir far --listen-client-urls http://10.99.0.1:2379 --advertise-client-urls http://10.99.0.1:2379 \
-            --listen-peer-urls http://127.0.0.1:2380 >/dev/null 2>&1 3>&- &
-        for i in {1..600}; do etcdctl --endpoints 10.99.0.1:2379 endpoint health 2>/dev/null && break; sleep 0.1; done
-        '$PAWL' doctor --json -w 60s etcd://10.99.0.1 >all
-        kill -KILL \$!; wait \$!" || true
-    # Ignore the latency warnings (C01 and E11) that a slow machine can cause.
-    found=$(jq -r '"\(.id) \(.level)"' all | grep -v ' ok$' | grep -vxE '(C01|E11) warning' |
-        grep -vxF "${usual-none}" | tr '\n' ' ')
-    [ "$found" = "E02 warning E09 warning E10 warning " ]
-    record_doctor_case "etcd: another host, no TLS" "E09 warning"
-    record_doctor_case "etcd: another host, no login" "E10 warning"
 }
 
 @test "the tests above covered at least 22 faults" { assert_doctor_case_count 22; }

@@ -15,10 +15,6 @@ sql() { psql -qAtX "$PAWL_TEST_POSTGRESQL" -c "$1"; }
 
 sql_returns() { [ "$(sql "$1")" = "$2" ]; }
 
-wait_for_sessions_to_end() {
-    wait_until 60 sql_returns "SELECT count(client_port) FROM pg_stat_activity" 1
-}
-
 set_server_setting() { # SETTING VALUE
     sql "ALTER SYSTEM SET $1 = $2" && sql 'SELECT pg_reload_conf()'
     wait_until 30 sql_returns "SHOW $1" "$2"
@@ -72,24 +68,18 @@ set_server_setting() { # SETTING VALUE
 @test "doctor accepts a correct setup and reports each risky setting by its ID" {
     assert_doctor_finds "postgresql: only the privileges from --acl" ""
     run pawl doctor
-    [ "$status" = 0 ] || [[ $status = 1 && $output =~ warn\ +C01 ]] # latency on a slow machine
+    [ "$status" = 0 ]
     [[ ${lines[1]} == "good for   efficiency: yes"* ]]
-    [[ $status = 1 || ${lines[2]} == "ok      C01 "* ]]
-    grep -q '^ok .*P10 role' <<<"$output"
+    [[ ${lines[2]} == "ok      C01 "* ]]
     assert_output_contains "limit   behind a TCP proxy"
     assert_output_contains "GRANT USAGE ON SCHEMA pawl TO \"app\";"
-    assert_doctor_finds "postgresql: a superuser" "P10 warning" "$PAWL_TEST_POSTGRESQL"
 
     set_server_setting full_page_writes off
     assert_doctor_finds "postgresql: full_page_writes off" "P05 unsafe"
-    run -2 pawl doctor --guarantees
-    assert_output_contains "NO   a crash may lose committed data, including tokens (P05)"
     set_server_setting full_page_writes on
 
     sql "ALTER SEQUENCE pawl.token CACHE 100" # the default of some hosted services
     assert_doctor_finds "postgresql: sessions cache tokens" "P11 unsafe"
-    run -2 pawl doctor --guarantees
-    assert_output_contains "NO   each session caches a range of tokens (P11)"
     sql "$(pawl doctor --json | jq -r 'select(.id == "P11").fix')"
 
     sql "ALTER ROLE app SET idle_in_transaction_session_timeout = '10s'"
@@ -123,40 +113,11 @@ set_server_setting() { # SETTING VALUE
     assert_doctor_finds "postgresql: flush=off" "P08 warning" "$PAWL_URL?flush=off"
     assert_doctor_finds "postgresql: pooler=session" "P08 warning" "$PAWL_URL?pooler=session"
     assert_doctor_finds "postgresql: pooler=transaction" "P15 warning" "$PAWL_URL?pooler=transaction"
-    run pawl doctor "$PAWL_URL?pooler=transaction"
-    assert_output_contains "per lock: 1 server connection"
     assert_doctor_finds "any: correctness without a guard" "C05 unsafe" --for correctness
     assert_doctor_finds "postgresql: all settings restored" ""
 }
 
-@test "doctor warns when the lock table or the connection limit is nearly full" {
-    capacity=$(sql "SELECT current_setting('max_locks_per_transaction')::int * current_setting('max_connections')::int")
-    coproc HOLD { exec psql -qAtX "$PAWL_TEST_POSTGRESQL" 3>&-; }
-    echo "SELECT count(pg_advisory_lock(i)) FROM generate_series(1, $capacity * 9 / 10) i;" >&"${HOLD[1]}"
-    read -rt 60 _ <&"${HOLD[0]}"
-    assert_doctor_finds "postgresql: nine tenths of the lock table are used" "P04 warning"
-    kill "$HOLD_PID"
-    wait_for_sessions_to_end
-
-    mkfifo idle_input
-    exec {idle_input}<>idle_input
-    sql "ALTER DATABASE postgres CONNECTION LIMIT 20"
-    for _ in {1..15}; do # connections of another role
-        psql -qAtX "$PAWL_TEST_POSTGRESQL" <&"$idle_input" >/dev/null 2>&1 3>&- &
-        pids+=($!)
-    done
-    wait_until 60 sql_returns \
-        "SELECT numbackends > 15 FROM pg_stat_database WHERE datname = 'postgres'" t
-    assert_doctor_finds "postgresql: others use most of the connections" "P03 warning"
-    kill "${pids[@]}"
-    wait "${pids[@]}" || true
-    pids=()
-    exec {idle_input}>&-
-    wait_for_sessions_to_end
-    sql "ALTER DATABASE postgres CONNECTION LIMIT -1"
-
-    sql "ALTER ROLE app CONNECTION LIMIT 1"
-    assert_doctor_finds "postgresql: the role may have one connection" "+P03 warning"
+@test "doctor fails if the role may have no connection" {
     sql "ALTER ROLE app CONNECTION LIMIT 0"
     assert_doctor_fails 120 "postgresql: the role may have no connection" "53300"
     sql "ALTER ROLE app CONNECTION LIMIT -1"
@@ -177,28 +138,6 @@ set_server_setting() { # SETTING VALUE
     assert_doctor_finds "postgresql: a missing synchronous standby" "+P02 unsafe" -w 8s
     PGOPTIONS='-c synchronous_commit=local' sql "ALTER SYSTEM RESET synchronous_standby_names"
     PGOPTIONS='-c synchronous_commit=local' sql "SELECT pg_reload_conf()"
-}
-
-@test "doctor warns about a remote connection without TLS" {
-    [ "$(id -u)" = 0 ] && command -v ip >/dev/null && unshare -n true 2>/dev/null ||
-        skip "needs root and network namespaces"
-    with_server=$(dirname "$PAWL")/../tests/lib/with-server
-    [ -x "$with_server" ] || skip "with-server is not built"
-    cat >remote <<'EOF'
-remote=${PAWL_TEST_POSTGRESQL/127.0.0.1/10.99.0.1}
-echo "host all all 10.99.0.1/32 trust" >>"$(psql -qAtX "$PAWL_TEST_POSTGRESQL" -c 'SHOW hba_file')"
-psql -qAtX "$PAWL_TEST_POSTGRESQL" -c 'SELECT pg_reload_conf()'
-for i in {1..600}; do psql -qAtX "$remote" -c 'SELECT 1' 2>/dev/null && break; read -rt 0.1 <> <(:) || true; done
-"$PAWL" init "$remote" && "$PAWL" doctor --json "$remote" >findings
-EOF
-    export PAWL
-    unshare -n bash -c "ip link set lo up; ip address add 10.99.0.1/32 dev lo
-        exec '$with_server' postgresql listen_addresses \"'*'\" fsync on -- bash remote" || true
-
-    # A slow machine may add the latency warning C01.
-    problems=$(jq -r '"\(.id) \(.level)"' findings | grep -v -e ' ok$' -e '^C01 warning$' | xargs)
-    [ "$problems" = "P07 warning P10 warning" ]
-    record_doctor_case "postgresql: another host, no TLS" "P07 warning"
 }
 
 @test "doctor detects a server that does not enforce locks" {

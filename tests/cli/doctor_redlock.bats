@@ -47,55 +47,40 @@ assert_summary() {
     [ "${lines[1]}" = "good for   efficiency: $3        correctness: $4" ] || { echo "$1: $output" && return 1; }
 }
 
-token_order="token rises over restart, failover, lost data"
-
-# guarantee_status GUARANTEE [OPTION...]
-guarantee_status() {
-    pawl doctor --guarantees --json "${@:2}" |
-        jq -r --arg p "$1" 'select(.promise == $p).kept'
-}
-
 @test "redlock: healthy instances need a guard for correctness" {
     assert_summary "healthy" 1 yes "$guarded" ""
     assert_summary "healthy, with a guard" 1 yes "yes, with that guard" "" \
         --seal "dir:$PWD/guard#r"
     assert_summary "--for correctness without a guard" 2 yes "$guarded" \
         "C05 unsafe" --for correctness
-    [ "$(guarantee_status 'one holder, service failover')" = yes ]
-    [ "$(guarantee_status 'one holder, nothing failing')" = yes ]
 }
 
 @test "redlock: eviction and missing lock permissions are unsafe" {
     redis_at 1 CONFIG SET maxmemory-policy allkeys-lru
-    assert_summary "eviction policy without maxmemory" 1 yes "$guarded" "L03 warning"
+    assert_summary "eviction policy without maxmemory" 1 yes "$guarded" "R03 warning"
     redis_at 1 CONFIG SET maxmemory 100mb
-    assert_summary "an instance evicts" 2 NO NO "L03 unsafe"
-    [ "$(guarantee_status 'one holder, nothing failing')" = no ]
+    assert_summary "an instance evicts" 2 NO NO "R03 unsafe"
     redis_at 1 CONFIG SET maxmemory 0 maxmemory-policy noeviction
     redis_all ACL SETUSER limited on '>secret' '~pawl:*' '&pawl:*' +info +evalsha +eval +time +get +mget +getrange +set +setrange \
         +del +pexpire +pttl +zadd +zrem +zrange +zrank +publish +subscribe
     assert_summary "no permission for SCAN" 1 yes "$guarded" \
-        "L11 warning L11 warning L11 warning L11 warning L11 warning" \
+        "R12 warning R12 warning R12 warning R12 warning R12 warning" \
         "${PAWL_URL/:\/\//://limited:secret@}"
     redis_at 2 ACL SETUSER limited -pexpire
     run -2 pawl doctor "${PAWL_URL/:\/\//://limited:secret@}"
     assert_output_contains "good for   efficiency: NO        correctness: NO"
-    assert_output_contains "UNSAFE  L11  missing permissions at 127.0.0.1:${port[2]}: +pexpire +scan"
+    assert_output_contains "UNSAFE  R12  permissions at 127.0.0.1:${port[2]}: +pexpire +scan"
 }
 
 @test "redlock: durable=yes without persistence is unsafe for correctness only" {
     assert_summary "durable=yes without AOF" 2 yes NO \
         "L05 unsafe L05 unsafe L05 unsafe L05 unsafe L05 unsafe" "$PAWL_URL&durable=yes"
     # L05 must not be listed as passed.
-    assert_output_contains "  L01-L04 on 5 instances  L06 on 5 instances  "
+    assert_output_contains "  L02 on 5 instances  R03 on 5 instances  "
     assert_summary "durable=yes without AOF, for efficiency" 1 yes NO \
         "" "$PAWL_URL&durable=yes" --for efficiency
-    [ "$(guarantee_status 'one holder, service failover' "$PAWL_URL&durable=yes")" = no ]
-    [ "$(guarantee_status "$token_order" "$PAWL_URL&durable=yes")" = no ]
-    [ "$(guarantee_status "$token_order")" = yes ]
     redis_all CONFIG SET appendonly yes appendfsync always
     assert_summary "healthy, with durable=yes" 1 yes "$guarded" "" "$PAWL_URL&durable=yes"
-    [ "$(guarantee_status 'one holder, service failover' "$PAWL_URL&durable=yes")" = yes ]
 }
 
 @test "redlock: a replica causes a warning for correctness only" {
@@ -112,15 +97,11 @@ guarantee_status() {
 @test "redlock: availability risks cause only warnings" {
     pawl run -t 20m long true
     assert_summary "a TTL of 20 minutes" 1 yes "$guarded" "L10 warning"
-    redis_at 1 CONFIG SET maxmemory 1000000
-    assert_summary "an instance is nearly full" 1 yes "$guarded" "L04 warning L10 warning"
-    redis_at 1 CONFIG SET maxmemory 0
     redis_at 3 FLUSHALL
     assert_summary "an instance lost all data" 1 yes "$guarded" "L01 warning L10 warning"
     redis_at 4 FLUSHALL
     assert_summary "two of five lost all data" 1 yes "$guarded" \
         "L01 warning L01 warning L07 warning L10 warning"
-    [ "$(guarantee_status 'one holder, nothing failing')" = yes ]
 }
 
 @test "redlock: a missing quorum is unsafe for any use" {
@@ -136,7 +117,7 @@ guarantee_status() {
     rm -r "$(redis_at 1 CONFIG GET dir | tail -1)"
     redis_at 1 BGSAVE
     wait_until 60 sh -c "redis-cli -p ${port[1]} INFO persistence | grep -q rdb_last_bgsave_status:err"
-    assert_summary "an instance cannot save" 2 NO NO "L06 unsafe"
+    assert_summary "an instance cannot save" 2 NO NO "R06 unsafe"
 }
 
 @test "redlock: the scenarios above were recorded" {

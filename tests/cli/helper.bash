@@ -64,9 +64,9 @@ assert_output_contains() {
 
 # --- pawl doctor ---
 
-# Prints the ID and level of every finding that is not "ok", on one line.
+# Prints the ID and level of every finding that is neither ok nor a note, on one line.
 doctor_problems() {
-    pawl doctor --json "$@" | jq -r '"\(.id) \(.level)"' | grep -v ' ok$' | paste -sd ' '
+    pawl doctor --json "$@" | jq -r '"\(.id) \(.level)"' | grep -vE ' (ok|note)$' | paste -sd ' '
 }
 
 # record_doctor_case DESCRIPTION RESULT
@@ -79,15 +79,11 @@ record_doctor_case() {
 # Asserts that doctor reports exactly FINDINGS, such as "R02 unsafe", each with a reason and a fix.
 # A leading + allows additional findings. Findings listed in $usual are ignored.
 assert_doctor_finds() {
-    local description=$1 expected=${2#+} specification=$2 all found latency
+    local description=$1 expected=${2#+} specification=$2 all found
     shift 2
     all=$(pawl doctor --json "$@") || true
     [ -n "$all" ]
-    found=$(jq -r '"\(.id) \(.level)"' <<<"$all" | grep -v ' ok$' | grep -vxF "${usual-none}" | tr '\n' ' ') || true
-    # A busy machine can cause the latency warnings, so they count only where they are expected.
-    for latency in "C01 warning" "E11 warning"; do
-        [[ $expected == *"$latency"* || -n ${PAWL_TEST_BENCH:-} ]] || found=${found//"$latency "/}
-    done
+    found=$(jq -r '"\(.id) \(.level)"' <<<"$all" | grep -vE ' (ok|note)$' | grep -vxF "${usual-none}" | tr '\n' ' ') || true
     [ "$found" = "${expected:+$expected }" ] || [[ $specification == +* && " $found" == *" $expected "* ]] ||
         { echo "$description: expected $expected, got: $all" && return 1; }
     jq -es 'map(select(.level == "warning" or .level == "unsafe") | .seen and .why and .fix)

@@ -113,7 +113,7 @@ assert_interrupt_cleans_up() {
     [[ $url == redlock://* ]]
     run -0 pawl run -u "$url" job -- true
     run pawl doctor "$url" # passing checks are summarized across the nodes
-    grep -qE '^ok .*  L01-L06 on 5 instances  L07 quorum' <<<"$output"
+    grep -qE '^ok .*  R06 on 5 instances  L07 quorum' <<<"$output"
     servers=$(pgrep -P "$(pgrep -P $pid)" redis-server)
     [ "$(wc -l <<<"$servers")" = 5 ]
     kill -INT $pid

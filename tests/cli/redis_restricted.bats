@@ -143,7 +143,7 @@ assert_everything_works() { # RULE
 @test "doctor reports the clock rule without selecting it" {
     [[ $(doctor_problems "$limited") == *"R16 warning"*"R03 unseen"* ]]
     [[ $(doctor_problems "$limited?token=clock") != *R16* ]]
-    run pawl doctor --guarantees "$limited?token=clock"
+    run pawl doctor "$limited?token=clock"
     assert_output_contains "clock rule"
     [ "$(redis DBSIZE)" = 0 ]
 }

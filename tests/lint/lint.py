@@ -202,7 +202,7 @@ def reporting_statements(text, name):
 
 def findings_are_tested(root):
     """a test triggers every doctor finding that can be a warning or unsafe"""
-    code = {path: read(root, path) for path in files(root, ("src", "cli"), ("doctor.c",))}
+    code = {path: read(root, path) for path in files(root, ("src", "cli"), ("doctor.c", "doctor_cluster.c"))}
     tests = "".join(read(root, path) for path in files(root, ("tests/cli", "tests/system"), (".bats", ".c")))
     tested = set(re.findall(r"\b([A-Z]\d\d) (?:warning|unsafe)\b", tests))
     known = set()

@@ -13,7 +13,6 @@
 
 enum {
     ENDPOINT_TIMEOUT_MAX_MS = 5000, /* A slower endpoint counts as unreachable. */
-    DEFAULT_TTL_MS = 15000,
     MEMBERS_MAX = 32,
     TEXT_SIZE = 200
 };
@@ -51,10 +50,6 @@ struct health {
     /* These are indexed by endpoint. An unreachable endpoint has the member ID 0. */
     char address[MEMBERS_MAX][64];
     uint64_t member_id[MEMBERS_MAX];
-
-    int64_t slowest_us;
-    uint64_t first_term;
-    uint64_t last_term;
 };
 
 static void report(const struct doctor *doctor, const char *id, int level, const char *subject,
@@ -100,8 +95,8 @@ static bool has_stale_leader_bug(const char *version) {
     return major == 3 && (minor < 4 || (minor == 4 && patch < 31) || (minor == 5 && patch < 13));
 }
 
-static void record_status(struct health *health, const Pb__StatusResponse *status, const char *node,
-                          int64_t latency_us) {
+static void record_status(struct health *health, const Pb__StatusResponse *status,
+                          const char *node) {
     int i = 0;
     if (!health->cluster)
         health->cluster = status->header->cluster_id;
@@ -116,9 +111,6 @@ static void record_status(struct health *health, const Pb__StatusResponse *statu
     health->mixed_versions |= *status->version && strncmp(health->version, status->version,
                                                           sizeof health->version - 1) != 0;
     health->has_learner |= status->is_learner;
-    if (!health->first_term) health->first_term = status->header->raft_term;
-    health->last_term = status->header->raft_term;
-    if (latency_us > health->slowest_us) health->slowest_us = latency_us;
     if (record_alarms(health, status) || status->leader == 0) {
         append_unique(health->leaderless, node);
     } else {
@@ -133,7 +125,6 @@ static enum op_result infer_status(struct backend_conn *conn, struct deadline de
                                    struct health *health, uint64_t *ret_member_id,
                                    pawl_error *error) {
     health->status_denied = true;
-    int64_t started_ns = clock_now_ns();
     Pb__Header header;
     enum op_result result = etcd_read_header(conn, deadline, &header, error);
     if (result != OP_OK) return result;
@@ -141,7 +132,7 @@ static enum op_result infer_status(struct backend_conn *conn, struct deadline de
     Pb__StatusResponse status = PB__STATUS_RESPONSE__INIT;
     status.header = &header;
     status.leader = UINT64_MAX; /* unknown, but not 0 */
-    record_status(health, &status, http2_node(conn->http), (clock_now_ns() - started_ns) / 1000);
+    record_status(health, &status, http2_node(conn->http));
     *ret_member_id = header.member_id;
     return OP_OK;
 }
@@ -153,7 +144,6 @@ static enum op_result query_status(struct backend_conn *conn, struct deadline de
                                               &pb__status_response__descriptor, GRPC_OK};
     Pb__StatusRequest request = PB__STATUS_REQUEST__INIT;
     ProtobufCMessage *reply;
-    int64_t started_ns = clock_now_ns();
 
     etcd_set_context(conn, "read the member's status", NULL);
     enum op_result result = etcd_call(conn, &method, &request.base, deadline, &reply, error);
@@ -164,7 +154,7 @@ static enum op_result query_status(struct backend_conn *conn, struct deadline de
     Pb__StatusResponse *status = (Pb__StatusResponse *)reply;
     bool is_valid = status->header;
     if (is_valid) {
-        record_status(health, status, http2_node(conn->http), (clock_now_ns() - started_ns) / 1000);
+        record_status(health, status, http2_node(conn->http));
         *ret_member_id = status->header->member_id;
     }
 
@@ -467,99 +457,18 @@ static void check_ttl(const struct doctor *doctor, struct deadline deadline) {
                   : "use a TTL of 5 s or more");
 }
 
-/* Detects only elections during this run. Earlier ones are visible in the members' metrics. */
-static void check_leader(const struct doctor *doctor, struct deadline deadline,
-                         const struct health *health) {
-    char observed[TEXT_SIZE];
-    struct health latest = {0};
-    uint64_t member_id;
-    pawl_error error = PAWL_ERROR_INIT;
-
-    if (query_status(doctor->conn, deadline, &latest, &member_id, &error) != OP_OK ||
-        !health->first_term) {
-        report_skipped(doctor, "E07", "leader", &error);
-        return;
-    }
-
-    if (no_majority(health) || latest.n_with_leader == 0) {
-        report(doctor, "E07", PAWL_CHECK_UNSAFE, "leader", "no leader has a quorum",
-               "locks cannot be acquired or renewed", "restart the failed members (see E03)");
-        return;
-    }
-
-    uint64_t elections =
-        latest.last_term > health->first_term ? latest.last_term - health->first_term : 0;
-    snprintf(observed, sizeof observed, "term %" PRIu64 ", %" PRIu64 " elections during this check",
-             latest.last_term, elections);
-    report(doctor, "E07", level_if(elections > 0, PAWL_CHECK_WARNING), "leader", observed,
-           "the leader is probably unstable, and each election blocks renewals for 1 to 3 s",
-           "check the network and the disks (etcd_disk_wal_fsync_duration_seconds), or raise "
-           "--election-timeout");
-}
-
-static bool lacks_required_login(const struct doctor *doctor, struct deadline deadline) {
+static void check_login(const struct doctor *doctor, struct deadline deadline) {
     const struct etcd_config *config = &doctor->conn->backend->config;
-    if (config->user || config->tls_options.cert) return false;
+    if (config->user || config->tls_options.cert) return;
 
     Pb__Header header;
     pawl_error error = PAWL_ERROR_INIT;
-    return etcd_read_header(doctor->conn, deadline, &header, &error) != OP_OK &&
-           error.code == PAWL_EDENIED;
-}
-
-static const char *find_remote_host(const struct etcd_config *config) {
-    for (size_t i = config->n_hosts; i-- > 0;)
-        if (!resolve_is_loopback(config->hosts[i].host)) return config->hosts[i].host;
-    return NULL;
-}
-
-static void check_encryption(const struct doctor *doctor) {
-    const struct etcd_config *config = &doctor->conn->backend->config;
-    const char *remote = find_remote_host(config);
-
-    char observed[TEXT_SIZE] = "no TLS, but all endpoints are local";
-    if (config->tls)
-        strcpy(observed, "TLS with a verified server certificate");
-    else if (remote)
-        snprintf(observed, sizeof observed, "no TLS to the remote host %.120s", remote);
-
-    report(doctor, "E09", level_if(remote && !config->tls, PAWL_CHECK_WARNING), "encryption",
-           observed, "an attacker on the network can read the password and impersonate the server",
-           "use etcds:// and set cacert=");
-}
-
-static void check_login(const struct doctor *doctor, struct deadline deadline) {
-    if (lacks_required_login(doctor, deadline)) {
+    if (etcd_read_header(doctor->conn, deadline, &header, &error) != OP_OK &&
+        error.code == PAWL_EDENIED)
         report(doctor, "E10", PAWL_CHECK_UNSAFE, "login",
                "the server requires credentials, but the URL has none",
                "the server denies all lock requests",
                "use etcd://user:password@host or a client certificate");
-        return;
-    }
-
-    const struct etcd_config *config = &doctor->conn->backend->config;
-    bool logged_in = *doctor->conn->login.token;
-    bool auth_disabled = config->user && !logged_in;
-    bool exposed = !config->user && !config->tls_options.cert && find_remote_host(config);
-
-    const char *observed = logged_in ? "logged in as an etcd user" : "none";
-    if (auth_disabled) observed = "the URL has a user, but authentication is disabled";
-
-    report(doctor, "E10", level_if(auth_disabled || exposed, PAWL_CHECK_WARNING), "login", observed,
-           "any client that can reach the server can delete any lock",
-           "create the role that 'pawl doctor --acl' prints, then run 'etcdctl auth enable'");
-}
-
-static void check_latency(const struct doctor *doctor, const struct health *health) {
-    const struct backend *backend = doctor->conn->backend;
-    int64_t ttl_ms = backend->ttl_ms ? backend->ttl_ms : DEFAULT_TTL_MS;
-    int64_t slowest_ms = health->slowest_us / 1000;
-
-    char observed[TEXT_SIZE];
-    snprintf(observed, sizeof observed, "the slowest endpoint took %" PRId64 " ms", slowest_ms);
-    report(doctor, "E11", level_if(slowest_ms > ttl_ms / 20, PAWL_CHECK_WARNING), "latency",
-           observed, "the latency exceeds 5% of the TTL, so a slow renewal may let a lock expire",
-           "raise the TTL, or use members that are closer to the client");
 }
 
 static void check_tokens(const struct doctor *doctor) {
@@ -650,8 +559,7 @@ enum op_result etcd_doctor(struct backend_conn *conn, doctor_report_fn *callback
     query_endpoints(&doctor, deadline, &health);
     if (health.n_members == 0 && health.status_denied && health.last_error.code == PAWL_EDENIED) {
         report_skipped(&doctor, "E03", "quorum", &health.last_error);
-        check_encryption(&doctor);
-        if (!conn->backend->config.user) check_login(&doctor, deadline);
+        check_login(&doctor, deadline);
         return OP_OK;
     }
     if (health.n_members == 0) { /* The other checks need a reply from at least one member. */
@@ -677,12 +585,9 @@ enum op_result etcd_doctor(struct backend_conn *conn, doctor_report_fn *callback
         report(&doctor, "E06", PAWL_CHECK_SKIPPED, "TTL", "the cluster has no quorum", "", "");
     else
         check_ttl(&doctor, deadline);
-    check_leader(&doctor, deadline, &health);
     check_tokens(&doctor);
     if (!no_majority(&health)) check_start_time(&doctor, deadline);
-    check_encryption(&doctor);
     check_login(&doctor, deadline);
-    check_latency(&doctor, &health);
     if (!no_majority(&health)) check_expiry(&doctor, deadline);
     etcd_disconnect(health.conn, CLOSE_NORMAL);
     return OP_OK;

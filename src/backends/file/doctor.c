@@ -1,15 +1,11 @@
 /* Network and FUSE file systems need no check here, because directory_open refuses them. */
 #include "backends/file/doctor.h"
 #include "pawl.h"
-#include <dirent.h>
 #include <linux/magic.h>
 #include <stdio.h>
 #include <string.h>
-#include <sys/statvfs.h>
 #include <sys/vfs.h>
 #include <unistd.h>
-
-enum { MAX_FILES = 50000, MIN_FREE_BYTES = 1 << 20, MIN_FREE_INODES = 100 };
 
 struct doctor_context {
     const struct file_directory *dir;
@@ -86,23 +82,6 @@ static void check_permissions(const struct doctor_context *context) {
         report_finding(context, "F02", PAWL_CHECK_OK, "permissions", observed, "", "");
 }
 
-static void check_free_space(const struct doctor_context *context) {
-    struct statvfs vfs;
-    char observed[96];
-    if (fstatvfs(context->dir->fd, &vfs) != 0) return;
-
-    unsigned long long bytes = (unsigned long long)vfs.f_bavail * vfs.f_frsize;
-    bool low_space = bytes < MIN_FREE_BYTES;
-    bool low_inodes = vfs.f_files && vfs.f_favail < MIN_FREE_INODES;
-
-    snprintf(observed, sizeof observed, "%llu MiB and %llu inodes are free", bytes >> 20,
-             (unsigned long long)vfs.f_favail);
-    report_finding(context, "F03", low_space || low_inodes ? PAWL_CHECK_UNSAFE : PAWL_CHECK_OK,
-                   "free space", observed,
-                   "pawl needs disk space to create lock files and update the token counter",
-                   "free some space on this file system");
-}
-
 static void check_location(const struct doctor_context *context) {
     static const char *const temporary[] = {"/tmp", "/var/tmp", "/dev/shm"};
     const char *path = context->dir->path;
@@ -118,25 +97,6 @@ static void check_location(const struct doctor_context *context) {
     report_finding(context, "F04", PAWL_CHECK_OK, "location", path, "", "");
 }
 
-static void check_file_count(const struct doctor_context *context) {
-    DIR *listing = opendir(context->dir->path);
-    char observed[64];
-    int n = 0;
-    if (!listing) {
-        report_finding(context, "F05", PAWL_CHECK_SKIPPED, "lock files",
-                       "the directory cannot be listed", "", "");
-        return;
-    }
-
-    while (readdir(listing))
-        n++;
-    closedir(listing);
-    snprintf(observed, sizeof observed, "%d files", n);
-    report_finding(context, "F05", n > MAX_FILES ? PAWL_CHECK_WARNING : PAWL_CHECK_OK, "lock files",
-                   observed, "every lock name leaves a file, and many files slow down pawl ls",
-                   "use fewer lock names, or spread them over several directories");
-}
-
 enum op_result file_check_directory(struct file_directory *dir, doctor_report_fn *report,
                                     void *data, pawl_error *error) {
     struct doctor_context context = {.dir = dir, .report = report, .data = data};
@@ -148,8 +108,6 @@ enum op_result file_check_directory(struct file_directory *dir, doctor_report_fn
 
     check_file_system(&context);
     check_permissions(&context);
-    check_free_space(&context);
     check_location(&context);
-    check_file_count(&context);
     return OP_OK;
 }

@@ -6,7 +6,6 @@
 #include <string.h>
 
 #define OBSERVED_SIZE 288
-#define USAGE_WARNING_PERCENT 80
 
 extern const char pawl_doctor_sql[]; /* sql/doctor.sql */
 
@@ -46,8 +45,8 @@ static void report_server(const struct doctor *doctor) {
     report(doctor, "P01", PAWL_CHECK_OK, "server", observed, "", "");
 
     /* libpq can take these from the URL, the environment or a service file. */
-    report(doctor, "P17", PAWL_CHECK_OK, "database", fact(doctor, "database"), "", "");
-    report(doctor, "P18", PAWL_CHECK_OK, "login", fact(doctor, "login"), "", "");
+    report(doctor, "P17", PAWL_CHECK_NOTE, "database", fact(doctor, "database"), "", "");
+    report(doctor, "P18", PAWL_CHECK_NOTE, "login", fact(doctor, "login"), "", "");
 }
 
 static void check_standbys(const struct doctor *doctor) {
@@ -65,33 +64,6 @@ static void check_standbys(const struct doctor *doctor) {
         report(doctor, "P02", level_if(count > 0, PAWL_CHECK_WARNING), "standbys", observed,
                "locks are not replicated, so a promoted standby grants locks that are still held",
                "protect the resource with a guard or --seal");
-}
-
-/* Describes the usage of a limited resource and returns the level of its finding. */
-static int rate_usage(const struct doctor *doctor, const char *used_column,
-                      const char *limit_column, const char *unit, char observed[OBSERVED_SIZE]) {
-    long long used = atoll(fact(doctor, used_column));
-    long long limit = atoll(fact(doctor, limit_column));
-    snprintf(observed, OBSERVED_SIZE, "%lld of %lld in use; enough for %lld more %s", used, limit,
-             limit > used ? limit - used : 0, unit);
-
-    long long percent = limit > 0 ? used * 100 / limit : 100;
-    return level_if(percent >= USAGE_WARNING_PERCENT, PAWL_CHECK_WARNING);
-}
-
-static void check_capacity(const struct doctor *doctor) {
-    char observed[OBSERVED_SIZE];
-    int level =
-        rate_usage(doctor, "connections", "max_connections", "holders or waiters", observed);
-    report(doctor, "P03", level, "connections", observed,
-           "every client that holds or waits for a lock needs a connection",
-           "raise max_connections, or the connection limit of the role or database");
-
-    level = rate_usage(doctor, "locks", "max_locks",
-                       "locks (plan for acquisitions per second times seconds held)", observed);
-    report(doctor, "P04", level, "lock table", observed,
-           "when the lock table is full, new locks and other clients' statements fail",
-           "raise max_locks_per_transaction");
 }
 
 static void check_durability(const struct doctor *doctor) {
@@ -121,25 +93,6 @@ static void check_session_defaults(const struct doctor *doctor) {
            "pawl_acquire are not affected",
            "override them with ALTER ROLE ... SET; a timeout is harmless if your transactions are "
            "shorter");
-}
-
-static void check_encryption(const struct doctor *doctor) {
-    bool uses_tls = fact_is(doctor, "uses_tls", "t");
-    bool is_local = fact_is(doctor, "is_local", "t");
-    const char *observed = "TLS";
-    if (!uses_tls) observed = is_local ? "none (local connection)" : "none (remote connection)";
-
-    report(doctor, "P07", level_if(!uses_tls && !is_local, PAWL_CHECK_WARNING), "encryption",
-           observed, "an attacker on the network can impersonate the server",
-           "set sslmode=verify-full");
-}
-
-static void check_role(const struct doctor *doctor) {
-    bool privileged = fact_is(doctor, "is_privileged", "t");
-    report(doctor, "P10", level_if(privileged, PAWL_CHECK_WARNING), "role",
-           privileged ? "owns schema pawl or is a superuser" : "only uses schema pawl",
-           "this role can lower the token counter; a superuser can also terminate any session",
-           "use a dedicated role; pawl doctor --acl prints the SQL for it");
 }
 
 static void check_url_parameters(const struct doctor *doctor) {
@@ -177,7 +130,7 @@ static void check_transaction_pooler(const struct doctor *doctor) {
 static void report_proxy_limit(const struct doctor *doctor) {
     if (doctor->backend->pooler == POOLER_TRANSACTION) return;
 
-    report(doctor, "P16", PAWL_CHECK_OK, "limit",
+    report(doctor, "P16", PAWL_CHECK_NOTE, "limit",
            "behind a TCP proxy or session pooler, the lock of a vanished host stays held until the "
            "proxy closes its connection, or until pawl break",
            "", "");
@@ -232,12 +185,9 @@ enum op_result pg_doctor(struct backend_conn *conn, doctor_report_fn *callback, 
     const struct doctor doctor = {conn->backend, facts, callback, data};
     report_server(&doctor);
     check_standbys(&doctor);
-    check_capacity(&doctor);
     check_durability(&doctor);
     check_sequence(&doctor);
     check_session_defaults(&doctor);
-    check_encryption(&doctor);
-    check_role(&doctor);
     check_url_parameters(&doctor);
     check_transaction_pooler(&doctor);
     check_subscriptions(&doctor);

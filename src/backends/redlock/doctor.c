@@ -3,7 +3,7 @@
 #include "backends/redlock/errors.h"
 #include "backends/redlock/tokens.h"
 #include "net/resolve.h"
-#include "net/resp/acl.h"
+#include "net/resp/doctor.h"
 #include "os/clock.h"
 #include <stdio.h>
 #include <stdlib.h>
@@ -12,50 +12,20 @@
 #define COMMAND_TIMEOUT_MS 2000
 #define CLOCK_SKEW_MAX_MS 1000
 #define LONG_TTL_MS (10 * 60 * 1000)
-#define MEMORY_WARNING_PERCENT 90
-#define INFO_VALUE_SIZE 96
 #define ADDRESS_SIZE 64
 #define TEXT_SIZE 200
 
 struct doctor {
     struct backend_conn *conn;
-    doctor_report_fn *callback;
-    void *data;
+    struct resp_doctor all; /* for findings about the whole set */
+    struct resp_doctor instance[NODES_MAX];
     redisReply *info[NODES_MAX]; /* NULL if INFO failed */
     redisReply *appendfsync[NODES_MAX];
     struct instance_status status[NODES_MAX];
 };
 
-static void report(const struct doctor *doctor, const char *id, int level, const char *subject,
-                   const char *observed, const char *reason, const char *fix) {
-    bool problem = level != PAWL_CHECK_OK && level != PAWL_CHECK_SKIPPED;
-    struct doctor_finding finding = {
-        id, level, subject, observed, problem ? reason : "", problem ? fix : ""};
-    doctor->callback(&finding, doctor->data);
-}
-
-/* Reports a finding whose subject is `topic` followed by the name of instance i. */
-static void report_node(const struct doctor *doctor, int i, const char *id, int level,
-                        const char *topic, const char *observed, const char *reason,
-                        const char *fix) {
-    char subject[TEXT_SIZE];
-    snprintf(subject, sizeof subject, "%s %s", topic, doctor->conn->nodes[i].link.name);
-    report(doctor, id, level, subject, observed, reason, fix);
-}
-
 static int warn_if(bool condition) {
     return condition ? PAWL_CHECK_WARNING : PAWL_CHECK_OK;
-}
-
-/* Returns the value of a field in an INFO reply, or an empty string if the field is missing. */
-static const char *info_text(const redisReply *info, const char *field, char ret[INFO_VALUE_SIZE]) {
-    if (!resp_info_field(info->str, field, ret, INFO_VALUE_SIZE)) *ret = 0;
-    return ret;
-}
-
-static long long info_number(const redisReply *info, const char *field) {
-    char text[INFO_VALUE_SIZE];
-    return atoll(info_text(info, field, text));
 }
 
 /* Returns the instances that replied. */
@@ -99,9 +69,9 @@ static void check_voting(const struct doctor *doctor, int i) {
         if (strncmp(failure, node->link.name, length) == 0 &&
             strncmp(failure + length, ": ", 2) == 0)
             failure += length + 2;
-        report_node(doctor, i, "L01", PAWL_CHECK_WARNING, "instance", failure,
-                    "the other instances must form a quorum without it",
-                    "check the instance; finding L07 shows how many instances still vote");
+        resp_doctor_report(&doctor->instance[i], "L01", PAWL_CHECK_WARNING, "instance", failure,
+                           "the other instances must form a quorum without it",
+                           "check the instance; finding L07 shows how many instances still vote");
         return;
     }
 
@@ -122,65 +92,32 @@ static void check_voting(const struct doctor *doctor, int i) {
               "and durable=yes";
     }
 
-    char version[INFO_VALUE_SIZE];
+    char version[RESP_INFO_VALUE_SIZE];
     char observed[TEXT_SIZE];
     snprintf(observed, sizeof observed, "Redis %.40s, run id %.8s, %s",
-             info_text(doctor->info[i], "redis_version", version), node->link.handshake.run_id,
-             state);
-    report_node(doctor, i, "L01", warn_if(reason != NULL), "instance", observed, reason, fix);
+             resp_doctor_text(&doctor->instance[i], "redis_version", version),
+             node->link.handshake.run_id, state);
+    resp_doctor_report(&doctor->instance[i], "L01", warn_if(reason != NULL), "instance", observed,
+                       reason, fix);
 }
 
 static void check_replicas(const struct doctor *doctor, int i) {
-    long long replicas = info_number(doctor->info[i], "connected_slaves");
+    long long replicas = resp_doctor_number(&doctor->instance[i], "connected_slaves");
     char observed[TEXT_SIZE];
 
     snprintf(observed, sizeof observed, "%lld replicas", replicas);
-    report_node(doctor, i, "L02", warn_if(replicas != 0), "replicas of", observed,
-                "a promoted replica may lack recent locks, so pawl treats a failover as data loss",
-                "run Redlock instances without replicas or failover");
-}
-
-static void check_eviction(const struct doctor *doctor, int i) {
-    long long limit = info_number(doctor->info[i], "maxmemory");
-    char policy[INFO_VALUE_SIZE];
-    info_text(doctor->info[i], "maxmemory_policy", policy);
-
-    int level = PAWL_CHECK_OK;
-    if (!*policy)
-        level = PAWL_CHECK_SKIPPED;
-    else if (strcmp(policy, "noeviction") != 0)
-        level = limit ? PAWL_CHECK_UNSAFE : PAWL_CHECK_WARNING;
-
-    char observed[TEXT_SIZE];
-    snprintf(observed, sizeof observed, "maxmemory %lld, policy %.60s", limit,
-             *policy ? policy : "unknown");
-    report_node(doctor, i, "L03", level, "eviction at", observed,
-                limit ? "Redis may evict held locks or pawl's metadata when memory is full"
-                      : "Redis may evict held locks or pawl's metadata once maxmemory is set",
-                "run CONFIG SET maxmemory-policy noeviction, or use a dedicated instance");
-}
-
-static void check_memory(const struct doctor *doctor, int i) {
-    long long limit = info_number(doctor->info[i], "maxmemory");
-    long long used = info_number(doctor->info[i], "used_memory");
-    char observed[TEXT_SIZE] = "no limit is set";
-
-    if (limit)
-        snprintf(observed, sizeof observed, "%lld bytes are used, maxmemory is %lld", used, limit);
-    report_node(doctor, i, "L04", warn_if(limit && used * 100 / limit >= MEMORY_WARNING_PERCENT),
-                "memory of", observed, "Redis cannot grant locks when its memory is full",
-                "raise maxmemory, or use a dedicated instance");
+    resp_doctor_report(
+        &doctor->instance[i], "L02", warn_if(replicas != 0), "replicas", observed,
+        "a promoted replica may lack recent locks, so pawl treats a failover as data loss",
+        "run Redlock instances without replicas or failover");
 }
 
 static void check_persistence(const struct doctor *doctor, int i) {
     bool durable = doctor->conn->backend->durable;
-    bool appendonly = info_number(doctor->info[i], "aof_enabled") != 0;
+    bool appendonly = resp_doctor_number(&doctor->instance[i], "aof_enabled") != 0;
 
     /* CONFIG GET needs a permission that the user may not have. */
-    const redisReply *config = doctor->appendfsync[i];
-    const char *appendfsync = NULL;
-    if (config && config->type == REDIS_REPLY_ARRAY && config->elements > 1)
-        appendfsync = config->element[1]->str;
+    const char *appendfsync = resp_doctor_setting(doctor->appendfsync[i]);
 
     int level = PAWL_CHECK_OK;
     if (durable && appendonly && !appendfsync)
@@ -192,22 +129,11 @@ static void check_persistence(const struct doctor *doctor, int i) {
     snprintf(observed, sizeof observed, "appendonly %s, appendfsync %.20s, durable=%s",
              appendonly ? "yes" : "no", appendfsync ? appendfsync : "unknown",
              durable ? "yes" : "no");
-    report_node(doctor, i, "L05", level, "persistence of", observed,
-                "the URL has durable=yes, but this instance can lose writes in a restart, so "
-                "tokens may repeat",
-                "set appendonly yes and appendfsync always, or remove durable=yes from the URL");
-}
-
-static void check_last_save(const struct doctor *doctor, int i) {
-    char status[INFO_VALUE_SIZE];
-    bool failed =
-        strcmp(info_text(doctor->info[i], "rdb_last_bgsave_status", status), "err") == 0 ||
-        strcmp(info_text(doctor->info[i], "aof_last_write_status", status), "err") == 0;
-
-    report_node(doctor, i, "L06", failed ? PAWL_CHECK_UNSAFE : PAWL_CHECK_OK, "last disk write of",
-                failed ? "failed" : "succeeded",
-                "Redis refuses every write while it cannot save (MISCONF)",
-                "check the Redis log for a full disk or missing file permissions");
+    resp_doctor_report(
+        &doctor->instance[i], "L05", level, "persistence", observed,
+        "the URL has durable=yes, but this instance can lose writes in a restart, so "
+        "tokens may repeat",
+        "set appendonly yes and appendfsync always, or remove durable=yes from the URL");
 }
 
 static bool has_connected(const void *node) {
@@ -241,11 +167,7 @@ static void check_permissions(const struct doctor *doctor, struct deadline deadl
                            NULL) != OP_OK)
             continue;
         resp_acl_check_channel(&backend->config, &node->link, node_deadline, &missing);
-
-        char fix[sizeof missing.text + sizeof "ACL SETUSER ... "];
-        snprintf(fix, sizeof fix, "ACL SETUSER ... %s", missing.text);
-        report_node(doctor, i, "L11", resp_acl_level(&missing), "missing permissions at",
-                    *missing.text ? missing.text : "none", resp_acl_reason(&missing), fix);
+        resp_doctor_report_permissions(&doctor->instance[i], &missing);
     }
     redlock_disconnect(conn, CLOSE_NORMAL);
 }
@@ -262,11 +184,12 @@ static void check_quorum(const struct doctor *doctor) {
     char observed[TEXT_SIZE];
     snprintf(observed, sizeof observed, "%d of %d instances vote, %d are needed", voters,
              backend->node_count, backend->quorum);
-    report(doctor, "L07", no_quorum ? PAWL_CHECK_UNSAFE : warn_if(voters == backend->quorum),
-           "quorum", observed,
-           no_quorum ? "locks cannot be acquired or renewed"
-                     : "one more failure would leave no quorum",
-           "restore the other instances. If a majority lost its data, run pawl init URL --floor N");
+    resp_doctor_report(
+        &doctor->all, "L07", no_quorum ? PAWL_CHECK_UNSAFE : warn_if(voters == backend->quorum),
+        "quorum", observed,
+        no_quorum ? "locks cannot be acquired or renewed"
+                  : "one more failure would leave no quorum",
+        "restore the other instances. If a majority lost its data, run pawl init URL --floor N");
 }
 
 /* Detects instances that share an address. A shared power supply or network is not detectable. */
@@ -297,11 +220,12 @@ static void check_independence(const struct doctor *doctor) {
                  backend->node_count, shared_address);
 
     /* This is only a warning, because a shared host is no less safe than a single Redis server. */
-    report(doctor, "L08", warn_if(sharing > 1), "independence", observed,
-           redlock_blocks_quorum(backend, sharing) ? "a failure of that host leaves no quorum, so "
-                                                     "a single Redis server would be as reliable"
-                                                   : "instances on the same host fail together",
-           "run each instance on its own host");
+    resp_doctor_report(&doctor->all, "L08", warn_if(sharing > 1), "independence", observed,
+                       redlock_blocks_quorum(backend, sharing)
+                           ? "a failure of that host leaves no quorum, so "
+                             "a single Redis server would be as reliable"
+                           : "instances on the same host fail together",
+                       "run each instance on its own host");
 }
 
 /* Each instance read its clock between the request and the reply, which bounds its offset from the
@@ -334,9 +258,10 @@ static void check_clocks(const struct doctor *doctor) {
                  skew_ms);
     else
         snprintf(observed, sizeof observed, "%lld ms apart", skew_ms);
-    report(doctor, "L09", warn_if(skew_ms > CLOCK_SKEW_MAX_MS), "instance clocks", observed,
-           "if a clock is corrected in one step, the locks on that instance expire early or late",
-           "use a time service that adjusts clocks gradually (chrony, systemd-timesyncd)");
+    resp_doctor_report(
+        &doctor->all, "L09", warn_if(skew_ms > CLOCK_SKEW_MAX_MS), "instance clocks", observed,
+        "if a clock is corrected in one step, the locks on that instance expire early or late",
+        "use a time service that adjusts clocks gradually (chrony, systemd-timesyncd)");
 }
 
 static void check_longest_ttl(const struct doctor *doctor) {
@@ -350,16 +275,16 @@ static void check_longest_ttl(const struct doctor *doctor) {
     char observed[TEXT_SIZE];
     snprintf(observed, sizeof observed, "the longest recent TTL is %llu s",
              (unsigned long long)(longest_ms + 999) / 1000);
-    report(doctor, "L10", warn_if(longest_ms > LONG_TTL_MS), "TTL", observed,
-           "an instance that loses its data cannot vote for this long",
-           "use shorter TTLs; pawl renews locks while they are held");
+    resp_doctor_report(&doctor->all, "L10", warn_if(longest_ms > LONG_TTL_MS), "TTL", observed,
+                       "an instance that loses its data cannot vote for this long",
+                       "use shorter TTLs; pawl renews locks while they are held");
 }
 
 enum op_result redlock_doctor(struct backend_conn *conn, doctor_report_fn *callback, void *data,
                               struct deadline deadline, pawl_error *error) {
     static const char *const get_info[] = {"INFO", NULL};
     static const char *const get_appendfsync[] = {"CONFIG", "GET", "appendfsync", NULL};
-    struct doctor doctor = {.conn = conn, .callback = callback, .data = data};
+    struct doctor doctor = {.conn = conn, .all = {.callback = callback, .data = data}};
     bool any_checked = false;
 
     /* Later requests skip the instances that do not reply to INFO, to avoid repeated timeouts. */
@@ -377,15 +302,15 @@ enum op_result redlock_doctor(struct backend_conn *conn, doctor_report_fn *callb
             freeReplyObject(info);
             doctor.info[i] = NULL;
         }
+        doctor.instance[i] = (struct resp_doctor){doctor.info[i] ? info->str : "",
+                                                  conn->nodes[i].link.name, callback, data};
         check_voting(&doctor, i);
         if (!doctor.info[i]) continue;
 
         any_checked = true;
         check_replicas(&doctor, i);
-        check_eviction(&doctor, i);
-        check_memory(&doctor, i);
         check_persistence(&doctor, i);
-        check_last_save(&doctor, i);
+        resp_doctor_check_storage(&doctor.instance[i]);
     }
 
     check_quorum(&doctor);

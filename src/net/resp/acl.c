@@ -139,16 +139,3 @@ void resp_acl_check_channel(const struct resp_config *config, struct resp_link *
             add_missing(report, lacks_pattern(reply) ? pattern : names[i], FOR_WAITING);
     }
 }
-
-int resp_acl_level(const struct resp_acl_report *report) {
-    if (!*report->text) return PAWL_CHECK_OK;
-    return report->affects_locking ? PAWL_CHECK_UNSAFE : PAWL_CHECK_WARNING;
-}
-
-const char *resp_acl_reason(const struct resp_acl_report *report) {
-    if (report->affects_locking)
-        return "without these permissions, locks cannot be acquired, renewed or released";
-    if (report->affects_waiting) return "without these permissions, waiters fall back to polling";
-    if (report->affects_sharing) return "without these permissions, shared mode does not work";
-    return "only pawl ls needs this permission";
-}

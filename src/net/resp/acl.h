@@ -21,8 +21,4 @@ enum op_result resp_acl_check(const struct resp_config *config, int service, str
 /* Adds missing pub/sub permissions. The link stays subscribed, so close it afterwards. */
 void resp_acl_check_channel(const struct resp_config *config, struct resp_link *link,
                             struct deadline deadline, struct resp_acl_report *report);
-
-/* Return the level and the explanation of the doctor finding for a report. */
-int resp_acl_level(const struct resp_acl_report *report);
-const char *resp_acl_reason(const struct resp_acl_report *report);
 #endif

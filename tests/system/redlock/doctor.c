@@ -30,7 +30,7 @@ static int record_finding(const pawl_finding *finding, void *data) {
     struct findings *findings = data;
 
     /* Other tests cover the findings that all backends share. */
-    if (finding->id[0] != 'L') return 0;
+    if (finding->id[0] == 'C') return 0;
     snprintf(findings->texts + strlen(findings->texts),
              sizeof findings->texts - strlen(findings->texts), "%s: %s; %s\n", finding->subject,
              finding->observed, finding->fix);
@@ -115,12 +115,10 @@ static const struct scenario {
     {"healthy instances pass", 0, NULL, NULL, "", "L08 warning ",
      "quorum: 3 of 3 instances vote, 2 are needed"},
     {"an eviction policy causes a warning", 1, "CONFIG SET maxmemory-policy allkeys-lru", NULL, "",
-     "L03 warning L08 warning ", "policy allkeys-lru"},
+     "R03 warning L08 warning ", "policy allkeys-lru"},
     {"an eviction policy with maxmemory is unsafe", 1,
-     "CONFIG SET maxmemory 100mb maxmemory-policy allkeys-lru", NULL, "", "L03 unsafe L08 warning ",
+     "CONFIG SET maxmemory 100mb maxmemory-policy allkeys-lru", NULL, "", "R03 unsafe L08 warning ",
      "maxmemory 104857600"},
-    {"nearly full memory causes a warning", 2, "CONFIG SET maxmemory 900000", NULL, "",
-     "L04 warning L08 warning ", "maxmemory is 900000"},
     {"a recovered instance shows its voting delay", 0, NULL, flush_and_recover_second, "",
      "L01 warning L07 warning L08 warning ", "votes again in "},
     {"data loss on a majority is unsafe", 0, NULL, flush_majority, "",
@@ -138,7 +136,7 @@ static const struct scenario {
     {"durable=yes without appendfsync always is unsafe", 0, "CONFIG SET appendonly yes", NULL,
      "?durable=yes", "L05 unsafe L05 unsafe L05 unsafe L08 warning ",
      "appendonly yes, appendfsync everysec, durable=yes"},
-    {"a failed save is unsafe", 1, NULL, make_save_fail, "", "L06 unsafe L08 warning ",
+    {"a failed save is unsafe", 1, NULL, make_save_fail, "", "R06 unsafe L08 warning ",
      ": failed;"},
     {"a replica causes a warning", 0, NULL, add_replica, "", "L02 warning L08 warning ",
      ": 1 replicas"},
@@ -147,7 +145,7 @@ static const struct scenario {
     {"corrupt metadata causes a warning", 1, "SET pawl:%r junk", NULL, "",
      "L01 warning L07 warning L08 warning ", "the key 'pawl:%r' is damaged"},
     {"the permissions of a distant instance are checked", 2, "ACL SETUSER default -scan",
-     delay_third, "", "L08 warning L11 warning ", ": +scan;"},
+     delay_third, "", "L08 warning R12 warning ", ": +scan;"},
     {"a long TTL causes a warning", 0, NULL, use_long_ttl, "", "L08 warning L10 warning ",
      "longest recent TTL is 1200 s"},
 };
@@ -173,7 +171,7 @@ static void test_scenario_has_expected_findings(void **state) {
     pawl_close(client);
 
     int problem_count = 0;
-    for (const char *match = findings.problems; (match = strchr(match, 'L')); match++)
+    for (const char *match = findings.problems; (match = strpbrk(match, "LR")); match++)
         problem_count++;
     if (strcmp(findings.problems, scenario->problems) != 0 ||
         !strstr(findings.texts, scenario->expected_text) || findings.with_advice != problem_count)
@@ -213,16 +211,16 @@ static void test_each_missing_permission_is_reported(void **state) {
             char expected[160];
             snprintf(expected, sizeof expected,
                      strcmp(revoked, "acl")
-                         ? "missing permissions at 127.0.0.1:%d: +%s; ACL SETUSER ... +%s\n"
-                         : "missing permissions at 127.0.0.1:%d: none",
+                         ? "permissions at 127.0.0.1:%d: +%s; ACL SETUSER ... +%s\n"
+                         : "permissions at 127.0.0.1:%d: all required permissions are granted",
                      proxy_port(proxies[k]), revoked, revoked);
             if (!strstr(findings.texts, expected))
                 fail_msg("expected '%s' in the findings:\n%s", expected, findings.texts);
         }
         if (strcmp(revoked, "pexpire") == 0 || strcmp(revoked, "zrange") == 0)
-            assert_non_null(strstr(findings.problems, "L11 unsafe L11 unsafe L11 unsafe "));
+            assert_non_null(strstr(findings.problems, "R12 unsafe R12 unsafe R12 unsafe "));
         if (strcmp(revoked, "scan") == 0)
-            assert_non_null(strstr(findings.problems, "L11 warning L11 warning L11 warning "));
+            assert_non_null(strstr(findings.problems, "R12 warning R12 warning R12 warning "));
     }
 }
 
