@@ -273,23 +273,18 @@ static int refuse_misplaced_secret(pawl_error *error) {
 
 /* --- The redacted form --- */
 
-struct display {
-    FILE *out;
-    bool after_secret; /* what follows may be the rest of an unescaped password */
-};
-
-/* Writes the raw pair [from, to), which starts with its separator. Its value starts at `value`. */
-static void show_pair(struct display *display, const char *key, const char *from, const char *value,
-                      const char *to) {
+/* Writes the raw pair [from, to), which starts with its separator. Its value starts at `value`.
+ * Once *after_secret is set, a pair may be the rest of an unescaped password. */
+static void show_pair(FILE *file, bool *after_secret, const char *key, const char *from,
+                      const char *value, const char *to) {
     if (url_matches(EXACT_SECRET_KEYS, key)) {
-        fprintf(display->out, "%.*s" REDACTED, (int)(value - from), from);
-        display->after_secret = true;
+        fprintf(file, "%.*s" REDACTED, (int)(value - from), from);
+        *after_secret = true;
     } else if (redact_is_secret_key(key)) {
-        if (!display->after_secret)
-            fprintf(display->out, "%.*s" REDACTED, (int)strspn(from, "?& "), from);
-        display->after_secret = true;
-    } else if (!display->after_secret || (value < to && url_matches(KNOWN_KEYS, key))) {
-        fprintf(display->out, "%.*s", (int)(to - from), from);
+        if (!*after_secret) fprintf(file, "%.*s" REDACTED, (int)strspn(from, "?& "), from);
+        *after_secret = true;
+    } else if (!*after_secret || (value < to && url_matches(KNOWN_KEYS, key))) {
+        fprintf(file, "%.*s", (int)(to - from), from);
     }
 }
 
@@ -308,7 +303,7 @@ static const char *keyword_value_end(const char *at, const char *end) {
 }
 
 /* Checks and shows "keyword = value keyword = value". The PostgreSQL backend passes it to libpq. */
-static int show_keywords(struct display *display, const char *text, pawl_error *error) {
+static int show_keywords(FILE *file, bool *after_secret, const char *text, pawl_error *error) {
     const char *end = strchrnul(text, '?');
     for (const char *from = text, *to; from + strspn(from, SPACES) < end; from = to) {
         const char *name = from + strspn(from, SPACES);
@@ -318,7 +313,7 @@ static int show_keywords(struct display *display, const char *text, pawl_error *
 
         const char *equals = name_end + strspn(name_end, SPACES);
         bool is_pair = name < name_end && *equals == '=';
-        if (!is_pair && display->after_secret) {
+        if (!is_pair && *after_secret) {
             to = name + strcspn(name, SPACES "?");
             continue;
         }
@@ -333,7 +328,7 @@ static int show_keywords(struct display *display, const char *text, pawl_error *
         char *copy = strndup(value + (*value == '\''), (size_t)(to - value) - (*value == '\''));
         int code = key && copy ? PAWL_OK : error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
         if (!code && redact_is_misplaced(key, copy)) code = refuse_misplaced_secret(error);
-        if (!code) show_pair(display, key, from, value, to);
+        if (!code) show_pair(file, after_secret, key, from, value, to);
         free(key);
         free_secret(copy);
         if (code) return code;
@@ -349,7 +344,7 @@ static bool user_is_public(const struct url *url) {
     return url->password || url_matches("postg* pgsql psql pgx*", url->scheme);
 }
 
-static void show_address(struct url *url, FILE *out) {
+static void show_address(struct url *url, FILE *file) {
     const char *from = url->rest;
     if (url->user || url->password) {
         const char *user = from + strlen("//");
@@ -360,35 +355,36 @@ static void show_address(struct url *url, FILE *out) {
         if (*secret == ':') secret++;
 
         url->has_secret = secret < at_sign;
-        fprintf(out, "%.*s%s", (int)(secret - from), from, url->has_secret ? REDACTED : "");
+        fprintf(file, "%.*s%s", (int)(secret - from), from, url->has_secret ? REDACTED : "");
         from = at_sign;
     }
-    fprintf(out, "%.*s", (int)strcspn(from, "?"), from);
+    fprintf(file, "%.*s", (int)strcspn(from, "?"), from);
 }
 
 /* Sets url->redacted and url->has_secret from the fields that the parser has accepted. */
 static int build_redacted(struct url *url, pawl_error *error) {
     size_t length;
-    struct display display = {.out = open_memstream(&url->redacted, &length)};
-    if (!display.out) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+    bool after_secret = false;
+    FILE *file = open_memstream(&url->redacted, &length);
+    if (!file) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
 
     int code = PAWL_OK;
-    fprintf(display.out, "%s:", url->scheme);
+    fprintf(file, "%s:", url->scheme);
     if (has_keywords(url))
-        code = show_keywords(&display, url->rest, error);
+        code = show_keywords(file, &after_secret, url->rest, error);
     else
-        show_address(url, display.out);
+        show_address(url, file);
 
     const char *from = strchr(url->rest, '?');
     for (size_t i = 0; !code && i < url->n_params; i++) {
         const char *to = strchrnul(from + 1, '&');
         const char *equals = find_or_end(from, to, '=');
-        show_pair(&display, url->params[i].key, from, equals < to ? equals + 1 : to, to);
+        show_pair(file, &after_secret, url->params[i].key, from, equals < to ? equals + 1 : to, to);
         from = to;
     }
 
-    url->has_secret |= display.after_secret;
-    if (fclose(display.out) != 0 || !url->redacted)
+    url->has_secret |= after_secret;
+    if (fclose(file) != 0 || !url->redacted)
         return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
     return code;
 }
