@@ -4,13 +4,14 @@ import datetime
 import json
 import os
 import platform
+import resource
 import signal
 import sys
 
 import page
 from libraries import BUILD, LIBRARIES, ROOT, build_worker
 from measure import SECTIONS, SECTIONS_WITH_WORKERS, Session
-from processes import progress
+from processes import Failure, progress
 
 RESULTS = BUILD / "results.json"
 
@@ -62,9 +63,16 @@ def main():
     for stop_signal in (signal.SIGINT, signal.SIGTERM):
         signal.signal(stop_signal, lambda number, _: sys.exit(128 + number))
 
+    # The file backend needs one descriptor per lock.
+    _, most_descriptors = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most_descriptors, most_descriptors))
+
     arguments = parse_arguments()
     if not arguments.render:
-        measure(arguments)
+        try:
+            measure(arguments)
+        except Failure as failure:
+            return f"bench: {failure}"
 
     results = json.loads(RESULTS.read_text())
     complete = results["command"] == "bench/run" and len(results["sections"]) == len(SECTIONS)
@@ -73,7 +81,13 @@ def main():
     progress(f"wrote {directory.relative_to(ROOT)}/benchmarks.md")
 
     rows = [row for section in results["sections"].values() for row in section]
-    return 1 if any("error" in row or row.get("lost") for row in rows) else 0
+    if any("error" in row or row.get("lost") for row in rows):
+        return "bench: a measurement failed or lost a lock"
+
+    missed = [row["target"] for row in rows if row.get("met") is False]
+    if missed:
+        progress(f"missed targets: {'; '.join(missed)}")
+    return 3 if missed else 0
 
 
 sys.exit(main())

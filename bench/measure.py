@@ -1,10 +1,11 @@
-"""The measurements. Each section yields rows in the JSON format of `pawl-lab bench`."""
+"""The measurements. Each section here yields rows in the JSON format of `pawl-lab bench`."""
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack
 from statistics import median
 
 from libraries import LANGUAGES
 from processes import NODES, lab_bench, progress, start_worker
+from targets import targets
 
 # Pairs of callers and RTT in milliseconds. The table's points are measured repeatedly.
 TABLE_POINTS = [(1, 0), (100, 1)]
@@ -172,5 +173,5 @@ def hold(session):
 
 SECTIONS = {section.__name__: section
             for section in (loopback, latency, scaling, peers, contention, semaphore, burst,
-                            memory, hold)}
+                            memory, hold, targets)}
 SECTIONS_WITH_WORKERS = {"peers", "contention", "semaphore", "burst", "memory"}

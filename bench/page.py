@@ -1,5 +1,6 @@
 """Fills the marked parts of docs/benchmarks.md with the results of a run."""
 import re
+from statistics import median
 
 import plots
 from libraries import ROOT
@@ -14,9 +15,9 @@ COLUMNS = {
     "lost": ("lost", ",.0f"),
     "ops_s": ("cycles/s", ",.0f"),
     "raw_ops_s": ("baseline cycles/s", ",.0f"),
-    "ratio": ("ratio to baseline", ".2f"),
+    "ratio": ("ratio", ".2f"),
     "ratio_range": ("range", ""),
-    "versus": ("pawl's throughput ratio", ""),
+    "versus": ("pawl's speedup", ""),
     "speedup": ("multiple of one caller", ".1f"),
     "cpu_us": ("client CPU, µs", ",.0f"),
     "server_cpu_us": ("server CPU, µs", ",.0f"),
@@ -35,9 +36,9 @@ TABLES = {
     "loopback": "backend ops_s raw_ops_s ratio ratio_range server_cpu_us raw_server_cpu_us",
     "latency": "backend ops_s round_trips requests_per_op",
     "scaling": "backend scenario ops_s speedup connections cpu_us server_cpu_us",
-    "peers": "backend library ops_s versus cpu_us server_cpu_us",
-    "contention": "backend library ops_s ratio versus wait_p99_us requests_per_op server_cpu_us",
-    "semaphore": "backend library busy_percent ops_s wait_p99_us server_cpu_us",
+    "peers": "library ops_s versus cpu_us server_cpu_us",
+    "contention": "library ops_s ratio versus wait_p99_us requests_per_op server_cpu_us",
+    "semaphore": "library busy_percent ops_s wait_p99_us server_cpu_us",
     "burst": "library acquire_ms versus",
     "memory": "library bytes_per_lock",
     "hold": "backend locks lost bytes_per_lock acquire_ms ops_s server_cpu_percent connections",
@@ -59,7 +60,7 @@ def cell(row, key):
 
 def markdown_table(headings, lines):
     lines = [headings, ["---"] * len(headings), *lines]
-    return "\n".join(f"| {' | '.join(line)} |" for line in lines)
+    return "\n".join(" | ".join(line).rstrip() for line in lines)
 
 
 def point(row):
@@ -85,8 +86,9 @@ def with_ratios(row, rows):
     row = dict(row)
     pawl = counterpart(row, rows)
     if pawl and "ops_s" in row:
-        name = pawl["library"] if pawl.get("rival") else "C"
-        row["versus"] = f"{pawl['ops_s'] / row['ops_s']:.2f} ({name})"
+        row["versus"] = f"{pawl['ops_s'] / row['ops_s']:.2f}{'' if pawl.get('rival') else ' (C)'}"
+    if row["library"] == "pawl" and row["backend"] != "redis":
+        row["library"] = f"pawl ({row['backend']})"
     if "ratio" in row:
         ratios = [trial["ratio"] for trial in row["tries"]]
         row["ratio_range"] = f"{min(ratios):.2f} to {max(ratios):.2f}"
@@ -101,7 +103,20 @@ def results_table(section, rows):
                           [[cell(with_ratios(row, rows), key) for key in keys] for row in ordered])
 
 
+def targets_text(rows):
+    def line(row):
+        if "error" in row:
+            return [row["target"], "none", row["limit"], "**failed**"]
+        value = format(row["value"], ",.0f" if row["value"] >= 20 else ".3g")
+        return [row["target"], value, row["limit"], "met" if row["met"] else "**missed**"]
+
+    return markdown_table(["metric", "measured", "target", "result"], map(line, rows))
+
+
 def section_text(section, rows):
+    if section == "targets":
+        return targets_text(rows)
+
     parts = [f"**Failed on {row['backend']}:** {row['error']}" for row in rows if "error" in row]
     if section != "peers":
         return "\n\n".join([results_table(section, rows), *parts])
@@ -127,7 +142,7 @@ def largest_losses(case, rows, key):
             if factor > 1.05:
                 losses.append((factor, [f"{cell(r, key)} ({r['library']})" for r in (pawl, peer)]))
         if losses:
-            yield [case, backend, COLUMNS[key][0], *max(losses)[1]]
+            yield [case, COLUMNS[key][0], *max(losses)[1]]
 
 
 def losses_text(sections):
@@ -143,18 +158,19 @@ def losses_text(sections):
     lines = [line for case in cases for line in largest_losses(*case)]
     if not lines:
         return "There was no such case in this run."
-    return markdown_table(["case", "backend", "metric", "pawl", "other library"], lines)
+    return markdown_table(["case", "metric", "pawl", "other library"], lines)
 
 
 def run_text(results):
     rows = [row for section in results["sections"].values() for row in section]
     servers = sorted({row["server"] for row in rows if "server" in row})
     key = "available_cpu_percent"
-    shares = sorted(row[key] for row in rows if key in row)
-    return (f"Measured with `{results['command']}` on {results['date']}: {results['machine']},\n"
-            f"{', '.join(servers)}.\n"
-            f"Between measurements, a median of {shares[len(shares) // 2]:.0f}% of the CPU time "
-            "was available.")
+    shares = [row[key] for row in rows if key in row]
+    text = f"Measured with `{results['command']}` on {results['date']}: "
+    text += ", ".join([results["machine"], *servers]) + "."
+    if shares:
+        text += f"\nBetween measurements, {median(shares):.0f}% of the CPU time was available."
+    return text
 
 
 def write(results, directory):

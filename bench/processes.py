@@ -6,13 +6,19 @@ import subprocess
 import sys
 import time
 from contextlib import contextmanager
+from pathlib import Path
 
 import psutil
 
 from libraries import BUILD, LANGUAGES
 
+LAB = Path(os.environ["PAWL_LAB"]).resolve()
 NODES = {"redis": 1, "redlock": 3, "postgresql": 1, "etcd": 1}
 STARTED = time.monotonic()
+
+
+class Failure(Exception):
+    """A measurement could not be completed."""
 
 
 def progress(text):
@@ -21,19 +27,19 @@ def progress(text):
 
 def lab_bench(backend, scenario, *flags, **options):
     """Returns the result of `pawl-lab bench`. If the measurement failed, it has the key "error"."""
-    if backend != "file":
+    if backend != "file" and "url" not in options:
         options.update(backend=backend, nodes=NODES[backend])
-    arguments = ["bench", "--json", f"--scenario={scenario}", *flags]
+    arguments = ["bench", f"--scenario={scenario}", *flags]
     arguments += [f"--{name}={value}" for name, value in options.items()]
     progress(" ".join(["pawl-lab", *arguments]))
 
-    done = subprocess.run([os.environ["PAWL_LAB"], *arguments], capture_output=True, text=True)
+    done = subprocess.run([LAB, *arguments], capture_output=True, text=True)
     if not done.stdout:
-        sys.exit(done.stderr)
+        raise Failure(done.stderr)
 
     row = json.loads(done.stdout)
     if row.get("faults"):
-        row["error"] = "the history checker found a violation"
+        row["error"] = f"the history checker found a violation: {row['example']}"
     if "error" in row:
         progress(f"{backend} failed: {row['error']}")
     return row | {"library": "pawl"}
@@ -50,7 +56,18 @@ def child(command, **options):
 
 
 def read_line(process):
-    return process.stdout.readline() or sys.exit(f"bench: {' '.join(process.args)} has exited")
+    line = process.stdout.readline()
+    if not line:
+        raise Failure(f"{' '.join(process.args)} has exited")
+    return line
+
+
+@contextmanager
+def start_service(backend, rtt_ms=0):
+    """Yields the "url" and the "pids" of new servers."""
+    with child([str(LAB), "up", backend, "--json", f"--rtt={rtt_ms}ms",
+                f"--nodes={NODES[backend]}"]) as lab:
+        yield json.loads(read_line(lab))
 
 
 def cpu_seconds(pids):
@@ -76,10 +93,7 @@ class Worker:
     @contextmanager
     def connected(self, rtt_ms, clients=1):
         """Connects the worker to a new server."""
-        backend = self.library.backend
-        with child([os.environ["PAWL_LAB"], "up", backend, "--json", f"--rtt={rtt_ms}ms",
-                    f"--nodes={NODES[backend]}"]) as lab:
-            service = json.loads(read_line(lab))
+        with start_service(self.library.backend, rtt_ms) as service:
             self.servers = service["pids"]
             self.run("open", clients, service["url"])
             yield

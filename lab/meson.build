@@ -50,8 +50,6 @@ lab_sources = files(
   '../cli/common/secrets.c',
   'main.c',
   'bench/bench.c',
-  'bench/bench_print.c',
-  'bench/bench_report.c',
   'bench/callers.c',
   'bench/contended.c',
   'bench/driver.c',
@@ -59,11 +57,9 @@ lab_sources = files(
   'bench/driver_postgresql.c',
   'bench/driver_redis.c',
   'bench/driver_redlock.c',
-  'bench/histogram.c',
   'bench/many_locks.c',
+  'bench/output.c',
   'bench/redis_baseline.c',
-  'bench/results.c',
-  'bench/scenarios.c',
   'bench/uncontended.c',
   'harness/command.c',
   'harness/measure.c',
@@ -126,3 +122,13 @@ pawl_lab = executable(
   dependencies: lab_deps,
   install: true,
 )
+
+# The measurements that only bench/run needs.
+if 'postgresql' in backends
+  executable(
+    'probe',
+    'bench/probe.c',
+    'harness/measure.c',
+    dependencies: [base_dep, libpawl_dep, libpawl_postgres_dep, hiredis, threads],
+  )
+endif

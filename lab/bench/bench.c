@@ -1,8 +1,8 @@
-/* pawl-lab bench: compares pawl with direct use of the lock service. */
+/* pawl-lab bench: compares pawl with direct use of the lock service, and prints JSON. */
 #include "lab/bench/bench.h"
 #include "base/error.h"
 #include "cli/common/secrets.h"
-#include "lab/bench/bench_report.h"
+#include "lab/harness/redis_cluster.h"
 #include "lab/harness/sandbox.h"
 #include "lab/lab.h"
 #include "os/clock.h"
@@ -10,7 +10,7 @@
 #include "pawl.h"
 #include <errno.h>
 #include <getopt.h>
-#include <inttypes.h>
+#include <math.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -30,9 +30,7 @@ static const char help[] =
     "                    postgresql or etcd; repeatable\n"
     "  --nodes N         number of servers to start (default: 5 for redlock, 3 for etcd)\n"
     "  --rtt DUR         add this round-trip time, such as 2ms\n"
-    "  --raw             also measure the service without pawl, and print the ratio\n"
-    "  --json            print one JSON object per result\n"
-    "  --report FILE     also write an HTML report with histograms\n"
+    "  --raw             also measure the service without pawl, and the ratio\n"
     "  --clients N       number of clients (default: 2 for handoff, 8 for relay, 32 for slots)\n"
     "  --callers N       concurrent callers in threads, async and hold (default: 64)\n"
     "  --seconds S       duration of each measurement (default: 1)\n"
@@ -40,8 +38,20 @@ static const char help[] =
     "  --hold DUR        hold time in handoff, relay and slots (default: 1ms)\n"
     "  --locks N         number of locks in many and hold (default: 10000)\n"
     "  --seed N          random seed for the measurement order and the pauses\n"
+    "Prints one JSON object per scenario and service.\n"
     "Exit status: 0 success, 1 violation or lost lock, 125 error, 130 interrupted,\n"
     "143 terminated.\n";
+
+const struct scenario_info bench_scenarios[SCENARIOS] = {
+    [CYCLE] = {"cycle", bench_uncontended, .has_baseline = true},
+    [HANDOFF] = {"handoff", bench_contended, .has_baseline = true},
+    [RELAY] = {"relay", bench_contended, .has_baseline = true},
+    [MANY] = {"many", bench_many_locks, .has_baseline = true},
+    [THREADS] = {"threads", bench_callers},
+    [ASYNC] = {"async", bench_callers},
+    [HOLD] = {"hold", bench_hold},
+    [SLOTS] = {"slots", bench_contended},
+};
 
 enum { MAX_TARGETS = 16 };
 
@@ -57,12 +67,7 @@ struct bench {
     bool starts_servers;
     int nodes;
     bool scenarios[SCENARIOS];
-    bool json;
-    int64_t seed;
     struct bench_plan plan; /* a count of 0 selects the scenario's default */
-    const char *report;     /* path of the HTML report, or NULL */
-    int argc;
-    char **argv;
 };
 
 /* --- options --- */
@@ -95,8 +100,6 @@ enum {
     NODES,
     RTT,
     RAW,
-    JSON,
-    REPORT,
     CLIENTS,
     CALLERS,
     SECONDS,
@@ -123,12 +126,6 @@ static int parse_option(struct bench *bench, int option, const char *argument) {
     case RAW:
         plan->raw = true;
         return LAB_OK;
-    case JSON:
-        bench->json = true;
-        return LAB_OK;
-    case REPORT:
-        bench->report = optarg;
-        return lab_check_writable(optarg);
     case CLIENTS:
         return lab_option_int("--clients", 2, 1000, &plan->clients);
     case CALLERS:
@@ -144,7 +141,7 @@ static int parse_option(struct bench *bench, int option, const char *argument) {
     case LOCKS:
         return lab_option_int("--locks", 1, 1000000, &plan->locks);
     case SEED:
-        if (lab_parse_int(optarg, 0, INT64_MAX, &bench->seed)) return LAB_OK;
+        if (lab_parse_int(optarg, 0, INT64_MAX, &plan->seed)) return LAB_OK;
         return lab_error("--seed must be a non-negative integer, not %s", optarg);
     case 'h':
         fputs(help, stdout);
@@ -182,8 +179,6 @@ static int parse_options(int argc, char **argv, struct bench *bench) {
                                                  {"rtt", required_argument, NULL, RTT},
                                                  {"callers", required_argument, NULL, CALLERS},
                                                  {"raw", no_argument, NULL, RAW},
-                                                 {"json", no_argument, NULL, JSON},
-                                                 {"report", required_argument, NULL, REPORT},
                                                  {"clients", required_argument, NULL, CLIENTS},
                                                  {"seconds", required_argument, NULL, SECONDS},
                                                  {"tries", required_argument, NULL, TRIES},
@@ -205,6 +200,33 @@ static int parse_options(int argc, char **argv, struct bench *bench) {
 
 /* --- measuring --- */
 
+uint64_t plan_random(struct bench_plan *plan) {
+    plan->random = plan->random * UINT64_C(6364136223846793005) + 1442695040888963407;
+    return plan->random >> 33;
+}
+
+double bench_count_requests(const char *url) {
+    char version[32];
+    uint64_t requests;
+    driver_server_info(url, version, sizeof version, &requests);
+    return *version ? (double)requests : (double)NAN;
+}
+
+double plan_count_requests(const struct bench_plan *plan) {
+    const struct service *service = plan->service;
+    if (!service->redis_cluster) return bench_count_requests(service->direct_url);
+
+    double total = 0;
+    for (int i = 0; i < REDIS_CLUSTER_PRIMARIES; i++)
+        total += bench_count_requests(service->servers[i].url);
+    return total;
+}
+
+void trial_set_latency(struct trial *trial, struct samples *samples) {
+    trial->values[P50_US] = samples_us(samples, .5);
+    trial->values[P99_US] = samples_us(samples, .99);
+}
+
 static int or_default(int value, int fallback) {
     return value ? value : fallback;
 }
@@ -214,7 +236,8 @@ static struct bench_plan make_plan(const struct bench *bench, enum bench_scenari
     const struct bench_plan *given = &bench->plan;
     struct bench_plan plan = {.scenario = scenario,
                               .raw = given->raw && bench_scenarios[scenario].has_baseline,
-                              .random = (uint64_t)bench->seed,
+                              .seed = given->seed,
+                              .random = (uint64_t)given->seed,
                               .trials = given->trials,
                               .hold_ns = given->hold_ns,
                               .rtt_ns = given->rtt_ns};
@@ -250,107 +273,62 @@ static void run_trial(struct bench_row *row, int index) {
                   (unsigned)status);
 }
 
-static void print_progress(const struct bench *bench, const struct bench_plan *plan) {
+static void print_progress(const struct bench_plan *plan) {
     double seconds = (double)plan->duration_ns / 1e9 * plan->trials * (plan->raw ? 2 : 1);
     if (!plan->locks && seconds <= 2) return;
 
     fprintf(stderr, "pawl-lab: %s on %s", bench_scenarios[plan->scenario].name,
             plan->service->name);
     if (seconds > 2) fprintf(stderr, ", about %.0f s", seconds);
-    fputs(isatty(2) && !bench->json ? " ...\r" : " ...\n", stderr);
+    fputs(" ...\n", stderr);
 }
 
 /* Fills `row`. Returns false if the measurement was skipped or interrupted. */
-static bool measure(const struct bench *bench, struct bench_plan plan,
-                    const struct service *service, struct bench_row *row) {
+static bool measure(struct bench_plan plan, const struct service *service, struct bench_row *row) {
     if (plan.clients && strcmp(service->name, "mem") == 0) {
-        if (!bench->json)
-            printf("  %-12s skipped: this backend cannot share locks between processes\n",
-                   service->name);
+        fprintf(stderr, "pawl-lab: %s on mem skipped: processes cannot share its locks\n",
+                bench_scenarios[plan.scenario].name);
         return false;
     }
 
     plan.service = service;
     plan.raw = plan.raw && !service->redis_cluster && driver_baseline(service->url);
     driver_server_info(service->direct_url, plan.version, sizeof plan.version, &(uint64_t){0});
-    print_progress(bench, &plan);
+    print_progress(&plan);
 
-    row_init(row, &plan);
+    *row = (struct bench_row){.plan = plan, .error = PAWL_ERROR_INIT};
+    for (int i = 0; i < MAX_TRIALS; i++)
+        for (int metric = 0; metric < METRICS; metric++)
+            row->pawl[i].values[metric] = row->baseline[i].values[metric] = NAN;
+
     for (int i = 0; i < plan.trials && !row->error.code && !lab_interrupted; i++)
         run_trial(row, i);
     return !lab_interrupted;
 }
 
-/* Returns a command line that repeats this run, including --seed. The caller frees it. */
-static char *rerun_command(const struct bench *bench, int argc, char **argv) {
-    char *text = NULL;
-    size_t size;
-    bool seeded = false;
-    FILE *out = open_memstream(&text, &size);
-    if (!out) abort();
-
-    fputs("pawl-lab", out);
-    for (int i = 0; i < argc; i++)
-        fprintf(out, " %s", argv[i]);
-    for (int i = 0; i < argc; i++)
-        seeded |= strcmp(argv[i], "--seed") == 0 || strncmp(argv[i], "--seed=", 7) == 0;
-
-    if (!seeded) fprintf(out, " --seed %" PRId64, bench->seed);
-    fclose(out);
-    return text;
-}
-
-/* Prints the summary, writes the report and returns the exit status. */
-static int finish(const struct bench *bench, struct bench_page *page) {
-    int failed = 0;
-    bool violated = false;
-
-    for (const struct bench_row *row = page->rows; row < page->rows + page->n; row++) {
-        failed += row->error.code != PAWL_OK;
-        violated |= row->faults || row_value(row, LOST) > 0;
-        if (!row->error.code && row_spread(row) > page->spread) page->spread = row_spread(row);
-        if (!*page->version) page->version = row->plan.version;
-    }
-
-    char *command = rerun_command(bench, bench->argc, bench->argv);
-    page->command = command;
-    if (!bench->json || bench->report) page->after = noise_probe();
-    if (!bench->json && failed < page->n) {
-        bench_print_machine(&page->before, &page->after, page->spread, page->version);
-        printf("rerun: %s\n", command);
-    }
-    if (bench->report && bench_report(bench->report, page)) failed++;
-    free(command);
-
-    if (failed) return LAB_FAILED;
-    return violated ? LAB_VIOLATION : LAB_OK;
-}
-
 static int run_scenarios(const struct bench *bench, const struct service services[]) {
-    size_t size = SCENARIOS * MAX_TARGETS * sizeof(struct bench_row);
-    struct bench_row *rows =
-        mmap(NULL, size, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
-    if (rows == MAP_FAILED) abort();
+    struct bench_row *row =
+        mmap(NULL, sizeof *row, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
+    if (row == MAP_FAILED) abort();
 
-    struct bench_page page = {.rows = rows, .before = noise_probe(), .version = ""};
-    for (enum bench_scenario scenario = 0; scenario < SCENARIOS && !lab_interrupted; scenario++) {
+    struct noise noise = noise_probe();
+    int code = LAB_OK;
+    for (enum bench_scenario scenario = 0; scenario < SCENARIOS; scenario++) {
         if (!bench->scenarios[scenario]) continue;
-        struct bench_plan plan = make_plan(bench, scenario);
-        if (!bench->json) bench_print_header(&plan);
 
         for (int i = 0; i < bench->n_targets && !lab_interrupted; i++) {
-            if (!measure(bench, plan, &services[i], &rows[page.n])) continue;
-            if (bench->json)
-                bench_print_json(&rows[page.n], &page.before);
-            else
-                bench_print_row(&rows[page.n]);
-            page.n++;
+            if (!measure(make_plan(bench, scenario), &services[i], row)) continue;
+            row_print(row, &noise);
+            if (row->error.code)
+                code = lab_error("%s on %s failed: %s", bench_scenarios[scenario].name,
+                                 services[i].name, row->error.message);
+            else if (code == LAB_OK && (row->faults || trials_summarize(row->pawl, LOST) > 0))
+                code = LAB_VIOLATION;
         }
     }
 
-    int code = lab_interrupted ? LAB_INTERRUPTED : finish(bench, &page);
-    munmap(rows, size);
-    return code;
+    munmap(row, sizeof *row);
+    return lab_interrupted ? LAB_INTERRUPTED : code;
 }
 
 static int attach_url(struct service *service, const char *url) {
@@ -389,9 +367,6 @@ static int run_benchmarks(const void *data) {
             code = service_add_rtt(&services[i], bench->plan.rtt_ns);
     }
     if (code == LAB_OK) code = run_scenarios(bench, services);
-    for (int i = 0; i < bench->n_targets && code == LAB_OK; i++)
-        if (services[i].redis_cluster)
-            print_cluster_load(&services[i], bench->json ? stderr : stdout);
 
     for (int i = 0; i < bench->n_targets; i++)
         service_stop(&services[i]);
@@ -399,10 +374,10 @@ static int run_benchmarks(const void *data) {
 }
 
 int lab_bench(int argc, char **argv) {
-    struct bench bench = {.plan = {.trials = 3, .duration_ns = NS_PER_S, .hold_ns = NS_PER_MS},
-                          .seed = random_between(0, 65535),
-                          .argc = argc,
-                          .argv = argv};
+    struct bench bench = {.plan = {.trials = 3,
+                                   .duration_ns = NS_PER_S,
+                                   .hold_ns = NS_PER_MS,
+                                   .seed = random_between(0, 65535)}};
 
     int code = parse_options(argc, argv, &bench);
     return code ? code : sandbox_run(run_benchmarks, &bench, bench.starts_servers);

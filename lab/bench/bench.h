@@ -5,19 +5,17 @@
 #ifndef PAWL_LAB_BENCH_BENCH_H
 #define PAWL_LAB_BENCH_BENCH_H
 #include "lab/bench/driver.h"
-#include "lab/bench/histogram.h"
 #include "lab/harness/measure.h"
 #include "lab/harness/service.h"
 #include <stdint.h>
 #include <stdio.h>
 
-enum { MAX_TRIALS = 15, MAX_COLUMNS = 10 };
+enum { MAX_TRIALS = 15 };
 
 enum bench_scenario { CYCLE, HANDOFF, RELAY, MANY, THREADS, ASYNC, HOLD, SLOTS, SCENARIOS };
 
 /* pawl-lab(1) defines the metrics. An operation is a cycle, a turn or an acquisition. */
 enum metric {
-    METRIC_NONE,
     OPS_S,
     P50_US,
     P99_US,
@@ -48,9 +46,10 @@ struct bench_plan {
     char version[32]; /* the server's name and version, or "" */
     char key[64];     /* the lock name, or the prefix of the lock names */
     bool raw;         /* also measure the baseline */
-    uint64_t random;  /* generator state, which decides the order of pawl and baseline */
-    int clients;      /* processes that compete for one lock */
-    int callers;      /* concurrent users of one client */
+    int64_t seed;
+    uint64_t random; /* generator state, which decides the order of pawl and baseline */
+    int clients;     /* processes that compete for one lock */
+    int callers;     /* concurrent users of one client */
     int locks;
     int trials;
     int64_t duration_ns; /* of a trial, for pawl and for the baseline */
@@ -60,9 +59,8 @@ struct bench_plan {
 
 /* The measurements of pawl or of the baseline in one trial. */
 struct trial {
-    uint64_t n;                         /* operations */
-    double values[METRICS];             /* NAN if not measured */
-    uint32_t histogram[HISTOGRAM_BARS]; /* distribution of the latency samples */
+    uint64_t n;             /* operations */
+    double values[METRICS]; /* NAN if not measured */
 };
 
 struct bench_row {
@@ -81,33 +79,25 @@ trial_fn bench_uncontended, bench_contended, bench_many_locks, bench_callers, be
 
 struct scenario_info {
     const char *name;
-    const char *description;
     trial_fn *run;
     bool has_baseline;
-    enum metric columns[MAX_COLUMNS]; /* of the text output; ends with METRIC_NONE */
 };
 extern const struct scenario_info bench_scenarios[SCENARIOS];
 
 uint64_t plan_random(struct bench_plan *plan);
 
-/* Returns the number of requests that the servers have received, or NAN if it is unknown. */
+/* These return the number of requests that one server, or all servers of the plan, have received.
+ * The result is NAN if it is unknown. */
+double bench_count_requests(const char *url);
 double plan_count_requests(const struct bench_plan *plan);
 
-/* Prints how many requests each primary of a Redis Cluster has received. */
-void print_cluster_load(const struct service *service, FILE *out);
-
-/* Stores the percentiles and the histogram of `samples`. */
+/* Stores the percentiles of `samples`. */
 void trial_set_latency(struct trial *trial, struct samples *samples);
 
-/* Prepares a row in which nothing has been measured. */
-void row_init(struct bench_row *row, const struct bench_plan *plan);
+/* Returns the median over the trials, or NAN if the metric was not measured. For LOST, the result
+ * is the total. */
+double trials_summarize(const struct trial trials[MAX_TRIALS], enum metric metric);
 
-/* These return the median over the trials, or NAN if the metric was not measured. For LOST, the
- * result is the total. */
-double row_value(const struct bench_row *row, enum metric metric);
-double row_baseline_value(const struct bench_row *row, enum metric metric);
-
-/* Returns the spread of the throughput across trials as a percentage. Uses the baseline if it was
- * measured. */
-double row_spread(const struct bench_row *row);
+/* Prints one line of JSON, as pawl-lab(1) describes it. */
+void row_print(const struct bench_row *row, const struct noise *noise);
 #endif

@@ -111,7 +111,7 @@ cell() { awk -F ' *[|] *' -v n="$(($1 + 1))" '{ print $n }'; }
     pawl init "$PAWL_TEST_POSTGRESQL"
     start_redlock
     for url in "$PAWL_TEST_REDIS" "$redlock" "$PAWL_TEST_ETCD" "$PAWL_TEST_POSTGRESQL"; do
-        run --separate-stderr -0 "$lab" bench --raw --json --tries 1 --scenario cycle --seconds 0.05 -u "$url"
+        run --separate-stderr -0 "$lab" bench --raw --tries 1 --scenario cycle --seconds 0.05 -u "$url"
         jq -e --arg kind "${url%%:*}" '.backend == $kind and .n > 0 and .ops_s > 0 and .p99_us >= .p50_us
             and .raw_p50_us > 0 and .ratio > 0' <<<"$output" || { echo "$url: $output $stderr" && return 1; }
     done

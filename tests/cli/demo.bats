@@ -16,13 +16,10 @@ masked() {
 @test "the in-memory demo prints the expected timeline and removes its files" {
     cd "$BATS_TEST_TMPDIR"
     mkdir scratch
-    began=$EPOCHREALTIME
     run --separate-stderr -0 env TMPDIR=scratch "$PAWL_BIN" demo
-    ended=$EPOCHREALTIME
     [ -z "$stderr" ]
     masked "$output" | diff "$BATS_TEST_DIRNAME/demo.golden" -
     awk '/worker 2  acquires the lock/ && $1 < 350 { exit 1 } /resumes/ && $1 < 500 { exit 1 }' <<<"$output"
-    bench_assert $((${ended/./} - ${began/./})) -lt 5000000
     [ -z "$(ls -A scratch)" ]
 }
 

@@ -34,7 +34,6 @@ guarded="with a guard only (a paused or partitioned holder may not notice a lost
 
 # On a busy machine, a reply that is delayed by a second appears as clock skew.
 latency_warning="C02 warning"
-[ -z "${PAWL_TEST_BENCH:-}" ] || latency_warning=none
 
 # All instances share a host, so assert_doctor_finds ignores L08.
 # shellcheck disable=SC2034

@@ -22,9 +22,6 @@ full_only() { [ -n "${PAWL_TEST_FULL:-}" ] || skip "needs ./check --full"; }
 has_sanitizer() { ldd "$PAWL_BIN" | grep -q 'lib[at]san'; }
 needs_preload() { ! has_sanitizer || skip "LD_PRELOAD conflicts with the sanitizer runtime"; }
 
-# bench_assert EXPRESSION...: a test(1) assertion that needs an idle machine (./check --bench).
-bench_assert() { [ -z "${PAWL_TEST_BENCH:-}" ] || test "$@"; }
-
 # Makes `jq -e` fail on empty input. jq 1.6 succeeds, which would hide a failed command in a pipe.
 jq() {
     [ "$1" = -e ] || { command jq "$@"; return; }

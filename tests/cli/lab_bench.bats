@@ -6,19 +6,15 @@ PAWL_LAB=${PAWL_LAB:-$BATS_TEST_DIRNAME/../../build/lab/pawl-lab}
 lab() { "$PAWL_LAB" "$@"; }
 setup() { pawl_setup; }
 
-@test "bench prints ratios, machine load and a command to repeat the run" {
+@test "bench runs three scenarios by default, and prints the seed that repeats the run" {
     run --separate-stderr -0 lab bench --raw --seconds 0.05 --tries 2 --seed 7 -u file:
-    [[ $output =~ cycle:\ acquire\ \+\ release.*file\ +[0-9,]+.*[01]\.[0-9][0-9].*baseline ]]
-    [[ $output =~ handoff:\ 2\ clients,\ hold\ 1\ ms.*relay:\ 8\ clients ]]
-    assert_output_contains "machine: $(getconf _NPROCESSORS_ONLN) cores, Linux $(uname -r)"
-    assert_output_contains "noise: "
-    [ "${lines[-1]}" = "rerun: pawl-lab bench --raw --seconds 0.05 --tries 2 --seed 7 -u file:" ]
-    [[ $output != *VIOLATED* ]]
+    jq -se 'map([.scenario, .clients]) == [["cycle", null], ["handoff", 2], ["relay", 8]]
+        and all(.seed == 7 and .ratio > 0 and .available_cpu_percent > 0 and (.faults // 0) == 0)' <<<"$output"
     [ -z "$stderr" ]
 }
 
-@test "--json includes the baseline, the ratio and the machine load" {
-    run --separate-stderr -0 lab bench --raw --json --seconds 0.05 --tries 3 --scenario cycle --scenario handoff -u file:
+@test "a result includes the baseline, the ratio and the machine load" {
+    run --separate-stderr -0 lab bench --raw --seconds 0.05 --tries 3 --scenario cycle --scenario handoff -u file:
     [ "${#lines[@]}" -eq 2 ]
     jq -se 'map(.scenario) == ["cycle", "handoff"] and all(.backend == "file" and .n > 0 and .ops_s > 0 and .p50_us > 0
         and .p99_us >= .p50_us and .raw_p50_us > 0 and .ratio > 0 and (.tries | length) == 3 and .load >= 0)' <<<"$output"
@@ -28,38 +24,22 @@ setup() { pawl_setup; }
 }
 
 @test "the ratio is omitted without --raw or without a baseline" {
-    run --separate-stderr -0 lab bench --json --seconds 0.02 --tries 1 --scenario cycle -u mem:
+    run --separate-stderr -0 lab bench --seconds 0.02 --tries 1 --scenario cycle -u mem:
     jq -e '.ratio == null and .raw_p50_us == null' <<<"$output"
     run --separate-stderr -0 lab bench --raw --seconds .02 --tries 1 --scenario cycle -u mem:
-    [[ $output =~ mem\ +[0-9,]+.*\ -$'\n' ]]
+    jq -e '.ops_s > 0 and .ratio == null' <<<"$output"
 }
 
-@test "--report writes a self-contained page with a histogram per service" {
-    page=$BATS_TEST_TMPDIR/page.html
-    run --separate-stderr -0 lab bench --raw --seconds 0.05 --tries 2 --scenario cycle --scenario handoff --report "$page" -u file: -u mem:
-    python3 - "$page" <<'END'
-import re, sys, xml.etree.ElementTree as tree
-text = open(sys.argv[1]).read()
-assert not re.search(r'<script|src=|href=|url\(http|@import', text)
-body = tree.fromstring(re.sub(r'&nbsp;', ' ', text[text.index('<body>'):text.index('</html>')]))
-assert [h.text for h in body.iter('h2')] == ['cycle', 'handoff']
-assert len(list(body.iter('figure'))) == 3  # mem: has no handoff between processes
-rows = [[cell.text or cell[0].text for cell in row] for row in body.iter('tr')]
-assert [r[0] for r in rows] == ['service', 'file', 'mem', 'service', 'file'] and float(rows[1][1]) > 0 and rows[2][1] == '-'
-for figure in body.iter('figure'):
-    bars = [float(r.get('height')) for r in figure.iter('rect')]
-    assert bars and abs(max(bars) - 90) < 0.1
-assert 'prefers-color-scheme:dark' in text and '@media print' in text and 'name="viewport"' in text
-END
-    run --separate-stderr -125 lab bench --seconds 0.02 --tries 1 --scenario cycle --report /nowhere/page.html
-    assert_stderr_contains "/nowhere/page.html"
-    run --separate-stderr -125 lab bench --seconds 0.02 --tries 1 --scenario cycle --report "$page" -u "redis://app:secret@127.0.0.1:1"
-    [[ $output != *secret* ]]
-    ! grep secret "$page" || return 1
+@test "a skipped or failed measurement is reported, without the password" {
+    run --separate-stderr -0 lab bench --seconds 0.02 --tries 1 --scenario handoff -u file: -u mem:
+    jq -se 'map(.backend) == ["file"]' <<<"$output"
+    assert_stderr_contains "handoff on mem skipped"
+    run --separate-stderr -125 lab bench --seconds 0.02 --tries 1 --scenario cycle -u "redis://app:secret@127.0.0.1:1"
+    [[ $output == *error* && $output$stderr != *secret* ]]
 }
 
 @test "the many scenario holds every lock in under 1 KB each" {
-    run --separate-stderr -0 lab bench --json --scenario many --locks 2000 --tries 1 -u file:
+    run --separate-stderr -0 lab bench --scenario many --locks 2000 --tries 1 -u file:
     max_bytes=1024
     ! has_sanitizer || max_bytes=100000
     jq -e ".locks == 2000 and .bytes_per_lock < $max_bytes and .ops_s > 0" <<<"$output"
@@ -67,13 +47,13 @@ END
 }
 
 @test "--callers measures threads and async callers against one caller" {
-    run --separate-stderr -0 lab bench --json --callers 4 --seconds 0.02 --tries 1 -u mem:
+    run --separate-stderr -0 lab bench --callers 4 --seconds 0.02 --tries 1 -u mem:
     jq -se 'map(.scenario) == ["threads", "async"] and all(.callers == 4 and .n >= 4 and .speedup > 0)' <<<"$output"
 }
 
 @test "--rtt delays every round trip, and a started server reports its cost" {
     command -v redis-server >/dev/null || skip "redis-server is not installed"
-    run --separate-stderr -0 lab bench --json --backend redis --rtt 5ms --seconds 0.1 --tries 1 \
+    run --separate-stderr -0 lab bench --backend redis --rtt 5ms --seconds 0.1 --tries 1 \
         --scenario threads --scenario hold --callers 2 --locks 20
     jq -se 'length == 2 and all(.p50_us >= 10000 and .round_trips >= 2 and .server_cpu_us > 0 and .connections >= 1)
         and .[0].requests_per_op >= 2 and .[1].lost == 0' <<<"$output"

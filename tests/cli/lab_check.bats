@@ -66,10 +66,8 @@ setup() {
 @test "check handles a million events" {
     full_only
     awk 'BEGIN { for (i = 0; i < 1000000; i++) printf "{\"who\":\"w%d\",\"what\":\"hold\",\"lock\":\"l%d\",\"token\":\"%d\",\"start\":%d,\"end\":%d,\"outcome\":\"released\"}\n", i % 50, i % 20, i + 1, i * 1000, i * 1000 + 15000 }' >big
-    SECONDS=0
     run -0 lab check big
     assert_output_contains "1000000 holds"
-    bench_assert "$SECONDS" -le 30
 }
 
 @test "the man page covers bench, check and all violations, and its example works" {

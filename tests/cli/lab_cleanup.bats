@@ -129,8 +129,8 @@ assert_signal_cleans_up() {
     run --separate-stderr -125 pawl demo partition -u mem:
     assert_stderr_contains "omit -u"
     run --separate-stderr -125 "$PAWL_LAB" bench --scenario cycle -u redis://127.0.0.1:1
-    assert_output_contains "failed: "
-    [[ $output != *spread* && $output != *rerun* ]]
+    assert_stderr_contains "cycle on redis failed: "
+    jq -e '.error != null and .ops_s == null and .spread_percent == null' <<<"$output"
 }
 
 @test "unwritable output exits 125, and output files are checked before the run" {
@@ -146,9 +146,6 @@ assert_signal_cleans_up() {
         assert_stderr_contains "cannot write missing/file"
         [ -z "$output" ]
     done
-    run --separate-stderr -125 "$PAWL_LAB" bench --report missing/file
-    assert_stderr_contains "cannot write missing/file"
-    [ -z "$output" ]
 }
 
 @test "report rejects unsafe scenario names and escapes HTML" {

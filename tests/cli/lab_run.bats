@@ -18,9 +18,7 @@ assert_expected_results() {
 
 @test "naive locks break and guarded locks hold in the quick scenarios" {
     command -v redis-server >/dev/null || skip "redis-server is not installed"
-    SECONDS=0
     run --separate-stderr -0 lab run --quick --json --save traces --report page.html
-    [ -z "${PAWL_TEST_BENCH:-}" ] || [ "$SECONDS" -lt 60 ]
     assert_expected_results "$output"
     [ "$(jq -s 'map(select(.variant == "plain" and .verdict == "broke")) | length' <<<"$output")" = 7 ]
     [ "$(jq -s 'map(select(.variant == "guarded" and .verdict == "held")) | length' <<<"$output")" = 7 ]
@@ -41,11 +39,9 @@ assert_expected_results() {
     names=$(lab list | awk '{ print $1 }')
     [ -n "$names" ]
     for name in $names; do
-        SECONDS=0
         run --separate-stderr lab run --json "$name"
         [ "$status" = 0 ] || echo "$name: $output $stderr"
         [ "$status" = 0 ] || jq -se 'all(.verdict == "skipped")' <<<"$output"
-        [ -z "${PAWL_TEST_BENCH:-}" ] || [ "$SECONDS" -lt 40 ]
         assert_expected_results "$output"
     done
 }

@@ -71,7 +71,6 @@ LOOP='while :; do read -rt 0.02 <>never; done'
     kill -STOP "$server"
     stopped=$(now_ms)
     exits_with 122 || { kill -CONT "$server" && return 1; }
-    ended=$(now_ms)
     kill -CONT "$server"
     grep -q 'LOST after' stderr
 
@@ -81,8 +80,6 @@ LOOP='while :; do read -rt 0.02 <>never; done'
     echo "after the stop: TERM at $((terminated - stopped)) ms, last write at $((last - stopped)) ms"
     [ $((last - stopped)) -lt 15000 ]
     [ $((last - terminated)) -ge 500 ]
-    bench_assert $((last - terminated)) -le 7000
-    bench_assert $((ended - stopped)) -le 17000
 }
 
 renewal_is_retried() { grep -q 'renewals are failing' stderr; }

@@ -1,10 +1,9 @@
 /* Time limits for tests that must pass on a slow or busy machine.
  *
  * Lower bounds ("not before the timeout") and the order of events hold on any machine, so tests
- * assert them directly. Upper bounds need an idle machine. They are exact only in benchmark mode
- * (./check --bench, or PAWL_TEST_BENCH=1). Otherwise they are extended by TIMING_SLACK_MS, and
- * still detect a hang. To distinguish a fast path from a slow one, make the slow one (a TTL, a
- * timeout) longer than the slack. */
+ * assert them directly. Upper bounds need an idle machine, so they are extended by
+ * TIMING_SLACK_MS and only detect a hang. To distinguish a fast path from a slow one, make the slow
+ * one (a TTL, a timeout) longer than the slack. Targets for speed belong in bench/targets.py. */
 #ifndef PAWL_TESTS_LIB_TIMING_H
 #define PAWL_TESTS_LIB_TIMING_H
 #include <stdbool.h>
@@ -13,13 +12,9 @@
 
 #define TIMING_SLACK_MS 10000
 
-static inline bool benchmark_mode(void) {
-    return getenv("PAWL_TEST_BENCH") != NULL;
-}
-
 /* The limit for something that takes at most `ms` on an idle machine. */
 static inline int64_t latency_limit_ms(int64_t ms) {
-    return benchmark_mode() ? ms : ms + TIMING_SLACK_MS;
+    return ms + TIMING_SLACK_MS;
 }
 
 /* Asserts that min_ms <= elapsed_ms <= latency_limit_ms(max_ms). Needs cmocka.h. */

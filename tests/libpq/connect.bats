@@ -134,7 +134,7 @@ fails() { # STATUS TEXT
 
 @test "the lab passes the URL's TLS parameters to its own connections" {
     PGSSLMODE=disable run -0 "$PAWL_LAB" bench --raw --scenario cycle --seconds 0.05 --tries 1 \
-        --json -u "postgresql://localhost?flush=off&sslmode=verify-full"
+        -u "postgresql://localhost?flush=off&sslmode=verify-full"
     assert_output_contains ratio
 }
 

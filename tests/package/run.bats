@@ -32,21 +32,6 @@ bats_require_minimum_version 1.5.0
     [ "$(cksum <"$SOURCE/build-run/.ninja_log")" = "$before" ]
 }
 
-@test "run: a second call takes less than a third of a second" {
-    [ -n "${PAWL_TEST_BENCH:-}" ] || skip "needs ./check --bench"
-    "$SOURCE/run" version >"$BATS_TEST_TMPDIR/out"
-    best=99999
-    for _ in {1..20}; do # Use the fastest run, because other processes can delay any one.
-        start=${EPOCHREALTIME//[.,]/}
-        "$SOURCE/run" version >"$BATS_TEST_TMPDIR/out"
-        took=$(((${EPOCHREALTIME//[.,]/} - start) / 1000))
-        [ $took -ge $best ] || best=$took
-        [ $best -ge 333 ] || break
-    done
-    echo "fastest run: $best ms"
-    [ $best -lt 333 ]
-}
-
 # Installs stub commands. dpkg-query reports alpha and beta as missing. apt-get and sudo log calls.
 install_stubs() { # UID
     mkdir -p "$BATS_TEST_TMPDIR/bin"
@@ -159,9 +144,9 @@ entry() { # NAME RESULT STDOUT
     [ "$(cat "$BATS_TEST_TMPDIR/line")" = "1 passed, 1 failed, 1 skipped" ]
 }
 
-@test "summary: a benchmark may be skipped in CI" {
+@test "summary: a test of a longer tier may be skipped in CI" {
     export CI=true
-    summary "$(entry a OK '1..1\nok 1\n'; echo; entry slow SKIP '1..0 # SKIP PAWL_TEST_BENCH=1\n')" 0
+    summary "$(entry a OK '1..1\nok 1\n'; echo; entry slow SKIP '1..0 # SKIP PAWL_TEST_FULL=1\n')" 0
     [ "$(cat "$BATS_TEST_TMPDIR/line")" = "1 passed, 0 failed, 1 skipped" ]
 }
 

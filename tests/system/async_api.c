@@ -1,9 +1,5 @@
 /* Drives 10,000 locks from one epoll loop with a limit of 256 descriptors. Every lock must be
- * granted, every loss must be reported exactly once, and no call may block for more than 5 ms.
- *
- * The 5 ms limit applies only in benchmark mode. It uses the best of three runs and ignores calls
- * during which a thread was preempted. */
-#include "lab/harness/measure.h"
+ * granted, every loss must be reported exactly once, and no call may block. */
 #include "lab/harness/server.h"
 #include "os/clock.h"
 #include "pawl.h"
@@ -21,8 +17,7 @@
 
 #include <cmocka.h>
 
-enum { LOCKS = 10000, BATCH = 64, TRIES = 3 };
-#define CALL_LIMIT_NS (latency_limit_ms(5) * NS_PER_MS)
+enum { LOCKS = 10000, BATCH = 64 };
 
 struct tracked_lock {
     pawl_lock *lock;
@@ -43,18 +38,12 @@ struct loop {
     const char *longest_call;
 };
 
-static int64_t count_preemptions(void) {
-    struct rusage used;
-    getrusage(RUSAGE_SELF, &used);
-    return used.ru_nivcsw;
-}
-
 #define TIMED(loop, call)                                                                          \
     do {                                                                                           \
-        int64_t preemptions_ = count_preemptions(), begin_ = clock_now_ns();                       \
+        int64_t begin_ = clock_now_ns();                                                           \
         call;                                                                                      \
         int64_t elapsed_ = clock_now_ns() - begin_;                                                \
-        if (elapsed_ > (loop)->longest_ns && count_preemptions() == preemptions_) {                \
+        if (elapsed_ > (loop)->longest_ns) {                                                       \
             (loop)->longest_ns = elapsed_;                                                         \
             (loop)->longest_call = #call;                                                          \
         }                                                                                          \
@@ -157,9 +146,9 @@ static void expect_each_once(const struct loop *loop, const char *url) {
 
 typedef void lose_fn(void *data);
 
-/* Acquires all locks and then loses them. Returns the duration of the longest call. */
-static int64_t grant_and_lose(const char *url, int64_t ttl_ms, int64_t max_hold_ms, lose_fn *lose,
-                              void *data) {
+/* Acquires all locks and then loses them. */
+static void grant_and_lose(const char *url, int64_t ttl_ms, int64_t max_hold_ms, lose_fn *lose,
+                           void *data) {
     struct loop loop;
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
 
@@ -175,29 +164,16 @@ static int64_t grant_and_lose(const char *url, int64_t ttl_ms, int64_t max_hold_
     close_loop(&loop);
     print_message("# %s longest call %.2f ms: %s\n", url, (double)loop.longest_ns / 1e6,
                   loop.longest_call);
-    return loop.longest_ns;
+    assert_elapsed_ms(loop.longest_ns / NS_PER_MS, 0, 5);
 }
 
 static void let_max_hold_expire(void *data) {
     (void)data;
 }
 
-/* On a busy machine, a thread can be descheduled for longer than the limit while it holds a
- * mutex. */
-static void assert_call_limit(int64_t best_ns) {
-    if (best_ns > CALL_LIMIT_NS)
-        skip_unless(noise_probe().available_cpu_percent >= 80, "the machine is busy");
-    assert_true(best_ns <= CALL_LIMIT_NS);
-}
-
 static void test_mass_expiry_reports_each_loss_once(void **state) {
     (void)state;
-    int64_t best = INT64_MAX;
-    for (int i = 0; i < TRIES && best > CALL_LIMIT_NS; i++) {
-        int64_t longest_ns = grant_and_lose("mem:", 15000, 3000, let_max_hold_expire, NULL);
-        if (longest_ns < best) best = longest_ns;
-    }
-    assert_call_limit(best);
+    grant_and_lose("mem:", 15000, 3000, let_max_hold_expire, NULL);
 }
 
 static void kill_server(void *server) {
@@ -206,17 +182,10 @@ static void kill_server(void *server) {
 
 static void test_redis_crash_reports_each_loss_once(void **state) {
     (void)state;
-    int64_t best = INT64_MAX;
-
-    for (int i = 0; i < TRIES && best > CALL_LIMIT_NS; i++) {
-        struct server server = {0};
-        server_start_redis(&server, NULL);
-        int64_t longest_ns = grant_and_lose(server.url, 6000, 0, kill_server, &server);
-        server_stop(&server);
-        if (longest_ns < best) best = longest_ns;
-    }
-
-    assert_call_limit(best);
+    struct server server = {0};
+    server_start_redis(&server, NULL);
+    grant_and_lose(server.url, 6000, 0, kill_server, &server);
+    server_stop(&server);
 }
 
 static int64_t redis_info(int port, const char *section, const char *key) {
@@ -254,7 +223,7 @@ static void test_redis_renewals_are_batched(void **state) {
 
     /* Locks that were acquired slowly are renewed in smaller batches. Without batching, there would
      * be 5,000 requests per second. */
-    assert_true(requests * 1000 <= (benchmark_mode() ? 60 : 500) * ms);
+    assert_true(requests * 1000 <= 500 * ms);
     assert_true(clients <= 10); /* This includes the connection that sent INFO. */
     for (int i = 0; i < LOCKS; i++)
         assert_int_equal(pawl_check(loop.locks[i].lock), PAWL_OK);

@@ -1,5 +1,4 @@
-/* Tests that every backend lists 10,000 held locks in under 2 s. The best of three tries counts.
- * The limit applies to elapsed time in benchmark mode, and otherwise to processor time. */
+/* Tests that every backend lists 10,000 held locks. */
 #include "lab/harness/measure.h"
 #include "lab/harness/server.h"
 #include "os/clock.h"
@@ -17,7 +16,7 @@
 
 #include <cmocka.h>
 
-enum { LOCKS = 10000, LIMIT_MS = 2000, TRIES = 3, MAX_PENDING = 200 };
+enum { LOCKS = 10000, LIMIT_MS = 2000, MAX_PENDING = 200 };
 
 static pawl_client *open_client(const char *url) {
     pawl_client *client;
@@ -79,26 +78,19 @@ static int count_entry(const pawl_entry *entry, void *data) {
 static void check_listing(const char *url, bool check_names) {
     pawl_client *client = open_client(url);
     pawl_error error = PAWL_ERROR_INIT;
-    int64_t best = INT64_MAX;
+    struct counts counts = {0};
     int64_t cpu = cpu_ns();
 
-    int tries = benchmark_mode() ? TRIES : 1;
-    for (int i = 0; i < tries && best / NS_PER_MS > LIMIT_MS; i++) {
-        struct counts counts = {0};
-        int64_t start_ns = clock_now_ns();
-        if (pawl_inspect(client, NULL, 120000, count_entry, &counts, &error))
-            fail_msg("%s: %s", url, error.message);
-        int64_t elapsed_ns = clock_now_ns() - start_ns;
-        if (elapsed_ns < best) best = elapsed_ns;
-        if (check_names) assert_int_equal(counts.holders, LOCKS);
-        assert_int_equal(counts.with_holder_info, LOCKS);
-    }
+    if (pawl_inspect(client, NULL, 120000, count_entry, &counts, &error))
+        fail_msg("%s: %s", url, error.message);
+    if (check_names) assert_int_equal(counts.holders, LOCKS);
+    assert_int_equal(counts.with_holder_info, LOCKS);
 
     cpu = cpu_ns() - cpu;
     pawl_close(client);
-    print_message("# %s: %d locks listed in %.0f ms, %.0f ms of processor time in all tries\n", url,
-                  LOCKS, (double)best / 1e6, (double)cpu / 1e6);
-    assert_elapsed_ms((benchmark_mode() ? best : cpu) / NS_PER_MS, 0, LIMIT_MS);
+    print_message("# %s: %d locks listed with %.0f ms of processor time\n", url, LOCKS,
+                  (double)cpu / 1e6);
+    assert_elapsed_ms(cpu / NS_PER_MS, 0, LIMIT_MS);
 }
 
 static void acquire_and_list(const char *url, bool check_names) {

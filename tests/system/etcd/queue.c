@@ -311,8 +311,7 @@ static double lock_request_count(void) {
 
 static void test_release_wakes_one_waiter(void **state) {
     (void)state;
-    /* The probes and renewals of 1,000 clients alone can saturate a member on a busy machine. */
-    const int n = benchmark_mode() ? 1000 : 100;
+    const int n = 100; /* bench/run measures 1,000 waiters, which needs an idle machine. */
     struct rlimit limit;
 
     getrlimit(RLIMIT_NOFILE, &limit);
@@ -370,7 +369,7 @@ static void test_release_wakes_one_waiter(void **state) {
 
     /* A handover costs two requests, and each waiter polls every 30 s. Waking all waiters would
      * cost n / 2 requests. */
-    assert_true(requests_per_handover < (benchmark_mode() ? 2.2 : 6));
+    assert_true(requests_per_handover < 6);
     assert_elapsed_ms(slowest / NS_PER_MS, 0, 5000);
 
     for (int i = 0; i < n; i++)

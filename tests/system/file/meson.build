@@ -1,9 +1,8 @@
 # Tests of the file: backend. They need no server.
 file_contenders = static_library('file_contenders', 'contenders.c', dependencies: internal_dep)
-foreach name : ['holding', 'loss', 'errors', 'speed', 'tokens', 'waiting']
+foreach name : ['holding', 'loss', 'errors', 'tokens', 'waiting']
   exe = executable('file_' + name, name + '.c', link_with: file_contenders,
       dependencies: [internal_dep, test_support_dep, cmocka])
   test('file_' + name, exe, suite: 'system', protocol: 'tap', env: ['CMOCKA_MESSAGE_OUTPUT=TAP'],
-      timeout: 120,
-       kwargs: name == 'speed' ? run_alone : {})
+      timeout: 120)
 endforeach

@@ -17,7 +17,6 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/file.h>
-#include <sys/inotify.h>
 #include <sys/mman.h>
 #include <sys/resource.h>
 #include <sys/wait.h>
@@ -25,9 +24,7 @@
 
 #include <cmocka.h>
 
-#include "tests/lib/timing.h"
-
-enum { PROCESSES = 200, MAX_GAPS = 100000 };
+enum { PROCESSES = 200 };
 
 /* Waiter threads must also start in a program that has large thread-local variables. */
 __attribute__((used)) static _Thread_local char large_variable[64 * 1024];
@@ -45,34 +42,25 @@ static struct shared_stats {
     atomic_int token_regressions;
     atomic_int failed;
     atomic_int handovers;
-    atomic_int n_gaps;
     _Atomic int64_t stop_ns;
-    _Atomic int64_t released_ns;
     _Atomic uint64_t token;
     int last_holder; /* the index of the previous holder */
-    int64_t gaps[MAX_GAPS];
     int grants[PROCESSES];
 } * stats;
 
 static void critical_section(int self, uint64_t token) {
     int64_t now = clock_now_ns();
-    int64_t released = stats->released_ns;
     if (atomic_fetch_add(&stats->inside, 1) != 0) stats->overlaps++;
     if (token && token <= stats->token) stats->token_regressions++;
     if (token) stats->token = token;
     if (now < stats->stop_ns) {
         stats->grants[self]++;
-        if (stats->last_holder != self && released) {
-            int index = stats->n_gaps;
-            stats->handovers++;
-            if (index < MAX_GAPS) stats->gaps[stats->n_gaps++] = now - released;
-        }
+        if (stats->last_holder != self && stats->last_holder >= 0) stats->handovers++;
     }
 
     stats->last_holder = self;
     poll(NULL, 0, 1); /* simulated work */
     atomic_fetch_sub(&stats->inside, 1);
-    stats->released_ns = clock_now_ns();
 }
 
 static void backend_worker(int self) {
@@ -112,65 +100,18 @@ static void library_worker(int self) {
     pawl_close(client);
 }
 
-/* A baseline that retries whenever inotify reports a close. By default a user can have only 128
- * inotify instances. */
-static void inotify_worker(int self) {
-    char path[100];
-    snprintf(path, sizeof path, "%s/inotify", dir);
-    int watch = inotify_init1(IN_CLOEXEC | IN_NONBLOCK);
-    close(open(path, O_RDWR | O_CREAT | O_CLOEXEC, 0600));
-    if (inotify_add_watch(watch, path, IN_CLOSE_WRITE) < 0) stats->failed++;
-    stats->ready++;
-
-    while (clock_now_ns() < stats->stop_ns) {
-        char events[4096];
-        int fd = open(path, O_RDWR | O_CLOEXEC);
-        if (flock(fd, LOCK_EX | LOCK_NB) == 0) {
-            critical_section(self, 0);
-            close(fd);
-            continue;
-        }
-        clock_wait_fd(watch, POLLIN, clock_after_ms(clock_now_ns(), 100), -1);
-        while (read(watch, events, sizeof events) > 0)
-            continue;
-        close(fd);
-        while (read(watch, events, sizeof events) > 0)
-            continue; /* discard the event for this process's own close */
-    }
-}
-
-/* A baseline that blocks in flock(2), which is fast but unfair. */
-static void flock_worker(int self) {
-    char path[100];
-    snprintf(path, sizeof path, "%s/flock", dir);
-    int fd = open(path, O_RDWR | O_CREAT | O_CLOEXEC, 0600);
-    stats->ready++;
-    while (clock_now_ns() < stats->stop_ns && flock(fd, LOCK_EX) == 0) {
-        critical_section(self, 0);
-        flock(fd, LOCK_UN);
-    }
-}
-
-static int compare_gaps(const void *a, const void *b) {
-    int64_t left = *(const int64_t *)a;
-    int64_t right = *(const int64_t *)b;
-    return left < right ? -1 : left > right;
-}
-
 struct result {
     int grants;
     int min_grants;
     int max_grants;
     int handovers;
-    double gap_us; /* the median time from a release to the next grant */
-    double cpu_us; /* CPU time per grant */
+    double wakeups; /* voluntary context switches per grant */
 };
 
-static int64_t children_cpu_us(void) {
+static int64_t children_wakeups(void) {
     struct rusage usage;
     getrusage(RUSAGE_CHILDREN, &usage);
-    return (usage.ru_utime.tv_sec + usage.ru_stime.tv_sec) * INT64_C(1000000) +
-           usage.ru_utime.tv_usec + usage.ru_stime.tv_usec;
+    return usage.ru_nvcsw;
 }
 
 /* Runs for at least `ms`, and on a slow machine until there have been `handovers`. */
@@ -179,7 +120,7 @@ static struct result contend(void (*worker)(int), int processes, int ms, int han
     assert_true(stats != MAP_FAILED);
     stats->last_holder = -1;
     stats->stop_ns = INT64_MAX;
-    int64_t before = children_cpu_us();
+    int64_t before = children_wakeups();
 
     for (int i = 0; i < processes; i++)
         if (fork() == 0) {
@@ -190,7 +131,7 @@ static struct result contend(void (*worker)(int), int processes, int ms, int han
     while (stats->ready < processes)
         sched_yield();
     memset(stats->grants, 0, sizeof stats->grants);
-    stats->n_gaps = stats->handovers = 0;
+    stats->handovers = 0;
 
     poll(NULL, 0, ms);
     for (; stats->handovers < handovers && ms < 120000; ms += 100)
@@ -213,13 +154,11 @@ static struct result contend(void (*worker)(int), int processes, int ms, int han
         if (n > result.max_grants) result.max_grants = n;
     }
 
-    qsort(stats->gaps, (size_t)stats->n_gaps, sizeof *stats->gaps, compare_gaps);
-    if (stats->n_gaps) result.gap_us = (double)stats->gaps[stats->n_gaps / 2] / 1000;
-    if (result.grants) result.cpu_us = (double)(children_cpu_us() - before) / result.grants;
-    printf("# %d processes, %d ms: %d grants, %d to %d each, %d handovers, median gap %.1f us, "
-           "%.0f us CPU per grant\n",
-           processes, ms, result.grants, result.min_grants, result.max_grants, result.handovers,
-           result.gap_us, result.cpu_us);
+    result.wakeups = (double)(children_wakeups() - before) / result.grants;
+    printf(
+        "# %d processes, %d ms: %d grants, %d to %d each, %d handovers, %.1f wakeups per grant\n",
+        processes, ms, result.grants, result.min_grants, result.max_grants, result.handovers,
+        result.wakeups);
     assert_int_equal(stats->overlaps, 0);
     assert_int_equal(stats->token_regressions, 0);
     assert_int_equal(stats->failed, 0);
@@ -233,24 +172,14 @@ static struct result contend(void (*worker)(int), int processes, int ms, int han
 static void assert_fair(void (*worker)(int), int processes) {
     struct result result = contend(worker, processes, is_full_run() ? 15000 : 0, 4000);
     assert_true(result.max_grants < 3 * result.min_grants);
+
+    /* A release that woke every waiter would cost one wakeup per process. */
+    assert_true(result.wakeups < processes / 2.0);
 }
 
 static void test_contending_processes_get_exclusive_and_fair_access(void **state) {
     (void)state;
     assert_fair(backend_worker, PROCESSES);
-}
-
-static void test_handover_is_fast_and_uses_little_cpu(void **state) {
-    (void)state;
-    skip_unless(benchmark_mode(), "needs an idle machine");
-    struct result result = contend(backend_worker, PROCESSES, 5000, 1000);
-    struct result kernel = contend(flock_worker, PROCESSES, 5000, 0);
-    struct result inotify = contend(inotify_worker, PROCESSES / 2, 5000, 0);
-
-    /* A handover needs two wakeups. Where those are slow, compare with flock(2) instead of a
-     * fixed limit. */
-    assert_true(result.gap_us < 100 || result.gap_us < 15 * kernel.gap_us);
-    assert_true(result.cpu_us < inotify.cpu_us / 4);
 }
 
 static void test_public_api_is_fair_under_contention(void **state) {
@@ -535,7 +464,6 @@ int main(void) {
 #define TEST(f) cmocka_unit_test_setup_teardown(f, dir_setup, dir_teardown)
     const struct CMUnitTest tests[] = {
         TEST(test_contending_processes_get_exclusive_and_fair_access),
-        TEST(test_handover_is_fast_and_uses_little_cpu),
         TEST(test_public_api_is_fair_under_contention),
         TEST(test_cancel_racing_with_grant_frees_lock),
         TEST(test_cancel_frees_lock_despite_forked_child),

@@ -21,18 +21,3 @@ if 'postgresql' in get_option('backends') and 'redis' in get_option('backends')
       protocol: 'tap', env: ['CMOCKA_MESSAGE_OUTPUT=TAP', 'PAWL_BIN=' + pawl.full_path()],
       timeout: 300)
 endif
-# The performance targets do not apply to sanitizer builds.
-if get_option('b_sanitize') == 'none'
-  guard_cost = executable('guard_cost', 'cost.c', dependencies: [base_dep, libpawl_dep, cmocka])
-  test('guard-cost-dir', guard_cost, suite: 'system', protocol: 'tap',
-      env: ['CMOCKA_MESSAGE_OUTPUT=TAP'], timeout: 300, is_parallel: false, priority: -1)
-  if 'postgresql' in get_option('backends') and 'redis' in get_option('backends')
-    cost_services = executable('guard_cost_services', 'cost_services.c',
-        dependencies: [base_dep, libpawl_dep, libpawl_postgres_dep, server_dep, cmocka, hiredis])
-    foreach store : ['redis', 'postgresql']
-      test('guard-cost-' + store, cost_services, args: [store], depends: guard_services[store],
-          suite: 'system', protocol: 'tap', env: ['CMOCKA_MESSAGE_OUTPUT=TAP'], timeout: 300,
-          is_parallel: false, priority: -1)
-    endforeach
-  endif
-endif

@@ -47,18 +47,3 @@ foreach name, sources : postgresql_tests
     timeout: 480,
   )
 endforeach
-
-test(
-  'postgresql_bench_targets',
-  executable(
-    'postgresql_bench_targets', 'bench_targets.c', bench_runner,
-    dependencies: [postgresql_test_deps, jansson],
-  ),
-  depends: [postgresql_module, pawl_lab],
-  env: ['CMOCKA_MESSAGE_OUTPUT=TAP', 'PAWL_LAB=' + pawl_lab.full_path()],
-  suite: 'system',
-  protocol: 'tap',
-  is_parallel: false,
-  priority: -1,
-  timeout: 240,
-)

@@ -52,8 +52,8 @@ static void test_a_killed_waiter_leaves_the_queue(void **state) {
     kill_all(pids, 3);
     wait_for_waiters(0);
 
-    /* Both limits are below 5 s, so the statement's timeout cannot have removed the waiters. */
-    assert_in_range(active_elapsed_ms(start), 0, benchmark_mode() ? 2000 : 4000);
+    /* The limit is below 5 s, so the statement's timeout cannot have removed the waiters. */
+    assert_in_range(active_elapsed_ms(start), 0, 4000);
     release(held);
     release(acquire_within(client, "killed", 30000));
     pawl_close(client);

@@ -1,6 +1,4 @@
 /* Tests many locks and waiters, and servers that run out of connections or lock table entries. */
-#include "tests/lib/compare.h"
-#include "tests/lib/timing.h"
 #include "tests/system/postgresql/locking.h"
 #include <poll.h>
 #include <pthread.h>
@@ -9,14 +7,7 @@
 #include <string.h>
 #include <unistd.h>
 
-enum {
-    MAX_LOCKS = 10000,
-    LOCKS_PER_CONNECTION = 1500,
-    SAMPLE_SIZE = 500,
-    CLIENTS = 4,
-    NAMES = 50,
-    WAITERS = 5
-};
+enum { MAX_LOCKS = 10000, LOCKS_PER_CONNECTION = 1500, CLIENTS = 4, NAMES = 50, WAITERS = 5 };
 
 static int start_large_server(void **state) {
     sql_settings = "max_locks_per_transaction = 256\n";
@@ -38,34 +29,20 @@ static int64_t count_pawl_connections(void) {
         &primary, "SELECT count(*) FROM pg_stat_activity WHERE application_name LIKE 'pawl%'");
 }
 
-/* A low percentile filters out scheduling delays. */
-static int64_t tenth_percentile(int64_t values[], size_t n) {
-    qsort(values, n, sizeof *values, compare_int64);
-    return values[n / 10];
-}
-
 static void test_thousands_of_locks_share_few_connections(void **state) {
     (void)state;
     int n = getenv("PAWL_TEST_FULL") ? MAX_LOCKS : 2560;
     pawl_client *client = open_client(primary.url, 0);
     pawl_lock **locks = calloc(MAX_LOCKS, sizeof *locks);
-    int64_t *durations_ns = calloc(MAX_LOCKS, sizeof *durations_ns);
     char name[32];
     for (int i = 0; i < n; i++) {
         snprintf(name, sizeof name, "many:%d", i);
-        int64_t begin = clock_now_ns();
         locks[i] = acquire_now(client, name);
-        durations_ns[i] = clock_now_ns() - begin;
     }
 
-    int64_t first = tenth_percentile(durations_ns, SAMPLE_SIZE);
-    int64_t last = tenth_percentile(durations_ns + n - SAMPLE_SIZE, SAMPLE_SIZE);
     int64_t used = count_pawl_connections();
-    print_message("# the first %d: %lld us, the last: %lld us, over %lld connections\n",
-                  SAMPLE_SIZE, (long long)first / 1000, (long long)last / 1000, (long long)used);
     assert_int_equal(count_holders(), n);
     assert_true(used <= (n + LOCKS_PER_CONNECTION - 1) / LOCKS_PER_CONNECTION);
-    if (benchmark_mode()) assert_true(last <= 4 * first);
 
     for (int i = 0; i < n; i += 999)
         assert_ok(pawl_verify(locks[i], 5000, &last_error));
@@ -75,7 +52,6 @@ static void test_thousands_of_locks_share_few_connections(void **state) {
 
     pawl_close(client);
     free(locks);
-    free(durations_ns);
 }
 
 static void test_a_full_lock_table_does_not_affect_held_locks(void **state) {

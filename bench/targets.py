@@ -1,0 +1,247 @@
+"""The performance targets. Each function yields the measured values of the targets above it."""
+import json
+import operator
+import re
+import subprocess
+import tempfile
+import time
+from contextlib import contextmanager
+from pathlib import Path
+from statistics import median
+from urllib.parse import urlsplit
+from urllib.request import ProxyHandler, build_opener
+
+import redis
+
+from libraries import ROOT
+from processes import LAB, Failure, child, lab_bench, progress, read_line, start_service
+
+PAWL = LAB.parent / "../cli/pawl"
+PROBE = LAB.parent / "probe"  # see lab/bench/probe.c
+RELATIONS = {"<": operator.lt, "≤": operator.le, "≥": operator.ge}
+MEASUREMENTS = []
+
+
+def target(*declared):
+    """Declares the targets of a function, each as (description, relation, limit)."""
+    return lambda function: MEASUREMENTS.append((function, declared))
+
+
+def output(*command, **options):
+    done = subprocess.run([str(part) for part in command], stdin=subprocess.DEVNULL,
+                          capture_output=True, text=True, **options)
+    if done.returncode:
+        raise Failure(f"{Path(command[0]).name} exited with {done.returncode}: {done.stderr}")
+    return done.stdout
+
+
+def seconds_of(*command):
+    began = time.perf_counter()
+    output(*command)
+    return time.perf_counter() - began
+
+
+def bench(backend, scenario, *flags, **options):
+    row = lab_bench(backend, scenario, *flags, **options)
+    if "error" in row:
+        raise Failure(row["error"])
+    return row
+
+
+def probe(*arguments, **options):
+    return float(output(PROBE, *arguments, **options))
+
+
+@contextmanager
+def paused_probe(*arguments):
+    """Waits until the probe pauses. Yields a function that resumes it and returns its result."""
+    with child([str(part) for part in (PROBE, *arguments)]) as process:
+        def resume():
+            print(file=process.stdin, flush=True)
+            return float(read_line(process))
+
+        read_line(process)
+        yield resume
+
+
+@contextmanager
+def holding_10000_locks(url, ttl_ms):
+    with paused_probe("hold", url, ttl_ms) as resume:
+        yield
+        if resume():
+            raise Failure("a held lock was lost")
+
+
+@target(("`file:` cycles/s, ratio to baseline", "≥", 0.25),
+        ("`file:` median handover, µs", "<", 100),
+        ("`file:` bytes per lock", "<", 1024))
+def file_locks(session):
+    yield bench("file", "cycle", "--raw", tries=5, seconds=session.seconds)["ratio"]
+    yield bench("file", "handoff", tries=5, seconds=session.seconds)["p50_us"]
+    yield bench("file", "many", tries=3)["bytes_per_lock"]
+
+
+@target(("`file:` median handover among 200 processes, ratio to limit", "<", 1))
+def file_crowd(session):
+    # A handover needs two wakeups. Where those are slow, flock(2) sets the limit.
+    row = bench("file", "handoff", "--raw", clients=200, tries=1, seconds=3 * session.seconds)
+    yield row["p50_us"] / max(100, 15 * row["raw_p50_us"])
+
+
+@target(("`pawl run` minus `flock`, ms", "≤", 1.5))
+def run_overhead(_):
+    with tempfile.TemporaryDirectory() as directory:
+        pawl, flock = zip(*((seconds_of(PAWL, "run", "-u", f"file:{directory}", "n", "--", "true"),
+                             seconds_of("flock", f"{directory}/flock", "true"))
+                            for _ in range(300)))
+    yield (median(pawl) - median(flock)) * 1e3
+
+
+@target(("PostgreSQL cycles/s, ratio to baseline", "≥", 0.75),
+        ("the same with `flush=off`", "≥", 0.85),
+        ("the same with 32 contenders", "≥", 0.85),
+        ("their most / fewest grants", "<", 1.5),
+        ("PostgreSQL acquire time, 10,000th / first lock", "≤", 4))
+def postgresql_locks(session):
+    with start_service("postgresql") as service:
+        url = service["url"]
+        for parameters in ("", "?flush=off"):
+            yield bench("postgresql", "cycle", "--raw", url=url + parameters, tries=5,
+                        seconds=session.seconds)["ratio"]
+
+        row = bench("postgresql", "relay", "--raw", url=url, clients=32, tries=session.tries,
+                    seconds=4 * session.seconds)
+        yield row["ratio"]
+        yield row["grants_max"] / row["grants_min"]
+        yield probe("slowdown", url)
+
+
+@target(("etcd requests per handover, 1,000 waiters", "<", 2.2),
+        ("their slowest handover, ms", "≤", 5000))
+def etcd_queue(_):
+    with start_service("etcd") as service, paused_probe("queue", service["url"]) as resume:
+        def metric(pattern):
+            address = f"http://{urlsplit(service['url']).netloc}/metrics"
+            text = build_opener(ProxyHandler({})).open(address).read().decode()
+            return sum(map(float, re.findall(rf"^{pattern}.* (\S+)$", text, flags=re.M)))
+
+        deadline = time.monotonic() + 60
+        while metric("etcd_debugging_mvcc_keys_total") < 1000:
+            if time.monotonic() > deadline:
+                raise Failure("the waiters did not join the queue within a minute")
+            time.sleep(0.1)
+
+        requests = 'grpc_server_started_total{grpc_method="(?:Txn|DeleteRange)"'
+        before = metric(requests)
+        slowest_ms = resume()
+        yield (metric(requests) - before) / 1000
+        yield slowest_ms
+
+
+@target(("Redis requests/s to renew 10,000 locks", "≤", 60))
+def renewals(_):
+    with start_service("redis") as service, holding_10000_locks(service["url"], ttl_ms=6000):
+        with redis.Redis.from_url(service["url"]) as server:
+            server.config_resetstat()
+            time.sleep(7)
+            commands = server.info("commandstats")
+    yield sum(stats["calls"] for name, stats in commands.items() if "_eval" in name) / 7
+
+
+@target(("longest async call, 10,000 locks expire, ms", "≤", 5),
+        ("the same when Redis crashes", "≤", 5))
+def longest_call(session):
+    def after_crash():
+        with start_service("redis") as service:
+            return probe("longest-call", service["url"], service["pids"][0])
+
+    # The best trial counts, because the kernel can delay any one call.
+    for trial in (lambda: probe("longest-call", "mem:"), after_crash):
+        durations = [trial()]
+        while min(durations) > 5 and len(durations) < session.tries:
+            durations.append(trial())
+        yield min(durations)
+
+
+@target(("listing 10,000 locks, slowest backend, s", "≤", 2))
+def listing(session):
+    def list_locks(url):
+        with holding_10000_locks(url, ttl_ms=120000):
+            return min(seconds_of(PAWL, "ls", "--json", "-u", url) for _ in range(session.tries))
+
+    with tempfile.TemporaryDirectory() as directory:
+        durations = [list_locks(f"file:{directory}")]
+    for backend in ("redis", "redlock", "postgresql", "etcd"):
+        with start_service(backend) as service:
+            durations.append(list_locks(service["url"]))
+    yield max(durations)
+
+
+@target(("`dir:` put time, ratio to unguarded", "≤", 1.3),
+        ("Redis put time, ratio to `SET`", "≤", 1.5),
+        ("conditional `UPDATE` time, ratio to unconditional", "≤", 1.1))
+def guarded_writes(_):
+    with tempfile.TemporaryDirectory() as directory:
+        yield probe("dir-put", f"dir:{directory}/guarded", cwd=directory)
+    with start_service("redis") as service:
+        yield probe("redis-put", service["url"], urlsplit(service["url"]).port)
+    with start_service("postgresql") as service:
+        yield probe("update", service["url"])
+
+
+@target(("protected table, 8 writers, throughput ratio", "≥", 0.35),
+        ("the same with `fsync`", "≥", 0.45))
+def protected_table(session):
+    with start_service("postgresql") as service, tempfile.NamedTemporaryFile("w") as script:
+        def sql(*statements):
+            output("psql", "-X", service["url"], *(f"--command={one}" for one in statements))
+
+        def rate(table, begin):
+            Path(script.name).write_text(
+                f"{begin};\nUPDATE {table} SET n = n + 1 WHERE id = :client_id;\nCOMMIT;\n")
+            report = output("pgbench", "-n", "-c8", "-j8", "-T1", "-f", script.name, service["url"])
+            return float(re.search(r"tps = (\S+)", report)[1])
+
+        for table in ("plain", "guarded"):
+            sql(f"CREATE TABLE {table} (id int PRIMARY KEY, n int)",
+                f"INSERT INTO {table} SELECT generate_series(0, 7), 0")
+        output(PAWL, "guard", "install", service["url"], "--protect", "guarded")
+
+        with_token = r"BEGIN\; SET LOCAL pawl.lock = 'l'\; SET LOCAL pawl.token = '7'"
+        for fsync in ("off", "on"):
+            sql(f"ALTER SYSTEM SET fsync = {fsync}", "SELECT pg_reload_conf()")
+            yield median(rate("guarded", with_token) / rate("plain", "BEGIN")
+                         for _ in range(session.tries))
+
+
+@target(("`./run` with nothing to build, ms", "<", 333),
+        ("`pawl demo`, s", "<", 5),
+        ("`pawl-lab run --quick`, s", "<", 60),
+        ("`pawl-lab check`, a million events, s", "≤", 30))
+def commands(_):
+    yield min(seconds_of(ROOT / "run", "version") for _ in range(5)) * 1e3
+    yield seconds_of(PAWL, "demo")
+    yield seconds_of(LAB, "run", "--quick")
+
+    with tempfile.NamedTemporaryFile("w") as history:
+        for i in range(1000000):
+            hold = {"who": f"w{i % 50}", "what": "hold", "lock": f"l{i % 20}", "token": i + 1,
+                    "start": i * 1000, "end": i * 1000 + 15000, "outcome": "released"}
+            print(json.dumps(hold), file=history)
+        history.flush()
+        yield seconds_of(LAB, "check", history.name)
+
+
+def targets(session):
+    for function, declared in MEASUREMENTS:
+        progress(f"targets: {function.__name__}")
+        rows = [{"target": name, "limit": f"{relation} {limit:,}", "met": False}
+                for name, relation, limit in declared]
+        try:
+            for value, row, (_, relation, limit) in zip(function(session), rows, declared):
+                row.update(value=value, met=RELATIONS[relation](value, limit))
+        except (Failure, OSError, redis.RedisError) as failure:
+            progress(f"{function.__name__} failed: {failure}")
+            for row in rows:
+                row.update(error=str(failure))
+        yield from rows
