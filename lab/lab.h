@@ -9,5 +9,4 @@ int lab_list(int argc, char **argv);
 int lab_run(int argc, char **argv);
 int lab_up(int argc, char **argv);
 int lab_torture(int argc, char **argv);
-int lab_report(int argc, char **argv);
 #endif

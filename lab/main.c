@@ -13,7 +13,6 @@ static const struct {
 } commands[] = {
     {"list", "list the failure scenarios", lab_list},
     {"run", "run scenarios with a naive lock, with pawl, and with pawl and a guard", lab_run},
-    {"report", "create an HTML report or SVG timelines from a saved run", lab_report},
     {"up", "start a temporary lock service", lab_up},
     {"torture", "check the guarantees under a random workload with random faults", lab_torture},
     {"bench", "benchmark pawl against direct use of the service", lab_bench},

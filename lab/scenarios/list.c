@@ -1,6 +1,7 @@
 /* pawl-lab list: describes the scenarios. --markdown generates the body of docs/failures.md. */
 #include "lab/lab.h"
 #include "lab/scenarios/fixture.h"
+#include <ctype.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -23,19 +24,37 @@ static const char *outcome_label(bool breaks) {
     return breaks ? "**breaks**" : "holds";
 }
 
+/* Returns the first scenario whose `text` is the same, so that the page says it only once. */
+static const struct scenario *first_with_same(const char *(*text)(const struct scenario *),
+                                              const struct scenario *scenario) {
+    int i = 0;
+    while (strcmp(text(scenarios[i]), text(scenario)) != 0)
+        i++;
+    return scenarios[i];
+}
+
+static const char *summary_of(const struct scenario *scenario) {
+    return scenario->summary;
+}
+
 static void print_markdown(const struct scenario *scenario) {
-    printf("\n## %s\n\n%c%s.\n\n", scenario->name,
-           *scenario->title >= 'a' && *scenario->title <= 'z' ? *scenario->title - 'a' + 'A'
-                                                              : *scenario->title,
-           scenario->title + 1);
-    printf("**What happens.** %s\n\n**Common assumption.** %s\n\n**Explanation.** %s\n\n",
-           scenario->summary, scenario->assumption, scenario->explanation);
-    printf("| Naive lock (`plain`) | `pawl` | `guarded` |\n"
-           "| --- | --- | --- |\n"
-           "| %s: %s | %s | holds |\n\n",
-           outcome_label(scenario->naive_breaks), scenario_recipe(scenario),
-           outcome_label(scenario->pawl_breaks));
-    printf("![Timelines of %s](failures/%s.svg)\n", scenario->name, scenario->name);
+    printf("\n## %s\n\n**%c%s.** ", scenario->name, toupper(*scenario->title), scenario->title + 1);
+
+    const struct scenario *first = first_with_same(summary_of, scenario);
+    if (first == scenario)
+        printf("%s\n\n*Assumption:* %s\n\n*Explanation:* %s\n\n", scenario->summary,
+               scenario->assumption, scenario->explanation);
+    else
+        printf("See [%s](#%s).\n\n", first->name, first->name);
+
+    first = first_with_same(scenario_recipe, scenario);
+    if (first == scenario)
+        printf("`plain` (%s) ", scenario_recipe(scenario));
+    else
+        printf("[`plain`](#%s) ", first->name);
+    printf("%s, `pawl` %s.\n\n![Timelines](failures/%s.svg)\n",
+           outcome_label(scenario->naive_breaks), outcome_label(scenario->pawl_breaks),
+           scenario->name);
 }
 
 int lab_list(int argc, char **argv) {

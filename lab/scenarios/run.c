@@ -1,13 +1,11 @@
 /* pawl-lab run. The variants of a scenario run concurrently, each in a child process that sends its
- * trace back through a pipe. */
+ * trace back through a pipe as JSON. */
 #include "lab/harness/sandbox.h"
 #include "lab/lab.h"
 #include "lab/scenarios/fixture.h"
-#include "lab/scenarios/report.h"
 #include <errno.h>
 #include <fcntl.h>
 #include <getopt.h>
-#include <inttypes.h>
 #include <poll.h>
 #include <signal.h>
 #include <stdlib.h>
@@ -22,8 +20,7 @@ static const char help[] =
     "  --quick          run a short selection (under a minute)\n"
     "  --variant NAME   run only this variant: plain (a naive lock), pawl or guarded\n"
     "  --json           print one JSON object per variant\n"
-    "  --report FILE    write an HTML report with timelines\n"
-    "  --save FILE      save the traces for pawl-lab report\n"
+    "  --save FILE      save the traces as JSON, for lab/report/render\n"
     "  -v, --verbose    print every step\n"
     "Runs all scenarios by default; see pawl-lab list. The servers use free loopback ports\n"
     "and a temporary directory.\n"
@@ -32,7 +29,6 @@ static const char help[] =
 
 struct options {
     const char *service;
-    const char *report;
     const char *save;
     bool quick;
     bool json;
@@ -104,8 +100,18 @@ static char *read_output(struct child *child) {
     return text;
 }
 
-static void finish_variant(struct child children[VARIANTS], const struct scenario *scenario,
-                           enum variant variant, struct trace *ret) {
+/* Returns the trace of a variant that has no result. */
+static json_t *empty_trace(const struct scenario *scenario, enum variant variant,
+                           enum verdict verdict, const char *reason) {
+    struct trace trace = {
+        .variant = variant, .verdict = verdict, .expected = verdict == VERDICT_SKIPPED};
+    snprintf(trace.scenario, sizeof trace.scenario, "%s", scenario->name);
+    snprintf(trace.reason, sizeof trace.reason, "%s", reason);
+    return trace_to_json(&trace);
+}
+
+static json_t *finish_variant(struct child children[VARIANTS], const struct scenario *scenario,
+                              enum variant variant) {
     struct child *child = &children[variant];
     char *text = read_output(child);
 
@@ -114,16 +120,28 @@ static void finish_variant(struct child children[VARIANTS], const struct scenari
     waitpid(child->pid, NULL, 0);
     child->pid = 0;
 
-    json_t *json = text ? json_loads(text, 0, NULL) : NULL;
-    if (!json || !trace_from_json(json, ret)) {
-        *ret = (struct trace){.variant = variant, .verdict = VERDICT_FAILED};
-        snprintf(ret->scenario, sizeof ret->scenario, "%s", scenario->name);
-        snprintf(ret->reason, sizeof ret->reason, "%s",
-                 lab_interrupted ? "interrupted"
-                                 : "the scenario process exited early; see the errors above");
-    }
-    json_decref(json);
+    json_t *trace = text ? json_loads(text, 0, NULL) : NULL;
     free(text);
+    if (trace) return trace;
+    return empty_trace(scenario, variant, VERDICT_FAILED,
+                       "the scenario process exited early; see the errors above");
+}
+
+static const char *string_of(const json_t *object, const char *key) {
+    const char *text = json_string_value(json_object_get(object, key));
+    return text ? text : "";
+}
+
+static double number_of(const json_t *object, const char *key) {
+    return json_number_value(json_object_get(object, key));
+}
+
+static bool has_verdict(const json_t *trace, enum verdict verdict) {
+    return strcmp(string_of(trace, "verdict"), verdict_name(verdict)) == 0;
+}
+
+static bool is_expected(const json_t *trace) {
+    return json_is_true(json_object_get(trace, "expected"));
 }
 
 /* --- output --- */
@@ -144,15 +162,21 @@ static const char *color(const char *escape) {
     return use_color() ? escape : "";
 }
 
-static const char *verdict_color(enum verdict verdict) {
-    if (verdict == VERDICT_SKIPPED) return color(RESET);
-    return color(verdict == VERDICT_HELD ? GREEN : RED);
+static const char *verdict_color(const json_t *trace) {
+    if (has_verdict(trace, VERDICT_SKIPPED)) return color(RESET);
+    return color(has_verdict(trace, VERDICT_HELD) ? GREEN : RED);
 }
 
-static void print_step(const struct trace *trace, const struct step *step) {
-    bool refused = strstr(step->text, "REFUSED") != NULL;
-    printf("      %8.3f s  %s%s%s\n", (double)(step->at - trace->began) / 1e9,
-           refused ? color(GREEN) : "", step->text, refused ? color(RESET) : "");
+static void print_steps(const json_t *timeline) {
+    size_t i;
+    json_t *step;
+    json_array_foreach(json_object_get(timeline, "steps"), i, step) {
+        const char *text = string_of(step, "text");
+        bool refused = strstr(text, "REFUSED") != NULL;
+        printf("      %8.3f s  %s%s%s\n",
+               (number_of(step, "at") - number_of(timeline, "began")) / 1e9,
+               refused ? color(GREEN) : "", text, refused ? color(RESET) : "");
+    }
 }
 
 static void print_header(const struct options *options) {
@@ -172,20 +196,21 @@ static void print_description(const struct scenario *scenario, const struct opti
     fflush(stdout);
 }
 
-static void print_row(const struct trace *trace, const struct options *options) {
+static void print_row(json_t *trace, const struct options *options) {
     if (options->json) {
-        lab_print_json(trace_summary_json(trace), 0);
+        json_t *summary = json_copy(trace);
+        json_object_del(summary, "about");
+        json_object_del(summary, "timeline");
+        lab_print_json(summary, 0);
     } else {
-        printf("%-20s %-8s %5" PRIu64 " %5" PRIu64 " %6" PRIu64 " %7" PRIu64 " %5" PRIu64
-               " %8.0f  %s%-7s%s %s%s\n",
-               trace->variant == VARIANT_NAIVE || options->only[trace->variant] ? trace->scenario
-                                                                                : "",
-               variant_name(trace->variant), trace->holds, trace->overlaps, trace->stale_accepted,
-               trace->stale_refused, trace->token_regressions, trace->max_gap_ms,
-               verdict_color(trace->verdict), verdict_name(trace->verdict), color(RESET),
-               trace->expected ? "" : "NOT AS EXPECTED: ", trace->reason);
-        for (int i = 0; options->verbose && i < trace->n_steps; i++)
-            print_step(trace, &trace->steps[i]);
+        printf("%-20s %-8s %5.0f %5.0f %6.0f %7.0f %5.0f %8.0f  %s%-7s%s %s%s\n",
+               string_of(trace, "scenario"), string_of(trace, "variant"), number_of(trace, "holds"),
+               number_of(trace, "overlaps"), number_of(trace, "stale_accepted"),
+               number_of(trace, "stale_refused"), number_of(trace, "token_regressions"),
+               number_of(trace, "max_gap_ms"), verdict_color(trace), string_of(trace, "verdict"),
+               color(RESET),
+               is_expected(trace) ? "" : "NOT AS EXPECTED: ", string_of(trace, "why"));
+        if (options->verbose) print_steps(json_object_get(trace, "timeline"));
     }
     fflush(stdout);
 }
@@ -219,52 +244,48 @@ static const char *missing_program(const char *needs) {
     return NULL;
 }
 
+/* Appends the trace of each variant to `traces`. */
 static void run_scenario(const struct scenario *scenario, const struct options *options,
-                         struct trace traces[VARIANTS]) {
+                         json_t *traces) {
     struct child children[VARIANTS] = {0};
     const char *missing = missing_program(scenario->needs);
+    char skip_reason[96] = "";
+    if (missing) snprintf(skip_reason, sizeof skip_reason, "%s is not installed", missing);
 
     for (int variant = 0; variant < VARIANTS && !missing; variant++)
         if (options->only[variant])
             children[variant] = start_variant(scenario, (enum variant)variant);
-    for (int variant = 0; variant < VARIANTS; variant++) {
+    for (enum variant variant = 0; variant < VARIANTS; variant++) {
         if (!options->only[variant]) continue;
-        if (!missing)
-            finish_variant(children, scenario, (enum variant)variant, &traces[variant]);
-        else {
-            traces[variant] = (struct trace){
-                .variant = (enum variant)variant, .verdict = VERDICT_SKIPPED, .expected = true};
-            snprintf(traces[variant].scenario, sizeof traces[variant].scenario, "%s",
-                     scenario->name);
-            snprintf(traces[variant].reason, sizeof traces[variant].reason, "%s is not installed",
-                     missing);
-        }
-        if (!lab_interrupted) print_row(&traces[variant], options);
+        json_t *trace = missing ? empty_trace(scenario, variant, VERDICT_SKIPPED, skip_reason)
+                                : finish_variant(children, scenario, variant);
+        if (!lab_interrupted) print_row(trace, options);
+        json_array_append_new(traces, trace);
     }
 }
 
-static int save_traces(const char *path, const struct trace *traces, int n) {
+static int save_traces(const char *path, const json_t *traces) {
     FILE *file = fopen(path, "we");
     bool ok = file != NULL;
 
-    for (int i = 0; i < n && ok; i++) {
-        json_t *json = trace_to_json(&traces[i]);
-        ok = json_dumpf(json, file, JSON_COMPACT) == 0 && fputc('\n', file) != EOF;
-        json_decref(json);
-    }
+    for (size_t i = 0; i < json_array_size(traces) && ok; i++)
+        ok = json_dumpf(json_array_get(traces, i), file, JSON_COMPACT) == 0 &&
+             fputc('\n', file) != EOF;
     if (file && fclose(file)) ok = false;
     return ok ? LAB_OK : lab_error("cannot write %s: %s", path, strerror(errno));
 }
 
 /* Returns the exit status. A run is inconclusive if a variant failed or if none ran. */
-static int exit_status(const struct trace *traces, int n) {
+static int exit_status(const json_t *traces) {
+    int n = (int)json_array_size(traces);
     int skipped = 0;
     int failed = 0;
 
     for (int i = 0; i < n; i++) {
-        skipped += traces[i].verdict == VERDICT_SKIPPED;
-        failed += traces[i].verdict == VERDICT_FAILED;
-        if (!traces[i].expected && traces[i].verdict != VERDICT_FAILED) return LAB_VIOLATION;
+        const json_t *trace = json_array_get(traces, (size_t)i);
+        skipped += has_verdict(trace, VERDICT_SKIPPED);
+        failed += has_verdict(trace, VERDICT_FAILED);
+        if (!is_expected(trace) && !has_verdict(trace, VERDICT_FAILED)) return LAB_VIOLATION;
     }
     if (n == 0) return lab_error("no scenario matches the options; see pawl-lab list");
     if (skipped == n) return lab_error("no result: all scenarios were skipped");
@@ -275,29 +296,20 @@ static int exit_status(const struct trace *traces, int n) {
 
 static int run_selected(const void *data) {
     const struct options *options = data;
-    struct trace traces[VARIANTS * 64];
-    int n = 0;
+    json_t *traces = json_array();
 
     if (!options->verbose) print_header(options);
     for (int i = 0; scenarios[i] && !lab_interrupted; i++) {
-        struct trace variants[VARIANTS];
         if (!is_selected(scenarios[i], options)) continue;
         print_description(scenarios[i], options);
-        run_scenario(scenarios[i], options, variants);
+        run_scenario(scenarios[i], options, traces);
         if (options->verbose && !options->json)
             printf("  Explanation: %s\n", scenarios[i]->explanation);
-        for (int variant = 0; variant < VARIANTS; variant++) {
-            if (!options->only[variant]) continue;
-            traces[n++] = variants[variant];
-        }
     }
-    if (lab_interrupted) return LAB_INTERRUPTED;
 
-    int code = exit_status(traces, n);
-    if (options->save && save_traces(options->save, traces, n)) code = LAB_FAILED;
-    if (options->report && report_write(options->report, traces, n)) code = LAB_FAILED;
-    for (int i = 0; i < n; i++)
-        trace_free(&traces[i]);
+    int code = lab_interrupted ? LAB_INTERRUPTED : exit_status(traces);
+    if (!lab_interrupted && options->save && save_traces(options->save, traces)) code = LAB_FAILED;
+    json_decref(traces);
     return code;
 }
 
@@ -308,12 +320,11 @@ static bool is_service(const char *name) {
 }
 
 static int parse_options(int argc, char **argv, struct options *options) {
-    enum { SERVICE = 256, QUICK, VARIANT, JSON, REPORT, SAVE, HELP };
+    enum { SERVICE = 256, QUICK, VARIANT, JSON, SAVE, HELP };
     static const struct option long_options[] = {{"service", required_argument, NULL, SERVICE},
                                                  {"quick", no_argument, NULL, QUICK},
                                                  {"variant", required_argument, NULL, VARIANT},
                                                  {"json", no_argument, NULL, JSON},
-                                                 {"report", required_argument, NULL, REPORT},
                                                  {"save", required_argument, NULL, SAVE},
                                                  {"verbose", no_argument, NULL, 'v'},
                                                  {"help", no_argument, NULL, HELP},
@@ -343,9 +354,6 @@ static int parse_options(int argc, char **argv, struct options *options) {
         case JSON:
             options->json = true;
             break;
-        case REPORT:
-            options->report = optarg;
-            break;
         case SAVE:
             options->save = optarg;
             break;
@@ -366,9 +374,7 @@ static int parse_options(int argc, char **argv, struct options *options) {
     if (options->service && !is_service(options->service))
         return lab_error("--service must be redis, redlock, postgresql, etcd or file, not %s",
                          options->service);
-    if ((options->save && lab_check_writable(options->save)) ||
-        (options->report && lab_check_writable(options->report)))
-        return LAB_FAILED;
+    if (options->save && lab_check_writable(options->save)) return LAB_FAILED;
 
     for (char **name = options->names; *name; name++)
         if (!scenario_find(*name))

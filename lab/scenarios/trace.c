@@ -53,13 +53,6 @@ void trace_add_step(struct trace *trace, int64_t at, const char *text) {
     snprintf(step->text, sizeof step->text, "%s", text);
 }
 
-void trace_free(struct trace *trace) {
-    free(trace->spans);
-    free(trace->points);
-    free(trace->steps);
-    *trace = (struct trace){0};
-}
-
 /* --- the summary --- */
 
 /* Returns a value that orders grants. With pawl this is the token. Naive tokens are missing or

@@ -79,16 +79,10 @@ void trace_add_step(struct trace *trace, int64_t at, const char *text);
 /* Computes the summary from the spans and points. If the scenario has already set `reason`, that
  * counts as a violation. */
 void trace_summarize(struct trace *trace);
-void trace_free(struct trace *trace);
 
-/* Returns the summary, which --json prints. */
-json_t *trace_summary_json(const struct trace *trace);
-
-/* Returns the complete trace, which --save writes. */
+/* Returns the summary, which --json prints, with two more members that --save also writes: "about"
+ * describes the scenario, and "timeline" has the spans, points and steps. */
 json_t *trace_to_json(const struct trace *trace);
-
-/* Parses the result of trace_to_json. Returns false if it is malformed. */
-bool trace_from_json(json_t *from, struct trace *ret);
 
 const char *variant_name(enum variant variant);
 const char *verdict_name(enum verdict verdict);

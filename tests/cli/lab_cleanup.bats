@@ -141,30 +141,29 @@ assert_signal_cleans_up() {
         run --separate-stderr -125 sh -c '"$@" >/dev/full' - "$PAWL_LAB" $arguments
         assert_stderr_contains "cannot write"
     done
-    for option in --save --report; do
-        run --separate-stderr -125 "$PAWL_LAB" run $option missing/file zombie
-        assert_stderr_contains "cannot write missing/file"
-        [ -z "$output" ]
-    done
+    run --separate-stderr -125 "$PAWL_LAB" run --save missing/file zombie
+    assert_stderr_contains "cannot write missing/file"
+    [ -z "$output" ]
 }
 
 @test "report rejects unsafe scenario names and escapes HTML" {
-    row='{"scenario":"%s","variant":"plain","holds":0,"overlaps":0,"stale_accepted":0,"stale_refused":0,"token_regressions":0,"max_gap_ms":0.0,"verdict":"held","expected":true,"why":"%s","began":0,"ended":1}\n'
+    render=$BATS_TEST_DIRNAME/../../lab/report/render
+    "$PAWL_LAB" run --variant pawl --save saved stale-pid
     mkdir svg
     for name in ../evil "<script>x</script>" "" "a/b"; do
-        printf "$row" "$name" "" >traces
-        run --separate-stderr -125 "$PAWL_LAB" report traces --svg svg
+        jq -c --arg name "$name" '.scenario = $name' saved >traces
+        run --separate-stderr -125 "$render" traces --svg svg
         assert_stderr_contains "traces:1"
     done
     [ ! -e evil.svg ]
-    printf "$row" good-1 "<script>why</script>" >traces
-    run --separate-stderr -0 "$PAWL_LAB" report traces -o -
+    jq -c '.why = "<script>why</script>" | .timeline.spans[0].who = "<script>"' saved >traces
+    run --separate-stderr -0 "$render" traces -o -
     assert_output_contains "&lt;script&gt;why"
     [[ $output != *"<script"* ]]
-    run --separate-stderr -125 "$PAWL_LAB" report traces -o /dev/full
-    run --separate-stderr -125 "$PAWL_LAB" report -o page
-    assert_stderr_contains "requires a FILE"
-    run --separate-stderr -125 "$PAWL_LAB" report traces
+    run --separate-stderr -125 "$render" traces -o /dev/full
+    run --separate-stderr -125 "$render" -o page
+    assert_stderr_contains "required: FILE"
+    run --separate-stderr -125 "$render" traces
     assert_stderr_contains "-o PAGE or --svg"
 }
 

@@ -1,4 +1,4 @@
-# Tests of pawl-lab list, run, report, up and torture against real servers.
+# Tests of pawl-lab list, run, up and torture, and of the report, against real servers.
 load helper
 
 PAWL_LAB=${PAWL_LAB:-$BATS_TEST_DIRNAME/../../build/lab/pawl-lab}
@@ -6,6 +6,7 @@ PAWL_LAB=${PAWL_LAB:-$BATS_TEST_DIRNAME/../../build/lab/pawl-lab}
 setup() { pawl_setup && cd "$BATS_TEST_TMPDIR"; }
 teardown() { [ -z "${pid:-}" ] || kill -INT "$pid" 2>/dev/null || :; }
 lab() { "$PAWL_LAB" "$@"; }
+render() { "$BATS_TEST_DIRNAME/../../lab/report/render" "$@"; }
 
 # Asserts that every --json row has its expected verdict and that no guarded variant was violated.
 assert_expected_results() {
@@ -18,20 +19,18 @@ assert_expected_results() {
 
 @test "naive locks break and guarded locks hold in the quick scenarios" {
     command -v redis-server >/dev/null || skip "redis-server is not installed"
-    run --separate-stderr -0 lab run --quick --json --save traces --report page.html
+    run --separate-stderr -0 lab run --quick --json --save traces
     assert_expected_results "$output"
     [ "$(jq -s 'map(select(.variant == "plain" and .verdict == "broke")) | length' <<<"$output")" = 7 ]
     [ "$(jq -s 'map(select(.variant == "guarded" and .verdict == "held")) | length' <<<"$output")" = 7 ]
     [ "$(jq -s 'map(select(.variant == "guarded") | .stale_refused) | add' <<<"$output")" -ge 6 ]
     # The page has a timeline per variant and no scripts or external resources.
+    run -0 render traces -o page.html --svg .
     [ "$(grep -c 'role="img"' page.html)" = 21 ]
     ! grep -qE '<script|<link|src=|@import|url\(http' page.html || return 1
-    # The saved traces produce the same page, except for the timestamp.
-    run -0 lab report traces -o again.html
-    diff <(sed 's/<p class="lead">.*//' page.html) <(sed 's/<p class="lead">.*//' again.html)
-    run -0 lab report traces --svg .
     python3 -c 'import sys, xml.dom.minidom as m; [m.parse(p) for p in sys.argv[1:]]' ./*.svg
-    [ "$(ls ./*.svg | wc -l)" = 7 ]
+    cmp legend.svg "$BATS_TEST_DIRNAME/../../docs/failures/legend.svg"
+    [ "$(ls ./*.svg | wc -l)" = 8 ]
 }
 
 @test "every scenario has its expected result" {
@@ -127,15 +126,15 @@ assert_interrupt_cleans_up() {
     run --separate-stderr -125 lab run --jsno
     assert_stderr_contains "--jsno"
     echo '{"scenario":1}' >bad
-    run --separate-stderr -125 lab report bad -o page.html
+    run --separate-stderr -125 render bad -o page.html
     assert_stderr_contains "bad:1"
-    run --separate-stderr -125 lab report missing -o page.html
+    run --separate-stderr -125 render missing -o page.html
     assert_stderr_contains "cannot open missing"
 }
 
-@test "the man page covers the options of list, run, report, torture and up" {
+@test "the man page covers the options of list, run, torture and up" {
     page=$BATS_TEST_DIRNAME/../../man/pawl-lab.1
-    for subcommand in list run report torture up; do
+    for subcommand in list run torture up; do
         options=$(lab $subcommand --help | grep -oE '^  --?[a-z-]*|, --[a-z-]*' | tr -d ' ,')
         [ -n "$options" ]
         for option in $options; do
@@ -203,7 +202,8 @@ assert_interrupt_cleans_up() {
 @test "the report fits a narrow browser window and prints to PDF" {
     full_only
     command -v chromium >/dev/null || skip "chromium is not installed"
-    lab run --quick --report page.html >/dev/null
+    lab run --quick --save traces >/dev/null
+    render traces -o page.html
     browser() { timeout 60 chromium --headless --no-sandbox --disable-gpu --hide-scrollbars --user-data-dir="$PWD/profile" "$@" 2>/dev/null; }
     sed 's#</body>#<script>document.title = document.documentElement.scrollWidth + " of " + innerWidth</script></body>#' page.html >measure.html
     for width in 500 1000; do
