@@ -121,12 +121,12 @@ def section_text(section, rows):
     if section != "peers":
         return "\n\n".join([results_table(section, rows), *parts])
 
-    parts.append("![Throughput against the number of callers](images/bench-callers.svg)")
-    parts.append("![Throughput against the round-trip time](images/bench-rtt.svg)")
+    parts.append("![Throughput against the number of callers](images/bench-callers.png)")
+    parts.append("![Throughput against the round-trip time](images/bench-rtt.png)")
     for shown in TABLE_POINTS:
         parts.append(f"### {point_name(*shown)}")
         parts.append(results_table(section, [row for row in rows if point(row) == shown]))
-    parts.append("![Server CPU time per cycle](images/bench-server-cpu.svg)")
+    parts.append("![Server CPU time per cycle](images/bench-server-cpu.png)")
     return "\n\n".join(parts)
 
 
@@ -190,4 +190,4 @@ def write(results, directory):
     if "peers" in sections:
         (directory / "images").mkdir(exist_ok=True)
         for name, figure in plots.draw(sections["peers"]).items():
-            figure.savefig(directory / "images" / name, metadata={"Date": None})
+            figure.savefig(directory / "images" / name)

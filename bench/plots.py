@@ -9,7 +9,7 @@ matplotlib.rcParams.update({
     "axes.spines.right": False,
     "axes.spines.top": False,
     "font.size": 9,
-    "svg.hashsalt": "pawl",
+    "savefig.dpi": 120,
 })
 TITLES = {"redis": "Redis", "etcd": "etcd"}
 
@@ -72,7 +72,7 @@ def draw(rows):
     at_1_ms = [row for row in rows if row["rtt_ms"] == 1]
     with_100 = [row for row in rows if row["callers"] == 100]
     return {
-        "bench-callers.svg": draw_throughput(at_1_ms, "callers", "callers (1 ms RTT)"),
-        "bench-rtt.svg": draw_throughput(with_100, "rtt_ms", "added RTT in ms (100 callers)"),
-        "bench-server-cpu.svg": draw_server_cpu([row for row in at_1_ms if row in with_100]),
+        "bench-callers.png": draw_throughput(at_1_ms, "callers", "callers (1 ms RTT)"),
+        "bench-rtt.png": draw_throughput(with_100, "rtt_ms", "added RTT in ms (100 callers)"),
+        "bench-server-cpu.png": draw_server_cpu([row for row in at_1_ms if row in with_100]),
     }

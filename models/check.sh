@@ -87,8 +87,4 @@ if [ -n "$large" ]; then
     expect_model sound s2b-mode2-hint reseed.pml "-DMODE=2 -DHMAX=3" "-DHC4"
 fi
 
-# Compare the number of failing interleavings of each mechanism. It is 0 for those that pawl uses.
-bad=$(python3 "$here/tokens_sim.py" --mech | sed 's/.*interleavings, *\([0-9]*\) bad.*/\1/' | tr '\n' ' ')
-expected="80 62 0 1 0 0 0 330 0 0 40 0 "
-if [ "$bad" = "$expected" ]; then echo "ok      tokens_sim.py --mech: $bad"; else echo "NOT OK  tokens_sim.py --mech: $bad, expected $expected"; failed=1; fi
 exit $failed

@@ -21,7 +21,7 @@ def site_path(path):
     """Returns the location of a file or directory among the site's sources."""
     if path.is_dir():
         return path / "README.md"
-    if path.suffix in (".md", ".svg"):
+    if path.suffix in (".md", ".png", ".svg"):
         return path
     # Browsers would download source files instead of showing them.
     return path.with_name(path.name + (".md" if path in MAN_PAGES else ".txt"))
