@@ -3,6 +3,7 @@
 #include "backends/redis/doctor.h"
 #include "backends/redis/cluster.h"
 #include "backends/redis/conn.h"
+#include "net/drive.h"
 #include "net/resolve.h"
 #include "net/resp/doctor.h"
 #include "net/resp/errors.h"
@@ -184,19 +185,12 @@ static bool survey_sentinel(const struct doctor *doctor, const struct url_host *
     return true;
 }
 
-/* Returns a deadline that allows 1/n of the remaining time. */
-static struct deadline split_deadline(struct deadline deadline, size_t n) {
-    int64_t now = clock_now_ns();
-    if (deadline.at_ns != INT64_MAX) deadline.at_ns = now + (deadline.at_ns - now) / (int64_t)n;
-    return deadline;
-}
-
 static void survey_sentinels(const struct doctor *doctor, struct deadline deadline,
                              struct sentinel_survey *survey) {
     const struct resp_config *config = doctor->conn->config;
 
     for (size_t i = 0; i < config->n_hosts; i++) {
-        struct deadline share = split_deadline(deadline, 2 * (config->n_hosts - i));
+        struct deadline share = deadline_share(deadline, 2 * (int)(config->n_hosts - i));
         if (survey_sentinel(doctor, &config->hosts[i], share, survey)) continue;
 
         size_t used = strlen(survey->unreachable);

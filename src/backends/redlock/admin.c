@@ -155,8 +155,8 @@ static void read_locks(struct backend_conn *conn, const char *const names[], int
             resp_arg(&call.args, keys[i].base.queue, keys[i].base.queue_length);
         }
         redlock_run(conn, &call, redlock_all_nodes(conn),
-                    wait_for_all ? ALL_REPLIES : conn->backend->quorum,
-                    redlock_split_deadline(deadline, 2), replies);
+                    wait_for_all ? ALL_REPLIES : conn->backend->quorum, deadline_share(deadline, 2),
+                    replies);
         collect_entries(conn, replies, ret, n);
         free(keys);
     }

@@ -142,12 +142,6 @@ void redlock_run(struct backend_conn *conn, const struct fanout_request *request
     redlock_wait(conn, ret, deadline);
 }
 
-struct deadline redlock_split_deadline(struct deadline deadline, int parts) {
-    int64_t now = clock_now_ns();
-    if (deadline.at_ns > now) deadline.at_ns = now + (deadline.at_ns - now) / parts;
-    return deadline;
-}
-
 struct deadline redlock_limit_deadline(const struct backend_conn *conn, struct deadline deadline,
                                        int64_t limit_ms) {
     int64_t rtt_ns = 0;

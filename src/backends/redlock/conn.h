@@ -35,9 +35,6 @@ void redlock_wait(struct backend_conn *conn, void *data, struct deadline deadlin
 void redlock_run(struct backend_conn *conn, const struct fanout_request *request, node_set targets,
                  int required_replies, struct deadline deadline, redisReply *ret[NODES_MAX]);
 
-/* Returns a deadline after 1/parts of the remaining time, which leaves time for later requests. */
-struct deadline redlock_split_deadline(struct deadline deadline, int parts);
-
 /* Returns the deadline, shortened to at most `limit_ms` plus a few round trips from now. */
 struct deadline redlock_limit_deadline(const struct backend_conn *conn, struct deadline deadline,
                                        int64_t limit_ms);

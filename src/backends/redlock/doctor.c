@@ -153,16 +153,15 @@ static void check_permissions(const struct doctor *doctor, struct deadline deadl
     struct backend_conn *conn;
 
     /* Other checks report connection failures. */
-    if (redlock_connect(backend, redlock_split_deadline(deadline, 2), &conn, NULL) != OP_OK) return;
-    await_reachable_nodes(doctor, conn, redlock_split_deadline(deadline, 2));
+    if (redlock_connect(backend, deadline_share(deadline, 2), &conn, NULL) != OP_OK) return;
+    await_reachable_nodes(doctor, conn, deadline_share(deadline, 2));
 
     for (int i = 0; i < backend->node_count; i++) {
         struct redlock_node *node = &conn->nodes[i];
         if (!node_is_ready(node) || !doctor->info[i]) continue;
 
         struct resp_acl_report missing = {.affects_locking = false};
-        struct deadline node_deadline =
-            redlock_split_deadline(deadline, backend->node_count - i + 1);
+        struct deadline node_deadline = deadline_share(deadline, backend->node_count - i + 1);
         if (resp_acl_check(&backend->config, RESP_ACL_REDLOCK, &node->link, node_deadline, &missing,
                            NULL) != OP_OK)
             continue;
@@ -290,9 +289,8 @@ enum op_result redlock_doctor(struct backend_conn *conn, doctor_report_fn *callb
     /* Later requests skip the instances that do not reply to INFO, to avoid repeated timeouts. */
     redlock_set_action(conn, "check the instances", "");
     node_set reachable = run_command(conn, redlock_all_nodes(conn), get_info,
-                                     redlock_split_deadline(deadline, 3), doctor.info);
-    run_command(conn, reachable, get_appendfsync, redlock_split_deadline(deadline, 2),
-                doctor.appendfsync);
+                                     deadline_share(deadline, 3), doctor.info);
+    run_command(conn, reachable, get_appendfsync, deadline_share(deadline, 2), doctor.appendfsync);
     redlock_read_status(conn, reachable, deadline, doctor.status);
 
     for (int i = 0; i < conn->backend->node_count; i++) {

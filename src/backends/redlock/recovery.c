@@ -378,7 +378,7 @@ bool recovery_start(struct backend_conn *conn, bool urgent) {
 
 void recovery_await(struct fanout *fanout, struct deadline deadline,
                     const struct fanout_handlers *handlers) {
-    fanout_sleep(fanout, redlock_split_deadline(deadline, 2).at_ns, handlers);
+    fanout_sleep(fanout, deadline_share(deadline, 2).at_ns, handlers);
     fanout->awaits_recovery = true;
 }
 

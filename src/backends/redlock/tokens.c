@@ -36,7 +36,7 @@ static bool has_recovery_ended(const void *conn) {
 
 /* Leaves half of the time for the caller's own operation. */
 static void run_recovery(struct backend_conn *conn, struct deadline deadline) {
-    deadline = redlock_split_deadline(deadline, 2);
+    deadline = deadline_share(deadline, 2);
     recovery_start(conn, true);
     redlock_drive(conn, has_recovery_ended, conn, deadline);
 }
@@ -164,8 +164,7 @@ static enum op_result force_recovery(struct backend_conn *conn, uint64_t floor,
     /* The operator's guarantee covers only data that is already lost. One request therefore both
      * finds and marks the affected instances (model f4-marks-later). */
     step_generate_epoch(&step, 0);
-    run_step(conn, &step, STEP_PREPARE, redlock_all_nodes(conn), true,
-             redlock_split_deadline(deadline, 2));
+    run_step(conn, &step, STEP_PREPARE, redlock_all_nodes(conn), true, deadline_share(deadline, 2));
     node_set prepared = step.applied;
     int64_t time_us = step_median_time_us(&step);
     int intact = merge_token_info(conn, &step, step.replied, &unused);
