@@ -81,6 +81,30 @@ static void test_forked_child_cannot_affect_parent_lock(void **state) {
     pawl_close(other);
 }
 
+static int close_after_fork_in_child(void *client) {
+    pawl_close_after_fork(client);
+    return 0;
+}
+
+/* A waiter joins the service's queue only after its client has subscribed. */
+static void test_forked_child_can_close_a_subscribed_client(void **state) {
+    struct suite *suite = *state;
+    pawl_client *holder = call_open(suite);
+    pawl_client *client = call_open(suite);
+    pawl_lock *held = call_acquire(holder, "forked-waiter", 0);
+    pawl_lock *waiting = call_acquire_async(client, "forked-waiter", AWAIT_MS);
+    call_await_entries(holder, "forked-waiter", 2);
+
+    assert_int_equal(run_in_child(close_after_fork_in_child, client), 0);
+    assert_int_equal(call_count_entries(holder, "forked-waiter"), 2);
+
+    call_release(held);
+    call_expect_events(client, 1, PAWL_EVENT_GRANTED, PAWL_OK);
+    call_release(waiting);
+    pawl_close(client);
+    pawl_close(holder);
+}
+
 #if !defined(__SANITIZE_THREAD__)
 static int open_in_child(void *data) {
     pawl_client *client = call_open(data);
@@ -241,6 +265,7 @@ static void test_inherited_descriptors_keep_lock_after_holder_dies(void **state)
 
 const struct contract_case process_cases[] = {
     CASE(test_forked_child_cannot_affect_parent_lock, ALWAYS),
+    CASE(test_forked_child_can_close_a_subscribed_client, NOTIFIER),
 #if !defined(__SANITIZE_THREAD__) /* ThreadSanitizer confuses child and parent threads. */
     CASE(test_forked_child_can_use_new_or_unused_client, ALWAYS),
 #endif
