@@ -1,7 +1,6 @@
 /* Each file is read once for the defaults and once for the profile. Later values override earlier
  * ones, but the URL, password and TLS settings are always replaced together. */
 #include "cli/common/config.h"
-#include "base/redact.h"
 #include "base/url.h"
 #include "cli/common/output.h"
 #include "cli/common/suggestion.h"
@@ -104,7 +103,7 @@ static int read_pair(struct section *section, char *text, int line, bool *has_se
                          key);
     if (i == KEY_PASSWORD) *has_secret = true;
     if (i == KEY_URL) {
-        char *redacted = redact_url(value);
+        char *redacted = url_redact(value);
         /* A malformed URL is redacted as a whole, even if it cannot contain a password. */
         if (redacted && strcmp(redacted, value) != 0 && strpbrk(value, "@=")) *has_secret = true;
         free(redacted);

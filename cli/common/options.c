@@ -1,5 +1,6 @@
 #include "cli/common/options.h"
 #include "base/redact.h"
+#include "base/url.h"
 #include "cli/common/config.h"
 #include "cli/common/open.h"
 #include "cli/common/secrets.h"
@@ -252,7 +253,7 @@ static int scan_arguments(const struct parser *parser, int argc, char **argv, in
 /* --- URL and configuration --- */
 
 char *display_url(const char *url) {
-    if (strcmp(url, "file:") != 0) return redact_url(url);
+    if (strcmp(url, "file:") != 0) return url_redact(url);
     if (geteuid() == 0) return strdup("file:/var/lib/pawl");
 
     const struct passwd *user = getpwuid(geteuid());
@@ -266,7 +267,7 @@ int reveal_url(const char *url, const char **ret) {
     *ret = secrets_reveal(url);
 
     /* A job under `pawl run` inherits PAWL_URL with its password masked. */
-    char *redacted = redact_url(*ret);
+    char *redacted = url_redact(*ret);
     bool already_redacted = redacted && strcmp(redacted, *ret) == 0 && strstr(*ret, REDACTED);
     free(redacted);
     if (already_redacted)

@@ -1,6 +1,7 @@
 #include "cli/common/secrets.h"
 #include "base/list.h"
 #include "base/redact.h"
+#include "base/url.h"
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -35,7 +36,7 @@ static bool hide_environment(void) {
     char *url = getenv("PAWL_URL");
     if (!url || !*url || *url == '@') return true;
 
-    char *redacted = redact_url(url);
+    char *redacted = url_redact(url);
     bool ok = redacted != NULL;
 
     /* The variable stays set. Otherwise a nested pawl would silently use another service. */
@@ -60,7 +61,7 @@ static bool hide_argument(char **argument) {
     const char *value = original + length;
     if (!redact_is_connection_string(value)) return true;
 
-    char *redacted = redact_url(value);
+    char *redacted = url_redact(value);
     bool ok = redacted != NULL;
     if (ok && strcmp(redacted, value) != 0)
         ok = asprintf(argument, "%.*s%s", length, original, redacted) >= 0 &&

@@ -1,19 +1,8 @@
 #include "base/redact.h"
-#include "base/url.h"
 #include "base/url_alias.h"
 #include <ctype.h>
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
-
-char *redact_url(const char *text) {
-    struct url *url;
-    if (url_parse(text, &url, NULL)) return strdup(REDACTED);
-
-    char *shown = strdup(url->has_secret ? url->redacted : text);
-    url_free(url);
-    return shown;
-}
 
 bool redact_is_secret_key(const char *key) {
     /* The first three patterns also match "password" with one mistyped letter. */

@@ -18,10 +18,6 @@
 
 #define REDACTED "***"
 
-/* Returns the URL as it may be shown: unchanged if it has no secret, with *** in place of each
- * secret, or only *** if it is malformed. The caller frees it. Returns NULL without memory. */
-char *redact_url(const char *text);
-
 /* Returns true if the parameter with this decoded name holds a secret. */
 bool redact_is_secret_key(const char *key);
 

@@ -508,6 +508,15 @@ void url_free(struct url *url) {
     free(url);
 }
 
+char *url_redact(const char *text) {
+    struct url *url;
+    if (url_parse(text, &url, NULL)) return strdup(REDACTED);
+
+    char *shown = strdup(url->has_secret ? url->redacted : text);
+    url_free(url);
+    return shown;
+}
+
 const char *url_param(const struct url *url, const char *key) {
     for (size_t i = 0; i < url->n_params; i++)
         if (strcmp(url->params[i].key, key) == 0) {

@@ -48,6 +48,10 @@ int url_parse(const char *text, struct url **ret, pawl_error *error);
 /* Erases the secrets and frees the URL. NULL is ignored. */
 void url_free(struct url *url);
 
+/* Returns the URL as it may be shown: unchanged if it has no secret, with *** in place of each
+ * secret, or only *** if it is malformed. The caller frees it. Returns NULL without memory. */
+char *url_redact(const char *text);
+
 /* Returns the value of a parameter and marks it as read. Returns NULL if it is absent. */
 const char *url_param(const struct url *url, const char *key);
 

@@ -1,5 +1,4 @@
 /* Fuzzes the URL parser. Every rejection must have a message, and no output may show a password. */
-#include "base/redact.h"
 #include "base/url.h"
 #include "tests/fuzz/fuzz.h"
 #include <stdio.h>
@@ -9,7 +8,7 @@
 #define MARKER "S3CRET"
 
 static void must_hide_marker(const char *text) {
-    char *shown = redact_url(text);
+    char *shown = url_redact(text);
     MUST(shown && !strstr(shown, MARKER));
     free(shown);
 
