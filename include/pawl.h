@@ -11,9 +11,9 @@
  * may be NULL, and leave the `ret` arguments unchanged. Any call that contacts the service can fail
  * with PAWL_EUNREACHABLE, PAWL_EDENIED, PAWL_EUNSAFE or PAWL_EINTERNAL.
  *
- * Arguments: Initialize each struct with its INIT macro. NULL options select the defaults. The
- * library copies the strings that it needs to keep. A `wait_ms` parameter is the timeout for the
- * reply, and 0 or less selects 5 seconds.
+ * Arguments: Durations are in milliseconds. Initialize each struct with its INIT macro. NULL
+ * options select the defaults. The library copies the strings that it needs to keep. A `wait_ms`
+ * parameter is the timeout for the reply, and 0 or less selects 5 seconds.
  *
  * Threads: Thread-safe functions may run concurrently on the same client or lock. Their requests
  * share a few pipelined connections.
@@ -23,8 +23,13 @@
  * handles with finalizers or other threads uses pawl_shutdown, pawl_release_begin and the ref and
  * unref functions instead. Those are safe in any order while the caller owns a reference.
  *
- * Side effects: The library prints nothing, installs no signal handlers and reads no environment
- * variables. libpq, OpenSSL, tzset(3) and the resolver do read their own variables. */
+ * Fork: A process may fork before it first uses a client, and each process then has an independent
+ * client. After the first use, a child can only shut the client down and drop its references, for
+ * example with pawl_close. The parent's locks stay held, and requests fail with PAWL_EINVALID.
+ *
+ * Side effects: The library prints nothing, reads no configuration, installs no signal handlers and
+ * never exits. Its threads block all signals. It reads no environment variables, but libpq (PGHOST,
+ * PGSSLMODE, ...), OpenSSL (SSL_CERT_FILE, SSL_CERT_DIR), tzset(3) and the resolver do. */
 #ifndef PAWL_H
 #define PAWL_H
 #include <stddef.h>
@@ -35,8 +40,6 @@ extern "C" {
 
 /* The version of this header, 0.2.0. pawl_version returns the version of the loaded library. */
 #define PAWL_VERSION 0x000200
-/* Changes when the binary interface changes incompatibly. See pawl_abi_version. */
-#define PAWL_ABI_VERSION 1
 #define PAWL_FOREVER INT64_MAX
 #define PAWL_MAX_SLOTS 64
 #define PAWL_MAX_NAMES 16
@@ -140,13 +143,16 @@ typedef struct {
     size_t size;
     /* If nonzero, pawl_open rejects backends that can reassign the lock of a paused holder. */
     int for_correctness;
-    /* How long a lock outlives a dead holder, from 100 ms to 24 h. The file backend ignores it. */
+    /* How long a lock outlives a dead holder, from 100 ms to 24 h. The default is 15 s. The file
+     * backend ignores it. */
     int64_t ttl_ms;
     /* A lock counts as lost this long before its lease expires. The maximum is ttl/2, and 0 selects
      * max(ttl/100 + 2, 20). */
     int64_t margin_ms;
-    const char *label; /* optional text that `pawl who` shows */
-    unsigned flags;    /* any of PAWL_ALL_EVENTS and PAWL_GUARDED */
+    /* Optional text that `pawl who` shows. More than 200 bytes (52 on PostgreSQL) are refused. A
+     * byte other than ASCII letters, digits and -_.:/@ counts as three. */
+    const char *label;
+    unsigned flags; /* any of PAWL_ALL_EVENTS and PAWL_GUARDED */
     pawl_observer *observe;
     void *observe_data;
     int64_t pid; /* the pid that `pawl who` shows, or 0 for this process */
@@ -161,8 +167,11 @@ typedef struct {
 
 typedef struct {
     size_t size;
-    int64_t wait_ms; /* 0 tries once, and PAWL_FOREVER waits indefinitely */
-    int64_t ttl_ms;  /* 0 selects the client's ttl; PostgreSQL accepts no other */
+    /* How long to wait for the lock. 0 tries once. A limited wait retries until its timeout. The
+     * default, PAWL_FOREVER, fails if the service has never replied, so that a wrong address cannot
+     * hang the caller. */
+    int64_t wait_ms;
+    int64_t ttl_ms; /* 0 selects the client's ttl; PostgreSQL accepts no other */
     /* After this time the lock is reported lost and then released. 0 means no limit. */
     int64_t max_hold_ms;
     /* If nonzero, other shared holders can hold the lock at the same time. */
@@ -173,12 +182,12 @@ typedef struct {
     /* NULL selects the client's label. PostgreSQL accepts another only with pooler=transaction. */
     const char *label;
     /* Makes the name a semaphore for this many holders, up to PAWL_MAX_SLOTS. 0 and 1 select a
-     * plain lock. See pawl_slot. */
+     * plain lock. See "semaphores" below. */
     int slots;
-    /* `n_also` further names to acquire together with the first. See pawl_acquire_all. */
+    /* `n_also` further names to acquire together with the first. See "sets" below. */
     const char *const *also;
     size_t n_also;
-    /* If nonzero, the lease is not renewed automatically. See pawl_extend. */
+    /* If nonzero, the lease is not renewed automatically. See "fixed leases" below. */
     int fixed;
 } pawl_acquire_options;
 #define PAWL_ACQUIRE_INIT                                                                          \
@@ -187,8 +196,8 @@ typedef struct {
 /* --- client --- */
 
 /* Creates a client for `url`, such as "file:" or "redis://host" (see pawl-url(7)). Connections and
- * the background thread are created on first use. Until then the process may fork, and each
- * process gets an independent client. Free *ret_client with pawl_close. Thread-safe.
+ * the background thread are created on first use.
+ * Free *ret_client with pawl_close. Thread-safe.
  *
  * Errors:
  *   PAWL_EINVALID      The URL is NULL or malformed, or an option is out of range.
@@ -206,7 +215,8 @@ int pawl_open(const char *url, const pawl_options *options, pawl_client **ret_cl
 int pawl_connect(pawl_client *client, int64_t wait_ms, pawl_error *error);
 
 /* Shuts `client` down, drops one reference to each lock that the application has not released, and
- * drops one reference to the client. NULL is ignored. Blocks like pawl_shutdown. */
+ * drops one reference to the client. NULL is ignored. Blocks like pawl_shutdown. No other thread
+ * may use a handle whose last reference this drops. */
 void pawl_close(pawl_client *client);
 
 /* Releases all locks of `client`, closes its connections and stops its thread. Held locks are first
@@ -219,11 +229,6 @@ void pawl_shutdown(pawl_client *client);
  * shuts the client down and frees it. pawl_client_unref ignores NULL. Thread-safe. */
 pawl_client *pawl_client_ref(pawl_client *client);
 void pawl_client_unref(pawl_client *client);
-
-/* Frees a client that was inherited through fork, without releasing the parent's locks. Once the
- * parent has used a client, a child can only close it. In the process that owns the client, this
- * call equals pawl_close. NULL is ignored. No other thread may be using the client or its locks. */
-void pawl_close_after_fork(pawl_client *client);
 
 /* --- blocking API --- */
 
@@ -241,7 +246,7 @@ void pawl_close_after_fork(pawl_client *client);
  *   PAWL_ETIMEOUT      The lock did not become free within wait_ms.
  *   PAWL_ECANCELLED    cancel_fd became readable.
  *   PAWL_EOVERLOAD     The client has too many acquisitions in progress.
- *   PAWL_EINVALID      The name is NULL or invalid, or an option is out of range.
+ *   PAWL_EINVALID      A name is NULL or invalid, or an option is out of range.
  *   PAWL_EUNSUPPORTED  The backend does not support an option, such as `shared` or `fixed`. */
 int pawl_acquire(pawl_client *client, const char *name, const pawl_acquire_options *options,
                  pawl_lock **ret_lock, pawl_error *error);
@@ -340,12 +345,6 @@ int pawl_check(const pawl_lock *lock);
  * I/O. Thread-safe. */
 int64_t pawl_remaining_ms(const pawl_lock *lock);
 
-/* Milliseconds for which the lock would stay held if the network failed now. Equals
- * pawl_remaining_ms, except on PostgreSQL, where it counts down from the last confirmed ping.
- * There, 0 or less does not mean that the lock is lost (after a wait or a pause, for example), and
- * a successful pawl_verify restarts the count. No I/O; thread-safe. */
-int64_t pawl_assured_ms(const pawl_lock *lock);
-
 /* Returns a descriptor that becomes readable when `lock` is lost and then stays readable. It
  * signals expiry even if pawl's threads hang. The lock owns it, so poll it but do not read or close
  * it. Returns -1 after fork or if no descriptor can be created. Thread-safe. */
@@ -363,38 +362,39 @@ int pawl_verify(pawl_lock *lock, int64_t wait_ms, pawl_error *error);
 /* Returns the name of `lock`. The string is valid until the lock is freed. Thread-safe. */
 const char *pawl_name(const pawl_lock *lock);
 
-/* Stores up to `max` descriptors that keep `lock` held in `ret_fds`, and returns their number.
- * Another process with duplicates of them keeps the lock held after this process dies. Returns 0 if
- * only a lease holds the lock. Do not close the descriptors. Thread-safe. */
-int pawl_holding_fds(pawl_lock *lock, int *ret_fds, int max);
-
-/* --- semaphores and sets ---
+/* --- semaphores ---
  *
- * A slot of a semaphore is one pawl_lock, and so is a set of names. All lock functions and events
- * work on both. */
-
-/* Returns the slot that `lock` was granted, from 1 to options->slots. Returns 0 for a plain lock
- * and before the grant. Thread-safe.
+ * With options->slots = N, up to N callers hold a name at once. Each gets one slot, which is a
+ * pawl_lock like any other. The slots are the ordinary locks NAME, NAME#2, ... NAME#N, so a plain
+ * lock on NAME occupies only the first. If callers disagree about N, the largest value is the
+ * limit. A token fences only its own slot, so guard one resource per slot.
  *
- * The slots are the ordinary locks NAME, NAME#2, ... NAME#N, and pawl_name returns the slot's name
- * after the grant. A token fences only its own slot, so guard one resource per slot. If callers
- * disagree about N, the largest value is the limit. Waiters queue for the lock NAME#0. `slots`
- * cannot be combined with `shared` or `also`. */
+ * Waiters queue for the lock NAME#0, whose holder polls the slots. It pauses for 2 to 100 ms
+ * between scans, and up to four times as long with more than 16 slots. Waiters are served one at a
+ * time, and each needs at least three round trips. A try can overtake them. So can a waiter at its
+ * timeout, and one waiter per client every 5 s, in case the first has stopped. A scan can exceed
+ * the timeout by one round trip of at most 50 ms per slot.
+ *
+ * Slots are refused with `shared` or `also`, for a path, and with PostgreSQL's key=int8 and
+ * key=int4x2. */
+
+/* Returns the slot that `lock` was granted, from 1 to options->slots. pawl_name then returns the
+ * slot's name. Returns 0 for a plain lock and before the grant. Thread-safe. */
 int pawl_slot(const pawl_lock *lock);
 
-/* Acquires all `n` names, from 1 to PAWL_MAX_NAMES, or none of them. Equals pawl_acquire with the
- * further names in options->also, which must be unset here. Thread-safe.
+/* --- sets ---
+ *
+ * With options->also, every acquire function acquires up to PAWL_MAX_NAMES names in all, or none of
+ * them. The set is one pawl_lock, and wait_ms limits the whole acquisition.
  *
  * All clients acquire names in the same order, so sets cannot deadlock with each other (Havender
- * 1968). Earlier names stay held during the wait for a later one. wait_ms limits the whole
- * acquisition. Each name has its own token. If one name is lost, the set is lost, and the other
- * names stay held until the set is released or max_hold_ms has passed. Names that refer to one
- * lock, such as two paths of a file, share a grant and a token.
+ * 1968). Earlier names stay held during the wait for a later one. Each name has its own token. If
+ * one name is lost, the set is lost, and the other names stay held until the set is released or
+ * max_hold_ms has passed. Names that refer to one lock, such as two paths of a file, share a grant
+ * and a token.
  *
- * Errors: as for pawl_acquire, and PAWL_EINVALID if a name is given twice, or if two names collide
- * in one of the PostgreSQL server's hash functions. */
-int pawl_acquire_all(pawl_client *client, const char *const names[], size_t n,
-                     const pawl_acquire_options *options, pawl_lock **ret_lock, pawl_error *error);
+ * The result is PAWL_EINVALID if a name is given twice, or if two names collide in one of the
+ * PostgreSQL server's hash functions. */
 
 /* Returns the number of names of `lock`, which is 1 unless it is a set. Thread-safe. */
 size_t pawl_name_count(const pawl_lock *lock);
@@ -407,8 +407,10 @@ int64_t pawl_token_at(const pawl_lock *lock, size_t index);
 /* --- fixed leases ---
  *
  * A lock acquired with options->fixed is lost when its ttl has passed, unless it is extended. This
- * needs a backend whose locks expire (pawl_backend_info.uses_lease). etcd frees the lock later,
- * because it rounds durations up to whole seconds and to its minimum TTL. */
+ * needs a backend whose locks expire (pawl_backend_info.uses_lease). On files and PostgreSQL,
+ * use max_hold_ms instead. etcd frees the lock later, because it rounds durations up to whole
+ * seconds and to its minimum TTL. On Redis and Redlock, a waiter notices a shortened lease only at
+ * its next retry. */
 
 /* Makes the lease of `lock` end `ttl_ms` from now, unless it already ends later. The range is
  * that of any ttl. The token is unchanged. Waits up to `wait_ms` for the reply. Thread-safe.
@@ -465,7 +467,7 @@ int pawl_once_period(pawl_client *client, int64_t period_ms, pawl_period *ret, p
  * Errors:
  *   PAWL_ELOST         The lock is not held.
  *   PAWL_EUNREACHABLE  The record could not be read.
- *   PAWL_EDENIED       Access is denied. A PostgreSQL role needs pawl_guard_set_access.
+ *   PAWL_EDENIED       Access is denied. A PostgreSQL role needs `pawl guard install --grant`.
  *   PAWL_EUNSAFE       The record is damaged, or is more than a period in the future.
  *   PAWL_EINVALID      The lock is shared or a slot, or `period` is invalid. */
 int pawl_once_check(pawl_lock *lock, const pawl_period *period, int64_t wait_ms, int *ret_done,
@@ -538,89 +540,24 @@ typedef struct {
 int pawl_break(pawl_client *client, const char *name, unsigned flags, int64_t wait_ms,
                pawl_break_result *ret, pawl_error *error);
 
-/* The state of a service's token counter. See pawl-token(1). */
-typedef struct {
-    size_t size;
-    int64_t last;       /* the most recent token, or 0 */
-    int64_t since;      /* the value at which the counter last restarted, or 0 */
-    int64_t clock_us;   /* the service's clock, microseconds since 1970, or 0 on etcd */
-    char stored_id[96]; /* the server identity stored with the counter, or "" */
-    char server_id[96]; /* the identity of the server that replied, or "" */
-} pawl_tokens;
-#define PAWL_TOKENS_INIT                                                                           \
-    { sizeof(pawl_tokens), 0, 0, 0, "", "" }
-
-/* Reads the token counter into *ret within `wait_ms`, without changing it. Returns PAWL_OK or one
- * of the common errors. Thread-safe. */
-int pawl_tokens_get(pawl_client *client, int64_t wait_ms, pawl_tokens *ret, pawl_error *error);
-
-/* Advances the token counter and stores its new state in *ret. Later tokens are higher than `to`
- * (which may be 0), the service's clock and all earlier tokens. Use this after moving locks to
- * another service, or after a restore while clocks were wrong. Thread-safe.
- *
- * Errors:
- *   PAWL_EINVALID  `to` is negative, or more than ten years ahead of the local clock.
- *   PAWL_EBUSY     An open PostgreSQL transaction has obtained a token. */
-int pawl_tokens_advance(pawl_client *client, int64_t to, int64_t wait_ms, pawl_tokens *ret,
-                        pawl_error *error);
-
-/* Levels of a finding. SKIPPED means that the check could not run, for example without
- * permission. A NOTE is a fact or a limit that is neither a pass nor a problem. */
-enum pawl_check_level {
-    PAWL_CHECK_OK,
-    PAWL_CHECK_WARNING,
-    PAWL_CHECK_UNSAFE,
-    PAWL_CHECK_SKIPPED,
-    PAWL_CHECK_NOTE
-};
-typedef struct {
-    size_t size;
-    int level;            /* PAWL_CHECK_* */
-    const char *id;       /* a stable identifier, such as "R03" */
-    const char *subject;  /* such as "eviction" */
-    const char *observed; /* what the check found */
-    const char *reason;   /* why that is a problem, or "" */
-    const char *fix;      /* how to correct it, or "" */
-} pawl_finding;
-
-/* Returns nonzero to suppress further findings, although the checks still run. `finding` and its
- * strings are valid only during the call. */
-typedef int pawl_finding_fn(const pawl_finding *finding, void *data);
-
-/* Checks whether the service is configured safely (see pawl-doctor(1)). Calls `fn` with `data` for
- * each finding, including passed checks. Acquires and releases a test lock, and needs no extra
- * permissions. Each of its several requests may take `wait_ms`. Thread-safe.
- *
- * Returns PAWL_OK if the checks ran, even if they found problems. */
-int pawl_doctor(pawl_client *client, int64_t wait_ms, pawl_finding_fn *fn, void *data,
-                pawl_error *error);
-
-/* Initializes a PostgreSQL or Redlock service within `wait_ms` (see pawl-init(1)). Repeating it is
- * safe. On success, error->message may contain a warning, such as a list of nodes that cannot vote
- * yet. Thread-safe.
- *
- * Errors: PAWL_EUNSUPPORTED if the backend needs no initialization. */
-int pawl_init(pawl_client *client, int64_t wait_ms, pawl_error *error);
-
-/* Like pawl_init, but recovers Redlock after a majority of its nodes lost their data. New tokens
- * are higher than `floor`, so pass the highest token that any resource has seen. Make sure that no
- * older lock is still held, because all reachable nodes start voting immediately. Thread-safe.
- *
- * Errors:
- *   PAWL_EUNSUPPORTED  The backend is not Redlock.
- *   PAWL_EINVALID      `floor` is below 1, or more than ten years ahead of the local clock. */
-int pawl_init_above(pawl_client *client, int64_t floor, int64_t wait_ms, pawl_error *error);
-
-/* Returns the equivalent of pawl_init as a script for the service's own tools, or NULL if the
- * backend has none. The string is static. Thread-safe. */
-const char *pawl_init_script(pawl_client *client);
-
 /* Writes the metrics of all clients in this process to `text`, in Prometheus text format. Like
  * snprintf, it writes at most `size` bytes including the NUL and returns the untruncated length.
- * Returns 0 if memory is exhausted. Thread-safe.
+ * With a `size` of 0, `text` may be NULL. The text can grow between two calls. Returns 0 if memory
+ * is exhausted. Thread-safe.
  *
- * Metrics are grouped by lock class. For example, order:1 and order:2 are in the class "order".
- * Classes after the first 100 are counted as "other". */
+ *   pawl_lock_acquisition_duration_seconds  a histogram
+ *   pawl_lock_held_duration_seconds         a histogram
+ *   pawl_acquire_total{result}
+ *   pawl_lost_total{reason}
+ *   pawl_renewal_failures_total             times that renewals started to fail or were overdue
+ *   pawl_stale_rejections_total             writes that a guard of this process refused
+ *   pawl_lock_waiters
+ *   pawl_locks_held
+ *   pawl_renewal_lag_seconds
+ *
+ * Metrics are grouped by lock class, which is the name up to the first ":", "#" or "/". For
+ * example, order:1 and order:2 are in the class "order". For a path, only its last component is
+ * used. Classes after the first 100 are counted as "other". */
 size_t pawl_metrics(char *text, size_t size);
 
 typedef struct {
@@ -635,7 +572,8 @@ typedef struct {
     { sizeof(pawl_backend_info), NULL, 0, 0, 0, 0 }
 
 /* Stores the guarantees of the client's backend in *ret, which the caller initializes with
- * PAWL_BACKEND_INFO_INIT. Does no I/O and cannot fail. Thread-safe. */
+ * PAWL_BACKEND_INFO_INIT. It does not inspect the service's configuration, as `pawl doctor` does.
+ * Does no I/O and cannot fail. Thread-safe. */
 void pawl_guarantees(pawl_client *client, pawl_backend_info *ret);
 
 /* Returns a static description of a PAWL_E* or PAWL_G* code, or "unknown code". Thread-safe. */
@@ -644,22 +582,6 @@ const char *pawl_strerror(int code);
 /* Returns the library version and the available backends, as in "0.2.0 file mem redis; layout 1".
  * The string is static. Thread-safe. */
 const char *pawl_version(void);
-
-/* Returns the PAWL_ABI_VERSION of the loaded library. Thread-safe. */
-int pawl_abi_version(void);
-
-/* Sets *options to PAWL_OPTIONS_INIT, for languages that cannot use C macros. `size` is the size of
- * the caller's struct. Thread-safe. */
-void pawl_options_init(pawl_options *options, size_t size);
-
-/* Like pawl_options_init, for the other structs that the caller allocates. Thread-safe. */
-void pawl_acquire_init(pawl_acquire_options *options, size_t size);
-void pawl_error_init(pawl_error *ret, size_t size);
-void pawl_event_init(pawl_event *ret, size_t size);
-void pawl_break_result_init(pawl_break_result *ret, size_t size);
-void pawl_period_init(pawl_period *ret, size_t size);
-void pawl_tokens_init(pawl_tokens *ret, size_t size);
-void pawl_backend_info_init(pawl_backend_info *ret, size_t size);
 
 #ifdef __cplusplus
 }

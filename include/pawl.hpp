@@ -94,7 +94,7 @@ class options {
         values.fixed = value;
         return *this;
     }
-    /* Adds a name to acquire together with the first one. See pawl_acquire_all. */
+    /* Adds a name to acquire together with the first one. See "sets" in pawl.h. */
     options &also(const std::string &name) {
         names.push_back(name);
         return *this;
@@ -115,13 +115,17 @@ class lock {
         : lock(client, name, options().wait_ms(wait_ms)) {
     }
     lock(const client &client, const std::string &name, const options &settings) {
-        std::vector<const char *> names(1, detail::c_string(name));
+        std::vector<const char *> also;
         for (const std::string &further : settings.names)
-            names.push_back(detail::c_string(further));
+            also.push_back(detail::c_string(further));
+
+        pawl_acquire_options values = settings.values;
+        values.also = also.data();
+        values.n_also = also.size();
 
         detail::call_status status;
-        status.throw_if_failed(pawl_acquire_all(client.get(), names.data(), names.size(),
-                                                &settings.values, &handle, &status));
+        status.throw_if_failed(
+            pawl_acquire(client.get(), detail::c_string(name), &values, &handle, &status));
     }
     lock(lock &&other) noexcept : handle(other.handle) {
         other.handle = nullptr;

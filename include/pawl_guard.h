@@ -22,6 +22,9 @@
  *   PAWL_EUNSAFE       the store is damaged or cannot be trusted
  *   PAWL_EINTERNAL     the process ran out of memory or file descriptors
  *
+ * Setup: PostgreSQL needs `pawl init` first. Other stores are prepared by their first write. Use
+ * pawl-guard(1) to grant access, protect tables and reset tokens.
+ *
  * Ownership: Strings, structs and data that you pass in need only be valid during the call.
  *
  * Thread safety: Only one thread at a time may use a handle. Different handles are independent.
@@ -36,7 +39,8 @@ extern "C" {
 /* A handle to a store of guarded resources. */
 typedef struct pawl_guard pawl_guard;
 
-/* Refusals. The values are stable. */
+/* Refusals. The values are stable. If a later holder has written, the error message names both
+ * writers and both tokens. */
 enum {
     PAWL_GSTALE = 101, /* a later holder has written or sealed, or the rule forbids a repeat */
     PAWL_GWRONGLOCK,   /* the resource is bound to a different lock */
@@ -47,7 +51,7 @@ enum {
 
 /* Rules for accepting a write. The first write or seal of a resource sets its rule permanently. */
 enum {
-    PAWL_RULE_DEFAULT, /* the rule given to pawl_guard_install, or else PAWL_RULE_GE */
+    PAWL_RULE_DEFAULT, /* the rule of the resource, or else the default of the store */
     PAWL_RULE_GE,      /* token >= stored token: a holder may write many times */
     PAWL_RULE_GT,      /* like PAWL_RULE_GE, but each token may write only once */
     PAWL_RULE_SEQ      /* like PAWL_RULE_GE, but `seq` must rise between writes with one token */
@@ -88,7 +92,7 @@ typedef struct {
 #define PAWL_GUARD_WRITE_INIT                                                                      \
     { sizeof(pawl_guard_write), NULL, NULL, 0, NULL, 0, PAWL_RULE_DEFAULT, 0, NULL }
 
-/* The audit entry of one pawl_guard_reset or pawl_guard_rebind. */
+/* The audit entry of one `pawl guard reset`. */
 typedef struct {
     const char *writer;
     const char *reason;
@@ -126,35 +130,6 @@ int pawl_guard_open(const char *url, const pawl_guard_options *options, pawl_gua
 /* Calls pawl_guard_leave and frees the handle. `guard` may be NULL. Records remain valid. */
 void pawl_guard_close(pawl_guard *guard);
 
-/* Prepares the store and sets the default `rule` for new resources. Repeating the call with the
- * same rule is safe. PostgreSQL requires this call or pawl_init. Other stores are prepared by their
- * first write, and default to PAWL_RULE_GE.
- *
- * Errors: PAWL_EINVALID if the store was installed with a different rule. */
-int pawl_guard_install(pawl_guard *guard, int rule, pawl_error *error);
-
-/* Returns the SQL that pawl_guard_install runs on PostgreSQL, or NULL for other stores. The string
- * belongs to the library and is valid until the handle is closed. */
-const char *pawl_guard_install_script(pawl_guard *guard);
-
-/* Makes every INSERT, UPDATE and DELETE on a PostgreSQL `table` require a current token. A
- * transaction supplies it with SET LOCAL pawl.lock and pawl.token. This stops programs that omit
- * the token, but not a role that forges one. The store must be installed.
- *
- * `expression` is SQL that computes a row's resource name from its columns. NULL selects "TABLE:"
- * followed by the primary key. To change the expression, unprotect the table first.
- *
- * Errors: PAWL_EUNSUPPORTED for other stores. */
-int pawl_guard_protect(pawl_guard *guard, const char *table, const char *expression,
-                       pawl_error *error);
-
-/* Grants (allow != 0) or revokes a PostgreSQL role's access to all guarded resources of the
- * database. `role` is the unquoted name. Installs the schema first, as pawl_init does.
- *
- * Errors: PAWL_EUNSAFE if the caller does not own the schema, PAWL_EINVALID for an unknown role,
- * PAWL_EUNSUPPORTED for other stores. */
-int pawl_guard_set_access(pawl_guard *guard, const char *role, int allow, pawl_error *error);
-
 /* Checks the token in `write`, then stores it and replaces the resource's data with `length` bytes
  * from `data`. If `data` is NULL, the new data is empty. The first write or seal creates the
  * resource and binds it to write->lock.
@@ -181,11 +156,6 @@ int pawl_guard_enter(pawl_guard *guard, const pawl_guard_write *write, pawl_erro
 /* Unblocks other writers after pawl_guard_enter. Does nothing if no resource is entered. */
 void pawl_guard_leave(pawl_guard *guard);
 
-/* Returns the descriptor that locks the entered resource. A process with a duplicate of it keeps
- * other writers blocked, even after the caller has died. The handle owns the descriptor, and
- * pawl_guard_leave closes it. Returns -1 if no resource is entered. */
-int pawl_guard_fd(pawl_guard *guard);
-
 /* Reads the token, data and reset history of `resource`. The caller must free *ret_record with
  * pawl_guard_free.
  *
@@ -195,31 +165,6 @@ int pawl_guard_get(pawl_guard *guard, const char *resource, pawl_guard_record **
 
 /* Frees a record and everything that it points to. `record` may be NULL. Any thread may call it. */
 void pawl_guard_free(pawl_guard_record *record);
-
-/* Sets the stored token of `resource` to `to` (1 to 2^53-1), even if that is lower. Use it after a
- * lock service has permanently lost its token counter. The data, lock and rule do not change.
- *
- * `writer` and `reason` are added to the reset history and have 1 to 255 bytes each. `writer` may
- * be NULL for the default. `reason` must be a single line.
- *
- * Errors: PAWL_GNORECORD if the resource does not exist. */
-int pawl_guard_reset(pawl_guard *guard, const char *resource, int64_t to, const char *writer,
-                     const char *reason, pawl_error *error);
-
-/* Like pawl_guard_reset, and atomically binds the resource to `lock` (1 to 512 bytes of UTF-8).
- * NULL keeps the current lock. */
-int pawl_guard_rebind(pawl_guard *guard, const char *resource, const char *lock, int64_t to,
-                      const char *writer, const char *reason, pawl_error *error);
-
-/* Returns the static string "ge", "gt" or "seq", or NULL for any other `rule`. Thread-safe. */
-const char *pawl_guard_rule_name(int rule);
-
-/* Sets *options to PAWL_GUARD_OPTIONS_INIT, for languages that cannot use C macros. `size` is the
- * size of the caller's struct. Thread-safe. */
-void pawl_guard_options_init(pawl_guard_options *options, size_t size);
-
-/* Like pawl_guard_options_init, for PAWL_GUARD_WRITE_INIT. Thread-safe. */
-void pawl_guard_write_init(pawl_guard_write *write, size_t size);
 
 #ifdef __cplusplus
 }

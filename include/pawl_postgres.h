@@ -29,7 +29,7 @@ struct pg_result; /* PGresult in <libpq-fe.h> */
 
 typedef struct {
     size_t size;     /* set by PAWL_POSTGRES_INIT */
-    int64_t wait_ms; /* 0 tries once; with PAWL_FOREVER, the session's lock_timeout applies */
+    int64_t wait_ms; /* 0 tries once; with the default, PAWL_FOREVER, lock_timeout applies */
     int shared;      /* non-zero for a shared lock */
     const char *key; /* the key mode, as in a URL's ?key=; NULL selects "hashtextextended" */
 } pawl_postgres_options;
@@ -37,16 +37,16 @@ typedef struct {
 #define PAWL_POSTGRES_INIT                                                                         \
     { sizeof(pawl_postgres_options), PAWL_FOREVER, 0, NULL }
 
-/* Sets `options` to PAWL_POSTGRES_INIT, for languages without a C preprocessor. `size` is the size
- * of the caller's struct in bytes. This function cannot fail and is thread-safe. */
-void pawl_postgres_options_init(pawl_postgres_options *options, size_t size);
-
-/* Acquires a lock until the current transaction ends. Blocks for at most wait_ms plus 10 seconds.
+/* Acquires a lock until the current transaction ends. Blocks for at most wait_ms plus 10 seconds,
+ * even if the connection is non-blocking.
  *
  *   conn       has an open READ COMMITTED transaction and is not in pipeline mode
  *   name       1 to 512 bytes of UTF-8, regardless of client_encoding
  *   options    NULL selects PAWL_POSTGRES_INIT
  *   ret_token  receives the fencing token, 1 to 2^53-1, on success; must not be NULL
+ *
+ * A higher isolation level is refused, because its snapshot could miss the previous holder's
+ * writes.
  *
  * The token increases with every grant. It is as durable as the transaction. If the server crashes
  * before the commit is on disk, a later transaction may receive the same token.

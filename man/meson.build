@@ -1,4 +1,4 @@
-install_man('libpawl.3', 'libpawl-guard.3', 'libpawl-postgres.3', 'pawl-url.7')
+install_man('libpawl.3', 'pawl-url.7')
 
 if get_option('cli')
   install_man(

@@ -83,10 +83,3 @@ groups:
         annotations:
           summary: 'Renewals of {{ $labels.class }} on {{ $labels.instance }} are {{ $value | humanizeDuration }} late'
           description: 'The service or the machine is slow. The lease may expire.'
-      - alert: PawlClockSkew
-        expr: abs(pawl_clock_skew_seconds) > 5
-        for: 10m
-        labels: {severity: warning}
-        annotations:
-          summary: 'The clock of {{ $labels.node }} is off by {{ $value | humanizeDuration }}'
-          description: 'Synchronize the clocks. With a wrong clock, tokens may go backwards after a restart.'

@@ -11,6 +11,7 @@
 #include "base/error.h"
 #include "base/list.h"
 #include "base/url.h"
+#include "pawl_private.h"
 #include <limits.h>
 #include <poll.h>
 #include <stdbool.h>

@@ -127,7 +127,7 @@ libpawl = library(
   soversion: abi_version,
   install: true,
 )
-libpawl_dep = declare_dependency(link_with: libpawl, include_directories: include)
+libpawl_dep = declare_dependency(link_with: libpawl, include_directories: [include, source])
 
 # The whole library with its internal symbols, for tests.
 internal_dep = declare_dependency(

@@ -1,6 +1,12 @@
 package pawl
 
-// #include <pawl.h>
+/*
+#include <pawl.h>
+
+static pawl_options default_options(void) {
+    return (pawl_options)PAWL_OPTIONS_INIT;
+}
+*/
 import "C"
 
 import (
@@ -57,8 +63,7 @@ func Open(url string) (*Client, error) {
 // connects on first use. Open fails with [ErrInvalid], [ErrUnsupported] or [ErrUnsafe].
 func (config Config) Open(url string) (*Client, error) {
 	var args arguments
-	var options C.pawl_options
-	C.pawl_options_init(&options, C.sizeof_pawl_options)
+	options := C.default_options()
 	options.margin_ms = milliseconds(config.Margin)
 	options.label = args.optionalString(config.Label)
 	options.for_correctness = cBool(config.ForCorrectness)

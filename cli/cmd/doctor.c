@@ -4,6 +4,7 @@
 #include "cli/cmd/commands.h"
 #include "cli/common/open.h"
 #include "cli/supervisor/seal.h"
+#include "pawl_private.h"
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>

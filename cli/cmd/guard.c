@@ -5,6 +5,7 @@
 #include "cli/common/lock_name.h"
 #include "cli/common/suggestion.h"
 #include "os/fs.h"
+#include "pawl_private.h"
 #include <errno.h>
 #include <inttypes.h>
 #include <stdio.h>

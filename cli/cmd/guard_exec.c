@@ -2,6 +2,7 @@
  * so other writers wait until the job is gone, however it ends. */
 #include "cli/cmd/guard.h"
 #include "cli/supervisor/state.h"
+#include "pawl_private.h"
 #include <assert.h>
 #include <fcntl.h>
 

@@ -2,6 +2,7 @@
 #include "base/utf8.h"
 #include "cli/cmd/guard.h"
 #include "cli/common/options.h"
+#include "pawl_private.h"
 #include <inttypes.h>
 #include <stdlib.h>
 

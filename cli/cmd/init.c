@@ -2,6 +2,7 @@
 #include "base/token.h"
 #include "cli/cmd/commands.h"
 #include "cli/common/open.h"
+#include "pawl_private.h"
 #include <stdlib.h>
 #include <string.h>
 

@@ -9,6 +9,7 @@
 #include "os/clock.h"
 #include "os/compat.h"
 #include "os/poller.h"
+#include "pawl_private.h"
 #include <assert.h>
 #include <errno.h>
 #include <fcntl.h>

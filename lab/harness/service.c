@@ -4,7 +4,7 @@
 #include "lab/harness/redis_cluster.h"
 #include "lab/harness/sandbox.h"
 #include "os/clock.h"
-#include "pawl.h"
+#include "pawl_private.h"
 #include <math.h>
 #include <stdlib.h>
 #include <string.h>

@@ -1,5 +1,6 @@
 #include "lab/scenarios/fixture.h"
 #include "os/clock.h"
+#include "pawl_private.h"
 #include <errno.h>
 #include <poll.h>
 #include <setjmp.h>

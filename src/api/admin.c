@@ -3,10 +3,10 @@
 #include "api/queries.h"
 #include "base/abi_struct.h"
 #include "base/export.h"
-#include "base/metrics.h"
 #include "base/token.h"
 #include "os/clock.h"
 #include "os/random.h"
+#include "pawl_private.h"
 #include <stdio.h>
 #include <string.h>
 
@@ -150,9 +150,6 @@ static int request_tokens(pawl_client *client, bool advance, uint64_t to, int64_
     } while (queries_check_in(&call, result));
     if (result != OP_OK) return request_error(&call.error, error);
 
-    int64_t skew_us = info.clock_us - clock_wall_us();
-    if (info.clock_us && client->service.url->n_hosts)
-        metrics_skew(&process_metrics, client->service.url->hosts[0].host, skew_us);
     pawl_tokens tokens = {
         sizeof tokens, (int64_t)info.last, (int64_t)info.since, info.clock_us, "", ""};
     snprintf(tokens.stored_id, sizeof tokens.stored_id, "%s", info.stored_id);

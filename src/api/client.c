@@ -228,7 +228,7 @@ int client_start(pawl_client *client, pawl_error *error) {
     if (context_is_inherited(client))
         return error_set(error, PAWL_EINVALID, NULL,
                          "cannot use the parent's client in a forked process; call "
-                         "pawl_close_after_fork and open a new client");
+                         "pawl_close and open a new client");
 
     scheduler_lock(&client->scheduler);
     int code = client->pid ? PAWL_OK : bind_to_process(client, error);
@@ -334,8 +334,4 @@ PAWL_EXPORT void pawl_close(pawl_client *client) {
     }
     client_leave(client);
     pawl_client_unref(client);
-}
-
-PAWL_EXPORT void pawl_close_after_fork(pawl_client *client) {
-    pawl_close(client);
 }

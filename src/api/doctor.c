@@ -6,6 +6,7 @@
 #include "base/token.h"
 #include "os/clock.h"
 #include "os/random.h"
+#include "pawl_private.h"
 #include <inttypes.h>
 #include <stdio.h>
 

@@ -8,6 +8,7 @@
 #include "base/utf8.h"
 #include "guard/store.h"
 #include "os/clock.h"
+#include "pawl_private.h"
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -441,16 +442,6 @@ PAWL_EXPORT int pawl_guard_install(pawl_guard *guard, int rule, pawl_error *erro
     if (code) return code;
     return guard->ops->install(guard->store, rule, clock_after_ms(clock_now_ns(), guard->wait_ms),
                                error);
-}
-
-PAWL_EXPORT void pawl_guard_options_init(pawl_guard_options *options, size_t size) {
-    pawl_guard_options defaults = PAWL_GUARD_OPTIONS_INIT;
-    abi_struct_init(options, size, &defaults);
-}
-
-PAWL_EXPORT void pawl_guard_write_init(pawl_guard_write *write, size_t size) {
-    pawl_guard_write defaults = PAWL_GUARD_WRITE_INIT;
-    abi_struct_init(write, size, &defaults);
 }
 
 PAWL_EXPORT const char *pawl_guard_rule_name(int rule) {

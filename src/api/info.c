@@ -39,7 +39,7 @@ PAWL_EXPORT size_t pawl_metrics(char *text, size_t size) {
     return length;
 }
 
-/* --- version, defaults and error strings --- */
+/* --- version and error strings --- */
 
 static char version_text[160];
 
@@ -53,45 +53,6 @@ PAWL_EXPORT const char *pawl_version(void) {
     static pthread_once_t once = PTHREAD_ONCE_INIT;
     pthread_once(&once, format_version);
     return version_text;
-}
-
-PAWL_EXPORT int pawl_abi_version(void) {
-    return PAWL_ABI_VERSION;
-}
-
-PAWL_EXPORT void pawl_options_init(pawl_options *options, size_t size) {
-    const pawl_options defaults = PAWL_OPTIONS_INIT;
-    abi_struct_init(options, size, &defaults);
-}
-
-PAWL_EXPORT void pawl_acquire_init(pawl_acquire_options *options, size_t size) {
-    const pawl_acquire_options defaults = PAWL_ACQUIRE_INIT;
-    abi_struct_init(options, size, &defaults);
-}
-
-PAWL_EXPORT void pawl_error_init(pawl_error *ret, size_t size) {
-    const pawl_error defaults = PAWL_ERROR_INIT;
-    abi_struct_init(ret, size, &defaults);
-}
-
-PAWL_EXPORT void pawl_event_init(pawl_event *ret, size_t size) {
-    const pawl_event defaults = PAWL_EVENT_INIT;
-    abi_struct_init(ret, size, &defaults);
-}
-
-PAWL_EXPORT void pawl_break_result_init(pawl_break_result *ret, size_t size) {
-    const pawl_break_result defaults = PAWL_BREAK_RESULT_INIT;
-    abi_struct_init(ret, size, &defaults);
-}
-
-PAWL_EXPORT void pawl_tokens_init(pawl_tokens *ret, size_t size) {
-    const pawl_tokens defaults = PAWL_TOKENS_INIT;
-    abi_struct_init(ret, size, &defaults);
-}
-
-PAWL_EXPORT void pawl_backend_info_init(pawl_backend_info *ret, size_t size) {
-    const pawl_backend_info defaults = PAWL_BACKEND_INFO_INIT;
-    abi_struct_init(ret, size, &defaults);
 }
 
 PAWL_EXPORT const char *pawl_strerror(int code) {

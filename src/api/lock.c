@@ -10,6 +10,7 @@
 #include "core/session.h"
 #include "core/wait.h"
 #include "os/clock.h"
+#include "pawl_private.h"
 #include <fcntl.h>
 
 /* A failed pawl_acquire spends this long on cleanup before leaving it to the worker. */
@@ -153,21 +154,6 @@ PAWL_EXPORT int pawl_acquire(pawl_client *client, const char *name,
         wait_for_lock(lock, is_first_cleanup_done, INLINE_CLEANUP_MS, false);
     drop_and_leave(lock);
     return code;
-}
-
-PAWL_EXPORT int pawl_acquire_all(pawl_client *client, const char *const names[], size_t n,
-                                 const pawl_acquire_options *given, pawl_lock **ret_lock,
-                                 pawl_error *error) {
-    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
-    int code = abi_struct_read(&options, given, "acquire options", error);
-    if (code) return code;
-    if (!names || n == 0 || options.n_also > 0)
-        return error_set(error, PAWL_EINVALID, NULL,
-                         "pawl_acquire_all needs at least one name, and none in options->also");
-
-    options.also = names + 1;
-    options.n_also = n - 1;
-    return pawl_acquire(client, names[0], &options, ret_lock, error);
 }
 
 PAWL_EXPORT int pawl_acquire_begin(pawl_client *client, const char *name,

@@ -288,8 +288,3 @@ PAWL_EXPORT int pawl_once_commit(pawl_lock *lock, const pawl_period *period, int
     struct once once = {.lock = lock, .period = PAWL_PERIOD_INIT, .commit = true};
     return run_once(&once, period, wait_ms, error);
 }
-
-PAWL_EXPORT void pawl_period_init(pawl_period *ret, size_t size) {
-    pawl_period defaults = PAWL_PERIOD_INIT;
-    abi_struct_init(ret, size, &defaults);
-}

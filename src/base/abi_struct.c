@@ -24,9 +24,3 @@ int abi_struct_read(void *ret, const void *given, const char *what, pawl_error *
     memcpy(ret, &library_size, sizeof library_size);
     return PAWL_OK;
 }
-
-void abi_struct_init(void *ret, size_t size, const void *init) {
-    memset(ret, 0, size);
-    memcpy(ret, &size, sizeof size);
-    abi_struct_write(ret, init);
-}

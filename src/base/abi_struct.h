@@ -24,7 +24,4 @@ static inline void abi_struct_write(void *ret, const void *from) {
     memcpy(ret, from, size && size < library_size ? size : library_size);
     memcpy(ret, &size, sizeof size);
 }
-
-/* Initializes a struct of `size` bytes with the defaults in *init. */
-void abi_struct_init(void *ret, size_t size, const void *init);
 #endif

@@ -104,19 +104,6 @@ void metrics_lost(struct metrics_class *class, int reason) {
                 1);
 }
 
-void metrics_skew(struct metrics *metrics, const char *node, int64_t skew_us) {
-    pthread_mutex_lock(&metrics->mutex);
-    int i = 0;
-    while (i < metrics->n_nodes && strcmp(metrics->nodes[i].name, node) != 0)
-        i++;
-    if (i < METRICS_NODES) {
-        snprintf(metrics->nodes[i].name, sizeof metrics->nodes[i].name, "%s", node);
-        metrics->nodes[i].skew_us = skew_us;
-        if (i == metrics->n_nodes) metrics->n_nodes++;
-    }
-    pthread_mutex_unlock(&metrics->mutex);
-}
-
 /* --- formatting --- */
 
 void metrics_label(FILE *file, const char *metric, const char *suffix, const char *key,
@@ -253,18 +240,6 @@ static void write_gauges(struct metrics *metrics, FILE *file) {
         metrics_label(file, "pawl_renewal_lag_seconds", "", "class", class->name);
         write_value(file, class->renewal_lag_us);
     }
-
-    pthread_mutex_lock(&metrics->mutex);
-    if (metrics->n_nodes)
-        write_header(
-            file, "pawl_clock_skew_seconds", "gauge",
-            "Node clock minus local clock, measured when the token counter was last read.");
-
-    for (int i = 0; i < metrics->n_nodes; i++) {
-        metrics_label(file, "pawl_clock_skew_seconds", "", "node", metrics->nodes[i].name);
-        write_value(file, metrics->nodes[i].skew_us);
-    }
-    pthread_mutex_unlock(&metrics->mutex);
 }
 
 void metrics_write(struct metrics *metrics, bool gauges, FILE *file) {

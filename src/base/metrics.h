@@ -22,7 +22,6 @@ enum {
     /* a supervising process of `pawl run` died or hung */
     METRICS_LOST_SUPERVISOR = PAWL_LOST_MAX_HOLD + 1,
     METRICS_REASONS,
-    METRICS_NODES = 16,
     METRICS_BUCKETS = 12
 };
 
@@ -47,17 +46,10 @@ struct metrics_class {
     _Atomic int64_t renewal_lag_us;
 };
 
-struct metrics_node {
-    char name[128];
-    int64_t skew_us;
-};
-
 struct metrics {
-    pthread_mutex_t mutex; /* protects new classes and nodes; counters are lock-free */
+    pthread_mutex_t mutex; /* protects new classes; counters are lock-free */
     _Atomic int n_classes;
     struct metrics_class classes[METRICS_CLASSES + 1];
-    int n_nodes;
-    struct metrics_node nodes[METRICS_NODES];
 };
 extern struct metrics process_metrics; /* defined in core/stats.c */
 #define METRICS_INIT                                                                               \
@@ -76,9 +68,6 @@ void metrics_acquired(struct metrics_class *class, int result);
 
 /* Counts a lost lock. `reason` is PAWL_LOST_* or METRICS_LOST_SUPERVISOR. */
 void metrics_lost(struct metrics_class *class, int reason);
-
-/* Records how far a node's clock is ahead of the local clock. */
-void metrics_skew(struct metrics *metrics, const char *node, int64_t skew_us);
 
 /* Writes the metrics as text. Set `gauges` to include the current state of a running process. */
 void metrics_write(struct metrics *metrics, bool gauges, FILE *file);

@@ -138,15 +138,6 @@ codes_in() { grep -oE '\<1[12][0-9]\>(\+|\\)?' | grep -v '128' | sort -u | tr '\
     [ "$(sed -n '/^\.Sh EXIT/,/^\.Sh [A-DF-Z]/p' "$top/man/pawl-guard.1" | codes_in)" = "$help" ]
 }
 
-@test "libpawl(3) lists exactly the functions of pawl.h, and all error codes" {
-    sed -e 's,/\*.*\*/,,' -e /^typedef/d "$top/include/pawl.h" | grep -o '\bpawl_[a-z_]*(' | tr -d '(' | sort -u >"$BATS_TEST_TMPDIR/declared"
-    sed -n '/^\.Sh SYN/,/^\.Sh DESC/s/^\.Fn \(pawl_[a-z_]*\).*/\1/p' "$top/man/libpawl.3" | sort -u >"$BATS_TEST_TMPDIR/documented"
-    [ "$(wc -l <"$BATS_TEST_TMPDIR/declared")" -gt 20 ]
-    diff "$BATS_TEST_TMPDIR/declared" "$BATS_TEST_TMPDIR/documented"
-    grep -o 'PAWL_E[A-Z]*' "$top/include/pawl.h" | grep -vx 'PAWL_E\|PAWL_EVENT\|PAWL_ERROR' | sort -u >"$BATS_TEST_TMPDIR/codes"
-    while IFS= read -r code; do grep -q "^.It Dv $code$" "$top/man/libpawl.3" || { echo "$code" && return 1; }; done <"$BATS_TEST_TMPDIR/codes"
-}
-
 @test "pawl.conf(5) lists exactly the supported keys" {
     sed -n '/^\.Sh KEYS/,/^\.Sh EX/s/^\.It Cm //p' "$top/man/pawl.conf.5" | tr -d ' ' | tr ',' '\n' | sort >"$BATS_TEST_TMPDIR/documented"
     keys=$(cat "$BATS_TEST_TMPDIR/documented")

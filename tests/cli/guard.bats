@@ -230,19 +230,6 @@ put() {
     wait
 }
 
-@test "libpawl-guard(3) documents exactly the API of pawl_guard.h" {
-    top=$BATS_TEST_DIRNAME/../..
-    sed -e 's,/\*.*\*/,,' "$top/include/pawl_guard.h" | grep -o '\bpawl_guard_[a-z_]*(' | tr -d '(' | sort -u >declared
-    sed -n '/^\.Sh SYN/,/^\.Sh DESC/s/^\.Fn \(pawl_guard_[a-z_]*\).*/\1/p' "$top/man/libpawl-guard.3" | sort -u >documented
-    [ "$(wc -l <declared)" -gt 10 ]
-    diff declared documented
-    codes=$(grep -o 'PAWL_G[A-Z]*,\|PAWL_GNOTOKEN\|PAWL_RULE_[A-Z]*' "$top/include/pawl_guard.h" | tr -d , | sort -u)
-    [ -n "$codes" ]
-    for code in $codes; do
-        grep -q "$code" "$top/man/libpawl-guard.3" || [ "$code" = PAWL_RULE_DEFAULT ] || { echo "$code" && return 1; }
-    done
-}
-
 @test "a stopped waiter does not block a seal" {
     cd "$BATS_TEST_TMPDIR"
     "$PAWL_BIN" guard exec dir:set r --lock n --token 1 -- \

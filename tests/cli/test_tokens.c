@@ -1,5 +1,5 @@
 /* Tests pawl_tokens_get and pawl_tokens_advance, which implement `pawl token`. */
-#include "pawl.h"
+#include "pawl_private.h"
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>

@@ -3,6 +3,7 @@
 #include "api/client.h"
 #include "backends/mem/mem.h"
 #include "os/clock.h"
+#include "pawl_private.h"
 #include "tests/lib/active_clock.h"
 #include "tests/lib/timing.h"
 #include <libgen.h>
@@ -267,7 +268,6 @@ static void test_null_arguments_are_handled(void **state) {
 
     assert_int_equal(pawl_release(NULL, 0, NULL), PAWL_OK);
     pawl_close(NULL);
-    pawl_close_after_fork(NULL);
 }
 
 static void test_try_on_held_lock_returns_busy(void **state) {

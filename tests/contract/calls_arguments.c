@@ -1,4 +1,5 @@
 /* Tests the validation of lock names and option structs. */
+#include "pawl_private.h"
 #include "tests/contract/calls.h"
 #include <string.h>
 

@@ -1,4 +1,5 @@
 /* Tests fork, descriptor exhaustion and locks that outlive their process. */
+#include "pawl_private.h"
 #include "tests/contract/calls.h"
 #include <fcntl.h>
 #include <poll.h>
@@ -52,7 +53,7 @@ static int use_in_child(void *data) {
     if (pawl_verify(inherited->lock, 100, NULL) != PAWL_EINVALID) return 5;
     if (pawl_event_fd(inherited->client) >= 0 || pawl_lost_fd(inherited->lock) >= 0) return 6;
     if (pawl_next_event(inherited->client, &event) != 0) return 7;
-    pawl_close_after_fork(inherited->client);
+    pawl_close(inherited->client);
     return 0;
 }
 
@@ -82,7 +83,7 @@ static void test_forked_child_cannot_affect_parent_lock(void **state) {
 }
 
 static int close_after_fork_in_child(void *client) {
-    pawl_close_after_fork(client);
+    pawl_close(client);
     return 0;
 }
 
@@ -119,7 +120,7 @@ static int use_early_in_child(void *data) {
     int code = pawl_acquire(client, "early", NULL, &lock, NULL);
     if (code == PAWL_OK) code = pawl_release(lock, AWAIT_MS, NULL);
     /* The child owns the client now, so this call also stops the worker thread. */
-    pawl_close_after_fork(client);
+    pawl_close(client);
     return code;
 }
 
@@ -223,7 +224,7 @@ static int hold_and_die(void *data) {
     if (fork() == 0) {
         char byte = 'h';
         prctl(PR_SET_PDEATHSIG, 0);
-        pawl_close_after_fork(client);
+        pawl_close(client);
         close(handover->exit_pipe[1]);
         (void)!write(handover->ready_pipe[1], &byte, 1);
         (void)!read(handover->exit_pipe[0], &byte, 1);

@@ -2,6 +2,7 @@
 #include "api/client.h"
 #include "lab/harness/server.h"
 #include "os/random.h"
+#include "pawl_private.h"
 #include "tests/contract/calls.h"
 #include <inttypes.h>
 #include <stdio.h>
@@ -20,12 +21,21 @@ static pawl_acquire_options set_options(size_t n, int64_t wait_ms) {
     return options;
 }
 
+static int acquire_set(pawl_client *client, const char *const members[], size_t n,
+                       const pawl_acquire_options *given, pawl_lock **ret) {
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    if (given) options = *given;
+    options.also = members + 1;
+    options.n_also = n - 1;
+    return pawl_acquire(client, members[0], &options, ret, NULL);
+}
+
 static void test_set_holds_every_name_with_its_own_token(void **state) {
     pawl_client *client = call_open(*state);
     pawl_client *other = call_open(*state);
     pawl_lock *set;
 
-    assert_int_equal(pawl_acquire_all(client, names, 3, NULL, &set, NULL), PAWL_OK);
+    assert_int_equal(acquire_set(client, names, 3, NULL, &set), PAWL_OK);
     assert_int_equal(pawl_name_count(set), 3);
     assert_int_equal(pawl_slot(set), 0);
     assert_null(pawl_name_at(set, 3));
@@ -162,8 +172,7 @@ static void *acquire_random_sets(void *client) {
             chosen[i] = names[(first + i * stride) % N_NAMES];
 
         pawl_lock *set;
-        if (pawl_acquire_all(client, chosen, n, &options, &set, NULL))
-            return "an acquisition failed";
+        if (acquire_set(client, chosen, n, &options, &set)) return "an acquisition failed";
         for (size_t i = 0; i < n; i++)
             if (holders[*chosen[i] - 'a']++ > 0) return "a name has two holders";
 
@@ -187,10 +196,8 @@ static void test_set_refuses_invalid_names(void **state) {
     pawl_lock *set;
 
     for (size_t i = 0; i < sizeof invalid / sizeof *invalid; i++)
-        assert_int_equal(pawl_acquire_all(client, invalid[i], 3, NULL, &set, NULL), PAWL_EINVALID);
-    assert_int_equal(pawl_acquire_all(client, names, 0, NULL, &set, NULL), PAWL_EINVALID);
-    assert_int_equal(pawl_acquire_all(client, too_many, PAWL_MAX_NAMES + 1, NULL, &set, NULL),
-                     PAWL_EINVALID);
+        assert_int_equal(acquire_set(client, invalid[i], 3, NULL, &set), PAWL_EINVALID);
+    assert_int_equal(acquire_set(client, too_many, PAWL_MAX_NAMES + 1, NULL, &set), PAWL_EINVALID);
 
     assert_int_equal(call_count_entries(client, NULL), 0);
     pawl_close(client);
@@ -202,7 +209,7 @@ static void assert_one_grant(pawl_client *client, const char *const aliases[], s
     pawl_acquire_options options = set_options(1, 0);
     pawl_lock *set;
 
-    assert_int_equal(pawl_acquire_all(client, aliases, n, &options, &set, NULL), PAWL_OK);
+    assert_int_equal(acquire_set(client, aliases, n, &options, &set), PAWL_OK);
     for (size_t i = 0; i < n; i++)
         assert_int_equal(pawl_token_at(set, i), pawl_token(set));
     call_release(set);

@@ -146,8 +146,10 @@ static void acquire_group_and_release(pawl_client *client, int slots, size_t n_n
 
     options.slots = slots;
     options.fixed = 1;
-    int code = pawl_acquire_all(client, names, n_names, &options, &lock, &error);
-    expect_ok_or_oom(code, &error, "pawl_acquire_all");
+    options.also = names + 1;
+    options.n_also = n_names - 1;
+    int code = pawl_acquire(client, names[0], &options, &lock, &error);
+    expect_ok_or_oom(code, &error, "pawl_acquire");
     release(lock);
 }
 

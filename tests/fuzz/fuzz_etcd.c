@@ -8,7 +8,6 @@
 #include "tests/lib/blocking.h"
 #include <stdio.h>
 #include <string.h>
-#include <sys/eventfd.h>
 #include <unistd.h>
 
 extern const struct backend_ops etcd_backend;

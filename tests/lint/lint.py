@@ -145,6 +145,21 @@ def headers_stand_alone(root):
                 yield f"{path}: does not compile alone as {language}: {(done.stderr.strip() or '?').splitlines()[0]}"
 
 
+def api_is_documented(root):
+    """every public function has a comment, and the headers name no private or missing function"""
+    headers = {path: read(root, path) for path in files(root, ("include",), (".h",))}
+    declared = set(re.findall(r"\bpawl_\w+", "".join(map(code_only, headers.values()))))
+    for path, text in headers.items():
+        for paragraph in text.split("\n\n"):
+            function = re.search(r"^[a-z][\w *]*?\b(pawl_\w+)\(", paragraph, flags=re.M)
+            if function and not paragraph.startswith("/*"):
+                yield f"{path}: {function[1]} has no comment"
+        # The list of metrics is indented.
+        for name in re.findall(r"(?<!\*   )\bpawl_\w+\b(?!\.h)", text):
+            if name not in declared:
+                yield f"{path}: {name} is not public"
+
+
 def nothing_unfinished(root):
     """no file has a marker of unfinished work"""
     yield from grep(root, "nothing_unfinished", ALL + ("docs", "man", "tools", "examples"), r"\b(TODO|FIXME|XXX|HACK)\b", "finish it, or say so in the docs",
@@ -315,7 +330,7 @@ def one_version(root):
 
 RULES = (layers, standard_terms, clocks, linux_descriptors, library_side_effects, short_functions, no_sleeps_in_tests,
          headers_stand_alone, nothing_unfinished, links_resolve, named_tests_exist, every_test_is_registered, findings_are_tested,
-         c_tests_do_not_return, bats_checks_can_fail, one_version)
+         api_is_documented, c_tests_do_not_return, bats_checks_can_fail, one_version)
 
 VIOLATIONS = (  # rule, file, text
     (one_version, "debian/changelog", "pawl (1.2.2) unstable; urgency=medium\n"),
@@ -347,6 +362,8 @@ VIOLATIONS = (  # rule, file, text
     (bats_checks_can_fail, "tests/a.bats", "@test x {\n    check || check\n}\n"),
     (headers_stand_alone, "src/a.h", "int64_t f(void);\n"),
     (headers_stand_alone, "include/a.h", "struct a { int class; };\nint f(struct a *new);\n"),
+    (api_is_documented, "include/a.h", "int pawl_a(void);\n"),
+    (api_is_documented, "include/a.h", "/* See pawl_b. */\nint pawl_a(void);\n"),
     (nothing_unfinished, "src/a.c", "/* TODO: the rest */\n"),
     (links_resolve, "docs/a.md", "see [b](b.md)\n"),
     (links_resolve, "docs/a.md", "# one\nsee [b](#two)\n"),

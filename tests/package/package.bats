@@ -17,7 +17,7 @@ setup_file() {
     [ -f "$PREFIX/include/pawl.h" ]
     [ -f "$PREFIX/include/pawl_guard.h" ]
     [ -f "$LIB/libpawl.so.1" ]
-    [ -z "$(find "$ROOT" -name '*.a' -o -path '*internal*')" ]
+    [ -z "$(find "$ROOT" -name '*.a' -o -path '*internal*' -o -name '*private*')" ]
 }
 
 @test "install: the library finds its modules in the pawl/ subdirectory" {
@@ -50,6 +50,18 @@ EOF
     [[ "$output" == "$(pkg-config --modversion libpawl) "* ]]
 }
 
+@test "libpawl(3) leads to every installed header, and its example works" {
+    cd "$BATS_TEST_TMPDIR"
+    page=$PREFIX/share/man/man3/libpawl.3
+    for header in "$PREFIX"/include/*; do grep -qx ".It In ${header##*/}" "$page"; done
+
+    sed -n '/^\.Bd/,/^\.Ed/{/^\./!p}' "$page" | sed 's/"file:"/"file:."/' >a.c
+    # shellcheck disable=SC2046,SC2086
+    cc ${CFLAGS:-} -std=c11 -Wall -Wextra -Wpedantic -Werror a.c $(pkg-config --cflags --libs libpawl)
+    ./a.out
+    [ "$("$PREFIX/bin/pawl" guard get dir:. balance)" = 2500 ]
+}
+
 @test "CMake: the project in docs/installing.md builds a working program" {
     command -v cmake || skip "needs cmake, which ./check --full installs"
     cd "$BATS_TEST_TMPDIR"
@@ -68,22 +80,23 @@ EOF
     run bash -c 'nm -D --defined-only "$LIB/libpawl.so.1" | awk "\$2 != \"A\" { print \$3 }"'
     echo "$output"
     [ -n "$output" ]
-    ! grep -v '^pawl_[a-z_]*@@LIBPAWL_1$' <<<"$output" || return 1
+    ! grep -v '^pawl_[a-z_]*@@LIBPAWL_\(1\|PRIVATE\)$' <<<"$output" || return 1
 }
 
-assert_exports_match_headers() { # LIBRARY HEADER...
-    local library=$1
-    shift
+assert_exports_match_headers() { # LIBRARY SYMBOL_VERSION HEADER...
+    local library=$1 version=$2
+    shift 2
     sed -e 's,/\*.*\*/,,' -e /^typedef/d "$@" | grep -o '\bpawl_[a-z_]*(' | tr -d '(' | sort -u >"$BATS_TEST_TMPDIR/declared"
-    nm -D --defined-only "$library" | sed -n 's/.* \(pawl_[a-z_]*\)@.*/\1/p' | sort -u >"$BATS_TEST_TMPDIR/exported"
+    nm -D --defined-only "$library" | sed -n "s/.* \(pawl_[a-z_]*\)@@$version$/\1/p" | sort -u >"$BATS_TEST_TMPDIR/exported"
     run diff "$BATS_TEST_TMPDIR/declared" "$BATS_TEST_TMPDIR/exported"
     echo "$output"
     [ "$status" = 0 ]
 }
 
 @test "symbols: the libraries export exactly the functions in their headers" {
-    assert_exports_match_headers "$LIB/libpawl.so.1" "$PREFIX/include/pawl.h" "$PREFIX/include/pawl_guard.h"
-    [ ! -e "$LIB/libpawl-postgres.so" ] || assert_exports_match_headers "$LIB/libpawl-postgres.so.1" "$PREFIX/include/pawl_postgres.h"
+    assert_exports_match_headers "$LIB/libpawl.so.1" LIBPAWL_1 "$PREFIX/include/pawl.h" "$PREFIX/include/pawl_guard.h"
+    assert_exports_match_headers "$LIB/libpawl.so.1" LIBPAWL_PRIVATE "$SOURCE/src/pawl_private.h"
+    [ ! -e "$LIB/libpawl-postgres.so" ] || assert_exports_match_headers "$LIB/libpawl-postgres.so.1" LIBPAWL_POSTGRES_1 "$PREFIX/include/pawl_postgres.h"
 }
 
 @test "pkg-config: the flags for libpawl-postgres build working C and C++ programs" {

@@ -2,6 +2,7 @@
 #include "api/client.h"
 #include "backends/mem/mem.h"
 #include "os/clock.h"
+#include "pawl_private.h"
 #include "tests/lib/fault.h"
 #include "tests/sim/scheduler.h"
 #include "tests/sim/system.h"

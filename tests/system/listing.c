@@ -2,7 +2,7 @@
 #include "lab/harness/measure.h"
 #include "lab/harness/server.h"
 #include "os/clock.h"
-#include "pawl.h"
+#include "pawl_private.h"
 #include "tests/lib/timing.h"
 #include <poll.h>
 #include <setjmp.h>

@@ -2,6 +2,7 @@
  * The tests control the clock. */
 #include "api/client.h"
 #include "os/clock.h"
+#include "pawl_private.h"
 #include <ftw.h>
 #include <poll.h>
 #include <setjmp.h>
@@ -165,7 +166,10 @@ static void test_verify_reports_a_session_that_ends_between_two_names(void **sta
     conn_ops.flush = flush_session;
     lock_ops.verify = reply_and_end_session;
 
-    assert_int_equal(pawl_acquire_all(client, names, 2, NULL, &lock, NULL), PAWL_OK);
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    options.also = names + 1;
+    options.n_also = 1;
+    assert_int_equal(pawl_acquire(client, names[0], &options, &lock, NULL), PAWL_OK);
     assert_int_equal(pawl_verify(lock, WAIT_MS, NULL), PAWL_ELOST);
     assert_int_equal(pawl_check(lock), PAWL_ELOST);
 }

@@ -197,7 +197,6 @@ static void test_decimal_separator_ignores_the_locale(void **state) {
         locale = setlocale(LC_NUMERIC, comma_locales[i]);
     struct metrics *metrics = new_metrics();
     metrics_observe(&metrics_class(metrics, "n")->held, 1500);
-    metrics_skew(metrics, "node", -1250000);
     metrics_class(metrics, "n")->renewal_lag_us = 70;
     char *text = NULL;
     size_t length;
@@ -209,7 +208,6 @@ static void test_decimal_separator_ignores_the_locale(void **state) {
     assert_non_null(strstr(text, "_bucket{class=\"n\",le=\"0.5\"} 1\n"));
     assert_non_null(strstr(text, "_bucket{class=\"n\",le=\"86400\"} 1\n"));
     assert_non_null(strstr(text, "_sum{class=\"n\"} 0.001500\n"));
-    assert_non_null(strstr(text, "pawl_clock_skew_seconds{node=\"node\"} -1.250000\n"));
     assert_non_null(strstr(text, "pawl_renewal_lag_seconds{class=\"n\"} 0.000070\n"));
 
     free(text);

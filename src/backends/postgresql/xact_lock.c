@@ -17,11 +17,6 @@
 
 enum { OID_BYTEA = 17, OID_TEXT = 25, OID_FLOAT8 = 701 };
 
-PAWL_EXPORT void pawl_postgres_options_init(pawl_postgres_options *options, size_t size) {
-    const pawl_postgres_options defaults = PAWL_POSTGRES_INIT;
-    abi_struct_init(options, size, &defaults);
-}
-
 static void format_node(const PGconn *conn, char *ret, size_t size) {
     const char *host = PQhost(conn);
     const char *port = PQport(conn);

@@ -1,5 +1,6 @@
 #include "tests/contract/guard/fixture.h"
 #include "lab/harness/server.h"
+#include "pawl_private.h"
 #include <dirent.h>
 #include <limits.h>
 #include <setjmp.h>

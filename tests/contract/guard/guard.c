@@ -1,4 +1,5 @@
 /* Tests the behaviour that all guard stores share (see docs/concepts.md) through the public API. */
+#include "pawl_private.h"
 #include "tests/contract/guard/fixture.h"
 #include <fcntl.h>
 #include <setjmp.h>

@@ -1,5 +1,6 @@
 /* A reference model of a guard, which the stores are compared with. */
 #include "os/clock.h"
+#include "pawl_private.h"
 #include "tests/contract/guard/fixture.h"
 #include <inttypes.h>
 #include <stdio.h>

@@ -1,5 +1,6 @@
 /* Tests that a seal completes no matter how often the old holder writes. */
 #include "lab/harness/proxy.h"
+#include "pawl_private.h"
 #include "tests/contract/guard/fixture.h"
 #include <poll.h>
 #include <setjmp.h>

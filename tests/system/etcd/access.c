@@ -1,5 +1,5 @@
 /* Tests for TLS, client certificates, passwords and expiring authentication tokens. */
-#include "pawl_guard.h"
+#include "pawl_private.h"
 #include "tests/system/etcd/common.h"
 #include <poll.h>
 #include <stdatomic.h>

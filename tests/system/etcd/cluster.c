@@ -1,4 +1,5 @@
 /* Tests on a three-member cluster whose members are killed, paused or partitioned. */
+#include "pawl_private.h"
 #include "tests/system/etcd/common.h"
 #include <arpa/inet.h>
 #include <dlfcn.h>

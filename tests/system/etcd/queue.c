@@ -1,4 +1,5 @@
 /* Tests for the queue of waiters, including queues shared with etcd's own lock clients. */
+#include "pawl_private.h"
 #include "tests/lib/active_clock.h"
 #include "tests/system/etcd/common.h"
 #include <errno.h>

@@ -1,4 +1,5 @@
 /* Tests for a store that is wiped, restored from a snapshot, compacted or full. */
+#include "pawl_private.h"
 #include "tests/system/etcd/common.h"
 #include <poll.h>
 

@@ -9,7 +9,7 @@
  *
  * PAWL_TEST_FULL=1 runs 20 rounds. */
 #include "lab/harness/server.h"
-#include "pawl_guard.h"
+#include "pawl_private.h"
 #include "tests/lib/powercut.h"
 #include <fcntl.h>
 #include <poll.h>

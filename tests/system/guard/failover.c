@@ -3,7 +3,7 @@
  * tokens from an old primary that is still running. */
 #include "lab/harness/server.h"
 #include "lab/harness/skew.h"
-#include "pawl_guard.h"
+#include "pawl_private.h"
 #include <setjmp.h>
 #include <signal.h>
 #include <stdarg.h>

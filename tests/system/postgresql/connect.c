@@ -1,5 +1,6 @@
 /* Tests connection options, refused servers, and how locks appear to other clients. */
 #include "lab/harness/proxy.h"
+#include "pawl_private.h"
 #include "tests/system/postgresql/locking.h"
 #include <stdio.h>
 #include <stdlib.h>

@@ -1,4 +1,5 @@
 /* Tests that no earlier holder of a lock can write after a seal. */
+#include "pawl_private.h"
 #include "tests/system/postgresql/fenced.h"
 #include <pthread.h>
 #include <stdio.h>

@@ -1,5 +1,6 @@
 /* Tests `pawl init`, the layout number and the privileges of ordinary roles. */
 #include "pawl_postgres.h"
+#include "pawl_private.h"
 #include "tests/lib/active_clock.h"
 #include "tests/system/postgresql/locking.h"
 #include <pthread.h>

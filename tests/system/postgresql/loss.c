@@ -2,6 +2,7 @@
  * jumps do not cause a loss. */
 #include "lab/harness/proxy.h"
 #include "lab/harness/skew.h"
+#include "pawl_private.h"
 #include "tests/lib/active_clock.h"
 #include "tests/system/postgresql/locking.h"
 #include <arpa/inet.h>

@@ -1,4 +1,5 @@
 #include "tests/system/postgresql/sql.h"
+#include "pawl_private.h"
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>

@@ -15,7 +15,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-#include "pawl.h"
+#include "pawl_private.h"
 
 static struct server server;
 static struct proxy *proxy;
@@ -354,16 +354,10 @@ static void test_duplicate_request_queues_once(void **state) {
     assert_int_equal(server_redis_int(server.port, "EXISTS pawl:n pawl:%%q:n"), 0);
 }
 
-/* Reads the token counter, which updates the clock skew metric, and returns that metric. */
 static double reported_skew_s(void) {
     pawl_tokens tokens = PAWL_TOKENS_INIT;
-    static char text[1 << 16];
     assert_ok(pawl_tokens_get(direct, 10000, &tokens, &error));
-    assert_true(pawl_metrics(text, sizeof text) < sizeof text);
-    const char series[] = "pawl_clock_skew_seconds{node=\"127.0.0.1\"} ";
-    const char *cursor = strstr(text, series);
-    assert_non_null(cursor);
-    return atof(cursor + sizeof series - 1);
+    return (double)(tokens.clock_us - clock_wall_us()) / 1e6;
 }
 
 static void test_only_forward_clock_step_loses_lock(void **state) {

@@ -1,6 +1,7 @@
 /* Injects one fault at a time and checks that doctor reports exactly the expected findings. */
 #include "lab/harness/skew.h"
 #include "os/clock.h"
+#include "pawl_private.h"
 #include "tests/lib/active_clock.h"
 #include "tests/lib/timing.h"
 #include "tests/system/redlock/cluster.h"

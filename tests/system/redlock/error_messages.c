@@ -1,5 +1,6 @@
 /* Tests that "no quorum" errors name the failed instances and their reasons. */
 #include "os/clock.h"
+#include "pawl_private.h"
 #include "tests/system/redlock/cluster.h"
 #include <poll.h>
 #include <setjmp.h>

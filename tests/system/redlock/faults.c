@@ -1,5 +1,6 @@
 /* Tests locking while instances are down, slow or misconfigured. */
 #include "os/clock.h"
+#include "pawl_private.h"
 #include "tests/lib/active_clock.h"
 #include "tests/lib/timing.h"
 #include "tests/system/redlock/cluster.h"

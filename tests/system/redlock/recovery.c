@@ -1,6 +1,7 @@
 /* Tests the first start and the recovery of instances that lost their data. */
 #include "backends/redlock/layout.h"
 #include "os/clock.h"
+#include "pawl_private.h"
 #include "tests/lib/timing.h"
 #include "tests/system/redlock/cluster.h"
 #include <poll.h>

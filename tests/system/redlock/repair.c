@@ -1,6 +1,7 @@
 /* Tests that a held lock reaches every healthy instance, and then survives the loss of another. */
 #include "backends/redlock/layout.h"
 #include "os/clock.h"
+#include "pawl_private.h"
 #include "tests/system/redlock/cluster.h"
 #include <poll.h>
 #include <setjmp.h>
