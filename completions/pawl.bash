@@ -36,7 +36,7 @@ _pawl_takes_value() {
     case $1 in
     -u | --url | --log | --for | --on-lost | --rule | --receipt | --metrics-dir | -t | --ttl | -w | --wait | --timeout | -E | \
         --conflict-exit-code | --label | --grace | --hold-at-least | --max-hold | --every | --seal | --to | --floor | --lock | \
-        --token | --by | --seq | --why | --resource | --grant | --revoke | --slots | --also | --once-per) return 0 ;;
+        --token | --by | --resource | --grant | --revoke | --slots | --also | --once-per) return 0 ;;
     esac
     return 1
 }
@@ -55,7 +55,7 @@ _pawl_value() {
     --log) _pawl_offer "text json" ;;
     --for) _pawl_offer "efficiency correctness" ;;
     --on-lost) _pawl_offer "term kill" ;;
-    --rule) _pawl_offer "ge gt seq" ;;
+    --rule) _pawl_offer "ge gt" ;;
     --receipt) _pawl_files -f "$cur" ;;
     --metrics-dir) _pawl_files -d "$cur" ;;
     esac
@@ -124,10 +124,10 @@ _pawl() {
         ;;
     guard)
         if [ "$cword" = 2 ]; then
-            _pawl_offer "put get seal exec audit install reset --help"
+            _pawl_offer "put get seal exec install reset --help"
             return
         fi
-        options="$general --json --lock --token --by --rule --accept-jump --seq --grace --to --why --print --protect --resource --grant --revoke"
+        options="$general --json --lock --token --by --rule --accept-jump --grace --to --print --protect --resource --grant --revoke"
         ;;
     demo) options="zombie partition stale-release redis-failover pooler-leak $general $service" ;;
     help) options=$subcommands ;;

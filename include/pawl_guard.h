@@ -51,10 +51,9 @@ enum {
 
 /* Rules for accepting a write. The first write or seal of a resource sets its rule permanently. */
 enum {
-    PAWL_RULE_DEFAULT, /* the rule of the resource, or else the default of the store */
+    PAWL_RULE_DEFAULT, /* the existing rule, or PAWL_RULE_GE for a new resource */
     PAWL_RULE_GE,      /* token >= stored token: a holder may write many times */
-    PAWL_RULE_GT,      /* like PAWL_RULE_GE, but each token may write only once */
-    PAWL_RULE_SEQ      /* like PAWL_RULE_GE, but `seq` must rise between writes with one token */
+    PAWL_RULE_GT       /* like PAWL_RULE_GE, but each token may write only once */
 };
 
 /* Accepts a token that is more than a day ahead of both the stored token and the guard's clock.
@@ -84,22 +83,12 @@ typedef struct {
     const char *lock;     /* the name of the lock that issued the token; same limits */
     int64_t token;        /* from pawl_token: 1 to 2^53-1 */
     const char *writer;   /* shown in refusals; 1 to 255 bytes, or NULL for the default */
-    int64_t seq;          /* 1 or more for a write under PAWL_RULE_SEQ, otherwise 0 */
-    int rule;             /* PAWL_RULE_DEFAULT accepts the resource's existing rule */
+    int rule;             /* a PAWL_RULE_... value */
     unsigned flags;       /* 0 or PAWL_GUARD_ACCEPT_JUMP */
     const char *service;  /* the lock's URL scheme, such as "redis", for refusals; may be NULL */
 } pawl_guard_write;
 #define PAWL_GUARD_WRITE_INIT                                                                      \
-    { sizeof(pawl_guard_write), NULL, NULL, 0, NULL, 0, PAWL_RULE_DEFAULT, 0, NULL }
-
-/* The audit entry of one `pawl guard reset`. */
-typedef struct {
-    const char *writer;
-    const char *reason;
-    int64_t from;  /* the token before the reset */
-    int64_t to;    /* the token after the reset */
-    int64_t at_ms; /* milliseconds since 1970 */
-} pawl_guard_reset_entry;
+    { sizeof(pawl_guard_write), NULL, NULL, 0, NULL, PAWL_RULE_DEFAULT, 0, NULL }
 
 /* The stored state of a resource. All pointers are valid until pawl_guard_free. */
 typedef struct {
@@ -107,14 +96,11 @@ typedef struct {
     const char *lock;
     const char *writer; /* the author of the last change */
     int64_t token;
-    int64_t seq;
     int64_t at_ms; /* the time of the last change, in milliseconds since 1970 */
     int rule;
     int written; /* 0 if no data has been stored yet */
     const void *data;
     size_t length;
-    const pawl_guard_reset_entry *resets; /* oldest first */
-    size_t n_resets;
     const char *service; /* the lock's URL scheme, or "" if unknown */
 } pawl_guard_record;
 
@@ -135,12 +121,12 @@ void pawl_guard_close(pawl_guard *guard);
  * resource and binds it to write->lock.
  *
  * Errors: PAWL_GSTALE, PAWL_GWRONGLOCK, PAWL_GBADTOKEN or PAWL_GNOTOKEN if the token is refused.
- * PAWL_EINVALID if write->rule or write->seq conflicts with the resource's rule. */
+ * PAWL_EINVALID if write->rule conflicts with the resource's rule. */
 int pawl_guard_put(pawl_guard *guard, const pawl_guard_write *write, const void *data,
                    size_t length, pawl_error *error);
 
 /* Stores the token in `write` without changing the data, so that earlier holders are refused from
- * now on. Every rule allows a repeated seal with the same token. write->seq must be 0.
+ * now on. Every rule allows a repeated seal with the same token.
  *
  * Errors: as for pawl_guard_put. */
 int pawl_guard_seal(pawl_guard *guard, const pawl_guard_write *write, pawl_error *error);
@@ -156,7 +142,7 @@ int pawl_guard_enter(pawl_guard *guard, const pawl_guard_write *write, pawl_erro
 /* Unblocks other writers after pawl_guard_enter. Does nothing if no resource is entered. */
 void pawl_guard_leave(pawl_guard *guard);
 
-/* Reads the token, data and reset history of `resource`. The caller must free *ret_record with
+/* Reads the token and data of `resource`. The caller must free *ret_record with
  * pawl_guard_free.
  *
  * Errors: PAWL_GNORECORD if the resource does not exist. */

@@ -76,7 +76,7 @@ int pawl_postgres_lock(struct pg_conn *conn, const char *name, const pawl_postgr
  * Call this before changing the resource. A later holder waits until the transaction ends.
  *
  *   conn   has an open transaction, and a role with a guard grant
- *   write  supplies resource, lock, token, seq, writer and service
+ *   write  supplies resource, lock, token, writer and service
  *
  * Returns PAWL_OK, PAWL_EINVALID if no usable transaction is open, or an error of
  * pawl_postgres_guard_result. A rejected token aborts the transaction.

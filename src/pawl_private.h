@@ -102,12 +102,9 @@ const char *pawl_init_script(pawl_client *client);
 
 /* --- pawl guard --- */
 
-/* Prepares the store and sets the default `rule` for new resources. Repeating the call with the
- * same rule is safe. PostgreSQL requires this call or pawl_init. Other stores are prepared by their
- * first write, and default to PAWL_RULE_GE.
- *
- * Errors: PAWL_EINVALID if the store was installed with a different rule. */
-int pawl_guard_install(pawl_guard *guard, int rule, pawl_error *error);
+/* Installs the schema on PostgreSQL, as pawl_init does. Repeating the call is safe. Other stores
+ * need no preparation, and the call does nothing. */
+int pawl_guard_install(pawl_guard *guard, pawl_error *error);
 
 /* Returns the SQL that pawl_guard_install runs on PostgreSQL, or NULL for other stores. The string
  * belongs to the library and is valid until the handle is closed. */
@@ -139,18 +136,12 @@ int pawl_guard_fd(pawl_guard *guard);
 /* Sets the stored token of `resource` to `to` (1 to 2^53-1), even if that is lower. Use it after a
  * lock service has permanently lost its token counter. The data, lock and rule do not change.
  *
- * `writer` and `reason` are added to the reset history and have 1 to 255 bytes each. `writer` may
- * be NULL for the default. `reason` must be a single line.
+ * `writer` (1 to 255 bytes, or NULL for the default) is recorded as the author of the change.
  *
  * Errors: PAWL_GNORECORD if the resource does not exist. */
 int pawl_guard_reset(pawl_guard *guard, const char *resource, int64_t to, const char *writer,
-                     const char *reason, pawl_error *error);
+                     pawl_error *error);
 
-/* Like pawl_guard_reset, and atomically binds the resource to `lock` (1 to 512 bytes of UTF-8).
- * NULL keeps the current lock. */
-int pawl_guard_rebind(pawl_guard *guard, const char *resource, const char *lock, int64_t to,
-                      const char *writer, const char *reason, pawl_error *error);
-
-/* Returns the static string "ge", "gt" or "seq", or NULL for any other `rule`. Thread-safe. */
+/* Returns the static string "ge" or "gt", or NULL for any other `rule`. Thread-safe. */
 const char *pawl_guard_rule_name(int rule);
 #endif

@@ -20,10 +20,9 @@ const maxGuardThreads = 16
 type Rule int
 
 const (
-	RuleDefault Rule = C.PAWL_RULE_DEFAULT // the rule of the resource or store, or else RuleGE
+	RuleDefault Rule = C.PAWL_RULE_DEFAULT // the existing rule, or RuleGE for a new resource
 	RuleGE      Rule = C.PAWL_RULE_GE      // a holder may write many times
 	RuleGT      Rule = C.PAWL_RULE_GT      // each token may write once
-	RuleSeq     Rule = C.PAWL_RULE_SEQ     // the number given to Seq must rise with each write
 )
 
 // A WriteOption changes a guarded write.
@@ -31,7 +30,6 @@ type WriteOption func(*writeOptions)
 
 type writeOptions struct {
 	rule Rule
-	seq  int64
 }
 
 func collectWriteOptions(options []WriteOption) (collected writeOptions) {
@@ -46,17 +44,11 @@ func WithRule(rule Rule) WriteOption {
 	return func(o *writeOptions) { o.rule = rule }
 }
 
-// Seq numbers a write under [RuleSeq], starting at 1.
-func Seq(seq int64) WriteOption {
-	return func(o *writeOptions) { o.seq = seq }
-}
-
 // A Record is the stored state of a resource.
 type Record struct {
 	Data    []byte
 	Written bool  // false if the resource has only been sealed
 	Grant   Grant // the lock, and the highest accepted token
-	Seq     int64
 	Rule    Rule
 	Writer  string
 	Changed time.Time
@@ -198,7 +190,6 @@ func copyRecord(native *C.pawl_guard_record) Record {
 		Data:    bytes.Clone(unsafe.Slice((*byte)(native.data), native.length)),
 		Written: native.written != 0,
 		Grant:   Grant{C.GoString(native.lock), int64(native.token)},
-		Seq:     int64(native.seq),
 		Rule:    Rule(native.rule),
 		Writer:  C.GoString(native.writer),
 		Changed: time.UnixMilli(int64(native.at_ms)),
@@ -215,7 +206,6 @@ func newWrite(
 		resource: args.string(resource),
 		lock:     args.string(grant.Name),
 		token:    C.int64_t(grant.Token),
-		seq:      C.int64_t(collected.seq),
 		rule:     C.int(collected.rule),
 	}
 }

@@ -64,19 +64,12 @@ func (tx Tx) WithKeyMode(mode string) Tx {
 // later holder then waits until the transaction ends. If a later holder came first, Guard fails
 // with [ErrStaleToken] and the transaction is aborted. The lock can be on any backend.
 //
-// Guard includes [Tx.SetToken]. The only accepted option is [Seq]. The role needs access:
+// Guard includes [Tx.SetToken]. The role needs access:
 // `pawl guard install URL --grant ROLE`.
-func (tx Tx) Guard(
-	ctx context.Context, resource string, lock TokenSource, options ...WriteOption,
-) error {
-	write := collectWriteOptions(options)
-	if write.rule != RuleDefault {
-		return newError(ErrUnsupported, "a transaction's guard accepts only the option Seq")
-	}
-
+func (tx Tx) Guard(ctx context.Context, resource string, lock TokenSource) error {
 	grant := grantOf(lock)
-	return tx.query(ctx, new(int64), "SELECT pawl.guard($3, $1, $2::bigint, $4)"+tokenSettings,
-		grant.Name, strconv.FormatInt(grant.Token, 10), resource, write.seq)
+	return tx.query(ctx, new(int64), "SELECT pawl.guard($3, $1, $2::bigint)"+tokenSettings,
+		grant.Name, strconv.FormatInt(grant.Token, 10), resource)
 }
 
 // SetToken supplies the token for the following writes to protected tables (see pawl-guard(1)).

@@ -17,15 +17,12 @@
 
 /* --- Put, seal and exec --- */
 
-enum write_kind { WRITE_PUT, WRITE_SEAL, WRITE_EXEC };
-
 struct write_command {
     /* Command-line options. */
     const char *lock;
     const char *token;
     const char *writer;
     const char *rule;
-    int64_t seq;
     int64_t grace_ms; /* for exec, where -1 selects the default */
     bool accept_jump;
 
@@ -38,11 +35,9 @@ struct write_command {
     "  --lock NAME     the lock that protects the resource (default: PAWL_NAME)\n"                 \
     "  --token N       its fencing token (default: PAWL_TOKEN, set by pawl run)\n"                 \
     "  --by WORKER     the writer to record (default: the program that runs pawl)\n"               \
-    "  --rule R        ge (token >= last, default), gt (token > last) or seq (see --seq);\n"       \
+    "  --rule R        ge (token >= last, default) or gt (token > last);\n"                        \
     "                  the first write or seal sets the rule permanently\n"                        \
     "  --accept-jump   accept a token that is more than a day ahead of the clock\n"
-#define SEQ_HELP                                                                                   \
-    "  --seq N         sequence number for the rule seq; must increase within a grant\n"
 #define EXIT_HELP                                                                                  \
     "119 the token is missing, invalid or for another lock; 120 unreachable or denied;\n"          \
     "121 the token is stale; 124 other writers kept the resource busy for 10 s; 125 failed.\n"
@@ -52,12 +47,12 @@ struct write_command {
 static int parse_rule(const char *name, const char *resource, int *ret) {
     if (!name) return 0;
 
-    for (int rule = PAWL_RULE_GE; rule <= PAWL_RULE_SEQ; rule++) {
+    for (int rule = PAWL_RULE_GE; rule <= PAWL_RULE_GT; rule++) {
         if (strcmp(pawl_guard_rule_name(rule), name) != 0) continue;
         *ret = rule;
         return 0;
     }
-    return log_error(EXIT_FAILED, resource, "--rule '%s': must be ge, gt or seq", name);
+    return log_error(EXIT_FAILED, resource, "--rule '%s': must be ge or gt", name);
 }
 
 /* Compares --lock with PAWL_NAME, which holds the canonical spelling if the lock is a path. */
@@ -97,7 +92,6 @@ static int build_write(const struct write_command *command, const char *resource
     write.resource = resource;
     write.lock = other_lock || !name ? command->lock : name;
     write.writer = command->writer;
-    write.seq = command->seq;
     write.service = service && *service ? service : NULL;
     write.flags = command->accept_jump ? PAWL_GUARD_ACCEPT_JUMP : 0;
     if (!write.lock)
@@ -124,17 +118,14 @@ int guard_report(int code, const char *resource, const pawl_error *error) {
 }
 
 /* Parses the arguments and opens the guard. Returns PARSE_CONTINUE or an exit code. */
-static int prepare_write(const char *name, const char *usage, enum write_kind kind, int argc,
-                         char **argv, struct write_command *command) {
-    bool is_exec = kind == WRITE_EXEC;
-    const struct option_spec seq = {"seq", OPT_NUMBER, &command->seq, 1, INT64_MAX};
+static int prepare_write(const char *name, const char *usage, bool is_exec, int argc, char **argv,
+                         struct write_command *command) {
     const struct option_spec grace = {"grace", OPT_DURATION, &command->grace_ms};
     const struct option_spec options[] = {{"lock", OPT_TEXT, &command->lock},
                                           {"token", OPT_TEXT, &command->token},
                                           {"by", OPT_TEXT, &command->writer},
                                           {"rule", OPT_TEXT, &command->rule},
                                           {"accept-jump", OPT_ON, &command->accept_jump},
-                                          kind != WRITE_SEAL ? seq : (struct option_spec){0},
                                           is_exec ? grace : (struct option_spec){0},
                                           {0}};
     const struct subcommand subcommand = {
@@ -191,12 +182,12 @@ static int cmd_guard_put(int argc, char **argv) {
         "pawl guard put URL RESOURCE [options] < DATA\n\n"
         "Replaces the data of RESOURCE with stdin, unless the token is stale.\n"
         "URL is dir:DIRECTORY, redis://HOST, postgresql://HOST, or "
-        "etcd://HOST.\n\n" WRITE_OPTIONS_HELP SEQ_HELP "\nExit: 0 written; " EXIT_HELP;
+        "etcd://HOST.\n\n" WRITE_OPTIONS_HELP "\nExit: 0 written; " EXIT_HELP;
     struct write_command command = {0};
     pawl_error error = PAWL_ERROR_INIT;
     char *data = NULL;
     size_t length = 0;
-    int code = prepare_write("guard put", usage, WRITE_PUT, argc, argv, &command);
+    int code = prepare_write("guard put", usage, false, argc, argv, &command);
     if (code != PARSE_CONTINUE) return code;
 
     code = read_stdin(argv[2], &data, &length);
@@ -218,7 +209,7 @@ static int cmd_guard_seal(int argc, char **argv) {
         "\nExit: 0 sealed; " EXIT_HELP;
     struct write_command command = {0};
     pawl_error error = PAWL_ERROR_INIT;
-    int code = prepare_write("guard seal", usage, WRITE_SEAL, argc, argv, &command);
+    int code = prepare_write("guard seal", usage, false, argc, argv, &command);
     if (code != PARSE_CONTINUE) return code;
 
     code = guard_report(pawl_guard_seal(command.guard, &command.write, &error), argv[2], &error);
@@ -231,12 +222,11 @@ static int cmd_guard_exec(int argc, char **argv) {
         "pawl guard exec URL RESOURCE [options] -- CMD [ARG...]\n\n"
         "Checks the token, then runs CMD while other writers of RESOURCE wait. Use it for data\n"
         "that is stored outside the guard. It supports only dir: URLs.\n\n" WRITE_OPTIONS_HELP
-            SEQ_HELP
         "  --grace 2s      time between SIGTERM and SIGKILL for descendants of a signalled CMD\n"
         "\nExit: the status of CMD (126, 127: it cannot be run), or\n" EXIT_HELP;
     struct write_command command = {.grace_ms = -1};
     pawl_error error = PAWL_ERROR_INIT;
-    int code = prepare_write("guard exec", usage, WRITE_EXEC, argc, argv, &command);
+    int code = prepare_write("guard exec", usage, true, argc, argv, &command);
     if (code != PARSE_CONTINUE) return code;
 
     code = guard_report(pawl_guard_enter(command.guard, &command.write, &error), argv[2], &error);
@@ -251,7 +241,6 @@ static int cmd_guard_exec(int argc, char **argv) {
 
 /* The options of guard install; NULL if not given. */
 struct install_options {
-    const char *rule;
     const char *table;
     const char *expression;
     const char *grant;
@@ -287,17 +276,6 @@ static void print_call(const char *function, const char *first, const char *seco
     puts(");");
 }
 
-/* This SQL runs with the caller's search path, so it qualifies the operator. */
-static void print_rule(const char *rule) {
-    printf("INSERT INTO pawl.guard_set (rule) VALUES ('%s') ON CONFLICT DO NOTHING;\n"
-           "IF (SELECT rule FROM pawl.guard_set) OPERATOR(pg_catalog.<>) '%s' THEN\n"
-           "  RAISE EXCEPTION 'pawl: the guard was installed with rule %%, not %s',\n"
-           "    (SELECT rule FROM pawl.guard_set)\n"
-           "    USING ERRCODE = 'invalid_parameter_value', HINT = 'Give that rule with --rule.';\n"
-           "END IF;\n",
-           rule, rule, rule);
-}
-
 /* Prints a single statement, so that psql cannot continue after a refused installation. */
 static int print_install(pawl_guard *guard, const struct install_options *install) {
     const char *text = pawl_guard_install_script(guard);
@@ -305,7 +283,6 @@ static int print_install(pawl_guard *guard, const struct install_options *instal
         return log_error(EXIT_FAILED, NULL, "guard install --print is for postgresql: URLs only");
 
     printf("DO " INSTALL_QUOTE " BEGIN\n%s", text);
-    if (install->rule) print_rule(install->rule);
     print_call("protect", install->table, install->expression);
     print_call("grant_guard", install->grant, NULL);
     print_call("revoke_guard", install->revoke, NULL);
@@ -313,9 +290,9 @@ static int print_install(pawl_guard *guard, const struct install_options *instal
     return 0;
 }
 
-static int run_install(pawl_guard *guard, const struct install_options *install, int rule) {
+static int run_install(pawl_guard *guard, const struct install_options *install) {
     pawl_error error = PAWL_ERROR_INIT;
-    int result = install->rule ? pawl_guard_install(guard, rule, &error) : PAWL_OK;
+    int result = pawl_guard_install(guard, &error);
     if (!result && install->table)
         result = pawl_guard_protect(guard, install->table, install->expression, &error);
     if (!result && install->grant) result = pawl_guard_set_access(guard, install->grant, 1, &error);
@@ -327,8 +304,7 @@ static int run_install(pawl_guard *guard, const struct install_options *install,
 static int cmd_guard_install(int argc, char **argv) {
     struct install_options install = {0};
     bool print = false;
-    const struct option_spec options[] = {{"rule", OPT_TEXT, &install.rule},
-                                          {"protect", OPT_ONCE, &install.table},
+    const struct option_spec options[] = {{"protect", OPT_ONCE, &install.table},
                                           {"resource", OPT_ONCE, &install.expression},
                                           {"grant", OPT_ONCE, &install.grant},
                                           {"revoke", OPT_ONCE, &install.revoke},
@@ -337,10 +313,10 @@ static int cmd_guard_install(int argc, char **argv) {
     const struct subcommand subcommand = {
         .name = "guard install",
         .usage =
-            "pawl guard install URL [--rule ge|gt|seq] [--protect TABLE [--resource EXPR]]\n"
+            "pawl guard install URL [--protect TABLE [--resource EXPR]]\n"
             "                       [--grant ROLE] [--revoke ROLE] [--print]\n\n"
-            "Initializes a guard and sets the rule for new resources. PostgreSQL requires this\n"
-            "or pawl init. Other stores are initialized by the first write, with the rule ge.\n"
+            "Installs the schema for PostgreSQL guards, as pawl init does. Other stores need no\n"
+            "preparation.\n"
             "\n"
             "  --protect TABLE   postgresql: require a current token (SET LOCAL pawl.lock,\n"
             "                    pawl.token) for each INSERT, UPDATE and DELETE. This stops\n"
@@ -351,7 +327,7 @@ static int cmd_guard_install(int argc, char **argv) {
             "  --revoke ROLE     postgresql: undo --grant; ROLE can still use locks\n"
             "  --print           print the SQL instead of running it\n\n"
             "Exit: 0 ready; 119 another role owns the schema; 120 unreachable or denied;\n"
-            "125 failed, or installed before with another rule.\n",
+            "125 failed.\n",
         .options = options,
         .interleaved = true,
         SUBCOMMAND_OPERANDS(1, "URL"),
@@ -360,10 +336,6 @@ static int cmd_guard_install(int argc, char **argv) {
     int code = parse_options(&subcommand, argc, argv, &common, NULL);
     if (code != PARSE_CONTINUE) return code;
 
-    bool changes_only_access = (install.grant || install.revoke) && !install.table;
-    if (!install.rule && !changes_only_access) install.rule = "ge";
-    int rule = PAWL_RULE_DEFAULT;
-    if (parse_rule(install.rule, NULL, &rule)) return EXIT_FAILED;
     if (install.expression && !install.table)
         return log_error(EXIT_FAILED, NULL, "--resource needs --protect TABLE");
 
@@ -371,30 +343,24 @@ static int cmd_guard_install(int argc, char **argv) {
     code = open_guard(argv[1], NULL, &guard);
     if (code) return code;
 
-    code = print ? print_install(guard, &install) : run_install(guard, &install, rule);
+    code = print ? print_install(guard, &install) : run_install(guard, &install);
     pawl_guard_close(guard);
     return code;
 }
 
 static int cmd_guard_reset(int argc, char **argv) {
     const char *to = NULL;
-    const char *reason = NULL;
     const char *writer = NULL;
-    const char *lock = NULL;
-    const struct option_spec options[] = {{"to", OPT_TEXT, &to},
-                                          {"why", OPT_TEXT, &reason},
-                                          {"by", OPT_TEXT, &writer},
-                                          {"lock", OPT_TEXT, &lock},
-                                          {0}};
+    const struct option_spec options[] = {{"to", OPT_TEXT, &to}, {"by", OPT_TEXT, &writer}, {0}};
     const struct subcommand subcommand = {
         .name = "guard reset",
         .usage =
-            "pawl guard reset URL RESOURCE --to N --why TEXT [--lock NAME] [--by AUTHOR]\n"
+            "pawl guard reset URL RESOURCE --to N [--by AUTHOR]\n"
             "\n"
             "Sets the stored token to N. Use it when a service has permanently lost its token\n"
-            "counter. The data and the rule are kept, and pawl guard audit lists the reset.\n"
+            "counter. The data, the lock and the rule are kept.\n"
             "\n"
-            "  --lock NAME   also bind the resource to this lock (default: keep its lock)\n"
+            "  --by AUTHOR   the writer to record (default: the program that runs pawl)\n"
             "\n"
             "Exit: 0 done; 1 no such record; 120 unreachable or denied;\n"
             "124 other writers kept the resource busy; 125 failed.\n",
@@ -407,8 +373,7 @@ static int cmd_guard_reset(int argc, char **argv) {
     if (code != PARSE_CONTINUE) return code;
 
     uint64_t parsed_token;
-    if (!to || !reason)
-        return log_error(EXIT_FAILED, argv[2], "guard reset requires --to N and --why TEXT");
+    if (!to) return log_error(EXIT_FAILED, argv[2], "guard reset requires --to N");
     if (!token_parse(to, &parsed_token))
         return log_error(EXIT_FAILED, argv[2], "--to %s: must be a number from 1 to %" PRIu64, to,
                          (uint64_t)TOKEN_MAX);
@@ -418,7 +383,7 @@ static int cmd_guard_reset(int argc, char **argv) {
     code = open_guard(argv[1], argv[2], &guard);
     if (code) return code;
 
-    code = pawl_guard_rebind(guard, argv[2], lock, (int64_t)parsed_token, writer, reason, &error);
+    code = pawl_guard_reset(guard, argv[2], (int64_t)parsed_token, writer, &error);
     pawl_guard_close(guard);
     return guard_report(code, argv[2], &error);
 }
@@ -429,20 +394,18 @@ int cmd_guard(int argc, char **argv) {
         int (*run)(int argc, char **argv);
     } commands[] = {{"put", cmd_guard_put},         {"get", cmd_guard_get},
                     {"seal", cmd_guard_seal},       {"exec", cmd_guard_exec},
-                    {"install", cmd_guard_install}, {"audit", cmd_guard_audit},
-                    {"reset", cmd_guard_reset}};
+                    {"install", cmd_guard_install}, {"reset", cmd_guard_reset}};
     static const struct subcommand subcommand = {
         .name = "guard",
-        .usage = "pawl guard put|seal|exec|get|audit|install|reset ...\n\n"
+        .usage = "pawl guard put|seal|exec|get|install|reset ...\n\n"
                  "A guard stores the highest fencing token with the data and rejects lower ones.\n"
                  "\n"
                  "  put URL RESOURCE < DATA          write data unless the token is stale\n"
                  "  seal URL RESOURCE                reject earlier holders from now on\n"
                  "  exec URL RESOURCE -- CMD         run CMD while other writers wait\n"
                  "  get URL RESOURCE [--json]        print the data or the whole record\n"
-                 "  audit URL RESOURCE [--json]      list the resets of the record\n"
-                 "  install URL [--rule ge|gt|seq]   initialize a guard or protect a table\n"
-                 "  reset URL RESOURCE --to N ...    overwrite the stored token\n"
+                 "  install URL [--protect TABLE]    initialize PostgreSQL or protect a table\n"
+                 "  reset URL RESOURCE --to N        overwrite the stored token\n"
                  "\n"
                  "URL is dir:DIRECTORY, or a Redis, PostgreSQL or etcd URL.\n"
                  "See pawl guard SUBCOMMAND --help for details.\n",

@@ -12,5 +12,4 @@ int guard_report(int code, const char *resource, const pawl_error *error);
 int guard_exec(pawl_guard *guard, const char *resource, int64_t grace_ms, char **command);
 
 int cmd_guard_get(int argc, char **argv);
-int cmd_guard_audit(int argc, char **argv);
 #endif

@@ -132,8 +132,8 @@ int seal_check(struct seal *seal, pawl_error *error) {
     pawl_error write_error = PAWL_ERROR_INIT;
     code = pawl_guard_seal(seal->guard, &write, &write_error);
 
-    /* A rejected token still shows that the guard works. The seq rule rejects it as invalid. */
-    if (code == PAWL_OK || code >= PAWL_GSTALE || code == PAWL_EINVALID) return PAWL_OK;
+    /* A rejected token still shows that the guard works. */
+    if (code == PAWL_OK || code >= PAWL_GSTALE) return PAWL_OK;
 
     *error = write_error;
     return code;

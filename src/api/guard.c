@@ -188,12 +188,6 @@ static int explain_stale(const pawl_guard_write *write, const struct guard_state
                          write->token, from, mark->token, action, mark->writer, age, advice);
     }
 
-    if (mark->rule == PAWL_RULE_SEQ)
-        return error_set(error, PAWL_GSTALE, node,
-                         "stale sequence %" PRId64 " of token %" PRId64 "%s; current is %" PRIu64
-                         ", written by %s %s ago. Nothing was changed.",
-                         write->seq, write->token, from, mark->seq, mark->writer, age);
-
     return error_set(error, PAWL_GSTALE, node,
                      "stale token %" PRId64 "%s: rule gt allows one write per token, and it was "
                      "made %s ago by %s. Nothing was changed.",
@@ -231,21 +225,10 @@ static int explain_refusal(const pawl_guard *guard, const pawl_guard_write *writ
                          "no token%s: a write needs the token of lock '%s'. Nothing was changed.",
                          from, write->lock);
     default:
-        break;
+        return error_set(error, code, guard->redacted_url,
+                         "cannot change the rule of this resource from %s",
+                         write->rule == PAWL_RULE_GT ? "ge to gt" : "gt to ge");
     }
-
-    if (write->rule && mark->rule && write->rule != mark->rule)
-        return error_set(error, code, guard->redacted_url,
-                         "cannot change the rule of this resource from %s to %s",
-                         guard_rule_name(mark->rule), guard_rule_name(write->rule));
-    if (write->seq == 0)
-        return error_set(error, code, guard->redacted_url,
-                         "rule seq requires a sequence number of 1 or more with each write");
-
-    return error_set(error, code, guard->redacted_url,
-                     "invalid sequence number %" PRId64
-                     ": it must be positive, and is allowed only for writes under rule seq",
-                     write->seq);
 }
 
 /* --- Operations --- */
@@ -254,7 +237,6 @@ static struct guard_fence make_fence(const pawl_guard_write *write) {
     return (struct guard_fence){.lock = write->lock,
                                 .service = write->service,
                                 .token = write->token,
-                                .seq = write->seq,
                                 .rule = write->rule,
                                 .accept_jump = write->flags & PAWL_GUARD_ACCEPT_JUMP};
 }
@@ -309,7 +291,7 @@ static int write_or_seal(pawl_guard *guard, const pawl_guard_write *given,
     code = begin_and_check(guard, &write, &target, intent, &mark, error);
     if (code) return code;
     if (data) mark.written = true;
-    struct guard_change change = {&mark, data, length, NULL};
+    struct guard_change change = {&mark, data, length};
     code = guard->ops->commit(guard->store, &change, error);
     guard->ops->end(guard->store);
     return code;
@@ -345,7 +327,7 @@ PAWL_EXPORT int pawl_guard_enter(pawl_guard *guard, const pawl_guard_write *give
     struct guard_state state = {0};
     code = guard->ops->begin(guard->store, &target, &state, error);
     if (code) return code;
-    if (state.mark.token != (uint64_t)write.token || state.mark.seq != (uint64_t)write.seq) {
+    if (state.mark.token != (uint64_t)write.token) {
         guard->ops->end(guard->store);
         return explain_refusal(guard, &write, &state, PAWL_GSTALE, error);
     }
@@ -381,9 +363,8 @@ static int apply_reset(pawl_guard *guard, const struct guard_target *target,
         code = PAWL_GNORECORD;
     else {
         struct guard_mark mark;
-        pawl_guard_reset_entry entry;
-        guard_reset_mark(&state, request, &mark, &entry);
-        struct guard_change change = {&mark, NULL, 0, &entry};
+        guard_reset_mark(&state, request, &mark);
+        struct guard_change change = {&mark, NULL, 0};
         code = guard->ops->commit(guard->store, &change, error);
     }
 
@@ -392,31 +373,20 @@ static int apply_reset(pawl_guard *guard, const struct guard_target *target,
 }
 
 PAWL_EXPORT int pawl_guard_reset(pawl_guard *guard, const char *resource, int64_t to,
-                                 const char *writer, const char *reason, pawl_error *error) {
-    return pawl_guard_rebind(guard, resource, NULL, to, writer, reason, error);
-}
-
-PAWL_EXPORT int pawl_guard_rebind(pawl_guard *guard, const char *resource, const char *lock,
-                                  int64_t to, const char *writer, const char *reason,
-                                  pawl_error *error) {
+                                 const char *writer, pawl_error *error) {
     int code = check_name(guard, "resource", resource, error);
-    if (!code && lock) code = check_name(guard, "lock", lock, error);
     if (!code) code = check_writer(writer, guard->redacted_url, error);
     if (code) return code;
     if (to < 1 || (uint64_t)to > TOKEN_MAX)
         return error_set(error, PAWL_EINVALID, guard->redacted_url,
                          "a token must be from 1 to %" PRIu64 ", not %" PRId64, TOKEN_MAX, to);
-    if (!reason || !*reason || strlen(reason) > GUARD_WRITER_MAX || strpbrk(reason, "\r\n"))
-        return error_set(error, PAWL_EINVALID, guard->redacted_url,
-                         "a reset requires a one-line reason of 1 to %d bytes", GUARD_WRITER_MAX);
     code = check_handle(guard, error);
     if (code) return code;
 
     struct guard_target target = make_target(guard, resource);
     struct guard_request request = {.intent = GUARD_RESET,
-                                    .fence = {.lock = lock ? lock : "", .token = to},
-                                    .writer = writer ? writer : guard->writer,
-                                    .reason = reason};
+                                    .fence = {.lock = "", .token = to},
+                                    .writer = writer ? writer : guard->writer};
     code = apply_reset(guard, &target, &request, error);
     if (code == PAWL_GNORECORD) set_no_record_error(guard, resource, error);
     return code;
@@ -434,14 +404,10 @@ PAWL_EXPORT int pawl_guard_get(pawl_guard *guard, const char *resource,
     return code;
 }
 
-PAWL_EXPORT int pawl_guard_install(pawl_guard *guard, int rule, pawl_error *error) {
-    if (rule == PAWL_RULE_DEFAULT) rule = PAWL_RULE_GE;
-    if (!guard_rule_name(rule))
-        return error_set(error, PAWL_EINVALID, guard->redacted_url, "unknown guard rule %d", rule);
+PAWL_EXPORT int pawl_guard_install(pawl_guard *guard, pawl_error *error) {
     int code = check_handle(guard, error);
-    if (code) return code;
-    return guard->ops->install(guard->store, rule, clock_after_ms(clock_now_ns(), guard->wait_ms),
-                               error);
+    if (code || !guard->ops->install) return code;
+    return guard->ops->install(guard->store, clock_after_ms(clock_now_ns(), guard->wait_ms), error);
 }
 
 PAWL_EXPORT const char *pawl_guard_rule_name(int rule) {

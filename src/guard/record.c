@@ -13,51 +13,35 @@ static char *append(char **cursor, const void *from, size_t length) {
 }
 
 pawl_guard_record *guard_record_new(const char *resource, const struct guard_mark *mark,
-                                    const void *data, size_t length,
-                                    const pawl_guard_reset_entry *resets, size_t n_resets) {
+                                    const void *data, size_t length) {
     enum { TERMINATORS = 5 }; /* for the four strings and the data */
-    size_t size = sizeof(pawl_guard_record) + n_resets * sizeof *resets + strlen(resource) +
-                  strlen(mark->lock) + strlen(mark->writer) + strlen(mark->service) + length +
-                  TERMINATORS;
-
-    for (size_t i = 0; i < n_resets; i++)
-        size += strlen(resets[i].writer) + strlen(resets[i].reason) + 2;
+    size_t size = sizeof(pawl_guard_record) + strlen(resource) + strlen(mark->lock) +
+                  strlen(mark->writer) + strlen(mark->service) + length + TERMINATORS;
     pawl_guard_record *record = malloc(size);
     if (!record) return NULL;
 
-    pawl_guard_reset_entry *entries = (pawl_guard_reset_entry *)(record + 1);
-    char *cursor = (char *)(entries + n_resets);
-    for (size_t i = 0; i < n_resets; i++) {
-        entries[i] = resets[i];
-        entries[i].writer = append(&cursor, resets[i].writer, strlen(resets[i].writer));
-        entries[i].reason = append(&cursor, resets[i].reason, strlen(resets[i].reason));
-    }
-
+    char *cursor = (char *)(record + 1);
     *record = (pawl_guard_record){.resource = append(&cursor, resource, strlen(resource)),
                                   .lock = append(&cursor, mark->lock, strlen(mark->lock)),
                                   .writer = append(&cursor, mark->writer, strlen(mark->writer)),
                                   .token = (int64_t)mark->token,
-                                  .seq = (int64_t)mark->seq,
                                   .at_ms = mark->at_us / 1000,
                                   .rule = mark->rule,
                                   .written = mark->written,
                                   .data = append(&cursor, data, length),
                                   .length = length,
-                                  .resets = entries,
-                                  .n_resets = n_resets,
                                   .service = append(&cursor, mark->service, strlen(mark->service))};
     return record;
 }
 
-static const char *const rule_names[] = {
-    [PAWL_RULE_GE] = "ge", [PAWL_RULE_GT] = "gt", [PAWL_RULE_SEQ] = "seq"};
+static const char *const rule_names[] = {[PAWL_RULE_GE] = "ge", [PAWL_RULE_GT] = "gt"};
 
 const char *guard_rule_name(int rule) {
-    return rule >= PAWL_RULE_GE && rule <= PAWL_RULE_SEQ ? rule_names[rule] : NULL;
+    return rule >= PAWL_RULE_GE && rule <= PAWL_RULE_GT ? rule_names[rule] : NULL;
 }
 
 int guard_rule_by_name(const char *name) {
-    for (int rule = PAWL_RULE_GE; rule <= PAWL_RULE_SEQ; rule++)
+    for (int rule = PAWL_RULE_GE; rule <= PAWL_RULE_GT; rule++)
         if (strcmp(rule_names[rule], name) == 0) return rule;
     return PAWL_RULE_DEFAULT;
 }

@@ -31,16 +31,10 @@ static bool is_implausible(const struct guard_state *state, const struct guard_f
     return (uint64_t)fence->token > highest + TOKEN_DAY_US;
 }
 
-static bool is_current(const struct guard_mark *mark, uint64_t token, uint64_t seq,
-                       enum guard_operation intent) {
+static bool is_current(const struct guard_mark *mark, uint64_t token, enum guard_operation intent) {
     if (token != mark->token) return token > mark->token;
     if (intent == GUARD_SEAL || mark->rule == PAWL_RULE_GE) return true;
-    return mark->rule == PAWL_RULE_GT ? !mark->used : seq > mark->seq;
-}
-
-static int rule_for_new_resource(const struct guard_state *state, const struct guard_fence *fence) {
-    if (fence->rule) return fence->rule;
-    return state->default_rule ? state->default_rule : PAWL_RULE_GE;
+    return !mark->used;
 }
 
 int guard_check(const struct guard_state *state, const struct guard_fence *fence,
@@ -50,23 +44,19 @@ int guard_check(const struct guard_state *state, const struct guard_fence *fence
     if (fence->token == 0) return PAWL_GNOTOKEN;
     if (exists && strcmp(mark.lock, fence->lock) != 0) return PAWL_GWRONGLOCK;
     if (!exists)
-        mark.rule = rule_for_new_resource(state, fence);
+        mark.rule = fence->rule ? fence->rule : PAWL_RULE_GE;
     else if (fence->rule && fence->rule != mark.rule)
         return PAWL_EINVALID;
-    bool needs_seq = mark.rule == PAWL_RULE_SEQ && intent == GUARD_WRITE;
-    if (needs_seq ? fence->seq < 1 : fence->seq != 0) return PAWL_EINVALID;
     if (is_implausible(state, fence)) return PAWL_GBADTOKEN;
 
     uint64_t token = (uint64_t)fence->token;
-    uint64_t seq = (uint64_t)fence->seq;
-    if (exists && !is_current(&mark, token, seq, intent)) return PAWL_GSTALE;
+    if (exists && !is_current(&mark, token, intent)) return PAWL_GSTALE;
 
     bool same_token = exists && token == mark.token;
     if (intent == GUARD_WRITE)
         mark.used = true;
     else if (!same_token)
         mark.used = false;
-    if (needs_seq || !same_token) mark.seq = seq;
     mark.token = token;
     mark.at_us = state->now_us;
     snprintf(mark.lock, sizeof mark.lock, "%s", fence->lock);
@@ -78,16 +68,9 @@ int guard_check(const struct guard_state *state, const struct guard_fence *fence
 }
 
 void guard_reset_mark(const struct guard_state *state, const struct guard_request *request,
-                      struct guard_mark *ret, pawl_guard_reset_entry *ret_entry) {
-    const struct guard_fence *fence = &request->fence;
-    *ret_entry =
-        (pawl_guard_reset_entry){request->writer, request->reason, (int64_t)state->mark.token,
-                                 fence->token, state->now_us / 1000};
-
+                      struct guard_mark *ret) {
     *ret = state->mark;
-    if (*fence->lock) snprintf(ret->lock, sizeof ret->lock, "%s", fence->lock);
-    ret->token = (uint64_t)fence->token;
-    ret->seq = 0;
+    ret->token = (uint64_t)request->fence.token;
     ret->used = false;
     ret->at_us = state->now_us;
     *ret->service = 0;

@@ -22,7 +22,6 @@ struct guard_mark {
     bool used;    /* this token has written, and not only sealed */
     bool written; /* the record has data */
     uint64_t token;
-    uint64_t seq;
     int64_t at_us; /* wall clock */
     char lock[GUARD_NAME_MAX + 1];
     char writer[GUARD_WRITER_MAX + 1];
@@ -39,7 +38,6 @@ struct guard_target {
 
 struct guard_state {
     struct guard_mark mark;
-    int default_rule;   /* PAWL_RULE_DEFAULT if the store is not installed */
     int64_t now_us;     /* the guard's clock */
     bool checked;       /* execute only: the result comes from checking the token against `mark` */
     bool lock_released; /* execute only: the token is stale because its lock is no longer held */
@@ -49,14 +47,12 @@ struct guard_change {
     const struct guard_mark *mark;
     const void *data; /* NULL keeps the current data */
     size_t length;
-    const pawl_guard_reset_entry *reset; /* appended to the reset history; may be NULL */
 };
 
 enum guard_operation { GUARD_SEAL, GUARD_WRITE, GUARD_RESET };
 struct guard_fence {
     const char *lock;
     int64_t token;
-    int64_t seq;
     int rule;
     bool accept_jump;
     const char *service; /* the lock's URL scheme, or NULL if unknown */
@@ -64,10 +60,9 @@ struct guard_fence {
 
 struct guard_request {
     enum guard_operation intent;
-    struct guard_fence fence; /* for a reset, the new token and the new lock or "" */
+    struct guard_fence fence; /* for a reset, the new token, and the lock "" */
     const char *writer;
-    const char *reason; /* resets only */
-    const void *data;   /* writes only */
+    const void *data; /* writes only */
     size_t length;
 };
 
@@ -98,10 +93,8 @@ struct guard_store_ops {
     int (*read)(struct guard_store *, const struct guard_target *, pawl_guard_record **ret,
                 pawl_error *);
 
-    /* Stores the default rule durably. `rule` is never PAWL_RULE_DEFAULT. */
-    int (*install)(struct guard_store *, int rule, int64_t deadline_ns, pawl_error *);
-
     /* The remaining members are optional. See the corresponding functions in pawl_guard.h. */
+    int (*install)(struct guard_store *, int64_t deadline_ns, pawl_error *);
     int (*protect)(struct guard_store *, const char *table, const char *expression,
                    int64_t deadline_ns, pawl_error *);
     int (*set_access)(struct guard_store *, const char *role, bool allow, int64_t deadline_ns,
@@ -112,10 +105,9 @@ struct guard_store_ops {
 /* Copies the arguments into a record that a single free() releases. Returns NULL if out of
  * memory. */
 pawl_guard_record *guard_record_new(const char *resource, const struct guard_mark *mark,
-                                    const void *data, size_t length,
-                                    const pawl_guard_reset_entry *resets, size_t n_resets);
+                                    const void *data, size_t length);
 
-/* Returns "ge", "gt" or "seq", or NULL for any other value. */
+/* Returns "ge" or "gt", or NULL for any other value. */
 const char *guard_rule_name(int rule);
 
 /* Returns PAWL_RULE_DEFAULT if the name is unknown. */
@@ -123,11 +115,11 @@ int guard_rule_by_name(const char *name);
 
 /* Checks a write or seal. On success, *ret is the new mark, except that the caller sets `writer`
  * and `written`. Otherwise returns a PAWL_G... refusal, or PAWL_EINVALID if the requested rule
- * or sequence number conflicts with the resource's rule. */
+ * is not that of the resource. */
 int guard_check(const struct guard_state *state, const struct guard_fence *fence,
                 enum guard_operation intent, struct guard_mark *ret);
 
-/* Computes the mark after a reset, and the audit entry, which points into the request. */
+/* Computes the mark after a reset. */
 void guard_reset_mark(const struct guard_state *state, const struct guard_request *request,
-                      struct guard_mark *ret, pawl_guard_reset_entry *ret_entry);
+                      struct guard_mark *ret);
 #endif

@@ -134,7 +134,7 @@ codes_in() { grep -oE '\<1[12][0-9]\>(\+|\\)?' | grep -v '128' | sort -u | tr '\
             { echo "$subcommand: --help: $help, the page: $(codes_in <<<"$section")" && return 1; }
         [[ $help == *125* ]]
     done
-    help=$(for subcommand in put get seal exec audit install reset; do pawl guard $subcommand --help | sed -n '/^Exit/,$p'; done | codes_in)
+    help=$(for subcommand in put get seal exec install reset; do pawl guard $subcommand --help | sed -n '/^Exit/,$p'; done | codes_in)
     [ "$(sed -n '/^\.Sh EXIT/,/^\.Sh [A-DF-Z]/p' "$top/man/pawl-guard.1" | codes_in)" = "$help" ]
 }
 
@@ -278,7 +278,7 @@ assert_tested_version() { # BACKEND VERSION
     {
         pawl run -u "$url" --seal "$seal#x" --receipt receipts n -- sh -c "printf '\\377' | '$PAWL_BIN' guard put '$seal' x; '$PAWL_BIN' who -u '$url' --json n"
         pawl run -u "$url" --receipt receipts n -- sh -c 'kill -9 $$' || true
-        pawl guard reset "$seal" x --to 1 --why test >&2
+        pawl guard reset "$seal" x --to 1 >&2
         pawl guard get --json "$seal" x
         pawl run -u "$url" -v --log json n -- true 2>&1
         pawl hold -u "$url" n < <(:)
@@ -286,7 +286,7 @@ assert_tested_version() { # BACKEND VERSION
         cat receipts
     } >objects
     jq -r '.. | objects | keys[]' objects | sort -u >fields
-    [ "$(wc -l <fields)" -gt 50 ]
+    [ "$(wc -l <fields)" -gt 40 ]
     sed -n 's/^\.\(It \)\{0,1\}Li \(.*\)/\2/p; s/^\.Pq Li \(.*\)/\1/p' "$top"/man/*.[15] | tr ' ,' '\n\n' | sort -u >documented
     [ -z "$(comm -23 fields documented | tee /dev/stderr)" ]
 }

@@ -59,7 +59,7 @@ put() {
     run --separate-stderr -1 pawl guard get "$url" nothing
     assert_stderr_contains "no such record"
     [ -z "$output" ]
-    run --separate-stderr -1 pawl guard reset "$url" nothing --to 5 --why test
+    run --separate-stderr -1 pawl guard reset "$url" nothing --to 5
     put "$url" 1 x
     run --separate-stderr -1 pawl guard get "$url" nothing
 }
@@ -85,34 +85,24 @@ put() {
     run -121 pawl guard seal "$url" balance --token 7
 }
 
-@test "a reset stays in the audit log after later writes" {
+@test "a reset keeps the data and records its writer" {
     put "$url" 100 data
-    run --separate-stderr -125 pawl guard reset "$url" balance --to 50
-    assert_stderr_contains "--why"
-    pawl guard reset "$url" balance --to 50 --why "counter lost with db1" --by ana
-    [ "$(pawl guard get "$url" balance)" = data ]
+    run --separate-stderr -125 pawl guard reset "$url" balance
+    assert_stderr_contains "--to"
+    pawl guard reset "$url" balance --to 50 --by ana
+    [ "$(pawl guard get "$url" balance --json | jq -r '[.token, .by, .data] | join(" ")')" = "50 ana data" ]
     run -121 put "$url" 49 x
     put "$url" 51 more
-    run -0 pawl guard audit "$url" balance
-    [[ $output =~ ^20[0-9-]+T[0-9:.]+Z"  100 -> 50  ana: counter lost with db1"$ ]]
-    [ "$(pawl guard audit "$url" balance --json | jq -r '.from + .to + .why')" = "10050counter lost with db1" ]
-    [ "$(pawl guard get "$url" balance --json | jq '.resets | length')" = 1 ]
 }
 
-@test "the rules gt and seq reject repeated writes and cannot be changed later" {
-    pawl guard install "$url" --rule gt
-    run --separate-stderr -125 pawl guard install "$url" --rule ge
-    assert_stderr_contains "installed with rule gt, not ge"
-    put "$url" 7 a
+@test "the rule gt rejects repeated writes and cannot be changed later" {
+    put "$url" 7 a --rule gt
     run --separate-stderr -121 put "$url" 7 b
     assert_stderr_contains "allows one write per token"
     run --separate-stderr -125 put "$url" 8 b --rule ge
     assert_stderr_contains "rule of this resource from gt to ge"
-    printf 1 | pawl guard put "$url" counted --token 7 --rule seq --seq 1
-    printf 2 | pawl guard put "$url" counted --token 7 --seq 2
-    run --separate-stderr -121 bash -c 'printf 2 | "$0" guard put "$1" counted --token 7 --seq 2' "$PAWL_BIN" "$url"
-    assert_stderr_contains "stale sequence 2 of token 7"
-    run --separate-stderr -125 pawl guard install "$url" --rule gte
+    run --separate-stderr -125 put "$url" 8 b --rule gte
+    assert_stderr_contains "must be ge or gt"
 }
 
 @test "exec checks the token, blocks other writers and returns the command's exit code" {
@@ -157,7 +147,7 @@ put() {
     assert_stderr_contains "did you mean 'put'?"
     run --separate-stderr -125 pawl guard put nothing:x y --token 1
     assert_stderr_contains "dir: redis:"
-    for subcommand in put get seal exec install audit reset; do
+    for subcommand in put get seal exec install reset; do
         run --separate-stderr -0 pawl guard $subcommand --help
         assert_output_contains "pawl guard $subcommand URL"
         while IFS= read -r line; do [ "${#line}" -le 110 ]; done <<<"$output"

@@ -51,13 +51,12 @@ setup() {
     [[ $stderr == *"moved from another service (${url%%:*}: to file:)"*"pawl token advance URL --to $token"* ]]
 }
 
-@test "service guards audit resets and do not support exec" {
-    export PAWL_NAME=audited # earlier tests have sealed the lock acct
+@test "service guards can be reset and do not support exec" {
+    export PAWL_NAME=unsealed # earlier tests have sealed the lock acct
     for url in "${stores[@]}"; do
         echo a | pawl guard put "$url" r --token 100
-        pawl guard reset "$url" r --to 50 --why "counter lost" --by ana
-        run -0 pawl guard audit "$url" r
-        [[ $output == *100*50*ana*"counter lost"* ]]
+        pawl guard reset "$url" r --to 50 --by ana
+        [ "$(pawl guard get "$url" r --json | jq -r '.token + .by')" = 50ana ]
         [ "$(pawl guard get "$url" r)" = a ]
         run --separate-stderr -119 pawl guard exec "$url" r --token 101 -- true
         [[ $stderr == *"cannot block other writers"* ]]
@@ -71,7 +70,7 @@ setup() {
     [[ $stderr != *secret7* && $stderr == *profile* ]]
     printf '[bank]\nurl = %s\n' "$PAWL_TEST_REDIS" >config
     export PAWL_CONFIG=$PWD/config
-    echo 1 | pawl guard put @bank r --lock audited --token 1000
+    echo 1 | pawl guard put @bank r --lock unsealed --token 1000
     [ "$(pawl guard get @bank r)" = 1 ]
 }
 
@@ -82,7 +81,7 @@ setup() {
     step() { # KEY TOKEN COMMAND ARG...
         local key=$1 token=$2
         shift 2
-        redis --eval "$script" pawl:%g:any pawl:%g "$key" , put acct "$token" 0 '' me '' 0 "$@"
+        redis --eval "$script" pawl:%g:any "$key" , put acct "$token" '' me '' 0 "$@"
     }
     [ "$(step h 7 HSET field one)" = 1 ]
     [ "$(step l 7 RPUSH a b c)" = 3 ]
@@ -115,14 +114,16 @@ setup() {
     [[ $stderr == *"must be KEY@REVISION"* ]]
 }
 
-@test "postgresql: run --seal fences a protected table, and reset --lock repairs a row" {
+@test "postgresql: run --seal fences a protected table, and deleting a mark frees its row" {
     local url=$PAWL_TEST_POSTGRESQL
     local holder="SET pawl.lock = 'ledger'; SET pawl.token = 7"
     psql -qX "$url" -c "CREATE TABLE ledger (id int PRIMARY KEY)"
     pawl guard install "$url" --protect ledger
 
     pawl guard seal "$url" ledger:1 --lock mistake --token 900
-    pawl guard reset "$url" ledger:1 --lock ledger --to 1 --why "wrong lock"
+    run -1 psql -qX "$url" -c "$holder; INSERT INTO ledger VALUES (1)"
+    [[ $output == *"belongs to lock 'mistake'"* ]]
+    psql -qX "$url" -c "DELETE FROM pawl.guarded WHERE resource = 'ledger:1'"
     psql -qX "$url" -c "$holder; INSERT INTO ledger VALUES (1)"
 
     run -1 pawl run -u "$url" --seal "$url" ledger -- psql -qX "$url" -c "$holder; DELETE FROM ledger"
@@ -171,10 +172,9 @@ setup() {
     # shellcheck disable=SC2086
     redis-cli -p "$PAWL_TEST_REDIS_PORT" ACL SETUSER guardian on ">pw" $permissions $guard_permissions
     url=redis://guardian:pw@127.0.0.1:$PAWL_TEST_REDIS_PORT
-    pawl guard install "$url" --rule ge
     echo a | pawl guard put "$url" permissions --token 5
     pawl guard seal "$url" permissions --token 6
-    pawl guard reset "$url" permissions --to 3 --why x
+    pawl guard reset "$url" permissions --to 3
     [ "$(pawl guard get "$url" permissions)" = a ]
     redis-cli -p "$PAWL_TEST_REDIS_PORT" ACL SETUSER guardian -hset
     run --separate-stderr -120 pawl guard put "$url" permissions --token 7 <<<b

@@ -58,12 +58,12 @@ create_hostile_schema() {
     sql "$owner" "CREATE SEQUENCE public.calls; CREATE SCHEMA pawl;
         CREATE FUNCTION pawl.trap() RETURNS trigger LANGUAGE plpgsql
             AS 'BEGIN PERFORM nextval(''public.calls''); RETURN NEW; END';
-        CREATE VIEW pawl.meta AS SELECT least(nextval('public.calls') + 3, 3)::int AS layout;
+        CREATE VIEW pawl.meta AS SELECT least(nextval('public.calls') + 4, 4)::int AS layout;
         CREATE VIEW pawl.token AS SELECT nextval('public.calls') AS last_value;
         CREATE FUNCTION pawl.admit(bigint) RETURNS bigint LANGUAGE sql AS 'TABLE pawl.token';
         CREATE FUNCTION pawl.advance(bigint) RETURNS bigint LANGUAGE sql AS 'TABLE pawl.token';
-        CREATE TABLE pawl.guard_set (rule text);
-        CREATE TRIGGER trap BEFORE INSERT ON pawl.guard_set EXECUTE FUNCTION pawl.trap()"
+        CREATE TABLE pawl.fence_secret (secret text);
+        CREATE TRIGGER trap BEFORE INSERT ON pawl.fence_secret EXECUTE FUNCTION pawl.trap()"
 }
 
 refuses() { # TEXT ARGUMENT...
@@ -79,7 +79,7 @@ refuses() { # TEXT ARGUMENT...
 }
 
 @test "guards need a grant, locks do not" {
-    pawl guard install "$owner" --rule gt
+    pawl guard install "$owner"
     echo secret | pawl guard put "$owner" r --lock l --token 7
     pawl run -u "$app" l true
 
@@ -99,7 +99,7 @@ refuses() { # TEXT ARGUMENT...
     echo new | pawl guard put "$app" r --lock l --token 8
     [ "$(pawl guard get "$app" r)" = new ]
     [ "$(finding P14 "$app")" = "ok: the schema's owner and app" ]
-    run -120 pawl guard reset "$app" r --to 1 --why test
+    run -120 pawl guard reset "$app" r --to 1
     run -120 pawl guard get "$stranger" r
 
     run -125 pawl guard install "$owner" --grant missing
@@ -301,15 +301,6 @@ refuses() { # TEXT ARGUMENT...
     [[ $output =~ \ [0-9.]+\ s\ ago ]]
 }
 
-@test "a reset works after logical replication has copied the audit log" {
-    pawl init "$owner"
-    pawl guard seal "$owner" r --lock l --token 5
-    sql "$owner" "INSERT INTO pawl.guard_reset VALUES (1, 'r', 1, 9, 5, 'publisher', 'first')"
-
-    pawl guard reset "$owner" r --to 2 --why second
-    [ "$(sql "$owner" "SELECT why FROM pawl.guard_reset ORDER BY id")" = $'first\nsecond' ]
-}
-
 @test "a comment in an expression does not turn a crafted table name into code" {
     local table=$'"\n); SELECT 1/0, $$--"'
     pawl init "$owner"
@@ -321,7 +312,7 @@ refuses() { # TEXT ARGUMENT...
 @test "a crafted service or writer name is truncated in the mark" {
     pawl init "$owner"
     sql "$owner" "SELECT set_config('pawl.service', repeat('s', 999), true);
-        SELECT pawl.guard('r', 'l', 1, 0, repeat('w', 999))"
+        SELECT pawl.guard('r', 'l', 1, repeat('w', 999))"
     [ "$(sql "$owner" "SELECT length(service), length(writer) FROM pawl.guarded")" = "31|255" ]
 }
 
@@ -338,30 +329,10 @@ refuses() { # TEXT ARGUMENT...
     next_token "$super"
 }
 
-@test "the printed script refuses another rule and changes nothing" {
-    pawl guard install "$owner" --rule gt
-    sql "$owner" "CREATE SCHEMA evil;
-        CREATE OPERATOR evil.<> (LEFTARG = text, RIGHTARG = text, FUNCTION = texteq);
-        ALTER DATABASE $database SET search_path = evil, pg_catalog"
-
-    pawl guard install "$owner" --rule seq --grant app --print >install.sql
+@test "the printed script changes nothing if its last step fails" {
+    pawl guard install "$owner"
+    pawl guard install "$owner" --grant app --revoke owner --print >install.sql
     run -3 psql -qX -v ON_ERROR_STOP=1 "$owner" -f install.sql
-    assert_output_contains "installed with rule gt, not seq"
+    assert_output_contains "cannot revoke guard access from owner"
     denied "$app" "TABLE pawl.guarded"
-
-    pawl guard install "$owner" --rule gt --print | psql -qX -v ON_ERROR_STOP=1 "$owner"
-}
-
-@test "guard install refuses a rule that differs from a concurrent one" {
-    pawl init "$owner"
-    coproc RIVAL { exec psql -qAtX "$owner" 3>&-; }
-    echo "BEGIN; INSERT INTO pawl.guard_set (rule) VALUES ('ge') RETURNING rule;
-        DO 'BEGIN WHILE NOT EXISTS (
-            SELECT FROM pg_locks WHERE pg_backend_pid() = ANY (pg_blocking_pids(pid)))
-            LOOP PERFORM pg_sleep(0.02); END LOOP; END';
-        COMMIT; \q" >&"${RIVAL[1]}"
-    read -rt 60 _ <&"${RIVAL[0]}"
-
-    run --separate-stderr -125 pawl guard install "$owner" --rule gt
-    assert_stderr_contains "installed with rule ge, not gt"
 }

@@ -159,34 +159,32 @@ assert_quorum_matches() {
     while IFS='|' read -r arguments expected; do
         read -ra words <<<"$arguments"
         for i in "${!words[@]}"; do [ "${words[i]}" != - ] || words[i]=; done
-        reply=$(redis-cli -p "$PAWL_TEST_REDIS_PORT" --eval "$BATS_TEST_DIRNAME/../../src/backends/redis/lua/guard.lua" pawl:%g:v pawl:%g , "${words[@]}" </dev/null | head -1)
+        reply=$(redis-cli -p "$PAWL_TEST_REDIS_PORT" --eval "$BATS_TEST_DIRNAME/../../src/backends/redis/lua/guard.lua" pawl:%g:v , "${words[@]}" </dev/null | head -1)
         [ "$reply" = "$expected" ] || { echo "$arguments: got $reply, expected $expected" && return 1; }
     done < <(vectors guard.lua)
     [ -s block ]
 }
 
-@test "guard.lua refuses a padded sequence number and an unknown operation" {
+@test "guard.lua refuses an unknown operation" {
     [ -n "${PAWL_TEST_REDIS-}" ] || skip "no Redis"
     guarded_set() {
         redis-cli -p "$PAWL_TEST_REDIS_PORT" --eval "$BATS_TEST_DIRNAME/../../src/backends/redis/lua/guard.lua" \
-            pawl:%g:ordered pawl:%g ordered , "$1" acct 7 "$2" seq worker redis 0 SET "$3"
+            pawl:%g:ordered ordered , "$1" acct 7 ge worker redis 0 SET "$2"
     }
-    guarded_set put 9 current
-    guarded_set put 08 stale
-    guarded_set PUT 0 unordered
+    guarded_set put current
+    guarded_set PUT unknown
     [ "$(redis-cli -p "$PAWL_TEST_REDIS_PORT" GET ordered)" = current ]
 }
 
-@test "guard.lua refuses a reset with a malformed token or without a reason" {
+@test "guard.lua refuses a reset with a malformed token" {
     [ -n "${PAWL_TEST_REDIS-}" ] || skip "no Redis"
     guard() {
         redis-cli -p "$PAWL_TEST_REDIS_PORT" --eval "$BATS_TEST_DIRNAME/../../src/backends/redis/lua/guard.lua" \
-            pawl:%g:unreset , "$1" acct "$2" 0 ge worker redis 0 "${@:3}"
+            pawl:%g:unreset , "$1" acct "$2" ge worker redis 0 "${@:3}"
     }
     guard put 7 data
     before=$(redis-cli -p "$PAWL_TEST_REDIS_PORT" HGETALL pawl:%g:unreset)
-    guard reset 1.8e+15 restored
-    guard reset 8
+    guard reset 1.8e+15
     [ "$(redis-cli -p "$PAWL_TEST_REDIS_PORT" HGETALL pawl:%g:unreset)" = "$before" ]
 }
 
@@ -204,9 +202,9 @@ assert_quorum_matches() {
     vectors record >want
     write() {
         printf 2500 | pawl guard put "$1" 'a b/c' --lock acct --token 1596043852633178
-        pawl guard reset "$1" 'a b/c' --to 7 --why 'lost it' --by ana
+        pawl guard reset "$1" 'a b/c' --to 7 --by ana
     }
-    mask() { sed -E 's/^(at|reset) [0-9]{16}/\1 TIME/'; }
+    mask() { sed -E 's/^at [0-9]{16}/at TIME/'; }
     write "dir:$PWD/set"
     diff <(cat want) <(mask <"set/a%20b%2Fc.record"; echo)
     [ -n "${PAWL_TEST_ETCD-}" ] || skip "no etcd"

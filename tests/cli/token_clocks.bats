@@ -242,7 +242,7 @@ succeeds_or_blames_clock() {
         token "$url" --seal "$guard"
 
         erase_counter "$url"
-        pawl guard reset "$guard" job --to 1 --why "the counter was ahead"
+        pawl guard reset "$guard" job --to 1
         token "$url" --seal "$guard"
     done
 }

@@ -145,7 +145,7 @@ setup() { pawl_setup; }
     subcommands=$(pawl --help | sed -n 's/^  pawl \([a-z]*\).*/\1/p' | sort -u)
     [ -n "$subcommands" ]
     for subcommand in $subcommands; do
-        [ "$subcommand" != guard ] || { echo guard; continue; } # get and audit accept --json
+        [ "$subcommand" != guard ] || { echo guard; continue; } # get accepts --json
         pawl "$subcommand" --json --zebra 2>&1 | grep -q 'unknown option --json' || echo "$subcommand"
     done | grep -v '^help$' | sort -u >"$BATS_TEST_TMPDIR/have"
     diff <(echo "$named") "$BATS_TEST_TMPDIR/have"

@@ -4,55 +4,32 @@
 #include <stdlib.h>
 #include <string.h>
 
-static struct record_header parse_header(const char *bytes, size_t size, char **ret_text,
-                                         const char **ret_error) {
-    struct record_header header = {0};
+static bool parse_header(const void *bytes, size_t size, struct record_header *ret) {
     size_t data_offset = 0;
     char *text = malloc(size + 1);
 
     MUST(text);
     memcpy(text, bytes, size);
-    *ret_error = record_header_parse(text, size, &header, &data_offset);
-    MUST(*ret_error || data_offset <= size);
-    *ret_text = text;
-    return header;
+    const char *problem = record_header_parse(text, size, ret, &data_offset);
+    MUST(problem || data_offset <= size);
+    free(text);
+    return !problem;
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
-    char *text;
-    char *reparsed_text;
-    char *formatted;
-    const char *error;
-    size_t length;
-    struct record_header header = parse_header((const char *)data, size, &text, &error);
+    struct record_header header;
+    if (!parse_header(data, size, &header)) return 0;
 
-    if (error) {
-        free(text);
-        return 0;
-    }
+    char formatted[RECORD_HEADER_SIZE];
+    struct record_header reparsed = {0};
+    size_t length = record_header_format(header.resource, &header.mark, header.length, formatted);
+    MUST(parse_header(formatted, length, &reparsed));
 
-    formatted =
-        record_header_format(header.resource, &header.mark, &header, NULL, header.length, &length);
-    MUST(formatted);
-    struct record_header reparsed = parse_header(formatted, length, &reparsed_text, &error);
-    MUST(!error);
-
-    MUST(strcmp(reparsed.resource, header.resource) == 0 && reparsed.length == header.length &&
-         reparsed.n_resets == header.n_resets);
-    MUST(reparsed.mark.token == header.mark.token && reparsed.mark.seq == header.mark.seq &&
-         reparsed.mark.rule == header.mark.rule);
+    MUST(strcmp(reparsed.resource, header.resource) == 0 && reparsed.length == header.length);
+    MUST(reparsed.mark.token == header.mark.token && reparsed.mark.rule == header.mark.rule);
     MUST(reparsed.mark.used == header.mark.used && reparsed.mark.written == header.mark.written &&
          reparsed.mark.at_us == header.mark.at_us);
     MUST(strcmp(reparsed.mark.lock, header.mark.lock) == 0 &&
          strcmp(reparsed.mark.writer, header.mark.writer) == 0);
-    for (size_t i = 0; i < header.n_resets; i++)
-        MUST(strcmp(reparsed.resets[i].reason, header.resets[i].reason) == 0 &&
-             reparsed.resets[i].to == header.resets[i].to);
-
-    record_header_free(&header);
-    record_header_free(&reparsed);
-    free(text);
-    free(reparsed_text);
-    free(formatted);
     return 0;
 }

@@ -75,8 +75,8 @@ func TestExecRunsOnlyAnAcceptedChange(t *testing.T) {
 		changes++
 		return nil
 	}
-	expect(t, guard.Exec("file", current, change, pawl.WithRule(pawl.RuleSeq), pawl.Seq(1)), nil)
-	expect(t, guard.Exec("file", current, change, pawl.Seq(1)), pawl.ErrStaleToken)
-	expect(t, guard.Exec("file", stale, change, pawl.Seq(2)), pawl.ErrStaleToken)
+	expect(t, guard.Exec("file", current, change, pawl.WithRule(pawl.RuleGT)), nil)
+	expect(t, guard.Exec("file", current, change), pawl.ErrStaleToken)
+	expect(t, guard.Exec("file", stale, change), pawl.ErrStaleToken)
 	equal(t, changes, 1)
 }

@@ -43,17 +43,16 @@ func TestStaleTransactionCannotCommit(t *testing.T) {
 	})
 }
 
-func TestTransactionNumbersItsWrites(t *testing.T) {
+func TestTransactionFollowsTheRuleOfItsResource(t *testing.T) {
 	withEachDriver(t, func(t *testing.T, db *sql.DB) {
 		_, current := twoHolders(t)
 		store := must(pawl.OpenGuard(serviceURL(t, "postgresql")))
 		defer store.Close()
-		expect(t, store.Seal(ctx, t.Name(), current, pawl.WithRule(pawl.RuleSeq)), nil)
+		expect(t, store.Seal(ctx, t.Name(), current, pawl.WithRule(pawl.RuleGT)), nil)
 
 		tx := pawl.SQL(begin(t, db))
-		expect(t, tx.Guard(ctx, t.Name(), current, pawl.WithRule(pawl.RuleGT)), pawl.ErrUnsupported)
-		expect(t, tx.Guard(ctx, t.Name(), current, pawl.Seq(2)), nil)
-		expect(t, tx.Guard(ctx, t.Name(), current, pawl.Seq(1)), pawl.ErrStaleToken)
+		expect(t, tx.Guard(ctx, t.Name(), current), nil)
+		expect(t, tx.Guard(ctx, t.Name(), current), pawl.ErrStaleToken)
 	})
 }
 

@@ -4,14 +4,14 @@ const { ClosedError } = require('./errors.js');
 const native = require('./native.js');
 const validate = require('./validate.js');
 
-const RULES = { ge: 1, gt: 2, seq: 3 };
-const WRITE_OPTIONS = { rule: validate.oneOf(...Object.keys(RULES)), seq: validate.integer };
+const RULES = { ge: 1, gt: 2 };
+const WRITE_OPTIONS = { rule: validate.oneOf(...Object.keys(RULES)) };
 
 function writeArguments(resource, lock, options = {}) {
   validate.grant(lock);
   validate.text(resource, 'the resource');
   validate.options(options, WRITE_OPTIONS);
-  return [resource, lock.name, lock.token, RULES[options.rule], options.seq];
+  return [resource, lock.name, lock.token, RULES[options.rule]];
 }
 
 // Resolves a relative path, so that handles opened after a chdir use the same store.

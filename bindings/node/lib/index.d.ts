@@ -183,10 +183,8 @@ export interface GuardOptions {
 }
 
 export interface WriteOptions {
-  /** The rule of a new resource. A token may write often (`ge`), once (`gt`) or in `seq` order. */
-  rule?: 'ge' | 'gt' | 'seq';
-  /** The sequence number of a write under the rule `seq`, starting at 1. */
-  seq?: number;
+  /** The rule of a new resource. A token may write often (`ge`) or once (`gt`). */
+  rule?: 'ge' | 'gt';
 }
 
 export interface GuardRecord {
@@ -194,7 +192,6 @@ export interface GuardRecord {
   data: Uint8Array | null;
   lock: string;
   token: number;
-  seq: number;
   writer: string;
   modified: Date;
 }
@@ -219,7 +216,7 @@ export class Guard implements AsyncDisposable {
   ): Promise<void>;
 
   /** Refuses earlier holders from now on. Seal before reading data that you will write back. */
-  seal(resource: string, lock: Grant, options?: Omit<WriteOptions, 'seq'>): Promise<void>;
+  seal(resource: string, lock: Grant, options?: WriteOptions): Promise<void>;
 
   /**
    * Checks the token, and blocks all writers of the resource while `callback` changes data that is
@@ -251,8 +248,6 @@ export interface PgPool<Connection> {
 }
 
 export interface FenceOptions {
-  /** See {@link WriteOptions.seq}. */
-  seq?: number;
   /** The name that refusals show. */
   writer?: string;
 }

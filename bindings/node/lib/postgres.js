@@ -26,10 +26,10 @@ const NO_TRANSACTION = '25P01';
 const NO_SCHEMA = '3F000';
 
 // The settings supply the token to the triggers of protected tables.
-const FENCE = `SELECT pawl.guard($1, $2, $3::bigint, $4, $5),
+const FENCE = `SELECT pawl.guard($1, $2, $3::bigint, $4),
   pg_catalog.set_config('pawl.lock', $2, true),
   pg_catalog.set_config('pawl.token', $3::bigint::text, true),
-  pg_catalog.set_config('pawl.writer', coalesce($5, ''), true)`;
+  pg_catalog.set_config('pawl.writer', coalesce($4, ''), true)`;
 
 const LOCK_OPTIONS = { mode: validate.mode, timeout: validate.duration, key: validate.text };
 
@@ -64,8 +64,8 @@ async function query(db, sql, values) {
 function fenceValues(resource, lock, options = {}) {
   validate.grant(lock);
   validate.text(resource, 'the resource');
-  validate.options(options, { seq: validate.integer, writer: validate.text });
-  return [resource, lock.name, lock.token, options.seq ?? 0, options.writer ?? null];
+  validate.options(options, { writer: validate.text });
+  return [resource, lock.name, lock.token, options.writer ?? null];
 }
 
 async function fence(db, resource, lock, options) {

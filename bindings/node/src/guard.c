@@ -72,14 +72,13 @@ static napi_value finish_guard_job(napi_env env, struct job *base) {
     napi_set_named_property(env, result, "data", data);
     napi_set_named_property(env, result, "lock", new_string(env, record->lock));
     napi_set_named_property(env, result, "token", new_integer(env, record->token));
-    napi_set_named_property(env, result, "seq", new_integer(env, record->seq));
     napi_set_named_property(env, result, "writer", new_string(env, record->writer));
     napi_set_named_property(env, result, "modified", new_date(env, record->at_ms));
     pawl_guard_free(record);
     return result;
 }
 
-/* (guard, resource, lock, token, rule, seq, data) */
+/* (guard, resource, lock, token, rule, data) */
 static int start_guard_job(struct call *call, int (*run)(struct job *)) {
     struct guard_job *job = check_allocation(calloc(1, sizeof *job));
     job->job.run = run;
@@ -90,8 +89,7 @@ static int start_guard_job(struct call *call, int (*run)(struct job *)) {
     job->write.lock = get_string(call, call->args[2]);
     job->write.token = get_integer(call, call->args[3], 0);
     job->write.rule = get_integer(call, call->args[4], PAWL_RULE_DEFAULT);
-    job->write.seq = get_integer(call, call->args[5], 0);
-    job->data = get_bytes(call, call->args[6], &job->length);
+    job->data = get_bytes(call, call->args[5], &job->length);
     return job_start(&job->job, call);
 }
 

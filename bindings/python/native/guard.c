@@ -10,8 +10,8 @@ static int to_guard(PyObject *object, pawl_guard **ret) {
 
 static int to_write(PyObject *object, pawl_guard_write *ret) {
     *ret = (pawl_guard_write)PAWL_GUARD_WRITE_INIT;
-    return PyArg_ParseTuple(object, "O&O&LL", to_text, &ret->resource, to_text, &ret->lock,
-                            &ret->token, &ret->seq);
+    return PyArg_ParseTuple(object, "O&O&L", to_text, &ret->resource, to_text, &ret->lock,
+                            &ret->token);
 }
 
 static void drop_guard(PyObject *capsule) {
@@ -49,9 +49,8 @@ static PyObject *get(PyObject *module, PyObject *args) {
 
     const char *data = record->data ? record->data : "";
     PyObject *result =
-        Py_BuildValue("y#NLLN", record->written ? data : NULL, (Py_ssize_t)record->length,
-                      from_text(record->lock), (long long)record->token, (long long)record->seq,
-                      from_text(record->writer));
+        Py_BuildValue("y#NLN", record->written ? data : NULL, (Py_ssize_t)record->length,
+                      from_text(record->lock), (long long)record->token, from_text(record->writer));
     pawl_guard_free(record);
     return result;
 }

@@ -162,7 +162,7 @@ def test_a_store_refuses_a_stale_token(url, name, stale_and_current):
 
         for data in (b"", b"\0\xff"):
             store.put(name, current, data)
-            assert store.get(name) == pawl.Record(data, name, current.token, 0, "tester")
+            assert store.get(name) == pawl.Record(data, name, current.token, "tester")
 
     with pytest.raises(pawl.ClientClosed):
         store.get(name)

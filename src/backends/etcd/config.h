@@ -13,7 +13,7 @@
 #define NAME_BYTES 512
 #define LOCK_PREFIX_SIZE (PREFIX_MAX + 3 * NAME_BYTES + 2)
 #define KEY_SIZE (LOCK_PREFIX_SIZE + 64)
-#define INTERNAL_KEY_SIZE (PREFIX_MAX + 16) /* PREFIX + "%token" or "%guard" */
+#define INTERNAL_KEY_SIZE (PREFIX_MAX + 16) /* PREFIX + "%token" */
 
 /* A reader's key has this character after the lock's prefix. It sorts after the hexadecimal keys of
  * writers and of etcd's own clients. */

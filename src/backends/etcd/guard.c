@@ -1,6 +1,5 @@
 /* The etcd guard store. Each resource has one record, which is updated by compare-and-swap.
  *
- *   PREFIX%guard                    the default rule
  *   PREFIX%guard/RESOURCE/          the record (see record_codec.h)
  *   PREFIX%guard/RESOURCE/pending   the mark of a new holder (see store_pending_mark)
  *
@@ -110,7 +109,6 @@ static int execute_with_retry(struct guard_store *store, const struct txn *txn,
 
 struct guard_keys {
     char record[LOCK_PREFIX_SIZE + 16];
-    char rule[INTERNAL_KEY_SIZE];
     char pending[LOCK_PREFIX_SIZE + 32];
 };
 
@@ -119,26 +117,24 @@ static void make_keys(const struct guard_store *store, const char *resource,
     const struct etcd_config *config = &store->backend->config;
     char lock[LOCK_PREFIX_SIZE];
     etcd_lock_prefix(config, resource, strlen(resource), lock);
-    snprintf(ret->rule, sizeof ret->rule, "%s%%guard", config->prefix);
-    snprintf(ret->record, sizeof ret->record, "%s/%s", ret->rule, lock + strlen(config->prefix));
+    snprintf(ret->record, sizeof ret->record, "%s%%guard/%s", config->prefix,
+             lock + strlen(config->prefix));
     snprintf(ret->pending, sizeof ret->pending, "%spending", ret->record);
 }
 
 /* The state of a resource, read in one transaction. */
 struct snapshot {
-    char *text; /* Owned. The header and the data point into it. */
+    char *text; /* Owned. The data points into it. */
     struct record_header header;
     const char *data;
     size_t length;
     int64_t mod_revision; /* 0 if the key does not exist */
     struct guard_mark pending;
     int64_t pending_revision; /* 0 if the key does not exist */
-    int default_rule;
-    bool lock_held; /* always true without ?while */
+    bool lock_held;           /* always true without ?while */
 };
 
 static void snapshot_free(struct snapshot *snapshot) {
-    record_header_free(&snapshot->header);
     free(snapshot->text);
 }
 #define AUTO_SNAPSHOT __attribute__((cleanup(snapshot_free))) struct snapshot
@@ -169,8 +165,8 @@ static int parse_record(struct guard_store *store, const char *key, const char *
 static int read_snapshot(struct guard_store *store, const struct guard_keys *keys,
                          const char *resource, struct deadline deadline, struct snapshot *ret,
                          pawl_error *error) {
-    enum { RECORD, RULE, PENDING, LOCK, N_KEYS };
-    const char *const names[N_KEYS] = {keys->record, keys->rule, keys->pending, store->lock_key};
+    enum { RECORD, PENDING, LOCK, N_KEYS };
+    const char *const names[N_KEYS] = {keys->record, keys->pending, store->lock_key};
     size_t n_keys = store->lock_key ? N_KEYS : N_KEYS - 1;
 
     struct txn txn;
@@ -201,13 +197,6 @@ static int read_snapshot(struct guard_store *store, const struct guard_keys *key
         if (code) return code;
         ret->pending = pending.header.mark;
         ret->pending_revision = pending.mod_revision;
-    }
-
-    if (found[RULE]) {
-        char rule[8] = "";
-        size_t length = found[RULE]->value.len;
-        memcpy(rule, found[RULE]->value.data, length < sizeof rule ? length : sizeof rule - 1);
-        ret->default_rule = guard_rule_by_name(rule);
     }
 
     if (!found[RECORD]) return PAWL_OK;
@@ -265,32 +254,27 @@ static int store_pending_mark(struct guard_store *store, const struct guard_targ
                               struct guard_mark mark, pawl_error *error) {
     if (!snapshot->mod_revision || mark.token <= current_mark(snapshot).token) return PAWL_OK;
     mark.used = false;
-    mark.seq = 0;
 
-    const struct record_header no_resets = {0};
+    char header[RECORD_HEADER_SIZE];
     struct swap swap = {
-        .key = keys->pending, .revision = snapshot->pending_revision, .check_lock = true};
-    char *text = record_header_format(target->resource, &mark, &no_resets, NULL, 0, &swap.length);
-    if (!text) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-
+        .key = keys->pending,
+        .revision = snapshot->pending_revision,
+        .value = header,
+        .length = record_header_format(target->resource, &mark, 0, header),
+        .check_lock = true,
+    };
     bool stored; /* After a conflict, the next attempt stores the mark again. */
-    swap.value = text;
-    int code =
-        compare_and_swap(store, &swap, (struct deadline){target->deadline_ns, -1}, &stored, error);
-    free(text);
-    return code;
+    return compare_and_swap(store, &swap, (struct deadline){target->deadline_ns, -1}, &stored,
+                            error);
 }
 
-/* Checks the request and computes the new mark. For a reset, it also fills the log entry. */
+/* Checks the request and computes the new mark. */
 static int compute_next_mark(const struct snapshot *snapshot, const struct guard_request *request,
-                             struct guard_state *ret, struct guard_mark *mark,
-                             pawl_guard_reset_entry *entry) {
-    *ret = (struct guard_state){.mark = current_mark(snapshot),
-                                .default_rule = snapshot->default_rule,
-                                .now_us = clock_wall_us()};
+                             struct guard_state *ret, struct guard_mark *mark) {
+    *ret = (struct guard_state){.mark = current_mark(snapshot), .now_us = clock_wall_us()};
     if (request->intent == GUARD_RESET) {
         if (!snapshot->mod_revision) return PAWL_GNORECORD;
-        guard_reset_mark(ret, request, mark, entry);
+        guard_reset_mark(ret, request, mark);
         return PAWL_OK;
     }
 
@@ -313,25 +297,20 @@ static int try_update(struct guard_store *store, const struct guard_target *targ
     AUTO_SNAPSHOT snapshot = {0};
     struct deadline deadline = {target->deadline_ns, -1};
     struct guard_mark mark;
-    pawl_guard_reset_entry entry;
     int code = read_snapshot(store, keys, target->resource, deadline, &snapshot, error);
-    if (code == PAWL_OK) code = compute_next_mark(&snapshot, request, ret, &mark, &entry);
+    if (code == PAWL_OK) code = compute_next_mark(&snapshot, request, ret, &mark);
     if (code) return code;
     const char *data = request->intent == GUARD_WRITE ? request->data : snapshot.data;
     size_t length = request->intent == GUARD_WRITE ? request->length : snapshot.length;
-    size_t size = 0;
     if (length > RECORD_MAX)
         return error_set(error, PAWL_EINVALID, NULL,
                          "cannot write '%s': an etcd record is limited to 1400 KiB",
                          target->resource);
-    char *text =
-        record_header_format(target->resource, &mark, &snapshot.header,
-                             request->intent == GUARD_RESET ? &entry : NULL, length, &size);
-    char *record = text ? realloc(text, size + length + 1) : NULL;
-    if (!record) {
-        free(text);
-        return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-    }
+
+    char *record = malloc(RECORD_HEADER_SIZE + length);
+    if (!record) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+
+    size_t size = record_header_format(target->resource, &mark, length, record);
     if (length) memcpy(record + size, data, length);
 
     struct swap swap = {
@@ -385,37 +364,12 @@ static int etcd_guard_read(struct guard_store *store, const struct guard_target 
     if (!snapshot.mod_revision) return PAWL_GNORECORD;
 
     struct guard_mark mark = current_mark(&snapshot);
-    *ret = guard_record_new(target->resource, &mark, snapshot.data, snapshot.length,
-                            snapshot.header.resets, snapshot.header.n_resets);
+    *ret = guard_record_new(target->resource, &mark, snapshot.data, snapshot.length);
     return *ret ? PAWL_OK : error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-}
-
-static int etcd_guard_install(struct guard_store *store, int rule, int64_t deadline_ns,
-                              pawl_error *error) {
-    struct deadline deadline = {deadline_ns, -1};
-    struct guard_keys keys;
-    const char *name = guard_rule_name(rule);
-
-    make_keys(store, "-", &keys);
-    store->action = "install the guard";
-    store->resource = NULL;
-    bool done = false;
-    struct swap swap = {.key = keys.rule, .value = name, .length = strlen(name)};
-    int code = compare_and_swap(store, &swap, deadline, &done, error);
-    if (code || done) return code;
-
-    AUTO_SNAPSHOT snapshot = {0};
-    if ((code = read_snapshot(store, &keys, "-", deadline, &snapshot, error)) ||
-        snapshot.default_rule == rule)
-        return code;
-    return error_set(error, PAWL_EINVALID, http2_node(store->conn->http),
-                     "%s was installed with rule %s, not %s", http2_node(store->conn->http),
-                     snapshot.default_rule ? guard_rule_name(snapshot.default_rule) : "?", name);
 }
 
 const struct guard_store_ops guard_etcd = {.scheme = "etcd",
                                            .open = etcd_guard_open,
                                            .close = etcd_guard_close,
                                            .execute = etcd_guard_execute,
-                                           .read = etcd_guard_read,
-                                           .install = etcd_guard_install};
+                                           .read = etcd_guard_read};

@@ -3,7 +3,6 @@
  *   NAME.record     the token and data (see record_codec.h); never changed in place
  *   NAME.lock       an empty file that is locked during an update; pawl never removes it
  *   .pawl.new.NAME  the next record before the rename
- *   .pawl-guard     the default rule
  *
  * NAME is the resource name. Bytes other than [A-Za-z0-9._-], and a leading dot, are written as
  * %XX, so a name cannot escape the directory. A commit flushes the file before the rename and
@@ -26,7 +25,6 @@
 #define MAX_STEM_LENGTH 200 /* longer encoded names are shortened and end in a hash */
 #define FILE_NAME_SIZE (MAX_STEM_LENGTH + 16)
 #define HASH_SUFFIX_LENGTH (2 + 64)
-#define RULE_FILE ".pawl-guard"
 #define SHARE_WAIT_MS 1000 /* how long to wait for a new lock file to become group-writable */
 
 struct guard_store {
@@ -312,15 +310,14 @@ static int lock_file(struct guard_store *store, const char *name, const struct g
 
 /* An earlier writer may have left the temporary file. That writer may even be running, if its lock
  * file was removed. Removing the file before the record is read makes its rename fail. */
-static int lock_resource(struct guard_store *store, const char *stem,
-                         const struct guard_target *target, pawl_error *error) {
+static int lock_resource(struct guard_store *store, const struct guard_target *target,
+                         pawl_error *error) {
     char name[FILE_NAME_SIZE];
-    add_suffix(stem, ".lock", name);
+    add_suffix(store->encoded, ".lock", name);
     int code = lock_file(store, name, target, error);
     if (code) return code;
 
-    snprintf(name, sizeof name, ".pawl.new.%s", stem);
-    strcpy(store->temporary_name, name);
+    snprintf(store->temporary_name, sizeof store->temporary_name, ".pawl.new.%s", store->encoded);
     unlinkat(store->dir_fd, store->temporary_name, 0);
     return PAWL_OK;
 }
@@ -336,9 +333,9 @@ static int invalid_record_error(const struct guard_store *store, const char *nam
 }
 
 /* Reads and validates a record's header. *ret_fd is positioned at the data, or is -1 if there is
- * no record. *ret points into *ret_text, which the caller frees. */
+ * no record. */
 static int read_header(struct guard_store *store, const char *resource, const char *encoded,
-                       struct record_header *ret, char **ret_text, int *ret_fd, pawl_error *error) {
+                       struct record_header *ret, int *ret_fd, pawl_error *error) {
     char name[FILE_NAME_SIZE];
     add_suffix(encoded, ".record", name);
     AUTO_CLOSE int fd = -1;
@@ -348,41 +345,18 @@ static int read_header(struct guard_store *store, const char *resource, const ch
         return code;
     }
 
-    AUTO_FREE char *text = NULL;
     off_t data_offset;
     off_t size = lseek(fd, 0, SEEK_END);
-    const char *problem = record_header_read(fd, &text, ret, &data_offset);
+    const char *problem = record_header_read(fd, ret, &data_offset);
     if (!problem && strcmp(ret->resource, resource) != 0)
         problem = "it belongs to another resource";
     if (!problem && data_offset + (off_t)ret->length != size) problem = "its length is wrong";
     if (!problem && lseek(fd, data_offset, SEEK_SET) < 0) problem = "it cannot be read";
-    if (problem) {
-        record_header_free(ret);
-        return invalid_record_error(store, name, problem, error);
-    }
+    if (problem) return invalid_record_error(store, name, problem, error);
 
     *ret_fd = fd;
-    *ret_text = text;
     fd = -1;
-    text = NULL;
     return PAWL_OK;
-}
-
-/* Reads the default rule, which is PAWL_RULE_DEFAULT if the store is not installed. */
-static int read_default_rule(struct guard_store *store, int *ret_rule, pawl_error *error) {
-    AUTO_CLOSE int fd = -1;
-    char text[64] = "";
-    char name[16];
-    int code = open_file(store, RULE_FILE, O_RDONLY, &fd, error);
-    if (code) return code;
-
-    *ret_rule = PAWL_RULE_DEFAULT;
-    if (fd < 0) return PAWL_OK;
-    if (read(fd, text, sizeof text - 1) < 0) return system_error(store, error, "read", RULE_FILE);
-    if (sscanf(text, "pawl guard set 1\nrule %15s", name) == 1)
-        *ret_rule = guard_rule_by_name(name);
-    return *ret_rule ? PAWL_OK
-                     : invalid_record_error(store, RULE_FILE, "it contains no valid rule", error);
 }
 
 /* --- Store operations --- */
@@ -404,18 +378,15 @@ static int dir_begin(struct guard_store *store, const struct guard_target *targe
 
     snprintf(store->resource, sizeof store->resource, "%s", target->resource);
     encode_name(target->resource, store->encoded);
-    code = lock_resource(store, store->encoded, target, error);
+    code = lock_resource(store, target, error);
     if (code) return code;
 
     struct guard_state state = {.now_us = clock_wall_us()};
     struct record_header header = {0};
-    AUTO_FREE char *text = NULL;
     AUTO_CLOSE int fd = -1;
 
     code = check_still_locked(store, error);
-    if (!code)
-        code = read_header(store, target->resource, store->encoded, &header, &text, &fd, error);
-    if (code == PAWL_OK && fd < 0) code = read_default_rule(store, &state.default_rule, error);
+    if (!code) code = read_header(store, target->resource, store->encoded, &header, &fd, error);
     if (code)
         dir_end(store);
     else {
@@ -423,7 +394,6 @@ static int dir_begin(struct guard_store *store, const struct guard_target *targe
         *ret = state;
     }
 
-    record_header_free(&header);
     return code;
 }
 
@@ -431,18 +401,14 @@ static int dir_commit(struct guard_store *store, const struct guard_change *chan
                       pawl_error *error) {
     char name[FILE_NAME_SIZE];
     struct record_header header = {0};
-    AUTO_FREE char *text = NULL;
-    AUTO_FREE char *new_header = NULL;
     AUTO_CLOSE int fd = -1;
-    int code = read_header(store, store->resource, store->encoded, &header, &text, &fd, error);
+    int code = read_header(store, store->resource, store->encoded, &header, &fd, error);
     if (code) return code;
 
     size_t length = change->data ? change->length : header.length;
-    size_t new_header_length;
-    new_header = record_header_format(store->resource, change->mark, &header, change->reset, length,
-                                      &new_header_length);
-    record_header_free(&header);
-    if (!new_header) return error_set(error, PAWL_EINTERNAL, store->path, "out of memory");
+    char new_header[RECORD_HEADER_SIZE];
+    size_t new_header_length =
+        record_header_format(store->resource, change->mark, length, new_header);
 
     add_suffix(store->encoded, ".record", name);
     struct file_content content = {.header = new_header,
@@ -466,52 +432,22 @@ static int dir_read(struct guard_store *store, const struct guard_target *target
 
     encode_name(target->resource, encoded);
     struct record_header header = {0};
-    AUTO_FREE char *text = NULL;
     AUTO_FREE char *data = NULL;
     AUTO_CLOSE int fd = -1;
-    code = read_header(store, target->resource, encoded, &header, &text, &fd, error);
+    code = read_header(store, target->resource, encoded, &header, &fd, error);
     if (code) return code;
     if (fd < 0) return PAWL_GNORECORD;
 
     data = malloc(header.length + 1);
-    if (!data)
-        code = error_set(error, PAWL_EINTERNAL, store->path, "out of memory");
-    else if (!read_all(fd, data, header.length))
-        code = system_error(store, error, "read", encoded);
-    pawl_guard_record *record = NULL;
-    if (!code) {
-        record = guard_record_new(target->resource, &header.mark, data, header.length,
-                                  header.resets, header.n_resets);
-        if (!record) code = error_set(error, PAWL_EINTERNAL, store->path, "out of memory");
-    }
+    if (!data) return error_set(error, PAWL_EINTERNAL, store->path, "out of memory");
+    if (!read_all(fd, data, header.length)) return system_error(store, error, "read", encoded);
 
-    record_header_free(&header);
-    if (!code) *ret = record;
-    return code;
-}
+    pawl_guard_record *record =
+        guard_record_new(target->resource, &header.mark, data, header.length);
+    if (!record) return error_set(error, PAWL_EINTERNAL, store->path, "out of memory");
 
-static int dir_install(struct guard_store *store, int rule, int64_t deadline_ns,
-                       pawl_error *error) {
-    char text[64];
-    int code = open_directory(store, true, error);
-    int installed = PAWL_RULE_DEFAULT;
-    if (code) return code;
-
-    snprintf(store->resource, sizeof store->resource, "%s", RULE_FILE);
-    struct guard_target target = {.deadline_ns = deadline_ns};
-    code = lock_resource(store, RULE_FILE, &target, error);
-    if (code) return code;
-
-    code = read_default_rule(store, &installed, error);
-    if (!code && installed == PAWL_RULE_DEFAULT) {
-        int n = snprintf(text, sizeof text, "pawl guard set 1\nrule %s\n", guard_rule_name(rule));
-        struct file_content content = {.header = text, .header_length = (size_t)n, .old_fd = -1};
-        code = replace_file(store, RULE_FILE, &content, error);
-    } else if (!code && installed != rule)
-        code = error_set(error, PAWL_EINVALID, store->path, "%s was installed with rule %s, not %s",
-                         store->path, guard_rule_name(installed), guard_rule_name(rule));
-    dir_end(store);
-    return code;
+    *ret = record;
+    return PAWL_OK;
 }
 
 const struct guard_store_ops guard_dir = {.scheme = "dir",
@@ -521,5 +457,4 @@ const struct guard_store_ops guard_dir = {.scheme = "dir",
                                           .commit = dir_commit,
                                           .end = dir_end,
                                           .fd = dir_fd,
-                                          .read = dir_read,
-                                          .install = dir_install};
+                                          .read = dir_read};

@@ -4,7 +4,7 @@
 #define PAWL_BACKENDS_POSTGRESQL_CONSTANTS_H
 
 /* Stored in pawl.meta. Increment it whenever a table or the meaning of a function changes. */
-#define SCHEMA_LAYOUT 3
+#define SCHEMA_LAYOUT 4
 
 #define MAX_NAME_BYTES 512 /* for lock and resource names */
 

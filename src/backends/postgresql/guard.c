@@ -18,7 +18,6 @@
 enum {
     MARK_LOCK,
     MARK_TOKEN,
-    MARK_SEQ,
     MARK_RULE,
     MARK_USED,
     MARK_WRITTEN,
@@ -30,8 +29,6 @@ enum {
 
 /* The result columns of pawl.guard_step. */
 enum { STEP_STATUS, STEP_NOW_US, STEP_MARK, STEP_COLUMN_COUNT = STEP_MARK + MARK_SERVICE + 1 };
-
-enum { RESET_AT_US, RESET_FROM, RESET_TO, RESET_WRITER, RESET_REASON };
 
 struct guard_store {
     struct backend *backend;
@@ -100,7 +97,7 @@ static enum op_result query_with_timeout(struct backend_conn *conn, const char *
 
     char *script = pg_script_bind(conn, unbound, n, values);
     if (!script) {
-        error_set(error, PAWL_EINVALID, NULL, "names, reasons and expressions must be valid UTF-8");
+        error_set(error, PAWL_EINVALID, NULL, "names and expressions must be valid UTF-8");
         return OP_FAILED;
     }
 
@@ -147,7 +144,6 @@ static int run_query(struct guard_store *store, query_fn *query, const char *sql
 static void parse_mark(const PGresult *result, int offset, struct guard_mark *ret) {
     *ret = (struct guard_mark){
         .token = (uint64_t)result_int(result, 0, offset + MARK_TOKEN),
-        .seq = (uint64_t)result_int(result, 0, offset + MARK_SEQ),
         .rule = guard_rule_by_name(PQgetvalue(result, 0, offset + MARK_RULE)),
         .used = result_bool(result, 0, offset + MARK_USED),
         .written = result_bool(result, 0, offset + MARK_WRITTEN),
@@ -168,8 +164,7 @@ static int parse_step_result(const struct guard_store *store, const PGresult *re
                     {"wrong-lock", PAWL_GWRONGLOCK},
                     {"damaged", PAWL_GBADTOKEN},
                     {"no-token", PAWL_GNOTOKEN},
-                    {"rule", PAWL_EINVALID},
-                    {"seq", PAWL_EINVALID}};
+                    {"rule", PAWL_EINVALID}};
 
     const char *status = PQntuples(result) == 1 && PQnfields(result) == STEP_COLUMN_COUNT
                              ? PQgetvalue(result, 0, STEP_STATUS)
@@ -207,13 +202,12 @@ static int reset(struct guard_store *store, const struct guard_target *target,
                  const struct guard_request *request, pawl_error *error) {
     char token[24];
     snprintf(token, sizeof token, "%" PRId64, request->fence.token);
-    const char *new_lock = *request->fence.lock ? request->fence.lock : NULL;
-    const char *values[] = {target->resource, token, request->reason, request->writer, new_lock};
+    const char *values[] = {target->resource, token, request->writer};
 
     AUTO_RESULT result = NULL;
     struct deadline deadline = {target->deadline_ns, -1};
-    int code = run_query(store, query_with_timeout, "SELECT pawl.guard_reset($1, $2, $3, $4, $5)",
-                         5, values, target->resource, deadline, &result, error);
+    int code = run_query(store, query_with_timeout, "SELECT pawl.guard_reset($1, $2, $3)", 3,
+                         values, target->resource, deadline, &result, error);
     if (code) return code;
     return PQntuples(result) == 1 && result_bool(result, 0, 0) ? PAWL_OK : PAWL_GNORECORD;
 }
@@ -225,16 +219,13 @@ static int call_step(struct guard_store *store, const struct guard_target *targe
     const struct guard_fence *fence = &request->fence;
     int wait_ms = clock_poll_ms(clock_now_ns(), target->deadline_ns);
     char token[24];
-    char seq[24];
     char wait[24];
     snprintf(token, sizeof token, "%" PRId64, fence->token);
-    snprintf(seq, sizeof seq, "%" PRId64, fence->seq);
     snprintf(wait, sizeof wait, "%d", wait_ms);
     const char *values[] = {request->intent == GUARD_WRITE ? "put" : "seal",
                             target->resource,
                             fence->lock,
                             token,
-                            seq,
                             fence->rule ? guard_rule_name(fence->rule) : "",
                             request->writer,
                             fence->service ? fence->service : "",
@@ -243,8 +234,8 @@ static int call_step(struct guard_store *store, const struct guard_target *targe
                             wait_ms < 0 ? NULL : wait};
 
     struct deadline deadline = {clock_after_ms(target->deadline_ns, GRACE_MS), -1};
-    const char *sql = "SELECT * FROM pawl.guard_step($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)";
-    return run_query(store, pg_query_unprepared, sql, 11, values, target->resource, deadline, ret,
+    const char *sql = "SELECT * FROM pawl.guard_step($1, $2, $3, $4, $5, $6, $7, $8, $9, $10)";
+    return run_query(store, pg_query_unprepared, sql, 10, values, target->resource, deadline, ret,
                      error);
 }
 
@@ -282,27 +273,15 @@ static int store_execute(struct guard_store *store, const struct guard_target *t
 
 /* --- reading --- */
 
-static int build_record(const char *resource, const PGresult *result, const PGresult *resets,
-                        pawl_guard_record **ret) {
+static int build_record(const char *resource, const PGresult *result, pawl_guard_record **ret) {
     struct guard_mark mark;
     parse_mark(result, 0, &mark);
-
-    int reset_count = PQntuples(resets);
-    pawl_guard_reset_entry *entries = calloc((size_t)reset_count + 1, sizeof *entries);
-    for (int i = 0; entries && i < reset_count; i++)
-        entries[i] = (pawl_guard_reset_entry){
-            PQgetvalue(resets, i, RESET_WRITER),       PQgetvalue(resets, i, RESET_REASON),
-            result_int(resets, i, RESET_FROM),         result_int(resets, i, RESET_TO),
-            result_int(resets, i, RESET_AT_US) / 1000,
-        };
 
     size_t length = 0;
     const char *encoded = PQgetvalue(result, 0, MARK_DATA);
     unsigned char *data = PQunescapeBytea((const unsigned char *)encoded, &length);
-    if (entries && data)
-        *ret = guard_record_new(resource, &mark, data, length, entries, (size_t)reset_count);
+    if (data) *ret = guard_record_new(resource, &mark, data, length);
 
-    free(entries);
     PQfreemem(data);
     return *ret ? PAWL_OK : PAWL_EINTERNAL;
 }
@@ -310,60 +289,31 @@ static int build_record(const char *resource, const PGresult *result, const PGre
 static int store_read(struct guard_store *store, const struct guard_target *target,
                       pawl_guard_record **ret, pawl_error *error) {
     AUTO_RESULT result = NULL;
-    AUTO_RESULT resets = NULL;
     struct deadline deadline = {target->deadline_ns, -1};
     const char *values[] = {target->resource};
 
     int code =
         run_query(store, pg_query_unprepared,
-                  "SELECT lock, token, seq, rule, used, written, writer, at_us, service, data "
+                  "SELECT lock, token, rule, used, written, writer, at_us, service, data "
                   "FROM pawl.guarded WHERE resource OPERATOR(pg_catalog.=) $1::pg_catalog.text",
                   1, values, target->resource, deadline, &result, error);
     if (code) return code;
     if (PQntuples(result) == 0) return PAWL_GNORECORD;
 
-    code = run_query(store, pg_query_unprepared,
-                     "SELECT at_us, from_token, to_token, writer, why FROM pawl.guard_reset "
-                     "WHERE resource OPERATOR(pg_catalog.=) $1::pg_catalog.text ORDER BY id",
-                     1, values, target->resource, deadline, &resets, error);
-    if (code) return code;
-
     *ret = NULL;
-    code = build_record(target->resource, result, resets, ret);
+    code = build_record(target->resource, result, ret);
     return code ? error_set(error, code, NULL, "out of memory") : code;
 }
 
 /* --- installing --- */
 
-static int install_schema(struct guard_store *store, struct deadline deadline, pawl_error *error) {
+static int store_install(struct guard_store *store, int64_t deadline_ns, pawl_error *error) {
+    struct deadline deadline = {deadline_ns, -1};
     pawl_error cause = PAWL_ERROR_INIT;
     if (pg_init(store->backend, 0, deadline, &cause) == OP_OK) return PAWL_OK;
 
     error_copy(error, &cause);
     return cause.code;
-}
-
-static int store_install(struct guard_store *store, int rule, int64_t deadline_ns,
-                         pawl_error *error) {
-    AUTO_RESULT result = NULL;
-    struct deadline deadline = {deadline_ns, -1};
-    const char *values[] = {guard_rule_name(rule)};
-
-    int code = install_schema(store, deadline, error);
-    if (code) return code;
-
-    /* Only a separate statement sees the rule of a concurrent installation. */
-    code = run_query(store, query_with_timeout,
-                     "INSERT INTO pawl.guard_set (rule) VALUES ($1) ON CONFLICT DO NOTHING;"
-                     "SELECT rule FROM pawl.guard_set",
-                     1, values, "guards", deadline, &result, error);
-    if (code) return code;
-
-    const char *installed_rule = PQntuples(result) > 0 ? PQgetvalue(result, 0, 0) : "?";
-    if (strcmp(installed_rule, values[0]) == 0) return PAWL_OK;
-    return error_set(error, PAWL_EINVALID, store->conn->node,
-                     "%s was installed with rule %s, not %s", store->conn->node, installed_rule,
-                     values[0]);
 }
 
 static int store_protect(struct guard_store *store, const char *table, const char *expression,
@@ -402,7 +352,7 @@ static int store_protect(struct guard_store *store, const char *table, const cha
 static int store_set_access(struct guard_store *store, const char *role, bool allow,
                             int64_t deadline_ns, pawl_error *error) {
     struct deadline deadline = {deadline_ns, -1};
-    int code = install_schema(store, deadline, error);
+    int code = store_install(store, deadline_ns, error);
     if (code) return code;
 
     AUTO_RESULT result = NULL;

@@ -90,20 +90,18 @@ PAWL_EXPORT int pawl_postgres_guard(PGconn *conn, const pawl_guard_write *given,
     if (code) return code;
 
     char token[24];
-    char seq[24];
-    const char *values[] = {
-        write.resource, write.lock, token, seq, write.writer, write.service ? write.service : ""};
+    const char *values[] = {write.resource, write.lock, token, write.writer,
+                            write.service ? write.service : ""};
     snprintf(token, sizeof token, "%" PRId64, write.token);
-    snprintf(seq, sizeof seq, "%" PRId64, write.seq);
 
     code = check_in_transaction(conn, error);
     if (code) return code;
     return execute(conn,
-                   write.service ? "SELECT pawl.guard($1, $2, $3, $4, $5) FROM "
-                                   "pg_catalog.set_config('pawl.service', $6, true)"
-                                 : "SELECT pawl.guard($1, $2, $3, $4, $5) WHERE $6 "
+                   write.service ? "SELECT pawl.guard($1, $2, $3, $4) FROM "
+                                   "pg_catalog.set_config('pawl.service', $5, true)"
+                                 : "SELECT pawl.guard($1, $2, $3, $4) WHERE $5 "
                                    "OPERATOR(pg_catalog.=) ''::pg_catalog.text",
-                   6, values, error);
+                   5, values, error);
 }
 
 /* Finds out whether an update changed no row because the token is stale or the row is missing. A

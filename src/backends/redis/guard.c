@@ -1,7 +1,5 @@
-/* Stores guard records in Redis. Each operation is one call of lua/guard.lua.
- *
- *   PREFIX "%g:" RESOURCE   the record, a hash
- *   PREFIX "%g"             the default rule
+/* Stores guard records in Redis. Each operation is one call of lua/guard.lua. The record of a
+ * resource is the hash PREFIX "%g:" RESOURCE.
  *
  * Records are only as durable as the server. A failover may lose the latest writes. */
 #include "backends/redis/conn.h"
@@ -16,13 +14,11 @@
 #define MAX_DATA_BYTES (INT64_C(32) << 20) /* Half of the maximum reply size. */
 #define IDLE_NS (10 * NS_PER_MS)
 #define ROLE_CHECK_NS (10 * NS_PER_MS)
-#define RESET_FIELD_PREFIX "reset:"
 
 /* The fields of a record, in the order in which guard.lua returns them. */
 enum {
     FIELD_LOCK,
     FIELD_TOKEN,
-    FIELD_SEQ,
     FIELD_RULE,
     FIELD_USED,
     FIELD_WRITTEN,
@@ -102,19 +98,14 @@ static int prepare_connection(struct guard_store *store, const char *action, con
     return result == OP_OK ? PAWL_OK : report_failure(store, error);
 }
 
-struct record_keys {
-    char record[RESP_KEY_SIZE + sizeof "%g:"];
-    char default_rule[RESP_PREFIX_MAX + sizeof "%g"];
-};
+#define RECORD_KEY_SIZE (RESP_KEY_SIZE + sizeof "%g:")
 
-static void format_keys(const struct guard_store *store, const char *resource,
-                        struct record_keys *ret) {
+static void format_key(const struct guard_store *store, const char *resource,
+                       char ret[RECORD_KEY_SIZE]) {
     const struct resp_config *config = store->conn->config;
     char key[RESP_KEY_SIZE];
     resp_lock_key(config, resource, strlen(resource), key);
-    snprintf(ret->record, sizeof ret->record, "%s%%g:%s", config->prefix,
-             key + config->prefix_length);
-    snprintf(ret->default_rule, sizeof ret->default_rule, "%s%%g", config->prefix);
+    snprintf(ret, RECORD_KEY_SIZE, "%s%%g:%s", config->prefix, key + config->prefix_length);
 }
 
 static const struct {
@@ -122,12 +113,10 @@ static const struct {
     int code;
 } rejections[] = {{"stale", PAWL_GSTALE},        {"wrong-lock", PAWL_GWRONGLOCK},
                   {"damaged", PAWL_GBADTOKEN},   {"no-token", PAWL_GNOTOKEN},
-                  {"no-record", PAWL_GNORECORD}, {"rule", PAWL_EINVALID},
-                  {"seq", PAWL_EINVALID}};
+                  {"no-record", PAWL_GNORECORD}, {"rule", PAWL_EINVALID}};
 
 static void parse_mark(const char *const fields[N_FIELDS], struct guard_mark *ret) {
     *ret = (struct guard_mark){.token = strtoull(fields[FIELD_TOKEN], NULL, 10),
-                               .seq = strtoull(fields[FIELD_SEQ], NULL, 10),
                                .rule = guard_rule_by_name(fields[FIELD_RULE]),
                                .used = *fields[FIELD_USED] == '1',
                                .written = *fields[FIELD_WRITTEN] == '1',
@@ -161,61 +150,30 @@ static int parse_script_reply(struct guard_store *store, const redisReply *reply
     return PAWL_EUNREACHABLE;
 }
 
-static int run_command(struct guard_store *store, const char *const argv[], redisReply **ret,
-                       pawl_error *error) {
-    enum op_result result = redis_run_argv(store->conn, store->command, argv, ret);
-    return result == OP_OK ? PAWL_OK : report_failure(store, error);
-}
-
-/* In a cluster, the record is the only key, because the default rule may be on another node.
- * `default_rule` is NULL until the script has asked for it. */
-static int run_script(struct guard_store *store, const struct record_keys *keys,
-                      const struct guard_request *request, const char *default_rule,
-                      redisReply **ret, pawl_error *error) {
+static int run_script(struct guard_store *store, const char *key,
+                      const struct guard_request *request, redisReply **ret, pawl_error *error) {
     static const char *const operations[] = {"seal", "put", "reset"};
-    char token[24], seq[24], options[64];
-    snprintf(options, sizeof options, "%d now=%" PRId64 "%s%.8s", request->fence.accept_jump != 0,
-             clock_wall_us(), default_rule ? " default=" : "", default_rule ? default_rule : "");
+    char token[24], options[64];
+    snprintf(options, sizeof options, "%d now=%" PRId64, request->fence.accept_jump != 0,
+             clock_wall_us());
 
     struct resp_args args = {0};
     struct redis_command command = store->command;
     command.script = &script_guard;
     command.args = &args;
-    resp_arg_string(&args, keys->record);
-    if (!store->conn->cluster) resp_arg_string(&args, keys->default_rule);
-    command.n_keys = args.n;
+    resp_arg_string(&args, key);
 
     resp_arg_string(&args, operations[request->intent]);
     resp_arg_string(&args, request->fence.lock);
     resp_arg(&args, token, (size_t)snprintf(token, sizeof token, "%" PRId64, request->fence.token));
-    resp_arg(&args, seq, (size_t)snprintf(seq, sizeof seq, "%" PRId64, request->fence.seq));
     resp_arg_string(&args, request->fence.rule ? guard_rule_name(request->fence.rule) : "");
     resp_arg_string(&args, request->writer);
     resp_arg_string(&args, request->fence.service ? request->fence.service : "");
     resp_arg_string(&args, options);
     if (request->intent == GUARD_WRITE)
         resp_arg(&args, request->data ? request->data : "", request->length);
-    if (request->intent == GUARD_RESET) resp_arg_string(&args, request->reason);
 
     return redis_run(store->conn, &command, ret) == OP_OK ? PAWL_OK : report_failure(store, error);
-}
-
-static bool needs_default_rule(const redisReply *reply) {
-    const char *reason = reply->elements ? reply->element[REPLY_REASON]->str : NULL;
-    return reason && strcmp(reason, "no-default") == 0;
-}
-
-static int run_with_default_rule(struct guard_store *store, const struct record_keys *keys,
-                                 const struct guard_request *request, struct guard_state *ret,
-                                 pawl_error *error) {
-    AUTO_REPLY rule = NULL;
-    int code =
-        run_command(store, (const char *const[]){"GET", keys->default_rule, NULL}, &rule, error);
-    if (code) return code;
-
-    AUTO_REPLY reply = NULL;
-    code = run_script(store, keys, request, rule->str ? rule->str : "ge", &reply, error);
-    return code ? code : parse_script_reply(store, reply, ret, error);
 }
 
 /* A replica may be writable. A failover can lose the latest writes anyway, so a busy writer does
@@ -242,57 +200,27 @@ static int redis_guard_execute(struct guard_store *store, const struct guard_tar
     if (code) return code;
 
     AUTO_REPLY reply = NULL;
-    struct record_keys keys;
-    format_keys(store, target->resource, &keys);
+    char key[RECORD_KEY_SIZE];
+    format_key(store, target->resource, key);
     check_role_when_due(store);
-    code = run_script(store, &keys, request, NULL, &reply, error);
+    code = run_script(store, key, request, &reply, error);
     if (code) return code;
 
-    if (needs_default_rule(reply)) return run_with_default_rule(store, &keys, request, ret, error);
     return parse_script_reply(store, reply, ret, error);
 }
 
-/* Parses "TIME FROM TO\nREASON\nWRITER" in place. */
-static bool parse_reset(char *text, pawl_guard_reset_entry *ret) {
-    int64_t at_us;
-    int end = 0;
-    char *reason = strchr(text, '\n');
-    char *writer = reason ? strchr(reason + 1, '\n') : NULL;
-    if (!writer) return false;
-
-    *reason = *writer = 0;
-    int n_parsed =
-        sscanf(text, "%" SCNd64 " %" SCNd64 " %" SCNd64 "%n", &at_us, &ret->from, &ret->to, &end);
-    if (n_parsed != 3 || text[end]) return false;
-
-    ret->at_ms = at_us / 1000;
-    ret->reason = reason + 1;
-    ret->writer = writer + 1;
-    return true;
-}
-
-static bool is_reset_field(const char *name) {
-    return strncmp(name, RESET_FIELD_PREFIX, strlen(RESET_FIELD_PREFIX)) == 0;
-}
-
-/* Parses an HGETALL reply, modifying its strings. Returns NULL if it is not a valid record. */
+/* Parses an HGETALL reply. Returns NULL if it is not a valid record. */
 static pawl_guard_record *parse_record(const char *resource, const redisReply *hash) {
-    static const char *const names[] = {"lock",    "token", "seq", "rule",   "used",
-                                        "written", "by",    "at",  "service"};
-    const char *fields[N_FIELDS] = {"", "", "", "", "", "", "", "", ""};
+    static const char *const names[] = {"lock",    "token", "rule", "used",
+                                        "written", "by",    "at",   "service"};
+    const char *fields[N_FIELDS] = {"", "", "", "", "", "", "", ""};
     const char *data = "";
     struct guard_mark mark;
-    size_t length = 0, n_resets = 0;
+    size_t length = 0;
 
     for (size_t i = 0; i + 1 < hash->elements; i += 2) {
         if (!hash->element[i]->str || !hash->element[i + 1]->str) return NULL;
-        n_resets += is_reset_field(hash->element[i]->str);
-    }
 
-    pawl_guard_reset_entry *resets = calloc(n_resets + 1, sizeof *resets);
-    bool valid = resets;
-
-    for (size_t i = 0; i + 1 < hash->elements && valid; i += 2) {
         const redisReply *value = hash->element[i + 1];
         const char *name = hash->element[i]->str;
         if (strcmp(name, "data") == 0) {
@@ -301,46 +229,37 @@ static pawl_guard_record *parse_record(const char *resource, const redisReply *h
         }
         for (int field = 0; field < N_FIELDS; field++)
             if (strcmp(names[field], name) == 0) fields[field] = value->str;
-        if (!is_reset_field(name)) continue;
-
-        size_t number = strtoul(name + strlen(RESET_FIELD_PREFIX), NULL, 10);
-        bool is_new = number >= 1 && number <= n_resets && !resets[number - 1].reason;
-        valid = is_new && parse_reset(value->str, &resets[number - 1]);
     }
 
     parse_mark(fields, &mark);
-    if (!valid || !mark.rule || !*mark.lock || !mark.token) {
-        free(resets);
-        return NULL;
-    }
-
-    pawl_guard_record *record = guard_record_new(resource, &mark, data, length, resets, n_resets);
-    free(resets);
-    return record;
+    if (!mark.rule || !*mark.lock || !mark.token) return NULL;
+    return guard_record_new(resource, &mark, data, length);
 }
 
 /* Sets store->error on failure. */
 static int read_hash(struct guard_store *store, const struct guard_target *target,
-                     struct record_keys *ret_keys, redisReply **ret) {
+                     char ret_key[RECORD_KEY_SIZE], redisReply **ret) {
     struct deadline deadline = {target->deadline_ns, -1};
     int code = prepare_connection(store, "read", target->resource, deadline, NULL);
     if (code) return code;
 
-    format_keys(store, target->resource, ret_keys);
+    format_key(store, target->resource, ret_key);
     redis_require_primary(store->conn);
-    return run_command(store, (const char *const[]){"HGETALL", ret_keys->record, NULL}, ret, NULL);
+    const char *const argv[] = {"HGETALL", ret_key, NULL};
+    enum op_result result = redis_run_argv(store->conn, store->command, argv, ret);
+    return result == OP_OK ? PAWL_OK : store->error.code;
 }
 
 static int redis_guard_read(struct guard_store *store, const struct guard_target *target,
                             pawl_guard_record **ret, pawl_error *error) {
     AUTO_REPLY hash = NULL;
-    struct record_keys keys;
-    int code = read_hash(store, target, &keys, &hash);
+    char key[RECORD_KEY_SIZE];
+    int code = read_hash(store, target, key, &hash);
 
     /* A new connection looks for the primary again. */
     bool connection_broke = code && !hash && store->conn;
     if (connection_broke && clock_now_ns() < target->deadline_ns)
-        code = read_hash(store, target, &keys, &hash);
+        code = read_hash(store, target, key, &hash);
     if (code) return report_failure(store, error);
     if (hash->elements == 0) return PAWL_GNORECORD;
 
@@ -349,37 +268,11 @@ static int redis_guard_read(struct guard_store *store, const struct guard_target
     return error_set(
         error, PAWL_EUNSAFE, store->conn->last_node->link.name,
         "%s: the key %s is not a guard record and was left unchanged; inspect it with redis-cli",
-        store->conn->last_node->link.name, keys.record);
-}
-
-static int redis_guard_install(struct guard_store *store, int rule, int64_t deadline_ns,
-                               pawl_error *error) {
-    AUTO_REPLY created = NULL;
-    AUTO_REPLY stored_rule = NULL;
-    struct deadline deadline = {deadline_ns, -1};
-    struct record_keys keys;
-    int code = prepare_connection(store, "install the guard", "", deadline, error);
-    if (code) return code;
-
-    format_keys(store, "", &keys);
-    code = run_command(
-        store, (const char *const[]){"SETNX", keys.default_rule, guard_rule_name(rule), NULL},
-        &created, error);
-    if (code == PAWL_OK)
-        code = run_command(store, (const char *const[]){"GET", keys.default_rule, NULL},
-                           &stored_rule, error);
-    if (code) return code;
-    if (stored_rule->type == REDIS_REPLY_STRING &&
-        strcmp(stored_rule->str, guard_rule_name(rule)) == 0)
-        return PAWL_OK;
-    return error_set(error, PAWL_EINVALID, store->conn->last_node->link.name,
-                     "%s was installed with rule %.20s, not %s", store->conn->last_node->link.name,
-                     stored_rule->str ? stored_rule->str : "?", guard_rule_name(rule));
+        store->conn->last_node->link.name, key);
 }
 
 const struct guard_store_ops guard_redis = {.scheme = "redis",
                                             .open = redis_guard_open,
                                             .close = redis_guard_close,
                                             .execute = redis_guard_execute,
-                                            .read = redis_guard_read,
-                                            .install = redis_guard_install};
+                                            .read = redis_guard_read};

@@ -41,7 +41,6 @@ struct mirror {
     char resource[24];
     struct guard_mark mark; /* The rule is 0 until the resource has a record. */
     char data[24];
-    size_t resets;
 };
 
 /* Applies one random operation to the guard and the mirror. Returns NULL if they agree, and a

@@ -31,7 +31,7 @@ static void test_put_accepts_equal_or_higher_tokens(void **data) {
 
     assert_int_equal(pawl_guard_get(guard, "balance", &record, &error), PAWL_GNORECORD);
     assert_null(record);
-    assert_int_equal(pawl_guard_reset(guard, "balance", 5, NULL, "why", &error), PAWL_GNORECORD);
+    assert_int_equal(pawl_guard_reset(guard, "balance", 5, NULL, &error), PAWL_GNORECORD);
 
     assert_int_equal(put("balance", 7, "1000"), PAWL_OK);
     assert_record("balance", 7, "1000");
@@ -50,7 +50,6 @@ static void test_put_accepts_equal_or_higher_tokens(void **data) {
     assert_string_equal(record->writer, "worker 1");
     assert_int_equal(record->rule, PAWL_RULE_GE);
     assert_true(llabs(record->at_ms / 1000 - (int64_t)time(NULL)) < 60);
-    assert_int_equal(record->n_resets, 0);
     pawl_guard_free(record);
 }
 
@@ -135,60 +134,31 @@ static void test_seal_stops_the_old_holder_before_the_new_one_writes(void **data
     assert_int_equal(put("fresh", 9, "x"), PAWL_GSTALE);
 }
 
-static void test_reset_sets_token_and_is_logged(void **data) {
+static void test_reset_sets_token_and_records_its_writer(void **data) {
     (void)data;
     assert_int_equal(put("r", 100, "data"), PAWL_OK);
-    assert_int_equal(pawl_guard_reset(guard, "r", 50, "ana", "counter lost with db1", &error),
-                     PAWL_OK);
+    assert_int_equal(pawl_guard_reset(guard, "r", 50, "ana", &error), PAWL_OK);
     assert_record("r", 50, "data");
     assert_int_equal(put("r", 49, "x"), PAWL_GSTALE);
+    assert_error_contains("current is 50, sealed by ana");
 
     pawl_guard_write other = make_write("r", 60);
     other.lock = "other";
     assert_int_equal(pawl_guard_put(guard, &other, "x", 1, &error), PAWL_GWRONGLOCK);
     assert_int_equal(put("r", 51, "new"), PAWL_OK);
 
-    assert_int_equal(pawl_guard_reset(guard, "r", 200, NULL, "and up again", &error), PAWL_OK);
+    assert_int_equal(pawl_guard_reset(guard, "r", 200, NULL, &error), PAWL_OK);
     assert_int_equal(put("r", 199, "x"), PAWL_GSTALE);
 
-    pawl_guard_record *record = NULL;
-    assert_int_equal(pawl_guard_get(guard, "r", &record, &error), PAWL_OK);
-    assert_int_equal(record->n_resets, 2);
-    assert_int_equal(record->resets[0].from, 100);
-    assert_int_equal(record->resets[0].to, 50);
-    assert_string_equal(record->resets[0].writer, "ana");
-    assert_string_equal(record->resets[0].reason, "counter lost with db1");
-    assert_int_equal(record->resets[1].from, 51);
-    assert_int_equal(record->resets[1].to, 200);
-    assert_true(record->resets[1].at_ms >= record->resets[0].at_ms);
-    pawl_guard_free(record);
-
-    assert_int_equal(pawl_guard_reset(guard, "r", 0, NULL, "x", &error), PAWL_EINVALID);
-    assert_int_equal(pawl_guard_reset(guard, "r", MAX_TOKEN + 1, NULL, "x", &error), PAWL_EINVALID);
-    assert_int_equal(pawl_guard_reset(guard, "r", 5, NULL, "", &error), PAWL_EINVALID);
+    assert_int_equal(pawl_guard_reset(guard, "r", 0, NULL, &error), PAWL_EINVALID);
+    assert_int_equal(pawl_guard_reset(guard, "r", MAX_TOKEN + 1, NULL, &error), PAWL_EINVALID);
 }
 
-static void test_rebind_moves_a_resource_to_another_lock(void **data) {
-    (void)data;
-    pawl_guard_write wrong = make_write("r", 100);
-
-    wrong.lock = "other";
-    assert_int_equal(pawl_guard_put(guard, &wrong, "data", 4, &error), PAWL_OK);
-    assert_int_equal(pawl_guard_rebind(guard, "r", "", 50, NULL, "typo", &error), PAWL_EINVALID);
-    assert_int_equal(pawl_guard_rebind(guard, "r", "acct", 50, NULL, "typo", &error), PAWL_OK);
-
-    assert_record("r", 50, "data");
-    assert_int_equal(pawl_guard_put(guard, &wrong, "x", 1, &error), PAWL_GWRONGLOCK);
-    assert_int_equal(put("r", 49, "x"), PAWL_GSTALE);
-    assert_int_equal(put("r", 50, "new"), PAWL_OK);
-}
-
-static void test_gt_and_seq_rules_reject_repeated_writes(void **data) {
+static void test_gt_rule_rejects_repeated_writes(void **data) {
     (void)data;
     pawl_guard_write write = make_write("once", 7);
 
     write.rule = PAWL_RULE_GT;
-    assert_int_equal(seal("once-default", 7), PAWL_OK);
     assert_int_equal(pawl_guard_seal(guard, &write, &error), PAWL_OK);
     assert_int_equal(put("once", 7, "a"), PAWL_OK);
     assert_int_equal(put("once", 7, "b"), PAWL_GSTALE);
@@ -203,36 +173,14 @@ static void test_gt_and_seq_rules_reject_repeated_writes(void **data) {
     write.token = 9;
     assert_int_equal(pawl_guard_put(guard, &write, "x", 1, &error), PAWL_EINVALID);
     assert_error_contains("rule of this resource from gt to ge");
-
-    write = make_write("counted", 7);
-    write.rule = PAWL_RULE_SEQ;
-    assert_int_equal(pawl_guard_put(guard, &write, "x", 1, &error), PAWL_EINVALID);
-    write.seq = 1;
-    assert_int_equal(pawl_guard_put(guard, &write, "1", 1, &error), PAWL_OK);
-    write.rule = PAWL_RULE_DEFAULT;
-    assert_int_equal(pawl_guard_put(guard, &write, "1", 1, &error), PAWL_GSTALE);
-    assert_error_contains("stale sequence 1 of token 7");
-    write.seq = INT64_MAX;
-    assert_int_equal(pawl_guard_put(guard, &write, "2", 1, &error), PAWL_OK);
-    write.token = 8;
-    write.seq = 1;
-    assert_int_equal(pawl_guard_put(guard, &write, "3", 1, &error), PAWL_OK);
-    assert_record("counted", 8, "3");
 }
 
-static void test_install_sets_default_rule(void **data) {
+static void test_install_can_be_repeated(void **data) {
     (void)data;
-    assert_int_equal(pawl_guard_install(guard, PAWL_RULE_GT, &error), PAWL_OK);
-    assert_int_equal(pawl_guard_install(guard, PAWL_RULE_GT, &error), PAWL_OK);
-    assert_int_equal(pawl_guard_install(guard, PAWL_RULE_SEQ, &error), PAWL_EINVALID);
+    assert_int_equal(pawl_guard_install(guard, &error), PAWL_OK);
     assert_int_equal(put("r", 7, "a"), PAWL_OK);
-    assert_int_equal(put("r", 7, "b"), PAWL_GSTALE);
-
-    pawl_guard_write write = make_write("free", 7);
-    write.rule = PAWL_RULE_GE;
-    assert_int_equal(pawl_guard_put(guard, &write, "a", 1, &error), PAWL_OK);
-    assert_int_equal(put("free", 7, "b"), PAWL_OK);
-    assert_int_equal(pawl_guard_install(guard, 77, &error), PAWL_EINVALID);
+    assert_int_equal(pawl_guard_install(guard, &error), PAWL_OK);
+    assert_record("r", 7, "a");
 }
 
 static void test_unusual_names_and_large_data_round_trip(void **data) {
@@ -613,7 +561,7 @@ static void test_invalid_arguments_are_refused(void **data) {
     pawl_guard_close(opened);
     pawl_guard_close(NULL);
 
-    assert_string_equal(pawl_guard_rule_name(PAWL_RULE_SEQ), "seq");
+    assert_string_equal(pawl_guard_rule_name(PAWL_RULE_GT), "gt");
     assert_null(pawl_guard_rule_name(9));
 }
 
@@ -641,10 +589,9 @@ int main(int argc, char **argv) {
         GUARD_TEST(test_rejections_have_distinct_codes_and_change_nothing),
         GUARD_TEST(test_largest_tokens_compare_exactly),
         GUARD_TEST(test_seal_stops_the_old_holder_before_the_new_one_writes),
-        GUARD_TEST(test_reset_sets_token_and_is_logged),
-        GUARD_TEST(test_rebind_moves_a_resource_to_another_lock),
-        GUARD_TEST(test_gt_and_seq_rules_reject_repeated_writes),
-        GUARD_TEST(test_install_sets_default_rule),
+        GUARD_TEST(test_reset_sets_token_and_records_its_writer),
+        GUARD_TEST(test_gt_rule_rejects_repeated_writes),
+        GUARD_TEST(test_install_can_be_repeated),
         GUARD_TEST(test_unusual_names_and_large_data_round_trip),
         GUARD_TEST(test_enter_blocks_other_writers),
         GUARD_TEST(test_foreign_content_is_not_overwritten),

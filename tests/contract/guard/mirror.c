@@ -22,7 +22,6 @@ static int random_below(unsigned *seed, int n) {
 static void choose_operation(const struct mirror *mirror, unsigned *seed, struct operation *ret) {
     static const int64_t edge_tokens[] = {
         0, -1, INT64_C(9007199254740991), INT64_C(9007199254740992), 9, 10, 100, INT64_MAX};
-    static const int64_t seqs[] = {0, 0, 1, 2, 9, 10, 100, -1, INT64_MAX};
     static const char *const services[] = {NULL, NULL, "redis", "etcd"};
     static const char *const writers[] = {NULL, "a", "b \n'c'"};
     pawl_guard_write write = PAWL_GUARD_WRITE_INIT;
@@ -45,14 +44,8 @@ static void choose_operation(const struct mirror *mirror, unsigned *seed, struct
         write.token = edge_tokens[random_below(seed, 8)];
     }
 
-    write.seq = mirror->mark.rule == PAWL_RULE_SEQ && random_below(seed, 4)
-                    ? (int64_t)(mirror->mark.seq + (uint64_t)random_below(seed, 3) - 1)
-                    : seqs[random_below(seed, 9)];
-    if (mirror->mark.rule != PAWL_RULE_SEQ && random_below(seed, 4)) write.seq = 0;
-    if (ret->type != GUARD_WRITE && random_below(seed, 4)) write.seq = 0;
-
     write.rule =
-        mirror->mark.rule && random_below(seed, 8) ? PAWL_RULE_DEFAULT : random_below(seed, 4);
+        mirror->mark.rule && random_below(seed, 8) ? PAWL_RULE_DEFAULT : random_below(seed, 3);
     write.writer = writers[random_below(seed, 3)];
     write.service = services[random_below(seed, 4)];
     write.flags = random_below(seed, 8) ? 0 : PAWL_GUARD_ACCEPT_JUMP;
@@ -63,19 +56,16 @@ static void choose_operation(const struct mirror *mirror, unsigned *seed, struct
 static int apply_to_mirror(struct mirror *mirror, const struct operation *operation) {
     const pawl_guard_write *write = &operation->write;
     struct guard_state found = {.mark = mirror->mark, .now_us = clock_wall_us()};
-    struct guard_fence fence = {write->lock, write->token,      write->seq,
-                                write->rule, write->flags != 0, write->service};
+    struct guard_fence fence = {write->lock, write->token, write->rule, write->flags != 0,
+                                write->service};
     struct guard_mark mark;
-    pawl_guard_reset_entry entry;
 
     if (operation->type == GUARD_RESET) {
         if (write->token < 1 || write->token > INT64_C(9007199254740991)) return PAWL_EINVALID;
         if (!mirror->mark.rule) return PAWL_GNORECORD;
         struct guard_request request = {.fence = {"", write->token},
-                                        .writer = write->writer ? write->writer : "me",
-                                        .reason = "why"};
-        guard_reset_mark(&found, &request, &mirror->mark, &entry);
-        mirror->resets++;
+                                        .writer = write->writer ? write->writer : "me"};
+        guard_reset_mark(&found, &request, &mirror->mark);
         return PAWL_OK;
     }
 
@@ -94,19 +84,18 @@ static int apply_to_guard(const struct operation *operation) {
     pawl_guard_write write = operation->write;
     if (!write.writer) write.writer = "me";
     if (operation->type == GUARD_RESET)
-        return pawl_guard_reset(guard, write.resource, write.token, write.writer, "why", &error);
+        return pawl_guard_reset(guard, write.resource, write.token, write.writer, &error);
     if (operation->type == GUARD_SEAL) return pawl_guard_seal(guard, &write, &error);
     return pawl_guard_put(guard, &write, operation->data, strlen(operation->data), &error);
 }
 
 static bool record_matches(const struct mirror *mirror, const pawl_guard_record *record) {
     return strcmp(record->lock, mirror->mark.lock) == 0 &&
-           (uint64_t)record->token == mirror->mark.token &&
-           (uint64_t)record->seq == mirror->mark.seq && record->rule == mirror->mark.rule &&
+           (uint64_t)record->token == mirror->mark.token && record->rule == mirror->mark.rule &&
            (record->written != 0) == mirror->mark.written &&
            strcmp(record->writer, mirror->mark.writer) == 0 &&
            strcmp(record->service, mirror->mark.service) == 0 &&
-           strcmp(record->data, mirror->data) == 0 && record->n_resets == mirror->resets;
+           strcmp(record->data, mirror->data) == 0;
 }
 
 const char *mirror_step(struct mirror *mirror, unsigned *seed) {
@@ -127,11 +116,10 @@ const char *mirror_step(struct mirror *mirror, unsigned *seed) {
     int expected = apply_to_mirror(mirror, &operation);
     int actual = apply_to_guard(&operation);
     snprintf(difference, sizeof difference,
-             "%s of %s: token %" PRId64 ", seq %" PRId64 ", rule %d, on token %" PRIu64
-             ", seq %" PRIu64 ", rule %d, used %d: got %d, expected %d",
-             names[operation.type], mirror->resource, operation.write.token, operation.write.seq,
-             operation.write.rule, before.mark.token, before.mark.seq, before.mark.rule,
-             before.mark.used, actual, expected);
+             "%s of %s: token %" PRId64 ", rule %d, on token %" PRIu64
+             ", rule %d, used %d: got %d, expected %d",
+             names[operation.type], mirror->resource, operation.write.token, operation.write.rule,
+             before.mark.token, before.mark.rule, before.mark.used, actual, expected);
     if (actual != expected) return difference;
 
     actual = pawl_guard_get(guard, mirror->resource, &record, &error);

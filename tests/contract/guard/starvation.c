@@ -106,6 +106,6 @@ void test_busy_old_holder_cannot_starve_a_seal(void **state) {
 
     /* After a reset, no state from the contended seal may block the old token. */
     pawl_guard_write request = with_token(OLD_TOKEN);
-    assert_int_equal(pawl_guard_reset(guard, "balance", OLD_TOKEN, "ana", "test", &error), PAWL_OK);
+    assert_int_equal(pawl_guard_reset(guard, "balance", OLD_TOKEN, "ana", &error), PAWL_OK);
     assert_int_equal(pawl_guard_put(guard, &request, "new", 3, &error), PAWL_OK);
 }

@@ -300,7 +300,7 @@ static void start_service(void) {
 
     pawl_guard *guard;
     assert_int_equal(pawl_guard_open(service_url, NULL, &guard, NULL), PAWL_OK);
-    assert_int_equal(pawl_guard_install(guard, PAWL_RULE_GE, NULL), PAWL_OK);
+    assert_int_equal(pawl_guard_install(guard, NULL), PAWL_OK);
     pawl_guard_close(guard);
 }
 

@@ -15,8 +15,8 @@ static void *seal_in_background(void *code) {
 static void assert_seal_times_out(const char *lock, int token, const char *advice) {
     char sql[200];
     snprintf(sql, sizeof sql,
-             "SELECT pawl.guard_step('seal', '%s', '%s', %d, 0, '', 'w', '', false, NULL, 50)",
-             lock, lock, token);
+             "SELECT pawl.guard_step('seal', '%s', '%s', %d, '', 'w', '', false, NULL, 50)", lock,
+             lock, token);
     sql_exec(admin, "%s", sql);
     assert_sql_fails(admin, sql, "PW010", advice);
 }
@@ -33,7 +33,7 @@ static void test_a_seal_fences_every_resource_of_its_lock(void **state) {
     if (PQserverVersion(admin) >= 150000)
         assert_stale(7, "MERGE INTO a USING (SELECT) s ON true WHEN MATCHED THEN DELETE");
     assert_int_equal(sql_int(admin, "SELECT mark_token FROM pawl.guard_step('put', 'p', 'l', 7, "
-                                    "0, '', 'w', '', false, '', NULL) WHERE answer = 'stale'"),
+                                    "'', 'w', '', false, '', NULL) WHERE answer = 'stale'"),
                      8);
     assert_int_equal(seal_within("other", "l", 7, 30000), PAWL_GSTALE);
     assert_accepted(8, "UPDATE a SET v = 8; SELECT pawl.guard('s', 'another lock', 1)");
@@ -148,12 +148,12 @@ static void test_only_a_reset_of_the_seal_lowers_the_fence(void **state) {
     (void)state;
     assert_int_equal(seal_within("r", "l", 200, 30000), PAWL_OK);
     assert_accepted(200, "UPDATE a SET v = 1");
-    sql_exec(admin, "SELECT pawl.guard_reset('a:1', 1, 'one row')");
+    sql_exec(admin, "SELECT pawl.guard_reset('a:1', 1)");
     assert_stale(100, "INSERT INTO a VALUES (3, 0)");
 
-    sql_exec(admin, "SELECT pawl.guard_reset('r', 100, 'the sealed resource')");
+    sql_exec(admin, "SELECT pawl.guard_reset('r', 100)");
     assert_accepted(100, "INSERT INTO a VALUES (3, 0)");
-    sql_exec(admin, "SELECT pawl.guard_reset('l', 50, 'the lock')");
+    sql_exec(admin, "SELECT pawl.guard_reset('l', 50)");
     assert_accepted(50, "INSERT INTO a VALUES (4, 0)");
     assert_stale(49, "INSERT INTO a VALUES (5, 0)");
 }
@@ -172,7 +172,7 @@ static void test_a_timed_out_reset_or_protect_has_no_later_effect(void **state) 
     pawl_guard_options options = PAWL_GUARD_OPTIONS_INIT;
     options.wait_ms = 1000;
     assert_int_equal(pawl_guard_open(primary.url, &options, &guard, NULL), PAWL_OK);
-    assert_timed_out(pawl_guard_reset(guard, "r", 1, NULL, "test", NULL));
+    assert_timed_out(pawl_guard_reset(guard, "r", 1, NULL, NULL));
     assert_timed_out(pawl_guard_protect(guard, "t", NULL, NULL));
     pawl_guard_close(guard);
 
@@ -199,7 +199,7 @@ static void test_every_guarded_write_commits_synchronously(void **state) {
 static void test_an_unknown_rule_is_refused(void **state) {
     (void)state;
     assert_sql_fails(admin,
-                     "SELECT pawl.guard_step('put', 'r', 'l', 7, 0, 'x', 'w', '', false, '', 1)",
+                     "SELECT pawl.guard_step('put', 'r', 'l', 7, 'x', 'w', '', false, '', 1)",
                      "22023", "unknown rule");
 }
 

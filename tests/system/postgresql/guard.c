@@ -47,8 +47,8 @@ static void test_guard_raises_a_distinct_error_for_each_refusal(void **state) {
     (void)state;
     assert_int_equal(sql_int(conn, "SELECT pawl.guard('r', 'acct', 7)"), 7);
     assert_int_equal(sql_int(conn, "SELECT pawl.guard('r', 'acct', 7)"), 7);
-    assert_int_equal(sql_int(conn, "SELECT pawl.guard('r', 'acct', 8, 0, 'worker 2')"), 8);
-    assert_sql_fails(conn, "SELECT pawl.guard('r', 'acct', 7, 0, 'worker 1')", "PW001",
+    assert_int_equal(sql_int(conn, "SELECT pawl.guard('r', 'acct', 8, 'worker 2')"), 8);
+    assert_sql_fails(conn, "SELECT pawl.guard('r', 'acct', 7, 'worker 1')", "PW001",
                      "stale token 7 from worker 1; current is 8, written by worker 2");
     assert_sql_fails(conn, "SELECT pawl.guard('r', 'other', 9)", "PW002",
                      "'r' belongs to lock 'acct', not 'other'");
@@ -58,11 +58,10 @@ static void test_guard_raises_a_distinct_error_for_each_refusal(void **state) {
     assert_sql_fails(conn, "SELECT pawl.guard('r', 'acct', -1)", "PW004", "damaged token -1");
     assert_sql_fails(conn, "SELECT pawl.guard('r', 'acct', 9007199254740991)", "PW004",
                      "damaged token 9007199254740991");
-    assert_sql_fails(conn, "SELECT pawl.guard('r', 'acct', 8, 1)", "22023", "sequence number");
     assert_sql_fails(conn, "SELECT pawl.guard('', 'acct', 8)", "22023", "1 to 512 bytes");
     assert_sql_value(conn, "SELECT lock || token || writer FROM pawl.guarded", "acct8worker 2");
 
-    PGresult *result = PQexec(conn, "SELECT pawl.guard('r', 'acct', 7, 0, 'worker 1')");
+    PGresult *result = PQexec(conn, "SELECT pawl.guard('r', 'acct', 7, 'worker 1')");
     const char *detail = PQresultErrorField(result, PG_DIAG_MESSAGE_DETAIL);
     assert_non_null(detail);
     for (const char **part = (const char *[]){"\"worker\" : \"worker 1\"", "\"attempted\" : \"7\"",
@@ -75,13 +74,11 @@ static void test_guard_raises_a_distinct_error_for_each_refusal(void **state) {
     sql_exec(conn, "BEGIN; SELECT pawl.guard('r', 'acct', 9); ROLLBACK");
     assert_sql_value(conn, "SELECT token FROM pawl.guarded", "8");
 
-    sql_exec(
-        conn,
-        "INSERT INTO pawl.guarded SELECT 's', 'acct', 5, 3, 'seq', true, true, 'w', 0, '', ''");
-    assert_sql_fails(conn, "SELECT pawl.guard('s', 'acct', 5, 3)", "PW001",
+    sql_exec(conn,
+             "INSERT INTO pawl.guarded SELECT 's', 'acct', 5, 'gt', true, true, 'w', 0, '', ''");
+    assert_sql_fails(conn, "SELECT pawl.guard('s', 'acct', 5)", "PW001",
                      "already used for a write");
-    assert_sql_fails(conn, "SELECT pawl.guard('s', 'acct', 5)", "22023", "rule seq");
-    assert_int_equal(sql_int(conn, "SELECT pawl.guard('s', 'acct', 5, 4)"), 5);
+    assert_int_equal(sql_int(conn, "SELECT pawl.guard('s', 'acct', 6)"), 6);
 }
 
 /* An unchanged ctid and xmin show that the row was not rewritten. */
@@ -351,17 +348,13 @@ static void test_only_the_owner_can_lower_a_mark(void **state) {
                    "SELECT pawl.protect('acct'); SET ROLE app");
     commit_with_token(conn, "l", 7, "INSERT INTO acct VALUES (1, 1)");
     assert_write_fails(conn, "l", 6, "UPDATE acct SET n = 2", "PW001", "current is 7");
-    assert_sql_fails(conn, "SELECT pawl.guard_reset('t.acct:1', 1, 'x')", "42501",
-                     "permission denied");
+    assert_sql_fails(conn, "SELECT pawl.guard_reset('t.acct:1', 1)", "42501", "permission denied");
     assert_sql_fails(conn, "UPDATE pawl.guarded SET token = 1", "42501", "permission denied");
     assert_sql_fails(conn, "ALTER TABLE acct DISABLE TRIGGER pawl_guard", "42501", "must be owner");
 
-    sql_exec(conn, "RESET ROLE; SELECT pawl.guard_reset('t.acct:1', 3, 'counter lost', 'ana')");
+    sql_exec(conn, "RESET ROLE; SELECT pawl.guard_reset('t.acct:1', 3, 'ana')");
+    assert_sql_value(conn, "SELECT token || writer FROM pawl.guarded", "3ana");
     commit_with_token(conn, "l", 4, "UPDATE acct SET n = 2");
-    assert_sql_value(
-        conn,
-        "SELECT from_token || ' ' || to_token || ' ' || writer || ' ' || why FROM pawl.guard_reset",
-        "7 3 ana counter lost");
     sql_exec(conn, "DROP OWNED BY app; DROP ROLE app");
 }
 
@@ -427,7 +420,7 @@ static void test_refusals_are_logged(void **state) {
         "FROM pawl.refusal WHERE resource = 'kept'",
         "stale worker 1 7 8 worker 2");
 
-    assert_sql_fails(conn, "SELECT pawl.guard('kept', 'acct', 5, 0, 'zombie')", "PW001", "stale");
+    assert_sql_fails(conn, "SELECT pawl.guard('kept', 'acct', 5, 'zombie')", "PW001", "stale");
 
     /* A refusal that aborts its transaction appears only in the server's log. */
     assert_true(count_log_lines(&primary, "stale token 5 from zombie; current is 8") > 0);

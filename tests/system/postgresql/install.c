@@ -64,7 +64,7 @@ static void test_concurrent_inits_succeed(void **state) {
             assert_int_equal(pthread_create(&threads[i], NULL, install, (void *)url), 0);
         for (int i = 0; i < 4; i++)
             pthread_join(threads[i], NULL);
-        assert_int_equal(sql_int(conn, "SELECT layout FROM pawl.meta"), 3);
+        assert_int_equal(sql_int(conn, "SELECT layout FROM pawl.meta"), 4);
         PQfinish(conn);
     }
 }
@@ -233,8 +233,8 @@ static void test_search_path_attacks_gain_no_privileges(void **state) {
         "SELECT pawl.guard('r', 'l', 7)",
         "SELECT pawl.guard('r', 'l', 8)",
         "SELECT pawl.guard('r', 'l', 6)",
-        "SELECT pawl.guard_step('seal', 's', 'm', 8, 0, '', 'w', '', false, NULL, 1000)",
-        "SELECT pawl.guard_step('put', 's', 'l', 8, 0, '', 'w', '', false, '', 1000)",
+        "SELECT pawl.guard_step('seal', 's', 'm', 8, '', 'w', '', false, NULL, 1000)",
+        "SELECT pawl.guard_step('put', 's', 'l', 8, '', 'w', '', false, '', 1000)",
         "BEGIN; SET LOCAL pawl.lock = 'l'; SET LOCAL pawl.token = '8'; "
         "INSERT INTO public.kept SELECT count(*), 1 FROM public.kept; "
         "UPDATE public.kept SET n = 2; COMMIT"};

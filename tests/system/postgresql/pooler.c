@@ -43,8 +43,7 @@ static const struct command {
     {"guard seal \"$PAWL_URL\" r --lock manual --token 6", 0, 0},
     {"guard put \"$PAWL_URL\" r --lock manual --token 5", 121, 121},
     {"guard get \"$PAWL_URL\" r", 0, 0},
-    {"guard audit \"$PAWL_URL\" r", 0, 0},
-    {"guard reset \"$PAWL_URL\" r --to 1 --why test", 0, 0},
+    {"guard reset \"$PAWL_URL\" r --to 1", 0, 0},
 };
 
 /* Occupies the whole pool, so that no server connection escapes the comparison. */

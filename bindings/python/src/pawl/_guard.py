@@ -17,7 +17,6 @@ class Record(NamedTuple):
     data: bytes | None
     lock: str
     token: int
-    seq: int
     writer: str
 
 
@@ -41,7 +40,7 @@ class Guard:
     connection. Calls block, so use `asyncio.to_thread` in a coroutine.
 
     A write raises `StaleToken`, `WrongLock` or `BadToken` if it is refused. After `Unreachable`,
-    its outcome is unknown. `seq` numbers the writes of one holder under the rule "seq".
+    its outcome is unknown.
 
     Args:
         url: A dir:, Redis, PostgreSQL or etcd URL. See pawl-guard(1).
@@ -57,7 +56,7 @@ class Guard:
     def seal(self, resource: str, lock: Fence) -> None:
         """Refuse earlier holders from now on. Call this before reading data to update it."""
         with self._borrow() as handle:
-            _native.guard_seal(handle, (resource, lock.name, lock.token, 0))
+            _native.guard_seal(handle, (resource, lock.name, lock.token))
 
     def get(self, resource: str) -> Record | None:
         """Return the resource, or None if it has never been written or sealed."""
@@ -65,25 +64,25 @@ class Guard:
             fields = _native.guard_get(handle, resource)
         return Record(*fields) if fields else None
 
-    def put(self, resource: str, lock: Fence, data: bytes, *, seq: int = 0) -> None:
+    def put(self, resource: str, lock: Fence, data: bytes) -> None:
         """Check the token and replace the resource's data, atomically."""
         with self._borrow() as handle:
-            _native.guard_put(handle, (resource, lock.name, lock.token, seq), data)
+            _native.guard_put(handle, (resource, lock.name, lock.token), data)
 
-    def enter(self, resource: str, lock: Fence, *, seq: int = 0) -> AbstractContextManager[None]:
+    def enter(self, resource: str, lock: Fence) -> AbstractContextManager[None]:
         """Check the token, and block other writers while a `with` block changes external data.
 
         Raises:
             Unsupported: The store is not dir:.
         """
-        return _Block(self._enter(resource, lock, seq))
+        return _Block(self._enter(resource, lock))
 
     @contextmanager
-    def _enter(self, resource: str, lock: Fence, seq: int) -> Iterator[None]:
+    def _enter(self, resource: str, lock: Fence) -> Iterator[None]:
         pid = os.getpid()
         with self._borrow() as handle:
             try:
-                _native.guard_enter(handle, (resource, lock.name, lock.token, seq))
+                _native.guard_enter(handle, (resource, lock.name, lock.token))
                 yield
             finally:
                 if os.getpid() == pid:

@@ -21,7 +21,7 @@ _ErrorsByState = dict[str | None, type[_errors.Error]]
 _SETTINGS = """FROM pg_catalog.set_config('pawl.lock', %(lock)s, true) AS lock_name,
                     pg_catalog.set_config('pawl.token', %(digits)s, true) AS token"""
 _SET_TOKEN = f"SELECT token {_SETTINGS}"
-_GUARD = f"SELECT pawl.guard(%(resource)s, %(lock)s, %(token)s, %(seq)s) AS token {_SETTINGS}"
+_GUARD = f"SELECT pawl.guard(%(resource)s, %(lock)s, %(token)s) AS token {_SETTINGS}"
 _LOCK = """SELECT pawl.take(%(name)s, pg_catalog.make_interval(secs => %(wait)s), %(key)s,
                             %(shared)s) AS token"""
 _KEY = "hashtextextended"
@@ -49,11 +49,11 @@ _ERRORS: _ErrorsByState = {
 }
 
 
-def guard(db: Any, resource: str, lock: Fence, *, seq: int = 0) -> None:
+def guard(db: Any, resource: str, lock: Fence) -> None:
     """Fence the current transaction. Call this before reading or writing the resource's data.
 
-    The lock can come from any backend. A later holder waits until the transaction ends. `seq`
-    numbers the writes of one holder under the rule "seq". Includes `set_token`.
+    The lock can come from any backend. A later holder waits until the transaction ends.
+    Includes `set_token`.
 
     Raises:
         StaleToken: A later holder has used the resource. The transaction is aborted.
@@ -61,12 +61,12 @@ def guard(db: Any, resource: str, lock: Fence, *, seq: int = 0) -> None:
         InvalidArgument: The connection is in autocommit mode, outside of a transaction.
         Denied: The role needs `pawl guard install URL --grant ROLE`.
     """
-    _query(db, _GUARD, _guard_parameters(resource, lock, seq))
+    _query(db, _GUARD, _guard_parameters(resource, lock))
 
 
-async def guard_async(db: Any, resource: str, lock: Fence, *, seq: int = 0) -> None:
+async def guard_async(db: Any, resource: str, lock: Fence) -> None:
     """Like `guard`, for asyncio."""
-    await _query_async(db, _GUARD, _guard_parameters(resource, lock, seq))
+    await _query_async(db, _GUARD, _guard_parameters(resource, lock))
 
 
 def set_token(db: Any, lock: Fence) -> None:
@@ -119,8 +119,8 @@ def _token_parameters(lock: Fence) -> _Parameters:
     return {"lock": check_text(lock.name), "token": lock.token, "digits": str(lock.token)}
 
 
-def _guard_parameters(resource: str, lock: Fence, seq: int) -> _Parameters:
-    return {"resource": check_text(resource), "seq": seq, **_token_parameters(lock)}
+def _guard_parameters(resource: str, lock: Fence) -> _Parameters:
+    return {"resource": check_text(resource), **_token_parameters(lock)}
 
 
 def _lock_parameters(name: str, timeout: Duration | None, shared: bool, key: str) -> _Parameters:

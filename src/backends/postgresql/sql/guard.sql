@@ -4,7 +4,6 @@ CREATE TABLE IF NOT EXISTS pawl.guarded (
   resource text COLLATE "C" PRIMARY KEY,
   lock text NOT NULL,
   token bigint NOT NULL,
-  seq bigint NOT NULL,
   rule text NOT NULL,
   used boolean NOT NULL,    -- a write has set this token, not just a seal or a reset
   written boolean NOT NULL, -- the record has data
@@ -13,22 +12,6 @@ CREATE TABLE IF NOT EXISTS pawl.guarded (
   service text NOT NULL,
   data bytea NOT NULL
 ) WITH (fillfactor = 70);
-
-CREATE TABLE IF NOT EXISTS pawl.guard_reset (
-  id bigint PRIMARY KEY, -- not a sequence, which logical replication would leave behind
-  resource text NOT NULL,
-  at_us bigint NOT NULL,
-  from_token bigint NOT NULL,
-  to_token bigint NOT NULL,
-  writer text NOT NULL,
-  why text NOT NULL
-);
-
--- The rule for new resources.
-CREATE TABLE IF NOT EXISTS pawl.guard_set (
-  one boolean PRIMARY KEY DEFAULT true CHECK (one),
-  rule text NOT NULL
-);
 
 -- Refused puts and seals. Other refusals abort their transaction, so only the server log has them.
 CREATE TABLE IF NOT EXISTS pawl.refusal (
@@ -82,23 +65,17 @@ EXCEPTION WHEN lock_not_available THEN
 END $$;
 
 -- Decides as guard_check (src/guard/rule.c) does. The fields of mark are NULL for a new resource.
--- Returns ok, no-token, wrong-lock, rule, seq, damaged or stale.
+-- Returns ok, no-token, wrong-lock, rule, damaged or stale.
 CREATE OR REPLACE FUNCTION pawl.guard_check(mark pawl.guarded, claim pawl.guarded, ceiling bigint)
 RETURNS text LANGUAGE plpgsql IMMUTABLE AS $$
-DECLARE
-  needs_seq boolean := claim.rule = 'seq' AND claim.used;
-  is_repeat boolean := claim.token = mark.token AND claim.used;
 BEGIN
   RETURN CASE
     WHEN coalesce(claim.token, 0) = 0 THEN 'no-token'
     WHEN claim.lock <> mark.lock THEN 'wrong-lock'
     WHEN claim.rule <> mark.rule THEN 'rule'
-    WHEN needs_seq AND claim.seq < 1 THEN 'seq'
-    WHEN NOT needs_seq AND claim.seq <> 0 THEN 'seq'
     WHEN claim.token NOT BETWEEN 1 AND least(ceiling, @TOKEN_MAX@) THEN 'damaged'
     WHEN claim.token < mark.token THEN 'stale'
-    WHEN is_repeat AND claim.rule = 'gt' AND mark.used THEN 'stale'
-    WHEN is_repeat AND needs_seq AND claim.seq <= mark.seq THEN 'stale'
+    WHEN claim.rule = 'gt' AND claim.token = mark.token AND claim.used AND mark.used THEN 'stale'
     ELSE 'ok'
   END;
 END $$;
@@ -120,7 +97,6 @@ BEGIN
         RETURN true;
       END IF;
       claim.used := mark.used;
-      claim.seq := mark.seq;
     ELSIF verb <> 'put' AND claim.rule = 'ge' THEN
       PERFORM FROM pawl.guarded g
         WHERE g.resource = claim.resource AND g.lock = claim.lock AND g.token = claim.token
@@ -134,11 +110,11 @@ BEGIN
     INSERT INTO pawl.guarded VALUES (claim.*) ON CONFLICT DO NOTHING;
   ELSE
     UPDATE pawl.guarded g
-      SET token = claim.token, seq = claim.seq, used = claim.used,
+      SET token = claim.token, used = claim.used,
         written = g.written OR claim.written, writer = claim.writer, at_us = claim.at_us,
         service = claim.service, data = coalesce(claim.data, g.data)
       WHERE g.resource = claim.resource
-        AND (g.lock, g.token, g.seq, g.used) = (mark.lock, mark.token, mark.seq, mark.used);
+        AND (g.lock, g.token, g.used) = (mark.lock, mark.token, mark.used);
   END IF;
   IF NOT FOUND THEN
     RETURN false;
@@ -173,16 +149,13 @@ BEGIN
   claim.service := left(claim.service, 31);
 
   LOOP
-    SELECT resource, lock, token, seq, rule, used, written, writer, at_us, service, NULL::bytea
+    SELECT resource, lock, token, rule, used, written, writer, at_us, service, NULL::bytea
       INTO mark FROM pawl.guarded WHERE resource = claim.resource;
 
-    claim.rule := coalesce(requested_rule, mark.rule);
-    IF claim.rule IS NULL THEN
-      claim.rule := coalesce((SELECT rule FROM pawl.guard_set), 'ge');
-    END IF;
-    IF claim.rule NOT IN ('ge', 'gt', 'seq') THEN
+    claim.rule := coalesce(requested_rule, mark.rule, 'ge');
+    IF claim.rule NOT IN ('ge', 'gt') THEN
       RAISE invalid_parameter_value USING
-        MESSAGE = format('pawl: unknown rule %L: use ge, gt or seq', claim.rule);
+        MESSAGE = format('pawl: unknown rule %L: use ge or gt', claim.rule);
     END IF;
 
     -- A jump that a seal has accepted is valid for all resources of the lock.
@@ -204,7 +177,7 @@ BEGIN
       answer := 'stale';
     END IF;
     IF answer = 'stale' THEN
-      SELECT resource, lock, token, 0, claim.rule, false, false, writer, at_us, service, NULL::bytea
+      SELECT resource, lock, token, claim.rule, false, false, writer, at_us, service, NULL::bytea
         INTO mark FROM pawl.fence WHERE lock = claim.lock;
     END IF;
     EXIT WHEN answer <> 'ok';
@@ -216,10 +189,10 @@ END $$;
 -- A put or a seal, in a transaction of its own. Returns refusals instead of raising them, so that
 -- they can be logged. See guard_apply for the results.
 CREATE OR REPLACE FUNCTION pawl.guard_step(
-  verb text, resource text, lock text, token bigint, seq bigint, rule text, writer text,
+  verb text, resource text, lock text, token bigint, rule text, writer text,
   service text, jump boolean, data bytea, wait_ms integer,
   OUT answer text, OUT now_us bigint, OUT mark_lock text, OUT mark_token bigint,
-  OUT mark_seq bigint, OUT mark_rule text, OUT mark_used boolean, OUT mark_written boolean,
+  OUT mark_rule text, OUT mark_used boolean, OUT mark_written boolean,
   OUT mark_writer text, OUT mark_at bigint, OUT mark_service text)
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -240,11 +213,11 @@ BEGIN
   END IF;
 
   now_us := pawl.clock_us();
-  request := ROW(resource, lock, token, coalesce(seq, 0), rule, verb <> 'seal', verb = 'put',
+  request := ROW(resource, lock, token, rule, verb <> 'seal', verb = 'put',
     writer, now_us, service, data);
-  SELECT step.answer, (mark).lock, (mark).token, (mark).seq, (mark).rule, (mark).used,
+  SELECT step.answer, (mark).lock, (mark).token, (mark).rule, (mark).used,
       (mark).written, (mark).writer, (mark).at_us, (mark).service
-    INTO answer, mark_lock, mark_token, mark_seq, mark_rule, mark_used,
+    INTO answer, mark_lock, mark_token, mark_rule, mark_used,
       mark_written, mark_writer, mark_at, mark_service
     FROM pawl.guard_apply(verb, request, jump, wait_ms) step;
 
@@ -266,18 +239,12 @@ BEGIN
   IF answer = 'wrong-lock' THEN
     code := @SQLSTATE_WRONG_LOCK@;
     message := format('%L belongs to lock %L, not %L', resource, mark.lock, lock);
-    hint := 'Acquire that lock, or rebind the resource with pawl guard reset --lock.';
+    hint := 'Acquire that lock, or use another resource name.';
   ELSIF answer = 'damaged' THEN
     code := @SQLSTATE_BAD_TOKEN@;
     message := format('damaged token %s from %s: it must be 1 to 2^53-1, and at most a day ahead '
       'of the high-water mark or the server''s clock', token, writer);
     hint := 'If the token came with the lock, a clock is wrong: see pawl token show.';
-  ELSIF answer = 'seq' THEN
-    code := 'invalid_parameter_value';
-    message := format('%L has rule %s: rule seq requires a positive sequence number, and other '
-      'rules accept none',
-      resource, coalesce(mark.rule, (SELECT s.rule FROM pawl.guard_set s), 'ge'));
-    hint := 'The rule was set by the first write or by pawl guard install.';
   ELSIF token = mark.token THEN
     message := format('stale token %s from %s: it was already used for a write (rule %s)',
       token, writer, mark.rule);
@@ -301,7 +268,7 @@ END $$;
 -- Guards the rest of the transaction and returns the token, or raises an error. `verb` is guard
 -- or row. Text arguments must have the collation "C".
 CREATE OR REPLACE FUNCTION pawl.guard_write(verb text, name text, lock_name text, claimed bigint,
-  seq bigint, writer text) RETURNS bigint LANGUAGE plpgsql AS $$
+  writer text) RETURNS bigint LANGUAGE plpgsql AS $$
 DECLARE
   gate_closed boolean;
   request pawl.guarded;
@@ -321,8 +288,7 @@ BEGIN
   END IF;
 
   -- The common case: the mark has this token already, so nothing needs to be written.
-  IF seq = 0 AND octet_length(lock_name) <= @MAX_NAME_BYTES@
-      AND pawl.fence_admit(lock_name, claimed) THEN
+  IF octet_length(lock_name) <= @MAX_NAME_BYTES@ AND pawl.fence_admit(lock_name, claimed) THEN
     IF verb = 'guard' THEN
       -- xmax is the deleting transaction. Transactions that are older than it may finish.
       SELECT g.xmax <> 0 AND age(g.xmax) > 0 INTO gate_closed
@@ -344,7 +310,7 @@ BEGIN
   END IF;
 
   writer := coalesce(writer, pawl.worker());
-  request := ROW(name, lock_name, claimed, seq, ''::text, true, false, writer, pawl.clock_us(),
+  request := ROW(name, lock_name, claimed, ''::text, true, false, writer, pawl.clock_us(),
     coalesce(current_setting('pawl.service', true), ''), NULL::bytea);
   result := pawl.guard_apply(verb, request, false, NULL);
   IF result.answer <> 'ok' THEN
@@ -355,55 +321,44 @@ END $$;
 
 -- Call this in a transaction before it writes the data that the resource stands for. Returns the
 -- token or raises PW001 to PW004. A later holder waits until the transaction ends.
-CREATE OR REPLACE FUNCTION pawl.guard(resource text, lock text, token bigint, seq bigint DEFAULT 0,
+CREATE OR REPLACE FUNCTION pawl.guard(resource text, lock text, token bigint,
   writer text DEFAULT NULL) RETURNS bigint
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
   PERFORM pawl.check_privileges();
-  RETURN pawl.guard_write('guard', resource COLLATE "C", lock, token, coalesce(seq, 0), writer);
+  RETURN pawl.guard_write('guard', resource COLLATE "C", lock, token, writer);
 END $$;
 
--- For the owner: sets a mark, optionally binds the resource to another lock, and logs the change.
+-- For the owner: sets a mark, even to a lower token.
 -- A lock's fence is lowered with the resource whose seal raised it, or by the lock's own name.
 -- Returns false if there is neither such a record nor such a fence.
-CREATE OR REPLACE FUNCTION pawl.guard_reset(resource text, to_token bigint, why text,
-  writer text DEFAULT NULL, to_lock text DEFAULT NULL) RETURNS boolean
+CREATE OR REPLACE FUNCTION pawl.guard_reset(resource text, to_token bigint,
+  writer text DEFAULT NULL) RETURNS boolean
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
   name text COLLATE "C" := resource;
   author text := coalesce(writer, pawl.worker());
   now_us bigint := pawl.clock_us();
-  old_token bigint;
-  old_lock text;
+  lock_name text;
 BEGIN
-  IF to_token NOT BETWEEN 1 AND @TOKEN_MAX@ OR octet_length(why) NOT BETWEEN 1 AND 255
-      OR octet_length(to_lock) NOT BETWEEN 1 AND @MAX_NAME_BYTES@ THEN
-    RAISE invalid_parameter_value USING MESSAGE = 'pawl: a reset needs a token of 1 to 2^53-1, '
-      'a reason of 1 to 255 bytes and, if given, a lock name of 1 to @MAX_NAME_BYTES@ bytes';
+  IF to_token NOT BETWEEN 1 AND @TOKEN_MAX@ THEN
+    RAISE invalid_parameter_value USING MESSAGE = 'pawl: a reset needs a token of 1 to 2^53-1';
   END IF;
   IF current_setting('synchronous_commit') = 'off' THEN
     SET LOCAL synchronous_commit = on;
   END IF;
 
   DELETE FROM pawl.guard_gate g WHERE g.resource = name;
-  SELECT g.token, g.lock INTO old_token, old_lock
-    FROM pawl.guarded g WHERE g.resource = name FOR UPDATE;
-  old_token := coalesce(old_token, (SELECT f.token FROM pawl.fence f WHERE f.lock = name));
-  IF old_token IS NULL THEN
+  SELECT g.lock INTO lock_name FROM pawl.guarded g WHERE g.resource = name FOR UPDATE;
+  IF NOT FOUND AND NOT EXISTS (SELECT FROM pawl.fence f WHERE f.lock = name) THEN
     RETURN false;
   END IF;
 
   UPDATE pawl.guarded g
-    SET lock = coalesce(to_lock, g.lock), token = to_token, seq = 0, used = false,
-      writer = author, at_us = now_us, service = ''
+    SET token = to_token, used = false, writer = author, at_us = now_us, service = ''
     WHERE g.resource = name;
   UPDATE pawl.fence f SET token = to_token, writer = author, at_us = now_us, service = ''
-    WHERE f.lock = coalesce(to_lock, old_lock, name) AND name IN (f.resource, f.lock)
+    WHERE f.lock = coalesce(lock_name, name) AND name IN (f.resource, f.lock)
       AND f.token > to_token;
-
-  LOCK pawl.guard_reset IN SHARE ROW EXCLUSIVE MODE;
-  INSERT INTO pawl.guard_reset (id, resource, at_us, from_token, to_token, writer, why)
-    VALUES ((SELECT coalesce(max(id), 0) + 1 FROM pawl.guard_reset),
-      name, now_us, old_token, to_token, author, why);
   RETURN true;
 END $$;

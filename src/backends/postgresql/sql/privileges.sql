@@ -27,7 +27,7 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     CASE
       WHEN relname IN ('meta', 'server', 'since', 'token')
         THEN 'lock'
-      WHEN relname IN ('fence', 'guard_reset', 'guard_set', 'guarded', 'refusal')
+      WHEN relname IN ('fence', 'guarded', 'refusal')
         THEN 'guard'
       ELSE 'owner'
     END,

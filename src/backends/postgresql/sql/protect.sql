@@ -59,9 +59,9 @@ BEGIN
   END IF;
 
   IF old_name <> new_name THEN
-    PERFORM pawl.guard_write(verb, old_name, lock_name, digits::bigint, 0, NULL);
+    PERFORM pawl.guard_write(verb, old_name, lock_name, digits::bigint, NULL);
   END IF;
-  RETURN pawl.guard_write(verb, new_name, lock_name, digits::bigint, 0, NULL);
+  RETURN pawl.guard_write(verb, new_name, lock_name, digits::bigint, NULL);
 END $$;
 
 -- Guards a row whose names the trigger pawl_evaluate has left in a setting. The names were computed
@@ -460,10 +460,10 @@ END $$;
 CREATE OR REPLACE FUNCTION pawl.copy_mark(old_name text, new_name text) RETURNS void
 LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
   INSERT INTO pawl.guarded AS g
-    SELECT new_name, lock, token, seq, rule, used, false, writer, at_us, service, ''
+    SELECT new_name, lock, token, rule, used, false, writer, at_us, service, ''
     FROM pawl.guarded WHERE resource = old_name
   ON CONFLICT (resource) DO UPDATE
-    SET lock = excluded.lock, token = excluded.token, seq = excluded.seq, used = excluded.used,
+    SET lock = excluded.lock, token = excluded.token, used = excluded.used,
       writer = excluded.writer, at_us = excluded.at_us, service = excluded.service
     WHERE g.token < excluded.token
 $$;

@@ -35,11 +35,9 @@ void NATIVE(freeGuard, jlong guard) {
     pawl_guard_close(to_pointer(guard));
 }
 
-void NATIVE(put, jlong guard, jbyteArray resource, jbyteArray lock, jlong token, jlong sequence,
-            jbyteArray data) {
+void NATIVE(put, jlong guard, jbyteArray resource, jbyteArray lock, jlong token, jbyteArray data) {
     struct write_names names;
     pawl_guard_write write = describe_write(env, resource, lock, token, &names);
-    write.seq = sequence;
 
     size_t length = (size_t)(*env)->GetArrayLength(env, data);
     jbyte *bytes = (*env)->GetByteArrayElements(env, data, NULL);

@@ -53,16 +53,10 @@ public final class Guard implements AutoCloseable {
     }
 
     /** Atomically checks the token and replaces the data of the resource. */
-    public void put(String resource, Fence fence, byte[] data) {
-        put(resource, fence, 0, data);
-    }
-
-    /** Writes to a resource with the rule "seq". The sequence starts at 1 and must increase. */
-    public synchronized void put(String resource, Fence fence, long sequence, byte[] data) {
+    public synchronized void put(String resource, Fence fence, byte[] data) {
         Objects.requireNonNull(data, "data");
         byte[] lock = encodeName(fence.name());
-        handle.run(guard ->
-                Native.put(guard, encodeName(resource), lock, fence.token(), sequence, data));
+        handle.run(guard -> Native.put(guard, encodeName(resource), lock, fence.token(), data));
     }
 
     /**

@@ -144,8 +144,7 @@ final class Native {
 
     static native long openGuard(byte[] url, long waitMs);
     static native void freeGuard(long guard);
-    static native void put(
-            long guard, byte[] resource, byte[] lock, long token, long sequence, byte[] data);
+    static native void put(long guard, byte[] resource, byte[] lock, long token, byte[] data);
     static native void seal(long guard, byte[] resource, byte[] lock, long token);
     static native void enter(long guard, byte[] resource, byte[] lock, long token);
     static native void leave(long guard);

@@ -26,15 +26,9 @@ public final class Postgres {
      * @throws StaleTokenException if a later holder has used the resource
      */
     public static void guard(Connection db, String resource, Fence fence) throws SQLException {
-        guard(db, resource, fence, 0);
-    }
-
-    /** Fences a resource with the rule "seq". The sequence starts at 1 and must increase. */
-    public static void guard(Connection db, String resource, Fence fence, long sequence)
-            throws SQLException {
-        select(db, SET_TOKEN + ", pawl.guard(?, ?, ?, ?)",
+        select(db, SET_TOKEN + ", pawl.guard(?, ?, ?)",
                 checked(fence.name()), Long.toString(fence.token()),
-                checked(resource), fence.name(), fence.token(), sequence);
+                checked(resource), fence.name(), fence.token());
     }
 
     /** Calls {@link #guard}, executes a statement and returns the number of changed rows. */
