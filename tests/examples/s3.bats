@@ -115,7 +115,7 @@ assert_record() {
 @test "the highest token wins among concurrent writers to the S3 guard" {
     for round in {1..5}; do
         local writers=()
-        for token in $round{3,8,1,6,4,7,2,5}; do
+        for token in "$round"{3,8,1,6,4,7,2,5}; do
             { s3 put race lock "$token" ana <<<"$token" || [ $? = 121 ]; } 3>&- &
             writers+=($!)
         done
