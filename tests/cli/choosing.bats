@@ -48,7 +48,7 @@ fill_placeholders() { # COMMAND [LOCK]: substitutes the addresses of the test se
         s#redlock://r1,r2,r3#${redlock-}#; s#NAME CMD#$2 echo ran#" <<<"$1"
 }
 
-decision_rows() { sed -n '/^| | Command | Risks/,/^$/p' "$page" | grep '^| [A-Z] '; }
+decision_rows() { sed -n '/^| | Command | Check/,/^$/p' "$page" | grep '^| [A-Z] '; }
 cell() { awk -F ' *[|] *' -v n="$(($1 + 1))" '{ print $n }'; }
 
 @test "each recommended command works, and doctor reports the listed findings" {
@@ -58,8 +58,8 @@ cell() { awk -F ' *[|] *' -v n="$(($1 + 1))" '{ print $n }'; }
     while IFS= read -r row; do
         leaf=$(cell 1 <<<"$row")
         [ "$leaf" != H ] || continue # Row H has no command.
-        check=$(cell 4 <<<"$row" | grep -o '`pawl doctor [^`]*`' | tr -d '`')
-        ids=$(cell 4 <<<"$row" | grep -oE '\b[A-Z][0-9]{2}\b')
+        check=$(cell 3 <<<"$row" | grep -o '`pawl doctor [^`]*`' | tr -d '`')
+        ids=$(cell 3 <<<"$row" | grep -oE '\b[A-Z][0-9]{2}\b')
         while IFS= read -r command; do
             case $command in
             "pawl init "*) eval "$(fill_placeholders "$command")" ;;

@@ -1,4 +1,4 @@
-/* Parses Redis URLs (see docs/backends/redis.md) and maps lock names to keys. */
+/* Parses Redis URLs (see pawl-url(7)) and maps lock names to keys. */
 #ifndef PAWL_NET_RESP_CONFIG_H
 #define PAWL_NET_RESP_CONFIG_H
 #include "net/resp/layout.h"
