@@ -57,7 +57,8 @@ fails() { # STATUS TEXT
     run -1 pawl who job
     run -1 pawl break job
     run pawl doctor --json
-    assert_output_contains TLS
+    [ "$status" -le 2 ] # a verdict; the server admits this role only with TLS
+    PGSSLROOTCERT=$CERTS/other.crt run -120 pawl doctor
     pawl run job -- psql -wX -c 'SELECT 1'
 }
 
