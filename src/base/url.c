@@ -267,8 +267,8 @@ static bool has_misplaced_secret(const struct url *url) {
 
 static int refuse_misplaced_secret(pawl_error *error) {
     return error_set(error, PAWL_EINVALID, NULL,
-                     "invalid URL: a password is inside another field; check the separators, or "
-                     "write SCHEME://USER:PASSWORD@HOST");
+                     "invalid URL: a field contains a password or another URL; check the "
+                     "separators, or write SCHEME://USER:PASSWORD@HOST");
 }
 
 /* --- The redacted form --- */

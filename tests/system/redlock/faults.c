@@ -57,7 +57,8 @@ static void test_invalid_configurations_are_rejected(void **state) {
                           "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d?timeout=0", port1,
                           port2, port3);
     assert_connect_result(PAWL_EINVALID, "expected redlock://HOST,HOST,HOST",
-                          "redlock:redlock://127.0.0.1:%d", port1);
+                          "redlock:127.0.0.1:%d", port1);
+    assert_connect_result(PAWL_EINVALID, "another URL", "redlock:redlock://127.0.0.1:%d", port1);
     assert_connect_result(PAWL_EINVALID, "bogus",
                           "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d?bogus=1", port1, port2,
                           port3);
