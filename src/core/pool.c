@@ -231,7 +231,7 @@ static void dispatch(struct task *task) {
     list_for_each (conn, &pool->routes.conns, link)
         while (!list_is_empty(&conn->bound.requests) && route_accepts_bound(conn))
             assign(pool, list_first(&conn->bound.requests), conn, clock_now_ns());
-    for (int class = 0; class < N_CLASSES; class ++)
+    for (int class = 0; class < N_CLASSES && pool->n_queued > 0; class ++)
         dispatch_queue(pool, &pool->queues[class]);
 }
 

@@ -44,8 +44,9 @@ int64_t random_between(int64_t low, int64_t high) {
 void hex_encode(const unsigned char *bytes, size_t size, char *ret) {
     static const char digits[] = "0123456789abcdef";
     for (size_t i = 0; i < size; i++) {
-        ret[2 * i] = digits[bytes[i] >> 4];
-        ret[2 * i + 1] = digits[bytes[i] & 15];
+        unsigned byte = bytes[i];
+        ret[2 * i] = digits[byte >> 4];
+        ret[2 * i + 1] = digits[byte & 15];
     }
     ret[2 * size] = 0;
 }

@@ -229,8 +229,6 @@ static void shrink_output(struct resp_conn *conn) {
 }
 
 enum op_result resp_send(struct resp_conn *conn, size_t size, pawl_error *error) {
-    if (size == 0) return OP_OK;
-
     size_t sent = 0;
     while (sent < size) {
         ssize_t n = send_some(conn, conn->out + sent, size - sent);

@@ -277,7 +277,9 @@ static size_t sendable_bytes(const struct resp_link *link) {
 bool resp_link_flush(struct resp_link *link) {
     if (link->state == LINK_CLOSED) return false;
     if (link->resp.out_of_memory) return fail_out_of_memory(link);
-    return resp_send(&link->resp, sendable_bytes(link), &link->error) != OP_FAILED || fail(link);
+
+    size_t size = sendable_bytes(link);
+    return size == 0 || resp_send(&link->resp, size, &link->error) != OP_FAILED || fail(link);
 }
 
 /* --- receiving --- */
