@@ -300,7 +300,10 @@ static void test_advance_raises_later_tokens(void **state) {
     assert_int_equal(suite->admin->tokens(holder->conn, false, 0, deadline, &before, &error),
                      OP_OK);
     assert_true(before.last >= token);
-    assert_true(before.clock_us > INT64_C(1700000000000000));
+    if (strcmp(suite->fixture->scheme, "etcd") == 0)
+        assert_int_equal(before.clock_us, 0); /* etcd reports no time. */
+    else
+        assert_true(before.clock_us > INT64_C(1700000000000000));
 
     /* This stays ahead of the clock until the test ends. */
     uint64_t target = before.last + 600000000;
