@@ -26,6 +26,14 @@ put() {
     [[ $(jq -r .by <<<"$output") == *"(pid "*"@"* ]]
 }
 
+@test "a dir: URL is decoded, and its directory needs an existing parent" {
+    put dir:a%20new%25set 7 data
+    [ -f "a new%set/balance.record" ]
+    run --separate-stderr -120 put dir:no/where 7 data
+    assert_stderr_contains "no/where"
+    [ ! -e no ]
+}
+
 @test "a stale put exits 121, names the current writer and changes nothing" {
     put "$url" 1596043852633178 2500
     run --separate-stderr -121 put "$url" 1 1500

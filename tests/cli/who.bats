@@ -82,7 +82,13 @@ has_waiters() { pawl who --json "$1" | jq -e ".waiting | length == $2"; }
     [[ $output == "$file has no pawl holder of this user "*"lslocks(8)"* ]]
     run -1 pawl who --json -u file: "$file"
     jq -e '.held == null' <<<"$output"
+
+    echo 4711 >"$file" # another program's content
+    run -1 pawl who mine
+    run -0 pawl ls
+    run --separate-stderr -119 pawl run -n mine true
     exec {held}<&-
+    run -1 pawl who mine
 }
 
 @test "who reports a pawl holder even if its file was overwritten" {
