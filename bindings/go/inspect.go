@@ -40,6 +40,8 @@ type Entry struct {
 
 // Inspect lists the holders and waiters of the lock name, or of all locks if name is empty. If ctx
 // has no deadline, the timeout is 5 s.
+//
+// With file:, the list omits flock(1), and other users of a path.
 func (c *Client) Inspect(ctx context.Context, name string) ([]Entry, error) {
 	var entries []Entry
 	err := c.request(ctx, func(handle *C.pawl_client, waitMs C.int64_t) error {

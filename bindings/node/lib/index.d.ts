@@ -164,6 +164,7 @@ export class Client implements AsyncDisposable {
   /**
    * Lists the holders and waiters of one lock, or of all locks, as the service sees them. A request
    * that waits behind another one of the same client may be absent.
+   * With `file:`, the list omits flock(1), and other users of a path.
    */
   query(name?: string, options?: ReplyOptions): Promise<{ held: LockInfo[]; pending: LockInfo[] }>;
 

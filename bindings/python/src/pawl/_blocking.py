@@ -98,7 +98,10 @@ class Client(BaseClient):
             return True
 
     def inspect(self, name: str | None = None) -> list[Entry]:
-        """Return the holders and waiters of one lock, or of all locks."""
+        """Return the holders and waiters of one lock, or of all locks.
+
+        With file:, the list omits flock(1), and other users of a path.
+        """
         return self._inspect(name)
 
     def connect(self) -> None:

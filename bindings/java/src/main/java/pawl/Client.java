@@ -172,7 +172,10 @@ public final class Client implements AutoCloseable {
         return list(null);
     }
 
-    /** Lists the holders and waiters of one lock. */
+    /**
+     * Lists the holders and waiters of one lock.
+     * With file:, the list omits flock(1), and other users of a path.
+     */
     public List<Entry> inspect(String name) {
         return list(Native.encodeName(name));
     }
