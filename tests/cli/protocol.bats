@@ -188,6 +188,15 @@ assert_quorum_matches() {
     [ "$(redis-cli -p "$PAWL_TEST_REDIS_PORT" HGETALL pawl:%g:unreset)" = "$before" ]
 }
 
+@test "guard.lua does not apply ge to a record with an unknown rule" {
+    [ -n "${PAWL_TEST_REDIS-}" ] || skip "no Redis"
+    pawl guard put "$PAWL_TEST_REDIS" unknown-rule --lock acct --token 7 <<<first
+    redis-cli -p "$PAWL_TEST_REDIS_PORT" HSET pawl:%g:unknown-rule rule seq
+    run --separate-stderr -119 pawl guard put "$PAWL_TEST_REDIS" unknown-rule --lock acct --token 7 <<<second
+    assert_stderr_contains "not a guard record"
+    [ "$(redis-cli -p "$PAWL_TEST_REDIS_PORT" HGET pawl:%g:unknown-rule data)" = first ]
+}
+
 @test "pawl.guard returns the documented results" {
     [ -n "${PAWL_TEST_POSTGRESQL-}" ] || skip "no PostgreSQL"
     pawl init -q "$PAWL_TEST_POSTGRESQL"
