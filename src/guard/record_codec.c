@@ -145,10 +145,10 @@ static int parse_line(struct record_header *header, const char *key, char *value
 
 const char *record_header_parse(char *text, size_t size, struct record_header *ret,
                                 size_t *ret_data_offset) {
-    static const char magic[] = "pawl guard 1\n";
+    static const char magic[] = "pawl guard 2\n";
     struct record_header header = {0};
     if (size < sizeof magic - 1 || memcmp(text, magic, sizeof magic - 1) != 0)
-        return "it does not begin with 'pawl guard 1'";
+        return "it does not begin with 'pawl guard 2'";
 
     char *end = memmem(text, size, "\n\n", 2);
     char *cursor = text + sizeof magic - 1;
@@ -204,7 +204,7 @@ static struct escaped escape(const char *word) {
 size_t record_header_format(const char *resource, const struct guard_mark *mark, size_t length,
                             char ret[RECORD_HEADER_SIZE]) {
     int n = snprintf(ret, RECORD_HEADER_SIZE,
-                     "pawl guard 1\nresource %s\nlock %s\ntoken %" PRIu64 "\nrule %s\nused %d\n"
+                     "pawl guard 2\nresource %s\nlock %s\ntoken %" PRIu64 "\nrule %s\nused %d\n"
                      "written %d\nat %" PRId64 "\nby %s%s%s\nlength %zu\n\n",
                      escape(resource).text, escape(mark->lock).text, mark->token,
                      guard_rule_name(mark->rule), mark->used, mark->written, mark->at_us,

@@ -1,6 +1,6 @@
 /* The text format of a record in the dir and etcd stores.
  *
- *   pawl guard 1
+ *   pawl guard 2
  *   resource account%3Aus-east%3A9021
  *   lock acct
  *   token 1796043852633178

@@ -190,7 +190,7 @@ static void test_truncated_or_invalid_header_is_rejected(void **data) {
         char record[2048];
         int n =
             snprintf(record, sizeof record,
-                     "pawl guard 1\nresource r\nlock l\n%sat 1\nby b\nused 1\nwritten 1\n%s%s%s\n",
+                     "pawl guard 2\nresource r\nlock l\n%sat 1\nby b\nused 1\nwritten 1\n%s%s%s\n",
                      invalid_lines[i], strncmp(invalid_lines[i], "token", 5) ? "token 1\n" : "",
                      strncmp(invalid_lines[i], "rule", 4) ? "rule ge\n" : "",
                      strncmp(invalid_lines[i], "length", 6) ? "length 0\n" : "");
@@ -198,9 +198,15 @@ static void test_truncated_or_invalid_header_is_rejected(void **data) {
             fail_msg("an invalid line was accepted: %s", invalid_lines[i]);
     }
 
-    char valid[] = "pawl guard 1\nresource r\nlock l\ntoken 1\nrule ge\nused 1\nwritten "
+    char valid[] = "pawl guard 2\nresource r\nlock l\ntoken 1\nrule ge\nused 1\nwritten "
                    "0\nat 1\nby b\nlength 0\n\n";
     assert_null(record_header_parse(valid, sizeof valid - 1, &header, &data_offset));
+
+    /* A record in an earlier format is intact, so it must not be called damaged. */
+    char old[] = "pawl guard 1\nresource r\nlock l\ntoken 1\nseq 0\nrule ge\nused 1\nwritten "
+                 "0\nat 1\nby b\nlength 0\n\n";
+    assert_string_equal(record_header_parse(old, sizeof old - 1, &header, &data_offset),
+                        "it does not begin with 'pawl guard 2'");
 
     free(copy);
 }
