@@ -34,7 +34,8 @@
  * The client's clock sets the counter in two cases only. At first use the counter must pass the
  * tokens of any service that was used before, and the member may have started long ago. `pawl token
  * advance` is the other case. Otherwise that clock only checks that the start time is not in the
- * future, so a client with a wrong clock cannot break invariant 1. */
+ * future. Nothing can check it at first use, so a first client that is ahead breaks invariant 1
+ * until that time has come. */
 #ifndef PAWL_BACKENDS_ETCD_TOKEN_H
 #define PAWL_BACKENDS_ETCD_TOKEN_H
 #include "backends/etcd/conn.h"
