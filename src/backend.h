@@ -353,8 +353,8 @@ struct lock_ops {
     /* Requests a notification when the grant is deleted, or if it already has been. The core calls
      * this after each renewal and each new subscription, so it must be cheap and do no I/O. */
     void (*watch)(struct backend *, const struct lock_grant *);
-    /* Stores up to `max` descriptors that keep the grant alive, and returns their number. */
-    int (*grant_fds)(const struct lock_grant *, int *ret, int max);
+    /* Returns the descriptor that keeps the grant alive, or -1 if it has been closed. */
+    int (*grant_fd)(const struct lock_grant *);
     /* Frees grant->priv, once per successful acquire. The grant's connection may be closed. */
     void (*free_grant)(struct lock_grant *, bool forked);
     /* Frees request->priv if it is still set when an attempt ends. */

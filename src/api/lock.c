@@ -338,14 +338,14 @@ PAWL_EXPORT int64_t pawl_assured_ms(const pawl_lock *lock) {
 PAWL_EXPORT int pawl_holding_fds(pawl_lock *lock, int *ret_fds, int max) {
     pawl_client *client = lock->client;
     const struct lock_ops *ops = client->service.ops->lock;
-    if (!ops->grant_fds || client_enter(client, NULL)) return 0;
+    if (!ops->grant_fd || client_enter(client, NULL)) return 0;
 
     bool has_grant = lock->was_held && lock->cleanup == CLEANUP_NOT_STARTED;
     int n = 0;
     for (int i = 0; has_grant && i < group_count_parts(lock) && n < max; i++) {
         const pawl_lock *part = group_part(lock, i);
-        if (!conn_pin_is_broken(&part->pin))
-            n += ops->grant_fds(&part->grant, ret_fds + n, max - n);
+        int fd = conn_pin_is_broken(&part->pin) ? -1 : ops->grant_fd(&part->grant);
+        if (fd >= 0) ret_fds[n++] = fd;
     }
     client_leave(client);
     return n;

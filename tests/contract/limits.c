@@ -186,8 +186,9 @@ static void test_descriptors_are_close_on_exec(void **state) {
     assert_false(contender_acquire(suite, waiter, true));
 
     const struct backend_ops *ops = suite->backend;
-    int fds[2 * WAIT_SET_MAX_FDS + 4];
-    int n = ops->lock->grant_fds ? ops->lock->grant_fds(&holder->grant, fds, 4) : 0;
+    int fds[2 * WAIT_SET_MAX_FDS + 1];
+    int n = 0;
+    if (ops->lock->grant_fd) fds[n++] = ops->lock->grant_fd(&holder->grant);
     struct backend_conn *conns[] = {holder->conn, waiter->subscription};
     for (int c = 0; c < 2; c++) {
         struct wait_set set = WAIT_SET_INIT;

@@ -298,16 +298,13 @@ static void file_free_grant(struct lock_grant *grant, bool forked) {
     grant->priv = NULL;
 }
 
-static int file_grant_fds(const struct lock_grant *grant, int *ret, int max) {
-    if (max < 1) return 0;
-
+static int file_grant_fd(const struct lock_grant *grant) {
     struct file_grant *held = grant->priv;
     pthread_mutex_lock(&held->mutex);
     held->file.fd_exported = true;
-    int count = 0;
-    if (held->file.lock_fd >= 0) ret[count++] = held->file.lock_fd;
+    int fd = held->file.lock_fd;
     pthread_mutex_unlock(&held->mutex);
-    return count;
+    return fd;
 }
 
 /* The inode comes first, because the hosts of a network file system have different device IDs. */
@@ -356,7 +353,7 @@ const struct lock_ops file_lock_ops = {
     .release = file_release,
     .verify = file_verify,
     .is_intact = file_is_intact,
-    .grant_fds = file_grant_fds,
+    .grant_fd = file_grant_fd,
     .free_grant = file_free_grant,
     .free_request = file_free_request,
     .identify = file_identify,

@@ -95,12 +95,9 @@ void pg_session_unref(struct pg_session *session) {
     free(session);
 }
 
-int pg_grant_fds(const struct lock_grant *grant, int *ret, int max) {
+int pg_grant_fd(const struct lock_grant *grant) {
     const struct pg_grant *priv = grant->priv;
-    if (max < 1) return 0;
-
-    *ret = priv->session->socket;
-    return 1;
+    return priv->session->socket;
 }
 
 void pg_grant_free(struct lock_grant *grant, bool forked) {

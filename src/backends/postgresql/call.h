@@ -66,6 +66,6 @@ void pg_call_abort_all(struct backend_conn *conn);
 /* `session` may be NULL. */
 void pg_session_unref(struct pg_session *session);
 
-int pg_grant_fds(const struct lock_grant *grant, int *ret, int max);
+int pg_grant_fd(const struct lock_grant *grant);
 void pg_grant_free(struct lock_grant *grant, bool forked);
 #endif

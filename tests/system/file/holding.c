@@ -141,7 +141,8 @@ static void test_exported_descriptor_affects_only_its_own_grant(void **state) {
     contender_open(&contender, dir, "x");
     contender_open(&other, dir, "x");
     assert_int_equal(contender_acquire(&contender, false), OP_OK);
-    assert_int_equal(file_backend.lock->grant_fds(&contender.grant, &fd, 1), 1);
+    fd = file_backend.lock->grant_fd(&contender.grant);
+    assert_true(fd >= 0);
 
     int copy = fcntl(fd, F_DUPFD_CLOEXEC, 0);
     /* Simulate the holder's death. The duplicate keeps the lock. */
@@ -154,7 +155,8 @@ static void test_exported_descriptor_affects_only_its_own_grant(void **state) {
     contender_release(&other);
 
     assert_int_equal(contender_acquire(&contender, false), OP_OK);
-    assert_int_equal(file_backend.lock->grant_fds(&contender.grant, &fd, 1), 1);
+    fd = file_backend.lock->grant_fd(&contender.grant);
+    assert_true(fd >= 0);
     copy = fcntl(fd, F_DUPFD_CLOEXEC, 0);
     contender_release(&contender);
     assert_int_equal(contender_acquire(&contender, false), OP_OK);
