@@ -56,8 +56,7 @@ static void test_invalid_configurations_are_rejected(void **state) {
     assert_connect_result(PAWL_EINVALID, "timeout",
                           "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d?timeout=0", port1,
                           port2, port3);
-    assert_connect_result(PAWL_EINVALID, "expected redlock://HOST,HOST,HOST",
-                          "redlock:127.0.0.1:%d", port1);
+    assert_connect_result(PAWL_EINVALID, "expected redlock://HOST,HOST,HOST", "redlock:a,b,c");
     assert_connect_result(PAWL_EINVALID, "another URL", "redlock:redlock://127.0.0.1:%d", port1);
     assert_connect_result(PAWL_EINVALID, "bogus",
                           "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d?bogus=1", port1, port2,
