@@ -74,12 +74,15 @@ static void fail_at_deadline(pawl_lock *lock, int64_t now_ns) {
     bool waited = attempt->saw_busy || (attempt->was_blocked && !attempt->is_try);
     pawl_error error = PAWL_ERROR_INIT;
 
+    /* Without a wait limit, the deadline only guards against a service that does not reply. */
+    bool wait_ended = attempt->wait_deadline_ns != INT64_MAX && !silent;
+
     if (attempt->last_failed && !silent) {
         report_stored_error(lock, PAWL_EUNREACHABLE, &error);
         fail_unreachable(lock, &error);
-    } else if (waited && !silent) {
+    } else if (wait_ended && waited) {
         fail_busy(lock);
-    } else if (attempt->wait_deadline_ns != INT64_MAX && !attempt->late_grants && !silent &&
+    } else if (wait_ended && !attempt->late_grants &&
                pool->reply_ns[CLASS_ACQUIRE] > attempt->last_sent_ns) {
         fail_with(lock, PAWL_ETIMEOUT,
                   "timed out behind this client's other requests; use a longer wait, or start "
