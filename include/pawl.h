@@ -167,9 +167,10 @@ typedef struct {
 
 typedef struct {
     size_t size;
-    /* How long to wait for the lock. 0 tries once. A limited wait retries until its timeout. The
-     * default, PAWL_FOREVER, fails if the service has never replied, so that a wrong address cannot
-     * hang the caller. */
+    /* How long to wait for a holder, or for a service that is down. 0 tries once. However short
+     * the wait is, a silent service has 5 s for its first reply; use cancel_fd for a strict limit.
+     * The default, PAWL_FOREVER, fails if the service has never replied, so that a wrong address
+     * cannot hang the caller. */
     int64_t wait_ms;
     int64_t ttl_ms; /* 0 selects the client's ttl; PostgreSQL accepts no other */
     /* After this time the lock is reported lost and then released. 0 means no limit. */

@@ -71,22 +71,13 @@ static void fail_at_deadline(pawl_lock *lock, int64_t now_ns) {
     const struct attempt *attempt = &lock->attempt;
     const struct pool *pool = &lock->client->pool;
     bool silent = lock->io.state != REQUEST_IDLE && is_unresponsive(lock, now_ns);
-    bool waited = attempt->saw_busy || (attempt->was_blocked && !attempt->is_try);
     pawl_error error = PAWL_ERROR_INIT;
-
-    /* Without a wait limit, the deadline only guards against a service that does not reply. */
-    bool wait_ended = attempt->wait_deadline_ns != INT64_MAX && !silent;
 
     if (attempt->last_failed && !silent) {
         report_stored_error(lock, PAWL_EUNREACHABLE, &error);
         fail_unreachable(lock, &error);
-    } else if (wait_ended && waited) {
+    } else if (attempt->saw_busy && !silent) {
         fail_busy(lock);
-    } else if (wait_ended && !attempt->late_grants &&
-               pool->reply_ns[CLASS_ACQUIRE] > attempt->last_sent_ns) {
-        fail_with(lock, PAWL_ETIMEOUT,
-                  "timed out behind this client's other requests; use a longer wait, or start "
-                  "fewer acquisitions at once");
     } else {
         pool_explain_timeout(pool, &lock->io, &error);
         fail_unreachable(lock, &error);
@@ -474,7 +465,9 @@ static void check_admission(pawl_lock *lock, int64_t now_ns) {
     if (lock->attempt.phase != ATTEMPT_QUEUED) return;
 
     if (lock->local.state == LOCAL_WAITING) {
-        lock->attempt.was_blocked |= local_queue_is_blocked(&client->local_queues, &lock->local);
+        if (!local_queue_is_blocked(&client->local_queues, &lock->local)) return;
+        lock->attempt.was_blocked = true;
+        lock->attempt.deadline_ns = lock->attempt.wait_deadline_ns;
         return;
     }
 
@@ -487,6 +480,8 @@ static void check_admission(pawl_lock *lock, int64_t now_ns) {
 static int64_t give_up_ns(pawl_lock *lock, int64_t now_ns) {
     const struct pool *pool = &lock->client->pool;
 
+    if (lock->attempt.phase == ATTEMPT_QUEUED && lock->attempt.was_blocked)
+        return lock->attempt.deadline_ns;
     if (now_ns >= lock->attempt.deadline_ns) discount_backlog(lock);
     return pool_give_up_ns(pool, &lock->io, lock->attempt.deadline_ns, now_ns);
 }
@@ -506,7 +501,8 @@ void acquire_step(pawl_lock *lock) {
 
     if (lock->extra && lock->extra->watch.readable[WATCH_CANCEL])
         fail_with(lock, PAWL_ECANCELLED, "cancelled while waiting");
-    else if (attempt->is_try && attempt->was_blocked)
+    else if (attempt->phase == ATTEMPT_QUEUED && attempt->was_blocked &&
+             (attempt->is_try || now >= attempt->wait_deadline_ns))
         fail_busy(lock);
     else if (now >= next_ns)
         fail_at_deadline(lock, now);

@@ -37,7 +37,7 @@ void attempt_init(struct attempt *attempt, int64_t wait_ms, int64_t now_ns) {
     *attempt = (struct attempt){
         .started_ns = now_ns,
         .wait_deadline_ns = is_try ? INT64_MAX : clock_after_ms(now_ns, wait_ms),
-        .deadline_ns = clock_after_ms(now_ns, is_try ? REQUEST_TIMEOUT_MS : wait_ms),
+        .deadline_ns = clock_after_ms(now_ns, max_i64(wait_ms, REQUEST_TIMEOUT_MS)),
         .retry_at_ns = now_ns,
         .last_sent_ns = now_ns,
         .is_try = is_try,
@@ -48,15 +48,13 @@ void attempt_activate(struct attempt *attempt, int64_t timeout_ns, int64_t now_n
     attempt->phase = ATTEMPT_ACTIVE;
     attempt->last_sent_ns = now_ns;
 
-    if (needs_first_reply(attempt))
-        attempt->deadline_ns = now_ns + timeout_ns;
-    else if (!attempt->was_blocked)
-        attempt->deadline_ns =
-            max_i64(attempt->deadline_ns, clock_after_ms(now_ns, MIN_REQUEST_TIMEOUT_MS));
+    attempt->deadline_ns = now_ns + timeout_ns;
+    if (!needs_first_reply(attempt))
+        attempt->deadline_ns = max_i64(attempt->deadline_ns, attempt->wait_deadline_ns);
 }
 
 void attempt_extend(struct attempt *attempt, int64_t deadline_ns) {
-    if (needs_first_reply(attempt) && !attempt->last_failed)
+    if (!attempt->saw_busy && !attempt->last_failed)
         attempt->deadline_ns = max_i64(attempt->deadline_ns, deadline_ns);
 }
 
@@ -71,13 +69,18 @@ bool attempt_retry_busy(struct attempt *attempt, int64_t delay_ms, int64_t now_n
 bool attempt_retry_failure(struct attempt *attempt, enum attempt_failure failure, int64_t now_ns) {
     attempt->last_failed = true;
     attempt->retry_at_ns = now_ns;
+    if (failure != FAILURE_STALE_CONN && attempt->failures < MAX_ATTEMPTS) attempt->failures++;
+
+    /* Where a try would end, only the caller's wait remains. */
+    if (attempt->saw_busy || failure == FAILURE_REFUSED || attempt->failures == MAX_ATTEMPTS) {
+        if (needs_first_reply(attempt)) return false;
+        attempt->deadline_ns = attempt->wait_deadline_ns;
+    }
     if (now_ns >= attempt->deadline_ns) return false;
     if (failure == FAILURE_STALE_CONN) return true;
 
-    if (attempt->failures < MAX_ATTEMPTS) attempt->failures++;
     back_off(attempt, ACQUIRE_BACKOFF_MS, now_ns);
-    if (!needs_first_reply(attempt)) return true;
-    return failure == FAILURE_TRANSIENT && attempt->failures < MAX_ATTEMPTS;
+    return true;
 }
 
 bool attempt_retry_late_grant(struct attempt *attempt, int64_t now_ns) {

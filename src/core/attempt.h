@@ -1,5 +1,17 @@
 /* Decides when to retry an acquisition or its cleanup, and when to give up. These functions do no
- * I/O and read no clock. */
+ * I/O and read no clock.
+ *
+ * Every acquisition starts as a try. It has the request timeout to connect and get a first reply,
+ * and repeats a request whose reply was lost. The caller's wait only adds to that: it is the time
+ * to wait for a holder, or for a service that is down. A short wait is thus never worse than none.
+ * With a wait of 100 ms:
+ *
+ *     the service                       result
+ *     grants the lock after 300 ms      PAWL_OK after 300 ms
+ *     replies "busy" after 300 ms       PAWL_ETIMEOUT after 300 ms
+ *     replies "busy" after 1 ms         PAWL_ETIMEOUT after 100 ms
+ *     refuses each connection           PAWL_EUNREACHABLE after 100 ms
+ *     is silent                         PAWL_EUNREACHABLE after 5 s */
 #ifndef PAWL_CORE_ATTEMPT_H
 #define PAWL_CORE_ATTEMPT_H
 #include <stdbool.h>
@@ -49,10 +61,10 @@ enum attempt_failure {
 
 void attempt_init(struct attempt *attempt, int64_t wait_ms, int64_t now_ns);
 
-/* Starts ATTEMPT_ACTIVE. Without a wait deadline, the service has `timeout_ns` to reply. */
+/* Starts ATTEMPT_ACTIVE. The service has at least `timeout_ns` for its first reply. */
 void attempt_activate(struct attempt *attempt, int64_t timeout_ns, int64_t now_ns);
 
-/* Postpones a deadline that only guards against an unresponsive service. */
+/* Postpones the deadline for the first reply. */
 void attempt_extend(struct attempt *attempt, int64_t deadline_ns);
 
 /* The following functions record a result. They return true and set retry_at_ns to continue. */

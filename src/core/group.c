@@ -39,8 +39,7 @@ static void inherit_deadline(struct attempt *part, const struct attempt *group, 
     if (group->wait_deadline_ns == INT64_MAX) return;
 
     part->wait_deadline_ns = group->wait_deadline_ns;
-    part->deadline_ns =
-        max_i64(part->wait_deadline_ns, clock_after_ms(now, MIN_REQUEST_TIMEOUT_MS));
+    part->deadline_ns = max_i64(part->wait_deadline_ns, clock_after_ms(now, REQUEST_TIMEOUT_MS));
 }
 
 pawl_lock *group_start_part(pawl_lock *lock, const char *name, bool is_try) {
@@ -78,15 +77,6 @@ bool group_ran_out_of_time(const pawl_lock *lock) {
 
 void group_handle_failure(pawl_lock *lock, const pawl_error *error, enum attempt_failure failure) {
     struct attempt *attempt = &lock->attempt;
-    if (error->code == PAWL_EUNREACHABLE && !*lock_text(lock, TEXT_DEGRADED) &&
-        group_ran_out_of_time(lock)) {
-        pawl_error timeout = PAWL_ERROR_INIT;
-        error_set(&timeout, PAWL_ETIMEOUT, NULL,
-                  "the wait ended before the acquisition was complete; use a longer wait");
-        lock_mark_failed(lock, &timeout);
-        return;
-    }
-
     if (error->code != PAWL_EUNREACHABLE ||
         !attempt_retry_failure(attempt, failure, clock_now_ns())) {
         lock_mark_failed(lock, error);

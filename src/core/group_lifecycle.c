@@ -76,9 +76,7 @@ static int check_part(pawl_lock *lock, struct group_part *part, pawl_error *erro
     const struct rtt *rtt = &lock->client->pool.rtt;
     enum query_type type = lock->request.fixed ? QUERY_EXTEND : QUERY_VERIFY;
     int64_t now = clock_now_ns();
-    int64_t deadline_ns =
-        min_i64(lock->attempt.wait_deadline_ns, now + rtt_timeout_ns(rtt, REQUEST_TIMEOUT_MS));
-    deadline_ns = max_i64(deadline_ns, clock_after_ms(now, MIN_REQUEST_TIMEOUT_MS));
+    int64_t deadline_ns = now + rtt_timeout_ns(rtt, REQUEST_TIMEOUT_MS);
 
     int code = query_start(lock->client, type, part->lock, deadline_ns, &part->check, error);
     if (code) return code;

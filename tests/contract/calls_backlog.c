@@ -21,22 +21,22 @@ static void test_deadlines_hold_under_backlog(void **state) {
     pawl_client *observer = call_open(*state);
     pawl_lock *held = call_acquire(client, "held", AWAIT_MS);
     pawl_lock *locks[BACKLOG];
-    struct call_thread waiter = {.client = client, .name = "blocking", .wait_ms = 300};
+    struct call_thread waiter = {.client = client, .name = "held", .wait_ms = 300};
 
     network_freeze(true);
     int64_t start_ms = call_active_ms();
     call_acquire_many(client, "patient", PATIENT_MS, locks, BACKLOG);
-    call_acquire_many(client, "hurried", 300, locks, BACKLOG);
+    for (int i = 0; i < BACKLOG; i++)
+        call_acquire_async(client, "held", 300);
     call_thread_start(&waiter);
     call_thread_join(&waiter);
-    assert_int_equal(waiter.code, PAWL_EUNREACHABLE);
+    assert_int_equal(waiter.code, PAWL_ETIMEOUT);
     assert_true(waiter.elapsed_ms >= 300);
-    call_expect_events(client, BACKLOG, PAWL_EVENT_FAILED, PAWL_EUNREACHABLE);
+    call_expect_events(client, BACKLOG, PAWL_EVENT_FAILED, PAWL_ETIMEOUT);
     assert_int_equal(pawl_verify(held, 50, NULL), PAWL_EUNREACHABLE);
     assert_int_equal(pawl_release(held, 50, NULL), PAWL_EUNREACHABLE);
     assert_elapsed_ms(call_active_ms() - start_ms, 0, 1000);
 
-    /* The server now grants the abandoned requests too, and the client must release them. */
     network_freeze(false);
     call_expect_events(client, BACKLOG, PAWL_EVENT_GRANTED, PAWL_OK);
     call_await_entries(observer, NULL, BACKLOG);

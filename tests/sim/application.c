@@ -10,9 +10,9 @@
 enum {
     DEFAULT_TIMEOUT_MS = 5000,
     TRY_LIMIT_MS = 30000, /* A try has no fixed timeout while the service replies to others. */
-    GROUP_GRACE_MS = 200, /* Each remaining request of a group gets a minimum timeout. */
+    HEALTHY_TRY_MS = 200,
+    GROUP_GRACE_MS = 200, /* Each remaining part of a group is tried. */
     CLEANUP_MS = 50,      /* A failed pawl_acquire waits this long to leave the service's queue. */
-    CONNECT_GRACE_MS = 350, /* A call outlasts its timeout to learn why a connect has failed. */
 };
 
 enum style { STYLE_BLOCKING, STYLE_INTERRUPTIBLE, STYLE_ASYNC };
@@ -64,7 +64,8 @@ static struct app_attempt *new_attempt(struct client *client, bool contended) {
     options->shared = sched_chance(200);
     options->wait_ms = waits_ms[sched_between(0, 5)];
     if (sched_chance(80)) options->max_hold_ms = sched_between(1, client->ttl_ms);
-    expect_result(attempt, options->wait_ms ? options->wait_ms : TRY_LIMIT_MS);
+    expect_result(attempt, options->wait_ms);
+    attempt->grace_ms = world.scenario == SCENARIO_HEALTHY ? HEALTHY_TRY_MS : TRY_LIMIT_MS;
     if (!contended || !world.groups) return attempt;
 
     choose_group(attempt);

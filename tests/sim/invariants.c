@@ -118,14 +118,13 @@ static bool may_fail_with(const struct app_attempt *attempt, int code) {
     case PAWL_EBUSY:
         return may_be_busy && wait_ms == 0;
     case PAWL_ETIMEOUT:
-        return timed_out;
+        return may_be_busy && timed_out;
     case PAWL_ECANCELLED:
         return system_fd_readable(attempt->options.cancel_fd);
     case PAWL_ECLOSED:
         return attempt->client->shutting_down;
     case PAWL_EUNREACHABLE:
-        if (wait_ms == 0 || wait_ms == PAWL_FOREVER) return !network_is_reliable();
-        return timed_out && (world.scenario != SCENARIO_HEALTHY || wait_ms < WOKEN_MS);
+        return !network_is_reliable() && (timed_out || wait_ms == PAWL_FOREVER);
     default:
         return false;
     }
@@ -232,6 +231,10 @@ static void check_waiter(struct app_attempt *attempt) {
     const struct client *client = attempt->client;
     if (attempt->first_successor == INT_MAX && has_run_for(client, attempt->began_ns, 0))
         attempt->first_successor = world.n_attempts;
+
+    /* Only the first reply can come after the timeout. */
+    if (attempt->lock && !group_of(attempt->lock) && attempt->lock->waiting)
+        attempt->grace_ms = CONNECT_GRACE_MS;
 
     if (attempt->name < CONTENDED_NAMES) {
         int64_t free_since_ns = max_i64(attempt->began_ns, world.last_held_ns[attempt->name]);

@@ -32,6 +32,31 @@ static int acquire(int64_t wait_ms) {
     return pawl_acquire(client, "second", &options, &lock, &error);
 }
 
+static int acquire_set(int64_t wait_ms) {
+    static const char *const also[] = {"third", "fourth"};
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    options.wait_ms = wait_ms;
+    options.also = also;
+    options.n_also = 2;
+    options.fixed = 1;
+    return pawl_acquire(client, "second", &options, &lock, &error);
+}
+
+static int acquire_during_release(int64_t wait_ms) {
+    if (acquire(0)) return error.code;
+    pawl_lock_unref(lock);
+    return acquire(wait_ms);
+}
+
+static int acquire_behind_backlog(int64_t wait_ms) {
+    for (int i = 0; i < 3 * BURST; i++) {
+        char name[16];
+        snprintf(name, sizeof name, "%d", i);
+        if (pawl_acquire_async(client, name, NULL, NULL, &lock, NULL)) abort();
+    }
+    return acquire(wait_ms);
+}
+
 static int verify(int64_t wait_ms) {
     return pawl_verify(lock, wait_ms, &error);
 }
@@ -154,6 +179,12 @@ static struct test {
     {"a lost probe is repeated", lose_first_probe, acquire, 100, 10000},
     {"a try reaches a distant service", NULL, acquire, 4000, 0},
     {"an acquire reaches a distant service", NULL, acquire, 12000, 60000},
+    {"a short wait reaches a distant service", NULL, acquire, 4000, 1},
+    {"a short wait awaits a slow reply", hold_lock, acquire, 4500, 1},
+    {"a short wait replaces a dead connection", kill_connections, acquire, 100, 1},
+    {"a short wait acquires a free set", NULL, acquire_set, 200, 1},
+    {"a short wait awaits a release in progress", NULL, acquire_during_release, 200, 1},
+    {"a short wait outlasts a backlog", hold_lock, acquire_behind_backlog, 900, 1},
     {"a connect reaches a distant service", NULL, connect_client, 7000, 15000},
     {"doctor accepts a distant service", NULL, doctor, 600, 5000},
     {"a backlog leaves each acquire time for its reply", hold_lock, drain_backlog, 900, 60000},

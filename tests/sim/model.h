@@ -8,6 +8,9 @@
 #include "tests/sim/scheduler.h"
 #include "tests/sim/world.h"
 
+/* A call outlasts its timeout to learn why a connect has failed. */
+#define CONNECT_GRACE_MS 350
+
 enum {
     CLIENTS = 3,
     USERS = 3,  /* Application threads per client. */

@@ -37,15 +37,15 @@ static void test_limited_wait_retries_until_its_deadline(void **state) {
     assert_false(attempt_retry_failure(&attempt, FAILURE_STALE_CONN, 10 * NS_PER_S));
 }
 
-static void test_backlog_extends_a_try_but_not_a_wait(void **state) {
+static void test_backlog_extends_only_the_time_for_the_first_reply(void **state) {
     (void)state;
-    struct attempt try = start(0);
-    struct attempt wait = start(1000);
-    attempt_extend(&try, 60 * NS_PER_S);
-    attempt_extend(&wait, 60 * NS_PER_S);
+    struct attempt attempt = start(1000);
+    attempt_extend(&attempt, 60 * NS_PER_S);
+    assert_int_equal(attempt.deadline_ns, 60 * NS_PER_S);
 
-    assert_int_equal(try.deadline_ns, 60 * NS_PER_S);
-    assert_int_equal(wait.deadline_ns, NS_PER_S);
+    assert_true(attempt_retry_busy(&attempt, 100, 1));
+    attempt_extend(&attempt, 60 * NS_PER_S);
+    assert_int_equal(attempt.deadline_ns, NS_PER_S);
 }
 
 static void test_late_grants_are_limited(void **state) {
@@ -70,7 +70,7 @@ int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_unlimited_wait_retries_only_after_a_reply),
         cmocka_unit_test(test_limited_wait_retries_until_its_deadline),
-        cmocka_unit_test(test_backlog_extends_a_try_but_not_a_wait),
+        cmocka_unit_test(test_backlog_extends_only_the_time_for_the_first_reply),
         cmocka_unit_test(test_late_grants_are_limited),
         cmocka_unit_test(test_cleanup_continues_while_an_acquire_may_arrive),
     };
