@@ -34,6 +34,7 @@ struct deadline {
 
 struct backend;      /* per-client state, defined by each backend */
 struct backend_conn; /* one connection, defined by each backend */
+struct lease_keys;   /* the keys that are attached to a shared lease, defined by its backend */
 
 /* The start of the name of doctor's test lock, which must not change how tokens are issued. */
 #define DOCTOR_LOCK_NAME "pawl-doctor"
@@ -151,6 +152,12 @@ struct lease_renewal {
     /* OP_OK, OP_REJECTED if the lease is gone, or OP_INDETERMINATE, which is the initial value. */
     enum op_result result;
     int64_t remaining_ms; /* after OP_OK, counted from the submission of the call */
+
+    /* If `list_keys` is set, OP_OK also reports the keys of a shared lease. `keys` is one
+     * allocation, which the core frees. */
+    bool list_keys;
+    struct lease_keys *keys;
+    size_t n_keys;
 };
 
 struct call_list {
@@ -225,7 +232,8 @@ struct wait_set {
      * a thread switch, so prefer wake_at_ns in the common case. */
     bool background;
     /* Completed calls have left requests that closing the connection could discard. A shutdown
-     * waits for them briefly. */
+     * waits for them briefly. For a subscription: it must be processed at wake_at_ns even if no
+     * notification is expected. */
     bool backlog;
 };
 #define WAIT_SET_INIT                                                                              \
@@ -304,7 +312,7 @@ struct conn_ops {
     /* Optional. Like connect, but opens the subscription, of which a client has at most one.
      * Requests that join a queue afterwards receive notifications. The subscription carries no
      * calls and is not flushed. Only its process operation may use the waker. The core calls
-     * wait_set again after a rejected acquire and after watch, which can add work for it. */
+     * wait_set again after a rejected acquire, a release and a watch, which can add work for it. */
     enum op_result (*subscribe)(struct backend *, struct waker *, struct deadline,
                                 struct backend_conn **ret, pawl_error *);
     /* Optional, for a connect that does not wait for the server. Completes with OP_OK when the
@@ -381,6 +389,12 @@ struct lease_ops {
     call_submit_fn *create;
     /* Deletes `lease` and all keys attached to it. */
     call_submit_fn *revoke;
+    /* Returns whether `keys` includes the key of the request, and protects that key from sweep.
+     * Does no I/O. */
+    bool (*claim_key)(struct backend *, struct lease_keys *keys, const struct lock_request *);
+    /* Takes the next unclaimed key from renewals->keys, and deletes it if it is still attached to
+     * renewals->lease. The core calls this at most once per unclaimed key. */
+    call_submit_fn *sweep;
     /* Frees lease->priv without I/O. */
     void (*free)(struct backend_lease *);
 };

@@ -30,8 +30,8 @@ static const char usage[] =
 static const char *notification_hint(const char *url, const pawl_break_result *result) {
     if (!result->was_held || result->free_in_ms || strcmp(backend_of_url(url), "etcd") != 0)
         return NULL;
-    return "the old holder is notified immediately, or at its first renewal if it held the lock "
-           "for less than a third of the TTL. Until then, only a guard can stop its writes";
+    return "the old holder is notified immediately, or at its next renewal if it is not "
+           "watching the lock. Until then, only a guard can stop its writes";
 }
 
 static void print_json(const char *name, const char *url, const pawl_break_result *result,

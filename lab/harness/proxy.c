@@ -372,6 +372,10 @@ void proxy_cut(struct proxy *proxy, bool refuse) {
     LOCKED(cut(proxy, refuse));
 }
 
+void proxy_refuse(struct proxy *proxy, bool on) {
+    LOCKED(proxy->refuse = on);
+}
+
 bool proxy_replay(struct proxy *proxy) {
     char request[MAX_REQUEST];
     char reply[4096];

@@ -41,6 +41,9 @@ void proxy_half_open(struct proxy *proxy);
 /* Resets all connections. If `refuse` is true, new connections are reset as well. */
 void proxy_cut(struct proxy *proxy, bool refuse);
 
+/* Resets new connections, and leaves the established ones alone. */
+void proxy_refuse(struct proxy *proxy, bool on);
+
 /* Resends the most recent request on a new connection, to emulate a late duplicate. Returns false
  * if there was no request or the server did not reply. */
 bool proxy_replay(struct proxy *proxy);

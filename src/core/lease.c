@@ -1,6 +1,10 @@
 #include "core/lease.h"
+#include "os/clock.h"
 #include <assert.h>
 #include <stdlib.h>
+
+/* The keys of a lease must fit in one reply, even if all of them have the longest name. */
+#define SHARED_REFS_MAX 16384
 
 static struct lease *new_lease(struct leases *leases, int64_t ttl_ms,
                                const struct lock_grant *grant) {
@@ -14,14 +18,20 @@ static struct lease *new_lease(struct leases *leases, int64_t ttl_ms,
     return lease;
 }
 
+static bool accepts_member(const struct lease *lease, int64_t ttl_ms) {
+    return !lease->retired && lease->backend.ttl_ms == ttl_ms && lease->refs < SHARED_REFS_MAX;
+}
+
 static struct lease *find_or_create_shared(struct leases *leases, int64_t ttl_ms) {
     list_for_each (shared, &leases->shared, link)
-        if (!shared->lease.retired && shared->lease.backend.ttl_ms == ttl_ms) return &shared->lease;
+        if (accepts_member(&shared->lease, ttl_ms)) return &shared->lease;
 
     struct lease *lease = new_lease(leases, ttl_ms, NULL);
     if (!lease) return NULL;
 
-    struct shared_lease *shared = container_of(lease, struct shared_lease, lease);
+    struct shared_lease *shared = lease_as_shared(lease);
+    shared->left_ns = 0;
+    shared->sweeping = false;
     list_prepend(&leases->shared, shared, link);
     lease_ref(lease);
     return lease;
@@ -55,6 +65,7 @@ void lease_detach(struct leases *leases, struct lease_member *member) {
 
     member->lease = NULL;
     list_remove(&lease->members, member, link);
+    if (lease_is_shared(lease)) lease_as_shared(lease)->left_ns = clock_now_ns();
 
     /* No timer and no future member would end such a lease. */
     bool orphaned = lease->retired && lease->state != LEASE_ALIVE && list_is_empty(&lease->members);
@@ -114,7 +125,7 @@ void lease_end(struct leases *leases, struct lease *lease) {
     lease->state = LEASE_ENDED;
     if (!lease_is_shared(lease)) return;
 
-    struct shared_lease *shared = container_of(lease, struct shared_lease, lease);
+    struct shared_lease *shared = lease_as_shared(lease);
     list_remove(&leases->shared, shared, link);
     lease_unref(leases, lease);
 }

@@ -4,9 +4,17 @@
  * the same ttl share one, so that a single request renews any number of them. File and PostgreSQL
  * locks have none.
  *
- * Sharing has a price: a key that the client has lost track of is renewed with all the others. A
- * shared lease on which a request was indeterminate is therefore retired. It takes no new members,
- * and is revoked when its last member has left, which also deletes such keys. */
+ * Sharing has a price: a renewal says nothing about a particular key. It succeeds although the key
+ * of a holder was deleted, and it keeps a key alive that no lock refers to. Each renewal of a
+ * shared lease therefore also lists the keys, and renew.c compares them with the members:
+ *
+ * - A holder whose key is missing does not get the new deadline, and verifies its lock. It thus
+ *   loses the lock within one ttl even if it can neither watch nor read its key.
+ * - A key without a member is an orphan, and is deleted.
+ *
+ * Key names are reused, so deleting an orphan could hit the key of a later member. A lease that may
+ * have orphans is therefore retired first. It takes no new members, and is revoked when its last
+ * member has left. */
 #ifndef PAWL_CORE_LEASE_H
 #define PAWL_CORE_LEASE_H
 #include "base/heap.h"
@@ -41,6 +49,8 @@ struct lease {
 /* Only shared leases are in a list. The others are far more numerous. */
 struct shared_lease {
     struct lease lease; /* must be first */
+    int64_t left_ns;    /* when a member last left */
+    bool sweeping;      /* its orphans are being deleted */
     LIST_LINK(shared_lease) link;
 };
 
@@ -53,6 +63,10 @@ struct leases {
 
 static inline bool lease_is_shared(const struct lease *lease) {
     return !lease->backend.grant;
+}
+
+static inline struct shared_lease *lease_as_shared(struct lease *lease) {
+    return container_of(lease, struct shared_lease, lease);
 }
 
 /* Attaches the member to a new lease for `grant`, or to a shared one. Returns false if memory is

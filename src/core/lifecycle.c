@@ -30,11 +30,25 @@ void lifecycle_check_files(struct task *task) {
     if (client->n_active > client->n_pending) schedule_file_check(client);
 }
 
+/* A watch can fail unnoticed. Renewals make up for that, but a fixed lease has none. */
+static void recheck_fixed_lease(pawl_lock *lock) {
+    struct subscriber *subscriber = &lock->subscriber;
+    const struct lease *lease = lock->member.lease;
+    if (!lease || !lease->fixed || !lock->client->service.ops->lock->watch) return;
+
+    int64_t now = clock_now_ns();
+    if (notifier_check_delayed(subscriber, now) == INT64_MAX)
+        subscriber->notify_at_ns = now + lease->validity.ttl_ns / 3;
+    scheduler_set_timer(&lock->client->scheduler, &lock->task, subscriber->notify_at_ns);
+}
+
 /* Verifies a held lock after a notification that it may have been deleted. */
 static void recheck_if_notified(pawl_lock *lock) {
     struct query *query;
     if (!lock->subscriber.notified) return;
-    if (query_start(lock->client, QUERY_RECHECK, lock, INT64_MAX, &query, NULL)) return;
+
+    int64_t deadline_ns = clock_after_ms(clock_now_ns(), lock_ttl_ms(lock));
+    if (query_start(lock->client, QUERY_RECHECK, lock, deadline_ns, &query, NULL)) return;
 
     lock->subscriber.notified = false;
     query_dispose(query);
@@ -58,6 +72,7 @@ static void report_session_health(pawl_lock *lock) {
 
 static void step_held(pawl_lock *lock) {
     schedule_file_check(lock->client);
+    recheck_fixed_lease(lock);
     recheck_if_notified(lock);
     report_session_health(lock);
 

@@ -47,6 +47,11 @@ bool notifier_subscribe(struct notifier *notifier, struct subscriber *subscriber
     return true;
 }
 
+void notifier_flush(struct notifier *notifier) {
+    if (notifier->state == CHANNEL_OPEN && notifier->n_expecting == 0)
+        scheduler_wake(notifier->scheduler, &notifier->task);
+}
+
 void notifier_unsubscribe(struct notifier *notifier, struct subscriber *subscriber) {
     if (subscriber->state == SUBSCRIBER_NONE) return;
     map_remove(&notifier->subscribers, &subscriber->node);
@@ -70,14 +75,14 @@ static struct subscriber *next_subscriber(struct notifier *notifier, struct subs
     return node ? container_of(node, struct subscriber, node) : NULL;
 }
 
-static void notify(struct notifier *notifier, struct subscriber *subscriber) {
+void notifier_notify(struct notifier *notifier, struct subscriber *subscriber) {
     subscriber->notified = true;
     scheduler_wake(notifier->scheduler, subscriber->task);
 }
 
 static void notify_waiters(struct notifier *notifier) {
     for (struct subscriber *each = NULL; (each = next_subscriber(notifier, each));)
-        if (each->state != SUBSCRIBER_HOLDING) notify(notifier, each);
+        if (each->state != SUBSCRIBER_HOLDING) notifier_notify(notifier, each);
 }
 
 static bool wake_owner(struct waker *waker, const unsigned char owner[OWNER_SIZE], int64_t at_ns) {
@@ -96,7 +101,7 @@ static bool wake_owner(struct waker *waker, const unsigned char owner[OWNER_SIZE
 
         subscriber->notify_at_ns = at_ns;
         if (at_ns == WAKE_NOW)
-            notify(notifier, subscriber);
+            notifier_notify(notifier, subscriber);
         else
             scheduler_wake(notifier->scheduler, subscriber->task); /* it sets its timer */
         return true;
@@ -112,13 +117,12 @@ static bool has_same_fds(const struct wait_set *a, const struct wait_set *b) {
     return a->n_fds == b->n_fds;
 }
 
-/* Follows each change to the connection. Its timers do not run while no notification is expected.
- */
+/* Follows each change to the connection. Its timers do not run while it is idle. */
 static void refresh_wait_set(struct notifier *notifier) {
     struct scheduler *scheduler = notifier->scheduler;
     struct wait_set set = WAIT_SET_INIT;
     if (notifier->state == CHANNEL_OPEN) ops_of(notifier)->wait_set(notifier->conn, &set);
-    if (notifier->n_expecting == 0) set.wake_at_ns = INT64_MAX;
+    if (notifier->n_expecting == 0 && !set.backlog) set.wake_at_ns = INT64_MAX;
 
     if (!has_same_fds(&set, &notifier->wait_set)) {
         if (notifier->listener) scheduler_wake_caller(scheduler, notifier->listener);

@@ -69,6 +69,13 @@ bool notifier_subscribe(struct notifier *notifier, struct subscriber *subscriber
                         enum subscriber_state state);
 void notifier_unsubscribe(struct notifier *notifier, struct subscriber *subscriber);
 
+/* Follows a release or cancellation, after which an idle subscription may have a watch to cancel.
+ */
+void notifier_flush(struct notifier *notifier);
+
+/* Sets `notified` and wakes the task, even if it has not subscribed. */
+void notifier_notify(struct notifier *notifier, struct subscriber *subscriber);
+
 /* Sets `notified` if a delayed notification is due. Returns the time of one that is not yet due, or
  * INT64_MAX. The task of a waiter must run again at that time. */
 int64_t notifier_check_delayed(struct subscriber *subscriber, int64_t now_ns);

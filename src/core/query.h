@@ -5,7 +5,8 @@
 
 enum query_type {
     QUERY_VERIFY,
-    QUERY_RECHECK, /* verifies a lock after a notification, and retries while the lock is held */
+    QUERY_RECHECK, /* verifies a lock after a notification, and retries any error until its deadline
+                    */
     QUERY_EXTEND,  /* extends a fixed lease to ttl_ms */
     QUERY_CONNECT,
     QUERY_CHECKOUT /* reserves pin.conn for an admin operation */

@@ -27,6 +27,7 @@ void release_record(pawl_lock *lock, const struct call *call) {
     struct pool *pool = &lock->client->pool;
     enum op_result result = request_result(call);
     lock->attempt.indeterminate |= result == OP_INDETERMINATE;
+    notifier_flush(&lock->client->notifier);
 
     if (request_completed(result)) {
         if (lock->grant_state == GRANT_ACTIVE) lock->grant_state = GRANT_RELEASED;

@@ -7,14 +7,15 @@
 #define BATCH_MAX 256
 #define LEASES_PER_RUN 2048 /* the worker then does its I/O, and lets other threads run */
 
-/* One renew or revoke call. */
+/* One renew or revoke call, or a sweep. */
 struct batch {
     pawl_client *client;
     struct task task;
     struct request request;
     int64_t started_ns;
     int64_t hedge_delay_ns;
-    bool superseded; /* its leases have been scheduled again */
+    bool superseded;  /* its leases have been scheduled again */
+    size_t n_orphans; /* the keys that a sweep has yet to delete */
     int n;
     struct lease_renewal entries[];
 };
@@ -81,6 +82,14 @@ static void throttle_writes(pawl_client *client, const struct lease *lease, int6
     if (lease_is_shared(lease)) client->pool.routes.throttled_until_ns = until_ns;
 }
 
+/* Returns whether the latest renewal shows that the holder still has its grant. */
+static bool is_confirmed(const pawl_lock *lock, const struct lease *lease) {
+    if (!lease_is_shared(lease)) return true;
+
+    /* A key that is newer than the renewal need not be listed. */
+    return lock->key_is_listed || lock->stats.granted_ns >= lease->confirmed_ns;
+}
+
 static void extend(pawl_client *client, struct lease *lease, int64_t sent_ns,
                    int64_t remaining_ms) {
     assert(lease->state == LEASE_ALIVE && sent_ns >= lease->confirmed_ns);
@@ -90,8 +99,15 @@ static void extend(pawl_client *client, struct lease *lease, int64_t sent_ns,
 
     list_for_each (member, &lease->members, link) {
         pawl_lock *lock = lock_of(member);
-        if (lock->state == LOCK_HELD) lock_extend(lock);
         if (lock->state != LOCK_HELD) continue;
+
+        /* A notified holder verifies its lock. After a lost reply, a listed key may be one that a
+         * delayed copy of the acquire has created again. */
+        bool confirmed = is_confirmed(lock, lease);
+        if (!confirmed || (lease_is_shared(lease) && lock->attempt.indeterminate))
+            notifier_notify(&client->notifier, &lock->subscriber);
+        if (confirmed) lock_extend(lock);
+        if (!confirmed || lock->state != LOCK_HELD) continue;
 
         stats_count_renewal(&lock_handle(lock)->stats, true, lag);
         if (was_degraded) lock_emit(lock, PAWL_EVENT_RECOVERED);
@@ -128,12 +144,36 @@ static void handle_failure(struct batch *batch, struct lease *lease, const struc
     if (call->stale_conn) lease_schedule(&batch->client->leases, lease, clock_now_ns());
 }
 
-static void apply_result(struct batch *batch, const struct lease_renewal *entry,
+static void start_sweep(pawl_client *client, struct lease *lease, struct lease_renewal *listing,
+                        size_t n_orphans);
+
+/* Compares the keys of a shared lease with its members. See lease.h. */
+static void match_keys(pawl_client *client, struct lease *lease, struct lease_renewal *entry,
+                       int64_t sent_ns) {
+    const struct service *service = &client->service;
+    size_t n_orphans = entry->n_keys;
+
+    list_for_each (member, &lease->members, link) {
+        pawl_lock *lock = lock_of(member);
+        lock->key_is_listed =
+            service->ops->lease->claim_key(service->backend, entry->keys, &lock->request);
+        n_orphans -= lock->key_is_listed;
+    }
+    if (n_orphans == 0) return;
+
+    /* A lock that was released during the renewal is no reason to give up the lease. */
+    if (lease_as_shared(lease)->left_ns < sent_ns) lease->retired = true;
+    if (lease->retired) start_sweep(client, lease, entry, n_orphans);
+}
+
+static void apply_result(struct batch *batch, struct lease_renewal *entry,
                          const struct call *call) {
     pawl_client *client = batch->client;
     struct lease *lease = lease_of(entry);
     enum op_result result = call->result == OP_OK ? entry->result : OP_INDETERMINATE;
     if (lease->state != LEASE_ALIVE || lease->fixed) return;
+
+    if (result == OP_OK && entry->list_keys) match_keys(client, lease, entry, call->sent_ns);
 
     if (result == OP_REJECTED)
         renew_end_lease(client, lease, PAWL_LOST_REVOKED, LOST_REVOKED_MESSAGE);
@@ -168,6 +208,7 @@ static void free_batch(struct batch *batch) {
         struct lease *lease = lease_of(&batch->entries[i]);
         if (!lease_is_shared(lease)) lock_remove_reader(lock_of(list_first(&lease->members)));
         lease_unref(&batch->client->leases, lease);
+        free(batch->entries[i].keys);
     }
 
     scheduler_remove(&batch->client->scheduler, &batch->task);
@@ -229,6 +270,7 @@ static struct batch *new_batch(pawl_client *client, struct lease *const leases[]
     for (int i = 0; i < n; i++) {
         batch->entries[i].lease = &leases[i]->backend;
         batch->entries[i].result = OP_INDETERMINATE;
+        batch->entries[i].list_keys = lease_is_shared(leases[i]);
         lease_ref(leases[i]);
         if (!lease_is_shared(leases[i])) lock_add_reader(lock_of(list_first(&leases[i]->members)));
     }
@@ -256,6 +298,44 @@ static void send_renewals(pawl_client *client, struct lease *const leases[], int
     batch->request.class = CLASS_RENEW;
     pool_submit(&client->pool, &batch->request);
     scheduler_wake(&client->scheduler, &batch->task);
+}
+
+/* --- orphans --- */
+
+static call_submit_fn *prepare_sweep(struct request *request, struct call *call) {
+    struct batch *batch = container_of(request, struct batch, request);
+    call->renewals = batch->entries;
+    return batch->client->service.ops->lease->sweep;
+}
+
+/* After a failure, the next renewal finds the remaining orphans. */
+static void complete_sweep(struct request *request, const struct call *call) {
+    struct batch *batch = container_of(request, struct batch, request);
+    if (call->result == OP_OK && --batch->n_orphans > 0 && batch->client->state == CLIENT_OPEN)
+        pool_submit(&batch->client->pool, request);
+    else
+        lease_as_shared(lease_of(batch->entries))->sweeping = false;
+}
+
+/* Deletes the unclaimed keys of a listing, one request at a time. */
+static void start_sweep(pawl_client *client, struct lease *lease, struct lease_renewal *listing,
+                        size_t n_orphans) {
+    static const struct request_ops ops = {prepare_sweep, complete_sweep};
+    assert(lease->retired && n_orphans > 0);
+    if (lease_as_shared(lease)->sweeping || client->state != CLIENT_OPEN) return;
+
+    struct batch *batch = new_batch(client, &lease, 1);
+    if (!batch) return;
+
+    lease_as_shared(lease)->sweeping = true;
+    batch->entries[0].keys = listing->keys;
+    listing->keys = NULL;
+    batch->n_orphans = n_orphans;
+    batch->superseded = true; /* prevents hedging */
+    batch->request.ops = &ops;
+    batch->request.class = CLASS_RELEASE;
+    batch->request.deadline_ns = INT64_MAX;
+    pool_submit(&client->pool, &batch->request);
 }
 
 /* --- revocation --- */

@@ -79,7 +79,7 @@ ctl() { etcdctl --endpoints "${address[$1]}:${port[$1]}" --command-timeout 30s "
     start_cluster 1
     handle=$(pawl hold -d -u "$url" broken)
     run -0 pawl break -u "$url" broken
-    assert_output_contains "free now; the old holder is notified immediately, or at its first renewal if"
+    assert_output_contains "free now; the old holder is notified immediately, or at its next renewal if"
     pawl release "$handle" || true
     assert_doctor_finds "etcd: one member" "E02 warning" -w 60s "$url"
     assert_doctor_finds "etcd: ttl 2 s" "+E06 warning" -w 60s -t 2s "$url"

@@ -203,7 +203,9 @@ static void fuzz_notifier(struct backend_conn *conn) {
                                    id < 4 ? 30 : WATCH_OF_HOLDER) == id);
 
     if (etcd_process(conn, NULL, &error) != CONN_OK) MUST(error.code);
-    MUST(etcd_notify_next_ns(conn) > 0);
+    struct wait_set set = WAIT_SET_INIT;
+    etcd_notify_wait_set(conn, &set);
+    MUST(set.wake_at_ns > 0);
     etcd_disconnect(conn, CLOSE_NORMAL);
 }
 

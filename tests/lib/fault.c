@@ -284,6 +284,7 @@ static void execute(struct backend_conn *conn, struct message *message) {
     struct call *reply = &message->reply;
     *reply = (struct call){.grant = call->grant,
                            .lease = call->lease,
+                           .renewals = call->renewals,
                            .queue = call->queue,
                            .result = OP_FAILED,
                            .error = PAWL_ERROR_INIT};
@@ -430,7 +431,10 @@ static void complete(struct backend_conn *conn, struct message *message, enum op
 
     list_remove(&conn->messages, message, link);
     conn->n_messages--;
-    free(message->reply.renewals);
+    for (int i = 0; i < message->reply.n_renewals; i++)
+        if (message->reply.renewals[i].keys != message->call->renewals[i].keys)
+            free(message->reply.renewals[i].keys); /* the reply was lost */
+    if (message->op == FAULT_RENEW) free(message->reply.renewals);
     call_complete(message->call, result);
 }
 
@@ -475,6 +479,10 @@ static void fault_create(struct backend_conn *conn, struct call *call) {
 
 static void fault_revoke(struct backend_conn *conn, struct call *call) {
     submit(conn, call, FAULT_LEASE, conn->fault->inner->lease->revoke);
+}
+
+static void fault_sweep(struct backend_conn *conn, struct call *call) {
+    submit(conn, call, FAULT_LEASE, conn->fault->inner->lease->sweep);
 }
 
 static void fault_ping(struct backend_conn *conn, struct call *call) {
@@ -758,6 +766,8 @@ const struct backend_ops *fault_backend(struct fault *fault, const struct backen
     if (inner->caps.lease_scope == LEASE_SCOPE_SHARED) {
         fault->lease_ops.create = fault_create;
         fault->lease_ops.revoke = fault_revoke;
+        fault->lease_ops.claim_key = inner->lease->claim_key;
+        fault->lease_ops.sweep = fault_sweep;
         fault->lease_ops.free = inner->lease->free;
     }
 

@@ -22,6 +22,15 @@ struct lease {
     struct attached_grant *grants;
 };
 
+/* The owners of a lease's grants at a renewal. */
+struct lease_keys {
+    size_t n;
+    struct {
+        unsigned char owner[16];
+        bool claimed;
+    } keys[];
+};
+
 static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER;
 static const struct deadline no_deadline = {INT64_MAX, -1};
 
@@ -160,6 +169,50 @@ static void renew_own_lease(struct backend_conn *conn, struct call *call) {
     pthread_mutex_unlock(&mutex);
 }
 
+static void list_keys(const struct lease *lease, struct lease_renewal *renewal) {
+    size_t n = 0;
+    for (const struct attached_grant *each = lease->grants; each; each = each->next)
+        n++;
+
+    free(renewal->keys); /* of a duplicated request */
+    struct lease_keys *listing = calloc(1, sizeof *listing + n * sizeof *listing->keys);
+    if (!listing) abort();
+    for (const struct attached_grant *each = lease->grants; each; each = each->next)
+        memcpy(listing->keys[listing->n++].owner, each->request.owner, sizeof each->request.owner);
+    renewal->keys = listing;
+    renewal->n_keys = n;
+}
+
+static bool claim_key(struct backend *backend, struct lease_keys *listing,
+                      const struct lock_request *request) {
+    (void)backend;
+    for (size_t i = 0; i < listing->n; i++)
+        if (memcmp(listing->keys[i].owner, request->owner, sizeof request->owner) == 0)
+            return listing->keys[i].claimed = true;
+    return false;
+}
+
+static void sweep(struct backend_conn *conn, struct call *call) {
+    struct lease_keys *listing = call->renewals->keys;
+    struct lock_request orphan = {0};
+    size_t i = 0;
+    while (i < listing->n && listing->keys[i].claimed)
+        i++;
+    if (i < listing->n) { /* The network may have duplicated a request. */
+        listing->keys[i].claimed = true;
+        memcpy(orphan.owner, listing->keys[i].owner, sizeof orphan.owner);
+    }
+
+    pthread_mutex_lock(&mutex);
+    struct attached_grant **link = find_by_owner(call->renewals->lease->priv, &orphan);
+    if (*link) {
+        blocking_release(&mem_backend, &conn, &(*link)->grant, no_deadline, NULL);
+        remove_grant(link);
+    }
+    pthread_mutex_unlock(&mutex);
+    call_complete(call, OP_OK);
+}
+
 static void renew(struct backend_conn *conn, struct call *call) {
     if (call->renewals->lease->grant) {
         renew_own_lease(conn, call);
@@ -176,6 +229,7 @@ static void renew(struct backend_conn *conn, struct call *call) {
         lease->expires_ns = mem_clock() + renewal->lease->ttl_ms * NS_PER_MS;
         extend_grants(conn, lease);
         renewal->remaining_ms = remaining_ms(lease);
+        if (renewal->list_keys) list_keys(lease, renewal);
     }
     pthread_mutex_unlock(&mutex);
     call_complete(call, OP_OK);
@@ -192,6 +246,8 @@ static const struct lease_ops lease_ops = {
     .renew = renew,
     .create = create_lease,
     .revoke = revoke_lease,
+    .claim_key = claim_key,
+    .sweep = sweep,
     .free = free_lease,
 };
 

@@ -139,7 +139,7 @@ MUTANTS = {
         invariant="WOKEN",
         bug="a notification does not wake its waiter",
         source="core/notifier.c",
-        original="`notify(notifier, subscriber)`",
+        original="`notifier_notify(notifier, subscriber)`",
         replacement="(void)0",
     ),
     "no_listener_handoff": Mutant(

@@ -1,4 +1,5 @@
 #include "backends/etcd/fixed.h"
+#include "backends/etcd/notify.h"
 #include "backends/etcd/txn.h"
 #include "os/clock.h"
 
@@ -97,6 +98,7 @@ void etcd_fixed_replace_lease(struct backend_conn *conn, struct call *call) {
     /* An extension that has read the revision of a delayed release would replace its lease. */
     if (call->renewals->may_shorten) {
         entry->releasing = true;
+        etcd_notify_cancel_watch(conn->backend, entry);
     } else if (entry->releasing) {
         etcd_task_fail(&state->task, OP_FAILED, PAWL_ELOST, "the lock has been released");
         return;

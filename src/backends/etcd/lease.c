@@ -28,12 +28,120 @@ static void send_keep_alive(struct etcd_task *task, const struct backend_lease *
     etcd_task_send(task, &method, &request.base, on_reply);
 }
 
+/* --- the keys of a lease --- */
+
+struct listed_key {
+    const char *name;
+    bool claimed;
+};
+
+struct lease_keys {
+    size_t n;
+    size_t next_to_sweep;
+    struct listed_key keys[]; /* sorted, and followed by their names */
+};
+
+static int compare_keys(const void *a, const void *b) {
+    return strcmp(((const struct listed_key *)a)->name, ((const struct listed_key *)b)->name);
+}
+
+/* Another program can attach its own keys to the lease. Those of pawl contain the lease's ID. */
+static bool is_lock_key(ProtobufCBinaryData key, const char *id) {
+    return key.len > 0 && memmem(key.data, key.len, id, strlen(id)) &&
+           !memchr(key.data, 0, key.len);
+}
+
+/* Returns NULL if memory is exhausted. */
+static struct lease_keys *copy_lock_keys(const Pb__LeaseTimeToLiveResponse *response,
+                                         int64_t lease) {
+    size_t size = sizeof(struct lease_keys) + response->n_keys * sizeof(struct listed_key);
+    for (size_t i = 0; i < response->n_keys; i++)
+        size += response->keys[i].len + 1;
+
+    struct lease_keys *listing = calloc(1, size);
+    if (!listing) return NULL;
+
+    char id[sizeof "7fffffffffffffff-"];
+    snprintf(id, sizeof id, "%" PRIx64 "-", (uint64_t)lease);
+    char *name = (char *)&listing->keys[response->n_keys];
+    for (size_t i = 0; i < response->n_keys; i++) {
+        ProtobufCBinaryData key = response->keys[i];
+        if (!is_lock_key(key, id)) continue;
+
+        listing->keys[listing->n++].name = memcpy(name, key.data, key.len);
+        name += key.len + 1;
+    }
+
+    qsort(listing->keys, listing->n, sizeof *listing->keys, compare_keys);
+    return listing;
+}
+
+/* A lease that has just ended has no keys, so its holders verify their locks. */
+static void on_keys_listed(struct etcd_task *task, const void *reply) {
+    struct lease_renewal *renewal = task->call->renewals;
+    renewal->keys = copy_lock_keys(reply, lease_id(renewal->lease));
+    if (!renewal->keys) {
+        etcd_task_finish(task, etcd_out_of_memory(task->error));
+        return;
+    }
+
+    renewal->n_keys = renewal->keys->n;
+    etcd_task_finish(task, OP_OK);
+}
+
+static void list_keys(struct etcd_task *task) {
+    static const struct etcd_method method = {"/etcdserverpb.Lease/LeaseTimeToLive",
+                                              &pb__lease_time_to_live_response__descriptor,
+                                              GRPC_OK};
+    Pb__LeaseTimeToLiveRequest request = PB__LEASE_TIME_TO_LIVE_REQUEST__INIT;
+    request.id = lease_id(task->call->renewals->lease);
+    request.keys = true;
+    etcd_task_send(task, &method, &request.base, on_keys_listed);
+}
+
+static bool claim_key(struct backend *backend, struct lease_keys *listing,
+                      const struct lock_request *request) {
+    struct lock_keys keys;
+    lock_keys_for_request(backend, request, &keys);
+
+    struct listed_key *key = bsearch(&(struct listed_key){.name = keys.own}, listing->keys,
+                                     listing->n, sizeof *listing->keys, compare_keys);
+    if (key) key->claimed = true;
+    return key != NULL;
+}
+
+static void on_swept(struct etcd_task *task, const void *reply) {
+    if (txn_check_reply(task, reply)) etcd_task_finish(task, OP_OK);
+}
+
+static void sweep(struct backend_conn *conn, struct call *call) {
+    struct lease_keys *listing = call->renewals->keys;
+    const struct listed_key *key;
+    do {
+        assert(listing->next_to_sweep < listing->n);
+        key = &listing->keys[listing->next_to_sweep++];
+    } while (key->claimed);
+
+    /* A held key may have moved to a fixed lease since it was listed. */
+    struct txn txn;
+    txn_init(&txn);
+    txn_if_attached_to(&txn, text_bytes(key->name), lease_id(call->renewals->lease));
+    txn_delete(&txn, text_bytes(key->name));
+    txn_send(etcd_task_for_call(conn, call, "delete an abandoned key", NULL), &txn, on_swept);
+}
+
+/* --- renewal --- */
+
 static void on_renewed(struct etcd_task *task, const void *reply) {
     const Pb__LeaseKeepAliveResponse *response = reply;
     struct lease_renewal *renewal = task->call->renewals;
     renewal->result = response->ttl > 0 ? OP_OK : OP_REJECTED;
     if (response->ttl > 0) renewal->remaining_ms = ttl_to_ms(response->ttl);
-    etcd_task_finish(task, OP_OK);
+
+    if (renewal->result == OP_OK && renewal->list_keys)
+        list_keys(task);
+    else
+        etcd_task_finish(task, OP_OK);
 }
 
 static void on_renewal_finished(struct etcd_task *task) {
@@ -56,6 +164,8 @@ static void renew_lease(struct backend_conn *conn, struct call *call) {
     atomic_store(&conn->backend->endpoints[conn->endpoint].renewal_sent_ns, clock_now_ns());
     send_keep_alive(task, call->renewals->lease, on_renewed);
 }
+
+/* --- creation and revocation --- */
 
 static void finish_creation(struct etcd_task *task, int64_t ttl_s) {
     struct call *call = task->call;
@@ -134,6 +244,8 @@ const struct lease_ops etcd_lease_ops = {
     .renew = renew_lease,
     .create = create_lease,
     .revoke = revoke_lease,
+    .claim_key = claim_key,
+    .sweep = sweep,
     .free = free_lease,
 };
 

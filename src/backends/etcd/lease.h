@@ -1,9 +1,12 @@
 /* Leases. All keys of a client that have the same TTL share one lease, so one keepalive renews any
  * number of locks and queue positions. When the lease expires, etcd deletes all of them together.
  *
- * A keepalive shows that the lease exists, but not that a key does. Verifying a lock therefore
- * reads its key (lock.c). A lock that needs an expiry of its own moves to another lease
- * (fixed.h). */
+ * A keepalive shows that the lease exists, but not that a key does. A renewal therefore also asks
+ * for the names of the lease's keys (core/lease.h). The leader answers from memory, in one reply
+ * and without a write, whereas reading each key would cost as much as acquiring it. The list can
+ * lag, and has no revisions, so only reading a key proves that a lock is lost (lock.c).
+ *
+ * A lock that needs an expiry of its own moves to another lease (fixed.h). */
 #ifndef PAWL_BACKENDS_ETCD_LEASE_H
 #define PAWL_BACKENDS_ETCD_LEASE_H
 #include "backends/etcd/conn.h"

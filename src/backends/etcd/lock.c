@@ -39,8 +39,7 @@ static void free_entry(struct queue_entry *entry) {
 }
 
 static void stop_watching(struct backend *backend, struct queue_entry *entry) {
-    if (entry->watch_id) etcd_notify_cancel_watch(backend, entry->watch_id);
-    entry->watch_id = 0;
+    etcd_notify_cancel_watch(backend, entry);
     free(entry->predecessor);
     entry->predecessor = NULL;
 }

@@ -102,13 +102,11 @@ bool etcd_notify_is_watching(struct backend *backend, int64_t watch_id) {
     return watch_id > backend->inbox.last_closed_id;
 }
 
-void etcd_notify_cancel_watch(struct backend *backend, int64_t watch_id) {
-    assert(watch_id != 0);
-    struct watch *cancellation = calloc(1, sizeof *cancellation);
-    if (!cancellation) return;
-
-    cancellation->id = watch_id;
-    post(&backend->inbox, cancellation);
+void etcd_notify_cancel_watch(struct backend *backend, struct queue_entry *entry) {
+    struct watch *cancellation = entry->watch_id ? calloc(1, sizeof *cancellation) : NULL;
+    if (cancellation) cancellation->id = entry->watch_id;
+    entry->watch_id = 0;
+    if (cancellation) post(&backend->inbox, cancellation);
 }
 
 /* --- requests --- */
@@ -325,17 +323,18 @@ enum op_result etcd_notify_start(struct backend_conn *conn, struct waker *waker,
     return OP_OK;
 }
 
-int64_t etcd_notify_next_ns(const struct backend_conn *conn) {
+void etcd_notify_wait_set(const struct backend_conn *conn, struct wait_set *set) {
     const struct etcd_notifier *notifier = conn->notifier;
     struct etcd_watch_inbox *inbox = &conn->backend->inbox;
 
     pthread_mutex_lock(&inbox->mutex);
     bool has_new_watch = inbox->has_new_watch;
+    set->backlog = !list_is_empty(&inbox->watches) || notifier->n_pending_cancels > 0;
     pthread_mutex_unlock(&inbox->mutex);
 
-    if (has_new_watch) return 0;
-    if (list_is_empty(&notifier->unsent)) return notifier->probe_at_ns;
-    return min_i64(notifier->probe_at_ns, notifier->refill_at_ns);
+    set->wake_at_ns = has_new_watch ? 0 : notifier->probe_at_ns;
+    if (!list_is_empty(&notifier->unsent))
+        set->wake_at_ns = min_i64(set->wake_at_ns, notifier->refill_at_ns);
 }
 
 enum conn_status etcd_notify_process(struct backend_conn *conn, pawl_error *error) {

@@ -16,7 +16,8 @@
  *
  * Holders' watches are rate limited, because each costs the server as much as an acquisition.
  *
- * If the stream ends, holders and waiters check their locks and request new watches. */
+ * If the stream ends, waiters check their locks, and all watches are requested again. A holder does
+ * not depend on its watch, which only reports a deletion before the next renewal does (lease.h). */
 #ifndef PAWL_BACKENDS_ETCD_NOTIFY_H
 #define PAWL_BACKENDS_ETCD_NOTIFY_H
 #include "backends/etcd/task.h"
@@ -28,7 +29,7 @@
 enum op_result etcd_notify_start(struct backend_conn *conn, struct waker *waker, pawl_error *error);
 
 /* The subscription's parts of wait_set, process and disconnect. */
-int64_t etcd_notify_next_ns(const struct backend_conn *conn);
+void etcd_notify_wait_set(const struct backend_conn *conn, struct wait_set *set);
 enum conn_status etcd_notify_process(struct backend_conn *conn, pawl_error *error);
 void etcd_notify_stop(struct backend_conn *conn, bool forked);
 
@@ -40,6 +41,6 @@ int64_t etcd_notify_add_watch(struct backend *backend, const unsigned char owner
 /* Returns false for the ID 0, and if the watch's stream has been closed. Thread-safe. */
 bool etcd_notify_is_watching(struct backend *backend, int64_t watch_id);
 
-/* Cancels the watch of a waiter or holder. Thread-safe. */
-void etcd_notify_cancel_watch(struct backend *backend, int64_t watch_id);
+/* Cancels the watch of a waiter or holder, if it has one. Thread-safe. */
+void etcd_notify_cancel_watch(struct backend *backend, struct queue_entry *entry);
 #endif

@@ -372,7 +372,7 @@ void etcd_wait_set(struct backend_conn *conn, struct wait_set *set) {
     set->fds[set->n_fds++] =
         (struct pollfd){.fd = http2_fd(conn->http), .events = http2_poll_events(conn->http)};
     if (conn->notifier) {
-        set->wake_at_ns = etcd_notify_next_ns(conn);
+        etcd_notify_wait_set(conn, set);
         return;
     }
 

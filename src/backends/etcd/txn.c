@@ -75,6 +75,13 @@ void txn_if_modified_since(struct txn *txn, ProtobufCBinaryData key, int64_t rev
     txn->conditions[txn->request.n_compare - 1].result = PB__COMPARE__RESULT__GREATER;
 }
 
+void txn_if_attached_to(struct txn *txn, ProtobufCBinaryData key, int64_t lease) {
+    Pb__Compare *condition = add_condition(txn, key);
+    condition->target = PB__COMPARE__TARGET__LEASE;
+    condition->target_union_case = PB__COMPARE__TARGET_UNION_LEASE;
+    condition->lease = lease;
+}
+
 void txn_if_lock_is_free(struct txn *txn, const struct lock_keys *keys) {
     txn_if_created_at(txn, text_bytes(keys->start), 0);
     txn->conditions[txn->request.n_compare - 1].range_end = text_bytes(keys->blockers_end);
@@ -151,7 +158,7 @@ void txn_send(struct etcd_task *task, const struct txn *txn, etcd_reply_fn *on_r
 
 bool etcd_check_header(struct etcd_task *task, const Pb__Header *header) {
     struct backend_conn *conn = task->conn;
-    if (!header) {
+    if (!header || header->revision < 0) {
         etcd_task_protocol_error(task);
         return false;
     }

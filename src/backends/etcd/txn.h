@@ -54,6 +54,7 @@ void txn_init(struct txn *txn);
 void txn_if_created_at(struct txn *txn, ProtobufCBinaryData key, int64_t revision);
 void txn_if_modified_at(struct txn *txn, ProtobufCBinaryData key, int64_t revision);
 void txn_if_modified_since(struct txn *txn, ProtobufCBinaryData key, int64_t revision);
+void txn_if_attached_to(struct txn *txn, ProtobufCBinaryData key, int64_t lease);
 void txn_if_lock_is_free(struct txn *txn, const struct lock_keys *keys);
 
 /* These add a read of one key. The caller may adjust the returned request. */
@@ -72,7 +73,7 @@ void txn_delete(struct txn *txn, ProtobufCBinaryData key);
 /* Sends the transaction as the next request of the task. */
 void txn_send(struct etcd_task *task, const struct txn *txn, etcd_reply_fn *on_reply);
 
-/* Fails the task and returns false if the header is missing or reveals a restore. A connection to
+/* Fails the task and returns false if the header is invalid or reveals a restore. A connection to
  * an HTTP/2 proxy can outlive a restore, and must then be replaced (token.h). */
 bool etcd_check_header(struct etcd_task *task, const Pb__Header *header);
 

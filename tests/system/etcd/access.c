@@ -391,7 +391,7 @@ static void test_renewal_does_not_log_in_first(void **state) {
     char client_url[128];
 
     start_with_users("--auth-token-ttl=60", NULL);
-    skip_unless(etcd_version() < 30528, "this etcd requires a login to renew a lease");
+    skip_unless(etcd_version() < 30426, "this etcd requires a login to list the keys of a lease");
     etcdctl("auth enable");
     struct proxy *proxy = proxy_start(members[0].port);
     snprintf(client_url, sizeof client_url, "etcd://" APP_CREDENTIALS "@127.0.0.1:%d/locks/",
@@ -405,6 +405,19 @@ static void test_renewal_does_not_log_in_first(void **state) {
     pawl_release(lock, 20000, NULL);
     pawl_close(client);
     proxy_stop(proxy);
+}
+
+/* The holder can neither watch nor read its key, but etcd before 3.5.28 still renews its lease. */
+static void test_holder_whose_user_is_deleted_notices_break(void **state) {
+    (void)state;
+    start_with_auth("--auth-token-ttl=60", NULL);
+    pawl_client *client = open_client(url, 4000);
+    pawl_lock *lock = must_acquire(client, "n", 20000);
+
+    etcdctl("--user root:rootpw user delete app");
+    etcdctl("--user root:rootpw del --prefix /locks/n/");
+    assert_true(lost_within(lock, 4000));
+    pawl_close(client);
 }
 
 static char degraded_message[512];
@@ -519,6 +532,8 @@ int main(void) {
         cmocka_unit_test_setup_teardown(test_expired_login_is_renewed, NULL, clean_up),
         cmocka_unit_test_setup_teardown(test_lock_survives_enabling_authentication, NULL, clean_up),
         cmocka_unit_test_setup_teardown(test_renewal_does_not_log_in_first, NULL, clean_up),
+        cmocka_unit_test_setup_teardown(test_holder_whose_user_is_deleted_notices_break, NULL,
+                                        clean_up),
         cmocka_unit_test_setup_teardown(test_permission_errors_name_the_operation, NULL, clean_up),
         cmocka_unit_test_setup_teardown(test_timeout_errors_name_the_operation, start_one_member,
                                         clean_up),

@@ -203,6 +203,62 @@ static void test_kill_during_acquire_leaves_no_permanent_key(void **state) {
     assert_int_equal(count_lock_keys("/locks/"), 0);
 }
 
+static bool job_has_keys(void *count) {
+    return count_lock_keys("/locks/job/") == *(int *)count;
+}
+
+/* The client cannot cancel its wait for "job", because etcd is down until the client has given up.
+ * The restart revives the lease, which the wait for "n" keeps in use. */
+static void test_key_of_a_wait_that_ended_in_an_outage_is_deleted(void **state) {
+    (void)state;
+    enum { SHORT_TTL_MS = 4000 };
+    pawl_client *holder = open_client(url, LONG_TTL_MS);
+    pawl_client *standby = open_client(url, SHORT_TTL_MS);
+    pawl_lock *job = must_acquire(holder, "job", 20000);
+    pawl_lock *waits[2];
+
+    must_acquire(holder, "n", 20000);
+    assert_int_equal(pawl_acquire_async(standby, "n", NULL, NULL, &waits[0], NULL), PAWL_OK);
+    assert_int_equal(pawl_acquire_async(standby, "job", NULL, NULL, &waits[1], NULL), PAWL_OK);
+    wait_for_keys(2);
+    assert_true(poll_until(job_has_keys, &(int){2}, 30000));
+
+    server_kill(&members[0], SIGKILL);
+    poll(NULL, 0, SHORT_TTL_MS);
+    pawl_release(waits[1], 0, NULL);
+    poll(NULL, 0, 500);
+    server_run(&members[0]);
+
+    assert_int_equal(pawl_release(job, 60000, NULL), PAWL_OK);
+    must_acquire(holder, "job", 30000);
+    wait_for_keys(2);
+    pawl_close(holder);
+    pawl_close(standby);
+}
+
+/* An acquire can arrive at any time after its lock was released. A restore has the same effect. */
+static void test_key_that_appears_after_its_release_is_deleted(void **state) {
+    (void)state;
+    pawl_client *client = open_client(url, 6000);
+    pawl_lock *leader = must_acquire(client, "leader", 20000);
+    pawl_lock *lock = must_acquire(client, "n", 20000);
+    char key[512];
+    char lease[LEASE_ID_SIZE];
+
+    read_holder_key(key);
+    get_only_lease(lease);
+    assert_int_equal(pawl_release(lock, 20000, NULL), PAWL_OK);
+    etcdctl("put --lease=%s /locks/foreign/key value", lease);
+    etcdctl("put --lease=%s '%s' late", lease, key);
+    etcdctl("put --lease=%s '/locks/job/~%s' late", lease, key + strlen("/locks/n/"));
+
+    assert_true(poll_until(job_has_keys, &(int){0}, 30000));
+    wait_for_keys(0);
+    assert_int_equal(count_lock_keys("/locks/foreign/"), 1);
+    assert_int_equal(pawl_verify(leader, 20000, NULL), PAWL_OK);
+    pawl_close(client);
+}
+
 /* Accepts all pending connections and returns their number. They stay open and get no reply. */
 static int accept_pending(int listener) {
     int n = 0;
@@ -242,6 +298,8 @@ int main(void) {
         WITH_ONE_MEMBER(test_cancel_racing_with_grant_reports_true_outcome),
         WITH_ONE_MEMBER(test_cancel_during_lease_creation_leaves_no_lease),
         cmocka_unit_test(test_unconfirmed_lease_needs_no_key_cleanup),
+        WITH_ONE_MEMBER(test_key_of_a_wait_that_ended_in_an_outage_is_deleted),
+        WITH_ONE_MEMBER(test_key_that_appears_after_its_release_is_deleted),
         WITH_ONE_MEMBER(test_kill_during_acquire_leaves_no_permanent_key),
     };
     return RUN("etcd: cleanup", tests);

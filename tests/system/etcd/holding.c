@@ -3,6 +3,7 @@
 #include "tests/system/etcd/common.h"
 #include <poll.h>
 #include <pthread.h>
+#include <sys/resource.h>
 
 #define SHORT_TTL_MS 6000
 
@@ -447,6 +448,105 @@ static void must_break(pawl_client *client, const char *name) {
     assert_true(broken.was_held);
 }
 
+/* The client has one connection, on which its renewals succeed. `isolate` keeps it from opening a
+ * second one for its watches. */
+static void check_break_is_noticed_without_a_watch(void (*isolate)(struct proxy *, bool on)) {
+    struct proxy *proxy = proxy_start(members[0].port);
+    pawl_client *client = open_client_via(proxy, SHORT_TTL_MS);
+    pawl_client *admin = open_client(url, LONG_TTL_MS);
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    pawl_lock *kept = must_acquire(client, "kept", 20000);
+    pawl_lock *writer = must_acquire(client, "writer", 20000);
+    pawl_lock *reader;
+
+    options.shared = 1;
+    assert_int_equal(pawl_acquire(client, "reader", &options, &reader, NULL), PAWL_OK);
+    assert_int_equal(pawl_connect(admin, 20000, NULL), PAWL_OK);
+    assert_false(lost_within(kept, 0) || lost_within(writer, 0) || lost_within(reader, 0));
+
+    isolate(proxy, true);
+    must_break(admin, "writer");
+    must_break(admin, "reader");
+    bool noticed = lost_within(writer, SHORT_TTL_MS) && lost_within(reader, SHORT_TTL_MS);
+    isolate(proxy, false);
+
+    assert_true(noticed);
+    assert_int_equal(pawl_check(kept), PAWL_OK);
+    pawl_close(client);
+    pawl_close(admin);
+    proxy_stop(proxy);
+}
+
+static void test_holder_notices_break_if_new_connections_are_refused(void **state) {
+    (void)state;
+    check_break_is_noticed_without_a_watch(proxy_refuse);
+}
+
+static void exhaust_descriptors(struct proxy *proxy, bool on) {
+    static struct rlimit saved;
+    (void)proxy;
+    if (on) assert_int_equal(getrlimit(RLIMIT_NOFILE, &saved), 0);
+
+    struct rlimit limit = saved;
+    if (on) {
+        int lowest_free = dup(STDOUT_FILENO);
+        close(lowest_free);
+        limit.rlim_cur = (rlim_t)lowest_free;
+    }
+    assert_int_equal(setrlimit(RLIMIT_NOFILE, &limit), 0);
+}
+
+static void test_holder_notices_break_at_its_descriptor_limit(void **state) {
+    (void)state;
+    check_break_is_noticed_without_a_watch(exhaust_descriptors);
+}
+
+/* Nothing renews a fixed lease, so its holder needs checks of its own. */
+static void test_fixed_holder_notices_break_without_a_watch(void **state) {
+    (void)state;
+    struct proxy *proxy = proxy_start(members[0].port);
+    pawl_client *client = open_client_via(proxy, TTL_MS);
+    pawl_error error = PAWL_ERROR_INIT;
+
+    assert_int_equal(try_and_release(client, "n", &error), PAWL_OK);
+    proxy_refuse(proxy, true);
+    pawl_lock *lock = must_acquire_fixed(client);
+    etcdctl("del --prefix /locks/n/");
+
+    assert_true(lost_within(lock, TTL_MS));
+    assert_int_equal(pawl_release(lock, 20000, &error), PAWL_ELOST);
+    assert_non_null(strstr(error.message, "removed from the service"));
+    pawl_close(client);
+    proxy_stop(proxy);
+}
+
+static bool has_watchers(void *count) {
+    return metric("etcd_debugging_mvcc_watcher_total", "") == *(int *)count;
+}
+
+static void test_release_cancels_the_watch(void **state) {
+    (void)state;
+    enum { N = 6 };
+    pawl_client *client = open_client(url, LONG_TTL_MS);
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    pawl_lock *locks[N];
+
+    options.fixed = 1;
+    for (int i = 0; i < N; i++) {
+        char name[] = {(char)('a' + i), '\0'};
+        assert_int_equal(pawl_acquire(client, name, &options, &locks[i], NULL), PAWL_OK);
+    }
+    assert_true(poll_until(has_watchers, &(int){N}, 30000));
+
+    assert_int_equal(pawl_release(locks[0], 20000, NULL), PAWL_OK);
+    for (int i = 1; i < N; i++) {
+        assert_int_equal(pawl_release_after(locks[i], LONG_TTL_MS, 20000, NULL), PAWL_OK);
+        pawl_lock_unref(locks[i]);
+    }
+    assert_true(poll_until(has_watchers, &(int){0}, 30000));
+    pawl_close(client);
+}
+
 /* Any key under a lock's prefix blocks it, even if the rest of the key is empty or contains '/'.
  * Listings must group such keys by lock, and skip keys that belong to no lock. */
 static void test_foreign_keys_are_listed_and_can_be_broken(void **state) {
@@ -502,6 +602,10 @@ int main(void) {
         WITH_ONE_MEMBER(test_late_reply_to_extension_does_not_end_a_delayed_release),
         WITH_ONE_MEMBER(test_holder_notices_deleted_key),
         WITH_ONE_MEMBER(test_holder_notices_key_deleted_while_disconnected),
+        WITH_ONE_MEMBER(test_holder_notices_break_if_new_connections_are_refused),
+        WITH_ONE_MEMBER(test_holder_notices_break_at_its_descriptor_limit),
+        WITH_ONE_MEMBER(test_fixed_holder_notices_break_without_a_watch),
+        WITH_ONE_MEMBER(test_release_cancels_the_watch),
         WITH_ONE_MEMBER(test_break_frees_lock_and_notifies_holder),
         WITH_ONE_MEMBER(test_holder_notices_revoked_lease_before_next_renewal),
         WITH_ONE_MEMBER(test_lock_inherits_deadline_of_shared_lease),

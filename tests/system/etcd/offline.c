@@ -167,6 +167,25 @@ static void test_connection_that_outlives_a_restore_is_replaced(void **state) {
     check_restore_is_detected(1, 5, 99);
 }
 
+static void test_negative_revision_is_a_protocol_error(void **state) {
+    (void)state;
+    struct backend *backend = open_backend("etcd://localhost");
+    int server;
+    struct backend_conn *conn = open_conn(backend, &server);
+    pawl_error error = PAWL_ERROR_INIT;
+    struct etcd_task task;
+    send_frame(server, NGHTTP2_SETTINGS, 0, 0, "", 0);
+
+    start_txn(conn, &task);
+    task.error = &error;
+    assert_int_equal(reply_to_txn(server, &task, 1, 5, -1), OP_INDETERMINATE);
+    assert_non_null(strstr(error.message, "unexpected reply"));
+
+    etcd_disconnect(conn, CLOSE_NORMAL);
+    close(server);
+    etcd_close(backend, false);
+}
+
 /* After OP_FAILED, the core would take the missing key for a lost lock. */
 static void test_refused_revocation_does_not_hide_the_release(void **state) {
     (void)state;
@@ -432,6 +451,7 @@ int main(void) {
         cmocka_unit_test(test_failover_timeout_follows_recent_latency),
         cmocka_unit_test(test_disconnect_reports_only_sent_calls_as_indeterminate),
         cmocka_unit_test(test_connection_that_outlives_a_restore_is_replaced),
+        cmocka_unit_test(test_negative_revision_is_a_protocol_error),
         cmocka_unit_test(test_refused_revocation_does_not_hide_the_release),
         cmocka_unit_test(test_extension_is_rejected_behind_an_older_key),
         cmocka_unit_test(test_extension_is_refused_after_a_delayed_release),

@@ -105,16 +105,22 @@ static void hold_many(int n, int64_t ttl_ms, int64_t held_ms) {
     long bytes_per_lock = (allocated_bytes() - bytes_before) / n;
     int connections = count_sockets() - before;
     double renewals = metric(RECEIVED_METRIC, "LeaseKeepAlive");
+    double proposals = metric("etcd_server_proposals_committed_total", "");
     int64_t started_ns = clock_now_ns();
     assert_locks_unchanged(client, held_ms);
+    proposals = metric("etcd_server_proposals_committed_total", "") - proposals;
 
     renewals = metric(RECEIVED_METRIC, "LeaseKeepAlive") - renewals;
     double elapsed_ttls = (double)(clock_now_ns() - started_ns) / 1e6 / (double)ttl_ms;
     print_message("# %d locks: %ld bytes each, %.1f renewals per TTL, %d connections\n", n,
                   bytes_per_lock, renewals / elapsed_ttls, connections);
-    assert_int_equal(count_leases(), 1);
-    assert_true(renewals >= elapsed_ttls); /* With fewer, the lease would have expired. */
-    assert_true(renewals <= 3 * elapsed_ttls + 2);
+    int n_leases = 1 + n / 16384;
+    assert_int_equal(count_leases(), n_leases);
+    assert_true(renewals >= elapsed_ttls); /* With fewer, a lease would have expired. */
+    assert_true(renewals <= n_leases * (3 * elapsed_ttls + 2));
+
+    /* Checking the keys writes nothing, but the lease of a new connection may expire. */
+    assert_true(proposals <= connections);
     assert_in_range(connections, 1, 10);
 #if !defined(__SANITIZE_ADDRESS__) && !defined(__SANITIZE_THREAD__)
 
