@@ -32,7 +32,8 @@ struct waiter wait_queue_arrive(const struct guard_target *target) {
 }
 
 bool wait_queue_is_first(const struct waiter *waiter, int fd) {
-    /* Check in the direction in which tickets move, so that a moving ticket is not missed. */
+    /* Check the older period first. A waiter moves its ticket to a newer period, so the other order
+     * could miss it. */
     int64_t now = clock_wall_us() / PERIOD_US;
     for (int64_t period = now - 1; period <= now + 1; period++)
         if (is_locked(fd, range_start(period), waiter->ticket)) return false;
