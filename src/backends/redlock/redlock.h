@@ -4,6 +4,10 @@
  * token is committed on a quorum, whose members then issue only higher tokens. Any two quorums
  * overlap, so tokens are unique and increasing regardless of clocks. See docs/backends/redlock.md.
  *
+ * Each recovery of an instance that lost its data starts a new epoch, which the instances store. An
+ * acquisition names one epoch, and instances in another one refuse it. Votes from before and after
+ * a recovery therefore never form one quorum.
+ *
  * For locking, read acquire.h, fanout.h, batch.h and repair.h. For data loss, read recovery.h and
  * step.h. The scripts in lua/ are the instances' half of each protocol. */
 #ifndef PAWL_BACKENDS_REDLOCK_REDLOCK_H
