@@ -162,7 +162,7 @@ static void read_locks(struct backend_conn *conn, const char *const names[], int
     }
 
     /* Check the voters last. An instance that still votes had not lost data when it was read. */
-    node_set voters = redlock_find_voters(conn, wait_for_all, deadline);
+    node_set voters = redlock_find_voters(conn, wait_for_all, deadline_share(deadline, 2));
     for (int i = 0; i < n; i++)
         count_votes(conn, voters, &ret[i]);
 }
@@ -242,14 +242,16 @@ static enum op_result emit_lock(struct listing *listing, const char *name, struc
         return OP_OK;
     }
 
-    if (view->voters < backend->quorum)
-        redlock_report_failure(conn, view->voters, error);
-    else
-        error_set(error, PAWL_EUNREACHABLE, NULL,
-                  "cannot determine whether '%s' is held: %d of %d instances report the same "
-                  "holder, %d are needed, and %d did not vote",
-                  name, view->leader.votes, backend->node_count, backend->quorum,
-                  backend->node_count - view->voters);
+    if (view->voters < backend->quorum) {
+        enum op_result result = redlock_report_failure(conn, view->voters, error);
+        return wrong_type ? OP_FAILED : result;
+    }
+
+    error_set(error, PAWL_EUNREACHABLE, NULL,
+              "cannot determine whether '%s' is held: %d of %d instances report the same "
+              "holder, %d are needed, and %d did not vote",
+              name, view->leader.votes, backend->node_count, backend->quorum,
+              backend->node_count - view->voters);
     return wrong_type ? OP_FAILED : OP_INDETERMINATE;
 }
 

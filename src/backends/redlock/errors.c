@@ -237,7 +237,8 @@ static const char *describe_votes(const struct failure_counts *counts) {
     return counts->reachable_but_failed ? "vote" : "replied";
 }
 
-static void report_no_quorum(const struct fanout *fanout, int votes, pawl_error *error) {
+/* Returns the error code. */
+static int report_no_quorum(const struct fanout *fanout, int votes, pawl_error *error) {
     static const size_t name_widths[] = {RESP_NODE_SIZE - 1, 60, 32, 24};
     const struct backend *backend = fanout->conn->backend;
 
@@ -264,8 +265,8 @@ static void report_no_quorum(const struct fanout *fanout, int votes, pawl_error 
     for (size_t i = 0; i < sizeof name_widths / sizeof *name_widths; i++)
         if (format_failures(fanout->conn, &failures, name_widths[i], details, available)) break;
 
-    error_set(error, choose_error_code(backend, &counts), NULL, "%s%s%s%s", summary,
-              *details ? ": " : "", details, advice);
+    return error_set(error, choose_error_code(backend, &counts), NULL, "%s%s%s%s", summary,
+                     *details ? ": " : "", details, advice);
 }
 
 void redlock_explain_stall(const struct redlock_node *node, pawl_error *error) {
@@ -309,11 +310,12 @@ enum op_result redlock_report_failure(const struct backend_conn *conn, int votes
                                       pawl_error *error) {
     const struct fanout *fanout = &conn->fanout;
 
-    if (conn->cancelled)
+    if (conn->cancelled) {
         error_set(error, PAWL_ECANCELLED, NULL,
                   *fanout->lock_name ? "cannot %s '%s': cancelled" : "cannot %s%s: cancelled",
                   fanout->action, fanout->lock_name);
-    else
-        report_no_quorum(fanout, votes, error);
-    return OP_INDETERMINATE;
+        return OP_INDETERMINATE;
+    }
+    return report_no_quorum(fanout, votes, error) == PAWL_EUNREACHABLE ? OP_INDETERMINATE
+                                                                       : OP_FAILED;
 }

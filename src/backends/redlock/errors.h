@@ -15,7 +15,8 @@ void redlock_explain_failure(const struct fanout *fanout, pawl_error *error);
 void redlock_explain_timeout(struct backend_conn *conn, const struct call *call, pawl_error *error);
 
 /* Reports that a blocking operation was cancelled, or otherwise that only `votes` instances voted.
- * Returns OP_INDETERMINATE. */
+ * Returns OP_FAILED if the replies rule out a quorum. The core would repeat an operation after
+ * OP_INDETERMINATE, and a repetition that times out would hide the real cause. */
 enum op_result redlock_report_failure(const struct backend_conn *conn, int votes,
                                       pawl_error *error);
 #endif

@@ -245,7 +245,7 @@ void fanout_stop(struct fanout *fanout) {
 }
 
 static void end(struct fanout *fanout, int64_t now) {
-    if (fanout->command && fanout_pending(fanout) && now >= fanout->slow_at_ns)
+    if (fanout->command && now >= fanout->slow_at_ns && !fanout->conn->closing)
         atomic_fetch_or(&fanout->conn->backend->slow, fanout_pending(fanout));
     fanout_stop(fanout);
     if (fanout->handlers->end) fanout->handlers->end(fanout->data);

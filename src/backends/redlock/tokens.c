@@ -8,25 +8,37 @@
 #include <stdio.h>
 #include <string.h>
 
+/* The replies that a step waits for. Others do not count, so a step with too few of them waits for
+ * a slow instance until its deadline. Otherwise the order of the replies would decide the result.
+ */
+enum step_wait { WAIT_INTACT_QUORUM, WAIT_VOTING_QUORUM, WAIT_ALL };
+
 struct blocking_step {
     struct backend_conn *conn;
     struct step *step;
+    enum step_wait wait;
 };
 
 static void on_reply(void *data, int node, redisReply **reply) {
     struct blocking_step *context = data;
-    step_record_reply(context->step, &context->conn->fanout, node, *reply);
+    struct fanout *fanout = &context->conn->fanout;
+    const struct redlock_node *state = &context->conn->nodes[node];
+
+    step_record_reply(context->step, fanout, node, *reply);
+    if (!node_set_has(context->step->replied, node)) return;
+    if (state->needs_recovery || (state->votes_at_ns && context->wait == WAIT_VOTING_QUORUM))
+        fanout->required_replies++;
 }
 
 static void run_step(struct backend_conn *conn, struct step *step, const char *code,
-                     node_set targets, bool wait_for_all, struct deadline deadline) {
+                     node_set targets, enum step_wait wait, struct deadline deadline) {
     static const struct fanout_handlers handlers = {.reply = on_reply};
-    struct blocking_step context = {conn, step};
+    struct blocking_step context = {conn, step, wait};
     struct step_request script;
 
     step_begin(step, conn->backend, code, &script);
     fanout_start(&conn->fanout, &script.request, targets,
-                 wait_for_all ? ALL_REPLIES : conn->backend->quorum, &handlers);
+                 wait == WAIT_ALL ? ALL_REPLIES : conn->backend->quorum, &handlers);
     redlock_wait(conn, &context, deadline);
 }
 
@@ -45,14 +57,15 @@ void redlock_trust_restarted(struct backend_conn *conn, struct deadline deadline
     struct step step = {0};
 
     if (conn->backend->durable && recovery_survey(conn, redlock_all_nodes(conn)).restarted)
-        run_step(conn, &step, STEP_TRUST, redlock_all_nodes(conn), false, deadline);
+        run_step(conn, &step, STEP_TRUST, redlock_all_nodes(conn), WAIT_INTACT_QUORUM,
+                 deadline_share(deadline, 2));
 }
 
 bool redlock_all_empty(struct backend_conn *conn, struct deadline deadline, int64_t *ret_clock_us) {
     struct step step = {0};
     if (!recovery_survey(conn, redlock_all_nodes(conn)).all_empty) return false;
 
-    run_step(conn, &step, STEP_READ, redlock_all_nodes(conn), true, deadline);
+    run_step(conn, &step, STEP_READ, redlock_all_nodes(conn), WAIT_ALL, deadline);
     *ret_clock_us = step.replies[0].clock_us;
     return recovery_survey(conn, step.replied).all_empty;
 }
@@ -62,7 +75,7 @@ void redlock_read_status(struct backend_conn *conn, node_set targets, struct dea
     struct step step = {0};
     int64_t sent_us = clock_wall_us();
 
-    run_step(conn, &step, STEP_READ, targets, true,
+    run_step(conn, &step, STEP_READ, targets, WAIT_ALL,
              redlock_limit_deadline(conn, deadline, ALL_NODES_TIMEOUT_MS));
     for (int i = 0; i < conn->backend->node_count; i++) {
         ret[i] = (struct instance_status){
@@ -80,7 +93,8 @@ node_set redlock_find_voters(struct backend_conn *conn, bool wait_for_all,
     struct step step = {0};
     node_set voters = 0;
 
-    run_step(conn, &step, STEP_READ, redlock_all_nodes(conn), wait_for_all, deadline);
+    run_step(conn, &step, STEP_READ, redlock_all_nodes(conn),
+             wait_for_all ? WAIT_ALL : WAIT_VOTING_QUORUM, deadline);
     for (int i = 0; i < conn->backend->node_count; i++) {
         struct redlock_node *node = &conn->nodes[i];
         if (!node_set_has(step.replied, i)) continue;
@@ -164,7 +178,8 @@ static enum op_result force_recovery(struct backend_conn *conn, uint64_t floor,
     /* The operator's guarantee covers only data that is already lost. One request therefore both
      * finds and marks the affected instances (model f4-marks-later). */
     step_generate_epoch(&step, 0);
-    run_step(conn, &step, STEP_PREPARE, redlock_all_nodes(conn), true, deadline_share(deadline, 2));
+    run_step(conn, &step, STEP_PREPARE, redlock_all_nodes(conn), WAIT_ALL,
+             deadline_share(deadline, 2));
     node_set prepared = step.applied;
     int64_t time_us = step_median_time_us(&step);
     int intact = merge_token_info(conn, &step, step.replied, &unused);
@@ -179,14 +194,14 @@ static enum op_result force_recovery(struct backend_conn *conn, uint64_t floor,
     uint64_t epoch_number =
         quorum_lost ? survey.epoch_number + 1 : recovery_next_epoch_number(conn, survey.intact);
     step_generate_epoch(&step, epoch_number);
-    run_step(conn, &step, STEP_BUMP_EPOCH, survey.intact, true, deadline);
+    run_step(conn, &step, STEP_BUMP_EPOCH, survey.intact, WAIT_ALL, deadline);
     if (merge_token_info(conn, &step, step.applied, &bumped) < required ||
         step.applied != step.replied)
         return redlock_report_failure(conn, node_set_count(step.applied), error);
 
     step.floor = token_advanced_value(bumped.last, time_us, floor);
-    run_step(conn, &step, STEP_RESTORE, prepared, true, deadline);
-    run_step(conn, &step, STEP_FORCE, survey.intact | prepared, true, deadline);
+    run_step(conn, &step, STEP_RESTORE, prepared, WAIT_ALL, deadline);
+    run_step(conn, &step, STEP_FORCE, survey.intact | prepared, WAIT_ALL, deadline);
 
     int voters = merge_token_info(conn, &step, step.applied, &unused);
     return voters >= backend->quorum ? OP_OK : redlock_report_failure(conn, voters, error);
@@ -213,7 +228,8 @@ enum op_result redlock_tokens(struct backend_conn *conn, bool advance, uint64_t 
     redlock_set_action(conn, advance ? "advance the token counter" : "read the token counter", "");
     if (advance) {
         /* The connection may not know yet that an instance is in an old epoch. */
-        run_step(conn, &step, STEP_READ, redlock_all_nodes(conn), false, deadline);
+        run_step(conn, &step, STEP_READ, redlock_all_nodes(conn), WAIT_INTACT_QUORUM,
+                 deadline_share(deadline, 2));
         run_recovery(conn, deadline);
     } else {
         redlock_trust_restarted(conn, deadline);
@@ -223,12 +239,12 @@ enum op_result redlock_tokens(struct backend_conn *conn, bool advance, uint64_t 
         }
     }
 
-    run_step(conn, &step, STEP_READ, redlock_all_nodes(conn), false, deadline);
+    run_step(conn, &step, STEP_READ, redlock_all_nodes(conn), WAIT_INTACT_QUORUM, deadline);
     int votes = merge_token_info(conn, &step, step.replied, &info);
     if (advance && votes >= conn->backend->quorum) {
         step.floor = token_advanced_value(info.last, step_median_time_us(&step), target);
         strcpy(step.epoch, recovery_current_epoch(conn));
-        run_step(conn, &step, STEP_ADVANCE, redlock_all_nodes(conn), false, deadline);
+        run_step(conn, &step, STEP_ADVANCE, redlock_all_nodes(conn), WAIT_INTACT_QUORUM, deadline);
         votes = merge_token_info(conn, &step, step.applied, &info);
     }
     if (votes < conn->backend->quorum) return redlock_report_failure(conn, votes, error);
