@@ -65,5 +65,6 @@ void fixed_confirm_extension(pawl_lock *part, const struct call *call) {
     fixed_stop_renewal(part);
     lock_extend(part);
     lock_emit(part, PAWL_EVENT_RENEWED);
+    lock_warn(part, call->warning);
     if (part->state == LOCK_HELD) renew_watch_for_deletion(part);
 }

@@ -95,12 +95,15 @@ assert_summary() {
 
 @test "redlock: availability risks cause only warnings" {
     pawl run -t 20m long true
+    assert_summary "a released lock with a TTL of 20 minutes" 1 yes "$guarded" ""
+    handle=$(pawl hold -d -t 20m long)
     assert_summary "a TTL of 20 minutes" 1 yes "$guarded" "L10 warning"
     redis_at 3 FLUSHALL
     assert_summary "an instance lost all data" 1 yes "$guarded" "L01 warning L10 warning"
     redis_at 4 FLUSHALL
     assert_summary "two of five lost all data" 1 yes "$guarded" \
         "L01 warning L01 warning L07 warning L10 warning"
+    pawl release "$handle"
 }
 
 @test "redlock: a missing quorum is unsafe for any use" {

@@ -62,7 +62,7 @@ assert_quorum_matches() {
         assert_quorum_matches '^[0-9]{16}:[0-9a-f]{48}[0-9]{13}host=.*pid=[0-9]+' GET "$key"
         assert_quorum_matches '^[0-9]{16}$' GET "pawl:%c:${key#pawl:}"
         [ "$(pawl who --json "$name" | jq -r '.holders[0].token')" = "$matched" ]
-        assert_quorum_matches '^86[0-9]{6}$' PTTL "pawl:%c:${key#pawl:}"
+        assert_quorum_matches '^[1-6][0-9]{4}$' PTTL "pawl:%c:${key#pawl:}"
         pawl release "$handle"
     done < <(vectors names)
     [ -s block ]
@@ -107,8 +107,9 @@ assert_quorum_matches() {
     printf -v V1 '%048d' 1 # Distinct owners differ within their first 44 characters.
     printf -v V2 'a%047d' 2
     printf -v wall '%013d' 0
-    declare -A keys=([acquire]='v:n v:%c:n v:%r v:%l:n v:%t:n' [commit]='v:%r v:n v:%c:n' [verify]='v:%r v:n'
-        [release]='v:n v:%l:n v:%t:n v:%r' [list]='v:n v:%l:n')
+    declare -A keys=([acquire]='v:n v:%c:n v:%r v:%l:n v:%t:n v:%r:leases' [commit]='v:%r v:n v:%c:n v:%r:leases'
+        [verify]='v:%r v:n'
+        [release]='v:n v:%l:n v:%t:n v:%r v:%r:leases' [list]='v:n v:%l:n')
     shopt -s extglob
     epoch=$(node_command "$port" GETRANGE v:%r 34 66) n=
     while IFS='|' read -r arguments expected; do

@@ -134,6 +134,7 @@ static void succeed(struct acquisition *acquisition) {
 
     strcpy(call->warning, conn->warning);
     *conn->warning = 0;
+    redlock_warn_of_long_lease(conn->backend, grant->ttl_ms, call);
     fanout_complete_call(call, OP_OK);
 
     node_set lacking =
@@ -243,11 +244,12 @@ static void commit(struct acquisition *acquisition) {
     char token[DECIMAL_SIZE];
     char owner[RESP_OWNER_LEN + 1];
 
-    fanout_request_init(&request, &redlock_script_commit, 3);
+    fanout_request_init(&request, &redlock_script_commit, 4);
     keys_for_lock(backend, grant->name, grant->name_len, &keys);
     resp_arg_string(&request.args, backend->meta_key);
     keys_add_lock(&request.args, &keys);
     keys_add_counter(&request.args, &keys);
+    resp_arg_string(&request.args, backend->leases_key);
     fanout_add_epoch(&request, acquisition->epoch);
     keys_format_owner(backend, grant->owner, owner);
     resp_arg(&request.args, owner, RESP_OWNER_LEN);
@@ -335,12 +337,13 @@ static void request_proposals(void *data) {
     char value[GRANT_VALUE_SIZE];
 
     redlock_release_unsettled(conn, acquisition->call->request);
-    fanout_request_init(&request, &redlock_script_acquire, 5);
+    fanout_request_init(&request, &redlock_script_acquire, 6);
     keys_for_lock(conn->backend, grant->name, grant->name_len, &keys);
     keys_add_lock(&request.args, &keys);
     keys_add_counter(&request.args, &keys);
     resp_arg_string(&request.args, conn->backend->meta_key);
     keys_add_queue_and_turn(&request.args, &keys);
+    resp_arg_string(&request.args, conn->backend->leases_key);
     redlock_grant_format_value(conn->backend, grant, value);
     resp_arg_string(&request.args, value);
     fanout_add_number(&request, (uint64_t)grant->ttl_ms, ttl);

@@ -4,8 +4,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-/* commit.lua receives the metadata key, the epoch, the new ceiling, and five values per grant. */
-_Static_assert(3 + 5 * RENEW_BATCH <= RESP_MAX_ARGS, "a batch must fit in one command");
+/* commit.lua receives two shared keys, the epoch, the new ceiling, and five values per grant. */
+_Static_assert(4 + 5 * RENEW_BATCH <= RESP_MAX_ARGS, "a batch must fit in one command");
 
 /* Storage for the script arguments of one grant. */
 struct entry_args {
@@ -67,6 +67,8 @@ void batch_commit(struct batch *batch, const char *epoch, uint64_t new_ceiling,
     struct entry_args *args = prepare_request(batch, &redlock_script_commit, handlers, &request);
     if (!args) return;
 
+    resp_arg_string(&request.args, batch->fanout.conn->backend->leases_key);
+    request.key_count++;
     fanout_add_epoch(&request, epoch);
     for (int i = 0; i < batch->n; i++) {
         const struct batch_entry *entry = &batch->entries[i];

@@ -87,7 +87,7 @@ static void check_voting(const struct doctor *doctor, int i) {
     } else if (node->votes_at_ns) {
         state = node_describe_delay(node, delay);
         reason = "the instance lost its data, and a client may hold one of the lost locks until "
-                 "the longest TTL has passed";
+                 "its lease ends";
         fix = "wait. To avoid this delay after restarts, use appendonly yes, appendfsync always "
               "and durable=yes";
     }
@@ -267,12 +267,11 @@ static void check_longest_ttl(const struct doctor *doctor) {
     uint64_t longest_ms = 0;
     for (int i = 0; i < doctor->conn->backend->node_count; i++) {
         const struct instance_status *status = &doctor->status[i];
-        if (status->replied && status->longest_ttl_ms > longest_ms)
-            longest_ms = status->longest_ttl_ms;
+        if (status->replied && status->delay_ms > longest_ms) longest_ms = status->delay_ms;
     }
 
     char observed[TEXT_SIZE];
-    snprintf(observed, sizeof observed, "the longest recent TTL is %llu s",
+    snprintf(observed, sizeof observed, "the longest lease that may be held is %llu s",
              (unsigned long long)(longest_ms + 999) / 1000);
     resp_doctor_report(&doctor->all, "L10", warn_if(longest_ms > LONG_TTL_MS), "TTL", observed,
                        "an instance that loses its data cannot vote for this long",

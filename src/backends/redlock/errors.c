@@ -10,6 +10,7 @@
 
 #define LONG_DELAY_MS 60000  /* the error explains how to end a voting delay longer than this */
 #define UNRESPONSIVE_MS 1000 /* after this time, errors no longer suggest a longer TTL */
+#define LONG_LEASE_MS (60 * 60 * 1000)
 #define REASON_SIZE 240
 #define ADVICE_SIZE 120
 #define LOCK_NAME_WIDTH 120
@@ -304,6 +305,16 @@ void redlock_explain_timeout(struct backend_conn *conn, const struct call *call,
         error_copy(error, &call->error); /* The attempt has failed and is being rolled back. */
     else
         redlock_explain_failure(state->fanout, error);
+}
+
+void redlock_warn_of_long_lease(struct backend *backend, int64_t ttl_ms, struct call *call) {
+    if (ttl_ms <= LONG_LEASE_MS || backend->durable || *call->warning) return;
+    if (atomic_exchange(&backend->warned_of_long_lease, true)) return;
+
+    snprintf(call->warning, sizeof call->warning,
+             "an instance that restarts while the lock is held cannot vote until this lease of "
+             "%lld s ends; use a shorter TTL, or durable=yes",
+             (long long)ttl_ms / 1000);
 }
 
 enum op_result redlock_report_failure(const struct backend_conn *conn, int votes,

@@ -14,6 +14,9 @@ void redlock_explain_stall(const struct redlock_node *node, pawl_error *error);
 void redlock_explain_failure(const struct fanout *fanout, pawl_error *error);
 void redlock_explain_timeout(struct backend_conn *conn, const struct call *call, pawl_error *error);
 
+/* Warns of the voting delay that a long lease can cause, once per client. */
+void redlock_warn_of_long_lease(struct backend *backend, int64_t ttl_ms, struct call *call);
+
 /* Reports that a blocking operation was cancelled, or otherwise that only `votes` instances voted.
  * Returns OP_FAILED if the replies rule out a quorum. The core would repeat an operation after
  * OP_INDETERMINATE, and a repetition that times out would hide the real cause. */

@@ -34,6 +34,7 @@ void keys_init(struct backend *backend) {
 
     snprintf(backend->meta_key, INTERNAL_KEY_SIZE, "%s%%r", prefix);
     snprintf(backend->marker_key, INTERNAL_KEY_SIZE, "%s%%r:mark", prefix);
+    snprintf(backend->leases_key, INTERNAL_KEY_SIZE, "%s%%r:leases", prefix);
     snprintf(backend->channel_prefix, INTERNAL_KEY_SIZE, "%s%s", prefix, RESP_CHANNEL_TAG);
 }
 

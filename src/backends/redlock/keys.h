@@ -22,7 +22,7 @@ void keys_add_lock(struct resp_args *args, const struct redlock_keys *keys);
 void keys_add_counter(struct resp_args *args, const struct redlock_keys *keys);
 void keys_add_queue_and_turn(struct resp_args *args, const struct redlock_keys *keys);
 
-/* Sets the backend's metadata key, marker key and channel prefix. */
+/* Sets the backend's own keys and its channel prefix. */
 void keys_init(struct backend *backend);
 
 /* Each attempt has its own owner value, so that a delayed release cannot affect a later attempt. */

@@ -13,6 +13,10 @@
 
 #define TTL_LEN 8
 
+/* An instance remembers the longest TTL up to this value, and longer leases one by one. See
+ * recovery.h. */
+#define SHORT_TTL_MAX_MS 60000
+
 /* Each instance stores its metadata in one string of fixed-width fields, separated by spaces.
  * Offsets start at 0, and each _END is exclusive. TTLs and times are in milliseconds. */
 
@@ -37,8 +41,8 @@
 #define META_CUTOFF_OFFSET (META_REPL_ID_END + 1)
 #define META_CUTOFF_END (META_CUTOFF_OFFSET + RESP_TOKEN_LEN)
 
-/* The longest TTLs of the current and the previous period, and the start of the current period.
- * A period lasts at least a day. */
+/* The longest short TTLs of the current and the previous period, and the start of the current
+ * period. A period lasts at least a day, and a voting delay starts a new one. */
 #define META_TTL_OFFSET (META_CUTOFF_END + 1)
 #define META_TTL_END (META_TTL_OFFSET + TTL_LEN)
 #define META_PREVIOUS_TTL_OFFSET (META_TTL_END + 1)

@@ -19,6 +19,7 @@ redlock_lua_includes = files(
   'lua/check_voter.lua',
   'lua/constants.lua',
   'lua/read_grant.lua',
+  'lua/record_lease.lua',
 )
 redlock_scripts = custom_target(
   'redlock-scripts',

@@ -281,7 +281,7 @@ static void on_bumped(void *data) {
 
         recovery->bumped++;
         step->floor = max_u64(step->floor, reply->floor);
-        step->delay_ms = max_u64(step->delay_ms, reply->longest_ttl_ms);
+        step->delay_ms = max_u64(step->delay_ms, reply->delay_ms);
     }
     bump_next(recovery);
 }

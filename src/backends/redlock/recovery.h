@@ -17,13 +17,18 @@
  * in another epoch refuse it. A recovery of A starts a new epoch:
  *
  *     STEP_PREPARE      A stores a marker, which a second data loss would invalidate
- *     STEP_BUMP_EPOCH   B enters the new epoch and returns its floor and longest TTL
+ *     STEP_BUMP_EPOCH   B enters the new epoch and returns its floor and a voting delay
  *     STEP_BUMP_EPOCH   C does the same, which makes a quorum
  *     STEP_RESTORE      if A still has the marker, it enters the epoch above both floors
  *
  * If the delayed request reaches B before the new epoch, B's floor covers T. Otherwise B refuses
- * it. A has also forgotten which locks it granted, so it votes only after the longest TTL. By then,
- * each of those locks has expired or was renewed by a quorum without A.
+ * it. A has also forgotten which locks it granted, so it votes only after a delay. By then, each of
+ * those locks has expired or was renewed by a quorum without A.
+ *
+ * Each instance remembers the longest recent TTL up to SHORT_TTL_MAX_MS, and the delay is at least
+ * that long. Such leases can therefore be renewed in any epoch. A longer lease must not cause long
+ * delays after it has ended. Instances record its end in a sorted set until it is released, and
+ * the delay lasts until the latest end. Its renewals name an epoch, so the quorum knows that end.
  *
  * Clients do not coordinate their recoveries, and may die at any step. The next recovery continues
  * from the state that it finds. models/reseed.pml checks the protocol. */

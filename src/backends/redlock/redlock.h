@@ -54,11 +54,13 @@ struct backend {
     char client_id[RESP_CLIENT_ID_LEN + 1];
     char meta_key[INTERNAL_KEY_SIZE];
     char marker_key[INTERNAL_KEY_SIZE];
+    char leases_key[INTERNAL_KEY_SIZE];
     char channel_prefix[INTERNAL_KEY_SIZE];
 
     _Atomic uint64_t highest_token; /* the highest token that was reported or sent as a hint */
     _Atomic node_set slow;          /* these instances timed out and have not caught up since */
     _Atomic uint32_t connections;   /* the number of connections opened so far */
+    _Atomic bool warned_of_long_lease;
 };
 
 struct fanout_list {

@@ -20,11 +20,12 @@ struct release {
 /* The caller appends the owner. */
 static void prepare_request(const struct backend *backend, const char *name, size_t name_len,
                             struct release_request *ret) {
-    fanout_request_init(&ret->request, &redlock_script_release, 4);
+    fanout_request_init(&ret->request, &redlock_script_release, 5);
     keys_for_lock(backend, name, name_len, &ret->keys);
     keys_add_lock(&ret->request.args, &ret->keys);
     keys_add_queue_and_turn(&ret->request.args, &ret->keys);
     resp_arg_string(&ret->request.args, backend->meta_key);
+    resp_arg_string(&ret->request.args, backend->leases_key);
     resp_arg_string(&ret->request.args, backend->channel_prefix);
     resp_arg_string(&ret->request.args, backend->durable ? "yes" : "no");
 }

@@ -104,6 +104,9 @@ static void finish_renewal(void *data) {
         }
     }
 
+    if (call->renewals[0].lease->grant->request->fixed && !batch->may_shorten &&
+        call->renewals[0].result == OP_OK)
+        redlock_warn_of_long_lease(batch->fanout.conn->backend, batch->entries[0].ttl_ms, call);
     if (undecided) redlock_explain_failure(&batch->fanout, &call->error);
     fanout_complete_call(call, undecided == batch->n ? undecided_result(batch) : OP_OK);
     repair_instances(batch, batch->fanout.replied);
@@ -120,15 +123,17 @@ static void on_renewal_reply(void *data, int node, redisReply **reply) {
     if (batch_is_decided(batch)) finish_renewal(batch);
 }
 
-/* An ordinary renewal is valid in any epoch, because every recovery already knows its TTL. A fixed
- * lease can get a longer TTL, which a recovery between two votes would leave out of its delay. */
+/* A renewal with a short TTL is valid in any epoch, because every recovery already knows that TTL.
+ * A long or fixed lease gets a later end, which a recovery between two votes would leave out of its
+ * delay. */
 static void send_renewal(void *data) {
     static const struct fanout_handlers handlers = {on_renewal_reply, finish_renewal};
     struct batch *batch = data;
     const char *epoch = "";
 
     for (int i = 0; i < batch->n; i++)
-        if (batch->call->renewals[i].lease->grant->request->fixed)
+        if (batch->call->renewals[i].lease->grant->request->fixed ||
+            batch->entries[i].ttl_ms > SHORT_TTL_MAX_MS)
             epoch = recovery_current_epoch(batch->fanout.conn);
     batch_commit(batch, epoch, 0, &handlers);
 }

@@ -7,7 +7,15 @@
 #include <string.h>
 
 /* The elements of the reply of recover.lua. */
-enum { FIELD_APPLIED, FIELD_META, FIELD_STATE, FIELD_CLOCK, FIELD_MARKER, FIELD_COUNT };
+enum {
+    FIELD_APPLIED,
+    FIELD_META,
+    FIELD_STATE,
+    FIELD_CLOCK,
+    FIELD_MARKER,
+    FIELD_DELAY,
+    FIELD_COUNT
+};
 
 void step_begin(struct step *step, const struct backend *backend, const char *code,
                 struct step_request *ret) {
@@ -16,9 +24,10 @@ void step_begin(struct step *step, const struct backend *backend, const char *co
     step->replied = 0;
     step->applied = 0;
     step->with_metadata = 0;
-    fanout_request_init(request, &redlock_script_recover, 2);
+    fanout_request_init(request, &redlock_script_recover, 3);
     resp_arg_string(&request->args, backend->meta_key);
     resp_arg_string(&request->args, backend->marker_key);
+    resp_arg_string(&request->args, backend->leases_key);
     resp_arg_string(&request->args, code);
     resp_arg_string(&request->args, step->epoch);
     fanout_add_number(request, (uint64_t)(clock_wall_us() / 1000), ret->now);
@@ -43,14 +52,11 @@ static void parse_step_reply(struct redlock_node *node, redisReply *const fields
     *ret = (struct step_reply){
         .intact = *state == REPLY_VOTING || *state == REPLY_WAITING,
         .floor = node->floor,
+        .delay_ms = strtoull(fields[FIELD_DELAY]->str, NULL, 10),
         .clock_us = strtoll(fields[FIELD_CLOCK]->str, NULL, 10),
         .received_us = clock_wall_us(),
     };
-    if (meta) {
-        ret->base = resp_parse_digits(meta + META_BASE_OFFSET, RESP_TOKEN_LEN);
-        ret->longest_ttl_ms = max_u64(resp_parse_digits(meta + META_TTL_OFFSET, TTL_LEN),
-                                      resp_parse_digits(meta + META_PREVIOUS_TTL_OFFSET, TTL_LEN));
-    }
+    if (meta) ret->base = resp_parse_digits(meta + META_BASE_OFFSET, RESP_TOKEN_LEN);
 
     node->needs_recovery = !ret->intact;
     node->clock_differs = llabs(ret->clock_us - ret->received_us) > TOKEN_DAY_US;

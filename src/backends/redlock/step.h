@@ -19,7 +19,7 @@ struct step_reply {
     bool intact; /* the instance has valid metadata, although it may not vote yet */
     uint64_t floor;
     uint64_t base;
-    uint64_t longest_ttl_ms;
+    uint64_t delay_ms; /* the voting delay that covers the leases known to this instance */
     int64_t clock_us;
     int64_t received_us;
 };

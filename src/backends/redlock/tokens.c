@@ -80,7 +80,7 @@ void redlock_read_status(struct backend_conn *conn, node_set targets, struct dea
     for (int i = 0; i < conn->backend->node_count; i++) {
         ret[i] = (struct instance_status){
             .replied = node_set_has(step.replied, i),
-            .longest_ttl_ms = step.replies[i].longest_ttl_ms,
+            .delay_ms = step.replies[i].delay_ms,
             .clock_us = step.replies[i].clock_us,
             .sent_us = sent_us,
             .received_us = step.replies[i].received_us,

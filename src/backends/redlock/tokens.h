@@ -5,7 +5,7 @@
 
 struct instance_status {
     bool replied;
-    uint64_t longest_ttl_ms;
+    uint64_t delay_ms;   /* see step_reply */
     int64_t clock_us;    /* the instance's wall clock */
     int64_t sent_us;     /* the local wall clock before the request */
     int64_t received_us; /* the local wall clock after the reply */

@@ -330,6 +330,37 @@ static void test_longest_ttl_survives_consecutive_recoveries(void **state) {
     assert_int_equal(steps_longest_ttl_ms, 100);
 }
 
+static int64_t required_delay_ms(int i) {
+    recover_at(i, STEP_READ, "", NULL, 0);
+    return steps_longest_ttl_ms;
+}
+
+static void test_long_lease_delays_voting_only_until_it_ends(void **state) {
+    (void)state;
+    steps_ttl_ms = 3600000;
+    assert_int_equal(acquire_at(I1, 'A', 0), 1);
+    assert_int_equal(acquire_at(I2, 'A', 0), 1);
+    steps_ttl_ms = 7200000;
+    assert_true(commit_at(I2, 'A', 1));
+
+    /* A recovered instance passes the lease on to the next recovery. */
+    flush_at(I1);
+    assert_true(recover_first_instance());
+    assert_in_range(required_delay_ms(I1), 7000000, 7200000);
+
+    release_at(I2, 'B');
+    assert_in_range(required_delay_ms(I2), 7000000, 7200000);
+    release_at(I2, 'A');
+    assert_int_equal(required_delay_ms(I2), 0);
+
+    /* Leases that expired without a release do not count, and do not accumulate. */
+    free(server_redis(instances[I3].port, "ZADD s:%%r:leases 1 s:x 2 s:y"));
+    assert_int_equal(required_delay_ms(I3), 0);
+    strcpy(steps_epoch, EPOCH2);
+    assert_true(acquire_at(I3, 'C', 0) > 0);
+    assert_int_equal(server_redis_int(instances[I3].port, "ZCARD s:%%r:leases"), 1);
+}
+
 /* This scenario is h3 in models/results.txt. */
 static void test_renewal_is_valid_in_any_epoch(void **state) {
     (void)state;
@@ -422,7 +453,8 @@ static void test_clock_set_back_does_not_extend_voting_delay(void **state) {
     flush_at(I1);
     assert_true(recover_first_instance());
     strcpy(steps_epoch, EPOCH2);
-    set_metadata_time(I1, META_VOTES_AT_OFFSET, FAR_FUTURE_MS);
+    set_metadata_time(I1, META_PERIOD_OFFSET, FAR_FUTURE_MS);
+    set_metadata_time(I1, META_VOTES_AT_OFFSET, FAR_FUTURE_MS + 1001);
 
     int64_t start_ns = clock_now_ns();
     assert_int_equal(acquire_at(I1, 'B', 0), ABSTAINS);
@@ -569,6 +601,7 @@ int main(void) {
         TEST(test_longest_ttl_survives_consecutive_recoveries),
         TEST(test_renewal_is_valid_in_any_epoch),
         TEST(test_lock_from_old_snapshot_is_not_renewed),
+        TEST(test_long_lease_delays_voting_only_until_it_ends),
         TEST(test_longest_ttl_is_kept_for_two_periods),
         TEST(test_clock_set_back_does_not_extend_voting_delay),
         TEST(test_restarted_instance_needs_recovery_to_vote),

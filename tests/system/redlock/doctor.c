@@ -12,6 +12,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <time.h>
 
 #include <cmocka.h>
 
@@ -100,7 +101,12 @@ static void delay_third(void) {
 }
 
 static void use_long_ttl(void) {
-    initialize_cluster(1200000);
+    initialize_cluster(10000);
+
+    /* The holder of a lease of 20 minutes has crashed. */
+    for (int i = 0; i < INSTANCE_COUNT; i++)
+        free(server_redis(servers[i].port, "ZADD pawl:%%r:leases %lld pawl:long",
+                          (long long)time(NULL) * 1000 + 1200000));
 }
 
 static const struct scenario {
@@ -148,7 +154,7 @@ static const struct scenario {
     {"the permissions of a distant instance are checked", 2, "ACL SETUSER default -scan",
      delay_third, "", "L08 warning R12 warning ", ": +scan;"},
     {"a long TTL causes a warning", 0, NULL, use_long_ttl, "", "L08 warning L10 warning ",
-     "longest recent TTL is 1200 s"},
+     "longest lease that may be held is 1"},
 };
 
 static void test_scenario_has_expected_findings(void **state) {

@@ -118,6 +118,9 @@ static void test_nonvoting_instances_are_reported_with_advice(void **state) {
     pawl_client *client = open_client(cluster_url, 600000);
     acquire_and_release(client, "recover");
 
+    /* The instances do not vote while this lease may be held. */
+    must_acquire(client, "long");
+    await_key_everywhere("pawl:long");
     for (int i = 1; i < INSTANCE_COUNT; i++) {
         int64_t start_ns = clock_now_ns();
         flush_instance(i);

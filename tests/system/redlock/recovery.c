@@ -108,8 +108,12 @@ static void test_majority_restart_requires_floor_or_durable_data(void **state) {
     client = open_long_timeout_client(10000, NULL, NULL);
     assert_int_equal(try_acquire(client, "many", 0, &lock), PAWL_EUNSAFE);
     assert_int_equal(pawl_init(client, 5000, &error), PAWL_EUNSAFE);
+    int connections = proxy_connections(proxies[2]);
     assert_int_equal(pawl_tokens_advance(client, token + 1000, 5000, &tokens, &error),
                      PAWL_EUNSAFE);
+
+    /* The result is final. A repetition on a new connection could time out and replace it. */
+    assert_in_range(proxy_connections(proxies[2]), connections, connections + 1);
     assert_error_contains("pawl init --floor");
     assert_int_equal(pawl_init_above(client, (INT64_C(1) << 53) - 1, 5000, &error), PAWL_EINVALID);
     assert_error_contains("is more than ten years ahead of this clock");
@@ -136,6 +140,45 @@ static void test_majority_restart_requires_floor_or_durable_data(void **state) {
     lock = must_acquire(client, "many");
     assert_true(pawl_token(lock) > token);
     must_release(lock);
+    pawl_close(client);
+}
+
+/* The first two replies are a quorum of replies, but only the late third one decides the result. */
+static void test_late_instance_decides_between_unsafe_and_success(void **state) {
+    (void)state;
+    pawl_tokens tokens = PAWL_TOKENS_INIT;
+    pawl_lock *lock;
+    int entries = 0;
+
+    /* After the first epoch, no client waits for a possible first start. */
+    pawl_client *client = open_long_timeout_client(10000, NULL, NULL);
+    assert_ok(pawl_init(client, 30000, &error));
+    must_set_floor(client, 1);
+    pawl_close(client);
+
+    flush_instance(1);
+    flush_instance(2);
+    proxy_delay(proxies[2], PROXY_TO_CLIENT, 200);
+    for (int operation = 0; operation < 5; operation++) {
+        int code = PAWL_OK;
+        client = open_client(cluster_url, 60000);
+        if (operation == 0) code = pawl_tokens_advance(client, 1, 30000, &tokens, &error);
+        if (operation == 1) code = pawl_tokens_get(client, 30000, &tokens, &error);
+        if (operation == 2) code = pawl_init(client, 30000, &error);
+        if (operation == 3) code = pawl_inspect(client, NULL, 30000, count_entry, &entries, &error);
+        if (operation == 4) code = try_acquire(client, "job", 0, &lock);
+        if (code != PAWL_EUNSAFE) fail_msg("operation %d: %d: %s", operation, code, error.message);
+        pawl_close(client);
+    }
+
+    client = open_long_timeout_client(10000, NULL, NULL);
+    must_set_floor(client, 1);
+    pawl_close(client);
+
+    flush_instance(1);
+    client = open_client(cluster_url, 60000);
+    assert_ok(pawl_tokens_get(client, 30000, &tokens, &error));
+    assert_ok(pawl_inspect(client, NULL, 30000, count_entry, &entries, &error));
     pawl_close(client);
 }
 
@@ -277,7 +320,8 @@ static void test_init_reports_voting_delay(void **state) {
     error = (pawl_error)PAWL_ERROR_INIT;
     assert_int_equal(pawl_init(client, 10000, &error), PAWL_OK);
     assert_error_contains(FIRST_START_WARNING);
-    acquire_and_release(client, "minute");
+    must_acquire(client, "long");
+    await_key_everywhere("pawl:long");
     snprintf(expected, sizeof expected, "127.0.0.1:%d votes again in ", proxy_port(proxies[1]));
 
     server_restart(&servers[1]);
@@ -332,13 +376,18 @@ static void test_floor_is_refused_while_intact_quorum_may_exist(void **state) {
     pawl_close(client);
 }
 
-/* Two instances restart empty in sequence, which would block all locks for the TTL of one day. */
+/* Two instances restart empty in sequence, which blocks all locks while a long lease may be held.
+ */
 static void test_floor_ends_voting_delay(void **state) {
     (void)state;
-    pawl_client *client = open_client(cluster_url, 86400000);
-    pawl_lock *lock = must_acquire(client, "day");
-    int64_t token = pawl_token(lock);
-    must_release(lock);
+    struct events events = {0};
+    pawl_client *client = open_long_timeout_client(86400000, record_event, &events);
+    assert_ok(pawl_init(client, 30000, &error));
+    pawl_lock *held = must_acquire(client, "held");
+    pawl_lock *lock;
+    int64_t token = pawl_token(held);
+    await_key_everywhere("pawl:held");
+    assert_non_null(strstr(events.warning, "cannot vote until this lease of 86400 s ends"));
 
     for (int i = 0; i < 2; i++) {
         server_restart(&servers[i]);
@@ -347,6 +396,7 @@ static void test_floor_ends_voting_delay(void **state) {
             if (!try_acquire(client, "day", 0, &lock)) must_release(lock);
         assert_true(has_metadata(i));
     }
+    pawl_release(held, 5000, &error);
 
     assert_int_equal(try_acquire(client, "day", 0, &lock), PAWL_EUNREACHABLE);
     assert_error_contains("pawl init --floor");
@@ -489,7 +539,7 @@ static void test_read_only_operations_do_not_initialize(void **state) {
 static void test_init_fails_without_quorum_of_voters(void **state) {
     (void)state;
     pawl_client *client = open_client(cluster_url, 600000);
-    acquire_and_release(client, "recover");
+    must_acquire(client, "long");
 
     flush_instance(1);
     recover_instance(1, client, "recover");
@@ -535,16 +585,42 @@ static pawl_lock *acquire_fixed_lease(pawl_client *client) {
 
 static void test_extension_follows_a_new_epoch(void **state) {
     (void)state;
-    pawl_client *holder = open_client(cluster_url, 600000);
+    struct events events = {0};
+    pawl_client *holder = open_observed_client(cluster_url, 600000, record_event, &events);
     pawl_client *other_client = open_client(cluster_url, 600000);
     pawl_lock *lock = acquire_fixed_lease(holder);
     assert_ok(pawl_extend(lock, 700000, 30000, &error));
 
     flush_instance(1);
     recover_instance(1, other_client, "other");
-    assert_ok(pawl_extend(lock, 800000, 30000, &error));
+    assert_ok(pawl_extend(lock, 8000000, 30000, &error));
+    assert_non_null(strstr(events.warning, "cannot vote until this lease of 8000 s ends"));
     pawl_close(other_client);
     pawl_close(holder);
+}
+
+/* Restarts two instances in sequence. A quorum then needs one of them. */
+static void test_ended_long_leases_do_not_delay_voting(void **state) {
+    (void)state;
+    pawl_client *holder = open_long_timeout_client(86400000, NULL, NULL);
+    acquire_and_release(holder, "released");
+    pawl_lock *lock = acquire_fixed_lease(holder);
+    assert_ok(pawl_extend(lock, 86400000, 30000, &error));
+    assert_ok(pawl_release_after(lock, 86400000, 30000, &error));
+    pawl_lock_unref(lock);
+    for (int i = 0; i < INSTANCE_COUNT; i++)
+        await_key(i, "pawl:%r:leases", false); /* The calls wait only for a quorum. */
+    pawl_close(holder);
+
+    pawl_client *client = open_long_timeout_client(10000, NULL, NULL);
+    for (int i = 0; i < 2; i++) {
+        server_restart(&servers[i]);
+        assert_ok(pawl_init(client, 30000, &error));
+        assert_true(has_metadata(i));
+    }
+    assert_ok(try_acquire(client, "other", 30000, &lock));
+    must_release(lock);
+    pawl_close(client);
 }
 
 static void test_held_lock_survives_durable_restart_of_a_majority(void **state) {
@@ -598,6 +674,7 @@ int main(void) {
         CLUSTER_TEST(test_emptied_instance_votes_after_longest_ttl),
         CLUSTER_TEST(test_held_lock_survives_recovery),
         CLUSTER_TEST(test_majority_restart_requires_floor_or_durable_data),
+        CLUSTER_TEST(test_late_instance_decides_between_unsafe_and_success),
         CLUSTER_TEST(test_promotion_without_restart_is_detected),
         CLUSTER_TEST(test_recovery_works_while_another_instance_is_stopped),
         CLUSTER_TEST(test_slow_instance_is_recovered),
@@ -611,6 +688,7 @@ int main(void) {
         CLUSTER_TEST(test_floor_does_not_cover_later_data_loss),
         CLUSTER_TEST(test_restarted_instances_are_not_taken_for_a_first_start),
         CLUSTER_TEST(test_extension_follows_a_new_epoch),
+        CLUSTER_TEST(test_ended_long_leases_do_not_delay_voting),
         CLUSTER_TEST(test_held_lock_survives_durable_restart_of_a_majority),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -16,7 +16,8 @@ extern const struct resp_script redlock_script_acquire, redlock_script_commit,
     redlock_script_recover, redlock_script_release, redlock_script_repair;
 
 #define FLOOR INT64_C(1000000000000000)
-#define KEYS "s:a", "s:%c:a", "s:%r", "s:%l:a", "s:%t:a"
+#define LEASES "s:%r:leases"
+#define KEYS "s:a", "s:%c:a", "s:%r", "s:%l:a", "s:%t:a", LEASES
 
 struct server instances[INSTANCE_COUNT];
 char steps_epoch[EPOCH_LEN + 1], steps_reply_code, steps_marker[192];
@@ -59,7 +60,7 @@ int64_t acquire_at(int i, char owner, int64_t hint) {
     char value[80];
     char ttl[24];
     char hint_text[24];
-    const char *argv[] = {"5",
+    const char *argv[] = {"6",
                           KEYS,
                           format_value(owner, value),
                           format_number(steps_ttl_ms, ttl),
@@ -78,10 +79,11 @@ static bool commit_in_epoch(int i, char owner, int64_t token, const char *epoch,
     char value[80];
     char ttl[24];
     char token_text[24];
-    const char *argv[] = {"3",
+    const char *argv[] = {"4",
                           "s:%r",
                           "s:a",
                           "s:%c:a",
+                          LEASES,
                           epoch,
                           format_value(owner, value),
                           format_number(steps_ttl_ms, ttl),
@@ -124,8 +126,8 @@ int64_t repair_at(int i, char owner, int64_t token) {
 
 void release_at(int i, char owner) {
     char value[80];
-    const char *argv[] = {"4",    "s:a",   "s:%l:a", "s:%t:a",
-                          "s:%r", "s:%w:", "no",     format_value(owner, value)};
+    const char *argv[] = {
+        "5", "s:a", "s:%l:a", "s:%t:a", "s:%r", LEASES, "s:%w:", "no", format_value(owner, value)};
     value[RESP_OWNER_LEN] = 0;
     freeReplyObject(eval(i, &redlock_script_release, sizeof argv / sizeof *argv, argv));
 }
@@ -154,9 +156,10 @@ bool recover_at(int i, const char *step, const char *epoch, const char *marker, 
     char wall[24];
     char floor_text[24];
     char longest[24];
-    const char *argv[] = {"2",
+    const char *argv[] = {"3",
                           "s:%r",
                           "s:%r:mark",
+                          LEASES,
                           step,
                           epoch,
                           format_number(clock_wall_us() / 1000, wall),
@@ -167,8 +170,8 @@ bool recover_at(int i, const char *step, const char *epoch, const char *marker, 
     if (reply->type != REDIS_REPLY_ARRAY) fail_msg("recover.lua: %s", reply->str);
     bool applied = reply->element[0]->integer == 1;
     steps_floor = strtoll(reply->element[1]->str, NULL, 10) - FLOOR;
-    if (reply->element[1]->len > META_TTL_END)
-        steps_longest_ttl_ms = strtoll(reply->element[1]->str + META_TTL_OFFSET, NULL, 10);
+    if (reply->element[1]->len > 0)
+        steps_longest_ttl_ms = strtoll(reply->element[5]->str, NULL, 10);
     if (*reply->element[4]->str)
         snprintf(steps_marker, sizeof steps_marker, "%s", reply->element[4]->str);
     freeReplyObject(reply);

@@ -5,6 +5,7 @@
 -- KEYS[3]  metadata
 -- KEYS[4]  queue of waiters
 -- KEYS[5]  turn, which reserves the lock for the waiter that release.lua notified
+-- KEYS[6]  long leases
 -- ARGV[1]  lock value without the token: owner, time and holder info
 -- ARGV[2]  TTL in milliseconds
 -- ARGV[3]  hint, the lowest token to propose
@@ -21,7 +22,7 @@
 --@define HINT_TOLERANCE 2**20
 
 local lock_key, counter_key, meta_key = KEYS[1], KEYS[2], KEYS[3]
-local queue_key, turn_key = KEYS[4], KEYS[5]
+local queue_key, turn_key, leases_key = KEYS[4], KEYS[5], KEYS[6]
 local value, ttl, epoch, member = ARGV[1], ARGV[2], ARGV[4], ARGV[5]
 --@include check_voter.lua
 
@@ -70,12 +71,12 @@ if token >= TOKEN_LIMIT then error('PAWLEXHAUSTED') end
 
 local token_text = string.format(TOKEN_FORMAT, token)
 if token > floor then redis.call('SETRANGE', meta_key, tostring(META_FLOOR_OFFSET), token_text) end
-if tonumber(ttl) > tonumber(string.sub(meta, META_TTL_OFFSET + 1, META_TTL_END)) then
-  redis.call('SETRANGE', meta_key, META_TTL_OFFSET, string.format(TTL_FORMAT, ttl))
-end
 
 redis.call('SET', counter_key, token_text, 'PX', tostring(COUNTER_TTL_MS))
 redis.call('SET', lock_key, token_text .. ':' .. value, 'PX', ttl)
 if turn then redis.call('DEL', turn_key) end
 if member then redis.call('ZREM', queue_key, member) end
+
+local longest_ttl = tonumber(string.sub(meta, META_TTL_OFFSET + 1, META_TTL_END))
+--@include record_lease.lua
 return REPLY_GRANTED .. token_text

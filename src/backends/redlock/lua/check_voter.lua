@@ -46,21 +46,19 @@ local now_ms = time[1] * 1000 + math.floor(time[2] / 1000)
 local votes_at = string.sub(meta, META_VOTES_AT_OFFSET + 1)
 if votes_at ~= ZERO_TIME then
   local delay = votes_at - now_ms
-  local max_delay = 1 + math.max(
-    string.sub(meta, META_TTL_OFFSET + 1, META_TTL_END),
-    string.sub(meta, META_PREVIOUS_TTL_OFFSET + 1, META_PREVIOUS_TTL_END))
+  local started_at = tonumber(string.sub(meta, META_PERIOD_OFFSET + 1, META_PERIOD_END))
 
-  -- A clock that was set back must not extend the delay beyond the longest TTL.
-  if delay > max_delay then
-    delay = max_delay
-    votes_at = string.format(TIME_FORMAT, now_ms + delay)
-    redis.call('SETRANGE', meta_key, META_VOTES_AT_OFFSET, votes_at)
+  -- A clock that was set back restarts the delay, instead of extending it by the difference.
+  if now_ms < started_at then
+    delay = votes_at - started_at
+    redis.call('SETRANGE', meta_key, META_PERIOD_OFFSET,
+      string.format(TIME_FORMAT, now_ms) .. ' ' .. string.format(TIME_FORMAT, now_ms + delay))
   end
   if delay > 0 then return REPLY_WAITING .. string.format('%d', delay) end
   redis.call('SETRANGE', meta_key, META_VOTES_AT_OFFSET, ZERO_TIME)
 end
 
--- Start a new TTL period after a day. No TTL exceeds a day, so older periods no longer matter.
+-- Start a new TTL period after a day. The leases of older periods have ended or were renewed.
 -- If the clock was set back, restart the current period and keep both TTLs.
 local period_age = now_ms - string.sub(meta, META_PERIOD_OFFSET + 1, META_PERIOD_END)
 if period_age > DAY_MS or period_age < -CLOCK_STEP_TOLERANCE_MS then

@@ -4,7 +4,8 @@
 -- KEYS[1]     metadata
 -- KEYS[2i]    lock i, counting from 1
 -- KEYS[2i+1]  its token counter
--- ARGV[1]     epoch, or '' for a renewal that keeps the TTL of the acquisition
+-- KEYS[2n+2]  long leases
+-- ARGV[1]     epoch, or '' for a renewal that keeps the short TTL of the acquisition
 -- ARGV[3i-1]  owner of lock i
 -- ARGV[3i]    its TTL in milliseconds
 -- ARGV[3i+1]  its token, or its ceiling after a repair
@@ -16,12 +17,12 @@
 --   a reply of check_voter.lua
 --@include constants.lua
 
-local meta_key, epoch = KEYS[1], ARGV[1]
+local meta_key, leases_key, epoch = KEYS[1], KEYS[#KEYS], ARGV[1]
 --@include check_voter.lua
 
 local cutoff = tonumber(string.sub(meta, META_CUTOFF_OFFSET + 1, META_CUTOFF_END))
 local longest_ttl = tonumber(string.sub(meta, META_TTL_OFFSET + 1, META_TTL_END))
-local lock_count = (#KEYS - 1) / 2
+local lock_count = (#KEYS - 2) / 2
 local new_ceiling = tonumber(ARGV[3 * lock_count + 2])
 local may_shorten = ARGV[3 * lock_count + 2] == 'shorten'
 local statuses = {}
@@ -51,9 +52,12 @@ for i = 1, lock_count do
     if may_shorten or (not new_ceiling and redis.call('PTTL', lock_key) < tonumber(ttl)) then
       redis.call('PEXPIRE', lock_key, ttl)
     end
-    if tonumber(ttl) > longest_ttl then
-      longest_ttl = tonumber(ttl)
-      redis.call('SETRANGE', meta_key, META_TTL_OFFSET, string.format(TTL_FORMAT, longest_ttl))
+
+    -- After a delayed release, the lock has no holder that a recovery must wait for.
+    if may_shorten then
+      redis.call('ZREM', leases_key, lock_key)
+    else
+      --@include record_lease.lua
     end
     statuses[i] = STATUS_HELD
   else

@@ -18,7 +18,9 @@
 --@define TOKEN_LIMIT 2**53 - 192
 
 --@define DAY_MS 24 * 60 * 60 * 1000
---@define COUNTER_TTL_MS DAY_MS
+
+-- The floor replaces an expired counter, at the cost of an occasional commit.
+--@define COUNTER_TTL_MS 60000
 
 -- A queue must outlive the longest interval between two retries of a waiter.
 --@define QUEUE_TTL_MS 120000

@@ -1,7 +1,7 @@
 -- Reads or changes the metadata that allows an instance to vote. A recovery has three steps:
 --
 --   STEP_PREPARE     stores a marker on the instance that lost its data
---   STEP_BUMP_EPOCH  moves a quorum to a new epoch and returns its floors and longest TTLs
+--   STEP_BUMP_EPOCH  moves a quorum to a new epoch and returns its floors and voting delays
 --   STEP_RESTORE     writes new metadata, if the marker is still there
 --
 -- The marker identifies one data loss, so a delayed STEP_RESTORE cannot install an old floor after
@@ -14,6 +14,7 @@
 --
 -- KEYS[1]  metadata
 -- KEYS[2]  marker
+-- KEYS[3]  long leases
 -- ARGV[1]  step
 -- ARGV[2]  epoch
 -- ARGV[3]  the client's wall clock in milliseconds
@@ -27,10 +28,11 @@
 --   REPLY_VOTING or a reply of check_voter.lua
 --   the instance's clock in microseconds
 --   the marker after STEP_PREPARE, and '' otherwise
+--   the voting delay in milliseconds that covers every lease known to this instance
 --@include constants.lua
 --@define MARKER_TTL_MS 60000
 
-local meta_key, marker_key = KEYS[1], KEYS[2]
+local meta_key, marker_key, leases_key = KEYS[1], KEYS[2], KEYS[3]
 local step, new_epoch, client_ms = ARGV[1], ARGV[2], ARGV[3]
 local expected_markers, requested_floor, delay_ms = ARGV[4], ARGV[5], ARGV[6]
 
@@ -46,6 +48,7 @@ local meta = redis.call('GET', meta_key) or ''
 local epoch = meta:sub(META_EPOCH_OFFSET + 1, META_EPOCH_END)
 local time = redis.call('TIME')
 local now_us = time[1] * 1000000 + time[2]
+local now_ms = math.floor(now_us / 1000)
 local replication = redis.call('INFO', 'replication')
 local identity = redis.call('INFO', 'server'):match('run_id:(%x+)') .. ' '
   .. replication:match('master_replid:(%x+)')
@@ -54,9 +57,21 @@ local identity = redis.call('INFO', 'server'):match('run_id:(%x+)') .. ' '
 local marker = redis.call('GET', marker_key)
 if marker and marker:sub(1, #identity) ~= identity then marker = nil end
 
+-- The instance's own delay stands for the long leases that it has lost.
+local function required_delay(current_meta)
+  if current_meta == '' then return 0 end
+
+  local last_expiry = redis.call('ZRANGE', leases_key, '-1', '-1', 'WITHSCORES')[2] or 0
+  local votes_at = current_meta:sub(META_VOTES_AT_OFFSET + 1)
+  return math.min(DAY_MS, math.max(last_expiry - now_ms, votes_at - 1 - now_ms,
+    current_meta:sub(META_TTL_OFFSET + 1, META_TTL_END),
+    current_meta:sub(META_PREVIOUS_TTL_OFFSET + 1, META_PREVIOUS_TTL_END)))
+end
+
 local function reply(applied, new_marker)
   local current_meta = redis.call('GET', meta_key) or ''
-  return {applied, current_meta, state, string.format('%d', now_us), new_marker or ''}
+  return {applied, current_meta, state, string.format('%d', now_us), new_marker or '',
+    string.format('%d', required_delay(current_meta))}
 end
 
 local function new_floor()
@@ -76,9 +91,9 @@ end
 local function restore_metadata()
   local floor = new_floor()
   local base, cutoff = floor, floor
-  local now_ms = math.floor(now_us / 1000)
-  local longest_ttl, previous_ttl = tonumber(delay_ms), 0
-  local votes_at = longest_ttl > 0 and now_ms + longest_ttl + 1 or 0
+  local delay = tonumber(delay_ms)
+  local longest_ttl, previous_ttl = math.min(delay, SHORT_TTL_MAX_MS), 0
+  local votes_at = delay > 0 and now_ms + delay + 1 or 0
 
   redis.call('SET', meta_key, table.concat({
     floor, base, new_epoch, identity, cutoff,
@@ -87,7 +102,7 @@ local function restore_metadata()
     string.format(TIME_FORMAT, now_ms),
     string.format(TIME_FORMAT, votes_at),
   }, ' '))
-  redis.call('DEL', marker_key)
+  redis.call('DEL', marker_key, leases_key)
 end
 
 -- Clients that recover the same data loss receive the same marker.

@@ -8,6 +8,7 @@
 -- KEYS[2]  queue of waiters
 -- KEYS[3]  turn, which stores the reservation in the format of a lock value
 -- KEYS[4]  metadata
+-- KEYS[5]  long leases
 -- ARGV[1]  prefix of the notification channels
 -- ARGV[2]  'yes' if the instance keeps all data when it restarts, and 'no' otherwise
 -- ARGV[3]  owner, or its first OWNER_PREFIX_LEN characters to match any attempt
@@ -23,13 +24,17 @@
 --@define OWNER_PADDING '0' * (RESP_OWNER_LEN - OWNER_PREFIX_LEN)
 
 local lock_key, queue_key, turn_key, meta_key = KEYS[1], KEYS[2], KEYS[3], KEYS[4]
+local leases_key = KEYS[5]
 local channel_prefix, durable = ARGV[1], ARGV[2] == 'yes'
 local owner, member, score = ARGV[3], ARGV[4], ARGV[5]
 
 local stored = redis.call('MGET', lock_key, meta_key)
 local grant, meta = (stored[1] or ''):sub(1, RESP_GRANT_LEN), stored[2]
 local owned = grant:sub(OWNER_START, RESP_VALUE_OWNER_OFFSET + #owner) == owner
-if owned then redis.call('DEL', lock_key) end
+if owned then
+  redis.call('DEL', lock_key)
+  redis.call('ZREM', leases_key, lock_key)
+end
 
 -- Rejoining with the original score gives all instances the same order of waiters.
 if owned and score then
