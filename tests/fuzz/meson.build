@@ -1,6 +1,7 @@
 # A target consists of fuzz_NAME.c and corpus/NAME. By default, driver.c runs the corpus and some
 # mutations of it. With -Dfuzz=true (clang only), each target is a libFuzzer program.
 fuzz_lockfile = files('../../src/backends/file/token_clock.c', '../../src/backends/file/lockfile.c',
+    '../../src/backends/file/sweep.c',
     '../../src/backends/file/name.c', '../../src/backends/file/directory.c')
 fuzz_targets = {
   'holder_info': [[], base_dep],

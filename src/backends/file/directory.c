@@ -438,9 +438,9 @@ int directory_check_file(const struct file_directory *dir, const char *file, con
 }
 
 static int write_new_file(const struct file_directory *dir, int fd, const void *content,
-                          size_t size, bool sync) {
+                          size_t size, mode_t extra_mode, bool sync) {
     /* Set the mode explicitly, because the umask may have removed the group's permissions. */
-    if (fchmod(fd, fs_is_group(&dir->status) ? 0660 : 0600) != 0) return -1;
+    if (fchmod(fd, extra_mode | (fs_is_group(&dir->status) ? 0660 : 0600)) != 0) return -1;
     fs_give_to_directory_owner(fd, &dir->status);
 
     ssize_t n = pwrite(fd, content, size, 0);
@@ -450,13 +450,13 @@ static int write_new_file(const struct file_directory *dir, int fd, const void *
 }
 
 int directory_create_file(struct file_directory *dir, const char *file, const void *content,
-                          size_t size, bool sync, pawl_error *error) {
+                          size_t size, mode_t extra_mode, bool sync, pawl_error *error) {
     char temporary[32] = ".pawl.new";
     fs_append_random(temporary, sizeof temporary);
     int fd = directory_openat(dir, temporary, O_CREAT | O_EXCL);
     if (fd < 0) return directory_errno(dir, file, "create", error);
 
-    int result = write_new_file(dir, fd, content, size, sync);
+    int result = write_new_file(dir, fd, content, size, extra_mode, sync);
     if (result == 0) result = renameat2(dir->fd, temporary, dir->fd, file, RENAME_NOREPLACE);
     int code = PAWL_OK;
     if (result != 0) {

@@ -100,9 +100,9 @@ int directory_check_file(const struct file_directory *dir, const char *file, con
                          const struct stat *status, pawl_error *error);
 
 /* Creates `file` atomically. If it already exists, leaves it unchanged and returns PAWL_OK. With
- * `sync`, flushes the file and the directory to disk. */
+ * `sync`, flushes the file and the directory to disk. `extra_mode` is added to its mode. */
 int directory_create_file(struct file_directory *dir, const char *file, const void *content,
-                          size_t size, bool sync, pawl_error *error);
+                          size_t size, mode_t extra_mode, bool sync, pawl_error *error);
 
 /* Sets *error to "cannot ACTION DIR/FILE: REASON" and returns the code that corresponds to
  * errno. If `dir` is NULL, `file` is a full path. */

@@ -12,7 +12,8 @@
 
 enum {
     PATH_CHECK_INTERVAL_MS = 2000, /* how often a waiter checks whether its file was replaced */
-    POLL_INTERVAL_MS = 10,         /* used when there is no waiter thread */
+    REMOVAL_WAIT_MS = 1,
+    POLL_INTERVAL_MS = 10, /* used when there is no waiter thread */
 };
 
 struct file_grant {
@@ -200,6 +201,12 @@ static enum op_result try_acquire(struct backend_conn *conn, struct call *call) 
         int64_t size = file.size;
         int busy = lockfile_try_lock(&file, request->shared);
         if (busy < 0) return fail_acquire(&file, errno, error);
+        if (busy && !call->queue && lockfile_is_being_removed(&file)) {
+            lockfile_close(&file);
+            clock_wait_fd(-1, 0, clock_after_ms(clock_now_ns(), REMOVAL_WAIT_MS), -1);
+            continue;
+        }
+
         bool current = lockfile_is_current(&file);
         /* Overwriting the file would change its size, so the header need not be read again. */
         if (file.has_header && file.size == size) file.header_checked = true;

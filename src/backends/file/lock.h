@@ -8,9 +8,9 @@
  *     the holder releases, and A locks the deleted file
  *
  * So an acquire compares the path with its descriptor after it has the lock, and starts again if
- * they differ. pawl never deletes a lock file itself. It cannot stop others from doing so, but the
- * same comparison then reports the holder's lock as lost. The token is issued after the comparison,
- * while the lock is held, so tokens rise in the order of the grants. */
+ * they differ. pawl removes only files that nobody holds (sweep.h). It cannot stop others from
+ * removing a held file, but the same comparison then reports the lock as lost. The token is issued
+ * after the comparison, while the lock is held, so tokens rise in the order of the grants. */
 #ifndef PAWL_BACKENDS_FILE_LOCK_H
 #define PAWL_BACKENDS_FILE_LOCK_H
 #include "backend.h"

@@ -1,5 +1,6 @@
 #include "backends/file/lockfile.h"
 #include "backends/file/digits.h"
+#include "backends/file/sweep.h"
 #include "backends/file/token.h"
 #include "base/token.h"
 #include "base/url.h"
@@ -35,10 +36,59 @@ enum {
 #define QUEUE_END (INT64_C(1) << 62)
 #define QUEUE_BYTE(arrival) (QUEUE_START + (arrival))
 #define HOLDERS_START QUEUE_END
+#define REMOVAL_BYTE (QUEUE_START - 1)
+
+/* Marks a file that pawl created. Linux ignores the sticky bit of a regular file. */
+#define REMOVABLE_MODE S_ISVTX
 
 static int byte_lock(int fd, int command, short type, int64_t offset, int64_t length) {
     struct flock lock = {.l_type = type, .l_whence = SEEK_SET, .l_start = offset, .l_len = length};
     return fcntl(fd, command, &lock);
+}
+
+static bool is_range_locked(int fd, int64_t offset, int64_t length) {
+    struct flock lock = {
+        .l_type = F_WRLCK, .l_whence = SEEK_SET, .l_start = offset, .l_len = length};
+    return fcntl(fd, F_OFD_GETLK, &lock) == 0 && lock.l_type != F_UNLCK;
+}
+
+/* --- Removal --- */
+
+/* Decides without opening the file. Closing another file of the application, such as a database,
+ * would release the process's fcntl(2) locks on it. */
+static bool is_removable(const struct file_directory *dir, const struct stat *status) {
+    if (!S_ISREG(status->st_mode) || !(status->st_mode & REMOVABLE_MODE)) return false;
+    return !(dir->status.st_mode & S_ISVTX) || status->st_uid == geteuid();
+}
+
+bool lockfile_remove_if_unused(const struct file_directory *dir, const char *file) {
+    struct stat opened, at_path;
+    if (fstatat(dir->fd, file, &at_path, AT_SYMLINK_NOFOLLOW) != 0) return false;
+    if (!is_removable(dir, &at_path)) return false;
+
+    int fd = directory_openat(dir, file, 0);
+    if (fd < 0) return false;
+
+    /* The companion of a path lock has no flock, so only its byte locks show that it is in use. */
+    bool locked = lockfile_has_header(fd) && !is_range_locked(fd, QUEUE_START, 0) &&
+                  byte_lock(fd, F_OFD_SETLK, F_WRLCK, REMOVAL_BYTE, 1) == 0 &&
+                  flock(fd, LOCK_EX | LOCK_NB) == 0;
+
+    /* Another sweep may have removed the file, and the path may now be another client's lock. */
+    bool removed = locked && fstat(fd, &opened) == 0 &&
+                   fstatat(dir->fd, file, &at_path, AT_SYMLINK_NOFOLLOW) == 0 &&
+                   opened.st_ino == at_path.st_ino && is_removable(dir, &at_path) &&
+                   unlinkat(dir->fd, file, 0) == 0;
+
+    /* Unlock explicitly, because a concurrent fork may have duplicated the descriptor. */
+    flock(fd, LOCK_UN);
+    byte_lock(fd, F_OFD_SETLK, F_UNLCK, REMOVAL_BYTE, 1);
+    close(fd);
+    return removed;
+}
+
+bool lockfile_is_being_removed(const struct lockfile *file) {
+    return !file->by_path && is_range_locked(file->fd, REMOVAL_BYTE, 1);
 }
 
 /* --- Opening and validation --- */
@@ -142,8 +192,11 @@ int lockfile_open(struct file_directory *dir, const char *name, size_t length, s
         format_header(name, length, header);
         int code = directory_refresh(dir, error);
         if (code == PAWL_OK && fs_is_public(&dir->status)) code = counter_ensure_open(dir, error);
-        if (code == PAWL_OK)
-            code = directory_create_file(dir, file.file, header, sizeof header, false, error);
+        if (code) return code;
+
+        sweep_sometimes(dir, lockfile_remove_if_unused);
+        code = directory_create_file(dir, file.file, header, sizeof header, REMOVABLE_MODE, false,
+                                     error);
         if (code) return code;
     }
 
@@ -332,9 +385,7 @@ static int64_t liveness_byte(const struct slot *slot) {
 }
 
 bool lockfile_slot_is_live(int fd, const struct slot *slot) {
-    struct flock lock = {
-        .l_type = F_WRLCK, .l_whence = SEEK_SET, .l_start = liveness_byte(slot), .l_len = 1};
-    return fcntl(fd, F_OFD_GETLK, &lock) == 0 && lock.l_type != F_UNLCK;
+    return is_range_locked(fd, liveness_byte(slot), 1);
 }
 
 /* Returns the next ring slot. Skips the slots of current shared holders, which may outlast many
@@ -422,8 +473,7 @@ bool lockfile_read(int fd, int index, struct slot *ret) {
 }
 
 bool lockfile_has_live_holder(int fd) {
-    struct flock holders = {.l_type = F_WRLCK, .l_whence = SEEK_SET, .l_start = HOLDERS_START};
-    return fcntl(fd, F_OFD_GETLK, &holders) == 0 && holders.l_type != F_UNLCK;
+    return is_range_locked(fd, HOLDERS_START, 0);
 }
 
 bool lockfile_holder(int fd, struct slot *ret) {

@@ -85,6 +85,14 @@ static inline bool slot_is_waiter(const struct slot *slot) {
 int lockfile_open(struct file_directory *dir, const char *name, size_t length, struct lockfile *ret,
                   pawl_error *error);
 
+/* Removes a file that pawl created, unless it has a holder or a waiter. Returns true if it did. The
+ * file is locked during the removal, so a client that has it open finds it replaced (lock.h).
+ * flock(1) makes no such check, so files that another program created are never removed. */
+bool lockfile_remove_if_unused(const struct file_directory *dir, const char *file);
+
+/* Returns true if the file may be locked only for its removal, and so may have no holder. */
+bool lockfile_is_being_removed(const struct lockfile *file);
+
 /* Refuses a name that needs encoding if the directory has a file with the unencoded name. */
 int lockfile_check_name(const struct file_directory *dir, const char *name, pawl_error *error);
 

@@ -8,6 +8,7 @@ file_sources = files(
   'lockfile.c',
   'name.c',
   'path.c',
+  'sweep.c',
   'token.c',
   'token_clock.c',
   'wait_queue.c',

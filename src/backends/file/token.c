@@ -132,7 +132,7 @@ static int create_counter(struct file_directory *dir, pawl_error *error) {
     struct counter_state empty = {.boot_id = "------------------------------------"};
     char text[COUNTER_SIZE];
     print_state(&empty, text);
-    return directory_create_file(dir, dir->counter_file, text, COUNTER_SIZE, true, error);
+    return directory_create_file(dir, dir->counter_file, text, COUNTER_SIZE, 0, true, error);
 }
 
 static int open_counter(struct file_directory *dir, pawl_error *error) {

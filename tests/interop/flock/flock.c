@@ -177,81 +177,6 @@ static void test_pawl_and_flock_never_overlap_under_contention(void **state) {
     }
 }
 
-/* Acquires and releases the lock until the file `stop` exists. */
-static void acquire_until_stopped(const char *stop) {
-    char marker[100];
-    struct contender contender;
-    snprintf(marker, sizeof marker, "%s/.in", dir);
-    contender_open(&contender, dir, "x");
-
-    while (access(stop, F_OK) != 0) {
-        if (!contender_wait(&contender) || mkdir(marker, 0700) != 0 || rmdir(marker) != 0) _exit(1);
-        contender_release(&contender);
-        poll(NULL, 0, 3); /* leave the lock free for the cleanup script */
-    }
-    _exit(0);
-}
-
-/* Runs two copies of examples/collect-locks.sh while other processes use the lock. */
-static void test_cleanup_script_preserves_mutual_exclusion(void **state) {
-    (void)state;
-    enum { WORKERS = 2, REMOVALS = 3 };
-    char file[100], stop[100];
-    int removed = 0;
-    int status;
-    const char *script = getenv("COLLECT_LOCKS");
-    if (!script) skip();
-    snprintf(file, sizeof file, "%s/x", dir);
-    snprintf(stop, sizeof stop, "%s/.stop", dir);
-    write_file(in_dir("job.sh"), "content", 7);
-
-    for (int i = 0; i < WORKERS; i++)
-        if (fork() == 0) acquire_until_stopped(stop);
-    for (int64_t end = clock_after_ms(clock_now_ns(), 30000);
-         removed < REMOVALS && clock_now_ns() < end;) {
-        struct stat before, after;
-        bool existed = stat(file, &before) == 0;
-        assert_int_equal(
-            shell("%s %s 0 2>/dev/null & %s %s 0 2>/dev/null; wait", script, dir, script, dir), 0);
-        removed += existed && (stat(file, &after) != 0 || after.st_ino != before.st_ino);
-    }
-
-    write_file(stop, "", 0);
-    for (int i = 0; i < WORKERS; i++) {
-        assert_true(wait(&status) > 0);
-        assert_int_equal(status, 0);
-    }
-
-    assert_int_equal(removed, REMOVALS);
-    assert_int_equal(access(in_dir("job.sh"), F_OK), 0); /* other files are not removed */
-}
-
-/* The script must keep a locked file, and also a file that has replaced the one it opened. */
-static void test_cleanup_script_keeps_files_in_use(void **state) {
-    (void)state;
-    struct contender contender;
-    char file[100];
-    const char *script = getenv("COLLECT_LOCKS");
-    if (!script) skip();
-    snprintf(file, sizeof file, "%s/x", dir);
-    contender_open(&contender, dir, "x");
-    assert_int_equal(contender_acquire(&contender, false), OP_OK);
-    assert_int_equal(shell("%s %s 0", script, dir), 0);
-    assert_int_equal(access(file, F_OK), 0);
-
-    contender_release(&contender);
-    contender_close(&contender);
-    assert_int_equal(
-        shell("cd %s && mkdir .bin && cp x .new && echo 'mv %s/.new %s/x; exec '$(command -v "
-              "flock)' \"$@\"'"
-              " >.bin/flock && chmod +x .bin/flock && PATH=$PWD/.bin:$PATH %s . 0 && [ ! -e .new ]",
-              dir, dir, dir, script),
-        0);
-    assert_int_equal(access(file, F_OK), 0);
-    assert_int_equal(shell("%s %s 0", script, dir), 0);
-    assert_int_not_equal(access(file, F_OK), 0);
-}
-
 int main(void) {
 #define TEST(f) cmocka_unit_test_setup_teardown(f, dir_setup, dir_teardown)
     const struct CMUnitTest tests[] = {
@@ -260,8 +185,6 @@ int main(void) {
         TEST(test_pawl_and_flock_wait_for_each_other),
         TEST(test_file_created_by_flock_keeps_inode_and_mode),
         TEST(test_pawl_and_flock_never_overlap_under_contention),
-        TEST(test_cleanup_script_preserves_mutual_exclusion),
-        TEST(test_cleanup_script_keeps_files_in_use),
     };
     if (shell("flock --version >/dev/null 2>&1") != 0) {
         printf("1..0 # SKIP flock is not installed\n");

@@ -1,5 +1,4 @@
 exe = executable('interop_flock', 'flock.c', link_with: file_contenders,
     dependencies: [internal_dep, cmocka])
 test('interop_flock', exe, suite: 'interop', protocol: 'tap',
-     env: ['CMOCKA_MESSAGE_OUTPUT=TAP',
-     'COLLECT_LOCKS=' + meson.project_source_root() / 'examples/collect-locks.sh'], timeout: 60)
+     env: ['CMOCKA_MESSAGE_OUTPUT=TAP'], timeout: 60)

@@ -1,10 +1,12 @@
 /* Tests of held locks: duplicated descriptors, dead holders, replaced files, shared directories
  * and listing. */
+#include "backends/file/lockfile.h"
 #include "backends/file/token.h"
 #include "guard/store.h"
 #include "os/clock.h"
 #include "tests/lib/blocking.h"
 #include "tests/system/file/contenders.h"
+#include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <grp.h>
@@ -233,17 +235,12 @@ static void test_replaced_directory_is_reopened(void **state) {
     contender_close(&other);
 }
 
-/* Removes a lock file safely, as examples/collect-locks.sh does. Returns whether it did. */
-static bool remove_if_unused(const char *path) {
-    struct stat opened, at_path;
-    int fd = open(path, O_RDWR | O_CLOEXEC);
-    if (fd < 0) return false;
-
-    bool unused = flock(fd, LOCK_EX | LOCK_NB) == 0 && fstat(fd, &opened) == 0 &&
-                  stat(path, &at_path) == 0 && opened.st_ino == at_path.st_ino;
-    if (unused) unlink(path);
-    close(fd);
-    return unused;
+static bool remove_if_unused(const char *file) {
+    struct file_directory *directory;
+    assert_int_equal(directory_open(dir, false, &directory, NULL), PAWL_OK);
+    bool removed = lockfile_remove_if_unused(directory, file);
+    directory_close(directory);
+    return removed;
 }
 
 static void acquire_until_stopped(int stop, atomic_int *grants) {
@@ -283,7 +280,7 @@ static void test_removing_unused_files_preserves_mutual_exclusion(void **state) 
     /* An acquire gives up after MAX_REOPENS removals, so the total stays below that. */
     int64_t deadline_ns = clock_after_ms(clock_now_ns(), 20000);
     while (removed < MAX_REOPENS - 1 && clock_now_ns() < deadline_ns)
-        if (*grants > removed * GRANTS_PER_REMOVAL) removed += remove_if_unused(in_dir("x"));
+        if (*grants > removed * GRANTS_PER_REMOVAL) removed += remove_if_unused("x");
 
     printf("# acquired %d times, removed %d times\n", *grants, removed);
     close(stop[1]);
@@ -291,6 +288,80 @@ static void test_removing_unused_files_preserves_mutual_exclusion(void **state) 
         assert_child_status(0);
     close(stop[0]);
     assert_true(*grants > 0 && removed > 0);
+}
+
+static int count_files(void) {
+    int count = 0;
+    DIR *listing = opendir(dir);
+    assert_non_null(listing);
+    while (readdir(listing))
+        count++;
+    closedir(listing);
+    return count;
+}
+
+static void test_one_off_names_do_not_fill_the_directory(void **state) {
+    (void)state;
+    static const char *const kept[] = {"held", "read", "by-flock", "data", ".pawl.tokens"};
+    struct contender holder, reader, waiter, client;
+    uint64_t last_token = 0;
+    char name[32];
+
+    write_file(in_dir("data"), "content", 7);
+    write_file(in_dir("by-flock"), "", 0);
+    contender_open(&client, dir, "by-flock");
+    assert_int_equal(contender_acquire(&client, false), OP_OK);
+    contender_release(&client);
+    contender_open(&holder, dir, "held");
+    assert_int_equal(contender_acquire(&holder, false), OP_OK);
+    contender_open(&waiter, dir, "held");
+    assert_int_equal(contender_acquire(&waiter, true), OP_REJECTED);
+    contender_open(&reader, dir, "read");
+    reader.request.shared = true;
+    assert_int_equal(contender_acquire(&reader, false), OP_OK);
+
+    client.request.name = name;
+    for (int i = 0; i < 10000; i++) {
+        client.request.name_len = (size_t)snprintf(name, sizeof name, "order-%d", i);
+        assert_int_equal(contender_acquire(&client, false), OP_OK);
+        assert_true(client.grant.token > last_token);
+        last_token = client.grant.token;
+        contender_release(&client);
+    }
+
+    /* About 1,000 files remain. Sweeps are random, but the chance of 5,000 is below 10^-10. */
+    assert_in_range(count_files(), 1, 5000);
+    for (size_t i = 0; i < sizeof kept / sizeof *kept; i++) {
+        assert_false(remove_if_unused(kept[i]));
+        assert_int_equal(access(in_dir(kept[i]), F_OK), 0);
+    }
+
+    contender_release(&holder);
+    assert_true(contender_wait(&waiter));
+    contender_close(&holder);
+    contender_close(&reader);
+    contender_close(&waiter);
+    contender_close(&client);
+}
+
+/* The test stands in for a sweep that is paused while it has the file locked. */
+static void test_removal_does_not_make_a_free_lock_busy(void **state) {
+    (void)state;
+    struct flock removal = {.l_type = F_WRLCK, .l_start = (INT64_C(1) << 61) - 1, .l_len = 1};
+    struct contender client;
+    contender_open(&client, dir, "x");
+    assert_int_equal(contender_acquire(&client, false), OP_OK);
+    contender_release(&client);
+
+    int fd = open(in_dir("x"), O_RDWR | O_CLOEXEC);
+    assert_int_equal(fcntl(fd, F_OFD_SETLK, &removal) | flock(fd, LOCK_EX), 0);
+    assert_int_equal(contender_acquire(&client, false), OP_FAILED);
+    assert_int_equal(client.error.code, PAWL_EUNREACHABLE);
+
+    assert_int_equal(unlink(in_dir("x")), 0);
+    assert_int_equal(contender_acquire(&client, false), OP_OK);
+    close(fd);
+    contender_close(&client);
 }
 
 /* --- Permissions --- */
@@ -324,7 +395,7 @@ static void test_group_members_share_locks(void **state) {
         assert_int_equal(acquire_as(uid, false, &status), 0);
     struct stat info;
     assert_int_equal(stat(in_dir("shared"), &info), 0);
-    assert_int_equal(info.st_mode & 07777, 0660);
+    assert_int_equal(info.st_mode & 07777, S_ISVTX | 0660);
     assert_int_equal(info.st_gid, 4242);
     assert_int_equal(stat(in_dir(COUNTER_FILE), &info), 0);
     assert_int_equal(info.st_mode & 07777, 0660);
@@ -340,7 +411,7 @@ static void test_files_are_private_by_default(void **state) {
     assert_int_equal(contender_acquire(&contender, false), OP_OK);
     umask(before);
     assert_int_equal(stat(in_dir("x"), &info), 0);
-    assert_int_equal(info.st_mode & 07777, 0600);
+    assert_int_equal(info.st_mode & 07777, S_ISVTX | 0600);
     assert_int_equal(stat(in_dir(COUNTER_FILE), &info), 0);
     assert_int_equal(info.st_mode & 07777, 0600);
     contender_close(&contender);
@@ -572,6 +643,8 @@ int main(void) {
         TEST(test_waiter_reopens_lock_file_after_rename),
         TEST(test_replaced_directory_is_reopened),
         TEST(test_removing_unused_files_preserves_mutual_exclusion),
+        TEST(test_one_off_names_do_not_fill_the_directory),
+        TEST(test_removal_does_not_make_a_free_lock_busy),
         TEST(test_group_members_share_locks),
         TEST(test_files_are_private_by_default),
         TEST(test_list_omits_dead_holders),
