@@ -240,7 +240,7 @@ void pawl_client_unref(pawl_client *client);
  * the call fails after a lost reply, a possible grant is cancelled in the background or expires.
  *
  * With the URL "file:", a name that starts with "/", "./" or "../" locks that file, as in flock(1).
- * Use "file:DIR" for untrusted names.
+ * Use "file:DIR" for untrusted names. Redis and Redlock refuse a name that starts with '%'.
  *
  * Errors:
  *   PAWL_EBUSY         The lock is held, and wait_ms is 0.

@@ -367,6 +367,8 @@ struct lock_ops {
     void (*free_grant)(struct lock_grant *, bool forked);
     /* Frees request->priv if it is still set when an attempt ends. */
     void (*free_request)(struct lock_request *, bool forked);
+    /* Returns PAWL_EINVALID if the backend cannot store a lock with this name. */
+    int (*check_name)(struct backend *, const char *name, pawl_error *);
     /* Fills a zeroed identity, by which the core orders a set. Returns a PAWL_E* code. */
     int (*identify)(struct backend *, const char *name, struct lock_identity *ret, pawl_error *);
     /* Returns PAWL_EUNSUPPORTED if NAME#2 and so on cannot serve as the slots of `name`. */

@@ -45,7 +45,7 @@ static bool deliver_entry(const struct lock_record *record, void *data) {
 PAWL_EXPORT int pawl_inspect(pawl_client *client, const char *name, int64_t wait_ms,
                              pawl_entry_fn *fn, void *data, pawl_error *error) {
     const struct admin_ops *ops = queries_admin_ops(client);
-    int code = name ? client_check_name(name, error) : PAWL_OK;
+    int code = name ? client_check_name(client, name, error) : PAWL_OK;
     if (code) return code;
     if (!ops->list) return unsupported(client, "cannot list locks", error);
 
@@ -89,7 +89,7 @@ PAWL_EXPORT int pawl_break(pawl_client *client, const char *name, unsigned flags
                            pawl_break_result *ret, pawl_error *error) {
     const struct admin_ops *ops = queries_admin_ops(client);
     int code = client_start(client, error);
-    if (!code) code = client_check_name(name, error);
+    if (!code) code = client_check_name(client, name, error);
     if (code) return code;
     if (flags & ~PAWL_BREAK_IMMEDIATE)
         return error_set(error, PAWL_EINVALID, NULL, "pawl_break: unknown flags");

@@ -20,15 +20,17 @@
 
 /* --- arguments --- */
 
-int client_check_name(const char *name, pawl_error *error) {
+int client_check_name(const pawl_client *client, const char *name, pawl_error *error) {
+    const struct lock_ops *ops = client->service.ops->lock;
     size_t n = name ? strnlen(name, NAME_MAX_BYTES + 1) : 0;
-    if (n > 0 && n <= NAME_MAX_BYTES)
-        return utf8_is_valid(name, n)
-                   ? PAWL_OK
-                   : error_set(error, PAWL_EINVALID, NULL, "the lock name is not UTF-8");
-    return error_set(error, PAWL_EINVALID, NULL,
-                     "a lock name must have 1 to %d bytes, but this one is %s", NAME_MAX_BYTES,
-                     n == 0 ? "empty" : "longer");
+
+    if (n == 0 || n > NAME_MAX_BYTES)
+        return error_set(error, PAWL_EINVALID, NULL,
+                         "a lock name must have 1 to %d bytes, but this one is %s", NAME_MAX_BYTES,
+                         n == 0 ? "empty" : "longer");
+    if (!utf8_is_valid(name, n))
+        return error_set(error, PAWL_EINVALID, NULL, "the lock name is not UTF-8");
+    return ops->check_name ? ops->check_name(client->service.backend, name, error) : PAWL_OK;
 }
 
 int client_check_ttl(const pawl_client *client, int64_t ttl_ms, pawl_error *error) {

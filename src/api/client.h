@@ -23,7 +23,7 @@ void client_leave(pawl_client *client);
 bool client_drop_lock(pawl_lock *lock);
 
 /* These return PAWL_EINVALID for a bad argument. A ttl of 0 means the default and is valid. */
-int client_check_name(const char *name, pawl_error *error);
+int client_check_name(const pawl_client *client, const char *name, pawl_error *error);
 int client_check_ttl(const pawl_client *client, int64_t ttl_ms, pawl_error *error);
 
 /* Returns a deadline `wait_ms` from now. 0 or less selects REQUEST_TIMEOUT_MS. */

@@ -32,7 +32,8 @@ static int check_slots(const pawl_lock *lock, const pawl_acquire_options *option
     return ops->check_slots ? ops->check_slots(service->backend, lock->name, error) : PAWL_OK;
 }
 
-static int check_names(const char *first, const pawl_acquire_options *options, pawl_error *error) {
+static int check_names(const pawl_lock *lock, const pawl_acquire_options *options,
+                       pawl_error *error) {
     if (options->n_also >= PAWL_MAX_NAMES)
         return error_set(error, PAWL_EINVALID, NULL,
                          "a set has at most %d names; use one lock that covers several resources",
@@ -42,10 +43,10 @@ static int check_names(const char *first, const pawl_acquire_options *options, p
         const char *name = options->also ? options->also[i] : NULL;
         if (!name) return error_set(error, PAWL_EINVALID, NULL, "a name of the set is NULL");
 
-        int code = client_check_name(name, error);
+        int code = client_check_name(lock->client, name, error);
         if (code) return code;
 
-        bool repeated = strcmp(name, first) == 0;
+        bool repeated = strcmp(name, lock->name) == 0;
         for (size_t j = 0; j < i; j++)
             repeated |= strcmp(name, options->also[j]) == 0;
         if (repeated)
@@ -66,7 +67,7 @@ static int check_fixed(const struct backend_caps *caps, pawl_error *error) {
 
 int group_create(pawl_lock *lock, const pawl_acquire_options *options, pawl_error *error) {
     int code = check_slots(lock, options, error);
-    if (!code) code = check_names(lock->name, options, error);
+    if (!code) code = check_names(lock, options, error);
     if (!code && options->fixed) code = check_fixed(&lock->client->service.caps, error);
     if (!code && !group_init(lock, options))
         code = error_set(error, PAWL_EINTERNAL, NULL, "out of memory");

@@ -82,7 +82,7 @@ static int check_ttl(const pawl_client *client, const pawl_acquire_options *opti
 static int check_arguments(pawl_client *client, const char *name,
                            const pawl_acquire_options *options, bool is_async, pawl_error *error) {
     const struct backend_caps *caps = &client->service.caps;
-    int code = client_check_name(name, error);
+    int code = client_check_name(client, name, error);
     if (!code) code = holder_info_check_label(options->label, error);
     if (code) return code;
 

@@ -85,6 +85,21 @@ check_admin_commands() {
     check_admin_commands redlock "${PAWL_TEST_REDLOCK:+$PAWL_TEST_REDLOCK?timeout=10000}"
 }
 
+@test "etcd: with prefix=, every name excludes etcdctl lock or is refused" {
+    [ -n "${PAWL_TEST_ETCD-}" ] || skip "needs etcd"
+    export PAWL_URL="$PAWL_TEST_ETCD?prefix=/100%25/" ETCDCTL_API=3
+    for name in '{user:1}' 'a#2' '~a' 'zażółć😀' "$(printf 'x%.0s' {1..512})"; do
+        etcdctl --endpoints "${PAWL_TEST_ETCD#etcd://}" lock "/100%/$name" -- \
+            sh -c '"$0" run -n "$1" true; echo $? >status' "$PAWL_BIN" "$name"
+        [ "$(cat status)" = 123 ]
+        rm status
+    done
+    for name in a/b 'a b' $'a\tb' 100% %token; do
+        run -125 pawl run -n "$name" true
+        assert_output_contains "etcdctl would use a different lock"
+    done
+}
+
 @test "etcd: an empty prefix shares the lock of etcdctl lock NAME" {
     [ -n "${PAWL_TEST_ETCD-}" ] || skip "needs etcd"
     export PAWL_URL="$PAWL_TEST_ETCD?prefix="

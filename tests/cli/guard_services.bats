@@ -189,8 +189,10 @@ setup() {
 }
 
 @test "ls hides internal keys but lists locks with similar names" {
-    names=('%guard' '%token' '%r' '%g:x' '.pawl' 'a:b' '*' '[x]' '%25')
     for url in "${stores[@]}" "$PAWL_URL"; do
+        names=('%guard' '%token' '%r' '%g:x' '.pawl' 'a:b' '*' '[x]' '%25')
+        # Redis refuses a leading percent sign.
+        if [[ $url == redis* ]]; then names=("${names[@]/#%/a%}"); fi
         handles=()
         [ "$url" = "$PAWL_URL" ] || pawl run -u "$url" acct -- sh -c 'echo 1 | '"$PAWL_BIN"' guard put '"$url"' balance-2'
         for name in "${names[@]}"; do handles+=("$(pawl hold -d -u "$url" "$name")"); done

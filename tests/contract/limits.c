@@ -68,20 +68,28 @@ static void test_distinct_names_do_not_collide(void **state) {
     longest[512] = 0;
     memset(shorter, 'x', sizeof shorter - 1);
     shorter[511] = 0;
-    const char *names[ODD_NAMES + 2] = {[ODD_NAMES] = longest, shorter};
-    memcpy(names, odd_names, sizeof odd_names);
-    enum { N = ODD_NAMES + 2 };
-    struct contender *holders[N];
+    const char *names[ODD_NAMES + 2] = {longest, shorter};
+    struct contender *holders[ODD_NAMES + 2];
     struct lock_record record;
 
-    for (int i = 0; i < N; i++) {
-        holders[i] =
-            i ? contender_new_sibling(suite, holders[0], names[i]) : contender_new(suite, names[0]);
+    /* A backend may refuse only the names that look like its own keys. */
+    struct contender *client = contender_new(suite, longest);
+    int n = 2;
+    for (int i = 0; i < ODD_NAMES; i++) {
+        const struct lock_ops *ops = suite->backend->lock;
+        if (ops->check_name && ops->check_name(client->backend, odd_names[i], NULL))
+            assert_int_equal(*odd_names[i], '%');
+        else
+            names[n++] = odd_names[i];
+    }
+
+    for (int i = 0; i < n; i++) {
+        holders[i] = i ? contender_new_sibling(suite, client, names[i]) : client;
         if (!contender_acquire(suite, holders[i], false))
             fail_msg("name %d (%.40s) collides with another name", i, names[i]);
     }
 
-    for (int i = 0; i < N; i++) {
+    for (int i = 0; i < n; i++) {
         struct contender *other = contender_new_sibling(suite, holders[0], names[i]);
         if (contender_acquire(suite, other, false))
             fail_msg("name %d (%.40s) was acquired twice", i, names[i]);
@@ -91,8 +99,8 @@ static void test_distinct_names_do_not_collide(void **state) {
         assert_string_equal(record.name, names[i]);
     }
 
-    assert_int_equal(contender_count_records(suite, holders[0], NULL, NULL), N);
-    for (int i = 0; i < N; i++)
+    assert_int_equal(contender_count_records(suite, holders[0], NULL, NULL), n);
+    for (int i = 0; i < n; i++)
         assert_true(contender_release(suite, holders[i]));
     assert_int_equal(contender_count_records(suite, holders[0], NULL, NULL), 0);
 }

@@ -155,6 +155,18 @@ check("no critical sections overlap in %d acquisitions" % turns, overlaps == 0 a
 
 check("both pawl and redis-py acquired the lock", pawl_turns > 0 and python_turns > 0, (pawl_turns, python_turns))
 
+# --- Every name is the other client's key, or is refused ---
+for name in ["{user:1}:sync", "a{}b", "}{", "100%", "a%2Fb", "a%q:b", "a#2", "a/b", "a b", "a\tb\n", "*[a]?", "zażółć 😀", "x" * 512]:
+    for prefix in ["", "lock:"]:
+        lock = server.lock(prefix + name, timeout=60)
+        lock.acquire()
+        result = subprocess.run([PAWL, "run", "-n", "-u", URL + prefix, name, "true"], capture_output=True, text=True)
+        lock.release()
+        check("pawl is busy while redis-py holds %s" % ascii(prefix + name[:20]).replace("#", "\\#"), result.returncode == 123, result)
+for name in ["%", "%n", "%q:a", "%25", "x" * 513]:
+    result = pawl("-n", name, "--", "true")
+    check("pawl refuses the name %s" % name[:20], result.returncode == 125, result)
+
 # --- Locks that shell scripts set with redis-cli ---
 cli = ["redis-cli", "-p", str(PORT)]
 reply = subprocess.run(cli + ["SET", "s", "token", "NX", "PX", "60000"], capture_output=True, text=True).stdout.strip()

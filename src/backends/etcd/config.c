@@ -27,6 +27,7 @@ static enum op_result parse_prefix(const struct url *url, struct etcd_config *co
     int n = parameter ? snprintf(config->prefix, sizeof config->prefix, "%s", parameter)
                       : snprintf(config->prefix, sizeof config->prefix, "/%s", path);
 
+    config->exact_prefix = parameter != NULL;
     if (parameter && *url->path)
         return reject_url(url, error,
                           "both the path and prefix= set the key prefix; remove one of them");
@@ -117,18 +118,19 @@ void etcd_token_key(const struct etcd_config *config, char ret[INTERNAL_KEY_SIZE
 
 int etcd_check_name(const struct etcd_config *config, const char *name, pawl_error *error) {
     char key[LOCK_PREFIX_SIZE];
-    if (*config->prefix) return PAWL_OK;
-    if (!name)
+    if (!name && !*config->prefix)
         return error_set(error, PAWL_EUNSUPPORTED, NULL,
                          "cannot list locks with an empty prefix, because that would read every "
                          "key in etcd; use pawl who NAME");
+    if (!name || !config->exact_prefix) return PAWL_OK;
 
     etcd_lock_prefix(config, name, strlen(name), key);
-    if (!strchr(key, '%')) return PAWL_OK;
+    if (!strchr(key + strlen(config->prefix), '%')) return PAWL_OK;
     return error_set(
         error, PAWL_EINVALID, NULL,
         "pawl encodes '/', '%%' and spaces in a name, so etcdctl would use a different lock; move "
-        "that part into the prefix: for a/b, write ?prefix=a/ and the name b");
+        "that part into the prefix: for a/b, write ?prefix=a/ and the name b. If no other program "
+        "shares the locks, write the prefix as the path of the URL");
 }
 
 bool etcd_name_from_key(const struct etcd_config *config, const unsigned char *key, size_t length,

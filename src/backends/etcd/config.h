@@ -29,6 +29,7 @@ struct etcd_config {
     char *password;
     struct password_source password_source;
     char prefix[PREFIX_MAX + 1];
+    bool exact_prefix; /* The URL has prefix=, so other clients may share the locks. */
 };
 
 /* The caller must call etcd_config_free even if this fails. */
@@ -36,8 +37,8 @@ enum op_result etcd_config_parse(const struct url *url, struct etcd_config *conf
                                  pawl_error *error);
 void etcd_config_free(struct etcd_config *config);
 
-/* The empty prefix exists to share locks with etcdctl. With it, this refuses a name that needs
- * encoding, and a listing of all locks (`name` is NULL). */
+/* With prefix=, refuses a name that needs encoding, because etcdctl would use other keys. With an
+ * empty prefix, also refuses a listing of all locks (`name` is NULL). */
 int etcd_check_name(const struct etcd_config *config, const char *name, pawl_error *error);
 
 /* Writes the prefix that all keys of the lock share. */

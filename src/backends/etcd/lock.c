@@ -384,8 +384,6 @@ static void acquire(struct backend_conn *conn, struct call *call) {
 
     if (!has_lease(request))
         etcd_task_fail(task, OP_FAILED, PAWL_EINTERNAL, "the request has no lease");
-    else if (etcd_check_name(&conn->backend->config, request->name, task->error))
-        etcd_task_finish(task, OP_FAILED);
     else if (!conn->ready_to_grant && entry && entry->predecessor)
         check_position(task);
     else
@@ -505,6 +503,10 @@ static void watch(struct backend *backend, const struct lock_grant *grant) {
                                             strlen(keys.own), WATCH_OF_HOLDER);
 }
 
+static int check_name(struct backend *backend, const char *name, pawl_error *error) {
+    return etcd_check_name(&backend->config, name, error);
+}
+
 const struct lock_ops etcd_lock_ops = {
     .acquire = acquire,
     .cancel = cancel,
@@ -513,4 +515,5 @@ const struct lock_ops etcd_lock_ops = {
     .watch = watch,
     .free_grant = free_grant,
     .free_request = free_request,
+    .check_name = check_name,
 };

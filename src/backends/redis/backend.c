@@ -86,6 +86,7 @@ static const struct lock_ops lock_ops = {
     .cancel = redis_cancel,
     .release = redis_release,
     .verify = redis_verify,
+    .check_name = resp_check_name,
 };
 
 static const struct lease_ops lease_ops = {

@@ -103,9 +103,7 @@ static int prepare_connection(struct guard_store *store, const char *action, con
 static void format_key(const struct guard_store *store, const char *resource,
                        char ret[RECORD_KEY_SIZE]) {
     const struct resp_config *config = store->conn->config;
-    char key[RESP_KEY_SIZE];
-    resp_lock_key(config, resource, strlen(resource), key);
-    snprintf(ret, RECORD_KEY_SIZE, "%s%%g:%s", config->prefix, key + config->prefix_length);
+    snprintf(ret, RECORD_KEY_SIZE, "%s%%g:%s", config->prefix, resource);
 }
 
 static const struct {

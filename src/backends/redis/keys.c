@@ -31,7 +31,7 @@ void redis_format_token_keys(const struct backend_conn *conn, int slot,
     ret->counter_length = (size_t)(stpcpy(end, counter_suffix(conn)) - ret->counter);
 }
 
-/* Declares a key that has the lock's encoded name, after `tag`. */
+/* Declares a key that has the lock's name, after `tag`. */
 static void declare_related_key(const struct backend_conn *conn, int slot, const char *tag,
                                 char key[REDIS_KEY_SIZE], struct resp_args *args) {
     size_t prefix_length = conn->config->prefix_length;

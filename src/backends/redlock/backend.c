@@ -128,6 +128,7 @@ static const struct lock_ops lock_ops = {
     .cancel = redlock_cancel,
     .release = redlock_release,
     .verify = redlock_verify,
+    .check_name = resp_check_name,
     .free_grant = redlock_free_grant,
     .free_request = redlock_free_request,
 };

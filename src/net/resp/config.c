@@ -1,5 +1,4 @@
 #include "net/resp/config.h"
-#include "base/percent.h"
 #include <ctype.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -261,12 +260,21 @@ void resp_config_free(struct resp_config *config) {
     memset(config, 0, sizeof *config);
 }
 
+int resp_check_name(struct backend *backend, const char *name, pawl_error *error) {
+    (void)backend;
+    if (*name != '%') return PAWL_OK;
+    return error_set(error, PAWL_EINVALID, NULL,
+                     "cannot use the lock name '%.200s': on Redis, a leading '%%' is reserved for "
+                     "pawl's own keys; start the name with another character",
+                     name);
+}
+
 size_t resp_lock_key(const struct resp_config *config, const char *name, size_t length,
                      char ret[RESP_KEY_SIZE]) {
     if (length > NAME_MAX_BYTES) length = NAME_MAX_BYTES;
 
     char *end = mempcpy(ret, config->prefix, config->prefix_length);
-    end += percent_encode(end, name, length, "{}");
+    end = mempcpy(end, name, length);
     *end = '\0';
     return (size_t)(end - ret);
 }
@@ -274,12 +282,10 @@ size_t resp_lock_key(const struct resp_config *config, const char *name, size_t 
 void resp_lock_keys(const struct resp_config *config, const char *name, size_t length,
                     struct resp_keys *ret) {
     ret->lock_length = resp_lock_key(config, name, length, ret->lock);
-    const char *encoded = ret->lock + config->prefix_length;
-    size_t encoded_length = ret->lock_length - config->prefix_length;
 
     char *end = mempcpy(ret->queue, config->prefix, config->prefix_length);
     end = mempcpy(end, RESP_QUEUE_TAG, strlen(RESP_QUEUE_TAG));
-    end = mempcpy(end, encoded, encoded_length);
+    end = mempcpy(end, name, ret->lock_length - config->prefix_length);
     ret->queue_length = (size_t)(end - ret->queue);
 }
 
@@ -287,7 +293,13 @@ bool resp_lock_name(const struct resp_config *config, const char *key, size_t le
                     char ret[NAME_MAX_BYTES + 1]) {
     size_t skip = config->prefix_length;
     if (length <= skip || memcmp(key, config->prefix, skip) != 0) return false;
-    return percent_decode(ret, NAME_MAX_BYTES + 1, key + skip, length - skip, PERCENT_UPPER_CASE);
+
+    const char *name = key + skip;
+    length -= skip;
+    if (length > NAME_MAX_BYTES || *name == '%' || memchr(name, 0, length)) return false;
+
+    *(char *)mempcpy(ret, name, length) = '\0';
+    return true;
 }
 
 static bool all_match(const char *text, size_t length, int (*matches)(int)) {

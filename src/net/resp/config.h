@@ -7,7 +7,7 @@
 #define RESP_PREFIX_MAX 128
 #define RESP_HOST_SIZE 256
 #define NAME_MAX_BYTES 512
-#define RESP_KEY_SIZE (RESP_PREFIX_MAX + 3 * NAME_MAX_BYTES + 8)
+#define RESP_KEY_SIZE (RESP_PREFIX_MAX + NAME_MAX_BYTES + 8)
 
 /* Strings that the URL does not set are NULL, except for the prefix. */
 struct resp_config {
@@ -47,8 +47,11 @@ struct resp_keys {
     size_t queue_length;
 };
 
-/* Builds PREFIX NAME and PREFIX "%q:" NAME. The name is percent-encoded, so it cannot collide with
- * an internal key or add a hash tag. */
+/* Implements lock_ops.check_name. Names are not encoded, so that other clients use the same key.
+ * The internal keys start with PREFIX "%", so a name must not start with '%'. */
+int resp_check_name(struct backend *backend, const char *name, pawl_error *error);
+
+/* Builds PREFIX NAME and PREFIX "%q:" NAME. */
 void resp_lock_keys(const struct resp_config *config, const char *name, size_t length,
                     struct resp_keys *ret);
 

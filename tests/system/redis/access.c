@@ -97,8 +97,7 @@ static void test_keys_use_the_database_and_prefix(void **state) {
         server.port,
         "EVAL return(redis.call('SELECT','3')and(table.concat(redis.call('KEYS','*'),'|'))) 0");
     assert_non_null(keys);
-    if (!strstr(keys, "app:*:a%7Bb%7D%25c%0Ad e") || !strstr(keys, "app:*:%n"))
-        fail_msg("%s", keys);
+    if (!strstr(keys, "app:*:a{b}%c\nd e") || !strstr(keys, "app:*:%n")) fail_msg("%s", keys);
     free(keys);
     assert_connect_fails(format_url("%s?map=a:1>b:2", server.url), PAWL_EINVALID, "remove the map");
     probe_close(&probe);
