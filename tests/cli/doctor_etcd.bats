@@ -151,6 +151,17 @@ ctl() { etcdctl --endpoints "${address[$1]}:${port[$1]}" --command-timeout 30s "
     assert_output_contains "E15  expiry: the lease of 'stuck' is overdue by 42 s"
 }
 
+@test "doctor reports a history that is never compacted" {
+    start_cluster 1
+    level() { pawl doctor --json -w 60s "$url" | jq -r 'select(.id == "E17") | .level'; }
+    [ "$(level)" = note ]
+
+    curl -sf --parallel "http://127.0.0.1:${port[0]}/v3/kv/put?[1-10001]" -d '{"key": "eA=="}' >/dev/null 2>&1
+    assert_doctor_finds "etcd: no compaction" "+E17 warning" -w 60s "$url"
+    ctl 0 compact 10000
+    [ "$(level)" = ok ]
+}
+
 @test "doctor warns about a learner in the URL" {
     start_cluster 1
     learner=$(free_port) peer=$(free_port)

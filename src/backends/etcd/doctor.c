@@ -4,6 +4,7 @@
 #include "backends/etcd/identity.h"
 #include "backends/etcd/lease.h"
 #include "backends/etcd/token.h"
+#include "backends/etcd/txn.h"
 #include "net/resolve.h"
 #include "os/clock.h"
 #include <inttypes.h>
@@ -13,6 +14,7 @@
 
 enum {
     ENDPOINT_TIMEOUT_MAX_MS = 5000, /* A slower endpoint counts as unreachable. */
+    LONG_HISTORY_REVISIONS = 10000,
     MEMBERS_MAX = 32,
     TEXT_SIZE = 200
 };
@@ -550,6 +552,33 @@ static void check_expiry(const struct doctor *doctor, struct deadline deadline) 
            "search the leader's log for 'failed to revoke'; 'pawl break NAME' frees one lock");
 }
 
+/* etcd does not report its settings, but only a compaction makes the first revision unreadable. */
+static void check_compaction(const struct doctor *doctor, struct deadline deadline) {
+    char key[INTERNAL_KEY_SIZE];
+    struct txn txn;
+    etcd_token_key(&doctor->conn->backend->config, key);
+    txn_init(&txn);
+    txn_get(&txn, TXN_THEN, key)->revision = 1;
+
+    AUTO_TXN response = NULL;
+    pawl_error error = PAWL_ERROR_INIT;
+    if (txn_execute(doctor->conn, &txn, deadline, &response, &error) != OP_OK) {
+        if (strstr(error.message, "revision has been compacted"))
+            report(doctor, "E17", PAWL_CHECK_OK, "history", "has been compacted", "", "");
+        else
+            report_skipped(doctor, "E17", "history", &error);
+        return;
+    }
+
+    char observed[TEXT_SIZE];
+    int64_t revision = response->header->revision;
+    snprintf(observed, sizeof observed, "never compacted in %" PRId64 " revisions", revision);
+    report(doctor, "E17", revision > LONG_HISTORY_REVISIONS ? PAWL_CHECK_WARNING : PAWL_CHECK_NOTE,
+           "history", observed,
+           "without auto-compaction, every lock adds history until etcd is full and refuses locks",
+           "start the members with --auto-compaction-retention=1h");
+}
+
 enum op_result etcd_doctor(struct backend_conn *conn, doctor_report_fn *callback, void *data,
                            struct deadline deadline, pawl_error *error) {
     struct doctor doctor = {conn, callback, data};
@@ -589,6 +618,7 @@ enum op_result etcd_doctor(struct backend_conn *conn, doctor_report_fn *callback
     if (!no_majority(&health)) check_start_time(&doctor, deadline);
     check_login(&doctor, deadline);
     if (!no_majority(&health)) check_expiry(&doctor, deadline);
+    if (!no_majority(&health)) check_compaction(&doctor, deadline);
     etcd_disconnect(health.conn, CLOSE_NORMAL);
     return OP_OK;
 }
