@@ -78,7 +78,20 @@ static bool session_was_switched(const PGresult *result) {
     return statement_error && strstr(pg_error_field(result, PG_DIAG_MESSAGE_PRIMARY, ""), "\"pawl");
 }
 
+/* Recognizes the error of ON_PRIMARY_SQL. The function has another name since PostgreSQL 13. */
+static bool reached_standby(const PGresult *result) {
+    return pg_error_has_state(result, "25006") &&
+           mentions(pg_error_field(result, PG_DIAG_MESSAGE_PRIMARY, ""),
+                    " txid_current pg_current_xact_id ");
+}
+
 int pg_error_from_result(const PGresult *result, const char *node, pawl_error *error) {
+    if (reached_standby(result))
+        return error_set(error, PAWL_EUNREACHABLE, node,
+                         "%s sent a statement to a standby, which does not share locks with the "
+                         "primary; turn load balancing off for pawl, or connect to the primary",
+                         node);
+
     const char *state = pg_error_field(result, PG_DIAG_SQLSTATE, "?");
     const char *message = pg_error_field(result, PG_DIAG_MESSAGE_PRIMARY, "no message");
     const char *advice = NULL;
@@ -133,7 +146,7 @@ void pg_error_last_message(const PGconn *conn, char *ret, size_t size) {
 
 void pg_error_check_session(const PGresult *result, const char *node, pawl_error *failure) {
     if (failure->code) return;
-    if (session_was_switched(result)) {
+    if (session_was_switched(result) || reached_standby(result)) {
         pg_error_from_result(result, node, failure);
         return;
     }

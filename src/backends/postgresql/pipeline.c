@@ -5,6 +5,7 @@
 #include "os/clock.h"
 #include <assert.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 #define MAX_TOKEN_BATCHES 4
@@ -126,10 +127,18 @@ void pg_pipeline_submit(struct backend_conn *conn, struct pg_query *query) {
 }
 
 static bool send_sql(struct backend_conn *conn, const struct pg_query *query) {
-    if (!PQexitPipelineMode(conn->pq)) return false;
-    if (query->n_values == 0) return PQsendQuery(conn->pq, query->sql);
-    return PQsendQueryParams(conn->pq, query->sql, query->n_values, NULL, query->values, NULL, NULL,
-                             0);
+    char *sql = NULL;
+    if (!PQexitPipelineMode(conn->pq) || asprintf(&sql, PRIMARY_HINT "%s", query->sql) < 0)
+        return false;
+
+    bool sent;
+    if (query->n_values == 0)
+        sent = PQsendQuery(conn->pq, sql);
+    else
+        sent =
+            PQsendQueryParams(conn->pq, sql, query->n_values, NULL, query->values, NULL, NULL, 0);
+    free(sql);
+    return sent;
 }
 
 /* Prepares the statement on first use, in the same round trip. */

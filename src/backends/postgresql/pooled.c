@@ -213,5 +213,5 @@ void pg_pooled_release(struct backend_conn *conn, struct pg_call *state) {
 }
 
 void pg_pooled_ping(struct backend_conn *conn, struct pg_call *state) {
-    send_script(conn, state, strdup(""), on_simple_reply);
+    send_script(conn, state, strdup(conn->sql[STATEMENT_PING]), on_simple_reply);
 }

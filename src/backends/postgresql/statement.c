@@ -24,6 +24,10 @@ __attribute__((format(printf, 1, 2))) static char *format_sql(const char *format
     return sql;
 }
 
+/* Like format_sql, for a SELECT without FROM. */
+#define format_select(format, ...)                                                                 \
+    format_sql(PRIMARY_HINT format " WHERE " ON_PRIMARY_SQL, ##__VA_ARGS__)
+
 /* SQL expressions for one lock. */
 struct fragments {
     const char *arguments; /* of an advisory lock function */
@@ -67,12 +71,12 @@ static const char *token_steps(const struct backend *backend, bool restricted) {
  * leaves nothing in the session. One CASE enforces this order and is cheaper than subqueries. */
 static char *build_try(const struct backend *backend, const struct fragments *lock, bool shared) {
     const char *suffix = shared ? "_shared" : "";
-    return format_sql("SELECT CASE WHEN NOT %s THEN NULL "
-                      "WHEN NOT pg_try_advisory_xact_lock%s(%s) THEN NULL %s "
-                      "WHEN pg_try_advisory_lock%s(%s) THEN %s END, %s",
-                      shared ? lock->gate_is_open : "true", suffix, lock->arguments,
-                      lock->token_steps, suffix, lock->arguments,
-                      backend->tokens ? "lastval()" : "0", lock->packed_key);
+    return format_select("SELECT CASE WHEN NOT %s THEN NULL "
+                         "WHEN NOT pg_try_advisory_xact_lock%s(%s) THEN NULL %s "
+                         "WHEN pg_try_advisory_lock%s(%s) THEN %s END, %s",
+                         shared ? lock->gate_is_open : "true", suffix, lock->arguments,
+                         lock->token_steps, suffix, lock->arguments,
+                         backend->tokens ? "lastval()" : "0", lock->packed_key);
 }
 
 static char *build_wait(const struct backend *backend, const struct fragments *lock, bool shared) {
@@ -80,28 +84,28 @@ static char *build_wait(const struct backend *backend, const struct fragments *l
 
     /* With token=off, the statement only stores the inputs of STATEMENT_WAIT_TOKENLESS. */
     if (!backend->tokens)
-        return format_sql("SELECT set_config('pawl.wait', concat_ws(',', %d, $%d::int4, %s), true)",
-                          shared, timeout_index, lock->arguments);
+        return format_select(
+            "SELECT set_config('pawl.wait', concat_ws(',', %d, $%d::int4, %s), true)", shared,
+            timeout_index, lock->arguments);
 
-    return format_sql(backend->key_mode == KEY_INT4X2
-                          ? "SELECT pawl.wait(NULL, %s, %s, $%d, true, %s), %s"
-                          : "SELECT pawl.wait(%s, NULL, NULL, %s, $%d, true, %s), %s",
-                      lock->arguments, shared ? "true" : "false", timeout_index,
-                      backend->flush ? "true" : "false", lock->packed_key);
+    bool is_pair = backend->key_mode == KEY_INT4X2;
+    return format_select("SELECT pawl.wait(%s%s%s, %s, $%d, %s), %s", is_pair ? "NULL, " : "",
+                         lock->arguments, is_pair ? "" : ", NULL, NULL", shared ? "true" : "false",
+                         timeout_index, backend->flush ? "true" : "false", lock->packed_key);
 }
 
 static char *build_held(const struct fragments *lock, const char *mode) {
-    return format_sql("SELECT (SELECT 0 FROM pg_locks l "
-                      "WHERE %s AND l.pid = pg_backend_pid() AND l.mode = '%s'), %s",
+    return format_sql(PRIMARY_HINT "SELECT (SELECT 0 FROM pg_locks l "
+                                   "WHERE %s AND l.pid = pg_backend_pid() AND l.mode = '%s'), %s",
                       lock->is_granted, mode, lock->packed_key);
 }
 
 /* A busy lock that admits a reader is held by readers. That test is much cheaper than pg_locks. */
 static char *build_close_gate(const struct backend *backend, const struct fragments *lock) {
-    return format_sql("SELECT CASE WHEN $%d::bool OR " ADMITS_READER_FORMAT
-                      " THEN pg_try_advisory_lock(%s) END",
-                      pg_key_parameter_count(backend->key_mode) + 1, lock->arguments,
-                      lock->arguments, lock->gate);
+    return format_select("SELECT CASE WHEN $%d::bool OR " ADMITS_READER_FORMAT
+                         " THEN pg_try_advisory_lock(%s) END",
+                         pg_key_parameter_count(backend->key_mode) + 1, lock->arguments,
+                         lock->arguments, lock->gate);
 }
 
 static bool build_set(const struct backend *backend, bool restricted, char *sql[STATEMENT_COUNT]) {
@@ -111,26 +115,26 @@ static bool build_set(const struct backend *backend, bool restricted, char *sql[
 
     sql[STATEMENT_TRY] = build_try(backend, &lock, false);
     sql[STATEMENT_TRY_SHARED] = build_try(backend, &lock, true);
-    sql[STATEMENT_UNLOCK] = format_sql("SELECT pg_advisory_unlock(%s)", lock.arguments);
+    sql[STATEMENT_UNLOCK] = format_select("SELECT pg_advisory_unlock(%s)", lock.arguments);
     sql[STATEMENT_UNLOCK_SHARED] =
-        format_sql("SELECT pg_advisory_unlock_shared(%s)", lock.arguments);
+        format_select("SELECT pg_advisory_unlock_shared(%s)", lock.arguments);
     sql[STATEMENT_WAIT] = build_wait(backend, &lock, false);
     sql[STATEMENT_WAIT_SHARED] = build_wait(backend, &lock, true);
     sql[STATEMENT_HELD] = build_held(&lock, "ExclusiveLock");
     sql[STATEMENT_HELD_SHARED] = build_held(&lock, "ShareLock");
-    sql[STATEMENT_HOLDER] = format_sql("SELECT " HOLDER_COLUMNS_SQL ", l.mode = 'ShareLock' "
-                                       "FROM pg_locks l " JOIN_ACTIVITY_SQL " WHERE %s LIMIT 1",
-                                       lock.is_granted);
+    sql[STATEMENT_HOLDER] =
+        format_sql(PRIMARY_HINT "SELECT " HOLDER_COLUMNS_SQL ", l.mode = 'ShareLock' "
+                                "FROM pg_locks l " JOIN_ACTIVITY_SQL " WHERE %s LIMIT 1",
+                   lock.is_granted);
     sql[STATEMENT_CLOSE_GATE] = build_close_gate(backend, &lock);
-    sql[STATEMENT_OPEN_GATE] = format_sql("SELECT pg_advisory_unlock(%s)", lock.gate);
-    sql[STATEMENT_CHECK_GATE] = format_sql("SELECT %s", lock.gate_is_open);
+    sql[STATEMENT_OPEN_GATE] = format_select("SELECT pg_advisory_unlock(%s)", lock.gate);
+    sql[STATEMENT_CHECK_GATE] = format_select("SELECT %s", lock.gate_is_open);
 
-    /* An empty statement needs no snapshot or lock. */
-    sql[STATEMENT_PING] = strdup("");
+    sql[STATEMENT_PING] = format_select("SELECT true");
     sql[STATEMENT_COMMIT_TOKEN] =
-        strdup(restricted ? "SELECT pawl.write_wal()" : "SELECT " WRITE_WAL_SQL);
+        format_select("SELECT %s", restricted ? "pawl.write_wal()" : WRITE_WAL_SQL);
     sql[STATEMENT_WAIT_TOKENLESS] = strdup(pawl_wait_tokenless_sql);
-    sql[STATEMENT_UNLOCK_ALL] = strdup("SELECT pg_advisory_unlock_all()");
+    sql[STATEMENT_UNLOCK_ALL] = format_select("SELECT pg_advisory_unlock_all()");
 
     for (int i = 0; i < STATEMENT_COUNT; i++)
         if (!sql[i]) return false;

@@ -40,12 +40,24 @@ enum { GRANT_TOKEN, GRANT_KEY };
 enum { HOLDER_APPLICATION, HOLDER_PID, HOLDER_USER, HOLDER_ADDRESS, HOLDER_COLUMN_COUNT };
 enum { HOLDER_IS_READER = HOLDER_COLUMN_COUNT };
 
+/* Starts each query that could be load-balanced, and makes Pgpool-II send it to the primary. */
+#define PRIMARY_HINT "/*NO LOAD BALANCE*/"
+
+/* A condition that is true on the primary, and raises an error on a standby.
+ *
+ * A standby grants advisory locks from a table of its own, and a load balancer can send any single
+ * statement there. So each statement that acquires, confirms, releases or lists a lock includes
+ * this condition. The server evaluates it once, before the rest of the statement. SQL cannot raise
+ * an error without PL/pgSQL, so it calls a function that every standby refuses. */
+#define ON_PRIMARY_SQL "(SELECT CASE WHEN pg_is_in_recovery() THEN txid_current() END IS NULL)"
+
 /* Fragments of queries on `pg_locks l` and `pg_stat_activity a`. */
 #define JOIN_ACTIVITY_SQL "LEFT JOIN pg_stat_activity a ON a.pid = l.pid"
 #define HOLDER_COLUMNS_SQL "a.application_name, a.pid, a.usename, host(a.client_addr)"
 #define IS_ADVISORY_SQL                                                                            \
-    "l.locktype = 'advisory' "                                                                     \
-    "AND l.database = (SELECT oid FROM pg_database WHERE datname = current_database())"
+    ON_PRIMARY_SQL                                                                                 \
+        " AND l.locktype = 'advisory' "                                                            \
+        "AND l.database = (SELECT oid FROM pg_database WHERE datname = current_database())"
 
 /* A printf format. Its arguments are an objsubid and the SQL of a packed key. */
 #define HAS_KEY_FORMAT "l.objsubid = %d AND (l.classid::int8 << 32 | l.objid::int8) = %s"

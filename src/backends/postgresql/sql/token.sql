@@ -59,7 +59,8 @@ DECLARE
 BEGIN
   IF pg_is_in_recovery() THEN
     RAISE EXCEPTION 'pawl: this server is a standby, which does not share locks with the primary'
-      USING ERRCODE = 'read_only_sql_transaction';
+      USING ERRCODE = 'read_only_sql_transaction',
+        HINT = 'Connect to the primary. A load balancer must treat pawl''s functions as writes.';
   END IF;
 
   server_id := hashtextextended(pawl.identity(), 0) & @LOW_63_BITS@;
