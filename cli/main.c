@@ -88,12 +88,12 @@ static int cmd_help(int argc, char **argv) {
     return command->run(2, arguments);
 }
 
-/* Fills closed standard descriptors, so that no lock file or socket gets their numbers. Writes to a
- * closed stdout still fail, and child processes still see the descriptors as closed. */
+/* Fills closed standard descriptors, so that no lock file or socket gets their numbers. Reads and
+ * writes still fail, also through /dev/stdin or /dev/stdout, and child processes still see the
+ * descriptors as closed. */
 static void reserve_standard_descriptors(void) {
     for (int fd = STDIN_FILENO; fd <= STDERR_FILENO; fd++)
-        if (fcntl(fd, F_GETFD) < 0)
-            open("/dev/null", (fd == STDERR_FILENO ? O_WRONLY : O_RDONLY) | O_CLOEXEC);
+        if (fcntl(fd, F_GETFD) < 0) open("/", O_PATH | O_CLOEXEC);
 }
 
 int main(int argc, char **argv) {

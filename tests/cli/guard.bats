@@ -247,3 +247,16 @@ put() {
     kill -KILL "$waiter"
     [ "$status" = 0 ]
 }
+
+@test "a closed standard descriptor is neither empty input nor a sink" {
+    local store=dir:$BATS_TEST_TMPDIR/closed
+    echo data | pawl guard put "$store" r --lock l --token 5
+    run -125 bash -c '"$@" <&-' - "$PAWL_BIN" guard put "$store" r --lock l --token 6
+    assert_output_contains "cannot read stdin"
+    [ "$(pawl guard get "$store" r)" = data ]
+
+    run -125 bash -c '"$@" >&-' - "$PAWL_BIN" guard get "$store" r
+    run -125 bash -c '"$@" <&-' - env PAWL_CONFIG=/dev/stdin "$PAWL_BIN" ls
+    run bash -c '"$@" >&-' - "$PAWL_BIN" run --receipt /dev/stdout n true
+    assert_output_contains /dev/stdout
+}
