@@ -185,6 +185,8 @@ static void print_commands(char *text, const char *label) {
 
 static const char *correctness_summary(const struct findings *findings, enum fence fence) {
     if (findings->worst_of_service >= PAWL_CHECK_UNSAFE) return "NO";
+    for (int i = 0; i < findings->count; i++)
+        if (strcmp(findings->items[i].id, "F05") == 0) return "unknown (see F05)";
     if (fence == FENCE_BACKEND) return "yes";
     if (fence == FENCE_GUARD) return "yes, with that guard";
     return "with a guard only (a paused or partitioned holder may not notice a lost lock)";

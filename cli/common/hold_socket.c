@@ -1,4 +1,5 @@
 #include "cli/common/hold_socket.h"
+#include "base/error.h"
 #include "cli/common/output.h"
 #include "os/clock.h"
 #include "os/random.h"
@@ -124,7 +125,8 @@ int hold_socket_listen(char ret[HOLD_HANDLE_SIZE]) {
     socket_address(directory, handle, &address);
     int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
     if (fd < 0 || bind(fd, (struct sockaddr *)&address, sizeof address) || listen(fd, 4)) {
-        log_error(EXIT_FAILED, NULL, "hold -d cannot listen in %s: %s", path, strerror(errno));
+        log_error(EXIT_FAILED, NULL, "hold -d cannot listen in %s: %s%s", path, strerror(errno),
+                  error_sandbox_advice(errno));
         if (fd >= 0) close(fd);
         fd = -1;
     }

@@ -418,10 +418,28 @@ static void take_over(struct frontend *frontend, const char *reason) {
     result->ended_wall_ms = clock_wall_us() / 1000;
 }
 
+/* Leaves the process unreaped, so that its pid stays reserved. */
+static void describe_death(pid_t supervisor, char *ret, size_t size) {
+    siginfo_t info = {0};
+    waitid(P_PID, (id_t)supervisor, &info, WEXITED | WNOWAIT);
+    if (info.si_code == CLD_EXITED) {
+        snprintf(ret, size, "the supervisor process (pid %d) exited with status %d",
+                 (int)supervisor, info.si_status);
+        return;
+    }
+
+    const char *advice = "";
+    if (info.si_status == SIGSYS)
+        advice = "; a seccomp filter, such as systemd's SystemCallFilter=, forbids a call that "
+                 "pawl needs";
+    snprintf(ret, size, "the supervisor process (pid %d) was killed by signal %d (%s)%s",
+             (int)supervisor, info.si_status, strsignal(info.si_status), advice);
+}
+
 static void monitor_supervisor(struct frontend *frontend) {
     enum { SIGNAL, SOCK, SUPERVISOR, TIMER, N_FDS };
     bool sock_open = true;
-    char reason[120];
+    char reason[256];
     for (;;) {
         arm_timer(frontend);
         struct pollfd poll_fds[N_FDS + MAX_LOCK_FDS] = {
@@ -453,8 +471,7 @@ static void monitor_supervisor(struct frontend *frontend) {
         return;
     }
 
-    snprintf(reason, sizeof reason, "the supervisor process (pid %d) was killed",
-             (int)frontend->supervisor);
+    describe_death(frontend->supervisor, reason, sizeof reason);
     take_over(frontend, reason);
 }
 

@@ -7,6 +7,12 @@
 #include <stdio.h>
 #include <string.h>
 
+const char *error_sandbox_advice(int errnum) {
+    if (errnum == EROFS) return "; in a systemd unit, see ReadWritePaths= and StateDirectory=";
+    if (errnum == EAFNOSUPPORT) return "; in a systemd unit, see RestrictAddressFamilies=";
+    return "";
+}
+
 /* Appends the description of `saved_errno` unless it is 0. */
 static void format_error(pawl_error *ret, int code, const char *node, const char *format,
                          va_list arguments, int saved_errno) {
@@ -16,8 +22,9 @@ static void format_error(pawl_error *ret, int code, const char *node, const char
     snprintf(error.node, sizeof error.node, "%s", node ? node : "");
     int n = vsnprintf(error.message, sizeof error.message, format, arguments);
     if (saved_errno && n >= 0 && (size_t)n < sizeof error.message)
-        snprintf(error.message + n, sizeof error.message - (size_t)n, ": %s",
-                 compat_strerror(saved_errno, buffer, sizeof buffer));
+        snprintf(error.message + n, sizeof error.message - (size_t)n, ": %s%s",
+                 compat_strerror(saved_errno, buffer, sizeof buffer),
+                 error_sandbox_advice(saved_errno));
     abi_struct_write(ret, &error);
 }
 

@@ -18,4 +18,7 @@ void error_copy(pawl_error *dst, const pawl_error *src);
 /* Like error_copy, but adds that all `tried` candidates failed. `what` is a plural, such as
  * "servers". */
 void error_all_failed(pawl_error *dst, const pawl_error *last, size_t tried, const char *what);
+
+/* Returns a clause for the end of a message if a sandbox is a common cause of `errnum`, or "". */
+const char *error_sandbox_advice(int errnum);
 #endif

@@ -165,12 +165,19 @@ bool fs_share_with_group(int fd, const struct stat *dir) {
     return shared == file.st_mode || fchmod(fd, shared & 07777) == 0;
 }
 
-void fs_give_to_directory_owner(int fd, const struct stat *dir) {
-    if (dir->st_uid == 0 || fs_is_public(dir) || geteuid() != 0) return;
+/* A seccomp filter may kill a process that calls fchown, so the call is avoided where it would fail
+ * or change nothing. */
+static void give_away(int fd, uid_t owner) {
+    struct stat file;
+    if (geteuid() != 0 || fstat(fd, &file) != 0 || file.st_uid == owner) return;
 
-    if (fchown(fd, dir->st_uid, (gid_t)-1) != 0) {
+    if (fchown(fd, owner, (gid_t)-1) != 0) {
         /* Root in a container may lack CAP_CHOWN. The file is still usable for root itself. */
     }
+}
+
+void fs_give_to_directory_owner(int fd, const struct stat *dir) {
+    if (!fs_is_public(dir)) give_away(fd, dir->st_uid);
 }
 
 /* With an ACL the group bits are only a mask, so the mode alone could grant more access. */
@@ -185,12 +192,13 @@ static bool copy_acl(int from_fd, int to_fd) {
 }
 
 bool fs_copy_access(int from_fd, int to_fd) {
-    struct stat from;
-    if (fstat(from_fd, &from) != 0) return false;
+    struct stat from, to;
+    if (fstat(from_fd, &from) != 0 || fstat(to_fd, &to) != 0) return false;
 
     mode_t mode = from.st_mode & 0777;
-    bool same_group =
-        fchown(to_fd, from.st_uid, from.st_gid) == 0 || fchown(to_fd, (uid_t)-1, from.st_gid) == 0;
+    bool same_group = to.st_gid == from.st_gid || fchown(to_fd, (uid_t)-1, from.st_gid) == 0;
+    give_away(to_fd, from.st_uid);
+
     /* A different group gets only the access that its members had before, as "others". */
     if (!same_group) mode = (mode & 0707) | (mode & S_IRWXO) << 3;
 

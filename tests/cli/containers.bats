@@ -80,3 +80,51 @@ needs_seccomp() { "$DENY_SYSCALL" close_range true || skip "needs seccomp filter
     wait_until 30 test ! -e "/proc/$holder/fd/77"
     finish_holder
 }
+
+@test "a file system whose locks may not exclude is refused" {
+    needs_preload
+    export LD_PRELOAD=$FAKE_STATFS
+    for type in fakeowner=0x6a656a63 vboxsf=0x786f4256 cifs=0xff534d42 fuse=0x65735546; do
+        export FAKE_FS_TYPE=${type#*=}
+        for command in 'run n touch ran' 'run -u file: ./path touch ran' \
+            'guard put dir:guard r --lock n --token 5'; do
+            # shellcheck disable=SC2086 # split the words
+            run -119 pawl $command </dev/null
+            assert_output_contains "on a ${type%=*} mount"
+        done
+    done
+    [ ! -e ran ]
+}
+
+@test "doctor does not vouch for an unknown file system" {
+    needs_preload
+    LD_PRELOAD=$FAKE_STATFS FAKE_FS_TYPE=0x1234 run "$PAWL_BIN" doctor
+    assert_output_contains "correctness: unknown"
+    assert_output_contains "unknown type 0x1234"
+}
+
+@test "a filter that kills on fchown does not affect a user's own files" {
+    needs_seccomp
+    install -d own
+    for token in 5 6; do
+        "$DENY_SYSCALL" --kill fchown "$PAWL_BIN" run -u file:own --once-per 24h --seal dir:own n true
+        "$DENY_SYSCALL" --kill fchown "$PAWL_BIN" guard put dir:own r --lock n --token $token </dev/null
+    done
+}
+
+@test "a supervisor that a filter kills is reported with the signal" {
+    needs_seccomp
+    ulimit -c 0
+    run -125 "$DENY_SYSCALL" --kill flock "$PAWL_BIN" run n touch started
+    assert_output_contains "(Bad system call); a seccomp filter, such as systemd's SystemCallFilter="
+    [ ! -e started ]
+}
+
+@test "errors name the setting of a hardened unit" {
+    run -120 unshare -m sh -c 'mount -n --bind -o ro locks locks && exec pawl run n true'
+    assert_output_contains ReadWritePaths=
+
+    unshare -m mount -n -t proc -o subset=pid proc /proc || skip "needs Linux 5.8"
+    run -119 unshare -m sh -c 'mount -n -t proc -o subset=pid proc /proc && exec pawl run n true'
+    assert_output_contains ProcSubset=pid
+}

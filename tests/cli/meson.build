@@ -25,6 +25,7 @@ endforeach
 
 bats = find_program('bats')
 deny_syscall = executable('deny_syscall', 'deny_syscall.c')
+fake_statfs = shared_module('fake_statfs', 'fake_statfs.c')
 patient_pawl = executable(
   'patient_pawl',
   'patient_inspect.c',
@@ -34,6 +35,7 @@ patient_pawl = executable(
 )
 cli_env = [
   'DENY_SYSCALL=' + deny_syscall.full_path(),
+  'FAKE_STATFS=' + fake_statfs.full_path(),
   'PATIENT_PAWL=' + patient_pawl.full_path(),
   'PAWL_BIN=' + pawl.full_path(),
   'PAWL_LAB=' + pawl_lab.full_path(),
@@ -56,7 +58,7 @@ cli_all_servers = cli_guard_servers + cli_redlock
 #   options  further arguments of test()
 cli_tests = {
   'commands_redis': {},
-  'containers': {'depends': deny_syscall},
+  'containers': {'depends': [deny_syscall, fake_statfs]},
   'demo': {'servers': cli_all_servers, 'depends': pawl_lab},
   'detach': {},
   'docs': {},
@@ -117,6 +119,7 @@ if 'postgresql' in cli_backends
   cli_tests += {
     'doctor_postgresql': {'servers': [['postgresql', 'fsync', 'on']]},
     'lab_bank': cli_lab,
+    'pgpool': {'servers': cli_postgresql, 'depends': postgresql_module},
     'postgresql_schema': {
       'servers': [['postgresql', 'wal_level', 'logical']],
       'depends': postgresql_module,

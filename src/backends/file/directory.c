@@ -42,21 +42,50 @@ int directory_default(char *ret, size_t size, pawl_error *error) {
 
 /* --- Mounts --- */
 
-static const char *const unsupported_types[] = {
-    "nfs", "nfs4", "cifs",   "smb3", "smbfs", "fuse", "fuseblk", "9p",       "virtiofs", "ceph",
-    "afs", "coda", "lustre", "gfs2", "ocfs2", "gpfs", "beegfs",  "orangefs", "ncpfs"};
-
+/* File systems whose locks may not exclude other machines, or the host of a virtual machine. The
+ * name is that in mountinfo, and the number that of statfs(2). */
 static const struct {
-    unsigned long magic;
     const char *type;
-} unsupported_magic[] = {
-    {NFS_SUPER_MAGIC, "nfs"},     {SMB_SUPER_MAGIC, "smbfs"}, {0xFF534D42, "cifs"},
-    {0xFE534D42, "smb3"},         {0x65735546, "fuse"},       {V9FS_MAGIC, "9p"},
-    {0x00C36400, "ceph"},         {AFS_SUPER_MAGIC, "afs"},   {0x6B414653, "afs"},
-    {CODA_SUPER_MAGIC, "coda"},   {0x0BD00BD0, "lustre"},     {0x01161970, "gfs2"},
-    {OCFS2_SUPER_MAGIC, "ocfs2"}, {0x47504653, "gpfs"},       {0x19830326, "beegfs"},
-    {0x20030528, "orangefs"},
+    uint32_t magic;
+} unsupported[] = {
+    /* Network */
+    {"nfs", NFS_SUPER_MAGIC},
+    {"nfs4", NFS_SUPER_MAGIC},
+    {"cifs", 0xFF534D42},
+    {"smb3", 0xFE534D42},
+    {"smbfs", SMB_SUPER_MAGIC},
+    {"afs", AFS_SUPER_MAGIC},
+    {"afs", 0x6B414653},
+    {"coda", CODA_SUPER_MAGIC},
+    {"ncpfs", NCP_SUPER_MAGIC},
+
+    /* FUSE */
+    {"fuse", 0x65735546},
+    {"fuseblk", 0x65735546},
+
+    /* Folders that a virtual machine shares with its host */
+    {"9p", V9FS_MAGIC},
+    {"virtiofs", 0x65735546},
+    {"fakeowner", 0x6A656A63}, /* Docker Desktop */
+    {"vboxsf", 0x786F4256},
+    {"prl_fs", 0x7C7C6673},
+    {"vmhgfs", 0xBACBACBC},
+
+    /* Cluster */
+    {"acfs", 0x61636673},
+    {"beegfs", 0x19830326},
+    {"ceph", 0x00C36400},
+    {"cvfs", 0xBEEFDEAD},
+    {"gfs2", 0x01161970},
+    {"gpfs", 0x47504653},
+    {"lustre", 0x0BD00BD0},
+    {"ocfs2", OCFS2_SUPER_MAGIC},
+    {"panfs", 0xAAD7AAEA},
+    {"pvfs2", 0x20030528}, /* OrangeFS */
+    {"wekafs", 0x18031977},
 };
+
+enum { N_UNSUPPORTED = sizeof unsupported / sizeof *unsupported };
 
 /* mountinfo writes space, tab, newline and backslash as \ooo. */
 static void unescape(char *text) {
@@ -76,24 +105,36 @@ static bool is_under(const char *path, const char *mount) {
     return strncmp(path, mount, n) == 0 && (path[n] == '/' || path[n] == 0);
 }
 
+/* `rest` is the end of a line of mountinfo: the type, the source and the options. */
+static const char *unsupported_type(const char *rest, enum directory_use use) {
+    size_t length = strcspn(rest, ". \n"); /* ignore a subtype, as in fuse.sshfs */
+    const char *found = NULL;
+    for (size_t i = 0; i < N_UNSUPPORTED; i++)
+        if (strlen(unsupported[i].type) == length &&
+            strncmp(rest, unsupported[i].type, length) == 0)
+            found = unsupported[i].type;
+
+    static const char server_locks[] = ",local_lock=none";
+    bool is_nfs4 = found && strcmp(found, "nfs4") == 0;
+    if (use == USE_GUARD && is_nfs4 &&
+        memmem(rest, strcspn(rest, "\n"), server_locks, strlen(server_locks)))
+        return NULL;
+    return found;
+}
+
 const char *directory_find_unsupported_mount(const char *mountinfo, const char *path,
-                                             char *ret_mount, size_t size) {
+                                             enum directory_use use, char *ret_mount, size_t size) {
     const char *found = NULL;
     size_t longest = 0;
     for (const char *line = mountinfo; *line;) {
         const char *end = strchrnul(line, '\n');
         const char *dash = memmem(line, (size_t)(end - line), " - ", 3);
-        char mount[PATH_MAX], type[64];
-        if (dash && sscanf(line, "%*d %*d %*s %*s %4095s", mount) == 1 &&
-            sscanf(dash + 3, "%63s", type) == 1) {
+        char mount[PATH_MAX];
+        if (dash && sscanf(line, "%*d %*d %*s %*s %4095s", mount) == 1) {
             unescape(mount);
             if (is_under(path, mount) && strlen(mount) >= longest) {
                 longest = strlen(mount);
-                found = NULL;
-                char *dot = strchr(type, '.'); /* ignore a subtype, as in fuse.sshfs */
-                if (dot) *dot = 0;
-                for (size_t i = 0; i < sizeof unsupported_types / sizeof *unsupported_types; i++)
-                    if (strcmp(type, unsupported_types[i]) == 0) found = unsupported_types[i];
+                found = unsupported_type(dash + 3, use);
                 if (found) snprintf(ret_mount, size, "%s", mount);
             }
         }
@@ -129,28 +170,34 @@ static char *read_text_file(const char *path) {
 static int refuse_mount(const char *path, const char *type, const char *mount, pawl_error *error) {
     return error_set(
         error, PAWL_EUNSAFE, path,
-        "cannot use %s: it is on a %s mount%s%s, where flock may hang or fail to exclude other "
-        "machines; use a local file system or a lock server (redis://, postgresql://, etcd://)",
+        "cannot use %s: it is on a %s mount%s%s, where a lock may hang or fail to exclude other "
+        "machines; use a local file system or a server (redis://, postgresql://, etcd://)",
         path, type, *mount ? " at " : "", mount);
 }
 
-int directory_check_mount(const char *path, pawl_error *error) {
+int directory_check_mount(const char *path, enum directory_use use, pawl_error *error) {
     char mount[PATH_MAX] = "";
     char *table = read_text_file("/proc/self/mountinfo");
     /* Without /proc, directory_check_filesystem detects the type after the path is opened. */
     if (!table) return PAWL_OK;
-    const char *type = directory_find_unsupported_mount(table, path, mount, sizeof mount);
+    const char *type = directory_find_unsupported_mount(table, path, use, mount, sizeof mount);
     free(table);
     return type ? refuse_mount(path, type, mount, error) : PAWL_OK;
 }
 
-int directory_check_filesystem(int fd, const char *path, pawl_error *error) {
+int directory_check_filesystem(int fd, const char *path, enum directory_use use,
+                               pawl_error *error) {
     struct statfs fs;
     if (fstatfs(fd, &fs) != 0) return directory_errno(NULL, path, "inspect", error);
 
-    for (size_t i = 0; i < sizeof unsupported_magic / sizeof *unsupported_magic; i++)
-        if ((unsigned long)fs.f_type == unsupported_magic[i].magic)
-            return refuse_mount(path, unsupported_magic[i].type, "", error);
+    /* Only the mount table shows the version and the options of NFS. */
+    char resolved[PATH_MAX];
+    if (use == USE_GUARD && fs.f_type == NFS_SUPER_MAGIC && realpath(path, resolved))
+        return directory_check_mount(resolved, use, error);
+
+    for (size_t i = 0; i < N_UNSUPPORTED; i++)
+        if ((uint32_t)fs.f_type == unsupported[i].magic)
+            return refuse_mount(path, unsupported[i].type, "", error);
     return PAWL_OK;
 }
 
@@ -158,7 +205,7 @@ int directory_check_filesystem(int fd, const char *path, pawl_error *error) {
 
 int directory_errno(const struct file_directory *dir, const char *file, const char *action,
                     pawl_error *error) {
-    const char *advice = "";
+    const char *advice = error_sandbox_advice(errno);
     int code = PAWL_EUNREACHABLE;
     switch (errno) {
     case EACCES:
@@ -229,7 +276,7 @@ static int open_and_check(struct file_directory *dir, int *ret_fd, struct stat *
         return directory_errno(dir, NULL, "open the directory", error);
     }
 
-    code = directory_check_filesystem(fd, dir->path, error);
+    code = directory_check_filesystem(fd, dir->path, USE_LOCKS, error);
     if (code == PAWL_OK && fstat(fd, ret_status) != 0)
         code = directory_errno(dir, NULL, "inspect", error);
     if (code == PAWL_OK) code = fs_check_directory(dir->path, ret_status, error);
@@ -297,7 +344,7 @@ static int check_file_size_limit(const char *path, pawl_error *error) {
 static int initialize(struct file_directory *dir, bool create, pawl_error *error) {
     struct stat status;
     int fd;
-    int code = directory_check_mount(dir->path, error);
+    int code = directory_check_mount(dir->path, USE_LOCKS, error);
     if (code == PAWL_OK) code = check_file_size_limit(dir->path, error);
     if (code == PAWL_OK && create) code = create_with_parents(dir->path, error);
     if (code == PAWL_OK) code = open_and_check(dir, &fd, &status, error);
@@ -312,9 +359,9 @@ static int initialize(struct file_directory *dir, bool create, pawl_error *error
     char *boot_id = read_text_file("/proc/sys/kernel/random/boot_id");
     if (!boot_id || strlen(boot_id) < BOOT_ID_LENGTH) {
         free(boot_id);
-        return error_set(
-            error, PAWL_EUNSAFE, "/proc/sys/kernel/random/boot_id",
-            "cannot read /proc/sys/kernel/random/boot_id; check that /proc is mounted");
+        return error_set(error, PAWL_EUNSAFE, "/proc/sys/kernel/random/boot_id",
+                         "cannot read /proc/sys/kernel/random/boot_id; mount /proc, and in a "
+                         "systemd unit remove ProcSubset=pid");
     }
 
     memcpy(dir->boot_id, boot_id, BOOT_ID_LENGTH);

@@ -109,14 +109,18 @@ int directory_create_file(struct file_directory *dir, const char *file, const vo
 int directory_errno(const struct file_directory *dir, const char *file, const char *action,
                     pawl_error *error);
 
+/* A guard holds its lock only for one write, and also works on NFSv4 if the server keeps the locks.
+ */
+enum directory_use { USE_LOCKS, USE_GUARD };
+
 /* Both functions refuse network and FUSE file systems. The first does not access the absolute
  * path, so it cannot hang. The second also detects a mount that is reached through a symbolic
  * link. */
-int directory_check_mount(const char *path, pawl_error *error);
-int directory_check_filesystem(int fd, const char *path, pawl_error *error);
+int directory_check_mount(const char *path, enum directory_use use, pawl_error *error);
+int directory_check_filesystem(int fd, const char *path, enum directory_use use, pawl_error *error);
 
 /* Finds `path` in the text of /proc/self/mountinfo. If its file system is unsupported, returns
  * the type and stores the mount point in `ret_mount`. Otherwise returns NULL. */
 const char *directory_find_unsupported_mount(const char *mountinfo, const char *path,
-                                             char *ret_mount, size_t size);
+                                             enum directory_use use, char *ret_mount, size_t size);
 #endif

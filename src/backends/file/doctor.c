@@ -24,7 +24,7 @@ static void report_finding(const struct doctor_context *context, const char *id,
 
 static void check_file_system(const struct doctor_context *context) {
     static const struct {
-        unsigned long magic;
+        uint32_t magic;
         const char *name;
         int level;
         const char *reason;
@@ -42,19 +42,24 @@ static void check_file_system(const struct doctor_context *context) {
         {EXT4_SUPER_MAGIC, "ext4", PAWL_CHECK_OK, "", ""},
         {XFS_SUPER_MAGIC, "xfs", PAWL_CHECK_OK, "", ""},
         {BTRFS_SUPER_MAGIC, "btrfs", PAWL_CHECK_OK, "", ""},
+        {F2FS_SUPER_MAGIC, "f2fs", PAWL_CHECK_OK, "", ""},
+        {0x2FC12FC1, "zfs", PAWL_CHECK_OK, "", ""},
+        {0xCA451A4E, "bcachefs", PAWL_CHECK_OK, "", ""},
     };
     struct statfs fs;
     char observed[64];
     if (fstatfs(context->dir->fd, &fs) != 0) return;
 
     for (size_t i = 0; i < sizeof types / sizeof *types; i++)
-        if ((unsigned long)fs.f_type == types[i].magic) {
+        if ((uint32_t)fs.f_type == types[i].magic) {
             report_finding(context, "F01", types[i].level, "file system", types[i].name,
                            types[i].reason, types[i].fix);
             return;
         }
-    snprintf(observed, sizeof observed, "a local file system (type %lx)", (unsigned long)fs.f_type);
-    report_finding(context, "F01", PAWL_CHECK_OK, "file system", observed, "", "");
+    snprintf(observed, sizeof observed, "unknown type 0x%x", (unsigned)fs.f_type);
+    report_finding(context, "F05", PAWL_CHECK_WARNING, "file system", observed,
+                   "pawl does not know whether flock(2) excludes all users of this file system",
+                   "use a directory on ext4, XFS, Btrfs or ZFS, or a lock server");
 }
 
 static void check_permissions(const struct doctor_context *context) {

@@ -7,6 +7,7 @@
  * NAME is the resource name. Bytes other than [A-Za-z0-9._-], and a leading dot, are written as
  * %XX, so a name cannot escape the directory. A commit flushes the file before the rename and
  * the directory after it. */
+#include "backends/file/directory.h"
 #include "backends/file/wait_queue.h"
 #include "base/sha256.h"
 #include "guard/record_codec.h"
@@ -104,15 +105,23 @@ static int create_directory(struct guard_store *store, pawl_error *error) {
 /* Opens and checks the directory. If it is missing, creates it or returns PAWL_GNORECORD. */
 static int open_directory(struct guard_store *store, bool create, pawl_error *error) {
     if (store->dir_fd < 0) {
-        int code = fs_check_symlink(store->path, error);
+        int code = directory_check_mount(store->path, USE_GUARD, error);
+        if (code == PAWL_OK) code = fs_check_symlink(store->path, error);
         if (code == PAWL_OK && access(store->path, F_OK) < 0 && errno == ENOENT)
             code = create ? create_directory(store, error) : PAWL_GNORECORD;
         if (code) return code;
-        store->dir_fd = open(store->path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+
+        int fd = open(store->path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+        if (fd < 0) return system_error(store, error, "open", "");
+        code = directory_check_filesystem(fd, store->path, USE_GUARD, error);
+        if (code) {
+            close(fd);
+            return code;
+        }
+        store->dir_fd = fd;
     }
 
-    if (store->dir_fd < 0 || fstat(store->dir_fd, &store->dir_status) < 0)
-        return system_error(store, error, "open", "");
+    if (fstat(store->dir_fd, &store->dir_status) < 0) return system_error(store, error, "open", "");
 
     int code = fs_check_not_replaced(store->path, &store->dir_status, error);
     return code ? code : fs_check_directory(store->path, &store->dir_status, error);

@@ -8,7 +8,7 @@
 int path_resolve(const char *name, char ret[PATH_MAX], pawl_error *error) {
     if (!fs_absolute(name, ret)) return directory_errno(NULL, name, "resolve", error);
 
-    int code = directory_check_mount(ret, error);
+    int code = directory_check_mount(ret, USE_LOCKS, error);
     if (code) return code;
 
     if (fs_resolve(name, ret)) return PAWL_OK;
@@ -52,7 +52,7 @@ static int open_target(const char *name, struct lockfile *file, pawl_error *erro
     /* Keep the caller's spelling: redirecting a symbolic link replaces the lock file, too. */
     if (!fs_absolute(name, absolute) || !(file->path = strdup(absolute)))
         return directory_errno(NULL, name, "resolve", error);
-    return directory_check_filesystem(file->lock_fd, name, error);
+    return directory_check_filesystem(file->lock_fd, name, USE_LOCKS, error);
 }
 
 /* Returns a descriptor for the ordinary lock file of `name`, or -1. */

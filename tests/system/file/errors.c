@@ -453,26 +453,42 @@ static void test_closed_standard_descriptors_are_not_reused(void **state) {
 
 static void test_network_mounts_are_found_in_mountinfo(void **state) {
     (void)state;
-    static const char table[] = "21 1 254:0 / / rw - ext4 /dev/vda rw\n"
-                                "30 21 0:40 / /mnt/nas rw,relatime shared:5 - nfs4 nas:/x rw\n"
-                                "31 30 0:41 / /mnt/nas/local rw - tmpfs tmpfs rw\n"
-                                "32 21 0:42 / /home/my\\040dir rw - fuse.sshfs host:/ rw\n"
-                                "33 21 0:43 / /over rw - cifs //host/x rw\n"
-                                "34 33 0:44 / /over rw - ext4 /dev/vdb rw\n";
+    static const char table[] =
+        "21 1 254:0 / / rw - ext4 /dev/vda rw\n"
+        "30 21 0:40 / /mnt/nas rw,relatime shared:5 - nfs4 nas:/x rw,local_lock=none\n"
+        "35 21 0:45 / /mnt/own rw - nfs4 nas:/y rw,local_lock=all\n"
+        "36 21 0:46 / /mnt/old rw - nfs nas:/z rw,local_lock=none\n"
+        "31 30 0:41 / /mnt/nas/local rw - tmpfs tmpfs rw\n"
+        "32 21 0:42 / /home/my\\040dir rw - fuse.sshfs host:/ rw\n"
+        "33 21 0:43 / /over rw - cifs //host/x rw\n"
+        "34 33 0:44 / /over rw - ext4 /dev/vdb rw\n";
     char mount[100] = "";
-    assert_null(directory_find_unsupported_mount(table, "/var/lib/pawl", mount, sizeof mount));
+    assert_null(
+        directory_find_unsupported_mount(table, "/var/lib/pawl", USE_LOCKS, mount, sizeof mount));
     assert_string_equal(
-        directory_find_unsupported_mount(table, "/mnt/nas/locks", mount, sizeof mount), "nfs4");
+        directory_find_unsupported_mount(table, "/mnt/nas/locks", USE_LOCKS, mount, sizeof mount),
+        "nfs4");
     assert_string_equal(mount, "/mnt/nas");
-    assert_string_equal(directory_find_unsupported_mount(table, "/mnt/nas", mount, sizeof mount),
-                        "nfs4");
-    assert_null(directory_find_unsupported_mount(table, "/mnt/nasty", mount, sizeof mount));
-    assert_null(directory_find_unsupported_mount(table, "/mnt/nas/local/x", mount, sizeof mount));
     assert_string_equal(
-        directory_find_unsupported_mount(table, "/home/my dir/x", mount, sizeof mount), "fuse");
+        directory_find_unsupported_mount(table, "/mnt/nas", USE_LOCKS, mount, sizeof mount),
+        "nfs4");
+    assert_null(
+        directory_find_unsupported_mount(table, "/mnt/nasty", USE_LOCKS, mount, sizeof mount));
+    assert_null(directory_find_unsupported_mount(table, "/mnt/nas/local/x", USE_LOCKS, mount,
+                                                 sizeof mount));
+    assert_string_equal(
+        directory_find_unsupported_mount(table, "/home/my dir/x", USE_LOCKS, mount, sizeof mount),
+        "fuse");
+
+    assert_null(
+        directory_find_unsupported_mount(table, "/mnt/nas", USE_GUARD, mount, sizeof mount));
+    assert_non_null(
+        directory_find_unsupported_mount(table, "/mnt/own", USE_GUARD, mount, sizeof mount));
+    assert_non_null(
+        directory_find_unsupported_mount(table, "/mnt/old", USE_GUARD, mount, sizeof mount));
 
     /* A later mount hides the network mount. */
-    assert_null(directory_find_unsupported_mount(table, "/over/x", mount, sizeof mount));
+    assert_null(directory_find_unsupported_mount(table, "/over/x", USE_LOCKS, mount, sizeof mount));
 }
 
 /* In a private mount namespace, replaces /proc by a table that lists the directory as `type`. */
@@ -493,7 +509,7 @@ static int lock_on_mount(const char *type) {
 
 static void test_network_mount_is_refused(void **state) {
     (void)state;
-    static const char *const types[] = {"nfs4", "cifs", "fuse"};
+    static const char *const types[] = {"nfs4", "cifs", "fuse", "fakeowner", "vboxsf", "pvfs2"};
     for (size_t i = 0; i < sizeof types / sizeof *types; i++) {
         int status;
         pid_t pid = fork();
