@@ -57,8 +57,13 @@ static void assert_evaluation_order(const char *text, bool flush) {
     }
     assert_non_null(strstr(cursor, "WHEN pg_try_advisory_lock")); /* the session lock is last */
     assert_int_equal(strncmp(text, "Result\n", 7), 0);
-    assert_null(strstr(text, "->")); /* no other node */
-    assert_ptr_equal(strchr(strstr(text, "Output:"), '\n'), strrchr(text, '\n'));
+    assert_true(cursor < strchr(strstr(text, "Output:"), '\n'));
+
+    /* The only other node is the check for a standby, which runs first. */
+    assert_non_null(strstr(text, "One-Time Filter:"));
+    const char *other = strstr(text, "->");
+    assert_non_null(strstr(other, "pg_is_in_recovery()"));
+    assert_null(strstr(other + 1, "->"));
 }
 
 static void test_every_plan_locks_before_issuing_the_token(void **state) {
