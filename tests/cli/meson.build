@@ -112,6 +112,7 @@ if have_redis
 endif
 if cli_redlock.length() > 0
   cli_tests += {'redlock_restricted': {'servers': cli_redlock, 'depends': redlock_module}}
+  cli_tests += {'redis_proxies': {'servers': [['redlock'], ['redis_cluster']], 'depends': redis_module}}
   cli_tests += {'doctor_redlock': {'servers': cli_redlock, 'depends': redlock_module}}
 endif
 

@@ -255,6 +255,15 @@ enum op_result redis_list(struct backend_conn *conn, const char *name, lock_reco
     struct listing listing = {
         .conn = conn, .deadline = deadline, .callback = callback, .data = data};
     listing.action = name ? "inspect" : "list locks";
+    if (!name && conn->proxied) {
+        const char *node = conn->node->link.name;
+        error_set(error, PAWL_EUNSUPPORTED, node,
+                  "%s is a proxy, which cannot list the keys of its servers; use pawl who NAME, or "
+                  "the URL of each server",
+                  node);
+        return OP_FAILED;
+    }
+
     redis_require_primary(conn);
     if (!name && conn->cluster) return list_cluster(&listing, error);
     if (!name) return list_node(&listing, conn->node, error);

@@ -172,11 +172,15 @@ static void on_role(struct resp_outcome *outcome, void *conn) {
 
 void redis_require_primary(struct backend_conn *conn) {
     static const char *const hello[] = {"HELLO", "2", NULL};
-    static const char *const info[] = {"INFO", "replication", NULL};
-    if (conn->cluster) return;
+    if (conn->clustered) return;
 
     struct resp_link *link = &conn->node->link;
-    resp_link_send_argv(link, link->handshake.has_hello ? hello : info, on_role, conn);
+    struct resp_args args;
+    if (link->handshake.has_hello)
+        resp_args_from_argv(&args, hello);
+    else
+        resp_info_command(conn->config, link->handshake.role, "replication", &args);
+    resp_link_send(link, &args, on_role, conn);
 }
 
 static bool has_all_replies(const void *data) {

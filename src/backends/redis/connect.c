@@ -1,4 +1,12 @@
-/* Finds the primary or the cluster, directly or through sentinels, and connects to it. */
+/* Finds the primary or the cluster, directly or through sentinels, and connects to it.
+ *
+ * Proxies
+ *
+ * A proxy such as twemproxy or Envoy forwards only commands that have a key, and may choose among
+ * several servers by the first key. It reveals itself by contradicting the ordinary handshake: it
+ * hangs up at INFO, or it claims to be a cluster and refuses CLUSTER SLOTS. From then on the client
+ * sends only commands with a key, and reads INFO through a script. It therefore learns whether the
+ * servers form a cluster, and uses the same keys as a client that connects to them directly. */
 #include "backends/redis/cluster.h"
 #include "backends/redis/conn.h"
 #include "backends/redis/race.h"
@@ -21,19 +29,45 @@ static enum op_result out_of_memory(pawl_error *error) {
     return OP_FAILED;
 }
 
+/* A server that restarts also hangs up, and mistaking it for a proxy would change the token rule.
+ * So the host must run a script, and then hang up at INFO on the same connection. */
+static void probe_for_proxy(struct backend *backend, const struct url_host *host,
+                            struct deadline deadline, pawl_error *error) {
+    struct resp_link link = {.state = LINK_CLOSED};
+    resp_link_open(&link, &backend->config, host, RESP_PROXY);
+    if (!resp_link_wait(&link, deadline)) {
+        bool replied = link.handshake.next > 0 && !link.handshake.hung_up;
+        if (replied || link.error.code == PAWL_ECANCELLED) error_copy(error, &link.error);
+        return;
+    }
+
+    resp_link_send_argv(&link, (const char *const[]){"INFO", "server", NULL}, NULL, NULL);
+    bool answered = resp_link_wait(&link, deadline);
+    if (!answered && link.error.code == PAWL_EUNREACHABLE && clock_now_ns() < deadline.at_ns)
+        backend->proxied = true;
+    resp_link_close(&link, CLOSE_NORMAL);
+}
+
 /* Connects conn->node to the first usable host, or to the Unix socket if `hosts` is NULL. */
 static enum op_result connect_first(struct backend_conn *conn, const struct url_host *hosts,
                                     size_t n_hosts, enum resp_role role, struct deadline deadline,
                                     pawl_error *error) {
+    int hung_up = -1;
     const struct redis_race race = {
         .config = conn->config,
         .hosts = hosts,
         .n_hosts = n_hosts,
         .role = role,
         .n_wanted = 1,
+        .ret_hung_up = &hung_up,
     };
     struct resp_link *links = redis_race_run(&race, deadline, error);
-    if (!links) return OP_FAILED;
+    if (!links) {
+        bool is_first_contact = !conn->proxied && conn->backend->topology.primaries == 0;
+        if (hung_up >= 0 && is_first_contact)
+            probe_for_proxy(conn->backend, hosts ? &hosts[hung_up] : NULL, deadline, error);
+        return OP_FAILED;
+    }
 
     size_t winner = 0;
     while (links[winner].state != LINK_READY)
@@ -113,10 +147,11 @@ static bool remove_seed(struct seeds *seeds, const struct redis_address *address
 static enum op_result connect_node(struct backend_conn *conn, const struct seeds *seeds,
                                    struct deadline deadline, pawl_error *error) {
     if (conn->config->master) return connect_via_sentinel(conn, deadline, error);
-    if (conn->config->socket_path)
-        return connect_first(conn, NULL, 1, RESP_PRIMARY_OR_CLUSTER_NODE, deadline, error);
 
-    enum resp_role role = seeds->known.n ? RESP_CLUSTER_NODE : RESP_PRIMARY_OR_CLUSTER_NODE;
+    enum resp_role role = conn->proxied ? RESP_PROXY : RESP_PRIMARY_OR_CLUSTER_NODE;
+    if (conn->config->socket_path) return connect_first(conn, NULL, 1, role, deadline, error);
+
+    if (seeds->known.n) role = RESP_CLUSTER_NODE;
     return connect_first(conn, seeds->hosts, seeds->n, role, deadline, error);
 }
 
@@ -133,6 +168,11 @@ static enum op_result load_slots(struct backend_conn *conn, struct deadline dead
     AUTO_REPLY reply = NULL;
     const char *node = conn->node->link.name;
     enum op_result result = redis_run_argv(conn, command, argv, &reply);
+
+    /* Any other refusal is a condition of a real node, such as BUSY or NOPERM. */
+    bool is_unsupported = result == OP_INDETERMINATE || error->code == PAWL_EUNSUPPORTED;
+    if (result != OP_OK && reply && is_unsupported && conn->backend->topology.primaries == 0)
+        conn->backend->proxied = true;
     if (resp_reply_has_code(reply, "NOPERM"))
         error_set(error, PAWL_EDENIED, node,
                   "%s: cannot read the slots of the Redis Cluster; the user also needs "
@@ -147,10 +187,10 @@ static enum op_result load_slots(struct backend_conn *conn, struct deadline dead
     return OP_FAILED;
 }
 
-static enum op_result use_cluster(struct backend_conn *conn, struct deadline deadline,
-                                  pawl_error *error) {
+static enum op_result use_cluster_keys(struct backend_conn *conn, pawl_error *error) {
     const struct resp_config *config = &conn->backend->cluster_config;
     conn->config = config;
+    conn->clustered = true;
     conn->spread = !redis_has_hash_tag(config->prefix, config->prefix_length);
     if (conn->spread && strchr(config->prefix, '{')) {
         error_set(error, PAWL_EINVALID, conn->node->link.name,
@@ -161,8 +201,13 @@ static enum op_result use_cluster(struct backend_conn *conn, struct deadline dea
     }
 
     conn->node->link.resp.prefix = config->prefix;
+    return OP_OK;
+}
+
+static enum op_result use_cluster(struct backend_conn *conn, struct deadline deadline,
+                                  pawl_error *error) {
     conn->node->owns_slots = true; /* Keep the link open until the slots are known. */
-    conn->cluster = redis_cluster_new(conn->backend, config, conn->node);
+    conn->cluster = redis_cluster_new(conn->backend, conn->config, conn->node);
     return conn->cluster ? load_slots(conn, deadline, error) : out_of_memory(error);
 }
 
@@ -184,7 +229,9 @@ static enum op_result establish(struct backend_conn *conn, const struct seeds *s
     if (connect_node(conn, seeds, deadline, error) != OP_OK) return OP_FAILED;
 
     bool is_cluster = conn->node->link.handshake.cluster;
-    return is_cluster ? use_cluster(conn, deadline, error) : use_primary(conn, error);
+    if (is_cluster && use_cluster_keys(conn, error) != OP_OK) return OP_FAILED;
+    if (is_cluster && !conn->proxied) return use_cluster(conn, deadline, error);
+    return use_primary(conn, error);
 }
 
 static enum op_result try_seeds(struct backend *backend, struct seeds *seeds,
@@ -196,6 +243,7 @@ static enum op_result try_seeds(struct backend *backend, struct seeds *seeds,
         struct backend_conn *conn = redis_conn_new(backend);
         if (!conn) return out_of_memory(error);
 
+        conn->proxied = backend->proxied;
         if (establish(conn, seeds, deadline, &cause) == OP_OK) {
             *ret = conn;
             return OP_OK;
@@ -203,9 +251,12 @@ static enum op_result try_seeds(struct backend *backend, struct seeds *seeds,
 
         try_again = conn->watch && conn->watch->failover.code;
 
-        /* A node that was removed from the cluster or restarted empty knows no slots. */
-        if (conn->cluster && cause.code == PAWL_EUNREACHABLE)
+        if (backend->proxied && !conn->proxied) {
+            try_again = true;
+        } else if (conn->cluster && cause.code == PAWL_EUNREACHABLE) {
+            /* A node that was removed from the cluster or restarted empty knows no slots. */
             try_again = remove_seed(seeds, &conn->node->address) && seeds->n > 0;
+        }
         redis_disconnect(conn, CLOSE_NORMAL);
     } while (try_again && clock_now_ns() < deadline.at_ns);
 

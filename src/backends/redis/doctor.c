@@ -32,7 +32,7 @@ static void check_version(const struct doctor *doctor) {
     bool valkey = *resp_doctor_text(&doctor->server, "valkey_version", version);
     if (!valkey) resp_doctor_text(&doctor->server, "redis_version", version);
     snprintf(observed, sizeof observed, "%s %.60s, %s", valkey ? "Valkey" : "Redis", version,
-             doctor->conn->cluster ? "cluster" : "primary");
+             doctor->conn->clustered ? "cluster" : "primary");
     resp_doctor_report(&doctor->server, "R01", PAWL_CHECK_OK, "server", observed, "", "");
 }
 
@@ -44,7 +44,7 @@ static void check_replicas(const struct doctor *doctor) {
     bool monitored = doctor->conn->config->master != NULL;
     snprintf(observed, sizeof observed, "%lld replicas%s", n,
              monitored ? ", monitored by sentinels" : "");
-    bool follows_failover = monitored || doctor->conn->cluster;
+    bool follows_failover = monitored || doctor->conn->clustered;
     resp_doctor_report(
         &doctor->server, "R02", n && !follows_failover ? PAWL_CHECK_UNSAFE : PAWL_CHECK_OK,
         "replicas", observed,
@@ -78,16 +78,18 @@ static void check_persistence(const struct doctor *doctor) {
         "set appendonly yes, or protect the resource with a guard");
 }
 
-static enum op_result run_on_node(const struct doctor *doctor, const char *const argv[],
-                                  struct deadline deadline, redisReply **ret, pawl_error *error) {
+static enum op_result run_on_node(const struct doctor *doctor, const char *name,
+                                  struct resp_args *args, struct deadline deadline,
+                                  redisReply **ret, pawl_error *error) {
     const struct redis_command command = {
+        .args = args,
         .node = doctor->node,
         .deadline = deadline,
         .action = "run",
-        .name = argv[0],
+        .name = name,
         .error = error,
     };
-    return redis_run_argv(doctor->conn, command, argv, ret);
+    return redis_run(doctor->conn, &command, ret);
 }
 
 /* Without the append-only file, R05 already reports that a restart loses all locks. */
@@ -95,9 +97,9 @@ static enum op_result check_appendfsync(const struct doctor *doctor, struct dead
                                         pawl_error *error) {
     AUTO_REPLY reply = NULL;
     pawl_error cause = PAWL_ERROR_INIT;
-    enum op_result result =
-        run_on_node(doctor, (const char *const[]){"CONFIG", "GET", "appendfsync", NULL}, deadline,
-                    &reply, &cause);
+    struct resp_args args;
+    resp_args_from_argv(&args, (const char *const[]){"CONFIG", "GET", "appendfsync", NULL});
+    enum op_result result = run_on_node(doctor, "CONFIG", &args, deadline, &reply, &cause);
     if (!reply) {
         error_copy(error, &cause);
         return result;
@@ -232,6 +234,15 @@ static void check_sentinels(const struct doctor *doctor, struct deadline deadlin
                        "sentinels", observed, reason, fix);
 }
 
+static void report_proxy(const struct doctor *doctor) {
+    resp_doctor_report(
+        &doctor->server, "R19", PAWL_CHECK_WARNING, "proxy",
+        "only one server behind it was checked, and not for appendfsync or permissions",
+        "waiters poll, and a proxy that moves keys to another server can grant a lock twice",
+        "connect to the server directly, or turn off the ejection of failed servers in the proxy "
+        "and run pawl doctor on each server");
+}
+
 enum op_result redis_check_node(struct backend_conn *conn, struct redis_node *node,
                                 doctor_report_fn *callback, void *data, struct deadline deadline,
                                 pawl_error *error) {
@@ -239,8 +250,9 @@ enum op_result redis_check_node(struct backend_conn *conn, struct redis_node *no
     struct doctor doctor = {
         .conn = conn, .node = node, .server = {.callback = callback, .data = data}};
     pawl_error cause = PAWL_ERROR_INIT;
-    enum op_result result =
-        run_on_node(&doctor, (const char *const[]){"INFO", NULL}, deadline, &reply, &cause);
+    struct resp_args args;
+    resp_info_command(conn->config, node->link.handshake.role, "default", &args);
+    enum op_result result = run_on_node(&doctor, "INFO", &args, deadline, &reply, &cause);
     if (result != OP_OK && !resp_reply_is_restriction(reply)) {
         error_copy(error, &cause);
         return result;
@@ -254,6 +266,11 @@ enum op_result redis_check_node(struct backend_conn *conn, struct redis_node *no
     resp_doctor_check_storage(&doctor.server);
     check_persistence(&doctor);
     check_sentinels(&doctor, deadline);
+    if (conn->proxied) {
+        report_proxy(&doctor);
+        return OP_OK;
+    }
+
     result = check_appendfsync(&doctor, deadline, error);
     return result == OP_OK ? check_permissions(&doctor, deadline, error) : result;
 }
@@ -269,6 +286,9 @@ static void report_clock_rule(const struct doctor *doctor, const struct token_in
     } else if (doctor->conn->spread) {
         observed = "needed because the locks are spread over the cluster";
         fix = "use a prefix with a hash tag, or accept the rule with token=clock in the URL";
+    } else if (redis_may_be_sharded(doctor->conn)) {
+        observed = "needed behind a proxy; the first lock selects it for all clients of the prefix";
+        fix = "connect to the server directly, or accept the rule with token=clock in the URL";
     } else if (strcmp(counter->stored_id, RULE_CLOCK) == 0) {
         observed = "selected by a client without INFO in scripts or with token=clock";
         fix = "accept the rule with token=clock in the URL; or allow INFO for all users and run "
@@ -289,7 +309,8 @@ void redis_check_token_rule(struct backend_conn *conn, doctor_report_fn *callbac
     struct token_info counter = {.server_id = RULE_CLOCK};
 
     /* The common checks report a counter that cannot be read. */
-    if (!conn->spread && redis_tokens(conn, false, 0, deadline, &counter, NULL) != OP_OK) return;
+    bool has_one_counter = !conn->spread && !redis_may_be_sharded(conn);
+    if (has_one_counter && redis_tokens(conn, false, 0, deadline, &counter, NULL) != OP_OK) return;
 
     if (strcmp(counter.server_id, RULE_CLOCK) == 0)
         report_clock_rule(&doctor, &counter);

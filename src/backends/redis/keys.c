@@ -16,7 +16,7 @@ static char *append_slot_tag(const struct backend_conn *conn, int slot, char *en
  * cluster, a request can be redirected, so its keys must not depend on the node. */
 static const char *counter_suffix(const struct backend_conn *conn) {
     if (conn->spread) return "";
-    return conn->cluster ? CLUSTER_COUNTER : conn->node->link.handshake.run_id;
+    return conn->clustered ? CLUSTER_COUNTER : conn->node->link.handshake.run_id;
 }
 
 void redis_format_token_keys(const struct backend_conn *conn, int slot,

@@ -176,7 +176,7 @@ static bool can_skip_check(const struct redis_node *node, int64_t now_ns) {
 }
 
 static bool needs_full_check(const struct backend_conn *conn) {
-    return conn->saw_clock_rule || conn->backend->token_rule == TOKEN_RULE_CLOCK;
+    return conn->proxied || conn->saw_clock_rule || conn->backend->token_rule == TOKEN_RULE_CLOCK;
 }
 
 static const char *identity_check(const struct backend_conn *conn, bool trusted) {

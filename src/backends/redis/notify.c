@@ -96,6 +96,11 @@ enum op_result redis_subscribe(struct backend *backend, struct waker *waker,
         return OP_FAILED;
     }
 
+    if (backend->proxied) {
+        error_set(error, PAWL_EDENIED, NULL, "the proxy forwards only commands that have a key");
+        return OP_FAILED;
+    }
+
     struct backend_conn *conn;
     if (redis_connect(backend, deadline, &conn, error) != OP_OK) return OP_FAILED;
 

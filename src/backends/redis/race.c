@@ -122,6 +122,9 @@ struct resp_link *redis_race_run(const struct redis_race *race, struct deadline 
     close_losers(&progress, clock_now_ns() - start_ns);
     if (progress.n_finished) return progress.links;
 
+    for (size_t i = 0; race->ret_hung_up && i < progress.n_started; i++)
+        if (progress.links[i].handshake.hung_up) *race->ret_hung_up = (int)i;
+
     if (code == PAWL_ECANCELLED)
         error_set(error, PAWL_ECANCELLED, progress.links->name, "cancelled while connecting to %s",
                   progress.links->name);

@@ -15,6 +15,9 @@ struct redis_race {
      * error and closing it. */
     void (*prepare)(struct resp_link *link, size_t index, void *data);
     void *data;
+
+    /* Optional. If no server is usable, receives the index of one that hung up in the handshake. */
+    int *ret_hung_up;
 };
 
 /* Returns one link per host, or NULL if no server is usable. The winners are ready and the other

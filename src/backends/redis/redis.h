@@ -6,6 +6,7 @@
  *     lua/next_token.lua   how tokens keep rising after a failover
  *     lua/group.lua        shared locks
  *     cluster.h            routing in a Redis Cluster
+ *     connect.c            proxies
  *     sentinel.h           following the primary through Redis Sentinel */
 #ifndef PAWL_BACKENDS_REDIS_REDIS_H
 #define PAWL_BACKENDS_REDIS_REDIS_H
@@ -33,6 +34,7 @@ struct backend {
     bool for_correctness;
     char client_id[RESP_CLIENT_ID_LEN + 1];
     struct redis_topology topology;
+    atomic_bool proxied; /* see "Proxies" in connect.c */
     atomic_bool permission_warning_sent;
 };
 
@@ -41,10 +43,12 @@ struct backend_conn {
     const struct resp_config *config; /* has the prefix that applies to this server */
     struct redis_node *node;          /* the primary, or the first node of a cluster */
     struct redis_cluster *cluster;    /* NULL outside a cluster */
-    bool spread;                      /* the locks are in different slots of a cluster */
-    struct sentinel_watch *watch;     /* NULL without sentinels */
-    LIST_OF(redis_request) requests;  /* in flight, oldest first */
-    int64_t timer_ns;                 /* when to call redis_run_timers(), or INT64_MAX */
+    bool proxied;                     /* `node` is a proxy, and `cluster` is NULL */
+    bool clustered;               /* the keys are those of a cluster, which may be behind a proxy */
+    bool spread;                  /* the locks are in different slots of a cluster */
+    struct sentinel_watch *watch; /* NULL without sentinels */
+    LIST_OF(redis_request) requests; /* in flight, oldest first */
+    int64_t timer_ns;                /* when to call redis_run_timers(), or INT64_MAX */
     enum conn_status status;
     pawl_error error;    /* why the status is not CONN_OK */
     bool saw_clock_rule; /* the latest token did not come from the count rule */
@@ -65,6 +69,12 @@ struct acquire_state {
     int64_t trusted_until_ns; /* 0 if the request includes the check */
     bool granted;             /* an earlier request of this call was granted */
 };
+
+/* Returns whether a proxy may divide the keys among independent servers, each with its own token
+ * counter. */
+static inline bool redis_may_be_sharded(const struct backend_conn *conn) {
+    return conn->proxied && !conn->clustered;
+}
 
 extern const struct resp_script script_acquire_shared;
 extern const struct resp_script script_delete;

@@ -1,6 +1,8 @@
 /* Renews a batch of locks with one script. A script cannot span cluster slots, or keys that a
  * migration has separated. In those cases, and with shared locks, each lock gets its own request.
- */
+ *
+ * A proxy may also send the batch to a server that has only some of the keys. So a batch never
+ * declares a lock lost: if it misses one, the locks are renewed separately. */
 #include "backends/redis/keys.h"
 #include "backends/redis/request.h"
 #include "net/resp/errors.h"
@@ -8,6 +10,7 @@
 #include <assert.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 
 #define RENEWAL_STEPS 4 /* See lua/renew_by_key.lua. */
 
@@ -191,8 +194,10 @@ static void renew_separately(struct backend_conn *conn, struct call *call) {
 
 static void on_batch(struct redis_result *result, void *data) {
     struct call *call = data;
+    const redisReply *reply = result->reply;
+    bool missed = reply && reply->type == REDIS_REPLY_STRING && strchr(reply->str, '0');
 
-    if (resp_reply_has_code(result->reply, "TRYAGAIN"))
+    if (resp_reply_has_code(reply, "TRYAGAIN") || (missed && call->n_renewals > 1))
         renew_separately(result->conn, call);
     else
         call_complete(call, parse_reply(result, call->renewals, call->n_renewals, &call->error));

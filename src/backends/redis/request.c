@@ -204,13 +204,20 @@ static void on_reply(struct resp_outcome *outcome, void *data) {
 
 /* --- sending --- */
 
-static struct redis_node *slot_owner(const struct redis_cluster *cluster, int slot) {
+static int slot_of(const struct backend_conn *conn, const char *key, size_t length) {
+    return conn->cluster ? redis_key_slot(key, length) : 0;
+}
+
+static struct redis_node *slot_owner(const struct backend_conn *conn, int slot) {
+    const struct redis_cluster *cluster = conn->cluster;
+    if (!cluster) return conn->node;
+
     assert(cluster->owner[slot] < cluster->n_nodes);
     return cluster->nodes[cluster->owner[slot]];
 }
 
 struct redis_node *redis_route(const struct backend_conn *conn, const char *key, size_t length) {
-    return conn->cluster ? slot_owner(conn->cluster, redis_key_slot(key, length)) : conn->node;
+    return slot_owner(conn, slot_of(conn, key, length));
 }
 
 /* Selects a node if the request has none. */
@@ -218,7 +225,7 @@ static void send_request(struct redis_request *request) {
     struct backend_conn *conn = request->conn;
     struct redis_cluster *cluster = conn->cluster;
     assert(!request->retry_at_ns); /* the timer would send it a second time */
-    if (!request->node) request->node = slot_owner(cluster, request->slot);
+    if (!request->node) request->node = slot_owner(conn, request->slot);
     if (cluster && conn->status != CONN_BROKEN) redis_cluster_use_node(cluster, request->node);
 
     struct resp_command wire = request->wire;
@@ -259,10 +266,7 @@ void redis_submit(struct backend_conn *conn, const struct redis_command *command
     request->wire = resp_command_encode(command->script, command->n_keys, args, request->bytes);
 
     int key = command->script ? 0 : 1;
-    if (!request->node && conn->cluster)
-        request->slot = redis_key_slot(args->value[key], args->length[key]);
-    else if (!request->node)
-        request->node = conn->node;
+    if (!request->node) request->slot = slot_of(conn, args->value[key], args->length[key]);
 
     if (list_is_empty(&conn->requests)) conn->timer_ns = request->submitted_ns + TIMER_INTERVAL_NS;
     list_append(&conn->requests, request, link);

@@ -81,6 +81,15 @@ static void submit_counter(struct backend_conn *conn, int slot, struct survey *s
 
 enum op_result redis_tokens(struct backend_conn *conn, bool advance, uint64_t target,
                             struct deadline deadline, struct token_info *ret, pawl_error *error) {
+    if (redis_may_be_sharded(conn)) {
+        const char *node = conn->node->link.name;
+        error_set(error, PAWL_EUNSUPPORTED, node,
+                  "%s is a proxy, and each server behind it has its own token counter; run pawl "
+                  "token on the URL of each server",
+                  node);
+        return OP_FAILED;
+    }
+
     struct survey survey = {
         .advance = advance,
         .target = target,

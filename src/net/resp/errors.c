@@ -83,6 +83,7 @@ bool resp_error_has_code(const char *reply, const char *code) {
 
 bool resp_reply_is_restriction(const redisReply *reply) {
     return resp_reply_has_code(reply, "NOPERM") || resp_reply_has_code(reply, "unknown command") ||
+           resp_reply_has_code(reply, "unsupported command") ||
            resp_reply_has_code(reply, "not allowed");
 }
 

@@ -20,6 +20,18 @@ void resp_append_auth(struct resp_conn *conn, const char *user, const char *pass
     resp_append(conn, &args);
 }
 
+void resp_info_command(const struct resp_config *config, enum resp_role role, const char *section,
+                       struct resp_args *ret) {
+    static const char script[] =
+        "local allowed, info = pcall(redis.call, 'INFO', ARGV[1]) return allowed and info or ''";
+    const char *key = *config->prefix ? config->prefix : "%";
+
+    if (role == RESP_PROXY)
+        resp_args_from_argv(ret, (const char *const[]){"EVAL", script, "1", key, section, NULL});
+    else
+        resp_args_from_argv(ret, (const char *const[]){"INFO", section, NULL});
+}
+
 bool resp_info_field(const char *info, const char *key, char *ret, size_t size) {
     size_t n = strlen(key);
     for (const char *match = info; (match = strstr(match, key)); match += n) {
@@ -59,7 +71,8 @@ static enum op_result check_mode(const struct resp_conn *conn, const char *mode,
 
     if (handshake->cluster && handshake->role == RESP_PRIMARY)
         error_set(error, PAWL_EUNSUPPORTED, conn->node,
-                  "%s belongs to a Redis Cluster; use redis://%s", conn->node, conn->node);
+                  "%s belongs to a Redis Cluster, or is a proxy; use redis://%s", conn->node,
+                  conn->node);
     else if (!handshake->cluster && handshake->role == RESP_CLUSTER_NODE)
         error_set(error, PAWL_EUNREACHABLE, conn->node, "%s is not part of the Redis Cluster",
                   conn->node);
@@ -82,6 +95,9 @@ static enum op_result check_server(const struct resp_config *config, const struc
     resp_info_field(info, "redis_version", version, sizeof version);
     resp_info_field(info, "run_id", handshake->run_id, sizeof handshake->run_id);
     if (strspn(handshake->run_id, "0123456789abcdef") != RESP_SERVER_ID_LEN) *handshake->run_id = 0;
+
+    /* The next command may reach another server, or the same one after a restart. */
+    if (handshake->role == RESP_PROXY) *handshake->run_id = 0;
 
     if (*version && atoi(version) < MIN_REDIS_VERSION)
         error_set(error, PAWL_EUNSUPPORTED, conn->node,
@@ -147,16 +163,25 @@ static enum op_result check_hello(const struct resp_conn *conn, const redisReply
     return handshake->replica ? OP_FAILED : OP_OK;
 }
 
-void resp_handshake_start(const struct resp_config *config, struct resp_conn *conn) {
+static bool sends_hello(const struct resp_config *config, enum resp_role role) {
+    return !config->requires_identity && role != RESP_PROXY;
+}
+
+void resp_handshake_start(const struct resp_config *config, enum resp_role role,
+                          struct resp_conn *conn) {
     char db[16];
     snprintf(db, sizeof db, "%d", config->db);
 
     AUTO_PASSWORD buffer;
     if (config->password) resp_append_auth(conn, config->user, current_password(config, &buffer));
     if (config->db) resp_append_argv(conn, (const char *const[]){"SELECT", db, NULL});
-    resp_append_argv(conn, (const char *const[]){"INFO", "server", NULL});
-    resp_append_argv(conn, (const char *const[]){"INFO", "replication", NULL});
-    if (!config->requires_identity)
+
+    struct resp_args info;
+    resp_info_command(config, role, "server", &info);
+    resp_append(conn, &info);
+    resp_info_command(config, role, "replication", &info);
+    resp_append(conn, &info);
+    if (sends_hello(config, role))
         resp_append_argv(conn, (const char *const[]){"HELLO", "2", NULL});
 }
 
@@ -178,12 +203,15 @@ enum op_result resp_handshake_step(const struct resp_config *config, const struc
     int step = handshake->next++;
     if (step == RESP_STEP_HELLO) return check_hello(conn, reply, handshake, error);
 
-    bool optional = step >= RESP_STEP_SERVER && !config->requires_identity;
+    bool optional = step >= RESP_STEP_SERVER && sends_hello(config, handshake->role);
     if (optional && resp_reply_is_restriction(reply)) return OP_REJECTED;
 
     if (reply->type == REDIS_REPLY_ERROR) {
         AUTO_PASSWORD buffer;
         redact_echo(reply->str, current_password(config, &buffer));
+        if (step >= RESP_STEP_SERVER && handshake->role == RESP_PROXY)
+            return resp_report_refusal(conn, reply, PAWL_EUNREACHABLE,
+                                       "the proxy cannot run a script on its server", error);
         return resp_report_refusal(conn, reply, failures[step].code, failures[step].message, error);
     }
 
@@ -197,5 +225,5 @@ enum op_result resp_handshake_step(const struct resp_config *config, const struc
 
     if (step == RESP_STEP_SERVER) return check_server(config, conn, reply->str, handshake, error);
     if (check_role(conn, reply->str, handshake, error) == OP_FAILED) return OP_FAILED;
-    return config->requires_identity ? OP_OK : OP_REJECTED;
+    return sends_hello(config, handshake->role) ? OP_REJECTED : OP_OK;
 }

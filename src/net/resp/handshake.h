@@ -10,7 +10,13 @@
 enum { RESP_STEP_AUTH, RESP_STEP_SELECT, RESP_STEP_SERVER, RESP_STEP_ROLE, RESP_STEP_HELLO };
 
 /* The kind of server that the handshake accepts. A cluster node may be a replica. */
-enum resp_role { RESP_PRIMARY, RESP_SENTINEL, RESP_CLUSTER_NODE, RESP_PRIMARY_OR_CLUSTER_NODE };
+enum resp_role {
+    RESP_PRIMARY,
+    RESP_SENTINEL,
+    RESP_CLUSTER_NODE,
+    RESP_PRIMARY_OR_CLUSTER_NODE,
+    RESP_PROXY /* forwards only commands with a key; the results describe a server behind it */
+};
 
 struct resp_handshake {
     enum resp_role role;
@@ -21,15 +27,22 @@ struct resp_handshake {
     char replication_id[RESP_SERVER_ID_SIZE]; /* Changes on restart and on promotion. */
     bool promoted; /* The server still has the replication ID of its former primary. */
     bool replica;  /* The handshake failed because the server is a replica. */
+    bool hung_up;  /* The handshake failed because the connection ended before the reply to INFO. */
     int next;      /* The step that the next reply belongs to. */
 };
 
 /* Buffer the commands with resp_handshake_start() and pass each reply to resp_handshake_step(). It
  * returns OP_REJECTED while it expects more replies. */
-void resp_handshake_start(const struct resp_config *config, struct resp_conn *conn);
+void resp_handshake_start(const struct resp_config *config, enum resp_role role,
+                          struct resp_conn *conn);
 enum op_result resp_handshake_step(const struct resp_config *config, const struct resp_conn *conn,
                                    const redisReply *reply, struct resp_handshake *handshake,
                                    pawl_error *error);
+
+/* Builds a command that returns a section of INFO. For a proxy, this is a script, which returns ""
+ * if it may not call INFO. */
+void resp_info_command(const struct resp_config *config, enum resp_role role, const char *section,
+                       struct resp_args *ret);
 
 void resp_append_auth(struct resp_conn *conn, const char *user, const char *password);
 

@@ -132,7 +132,7 @@ bool resp_link_open(struct resp_link *link, const struct resp_config *config,
     if (!resp_open(&link->resp, -1, NULL, link->name, config->prefix))
         return fail_out_of_memory(link);
     if (role != RESP_SENTINEL)
-        resp_handshake_start(config, &link->resp);
+        resp_handshake_start(config, role, &link->resp);
     else if (config->sentinel_password)
         resp_append_auth(&link->resp, config->sentinel_user, config->sentinel_password);
     resp_link_join_handshake(link);
@@ -315,12 +315,31 @@ static void dispatch_reply(struct resp_link *link, redisReply *reply) {
     resp_free_reply(&outcome.reply);
 }
 
+/* Some proxies close the connection at a command that they do not support. */
+static void note_hang_up(struct resp_link *link) {
+    struct resp_handshake *handshake = &link->handshake;
+    if (link->state != LINK_HANDSHAKE || handshake->role == RESP_SENTINEL) return;
+    handshake->hung_up = handshake->next <= RESP_STEP_SERVER;
+
+    const char *advice = NULL;
+    if (link->config->db) advice = "SELECT";
+    if (link->config->requires_identity) advice = "INFO, which Redlock needs";
+    if (!handshake->hung_up || !advice) return;
+
+    size_t used = strlen(link->error.message);
+    snprintf(link->error.message + used, sizeof link->error.message - used,
+             "; a proxy may not support %s", advice);
+}
+
 /* Stops without a final recv() once the input is used up. The next poll reports any more. */
 static void read_replies(struct resp_link *link) {
     do {
         redisReply *reply = NULL;
         enum op_result result = resp_poll_reply(&link->resp, &reply, &link->error);
-        if (result == OP_FAILED) fail(link);
+        if (result == OP_FAILED) {
+            note_hang_up(link);
+            fail(link);
+        }
         if (result != OP_OK) return;
 
         dispatch_reply(link, reply);
