@@ -101,6 +101,7 @@ needs_seccomp() { "$DENY_SYSCALL" close_range true || skip "needs seccomp filter
     LD_PRELOAD=$FAKE_STATFS FAKE_FS_TYPE=0x1234 run "$PAWL_BIN" doctor
     assert_output_contains "correctness: unknown"
     assert_output_contains "unknown type 0x1234"
+    [[ $(LD_PRELOAD=$FAKE_STATFS FAKE_FS_TYPE=0x1234 doctor_problems) == *"F05 warning"* ]]
 }
 
 @test "a filter that kills on fchown does not affect a user's own files" {

@@ -109,8 +109,7 @@ assert_excludes_direct_client() { # URL
     start_envoy "$port" old
     # shellcheck disable=SC2046 # split the words
     start_holder -t 3s $(printf -- '--also n%s ' {1..12}) n
-    sleep 3.5 # longer than the ttl
-    run -123 pawl run -n n7 true
+    run -124 pawl run -w 3500ms n7 true # longer than the ttl
     finish_holder
 }
 

@@ -63,7 +63,7 @@ static const struct {
     {"fuse", 0x65735546},
     {"fuseblk", 0x65735546},
 
-    /* Folders that a virtual machine shares with its host */
+    /* Directories that a virtual machine shares with its host */
     {"9p", V9FS_MAGIC},
     {"virtiofs", 0x65735546},
     {"fakeowner", 0x6A656A63}, /* Docker Desktop */

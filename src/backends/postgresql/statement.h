@@ -55,9 +55,8 @@ enum { HOLDER_IS_READER = HOLDER_COLUMN_COUNT };
 #define JOIN_ACTIVITY_SQL "LEFT JOIN pg_stat_activity a ON a.pid = l.pid"
 #define HOLDER_COLUMNS_SQL "a.application_name, a.pid, a.usename, host(a.client_addr)"
 #define IS_ADVISORY_SQL                                                                            \
-    ON_PRIMARY_SQL                                                                                 \
-        " AND l.locktype = 'advisory' "                                                            \
-        "AND l.database = (SELECT oid FROM pg_database WHERE datname = current_database())"
+    "l.locktype = 'advisory' AND " ON_PRIMARY_SQL " "                                              \
+    "AND l.database = (SELECT oid FROM pg_database WHERE datname = current_database())"
 
 /* A printf format. Its arguments are an objsubid and the SQL of a packed key. */
 #define HAS_KEY_FORMAT "l.objsubid = %d AND (l.classid::int8 << 32 | l.objid::int8) = %s"
