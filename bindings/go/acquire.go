@@ -14,18 +14,10 @@ static int start_acquire(pawl_client *client, const char *name, pawl_acquire_opt
 */
 import "C"
 
-import (
-	"context"
-	"time"
-)
+import "context"
 
-const (
-	// A lone caller does its own I/O for this long, which saves two thread switches.
-	inlineBudgetMs = 5
-
-	// After a deadline, libpawl has this long to report who holds the lock or what failed.
-	explanationDelay = 10 * time.Millisecond
-)
+// A lone caller does its own I/O for this long, which saves two thread switches.
+const inlineBudgetMs = 5
 
 // Lock acquires the lock name (1 to 512 bytes of UTF-8), and waits until it is free or ctx is done.
 // The context limits only the wait. The caller must call [Lock.Unlock], even after a loss. Locks
@@ -33,6 +25,10 @@ const (
 //
 // If ctx ends the wait, the error matches ctx.Err(). If ctx has a deadline, a failed connection is
 // retried until then. Otherwise it can end the call early with [ErrUnreachable].
+//
+// A deadline limits the wait for a holder, so [ErrTimeout] means that the lock was held. The service
+// still has 5 s for its first reply, however near the deadline is. Cancelling ctx ends the call at
+// once.
 //
 // With the URL "file:", a name that starts with "/", "./" or "../" locks that file. Use "file:DIR"
 // for untrusted names.
@@ -117,24 +113,20 @@ func (o lockOptions) native(args *arguments, waitMs C.int64_t) C.pawl_acquire_op
 }
 
 func (l *Lock) awaitGrant(ctx context.Context) error {
-	select {
-	case err := <-l.results:
-		return err
-	case <-l.client.stopped:
-		return newError(ErrClosed, "the client is closed")
-	case <-ctx.Done():
-	}
-
-	if ctx.Err() == context.DeadlineExceeded {
+	done := ctx.Done()
+	for {
 		select {
 		case err := <-l.results:
-			if err != nil {
-				return err
+			return err
+		case <-l.client.stopped:
+			return newError(ErrClosed, "the client is closed")
+		case <-done:
+			if ctx.Err() != context.DeadlineExceeded {
+				return contextError(ctx)
 			}
-		case <-time.After(explanationDelay):
+			done = nil // only libpawl can tell a holder from a slow or unreachable service
 		}
 	}
-	return contextError(ctx)
 }
 
 // readGrants copies the values that remain available after Unlock.

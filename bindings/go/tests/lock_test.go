@@ -159,15 +159,20 @@ func TestGrantThatRacesWithCancellationIsReleased(t *testing.T) {
 	}
 }
 
-func TestDeadlineAppliesToASilentServer(t *testing.T) {
+func TestSilentServerIsNotATimeout(t *testing.T) {
 	listener := must(net.Listen("tcp", "127.0.0.1:0"))
 	defer listener.Close()
 	locks := open(t, "redis://"+listener.Addr().String())
 
 	const timeout = 50 * time.Millisecond
 	expect(t, locks.Connect(within(t, timeout)), context.DeadlineExceeded)
-	expect(t, errorOf(locks.Lock(within(t, timeout), "a")), context.DeadlineExceeded)
-	expect(t, errorOf(locks.TryLock(within(t, timeout), "b")), context.DeadlineExceeded)
+	err := errorOf(locks.Lock(within(t, timeout), "a"))
+	expect(t, err, context.DeadlineExceeded)
+	expect(t, err, pawl.ErrUnreachable)
+
+	cancelled, cancel := context.WithCancel(ctx)
+	time.AfterFunc(timeout, cancel)
+	expect(t, errorOf(locks.TryLock(cancelled, "b")), context.Canceled)
 }
 
 func TestThousandWaitersUseFewThreads(t *testing.T) {
