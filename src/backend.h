@@ -84,6 +84,7 @@ struct lock_busy_info {
     /* A descriptor that becomes readable when it is time to retry, or -1. The request owns it. */
     int wake_fd;
     bool queued;          /* the request is queued and will be notified */
+    bool tie;             /* competing requests may all have failed, leaving the lock free */
     bool holder_deferred; /* a later reply will identify the holder (see will_wait) */
     char holder[256];     /* holder info, or "" if unknown */
 };

@@ -10,11 +10,17 @@
 
 #define FALLBACK_POLL_MS 1000
 #define LONG_WAIT_MS 2000
+#define SHORT_HOLD_MS 100
 #define LEASE_GONE_MESSAGE "the lease no longer exists on the server"
 #define WORKER_BLOCK_MS 1000 /* limits how long a local backend may block the worker */
 
 static pawl_lock *lock_of(struct request *request) {
     return container_of(request, pawl_lock, io);
+}
+
+static pawl_lock *find_blocker(pawl_lock *lock) {
+    struct local_node *node = local_queue_blocker(&lock->client->local_queues, &lock->local);
+    return node ? container_of(node, pawl_lock, local) : NULL;
 }
 
 /* --- failing --- */
@@ -25,14 +31,15 @@ static void fail_with(pawl_lock *lock, int code, const char *message) {
     lock_mark_failed(lock, &error);
 }
 
-static void fail_busy(pawl_lock *lock) {
+/* `witness` is the lock itself, or the lock of this client that blocks it. */
+static void fail_busy(pawl_lock *lock, const pawl_lock *witness) {
     const struct attempt *attempt = &lock->attempt;
     long long waited_ms = (clock_now_ns() - attempt->started_ns) / NS_PER_MS;
     pawl_error error = PAWL_ERROR_INIT;
     char holder[400] = "this process";
 
-    if (attempt->saw_busy)
-        holder_info_describe(lock_text(lock, TEXT_HOLDER), holder, sizeof holder);
+    if (witness->state == LOCK_PENDING)
+        holder_info_describe(lock_text(witness, TEXT_HOLDER), holder, sizeof holder);
     if (attempt->is_try)
         error_set(&error, PAWL_EBUSY, NULL, "busy, held by %s", holder);
     else
@@ -71,17 +78,77 @@ static void fail_at_deadline(pawl_lock *lock, int64_t now_ns) {
     const struct attempt *attempt = &lock->attempt;
     const struct pool *pool = &lock->client->pool;
     bool silent = lock->io.state != REQUEST_IDLE && is_unresponsive(lock, now_ns);
+    const pawl_lock *blocker = find_blocker(lock);
     pawl_error error = PAWL_ERROR_INIT;
 
-    if (attempt->last_failed && !silent) {
+    if (blocker && blocker->state != LOCK_PENDING) {
+        fail_busy(lock, blocker);
+    } else if (attempt->last_failed && !silent) {
         report_stored_error(lock, PAWL_EUNREACHABLE, &error);
         fail_unreachable(lock, &error);
     } else if (attempt->saw_busy && !silent) {
-        fail_busy(lock);
+        fail_busy(lock, lock);
     } else {
         pool_explain_timeout(pool, &lock->io, &error);
         fail_unreachable(lock, &error);
     }
+}
+
+/* --- locks that wait behind another lock of this client ---
+ *
+ * A pending lock is no holder, so an overdue lock behind it cannot simply report "busy". It must
+ * not ask the service either, where it would overtake that lock. It therefore adopts what the lock
+ * ahead has last learned. If that has learned nothing yet, its next result is shared. */
+
+/* Fails `lock` if `blocker` knows why it is not available. */
+static void adopt_result(pawl_lock *lock, const pawl_lock *blocker, int64_t now_ns) {
+    const struct attempt *attempt = &blocker->attempt;
+    bool silent = blocker->io.state != REQUEST_IDLE && is_unresponsive(blocker, now_ns);
+    pawl_error error = PAWL_ERROR_INIT;
+
+    if (blocker->state != LOCK_PENDING || (attempt->saw_busy && !attempt->last_failed && !silent)) {
+        fail_busy(lock, blocker);
+    } else if (attempt->is_down) {
+        report_stored_error(blocker, PAWL_EUNREACHABLE, &error);
+        lock_mark_failed(lock, &error);
+    }
+}
+
+/* Passes a new result of `lock` to the overdue locks behind it. */
+static void share_result(pawl_lock *lock, int64_t now_ns) {
+    struct local_node *first = local_queue_first(&lock->client->local_queues, &lock->local);
+    if (!first->has_overdue) return;
+
+    /* A writer that gives up says nothing about the chances of a reader. */
+    bool spares_readers = !lock->request.shared && lock->state == LOCK_PENDING &&
+                          !lock->attempt.last_failed &&
+                          attempt_wait_is_over(&lock->attempt, now_ns);
+
+    first->has_overdue = false;
+    for (struct local_node *node = lock->local.next, *next; node != first; node = next) {
+        pawl_lock *other = container_of(node, pawl_lock, local);
+        next = node->next;
+        if (node->state != LOCAL_WAITING || !attempt_wait_is_over(&other->attempt, now_ns))
+            continue;
+
+        if (!node->shared || !spares_readers) adopt_result(other, lock, now_ns);
+        first->has_overdue |= other->state == LOCK_PENDING;
+    }
+}
+
+static void step_overdue(pawl_lock *lock, const pawl_lock *blocker, int64_t now_ns) {
+    pawl_client *client = lock->client;
+    struct attempt *attempt = &lock->attempt;
+    if (blocker) adopt_result(lock, blocker, now_ns);
+    if (lock->state != LOCK_PENDING) return;
+
+    /* The request of the lock ahead gets the time of a try. */
+    struct local_node *first = local_queue_first(&client->local_queues, &lock->local);
+    const pawl_lock *ahead = blocker ? blocker : container_of(first, pawl_lock, local);
+    int64_t since_ns = min_i64(ahead->attempt.last_sent_ns, attempt->wait_deadline_ns);
+    if (!attempt->is_try)
+        attempt_extend(attempt, since_ns + rtt_timeout_ns(&client->pool.rtt, REQUEST_TIMEOUT_MS));
+    first->has_overdue = true;
 }
 
 /* --- results --- */
@@ -100,21 +167,31 @@ static enum attempt_failure classify_failure(const struct call *call) {
 
 static void handle_failure(pawl_lock *lock, const struct call *call) {
     struct attempt *attempt = &lock->attempt;
-    const pawl_error *error = &call->error;
+    pawl_error error = call->error;
     int64_t now = clock_now_ns();
     bool recently_busy = attempt->saw_busy && !attempt->last_failed && !is_unresponsive(lock, now);
 
-    if (error->code != PAWL_EUNREACHABLE) {
-        lock_mark_failed(lock, error);
-    } else if (attempt_retry_failure(attempt, classify_failure(call), now)) {
-        lock_set_error(lock, error);
-        if (call->stale_conn) return;
-        lock_set_text(lock, TEXT_DEGRADED, error->message);
+    /* These codes describe the failed request. The caller would take them to describe the lock. */
+    if (error.code == PAWL_EBUSY || error.code == PAWL_ETIMEOUT || error.code == PAWL_ELOST)
+        error.code = PAWL_EUNREACHABLE;
+    if (error.code != PAWL_EUNREACHABLE) {
+        lock_mark_failed(lock, &error);
+        return;
+    }
+
+    bool retry = attempt_retry_failure(attempt, classify_failure(call), now);
+    if (!retry && recently_busy) {
+        fail_busy(lock, lock);
+        return;
+    }
+
+    lock_set_error(lock, &error);
+    share_result(lock, now);
+    if (!retry) {
+        fail_unreachable(lock, &error);
+    } else if (!call->stale_conn) {
+        lock_set_text(lock, TEXT_DEGRADED, error.message);
         lock_emit(lock, PAWL_EVENT_DEGRADED);
-    } else if (recently_busy) {
-        fail_busy(lock);
-    } else {
-        fail_unreachable(lock, error);
     }
 }
 
@@ -141,16 +218,28 @@ static void handle_busy(pawl_lock *lock, const struct call *call) {
     int64_t delay_ms = attempt->must_poll ? FALLBACK_POLL_MS : max_i64(busy->retry_after_ms, 1);
     int64_t now = clock_now_ns();
 
+    if (busy->tie && attempt_retry_tie(attempt, delay_ms, now)) return;
     if (attempt->failures) lock_emit(lock, PAWL_EVENT_RECOVERED);
     if (*busy->holder || !busy->queued) lock_set_text(lock, TEXT_HOLDER, busy->holder);
-    if (!attempt_retry_busy(attempt, delay_ms, now)) {
-        fail_busy(lock);
+
+    bool retry = attempt_retry_busy(attempt, delay_ms, now);
+    share_result(lock, now);
+    if (!retry) {
+        fail_busy(lock, lock);
         return;
     }
     if (!lock_extra(lock) || !subscribe(lock)) {
         fail_with(lock, PAWL_EINTERNAL, "out of memory");
         return;
     }
+
+    /* No notification arrives from a service that has fallen silent. Ask once more, just early
+     * enough to tell that from a timeout. A backend with a descriptor watches the service itself.
+     */
+    int64_t last_check_ns = attempt->wait_deadline_ns -
+                            rtt_timeout_ns(&lock->client->pool.rtt, UNRESPONSIVE_MS) * 5 / 4;
+    if (busy->wake_fd < 0 && now < last_check_ns)
+        attempt->retry_at_ns = min_i64(attempt->retry_at_ns, last_check_ns);
 
     if (!call->queue && should_queue(lock)) attempt->retry_at_ns = now;
     attempt->must_poll = false;
@@ -171,10 +260,12 @@ static void handle_grant(pawl_lock *lock, int64_t sent_ns) {
     scheduler_set_alarm(&client->scheduler, renew_next_ns(client));
     bool expired =
         lease ? lease_is_expired(lease, now) : now >= session_valid_until_ns(lock->pin.conn);
-    if (!expired)
+    if (!expired) {
         lock_mark_held(lock, now);
-    else if (!attempt_retry_late_grant(&lock->attempt, now))
+        share_result(lock, now);
+    } else if (!attempt_retry_late_grant(&lock->attempt, now)) {
         fail_late_grant(lock);
+    }
 }
 
 /* Pins a granted or waiting request to its session. */
@@ -436,6 +527,11 @@ static void send_next_request(pawl_lock *lock, int64_t now_ns) {
     } else if (lease_is_ready(lock->member.lease)) {
         limit_waiting_sessions(lock);
         bool blocks_session = lock->client->service.ops->session && should_queue(lock);
+
+        /* A session cannot tell two grants of one name apart, so it must not get a second one. */
+        if (lock->client->service.ops->session && !blocks_session &&
+            local_queue_is_behind(&lock->client->local_queues, &lock->local))
+            return;
         submit(lock, &acquire_ops, blocks_session ? CLASS_WAIT : CLASS_ACQUIRE);
     } else if (!lock->member.lease->preparing) {
         lock->member.lease->preparing = true;
@@ -460,14 +556,30 @@ static void withdraw_if_lease_ended(pawl_lock *lock) {
         pool_withdraw(&lock->client->pool, &lock->io);
 }
 
+/* Behind a holder of this client, the service has nothing to offer but a place in its queue. A
+ * handover through that queue takes twice as long, so a short exclusive hold is simply awaited. */
+static bool can_queue_behind(pawl_lock *lock, const pawl_lock *holder, int64_t now_ns) {
+    if (!lock->client->service.caps.fifo) return false;
+    if (holder->request.shared) return true;
+
+    lock->attempt.retry_at_ns = clock_after_ms(holder->stats.granted_ns, SHORT_HOLD_MS);
+    return now_ns >= lock->attempt.retry_at_ns;
+}
+
 static void check_admission(pawl_lock *lock, int64_t now_ns) {
     pawl_client *client = lock->client;
     if (lock->attempt.phase != ATTEMPT_QUEUED) return;
 
-    if (lock->local.state == LOCAL_WAITING) {
-        if (!local_queue_is_blocked(&client->local_queues, &lock->local)) return;
-        lock->attempt.was_blocked = true;
-        lock->attempt.deadline_ns = lock->attempt.wait_deadline_ns;
+    const pawl_lock *blocker = find_blocker(lock);
+    bool is_overdue = attempt_wait_is_over(&lock->attempt, now_ns);
+    bool can_proceed = lock->local.state == LOCAL_ADMITTED;
+
+    if (can_proceed && local_queue_is_behind(&client->local_queues, &lock->local))
+        can_proceed = blocker && !is_overdue && can_queue_behind(lock, blocker, now_ns);
+
+    lock->attempt.was_blocked |= blocker != NULL;
+    if (!can_proceed) {
+        if (is_overdue) step_overdue(lock, blocker, now_ns);
         return;
     }
 
@@ -475,13 +587,18 @@ static void check_admission(pawl_lock *lock, int64_t now_ns) {
     if (client->service.caps.lease_scope == LEASE_SCOPE_SHARED && !lock->request.fixed)
         local_queue_assign_slot(&client->local_queues, &lock->request);
     attempt_activate(&lock->attempt, rtt_timeout_ns(&client->pool.rtt, REQUEST_TIMEOUT_MS), now_ns);
+    if (!blocker) return;
+
+    /* Otherwise the threads of one client could end up with a session for each name they share. */
+    lock->keeps_wait_slot = true;
+    attempt_retry_busy(&lock->attempt, 0, now_ns);
 }
 
 static int64_t give_up_ns(pawl_lock *lock, int64_t now_ns) {
     const struct pool *pool = &lock->client->pool;
 
-    if (lock->attempt.phase == ATTEMPT_QUEUED && lock->attempt.was_blocked)
-        return lock->attempt.deadline_ns;
+    if (lock->attempt.phase == ATTEMPT_QUEUED && !attempt_wait_is_over(&lock->attempt, now_ns))
+        return lock->attempt.wait_deadline_ns;
     if (now_ns >= lock->attempt.deadline_ns) discount_backlog(lock);
     return pool_give_up_ns(pool, &lock->io, lock->attempt.deadline_ns, now_ns);
 }
@@ -495,15 +612,14 @@ void acquire_step(pawl_lock *lock) {
     if (lock->cancel_fd >= 0)
         scheduler_set_watch(scheduler, &lock->extra->watch, WATCH_CANCEL, lock->cancel_fd);
     check_admission(lock, now);
+    if (lock->state != LOCK_PENDING) return;
+
     withdraw_if_lease_ended(lock);
     int64_t next_ns = give_up_ns(lock, now);
     int64_t notify_at_ns = notifier_check_delayed(&lock->subscriber, now);
 
     if (lock->extra && lock->extra->watch.readable[WATCH_CANCEL])
         fail_with(lock, PAWL_ECANCELLED, "cancelled while waiting");
-    else if (attempt->phase == ATTEMPT_QUEUED && attempt->was_blocked &&
-             (attempt->is_try || now >= attempt->wait_deadline_ns))
-        fail_busy(lock);
     else if (now >= next_ns)
         fail_at_deadline(lock, now);
     else if (is_request_due(lock, now))

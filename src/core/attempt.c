@@ -8,6 +8,7 @@
 #define ACQUIRE_BACKOFF_MS 50
 #define CLEANUP_BACKOFF_MS 10
 #define MAX_BACKOFF_MS 2000
+#define MAX_TIES 4
 #define MIN_CLEANUP_ATTEMPTS 3
 
 /* With a timeout, an attempt retries until it expires. Without one, it gives up if the service has
@@ -28,6 +29,7 @@ static void back_off(struct attempt *attempt, int64_t initial_ms, int64_t now_ns
 
 static void reset_failures(struct attempt *attempt) {
     attempt->last_failed = false;
+    attempt->is_down = false;
     attempt->failures = 0;
     attempt->backoff_ms = 0;
 }
@@ -46,11 +48,16 @@ void attempt_init(struct attempt *attempt, int64_t wait_ms, int64_t now_ns) {
 
 void attempt_activate(struct attempt *attempt, int64_t timeout_ns, int64_t now_ns) {
     attempt->phase = ATTEMPT_ACTIVE;
+    attempt->retry_at_ns = now_ns;
     attempt->last_sent_ns = now_ns;
 
     attempt->deadline_ns = now_ns + timeout_ns;
     if (!needs_first_reply(attempt))
         attempt->deadline_ns = max_i64(attempt->deadline_ns, attempt->wait_deadline_ns);
+}
+
+bool attempt_wait_is_over(const struct attempt *attempt, int64_t now_ns) {
+    return attempt->is_try || now_ns >= attempt->wait_deadline_ns;
 }
 
 void attempt_extend(struct attempt *attempt, int64_t deadline_ns) {
@@ -63,16 +70,26 @@ bool attempt_retry_busy(struct attempt *attempt, int64_t delay_ms, int64_t now_n
     attempt->saw_busy = true;
     attempt->deadline_ns = attempt->wait_deadline_ns;
     attempt->retry_at_ns = clock_after_ms(now_ns, delay_ms + random_between(0, delay_ms / 8));
-    return !attempt->is_try && now_ns < attempt->deadline_ns;
+    return !attempt_wait_is_over(attempt, now_ns);
+}
+
+/* A tie that persists is the trace of a holder whose other votes are out of reach. */
+bool attempt_retry_tie(struct attempt *attempt, int64_t delay_ms, int64_t now_ns) {
+    if (attempt->saw_busy || attempt->ties == MAX_TIES) return false;
+
+    attempt->ties++;
+    attempt->retry_at_ns = clock_after_ms(now_ns, delay_ms);
+    return true;
 }
 
 bool attempt_retry_failure(struct attempt *attempt, enum attempt_failure failure, int64_t now_ns) {
     attempt->last_failed = true;
     attempt->retry_at_ns = now_ns;
     if (failure != FAILURE_STALE_CONN && attempt->failures < MAX_ATTEMPTS) attempt->failures++;
+    attempt->is_down = failure == FAILURE_REFUSED || attempt->failures == MAX_ATTEMPTS;
 
     /* Where a try would end, only the caller's wait remains. */
-    if (attempt->saw_busy || failure == FAILURE_REFUSED || attempt->failures == MAX_ATTEMPTS) {
+    if (attempt->saw_busy || attempt->is_down) {
         if (needs_first_reply(attempt)) return false;
         attempt->deadline_ns = attempt->wait_deadline_ns;
     }
@@ -87,10 +104,10 @@ bool attempt_retry_late_grant(struct attempt *attempt, int64_t now_ns) {
     attempt->late_ms = (int)min_i64((now_ns - attempt->last_sent_ns) / NS_PER_MS, INT_MAX);
     attempt->late_grants++;
     attempt->last_failed = false;
+    attempt->is_down = false;
     attempt->phase = ATTEMPT_RESTARTING;
     attempt->retry_at_ns = now_ns;
-    return attempt->late_grants < MAX_LATE_GRANTS && !attempt->is_try &&
-           now_ns < attempt->wait_deadline_ns;
+    return attempt->late_grants < MAX_LATE_GRANTS && !attempt_wait_is_over(attempt, now_ns);
 }
 
 void attempt_start_cleanup(struct attempt *attempt, int64_t now_ns) {

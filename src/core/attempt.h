@@ -41,11 +41,13 @@ struct attempt {
     int backoff_ms;
     int late_ms;         /* latency of the last late grant */
     uint8_t late_grants; /* grants that had expired when they arrived */
+    uint8_t ties;        /* replies that nobody has won the lock */
     uint8_t failures;    /* consecutive failed requests, up to MAX_ATTEMPTS */
     bool is_try : 1;
-    bool was_blocked : 1;   /* another lock of this client held the name */
+    bool was_blocked : 1;   /* another lock of this client was ahead */
     bool saw_busy : 1;      /* the service has replied "busy" at least once */
     bool last_failed : 1;   /* the most recent request failed */
+    bool is_down : 1;       /* a try would have given up after these failures */
     bool must_poll : 1;     /* no connection is available for waiting */
     bool needs_cleanup : 1; /* the service may have a grant or queue entry for this attempt */
     bool indeterminate : 1; /* the outcome of some request is unknown */
@@ -64,11 +66,15 @@ void attempt_init(struct attempt *attempt, int64_t wait_ms, int64_t now_ns);
 /* Starts ATTEMPT_ACTIVE. The service has at least `timeout_ns` for its first reply. */
 void attempt_activate(struct attempt *attempt, int64_t timeout_ns, int64_t now_ns);
 
+/* Returns whether the caller does not wait for a holder, or no longer. */
+bool attempt_wait_is_over(const struct attempt *attempt, int64_t now_ns);
+
 /* Postpones the deadline for the first reply. */
 void attempt_extend(struct attempt *attempt, int64_t deadline_ns);
 
 /* The following functions record a result. They return true and set retry_at_ns to continue. */
 bool attempt_retry_busy(struct attempt *attempt, int64_t delay_ms, int64_t now_ns);
+bool attempt_retry_tie(struct attempt *attempt, int64_t delay_ms, int64_t now_ns);
 bool attempt_retry_failure(struct attempt *attempt, enum attempt_failure failure, int64_t now_ns);
 bool attempt_retry_late_grant(struct attempt *attempt, int64_t now_ns);
 

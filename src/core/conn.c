@@ -9,6 +9,9 @@
 /* A connection that has been idle for this long is checked for a hang-up before reuse. */
 #define IDLE_CHECK_NS NS_PER_S
 
+/* Some NATs and proxies silently forget a connection that is idle for this long. */
+#define DORMANT_NS (30 * NS_PER_S)
+
 /* Limits how long partial replies count as progress, because they may belong to other calls. */
 #define MAX_CALL_NS (20 * NS_PER_S)
 
@@ -91,6 +94,7 @@ bool conn_add_request(struct conn *conn, struct request *request, int64_t deadli
     if (!conn_is_in_use(conn) && now_ns - conn->progress_ns > IDLE_CHECK_NS) {
         conn->must_check = true;
         conn->used = true;
+        conn->was_dormant = now_ns - conn->progress_ns >= DORMANT_NS;
     }
     if (conn->n_calls == 0) conn->progress_ns = now_ns;
 
@@ -134,6 +138,7 @@ struct call *conn_next_completed(struct conn *conn, int64_t now_ns) {
     if (call == list_first(&conn->calls)) {
         conn->progress_ns = now_ns;
         conn->overdue = false;
+        conn->was_dormant = false;
     }
 
     list_remove(&conn->completed.calls, call, link);

@@ -60,6 +60,7 @@ struct conn {
     int64_t progress_ns; /* when the oldest call became the oldest, or the last call completed */
     int64_t input_ns;    /* when the server last sent part of the reply to a call */
     bool used;           /* has completed a call or been idle */
+    bool was_dormant;    /* was idle for so long that a NAT may have forgotten it */
     bool overdue;        /* has delayed a renewal, and gets no requests until it replies */
     bool must_check;     /* read before the next write, because the server may have hung up */
     bool must_close;

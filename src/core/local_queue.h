@@ -1,5 +1,13 @@
-/* Queues a client's locks on the same name in FIFO order. Only the first one contacts the service,
- * or the first several if they are shared. Threads of one client therefore never compete there. */
+/* Queues a client's locks on the same name in FIFO order, so that they do not compete at the
+ * service. Besides the holders, only the first pending lock is admitted, or the first several if
+ * they are shared. An admitted lock can wait in the service's queue, also behind a holder of its
+ * own client. However many threads wait, the service thus sees one waiter per client.
+ *
+ *     reader   reader   writer    reader   writer
+ *     HOLDING  HOLDING  ADMITTED  WAITING  WAITING
+ *
+ * A lock that is not admitted knows nothing about the service. If it has no time left to wait, it
+ * is overdue, and takes its result from the lock that blocks it (see acquire.c). */
 #ifndef PAWL_CORE_LOCAL_QUEUE_H
 #define PAWL_CORE_LOCAL_QUEUE_H
 #include "backend.h"
@@ -11,10 +19,12 @@ enum local_state {
     LOCAL_OUTSIDE,
     LOCAL_WAITING,
     LOCAL_ADMITTED,
-    LOCAL_LEAVING /* admitted, and its release is in progress */
+    LOCAL_HOLDING,
+    LOCAL_LEAVING /* its release or cancellation is in progress */
 };
 
-/* The nodes of one name form a ring in arrival order, so a queue needs no memory of its own. */
+/* The nodes of one name form a ring, so a queue needs no memory of its own. A granted node moves
+ * to the front, and the others stay in arrival order. */
 struct local_node {
     struct map_node entry; /* only the first node is in the map */
     const char *name;
@@ -23,6 +33,7 @@ struct local_node {
     enum local_state state;
     bool shared;
     bool is_first;
+    bool has_overdue; /* in the first node: an overdue lock may be waiting in this queue */
 };
 
 /* A zeroed struct is empty. */
@@ -36,12 +47,20 @@ bool local_queue_enter(struct local_queues *queues, struct local_node *node,
                        const struct lock_request *request);
 void local_queue_mark_leaving(struct local_node *node);
 
-/* Returns whether the node must wait for more than releases that are already in progress. */
-bool local_queue_is_blocked(const struct local_queues *queues, const struct local_node *node);
-
-/* Removes the node if it has entered, and calls `admitted` for each node that can now proceed. */
+/* These call `wake` for each node that may now proceed. A node can leave without having entered. */
+void local_queue_mark_holding(struct local_queues *queues, struct local_node *node,
+                              void (*wake)(struct local_node *));
 void local_queue_leave(struct local_queues *queues, struct local_node *node,
-                       void (*admitted)(struct local_node *));
+                       void (*wake)(struct local_node *));
+
+struct local_node *local_queue_first(const struct local_queues *queues, struct local_node *node);
+
+/* Returns whether an admitted node conflicts with a grant of this client, or with its release. */
+bool local_queue_is_behind(const struct local_queues *queues, struct local_node *node);
+
+/* Returns the holder or pending node that `node` must wait for. Returns NULL if there is none, or
+ * only releases that are already in progress. */
+struct local_node *local_queue_blocker(const struct local_queues *queues, struct local_node *node);
 
 /* Sets request->key_slot to the lowest free slot, if there is one. */
 void local_queue_assign_slot(struct local_queues *queues, struct lock_request *request);

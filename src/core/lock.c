@@ -487,10 +487,29 @@ static void set_state(pawl_lock *lock, enum lock_state state) {
     lock_wake(lock);
 }
 
+/* A grant proves that the conflicting grants of this client are gone, even if no renewal has shown
+ * that yet. Two threads of one client thus never hold a lock together. */
+static void supersede_holders(pawl_lock *lock) {
+    struct local_queues *queues = &lock->client->local_queues;
+    if (!local_queue_is_behind(queues, &lock->local)) return;
+
+    for (struct local_node *node = local_queue_first(queues, &lock->local); node != &lock->local;
+         node = node->next) {
+        pawl_lock *holder = container_of(node, pawl_lock, local);
+        lock_check_loss(holder);
+        lock_mark_lost(holder, PAWL_LOST_REVOKED, LOST_REVOKED_MESSAGE);
+    }
+}
+
 void lock_mark_held(pawl_lock *lock, int64_t now_ns) {
     assert(lock->grant_state == GRANT_ACTIVE || lock->role == ROLE_GROUP);
+    if (lock->role != ROLE_GROUP) {
+        supersede_holders(lock);
+        local_queue_mark_holding(&lock->client->local_queues, &lock->local, wake_admitted);
+    }
+
     stats_count_grant(&lock->stats, lock->attempt.started_ns, now_ns);
-    free_wait_slot(lock);
+    if (!lock->keeps_wait_slot) free_wait_slot(lock);
     lock->was_held = true;
     lock->valid_until_ns = compute_deadline(lock);
 

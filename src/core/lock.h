@@ -100,6 +100,7 @@ struct pawl_lock {
     bool maybe_released : 1;   /* a release request was indeterminate */
     bool session_degraded : 1; /* PAWL_EVENT_DEGRADED has reported an overdue ping */
     bool has_wait_slot : 1;    /* counts towards caps.max_waiters */
+    bool keeps_wait_slot : 1;  /* also while it is held */
     bool key_is_listed : 1;    /* by the latest renewal of its shared lease */
     atomic_bool was_held;      /* any thread may read grant.token */
     const char *lost_cause;    /* static or part of pin.conn; NULL unless the lock was lost */

@@ -299,6 +299,7 @@ static struct stall_plan plan_stall(const struct pool *pool, const struct conn *
     int64_t ttl_ms = pool->service->ttl_ms;
     int64_t silent_ns = max_i64(conn->progress_ns, conn->input_ns);
     int64_t stalled_ns = silent_ns + rtt_stall_timeout_ns(&pool->rtt, ttl_ms);
+    if (conn->was_dormant) stalled_ns = silent_ns + rtt_timeout_ns(&pool->rtt, OVERTAKE_MS);
 
     if (!is_renewal && pool->probe.state == REQUEST_IDLE && !pool->closed)
         plan.probe_at_ns =

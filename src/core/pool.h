@@ -24,6 +24,8 @@
  *           If B is silent too, the service is slow or down, and A stays open.
  *     15 s  A closes in any case.
  *
+ * If A had been idle for 30 s, it is already stalled after 500 ms.
+ *
  * Three kinds of connection follow other rules. A renewal is repeated elsewhere (renew.h), so its
  * connection stays open until the lease's deadline. A session that holds locks stays open until
  * session_deadline_ns. A connection whose callers have all given up closes after 250 ms. */

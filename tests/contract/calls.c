@@ -481,6 +481,41 @@ static void test_shared_holders_coexist(void **state) {
     pawl_close(rival);
 }
 
+static pawl_lock *start_waiting(pawl_client *client, const char *name, int shared) {
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    pawl_lock *lock = NULL;
+    options.shared = shared;
+    assert_int_equal(pawl_acquire_async(client, name, &options, NULL, &lock, NULL), PAWL_OK);
+    return lock;
+}
+
+static void test_waiter_behind_its_own_client_is_in_the_queue(void **state) {
+    pawl_client *client = call_open(*state);
+    pawl_client *rival = call_open(*state);
+    pawl_acquire_options reader = PAWL_ACQUIRE_INIT;
+    reader.shared = 1;
+    reader.wait_ms = 0;
+
+    for (int shared = 0; shared < 2; shared++) {
+        pawl_lock *held = start_waiting(client, "own", shared);
+        assert_int_equal(pawl_wait(held, AWAIT_MS, NULL), PAWL_OK);
+        pawl_lock *writer = start_waiting(client, "own", 0);
+        call_await_entries(rival, "own", 2);
+        call_expect_acquire(rival, "own", reader, PAWL_EBUSY);
+        call_expect_acquire(client, "own", reader, PAWL_EBUSY);
+        pawl_lock *later = start_waiting(rival, "own", 0);
+        call_await_entries(rival, "own", 3);
+
+        call_release(held);
+        assert_int_equal(pawl_wait(writer, AWAIT_MS, NULL), PAWL_OK);
+        call_release(writer);
+        assert_int_equal(pawl_wait(later, AWAIT_MS, NULL), PAWL_OK);
+        call_release(later);
+    }
+    pawl_close(client);
+    pawl_close(rival);
+}
+
 static void test_unsupported_shared_mode_is_refused(void **state) {
     struct suite *suite = *state;
     pawl_client *client = call_open(suite);
@@ -633,6 +668,7 @@ const struct contract_case call_cases[] = {
     CASE(test_waiting_does_not_shorten_ttl, TTL),
     CASE(test_threads_hold_lock_one_at_a_time, ALWAYS),
     CASE(test_shared_holders_coexist, SHARED),
+    CASE(test_waiter_behind_its_own_client_is_in_the_queue, SHARED | FIFO | ADMIN),
     CASE(test_unsupported_shared_mode_is_refused, NOT_SHARED),
     CASE(test_close_releases_all_locks, ALWAYS),
     CASE(test_guarantees_describe_the_backend, ALWAYS),

@@ -102,6 +102,31 @@ static void test_unreachable_error_names_every_server(void **state) {
     network_close(proxied);
 }
 
+static void test_outage_is_reported_to_every_caller(void **state) {
+    static const char *const also[] = {"other"};
+    initialize_service(*state);
+    pawl_client *proxied = open_proxied(*state);
+    network_cut(true);
+    call_acquire_async(proxied, "away", 60000);
+
+    for (int i = 0; i < 4; i++) {
+        pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+        options.wait_ms = i % 2 * 50;
+        options.also = also;
+        options.n_also = i >= 2;
+        call_expect_acquire(proxied, "away", options, PAWL_EUNREACHABLE);
+    }
+    network_close(proxied);
+}
+
+static void test_short_wait_acquires_a_free_lock(void **state) {
+    initialize_service(*state);
+    pawl_client *proxied = open_proxied(*state);
+    network_delay_replies(60);
+    call_release(call_acquire(proxied, "away", 1));
+    network_close(proxied);
+}
+
 /* The lock was busy a moment ago, so a request that is still in flight at the timeout does not mean
  * that the service is unreachable. */
 static void test_timeout_with_request_in_flight_reports_busy(void **state) {
@@ -132,6 +157,8 @@ static void test_timeout_with_request_in_flight_reports_busy(void **state) {
 const struct contract_case outage_cases[] = {
     CASE(test_acquire_waits_for_service_to_come_up, SERVERS),
     CASE(test_unreachable_error_names_every_server, SERVERS),
+    CASE(test_outage_is_reported_to_every_caller, SERVERS),
+    CASE(test_short_wait_acquires_a_free_lock, SERVERS),
     CASE(test_timeout_with_request_in_flight_reports_busy, SERVERS),
     {0},
 };

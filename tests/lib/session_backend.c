@@ -218,6 +218,7 @@ const struct backend_ops *session_server(void) {
     static const struct backend_ops ops = {
         .caps = {.scheme = "bound",
                  .shared = true,
+                 .fifo = true,
                  .max_grants_per_conn = MAX_GRANTS,
                  .ttl_min_ms = 100,
                  .ttl_max_ms = UNLIMITED_TTL_MS},

@@ -132,7 +132,7 @@ MUTANTS = {
         invariant="CALLS_RETURN",
         bug="the next lock in the local queue is not woken",
         source="core/local_queue.c",
-        original="`admitted(next)`",
+        original="`wake(next)`",
         replacement="(void)0",
     ),
     "notification_dropped": Mutant(

@@ -57,6 +57,57 @@ static int acquire_behind_backlog(int64_t wait_ms) {
     return acquire(wait_ms);
 }
 
+/* Returns PAWL_OK if the acquire fails with `code`. */
+static int expect_failure(int64_t wait_ms, int code) {
+    int actual = acquire(wait_ms);
+    if (actual == PAWL_OK) error_set(&error, PAWL_EINTERNAL, NULL, "the lock was granted");
+    return actual == code ? PAWL_OK : PAWL_EINTERNAL;
+}
+
+static void start_waiter(int64_t wait_ms) {
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    options.wait_ms = wait_ms;
+    if (pawl_acquire_async(client, "second", &options, NULL, &lock, NULL)) abort();
+}
+
+static int fail_behind_waiter(int64_t wait_ms) {
+    start_waiter(60000);
+    return expect_failure(wait_ms, PAWL_EUNREACHABLE);
+}
+
+static int find_busy_behind_tries(int64_t wait_ms) {
+    for (int i = 0; i < BURST; i++)
+        start_waiter(0);
+
+    int64_t start_ns = clock_now_ns();
+    int code = expect_failure(wait_ms, wait_ms ? PAWL_ETIMEOUT : PAWL_EBUSY);
+    if (clock_now_ns() < clock_after_ms(start_ns, 3 * rtt_ms)) return code;
+    return error_set(&error, PAWL_EINTERNAL, NULL, "the tries did not share one reply");
+}
+
+static int acquire_behind_cancelled_waiter(int64_t wait_ms) {
+    start_waiter(60000);
+    pawl_lock *first = lock;
+    start_waiter(wait_ms);
+    pawl_lock_unref(first);
+    return pawl_wait(lock, PAWL_FOREVER, &error);
+}
+
+static int lose_service_while_waiting(int64_t wait_ms) {
+    start_waiter(wait_ms);
+    poll(NULL, 0, 500);
+    fault_set_rate(network, FAULT_CONNECT, FAULT_REQUEST_LOST, 1000);
+    fault_silence_connections(network);
+    return pawl_wait(lock, PAWL_FOREVER, &error) == PAWL_EUNREACHABLE ? PAWL_OK : PAWL_EINTERNAL;
+}
+
+static int acquire_in_time(int64_t wait_ms) {
+    int64_t deadline_ns = clock_after_ms(clock_now_ns(), wait_ms);
+    int code = acquire(wait_ms);
+    if (code || clock_now_ns() < deadline_ns) return code;
+    return error_set(&error, PAWL_EINTERNAL, NULL, "the grant came after the timeout");
+}
+
 static int verify(int64_t wait_ms) {
     return pawl_verify(lock, wait_ms, &error);
 }
@@ -113,7 +164,41 @@ static int fill_all_lanes(int64_t wait_ms) {
     return pawl_inspect(client, "first", 0, inspect_again, &wait_ms, &error);
 }
 
+static struct lock_ops lock_ops;
 static call_submit_fn *submit_acquire;
+static call_submit_fn *submit_release;
+
+/* Makes the client use lock_ops, which a test can then change. */
+static void intercept_lock_ops(void) {
+    static struct backend_ops ops;
+    ops = *client->service.ops;
+    lock_ops = *ops.lock;
+    submit_acquire = lock_ops.acquire;
+    submit_release = lock_ops.release;
+    ops.lock = &lock_ops;
+    client->service.ops = &ops;
+}
+
+/* Redlock fails a release like this if the lock has expired on a quorum. */
+static void fail_release_once(struct backend_conn *conn, struct call *call) {
+    (void)conn;
+    lock_ops.release = submit_release;
+    rtt_ms = 2;
+    error_set(&call->error, PAWL_ELOST, NULL, "no quorum had the lock");
+    call_complete(call, OP_FAILED);
+}
+
+static int acquire_after_late_grant(int64_t wait_ms) {
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    options.wait_ms = wait_ms;
+    options.ttl_ms = 7000;
+    intercept_lock_ops();
+    lock_ops.release = fail_release_once;
+
+    int code = pawl_acquire(client, "second", &options, &lock, &error);
+    if (code || lock_ops.release == submit_release) return code;
+    return error_set(&error, PAWL_EINTERNAL, NULL, "the first grant was not late");
+}
 
 /* Redlock abandons a call at its deadline, so the deadline must allow a round trip. */
 static void check_deadline(struct backend_conn *conn, struct call *call) {
@@ -123,14 +208,8 @@ static void check_deadline(struct backend_conn *conn, struct call *call) {
 }
 
 static int drain_backlog(int64_t wait_ms) {
-    static struct backend_ops ops;
-    static struct lock_ops lock_ops;
-    ops = *client->service.ops;
-    lock_ops = *ops.lock;
-    submit_acquire = lock_ops.acquire;
+    intercept_lock_ops();
     lock_ops.acquire = check_deadline;
-    ops.lock = &lock_ops;
-    client->service.ops = &ops;
 
     for (int i = 0; i < 7 * BURST; i++) {
         char name[16];
@@ -160,6 +239,28 @@ static void lose_first_probe(void) {
     fault_inject_once(network, FAULT_CONNECT, FAULT_REQUEST_LOST);
 }
 
+static void kill_idle_connections(void) {
+    if (acquire(0) || release(1000)) abort();
+    poll(NULL, 0, 130000);
+    fault_silence_connections(network);
+}
+
+static void refuse_connections(void) {
+    fault_set_rate(network, FAULT_CONNECT, FAULT_REFUSED, 1000);
+}
+
+static void ignore_connections(void) {
+    fault_set_rate(network, FAULT_CONNECT, FAULT_REQUEST_LOST, 1000);
+}
+
+/* The grant outlives its handle, so the client sees it like that of another client. */
+static void make_busy(void) {
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    options.fixed = 1;
+    if (pawl_acquire(client, "second", &options, &lock, NULL)) abort();
+    if (pawl_release_after(lock, TTL_MS, 0, NULL)) abort();
+}
+
 static struct test {
     const char *name;
     void (*prepare)(void); /* optional; runs while the network is fast */
@@ -185,6 +286,17 @@ static struct test {
     {"a short wait acquires a free set", NULL, acquire_set, 200, 1},
     {"a short wait awaits a release in progress", NULL, acquire_during_release, 200, 1},
     {"a short wait outlasts a backlog", hold_lock, acquire_behind_backlog, 900, 1},
+    {"a connection that died while idle is replaced early", kill_idle_connections, acquire_in_time,
+     20, 1000},
+    {"a try behind a waiter reports a refusal", refuse_connections, fail_behind_waiter, 100, 0},
+    {"a wait behind a waiter reports a refusal", refuse_connections, fail_behind_waiter, 100, 500},
+    {"a try behind a waiter reports silence", ignore_connections, fail_behind_waiter, 100, 0},
+    {"a wait behind a waiter reports silence", ignore_connections, fail_behind_waiter, 100, 500},
+    {"a try behind a cancelled waiter succeeds", NULL, acquire_behind_cancelled_waiter, 100, 0},
+    {"tries share the reply that the lock is busy", make_busy, find_busy_behind_tries, 100, 0},
+    {"tries share the news of a grant", hold_lock, find_busy_behind_tries, 100, 1},
+    {"a waiter reports a service that fell silent", make_busy, lose_service_while_waiting, 2, 3000},
+    {"a wait survives the loss of a late grant", hold_lock, acquire_after_late_grant, 4500, 60000},
     {"a connect reaches a distant service", NULL, connect_client, 7000, 15000},
     {"doctor accepts a distant service", NULL, doctor, 600, 5000},
     {"a backlog leaves each acquire time for its reply", hold_lock, drain_backlog, 900, 60000},

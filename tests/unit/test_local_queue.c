@@ -46,7 +46,7 @@ static void test_adjacent_readers_are_admitted_together(void **state) {
 static void test_reader_waits_behind_a_writer_until_it_leaves(void **state) {
     (void)state;
     enter("sxs");
-    assert_true(local_queue_is_blocked(&queues, &nodes[2]));
+    assert_non_null(local_queue_blocker(&queues, &nodes[2]));
     local_queue_leave(&queues, &nodes[1], count_admission);
     assert_int_equal(nodes[2].state, LOCAL_ADMITTED);
 }
@@ -56,8 +56,8 @@ static void test_release_in_progress_delays_but_does_not_block(void **state) {
     enter("xxx");
     local_queue_mark_leaving(&nodes[0]);
     assert_int_equal(nodes[1].state, LOCAL_WAITING);
-    assert_false(local_queue_is_blocked(&queues, &nodes[1]));
-    assert_true(local_queue_is_blocked(&queues, &nodes[2]));
+    assert_null(local_queue_blocker(&queues, &nodes[1]));
+    assert_ptr_equal(local_queue_blocker(&queues, &nodes[2]), &nodes[1]);
 }
 
 static void test_writer_waits_until_all_readers_have_left(void **state) {
@@ -65,13 +65,25 @@ static void test_writer_waits_until_all_readers_have_left(void **state) {
     enter("sssx");
     local_queue_leave(&queues, &nodes[2], count_admission);
     local_queue_leave(&queues, &nodes[0], count_admission);
-    assert_true(local_queue_is_blocked(&queues, &nodes[3]));
+    assert_ptr_equal(local_queue_blocker(&queues, &nodes[3]), &nodes[1]);
 
     local_queue_leave(&queues, &nodes[1], count_admission);
     assert_int_equal(admissions, 1);
 
     local_queue_leave(&queues, &nodes[3], count_admission);
     assert_int_equal(queues.by_name.n, 0);
+}
+
+static void test_writer_is_admitted_when_all_readers_hold_the_lock(void **state) {
+    (void)state;
+    enter("ssxs");
+    local_queue_mark_holding(&queues, &nodes[1], count_admission);
+    assert_int_equal(nodes[2].state, LOCAL_WAITING);
+
+    local_queue_mark_holding(&queues, &nodes[0], count_admission);
+    assert_int_equal(admissions, 1);
+    assert_true(local_queue_is_behind(&queues, &nodes[2]));
+    assert_int_equal(nodes[3].state, LOCAL_WAITING);
 }
 
 static void test_key_slot_is_reused_only_after_it_is_freed(void **state) {
@@ -98,6 +110,8 @@ int main(void) {
                                         tear_down),
         cmocka_unit_test_setup_teardown(test_release_in_progress_delays_but_does_not_block, set_up,
                                         tear_down),
+        cmocka_unit_test_setup_teardown(test_writer_is_admitted_when_all_readers_hold_the_lock,
+                                        set_up, tear_down),
         cmocka_unit_test_setup_teardown(test_key_slot_is_reused_only_after_it_is_freed, set_up,
                                         tear_down),
     };

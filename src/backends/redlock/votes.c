@@ -148,6 +148,7 @@ void votes_fill_busy_info(const struct votes *votes, unsigned attempt, struct lo
     int64_t stagger_ms = min_i64(busy.max_position, STAGGER_POSITIONS_MAX) * STAGGER_MS;
     if (votes->granted) {
         /* Competing clients split the votes. A random delay lets one of them win next time. */
+        ret->tie = !redlock_blocks_quorum(backend, busy.holder_votes);
         int64_t doublings = min_i64(attempt, SPLIT_RETRY_DOUBLINGS_MAX);
         ret->retry_after_ms = random_between(SPLIT_RETRY_MIN_MS, SPLIT_RETRY_BASE_MS << doublings);
     } else if (ret->queued && !redlock_blocks_quorum(backend, busy.holder_votes)) {

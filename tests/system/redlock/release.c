@@ -64,6 +64,31 @@ static int release_while_last_instance_returns(void) {
     return code;
 }
 
+static void *withdraw_competitor(void *unused) {
+    await_key(1, "pawl:job", true);
+    expire_job(0);
+    return unused;
+}
+
+/* Each of two clients gets one of the two reachable instances, and releases it again. */
+static void test_try_succeeds_when_a_competitor_releases_its_vote(void **state) {
+    (void)state;
+    pthread_t thread;
+    client = open_long_timeout_client(600000, NULL, NULL);
+    warm_up(client);
+    proxy_cut(proxies[2], true);
+    free(server_redis(servers[0].port, "SET pawl:job competitor PX 600000"));
+    assert_int_equal(try_acquire(client, "job", 0, &lock), PAWL_EBUSY);
+
+    await_key(1, "pawl:job", false);
+    delay_all_replies(300);
+    assert_int_equal(pthread_create(&thread, NULL, withdraw_competitor, NULL), 0);
+    int code = try_acquire(client, "job", 0, &lock);
+    pthread_join(thread, NULL);
+    delay_all_replies(0);
+    assert_ok(code);
+}
+
 static void test_lock_from_snapshot_is_lost(void **state) {
     (void)state;
     restore_expired_lock();
@@ -173,6 +198,7 @@ static void test_retry_of_delayed_release_does_not_hide_a_loss(void **state) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
+        RELEASE_TEST(test_try_succeeds_when_a_competitor_releases_its_vote),
         RELEASE_TEST(test_lock_from_snapshot_is_lost),
         RELEASE_TEST(test_lock_from_snapshot_is_lost_after_recovery),
         RELEASE_TEST(test_lock_on_promoted_instance_is_lost),
