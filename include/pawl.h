@@ -410,8 +410,7 @@ int64_t pawl_token_at(const pawl_lock *lock, size_t index);
  * A lock acquired with options->fixed is lost when its ttl has passed, unless it is extended. This
  * needs a backend whose locks expire (pawl_backend_info.uses_lease). On files and PostgreSQL,
  * use max_hold_ms instead. etcd frees the lock later, because it rounds durations up to whole
- * seconds and to its minimum TTL. On Redis and Redlock, a waiter notices a shortened lease only at
- * its next retry. */
+ * seconds and to its minimum TTL. */
 
 /* Makes the lease of `lock` end `ttl_ms` from now, unless it already ends later. The range is
  * that of any ttl. The token is unchanged. Waits up to `wait_ms` for the reply. Thread-safe.

@@ -77,6 +77,37 @@ static void test_fixed_lease_with_delayed_release_outlives_its_client(void **sta
     pawl_close(other);
 }
 
+/* A waiter that is not notified retries only after five seconds or more. */
+static void check_delayed_release_reaches_the_waiter(struct suite *suite, bool shared) {
+    pawl_client *client = call_open(suite);
+    pawl_client *other = call_open(suite);
+    pawl_acquire_options options = fixed_options(LONG_TTL_MS);
+    options.shared = shared;
+    pawl_lock *lock = call_expect_acquire(client, "delayed", options, PAWL_OK);
+
+    call_acquire_async(other, "delayed", 3 * AWAIT_MS);
+    call_await_entries(client, "delayed", 2);
+
+    int64_t released_ms = call_active_ms();
+    assert_int_equal(pawl_release_after(lock, 100, AWAIT_MS, NULL), PAWL_OK);
+    call_expect_events(other, 1, PAWL_EVENT_GRANTED, PAWL_OK);
+
+    /* etcd rounds the delay up to its minimum ttl, and then reports the deletion. */
+    if (suite->backend->caps.lease_scope == LEASE_SCOPE_LOCK)
+        assert_in_range(call_active_ms() - released_ms, 0, 3500);
+    pawl_lock_unref(lock);
+    pawl_close(client);
+    pawl_close(other);
+}
+
+static void test_fixed_lease_with_delayed_release_wakes_the_waiter(void **state) {
+    check_delayed_release_reaches_the_waiter(*state, false);
+}
+
+static void test_fixed_lease_of_a_reader_with_delayed_release_wakes_the_waiter(void **state) {
+    check_delayed_release_reaches_the_waiter(*state, true);
+}
+
 static void test_fixed_lease_is_not_recreated_by_an_extension(void **state) {
     pawl_client *client = call_open(*state);
     pawl_acquire_options options = fixed_options(TTL_MS);
@@ -158,6 +189,9 @@ static void test_fixed_lease_reports_loss_when_delayed_release_is_retried(void *
 const struct contract_case fixed_cases[] = {
     CASE(test_fixed_lease_expires_unless_extended, TTL),
     CASE(test_fixed_lease_with_delayed_release_outlives_its_client, TTL),
+    CASE(test_fixed_lease_with_delayed_release_wakes_the_waiter, TTL | NOTIFIER),
+    CASE(test_fixed_lease_of_a_reader_with_delayed_release_wakes_the_waiter,
+         TTL | NOTIFIER | SHARED),
     CASE(test_fixed_lease_is_not_recreated_by_an_extension, TTL),
     CASE(test_fixed_lease_functions_check_their_arguments, TTL),
     CASE(test_fixed_lease_is_refused_where_locks_do_not_expire, DESCRIPTORS),

@@ -103,9 +103,33 @@ static void test_async_release_reports_unnoticed_loss(void **state) {
     pawl_close(client);
 }
 
+/* The application makes no call that contacts the service. */
+static void check_idle_holder_notices_revocation(struct suite *suite, bool shared) {
+    pawl_options options = PAWL_OPTIONS_INIT;
+    options.ttl_ms = 3000;
+    pawl_client *client = call_open_with(suite, &options);
+    pawl_acquire_options acquire = PAWL_ACQUIRE_INIT;
+    acquire.shared = shared;
+    pawl_lock *lock = call_expect_acquire(client, NAME, acquire, PAWL_OK);
+
+    call_revoke(suite, NAME);
+    assert_true(call_readable(pawl_lost_fd(lock), AWAIT_MS));
+    pawl_close(client);
+}
+
+static void test_idle_holder_notices_revocation(void **state) {
+    check_idle_holder_notices_revocation(*state, false);
+}
+
+static void test_idle_reader_notices_revocation(void **state) {
+    check_idle_holder_notices_revocation(*state, true);
+}
+
 const struct contract_case loss_cases[] = {
     CASE(test_loss_found_by_verify_is_reported_everywhere, ALWAYS),
     CASE(test_breaking_own_lock_is_reported_everywhere, BREAKABLE),
     CASE(test_async_release_reports_unnoticed_loss, ALWAYS),
+    CASE(test_idle_holder_notices_revocation, ALWAYS),
+    CASE(test_idle_reader_notices_revocation, SHARED),
     {0},
 };

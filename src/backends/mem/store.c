@@ -319,6 +319,10 @@ int64_t store_renew(struct store *store, const struct lock_grant *grant, int64_t
         remaining_ms = (held->expires_ns - now_ns) / NS_PER_MS;
     }
 
+    /* The retry gives the first waiter its new time. */
+    const struct store_entry *waiter = list_first(&lock->waiters);
+    if (held && may_shorten && waiter && waiter->listener) wake(waiter->listener, waiter->owner);
+
     drop_if_unused(store, lock);
     return remaining_ms;
 }

@@ -14,6 +14,7 @@ redis_scripts = custom_target(
     'lua/renew.lua',
     'lua/renew_by_key.lua',
     'lua/renew_shared.lua',
+    'lua/reschedule.lua',
     'lua/tokens.lua',
     'lua/verify.lua',
     'lua/verify_shared.lua',

@@ -82,6 +82,7 @@ extern const struct resp_script script_list_readers;
 extern const struct resp_script script_release_shared;
 extern const struct resp_script script_renew_by_key;
 extern const struct resp_script script_renew_shared;
+extern const struct resp_script script_reschedule;
 extern const struct resp_script script_verify_shared;
 extern const struct resp_script script_verify;
 

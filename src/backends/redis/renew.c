@@ -95,6 +95,39 @@ static void fail_out_of_memory(struct call *call) {
     call_complete(call, OP_FAILED);
 }
 
+/* The lock has been released in any case. A waiter that misses the message retries on its timer. */
+static void on_rescheduled(struct redis_result *result, void *data) {
+    struct call *call = data;
+    (void)result;
+    call->error = (pawl_error)PAWL_ERROR_INIT;
+    call_complete(call, OP_OK);
+}
+
+/* A delayed release notifies the first waiter with a script of its own, because a migrating slot
+ * refuses scripts with several keys. */
+static void finish_call(struct backend_conn *conn, struct call *call, enum op_result result) {
+    const struct lease_renewal *renewal = call->renewals;
+    if (result != OP_OK || !renewal->may_shorten || renewal->result != OP_OK) {
+        call_complete(call, result);
+        return;
+    }
+
+    struct redis_keys keys;
+    struct resp_args args;
+    const char *name = request_of(renewal)->name;
+    const struct redis_command command = {
+        .script = &script_reschedule,
+        .args = &args,
+        .n_keys = redis_declare_keys(conn, name, KEYS_HANDOVER, false, &keys, &args),
+        .deadline = call->deadline,
+        .retry_ms = NO_RETRY,
+        .action = "notify the waiters of",
+        .name = name,
+        .error = &call->error,
+    };
+    redis_submit(conn, &command, on_rescheduled, call);
+}
+
 static redis_handler_fn on_single_renewal;
 
 static void submit_next_step(struct backend_conn *conn, struct single_renewal *single,
@@ -151,7 +184,7 @@ static void on_single_renewal(struct redis_result *result, void *data) {
     assert(batch->n_pending > 0);
     if (--batch->n_pending > 0) return;
 
-    call_complete(batch->call, batch->result);
+    finish_call(result->conn, batch->call, batch->result);
     free(batch);
 }
 
@@ -200,7 +233,8 @@ static void on_batch(struct redis_result *result, void *data) {
     if (resp_reply_has_code(reply, "TRYAGAIN") || (missed && call->n_renewals > 1))
         renew_separately(result->conn, call);
     else
-        call_complete(call, parse_reply(result, call->renewals, call->n_renewals, &call->error));
+        finish_call(result->conn, call,
+                    parse_reply(result, call->renewals, call->n_renewals, &call->error));
 }
 
 static void renew_together(struct backend_conn *conn, struct call *call) {

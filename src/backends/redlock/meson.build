@@ -6,6 +6,7 @@ redlock_lua = [
   'recover.lua',
   'release.lua',
   'repair.lua',
+  'reschedule.lua',
   'verify.lua',
 ]
 redlock_lua_files = []

@@ -55,6 +55,17 @@ void redlock_release_late_grant(struct backend_conn *conn, const struct redlock_
     send_without_waiting(conn, &script, node_set_of(node));
 }
 
+void redlock_reschedule_waiter(struct backend_conn *conn, const struct redlock_grant *grant) {
+    struct release_request script;
+
+    fanout_request_init(&script.request, &redlock_script_reschedule, 2);
+    keys_for_lock(conn->backend, grant->name, grant->name_len, &script.keys);
+    keys_add_lock(&script.request.args, &script.keys);
+    resp_arg(&script.request.args, script.keys.base.queue, script.keys.base.queue_length);
+    resp_arg_string(&script.request.args, conn->backend->channel_prefix);
+    send_without_waiting(conn, &script, redlock_all_nodes(conn));
+}
+
 void redlock_release_unsettled(struct backend_conn *conn, const struct lock_request *request) {
     const struct redlock_request *state = request->priv;
 

@@ -35,4 +35,7 @@ void redlock_release_late_grant(struct backend_conn *conn, const struct redlock_
 
 /* Repeats the rollback of earlier attempts, whose grants would otherwise block the next one. */
 void redlock_release_unsettled(struct backend_conn *conn, const struct lock_request *request);
+
+/* Tells the first waiter when the lock expires after a delayed release. Does not wait. */
+void redlock_reschedule_waiter(struct backend_conn *conn, const struct redlock_grant *grant);
 #endif

@@ -5,6 +5,7 @@
 #include "backends/redlock/errors.h"
 #include "backends/redlock/keys.h"
 #include "backends/redlock/recovery.h"
+#include "backends/redlock/release.h"
 #include "backends/redlock/repair.h"
 #include "os/clock.h"
 #include <assert.h>
@@ -97,6 +98,7 @@ static void finish_renewal(void *data) {
         if (renewal->result == OP_OK) {
             renewal->remaining_ms = renewal->lease->ttl_ms;
             grant->expires_at_ns = clock_after_ms(batch->fanout.started_ns, renewal->remaining_ms);
+            if (batch->may_shorten) redlock_reschedule_waiter(batch->fanout.conn, grant);
         } else if (renewal->result == OP_REJECTED) {
             grant->ended = true;
         } else {

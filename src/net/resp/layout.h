@@ -26,7 +26,7 @@
 /* A client receives notifications on the channel PREFIX RESP_CHANNEL_TAG CLIENT_ID. */
 #define RESP_CHANNEL_TAG "%w:"
 
-/* A Redis notification is "g OWNER" or "n MILLISECONDS OWNER". A Redlock notification is
+/* A notification is "g OWNER" or "n MILLISECONDS OWNER". On Redlock, the former is
  * "g RELEASED_OWNER OWNER". */
 #define MESSAGE_RETRY_NOW 'g'
 #define MESSAGE_RETRY_AFTER 'n'

@@ -94,13 +94,14 @@ static int count_senders(struct resp_subscriber *subscriber, const struct resp_l
 /* Returns when the waiter should retry, or INT64_MAX if the message changes nothing. */
 static int64_t retry_time(struct resp_subscriber *subscriber, const struct resp_link *link,
                           const char *text, const unsigned char owner[OWNER_SIZE]) {
-    if (subscriber->quorum) {
+    if (subscriber->quorum && text[0] == MESSAGE_RETRY_NOW) {
         int n_senders = count_senders(subscriber, link, text, owner);
         if (n_senders == subscriber->quorum) return WAKE_NOW;
         return n_senders == 1 ? clock_after_ms(clock_now_ns(), QUORUM_WAIT_MS) : INT64_MAX;
     }
 
-    if (is_forwarded_copy(subscriber, link, text)) return INT64_MAX;
+    /* With a quorum, each copy replaces the time of the previous one. */
+    if (!subscriber->quorum && is_forwarded_copy(subscriber, link, text)) return INT64_MAX;
     if (text[0] == MESSAGE_RETRY_NOW) return WAKE_NOW;
     if (text[0] != MESSAGE_RETRY_AFTER) return INT64_MAX;
 
