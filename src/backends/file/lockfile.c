@@ -63,6 +63,7 @@ static bool is_removable(const struct file_directory *dir, const struct stat *st
 
 bool lockfile_remove_if_unused(const struct file_directory *dir, const char *file) {
     struct stat opened, at_path;
+    if (*file == '.') return false; /* another client may be about to rename its new file */
     if (fstatat(dir->fd, file, &at_path, AT_SYMLINK_NOFOLLOW) != 0) return false;
     if (!is_removable(dir, &at_path)) return false;
 

@@ -302,7 +302,8 @@ static int count_files(void) {
 
 static void test_one_off_names_do_not_fill_the_directory(void **state) {
     (void)state;
-    static const char *const kept[] = {"held", "read", "by-flock", "data", ".pawl.tokens"};
+    static const char *const kept[] = {"held", "read",         "by-flock",
+                                       "data", ".pawl.tokens", ".pawl.new.1"};
     struct contender holder, reader, waiter, client;
     uint64_t last_token = 0;
     char name[32];
@@ -319,6 +320,7 @@ static void test_one_off_names_do_not_fill_the_directory(void **state) {
     contender_open(&reader, dir, "read");
     reader.request.shared = true;
     assert_int_equal(contender_acquire(&reader, false), OP_OK);
+    assert_int_equal(shell("cd %s && cp -p held .pawl.new.1", dir), 0);
 
     client.request.name = name;
     for (int i = 0; i < 10000; i++) {
