@@ -46,6 +46,9 @@ servers = static_library(
 )
 server_dep = declare_dependency(link_with: servers, dependencies: [base_dep, hiredis, libpq])
 
+# Tests link these too.
+torture_overlaps = files('../src/backends/redis/slot.c', 'torture/overlaps.c')
+
 lab_sources = files(
   '../cli/common/secrets.c',
   'main.c',
@@ -103,6 +106,7 @@ lab_sources = files(
   'torture/torture.c',
   'torture/workload.c',
 )
+lab_sources += torture_overlaps
 lab_args = []
 lab_deps = [history_json_dep, libpawl_dep, server_dep, jansson, threads, cc.find_library('m')]
 

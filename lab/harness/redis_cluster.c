@@ -4,7 +4,10 @@
 #include <stdlib.h>
 #include <string.h>
 
-enum { SLOTS = 16384, SETTLE_MS = 120000 };
+enum { SETTLE_MS = 120000 };
+
+/* The fields of an entry of CLUSTER SLOTS. */
+enum { FIRST, LAST, PRIMARY, REPLICA };
 
 /* Nodes ping each other twice per node timeout, so a short one spreads changes faster. */
 enum { SHORT_TIMEOUT_MS = 1000, LONG_TIMEOUT_MS = 600000 };
@@ -135,8 +138,8 @@ void redis_cluster_start(struct server nodes[], const char *const options[], boo
     redis_cluster_configure_failover(nodes, LONG_TIMEOUT_MS, false);
     for (int i = 0; i < REDIS_CLUSTER_PRIMARIES; i++)
         free(server_redis(nodes[i].port, "CLUSTER ADDSLOTSRANGE %d %d",
-                          i * SLOTS / REDIS_CLUSTER_PRIMARIES,
-                          (i + 1) * SLOTS / REDIS_CLUSTER_PRIMARIES - 1));
+                          i * CLUSTER_SLOTS / REDIS_CLUSTER_PRIMARIES,
+                          (i + 1) * CLUSTER_SLOTS / REDIS_CLUSTER_PRIMARIES - 1));
     for (int i = 0; i < REDIS_CLUSTER_NODES; i++)
         for (int j = 0; j < i; j++)
             free(server_redis(nodes[i].port, "CLUSTER MEET 127.0.0.1 %d %d", nodes[j].port,
@@ -172,7 +175,6 @@ static struct server *node_of_entry(struct server nodes[], const redisReply *ent
 
 struct redis_shard redis_cluster_locate(struct server nodes[], const struct server *witness,
                                         const char *key) {
-    enum { FIRST, LAST, PRIMARY, REPLICA };
     struct redis_shard shard = {
         .slot = (int)server_redis_int(witness->port, "CLUSTER KEYSLOT %s", key)};
     redisContext *conn = redisConnectFd(server_connect(witness->port));
@@ -194,6 +196,23 @@ struct redis_shard redis_cluster_locate(struct server nodes[], const struct serv
     freeReplyObject(ranges);
     redisFree(conn);
     return shard;
+}
+
+void redis_cluster_add_slots(struct server nodes[], const struct server *primary,
+                             struct hash_slots *set) {
+    redisContext *conn = redisConnectFd(server_connect(primary->port));
+    redisReply *ranges = redisCommand(conn, "CLUSTER SLOTS");
+
+    for (size_t i = 0; ranges && i < ranges->elements; i++) {
+        redisReply **range = ranges->element[i]->element;
+        if (node_of_entry(nodes, range[PRIMARY]) != primary) continue;
+
+        for (long long slot = range[FIRST]->integer; slot <= range[LAST]->integer; slot++)
+            hash_slots_add(set, (int)slot);
+    }
+
+    freeReplyObject(ranges);
+    redisFree(conn);
 }
 
 static bool set_slot(const struct server *node, int slot, const char *state,

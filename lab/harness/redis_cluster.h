@@ -3,6 +3,7 @@
  * `nodes` is always an array of REDIS_CLUSTER_NODES servers. Stop each one with server_stop. */
 #ifndef PAWL_LAB_HARNESS_REDIS_CLUSTER_H
 #define PAWL_LAB_HARNESS_REDIS_CLUSTER_H
+#include "backends/redis/slot.h"
 #include "lab/harness/proxy.h"
 #include "lab/harness/server.h"
 
@@ -38,6 +39,22 @@ struct redis_shard {
 /* Asks `witness` where a key is. */
 struct redis_shard redis_cluster_locate(struct server nodes[], const struct server *witness,
                                         const char *key);
+
+struct hash_slots {
+    uint8_t bits[CLUSTER_SLOTS / 8];
+};
+
+static inline void hash_slots_add(struct hash_slots *set, int slot) {
+    set->bits[slot / 8] |= (uint8_t)(1 << slot % 8);
+}
+
+static inline bool hash_slots_contain(const struct hash_slots *set, int slot) {
+    return set->bits[slot / 8] >> slot % 8 & 1;
+}
+
+/* Adds the slots that `primary` claims to serve. */
+void redis_cluster_add_slots(struct server nodes[], const struct server *primary,
+                             struct hash_slots *set);
 
 /* These steps move a shard's slot to its other_primary, as redis-cli --cluster reshard does. They
  * return false if a node refuses. Finishing moves all remaining keys. */

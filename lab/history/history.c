@@ -112,5 +112,5 @@ void history_add(struct history *history, const struct history_event *event) {
     if (!event->semaphore) return;
 
     records->items[records->n - 1].semaphore = intern_name(history, event->semaphore);
-    records->items[records->n - 1].slots = (uint8_t)event->slots;
+    records->items[records->n - 1].slots = (uint16_t)event->slots;
 }

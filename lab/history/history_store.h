@@ -12,7 +12,7 @@ struct record {
     uint32_t lock;      /* index into history.names */
     uint32_t semaphore; /* index into history.names, unless `slots` is 0 */
     uint32_t line;
-    uint8_t slots;
+    uint16_t slots;
     uint8_t type;
     uint8_t outcome;
     uint8_t shared;

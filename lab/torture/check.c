@@ -1,11 +1,11 @@
 /* Checks a torture run against the guarantees of its backend in docs/guarantees.md. */
 #include "lab/harness/command.h"
+#include "lab/torture/overlaps.h"
 #include "lab/torture/workload.h"
 #include "os/clock.h"
 #include <inttypes.h>
 #include <jansson.h>
 #include <stdlib.h>
-#include <string.h>
 
 int64_t torture_length_ms(const struct torture_options *options) {
     return (int64_t)(options->minutes * 60e3);
@@ -13,89 +13,9 @@ int64_t torture_length_ms(const struct torture_options *options) {
 
 struct torture_result {
     struct history_result history;
-    uint64_t overlaps;
-    uint64_t permitted;
-    uint64_t concurrent_readers; /* pairs of overlapping shared holds */
+    struct overlaps overlaps;
     uint64_t stuck;
 };
-
-static int by_lock(const void *a, const void *b) {
-    const struct history_event *x = a;
-    const struct history_event *y = b;
-    int order = strcmp(x->lock, y->lock);
-    return order ? order : (x->start > y->start) - (x->start < y->start);
-}
-
-/* A cluster primary that hangs or is cut off loses no grants unless a replica replaces it. */
-static bool can_lose_grants(const struct torture_run *run, const struct fault *fault) {
-    if (fault->kind == FAULT_HANG || fault->kind == FAULT_ISOLATE) return fault->caused_failover;
-    return run->options->target->permitted & 1u << fault->kind;
-}
-
-/* Returns how long a fault can still have effects after it has ended. A cluster replica starts its
- * election up to a second after the primary is marked as failed, even if that has returned. The
- * primary then acknowledges writes until it learns the result. */
-static int64_t aftermath_ns(const struct fault *fault) {
-    return (fault->caused_failover ? 3000 : 500) * NS_PER_MS;
-}
-
-static bool ended_before_grants(const struct torture_run *run, const struct fault *fault,
-                                const struct history_event *first,
-                                const struct history_event *second) {
-    if (!fault->ended_ns) return false;
-
-    /* The crashed primary returns as a replica, so it can only have granted earlier requests. */
-    if (run->failover.ops) return fault->ended_ns < min_i64(first->requested, second->requested);
-    return fault->ended_ns + aftermath_ns(fault) < first->start;
-}
-
-/* Returns whether a fault that permits overlaps was active between the two grants. */
-static bool is_overlap_permitted(const struct torture_run *run, const struct history_event *first,
-                                 const struct history_event *second) {
-    for (int i = 0; i < run->next_fault; i++) {
-        const struct fault *fault = &run->faults[i];
-        if (!fault->began_ns) continue; /* skipped */
-
-        bool is_over = ended_before_grants(run, fault, first, second);
-        if (can_lose_grants(run, fault) && !is_over && fault->began_ns < second->start) return true;
-    }
-    return false;
-}
-
-static void count_overlap(const struct torture_run *run, const struct history_event *first,
-                          const struct history_event *second, struct torture_result *result) {
-    if (is_overlap_permitted(run, first, second)) {
-        result->permitted++;
-        return;
-    }
-
-    result->overlaps++;
-    fprintf(stderr,
-            "  overlap: %s, token %" PRIu64 " from %.3f s to %.3f s, token %" PRIu64
-            " from %.3f s\n",
-            first->lock, first->token, (double)(first->start - run->began_ns) / 1e9,
-            (double)(first->end - run->began_ns) / 1e9, second->token,
-            (double)(second->start - run->began_ns) / 1e9);
-}
-
-static void count_overlaps(struct torture_run *run, struct torture_result *result) {
-    if (run->n_holds) qsort(run->holds, (size_t)run->n_holds, sizeof *run->holds, by_lock);
-    const struct history_event *holds = run->holds;
-
-    for (int i = 0; i < run->n_holds; i++)
-        for (int k = i + 1; k < run->n_holds; k++) {
-            if (strcmp(holds[i].lock, holds[k].lock) != 0 || holds[k].start >= holds[i].end) break;
-
-            if (holds[i].shared && holds[k].shared)
-                result->concurrent_readers++;
-            else
-                count_overlap(run, &holds[i], &holds[k], result);
-        }
-
-    /* Each permitted overlap of a slot can also put its semaphore over the limit. */
-    if (result->permitted == 0 && result->overlaps == 0)
-        result->overlaps = result->history.faults[HISTORY_OVER_LIMIT];
-}
 
 bool torture_has_recovered(const struct torture_run *run, const struct torture_worker *worker) {
     return run->recovery_ns && worker->last_grant_ns >= run->recovery_ns;
@@ -111,7 +31,7 @@ uint64_t torture_count_stuck(const struct torture_run *run) {
 static struct torture_result check_run(struct torture_run *run) {
     struct torture_result result = {.stuck = torture_count_stuck(run)};
     history_check(run->history, NULL, &result.history);
-    count_overlaps(run, &result);
+    result.overlaps = overlaps_count(run);
 
     for (int i = 0; i < run->n_workers; i++)
         if (!torture_has_recovered(run, &run->workers[i]))
@@ -141,8 +61,8 @@ static void print_json(const struct torture_run *run, const struct torture_resul
     json_object_set_new(report, "workload", json_string(workload_names[run->options->workload]));
     set_count(report, "grants", run->grants);
     set_count(report, "lost", run->lost);
-    set_count(report, "overlaps", result->overlaps);
-    set_count(report, "overlaps_permitted", result->permitted);
+    set_count(report, "overlaps", result->overlaps.forbidden);
+    set_count(report, "overlaps_permitted", result->overlaps.permitted);
     set_count(report, "accepted", run->accepted);
     set_count(report, "stale_accepted", stale);
     set_count(report, "stale_refused", run->refused);
@@ -151,7 +71,7 @@ static void print_json(const struct torture_run *run, const struct torture_resul
     set_count(report, "stuck", result->stuck);
     set_count(report, "leaked", run->leaked);
     set_count(report, "holders_max", result->history.holders_max);
-    set_count(report, "concurrent_readers", result->concurrent_readers);
+    set_count(report, "concurrent_readers", result->overlaps.concurrent_readers);
     set_count(report, "crashes", run->crashes);
     set_count(report, "unreachable", run->failed);
     set_count(report, "faults_scheduled", (uint64_t)run->next_fault);
@@ -185,13 +105,13 @@ static void print_text(const struct torture_run *run, const struct torture_resul
     if (run->options->workload == WORKLOAD_SLOTS)
         printf("\n  most holders of a semaphore: %" PRIu64, result->history.holders_max);
     if (run->options->workload == WORKLOAD_READERS)
-        printf("\n  pairs of concurrent readers: %" PRIu64, result->concurrent_readers);
+        printf("\n  pairs of concurrent readers: %" PRIu64, result->overlaps.concurrent_readers);
     printf("\n  overlaps %" PRIu64 " (and %" PRIu64
            " that the guarantees permit), token regressions %" PRIu64
            ", stale writes accepted %" PRIu64 ", stuck workers %" PRIu64 ", leaked locks %" PRIu64
            ", crashes %" PRIu64 "\n  %s\n",
-           result->overlaps, result->permitted, regressions, stale, result->stuck, run->leaked,
-           run->crashes, violated ? "VIOLATED" : "ok");
+           result->overlaps.forbidden, result->overlaps.permitted, regressions, stale,
+           result->stuck, run->leaked, run->crashes, violated ? "VIOLATED" : "ok");
     if (*run->last_failure) printf("  last failure: %s\n", run->last_failure);
 }
 
@@ -199,8 +119,9 @@ static int print_result(const struct torture_run *run, const struct torture_resu
     uint64_t regressions =
         result->history.faults[HISTORY_TOKEN_FELL] + result->history.faults[HISTORY_TOKEN_REPEATED];
     uint64_t stale = result->history.faults[HISTORY_STALE_WRITE];
-    bool violated =
-        result->overlaps + regressions + stale + result->stuck + run->leaked + run->crashes > 0;
+    bool violated = result->overlaps.forbidden + regressions + stale + result->stuck + run->leaked +
+                        run->crashes >
+                    0;
 
     (run->options->json ? print_json : print_text)(run, result, regressions, stale, violated);
     FILE *out = run->options->json ? stderr : stdout;

@@ -39,6 +39,12 @@ void cluster_count_failovers(struct cluster_faults *cluster) {
     cluster->failovers += __builtin_popcount(promoted);
     cluster->primaries = primaries;
 
+    /* While automatic failover is on, a slow machine can cause one in any shard. */
+    for (int i = 0; i < REDIS_CLUSTER_NODES && cluster->latest; i++)
+        if (promoted & 1u << i)
+            redis_cluster_add_slots(cluster->nodes, &cluster->nodes[i],
+                                    &cluster->latest->hash_slots);
+
     /* Two failovers can restore the roles, but each raises the epoch. So does a migration. */
     long long epoch = highest_config_epoch(cluster->nodes);
     if (cluster->latest && cluster->latest->kind != FAULT_MIGRATE)
@@ -80,6 +86,7 @@ bool cluster_fault_begin(struct cluster_faults *cluster, struct fault *fault) {
     cluster_count_failovers(cluster);
     cluster->active = true;
     cluster->latest = fault;
+    redis_cluster_add_slots(cluster->nodes, shard->primary, &fault->hash_slots);
 
     if (fault->kind == FAULT_MIGRATE && redis_cluster_begin_migration(shard))
         redis_cluster_move_key(shard, key);

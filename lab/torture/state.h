@@ -22,6 +22,7 @@ struct torture_options {
     int64_t seed;
     int64_t rtt_ns;
     int callers; /* workers per client */
+    int slots;   /* per semaphore, or 0 for other workloads */
     bool schedule;
     bool json;
     bool guard_on_service;

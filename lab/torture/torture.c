@@ -23,12 +23,15 @@
 /* This limit only detects hangs, so it allows for an overloaded machine. */
 enum { RECOVERY_TIMEOUT_MS = 180000 };
 
+enum { DEFAULT_SLOTS = 3 };
+
 static const char help[] =
     "usage: pawl-lab torture --backend NAME [options]\n"
     "  --backend NAME   file, redis, redis-sentinel, redis-cluster, redis-spread, redlock,\n"
     "                   postgresql, postgresql-standby, pgbouncer or etcd\n"
     "  --workload NAME  locks (default), slots, readers or sets use library clients;\n"
     "                   bank uses jobs under pawl run --seal\n"
+    "  --slots N        slots per semaphore in the slots workload (default: 3)\n"
     "  --minutes N      duration, from 0.3 to 10000 (default: 1)\n"
     "  --rtt DUR        add this round-trip time for all clients, such as 5ms\n"
     "  --callers N      concurrent callers per client, half of them async (default: 1)\n"
@@ -54,6 +57,7 @@ static void record_event(struct torture_run *run, const struct history_event *ev
 
     run->holds[run->n_holds] = *event;
     run->holds[run->n_holds].lock = strdup(event->lock);
+    run->holds[run->n_holds].semaphore = event->semaphore ? strdup(event->semaphore) : NULL;
     run->holds[run->n_holds++].worker = NULL;
 }
 
@@ -631,11 +635,24 @@ static int parse_workload(const char *name, enum workload *ret) {
 }
 
 static int parse_options(int argc, char **argv, struct torture_options *options) {
-    enum { BACKEND = 256, WORKLOAD, MINUTES, RTT, CALLERS, SEED, SCHEDULE, GUARD, SAVE, JSON };
+    enum {
+        BACKEND = 256,
+        WORKLOAD,
+        MINUTES,
+        RTT,
+        CALLERS,
+        SLOTS,
+        SEED,
+        SCHEDULE,
+        GUARD,
+        SAVE,
+        JSON
+    };
     static const struct option long_options[] = {{"backend", required_argument, NULL, BACKEND},
                                                  {"minutes", required_argument, NULL, MINUTES},
                                                  {"rtt", required_argument, NULL, RTT},
                                                  {"callers", required_argument, NULL, CALLERS},
+                                                 {"slots", required_argument, NULL, SLOTS},
                                                  {"seed", required_argument, NULL, SEED},
                                                  {"schedule", no_argument, NULL, SCHEDULE},
                                                  {"guard", required_argument, NULL, GUARD},
@@ -672,6 +689,9 @@ static int parse_options(int argc, char **argv, struct torture_options *options)
             if (lab_option_int("--callers", 1, WORKER_MAX_GROUP, &options->callers))
                 return LAB_FAILED;
             break;
+        case SLOTS:
+            if (lab_option_int("--slots", 1, PAWL_MAX_SLOTS, &options->slots)) return LAB_FAILED;
+            break;
         case SEED:
             if (!lab_parse_int(optarg, 0, INT64_MAX, &options->seed))
                 return lab_error("--seed must be an integer from 0 to %" PRId64 ", not %s",
@@ -702,6 +722,9 @@ static int parse_options(int argc, char **argv, struct torture_options *options)
         return lab_error("torture requires --backend\n%s", help);
     if (options->rtt_ns && !options->target->servers)
         return lab_error("--rtt needs a network backend");
+    if (options->slots && options->workload != WORKLOAD_SLOTS)
+        return lab_error("--slots needs --workload slots");
+    if (!options->slots && options->workload == WORKLOAD_SLOTS) options->slots = DEFAULT_SLOTS;
     if (options->workload == WORKLOAD_READERS && strcmp(options->target->name, "redlock") == 0)
         return lab_error("the redlock backend has no shared mode; use another backend for readers");
     if (options->workload == WORKLOAD_BANK)

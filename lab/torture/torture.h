@@ -2,6 +2,7 @@
 #ifndef PAWL_LAB_TORTURE_TORTURE_H
 #define PAWL_LAB_TORTURE_TORTURE_H
 #include "lab/harness/proxy.h"
+#include "lab/harness/redis_cluster.h"
 #include "lab/harness/server.h"
 #include "lab/naive/naive.h"
 #include "lab/torture/failover.h"
@@ -44,6 +45,8 @@ struct fault {
     int64_t began_ns;
     int64_t ended_ns;     /* 0 while the fault is active */
     bool caused_failover; /* a replica was promoted before the next cluster fault */
+    /* In a cluster, the slots of the primary that it hit, and of any other that was replaced. */
+    struct hash_slots hash_slots;
 };
 
 /* A lock service and the faults that apply to it. */

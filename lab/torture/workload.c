@@ -3,13 +3,13 @@
 #include "lab/harness/sandbox.h"
 #include "os/clock.h"
 
-enum { SLOTS = 3, LEAK_WAIT_MS = 30000 };
+enum { LEAK_WAIT_MS = 30000 };
 
 const char *const workload_names[WORKLOADS] = {"locks", "slots", "readers", "sets", "bank"};
 
 static int count_names(const struct torture_options *options) {
     int n = (int)max_i64(TORTURE_MIN_LOCKS, 2 * options->callers);
-    if (options->workload == WORKLOAD_SLOTS) return n / SLOTS;
+    if (options->slots) return (int)max_i64(n / options->slots, 1);
     return options->workload == WORKLOAD_SETS ? n * WORKER_MAX_NAMES : n;
 }
 
@@ -34,7 +34,7 @@ struct worker_request workload_choose_acquire(const struct torture_options *opti
     if (torture_random_between(random, 0, 9) > 0)
         request.wait_ms = torture_random_between(random, 50, 6000);
 
-    if (options->workload == WORKLOAD_SLOTS) request.slots = SLOTS;
+    request.slots = options->slots;
     if (options->workload == WORKLOAD_READERS) request.shared = torture_random(random) % 3 > 0;
     if (options->workload != WORKLOAD_SETS) return request;
 
@@ -70,7 +70,7 @@ static bool is_leaked(pawl_client *client, int index, int slot, int64_t wait_ms)
 uint64_t workload_count_leaks(const struct torture_run *run) {
     bool has_slots = run->options->workload == WORKLOAD_SLOTS;
     int first_slot = has_slots ? 0 : 1;
-    int last_slot = has_slots ? SLOTS : 1;
+    int last_slot = has_slots ? run->options->slots : 1;
     uint64_t n = 0;
 
     pawl_client *client;

@@ -1,4 +1,5 @@
-/* The names and parts of a group, for the modules that only read them. See group.h. */
+/* The names and parts of a group, for the modules that only read them. A part is a plain lock that
+ * a semaphore, a set or a fixed lease acquires on behalf of the application. See group.h. */
 #ifndef PAWL_CORE_PARTS_H
 #define PAWL_CORE_PARTS_H
 #include "core/lock.h"

@@ -39,7 +39,8 @@ LAYERS = {
     "cli/common": (),
     "cli/supervisor": ("cli/common/",),
     "cli/cmd": ("cli/common/", "cli/supervisor/"),
-    "lab": ("lab/", "net/", "cli/common/secrets.h", "backends/etcd/etcd.pb-c.h"),
+    "lab": ("lab/", "net/", "cli/common/secrets.h", "backends/etcd/etcd.pb-c.h",
+            "backends/redis/slot.h"),
 }
 
 RETIRED_TERMS = ("questions?", "keepers?", "hubs?", "life", "pokes?", "nonsense",

@@ -45,4 +45,7 @@ if get_option('lab')
   test('lab_history', executable('lab_history', 'lab_history.c',
       dependencies: [history_json_dep, cmocka]),
        suite: 'unit', protocol: 'tap', env: unit_env, timeout: 30)
+  test('lab_overlaps', executable('lab_overlaps', 'lab_overlaps.c', torture_overlaps,
+      dependencies: [base_dep, history_dep, threads, cmocka]),
+       suite: 'unit', protocol: 'tap', env: unit_env, timeout: 30)
 endif

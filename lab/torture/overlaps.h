@@ -1,0 +1,18 @@
+/* Separates the overlapping holds that docs/guarantees.md permits from those that it forbids.
+ *
+ * A fault that can lose grants permits an overlap only if it was active between the two grants, and
+ * only on the locks that it affected. The second hold then also puts a semaphore over its limit,
+ * but only by one holder, and only while the first hold lasts. */
+#ifndef PAWL_LAB_TORTURE_OVERLAPS_H
+#define PAWL_LAB_TORTURE_OVERLAPS_H
+#include "lab/torture/state.h"
+
+struct overlaps {
+    uint64_t forbidden; /* includes excess holders of a semaphore */
+    uint64_t permitted;
+    uint64_t concurrent_readers; /* pairs of overlapping shared holds */
+};
+
+/* Reorders run->holds, and describes each forbidden overlap on stderr. */
+struct overlaps overlaps_count(struct torture_run *run);
+#endif
