@@ -36,7 +36,7 @@ _pawl_takes_value() {
     case $1 in
     -u | --url | --log | --for | --on-lost | --rule | --receipt | --metrics-dir | -t | --ttl | -w | --wait | --timeout | -E | \
         --conflict-exit-code | --label | --grace | --hold-at-least | --max-hold | --every | --seal | --to | --floor | --lock | \
-        --token | --by | --resource | --grant | --revoke | --slots | --also | --once-per) return 0 ;;
+        --token | --by | --resource | --grant | --revoke | --slots | --also | --once-per | --period-offset) return 0 ;;
     esac
     return 1
 }
@@ -110,7 +110,7 @@ _pawl() {
     local lock="-t --ttl --label --for" wait="-w --wait --timeout"
     local acquire="-n --nb --nonblock --nonblocking --nowait $wait -s --shared -x -e --exclusive -E --conflict-exit-code --max-hold --slots --also"
     case $subcommand in
-    run) options="$general $service $lock --json $acquire -o --close --grace --on-lost --hold-at-least --repeat --receipt --metrics-dir --seal --once-per" ;;
+    run) options="$general $service $lock --json $acquire -o --close --grace --on-lost --hold-at-least --repeat --receipt --metrics-dir --seal --once-per --period-offset" ;;
     hold) options="$general $service $lock --json $acquire -d --detach --metrics-dir" ;;
     release | version) options="$general --json" ;;
     who | ls) options="$general $service --json $wait --slots" ;;

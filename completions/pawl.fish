@@ -54,6 +54,7 @@ complete -c pawl -n '__pawl_using run hold' -l max-hold -x -d 'hold at most this
 complete -c pawl -n '__pawl_using run hold who ls watch' -l slots -x -d 'number of slots of the semaphore'
 complete -c pawl -n '__pawl_using run hold' -l also -x -a '(__pawl_locks)' -d 'hold this lock too'
 complete -c pawl -n '__pawl_using run' -l once-per -x -d 'run only once in each period'
+complete -c pawl -n '__pawl_using run' -l period-offset -x -d 'allow for late or early starts'
 complete -c pawl -n '__pawl_using hold' -s d -l detach -d 'hold the lock in the background'
 complete -c pawl -n '__pawl_using run hold who watch break' -a '(__pawl_locks)' -d lock
 

@@ -28,8 +28,8 @@
  * example with pawl_close. The parent's locks stay held, and requests fail with PAWL_EINVALID.
  *
  * Side effects: The library prints nothing, reads no configuration, installs no signal handlers and
- * never exits. Its threads block all signals. It reads no environment variables, but libpq (PGHOST,
- * PGSSLMODE, ...), OpenSSL (SSL_CERT_FILE, SSL_CERT_DIR), tzset(3) and the resolver do. */
+ * never exits. Its threads block all signals. It reads only the environment variables of tzset(3).
+ * libpq (PGHOST, ...), OpenSSL (SSL_CERT_FILE, SSL_CERT_DIR) and the resolver read their own. */
 #ifndef PAWL_H
 #define PAWL_H
 #include <stddef.h>
@@ -69,7 +69,8 @@ enum pawl_code {
     PAWL_EINTERNAL,    /* out of memory or descriptors, or a bug in pawl */
     PAWL_EOVERLOAD,    /* the client already has max_pending acquisitions in progress */
     PAWL_ECLOSED,      /* the client has been shut down */
-    PAWL_EPENDING      /* not an error: the operation continues in the background */
+    PAWL_EPENDING,     /* not an error: the operation continues in the background */
+    PAWL_ESKIPPED      /* a start of a periodic job must not run, and no other host has run it */
 };
 
 typedef struct {
@@ -433,38 +434,46 @@ int pawl_release_after(pawl_lock *lock, int64_t delay_ms, int64_t wait_ms, pawl_
 
 /* --- once per period ---
  *
- * Call pawl_once_period, acquire an exclusive lock, and call pawl_once_check. Unless the period is
- * done, run the job, and call pawl_once_commit if it succeeds. Then release the lock. A crash
- * before the commit repeats the job, so use the period's `id` as an idempotency key.
+ * Call pawl_once_period when the job is started. Acquire an exclusive lock, waiting for at most
+ * the period's length, and call pawl_once_check. Unless the period is done, run the job, and call
+ * pawl_once_commit if it succeeds. Then release the lock. A crash before the commit repeats the
+ * job, so use the period's `id` as an idempotency key. pawl-run(1) explains how to choose a period.
  *
- * The record is the guarded resource "pawl-once:NAME" on the lock's service, or in the lock file's
- * directory. A set uses its first name. A check or commit opens its own connection, and retries for
- * `wait_ms` if the service is unreachable. `wait_ms` also limits each of up to four requests. */
+ * The record is the guarded resource "pawl-once:SECONDS:NAME" on the lock's service, or in the lock
+ * file's directory. SECONDS is the length. A set uses its first name. A check or commit opens its
+ * own connection, and retries for `wait_ms` if the service is unreachable. `wait_ms` also limits
+ * each of up to four requests. */
 
-/* The times are milliseconds since 1970, and start_ms <= now_ms < end_ms. */
+/* One start of a job. The times are milliseconds since 1970, and start_ms <= now_ms < end_ms. */
 typedef struct {
     size_t size;
     int64_t now_ms;
     int64_t start_ms;
     int64_t end_ms;
-    char id[40]; /* the start in RFC 3339 format */
+    int64_t length_ms; /* as requested; differs from end_ms - start_ms if the clock changes */
+    char id[40];       /* start_ms in RFC 3339 format */
 } pawl_period;
 #define PAWL_PERIOD_INIT                                                                           \
-    { sizeof(pawl_period), 0, 0, 0, "" }
+    { sizeof(pawl_period), 0, 0, 0, 0, "" }
 
-/* Gets the current period by this host's clock. Call it before acquiring the lock, so that a wait
- * cannot move the job into the next period. 24 hours mean the local calendar day (see tzset(3)).
- * Shorter periods are aligned to UTC. Does not contact the service. Thread-safe.
+/* Gets the current period by this host's clock. Periods begin when the local time of day (see
+ * tzset(3)) is `offset_ms` after a multiple of `period_ms`. A negative offset instead makes this
+ * start count as that much later. Call it before acquiring the lock, so that a wait cannot move the
+ * job into the next period. Does not contact the service. Thread-safe.
  *
  * Errors:
- *   PAWL_EINVALID      `period_ms` is not a whole number of seconds that divides 24 hours.
+ *   PAWL_EINVALID      `period_ms` is not whole seconds that divide 24 hours, `offset_ms` is not
+ *                      whole seconds and shorter than that, or the time zone cannot be loaded.
  *   PAWL_EUNSUPPORTED  The backend is Redlock or mem:, or the URL has token=off. */
-int pawl_once_period(pawl_client *client, int64_t period_ms, pawl_period *ret, pawl_error *error);
+int pawl_once_period(pawl_client *client, int64_t period_ms, int64_t offset_ms, pawl_period *ret,
+                     pawl_error *error);
 
-/* Sets *ret_done to 1 if `period` or a later one has been committed. Otherwise sets it to 0, and
- * earlier holders can no longer commit. Do not run the job after an error. Thread-safe.
+/* Sets *ret_done to 1 if `period` has been committed. Otherwise sets it to 0, and earlier holders
+ * can no longer commit. Do not run the job after an error. Thread-safe.
  *
  * Errors:
+ *   PAWL_ESKIPPED      The start is more than a length ago, a later period has been committed, or
+ *                      this host has committed the period for another start, 30 s or more apart.
  *   PAWL_ELOST         The lock is not held.
  *   PAWL_EUNREACHABLE  The record could not be read.
  *   PAWL_EDENIED       Access is denied. A PostgreSQL role needs `pawl guard install --grant`.
@@ -475,7 +484,8 @@ int pawl_once_check(pawl_lock *lock, const pawl_period *period, int64_t wait_ms,
 
 /* Records that `period` is done. The record never moves back. Idempotent and thread-safe.
  *
- * Errors: as for pawl_once_check. The period may have been recorded if a reply was lost. */
+ * Errors: as for pawl_once_check, except PAWL_ESKIPPED. The period may have been recorded if a
+ * reply was lost. */
 int pawl_once_commit(pawl_lock *lock, const pawl_period *period, int64_t wait_ms,
                      pawl_error *error);
 

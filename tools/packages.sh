@@ -4,7 +4,7 @@
 
 build_packages=(gcc libc6-dev meson ninja-build pkg-config libhiredis-dev libjansson-dev
     libnghttp2-dev libpq-dev libprotobuf-c-dev libssl-dev protobuf-c-compiler python3)
-quick_packages=("${build_packages[@]}" clang-format shellcheck g++ libcmocka-dev lua-check)
+quick_packages=("${build_packages[@]}" clang-format shellcheck g++ libcmocka-dev lua-check tzdata)
 test_packages=("${quick_packages[@]}" bats curl iproute2 jq mandoc openssl procps python3-jinja2
     python3-psycopg python3-redis sqlite3 strace util-linux
     etcd-client etcd-server nutcracker pgbouncer pgpool2 postgresql redis-sentinel redis-server

@@ -60,6 +60,9 @@ func (c *Client) acquire(
 	if options.err != nil {
 		return nil, options.err
 	}
+	if options.periodOffset != 0 {
+		return nil, newError(ErrInvalid, "PeriodOffset applies only to Once")
+	}
 	if ctx.Err() != nil {
 		return nil, contextError(ctx)
 	}

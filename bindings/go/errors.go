@@ -25,6 +25,7 @@ const (
 	ErrInternal    Code = C.PAWL_EINTERNAL    // out of memory or descriptors, or a bug in pawl
 	ErrOverload    Code = C.PAWL_EOVERLOAD    // Config.MaxPending acquisitions are in progress
 	ErrClosed      Code = C.PAWL_ECLOSED      // the client or guard is closed
+	ErrSkipped     Code = C.PAWL_ESKIPPED     // Once dropped a call that no other host has run
 	ErrReleased    Code = -1                  // Unlock has been called
 )
 

@@ -18,31 +18,49 @@ type Period struct {
 // A Job is the work of [Client.Once]. Its context is cancelled if the lock is lost.
 type Job func(ctx context.Context, lock *Lock, period Period) error
 
+// PeriodOffset lets the periods of [Client.Once] begin later. A negative offset instead makes the
+// call count as that much later. It must be whole seconds, and shorter than the period. Other
+// methods refuse it.
+func PeriodOffset(offset time.Duration) Option {
+	return func(o *lockOptions) { o.periodOffset = offset }
+}
+
 // Once acquires the lock name and calls job, unless a job has already succeeded in the current
 // period on any host. It reports whether it called job. If job fails or crashes, the period stays
 // open, so use the period's ID as an idempotency key. If Once fails after job has succeeded, the
 // period may have been recorded.
 //
-// The length must be a whole number of seconds that divides 24 hours. 24 hours mean the local
-// calendar day, and shorter periods are aligned to UTC. Redlock fails with [ErrUnsupported].
+// The length must be a whole number of seconds that divides 24 hours. Periods follow the local
+// clock; see pawl-run(1) and [PeriodOffset]. Once waits for at most one length, and then fails with
+// [ErrTimeout]. It fails with [ErrSkipped] if a later period is done, or if this host has used the
+// period for a call 30 s or more apart. Redlock fails with [ErrUnsupported].
 func (c *Client) Once(
 	ctx context.Context, name string, length time.Duration, job Job, options ...Option,
 ) (ran bool, err error) {
-	if collected := collectOptions(options); collected.shared || collected.slots > 1 {
+	collected := collectOptions(options)
+	if collected.shared || collected.slots > 1 {
 		return false, newError(ErrInvalid, "Once needs an exclusive lock; remove Shared and Slots")
 	}
 
 	period := C.pawl_period{size: C.sizeof_pawl_period}
 	err = c.use(func(handle *C.pawl_client) error {
 		return call(func(e *C.pawl_error) C.int {
-			return C.pawl_once_period(handle, milliseconds(length), &period, e)
+			offsetMs := C.int64_t(collected.periodOffset.Milliseconds())
+			return C.pawl_once_period(handle, milliseconds(length), offsetMs, &period, e)
 		})
 	})
+
+	// A limited wait retries until it ends, which would hide a wrong URL for a whole period.
+	if _, limited := ctx.Deadline(); err == nil && !limited {
+		err = c.Connect(ctx)
+	}
 	if err != nil {
 		return false, err
 	}
 
-	lock, err := c.Lock(ctx, name, options...)
+	waitMs := min(timeLeft(ctx, C.PAWL_FOREVER), period.length_ms)
+	collected.periodOffset = 0
+	lock, err := c.acquire(ctx, name, waitMs, collected)
 	if err != nil {
 		return false, err
 	}

@@ -14,6 +14,8 @@ type lockOptions struct {
 	fixed   bool
 	label   string
 	err     error
+
+	periodOffset time.Duration
 }
 
 func collectOptions(options []Option) (collected lockOptions) {

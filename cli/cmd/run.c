@@ -23,8 +23,9 @@ static const char usage[] =
     "  -x, -e, --exclusive       acquire an exclusive lock (default)\n"
     "      --slots N             allow N holders at once; CMD gets PAWL_SLOT, from 1 to N\n"
     "      --also NAME           hold this lock too; CMD gets PAWL_TOKEN_2 and so on; repeatable\n"
-    "      --once-per DUR        exit with 0 if CMD has already succeeded in this period\n"
-    "  -E, --conflict-exit-code N  exit with N instead of 123 (busy) and 124 (timed out)\n"
+    "      --once-per DUR        run CMD on only one host in each period of the local clock\n"
+    "      --period-offset DUR   allow for starts that are late (12h) or early (-1m)\n"
+    "  -E, --conflict-exit-code N  exit with N instead of 118, 123 and 124\n"
     "  -o, --close               accepted as in flock; CMD never inherits the lock\n"
     "  -t, --ttl 15s             how long the lock outlives a dead holder (not for file:)\n"
     "      --max-hold DUR        terminate CMD after this long\n"
@@ -41,9 +42,9 @@ static const char usage[] =
     "  -v, -q                    print more or fewer messages\n"
     "      --json, --log json    print messages as JSON\n"
     "\n"
-    "Exit: the status of CMD, or 128+n if signal n ended it. Otherwise: 119 refused,\n"
-    "120 unreachable or denied, 121 refused by --seal, 122 lock lost, 123 busy, 124 timed out,\n"
-    "125 pawl failed, 126 CMD cannot be executed, 127 CMD not found.\n";
+    "Exit: the status of CMD, or 128+n if signal n ended it. Otherwise: 118 skipped by\n"
+    "--once-per, 119 refused, 120 unreachable or denied, 121 refused by --seal, 122 lock lost,\n"
+    "123 busy, 124 timed out, 125 pawl failed, 126 CMD cannot be executed, 127 CMD not found.\n";
 
 /* Options that are validated before they are applied to struct run_options. */
 struct raw_options {
@@ -52,6 +53,7 @@ struct raw_options {
     bool no_fork;
     bool unlock;
     const char *on_lost;
+    const char *period_offset;
 };
 
 static int apply_raw_options(struct run_options *options, const struct raw_options *raw) {
@@ -70,6 +72,15 @@ static int apply_raw_options(struct run_options *options, const struct raw_optio
     else if (raw->on_lost && strcmp(raw->on_lost, "term") != 0)
         return log_error(EXIT_FAILED, NULL, "run: --on-lost '%s': must be term or kill",
                          raw->on_lost);
+    if (raw->period_offset) {
+        bool negative = *raw->period_offset == '-';
+        if (!parse_duration(raw->period_offset + negative, &options->period_offset_ms))
+            return log_error(EXIT_FAILED, NULL,
+                             "run: --period-offset '%s': must be a duration, such as 12h or -1m",
+                             raw->period_offset);
+        if (negative) options->period_offset_ms = -options->period_offset_ms;
+    }
+
     if (options->max_hold_ms && options->hold_at_least_ms > options->max_hold_ms)
         return log_error(EXIT_FAILED, NULL, "run: --hold-at-least is longer than --max-hold");
     return 0;
@@ -117,6 +128,7 @@ static int parse_arguments(int argc, char **argv, struct run_options *options) {
         {"slots", OPT_NUMBER, &options->slots, 1, PAWL_MAX_SLOTS},
         {"also", OPT_LIST, &options->also, 0, 0},
         {"once-per", OPT_DURATION, &options->period_ms, 1000, 0},
+        {"period-offset", OPT_TEXT, &raw.period_offset, 0, 0},
         {"o close", OPT_ON, &raw.close, 0, 0},
         {"F no-fork", OPT_ON, &raw.no_fork, 0, 0},
         {"unlock", OPT_ON, &raw.unlock, 0, 0},

@@ -24,6 +24,8 @@ int exit_code(int pawl_code) {
         return EXIT_BUSY;
     case PAWL_ETIMEOUT:
         return EXIT_TIMEOUT;
+    case PAWL_ESKIPPED:
+        return EXIT_SKIPPED;
     case PAWL_ELOST:
         return EXIT_LOST;
     case PAWL_EUNREACHABLE:

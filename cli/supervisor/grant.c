@@ -17,6 +17,7 @@ static const char *find_conflict(const struct run_options *options) {
         return "--slots cannot be combined with --also; use "
                "pawl run --slots N NAME pawl run --also B A";
 
+    if (options->period_offset_ms && !options->period_ms) return "--period-offset needs --once-per";
     if (options->period_ms && options->shared)
         return "--once-per needs a single holder; omit --shared, or use "
                "pawl run --once-per DUR OTHER pawl run -s NAME";

@@ -127,7 +127,7 @@ void progress_describe_holder(pawl_client *client, struct run *run, int code) {
     char waited[32];
     struct run_result *result = &run->shared->result;
     struct progress progress = {.client = client, .run = run, .own_pid = run->frontend};
-    if (!run->stderr_terminal && !log_settings.verbose && run->receipt_fd < 0) return;
+    if (!report_prints_conflicts(run) && run->receipt_fd < 0) return;
 
     pawl_error error = PAWL_ERROR_INIT;
     if (inspect_holders(&progress, &error) || !*progress.holder) return;

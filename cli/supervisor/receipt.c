@@ -74,6 +74,8 @@ static const char *outcome_name(const struct run_result *result) {
         return "busy";
     case PAWL_ETIMEOUT:
         return "timeout";
+    case PAWL_ESKIPPED:
+        return "skipped";
     case PAWL_ELOST:
         return "lost";
     case PAWL_EUNREACHABLE:

@@ -120,12 +120,24 @@ static const char *command_name(const struct run *run) {
     return slash && slash[1] ? slash + 1 : run->options.command[0];
 }
 
+/* Cron would mail every message. With --once-per, a conflict can mean that nobody runs the job. */
+bool report_prints_conflicts(const struct run *run) {
+    if (log_settings.verbose) return true;
+    return !log_settings.quiet && (run->stderr_terminal || run->options.period_ms);
+}
+
 static int report_not_acquired(const struct run *run, const struct run_result *result) {
     int code = exit_code(result->code);
-    if (result->code != PAWL_EBUSY && result->code != PAWL_ETIMEOUT)
-        return log_error(code, run->options.name, "%s", result->text);
-    if ((run->stderr_terminal && !log_settings.quiet) || log_settings.verbose)
-        log_error(code, run->options.name, "%s", result->text);
+    bool is_conflict = code == EXIT_BUSY || code == EXIT_TIMEOUT || code == EXIT_SKIPPED;
+    if (!is_conflict) return log_error(code, run->options.name, "%s", result->text);
+
+    if (report_prints_conflicts(run)) {
+        if (*result->period.id && code != EXIT_SKIPPED)
+            log_error(code, run->options.name, "skipped in the period %s: %s", result->period.id,
+                      result->text);
+        else
+            log_error(code, run->options.name, "%s", result->text);
+    }
     return run->options.conflict_code >= 0 ? run->options.conflict_code : code;
 }
 

@@ -53,6 +53,7 @@ struct run_options {
     struct option_list also;
     int64_t slots;     /* 0 without --slots */
     int64_t period_ms; /* 0 without --once-per */
+    int64_t period_offset_ms;
 };
 
 enum run_phase {
@@ -249,6 +250,9 @@ int64_t deadlines_poll_ms(const struct run *run, int64_t remaining_ns);
 
 /* Logs the result and returns the exit code. This is the only report function that may block. */
 int report_result(const struct run *run, const struct run_result *result);
+
+/* Returns whether a busy lock, a timeout and a skipped start are logged. */
+bool report_prints_conflicts(const struct run *run);
 
 /* Warns that pawl is waiting for a process that it cannot kill. */
 void report_survivor(const struct run *run, pid_t pid);

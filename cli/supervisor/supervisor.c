@@ -197,6 +197,19 @@ static void explain_missing_seal(const struct run_options *options, pawl_error *
              " (--shared rules out --seal; omit --shared, or use --for efficiency)");
 }
 
+/* Ends the wait when the next start replaces this one, so that waiters do not accumulate. */
+static int begin_period(struct supervisor *self, pawl_acquire_options *acquire_options,
+                        pawl_error *error) {
+    const struct run_options *options = &self->run->options;
+    int code = pawl_once_period(self->client, options->period_ms, options->period_offset_ms,
+                                &self->shared->result.period, error);
+    acquire_options->wait_ms = min_i64(options->wait_ms, options->period_ms);
+
+    /* A limited wait retries until it ends, which would hide a wrong URL for a whole period. */
+    if (!code && options->wait_ms == PAWL_FOREVER) code = pawl_connect(self->client, 0, error);
+    return code;
+}
+
 static bool open_and_acquire(struct supervisor *self) {
     pawl_options options;
     pawl_acquire_options acquire_options = PAWL_ACQUIRE_INIT;
@@ -217,9 +230,7 @@ static bool open_and_acquire(struct supervisor *self) {
 
     int code = pawl_open(self->run->options.common.url, &options, &self->client, &error);
     if (code) explain_missing_seal(&self->run->options, &error);
-    if (!code && self->run->options.period_ms)
-        code = pawl_once_period(self->client, self->run->options.period_ms,
-                                &self->shared->result.period, &error);
+    if (!code && self->run->options.period_ms) code = begin_period(self, &acquire_options, &error);
     if (!code) {
         struct progress *progress = NULL;
         if (report_status_interval_ms(self->run))
@@ -245,10 +256,8 @@ static bool check_period(struct supervisor *self) {
     int done = 0;
     int code = pawl_once_check(self->lock, &result->period, PERIOD_CHECK_TIMEOUT_MS, &done, &error);
     if (code) set_not_acquired(self, code, &error);
-    if (done) {
-        grant_record(&self->run->options, self->lock, result);
-        result->outcome = OUTCOME_DONE;
-    }
+    if (done) result->outcome = OUTCOME_DONE;
+    if (done || code == PAWL_ESKIPPED) grant_record(&self->run->options, self->lock, result);
     return code == PAWL_OK && !done;
 }
 

@@ -1,11 +1,14 @@
 /* The LD_PRELOAD library that shifts the wall clock. See skew.h. */
+#undef _FORTIFY_SOURCE /* it would define gethostname inline */
 #include "lab/harness/skew.h"
 #include <fcntl.h>
 #include <stdint.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <sys/mman.h>
 #include <sys/syscall.h>
 #include <sys/time.h>
+#include <sys/utsname.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -14,6 +17,7 @@
 EXPORT int clock_gettime(clockid_t clock, struct timespec *ret);
 EXPORT int gettimeofday(struct timeval *ret, void *zone);
 EXPORT time_t time(time_t *ret);
+EXPORT int gethostname(char *ret, size_t size);
 
 static const volatile struct skew_file *skew; /* NULL if the file is not mapped */
 
@@ -59,4 +63,13 @@ time_t time(time_t *ret) {
     clock_gettime(CLOCK_REALTIME, &now);
     if (ret) *ret = now.tv_sec;
     return now.tv_sec;
+}
+
+int gethostname(char *ret, size_t size) {
+    struct utsname system;
+    const char *host = getenv("PAWL_TEST_HOST");
+    if (uname(&system)) return -1;
+
+    snprintf(ret, size, "%s", host ? host : system.nodename);
+    return 0;
 }

@@ -2,7 +2,7 @@
  *
  * The preloaded library (skew.c) reads an offset from a mapped file and adds it to the results of
  * gettimeofday, time and clock_gettime(CLOCK_REALTIME). Monotonic clocks are unaffected. A test
- * should first assert that the server sees the shift. */
+ * should first assert that the server sees the shift. PAWL_TEST_HOST replaces the host name. */
 #ifndef PAWL_LAB_HARNESS_SKEW_H
 #define PAWL_LAB_HARNESS_SKEW_H
 #include "lab/harness/server.h"

@@ -1,5 +1,5 @@
-/* Once per period. A guard record on the lock's own service stores the last completed period as
- * "START END\n", in milliseconds since 1970. An empty record means that there is none.
+/* Once per period. base/period.h has the model. A guard record on the lock's own service stores a
+ * struct period_record as "START END NOW HOST\n". An empty record means that there is none.
  *
  * Periods follow the caller's clock. Cron starts a job just after a boundary by that clock, which
  * can be just before the boundary by the service's clock. */
@@ -19,15 +19,16 @@
 #include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <unistd.h>
 
-#define RESOURCE_PREFIX "pawl-once:"
 #define RETRY_INTERVAL_MS 100
-#define RECORD_TEXT_SIZE 48
+#define RECORD_TEXT_SIZE 160
 
 /* One check or commit. */
 struct once {
     pawl_lock *lock;
     pawl_period period;
+    struct period_record own; /* what a commit stores */
     bool commit;
     struct record_location location; /* the directory is "" if a server stores the record */
     char resource[GUARD_NAME_MAX + 1];
@@ -51,7 +52,7 @@ static int check_service(const struct service *service, pawl_error *error) {
 static int check_arguments(const struct once *once, pawl_error *error) {
     const pawl_period *period = &once->period;
     if (period->start_ms < 0 || period->now_ms < period->start_ms ||
-        period->now_ms >= period->end_ms)
+        period->now_ms >= period->end_ms || period->length_ms <= 0)
         return error_set(error, PAWL_EINVALID, NULL,
                          "the period is invalid; get it from pawl_once_period");
     if (once->lock->request.shared || pawl_slot(once->lock))
@@ -65,12 +66,14 @@ static int check_arguments(const struct once *once, pawl_error *error) {
 
 static void name_resource(struct once *once) {
     const char *name = once->location.name;
-    size_t size = sizeof once->resource;
-    if ((size_t)snprintf(once->resource, size, RESOURCE_PREFIX "%s", name) < size) return;
+    size_t used = (size_t)sprintf(once->resource, GUARD_PERIOD_PREFIX "%" PRId64 ":",
+                                  once->period.length_ms / 1000);
+    size_t size = sizeof once->resource - used;
+    if ((size_t)snprintf(once->resource + used, size, "%s", name) < size) return;
 
     unsigned char digest[32];
     sha256(name, strlen(name), digest);
-    hex_encode(digest, sizeof digest, once->resource + strlen(RESOURCE_PREFIX));
+    hex_encode(digest, sizeof digest, once->resource + used);
 }
 
 /* Fails unless the lock is held. */
@@ -133,15 +136,25 @@ static int open_guard(const struct once *once, int64_t deadline_ns, pawl_guard *
 
 /* --- reading and writing it --- */
 
-static bool parse_record(const pawl_guard_record *record, pawl_period *ret) {
+static struct period_record describe_start(const pawl_period *period) {
+    struct period_record record = {period->start_ms, period->end_ms, period->now_ms, ""};
+    gethostname(record.host, sizeof record.host - 1);
+
+    /* The record needs a name that is one line and not empty. */
+    record.host[strcspn(record.host, " \t\n")] = 0;
+    if (!*record.host) strcpy(record.host, "-");
+    return record;
+}
+
+static bool parse_record(const pawl_guard_record *record, struct period_record *ret) {
     char text[RECORD_TEXT_SIZE] = "";
     int used = 0;
     if (record->length >= sizeof text) return false;
 
     memcpy(text, record->data, record->length);
-    return sscanf(text, "%18" SCNd64 " %18" SCNd64 " %n", &ret->start_ms, &ret->end_ms, &used) ==
-               2 &&
-           (size_t)used == record->length && ret->start_ms < ret->end_ms;
+    int fields = sscanf(text, "%18" SCNd64 " %18" SCNd64 " %18" SCNd64 " %64s %n", &ret->start_ms,
+                        &ret->end_ms, &ret->now_ms, ret->host, &used);
+    return fields == 4 && (size_t)used == record->length && ret->start_ms < ret->end_ms;
 }
 
 static int refuse_record(const struct once *once, const char *problem, pawl_error *error) {
@@ -153,35 +166,54 @@ static int refuse_record(const struct once *once, const char *problem, pawl_erro
                      once->resource);
 }
 
-static int evaluate_record(struct once *once, const pawl_guard_record *record, pawl_error *error) {
+/* Sets once->done, or fails if the job must not run. */
+static int evaluate_record(struct once *once, const struct period_record *last, pawl_error *error) {
     const pawl_period *period = &once->period;
-    pawl_period last = PAWL_PERIOD_INIT;
-    if (record->length > 0 && !parse_record(record, &last))
-        return refuse_record(once, "the record is damaged", error);
-
-    /* Later periods may have been completed during a long wait, so read the clock again. */
-    int64_t ahead_ms = last.start_ms - max_i64(period->now_ms, clock_wall_us() / 1000);
-    if (ahead_ms > period->end_ms - period->start_ms) {
+    int64_t clock_ms = clock_wall_us() / 1000;
+    enum period_verdict verdict = period_judge(period, once->own.host, last, clock_ms);
+    if (verdict == PERIOD_FUTURE) {
         char problem[256];
         snprintf(problem, sizeof problem,
-                 "%.100s recorded a period that starts %" PRId64
+                 "%s recorded a period that starts %" PRId64
                  " s in the future; correct that clock or this one",
-                 record->writer, ahead_ms / 1000);
+                 last->host, (last->start_ms - clock_ms) / 1000);
         return refuse_record(once, problem, error);
     }
 
-    once->done = period->now_ms < last.end_ms;
-    return PAWL_OK;
+    once->done = verdict != PERIOD_DUE && verdict != PERIOD_EXPIRED;
+    if (once->commit) return PAWL_OK;
+
+    switch (verdict) {
+    case PERIOD_EXPIRED:
+        return error_set(error, PAWL_ESKIPPED, NULL,
+                         "the start was %" PRId64 " s ago, which is longer than a period",
+                         (clock_ms - period->now_ms) / 1000);
+    case PERIOD_REPEATED:
+        return error_set(error, PAWL_ESKIPPED, NULL,
+                         "this host has already run the job in this period, for a start %" PRId64
+                         " s apart; if both should run, shorten the period, or give it an offset "
+                         "so that no start is near a boundary",
+                         imaxabs(period->now_ms - last->now_ms) / 1000);
+    case PERIOD_OVERTAKEN:
+        return error_set(error, PAWL_ESKIPPED, NULL,
+                         "%s has already run the job for a later period; this start was delayed, "
+                         "or the clocks differ",
+                         last->host);
+    default:
+        return PAWL_OK;
+    }
 }
 
 static int read_record(struct once *once, pawl_guard *guard, pawl_error *error) {
-    pawl_guard_record *record;
+    pawl_guard_record *record = NULL;
+    struct period_record last = {0};
     int code = pawl_guard_get(guard, once->resource, &record, error);
-    if (code) return code;
+    if (code && code != PAWL_GNORECORD) return code;
 
-    code = evaluate_record(once, record, error);
+    bool damaged = record && record->length > 0 && !parse_record(record, &last);
     pawl_guard_free(record);
-    return code;
+    if (damaged) return refuse_record(once, "the record is damaged", error);
+    return evaluate_record(once, &last, error);
 }
 
 /* Every step is idempotent, so a failed attempt can be repeated. */
@@ -195,7 +227,7 @@ static int update_record(struct once *once, pawl_guard *guard, pawl_error *error
     /* The record only advances, so "done" is final and needs no seal. The record then keeps the
      * name of the writer that completed the period. */
     int code = read_record(once, guard, error);
-    if (once->done || (code && code != PAWL_GNORECORD)) return code;
+    if (code || once->done) return code;
 
     /* An earlier holder can still commit until the seal. */
     code = pawl_guard_seal(guard, &write, error);
@@ -203,8 +235,8 @@ static int update_record(struct once *once, pawl_guard *guard, pawl_error *error
     if (code || once->done || !once->commit) return code;
 
     char text[RECORD_TEXT_SIZE];
-    int length = snprintf(text, sizeof text, "%" PRId64 " %" PRId64 "\n", once->period.start_ms,
-                          once->period.end_ms);
+    int length = snprintf(text, sizeof text, "%" PRId64 " %" PRId64 " %" PRId64 " %s\n",
+                          once->own.start_ms, once->own.end_ms, once->own.now_ms, once->own.host);
     return pawl_guard_put(guard, &write, text, (size_t)length, error);
 }
 
@@ -234,7 +266,7 @@ static bool verify_or_mark_lost(pawl_lock *lock, int64_t wait_ms) {
 
 /* Translates the guard's results into those of a lock. */
 static int translate_code(pawl_lock *lock, int code, int64_t wait_ms) {
-    if (code == PAWL_ETIMEOUT || code == PAWL_GNORECORD) return PAWL_EUNREACHABLE;
+    if (code == PAWL_ETIMEOUT) return PAWL_EUNREACHABLE;
     if (code == PAWL_GSTALE && !verify_or_mark_lost(lock, wait_ms)) return PAWL_ELOST;
     return code >= PAWL_GSTALE ? PAWL_EUNSAFE : code;
 }
@@ -246,12 +278,16 @@ static int run_once(struct once *once, const pawl_period *period, int64_t wait_m
     if (code) return code;
 
     pawl_error cause = PAWL_ERROR_INIT;
+    once->own = describe_start(&once->period);
     code = update_with_retries(once, client_deadline(wait_ms).at_ns, &cause);
 
     /* The job starts next, but reading the record can take longer than the lock lasts. */
     if (!code && !once->commit && !once->done && pawl_check(once->lock) != PAWL_OK)
         code = error_set(&cause, PAWL_ELOST, NULL, "the lock was lost while its record was read");
     if (code == PAWL_OK) return PAWL_OK;
+    if (code == PAWL_ESKIPPED)
+        return error_set(error, code, NULL, "skipped in the period %.39s: %s", once->period.id,
+                         cause.message);
 
     return error_set(error, translate_code(once->lock, code, wait_ms), cause.node,
                      "cannot %s the period %.39s: %s", once->commit ? "record" : "check",
@@ -260,17 +296,13 @@ static int run_once(struct once *once, const pawl_period *period, int64_t wait_m
 
 /* --- public functions --- */
 
-PAWL_EXPORT int pawl_once_period(pawl_client *client, int64_t period_ms, pawl_period *ret,
-                                 pawl_error *error) {
-    if (!period_is_valid_length(period_ms))
-        return error_set(error, PAWL_EINVALID, NULL,
-                         "a period must be whole seconds and divide 24h, such as 15m, 6h or 24h; "
-                         "for a weekly job, use 24h and start it on one day of the week");
-
-    int code = check_service(&client->service, error);
+PAWL_EXPORT int pawl_once_period(pawl_client *client, int64_t period_ms, int64_t offset_ms,
+                                 pawl_period *ret, pawl_error *error) {
+    int code = period_check(period_ms, offset_ms, error);
+    if (!code) code = check_service(&client->service, error);
     if (code) return code;
 
-    pawl_period period = period_containing(clock_wall_us() / 1000, period_ms);
+    pawl_period period = period_containing(clock_wall_us() / 1000, period_ms, offset_ms);
     abi_struct_write(ret, &period);
     return PAWL_OK;
 }

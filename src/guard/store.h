@@ -16,6 +16,9 @@
 #define GUARD_WRITER_MAX 255
 #define GUARD_SERVICE_MAX 31
 
+/* Resources with this prefix are the records of api/once.c. */
+#define GUARD_PERIOD_PREFIX "pawl-once:"
+
 /* The high-water mark of a resource, which is its record without the data. */
 struct guard_mark {
     int rule;     /* PAWL_RULE_DEFAULT if the resource has no record */

@@ -27,9 +27,18 @@ set_clock() {
     printf '%b' "$bytes" 1<>"clock-$1"
 }
 
+# on HOST ARGUMENT...: runs pawl with the name and the clock of a host.
+on() {
+    LD_PRELOAD=$SKEW_LIBRARY PAWL_TEST_SKEW=$PWD/clock-$1 PAWL_TEST_HOST=$1 "$PAWL_BIN" "${@:2}"
+}
+
 # run_on HOST ARGUMENT...: runs a job once per ten minutes by the host's clock.
-run_on() {
-    LD_PRELOAD=$SKEW_LIBRARY PAWL_TEST_SKEW=$PWD/clock-$1 "$PAWL_BIN" run --once-per 10m "${@:2}"
+run_on() { on "$1" run --once-per 10m "${@:2}"; }
+
+# at HOST TIME ARGUMENT...: runs a job that prints its period at a local time.
+at() {
+    set_clock "$1" "$(date -d "$2" +%s)"
+    on "$1" run "${@:3}" job printenv PAWL_PERIOD
 }
 
 @test "a job runs until it has succeeded once in the period" {
@@ -43,6 +52,68 @@ run_on() {
         jq -es 'map([.outcome, .recorded]) == [["ran", false], ["ran", true], ["done", false]]
             and all(.period)' receipt
     done
+}
+
+@test "jobs with different periods on one lock do not hide each other" {
+    for url in "${urls[@]}"; do
+        pawl run -u "$url" --once-per 1h backup true
+        run -0 daily -u "$url" backup echo full
+        [ "$output" = full ]
+    done
+}
+
+@test "a time zone that cannot be loaded is an error" {
+    TZ=Europe/Berln run -125 daily report touch ran
+    assert_output_contains Europe/Berln
+    TZ=Europe/Berlin TZDIR=$PWD run -125 daily report touch ran
+    assert_output_contains Europe/Berlin
+    [ ! -e ran ]
+}
+
+@test "a start that no other host has run is not skipped silently" {
+    needs_preload
+    at a 16:00:01 --once-per 1h
+    run -0 at b 16:05 --once-per 1h
+    [ -z "$output" ]
+
+    run -118 --separate-stderr at a 16:59:00 --once-per 1h --receipt receipt
+    assert_stderr_contains "this host has already run"
+    jq -e '.outcome == "skipped"' receipt
+    run -0 at a 16:59:00 --once-per 1h -q -E 0
+    [ -z "$output" ]
+
+    run -118 --separate-stderr at b 15:59:00 --once-per 1h
+    assert_stderr_contains "later period"
+}
+
+@test "an offset keeps a late or early start in its period" {
+    needs_preload
+    run -0 at a 13:04 --once-per 1h --period-offset 30m
+    assert_output_contains T12:30:00
+    run -0 at a 13:55 --once-per 1h --period-offset 30m
+    assert_output_contains T13:30:00
+
+    run -0 at a 15:00 --once-per 1h --period-offset -1m
+    run -0 at a 15:59:58 --once-per 1h --period-offset -1m
+    assert_output_contains T16:00:00
+}
+
+@test "a start behind a hung job gives up after one period, and says so" {
+    for url in "${urls[@]}"; do
+        pawl run -u "$url" hung env -u PAWL_LOCK timeout 30 \
+            sh -c 'pawl run -u "$0" --once-per 1s hung touch ran; echo $?' "$url" >status 2>log
+        [ "$(cat status)" = 124 ]
+        grep 'skipped in the period' log
+        [ ! -e ran ]
+    done
+
+    run -123 pawl run hung env -u PAWL_LOCK pawl run -n --once-per 24h hung touch ran
+    assert_output_contains "skipped in the period"
+}
+
+@test "an unreachable service is reported at once" {
+    [ -n "${PAWL_TEST_REDIS:-}" ] || skip "no redis-server"
+    run -120 timeout 60 pawl run --once-per 24h -u redis://127.0.0.1:1 report true
 }
 
 @test "an interrupted job that exits with 0 records nothing" {
@@ -80,7 +151,7 @@ run_on() {
 }
 
 @test "the job does not start if pawl is killed while it reads the record" {
-    pawl guard exec --lock report --token 1 dir:locks pawl-once:report -- \
+    pawl guard exec --lock report --token 1 dir:locks pawl-once:86400:report -- \
         timeout 60 sh -c 'touch entered; until [ -e go ]; do sleep 0.05; done' 3>&- &
     wait_until 30 test -e entered
     "$PAWL_BIN" run -v --once-per 24h --receipt receipt report true 2>log 3>&- &
@@ -107,6 +178,7 @@ start_hosts() {
 
 @test "five hosts with skewed clocks and failing jobs succeed exactly once in each period" {
     needs_preload
+    export TZ=UTC
     periods=3
     [ -z "${PAWL_TEST_FULL:-}" ] || periods=100
 
@@ -134,7 +206,7 @@ EOF
         done
 
         diff expected successes
-        jq -es 'all(.outcome == "ran" or .outcome == "done")' receipt
+        jq -es 'all(.outcome == "ran" or .outcome == "done" or .outcome == "skipped")' receipt
         jq -rs '"# \(.[0].url): \(length) starts, \(map(select(.exit != 0)) | length) failures, "
             + "\(map(select(.recorded)) | length) successes"' receipt >&3
     done
@@ -143,7 +215,7 @@ EOF
 @test "a wait across a boundary does not use up the next period" {
     needs_preload
     start=$((EPOCHSECONDS / 600 * 600 + 600))
-    set_clock a $((start + 10))
+    set_clock a $((start + 500))
     pawl run late timeout 60 sh -c 'until [ -e go ]; do sleep 0.05; done' 3>&- &
     wait_until 30 pawl who late
     run_on a late touch first 3>&- &
@@ -164,7 +236,7 @@ EOF
     run_on ahead future sleep 0
 
     run -119 --separate-stderr run_on right future touch ran
-    assert_stderr_contains "sleep (pid"
+    assert_stderr_contains "ahead recorded"
     assert_stderr_contains "in the future"
     [ ! -e ran ]
 
@@ -175,7 +247,7 @@ EOF
 
 @test "nothing runs if the record is damaged" {
     for url in "${urls[@]}"; do
-        pawl run -u "$url" damaged pawl guard put "${url/#file:/dir:}" pawl-once:damaged <<<yesterday
+        pawl run -u "$url" damaged pawl guard put "${url/#file:/dir:}" pawl-once:86400:damaged <<<yesterday
         run -119 daily -u "$url" damaged touch ran
         [ ! -e ran ]
     done

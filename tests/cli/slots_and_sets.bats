@@ -203,6 +203,8 @@ stop_all() {
 --once-per 1h --slots 2|omit --slots
 --once-per 1h --repeat|cron
 --once-per 7h|divide 24h
+--once-per 1h --period-offset 1h|shorter than the period
+--period-offset 1h|needs --once-per
 --once-per 0|1s or more
 --also a|give each name once
 --also redis://host|write -u URL

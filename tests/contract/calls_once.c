@@ -9,7 +9,7 @@ static pawl_client *open_with_period(void **state, pawl_period *ret) {
     pawl_client *client = call_open(*state);
     pawl_error error = PAWL_ERROR_INIT;
     *ret = (pawl_period)PAWL_PERIOD_INIT;
-    if (pawl_once_period(client, HOUR_MS, ret, &error) == PAWL_OK) return client;
+    if (pawl_once_period(client, HOUR_MS, 0, ret, &error) == PAWL_OK) return client;
 
     assert_int_equal(error.code, PAWL_EUNSUPPORTED);
     pawl_close(client);
@@ -50,10 +50,12 @@ static void test_once_record_only_advances(void **state) {
     lock = call_acquire(client, longest_name, AWAIT_MS);
     assert_int_equal(commit(lock, shift(period, -1)), PAWL_OK);
     assert_true(is_done(lock, period));
-    assert_true(is_done(lock, shift(period, -5)));
     assert_false(is_done(lock, shift(period, 1)));
 
     int done;
+    pawl_period earlier = shift(period, -5);
+    assert_int_equal(pawl_once_check(lock, &earlier, AWAIT_MS, &done, NULL), PAWL_ESKIPPED);
+
     assert_int_equal(commit(lock, shift(period, 5)), PAWL_OK);
     assert_int_equal(pawl_once_check(lock, &period, AWAIT_MS, &done, NULL), PAWL_EUNSAFE);
     pawl_close(client);
@@ -79,7 +81,7 @@ static void test_once_refuses_the_commit_of_an_earlier_holder(void **state) {
 static void test_once_needs_a_single_holder_and_a_valid_period(void **state) {
     pawl_period period;
     pawl_client *client = open_with_period(state, &period);
-    assert_int_equal(pawl_once_period(client, 7 * HOUR_MS, &period, NULL), PAWL_EINVALID);
+    assert_int_equal(pawl_once_period(client, 7 * HOUR_MS, 0, &period, NULL), PAWL_EINVALID);
 
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
     options.slots = 2;

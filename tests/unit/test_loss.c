@@ -201,7 +201,7 @@ static void test_fenced_commit_is_a_loss_when_the_server_is_unreachable(void **s
     /* Seal the record as the next holder would. */
     pawl_period period = PAWL_PERIOD_INIT;
     int done;
-    assert_int_equal(pawl_once_period(client, TTL_MS, &period, NULL), PAWL_OK);
+    assert_int_equal(pawl_once_period(client, TTL_MS, 0, &period, NULL), PAWL_OK);
     lock->grant.token++;
     assert_int_equal(pawl_once_check(lock, &period, WAIT_MS, &done, NULL), PAWL_OK);
     lock->grant.token--;
@@ -226,7 +226,7 @@ static void test_period_check_reports_a_loss_during_the_check(void **state) {
 
     pawl_period period = PAWL_PERIOD_INIT;
     int done;
-    assert_int_equal(pawl_once_period(client, TTL_MS, &period, NULL), PAWL_OK);
+    assert_int_equal(pawl_once_period(client, TTL_MS, 0, &period, NULL), PAWL_OK);
     assert_int_equal(pawl_once_check(lock, &period, WAIT_MS, &done, NULL), PAWL_ELOST);
 }
 

@@ -74,6 +74,12 @@ func TestOnceRepeatsOnlyAFailedJob(t *testing.T) {
 		equal(t, must(locks.Once(ctx, "once", time.Hour, succeed)), true)
 		ranAgain := must(locks.Once(ctx, "once", time.Hour, succeed))
 		equal(t, ranAgain, len(done) == 2) // the hour may have ended
+
+		holder := must(locks.Lock(ctx, "once"))
+		defer holder.Unlock()
+		expect(t, errorOf(locks.Once(ctx, "once", time.Second, fail)), pawl.ErrTimeout)
+		offset := pawl.PeriodOffset(time.Hour)
+		expect(t, errorOf(locks.Once(ctx, "once", time.Hour, fail, offset)), pawl.ErrInvalid)
 	}, "redlock")
 }
 

@@ -24,7 +24,7 @@ const COMMON_OPTIONS = {
   fixed: validate.flag,
 };
 const LOCK_OPTIONS = { ...COMMON_OPTIONS, mode: validate.mode, slots: validate.count };
-const ONCE_OPTIONS = { ...COMMON_OPTIONS, period: validate.duration };
+const ONCE_OPTIONS = { ...COMMON_OPTIONS, period: validate.duration, offset: validate.offset };
 const REPLY_OPTIONS = { timeout: validate.duration };
 
 function startAcquire(target, names, options, budget) {
@@ -114,10 +114,17 @@ class Client {
     validate.duration(options.period, 'period');
     validate.callback(callback, 'the callback');
 
-    const { period: duration, ...lockOptions } = options;
-    const { raw, ...period } = native.oncePeriod(this.#channel, duration);
-    const target = new Target(this.#channel);
+    const { period: duration, offset, ...lockOptions } = options;
+    const { raw, ...period } = native.oncePeriod(this.#channel, duration, offset);
 
+    if (!options.ifAvailable) {
+      // A limited wait retries until it ends, which would hide a wrong URL for a whole period.
+      const { timeout = Infinity } = options;
+      if (timeout === Infinity) await this.connect();
+      lockOptions.timeout = Math.min(timeout, duration);
+    }
+
+    const target = new Target(this.#channel);
     return await runLocked(target, name, lockOptions, async (lock) => {
       if (!lock || (await native.onceCheck(target, raw))) return { ran: false };
 

@@ -48,6 +48,10 @@ class ClosedError extends PawlError {
   code = 'PAWL_ECLOSED';
 }
 
+class SkippedError extends PawlError {
+  code = 'PAWL_ESKIPPED';
+}
+
 class StaleTokenError extends PawlError {
   code = 'PAWL_GSTALE';
 }
@@ -72,6 +76,7 @@ const CLASSES = {
   9: UnsupportedError,
   11: OverloadedError,
   12: ClosedError,
+  14: SkippedError,
   101: StaleTokenError,
   102: WrongLockError,
   103: BadTokenError,
@@ -95,6 +100,7 @@ module.exports = {
   UnsupportedError,
   OverloadedError,
   ClosedError,
+  SkippedError,
   StaleTokenError,
   WrongLockError,
   BadTokenError,

@@ -47,8 +47,10 @@ export interface LockOptions {
 }
 
 export interface OnceOptions extends Omit<LockOptions, 'mode' | 'slots'> {
-  /** Whole seconds that divide 24 h. 24 h is the local day. Shorter periods are aligned to UTC. */
+  /** Whole seconds that divide 24 h. Periods follow the local clock; see pawl-run(1). */
   period: number;
+  /** Whole seconds by which periods begin later. If negative, the call counts as later instead. */
+  offset?: number;
 }
 
 export interface ReplyOptions {
@@ -153,6 +155,9 @@ export class Client implements AsyncDisposable {
    * Like `request`, but skips `callback` if a holder has completed it in this period, or if
    * `ifAvailable` finds the lock busy. If `callback` fails or crashes, the next caller repeats it.
    * If this call rejects after `callback` has succeeded, the period may have been recorded.
+   * @throws {TimeoutError} The lock stayed busy for `timeout` or for one period.
+   * @throws {SkippedError} A later period is done, or this host has used the period for a call
+   *   30 s or more apart.
    * @throws {UnsupportedError} The backend is Redlock or `mem:`.
    */
   once<T>(
@@ -351,6 +356,11 @@ export class UnsupportedError extends PawlError {
 /** The client already has `maxPending` acquisitions in progress. */
 export class OverloadedError extends PawlError {
   readonly code: 'PAWL_EOVERLOAD';
+}
+
+/** `once` dropped a call that no other host has run. */
+export class SkippedError extends PawlError {
+  readonly code: 'PAWL_ESKIPPED';
 }
 
 /** The client or guard has been closed. */

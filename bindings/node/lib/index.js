@@ -22,6 +22,7 @@ exports.UnsafeError = errors.UnsafeError;
 exports.InvalidArgumentError = errors.InvalidArgumentError;
 exports.UnsupportedError = errors.UnsupportedError;
 exports.OverloadedError = errors.OverloadedError;
+exports.SkippedError = errors.SkippedError;
 exports.ClosedError = errors.ClosedError;
 exports.StaleTokenError = errors.StaleTokenError;
 exports.WrongLockError = errors.WrongLockError;

@@ -18,6 +18,7 @@ const duration = rule(
   'a non-negative number of milliseconds',
   (value) => typeof value === 'number' && value >= 0,
 );
+const offset = rule('a whole number of milliseconds', Number.isSafeInteger);
 // libpawl would replace 0 with its default.
 const positiveDuration = rule(
   'a positive number of milliseconds',
@@ -77,6 +78,7 @@ module.exports = {
   grant,
   integer,
   mode,
+  offset,
   oneOf,
   options,
   positiveDuration,

@@ -148,12 +148,13 @@ static int free_client(struct call *call) {
     return PAWL_OK;
 }
 
-/* (client, duration). `raw` is the struct for onceCheck and onceCommit. */
+/* (client, duration, offset). `raw` is the struct for onceCheck and onceCommit. */
 static int once_period(struct call *call) {
     napi_env env = call->env;
     pawl_period period = PAWL_PERIOD_INIT;
     int64_t period_ms = get_integer(call, call->args[1], 0);
-    int code = pawl_once_period(get_client(call), period_ms, &period, &call->error);
+    int64_t offset_ms = get_integer(call, call->args[2], 0);
+    int code = pawl_once_period(get_client(call), period_ms, offset_ms, &period, &call->error);
     if (code) return code;
 
     call->result = new_object(env);

@@ -68,6 +68,11 @@ for (const backend of ['file', 'redis', 'postgresql', 'etcd']) {
     const { value: first } = await hourly((lock, period) => period);
     assert.equal(first.end - first.start, HOUR);
     await hourly((lock, period) => assert.notEqual(period.id, first.id));
+
+    const shifted = await client.once(unique(), { period: HOUR, offset: 7000 }, (_, p) => p.start);
+    assert.equal(shifted.value.getSeconds(), 7);
+    await client.acquire(name);
+    await assert.rejects(client.once(name, { period: 1000 }, assert.fail), pawl.TimeoutError);
   });
 }
 

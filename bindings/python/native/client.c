@@ -113,11 +113,12 @@ static PyObject *inspect(PyObject *module, PyObject *args) {
 static PyObject *once_period(PyObject *module, PyObject *args) {
     pawl_client *client;
     long long period_ms;
-    if (!PyArg_ParseTuple(args, "O&L", to_client, &client, &period_ms)) return NULL;
+    long long offset_ms;
+    if (!PyArg_ParseTuple(args, "O&LL", to_client, &client, &period_ms, &offset_ms)) return NULL;
 
     pawl_period period = PAWL_PERIOD_INIT;
     pawl_error error = PAWL_ERROR_INIT;
-    int code = pawl_once_period(client, period_ms, &period, &error);
+    int code = pawl_once_period(client, period_ms, offset_ms, &period, &error);
     if (code) return raise_error(code, error.message);
     return Py_BuildValue("sy#", period.id, (const char *)&period, (Py_ssize_t)sizeof period);
 }

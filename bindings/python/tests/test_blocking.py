@@ -163,6 +163,12 @@ def test_once_repeats_only_a_failed_job(url, name, at_noon):
         assert client.once(name, day, lambda lock, period: lock.check())
         assert not client.once(name, day, lambda lock, period: 1 / 0)
 
+        periods = []
+        assert client.once(name, 60, lambda lock, period: periods.append(period), offset=7)
+        assert periods[0][17:19] == "07"
+        with pawl.Client(url) as other, other.lock(name), pytest.raises(pawl.Timeout):
+            client.once(name, 1, print)
+
 
 def test_inspection_and_metrics_show_a_holder(client, name):
     with client.lock(name, label="backup") as lock:

@@ -56,10 +56,12 @@ class AsyncClient(BaseClient):
         name: Names,
         period: Duration,
         job: Callable[[AsyncLock, str], Awaitable[object]],
+        *,
+        offset: Duration = 0,
         **options: Unpack[LockOptions],
     ) -> bool:
         """Like `Client.once`. Losing the lock cancels the job."""
-        period_id, current = self._current_period(period, options)
+        period_id, current = await asyncio.to_thread(self._begin_period, period, offset, options)
         async with self.lock(name, **options) as lock:
             if await asyncio.to_thread(_native.once_check, lock._handle, current):
                 return False

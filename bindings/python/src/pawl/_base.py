@@ -8,6 +8,7 @@ import math
 import os
 import sys
 import weakref
+from datetime import timedelta
 from types import FrameType
 from typing import Any, Generic, TypeVar
 
@@ -98,10 +99,24 @@ class BaseClient:
     def _inspect(self, name: str | None) -> list[Entry]:
         return [Entry(*fields) for fields in _native.inspect(self._handle, name)]
 
-    def _current_period(self, period: Duration, options: LockOptions) -> tuple[str, bytes]:
+    def _begin_period(
+        self, period: Duration, offset: Duration, options: LockOptions
+    ) -> tuple[str, bytes]:
+        """Return the current period, and limit the timeout in `options` to its length."""
         if options.get("shared") or options.get("slots", 1) > 1:
             raise InvalidArgument("once() needs an exclusive lock; remove shared and slots")
-        return _native.once_period(self._handle, to_ms("period", period))
+
+        period_ms = to_ms("period", period)
+        offset_s = offset.total_seconds() if isinstance(offset, timedelta) else offset
+        offset_ms = to_ms("offset", abs(offset_s)) * (-1 if offset_s < 0 else 1)
+        current = _native.once_period(self._handle, period_ms, offset_ms)
+        timeout = options.get("timeout")
+        if timeout is None:
+            # A limited wait retries until it ends, which would hide a wrong URL for a whole period.
+            _native.connect(self._handle)
+        if timeout is None or to_ms("timeout", timeout) > period_ms:
+            options["timeout"] = period
+        return current
 
 
 class BaseLock:

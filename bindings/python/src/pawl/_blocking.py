@@ -72,12 +72,14 @@ class Client(BaseClient):
         name: Names,
         period: Duration,
         job: Callable[[Lock, str], object],
+        *,
+        offset: Duration = 0,
         **options: Unpack[LockOptions],
     ) -> bool:
         """Call `job(lock, period_id)` under the lock, unless it has succeeded in this period.
 
-        `period` is a whole number of seconds that divides 24 hours. 24 hours mean the local
-        calendar day, and shorter periods are aligned to UTC. If the job raises or crashes, the
+        `period` is a whole number of seconds that divides 24 hours. Periods follow the local
+        clock. `offset` is --period-offset of pawl-run(1). If the job raises or crashes, the
         next caller repeats it. Use `period_id`, the period's start, as an idempotency key.
         If this call raises after the job has succeeded, the period may have been recorded.
 
@@ -85,10 +87,13 @@ class Client(BaseClient):
             Whether the job ran.
 
         Raises:
+            Timeout: The lock stayed busy for `timeout` or for one period.
+            Skipped: A later period is done, or this host has used the period for a call 30 s or
+                more apart.
             Unsupported: The backend is Redlock or mem:, or has no tokens.
         """
         _refuse_generator(job)
-        period_id, current = self._current_period(period, options)
+        period_id, current = self._begin_period(period, offset, options)
         with self.lock(name, **options) as lock:
             if _native.once_check(lock._handle, current):
                 return False

@@ -45,6 +45,10 @@ class ClientClosed(Error):
     """The client or guard has been closed."""
 
 
+class Skipped(Error):
+    """`once` dropped a call that no other host has run."""
+
+
 class Refused(Error):
     """A guard refused a write. Nothing was changed."""
 
@@ -73,6 +77,7 @@ _BY_CODE: dict[int, type[Error]] = {
     9: Unsupported,
     11: Overloaded,
     12: ClientClosed,
+    14: Skipped,
     101: StaleToken,
     102: WrongLock,
     103: BadToken,

@@ -94,10 +94,11 @@ static pawl_period read_period(JNIEnv *env, jbyteArray bytes) {
     return period;
 }
 
-jbyteArray NATIVE(period, jlong client, jlong period_ms) {
+jbyteArray NATIVE(period, jlong client, jlong period_ms, jlong offset_ms) {
     pawl_period period = PAWL_PERIOD_INIT;
     pawl_error error = PAWL_ERROR_INIT;
-    check(env, pawl_once_period(to_pointer(client), period_ms, &period, &error), error.message);
+    check(env, pawl_once_period(to_pointer(client), period_ms, offset_ms, &period, &error),
+          error.message);
     return new_bytes(env, &period, sizeof period);
 }
 

@@ -134,30 +134,42 @@ public final class Client implements AutoCloseable {
         return new FencedLock(this, name, holds);
     }
 
-    /** Like {@link #runOnce(String, Duration, LockOptions, Job)} with the default options. */
+    /** Like {@link #runOnce(String, Duration, Duration, LockOptions, Job)} with the defaults. */
     public <E extends Exception> boolean runOnce(String name, Duration period, Job<E> job)
             throws E, InterruptedException {
-        return runOnce(name, period, WAIT, job);
+        return runOnce(name, period, Duration.ZERO, WAIT, job);
     }
 
     /**
      * Runs a job under an exclusive lock, unless it has already succeeded in the current period.
      * If the job throws or crashes, the next call runs it again. If this call throws after the job
      * has succeeded, the period may have been recorded. Redlock and mem: are not supported.
+     * The wait for the lock ends after one period, with {@link LockTimeoutException}.
      *
-     * @param period whole seconds that divide 24 hours; 24 hours mean the operating system's local
-     *     calendar day, and shorter periods are aligned to UTC
+     * @param period whole seconds that divide 24 hours; periods follow the operating system's local
+     *     clock, as pawl-run(1) describes
+     * @param offset whole seconds by which the periods begin later; if it is negative, this call
+     *     counts as that much later instead
      * @return whether the job ran
+     * @throws SkippedException if a later period is done, or if this host has used the period for
+     *     a call 30 s or more apart
      */
     public <E extends Exception> boolean runOnce(
-            String name, Duration period, LockOptions options, Job<E> job)
+            String name, Duration period, Duration offset, LockOptions options, Job<E> job)
             throws E, InterruptedException {
         if (options.shared || options.slots > 1) {
             throw new IllegalArgumentException("runOnce cannot use shared mode or slots");
         }
 
-        byte[] current = handle.call(client -> Native.period(client, Native.millis(period)));
-        try (Held held = acquire(name, options)) {
+        long periodMs = Native.millis(period);
+        long offsetMs = offset.toMillis();
+        byte[] current = handle.call(client -> Native.period(client, periodMs, offsetMs));
+
+        // A limited wait retries until it ends, which would hide a wrong URL for a whole period.
+        if (options.timeoutMs == Native.FOREVER) connect();
+
+        LockOptions limited = options.timeoutMs > periodMs ? options.withTimeout(period) : options;
+        try (Held held = acquire(name, limited)) {
             Handle lock = held.acquisition.handle;
             if (lock.call(pointer -> Native.isPeriodDone(pointer, current))) return false;
 

@@ -99,6 +99,7 @@ final class Native {
             case 9 -> new UnsupportedOperationException(message);
             case 11 -> new OverloadedException(message);
             case 12 -> new ClosedException(message);
+            case 14 -> new SkippedException(message);
             case 101 -> new StaleTokenException(message);
             case 102 -> new WrongLockException(message);
             case 103, 105 -> new BadTokenException(message);
@@ -137,7 +138,7 @@ final class Native {
     static native void extend(long lock, long ttlMs);
     static native void releaseAfter(long lock, long delayMs);
 
-    static native byte[] period(long client, long periodMs);
+    static native byte[] period(long client, long periodMs, long offsetMs);
     static native String periodId(byte[] period);
     static native boolean isPeriodDone(long lock, byte[] period);
     static native void commitPeriod(long lock, byte[] period);

@@ -48,6 +48,12 @@ class BackendTest {
             Client.Job<RuntimeException> job = (lock, id) -> assertTrue(days.add(id));
             assertTrue(client.runOnce(name, day, job));
             assertFalse(client.runOnce(name, day, job) && client.runOnce(name, day, job));
+
+            assertThrows(IllegalArgumentException.class,
+                    () -> client.runOnce(name, day, day, new LockOptions(), job));
+            client.acquire(name);
+            assertThrows(LockTimeoutException.class,
+                    () -> client.runOnce(name, Duration.ofSeconds(1), job));
         }
     }
 
