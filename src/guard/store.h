@@ -11,13 +11,21 @@
 #include "base/url.h"
 #include "pawl_guard.h"
 #include <stdbool.h>
+#include <string.h>
 
 #define GUARD_NAME_MAX 512
 #define GUARD_WRITER_MAX 255
 #define GUARD_SERVICE_MAX 31
 
-/* Resources with this prefix are the records of api/once.c. */
+/* Resources with this prefix are the records of api/once.c. They protect no other data, so their
+ * seal concerns only the record. A server removes them some time after their last change. That is
+ * long enough for the longest period, of 25 hours, and a wait of a day. */
 #define GUARD_PERIOD_PREFIX "pawl-once:"
+#define GUARD_PERIOD_KEEP_S 259200 /* three days */
+
+static inline bool guard_is_period_record(const char *resource) {
+    return strncmp(resource, GUARD_PERIOD_PREFIX, strlen(GUARD_PERIOD_PREFIX)) == 0;
+}
 
 /* The high-water mark of a resource, which is its record without the data. */
 struct guard_mark {

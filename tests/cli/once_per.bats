@@ -245,6 +245,45 @@ EOF
     [ -e ran ]
 }
 
+@test "no lock name occupies a record" {
+    for name in {,.}pawl-once:{,86400:}nightly.{record,lock}; do pawl run "$name" true; done
+    run -0 pawl run pawl-once:86400:nightly.lock pawl run --once-per 24h nightly echo ran
+    [ "$output" = ran ]
+}
+
+@test "a record expires on Redis and etcd" {
+    [ -n "${PAWL_TEST_REDIS:-}" ] && [ -n "${PAWL_TEST_ETCD:-}" ] || skip "needs both servers"
+    etcd() { ETCDCTL_API=3 etcdctl --endpoints "${PAWL_TEST_ETCD#etcd://}" "$@"; }
+
+    for command in false true; do
+        daily -u "$PAWL_TEST_REDIS" expiring "$command" || true
+        ttl=$(redis-cli -p "$PAWL_TEST_REDIS_PORT" TTL pawl:%g:pawl-once:86400:expiring)
+        ((ttl > 49 * 3600))
+
+        daily -u "$PAWL_TEST_ETCD" expiring "$command" || true
+        etcd get --prefix '' -w json | jq -e '[.kvs[] | select(.key | @base64d | test("once.*expiring"))]
+            | length == 1 and all(.lease)'
+    done
+}
+
+@test "a PostgreSQL record ignores the transactions of other locks, and removes old records" {
+    [ -n "${PAWL_TEST_POSTGRESQL:-}" ] || skip "no PostgreSQL"
+    sql() { psql -qXAt -v ON_ERROR_STOP=1 "$PAWL_TEST_POSTGRESQL" "$@"; }
+    daily -u "$PAWL_TEST_POSTGRESQL" order:1 true
+    daily -u "$PAWL_TEST_POSTGRESQL" order:2 true
+    sql -c "UPDATE pawl.guard_expiry SET at_us = at_us - 73 * 3600e6 WHERE resource ~ 'order:1'"
+
+    sql -c BEGIN -c "SELECT pawl.guard('r' || n, 'customer:' || n, 1) FROM generate_series(1, 100) n" \
+        -c "\\! pawl run --once-per 24h -u '$PAWL_TEST_POSTGRESQL' order:3 true && touch ran"
+    [ -e ran ]
+
+    for table in guarded guard_gate guard_expiry; do
+        run -0 sql -c "SELECT string_agg(right(resource, 1), '' ORDER BY resource)
+            FROM pawl.$table WHERE resource ~ 'order'"
+        [ "$output" = 23 ]
+    done
+}
+
 @test "nothing runs if the record is damaged" {
     for url in "${urls[@]}"; do
         pawl run -u "$url" damaged pawl guard put "${url/#file:/dir:}" pawl-once:86400:damaged <<<yesterday

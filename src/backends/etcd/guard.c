@@ -7,6 +7,7 @@
  * lock key, this rejects a holder that has lost its lock, even before another client acquires it.
  */
 #include "backends/etcd/cluster.h"
+#include "backends/etcd/fixed.h"
 #include "backends/etcd/identity.h"
 #include "backends/etcd/txn.h"
 #include "guard/record_codec.h"
@@ -213,9 +214,36 @@ struct swap {
     int64_t pending_revision;
 };
 
+/* Creates the lease with which the record of a period expires. It is never renewed or revoked. */
+static int create_lease(struct guard_store *store, struct deadline deadline, int64_t *ret,
+                        pawl_error *error) {
+    Pb__LeaseGrantRequest request = PB__LEASE_GRANT_REQUEST__INIT;
+    ProtobufCMessage *reply = NULL;
+    pawl_error cause = PAWL_ERROR_INIT;
+    request.ttl = GUARD_PERIOD_KEEP_S;
+
+    enum op_result result =
+        etcd_call(store->conn, &etcd_lease_grant, &request.base, deadline, &reply, &cause);
+    if (result == OP_OK) *ret = ((Pb__LeaseGrantResponse *)reply)->id;
+    protobuf_c_message_free_unpacked(reply, NULL);
+    if (result == OP_OK) return PAWL_OK;
+
+    if (!cause.code) etcd_protocol_error(store->conn->http, &cause);
+    etcd_disconnect(store->conn, CLOSE_NORMAL);
+    store->conn = NULL;
+    error_copy(error, &cause);
+    return cause.code;
+}
+
 /* Sets *ret_done to false if a key has changed since it was read. */
 static int compare_and_swap(struct guard_store *store, const struct swap *swap,
                             struct deadline deadline, bool *ret_done, pawl_error *error) {
+    int64_t lease = NO_LEASE;
+    int code = PAWL_OK;
+    if (guard_is_period_record(store->resource))
+        code = create_lease(store, deadline, &lease, error);
+    if (code) return code;
+
     struct txn txn;
     txn_init(&txn);
     txn_if_modified_at(&txn, text_bytes(swap->key), swap->revision);
@@ -224,12 +252,12 @@ static int compare_and_swap(struct guard_store *store, const struct swap *swap,
     if (swap->check_lock && store->lock_key)
         txn_if_created_at(&txn, text_bytes(store->lock_key), store->lock_revision);
 
-    txn_put(&txn, swap->key, binary_bytes(swap->value, swap->length), NO_LEASE);
+    txn_put(&txn, swap->key, binary_bytes(swap->value, swap->length), lease);
     if (swap->pending_key && swap->pending_revision)
         txn_delete(&txn, text_bytes(swap->pending_key));
 
     AUTO_TXN response = NULL;
-    int code = execute_with_retry(store, &txn, deadline, false, &response, error);
+    code = execute_with_retry(store, &txn, deadline, false, &response, error);
     if (code == PAWL_OK) *ret_done = response->succeeded;
     return code;
 }

@@ -5,8 +5,9 @@
  *   .pawl.new.NAME  the next record before the rename
  *
  * NAME is the resource name. Bytes other than [A-Za-z0-9._-], and a leading dot, are written as
- * %XX, so a name cannot escape the directory. A commit flushes the file before the rename and
- * the directory after it. */
+ * %XX, so a name cannot escape the directory. The record of a period is stored among lock files,
+ * so its NAME gets a leading dot, which no lock name has. A commit flushes the file before the
+ * rename and the directory after it. */
 #include "backends/file/directory.h"
 #include "backends/file/wait_queue.h"
 #include "base/sha256.h"
@@ -133,6 +134,7 @@ static void encode_name(const char *resource, char ret[MAX_STEM_LENGTH + 1]) {
     char escaped[3 * GUARD_NAME_MAX + 1] = "";
     size_t leading_dot = *resource == '.' ? 1 : 0;
     if (leading_dot) strcpy(escaped, "%2E");
+    if (guard_is_period_record(resource)) strcpy(escaped, ".");
     url_escape(escaped, sizeof escaped, resource + leading_dot, length - leading_dot, "._-");
     if (strlen(escaped) <= MAX_STEM_LENGTH) {
         strcpy(ret, escaped);

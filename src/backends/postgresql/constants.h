@@ -23,6 +23,7 @@
 
 #define MAX_LOCK_TIMEOUT_MS 2147483647
 #define MAX_ADVANCE_DAYS 3653  /* how far ahead of the clock pawl.advance may set the counter */
+#define PERIOD_KEEP_S 259200   /* GUARD_PERIOD_KEEP_S */
 #define FENCE_CACHE_BYTES 1200 /* size at which the setting pawl.fences_passed stops growing */
 
 #define SQLSTATE_UNDO_BLOCK "PW000" /* rolls back a PL/pgSQL block; never reaches a client */

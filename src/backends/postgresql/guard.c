@@ -1,5 +1,6 @@
 /* The PostgreSQL guard store. Each operation calls a function of sql/guard.sql in its own
  * transaction. The connection keeps no session state, so it works through any pooler. */
+#include "backends/postgresql/constants.h"
 #include "backends/postgresql/errors.h"
 #include "backends/postgresql/pooled.h"
 #include "backends/postgresql/postgresql.h"
@@ -13,6 +14,8 @@
 
 #define DATA_MAX (INT64_C(128) << 20) /* hex encoding doubles the size on the wire */
 #define GRACE_MS 500 /* lets the server time out first, because its error names the cause */
+
+_Static_assert(PERIOD_KEEP_S == GUARD_PERIOD_KEEP_S, "guard.sql needs the same time");
 
 /* The columns of a high-water mark. MARK_DATA follows them only when a record is read. */
 enum {

@@ -148,12 +148,13 @@ static int parse_script_reply(struct guard_store *store, const redisReply *reply
     return PAWL_EUNREACHABLE;
 }
 
-static int run_script(struct guard_store *store, const char *key,
+static int run_script(struct guard_store *store, const char *key, bool expires,
                       const struct guard_request *request, redisReply **ret, pawl_error *error) {
     static const char *const operations[] = {"seal", "put", "reset"};
     char token[24], options[64];
-    snprintf(options, sizeof options, "%d now=%" PRId64, request->fence.accept_jump != 0,
-             clock_wall_us());
+    int length = snprintf(options, sizeof options, "%d now=%" PRId64,
+                          request->fence.accept_jump != 0, clock_wall_us());
+    if (expires) sprintf(options + length, " keep=%d", GUARD_PERIOD_KEEP_S * 1000);
 
     struct resp_args args = {0};
     struct redis_command command = store->command;
@@ -201,7 +202,7 @@ static int redis_guard_execute(struct guard_store *store, const struct guard_tar
     char key[RECORD_KEY_SIZE];
     format_key(store, target->resource, key);
     check_role_when_due(store);
-    code = run_script(store, key, request, &reply, error);
+    code = run_script(store, key, guard_is_period_record(target->resource), request, &reply, error);
     if (code) return code;
 
     return parse_script_reply(store, reply, ret, error);

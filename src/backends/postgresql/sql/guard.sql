@@ -42,6 +42,14 @@ CREATE TABLE IF NOT EXISTS pawl.guard_gate (
   PRIMARY KEY (resource, token)
 );
 
+-- The records of periods (see src/guard/store.h) by their last change. An index on pawl.guarded
+-- would slow down the updates of all other records.
+CREATE TABLE IF NOT EXISTS pawl.guard_expiry (
+  resource text COLLATE "C" PRIMARY KEY,
+  at_us bigint NOT NULL,
+  UNIQUE (at_us, resource)
+);
+
 -- The writer's name for marks and messages.
 CREATE OR REPLACE FUNCTION pawl.worker() RETURNS text LANGUAGE plpgsql STABLE AS $$
 DECLARE
@@ -186,6 +194,22 @@ BEGIN
   END LOOP;
 END $$;
 
+-- Notes a change to the record of a period, and removes some records that have expired.
+CREATE OR REPLACE FUNCTION pawl.guard_expire(changed text, now_us bigint) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+  INSERT INTO pawl.guard_expiry VALUES (changed, now_us)
+    ON CONFLICT (resource) DO UPDATE SET at_us = excluded.at_us;
+
+  WITH expired AS (
+    SELECT resource FROM pawl.guard_expiry e JOIN pawl.guarded USING (resource)
+      WHERE e.at_us < now_us - @PERIOD_KEEP_S@ * 1000000::bigint
+      ORDER BY e.at_us LIMIT 100 FOR UPDATE SKIP LOCKED),
+  gates AS (DELETE FROM pawl.guard_gate WHERE resource = ANY (ARRAY(TABLE expired))),
+  marks AS (DELETE FROM pawl.guarded WHERE resource = ANY (ARRAY(TABLE expired)))
+  DELETE FROM pawl.guard_expiry WHERE resource = ANY (ARRAY(TABLE expired));
+END $$;
+
 -- A put or a seal, in a transaction of its own. Returns refusals instead of raising them, so that
 -- they can be logged. See guard_apply for the results.
 CREATE OR REPLACE FUNCTION pawl.guard_step(
@@ -197,6 +221,7 @@ CREATE OR REPLACE FUNCTION pawl.guard_step(
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
   request pawl.guarded;
+  is_period boolean := starts_with(resource COLLATE "C", 'pawl-once:');
 BEGIN
   PERFORM pawl.check_privileges();
 
@@ -212,6 +237,11 @@ BEGIN
     PERFORM set_config('lock_timeout', greatest(1, wait_ms)::text, true);
   END IF;
 
+  -- A seal would raise the lock's fence, and wait for transactions that never touch this record.
+  IF is_period AND verb = 'seal' THEN
+    verb := 'guard';
+  END IF;
+
   now_us := pawl.clock_us();
   request := ROW(resource, lock, token, rule, verb <> 'seal', verb = 'put',
     writer, now_us, service, data);
@@ -224,6 +254,8 @@ BEGIN
   IF answer NOT IN ('ok', 'again') THEN
     INSERT INTO pawl.refusal (answer, resource, lock, attempted, worker, current, writer)
       VALUES (answer, resource, lock, token, writer, mark_token, mark_writer);
+  ELSIF is_period THEN
+    PERFORM pawl.guard_expire(resource COLLATE "C", now_us);
   END IF;
 END $$;
 

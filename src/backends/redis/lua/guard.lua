@@ -10,8 +10,9 @@
 -- ARGV[4]  rule: ge, gt, or '' for the resource's rule, which is ge for a new one
 -- ARGV[5]  writer
 -- ARGV[6]  lock service, or '' if unknown
--- ARGV[7]  '1' accepts a token that is more than a day ahead, and '0' does not. This may follow:
+-- ARGV[7]  '1' accepts a token that is more than a day ahead, and '0' does not. These may follow:
 --            ' now=MICROSECONDS'  the caller's clock, for a server that refuses TIME in scripts
+--            ' keep=MILLISECONDS' the record expires after this time
 -- ARGV[8]  for put, the data. With KEYS[2], a command, followed by its arguments without the key.
 --
 -- Returns
@@ -29,9 +30,10 @@ local writer, service, options, payload = ARGV[5], ARGV[6], ARGV[7] or '0', ARGV
 local has_time, time = pcall(redis.call, 'TIME')
 local now = has_time and MICROSECONDS_FORMAT:format(time[1], time[2]) or options:match(' now=(%d+)')
 if not now then return redis.error_reply("ERR TIME is refused; add ' now=...' to ARGV[7]") end
+local keep_ms = options:match(' keep=(%d+)')
 
 -- Fast path: an ordinary put to an existing record with the rule ge. It avoids creating closures.
-if operation == 'put' and rule == '' and not data_key
+if operation == 'put' and rule == '' and not data_key and not keep_ms
     and #token == #MAX_TOKEN and not token:find('%D') then
   local stored_token, stored_lock, stored_rule, stored_used, stored_service =
     unpack(redis.call('HMGET', record_key, 'token', 'lock', 'rule', 'used', 'service'))
@@ -114,12 +116,12 @@ end
 if is_put and not data_key then
   redis.call('HSET', record_key, 'data', payload, 'lock', lock, 'token', token,
     'rule', rule, 'used', used, 'written', '1', 'by', writer, 'at', now, 'service', service)
-  return redis.status_reply('OK')
+else
+  redis.call('HSET', record_key, 'lock', lock, 'token', token, 'rule', rule,
+    'used', used, 'written', stored_written or '0', 'by', writer, 'at', now, 'service', service)
 end
-
-redis.call('HSET', record_key, 'lock', lock, 'token', token, 'rule', rule,
-  'used', used, 'written', stored_written or '0', 'by', writer, 'at', now, 'service', service)
-if operation == 'seal' then return redis.status_reply('OK') end
+if keep_ms then redis.call('PEXPIRE', record_key, keep_ms) end
+if not (is_put and data_key) then return redis.status_reply('OK') end
 
 -- Run the caller's command. unpack() raises an error if there are too many arguments.
 local FIRST_COMMAND_ARG = 9
