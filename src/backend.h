@@ -46,6 +46,7 @@ struct lock_request {
     unsigned char owner[16]; /* random ID of the attempt, reused by its retries */
     bool shared;
     bool fixed;     /* renewals can have different ttls; see lease_ops.renew */
+    bool may_delay; /* the lease is not fixed, but the last renewal can be a delayed release */
     bool will_wait; /* the caller will wait, so holder info may be deferred */
     /* With a shared lease, a small number that is unique among its attempts on this name, or 0. */
     int key_slot;
@@ -381,9 +382,9 @@ struct lock_ops {
 struct lease_ops {
     /* Renews `renewals`, but never recreates a lease. Their results count only after OP_OK.
      *
-     * For a `fixed` request, a renewal without `may_shorten` must not undo a longer one, even if it
-     * is delayed. With LEASE_SCOPE_SHARED, an entry whose lease has a `grant` moves that grant to a
-     * new lease of its own. The core sends one such extension at a time. */
+     * With `fixed` or `may_delay`, a renewal without `may_shorten` must not undo a longer one, even
+     * if it is late. With LEASE_SCOPE_SHARED, an entry whose lease has a `grant` moves that grant
+     * to a new lease of its own. The core sends one such extension at a time. */
     call_submit_fn *renew;
 
     /* The remaining operations are for LEASE_SCOPE_SHARED only. */

@@ -9,6 +9,10 @@
 
 /* --- the supervisor of pawl run --- */
 
+/* A flag of pawl_options that allows pawl_release_after for locks that are renewed automatically,
+ * if the backend has leases. The client must not acquire the same name again. */
+#define PAWL_DELAYS_RELEASES 0x10000u
+
 /* Milliseconds for which the lock would stay held if the network failed now. Equals
  * pawl_remaining_ms, except on PostgreSQL, where it counts down from the last confirmed ping.
  * There, 0 or less does not mean that the lock is lost (after a wait or a pause, for example), and

@@ -9,6 +9,8 @@
 #include <string.h>
 #include <unistd.h>
 
+enum { MAX_HOLD_AT_LEAST_MS = 24 * 3600 * 1000 }; /* the longest lease */
+
 static const char usage[] =
     "usage: pawl run [options] NAME [--] CMD [ARG...]\n"
     "       pawl run [options] NAME -c STRING\n"
@@ -81,6 +83,8 @@ static int apply_raw_options(struct run_options *options, const struct raw_optio
         if (negative) options->period_offset_ms = -options->period_offset_ms;
     }
 
+    if (options->hold_at_least_ms > MAX_HOLD_AT_LEAST_MS)
+        return log_error(EXIT_FAILED, NULL, "run: --hold-at-least must be 24h or less");
     if (options->max_hold_ms && options->hold_at_least_ms > options->max_hold_ms)
         return log_error(EXIT_FAILED, NULL, "run: --hold-at-least is longer than --max-hold");
     return 0;

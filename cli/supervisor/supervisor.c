@@ -220,6 +220,7 @@ static bool open_and_acquire(struct supervisor *self) {
 
     /* A guard provides the safety that the service cannot guarantee. */
     if (self->run->options.seals.count) options.flags |= PAWL_GUARDED;
+    if (self->run->options.hold_at_least_ms) options.flags |= PAWL_DELAYS_RELEASES;
     options.observe = events_observe;
 
     /* Listings show the frontend's pid, because only the frontend forwards signals. */
@@ -650,6 +651,20 @@ static void commit_period(struct supervisor *self) {
         result->period_recorded = true;
 }
 
+/* Returns how much of --hold-at-least remains. It applies once the command has been started. */
+static int64_t remaining_hold_ms(const struct supervisor *self) {
+    int64_t held_ms = (clock_now_ns() - self->granted_ns) / NS_PER_MS;
+    if (!self->started || self->shared->result.exec_errno) return 0;
+    if (!self->lock || pawl_check(self->lock) != PAWL_OK) return 0;
+    return max_i64(self->run->options.hold_at_least_ms - held_ms, 0);
+}
+
+static bool uses_lease(const struct supervisor *self) {
+    pawl_backend_info info = PAWL_BACKEND_INFO_INIT;
+    pawl_guarantees(self->client, &info);
+    return info.uses_lease;
+}
+
 /* Waits until --hold-at-least has elapsed, the lock is lost, or a signal cancels the wait. */
 static void hold_minimum_time(struct supervisor *self) {
     enum { SOCK, FRONTEND, TIMER, LOST, N_FDS };
@@ -669,6 +684,21 @@ static void hold_minimum_time(struct supervisor *self) {
     }
 }
 
+/* Releases the lock. The service keeps it busy for the rest of --hold-at-least, if it can. */
+static int release_after_hold(struct supervisor *self, int64_t timeout_ms, pawl_error *error) {
+    int64_t delay_ms = remaining_hold_ms(self);
+    if (delay_ms > 0 && uses_lease(self)) {
+        int code = pawl_release_after(self->lock, delay_ms, timeout_ms, error);
+        pawl_lock_unref(self->lock);
+        return code;
+    }
+
+    if (delay_ms > 0)
+        report_warning(self->run, "released before --hold-at-least has passed, because a lock "
+                                  "without a lease ends with its process");
+    return pawl_release(self->lock, timeout_ms, error);
+}
+
 static void release_lock(struct supervisor *self) {
     struct run_result *result = &self->shared->result;
     pawl_error error = PAWL_ERROR_INIT;
@@ -678,7 +708,7 @@ static void release_lock(struct supervisor *self) {
     if (self->lock) {
         int64_t timeout_ms =
             result->outcome == OUTCOME_LOST ? LOST_RELEASE_TIMEOUT_MS : release_timeout_ms(self);
-        code = pawl_release(self->lock, timeout_ms, &error);
+        code = release_after_hold(self, timeout_ms, &error);
         if (code && result->outcome == OUTCOME_RAN) {
             result->code = code;
             result->lost_reason = events_lost_reason(PAWL_LOST_REVOKED);
@@ -715,7 +745,7 @@ static void determine_outcome(struct supervisor *self) {
         if (!self->tree_dead)
             tree_describe(getpid(), result->left_behind, sizeof result->left_behind);
         if (self->run->options.period_ms && result->status == 0) commit_period(self);
-        if (self->run->options.hold_at_least_ms) hold_minimum_time(self);
+        if (remaining_hold_ms(self) > 0 && !uses_lease(self)) hold_minimum_time(self);
     }
 }
 
@@ -793,7 +823,8 @@ _Noreturn void supervisor_main(struct run *run, int sock) {
 
     if (run->options.max_hold_ms)
         self.max_hold_ns = clock_after_ms(self.granted_ns, run->options.max_hold_ms);
-    if (start_command(&self)) {
+    self.started = start_command(&self);
+    if (self.started) {
         open_event_fds(&self);
         supervise(&self);
         determine_outcome(&self);

@@ -24,6 +24,7 @@ struct supervisor {
     int64_t kill_ns;     /* when the tree gets SIGKILL; INT64_MAX until a shutdown begins */
     bool losing;         /* the lock is lost or about to expire */
     bool killing;        /* SIGKILL has been sent at least once */
+    bool started;        /* the command has been started */
     bool flush_requested;
     bool command_ended;
     bool tree_dead;

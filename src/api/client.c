@@ -10,6 +10,7 @@
 #include "core/wait.h"
 #include "core/worker.h"
 #include "os/clock.h"
+#include "pawl_private.h"
 #include <assert.h>
 #include <stdlib.h>
 #include <string.h>
@@ -58,7 +59,7 @@ static int check_options(pawl_client *client, pawl_error *error) {
     const pawl_options *options = &client->options;
     if (options->max_pending < 0)
         return error_set(error, PAWL_EINVALID, NULL, "max_pending must not be negative");
-    if (options->flags & ~(PAWL_ALL_EVENTS | PAWL_GUARDED))
+    if (options->flags & ~(PAWL_ALL_EVENTS | PAWL_GUARDED | PAWL_DELAYS_RELEASES))
         return error_set(error, PAWL_EINVALID, NULL, "unknown flags %#x in pawl_options",
                          options->flags);
     if (options->ttl_ms <= 0 || options->margin_ms < 0)

@@ -226,7 +226,7 @@ PAWL_EXPORT int pawl_release(pawl_lock *lock, int64_t wait_ms, pawl_error *error
 PAWL_EXPORT int pawl_release_after(pawl_lock *lock, int64_t delay_ms, int64_t wait_ms,
                                    pawl_error *error) {
     pawl_client *client = lock->client;
-    if (!lock->request.fixed)
+    if (!lock->request.fixed && !(lock->request.may_delay && client->service.ops->lease))
         return error_set(error, PAWL_EINVALID, NULL,
                          "cannot delay the release of a lock that is renewed automatically; "
                          "acquire it with a fixed lease");
@@ -238,7 +238,9 @@ PAWL_EXPORT int pawl_release_after(pawl_lock *lock, int64_t delay_ms, int64_t wa
     if (code) return code;
 
     lock_check_loss(lock);
-    if (lock->state == LOCK_HELD) {
+    if (!lock_extra(lock)) {
+        code = error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+    } else if (lock->state == LOCK_HELD) {
         if (delay_ms > 0) lock->extra->release_at_ns = clock_after_ms(clock_now_ns(), delay_ms);
         code = release(lock, wait_ms > 0 ? wait_ms : REQUEST_TIMEOUT_MS, error);
     } else {

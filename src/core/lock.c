@@ -3,6 +3,7 @@
 #include "os/clock.h"
 #include "os/poller.h"
 #include "os/random.h"
+#include "pawl_private.h"
 #include <assert.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -38,6 +39,7 @@ static pawl_lock *allocate(pawl_client *client, const char *name, const char *ho
         .name_len = name_size - 1,
         .shared = options->shared != 0,
         .ttl_ms = options->ttl_ms > 0 ? options->ttl_ms : client->options.ttl_ms,
+        .may_delay = client->options.flags & PAWL_DELAYS_RELEASES,
         .holder_info = has_label ? lock->name + name_size : client->holder_info,
     };
     random_bytes(lock->request.owner, sizeof lock->request.owner);

@@ -386,7 +386,7 @@ os.execv(sys.argv[1], ["pawl", "run", "n", "sh", "-c", "sh -c \"exit 3\"; exit $
 
 @test "--hold-at-least keeps the lock until the time elapses or a signal arrives" {
     rm -f done
-    "$PAWL" run --hold-at-least 10m n sh -c 'trap "" TERM; touch done' 3>&- &
+    "$PAWL" run --hold-at-least 10m n sh -c 'trap "" TERM; touch done' 2>log 3>&- &
     pid=$!
     wait_until 5 test -e done
     run -124 pawl run -w 0.3 n true
@@ -394,6 +394,7 @@ os.execv(sys.argv[1], ["pawl", "run", "n", "sh", "-c", "sh -c \"exit 3\"; exit $
     wait "$pid" && code=0 || code=$?
     pid=
     [ "$code" = 0 ]
+    grep 'released before --hold-at-least' log
     run -0 pawl run -n n true
     start=$(date +%s%N)
     run -0 pawl run --hold-at-least 0.3 n true

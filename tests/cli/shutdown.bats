@@ -272,3 +272,22 @@ EOF
     done
     [ "$status" = 122 ]
 }
+
+@test "with a lease, pawl exits with the command and --hold-at-least keeps the lock busy" {
+    [ -n "${PAWL_TEST_REDIS:-}" ] || skip "no redis-server"
+    hold() { timeout 60 "$PAWL_BIN" run -u "$url" --hold-at-least "$@"; }
+
+    [ -z "${PAWL_TEST_REDLOCK:-}" ] || pawl init "$PAWL_TEST_REDLOCK"
+    for url in "$PAWL_TEST_REDIS" ${PAWL_TEST_ETCD:-} ${PAWL_TEST_REDLOCK:-}; do
+        hold 14m plain true
+        hold 14m --also second first true
+        run -143 hold 14m ended sh -c 'kill $(cut -d" " -f4 /proc/$PPID/stat); exec sleep 60'
+        for name in plain first second ended; do
+            run -123 pawl run -n -u "$url" "$name" true
+        done
+        pawl who -u "$url" --json ended | jq -e '.holders[0].left_ms > 600000'
+
+        hold 300ms brief true
+        pawl run -w 60 -u "$url" brief true
+    done
+}

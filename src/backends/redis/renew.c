@@ -55,7 +55,8 @@ static struct redis_command build_command(const struct backend_conn *conn, struc
     for (int i = 0; i < n; i++) {
         const struct backend_lease *lease = renewals[i].lease;
         size_t ttl_length = 0;
-        if (lease->grant->request->fixed && !renewals[i].may_shorten)
+        const struct lock_request *request = lease->grant->request;
+        if ((request->fixed || request->may_delay) && !renewals[i].may_shorten)
             buffers[i].ttl[ttl_length++] = '>';
         ttl_length += resp_format_decimal((uint64_t)lease->ttl_ms, buffers[i].ttl + ttl_length);
         redis_format_grant(conn->backend, lease->grant, buffers[i].grant);

@@ -134,7 +134,7 @@ static void send_renewal(void *data) {
     const char *epoch = "";
 
     for (int i = 0; i < batch->n; i++)
-        if (batch->call->renewals[i].lease->grant->request->fixed ||
+        if (batch->may_shorten || batch->call->renewals[i].lease->grant->request->fixed ||
             batch->entries[i].ttl_ms > SHORT_TTL_MAX_MS)
             epoch = recovery_current_epoch(batch->fanout.conn);
     batch_commit(batch, epoch, 0, &handlers);
