@@ -18,7 +18,7 @@
 #define GUARD_SERVICE_MAX 31
 
 /* Resources with this prefix are the records of api/once.c. They protect no other data, so their
- * seal concerns only the record. A server removes them some time after their last change. That is
+ * seal concerns only the record. The store removes them some time after their last change. That is
  * long enough for the longest period, of 25 hours, and a wait of a day. */
 #define GUARD_PERIOD_PREFIX "pawl-once:"
 #define GUARD_PERIOD_KEEP_S 259200 /* three days */

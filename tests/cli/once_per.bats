@@ -249,6 +249,7 @@ EOF
     for name in {,.}pawl-once:{,86400:}nightly.{record,lock}; do pawl run "$name" true; done
     run -0 pawl run pawl-once:86400:nightly.lock pawl run --once-per 24h nightly echo ran
     [ "$output" = ran ]
+    ls locks/.pawl-once%3A86400%3Anightly.{record,lock} # the names that a sweep looks for
 }
 
 @test "a record expires on Redis and etcd" {

@@ -1,6 +1,7 @@
 /* Tests of held locks: duplicated descriptors, dead holders, replaced files, shared directories
  * and listing. */
 #include "backends/file/lockfile.h"
+#include "backends/file/sweep.h"
 #include "backends/file/token.h"
 #include "guard/store.h"
 #include "os/clock.h"
@@ -346,6 +347,47 @@ static void test_one_off_names_do_not_fill_the_directory(void **state) {
     contender_close(&client);
 }
 
+static void sweep_all_period_records(void) {
+    struct file_directory *directory;
+    assert_int_equal(directory_open(dir, false, &directory, NULL), PAWL_OK);
+    DIR *listing = opendir(dir);
+    for (struct dirent *entry; (entry = readdir(listing));)
+        sweep_period_record(directory, entry->d_name);
+    closedir(listing);
+    directory_close(directory);
+}
+
+static void test_sweep_removes_only_expired_period_records(void **state) {
+    (void)state;
+    static const struct {
+        const char *file;
+        int age_hours;
+        bool kept;
+    } files[] = {
+        {".pawl-once%3A60%3Aold.lock", 99, false},
+        {".pawl-once%3A60%3Aold.record", 73, false},
+        {".pawl-once%3A60%3Aused.lock", 99, true},
+        {".pawl-once%3A60%3Aused.record", 49, true},
+        {".pawl-once%3A60%3Alocked.lock", 99, true},
+        {".pawl-once%3A60%3Alocked.record", 99, true},
+        {"data.lock", 99, true},
+        {"data.record", 99, true},
+    };
+    for (size_t i = 0; i < sizeof files / sizeof *files; i++) {
+        struct timespec at = {.tv_sec = clock_wall_us() / 1000000 - files[i].age_hours * 3600};
+        write_file(in_dir(files[i].file), "", 0);
+        assert_int_equal(utimensat(AT_FDCWD, in_dir(files[i].file), (struct timespec[]){at, at}, 0),
+                         0);
+    }
+
+    int fd = open(in_dir(".pawl-once%3A60%3Alocked.lock"), O_RDWR | O_CLOEXEC);
+    assert_int_equal(fcntl(fd, F_OFD_SETLK, &(struct flock){.l_type = F_WRLCK, .l_len = 1}), 0);
+    sweep_all_period_records();
+    close(fd);
+    for (size_t i = 0; i < sizeof files / sizeof *files; i++)
+        assert_int_equal(access(in_dir(files[i].file), F_OK) == 0, files[i].kept);
+}
+
 /* The test stands in for a sweep that is paused while it has the file locked. */
 static void test_removal_does_not_make_a_free_lock_busy(void **state) {
     (void)state;
@@ -646,6 +688,7 @@ int main(void) {
         TEST(test_replaced_directory_is_reopened),
         TEST(test_removing_unused_files_preserves_mutual_exclusion),
         TEST(test_one_off_names_do_not_fill_the_directory),
+        TEST(test_sweep_removes_only_expired_period_records),
         TEST(test_removal_does_not_make_a_free_lock_busy),
         TEST(test_group_members_share_locks),
         TEST(test_files_are_private_by_default),
