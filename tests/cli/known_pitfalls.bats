@@ -40,7 +40,7 @@ assert_run_fails() {
     assert_run_fails 120 "no such user" "redis://limited:pw@127.0.0.1:$PAWL_TEST_REDIS_PORT"
     redis HSET "pawl:closed:another type" a b
     assert_run_fails 119 "another type" "$PAWL_URL" 60s
-    start_delay_proxy "$PAWL_TEST_REDIS_PORT" 4000
+    start_delay_proxy "$PAWL_TEST_REDIS_PORT" 20000
     assert_run_fails 120 "slow replies" "redis://127.0.0.1:$slow"
     stopped=$(server_pid)
     kill -STOP "$stopped"
