@@ -89,8 +89,7 @@ static void submit_read(struct listing *listing, struct lock_state *state, const
 
 static void request_lock_state(struct listing *listing, struct lock_state *state) {
     struct redis_keys keys;
-    struct resp_args unused;
-    redis_declare_keys(listing->conn, state->name, KEYS_HANDOVER, false, &keys, &unused);
+    redis_format_keys(listing->conn, state->name, KEYS_HANDOVER, false, &keys);
 
     state->error = (pawl_error)PAWL_ERROR_INIT;
     submit_read(listing, state, (const char *const[]){"GET", keys.lock, NULL}, &state->value);

@@ -31,33 +31,41 @@ void redis_format_token_keys(const struct backend_conn *conn, int slot,
     ret->counter_length = (size_t)(stpcpy(end, counter_suffix(conn)) - ret->counter);
 }
 
-/* Declares a key that has the lock's name, after `tag`. */
-static void declare_related_key(const struct backend_conn *conn, int slot, const char *tag,
-                                char key[REDIS_KEY_SIZE], struct resp_args *args) {
+/* Formats a key that has the lock's name, after `tag`. */
+static void format_related_key(const struct backend_conn *conn, int slot, const char *tag,
+                               const char *lock_key, char ret[REDIS_KEY_SIZE]) {
     size_t prefix_length = conn->config->prefix_length;
-    const char *lock_key = args->value[0];
-    size_t name_length = args->length[0] - prefix_length;
+    char *end = mempcpy(ret, lock_key, prefix_length);
+    strcpy(append_slot_tag(conn, slot, stpcpy(end, tag)), lock_key + prefix_length);
+}
 
-    char *end = mempcpy(key, lock_key, prefix_length);
-    end = append_slot_tag(conn, slot, stpcpy(end, tag));
-    memcpy(end, lock_key + prefix_length, name_length + 1);
-    resp_arg(args, key, (size_t)(end - key) + name_length);
+void redis_format_keys(const struct backend_conn *conn, const char *name, enum key_scope scope,
+                       bool shared, struct redis_keys *ret) {
+    size_t length = resp_lock_key(conn->config, name, strlen(name), ret->lock);
+    int slot = conn->spread ? redis_key_slot(ret->lock, length) : 0;
+
+    if (shared) {
+        format_related_key(conn, slot, LEASES_TAG, ret->lock, ret->leases);
+        format_related_key(conn, slot, READERS_TAG, ret->lock, ret->readers);
+    }
+    if (scope >= KEYS_HANDOVER) {
+        format_related_key(conn, slot, RESP_QUEUE_TAG, ret->lock, ret->queue);
+        redis_format_token_keys(conn, slot, &ret->token);
+    }
 }
 
 int redis_declare_keys(const struct backend_conn *conn, const char *name, enum key_scope scope,
                        bool shared, struct redis_keys *keys, struct resp_args *ret) {
-    size_t length = resp_lock_key(conn->config, name, strlen(name), keys->lock);
-    int slot = conn->spread ? redis_key_slot(keys->lock, length) : 0;
+    redis_format_keys(conn, name, scope, shared, keys);
 
     ret->n = 0;
-    resp_arg(ret, keys->lock, length);
+    resp_arg_string(ret, keys->lock);
     if (shared) {
-        declare_related_key(conn, slot, LEASES_TAG, keys->leases, ret);
-        declare_related_key(conn, slot, READERS_TAG, keys->readers, ret);
+        resp_arg_string(ret, keys->leases);
+        resp_arg_string(ret, keys->readers);
     }
     if (scope >= KEYS_HANDOVER) {
-        declare_related_key(conn, slot, RESP_QUEUE_TAG, keys->queue, ret);
-        redis_format_token_keys(conn, slot, &keys->token);
+        resp_arg_string(ret, keys->queue);
         resp_arg(ret, keys->token.counter, keys->token.counter_length);
     }
     if (scope == KEYS_GRANT) resp_arg(ret, keys->token.identity, keys->token.identity_length);

@@ -34,8 +34,12 @@ enum key_scope {
 void redis_format_token_keys(const struct backend_conn *conn, int slot,
                              struct redis_token_keys *ret);
 
-/* Starts the arguments of a script with the keys in `scope`, and returns their number. The
- * arguments point into `keys`, whose other members are left undefined. */
+/* Formats the keys in `scope`, and leaves the other members of `ret` undefined. */
+void redis_format_keys(const struct backend_conn *conn, const char *name, enum key_scope scope,
+                       bool shared, struct redis_keys *ret);
+
+/* Also starts the arguments of a script with those keys, and returns their number. The arguments
+ * point into `keys`. */
 int redis_declare_keys(const struct backend_conn *conn, const char *name, enum key_scope scope,
                        bool shared, struct redis_keys *keys, struct resp_args *ret);
 #endif

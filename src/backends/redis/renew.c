@@ -135,8 +135,7 @@ static void submit_next_step(struct backend_conn *conn, struct single_renewal *s
                              long long group_time) {
     const struct lock_request *request = request_of(single->renewal);
     struct redis_keys keys;
-    struct resp_args args;
-    redis_declare_keys(conn, request->name, KEYS_HOLDER, true, &keys, &args);
+    redis_format_keys(conn, request->name, KEYS_HOLDER, true, &keys);
 
     static const char *const kinds[RENEWAL_STEPS] = {"lock", "leases", "lock", "readers"};
     const char *step_keys[RENEWAL_STEPS] = {keys.lock, keys.leases, keys.lock, keys.readers};
@@ -144,7 +143,8 @@ static void submit_next_step(struct backend_conn *conn, struct single_renewal *s
     assert(step < RENEWAL_STEPS);
 
     struct buffers buffers;
-    args.n = 0; /* this step declares only one of the keys */
+    struct resp_args args;
+    args.n = 0;
     resp_arg_string(&args, step_keys[step]);
     struct redis_command command =
         build_command(conn, single->batch->call, single->renewal, 1, &buffers, &args);
