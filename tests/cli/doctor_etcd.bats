@@ -49,7 +49,6 @@ ctl() { etcdctl --endpoints "${address[$1]}:${port[$1]}" --command-timeout 30s "
     run pawl doctor -w 60s "$url"
     # An old etcd causes a warning, so compare the exit code with this run's findings.
     if grep -q '^warn' <<<"$output"; then [ "$status" = 1 ]; else [ "$status" = 0 ]; fi
-    assert_output_contains "E14 renewal"
     assert_output_contains "        etcdctl role grant-permission locks readwrite --prefix=true /pawl/"
     assert_doctor_finds "etcd: the URL names one of three members" "E04 warning" -w 60s "etcd://127.0.0.1:${port[0]}"
     duplicate_url=etcd://127.0.0.1:${port[0]},127.0.1.0:${port[0]},127.0.0.2:${port[1]}
@@ -125,7 +124,9 @@ ctl() { etcdctl --endpoints "${address[$1]}:${port[$1]}" --command-timeout 30s "
         --advertise-client-url="127.0.0.1:$proxy_port" >/dev/null 2>&1 3>&- &
     pids+=($!)
     wait_until 60 etcdctl --endpoints "127.0.0.1:$proxy_port" get x
-    assert_doctor_finds "etcd: a grpc-proxy" "+E14 unsafe" -w 60s "etcd://127.0.0.1:$proxy_port"
+    assert_doctor_finds "etcd: a grpc-proxy" "+C01 unsafe" -w 3s "etcd://127.0.0.1:$proxy_port"
+    run -120 pawl run -n -u "etcd://127.0.0.1:$proxy_port" n true
+    assert_output_contains "a grpc-proxy cannot renew"
     kill -STOP "${member[0]}"
     assert_doctor_fails 120 "etcd: the only member is stopped" "not reply" -w 4s "$url"
 }

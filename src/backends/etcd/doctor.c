@@ -408,38 +408,15 @@ static void report_skipped(const struct doctor *doctor, const char *id, const ch
     report(doctor, id, PAWL_CHECK_SKIPPED, subject, error->message, "", "");
 }
 
-/* A grpc-proxy can create leases, but it does not forward pawl's renewals. */
-static void check_renewal(const struct doctor *doctor, struct backend_lease *lease,
-                          int64_t expires_ns, struct deadline deadline) {
-    struct lease_renewal renewal = {.lease = lease, .result = OP_INDETERMINATE};
-    struct call call = {.renewals = &renewal, .n_renewals = 1};
-    bool replied = etcd_run(doctor->conn, etcd_lease_ops.renew, &call, deadline) == OP_OK;
-    bool renewed = replied && renewal.result == OP_OK;
-
-    /* The lease has the shortest possible TTL, so it can expire before a slow request arrives. */
-    if (replied && !renewed && clock_now_ns() >= expires_ns) {
-        report(doctor, "E14", PAWL_CHECK_OK, "renewal", "the server replied to a renewal", "", "");
-        return;
-    }
-
-    const char *failure = replied ? "a new lease disappeared immediately" : call.error.message;
-    report(doctor, "E14", level_if(!renewed, PAWL_CHECK_UNSAFE), "renewal",
-           renewed ? "a lease was renewed" : failure, "every lock will be lost after one TTL",
-           "connect directly to the members, because a grpc-proxy cannot renew pawl's leases");
-}
-
 static void check_ttl(const struct doctor *doctor, struct deadline deadline) {
     char observed[TEXT_SIZE];
     int64_t requested_ms = doctor->conn->backend->ttl_ms;
     struct backend_lease lease = {.ttl_ms = 1000};
     struct call creation = {.lease = &lease};
     struct call revocation = {.lease = &lease};
-    int64_t started_ns = clock_now_ns();
     enum op_result result = etcd_run(doctor->conn, etcd_lease_ops.create, &creation, deadline);
     int64_t remaining_ms = creation.remaining_ms;
-    int64_t expires_ns = clock_after_ms(started_ns, remaining_ms);
 
-    if (result == OP_OK) check_renewal(doctor, &lease, expires_ns, deadline);
     if (result == OP_OK) etcd_run(doctor->conn, etcd_lease_ops.revoke, &revocation, deadline);
     etcd_lease_ops.free(&lease);
     if (result != OP_OK) {

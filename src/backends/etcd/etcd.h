@@ -35,6 +35,7 @@ struct backend {
 
     struct etcd_endpoint *endpoints; /* parallel to config.hosts */
     atomic_uint preferred_endpoint;  /* New connections try this endpoint first. */
+    atomic_bool can_renew;           /* A renewal has received a reply. */
     atomic_llong peak_latency_ns;
     atomic_llong peak_expires_ns;
 

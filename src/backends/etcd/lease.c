@@ -188,6 +188,7 @@ static void finish_creation(struct etcd_task *task, int64_t ttl_s) {
 
 static void on_existing_lease_renewed(struct etcd_task *task, const void *reply) {
     const Pb__LeaseKeepAliveResponse *response = reply;
+    atomic_store(&task->conn->backend->can_renew, true);
     if (response->ttl > 0)
         finish_creation(task, response->ttl);
     else
@@ -195,6 +196,8 @@ static void on_existing_lease_renewed(struct etcd_task *task, const void *reply)
                        "it expired before the server confirmed it");
 }
 
+/* A grpc-proxy can create a lease, but not renew it. The client's first lease is therefore renewed
+ * before a lock depends on it. */
 static void on_created(struct etcd_task *task, const void *reply) {
     const Pb__LeaseGrantResponse *response = reply;
     const struct backend_lease *lease = task->call->lease;
@@ -202,6 +205,8 @@ static void on_created(struct etcd_task *task, const void *reply) {
         send_keep_alive(task, lease, on_existing_lease_renewed);
     else if (response->id != lease_id(lease) || response->ttl <= 0)
         etcd_task_protocol_error(task);
+    else if (!atomic_load(&task->conn->backend->can_renew))
+        send_keep_alive(task, lease, on_existing_lease_renewed);
     else
         finish_creation(task, response->ttl);
 }

@@ -195,8 +195,9 @@ static void test_holder_notices_revoked_lease_before_next_renewal(void **state) 
     etcdctl("lease revoke %s", id);
     assert_true(lost_within(lock, 20000));
 
-    /* The watch must have reported the loss before the second renewal. */
-    assert_true(request_count("\"LeaseKeepAlive\"") <= 1);
+    /* The watch must have reported the loss before the second renewal. Creating the client's first
+     * lease also sends a keep-alive. */
+    assert_true(request_count("\"LeaseKeepAlive\"") <= 2);
     pawl_release(lock, 20000, NULL);
     lock = must_acquire(client, "n", 0); /* This creates a new lease. */
     pawl_release(lock, 20000, NULL);
