@@ -11,6 +11,10 @@ from targets import targets
 TABLE_POINTS = [(1, 0), (100, 1)]
 PLOT_POINTS = [(1, 1), (10, 1), (256, 1), (100, 0), (100, 5), (100, 20)]
 
+# Triples of backend, slots and clients.
+SEMAPHORE_POINTS = [("redis", 64, 4), ("redis", 256, 4), ("redis", 64, 128), ("redlock", 64, 4),
+                    ("postgresql", 64, 4), ("etcd", 16, 4)]
+
 
 class Session(ExitStack):
     """The settings of a run, and its warm workers."""
@@ -105,26 +109,26 @@ def contention(session):
 
 
 def semaphore(session):
-    clients = 32
-    slots = 4
     hold_ms = 50
     seconds = 10 * session.seconds
-    rows = [lab_bench(backend, "slots", clients=clients, hold=f"{hold_ms}ms", tries=1,
-                      seconds=seconds) for backend in (*NODES, "file")]
+    peers = [library for library in session.libraries if library.name == "redis-semaphore"]
 
-    for library in session.libraries:
-        if library.name == "redis-semaphore":
+    for backend, slots, clients in SEMAPHORE_POINTS:
+        callers = 2 * slots
+        row = lab_bench(backend, "slots", slots=slots, clients=clients, callers=callers // clients,
+                        hold=f"{hold_ms}ms", rtt="2ms", tries=1, seconds=seconds)
+        yield row
+
+        for library in peers if backend == "redis" else []:
             worker = session.warm_worker(library)
-            with worker.connected(rtt_ms=0, clients=clients):
+            with worker.connected(rtt_ms=2, clients=clients):
                 worker.run("cycle", clients, 0.1)
-                trial = worker.run("slots", clients, seconds)
+                trial = worker.run("slots", callers, seconds)
 
-            # The clients that are still waiting at the end release their slots at once.
-            holds = trial["n"] - (clients - slots)
-            rows.append(summarize(library, [trial], ops_s=holds / seconds))
-
-    for row in rows:
-        yield row | {"busy_percent": 100 * row.get("ops_s", 0) * hold_ms / 1000 / slots}
+            # The callers that are still waiting at the end release their slots at once.
+            ops_s = (trial["n"] - (callers - slots)) / seconds
+            yield summarize(library, [trial], slots=slots, clients=clients, ops_s=ops_s,
+                            busy_percent=min(100, 100 * ops_s * hold_ms / 1000 / slots))
 
 
 def burst(session):

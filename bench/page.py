@@ -12,6 +12,8 @@ COLUMNS = {
     "library": ("library", ""),
     "scenario": ("callers", ""),
     "locks": ("locks", ",.0f"),
+    "slots": ("slots", ".0f"),
+    "clients": ("clients", ".0f"),
     "lost": ("lost", ",.0f"),
     "ops_s": ("cycles/s", ",.0f"),
     "raw_ops_s": ("baseline cycles/s", ",.0f"),
@@ -28,6 +30,7 @@ COLUMNS = {
     "round_trips": ("cycle time / RTT", ".2f"),
     "busy_percent": ("slots busy, %", ".0f"),
     "wait_p99_us": ("p99 wait, µs", ",.0f"),
+    "wait_max_us": ("longest wait, µs", ",.0f"),
     "acquire_ms": ("time to acquire, ms", ",.0f"),
     "bytes_per_lock": ("bytes per lock", ",.0f"),
 }
@@ -38,7 +41,7 @@ TABLES = {
     "scaling": "backend scenario ops_s speedup connections cpu_us server_cpu_us",
     "peers": "library ops_s versus cpu_us server_cpu_us",
     "contention": "library ops_s ratio versus wait_p99_us requests_per_op server_cpu_us",
-    "semaphore": "library busy_percent ops_s wait_p99_us server_cpu_us",
+    "semaphore": "library slots clients busy_percent ops_s wait_max_us server_cpu_us",
     "burst": "library acquire_ms versus",
     "memory": "library bytes_per_lock",
     "hold": "backend locks lost bytes_per_lock acquire_ms ops_s server_cpu_percent connections",
@@ -48,7 +51,7 @@ TABLES = {
 COMPARED = {
     "peers": ("ops_s", "server_cpu_us"),
     "contention": ("ops_s", "wait_p99_us", "server_cpu_us"),
-    "semaphore": ("ops_s", "wait_p99_us", "server_cpu_us"),
+    "semaphore": ("ops_s", "wait_max_us", "server_cpu_us"),
     "burst": ("acquire_ms",),
     "memory": ("bytes_per_lock",),
 }
@@ -70,6 +73,10 @@ def point(row):
 def point_name(callers, rtt_ms):
     network = f"{rtt_ms:g} ms RTT" if rtt_ms else "loopback"
     return f"{callers} caller{'s' if callers > 1 else ''}, {network}"
+
+
+def semaphore_size(row):
+    return f"{row['slots']} slots, {row['clients']} clients"
 
 
 def counterpart(peer, rows):
@@ -151,8 +158,11 @@ def losses_text(sections):
         rows = [row for row in sections["peers"] if point(row) == measured]
         keys = COMPARED["peers"] if measured in TABLE_POINTS else ("ops_s",)
         cases += [(point_name(*measured), rows, key) for key in keys]
+    for size in dict.fromkeys(semaphore_size(row) for row in sections.get("semaphore", [])):
+        rows = [row for row in sections["semaphore"] if semaphore_size(row) == size]
+        cases += [(size, rows, key) for key in COMPARED["semaphore"]]
     for section, keys in COMPARED.items():
-        if section != "peers":
+        if section not in ("peers", "semaphore"):
             cases += [(section, sections.get(section, []), key) for key in keys]
 
     lines = [line for case in cases for line in largest_losses(*case)]

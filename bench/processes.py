@@ -120,6 +120,7 @@ class Worker:
             "acquire_ms": seconds * 1e3,
             "ops_s": len(waits_ms) / seconds,
             "wait_p99_us": waits_ms[int(0.99 * len(waits_ms))] * 1e3,
+            "wait_max_us": waits_ms[-1] * 1e3,
             "cpu_us": client_cpu * 1e6 / len(waits_ms),
             "server_cpu_us": server_cpu * 1e6 / len(waits_ms),
         }

@@ -232,6 +232,16 @@ def commands(_):
         yield seconds_of(LAB, "check", history.name)
 
 
+@target(("Redis, share of 64 slots in use, %", "≥", 80),
+        ("Redis, share of 256 slots in use, %", "≥", 60),
+        ("PostgreSQL, share of 64 slots in use, %", "≥", 60),
+        ("etcd, share of 16 slots in use, %", "≥", 60))
+def semaphores(session):
+    for backend, slots in ("redis", 64), ("redis", 256), ("postgresql", 64), ("etcd", 16):
+        yield bench(backend, "slots", slots=slots, clients=4, callers=slots // 2, hold="50ms",
+                    rtt="2ms", tries=1, seconds=4 * session.seconds)["busy_percent"]
+
+
 def targets(session):
     for function, declared in MEASUREMENTS:
         progress(f"targets: {function.__name__}")

@@ -41,7 +41,7 @@ extern "C" {
 /* The version of this header, 0.2.0. pawl_version returns the version of the loaded library. */
 #define PAWL_VERSION 0x000200
 #define PAWL_FOREVER INT64_MAX
-#define PAWL_MAX_SLOTS 64
+#define PAWL_MAX_SLOTS 1024
 #define PAWL_MAX_NAMES 16
 
 /* Owns the connections to one lock service and a background thread. One client per process and URL
@@ -371,11 +371,10 @@ const char *pawl_name(const pawl_lock *lock);
  * lock on NAME occupies only the first. If callers disagree about N, the largest value is the
  * limit. A token fences only its own slot, so guard one resource per slot.
  *
- * Waiters queue for the lock NAME#0, whose holder polls the slots. It pauses for 2 to 100 ms
- * between scans, and up to four times as long with more than 16 slots. Waiters are served one at a
- * time, and each needs at least three round trips. A try can overtake them. So can a waiter at its
- * timeout, and one waiter per client every 5 s, in case the first has stopped. A scan can exceed
- * the timeout by one round trip of at most 50 ms per slot.
+ * Free slots are granted in parallel, usually after two round trips. If none is free, clients queue
+ * for the lock NAME#0, and each serves its callers in order. The first client in the queue polls
+ * with one read every 2 to 100 ms (per 256 slots), and one free slot is reserved for it. Any caller
+ * may take further free slots, or the reserved one once it has been unused for half a second.
  *
  * Slots are refused with `shared` or `also`, for a path, and with PostgreSQL's key=int8 and
  * key=int4x2. */

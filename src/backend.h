@@ -10,6 +10,7 @@
 #define PAWL_BACKEND_H
 #include "base/error.h"
 #include "base/list.h"
+#include "base/slot_set.h"
 #include "base/url.h"
 #include "pawl_private.h"
 #include <limits.h>
@@ -162,6 +163,13 @@ struct lease_renewal {
     size_t n_keys;
 };
 
+/* The argument and the result of a scan call. */
+struct slot_scan {
+    struct slot_set held; /* initially empty */
+    int n_slots;
+    char name[]; /* of the semaphore */
+};
+
 struct call_list {
     LIST_OF(call) calls;
 };
@@ -184,6 +192,7 @@ struct call {
     struct backend_lease *lease;
     struct lease_renewal *renewals;
     int n_renewals;
+    struct slot_scan *scan;
     bool queue;
     /* When the result stops being useful. A backend may plan with this time, but need not enforce
      * it. cancel_fd is valid only during the submission, in which a local backend does its work. */
@@ -355,6 +364,9 @@ struct lock_ops {
     call_submit_fn *release;
     /* Checks `grant` without changing it. OP_REJECTED means that it is gone. */
     call_submit_fn *verify;
+    /* Adds those of the slots 0 to n_slots that are held to scan->held, without writing
+     * to the service. It may omit a slot, at the cost of an acquire that is rejected. */
+    call_submit_fn *scan;
 
     /* The remaining operations are optional. Any thread may call them, and they must not block. */
 

@@ -24,6 +24,14 @@ int64_t pawl_assured_ms(const pawl_lock *lock);
  * only a lease holds the lock. Do not close the descriptors. Thread-safe. */
 int pawl_holding_fds(pawl_lock *lock, int *ret_fds, int max);
 
+/* --- pawl who --- */
+
+/* Sets ret_held[SLOT] to 1 for each of the slots 0 to `n_slots` of the semaphore `name` that is
+ * held, and to 0 for the others. Slot 0 is the queue. Returns PAWL_OK, an error of pawl_acquire for
+ * an unsuitable name, or one of the common errors. Thread-safe. */
+int pawl_scan_slots(pawl_client *client, const char *name, int n_slots, int64_t wait_ms,
+                    char *ret_held, pawl_error *error);
+
 /* --- pawl token, pawl doctor and pawl init --- */
 
 /* The state of a service's token counter. See pawl-token(1). */

@@ -7,11 +7,10 @@ import { Mutex, Semaphore } from 'redis-semaphore';
 import Redlock from 'redlock';
 
 const TTL_MS = 15000;
-const SLOTS = 4;
 const SLOT_HOLD_MS = 50;
 
 // An adapter has close() and acquire(name), which resolves to an object with release().
-// The optional acquireSlot(name) does the same for a semaphore.
+// The optional acquireSlot(name, slots) does the same for a semaphore.
 const adapters = {
   'pawl-node': (url) => new Client(url, { ttl: TTL_MS }),
 
@@ -28,9 +27,9 @@ const adapters = {
       await mutex.acquire();
       return mutex;
     }
-    async function acquireSlot(name) {
+    async function acquireSlot(name, slots) {
       const options = { lockTimeout: TTL_MS, acquireTimeout: 60000 };
-      const semaphore = new Semaphore(redis, name, SLOTS, options);
+      const semaphore = new Semaphore(redis, name, slots, options);
       await semaphore.acquire();
       return semaphore;
     }
@@ -42,10 +41,10 @@ let clients = [];
 let serial = 0;
 const held = [];
 
-async function useSlots(client, seconds, waits) {
+async function useSlots(client, slots, seconds, waits) {
   const deadline = performance.now() + seconds * 1000;
   for (let began; (began = performance.now()) < deadline; ) {
-    const slot = await client.acquireSlot('slots');
+    const slot = await client.acquireSlot(`slots:${slots}`, slots);
     waits.push(performance.now() - began);
     if (performance.now() < deadline) await sleep(SLOT_HOLD_MS);
     await slot.release();
@@ -85,7 +84,8 @@ for await (const line of createInterface({ input: process.stdin })) {
     await Promise.all(clients.map((client) => client.close()));
     clients = indexes.map(() => adapters[process.argv[2]](argument));
   } else if (command === 'slots') {
-    await Promise.all(clients.map((client) => useSlots(client, Number(argument), waits)));
+    const use = (i) => useSlots(clients[i % clients.length], count / 2, Number(argument), waits);
+    await Promise.all(indexes.map(use));
   } else {
     await Promise.all(indexes.map((i) => runCaller(command, i, Number(argument), waits)));
   }

@@ -37,7 +37,7 @@ func Shared() Option {
 	return func(o *lockOptions) { o.shared = true }
 }
 
-// Slots makes the name a semaphore for n holders, up to 64. A token fences only its own slot; see
+// Slots makes the name a semaphore for n holders, up to 1024. A token fences only its own slot; see
 // [Lock.Slot]. Slots cannot be combined with [Shared] or [Also].
 func Slots(n int) Option {
 	return func(o *lockOptions) {

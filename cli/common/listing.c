@@ -1,13 +1,9 @@
 #include "cli/common/listing.h"
 #include "cli/common/lock_name.h"
-#include "os/clock.h"
+#include "pawl_private.h"
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
-
-/* Each slot costs a round trip, and most locks are not semaphores. The search for a first occupied
- * slot therefore ends when it has exceeded both limits. */
-enum { DETECT_MIN_SLOTS = 8, DETECT_BUDGET_MS = 100 };
 
 void listing_free(struct listing *listing) {
     for (size_t i = 0; i < listing->count; i++) {
@@ -99,30 +95,24 @@ static int fetch_slot(pawl_client *client, const char *name, int slot, int64_t w
     return code;
 }
 
-/* An error ends the search, because the names of the slots can be invalid or forbidden where
- * `name` is not. */
-static void search_slots(pawl_client *client, const char *name, int64_t wait_ms,
-                         struct listing *ret) {
-    int64_t deadline_ns = clock_after_ms(clock_now_ns(), DETECT_BUDGET_MS);
-
-    for (int slot = 2; slot <= PAWL_MAX_SLOTS; slot++) {
-        if (!ret->slots && slot > DETECT_MIN_SLOTS && clock_now_ns() > deadline_ns) break;
-
-        size_t count = ret->count;
-        if (fetch_slot(client, name, slot, wait_ms, ret, NULL)) break;
-        if (ret->count > count) ret->slots = slot;
-    }
-}
-
 static int fetch_one(pawl_client *client, const char *name, int64_t wait_ms, struct listing *ret,
                      pawl_error *error) {
     int code = pawl_inspect(client, name, wait_ms, append_entry, ret, error);
     size_t in_first_slot = ret->count;
+    int n_slots = ret->detect_slots ? PAWL_MAX_SLOTS : ret->slots;
+    char held[PAWL_MAX_SLOTS + 1];
+    if (code) return code;
 
-    for (int slot = 2; !code && slot <= ret->slots; slot++)
+    /* The names of the slots can be invalid or forbidden where `name` is not. */
+    if (n_slots > 1) code = pawl_scan_slots(client, name, n_slots, wait_ms, held, error);
+    if (code && ret->detect_slots) return PAWL_OK;
+
+    for (int slot = 0; !code && n_slots > 1 && slot <= n_slots; slot++) {
+        if (slot == 1 || !held[slot]) continue;
+
         code = fetch_slot(client, name, slot, wait_ms, ret, error);
-    if (!code && ret->detect_slots) search_slots(client, name, wait_ms, ret);
-    if (!code && ret->slots > 1) code = fetch_slot(client, name, 0, wait_ms, ret, error);
+        if (ret->detect_slots) ret->slots = slot > 2 ? slot : 2;
+    }
 
     for (size_t i = 0; ret->slots && i < in_first_slot; i++)
         assign_to_semaphore(&ret->entries[i], 1);

@@ -2,6 +2,7 @@
  * inspects it periodically and publishes the status text for the frontend. With -v, the thread also
  * logs when the service becomes unreachable and when it recovers. */
 #include "cli/common/listing.h"
+#include "cli/common/lock_name.h"
 #include "cli/supervisor/supervisor.h"
 #include "os/clock.h"
 #include "os/poller.h"
@@ -71,15 +72,33 @@ static void collect_entry(struct progress *progress, const pawl_entry *entry) {
         snprintf(progress->holder, sizeof progress->holder, "held by another program");
 }
 
+static int find_turn(const pawl_entry *entry, void *data) {
+    struct progress *progress = data;
+    if (entry->pid == progress->own_pid) progress->position = entry->position + 1;
+    return 0;
+}
+
+/* Reads only the queue, because listing each holder would take one request per slot. */
+static int inspect_semaphore(struct progress *progress, pawl_error *error) {
+    const struct run_options *options = &progress->run->options;
+    char buffer[PATH_MAX];
+
+    snprintf(progress->holder, sizeof progress->holder, "all %d slots are held",
+             (int)options->slots);
+    return pawl_inspect(progress->client, lock_name_of_slot(options->name, 0, buffer),
+                        INSPECT_TIMEOUT_MS, find_turn, progress, error);
+}
+
 /* Inspects the names until it finds one that another process holds. */
 static int inspect_holders(struct progress *progress, pawl_error *error) {
     const struct run_options *options = &progress->run->options;
     int code = PAWL_OK;
+    if (options->slots > 1) return inspect_semaphore(progress, error);
 
     for (int i = 0; !code && !progress->holders && i < grant_count_names(options); i++) {
         char buffer[PATH_MAX];
         const char *name = grant_name(options, 0, i, buffer);
-        struct listing lock = {.slots = (int)options->slots};
+        struct listing lock = {0};
         code = listing_fetch(progress->client, name, INSPECT_TIMEOUT_MS, &lock, error);
         for (size_t j = 0; j < lock.count; j++)
             collect_entry(progress, &lock.entries[j]);

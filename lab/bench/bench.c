@@ -32,7 +32,8 @@ static const char help[] =
     "  --rtt DUR         add this round-trip time, such as 2ms\n"
     "  --raw             also measure the service without pawl, and the ratio\n"
     "  --clients N       number of clients (default: 2 for handoff, 8 for relay, 32 for slots)\n"
-    "  --callers N       concurrent callers in threads, async and hold (default: 64)\n"
+    "  --callers N       concurrent callers per client (default: 64, or 1 for slots)\n"
+    "  --slots N         size of the semaphore in slots (default: 4)\n"
     "  --seconds S       duration of each measurement (default: 1)\n"
     "  --tries N         report the median of N trials (default: 3)\n"
     "  --hold DUR        hold time in handoff, relay and slots (default: 1ms)\n"
@@ -106,6 +107,7 @@ enum {
     TRIES,
     HOLD_TIME,
     LOCKS,
+    N_SLOTS,
     SEED
 };
 
@@ -140,6 +142,8 @@ static int parse_option(struct bench *bench, int option, const char *argument) {
         return lab_option_duration("--hold", &plan->hold_ns);
     case LOCKS:
         return lab_option_int("--locks", 1, 1000000, &plan->locks);
+    case N_SLOTS:
+        return lab_option_int("--slots", 2, PAWL_MAX_SLOTS, &plan->slots);
     case SEED:
         if (lab_parse_int(optarg, 0, INT64_MAX, &plan->seed)) return LAB_OK;
         return lab_error("--seed must be a non-negative integer, not %s", optarg);
@@ -161,8 +165,11 @@ static int complete_options(struct bench *bench) {
     else if (!any)
         selected[CYCLE] = selected[HANDOFF] = selected[RELAY] = true;
 
-    if (bench->plan.callers && !selected[THREADS] && !selected[ASYNC] && !selected[HOLD])
-        return lab_error("--callers requires the scenario threads, async or hold");
+    if (bench->plan.callers && !selected[THREADS] && !selected[ASYNC] && !selected[HOLD] &&
+        !selected[SLOTS])
+        return lab_error("--callers requires the scenario threads, async, hold or slots");
+    if (bench->plan.slots && !selected[SLOTS])
+        return lab_error("--slots requires the scenario slots");
     if (bench->plan.clients && !selected[HANDOFF] && !selected[RELAY] && !selected[SLOTS])
         return lab_error("--clients requires the scenario handoff, relay or slots");
     if (bench->plan.locks && !selected[MANY] && !selected[HOLD])
@@ -184,6 +191,7 @@ static int parse_options(int argc, char **argv, struct bench *bench) {
                                                  {"tries", required_argument, NULL, TRIES},
                                                  {"hold", required_argument, NULL, HOLD_TIME},
                                                  {"locks", required_argument, NULL, LOCKS},
+                                                 {"slots", required_argument, NULL, N_SLOTS},
                                                  {"seed", required_argument, NULL, SEED},
                                                  {"help", no_argument, NULL, 'h'},
                                                  {0}};
@@ -246,6 +254,8 @@ static struct bench_plan make_plan(const struct bench *bench, enum bench_scenari
     if (scenario == HANDOFF) plan.clients = or_default(given->clients, 2);
     if (scenario == RELAY) plan.clients = or_default(given->clients, 8);
     if (scenario == SLOTS) plan.clients = or_default(given->clients, 32);
+    if (scenario == SLOTS) plan.callers = or_default(given->callers, 1);
+    if (scenario == SLOTS) plan.slots = or_default(given->slots, 4);
     if (scenario == MANY || scenario == HOLD) plan.locks = or_default(given->locks, 10000);
     if (scenario == THREADS || scenario == ASYNC || scenario == HOLD)
         plan.callers = or_default(given->callers, 64);

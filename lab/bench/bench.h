@@ -29,6 +29,7 @@ enum metric {
     HANDOFFS_S,
     BUSY_PERCENT,
     WAIT_P99_US,
+    WAIT_MAX_US,
     GRANTS_MAX,
     GRANTS_MIN,
     ACQUIRE_MS,
@@ -51,6 +52,7 @@ struct bench_plan {
     int clients;     /* processes that compete for one lock */
     int callers;     /* concurrent users of one client */
     int locks;
+    int slots;
     int trials;
     int64_t duration_ns; /* of a trial, for pawl and for the baseline */
     int64_t hold_ns;

@@ -1,6 +1,7 @@
 /* The handoff and relay benchmarks, in which several processes compete for one lock. In handoff, a
  * process requests the lock again immediately. In relay, it first pauses for about as long as the
- * others need the lock. The slots benchmark is handoff with a semaphore.
+ * others need the lock. The slots benchmark is handoff with a semaphore, and
+ * each process can have several callers.
  *
  * The gap is the time from one process's release call until another process's acquire returns. If
  * no process was waiting, the gap starts at the first request. All holds also go through the
@@ -11,6 +12,7 @@
 #include "os/clock.h"
 #include <errno.h>
 #include <poll.h>
+#include <pthread.h>
 #include <signal.h>
 #include <stdlib.h>
 #include <string.h>
@@ -30,7 +32,7 @@ struct turn {
     int slot; /* 0 for a plain lock */
 };
 
-struct worker { /* in memory shared with the parent */
+struct worker { /* one caller, in memory shared with the parent */
     pawl_error error;
     size_t n;
     struct turn turns[MAX_TURNS];
@@ -41,6 +43,7 @@ struct contention {
     const char *url;
     const struct driver *driver;
     struct worker *workers;
+    int n_workers;
     pid_t *pids;
     int ready[2]; /* pipe on which each worker reports that it has connected */
     int go[2];    /* pipe that carries the start and stop times to the workers */
@@ -68,7 +71,7 @@ static int run_turns(struct contention *run, struct worker *worker, void *client
         if (code) return code;
         turn->begin = clock_now_ns();
         turn->token = driver->token ? driver->token(client) : 0;
-        turn->slot = driver->slot ? driver->slot(client) : 0;
+        turn->slot = run->plan->slots ? driver_slot(client) : 0;
         if (hold && turn->begin < run->stop) sleep_until(turn->begin + hold);
         turn->end = clock_now_ns();
         code = driver->release(client, &worker->error);
@@ -80,6 +83,39 @@ static int run_turns(struct contention *run, struct worker *worker, void *client
                         (int64_t)((random >> 33) % (uint64_t)pause_ns));
     }
     return PAWL_OK;
+}
+
+struct slot_caller {
+    struct contention *run;
+    struct worker *worker;
+    void *client;
+    pthread_t thread;
+};
+
+static void *run_slot_caller(void *data) {
+    struct slot_caller *caller = data;
+    run_turns(caller->run, caller->worker, caller->client, 0);
+    return NULL;
+}
+
+/* Caller k of a process has the worker that is k times the number of processes after `first`. */
+static void run_slot_callers(struct contention *run, struct worker *first, void *client) {
+    const struct bench_plan *plan = run->plan;
+    struct slot_caller *callers = calloc((size_t)plan->callers, sizeof *callers);
+    if (!callers) abort();
+
+    for (int k = 0; k < plan->callers; k++) {
+        callers[k] = (struct slot_caller){.run = run,
+                                          .worker = first + k * plan->clients,
+                                          .client = driver_add_slot_caller(client, plan->slots)};
+        if (pthread_create(&callers[k].thread, NULL, run_slot_caller, &callers[k])) abort();
+    }
+
+    for (int k = 0; k < plan->callers; k++) {
+        pthread_join(callers[k].thread, NULL);
+        free(callers[k].client);
+    }
+    free(callers);
 }
 
 static void worker_main(struct contention *run, int index, uint64_t random) {
@@ -98,7 +134,10 @@ static void worker_main(struct contention *run, int index, uint64_t random) {
     run->start = times[0];
     run->stop = times[1];
     sleep_until(run->start);
-    run_turns(run, worker, client, random);
+    if (run->plan->slots)
+        run_slot_callers(run, worker, client);
+    else
+        run_turns(run, worker, client, random);
     run->driver->close(client, false);
 }
 
@@ -168,7 +207,7 @@ static int run_workers(struct contention *run, pawl_error *error) {
     close(run->ready[0]);
     if (run->go[1] >= 0) close(run->go[1]);
 
-    for (int i = 0; i < n; i++)
+    for (int i = 0; i < run->n_workers; i++)
         if (run->workers[i].error.code) {
             error_copy(error, &run->workers[i].error);
             return error->code;
@@ -191,13 +230,13 @@ static int by_begin(const void *x, const void *y) {
 
 static struct worker_turn *merge_turns(const struct contention *run, size_t *ret_n) {
     size_t n = 0;
-    for (int i = 0; i < run->plan->clients; i++)
+    for (int i = 0; i < run->n_workers; i++)
         n += run->workers[i].n;
     struct worker_turn *turns = calloc(n ? n : 1, sizeof *turns);
     if (!turns) abort();
 
     *ret_n = 0;
-    for (int i = 0; i < run->plan->clients; i++)
+    for (int i = 0; i < run->n_workers; i++)
         for (size_t k = 0; k < run->workers[i].n; k++)
             turns[(*ret_n)++] = (struct worker_turn){.turn = run->workers[i].turns[k], .worker = i};
     qsort(turns, n, sizeof *turns, by_begin);
@@ -248,6 +287,12 @@ static void measure_slots(const struct contention *run, const struct worker_turn
                           struct trial *ret) {
     struct samples waits = {0};
     int64_t busy_ns = 0;
+    int64_t longest_ns = 0;
+
+    /* A starved caller gets its slot only after the end. */
+    for (size_t i = 0; i < n; i++)
+        longest_ns = max_i64(longest_ns, turns[i].turn.begin - turns[i].turn.requested);
+    ret->values[WAIT_MAX_US] = (double)longest_ns / 1e3;
 
     for (size_t i = 0; i < n && turns[i].turn.begin < run->stop; i++) {
         const struct turn *turn = &turns[i].turn;
@@ -258,7 +303,7 @@ static void measure_slots(const struct contention *run, const struct worker_turn
     ret->n = waits.n;
     ret->values[OPS_S] = (double)ret->n * 1e9 / (double)(run->stop - run->start);
     ret->values[BUSY_PERCENT] =
-        100.0 * (double)busy_ns / DRIVER_SLOTS / (double)(run->stop - run->start);
+        100.0 * (double)busy_ns / run->plan->slots / (double)(run->stop - run->start);
     ret->values[WAIT_P99_US] = samples_us(&waits, .99);
     trial_set_latency(ret, &waits);
     samples_free(&waits);
@@ -268,7 +313,7 @@ static void count_grants(const struct contention *run, struct trial *ret) {
     int64_t most = 0;
     int64_t least = INT64_MAX;
 
-    for (int i = 0; i < run->plan->clients; i++) {
+    for (int i = 0; i < run->n_workers; i++) {
         most = max_i64(most, (int64_t)run->workers[i].n);
         least = min_i64(least, (int64_t)run->workers[i].n);
     }
@@ -291,9 +336,9 @@ static uint64_t check_turns(const struct contention *run, const struct worker_tu
                     &(struct history_event){.type = HISTORY_HOLD,
                                             .outcome = HISTORY_RELEASED,
                                             .worker = name,
-                                            .lock = run->driver->slot ? lock : run->plan->key,
-                                            .semaphore = run->driver->slot ? run->plan->key : NULL,
-                                            .slots = DRIVER_SLOTS,
+                                            .lock = run->plan->slots ? lock : run->plan->key,
+                                            .semaphore = run->plan->slots ? run->plan->key : NULL,
+                                            .slots = run->plan->slots,
                                             .token = (uint64_t)turns[i].turn.token,
                                             .start = turns[i].turn.begin,
                                             .end = turns[i].turn.end,
@@ -315,7 +360,8 @@ static int measure(struct bench_row *row, const struct driver *driver, struct tr
     struct bench_plan *plan = &row->plan;
     const char *url = plan->service->url;
     struct contention run = {.plan = plan, .url = url, .driver = driver};
-    size_t size = sizeof(struct worker) * (size_t)plan->clients;
+    run.n_workers = plan->clients * (plan->slots ? plan->callers : 1);
+    size_t size = sizeof(struct worker) * (size_t)run.n_workers;
     size_t n;
 
     run.workers =
@@ -323,7 +369,7 @@ static int measure(struct bench_row *row, const struct driver *driver, struct tr
     run.pids = calloc((size_t)plan->clients, sizeof *run.pids);
     if (run.workers == MAP_FAILED || !run.pids) abort();
 
-    for (int i = 0; i < plan->clients; i++)
+    for (int i = 0; i < run.n_workers; i++)
         run.workers[i].error.size = sizeof(pawl_error);
 
     double requests_before = plan_count_requests(plan);
@@ -334,7 +380,7 @@ static int measure(struct bench_row *row, const struct driver *driver, struct tr
         ret->values[SERVER_CPU_US] = server_us / (double)n;
         ret->values[REQUESTS] = (plan_count_requests(plan) - requests_before) / (double)n;
         extend_to_first_handoff(&run, turns, n);
-        (driver->slot ? measure_slots : measure_gaps)(&run, turns, n, ret);
+        (plan->slots ? measure_slots : measure_gaps)(&run, turns, n, ret);
         row->faults += check_turns(&run, turns, n, ret, row->example, sizeof row->example);
         free(turns);
     }
@@ -350,7 +396,7 @@ static int measure(struct bench_row *row, const struct driver *driver, struct tr
 
 int bench_contended(struct bench_row *row, int index) {
     struct bench_plan *plan = &row->plan;
-    if (plan->scenario == SLOTS) return measure(row, &driver_pawl_slots, &row->pawl[index]);
+    if (plan->scenario == SLOTS) return measure(row, &driver_pawl, &row->pawl[index]);
 
     int first = plan_random(plan) % 2;
     int code = PAWL_OK;

@@ -9,6 +9,7 @@ struct client {
     pawl_client *pawl;
     pawl_lock *lock;
     int64_t token;
+    int slots;
     char key[200];
 };
 
@@ -43,7 +44,10 @@ static int open_client(const char *url, const char *key, bool contended, void **
 
 static int acquire(void *data, pawl_error *error) {
     struct client *client = data;
-    int code = pawl_acquire(client->pawl, client->key, NULL, &client->lock, error);
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    options.slots = client->slots;
+
+    int code = pawl_acquire(client->pawl, client->key, &options, &client->lock, error);
     if (code == PAWL_OK) client->token = pawl_token(client->lock);
     return code;
 }
@@ -67,28 +71,18 @@ const struct driver driver_pawl = {
     .close = close_client,
 };
 
-static int acquire_slot(void *data, pawl_error *error) {
-    struct client *client = data;
-    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
-    options.slots = DRIVER_SLOTS;
+void *driver_add_slot_caller(const void *client, int slots) {
+    struct client *caller = malloc(sizeof *caller);
+    if (!caller) abort();
 
-    int code = pawl_acquire(client->pawl, client->key, &options, &client->lock, error);
-    if (code == PAWL_OK) client->token = pawl_token(client->lock);
-    return code;
+    *caller = *(const struct client *)client;
+    caller->slots = slots;
+    return caller;
 }
 
-static int slot(const void *data) {
-    return pawl_slot(((const struct client *)data)->lock);
+int driver_slot(const void *caller) {
+    return pawl_slot(((const struct client *)caller)->lock);
 }
-
-const struct driver driver_pawl_slots = {
-    .open = open_client,
-    .acquire = acquire_slot,
-    .release = release,
-    .token = token,
-    .slot = slot,
-    .close = close_client,
-};
 
 const struct driver *driver_baseline(const char *url) {
     static const struct {

@@ -5,8 +5,6 @@
 #include "pawl.h"
 #include <stdbool.h>
 
-enum { DRIVER_SLOTS = 4 };
-
 struct driver {
     /* Connects. `contended` means that other clients compete for the lock. */
     int (*open)(const char *url, const char *key, bool contended, void **ret, pawl_error *error);
@@ -17,9 +15,6 @@ struct driver {
 
     /* Returns the token of the latest grant. NULL if the driver has no tokens. */
     int64_t (*token)(const void *client);
-
-    /* Returns the slot that the client holds. NULL unless the lock is a semaphore. */
-    int (*slot)(const void *client);
 
     /* Set `remove_files` only when no other client uses the lock files. */
     void (*close)(void *client, bool remove_files);
@@ -32,12 +27,18 @@ struct driver {
 };
 
 extern const struct driver driver_pawl;
-extern const struct driver driver_pawl_slots;
 extern const struct driver driver_file;
 extern const struct driver driver_redis;
 extern const struct driver driver_redlock;
 extern const struct driver driver_postgresql;
 extern const struct driver driver_etcd;
+
+/* Returns another caller of a client of driver_pawl, which acquires one of `slots` slots. Pass it
+ * to free(3) instead of closing it. */
+void *driver_add_slot_caller(const void *client, int slots);
+
+/* Returns the slot that such a caller holds. */
+int driver_slot(const void *caller);
 
 /* Returns the baseline driver for a URL, or NULL if there is none. */
 const struct driver *driver_baseline(const char *url);

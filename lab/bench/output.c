@@ -18,6 +18,7 @@ static const char *const keys[METRICS] = {
     [HANDOFFS_S] = "handoffs_s",
     [BUSY_PERCENT] = "busy_percent",
     [WAIT_P99_US] = "wait_p99_us",
+    [WAIT_MAX_US] = "wait_max_us",
     [GRANTS_MAX] = "grants_max",
     [GRANTS_MIN] = "grants_min",
     [ACQUIRE_MS] = "acquire_ms",
@@ -94,6 +95,7 @@ void row_print(const struct bench_row *row, const struct noise *noise) {
                                (double)plan->rtt_ns / 1e6, "seed", (json_int_t)plan->seed);
     if (plan->clients) json_object_set_new(object, "clients", json_integer(plan->clients));
     if (plan->callers) json_object_set_new(object, "callers", json_integer(plan->callers));
+    if (plan->slots) json_object_set_new(object, "slots", json_integer(plan->slots));
     if (plan->locks) json_object_set_new(object, "locks", json_integer(plan->locks));
     if (*plan->version) json_object_set_new(object, "server", json_string(plan->version));
 

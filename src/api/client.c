@@ -7,6 +7,7 @@
 #include "core/lifecycle.h"
 #include "core/report.h"
 #include "core/shutdown.h"
+#include "core/slots.h"
 #include "core/wait.h"
 #include "core/worker.h"
 #include "os/clock.h"
@@ -150,6 +151,7 @@ static void free_client(pawl_client *client) {
     if (service->url) url_free(service->url);
 
     local_queue_free(&client->local_queues);
+    map_free(&client->slot_lines);
     notifier_free(&client->notifier);
     event_queue_free(&client->events);
     event_queue_free(&client->observed);
@@ -305,7 +307,8 @@ static void free_inherited(pawl_client *client) {
     list_for_each_safe (lock, &client->locks, link)
         lock_free_memory(lock);
     list_for_each_safe (query, &client->queries, link)
-        free(query);
+        query_free_memory(query);
+    slots_free_lines(client);
 }
 
 PAWL_EXPORT pawl_client *pawl_client_ref(pawl_client *client) {

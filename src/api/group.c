@@ -4,12 +4,20 @@
 #include "core/set.h"
 #include <string.h>
 
+int group_check_slot_name(const pawl_client *client, const char *name, pawl_error *error) {
+    const struct lock_ops *ops = client->service.ops->lock;
+    size_t max_length = NAME_MAX_BYTES - (SLOT_SUFFIX_SIZE - 1);
+    static_assert(SLOT_NAME_SIZE > NAME_MAX_BYTES, "the name of a slot must fit");
+
+    if (strlen(name) > max_length)
+        return error_set(error, PAWL_EINVALID, NULL,
+                         "the name of a semaphore has at most %zu bytes; use a shorter name",
+                         max_length);
+    return ops->check_slots ? ops->check_slots(client->service.backend, name, error) : PAWL_OK;
+}
+
 static int check_slots(const pawl_lock *lock, const pawl_acquire_options *options,
                        pawl_error *error) {
-    const struct service *service = &lock->client->service;
-    const struct lock_ops *ops = service->ops->lock;
-    size_t max_length = NAME_MAX_BYTES - (SLOT_SUFFIX_SIZE - 1);
-
     if (options->slots < 0 || options->slots > PAWL_MAX_SLOTS)
         return error_set(error, PAWL_EINVALID, NULL,
                          "a semaphore has 1 to %d slots, not %d; for more, divide the work among "
@@ -25,11 +33,7 @@ static int check_slots(const pawl_lock *lock, const pawl_acquire_options *option
         return error_set(error, PAWL_EINVALID, NULL,
                          "slots cannot be combined with several names; acquire the slot first, and "
                          "then the names");
-    if (lock->request.name_len > max_length)
-        return error_set(error, PAWL_EINVALID, NULL,
-                         "the name of a semaphore has at most %zu bytes; use a shorter name",
-                         max_length);
-    return ops->check_slots ? ops->check_slots(service->backend, lock->name, error) : PAWL_OK;
+    return group_check_slot_name(lock->client, lock->name, error);
 }
 
 static int check_names(const pawl_lock *lock, const pawl_acquire_options *options,

@@ -9,4 +9,7 @@ static inline bool group_is_requested(const pawl_acquire_options *options) {
 
 /* Checks the options, and turns a lock from lock_new into a group. Frees the lock on failure. */
 int group_create(pawl_lock *lock, const pawl_acquire_options *options, pawl_error *error);
+
+/* Checks that a valid lock name can also name a semaphore. Returns a PAWL_E* code. */
+int group_check_slot_name(const pawl_client *client, const char *name, pawl_error *error);
 #endif

@@ -1,6 +1,7 @@
 /* The public functions that connect, verify and extend, and connections for admin operations. */
 #include "api/queries.h"
 #include "api/client.h"
+#include "api/group.h"
 #include "base/export.h"
 #include "core/wait.h"
 #include "os/clock.h"
@@ -64,6 +65,27 @@ PAWL_EXPORT int pawl_connect(pawl_client *client, int64_t wait_ms, pawl_error *e
 PAWL_EXPORT int pawl_connect_async(pawl_client *client, int64_t wait_ms, void *user,
                                    pawl_error *error) {
     return start_async(client, QUERY_CONNECT, NULL, wait_ms, user, error);
+}
+
+PAWL_EXPORT int pawl_scan_slots(pawl_client *client, const char *name, int n_slots, int64_t wait_ms,
+                                char *ret_held, pawl_error *error) {
+    struct query *query;
+    assert(n_slots > 0 && n_slots <= PAWL_MAX_SLOTS);
+
+    int code = client_check_name(client, name, error);
+    if (!code) code = group_check_slot_name(client, name, error);
+    if (!code) code = client_enter(client, error);
+    if (code) return code;
+
+    code = query_start_scan(client, name, n_slots, client_deadline(wait_ms).at_ns, &query, error);
+    if (code == PAWL_OK) {
+        code = await_result(query, error);
+        for (int slot = 0; slot <= n_slots; slot++)
+            ret_held[slot] = code == PAWL_OK && slot_set_has(&query->scan->held, slot);
+        query_dispose(query);
+    }
+    client_leave(client);
+    return code;
 }
 
 PAWL_EXPORT int pawl_verify(pawl_lock *lock, int64_t wait_ms, pawl_error *error) {

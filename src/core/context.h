@@ -33,6 +33,7 @@ struct pawl_client {
     struct pool pool;
     struct leases leases;
     struct local_queues local_queues;
+    struct map slot_lines; /* see slots.h */
     struct notifier notifier;
     struct event_queue events;   /* for pawl_next_event */
     struct event_queue observed; /* for the observer */

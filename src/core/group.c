@@ -66,15 +66,6 @@ void group_drop_part(pawl_lock **part) {
     *part = NULL;
 }
 
-bool group_ran_out_of_time(const pawl_lock *lock) {
-    const struct attempt *attempt = &lock->attempt;
-    int64_t limit_ns = rtt_timeout_ns(&lock->client->pool.rtt, UNRESPONSIVE_MS);
-    bool waited = attempt->saw_busy || attempt->was_blocked;
-
-    return waited && !attempt->last_failed && clock_now_ns() >= attempt->wait_deadline_ns &&
-           attempt->wait_deadline_ns - attempt->last_sent_ns < limit_ns;
-}
-
 void group_handle_failure(pawl_lock *lock, const pawl_error *error, enum attempt_failure failure) {
     struct attempt *attempt = &lock->attempt;
     if (error->code != PAWL_EUNREACHABLE ||

@@ -17,9 +17,6 @@ pawl_lock *group_start_part(pawl_lock *lock, const char *name, bool is_try);
 /* Releases *part in the background, unless it is NULL, and sets it to NULL. */
 void group_drop_part(pawl_lock **part);
 
-/* Returns whether waiting has left the latest request too little time for a reply. */
-bool group_ran_out_of_time(const pawl_lock *lock);
-
 /* Sets attempt.retry_at_ns if a plain lock would retry after `error`. Otherwise fails the group. */
 void group_handle_failure(pawl_lock *lock, const pawl_error *error, enum attempt_failure failure);
 
@@ -28,6 +25,4 @@ void group_handle_failed_part(pawl_lock *lock, pawl_lock **part);
 
 /* Emits the informational events of the part as events of the group. */
 void group_forward_events(pawl_lock *lock, pawl_lock *part);
-
-#define SLOT_SUFFIX_SIZE (sizeof "#64")
 #endif

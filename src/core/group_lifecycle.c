@@ -205,6 +205,7 @@ static int release_result(pawl_lock *lock) {
 
 static void step_cleanup(pawl_lock *lock) {
     struct group *group = group_of(lock);
+    slots_leave_line(lock);
     bool finished = release_part(lock, group->search.turnstile);
 
     /* The reverse order keeps the next holder of the first part from waiting for the others. */

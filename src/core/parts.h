@@ -16,13 +16,18 @@ struct group_part {
     struct query *check; /* confirms the part before the group is granted */
 };
 
+/* The state of a caller that is looking for a slot. See slots.h. */
 struct slot_search {
-    pawl_lock *turnstile;
-    int64_t next_scan_ns;
-    int64_t first_since_ns; /* when the turnstile was granted, or 0 */
-    int slot;               /* the slot that was tried last */
-    int untried;            /* slots that remain in the current scan */
-    bool found_all_busy;
+    pawl_lock *lock;
+    struct slot_line *line; /* NULL once the search has ended */
+    LIST_LINK(slot_search) link;
+    pawl_lock *turnstile; /* only the first caller of a line has one */
+    int64_t joined_ns;
+    int64_t turn_since_ns;    /* when the turnstile was granted, or 0 */
+    int slot;                 /* the slot that is being tried */
+    int awaited_slot;         /* a reserved slot that the caller gets if it stays unused, or 0 */
+    struct slot_set rejected; /* slots that a scan showed as free, but that were busy */
+    bool needs_scan;          /* the caller cannot rely on the line's last scan */
 };
 
 /* One allocation, including the arrays and strings. */

@@ -6,6 +6,7 @@
 #include "os/clock.h"
 #include <assert.h>
 #include <stdlib.h>
+#include <string.h>
 
 #define RETRY_MS 50
 #define RECHECK_RETRY_MS 500
@@ -37,6 +38,13 @@ static call_submit_fn *prepare_query(struct request *request, struct call *call)
     struct query *query = container_of(request, struct query, request);
     call_submit_fn *check = query->client->service.ops->conn->check;
     if (query->type == QUERY_CONNECT && check) return check;
+
+    if (query->type == QUERY_SCAN) {
+        call->scan = query->scan;
+        call->scan->held = (struct slot_set){0};
+        return query->client->service.ops->lock->scan;
+    }
+
     if (!query->lock || query->part->state != LOCK_HELD) return conn_submit_nothing;
     if (query->type == QUERY_EXTEND)
         return fixed_prepare_extension(query->part, call, query->ttl_ms);
@@ -154,6 +162,11 @@ static void step(struct query *query) {
     }
 }
 
+void query_free_memory(struct query *query) {
+    free(query->scan);
+    free(query);
+}
+
 static void free_query(struct query *query) {
     pawl_client *client = query->client;
     assert(query->request.state == REQUEST_IDLE && !query->part);
@@ -163,7 +176,7 @@ static void free_query(struct query *query) {
     client->n_queries--;
     event_queue_discard(&client->events, &query->events);
     scheduler_remove(&client->scheduler, &query->task);
-    free(query);
+    query_free_memory(query);
 }
 
 static void run_query(struct task *task) {
@@ -171,6 +184,7 @@ static void run_query(struct task *task) {
     leave_part(query);
     finish_unless_held(query);
     if (!query->finished) step(query);
+    if (query->finished && !query->disposed && query->on_finish) query->on_finish(query);
     if (!query->finished || query->request.state != REQUEST_IDLE) return;
 
     leave_part(query);
@@ -204,6 +218,24 @@ int query_start(pawl_client *client, enum query_type type, pawl_lock *lock, int6
     client->n_queries++;
     scheduler_wake(&client->scheduler, &query->task);
     *ret = query;
+    return PAWL_OK;
+}
+
+int query_start_scan(pawl_client *client, const char *name, int n_slots, int64_t deadline_ns,
+                     struct query **ret, pawl_error *error) {
+    struct slot_scan *scan = calloc(1, sizeof *scan + strlen(name) + 1);
+    if (!scan || query_start(client, QUERY_SCAN, NULL, deadline_ns, ret, NULL)) {
+        free(scan);
+        error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+        return PAWL_EINTERNAL;
+    }
+
+    scan->n_slots = n_slots;
+    strcpy(scan->name, name);
+    (*ret)->scan = scan;
+
+    /* Such a session holds its lock in a transaction, which an error in the scan would abort. */
+    if (client->service.caps.session_expires) (*ret)->request.class = CLASS_ACQUIRE;
     return PAWL_OK;
 }
 

@@ -9,6 +9,7 @@ enum query_type {
                     */
     QUERY_EXTEND,  /* extends a fixed lease to ttl_ms */
     QUERY_CONNECT,
+    QUERY_SCAN,
     QUERY_CHECKOUT /* reserves pin.conn for an admin operation */
 };
 
@@ -18,6 +19,8 @@ struct query {
     pawl_lock *part; /* the part of `lock` whose grant the request reads, or NULL */
     int n_parts_done;
     int64_t ttl_ms;
+    struct slot_scan *scan;            /* owned; NULL except for QUERY_SCAN */
+    void (*on_finish)(struct query *); /* optional; must dispose of the query */
     void *user;
     enum query_type type;
     LIST_LINK(query) link;
@@ -39,8 +42,13 @@ struct query {
 int query_start(pawl_client *client, enum query_type type, pawl_lock *lock, int64_t deadline_ns,
                 struct query **ret, pawl_error *error);
 
+/* Like query_start, for a scan of the semaphore `name`. */
+int query_start_scan(pawl_client *client, const char *name, int n_slots, int64_t deadline_ns,
+                     struct query **ret, pawl_error *error);
+
 /* Frees the query as soon as it has finished and its request has completed. */
 void query_dispose(struct query *query);
+void query_free_memory(struct query *query);
 bool query_is_finished(const struct task *task);
 int query_result(const struct query *query, pawl_error *error);
 #endif

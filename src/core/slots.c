@@ -1,26 +1,155 @@
 #include "core/slots.h"
+#include "core/query.h"
+#include "core/report.h"
 #include "os/clock.h"
 #include "os/random.h"
-#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
 
-#define TURNSTILE_SLOT 0
-
-/* The pause between scans is a fraction of the wait so far, so polling adds little to any wait. */
+/* The holder of the turnstile pauses for a fraction of its wait, so polling adds little to it. */
 #define PAUSE_DIVISOR 16
 #define MIN_PAUSE_MS 2
 #define MAX_PAUSE_MS 100
-#define SLOTS_PER_PAUSE 16 /* each further 16 slots lengthen both limits, to bound the load */
+#define SLOTS_PER_PAUSE 256 /* each further 256 slots lengthen both limits, to bound the load */
 
-#define BYPASS_INTERVAL_MS 5000
+/* The other lines scan only in case the holder of the turnstile does not. */
+#define MIN_QUEUED_PAUSE_MS 1000
+#define MAX_QUEUED_PAUSE_MS 5000
 
-static pawl_lock *start_slot(pawl_lock *lock, int slot) {
-    char *name = group_of(lock)->names[0].text;
-    char *suffix = name + lock->request.name_len;
+#define RESERVATION_MS 400 /* in addition to the longest pause and a few round trips */
+#define TURNSTILE_TTL_MS 5000
 
-    *suffix = 0;
-    if (slot != 1) snprintf(suffix, SLOT_SUFFIX_SIZE, "#%u", (unsigned)slot % 100);
-    return group_start_part(lock, name, slot != TURNSTILE_SLOT);
+struct slot_line {
+    struct map_node entry;
+    LIST_OF(slot_search) callers; /* in arrival order; never empty */
+    struct query *scan;           /* NULL unless one is running */
+    int64_t scan_started_ns;
+    int64_t scan_ended_ns;
+    int reserved_slot;   /* as of the last scan, or 0 */
+    int64_t reserved_ns; /* when a scan first found that slot reserved */
+};
+
+static struct slot_search *search_of(const pawl_lock *lock) {
+    return &group_of(lock)->search;
 }
+
+static pawl_lock *first_in_line(const struct slot_line *line) {
+    return list_first(&line->callers)->lock;
+}
+
+static void fail_out_of_memory(pawl_lock *lock) {
+    pawl_error error = PAWL_ERROR_INIT;
+    error_set(&error, PAWL_EINTERNAL, NULL, "out of memory");
+    lock_mark_failed(lock, &error);
+}
+
+/* --- lines --- */
+
+static struct slot_line *find_or_add_line(const pawl_lock *lock) {
+    struct map *lines = &lock->client->slot_lines;
+    uint64_t hash = map_hash(lock->name, lock->request.name_len);
+
+    for (struct map_node *entry = map_find(lines, hash); entry; entry = map_next(entry)) {
+        struct slot_line *line = container_of(entry, struct slot_line, entry);
+        const pawl_lock *first = first_in_line(line);
+        if (group_of(first)->n_slots == group_of(lock)->n_slots && !strcmp(first->name, lock->name))
+            return line;
+    }
+
+    struct slot_line *line = map_reserve(lines) ? calloc(1, sizeof *line) : NULL;
+    if (line) map_add(lines, &line->entry, hash);
+    return line;
+}
+
+/* Returns false if memory is exhausted. */
+static bool join_line(pawl_lock *lock, int64_t now_ns) {
+    struct slot_line *line = find_or_add_line(lock);
+    if (!line) return false;
+
+    *search_of(lock) = (struct slot_search){.lock = lock, .line = line, .needs_scan = true};
+    search_of(lock)->joined_ns = now_ns;
+    list_append(&line->callers, search_of(lock), link);
+    return true;
+}
+
+void slots_leave_line(pawl_lock *lock) {
+    struct slot_line *line = search_of(lock)->line;
+    if (!line) return;
+
+    search_of(lock)->line = NULL;
+    list_remove(&line->callers, search_of(lock), link);
+    if (!list_is_empty(&line->callers)) {
+        lock_wake(first_in_line(line));
+        return;
+    }
+
+    if (line->scan) query_dispose(line->scan);
+    map_remove(&lock->client->slot_lines, &line->entry);
+    free(line);
+}
+
+void slots_free_lines(pawl_client *client) {
+    for (struct map_node *entry; (entry = map_iterate(&client->slot_lines, NULL));) {
+        map_remove(&client->slot_lines, entry);
+        free(container_of(entry, struct slot_line, entry));
+    }
+}
+
+/* --- timing --- */
+
+static int pause_scale(const pawl_lock *lock) {
+    return 1 + (group_of(lock)->n_slots - 1) / SLOTS_PER_PAUSE;
+}
+
+static int64_t clamp(int64_t value, int64_t low, int64_t high) {
+    return min_i64(max_i64(value, low), high);
+}
+
+static int64_t reservation_ns(const pawl_lock *lock) {
+    return (RESERVATION_MS + MAX_PAUSE_MS * pause_scale(lock)) * NS_PER_MS +
+           4 * lock->client->pool.rtt.smoothed_ns;
+}
+
+static bool ends_before(const pawl_lock *lock, int64_t at_ns) {
+    return lock->attempt.is_try || lock->attempt.wait_deadline_ns < at_ns;
+}
+
+/* Returns when the first caller of a line scans again, after a scan without a slot for it. */
+static int64_t next_poll_ns(const pawl_lock *lock) {
+    const struct slot_search *search = search_of(lock);
+    const struct slot_line *line = search->line;
+    int64_t last_ns = line->scan_ended_ns;
+
+    if (search->turn_since_ns > line->scan_started_ns) return INT64_MIN;
+    if (search->turn_since_ns) {
+        int64_t share_ms = (last_ns - search->turn_since_ns) / NS_PER_MS / PAUSE_DIVISOR;
+        int scale = pause_scale(lock);
+        return clock_after_ms(last_ns, clamp(share_ms, MIN_PAUSE_MS * scale, MAX_PAUSE_MS * scale));
+    }
+
+    int64_t lapses_ns = line->reserved_ns + reservation_ns(lock);
+    if (line->reserved_slot && lapses_ns > line->scan_started_ns) return lapses_ns;
+
+    int64_t span_ns =
+        min_i64(last_ns - search->joined_ns, lock->attempt.wait_deadline_ns - last_ns);
+    return clock_after_ms(last_ns,
+                          clamp(span_ns / 2 / NS_PER_MS, MIN_QUEUED_PAUSE_MS, MAX_QUEUED_PAUSE_MS));
+}
+
+static int64_t next_scan_ns(const pawl_lock *lock) {
+    const struct slot_search *search = search_of(lock);
+    const struct slot_line *line = search->line;
+
+    if (search->awaited_slot) {
+        int64_t age_ns = line->scan_ended_ns - line->reserved_ns;
+        return line->scan_ended_ns +
+               clamp(age_ns, MIN_PAUSE_MS * NS_PER_MS, MAX_PAUSE_MS * NS_PER_MS);
+    }
+    if (search->needs_scan) return INT64_MIN;
+    return lock == first_in_line(line) ? next_poll_ns(lock) : INT64_MAX;
+}
+
+/* --- results of a scan --- */
 
 static void fail_busy(pawl_lock *lock, int64_t now_ns) {
     long long waited_ms = (now_ns - lock->attempt.started_ns) / NS_PER_MS;
@@ -35,99 +164,211 @@ static void fail_busy(pawl_lock *lock, int64_t now_ns) {
     lock_mark_failed(lock, &error);
 }
 
-/* --- the turnstile --- */
+static void record_busy(pawl_lock *lock, int64_t now_ns) {
+    struct slot_search *search = search_of(lock);
+    search->needs_scan = false;
+    search->awaited_slot = 0;
+    search->rejected = (struct slot_set){0};
 
-static void step_turnstile(pawl_lock *lock, int64_t now_ns) {
-    struct slot_search *search = &group_of(lock)->search;
-    pawl_lock *turnstile = search->turnstile;
-    if (turnstile) lock->attempt.was_blocked |= turnstile->attempt.was_blocked;
+    if (lock->attempt.failures) lock_emit(lock, PAWL_EVENT_RECOVERED);
+    if (attempt_retry_busy(&lock->attempt, 0, now_ns))
+        lock_report_waiting(lock);
+    else
+        fail_busy(lock, now_ns);
+}
 
-    if (!turnstile || turnstile->state == LOCK_LOST) {
-        group_drop_part(&search->turnstile);
-        search->turnstile = start_slot(lock, TURNSTILE_SLOT);
-        search->first_since_ns = 0;
-        search->next_scan_ns = clock_after_ms(now_ns, BYPASS_INTERVAL_MS);
-    } else if (turnstile->state == LOCK_HELD && !search->first_since_ns) {
-        search->first_since_ns = now_ns;
-        search->next_scan_ns = now_ns;
-    } else if (turnstile->state == LOCK_FAILED && turnstile->acquire_code != PAWL_ETIMEOUT) {
-        group_handle_failed_part(lock, &search->turnstile);
+/* A slot is only tried, and the turnstile is awaited without a limit. The group keeps the time. */
+static pawl_lock *start_part(pawl_lock *lock, int slot) {
+    char name[SLOT_NAME_SIZE];
+    slot_name(lock->name, slot, name, sizeof name);
+
+    pawl_lock *part = group_start_part(lock, name, slot != TURNSTILE_SLOT);
+    if (!part) return NULL;
+
+    attempt_init(&part->attempt, slot == TURNSTILE_SLOT ? PAWL_FOREVER : 0, clock_now_ns());
+    part->attempt.ignores_holder = true;
+    return part;
+}
+
+/* Returns the lowest slot that is in neither set, or a random one. Returns 0 if there is none. */
+static int choose_slot(int n_slots, const struct slot_set *taken, const struct slot_set *rejected,
+                       bool lowest) {
+    int free_slots[PAWL_MAX_SLOTS];
+    int n = 0;
+
+    for (int slot = 1; slot <= n_slots; slot++)
+        if (!slot_set_has(taken, slot) && !slot_set_has(rejected, slot)) free_slots[n++] = slot;
+    if (n == 0) return 0;
+    return free_slots[lowest ? 0 : random_between(0, n - 1)];
+}
+
+/* Returns the slot that must be left to the holder of the turnstile, or 0. */
+static int update_reservation(struct slot_line *line, const struct slot_set *held) {
+    const pawl_lock *first = first_in_line(line);
+    int slot = 0;
+
+    if (slot_set_has(held, TURNSTILE_SLOT) && !search_of(first)->turn_since_ns)
+        slot = choose_slot(group_of(first)->n_slots, held, held, true);
+    if (slot != line->reserved_slot) line->reserved_ns = line->scan_ended_ns;
+    line->reserved_slot = slot;
+    return line->scan_started_ns - line->reserved_ns < reservation_ns(first) ? slot : 0;
+}
+
+/* "Busy" means that each slot was held during the call. So the scan must have started after the
+ * call, and a caller that is about to give up first sees what becomes of a reserved slot. */
+static void handle_no_slot(pawl_lock *lock, int reserved_slot, int64_t now_ns) {
+    struct slot_search *search = search_of(lock);
+    if (search->joined_ns > search->line->scan_started_ns) return;
+
+    bool is_leaving =
+        !lock->attempt.saw_busy && ends_before(lock, now_ns + 2 * reservation_ns(lock));
+    bool was_taken = search->awaited_slot && search->awaited_slot != reserved_slot;
+    if (reserved_slot && is_leaving && !was_taken)
+        search->awaited_slot = reserved_slot;
+    else
+        record_busy(lock, now_ns);
+}
+
+static bool is_searching(const pawl_lock *lock) {
+    return lock->state == LOCK_PENDING && !group_of(lock)->parts[0].lock;
+}
+
+static void assign_slots(struct slot_line *line, struct slot_set taken, int64_t now_ns) {
+    int n_slots = group_of(first_in_line(line))->n_slots;
+    int reserved_slot = update_reservation(line, &taken);
+    if (reserved_slot) slot_set_add(&taken, reserved_slot);
+
+    list_for_each (search, &line->callers, link)
+        if (group_of(search->lock)->parts[0].lock) slot_set_add(&taken, search->slot);
+
+    bool any_left = true;
+    list_for_each (search, &line->callers, link) {
+        pawl_lock *lock = search->lock;
+        if (!is_searching(lock)) continue;
+
+        int slot = 0;
+        if (any_left) slot = choose_slot(n_slots, &taken, &search->rejected, search->turn_since_ns);
+        if (any_left && !slot) any_left = choose_slot(n_slots, &taken, &taken, true);
+
+        if (slot) {
+            slot_set_add(&taken, slot);
+            search->slot = slot;
+            group_of(lock)->parts[0].lock = start_part(lock, slot);
+        } else if (search->needs_scan || lock == first_in_line(line)) {
+            handle_no_slot(lock, reserved_slot, now_ns);
+        } else {
+            continue;
+        }
+        lock_wake(lock);
     }
 }
 
-/* The first waiter may be paused or dead, or may know fewer slots. One waiter per client therefore
- * scans from time to time, and so does a waiter whose time is up. A try skips the turnstile, or two
- * tries would make each other busy. */
-static int64_t scan_due_ns(const pawl_lock *lock) {
-    const struct slot_search *search = &group_of(lock)->search;
-    const pawl_lock *turnstile = search->turnstile;
+static void on_scan_finished(struct query *query) {
+    struct slot_line *line = query->user;
+    line->scan = NULL;
+    line->scan_ended_ns = clock_now_ns();
+    query_dispose(query);
 
-    if (!turnstile || turnstile->state == LOCK_FAILED) return INT64_MIN;
-    if (turnstile->state == LOCK_PENDING && !turnstile->attempt.saw_busy) return INT64_MAX;
-    return min_i64(search->next_scan_ns, lock->attempt.wait_deadline_ns);
-}
-
-/* --- scans --- */
-
-static int64_t pause_ms(const struct group *group, int64_t now_ns) {
-    if (!group->search.first_since_ns) return BYPASS_INTERVAL_MS;
-
-    int scale = 1 + (group->n_slots - 1) / SLOTS_PER_PAUSE;
-    int64_t share_ms = (now_ns - group->search.first_since_ns) / NS_PER_MS / PAUSE_DIVISOR;
-    return min_i64(max_i64(share_ms, MIN_PAUSE_MS * scale), MAX_PAUSE_MS * scale);
-}
-
-static void finish_scan(pawl_lock *lock, int64_t now_ns) {
-    struct group *group = group_of(lock);
-    if (lock->attempt.failures) lock_emit(lock, PAWL_EVENT_RECOVERED);
-    if (!attempt_retry_busy(&lock->attempt, 0, now_ns)) {
-        fail_busy(lock, now_ns);
+    if (!query->error.code) {
+        assign_slots(line, query->scan->held, line->scan_ended_ns);
         return;
     }
 
-    group->search.found_all_busy = true;
-    group->search.next_scan_ns = clock_after_ms(now_ns, pause_ms(group, now_ns));
-    lock_report_waiting(lock);
+    list_for_each (search, &line->callers, link) {
+        if (!is_searching(search->lock)) continue;
+
+        search->needs_scan = true;
+        lock_set_error(search->lock, &query->error);
+        group_handle_failure(search->lock, &query->error, FAILURE_REFUSED);
+    }
 }
 
-/* Returns whether a probe failed only because the wait ended before its reply could arrive. */
-static bool ran_out_of_time(const pawl_lock *lock, const pawl_lock *probe) {
-    return probe->acquire_code == PAWL_EUNREACHABLE && !*lock_text(probe, TEXT_DEGRADED) &&
-           group_ran_out_of_time(lock);
+/* --- steps --- */
+
+static void start_scan(pawl_lock *lock, int64_t now_ns) {
+    struct slot_line *line = search_of(lock)->line;
+    int64_t deadline_ns = now_ns + rtt_timeout_ns(&lock->client->pool.rtt, REQUEST_TIMEOUT_MS);
+
+    if (query_start_scan(lock->client, lock->name, group_of(lock)->n_slots, deadline_ns,
+                         &line->scan, NULL)) {
+        fail_out_of_memory(lock);
+        return;
+    }
+    line->scan->on_finish = on_scan_finished;
+    line->scan->user = line;
+    line->scan_started_ns = now_ns;
 }
 
-static void handle_failed_probe(pawl_lock *lock, int64_t now_ns) {
-    struct group *group = group_of(lock);
-    pawl_lock **probe = &group->parts[0].lock;
+static void handle_failed_part(pawl_lock *lock, pawl_lock **part) {
+    pawl_error error = PAWL_ERROR_INIT;
+    report_acquire_result(*part, &error);
+    lock_set_error(lock, &error);
+    search_of(lock)->needs_scan = true;
+    group_handle_failed_part(lock, part);
+}
 
-    if (lock->attempt.saw_busy && ran_out_of_time(lock, *probe)) {
+static void handle_failed_try(pawl_lock *lock) {
+    struct slot_search *search = search_of(lock);
+    pawl_lock **part = &group_of(lock)->parts[0].lock;
+
+    if ((*part)->acquire_code != PAWL_EBUSY) {
+        handle_failed_part(lock, part);
+        return;
+    }
+
+    /* A scan can miss a holder. Trying its slot again would never end. */
+    slot_set_add(&search->rejected, search->slot);
+    search->needs_scan = true;
+    search->awaited_slot = 0;
+    group_drop_part(part);
+}
+
+static void step_turnstile(pawl_lock *lock, int64_t now_ns) {
+    struct slot_search *search = search_of(lock);
+    pawl_lock *turnstile = search->turnstile;
+
+    if (!turnstile || turnstile->state == LOCK_LOST) {
+        group_drop_part(&search->turnstile);
+        search->turn_since_ns = 0;
+        search->turnstile = turnstile = start_part(lock, TURNSTILE_SLOT);
+        if (!turnstile) return;
+
+        int64_t ttl_ms = rtt_timeout_ns(&lock->client->pool.rtt, TURNSTILE_TTL_MS) / NS_PER_MS;
+        turnstile->request.ttl_ms = min_i64(lock->request.ttl_ms, ttl_ms);
+        turnstile->request.fixed = false;
+    } else if (turnstile->state == LOCK_HELD && !search->turn_since_ns) {
+        search->turn_since_ns = now_ns;
+    } else if (turnstile->state == LOCK_FAILED) {
+        handle_failed_part(lock, &search->turnstile);
+    }
+}
+
+/* Returns the request for the caller that has had no reply for too long, or NULL. */
+static const struct request *find_silent_request(const pawl_lock *lock, int64_t now_ns) {
+    const struct slot_line *line = search_of(lock)->line;
+    const pawl_lock *part = group_of(lock)->parts[0].lock;
+    int64_t limit_ns = now_ns - rtt_timeout_ns(&lock->client->pool.rtt, UNRESPONSIVE_MS);
+
+    if (part && part->attempt.started_ns <= limit_ns) return &part->io;
+    return line->scan && line->scan_started_ns <= limit_ns ? &line->scan->request : NULL;
+}
+
+static void fail_at_deadline(pawl_lock *lock, int64_t now_ns) {
+    const pawl_lock *turnstile = search_of(first_in_line(search_of(lock)->line))->turnstile;
+    const struct request *silent = find_silent_request(lock, now_ns);
+    pawl_error error = PAWL_ERROR_INIT;
+
+    if (lock->attempt.last_failed)
+        report_stored_error(lock, PAWL_EUNREACHABLE, &error);
+    else if (turnstile && turnstile->state == LOCK_PENDING && turnstile->attempt.last_failed)
+        report_stored_error(turnstile, PAWL_EUNREACHABLE, &error);
+    else if (silent)
+        pool_explain_timeout(&lock->client->pool, silent, &error);
+
+    if (error.code)
+        lock_mark_failed(lock, &error);
+    else
         fail_busy(lock, now_ns);
-    } else if ((*probe)->acquire_code != PAWL_EBUSY) {
-        group->search.untried = 0;
-        group_handle_failed_part(lock, probe);
-    } else {
-        const char *holder = lock_text(*probe, TEXT_HOLDER);
-        if (*holder) lock_set_text(lock, TEXT_HOLDER, holder);
-        lock->attempt.was_blocked = true;
-        group_drop_part(probe);
-        if (group->search.untried == 0) finish_scan(lock, now_ns);
-    }
-}
-
-static void probe_next_slot(pawl_lock *lock) {
-    struct group *group = group_of(lock);
-    struct slot_search *search = &group->search;
-
-    if (search->untried == 0) {
-        search->untried = group->n_slots;
-        search->slot = (int)random_between(1, group->n_slots);
-    }
-    search->untried--;
-    search->slot = search->slot % group->n_slots + 1;
-
-    pawl_lock *probe = start_slot(lock, search->slot);
-    if (probe) probe->attempt.ignores_holder = search->found_all_busy || search->untried > 0;
-    group->parts[0].lock = probe;
 }
 
 static bool can_continue(const pawl_lock *lock, int64_t now_ns) {
@@ -137,25 +378,41 @@ static bool can_continue(const pawl_lock *lock, int64_t now_ns) {
 bool slots_step(pawl_lock *lock) {
     struct group *group = group_of(lock);
     struct slot_search *search = &group->search;
-    const pawl_lock *probe = group->parts[0].lock;
+    const struct attempt *attempt = &lock->attempt;
+    const pawl_lock *part = group->parts[0].lock;
     int64_t now = clock_now_ns();
 
-    if (probe && probe->state == LOCK_PENDING) return false;
-    if (probe && probe->was_held) {
+    if (part && part->was_held) {
+        strcpy(group->names[0].text, part->name);
         group_drop_part(&search->turnstile);
-        search->untried = 0;
+        slots_leave_line(lock);
         return true;
     }
 
-    if (probe) handle_failed_probe(lock, now);
-    if (can_continue(lock, now) && !lock->attempt.is_try) step_turnstile(lock, now);
+    if (!search->line && !join_line(lock, now)) {
+        fail_out_of_memory(lock);
+        return false;
+    }
+
+    if (part && part->state == LOCK_FAILED) handle_failed_try(lock);
+    if (can_continue(lock, now) && attempt->saw_busy && lock == first_in_line(search->line))
+        step_turnstile(lock, now);
     if (!can_continue(lock, now)) return false;
 
-    if (search->first_since_ns && search->found_all_busy && now >= lock->attempt.wait_deadline_ns)
-        fail_busy(lock, now);
-    else if (search->untried > 0 || now >= scan_due_ns(lock))
-        probe_next_slot(lock);
-    else
-        scheduler_set_timer(&lock->client->scheduler, &lock->task, scan_due_ns(lock));
+    /* The timeout limits the wait for a holder, so it does not cut the first search short. */
+    int64_t next_ns =
+        attempt->saw_busy || attempt->last_failed ? attempt->wait_deadline_ns : INT64_MAX;
+    if (now >= next_ns) {
+        fail_at_deadline(lock, now);
+        return false;
+    }
+
+    if (is_searching(lock) && !search->line->scan) {
+        if (now >= next_scan_ns(lock))
+            start_scan(lock, now);
+        else
+            next_ns = min_i64(next_ns, next_scan_ns(lock));
+    }
+    scheduler_set_timer(&lock->client->scheduler, &lock->task, next_ns);
     return false;
 }

@@ -1,13 +1,34 @@
 /* Finds a free slot of a semaphore. The slots are the locks NAME, NAME#2, ... NAME#N, so there is
- * no counter that a crash could leak.
+ * no counter that a crash could leak. Safety depends on nothing else in this module.
  *
- * Waiters queue for the turnstile lock NAME#0, and only its holder polls the slots. The turnstile
- * provides order, and safety does not depend on it. Queueing at every slot would avoid the polling,
- * but a paused waiter would then receive all of the slots. */
+ * A scan is one read-only request that shows which slots are held. A client's callers for one
+ * semaphore form a line and share their scans. Each caller in the line is assigned a different free
+ * slot, and all of them then try their slots at once. The slots are chosen at random, so clients
+ * rarely collide. A caller that loses its slot to another client needs a new scan.
+ *
+ * If the slots run out, the first caller of the line queues for the turnstile lock NAME#0. Its
+ * holder scans often, and the other lines scan every few seconds. While the turnstile is held, the
+ * lowest free slot is reserved for its holder, and anyone may take the other free slots. So a slot
+ * that becomes free on its own goes to the first waiter, no waiter starves, and free slots do not
+ * have to wait for the turnstile. For example, with four slots:
+ *
+ *     all are held      A takes the turnstile and scans often; B queues for the turnstile
+ *     3 is released     a newcomer C finds only the reserved slot, and queues behind B
+ *                       A takes slot 3 and releases the turnstile to B
+ *     1, 4 are released a newcomer D leaves slot 1 to B, and takes slot 4
+ *
+ * The holder of the turnstile may be paused or dead, or may use a lower N. A reservation therefore
+ * lapses if two scans half a second apart find it unused, and the turnstile has a short ttl. */
 #ifndef PAWL_CORE_SLOTS_H
 #define PAWL_CORE_SLOTS_H
 #include "core/group.h"
 
 /* Takes the next step of a pending semaphore. Returns whether its part has been granted. */
 bool slots_step(pawl_lock *lock);
+
+/* Removes a group from its line, if it is in one. */
+void slots_leave_line(pawl_lock *lock);
+
+/* Frees the lines that a forked child has inherited. */
+void slots_free_lines(pawl_client *client);
 #endif

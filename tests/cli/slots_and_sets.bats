@@ -50,10 +50,15 @@ stop_all() {
     done
 }
 
+@test "a slot whose holder a scan cannot see is skipped" {
+    flock locks/encode pawl run -u file:locks -n --slots 2 encode printenv PAWL_SLOT | grep -x 2
+    run -123 flock locks/encode flock locks/encode%232 pawl run -u file:locks -n --slots 2 encode true
+}
+
 @test "who finds a semaphore whose first slot is free" {
     for PAWL_URL in "${urls[@]}"; do
-        pawl run --also 'render#64' 'render#3' pawl who --json render >listing
-        jq -e '.held and .slots == null and [.holders[].slot] == [3, 64]' listing
+        pawl run --also 'render#1024' 'render#3' pawl who --json render >listing
+        jq -e '.held and .slots == null and [.holders[].slot] == [3, 1024]' listing
         run -1 pawl run 'render#3' pawl who --slots 1 render
     done
 }
@@ -198,7 +203,7 @@ stop_all() {
 --slots 2 -s|to limit readers
 --slots 2 --also b|pawl run --also
 --slots 2 --seal dir:state#a|omit #RESOURCE
---slots 65|from 1 to 64
+--slots 1025|from 1 to 1024
 --once-per 1h -s|omit --shared
 --once-per 1h --slots 2|omit --slots
 --once-per 1h --repeat|cron

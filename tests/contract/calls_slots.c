@@ -1,4 +1,5 @@
 /* Semaphores. */
+#include "pawl_private.h"
 #include "tests/contract/calls.h"
 #include "tests/contract/network.h"
 #include <stdatomic.h>
@@ -89,8 +90,38 @@ static void test_slots_stay_available_behind_a_stuck_waiter(void **state) {
     acquire_slot(client, 2, 0, PAWL_OK);
     pawl_lock *waiter = start_waiter(client);
     assert_int_equal(pawl_wait(waiter, 3 * AWAIT_MS, NULL), PAWL_OK);
+
+    /* The last free slot is reserved for the stuck waiter, but nobody holds it. */
+    call_release(waiter);
+    acquire_slot(client, 2, 0, PAWL_OK);
     pawl_close(client);
     pawl_close(stuck);
+}
+
+/* Scans must find exactly the held slots, whatever the name and its neighbours look like. */
+static void test_slots_scan_shows_the_held_slots(void **state) {
+    static const char *const names[] = {"scan", "a \"b\\c/{d},%#2", "größe"};
+    static const char *const suffixes[] = {"",    "#0",  "#2",   "#72", "#1024",
+                                           "#03", "#4x", "#5#6", "-7",  "#1025"};
+    pawl_client *client = call_open(*state);
+
+    for (size_t i = 0; i < sizeof names / sizeof *names; i++) {
+        char name[64], held[PAWL_MAX_SLOTS + 1];
+        char expected[PAWL_MAX_SLOTS + 1] = {[0] = 1, [1] = 1, [2] = 1, [72] = 1, [1024] = 1};
+        pawl_lock *locks[sizeof suffixes / sizeof *suffixes];
+
+        for (size_t k = 0; k < sizeof locks / sizeof *locks; k++) {
+            snprintf(name, sizeof name, "%s%s", names[i], suffixes[k]);
+            locks[k] = call_acquire(client, name, AWAIT_MS);
+        }
+        assert_int_equal(pawl_scan_slots(client, names[i], PAWL_MAX_SLOTS, AWAIT_MS, held, NULL),
+                         0);
+        assert_memory_equal(held, expected, sizeof held);
+
+        for (size_t k = 0; k < sizeof locks / sizeof *locks; k++)
+            call_release(locks[k]);
+    }
+    pawl_close(client);
 }
 
 static void test_slots_waiter_that_gives_up_leaves_nothing(void **state) {
@@ -168,7 +199,7 @@ static void test_slots_refuse_invalid_combinations(void **state) {
     pawl_close(client);
 }
 
-/* The last probe has less time than a round trip. That does not make the service unreachable. */
+/* The wait is shorter than a round trip. That does not make the service unreachable. */
 static void test_slots_wait_times_out_on_a_distant_service(void **state) {
     pawl_client *client = network_open(*state, NULL);
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
@@ -191,6 +222,7 @@ const struct contract_case slot_cases[] = {
     CASE(test_slots_admit_exactly_their_number_of_holders, ALWAYS),
     CASE(test_slots_go_to_waiters_in_order, ALWAYS),
     CASE(test_slots_stay_available_behind_a_stuck_waiter, ALWAYS),
+    CASE(test_slots_scan_shows_the_held_slots, ALWAYS),
     CASE(test_slots_waiter_that_gives_up_leaves_nothing, ALWAYS),
     CASE(test_slots_have_one_holder_each_under_contention, ALWAYS),
     CASE(test_slots_refuse_invalid_combinations, ALWAYS),

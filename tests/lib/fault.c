@@ -285,6 +285,7 @@ static void execute(struct backend_conn *conn, struct message *message) {
     *reply = (struct call){.grant = call->grant,
                            .lease = call->lease,
                            .renewals = call->renewals,
+                           .scan = call->scan,
                            .queue = call->queue,
                            .result = OP_FAILED,
                            .error = PAWL_ERROR_INIT};
@@ -467,6 +468,10 @@ static void fault_release(struct backend_conn *conn, struct call *call) {
 
 static void fault_verify(struct backend_conn *conn, struct call *call) {
     submit(conn, call, FAULT_VERIFY, conn->fault->inner->lock->verify);
+}
+
+static void fault_scan(struct backend_conn *conn, struct call *call) {
+    submit(conn, call, FAULT_VERIFY, conn->fault->inner->lock->scan);
 }
 
 static void fault_renew(struct backend_conn *conn, struct call *call) {
@@ -723,6 +728,7 @@ static const struct lock_ops lock_ops = {
     .cancel = fault_cancel,
     .release = fault_release,
     .verify = fault_verify,
+    .scan = fault_scan,
 };
 
 static const struct session_ops session_ops = {

@@ -235,11 +235,16 @@ static void renew(struct backend_conn *conn, struct call *call) {
     call_complete(call, OP_OK);
 }
 
+static void scan(struct backend_conn *conn, struct call *call) {
+    mem_backend.lock->scan(conn, call);
+}
+
 static const struct lock_ops lock_ops = {
     .acquire = acquire,
     .cancel = cancel,
     .release = release,
     .verify = verify,
+    .scan = scan,
 };
 
 static const struct lease_ops lease_ops = {

@@ -203,11 +203,16 @@ static const struct conn_ops conn_ops = {
     .disconnect = session_disconnect,
 };
 
+static void session_scan(struct backend_conn *conn, struct call *call) {
+    mem_backend.lock->scan(conn->mem_conn, call);
+}
+
 static const struct lock_ops lock_ops = {
     .acquire = session_acquire,
     .cancel = session_cancel,
     .release = session_release,
     .verify = session_verify,
+    .scan = session_scan,
 };
 
 static const struct session_ops session_ops = {

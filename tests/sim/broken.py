@@ -249,7 +249,7 @@ MUTANTS = {
         invariant="WOKEN",
         bug="the holder of a slot keeps the turnstile",
         source="core/slots.c",
-        original="was_held) { `group_drop_part(&search->turnstile)`",
+        original="part->name); `group_drop_part(&search->turnstile)`",
         replacement="(void)0",
     ),
 }

@@ -17,6 +17,9 @@ test('sim', executable('sim', 'sim.c', kwargs: sim_options), suite: 'sim', proto
 test('latency', executable('sim-latency', 'latency.c', kwargs: sim_options), suite: 'sim',
     protocol: 'tap', timeout: 60)
 
+test('semaphores', executable('sim-semaphores', 'semaphores.c', kwargs: sim_options), suite: 'sim',
+    protocol: 'tap', timeout: 120)
+
 # One program contains all mutants. The mutated files precede the archive on the link line, so they
 # replace the originals.
 python = find_program('python3')

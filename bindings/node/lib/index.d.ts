@@ -40,7 +40,7 @@ export interface LockOptions {
   maxHold?: number;
   /** Replaces the client's label. On PostgreSQL, this needs `?pooler=transaction`. */
   label?: string;
-  /** Makes one exclusive name a semaphore for this many holders, up to 64. */
+  /** Makes one exclusive name a semaphore for this many holders, up to 1024. */
   slots?: number;
   /** Turns automatic renewal off. Needs a backend with leases. See {@link Lock.extend}. */
   fixed?: boolean;

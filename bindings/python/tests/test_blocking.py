@@ -241,7 +241,7 @@ def test_invalid_names_are_refused(client, bad):
 
 
 @pytest.mark.parametrize(
-    "options", [{"timeout": -1}, {"timeout": math.nan}, {"ttl": 0}, {"slots": 0}, {"slots": 65}]
+    "options", [{"timeout": -1}, {"timeout": math.nan}, {"ttl": 0}, {"slots": 0}, {"slots": 1025}]
 )
 def test_invalid_options_are_refused(client, name, options):
     with pytest.raises(pawl.InvalidArgument):

@@ -1,6 +1,7 @@
 #include "backends/etcd/lock.h"
 #include "backends/etcd/fixed.h"
 #include "backends/etcd/notify.h"
+#include "backends/etcd/scan.h"
 #include "backends/etcd/token.h"
 #include "backends/etcd/txn.h"
 #include "base/map.h"
@@ -512,6 +513,7 @@ const struct lock_ops etcd_lock_ops = {
     .cancel = cancel,
     .release = release,
     .verify = verify,
+    .scan = etcd_scan,
     .watch = watch,
     .free_grant = free_grant,
     .free_request = free_request,

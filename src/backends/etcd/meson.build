@@ -30,6 +30,7 @@ etcd_lock_sources = files(
   'lease.c',
   'lock.c',
   'notify.c',
+  'scan.c',
   'task.c',
   'token.c',
   'txn.c',

@@ -4,11 +4,13 @@
 #include "os/clock.h"
 #include <assert.h>
 #include <errno.h>
+#include <fcntl.h>
 #include <pthread.h>
 #include <stdatomic.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <unistd.h>
 
 enum {
     PATH_CHECK_INTERVAL_MS = 2000, /* how often a waiter checks whether its file was replaced */
@@ -328,6 +330,29 @@ static int file_identify(struct backend *backend, const char *name, struct lock_
     return PAWL_OK;
 }
 
+/* Misses a holder that is not a pawl process. An acquire reports any error with a lock file. */
+static void file_scan(struct backend_conn *conn, struct call *call) {
+    struct slot_scan *scan = call->scan;
+    if (file_open_directory(conn, scan->name, &call->error) ||
+        directory_refresh(conn->dir, &call->error)) {
+        call_complete(call, OP_FAILED);
+        return;
+    }
+
+    for (int slot = 0; slot <= scan->n_slots; slot++) {
+        char name[SLOT_NAME_SIZE], file[NAME_FILE_SIZE];
+        if (!name_encode(name, slot_name(scan->name, slot, name, sizeof name), file)) continue;
+
+        int fd =
+            openat(conn->dir->fd, file, O_RDONLY | O_NOFOLLOW | O_NONBLOCK | O_NOCTTY | O_CLOEXEC);
+        if (fd < 0) continue;
+
+        if (lockfile_has_live_holder(fd)) slot_set_add(&scan->held, slot);
+        close(fd);
+    }
+    call_complete(call, OP_OK);
+}
+
 /* Each alias of a path would have its own slots. */
 static int file_check_slots(struct backend *backend, const char *name, pawl_error *error) {
     if (backend->path || !fs_is_path(name)) return PAWL_OK;
@@ -359,6 +384,7 @@ const struct lock_ops file_lock_ops = {
     .cancel = file_cancel,
     .release = file_release,
     .verify = file_verify,
+    .scan = file_scan,
     .is_intact = file_is_intact,
     .grant_fd = file_grant_fd,
     .free_grant = file_free_grant,

@@ -252,6 +252,12 @@ static void mem_verify(struct backend_conn *conn, struct call *call) {
     call_complete(call, remaining_ms >= 0 ? OP_OK : OP_REJECTED);
 }
 
+static void mem_scan(struct backend_conn *conn, struct call *call) {
+    LOCK_STORES;
+    store_scan(conn->backend->store, call->scan, queue_notification, mem_clock());
+    call_complete(call, OP_OK);
+}
+
 /* --- administration --- */
 
 static enum op_result mem_break(struct backend_conn *conn, const struct lock_request *request,
@@ -315,6 +321,7 @@ static const struct lock_ops lock_ops = {
     .cancel = mem_cancel,
     .release = mem_release,
     .verify = mem_verify,
+    .scan = mem_scan,
 };
 
 static const struct lease_ops lease_ops = {

@@ -306,6 +306,20 @@ bool store_release(struct store *store, const struct lock_grant *grant, store_wa
     return held != NULL;
 }
 
+void store_scan(struct store *store, struct slot_scan *scan, store_wake *wake, int64_t now_ns) {
+    for (int slot = 0; slot <= scan->n_slots; slot++) {
+        char name[SLOT_NAME_SIZE];
+        struct store_lock *lock =
+            find_lock(store, name, slot_name(scan->name, slot, name, sizeof name));
+        if (!lock) continue;
+
+        advance_queue(lock, NULL, false, wake, now_ns);
+        if (!list_is_empty(&lock->holders) || !list_is_empty(&lock->waiters))
+            slot_set_add(&scan->held, slot);
+        drop_if_unused(store, lock);
+    }
+}
+
 int64_t store_renew(struct store *store, const struct lock_grant *grant, int64_t ttl_ms,
                     bool may_shorten, store_wake *wake, int64_t now_ns) {
     struct store_lock *lock = find_lock(store, grant->request->name, grant->request->name_len);

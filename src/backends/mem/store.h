@@ -48,6 +48,9 @@ bool store_release(struct store *, const struct lock_grant *, store_wake *, int6
 int64_t store_renew(struct store *, const struct lock_grant *, int64_t ttl_ms, bool may_shorten,
                     store_wake *, int64_t now_ns);
 
+/* Implements lock_ops.scan. */
+void store_scan(struct store *, struct slot_scan *, store_wake *, int64_t now_ns);
+
 /* Implements admin_ops.break_lock. */
 enum op_result store_break(struct store *, const struct lock_request *, bool immediate,
                            store_wake *, int64_t now_ns, struct break_result *ret, pawl_error *);

@@ -118,6 +118,7 @@ static const struct lock_ops lock_ops = {
     .cancel = pg_wait_cancel,
     .release = pg_lock_release,
     .verify = pg_lock_verify,
+    .scan = pg_lock_scan,
     .grant_fd = pg_grant_fd,
     .free_grant = pg_grant_free,
     .identify = identify,

@@ -67,6 +67,7 @@ postgresql_module = shared_module(
   'pooled.c',
   'query.c',
   'schema.c',
+  'scan.c',
   'statement.c',
   'wait.c',
   client_sql,

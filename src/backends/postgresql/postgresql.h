@@ -159,6 +159,7 @@ call_submit_fn pg_lock_acquire;
 call_submit_fn pg_lock_release;
 call_submit_fn pg_lock_verify;
 call_submit_fn pg_lock_ping;
+call_submit_fn pg_lock_scan; /* scan.c */
 
 /* --- admin.c and doctor.c --- */
 

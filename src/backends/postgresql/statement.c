@@ -108,6 +108,17 @@ static char *build_close_gate(const struct backend *backend, const struct fragme
                          lock->arguments, lock->gate);
 }
 
+/* The key modes with slots have one parameter, for which this substitutes each array element. */
+static char *build_scan(const struct fragments *lock) {
+    const char *parameter = strstr(lock->packed_key, "$1");
+    return format_sql(
+        PRIMARY_HINT
+        "SELECT s.position - 1 FROM unnest($1::text[]) WITH ORDINALITY s (key, position) "
+        "WHERE %.*ss.key%s IN (SELECT l.classid::int8 << 32 | l.objid::int8 "
+        "FROM pg_locks l WHERE " IS_ADVISORY_SQL " AND l.objsubid = %d AND l.granted)",
+        (int)(parameter - lock->packed_key), lock->packed_key, parameter + 2, OBJSUBID_BIGINT);
+}
+
 static bool build_set(const struct backend *backend, bool restricted, char *sql[STATEMENT_COUNT]) {
     struct fragments lock;
     build_fragments(backend->key_mode, &lock);
@@ -135,6 +146,7 @@ static bool build_set(const struct backend *backend, bool restricted, char *sql[
         format_select("SELECT %s", restricted ? "pawl.write_wal()" : WRITE_WAL_SQL);
     sql[STATEMENT_WAIT_TOKENLESS] = strdup(pawl_wait_tokenless_sql);
     sql[STATEMENT_UNLOCK_ALL] = format_select("SELECT pg_advisory_unlock_all()");
+    sql[STATEMENT_SCAN] = build_scan(&lock);
 
     for (int i = 0; i < STATEMENT_COUNT; i++)
         if (!sql[i]) return false;

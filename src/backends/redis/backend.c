@@ -87,6 +87,7 @@ static const struct lock_ops lock_ops = {
     .release = redis_release,
     .verify = redis_verify,
     .check_name = resp_check_name,
+    .scan = redis_scan,
 };
 
 static const struct lease_ops lease_ops = {
@@ -109,7 +110,7 @@ const struct backend_ops redis_backend = {
              .renew_batch = MAX_BATCH,
              .ttl_min_ms = 100,
              .ttl_max_ms = 24 * 3600 * 1000},
-    .call_state_size = sizeof(struct acquire_state),
+    .call_state_size = sizeof(union call_state),
     .conn = &redis_conn_ops,
     .lock = &lock_ops,
     .lease = &lease_ops,

@@ -70,6 +70,16 @@ struct acquire_state {
     bool granted;             /* an earlier request of this call was granted */
 };
 
+struct scan_state {
+    int n_pending; /* scripts */
+    bool failed;
+};
+
+union call_state {
+    struct acquire_state acquire;
+    struct scan_state scan;
+};
+
 /* Returns whether a proxy may divide the keys among independent servers, each with its own token
  * counter. */
 static inline bool redis_may_be_sharded(const struct backend_conn *conn) {
@@ -83,6 +93,7 @@ extern const struct resp_script script_release_shared;
 extern const struct resp_script script_renew_by_key;
 extern const struct resp_script script_renew_shared;
 extern const struct resp_script script_reschedule;
+extern const struct resp_script script_scan;
 extern const struct resp_script script_verify_shared;
 extern const struct resp_script script_verify;
 
@@ -91,6 +102,9 @@ void redis_format_grant(const struct backend *backend, const struct lock_grant *
                         char ret[RESP_GRANT_LEN + 1]);
 
 /* The functions below implement struct backend_ops. See backend.h for their contracts. */
+
+/* scan.c */
+call_submit_fn redis_scan;
 
 /* backend.c */
 extern const struct conn_ops redis_conn_ops;

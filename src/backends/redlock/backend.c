@@ -7,6 +7,7 @@
 #include "backends/redlock/notify.h"
 #include "backends/redlock/release.h"
 #include "backends/redlock/renew.h"
+#include "backends/redlock/scan.h"
 #include "backends/redlock/tokens.h"
 #include "module.h"
 #include "os/random.h"
@@ -129,6 +130,7 @@ static const struct lock_ops lock_ops = {
     .release = redlock_release,
     .verify = redlock_verify,
     .check_name = resp_check_name,
+    .scan = redlock_scan,
     .free_grant = redlock_free_grant,
     .free_request = redlock_free_request,
 };

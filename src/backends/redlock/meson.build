@@ -7,6 +7,7 @@ redlock_lua = [
   'release.lua',
   'repair.lua',
   'reschedule.lua',
+  'scan.lua',
   'verify.lua',
 ]
 redlock_lua_files = []
@@ -46,6 +47,7 @@ redlock_files = files(
   'release.c',
   'renew.c',
   'repair.c',
+  'scan.c',
   'step.c',
   'tokens.c',
   'votes.c',

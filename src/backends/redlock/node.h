@@ -78,5 +78,5 @@ static inline bool redlock_is_status_reply(const redisReply *reply, int lock_cou
 
 extern const struct resp_script redlock_script_acquire, redlock_script_commit, redlock_script_list,
     redlock_script_recover, redlock_script_release, redlock_script_repair,
-    redlock_script_reschedule, redlock_script_verify;
+    redlock_script_reschedule, redlock_script_scan, redlock_script_verify;
 #endif

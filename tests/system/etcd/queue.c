@@ -553,6 +553,38 @@ static void test_queued_waiter_polls_while_watch_stream_is_down(void **state) {
     proxy_stop(proxy);
 }
 
+static bool has_turnstile(void *data) {
+    (void)data;
+    return count_lock_keys("/locks/n#0/") == 1;
+}
+
+static bool has_scanned(void *until) {
+    return count_requests("Txn") >= *(int *)until;
+}
+
+static void test_semaphore_waiter_writes_nothing(void **state) {
+    (void)state;
+    pawl_client *holder = open_client(url, LONG_TTL_MS);
+    pawl_client *client = open_client(url, LONG_TTL_MS);
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    pawl_lock *waiter;
+    options.slots = 2;
+
+    must_acquire(holder, "n", 20000);
+    must_acquire(holder, "n#2", 20000);
+    assert_int_equal(pawl_acquire_async(client, "n", &options, NULL, &waiter, NULL), PAWL_OK);
+    assert_true(poll_until(has_turnstile, NULL, 20000));
+
+    /* A stall longer than the turnstile's ttl would cause a few writes, but not one per scan. */
+    double proposals = metric("etcd_server_proposals_committed_total", "");
+    int until = count_requests("Txn") + 40;
+    assert_true(poll_until(has_scanned, &until, 60000));
+    assert_true(metric("etcd_server_proposals_committed_total", "") - proposals < 10);
+
+    pawl_close(client);
+    pawl_close(holder);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         WITH_ONE_MEMBER(test_queue_is_shared_with_etcdctl_and_lock_service),
@@ -565,6 +597,7 @@ int main(void) {
         WITH_ONE_MEMBER(test_waiter_polls_if_key_is_too_long_to_watch),
         WITH_ONE_MEMBER(test_release_wakes_one_waiter),
         WITH_ONE_MEMBER(test_reconnected_waiter_raises_token_base_only_for_its_grant),
+        WITH_ONE_MEMBER(test_semaphore_waiter_writes_nothing),
         WITH_ONE_MEMBER(test_waiter_never_misses_a_release),
         WITH_ONE_MEMBER(test_waiter_requeues_after_its_lease_expires),
         WITH_ONE_MEMBER(test_half_open_watch_stream_is_detected),

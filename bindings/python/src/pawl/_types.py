@@ -25,7 +25,7 @@ class LockOptions(TypedDict, total=False):
         ttl: Replaces the client's TTL. PostgreSQL refuses that.
         max_hold: After this time, the lock is reported lost and then released.
         shared: Admits other shared holders at the same time.
-        slots: Makes the name a semaphore for 1 to 64 holders. A token fences only its own slot.
+        slots: Makes the name a semaphore for 1 to 1024 holders. A token fences only its own slot.
         fixed: Turns renewal off. The lock is lost after its TTL, unless it is extended.
         label: Replaces the client's label. On PostgreSQL, this needs `?pooler=transaction`.
     """

@@ -53,7 +53,7 @@ public final class LockOptions {
         return copy;
     }
 
-    /** Makes the name a semaphore for 1 to 64 holders. A token fences only its own slot. */
+    /** Makes the name a semaphore for 1 to 1024 holders. A token fences only its own slot. */
     public LockOptions withSlots(int count) {
         if (count < 1) throw new IllegalArgumentException("a semaphore needs at least one slot");
 
