@@ -550,8 +550,12 @@ static void check_compaction(const struct doctor *doctor, struct deadline deadli
     char observed[TEXT_SIZE];
     int64_t revision = response->header->revision;
     snprintf(observed, sizeof observed, "never compacted in %" PRId64 " revisions", revision);
-    report(doctor, "E17", revision > LONG_HISTORY_REVISIONS ? PAWL_CHECK_WARNING : PAWL_CHECK_NOTE,
-           "history", observed,
+    if (revision <= LONG_HISTORY_REVISIONS) {
+        report(doctor, "E17", PAWL_CHECK_NOTE, "history", observed, "", "");
+        return;
+    }
+
+    report(doctor, "E17", PAWL_CHECK_WARNING, "history", observed,
            "without auto-compaction, every lock adds history until etcd is full and refuses locks",
            "start the members with --auto-compaction-retention=1h");
 }
