@@ -9,7 +9,7 @@
  * If the slots run out, the first caller of the line queues for the turnstile lock NAME#0. Its
  * holder scans often, and the other lines scan every few seconds. While the turnstile is held, the
  * lowest free slot is reserved for its holder, and anyone may take the other free slots. So a slot
- * that becomes free on its own goes to the first waiter, no waiter starves, and free slots do not
+ * that becomes free on its own goes to the first waiter, the queue advances, and free slots do not
  * have to wait for the turnstile. For example, with four slots:
  *
  *     all are held      A takes the turnstile and scans often; B queues for the turnstile
