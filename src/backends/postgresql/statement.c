@@ -26,7 +26,7 @@ __attribute__((format(printf, 1, 2))) static char *format_sql(const char *format
 
 /* Like format_sql, for a SELECT without FROM. */
 #define format_select(format, ...)                                                                 \
-    format_sql(PRIMARY_HINT format " WHERE " ON_PRIMARY_SQL, ##__VA_ARGS__)
+    format_sql(PRIMARY_HINT format " WHERE " ON_PRIMARY_SQL, __VA_ARGS__)
 
 /* SQL expressions for one lock. */
 struct fragments {
@@ -141,11 +141,11 @@ static bool build_set(const struct backend *backend, bool restricted, char *sql[
     sql[STATEMENT_OPEN_GATE] = format_select("SELECT pg_advisory_unlock(%s)", lock.gate);
     sql[STATEMENT_CHECK_GATE] = format_select("SELECT %s", lock.gate_is_open);
 
-    sql[STATEMENT_PING] = format_select("SELECT true");
+    sql[STATEMENT_PING] = format_select("SELECT %s", "true");
     sql[STATEMENT_COMMIT_TOKEN] =
         format_select("SELECT %s", restricted ? "pawl.write_wal()" : WRITE_WAL_SQL);
     sql[STATEMENT_WAIT_TOKENLESS] = strdup(pawl_wait_tokenless_sql);
-    sql[STATEMENT_UNLOCK_ALL] = format_select("SELECT pg_advisory_unlock_all()");
+    sql[STATEMENT_UNLOCK_ALL] = format_select("SELECT %s", "pg_advisory_unlock_all()");
     sql[STATEMENT_SCAN] = build_scan(&lock);
 
     for (int i = 0; i < STATEMENT_COUNT; i++)
