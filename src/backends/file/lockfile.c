@@ -336,8 +336,17 @@ int lockfile_join_queue(struct lockfile *file) {
 /* Blocks until the byte is unlocked. The byte must not stay locked afterwards, or earlier
  * waiters would mistake this thread for their predecessor. */
 static int await_byte(int fd, int64_t offset) {
-    while (byte_lock(fd, F_OFD_SETLKW, F_WRLCK, offset, 1) != 0)
-        if (errno != EINTR) return errno;
+    int result;
+    int old_type;
+
+    do {
+        /* In musl, F_OFD_SETLKW is not a cancellation point. */
+        pthread_setcanceltype(PTHREAD_CANCEL_ASYNCHRONOUS, &old_type);
+        result = byte_lock(fd, F_OFD_SETLKW, F_WRLCK, offset, 1);
+        pthread_setcanceltype(PTHREAD_CANCEL_DEFERRED, &old_type);
+    } while (result != 0 && errno == EINTR);
+
+    if (result != 0) return errno;
     return byte_lock(fd, F_OFD_SETLK, F_UNLCK, offset, 1) == 0 ? 0 : errno;
 }
 
