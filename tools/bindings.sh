@@ -3,6 +3,9 @@
 #
 # Runs each bindings/NAME/check in its directory, with its own servers and this environment:
 #   PAWL_TEST_REDIS, PAWL_TEST_REDLOCK, PAWL_TEST_POSTGRESQL, PAWL_TEST_ETCD   initialized services
+#   PAWL_TEST_REDIS_CLUSTER      redis://HOST:PORT, one node of a cluster
+#   PAWL_TEST_MYSQL              mysql://USER:PASSWORD@HOST:PORT/DATABASE, an empty MariaDB database
+#   PAWL_TEST_FULL               set by --full, which also tests the heavy frameworks
 #   PAWL_BIN, PAWL_WITH_SERVER   the command, and tests/lib/with-server
 #   PAWL_TEST_OUT                build-bindings/NAME, for build products and JUnit reports (*.xml)
 set -eu
@@ -13,7 +16,7 @@ export PAWL_BIN=$PWD/$1/cli/pawl PAWL_WITH_SERVER=$PWD/$1/tests/lib/with-server
 shift
 
 with_servers=()
-for service in redis redlock postgresql etcd; do
+for service in redis redis_cluster redlock postgresql etcd mysql; do
     with_servers+=("$PAWL_WITH_SERVER" "$service" --)
 done
 # shellcheck disable=SC2016 # with-server sets the variables

@@ -1,9 +1,10 @@
 /* Starts a server, runs a command, stops the server and exits with the command's status.
  *
- * Usage: with-server redis|redis_cluster|redlock|postgresql|etcd [OPTION VALUE...] -- CMD [ARG...]
+ * Usage: with-server SERVICE [OPTION VALUE...] -- CMD [ARG...]
  *
- * The options are passed to the server. The command finds the URL in PAWL_TEST_<SERVICE> and the
- * port in PAWL_TEST_<SERVICE>_PORT. For redlock, five Redis servers are started. */
+ * SERVICE is redis, redis_cluster, redlock (five Redis servers), postgresql, etcd or mysql
+ * (MariaDB). The options are passed to the server. The command finds the URL in PAWL_TEST_<SERVICE>
+ * and the port in PAWL_TEST_<SERVICE>_PORT. */
 #include "lab/harness/redis_cluster.h"
 #include <ctype.h>
 #include <signal.h>
@@ -19,10 +20,48 @@ static struct server servers[MAX_SERVERS];
 static struct server *const server = servers;
 
 static int usage(void) {
-    fputs("usage: with-server redis|redis_cluster|redlock|postgresql|etcd [OPTION VALUE...] -- CMD "
-          "[ARG...]\n",
+    fputs("usage: with-server redis|redis_cluster|redlock|postgresql|etcd|mysql [OPTION VALUE...] "
+          "-- CMD [ARG...]\n",
           stderr);
     return 125;
+}
+
+/* MariaDB listens before it has run its start-up script, but sends no greeting until then. */
+static bool sends_greeting(const struct server *mariadb) {
+    char byte;
+    int fd = server_connect(mariadb->port);
+    if (fd < 0) return false;
+
+    bool greeted = read(fd, &byte, 1) == 1;
+    close(fd);
+    return greeted;
+}
+
+/* The user "pawl" has all privileges, so that a test can create databases and other users. */
+static void start_mariadb(const char *const options[]) {
+    static const char script[] =
+        "printf '%s;\\n' 'CREATE DATABASE test' \"CREATE USER pawl IDENTIFIED BY 'secret'\" "
+        "'GRANT ALL ON *.* TO pawl WITH GRANT OPTION' >init.sql && "
+        "common=\"--no-defaults --datadir=$PWD/data --user=$(id -un) --innodb-log-file-size=8M\" "
+        "&& "
+        "mariadb-install-db $common --skip-test-db --skip-name-resolve && "
+        "PATH=$PATH:/usr/sbin exec mariadbd $common --init-file=$PWD/init.sql --socket=$PWD/socket "
+        "--bind-address=127.0.0.1 --skip-name-resolve --character-set-server=utf8mb4 \"$@\"";
+
+    server_make_dir(server, "mariadb");
+    server->port = server_free_port();
+    server->ready = sends_greeting;
+    snprintf(server->url, sizeof server->url, "mysql://pawl:secret@127.0.0.1:%d/test",
+             server->port);
+
+    server_arg(server, "sh");
+    server_arg(server, "-c");
+    server_arg(server, "%s", script);
+    server_arg(server, "sh");
+    server_arg(server, "--port=%d", server->port);
+    for (; *options; options++)
+        server_arg(server, "%s", *options);
+    server_run(server);
 }
 
 static void start_service(const char *service, const char *const options[]) {
@@ -36,6 +75,7 @@ static void start_service(const char *service, const char *const options[]) {
     if (strcmp(service, "redis") == 0) server_start_redis(server, options);
     if (strcmp(service, "redis_cluster") == 0) redis_cluster_start(servers, options, false);
     if (strcmp(service, "etcd") == 0) server_start_etcd(server, options);
+    if (strcmp(service, "mysql") == 0) start_mariadb(options);
 
     for (int i = 0; redlock && i < REDLOCK_NODES; i++) {
         server_start_redis(&servers[i], options);
@@ -66,7 +106,7 @@ int main(int argc, char **argv) {
     if (separator + 1 >= argc ||
         (strcmp(argv[1], "redis") != 0 && strcmp(argv[1], "redis_cluster") != 0 &&
          strcmp(argv[1], "redlock") != 0 && strcmp(argv[1], "postgresql") != 0 &&
-         strcmp(argv[1], "etcd") != 0))
+         strcmp(argv[1], "etcd") != 0 && strcmp(argv[1], "mysql") != 0))
         return usage();
 
     argv[separator] = NULL;
