@@ -26,15 +26,15 @@ static int usage(void) {
     return 125;
 }
 
-/* MariaDB listens before it has run its start-up script, but sends no greeting until then. */
-static bool sends_greeting(const struct server *mariadb) {
+/* MariaDB listens before it has run its start-up script, but sends no handshake until then. */
+static bool sends_handshake(const struct server *mariadb) {
     char byte;
     int fd = server_connect(mariadb->port);
     if (fd < 0) return false;
 
-    bool greeted = read(fd, &byte, 1) == 1;
+    bool received = read(fd, &byte, 1) == 1;
     close(fd);
-    return greeted;
+    return received;
 }
 
 /* The user "pawl" has all privileges, so that a test can create databases and other users. */
@@ -50,7 +50,7 @@ static void start_mariadb(const char *const options[]) {
 
     server_make_dir(server, "mariadb");
     server->port = server_free_port();
-    server->ready = sends_greeting;
+    server->ready = sends_handshake;
     snprintf(server->url, sizeof server->url, "mysql://pawl:secret@127.0.0.1:%d/test",
              server->port);
 
