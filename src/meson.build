@@ -74,6 +74,7 @@ core = static_library(
   'api/client.c',
   'api/doctor.c',
   'api/events.c',
+  'api/fence.c',
   'api/group.c',
   'api/guard.c',
   'api/info.c',

@@ -12,6 +12,7 @@ unit_tests = {
   'clock': {},
   'drive': {},
   'error': {'dependencies': internal_dep},
+  'fence': {'dependencies': internal_dep},
   'file_name': {'dependencies': internal_dep},
   'heap_map': {'dependencies': internal_dep},
   'validity': {'dependencies': internal_dep},

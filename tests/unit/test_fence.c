@@ -1,0 +1,101 @@
+/* The arguments and errors of pawl_fence.h. The statements run on real servers in other tests. */
+#include "pawl_fence.h"
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+#include <string.h>
+#include <cmocka.h>
+
+#define COUNT(array) (sizeof(array) / sizeof *(array))
+
+static const char *const dialects[] = {"postgresql", "mysql", "mariadb", "sqlite"};
+
+static pawl_grant make_grant(const char *lock, int64_t token, const char *service) {
+    return (pawl_grant){sizeof(pawl_grant), lock, token, service};
+}
+
+static void test_refuses_bad_arguments(void **state) {
+    (void)state;
+    static const struct {
+        const char *lock;
+        int64_t token;
+        const char *service;
+        int code;
+    } cases[] = {
+        {NULL, 1, NULL, PAWL_EINVALID},   {"", 1, NULL, PAWL_EINVALID},
+        {"\xff", 1, NULL, PAWL_EINVALID}, {"a", 1, "x'); --", PAWL_EINVALID},
+        {"a", 1, "", PAWL_EINVALID},      {"a", 0, NULL, PAWL_GNOTOKEN},
+        {"a", -1, NULL, PAWL_GBADTOKEN},  {"a", INT64_C(1) << 53, NULL, PAWL_GBADTOKEN},
+    };
+    char **strings;
+
+    for (size_t i = 0; i < COUNT(cases); i++) {
+        pawl_grant grant = make_grant(cases[i].lock, cases[i].token, cases[i].service);
+        assert_int_equal(pawl_fence_sql("sqlite", &grant, &strings, NULL), cases[i].code);
+        assert_int_equal(pawl_seal_sql("mysql", &grant, &strings, NULL), cases[i].code);
+        assert_int_equal(pawl_fence_lua("", &grant, &strings, NULL), cases[i].code);
+    }
+    assert_int_equal(pawl_install_sql("oracle", &strings, NULL), PAWL_EINVALID);
+}
+
+/* Libraries look for placeholders in a statement, and quote it in their errors. */
+static void test_statements_look_like_no_placeholder_or_refusal(void **state) {
+    (void)state;
+    pawl_grant grant = make_grant("pawl: stale token ' :a ? $1 %s {x} \\", 7, "redis+unix");
+
+    for (size_t i = 0; i < COUNT(dialects); i++) {
+        char **strings;
+        assert_int_equal(pawl_fence_sql(dialects[i], &grant, &strings, NULL), PAWL_OK);
+        assert_non_null(*strings);
+        for (char **statement = strings; *statement; statement++) {
+            assert_null(strpbrk(*statement, ":?$%{\\;"));
+            assert_int_equal(pawl_fence_classify(*statement, NULL), PAWL_OK);
+        }
+        pawl_fence_free(strings);
+    }
+}
+
+static void test_lua_keeps_the_shebang_and_the_hash_slot(void **state) {
+    (void)state;
+    static const char *const keys[][2] = {
+        {"orders", "pawl_fence:{orders}"},
+        {"{orders}", "pawl_fence::{orders}"},
+        {"order:{7}", "pawl_fence::order:{7}"},
+    };
+
+    for (size_t i = 0; i < COUNT(keys); i++) {
+        pawl_grant grant = make_grant(keys[i][0], 7, "file");
+        char **strings;
+        assert_int_equal(pawl_fence_lua("#!lua\nreturn 1", &grant, &strings, NULL), PAWL_OK);
+        assert_memory_equal(strings[0], "#!lua\ndo ", 9);
+        assert_string_equal(strrchr(strings[0], ' '), " 1");
+        assert_ptr_equal(strchr(strings[0], '\n'), strrchr(strings[0], '\n'));
+        assert_int_equal(pawl_fence_classify(strings[0], NULL), PAWL_OK);
+        assert_string_equal(strings[1], keys[i][1]);
+        assert_null(strings[3]);
+        pawl_fence_free(strings);
+    }
+}
+
+static void test_classifies_wrapped_errors(void **state) {
+    (void)state;
+    pawl_error error = PAWL_ERROR_INIT;
+    const char *wrapped =
+        "Failed query\nERROR: pawl: stale token 1 for lock 'a'\nCONTEXT: PL/pgSQL";
+
+    assert_int_equal(pawl_fence_classify(wrapped, &error), PAWL_GSTALE);
+    assert_string_equal(error.message, "stale token 1 for lock 'a'");
+    assert_int_equal(pawl_fence_classify("deadlock detected", &error), PAWL_OK);
+    assert_int_equal(pawl_fence_classify(NULL, &error), PAWL_OK);
+}
+
+int main(void) {
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(test_refuses_bad_arguments),
+        cmocka_unit_test(test_statements_look_like_no_placeholder_or_refusal),
+        cmocka_unit_test(test_lua_keeps_the_shebang_and_the_hash_slot),
+        cmocka_unit_test(test_classifies_wrapped_errors),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
