@@ -1,4 +1,4 @@
-/* Locks and guards inside a PostgreSQL transaction, on the application's libpq connection.
+/* Locks and fences inside a PostgreSQL transaction, on the application's libpq connection.
  *
  *     PQexec(conn, "BEGIN");
  *     code = pawl_postgres_lock(conn, "acct:7", NULL, &token, &error);
@@ -17,7 +17,7 @@
 #ifndef PAWL_POSTGRES_H
 #define PAWL_POSTGRES_H
 #include "pawl.h"
-#include "pawl_guard.h"
+#include "pawl_fence.h"
 #ifdef __cplusplus
 extern "C" {
 #endif
@@ -45,6 +45,9 @@ typedef struct {
  *   options    NULL selects PAWL_POSTGRES_INIT
  *   ret_token  receives the fencing token, 1 to 2^53-1, on success; must not be NULL
  *
+ * An exclusive lock also fences the transaction, if the role may use fences. It then fails with
+ * PAWL_GSTALE if a lock of another service has raised the fence above this token.
+ *
  * A higher isolation level is refused, because its snapshot could miss the previous holder's
  * writes.
  *
@@ -67,94 +70,43 @@ typedef struct {
 int pawl_postgres_lock(struct pg_conn *conn, const char *name, const pawl_postgres_options *options,
                        int64_t *ret_token, pawl_error *error);
 
-/* --- guards ---
+/* --- fences ---
  *
- * These functions have no timeout of their own. Set the session's lock_timeout or statement_timeout
- * to limit how long they block. */
-
-/* Checks a token against a resource's high-water mark and records it, by calling pawl.guard().
- * Call this before changing the resource. A later holder waits until the transaction ends.
- *
- *   conn   has an open transaction, and a role with a guard grant
- *   write  supplies resource, lock, token, writer and service
- *
- * Returns PAWL_OK, PAWL_EINVALID if no usable transaction is open, or an error of
- * pawl_postgres_guard_result. A rejected token aborts the transaction.
+ * These functions accept the token of a lock on any service (see pawl_fence.h). The role needs a
+ * grant from `pawl guard install URL --grant ROLE`, unless it owns the schema. They wait for the
+ * open transactions of earlier holders. Set lock_timeout to limit that wait.
  *
  * Thread safety: only one thread at a time may use `conn`. */
-int pawl_postgres_guard(struct pg_conn *conn, const pawl_guard_write *write, pawl_error *error);
 
-/* Sets the token for this transaction's writes to protected tables. Their triggers check it later.
+/* Checks and raises the lock's fence. Call it in each transaction, before the first read. A later
+ * holder waits until the transaction ends. Above READ COMMITTED, the token must have been sealed.
  *
- *   conn   has an open transaction
- *   write  supplies lock, token, writer and service
- *
- * Returns PAWL_OK, PAWL_EINVALID if no usable transaction is open, or PAWL_EUNREACHABLE if the
- * connection has failed.
- *
- * Thread safety: only one thread at a time may use `conn`. */
-int pawl_postgres_guard_set_token(struct pg_conn *conn, const pawl_guard_write *write,
-                                  pawl_error *error);
+ * Returns PAWL_OK, PAWL_EINVALID if no usable transaction is open, PAWL_GNOTOKEN if the token is 0,
+ * or an error of pawl_postgres_result, which aborts the transaction. */
+int pawl_postgres_fence(struct pg_conn *conn, const pawl_grant *grant, pawl_error *error);
 
-/* Translates the result of a statement on a protected table. `result` may be NULL. The caller
- * still has to clear it.
+/* Only raises the fence. Call it outside of a transaction, or commit it in one of its own. Earlier
+ * holders are refused from then on. The results are those of pawl_postgres_fence. */
+int pawl_postgres_seal(struct pg_conn *conn, const pawl_grant *grant, pawl_error *error);
+
+/* Translates the result of any statement, such as a write to a protected table. `result` may be
+ * NULL. The caller still has to clear it.
  *
  * Returns PAWL_OK if the statement succeeded, and otherwise:
- *   PAWL_GSTALE        the token is stale
- *   PAWL_GWRONGLOCK    the resource belongs to another lock
- *   PAWL_GNOTOKEN      no token was supplied
+ *   PAWL_GSTALE        a later holder has raised the fence
+ *   PAWL_GWRONGLOCK    the lock is local, but a server's lock has raised the fence
+ *   PAWL_GNOTOKEN      the transaction wrote to a protected table without its fence
  *   PAWL_GBADTOKEN     the token is out of range or too far ahead of the clock
- *   PAWL_EINVALID      the statement was skipped in an aborted pipeline
+ *   PAWL_EINVALID      the token must be sealed first, or an aborted pipeline skipped the statement
+ *   PAWL_EBUSY         a serialization failure or deadlock occurred, so retry the transaction
+ *   PAWL_ETIMEOUT      lock_timeout ended a wait
+ *   PAWL_ECANCELLED    PQcancel or statement_timeout ended the statement
+ *   PAWL_EDENIED       the role lacks a privilege
  *   PAWL_EUNREACHABLE  `result` is NULL or the connection has failed
  *   another PAWL_E*    the server reported another error; the message contains its SQLSTATE
  *
  * Thread safety: any thread may call this function. */
-int pawl_postgres_guard_result(const struct pg_result *result, pawl_error *error);
-
-/* Describes a table that stores the token in each row. Table and column names are inserted into SQL
- * unchanged, so quote them if necessary and never derive them from untrusted input. */
-typedef struct {
-    size_t size; /* sizeof(pawl_postgres_fence) */
-    const char *table;
-    const char *key;       /* the column that identifies a row */
-    const char *fence;     /* the token column: bigint NOT NULL DEFAULT 0 */
-    const char *writer;    /* a text column for the writer's name, or NULL */
-    const char *statement; /* the name for pawl_postgres_guard_prepare, or NULL */
-} pawl_postgres_fence;
-
-/* Atomically updates a row and stores the token in it, unless the row has a higher token. This is
- * the cheapest guard, but it protects the row only if every writer uses it.
- *
- *   conn    uses READ COMMITTED; an open transaction is optional
- *   fence   describes the table
- *   key     the row's value in the key column, bound as $1
- *   set     SQL assignments such as "balance = $2"; ignored if fence->statement is set
- *   n       the number of parameters in `set`, 0 to 1000, numbered from $2
- *   values  the `n` parameter values, as text
- *   write   supplies token and writer
- *
- * Returns PAWL_OK, an error of pawl_postgres_guard_result, or one of the following. These do not
- * abort the transaction:
- *   PAWL_GSTALE     the row has a higher token
- *   PAWL_GNORECORD  the row does not exist
- *   PAWL_GNOTOKEN   the token is 0
- *   PAWL_GBADTOKEN  the token is negative or above 2^53-1
- *
- * Thread safety: only one thread at a time may use `conn`. */
-int pawl_postgres_guard_update(struct pg_conn *conn, const pawl_postgres_fence *fence,
-                               const char *key, const char *set, int n, const char *const values[],
-                               const pawl_guard_write *write, pawl_error *error);
-
-/* Prepares the statement of pawl_postgres_guard_update under the name fence->statement. The
- * parameters have the same meaning as in that function. The statement belongs to the server
- * session, so do not use it through a pooler in transaction mode.
- *
- * Returns PAWL_OK or an error of pawl_postgres_guard_result. Returns PAWL_EINVALID if the name is
- * NULL or already prepared, or if `n` is out of range.
- *
- * Thread safety: only one thread at a time may use `conn`. */
-int pawl_postgres_guard_prepare(struct pg_conn *conn, const pawl_postgres_fence *fence,
-                                const char *set, int n, pawl_error *error);
+int pawl_postgres_result(const struct pg_result *result, pawl_error *error);
 
 #ifdef __cplusplus
 }

@@ -6,6 +6,7 @@
 #define PAWL_PRIVATE_H
 #include "pawl.h"
 #include "pawl_guard.h"
+#include <stdbool.h>
 
 /* --- the supervisor of pawl run --- */
 
@@ -122,16 +123,19 @@ int pawl_guard_install(pawl_guard *guard, pawl_error *error);
  * belongs to the library and is valid until the handle is closed. */
 const char *pawl_guard_install_script(pawl_guard *guard);
 
-/* Makes every INSERT, UPDATE and DELETE on a PostgreSQL `table` require a current token. A
- * transaction supplies it with SET LOCAL pawl.lock and pawl.token. This stops programs that omit
- * the token, but not a role that forges one. The store must be installed.
+/* The arguments of pawl.protect. Exactly one of `lock` and `expression` must be set. */
+typedef struct pawl_protection {
+    const char *table;      /* quoted as in SQL */
+    const char *lock;       /* the name of the lock for all rows */
+    const char *expression; /* SQL that computes that name from a row's columns */
+    bool log_only;          /* allows unfenced writes, with a warning */
+} pawl_protection;
+
+/* Makes a PostgreSQL table refuse the writes of transactions that have not called pawl.fence. The
+ * store must be installed.
  *
- * `expression` is SQL that computes a row's resource name from its columns. NULL selects "TABLE:"
- * followed by the primary key. To change the expression, unprotect the table first.
- *
- * Errors: PAWL_EUNSUPPORTED for other stores. */
-int pawl_guard_protect(pawl_guard *guard, const char *table, const char *expression,
-                       pawl_error *error);
+ * Errors: PAWL_EUNSUPPORTED for other stores, PAWL_EINVALID for a bad table or expression. */
+int pawl_guard_protect(pawl_guard *guard, const pawl_protection *protection, pawl_error *error);
 
 /* Grants (allow != 0) or revokes a PostgreSQL role's access to all guarded resources of the
  * database. `role` is the unquoted name. Installs the schema first, as pawl_init does.

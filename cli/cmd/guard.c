@@ -241,8 +241,7 @@ static int cmd_guard_exec(int argc, char **argv) {
 
 /* The options of guard install; NULL if not given. */
 struct install_options {
-    const char *table;
-    const char *expression;
+    pawl_protection protection;
     const char *grant;
     const char *revoke;
 };
@@ -262,17 +261,22 @@ static void print_literal(const char *text) {
     putchar('\'');
 }
 
-/* Prints nothing if `first` is NULL. */
-static void print_call(const char *function, const char *first, const char *second) {
-    if (!first) return;
+static void print_protect(const pawl_protection *protection) {
+    if (!protection->table) return;
+
+    fputs("PERFORM pawl.protect(", stdout);
+    print_literal(protection->table);
+    fputs(protection->lock ? ", " : ", expression => ", stdout);
+    print_literal(protection->lock ? protection->lock : protection->expression);
+    puts(protection->log_only ? ", log_only => true);" : ");");
+}
+
+/* Prints nothing if `role` is NULL. */
+static void print_access(const char *function, const char *role) {
+    if (!role) return;
 
     printf("PERFORM pawl.%s(", function);
-    print_literal(first);
-    if (second) {
-        fputs(", ", stdout);
-        print_literal(second);
-    }
-
+    print_literal(role);
     puts(");");
 }
 
@@ -283,9 +287,9 @@ static int print_install(pawl_guard *guard, const struct install_options *instal
         return log_error(EXIT_FAILED, NULL, "guard install --print is for postgresql: URLs only");
 
     printf("DO " INSTALL_QUOTE " BEGIN\n%s", text);
-    print_call("protect", install->table, install->expression);
-    print_call("grant_guard", install->grant, NULL);
-    print_call("revoke_guard", install->revoke, NULL);
+    print_protect(&install->protection);
+    print_access("grant_guard", install->grant);
+    print_access("revoke_guard", install->revoke);
     puts("END " INSTALL_QUOTE ";");
     return 0;
 }
@@ -293,8 +297,9 @@ static int print_install(pawl_guard *guard, const struct install_options *instal
 static int run_install(pawl_guard *guard, const struct install_options *install) {
     pawl_error error = PAWL_ERROR_INIT;
     int result = pawl_guard_install(guard, &error);
-    if (!result && install->table)
-        result = pawl_guard_protect(guard, install->table, install->expression, &error);
+    if (!result && *error.message) log_warning(NULL, "%s", error.message);
+    if (!result && install->protection.table)
+        result = pawl_guard_protect(guard, &install->protection, &error);
     if (!result && install->grant) result = pawl_guard_set_access(guard, install->grant, 1, &error);
     if (!result && install->revoke)
         result = pawl_guard_set_access(guard, install->revoke, 0, &error);
@@ -303,9 +308,12 @@ static int run_install(pawl_guard *guard, const struct install_options *install)
 
 static int cmd_guard_install(int argc, char **argv) {
     struct install_options install = {0};
+    pawl_protection *protection = &install.protection;
     bool print = false;
-    const struct option_spec options[] = {{"protect", OPT_ONCE, &install.table},
-                                          {"resource", OPT_ONCE, &install.expression},
+    const struct option_spec options[] = {{"protect", OPT_ONCE, &protection->table},
+                                          {"lock", OPT_ONCE, &protection->lock},
+                                          {"lock-expression", OPT_ONCE, &protection->expression},
+                                          {"log-only", OPT_ON, &protection->log_only},
                                           {"grant", OPT_ONCE, &install.grant},
                                           {"revoke", OPT_ONCE, &install.revoke},
                                           {"print", OPT_ON, &print},
@@ -313,19 +321,19 @@ static int cmd_guard_install(int argc, char **argv) {
     const struct subcommand subcommand = {
         .name = "guard install",
         .usage =
-            "pawl guard install URL [--protect TABLE [--resource EXPR]]\n"
+            "pawl guard install URL [--protect TABLE --lock NAME|--lock-expression SQL "
+            "[--log-only]]\n"
             "                       [--grant ROLE] [--revoke ROLE] [--print]\n\n"
-            "Installs the schema for PostgreSQL guards, as pawl init does. Other stores need no\n"
-            "preparation.\n"
+            "Installs the PostgreSQL schema, as pawl init does. Other stores need no preparation.\n"
             "\n"
-            "  --protect TABLE   postgresql: require a current token (SET LOCAL pawl.lock,\n"
-            "                    pawl.token) for each INSERT, UPDATE and DELETE. This stops\n"
-            "                    programs that omit the token, but not roles that forge one.\n"
-            "  --resource EXPR   SQL expression that computes the resource name of a row\n"
-            "                    (default: TABLE:PRIMARY KEY)\n"
-            "  --grant ROLE      postgresql: let ROLE read, write and seal all guarded resources\n"
-            "  --revoke ROLE     postgresql: undo --grant; ROLE can still use locks\n"
-            "  --print           print the SQL instead of running it\n\n"
+            "  --protect TABLE        refuse writes of transactions that have not called "
+            "pawl.fence\n"
+            "  --lock NAME            the lock that protects all rows of TABLE\n"
+            "  --lock-expression SQL  computes the lock of each row: \"'account:' || id\"\n"
+            "  --log-only             allow such writes, and log a warning\n"
+            "  --grant ROLE           let ROLE use all fences and guarded resources\n"
+            "  --revoke ROLE          undo --grant; ROLE can still use locks\n"
+            "  --print                print the SQL instead of running it\n\n"
             "Exit: 0 ready; 119 another role owns the schema; 120 unreachable or denied;\n"
             "125 failed.\n",
         .options = options,
@@ -336,8 +344,12 @@ static int cmd_guard_install(int argc, char **argv) {
     int code = parse_options(&subcommand, argc, argv, &common, NULL);
     if (code != PARSE_CONTINUE) return code;
 
-    if (install.expression && !install.table)
-        return log_error(EXIT_FAILED, NULL, "--resource needs --protect TABLE");
+    if (!protection->table && (protection->lock || protection->expression || protection->log_only))
+        return log_error(EXIT_FAILED, NULL,
+                         "--lock, --lock-expression and --log-only need --protect TABLE");
+    if (protection->table && !protection->lock == !protection->expression)
+        return log_error(EXIT_FAILED, NULL,
+                         "--protect needs either --lock NAME or --lock-expression SQL");
 
     pawl_guard *guard;
     code = open_guard(argv[1], NULL, &guard);
@@ -358,7 +370,8 @@ static int cmd_guard_reset(int argc, char **argv) {
             "pawl guard reset URL RESOURCE --to N [--by AUTHOR]\n"
             "\n"
             "Sets the stored token to N. Use it when a service has permanently lost its token\n"
-            "counter. The data, the lock and the rule are kept.\n"
+            "counter. The data, the lock and the rule are kept. On PostgreSQL, RESOURCE can also\n"
+            "be the name of a lock, whose fence is then set.\n"
             "\n"
             "  --by AUTHOR   the writer to record (default: the program that runs pawl)\n"
             "\n"

@@ -7,11 +7,9 @@
 #include "os/clock.h"
 #include "pawl.h"
 #include "pawl_guard.h"
-#include "pawl_postgres.h"
 #include <err.h>
 #include <fcntl.h>
 #include <hiredis/hiredis.h>
-#include <libpq-fe.h>
 #include <poll.h>
 #include <signal.h>
 #include <stdio.h>
@@ -97,35 +95,6 @@ static double redis_put(void) {
     redis = redisConnect("127.0.0.1", number);
     must(pawl_guard_open(url, NULL, &guard, &error));
     return compare_writes(guarded_put, plain_set);
-}
-
-static PGconn *conn;
-static const pawl_postgres_fence fence = {sizeof fence, "fenced",    "id",
-                                          "fence",      "fenced_by", "fenced"};
-
-static void must_succeed(PGresult *result) {
-    if (PQresultStatus(result) != PGRES_COMMAND_OK) errx(1, "%s", PQerrorMessage(conn));
-    PQclear(result);
-}
-
-static void plain_update(void) {
-    must_succeed(PQexecPrepared(conn, "plain", 2, (const char *[]){"1", data}, NULL, NULL, 0));
-}
-
-static void conditional_update(void) {
-    must(pawl_postgres_guard_update(conn, &fence, "1", "balance = $2", 1, (const char *[]){data},
-                                    &request, &error));
-}
-
-static double update(void) {
-    conn = PQconnectdb(url);
-    must_succeed(PQexec(conn, "CREATE TABLE plain (id int PRIMARY KEY, balance int);"
-                              "CREATE TABLE fenced (LIKE plain INCLUDING ALL,"
-                              " fence bigint NOT NULL DEFAULT 0, fenced_by text);"
-                              "INSERT INTO plain VALUES (1, 0); INSERT INTO fenced VALUES (1, 0)"));
-    must_succeed(PQprepare(conn, "plain", "UPDATE plain SET balance = $2 WHERE id = $1", 0, NULL));
-    must(pawl_postgres_guard_prepare(conn, &fence, "balance = $2", 1, &error));
-    return compare_writes(conditional_update, plain_update);
 }
 
 /* --- many locks --- */
@@ -267,7 +236,7 @@ int main(int argc, char **argv) {
         const char *name;
         double (*run)(void);
     } probes[] = {
-        {"dir-put", dir_put},   {"redis-put", redis_put},       {"update", update}, {"hold", hold},
+        {"dir-put", dir_put},   {"redis-put", redis_put},       {"hold", hold},
         {"slowdown", slowdown}, {"longest-call", longest_call}, {"queue", queue},
     };
 

@@ -418,19 +418,16 @@ PAWL_EXPORT void pawl_guard_free(pawl_guard_record *record) {
     free(record);
 }
 
-PAWL_EXPORT int pawl_guard_protect(pawl_guard *guard, const char *table, const char *expression,
+PAWL_EXPORT int pawl_guard_protect(pawl_guard *guard, const pawl_protection *protection,
                                    pawl_error *error) {
     if (!guard->ops->protect)
         return error_set(error, PAWL_EUNSUPPORTED, guard->redacted_url,
                          "tables can be protected only on postgresql:");
-    if (!table || !*table || (expression && !*expression))
-        return error_set(error, PAWL_EINVALID, guard->redacted_url,
-                         "cannot protect a table: the table name or the expression is empty");
 
     int code = check_handle(guard, error);
     if (code) return code;
 
-    return guard->ops->protect(guard->store, table, expression,
+    return guard->ops->protect(guard->store, protection,
                                clock_after_ms(clock_now_ns(), guard->wait_ms), error);
 }
 

@@ -39,7 +39,8 @@ struct guard_mark {
     char service[GUARD_SERVICE_MAX + 1]; /* the lock's URL scheme, or "" if unknown */
 };
 
-struct guard_store; /* defined by each store */
+struct guard_store;     /* defined by each store */
+struct pawl_protection; /* pawl_private.h */
 
 struct guard_target {
     const char *resource;
@@ -106,8 +107,8 @@ struct guard_store_ops {
 
     /* The remaining members are optional. See the corresponding functions in pawl_guard.h. */
     int (*install)(struct guard_store *, int64_t deadline_ns, pawl_error *);
-    int (*protect)(struct guard_store *, const char *table, const char *expression,
-                   int64_t deadline_ns, pawl_error *);
+    int (*protect)(struct guard_store *, const struct pawl_protection *, int64_t deadline_ns,
+                   pawl_error *);
     int (*set_access)(struct guard_store *, const char *role, bool allow, int64_t deadline_ns,
                       pawl_error *);
     const char *install_script;

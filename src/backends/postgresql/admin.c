@@ -119,10 +119,13 @@ enum op_result pg_admin_list(struct backend_conn *conn, const char *name, lock_r
     enum key_mode mode = conn->backend->key_mode;
     struct key key = {.count = 0};
 
-    /* By default, hide gates (wait.h) and the locks of guarded writers (sql/fence.sql). */
+    /* By default, hide gates (wait.h) and the locks of fences (sql/fence.sql). */
     char filter[FILTER_SIZE];
-    snprintf(filter, sizeof filter, "NOT (l.classid IN (%d, %d) AND l.objsubid = %d)",
-             FENCE_LOCK_CLASS, GATE_LOCK_CLASS, OBJSUBID_PAIR);
+    snprintf(
+        filter, sizeof filter,
+        "(l.classid, l.objsubid) <> (%d, %d) AND (l.classid::int8 >> %d, l.objsubid) <> (%d, %d)",
+        GATE_LOCK_CLASS, OBJSUBID_PAIR, FENCE_KEY_HASH_BITS - 32, FENCE_KEY_PREFIX,
+        OBJSUBID_BIGINT);
     if (name && !build_filter(mode, name, &key, filter, error)) return OP_FAILED;
 
     const char *wait_start = PQserverVersion(conn->pq) >= 140000 ? "l.waitstart" : "a.state_change";

@@ -4,14 +4,18 @@
 #define PAWL_BACKENDS_POSTGRESQL_CONSTANTS_H
 
 /* Stored in pawl.meta. Increment it whenever a table or the meaning of a function changes. */
-#define SCHEMA_LAYOUT 4
+#define SCHEMA_LAYOUT 5
 
 #define MAX_NAME_BYTES 512 /* for lock and resource names */
 
 /* Classes of the advisory locks that pawl uses internally. */
 #define INSTALL_LOCK_CLASS 1885435756 /* "pawl" in ASCII */
-#define FENCE_LOCK_CLASS 1885435750   /* "pawf" in ASCII */
 #define GATE_LOCK_CLASS 1885435751    /* "pawg" in ASCII */
+
+/* The advisory lock of a fence has a bigint key: this prefix, followed by a hash of the name. */
+#define FENCE_KEY_PREFIX 7364966 /* "paf" in ASCII */
+#define FENCE_KEY_HASH_BITS 40
+#define FENCE_KEY_HASH_MASK ((INT64_C(1) << FENCE_KEY_HASH_BITS) - 1)
 
 /* pg_locks shows an advisory key as two unsigned 32-bit numbers, classid and objid. The column
  * objsubid shows whether the key was one bigint or a pair of integers. */
@@ -22,9 +26,8 @@
 #define LOW_63_BITS 9223372036854775807
 
 #define MAX_LOCK_TIMEOUT_MS 2147483647
-#define MAX_ADVANCE_DAYS 3653  /* how far ahead of the clock pawl.advance may set the counter */
-#define PERIOD_KEEP_S 259200   /* GUARD_PERIOD_KEEP_S */
-#define FENCE_CACHE_BYTES 1200 /* size at which the setting pawl.fences_passed stops growing */
+#define MAX_ADVANCE_DAYS 3653 /* how far ahead of the clock pawl.advance may set the counter */
+#define PERIOD_KEEP_S 259200  /* GUARD_PERIOD_KEEP_S */
 
 #define SQLSTATE_UNDO_BLOCK "PW000" /* rolls back a PL/pgSQL block; never reaches a client */
 #define SQLSTATE_STALE "PW001"
@@ -36,5 +39,5 @@
 #define SQLSTATE_NO_TRANSACTION "PW007"
 #define SQLSTATE_WRONG_LAYOUT "PW008"
 #define SQLSTATE_UNTRUSTED_SCHEMA "PW009"
-#define SQLSTATE_SEAL_TIMEOUT "PW010"
+#define SQLSTATE_UNSEALED "PW010"
 #endif

@@ -1,5 +1,6 @@
 #include "backends/postgresql/errors.h"
 #include "backends/postgresql/constants.h"
+#include "pawl_guard.h"
 #include <stdbool.h>
 #include <stdio.h>
 #include <string.h>
@@ -12,14 +13,16 @@ static const struct {
     int code;
     const char *advice;
 } mappings[] = {
+    {SQLSTATE_STALE, PAWL_GSTALE, NULL},
+    {SQLSTATE_WRONG_LOCK, PAWL_GWRONGLOCK, NULL},
+    {SQLSTATE_NO_TOKEN, PAWL_GNOTOKEN, NULL},
+    {SQLSTATE_BAD_TOKEN, PAWL_GBADTOKEN, NULL},
+    {SQLSTATE_UNSEALED, PAWL_EINVALID, NULL},
     {SQLSTATE_WRONG_ISOLATION, PAWL_EUNSAFE, NULL},
     {SQLSTATE_CLOCK_SKEW, PAWL_EUNSAFE, NULL},
     {SQLSTATE_NO_TRANSACTION, PAWL_EINVALID, NULL},
     {SQLSTATE_WRONG_LAYOUT, PAWL_EUNSAFE, NULL},
     {SQLSTATE_UNTRUSTED_SCHEMA, PAWL_EUNSAFE, NULL},
-    {SQLSTATE_SEAL_TIMEOUT, PAWL_ETIMEOUT, NULL},
-    {SQLSTATE_DUPLICATE_STATEMENT, PAWL_EINVALID, "prepare it only once per connection"},
-    {SQLSTATE_UNKNOWN_STATEMENT, PAWL_EINVALID, "prepare it on this connection first"},
     {SQLSTATE_LOCK_NOT_AVAILABLE, PAWL_EBUSY, NULL},
     {"2200H", PAWL_EUNSAFE,
      "the token counter is exhausted. While no lock is held, run setval('pawl.token', N) as the "
@@ -51,9 +54,9 @@ static bool mentions(const char *message, const char *names) {
 
 /* The server names the object only in its message, which may be translated. */
 static const char *permission_advice(const char *message) {
-    if (mentions(message, " advance guard_reset protect "))
+    if (mentions(message, " advance grant_guard guard_reset revoke_guard "))
         return "connect as the owner of schema pawl";
-    if (mentions(message, " fence guard guard_step guarded "))
+    if (mentions(message, " guard_step guarded "))
         return "guards need a grant; as the owner of schema pawl, run "
                "pawl guard install URL --grant ROLE, or SELECT pawl.grant_guard('ROLE')";
     if (mentions(message, " admit meta pawl take token "))
@@ -108,7 +111,7 @@ int pg_error_from_result(const PGresult *result, const char *node, pawl_error *e
     /* pawl's own errors carry their advice as a hint. */
     bool raised_by_pawl = strncmp(message, MESSAGE_PREFIX, strlen(MESSAGE_PREFIX)) == 0;
     if (!advice && raised_by_pawl) advice = PQresultErrorField(result, PG_DIAG_MESSAGE_HINT);
-    if (!advice && code == PAWL_EDENIED) advice = permission_advice(message);
+    if (!raised_by_pawl && code == PAWL_EDENIED) advice = permission_advice(message);
     if (raised_by_pawl) message += strlen(MESSAGE_PREFIX);
 
     if (session_was_switched(result)) {

@@ -6,6 +6,7 @@
 #include "backends/postgresql/postgresql.h"
 #include "guard/store.h"
 #include "os/clock.h"
+#include "pawl_private.h"
 #include <inttypes.h>
 #include <poll.h>
 #include <stdio.h>
@@ -76,7 +77,10 @@ static bool is_closed_by_server(const struct guard_store *store) {
 
 static int handle_query_error(struct guard_store *store, enum op_result result,
                               const char *resource, const pawl_error *cause, pawl_error *error) {
-    if (cause->code == PAWL_EBUSY) /* lock_timeout */
+    /* Both are results of lock_timeout. The error of pawl.fence_wait names the transaction. */
+    if (cause->code == PAWL_EBUSY && strstr(cause->message, "the fence of lock"))
+        return error_set(error, PAWL_ETIMEOUT, cause->node, "%s", cause->message);
+    if (cause->code == PAWL_EBUSY)
         return error_set(error, PAWL_ETIMEOUT, cause->node,
                          "%s: timed out waiting for another transaction that has locked '%s'",
                          cause->node, resource);
@@ -165,6 +169,7 @@ static int parse_step_result(const struct guard_store *store, const PGresult *re
     } statuses[] = {{"ok", PAWL_OK},
                     {"stale", PAWL_GSTALE},
                     {"wrong-lock", PAWL_GWRONGLOCK},
+                    {"local", PAWL_GWRONGLOCK},
                     {"damaged", PAWL_GBADTOKEN},
                     {"no-token", PAWL_GNOTOKEN},
                     {"rule", PAWL_EINVALID}};
@@ -242,31 +247,19 @@ static int call_step(struct guard_store *store, const struct guard_target *targe
                      error);
 }
 
-/* A seal commits the lock's fence in one transaction and waits for older writers in the next. */
-static int seal(struct guard_store *store, const struct guard_target *target,
-                const struct guard_request *request, struct guard_state *ret, pawl_error *error) {
-    for (;;) {
-        AUTO_RESULT result = NULL;
-        int code = call_step(store, target, request, NULL, &result, error);
-        if (code) return code;
-
-        bool again = PQntuples(result) == 1 && PQnfields(result) > 0 &&
-                     strcmp(PQgetvalue(result, 0, STEP_STATUS), "again") == 0;
-        if (!again) return parse_step_result(store, result, ret, error);
-    }
-}
-
 static int store_execute(struct guard_store *store, const struct guard_target *target,
                          const struct guard_request *request, struct guard_state *ret,
                          pawl_error *error) {
     if (request->intent == GUARD_RESET) return reset(store, target, request, error);
-    if (request->intent == GUARD_SEAL) return seal(store, target, request, ret, error);
 
     if (request->length > DATA_MAX)
         return error_set(error, PAWL_EINVALID, NULL,
                          "cannot write '%s': a record holds at most 128 MiB", target->resource);
-    char *data = encode_bytea(request->data ? request->data : "", request->length);
-    if (!data) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+    char *data = NULL;
+    if (request->intent == GUARD_WRITE) {
+        data = encode_bytea(request->data ? request->data : "", request->length);
+        if (!data) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+    }
 
     AUTO_RESULT result = NULL;
     int code = call_step(store, target, request, data, &result, error);
@@ -319,12 +312,11 @@ static int store_install(struct guard_store *store, int64_t deadline_ns, pawl_er
     return cause.code;
 }
 
-static int store_protect(struct guard_store *store, const char *table, const char *expression,
+static int store_protect(struct guard_store *store, const pawl_protection *protection,
                          int64_t deadline_ns, pawl_error *error) {
     static const char check_sql[] =
-        "SELECT layout, "
-        "'pawl.protect(pg_catalog.regclass,pg_catalog.text)'::pg_catalog.regprocedure "
-        "FROM pawl.meta";
+        "SELECT layout, 'pawl.protect'::pg_catalog.regproc FROM pawl.meta";
+    const char *table = protection->table;
 
     AUTO_RESULT layout = NULL;
     struct deadline deadline = {deadline_ns, -1};
@@ -334,10 +326,11 @@ static int store_protect(struct guard_store *store, const char *table, const cha
 
     pawl_error cause = PAWL_ERROR_INIT;
     AUTO_RESULT result = NULL;
-    const char *values[] = {table, expression};
+    const char *values[] = {table, protection->lock, protection->expression,
+                            protection->log_only ? "t" : "f"};
     code = run_query(store, query_with_timeout,
-                     "SELECT pawl.protect($1::pg_catalog.text::pg_catalog.regclass, $2)", 2, values,
-                     table, deadline, &result, &cause);
+                     "SELECT pawl.protect($1::pg_catalog.text::pg_catalog.regclass, $2, $3, $4)", 4,
+                     values, table, deadline, &result, &cause);
     if (code != PAWL_EUNSAFE) {
         error_copy(error, &cause);
         return code;

@@ -81,7 +81,7 @@ postgresql_module = shared_module(
 libpawl_postgres = library(
   'pawl-postgres',
   'errors.c',
-  'xact_guard.c',
+  'xact_fence.c',
   'xact_lock.c',
   dependencies: [base_dep, libpq],
   link_args: '-Wl,--version-script=' + meson.current_source_dir() / 'libpawl-postgres.map',

@@ -1,4 +1,5 @@
-/* Tests that no earlier holder of a lock can write after a seal. */
+/* Tests pawl.fence and pawl.seal, also through pawl_postgres.h, pawl.lock and the guard API. */
+#include "pawl_postgres.h"
 #include "pawl_private.h"
 #include "tests/system/postgresql/fenced.h"
 #include <pthread.h>
@@ -6,156 +7,394 @@
 #include <stdlib.h>
 #include <string.h>
 
-static void *seal_in_background(void *code) {
-    *(int *)code = seal_within("r", "l", 8, 60000);
-    return NULL;
+static const char *const levels[] = {"READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"};
+
+static void set_level(PGconn *conn, const char *level) {
+    sql_exec(conn, "SET SESSION CHARACTERISTICS AS TRANSACTION ISOLATION LEVEL %s", level);
 }
 
-/* Runs both steps of a seal with a timeout that only the server enforces. */
-static void assert_seal_times_out(const char *lock, int token, const char *advice) {
-    char sql[200];
-    snprintf(sql, sizeof sql,
-             "SELECT pawl.guard_step('seal', '%s', '%s', %d, '', 'w', '', false, NULL, 50)", lock,
-             lock, token);
-    sql_exec(admin, "%s", sql);
-    assert_sql_fails(admin, sql, "PW010", advice);
+static void start_blocked(PGconn *conn, const char *sql) {
+    assert_true(PQsendQuery(conn, sql));
+    sql_wait_until_blocked(conn);
 }
 
-static void test_a_seal_fences_every_resource_of_its_lock(void **state) {
+/* --- refusals --- */
+
+static void test_each_refusal_has_its_own_error(void **state) {
     (void)state;
-    assert_accepted(7, "UPDATE a SET v = 7 WHERE id = 1; SELECT pawl.guard('r', 'l', 7)");
-    seal(8);
+    static const struct {
+        const char *arguments;
+        const char *sqlstate;
+        const char *message;
+        int code;
+    } cases[] = {
+        {"'l', 7", "PW001", "stale token 7 for lock 'l'; current is 8", PAWL_GSTALE},
+        {"'l', 9, 'file'", "PW002", "local token 9", PAWL_GWRONGLOCK},
+        {"'l', 7, 'mem'", "PW002", "local token 7", PAWL_GWRONGLOCK},
+        {"'l', 0", "PW004", "bad token 0", PAWL_GBADTOKEN},
+        {"'l', NULL", "PW004", "bad token NULL", PAWL_GBADTOKEN},
+        {"'l', 9007199254740992", "PW004", "bad token", PAWL_GBADTOKEN},
+        {"'new', pawl.clock_us() + 90000000000", "PW004", "a day ahead", PAWL_GBADTOKEN},
+        {"NULL, 9", "22023", "1 to 512 bytes", PAWL_OK},
+        {"repeat('x', 513), 9", "22023", "1 to 512 bytes", PAWL_OK},
+    };
 
-    assert_stale(7, "UPDATE a SET v = 0 WHERE id = 1");
-    assert_stale(7, "DELETE FROM a WHERE id = 2");
-    assert_stale(1, "INSERT INTO a VALUES (3, 0)");
-    assert_stale(7, "SELECT pawl.guard('r', 'l', 7)");
-    if (PQserverVersion(admin) >= 150000)
-        assert_stale(7, "MERGE INTO a USING (SELECT) s ON true WHEN MATCHED THEN DELETE");
-    assert_int_equal(sql_int(admin, "SELECT mark_token FROM pawl.guard_step('put', 'p', 'l', 7, "
-                                    "'', 'w', '', false, '', NULL) WHERE answer = 'stale'"),
-                     8);
-    assert_int_equal(seal_within("other", "l", 7, 30000), PAWL_GSTALE);
-    assert_accepted(8, "UPDATE a SET v = 8; SELECT pawl.guard('s', 'another lock', 1)");
+    /* A token without a service must not make the fence forget the server. */
+    sql_exec(admin,
+             "SELECT pawl.seal('l', 1, 'file'), pawl.seal('l', 2, 'redis'), pawl.seal('l', 8)");
+    for (size_t i = 0; i < 2 * sizeof cases / sizeof *cases; i++) {
+        char sql[128];
+        snprintf(sql, sizeof sql, "SELECT pawl.%s(%s)", i % 2 ? "seal" : "fence",
+                 cases[i / 2].arguments);
+        assert_refused(sql, cases[i / 2].sqlstate, cases[i / 2].message);
 
-    assert_int_equal(seal_within("a:1", "l", 9, 30000), PAWL_OK);
-    assert_stale(8, "UPDATE a SET v = 0 WHERE id = 2");
+        PGresult *result = PQexec(writer, sql);
+        assert_int_equal(pawl_fence_classify(PQresultErrorMessage(result), NULL),
+                         cases[i / 2].code);
+        if (cases[i / 2].code)
+            assert_int_equal(pawl_postgres_result(result, NULL), cases[i / 2].code);
+        PQclear(result);
+    }
+    assert_sql_value(admin, "SELECT string_agg(lock || token, '') FROM pawl.fences", "l8");
 }
 
-static void test_a_busy_holder_cannot_starve_a_seal(void **state) {
+static void test_only_a_committed_call_raises_the_fence(void **state) {
     (void)state;
-    static int code;
-    pthread_t thread;
-    sql_exec(writer, "SELECT pawl.guard('r', 'l', 7)");
-    begin_with(writer, 7);
-    sql_exec(writer, "SELECT pawl.guard('r', 'l', 7)");
-    assert_int_equal(pthread_create(&thread, NULL, seal_in_background, &code), 0);
-    sql_wait_until(&primary, "SELECT true FROM pg_stat_activity WHERE wait_event = 'PgSleep'");
+    sql_exec(writer, "BEGIN; SELECT pawl.fence('l', 9); ROLLBACK");
+    assert_accepted(8, "SELECT pawl.require_fence('l'), pawl.fence('other', 1)");
+    assert_stale(7);
 
-    assert_sql_fails(admin, "SELECT pawl.guard('r', 'l', 7)", "PW001", "current is 8");
-    sql_exec(writer, "UPDATE a SET v = 7; COMMIT");
-    pthread_join(thread, NULL);
-    assert_int_equal(code, PAWL_OK);
+    sql_exec(writer, "SELECT pawl.fence('l', 8)");
+    assert_sql_fails(writer, "SELECT pawl.require_fence('l')", "PW007", "pawl: no transaction ");
+    assert_refused("SELECT pawl.seal('l', 9); SELECT pawl.require_fence('l')", "PW007", "'l'");
+    assert_unfenced("SAVEPOINT s; SELECT pawl.fence('l', 8); ROLLBACK TO s; UPDATE a SET v = 1");
 }
 
-static void test_a_busy_holder_cannot_starve_a_later_write(void **state) {
+static void test_a_fence_needs_a_grant_and_only_the_owner_lowers_it(void **state) {
     (void)state;
-    PGconn *later = sql_connect(primary.port, "");
-    sql_exec(writer, "SELECT pawl.guard('r', 'l', 7)");
-    sql_exec(writer, "BEGIN; SELECT pawl.guard('r', 'l', 7)");
-    assert_true(PQsendQuery(later, "SELECT pawl.guard('r', 'l', 8)"));
-    sql_wait_until_blocked(later);
+    sql_exec(writer, "SET SESSION AUTHORIZATION app");
+    assert_refused("SELECT pawl.fence('l', 7)", "42501", "pawl: fence denied to role app");
+    assert_refused("SELECT pawl.seal('l', 7)", "42501", "pawl.grant_guard('app')");
 
-    assert_sql_fails(admin, "SELECT pawl.guard('r', 'l', 7)", "PW001", "a later holder");
-    sql_exec(writer, "SELECT pawl.guard('r', 'l', 7); COMMIT");
-    sql_await(later, "");
-    PQfinish(later);
+    sql_exec(admin, "SELECT pawl.grant_guard('app')");
+    assert_accepted(7, "UPDATE a SET v = 7");
+    assert_stale(6);
+    assert_refused("SELECT pawl.guard_reset('l', 1)", "42501", "permission denied");
+    assert_refused("DELETE FROM pawl.fences", "42501", "permission denied");
+
+    sql_exec(admin, "SELECT pawl.revoke_guard('app')");
+    assert_refused("SELECT pawl.fence('l', 7)", "42501", "pawl: fence denied ");
+}
+
+static void test_a_reset_lowers_the_fence_and_forgets_its_service(void **state) {
+    (void)state;
+    sql_exec(admin, "SELECT pawl.seal('l', 200, 'redis')");
+    assert_sql_value(admin, "SELECT pawl.guard_reset('l', 100)", "t");
+    sql_exec(admin, "SELECT pawl.seal('l', 101, 'file')");
+    assert_stale(100);
+
+    /* A record takes the fence with it only while they have the same token. */
+    assert_int_equal(seal_within("r", "l", 300, 30000), PAWL_OK);
+    sql_exec(admin, "SELECT pawl.guard_reset('r', 50)");
+    assert_accepted(51, "UPDATE a SET v = 1");
+    sql_exec(admin, "SELECT pawl.guard_reset('r', 10)");
+    assert_stale(50);
+    assert_sql_value(admin, "SELECT pawl.guard_reset('unknown', 1)", "f");
+}
+
+/* --- waiting --- */
+
+static void test_a_later_holder_waits_and_cannot_be_starved(void **state) {
+    (void)state;
+    static const char *const calls[] = {"SELECT pawl.fence('l', 2)", "SELECT pawl.seal('l', 3)",
+                                        "SELECT pawl.lock('l')"};
+    PGconn *next = sql_connect(primary.port, "");
+    seal(1);
+    for (int i = 0; i < 3; i++) {
+        char sql[64];
+        snprintf(sql, sizeof sql, "SELECT pawl.fence('l', %d)", i + 1);
+        begin_with(writer, i + 1);
+        sql_exec(admin, "BEGIN");
+        start_blocked(admin, calls[i]);
+        start_blocked(next, sql);
+
+        sql_exec(writer, "%s; UPDATE a SET v = %d; COMMIT", sql, i + 1);
+        sql_await(admin, "");
+        assert_int_equal(sql_int(admin, "SELECT max(v) FROM a"), i + 1);
+        sql_exec(admin, "COMMIT");
+        sql_await(next, "PW001");
+    }
+    PQfinish(next);
 }
 
 static void test_a_seal_names_the_transaction_that_blocks_it(void **state) {
     (void)state;
-    char advice[64];
-    snprintf(advice, sizeof advice, "pg_terminate_backend(%d)", PQbackendPID(writer));
+    char process[64];
+    snprintf(process, sizeof process, "process %d,", PQbackendPID(writer));
     begin_with(writer, 7);
-    sql_exec(writer, "SAVEPOINT s; INSERT INTO a VALUES (3, 0); RELEASE s");
-    assert_seal_times_out("l", 8, advice);
-    assert_int_equal(seal_within("m", "m", 8, 30000), PAWL_OK);
+    sql_exec(admin, "SET lock_timeout = 20");
+    assert_sql_fails(admin, "SELECT pawl.seal('l', 8)", "55P03", process);
+
+    /* On a stalled machine, the client can time out before the server. */
+    int code = seal_within("l", "l", 8, 200);
+    if (code != PAWL_EUNREACHABLE) {
+        assert_int_equal(code, PAWL_ETIMEOUT);
+        assert_non_null(strstr(seal_error.message, process));
+    }
 
     sql_exec(writer, "PREPARE TRANSACTION 'old'");
-    assert_seal_times_out("l", 9, "ROLLBACK PREPARED");
+    assert_sql_fails(admin, "SELECT pawl.fence('l', 9)", "55P03", "prepared transaction 'old'");
     sql_exec(writer, "ROLLBACK PREPARED 'old'");
     seal(9);
 }
 
-static void test_old_snapshots_and_savepoints_do_not_hide_a_seal(void **state) {
+static void test_transactions_of_one_holder_do_not_disturb_each_other(void **state) {
     (void)state;
-    static const char *const levels[] = {"REPEATABLE READ", "SERIALIZABLE", "REPEATABLE READ"};
+    seal(7);
     for (int i = 0; i < 3; i++) {
-        sql_exec(writer, "SET SESSION CHARACTERISTICS AS TRANSACTION ISOLATION LEVEL %s",
-                 levels[i]);
-        assert_accepted(i + 1, "UPDATE a SET v = 1");
-        begin_with(writer, i + 1);
-        sql_exec(writer, "SELECT count(*) FROM a");
-        seal(i + 2);
-        assert_sql_fails(writer, "UPDATE a SET v = 2", "40001", "serialize");
-        sql_exec(writer, "ROLLBACK");
-        assert_stale(i + 1, "UPDATE a SET v = 2");
+        set_level(admin, levels[i]);
+        set_level(writer, levels[i]);
+        begin_with(admin, 7);
+        begin_with(writer, 7);
+        for (int row = 0; row < 4; row++)
+            sql_exec(row % 2 ? admin : writer, "INSERT INTO a VALUES (%d)", 10 + 4 * i + row);
+        seal(7);
+        sql_exec(admin, "COMMIT");
+        sql_exec(writer, "COMMIT");
     }
-
-    begin_with(admin, 7);
-    sql_exec(admin, "SAVEPOINT s; UPDATE a SET v = 7; ROLLBACK TO s");
-    seal(8);
-    assert_sql_fails(admin, "UPDATE a SET v = 7", "PW001", "current is 8");
 }
 
-static void test_connections_of_one_holder_do_not_block_each_other(void **state) {
-    (void)state;
-    begin_with(admin, 7);
-    sql_exec(admin, "UPDATE a SET v = 7 WHERE id = 1");
-    assert_accepted(7, "UPDATE a SET v = 7 WHERE id = 2");
-    seal(7);
-
-    sql_exec(admin, "SELECT pawl.guard('l', 'l', 7)");
-    seal(7);
-    assert_accepted(7, "SELECT pawl.guard('l', 'l', 7)");
-}
-
-static void test_bulk_writes_use_few_server_locks(void **state) {
+static void test_a_transaction_that_waited_for_its_own_seal_blocks_no_other(void **state) {
     (void)state;
     begin_with(writer, 7);
-    sql_exec(writer, "INSERT INTO a SELECT generate_series(3, 500);"
-                     "SELECT pawl.guard('r' || id, 'l' || id, 7) FROM a");
-    assert_in_range(sql_int(admin, "SELECT count(*) FROM pg_locks"), 1, 300);
-    assert_seal_times_out("l500", 8, "open transaction");
-}
-
-static void test_copied_advisory_keys_block_nothing(void **state) {
-    (void)state;
-    PGconn *stranger = sql_connect(primary.port, "user=app");
-    begin_with(writer, 7);
-    sql_exec(writer, "UPDATE a SET v = 7");
-    sql_exec(stranger, "CREATE TABLE seen AS SELECT * FROM pg_locks WHERE locktype = 'advisory'");
+    sql_exec(admin, "BEGIN");
+    start_blocked(admin, "SELECT pawl.fence('l', 7)");
     sql_exec(writer, "COMMIT");
-    sql_exec(stranger, "BEGIN; SELECT txid_current(), pg_advisory_lock(classid::int, objid::int) "
-                       "FROM seen");
-
+    sql_await(admin, "");
     assert_accepted(7, "UPDATE a SET v = 7");
-    seal(8);
-    PQfinish(stranger);
 }
 
-static void test_only_a_reset_of_the_seal_lowers_the_fence(void **state) {
+static void test_records_do_not_wait_for_fenced_transactions(void **state) {
     (void)state;
-    assert_int_equal(seal_within("r", "l", 200, 30000), PAWL_OK);
-    assert_accepted(200, "UPDATE a SET v = 1");
-    sql_exec(admin, "SELECT pawl.guard_reset('a:1', 1)");
-    assert_stale(100, "INSERT INTO a VALUES (3, 0)");
+    begin_with(writer, 7);
+    sql_exec(writer, "SELECT pawl.fence('customer:' || n, 7) FROM generate_series(1, 500) n");
+    assert_int_equal(seal_within("report", "report", 8, 30000), PAWL_OK);
+    assert_int_equal(seal_within("pawl-once:60:l", "l", 8, 30000), PAWL_OK);
+    shell("\"$PAWL_BIN\" run -u '%s' --once-per 24h l true", primary.url);
+    shell("test -z \"$(\"$PAWL_BIN\" ls --json -u '%s' | grep key:)\"", primary.url);
+}
 
-    sql_exec(admin, "SELECT pawl.guard_reset('r', 100)");
-    assert_accepted(100, "INSERT INTO a VALUES (3, 0)");
-    sql_exec(admin, "SELECT pawl.guard_reset('l', 50)");
-    assert_accepted(50, "INSERT INTO a VALUES (4, 0)");
-    assert_stale(49, "INSERT INTO a VALUES (5, 0)");
+/* --- snapshots --- */
+
+static void test_a_snapshot_never_misses_an_earlier_holder(void **state) {
+    (void)state;
+    for (int i = 1; i < 3; i++) {
+        int old = 10 * i;
+        char sql[128];
+        seal(old);
+        set_level(writer, levels[i]);
+        begin_with(admin, old);
+        sql_exec(admin, "UPDATE a SET v = %d", old);
+
+        snprintf(sql, sizeof sql, "SELECT pawl.fence('l', %d)", old + 1);
+        assert_refused(sql, "PW010", "pawl: unsealed token ");
+
+        /* A seal in the same transaction leaves the snapshot as old as it was. */
+        sql_exec(writer, "BEGIN");
+        snprintf(sql, sizeof sql, "SELECT pawl.seal('l', %d)", old + 1);
+        start_blocked(writer, sql);
+        sql_exec(admin, "COMMIT");
+        sql_await(writer, "");
+        snprintf(sql, sizeof sql, "SAVEPOINT s; SELECT pawl.fence('l', %d)", old + 1);
+        assert_sql_fails(writer, sql, "PW010", "pawl: unsealed token ");
+        sql_exec(writer, "ROLLBACK TO s; COMMIT");
+
+        begin_with(writer, old + 1);
+        assert_int_equal(sql_int(writer, "SELECT max(v) FROM a"), old);
+        sql_exec(writer, "COMMIT");
+    }
+}
+
+static void test_a_snapshot_never_hides_a_seal(void **state) {
+    (void)state;
+    seal(1);
+    for (int i = 1; i < 3; i++) {
+        char sql[64];
+        snprintf(sql, sizeof sql, "SELECT pawl.fence('l', %d)", i);
+        set_level(writer, levels[i]);
+        sql_exec(writer, "BEGIN; SELECT count(*) FROM a");
+        seal(i + 1);
+        assert_sql_fails(writer, sql, "40001", "serialize");
+        sql_exec(writer, "ROLLBACK");
+        assert_stale(i);
+    }
+}
+
+/* --- racing writers ---
+ *
+ * Each racer takes the next token and holds no lock, so every one of them soon is a zombie. With
+ * that token it counts the rows of a log and appends the next number, a few times. A missed write
+ * shows as a repeated number, and a stale one as a token that follows a higher token. */
+
+enum { RACERS = 4, GRANTS = 25, WRITES = 3 };
+
+struct racer {
+    PGconn *conn;
+    const char *level;
+    int accepted;
+    int refused;
+    char failure[300];
+};
+
+/* Stores the first value of the last statement in *ret, unless `ret` is NULL. */
+__attribute__((format(printf, 3, 4))) static bool race_step(struct racer *racer, long *ret,
+                                                            const char *format, ...) {
+    char sql[256];
+    va_list arguments;
+    va_start(arguments, format);
+    vsnprintf(sql, sizeof sql, format, arguments);
+    va_end(arguments);
+
+    pawl_error error = PAWL_ERROR_INIT;
+    PGresult *result = PQexec(racer->conn, sql);
+    int code = pawl_postgres_result(result, &error);
+    if (!code && ret) *ret = atol(PQgetvalue(result, 0, 0));
+    PQclear(result);
+    if (!code) return true;
+
+    if (PQtransactionStatus(racer->conn) != PQTRANS_IDLE) PQclear(PQexec(racer->conn, "ROLLBACK"));
+    racer->refused++;
+    if (code != PAWL_GSTALE && code != PAWL_EBUSY)
+        snprintf(racer->failure, sizeof racer->failure, "%.290s", error.message);
+    return false;
+}
+
+static void *race(void *data) {
+    struct racer *racer = data;
+    for (int grant = 0; grant < GRANTS; grant++) {
+        long token = 0;
+        long value = 0;
+        bool is_current = race_step(racer, &token, "SELECT nextval('tokens')");
+        if (is_current && racer->level != levels[0])
+            is_current = race_step(racer, NULL,
+                                   "BEGIN ISOLATION LEVEL %s; SELECT pawl.seal('l', %ld); COMMIT",
+                                   racer->level, token);
+
+        for (int i = 0; is_current && i < WRITES; i++) {
+            is_current = race_step(racer, &value,
+                                   "BEGIN ISOLATION LEVEL %s; SELECT pawl.fence('l', %ld);"
+                                   "SELECT count(*) FROM log",
+                                   racer->level, token) &&
+                         race_step(racer, NULL, "INSERT INTO log VALUES (%ld, %ld); COMMIT",
+                                   value + 1, token);
+            racer->accepted += is_current;
+        }
+    }
+    return NULL;
+}
+
+static void run_race(int port, const char *level) {
+    struct racer racers[RACERS];
+    pthread_t threads[RACERS];
+    sql_exec(admin, "DROP TABLE IF EXISTS log; CREATE TABLE log (n int, token int);"
+                    "CREATE SEQUENCE IF NOT EXISTS tokens; SELECT pawl.protect('log', 'l')");
+    for (int i = 0; i < RACERS; i++)
+        racers[i] = (struct racer){.conn = sql_connect(port, ""), .level = level};
+    for (int i = 0; i < RACERS; i++)
+        assert_int_equal(pthread_create(&threads[i], NULL, race, &racers[i]), 0);
+
+    int accepted = 0;
+    int refused = 0;
+    for (int i = 0; i < RACERS; i++) {
+        pthread_join(threads[i], NULL);
+        PQfinish(racers[i].conn);
+        accepted += racers[i].accepted;
+        refused += racers[i].refused;
+    }
+    print_message("# %s: %d accepted, %d refused\n", level, accepted, refused);
+
+    for (int i = 0; i < RACERS; i++)
+        assert_string_equal(racers[i].failure, "");
+    assert_true(accepted > 0);
+    assert_int_equal(sql_int(admin, "SELECT count(DISTINCT n) FROM log"), accepted);
+    assert_int_equal(sql_int(admin, "SELECT count(*) FROM log a JOIN log b "
+                                    "ON b.n = a.n + 1 AND b.token < a.token"),
+                     0);
+}
+
+static void test_racing_holders_lose_no_update(void **state) {
+    (void)state;
+    for (int i = 0; i < 3; i++)
+        run_race(primary.port, levels[i]);
+}
+
+static void test_racing_holders_lose_no_update_through_a_pooler(void **state) {
+    (void)state;
+    static struct server pooler;
+    if (!server_has_pgbouncer()) skip();
+    server_start_pgbouncer(&pooler, &primary, "transaction", "default_pool_size = 3\n");
+    for (int i = 0; i < 3; i++)
+        run_race(pooler.port, levels[i]);
+
+    /* The next client of a server session inherits no fence. */
+    PGconn *client = sql_connect(pooler.port, "");
+    assert_sql_fails(client, "DELETE FROM log", "PW003", "unfenced");
+    PQfinish(client);
+    server_stop(&pooler);
+}
+
+/* --- transaction-level locks --- */
+
+static void test_a_transaction_lock_fences_its_transaction(void **state) {
+    (void)state;
+    sql_exec(writer, "BEGIN; SELECT pawl.lock('l'); SELECT pawl.require_fence('l');"
+                     "UPDATE a SET v = 1; COMMIT");
+    assert_stale(7);
+
+    /* An existing fence rises even without a write to a protected table. */
+    sql_exec(admin, "SELECT pawl.seal('m', 7)");
+    int64_t token = 0;
+    sql_exec(writer, "BEGIN");
+    assert_int_equal(pawl_postgres_lock(writer, "m", NULL, &token, NULL), PAWL_OK);
+    sql_exec(writer, "COMMIT");
+    assert_int_equal(sql_int(admin, "SELECT token FROM pawl.fences WHERE lock = 'm'"), token);
+
+    assert_unfenced("SELECT pawl.lock('m'); UPDATE a SET v = 2");
+    assert_unfenced("SELECT pawl.lock_shared('l'); UPDATE a SET v = 2");
+    assert_unfenced("SAVEPOINT s; SELECT pawl.lock('l'); ROLLBACK TO s; UPDATE a SET v = 2");
+}
+
+static void test_a_transaction_lock_is_busy_while_a_fenced_transaction_is_open(void **state) {
+    (void)state;
+    begin_with(admin, 7);
+    assert_refused("SELECT pawl.lock('l', '10 ms')", "55P03", "is busy");
+    sql_exec(writer, "BEGIN");
+    assert_sql_value(writer, "SELECT pawl.try_lock('l')", "");
+    assert_int_equal(sql_int(writer, COUNT_ADVISORY_SQL " AND pid = pg_backend_pid()"), 0);
+    assert_sql_value(writer, "SHOW lock_timeout", "0");
+}
+
+static void test_transaction_locks_add_no_rows_and_no_access(void **state) {
+    (void)state;
+    sql_exec(admin, "SELECT pawl.seal('l', 7);"
+                    "SELECT pawl.lock('job:' || n) FROM generate_series(1, 100) n");
+    sql_exec(writer, "SET SESSION AUTHORIZATION app; SELECT pawl.lock('l'), pawl.lock('other')");
+    assert_refused("SELECT pawl.lock('l'); UPDATE a SET v = 1", "PW003", "grant_guard('app')");
+    assert_sql_value(admin, "SELECT string_agg(lock || token, '') FROM pawl.fences", "l7");
+}
+
+/* --- guards and C --- */
+
+static void test_the_seal_of_a_guard_raises_the_fence(void **state) {
+    (void)state;
+    assert_int_equal(seal_within("r", "l", 8, 30000), PAWL_OK);
+    assert_stale(7);
+
+    assert_accepted(10, "UPDATE a SET v = 10");
+    assert_int_equal(seal_within("r", "l", 9, 30000), PAWL_GSTALE);
+    assert_non_null(strstr(seal_error.message, "current is 10"));
+    assert_sql_value(admin, "SELECT concat_ws(' ', answer, attempted, current) FROM pawl.refusal",
+                     "stale 9 10");
 }
 
 /* On a stalled machine, the client can time out before the server. */
@@ -165,30 +404,33 @@ static void assert_timed_out(int code) {
 
 static void test_a_timed_out_reset_or_protect_has_no_later_effect(void **state) {
     (void)state;
-    sql_exec(admin, "CREATE TABLE t (id int PRIMARY KEY); SELECT pawl.guard('r', 'l', 7)");
-    sql_exec(writer, "BEGIN; INSERT INTO t VALUES (1); SELECT pawl.guard('r', 'l', 7)");
+    sql_exec(admin, "CREATE TABLE t (id int PRIMARY KEY); SELECT pawl.seal('l', 7)");
+    begin_with(writer, 7);
+    sql_exec(writer, "INSERT INTO t VALUES (1)");
 
     pawl_guard *guard;
     pawl_guard_options options = PAWL_GUARD_OPTIONS_INIT;
     options.wait_ms = 1000;
     assert_int_equal(pawl_guard_open(primary.url, &options, &guard, NULL), PAWL_OK);
-    assert_timed_out(pawl_guard_reset(guard, "r", 1, NULL, NULL));
-    assert_timed_out(pawl_guard_protect(guard, "t", NULL, NULL));
+    assert_timed_out(pawl_guard_reset(guard, "l", 1, NULL, NULL));
+    assert_timed_out(
+        pawl_guard_protect(guard, &(pawl_protection){.table = "t", .lock = "l"}, NULL));
     pawl_guard_close(guard);
 
     /* Only the fixture's two sessions and that of this query remain. */
     sql_wait_until(&primary, "SELECT count(client_port) = 3 FROM pg_stat_activity");
     sql_exec(writer, "COMMIT; INSERT INTO t VALUES (2)");
-    assert_stale(6, "SELECT pawl.guard('r', 'l', 6)");
+    assert_stale(6);
 }
 
 static void test_every_guarded_write_commits_synchronously(void **state) {
     (void)state;
-    static const char *const writes[] = {"UPDATE a SET v = 1", "SELECT pawl.guard('r', 'l', 8)"};
+    static const char *const writes[] = {
+        "SELECT pawl.fence('l', 8)", "SELECT pawl.fence('l', 8); UPDATE a SET v = 1",
+        "SELECT pawl.seal('l', 9)", "SELECT pawl.lock('l'); UPDATE a SET v = 2"};
     sql_exec(writer, "SET synchronous_commit = off");
     for (int i = 0; i < 4; i++) {
-        begin_with(writer, 8);
-        sql_exec(writer, "%s", writes[i % 2]);
+        sql_exec(writer, "BEGIN; %s", writes[i]);
         char *position = sql_value(writer, "SELECT pg_current_wal_insert_lsn()");
         sql_exec(writer, "COMMIT");
         assert_true(sql_int(admin, "SELECT pg_current_wal_flush_lsn() - '%s'", position) > 0);
@@ -203,21 +445,65 @@ static void test_an_unknown_rule_is_refused(void **state) {
                      "22023", "unknown rule");
 }
 
+static void test_the_c_functions_fence_a_transaction(void **state) {
+    (void)state;
+    pawl_error error = PAWL_ERROR_INIT;
+    pawl_grant grant = {sizeof grant, "\xc3\xa4'", 8, "redis"};
+    sql_exec(admin, "SELECT pawl.protect('a', $$%s$$)", grant.lock);
+    sql_exec(writer, "SET client_encoding = LATIN1");
+    assert_int_equal(pawl_postgres_fence(writer, &grant, &error), PAWL_EINVALID);
+    assert_non_null(strstr(error.message, "BEGIN first"));
+
+    set_level(writer, "SERIALIZABLE");
+    sql_exec(writer, "BEGIN");
+    assert_int_equal(pawl_postgres_fence(writer, &grant, &error), PAWL_EINVALID);
+    assert_non_null(strstr(error.message, "unsealed token 8"));
+    assert_int_equal(pawl_postgres_seal(writer, &grant, &error), PAWL_EINVALID); /* aborted */
+    sql_exec(writer, "ROLLBACK");
+
+    assert_int_equal(pawl_postgres_seal(writer, &grant, &error), PAWL_OK);
+    sql_exec(writer, "BEGIN");
+    assert_int_equal(pawl_postgres_fence(writer, &grant, &error), PAWL_OK);
+    sql_exec(writer, "UPDATE a SET v = 8; COMMIT");
+
+    grant.token = 7;
+    assert_int_equal(pawl_postgres_seal(writer, &grant, &error), PAWL_GSTALE);
+    grant.token = 0;
+    assert_int_equal(pawl_postgres_seal(writer, &grant, &error), PAWL_GNOTOKEN);
+
+    PGresult *result = PQexec(writer, "UPDATE a SET v = 0");
+    assert_int_equal(pawl_postgres_result(result, &error), PAWL_GNOTOKEN);
+    PQclear(result);
+    result = PQmakeEmptyPGresult(NULL, PGRES_PIPELINE_ABORTED);
+    assert_int_equal(pawl_postgres_result(result, &error), PAWL_EINVALID);
+    PQclear(result);
+    assert_int_equal(pawl_postgres_result(NULL, &error), PAWL_EUNREACHABLE);
+}
+
 int main(void) {
     sql_settings = "max_prepared_transactions = 1\nwal_writer_delay = 10s\n";
     const struct CMUnitTest tests[] = {
-        FENCED_TEST(test_a_seal_fences_every_resource_of_its_lock),
-        FENCED_TEST(test_a_busy_holder_cannot_starve_a_seal),
-        FENCED_TEST(test_a_busy_holder_cannot_starve_a_later_write),
+        FENCED_TEST(test_each_refusal_has_its_own_error),
+        FENCED_TEST(test_only_a_committed_call_raises_the_fence),
+        FENCED_TEST(test_a_fence_needs_a_grant_and_only_the_owner_lowers_it),
+        FENCED_TEST(test_a_reset_lowers_the_fence_and_forgets_its_service),
+        FENCED_TEST(test_a_later_holder_waits_and_cannot_be_starved),
         FENCED_TEST(test_a_seal_names_the_transaction_that_blocks_it),
-        FENCED_TEST(test_old_snapshots_and_savepoints_do_not_hide_a_seal),
-        FENCED_TEST(test_connections_of_one_holder_do_not_block_each_other),
-        FENCED_TEST(test_bulk_writes_use_few_server_locks),
-        FENCED_TEST(test_copied_advisory_keys_block_nothing),
-        FENCED_TEST(test_only_a_reset_of_the_seal_lowers_the_fence),
+        FENCED_TEST(test_transactions_of_one_holder_do_not_disturb_each_other),
+        FENCED_TEST(test_a_transaction_that_waited_for_its_own_seal_blocks_no_other),
+        FENCED_TEST(test_records_do_not_wait_for_fenced_transactions),
+        FENCED_TEST(test_a_snapshot_never_misses_an_earlier_holder),
+        FENCED_TEST(test_a_snapshot_never_hides_a_seal),
+        FENCED_TEST(test_racing_holders_lose_no_update),
+        FENCED_TEST(test_racing_holders_lose_no_update_through_a_pooler),
+        FENCED_TEST(test_a_transaction_lock_fences_its_transaction),
+        FENCED_TEST(test_a_transaction_lock_is_busy_while_a_fenced_transaction_is_open),
+        FENCED_TEST(test_transaction_locks_add_no_rows_and_no_access),
+        FENCED_TEST(test_the_seal_of_a_guard_raises_the_fence),
         FENCED_TEST(test_a_timed_out_reset_or_protect_has_no_later_effect),
         FENCED_TEST(test_every_guarded_write_commits_synchronously),
         FENCED_TEST(test_an_unknown_rule_is_refused),
+        FENCED_TEST(test_the_c_functions_fence_a_transaction),
     };
     return cmocka_run_group_tests_name("fence", tests, sql_group_setup, sql_group_teardown);
 }

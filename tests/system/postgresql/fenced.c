@@ -1,4 +1,5 @@
 #include "tests/system/postgresql/fenced.h"
+#include <stdio.h>
 
 PGconn *admin;
 PGconn *writer;
@@ -13,7 +14,8 @@ int fenced_setup(void **state) {
                     "CREATE ROLE app LOGIN");
     sql_install(primary.url);
     sql_exec(admin, "CREATE TABLE a (id int PRIMARY KEY, v int);"
-                    "INSERT INTO a VALUES (1, 0), (2, 0); SELECT pawl.protect('a')");
+                    "INSERT INTO a VALUES (1, 0), (2, 0); SELECT pawl.protect('a', 'l');"
+                    "GRANT SELECT, INSERT, UPDATE, DELETE, TRUNCATE ON a TO app");
     return 0;
 }
 
@@ -25,7 +27,7 @@ int fenced_teardown(void **state) {
 }
 
 void begin_with(PGconn *conn, int token) {
-    sql_exec(conn, "BEGIN; SET LOCAL pawl.lock = 'l'; SET LOCAL pawl.token = '%d'", token);
+    sql_exec(conn, "BEGIN; SELECT pawl.fence('l', %d)", token);
 }
 
 void assert_accepted(int token, const char *sql) {
@@ -33,14 +35,20 @@ void assert_accepted(int token, const char *sql) {
     sql_exec(writer, "%s; COMMIT", sql);
 }
 
-void assert_refused(int token, const char *sql, const char *sqlstate) {
-    begin_with(writer, token);
-    assert_sql_fails(writer, sql, sqlstate, "");
+void assert_refused(const char *sql, const char *sqlstate, const char *fragment) {
+    sql_exec(writer, "BEGIN");
+    assert_sql_fails(writer, sql, sqlstate, fragment);
     sql_exec(writer, "ROLLBACK");
 }
 
-void assert_stale(int token, const char *sql) {
-    assert_refused(token, sql, "PW001");
+void assert_unfenced(const char *sql) {
+    assert_refused(sql, "PW003", "pawl: unfenced write to ");
+}
+
+void assert_stale(int token) {
+    char sql[64];
+    snprintf(sql, sizeof sql, "SELECT pawl.fence('l', %d)", token);
+    assert_refused(sql, "PW001", "pawl: stale token ");
 }
 
 int seal_within(const char *resource, const char *lock, int token, int wait_ms) {

@@ -4,20 +4,23 @@
 #include "pawl_guard.h"
 #include "tests/system/postgresql/sql.h"
 
-/* Each test gets a new installation, two superuser connections, and the protected table
- * a (id int PRIMARY KEY, v int) with the unmarked rows 1 and 2. */
+/* Each test gets a new installation, two superuser connections, the role app without a grant, and
+ * the table a (id int PRIMARY KEY, v int) with the rows 1 and 2, which the lock "l" protects. */
 extern PGconn *admin, *writer;
 int fenced_setup(void **state);
 int fenced_teardown(void **state);
 #define FENCED_TEST(name) cmocka_unit_test_setup_teardown(name, fenced_setup, fenced_teardown)
 
-/* Opens a transaction with a token of the lock "l". */
+/* Opens a transaction and passes the fence of the lock "l". */
 void begin_with(PGconn *conn, int token);
 
-/* These run sql in such a transaction on the connection `writer`. */
+/* Commits sql in such a transaction on the connection `writer`. */
 void assert_accepted(int token, const char *sql);
-void assert_refused(int token, const char *sql, const char *sqlstate);
-void assert_stale(int token, const char *sql);
+
+/* These run sql in a transaction on the connection `writer`, and roll it back. */
+void assert_refused(const char *sql, const char *sqlstate, const char *fragment);
+void assert_unfenced(const char *sql);
+void assert_stale(int token);
 
 /* Returns the result of pawl_guard_seal and leaves its message in seal_error. */
 extern pawl_error seal_error;

@@ -22,7 +22,6 @@ postgresql_tests = {
   'postgresql_connect': 'connect.c',
   'postgresql_crash': 'crash.c',
   'postgresql_fence': 'fence.c',
-  'postgresql_guard': 'guard.c',
   'postgresql_install': 'install.c',
   'postgresql_loss': 'loss.c',
   'postgresql_names': 'names.c',

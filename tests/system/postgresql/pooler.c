@@ -75,15 +75,14 @@ static void run_commands(const char *parameters, bool declared, int pool_size, c
 static void run_transaction(void) {
     PGconn *conn = sql_connect(pooler.port, "");
     pawl_postgres_options options = PAWL_POSTGRES_INIT;
-    pawl_guard_write write = PAWL_GUARD_WRITE_INIT;
-    write.resource = write.lock = "account";
+    pawl_grant grant = PAWL_GRANT_INIT;
+    grant.lock = "account";
     options.wait_ms = 1;
 
     sql_exec(conn, "BEGIN ISOLATION LEVEL READ COMMITTED");
-    assert_int_equal(pawl_postgres_lock(conn, "busy", &options, &write.token, NULL), PAWL_ETIMEOUT);
-    assert_int_equal(pawl_postgres_lock(conn, "account", NULL, &write.token, NULL), PAWL_OK);
-    assert_int_equal(pawl_postgres_guard_set_token(conn, &write, NULL), PAWL_OK);
-    assert_int_equal(pawl_postgres_guard(conn, &write, NULL), PAWL_OK);
+    assert_int_equal(pawl_postgres_lock(conn, "busy", &options, &grant.token, NULL), PAWL_ETIMEOUT);
+    assert_int_equal(pawl_postgres_lock(conn, "account", NULL, &grant.token, NULL), PAWL_OK);
+    assert_int_equal(pawl_postgres_fence(conn, &grant, NULL), PAWL_OK);
     sql_exec(conn, "COMMIT");
     PQfinish(conn);
 }

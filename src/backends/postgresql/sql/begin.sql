@@ -82,18 +82,3 @@ CREATE TABLE IF NOT EXISTS pawl.meta (
 
 SELECT layout INTO installed_layout FROM pawl.meta;
 -- include layout.sql
-
--- Gives a function that was generated after the installation to the schema's owner alone.
-CREATE OR REPLACE FUNCTION pawl.make_private(target regprocedure) RETURNS void
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-  owner regrole := (SELECT nspowner FROM pg_namespace WHERE nspname = 'pawl');
-  other regrole;
-BEGIN
-  EXECUTE format('ALTER FUNCTION %s OWNER TO %s', target, owner);
-  EXECUTE format('REVOKE ALL ON FUNCTION %s FROM PUBLIC', target);
-  FOR other IN SELECT a.grantee FROM pg_proc p, aclexplode(p.proacl) a
-               WHERE p.oid = target AND a.grantee <> p.proowner LOOP
-    EXECUTE format('REVOKE ALL ON FUNCTION %s FROM %s CASCADE', target, other);
-  END LOOP;
-END $$;

@@ -39,7 +39,7 @@ SELECT
   (SELECT string_agg(format('%s has %s on %s', role, privilege, object), ', ') FROM grants
    WHERE privilege IN ('CREATE', 'TRIGGER')
      OR privilege IN ('INSERT', 'UPDATE', 'DELETE', 'TRUNCATE') AND object <> 'refusal'
-     OR role = 'PUBLIC' AND object IN ('guard', 'guard_step', 'guarded', 'refusal')
+     OR role = 'PUBLIC' AND object IN ('fence_step', 'fences', 'guard_step', 'guarded', 'refusal')
   ) AS excess_privileges,
 
   (SELECT string_agg(DISTINCT role, ', ') FROM grants WHERE object = 'guard_step') AS guard_roles

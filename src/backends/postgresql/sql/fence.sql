@@ -1,157 +1,252 @@
--- Fences: one high-water mark per lock name. A seal raises it; every guarded write checks it.
+-- Fences: the highest token of each lock. A transaction calls pawl.fence before its first read.
 --
--- A writer first registers its transaction and then reads the fence. A seal first commits the
--- fence and then waits for the registered transactions. So each writer either sees the new fence
--- or is waited for. Writers never wait for a seal, so they cannot starve it or deadlock with it.
+-- Each fence has an advisory lock, which a transaction keeps until it ends. A transaction whose
+-- token is already in the fence shares that lock, so one holder's transactions run concurrently.
+-- A transaction with a higher token acquires it exclusively, and then raises the fence:
 --
--- Functions without a SET clause, here and in the next two files, are internal. Their callers have
--- set search_path, and setting it again would slow down every write.
-CREATE TABLE IF NOT EXISTS pawl.fence (
+--   A (token 7)                   B (token 8)
+--   pawl.fence: shares the lock
+--                                 pawl.fence: waits for A's transaction
+--   UPDATE, COMMIT                raises the fence to 8, and reads A's update
+--   pawl.fence: waits for B       UPDATE, COMMIT
+--   refused
+--
+-- The server queues new shared requests behind a waiting exclusive one, so A cannot starve B.
+--
+-- Above READ COMMITTED, B's snapshot is older than its wait, and would miss A's update. So there B
+-- must first commit pawl.seal, which only raises the fence.
+--
+-- The setting pawl.fenced lists the locks whose fences the transaction has passed. A rollback to a
+-- savepoint undoes an entry together with its advisory lock.
+--
+-- Functions without a SET clause, here and in the next two files, are on the path of every write.
+-- They qualify all names, unless their only callers have set search_path. They also assign unused
+-- results to a variable, which is much cheaper than PERFORM.
+CREATE TABLE IF NOT EXISTS pawl.fences (
   lock text COLLATE "C" PRIMARY KEY,
   token bigint NOT NULL,
-  resource text COLLATE "C" NOT NULL, -- the resource that was sealed
+  service text NOT NULL, -- the URL scheme of the last token that came with one, or ''
   writer text NOT NULL,
-  at_us bigint NOT NULL,
-  service text NOT NULL,
-  raised_in bigint NOT NULL           -- transaction ID
-);
+  raised_at timestamptz NOT NULL,
+  raised_in bigint NOT NULL -- transaction ID
+) WITH (fillfactor = 70);
 
--- A registration is a shared advisory lock, because other sessions see those before the commit.
--- Any role can acquire any advisory lock, so the key depends on a secret and on the transaction ID.
-CREATE TABLE IF NOT EXISTS pawl.fence_secret (
-  one boolean PRIMARY KEY DEFAULT true CHECK (one),
-  secret text NOT NULL
-);
-INSERT INTO pawl.fence_secret (secret) VALUES (concat(random(), random(), clock_timestamp()))
-  ON CONFLICT DO NOTHING;
-
--- Identifies a transaction's writes under a lock; the empty name stands for all locks. The advisory
--- keys are (@FENCE_LOCK_CLASS@, hashtext(tag)) and (@FENCE_LOCK_CLASS@, hashtext(tag || token)).
-CREATE OR REPLACE FUNCTION pawl.fence_tag(secret text, xid bigint, lock text) RETURNS text
-LANGUAGE sql STABLE AS $$
-  SELECT encode(sha256(convert_to(
-    concat_ws(' ', secret, xid & @LOW_32_BITS@, lock), getdatabaseencoding())), 'hex')
+-- The key of a fence's advisory lock. Its fixed prefix lets `pawl ls` hide it.
+CREATE OR REPLACE FUNCTION pawl.fence_key(lock text) RETURNS bigint LANGUAGE sql IMMUTABLE AS $$
+  SELECT (@FENCE_KEY_PREFIX@::bigint OPERATOR(pg_catalog.<<) @FENCE_KEY_HASH_BITS@) OPERATOR(pg_catalog.|)
+    (pg_catalog.hashtextextended(lock COLLATE pg_catalog."C", 0)
+      OPERATOR(pg_catalog.&) @FENCE_KEY_HASH_MASK@)
 $$;
 
--- Returns whether the lock has a fence. Fails with 40001 if the transaction's snapshot is too old
--- to show it: ON CONFLICT finds rows outside the snapshot. The inserts are always rolled back.
-CREATE OR REPLACE FUNCTION pawl.fence_probe(lock_name text) RETURNS boolean LANGUAGE plpgsql AS $$
-DECLARE
-  is_sealed boolean;
+-- Stands for a lock in the settings pawl.fenced and pawl.locked.
+CREATE OR REPLACE FUNCTION pawl.fence_tag(lock text) RETURNS text LANGUAGE sql IMMUTABLE AS $$
+  SELECT pg_catalog.to_hex(pg_catalog.hashtextextended(lock COLLATE pg_catalog."C", 0))
+$$;
+
+-- A local lock does not exclude the holders of a server's lock, so its tokens must not displace
+-- theirs. An empty service is unknown.
+CREATE OR REPLACE FUNCTION pawl.is_local_intruder(claimed_service text, stored_service text)
+RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+  SELECT claimed_service IN ('file', 'mem') AND stored_service NOT IN ('file', 'mem', '')
+$$;
+
+-- Waits for the exclusive lock of a fence. Returns false, without that lock, if the fence has
+-- reached the token meanwhile. Keeping the lock would then block the holder's other transactions.
+CREATE OR REPLACE FUNCTION pawl.fence_wait(lock_name text, claimed bigint) RETURNS boolean
+LANGUAGE plpgsql AS $$
 BEGIN
-  INSERT INTO pawl.fence_secret (secret) VALUES ('') ON CONFLICT DO NOTHING;
-  INSERT INTO pawl.fence VALUES (lock_name, 0, '', '', 0, '', 0) ON CONFLICT DO NOTHING;
-  is_sealed := NOT FOUND;
-  RAISE SQLSTATE @SQLSTATE_UNDO_BLOCK@;
-EXCEPTION WHEN SQLSTATE @SQLSTATE_UNDO_BLOCK@ THEN
-  RETURN is_sealed;
+  PERFORM pg_advisory_xact_lock(pawl.fence_key(lock_name));
+  IF EXISTS (SELECT FROM pawl.fences f WHERE f.lock = lock_name AND f.token >= claimed) THEN
+    RAISE SQLSTATE @SQLSTATE_UNDO_BLOCK@;
+  END IF;
+  RETURN true;
+EXCEPTION
+  WHEN SQLSTATE @SQLSTATE_UNDO_BLOCK@ THEN
+    RETURN false;
+  WHEN lock_not_available THEN
+    RAISE EXCEPTION 'pawl: the fence of lock % is in use by an open transaction: %',
+      quote_literal(left(lock_name, 100)),
+      coalesce(pawl.holders(pawl.fence_key(lock_name), NULL, NULL), 'it has just ended')
+      USING ERRCODE = 'lock_not_available',
+        HINT = 'End it with pg_terminate_backend or ROLLBACK PREPARED, and try again.';
 END $$;
 
--- Registers the transaction as a writer and returns whether the token passes the lock's fence.
--- The setting pawl.fences_passed caches the result. A rollback to a savepoint undoes it together
--- with the registration.
-CREATE OR REPLACE FUNCTION pawl.fence_admit(lock_name text, claimed bigint) RETURNS boolean
-LANGUAGE plpgsql AS $$
+-- Checks and raises a fence. Returns ok, damaged, local, stale or unsealed.
+-- Without enable_seqscan = off, a plan from when the table was small would scan it for each name.
+CREATE OR REPLACE FUNCTION pawl.fence_step(name text, claimed bigint, lock_service text,
+  is_seal boolean, accept_jump boolean, author text) RETURNS text
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off
+AS $$
 DECLARE
-  admitted text := current_setting('pawl.fences_passed', true);
-  entry text := format('(%s %s %L)', txid_current(), claimed, lock_name);
-  secret text;
-  tag text;
-  ignored text; -- an assignment is much cheaper than PERFORM
+  lock_name text COLLATE "C" := name;
+  this_transaction bigint := txid_current(); -- fails on a standby, whose fences lag
+  has_snapshot boolean := current_setting('transaction_isolation') NOT LIKE 'read%';
+  fence pawl.fences;
+  ignored text;
 BEGIN
-  IF strpos(admitted, entry) > 0 THEN
+  ignored := pawl.check_privileges();
+  IF coalesce(octet_length(lock_name), 0) NOT BETWEEN 1 AND @MAX_NAME_BYTES@ THEN
+    RAISE invalid_parameter_value USING
+      MESSAGE = 'pawl: a lock name must have 1 to @MAX_NAME_BYTES@ bytes';
+  END IF;
+  IF current_setting('synchronous_commit') = 'off' THEN
+    SET LOCAL synchronous_commit = on;
+  END IF;
+
+  -- Repeats if another transaction changes the fence before this one has the advisory lock.
+  LOOP
+    SELECT * INTO fence FROM pawl.fences f WHERE f.lock = lock_name;
+
+    IF coalesce(claimed, 0) NOT BETWEEN 1 AND @TOKEN_MAX@ OR NOT accept_jump
+        AND claimed > greatest(fence.token, pawl.clock_us()) + @TOKEN_DAY_US@ THEN
+      RETURN 'damaged';
+    ELSIF pawl.is_local_intruder(lock_service, fence.service) THEN
+      RETURN 'local';
+    ELSIF claimed < fence.token THEN
+      RETURN 'stale';
+    ELSIF claimed = fence.token AND is_seal THEN
+      RETURN 'ok';
+    ELSIF has_snapshot AND NOT is_seal
+        AND (claimed = fence.token AND fence.raised_in <> this_transaction) IS NOT TRUE THEN
+      RETURN 'unsealed';
+    END IF;
+
+    IF claimed = fence.token THEN
+      ignored := pg_advisory_xact_lock_shared(pawl.fence_key(lock_name));
+      IF has_snapshot THEN
+        -- Fails with 40001 if the row has changed since the snapshot. FOR SHARE would too, but it
+        -- writes to the row and uses up MultiXact IDs.
+        INSERT INTO pawl.fences VALUES (fence.*) ON CONFLICT DO NOTHING;
+        EXIT;
+      END IF;
+      PERFORM FROM pawl.fences f WHERE f.lock = lock_name AND f.token = claimed;
+    ELSE
+      IF NOT pg_try_advisory_xact_lock(pawl.fence_key(lock_name)) THEN
+        CONTINUE WHEN NOT pawl.fence_wait(lock_name, claimed);
+      END IF;
+      INSERT INTO pawl.fences AS f
+        VALUES (lock_name, claimed, coalesce(nullif(left(lock_service, 31), ''), fence.service, ''),
+          coalesce(left(author, 255), concat(session_user, ' (process ', pg_backend_pid(), ')')),
+          clock_timestamp(), this_transaction)
+        ON CONFLICT (lock) DO UPDATE
+        SET token = excluded.token, service = excluded.service, writer = excluded.writer,
+          raised_at = excluded.raised_at, raised_in = excluded.raised_in
+        WHERE f.token = fence.token;
+    END IF;
+    EXIT WHEN FOUND;
+  END LOOP;
+
+  IF NOT is_seal THEN
+    ignored := set_config('pawl.fenced',
+      concat(current_setting('pawl.fenced', true), ' ', pawl.fence_tag(lock_name)), true);
+  END IF;
+  RETURN 'ok';
+END $$;
+
+CREATE OR REPLACE FUNCTION pawl.may_fence() RETURNS boolean LANGUAGE sql STABLE AS $$
+  SELECT pg_catalog.has_function_privilege('pawl.fence_step'::pg_catalog.regproc::pg_catalog.oid,
+    'EXECUTE')
+$$;
+
+-- Raises the error for a result of fence_step, or for `denied`. Client libraries recognize the
+-- errors by the start of the message (pawl_fence_classify).
+CREATE OR REPLACE FUNCTION pawl.fence_refuse(answer text, name text, claimed bigint,
+  lock_service text) RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+  subject text := format('token %s for lock %L', coalesce(claimed::text, 'NULL'), name);
+  fence pawl.fences;
+  hint text := 'The lock was lost. Its current holder has a higher token.';
+BEGIN
+  IF answer = 'denied' THEN
+    RAISE insufficient_privilege USING MESSAGE = format('pawl: fence denied to role %I; as the '
+      'owner of schema pawl, run SELECT pawl.grant_guard(%1$L)', current_user);
+  ELSIF answer = 'damaged' THEN
+    RAISE EXCEPTION 'pawl: bad %: it must be 1 to 2^53-1, and at most a day ahead of the fence or '
+      'the server''s clock', subject
+      USING ERRCODE = @SQLSTATE_BAD_TOKEN@,
+        HINT = 'If the token came with the lock, a clock is wrong. See pawl token show.';
+  ELSIF answer = 'unsealed' THEN
+    RAISE EXCEPTION 'pawl: unsealed %: in %, first commit a seal in a transaction of its own',
+      subject, upper(current_setting('transaction_isolation'))
+      USING ERRCODE = @SQLSTATE_UNSEALED@,
+        HINT = 'Call pawl.seal once after you acquire the lock, or use READ COMMITTED.';
+  END IF;
+
+  SELECT * INTO fence FROM pawl.fences f WHERE f.lock = name COLLATE "C";
+  IF answer = 'local' THEN
+    RAISE EXCEPTION 'pawl: local %: it comes from a % lock, but a % lock has raised the fence',
+      subject, lock_service, fence.service
+      USING ERRCODE = @SQLSTATE_WRONG_LOCK@,
+        HINT = 'Use the URL of that lock service. To leave it, run pawl guard reset.';
+  END IF;
+
+  IF nullif(lock_service, '') <> nullif(fence.service, '') THEN
+    hint := format('The lock has moved from %s to %s. Run pawl token advance URL --to %s.',
+      fence.service, lock_service, fence.token);
+  END IF;
+  RAISE EXCEPTION 'pawl: stale %; current is %, set by % % s ago', subject, fence.token,
+    fence.writer, round(extract(epoch FROM clock_timestamp() - fence.raised_at)::numeric, 1)
+    USING ERRCODE = @SQLSTATE_STALE@, HINT = hint;
+END $$;
+
+-- Call this in each transaction, before its first read. Returns the token, or raises an error.
+-- A later holder waits until the transaction ends. `service` is the scheme of the lock's URL.
+CREATE OR REPLACE FUNCTION pawl.fence(lock text, token bigint, service text DEFAULT NULL)
+RETURNS bigint LANGUAGE plpgsql AS $$
+DECLARE
+  answer pg_catalog.text := 'denied';
+BEGIN
+  IF pawl.may_fence() THEN
+    answer := pawl.fence_step(lock, token, service, false, false, NULL);
+  END IF;
+  IF answer OPERATOR(pg_catalog.<>) 'ok' THEN
+    PERFORM pawl.fence_refuse(answer, lock, token, service);
+  END IF;
+  RETURN token;
+END $$;
+
+-- Like pawl.fence, but only raises the fence. It works at every isolation level.
+CREATE OR REPLACE FUNCTION pawl.seal(lock text, token bigint, service text DEFAULT NULL)
+RETURNS bigint LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+  answer text := 'denied';
+BEGIN
+  IF pawl.may_fence() THEN
+    answer := pawl.fence_step(lock, token, service, true, false, NULL);
+  END IF;
+  IF answer <> 'ok' THEN
+    PERFORM pawl.fence_refuse(answer, lock, token, service);
+  END IF;
+  RETURN token;
+END $$;
+
+-- Fails unless this transaction has called pawl.fence or pawl.lock for the lock. As a separate
+-- statement after pawl.fence, it detects autocommit, and a pool that has switched connections.
+CREATE OR REPLACE FUNCTION pawl.require_fence(lock text) RETURNS boolean LANGUAGE plpgsql AS $$
+BEGIN
+  IF pg_catalog.strpos(pg_catalog.concat(pg_catalog.current_setting('pawl.fenced', true),
+      pg_catalog.current_setting('pawl.locked', true)), pawl.fence_tag(lock))
+      OPERATOR(pg_catalog.>) 0 THEN
     RETURN true;
   END IF;
+  RAISE EXCEPTION 'pawl: no transaction has the fence of lock %; turn autocommit off or run '
+    'BEGIN first, and use one connection', pg_catalog.quote_nullable(lock)
+    USING ERRCODE = @SQLSTATE_NO_TRANSACTION@;
+END $$;
 
-  -- The server's lock table is small. A transaction that writes under dozens of locks registers
-  -- once for all locks, and is no longer cached.
-  SELECT s.secret INTO secret FROM pawl.fence_secret s;
-  IF octet_length(admitted) > @FENCE_CACHE_BYTES@ THEN
-    entry := '';
-    tag := pawl.fence_tag(secret, txid_current(), '');
-  ELSE
-    tag := pawl.fence_tag(secret, txid_current(), lock_name);
-    ignored := pg_advisory_xact_lock_shared(@FENCE_LOCK_CLASS@, hashtext(concat(tag, claimed)));
-  END IF;
-  ignored := pg_advisory_xact_lock_shared(@FENCE_LOCK_CLASS@, hashtext(tag));
-
-  IF current_setting('transaction_isolation') = 'read committed' OR pawl.fence_probe(lock_name) THEN
-    PERFORM FROM pawl.fence f WHERE f.lock = lock_name AND f.token > claimed;
+-- Fences the transaction of pawl.lock, which has the fence's advisory lock. Most of its names are
+-- never used with a fence, and must not fill the table. So a missing fence is created only by a
+-- write to a protected table, which finds the token in the setting pawl.locked.
+CREATE OR REPLACE FUNCTION pawl.fence_own_lock(name text, token bigint) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
+DECLARE
+  ignored text := set_config('pawl.locked',
+    concat(' ', pawl.fence_tag(name), '=', token, current_setting('pawl.locked', true)), true);
+BEGIN
+  IF pawl.may_fence() THEN
+    PERFORM FROM pawl.fences f WHERE f.lock = name COLLATE "C";
     IF FOUND THEN
-      RETURN false;
+      ignored := pawl.fence(name, token, 'postgresql');
     END IF;
   END IF;
-
-  ignored := set_config('pawl.fences_passed', concat(admitted, entry), true);
-  RETURN true;
-END $$;
-
--- The open transactions that have written under the lock with a token other than own_token.
-CREATE OR REPLACE FUNCTION pawl.fence_writers(lock_name text, own_token bigint)
-RETURNS TABLE (xid bigint, pid integer) LANGUAGE sql AS $$
-  WITH open_transaction AS (
-    SELECT min(l.pid) AS pid,
-      array_agg(l.transactionid::text::bigint) FILTER (WHERE l.locktype = 'transactionid') AS xids,
-      array_agg(l.objid::integer) FILTER (WHERE l.locktype = 'advisory') AS keys,
-      (SELECT s.secret FROM pawl.fence_secret s) AS secret
-    FROM pg_locks l
-    WHERE (l.locktype = 'transactionid' AND l.mode = 'ExclusiveLock')
-       OR (l.locktype = 'advisory' AND l.classid = @FENCE_LOCK_CLASS@ AND l.objsubid = 2)
-    GROUP BY l.virtualtransaction)
-  SELECT id, t.pid
-  FROM open_transaction t, unnest(t.xids) id, pawl.fence_tag(secret, id, lock_name) tag
-  WHERE t.pid IS DISTINCT FROM pg_backend_pid()
-    AND t.keys && ARRAY[hashtext(tag), hashtext(pawl.fence_tag(secret, id, ''))]
-    AND hashtext(concat(tag, own_token)) <> ALL (t.keys)
-$$;
-
--- Waits for the transactions of other holders that are open now. The fence must be committed.
--- A NULL wait_ms means no limit.
-CREATE OR REPLACE FUNCTION pawl.fence_drain(lock_name text, own_token bigint, wait_ms integer)
-RETURNS void LANGUAGE plpgsql AS $$
-DECLARE
-  deadline timestamptz := clock_timestamp() + wait_ms * interval '1 millisecond';
-  pause_s float8 := 0.001;
-  blocker record;
-BEGIN
-  FOR blocker IN SELECT * FROM pawl.fence_writers(lock_name, own_token) LOOP
-    WHILE EXISTS (SELECT FROM pg_locks l WHERE l.transactionid::text = blocker.xid::text) LOOP
-      IF clock_timestamp() >= deadline THEN
-        RAISE EXCEPTION 'pawl: another holder of lock % still has an open transaction; end it '
-          'with % and seal again', quote_literal(left(lock_name, 100)),
-          coalesce('pg_terminate_backend(' || blocker.pid || ')', 'ROLLBACK PREPARED')
-          USING ERRCODE = @SQLSTATE_SEAL_TIMEOUT@;
-      END IF;
-
-      PERFORM pg_sleep(pause_s);
-      pause_s := least(2 * pause_s, 0.05);
-    END LOOP;
-  END LOOP;
-END $$;
-
--- One step of a seal. Returns stale if a later holder has sealed, again if the caller must commit
--- and repeat the call, and ok once no earlier holder can commit a write.
-CREATE OR REPLACE FUNCTION pawl.fence_seal(lock_name text, claimed bigint, sealed_resource text,
-  sealed_by text, lock_service text, wait_ms integer) RETURNS text LANGUAGE plpgsql AS $$
-DECLARE
-  fence pawl.fence;
-BEGIN
-  SELECT * INTO fence FROM pawl.fence f WHERE f.lock = lock_name;
-  IF fence.token > claimed THEN
-    RETURN 'stale';
-  END IF;
-
-  IF fence.token = claimed AND fence.raised_in IS DISTINCT FROM txid_current_if_assigned() THEN
-    PERFORM pawl.fence_drain(lock_name, claimed, wait_ms);
-    RETURN CASE WHEN pawl.fence_admit(lock_name, claimed) THEN 'ok' ELSE 'stale' END;
-  END IF;
-
-  INSERT INTO pawl.fence AS f
-    VALUES (lock_name, claimed, sealed_resource, sealed_by, pawl.clock_us(), lock_service,
-      txid_current())
-    ON CONFLICT (lock) DO UPDATE
-    SET token = excluded.token, resource = excluded.resource, writer = excluded.writer,
-      at_us = excluded.at_us, service = excluded.service, raised_in = excluded.raised_in
-    WHERE f.token < excluded.token;
-  RETURN 'again';
 END $$;

@@ -24,7 +24,7 @@ BEGIN
     id := hashtext(lock_name);
 
   WHEN 'int8' THEN
-    IF lock_name !~ '^(0|-?[1-9][0-9]{0,18})$' THEN
+    IF lock_name !~ '^(0|(-|)[1-9][0-9]*)$' OR length(ltrim(lock_name, '-')) > 19 THEN
       RAISE invalid_parameter_value USING
         MESSAGE = 'pawl: key int8 requires a 64-bit integer as the lock name';
     END IF;
@@ -38,11 +38,13 @@ BEGIN
     BEGIN
       FOREACH part IN ARRAY ARRAY[split_part(lock_name, '/', 1), substr(lock_name, slash + 1)] LOOP
         IF slash = 0 OR part = ''
-            OR (part ~ '^[+-]?[0-9]+$' AND part !~ '^(0|-?[1-9][0-9]{0,9})$') THEN
+            OR part ~ '^([+-]|)[0-9]+$'
+              AND (part !~ '^(0|(-|)[1-9][0-9]*)$' OR length(ltrim(part, '-')) > 10) THEN
           RAISE invalid_parameter_value USING MESSAGE = 'pawl: key int4x2 requires a lock name '
             'of the form CLASS/ID; each part is a 32-bit integer or a word';
         END IF;
-        pair := pair || CASE WHEN part ~ '^-?[0-9]+$' THEN part::integer ELSE hashtext(part) END;
+        pair := pair ||
+          CASE WHEN part ~ '^(-|)[0-9]+$' THEN part::integer ELSE hashtext(part) END;
       END LOOP;
       class := pair[1];
       obj := pair[2];
@@ -133,8 +135,9 @@ EXCEPTION WHEN SQLSTATE @SQLSTATE_UNDO_BLOCK@ THEN
 END $$;
 
 -- Sets lock_timeout, for this transaction, to the part of wait_ms that remains since `started`.
+-- Does nothing if wait_ms is NULL.
 CREATE OR REPLACE FUNCTION pawl.limit_wait(wait_ms double precision, started timestamptz)
-RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+RETURNS void LANGUAGE plpgsql VOLATILE STRICT SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
   remaining_ms double precision := wait_ms - extract(epoch FROM clock_timestamp() - started) * 1000;
 BEGIN
@@ -213,7 +216,7 @@ DECLARE
   code text := regexp_replace(current_query(), literal_or_comment, '', 'g');
 BEGIN
   RETURN code !~ $r$;\s*[^;\s]$r$
-    AND code ~* $r$pawl"?\s*\.\s*"?(try_)?lock(_shared)?"?\s*\($r$;
+    AND code ~* $r$pawl"*\s*\.\s*"*(try_|)lock(_shared|)"*\s*\($r$;
 END $$;
 
 -- Refuses a snapshot that may be older than the lock, and autocommit with the simple protocol,
@@ -238,16 +241,18 @@ END $$;
 
 -- Acquires a lock and returns its token, or NULL if the lock is still busy after `wait`. If `wait`
 -- is NULL, the caller's lock_timeout applies. The first attempt does not overtake queued waiters.
+-- An exclusive lock also waits for the transactions that have passed its fence (fence.sql).
 CREATE OR REPLACE FUNCTION pawl.take(name text, wait interval, key text, shared boolean)
 RETURNS bigint LANGUAGE plpgsql VOLATILE AS $$
 DECLARE
   id bigint;
   class integer;
   obj integer;
-  wait_ms double precision;
-  started pg_catalog.timestamptz;
-  caller_timeout pg_catalog.text;
+  wait_ms double precision := extract(epoch FROM wait) OPERATOR(pg_catalog.*) 1000;
+  started pg_catalog.timestamptz := pg_catalog.clock_timestamp();
+  caller_timeout pg_catalog.text := pg_catalog.current_setting('lock_timeout');
   token bigint;
+  ignored pg_catalog.text;
 BEGIN
   IF pg_catalog.current_setting('transaction_isolation') OPERATOR(pg_catalog.<>) 'read committed'
     OR pg_catalog.transaction_timestamp() OPERATOR(pg_catalog.=) pg_catalog.statement_timestamp()
@@ -256,33 +261,37 @@ BEGIN
   END IF;
 
   SELECT k.id, k.class, k.obj INTO id, class, obj FROM pawl.key(name, key) k;
-  IF NOT pawl.try_xact_lock(id, class, obj, shared) THEN
-    wait_ms := extract(epoch FROM wait) OPERATOR(pg_catalog.*) 1000;
-    IF wait_ms IS NULL THEN
-      IF shared THEN
+
+  -- A timeout rolls back this block, which also releases a lock granted at the last moment.
+  BEGIN
+    IF NOT pawl.try_xact_lock(id, class, obj, shared) THEN
+      IF wait_ms OPERATOR(pg_catalog.<=) 0 THEN
+        RETURN NULL;
+      ELSIF shared THEN
+        PERFORM pawl.limit_wait(wait_ms, started);
         PERFORM pawl.pass_gate(id, class, obj);
       END IF;
+      PERFORM pawl.limit_wait(wait_ms, started);
       PERFORM pawl.xact_lock(id, class, obj, shared);
-    ELSIF wait_ms OPERATOR(pg_catalog.<=) 0 THEN
-      RETURN NULL;
-    ELSE
-      -- A timeout rolls back this block, which also releases a lock granted at the last moment.
-      BEGIN
-        caller_timeout := pg_catalog.current_setting('lock_timeout');
-        started := pg_catalog.clock_timestamp();
-        IF shared THEN
-          PERFORM pawl.limit_wait(wait_ms, started);
-          PERFORM pawl.pass_gate(id, class, obj);
-        END IF;
-        PERFORM pawl.limit_wait(wait_ms, started);
-        PERFORM pawl.xact_lock(id, class, obj, shared);
-        PERFORM pg_catalog.set_config('lock_timeout', caller_timeout, true);
-      EXCEPTION WHEN lock_not_available THEN
-        RETURN NULL;
-      END;
+      PERFORM pg_catalog.set_config('lock_timeout', caller_timeout, true);
     END IF;
-  END IF;
+
+    IF NOT (shared OR pg_catalog.pg_try_advisory_xact_lock(pawl.fence_key(name))) THEN
+      PERFORM pawl.limit_wait(wait_ms, started);
+      PERFORM pg_catalog.pg_advisory_xact_lock(pawl.fence_key(name));
+      PERFORM pg_catalog.set_config('lock_timeout', caller_timeout, true);
+    END IF;
+  EXCEPTION WHEN lock_not_available THEN
+    IF wait IS NULL THEN
+      RAISE;
+    END IF;
+    RETURN NULL;
+  END;
+
   token := pawl.next_token();
+  IF NOT shared THEN
+    ignored := pawl.fence_own_lock(name, token);
+  END IF;
 
   -- pg_cursors lists the running statement only if it came through the extended protocol.
   IF pg_catalog.current_query() OPERATOR(pg_catalog.~~*) '%lock%'::pg_catalog.text THEN
@@ -298,7 +307,8 @@ CREATE OR REPLACE FUNCTION pawl.busy(name text, key text) RETURNS bigint
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
   lock_key record := pawl.key(name, key);
-  holders text := pawl.holders(lock_key.id, lock_key.class, lock_key.obj);
+  holders text := coalesce(pawl.holders(lock_key.id, lock_key.class, lock_key.obj),
+    pawl.holders(pawl.fence_key(name), NULL, NULL));
 BEGIN
   RAISE EXCEPTION 'pawl: % is busy', quote_ident(name) USING ERRCODE = 'lock_not_available',
     DETAIL = coalesce('Held by ' || holders || '.', 'The lock has just been released.');

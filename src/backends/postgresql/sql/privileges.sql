@@ -10,12 +10,14 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
   SELECT oid, 'FUNCTION ' || oid::regprocedure, 'f', proowner, proacl,
     CASE
       WHEN proname IN ('admit', 'busy', 'check_at_commit', 'check_transaction', 'clock_us',
-                       'holders', 'identity', 'is_direct_call', 'key', 'limit_wait', 'lock',
-                       'lock_shared', 'next_token', 'pass_gate', 'system_id', 'take', 'timeline',
-                       'try_lock', 'try_lock_shared', 'try_xact_lock', 'wait', 'write_wal',
-                       'xact_lock')
+                       'fence', 'fence_key', 'fence_own_lock', 'fence_refuse', 'fence_tag',
+                       'holders', 'identity', 'is_direct_call', 'is_unfenced', 'key', 'limit_wait',
+                       'lock', 'lock_shared', 'may_fence', 'next_token', 'pass_gate', 'protect',
+                       'qualify_columns', 'refuse_write', 'require_fence', 'seal', 'system_id',
+                       'take', 'timeline', 'triggers_of', 'try_lock', 'try_lock_shared',
+                       'try_xact_lock', 'unprotect', 'wait', 'write_wal', 'xact_lock')
         THEN 'lock'
-      WHEN proname IN ('guard', 'guard_step')
+      WHEN proname IN ('fence_step', 'guard_step')
         THEN 'guard'
       ELSE 'owner'
     END,
@@ -27,7 +29,7 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     CASE
       WHEN relname IN ('meta', 'server', 'since', 'token')
         THEN 'lock'
-      WHEN relname IN ('fence', 'guarded', 'refusal')
+      WHEN relname IN ('fences', 'guarded', 'refusal')
         THEN 'guard'
       ELSE 'owner'
     END,
@@ -35,7 +37,7 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
   FROM pg_class WHERE relnamespace = 'pawl'::regnamespace AND relkind IN ('r', 'S', 'v')
 $$;
 
--- Lets a role and its members read, write and seal every guarded resource of this database.
+-- Lets a role and its members use every fence and every record of this database.
 CREATE OR REPLACE FUNCTION pawl.grant_guard(role name) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
