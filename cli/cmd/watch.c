@@ -2,6 +2,7 @@
  * backends have no common notification for these changes. */
 #include "cli/cmd/commands.h"
 #include "cli/common/listing.h"
+#include "cli/common/lock_name.h"
 #include "cli/common/open.h"
 #include "os/clock.h"
 #include <inttypes.h>
@@ -19,7 +20,7 @@ static const char usage[] =
     "If the service is unreachable, watch reports the state as unknown and continues.\n"
     "\n"
     "      --every 500ms polling interval\n"
-    "      --slots N     show NAME as a semaphore with N slots\n"
+    "      --slots N     examine exactly N slots; by default a semaphore is detected\n"
     "      --json        like pawl who --json, plus the time; held is null if it is unknown\n"
     "  -w, --wait 5s     how long to wait for each reply\n"
     "  -u, --url URL   -v   -q   --log text|json\n"
@@ -147,6 +148,7 @@ int cmd_watch(int argc, char **argv) {
     char *url = display_url(common.url);
     struct watch watch = {.common = &common, .name = argv[1], .url = url, .reachable = true};
     watch.lock.slots = (int)slots;
+    watch.lock.detect_slots = !slots && !lock_name_is_file(&common, argv[1]);
     code = poll_lock(&watch, client, interval_ms);
 
     listing_free(&watch.lock);

@@ -60,6 +60,7 @@ stop_all() {
         pawl run --also 'render#1024' 'render#3' pawl who --json render >listing
         jq -e '.held and .slots == null and [.holders[].slot] == [3, 1024]' listing
         run -1 pawl run 'render#3' pawl who --slots 1 render
+        pawl run 'render#3' sh -c 'pawl watch render | head -n 1' | grep 'held by.*slot 3'
     done
 }
 
