@@ -374,7 +374,7 @@ const char *pawl_name(const pawl_lock *lock);
  * Free slots are granted in parallel, usually after two round trips. If none is free, clients queue
  * for the lock NAME#0, and each serves its callers in order. The first client in the queue polls
  * with one read every 2 to 100 ms (per 256 slots), and one free slot is reserved for it. Any caller
- * may take further free slots, or the reserved one once it has been unused for half a second.
+ * may take further free slots, or the reserved one once it has been unused for 1.5 s.
  *
  * Slots are refused with `shared` or `also`, for a path, and with PostgreSQL's key=int8 and
  * key=int4x2. */

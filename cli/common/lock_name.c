@@ -1,4 +1,5 @@
 #include "cli/common/lock_name.h"
+#include "base/slot_set.h"
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -14,9 +15,7 @@ const char *lock_name_canonical(const struct common_options *common, const char 
 }
 
 const char *lock_name_of_slot(const char *name, int slot, char buffer[PATH_MAX]) {
-    if (slot == 1) return name;
-
-    snprintf(buffer, PATH_MAX, "%s#%d", name, slot);
+    slot_name(name, slot, buffer, PATH_MAX);
     return buffer;
 }
 

@@ -13,7 +13,7 @@ const char *lock_name_canonical(const struct common_options *common, const char 
                                 char buffer[PATH_MAX]);
 
 /* Returns the lock that serves as a slot of the semaphore `name` (see pawl_slot). Slot 0 is the
- * queue of waiters. The result is either `name` or `buffer`. */
+ * queue of waiters. The result is `buffer`. */
 const char *lock_name_of_slot(const char *name, int slot, char buffer[PATH_MAX]);
 
 struct lock_variables {

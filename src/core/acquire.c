@@ -25,9 +25,9 @@ static pawl_lock *find_blocker(pawl_lock *lock) {
 
 /* --- failing --- */
 
-static void fail_with(pawl_lock *lock, int code, const char *message) {
+static void fail_cancelled(pawl_lock *lock) {
     pawl_error error = PAWL_ERROR_INIT;
-    error_set(&error, code, NULL, "%s", message);
+    error_set(&error, PAWL_ECANCELLED, NULL, "cancelled while waiting");
     lock_mark_failed(lock, &error);
 }
 
@@ -229,7 +229,7 @@ static void handle_busy(pawl_lock *lock, const struct call *call) {
         return;
     }
     if (!lock_extra(lock) || !subscribe(lock)) {
-        fail_with(lock, PAWL_EINTERNAL, "out of memory");
+        lock_mark_out_of_memory(lock);
         return;
     }
 
@@ -523,7 +523,7 @@ static void send_next_request(pawl_lock *lock, int64_t now_ns) {
     if (attempt->phase == ATTEMPT_RESTARTING) start_new_attempt(lock);
 
     if (!attach_lease(lock)) {
-        fail_with(lock, PAWL_EINTERNAL, "out of memory");
+        lock_mark_out_of_memory(lock);
     } else if (lease_is_ready(lock->member.lease)) {
         limit_waiting_sessions(lock);
         bool blocks_session = lock->client->service.ops->session && should_queue(lock);
@@ -619,7 +619,7 @@ void acquire_step(pawl_lock *lock) {
     int64_t notify_at_ns = notifier_check_delayed(&lock->subscriber, now);
 
     if (lock->extra && lock->extra->watch.readable[WATCH_CANCEL])
-        fail_with(lock, PAWL_ECANCELLED, "cancelled while waiting");
+        fail_cancelled(lock);
     else if (now >= next_ns)
         fail_at_deadline(lock, now);
     else if (is_request_due(lock, now))

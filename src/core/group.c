@@ -32,27 +32,15 @@ bool group_init(pawl_lock *lock, const pawl_acquire_options *options) {
     return true;
 }
 
-static void inherit_deadline(struct attempt *part, const struct attempt *group, bool is_try) {
-    int64_t now = clock_now_ns();
-    attempt_init(part, is_try ? 0 : PAWL_FOREVER, now);
-    part->started_ns = group->started_ns;
-    if (group->wait_deadline_ns == INT64_MAX) return;
-
-    part->wait_deadline_ns = group->wait_deadline_ns;
-    part->deadline_ns = max_i64(part->wait_deadline_ns, clock_after_ms(now, REQUEST_TIMEOUT_MS));
-}
-
-pawl_lock *group_start_part(pawl_lock *lock, const char *name, bool is_try) {
-    pawl_error error = PAWL_ERROR_INIT;
+pawl_lock *group_start_part(pawl_lock *lock, const char *name, const struct attempt *attempt) {
     pawl_lock *part = lock_new_part(lock, name);
     if (!part || lock_register(part, lifecycle_run_lock, NULL)) {
-        error_set(&error, PAWL_EINTERNAL, NULL, "out of memory");
-        lock_mark_failed(lock, &error);
+        lock_mark_out_of_memory(lock);
         return NULL;
     }
 
-    inherit_deadline(&part->attempt, &lock->attempt, is_try);
-    lock->attempt.last_sent_ns = part->attempt.last_sent_ns;
+    part->attempt = *attempt;
+    lock->attempt.last_sent_ns = attempt->last_sent_ns;
     lock_hold(part);
     return part;
 }

@@ -10,9 +10,9 @@
  * need the mutex. Returns false if memory is exhausted. */
 bool group_init(pawl_lock *lock, const pawl_acquire_options *options);
 
-/* Starts to acquire a part within the group's deadline. Without memory, fails the group and returns
- * NULL. */
-pawl_lock *group_start_part(pawl_lock *lock, const char *name, bool is_try);
+/* Starts to acquire a part, with the deadlines of `attempt`. Without memory, fails the group and
+ * returns NULL. */
+pawl_lock *group_start_part(pawl_lock *lock, const char *name, const struct attempt *attempt);
 
 /* Releases *part in the background, unless it is NULL, and sets it to NULL. */
 void group_drop_part(pawl_lock **part);

@@ -530,6 +530,12 @@ void lock_mark_failed(pawl_lock *lock, const pawl_error *error) {
     lock_start_cleanup(lock);
 }
 
+void lock_mark_out_of_memory(pawl_lock *lock) {
+    pawl_error error = PAWL_ERROR_INIT;
+    error_set(&error, PAWL_EINTERNAL, NULL, "out of memory");
+    lock_mark_failed(lock, &error);
+}
+
 static void record_loss(pawl_lock *lock, enum pawl_lost_reason reason, const char *cause) {
     lock->lost_reason = (uint8_t)reason;
     lock->lost_cause = cause;

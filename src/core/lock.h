@@ -171,6 +171,7 @@ void lock_mark_held(pawl_lock *lock, int64_t now_ns);
 
 /* Also starts the cleanup. */
 void lock_mark_failed(pawl_lock *lock, const pawl_error *error);
+void lock_mark_out_of_memory(pawl_lock *lock);
 
 /* Does nothing unless the lock is held. Allocates no memory, and does not copy `cause`. */
 void lock_mark_lost(pawl_lock *lock, enum pawl_lost_reason reason, const char *cause);

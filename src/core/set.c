@@ -1,4 +1,5 @@
 #include "core/set.h"
+#include "os/clock.h"
 #include <stdlib.h>
 #include <string.h>
 
@@ -49,12 +50,27 @@ int set_order_parts(pawl_lock *lock, pawl_error *error) {
     return PAWL_OK;
 }
 
+/* All parts share the set's deadline. */
+static pawl_lock *start_part(pawl_lock *lock, const char *name) {
+    int64_t now = clock_now_ns();
+    struct attempt attempt;
+    attempt_init(&attempt, lock->attempt.is_try ? 0 : PAWL_FOREVER, now);
+    attempt.started_ns = lock->attempt.started_ns;
+
+    if (lock->attempt.wait_deadline_ns != INT64_MAX) {
+        attempt.wait_deadline_ns = lock->attempt.wait_deadline_ns;
+        attempt.deadline_ns =
+            max_i64(attempt.wait_deadline_ns, clock_after_ms(now, REQUEST_TIMEOUT_MS));
+    }
+    return group_start_part(lock, name, &attempt);
+}
+
 bool set_step(pawl_lock *lock) {
     struct group *group = group_of(lock);
 
     for (int i = 0; i < group->n_parts; i++) {
         struct group_part *part = &group->parts[i];
-        if (!part->lock) part->lock = group_start_part(lock, part->name, lock->attempt.is_try);
+        if (!part->lock) part->lock = start_part(lock, part->name);
         if (!part->lock) return false;
 
         const struct attempt *attempt = &part->lock->attempt;

@@ -13,8 +13,7 @@
 #define SLOTS_PER_PAUSE 256 /* each further 256 slots lengthen both limits, to bound the load */
 
 /* The other lines scan only in case the holder of the turnstile does not. */
-#define MIN_QUEUED_PAUSE_MS 1000
-#define MAX_QUEUED_PAUSE_MS 5000
+#define QUEUED_PAUSE_MS 1000
 
 #define RESERVATION_MS 400 /* in addition to the longest pause and a few round trips */
 #define TURNSTILE_TTL_MS 5000
@@ -25,8 +24,11 @@ struct slot_line {
     struct query *scan;           /* NULL unless one is running */
     int64_t scan_started_ns;
     int64_t scan_ended_ns;
-    int reserved_slot;   /* as of the last scan, or 0 */
-    int64_t reserved_ns; /* when a scan first found that slot reserved */
+    int64_t previous_scan_ns; /* when the last successful scan started */
+    int64_t queued_scan_ns;   /* when to scan again without the turnstile */
+    int reserved_slot;        /* as of the last scan, or 0 */
+    int64_t reserved_ns;      /* when a scan first found that slot reserved */
+    int64_t lapses_ns;        /* a scan that starts from then on ignores the reservation */
 };
 
 static struct slot_search *search_of(const pawl_lock *lock) {
@@ -35,12 +37,6 @@ static struct slot_search *search_of(const pawl_lock *lock) {
 
 static pawl_lock *first_in_line(const struct slot_line *line) {
     return list_first(&line->callers)->lock;
-}
-
-static void fail_out_of_memory(pawl_lock *lock) {
-    pawl_error error = PAWL_ERROR_INIT;
-    error_set(&error, PAWL_EINTERNAL, NULL, "out of memory");
-    lock_mark_failed(lock, &error);
 }
 
 /* --- lines --- */
@@ -110,6 +106,11 @@ static int64_t reservation_ns(const pawl_lock *lock) {
            4 * lock->client->pool.rtt.smoothed_ns;
 }
 
+/* Returns how long a newcomer respects a reservation. */
+static int64_t patience_ns(const pawl_lock *lock) {
+    return QUEUED_PAUSE_MS * NS_PER_MS + reservation_ns(lock);
+}
+
 static bool ends_before(const pawl_lock *lock, int64_t at_ns) {
     return lock->attempt.is_try || lock->attempt.wait_deadline_ns < at_ns;
 }
@@ -127,13 +128,8 @@ static int64_t next_poll_ns(const pawl_lock *lock) {
         return clock_after_ms(last_ns, clamp(share_ms, MIN_PAUSE_MS * scale, MAX_PAUSE_MS * scale));
     }
 
-    int64_t lapses_ns = line->reserved_ns + reservation_ns(lock);
-    if (line->reserved_slot && lapses_ns > line->scan_started_ns) return lapses_ns;
-
-    int64_t span_ns =
-        min_i64(last_ns - search->joined_ns, lock->attempt.wait_deadline_ns - last_ns);
-    return clock_after_ms(last_ns,
-                          clamp(span_ns / 2 / NS_PER_MS, MIN_QUEUED_PAUSE_MS, MAX_QUEUED_PAUSE_MS));
+    if (line->reserved_slot && line->lapses_ns > line->scan_started_ns) return line->lapses_ns;
+    return line->queued_scan_ns;
 }
 
 static int64_t next_scan_ns(const pawl_lock *lock) {
@@ -182,12 +178,10 @@ static pawl_lock *start_part(pawl_lock *lock, int slot) {
     char name[SLOT_NAME_SIZE];
     slot_name(lock->name, slot, name, sizeof name);
 
-    pawl_lock *part = group_start_part(lock, name, slot != TURNSTILE_SLOT);
-    if (!part) return NULL;
-
-    attempt_init(&part->attempt, slot == TURNSTILE_SLOT ? PAWL_FOREVER : 0, clock_now_ns());
-    part->attempt.ignores_holder = true;
-    return part;
+    struct attempt attempt;
+    attempt_init(&attempt, slot == TURNSTILE_SLOT ? PAWL_FOREVER : 0, clock_now_ns());
+    attempt.ignores_holder = true;
+    return group_start_part(lock, name, &attempt);
 }
 
 /* Returns the lowest slot that is in neither set, or a random one. Returns 0 if there is none. */
@@ -209,9 +203,15 @@ static int update_reservation(struct slot_line *line, const struct slot_set *hel
 
     if (slot_set_has(held, TURNSTILE_SLOT) && !search_of(first)->turn_since_ns)
         slot = choose_slot(group_of(first)->n_slots, held, held, true);
-    if (slot != line->reserved_slot) line->reserved_ns = line->scan_ended_ns;
-    line->reserved_slot = slot;
-    return line->scan_started_ns - line->reserved_ns < reservation_ns(first) ? slot : 0;
+    if (slot != line->reserved_slot) {
+        int64_t held_ns = line->previous_scan_ns ? line->previous_scan_ns : line->scan_started_ns;
+        line->reserved_slot = slot;
+        line->reserved_ns = line->scan_ended_ns;
+        line->lapses_ns =
+            max_i64(held_ns + patience_ns(first), line->reserved_ns + reservation_ns(first));
+    }
+    line->previous_scan_ns = line->scan_started_ns;
+    return line->scan_started_ns < line->lapses_ns ? slot : 0;
 }
 
 /* "Busy" means that each slot was held during the call. So the scan must have started after the
@@ -220,8 +220,7 @@ static void handle_no_slot(pawl_lock *lock, int reserved_slot, int64_t now_ns) {
     struct slot_search *search = search_of(lock);
     if (search->joined_ns > search->line->scan_started_ns) return;
 
-    bool is_leaving =
-        !lock->attempt.saw_busy && ends_before(lock, now_ns + 2 * reservation_ns(lock));
+    bool is_leaving = !lock->attempt.saw_busy && ends_before(lock, now_ns + 2 * patience_ns(lock));
     bool was_taken = search->awaited_slot && search->awaited_slot != reserved_slot;
     if (reserved_slot && is_leaving && !was_taken)
         search->awaited_slot = reserved_slot;
@@ -267,6 +266,8 @@ static void on_scan_finished(struct query *query) {
     struct slot_line *line = query->user;
     line->scan = NULL;
     line->scan_ended_ns = clock_now_ns();
+    line->queued_scan_ns = clock_after_ms(line->scan_ended_ns,
+                                          random_between(QUEUED_PAUSE_MS * 3 / 4, QUEUED_PAUSE_MS));
     query_dispose(query);
 
     if (!query->error.code) {
@@ -291,7 +292,7 @@ static void start_scan(pawl_lock *lock, int64_t now_ns) {
 
     if (query_start_scan(lock->client, lock->name, group_of(lock)->n_slots, deadline_ns,
                          &line->scan, NULL)) {
-        fail_out_of_memory(lock);
+        lock_mark_out_of_memory(lock);
         return;
     }
     line->scan->on_finish = on_scan_finished;
@@ -390,7 +391,7 @@ bool slots_step(pawl_lock *lock) {
     }
 
     if (!search->line && !join_line(lock, now)) {
-        fail_out_of_memory(lock);
+        lock_mark_out_of_memory(lock);
         return false;
     }
 

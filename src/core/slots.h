@@ -7,18 +7,20 @@
  * rarely collide. A caller that loses its slot to another client needs a new scan.
  *
  * If the slots run out, the first caller of the line queues for the turnstile lock NAME#0. Its
- * holder scans often, and the other lines scan every few seconds. While the turnstile is held, the
- * lowest free slot is reserved for its holder, and anyone may take the other free slots. So a slot
- * that becomes free on its own goes to the first waiter, the queue advances, and free slots do not
- * have to wait for the turnstile. For example, with four slots:
+ * holder scans often, and the other lines scan about once per second. While the turnstile is held,
+ * the lowest free slot is reserved for its holder, and anyone may take the other free slots. So a
+ * slot that becomes free on its own goes to the first waiter, the queue advances, and free slots do
+ * not have to wait for the turnstile. For example, with four slots:
  *
  *     all are held      A takes the turnstile and scans often; B queues for the turnstile
  *     3 is released     a newcomer C finds only the reserved slot, and queues behind B
  *                       A takes slot 3 and releases the turnstile to B
  *     1, 4 are released a newcomer D leaves slot 1 to B, and takes slot 4
  *
- * The holder of the turnstile may be paused or dead, or may use a lower N. A reservation therefore
- * lapses if two scans half a second apart find it unused, and the turnstile has a short ttl. */
+ * The holder of the turnstile may be paused or dead, or may use a lower N. The turnstile therefore
+ * has a short ttl, and a reservation lapses. Each line counts 1.5 s from its last scan that found
+ * the slot held. A newcomer has no such scan and counts from its arrival, so a line that was
+ * already waiting is always earlier. The random pauses between scans decide among those lines. */
 #ifndef PAWL_CORE_SLOTS_H
 #define PAWL_CORE_SLOTS_H
 #include "core/group.h"

@@ -163,6 +163,32 @@ static void raise_limit(const struct test *test) {
     EXPECT(now_ms() - began_ms, <=, test->limit);
 }
 
+/* A waiter for two slots is in the way, and a newcomer arrives whenever the third slot is released.
+ * The waiters in between get that slot first. */
+static void pass_stuck_waiter(const struct test *test) {
+    pawl_lock *held[2];
+    fill(2, 2, held);
+    pawl_lock *third = fill(3, 1, held);
+    start(1, 2, PAWL_FOREVER);
+
+    for (int round = 0; round < 20; round++) {
+        pawl_lock *waiter = start(2, 3, PAWL_FOREVER);
+        poll(NULL, 0, 12000 + round * 130);
+        pawl_release(third, 5000, NULL);
+
+        int64_t began_ms = now_ms();
+        pawl_lock *newcomer = start(3, 3, round % 2 ? PAWL_FOREVER : 0);
+        while (!pawl_token(waiter) && !pawl_token(newcomer))
+            poll(NULL, 0, 10);
+        EXPECT(pawl_token(newcomer), ==, 0);
+        EXPECT(now_ms() - began_ms, <=, test->limit);
+        if (*failure) return;
+
+        pawl_release(newcomer, 5000, NULL);
+        third = waiter;
+    }
+}
+
 /* Limits the time to fill the semaphore, in milliseconds, a while after its first waiter died. */
 static void outlive_waiter(const struct test *test) {
     pawl_lock *held[MAX_CALLERS];
@@ -238,7 +264,8 @@ static const struct test tests[] = {
     {"short jobs keep 256 slots busy", run_jobs, 4, 256, 512, 2, 25},
     {"short jobs of separate clients keep the slots busy", run_jobs, 24, 12, 24, 2, 25},
     {"tries do not overtake waiters", serve_in_order, 5, 4, 0, 2, 0},
-    {"a waiter with a lower limit does not block free slots", raise_limit, 3, 10, 0, 2, 700},
+    {"a waiter with a lower limit does not block free slots", raise_limit, 3, 10, 0, 2, 1700},
+    {"newcomers do not overtake those behind a stuck waiter", pass_stuck_waiter, 4, 3, 0, 2, 1600},
     {"a dead waiter costs nothing lasting", outlive_waiter, 3, 4, 0, 2, 50},
     {"a short wait gets a free slot", wait_briefly, 2, 4, 0, 200, 0},
     {"a wait for 64 held slots ends in time", time_out, 2, 64, 0, 15, 150},
