@@ -210,11 +210,12 @@ static void add_table(struct strings *list, const char *name_and_token, const ch
 }
 
 /* Some servers accept a CHECK constraint and then ignore it. Only such a server stores the invalid
- * row, and the last statement then fails with a message that quotes the row's name. */
+ * row, and the last statement then fails with a message that quotes the row's name. The row
+ * comes from a SELECT, because MariaDB's IGNORE does not skip a single row of VALUES. */
 static void add_constraint_test(struct strings *list) {
 #define NAME "'this server ignores CHECK constraints, so pawl cannot fence it'"
     add(list, "DELETE FROM pawl_fence WHERE name = " NAME);
-    add(list, "INSERT IGNORE INTO pawl_fence (name, token, previous) VALUES (" NAME ", 1, 2)");
+    add(list, "INSERT IGNORE INTO pawl_fence (name, token, previous) SELECT " NAME ", 1, 2");
     add(list,
         "INSERT INTO pawl_fence (name, token) SELECT name, 1 FROM pawl_fence WHERE name = " NAME);
 #undef NAME
