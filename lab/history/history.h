@@ -68,12 +68,22 @@ enum history_fault {
     HISTORY_FAULTS
 };
 
-/* Starvation limits. A value of 0 disables a limit. */
+/* What a history may contain. A value of 0 disables a starvation limit. */
 struct history_limits {
     double max_ratio; /* highest / lowest grant count among the workers of a lock */
     int64_t max_wait_ns;
     uint64_t min_grants; /* per lock, for each worker that requested it */
+
+    /* Optional. Returns whether the service can have lost the grant of `hold` before `before_ns`.
+     * Only the lock, `requested` and `start` of `hold` are set.
+     *
+     * A grant takes time to reach its caller. If the service loses it meanwhile, the next grant can
+     * arrive first, and its hold can even end first. The tokens then rose in the order of the
+     * grants, although the later hold has the lower one. */
+    bool (*can_have_lost)(const void *context, const struct history_event *hold, int64_t before_ns);
+    const void *context;
 };
+
 #define HISTORY_EXAMPLES 3
 struct history_result {
     uint64_t events;

@@ -1,7 +1,8 @@
 /* The history checker. Each rule is one pass over sorted events.
  *
  * Grant A precedes grant B if they exclude each other and A ended before B started, or if A was
- * granted before B was requested. Events with equal times have no order. */
+ * granted before B was requested. Events with equal times have no order. The first rule depends on
+ * mutual exclusion, so it does not apply if the service can have lost B before it granted A. */
 #include "lab/history/history_store.h"
 #include <inttypes.h>
 #include <stdarg.h>
@@ -10,6 +11,7 @@
 
 struct checker {
     const struct history *history;
+    const struct history_limits *limits;
     struct history_result *result;
     int64_t origin_ns; /* time of the first event; examples show times relative to it */
 };
@@ -210,6 +212,29 @@ static bool was_lost_on_arrival(const struct record *record) {
            record->start == record->end && record->requested != HISTORY_NEVER;
 }
 
+/* Returns whether `record` can have been granted and lost before `other` was granted. */
+static bool was_overtaken(const struct checker *checker, const struct record *record,
+                          const struct record *other) {
+    const struct history_limits *limits = checker->limits;
+    if (record->type != HISTORY_HOLD || !limits->can_have_lost) return false;
+
+    struct history_event hold = {.lock = name_of(checker, record->lock),
+                                 .requested = record->requested,
+                                 .start = record->start};
+    return limits->can_have_lost(limits->context, &hold, other->start);
+}
+
+/* Returns the last of `n` ended records that precedes `record` with a higher token, or NULL. */
+static const struct record *find_higher(const struct checker *checker, const struct record *record,
+                                        const struct record *const *ended, size_t n) {
+    while (n > 0 && ended[--n]->lock == record->lock) {
+        const struct record *other = ended[n];
+        if (other->token <= record->token || (other->shared && record->shared)) continue;
+        if (!was_overtaken(checker, record, other)) return other;
+    }
+    return NULL;
+}
+
 /* Compares each token with the highest token of the records that ended earlier. Two shared holds
  * are not compared. Marks the violations in `reported`, which may be NULL. */
 static void check_ended_before(struct checker *checker, const struct records *records,
@@ -236,6 +261,10 @@ static void check_ended_before(struct checker *checker, const struct records *re
         if (!earlier || !record->token || earlier->token <= record->token ||
             was_lost_on_arrival(record))
             continue;
+        if (was_overtaken(checker, record, earlier))
+            earlier = find_higher(checker, record, ends, cursor);
+        if (!earlier) continue;
+
         report_lower_token(checker, fault, earlier, record);
         if (reported) reported[i] = true;
     }
@@ -462,7 +491,7 @@ void history_check(struct history *history, const struct history_limits *limits,
     static const struct history_limits none = {0};
     if (!limits) limits = &none;
     memset(ret, 0, sizeof *ret);
-    struct checker checker = {.history = history, .result = ret};
+    struct checker checker = {.history = history, .limits = limits, .result = ret};
     struct records *holds = &history->by_type[HISTORY_HOLD];
     struct records *writes = &history->by_type[HISTORY_WRITE];
     if (holds->n) qsort(holds->items, holds->n, sizeof *holds->items, by_start);

@@ -30,7 +30,8 @@ uint64_t torture_count_stuck(const struct torture_run *run) {
 
 static struct torture_result check_run(struct torture_run *run) {
     struct torture_result result = {.stuck = torture_count_stuck(run)};
-    history_check(run->history, NULL, &result.history);
+    struct history_limits limits = {.can_have_lost = overlaps_can_have_lost, .context = run};
+    history_check(run->history, &limits, &result.history);
     result.overlaps = overlaps_count(run);
 
     for (int i = 0; i < run->n_workers; i++)

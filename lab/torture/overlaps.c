@@ -17,21 +17,11 @@ static bool can_lose_grants(const struct torture_run *run, const struct fault *f
     return run->options->target->permitted & 1u << fault->kind;
 }
 
-/* Returns how long a fault can still have effects after it has ended. A cluster replica starts its
- * election up to a second after the primary is marked as failed, even if that has returned. The
- * primary then acknowledges writes until it learns the result. */
-static int64_t aftermath_ns(const struct fault *fault) {
-    return (fault->caused_failover ? 3000 : 500) * NS_PER_MS;
-}
-
-static bool ended_before_grants(const struct torture_run *run, const struct fault *fault,
-                                const struct history_event *first,
-                                const struct history_event *second) {
-    if (!fault->ended_ns) return false;
-
-    /* The crashed primary returns as a replica, so it can only have granted earlier requests. */
-    if (run->failover.ops) return fault->ended_ns < min_i64(first->requested, second->requested);
-    return fault->ended_ns + aftermath_ns(fault) < first->start;
+/* A cluster replica starts its election up to a second after the primary is marked as failed, even
+ * if that has returned. The primary then acknowledges writes until it learns the result. */
+static bool ended_before(const struct fault *fault, int64_t ns) {
+    int64_t aftermath_ns = fault->caused_failover ? 3 * NS_PER_S : 0;
+    return fault->ended_ns && fault->ended_ns + aftermath_ns < ns;
 }
 
 static bool affects_lock(const struct torture_run *run, const struct fault *fault,
@@ -43,23 +33,27 @@ static bool affects_lock(const struct torture_run *run, const struct fault *faul
     return hash_slots_contain(&fault->hash_slots, redis_key_slot(key, strlen(key)));
 }
 
-/* Returns whether a fault that permits overlaps was active between the two grants. */
-static bool is_overlap_permitted(const struct torture_run *run, const struct history_event *first,
-                                 const struct history_event *second) {
+bool overlaps_can_have_lost(const void *context, const struct history_event *hold,
+                            int64_t before_ns) {
+    const struct torture_run *run = context;
+
+    /* The lease was valid on arrival, so the service had the grant less than one TTL before. */
+    int64_t ttl_ns = run->options->target->ttl_ms * NS_PER_MS;
+    int64_t granted_ns = max_i64(hold->requested, hold->start - ttl_ns);
+
     for (int i = 0; i < run->next_fault; i++) {
         const struct fault *fault = &run->faults[i];
         if (!fault->began_ns) continue; /* skipped */
-        if (!affects_lock(run, fault, first->lock)) continue;
-
-        bool is_over = ended_before_grants(run, fault, first, second);
-        if (can_lose_grants(run, fault) && !is_over && fault->began_ns < second->start) return true;
+        if (!can_lose_grants(run, fault) || !affects_lock(run, fault, hold->lock)) continue;
+        if (fault->began_ns < before_ns && !ended_before(fault, granted_ns)) return true;
     }
     return false;
 }
 
 static void count_overlap(const struct torture_run *run, const struct history_event *first,
                           const struct history_event *second, struct overlaps *result) {
-    if (is_overlap_permitted(run, first, second)) {
+    if (overlaps_can_have_lost(run, first, second->start) ||
+        overlaps_can_have_lost(run, second, first->start)) {
         result->permitted++;
         return;
     }
