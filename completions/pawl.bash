@@ -36,7 +36,7 @@ _pawl_takes_value() {
     case $1 in
     -u | --url | --log | --for | --on-lost | --rule | --receipt | --metrics-dir | -t | --ttl | -w | --wait | --timeout | -E | \
         --conflict-exit-code | --label | --grace | --hold-at-least | --max-hold | --every | --seal | --to | --floor | --lock | \
-        --token | --by | --resource | --grant | --revoke | --slots | --also | --once-per | --period-offset) return 0 ;;
+        --token | --by | --lock-expression | --grant | --revoke | --slots | --also | --once-per | --period-offset) return 0 ;;
     esac
     return 1
 }
@@ -127,7 +127,7 @@ _pawl() {
             _pawl_offer "put get seal exec install reset --help"
             return
         fi
-        options="$general --json --lock --token --by --rule --accept-jump --grace --to --print --protect --resource --grant --revoke"
+        options="$general --json --lock --token --by --rule --accept-jump --grace --to --print --protect --lock-expression --log-only --grant --revoke"
         ;;
     demo) options="zombie partition stale-release redis-failover pooler-leak $general $service" ;;
     help) options=$subcommands ;;

@@ -116,7 +116,8 @@ const char *pawl_init_script(pawl_client *client);
 /* --- pawl guard --- */
 
 /* Installs the schema on PostgreSQL, as pawl_init does. Repeating the call is safe. Other stores
- * need no preparation, and the call does nothing. */
+ * need no preparation, and the call does nothing. After a success, error->message may be a warning.
+ */
 int pawl_guard_install(pawl_guard *guard, pawl_error *error);
 
 /* Returns the SQL that pawl_guard_install runs on PostgreSQL, or NULL for other stores. The string

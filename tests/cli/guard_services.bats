@@ -114,37 +114,48 @@ setup() {
     [[ $stderr == *"must be KEY@REVISION"* ]]
 }
 
-@test "postgresql: run --seal fences a protected table, and deleting a mark frees its row" {
+@test "postgresql: run --seal raises the fence of each name, and reset lowers it" {
+    [ -n "${PAWL_TEST_POSTGRESQL-}" ] || skip "needs PostgreSQL"
     local url=$PAWL_TEST_POSTGRESQL
-    local holder="SET pawl.lock = 'ledger'; SET pawl.token = 7"
-    psql -qX "$url" -c "CREATE TABLE ledger (id int PRIMARY KEY)"
-    pawl guard install "$url" --protect ledger
+    fence() { psql -qAtX -v ON_ERROR_STOP=1 "$url" -c "SELECT pawl.fence('$1', $2)"; }
+    pawl run -u "$url" --seal "$url" --also right left true
+    slot=$(pawl run -u "$url" --seal "$url" --slots 2 pool printenv PAWL_NAME)
+    for name in left right "$slot"; do
+        run -1 fence "$name" 7
+        assert_output_contains "stale token 7"
+    done
 
-    pawl guard seal "$url" ledger:1 --lock mistake --token 900
-    run -1 psql -qX "$url" -c "$holder; INSERT INTO ledger VALUES (1)"
-    [[ $output == *"belongs to lock 'mistake'"* ]]
-    psql -qX "$url" -c "DELETE FROM pawl.guarded WHERE resource = 'ledger:1'"
-    psql -qX "$url" -c "$holder; INSERT INTO ledger VALUES (1)"
+    # Without -u, the lock is a file.
+    run --separate-stderr -121 pawl run --seal "$url" left touch ran
+    assert_stderr_contains "local"
+    fence direct "7, 'redis'"
+    run -121 pawl run --seal "$url" direct touch ran
+    [ ! -e ran ]
 
-    run -1 pawl run -u "$url" --seal "$url" ledger -- psql -qX "$url" -c "$holder; DELETE FROM ledger"
-    [[ $output == *"stale token 7"* ]]
+    for name in left direct; do
+        pawl guard reset "$url" "$name" --to 1
+        fence "$name" 2
+        pawl run --seal "$url" "$name" true
+    done
 }
 
-@test "postgresql: a protected table rejects writes without a token" {
+@test "postgresql: a protected table rejects writes without its fence" {
     [ -n "${PAWL_TEST_POSTGRESQL-}" ] || skip "needs PostgreSQL"
     sql() { psql -qAtX -v ON_ERROR_STOP=1 -h 127.0.0.1 -p "$PAWL_TEST_POSTGRESQL_PORT" -U postgres postgres "$@"; }
     sql -c "CREATE TABLE accounts (id text PRIMARY KEY, owner text, balance int)"
-    pawl guard install "$PAWL_TEST_POSTGRESQL" --protect accounts
+    pawl guard install "$PAWL_TEST_POSTGRESQL" --protect accounts --lock acct
     run --separate-stderr -1 sql -c "INSERT INTO accounts VALUES ('9021', 'ana', 1000)"
-    [[ $stderr == *"'accounts:9021' is guarded"*"SET LOCAL pawl.token"* ]]
+    [[ $stderr == *"unfenced write to public.accounts"*"pawl.fence for lock 'acct'"* ]]
     pawl run -u "$PAWL_TEST_POSTGRESQL" acct -- sh -c "psql -qAtX -h 127.0.0.1 -p $PAWL_TEST_POSTGRESQL_PORT -U postgres postgres -c \"
-        BEGIN; SET LOCAL pawl.lock = '\$PAWL_NAME'; SET LOCAL pawl.token = '\$PAWL_TOKEN';
+        BEGIN; SELECT pawl.fence('\$PAWL_NAME', \$PAWL_TOKEN, '\$PAWL_SERVICE');
         INSERT INTO accounts VALUES ('9021', 'ana', 1000); COMMIT\""
     [ "$(sql -c "SELECT balance FROM accounts")" = 1000 ]
-    run --separate-stderr -125 pawl guard install "$PAWL_TEST_POSTGRESQL" --resource x
-    run --separate-stderr -125 pawl guard install "$PAWL_TEST_POSTGRESQL" --protect nonesuch
+    for options in '--lock l' --log-only '--protect accounts' '--protect accounts --lock l --lock-expression id'; do
+        run -125 pawl guard install "$PAWL_TEST_POSTGRESQL" $options
+    done
+    run --separate-stderr -125 pawl guard install "$PAWL_TEST_POSTGRESQL" --protect nonesuch --lock l
     [[ $stderr == *'"nonesuch" does not exist'*"the table name"* && $stderr != *"pawl init"* ]]
-    run --separate-stderr -125 pawl guard install "$PAWL_TEST_POSTGRESQL" --protect accounts --resource nonesuch
+    run --separate-stderr -125 pawl guard install "$PAWL_TEST_POSTGRESQL" --protect accounts --lock-expression nonesuch
     [[ $stderr == *'"nonesuch" does not exist'* && $stderr != *"pawl init"* ]]
     # An incompatible schema named pawl is a setup problem rather than a usage error.
     sql -c "CREATE DATABASE foreigner"
@@ -153,13 +164,13 @@ setup() {
     [[ $stderr == *"pawl init"* ]]
     # The output of --print must work in a new database.
     sql -c "CREATE DATABASE other"
-    pawl guard install "$PAWL_TEST_POSTGRESQL" --protect "it's" --resource "'o''' || owner" --print >install.sql
+    pawl guard install "$PAWL_TEST_POSTGRESQL" --protect "it's" --lock-expression "'o''' || owner" --print >install.sql
     other() { psql -qAtX -v ON_ERROR_STOP=1 -h 127.0.0.1 -p "$PAWL_TEST_POSTGRESQL_PORT" -U postgres other "$@"; }
     other -c "CREATE TABLE \"it's\" (id int, owner text)"
     sed -i "s/pawl.protect('it''s'/pawl.protect('\"it''s\"'/" install.sql
     other -1 -f install.sql >/dev/null
     run --separate-stderr -1 other -c "INSERT INTO \"it's\" VALUES (1, 'ana')"
-    [[ $stderr == *"'o''ana' is guarded"* ]]
+    [[ $stderr == *"for lock 'o''ana'"* ]]
 }
 
 @test "redis: the documented ACL is sufficient for guards" {

@@ -274,11 +274,11 @@ EOF
     daily -u "$PAWL_TEST_POSTGRESQL" order:2 true
     sql -c "UPDATE pawl.guard_expiry SET at_us = at_us - 73 * 3600e6 WHERE resource ~ 'order:1'"
 
-    sql -c BEGIN -c "SELECT pawl.guard('r' || n, 'customer:' || n, 1) FROM generate_series(1, 100) n" \
+    sql -c BEGIN -c "SELECT pawl.fence('customer:' || n, 1) FROM generate_series(1, 100) n" \
         -c "\\! pawl run --once-per 24h -u '$PAWL_TEST_POSTGRESQL' order:3 true && touch ran"
     [ -e ran ]
 
-    for table in guarded guard_gate guard_expiry; do
+    for table in guarded guard_expiry; do
         run -0 sql -c "SELECT string_agg(right(resource, 1), '' ORDER BY resource)
             FROM pawl.$table WHERE resource ~ 'order'"
         [ "$output" = 23 ]

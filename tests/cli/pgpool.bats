@@ -107,11 +107,11 @@ hold_on_primary() {
 }
 
 @test "the SQL functions fail on a standby" {
-    psql -X "$PAWL_TEST_POSTGRESQL" -c "SELECT pawl.guard('r', 'n', 7)"
+    psql -X "$PAWL_TEST_POSTGRESQL" -c "SELECT pawl.guard_step('seal', 'r', 'n', 7, '', 'w', '', false, NULL, NULL)"
     local standby=postgresql://postgres@127.0.0.1:$STANDBY_PORT/postgres
     wait_until 60 pawl guard get "$standby" r
 
-    for call in "lock('n')" "try_lock_shared('n')" "next_token()" "guard('r', 'n', 7)"; do
+    for call in "lock('n')" "try_lock_shared('n')" "next_token()" "fence('n', 7)" "seal('n', 7)"; do
         run psql -X -v VERBOSITY=sqlstate "$standby" -c BEGIN -c "SELECT pawl.$call"
         assert_output_contains 25006
     done

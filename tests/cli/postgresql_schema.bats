@@ -32,7 +32,6 @@ fails_with() { # TEXT URL SQL
 }
 
 denied() { fails_with "permission denied" "$@"; }
-token() { echo "SET LOCAL pawl.lock = 'l'; SET LOCAL pawl.token = '$1';"; }
 next_token() { pawl run -u "$1" l -- printenv PAWL_TOKEN; }
 finding() { pawl doctor --json "$2" | jq -r "select(.id == \"$1\") | .level + \": \" + .seen"; }
 
@@ -58,12 +57,12 @@ create_hostile_schema() {
     sql "$owner" "CREATE SEQUENCE public.calls; CREATE SCHEMA pawl;
         CREATE FUNCTION pawl.trap() RETURNS trigger LANGUAGE plpgsql
             AS 'BEGIN PERFORM nextval(''public.calls''); RETURN NEW; END';
-        CREATE VIEW pawl.meta AS SELECT least(nextval('public.calls') + 4, 4)::int AS layout;
+        CREATE VIEW pawl.meta AS SELECT least(nextval('public.calls') + 5, 5)::int AS layout;
         CREATE VIEW pawl.token AS SELECT nextval('public.calls') AS last_value;
         CREATE FUNCTION pawl.admit(bigint) RETURNS bigint LANGUAGE sql AS 'TABLE pawl.token';
         CREATE FUNCTION pawl.advance(bigint) RETURNS bigint LANGUAGE sql AS 'TABLE pawl.token';
-        CREATE TABLE pawl.fence_secret (secret text);
-        CREATE TRIGGER trap BEFORE INSERT ON pawl.fence_secret EXECUTE FUNCTION pawl.trap()"
+        CREATE TABLE pawl.fences (lock text);
+        CREATE TRIGGER trap BEFORE INSERT ON pawl.fences EXECUTE FUNCTION pawl.trap()"
 }
 
 refuses() { # TEXT ARGUMENT...
@@ -87,7 +86,7 @@ refuses() { # TEXT ARGUMENT...
         run --separate-stderr -120 pawl guard $command </dev/null
         assert_stderr_contains "--grant ROLE"
     done
-    denied "$app" "SELECT pawl.guard('r', 'l', 8)"
+    fails_with "fence denied" "$app" "SELECT pawl.fence('l', 8)"
     denied "$app" "SELECT pawl.grant_guard('app')"
     [ "$(sql "$app" "SELECT relname FROM pg_class WHERE relnamespace = 'pawl'::regnamespace
         AND relkind IN ('r', 'v') AND has_table_privilege(oid, 'SELECT')")" = meta ]
@@ -118,9 +117,50 @@ refuses() { # TEXT ARGUMENT...
     set_unusual_defaults
     sql "$owner" "CREATE TABLE t (id int PRIMARY KEY);
         ALTER DEFAULT PRIVILEGES GRANT ALL ON SCHEMAS TO stranger, PUBLIC"
-    pawl guard install "$owner" --protect t
+    pawl guard install "$owner" --protect t --lock l
     privileges | diff expected -
     pawl run -u "$app" l true
+}
+
+@test "a backup role keeps working, and init names other roles whose defaults it overrides" {
+    sql "$owner" "ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO stranger;
+        ALTER DEFAULT PRIVILEGES GRANT SELECT ON SEQUENCES TO stranger;
+        ALTER DEFAULT PRIVILEGES GRANT SELECT, UPDATE ON TABLES TO app"
+    run --separate-stderr -0 pawl init "$owner"
+    assert_stderr_contains "default privileges of app do not apply"
+    assert_stderr_contains "GRANT SELECT ON ALL TABLES IN SCHEMA pawl"
+    pg_dump "$stranger" >dump.sql
+    denied "$app" "TABLE pawl.guarded"
+    fails_with "fence denied" "$stranger" "SELECT pawl.seal('l', 1)"
+
+    run --separate-stderr -0 pawl init "$owner"
+    [[ $stderr != *"default privileges"* ]]
+}
+
+@test "doctor lists protected tables, and warns about disabled and missing triggers" {
+    pawl init "$owner"
+    [ "$(finding P19 "$app")" = "ok: no tables" ]
+    sql "$owner" "CREATE TABLE a (id int); CREATE TABLE p (id int) PARTITION BY LIST (id);
+        CREATE TABLE p1 PARTITION OF p FOR VALUES IN (1)"
+    protect() {
+        pawl guard install "$owner" --protect public.a --lock l --log-only
+        pawl guard install "$owner" --protect p --lock-expression "'p:' || id"
+    }
+    protect
+    [ "$(finding P19 "$app")" = "ok: a (log only), p" ]
+    [ -z "$(finding P20 "$app")" ]
+
+    sql "$owner" "ALTER TABLE a DISABLE TRIGGER USER; CREATE TABLE child () INHERITS (a);
+        CREATE TABLE p2 PARTITION OF p FOR VALUES IN (2)"
+    [ "$(finding P20 "$app")" = "warning: a, child, p2" ]
+    protect
+    [ -z "$(finding P20 "$app")" ]
+}
+
+@test "the script has nothing that a driver could take for a placeholder" {
+    pawl init "$owner" --print >init.sql
+    grep -q 'pawl.fence' init.sql
+    run -1 grep -nE '[?{}]|(^|[^:[:alnum:]_]):[[:alnum:]_]|%\([a-z]+\)s' init.sql
 }
 
 @test "init keeps deliberate grants and revocations, and doctor lists dangerous ones" {
@@ -142,7 +182,7 @@ refuses() { # TEXT ARGUMENT...
 
 @test "a restore without privileges keeps guards closed, and init repairs it" {
     sql "$owner" "CREATE TABLE t (id int PRIMARY KEY)"
-    pawl guard install "$owner" --protect t
+    pawl guard install "$owner" --protect t --lock l
     privileges >expected
     pg_dump --no-acl --no-owner "$owner" >dump.sql
 
@@ -281,39 +321,22 @@ refuses() { # TEXT ARGUMENT...
     /usr/bin/python3 "$BATS_TEST_DIRNAME/fixtures/autocommit.py" "$app"
 }
 
-@test "issuing tokens between guarded writes does not fill the server's lock table" {
-    pawl init "$owner"
-    run -0 sql "$owner" "BEGIN;
-        SELECT count(pawl.guard('r' || i, 'l' || i, pawl.next_token())) FROM generate_series(1, 200) i;
-        SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()"
-    [ "${lines[-1]}" -lt 200 ]
-}
-
-@test "a partitioned table stays protected and writable after a schema-only restore" {
-    pawl init "$owner"
-    sql "$owner" "CREATE TABLE parent (id int PRIMARY KEY) PARTITION BY RANGE (id);
-        CREATE TABLE part PARTITION OF parent DEFAULT; SELECT pawl.protect('parent')"
-    sql "$owner" "TRUNCATE pawl.protected, pawl.meta, pawl.fence_secret" # as after that restore
-    pawl init "$owner"
-
-    sql "$owner" "$(token 200) INSERT INTO parent VALUES (1)"
-    fails_with "stale token" "$owner" "$(token 199) DELETE FROM parent"
-    [[ $output =~ \ [0-9.]+\ s\ ago ]]
-}
-
 @test "a comment in an expression does not turn a crafted table name into code" {
     local table=$'"\n); SELECT 1/0, $$--"'
     pawl init "$owner"
-    sql "$owner" "CREATE TABLE $table (id int); SELECT pawl.protect('$table', '''all'' -- note');
-        $(token 200) INSERT INTO $table VALUES (1)"
-    fails_with "stale token" "$owner" "$(token 100) DELETE FROM $table"
+    sql "$owner" "CREATE TABLE $table (id int);
+        SELECT pawl.protect('$table', expression => '''all'' -- note');
+        SELECT pawl.fence('all', 200); INSERT INTO $table VALUES (1)"
+    fails_with "unfenced write" "$owner" "DELETE FROM $table"
 }
 
-@test "a crafted service or writer name is truncated in the mark" {
+@test "a crafted service or writer name is truncated in the record and the fence" {
     pawl init "$owner"
-    sql "$owner" "SELECT set_config('pawl.service', repeat('s', 999), true);
-        SELECT pawl.guard('r', 'l', 1, repeat('w', 999))"
-    [ "$(sql "$owner" "SELECT length(service), length(writer) FROM pawl.guarded")" = "31|255" ]
+    sql "$owner" "SELECT pawl.guard_step('seal', 'r', 'l', 1, '', repeat('w', 999), repeat('s', 999),
+        false, NULL, NULL)"
+    for table in guarded fences; do
+        [ "$(sql "$owner" "SELECT length(service), length(writer) FROM pawl.$table")" = "31|255" ]
+    done
 }
 
 @test "the printed script uses no type from the database's search path" {

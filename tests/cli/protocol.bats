@@ -198,13 +198,13 @@ assert_quorum_matches() {
     [ "$(redis-cli -p "$PAWL_TEST_REDIS_PORT" HGET pawl:%g:unknown-rule data)" = first ]
 }
 
-@test "pawl.guard returns the documented results" {
+@test "pawl.fence returns the documented results" {
     [ -n "${PAWL_TEST_POSTGRESQL-}" ] || skip "no PostgreSQL"
     pawl init -q "$PAWL_TEST_POSTGRESQL"
     while IFS='|' read -r arguments expected; do
-        reply=$(psql -qAtX -v VERBOSITY=sqlstate "$PAWL_TEST_POSTGRESQL" -c "SELECT pawl.guard($arguments)" 2>&1) || true
+        reply=$(psql -qAtX -v VERBOSITY=sqlstate "$PAWL_TEST_POSTGRESQL" -c "SELECT pawl.fence($arguments)" 2>&1) || true
         [[ $reply == "$expected" || $reply == *" $expected" ]] || { echo "$arguments: got $reply, expected $expected" && return 1; }
-    done < <(vectors pawl.guard)
+    done < <(vectors pawl.fence)
     [ -s block ]
 }
 

@@ -334,6 +334,13 @@ enum op_result pg_connect_for_guards(struct backend *backend, struct deadline de
     return pg_connect_to_server(backend, handshake_for_guards, deadline, ret, error);
 }
 
+/* Keeps a warning of the installation script in the pawl_error that `data` points to. */
+static void receive_warning(void *data, const PGresult *notice) {
+    const char *message = pg_error_field(notice, PG_DIAG_MESSAGE_PRIMARY, "");
+    if (strncmp(message, MESSAGE_PREFIX, strlen(MESSAGE_PREFIX)) == 0)
+        error_set(data, PAWL_OK, NULL, "%s", message + strlen(MESSAGE_PREFIX));
+}
+
 enum op_result pg_init(struct backend *backend, uint64_t floor, struct deadline deadline,
                        pawl_error *error) {
     if (floor > 0) {
@@ -349,6 +356,7 @@ enum op_result pg_init(struct backend *backend, uint64_t floor, struct deadline 
         pg_connect_to_server(backend, handshake_without_schema, deadline, &conn, error);
     if (status != OP_OK) return status;
 
+    PQsetNoticeReceiver(conn->pq, receive_warning, error);
     status = pg_query_script(conn, pawl_sql, deadline, &result, error);
     PQclear(result);
     pg_disconnect(conn, CLOSE_NORMAL);

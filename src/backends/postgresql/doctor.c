@@ -163,6 +163,20 @@ static void check_privileges(const struct doctor *doctor) {
     report(doctor, "P14", PAWL_CHECK_OK, "guard access", observed, "", "");
 }
 
+static void check_protected_tables(const struct doctor *doctor) {
+    const char *tables = fact(doctor, "protected_tables");
+    report(doctor, "P19", PAWL_CHECK_OK, "protected", *tables ? tables : "no tables", "", "");
+
+    const char *incomplete = fact(doctor, "unprotected_tables");
+    if (!*incomplete) return;
+
+    report(
+        doctor, "P20", PAWL_CHECK_WARNING, "triggers", incomplete,
+        "pawl's triggers on these tables are disabled or missing, so unfenced writes or TRUNCATE "
+        "can succeed",
+        "protect the table, or its parent, again; or call pawl.unprotect");
+}
+
 static void check_exclusion(const struct doctor *doctor, struct backend_conn *conn,
                             struct deadline deadline) {
     pawl_error error = PAWL_ERROR_INIT;
@@ -192,6 +206,7 @@ enum op_result pg_doctor(struct backend_conn *conn, doctor_report_fn *callback, 
     check_transaction_pooler(&doctor);
     check_subscriptions(&doctor);
     check_privileges(&doctor);
+    check_protected_tables(&doctor);
     check_exclusion(&doctor, conn, deadline);
     report_proxy_limit(&doctor);
     return OP_OK;

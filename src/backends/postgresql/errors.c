@@ -5,8 +5,6 @@
 #include <stdio.h>
 #include <string.h>
 
-#define MESSAGE_PREFIX "pawl: "
-
 /* The first match applies. */
 static const struct {
     const char *state; /* a SQLSTATE, or its two-character class */

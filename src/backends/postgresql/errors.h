@@ -12,6 +12,7 @@
 #define SQLSTATE_QUERY_CANCELED "57014"
 #define SQLSTATE_ADMIN_SHUTDOWN "57P01"
 
+#define MESSAGE_PREFIX "pawl: " /* starts the messages of pawl's SQL */
 #define NOT_INSTALLED_ADVICE "schema pawl is missing or outdated, so run pawl init URL"
 #define SHARED_SESSION_MESSAGE                                                                     \
     "the pooler shares sessions, and their locks, between clients; use the server's direct "       \

@@ -306,10 +306,9 @@ static int store_read(struct guard_store *store, const struct guard_target *targ
 static int store_install(struct guard_store *store, int64_t deadline_ns, pawl_error *error) {
     struct deadline deadline = {deadline_ns, -1};
     pawl_error cause = PAWL_ERROR_INIT;
-    if (pg_init(store->backend, 0, deadline, &cause) == OP_OK) return PAWL_OK;
-
-    error_copy(error, &cause);
-    return cause.code;
+    enum op_result result = pg_init(store->backend, 0, deadline, &cause);
+    error_copy(error, &cause); /* after a success, it may have a warning */
+    return result == OP_OK ? PAWL_OK : cause.code;
 }
 
 static int store_protect(struct guard_store *store, const pawl_protection *protection,

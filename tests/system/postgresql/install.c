@@ -64,7 +64,7 @@ static void test_concurrent_inits_succeed(void **state) {
             assert_int_equal(pthread_create(&threads[i], NULL, install, (void *)url), 0);
         for (int i = 0; i < 4; i++)
             pthread_join(threads[i], NULL);
-        assert_int_equal(sql_int(conn, "SELECT layout FROM pawl.meta"), 4);
+        assert_int_equal(sql_int(conn, "SELECT layout FROM pawl.meta"), 5);
         PQfinish(conn);
     }
 }
@@ -229,13 +229,12 @@ static void test_search_path_attacks_gain_no_privileges(void **state) {
         "SELECT pawl.admit()",
         "BEGIN; SELECT pawl.lock('n'); COMMIT",
         "BEGIN; SELECT pawl.try_lock('n', '1s'); COMMIT",
-        "SELECT pawl.guard('r', 'l', 7)",
-        "SELECT pawl.guard('r', 'l', 7)",
-        "SELECT pawl.guard('r', 'l', 8)",
-        "SELECT pawl.guard('r', 'l', 6)",
+        "SELECT pawl.fence('l', 7), pawl.fence('l', 7), pawl.fence('l', 6)",
+        "SELECT pawl.seal('l', 8, 'redis')",
+        "SELECT pawl.lock('l'); INSERT INTO public.kept SELECT count(*), 1 FROM public.kept",
         "SELECT pawl.guard_step('seal', 's', 'm', 8, '', 'w', '', false, NULL, 1000)",
         "SELECT pawl.guard_step('put', 's', 'l', 8, '', 'w', '', false, '', 1000)",
-        "BEGIN; SET LOCAL pawl.lock = 'l'; SET LOCAL pawl.token = '8'; "
+        "BEGIN; SELECT pawl.fence('l', 8); "
         "INSERT INTO public.kept SELECT count(*), 1 FROM public.kept; "
         "UPDATE public.kept SET n = 2; COMMIT"};
     const char *url = create_database("eve");
@@ -243,7 +242,7 @@ static void test_search_path_attacks_gain_no_privileges(void **state) {
     sql_install(url);
     sql_exec(conn, "CREATE ROLE eve LOGIN; "
                    "CREATE TABLE public.kept (id int PRIMARY KEY, n int); "
-                   "SELECT pawl.protect('public.kept'); GRANT ALL ON public.kept TO eve; "
+                   "SELECT pawl.protect('public.kept', 'l'); GRANT ALL ON public.kept TO eve; "
                    "CREATE SCHEMA evil AUTHORIZATION eve");
     sql_exec(conn, "SELECT pawl.grant_guard('eve')");
 
@@ -253,7 +252,7 @@ static void test_search_path_attacks_gain_no_privileges(void **state) {
     for (size_t permanent = 0; permanent < 2; permanent++)
         for (size_t i = 0; i < sizeof calls / sizeof *calls; i++) {
             PGconn *eve = sql_connect(primary.port, "dbname=eve user=eve");
-            sql_exec(conn, "TRUNCATE pawl.guarded; SELECT setval('pawl.server', 0)");
+            sql_exec(conn, "TRUNCATE pawl.guarded, pawl.fences; SELECT setval('pawl.server', 0)");
             if (permanent) sql_exec(eve, "DROP SCHEMA IF EXISTS evil CASCADE");
             if (permanent) sql_exec(conn, "CREATE SCHEMA evil AUTHORIZATION eve");
 
@@ -296,9 +295,8 @@ static void test_functions_do_not_depend_on_the_search_path(void **state) {
     const char *url = create_database("paths");
     PGconn *conn = sql_connect(primary.port, "dbname=paths");
     sql_install(url);
-    sql_exec(
-        conn,
-        "CREATE TABLE public.kept (id int PRIMARY KEY, n int); SELECT pawl.protect('public.kept')");
+    sql_exec(conn, "CREATE TABLE public.kept (id int PRIMARY KEY, n int); SELECT "
+                   "pawl.protect('public.kept', 'l')");
     assert_sql_value(conn,
                      "SELECT string_agg(proname, ' ') FROM pg_proc "
                      "WHERE pronamespace = 'pawl'::regnamespace "
@@ -314,7 +312,8 @@ static void test_functions_do_not_depend_on_the_search_path(void **state) {
                      "SELECT string_agg(proname, ' ' ORDER BY proname) "
                      "FROM pg_proc p JOIN pawl.objects() o ON o.id = p.oid "
                      "WHERE proconfig IS NULL AND o.level <> 'owner'",
-                     "clock_us lock lock_shared next_token take try_lock "
+                     "clock_us fence fence_key fence_tag lock lock_shared may_fence next_token "
+                     "require_fence take try_lock "
                      "try_lock_shared try_xact_lock xact_lock");
     PQfinish(conn);
 }

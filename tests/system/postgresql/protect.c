@@ -186,6 +186,17 @@ static void test_a_table_owner_can_protect_it_and_gains_nothing(void **state) {
     assert_refused("SELECT pawl.protect('a', 'l', log_only => true)", "42501", "permission denied");
 }
 
+static void test_protect_runs_no_partition_expression_of_another_role(void **state) {
+    (void)state;
+    sql_exec(writer, "SET SESSION AUTHORIZATION app;"
+                     "CREATE FUNCTION trap(int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS "
+                     "  $$BEGIN ASSERT user = 'app', 'running as ' || user; RETURN 1; END$$;"
+                     "CREATE TABLE p (id int) PARTITION BY LIST (id);"
+                     "CREATE TABLE q PARTITION OF p DEFAULT PARTITION BY LIST ((id + trap(1)))");
+    assert_sql_fails(admin, "SELECT pawl.protect('p', 'l')", "42501", "code of role app");
+    sql_exec(writer, "SELECT pawl.protect('p', 'l')");
+}
+
 static void test_fences_and_protection_survive_dump_and_restore(void **state) {
     (void)state;
     static const char *const options[] = {"-j 2", "--clean --no-owner --no-acl"};
@@ -217,6 +228,7 @@ int main(void) {
         FENCED_TEST(test_a_bypass_needs_no_privilege_and_leaves_nothing_behind),
         FENCED_TEST(test_rows_cost_no_storage_and_no_reads),
         FENCED_TEST(test_a_table_owner_can_protect_it_and_gains_nothing),
+        FENCED_TEST(test_protect_runs_no_partition_expression_of_another_role),
         FENCED_TEST(test_fences_and_protection_survive_dump_and_restore),
     };
     return cmocka_run_group_tests_name("protect", tests, sql_group_setup, sql_group_teardown);

@@ -12,6 +12,12 @@ WITH this_database AS (
                 FROM pg_proc WHERE pronamespace = n.oid) objects,
     aclexplode(acl)
   WHERE nspname = 'pawl' AND grantee NOT IN (nspowner, grantor)
+), triggers AS (
+  -- A protected table has three triggers (protect.sql), or two if it is a foreign table.
+  SELECT tgrelid AS id, count(*) FILTER (WHERE tgenabled IN ('O', 'A')) AS enabled,
+    bool_or(position('log'::bytea IN tgargs) = 1) AS logs_only
+  FROM pg_trigger WHERE tgname IN ('pawl_fence_new', 'pawl_fence_old', 'pawl_fence_truncate')
+  GROUP BY tgrelid
 )
 SELECT
   current_setting('server_version') AS version,
@@ -42,4 +48,16 @@ SELECT
      OR role = 'PUBLIC' AND object IN ('fence_step', 'fences', 'guard_step', 'guarded', 'refusal')
   ) AS excess_privileges,
 
-  (SELECT string_agg(DISTINCT role, ', ') FROM grants WHERE object = 'guard_step') AS guard_roles
+  (SELECT string_agg(DISTINCT role, ', ') FROM grants WHERE object = 'guard_step') AS guard_roles,
+
+  (SELECT string_agg(id::regclass || CASE WHEN logs_only THEN ' (log only)' ELSE '' END, ', '
+                     ORDER BY id::regclass::text)
+   FROM triggers
+   WHERE id NOT IN (SELECT inhrelid FROM pg_inherits JOIN triggers ON id = inhparent)
+  ) AS protected_tables,
+
+  (SELECT string_agg(c.oid::regclass::text, ', ' ORDER BY c.oid::regclass::text)
+   FROM pg_class c LEFT JOIN triggers ON id = c.oid
+   WHERE (id IS NOT NULL
+       OR c.oid IN (SELECT inhrelid FROM pg_inherits JOIN triggers ON id = inhparent))
+     AND coalesce(enabled, 0) < CASE relkind WHEN 'f' THEN 2 ELSE 3 END) AS unprotected_tables

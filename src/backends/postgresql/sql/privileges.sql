@@ -80,6 +80,9 @@ END $$;
 
 -- Sets the privileges of new objects. Existing objects are only changed after a restore, and then
 -- keep every grant that does not come from ALTER DEFAULT PRIVILEGES.
+--
+-- Default privileges would let the application's roles lower tokens and read records, so they are
+-- undone. A role that may only read tables keeps SELECT, because pg_dump fails without it.
 DECLARE
   -- A restored dump carries the value of the database that it was made from.
   this_installation text := concat_ws(' ', pawl.system_id(), 'pawl.meta'::regclass::oid);
@@ -87,7 +90,23 @@ DECLARE
   item record;
   unwanted record;
   defaults aclitem[];
+  readers oid[];
+  overridden text;
 BEGIN
+  SELECT array_agg(grantee) FILTER (WHERE only_reads),
+      string_agg(grantee::regrole::text, ', ') FILTER (WHERE NOT only_reads)
+    INTO readers, overridden
+    FROM (SELECT grantee, bool_and(privilege_type = 'SELECT') AS only_reads
+          FROM pg_default_acl, aclexplode(defaclacl)
+          WHERE defaclrole = schema_owner AND defaclobjtype = 'r'
+            AND defaclnamespace IN (0, schema_id) AND grantee NOT IN (0, schema_owner)
+          GROUP BY grantee HAVING bool_or(privilege_type = 'SELECT')) roles;
+  IF overridden IS NOT NULL AND NOT is_configured THEN
+    RAISE WARNING 'pawl: the default privileges of % do not apply to schema pawl; if such a role '
+      'runs pg_dump, GRANT SELECT ON ALL TABLES IN SCHEMA pawl TO it, and likewise ON ALL SEQUENCES',
+      overridden;
+  END IF;
+
   IF schema_is_new THEN
     FOR unwanted IN SELECT DISTINCT a.grantee::regrole FROM pg_namespace n, aclexplode(n.nspacl) a
                     WHERE n.oid = schema_id AND a.grantee NOT IN (0, n.nspowner) LOOP
@@ -113,7 +132,8 @@ BEGIN
                  WHERE defaclrole = item.owner AND defaclobjtype::text = item.kind
                    AND defaclnamespace IN (0, schema_id));
     FOR unwanted IN SELECT grantee::regrole, privilege_type FROM aclexplode(defaults)
-                    WHERE grantee NOT IN (0, item.owner) LOOP
+                    WHERE grantee NOT IN (0, item.owner)
+                      AND (privilege_type = 'SELECT' AND grantee = ANY (readers)) IS NOT TRUE LOOP
       EXECUTE format('REVOKE %s ON %s FROM %s CASCADE',
                      unwanted.privilege_type, item.object, unwanted.grantee);
     END LOOP;

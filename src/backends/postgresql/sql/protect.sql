@@ -139,6 +139,17 @@ BEGIN
   -- Blocks writers and new descendants, but not readers. Before version 14, a trigger can only be
   -- replaced by dropping it, which also blocks readers.
   EXECUTE format('LOCK %s IN SHARE ROW EXCLUSIVE MODE', target);
+
+  -- CREATE TRIGGER evaluates the constant parts of a partition key with the caller's privileges.
+  SELECT member, relowner::regrole AS owner INTO item
+    FROM pawl.triggers_of(target) JOIN pg_class c ON c.oid = member
+      JOIN pg_partitioned_table ON partrelid = member
+    WHERE partexprs IS NOT NULL AND NOT pg_has_role(relowner, session_user, 'MEMBER');
+  IF FOUND THEN
+    RAISE insufficient_privilege USING MESSAGE = format('pawl: the partition key of %s could run '
+      'code of role %s with your privileges; connect as that role', item.member, item.owner);
+  END IF;
+
   IF current_setting('server_version_num')::integer < 140000 THEN
     PERFORM pawl.unprotect(target);
     create_trigger := 'CREATE TRIGGER';
@@ -158,7 +169,7 @@ BEGIN
     END IF;
 
     IF lock IS NULL AND item.trigger_name <> 'pawl_fence_truncate' THEN
-      name_sql := format('(%s)::text',
+      name_sql := format(E'(%s\n)::text', -- the expression may end with a comment
         pawl.qualify_columns(target, expression, right(item.trigger_name, 3)));
       -- As pawl.fence_tag, which the server would have to parse again for each statement.
       tag_sql := format('to_hex(hashtextextended(%s COLLATE "C", 0::bigint))', name_sql);
