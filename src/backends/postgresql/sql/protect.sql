@@ -60,8 +60,8 @@ BEGIN
   IF coalesce(strpos(logged, concat('(', TG_RELID, ')')), 0) = 0 THEN
     logged := set_config('pawl.logged', concat(logged, '(', TG_RELID, ')'), true);
     RAISE WARNING 'pawl: allowed an unfenced write to %: %', TG_RELID::regclass, reason
-      USING DETAIL = format('User %s, application %L, statement %s', session_user,
-        current_setting('application_name'), TG_OP);
+      USING DETAIL = format('User %s, application %L, statement %L', session_user,
+        current_setting('application_name'), left(current_query(), 200));
   END IF;
   RETURN NULL;
 END $$;
