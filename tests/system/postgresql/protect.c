@@ -118,7 +118,7 @@ static void test_protecting_again_blocks_nobody(void **state) {
 
     /* A change waits for writers, but not for readers. */
     if (PQserverVersion(admin) < 140000) return;
-    sql_exec(writer, "BEGIN; SELECT FROM a");
+    sql_exec(writer, "BEGIN; TABLE a");
     assert_sql_value(admin, "SELECT pawl.protect('a', 'm')", "t");
 }
 

@@ -61,7 +61,7 @@ static void test_a_timed_out_wait_leaves_no_lock_or_setting(void **state) {
     assert_int_equal(sql_int(waiter, "SELECT pawl.try_lock('n', '200ms')"), 0);
     assert_elapsed_ms(ms_since(start_ns), 190, 5000);
     assert_sql_value(waiter, "SHOW lock_timeout", "77s");
-    assert_int_equal(sql_int(waiter, COUNT_ADVISORY_SQL), 1);
+    assert_int_equal(sql_int(waiter, COUNT_ADVISORY_SQL " AND pid = pg_backend_pid()"), 0);
 
     /* A timeout of pawl.lock raises an error that names the holder. */
     assert_sql_fails(waiter, "SELECT pawl.lock('n', '100ms')", "55P03", "payroll");
