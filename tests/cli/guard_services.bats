@@ -126,10 +126,10 @@ setup() {
     done
 
     # Without -u, the lock is a file.
-    run --separate-stderr -121 pawl run --seal "$url" left touch ran
+    run --separate-stderr -119 pawl run --seal "$url" left touch ran
     assert_stderr_contains "local"
     fence direct "7, 'redis'"
-    run -121 pawl run --seal "$url" direct touch ran
+    run -119 pawl run --seal "$url" direct touch ran
     [ ! -e ran ]
 
     for name in left direct; do

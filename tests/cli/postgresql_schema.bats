@@ -147,12 +147,12 @@ refuses() { # TEXT ARGUMENT...
         pawl guard install "$owner" --protect p --lock-expression "'p:' || id"
     }
     protect
-    [ "$(finding P19 "$app")" = "ok: a (log only), p" ]
+    [ "$(finding P19 "$app")" = "ok: public.a (log only), public.p" ]
     [ -z "$(finding P20 "$app")" ]
 
     sql "$owner" "ALTER TABLE a DISABLE TRIGGER USER; CREATE TABLE child () INHERITS (a);
         CREATE TABLE p2 PARTITION OF p FOR VALUES IN (2)"
-    [ "$(finding P20 "$app")" = "warning: a, child, p2" ]
+    [ "$(finding P20 "$app")" = "warning: public.a, public.child, public.p2" ]
     protect
     [ -z "$(finding P20 "$app")" ]
 }
