@@ -93,7 +93,7 @@ static void test_a_reset_lowers_the_fence_and_forgets_its_service(void **state) 
     sql_exec(admin, "SELECT pawl.seal('l', 101, 'file')");
     assert_stale(100);
 
-    /* A record takes the fence with it only while they have the same token. */
+    /* A record takes the fence with it, unless the fence is higher. */
     assert_int_equal(seal_within("r", "l", 300, 30000), PAWL_OK);
     sql_exec(admin, "SELECT pawl.guard_reset('r', 50)");
     assert_accepted(51, "UPDATE a SET v = 1");

@@ -182,7 +182,8 @@ BEGIN
 END $$;
 
 -- For the owner: sets the token of the record and of the fence with this name, even to a lower one,
--- and forgets their service. The fence of the record's lock follows if it has the record's token.
+-- and forgets their service. The fence of the record's lock follows, unless a later holder
+-- has raised it above the record.
 -- Returns false if there is neither such a record nor such a fence.
 CREATE OR REPLACE FUNCTION pawl.guard_reset(name text, to_token bigint, writer text DEFAULT NULL)
 RETURNS boolean LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -192,7 +193,7 @@ DECLARE
   locks text[] COLLATE "C" := ARRAY(
     SELECT f.lock FROM pawl.fences f WHERE f.lock = target
     UNION SELECT f.lock FROM pawl.guarded g
-      JOIN pawl.fences f ON f.lock = g.lock COLLATE "C" AND f.token = g.token
+      JOIN pawl.fences f ON f.lock = g.lock COLLATE "C" AND f.token <= g.token
       WHERE g.resource = target);
 BEGIN
   IF coalesce(to_token, 0) NOT BETWEEN 1 AND @TOKEN_MAX@ THEN
