@@ -7,7 +7,7 @@
 //
 // The lock serializes the workers, and the database refuses a stale worker's write. A lock cannot
 // undo a request to the bank, so that request also carries the payment ID as an idempotency key.
-import { Client, fencedTransaction, LockLostError, StaleTokenError } from 'pawl';
+import { Client, fence, LockLostError, StaleTokenError } from 'pawl';
 import pg from 'pg';
 
 if (process.argv.length !== 6) {
@@ -26,20 +26,33 @@ async function charge({ idempotencyKey, signal }) {
   console.log(`charging ${cents} cents for payment ${idempotencyKey}`);
 }
 
+// Runs one query in a fenced transaction.
+async function fencedQuery(lock, text, values) {
+  const db = await pool.connect();
+  try {
+    await db.query('BEGIN');
+    await fence(lock, 'postgresql', (statement) => db.query(statement));
+    const result = await db.query(text, values);
+    await db.query('COMMIT');
+    return result;
+  } catch (error) {
+    await db.query('ROLLBACK');
+    throw error;
+  } finally {
+    db.release();
+  }
+}
+
 async function pay(lock) {
   // Fence the read too, so that no earlier holder can write after it.
-  const { rowCount } = await fencedTransaction(pool, payment, lock, (db) =>
-    db.query('SELECT FROM payments WHERE id = $1', [id]),
-  );
+  const { rowCount } = await fencedQuery(lock, 'SELECT FROM payments WHERE id = $1', [id]);
   if (rowCount > 0) {
     console.log('already charged');
     return;
   }
 
   await charge({ idempotencyKey: id, signal: lock.signal });
-  await fencedTransaction(pool, payment, lock, (db) =>
-    db.query('INSERT INTO payments VALUES ($1, $2)', [id, cents]),
-  );
+  await fencedQuery(lock, 'INSERT INTO payments VALUES ($1, $2)', [id, cents]);
 }
 
 try {

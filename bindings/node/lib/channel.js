@@ -28,7 +28,8 @@ class Channel {
 
   constructor(url, { ttl, margin, label, maxPending, forCorrectness, guarded }) {
     const onEvent = this.#dispatch.bind(this);
-    native.open(this, onEvent, url, ttl, margin, label, maxPending, forCorrectness, guarded);
+    const settings = [ttl, margin, label, maxPending, forCorrectness, guarded];
+    this.service = native.open(this, onEvent, url, ...settings);
     this.inline = new InlinePolicy(url);
   }
 

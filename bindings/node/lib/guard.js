@@ -8,10 +8,10 @@ const RULES = { ge: 1, gt: 2 };
 const WRITE_OPTIONS = { rule: validate.oneOf(...Object.keys(RULES)) };
 
 function writeArguments(resource, lock, options = {}) {
-  validate.grant(lock);
+  const grant = validate.grant(lock);
   validate.text(resource, 'the resource');
   validate.options(options, WRITE_OPTIONS);
-  return [resource, lock.name, lock.token, RULES[options.rule]];
+  return [resource, ...grant, RULES[options.rule]];
 }
 
 // Resolves a relative path, so that handles opened after a chdir use the same store.

@@ -69,16 +69,23 @@ export interface Period {
 export interface Grant {
   readonly name: string;
   /** From 1 to 2^53-1, and higher than all earlier tokens of this name. */
-  readonly token: number;
+  readonly token: number | bigint | string;
+  /**
+   * The lock's backend, such as `redis`. A fence that a server's lock has raised refuses the tokens
+   * of `file` and `mem`.
+   */
+  readonly service?: string | undefined;
 }
 
 /** A granted lock. Garbage collection does not release a lock that is held. */
 export interface Lock extends Grant, AsyncDisposable {
+  readonly token: number;
+  readonly service: string;
   readonly mode: LockMode;
   /** The semaphore slot, starting at 1, or 0 for a plain lock. Each slot has its own `name`. */
   readonly slot: number;
   /** All names with their tokens, in the order given. `name` and `token` are those of the first. */
-  readonly grants: readonly Grant[];
+  readonly grants: readonly Pick<Lock, 'name' | 'token' | 'service'>[];
   /** Aborts with a LockLostError when the lock is lost. A successful release does not abort it. */
   readonly signal: AbortSignal;
   /** Whether the lock is held. Does no I/O, and is current even while the event loop is blocked. */
@@ -241,65 +248,61 @@ export class Guard implements AsyncDisposable {
   [Symbol.asyncDispose](): Promise<void>;
 }
 
-/** A `pg.Client`, or the result of `pool.connect()`. */
-export interface PgConnection {
-  query(sql: string, values?: any[]): Promise<{ rows: any[] }>;
-}
-
-/** A `pg.Pool`. */
-export interface PgPool<Connection> {
-  readonly totalCount: number;
-  connect(): Promise<Connection>;
-  connect(callback: never): void;
-}
-
-export interface FenceOptions {
-  /** The name that refusals show. */
-  writer?: string;
-}
+export type Dialect = 'postgresql' | 'mysql' | 'mariadb' | 'sqlite';
 
 /**
- * Checks and records the token in the open transaction of `db`, also for protected tables.
- * A later holder waits until the transaction ends. Connection errors are those of the driver.
- * @throws {StaleTokenError} A later holder has fenced `resource`. The transaction is aborted.
- * @throws {InvalidArgumentError} No transaction is open, or `db` is a pool.
+ * Runs one statement, which has no placeholders, and returns the library's result. A result of
+ * undefined is refused with an InvalidArgumentError, because a forgotten `return` hides errors.
  */
-export function fence(
-  db: PgConnection,
-  resource: string,
+export type Run = (statement: string) => PromiseLike<unknown>;
+
+/** Like {@link Run}, for a synchronous SQLite driver. The call that uses it is synchronous too. */
+export type RunSync = (statement: string) => object;
+
+/**
+ * Checks and raises the fence of each name of `lock`. Call it first in each transaction, and roll
+ * back if it fails. A later holder waits until the transaction ends. Errors other than refusals are
+ * those of the library.
+ * @throws {StaleTokenError} A later holder has raised the fence.
+ * @throws {WrongLockError} The lock is local, but a server's lock has raised the fence.
+ * @throws {InvalidArgumentError} `run` is outside of a transaction, for example on a pool. Or
+ *   PostgreSQL's isolation level is above READ COMMITTED, and {@link seal} has not been called.
+ * @throws {UnsafeError} {@link install} has not run.
+ */
+export function fence(lock: Grant, dialect: Dialect, run: Run): Promise<void>;
+export function fence(lock: Grant, dialect: 'sqlite', run: RunSync): void;
+
+/** Like {@link fence}, but needs no transaction. Once it commits, earlier holders are refused. */
+export function seal(lock: Grant, dialect: Dialect, run: Run): Promise<void>;
+export function seal(lock: Grant, dialect: 'sqlite', run: RunSync): void;
+
+/** Creates what fences need. Repeating it is safe. On MySQL, it commits an open transaction. */
+export function install(dialect: Dialect, run: Run): Promise<void>;
+export function install(dialect: 'sqlite', run: RunSync): void;
+
+/** Returns the statements of {@link install} as a script for a migration tool. */
+export function installSql(dialect: Dialect): string;
+
+/**
+ * Runs a Lua script on the application's Redis, unless a later holder has raised the fence there.
+ * `run` sends EVAL and returns its reply. An empty script only raises the fence. In a cluster,
+ * `keys` must be in the hash slot of the lock's name, as `items:{7}` is for the lock `order:{7}`.
+ * @throws {StaleTokenError} A later holder has raised the fence. The script did not run.
+ * @throws {WrongLockError} The lock is local, but a server's lock has raised the fence.
+ */
+export function fenceScript<T, Argument = string>(
   lock: Grant,
-  options?: FenceOptions,
-): Promise<void>;
+  script: string,
+  keys: readonly string[],
+  args: readonly Argument[],
+  run: (script: string, keys: string[], args: (Argument | string)[]) => PromiseLike<T>,
+): Promise<T>;
 
 /**
- * Runs BEGIN, {@link fence}, `callback` and COMMIT on a pooled connection, or rolls back. Once
- * `callback` has settled, `db.query` throws an InvalidArgumentError.
+ * Returns the PawlError that `error` is, wraps or describes, or else null. Use it on the errors of
+ * your own statements, which a protected table can refuse.
  */
-export function fencedTransaction<Connection extends PgConnection, T>(
-  pool: PgPool<Connection>,
-  resource: string,
-  lock: Grant,
-  callback: (db: Connection) => T,
-  options?: FenceOptions,
-): Promise<Awaited<T>>;
-
-export interface TransactionLockOptions extends Pick<LockOptions, 'mode' | 'timeout'> {
-  /** The key mode, as in a URL's `?key=`. */
-  key?: string;
-}
-
-/**
- * Acquires a lock until the open transaction of `db` ends. It conflicts with the locks of a Client
- * on the same database. The transaction stays usable after `timeout`. Without that option, the
- * session's lock_timeout applies.
- * @throws {InvalidArgumentError} No transaction is open, or `db` is a pool.
- * @throws {UnsafeError} The isolation level is above READ COMMITTED, or `pawl init` has not run.
- */
-export function transactionLock(
-  db: PgConnection,
-  name: string,
-  options?: TransactionLockOptions,
-): Promise<Grant>;
+export function refusal(error: unknown): PawlError | null;
 
 /** Returns the metrics of all clients in this process, in Prometheus text format. */
 export function metrics(): string;
@@ -313,7 +316,7 @@ export class PawlError extends Error {
   readonly code: string;
 }
 
-/** The lock is held and `timeout` was 0, or PostgreSQL detected a deadlock. */
+/** The lock is held and `timeout` was 0. */
 export class BusyError extends PawlError {
   readonly code: 'PAWL_EBUSY';
 }
@@ -368,17 +371,17 @@ export class ClosedError extends PawlError {
   readonly code: 'PAWL_ECLOSED';
 }
 
-/** A later holder has written or sealed the resource, or its rule forbids a repeat. */
+/** A later holder has raised the fence or used the resource, or a rule forbids a repeat. */
 export class StaleTokenError extends PawlError {
   readonly code: 'PAWL_GSTALE';
 }
 
-/** The resource is bound to a different lock. */
+/** The resource is bound to a different lock, or the fence refuses local locks. */
 export class WrongLockError extends PawlError {
   readonly code: 'PAWL_GWRONGLOCK';
 }
 
-/** The token is missing, out of range or too far ahead of the clock. */
+/** The token is out of range or too far ahead, or a write to a protected table had no fence. */
 export class BadTokenError extends PawlError {
   readonly code: 'PAWL_GBADTOKEN';
 }

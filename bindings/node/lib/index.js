@@ -1,14 +1,17 @@
 // index.d.ts documents the API. Each export is assigned separately so that `import` can find it.
 'use strict';
 const errors = require('./errors.js');
+const fences = require('./fence.js');
 const native = require('./native.js');
-const postgres = require('./postgres.js');
 
 exports.Client = require('./client.js').Client;
 exports.Guard = require('./guard.js').Guard;
-exports.fence = postgres.fence;
-exports.fencedTransaction = postgres.fencedTransaction;
-exports.transactionLock = postgres.transactionLock;
+exports.fence = fences.fence;
+exports.seal = fences.seal;
+exports.fenceScript = fences.fenceScript;
+exports.install = fences.install;
+exports.installSql = fences.installSql;
+exports.refusal = fences.refusal;
 exports.metrics = native.metrics;
 exports.version = native.version.split(' ')[0];
 

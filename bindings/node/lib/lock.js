@@ -11,11 +11,13 @@ class Lock {
 
   constructor(target, names, { mode = 'exclusive', slots = 1 }) {
     const granted = slots > 1 ? [native.name(target)] : names;
-    const grants = granted.map((name, index) => ({ name, token: native.token(target, index) }));
+    const { service } = target.channel;
+    const grants = granted.map((name, i) => ({ name, token: native.token(target, i), service }));
 
     this.#target = target;
     this.name = grants[0].name;
     this.token = grants[0].token;
+    this.service = service;
     this.mode = mode;
     this.slot = slots > 1 ? native.slot(target) : 0;
     this.grants = grants;

@@ -31,6 +31,7 @@ const count = rule(
 const integer = rule('a safe integer', Number.isSafeInteger);
 const flag = rule('a boolean', (value) => typeof value === 'boolean');
 const callback = rule('a function', (value) => typeof value === 'function');
+const array = rule('an array', Array.isArray);
 const object = rule('an object', (value) => typeof value === 'object' && value !== null);
 const signal = rule('an AbortSignal', (value) => typeof value?.throwIfAborted === 'function');
 const data = rule(
@@ -57,9 +58,13 @@ function options(given, rules) {
   }
 }
 
+// Returns the name, token and service. A token from the environment or a header is a string.
 function grant(lock) {
   text(lock?.name, 'lock.name');
-  integer(lock.token, 'lock.token');
+  const token = /^\d+$/.test(lock.token) ? Number(lock.token) : lock.token;
+  integer(token, 'lock.token');
+  if (lock.service !== undefined) text(lock.service, 'lock.service');
+  return [lock.name, token, lock.service];
 }
 
 // Returns the result of a callback, unless the callback's body has not run yet.
@@ -69,6 +74,7 @@ function finished(result) {
 }
 
 module.exports = {
+  array,
   callback,
   count,
   data,

@@ -29,7 +29,7 @@ struct method {
     method_fn *fn;
     bool takes_handle; /* if so, the first argument must still wrap its pointer */
 };
-extern const struct method client_methods[], lock_methods[], guard_methods[];
+extern const struct method client_methods[], lock_methods[], guard_methods[], fence_methods[];
 
 /* A blocking call in libuv's thread pool. It is the first member of a larger, allocated struct. */
 struct job {

@@ -104,7 +104,8 @@ static int watch_client(struct call *call, pawl_client *pawl) {
     return PAWL_OK;
 }
 
-/* (client, onEvent, url, ttl, margin, label, maxPending, forCorrectness, guarded) */
+/* (client, onEvent, url, ttl, margin, label, maxPending, forCorrectness, guarded)
+ * Returns the name of the backend. */
 static int open_client(struct call *call) {
     pawl_options options = PAWL_OPTIONS_INIT;
     const char *url = get_string(call, call->args[2]);
@@ -117,7 +118,12 @@ static int open_client(struct call *call) {
 
     pawl_client *pawl;
     int code = pawl_open(url, &options, &pawl, &call->error);
-    return code ? code : watch_client(call, pawl);
+    if (code) return code;
+
+    pawl_backend_info info = PAWL_BACKEND_INFO_INIT;
+    pawl_guarantees(pawl, &info);
+    call->result = new_string(call->env, info.scheme);
+    return watch_client(call, pawl);
 }
 
 /* (client, enabled) */

@@ -78,7 +78,7 @@ static napi_value finish_guard_job(napi_env env, struct job *base) {
     return result;
 }
 
-/* (guard, resource, lock, token, rule, data) */
+/* (guard, resource, lock, token, service, rule, data) */
 static int start_guard_job(struct call *call, int (*run)(struct job *)) {
     struct guard_job *job = check_allocation(calloc(1, sizeof *job));
     job->job.run = run;
@@ -88,8 +88,9 @@ static int start_guard_job(struct call *call, int (*run)(struct job *)) {
     job->write.resource = get_string(call, call->args[1]);
     job->write.lock = get_string(call, call->args[2]);
     job->write.token = get_integer(call, call->args[3], 0);
-    job->write.rule = get_integer(call, call->args[4], PAWL_RULE_DEFAULT);
-    job->data = get_bytes(call, call->args[5], &job->length);
+    job->write.service = get_string(call, call->args[4]);
+    job->write.rule = get_integer(call, call->args[5], PAWL_RULE_DEFAULT);
+    job->data = get_bytes(call, call->args[6], &job->length);
     return job_start(&job->job, call);
 }
 

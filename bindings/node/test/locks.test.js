@@ -76,6 +76,13 @@ for (const backend of ['file', 'redis', 'postgresql', 'etcd']) {
   });
 }
 
+test('once reports a start that it skips', async (t) => {
+  const client = open(t);
+  const name = unique();
+  await client.once(name, { period: HOUR, offset: -600_000 }, () => {});
+  await assert.rejects(client.once(name, { period: HOUR }, assert.fail), pawl.SkippedError);
+});
+
 test('slots and sets', async (t) => {
   const client = open(t);
   const name = unique();

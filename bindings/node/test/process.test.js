@@ -101,7 +101,7 @@ test('garbage collection keeps held locks, and frees other handles in any order'
 
 test('import, require and the type declarations have the same exports', () => {
   const declarations = readFileSync('node_modules/pawl/lib/index.d.ts', 'utf8');
-  const declared = declarations.match(/(?<=^export (class|function|const) )\w+/gm);
+  const declared = [...new Set(declarations.match(/(?<=^export (class|function|const) )\w+/gm))];
   assert.deepEqual(Object.keys(require('pawl')).sort(), declared.sort());
   for (const name of declared) assert.equal(pawl[name], require('pawl')[name]);
 });

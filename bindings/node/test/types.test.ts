@@ -1,7 +1,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { Client, fencedTransaction, type Lock } from 'pawl';
-import type { Pool, PoolClient } from 'pg';
+import { Client, fence, fenceScript, type Lock } from 'pawl';
+import type { PoolClient } from 'pg';
 
 test('await using releases the lock at the end of its scope', async () => {
   await using client = new Client('mem:');
@@ -14,9 +14,13 @@ test('await using releases the lock at the end of its scope', async () => {
 });
 
 // Only the compiler checks this function.
-async function inference(client: Client, pool: Pool, held: Lock) {
+async function inference(client: Client, tx: PoolClient, held: Lock) {
   (await client.request('a', async (lock) => lock.token)) satisfies number;
-  await fencedTransaction(pool, 'a', held, (db) => db satisfies PoolClient);
+  fence(held, 'postgresql', (s) => tx.query(s)) satisfies Promise<void>;
+  fence({ name: 'a', token: '7' }, 'sqlite', () => ({ changes: 1 })) satisfies void;
+  (await fenceScript(held, '', [], [], async () => 7)) satisfies number;
+  // @ts-expect-error: the result of the query is not returned
+  fence(held, 'postgresql', (s) => void tx.query(s));
   // @ts-expect-error: the lock may be null
   await client.request('a', { ifAvailable: true }, (lock) => lock.token);
   // @ts-expect-error: once needs an exclusive lock

@@ -1,0 +1,287 @@
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { createClient as createLibsql } from '@libsql/client';
+import { drizzle as drizzleLibsql } from 'drizzle-orm/libsql';
+import * as mysqlCore from 'drizzle-orm/mysql-core';
+import { drizzle as drizzleMysql } from 'drizzle-orm/mysql2';
+import { drizzle as drizzlePg } from 'drizzle-orm/node-postgres';
+import * as pgCore from 'drizzle-orm/pg-core';
+import { sql } from 'drizzle-orm/sql';
+import * as sqliteCore from 'drizzle-orm/sqlite-core';
+import { Cluster, Redis } from 'ioredis';
+import Knex from 'knex';
+import KnexBetterSqlite3 from 'knex/lib/dialects/better-sqlite3/index.js';
+import Database from 'libsql';
+import mysql from 'mysql2/promise';
+import * as pawl from 'pawl';
+import pg from 'pg';
+import { createClient, createCluster } from 'redis';
+import { DataTypes, Sequelize, UniqueConstraintError } from 'sequelize';
+import { databases, readmeLine, testLibrary } from './fences.js';
+import { open, run, twoHolders, unique, urls } from './helpers.js';
+
+const INCREMENT = 'UPDATE counter SET n = n + 1';
+
+function driver(pool, checkOut) {
+  async function transaction(callback) {
+    const tx = await checkOut();
+    try {
+      await tx.query('BEGIN');
+      await callback(tx);
+      await tx.query('COMMIT');
+    } catch (error) {
+      await tx.query('ROLLBACK');
+      throw error;
+    } finally {
+      tx.release();
+    }
+  }
+  return { pool, transaction, increment: (tx) => tx.query(INCREMENT), close: () => pool.end() };
+}
+
+testLibrary('pg', 'postgresql', (connectionString) => {
+  const pool = new pg.Pool({ connectionString });
+  return driver(pool, () => pool.connect());
+});
+testLibrary('mysql2/promise', 'mariadb', (url) => {
+  const pool = mysql.createPool(url);
+  return driver(pool, () => pool.getConnection());
+});
+testLibrary('libsql, better-sqlite3', 'sqlite', (path) => {
+  const db = new Database(path);
+  return {
+    pool: db,
+    transaction: (callback) => db.transaction(callback)(db),
+    increment: (tx) => tx.exec(INCREMENT),
+    close: () => db.close(),
+  };
+});
+
+function drizzle(db, counter, close) {
+  return {
+    pool: db,
+    transaction: (callback) => db.transaction(callback),
+    increment: (tx) => tx.update(counter).set({ n: sql`n + 1` }),
+    close,
+  };
+}
+
+testLibrary('Drizzle', 'postgresql', (url) => {
+  const db = drizzlePg(url);
+  return drizzle(db, pgCore.pgTable('counter', { n: pgCore.integer() }), () => db.$client.end());
+});
+testLibrary('Drizzle', 'mariadb', (url) => {
+  const pool = mysql.createPool(url);
+  const counter = mysqlCore.mysqlTable('counter', { n: mysqlCore.int() });
+  return drizzle(drizzleMysql(pool), counter, () => pool.end());
+});
+testLibrary('Drizzle on SQLite', 'sqlite', (path) => {
+  const client = createLibsql({ url: `file:${path}` });
+  const counter = sqliteCore.sqliteTable('counter', { n: sqliteCore.integer() });
+  return drizzle(drizzleLibsql(client), counter, () => client.close());
+});
+
+// libsql has the API of better-sqlite3, and installs without a long build.
+class KnexLibsql extends KnexBetterSqlite3 {
+  _driver() {
+    return Database;
+  }
+}
+
+const knexSettings = {
+  postgresql: (connection) => ({ client: 'pg', connection }),
+  mariadb: (connection) => ({ client: 'mysql2', connection }),
+  sqlite: (filename) => ({ client: KnexLibsql, connection: { filename }, useNullAsDefault: true }),
+};
+
+for (const dialect of Object.keys(databases)) {
+  testLibrary('Knex', dialect, (url) => {
+    const knex = Knex(knexSettings[dialect](url));
+    return {
+      pool: knex,
+      transaction: (callback) => knex.transaction(callback),
+      increment: (tx) => tx('counter').increment('n'),
+      close: () => knex.destroy(),
+    };
+  });
+
+  const prisma = async (url) => (await import('./prisma/prisma.js')).connect(dialect, url);
+  testLibrary('Prisma', dialect, prisma, { skip: !process.env.PAWL_TEST_FULL });
+}
+
+// On SQLite, Sequelize needs the sqlite3 package, which takes minutes to build.
+for (const dialect of ['postgresql', 'mariadb']) {
+  testLibrary('Sequelize', dialect, (url) => {
+    const sequelize = new Sequelize(url, { logging: false });
+    const options = { tableName: 'counter', timestamps: false };
+    const counter = sequelize.define('counter', { n: DataTypes.INTEGER }, options);
+    return {
+      pool: undefined,
+      scope: { sequelize },
+      transaction: (callback) => sequelize.transaction(callback),
+      increment: (transaction) => counter.increment('n', { where: {}, transaction }),
+      close: () => sequelize.close(),
+    };
+  });
+}
+
+const cluster = process.env.PAWL_TEST_REDIS_CLUSTER;
+const redisClients = [
+  ['ioredis', 'one server', () => new Redis(urls.redis)],
+  ['ioredis', 'a cluster', () => new Cluster([cluster])],
+  ['node-redis', 'one server', () => createClient({ url: urls.redis }).connect()],
+  ['node-redis', 'a cluster', () => createCluster({ rootNodes: [{ url: cluster }] }).connect()],
+];
+
+for (const [library, server, connect] of redisClients) {
+  test(`${library} fences a script on ${server}`, async (t) => {
+    const redis = await connect();
+    t.after(() => (library === 'ioredis' ? redis.quit() : redis.close()));
+    const send = readmeLine(library, { redis });
+    const script = 'assert(#KEYS + #ARGV == 2) return redis.call("INCRBY", KEYS[1], ARGV[1])';
+
+    // Several names reach several nodes.
+    for (let i = 0; i < 8; i++) {
+      const [older, newer] = await twoHolders(open(t));
+      const key = `{${newer.name}}:n`;
+      const add = (lock) => pawl.fenceScript(lock, script, [key], ['5'], send);
+
+      assert.equal(await add(older), 5);
+      assert.equal(await pawl.fenceScript(newer, '', [], [], send), null);
+      await assert.rejects(add(older), pawl.StaleTokenError);
+      await assert.rejects(add({ ...newer, service: 'file' }), pawl.WrongLockError);
+      assert.equal(await add(newer), 10);
+    }
+
+    if (server !== 'a cluster') return;
+    const elsewhere = pawl.fenceScript({ name: 'a', token: 1 }, script, ['b'], ['5'], send);
+    await assert.rejects(elsewhere, { name: 'InvalidArgumentError', message: /hash tag/ });
+  });
+}
+
+test('a run function that hides its result is refused', async () => {
+  const lock = { name: 'a', token: 1 };
+  const refused = { name: 'InvalidArgumentError', message: /must return/ };
+  for (const forgetful of [() => {}, async () => {}]) {
+    for (const dialect of Object.keys(databases)) {
+      await assert.rejects(async () => pawl.fence(lock, dialect, forgetful), refused);
+      await assert.rejects(async () => pawl.seal(lock, dialect, forgetful), refused);
+      await assert.rejects(async () => pawl.install(dialect, forgetful), refused);
+    }
+    await assert.rejects(pawl.fenceScript(lock, '', [], [], forgetful), refused);
+  }
+
+  // Callback APIs and Redis pipelines return an object before the server has replied.
+  const queue = () => ({});
+  await assert.rejects(pawl.fence(lock, 'mysql', queue), refused);
+  await assert.rejects(pawl.fenceScript(lock, '', [], [], queue), refused);
+});
+
+test('a set of locks raises the fence of each name', async (t) => {
+  const both = await open(t).acquire([unique(), unique()]);
+  const redis = new Redis(urls.redis);
+  t.after(() => redis.quit());
+  const db = new Database(':memory:');
+  const send = readmeLine('ioredis', { redis });
+  const execute = (statement) => db.prepare(statement).run();
+
+  db.exec(pawl.installSql('sqlite'));
+  db.transaction(() => pawl.fence(both, 'sqlite', execute))();
+  assert.deepEqual(await pawl.fenceScript(both, 'return KEYS', ['a'], [], send), ['a']);
+
+  for (const { name, token } of both.grants) {
+    const stale = { name, token: token - 1 };
+    assert.throws(() => pawl.seal(stale, 'sqlite', execute), pawl.StaleTokenError);
+    await assert.rejects(pawl.fenceScript(stale, '', [], [], send), pawl.StaleTokenError);
+  }
+});
+
+test('invalid grants and dialects are refused before any statement', async () => {
+  const fence = (token, dialect = 'mysql') =>
+    pawl.fence({ name: 'a', token }, dialect, assert.fail);
+  for (const token of [undefined, '', '1e3', '1; --', 1.5, 2 ** 53, '9007199254740993']) {
+    await assert.rejects(fence(token), pawl.InvalidArgumentError);
+  }
+  await assert.rejects(fence('0'), pawl.BadTokenError);
+  await assert.rejects(fence(1, 'oracle'), pawl.InvalidArgumentError);
+});
+
+test('refusal finds a refusal in any wrapper, and nothing in other errors', () => {
+  const inner = new Error('pawl: stale token 1');
+  const wrappers = [
+    new Error('a', { cause: inner }),
+    new AggregateError([new Error('b'), inner]),
+    new UniqueConstraintError({ message: 'Validation error', parent: inner }), // as on SQLite
+  ];
+  for (const error of wrappers) assert.ok(pawl.refusal(error) instanceof pawl.StaleTokenError);
+
+  const typed = pawl.refusal(inner);
+  assert.equal(pawl.refusal(new Error('a', { cause: typed })), typed);
+
+  const cycle = new Error('deadlock detected');
+  cycle.cause = cycle;
+  for (const error of [cycle, undefined, null, 7]) assert.equal(pawl.refusal(error), null);
+});
+
+test('the install scripts run as they are', async (t) => {
+  const [older, newer] = await twoHolders(open(t));
+  const connectors = {
+    postgresql: (connectionString) => new pg.Pool({ connectionString }),
+    mariadb: (uri) => mysql.createPool({ uri, multipleStatements: true }),
+  };
+
+  for (const [dialect, connect] of Object.entries(connectors)) {
+    const database = await databases[dialect]();
+    const db = connect(database.url);
+    t.after(() => Promise.all([db.end(), database.close()]));
+
+    await db.query(pawl.installSql(dialect));
+    const seal = (lock) => pawl.seal(lock, dialect, (statement) => db.query(statement));
+    await seal(newer);
+    await assert.rejects(seal(older), pawl.StaleTokenError);
+  }
+});
+
+test("a helper's nested transaction does not end the fence", async (t) => {
+  const [older, newer] = await twoHolders(open(t));
+  const db = drizzlePg(urls.postgresql);
+  t.after(() => db.$client.end());
+  const fence = (lock, tx) => pawl.fence(lock, 'postgresql', (s) => tx.execute(s));
+
+  await db.transaction(async (tx) => {
+    await fence(older, tx);
+    await tx.transaction((nested) => nested.execute('SELECT 1'));
+
+    const overtake = db.transaction(async (other) => {
+      await other.execute("SET LOCAL lock_timeout = '50ms'");
+      await fence(newer, other);
+    });
+    await assert.rejects(overtake, (error) => error.cause.code === '55P03');
+  });
+});
+
+test("the README's code runs", async (t) => {
+  const database = await databases.postgresql();
+  t.after(database.close);
+  await database.query('CREATE TABLE accounts AS SELECT 7 AS id, 0 AS cents');
+
+  const env = { DATABASE_URL: database.url, REDIS_URL: urls.redis, PAWL_URL: urls.file };
+  await run(process.execPath, ['readme.js'], env);
+
+  const rows = [
+    { id: 7, cents: 5 },
+    { id: 8, cents: 1 },
+  ];
+  assert.deepEqual(await database.query('SELECT * FROM accounts ORDER BY id'), rows);
+  assert.deepEqual(new Database('shop.db').prepare('SELECT * FROM accounts').all(), [rows[0]]);
+});
+
+test('the payment example charges once', async (t) => {
+  const pool = new pg.Pool({ connectionString: urls.postgresql });
+  t.after(() => pool.end());
+  await pool.query('CREATE TABLE payments (id text PRIMARY KEY, cents bigint NOT NULL)');
+
+  const pay = () => run(process.execPath, ['payment.mjs', urls.redis, urls.postgresql, '4', '995']);
+  const outputs = await Promise.all([pay(), pay()]);
+  assert.deepEqual(outputs.sort(), ['already charged\n', 'charging 995 cents for payment 4\n']);
+});
