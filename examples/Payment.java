@@ -3,8 +3,8 @@ import java.sql.DriverManager;
 import java.sql.SQLException;
 import java.time.Duration;
 import pawl.Client;
+import pawl.Fences;
 import pawl.Held;
-import pawl.Postgres;
 
 /**
  * Charges a payment once, even if the request is duplicated or a worker stalls.
@@ -15,7 +15,7 @@ import pawl.Postgres;
  * java -cp pawl.jar:postgresql.jar Payment.java redis://cache jdbc:postgresql://db/shop 4711 995
  * </pre>
  *
- * The lock serializes the workers, and the guard refuses the write of a stale one. Neither can undo
+ * The lock serializes the workers, and the fence refuses the write of a stale one. Neither can undo
  * a request to the bank, so that request carries the payment ID as an idempotency key.
  */
 public class Payment {
@@ -35,7 +35,7 @@ public class Payment {
             db.setAutoCommit(false);
 
             // Fence first, so that no earlier holder can change the row after the read.
-            Postgres.guard(db, name, lock);
+            Fences.fence(lock, db);
             boolean charged = isCharged(db, id);
             db.commit();
             if (charged) {
@@ -44,7 +44,8 @@ public class Payment {
             }
 
             charge(id, cents);
-            Postgres.update(db, name, lock, "INSERT INTO payments VALUES (?, ?)", id, cents);
+            Fences.fence(lock, db);
+            recordCharge(db, id, cents);
             db.commit();
         }
     }
@@ -53,6 +54,14 @@ public class Payment {
         try (var query = db.prepareStatement("SELECT 1 FROM payments WHERE id = ?")) {
             query.setString(1, id);
             return query.executeQuery().next();
+        }
+    }
+
+    static void recordCharge(Connection db, String id, long cents) throws SQLException {
+        try (var insert = db.prepareStatement("INSERT INTO payments VALUES (?, ?)")) {
+            insert.setString(1, id);
+            insert.setLong(2, cents);
+            insert.executeUpdate();
         }
     }
 

@@ -73,6 +73,12 @@ jboolean NATIVE(usesLease, jlong client) {
     return info.uses_lease != 0;
 }
 
+jstring NATIVE(service, jlong client) {
+    pawl_backend_info info = PAWL_BACKEND_INFO_INIT;
+    pawl_guarantees(to_pointer(client), &info);
+    return new_string(env, info.scheme);
+}
+
 struct listing {
     JNIEnv *env;
     jobject list;

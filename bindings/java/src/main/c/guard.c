@@ -5,14 +5,16 @@
 struct write_names {
     name_buffer resource;
     name_buffer lock;
+    name_buffer service;
 };
 
 static pawl_guard_write describe_write(JNIEnv *env, jbyteArray resource, jbyteArray lock,
-                                       jlong token, struct write_names *names) {
+                                       jlong token, jbyteArray service, struct write_names *names) {
     pawl_guard_write write = PAWL_GUARD_WRITE_INIT;
     write.resource = read_name(env, resource, names->resource);
     write.lock = read_name(env, lock, names->lock);
     write.token = token;
+    write.service = read_name(env, service, names->service);
     return write;
 }
 
@@ -35,9 +37,10 @@ void NATIVE(freeGuard, jlong guard) {
     pawl_guard_close(to_pointer(guard));
 }
 
-void NATIVE(put, jlong guard, jbyteArray resource, jbyteArray lock, jlong token, jbyteArray data) {
+void NATIVE(put, jlong guard, jbyteArray resource, jbyteArray lock, jlong token, jbyteArray service,
+            jbyteArray data) {
     struct write_names names;
-    pawl_guard_write write = describe_write(env, resource, lock, token, &names);
+    pawl_guard_write write = describe_write(env, resource, lock, token, service, &names);
 
     size_t length = (size_t)(*env)->GetArrayLength(env, data);
     jbyte *bytes = (*env)->GetByteArrayElements(env, data, NULL);
@@ -49,16 +52,18 @@ void NATIVE(put, jlong guard, jbyteArray resource, jbyteArray lock, jlong token,
     check(env, code, error.message);
 }
 
-void NATIVE(seal, jlong guard, jbyteArray resource, jbyteArray lock, jlong token) {
+void NATIVE(seal, jlong guard, jbyteArray resource, jbyteArray lock, jlong token,
+            jbyteArray service) {
     struct write_names names;
-    pawl_guard_write write = describe_write(env, resource, lock, token, &names);
+    pawl_guard_write write = describe_write(env, resource, lock, token, service, &names);
     pawl_error error = PAWL_ERROR_INIT;
     check(env, pawl_guard_seal(to_pointer(guard), &write, &error), error.message);
 }
 
-void NATIVE(enter, jlong guard, jbyteArray resource, jbyteArray lock, jlong token) {
+void NATIVE(enter, jlong guard, jbyteArray resource, jbyteArray lock, jlong token,
+            jbyteArray service) {
     struct write_names names;
-    pawl_guard_write write = describe_write(env, resource, lock, token, &names);
+    pawl_guard_write write = describe_write(env, resource, lock, token, service, &names);
     pawl_error error = PAWL_ERROR_INIT;
     check(env, pawl_guard_enter(to_pointer(guard), &write, &error), error.message);
 }

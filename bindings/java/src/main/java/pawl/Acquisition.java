@@ -16,6 +16,7 @@ final class Acquisition {
     final CompletableFuture<Void> granted = new CompletableFuture<>();
     final CompletableFuture<String> lost = new CompletableFuture<>();
     final List<String> names;
+    final String service;
     volatile Handle handle;
 
     private final CompletableFuture<Void> released = new CompletableFuture<>();
@@ -23,8 +24,9 @@ final class Acquisition {
     private final long id = LAST_ID.incrementAndGet();
     private final Map<Long, Acquisition> registry;
 
-    Acquisition(List<String> names, Map<Long, Acquisition> registry) {
+    Acquisition(List<String> names, String service, Map<Long, Acquisition> registry) {
         this.names = List.copyOf(names);
+        this.service = service;
         this.registry = registry;
     }
 

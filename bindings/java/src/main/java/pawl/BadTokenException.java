@@ -1,6 +1,6 @@
 package pawl;
 
-/** A guard refused a write, because the token is missing, out of range or too far ahead. */
+/** The token is out of range or too far ahead, or a write to a protected table had no fence. */
 public class BadTokenException extends GuardException {
     private static final long serialVersionUID = 1;
 

@@ -27,6 +27,7 @@ public final class Client implements AutoCloseable {
     static final LockOptions WAIT = new LockOptions();
 
     private final Handle handle;
+    private final String service;
     private final Map<Long, Acquisition> acquisitions = new ConcurrentHashMap<>();
     private final Map<FencedLock.Owner, FencedLock.Hold> holds = new ConcurrentHashMap<>();
     private final AtomicBoolean closing = new AtomicBoolean();
@@ -50,6 +51,7 @@ public final class Client implements AutoCloseable {
         long pointer = Native.open(Native.encode(url), options.ttlMs, options.marginMs,
                 options.maxPending, options.label, options.forCorrectness, options.guarded);
         handle = new Handle(pointer, this::free, () -> new ClosedException("the client is closed"));
+        service = Native.service(pointer);
         Threads.daemon("pawl-events", this::dispatchEvents).start();
     }
 
@@ -221,7 +223,7 @@ public final class Client implements AutoCloseable {
     }
 
     private Acquisition start(List<String> names, LockOptions options, long budgetMs) {
-        var acquisition = new Acquisition(names, acquisitions);
+        var acquisition = new Acquisition(names, service, acquisitions);
         handle.run(client -> acquisition.start(client, options, budgetMs));
         return acquisition;
     }

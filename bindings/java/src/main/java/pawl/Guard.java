@@ -1,6 +1,7 @@
 package pawl;
 
 import static pawl.Native.encodeName;
+import static pawl.Native.encodeService;
 
 import java.lang.ref.Cleaner;
 import java.time.Duration;
@@ -9,7 +10,7 @@ import java.util.Optional;
 
 /**
  * A store that refuses writes from earlier holders with {@link StaleTokenException}. For your own
- * PostgreSQL tables, use {@link Postgres}.
+ * tables and keys, use {@link Fences}.
  *
  * <p>Calls on one guard run one at a time and ignore interrupts.
  */
@@ -42,9 +43,10 @@ public final class Guard implements AutoCloseable {
     }
 
     /** Refuses earlier holders from now on. Call it before reading data that you will change. */
-    public synchronized void seal(String resource, Fence fence) {
-        byte[] lock = encodeName(fence.name());
-        handle.run(guard -> Native.seal(guard, encodeName(resource), lock, fence.token()));
+    public synchronized void seal(String resource, Grant grant) {
+        byte[] lock = encodeName(grant.name());
+        handle.run(guard -> Native.seal(
+                guard, encodeName(resource), lock, grant.token(), encodeService(grant)));
     }
 
     /** Returns the data of the resource, if it has been written. */
@@ -53,10 +55,11 @@ public final class Guard implements AutoCloseable {
     }
 
     /** Atomically checks the token and replaces the data of the resource. */
-    public synchronized void put(String resource, Fence fence, byte[] data) {
+    public synchronized void put(String resource, Grant grant, byte[] data) {
         Objects.requireNonNull(data, "data");
-        byte[] lock = encodeName(fence.name());
-        handle.run(guard -> Native.put(guard, encodeName(resource), lock, fence.token(), data));
+        byte[] lock = encodeName(grant.name());
+        handle.run(guard -> Native.put(
+                guard, encodeName(resource), lock, grant.token(), encodeService(grant), data));
     }
 
     /**
@@ -64,9 +67,10 @@ public final class Guard implements AutoCloseable {
      * elsewhere. Requires a dir: store. The action must not use this guard.
      */
     public synchronized <E extends Exception> void run(
-            String resource, Fence fence, Action<E> action) throws E {
-        byte[] lock = encodeName(fence.name());
-        handle.run(guard -> Native.enter(guard, encodeName(resource), lock, fence.token()));
+            String resource, Grant grant, Action<E> action) throws E {
+        byte[] lock = encodeName(grant.name());
+        handle.run(guard -> Native.enter(
+                guard, encodeName(resource), lock, grant.token(), encodeService(grant)));
         try {
             action.run();
         } finally {

@@ -1,6 +1,6 @@
 package pawl;
 
-/** A guard refused a token that is stale, invalid or from another lock. Nothing was written. */
+/** A fence or guard refused a token that is stale, invalid or from another lock. */
 public class GuardException extends PawlException {
     private static final long serialVersionUID = 1;
 

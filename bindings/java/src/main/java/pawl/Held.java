@@ -1,6 +1,7 @@
 package pawl;
 
 import java.time.Duration;
+import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionStage;
 
@@ -8,7 +9,7 @@ import java.util.concurrent.CompletionStage;
  * An acquired lock, slot or set of names. Any thread may close it. The garbage collector never
  * releases it.
  */
-public final class Held implements Fence, AutoCloseable {
+public final class Held implements Grant, AutoCloseable {
     final Acquisition acquisition;
 
     private final Handle handle;
@@ -39,11 +40,16 @@ public final class Held implements Fence, AutoCloseable {
         return tokens[0];
     }
 
-    /** Returns the fence for one name of a set. */
-    public Fence fence(String member) {
+    @Override
+    public Optional<String> service() {
+        return Optional.of(acquisition.service);
+    }
+
+    /** Returns the grant for one name of a set. */
+    public Grant grant(String member) {
         int index = member.equals(name) ? 0 : acquisition.names.indexOf(member);
         if (index < 0) throw new IllegalArgumentException(member + " is not part of this lock");
-        return index == 0 ? this : Fence.of(member, tokens[index]);
+        return Grant.of(member, tokens[index], acquisition.service);
     }
 
     /** Returns the slot of a semaphore, starting at 1, or 0 for a plain lock. */

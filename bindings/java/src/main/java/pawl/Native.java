@@ -10,7 +10,7 @@ import java.util.Arrays;
 import java.util.List;
 import java.util.concurrent.CancellationException;
 
-/** The functions of libpawl, which pawl.h and pawl_guard.h describe, and their conversions. */
+/** The functions of libpawl, which its headers describe, and their conversions. */
 final class Native {
     static final int MAX_NAME_BYTES = 512;
     static final int MAX_NAMES = 16;
@@ -21,6 +21,11 @@ final class Native {
     static final int LOST = 3;
     static final int RELEASED = 6;
     static final int CLOSED = 13;
+
+    // The kinds of text that generate() returns.
+    static final int FENCE_SQL = 0;
+    static final int SEAL_SQL = 1;
+    static final int FENCE_LUA = 2;
 
     private static boolean loaded;
 
@@ -58,7 +63,7 @@ final class Native {
         byte[] bytes = text.getBytes(UTF_8);
         if (text.indexOf(0) >= 0 || !new String(bytes, UTF_8).equals(text)) {
             throw new IllegalArgumentException(
-                    "a name, label or URL must not contain NUL or an unpaired surrogate");
+                    "a name, label, URL or script must not contain NUL or an unpaired surrogate");
         }
         return Arrays.copyOf(bytes, bytes.length + 1);
     }
@@ -70,6 +75,11 @@ final class Native {
                     "a name or label is empty or longer than " + MAX_NAME_BYTES + " bytes");
         }
         return bytes;
+    }
+
+    /** Returns null if the service is unknown. */
+    static byte[] encodeService(Grant grant) {
+        return grant.service().map(Native::encodeName).orElse(null);
     }
 
     static long millis(Duration duration) {
@@ -119,6 +129,7 @@ final class Native {
     static native void freeClient(long client);
     static native Event nextEvent(long client);
     static native boolean usesLease(long client);
+    static native String service(long client);
     static native void inspect(long client, byte[] name, List<Entry> entries);
     static native int metrics(byte[] buffer);
 
@@ -145,9 +156,15 @@ final class Native {
 
     static native long openGuard(byte[] url, long waitMs);
     static native void freeGuard(long guard);
-    static native void put(long guard, byte[] resource, byte[] lock, long token, byte[] data);
-    static native void seal(long guard, byte[] resource, byte[] lock, long token);
-    static native void enter(long guard, byte[] resource, byte[] lock, long token);
+    static native void put(
+            long guard, byte[] resource, byte[] lock, long token, byte[] service, byte[] data);
+    static native void seal(long guard, byte[] resource, byte[] lock, long token, byte[] service);
+    static native void enter(long guard, byte[] resource, byte[] lock, long token, byte[] service);
     static native void leave(long guard);
     static native byte[] get(long guard, byte[] resource);
+
+    static native String[] generate(
+            int kind, byte[] dialectOrScript, byte[] lock, long token, byte[] service);
+    static native String[] installSql(byte[] dialect);
+    static native void classify(byte[] messages); // throws the refusal, if there is one
 }

@@ -1,6 +1,6 @@
 package pawl;
 
-/** A guard refused a write, because a later holder has used the resource. */
+/** A later holder has raised the fence or used the resource. */
 public class StaleTokenException extends GuardException {
     private static final long serialVersionUID = 1;
 

@@ -1,6 +1,6 @@
 package pawl;
 
-/** A guard refused a write, because the resource belongs to another lock. */
+/** The resource belongs to another lock, or the fence refuses local locks. */
 public class WrongLockException extends GuardException {
     private static final long serialVersionUID = 1;
 

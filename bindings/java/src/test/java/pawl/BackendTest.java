@@ -35,6 +35,18 @@ class BackendTest {
     }
 
     @ParameterizedTest
+    @ValueSource(strings = {"file", "redis"})
+    void skippedStartIsReported(String service) throws Exception {
+        try (var client = open(service)) {
+            var hour = Duration.ofHours(1);
+            var early = Duration.ofMinutes(-10);
+            client.runOnce(name, hour, early, new LockOptions(), (lock, id) -> {});
+            assertThrows(SkippedException.class,
+                    () -> client.runOnce(name, hour, (lock, id) -> fail(id)));
+        }
+    }
+
+    @ParameterizedTest
     @ValueSource(strings = {"file", "redis", "postgresql", "etcd"})
     void jobSucceedsOncePerPeriod(String service) throws Exception {
         try (var client = open(service)) {

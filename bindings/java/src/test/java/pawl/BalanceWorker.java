@@ -25,7 +25,7 @@ final class BalanceWorker {
 
     private static void increment(Connection db, Held lock, Scanner input) throws SQLException {
         try (var statement = db.createStatement()) {
-            Postgres.guard(db, "balance", lock);
+            Fences.fence(lock, db);
             var row = statement.executeQuery("SELECT amount FROM balance");
             row.next();
             long amount = row.getLong(1);
@@ -35,7 +35,8 @@ final class BalanceWorker {
             if (!input.hasNextLine()) System.exit(0);
             input.nextLine();
 
-            Postgres.update(db, "balance", lock, "UPDATE balance SET amount = ?", amount + 1);
+            Fences.fence(lock, db);
+            statement.execute("UPDATE balance SET amount = " + (amount + 1));
             statement.execute(
                     "INSERT INTO ledger(token, language) VALUES (" + lock.token() + ", 'java')");
             db.commit();

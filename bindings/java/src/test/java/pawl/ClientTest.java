@@ -55,8 +55,8 @@ class ClientTest {
 
         Held set = client.acquireAll(List.of(name + "b", name + "a"));
         assertTrue(client.tryAcquire(name + "a").isEmpty());
-        assertTrue(set.fence(name + "a").token() > 0);
-        assertThrows(IllegalArgumentException.class, () -> set.fence("other"));
+        assertTrue(set.grant(name + "a").token() > 0);
+        assertThrows(IllegalArgumentException.class, () -> set.grant("other"));
     }
 
     @Test

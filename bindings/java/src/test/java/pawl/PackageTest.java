@@ -6,11 +6,13 @@ import static pawl.Services.*;
 import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.sql.DriverManager;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Properties;
 import java.util.regex.Pattern;
+import java.util.stream.Stream;
 import javax.tools.ToolProvider;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
@@ -55,26 +57,53 @@ class PackageTest {
         assertTrue(Files.readString(Path.of("README.md")).contains("<version>" + version + "<"));
     }
 
+    /** Returns the first group of each match in the README. */
+    private static Stream<String> readme(String regex) throws IOException {
+        return Pattern.compile(regex).matcher(Files.readString(Path.of("README.md")))
+                .results()
+                .map(match -> match.group(1));
+    }
+
     @Test
     void readmeCodeRuns() throws Exception {
         var imports = new StringBuilder();
         var body = new StringBuilder();
-        Pattern.compile("(?s)```java\n(.*?)```").matcher(Files.readString(Path.of("README.md")))
-                .results()
-                .flatMap(block -> block.group(1).lines())
+        readme("(?s)```java\n(?!@Transactional)(.*?)```")
+                .flatMap(String::lines)
                 .forEach(line -> (line.startsWith("import ") ? imports : body).append(line + "\n"));
+        String sqlite = "jdbc:sqlite:" + directory.resolve("shop.db");
         String program = """
                 %s
                 class Readme {
                     public static void main(String[] args) throws Exception {
-                        var db = java.sql.DriverManager.getConnection(args[0]);
                         %s
                     }
-                }""".formatted(imports, body).replace("redis://localhost", url("redis"));
+                }""".formatted(imports, body)
+                .replace("\"file:\"", '"' + url("file") + '"')
+                .replace("jdbc:sqlite:shop.db", sqlite)
+                .replace("jdbc:postgresql:shop", JDBC_URL)
+                .replace("redis://localhost", url("redis"));
 
-        execute("CREATE TABLE accounts (id int, balance int)");
         compile(Files.writeString(directory.resolve("Readme.java"), program));
-        assertTrue(java("Readme", JDBC_URL).contains("token "));
+        assertTrue(java("Readme").contains("token "));
+        try (var db = DriverManager.getConnection(sqlite)) {
+            var row = db.createStatement().executeQuery("SELECT cents FROM accounts");
+            assertTrue(row.next());
+            assertEquals(5, row.getInt(1));
+        }
+    }
+
+    /** The remaining code needs a framework, so other tests contain it. */
+    @Test
+    void readmeLibraryCodeIsTested() throws Exception {
+        String tests = (Files.readString(Path.of("src/test/java/pawl/FencesTest.java"))
+                + Files.readString(Path.of("src/test/java/pawl/SpringTest.java")))
+                .replaceAll("\\s+", " ");
+
+        List<String> snippets = Stream.concat(
+                readme("(?s)```java\n(@Transactional.*?)```"), readme("\\| `(.*)` \\|")).toList();
+        assertEquals(6, snippets.size());
+        for (String code : snippets) assertTrue(tests.contains(code.replaceAll("\\s+", " ")), code);
     }
 
     @Test

@@ -5,7 +5,6 @@ import static org.junit.jupiter.api.Assertions.*;
 
 import java.net.URI;
 import java.nio.file.Path;
-import java.sql.Connection;
 import java.sql.DriverManager;
 import java.sql.SQLException;
 import java.time.Duration;
@@ -39,16 +38,9 @@ final class Services {
                 .formatted(uri.getHost(), uri.getPort(), uri.getPath(), uri.getUserInfo());
     }
 
-    static Connection transaction() throws SQLException {
-        Connection db = DriverManager.getConnection(jdbcUrl(url("postgresql")));
-        db.setAutoCommit(false);
-        return db;
-    }
-
     static void execute(String sql) throws SQLException {
-        try (var db = transaction()) {
+        try (var db = DriverManager.getConnection(jdbcUrl(url("postgresql")))) {
             db.createStatement().execute(sql);
-            db.commit();
         }
     }
 

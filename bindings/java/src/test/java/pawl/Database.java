@@ -1,0 +1,120 @@
+package pawl;
+
+import static org.junit.jupiter.api.Assertions.*;
+import static pawl.Services.*;
+
+import com.zaxxer.hikari.HikariDataSource;
+import java.net.URI;
+import java.sql.SQLException;
+import java.util.List;
+import java.util.UUID;
+
+/** A database with a counter and without pawl's objects, and the cases for every SQL library. */
+final class Database implements AutoCloseable {
+    static final String INCREMENT = "UPDATE counter SET n = n + 1 WHERE id = 1";
+
+    private static final List<String> ODD_NAMES = List.of("it's", "a\\", "\"`;--",
+            "? $1 :a {fn x} $$", "é🔒\n", "A", "a", "a ", "x".repeat(512));
+
+    final HikariDataSource pool = new HikariDataSource();
+
+    private final String dialect;
+
+    /** Only {@link #increment} starts a transaction. */
+    interface Library {
+        void install() throws Exception;
+
+        void seal(Grant lock) throws Exception;
+
+        void fence(Grant lock) throws Exception;
+
+        /** Fences each lock, adds 1 to the first counter, and commits. */
+        void increment(List<Grant> locks) throws Exception;
+    }
+
+    Database(String dialect) throws SQLException {
+        this.dialect = dialect;
+        pool.setJdbcUrl(create(dialect));
+        pool.setMinimumIdle(0);
+        execute("DROP TABLE IF EXISTS pawl_fence");
+        execute("DROP TABLE IF EXISTS counter");
+        execute("CREATE TABLE counter (id int PRIMARY KEY, n int NOT NULL)");
+        execute("INSERT INTO counter VALUES (1, 0), (2, 0)");
+    }
+
+    private static String create(String dialect) throws SQLException {
+        String name = "db" + UUID.randomUUID().toString().replace("-", "");
+        if (dialect.equals("sqlite")) return "jdbc:sqlite:target/" + name;
+
+        if (dialect.equals("postgresql")) {
+            Services.execute("CREATE DATABASE " + name);
+            return jdbcUrl(URI.create(url(dialect)).resolve("/" + name).toString());
+        }
+
+        URI uri = URI.create(url("mysql"));
+        return "jdbc:mariadb://%s:%d%s?allowMultiQueries=true&user=%s".formatted(uri.getHost(),
+                uri.getPort(), uri.getPath(), uri.getUserInfo().replace(":", "&password="));
+    }
+
+    void execute(String sql) throws SQLException {
+        try (var db = pool.getConnection(); var statement = db.createStatement()) {
+            statement.execute(sql);
+        }
+    }
+
+    int total() throws SQLException {
+        try (var db = pool.getConnection(); var statement = db.createStatement()) {
+            var row = statement.executeQuery("SELECT sum(n) FROM counter");
+            row.next();
+            return row.getInt(1);
+        }
+    }
+
+    void check(Library library) throws Exception {
+        String name = uniqueName();
+        Grant older = formerHolder("redis", name);
+        Grant newer = formerHolder("redis", name);
+        Grant local = formerHolder("file", name);
+
+        assertThrows(UnsafeException.class, () -> library.increment(List.of(older)));
+        library.install();
+        library.increment(List.of(older));
+        library.install();
+        library.increment(List.of(newer));
+        library.increment(List.of(Grant.of(name, newer.token())));
+        assertEquals(3, total());
+
+        assertThrows(StaleTokenException.class, () -> library.increment(List.of(older)));
+        assertThrows(WrongLockException.class, () -> library.increment(List.of(local)));
+        var autocommit = assertThrows(IllegalArgumentException.class, () -> library.fence(newer));
+        assertTrue(autocommit.getMessage().startsWith("no transaction"), autocommit.getMessage());
+
+        // The tokens fall, so two names that shared a fence would be refused.
+        long token = newer.token();
+        for (String odd : ODD_NAMES) {
+            library.seal(Grant.of(odd, token));
+            Grant stale = Grant.of(odd, --token);
+            assertThrows(StaleTokenException.class, () -> library.increment(List.of(newer, stale)));
+        }
+        assertEquals(3, total());
+
+        if (!dialect.equals("postgresql")) return;
+
+        execute("SELECT pawl.protect('counter', '" + name + "')");
+        library.increment(List.of(newer));
+        var unfenced = assertThrows(Exception.class, () -> library.increment(List.of()));
+        assertThrows(BadTokenException.class, () -> Fences.throwIfRefused(unfenced));
+        assertEquals(4, total());
+    }
+
+    private static Grant formerHolder(String service, String name) throws InterruptedException {
+        try (var client = open(service); Held lock = client.acquire(name)) {
+            return lock;
+        }
+    }
+
+    @Override
+    public void close() {
+        pool.close();
+    }
+}
