@@ -194,6 +194,9 @@ struct call {
     int n_renewals;
     struct slot_scan *scan;
     bool queue;
+    /* If this time is ahead, the core repeats the acquire then, to see whether the service still
+     * replies. A request that waits on a connection must be able to get a reply at that time. */
+    int64_t check_at_ns;
     /* When the result stops being useful. A backend may plan with this time, but need not enforce
      * it. cancel_fd is valid only during the submission, in which a local backend does its work. */
     struct deadline deadline;

@@ -233,14 +233,8 @@ static void handle_busy(pawl_lock *lock, const struct call *call) {
         return;
     }
 
-    /* No notification arrives from a service that has fallen silent. Ask once more, just early
-     * enough to tell that from a timeout. A backend with a descriptor watches the service itself.
-     */
-    int64_t last_check_ns = attempt->wait_deadline_ns -
-                            rtt_timeout_ns(&lock->client->pool.rtt, UNRESPONSIVE_MS) * 5 / 4;
-    if (busy->wake_fd < 0 && now < last_check_ns)
-        attempt->retry_at_ns = min_i64(attempt->retry_at_ns, last_check_ns);
-
+    if (now < call->check_at_ns)
+        attempt->retry_at_ns = min_i64(attempt->retry_at_ns, call->check_at_ns);
     if (!call->queue && should_queue(lock)) attempt->retry_at_ns = now;
     attempt->must_poll = false;
     scheduler_set_watch(&lock->client->scheduler, &lock->extra->watch, WATCH_BACKEND,
@@ -334,6 +328,11 @@ static call_submit_fn *prepare_acquire(struct request *request, struct call *cal
     call->grant = &lock->grant;
     call->queue = lock->state == LOCK_PENDING && should_queue(lock) && subscribe(lock);
     lock->subscriber.notified = false;
+
+    /* No notification arrives from a service that has fallen silent. Ask once more, just early
+     * enough to tell that from a timeout. */
+    call->check_at_ns = attempt->wait_deadline_ns -
+                        rtt_timeout_ns(&lock->client->pool.rtt, UNRESPONSIVE_MS) * 5 / 4;
 
     /* A backend may enforce the deadline, of which a backlog can have left almost nothing. */
     if (discount_backlog(lock))

@@ -14,6 +14,7 @@ static struct {
     atomic_int degraded_events;
     atomic_int waiting_events;
     bool freeze_on_wait; /* Freeze the proxies when the client finds the lock busy. */
+    _Atomic int64_t waiting_at_ms;
 } observer;
 
 static void observe_event(const pawl_event *event, const char *name, void *data) {
@@ -22,6 +23,7 @@ static void observe_event(const pawl_event *event, const char *name, void *data)
     if (event->type == PAWL_EVENT_DEGRADED) atomic_fetch_add(&observer.degraded_events, 1);
     if (event->type != PAWL_EVENT_WAITING) return;
     if (observer.freeze_on_wait) network_freeze(true);
+    observer.waiting_at_ms = call_now_ms();
     atomic_fetch_add(&observer.waiting_events, 1);
 }
 
@@ -154,11 +156,33 @@ static void test_timeout_with_request_in_flight_reports_busy(void **state) {
     skip_unless(observer.waiting_events && on_time, "the machine was too slow to set up the case");
 }
 
+static void test_waiter_reports_a_service_that_freezes(void **state) {
+    struct suite *suite = *state;
+    pawl_error error = PAWL_ERROR_INIT;
+    pawl_client *direct = call_open(suite);
+    pawl_client *proxied = open_proxied(suite);
+    pawl_lock *held = call_acquire(direct, "away", AWAIT_MS);
+
+    observer.freeze_on_wait = true;
+    int64_t start = call_now_ms();
+    int code = acquire_and_release(proxied, 3500, &error);
+    network_freeze(false);
+    network_close(proxied);
+    call_release(held);
+    pawl_close(direct);
+
+    /* A freeze in the last second of the wait cannot be noticed. */
+    bool on_time = observer.waiting_events && observer.waiting_at_ms - start < 2000;
+    skip_unless(on_time, "the machine was too slow to set up the case");
+    if (code != PAWL_EUNREACHABLE) fail_msg("%d: %s", code, error.message);
+}
+
 const struct contract_case outage_cases[] = {
     CASE(test_acquire_waits_for_service_to_come_up, SERVERS),
     CASE(test_unreachable_error_names_every_server, SERVERS),
     CASE(test_outage_is_reported_to_every_caller, SERVERS),
     CASE(test_short_wait_acquires_a_free_lock, SERVERS),
     CASE(test_timeout_with_request_in_flight_reports_busy, SERVERS),
+    CASE(test_waiter_reports_a_service_that_freezes, SERVERS),
     {0},
 };

@@ -6,8 +6,6 @@
 #include <stdio.h>
 #include <string.h>
 
-#define MIN_GRACE_MS 1000 /* time allowed for the reply after a slice ends */
-
 static pg_reply_fn on_slice;
 
 static void clear_steps(struct pg_wait *wait) {
@@ -84,7 +82,7 @@ static void report_queued(struct backend_conn *conn) {
     busy->queued = true;
     busy->holder_deferred = !*busy->holder && wait->slices_sent <= 1;
     busy->wake_fd = PQsocket(conn->pq);
-    busy->retry_after_ms = clock_poll_ms(clock_now_ns(), wait->reply_deadline_ns);
+    busy->retry_after_ms = clock_poll_ms(clock_now_ns(), wait->slice_end_ns);
 
     wait->caller = NULL;
     pg_call_finish(conn, state, OP_REJECTED);
@@ -104,7 +102,11 @@ static void send_slice(struct backend_conn *conn, bool saw_reader) {
     static const int lengths_ms[] = {1000, 2000, 5000};
     struct pg_wait *wait = &conn->wait;
     bool shared = wait->caller->request->shared;
+    int64_t now = clock_now_ns();
+    int64_t check_at_ns = wait->caller->call->check_at_ns;
     int length_ms = lengths_ms[min_i64(wait->slices_sent, 2)];
+    if (now < check_at_ns && check_at_ns < clock_after_ms(now, length_ms))
+        length_ms = clock_poll_ms(now, check_at_ns);
     snprintf(wait->timeout_ms, sizeof wait->timeout_ms, "%d", length_ms);
 
     clear_steps(wait);
@@ -119,8 +121,7 @@ static void send_slice(struct backend_conn *conn, bool saw_reader) {
     if (shared) last = add_step(conn, SLICE_CHECK_GATE, STATEMENT_CHECK_GATE, NULL);
     last->on_reply = on_slice;
 
-    int64_t grace_ms = max_i64(conn->backend->ttl_ms / 2, MIN_GRACE_MS);
-    wait->reply_deadline_ns = clock_after_ms(clock_now_ns(), length_ms + grace_ms);
+    wait->slice_end_ns = clock_after_ms(now, length_ms);
     wait->slices_sent++;
     wait->in_slice = true;
     report_queued(conn);
@@ -192,10 +193,7 @@ void pg_wait_resume(struct backend_conn *conn, struct pg_call *state) {
     wait->caller = state;
     if (pg_pipeline_process(conn, NULL) != CONN_OK || !wait->in_slice || !wait->caller) return;
 
-    if (clock_now_ns() < wait->reply_deadline_ns)
-        report_queued(conn);
-    else
-        pg_explain_timeout(conn, state->call, &conn->failure);
+    if (clock_now_ns() < wait->slice_end_ns) report_queued(conn);
 }
 
 /* Only a wait on this connection needs cancelling. A closed connection has released its locks. */

@@ -12,6 +12,9 @@
  *     ...       the holder releases, and the server grants the lock to the slice
  *     acquire   reads the token and reports the grant
  *
+ * Once its slice is due to end, an acquire stays in flight until the reply arrives. The core thus
+ * notices a silent server in the same way as for any other call.
+ *
  * A slice that fails or is cancelled may still have acquired the lock. A wait that ends without a
  * grant therefore releases all advisory locks of the session, which is why it must have no
  * others.
@@ -41,14 +44,14 @@ struct pg_wait {
     struct pg_call *caller; /* the call in progress, or NULL */
     enum op_result outcome; /* of a wait that is ending without a grant */
     int slices_sent;
-    int64_t reply_deadline_ns;
+    int64_t slice_end_ns;
     char timeout_ms[16];
     struct pg_query steps[SLICE_STEP_COUNT];
 };
 
 void pg_wait_start(struct backend_conn *conn, struct pg_call *state);
 
-/* Continues the wait when the socket is readable or the reply to the slice is overdue. */
+/* Continues the wait when the socket is readable or the slice is due to end. */
 void pg_wait_resume(struct backend_conn *conn, struct pg_call *state);
 
 /* Implements lock_ops.cancel. */
