@@ -472,7 +472,8 @@ int pawl_once_period(pawl_client *client, int64_t period_ms, int64_t offset_ms, 
  *
  * Errors:
  *   PAWL_ESKIPPED      The start is more than a length ago, a later period has been committed, or
- *                      this host has committed the period for another start, 30 s or more apart.
+ *                      another start has committed this one. Starts count as the same if they are
+ *                      less than 30 s apart, or on different hosts less than half a length.
  *   PAWL_ELOST         The lock is not held.
  *   PAWL_EUNREACHABLE  The record could not be read.
  *   PAWL_EDENIED       Access is denied. A PostgreSQL role needs `pawl guard install --grant`.

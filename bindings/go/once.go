@@ -32,8 +32,8 @@ func PeriodOffset(offset time.Duration) Option {
 //
 // The length must be a whole number of seconds that divides 24 hours. Periods follow the local
 // clock; see pawl-run(1) and [PeriodOffset]. Once waits for at most one length, and then fails with
-// [ErrTimeout]. It fails with [ErrSkipped] if a later period is done, or if this host has used the
-// period for a call 30 s or more apart. Redlock fails with [ErrUnsupported].
+// [ErrTimeout]. It fails with [ErrSkipped] if a later period is done, or if another start of the
+// schedule has used this one. Redlock fails with [ErrUnsupported].
 func (c *Client) Once(
 	ctx context.Context, name string, length time.Duration, job Job, options ...Option,
 ) (ran bool, err error) {

@@ -160,6 +160,9 @@ enum period_verdict period_judge(const pawl_period *period, const char *host,
     if (period->now_ms < last->start_ms)
         return last->start_ms - clock_ms > period->length_ms ? PERIOD_FUTURE : PERIOD_OVERTAKEN;
 
-    bool same_start = llabs(period->now_ms - last->now_ms) < PERIOD_SAME_START_MS;
-    return same_start || strcmp(host, last->host) != 0 ? PERIOD_DONE : PERIOD_REPEATED;
+    int64_t apart_ms = llabs(period->now_ms - last->now_ms);
+    if (apart_ms < PERIOD_SAME_START_MS) return PERIOD_DONE;
+
+    bool is_other_host = strcmp(host, last->host) != 0;
+    return is_other_host && apart_ms < period->length_ms / 2 ? PERIOD_DONE : PERIOD_REPEATED;
 }

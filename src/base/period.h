@@ -5,8 +5,8 @@
  * periods if they are at least one length apart on that clock. A start belongs to the period in
  * which it happens, and expires one length later, when the next start replaces it. Each lock has
  * one record per length, which describes the last start that succeeded. A start runs if the record
- * is older than its period. It is done if the record has its period and comes from another host,
- * or from the same start. Any other start is skipped, which is an error.
+ * is older than its period. It is done if the record has its period and the same start of the
+ * schedule. Any other start is skipped, which is an error.
  *
  * For example, these periods begin in Berlin on the nights when the clock changes:
  *
@@ -24,8 +24,11 @@
 #include "pawl.h"
 #include <stdbool.h>
 
-/* Starts on one host count as the same start if they are closer than this, as those of several
- * workers are. Cron's starts are at least twice as far apart. */
+/* Two starts count as the same start of the schedule if they are closer than this, as those of
+ * several workers are. Cron's starts are at least twice as far apart.
+ *
+ * Different hosts can be up to half a length apart. Beyond that, a start is nearer to the next or
+ * the previous one of the schedule. The host name cannot tell, because each pod has a new one. */
 #define PERIOD_SAME_START_MS 30000
 
 /* Returns PAWL_EINVALID unless the arguments are as pawl_once_period requires, and the local time
@@ -47,7 +50,7 @@ enum period_verdict {
     PERIOD_DUE,
     PERIOD_DONE,
     PERIOD_EXPIRED,   /* the start has waited for longer than a period */
-    PERIOD_REPEATED,  /* another start on the same host has used the period */
+    PERIOD_REPEATED,  /* another start of the schedule has used the period */
     PERIOD_OVERTAKEN, /* the record has a later period */
     PERIOD_FUTURE     /* that period is more than a length ahead of the clock */
 };

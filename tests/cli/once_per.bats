@@ -77,10 +77,14 @@ at() {
     [ -z "$output" ]
 
     run -118 --separate-stderr at a 16:59:00 --once-per 1h --receipt receipt
-    assert_stderr_contains "this host has already run"
+    assert_stderr_contains "a has already run the job in this period"
     jq -e '.outcome == "skipped"' receipt
     run -0 at a 16:59:00 --once-per 1h -q -E 0
     [ -z "$output" ]
+
+    # Each pod of a CronJob has a new host name.
+    run -118 --separate-stderr at pod 16:59:00 --once-per 1h
+    assert_stderr_contains "a has already run the job in this period"
 
     run -118 --separate-stderr at b 15:59:00 --once-per 1h
     assert_stderr_contains "later period"

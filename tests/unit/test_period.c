@@ -83,11 +83,17 @@ static void test_only_the_run_of_another_host_or_of_the_same_start_is_done(void 
         const char *host;
         enum period_verdict verdict;
     } rows[] = {
-        {5 * SECOND_MS, 0, "a", PERIOD_DONE},  {MINUTE_MS, 0, "a", PERIOD_REPEATED},
-        {-MINUTE_MS, 0, "a", PERIOD_REPEATED}, {MINUTE_MS, 2 * HOUR_MS, "b", PERIOD_DONE},
-        {HOUR_MS, HOUR_MS, "a", PERIOD_DUE},   {HOUR_MS, HOUR_MS + 1, "a", PERIOD_EXPIRED},
-        {-HOUR_MS, 0, "b", PERIOD_OVERTAKEN},  {-5 * HOUR_MS, 5 * HOUR_MS, "b", PERIOD_OVERTAKEN},
+        {5 * SECOND_MS, 0, "a", PERIOD_DONE},
+        {MINUTE_MS, 0, "a", PERIOD_REPEATED},
+        {-MINUTE_MS, 0, "a", PERIOD_REPEATED},
+        {MINUTE_MS, 2 * HOUR_MS, "b", PERIOD_DONE},
+        {HOUR_MS, HOUR_MS, "a", PERIOD_DUE},
+        {HOUR_MS, HOUR_MS + 1, "a", PERIOD_EXPIRED},
+        {-HOUR_MS, 0, "b", PERIOD_OVERTAKEN},
+        {-5 * HOUR_MS, 5 * HOUR_MS, "b", PERIOD_OVERTAKEN},
         {-5 * HOUR_MS, 0, "b", PERIOD_FUTURE},
+        {29 * MINUTE_MS, 0, "b", PERIOD_DONE},
+        {49 * MINUTE_MS, 0, "b", PERIOD_REPEATED},
     };
     struct period_record last = {NEW_YEAR_MS, NEW_YEAR_MS + HOUR_MS, NEW_YEAR_MS + 10 * MINUTE_MS,
                                  "a"};

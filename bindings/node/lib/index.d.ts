@@ -163,8 +163,8 @@ export class Client implements AsyncDisposable {
    * `ifAvailable` finds the lock busy. If `callback` fails or crashes, the next caller repeats it.
    * If this call rejects after `callback` has succeeded, the period may have been recorded.
    * @throws {TimeoutError} The lock stayed busy for `timeout` or for one period.
-   * @throws {SkippedError} A later period is done, or this host has used the period for a call
-   *   30 s or more apart.
+   * @throws {SkippedError} A later period is done, or another start of the schedule has used this
+   *   one; see pawl-run(1).
    * @throws {UnsupportedError} The backend is Redlock or `mem:`.
    */
   once<T>(

@@ -88,8 +88,8 @@ class Client(BaseClient):
 
         Raises:
             Timeout: The lock stayed busy for `timeout` or for one period.
-            Skipped: A later period is done, or this host has used the period for a call 30 s or
-                more apart.
+            Skipped: A later period is done, or another start of the schedule has used this one;
+                see pawl-run(1).
             Unsupported: The backend is Redlock or mem:, or has no tokens.
         """
         _refuse_generator(job)

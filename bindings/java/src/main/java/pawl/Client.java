@@ -153,8 +153,8 @@ public final class Client implements AutoCloseable {
      * @param offset whole seconds by which the periods begin later; if it is negative, this call
      *     counts as that much later instead
      * @return whether the job ran
-     * @throws SkippedException if a later period is done, or if this host has used the period for
-     *     a call 30 s or more apart
+     * @throws SkippedException if a later period is done, or if another start of the schedule has
+     *     used this one; see pawl-run(1)
      */
     public <E extends Exception> boolean runOnce(
             String name, Duration period, Duration offset, LockOptions options, Job<E> job)
