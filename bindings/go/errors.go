@@ -14,8 +14,8 @@ type Code int
 // Errors of clients, locks and guards.
 const (
 	ErrBusy        Code = C.PAWL_EBUSY        // TryLock found the lock held
-	ErrTimeout     Code = C.PAWL_ETIMEOUT     // a deadline passed
-	ErrCanceled    Code = C.PAWL_ECANCELLED   // the context was cancelled
+	ErrTimeout     Code = C.PAWL_ETIMEOUT     // the lock stayed held until the deadline
+	ErrCanceled    Code = C.PAWL_ECANCELLED   // the context was cancelled, or had already expired
 	ErrLost        Code = C.PAWL_ELOST        // the lock expired or was revoked
 	ErrUnreachable Code = C.PAWL_EUNREACHABLE // the service is down or too slow
 	ErrDenied      Code = C.PAWL_EDENIED      // the service or file system denies access
@@ -69,11 +69,15 @@ func newError(code Code, message string) error {
 
 // contextError describes a context that is done. It matches both ctx.Err and the context's cause.
 func contextError(ctx context.Context) error {
-	code := ErrCanceled
-	if ctx.Err() == context.DeadlineExceeded {
-		code = ErrTimeout
-	}
-
 	cause := context.Cause(ctx)
-	return &Error{code, "stopped waiting: " + cause.Error(), errors.Join(ctx.Err(), cause)}
+	return &Error{ErrCanceled, "stopped waiting: " + cause.Error(), errors.Join(ctx.Err(), cause)}
+}
+
+// noReplyError describes a context that ended while the service owed a reply.
+func noReplyError(ctx context.Context) error {
+	if ctx.Err() != context.DeadlineExceeded {
+		return contextError(ctx)
+	}
+	return &Error{ErrUnreachable, "the service did not reply before the deadline",
+		errors.Join(ctx.Err(), context.Cause(ctx))}
 }

@@ -142,7 +142,7 @@ func (limit threadLimit) run(ctx context.Context, function func() error) error {
 	select {
 	case limit <- struct{}{}:
 	case <-ctx.Done():
-		return contextError(ctx)
+		return noReplyError(ctx)
 	}
 
 	result := make(chan error, 1)
@@ -155,6 +155,6 @@ func (limit threadLimit) run(ctx context.Context, function func() error) error {
 	case err := <-result:
 		return noteDeadline(ctx, err)
 	case <-ctx.Done():
-		return contextError(ctx)
+		return noReplyError(ctx)
 	}
 }

@@ -171,10 +171,19 @@ func TestSilentServerIsNotATimeout(t *testing.T) {
 	locks := open(t, "redis://"+listener.Addr().String())
 
 	const timeout = 50 * time.Millisecond
-	expect(t, locks.Connect(within(t, timeout)), context.DeadlineExceeded)
-	err := errorOf(locks.Lock(within(t, timeout), "a"))
-	expect(t, err, context.DeadlineExceeded)
-	expect(t, err, pawl.ErrUnreachable)
+	guard := must(pawl.OpenGuard("redis://" + listener.Addr().String()))
+	defer guard.Close()
+
+	for _, err := range []error{
+		locks.Connect(within(t, timeout)),
+		errorOf(locks.Inspect(within(t, timeout), "a")),
+		errorOf(guard.Get(within(t, timeout), "a")),
+		errorOf(locks.Lock(within(t, timeout), "a")),
+	} {
+		expect(t, err, context.DeadlineExceeded)
+		expect(t, err, pawl.ErrUnreachable)
+	}
+	expect(t, errorOf(locks.Lock(within(t, 0), "a")), pawl.ErrCanceled)
 
 	cancelled, cancel := context.WithCancel(ctx)
 	time.AfterFunc(timeout, cancel)
