@@ -34,7 +34,8 @@ void pool_submit(struct pool *pool, struct request *request) {
     else
         list_append(&queue->requests, request, link);
 
-    /* Only a new request moves this time, so a slow connect is not repeated for the same one. */
+    /* This request avoids connections that are already silent. The limit is fixed here and not at
+     * dispatch, or a request that waits for a slow connect would give that up and start another. */
     if (route_lane(request->class) == LANE_LOCKS && !pool->service->caps.local)
         pool->routes.silent_before_ns[LANE_LOCKS] =
             clock_now_ns() - rtt_timeout_ns(&pool->rtt, SILENT_MS);

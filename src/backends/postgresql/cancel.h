@@ -22,6 +22,7 @@ int pg_cancel_fd(const struct pg_cancel *cancel);
 
 bool pg_cancel_is_done(const struct pg_cancel *cancel);
 
-/* A request in progress continues. `cancel` may be NULL. */
+/* Does not wait for the thread, which may still deliver the request and then frees its own state.
+ * `cancel` may be NULL. */
 void pg_cancel_free(struct pg_cancel *cancel);
 #endif
