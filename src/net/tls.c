@@ -16,7 +16,6 @@ struct tls {
     SSL *ssl;
     BIO_METHOD *method;
     int alert; /* the number of the alert that the server sent, or 0 */
-    const char *alpn;
     const char *service;
     const char *plaintext_hint;
     char host[256]; /* the name that the server's certificate must contain */
@@ -163,17 +162,6 @@ static enum op_result offer_alpn(struct tls *tls, const char *alpn, const char *
     return fail_with_ssl_error(node, PAWL_EINTERNAL, "cannot set the ALPN protocol", error);
 }
 
-static enum op_result check_alpn(struct tls *tls, pawl_error *error) {
-    const unsigned char *chosen;
-    unsigned length;
-    SSL_get0_alpn_selected(tls->ssl, &chosen, &length);
-    if (length == strlen(tls->alpn) && memcmp(chosen, tls->alpn, length) == 0) return OP_OK;
-    error_set(error, PAWL_EUNREACHABLE, tls->node,
-              "%s: the TLS server does not support the protocol '%s'; check that it is %s",
-              tls->node, tls->alpn, tls->service);
-    return OP_FAILED;
-}
-
 /* Returns the poll events that OpenSSL needs. After a failure, it returns 0 and sets errno, which
  * is 0 if the server closed the connection. */
 static int events_to_wait_for(struct tls *tls, int result) {
@@ -205,7 +193,7 @@ static void record_alert(struct tls *tls) {
 enum op_result tls_handshake(struct tls *tls, int *ret_events, pawl_error *error) {
     ERR_clear_error();
     int result = SSL_do_handshake(tls->ssl);
-    if (result == 1) return tls->alpn ? check_alpn(tls, error) : OP_OK;
+    if (result == 1) return OP_OK;
 
     *ret_events = events_to_wait_for(tls, result);
     if (*ret_events) return OP_REJECTED;
@@ -251,14 +239,13 @@ enum op_result tls_open(int fd, const struct tls_options *options, const char *h
     if (!tls) return fail_with_ssl_error(node, PAWL_EINTERNAL, "out of memory", error);
 
     tls->fd = fd;
-    tls->alpn = options->alpn;
     tls->service = options->service;
     tls->plaintext_hint = options->plaintext_hint;
     snprintf(tls->host, sizeof tls->host, "%s", options->server_name ? options->server_name : host);
     snprintf(tls->node, sizeof tls->node, "%s", node);
     enum op_result result = create_context(tls, options, node, error);
     if (result == OP_OK) result = create_ssl(tls, tls->host, node, error);
-    if (result == OP_OK && tls->alpn) result = offer_alpn(tls, tls->alpn, node, error);
+    if (result == OP_OK && options->alpn) result = offer_alpn(tls, options->alpn, node, error);
     if (result == OP_OK)
         *ret = tls;
     else

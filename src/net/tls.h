@@ -10,7 +10,7 @@ struct tls_options {
     char *cert;        /* an optional client certificate */
     char *key;         /* If NULL, the key is read from the certificate file. */
     char *server_name; /* the name to verify, or NULL for the host name */
-    const char *alpn;  /* the required application protocol, such as "h2", or NULL */
+    const char *alpn;  /* a protocol to offer, such as "h2", or NULL; a TLS tunnel may ignore it */
 
     /* Error messages name the expected service and its URL scheme without TLS. */
     const char *service;

@@ -97,7 +97,7 @@ check_errors() {
     expect_error "etcds://$redis?cacert=ca.crt" "the TLS handshake timed out; check that the server is etcd" "or use etcd://"
     expect_error "etcds://$postgresql?cacert=ca.crt" "the TLS handshake failed: the server closed the connection; check that the server is etcd with TLS enabled,"
     expect_error "etcds://$http_server?cacert=ca.crt" "the TLS handshake failed: the reply is not TLS; check that the server is etcd"
-    expect_error "etcds://$tls_server?cacert=ca.crt" "does not support the protocol 'h2'; check that it is etcd"
+    expect_error "etcds://$tls_server?cacert=ca.crt" "the server appears to be Redis; use redis://"
     check_errors
 }
 
