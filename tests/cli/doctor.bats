@@ -198,6 +198,28 @@ start_redis() {
     assert_doctor_fails 120 "redis: a cluster without slots" "has no slots" "redis://127.0.0.1:$port"
 }
 
+@test "redis: a load balancer in front of independent servers is reported" {
+    need_redis
+    start_redis
+    balancer=$(free_port)
+    python3 -c '
+import itertools, select, socket, sys, threading
+def forward(client, server):
+    with client, server:
+        while True:
+            source = select.select([client, server], [], [])[0][0]
+            if not (data := source.recv(65536)): return
+            (server if source is client else client).sendall(data)
+listener = socket.create_server(("127.0.0.1", int(sys.argv[1])))
+for port in itertools.cycle(sys.argv[2:]):
+    ends = listener.accept()[0], socket.create_connection(("127.0.0.1", port))
+    threading.Thread(target=forward, args=ends).start()' "$balancer" "$port" "$PAWL_TEST_REDIS_PORT" 3>&- &
+    pids+=($!)
+    wait_until 30 redis-cli -p "$balancer" PING
+    assert_doctor_finds "redis: a load balancer with two primaries" "+R20 unsafe" "redis://127.0.0.1:$balancer"
+    run -2 pawl doctor --for efficiency "redis://127.0.0.1:$balancer"
+}
+
 @test "redis: a server that is still loading its data is reported" {
     need_redis
     start_redis --rdbcompression no --appendonly no

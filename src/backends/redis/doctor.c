@@ -14,6 +14,7 @@
 #include <string.h>
 
 enum {
+    BALANCER_PROBES = 4,
     MIN_SENTINELS = 3,
     MAX_SENTINELS = 32,
     SENTINEL_ID_SIZE = 48,
@@ -243,6 +244,26 @@ static void report_proxy(const struct doctor *doctor) {
         "and run pawl doctor on each server");
 }
 
+/* No single connection shows that a load balancer has several servers behind it. */
+static void check_single_server(const struct doctor *doctor, struct deadline deadline) {
+    const char *run_id = doctor->node->link.handshake.run_id;
+    if (doctor->conn->clustered || doctor->conn->config->master || !*run_id) return;
+
+    bool same = true;
+    for (int i = 0; i < BALANCER_PROBES && same; i++) {
+        struct backend_conn *other;
+        if (redis_connect(doctor->conn->backend, deadline, &other, NULL) != OP_OK) return;
+        same = strcmp(other->node->link.handshake.run_id, run_id) == 0;
+        redis_disconnect(other, CLOSE_NORMAL);
+    }
+    if (same) return;
+
+    resp_doctor_report(&doctor->server, "R20", PAWL_CHECK_UNSAFE, "address",
+                       "connections to it reach different primaries",
+                       "each of them can grant the same lock",
+                       "let the address lead to one primary, or name the servers in redlock://");
+}
+
 enum op_result redis_check_node(struct backend_conn *conn, struct redis_node *node,
                                 doctor_report_fn *callback, void *data, struct deadline deadline,
                                 pawl_error *error) {
@@ -271,6 +292,7 @@ enum op_result redis_check_node(struct backend_conn *conn, struct redis_node *no
         return OP_OK;
     }
 
+    check_single_server(&doctor, deadline);
     result = check_appendfsync(&doctor, deadline, error);
     return result == OP_OK ? check_permissions(&doctor, deadline, error) : result;
 }
