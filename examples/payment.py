@@ -17,7 +17,7 @@ import pawl
 def withdraw(db: psycopg.Connection, lock: pawl.Lock, account: int, amount: int) -> int:
     # Fence the read too, so that an earlier holder cannot write after it.
     with db.transaction():
-        pawl.postgres.guard(db, f"accounts:{account}", lock)
+        pawl.fence(db, lock)
         row = db.execute("SELECT balance FROM accounts WHERE id = %s", [account]).fetchone()
     if row is None or row[0] < amount:
         sys.exit("declined: insufficient funds")
@@ -26,7 +26,7 @@ def withdraw(db: psycopg.Connection, lock: pawl.Lock, account: int, amount: int)
     balance = int(row[0]) - amount
 
     with db.transaction():
-        pawl.postgres.guard(db, f"accounts:{account}", lock)
+        pawl.fence(db, lock)
         db.execute("UPDATE accounts SET balance = %s WHERE id = %s", [balance, account])
     return balance
 
@@ -39,7 +39,7 @@ def main(lock_url: str, database_url: str, account: int, amount: int) -> None:
         except (pawl.Timeout, pawl.StaleToken) as error:
             sys.exit(f"not paid, try again: {error}")
         except pawl.LockLost:
-            pass  # The guard accepted the write, so the payment is valid.
+            pass  # The fence accepted the write, so the payment is valid.
 
 
 if __name__ == "__main__":

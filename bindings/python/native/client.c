@@ -123,7 +123,17 @@ static PyObject *once_period(PyObject *module, PyObject *args) {
     return Py_BuildValue("sy#", period.id, (const char *)&period, (Py_ssize_t)sizeof period);
 }
 
+static PyObject *scheme(PyObject *module, PyObject *handle) {
+    pawl_client *client;
+    if (!to_client(handle, &client)) return NULL;
+
+    pawl_backend_info info = PAWL_BACKEND_INFO_INIT;
+    pawl_guarantees(client, &info);
+    return from_text(info.scheme);
+}
+
 PyMethodDef client_functions[] = {
+    {"scheme", scheme, METH_O, NULL},
     {"open", client_open, METH_VARARGS, NULL},
     {"connect", client_connect, METH_O, NULL},
     {"shutdown", client_shutdown, METH_O, NULL},

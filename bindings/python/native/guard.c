@@ -10,8 +10,8 @@ static int to_guard(PyObject *object, pawl_guard **ret) {
 
 static int to_write(PyObject *object, pawl_guard_write *ret) {
     *ret = (pawl_guard_write)PAWL_GUARD_WRITE_INIT;
-    return PyArg_ParseTuple(object, "O&O&L", to_text, &ret->resource, to_text, &ret->lock,
-                            &ret->token);
+    return PyArg_ParseTuple(object, "O&O&LO&", to_text, &ret->resource, to_text, &ret->lock,
+                            &ret->token, to_optional_text, &ret->service);
 }
 
 static void drop_guard(PyObject *capsule) {

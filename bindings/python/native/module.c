@@ -48,11 +48,6 @@ int to_optional_text(PyObject *object, const char **ret) {
     return object == Py_None || to_text(object, ret);
 }
 
-static PyObject *check_text(PyObject *module, PyObject *object) {
-    const char *text;
-    return to_text(object, &text) ? Py_NewRef(object) : NULL;
-}
-
 static PyObject *metrics(PyObject *module, PyObject *unused) {
     for (size_t size = 65536;; size *= 2) {
         char *text = PyMem_Malloc(size);
@@ -69,7 +64,6 @@ static PyObject *metrics(PyObject *module, PyObject *unused) {
 }
 
 static PyMethodDef functions[] = {
-    {"check_text", check_text, METH_O, NULL},
     {"metrics", metrics, METH_NOARGS, NULL},
     {0},
 };
@@ -91,6 +85,7 @@ PyMODINIT_FUNC PyInit__native(void) {
     if (PyModule_AddFunctions(module, client_functions) ||
         PyModule_AddFunctions(module, lock_functions) ||
         PyModule_AddFunctions(module, guard_functions) ||
+        PyModule_AddFunctions(module, fence_functions) ||
         PyModule_AddStringConstant(module, "VERSION", pawl_version()) ||
         PyModule_AddIntConstant(module, "LOST", PAWL_EVENT_LOST) ||
         PyModule_AddIntConstant(module, "CLOSED", PAWL_EVENT_CLOSED))

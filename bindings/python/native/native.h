@@ -22,6 +22,7 @@
 extern PyMethodDef client_functions[];
 extern PyMethodDef lock_functions[];
 extern PyMethodDef guard_functions[];
+extern PyMethodDef fence_functions[];
 
 /* Raises the exception for a PAWL_E* or PAWL_G* code, and returns NULL. */
 PyObject *raise_error(int code, const char *message);

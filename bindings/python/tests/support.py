@@ -6,10 +6,14 @@ import sys
 import textwrap
 import time
 from contextlib import contextmanager
+from pathlib import Path
 
 DEADLINE = 60
 REDIS = os.environ["PAWL_TEST_REDIS"]
 POSTGRESQL = os.environ["PAWL_TEST_POSTGRESQL"]
+MYSQL = os.environ["PAWL_TEST_MYSQL"]
+ROOT = Path(__file__).resolve().parents[3]
+README = (ROOT / "bindings/python/README.md").read_text()
 
 
 def wait_until(condition):

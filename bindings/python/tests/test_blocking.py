@@ -170,6 +170,12 @@ def test_once_repeats_only_a_failed_job(url, name, at_noon):
             client.once(name, 1, print)
 
 
+def test_once_skips_a_period_after_a_later_one(client, name, at_noon):
+    assert client.once(name, 24 * 3600, lambda lock, period: None, offset=-18 * 3600)
+    with pytest.raises(pawl.Skipped, match="later period"):
+        client.once(name, 24 * 3600, lambda lock, period: 1 / 0)
+
+
 def test_inspection_and_metrics_show_a_holder(client, name):
     with client.lock(name, label="backup") as lock:
         (holder,) = client.inspect(name)

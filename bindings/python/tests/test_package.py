@@ -1,17 +1,16 @@
 import importlib.metadata
 import importlib.resources
 import re
+import sqlite3
 import subprocess
 import sys
-from pathlib import Path
 
 import psycopg
 import pytest
-from support import DEADLINE, POSTGRESQL, REDIS, run_python
+import redis
+from support import DEADLINE, POSTGRESQL, README, REDIS, ROOT, run_python
 
 import pawl
-
-ROOT = Path(__file__).resolve().parents[3]
 
 
 @pytest.fixture
@@ -37,14 +36,20 @@ def test_the_extension_contains_libpawl_and_exports_only_its_entry_point():
     assert examine("nm", "--dynamic", "--defined-only", "-j").split() == ["PyInit__native"]
 
 
-def test_the_readme_runs(balances):
-    readme = (ROOT / "bindings/python/README.md").read_text()
-    source = "".join(re.findall(r"```python\n(.*?)```", readme, re.DOTALL))
-    source = source.replace("redis://localhost", REDIS)
-    source = source.replace("postgresql://localhost/shop", POSTGRESQL)
+def test_the_readme_runs(tmp_path, monkeypatch):
+    # A block that starts with a file name belongs to test_django.py.
+    source = "".join(re.findall(r"```python\n(?!#)(.*?)```", README, re.DOTALL))
+    source = source.replace("redis://localhost", REDIS).replace('("file:")', '("file:.")')
+    monkeypatch.chdir(tmp_path)
 
     assert run_python(source).count("token") == 2
-    assert balances() == {7: 90, 8: 90}
+    assert sqlite3.connect("shop.db").execute("SELECT item FROM orders").fetchall() == [("tea",)]
+    assert redis.from_url(REDIS).get("{stock}:tea") == b"9"
+
+
+def test_the_package_imports_no_client_library():
+    libraries = {"asyncpg", "django", "psycopg", "psycopg2", "pymysql", "redis", "sqlalchemy"}
+    assert libraries.isdisjoint(run_python("print(*sys.modules)").split())
 
 
 def test_concurrent_payments_do_not_overdraw_an_account(balances):

@@ -9,7 +9,7 @@ import pawl
 
 def increment(db, lock):
     with db.transaction():
-        pawl.postgres.guard(db, "balance", lock)
+        pawl.fence(db, lock)
         (amount,) = db.execute("SELECT amount FROM balance").fetchone()
 
     print("read", lock.token, flush=True)
@@ -17,7 +17,7 @@ def increment(db, lock):
         sys.exit()
 
     with db.transaction():
-        pawl.postgres.guard(db, "balance", lock)
+        pawl.fence(db, lock)
         db.execute("UPDATE balance SET amount = %s", [amount + 1])
         db.execute("INSERT INTO ledger (token, language) VALUES (%s, 'python')", [lock.token])
 

@@ -3,10 +3,10 @@
     with pawl.Client("redis://cache").lock("report") as lock:
         print(lock.token)
 
-Start with `Client` or `AsyncClient`. `pawl.postgres` and `Guard` reject the writes of a holder that
-has lost its lock. All durations are seconds or `datetime.timedelta` values.
+Start with `Client` or `AsyncClient`. `fence`, `fenced_eval` and `Guard` reject the writes of a
+holder that has lost its lock. All durations are seconds or `datetime.timedelta` values.
 """
-from . import _native, postgres
+from . import _native
 from ._asyncio import AsyncClient, AsyncLock
 from ._blocking import Client, Lock
 from ._errors import (
@@ -27,11 +27,26 @@ from ._errors import (
     Unsupported,
     WrongLock,
 )
+from ._fence import (
+    classify,
+    fence,
+    fence_async,
+    fenced_eval,
+    fenced_eval_async,
+    install,
+    install_async,
+    install_sql,
+    refusals,
+    seal,
+    seal_async,
+)
 from ._guard import Guard, Record
+from ._libraries import Adapter
 from ._types import Entry, Fence, Grant, LockOptions
 
 __version__ = _native.VERSION.split()[0]
 __all__ = [
+    "Adapter",
     "AsyncClient",
     "AsyncLock",
     "BadToken",
@@ -58,8 +73,18 @@ __all__ = [
     "Unsafe",
     "Unsupported",
     "WrongLock",
+    "classify",
+    "fence",
+    "fence_async",
+    "fenced_eval",
+    "fenced_eval_async",
+    "install",
+    "install_async",
+    "install_sql",
     "metrics",
-    "postgres",
+    "refusals",
+    "seal",
+    "seal_async",
 ]
 
 

@@ -18,6 +18,7 @@ from ._types import (
     FOREVER,
     Duration,
     Entry,
+    Fence,
     Grant,
     LockOptions,
     OnLost,
@@ -85,6 +86,7 @@ class BaseClient:
 
     def _open(self) -> None:
         self._handle = _native.open(*self._settings)
+        self._service = _native.scheme(self._handle)
         self._finalize = weakref.finalize(self, _native.shutdown, self._handle)
         self._finalize.atexit = False  # too early; see common/exit.h
         _open_clients.add(self)
@@ -144,7 +146,8 @@ class BaseLock:
     @property
     def grants(self) -> list[Grant]:
         """Each name with its token, in the order of the request."""
-        return [Grant(*fields) for fields in _native.grants(self._handle)]
+        service = self._client._service
+        return [Grant(name, token, service) for name, token in _native.grants(self._handle)]
 
     @property
     def slot(self) -> int:
@@ -201,6 +204,14 @@ class OpenBlocks(Generic[T]):
             if entered_by == owner or len(origins) == 1:
                 return block
         raise RuntimeError("this thread or task has not entered the lock")
+
+
+def grants_of(lock: Fence) -> list[Grant]:
+    if isinstance(lock, BaseLock):
+        return lock.grants
+    if isinstance(lock, Grant):
+        return [lock]
+    return [Grant(lock.name, lock.token)]
 
 
 def check_on_lost(on_lost: OnLost) -> None:

@@ -50,19 +50,19 @@ class Skipped(Error):
 
 
 class Refused(Error):
-    """A guard refused a write. Nothing was changed."""
+    """A fence or guard refused a write."""
 
 
 class StaleToken(Refused):
-    """A later holder has written or sealed the resource, or its rule forbids a repeat."""
+    """A later holder has raised the fence, or the rule of a guarded resource forbids a repeat."""
 
 
 class WrongLock(Refused):
-    """The resource is bound to a different lock."""
+    """The resource is bound to another lock, or a server's lock has raised a local lock's fence."""
 
 
 class BadToken(Refused):
-    """The token is missing, out of range or too far ahead."""
+    """The token is out of range or too far ahead, or a protected table was written unfenced."""
 
 
 # The stable codes of pawl.h and pawl_guard.h.

@@ -7,6 +7,7 @@ from contextlib import AbstractContextManager, contextmanager
 from typing import Any, NamedTuple, Self
 
 from . import _native
+from ._base import grants_of
 from ._errors import ClientClosed
 from ._types import Duration, Fence, absolute_url, to_ms
 
@@ -56,7 +57,7 @@ class Guard:
     def seal(self, resource: str, lock: Fence) -> None:
         """Refuse earlier holders from now on. Call this before reading data to update it."""
         with self._borrow() as handle:
-            _native.guard_seal(handle, (resource, lock.name, lock.token))
+            _native.guard_seal(handle, (resource, *grants_of(lock)[0]))
 
     def get(self, resource: str) -> Record | None:
         """Return the resource, or None if it has never been written or sealed."""
@@ -67,7 +68,7 @@ class Guard:
     def put(self, resource: str, lock: Fence, data: bytes) -> None:
         """Check the token and replace the resource's data, atomically."""
         with self._borrow() as handle:
-            _native.guard_put(handle, (resource, lock.name, lock.token), data)
+            _native.guard_put(handle, (resource, *grants_of(lock)[0]), data)
 
     def enter(self, resource: str, lock: Fence) -> AbstractContextManager[None]:
         """Check the token, and block other writers while a `with` block changes external data.
@@ -82,7 +83,7 @@ class Guard:
         pid = os.getpid()
         with self._borrow() as handle:
             try:
-                _native.guard_enter(handle, (resource, lock.name, lock.token))
+                _native.guard_enter(handle, (resource, *grants_of(lock)[0]))
                 yield
             finally:
                 if os.getpid() == pid:

@@ -40,7 +40,7 @@ class LockOptions(TypedDict, total=False):
 
 
 class Fence(Protocol):
-    """The name and token that a guard checks: a `Lock`, an `AsyncLock` or a `Grant`."""
+    """The name and token that a store checks: a `Lock`, an `AsyncLock` or a `Grant`."""
 
     @property
     def name(self) -> str: ...
@@ -50,10 +50,16 @@ class Fence(Protocol):
 
 
 class Grant(NamedTuple):
-    """A lock name and its fencing token. Unlike a lock, it can be sent to another process."""
+    """A lock name and its fencing token. Unlike a lock, it can be sent to another process.
+
+    Attributes:
+        service: The scheme of the lock's URL, if known. A fence that a server's lock has raised
+            refuses the tokens of "file" and "mem".
+    """
 
     name: str
     token: int
+    service: str | None = None
 
 
 class Entry(NamedTuple):

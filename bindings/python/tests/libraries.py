@@ -1,0 +1,221 @@
+"""Opens each SQL library on each dialect, and runs its line from the README."""
+import ast
+import asyncio
+import inspect
+import re
+import sqlite3
+import uuid
+from contextlib import ExitStack, closing, contextmanager
+from functools import partial
+from types import SimpleNamespace
+
+import asyncpg
+import django.conf
+import django.db.transaction
+import psycopg
+import psycopg2.extras
+import pymysql
+import sqlalchemy
+from sqlalchemy import orm
+from sqlalchemy.ext import asyncio as aio
+from support import MYSQL, POSTGRESQL, README
+
+import pawl
+
+pymysql.install_as_MySQLdb()
+django.conf.settings.configure()
+django.setup()
+
+
+class Database:
+    """An empty database, with a connection of its own for preparing and checking data."""
+
+    def __init__(self, dialect, directory):
+        self.dialect = dialect
+        name = f"test_{uuid.uuid4().hex}"
+        if dialect == "sqlite":
+            self.url = sqlalchemy.make_url(f"sqlite:///{directory}/{name}")
+            return
+
+        self.url = sqlalchemy.make_url(POSTGRESQL if dialect == "postgresql" else MYSQL)
+        self.query(f"CREATE DATABASE {name}")
+        self.url = self.url.set(database=name)
+
+    def __str__(self):
+        return self.url.render_as_string(hide_password=False)
+
+    def engine(self, driver=None, autocommit=False, create=sqlalchemy.create_engine):
+        url = self.url.set(drivername=f"{self.dialect}+{driver or DRIVERS[self.dialect]}")
+        options = {"isolation_level": "AUTOCOMMIT"} if autocommit else {}
+        return create(url, poolclass=sqlalchemy.NullPool, **options)
+
+    def query(self, sql):
+        with self.engine(autocommit=True).connect() as connection:
+            result = connection.execute(sqlalchemy.text(sql))
+            return result.scalars().all() if result.returns_rows else None
+
+    def django_settings(self):
+        url = self.url
+        return {
+            "ENGINE": "django.db.backends." + self.dialect.replace("sqlite", "sqlite3"),
+            "NAME": url.database,
+            "USER": url.username or "",
+            "PASSWORD": url.password or "",
+            "HOST": url.host or "",
+            "PORT": url.port or "",
+        }
+
+
+DRIVERS = {"postgresql": "psycopg", "mysql": "pymysql", "sqlite": "pysqlite"}
+ALL = tuple(DRIVERS)
+
+_loop = asyncio.new_event_loop()
+
+
+def finish(result):
+    """Return the result of a blocking or asynchronous call."""
+    return _loop.run_until_complete(result) if inspect.isawaitable(result) else result
+
+
+# Each of these functions returns a connection, and registers its clean-up with `stack`.
+
+
+def open_psycopg(stack, database, autocommit, kind=psycopg.Connection):
+    rows = psycopg.rows.class_row(SimpleNamespace)
+    db = finish(kind.connect(str(database), autocommit=autocommit, row_factory=rows))
+    return closed_by(stack, db)
+
+
+def open_async_psycopg(stack, database, autocommit):
+    return open_psycopg(stack, database, autocommit, psycopg.AsyncConnection)
+
+
+def open_psycopg2(stack, database, autocommit):
+    db = psycopg2.connect(str(database), cursor_factory=psycopg2.extras.RealDictCursor)
+    db.autocommit = autocommit
+    return closed_by(stack, db)
+
+
+def open_asyncpg(stack, database, autocommit):
+    return closed_by(stack, finish(asyncpg.connect(str(database))))
+
+
+def open_asyncpg_pool(stack, database, autocommit):
+    pool = finish(asyncpg.create_pool(str(database), min_size=1, loop=_loop))
+    db = finish(closed_by(stack, pool).acquire())
+    stack.callback(lambda: finish(pool.release(db)))
+    return db
+
+
+def open_pymysql(stack, database, autocommit):
+    address = database.url.translate_connect_args(username="user")
+    return closed_by(stack, pymysql.connect(**address, autocommit=autocommit))
+
+
+def open_sqlite3(stack, database, autocommit):
+    level = None if autocommit else ""
+    return closed_by(stack, sqlite3.connect(database.url.database, isolation_level=level))
+
+
+def open_django(stack, database, autocommit):
+    handler = django.db.ConnectionHandler({"default": database.django_settings()})
+    django.db.connections["default"] = closed_by(stack, handler["default"])
+    return django.db.connection
+
+
+def open_core(stack, database, autocommit, driver=None):
+    return closed_by(stack, database.engine(driver, autocommit).connect())
+
+
+def open_session(stack, database, autocommit):
+    return closed_by(stack, orm.Session(database.engine(None, autocommit)))
+
+
+def open_scoped(stack, database, autocommit):
+    session = open_session(stack, database, autocommit)
+    return orm.scoped_session(lambda: session)
+
+
+def open_async_core(stack, database, autocommit, driver):
+    engine = database.engine(driver, autocommit, aio.create_async_engine)
+    return closed_by(stack, finish(engine.connect()))
+
+
+def open_async_session(stack, database, autocommit, driver):
+    engine = database.engine(driver, autocommit, aio.create_async_engine)
+    return closed_by(stack, aio.AsyncSession(engine))
+
+
+def open_async_scoped(stack, database, autocommit, driver):
+    session = open_async_session(stack, database, autocommit, driver)
+    return aio.async_scoped_session(lambda: session, lambda: 0)
+
+
+def closed_by(stack, db):
+    stack.callback(lambda: finish(db.close()))
+    return db
+
+
+PG = ("postgresql",)
+ASYNC_SQLALCHEMY = "SQLAlchemy with asyncio"
+
+# name: (row of the README, dialects, function)
+LIBRARIES = {
+    "psycopg": ("psycopg", PG, open_psycopg),
+    "psycopg-async": ("psycopg with asyncio", PG, open_async_psycopg),
+    "psycopg2": ("psycopg2", PG, open_psycopg2),
+    "asyncpg": ("asyncpg", PG, open_asyncpg),
+    "asyncpg-pooled": ("asyncpg", PG, open_asyncpg_pool),
+    "pymysql": ("PyMySQL", ("mysql",), open_pymysql),
+    "sqlite3": ("sqlite3", ("sqlite",), open_sqlite3),
+    "django": ("Django", ALL, open_django),
+    "core": ("SQLAlchemy", ALL, open_core),
+    "core-psycopg2": ("SQLAlchemy", PG, partial(open_core, driver="psycopg2")),
+    "session": ("SQLAlchemy", ALL, open_session),
+    "scoped": ("SQLAlchemy", ("sqlite",), open_scoped),
+    "core-async": (ASYNC_SQLALCHEMY, PG, partial(open_async_core, driver="psycopg")),
+    "session-asyncpg": (ASYNC_SQLALCHEMY, PG, partial(open_async_session, driver="asyncpg")),
+    "scoped-async": (ASYNC_SQLALCHEMY, ("sqlite",), partial(open_async_scoped, driver="aiosqlite")),
+}
+
+README_LINES = {
+    library: line
+    for libraries, line in re.findall(r"^\| (.+) \| `(.*pawl\.fence.*)` \|$", README, re.MULTILINE)
+    for library in libraries.split(", ")
+}
+
+
+class Library:
+    """One library on one database. Each method uses a new connection."""
+
+    def __init__(self, name, database):
+        self.database = database
+        self._row, _, self._open = LIBRARIES[name]
+        self._line = README_LINES[self._row]
+        self.is_async = "await" in self._line
+
+    @contextmanager
+    def connect(self, autocommit=False):
+        with ExitStack() as stack:
+            yield self._open(stack, self.database, autocommit)
+
+    def call(self, function, *arguments, autocommit=False):
+        with self.connect(autocommit) as db:
+            finish(getattr(pawl, function + "_async" * self.is_async)(db, *arguments))
+
+    def transact(self, lock, sql):
+        """Run the README's line, with `sql` in place of its dots."""
+        line = self._line.replace("...", "await " * self.is_async + "execute()")
+        code = compile(line, "README.md", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
+        with self.connect() as db:
+            names = {"db": db, "connection": db, "lock": lock, "pawl": pawl}
+            names.update(transaction=django.db.transaction, execute=lambda: self._execute(db, sql))
+            finish(eval(code, names))
+
+    def _execute(self, db, sql):
+        if self._row.startswith("SQLAlchemy"):
+            return db.execute(sqlalchemy.text(sql))
+        if self.is_async:
+            return db.execute(sql)
+        with closing(db.cursor()) as cursor:
+            return cursor.execute(sql)
