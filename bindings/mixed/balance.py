@@ -1,15 +1,15 @@
 #!/usr/bin/python3
 """Usage: balance.py LOCK_URL POSTGRESQL_URL NAME=WORKER...
 
-Workers contend for one lock and increment one guarded balance. Each is paused and killed between
+Workers contend for one lock and increment one fenced balance. Each is paused and killed between
 its read and its write. No update may be lost, and the write after each pause must be rejected.
 
 A worker receives the two URLs and repeats these steps:
 1. Acquire the lock "balance" with a TTL of 1 s.
-2. Read the amount in a transaction that guards the resource "balance", and commit.
+2. Read the amount in a transaction that starts with the lock's fence, and commit.
 3. Print "read TOKEN" and wait for a line on standard input.
-4. In a new guarded transaction, store the amount plus one and add a row to the ledger.
-5. Print "ok TOKEN", or "stale TOKEN" if the guard refused a transaction. Release the lock.
+4. In a new fenced transaction, store the amount plus one and add a row to the ledger.
+5. Print "ok TOKEN", or "stale TOKEN" if the fence refused a transaction. Release the lock.
 """
 import asyncio
 import contextlib
