@@ -89,7 +89,12 @@ bool lockfile_remove_if_unused(const struct file_directory *dir, const char *fil
 }
 
 bool lockfile_is_being_removed(const struct lockfile *file) {
-    return !file->by_path && is_range_locked(file->fd, REMOVAL_BYTE, 1);
+    struct flock lock = {
+        .l_type = F_WRLCK, .l_whence = SEEK_SET, .l_start = REMOVAL_BYTE, .l_len = 1};
+    if (file->by_path || fcntl(file->fd, F_OFD_GETLK, &lock) != 0) return false;
+
+    /* Another program's lock on the whole file also covers that byte. */
+    return lock.l_type != F_UNLCK && lock.l_start == REMOVAL_BYTE;
 }
 
 /* --- Opening and validation --- */

@@ -402,6 +402,10 @@ static void test_removal_does_not_make_a_free_lock_busy(void **state) {
     assert_int_equal(contender_acquire(&client, false), OP_FAILED);
     assert_int_equal(client.error.code, PAWL_EUNREACHABLE);
 
+    /* A program that locks the whole file is a holder, not a sweep. */
+    assert_int_equal(fcntl(fd, F_OFD_SETLK, &(struct flock){.l_type = F_WRLCK}), 0);
+    assert_int_equal(contender_acquire(&client, false), OP_REJECTED);
+
     assert_int_equal(unlink(in_dir("x")), 0);
     assert_int_equal(contender_acquire(&client, false), OP_OK);
     close(fd);
