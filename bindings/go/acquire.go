@@ -138,8 +138,9 @@ func (l *Lock) readGrants(count int) {
 	l.grants = make([]Grant, count)
 	for i := range l.grants {
 		l.grants[i] = Grant{
-			Name:  C.GoString(C.pawl_name_at(l.handle, C.size_t(i))),
-			Token: int64(C.pawl_token_at(l.handle, C.size_t(i))),
+			Name:    C.GoString(C.pawl_name_at(l.handle, C.size_t(i))),
+			Token:   int64(C.pawl_token_at(l.handle, C.size_t(i))),
+			Service: l.client.service,
 		}
 	}
 	l.granted.Store(true)

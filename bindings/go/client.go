@@ -37,6 +37,7 @@ type Config struct {
 
 // A Client owns the connections to one lock service. One client serves any number of locks.
 type Client struct {
+	service    string
 	threads    threadLimit
 	operations atomic.Int64  // acquisitions and releases in progress
 	stopped    chan struct{} // closed after the last event
@@ -82,7 +83,11 @@ func (config Config) Open(url string) (*Client, error) {
 		return nil, err
 	}
 
+	backend := C.pawl_backend_info{size: C.sizeof_pawl_backend_info}
+	C.pawl_guarantees(handle, &backend)
+
 	client := &Client{
+		service: C.GoString(backend.scheme),
 		threads: make(threadLimit, maxRequestThreads),
 		stopped: make(chan struct{}),
 		handle:  handle,

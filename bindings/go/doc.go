@@ -7,7 +7,7 @@
 // the lock is lost.
 //
 // A lock alone cannot stop a paused holder from writing after it has lost the lock. Make the
-// resource check the token, with [Tx.Guard] in PostgreSQL or with a [Guard] elsewhere.
+// resource check the token, with [DB.Fence] in a SQL database, [Redis.Eval] in Redis, or a [Guard].
 //
 // Test errors with [errors.Is] and the [Code] constants. Clients, locks and guards are safe for
 // concurrent use. Durations are rounded up to milliseconds.

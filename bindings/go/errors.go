@@ -29,13 +29,13 @@ const (
 	ErrReleased    Code = -1                  // Unlock has been called
 )
 
-// Refusals of a guard.
+// Refusals of a fence or guard.
 const (
-	ErrStaleToken Code = C.PAWL_GSTALE     // a later holder has used the resource
-	ErrWrongLock  Code = C.PAWL_GWRONGLOCK // the resource is bound to another lock
+	ErrStaleToken Code = C.PAWL_GSTALE     // a later holder has raised the fence
+	ErrWrongLock  Code = C.PAWL_GWRONGLOCK // another lock, or a server's lock, owns the fence
 	ErrBadToken   Code = C.PAWL_GBADTOKEN  // the token is out of range or too far ahead
 	ErrNoRecord   Code = C.PAWL_GNORECORD  // the resource has never been written or sealed
-	ErrNoToken    Code = C.PAWL_GNOTOKEN   // the write has no token
+	ErrNoToken    Code = C.PAWL_GNOTOKEN   // the write has no token or no fence
 )
 
 // errPending means that an event will deliver the result.
@@ -52,7 +52,7 @@ func (c Code) Error() string {
 type Error struct {
 	Code    Code
 	Message string // never contains a secret
-	Cause   error  // the error of the context or SQL driver, or nil
+	Cause   error  // the error of the context or client library, or nil
 }
 
 func (e *Error) Error() string { return "pawl: " + e.Message }

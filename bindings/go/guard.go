@@ -189,7 +189,7 @@ func copyRecord(native *C.pawl_guard_record) Record {
 	return Record{
 		Data:    bytes.Clone(unsafe.Slice((*byte)(native.data), native.length)),
 		Written: native.written != 0,
-		Grant:   Grant{C.GoString(native.lock), int64(native.token)},
+		Grant:   Grant{C.GoString(native.lock), int64(native.token), C.GoString(native.service)},
 		Rule:    Rule(native.rule),
 		Writer:  C.GoString(native.writer),
 		Changed: time.UnixMilli(int64(native.at_ms)),
@@ -206,6 +206,7 @@ func newWrite(
 		resource: args.string(resource),
 		lock:     args.string(grant.Name),
 		token:    C.int64_t(grant.Token),
+		service:  args.optionalString(grant.Service),
 		rule:     C.int(collected.rule),
 	}
 }

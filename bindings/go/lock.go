@@ -18,6 +18,10 @@ import (
 type Grant struct {
 	Name  string
 	Token int64
+
+	// Service is the scheme of the lock's URL, if known. A fence that a server's lock has raised
+	// refuses the tokens of "file" and "mem".
+	Service string
 }
 
 // A TokenSource is a [*Lock] or a [Grant].

@@ -9,15 +9,15 @@ import (
 	"testing"
 )
 
-// setBalanceProgram precedes the README's function setBalance.
-const setBalanceProgram = `package main
+// addOrderProgram precedes the README's function addOrder.
+const addOrderProgram = `package main
 
-import ("context"; "database/sql"; "os"; "pawl"; _ "github.com/lib/pq")
+import ("context"; "database/sql"; "os"; "pawl"; _ "github.com/mattn/go-sqlite3")
 
 func main() {
 	locks, _ := pawl.Open(os.Args[1])
-	db, _ := sql.Open("postgres", os.Args[2])
-	if err := setBalance(context.Background(), locks, db, 42); err != nil {
+	db, _ := sql.Open("sqlite3", os.Args[2])
+	if err := addOrder(context.Background(), locks, db); err != nil {
 		panic(err)
 	}
 }
@@ -30,7 +30,7 @@ func readmeBlock(language string, index int) string {
 
 func TestReadmeWorksInAnEmptyProject(t *testing.T) {
 	install := readmeBlock("sh", 0)
-	program := strings.Replace(readmeBlock("go", 0), "file:", serviceURL(t, "file"), 1)
+	program := strings.Replace(readmeBlock("go", 1), "file:", serviceURL(t, "file"), 1)
 	t.Setenv("PAWL", must(filepath.Abs("../../..")))
 	t.Setenv("PKG_CONFIG_PATH", "")
 	t.Chdir(t.TempDir())
@@ -41,18 +41,31 @@ func TestReadmeWorksInAnEmptyProject(t *testing.T) {
 }
 
 func TestReadmeFencesAWrite(t *testing.T) {
-	url := serviceURL(t, "postgresql") + "?sslmode=disable"
-	db := must(sql.Open("postgres", url))
+	path := filepath.Join(t.TempDir(), "shop.db")
+	db := must(sql.Open("sqlite3", path))
 	defer db.Close()
-	must(db.Exec("CREATE TABLE accounts AS SELECT 7 AS id, 0 AS balance"))
+	must(db.Exec("CREATE TABLE orders (item TEXT)"))
 
 	source := filepath.Join(t.TempDir(), "main.go")
-	expect(t, os.WriteFile(source, []byte(setBalanceProgram+readmeBlock("go", 1)), 0o600), nil)
-	run(t, "go", "run", source, serviceURL(t, "redis"), url)
+	expect(t, os.WriteFile(source, []byte(addOrderProgram+readmeBlock("go", 0)), 0o600), nil)
+	run(t, "go", "run", source, serviceURL(t, "file"), path)
 
-	var balance int
-	expect(t, db.QueryRow("SELECT balance FROM accounts").Scan(&balance), nil)
-	equal(t, balance, 42)
+	var item string
+	expect(t, db.QueryRow("SELECT item FROM orders").Scan(&item), nil)
+	equal(t, item, "tea")
+}
+
+func TestReadmeLinesAreThoseOfTheFenceTests(t *testing.T) {
+	calls := regexp.MustCompile("`(pawl[.].*[.](?:Fence|Eval)[(].*)`")
+	lines := calls.FindAllSubmatch(must(os.ReadFile("../README.md")), -1)
+	equal(t, len(lines), 6)
+
+	source := string(must(os.ReadFile("fence_test.go")))
+	for _, line := range lines {
+		if !strings.Contains(source, "return "+string(line[1])) {
+			t.Errorf("no test runs %s", line[1])
+		}
+	}
 }
 
 func TestPaymentIsChargedOnce(t *testing.T) {

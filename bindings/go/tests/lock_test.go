@@ -83,6 +83,20 @@ func TestOnceRepeatsOnlyAFailedJob(t *testing.T) {
 	}, "redlock")
 }
 
+func TestOnceSkipsAPeriodAfterALaterOne(t *testing.T) {
+	locks := open(t, serviceURL(t, "redis"))
+	job := func(context.Context, *pawl.Lock, pawl.Period) error { return nil }
+
+	// This call counts as almost a day later, which is tomorrow unless the day has just begun.
+	const day = 24 * time.Hour
+	eventually(t, func() bool {
+		clock := time.Now().Format(time.TimeOnly)
+		return clock > "00:00:01" && clock < "23:59:30"
+	})
+	must(locks.Once(ctx, "skipped", day, job, pawl.PeriodOffset(time.Second-day)))
+	expect(t, errorOf(locks.Once(ctx, "skipped", day, job)), pawl.ErrSkipped)
+}
+
 func TestInspectAndMetricsShowAHolder(t *testing.T) {
 	locks := open(t, serviceURL(t, "redis"))
 	must(locks.Lock(ctx, "inspected"))

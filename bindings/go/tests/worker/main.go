@@ -20,9 +20,9 @@ var (
 	stdin = bufio.NewScanner(os.Stdin)
 )
 
-func guardedQuery(db *pgx.Conn, lock *pawl.Lock, query string, args ...any) (result int, err error) {
+func fencedQuery(db *pgx.Conn, lock *pawl.Lock, query string, args ...any) (result int, err error) {
 	err = pgx.BeginFunc(ctx, db, func(tx pgx.Tx) error {
-		if err := pawl.Pgx(tx).Guard(ctx, "balance", lock); err != nil {
+		if err := pawl.Pgx(tx).Fence(ctx, lock); err != nil {
 			return err
 		}
 		return tx.QueryRow(ctx, query, args...).Scan(&result)
@@ -31,7 +31,7 @@ func guardedQuery(db *pgx.Conn, lock *pawl.Lock, query string, args ...any) (res
 }
 
 func increment(db *pgx.Conn, lock *pawl.Lock) error {
-	amount, err := guardedQuery(db, lock, "SELECT amount FROM balance")
+	amount, err := fencedQuery(db, lock, "SELECT amount FROM balance")
 	if err != nil {
 		return err
 	}
@@ -41,7 +41,7 @@ func increment(db *pgx.Conn, lock *pawl.Lock) error {
 		os.Exit(0)
 	}
 
-	_, err = guardedQuery(db, lock, `
+	_, err = fencedQuery(db, lock, `
 		WITH entry AS (INSERT INTO ledger(token, language) VALUES ($1, 'go'))
 		UPDATE balance SET amount = $2 RETURNING amount`, lock.Token(), amount+1)
 	return err

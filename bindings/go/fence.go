@@ -1,0 +1,226 @@
+package pawl
+
+// #include <pawl_fence.h>
+import "C"
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"unsafe"
+)
+
+// A Dialect names a kind of SQL database.
+type Dialect string
+
+const (
+	PostgreSQL Dialect = "postgresql"
+	MySQL      Dialect = "mysql" // also MariaDB
+	SQLite     Dialect = "sqlite"
+)
+
+// A DB fences data in the application's own SQL database. Create it with [SQL] or [Pgx], or fill
+// in its fields for any other library. No method commits or rolls back.
+type DB struct {
+	Dialect Dialect
+
+	// Exec runs one statement, which has no placeholders.
+	Exec func(ctx context.Context, statement string) error
+
+	// Autocommit states that Exec runs outside of a transaction, so that Fence refuses it. Only
+	// SQLite needs this. The other databases refuse it themselves.
+	Autocommit bool
+}
+
+// Fence checks and raises the fence of each of the lock's names. Call it first in each transaction,
+// before any read. Once the transaction has committed, the database refuses all earlier holders.
+// The lock can be on any backend. After an error, roll back: MySQL and SQLite would let the
+// transaction continue.
+//
+// Fence fails with [ErrStaleToken] if a later holder has raised the fence, and with [ErrWrongLock]
+// if the lock is local but a server's lock has raised it. It fails with [ErrInvalid] if no
+// transaction is open or the isolation level needs [DB.Seal] first, with [ErrUnsafe] before
+// [DB.Install], and with [ErrDenied] if the role may not use fences. Other errors are the library's.
+func (db DB) Fence(ctx context.Context, lock TokenSource) error {
+	if db.Autocommit && db.Dialect == SQLite {
+		return newError(ErrInvalid,
+			"no transaction is open, so the fence would protect nothing; begin one, and pass it")
+	}
+
+	return db.runForEach(ctx, lock,
+		func(dialect *C.char, grant *C.pawl_grant, ret ***C.char, e *C.pawl_error) C.int {
+			return C.pawl_fence_sql(dialect, grant, ret, e)
+		})
+}
+
+// Seal raises the lock's fence, so that the database refuses all earlier holders from now on. Call
+// it before reading outside of a fenced transaction. On PostgreSQL above READ COMMITTED, also call
+// it before the first [DB.Fence]. Use a pool or connection, because in a transaction the seal
+// takes effect only at the commit. The errors are those of Fence.
+func (db DB) Seal(ctx context.Context, lock TokenSource) error {
+	return db.runForEach(ctx, lock,
+		func(dialect *C.char, grant *C.pawl_grant, ret ***C.char, e *C.pawl_error) C.int {
+			return C.pawl_seal_sql(dialect, grant, ret, e)
+		})
+}
+
+// Install creates what [DB.Fence] needs. Repeating it is safe. On MySQL it commits the current
+// transaction.
+func (db DB) Install(ctx context.Context) error {
+	statements, err := InstallSQL(db.Dialect)
+	if err != nil {
+		return err
+	}
+	return db.run(ctx, statements)
+}
+
+// InstallSQL returns the statements of [DB.Install], for a migration tool.
+func InstallSQL(dialect Dialect) ([]string, error) {
+	var args arguments
+	var result **C.char
+	name := args.string(string(dialect))
+	err := args.call(func(e *C.pawl_error) C.int { return C.pawl_install_sql(name, &result, e) })
+	return takeStrings(result), err
+}
+
+func (db DB) runForEach(ctx context.Context, lock TokenSource, generator generator) error {
+	for _, grant := range sortedGrants(lock) {
+		statements, err := generator.generate(string(db.Dialect), grant)
+		if err == nil {
+			err = db.run(ctx, statements)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (db DB) run(ctx context.Context, statements []string) error {
+	for _, statement := range statements {
+		if err := db.Exec(ctx, statement); err != nil {
+			return Classify(err)
+		}
+	}
+	return nil
+}
+
+// A Redis fences the application's own Redis keys. Create it with [GoRedis], or convert a function
+// that runs EVAL with any other library.
+type Redis func(ctx context.Context, script string, keys []string, args ...any) (any, error)
+
+// Eval checks and raises the lock's fence, runs a Lua script in the same step, and returns its
+// reply. If it fails with [ErrStaleToken] or [ErrWrongLock], the script has not run. Other errors,
+// including redis.Nil, are the library's.
+//
+// In a cluster, the keys must be in the hash slot of the lock's name, or Eval fails with
+// [ErrInvalid]. For example, the lock "order:{7}" can fence "items:{7}", and the lock "orders" can
+// fence "{orders}:count".
+func (r Redis) Eval(
+	ctx context.Context, lock TokenSource, script string, keys []string, args ...any,
+) (any, error) {
+	wrap := generator(func(script *C.char, grant *C.pawl_grant, ret ***C.char, e *C.pawl_error) C.int {
+		return C.pawl_fence_lua(script, grant, ret, e)
+	})
+
+	keys, args = slices.Clone(keys), slices.Clone(args)
+	for _, grant := range sortedGrants(lock) {
+		parts, err := wrap.generate(script, grant)
+		if err != nil {
+			return nil, err
+		}
+		script, keys, args = parts[0], append(keys, parts[1]), append(args, parts[2])
+	}
+
+	reply, err := r(ctx, script, keys, args...)
+	return reply, Classify(err)
+}
+
+// Seal raises the lock's fence, so that [Redis.Eval] refuses all earlier holders from now on. Call
+// it before reading keys that a later script updates.
+func (r Redis) Seal(ctx context.Context, lock TokenSource) error {
+	for _, grant := range sortedGrants(lock) {
+		// Some libraries report an empty reply as an error.
+		if _, err := r.Eval(ctx, grant, "return 1", nil); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Classify converts a refusal that any library has reported to an [*Error], whose cause is err. For
+// example, an unfenced write to a protected table then matches [ErrNoToken]. It returns nil and all
+// other errors unchanged.
+func Classify(err error) error {
+	if err == nil || errors.As(err, new(*Error)) {
+		return err
+	}
+
+	var refusal *Error
+	if errors.As(classifyCauses(err), &refusal) {
+		refusal.Cause = err
+		return refusal
+	}
+	return err
+}
+
+// classifyCauses examines only the innermost errors, because a wrapper may hide the server's text,
+// or quote the application's data.
+func classifyCauses(err error) error {
+	causes := []error{errors.Unwrap(err)}
+	if joined, ok := err.(interface{ Unwrap() []error }); ok {
+		causes = joined.Unwrap()
+	} else if causes[0] == nil {
+		var args arguments
+		text := args.string(strings.ReplaceAll(err.Error(), "\x00", " "))
+		return args.call(func(e *C.pawl_error) C.int { return C.pawl_fence_classify(text, e) })
+	}
+
+	for _, cause := range causes {
+		if refusal := classifyCauses(cause); refusal != nil {
+			return refusal
+		}
+	}
+	return nil
+}
+
+// sortedGrants uses one order, so that two holders of several names cannot deadlock.
+func sortedGrants(source TokenSource) []Grant {
+	lock, ok := source.(*Lock)
+	if !ok || lock == nil {
+		return []Grant{grantOf(source)}
+	}
+
+	grants := lock.Grants()
+	slices.SortFunc(grants, func(a, b Grant) int { return strings.Compare(a.Name, b.Name) })
+	return grants
+}
+
+// A generator calls a function of pawl_fence.h. cgo cannot use those as values.
+type generator func(text *C.char, grant *C.pawl_grant, ret ***C.char, e *C.pawl_error) C.int
+
+func (g generator) generate(text string, grant Grant) ([]string, error) {
+	var args arguments
+	var result **C.char
+	cText := args.string(text)
+	cGrant := C.pawl_grant{
+		size:    C.sizeof_pawl_grant,
+		lock:    args.string(grant.Name),
+		token:   C.int64_t(grant.Token),
+		service: args.optionalString(grant.Service),
+	}
+
+	err := args.call(func(e *C.pawl_error) C.int { return g(cText, &cGrant, &result, e) })
+	return takeStrings(result), err
+}
+
+// takeStrings converts and frees a NULL-terminated array, which may be nil.
+func takeStrings(array **C.char) (texts []string) {
+	defer C.pawl_fence_free(array)
+	for item := array; item != nil && *item != nil; {
+		texts = append(texts, C.GoString(*item))
+		item = (**C.char)(unsafe.Add(unsafe.Pointer(item), unsafe.Sizeof(*item)))
+	}
+	return texts
+}
