@@ -43,7 +43,7 @@ typedef struct pawl_guard pawl_guard;
  * writers and both tokens. */
 enum {
     PAWL_GSTALE = 101, /* a later holder has written or sealed, or the rule forbids a repeat */
-    PAWL_GWRONGLOCK,   /* the resource is bound to a different lock */
+    PAWL_GWRONGLOCK,   /* the resource is bound to a different lock, or to a server's lock */
     PAWL_GBADTOKEN,    /* the token is out of range or too far ahead; see PAWL_GUARD_ACCEPT_JUMP */
     PAWL_GNORECORD,    /* the resource has never been written or sealed */
     PAWL_GNOTOKEN      /* the token is 0 */
@@ -85,7 +85,10 @@ typedef struct {
     const char *writer;   /* shown in refusals; 1 to 255 bytes, or NULL for the default */
     int rule;             /* a PAWL_RULE_... value */
     unsigned flags;       /* 0 or PAWL_GUARD_ACCEPT_JUMP */
-    const char *service;  /* the lock's URL scheme, such as "redis", for refusals; may be NULL */
+
+    /* The lock's URL scheme, such as "redis", or NULL if unknown. Once a server's lock has written
+     * or sealed the resource, the tokens of "file" and "mem" are refused with PAWL_GWRONGLOCK. */
+    const char *service;
 } pawl_guard_write;
 #define PAWL_GUARD_WRITE_INIT                                                                      \
     { sizeof(pawl_guard_write), NULL, NULL, 0, NULL, PAWL_RULE_DEFAULT, 0, NULL }
@@ -101,7 +104,7 @@ typedef struct {
     int written; /* 0 if no data has been stored yet */
     const void *data;
     size_t length;
-    const char *service; /* the lock's URL scheme, or "" if unknown */
+    const char *service; /* the lock's last known URL scheme, or "" */
 } pawl_guard_record;
 
 /* Creates a handle for the store at `url`, such as "dir:/srv/guard" (see pawl-guard(1)). The store

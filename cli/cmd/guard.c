@@ -82,10 +82,9 @@ static int build_write(const struct write_command *command, const char *resource
 
     /* PAWL_TOKEN belongs to the lock PAWL_NAME and must not be used for another lock. */
     bool other_lock = command->lock && name && !is_same_lock(command->lock, name);
-    if (!token && !other_lock) {
-        token = getenv(variables.token);
-        service = getenv("PAWL_SERVICE");
-    }
+    const char *held_token = other_lock ? NULL : getenv(variables.token);
+    if (!token) token = held_token;
+    if (held_token && strcmp(token, held_token) == 0) service = getenv("PAWL_SERVICE");
 
     uint64_t parsed_token = 0;
     pawl_guard_write write = PAWL_GUARD_WRITE_INIT;
@@ -370,8 +369,8 @@ static int cmd_guard_reset(int argc, char **argv) {
             "pawl guard reset URL RESOURCE --to N [--by AUTHOR]\n"
             "\n"
             "Sets the stored token to N. Use it when a service has permanently lost its token\n"
-            "counter. The data, the lock and the rule are kept. On PostgreSQL, RESOURCE can also\n"
-            "be the name of a lock, whose fence is then set.\n"
+            "counter, or to allow local locks again. The data, the lock and the rule are kept.\n"
+            "On PostgreSQL, RESOURCE can also be the name of a lock, whose fence is then set.\n"
             "\n"
             "  --by AUTHOR   the writer to record (default: the program that runs pawl)\n"
             "\n"

@@ -114,7 +114,7 @@ static int read_grant(const pawl_grant *given, pawl_grant *ret, pawl_error *erro
 }
 
 static bool is_local(const pawl_grant *grant) {
-    return grant->service && (!strcmp(grant->service, "file") || !strcmp(grant->service, "mem"));
+    return grant->service && guard_is_local_service(grant->service);
 }
 
 static bool is_from_server(const pawl_grant *grant) {

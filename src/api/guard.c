@@ -204,6 +204,13 @@ static int explain_refusal(const pawl_guard *guard, const pawl_guard_write *writ
         metrics_class(&process_metrics, write->lock)->stale++;
         return explain_stale(write, state, guard->redacted_url, from, error);
     case PAWL_GWRONGLOCK:
+        if (write->service && strcmp(mark->lock, write->lock) == 0)
+            return error_set(error, code, guard->redacted_url,
+                             "local token %" PRId64 "%.100s: it comes from a %s: lock, which does "
+                             "not exclude the holders of the %s: lock that was used here before. "
+                             "Nothing was changed. Use the URL of that lock service (-u). To leave "
+                             "it for good, run pawl guard reset URL RESOURCE --to %" PRIu64 ".",
+                             write->token, from, write->service, mark->service, mark->token);
         return error_set(error, code, guard->redacted_url,
                          "wrong lock: the resource belongs to lock '%s', not '%s' (token %" PRId64
                          "%s). Nothing was changed.",

@@ -5,6 +5,11 @@
  * accepts any number of writes with the mark's token, and `gt` accepts one. The tokens of different
  * locks say nothing about each other, so the mark also names its lock.
  *
+ * A local lock (file: or mem:) does not exclude the holders of a server's lock with the same name,
+ * and its tokens follow the clock, so they are usually higher. One run with the wrong URL would
+ * write beside the real holder and lock out all later ones. So the mark keeps the last known
+ * service, and refuses local tokens if that is a server. Only a reset forgets the service.
+ *
  * Checking writes is not enough for a holder that reads first, because the mark rises only with its
  * first write. A seal raises the mark without writing:
  *
@@ -31,6 +36,11 @@ static bool is_implausible(const struct guard_state *state, const struct guard_f
     return (uint64_t)fence->token > highest + TOKEN_DAY_US;
 }
 
+static bool is_local_intruder(const struct guard_mark *mark, const char *service) {
+    if (!service || !*mark->service) return false;
+    return guard_is_local_service(service) && !guard_is_local_service(mark->service);
+}
+
 static bool is_current(const struct guard_mark *mark, uint64_t token, enum guard_operation intent) {
     if (token != mark->token) return token > mark->token;
     if (intent == GUARD_SEAL || mark->rule == PAWL_RULE_GE) return true;
@@ -48,6 +58,7 @@ int guard_check(const struct guard_state *state, const struct guard_fence *fence
     else if (fence->rule && fence->rule != mark.rule)
         return PAWL_EINVALID;
     if (is_implausible(state, fence)) return PAWL_GBADTOKEN;
+    if (is_local_intruder(&mark, fence->service)) return PAWL_GWRONGLOCK;
 
     uint64_t token = (uint64_t)fence->token;
     if (exists && !is_current(&mark, token, intent)) return PAWL_GSTALE;
@@ -60,8 +71,7 @@ int guard_check(const struct guard_state *state, const struct guard_fence *fence
     mark.token = token;
     mark.at_us = state->now_us;
     snprintf(mark.lock, sizeof mark.lock, "%s", fence->lock);
-    if (fence->service || !same_token)
-        snprintf(mark.service, sizeof mark.service, "%s", fence->service ? fence->service : "");
+    if (fence->service) snprintf(mark.service, sizeof mark.service, "%s", fence->service);
     assert(!exists || mark.token >= state->mark.token); /* only a reset lowers the mark */
     *ret = mark;
     return PAWL_OK;

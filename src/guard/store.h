@@ -27,6 +27,11 @@ static inline bool guard_is_period_record(const char *resource) {
     return strncmp(resource, GUARD_PERIOD_PREFIX, strlen(GUARD_PERIOD_PREFIX)) == 0;
 }
 
+/* Returns whether the locks of this URL scheme exist only on one machine. */
+static inline bool guard_is_local_service(const char *service) {
+    return strcmp(service, "file") == 0 || strcmp(service, "mem") == 0;
+}
+
 /* The high-water mark of a resource, which is its record without the data. */
 struct guard_mark {
     int rule;     /* PAWL_RULE_DEFAULT if the resource has no record */
@@ -36,7 +41,7 @@ struct guard_mark {
     int64_t at_us; /* wall clock */
     char lock[GUARD_NAME_MAX + 1];
     char writer[GUARD_WRITER_MAX + 1];
-    char service[GUARD_SERVICE_MAX + 1]; /* the lock's URL scheme, or "" if unknown */
+    char service[GUARD_SERVICE_MAX + 1]; /* the lock's last known URL scheme, or "" */
 };
 
 struct guard_store;     /* defined by each store */

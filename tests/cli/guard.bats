@@ -203,10 +203,10 @@ put() {
 
 @test "run --seal does not truncate the migration hint when writer names are long" {
     token=$(($(date +%s%6N) + 3600000000)) long=$(printf 'w%.0s' {1..90})
-    PAWL_SERVICE=redis PAWL_TOKEN=$token pawl guard seal "$url" balance --by "$long"
+    PAWL_SERVICE=mem PAWL_TOKEN=$token pawl guard seal "$url" balance --by "$long"
     cp "$(type -P true)" "nightly-backup-of-all-the-databases-and-their-logs"
     run --separate-stderr -121 pawl run --seal "$url#balance" acct "./nightly-backup-of-all-the-databases-and-their-logs"
-    assert_stderr_contains "moved from another service (redis: to file:)"
+    assert_stderr_contains "moved from another service (mem: to file:)"
     assert_stderr_contains "pawl token advance URL --to $token."
 }
 

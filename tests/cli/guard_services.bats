@@ -43,12 +43,29 @@ setup() {
     done
 }
 
+@test "a run that forgot -u is refused, and does not lock out the real holders" {
+    for url in "${stores[@]}" "dir:$BATS_TEST_TMPDIR/guard"; do
+        real=(pawl run -u "${stores[0]}" --seal "$url" forgot --)
+        forgot=(pawl run -u "file:$BATS_TEST_TMPDIR/locks")
+        "${real[@]}" true
+
+        run --separate-stderr -119 "${forgot[@]}" --seal "$url" forgot -- true
+        [[ $stderr == *"local token"*"file: lock"*"pawl guard reset"* ]]
+        run -119 "${forgot[@]}" forgot -- "$PAWL_BIN" guard put "$url" forgot <<<x
+        run -119 "${forgot[@]}" forgot -- sh -c '"$0" guard put "$1" forgot --token "$PAWL_TOKEN"' "$PAWL_BIN" "$url" <<<x
+        "${real[@]}" true
+
+        pawl guard reset "$url" forgot --to 1
+        "${forgot[@]}" --seal "$url" forgot -- true
+    done
+}
+
 @test "a stale token from another backend produces a hint to run token advance" {
     url=${stores[0]}
     pawl run -u "$url" --seal "$url#moved" acct -- true
     token=$(pawl guard get "$url" moved --json | jq -r .token)
-    run --separate-stderr -121 env PAWL_SERVICE=file PAWL_TOKEN=$((token - 5)) "$PAWL_BIN" guard put "$url" moved <<<x
-    [[ $stderr == *"moved from another service (${url%%:*}: to file:)"*"pawl token advance URL --to $token"* ]]
+    run --separate-stderr -121 env PAWL_SERVICE=redlock PAWL_TOKEN=$((token - 5)) "$PAWL_BIN" guard put "$url" moved <<<x
+    [[ $stderr == *"moved from another service (${url%%:*}: to redlock:)"*"pawl token advance URL --to $token"* ]]
 }
 
 @test "service guards can be reset and do not support exec" {

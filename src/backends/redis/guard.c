@@ -111,7 +111,8 @@ static const struct {
     int code;
 } rejections[] = {{"stale", PAWL_GSTALE},        {"wrong-lock", PAWL_GWRONGLOCK},
                   {"damaged", PAWL_GBADTOKEN},   {"no-token", PAWL_GNOTOKEN},
-                  {"no-record", PAWL_GNORECORD}, {"rule", PAWL_EINVALID}};
+                  {"no-record", PAWL_GNORECORD}, {"rule", PAWL_EINVALID},
+                  {"local", PAWL_GWRONGLOCK}};
 
 static void parse_mark(const char *const fields[N_FIELDS], struct guard_mark *ret) {
     *ret = (struct guard_mark){.token = strtoull(fields[FIELD_TOKEN], NULL, 10),

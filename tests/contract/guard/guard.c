@@ -1,4 +1,5 @@
 /* Tests the behaviour that all guard stores share (see docs/concepts.md) through the public API. */
+#include "os/clock.h"
 #include "pawl_private.h"
 #include "tests/contract/guard/fixture.h"
 #include <fcntl.h>
@@ -347,13 +348,39 @@ static void test_stale_error_explains_change_of_service(void **data) {
     assert_string_equal(record->service, "redis");
     pawl_guard_free(record);
 
-    assert_int_equal(put("r", 10, "c"), PAWL_OK); /* This write names no service. */
-    assert_int_equal(pawl_guard_get(guard, "r", &record, &error), PAWL_OK);
-    assert_string_equal(record->service, "");
-    pawl_guard_free(record);
-
     write.service = "a name that is longer than a scheme";
     assert_int_equal(pawl_guard_put(guard, &write, "b", 1, &error), PAWL_EINVALID);
+}
+
+static int put_from(const char *service, int64_t token) {
+    pawl_guard_write write = make_write("r", token);
+    write.service = service;
+    return pawl_guard_put(guard, &write, service, strlen(service), &error);
+}
+
+static void test_local_token_is_refused_after_a_server_token(void **data) {
+    (void)data;
+    int64_t token = clock_wall_us(); /* Redis has a fast path for tokens of this length. */
+    assert_int_equal(put_from("file", token), PAWL_OK);
+    assert_int_equal(put_from("mem", token + 1), PAWL_OK);
+    assert_int_equal(put_from("redis", token + 2), PAWL_OK);
+    assert_int_equal(put("r", token + 3, "unknown"), PAWL_OK); /* This write names no service. */
+
+    assert_int_equal(put_from("mem", token), PAWL_GWRONGLOCK);
+    assert_int_equal(put_from("file", token + 9), PAWL_GWRONGLOCK);
+    assert_error_contains("from a file: lock");
+    assert_error_contains("the redis: lock");
+    assert_error_contains("pawl guard reset");
+
+    pawl_guard_write write = make_write("r", token + 9);
+    write.service = "file";
+    assert_int_equal(pawl_guard_seal(guard, &write, &error), PAWL_GWRONGLOCK);
+    assert_record("r", token + 3, "unknown");
+    assert_int_equal(put_from("etcd", token + 4), PAWL_OK);
+
+    assert_int_equal(pawl_guard_reset(guard, "r", token + 4, NULL, &error), PAWL_OK);
+    assert_int_equal(pawl_guard_seal(guard, &write, &error), PAWL_OK);
+    assert_int_equal(put_from("file", token + 9), PAWL_OK);
 }
 
 /* A file size limit simulates a full disk. */
@@ -596,6 +623,7 @@ int main(int argc, char **argv) {
         GUARD_TEST(test_enter_blocks_other_writers),
         GUARD_TEST(test_foreign_content_is_not_overwritten),
         GUARD_TEST(test_stale_error_explains_change_of_service),
+        GUARD_TEST(test_local_token_is_refused_after_a_server_token),
         GUARD_TEST(test_forked_child_can_use_only_an_unused_guard),
         GUARD_TEST(test_open_handle_refuses_a_replaced_store),
         GUARD_TEST(test_relative_path_is_resolved_at_open),

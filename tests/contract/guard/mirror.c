@@ -22,7 +22,7 @@ static int random_below(unsigned *seed, int n) {
 static void choose_operation(const struct mirror *mirror, unsigned *seed, struct operation *ret) {
     static const int64_t edge_tokens[] = {
         0, -1, INT64_C(9007199254740991), INT64_C(9007199254740992), 9, 10, 100, INT64_MAX};
-    static const char *const services[] = {NULL, NULL, "redis", "etcd"};
+    static const char *const services[] = {NULL, NULL, "redis", "etcd", "file", "mem"};
     static const char *const writers[] = {NULL, "a", "b \n'c'"};
     pawl_guard_write write = PAWL_GUARD_WRITE_INIT;
 
@@ -47,7 +47,7 @@ static void choose_operation(const struct mirror *mirror, unsigned *seed, struct
     write.rule =
         mirror->mark.rule && random_below(seed, 8) ? PAWL_RULE_DEFAULT : random_below(seed, 3);
     write.writer = writers[random_below(seed, 3)];
-    write.service = services[random_below(seed, 4)];
+    write.service = services[random_below(seed, 6)];
     write.flags = random_below(seed, 8) ? 0 : PAWL_GUARD_ACCEPT_JUMP;
     ret->write = write;
     snprintf(ret->data, sizeof ret->data, "data %d", random_below(seed, 1000));

@@ -9,7 +9,7 @@
 -- ARGV[3]  token. For reset, the new high-water mark.
 -- ARGV[4]  rule: ge, gt, or '' for the resource's rule, which is ge for a new one
 -- ARGV[5]  writer
--- ARGV[6]  lock service, or '' if unknown
+-- ARGV[6]  the lock's URL scheme, or '' if unknown
 -- ARGV[7]  '1' accepts a token that is more than a day ahead, and '0' does not. These may follow:
 --            ' now=MICROSECONDS'  the caller's clock, for a server that refuses TIME in scripts
 --            ' keep=MILLISECONDS' the record expires after this time
@@ -18,7 +18,7 @@
 -- Returns
 --   OK, or the command's reply, if the operation is accepted
 --   {reason, now, lock, token, rule, used, written, by, at, service} if it is rejected.
---     The reason is stale, wrong-lock, damaged, no-token, rule or no-record.
+--     The reason is stale, wrong-lock, local, damaged, no-token, rule or no-record.
 local MAX_TOKEN = '9007199254740991' -- 2^53 - 1
 local MAX_JUMP_US = 86400000000 -- One day.
 local MICROSECONDS_FORMAT = '%s%06d'
@@ -38,7 +38,8 @@ if operation == 'put' and rule == '' and not data_key and not keep_ms
   local stored_token, stored_lock, stored_rule, stored_used, stored_service =
     unpack(redis.call('HMGET', record_key, 'token', 'lock', 'rule', 'used', 'service'))
   if stored_lock == lock and stored_rule == 'ge' and stored_used == '1'
-      and stored_service == service and #stored_token == #token and stored_token <= token
+      and (service == '' or service == stored_service)
+      and #stored_token == #token and stored_token <= token
       and token - stored_token <= MAX_JUMP_US and token <= MAX_TOKEN then
     redis.call('HSET', record_key, 'data', payload, 'token', token, 'by', writer,
       'at', now, 'written', '1')
@@ -97,6 +98,12 @@ if not accept_jump and tonumber(token) > math.max(stored_token or 0, now) + MAX_
   return reject('damaged')
 end
 
+local IS_LOCAL = {file = true, mem = true}
+stored_service = stored_service or ''
+if IS_LOCAL[service] and stored_service ~= '' and not IS_LOCAL[stored_service] then
+  return reject('local')
+end
+
 -- Compare the token with the high-water mark.
 local is_put = operation == 'put'
 local same_token = stored_token == token
@@ -106,12 +113,10 @@ elseif stored_token and is_greater(stored_token, token) then
   return reject('stale')
 end
 
--- Update the record. With the same token, fields that the request does not set keep their values.
+-- Update the record. A seal does not let a token write again, and the last known service stays.
 local used = is_put and '1' or '0'
-if same_token then
-  if not is_put then used = stored_used or '0' end
-  if service == '' then service = stored_service or '' end
-end
+if same_token and not is_put then used = stored_used or '0' end
+if service == '' then service = stored_service end
 
 if is_put and not data_key then
   redis.call('HSET', record_key, 'data', payload, 'lock', lock, 'token', token,
@@ -134,7 +139,7 @@ if not called then reply = redis.error_reply('ERR ' .. tostring(reply)) end
 if type(reply) == 'table' and reply.err then
   if stored_token then
     redis.call('HSET', record_key, 'token', stored_token, 'used', stored_used,
-      'by', stored_writer, 'at', stored_at, 'service', stored_service or '')
+      'by', stored_writer, 'at', stored_at, 'service', stored_service)
   else
     redis.call('DEL', record_key)
   end
