@@ -192,6 +192,13 @@ static void host_resume_job(const struct host *host) {
 
 /* --- the database --- */
 
+const char *bank_isolation_sql(const char *name) {
+    if (strcmp(name, "read-committed") == 0) return "READ COMMITTED";
+    if (strcmp(name, "repeatable-read") == 0) return "REPEATABLE READ";
+    if (strcmp(name, "serializable") == 0) return "SERIALIZABLE";
+    return NULL;
+}
+
 /* Returns the first value of the result, or 0. */
 static int64_t query(const struct bank *bank, const char *sql) {
     char *reply = server_sql(bank->database->port, "%s", sql);
@@ -218,8 +225,7 @@ static void create_accounts(struct bank *bank) {
     const char *url = bank->database->url;
     run(bank, "initialize the database", (const char *[]){fixture_pawl(), "init", url, NULL});
     if (bank->options->unguarded) return;
-    run(bank, "protect the table",
-        (const char *[]){fixture_pawl(), "guard", "install", url, "--protect", "account", NULL});
+    query(bank, "SELECT pawl.protect('account', 'bank'), pawl.grant_guard('teller')");
 }
 
 static void restore_into_new_cluster(struct bank *bank) {
@@ -255,7 +261,8 @@ static void run_round(struct bank *bank, enum bank_fault fault, struct host *hol
     if (fault == BANK_KILL) send_signal(holder->pawl_pid, SIGKILL);
     host_await_turn(bank, next);
 
-    /* The stale job is the first writer after the restore. Only restored marks can reject it. */
+    /* The stale job is the first writer after the restore. Only the restored fence can reject it.
+     */
     if (fault == BANK_RESTORE) {
         host_stop(bank, next);
         restore_into_new_cluster(bank);
@@ -297,6 +304,7 @@ static void print_json(const struct bank *bank, int64_t money_lost, bool violate
     json_object_set_new(report, "workload", json_string("bank"));
     json_object_set_new(report, "backend", json_string(bank->options->target->name));
     json_object_set_new(report, "guard", json_string(bank->options->unguarded ? "none" : "table"));
+    json_object_set_new(report, "isolation", json_string(bank->options->isolation));
     json_object_set_new(report, "seed", json_integer(bank->options->seed));
     json_object_set_new(report, "libpq", json_integer(PQlibVersion() / 10000));
     json_object_set_new(report, "faults", faults);
@@ -311,9 +319,9 @@ static void print_json(const struct bank *bank, int64_t money_lost, bool violate
 }
 
 static void print_text(const struct bank *bank, int64_t money_lost, bool violated) {
-    printf("bank workload: locks on %s, %s table, libpq %d, seed %" PRId64 "\n",
+    printf("bank workload: locks on %s, %s table, %s, libpq %d, seed %" PRId64 "\n",
            bank->options->target->name, bank->options->unguarded ? "unprotected" : "protected",
-           PQlibVersion() / 10000, bank->options->seed);
+           bank->options->isolation, PQlibVersion() / 10000, bank->options->seed);
     printf("  faults                ");
     for (int i = 0; i < BANK_FAULTS; i++)
         printf("%s %s %d", i ? "," : "", fault_names[i], bank->fault_counts[i]);
@@ -343,6 +351,9 @@ int bank_run(const void *options) {
     snprintf(bank.shared_path, sizeof bank.shared_path, "%s/bank.shared", bank.directory);
     snprintf(bank.log_path, sizeof bank.log_path, "%s/bank.log", bank.directory);
     bank.shared = bank_map(bank.shared_path);
+    bank.shared->is_fenced = !bank.options->unguarded;
+    snprintf(bank.shared->isolation, sizeof bank.shared->isolation, "%s",
+             bank_isolation_sql(bank.options->isolation));
     for (int i = 0; i < BANK_HOSTS; i++)
         bank.hosts[i] = (struct host){.index = i, .job = &bank.shared->jobs[i]};
 

@@ -22,6 +22,8 @@ struct bank_job_status {
 
 /* A file that the controller and all jobs map into memory. */
 struct bank_shared {
+    bool is_fenced;
+    char isolation[24]; /* in SQL */
     _Atomic int database_port;
     _Atomic int64_t newest_token; /* the highest token of any job that has started */
     _Atomic int64_t token_regressions;
@@ -30,6 +32,9 @@ struct bank_shared {
     _Atomic int64_t stale_accepted;
     struct bank_job_status jobs[BANK_HOSTS];
 };
+
+/* Returns the SQL for a value of --isolation, or NULL if the value is unknown. */
+const char *bank_isolation_sql(const char *name);
 
 /* Maps the file, and creates it if necessary. Exits on failure. */
 struct bank_shared *bank_map(const char *path);

@@ -2,6 +2,7 @@
  * for a moment after SIGTERM. */
 #include "lab/harness/command.h"
 #include "lab/torture/bank.h"
+#include "pawl_fence.h"
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
@@ -13,7 +14,7 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
-#define SQLSTATE_STALE_TOKEN "PW001"
+#define SQLSTATE_SERIALIZATION_FAILURE "40001"
 
 enum { TRANSFERS_AFTER_SIGTERM = 20, TRANSFER_INTERVAL_MS = 1, MAX_AMOUNT = 100 };
 
@@ -22,6 +23,7 @@ struct job {
     struct bank_job_status *status;
     PGconn *conn;
     int64_t token;
+    char prologue[1024]; /* the first statements of each transaction */
     uint64_t random;
     int64_t balances[BANK_MERCHANTS];
 };
@@ -42,6 +44,28 @@ struct bank_shared *bank_map(const char *path) {
 
     close(fd);
     return shared;
+}
+
+static void write_prologue(struct job *job) {
+    pawl_grant grant = PAWL_GRANT_INIT;
+    pawl_error error = PAWL_ERROR_INIT;
+    char **statements;
+
+    snprintf(job->prologue, sizeof job->prologue, "SET TRANSACTION ISOLATION LEVEL %s;",
+             job->shared->isolation);
+    if (!job->shared->is_fenced) return;
+
+    grant.lock = "bank";
+    grant.token = job->token;
+    grant.service = getenv("PAWL_SERVICE");
+    if (pawl_fence_sql("postgresql", &grant, &statements, &error))
+        exit(lab_error("%s", error.message));
+
+    for (char **statement = statements; *statement; statement++) {
+        size_t used = strlen(job->prologue);
+        snprintf(job->prologue + used, sizeof job->prologue - used, "%s;", *statement);
+    }
+    pawl_fence_free(statements);
 }
 
 static bool connect_and_load(struct job *job) {
@@ -70,18 +94,19 @@ static bool transfer(struct job *job) {
     int amount = 1 + draw_below(job, MAX_AMOUNT);
     bool stale = job->token < job->shared->newest_token;
 
-    /* One query string is one transaction. */
-    char sql[320];
+    /* One query string is one transaction, so a paused job leaves none open to block the seal. */
+    char sql[sizeof job->prologue + 192];
     snprintf(sql, sizeof sql,
-             "SET LOCAL pawl.lock = 'bank'; SET LOCAL pawl.token = '%" PRId64
-             "';UPDATE account SET balance = balance - %d WHERE id = %d;UPDATE account SET balance "
-             "= %" PRId64 " WHERE id = %d",
-             job->token, amount, customer, job->balances[merchant] + amount, merchant);
+             "%sUPDATE account SET balance = balance - %d WHERE id = %d;"
+             "UPDATE account SET balance = %" PRId64 " WHERE id = %d",
+             job->prologue, amount, customer, job->balances[merchant] + amount, merchant);
     PGresult *result = PQexec(job->conn, sql);
     const char *sqlstate = PQresultErrorField(result, PG_DIAG_SQLSTATE);
     bool committed = PQresultStatus(result) == PGRES_COMMAND_OK;
-    bool rejected = sqlstate && strcmp(sqlstate, SQLSTATE_STALE_TOKEN) == 0;
+    bool rejected = pawl_fence_classify(PQresultErrorMessage(result), NULL) == PAWL_GSTALE;
+    bool must_retry = sqlstate && strcmp(sqlstate, SQLSTATE_SERIALIZATION_FAILURE) == 0;
     PQclear(result);
+    if (must_retry) return true;
 
     if (committed) {
         job->balances[merchant] += amount;
@@ -108,6 +133,7 @@ int bank_job_main(int argc, char **argv) {
     job.random = (uint64_t)job.token;
     job.shared = bank_map(argv[1]);
     job.status = &job.shared->jobs[host];
+    write_prologue(&job);
     signal(SIGTERM, on_sigterm);
 
     /* The controller starts the next job only after this one runs, so there is no race here. */

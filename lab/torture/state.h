@@ -26,7 +26,8 @@ struct torture_options {
     bool schedule;
     bool json;
     bool guard_on_service;
-    bool unguarded; /* --guard none */
+    bool unguarded;        /* --guard none */
+    const char *isolation; /* of the bank workload, such as "read-committed" */
     const char *save;
 };
 

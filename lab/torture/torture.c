@@ -39,6 +39,8 @@ static const char help[] =
     "  --schedule       print the fault schedule and exit\n"
     "  --guard WHERE    dir (a local directory, default) or service (the lock service)\n"
     "                   for the bank workload: table (default) or none\n"
+    "  --isolation L    for the bank workload: read-committed (default), repeatable-read\n"
+    "                   or serializable\n"
     "  --save FILE      save the history for pawl-lab check\n"
     "  --json           print the result as a JSON object\n"
     "Exit status: 0 no violation, 1 violation, 125 error, 130 interrupted, 143 terminated.\n";
@@ -616,12 +618,39 @@ static int check_bank_options(struct torture_options *options, const char *guard
     options->unguarded = strcmp(guard, "none") == 0;
     if (!options->unguarded && strcmp(guard, "table") != 0)
         return lab_error("--guard must be table or none for the bank workload, not %s", guard);
+    if (!options->isolation) options->isolation = "read-committed";
+    if (!bank_isolation_sql(options->isolation))
+        return lab_error(
+            "--isolation must be read-committed, repeatable-read or serializable, not %s",
+            options->isolation);
     if (options->schedule || options->save || options->callers > 1)
         return lab_error("the bank workload does not support --callers, --schedule or --save");
     if (options->target->failover)
         return lab_error("the bank workload has no failovers; use --backend redis or postgresql");
     if (options->target->servers == 0)
         return lab_error("the bank workload needs a network backend: a file lock cannot expire");
+    return LAB_OK;
+}
+
+static int check_options(struct torture_options *options, const char *guard) {
+    if (options->rtt_ns && !options->target->servers)
+        return lab_error("--rtt needs a network backend");
+    if (options->slots && options->workload != WORKLOAD_SLOTS)
+        return lab_error("--slots needs --workload slots");
+    if (options->isolation && options->workload != WORKLOAD_BANK)
+        return lab_error("--isolation needs --workload bank");
+    if (!options->slots && options->workload == WORKLOAD_SLOTS) options->slots = DEFAULT_SLOTS;
+    if (options->workload == WORKLOAD_READERS && strcmp(options->target->name, "redlock") == 0)
+        return lab_error("the redlock backend has no shared mode; use another backend for readers");
+    if (options->workload == WORKLOAD_BANK)
+        return check_bank_options(options, guard ? guard : "table");
+
+    options->guard_on_service = guard && strcmp(guard, "service") == 0;
+    if (options->guard_on_service && (options->target->cluster_prefix || options->target->failover))
+        return lab_error("%s can lose guard records in a failover; use --guard dir",
+                         options->target->name);
+    if (guard && !options->guard_on_service && strcmp(guard, "dir") != 0)
+        return lab_error("--guard must be dir or service, not %s", guard);
     return LAB_OK;
 }
 
@@ -645,6 +674,7 @@ static int parse_options(int argc, char **argv, struct torture_options *options)
         SEED,
         SCHEDULE,
         GUARD,
+        ISOLATION,
         SAVE,
         JSON
     };
@@ -656,6 +686,7 @@ static int parse_options(int argc, char **argv, struct torture_options *options)
                                                  {"seed", required_argument, NULL, SEED},
                                                  {"schedule", no_argument, NULL, SCHEDULE},
                                                  {"guard", required_argument, NULL, GUARD},
+                                                 {"isolation", required_argument, NULL, ISOLATION},
                                                  {"save", required_argument, NULL, SAVE},
                                                  {"json", no_argument, NULL, JSON},
                                                  {"help", no_argument, NULL, 'h'},
@@ -703,6 +734,9 @@ static int parse_options(int argc, char **argv, struct torture_options *options)
         case GUARD:
             guard = optarg;
             break;
+        case ISOLATION:
+            options->isolation = optarg;
+            break;
         case WORKLOAD:
             if (parse_workload(optarg, &options->workload)) return LAB_FAILED;
             break;
@@ -720,23 +754,7 @@ static int parse_options(int argc, char **argv, struct torture_options *options)
         }
     if (optind != argc || !options->target)
         return lab_error("torture requires --backend\n%s", help);
-    if (options->rtt_ns && !options->target->servers)
-        return lab_error("--rtt needs a network backend");
-    if (options->slots && options->workload != WORKLOAD_SLOTS)
-        return lab_error("--slots needs --workload slots");
-    if (!options->slots && options->workload == WORKLOAD_SLOTS) options->slots = DEFAULT_SLOTS;
-    if (options->workload == WORKLOAD_READERS && strcmp(options->target->name, "redlock") == 0)
-        return lab_error("the redlock backend has no shared mode; use another backend for readers");
-    if (options->workload == WORKLOAD_BANK)
-        return check_bank_options(options, guard ? guard : "table");
-
-    options->guard_on_service = guard && strcmp(guard, "service") == 0;
-    if (options->guard_on_service && (options->target->cluster_prefix || options->target->failover))
-        return lab_error("%s can lose guard records in a failover; use --guard dir",
-                         options->target->name);
-    if (guard && !options->guard_on_service && strcmp(guard, "dir") != 0)
-        return lab_error("--guard must be dir or service, not %s", guard);
-    return LAB_OK;
+    return check_options(options, guard);
 }
 
 int lab_torture(int argc, char **argv) {
