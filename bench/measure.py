@@ -5,7 +5,7 @@ from statistics import median
 
 from libraries import LANGUAGES
 from processes import NODES, lab_bench, progress, start_worker
-from targets import targets
+from targets import fence, targets
 
 # Pairs of callers and RTT in milliseconds. The table's points are measured repeatedly.
 TABLE_POINTS = [(1, 0), (100, 1)]
@@ -177,5 +177,5 @@ def hold(session):
 
 SECTIONS = {section.__name__: section
             for section in (loopback, latency, scaling, peers, contention, semaphore, burst,
-                            memory, hold, targets)}
+                            memory, hold, fence, targets)}
 SECTIONS_WITH_WORKERS = {"peers", "contention", "semaphore", "burst", "memory"}

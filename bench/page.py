@@ -121,7 +121,7 @@ def targets_text(rows):
 
 
 def section_text(section, rows):
-    if section == "targets":
+    if section in ("fence", "targets"):
         return targets_text(rows)
 
     parts = [f"**Failed on {row['backend']}:** {row['error']}" for row in rows if "error" in row]
