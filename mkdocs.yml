@@ -34,6 +34,7 @@ nav:
       - docs/failures.md
   - Use:
       - docs/installing.md
+      - docs/fencing.md
       - docs/recipes.md
       - docs/migrating.md
       - ops/README.md

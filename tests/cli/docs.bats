@@ -86,11 +86,10 @@ code_of() { # LANGUAGE PAGE: prints the code blocks without indentation and blan
     sed -n "/^\`\`\`$1\$/,/^\`\`\`\$/s/^\s*//p" "$top/$2" | grep -v '^```\|^$'
 }
 
-@test "the README's code is copied from guides whose code is tested" {
-    for pair in c:docs/tutorial.md {python:bindings/python,js:bindings/node,java:bindings/java,go:bindings/go}/README.md; do
-        excerpt=$(code_of "${pair%:*}" README.md)
-        [[ $(code_of "${pair%:*}" "${pair#*:}") == *"$excerpt"* ]] || { echo "$pair differs" && return 1; }
-    done
+@test "the README's code is copied from the Python guide, whose code is tested" {
+    excerpt=$(code_of python README.md)
+    [[ $excerpt == *pawl.fence* ]]
+    [[ $(code_of python bindings/python/README.md) == *"$excerpt"* ]]
 }
 
 @test "the site builds without broken links, and its search covers bindings and man pages" {

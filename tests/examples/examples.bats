@@ -93,24 +93,13 @@ with_failing_reads() {
     [ "${lines[*]}" = "ana -200 bob 200" ]
 }
 
-@test "sql: a transfer completes once, and not with a stale token" {
+@test "sql: a transfer runs under a transaction's lock" {
     [ -n "${PAWL_TEST_POSTGRESQL-}" ] || skip "no PostgreSQL"
     command -v psql >/dev/null || skip "no psql"
     "$PAWL" init -q "$PAWL_TEST_POSTGRESQL"
     run psql -qAtX -v ON_ERROR_STOP=1 -f "$examples/transaction.sql" "$PAWL_TEST_POSTGRESQL"
     [ "$status" = 0 ]
     [ "${lines[1]} ${lines[2]} ${lines[3]}" = "t 42|900 43|1100" ]
-    run env CALL_SECONDS=0 "$examples/external_call.sh" "$PAWL_TEST_POSTGRESQL"
-    [ "$status" = 0 ]
-    [[ ${lines[*]} == *done ]]
-    # A finished transfer is not repeated, and the token of another lock is not used.
-    PAWL_NAME=other PAWL_TOKEN=1 run "$examples/external_call.sh" "$PAWL_TEST_POSTGRESQL"
-    [ "${lines[-1]}" = "already done" ]
-    # A stale holder cannot continue the transfer.
-    psql -qAtX "$PAWL_TEST_POSTGRESQL" -c "SELECT pawl.guard('transfer:42', 'accounts:42', $(($(date +%s) * 1000000 + 3600000000)))" >/dev/null
-    run env CALL_SECONDS=0 "$examples/external_call.sh" "$PAWL_TEST_POSTGRESQL"
-    [ "$status" -ne 0 ]
-    [[ $output == *"stale token"* ]]
 }
 
 @test "shell: concurrent appends to a shared file lose no lines" {

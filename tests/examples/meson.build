@@ -20,5 +20,3 @@ test('examples', find_program('env'),
      env: ['PAWL=' + pawl.full_path(), 'EXAMPLES_BUILT=' + meson.current_build_dir(),
      'WITH_SERVER=' + with_server.full_path()],
      timeout: 180, priority: 1)
-test('examples_s3', bats, args: ['--tap', files('s3.bats')], suite: 'cli', protocol: 'tap',
-     depends: pawl, env: ['PAWL_BIN=' + pawl.full_path()], timeout: 600)

@@ -1,0 +1,417 @@
+"""Usage: fencing.py STORE...
+
+Tests the code of docs/fencing.md on running servers, and prints TAP. See ./run.
+"""
+import concurrent.futures
+import contextlib
+import itertools
+import os
+import random
+import sys
+import threading
+import time
+import traceback
+import types
+
+import pawl
+import stores
+from stores import blocks, replace
+
+RACERS = 4
+RACE_OUTCOMES = 50 if os.environ.get("PAWL_TEST_FULL") else 10  # of each kind
+HANG_S = 120
+
+locks = pawl.Client(f"file:{os.getcwd()}")
+numbers = itertools.count(100)
+threads = concurrent.futures.ThreadPoolExecutor(RACERS)
+
+
+def acquire_and_release(name):
+    with locks.lock(name) as lock:
+        return pawl.Grant(name, lock.token)
+
+
+def two_holders():
+    """Returns an old and a new grant of an unused lock, and an unused account."""
+    number = next(numbers)
+    return acquire_and_release(f"bank{number}"), acquire_and_release(f"bank{number}"), number
+
+
+def accepts(store, grant, change=None, pause=lambda: None):
+    try:
+        store.run(grant, change, pause)
+    except pawl.StaleToken:
+        return False
+    return True
+
+
+@contextlib.contextmanager
+def raises(kind, text=""):
+    try:
+        yield
+    except kind as error:
+        assert text in str(error), error
+    else:
+        raise AssertionError(f"{kind.__name__} was not raised")
+
+
+# --- the seven cases; `a` is the old holder's client, and `b` the new holder's ---
+
+
+def refuses_a_write_after_a_newer_write(a, b):
+    old, new, account = two_holders()
+    assert accepts(a, old, (account, 1))
+    assert accepts(b, new, (account, 2))
+    assert not accepts(a, old, (account, 3))
+    assert b.read(new, account) == 2
+
+
+def refuses_a_write_after_a_seal(a, b):
+    old, new, account = two_holders()
+    assert accepts(a, old, (account, 1))
+    assert accepts(b, new)
+    assert not accepts(a, old, (account, 2))
+    assert not accepts(a, old)
+    assert not accepts(a, old, (account, None))
+    assert b.read(new, account) == 1
+
+
+def seal_during_a_write(a, b, patience_s):
+    """Returns the balance that the new holder read after its seal, and the final balance."""
+    old, new, account = two_holders()
+    paused, resume = threading.Event(), threading.Event()
+
+    def pause():
+        paused.set()
+        assert resume.wait(2 * HANG_S)
+
+    def seal_and_read():
+        assert accepts(b, new)
+        return b.read(new, account)
+
+    assert accepts(a, old, (account, 1))
+    write = threads.submit(accepts, a, old, (account, 2), pause)
+    assert paused.wait(HANG_S), write.result(0)
+    read = threads.submit(seal_and_read)
+    concurrent.futures.wait([read], patience_s)
+    resume.set()
+
+    expected = 2 if write.result(HANG_S) else 1
+    seen = read.result(HANG_S)
+    assert b.read(new, account) == expected
+    return seen, expected
+
+
+def orders_a_seal_and_a_write_in_flight(a, b):
+    # A seal may rightly wait for the write, so the write resumes in any case.
+    seen, final = seal_during_a_write(a, b, 0.2)
+    assert seen == final
+
+
+def refuses_a_write_after_a_delete(a, b):
+    old, new, account = two_holders()
+    assert accepts(a, old, (account, 1))
+    assert accepts(b, new, (account, None))
+    assert not accepts(a, old, (account, 2))
+    assert b.read(new, account) is None
+
+
+def refuses_an_insert_after_a_seal(a, b):
+    old, new, account = two_holders()
+    assert accepts(b, new)
+    assert not accepts(a, old, (account, 1))
+    assert b.read(new, account) is None
+
+
+def accepts_the_same_write_twice(a, b):
+    old, _, account = two_holders()
+    assert accepts(a, old, (account, 1))
+    assert accepts(a, old, (account, 1))
+    assert b.read(old, account) == 1
+
+
+def tells_adjacent_tokens_apart(a, b):
+    _, new, account = two_holders()
+    if a.accepts_any_token:
+        new = new._replace(token=2**53 - 1)
+    old = new._replace(token=new.token - 1)
+    assert accepts(a, old, (account, 1))
+    assert accepts(b, new, (account, 2))
+    assert not accepts(a, old, (account, 3))
+    assert accepts(b, new, (account, 4))
+    assert b.read(new, account) == 4
+
+
+CASES = (refuses_a_write_after_a_newer_write, refuses_a_write_after_a_seal,
+         orders_a_seal_and_a_write_in_flight, refuses_a_write_after_a_delete,
+         refuses_an_insert_after_a_seal, accepts_the_same_write_twice, tells_adjacent_tokens_apart)
+
+
+# --- the naive variant and the race ---
+
+
+def the_naive_variant_lets_a_write_pass_a_seal(a, b):
+    kind = type(a)
+    assert seal_during_a_write(kind(naive=True), kind(naive=True), HANG_S) == (1, 2)
+
+
+def race(kind, naive):
+    """Increments a counter with tokens whose locks were released. Returns the lost increments."""
+    first, _, account = two_holders()
+    clients = [kind(naive) for _ in range(RACERS)]
+    outcomes = []
+    assert accepts(clients[0], first, (account, 0))
+
+    def pause():
+        time.sleep(random.uniform(0, 0.004))
+
+    def increment(client):
+        grant = acquire_and_release(first.name)
+        if not accepts(client, grant):
+            return False
+        count = client.read(grant, account)
+        pause()
+        return accepts(client, grant, (account, count + 1), pause)
+
+    def racer(client):
+        while min(outcomes.count(True), outcomes.count(False)) < RACE_OUTCOMES:
+            start = time.monotonic()
+            outcomes.append(increment(client))
+            # Rest in proportion to the store's speed, so that both outcomes are common.
+            time.sleep(random.uniform(0, min(1, 4 * (time.monotonic() - start))))
+
+    list(threads.map(racer, clients))
+    accepted, refused = outcomes.count(True), outcomes.count(False)
+    lost = accepted - clients[0].read(first, account)
+    print(f"# {kind.__name__}{', naive' * naive}: {accepted} accepted, {refused} refused, {lost} lost")
+    return lost
+
+
+def loses_no_update_in_a_race_of_old_holders(a, b):
+    assert race(type(a), naive=False) == 0
+    race(type(a), naive=True)  # only for comparison, because its losses depend on chance
+
+
+# --- the page's other blocks ---
+
+
+def runs_the_example_unchanged(a, b):
+    if isinstance(a, stores.Redis):
+        a.redis.delete("{bank}:log")
+        a.define(redis=a.redis, locks=locks)
+        assert b.redis.xlen("{bank}:log") == 1
+    else:
+        assert accepts(a, acquire_and_release("bank"), (7, 100))
+        a.define(db=a.db, locks=locks)
+        assert b.read(None, 7) == 90
+
+
+def shares_its_fence_with_the_bindings(a, b):
+    old, new, account = two_holders()
+    connection = a.redis if isinstance(a, stores.Redis) else a.db
+    pawl.seal(connection, new)
+    assert not accepts(a, old, (account, 1))
+
+    assert accepts(a, acquire_and_release(new.name))
+    with raises(pawl.StaleToken):
+        pawl.seal(connection, new)
+
+
+def shows_the_installed_table(a, b):
+    assert blocks(a.heading, "sql")[0].strip() == pawl.install_sql("mysql")[0]
+
+
+def protects_a_table_in_steps(a, b):
+    warn, refuse, by_row = blocks("Protected tables", "sql")[0].splitlines()
+    bypass = blocks("Protected tables", "sql")[1]
+    warnings = []
+    a.db.add_notice_handler(lambda notice: warnings.append(notice.message_primary))
+
+    def assert_refused(write):
+        with raises(pawl.BadToken, "unfenced write"), pawl.refusals():
+            write()
+
+    try:
+        a.query(warn)
+        a.apply((7, 1), lambda: None)
+        assert len(warnings) == 1 and "unfenced write" in warnings[0], warnings
+
+        a.query(refuse)
+        assert_refused(lambda: a.apply((7, 2), lambda: None))
+        assert accepts(a, acquire_and_release("bank"), (7, 3))
+        a.query(bypass)
+        assert b.read(None, 7) == 0
+        assert_refused(lambda: a.apply((7, 4), lambda: None))
+
+        a.query(by_row)
+        assert accepts(a, acquire_and_release("account:7"), (7, 5))
+        assert_refused(lambda: accepts(a, acquire_and_release("account:8"), (7, 6)))
+        assert b.read(None, 7) == 5
+    finally:
+        a.query("SELECT pawl.unprotect('accounts')")
+
+
+def charges_a_payment_once(a, b):
+    a.query("CREATE TABLE payments (id int PRIMARY KEY, cents int, key uuid, paid boolean DEFAULT false)")
+
+    def charges(code):
+        """The old holder pauses just before its request, while the new holder pays."""
+        old, new, order = two_holders()
+        by_key = {}
+
+        def define(db, before_request):
+            def charge(cents, idempotency_key):
+                before_request()
+                assert by_key.setdefault(idempotency_key, cents) == cents
+
+            names = {"pawl": pawl, "db": db, "provider": types.SimpleNamespace(charge=charge)}
+            exec(code, names)
+            return names["pay"]
+
+        pay = define(b.db, lambda: None)
+        with raises(pawl.StaleToken):
+            define(a.db, lambda: pay(new, order, 999))(old, order, 995)
+        pay(acquire_and_release(new.name), order, 995)
+        return list(by_key.values())
+
+    code = blocks("Payment APIs", "python")[0]
+    assert charges(code) == [995]
+    assert charges(replace(code, "str(key)", "f'{key}-{lock.token}'")) == [995, 995]
+
+
+# --- libpawl's statements for MySQL, MariaDB and SQLite ---
+
+
+def refuses_autocommit(a, b):
+    db = type(a)().db
+    if a.dialect == "sqlite":
+        db.isolation_level = None
+    with raises(pawl.InvalidArgument, "no transaction"):
+        pawl.fence(db, two_holders()[0])
+
+
+def refuses_a_local_token_after_a_server_token(a, b):
+    old, new, account = two_holders()
+    assert accepts(a, old._replace(service="file"), (account, 1))
+    assert accepts(a, new._replace(service="redis"), (account, 2))
+    assert accepts(a, new, (account, 3))
+    for service in "file", "mem":
+        with raises(pawl.WrongLock):
+            accepts(a, pawl.Grant(new.name, new.token + 1, service), (account, 4))
+    assert accepts(a, new._replace(service="redis"))
+    assert b.read(new, account) == 3
+
+
+def keeps_odd_names_apart(a, b):
+    names = ["a", "A", "a ", "á", "a\u0301", "1", "01", "1.0", "'; --", "\\", "%s ? :x $1", "a\nb",
+             "🔒", "🔑", "x" * 511 + "a", "x" * 511 + "b"]
+    client = type(a)()
+    if a.dialect != "sqlite":
+        client.query("SET sql_mode = 'ANSI,NO_BACKSLASH_ESCAPES'")
+
+    # With falling tokens, a name that shares an earlier name's fence is refused.
+    grants = [pawl.Grant(name, 100 - i) for i, name in enumerate(names)]
+    for grant in grants:
+        assert accepts(client, grant), grant
+    for grant in grants:
+        assert not accepts(client, grant._replace(token=grant.token - 1)), grant
+
+
+def keeps_its_fences_when_installed_again(a, b):
+    old, new, _ = two_holders()
+    assert accepts(a, new)
+    count = a.query("SELECT count(*) FROM pawl_fence")
+    pawl.install(b.db)
+    assert not accepts(a, old)
+    assert a.query("SELECT count(*) FROM pawl_fence") == count
+
+
+def reports_a_missing_table(a, b):
+    a.query("ALTER TABLE pawl_fence RENAME TO away")
+    try:
+        with raises(pawl.Unsafe, "install"):
+            accepts(a, two_holders()[0])
+    finally:
+        a.query("ALTER TABLE away RENAME TO pawl_fence")
+
+
+def refuses_a_token_that_is_text(a, b):
+    with raises(pawl.BadToken), pawl.refusals(), a.db:
+        a.query("INSERT INTO pawl_fence (name, token) VALUES ('text', '')")
+
+
+def refuses_a_stale_token_in_a_session_without_checks(a, b):
+    old, new, _ = two_holders()
+    client = type(a)()
+    client.query("SET check_constraint_checks = 0")
+    assert accepts(client, new)
+    assert not accepts(client, old)
+
+
+def does_not_install_if_checks_are_ignored(a, b):
+    switch, off, on = {
+        "mariadb": ("SET check_constraint_checks =", "0", "1"),
+        "mysql": ("ALTER TABLE pawl_fence ALTER CHECK pawl_stale_token", "NOT ENFORCED", "ENFORCED"),
+    }[a.dialect]
+    a.query(f"{switch} {off}")
+    try:
+        with raises(a.db.Error, "ignores CHECK constraints"):
+            pawl.install(a.db)
+    finally:
+        a.query("DELETE FROM pawl_fence WHERE token < previous")
+        a.query(f"{switch} {on}")
+    pawl.install(a.db)
+
+
+STATEMENTS = (runs_the_example_unchanged, refuses_autocommit, refuses_a_local_token_after_a_server_token,
+              keeps_odd_names_apart, keeps_its_fences_when_installed_again, reports_a_missing_table)
+
+# Each store's class, and its tests in addition to those that all stores share.
+STORES = {
+    "postgresql": (stores.PostgreSQL, runs_the_example_unchanged, protects_a_table_in_steps,
+                   charges_a_payment_once),
+    "postgresql-serializable": (stores.Serializable, runs_the_example_unchanged),
+    "postgresql-sql": (stores.PlainPostgreSQL, shares_its_fence_with_the_bindings),
+    "http": (stores.Http,),
+    "mariadb": (stores.MariaDB, *STATEMENTS, does_not_install_if_checks_are_ignored,
+                refuses_a_stale_token_in_a_session_without_checks),
+    "mariadb-sql": (stores.PlainMariaDB, shares_its_fence_with_the_bindings, shows_the_installed_table),
+    "mysql": (stores.MySQL, *STATEMENTS, does_not_install_if_checks_are_ignored),
+    "mysql-sql": (stores.PlainMySQL, shares_its_fence_with_the_bindings),
+    "sqlite": (stores.SQLite, *STATEMENTS, refuses_a_token_that_is_text),
+    "redis": (stores.Redis, runs_the_example_unchanged),
+    "redis-cluster": (stores.RedisCluster, runs_the_example_unchanged),
+    "redis-lua": (stores.PlainRedis, shares_its_fence_with_the_bindings),
+    "mongodb": (stores.MongoDB,),
+    "cassandra": (stores.Cassandra,),
+    "dynamodb": (stores.DynamoDB,),
+    "s3": (stores.S3,),
+}
+SHARED = (*CASES, the_naive_variant_lets_a_write_pass_a_seal, loses_no_update_in_a_race_of_old_holders)
+
+
+def main(names):
+    """Each test is one TAP case over all stores, so that the guarantees can cite it by name."""
+    failures = {}
+    for name in names:
+        kind, *own_tests = STORES[name]
+        a, b = kind(), kind()
+        a.install()
+        for test in *SHARED, *own_tests:
+            failed = failures.setdefault(test.__name__, [])
+            try:
+                test(a, b)
+            except Exception:
+                failed.append(name)
+                print(f"{name}: {traceback.format_exc()}", file=sys.stderr)
+
+    print(f"1..{len(failures)}")
+    for number, (test, failed) in enumerate(failures.items(), 1):
+        if failed:
+            print(f"not ok {number} - {test}: {', '.join(failed)}")
+        else:
+            print(f"ok {number} - {test}")
+    return any(failures.values())
+
+
+sys.exit(main(sys.argv[1:]))
