@@ -142,7 +142,8 @@ def test_readers_and_semaphores_admit_two_holders(client, name, options, slots):
 def test_several_names_have_their_own_tokens(client, name):
     names = [name + "b", name + "a"]
     with client.lock(names) as lock:
-        assert lock.grants == [(each, client.inspect(each)[0].token) for each in names]
+        expected = [pawl.Grant(each, client.inspect(each)[0].token, "redis") for each in names]
+        assert lock.grants == expected
 
 
 def test_a_fixed_lease_can_be_extended(client, name):
