@@ -91,29 +91,6 @@ setup() {
     [ "$(pawl guard get @bank r)" = 1 ]
 }
 
-@test "redis: any client can use guard.lua to guard any data type" {
-    [ -n "${PAWL_TEST_REDIS-}" ] || skip "needs Redis"
-    script=$BATS_TEST_DIRNAME/../../src/backends/redis/lua/guard.lua
-    redis() { redis-cli -p "$PAWL_TEST_REDIS_PORT" "$@"; }
-    step() { # KEY TOKEN COMMAND ARG...
-        local key=$1 token=$2
-        shift 2
-        redis --eval "$script" pawl:%g:any "$key" , put acct "$token" '' me '' 0 "$@"
-    }
-    [ "$(step h 7 HSET field one)" = 1 ]
-    [ "$(step l 7 RPUSH a b c)" = 3 ]
-    [[ $(step s 8 XADD '*' k v) == *-0 ]]
-    [[ $(step z 8 ZADD 5 m) == 1 ]]
-    [ "$(step t 8 SET text)" = OK ]
-    [[ $(step h 7 HSET field two) == stale* ]]
-    [ "$(redis HGET h field)" = one ]
-    [[ $(step h 9 LPUSH x) == *WRONGTYPE* ]] # a failed write keeps the old token
-    [[ $(step l 9 RPUSH $(seq 9000)) == *"too many"* ]]
-    [ "$(step h 8 HSET field three)" = 0 ]
-    run -0 pawl guard get "$PAWL_TEST_REDIS" any --json
-    [ "$(jq -r '[.token, .written] | join(" ")' <<<"$output")" = "8 false" ]
-}
-
 @test "etcd: ?while= accepts writes only while the same lock key exists" {
     [ -n "${PAWL_TEST_ETCD-}" ] || skip "needs etcd"
     etcd() { ETCDCTL_API=3 etcdctl --endpoints "127.0.0.1:$PAWL_TEST_ETCD_PORT" "$@"; }

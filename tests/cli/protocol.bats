@@ -170,11 +170,11 @@ assert_quorum_matches() {
     [ -n "${PAWL_TEST_REDIS-}" ] || skip "no Redis"
     guarded_set() {
         redis-cli -p "$PAWL_TEST_REDIS_PORT" --eval "$BATS_TEST_DIRNAME/../../src/backends/redis/lua/guard.lua" \
-            pawl:%g:ordered ordered , "$1" acct 7 ge worker redis 0 SET "$2"
+            pawl:%g:ordered , "$1" acct 7 ge worker redis 0 "$2"
     }
     guarded_set put current
     guarded_set PUT unknown
-    [ "$(redis-cli -p "$PAWL_TEST_REDIS_PORT" GET ordered)" = current ]
+    [ "$(redis-cli -p "$PAWL_TEST_REDIS_PORT" HGET pawl:%g:ordered data)" = current ]
 }
 
 @test "guard.lua refuses a reset with a malformed token" {

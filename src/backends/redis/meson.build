@@ -68,6 +68,3 @@ redis_module = shared_module(
   dependencies: redis_deps,
   kwargs: module_options,
 )
-
-# Clients in other languages run this script directly (docs/recipes.md).
-install_data('lua/guard.lua', install_dir: get_option('datadir') / 'pawl')

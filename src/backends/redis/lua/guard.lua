@@ -1,9 +1,8 @@
 -- Checks a fencing token against a resource's record, and applies the operation if it is accepted.
 -- The rules are those of guard_check() in src/guard/rule.c. A rejected operation changes nothing.
--- Any Redis client can run this file as it is, so it must not use embed.py's directives.
+-- The protocol tests run this file as it is, so it must not use embed.py's directives.
 --
 -- KEYS[1]  the record, a hash
--- KEYS[2]  optional: a data key of any type
 -- ARGV[1]  operation: put, seal or reset
 -- ARGV[2]  lock name. A reset does not use it.
 -- ARGV[3]  token. For reset, the new high-water mark.
@@ -13,17 +12,17 @@
 -- ARGV[7]  '1' accepts a token that is more than a day ahead, and '0' does not. These may follow:
 --            ' now=MICROSECONDS'  the caller's clock, for a server that refuses TIME in scripts
 --            ' keep=MILLISECONDS' the record expires after this time
--- ARGV[8]  for put, the data. With KEYS[2], a command, followed by its arguments without the key.
+-- ARGV[8]  for put, the data.
 --
 -- Returns
---   OK, or the command's reply, if the operation is accepted
+--   OK if the operation is accepted
 --   {reason, now, lock, token, rule, used, written, by, at, service} if it is rejected.
 --     The reason is stale, wrong-lock, local, damaged, no-token, rule or no-record.
 local MAX_TOKEN = '9007199254740991' -- 2^53 - 1
 local MAX_JUMP_US = 86400000000 -- One day.
 local MICROSECONDS_FORMAT = '%s%06d'
 
-local record_key, data_key = KEYS[1], KEYS[2]
+local record_key = KEYS[1]
 local operation, lock, token, rule = ARGV[1], ARGV[2], ARGV[3], ARGV[4]
 local writer, service, options, payload = ARGV[5], ARGV[6], ARGV[7] or '0', ARGV[8]
 
@@ -33,7 +32,7 @@ if not now then return redis.error_reply("ERR TIME is refused; add ' now=...' to
 local keep_ms = options:match(' keep=(%d+)')
 
 -- Fast path: an ordinary put to an existing record with the rule ge. It avoids creating closures.
-if operation == 'put' and rule == '' and not data_key and not keep_ms
+if operation == 'put' and rule == '' and not keep_ms
     and #token == #MAX_TOKEN and not token:find('%D') then
   local stored_token, stored_lock, stored_rule, stored_used, stored_service =
     unpack(redis.call('HMGET', record_key, 'token', 'lock', 'rule', 'used', 'service'))
@@ -118,7 +117,7 @@ local used = is_put and '1' or '0'
 if same_token and not is_put then used = stored_used or '0' end
 if service == '' then service = stored_service end
 
-if is_put and not data_key then
+if is_put then
   redis.call('HSET', record_key, 'data', payload, 'lock', lock, 'token', token,
     'rule', rule, 'used', used, 'written', '1', 'by', writer, 'at', now, 'service', service)
 else
@@ -126,22 +125,4 @@ else
     'used', used, 'written', stored_written or '0', 'by', writer, 'at', now, 'service', service)
 end
 if keep_ms then redis.call('PEXPIRE', record_key, keep_ms) end
-if not (is_put and data_key) then return redis.status_reply('OK') end
-
--- Run the caller's command. unpack() raises an error if there are too many arguments.
-local FIRST_COMMAND_ARG = 9
-local called, reply = pcall(function()
-  return redis.pcall(payload, data_key, unpack(ARGV, FIRST_COMMAND_ARG))
-end)
-if not called then reply = redis.error_reply('ERR ' .. tostring(reply)) end
-
--- Restore the record if the command failed.
-if type(reply) == 'table' and reply.err then
-  if stored_token then
-    redis.call('HSET', record_key, 'token', stored_token, 'used', stored_used,
-      'by', stored_writer, 'at', stored_at, 'service', stored_service)
-  else
-    redis.call('DEL', record_key)
-  end
-end
-return reply
+return redis.status_reply('OK')
