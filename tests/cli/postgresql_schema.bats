@@ -152,7 +152,7 @@ refuses() { # TEXT ARGUMENT...
 
     sql "$owner" "ALTER TABLE a DISABLE TRIGGER USER; CREATE TABLE child () INHERITS (a);
         CREATE TABLE p2 PARTITION OF p FOR VALUES IN (2)"
-    [ "$(finding P20 "$app")" = "warning: public.a, public.child, public.p2" ]
+    [ "P20 $(finding P20 "$app")" = "P20 warning: public.a, public.child, public.p2" ]
     protect
     [ -z "$(finding P20 "$app")" ]
 }

@@ -117,7 +117,7 @@ static void test_protecting_again_blocks_nobody(void **state) {
     sql_exec(writer, "COMMIT");
 
     /* A change waits for writers, but not for readers. */
-    if (PQserverVersion(admin) < 140000) return;
+    if (PQserverVersion(admin) < 140000) skip();
     sql_exec(writer, "BEGIN; TABLE a");
     assert_sql_value(admin, "SELECT pawl.protect('a', 'm')", "t");
 }

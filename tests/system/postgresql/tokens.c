@@ -248,7 +248,7 @@ static void test_reseeding_in_an_open_transaction_blocks_no_session(void **state
     int64_t first = sql_int(conns[0], "SELECT pawl.lock('n0')");
     int64_t since = sql_int(conns[0], "SELECT last_value FROM pawl.since");
     assert_int_equal(first, since + 1);
-    assert_int_equal(sql_int(conns[0], COUNT_ADVISORY_SQL), 1);
+    assert_int_equal(sql_int(conns[0], COUNT_ADVISORY_SQL), 2); /* the lock and its fence */
 
     for (int i = 1; i < 8; i++) {
         conns[i] = sql_connect(primary.port, "");
