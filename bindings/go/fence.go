@@ -21,16 +21,15 @@ const (
 )
 
 // A DB fences data in the application's own SQL database. Create it with [SQL] or [Pgx], or fill
-// in its fields for any other library. No method commits or rolls back.
+// in its fields for any other library. No method ends the caller's transaction.
 type DB struct {
 	Dialect Dialect
 
 	// Exec runs one statement, which has no placeholders.
 	Exec func(ctx context.Context, statement string) error
 
-	// Autocommit states that Exec runs outside of a transaction, so that Fence refuses it. Only
-	// SQLite needs this. The other databases refuse it themselves.
-	Autocommit bool
+	// A handle that may be a pool is refused without a BEGIN, which could stay open in the pool.
+	mayBePool bool
 }
 
 // Fence checks and raises the fence of each of the lock's names. Call it first in each transaction,
@@ -43,15 +42,29 @@ type DB struct {
 // transaction is open or the isolation level needs [DB.Seal] first, with [ErrUnsafe] before
 // [DB.Install], and with [ErrDenied] if the role may not use fences. Other errors are the library's.
 func (db DB) Fence(ctx context.Context, lock TokenSource) error {
-	if db.Autocommit && db.Dialect == SQLite {
-		return newError(ErrInvalid,
-			"no transaction is open, so the fence would protect nothing; begin one, and pass it")
-	}
-
-	return db.runForEach(ctx, lock,
+	err := db.runForEach(ctx, lock,
 		func(dialect *C.char, grant *C.pawl_grant, ret ***C.char, e *C.pawl_error) C.int {
 			return C.pawl_fence_sql(dialect, grant, ret, e)
 		})
+	if err == nil && db.Dialect == SQLite {
+		return db.requireSQLiteTransaction(ctx)
+	}
+	return err
+}
+
+// SQLite has no statement that fails only in autocommit mode, but BEGIN does the opposite.
+func (db DB) requireSQLiteTransaction(ctx context.Context) error {
+	if !db.mayBePool {
+		if err := db.Exec(ctx, "BEGIN"); err != nil {
+			if strings.Contains(err.Error(), "within a transaction") {
+				return nil
+			}
+			return err
+		}
+		_ = db.Exec(context.WithoutCancel(ctx), "COMMIT") // the library may have ended it already
+	}
+	return newError(ErrInvalid,
+		"no transaction is open, so the fence would protect nothing; begin one, and pass it")
 }
 
 // Seal raises the lock's fence, so that the database refuses all earlier holders from now on. Call

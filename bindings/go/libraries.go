@@ -37,7 +37,7 @@ func SQL(dialect Dialect, handle SQLHandle) DB {
 		_, err := handle.ExecContext(ctx, statement)
 		return err
 	}
-	return DB{Dialect: dialect, Exec: exec, Autocommit: !isTransaction}
+	return DB{Dialect: dialect, Exec: exec, mayBePool: !isTransaction}
 }
 
 // withoutStatementCache bypasses GORM's PrepareStmt mode. That mode caches every statement, and

@@ -114,7 +114,7 @@ func withFunction(_ *testing.T, d database) library {
 		}
 	}
 
-	autocommit := pawl.DB{Dialect: dialect, Exec: execOn(d.pool), Autocommit: true}
+	autocommit := pawl.DB{Dialect: dialect, Exec: execOn(d.pool)}
 	return library{autocommit, func(lock pawl.TokenSource, statement string) error {
 		tx := must(d.pool.Begin())
 		exec := execOn(tx)

@@ -153,7 +153,7 @@ def test_a_token_out_of_range_is_refused(token):
 
 def test_an_adapter_connects_any_library():
     with closing(sqlite3.connect(":memory:", isolation_level=None)) as db:
-        adapter = pawl.Adapter("sqlite", db.execute, lambda: db.in_transaction)
+        adapter = pawl.Adapter("sqlite", db.execute)
         pawl.install(adapter)
         with pytest.raises(pawl.InvalidArgument, match="no transaction"):
             pawl.fence(adapter, pawl.Grant("a", 2))

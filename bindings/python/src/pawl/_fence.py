@@ -1,6 +1,7 @@
 """Fences for data in the application's own SQL database or Redis server."""
 import inspect
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from typing import Any
 
 from . import _native
@@ -33,7 +34,11 @@ def fence(db: object, lock: Fence) -> None:
     with refusals(), adapt(db, standalone=False) as adapter:
         for statement in _statements(_native.fence_sql, adapter, lock):
             _run(adapter, statement)
-        _refuse_autocommit(adapter)
+
+        if adapter.dialect == "sqlite":
+            with _refuse_unless_begin_fails():
+                _run(adapter, "BEGIN")
+                _run(adapter, "COMMIT")
 
 
 async def fence_async(db: object, lock: Fence) -> None:
@@ -42,7 +47,11 @@ async def fence_async(db: object, lock: Fence) -> None:
         async with adapt_async(db, standalone=False) as adapter:
             for statement in _statements(_native.fence_sql, adapter, lock):
                 await adapter.run(statement)
-            _refuse_autocommit(adapter)
+
+            if adapter.dialect == "sqlite":
+                with _refuse_unless_begin_fails():
+                    await adapter.run("BEGIN")
+                    await adapter.run("COMMIT")
 
 
 def seal(db: object, lock: Fence) -> None:
@@ -194,9 +203,19 @@ def _run(adapter: Adapter, *arguments: Any) -> Any:
     return result
 
 
-def _refuse_autocommit(adapter: Adapter) -> None:
-    """Call this after the fence's statements, because sqlite3 begins only at the first write."""
-    if adapter.dialect == "sqlite" and adapter.in_transaction and not adapter.in_transaction():
-        raise InvalidArgument(
-            "no transaction is open, so the fence would not cover later statements; begin one first"
-        )
+@contextmanager
+def _refuse_unless_begin_fails() -> Iterator[None]:
+    """SQLite has no statement that fails only in autocommit mode, but BEGIN does the opposite.
+
+    Use this after the fence's statements, because sqlite3 begins only at the first write.
+    """
+    try:
+        yield
+    except Exception as error:
+        if "within a transaction" in str(error):
+            return
+        if "no transaction is active" not in str(error):  # the library has already ended it
+            raise
+    raise InvalidArgument(
+        "no transaction is open, so the fence would not cover later statements; begin one first"
+    )

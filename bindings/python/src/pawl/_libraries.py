@@ -30,20 +30,18 @@ class Adapter(NamedTuple):
 
         pawl.fence(pawl.Adapter("mysql", cursor.execute), lock)
 
-    pawl never commits or rolls back through an adapter.
+    pawl never ends the caller's transaction through an adapter. Unless the connection is in
+    autocommit mode, commit after `install` and `seal`.
 
     Attributes:
         dialect: "postgresql", "mysql", "mariadb", "sqlite" or "redis".
         run: Runs one SQL statement, which has no placeholders, and raises if it fails. For Redis,
             it receives the arguments of EVAL and returns the reply. For the functions that end in
             `_async`, it returns an awaitable.
-        in_transaction: Tells whether a transaction is open. Without it, `fence` cannot refuse
-            autocommit on SQLite. The other databases refuse it themselves.
     """
 
     dialect: str
     run: Callable[..., Any]
-    in_transaction: Callable[[], bool] | None = None
 
 
 def _is(db: Any, *classes: str) -> bool:
@@ -107,9 +105,9 @@ def _blocking(db: Any) -> Adapter:
     if _is(db, "pymysql.connections.Connection"):
         return Adapter("mysql", run)
     if _is(db, "sqlite3.Connection"):
-        return Adapter("sqlite", run, lambda: db.in_transaction)
+        return Adapter("sqlite", run)
     if _is(db, *_DJANGO):
-        return Adapter(db.vendor, run, lambda: db.connection.in_transaction)
+        return Adapter(db.vendor, run)
     if _is(db, "sqlalchemy.engine.Connection"):
         return _sqlalchemy(db)
     if _is(db, "sqlalchemy.orm.Session"):
@@ -124,7 +122,6 @@ def _sqlalchemy(connection: Any) -> Adapter:
     return Adapter(
         connection.dialect.name,
         lambda statement: connection.exec_driver_sql(statement, execution_options=options).close(),
-        lambda: connection.connection.driver_connection.in_transaction,
     )
 
 
