@@ -380,6 +380,8 @@ static void test_transaction_locks_add_no_rows_and_no_access(void **state) {
                     "SELECT pawl.lock('job:' || n) FROM generate_series(1, 100) n");
     sql_exec(writer, "SET SESSION AUTHORIZATION app; SELECT pawl.lock('l'), pawl.lock('other')");
     assert_refused("SELECT pawl.lock('l'); UPDATE a SET v = 1", "PW003", "grant_guard('app')");
+    assert_refused("SELECT pawl.lock('l'); SELECT pawl.require_fence('l')", "42501",
+                   "pawl: fence denied to role app");
     assert_sql_value(admin, "SELECT string_agg(lock || token, '') FROM pawl.fences", "l7");
 }
 

@@ -55,6 +55,10 @@ static void test_an_expression_may_use_any_column_name(void **state) {
         {"concat_ws(':', id % 4, text::text)", "1:z"},
         {"doc ->> 'id'", "9"},
         {"ci", "Z"},
+        {"$q$an id:$q$ || id", "an id:5"},
+        {"E'\\' id ' || id", "'' id 5"},
+        {"/* it's */ 'id ' || id", "id 5"},
+        {"-- it's\n'id ' || id", "id 5"},
     };
     sql_exec(admin,
              "CREATE TABLE \"T %%s\" (id int, \"Odd \"\"%%name\" text, lower text, text text,"
@@ -70,6 +74,42 @@ static void test_an_expression_may_use_any_column_name(void **state) {
     assert_sql_fails(admin, "SELECT pawl.protect('a')", "22023", "either a lock name");
     assert_sql_fails(admin, "SELECT pawl.protect('a', 'l', 'id')", "22023", "either a lock name");
     assert_sql_fails(admin, "SELECT pawl.protect('a', expression => 'typo')", "42703", "typo");
+}
+
+static void test_a_lock_name_may_have_a_nondeterministic_collation(void **state) {
+    (void)state;
+    sql_exec(admin, "CREATE COLLATION ci (provider = icu, locale = 'und', deterministic = false);"
+                    "ALTER TABLE a ADD k text COLLATE ci DEFAULT 'k';"
+                    "SELECT pawl.protect('a', expression => 'k')");
+    sql_exec(writer, "SELECT pawl.lock(k) FROM a; SELECT pawl.require_fence(k) FROM a;"
+                     "UPDATE a SET v = 1");
+}
+
+static void test_the_check_of_a_row_does_not_grow_with_the_number_of_fences(void **state) {
+    (void)state;
+    sql_exec(admin, "SELECT pawl.protect('a', " BY_ROW ")");
+    sql_exec(writer, "BEGIN; SELECT pawl.fence('a:' || n, 7) FROM generate_series(3, 1000) n;"
+                     "SELECT pawl.require_fence('a:' || n) FROM generate_series(3, 1000) n;"
+                     "INSERT INTO a SELECT generate_series(3, 1000)");
+    assert_in_range(sql_int(writer, "SELECT length(current_setting('pawl.fenced'))"), 1, 500);
+    assert_sql_fails(writer,
+                     "SAVEPOINT s; SELECT pawl.fence('a:1', 7); ROLLBACK TO s;"
+                     "DELETE FROM a WHERE id = 1",
+                     "PW003", "lock 'a:1'");
+    sql_exec(writer, "ROLLBACK TO s; COMMIT");
+    assert_unfenced("DELETE FROM a WHERE id = 1000");
+}
+
+/* A cascade runs as the table's owner, who may use fences. */
+static void test_a_forged_setting_cannot_lock_out_later_holders(void **state) {
+    (void)state;
+    sql_exec(admin, "CREATE TABLE parent (id int PRIMARY KEY); INSERT INTO parent VALUES (0);"
+                    "ALTER TABLE a ADD p int DEFAULT 0 REFERENCES parent ON DELETE CASCADE;"
+                    "GRANT DELETE ON parent TO app");
+    sql_exec(writer, "SET SESSION AUTHORIZATION app; SELECT set_config('pawl.locked', "
+                     "  pawl.fence_tag('l') || '=' || pawl.next_token() + 80000000000, true);"
+                     "DELETE FROM parent");
+    sql_exec(admin, "SELECT pawl.seal('l', pawl.next_token())");
 }
 
 static void test_protection_follows_schema_changes(void **state) {
@@ -221,6 +261,9 @@ int main(void) {
         FENCED_TEST(test_a_protected_table_refuses_every_write_without_its_fence),
         FENCED_TEST(test_the_lock_can_depend_on_the_old_and_the_new_row),
         FENCED_TEST(test_an_expression_may_use_any_column_name),
+        FENCED_TEST(test_a_lock_name_may_have_a_nondeterministic_collation),
+        FENCED_TEST(test_the_check_of_a_row_does_not_grow_with_the_number_of_fences),
+        FENCED_TEST(test_a_forged_setting_cannot_lock_out_later_holders),
         FENCED_TEST(test_protection_follows_schema_changes),
         FENCED_TEST(test_partitions_and_children_are_protected),
         FENCED_TEST(test_protecting_again_blocks_nobody),

@@ -17,7 +17,9 @@
 -- must first commit pawl.seal, which only raises the fence.
 --
 -- The setting pawl.fenced lists the locks whose fences the transaction has passed. A rollback to a
--- savepoint undoes an entry together with its advisory lock.
+-- savepoint undoes an entry together with its advisory lock. Every write to a protected table
+-- searches that list, so it is kept short: further entries go to pawl.fenced_XX, where XX is the
+-- end of the entry.
 --
 -- Functions without a SET clause, here and in the next two files, are on the path of every write.
 -- They qualify all names, unless their only callers have set search_path. They also assign unused
@@ -82,6 +84,7 @@ DECLARE
   this_transaction bigint := txid_current(); -- fails on a standby, whose fences lag
   has_snapshot boolean := current_setting('transaction_isolation') NOT LIKE 'read%';
   fence pawl.fences;
+  list text := 'pawl.fenced';
   ignored text;
 BEGIN
   ignored := pawl.check_privileges();
@@ -137,8 +140,11 @@ BEGIN
   END LOOP;
 
   IF NOT is_seal THEN
-    ignored := set_config('pawl.fenced',
-      concat(current_setting('pawl.fenced', true), ' ', pawl.fence_tag(lock_name)), true);
+    IF octet_length(current_setting(list, true)) > 256 THEN
+      list := 'pawl.fenced_' || right(pawl.fence_tag(lock_name), 2);
+    END IF;
+    ignored := set_config(list,
+      concat(current_setting(list, true), ' ', pawl.fence_tag(lock_name)), true);
   END IF;
   RETURN 'ok';
 END $$;
@@ -223,10 +229,18 @@ END $$;
 -- Fails unless this transaction has called pawl.fence or pawl.lock for the lock. As a separate
 -- statement after pawl.fence, it detects autocommit, and a pool that has switched connections.
 CREATE OR REPLACE FUNCTION pawl.require_fence(lock text) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+  tag pg_catalog.text COLLATE pg_catalog."C" := pawl.fence_tag(lock);
+  overflow pg_catalog.text := pg_catalog.concat('pawl.fenced_', pg_catalog.right(tag, 2));
 BEGIN
   IF pg_catalog.strpos(pg_catalog.concat(pg_catalog.current_setting('pawl.fenced', true),
-      pg_catalog.current_setting('pawl.locked', true)), pawl.fence_tag(lock))
+      pg_catalog.current_setting(overflow, true)), tag) OPERATOR(pg_catalog.>) 0 THEN
+    RETURN true;
+  ELSIF pg_catalog.strpos(pg_catalog.current_setting('pawl.locked', true), tag)
       OPERATOR(pg_catalog.>) 0 THEN
+    IF NOT pawl.may_fence() THEN
+      PERFORM pawl.fence_refuse('denied', lock, NULL, NULL);
+    END IF;
     RETURN true;
   END IF;
   RAISE EXCEPTION 'pawl: no transaction has the fence of lock %; turn autocommit off or run '

@@ -12,19 +12,21 @@
 CREATE OR REPLACE FUNCTION pawl.is_unfenced(lock text) RETURNS boolean
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-  tag text := to_hex(hashtextextended(lock COLLATE "C", 0));
+  tag text COLLATE "C" := to_hex(hashtextextended(lock COLLATE "C", 0));
   token text;
   ignored text;
 BEGIN
   IF current_setting('pawl.bypass', true) IN ('on', 'true')
-      OR strpos(current_setting('pawl.fenced', true), tag) > 0 THEN
+      OR strpos(current_setting('pawl.fenced', true), tag) > 0
+      OR strpos(current_setting('pawl.fenced_' || right(tag, 2), true), tag) > 0 THEN
     RETURN false;
   END IF;
 
   token := split_part(split_part(current_setting('pawl.locked', true), tag || '=', 2), ' ', 1);
   IF token <> '' THEN
     IF pawl.may_fence() THEN
-      ignored := pawl.fence(lock, token::bigint, 'postgresql');
+      -- Any role can forge the setting, and a cascade runs this with the table owner's grant.
+      ignored := pawl.fence(lock, least(token::bigint, currval('pawl.token')), 'postgresql');
       RETURN false;
     END IF;
   END IF;
@@ -48,7 +50,7 @@ BEGIN
     IF current_setting('pawl.bypass', true) = 'truncate' THEN
       RETURN NULL;
     END IF;
-    reason := 'to allow TRUNCATE, first run SET pawl.bypass = truncate';
+    reason := 'to allow TRUNCATE, first run SET LOCAL pawl.bypass = truncate';
   END IF;
 
   IF TG_ARGV[0] <> 'log' THEN
@@ -84,9 +86,11 @@ CREATE OR REPLACE FUNCTION pawl.qualify_columns(target regclass, expression text
 RETURNS text LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
   SELECT string_agg(CASE WHEN attname IS NULL THEN '' ELSE alias || '.' END || part[1], ''
     ORDER BY position)
-  -- A string, a quoted name, a type or field, a function or schema, a word, or another character.
+  -- A string, a comment, a quoted name, a type or field, a function or schema, a word, or another
+  -- character.
   FROM regexp_matches(expression,
-      $r$('[^']*'|("[^"]*")+|::\s*\w+|\.\s*\w+|\w+\s*[(.]|[\w$]+|.)$r$, 'g')
+      $r$('[^']*'|[eE]'([^'\\]|\\.|'')*'|[$]\w*[$][^$]*[$]\w*[$]|$r$ ||
+      $r$--[^\n]*|/\*([^*]|\*+[^*/])*\*+/|("[^"]*")+|::\s*\w+|\.\s*\w+|\w+\s*[(.]|[\w$]+|.)$r$, 'g')
       WITH ORDINALITY parts(part, position)
     LEFT JOIN pg_attribute ON attrelid = target AND attnum > 0
       AND (part[1] = '"' || replace(attname, '"', '""') || '"' OR lower(part[1]) = attname)
