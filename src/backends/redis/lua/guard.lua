@@ -49,7 +49,7 @@ end
 local fields = redis.call('HMGET', record_key,
   'lock', 'token', 'rule', 'used', 'written', 'by', 'at', 'service')
 local stored_lock, stored_token, stored_rule, stored_used, stored_written,
-  stored_writer, stored_at, stored_service = unpack(fields)
+  _, _, stored_service = unpack(fields)
 local is_record = stored_token and (stored_rule == 'ge' or stored_rule == 'gt')
 if not is_record and redis.call('EXISTS', record_key) == 1 then
   return redis.error_reply('PAWLRECORD')
