@@ -16,6 +16,9 @@ teardown() {
 
 has_one_waiter() { pawl who --json n | jq -e '.held and (.waiting | length == 1)'; }
 
+# A PostgreSQL waiter briefly leaves the queue between two slices of its wait.
+lists_one_waiter() { pawl ls --json | jq -es 'any(.[]; .waiting | length == 1)'; }
+
 # check_admin_commands BACKEND URL [supports_break]
 check_admin_commands() {
     [ -n "$2" ] || skip "needs $1"
@@ -29,8 +32,7 @@ check_admin_commands() {
     waiter=$!
     wait_until 60 has_one_waiter
     run --separate-stderr -0 pawl who n
-    run --separate-stderr -0 pawl ls --json
-    jq -es 'any(.[]; .waiting | length == 1)' <<<"$output" || { echo "ls: $output" && return 1; }
+    wait_until 60 lists_one_waiter
     "$PAWL_BIN" watch --json n >seen 2>&1 3>&- &
     watcher=$!
     wait_until 60 grep '"n"' seen
