@@ -97,7 +97,7 @@ int pawl_postgres_seal(struct pg_conn *conn, const pawl_grant *grant, pawl_error
  *   PAWL_GWRONGLOCK    the lock is local, but a server's lock has raised the fence
  *   PAWL_GNOTOKEN      the transaction wrote to a protected table without its fence
  *   PAWL_GBADTOKEN     the token is out of range or too far ahead of the clock
- *   PAWL_EINVALID      the token must be sealed first, or an aborted pipeline skipped the statement
+ *   PAWL_EINVALID      the statement is invalid or was skipped, or the token must be sealed first
  *   PAWL_EBUSY         a serialization failure or deadlock occurred, so retry the transaction
  *   PAWL_ETIMEOUT      lock_timeout ended a wait
  *   PAWL_ECANCELLED    PQcancel or statement_timeout ended the statement

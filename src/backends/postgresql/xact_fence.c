@@ -23,6 +23,13 @@ PAWL_EXPORT int pawl_postgres_result(const PGresult *result, pawl_error *error) 
                          result ? PQresultErrorMessage(result) : "the connection is closed");
 
     int code = pg_error_from_result(result, "PostgreSQL", error);
+
+    /* An error in the application's own SQL does not mean that the schema is missing. */
+    const char *message = pg_error_field(result, PG_DIAG_MESSAGE_PRIMARY, "no message");
+    if (code == PAWL_EUNSAFE && !strstr(message, "pawl"))
+        code = error_set(error, PAWL_EINVALID, NULL, "%.300s (%s)", message,
+                         pg_error_field(result, PG_DIAG_SQLSTATE, "?"));
+
     if (pg_error_has_state(result, SQLSTATE_QUERY_CANCELED)) code = PAWL_ECANCELLED;
     if (pg_error_has_state(result, SQLSTATE_LOCK_NOT_AVAILABLE)) code = PAWL_ETIMEOUT;
     if (pg_error_has_state(result, SQLSTATE_SERIALIZATION_FAILURE)) code = PAWL_EBUSY;

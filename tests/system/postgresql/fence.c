@@ -476,6 +476,9 @@ static void test_the_c_functions_fence_a_transaction(void **state) {
     PGresult *result = PQexec(writer, "UPDATE a SET v = 0");
     assert_int_equal(pawl_postgres_result(result, &error), PAWL_GNOTOKEN);
     PQclear(result);
+    result = PQexec(writer, "SELECT FROM missing");
+    assert_int_equal(pawl_postgres_result(result, &error), PAWL_EINVALID);
+    PQclear(result);
     result = PQmakeEmptyPGresult(NULL, PGRES_PIPELINE_ABORTED);
     assert_int_equal(pawl_postgres_result(result, &error), PAWL_EINVALID);
     PQclear(result);
