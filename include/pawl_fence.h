@@ -74,8 +74,8 @@ void pawl_fence_free(char **strings);
  *   PAWL_GWRONGLOCK  the lock is local, but a server's lock has raised the fence
  *   PAWL_GBADTOKEN   the token is out of range or too far ahead of the clock
  *   PAWL_GNOTOKEN    a transaction wrote to a protected table without its fence
- *   PAWL_EINVALID    no transaction is open, the token must be sealed first, or a script's keys are
- *                    in another hash slot
+ *   PAWL_EINVALID    no transaction is open, its snapshot is too old, the token must be sealed
+ *                    first, or a script's keys are in another hash slot
  *   PAWL_EUNSAFE     the statements of pawl_install_sql have not been run
  *   PAWL_EDENIED     the role may not use fences */
 int pawl_fence_classify(const char *text, pawl_error *error);

@@ -22,7 +22,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define MAX_STRINGS 4
+#define MAX_STRINGS 5
 
 enum dialect { DIALECT_POSTGRESQL, DIALECT_MYSQL, DIALECT_SQLITE };
 
@@ -138,10 +138,11 @@ static void add_postgresql(struct strings *list, const pawl_grant *grant, const 
 }
 
 static void add_upsert(struct strings *list, enum dialect dialect, const pawl_grant *grant,
-                       const char *hex_name) {
+                       const char *hex_name, const char *first_assignment) {
     /* MySQL assigns from left to right, so `previous` must come before `token`. */
 #define COLUMNS "INSERT INTO pawl_fence (name, token, is_local, saw_server) "
-#define UPDATE "previous = token, token = %" PRId64 ", is_local = %d, saw_server = saw_server OR %d"
+#define UPDATE                                                                                     \
+    "%sprevious = token, token = %" PRId64 ", is_local = %d, saw_server = saw_server OR %d"
     int64_t token = grant->token;
     int local = is_local(grant);
     int server = is_from_server(grant);
@@ -150,14 +151,35 @@ static void add_upsert(struct strings *list, enum dialect dialect, const pawl_gr
         add(list,
             "/*M! SET STATEMENT check_constraint_checks = 1 FOR */ " COLUMNS
             "VALUES (X'%s', %" PRId64 ", %d, %d) ON DUPLICATE KEY UPDATE " UPDATE,
-            hex_name, token, local, server, token, local, server);
+            hex_name, token, local, server, first_assignment, token, local, server);
     else
         add(list,
             COLUMNS "VALUES (CAST(X'%s' AS TEXT), %" PRId64 ", %d, %d) "
                     "ON CONFLICT (name) DO UPDATE SET " UPDATE,
-            hex_name, token, local, server, token, local, server);
+            hex_name, token, local, server, first_assignment, token, local, server);
 #undef COLUMNS
 #undef UPDATE
+}
+
+/* In REPEATABLE READ, MySQL's default, a transaction's first read fixes its snapshot. If that read
+ * came before the fence, later reads can miss the previous holder's writes. So the row counts the
+ * transactions that have passed it. These statements lock the row without changing it, and read the
+ * count from the snapshot. The upsert sees the latest count, and fails if the two differ. */
+static void add_mysql_transaction(struct strings *list, const pawl_grant *grant,
+                                  const char *hex_name) {
+    char count[128];
+    snprintf(count, sizeof count,
+             "uses = IF(uses = @pawl_uses OR token > %" PRId64 ", uses + 1, -1), ", grant->token);
+
+    /* In autocommit mode the savepoint ends with its statement, so its release fails. */
+    add(list, "SAVEPOINT pawl_transaction");
+    add(list,
+        "INSERT INTO pawl_fence (name, token) VALUES (X'%s', %" PRId64 ") "
+        "ON DUPLICATE KEY UPDATE token = token",
+        hex_name, grant->token);
+    add(list, "RELEASE SAVEPOINT pawl_transaction");
+    add(list, "SELECT MAX(uses) INTO @pawl_uses FROM pawl_fence WHERE name = X'%s'", hex_name);
+    add_upsert(list, DIALECT_MYSQL, grant, hex_name, count);
 }
 
 static int generate_sql(const char *dialect_name, const pawl_grant *given, bool in_transaction,
@@ -173,16 +195,12 @@ static int generate_sql(const char *dialect_name, const pawl_grant *given, bool 
         snprintf(hex_name + 2 * i, 3, "%02x", (unsigned char)grant.lock[i]);
 
     struct strings list = {0};
-    if (dialect == DIALECT_POSTGRESQL) {
+    if (dialect == DIALECT_POSTGRESQL)
         add_postgresql(&list, &grant, hex_name, in_transaction);
-    } else if (dialect == DIALECT_MYSQL && in_transaction) {
-        /* In autocommit mode the savepoint ends with its statement, so its release fails. */
-        add(&list, "SAVEPOINT pawl_transaction");
-        add_upsert(&list, dialect, &grant, hex_name);
-        add(&list, "RELEASE SAVEPOINT pawl_transaction");
-    } else {
-        add_upsert(&list, dialect, &grant, hex_name);
-    }
+    else if (dialect == DIALECT_MYSQL && in_transaction)
+        add_mysql_transaction(&list, &grant, hex_name);
+    else
+        add_upsert(&list, dialect, &grant, hex_name, "");
     return finish(&list, ret, error);
 }
 
@@ -196,7 +214,7 @@ PAWL_EXPORT int pawl_seal_sql(const char *dialect, const pawl_grant *grant, char
     return generate_sql(dialect, grant, false, ret, error);
 }
 
-static void add_table(struct strings *list, const char *name_and_token, const char *options) {
+static void add_table(struct strings *list, const char *name_and_token, const char *ending) {
     add(list,
         "CREATE TABLE IF NOT EXISTS pawl_fence (\n"
         "  %s,\n"
@@ -204,9 +222,8 @@ static void add_table(struct strings *list, const char *name_and_token, const ch
         "  is_local BOOLEAN NOT NULL DEFAULT 0,\n"
         "  saw_server BOOLEAN NOT NULL DEFAULT 0,\n"
         "  CONSTRAINT pawl_local_token CHECK (is_local = 0 OR saw_server = 0),\n"
-        "  CONSTRAINT pawl_stale_token CHECK (token >= previous)\n"
-        ")%s",
-        name_and_token, options);
+        "  CONSTRAINT pawl_stale_token CHECK (token >= previous)%s",
+        name_and_token, ending);
 }
 
 /* Some servers accept a CHECK constraint and then ignore it. Only such a server stores the invalid
@@ -235,14 +252,15 @@ PAWL_EXPORT int pawl_install_sql(const char *dialect_name, char ***ret, pawl_err
         add(&list, "%s", backend->admin->init_script);
     } else if (dialect == DIALECT_MYSQL) {
         add_table(&list, "name VARBINARY(512) PRIMARY KEY,\n  token BIGINT NOT NULL",
-                  " ENGINE = InnoDB");
+                  ",\n  uses BIGINT NOT NULL DEFAULT 0,\n"
+                  "  CONSTRAINT pawl_old_snapshot CHECK (uses >= 0)\n) ENGINE = InnoDB");
         add_constraint_test(&list);
     } else {
         /* SQLite would store a value of any type, and it sorts all text above all numbers. */
         add_table(&list,
                   "name TEXT PRIMARY KEY CHECK (typeof(name) = 'text'),\n"
                   "  token BIGINT CONSTRAINT pawl_bad_token CHECK (typeof(token) = 'integer')",
-                  "");
+                  "\n)");
     }
     return finish(&list, ret, error);
 }
@@ -325,6 +343,9 @@ static const struct refusal {
     {"pawl_local_token", PAWL_GWRONGLOCK,
      "local token: the lock of a server has raised the fence, but this lock is local; roll back, "
      "and check the lock's URL"},
+    {"pawl_old_snapshot", PAWL_EINVALID,
+     "the transaction has read before this fence, so it cannot see a later write under the lock; "
+     "roll back, and acquire and fence all locks before the first read, or use READ COMMITTED"},
     {"pawl_bad_token", PAWL_GBADTOKEN, "bad token: a token must be an integer"},
     {"pawl_transaction does not exist", PAWL_EINVALID, NO_TRANSACTION},
     {"schema \"pawl\" does not exist", PAWL_EUNSAFE, NOT_INSTALLED},

@@ -302,6 +302,30 @@ def refuses_a_local_token_after_a_server_token(a, b):
     assert b.read(new, account) == 3
 
 
+def refuses_a_snapshot_from_before_the_last_write(a, b):
+    for level in "REPEATABLE READ", "READ COMMITTED":
+        for earlier_writes in 0, 1:
+            old, new, account = two_holders()
+            for _ in range(earlier_writes):
+                assert accepts(a, old, (account, 1))
+            b.query(f"SET TRANSACTION ISOLATION LEVEL {level}")
+            b.db.begin()
+            b.read(new, account)
+            assert accepts(a, old, (account, 2))
+
+            with raises(pawl.StaleToken):
+                pawl.fence(b.db, old._replace(token=old.token - 1))
+            if level == "REPEATABLE READ":
+                with raises(pawl.InvalidArgument, "read before"):
+                    pawl.fence(b.db, new)
+                b.db.rollback()
+                b.db.begin()
+            pawl.fence(b.db, new)
+            pawl.fence(b.db, new)
+            assert b.read(new, account) == 2
+            b.db.commit()
+
+
 def keeps_odd_names_apart(a, b):
     names = ["a", "A", "a ", "á", "a\u0301", "1", "01", "1.0", "'; --", "\\", "%s ? :x $1", "a\nb",
              "🔒", "🔑", "x" * 511 + "a", "x" * 511 + "b"]
@@ -374,9 +398,11 @@ STORES = {
     "postgresql-sql": (stores.PlainPostgreSQL, shares_its_fence_with_the_bindings),
     "http": (stores.Http,),
     "mariadb": (stores.MariaDB, *STATEMENTS, does_not_install_if_checks_are_ignored,
+                refuses_a_snapshot_from_before_the_last_write,
                 refuses_a_stale_token_in_a_session_without_checks),
     "mariadb-sql": (stores.PlainMariaDB, shares_its_fence_with_the_bindings, shows_the_installed_table),
-    "mysql": (stores.MySQL, *STATEMENTS, does_not_install_if_checks_are_ignored),
+    "mysql": (stores.MySQL, *STATEMENTS, does_not_install_if_checks_are_ignored,
+              refuses_a_snapshot_from_before_the_last_write),
     "mysql-sql": (stores.PlainMySQL, shares_its_fence_with_the_bindings),
     "sqlite": (stores.SQLite, *STATEMENTS, refuses_a_token_that_is_text),
     "redis": (stores.Redis, runs_the_example_unchanged),
