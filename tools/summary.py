@@ -8,6 +8,7 @@ counted by its cases, any other program as one case. A crash or a timeout is a f
 Under CI=true, two more things are failures: a required program that was skipped entirely, and a
 test cited in the document GUARANTEES that did not pass.
 """
+import glob
 import json
 import os
 import re
@@ -83,7 +84,9 @@ def programs_by_source(tests, log):
     for test in tests:
         for argument in test.get("command") or []:
             path = os.path.realpath(os.path.join(build_dir, argument))
-            for source in sources.get(path, [path]):
+            # A script named `run` starts the Python tests beside it.
+            beside = glob.glob(f"{glob.escape(path[:-3])}*.py") if path.endswith("/run") else []
+            for source in sources.get(path, [path, *beside]):
                 programs.setdefault(os.path.realpath(source), []).append(test)
     return programs
 
