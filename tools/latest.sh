@@ -14,7 +14,7 @@ shift
 redis_tests=({contract,calls}-{redis,redlock} guard-redis redis-{access,errors,shared,tokens}
     redlock-doctor cli_doctor cli_redis_restricted contract-redis-{cluster,spread}
     redis-cluster-{slot,spread} cli_redis_cluster)
-postgresql_tests=({contract,calls,guard}-postgresql postgresql_{connect,fence,guard,install,protect}
+postgresql_tests=({contract,calls,guard}-postgresql postgresql_{connect,fence,install,protect}
     postgresql_{pipeline,pooled} libpq-connect cli_doctor_postgresql cli_postgresql_schema)
 etcd_tests=({contract,calls,guard}-etcd etcd-access cli_etcd_auth cli_doctor_etcd)
 

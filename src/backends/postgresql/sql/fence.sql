@@ -231,7 +231,8 @@ END $$;
 CREATE OR REPLACE FUNCTION pawl.require_fence(lock text) RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
   tag pg_catalog.text COLLATE pg_catalog."C" := pawl.fence_tag(lock);
-  overflow pg_catalog.text := pg_catalog.concat('pawl.fenced_', pg_catalog.right(tag, 2));
+  overflow pg_catalog.text COLLATE pg_catalog."C" :=
+    pg_catalog.concat('pawl.fenced_', pg_catalog.right(tag, 2));
 BEGIN
   IF pg_catalog.strpos(pg_catalog.concat(pg_catalog.current_setting('pawl.fenced', true),
       pg_catalog.current_setting(overflow, true)), tag) OPERATOR(pg_catalog.>) 0 THEN
