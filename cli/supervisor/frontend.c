@@ -37,7 +37,6 @@ struct frontend {
     struct run_shared *shared;
     pid_t supervisor;
     int sock;
-    int supervisor_fd; /* pidfd */
     int signal_fd;
     int timer_fd;
     int lock_fds[MAX_LOCK_FDS]; /* duplicates of the lock's descriptors */
@@ -100,8 +99,8 @@ static bool reached_command(const struct frontend *frontend, const struct signal
 
 /* The command's pid is valid until command_gone, which is set before the command is reaped. */
 static void forward_signal(struct frontend *frontend, const struct signalfd_siginfo *info) {
-    int fd = pidfd_open(atomic_load(&frontend->shared->command_pid), 0);
-    if (fd < 0) return;
+    struct process command;
+    if (!process_open(atomic_load(&frontend->shared->command_pid), &command)) return;
 
     siginfo_t queued = {.si_signo = (int)info->ssi_signo, .si_code = SI_QUEUE};
     queued.si_pid = (pid_t)info->ssi_pid;
@@ -109,8 +108,8 @@ static void forward_signal(struct frontend *frontend, const struct signalfd_sigi
     queued.si_ptr = (void *)(uintptr_t)info->ssi_ptr;
 
     if (!atomic_load(&frontend->shared->command_gone))
-        pidfd_send_signal(fd, queued.si_signo, info->ssi_code == SI_QUEUE ? &queued : NULL, 0);
-    close(fd);
+        process_signal(command, queued.si_signo, info->ssi_code == SI_QUEUE ? &queued : NULL);
+    process_close(command);
 }
 
 /* Forwards SIGCONT only if the command is still stopped. The shell's fg continues the whole group,
@@ -419,12 +418,15 @@ static void take_over(struct frontend *frontend, const char *reason) {
 }
 
 /* Leaves the process unreaped, so that its pid stays reserved. */
-static void describe_death(pid_t supervisor, char *ret, size_t size) {
-    siginfo_t info = {0};
-    waitid(P_PID, (id_t)supervisor, &info, WEXITED | WNOWAIT);
+static bool has_ended(pid_t child, siginfo_t *ret) {
+    ret->si_pid = 0;
+    return waitid(P_PID, (id_t)child, ret, WEXITED | WNOHANG | WNOWAIT) == 0 && ret->si_pid;
+}
+
+static void describe_death(siginfo_t info, char *ret, size_t size) {
     if (info.si_code == CLD_EXITED) {
         snprintf(ret, size, "the supervisor process (pid %d) exited with status %d",
-                 (int)supervisor, info.si_status);
+                 (int)info.si_pid, info.si_status);
         return;
     }
 
@@ -433,11 +435,12 @@ static void describe_death(pid_t supervisor, char *ret, size_t size) {
         advice = "; a seccomp filter, such as systemd's SystemCallFilter=, forbids a call that "
                  "pawl needs";
     snprintf(ret, size, "the supervisor process (pid %d) was killed by signal %d (%s)%s",
-             (int)supervisor, info.si_status, strsignal(info.si_status), advice);
+             (int)info.si_pid, info.si_status, strsignal(info.si_status), advice);
 }
 
 static void monitor_supervisor(struct frontend *frontend) {
-    enum { SIGNAL, SOCK, SUPERVISOR, TIMER, N_FDS };
+    enum { SIGNAL, SOCK, TIMER, N_FDS };
+    siginfo_t death;
     bool sock_open = true;
     char reason[256];
     for (;;) {
@@ -445,7 +448,6 @@ static void monitor_supervisor(struct frontend *frontend) {
         struct pollfd poll_fds[N_FDS + MAX_LOCK_FDS] = {
             [SIGNAL] = {.fd = frontend->signal_fd, .events = POLLIN},
             [SOCK] = {.fd = sock_open ? frontend->sock : -1, .events = POLLIN},
-            [SUPERVISOR] = {.fd = frontend->supervisor_fd, .events = POLLIN},
             [TIMER] = {.fd = frontend->timer_fd, .events = POLLIN},
         };
         size_t watched = frontend->closed_ns == INT64_MAX ? frontend->n_lock_fds : 0;
@@ -457,7 +459,7 @@ static void monitor_supervisor(struct frontend *frontend) {
             if (poll_fds[N_FDS + i].revents) frontend->closed_ns = clock_now_ns();
         if (poll_fds[SOCK].revents) sock_open = read_message(frontend);
         if (poll_fds[SIGNAL].revents) read_signals(frontend);
-        if (poll_fds[SUPERVISOR].revents) break;
+        if (has_ended(frontend->supervisor, &death)) break;
         if (poll_fds[TIMER].revents && handle_timer(frontend)) {
             snprintf(reason, sizeof reason, "the supervisor process (pid %d) was stopped or hung",
                      (int)frontend->supervisor);
@@ -471,7 +473,7 @@ static void monitor_supervisor(struct frontend *frontend) {
         return;
     }
 
-    describe_death(frontend->supervisor, reason, sizeof reason);
+    describe_death(death, reason, sizeof reason);
     take_over(frontend, reason);
 }
 
@@ -490,14 +492,7 @@ static int start_supervisor(struct frontend *frontend) {
     int error = errno;
     close(pair[1]);
     frontend->sock = pair[0];
-    if (frontend->supervisor > 0 &&
-        (frontend->supervisor_fd = pidfd_open(frontend->supervisor, 0)) >= 0)
-        return 0;
-    if (frontend->supervisor > 0) {
-        error = errno;
-        kill(frontend->supervisor, SIGKILL);
-        waitpid(frontend->supervisor, NULL, 0);
-    }
+    if (frontend->supervisor > 0) return 0;
 
     close(frontend->sock);
     return error;
@@ -520,8 +515,7 @@ static int run_once(struct frontend *frontend, struct run_result *ret) {
         return log_error(EXIT_FAILED, run->options.name, "cannot start the supervisor: %s",
                          strerror(error));
     if (!run->options.repeat && !run->guard_only) {
-        int kept[] = {frontend->sock, frontend->supervisor_fd, frontend->signal_fd,
-                      frontend->timer_fd, run->receipt_fd};
+        int kept[] = {frontend->sock, frontend->signal_fd, frontend->timer_fd, run->receipt_fd};
         detach_stdio();
         close_fds_except(kept, sizeof kept / sizeof *kept);
     }
@@ -534,7 +528,6 @@ static int run_once(struct frontend *frontend, struct run_result *ret) {
     for (size_t i = 0; i < frontend->n_lock_fds; i++)
         close(frontend->lock_fds[i]);
     close(frontend->sock);
-    close(frontend->supervisor_fd);
 
     int code = report_result(run, ret);
     record_outcome(run, ret, code);
@@ -626,26 +619,10 @@ int frontend_check_proc(const struct run_options *options) {
                      "namespace; run: mount -t proc proc /proc");
 }
 
-/* Without these calls, pawl could start a job that it cannot stop. */
-static int check_system_calls(const struct run_options *options) {
-    int fd = pidfd_open(getpid(), 0);
-    bool usable = fd >= 0 && pidfd_send_signal(fd, 0, NULL, 0) == 0;
-    int error = errno;
-    if (fd >= 0) close(fd);
-
-    /* A lack of resources is reported where it matters. */
-    if (usable || error == EMFILE || error == ENFILE || error == ENOMEM) return 0;
-    return log_error(EXIT_FAILED, options->name,
-                     "cannot start the supervisor: the system call %s failed: %s; allow it in the "
-                     "seccomp profile, and use Linux 5.3 or newer",
-                     fd < 0 ? "pidfd_open" : "pidfd_send_signal", strerror(error));
-}
-
 int frontend_run(struct run *run) {
     struct frontend frontend = {.run = run};
     struct run_result result = {0};
-    int code = check_system_calls(&run->options);
-    if (!code) code = set_up(&frontend);
+    int code = set_up(&frontend);
     if (code) return code;
 
     for (;;) {

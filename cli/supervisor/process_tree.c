@@ -5,6 +5,7 @@
 #include "cli/supervisor/process_tree.h"
 #include "os/clock.h"
 #include "os/compat.h"
+#include <assert.h>
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -56,6 +57,32 @@ struct process_info process_inspect(pid_t pid) {
     *end = 0;
     snprintf(info.name, sizeof info.name, "%s", name + 1);
     return info;
+}
+
+/* A stopped supervisor can collect thousands of zombies. A pidfd skips them much faster than
+ * reading /proc. */
+bool process_open(pid_t pid, struct process *ret) {
+    *ret = (struct process){.pid = pid, .fd = pidfd_open(pid, 0)};
+    if (ret->fd < 0) return process_inspect(pid).state != 0;
+    if (poll(&(struct pollfd){.fd = ret->fd, .events = POLLIN}, 1, 0) != 1) return true;
+
+    close(ret->fd);
+    return false;
+}
+
+void process_signal(struct process process, int sig, siginfo_t *queued) {
+    assert(process.pid > 0); /* kill(2) would signal other processes */
+    if (process.fd >= 0 && (pidfd_send_signal(process.fd, sig, queued, 0) == 0 || errno == ESRCH))
+        return;
+
+    if (queued)
+        sigqueue(process.pid, sig, queued->si_value);
+    else
+        kill(process.pid, sig);
+}
+
+void process_close(struct process process) {
+    if (process.fd >= 0) close(process.fd);
 }
 
 /* --- listing --- */
@@ -140,16 +167,6 @@ bool tree_visible(void) {
            process_inspect(getpid()).state;
 }
 
-/* Returns a pidfd, or -1 if the process has exited. A stopped supervisor can collect thousands of
- * zombies, and this skips them much faster than reading /proc. */
-static int open_if_alive(pid_t pid) {
-    int fd = pidfd_open(pid, 0);
-    if (fd < 0 || poll(&(struct pollfd){.fd = fd, .events = POLLIN}, 1, 0) != 1) return fd;
-
-    close(fd);
-    return -1;
-}
-
 static int64_t kill_duration_ns(const struct process_list *list) {
     return (int64_t)list->count * KILL_PER_PROCESS_NS;
 }
@@ -167,10 +184,10 @@ static struct process_list list_tree(pid_t root, int64_t deadline_ns) {
     add_children(&list, root);
 
     for (size_t i = 0; should_visit(&list, i, deadline_ns); i++) {
-        int fd = open_if_alive(list.entries[i].pid);
-        if (fd < 0) continue;
+        struct process process;
+        if (!process_open(list.entries[i].pid, &process)) continue;
 
-        close(fd);
+        process_close(process);
         add_children(&list, list.entries[i].pid);
     }
     return list;
@@ -178,17 +195,16 @@ static struct process_list list_tree(pid_t root, int64_t deadline_ns) {
 
 /* --- signalling --- */
 
-/* Returns a pidfd for the entry, or -1 if the process has exited. An unexpected parent means that
- * the pid has been reused. */
-static int open_entry(const struct tree_entry *entry, pid_t root) {
-    int fd = open_if_alive(entry->pid);
-    if (fd < 0) return -1;
+/* Returns false if the process has exited. An unexpected parent means that the pid has been
+ * reused. */
+static bool open_entry(const struct tree_entry *entry, pid_t root, struct process *ret) {
+    if (!process_open(entry->pid, ret)) return false;
 
     pid_t parent = process_inspect(entry->pid).parent;
-    if (parent == entry->parent || parent == root || parent == getpid()) return fd;
+    if (parent == entry->parent || parent == root || parent == getpid()) return true;
 
-    close(fd);
-    return -1;
+    process_close(*ret);
+    return false;
 }
 
 bool process_ignores_signal(pid_t pid, int sig) {
@@ -218,17 +234,17 @@ int64_t tree_pass_signal(pid_t root, struct job_signal job, int64_t deadline_ns)
 
     for (size_t i = 0; should_visit(&list, i, deadline_ns); i++) {
         pid_t pid = list.entries[i].pid;
-        int fd = open_entry(&list.entries[i], root);
-        if (fd < 0) continue;
+        struct process process;
+        if (!open_entry(&list.entries[i], root, &process)) continue;
 
         bool in_job =
             job.number && getpgid(pid) == job.group && !process_ignores_signal(pid, job.number);
         if (!in_job)
-            pidfd_send_signal(fd, SIGTERM, NULL, 0);
+            process_signal(process, SIGTERM, NULL);
         else if (!job.delivered)
-            pidfd_send_signal(fd, job.number, NULL, 0);
-        pidfd_send_signal(fd, SIGCONT, NULL, 0);
-        close(fd);
+            process_signal(process, job.number, NULL);
+        process_signal(process, SIGCONT, NULL);
+        process_close(process);
     }
 
     free(list.entries);
@@ -249,12 +265,12 @@ static void kill_descendants(void) {
 
     for (size_t i = 0; i < list.count; i++) {
         pid_t pid = list.entries[i].pid;
-        int fd = open_entry(&list.entries[i], self);
-        if (fd < 0) continue;
+        struct process process;
+        if (!open_entry(&list.entries[i], self, &process)) continue;
 
         add_children(&list, pid);
-        pidfd_send_signal(fd, kill_signal_for(pid), NULL, 0);
-        close(fd);
+        process_signal(process, kill_signal_for(pid), NULL);
+        process_close(process);
     }
     free(list.entries);
 }

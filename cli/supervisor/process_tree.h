@@ -8,9 +8,11 @@
  * A listing can be incomplete, because processes can fork while it is read. It only finds processes
  * to signal. The proof that the tree is dead is that waitpid reports no remaining children. The pid
  * of an indirect descendant can be reused at any time, so it is signalled through a pidfd that is
- * validated after opening. */
+ * validated after opening. Where a sandbox or an old kernel has no pidfds, kill(2) follows that
+ * validation directly. */
 #ifndef PAWL_CLI_SUPERVISOR_PROCESS_TREE_H
 #define PAWL_CLI_SUPERVISOR_PROCESS_TREE_H
+#include <signal.h>
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
@@ -50,6 +52,20 @@ struct tree_kill_result {
  * some remain because they belong to another user or are blocked in the kernel. The caller should
  * then retry. `leader` is the process whose status is reported, or 0. */
 bool tree_kill(pid_t leader, struct tree_kill_result *ret);
+
+/* A process that is about to be signalled. */
+struct process {
+    pid_t pid;
+    int fd; /* a pidfd, or -1 if the system provides none */
+};
+
+/* Returns false if the process is gone. Otherwise the caller must call process_close. */
+bool process_open(pid_t pid, struct process *ret);
+
+/* `queued` is NULL, or carries the value of a signal from sigqueue(3). */
+void process_signal(struct process process, int sig, siginfo_t *queued);
+
+void process_close(struct process process);
 
 struct process_info {
     char state; /* 'R', 'S', 'T', ... */

@@ -570,7 +570,7 @@ static void frontend_died(struct supervisor *self) {
 
 static void read_socket(struct supervisor *self) {
     int sig = read_frontend(self);
-    if (sig < 0) self->sock_closed = true; /* frontend_fd will report the exit */
+    if (sig < 0) frontend_died(self); /* only its exit closes the socket */
     if (sig > 0 && !atomic_load(&self->shared->command_gone)) kill(self->child.pid, sig);
 }
 
@@ -581,11 +581,10 @@ static void drain(int fd) {
 }
 
 static void wait_for_event(struct supervisor *self) {
-    enum { CHLD, SOCK, FRONTEND, TIMER, EXEC, LOST, N_FDS };
+    enum { CHLD, SOCK, TIMER, EXEC, LOST, N_FDS };
     struct pollfd poll_fds[N_FDS] = {
         [CHLD] = {.fd = self->signal_fd, .events = POLLIN},
-        [SOCK] = {.fd = self->sock_closed ? -1 : self->sock, .events = POLLIN},
-        [FRONTEND] = {.fd = self->frontend_dead ? -1 : self->frontend_fd, .events = POLLIN},
+        [SOCK] = {.fd = self->frontend_dead ? -1 : self->sock, .events = POLLIN},
         [TIMER] = {.fd = self->timer_fd, .events = POLLIN},
         [EXEC] = {.fd = self->child.exec_fd, .events = POLLIN},
         [LOST] = {.fd = self->losing ? -1 : self->lost_fd, .events = POLLIN},
@@ -593,7 +592,7 @@ static void wait_for_event(struct supervisor *self) {
     arm_timer(self, next_wakeup(self));
     if (poll(poll_fds, N_FDS, -1) < 0) return;
 
-    if (poll_fds[FRONTEND].revents) frontend_died(self);
+    if (poll_fds[SOCK].revents) read_socket(self);
     if (poll_fds[TIMER].revents) {
         events_record_timer_delay(self);
         drain(self->timer_fd);
@@ -601,7 +600,6 @@ static void wait_for_event(struct supervisor *self) {
 
     wake_frontend(self);
     if (poll_fds[EXEC].revents) self->shared->result.exec_errno = child_exec_errno(&self->child);
-    if (poll_fds[SOCK].revents) read_socket(self);
     if (poll_fds[CHLD].revents) {
         drain(self->signal_fd);
         reap_children(self);
@@ -667,20 +665,16 @@ static bool uses_lease(const struct supervisor *self) {
 
 /* Waits until --hold-at-least has elapsed, the lock is lost, or a signal cancels the wait. */
 static void hold_minimum_time(struct supervisor *self) {
-    enum { SOCK, FRONTEND, TIMER, LOST, N_FDS };
+    enum { SOCK, TIMER, LOST, N_FDS };
     int64_t wakeup_ns = clock_after_ms(self->granted_ns, self->run->options.hold_at_least_ms);
     while (!atomic_load(&self->shared->termination_signal) && clock_now_ns() < wakeup_ns &&
            pawl_check(self->lock) == PAWL_OK) {
-        struct pollfd poll_fds[N_FDS] = {
-            [SOCK] = {.fd = self->sock_closed ? -1 : self->sock, .events = POLLIN},
-            [FRONTEND] = {.fd = self->frontend_fd, .events = POLLIN},
-            [TIMER] = {.fd = self->timer_fd, .events = POLLIN},
-            [LOST] = {.fd = self->lost_fd, .events = POLLIN}};
+        struct pollfd poll_fds[N_FDS] = {[SOCK] = {.fd = self->sock, .events = POLLIN},
+                                         [TIMER] = {.fd = self->timer_fd, .events = POLLIN},
+                                         [LOST] = {.fd = self->lost_fd, .events = POLLIN}};
         arm_timer(self, wakeup_ns);
         if (poll(poll_fds, N_FDS, -1) <= 0) continue;
-        if (poll_fds[FRONTEND].revents || poll_fds[LOST].revents ||
-            (poll_fds[SOCK].revents && read_frontend(self) != 0))
-            return;
+        if (poll_fds[LOST].revents || (poll_fds[SOCK].revents && read_frontend(self) != 0)) return;
     }
 }
 
@@ -774,8 +768,7 @@ static void set_up(struct supervisor *self) {
 
     /* A different name keeps `killall pawl` from killing both processes. */
     prctl(PR_SET_NAME, SUPERVISOR_NAME);
-    self->frontend_fd = pidfd_open(self->run->frontend, 0);
-    if (self->frontend_fd < 0 || getppid() != self->run->frontend) _exit(0);
+    if (getppid() != self->run->frontend) _exit(0);
     int error = child_fork(self->run, &self->child);
     setpgid(0, 0); /* after the fork, so the command stays in the frontend's group */
     if (error) {
@@ -786,8 +779,7 @@ static void set_up(struct supervisor *self) {
     }
 
     detach_stdio();
-    int kept[] = {self->sock, self->frontend_fd, self->child.start_fd, self->child.exec_fd,
-                  self->run->receipt_fd};
+    int kept[] = {self->sock, self->child.start_fd, self->child.exec_fd, self->run->receipt_fd};
     if (!self->run->guard_only) close_fds_except(kept, sizeof kept / sizeof *kept);
 
     sigemptyset(&chld);

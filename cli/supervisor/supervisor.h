@@ -12,7 +12,6 @@ struct supervisor {
     pawl_lock *lock;
 
     int sock;
-    int frontend_fd; /* pidfd */
     int signal_fd;
     int timer_fd;
     int lost_fd;
@@ -29,7 +28,6 @@ struct supervisor {
     bool command_ended;
     bool tree_dead;
     bool frontend_dead;
-    bool sock_closed;
     bool error_reported;
 };
 

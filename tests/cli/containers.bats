@@ -62,13 +62,21 @@ needs_seccomp() { "$DENY_SYSCALL" close_range true || skip "needs seccomp filter
     done
 }
 
-@test "a denied system call for signals is named before the job starts" {
+@test "a job is supervised without pidfds" {
     needs_seccomp
+    job='setsid sleep 300 & echo $! >daemon; wait'
     for call in pidfd_open pidfd_send_signal; do
-        run -125 "$DENY_SYSCALL" $call "$PAWL_BIN" run n touch started
-        assert_output_contains "the system call $call failed"
-        [ ! -e started ]
+        for signal in TERM KILL; do
+            rm -f daemon
+            "$DENY_SYSCALL" $call "$PAWL_BIN" run n sh -c "$job" 3>&- &
+            pids=($!)
+            wait_until 30 test -s daemon
+            kill -$signal "${pids[0]}"
+            pawl run -w 60s n test ! -e "/proc/$(<daemon)"
+            wait "${pids[0]}" || [ $? = $((128 + $(kill -l $signal))) ]
+        done
     done
+    pids=()
 }
 
 @test "getrandom and close_range are optional" {
