@@ -26,6 +26,7 @@ base = static_library(
   'net/drive.c',
   'net/tcp_race.c',
   'net/resolve.c',
+  'os/certificates.c',
   'os/clock.c',
   'os/fs.c',
   'os/poller.c',

@@ -1,5 +1,6 @@
 #include "net/tls.h"
 #include "net/drive.h"
+#include "os/certificates.h"
 #include <arpa/inet.h>
 #include <errno.h>
 #include <openssl/err.h>
@@ -104,6 +105,14 @@ static enum op_result load_client_certificate(struct tls *tls, const struct tls_
     return OP_FAILED;
 }
 
+/* Parsing a bundle is slow, so it is skipped if OpenSSL has found its own. */
+static bool load_system_certificates(SSL_CTX *context) {
+    const char *bundle = certificates_system_bundle();
+    if (bundle && access(X509_get_default_cert_file(), R_OK) != 0)
+        SSL_CTX_load_verify_locations(context, bundle, NULL);
+    return SSL_CTX_set_default_verify_paths(context);
+}
+
 static enum op_result create_context(struct tls *tls, const struct tls_options *options,
                                      const char *node, pawl_error *error) {
     tls->context = SSL_CTX_new(TLS_client_method());
@@ -121,7 +130,7 @@ static enum op_result create_context(struct tls *tls, const struct tls_options *
     SSL_CTX_set_min_proto_version(tls->context, TLS1_2_VERSION);
     SSL_CTX_set_verify(tls->context, SSL_VERIFY_PEER, NULL);
     if (options->cacert ? !SSL_CTX_load_verify_locations(tls->context, options->cacert, NULL)
-                        : !SSL_CTX_set_default_verify_paths(tls->context))
+                        : !load_system_certificates(tls->context))
         return fail_with_ssl_error(options->cacert ? options->cacert : node, PAWL_EINVALID,
                                    "cannot read the CA certificates", error);
     return options->cert ? load_client_certificate(tls, options, error) : OP_OK;

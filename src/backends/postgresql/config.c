@@ -12,6 +12,7 @@
 #include "backends/postgresql/postgresql.h"
 #include "base/redact.h"
 #include "net/pg_conninfo.h"
+#include "os/certificates.h"
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -119,6 +120,14 @@ static void write_option(FILE *file, const char *keyword, const char *value) {
     fputc('\'', file);
 }
 
+static bool trusts_system(const struct backend *backend) {
+    return strcmp(pg_config_value(backend, "sslrootcert"), "system") == 0;
+}
+
+static bool verifies_host(const struct backend *backend) {
+    return strcmp(pg_config_value(backend, "sslmode"), "verify-full") == 0;
+}
+
 /* Uses a connection string, because PQconnectStartParams treats an empty value as unset. */
 PGconn *pg_config_start_connection(const struct backend *backend,
                                    const struct setting overrides[]) {
@@ -129,6 +138,8 @@ PGconn *pg_config_start_connection(const struct backend *backend,
 
     for (const PQconninfoOption *option = backend->dsn; option->keyword; option++)
         if (option->val) write_option(file, option->keyword, option->val);
+    if (verifies_host(backend) && trusts_system(backend) && certificates_system_bundle())
+        write_option(file, "sslrootcert", certificates_system_bundle());
     for (; overrides->name; overrides++)
         write_option(file, overrides->name, overrides->value);
 
@@ -177,6 +188,14 @@ static bool apply_defaults(struct backend *backend, pawl_error *error) {
     }
     PQconninfoFree(merged);
     return true;
+}
+
+/* Before version 16, libpq takes "system" for a missing file, and connects without verification. */
+static bool check_system_trust(const struct backend *backend, pawl_error *error) {
+    if (!trusts_system(backend) || verifies_host(backend)) return true;
+
+    error_set(error, PAWL_EINVALID, NULL, "sslrootcert=system needs sslmode=verify-full");
+    return false;
 }
 
 static bool parse_connect_timeout(struct backend *backend, pawl_error *error) {
@@ -253,5 +272,5 @@ bool pg_config_parse(const struct url *url, struct backend *backend, pawl_error 
      * passwords before and after it. */
     return check_misplaced_secrets(url, backend, error) && parse_parameters(url, backend, error) &&
            apply_defaults(backend, error) && check_misplaced_secrets(url, backend, error) &&
-           parse_connect_timeout(backend, error);
+           check_system_trust(backend, error) && parse_connect_timeout(backend, error);
 }

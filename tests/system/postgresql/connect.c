@@ -197,6 +197,22 @@ static void test_server_certificate_is_verified(void **state) {
         url_with(url, "host=localhost&sslmode=verify-ca&sslrootcert=%s/ca.crt", primary.dir));
 }
 
+static void test_the_system_certificates_are_used(void **state) {
+    (void)state;
+    char path[sizeof primary.dir + 16];
+    pawl_client *client;
+    const char *query = "sslmode=verify-full&sslrootcert=system";
+    assert_connect_fails(url_with(primary.url, "%s", query), PAWL_EDENIED, "verify failed");
+
+    snprintf(path, sizeof path, "%s/ca.crt", primary.dir);
+    setenv("SSL_CERT_FILE", path, 1);
+    assert_can_lock(url_with(primary.url, "%s", query));
+    unsetenv("SSL_CERT_FILE");
+
+    const char *weak = url_with(primary.url, "sslmode=require&sslrootcert=system");
+    assert_int_equal(pawl_open(weak, NULL, &client, &last_error), PAWL_EINVALID);
+}
+
 static void test_a_host_list_selects_the_primary(void **state) {
     (void)state;
     char url[256];
@@ -546,6 +562,7 @@ int main(void) {
         cmocka_unit_test(test_password_comes_from_the_url_or_a_password_file),
         cmocka_unit_test(test_service_file_supplies_connection_options),
         cmocka_unit_test(test_server_certificate_is_verified),
+        cmocka_unit_test(test_the_system_certificates_are_used),
         cmocka_unit_test(test_a_host_list_selects_the_primary),
         cmocka_unit_test(test_role_defaults_do_not_affect_locks),
         cmocka_unit_test(test_database_defaults_do_not_affect_locks),

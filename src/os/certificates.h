@@ -1,0 +1,11 @@
+/* Finds the system's trusted CA certificates.
+ *
+ * OpenSSL looks only in a directory that was chosen when it was built. A library that is bundled
+ * with pawl runs on distributions that keep their certificates elsewhere. */
+#ifndef PAWL_OS_CERTIFICATES_H
+#define PAWL_OS_CERTIFICATES_H
+
+/* Returns the path of a PEM bundle: SSL_CERT_FILE, or else the distribution's. Returns NULL if only
+ * SSL_CERT_DIR is set, or if the system has no bundle. */
+const char *certificates_system_bundle(void);
+#endif
