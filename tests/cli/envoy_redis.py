@@ -1,14 +1,16 @@
-"""envoy_redis.py LISTEN_PORT PORT [old]: emulates the redis_proxy filter of Envoy.
+"""envoy_redis.py LISTEN_PORT PORT[,PORT...] [old]: emulates the redis_proxy filter of Envoy.
 
-Commands with a key go to PORT, or to the cluster node that it names. Like Envoy 1.40, it reports a
-cluster in INFO and a standalone server in HELLO, and refuses other commands.
+Commands with a key go to each PORT in turn, or to the cluster node that it names. Like Envoy 1.40,
+it reports a cluster in INFO and a standalone server in HELLO, and refuses other commands.
 With "old", it refuses INFO and HELLO too.
 """
+import itertools
 import socket
 import socketserver
 import sys
 
-LISTEN_PORT, SERVER_PORT = map(int, sys.argv[1:3])
+LISTEN_PORT = int(sys.argv[1])
+SERVER_PORTS = itertools.cycle(map(int, sys.argv[2].split(",")))
 KEYLESS = {b"CLUSTER", b"CONFIG", b"HELLO", b"INFO", b"SCAN", b"SUBSCRIBE"}
 INFO = b"redis_version:7.0.0\r\nredis_mode:cluster\r\nrun_id:" + b"a" * 40 + b"\r\n"
 REPLIES = {} if "old" in sys.argv else {
@@ -42,7 +44,7 @@ class Relay(socketserver.StreamRequestHandler):
             if name in KEYLESS:
                 self.wfile.write(REPLIES.get(name, b"-unsupported command '%s'\r\n" % name))
             else:
-                self.wfile.write(forward(request, SERVER_PORT))
+                self.wfile.write(forward(request, next(SERVER_PORTS)))
 
 
 socketserver.ThreadingTCPServer(("127.0.0.1", LISTEN_PORT), Relay).serve_forever()

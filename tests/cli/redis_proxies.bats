@@ -26,7 +26,7 @@ start_twemproxy() { # HOST:PORT...
     use_proxy
 }
 
-start_envoy() { # PORT [old]
+start_envoy() { # PORT[,PORT...] [old]
     port=$(free_port)
     python3 "$BATS_TEST_DIRNAME/envoy_redis.py" "$port" "$@" 2>/dev/null 3>&- &
     use_proxy
@@ -126,6 +126,13 @@ assert_excludes_direct_client() { # URL
     start_envoy "$PAWL_TEST_REDIS_CLUSTER_PORT"
     assert_excludes_direct_client "$cluster"
     pawl doctor --json "$cluster" | jq -r 'select(.id == "R16").about' | grep -x 'count rule'
+}
+
+@test "a proxy that balances requests without regard to keys is refused" {
+    start_envoy "${servers[0]#*:},${servers[1]#*:}"
+    run -119 pawl run n touch started
+    assert_output_contains "sends one key to several servers"
+    [ ! -e started ]
 }
 
 @test "what a proxy cannot do is refused with the reason" {

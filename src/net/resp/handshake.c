@@ -96,9 +96,6 @@ static enum op_result check_server(const struct resp_config *config, const struc
     resp_info_field(info, "run_id", handshake->run_id, sizeof handshake->run_id);
     if (strspn(handshake->run_id, "0123456789abcdef") != RESP_SERVER_ID_LEN) *handshake->run_id = 0;
 
-    /* The next command may reach another server, or the same one after a restart. */
-    if (handshake->role == RESP_PROXY) *handshake->run_id = 0;
-
     if (*version && atoi(version) < MIN_REDIS_VERSION)
         error_set(error, PAWL_EUNSUPPORTED, conn->node,
                   "%s runs Redis '%s'; pawl requires version 5 or newer", conn->node, version);
@@ -127,6 +124,25 @@ static enum op_result check_role(const struct resp_conn *conn, const char *info,
     error_set(error, PAWL_EUNREACHABLE, conn->node,
               "%s is a replica of %s:%s; connect to the primary or use redis+sentinel://",
               conn->node, host, port);
+    return OP_FAILED;
+}
+
+/* Both INFO scripts name the same key. A proxy that sends them to different servers balances
+ * requests without regard to keys, as Envoy does by default. */
+static enum op_result check_routing(const struct resp_conn *conn, const char *info,
+                                    struct resp_handshake *handshake, pawl_error *error) {
+    char run_id[sizeof handshake->run_id] = "";
+    resp_info_field(info, "run_id", run_id, sizeof run_id);
+    bool same = !*handshake->run_id || strcmp(run_id, handshake->run_id) == 0;
+
+    /* The next command may reach another server, or the same one after a restart. */
+    *handshake->run_id = 0;
+    if (same) return OP_REJECTED;
+
+    error_set(error, PAWL_EUNSAFE, conn->node,
+              "%s is a proxy that sends one key to several servers, so each of them could grant "
+              "the same lock; let it choose servers by key (Envoy: lb_policy MAGLEV or RING_HASH)",
+              conn->node);
     return OP_FAILED;
 }
 
@@ -179,7 +195,7 @@ void resp_handshake_start(const struct resp_config *config, enum resp_role role,
     struct resp_args info;
     resp_info_command(config, role, "server", &info);
     resp_append(conn, &info);
-    resp_info_command(config, role, "replication", &info);
+    resp_info_command(config, role, role == RESP_PROXY ? "default" : "replication", &info);
     resp_append(conn, &info);
     if (sends_hello(config, role))
         resp_append_argv(conn, (const char *const[]){"HELLO", "2", NULL});
@@ -224,6 +240,9 @@ enum op_result resp_handshake_step(const struct resp_config *config, const struc
     }
 
     if (step == RESP_STEP_SERVER) return check_server(config, conn, reply->str, handshake, error);
+    if (handshake->role == RESP_PROXY &&
+        check_routing(conn, reply->str, handshake, error) == OP_FAILED)
+        return OP_FAILED;
     if (check_role(conn, reply->str, handshake, error) == OP_FAILED) return OP_FAILED;
     return sends_hello(config, handshake->role) ? OP_REJECTED : OP_OK;
 }
