@@ -208,7 +208,8 @@ static void step_cleanup(pawl_lock *lock) {
     slots_leave_line(lock);
     bool finished = release_part(lock, group->search.turnstile);
 
-    /* The reverse order keeps the next holder of the first part from waiting for the others. */
+    /* A set acquires its names in order. If the first name were released first, its next holder
+     * would have to wait again for the others. */
     for (int i = group->n_parts - 1; i >= 0; i--)
         finished &= release_part(lock, group->parts[i].lock);
     if (!finished) return;

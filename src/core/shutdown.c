@@ -84,7 +84,8 @@ static bool keep_waiting(pawl_client *client, size_t remaining, int64_t limit_ms
     return true;
 }
 
-/* A quorum can confirm the releases long before the slowest server has read them. */
+/* A quorum can confirm the releases long before the slowest server has read them. Closing its
+ * connection then could discard them, and that server would keep the locks until they expire. */
 static bool keep_waiting_for_backlog(pawl_client *client) {
     size_t remaining = 0;
     list_for_each (conn, &client->pool.routes.conns, link)

@@ -129,52 +129,51 @@ static void test_short_wait_acquires_a_free_lock(void **state) {
     network_close(proxied);
 }
 
+struct frozen_wait {
+    int code;
+    pawl_error error;
+    int64_t frozen_after_ms; /* INT64_MAX if the wait never began */
+    int64_t duration_ms;
+};
+
+/* Waits for a busy lock, and freezes the network as soon as the client reports that it waits. */
+static struct frozen_wait wait_through_freeze(struct suite *suite, int64_t timeout_ms) {
+    struct frozen_wait wait = {.error = PAWL_ERROR_INIT};
+    pawl_client *direct = call_open(suite);
+    pawl_client *proxied = open_proxied(suite);
+    pawl_lock *held = call_acquire(direct, "away", AWAIT_MS);
+
+    observer.freeze_on_wait = true;
+    int64_t start = call_now_ms();
+    wait.code = acquire_and_release(proxied, timeout_ms, &wait.error);
+    wait.duration_ms = call_now_ms() - start;
+    wait.frozen_after_ms = observer.waiting_events ? observer.waiting_at_ms - start : INT64_MAX;
+
+    network_freeze(false);
+    network_close(proxied);
+    call_release(held);
+    pawl_close(direct);
+    return wait;
+}
+
 /* The lock was busy a moment ago, so a request that is still in flight at the timeout does not mean
  * that the service is unreachable. */
 static void test_timeout_with_request_in_flight_reports_busy(void **state) {
-    struct suite *suite = *state;
-    pawl_error error = PAWL_ERROR_INIT;
-    pawl_client *direct = call_open(suite);
-    pawl_client *proxied = open_proxied(suite);
-    pawl_lock *held = call_acquire(direct, "away", AWAIT_MS);
-
-    observer.freeze_on_wait = true;
-    int64_t start = call_now_ms();
-    int code = acquire_and_release(proxied, 500, &error);
+    struct frozen_wait wait = wait_through_freeze(*state, 500);
+    if (wait.code == PAWL_ETIMEOUT) assert_non_null(strstr(wait.error.message, "busy, held by"));
 
     /* After a longer stall, the client is right to report the service as unreachable. */
-    bool on_time = call_now_ms() - start < 950;
-    network_freeze(false);
-
-    if (observer.waiting_events && on_time && code != PAWL_ETIMEOUT)
-        fail_msg("%d: %s", code, error.message);
-    if (code == PAWL_ETIMEOUT) assert_non_null(strstr(error.message, "busy, held by"));
-
-    network_close(proxied);
-    call_release(held);
-    pawl_close(direct);
-    skip_unless(observer.waiting_events && on_time, "the machine was too slow to set up the case");
+    skip_unless(wait.frozen_after_ms != INT64_MAX && wait.duration_ms < 950,
+                "the machine was too slow to set up the case");
+    if (wait.code != PAWL_ETIMEOUT) fail_msg("%d: %s", wait.code, wait.error.message);
 }
 
 static void test_waiter_reports_a_service_that_freezes(void **state) {
-    struct suite *suite = *state;
-    pawl_error error = PAWL_ERROR_INIT;
-    pawl_client *direct = call_open(suite);
-    pawl_client *proxied = open_proxied(suite);
-    pawl_lock *held = call_acquire(direct, "away", AWAIT_MS);
-
-    observer.freeze_on_wait = true;
-    int64_t start = call_now_ms();
-    int code = acquire_and_release(proxied, 3500, &error);
-    network_freeze(false);
-    network_close(proxied);
-    call_release(held);
-    pawl_close(direct);
+    struct frozen_wait wait = wait_through_freeze(*state, 3500);
 
     /* A freeze in the last second of the wait cannot be noticed. */
-    bool on_time = observer.waiting_events && observer.waiting_at_ms - start < 2000;
-    skip_unless(on_time, "the machine was too slow to set up the case");
-    if (code != PAWL_EUNREACHABLE) fail_msg("%d: %s", code, error.message);
+    skip_unless(wait.frozen_after_ms < 2000, "the machine was too slow to set up the case");
+    if (wait.code != PAWL_EUNREACHABLE) fail_msg("%d: %s", wait.code, wait.error.message);
 }
 
 const struct contract_case outage_cases[] = {

@@ -46,7 +46,8 @@ struct fanout_handlers {
 void fanout_request_init(struct fanout_request *request, const struct resp_script *script,
                          int key_count);
 
-/* Appends the epoch that check_voter.lua requires, or "" for any. */
+/* Appends the epoch (recovery.h) in which an instance must be to vote on this request. An empty
+ * string accepts any epoch. */
 void fanout_add_epoch(struct fanout_request *request, const char *epoch);
 
 /* Formats `value` in `buffer` and appends it as an argument. */
