@@ -148,11 +148,29 @@ static void test_large_cluster_delivers_each_message_once(void **state) {
     subscribe(N_LINKS, 0);
     int64_t earliest_ns = clock_after_ms(clock_now_ns(), 500);
     assert_true(publish(0, "n 500") > earliest_ns);
-    assert_int_equal(publish(N_LINKS - 1, "g"), WAKE_NOW);
+    assert_int_equal(publish(N_LINKS - 2, "g"), WAKE_NOW);
     assert_int_equal(publish(1, "n 500"), NO_WAKEUP);
     assert_int_equal(publish(1, "g"), NO_WAKEUP);
-    assert_int_equal(publish(N_LINKS - 1, "g"), WAKE_NOW);
+    assert_int_equal(publish(N_LINKS - 2, "g"), WAKE_NOW);
     assert_int_equal(hang_up(2), CONN_BROKEN);
+}
+
+static void test_large_cluster_checks_unpolled_links_on_a_timer(void **state) {
+    (void)state;
+    subscribe(N_LINKS, 0);
+    dprintf(server_fds[N_LINKS - 1], "*3\r\n+message\r\n+channel\r\n+g " WAITER "\r\n");
+    wake_at_ns = NO_WAKEUP;
+    assert_int_equal(resp_subscriber_process(subscriber, NULL, NULL), CONN_OK);
+    assert_int_equal(wake_at_ns, NO_WAKEUP);
+    assert_int_equal(publish(0, "g"), WAKE_NOW); /* the forwarded copy */
+
+    struct wait_set set = WAIT_SET_INIT;
+    resp_subscriber_wait_set(subscriber, &set);
+    assert_int_equal(set.n_fds, SUBSCRIBER_MAX_FDS);
+    assert_true(set.wake_at_ns <= clock_after_ms(clock_now_ns(), 1000));
+
+    shutdown(server_fds[N_LINKS - 1], SHUT_WR);
+    assert_int_equal(resp_subscriber_process(subscriber, &set, NULL), CONN_BROKEN);
 }
 
 static void test_quorum_of_messages_wakes_at_once(void **state) {
@@ -184,6 +202,7 @@ int main(void) {
         CONN_TEST(test_elements_count_towards_the_size_limit),
         CONN_TEST(test_size_limit_applies_to_each_reply_separately),
         cmocka_unit_test_teardown(test_large_cluster_delivers_each_message_once, unsubscribe),
+        cmocka_unit_test_teardown(test_large_cluster_checks_unpolled_links_on_a_timer, unsubscribe),
         cmocka_unit_test_teardown(test_quorum_of_messages_wakes_at_once, unsubscribe),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

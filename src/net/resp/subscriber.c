@@ -3,8 +3,6 @@
 #include "net/drive.h"
 #include "net/resp/layout.h"
 #include "os/clock.h"
-#include "os/poller.h"
-#include <assert.h>
 #include <ctype.h>
 #include <stdlib.h>
 #include <string.h>
@@ -13,6 +11,7 @@
 #define HISTORY_SIZE 1024
 #define QUORUM_WAIT_MS 60
 #define RESUBSCRIBE_MS 5000
+#define UNPOLLED_CHECK_MS 1000
 
 /* What the subscriber remembers about the copies of a message. */
 struct copies {
@@ -25,7 +24,7 @@ struct copies {
 struct resp_subscriber {
     struct waker *waker;
     int quorum;
-    int set_fd; /* combines the sockets if they do not fit in a wait set, or -1 */
+    int64_t check_at_ns; /* when to read the links that are not polled */
     size_t n_subscribed;
     size_t n_required;
     int64_t resubscribe_at_ns;           /* INT64_MAX while all links are subscribed */
@@ -148,18 +147,12 @@ static void count_subscribed(struct resp_subscriber *subscriber) {
         subscriber->resubscribe_at_ns = clock_after_ms(clock_now_ns(), RESUBSCRIBE_MS);
 }
 
-/* The set is never updated. That suffices for a cluster, whose links are subscribed or closed. */
-static bool combine_sockets(struct resp_subscriber *subscriber) {
-    assert(subscriber->quorum == 0);
-    subscriber->set_fd = poller_open_set();
-    if (subscriber->set_fd < 0) return false;
-
-    for (size_t i = 0; i < subscriber->n_links; i++) {
-        const struct resp_link *link = subscriber->links[i];
-        if (is_subscribed(link) && !poller_add_input(subscriber->set_fd, link->resp.fd))
-            return false;
-    }
-    return true;
+/* Copies the links, so that the subscribed ones come first and are polled. */
+static void copy_links(struct resp_subscriber *subscriber, struct resp_link *const links[]) {
+    size_t front = 0;
+    size_t back = subscriber->n_links;
+    for (size_t i = 0; i < subscriber->n_links; i++)
+        subscriber->links[is_subscribed(links[i]) ? front++ : --back] = links[i];
 }
 
 struct resp_subscriber *resp_subscriber_new(struct resp_link *const links[], size_t n_links,
@@ -172,19 +165,14 @@ struct resp_subscriber *resp_subscriber_new(struct resp_link *const links[], siz
 
     subscriber->waker = waker;
     subscriber->quorum = quorum;
-    subscriber->set_fd = -1;
     subscriber->resubscribe_at_ns = INT64_MAX;
     subscriber->n_links = n_links;
-    memcpy(subscriber->links, links, n_links * sizeof *links);
-    if (n_links > SUBSCRIBER_MAX_FDS && !combine_sockets(subscriber)) {
-        error_errno(error, PAWL_EINTERNAL, NULL, "cannot create a descriptor for notifications");
-        resp_subscriber_free(subscriber);
-        return NULL;
-    }
+    copy_links(subscriber, links);
 
     for (size_t i = 0; i < n_links; i++) {
-        links[i]->on_message = on_message;
-        links[i]->message_data = subscriber;
+        subscriber->links[i]->on_message =
+            i < SUBSCRIBER_MAX_FDS ? on_message : resp_discard_message;
+        subscriber->links[i]->message_data = subscriber;
     }
     count_subscribed(subscriber);
     subscriber->n_required = quorum ? (size_t)quorum : subscriber->n_subscribed;
@@ -192,25 +180,22 @@ struct resp_subscriber *resp_subscriber_new(struct resp_link *const links[], siz
 }
 
 void resp_subscriber_free(struct resp_subscriber *subscriber) {
-    if (subscriber) poller_close(&subscriber->set_fd);
     free(subscriber);
 }
 
 void resp_subscriber_wait_set(const struct resp_subscriber *subscriber, struct wait_set *set) {
     wait_set_wake_at(set, subscriber->resubscribe_at_ns);
-    if (subscriber->set_fd >= 0) {
-        wait_set_add(set, subscriber->set_fd, POLLIN);
-        return;
-    }
+    if (subscriber->n_links > SUBSCRIBER_MAX_FDS) wait_set_wake_at(set, subscriber->check_at_ns);
 
-    for (size_t i = 0; i < subscriber->n_links; i++)
+    for (size_t i = 0; i < subscriber->n_links && i < SUBSCRIBER_MAX_FDS; i++)
         resp_link_wait_set(subscriber->links[i], set);
 }
 
 enum conn_status resp_subscriber_process(struct resp_subscriber *subscriber,
                                          const struct wait_set *ready, pawl_error *error) {
     for (size_t i = 0; i < subscriber->n_links; i++)
-        resp_link_process_ready(subscriber->links[i], subscriber->set_fd < 0 ? ready : NULL);
+        resp_link_process_ready(subscriber->links[i], i < SUBSCRIBER_MAX_FDS ? ready : NULL);
+    subscriber->check_at_ns = clock_after_ms(clock_now_ns(), UNPOLLED_CHECK_MS);
 
     count_subscribed(subscriber);
     if (subscriber->n_subscribed >= subscriber->n_required &&

@@ -32,7 +32,9 @@
 /* The first Redis waiter retries at least this often, in case a notification is lost. */
 #define MAX_RETRY_MS 5000
 
-/* A subscriber combines more sockets than this in one descriptor. It leaves one for the backend. */
+/* A subscriber polls at most this many sockets, which leaves one for the backend. The other links
+ * of a larger cluster only receive copies. They are read every second, to notice if they have
+ * closed. */
 #define SUBSCRIBER_MAX_FDS (WAIT_SET_MAX_FDS - 1)
 
 struct resp_subscriber;
