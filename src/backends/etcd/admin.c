@@ -15,6 +15,7 @@ enum { LOCK_KEYS, TOKEN_BASE, KEYS_AFTER_GUARDS };
 
 struct listed_key {
     const Pb__KeyValue *kv;
+    size_t lock_length; /* see lock_prefix_length */
     bool shared;
     int position; /* 0 for a holder */
 };
@@ -50,22 +51,22 @@ static size_t lock_prefix_length(const Pb__KeyValue *kv, size_t prefix_length) {
     return slash ? (size_t)(slash - kv->key.data) + 1 : 0;
 }
 
-static int compare_lock(const Pb__KeyValue *left, const Pb__KeyValue *right, size_t prefix_length) {
-    size_t left_length = lock_prefix_length(left, prefix_length);
-    size_t right_length = lock_prefix_length(right, prefix_length);
+static int compare_lock(const struct listed_key *left, const struct listed_key *right) {
+    size_t left_length = left->lock_length;
+    size_t right_length = right->lock_length;
     size_t common = left_length < right_length ? left_length : right_length;
 
-    int order = common ? memcmp(left->key.data, right->key.data, common) : 0;
+    int order = common ? memcmp(left->kv->key.data, right->kv->key.data, common) : 0;
     return order ? order : (left_length > right_length) - (left_length < right_length);
 }
 
-static int compare_lock_and_age(const void *a, const void *b, void *prefix_length) {
-    const Pb__KeyValue *left = *(Pb__KeyValue *const *)a;
-    const Pb__KeyValue *right = *(Pb__KeyValue *const *)b;
-    int order = compare_lock(left, right, *(size_t *)prefix_length);
+static int compare_lock_and_age(const void *a, const void *b) {
+    const struct listed_key *left = a;
+    const struct listed_key *right = b;
+    int order = compare_lock(left, right);
     return order ? order
-                 : (left->create_revision > right->create_revision) -
-                       (left->create_revision < right->create_revision);
+                 : (left->kv->create_revision > right->kv->create_revision) -
+                       (left->kv->create_revision < right->kv->create_revision);
 }
 
 /* The oldest key of a lock holds it, and so does every reader that has no writer before it. */
@@ -73,18 +74,22 @@ static void assign_positions(struct key_listing *listing, const Pb__RangeRespons
     if (!range_first(range)) return;
 
     size_t prefix_length = strlen(listing->conn->backend->config.prefix);
-    qsort_r(range->kvs, range->n_kvs, sizeof(Pb__KeyValue *), compare_lock_and_age, &prefix_length);
-
+    struct listed_key *keys = listing->keys + listing->n_keys;
+    listing->n_keys += range->n_kvs;
     for (size_t i = 0; i < range->n_kvs; i++) {
-        struct listed_key *key = &listing->keys[listing->n_keys++];
-        key->kv = range->kvs[i];
-        size_t mark = lock_prefix_length(key->kv, prefix_length);
-        key->shared = mark < key->kv->key.len && key->kv->key.data[mark] >= READER_MARK[0];
-        if (i == 0 || compare_lock(key->kv, range->kvs[i - 1], prefix_length) != 0) continue;
+        const Pb__KeyValue *kv = range->kvs[i];
+        size_t mark = lock_prefix_length(kv, prefix_length);
+        bool shared = mark < kv->key.len && kv->key.data[mark] >= READER_MARK[0];
+        keys[i] = (struct listed_key){.kv = kv, .lock_length = mark, .shared = shared};
+    }
+    qsort(keys, range->n_kvs, sizeof *keys, compare_lock_and_age);
 
-        const struct listed_key *previous = key - 1;
-        bool joins_readers = key->shared && previous->shared && previous->position == 0;
-        key->position = joins_readers ? 0 : previous->position + 1;
+    for (size_t i = 1; i < range->n_kvs; i++) {
+        const struct listed_key *previous = &keys[i - 1];
+        if (compare_lock(&keys[i], previous) != 0) continue;
+
+        bool joins_readers = keys[i].shared && previous->shared && previous->position == 0;
+        keys[i].position = joins_readers ? 0 : previous->position + 1;
     }
 }
 
