@@ -2,6 +2,18 @@ project('pawl', 'c', version: '0.3.0', license: 'Apache-2.0', meson_version: '>=
         default_options: ['c_std=gnu11', 'warning_level=3', 'buildtype=debugoptimized',
         'b_ndebug=if-release', 'b_pie=true'])
 
+if host_machine.system() == 'windows'
+  error('pawl does not support Windows; use it in WSL (Windows Subsystem for Linux)')
+endif
+is_linux = host_machine.system() == 'linux'
+portable = get_option('portable') or not is_linux
+with_cli = get_option('cli') and is_linux
+with_lab = get_option('lab') and is_linux
+with_tests = get_option('tests') != 'none' and is_linux
+if not is_linux
+  message('Building only the library: the pawl command, pawl-lab and the tests need Linux')
+endif
+
 cc = meson.get_compiler('c')
 add_project_arguments('-D_GNU_SOURCE', '-DPAWL_VERSION_TEXT="' + meson.project_version() + '"',
     language: 'c')
@@ -22,10 +34,10 @@ if (get_option('optimization') not in ['0', 'plain'] and get_option('b_sanitize'
   add_project_arguments('-D_FORTIFY_SOURCE=2', language: 'c')
 endif
 
-# See src/os/compat.h.
+# See src/os/linux/syscalls.h.
 foreach function, header : {'statx': 'sys/stat.h', 'renameat2': 'stdio.h',
                             'close_range': 'unistd.h', 'pidfd_open': 'sys/pidfd.h'}
-  if not cc.has_header_symbol(header, function, args: '-D_GNU_SOURCE')
+  if is_linux and not cc.has_header_symbol(header, function, args: '-D_GNU_SOURCE')
     add_project_arguments('-DMISSING_' + function.to_upper(), language: 'c')
   endif
 endforeach
@@ -42,15 +54,15 @@ install_rpath = get_option('prefix') == '/usr' ? '' : get_option('prefix') / get
 abi_version = 1
 
 subdir('src')
-if get_option('cli')
+if with_cli
   subdir('cli')
   subdir('completions')
 endif
-if get_option('lab')
+if with_lab
   subdir('lab')
 endif
 subdir('man')
-if get_option('tests') != 'none'
+if with_tests
   subdir('tests')
 endif
 

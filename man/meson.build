@@ -1,6 +1,6 @@
 install_man('libpawl.3', 'pawl-url.7')
 
-if get_option('cli')
+if with_cli
   install_man(
     'pawl-break.1',
     'pawl-demo.1',
@@ -20,6 +20,6 @@ if get_option('cli')
   )
 endif
 
-if get_option('lab')
+if with_lab
   install_man('pawl-lab.1')
 endif

@@ -26,7 +26,7 @@ enum op_result {
     OP_FAILED         /* an error; the request certainly had no effect */
 };
 
-/* A blocking operation must return at `at_ns` (CLOCK_BOOTTIME), or when `cancel_fd` (-1 for none)
+/* A blocking operation must return at `at_ns` (clock_now_ns), or when `cancel_fd` (-1 for none)
  * is readable. */
 struct deadline {
     int64_t at_ns;

@@ -1,5 +1,7 @@
 backends = get_option('backends')
 
+subdir('os')
+
 # Helpers that are linked into the library and into each module. They need only libc.
 base = static_library(
   'base',
@@ -26,18 +28,14 @@ base = static_library(
   'net/drive.c',
   'net/tcp_race.c',
   'net/resolve.c',
-  'os/certificates.c',
-  'os/clock.c',
-  'os/fs.c',
-  'os/poller.c',
-  'os/process.c',
-  'os/random.c',
-  'os/thread.c',
+  os_sources,
+  c_args: os_args,
   include_directories: [include, source],
   dependencies: threads,
   pic: true,
 )
 base_dep = declare_dependency(
+  compile_args: os_args,
   link_with: base,
   include_directories: [include, source],
   dependencies: threads,
@@ -53,6 +51,7 @@ subdir('backends/mem')
 load_modules = get_option('modules') == 'loaded'
 module_options = {
   'name_prefix': '',
+  'name_suffix': 'so', # also on macOS
   'build_by_default': load_modules,
   'install': load_modules,
   'install_dir': modules_dir,
@@ -122,7 +121,7 @@ core = static_library(
 libpawl = library(
   'pawl',
   link_whole: [base, core],
-  link_args: '-Wl,--version-script=' + meson.current_source_dir() / 'libpawl.map',
+  link_args: is_linux ? version_script + meson.current_source_dir() / 'libpawl.map' : [],
   link_depends: 'libpawl.map',
   objects: linked_objects,
   dependencies: [threads, dl, linked_deps],
@@ -133,6 +132,7 @@ libpawl_dep = declare_dependency(link_with: libpawl, include_directories: [inclu
 
 # The whole library with its internal symbols, for tests.
 internal_dep = declare_dependency(
+  compile_args: os_args,
   link_whole: [base, core],
   include_directories: [include, source],
   dependencies: [threads, dl],

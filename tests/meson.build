@@ -28,7 +28,9 @@ if get_option('tests') == 'unit'
 endif
 subdir('lib')
 subdir('contract')
-subdir('sim')
+if not portable # The simulation replaces the calls of the Linux layer.
+  subdir('sim')
+endif
 subdir('fuzz')
 subdir('lint')
 if get_option('tests') == 'quick'

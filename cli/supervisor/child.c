@@ -4,7 +4,7 @@
 #include "cli/common/lock_name.h"
 #include "cli/common/secrets.h"
 #include "cli/supervisor/state.h"
-#include "os/compat.h"
+#include "os/linux/syscalls.h"
 #include <assert.h>
 #include <dirent.h>
 #include <errno.h>

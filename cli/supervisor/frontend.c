@@ -7,7 +7,7 @@
 #include "cli/supervisor/process_tree.h"
 #include "cli/supervisor/state.h"
 #include "os/clock.h"
-#include "os/compat.h"
+#include "os/linux/syscalls.h"
 #include "os/poller.h"
 #include <assert.h>
 #include <errno.h>
@@ -319,7 +319,7 @@ static void arm_timer(struct frontend *frontend) {
         if (needs_sigterm(frontend))
             wakeup_ns = min_i64(wakeup_ns, sigterm_time(frontend, safe_ns));
     }
-    clock_arm_timer(frontend->timer_fd, wakeup_ns);
+    poller_arm_timer(frontend->timer_fd, wakeup_ns);
 }
 
 static void show_status(struct frontend *frontend, int64_t now) {

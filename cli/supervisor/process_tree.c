@@ -4,7 +4,7 @@
  * first cannot keep up with such a process. */
 #include "cli/supervisor/process_tree.h"
 #include "os/clock.h"
-#include "os/compat.h"
+#include "os/linux/syscalls.h"
 #include <assert.h>
 #include <dirent.h>
 #include <errno.h>

@@ -7,7 +7,7 @@
 #include "cli/common/open.h"
 #include "cli/supervisor/process_tree.h"
 #include "os/clock.h"
-#include "os/compat.h"
+#include "os/linux/syscalls.h"
 #include "os/poller.h"
 #include "pawl_private.h"
 #include <assert.h>
@@ -127,7 +127,7 @@ static void open_event_fds(struct supervisor *self) {
 }
 
 static void arm_timer(struct supervisor *self, int64_t at_ns) {
-    clock_arm_timer(self->timer_fd, at_ns);
+    poller_arm_timer(self->timer_fd, at_ns);
     self->armed_ns = at_ns;
 }
 

@@ -2,7 +2,7 @@
 #include "base/error.h"
 #include "base/url.h"
 #include "base/utf8.h"
-#include <errno.h>
+#include "os/process.h"
 #include <pwd.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -60,7 +60,7 @@ void holder_info_encode(const char *label, int64_t shown_pid, char ret[HOLDER_IN
     struct passwd *found = NULL;
     if (getpwuid_r(geteuid(), &entry, buffer, sizeof buffer, &found) == 0 && found)
         append_field(ret, size, "user", found->pw_name, 32);
-    append_field(ret, size, "command", program_invocation_short_name, 32);
+    append_field(ret, size, "command", process_name(), 32);
 
     if (*encoded_label) strcat(strcat(ret, "&label="), encoded_label);
 }

@@ -34,6 +34,7 @@ struct conn *conn_new(const struct service *service, struct scheduler *scheduler
         .wait_set = WAIT_SET_INIT,
         .poll_slot = -1,
         .session_fd = -1,
+        .session_slot = -1,
     };
     return conn;
 }
@@ -264,6 +265,9 @@ void conn_disconnect(struct conn *conn) {
              "the connection that held the lock ended%s%.460s", *cause ? ": " : "", cause);
     list_for_each (pin, &conn->pins, link)
         scheduler_wake(conn->scheduler, pin->task);
+
+    /* A socket stays open for as long as the worker polls it. */
+    if (conn->session_slot >= 0) scheduler_wake_worker(conn->scheduler);
 
     begin_io(conn);
     if (conn->handle) conn->service->ops->conn->disconnect(conn->handle, mode);

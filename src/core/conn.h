@@ -40,7 +40,6 @@ struct conn {
     const struct service *service;
     struct scheduler *scheduler;
     struct backend_conn *handle;
-    uint64_t id;
     LIST_LINK(conn) link;
     enum conn_state state;
     enum lane lane;
@@ -81,6 +80,7 @@ struct conn {
     int n_pins;
     bool reserved;        /* its only pin has exclusive use */
     int session_fd;       /* the socket, or -1 */
+    int session_slot;     /* its position in the worker's poll set, or -1 */
     int64_t confirmed_ns; /* the send time of a request that got a reply, or 0 */
     int64_t ping_at_ns;
     bool ping_is_late;

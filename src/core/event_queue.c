@@ -22,7 +22,7 @@ void event_queue_free(struct event_queue *queue) {
 
 static void arm_timer(struct event_queue *queue, int64_t at_ns) {
     queue->armed_ns = at_ns;
-    if (queue->fd >= 0) clock_arm_timer(queue->timer_fd, at_ns);
+    if (queue->fd >= 0) poller_arm_timer(queue->timer_fd, at_ns);
 }
 
 int event_queue_fd(struct event_queue *queue) {

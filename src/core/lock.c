@@ -364,7 +364,7 @@ static void arm_timers(pawl_lock *lock) {
     if (lock->lost_cause)
         poller_fire_timer(lock->lost_fd);
     else
-        clock_arm_timer(lock->lost_fd, at_ns);
+        poller_arm_timer(lock->lost_fd, at_ns);
 }
 
 int lock_lost_fd(pawl_lock *lock) {
@@ -405,7 +405,7 @@ void lock_extend(pawl_lock *lock) {
 
     /* This thread can pause at any point. Publish the deadline only if the descriptor was moved
      * before it could report the previous one. */
-    if (lock->lost_fd >= 0 && clock_now_ns() < previous) clock_arm_timer(lock->lost_fd, next);
+    if (lock->lost_fd >= 0 && clock_now_ns() < previous) poller_arm_timer(lock->lost_fd, next);
     bool in_time = clock_now_ns() < previous;
 
     if (in_time && atomic_compare_exchange_strong(&lock->valid_until_ns, &previous, next))

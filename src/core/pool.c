@@ -1,7 +1,6 @@
 #include "core/pool.h"
 #include "core/session.h"
 #include "os/clock.h"
-#include "os/poller.h"
 #include <assert.h>
 
 #define SILENT_MS 1000         /* new requests avoid a connection that is silent for this long */
@@ -166,7 +165,6 @@ static struct conn *add_conn(struct pool *pool, enum lane lane) {
     struct conn *conn = conn_new(pool->service, pool->scheduler);
     if (!conn) return NULL;
 
-    conn->id = ++pool->last_conn_id;
     conn->lane = lane;
     list_append(&pool->routes.conns, conn, link);
     return conn;
@@ -502,26 +500,6 @@ void pool_return(struct pool *pool, struct pin *pin, bool broken) {
 
 /* --- new connections --- */
 
-/* The worker does not poll an idle session, because a caller may take it at any time. The hang-up
- * set uses IDs, since it can outlive a connection whose socket another process has duplicated. */
-static bool watch_hangup(struct pool *pool, struct conn *conn) {
-    if (!pool->service->ops->session || conn->wait_set.n_fds == 0) return true;
-
-    conn->session_fd = conn->wait_set.fds[0].fd;
-    if (pool->hangup_fd < 0) pool->hangup_fd = poller_open_set();
-    if (pool->hangup_fd >= 0 && poller_add_hangup(pool->hangup_fd, conn->session_fd, conn->id))
-        return true;
-
-    error_errno(&conn->connector.error, PAWL_EINTERNAL, NULL, "cannot watch a connection");
-    return false;
-}
-
-void pool_read_hangups(struct pool *pool) {
-    for (uint64_t id; (id = poller_next_hangup(pool->hangup_fd));)
-        list_for_each (conn, &pool->routes.conns, link)
-            if (conn->id == id) pool_discard(pool, conn);
-}
-
 static void handle_connect_failure(struct pool *pool, const struct conn *conn, int64_t now_ns) {
     bool timed_out = now_ns >= conn->connector.deadline.at_ns;
     if (timed_out && !conn->short_connect) rtt_record_timeout(&pool->rtt);
@@ -538,7 +516,7 @@ static void handle_connect_failure(struct pool *pool, const struct conn *conn, i
 }
 
 static void finish_connect(struct pool *pool, struct conn *conn) {
-    bool connected = connector_join(&conn->connector) && watch_hangup(pool, conn);
+    bool connected = connector_join(&conn->connector);
     int64_t now = clock_now_ns();
 
     if (!connected || conn->must_close) {
@@ -553,6 +531,8 @@ static void finish_connect(struct pool *pool, struct conn *conn) {
     conn->progress_ns = now;
     conn->overdue = false;
     conn->state = CONN_STATE_OPEN;
+    if (pool->service->ops->session && conn->wait_set.n_fds > 0)
+        conn->session_fd = conn->wait_set.fds[0].fd;
     check_in(pool, conn);
     wake_dispatcher(pool);
 }
@@ -611,7 +591,7 @@ int64_t pool_next_ns(const struct pool *pool) {
 /* --- lifetime --- */
 
 bool pool_init(struct pool *pool, const struct service *service, struct scheduler *scheduler) {
-    *pool = (struct pool){.service = service, .scheduler = scheduler, .hangup_fd = -1};
+    *pool = (struct pool){.service = service, .scheduler = scheduler};
     return scheduler_add(scheduler, &pool->dispatcher, dispatch);
 }
 
@@ -622,7 +602,6 @@ void pool_close(struct pool *pool) {
         pool_discard(pool, conn);
 
     pool_run(pool);
-    poller_close(&pool->hangup_fd);
 }
 
 void pool_close_after_fork(struct pool *pool) {
@@ -631,5 +610,4 @@ void pool_close_after_fork(struct pool *pool) {
         free_if_unused(conn);
     }
     list_reset(&pool->routes.conns);
-    poller_close(&pool->hangup_fd);
 }

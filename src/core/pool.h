@@ -47,9 +47,7 @@ struct pool {
     int64_t answered_ns;         /* the latest send time of a request that got a reply */
     struct request probe;        /* tests whether a new connection is faster than a stalled one */
     int64_t probe_started_ns;
-    uint64_t last_conn_id;
     uint64_t worker_pass;
-    int hangup_fd; /* a set of the session sockets, or -1 */
     bool closed;
 };
 
@@ -110,5 +108,4 @@ void pool_hand_over(struct pool *pool, struct conn *conn);
 /* Finishes connects, sends pings and drives the worker's connections once. Unlocks the mutex. */
 void pool_run(struct pool *pool);
 int64_t pool_next_ns(const struct pool *pool);
-void pool_read_hangups(struct pool *pool);
 #endif

@@ -4,17 +4,19 @@
 #include "core/shutdown.h"
 #include "os/clock.h"
 #include "os/poller.h"
+#include "os/socket.h"
 #include "os/thread.h"
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #define LOSSES_PER_RUN 256 /* the worker then lets other threads run */
+#define SESSION_PAUSE_MS 10
 
 /* --- the poll set --- */
 
 /* The descriptors of the notifier start at SLOT_NOTIFIER. */
-enum { SLOT_WAKEUP, SLOT_HANGUPS, SLOT_NOTIFIER };
+enum { SLOT_WAKEUP, SLOT_NOTIFIER };
 
 /* The set is rebuilt before each sleep. */
 struct poll_set {
@@ -23,6 +25,7 @@ struct poll_set {
     size_t n_notifier_fds;
     size_t capacity;
     bool incomplete; /* an allocation failed */
+    int64_t sessions_paused_until_ns;
     /* Initial storage, so that the pipelined connections need no allocation. */
     struct pollfd storage[SLOT_NOTIFIER + (1 + ROUTE_MAX_CONNS) * WAIT_SET_MAX_FDS];
 };
@@ -69,13 +72,38 @@ static void add_watches(struct poll_set *set, struct scheduler *scheduler, int i
     }
 }
 
+/* The server frees the locks of a session when it hangs up, so the worker watches every session for
+ * that, whoever drives it. If the system also reports data, that is a reply for another thread. The
+ * worker then ignores the sessions for a moment, instead of waking up for each reply. */
+static void add_sessions(pawl_client *client, struct poll_set *set) {
+    bool paused = clock_now_ns() < set->sessions_paused_until_ns;
+    if (paused) scheduler_set_alarm(&client->scheduler, set->sessions_paused_until_ns);
+
+    list_for_each (conn, &client->pool.routes.conns, link) {
+        struct pollfd entry = {.fd = conn->session_fd, .events = socket_hangup_events()};
+        bool is_live = entry.fd >= 0 && conn->state != CONN_STATE_CLOSED && !conn->must_close;
+        conn->session_slot = is_live && !paused ? add_fds(set, &entry, 1) : -1;
+    }
+}
+
+static void dispatch_sessions(pawl_client *client, struct poll_set *set) {
+    list_for_each (conn, &client->pool.routes.conns, link) {
+        int events = conn->session_slot >= 0 ? set->fds[conn->session_slot].revents : 0;
+        if (events == POLLIN)
+            set->sessions_paused_until_ns = clock_after_ms(clock_now_ns(), SESSION_PAUSE_MS);
+        else if (events)
+            pool_discard(&client->pool, conn);
+    }
+}
+
 static void fill_poll_set(pawl_client *client, struct poll_set *set) {
-    set->n = SLOT_HANGUPS;
+    set->n = SLOT_NOTIFIER;
     set->incomplete = false;
-    add_input(set, client->pool.hangup_fd);
     set->n_notifier_fds = notifier_worker_fds(&client->notifier, set->fds + SLOT_NOTIFIER);
     set->n += set->n_notifier_fds;
 
+    /* If a socket is in the set twice, macOS reports only the last entry: that of its driver. */
+    add_sessions(client, set);
     list_for_each (conn, &client->pool.routes.conns, link)
         if (conn->driver == DRIVER_WORKER)
             conn->poll_slot = add_fds(set, conn->wait_set.fds, (size_t)conn->wait_set.n_fds);
@@ -83,7 +111,7 @@ static void fill_poll_set(pawl_client *client, struct poll_set *set) {
         add_watches(set, &client->scheduler, i);
 }
 
-static void dispatch_poll_set(pawl_client *client, const struct poll_set *set) {
+static void dispatch_poll_set(pawl_client *client, struct poll_set *set) {
     list_for_each (conn, &client->pool.routes.conns, link)
         for (int i = 0; conn->poll_slot >= 0 && i < conn->wait_set.n_fds; i++)
             conn->wait_set.fds[i].revents = set->fds[conn->poll_slot + i].revents;
@@ -94,7 +122,7 @@ static void dispatch_poll_set(pawl_client *client, const struct poll_set *set) {
                 scheduler_report_readable(&client->scheduler, watch, i);
 
     notifier_read(&client->notifier, set->fds + SLOT_NOTIFIER, set->n_notifier_fds);
-    if (set->fds[SLOT_HANGUPS].revents) pool_read_hangups(&client->pool);
+    dispatch_sessions(client, set);
 }
 
 /* --- the main loop --- */

@@ -49,7 +49,7 @@ struct pawl_protection; /* pawl_private.h */
 
 struct guard_target {
     const char *resource;
-    int64_t deadline_ns; /* CLOCK_BOOTTIME */
+    int64_t deadline_ns; /* see clock_now_ns */
     bool is_seal;        /* a seal has priority over waiting writes */
 };
 

@@ -3,6 +3,7 @@
 #include "net/drive.h"
 #include "net/resolve.h"
 #include "os/clock.h"
+#include "os/socket.h"
 #include <assert.h>
 #include <errno.h>
 #include <netinet/in.h>
@@ -30,7 +31,7 @@ struct tcp_race {
 
 static bool start_attempt(struct tcp_race *race, int i) {
     const struct sockaddr *address = (const struct sockaddr *)&race->addresses.address[i];
-    int fd = socket(address->sa_family, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
+    int fd = socket_open(address->sa_family);
 
     if (fd >= 0 && (connect(fd, address, race->addresses.length[i]) == 0 || errno == EINPROGRESS)) {
         race->sockets[i] = fd;

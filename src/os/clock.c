@@ -2,12 +2,20 @@
 #include <errno.h>
 #include <limits.h>
 #include <poll.h>
-#include <sys/timerfd.h>
 #include <time.h>
+
+/* With a clock that stops during sleep, a laptop would wake up and trust an expired lease. A system
+ * that has neither of these clocks must therefore fail to compile. */
+#ifdef __APPLE__
+#define DEADLINE_CLOCK CLOCK_MONOTONIC_RAW /* mach_continuous_time; unlike Linux, it counts sleep  \
+                                            */
+#else
+#define DEADLINE_CLOCK CLOCK_BOOTTIME
+#endif
 
 int64_t clock_now_ns(void) {
     struct timespec now;
-    clock_gettime(CLOCK_BOOTTIME, &now);
+    clock_gettime(DEADLINE_CLOCK, &now);
     return now.tv_sec * NS_PER_S + now.tv_nsec;
 }
 
@@ -22,14 +30,6 @@ int clock_poll_ms(int64_t now_ns, int64_t at_ns) {
     if (at_ns <= now_ns) return 0;
     int64_t ms = (at_ns - now_ns + NS_PER_MS - 1) / NS_PER_MS;
     return ms > INT_MAX ? INT_MAX : (int)ms;
-}
-
-void clock_arm_timer(int timer_fd, int64_t at_ns) {
-    struct itimerspec timer = {0};
-    at_ns = max_i64(at_ns, 1); /* 0 would disarm it */
-    if (at_ns != INT64_MAX)
-        timer.it_value = (struct timespec){.tv_sec = at_ns / NS_PER_S, .tv_nsec = at_ns % NS_PER_S};
-    timerfd_settime(timer_fd, TFD_TIMER_ABSTIME, &timer, NULL);
 }
 
 int clock_wait_fd(int fd, short events, int64_t at_ns, int cancel_fd) {

@@ -1,4 +1,4 @@
-/* Deadlines use CLOCK_BOOTTIME, which cannot be set and keeps running during suspend. The wall
+/* Deadlines use a clock that cannot be set and keeps running during suspend. The wall
  * clock is used only for display and for tokens. */
 #ifndef PAWL_OS_CLOCK_H
 #define PAWL_OS_CLOCK_H
@@ -25,9 +25,6 @@ static inline int64_t clock_after_ms(int64_t now_ns, int64_t ms) {
 
 /* Converts a deadline to a poll(2) timeout, rounding up. INT64_MAX means no deadline. */
 int clock_poll_ms(int64_t now_ns, int64_t at_ns);
-
-/* Arms a CLOCK_BOOTTIME timerfd for `at_ns`, which may be in the past. INT64_MAX disarms it. */
-void clock_arm_timer(int timer_fd, int64_t at_ns);
 
 /* Waits for `events` on `fd`. Returns 1 if it is ready, 0 on timeout, -1 if `cancel_fd` is
  * readable, and -2 if poll fails. `cancel_fd` may be -1. */

@@ -1,31 +1,35 @@
-/* Descriptors for poll(2): wakeups, timers and sets of other descriptors. All are close-on-exec.
- * The open functions return -1 and set errno on failure. */
+/* Descriptors for poll(2): wakeups, timers and sets of these. All are close-on-exec. The open
+ * functions return -1 and set errno on failure.
+ *
+ * In the portable layer, a descriptor is only the visible part of such an object. Never read, move
+ * or close it except through these functions. The library and each module have their own copy of
+ * this code, and may only poll the descriptors of another copy. */
 #ifndef PAWL_OS_POLLER_H
 #define PAWL_OS_POLLER_H
 #include <stdbool.h>
 #include <stdint.h>
 
-/* Closes *fd unless it is -1, and sets it to -1. */
+/* Closes *fd unless it is -1, and sets it to -1. Accepts any descriptor. Safe in a forked child. */
 void poller_close(int *fd);
 
-/* A wakeup is readable from poller_signal until poller_drain. */
+/* A wakeup is readable from poller_signal until poller_drain. Its descriptor is above 2. */
 int poller_open_wakeup(void);
 void poller_signal(int wakeup_fd);
 void poller_drain(int wakeup_fd);
 
-/* Opens a timer for clock_arm_timer. */
+/* A timer is readable from its deadline until it is armed again. It counts suspended time, and
+ * needs no thread of its owner. */
 int poller_open_timer(void);
+
+/* `at_ns` is a time of clock_now_ns, and may be in the past. INT64_MAX disarms the timer. */
+void poller_arm_timer(int timer_fd, int64_t at_ns);
 
 /* Makes the timer readable before it returns. A readable timer stays readable throughout. */
 void poller_fire_timer(int timer_fd);
 
-/* A set is readable while one of its members has something to report. */
+/* A set is readable while one of its members is. */
 int poller_open_set(void);
+
+/* Adds a wakeup or timer that is in no set yet. Returns false on failure, or if either is -1. */
 bool poller_add_input(int set_fd, int fd);
-
-/* Reports once that the peer has closed the socket. Incoming data is not reported. */
-bool poller_add_hangup(int set_fd, int socket_fd, uint64_t id);
-
-/* Returns the ID of a socket that has hung up, or 0 if there is none. */
-uint64_t poller_next_hangup(int set_fd);
 #endif

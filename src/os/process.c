@@ -1,27 +1,17 @@
 #include "os/process.h"
-#include <errno.h>
+#include "os/layer.h"
 #include <fcntl.h>
 #include <stdatomic.h>
-#include <sys/mman.h>
 #include <sys/random.h>
 #include <unistd.h>
 
-struct process_cache {
-    _Atomic pid_t pid;
-    _Atomic uint64_t nonce;
-};
+#define GETENTROPY_LIMIT 256
+
 static _Atomic(struct process_cache *) process_cache;
 
-/* Maps a page that the kernel zeroes in a forked child. If that is unsupported, nothing is
- * cached. */
-__attribute__((constructor)) static void map_cache(void) {
-    void *page = mmap(NULL, sizeof(struct process_cache), PROT_READ | PROT_WRITE,
-                      MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
-    if (page == MAP_FAILED) return;
-    if (madvise(page, sizeof(struct process_cache), MADV_WIPEONFORK) != 0)
-        munmap(page, sizeof(struct process_cache));
-    else
-        atomic_store(&process_cache, page);
+/* If the memory is unavailable, nothing is cached. */
+__attribute__((constructor)) static void create_cache(void) {
+    atomic_store(&process_cache, process_new_cache());
 }
 
 pid_t process_id(void) {
@@ -48,8 +38,8 @@ static ssize_t read_urandom(void *ret, size_t size) {
 void process_read_entropy(void *ret, size_t size) {
     unsigned char *cursor = ret;
     while (size > 0) {
-        ssize_t n = getrandom(cursor, size, 0);
-        if (n < 0 && errno != EINTR) n = read_urandom(cursor, size);
+        size_t wanted = size < GETENTROPY_LIMIT ? size : GETENTROPY_LIMIT;
+        ssize_t n = getentropy(cursor, wanted) == 0 ? (ssize_t)wanted : read_urandom(cursor, size);
         if (n <= 0) continue;
 
         cursor += n;

@@ -7,6 +7,8 @@
 
 /* Starts a thread with all signals blocked. Returns false and sets errno on failure. */
 bool thread_start(pthread_t *ret, void *(*run)(void *), void *data);
+/* Like thread_start, for threads that only make system calls and can number thousands. */
+bool thread_start_small(pthread_t *ret, void *(*run)(void *), void *data);
 void thread_join(pthread_t thread);
 
 /* Blocks while *flag is 0, for at most `timeout_ms`, or without limit if that is -1. May return

@@ -15,6 +15,7 @@ import tempfile
 EXCEPTIONS = {
     # (rule, file): why
     ("clocks", "src/os/clock.c"): "implements the clock functions",
+    ("clocks", "src/os/portable/thread.c"): "POSIX has no other wait for a semaphore",
     ("clocks", "lab/harness/skew.c"): "emulates a wrong clock for servers",
     ("clocks", "lab/harness/measure.c"): "reads the CPU clocks of servers",
     ("headers_stand_alone", "src/backends/etcd/identity.h"): "includes a generated header",

@@ -1,5 +1,6 @@
 /* The threads of a simulated application. They use every way to acquire and release a lock. */
 #include "core/lock.h"
+#include "os/poller.h"
 #include "tests/sim/model.h"
 #include <limits.h>
 #include <poll.h>
@@ -108,7 +109,7 @@ static void record_result(struct app_attempt *attempt, int code, const char *mes
 static void cancel_later(struct app_attempt *attempt) {
     int64_t delay_ms = sched_between(0, sched_chance(500) ? 5 : 1000);
     attempt->options.cancel_fd = timerfd_create(CLOCK_BOOTTIME, TFD_CLOEXEC);
-    clock_arm_timer(attempt->options.cancel_fd, clock_after_ms(clock_now_ns(), delay_ms));
+    poller_arm_timer(attempt->options.cancel_fd, clock_after_ms(clock_now_ns(), delay_ms));
     attempt->due_ns = after_ms(delay_ms);
     attempt->grace_ms = CLEANUP_MS;
 }

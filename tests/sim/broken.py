@@ -108,7 +108,7 @@ MUTANTS = {
         invariant="LOSS_REPORTED",
         bug="the event descriptor misses an expiry while the worker hangs",
         source="core/event_queue.c",
-        original="`clock_arm_timer(queue->timer_fd, at_ns)`",
+        original="`poller_arm_timer(queue->timer_fd, at_ns)`",
         replacement="(void)0",
     ),
     "late_renewal_revives": Mutant(

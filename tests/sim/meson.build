@@ -2,9 +2,9 @@
 sim_wraps = []
 foreach name : ['clock_gettime', 'random_bytes', 'random_between', 'thread_start', 'thread_join',
     'thread_park', 'thread_unpark', 'pthread_mutex_lock', 'pthread_mutex_unlock', 'eventfd',
-    'eventfd_read', 'eventfd_write', 'timerfd_create', 'clock_arm_timer', 'close', 'fcntl',
+    'eventfd_read', 'eventfd_write', 'timerfd_create', 'timerfd_settime', 'close', 'fcntl',
     'fcntl64', 'socketpair', 'send', 'recv', 'shutdown', 'poller_open_set', 'poller_add_input',
-    'poller_add_hangup', 'poller_next_hangup', 'poll']
+    'poll']
   sim_wraps += '-Wl,--wrap=' + name
 endforeach
 sim_world = static_library('simworld', 'application.c', 'invariants.c', 'scheduler.c', 'system.c',

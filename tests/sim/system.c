@@ -34,7 +34,7 @@ WRAP(eventfd);
 WRAP(eventfd_read);
 WRAP(eventfd_write);
 WRAP(timerfd_create);
-WRAP(clock_arm_timer);
+WRAP(timerfd_settime);
 WRAP(close);
 WRAP(fcntl);
 WRAP(socketpair);
@@ -43,8 +43,6 @@ WRAP(recv);
 WRAP(shutdown);
 WRAP(poller_open_set);
 WRAP(poller_add_input);
-WRAP(poller_add_hangup);
-WRAP(poller_next_hangup);
 WRAP(poll);
 
 /* An eventfd, a timerfd, a socket or a set. */
@@ -53,11 +51,8 @@ static struct descriptor {
     int64_t readable_ns; /* In true time. */
     int peer_fd;
     bool hung_up;
-    int hangup_set_fd; /* The set that has yet to report the hang-up, or 0. */
-    uint64_t hangup_id;
     int input_fds[MAX_INPUTS];
     int n_inputs;
-    bool is_set;
 } descriptors[FDS_MAX];
 
 static unsigned preempt_rate;
@@ -203,15 +198,19 @@ int __wrap_timerfd_create(int clock, int flags) {
     return open_descriptor(INT64_MAX);
 }
 
-void __wrap_clock_arm_timer(int fd, int64_t at_ns) {
-    find_descriptor(fd)->readable_ns = virtual_when_ns(&sched_host->clock, at_ns);
+int __wrap_timerfd_settime(int fd, int flags, const struct itimerspec *timer,
+                           struct itimerspec *ret_old) {
+    (void)flags;
+    (void)ret_old;
+    int64_t at_ns = timer->it_value.tv_sec * NS_PER_S + timer->it_value.tv_nsec;
+    find_descriptor(fd)->readable_ns =
+        at_ns ? virtual_when_ns(&sched_host->clock, at_ns) : INT64_MAX;
+    return 0;
 }
 
 int __wrap_close(int fd) {
     if (fd < FIRST_FD) return __real_close(fd);
 
-    for (int i = 0; find_descriptor(fd)->is_set && i < FDS_MAX; i++)
-        if (descriptors[i].hangup_set_fd == fd) descriptors[i].hangup_set_fd = 0;
     *find_descriptor(fd) = (struct descriptor){.readable_ns = INT64_MAX};
     return 0;
 }
@@ -249,23 +248,14 @@ ssize_t __wrap_recv(int fd, void *data, size_t size, int flags) {
     return (ssize_t)size;
 }
 
-static void report_hangup(const struct descriptor *socket) {
-    if (socket->hung_up && socket->hangup_set_fd)
-        find_descriptor(socket->hangup_set_fd)->readable_ns = 0;
-}
-
 int __wrap_shutdown(int fd, int how) {
     (void)how;
-    struct descriptor *peer = find_descriptor(find_descriptor(fd)->peer_fd);
-    peer->hung_up = true;
-    report_hangup(peer);
+    find_descriptor(find_descriptor(fd)->peer_fd)->hung_up = true;
     return 0;
 }
 
 int __wrap_poller_open_set(void) {
-    int fd = open_descriptor(INT64_MAX);
-    find_descriptor(fd)->is_set = true;
-    return fd;
+    return open_descriptor(INT64_MAX);
 }
 
 bool __wrap_poller_add_input(int set_fd, int fd) {
@@ -273,24 +263,6 @@ bool __wrap_poller_add_input(int set_fd, int fd) {
     if (set->n_inputs == MAX_INPUTS) abort();
     set->input_fds[set->n_inputs++] = fd;
     return true;
-}
-
-bool __wrap_poller_add_hangup(int set_fd, int socket_fd, uint64_t id) {
-    struct descriptor *socket = find_descriptor(socket_fd);
-    socket->hangup_set_fd = set_fd;
-    socket->hangup_id = id;
-    report_hangup(socket);
-    return true;
-}
-
-uint64_t __wrap_poller_next_hangup(int set_fd) {
-    for (int i = 0; i < FDS_MAX; i++) {
-        if (!descriptors[i].hung_up || descriptors[i].hangup_set_fd != set_fd) continue;
-        descriptors[i].hangup_set_fd = 0;
-        return descriptors[i].hangup_id;
-    }
-    find_descriptor(set_fd)->readable_ns = INT64_MAX;
-    return 0;
 }
 
 /* --- polling --- */
@@ -301,11 +273,17 @@ struct poll_set {
     int64_t wake_ns;
 };
 
+/* The library waits either for input or for a hang-up. */
+static int64_t ready_ns(const struct pollfd *entry) {
+    if (entry->events & POLLIN) return readable_ns(entry->fd);
+    bool hung_up = entry->events == POLLRDHUP && descriptors[entry->fd - FIRST_FD].hung_up;
+    return hung_up ? 0 : INT64_MAX;
+}
+
 static int64_t first_readable_ns(const struct poll_set *set) {
     int64_t first_ns = INT64_MAX;
     for (nfds_t i = 0; i < set->n; i++)
-        if (set->polls[i].events & POLLIN)
-            first_ns = min_i64(first_ns, readable_ns(set->polls[i].fd));
+        first_ns = min_i64(first_ns, ready_ns(&set->polls[i]));
     return first_ns;
 }
 
@@ -327,7 +305,9 @@ int __wrap_poll(struct pollfd *polls, nfds_t n, int timeout_ms) {
 
     int found = 0;
     for (nfds_t i = 0; i < n; i++) {
-        polls[i].revents = system_fd_readable(polls[i].fd) ? polls[i].events & POLLIN : 0;
+        polls[i].revents = 0;
+        if (ready_ns(&polls[i]) <= virtual_true_ns())
+            polls[i].revents = polls[i].events & (POLLIN | POLLRDHUP);
         found += polls[i].revents != 0;
     }
     return found;

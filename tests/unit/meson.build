@@ -20,6 +20,7 @@ unit_tests = {
   'loss': {'dependencies': internal_dep, 'link_args': '-Wl,--wrap=clock_now_ns'},
   'metrics': {'dependencies': internal_dep},
   'registry': {'dependencies': internal_dep},
+  'os': {},
   'percent': {},
   'period': {},
   'process': {},

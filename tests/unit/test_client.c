@@ -252,13 +252,7 @@ static bool has_no_connections(void *data) {
     return none;
 }
 
-static void process_hangups(pawl_client *client) {
-    scheduler_lock(&client->scheduler);
-    pool_read_hangups(&client->pool);
-    scheduler_unlock(&client->scheduler);
-}
-
-/* epoll keeps reporting events for a closed descriptor while a duplicate of it exists. */
+/* Another process can keep a duplicate of the socket, and the next one reuses its number. */
 static void test_hangup_of_a_closed_connection_is_ignored(void **state) {
     (void)state;
     pawl_client *client = open_client(session_backend(), 15000);
@@ -272,7 +266,6 @@ static void test_hangup_of_a_closed_connection_is_ignored(void **state) {
 
     lock = acquire(client, "second");
     shutdown(copy, SHUT_RDWR);
-    process_hangups(client);
     assert_int_equal(pawl_verify(lock, 0, &error), PAWL_OK);
     assert_int_equal(pawl_release(lock, 1000, &error), PAWL_OK);
 

@@ -1,5 +1,6 @@
 /* Tests of deadline arithmetic, timers and waiting on descriptors. */
 #include "os/clock.h"
+#include "os/poller.h"
 #include "pawl.h"
 #include "tests/lib/timing.h"
 #include <errno.h>
@@ -12,7 +13,6 @@
 #include <string.h>
 #include <sys/eventfd.h>
 #include <sys/time.h>
-#include <sys/timerfd.h>
 #include <time.h>
 #include <unistd.h>
 #include <cmocka.h>
@@ -92,16 +92,16 @@ static void test_wait_reports_readiness_or_cancellation(void **data) {
 
 static void test_timer_fires_for_past_deadlines_until_disarmed(void **data) {
     (void)data;
-    int fd = timerfd_create(CLOCK_BOOTTIME, TFD_CLOEXEC | TFD_NONBLOCK);
+    int fd = poller_open_timer();
     const int64_t past[] = {INT64_MIN, -1, 0, 1, clock_now_ns()};
 
     for (size_t i = 0; i < sizeof past / sizeof *past; i++) {
-        clock_arm_timer(fd, past[i]);
+        poller_arm_timer(fd, past[i]);
         assert_int_equal(clock_wait_fd(fd, POLLIN, clock_after_ms(clock_now_ns(), 10000), -1), 1);
-        clock_arm_timer(fd, INT64_MAX); /* disarming also clears readiness */
+        poller_arm_timer(fd, INT64_MAX); /* disarming also clears readiness */
         assert_int_equal(clock_wait_fd(fd, POLLIN, 0, -1), 0);
     }
-    close(fd);
+    poller_close(&fd);
 }
 
 static volatile sig_atomic_t alarms;

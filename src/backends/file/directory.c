@@ -3,6 +3,8 @@
 #include "backends/file/directory.h"
 #include "backends/file/token.h"
 #include "os/compat.h"
+#include "os/fd.h"
+#include "os/linux/syscalls.h"
 #include <assert.h>
 #include <dirent.h>
 #include <errno.h>
@@ -428,15 +430,6 @@ int directory_refresh(struct file_directory *dir, pawl_error *error) {
 }
 
 /* --- Files in the directory --- */
-
-int fd_move_above_stdio(int fd) {
-    if (fd < 0 || fd > STDERR_FILENO) return fd;
-    int higher = fcntl(fd, F_DUPFD_CLOEXEC, STDERR_FILENO + 1);
-    int errnum = errno;
-    close(fd);
-    errno = errnum;
-    return higher;
-}
 
 int directory_openat(const struct file_directory *dir, const char *file, int flags) {
     return fd_move_above_stdio(openat(

@@ -73,10 +73,6 @@ void directory_unref(struct file_directory *dir);
 /* Reopens the directory if it has been replaced. Recreates a deleted default directory. */
 int directory_refresh(struct file_directory *dir, pawl_error *error);
 
-/* Renumbers `fd` if it is 0, 1 or 2, and returns it. Otherwise a program that was started
- * without standard streams would print into pawl's files. */
-int fd_move_above_stdio(int fd);
-
 /* Opens a file for reading and writing, without blocking or following symbolic links. Returns a
  * descriptor above 2, or -1 with errno set. */
 int directory_openat(const struct file_directory *dir, const char *file, int flags);

@@ -1,6 +1,7 @@
 #include "backends/file/path.h"
 #include "backends/file/token.h"
 #include "os/clock.h"
+#include "os/fd.h"
 #include <errno.h>
 #include <fcntl.h>
 #include <unistd.h>

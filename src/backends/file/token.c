@@ -4,7 +4,7 @@
 #include "backends/file/digits.h"
 #include "base/token.h"
 #include "os/clock.h"
-#include "os/compat.h"
+#include "os/linux/syscalls.h"
 #include <assert.h>
 #include <errno.h>
 #include <fcntl.h>

@@ -10,7 +10,7 @@
 #include "backends/file/token.h"
 #include "base/token.h"
 #include "os/clock.h"
-#include "os/compat.h"
+#include "os/linux/syscalls.h"
 #include <fcntl.h>
 #include <inttypes.h>
 #include <stdio.h>

@@ -9,20 +9,17 @@
 #include "backends/file/waiter.h"
 #include "base/list.h"
 #include "os/poller.h"
+#include "os/thread.h"
 #include <assert.h>
 #include <dlfcn.h>
 #include <errno.h>
-#include <link.h>
 #include <pthread.h>
 #include <semaphore.h>
-#include <signal.h>
 #include <stdatomic.h>
 #include <stdlib.h>
 #include <unistd.h>
 
 enum { MAX_IDLE_THREADS = 8 };
-
-static size_t stack_size = 64 * 1024;
 
 struct file_waiter {
     struct lockfile file; /* lock_fd is -1 while the thread is idle */
@@ -92,45 +89,16 @@ bool waiter_is_supported(void) {
     return cancellable;
 }
 
-/* glibc stores the thread-local variables of the program and its libraries on each stack. */
-static int add_thread_local_size(struct dl_phdr_info *object, size_t info_size, void *total) {
-    (void)info_size;
-    for (int i = 0; i < object->dlpi_phnum; i++)
-        if (object->dlpi_phdr[i].p_type == PT_TLS) *(size_t *)total += object->dlpi_phdr[i].p_memsz;
-    return 0;
-}
-
-__attribute__((constructor)) static void compute_stack_size(void) {
-    dl_iterate_phdr(add_thread_local_size, &stack_size);
-}
-
-/* The thread blocks all signals, so that they are delivered to the application's threads. */
-static int start_thread(struct file_waiter *waiter) {
-    sigset_t all_signals;
-    sigset_t old_mask;
-    pthread_attr_t attributes;
-    int errnum = pthread_attr_init(&attributes);
-    if (errnum) return errnum;
-
-    pthread_attr_setstacksize(&attributes, stack_size);
-    sigfillset(&all_signals);
-    pthread_sigmask(SIG_SETMASK, &all_signals, &old_mask);
-    errnum = pthread_create(&waiter->thread, &attributes, thread_main, waiter);
-    pthread_sigmask(SIG_SETMASK, &old_mask, NULL);
-    pthread_attr_destroy(&attributes);
-    return errnum;
-}
-
 /* Returns 0 or an errno value. */
 static int create_waiter(struct file_waiter **ret) {
     struct file_waiter *waiter = calloc(1, sizeof *waiter);
     if (!waiter) return ENOMEM;
 
     sem_init(&waiter->wakeup, 0, 0);
-    waiter->fd = fd_move_above_stdio(poller_open_wakeup());
-    int errnum = waiter->fd < 0 ? errno : start_thread(waiter);
-    if (errnum) {
-        if (waiter->fd >= 0) close(waiter->fd);
+    waiter->fd = poller_open_wakeup();
+    if (waiter->fd < 0 || !thread_start_small(&waiter->thread, thread_main, waiter)) {
+        int errnum = errno;
+        poller_close(&waiter->fd);
         free(waiter);
         return errnum;
     }
@@ -140,7 +108,7 @@ static int create_waiter(struct file_waiter **ret) {
 }
 
 static void free_waiter(struct file_waiter *waiter) {
-    close(waiter->fd);
+    poller_close(&waiter->fd);
     sem_destroy(&waiter->wakeup);
     free(waiter);
 }
@@ -248,7 +216,7 @@ void waiter_pool_close(struct waiter_pool *pool) {
 
 static void free_after_fork(struct file_waiter *waiter) {
     if (waiter->file.lock_fd >= 0) lockfile_close(&waiter->file);
-    close(waiter->fd);
+    poller_close(&waiter->fd);
     free(waiter);
 }
 

@@ -8,9 +8,8 @@
 #include "backends/postgresql/pooled.h"
 #include "backends/postgresql/postgresql.h"
 #include "os/clock.h"
+#include "os/socket.h"
 #include <assert.h>
-#include <netinet/in.h>
-#include <netinet/tcp.h>
 
 /* Finding a holder scans the server's lock table. Too many scans would delay the pings. */
 #define MAX_HOLDER_LOOKUPS 16
@@ -232,13 +231,8 @@ static void send_ping(struct backend_conn *conn, struct pg_call *state) {
 /* The kernel sends keepalives while this process is paused. If they have failed, the server could
  * free the locks before the next ping times out, which takes a third of the ttl. */
 static bool keepalives_have_failed(const struct backend_conn *conn) {
-    struct tcp_info info = {0};
-    socklen_t size = sizeof info;
-    if (getsockopt(PQsocket(conn->pq), IPPROTO_TCP, TCP_INFO, &info, &size) != 0) return false;
-
-    int64_t silence_ms = min_i64(info.tcpi_last_ack_recv, info.tcpi_last_data_recv);
     int64_t limit_ms = max_i64(conn->backend->ttl_ms * 2 / 3, MIN_SILENCE_MS);
-    return info.tcpi_probes > 0 && silence_ms >= limit_ms;
+    return socket_keepalive_silence_ms(PQsocket(conn->pq)) >= limit_ms;
 }
 
 void pg_lock_ping(struct backend_conn *conn, struct call *call) {

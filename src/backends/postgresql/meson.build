@@ -84,7 +84,7 @@ libpawl_postgres = library(
   'xact_fence.c',
   'xact_lock.c',
   dependencies: [base_dep, libpq],
-  link_args: '-Wl,--version-script=' + meson.current_source_dir() / 'libpawl-postgres.map',
+  link_args: is_linux ? version_script + meson.current_source_dir() / 'libpawl-postgres.map' : [],
   link_depends: 'libpawl-postgres.map',
   soversion: abi_version,
   install: true,

@@ -1,9 +1,9 @@
 /* The operation table of the Redis backend, and the lifetime of a client. */
 #include "backends/redis/conn.h"
+#include "os/poller.h"
 #include "os/random.h"
 #include <stdlib.h>
 #include <string.h>
-#include <unistd.h>
 
 static enum op_result parse_token_rule(const struct url *url, enum token_rule *ret,
                                        pawl_error *error) {
@@ -63,7 +63,8 @@ static void redis_start(struct backend *backend, const struct client_info *clien
 
 static void redis_close(struct backend *backend, bool forked) {
     (void)forked;
-    if (backend->topology.changed_fd >= 0) close(backend->topology.changed_fd);
+    int changed_fd = backend->topology.changed_fd;
+    poller_close(&changed_fd);
     resp_config_free(&backend->config);
     free(backend);
 }

@@ -1,8 +1,7 @@
 #include "net/resp/conn.h"
+#include "os/socket.h"
 #include <assert.h>
 #include <errno.h>
-#include <netinet/in.h>
-#include <netinet/tcp.h>
 #include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -47,9 +46,7 @@ void resp_close(struct resp_conn *conn, bool quiet) {
 
 void resp_enable_keepalive(struct resp_conn *conn) {
     int idle_s = 5, interval_s = 2, probes = 3;
-    setsockopt(conn->fd, IPPROTO_TCP, TCP_KEEPIDLE, &idle_s, sizeof idle_s);
-    setsockopt(conn->fd, IPPROTO_TCP, TCP_KEEPINTVL, &interval_s, sizeof interval_s);
-    setsockopt(conn->fd, IPPROTO_TCP, TCP_KEEPCNT, &probes, sizeof probes);
+    socket_tune_keepalive(conn->fd, idle_s, interval_s, probes);
 }
 
 void resp_args_from_argv(struct resp_args *ret, const char *const argv[]) {

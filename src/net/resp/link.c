@@ -3,6 +3,7 @@
 #include "net/resp/errors.h"
 #include "net/tcp_race.h"
 #include "os/clock.h"
+#include "os/socket.h"
 #include <assert.h>
 #include <errno.h>
 #include <stdio.h>
@@ -94,13 +95,13 @@ static bool connect_unix(struct resp_link *link, const char *path) {
     struct sockaddr_un address = {.sun_family = AF_UNIX};
     if (strlen(path) >= sizeof address.sun_path) {
         error_set(&link->error, PAWL_EINVALID, path,
-                  "cannot connect to %s: the socket path is too long (the limit is 107 bytes)",
-                  path);
+                  "cannot connect to %s: the socket path is too long (the limit is %zu bytes)",
+                  path, sizeof address.sun_path - 1);
         return fail(link);
     }
 
     memcpy(address.sun_path, path, strlen(path) + 1);
-    int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
+    int fd = socket_open(AF_UNIX);
     link->resp.fd = fd;
     if (fd < 0 || connect(fd, (const struct sockaddr *)&address, sizeof address)) {
         error_errno(&link->error, errno == EACCES ? PAWL_EDENIED : PAWL_EUNREACHABLE, path,

@@ -1,5 +1,6 @@
 #include "os/poller.h"
 #include "os/clock.h"
+#include "os/fd.h"
 #include <poll.h>
 #include <sys/epoll.h>
 #include <sys/eventfd.h>
@@ -14,7 +15,7 @@ void poller_close(int *fd) {
 }
 
 int poller_open_wakeup(void) {
-    return eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
+    return fd_move_above_stdio(eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK));
 }
 
 void poller_signal(int wakeup_fd) {
@@ -30,12 +31,20 @@ int poller_open_timer(void) {
     return timerfd_create(CLOCK_BOOTTIME, TFD_CLOEXEC | TFD_NONBLOCK);
 }
 
+void poller_arm_timer(int timer_fd, int64_t at_ns) {
+    struct itimerspec timer = {0};
+    at_ns = max_i64(at_ns, 1); /* 0 would disarm it */
+    if (at_ns != INT64_MAX)
+        timer.it_value = (struct timespec){.tv_sec = at_ns / NS_PER_S, .tv_nsec = at_ns % NS_PER_S};
+    timerfd_settime(timer_fd, TFD_TIMER_ABSTIME, &timer, NULL);
+}
+
 void poller_fire_timer(int timer_fd) {
     /* Arming a timer clears its readiness, and even a timer in the past fires asynchronously. */
     struct pollfd timer = {.fd = timer_fd, .events = POLLIN};
     if (poll(&timer, 1, 0) == 1) return;
 
-    clock_arm_timer(timer_fd, INT64_MIN);
+    poller_arm_timer(timer_fd, INT64_MIN);
     poll(&timer, 1, TIMER_INTERRUPT_MS);
 }
 
@@ -46,14 +55,4 @@ int poller_open_set(void) {
 bool poller_add_input(int set_fd, int fd) {
     struct epoll_event event = {.events = EPOLLIN};
     return epoll_ctl(set_fd, EPOLL_CTL_ADD, fd, &event) == 0;
-}
-
-bool poller_add_hangup(int set_fd, int socket_fd, uint64_t id) {
-    struct epoll_event event = {.events = EPOLLRDHUP | EPOLLET, .data.u64 = id};
-    return epoll_ctl(set_fd, EPOLL_CTL_ADD, socket_fd, &event) == 0;
-}
-
-uint64_t poller_next_hangup(int set_fd) {
-    struct epoll_event event;
-    return epoll_wait(set_fd, &event, 1, 0) == 1 ? event.data.u64 : 0;
 }

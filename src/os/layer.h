@@ -1,0 +1,18 @@
+/* What the shared files of src/os need from linux/ or portable/. Private to src/os. */
+#ifndef PAWL_OS_LAYER_H
+#define PAWL_OS_LAYER_H
+#include <stddef.h>
+#include <stdint.h>
+#include <sys/types.h>
+
+struct process_cache {
+    _Atomic pid_t pid;
+    _Atomic uint64_t nonce;
+};
+
+/* Returns zeroed memory that is zeroed again in a forked child, or NULL. Called only once. */
+struct process_cache *process_new_cache(void);
+
+/* Returns the stack size for thread_start_small, in bytes. */
+size_t thread_small_stack_size(void);
+#endif

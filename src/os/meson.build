@@ -1,0 +1,26 @@
+# Everything that differs between systems. NAME.h is an interface, and NAME.c is its shared part.
+# linux/ and portable/ each implement the rest. The portable layer is for macOS. It uses POSIX
+# wherever it can, so that the tests can run it on Linux.
+os_layer = portable ? 'portable' : 'linux'
+
+os_sources = files(
+  'certificates.c',
+  'clock.c',
+  'fd.c',
+  'fs.c',
+  'process.c',
+  'random.c',
+  'socket.c',
+  'thread.c',
+)
+os_sources += files(
+  os_layer / 'poller.c',
+  os_layer / 'process.c',
+  os_layer / 'socket.c',
+  os_layer / 'thread.c',
+)
+
+os_args = portable ? ['-include', meson.current_source_dir() / 'portable/gnu.h'] : []
+
+# Mach-O has no version scripts. There, hidden visibility alone limits the exports.
+version_script = '-Wl,--version-script='

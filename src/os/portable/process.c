@@ -1,0 +1,25 @@
+#include "os/process.h"
+#include "os/layer.h"
+#include <errno.h>
+#include <pthread.h>
+#include <stdlib.h>
+
+static struct process_cache cache;
+
+static void reset_in_child(void) {
+    cache.pid = 0;
+    cache.nonce = 0;
+}
+
+struct process_cache *process_new_cache(void) {
+    return pthread_atfork(NULL, NULL, reset_in_child) == 0 ? &cache : NULL;
+}
+
+const char *process_name(void) {
+#ifdef __APPLE__
+    const char *name = getprogname();
+#else
+    const char *name = program_invocation_short_name;
+#endif
+    return name ? name : "";
+}
