@@ -279,7 +279,7 @@ PAWL_EXPORT void pawl_shutdown_async(pawl_client *client) {
 }
 
 PAWL_EXPORT void pawl_shutdown(pawl_client *client) {
-    const struct wait wait = {
+    const struct task_wait wait = {
         .task = &client->shutdown.task,
         .is_done = shutdown_is_finished,
         .until_ns = INT64_MAX,

@@ -36,7 +36,7 @@ static bool is_first_cleanup_done(const struct task *task) {
 
 static void wait_for_lock(pawl_lock *lock, bool (*is_done)(const struct task *), int64_t budget_ms,
                           bool interruptible) {
-    struct wait wait = {
+    struct task_wait wait = {
         .task = &lock->task,
         .is_done = is_done,
         .lock = lock,

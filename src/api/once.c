@@ -193,7 +193,7 @@ static int evaluate_record(struct once *once, const struct period_record *last, 
                          "%s has already run the job in this period, for a start %" PRId64
                          " s apart; if both should run, shorten the period, or give it an offset "
                          "so that no start is near a boundary",
-                         last->host, imaxabs(period->now_ms - last->now_ms) / 1000);
+                         last->host, (int64_t)imaxabs(period->now_ms - last->now_ms) / 1000);
     case PERIOD_OVERTAKEN:
         return error_set(error, PAWL_ESKIPPED, NULL,
                          "%s has already run the job for a later period; this start was delayed, "

@@ -7,7 +7,8 @@
 #include "os/clock.h"
 
 static int await_result(struct query *query, pawl_error *error) {
-    struct wait wait = {.task = &query->task, .is_done = query_is_finished, .until_ns = INT64_MAX};
+    struct task_wait wait = {
+        .task = &query->task, .is_done = query_is_finished, .until_ns = INT64_MAX};
     wait_for_task(query->client, &wait);
     return query_result(query, error);
 }

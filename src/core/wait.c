@@ -41,7 +41,7 @@ static size_t fill_poll_set(pawl_client *client, struct caller *caller, pawl_loc
 }
 
 /* Returns false after a signal. */
-static bool sleep_once(pawl_client *client, const struct wait *wait, struct caller *caller) {
+static bool sleep_once(pawl_client *client, const struct task_wait *wait, struct caller *caller) {
     struct lock_extra *extra = wait->lock ? wait->lock->extra : NULL;
     struct conn *conn = caller->conn;
     struct pollfd fds[N_SLOTS];
@@ -62,7 +62,7 @@ static bool sleep_once(pawl_client *client, const struct wait *wait, struct call
     return undisturbed;
 }
 
-static void leave(pawl_client *client, const struct wait *wait, struct caller *caller) {
+static void leave(pawl_client *client, const struct task_wait *wait, struct caller *caller) {
     if (caller->conn) pool_hand_over(&client->pool, caller->conn);
     notifier_remove_caller(&client->notifier, caller);
     scheduler_detach(&client->scheduler, caller);
@@ -71,7 +71,7 @@ static void leave(pawl_client *client, const struct wait *wait, struct caller *c
         scheduler_delegate_watch(&client->scheduler, &wait->lock->extra->watch);
 }
 
-void wait_for_task(pawl_client *client, const struct wait *wait) {
+void wait_for_task(pawl_client *client, const struct task_wait *wait) {
     struct caller caller = {.task = wait->task, .is_done = wait->is_done};
     scheduler_attach(&client->scheduler, &caller);
     report_flush(client);

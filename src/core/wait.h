@@ -4,7 +4,7 @@
 #define PAWL_CORE_WAIT_H
 #include "core/context.h"
 
-struct wait {
+struct task_wait {
     struct task *task;
     bool (*is_done)(const struct task *);
     pawl_lock *lock;    /* the lock that owns the task, or NULL */
@@ -13,5 +13,5 @@ struct wait {
 };
 
 /* Unlocks the mutex while it blocks. The caller must keep the task alive. */
-void wait_for_task(pawl_client *client, const struct wait *wait);
+void wait_for_task(pawl_client *client, const struct task_wait *wait);
 #endif
