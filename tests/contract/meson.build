@@ -34,7 +34,7 @@ foreach name, module : contract_modules
   if name not in ['fault', 'leased'] # The simulation runs the core on these.
     tier = name == 'redis-cluster' ? ['CONTRACT_FULL_ONLY=1'] : []
     test('calls-' + name, calls, args: [name] + module, suite: 'contract', protocol: 'tap',
-        env: contract_env + tier, timeout: 600)
+        env: contract_env + tier, timeout: 600, priority: module.length() > 0 ? 1 : 0)
   endif
 endforeach
 oom_wraps = []
