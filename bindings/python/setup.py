@@ -1,27 +1,52 @@
-"""Builds libpawl from the surrounding source tree and links it into the extension module."""
+"""Builds libpawl and links it into the extension module."""
 import os
 import re
 import shlex
+import shutil
 import subprocess
+import sys
 from glob import glob
 from pathlib import Path
 
 from setuptools import Extension, setup
 from setuptools.command.build_ext import build_ext
+from setuptools.command.sdist import sdist
 
-ROOT = Path(__file__).resolve().parents[2]
+# A source distribution has a copy of these parts of the clone in the directory libpawl.
+ROOT = Path("libpawl" if os.path.isdir("libpawl") else "../..").resolve()
+LIBPAWL = ("meson.build meson_options.txt include src man ops tools/packages.sh"
+           " bindings/build-libpawl bindings/common").split()
+
+
+class SourceWithLibpawl(sdist):
+    def make_release_tree(self, base_dir, files):
+        super().make_release_tree(base_dir, files + ["backend.py", *glob("native/*.h")])
+        for part in LIBPAWL:
+            source, target = ROOT / part, Path(base_dir, "libpawl", part)
+            target.parent.mkdir(parents=True, exist_ok=True)
+            (shutil.copytree if source.is_dir() else shutil.copy)(source, target)
 
 
 class BuildWithLibpawl(build_ext):
     def build_extension(self, extension):
+        if prebuilt := os.environ.get("PAWL_PREBUILT_MODULE"):  # see ./package
+            target = Path(self.get_ext_fullpath(extension.name))
+            target.parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(prebuilt, target)
+            return
+
         # pip's build isolation would hide Meson's own Python modules.
         env = dict(os.environ, PYTHONPATH="", PYTHONNOUSERSITE="")
 
         def output(*command):
-            return subprocess.check_output(command, env=env, text=True).strip()
+            result = subprocess.run(command, env=env, text=True, stdout=subprocess.PIPE)
+            if result.returncode:
+                sys.exit("pawl: cannot build libpawl; see the messages above, or install a wheel")
+            return result.stdout.strip()
 
         package_dir = output(ROOT / "bindings/build-libpawl")
         env["PKG_CONFIG_PATH"] = f"{package_dir}:{env.get('PKG_CONFIG_PATH', '')}"
+        extension.sources += sorted(map(str, ROOT.glob("bindings/common/*.c")))
         extension.extra_compile_args += shlex.split(output("pkg-config", "--cflags", "libpawl"))
         extension.extra_link_args += shlex.split(output("pkg-config", "--libs", "libpawl"))
 
@@ -29,18 +54,23 @@ class BuildWithLibpawl(build_ext):
         super().build_extension(extension)
 
 
+if sys.platform == "darwin":
+    EXPORTS = "-Wl,-exported_symbol,_PyInit__native"
+else:
+    EXPORTS = "-Wl,--exclude-libs,ALL"
+
 setup(
     version=re.search(r"version: '(.+?)'", (ROOT / "meson.build").read_text())[1],
     ext_modules=[
         Extension(
             "pawl._native",
-            sorted(glob("native/*.c") + glob("../common/*.c")),
-            include_dirs=["../common"],
+            sorted(glob("native/*.c")),
+            include_dirs=[str(ROOT / "bindings/common")],
             py_limited_api=True,
             extra_compile_args=["-fvisibility=hidden"],
-            extra_link_args=["-Wl,--exclude-libs,ALL"],
+            extra_link_args=[EXPORTS],
         )
     ],
-    cmdclass={"build_ext": BuildWithLibpawl},
-    options={"bdist_wheel": {"py_limited_api": "cp311"}},
+    cmdclass={"build_ext": BuildWithLibpawl, "sdist": SourceWithLibpawl},
+    options={"bdist_wheel": {"py_limited_api": "cp310"}},
 )

@@ -58,13 +58,14 @@ static PyObject *get(PyObject *module, PyObject *args) {
 static PyObject *put(PyObject *module, PyObject *args) {
     pawl_guard *guard;
     pawl_guard_write write;
-    Py_buffer data;
-    if (!PyArg_ParseTuple(args, "O&O&y*", to_guard, &guard, to_write, &write, &data)) return NULL;
+    const char *data;
+    Py_ssize_t length;
+    if (!PyArg_ParseTuple(args, "O&O&y#", to_guard, &guard, to_write, &write, &data, &length))
+        return NULL;
 
     int code;
     pawl_error error = PAWL_ERROR_INIT;
-    WITHOUT_GIL(code = pawl_guard_put(guard, &write, data.buf, (size_t)data.len, &error));
-    PyBuffer_Release(&data);
+    WITHOUT_GIL(code = pawl_guard_put(guard, &write, data, (size_t)length, &error));
     return none_or_raise(code, &error);
 }
 

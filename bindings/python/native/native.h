@@ -4,7 +4,7 @@
  * other thread or finalizer can free a handle that is in use. */
 #ifndef PAWL_PYTHON_NATIVE_H
 #define PAWL_PYTHON_NATIVE_H
-#define Py_LIMITED_API 0x030b0000
+#define Py_LIMITED_API 0x030a0000
 #define PY_SSIZE_T_CLEAN
 #include <Python.h>
 #include <exit.h>

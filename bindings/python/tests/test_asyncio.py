@@ -1,4 +1,5 @@
 import asyncio
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -68,7 +69,7 @@ async def test_a_loss_cancels_the_block(locks, name):
     with pytest.raises(pawl.LockLost):
         async with locks.lock(name, max_hold=0.1):
             await asyncio.Future()
-    assert not asyncio.current_task().cancelling()
+    assert sys.version_info < (3, 11) or not asyncio.current_task().cancelling()
 
 
 @in_event_loop
@@ -77,7 +78,7 @@ async def test_losing_nested_locks_raises_one_error(locks, name):
         async with locks.lock(name), locks.lock(name + "b"):
             await locks.close()
             await asyncio.Future()
-    assert not asyncio.current_task().cancelling()
+    assert sys.version_info < (3, 11) or not asyncio.current_task().cancelling()
 
 
 @in_event_loop

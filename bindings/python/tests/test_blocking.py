@@ -216,11 +216,11 @@ def test_a_lost_lock_cannot_start_a_block(client, name):
         pytest.fail("the block ran without the lock")
 
 
-def test_a_loss_does_not_hide_the_exception_of_the_block(client, name):
+def test_a_loss_does_not_hide_the_exception_of_the_block(client, name, caplog):
     with pytest.raises(KeyError) as raised, client.lock(name):
         revoke(name)
         raise KeyError
-    assert raised.value.__notes__
+    assert "lost" in (raised.value.__notes__[0] if sys.version_info >= (3, 11) else caplog.text)
 
 
 def test_renewal_does_not_need_the_interpreter(client, name):

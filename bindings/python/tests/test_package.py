@@ -12,6 +12,9 @@ from support import DEADLINE, POSTGRESQL, README, REDIS, ROOT, run_python
 
 import pawl
 
+# A block that starts with a file name belongs to test_django.py.
+EXAMPLES = "".join(re.findall(r"```python\n(?!#)(.*?)```", README, re.DOTALL))
+
 
 @pytest.fixture
 def balances():
@@ -23,9 +26,13 @@ def balances():
 
 
 def test_the_package_has_its_version_and_type_hints():
-    assert importlib.metadata.version("pawl") == pawl.__version__
+    assert importlib.metadata.version("pawl-lock") == pawl.__version__
     for file in ("py.typed", "_native.pyi"):
         assert importlib.resources.files(pawl).joinpath(file).is_file()
+
+
+def test_the_package_has_its_licence():
+    assert "LICENSE" in [file.name for file in importlib.metadata.files("pawl-lock")]
 
 
 def test_the_extension_contains_libpawl_and_exports_only_its_entry_point():
@@ -36,10 +43,33 @@ def test_the_extension_contains_libpawl_and_exports_only_its_entry_point():
     assert examine("nm", "--dynamic", "--defined-only", "-j").split() == ["PyInit__native"]
 
 
+def test_the_interpreter_loads_its_own_openssl_first():
+    trace = subprocess.check_output(
+        [sys.executable, "-X", "importtime", "-c", "import pawl"], stderr=subprocess.STDOUT
+    ).split()
+    assert trace.index(b"_ssl") < trace.index(b"pawl._native")
+
+
+@pytest.mark.parametrize(
+    "disguise, message",
+    [
+        ("sys.platform = 'win32'", "Use WSL"),
+        ("sysconfig.get_config_vars()['Py_GIL_DISABLED'] = 1", "free-threaded"),
+    ],
+)
+def test_the_build_explains_an_unsupported_platform(disguise, message):
+    command = [sys.executable, "-B", "-c", f"import sys, sysconfig; {disguise}; import backend"]
+    result = subprocess.run(command, cwd=ROOT / "bindings/python", capture_output=True, text=True)
+    assert result.returncode == 1 and message in result.stderr
+
+
+def test_the_readme_has_correct_types(tmp_path):
+    command = ["mypy", "--check-untyped-defs", "--follow-imports=silent", "-c", EXAMPLES]
+    subprocess.run([sys.executable, "-m", *command], cwd=tmp_path, check=True)
+
+
 def test_the_readme_runs(tmp_path, monkeypatch):
-    # A block that starts with a file name belongs to test_django.py.
-    source = "".join(re.findall(r"```python\n(?!#)(.*?)```", README, re.DOTALL))
-    source = source.replace("redis://localhost", REDIS).replace('("file:")', '("file:.")')
+    source = EXAMPLES.replace("redis://localhost", REDIS).replace('("file:")', '("file:.")')
     monkeypatch.chdir(tmp_path)
 
     assert run_python(source).count("token") == 2

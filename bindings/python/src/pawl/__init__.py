@@ -6,9 +6,13 @@
 Start with `Client` or `AsyncClient`. `fence`, `fenced_eval` and `Guard` reject the writes of a
 holder that has lost its lock. All durations are seconds or `datetime.timedelta` values.
 """
+# A module that was built from source links OpenSSL by name, and the first library of that name
+# serves the whole process. asyncio loads the interpreter's own, which may be newer.
+import asyncio as _  # noqa: F401
+
 from . import _native
-from ._asyncio import AsyncClient, AsyncLock
-from ._blocking import Client, Lock
+from ._asyncio import AsyncClient, AsyncLock, AsyncLockContext
+from ._blocking import Client, Lock, LockContext
 from ._errors import (
     BadToken,
     Busy,
@@ -42,18 +46,20 @@ from ._fence import (
 )
 from ._guard import Guard, Record
 from ._libraries import Adapter
-from ._types import Entry, Fence, Grant, LockOptions
+from ._types import Duration, Entry, Fence, Grant, LockOptions, Names, OnLost
 
 __version__ = _native.VERSION.split()[0]
 __all__ = [
     "Adapter",
     "AsyncClient",
     "AsyncLock",
+    "AsyncLockContext",
     "BadToken",
     "Busy",
     "Client",
     "ClientClosed",
     "Denied",
+    "Duration",
     "Entry",
     "Error",
     "Fence",
@@ -61,8 +67,11 @@ __all__ = [
     "Guard",
     "InvalidArgument",
     "Lock",
+    "LockContext",
     "LockLost",
     "LockOptions",
+    "Names",
+    "OnLost",
     "Overloaded",
     "Record",
     "Refused",

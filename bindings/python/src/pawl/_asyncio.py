@@ -6,7 +6,7 @@ import contextlib
 import functools
 import weakref
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, ParamSpec, Self, TypeVar, Unpack
+from typing import Any, ParamSpec, TypeVar
 
 from . import _native
 from ._base import (
@@ -19,6 +19,7 @@ from ._base import (
     refuse_deferred,
     unreleased,
 )
+from ._compat import Cancellation, Self, Unpack, add_note
 from ._errors import Error, InvalidArgument, LockLost, from_code
 from ._types import Duration, Entry, LockOptions, Names, OnLost, Request, lock_request, to_ms
 
@@ -186,8 +187,7 @@ class Block:
         self._client = client
         self._request = request
         self._on_lost = on_lost
-        self._task = task
-        self._earlier_cancellations = task.cancelling()
+        self._cancellation = Cancellation(task)
         self._running = False
         self._cancelled = False
 
@@ -204,7 +204,7 @@ class Block:
         self._running = False
 
         # A cancellation from elsewhere must propagate, even if the lock was lost too.
-        only_lost = self._cancelled and self._task.uncancel() <= self._earlier_cancellations
+        only_lost = self._cancelled and self._cancellation.withdraw()
         if only_lost and isinstance(error, asyncio.CancelledError):
             error = None
 
@@ -213,11 +213,11 @@ class Block:
         except Error as release_error:
             if error is None:
                 raise
-            error.add_note(f"pawl: {release_error}")
+            add_note(error, f"pawl: {release_error}")
 
     def _cancel(self) -> None:
         if self._running:
-            self._cancelled = self._task.cancel()
+            self._cancelled = self._cancellation.request()
 
 
 class Listener:

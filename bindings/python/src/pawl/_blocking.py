@@ -8,7 +8,7 @@ import select
 import threading
 import time
 from collections.abc import Callable
-from typing import ParamSpec, Self, TypeVar, Unpack
+from typing import ParamSpec, TypeVar
 
 from . import _native
 from ._base import (
@@ -22,6 +22,7 @@ from ._base import (
     refuse_deferred,
     unreleased,
 )
+from ._compat import Self, Unpack, add_note
 from ._errors import Error, InvalidArgument
 from ._types import Duration, Entry, LockOptions, Names, OnLost, Request, lock_request, to_ms
 
@@ -195,7 +196,7 @@ class Lock(BaseLock):
         except Error as release_error:
             if error is None:
                 raise
-            error.add_note(f"pawl: {release_error}")
+            add_note(error, f"pawl: {release_error}")
 
 
 class LockContext:

@@ -4,10 +4,11 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
-from typing import Any, NamedTuple, Self
+from typing import Any, NamedTuple
 
 from . import _native
 from ._base import grants_of
+from ._compat import Self
 from ._errors import ClientClosed
 from ._types import Duration, Fence, absolute_url, to_ms
 
@@ -67,6 +68,7 @@ class Guard:
 
     def put(self, resource: str, lock: Fence, data: bytes) -> None:
         """Check the token and replace the resource's data, atomically."""
+        data = bytes(memoryview(data))  # the limited API of Python 3.10 cannot read other buffers
         with self._borrow() as handle:
             _native.guard_put(handle, (resource, *grants_of(lock)[0]), data)
 
