@@ -1,13 +1,13 @@
 // Charges a payment once, even if the request is duplicated or a worker stalls.
 //
-//   npm install pg PATH/TO/pawl/bindings/node       in a project with a copy of this file
+//   npm install pg PATH/TO/pawl-lock-*.tgz          in a project with a copy of this file
 //   pawl init DATABASE
 //   psql DATABASE -c 'CREATE TABLE payments (id text PRIMARY KEY, cents bigint NOT NULL)'
 //   node payment.mjs LOCKS DATABASE ID CENTS
 //
 // The lock serializes the workers, and the database refuses a stale worker's write. A lock cannot
 // undo a request to the bank, so that request also carries the payment ID as an idempotency key.
-import { Client, fence, LockLostError, StaleTokenError } from 'pawl';
+import { Client, fence, LockLostError, StaleTokenError } from 'pawl-lock';
 import pg from 'pg';
 
 if (process.argv.length !== 6) {

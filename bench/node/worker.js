@@ -2,7 +2,7 @@
 import { createInterface } from 'node:readline';
 import { setTimeout as sleep } from 'node:timers/promises';
 import Redis from 'ioredis';
-import { Client } from 'pawl';
+import { Client } from 'pawl-lock';
 import { Mutex, Semaphore } from 'redis-semaphore';
 import Redlock from 'redlock';
 

@@ -15,7 +15,7 @@ check_format() {
 }
 
 check_shell() {
-    find .ci bench bindings/*/check bindings/node/build check run completions examples models tests tools -type f \
+    find .ci bench bindings/*/check bindings/link-module bindings/node/{build,headers,package} bindings/python/package check run completions examples models tests tools -type f \
         \( -name '*.sh' -o -name '*.bash' -o -name build -o -name run -o -name check -o -name with-libpq \) \
         -exec shellcheck --external-sources --severity=warning {} + &&
         find tests -name '*.bats' -exec shellcheck --severity=error {} +

@@ -1,8 +1,8 @@
 // index.d.ts documents the API. Each export is assigned separately so that `import` can find it.
 'use strict';
+const native = require('./native.js'); // first, because it explains why pawl cannot load
 const errors = require('./errors.js');
 const fences = require('./fence.js');
-const native = require('./native.js');
 
 exports.Client = require('./client.js').Client;
 exports.Guard = require('./guard.js').Guard;

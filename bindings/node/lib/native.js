@@ -1,28 +1,74 @@
-// Loads the addon.
+// Loads the addon. A release has one for each platform in native/, which contains all of its
+// libraries. A build from source has native/source.node, which uses those of the system.
 'use strict';
-const { existsSync, readFileSync } = require('node:fs');
-const { RTLD_LAZY, RTLD_DEEPBIND } = require('node:os').constants.dlopen;
-const path = require('node:path');
 const { errorFromCode } = require('./errors.js');
 
-const root = path.dirname(__dirname);
-const file = path.join(root, 'pawl.node');
-if (!existsSync(file)) {
-  throw new Error(`${file} is missing because no install script ran; run ${root}/build`);
+if (process.platform === 'win32') {
+  throw new Error('pawl does not run on Windows. Use WSL: https://learn.microsoft.com/windows/wsl/');
 }
 
-function hasReplacedAllocator() {
+// The addon watches a descriptor with libuv. Node-API alone would need another thread switch for
+// each event, which makes locks about 30% slower.
+if (process.versions.deno || process.versions.bun) {
+  throw new Error('pawl needs Node.js. Deno and Bun lack functions of libuv that its addon calls');
+}
+
+const BUNDLED =
+  "pawl-lock has a native addon, so a bundler must treat it as external. Use esbuild's " +
+  "--external:pawl-lock, webpack's externals: { 'pawl-lock': 'commonjs pawl-lock' }, or " +
+  "serverExternalPackages: ['pawl-lock'] in Next.js";
+
+// A bundler moves this code out of its package. In an ES module, it also has no __dirname.
+if (typeof __dirname === 'undefined') throw new Error(BUNDLED);
+
+const fs = require('node:fs');
+const { RTLD_NOW, RTLD_DEEPBIND } = require('node:os').constants.dlopen;
+const path = require('node:path');
+
+if (!fs.existsSync(path.join(__dirname, 'native.js'))) throw new Error(BUNDLED);
+
+// The start of an executable names its dynamic linker.
+function usesMusl() {
+  const start = Buffer.alloc(4096);
+  const fd = fs.openSync(process.execPath);
+  fs.readSync(fd, start);
+  fs.closeSync(fd);
+  return start.includes('/ld-musl-');
+}
+
+// Returns the name of this platform in ./release.
+function target() {
+  const cpu = { x64: 'x86_64', arm64: 'aarch64' }[process.arch] ?? process.arch;
+  if (process.platform === 'darwin') return `${cpu}-macos`;
+  if (process.platform === 'linux') return `${cpu}-linux-${usesMusl() ? 'musl' : 'gnu'}`;
+  return `${cpu}-${process.platform}`;
+}
+
+// Node.js exports its own OpenSSL and nghttp2. RTLD_DEEPBIND makes libpawl and libpq use the
+// system's, which they were compiled for. It would also bypass a replacement for malloc.
+function canBindDeeply() {
   const maps = '/proc/self/maps';
-  return (
-    !existsSync(maps) || /\/lib(\w*alloc|[alt]san)[^/\n]*\.so/.test(readFileSync(maps, 'utf8'))
+  if (!RTLD_DEEPBIND || process.env.LD_PRELOAD || !fs.existsSync(maps)) return false;
+  return !/\/lib(\w*alloc|[alt]san)[^/\n]*\.so/.test(fs.readFileSync(maps, 'utf8'));
+}
+
+function load(name, flags) {
+  const file = path.join(__dirname, '..', 'native', `${name}.node`);
+  if (!fs.existsSync(file)) return null;
+
+  const addon = { exports: {} };
+  process.dlopen(addon, file, flags);
+  return addon.exports;
+}
+
+const native =
+  load(target(), RTLD_NOW) ?? load('source', canBindDeeply() ? RTLD_NOW | RTLD_DEEPBIND : RTLD_NOW);
+if (!native) {
+  throw new Error(
+    `${path.dirname(__dirname)} has no addon for ${target()}. Install a release for this ` +
+      'platform, or run bindings/node/build in the clone that you installed from',
   );
 }
 
-// Node.js exports its own OpenSSL and nghttp2. RTLD_DEEPBIND makes libpawl and libpq use
-// the system's, which they were compiled for. It would also bypass a replacement for malloc.
-const addon = { exports: {} };
-const isolate = !process.env.LD_PRELOAD && !hasReplacedAllocator();
-process.dlopen(addon, file, isolate ? RTLD_LAZY | RTLD_DEEPBIND : RTLD_LAZY);
-addon.exports.setErrorFactory(errorFromCode);
-
-module.exports = addon.exports;
+native.setErrorFactory(errorFromCode);
+module.exports = native;

@@ -186,7 +186,7 @@ static const char *copy_string(const char *text) {
 
 static int copy_entry(const pawl_entry *entry, void *data) {
     struct inspect_job *job = data;
-    job->entries = check_allocation(reallocarray(job->entries, job->count + 1, sizeof *entry));
+    job->entries = check_allocation(realloc(job->entries, (job->count + 1) * sizeof *entry));
 
     pawl_entry *copy = &job->entries[job->count++];
     *copy = *entry;

@@ -4,11 +4,11 @@ import { readFileSync } from 'node:fs';
 import { test } from 'node:test';
 import Database from 'libsql';
 import mysql from 'mysql2/promise';
-import * as pawl from 'pawl';
+import * as pawl from 'pawl-lock';
 import pg from 'pg';
 import { open, twoHolders, unique, urls } from './helpers.js';
 
-const README = readFileSync(new URL('node_modules/pawl/README.md', import.meta.url), 'utf8');
+const README = readFileSync(new URL('node_modules/pawl-lock/README.md', import.meta.url), 'utf8');
 const ODD_NAMES = ["'\\", '"`;--', '? $1 :a @a %s $$', 'é🔒\n', 'A', 'a', 'a ', 'x'.repeat(512)];
 
 // Evaluates the README's line for a library. `scope` has the variables that the line uses.

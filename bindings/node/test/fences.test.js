@@ -13,7 +13,7 @@ import Knex from 'knex';
 import KnexBetterSqlite3 from 'knex/lib/dialects/better-sqlite3/index.js';
 import Database from 'libsql';
 import mysql from 'mysql2/promise';
-import * as pawl from 'pawl';
+import * as pawl from 'pawl-lock';
 import pg from 'pg';
 import { createClient, createCluster } from 'redis';
 import { DataTypes, Sequelize, UniqueConstraintError } from 'sequelize';

@@ -1,7 +1,7 @@
 import assert from 'node:assert/strict';
 import { stat } from 'node:fs/promises';
 import { test } from 'node:test';
-import * as pawl from 'pawl';
+import * as pawl from 'pawl-lock';
 import { open, twoHolders, unique, urls } from './helpers.js';
 
 for (const url of ['dir:guard', urls.redis, urls.postgresql, urls.etcd]) {

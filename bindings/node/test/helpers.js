@@ -3,7 +3,7 @@ import { execFile } from 'node:child_process';
 import { randomUUID } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
-import { Client } from 'pawl';
+import { Client } from 'pawl-lock';
 
 export const HOUR = 3_600_000;
 export const urls = {

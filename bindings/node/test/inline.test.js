@@ -2,9 +2,9 @@
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { test } from 'node:test';
-import * as pawl from 'pawl';
+import * as pawl from 'pawl-lock';
 import { isFree, open, unique, urls } from './helpers.js';
-import native from './node_modules/pawl/lib/native.js';
+import native from './node_modules/pawl-lock/lib/native.js';
 
 async function openWithReplyTime(t, url, ms) {
   const client = open(t, url);

@@ -5,7 +5,7 @@ import { connect, createServer } from 'node:net';
 import { pipeline } from 'node:stream';
 import { test } from 'node:test';
 import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promises';
-import * as pawl from 'pawl';
+import * as pawl from 'pawl-lock';
 import { HOUR, isFree, open, run, unique, until, urls } from './helpers.js';
 
 const block = (ms) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);

@@ -1,6 +1,6 @@
 // mixed-worker.js LOCK_URL POSTGRESQL_URL: the Node.js worker of bindings/mixed.
 import { createInterface } from 'node:readline';
-import { Client, fence, LockLostError, StaleTokenError, UnreachableError } from 'pawl';
+import { Client, fence, LockLostError, StaleTokenError, UnreachableError } from 'pawl-lock';
 import pg from 'pg';
 
 const locks = new Client(process.argv[2], { ttl: 1000 });

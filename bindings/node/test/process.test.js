@@ -5,14 +5,15 @@ import { readFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
 import { test } from 'node:test';
 import { Worker } from 'node:worker_threads';
-import * as pawl from 'pawl';
+import { build } from 'esbuild';
+import * as pawl from 'pawl-lock';
 import { HOUR, isFree, open, run, unique, until, urls } from './helpers.js';
 
 const require = createRequire(import.meta.url);
 
 // Returns a CommonJS program that acquires `name` and then runs `code`.
 const program = (name, code) => `
-  const pawl = require('pawl');
+  const pawl = require('pawl-lock');
   const client = new pawl.Client('${urls.redis}', { ttl: ${HOUR} });
   client.acquire('${name}').then(async (lock) => { ${code} });`;
 const runProgram = (source) => run(process.execPath, ['--expose-gc', '--eval', source]);
@@ -100,17 +101,42 @@ test('garbage collection keeps held locks, and frees other handles in any order'
 });
 
 test('import, require and the type declarations have the same exports', () => {
-  const declarations = readFileSync('node_modules/pawl/lib/index.d.ts', 'utf8');
+  const declarations = readFileSync('node_modules/pawl-lock/lib/index.d.ts', 'utf8');
   const declared = [...new Set(declarations.match(/(?<=^export (class|function|const) )\w+/gm))];
-  assert.deepEqual(Object.keys(require('pawl')).sort(), declared.sort());
-  for (const name of declared) assert.equal(pawl[name], require('pawl')[name]);
+  assert.deepEqual(Object.keys(require('pawl-lock')).sort(), declared.sort());
+  for (const name of declared) assert.equal(pawl[name], require('pawl-lock')[name]);
 });
 
 test('the package has the version of libpawl, and embeds it privately', async () => {
-  const addon = 'node_modules/pawl/pawl.node';
-  assert.equal(require('pawl/package.json').version, pawl.version);
+  const addon = 'node_modules/pawl-lock/native/source.node';
+  assert.equal(require('pawl-lock/package.json').version, pawl.version);
   assert.doesNotMatch(await run('readelf', ['--dynamic', addon]), /libpawl|RUNPATH|RPATH/);
 
   const symbols = await run('nm', ['--dynamic', '--defined-only', addon]);
   for (const symbol of symbols.trim().split('\n')) assert.match(symbol, / (napi|node_api)_/);
 });
+
+test('Deno and Bun get an error instead of a crash', async () => {
+  for (const runtime of ['deno', 'bun']) {
+    const source = `process.versions.${runtime} = '2'; require('pawl-lock')`;
+    await assert.rejects(runProgram(source), { stderr: /^Error: pawl needs Node.js/m });
+  }
+});
+
+test('Windows can install the package, and is then told to use WSL', async () => {
+  assert.equal(require('pawl-lock/package.json').os, undefined);
+  const windows = 'Object.defineProperty(process, "platform", { value: "win32" });';
+  await assert.rejects(runProgram(`${windows} require('pawl-lock')`), { stderr: /Use WSL/ });
+});
+
+for (const [format, outfile] of Object.entries({ cjs: 'out/app.cjs', esm: 'out/app.mjs' })) {
+  test(`a bundle in the format ${format} names the setting that makes it work`, async () => {
+    const contents = 'import { Client } from "pawl-lock"; new Client("mem:").acquire("a")';
+    const options = { stdin: { contents, resolveDir: '.' }, bundle: true, platform: 'node' };
+    await build({ ...options, format, outfile });
+    await assert.rejects(run(process.execPath, [outfile]), { stderr: /^Error: .*--external:/m });
+
+    await build({ ...options, format, outfile, external: ['pawl-lock'] });
+    await run(process.execPath, [outfile]);
+  });
+}

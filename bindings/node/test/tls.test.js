@@ -51,7 +51,7 @@ for (const backend of ['redis', 'etcd', 'postgresql']) {
     await assert.rejects(open(t, `${url}other.crt`).connect(), /certificate/);
 
     // With LD_PRELOAD, the addon uses the libraries that Node.js exports.
-    const code = `new (require('pawl').Client)('${url}server.crt').acquire('${unique()}')`;
+    const code = `new (require('pawl-lock').Client)('${url}server.crt').acquire('${unique()}')`;
     await run(process.execPath, ['--eval', code], { LD_PRELOAD: 'libm.so.6' });
   });
 }

@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { Client, fence, fenceScript, type Lock } from 'pawl';
+import { Client, fence, fenceScript, type Lock } from 'pawl-lock';
 import type { PoolClient } from 'pg';
 
 test('await using releases the lock at the end of its scope', async () => {
