@@ -361,7 +361,9 @@ int pawl_lost_fd(pawl_lock *lock);
  *   PAWL_EUNREACHABLE  There was no reply. The lock may still be held. */
 int pawl_verify(pawl_lock *lock, int64_t wait_ms, pawl_error *error);
 
-/* Returns the name of `lock`. The string is valid until the lock is freed. Thread-safe. */
+/* Returns the name of `lock`, for use with fences and guards. After the grant of a path lock, this
+ * is the absolute path with symbolic links resolved. The string is valid until the lock is freed.
+ * Thread-safe. */
 const char *pawl_name(const pawl_lock *lock);
 
 /* --- semaphores ---

@@ -390,6 +390,8 @@ struct lock_ops {
     int (*identify)(struct backend *, const char *name, struct lock_identity *ret, pawl_error *);
     /* Returns PAWL_EUNSUPPORTED if NAME#2 and so on cannot serve as the slots of `name`. */
     int (*check_slots)(struct backend *, const char *name, pawl_error *);
+    /* Gets the canonical spelling of a granted name. Returns false if there is no other. */
+    bool (*resolve_name)(const struct lock_grant *, char ret[PATH_MAX]);
     /* Without this operation, records are in the guard store that has the client's URL. */
     int (*locate_record)(const struct lock_grant *, struct record_location *, pawl_error *);
 };

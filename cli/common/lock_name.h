@@ -7,8 +7,8 @@
 /* Returns whether NAME is a file to lock, as in flock(1). */
 bool lock_name_is_file(const struct common_options *common, const char *name);
 
-/* Returns the lock name for guards, which is the same for all spellings of a path. The result is
- * either `name` or `buffer`. */
+/* Returns what pawl_name returns after the grant, for code that has no lock. It is the same for all
+ * spellings of a path. The result is either `name` or `buffer`. */
 const char *lock_name_canonical(const struct common_options *common, const char *name,
                                 char buffer[PATH_MAX]);
 

@@ -269,8 +269,7 @@ static int apply_seal(struct supervisor *self, struct seal *seal, pawl_error *er
     int code = PAWL_OK;
 
     for (int i = 0; code == PAWL_OK && i < grant_count_names(options); i++) {
-        char buffer[PATH_MAX];
-        const char *name = grant_name(options, pawl_slot(self->lock), i, buffer);
+        const char *name = pawl_name_at(self->lock, (size_t)i);
         if (options->also.count && resource && strcmp(resource, name) != 0) continue;
 
         code = seal_apply(seal, name, pawl_token_at(self->lock, (size_t)i), self->child.pid,

@@ -91,7 +91,14 @@ PAWL_EXPORT size_t pawl_name_count(const pawl_lock *lock) {
 
 PAWL_EXPORT const char *pawl_name_at(const pawl_lock *lock, size_t index) {
     if (index >= pawl_name_count(lock)) return NULL;
-    return index == 0 ? group_first_name(lock) : lock->extra->group->names[index].text;
+
+    const struct group *group = group_of(lock);
+    if (lock->was_held) {
+        const char *resolved = lock->resolved_name;
+        if (group) resolved = group->parts[group->names[index].part].resolved_name;
+        if (resolved) return resolved;
+    }
+    return index == 0 ? group_first_name(lock) : group->names[index].text;
 }
 
 PAWL_EXPORT int64_t pawl_token_at(const pawl_lock *lock, size_t index) {

@@ -304,7 +304,7 @@ PAWL_EXPORT int64_t pawl_token(const pawl_lock *lock) {
 }
 
 PAWL_EXPORT const char *pawl_name(const pawl_lock *lock) {
-    return group_first_name(lock);
+    return pawl_name_at(lock, 0);
 }
 
 static int64_t remaining_ns(const pawl_lock *lock) {

@@ -7,6 +7,7 @@
 #include "os/random.h"
 #include <assert.h>
 #include <stdio.h>
+#include <string.h>
 
 #define FALLBACK_POLL_MS 1000
 #define LONG_WAIT_MS 2000
@@ -242,6 +243,17 @@ static void handle_busy(pawl_lock *lock, const struct call *call) {
     if (!busy->holder_deferred) lock_report_waiting(lock);
 }
 
+/* A symbolic link can change during the wait, so this follows the grant. Fails without memory. */
+static bool resolve_name(pawl_lock *lock) {
+    const struct lock_ops *ops = lock->client->service.ops->lock;
+    char name[PATH_MAX];
+    if (!ops->resolve_name || !ops->resolve_name(&lock->grant, name)) return true;
+
+    assert(!lock->resolved_name);
+    lock->resolved_name = strdup(name);
+    return lock->resolved_name != NULL;
+}
+
 static void handle_grant(pawl_lock *lock, int64_t sent_ns) {
     pawl_client *client = lock->client;
     struct lease *lease = lock->member.lease;
@@ -254,11 +266,13 @@ static void handle_grant(pawl_lock *lock, int64_t sent_ns) {
     scheduler_set_alarm(&client->scheduler, renew_next_ns(client));
     bool expired =
         lease ? lease_is_expired(lease, now) : now >= session_valid_until_ns(lock->pin.conn);
-    if (!expired) {
+    if (expired) {
+        if (!attempt_retry_late_grant(&lock->attempt, now)) fail_late_grant(lock);
+    } else if (!resolve_name(lock)) {
+        lock_mark_out_of_memory(lock);
+    } else {
         lock_mark_held(lock, now);
         share_result(lock, now);
-    } else if (!attempt_retry_late_grant(&lock->attempt, now)) {
-        fail_late_grant(lock);
     }
 }
 

@@ -117,6 +117,11 @@ static void grant(pawl_lock *lock) {
 
     for (int i = 0; lock->request.fixed && i < group->n_parts; i++)
         fixed_stop_renewal(group->parts[i].lock);
+    for (int i = 0; i < group->n_parts; i++) {
+        struct group_part *part = &group->parts[i];
+        part->resolved_name = part->lock->resolved_name; /* the name must outlive the part */
+        part->lock->resolved_name = NULL;
+    }
     for (int i = 0; i < group->n_names; i++)
         group->names[i].token = (int64_t)group->parts[group->names[i].part].lock->grant.token;
 

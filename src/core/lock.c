@@ -1,4 +1,5 @@
 #include "core/lock.h"
+#include "core/parts.h"
 #include "core/session.h"
 #include "os/clock.h"
 #include "os/poller.h"
@@ -162,6 +163,11 @@ void lock_end_attempt(pawl_lock *lock) {
 }
 
 void lock_free_memory(pawl_lock *lock) {
+    struct group *group = group_of(lock);
+    for (int i = 0; group && i < group->n_parts; i++)
+        free(group->parts[i].resolved_name);
+    free(lock->resolved_name);
+
     poller_close(&lock->lost_fd);
     if (lock->extra) {
         for (int i = 0; i < N_TEXTS; i++)

@@ -79,6 +79,7 @@ struct lock_extra {
 struct pawl_lock {
     pawl_client *client;
     void *user;
+    char *resolved_name; /* from lock_ops.resolve_name, or NULL; any thread may read it once held */
     LIST_LINK(pawl_lock) link;
     enum lock_state state;
     enum cleanup_state cleanup;

@@ -12,6 +12,7 @@ struct group_name {
 
 struct group_part {
     const char *name;
+    char *resolved_name; /* taken from the part when the group is granted, or NULL */
     pawl_lock *lock;     /* NULL before its acquisition starts, and after its release */
     struct query *check; /* confirms the part before the group is granted */
 };
@@ -30,7 +31,7 @@ struct slot_search {
     bool needs_scan;          /* the caller cannot rely on the line's last scan */
 };
 
-/* One allocation, including the arrays and strings. */
+/* One allocation, including the arrays and the given names. */
 struct group {
     struct group_name *names; /* in the application's order */
     int n_names;
@@ -53,7 +54,7 @@ static inline pawl_lock *group_part(pawl_lock *lock, int index) {
     return group_of(lock) ? group_of(lock)->parts[index].lock : lock;
 }
 
-/* Implements pawl_name. Lock-free. */
+/* Returns the name as it was given, or the name of the granted slot. Lock-free. */
 static inline const char *group_first_name(const pawl_lock *lock) {
     return group_of(lock) && lock->was_held ? group_of(lock)->names[0].text : lock->name;
 }

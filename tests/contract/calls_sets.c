@@ -292,6 +292,33 @@ static void test_set_identifies_the_paths_of_one_file(void **state) {
     pawl_close(client);
 }
 
+static void test_all_spellings_of_a_path_get_one_name(void **state) {
+    const struct suite *suite = *state;
+    if (strcmp(suite->fixture->name, "file") != 0) skip();
+
+    char directory[PATH_MAX], real[2][PATH_MAX + 16], given[2][PATH_MAX + 16];
+    assert_non_null(realpath(suite->fixture->url() + strlen("file:"), directory));
+    for (int i = 0; i < 2; i++) {
+        snprintf(real[i], sizeof real[i], "%s/real%d", directory, i);
+        snprintf(given[i], sizeof given[i], "%s//./link%d", directory, i);
+        assert_int_equal(symlink(real[i], given[i]), 0);
+    }
+
+    pawl_client *client;
+    assert_int_equal(pawl_open("file:", NULL, &client, NULL), PAWL_OK);
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    options.also = (const char *[]){given[1], real[0]};
+    for (options.n_also = 0; options.n_also < 3; options.n_also++) {
+        pawl_lock *lock = pawl_lock_ref(call_expect_acquire(client, given[0], options, PAWL_OK));
+        assert_int_equal(pawl_release(lock, AWAIT_MS, NULL), PAWL_OK);
+        assert_string_equal(pawl_name(lock), real[0]);
+        for (size_t i = 0; i <= options.n_also; i++)
+            assert_string_equal(pawl_name_at(lock, i), real[i % 2]);
+        pawl_lock_unref(lock);
+    }
+    pawl_close(client);
+}
+
 static void test_set_that_is_lost_is_freed_at_max_hold(void **state) {
     pawl_client *client = call_open(*state);
     pawl_client *other = call_open(*state);
@@ -320,6 +347,7 @@ const struct contract_case set_cases[] = {
     CASE(test_set_acquires_colliding_advisory_keys_once, ALWAYS),
     CASE(test_set_order_uses_the_hash_of_the_server, ALWAYS),
     CASE(test_set_identifies_the_paths_of_one_file, ALWAYS),
+    CASE(test_all_spellings_of_a_path_get_one_name, ALWAYS),
     CASE(test_set_that_is_lost_is_freed_at_max_hold, ALWAYS),
     {0},
 };

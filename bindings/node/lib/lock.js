@@ -10,9 +10,12 @@ class Lock {
   #lastVerify = null;
 
   constructor(target, names, { mode = 'exclusive', slots = 1 }) {
-    const granted = slots > 1 ? [native.name(target)] : names;
     const { service } = target.channel;
-    const grants = granted.map((name, i) => ({ name, token: native.token(target, i), service }));
+    const grants = names.map((_, i) => ({
+      name: native.name(target, i),
+      token: native.token(target, i),
+      service,
+    }));
 
     this.#target = target;
     this.name = grants[0].name;

@@ -90,9 +90,10 @@ static int token(struct call *call) {
     return PAWL_OK;
 }
 
-/* (lock) */
+/* (lock, index) */
 static int name(struct call *call) {
-    call->result = new_string(call->env, pawl_name(call->handle));
+    size_t index = get_integer(call, call->args[1], 0);
+    call->result = new_string(call->env, pawl_name_at(call->handle, index));
     return PAWL_OK;
 }
 

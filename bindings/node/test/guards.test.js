@@ -1,8 +1,15 @@
 import assert from 'node:assert/strict';
-import { stat } from 'node:fs/promises';
+import { realpath, stat } from 'node:fs/promises';
 import { test } from 'node:test';
 import * as pawl from 'pawl-lock';
 import { open, twoHolders, unique, urls } from './helpers.js';
+
+test('a path lock reports its real path', async (t) => {
+  const name = `./${unique()}`;
+  const lock = await open(t, 'file:').acquire([name, `${name}2`]);
+  const expected = [await realpath(name), await realpath(`${name}2`)];
+  assert.deepEqual(lock.grants.map((grant) => grant.name), expected);
+});
 
 for (const url of ['dir:guard', urls.redis, urls.postgresql, urls.etcd]) {
   test(`${url.split(':')[0]}: a guard refuses stale tokens`, async (t) => {

@@ -147,7 +147,8 @@ static PyObject *grants(PyObject *module, PyObject *handle) {
     PyObject *list = PyList_New(0);
     for (size_t i = 0; list && i < pawl_name_count(lock); i++) {
         long long token = pawl_token_at(lock, i);
-        if (append_new(list, Py_BuildValue("sL", pawl_name_at(lock, i), token))) Py_CLEAR(list);
+        PyObject *name = from_text(pawl_name_at(lock, i));
+        if (append_new(list, Py_BuildValue("NL", name, token))) Py_CLEAR(list);
     }
     return list;
 }

@@ -3,6 +3,12 @@ import pytest
 import pawl
 
 
+def test_a_path_lock_reports_its_real_path(tmp_path):
+    (tmp_path / "link").symlink_to("real")
+    with pawl.Client("file:") as locks, locks.lock(f"{tmp_path}/./link") as lock:
+        assert lock.name == str(tmp_path.resolve() / "real")
+
+
 @pytest.mark.parametrize("url", ["dir", "redis", "postgresql", "etcd"], indirect=True)
 def test_a_store_refuses_a_stale_token(url, name, stale_and_current):
     stale, current = stale_and_current

@@ -361,6 +361,11 @@ static int file_check_slots(struct backend *backend, const char *name, pawl_erro
                      "a path has no slots; use the URL file:DIR and a lock name");
 }
 
+static bool file_resolve_name(const struct lock_grant *grant, char ret[PATH_MAX]) {
+    const struct file_grant *held = grant->priv;
+    return held->file.by_path && fs_resolve(held->file.path, ret);
+}
+
 /* The record of a path is beside the file, where all users and all symbolic links find it. */
 static int file_locate_record(const struct lock_grant *grant, struct record_location *location,
                               pawl_error *error) {
@@ -391,5 +396,6 @@ const struct lock_ops file_lock_ops = {
     .free_request = file_free_request,
     .identify = file_identify,
     .check_slots = file_check_slots,
+    .resolve_name = file_resolve_name,
     .locate_record = file_locate_record,
 };

@@ -56,8 +56,8 @@ jlong NATIVE(token, jlong lock, jint index) {
     return pawl_token_at(to_pointer(lock), (size_t)index);
 }
 
-jstring NATIVE(name, jlong lock) {
-    return new_string(env, pawl_name(to_pointer(lock)));
+jstring NATIVE(name, jlong lock, jint index) {
+    return new_string(env, pawl_name_at(to_pointer(lock), (size_t)index));
 }
 
 jint NATIVE(slot, jlong lock) {

@@ -6,6 +6,7 @@ import java.sql.Connection;
 import java.sql.SQLException;
 import java.util.ArrayList;
 import java.util.Collections;
+import java.util.Comparator;
 import java.util.IdentityHashMap;
 import java.util.List;
 import java.util.Locale;
@@ -183,8 +184,9 @@ public final class Fences {
 
     /** Sorts the names of a set, so that two transactions cannot deadlock on its fences. */
     private static List<Grant> grants(Grant lock) {
-        if (!(lock instanceof Held held) || held.slot() > 0) return List.of(lock);
-        return held.acquisition.names.stream().sorted().map(held::grant).toList();
+        if (!(lock instanceof Held held)) return List.of(lock);
+        return held.acquisition.names.stream().map(held::grant)
+                .sorted(Comparator.comparing(Grant::name)).toList();
     }
 
     private static String[] generate(int kind, String text, Grant grant) {

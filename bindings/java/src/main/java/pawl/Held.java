@@ -1,6 +1,7 @@
 package pawl;
 
 import java.time.Duration;
+import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionStage;
@@ -13,7 +14,7 @@ public final class Held implements Grant, AutoCloseable {
     final Acquisition acquisition;
 
     private final Handle handle;
-    private final String name;
+    private final String[] names;
     private final int slot;
     private final long[] tokens;
     private volatile Thread closedBy;
@@ -22,17 +23,23 @@ public final class Held implements Grant, AutoCloseable {
         this.acquisition = acquisition;
         handle = acquisition.handle;
         slot = handle.call(Native::slot);
-        name = slot > 0 ? handle.call(Native::name) : acquisition.names.get(0);
-        tokens = new long[acquisition.names.size()];
+        names = new String[acquisition.names.size()];
+        tokens = new long[names.length];
         handle.run(lock -> {
-            for (int i = 0; i < tokens.length; i++) tokens[i] = Native.token(lock, i);
+            for (int i = 0; i < tokens.length; i++) {
+                names[i] = Native.name(lock, i);
+                tokens[i] = Native.token(lock, i);
+            }
         });
     }
 
-    /** Returns the name of the lock, of the slot (such as "api#2"), or the first of a set. */
+    /**
+     * Returns the name of the lock, of the slot (such as "api#2"), or the first of a set. A path
+     * is absolute, with symbolic links resolved.
+     */
     @Override
     public String name() {
-        return name;
+        return names[0];
     }
 
     @Override
@@ -47,9 +54,10 @@ public final class Held implements Grant, AutoCloseable {
 
     /** Returns the grant for one name of a set. */
     public Grant grant(String member) {
-        int index = member.equals(name) ? 0 : acquisition.names.indexOf(member);
+        int index = acquisition.names.indexOf(member);
+        if (index < 0) index = List.of(names).indexOf(member);
         if (index < 0) throw new IllegalArgumentException(member + " is not part of this lock");
-        return Grant.of(member, tokens[index], acquisition.service);
+        return Grant.of(names[index], tokens[index], acquisition.service);
     }
 
     /** Returns the slot of a semaphore, starting at 1, or 0 for a plain lock. */
@@ -124,6 +132,6 @@ public final class Held implements Grant, AutoCloseable {
 
     @Override
     public String toString() {
-        return "Held[name=" + name + ", token=" + token() + "]";
+        return "Held[name=" + name() + ", token=" + token() + "]";
     }
 }

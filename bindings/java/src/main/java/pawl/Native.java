@@ -141,7 +141,7 @@ final class Native {
 
     static native void freeLock(long lock);
     static native long token(long lock, int index);
-    static native String name(long lock);
+    static native String name(long lock, int index);
     static native int slot(long lock);
     static native boolean isHeld(long lock);
     static native long remaining(long lock);

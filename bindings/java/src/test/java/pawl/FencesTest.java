@@ -8,6 +8,7 @@ import io.lettuce.core.ScriptOutputType;
 import io.lettuce.core.api.sync.RedisScriptingCommands;
 import io.lettuce.core.cluster.RedisClusterClient;
 import java.net.URI;
+import java.nio.file.Path;
 import java.sql.BatchUpdateException;
 import java.sql.SQLException;
 import java.util.List;
@@ -100,6 +101,22 @@ class FencesTest {
 
             for (String member : List.of(name + "a", name + "b")) {
                 Grant stale = Grant.of(member, both.grant(member).token() - 1);
+                assertThrows(StaleTokenException.class, () -> Fences.seal(stale, db));
+            }
+        }
+    }
+
+    @Test
+    void pathHasOneFenceForAllSpellings() throws Exception {
+        String path = "./target/" + name;
+        try (var database = new Database("sqlite");
+             var db = database.pool.getConnection();
+             var client = new Client("file:");
+             Held both = client.acquireAll(List.of(path + "a", path + "b"))) {
+            Fences.install(db);
+            Fences.seal(both, db);
+            for (String member : List.of(path + "a", path + "b")) {
+                Grant stale = Grant.of(Path.of(member).toRealPath().toString(), 1);
                 assertThrows(StaleTokenException.class, () -> Fences.seal(stale, db));
             }
         }
