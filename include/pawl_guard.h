@@ -131,6 +131,9 @@ int pawl_guard_put(pawl_guard *guard, const pawl_guard_write *write, const void 
 /* Stores the token in `write` without changing the data, so that earlier holders are refused from
  * now on. Every rule allows a repeated seal with the same token.
  *
+ * On PostgreSQL and Redis, this also raises the lock's fence (see pawl_fence.h). Redis does so in a
+ * second step, so the record may have the token even if the call fails.
+ *
  * Errors: as for pawl_guard_put. */
 int pawl_guard_seal(pawl_guard *guard, const pawl_guard_write *write, pawl_error *error);
 

@@ -13,7 +13,7 @@
 #include "base/export.h"
 #include "base/token.h"
 #include "base/utf8.h"
-#include "guard/store.h"
+#include "guard/redis_fence.h"
 #include "pawl_fence.h"
 #include <assert.h>
 #include <inttypes.h>
@@ -283,13 +283,6 @@ static const char lua_prelude[] =
     "if origin == 'server' then redis.call('HSET', key, 'saw_server', 1) end "
     "end ";
 
-/* See "Hash tags" in the Redis Cluster specification. */
-static bool has_hash_tag(const char *key) {
-    const char *open = strchr(key, '{');
-    const char *close = open ? strchr(open, '}') : NULL;
-    return close && close > open + 1;
-}
-
 PAWL_EXPORT int pawl_fence_lua(const char *script, const pawl_grant *given, char ***ret,
                                pawl_error *error) {
     pawl_grant grant;
@@ -303,14 +296,10 @@ PAWL_EXPORT int pawl_fence_lua(const char *script, const pawl_grant *given, char
     add(&list, "%.*s%s%s%s", shebang_length, script, shebang_length ? "\n" : "", lua_prelude,
         script + shebang_length + (shebang_length && script[shebang_length]));
 
-    if (has_hash_tag(grant.lock))
-        add(&list, "pawl_fence::%s", grant.lock);
-    else
-        add(&list, "pawl_fence:{%s}", grant.lock);
-
-    const char *origin = "unknown";
-    if (grant.service) origin = is_local(&grant) ? "local" : "server";
-    add(&list, "%" PRId64 " %s", grant.token, origin);
+    char key[REDIS_FENCE_KEY_SIZE];
+    redis_fence_key(grant.lock, key);
+    add(&list, "%s", key);
+    add(&list, "%" PRId64 " %s", grant.token, redis_fence_origin(grant.service));
     return finish(&list, ret, error);
 }
 

@@ -80,7 +80,9 @@ int registry_find_guard(const char *name, const struct guard_store_ops **ret, pa
         char list[160] = "";
         for (scheme = schemes; scheme->name; scheme++)
             if (scheme->uses & GUARDS) append_word(list, sizeof list, scheme->name, ":");
-        return error_set(error, PAWL_EINVALID, NULL, "unknown guard scheme '%s:'; use one of %s",
+        return error_set(error, PAWL_EINVALID, NULL,
+                         "unknown guard scheme '%s:'; use one of %s, or for another store such as "
+                         "MySQL or SQLite, seal in your program (see docs/fencing.md)",
                          name, list);
     }
 

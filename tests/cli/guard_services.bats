@@ -177,6 +177,7 @@ setup() {
     # shellcheck disable=SC2086
     redis-cli -p "$PAWL_TEST_REDIS_PORT" ACL SETUSER guardian on ">pw" $permissions $guard_permissions
     url=redis://guardian:pw@127.0.0.1:$PAWL_TEST_REDIS_PORT
+    export PAWL_NAME=permitted # earlier tests have sealed the lock acct
     echo a | pawl guard put "$url" permissions --token 5
     pawl guard seal "$url" permissions --token 6
     pawl guard reset "$url" permissions --to 3

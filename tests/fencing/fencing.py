@@ -7,6 +7,7 @@ import contextlib
 import itertools
 import os
 import random
+import subprocess
 import sys
 import threading
 import time
@@ -217,6 +218,33 @@ def shares_its_fence_with_the_bindings(a, b):
         pawl.seal(connection, new)
 
 
+def shares_its_fence_with_the_command(a, b):
+    url = os.environ[a.url_variable]
+
+    def command(*arguments, status=0):
+        result = subprocess.run([os.environ["PAWL_BIN"], *arguments], capture_output=True, text=True)
+        assert result.returncode == status, result
+
+    old, _, account = two_holders()
+    run = ["run", "-u", f"file:{os.getcwd()}", "--seal", f"{url}#record{account}", old.name, "true"]
+    assert accepts(a, old, (account, 1))
+    command(*run)
+    assert not accepts(a, old, (account, 2))
+
+    # A record takes the fence with it, unless the fence is higher.
+    command("guard", "reset", url, f"record{account}", "--to", str(old.token))
+    assert accepts(a, old, (account, 3))
+    assert accepts(a, old._replace(token=old.token + 3600 * 10**6))
+    command("guard", "reset", url, f"record{account}", "--to", "1")
+    command(*run, status=121)
+
+    command("guard", "reset", url, old.name, "--to", "1")
+    assert accepts(a, old._replace(service="etcd"))
+    command(*run, status=119)
+    command("guard", "reset", url, old.name, "--to", "1")
+    command(*run)
+
+
 def shows_the_installed_table(a, b):
     assert blocks(a.heading, "sql")[0].strip() == pawl.install_sql("mysql")[0]
 
@@ -393,7 +421,7 @@ STATEMENTS = (runs_the_example_unchanged, refuses_autocommit, refuses_a_local_to
 # Each store's class, and its tests in addition to those that all stores share.
 STORES = {
     "postgresql": (stores.PostgreSQL, runs_the_example_unchanged, protects_a_table_in_steps,
-                   charges_a_payment_once),
+                   charges_a_payment_once, shares_its_fence_with_the_command),
     "postgresql-serializable": (stores.Serializable, runs_the_example_unchanged),
     "postgresql-sql": (stores.PlainPostgreSQL, shares_its_fence_with_the_bindings),
     "http": (stores.Http,),
@@ -405,8 +433,8 @@ STORES = {
               refuses_a_snapshot_from_before_the_last_write),
     "mysql-sql": (stores.PlainMySQL, shares_its_fence_with_the_bindings),
     "sqlite": (stores.SQLite, *STATEMENTS, refuses_a_token_that_is_text),
-    "redis": (stores.Redis, runs_the_example_unchanged),
-    "redis-cluster": (stores.RedisCluster, runs_the_example_unchanged),
+    "redis": (stores.Redis, runs_the_example_unchanged, shares_its_fence_with_the_command),
+    "redis-cluster": (stores.RedisCluster, runs_the_example_unchanged, shares_its_fence_with_the_command),
     "redis-lua": (stores.PlainRedis, shares_its_fence_with_the_bindings),
     "mongodb": (stores.MongoDB,),
     "cassandra": (stores.Cassandra,),

@@ -7,8 +7,8 @@ fencing = find_program('run')
 fencing_options = {
   'suite': 'system',
   'protocol': 'tap',
-  'env': {'BUILD': meson.project_build_root()},
-  'depends': [pawl, postgresql_module],
+  'env': {'BUILD': meson.project_build_root(), 'PAWL_BIN': pawl.full_path()},
+  'depends': [pawl, postgresql_module, redis_module],
   'timeout': 300,
 }
 

@@ -101,6 +101,7 @@ class Sql(Store):
 
 class PostgreSQL(Sql):
     heading = "PostgreSQL"
+    url_variable = "PAWL_TEST_POSTGRESQL"
     accepts_any_token = False
 
     def connect(self):
@@ -252,6 +253,7 @@ class OneRequest(Store):
 
 class Redis(OneRequest):
     heading = "Redis"
+    url_variable = "PAWL_TEST_REDIS"
 
     def connect(self):
         import redis
@@ -284,6 +286,8 @@ class Redis(OneRequest):
 
 
 class RedisCluster(Redis):
+    url_variable = "PAWL_TEST_REDIS_CLUSTER"
+
     def connect(self):
         import redis
 

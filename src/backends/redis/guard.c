@@ -1,9 +1,15 @@
 /* Stores guard records in Redis. Each operation is one call of lua/guard.lua. The record of a
  * resource is the hash PREFIX "%g:" RESOURCE.
  *
+ * A seal or reset then also changes the lock's fence, with lua/fence.lua. That is a second call,
+ * because in a cluster the fence is in another slot. The record comes first, because it detects a
+ * damaged token or a wrong lock. If the fence then refuses, the record keeps the stale token, which
+ * refuses only holders that are even older.
+ *
  * Records are only as durable as the server. A failover may lose the latest writes. */
 #include "backends/redis/conn.h"
-#include "guard/store.h"
+#include "base/token.h"
+#include "guard/redis_fence.h"
 #include "net/resp/errors.h"
 #include "os/clock.h"
 #include <inttypes.h>
@@ -186,9 +192,9 @@ static void check_role_when_due(struct guard_store *store) {
     redis_require_primary(store->conn);
 }
 
-static int redis_guard_execute(struct guard_store *store, const struct guard_target *target,
-                               const struct guard_request *request, struct guard_state *ret,
-                               pawl_error *error) {
+static int change_record(struct guard_store *store, const struct guard_target *target,
+                         const struct guard_request *request, struct guard_state *ret,
+                         pawl_error *error) {
     static const char *const actions[] = {"seal", "write", "reset"};
     struct deadline deadline = {target->deadline_ns, -1};
     if (request->length > MAX_DATA_BYTES)
@@ -269,6 +275,80 @@ static int redis_guard_read(struct guard_store *store, const struct guard_target
         error, PAWL_EUNSAFE, store->conn->last_node->link.name,
         "%s: the key %s is not a guard record and was left unchanged; inspect it with redis-cli",
         store->conn->last_node->link.name, key);
+}
+
+/* Calls fence.lua, whose last argument is `detail`. */
+static int change_fence(struct guard_store *store, const char *operation, const char *lock,
+                        int64_t token, const char *detail, pawl_error *error) {
+    char key[REDIS_FENCE_KEY_SIZE], token_text[24];
+    redis_fence_key(lock, key);
+    snprintf(token_text, sizeof token_text, "%" PRId64, token);
+
+    AUTO_REPLY reply = NULL;
+    struct redis_command command = store->command;
+    command.script = &script_fence;
+    command.action = operation;
+    command.name = key;
+    const char *const argv[] = {key, operation, token_text, detail, NULL};
+    if (redis_run_argv(store->conn, command, argv, &reply)) return report_failure(store, error);
+    if (reply->elements != 2 || !reply->element[0]->str || !reply->element[1]->str) {
+        redis_protocol_error(store->conn, error);
+        return PAWL_EUNREACHABLE;
+    }
+
+    const char *node = store->conn->last_node->link.name;
+    const char *answer = reply->element[0]->str;
+    const char *current = reply->element[1]->str;
+    if (strcmp(answer, "ok") == 0) return PAWL_OK;
+    if (strcmp(answer, "missing") == 0) return PAWL_GNORECORD;
+    if (strcmp(answer, "local") == 0)
+        return error_set(error, PAWL_GWRONGLOCK, node,
+                         "local token %s: the lock of a server has raised %.200s. Use the URL of "
+                         "that lock service (-u). To leave it for good, run pawl guard reset URL "
+                         "LOCK --to %s.",
+                         token_text, key, current);
+    return error_set(error, PAWL_GSTALE, node,
+                     "stale token %s; current is %s, which a later holder has stored in %.200s",
+                     token_text, current, key);
+}
+
+/* Sets the record and the fence that have the name of the resource. The fence of the record's lock
+ * follows, unless a later holder has raised it above the record. The fences come first, so that an
+ * interrupted reset can be repeated. */
+static int reset(struct guard_store *store, const struct guard_target *target,
+                 const struct guard_request *request, struct guard_state *ret, pawl_error *error) {
+    int64_t token = request->fence.token;
+    char limit[24];
+    pawl_guard_record *record = NULL;
+    int code = redis_guard_read(store, target, &record, error);
+    if (code == PAWL_OK) {
+        snprintf(limit, sizeof limit, "%" PRId64, record->token);
+        code = change_fence(store, "reset", record->lock, token, limit, error);
+        free(record);
+    }
+    if (code && code != PAWL_GNORECORD && code != PAWL_GSTALE) return code;
+
+    snprintf(limit, sizeof limit, "%" PRIu64, TOKEN_MAX);
+    int fence_code = change_fence(store, "reset", target->resource, token, limit, error);
+    if (fence_code && fence_code != PAWL_GNORECORD) return fence_code;
+
+    code = change_record(store, target, request, ret, error);
+    return code == PAWL_GNORECORD ? fence_code : code;
+}
+
+static int redis_guard_execute(struct guard_store *store, const struct guard_target *target,
+                               const struct guard_request *request, struct guard_state *ret,
+                               pawl_error *error) {
+    if (request->intent == GUARD_WRITE || guard_is_period_record(target->resource))
+        return change_record(store, target, request, ret, error);
+    if (request->intent == GUARD_RESET) return reset(store, target, request, ret, error);
+
+    int code = change_record(store, target, request, ret, error);
+    if (code) return code;
+
+    const struct guard_fence *fence = &request->fence;
+    return change_fence(store, "seal", fence->lock, fence->token,
+                        redis_fence_origin(fence->service), error);
 }
 
 const struct guard_store_ops guard_redis = {.scheme = "redis",

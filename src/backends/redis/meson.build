@@ -7,6 +7,7 @@ redis_scripts = custom_target(
     'lua/acquire_shared.lua',
     'lua/break.lua',
     'lua/delete.lua',
+    'lua/fence.lua',
     'lua/guard.lua',
     'lua/list_readers.lua',
     'lua/release.lua',

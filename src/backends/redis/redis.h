@@ -88,6 +88,7 @@ static inline bool redis_may_be_sharded(const struct backend_conn *conn) {
 
 extern const struct resp_script script_acquire_shared;
 extern const struct resp_script script_delete;
+extern const struct resp_script script_fence;
 extern const struct resp_script script_list_readers;
 extern const struct resp_script script_release_shared;
 extern const struct resp_script script_renew_by_key;

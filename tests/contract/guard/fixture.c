@@ -76,6 +76,9 @@ int set_up(void **data) {
     else
         snprintf(url, sizeof url, "dir:%s/set", temp_dir);
 
+    /* All prefixes share the fences. */
+    if (strcmp(store, "redis") == 0) free(server_redis(server.port, "FLUSHALL"));
+
     error = (pawl_error)PAWL_ERROR_INIT;
     int code = pawl_guard_open(url, NULL, &guard, &error);
     if (code) fprintf(stderr, "%s\n", error.message);
