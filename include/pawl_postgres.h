@@ -62,7 +62,7 @@ typedef struct {
  *   PAWL_ECANCELLED    PQcancel or statement_timeout ended the wait
  *   PAWL_ETIMEOUT      lock_timeout ended a PAWL_FOREVER wait
  *   PAWL_EBUSY         the server detected a deadlock during the wait
- *   PAWL_EDENIED       the role may not use the schema
+ *   PAWL_EDENIED       the role may not use the schema, or the fence that the name has
  *   PAWL_EUNREACHABLE  the connection failed or timed out and must be closed, or the server is a
  *                      standby or is shutting down
  *

@@ -92,7 +92,7 @@ refuses() { # TEXT ARGUMENT...
         AND relkind IN ('r', 'v') AND has_table_privilege(oid, 'SELECT')")" = meta ]
     [ "$(sql "$app" "SELECT string_agg(proname, ' ' ORDER BY proname) FROM pg_proc
         WHERE pronamespace = 'pawl'::regnamespace AND prosecdef AND prorettype <> 'trigger'::regtype
-        AND has_function_privilege(oid, 'EXECUTE')")" = "admit check_at_commit" ]
+        AND has_function_privilege(oid, 'EXECUTE')")" = "admit check_at_commit has_fence" ]
 
     pawl guard install "$owner" --grant app
     echo new | pawl guard put "$app" r --lock l --token 8
@@ -201,7 +201,7 @@ refuses() { # TEXT ARGUMENT...
     sql "$owner" "SELECT format('SELECT pawl.%I(%s)', proname,
             (SELECT string_agg('NULL::' || t::regtype, ', ') FROM unnest(proargtypes) t))
         FROM pg_proc WHERE pronamespace = 'pawl'::regnamespace AND prosecdef
-        AND prorettype <> 'trigger'::regtype AND proname NOT IN ('admit', 'check_at_commit')" >calls
+        AND prorettype <> 'trigger'::regtype AND proname NOT IN ('admit', 'check_at_commit', 'has_fence')" >calls
     [ -s calls ]
     while read -r call; do fails_with "guards are disabled" "$stranger" "$call"; done <calls
 }

@@ -376,13 +376,15 @@ static void test_a_transaction_lock_is_busy_while_a_fenced_transaction_is_open(v
 
 static void test_transaction_locks_add_no_rows_and_no_access(void **state) {
     (void)state;
-    sql_exec(admin, "SELECT pawl.seal('l', 7);"
+    sql_exec(admin, "SELECT pawl.seal('m', 7);"
                     "SELECT pawl.lock('job:' || n) FROM generate_series(1, 100) n");
-    sql_exec(writer, "SET SESSION AUTHORIZATION app; SELECT pawl.lock('l'), pawl.lock('other')");
+    sql_exec(writer,
+             "SET SESSION AUTHORIZATION app;"
+             "SELECT pawl.lock('l'), pawl.lock_shared('m'); SELECT pawl.require_fence('l')");
     assert_refused("SELECT pawl.lock('l'); UPDATE a SET v = 1", "PW003", "grant_guard('app')");
-    assert_refused("SELECT pawl.lock('l'); SELECT pawl.require_fence('l')", "42501",
-                   "pawl: fence denied to role app");
-    assert_sql_value(admin, "SELECT string_agg(lock || token, '') FROM pawl.fences", "l7");
+    assert_refused("SELECT pawl.lock('m')", "42501", "pawl: fence denied to role app");
+    assert_refused("SELECT pawl.try_lock('m')", "42501", "pawl: fence denied to role app");
+    assert_sql_value(admin, "SELECT string_agg(lock || token, '') FROM pawl.fences", "m7");
 }
 
 /* --- guards and C --- */

@@ -59,10 +59,15 @@ static void test_an_expression_may_use_any_column_name(void **state) {
         {"E'\\' id ' || id", "'' id 5"},
         {"/* it's */ 'id ' || id", "id 5"},
         {"-- it's\n'id ' || id", "id 5"},
+        {"'\"' || id || '\"'", "\"5\""},
+        {"CASE WHEN id > 0 THEN \"end\" END", "1"},
+        {"CAST(id AS text) || text 'a' || text", "5az"},
+        {"extract(year FROM date '2000-01-01') + year", "2002"},
     };
     sql_exec(admin,
              "CREATE TABLE \"T %%s\" (id int, \"Odd \"\"%%name\" text, lower text, text text,"
-             "doc jsonb, ci text COLLATE \"POSIX\")");
+             "doc jsonb, ci text COLLATE \"POSIX\", \"end\" int DEFAULT 1, year int DEFAULT 2, "
+             "date date)");
 
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
         const char *insert = "INSERT INTO \"T %s\" VALUES (5, 'X', 'Y', 'z', '{\"id\": 9}', 'Z')";
@@ -98,6 +103,24 @@ static void test_the_check_of_a_row_does_not_grow_with_the_number_of_fences(void
                      "PW003", "lock 'a:1'");
     sql_exec(writer, "ROLLBACK TO s; COMMIT");
     assert_unfenced("DELETE FROM a WHERE id = 1000");
+}
+
+/* The triggers of a constant name check the fence once per execution, not once per plan. */
+static void test_a_cached_plan_does_not_remember_the_fence(void **state) {
+    (void)state;
+    static const char *const writes[] = {"EXECUTE prepared", "SELECT write()"};
+    sql_exec(writer, "SET plan_cache_mode = force_generic_plan;"
+                     "PREPARE prepared AS UPDATE a SET v = 1;"
+                     "CREATE FUNCTION write() RETURNS void LANGUAGE plpgsql AS "
+                     "  'BEGIN UPDATE a SET v = 2; END'");
+    for (int i = 0; i < 2; i++) {
+        char sql[128];
+        assert_accepted(7, writes[i]);
+        assert_unfenced(writes[i]);
+        snprintf(sql, sizeof sql, "SAVEPOINT s; SELECT pawl.fence('l', 7); %s; ROLLBACK TO s; %s",
+                 writes[i], writes[i]);
+        assert_unfenced(sql);
+    }
 }
 
 /* A cascade runs as the table's owner, who may use fences. */
@@ -263,6 +286,7 @@ int main(void) {
         FENCED_TEST(test_an_expression_may_use_any_column_name),
         FENCED_TEST(test_a_lock_name_may_have_a_nondeterministic_collation),
         FENCED_TEST(test_the_check_of_a_row_does_not_grow_with_the_number_of_fences),
+        FENCED_TEST(test_a_cached_plan_does_not_remember_the_fence),
         FENCED_TEST(test_a_forged_setting_cannot_lock_out_later_holders),
         FENCED_TEST(test_protection_follows_schema_changes),
         FENCED_TEST(test_partitions_and_children_are_protected),

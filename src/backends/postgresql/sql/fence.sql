@@ -235,13 +235,8 @@ DECLARE
     pg_catalog.concat('pawl.fenced_', pg_catalog.right(tag, 2));
 BEGIN
   IF pg_catalog.strpos(pg_catalog.concat(pg_catalog.current_setting('pawl.fenced', true),
-      pg_catalog.current_setting(overflow, true)), tag) OPERATOR(pg_catalog.>) 0 THEN
-    RETURN true;
-  ELSIF pg_catalog.strpos(pg_catalog.current_setting('pawl.locked', true), tag)
-      OPERATOR(pg_catalog.>) 0 THEN
-    IF NOT pawl.may_fence() THEN
-      PERFORM pawl.fence_refuse('denied', lock, NULL, NULL);
-    END IF;
+      pg_catalog.current_setting(overflow, true), pg_catalog.current_setting('pawl.locked', true)),
+      tag) OPERATOR(pg_catalog.>) 0 THEN
     RETURN true;
   END IF;
   RAISE EXCEPTION 'pawl: no transaction has the fence of lock %; turn autocommit off or run '
@@ -249,19 +244,25 @@ BEGIN
     USING ERRCODE = @SQLSTATE_NO_TRANSACTION@;
 END $$;
 
+-- Every role may ask this, so that pawl.lock can fail for a role that may not raise the fence.
+CREATE OR REPLACE FUNCTION pawl.has_fence(name text) RETURNS boolean
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off
+AS $$
+BEGIN
+  PERFORM FROM pawl.fences f WHERE f.lock = name COLLATE "C";
+  RETURN FOUND;
+END $$;
+
 -- Fences the transaction of pawl.lock, which has the fence's advisory lock. Most of its names are
 -- never used with a fence, and must not fill the table. So a missing fence is created only by a
 -- write to a protected table, which finds the token in the setting pawl.locked.
 CREATE OR REPLACE FUNCTION pawl.fence_own_lock(name text, token bigint) RETURNS void
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
+LANGUAGE plpgsql AS $$
 DECLARE
-  ignored text := set_config('pawl.locked',
-    concat(' ', pawl.fence_tag(name), '=', token, current_setting('pawl.locked', true)), true);
+  ignored pg_catalog.text := pg_catalog.set_config('pawl.locked', pg_catalog.concat(' ',
+    pawl.fence_tag(name), '=', token, pg_catalog.current_setting('pawl.locked', true)), true);
 BEGIN
-  IF pawl.may_fence() THEN
-    PERFORM FROM pawl.fences f WHERE f.lock = name COLLATE "C";
-    IF FOUND THEN
-      ignored := pawl.fence(name, token, 'postgresql');
-    END IF;
+  IF pawl.has_fence(name) THEN
+    ignored := pawl.fence(name, token, 'postgresql');
   END IF;
 END $$;

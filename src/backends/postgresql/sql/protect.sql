@@ -1,11 +1,22 @@
 -- Protected tables refuse a write unless its transaction has passed the fence of the row's lock.
 --
--- The WHEN clause of a trigger does the check, so an accepted write calls no PL/pgSQL. It also lets
+-- The WHEN clause of a trigger does the check, so an accepted row calls no PL/pgSQL. It also lets
 -- the server follow renamed tables and columns, and copy the trigger to new partitions. All of this
 -- runs with the privileges of the writer, or of the caller of pawl.protect.
 --
 -- The arguments of the triggers are the mode (enforce or log), the kind of name (lock or
 -- expression), and the name or expression. Only the mode is used when a trigger fires.
+
+-- Whether a tag is in pawl.fenced. This is not really immutable. The label makes the server call it
+-- once per statement instead of once per row, because each execution of a statement prepares the
+-- WHEN clause anew, even with a cached plan. The result true holds until the statement ends, and
+-- after false, pawl.is_unfenced checks each row. Do not call it from anywhere else.
+CREATE OR REPLACE FUNCTION pawl.is_fenced_once(tag text) RETURNS boolean
+LANGUAGE plpgsql IMMUTABLE AS $$
+BEGIN
+  RETURN pg_catalog.strpos(pg_catalog.current_setting('pawl.fenced', true), tag)
+    OPERATOR(pg_catalog.>) 0;
+END $$;
 
 -- Decides about a row whose lock is not in pawl.fenced. Like pawl.refuse_write, it must work for a
 -- role without USAGE on the schema.
@@ -81,20 +92,34 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
   WHERE NOT (relkind = 'f' AND name = 'pawl_fence_truncate')
 $$;
 
--- Puts `alias` before each column name in an expression, as a WHEN clause requires.
+-- Puts `alias` before each column name in an expression, as a WHEN clause requires. The same word
+-- can be a keyword, a type, a function or part of a string, so the server's parser decides: only
+-- before a column does an unknown prefix cause undefined_table. Each trial ends with an unknown
+-- function, so it never runs.
 CREATE OR REPLACE FUNCTION pawl.qualify_columns(target regclass, expression text, alias text)
-RETURNS text LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-  SELECT string_agg(CASE WHEN attname IS NULL THEN '' ELSE alias || '.' END || part[1], ''
-    ORDER BY position)
-  -- A string, a comment, a quoted name, a type or field, a function or schema, a word, or another
-  -- character.
-  FROM regexp_matches(expression,
-      $r$('[^']*'|[eE]'([^'\\]|\\.|'')*'|[$]\w*[$][^$]*[$]\w*[$]|$r$ ||
-      $r$--[^\n]*|/\*([^*]|\*+[^*/])*\*+/|("[^"]*")+|::\s*\w+|\.\s*\w+|\w+\s*[(.]|[\w$]+|.)$r$, 'g')
-      WITH ORDINALITY parts(part, position)
-    LEFT JOIN pg_attribute ON attrelid = target AND attnum > 0
-      AND (part[1] = '"' || replace(attname, '"', '""') || '"' OR lower(part[1]) = attname)
-$$;
+RETURNS text LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+  qualified text := expression;
+  word text;
+BEGIN
+  FOR place IN REVERSE length(expression)..1 LOOP
+    CONTINUE WHEN substr(expression, place - 1, 1) ~ '[[:alnum:]_$."]';
+    word := substring(substr(expression, place) FROM '^(?:"[^"]*")+|^[[:alnum:]_$]+');
+    CONTINUE WHEN NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = target AND attnum > 0
+      AND (word = '"' || replace(attname, '"', '""') || '"' OR lower(word) = attname));
+
+    BEGIN
+      EXECUTE format(E'SELECT (%s\n), pawl.no_such_function() FROM %s',
+        overlay(expression PLACING 'no_such_table.' FROM place FOR 0), target);
+    EXCEPTION
+      WHEN undefined_table THEN
+        qualified := overlay(qualified PLACING alias || '.' FROM place FOR 0);
+      WHEN OTHERS THEN
+        NULL; -- CREATE TRIGGER reports any error in the expression itself
+    END;
+  END LOOP;
+  RETURN qualified;
+END $$;
 
 -- Removes the protection. Returns false if there was none.
 CREATE OR REPLACE FUNCTION pawl.unprotect(target regclass) RETURNS boolean
@@ -124,7 +149,7 @@ DECLARE
   item record;
   events text;
   name_sql text;
-  tag_sql text;
+  is_fenced_sql text;
 BEGIN
   IF target IS NULL OR num_nonnulls(lock, expression) <> 1 OR expression = ''
       OR octet_length(lock) NOT BETWEEN 1 AND @MAX_NAME_BYTES@ THEN
@@ -161,7 +186,7 @@ BEGIN
 
   FOR item IN SELECT * FROM pawl.triggers_of(target) WHERE NOT is_copy LOOP
     name_sql := quote_nullable(lock);
-    tag_sql := quote_nullable(pawl.fence_tag(lock));
+    is_fenced_sql := format('pawl.is_fenced_once(%L)', pawl.fence_tag(lock));
     IF item.trigger_name = 'pawl_fence_truncate' THEN
       events := 'BEFORE TRUNCATE ON %s';
     ELSIF item.trigger_name = 'pawl_fence_new' THEN
@@ -176,12 +201,13 @@ BEGIN
       name_sql := format(E'(%s\n)::text', -- the expression may end with a comment
         pawl.qualify_columns(target, expression, right(item.trigger_name, 3)));
       -- As pawl.fence_tag, which the server would have to parse again for each statement.
-      tag_sql := format('to_hex(hashtextextended(%s COLLATE "C", 0::bigint))', name_sql);
+      is_fenced_sql := format('(strpos(current_setting(''pawl.fenced'', true), '
+        'to_hex(hashtextextended(%s COLLATE "C", 0::bigint))) > 0)', name_sql);
     END IF;
 
-    EXECUTE format('%s %I %s WHEN ((strpos(current_setting(''pawl.fenced'', true), %s) > 0) '
-      'IS NOT TRUE AND pawl.is_unfenced(%s)) EXECUTE FUNCTION pawl.refuse_write(%L, %L, %L)',
-      create_trigger, item.trigger_name, format(events, item.member), tag_sql, name_sql,
+    EXECUTE format('%s %I %s WHEN (%s IS NOT TRUE AND pawl.is_unfenced(%s)) '
+      'EXECUTE FUNCTION pawl.refuse_write(%L, %L, %L)',
+      create_trigger, item.trigger_name, format(events, item.member), is_fenced_sql, name_sql,
       arguments[1], arguments[2], arguments[3]);
   END LOOP;
   RETURN true;
