@@ -164,6 +164,27 @@ def test_an_adapter_connects_any_library():
             pawl.fence(adapter, pawl.Grant("a", 1))
 
 
+def test_an_adapter_commits_a_seal_or_refuses_it():
+    with closing(sqlite3.connect(":memory:")) as db:
+        pawl.install(db)
+        with pytest.raises(TypeError, match="commit="):
+            pawl.seal(pawl.Adapter("sqlite", db.execute), pawl.Grant("a", 2))
+
+        async def run(statement):
+            db.execute(statement)
+
+        async def commit():
+            db.commit()
+
+        pawl.seal(pawl.Adapter("sqlite", db.execute, db.commit), pawl.Grant("a", 2))
+        db.rollback()
+        finish(pawl.seal_async(pawl.Adapter("sqlite", run, commit), pawl.Grant("b", 2)))
+        db.rollback()
+        pawl.fence(pawl.Adapter("sqlite", db.execute, db.commit), pawl.Grant("c", 2))
+        db.rollback()
+        assert db.execute("SELECT name FROM pawl_fence ORDER BY 1").fetchall() == [("a",), ("b",)]
+
+
 def test_what_would_not_fence_is_refused(installed):
     async def never_awaited(statement):
         pass

@@ -59,10 +59,11 @@ def seal(db: object, lock: Fence) -> None:
 
     Call this before reading outside of a fenced transaction. On PostgreSQL above READ COMMITTED,
     also call it before the first `fence`. If a transaction is already open, the seal takes effect
-    when the caller commits. Otherwise this call commits it.
+    when the caller commits. Otherwise this call commits it. An `Adapter`'s `commit` is always called.
 
     `db` and the errors are as for `fence`. `db` can also be a SQLAlchemy engine or a Redis client.
     """
+    _require_commit(db)
     with refusals(), adapt(db, standalone=True) as adapter:
         for arguments in _seal_calls(adapter, lock):
             _run(adapter, *arguments)
@@ -70,6 +71,7 @@ def seal(db: object, lock: Fence) -> None:
 
 async def seal_async(db: object, lock: Fence) -> None:
     """Like `seal`, for asyncio."""
+    _require_commit(db)
     with refusals():
         async with adapt_async(db, standalone=True) as adapter:
             for arguments in _seal_calls(adapter, lock):
@@ -170,6 +172,15 @@ def _statements(
     if adapter.dialect == "redis":
         raise TypeError("Redis cannot fence a transaction; use fenced_eval")
     return [statement for grant in _grants(lock) for statement in produce(adapter.dialect, grant)]
+
+
+def _require_commit(db: object) -> None:
+    """An adapter hides whether its library has begun a transaction, which a rollback would undo."""
+    if isinstance(db, Adapter) and db.commit is ... and db.dialect != "redis":
+        raise TypeError(
+            "a seal must be committed; create the adapter with commit=connection.commit, or with "
+            "commit=None in autocommit mode"
+        )
 
 
 def _seal_calls(adapter: Adapter, lock: Fence) -> list[list[Any]]:

@@ -7,6 +7,7 @@ that the application has not imported cannot have created the object, so pawl im
 import sys
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, closing, contextmanager, suppress
+from types import EllipsisType
 from typing import Any, NamedTuple
 
 from ._errors import InvalidArgument
@@ -28,20 +29,20 @@ _SQLALCHEMY_ASYNC = (
 class Adapter(NamedTuple):
     """Connects pawl to any client library. Pass it in place of a connection.
 
-        pawl.fence(pawl.Adapter("mysql", cursor.execute), lock)
-
-    pawl never ends the caller's transaction through an adapter. Unless the connection is in
-    autocommit mode, commit after `install` and `seal`.
+        pawl.fence(pawl.Adapter("mysql", cursor.execute, db.commit), lock)
 
     Attributes:
         dialect: "postgresql", "mysql", "mariadb", "sqlite" or "redis".
         run: Runs one SQL statement, which has no placeholders, and raises if it fails. For Redis,
             it receives the arguments of EVAL and returns the reply. For the functions that end in
             `_async`, it returns an awaitable.
+        commit: Called at the end of `install` and `seal`, and awaited like `run`. On a SQL
+            database, `seal` requires this argument. Pass None in autocommit mode.
     """
 
     dialect: str
     run: Callable[..., Any]
+    commit: Callable[[], Any] | None | EllipsisType = ...
 
 
 def _is(db: Any, *classes: str) -> bool:
@@ -75,7 +76,7 @@ def adapt(db: Any, *, standalone: bool) -> Iterator[Adapter]:
             with suppress(Exception):  # on a broken connection, report the first error
                 db.rollback()
         raise
-    if ends_transaction:
+    if ends_transaction or (standalone and callable(adapter.commit)):
         db.commit()
 
 
@@ -175,7 +176,7 @@ async def adapt_async(db: Any, *, standalone: bool) -> AsyncIterator[Adapter]:
             with suppress(Exception):
                 await db.rollback()
         raise
-    if ends_transaction:
+    if ends_transaction or (standalone and callable(adapter.commit)):
         await db.commit()
 
 

@@ -68,12 +68,26 @@ public final class Fences {
         if (dialect.equals("sqlite")) requireSqliteTransaction(runner);
     }
 
-    /** Raises the fence, also in autocommit mode. Once it commits, earlier holders are refused. */
+    /**
+     * Raises the fence and commits, so that earlier holders are refused from now on. If the
+     * connection's transaction has already begun, the seal takes effect when the caller commits.
+     */
     public static void seal(Grant lock, Connection db) throws SQLException {
-        seal(lock, dialect(db), runner(db));
+        boolean endsTransaction = !db.getAutoCommit() && !hasBegun(db);
+        try {
+            seal(lock, dialect(db), runner(db));
+        } catch (SQLException | RuntimeException error) {
+            try {
+                if (endsTransaction) db.rollback();
+            } catch (SQLException failure) {
+                error.addSuppressed(failure);
+            }
+            throw error;
+        }
+        if (endsTransaction) db.commit();
     }
 
-    /** Like {@link #seal(Grant, Connection)} for any library. */
+    /** Like {@link #seal(Grant, Connection)} for any library in autocommit mode. */
     public static <E extends Exception> void seal(Grant lock, String dialect, Runner<E> runner)
             throws E {
         raise(Native.SEAL_SQL, lock, dialect, runner);
@@ -202,6 +216,20 @@ public final class Fences {
 
     private static String dialect(Connection db) throws SQLException {
         return db.getMetaData().getDatabaseProductName().toLowerCase(Locale.ROOT);
+    }
+
+    /** JDBC cannot tell, so this tries something harmless that fails during a transaction. */
+    private static boolean hasBegun(Connection db) {
+        try {
+            switch (dialect(db)) {
+                case "postgresql" -> db.setReadOnly(db.isReadOnly());
+                case "sqlite" -> runner(db).run("PRAGMA main.wal_checkpoint(PASSIVE)");
+                default -> runner(db).run("SET TRANSACTION READ WRITE");
+            }
+            return false;
+        } catch (SQLException refused) {
+            return true;
+        }
     }
 
     private static Runner<SQLException> runner(Connection db) {

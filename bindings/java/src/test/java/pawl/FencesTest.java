@@ -106,6 +106,26 @@ class FencesTest {
         }
     }
 
+    @ParameterizedTest
+    @ValueSource(strings = {"postgresql", "mariadb", "sqlite"})
+    void sealCommitsItselfButNotTheCallersWrites(String dialect) throws Exception {
+        try (var database = new Database(dialect); var db = database.pool.getConnection()) {
+            Fences.install(db);
+            db.setAutoCommit(false);
+            Fences.seal(Grant.of(name, 2), db);
+            db.rollback();
+            assertThrows(StaleTokenException.class, () -> Fences.seal(Grant.of(name, 1), db));
+            Fences.seal(Grant.of(name, 3), db);
+            db.rollback();
+
+            db.createStatement().execute(Database.INCREMENT);
+            Fences.seal(Grant.of(name, 4), db);
+            db.rollback();
+            assertEquals(0, database.total());
+            assertThrows(StaleTokenException.class, () -> Fences.seal(Grant.of(name, 2), db));
+        }
+    }
+
     @Test
     void pathHasOneFenceForAllSpellings() throws Exception {
         String path = "./target/" + name;
