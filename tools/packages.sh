@@ -12,6 +12,9 @@ test_packages=("${quick_packages[@]}" bats curl iproute2 jq mandoc openssl procp
 full_packages=("${test_packages[@]}" clang cmake fish maven musl-tools prometheus
     prometheus-node-exporter python3-venv spin xz-utils zsh)
 fuzz_packages=("${quick_packages[@]}" clang libclang-rt-dev)
+release_packages=(bison bzip2 curl flex gcc make ninja-build perl pkg-config protobuf-c-compiler
+    python3-venv)
+release_test_packages=(bubblewrap llvm)
 
 say() { printf '%s\n' "$*" >&2; }
 

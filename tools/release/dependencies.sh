@@ -1,0 +1,163 @@
+#!/bin/bash
+# Usage: dependencies.sh TARGET
+#
+# Builds the libraries of tools/release/sources as static, position-independent archives, and prints
+# their pkg-config path. Writes their licenses and versions to build-release/licenses.
+#
+# Each library has its own prefix in the cache. The name of the prefix has a hash of the source, the
+# compiler, the flags and the recipe below, so a change rebuilds only what it affects.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+. tools/release/common.sh
+
+target=$1 arch=${1%%-*} system=linux
+flags=(-O2 -fPIC -fvisibility=hidden -ffunction-sections -fdata-sections -fstack-protector-strong
+    -D_FORTIFY_SOURCE=2)
+case $target in
+x86_64-linux-*) flags+=(-fstack-clash-protection -fcf-protection) ;;
+aarch64-linux-*) flags+=(-fstack-clash-protection -mbranch-protection=standard) ;;
+*-macos) system=macos ;;
+esac
+
+# A recipe runs in the unpacked source. It installs headers and archives in $prefix.
+
+build_openssl() {
+    local platform=linux-$arch hidden=.hidden assembly
+    if [ "$system" = macos ]; then
+        platform=darwin64-${arch/aarch64/arm64} hidden=.private_extern
+        flags+=(-DOPENSSL_NO_APPLE_CRYPTO_RANDOM) # zig lacks the header; getentropy is used instead
+    fi
+
+    # The first line keeps this copy apart from the host's. The host's openssl.cnf and providers are
+    # made for another build, and pawl's threads may still run when atexit handlers do.
+    ./Configure "$platform" --prefix=/usr --openssldir=/etc/ssl "${flags[@]}" -Os \
+        no-{autoload-config,module,dso,engine,atexit,shared,ui-console} \
+        no-{apps,tests,docs,makedepend,legacy,deprecated,filenames,async,thread-pool,comp} \
+        no-{quic,dtls,ssl3,srp,srtp,psk,cms,cmp,ct,ts,ocsp,http,rfc3779} \
+        no-{aria,bf,blake2,camellia,cast,idea,md4,mdc2,rc2,rc4,rmd160,seed,whirlpool,sm2,sm3,sm4} \
+        no-{argon2,scrypt,siphash,siv,ocb,ec2m,dsa,gost,ml-dsa,slh-dsa}
+
+    # -fvisibility does not apply to assembly code, and zig's linker for macOS has no export list.
+    mapfile -t assembly < <(sed -n 's/^\([^ :]*\.[sS]\):.*/\1/p' Makefile)
+    make build_generated "${assembly[@]}"
+    sed -i -E "s/^\s*\.globa?l\s+(\w+).*/&\n$hidden \1/" "${assembly[@]}"
+
+    make libcrypto.a libssl.a
+    install_headers openssl include/openssl/*.h
+    install_archives libssl.a libcrypto.a
+}
+
+# GSSAPI, LDAP and OAuth are off by default.
+build_libpq() {
+    local host=$arch-apple-darwin
+    if [ "$system" = linux ]; then
+        host=$target
+        # The servers of Debian, Red Hat and Alpine all listen here, but not all in /tmp.
+        sed -i '/define DEFAULT_PGSOCKET_DIR/s|/tmp|/var/run/postgresql|' src/include/pg_config_manual.h
+    fi
+
+    ./configure --host="$host" --build="$(config/config.guess)" --with-ssl=openssl \
+        --without-{readline,zlib,icu} --prefix=/usr --sysconfdir=/etc/postgresql-common ZIC=true \
+        CFLAGS="${flags[*]}" CPPFLAGS="-I$openssl/include" LDFLAGS="-L$openssl/lib"
+
+    # The makefiles would also compile the helper libraries for the server and for programs.
+    sed -i 's/^\(%_shlib.o: %.c\) %.o/\1/' src/{port,common}/Makefile
+    make -C src/backend submake-catalog-headers submake-utils-headers
+    make -C src/port libpgport_shlib.a
+    make -C src/common libpgcommon_shlib.a
+    make -C src/interfaces/libpq libpq.a SHLIB_PREREQS=
+    install_headers . src/interfaces/libpq/libpq-fe.h src/include/postgres_ext.h
+    install_archives src/{interfaces/libpq/libpq,common/libpgcommon_shlib,port/libpgport_shlib}.a
+}
+
+# The configure steps of the remaining libraries would take longer than compiling them.
+
+build_hiredis() {
+    install_headers hiredis {alloc,hiredis,read,sds}.h
+    compile {alloc,async,hiredis,net,read,sds}.c
+}
+
+build_libnghttp2() {
+    install_headers nghttp2 lib/includes/nghttp2/*.h
+    flags+=(-Ilib/includes -DNGHTTP2_STATICLIB
+        -DHAVE_{ARPA_INET_H,NETINET_IN_H,CLOCK_GETTIME,DECL_CLOCK_MONOTONIC})
+    compile lib/*.c
+}
+
+build_libprotobuf-c() {
+    install_headers protobuf-c protobuf-c/protobuf-c.h
+    compile protobuf-c/protobuf-c.c
+}
+
+build_jansson() {
+    sed 's/@json_inline@/inline/; s/@json_have_[a-z_]*@/1/' src/jansson_config.h.in >src/jansson_config.h
+    install_headers . src/jansson{,_config}.h
+    flags+=(-Isrc -DUSE_URANDOM -DHAVE_ATOMIC_BUILTINS
+        -DHAVE_{STDINT,UNISTD,FCNTL,SCHED,SYS_STAT,SYS_TIME,SYS_TYPES}_H)
+    compile src/*.c
+}
+
+compile() { # SOURCE...
+    make CFLAGS="${flags[*]}" -f /dev/null "${@/%.c/.o}"
+    "$AR" rcs "lib${name#lib}.a" "${@/%.c/.o}"
+    install_archives "lib${name#lib}.a"
+}
+
+install_headers() { install -D -m 644 -t "$prefix/include/$1" "${@:2}"; } # DIRECTORY FILE...
+
+install_archives() { # ARCHIVE..., in the order of linking
+    local files=("${@##*/}")
+    install -D -m 644 -t "$prefix/lib" "$@"
+    printf '%s\n' "Name: $name" "Description: bundled with pawl" "Version: $version" \
+        "Cflags: -I$prefix/include" "Libs: ${files[*]/#/$prefix/lib/}" >"$prefix/$name.pc"
+}
+
+download() {
+    local mirror
+    if ! { mirror=$(debian_mirror) && curl -fsSL -o archive "${mirror%/}/pool/main/${pool//@/$version}"; }; then
+        curl -fsSL --retry 3 -o archive "${url//@/$version}"
+    fi
+    echo "$sha256  archive" | sha256sum --check
+    tar -xOf archive --wildcards --no-wildcards-match-slash "*/$license" >license
+}
+
+unpack_and_build() {
+    mkdir source
+    cd source
+    tar -xf "$source/archive" --strip-components 1 --no-same-owner
+    export CC=$prefix/source/.bin/cc AR=$prefix/source/.bin/ar RANLIB=$prefix/source/.bin/ranlib
+    MAKEFLAGS=-j$(nproc)
+    export MAKEFLAGS ZIG_LOCAL_CACHE_DIR=$prefix/source/.zig
+    unset CFLAGS CPPFLAGS LDFLAGS
+    write_toolchain "$target" .bin
+    "build_$name"
+    rm -rf "$prefix/source"
+}
+
+run_once "$tools" "installing zig $zig_version and meson $meson_version" install_tools
+
+licenses=build-release/licenses
+install -D -m 644 "$tools/zig/lib/libc/musl/COPYRIGHT" "$licenses/musl.txt"
+install -m 644 "$tools/zig/LICENSE" "$licenses/compiler-rt.txt"
+versions=("musl and compiler-rt from zig $zig_version")
+path='' openssl=''
+
+while read -r name version license sha256 pool url; do
+    source=$cache/sources/$name-$version-${sha256:0:12}
+    run_once "$source" "downloading $name $version" download
+    install -m 644 "$source/license" "$licenses/$name.txt"
+    versions+=("$name $version")
+    [[ $name != jansson || $target == *-musl ]] || continue # only the command uses it
+
+    key=$({
+        echo "$sha256 $zig_version ${flags[*]} ${openssl##*/}"
+        declare -f "build_$name" unpack_and_build write_toolchain compile install_{headers,archives}
+    } | sha256sum)
+    prefix=$cache/$target/$name-${key:0:12}
+    run_once "$prefix" "$target: building $name $version" unpack_and_build
+    path+=${path:+:}$prefix
+    [ "$name" != openssl ] || openssl=$prefix
+done < <(grep -v '^#' tools/release/sources)
+
+printf '%s\n' "${versions[@]}" >"$licenses/VERSIONS.txt"
+echo "$path"

@@ -1,0 +1,64 @@
+#!/bin/bash
+# Usage: target.sh TARGET
+#
+# Cross-compiles libpawl with all backends, and leaves in build-release/TARGET:
+#   bin/cc, bin/ar              the toolchain
+#   include/                    pawl's headers
+#   lib/pkgconfig/libpawl.pc    Libs has the path of every static archive, in the order of linking
+#   bin/pawl, share/            for musl only: the static command, its manual pages and completions
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+. tools/release/common.sh
+
+target=${1:-} out=$PWD/build-release/${1:-}
+if ! is_one_of "$target" "${all_targets[@]}"; then
+    say "target.sh: the argument must be one of ${all_targets[*]}"
+    exit 125
+fi
+
+need_packages "${release_packages[@]}"
+PKG_CONFIG_LIBDIR=$(tools/release/dependencies.sh "$target")
+export PKG_CONFIG_LIBDIR PKG_CONFIG_PATH=''
+write_toolchain "$target" "$out/bin"
+
+system=linux
+[[ $target != *-macos ]] || system=darwin
+# As in a native build, ccache is used if it is installed.
+ccache=$(command -v ccache) || true
+export CCACHE_COMPILERCHECK=content
+cat >"$out/cross.ini" <<END
+[binaries]
+c = [${ccache:+"'$ccache', "}'$out/bin/meson-cc']
+ar = '$out/bin/ar'
+pkg-config = 'pkg-config'
+[properties]
+needs_exe_wrapper = true
+[host_machine]
+system = '$system'
+cpu_family = '${target%%-*}'
+cpu = '${target%%-*}'
+endian = 'little'
+END
+
+options=(--cross-file "$out/cross.ini" --prefix "$out" --libdir lib -Dbuildtype=release
+    -Doptimization=2 -Dc_args='-ffunction-sections -fdata-sections' -Ddefault_library=static
+    -Dpkg_config_path="${PKG_CONFIG_LIBDIR//:/,}" -Dmodules=linked -Dlab=false -Dtests=none)
+if [[ $target == *-musl ]]; then
+    options+=(-Dc_link_args='-static -Wl,--gc-sections')
+else
+    options+=(-Dcli=false)
+fi
+[ "${CI:-}" != true ] || options+=(-Dwerror=true)
+
+say "release: $target: building pawl $pawl_version"
+meson() { "$tools/bin/meson" "$@"; }
+build "$out/meson" "${options[@]}"
+meson install -C "$out/meson" --no-rebuild --only-changed --quiet
+
+cat >"$out/lib/pkgconfig/libpawl.pc" <<END
+Name: libpawl
+Description: pawl with all backends and their dependencies
+Version: $pawl_version
+Cflags: -I\${pcfiledir}/../../include $(pkg-config --cflags openssl)
+Libs: \${pcfiledir}/../libpawl.a $(pkg-config --libs libpq hiredis libnghttp2 libprotobuf-c openssl) -lm -pthread
+END
