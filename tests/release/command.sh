@@ -1,0 +1,18 @@
+# The static command runs in a root without any other program or library. See ./run.
+# shellcheck shell=bash disable=SC2154
+
+install_artifact() {
+    tar -xf "$dist/pawl-$pawl_version-linux-$arch.tar.gz" -C "$root/usr/local" --strip-components 1
+    ls "$root"/usr/local/share/{man/man1/pawl-run.1,bash-completion/completions/pawl}
+    [[ $(in_root /usr/local/bin/pawl version) == "pawl $pawl_version "* ]]
+}
+
+# The guard accepts only a write with a token, which it takes from the environment.
+smoke() {
+    local url pawl=/usr/local/bin/pawl
+    for url; do
+        # shellcheck disable=SC2046 # the emulator is one word or none
+        echo data | in_root $pawl run -u "$url" -w 60s smoke -- \
+            $(emulator) $pawl guard put dir:/tmp/guard smoke || return
+    done
+}

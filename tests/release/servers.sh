@@ -1,0 +1,63 @@
+# Starts every service on loopback, with and without TLS. This file is sourced.
+# shellcheck shell=bash disable=SC2034,SC2154
+
+server_pids=()
+
+# Sets $urls, which name the CA file in the root, and $system_ca_urls, which rely on the system's.
+start_servers() {
+    local redis redlock postgresql etcd etcd_tls port tls_ports=()
+    make_certificates 2>"$work/log" || return
+
+    for _ in 1 2 3; do
+        tls_ports+=("$(free_port)")
+        start_server redis redis --tls-port "${tls_ports[-1]}" --tls-auth-clients no \
+            --tls-cert-file "$work/server.crt" --tls-key-file "$work/server.key" || return
+        redlock+=${redlock:+,}127.0.0.1:$redis
+    done
+    start_server etcd etcd || return
+    start_server etcd_tls etcd "--cert-file=$work/server.crt" "--key-file=$work/server.key" || return
+
+    printf '%s\n' 'hostssl all app all scram-sha-256' 'host all postgres all trust' >"$work/hba.conf"
+    start_server postgresql postgresql ssl on hba_file "'$work/hba.conf'" \
+        ssl_cert_file "'$work/server.crt'" ssl_key_file "'$work/server.key'" || return
+    port=$postgresql postgresql="postgresql://postgres@127.0.0.1:$port/postgres?sslmode=disable"
+    psql -qX "$postgresql" -c "CREATE USER app SUPERUSER PASSWORD 'secret'" &&
+        "$build_dir/cli/pawl" init "$postgresql" >"$work/log" &&
+        "$build_dir/cli/pawl" init "redlock://$redlock" >"$work/log" || return
+
+    local rediss=rediss://server.test:${tls_ports[0]} etcds=etcds://server.test:$etcd_tls
+    local redlocks=redlocks://127.0.0.1:${tls_ports[0]},127.0.0.1:${tls_ports[1]},127.0.0.1:${tls_ports[2]}
+    local verified="postgresql://app:secret@server.test:$port/postgres?sslmode=verify-full"
+    urls=(file:/tmp "redis://127.0.0.1:$redis" "redlock://$redlock" "$postgresql" "etcd://127.0.0.1:$etcd"
+        {"$rediss","$redlocks","$etcds"}"?cacert=/ca.crt"
+        "$verified&channel_binding=require&sslrootcert=/ca.crt")
+    system_ca_urls=("$rediss" "$etcds" "$verified&sslrootcert=system")
+}
+
+stop_servers() {
+    [ "${#server_pids[@]}" = 0 ] || kill "${server_pids[@]}"
+    wait
+}
+
+# VARIABLE SERVICE [OPTION...]: stores the port. The server runs until its placeholder command ends.
+start_server() {
+    local pid
+    # shellcheck disable=SC2016 # the inner shell expands it
+    read -r pid "${1?}" < <(exec "$build_dir/tests/lib/with-server" "${@:2}" -- \
+        sh -c 'echo $$ "$(printenv "$0")" && exec tail --pid "$1" -f /dev/null' "PAWL_TEST_${2^^}_PORT" $$) &&
+        server_pids+=("$pid")
+}
+
+free_port() {
+    python3 -c 'import socket; print(socket.create_server(("127.0.0.1", 0)).getsockname()[1])'
+}
+
+# The CA has an RSA key and the server an EC key, so that a handshake needs both.
+make_certificates() (
+    cd "$work" && chmod 755 . &&
+        openssl req -x509 -newkey rsa:2048 -nodes -days 2 -subj /CN=ca -keyout ca.key -out ca.crt &&
+        openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN=server \
+            -addext subjectAltName=DNS:server.test,IP:127.0.0.1 -addext basicConstraints=CA:FALSE \
+            -CA ca.crt -CAkey ca.key -keyout server.key -out server.crt || exit
+    [ "$(id -u)" != 0 ] || chown postgres server.key
+)
