@@ -6,6 +6,7 @@
 #include <string.h>
 
 #define MIN_REDIS_VERSION 5
+#define ROUTING_PROBES 16 /* a random choice between two servers passes once in 65,536 times */
 
 static const char *current_password(const struct resp_config *config,
                                     struct password_buffer *buffer) {
@@ -127,7 +128,7 @@ static enum op_result check_role(const struct resp_conn *conn, const char *info,
     return OP_FAILED;
 }
 
-/* Both INFO scripts name the same key. A proxy that sends them to different servers balances
+/* All INFO scripts name the same key. A proxy that sends them to different servers balances
  * requests without regard to keys, as Envoy does by default. */
 static enum op_result check_routing(const struct resp_conn *conn, const char *info,
                                     struct resp_handshake *handshake, pawl_error *error) {
@@ -135,8 +136,8 @@ static enum op_result check_routing(const struct resp_conn *conn, const char *in
     resp_info_field(info, "run_id", run_id, sizeof run_id);
     bool same = !*handshake->run_id || strcmp(run_id, handshake->run_id) == 0;
 
-    /* The next command may reach another server, or the same one after a restart. */
-    *handshake->run_id = 0;
+    /* A later command may reach another server, or the same one after a restart. */
+    if (++handshake->n_probes == ROUTING_PROBES) *handshake->run_id = 0;
     if (same) return OP_REJECTED;
 
     error_set(error, PAWL_EUNSAFE, conn->node,
@@ -195,7 +196,9 @@ void resp_handshake_start(const struct resp_config *config, enum resp_role role,
     struct resp_args info;
     resp_info_command(config, role, "server", &info);
     resp_append(conn, &info);
-    resp_info_command(config, role, role == RESP_PROXY ? "default" : "replication", &info);
+    for (int i = 0; role == RESP_PROXY && i < ROUTING_PROBES; i++)
+        resp_append(conn, &info);
+    resp_info_command(config, role, "replication", &info);
     resp_append(conn, &info);
     if (sends_hello(config, role))
         resp_append_argv(conn, (const char *const[]){"HELLO", "2", NULL});
@@ -211,12 +214,18 @@ enum op_result resp_handshake_step(const struct resp_config *config, const struc
         [RESP_STEP_AUTH] = {PAWL_EDENIED, "the server does not accept the password in the URL"},
         [RESP_STEP_SELECT] = {PAWL_EINVALID, "the server has no such database"},
         [RESP_STEP_SERVER] = {PAWL_EDENIED, "the server refused INFO server"},
+        [RESP_STEP_ROUTING] = {PAWL_EDENIED, "the server refused INFO server"},
         [RESP_STEP_ROLE] = {PAWL_EDENIED, "the server refused INFO replication"},
     };
 
     if (handshake->next == RESP_STEP_AUTH && !config->password) handshake->next++;
     if (handshake->next == RESP_STEP_SELECT && !config->db) handshake->next++;
-    int step = handshake->next++;
+    if (handshake->next == RESP_STEP_ROUTING &&
+        (handshake->role != RESP_PROXY || handshake->n_probes == ROUTING_PROBES))
+        handshake->next++;
+
+    int step = handshake->next;
+    if (step != RESP_STEP_ROUTING) handshake->next++;
     if (step == RESP_STEP_HELLO) return check_hello(conn, reply, handshake, error);
 
     bool optional = step >= RESP_STEP_SERVER && sends_hello(config, handshake->role);
@@ -240,9 +249,7 @@ enum op_result resp_handshake_step(const struct resp_config *config, const struc
     }
 
     if (step == RESP_STEP_SERVER) return check_server(config, conn, reply->str, handshake, error);
-    if (handshake->role == RESP_PROXY &&
-        check_routing(conn, reply->str, handshake, error) == OP_FAILED)
-        return OP_FAILED;
+    if (step == RESP_STEP_ROUTING) return check_routing(conn, reply->str, handshake, error);
     if (check_role(conn, reply->str, handshake, error) == OP_FAILED) return OP_FAILED;
     return sends_hello(config, handshake->role) ? OP_REJECTED : OP_OK;
 }

@@ -7,7 +7,14 @@
 
 #define RESP_SERVER_ID_SIZE (RESP_SERVER_ID_LEN + 1)
 
-enum { RESP_STEP_AUTH, RESP_STEP_SELECT, RESP_STEP_SERVER, RESP_STEP_ROLE, RESP_STEP_HELLO };
+enum {
+    RESP_STEP_AUTH,
+    RESP_STEP_SELECT,
+    RESP_STEP_SERVER,
+    RESP_STEP_ROUTING,
+    RESP_STEP_ROLE,
+    RESP_STEP_HELLO
+};
 
 /* The kind of server that the handshake accepts. A cluster node may be a replica. */
 enum resp_role {
@@ -29,6 +36,7 @@ struct resp_handshake {
     bool replica;  /* The handshake failed because the server is a replica. */
     bool hung_up;  /* The handshake failed because the connection ended before the reply to INFO. */
     int next;      /* The step that the next reply belongs to. */
+    int n_probes;  /* Replies in RESP_STEP_ROUTING, which only a proxy goes through. */
 };
 
 /* Buffer the commands with resp_handshake_start() and pass each reply to resp_handshake_step(). It
