@@ -11,7 +11,8 @@ if needs_resp or needs_grpc
 endif
 
 if needs_resp
-  hiredis = dependency('hiredis')
+  # Its inline functions fail -Wconversion.
+  hiredis = dependency('hiredis', include_type: 'system')
   resp = static_library(
     'resp',
     'resp/acl.c',
