@@ -46,7 +46,7 @@ teardown() {
     printf '[p]\nurl = %s\n' "$url" >"$PAWL_CONFIG"
     chmod 600 "$PAWL_CONFIG"
     pawl guard put @p written --lock n --token 2 <<<data
-    pawl run --seal @p#ana@example.com n true
+    pawl run --seal @p#ana@example.com local true
 }
 
 @test "every child gets its arguments unchanged and a redacted environment" {

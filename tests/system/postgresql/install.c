@@ -312,8 +312,8 @@ static void test_functions_do_not_depend_on_the_search_path(void **state) {
                      "SELECT string_agg(proname, ' ' ORDER BY proname) "
                      "FROM pg_proc p JOIN pawl.objects() o ON o.id = p.oid "
                      "WHERE proconfig IS NULL AND o.level <> 'owner'",
-                     "clock_us fence fence_key fence_tag lock lock_shared may_fence next_token "
-                     "require_fence take try_lock "
+                     "clock_us fence fence_key fence_own_lock fence_tag is_fenced_once lock "
+                     "lock_shared may_fence next_token require_fence take try_lock "
                      "try_lock_shared try_xact_lock xact_lock");
     PQfinish(conn);
 }
