@@ -451,7 +451,8 @@ void lock_expire_overdue(pawl_client *client, int limit) {
 
 /* --- transitions --- */
 
-static inline bool is_transition(enum lock_state from, enum lock_state to) {
+/* Only assertions call this. */
+__attribute__((unused)) static bool is_transition(enum lock_state from, enum lock_state to) {
     switch (to) {
     case LOCK_HELD:
     case LOCK_FAILED:
