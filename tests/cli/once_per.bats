@@ -271,6 +271,24 @@ EOF
     done
 }
 
+@test "a record on etcd has one lease, which each write renews" {
+    [ -n "${PAWL_TEST_ETCD:-}" ] || skip "no etcd"
+    etcd() { ETCDCTL_API=3 etcdctl --endpoints "${PAWL_TEST_ETCD#etcd://}" "$@"; }
+    lease() { etcd get --prefix '' -w fields | grep -A 5 '^"Key".*once.*renewed' | sed -n 's/^"Lease" : //p'; }
+    remaining() { etcd lease timetolive "$(printf %x "$1")" -w json | jq .ttl; }
+    has_aged() { (($(remaining "$1") < 72 * 3600 - 2)); }
+
+    run -1 daily -u "$PAWL_TEST_ETCD" renewed false
+    first=$(lease)
+    wait_until 30 has_aged "$first"
+
+    started=$EPOCHSECONDS
+    daily -u "$PAWL_TEST_ETCD" renewed true
+    [ "$(lease)" = "$first" ]
+    left=$(remaining "$first")
+    ((left >= 72 * 3600 - 1 - (EPOCHSECONDS - started)))
+}
+
 @test "a PostgreSQL record ignores the transactions of other locks, and removes old records" {
     [ -n "${PAWL_TEST_POSTGRESQL:-}" ] || skip "no PostgreSQL"
     sql() { psql -qXAt -v ON_ERROR_STOP=1 "$PAWL_TEST_POSTGRESQL" "$@"; }

@@ -9,6 +9,7 @@
 #include "backends/etcd/cluster.h"
 #include "backends/etcd/fixed.h"
 #include "backends/etcd/identity.h"
+#include "backends/etcd/lease.h"
 #include "backends/etcd/txn.h"
 #include "guard/record_codec.h"
 #include "guard/store.h"
@@ -130,6 +131,7 @@ struct snapshot {
     const char *data;
     size_t length;
     int64_t mod_revision; /* 0 if the key does not exist */
+    int64_t lease;        /* NO_LEASE unless the record expires */
     struct guard_mark pending;
     int64_t pending_revision; /* 0 if the key does not exist */
     bool lock_held;           /* always true without ?while */
@@ -144,6 +146,7 @@ static int parse_record(struct guard_store *store, const char *key, const char *
                         const Pb__KeyValue *kv, struct snapshot *ret, pawl_error *error) {
     size_t at = 0;
     ret->mod_revision = kv->mod_revision;
+    ret->lease = kv->lease;
     ret->text = malloc(kv->value.len + 1);
     if (!ret->text) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
     if (kv->value.len) memcpy(ret->text, kv->value.data, kv->value.len);
@@ -209,24 +212,17 @@ struct swap {
     int64_t revision; /* the expected mod revision, or 0 if the key must not exist */
     const char *value;
     size_t length;
+    int64_t lease;
     bool check_lock;         /* whether the ?while condition applies */
     const char *pending_key; /* an optional key to delete in the same transaction */
     int64_t pending_revision;
 };
 
-/* Creates the lease with which the record of a period expires. It is never renewed or revoked. */
-static int create_lease(struct guard_store *store, struct deadline deadline, int64_t *ret,
-                        pawl_error *error) {
-    Pb__LeaseGrantRequest request = PB__LEASE_GRANT_REQUEST__INIT;
-    ProtobufCMessage *reply = NULL;
+static int call_once(struct guard_store *store, const struct etcd_method *method,
+                     const ProtobufCMessage *request, struct deadline deadline,
+                     ProtobufCMessage **ret, pawl_error *error) {
     pawl_error cause = PAWL_ERROR_INIT;
-    request.ttl = GUARD_PERIOD_KEEP_S;
-
-    enum op_result result =
-        etcd_call(store->conn, &etcd_lease_grant, &request.base, deadline, &reply, &cause);
-    if (result == OP_OK) *ret = ((Pb__LeaseGrantResponse *)reply)->id;
-    protobuf_c_message_free_unpacked(reply, NULL);
-    if (result == OP_OK) return PAWL_OK;
+    if (etcd_call(store->conn, method, request, deadline, ret, &cause) == OP_OK) return PAWL_OK;
 
     if (!cause.code) etcd_protocol_error(store->conn->http, &cause);
     etcd_disconnect(store->conn, CLOSE_NORMAL);
@@ -235,15 +231,36 @@ static int create_lease(struct guard_store *store, struct deadline deadline, int
     return cause.code;
 }
 
+/* The record of a period expires with its lease. A write renews that lease, because a replaced one
+ * would stay on the server for days. Sets *lease to a new lease if there is none to renew. */
+static int renew_or_create_lease(struct guard_store *store, struct deadline deadline,
+                                 int64_t *lease, pawl_error *error) {
+    ProtobufCMessage *reply = NULL;
+
+    if (*lease != NO_LEASE) {
+        Pb__LeaseKeepAliveRequest renewal = PB__LEASE_KEEP_ALIVE_REQUEST__INIT;
+        renewal.id = *lease;
+        int code = call_once(store, &etcd_lease_keep_alive, &renewal.base, deadline, &reply, error);
+        if (code) return code;
+
+        int64_t ttl_s = ((Pb__LeaseKeepAliveResponse *)reply)->ttl;
+        protobuf_c_message_free_unpacked(reply, NULL);
+        if (ttl_s >= GUARD_PERIOD_KEEP_S) return PAWL_OK;
+    }
+
+    Pb__LeaseGrantRequest grant = PB__LEASE_GRANT_REQUEST__INIT;
+    grant.ttl = GUARD_PERIOD_KEEP_S;
+    int code = call_once(store, &etcd_lease_grant, &grant.base, deadline, &reply, error);
+    if (code) return code;
+
+    *lease = ((Pb__LeaseGrantResponse *)reply)->id;
+    protobuf_c_message_free_unpacked(reply, NULL);
+    return PAWL_OK;
+}
+
 /* Sets *ret_done to false if a key has changed since it was read. */
 static int compare_and_swap(struct guard_store *store, const struct swap *swap,
                             struct deadline deadline, bool *ret_done, pawl_error *error) {
-    int64_t lease = NO_LEASE;
-    int code = PAWL_OK;
-    if (guard_is_period_record(store->resource))
-        code = create_lease(store, deadline, &lease, error);
-    if (code) return code;
-
     struct txn txn;
     txn_init(&txn);
     txn_if_modified_at(&txn, text_bytes(swap->key), swap->revision);
@@ -252,12 +269,12 @@ static int compare_and_swap(struct guard_store *store, const struct swap *swap,
     if (swap->check_lock && store->lock_key)
         txn_if_created_at(&txn, text_bytes(store->lock_key), store->lock_revision);
 
-    txn_put(&txn, swap->key, binary_bytes(swap->value, swap->length), lease);
+    txn_put(&txn, swap->key, binary_bytes(swap->value, swap->length), swap->lease);
     if (swap->pending_key && swap->pending_revision)
         txn_delete(&txn, text_bytes(swap->pending_key));
 
     AUTO_TXN response = NULL;
-    code = execute_with_retry(store, &txn, deadline, false, &response, error);
+    int code = execute_with_retry(store, &txn, deadline, false, &response, error);
     if (code == PAWL_OK) *ret_done = response->succeeded;
     return code;
 }
@@ -289,6 +306,7 @@ static int store_pending_mark(struct guard_store *store, const struct guard_targ
         .revision = snapshot->pending_revision,
         .value = header,
         .length = record_header_format(target->resource, &mark, 0, header),
+        .lease = snapshot->lease,
         .check_lock = true,
     };
     bool stored; /* After a conflict, the next attempt stores the mark again. */
@@ -335,6 +353,10 @@ static int try_update(struct guard_store *store, const struct guard_target *targ
                          "cannot write '%s': an etcd record is limited to 1400 KiB",
                          target->resource);
 
+    if (guard_is_period_record(target->resource))
+        code = renew_or_create_lease(store, deadline, &snapshot.lease, error);
+    if (code) return code;
+
     char *record = malloc(RECORD_HEADER_SIZE + length);
     if (!record) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
 
@@ -346,6 +368,7 @@ static int try_update(struct guard_store *store, const struct guard_target *targ
         .revision = snapshot.mod_revision,
         .value = record,
         .length = size + length,
+        .lease = snapshot.lease,
         .check_lock = request->intent != GUARD_RESET,
         .pending_key = keys->pending,
         .pending_revision = snapshot.pending_revision,

@@ -10,6 +10,9 @@
 
 #define TTL_MAX_S INT64_C(1000000000) /* Prevents overflow in deadline arithmetic. */
 
+const struct etcd_method etcd_lease_keep_alive = {
+    "/etcdserverpb.Lease/LeaseKeepAlive", &pb__lease_keep_alive_response__descriptor, GRPC_OK};
+
 static int64_t ttl_to_ms(int64_t ttl_s) {
     return 1000 * (ttl_s < TTL_MAX_S ? ttl_s : TTL_MAX_S);
 }
@@ -18,14 +21,11 @@ static int64_t lease_id(const struct backend_lease *lease) {
     return *(const int64_t *)lease->priv;
 }
 
-/* The reply has the TTL 0 if the lease does not exist. */
 static void send_keep_alive(struct etcd_task *task, const struct backend_lease *lease,
                             etcd_reply_fn *on_reply) {
-    static const struct etcd_method method = {"/etcdserverpb.Lease/LeaseKeepAlive",
-                                              &pb__lease_keep_alive_response__descriptor, GRPC_OK};
     Pb__LeaseKeepAliveRequest request = PB__LEASE_KEEP_ALIVE_REQUEST__INIT;
     request.id = lease_id(lease);
-    etcd_task_send(task, &method, &request.base, on_reply);
+    etcd_task_send(task, &etcd_lease_keep_alive, &request.base, on_reply);
 }
 
 /* --- the keys of a lease --- */

@@ -16,6 +16,9 @@
 
 extern const struct lease_ops etcd_lease_ops;
 
+/* The reply has the TTL 0 if the lease does not exist. */
+extern const struct etcd_method etcd_lease_keep_alive;
+
 /* The state of any client's lease. The resolution is one second. */
 struct etcd_lease_ttl {
     int64_t id;
