@@ -1,6 +1,8 @@
 /* pawl break: revokes a stuck lock from its holder. */
 #include "cli/cmd/commands.h"
 #include "cli/common/listing.h"
+#include "cli/common/lock_name.h"
+#include "pawl_private.h"
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
@@ -66,10 +68,11 @@ static void print_text(const char *name, const pawl_break_result *result, const 
 }
 
 /* Lists the processes to kill when the backend cannot revoke a lock. */
-static void log_holders(pawl_client *client, const char *name, int64_t wait_ms) {
-    struct listing lock = {0};
+static void log_holders(pawl_client *client, const struct common_options *common,
+                        const char *name) {
+    struct listing lock = {.detect_slots = !lock_name_is_file(common, name)};
     pawl_error error = PAWL_ERROR_INIT;
-    int code = listing_fetch(client, name, wait_ms, &lock, &error);
+    int code = listing_fetch(client, name, common->timeout_ms, &lock, &error);
 
     for (size_t i = 0; code == PAWL_OK && i < lock.count; i++) {
         const pawl_entry *entry = &lock.entries[i];
@@ -82,6 +85,16 @@ static void log_holders(pawl_client *client, const char *name, int64_t wait_ms) 
     listing_free(&lock);
 }
 
+/* NAME is only the first slot of a semaphore. Returns another slot that is held, or 0. */
+static int find_other_held_slot(pawl_client *client, const char *name, int64_t wait_ms) {
+    char held[PAWL_MAX_SLOTS + 1];
+    if (pawl_scan_slots(client, name, PAWL_MAX_SLOTS, wait_ms, held, NULL)) return 0;
+
+    for (int slot = 2; slot <= PAWL_MAX_SLOTS; slot++)
+        if (held[slot]) return slot;
+    return 0;
+}
+
 static int break_lock(pawl_client *client, const struct common_options *common, const char *name,
                       bool immediate) {
     pawl_break_result result = PAWL_BREAK_RESULT_INIT;
@@ -89,9 +102,16 @@ static int break_lock(pawl_client *client, const struct common_options *common, 
     if (pawl_break(client, name, immediate ? PAWL_BREAK_IMMEDIATE : 0, common->timeout_ms, &result,
                    &error)) {
         int code = log_pawl_error(name, &error);
-        if (error.code == PAWL_EUNSUPPORTED) log_holders(client, name, common->timeout_ms);
+        if (error.code == PAWL_EUNSUPPORTED) log_holders(client, common, name);
         return code;
     }
+
+    int slot = result.was_held ? 0 : find_other_held_slot(client, name, common->timeout_ms);
+    if (slot)
+        return log_error(EXIT_FAILED, name,
+                         "slot 1 is free, but other slots are held; name the one to revoke, as in "
+                         "'%s#%d'",
+                         name, slot);
 
     if (!log_settings.quiet) {
         char *url = display_url(common->url);

@@ -64,6 +64,16 @@ stop_all() {
     done
 }
 
+@test "break does not call a semaphore free while it has a holder" {
+    for PAWL_URL in "${urls[@]}"; do
+        run pawl run 'render#3' pawl break render
+        case $PAWL_URL in
+        file:* | redlock:*) [ "$status" = 119 ] && assert_output_contains "kill " ;;
+        *) [ "$status" = 125 ] && assert_output_contains "'render#3'" && run -1 pawl break render ;;
+        esac || { echo "$PAWL_URL: $output" && false; }
+    done
+}
+
 @test "hold, who, watch, ls and the metrics know slots" {
     start hold --slots 1 encode >first
     wait_until 30 grep '"slot":1' first
