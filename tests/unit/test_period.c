@@ -122,6 +122,7 @@ static const struct job {
     {"0 */2 * * *", 2 * HOUR_MS, -MINUTE_MS, 5 * SECOND_MS},
     {"17 * * * *", HOUR_MS, 0, 5 * SECOND_MS},
     {"45 * * * *", HOUR_MS, 40 * MINUTE_MS, 5 * SECOND_MS},
+    {"30 0-6 * * *", HOUR_MS, 30 * MINUTE_MS, 0},
     {"0 */2 * * *", 2 * HOUR_MS, 0, 0},
     {"0 */3 * * *", 3 * HOUR_MS, 0, 0},
     {"0 */5 * * *", 4 * HOUR_MS, 0, 0},
