@@ -35,7 +35,7 @@ if (get_option('optimization') not in ['0', 'plain'] and get_option('b_sanitize'
 endif
 
 # See src/os/linux/syscalls.h.
-foreach function, header : {'statx': 'sys/stat.h', 'renameat2': 'stdio.h',
+foreach function, header : {'statx': 'sys/stat.h',
                             'close_range': 'unistd.h', 'pidfd_open': 'sys/pidfd.h'}
   if is_linux and not cc.has_header_symbol(header, function, args: '-D_GNU_SOURCE')
     add_project_arguments('-DMISSING_' + function.to_upper(), language: 'c')

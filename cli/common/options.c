@@ -5,10 +5,10 @@
 #include "cli/common/open.h"
 #include "cli/common/secrets.h"
 #include "cli/common/suggestion.h"
+#include "os/fs.h"
 #include <assert.h>
 #include <getopt.h>
 #include <inttypes.h>
-#include <pwd.h>
 #include <stdarg.h>
 #include <stdlib.h>
 #include <string.h>
@@ -254,13 +254,12 @@ static int scan_arguments(const struct parser *parser, int argc, char **argv, in
 
 char *display_url(const char *url) {
     if (strcmp(url, "file:") != 0) return url_redact(url);
-    if (geteuid() == 0) return strdup("file:/var/lib/pawl");
 
-    const struct passwd *user = getpwuid(geteuid());
-    if (!user) return strdup("file:");
+    char directory[PATH_MAX];
+    if (fs_default_lock_directory(directory, NULL) != PAWL_OK) return strdup("file:");
 
     char *expanded;
-    return asprintf(&expanded, "file:%s/.local/state/pawl", user->pw_dir) < 0 ? NULL : expanded;
+    return asprintf(&expanded, "file:%s", directory) < 0 ? NULL : expanded;
 }
 
 int reveal_url(const char *url, const char **ret) {

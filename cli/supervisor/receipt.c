@@ -28,14 +28,14 @@ static int open_for_append(const char *path, int *ret_fd, pawl_error *error) {
     bool created = fd >= 0;
     if (!created) fd = open(path, flags | O_CLOEXEC, 0664);
     if (fd < 0 && fs_is_public(&dir) && lstat(path, &file) == 0 &&
-        fs_check_file("receipt", parent, basename(path), &dir, &file, error))
+        fs_check_file("receipt", parent, fs_last_component(path), &dir, &file, error))
         return PAWL_EUNSAFE;
 
     int code = PAWL_OK;
     if (fd < 0 || fstat(fd, &file) != 0 || (created && !fs_share_with_group(fd, &dir)))
         code = error_errno(error, PAWL_EINVALID, NULL, "cannot open the receipt %s", path);
     else if (fs_is_public(&dir))
-        code = fs_check_file("receipt", parent, basename(path), &dir, &file, error);
+        code = fs_check_file("receipt", parent, fs_last_component(path), &dir, &file, error);
 
     if (code == PAWL_OK)
         *ret_fd = fd;

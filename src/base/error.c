@@ -8,7 +8,9 @@
 #include <string.h>
 
 const char *error_sandbox_advice(int errnum) {
-    if (errnum == EROFS) return "; in a systemd unit, see ReadWritePaths= and StateDirectory=";
+    if (errnum == EROFS)
+        return "; use a writable volume or tmpfs, or in a systemd unit see ReadWritePaths= and "
+               "StateDirectory=";
     if (errnum == EAFNOSUPPORT) return "; in a systemd unit, see RestrictAddressFamilies=";
     return "";
 }

@@ -1,19 +1,24 @@
 #include "os/fs.h"
 #include "os/random.h"
 #include <errno.h>
+#include <fcntl.h>
+#include <pwd.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/xattr.h>
 #include <unistd.h>
 
-#define ACL_ATTRIBUTE "system.posix_acl_access"
 enum { MAX_SYMLINKS = 40 };
 
 /* --- paths --- */
 
 bool fs_is_path(const char *name) {
     return name[0] == '/' || strncmp(name, "./", 2) == 0 || strncmp(name, "../", 3) == 0;
+}
+
+const char *fs_last_component(const char *path) {
+    const char *slash = strrchr(path, '/');
+    return slash ? slash + 1 : path;
 }
 
 /* Interprets `name` relative to `dir`. */
@@ -73,14 +78,53 @@ bool fs_resolve(const char *path, char ret[PATH_MAX]) {
         if (errno != ENOENT) return false;
         if (!fs_parent(current, parent, &status) || !realpath(parent, real_parent)) return false;
 
-        if (!read_link(current, target)) return join(real_parent, basename(current), ret);
+        if (!read_link(current, target)) return join(real_parent, fs_last_component(current), ret);
         if (!join(real_parent, target, current)) return false;
     }
     errno = ELOOP;
     return false;
 }
 
+int fs_default_lock_directory(char ret[PATH_MAX], pawl_error *error) {
+    uid_t user = geteuid();
+    if (user == 0) {
+        strcpy(ret, "/var/lib/pawl");
+        return PAWL_OK;
+    }
+
+    char buffer[4096];
+    struct passwd entry;
+    struct passwd *found = NULL;
+    errno = getpwuid_r(user, &entry, buffer, sizeof buffer, &found);
+    if (errno && errno != ENOENT && errno != ESRCH)
+        return error_errno(error, PAWL_EDENIED, NULL,
+                           "cannot find the default lock directory (file:DIR selects another): "
+                           "cannot look up user %u",
+                           (unsigned)user);
+
+    /* A setuid program must not trust the environment of its caller. */
+    const char *home = user == getuid() ? getenv("HOME") : NULL;
+    if (found) home = found->pw_dir;
+    if (!home || *home != '/')
+        return error_set(error, PAWL_EDENIED, NULL,
+                         "cannot find the default lock directory: user %u has no home directory in "
+                         "passwd%s; name a writable directory with file:DIR",
+                         (unsigned)user, found ? "" : " or in HOME");
+
+    if (join(home, ".local/state/pawl", ret)) return PAWL_OK;
+    return error_set(error, PAWL_EINVALID, NULL, "the path of the home directory is too long");
+}
+
 /* --- checks --- */
+
+bool fs_inode_by_stat(int fd, const char *path, struct fs_inode *ret) {
+    struct stat status;
+    int result = *path ? fstatat(fd, path, &status, AT_SYMLINK_NOFOLLOW) : fstat(fd, &status);
+    if (result != 0) return false;
+
+    *ret = (struct fs_inode){status.st_dev, status.st_ino, status.st_size, status.st_nlink > 0};
+    return true;
+}
 
 /* Root and the directory's owner can replace any file there, so refusing theirs gains nothing. */
 static bool has_trusted_owner(const struct stat *dir, const struct stat *file) {
@@ -180,17 +224,6 @@ void fs_give_to_directory_owner(int fd, const struct stat *dir) {
     if (!fs_is_public(dir)) give_away(fd, dir->st_uid);
 }
 
-/* With an ACL the group bits are only a mask, so the mode alone could grant more access. */
-static bool copy_acl(int from_fd, int to_fd) {
-    char acl[4096];
-    ssize_t size = fgetxattr(from_fd, ACL_ATTRIBUTE, acl, sizeof acl);
-    if (size >= 0) return fsetxattr(to_fd, ACL_ATTRIBUTE, acl, (size_t)size, 0) == 0;
-    if (errno != ENODATA) return errno == ENOTSUP;
-
-    fremovexattr(to_fd, ACL_ATTRIBUTE); /* inherited from the directory, if there is one */
-    return true;
-}
-
 bool fs_copy_access(int from_fd, int to_fd) {
     struct stat from, to;
     if (fstat(from_fd, &from) != 0 || fstat(to_fd, &to) != 0) return false;
@@ -200,9 +233,10 @@ bool fs_copy_access(int from_fd, int to_fd) {
     give_away(to_fd, from.st_uid);
 
     /* A different group gets only the access that its members had before, as "others". */
-    if (!same_group) mode = (mode & 0707) | (mode & S_IRWXO) << 3;
+    if (!same_group) mode = (mode_t)((mode & 0707) | (mode & S_IRWXO) << 3);
 
-    return copy_acl(from_fd, to_fd) && fchmod(to_fd, mode) == 0;
+    /* With an ACL the group bits are only a mask, so the mode alone could grant more access. */
+    return fs_copy_acl(from_fd, to_fd) && fchmod(to_fd, mode) == 0;
 }
 
 void fs_append_random(char *name, size_t size) {

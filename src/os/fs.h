@@ -1,13 +1,22 @@
-/* fs.h: path handling, and the ownership and mode rules for all files that pawl creates. */
+/* Path handling, the ownership and mode rules for all files that pawl creates, and the file
+ * operations that differ between systems. */
 #ifndef PAWL_OS_FS_H
 #define PAWL_OS_FS_H
 #include "base/error.h"
 #include <limits.h>
 #include <stdbool.h>
+#include <stdint.h>
 #include <sys/stat.h>
 
 /* Whether a lock name starts with "/", "./" or "../". */
 bool fs_is_path(const char *name);
+
+/* Returns the part of `path` after its last slash. */
+const char *fs_last_component(const char *path);
+
+/* Gets the directory of the URL `file:`. A user's is below the home directory in passwd, so that
+ * the environment cannot split one lock into two. Only a user without an entry gets $HOME. */
+int fs_default_lock_directory(char ret[PATH_MAX], pawl_error *error);
 
 /* The next three functions return false and set errno on failure. */
 
@@ -52,4 +61,46 @@ bool fs_copy_access(int from_fd, int to_fd);
 enum { FS_RANDOM_SUFFIX_SIZE = 18 };
 /* Appends a dot and 16 random digits, so that no other user can occupy the name in advance. */
 void fs_append_random(char *name, size_t size);
+
+/* --- What differs between systems --- */
+
+struct fs_traits {
+    /* flock(2) conflicts with byte-range locks, as if it locked every byte. */
+    bool flock_covers_ranges;
+    /* File systems usually treat names that differ only in case as one name. */
+    bool may_ignore_case;
+};
+
+/* Tests change these values to imitate another system. */
+extern struct fs_traits fs_traits;
+
+struct fs_inode {
+    dev_t dev;
+    ino_t ino;
+    int64_t size;
+    bool is_linked; /* false if the file has been deleted */
+};
+
+/* Inspects `path` relative to `fd`, or `fd` itself if `path` is "". Does not follow a symbolic
+ * link. Sets errno on failure. The second function is the portable form of the first. */
+bool fs_inode(int fd, const char *path, struct fs_inode *ret);
+bool fs_inode_by_stat(int fd, const char *path, struct fs_inode *ret);
+
+/* Returns the creation time of a file in nanoseconds since 1970, or 0 if it is unknown. */
+uint64_t fs_birth_ns(int fd);
+
+/* Returns the time that the kernel would give a new file, in microseconds since 1970, or 0 if it is
+ * unknown. A preloaded library such as libfaketime does not change it. */
+int64_t fs_kernel_time_us(void);
+
+/* Like fsync(2) and fdatasync(2), but the data survives a power failure on every system. */
+int fs_sync(int fd);
+int fs_sync_data(int fd);
+
+/* Sets errno on failure. */
+bool fs_copy_acl(int from_fd, int to_fd);
+
+enum { BOOT_ID_LENGTH = 36 };
+/* Gets a UUID that changes at every boot. */
+int fs_boot_id(char ret[BOOT_ID_LENGTH + 1], pawl_error *error);
 #endif

@@ -20,6 +20,10 @@ os_sources += files(
   os_layer / 'thread.c',
 )
 
+# POSIX cannot inspect mounts, copy an ACL or identify a boot, so these follow the system itself.
+os_system = host_machine.system()
+os_sources += files(os_system / 'fs.c', os_system / 'mount.c')
+
 os_args = portable ? ['-include', meson.current_source_dir() / 'portable/gnu.h'] : []
 
 # Mach-O has no version scripts. There, hidden visibility alone limits the exports.

@@ -11,6 +11,9 @@ bool thread_start(pthread_t *ret, void *(*run)(void *), void *data);
 bool thread_start_small(pthread_t *ret, void *(*run)(void *), void *data);
 void thread_join(pthread_t thread);
 
+/* Returns whether pthread_cancel can end a thread that is blocked in any system call. */
+bool thread_can_cancel(void);
+
 /* Blocks while *flag is 0, for at most `timeout_ms`, or without limit if that is -1. May return
  * early. Returns false if a signal handler ran, which a condition variable could not report. */
 bool thread_park(atomic_uint *flag, int timeout_ms);

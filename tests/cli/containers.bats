@@ -114,6 +114,73 @@ END
     finish_holder
 }
 
+@test "statx and renameat2 are optional" {
+    needs_seccomp
+    for call in statx renameat2; do
+        install -d $call
+        export PAWL_URL=file:$PWD/$call
+        "$DENY_SYSCALL" $call "$PAWL_BIN" run --once-per 24h --seal dir:$call first true
+        "$DENY_SYSCALL" $call "$PAWL_BIN" guard put dir:$call r --lock n --token 5 </dev/null
+
+        # A client that cannot see the counter's creation time must not take it for a copy.
+        "$PAWL_BIN" run n true
+        seed=$(grep -a ^since $call/.pawl.tokens)
+        start_holder "$DENY_SYSCALL" $call "$PAWL_BIN" run n
+        run -123 "$PAWL_BIN" run -n n true
+        finish_holder
+        "$PAWL_BIN" run n true
+        [ "$(grep -a ^since $call/.pawl.tokens)" = "$seed" ]
+    done
+}
+
+@test "waiters keep their order without libgcc_s" {
+    ! has_sanitizer || skip "the sanitizer runtime needs libgcc_s"
+    mkdir libraries
+    touch libraries/libgcc_s.so.1 # cannot be loaded, and hides the real one
+    has_waiters() { [ "$("$PAWL_BIN" who n | grep -c waiter-)" = "$1" ]; }
+
+    start_holder "$PAWL_BIN" run n
+    run -124 env LD_LIBRARY_PATH=libraries "$PAWL_BIN" run -w 0.1 n true
+    for i in 1 2 3; do
+        LD_LIBRARY_PATH=libraries "$PAWL_BIN" run --label waiter-$i n sh -c "echo $i >>order" 3>&- &
+        pids+=($!)
+        wait_until 30 has_waiters $i
+    done
+    finish_holder
+    [ "$(xargs <order)" = "1 2 3" ]
+}
+
+@test "a user without a passwd entry gets the default directory from HOME" {
+    unset PAWL_URL
+    install -d -o 4003 home
+    start_holder as-user 4003 env HOME="$PWD/home" pawl run n
+    run -123 as-user 4003 pawl run -n -u "file:$PWD/home/.local/state/pawl" n true
+    run -0 as-user 4003 env HOME="$PWD/home" pawl who n
+    assert_output_contains "file:$PWD/home/.local/state/pawl"
+    finish_holder
+
+    # Docker sets HOME=/ for such a user.
+    for home in --unset=HOME HOME=/; do
+        run -120 as-user 4003 env $home pawl run n touch tmp/ran
+        assert_output_contains file:DIR
+        as-user 4003 env $home pawl run ./tmp/path true
+    done
+    [ ! -e tmp/ran ]
+}
+
+@test "a read-only root asks for a writable directory" {
+    run -120 as-user 0 sh -c 'mount -n -o remount,bind,ro /var/lib && exec pawl run -u file: n touch ran'
+    assert_output_contains "file:DIR selects another"
+    assert_output_contains "Read-only file system; use a writable volume or tmpfs"
+    [ ! -e ran ]
+}
+
+@test "the refusal of gVisor's disk names a file system that works" {
+    needs_preload
+    LD_PRELOAD=$FAKE_STATFS FAKE_FS_TYPE=0x01021997 run -119 "$PAWL_BIN" run n true
+    assert_output_contains "under gVisor, a tmpfs"
+}
+
 @test "a file system whose locks may not exclude is refused" {
     needs_preload
     export LD_PRELOAD=$FAKE_STATFS

@@ -1,6 +1,6 @@
 # Two programs run for every backend: `contract` tests struct backend_ops, and `calls` tests pawl.h.
 contract_common = static_library('contractcommon', 'main.c', 'fixtures.c', 'contender.c',
-    '../lib/virtual_clock.c', '../lib/fault.c', '../lib/lease_backend.c',
+    '../lib/virtual_clock.c', '../lib/fault.c', '../lib/lease_backend.c', '../lib/macos_files.c',
     c_args: '-DPAWL_SQL="' + meson.project_build_root() / 'src/backends/postgresql/pawl.sql' + '"',
     include_directories: test_inc, dependencies: [base_dep, server_dep, cmocka])
 contract_deps = [internal_dep, server_dep, test_support_dep, cmocka]
@@ -36,6 +36,11 @@ foreach name, module : contract_modules
     test('calls-' + name, calls, args: [name] + module, suite: 'contract', protocol: 'tap',
         env: contract_env + tier, timeout: 600, priority: module.length() > 0 ? 1 : 0)
   endif
+endforeach
+macos_programs = {'contract': contract} + (portable ? {'calls': calls} : {})
+foreach name, program : macos_programs
+  test(name + '-file-macos', program, args: 'file', suite: 'contract', protocol: 'tap',
+      env: contract_env + 'PAWL_TEST_MACOS_FILES=1', timeout: 600)
 endforeach
 oom_wraps = []
 foreach name : ['malloc', 'calloc', 'realloc', 'strdup', 'strndup']

@@ -1,5 +1,6 @@
 /* Tests the conversion between lock names and file names. */
 #include "backends/file/name.h"
+#include "os/fs.h"
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -84,12 +85,31 @@ static void test_long_names_are_shortened_and_stay_distinct(void **state) {
                         "%-230b077491957fb486227d8d66cc84eb751bc5475cc5c41e99d9b1caf847732f");
 }
 
+static void test_names_stay_distinct_where_case_is_ignored(void **state) {
+    (void)state;
+    static const char *const names[] = {"job",   "Job",      "JOB",      "%4Aob",
+                                        "%4aob", "\xc3\xa4", "\xc3\x84", "a\xcc\x88"};
+    char files[sizeof names / sizeof *names][NAME_FILE_SIZE], decoded[NAME_MAX_LOCK + 1];
+    struct fs_traits real = fs_traits;
+
+    fs_traits.may_ignore_case = true;
+    for (size_t i = 0; i < sizeof names / sizeof *names; i++) {
+        assert_true(name_encode(names[i], strlen(names[i]), files[i]));
+        assert_true(name_decode(files[i], decoded));
+        assert_string_equal(decoded, names[i]);
+        for (size_t j = 0; j < i; j++)
+            assert_int_not_equal(strcasecmp(files[i], files[j]), 0);
+    }
+    fs_traits = real;
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_names_round_trip),
         cmocka_unit_test(test_decode_rejects_noncanonical_file_names),
         cmocka_unit_test(test_encode_rejects_invalid_names),
         cmocka_unit_test(test_long_names_are_shortened_and_stay_distinct),
+        cmocka_unit_test(test_names_stay_distinct_where_case_is_ignored),
     };
     return cmocka_run_group_tests_name("file_name", tests, NULL, NULL);
 }

@@ -4,203 +4,51 @@
 #include "backends/file/token.h"
 #include "os/compat.h"
 #include "os/fd.h"
-#include "os/linux/syscalls.h"
+#include "os/mount.h"
 #include <assert.h>
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <limits.h>
-#include <linux/magic.h>
-#include <pwd.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/resource.h>
-#include <sys/sysmacros.h>
-#include <sys/vfs.h>
 #include <unistd.h>
 
 enum { MAX_FILE_SIZE = 256 * 1024 }; /* more than lockfile.c ever writes */
 
-int directory_default(char *ret, size_t size, pawl_error *error) {
-    if (geteuid() == 0) {
-        snprintf(ret, size, "/var/lib/pawl");
-        return PAWL_OK;
-    }
-
-    char buffer[4096];
-    struct passwd entry;
-    struct passwd *found = NULL;
-    int errnum = getpwuid_r(geteuid(), &entry, buffer, sizeof buffer, &found);
-    if (errnum || !found || found->pw_dir[0] != '/')
-        return error_set(error, PAWL_EDENIED, NULL,
-                         "cannot find the default lock directory: user %d has no home directory in "
-                         "passwd; specify one with file:DIR",
-                         (int)geteuid());
-    if ((size_t)snprintf(ret, size, "%s/.local/state/pawl", found->pw_dir) >= size)
-        return error_set(error, PAWL_EINVALID, NULL, "the home directory in passwd is too long");
-    return PAWL_OK;
-}
+#define TEMPORARY_PREFIX ".pawl.new"
 
 /* --- Mounts --- */
 
-/* File systems whose locks may not exclude other machines, or the host of a virtual machine. The
- * name is that in mountinfo, and the number that of statfs(2). */
-static const struct {
-    const char *type;
-    uint32_t magic;
-} unsupported[] = {
-    /* Network */
-    {"nfs", NFS_SUPER_MAGIC},
-    {"nfs4", NFS_SUPER_MAGIC},
-    {"cifs", 0xFF534D42},
-    {"smb3", 0xFE534D42},
-    {"smbfs", SMB_SUPER_MAGIC},
-    {"afs", AFS_SUPER_MAGIC},
-    {"afs", 0x6B414653},
-    {"coda", CODA_SUPER_MAGIC},
-    {"ncpfs", NCP_SUPER_MAGIC},
+static int check_mount(const struct mount_info *mount, const char *path, enum directory_use use,
+                       pawl_error *error) {
+    bool refused =
+        mount->kind == MOUNT_REMOTE || (mount->kind == MOUNT_SERVER_LOCKS && use == USE_LOCKS);
+    if (!refused) return PAWL_OK;
 
-    /* FUSE */
-    {"fuse", 0x65735546},
-    {"fuseblk", 0x65735546},
-
-    /* Directories that a virtual machine shares with its host */
-    {"9p", V9FS_MAGIC},
-    {"virtiofs", 0x65735546},
-    {"fakeowner", 0x6A656A63}, /* Docker Desktop */
-    {"vboxsf", 0x786F4256},
-    {"prl_fs", 0x7C7C6673},
-    {"vmhgfs", 0xBACBACBC},
-
-    /* Cluster */
-    {"acfs", 0x61636673},
-    {"beegfs", 0x19830326},
-    {"ceph", 0x00C36400},
-    {"cvfs", 0xBEEFDEAD},
-    {"gfs2", 0x01161970},
-    {"gpfs", 0x47504653},
-    {"lustre", 0x0BD00BD0},
-    {"ocfs2", OCFS2_SUPER_MAGIC},
-    {"panfs", 0xAAD7AAEA},
-    {"pvfs2", 0x20030528}, /* OrangeFS */
-    {"wekafs", 0x18031977},
-};
-
-enum { N_UNSUPPORTED = sizeof unsupported / sizeof *unsupported };
-
-/* mountinfo writes space, tab, newline and backslash as \ooo. */
-static void unescape(char *text) {
-    char *to = text;
-    for (const char *from = text; *from; from++)
-        if (from[0] == '\\' && from[1] && from[2] && from[3]) {
-            *to++ = (char)((from[1] - '0') * 64 + (from[2] - '0') * 8 + (from[3] - '0'));
-            from += 3;
-        } else
-            *to++ = *from;
-    *to = 0;
-}
-
-static bool is_under(const char *path, const char *mount) {
-    size_t n = strlen(mount);
-    if (strcmp(mount, "/") == 0) return true;
-    return strncmp(path, mount, n) == 0 && (path[n] == '/' || path[n] == 0);
-}
-
-/* `rest` is the end of a line of mountinfo: the type, the source and the options. */
-static const char *unsupported_type(const char *rest, enum directory_use use) {
-    size_t length = strcspn(rest, ". \n"); /* ignore a subtype, as in fuse.sshfs */
-    const char *found = NULL;
-    for (size_t i = 0; i < N_UNSUPPORTED; i++)
-        if (strlen(unsupported[i].type) == length &&
-            strncmp(rest, unsupported[i].type, length) == 0)
-            found = unsupported[i].type;
-
-    static const char server_locks[] = ",local_lock=none";
-    bool is_nfs4 = found && strcmp(found, "nfs4") == 0;
-    if (use == USE_GUARD && is_nfs4 &&
-        memmem(rest, strcspn(rest, "\n"), server_locks, strlen(server_locks)))
-        return NULL;
-    return found;
-}
-
-const char *directory_find_unsupported_mount(const char *mountinfo, const char *path,
-                                             enum directory_use use, char *ret_mount, size_t size) {
-    const char *found = NULL;
-    size_t longest = 0;
-    for (const char *line = mountinfo; *line;) {
-        const char *end = strchrnul(line, '\n');
-        const char *dash = memmem(line, (size_t)(end - line), " - ", 3);
-        char mount[PATH_MAX];
-        if (dash && sscanf(line, "%*d %*d %*s %*s %4095s", mount) == 1) {
-            unescape(mount);
-            if (is_under(path, mount) && strlen(mount) >= longest) {
-                longest = strlen(mount);
-                found = unsupported_type(dash + 3, use);
-                if (found) snprintf(ret_mount, size, "%s", mount);
-            }
-        }
-        line = *end ? end + 1 : end;
-    }
-    return found;
-}
-
-/* Returns the contents of a file as a string that the caller frees, or NULL on failure. */
-static char *read_text_file(const char *path) {
-    int fd = open(path, O_RDONLY | O_CLOEXEC);
-    if (fd < 0) return NULL;
-
-    size_t used = 0;
-    size_t capacity = 16384;
-    char *text = malloc(capacity);
-
-    for (ssize_t n = 1; text && n > 0; used += (size_t)n) {
-        if (capacity - used < 4096) {
-            char *grown = realloc(text, capacity *= 2);
-            if (!grown) break;
-            text = grown;
-        }
-        n = read(fd, text + used, capacity - used - 1);
-        if (n <= 0) break;
-    }
-
-    close(fd);
-    if (text) text[used] = 0;
-    return text;
-}
-
-static int refuse_mount(const char *path, const char *type, const char *mount, pawl_error *error) {
+    /* gVisor shows the container's own disk as 9p, and keeps its locks inside the sandbox. */
+    bool is_9p = strcmp(mount->type, "9p") == 0;
     return error_set(
         error, PAWL_EUNSAFE, path,
         "cannot use %s: it is on a %s mount%s%s, where a lock may hang or fail to exclude other "
-        "machines; use a local file system or a server (redis://, postgresql://, etcd://)",
-        path, type, *mount ? " at " : "", mount);
+        "machines; use a local file system%s or a server (redis://, postgresql://, etcd://)",
+        path, mount->type, *mount->point ? " at " : "", mount->point,
+        is_9p ? " (under gVisor, a tmpfs such as /dev/shm)" : "");
 }
 
 int directory_check_mount(const char *path, enum directory_use use, pawl_error *error) {
-    char mount[PATH_MAX] = "";
-    char *table = read_text_file("/proc/self/mountinfo");
-    /* Without /proc, directory_check_filesystem detects the type after the path is opened. */
-    if (!table) return PAWL_OK;
-    const char *type = directory_find_unsupported_mount(table, path, use, mount, sizeof mount);
-    free(table);
-    return type ? refuse_mount(path, type, mount, error) : PAWL_OK;
+    struct mount_info mount;
+    /* Without a mount table, directory_check_filesystem detects the type of the open file. */
+    return mount_find(path, &mount) ? check_mount(&mount, path, use, error) : PAWL_OK;
 }
 
 int directory_check_filesystem(int fd, const char *path, enum directory_use use,
                                pawl_error *error) {
-    struct statfs fs;
-    if (fstatfs(fd, &fs) != 0) return directory_errno(NULL, path, "inspect", error);
-
-    /* Only the mount table shows the version and the options of NFS. */
-    char resolved[PATH_MAX];
-    if (use == USE_GUARD && fs.f_type == NFS_SUPER_MAGIC && realpath(path, resolved))
-        return directory_check_mount(resolved, use, error);
-
-    for (size_t i = 0; i < N_UNSUPPORTED; i++)
-        if ((uint32_t)fs.f_type == unsupported[i].magic)
-            return refuse_mount(path, unsupported[i].type, "", error);
-    return PAWL_OK;
+    struct mount_info mount;
+    if (!mount_inspect(fd, path, &mount)) return directory_errno(NULL, path, "inspect", error);
+    return check_mount(&mount, path, use, error);
 }
 
 /* --- Opening the directory --- */
@@ -358,17 +206,7 @@ static int initialize(struct file_directory *dir, bool create, pawl_error *error
                          "cannot use %s: it belongs to user %d, but pawl runs as user %d",
                          dir->path, (int)status.st_uid, (int)geteuid());
 
-    char *boot_id = read_text_file("/proc/sys/kernel/random/boot_id");
-    if (!boot_id || strlen(boot_id) < BOOT_ID_LENGTH) {
-        free(boot_id);
-        return error_set(error, PAWL_EUNSAFE, "/proc/sys/kernel/random/boot_id",
-                         "cannot read /proc/sys/kernel/random/boot_id; mount /proc, and in a "
-                         "systemd unit remove ProcSubset=pid");
-    }
-
-    memcpy(dir->boot_id, boot_id, BOOT_ID_LENGTH);
-    free(boot_id);
-    return PAWL_OK;
+    return fs_boot_id(dir->boot_id, error);
 }
 
 int directory_open(const char *path, bool create, struct file_directory **ret, pawl_error *error) {
@@ -452,29 +290,49 @@ int directory_open_error(const struct file_directory *dir, const char *file, con
     return directory_errno(dir, file, action, error);
 }
 
-bool directory_stat_inode(const char *path, dev_t *ret_dev, ino_t *ret_ino, int64_t *ret_size) {
-    struct statx status;
-    if (statx(AT_FDCWD, path, AT_SYMLINK_NOFOLLOW, STATX_INO | STATX_SIZE, &status) != 0)
-        return false;
-    *ret_dev = makedev(status.stx_dev_major, status.stx_dev_minor);
-    *ret_ino = status.stx_ino;
-    *ret_size = (int64_t)status.stx_size;
-    return true;
-}
-
 bool fd_is_linked(int fd) {
-    struct statx status;
-    return statx(fd, "", AT_EMPTY_PATH, STATX_NLINK, &status) == 0 && status.stx_nlink > 0;
+    struct fs_inode inode;
+    return fs_inode(fd, "", &inode) && inode.is_linked;
 }
 
-int directory_check_file(const struct file_directory *dir, const char *file, const char *what,
-                         const struct stat *status, pawl_error *error) {
+/* Returns whether the file still has the temporary name under which it was created. Its creator may
+ * have been killed, so the name is removed if that is permitted. */
+static bool remove_temporary_link(const struct file_directory *dir, const struct stat *file) {
+    DIR *listing = opendir(dir->path);
+    if (!listing) return false;
+
+    bool found = false;
+    for (const struct dirent *entry; !found && (entry = readdir(listing));) {
+        struct stat other;
+        found = strncmp(entry->d_name, TEMPORARY_PREFIX, strlen(TEMPORARY_PREFIX)) == 0 &&
+                fstatat(dir->fd, entry->d_name, &other, AT_SYMLINK_NOFOLLOW) == 0 &&
+                other.st_dev == file->st_dev && other.st_ino == file->st_ino;
+        if (found) unlinkat(dir->fd, entry->d_name, 0);
+    }
+    closedir(listing);
+    return found;
+}
+
+int directory_check_file(const struct file_directory *dir, int fd, const char *file,
+                         const char *what, struct stat *ret_status, pawl_error *error) {
+    struct stat status;
+    if (fstat(fd, &status) != 0) return directory_errno(dir, file, "inspect", error);
+
+    /* If the search finds nothing, the creator may just have removed the temporary name. */
+    if (status.st_nlink == 2 && remove_temporary_link(dir, &status))
+        status.st_nlink = 1;
+    else if (status.st_nlink == 2 && fstat(fd, &status) != 0)
+        return directory_errno(dir, file, "inspect", error);
+
     /* These files are written in place, so a hard link is unsafe in any directory. */
-    if (S_ISREG(status->st_mode) && status->st_nlink > 1)
+    if (S_ISREG(status.st_mode) && status.st_nlink > 1)
         return error_set(error, PAWL_EUNSAFE, file,
                          "cannot use the %s %s/%s: it has more than one link", what, dir->path,
                          file);
-    return fs_check_file(what, dir->path, file, &dir->status, status, error);
+
+    int code = fs_check_file(what, dir->path, file, &dir->status, &status, error);
+    if (code == PAWL_OK) *ret_status = status;
+    return code;
 }
 
 static int write_new_file(const struct file_directory *dir, int fd, const void *content,
@@ -486,23 +344,23 @@ static int write_new_file(const struct file_directory *dir, int fd, const void *
     ssize_t n = pwrite(fd, content, size, 0);
     if (n >= 0 && (size_t)n < size) errno = ENOSPC;
     if (n < 0 || (size_t)n < size) return -1;
-    return sync ? fsync(fd) : 0;
+    return sync ? fs_sync(fd) : 0;
 }
 
 int directory_create_file(struct file_directory *dir, const char *file, const void *content,
                           size_t size, mode_t extra_mode, bool sync, pawl_error *error) {
-    char temporary[32] = ".pawl.new";
+    char temporary[32] = TEMPORARY_PREFIX;
     fs_append_random(temporary, sizeof temporary);
     int fd = directory_openat(dir, temporary, O_CREAT | O_EXCL);
     if (fd < 0) return directory_errno(dir, file, "create", error);
 
     int result = write_new_file(dir, fd, content, size, extra_mode, sync);
-    if (result == 0) result = renameat2(dir->fd, temporary, dir->fd, file, RENAME_NOREPLACE);
+    if (result == 0) result = linkat(dir->fd, temporary, dir->fd, file, 0);
     int code = PAWL_OK;
-    if (result != 0) {
-        if (errno != EEXIST) code = directory_errno(dir, file, "create", error);
-        unlinkat(dir->fd, temporary, 0);
-    } else if (sync && fsync(dir->fd) != 0)
+    if (result != 0 && errno != EEXIST) code = directory_errno(dir, file, "create", error);
+
+    unlinkat(dir->fd, temporary, 0);
+    if (code == PAWL_OK && sync && fs_sync(dir->fd) != 0)
         code = directory_errno(dir, file, "sync the directory of", error);
     close(fd);
     return code;

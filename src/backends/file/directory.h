@@ -5,8 +5,9 @@
  * directory's descriptor, without following symbolic links. Their type, owner and link count are
  * checked on the open descriptor, where they cannot be swapped after the check.
  *
- * A file is created under a temporary name and then renamed without replacing anything. No process
- * sees it without its content, and two that create it at once end up with the same inode. */
+ * A file is created under a temporary name and then linked to its own, which replaces nothing. No
+ * process sees it without its content, and two that create it at once end up with the same inode.
+ * The temporary name is removed afterwards, so it does not count as a second link. */
 #ifndef PAWL_BACKENDS_FILE_DIRECTORY_H
 #define PAWL_BACKENDS_FILE_DIRECTORY_H
 #include "backends/file/name.h"
@@ -18,7 +19,6 @@
 
 enum {
     COUNTER_SIZE = 224,
-    BOOT_ID_LENGTH = 36,
     MAX_REOPENS = 100, /* limits retries while another process keeps replacing a file */
 };
 
@@ -39,7 +39,7 @@ struct counter {
     int fd; /* -1 if not open */
     dev_t dev;
     ino_t ino;
-    uint64_t birth_ns; /* 0 if the file system records no creation time */
+    uint64_t birth_ns; /* 0 if the creation time is unknown */
     int64_t path_checked_ns;
 
     /* The last text written, or "", and its parsed form. An unchanged file is not parsed again. */
@@ -57,9 +57,6 @@ struct file_directory {
     char counter_file[24 + FS_RANDOM_SUFFIX_SIZE];
     struct counter counter;
 };
-
-/* Gets the directory of the URL `file:`. The home directory comes from passwd, not from $HOME. */
-int directory_default(char *ret, size_t size, pawl_error *error);
 
 /* Opens an absolute path. With `create`, creates missing directories with mode 0700 and requires
  * that the current user owns the last one. */
@@ -82,18 +79,14 @@ int directory_openat(const struct file_directory *dir, const char *file, int fla
 int directory_open_error(const struct file_directory *dir, const char *file, const char *what,
                          pawl_error *error);
 
-/* Gets the device, inode and size of a path, without following a symbolic link.
- * Timestamps are not requested, because on kernels with fine-grained timestamps that slows down
- * the next write. */
-bool directory_stat_inode(const char *path, dev_t *ret_dev, ino_t *ret_ino, int64_t *ret_size);
-
 /* Returns false if the open file has been deleted. This costs half as much as a path lookup, but
  * does not detect a rename. */
 bool fd_is_linked(int fd);
 
-/* Returns PAWL_EUNSAFE unless the file is a regular file with one link and a trusted owner. */
-int directory_check_file(const struct file_directory *dir, const char *file, const char *what,
-                         const struct stat *status, pawl_error *error);
+/* Gets the status of the open `file`. Returns PAWL_EUNSAFE unless it is a regular file with one
+ * link and a trusted owner. */
+int directory_check_file(const struct file_directory *dir, int fd, const char *file,
+                         const char *what, struct stat *ret_status, pawl_error *error);
 
 /* Creates `file` atomically. If it already exists, leaves it unchanged and returns PAWL_OK. With
  * `sync`, flushes the file and the directory to disk. `extra_mode` is added to its mode. */
@@ -114,9 +107,4 @@ enum directory_use { USE_LOCKS, USE_GUARD };
  * link. */
 int directory_check_mount(const char *path, enum directory_use use, pawl_error *error);
 int directory_check_filesystem(int fd, const char *path, enum directory_use use, pawl_error *error);
-
-/* Finds `path` in the text of /proc/self/mountinfo. If its file system is unsupported, returns
- * the type and stores the mount point in `ret_mount`. Otherwise returns NULL. */
-const char *directory_find_unsupported_mount(const char *mountinfo, const char *path,
-                                             enum directory_use use, char *ret_mount, size_t size);
 #endif

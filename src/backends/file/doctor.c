@@ -1,10 +1,9 @@
 /* Network and FUSE file systems need no check here, because directory_open refuses them. */
 #include "backends/file/doctor.h"
+#include "os/mount.h"
 #include "pawl.h"
-#include <linux/magic.h>
 #include <stdio.h>
 #include <string.h>
-#include <sys/vfs.h>
 #include <unistd.h>
 
 struct doctor_context {
@@ -23,43 +22,28 @@ static void report_finding(const struct doctor_context *context, const char *id,
 }
 
 static void check_file_system(const struct doctor_context *context) {
-    static const struct {
-        uint32_t magic;
-        const char *name;
-        int level;
-        const char *reason;
-        const char *fix;
-    } types[] = {
-        {TMPFS_MAGIC, "tmpfs", PAWL_CHECK_WARNING,
-         "a reboot erases the token counter, so token order then depends on the clock",
-         "use a directory on disk, such as /var/lib/pawl"},
-        {RAMFS_MAGIC, "ramfs", PAWL_CHECK_WARNING,
-         "a reboot erases the token counter, so token order then depends on the clock",
-         "use a directory on disk, such as /var/lib/pawl"},
-        {OVERLAYFS_SUPER_MAGIC, "overlay", PAWL_CHECK_WARNING,
-         "locks in a container's layer are invisible outside it and are deleted with it",
-         "use a volume or bind mount that all clients share"},
-        {EXT4_SUPER_MAGIC, "ext4", PAWL_CHECK_OK, "", ""},
-        {XFS_SUPER_MAGIC, "xfs", PAWL_CHECK_OK, "", ""},
-        {BTRFS_SUPER_MAGIC, "btrfs", PAWL_CHECK_OK, "", ""},
-        {F2FS_SUPER_MAGIC, "f2fs", PAWL_CHECK_OK, "", ""},
-        {0x2FC12FC1, "zfs", PAWL_CHECK_OK, "", ""},
-        {0xCA451A4E, "bcachefs", PAWL_CHECK_OK, "", ""},
-    };
-    struct statfs fs;
-    char observed[64];
-    if (fstatfs(context->dir->fd, &fs) != 0) return;
+    struct mount_info mount;
+    if (!mount_inspect(context->dir->fd, context->dir->path, &mount)) return;
 
-    for (size_t i = 0; i < sizeof types / sizeof *types; i++)
-        if ((uint32_t)fs.f_type == types[i].magic) {
-            report_finding(context, "F01", types[i].level, "file system", types[i].name,
-                           types[i].reason, types[i].fix);
-            return;
-        }
-    snprintf(observed, sizeof observed, "unknown type 0x%x", (unsigned)fs.f_type);
-    report_finding(context, "F05", PAWL_CHECK_WARNING, "file system", observed,
-                   "pawl does not know whether flock(2) excludes all users of this file system",
-                   "use a directory on ext4, XFS, Btrfs or ZFS, or a lock server");
+    if (mount.kind == MOUNT_DISK) {
+        report_finding(context, "F01", PAWL_CHECK_OK, "file system", mount.type, "", "");
+    } else if (mount.kind == MOUNT_MEMORY) {
+        report_finding(
+            context, "F01", PAWL_CHECK_WARNING, "file system", mount.type,
+            "a reboot erases the token counter, so token order then depends on the clock",
+            "use a directory on disk, such as /var/lib/pawl");
+    } else if (mount.kind == MOUNT_LAYER) {
+        report_finding(
+            context, "F01", PAWL_CHECK_WARNING, "file system", mount.type,
+            "locks in a container's layer are invisible outside it and are deleted with it",
+            "use a volume or bind mount that all clients share");
+    } else {
+        char observed[64];
+        snprintf(observed, sizeof observed, "unknown type %s", mount.type);
+        report_finding(context, "F05", PAWL_CHECK_WARNING, "file system", observed,
+                       "pawl does not know whether flock(2) excludes all users of this file system",
+                       "use a directory on ext4, XFS, Btrfs, ZFS or APFS, or a lock server");
+    }
 }
 
 static void check_permissions(const struct doctor_context *context) {
@@ -91,8 +75,7 @@ static void check_location(const struct doctor_context *context) {
     static const char *const temporary[] = {"/tmp", "/var/tmp", "/dev/shm"};
     const char *path = context->dir->path;
     for (size_t i = 0; i < sizeof temporary / sizeof *temporary; i++) {
-        size_t n = strlen(temporary[i]);
-        if (strncmp(path, temporary[i], n) != 0 || (path[n] && path[n] != '/')) continue;
+        if (!mount_contains(temporary[i], path)) continue;
         report_finding(context, "F04", PAWL_CHECK_WARNING, "location", path,
                        "services with PrivateTmp= see a different directory, and cleanup jobs may "
                        "delete lock files",

@@ -4,10 +4,9 @@
  *   NAME.lock       an empty file that is locked during an update; pawl never removes it
  *   .pawl.new.NAME  the next record before the rename
  *
- * NAME is the resource name. Bytes other than [A-Za-z0-9._-], and a leading dot, are written as
- * %XX, so a name cannot escape the directory. The record of a period is stored among lock files,
- * so its NAME gets a leading dot, which no lock name has. A commit flushes the file before the
- * rename and the directory after it. */
+ * NAME is the resource name, escaped like a lock name (name.h). The record of a period is stored
+ * among lock files, so its NAME gets a leading dot, which no lock name has. A commit flushes the
+ * file before the rename and the directory after it. */
 #include "backends/file/directory.h"
 #include "backends/file/wait_queue.h"
 #include "base/sha256.h"
@@ -100,7 +99,7 @@ static int create_directory(struct guard_store *store, pawl_error *error) {
         return system_error(store, error, "open the parent of", "");
     if (created && !fs_share_with_group(fd, &parent_status))
         return system_error(store, error, "set the mode of", "");
-    return fsync(parent) < 0 ? system_error(store, error, "flush the parent of", "") : PAWL_OK;
+    return fs_sync(parent) < 0 ? system_error(store, error, "flush the parent of", "") : PAWL_OK;
 }
 
 /* Opens and checks the directory. If it is missing, creates it or returns PAWL_GNORECORD. */
@@ -131,11 +130,8 @@ static int open_directory(struct guard_store *store, bool create, pawl_error *er
 /* Computes the resource's unique file name, without a suffix. */
 static void encode_name(const char *resource, char ret[MAX_STEM_LENGTH + 1]) {
     size_t length = strlen(resource);
-    char escaped[3 * GUARD_NAME_MAX + 1] = "";
-    size_t leading_dot = *resource == '.' ? 1 : 0;
-    if (leading_dot) strcpy(escaped, "%2E");
-    if (guard_is_period_record(resource)) strcpy(escaped, ".");
-    url_escape(escaped, sizeof escaped, resource + leading_dot, length - leading_dot, "._-");
+    char escaped[3 * GUARD_NAME_MAX + 2] = ".";
+    name_escape(resource, length, guard_is_period_record(resource) ? escaped + 1 : escaped);
     if (strlen(escaped) <= MAX_STEM_LENGTH) {
         strcpy(ret, escaped);
         return;
@@ -242,7 +238,7 @@ static int replace_file(struct guard_store *store, const char *name,
     }
     if (fd < 0) return system_error(store, error, "create", temporary);
 
-    if (!write_content(store, fd, content) || fsync(fd) < 0)
+    if (!write_content(store, fd, content) || fs_sync(fd) < 0)
         code = system_error(store, error, "write", temporary);
     if (!code) code = check_still_locked(store, error);
     if (!code && renameat(store->dir_fd, temporary, store->dir_fd, name) < 0)
@@ -252,7 +248,8 @@ static int replace_file(struct guard_store *store, const char *name,
         return code;
     }
 
-    if (fsync(store->dir_fd) < 0) return system_error(store, error, "flush the directory of", name);
+    if (fs_sync(store->dir_fd) < 0)
+        return system_error(store, error, "flush the directory of", name);
     return check_still_locked(store, error);
 }
 

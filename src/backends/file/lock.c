@@ -15,7 +15,7 @@
 enum {
     PATH_CHECK_INTERVAL_MS = 2000, /* how often a waiter checks whether its file was replaced */
     REMOVAL_WAIT_MS = 1,
-    POLL_INTERVAL_MS = 10, /* used when there is no waiter thread */
+    POLL_INTERVAL_MS = 10, /* for a request that does not queue */
 };
 
 struct file_grant {
@@ -52,7 +52,7 @@ int file_open_directory(struct backend_conn *conn, const char *name, pawl_error 
 
     char path[PATH_MAX];
     pawl_error failure = PAWL_ERROR_INIT;
-    int code = directory_default(path, sizeof path, &failure);
+    int code = fs_default_lock_directory(path, &failure);
     if (code == PAWL_OK) code = directory_open(path, true, &conn->dir, &failure);
     if (code == PAWL_OK || (code != PAWL_EINTERNAL && file_is_path_lock(conn, name)))
         return PAWL_OK;
@@ -168,7 +168,7 @@ static enum op_result handle_busy(const struct backend_conn *conn, struct call *
     struct lock_request *request = call->request;
     pawl_error *error = &call->error;
     struct file_waiter *waiter = request->priv;
-    bool queue = waiter || (call->queue && waiter_is_supported());
+    bool queue = waiter || call->queue;
     struct lock_busy_info busy = {.retry_after_ms =
                                       queue ? PATH_CHECK_INTERVAL_MS : POLL_INTERVAL_MS,
                                   .wake_fd = -1,
@@ -325,7 +325,7 @@ static int file_identify(struct backend *backend, const char *name, struct lock_
     int code = path_open(NULL, name, &file, error);
     if (code) return code;
 
-    *ret = (struct lock_identity){.has_key = true, .key = {file.ino, file.dev}};
+    *ret = (struct lock_identity){.has_key = true, .key = {file.ino, (uint64_t)file.dev}};
     lockfile_close(&file);
     return PAWL_OK;
 }

@@ -5,15 +5,18 @@
 #include "base/token.h"
 #include "base/url.h"
 #include "os/clock.h"
+#include "os/thread.h"
 #include <assert.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
 #include <limits.h>
+#include <poll.h>
 #include <pthread.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <strings.h>
 #include <sys/file.h>
 #include <unistd.h>
 
@@ -26,6 +29,8 @@ enum {
     SLOT_SIZE = 512,
     MAX_SLOTS = 257,
     MAX_SLOT_PROBES = 8,
+    MAX_ARRIVAL_PROBES = 64,
+    MAX_POLL_MS = 8,
     TIME_DIGITS = 13,
     ARRIVAL_DIGITS = 19,
 };
@@ -38,7 +43,7 @@ enum {
 #define HOLDERS_START QUEUE_END
 #define REMOVAL_BYTE (QUEUE_START - 1)
 
-/* Marks a file that pawl created. Linux ignores the sticky bit of a regular file. */
+/* Marks a file that pawl created. The system ignores the sticky bit of a regular file. */
 #define REMOVABLE_MODE S_ISVTX
 
 static int byte_lock(int fd, int command, short type, int64_t offset, int64_t length) {
@@ -46,10 +51,29 @@ static int byte_lock(int fd, int command, short type, int64_t offset, int64_t le
     return fcntl(fd, command, &lock);
 }
 
-static bool is_range_locked(int fd, int64_t offset, int64_t length) {
+/* Returns the offset of a byte in the range that another client has locked, 0 if there is none, or
+ * -1 with errno set. Another program's lock on the whole file does not count. */
+static int64_t find_locked_byte(int fd, int64_t offset, int64_t length) {
     struct flock lock = {
         .l_type = F_WRLCK, .l_whence = SEEK_SET, .l_start = offset, .l_len = length};
-    return fcntl(fd, F_OFD_GETLK, &lock) == 0 && lock.l_type != F_UNLCK;
+    if (fcntl(fd, F_OFD_GETLK, &lock) != 0) return -1;
+    return lock.l_type != F_UNLCK && lock.l_start >= REMOVAL_BYTE ? lock.l_start : 0;
+}
+
+static bool is_range_locked(int fd, int64_t offset, int64_t length) {
+    return find_locked_byte(fd, offset, length) > 0;
+}
+
+/* Sets the lock itself to F_WRLCK, F_RDLCK or F_UNLCK, without blocking. Returns 0 on success, 1 if
+ * it is busy, or -1 with errno set. The file of a path lock has no queue that flock could cover. */
+static int set_lock(int fd, bool by_path, short type) {
+    int operation = LOCK_UN;
+    if (type == F_WRLCK) operation = LOCK_EX | LOCK_NB;
+    if (type == F_RDLCK) operation = LOCK_SH | LOCK_NB;
+
+    bool first_byte = fs_traits.flock_covers_ranges && !by_path;
+    if ((first_byte ? byte_lock(fd, F_OFD_SETLK, type, 0, 1) : flock(fd, operation)) == 0) return 0;
+    return errno == EWOULDBLOCK ? 1 : -1;
 }
 
 /* --- Removal --- */
@@ -63,7 +87,7 @@ static bool is_removable(const struct file_directory *dir, const struct stat *st
 
 bool lockfile_remove_if_unused(const struct file_directory *dir, const char *file) {
     struct stat opened, at_path;
-    if (*file == '.') return false; /* another client may be about to rename its new file */
+    if (*file == '.') return false; /* another client may be about to link its new file */
     if (fstatat(dir->fd, file, &at_path, AT_SYMLINK_NOFOLLOW) != 0) return false;
     if (!is_removable(dir, &at_path)) return false;
 
@@ -73,7 +97,7 @@ bool lockfile_remove_if_unused(const struct file_directory *dir, const char *fil
     /* The companion of a path lock has no flock, so only its byte locks show that it is in use. */
     bool locked = lockfile_has_header(fd) && !is_range_locked(fd, QUEUE_START, 0) &&
                   byte_lock(fd, F_OFD_SETLK, F_WRLCK, REMOVAL_BYTE, 1) == 0 &&
-                  flock(fd, LOCK_EX | LOCK_NB) == 0;
+                  set_lock(fd, false, F_WRLCK) == 0;
 
     /* Another sweep may have removed the file, and the path may now be another client's lock. */
     bool removed = locked && fstat(fd, &opened) == 0 &&
@@ -82,19 +106,14 @@ bool lockfile_remove_if_unused(const struct file_directory *dir, const char *fil
                    unlinkat(dir->fd, file, 0) == 0;
 
     /* Unlock explicitly, because a concurrent fork may have duplicated the descriptor. */
-    flock(fd, LOCK_UN);
+    set_lock(fd, false, F_UNLCK);
     byte_lock(fd, F_OFD_SETLK, F_UNLCK, REMOVAL_BYTE, 1);
     close(fd);
     return removed;
 }
 
 bool lockfile_is_being_removed(const struct lockfile *file) {
-    struct flock lock = {
-        .l_type = F_WRLCK, .l_whence = SEEK_SET, .l_start = REMOVAL_BYTE, .l_len = 1};
-    if (file->by_path || fcntl(file->fd, F_OFD_GETLK, &lock) != 0) return false;
-
-    /* Another program's lock on the whole file also covers that byte. */
-    return lock.l_type != F_UNLCK && lock.l_start == REMOVAL_BYTE;
+    return !file->by_path && is_range_locked(file->fd, REMOVAL_BYTE, 1);
 }
 
 /* --- Opening and validation --- */
@@ -149,10 +168,7 @@ static bool was_truncated(int fd) {
 
 static int validate(const struct file_directory *dir, struct lockfile *file, pawl_error *error) {
     struct stat status;
-    if (fstat(file->fd, &status) != 0)
-        return directory_errno(dir, file->file, "inspect the lock file", error);
-
-    int code = directory_check_file(dir, file->file, "lock file", &status, error);
+    int code = directory_check_file(dir, file->fd, file->file, "lock file", &status, error);
     if (code) return code;
 
     file->dev = status.st_dev;
@@ -172,10 +188,14 @@ int lockfile_check_name(const struct file_directory *dir, const char *name, pawl
 
     /* These names are outside the directory, or match files that pawl creates itself. */
     if (fs_is_path(name) || strcmp(name, ".") == 0 || strcmp(name, "..") == 0) return PAWL_OK;
-    if (strncmp(name, ".pawl.", 6) == 0 || name_is_short(name) || name_decode(name, decoded))
+    if (strncasecmp(name, ".pawl.", 6) == 0 || name_is_short(name) || name_decode(name, decoded))
         return PAWL_OK;
 
     if (fstatat(dir->fd, name, &status, AT_SYMLINK_NOFOLLOW) != 0) return PAWL_OK;
+
+    /* Where case is ignored, "Job" finds the file that pawl created for "job". */
+    if (S_ISREG(status.st_mode) && (status.st_mode & REMOVABLE_MODE)) return PAWL_OK;
+
     return error_set(error, PAWL_EUNSAFE, dir->path,
                      "%s/%s exists, but pawl encodes this name and would lock a different file. "
                      "To lock the existing file, write -u file: %s/%s",
@@ -219,11 +239,11 @@ int lockfile_open(struct file_directory *dir, const char *name, size_t length, s
 }
 
 void lockfile_unlock(struct lockfile *file) {
-    /* Release the flock first, so that it is free when the next waiter wakes. */
-    flock(file->lock_fd, LOCK_UN);
+    /* Release the lock first, so that it is free when the next waiter wakes. */
+    set_lock(file->lock_fd, file->by_path, F_UNLCK);
     byte_lock(file->fd, F_OFD_SETLK, F_UNLCK, 0, 0);
     file->slot = 0;
-    file->arrival = 0;
+    file->arrival = file->predecessor = 0;
 }
 
 void lockfile_close(struct lockfile *file) {
@@ -259,13 +279,14 @@ bool lockfile_is_intact(const struct lockfile *file) {
 }
 
 bool lockfile_is_current(struct lockfile *file) {
-    dev_t dev;
-    ino_t ino;
     if (file->by_path) return lockfile_is_intact(file);
 
     char buffer[PATH_MAX];
-    return directory_stat_inode(lockfile_path(file, buffer), &dev, &ino, &file->size) &&
-           dev == file->dev && ino == file->ino;
+    struct fs_inode found;
+    if (!fs_inode(AT_FDCWD, lockfile_path(file, buffer), &found)) return false;
+
+    file->size = found.size;
+    return found.dev == file->dev && found.ino == file->ino;
 }
 
 int lockfile_recheck(const struct file_directory *dir, struct lockfile *file, pawl_error *error) {
@@ -278,19 +299,14 @@ int lockfile_recheck(const struct file_directory *dir, struct lockfile *file, pa
 /* --- Locking and queueing --- */
 
 int lockfile_try_lock(struct lockfile *file, bool shared) {
-    struct flock queue = {.l_type = F_WRLCK,
-                          .l_whence = SEEK_SET,
-                          .l_start = QUEUE_START,
-                          .l_len = QUEUE_END - QUEUE_START};
-
     /* A file without ring slots has never had a waiter, so the queue check can be skipped. */
     bool skip_queue = file->has_header && file->size <= HEADER_SIZE + SLOT_SIZE;
     if (file->by_path) skip_queue = file->fd < 0;
-    if (!skip_queue && fcntl(file->fd, F_OFD_GETLK, &queue) != 0) return -1;
-    if (!skip_queue && queue.l_type != F_UNLCK) return 1;
+    int64_t waiter =
+        skip_queue ? 0 : find_locked_byte(file->fd, QUEUE_START, QUEUE_END - QUEUE_START);
+    if (waiter != 0) return waiter > 0 ? 1 : -1;
 
-    if (flock(file->lock_fd, (shared ? LOCK_SH : LOCK_EX) | LOCK_NB) == 0) return 0;
-    return errno == EWOULDBLOCK ? 1 : -1;
+    return set_lock(file->lock_fd, file->by_path, shared ? F_RDLCK : F_WRLCK);
 }
 
 static int next_slot(int fd, int last);
@@ -323,8 +339,10 @@ int lockfile_join_queue(struct lockfile *file) {
     int64_t arrival = clock_now_ns();
 
     /* If another waiter arrived in the same nanosecond, use the next byte. */
-    while (byte_lock(file->fd, F_OFD_SETLK, F_WRLCK, QUEUE_BYTE(arrival), 1) != 0) {
+    for (int tries = 1; byte_lock(file->fd, F_OFD_SETLK, F_WRLCK, QUEUE_BYTE(arrival), 1) != 0;
+         tries++) {
         if (errno != EAGAIN && errno != EACCES) return errno;
+        if (tries == MAX_ARRIVAL_PROBES) return 0; /* another program has locked all bytes */
         arrival++;
     }
 
@@ -355,20 +373,22 @@ static int await_byte(int fd, int64_t offset) {
     return byte_lock(fd, F_OFD_SETLK, F_UNLCK, offset, 1) == 0 ? 0 : errno;
 }
 
-int lockfile_wait_for_turn(struct lockfile *file) {
-    if (file->fd < 0) return 0;
+/* Returns the byte of an earlier waiter, 0 if it is this file's turn, or -1 with errno set. */
+static int64_t find_earlier_waiter(const struct lockfile *file) {
+    return file->arrival ? find_locked_byte(file->fd, QUEUE_START, file->arrival) : 0;
+}
+
+static int await_turn(const struct lockfile *file) {
     int errnum = file->predecessor ? await_byte(file->fd, QUEUE_BYTE(file->predecessor)) : 0;
     while (errnum == 0) {
-        struct flock earlier = {.l_type = F_WRLCK, .l_whence = SEEK_SET, .l_start = QUEUE_START};
-        earlier.l_len = QUEUE_BYTE(file->arrival) - QUEUE_START;
-        if (fcntl(file->fd, F_OFD_GETLK, &earlier) != 0) return errno;
-        if (earlier.l_type == F_UNLCK) return 0;
-        errnum = await_byte(file->fd, earlier.l_start);
+        int64_t earlier = find_earlier_waiter(file);
+        if (earlier <= 0) return earlier == 0 ? 0 : errno;
+        errnum = await_byte(file->fd, earlier);
     }
     return errnum;
 }
 
-int lockfile_wait_for_lock(struct lockfile *file, bool shared) {
+static int await_flock(const struct lockfile *file, bool shared) {
     int result;
     int old_type;
 
@@ -380,6 +400,26 @@ int lockfile_wait_for_lock(struct lockfile *file, bool shared) {
         pthread_setcanceltype(PTHREAD_CANCEL_DEFERRED, &old_type);
     } while (result != 0 && errno == EINTR);
     return result == 0 ? 0 : errno;
+}
+
+bool lockfile_can_block(void) {
+    return !fs_traits.flock_covers_ranges && thread_can_cancel();
+}
+
+int lockfile_block(struct lockfile *file, bool shared) {
+    int errnum = await_turn(file);
+    return errnum ? errnum : await_flock(file, shared);
+}
+
+int lockfile_poll(struct lockfile *file, bool shared, int stop_fd) {
+    for (int64_t delay_ms = 1;; delay_ms = min_i64(2 * delay_ms, MAX_POLL_MS)) {
+        int64_t busy = find_earlier_waiter(file);
+        if (busy == 0) busy = set_lock(file->lock_fd, file->by_path, shared ? F_RDLCK : F_WRLCK);
+        if (busy <= 0) return busy == 0 ? 0 : errno;
+
+        int stopped = clock_wait_fd(stop_fd, POLLIN, clock_after_ms(clock_now_ns(), delay_ms), -1);
+        if (stopped) return stopped > 0 ? ECANCELED : errno;
+    }
 }
 
 void lockfile_leave_queue(struct lockfile *file) {
@@ -433,7 +473,7 @@ void lockfile_write_record(struct lockfile *file, const char *name, size_t lengt
     /* A waiter must not write to an empty file, because the holder may be another program that
      * uses it. */
     if (!file->has_header && !waiting) write_header(file, name, length);
-    if (!file->has_header) return;
+    if (!file->has_header || (waiting && !file->arrival)) return;
     if (slot->kind == SLOT_SHARED_HOLDER && file->slot == 0) {
         struct queue_tail tail = read_tail(file);
         tail.slot = file->slot = next_slot(file->fd, (int)tail.slot);
@@ -450,10 +490,10 @@ void lockfile_write_record(struct lockfile *file, const char *name, size_t lengt
     *cursor = '\n';
 
     /* Lock the liveness byte only after a complete write. Otherwise an old record could appear
-     * valid. */
+     * valid. It is a read lock, because on macOS a write lock would exclude a shared flock. */
     int index = slot->kind == SLOT_EXCLUSIVE_HOLDER ? 0 : file->slot;
     if (pwrite(file->fd, text, sizeof text, slot_offset(index)) == (ssize_t)sizeof text && !waiting)
-        byte_lock(file->fd, F_OFD_SETLK, F_WRLCK, liveness_byte(slot), 1);
+        byte_lock(file->fd, F_OFD_SETLK, F_RDLCK, liveness_byte(slot), 1);
 }
 
 /* Another user may have written the record, so only printable ASCII is accepted. */

@@ -23,6 +23,10 @@
  *     C arrives at 230   locks byte 230 and blocks on byte 170
  *     B dies             C wakes, finds that byte 100 is still locked, and blocks on it
  *
+ * On macOS, flock conflicts with every byte lock, so the queue would keep it from ever succeeding.
+ * There the lock is a lock on byte 0 instead. For the same reason it still excludes flock. While
+ * another program has locked all bytes, a waiter cannot join the queue and waits outside it.
+ *
  * Layout. A 2048-byte header ("pawl lock 1" and the lock name) is followed by 512-byte slots
  * with one record each. Slot 0 describes the exclusive holder. The others form a ring for shared
  * holders and waiters. A record is valid only while a corresponding byte is locked, so dead
@@ -116,13 +120,18 @@ void lockfile_close(struct lockfile *file);
  * set. */
 int lockfile_try_lock(struct lockfile *file, bool shared);
 
-/* Joins the queue without blocking. Returns 0 or an errno value. */
+/* Joins the queue without blocking, unless another program has locked its bytes. Returns 0 or an
+ * errno value. */
 int lockfile_join_queue(struct lockfile *file);
 
-/* A waiter calls these two blocking functions in order. They return 0 or an errno value. The
- * thread may be cancelled in either one, and lockfile_unlock then cleans up. */
-int lockfile_wait_for_turn(struct lockfile *file);
-int lockfile_wait_for_lock(struct lockfile *file, bool shared);
+/* Returns whether a thread in lockfile_block can be cancelled. Otherwise use lockfile_poll. */
+bool lockfile_can_block(void);
+
+/* Both functions wait for the file's turn in the queue, and then for the lock. They return 0 or an
+ * errno value. The first ends early if its thread is cancelled, and the second if `stop_fd` becomes
+ * readable. lockfile_unlock then cleans up. */
+int lockfile_block(struct lockfile *file, bool shared);
+int lockfile_poll(struct lockfile *file, bool shared, int stop_fd);
 
 void lockfile_leave_queue(struct lockfile *file);
 

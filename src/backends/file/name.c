@@ -1,7 +1,7 @@
 #include "backends/file/name.h"
 #include "base/percent.h"
 #include "base/sha256.h"
-#include "base/url.h"
+#include "os/fs.h"
 #include "os/random.h"
 #include <stdio.h>
 #include <string.h>
@@ -11,14 +11,26 @@ enum {
     DIGEST_SIZE = 32,
 };
 
+static bool is_literal(char c, bool first) {
+    if (c == '.') return !first;
+    if (c >= 'A' && c <= 'Z') return !fs_traits.may_ignore_case;
+    return (c >= 'a' && c <= 'z') || (c >= '0' && c <= '9') || c == '_' || c == '-';
+}
+
+void name_escape(const char *name, size_t length, char *ret) {
+    for (size_t i = 0; i < length; i++)
+        if (is_literal(name[i], i == 0))
+            *ret++ = name[i];
+        else
+            ret += percent_encode_byte(ret, (unsigned char)name[i]);
+    *ret = 0;
+}
+
 bool name_encode(const char *name, size_t length, char ret[NAME_FILE_SIZE]) {
     if (length == 0 || length > NAME_MAX_LOCK || memchr(name, 0, length)) return false;
 
     char encoded[3 * NAME_MAX_LOCK + 1];
-    size_t leading_dot = *name == '.' ? 1 : 0;
-    strcpy(encoded, leading_dot ? "%2E" : "");
-    if (!url_escape(encoded, sizeof encoded, name + leading_dot, length - leading_dot, "._-"))
-        return false;
+    name_escape(name, length, encoded);
     if (strlen(encoded) < NAME_FILE_SIZE) {
         strcpy(ret, encoded);
         return true;

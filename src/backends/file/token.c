@@ -4,7 +4,6 @@
 #include "backends/file/digits.h"
 #include "base/token.h"
 #include "os/clock.h"
-#include "os/linux/syscalls.h"
 #include <assert.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -14,6 +13,7 @@
 #include <stdio.h>
 #include <string.h>
 #include <sys/file.h>
+#include <time.h>
 #include <unistd.h>
 
 #define FILE_PREFIX "pawl tokens 1\nlast "
@@ -137,7 +137,6 @@ static int create_counter(struct file_directory *dir, pawl_error *error) {
 
 static int open_counter(struct file_directory *dir, pawl_error *error) {
     struct stat status;
-    struct statx birth;
     int fd;
 
     for (int tries = 0;; tries++) {
@@ -149,21 +148,14 @@ static int open_counter(struct file_directory *dir, pawl_error *error) {
         if (code) return code;
     }
 
-    int code = PAWL_OK;
-    if (fstat(fd, &status) != 0 ||
-        statx(fd, "", AT_EMPTY_PATH, STATX_INO | STATX_BTIME, &birth) != 0)
-        code = counter_error(dir, "inspect the token counter", error);
-    else
-        code = directory_check_file(dir, dir->counter_file, "token counter", &status, error);
+    int code = directory_check_file(dir, fd, dir->counter_file, "token counter", &status, error);
     if (code) {
         close(fd);
         return code;
     }
 
-    dir->counter = (struct counter){.fd = fd, .dev = status.st_dev, .ino = status.st_ino};
-    if (birth.stx_mask & STATX_BTIME)
-        dir->counter.birth_ns =
-            (uint64_t)birth.stx_btime.tv_sec * 1000000000u + birth.stx_btime.tv_nsec;
+    dir->counter = (struct counter){
+        .fd = fd, .dev = status.st_dev, .ino = status.st_ino, .birth_ns = fs_birth_ns(fd)};
     return PAWL_OK;
 }
 
@@ -199,10 +191,10 @@ static int lock_counter(struct file_directory *dir, struct deadline deadline, pa
                              "cannot lock the token counter %s/%s: timed out; use lslocks to check "
                              "whether a stopped process holds it",
                              dir->path, dir->counter_file);
-        struct pollfd cancel = {.fd = deadline.cancel_fd, .events = POLLIN};
         struct timespec delay = {.tv_nsec =
                                      tries < SHORT_SLEEP_TRIES ? SHORT_SLEEP_NS : LONG_SLEEP_NS};
-        if (ppoll(&cancel, 1, &delay, NULL) > 0)
+        nanosleep(&delay, NULL);
+        if (poll(&(struct pollfd){.fd = deadline.cancel_fd, .events = POLLIN}, 1, 0) > 0)
             return error_set(error, PAWL_ECANCELLED, dir->counter_file,
                              "cancelled while waiting for the token counter");
     }
@@ -213,17 +205,15 @@ static int lock_counter(struct file_directory *dir, struct deadline deadline, pa
  * immediately, and a rename of the file or its directory within a millisecond. */
 static bool is_current(struct file_directory *dir) {
     struct counter *counter = &dir->counter;
-    dev_t dev;
-    ino_t ino;
-    int64_t size;
+    struct fs_inode found;
     int64_t now = clock_now_ns();
     if (now - counter->path_checked_ns < NS_PER_MS) return fd_is_linked(counter->fd);
 
     char path[PATH_MAX];
     snprintf(path, sizeof path, "%s/%s", dir->path, dir->counter_file);
     counter->path_checked_ns = now;
-    return directory_stat_inode(path, &dev, &ino, &size) && ino == counter->ino &&
-           dev == counter->dev;
+    return fs_inode(AT_FDCWD, path, &found) && found.ino == counter->ino &&
+           found.dev == counter->dev;
 }
 
 /* Locks and reads the counter. On success the caller must unlock it. */
@@ -301,9 +291,11 @@ static int check_clock_is_set(const struct file_directory *dir, int64_t now_us, 
                      dir->path, dir->counter_file);
 }
 
-/* Returns false for a new counter, and for one that was copied from a backup. */
+/* Returns false for a new counter, and for one that was copied from a backup. A sandbox can hide
+ * the creation time from some of the processes, which must not reseed the counter in turns. */
 static bool is_same_file(const struct file_directory *dir, const struct counter_state *state) {
-    return state->ino == dir->counter.ino && state->birth_ns == dir->counter.birth_ns;
+    if (state->ino != dir->counter.ino) return false;
+    return !state->birth_ns || !dir->counter.birth_ns || state->birth_ns == dir->counter.birth_ns;
 }
 
 static bool is_same_boot(const struct file_directory *dir, const struct counter_state *state) {
@@ -425,6 +417,7 @@ enum op_result counter_get_or_advance(struct file_directory *dir, bool advance, 
         snprintf(ret->stored_id, sizeof ret->stored_id, "%s %" PRIu64 " %" PRIu64, state.boot_id,
                  state.ino, state.birth_ns);
     snprintf(ret->server_id, sizeof ret->server_id, "%s %" PRIu64 " %" PRIu64, dir->boot_id,
-             (uint64_t)dir->counter.ino, dir->counter.birth_ns);
+             (uint64_t)dir->counter.ino,
+             is_same_file(dir, &state) ? state.birth_ns : dir->counter.birth_ns);
     return OP_OK;
 }

@@ -10,8 +10,6 @@
 #include "backends/file/token.h"
 #include "base/token.h"
 #include "os/clock.h"
-#include "os/linux/syscalls.h"
-#include <fcntl.h>
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -21,31 +19,18 @@
 #define UNCHECKED_STEP_US 1000000 /* a busy counter makes no extra system calls */
 #define STAMP_LAG_MS 20           /* file timestamps lag by up to two timer ticks */
 
-/* Returns the creation time of a new pipe, or 0. A regular file's time might be rounded to
- * seconds. */
-static int64_t kernel_stamp_us(void) {
-    struct statx status;
-    int fds[2];
-    if (pipe2(fds, O_CLOEXEC) != 0) return 0;
-
-    bool known = statx(fds[0], "", AT_EMPTY_PATH, STATX_CTIME, &status) == 0;
-    close(fds[0]);
-    close(fds[1]);
-    return known ? status.stx_ctime.tv_sec * 1000000 + status.stx_ctime.tv_nsec / 1000 : 0;
-}
-
 int64_t counter_corrected_us(void) {
     int64_t earliest_us = clock_wall_us() - UNCHECKED_STEP_US;
-    int64_t stamp_us = kernel_stamp_us();
+    int64_t stamp_us = fs_kernel_time_us();
     int64_t latest_us = clock_wall_us() + UNCHECKED_STEP_US;
     if (stamp_us == 0 || (stamp_us >= earliest_us && stamp_us <= latest_us)) return 0;
 
     /* The result must not be below a token that another user has just been given. */
     clock_wait_fd(-1, 0, clock_after_ms(clock_now_ns(), STAMP_LAG_MS), -1);
-    return kernel_stamp_us();
+    return fs_kernel_time_us();
 }
 
-struct counter_io counter_io = {pwrite, fdatasync, clock_wall_us, clock_now_ns,
+struct counter_io counter_io = {pwrite, fs_sync_data, clock_wall_us, clock_now_ns,
                                 counter_corrected_us};
 
 /* Returns 0 if no time was recorded in this boot. */

@@ -5,36 +5,34 @@
  * Threads are reused, so that creating and ending them does not slow down a handover.
  *
  * Only a signal can interrupt flock, and a library must not install signal handlers.
- * pthread_cancel uses glibc's internal signal. */
+ * pthread_cancel uses the C library's internal signal. Where that is impossible, the thread keeps
+ * its place in the queue and polls. */
 #include "backends/file/waiter.h"
 #include "base/list.h"
 #include "os/poller.h"
 #include "os/thread.h"
 #include <assert.h>
-#include <dlfcn.h>
 #include <errno.h>
-#include <pthread.h>
-#include <semaphore.h>
-#include <stdatomic.h>
 #include <stdlib.h>
-#include <unistd.h>
 
 enum { MAX_IDLE_THREADS = 8 };
 
 struct file_waiter {
     struct lockfile file; /* lock_fd is -1 while the thread is idle */
     bool shared;
+    bool can_block;       /* otherwise the thread polls */
     int fd;               /* a wakeup; drained when the next wait begins */
     int error;            /* an errno value; valid once `finished` is set */
     atomic_bool finished; /* set before `fd` is signalled */
-    sem_t wakeup;         /* posted to start each wait, and to stop the thread */
+    bool has_work;        /* set to start each wait */
     atomic_bool quit;
+    pthread_cond_t changed; /* signalled when `has_work` or `quit` is set */
     pthread_t thread;
     struct waiter_pool *pool;
     LIST_LINK(file_waiter) link;
 };
 
-/* Protects the lists of all pools. */
+/* Protects the lists of all pools, and `has_work` and `quit` of each waiter. */
 static pthread_mutex_t pools_mutex = PTHREAD_MUTEX_INITIALIZER;
 
 void waiter_before_fork(void) {
@@ -47,14 +45,32 @@ void waiter_after_fork(void) {
 
 /* --- Threads --- */
 
-static void block_until_locked(struct file_waiter *waiter) {
+static void wait_until_locked(struct file_waiter *waiter) {
     int old_state;
-    pthread_setcancelstate(PTHREAD_CANCEL_ENABLE, &old_state);
-    waiter->error = lockfile_wait_for_turn(&waiter->file);
-    if (waiter->error == 0) waiter->error = lockfile_wait_for_lock(&waiter->file, waiter->shared);
+    if (waiter->can_block) {
+        pthread_setcancelstate(PTHREAD_CANCEL_ENABLE, &old_state);
+        waiter->error = lockfile_block(&waiter->file, waiter->shared);
+        pthread_setcancelstate(PTHREAD_CANCEL_DISABLE, &old_state);
+    } else {
+        waiter->error = lockfile_poll(&waiter->file, waiter->shared, waiter->fd);
+    }
+
     /* Admit the next reader now, without waiting for the caller to collect the result. */
     if (waiter->shared) lockfile_leave_queue(&waiter->file);
-    pthread_setcancelstate(PTHREAD_CANCEL_DISABLE, &old_state);
+}
+
+/* Returns false if the thread must end. */
+static bool await_work(struct file_waiter *waiter) {
+    pthread_mutex_lock(&pools_mutex);
+    while (!waiter->has_work && !waiter->quit)
+        pthread_cond_wait(&waiter->changed, &pools_mutex);
+    waiter->has_work = false;
+    pthread_mutex_unlock(&pools_mutex);
+
+    /* The signal for the previous wait may have come after waiter_start drained the wakeup. This
+     * can also swallow the signal of stop_thread, so `quit` is read afterwards. */
+    poller_drain(waiter->fd);
+    return !waiter->quit;
 }
 
 static void *thread_main(void *data) {
@@ -62,31 +78,18 @@ static void *thread_main(void *data) {
     int old_state;
     pthread_setcancelstate(PTHREAD_CANCEL_DISABLE, &old_state);
 
-    for (;;) {
-        while (sem_wait(&waiter->wakeup) != 0)
-            continue;
-        if (waiter->quit) return NULL;
-        block_until_locked(waiter);
+    while (await_work(waiter)) {
+        wait_until_locked(waiter);
         atomic_store(&waiter->finished, true);
         poller_signal(waiter->fd);
     }
+    return NULL;
 }
 
-static bool cancellable;
-static void load_unwinder(void) {
-#ifdef __GLIBC__
-    cancellable = dlopen("libgcc_s.so.1", RTLD_NOW | RTLD_LOCAL | RTLD_NODELETE) != NULL;
-#else
-    cancellable = true; /* musl needs no unwinder */
-#endif
-}
-
-/* glibc aborts if pthread_cancel cannot load the unwinder, for example after a chroot. Load it
- * before starting the first thread. */
-bool waiter_is_supported(void) {
-    static pthread_once_t once = PTHREAD_ONCE_INIT;
-    pthread_once(&once, load_unwinder);
-    return cancellable;
+static void free_waiter(struct file_waiter *waiter) {
+    poller_close(&waiter->fd);
+    pthread_cond_destroy(&waiter->changed);
+    free(waiter);
 }
 
 /* Returns 0 or an errno value. */
@@ -94,12 +97,12 @@ static int create_waiter(struct file_waiter **ret) {
     struct file_waiter *waiter = calloc(1, sizeof *waiter);
     if (!waiter) return ENOMEM;
 
-    sem_init(&waiter->wakeup, 0, 0);
+    pthread_cond_init(&waiter->changed, NULL);
+    waiter->can_block = lockfile_can_block();
     waiter->fd = poller_open_wakeup();
     if (waiter->fd < 0 || !thread_start_small(&waiter->thread, thread_main, waiter)) {
         int errnum = errno;
-        poller_close(&waiter->fd);
-        free(waiter);
+        free_waiter(waiter);
         return errnum;
     }
 
@@ -107,19 +110,19 @@ static int create_waiter(struct file_waiter **ret) {
     return 0;
 }
 
-static void free_waiter(struct file_waiter *waiter) {
-    poller_close(&waiter->fd);
-    sem_destroy(&waiter->wakeup);
-    free(waiter);
-}
-
 /* Stops and joins the thread. `quit` is needed even with `cancel`, because the thread may have
  * become idle, and an idle thread cannot be cancelled. */
 static void stop_thread(struct file_waiter *waiter, bool cancel) {
+    pthread_mutex_lock(&pools_mutex);
     waiter->quit = true;
-    sem_post(&waiter->wakeup);
-    if (cancel) pthread_cancel(waiter->thread);
-    pthread_join(waiter->thread, NULL);
+    pthread_mutex_unlock(&pools_mutex);
+    pthread_cond_signal(&waiter->changed);
+
+    if (cancel && waiter->can_block)
+        pthread_cancel(waiter->thread);
+    else if (cancel)
+        poller_signal(waiter->fd);
+    thread_join(waiter->thread);
 }
 
 /* --- Waiting --- */
@@ -160,8 +163,9 @@ int waiter_start(struct waiter_pool *pool, const struct lockfile *file, bool sha
     waiter->pool = pool;
     pthread_mutex_lock(&pools_mutex);
     list_prepend(&pool->active, waiter, link);
+    waiter->has_work = true;
     pthread_mutex_unlock(&pools_mutex);
-    sem_post(&waiter->wakeup);
+    pthread_cond_signal(&waiter->changed);
     *ret = waiter;
     return PAWL_OK;
 }

@@ -1,4 +1,4 @@
-/* Waiter threads. Each one blocks in the kernel for one queued lock request (see lockfile.h). */
+/* Waiter threads. Each one waits for one queued lock request (see lockfile.h). */
 #ifndef PAWL_BACKENDS_FILE_WAITER_H
 #define PAWL_BACKENDS_FILE_WAITER_H
 #include "backends/file/lockfile.h"
@@ -12,10 +12,6 @@ struct waiter_pool {
     LIST_OF(file_waiter) idle;
     int n_idle;
 };
-
-/* Returns false if libgcc_s, which thread cancellation requires, is missing. The caller must
- * then poll. */
-bool waiter_is_supported(void);
 
 /* Starts waiting for the lock. Takes ownership of *file, even on failure. */
 int waiter_start(struct waiter_pool *pool, const struct lockfile *file, bool shared,

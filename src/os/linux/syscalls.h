@@ -15,14 +15,6 @@ static inline int statx(int dir_fd, const char *path, int flags, unsigned mask, 
 }
 #endif
 
-#ifdef MISSING_RENAMEAT2
-#define RENAME_NOREPLACE (1 << 0)
-static inline int renameat2(int from_fd, const char *from, int to_fd, const char *to,
-                            unsigned flags) {
-    return (int)syscall(SYS_renameat2, from_fd, from, to_fd, to, flags);
-}
-#endif
-
 #ifdef MISSING_CLOSE_RANGE
 static inline int close_range(unsigned first, unsigned last, int flags) {
     return (int)syscall(SYS_close_range, first, last, flags);

@@ -1,6 +1,7 @@
 #include "os/thread.h"
 #include "os/clock.h"
 #include "os/layer.h"
+#include <dlfcn.h>
 #include <errno.h>
 #include <limits.h>
 #include <link.h>
@@ -24,6 +25,24 @@ __attribute__((constructor)) static void compute_small_stack_size(void) {
 
 size_t thread_small_stack_size(void) {
     return small_stack_size;
+}
+
+static bool cancellable;
+
+/* glibc aborts if pthread_cancel cannot load the unwinder, for example in a minimal image or after
+ * a chroot. */
+static void load_unwinder(void) {
+#ifdef __GLIBC__
+    cancellable = dlopen("libgcc_s.so.1", RTLD_NOW | RTLD_LOCAL | RTLD_NODELETE) != NULL;
+#else
+    cancellable = true; /* musl needs no unwinder */
+#endif
+}
+
+bool thread_can_cancel(void) {
+    static pthread_once_t once = PTHREAD_ONCE_INIT;
+    pthread_once(&once, load_unwinder);
+    return cancellable;
 }
 
 bool thread_park(atomic_uint *flag, int timeout_ms) {

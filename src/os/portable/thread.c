@@ -81,6 +81,10 @@ __attribute__((constructor)) static void watch_forks(void) {
     pthread_atfork(NULL, NULL, reset_in_child);
 }
 
+bool thread_can_cancel(void) {
+    return false; /* macOS cancels a thread only at a cancellation point, and flock(2) is none */
+}
+
 bool thread_park(atomic_uint *flag, int timeout_ms) {
     struct parked_thread self = {.flag = flag};
     if (timeout_ms < 0) timeout_ms = INT_MAX;

@@ -2,6 +2,7 @@
  * exhausted resources. */
 #include "backends/file/path.h"
 #include "os/clock.h"
+#include "os/linux/mountinfo.h"
 #include "tests/lib/blocking.h"
 #include "tests/system/file/contenders.h"
 #include <errno.h>
@@ -59,6 +60,21 @@ static void test_links_and_special_files_are_refused(void **state) {
     assert_int_equal(shell("rm %s/.pawl.tokens; mkdir %s/.pawl.tokens", dir, dir), 0);
     assert_refused("x", PAWL_EUNSAFE, "it is a directory");
     assert_int_equal(shell("rmdir %s/.pawl.tokens", dir), 0);
+}
+
+static void test_creator_killed_before_removing_the_temporary_name_blocks_nobody(void **state) {
+    (void)state;
+    for (int round = 0; round < 2; round++) {
+        struct contender contender;
+        contender_open(&contender, dir, "x");
+        assert_int_equal(contender_acquire(&contender, false), OP_OK);
+        contender_close(&contender);
+        assert_int_equal(shell("cd %s && ln x .pawl.new.1 && ln .pawl.tokens .pawl.new.2", dir), 0);
+    }
+
+    /* The temporary name does not excuse a further link. */
+    assert_int_equal(shell("cd %s && ln x other", dir), 0);
+    assert_refused("x", PAWL_EUNSAFE, "more than one link");
 }
 
 static void test_file_with_foreign_content_is_refused_unchanged(void **state) {
@@ -328,7 +344,7 @@ static int check_default_ignores_environment(void) {
     pawl_error error = PAWL_ERROR_INIT;
     setenv("HOME", dir, 1);
     setenv("XDG_STATE_HOME", dir, 1);
-    if (directory_default(path, sizeof path, &error)) return 1;
+    if (fs_default_lock_directory(path, &error)) return 1;
     return strcmp(path, "/nonexistent/.local/state/pawl") == 0 ? 0 : 2;
 }
 
@@ -354,9 +370,9 @@ static void test_missing_permissions_are_reported(void **state) {
 static void test_default_directory_of_root_ignores_home(void **state) {
     (void)state;
     if (geteuid() != 0) skip();
-    char path[100];
+    char path[PATH_MAX];
     setenv("HOME", dir, 1);
-    assert_int_equal(directory_default(path, sizeof path, NULL), PAWL_OK);
+    assert_int_equal(fs_default_lock_directory(path, NULL), PAWL_OK);
     assert_string_equal(path, "/var/lib/pawl");
 }
 
@@ -453,7 +469,7 @@ static void test_closed_standard_descriptors_are_not_reused(void **state) {
 
 static void test_network_mounts_are_found_in_mountinfo(void **state) {
     (void)state;
-    static const char table[] =
+    static char table[] =
         "21 1 254:0 / / rw - ext4 /dev/vda rw\n"
         "30 21 0:40 / /mnt/nas rw,relatime shared:5 - nfs4 nas:/x rw,local_lock=none\n"
         "35 21 0:45 / /mnt/own rw - nfs4 nas:/y rw,local_lock=all\n"
@@ -462,33 +478,30 @@ static void test_network_mounts_are_found_in_mountinfo(void **state) {
         "32 21 0:42 / /home/my\\040dir rw - fuse.sshfs host:/ rw\n"
         "33 21 0:43 / /over rw - cifs //host/x rw\n"
         "34 33 0:44 / /over rw - ext4 /dev/vdb rw\n";
-    char mount[100] = "";
-    assert_null(
-        directory_find_unsupported_mount(table, "/var/lib/pawl", USE_LOCKS, mount, sizeof mount));
-    assert_string_equal(
-        directory_find_unsupported_mount(table, "/mnt/nas/locks", USE_LOCKS, mount, sizeof mount),
-        "nfs4");
-    assert_string_equal(mount, "/mnt/nas");
-    assert_string_equal(
-        directory_find_unsupported_mount(table, "/mnt/nas", USE_LOCKS, mount, sizeof mount),
-        "nfs4");
-    assert_null(
-        directory_find_unsupported_mount(table, "/mnt/nasty", USE_LOCKS, mount, sizeof mount));
-    assert_null(directory_find_unsupported_mount(table, "/mnt/nas/local/x", USE_LOCKS, mount,
-                                                 sizeof mount));
-    assert_string_equal(
-        directory_find_unsupported_mount(table, "/home/my dir/x", USE_LOCKS, mount, sizeof mount),
-        "fuse");
+    static const struct {
+        const char *path;
+        struct mount_info mount;
+    } cases[] = {
+        {"/var/lib/pawl", {MOUNT_DISK, "ext4", "/"}},
+        {"/mnt/nas/locks", {MOUNT_SERVER_LOCKS, "nfs4", "/mnt/nas"}},
+        {"/mnt/nas", {MOUNT_SERVER_LOCKS, "nfs4", "/mnt/nas"}},
+        {"/mnt/nasty", {MOUNT_DISK, "ext4", "/"}},
+        {"/mnt/nas/local/x", {MOUNT_MEMORY, "tmpfs", "/mnt/nas/local"}},
+        {"/home/my dir/x", {MOUNT_REMOTE, "fuse", "/home/my dir"}},
+        {"/mnt/own", {MOUNT_REMOTE, "nfs4", "/mnt/own"}},
+        {"/mnt/old", {MOUNT_REMOTE, "nfs", "/mnt/old"}},
+        {"/over/x", {MOUNT_DISK, "ext4", "/over"}}, /* a later mount hides the network mount */
+    };
 
-    assert_null(
-        directory_find_unsupported_mount(table, "/mnt/nas", USE_GUARD, mount, sizeof mount));
-    assert_non_null(
-        directory_find_unsupported_mount(table, "/mnt/own", USE_GUARD, mount, sizeof mount));
-    assert_non_null(
-        directory_find_unsupported_mount(table, "/mnt/old", USE_GUARD, mount, sizeof mount));
-
-    /* A later mount hides the network mount. */
-    assert_null(directory_find_unsupported_mount(table, "/over/x", USE_LOCKS, mount, sizeof mount));
+    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+        struct mount_info found;
+        FILE *stream = fmemopen(table, sizeof table - 1, "r");
+        assert_true(mountinfo_find(stream, cases[i].path, &found));
+        fclose(stream);
+        assert_int_equal(found.kind, cases[i].mount.kind);
+        assert_string_equal(found.type, cases[i].mount.type);
+        assert_string_equal(found.point, cases[i].mount.point);
+    }
 }
 
 /* In a private mount namespace, replaces /proc by a table that lists the directory as `type`. */
@@ -499,7 +512,12 @@ static int lock_on_mount(const char *type) {
     if (unshare(CLONE_NEWNS) || mount("none", "/", NULL, MS_REC | MS_PRIVATE, NULL) ||
         mount("tmpfs", "/proc", "tmpfs", 0, NULL))
         return EXIT_SKIP;
-    shell("mkdir /proc/self; echo '1 1 0:1 / %s rw - %s x rw' >/proc/self/mountinfo", dir, type);
+    shell(
+        "mkdir /proc/self; echo '1 1 0:1 / %s rw - %s x rw,local_lock=none' >/proc/self/mountinfo",
+        dir, type);
+
+    bool guard_works = directory_check_mount(dir, USE_GUARD, NULL) == PAWL_OK;
+    if (guard_works != (strcmp(type, "nfs4") == 0)) return 3;
 
     if (directory_open(dir, false, &directory, &error) != PAWL_EUNSAFE ||
         !strstr(error.message, type))
@@ -589,6 +607,7 @@ int main(void) {
 #define TEST(function) cmocka_unit_test_setup_teardown(function, dir_setup, dir_teardown)
     const struct CMUnitTest tests[] = {
         TEST(test_links_and_special_files_are_refused),
+        TEST(test_creator_killed_before_removing_the_temporary_name_blocks_nobody),
         TEST(test_file_with_foreign_content_is_refused_unchanged),
         TEST(test_content_written_during_wait_is_preserved),
         TEST(test_overwritten_lock_file_is_refused),

@@ -257,8 +257,13 @@ static void acquire_until_stopped(int stop, atomic_int *grants) {
         if (unlink(in_dir(".in")) != 0) _exit(3);
         contender_release(&contender);
 
-        /* Without pauses, a single CPU would rarely find the file unused. */
-        if (atomic_fetch_add(grants, 1) % 8 == 0) poll(NULL, 0, 1);
+        /* Without pauses, a single CPU would rarely find the file unused. Waiters that poll need
+         * longer to empty the queue. */
+        int count = atomic_fetch_add(grants, 1);
+        if (!lockfile_can_block())
+            poll(NULL, 0, count % 4);
+        else if (count % 8 == 0)
+            poll(NULL, 0, 1);
     }
     _exit(0);
 }
@@ -398,7 +403,11 @@ static void test_removal_does_not_make_a_free_lock_busy(void **state) {
     contender_release(&client);
 
     int fd = open(in_dir("x"), O_RDWR | O_CLOEXEC);
-    assert_int_equal(fcntl(fd, F_OFD_SETLK, &removal) | flock(fd, LOCK_EX), 0);
+    assert_int_equal(fcntl(fd, F_OFD_SETLK, &removal), 0);
+    if (fs_traits.flock_covers_ranges)
+        assert_int_equal(fcntl(fd, F_OFD_SETLK, &(struct flock){.l_type = F_WRLCK, .l_len = 1}), 0);
+    else
+        assert_int_equal(flock(fd, LOCK_EX), 0);
     assert_int_equal(contender_acquire(&client, false), OP_FAILED);
     assert_int_equal(client.error.code, PAWL_EUNREACHABLE);
 

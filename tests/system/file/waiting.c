@@ -1,5 +1,6 @@
 /* Tests of waiting: fairness under contention, cancellation, dead waiters and shared locks.
  * PAWL_TEST_FULL makes them run longer. */
+#include "backends/file/lockfile.h"
 #include "os/clock.h"
 #include "os/random.h"
 #include "tests/system/file/contenders.h"
@@ -170,11 +171,13 @@ static struct result contend(void (*worker)(int), int processes, int ms, int han
 
 /* The run is long enough to outweigh the turns that a stalled process has missed. */
 static void assert_fair(void (*worker)(int), int processes) {
-    struct result result = contend(worker, processes, is_full_run() ? 15000 : 0, 4000);
+    if (!lockfile_can_block()) processes /= 5; /* waiters poll, so a handover takes milliseconds */
+    int handovers = lockfile_can_block() ? 4000 : 800;
+    struct result result = contend(worker, processes, is_full_run() ? 15000 : 0, handovers);
     assert_true(result.max_grants < 3 * result.min_grants);
 
     /* A release that woke every waiter would cost one wakeup per process. */
-    assert_true(result.wakeups < processes / 2.0);
+    if (lockfile_can_block()) assert_true(result.wakeups < processes / 2.0);
 }
 
 static void test_contending_processes_get_exclusive_and_fair_access(void **state) {
@@ -419,6 +422,54 @@ static void test_overlapping_readers_do_not_starve_writer(void **state) {
     contender_close(&writer);
 }
 
+/* On macOS, every flock also covers the bytes of the queue. On Linux, lockf(3) does. */
+static void test_waiter_outlasts_a_program_that_locks_all_bytes(void **state) {
+    (void)state;
+    struct contender waiter, watcher;
+    struct listed_record listed[4];
+    contender_open(&waiter, dir, "x");
+    contender_open(&watcher, dir, "x");
+    assert_int_equal(contender_acquire(&waiter, false), OP_OK);
+    contender_release(&waiter);
+
+    int fd = open(in_dir("x"), O_RDWR | O_CLOEXEC);
+    assert_int_equal(flock(fd, LOCK_EX | LOCK_NB), 0);
+    assert_int_equal(fcntl(fd, F_OFD_SETLK, &(struct flock){.l_type = F_WRLCK}), 0);
+    assert_int_equal(contender_acquire(&waiter, true), OP_REJECTED);
+
+    /* The other program's lock must not revive the record of the previous holder. */
+    assert_int_equal(contender_list(&watcher, "x", listed, 4), 0);
+
+    close(fd);
+    assert_true(contender_wait(&waiter));
+    contender_close(&waiter);
+    contender_close(&watcher);
+}
+
+static void test_flock_conflicts_by_mode_in_either_order(void **state) {
+    (void)state;
+    struct contender contender;
+    contender_open(&contender, dir, "x");
+    int fd = open(in_dir("x"), O_RDWR | O_CREAT | O_CLOEXEC, 0600);
+
+    for (int modes = 0; modes < 4; modes++) {
+        int operation = (modes & 1 ? LOCK_SH : LOCK_EX) | LOCK_NB;
+        contender.request.shared = modes & 2;
+        bool compatible = modes == 3;
+
+        assert_int_equal(contender_acquire(&contender, false), OP_OK);
+        assert_int_equal(flock(fd, operation) == 0, compatible);
+        contender_release(&contender);
+
+        assert_int_equal(flock(fd, operation), 0);
+        assert_int_equal(contender_acquire(&contender, false), compatible ? OP_OK : OP_REJECTED);
+        if (compatible) contender_release(&contender);
+        assert_int_equal(flock(fd, LOCK_UN), 0);
+    }
+    close(fd);
+    contender_close(&contender);
+}
+
 /* Returns the signals that are blocked in every thread other than the main thread. */
 static uint64_t blocked_in_waiters(void) {
     uint64_t blocked = UINT64_MAX;
@@ -471,6 +522,8 @@ int main(void) {
         TEST(test_cancel_unblocks_next_waiter),
         TEST(test_dead_waiters_leave_the_queue),
         TEST(test_overlapping_readers_do_not_starve_writer),
+        TEST(test_waiter_outlasts_a_program_that_locks_all_bytes),
+        TEST(test_flock_conflicts_by_mode_in_either_order),
         TEST(test_waiter_threads_block_signals),
     };
     return cmocka_run_group_tests_name("file_waiting", tests, NULL, NULL);
