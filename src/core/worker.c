@@ -73,8 +73,9 @@ static void add_watches(struct poll_set *set, struct scheduler *scheduler, int i
 }
 
 /* The server frees the locks of a session when it hangs up, so the worker watches every session for
- * that, whoever drives it. If the system also reports data, that is a reply for another thread. The
- * worker then ignores the sessions for a moment, instead of waking up for each reply. */
+ * that, even while another thread drives it. If the system also reports data, that is a reply for
+ * the other thread. The worker then ignores the sessions for a moment, instead of waking up for
+ * each reply. */
 static void add_sessions(pawl_client *client, struct poll_set *set) {
     bool paused = clock_now_ns() < set->sessions_paused_until_ns;
     if (paused) scheduler_set_alarm(&client->scheduler, set->sessions_paused_until_ns);

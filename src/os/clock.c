@@ -7,8 +7,7 @@
 /* With a clock that stops during sleep, a laptop would wake up and trust an expired lease. A system
  * that has neither of these clocks must therefore fail to compile. */
 #ifdef __APPLE__
-#define DEADLINE_CLOCK CLOCK_MONOTONIC_RAW /* mach_continuous_time; unlike Linux, it counts sleep  \
-                                            */
+#define DEADLINE_CLOCK CLOCK_MONOTONIC_RAW /* counts sleep, unlike on Linux */
 #else
 #define DEADLINE_CLOCK CLOCK_BOOTTIME
 #endif

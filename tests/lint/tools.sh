@@ -15,7 +15,8 @@ check_format() {
 }
 
 check_shell() {
-    find .ci bench bindings/*/check bindings/link-module bindings/node/{build,headers,package} bindings/python/package check release run completions examples models tests tools -type f \
+    find .ci bench bindings/*/check bindings/link-module bindings/node/{build,headers,package} bindings/python/package check release run completions examples models tests tools \
+        -name corpus -prune -o -type f \
         \( -name '*.sh' -o -name '*.bash' -o -name build -o -name run -o -name check -o -name with-libpq \
         -o -name release -o -name use-here -o -name package -o -name headers -o -name link-module \) \
         -exec shellcheck --external-sources --severity=warning {} + &&
