@@ -1,6 +1,6 @@
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
-  <groupId>pawl</groupId>
+  <groupId>bench</groupId>
   <artifactId>bench</artifactId>
   <version>0</version>
 

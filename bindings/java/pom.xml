@@ -1,6 +1,6 @@
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
-  <groupId>pawl</groupId>
+  <groupId>org.example.pawl</groupId>
   <artifactId>pawl</artifactId>
   <version>0.3.0</version>
   <description>Distributed locks with fencing tokens</description>
@@ -137,7 +137,7 @@
               <executable>${project.basedir}/build-native</executable>
               <arguments>
                 <argument>${java.home}</argument>
-                <argument>${project.build.outputDirectory}/pawl/libpawl-Linux-${os.arch}.so</argument>
+                <argument>${os.arch}</argument>
               </arguments>
             </configuration>
           </execution>
@@ -171,6 +171,17 @@
             </configuration>
           </execution>
         </executions>
+      </plugin>
+      <plugin>
+        <artifactId>maven-source-plugin</artifactId>
+        <version>3.3.1</version>
+      </plugin>
+      <plugin>
+        <artifactId>maven-javadoc-plugin</artifactId>
+        <version>3.11.2</version>
+        <configuration>
+          <doclint>all,-missing</doclint>
+        </configuration>
       </plugin>
       <plugin>
         <artifactId>maven-install-plugin</artifactId>

@@ -2,6 +2,7 @@
 #include "convert.h"
 #include "exit.h"
 #include <assert.h>
+#include <dlfcn.h>
 #include <poll.h>
 
 static_assert(pawl_Native_GRANTED == PAWL_EVENT_GRANTED, "event type");
@@ -11,6 +12,10 @@ static_assert(pawl_Native_RELEASED == PAWL_EVENT_RELEASED, "event type");
 static_assert(pawl_Native_CLOSED == PAWL_EVENT_CLOSED, "event type");
 
 JNIEXPORT jint JNICALL JNI_OnLoad(JavaVM *vm, void *reserved) {
+    /* The JVM unloads a library with its class loader, but libpawl's threads can outlive that. */
+    Dl_info self;
+    if (!dladdr((void *)JNI_OnLoad, &self) || !dlopen(self.dli_fname, RTLD_NOW)) return JNI_ERR;
+
     return exit_install_handler() ? JNI_VERSION_10 : JNI_ERR;
 }
 

@@ -2,9 +2,6 @@ package pawl;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
-import java.io.IOException;
-import java.nio.file.Files;
-import java.nio.file.Path;
 import java.time.Duration;
 import java.util.Arrays;
 import java.util.List;
@@ -33,29 +30,9 @@ final class Native {
 
     private Native() {}
 
-    @SuppressWarnings("restricted")
     static synchronized void load() {
-        if (loaded) return;
-
-        String platform = System.getProperty("os.name") + "-" + System.getProperty("os.arch");
-        String directory = System.getProperty("pawl.tmpdir", System.getProperty("java.io.tmpdir"));
-        try (var library = Native.class.getResourceAsStream("libpawl-" + platform + ".so")) {
-            if (library == null) {
-                throw new UnsupportedOperationException("pawl's jar was not built for " + platform);
-            }
-
-            Path file = Files.createTempFile(Path.of(directory), "libpawl", ".so");
-            try {
-                Files.write(file, library.readAllBytes());
-                System.load(file.toAbsolutePath().toString());
-                loaded = true;
-            } finally {
-                Files.delete(file);
-            }
-        } catch (IOException | UnsatisfiedLinkError error) {
-            throw new PawlException("cannot load libpawl: " + error + "; install any missing"
-                    + " library, or set -Dpawl.tmpdir to a writable directory without noexec");
-        }
+        if (!loaded) Loader.load();
+        loaded = true;
     }
 
     /** Returns NUL-terminated UTF-8. Refuses text that the conversion would change. */

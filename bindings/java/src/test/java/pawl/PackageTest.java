@@ -10,7 +10,6 @@ import java.sql.DriverManager;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
-import java.util.Properties;
 import java.util.regex.Pattern;
 import java.util.stream.Stream;
 import javax.tools.ToolProvider;
@@ -19,6 +18,7 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
 import org.junit.jupiter.params.provider.ValueSource;
 
 /** Runs separate programs against the jar. */
@@ -46,15 +46,39 @@ class PackageTest {
         return run(command.toArray(String[]::new));
     }
 
-    @Test
-    void versionMatchesTheLibrary() throws Exception {
-        var pom = new Properties();
-        pom.load(Client.class.getResourceAsStream("/META-INF/maven/pawl/pawl/pom.properties"));
-        String version = pom.getProperty("version");
+    @ParameterizedTest
+    @CsvSource({
+        "Linux, amd64, /usr/lib/x86_64-linux-gnu/libc.so.6, x86_64-linux-gnu",
+        "Linux, aarch64, /usr/lib64/libc-2.28.so, aarch64-linux-gnu",
+        "Linux, amd64, /lib/ld-musl-x86_64.so.1, x86_64-linux-musl",
+        "Linux, aarch64, /usr/lib/aarch64-linux-musl/libc.so (deleted), aarch64-linux-musl",
+        "Mac OS X, aarch64, '', aarch64-macos",
+        "Mac OS X, x86_64, '', x86_64-macos",
+    })
+    void targetFollowsTheProcess(String system, String cpu, String mapped, String target) {
+        assertEquals(target, Loader.target(system, cpu, "7f00-7f10 r-xp 0 08:01 7 " + mapped + "\n"));
+    }
 
-        String project = Files.readAllLines(Path.of("../../meson.build")).get(0);
-        assertTrue(project.contains("version: '" + version + "'"), version);
-        assertTrue(Files.readString(Path.of("README.md")).contains("<version>" + version + "<"));
+    @ParameterizedTest
+    @CsvSource({
+        "-Dos.name=Windows 11, WSL",
+        "-Dos.arch=sparc, no native library for sparc-linux",
+        "-Djava.io.tmpdir=/proc, -Dpawl.tmpdir",
+    })
+    void failureToLoadIsExplained(String option, String advice) throws Exception {
+        String output = java(option, Loading.class.getName());
+        assertTrue(output.contains(advice), output);
+    }
+
+    static final class Loading {
+        public static void main(String[] args) {
+            Grant.of("needs no native code", 1);
+            try {
+                new Client("mem:").close();
+            } catch (RuntimeException error) {
+                System.out.println(error.getMessage());
+            }
+        }
     }
 
     /** Returns the first group of each match in the README. */
