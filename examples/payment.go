@@ -16,7 +16,7 @@ import (
 	"os"
 	"os/signal"
 
-	"pawl"
+	"example.com/pawl"
 )
 
 // charge simulates a request to a bank that uses id as an idempotency key.

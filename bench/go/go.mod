@@ -3,13 +3,13 @@ module bench
 go 1.26.0
 
 require (
+	example.com/pawl v0.0.0
 	github.com/go-redsync/redsync/v4 v4.18.1
 	github.com/redis/go-redis/v9 v9.24.0
 	go.etcd.io/etcd/client/v3 v3.6.17
-	pawl v0.0.0
 )
 
-replace pawl => ../../bindings/go
+replace example.com/pawl => ../../bindings/go
 
 require (
 	github.com/cespare/xxhash/v2 v2.3.0 // indirect

@@ -21,7 +21,7 @@ import (
 	etcd "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
 
-	"pawl"
+	"example.com/pawl"
 )
 
 const (

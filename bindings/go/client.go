@@ -1,3 +1,5 @@
+//go:build linux || darwin
+
 package pawl
 
 /*
@@ -13,27 +15,10 @@ import (
 	"context"
 	"sync"
 	"sync/atomic"
-	"time"
 )
 
 // maxRequestThreads applies to requests such as Verify. Lock and Unlock need no thread.
 const maxRequestThreads = 32
-
-// A Config holds the settings of a client. Zero values select the defaults.
-type Config struct {
-	// TTL is how long a lock outlives a dead holder, from 100 ms to 24 h. The default is 15 s.
-	TTL time.Duration
-	// Margin is how long before the end of its lease a lock counts as lost, at most TTL/2.
-	Margin time.Duration
-	// Label is shown by `pawl who`.
-	Label string
-	// ForCorrectness makes Open refuse backends that can reassign the lock of a paused holder.
-	ForCorrectness bool
-	// Guarded states that a guard checks the tokens. ForCorrectness then accepts every backend.
-	Guarded bool
-	// MaxPending limits the acquisitions in progress. The default is 131072.
-	MaxPending int
-}
 
 // A Client owns the connections to one lock service. One client serves any number of locks.
 type Client struct {

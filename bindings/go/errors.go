@@ -1,8 +1,5 @@
 package pawl
 
-// #include <pawl_guard.h>
-import "C"
-
 import (
 	"context"
 	"errors"
@@ -11,41 +8,64 @@ import (
 // A Code classifies an error. Use it as the target of [errors.Is].
 type Code int
 
-// Errors of clients, locks and guards.
+// Errors of clients, locks and guards. The numbers are those of libpawl, which keeps them stable.
 const (
-	ErrBusy        Code = C.PAWL_EBUSY        // TryLock found the lock held
-	ErrTimeout     Code = C.PAWL_ETIMEOUT     // the lock stayed held until the deadline
-	ErrCanceled    Code = C.PAWL_ECANCELLED   // the context was cancelled, or had already expired
-	ErrLost        Code = C.PAWL_ELOST        // the lock expired or was revoked
-	ErrUnreachable Code = C.PAWL_EUNREACHABLE // the service is down or too slow
-	ErrDenied      Code = C.PAWL_EDENIED      // the service or file system denies access
-	ErrUnsafe      Code = C.PAWL_EUNSAFE      // the configuration cannot provide the guarantee
-	ErrInvalid     Code = C.PAWL_EINVALID     // an argument or URL is invalid
-	ErrUnsupported Code = C.PAWL_EUNSUPPORTED // the backend lacks the feature
-	ErrInternal    Code = C.PAWL_EINTERNAL    // out of memory or descriptors, or a bug in pawl
-	ErrOverload    Code = C.PAWL_EOVERLOAD    // Config.MaxPending acquisitions are in progress
-	ErrClosed      Code = C.PAWL_ECLOSED      // the client or guard is closed
-	ErrSkipped     Code = C.PAWL_ESKIPPED     // Once dropped a call that no other host has run
-	ErrReleased    Code = -1                  // Unlock has been called
+	ErrBusy        Code = 1  // TryLock found the lock held
+	ErrTimeout     Code = 2  // the lock stayed held until the deadline
+	ErrCanceled    Code = 3  // the context was cancelled, or had already expired
+	ErrLost        Code = 4  // the lock expired or was revoked
+	ErrUnreachable Code = 5  // the service is down or too slow
+	ErrDenied      Code = 6  // the service or file system denies access
+	ErrUnsafe      Code = 7  // the configuration cannot provide the guarantee
+	ErrInvalid     Code = 8  // an argument or URL is invalid
+	ErrUnsupported Code = 9  // the backend lacks the feature
+	ErrInternal    Code = 10 // out of memory or descriptors, or a bug in pawl
+	ErrOverload    Code = 11 // Config.MaxPending acquisitions are in progress
+	ErrClosed      Code = 12 // the client or guard is closed
+	ErrSkipped     Code = 14 // Once dropped a call that no other host has run
+	ErrReleased    Code = -1 // Unlock has been called
 )
 
 // Refusals of a fence or guard.
 const (
-	ErrStaleToken Code = C.PAWL_GSTALE     // a later holder has raised the fence
-	ErrWrongLock  Code = C.PAWL_GWRONGLOCK // another lock, or a server's lock, owns the fence
-	ErrBadToken   Code = C.PAWL_GBADTOKEN  // the token is out of range or too far ahead
-	ErrNoRecord   Code = C.PAWL_GNORECORD  // the resource has never been written or sealed
-	ErrNoToken    Code = C.PAWL_GNOTOKEN   // the write has no token or no fence
+	ErrStaleToken Code = 101 // a later holder has raised the fence
+	ErrWrongLock  Code = 102 // another lock, or a server's lock, owns the fence
+	ErrBadToken   Code = 103 // the token is out of range or too far ahead
+	ErrNoRecord   Code = 104 // the resource has never been written or sealed
+	ErrNoToken    Code = 105 // the write has no token or no fence
 )
 
 // errPending means that an event will deliver the result.
-const errPending Code = C.PAWL_EPENDING
+const errPending Code = 13
+
+var codeTexts = map[Code]string{
+	ErrBusy:        "busy",
+	ErrTimeout:     "timed out",
+	ErrCanceled:    "cancelled",
+	ErrLost:        "lock lost",
+	ErrUnreachable: "service unreachable",
+	ErrDenied:      "denied",
+	ErrUnsafe:      "unsafe configuration",
+	ErrInvalid:     "invalid argument",
+	ErrUnsupported: "not supported",
+	ErrInternal:    "internal error",
+	ErrOverload:    "overloaded",
+	ErrClosed:      "client closed",
+	errPending:     "in progress",
+	ErrSkipped:     "skipped",
+	ErrReleased:    "the lock has been released",
+	ErrStaleToken:  "stale token",
+	ErrWrongLock:   "wrong lock",
+	ErrBadToken:    "damaged token",
+	ErrNoRecord:    "no such record",
+	ErrNoToken:     "no token",
+}
 
 func (c Code) Error() string {
-	if c == ErrReleased {
-		return "pawl: the lock has been released"
+	if text, known := codeTexts[c]; known {
+		return "pawl: " + text
 	}
-	return "pawl: " + C.GoString(C.pawl_strerror(C.int(c)))
+	return "pawl: unknown code"
 }
 
 // An Error describes a failure. [errors.Is] matches both its Code and its Cause.

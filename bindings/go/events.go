@@ -1,7 +1,14 @@
+//go:build linux || darwin
+
 package pawl
 
 /*
+#include <fcntl.h>
 #include <pawl.h>
+
+static int duplicate(int fd) {
+    return fcntl(fd, F_DUPFD_CLOEXEC, 0);
+}
 
 // Clears `user`, because Go does not allow an integer in a pointer field.
 static int next_event(pawl_client *client, pawl_event *event, uintptr_t *id) {
@@ -63,15 +70,15 @@ func duplicate(original C.int) (*os.File, error) {
 		return nil, syscall.EMFILE
 	}
 
-	fd, _, errno := syscall.Syscall(syscall.SYS_FCNTL, uintptr(original), syscall.F_DUPFD_CLOEXEC, 0)
-	if errno != 0 {
-		return nil, errno
+	fd, err := C.duplicate(original)
+	if fd < 0 {
+		return nil, err
 	}
 	if err := syscall.SetNonblock(int(fd), true); err != nil {
 		syscall.Close(int(fd))
 		return nil, err
 	}
-	return os.NewFile(fd, "pawl events"), nil
+	return os.NewFile(uintptr(fd), "pawl events"), nil
 }
 
 func (c *Client) deliver(id uintptr, event *C.pawl_event) {

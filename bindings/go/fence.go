@@ -1,14 +1,10 @@
 package pawl
 
-// #include <pawl_fence.h>
-import "C"
-
 import (
 	"context"
 	"errors"
 	"slices"
 	"strings"
-	"unsafe"
 )
 
 // A Dialect names a kind of SQL database.
@@ -42,10 +38,7 @@ type DB struct {
 // transaction is open or the isolation level needs [DB.Seal] first, with [ErrUnsafe] before
 // [DB.Install], and with [ErrDenied] if the role may not use fences. Other errors are the library's.
 func (db DB) Fence(ctx context.Context, lock TokenSource) error {
-	err := db.runForEach(ctx, lock,
-		func(dialect *C.char, grant *C.pawl_grant, ret ***C.char, e *C.pawl_error) C.int {
-			return C.pawl_fence_sql(dialect, grant, ret, e)
-		})
+	err := db.runForEach(ctx, lock, fenceSQL)
 	if err == nil && db.Dialect == SQLite {
 		return db.requireSQLiteTransaction(ctx)
 	}
@@ -72,10 +65,7 @@ func (db DB) requireSQLiteTransaction(ctx context.Context) error {
 // it before the first [DB.Fence]. Use a pool or connection, because in a transaction the seal
 // takes effect only at the commit. The errors are those of Fence.
 func (db DB) Seal(ctx context.Context, lock TokenSource) error {
-	return db.runForEach(ctx, lock,
-		func(dialect *C.char, grant *C.pawl_grant, ret ***C.char, e *C.pawl_error) C.int {
-			return C.pawl_seal_sql(dialect, grant, ret, e)
-		})
+	return db.runForEach(ctx, lock, sealSQL)
 }
 
 // Install creates what [DB.Fence] needs. Repeating it is safe. On MySQL it commits the current
@@ -88,18 +78,9 @@ func (db DB) Install(ctx context.Context) error {
 	return db.run(ctx, statements)
 }
 
-// InstallSQL returns the statements of [DB.Install], for a migration tool.
-func InstallSQL(dialect Dialect) ([]string, error) {
-	var args arguments
-	var result **C.char
-	name := args.string(string(dialect))
-	err := args.call(func(e *C.pawl_error) C.int { return C.pawl_install_sql(name, &result, e) })
-	return takeStrings(result), err
-}
-
-func (db DB) runForEach(ctx context.Context, lock TokenSource, generator generator) error {
+func (db DB) runForEach(ctx context.Context, lock TokenSource, sql templates) error {
 	for _, grant := range sortedGrants(lock) {
-		statements, err := generator.generate(string(db.Dialect), grant)
+		statements, err := sql.generate(db.Dialect, grant)
 		if err == nil {
 			err = db.run(ctx, statements)
 		}
@@ -133,17 +114,13 @@ type Redis func(ctx context.Context, script string, keys []string, args ...any) 
 func (r Redis) Eval(
 	ctx context.Context, lock TokenSource, script string, keys []string, args ...any,
 ) (any, error) {
-	wrap := generator(func(script *C.char, grant *C.pawl_grant, ret ***C.char, e *C.pawl_error) C.int {
-		return C.pawl_fence_lua(script, grant, ret, e)
-	})
-
 	keys, args = slices.Clone(keys), slices.Clone(args)
 	for _, grant := range sortedGrants(lock) {
-		parts, err := wrap.generate(script, grant)
-		if err != nil {
+		if err := grant.validate(); err != nil {
 			return nil, err
 		}
-		script, keys, args = parts[0], append(keys, parts[1]), append(args, parts[2])
+		script = withPrelude(script)
+		keys, args = append(keys, grant.fenceKey()), append(args, grant.fenceArgument())
 	}
 
 	reply, err := r(ctx, script, keys, args...)
@@ -185,9 +162,7 @@ func classifyCauses(err error) error {
 	if joined, ok := err.(interface{ Unwrap() []error }); ok {
 		causes = joined.Unwrap()
 	} else if causes[0] == nil {
-		var args arguments
-		text := args.string(strings.ReplaceAll(err.Error(), "\x00", " "))
-		return args.call(func(e *C.pawl_error) C.int { return C.pawl_fence_classify(text, e) })
+		return classifyText(err.Error())
 	}
 
 	for _, cause := range causes {
@@ -208,32 +183,4 @@ func sortedGrants(source TokenSource) []Grant {
 	grants := lock.Grants()
 	slices.SortFunc(grants, func(a, b Grant) int { return strings.Compare(a.Name, b.Name) })
 	return grants
-}
-
-// A generator calls a function of pawl_fence.h. cgo cannot use those as values.
-type generator func(text *C.char, grant *C.pawl_grant, ret ***C.char, e *C.pawl_error) C.int
-
-func (g generator) generate(text string, grant Grant) ([]string, error) {
-	var args arguments
-	var result **C.char
-	cText := args.string(text)
-	cGrant := C.pawl_grant{
-		size:    C.sizeof_pawl_grant,
-		lock:    args.string(grant.Name),
-		token:   C.int64_t(grant.Token),
-		service: args.optionalString(grant.Service),
-	}
-
-	err := args.call(func(e *C.pawl_error) C.int { return g(cText, &cGrant, &result, e) })
-	return takeStrings(result), err
-}
-
-// takeStrings converts and frees a NULL-terminated array, which may be nil.
-func takeStrings(array **C.char) (texts []string) {
-	defer C.pawl_fence_free(array)
-	for item := array; item != nil && *item != nil; {
-		texts = append(texts, C.GoString(*item))
-		item = (**C.char)(unsafe.Add(unsafe.Pointer(item), unsafe.Sizeof(*item)))
-	}
-	return texts
 }

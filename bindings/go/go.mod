@@ -1,3 +1,3 @@
-module pawl
+module example.com/pawl
 
 go 1.21

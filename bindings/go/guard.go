@@ -1,3 +1,5 @@
+//go:build linux || darwin
+
 package pawl
 
 // #include <pawl_guard.h>
@@ -15,44 +17,6 @@ import (
 )
 
 const maxGuardThreads = 16
-
-// A Rule decides which writes a resource accepts. Its first write or seal sets it permanently.
-type Rule int
-
-const (
-	RuleDefault Rule = C.PAWL_RULE_DEFAULT // the existing rule, or RuleGE for a new resource
-	RuleGE      Rule = C.PAWL_RULE_GE      // a holder may write many times
-	RuleGT      Rule = C.PAWL_RULE_GT      // each token may write once
-)
-
-// A WriteOption changes a guarded write.
-type WriteOption func(*writeOptions)
-
-type writeOptions struct {
-	rule Rule
-}
-
-func collectWriteOptions(options []WriteOption) (collected writeOptions) {
-	for _, apply := range options {
-		apply(&collected)
-	}
-	return collected
-}
-
-// WithRule sets the rule of a new resource. An existing resource must have the same rule.
-func WithRule(rule Rule) WriteOption {
-	return func(o *writeOptions) { o.rule = rule }
-}
-
-// A Record is the stored state of a resource.
-type Record struct {
-	Data    []byte
-	Written bool  // false if the resource has only been sealed
-	Grant   Grant // the lock, and the highest accepted token
-	Rule    Rule
-	Writer  string
-	Changed time.Time
-}
 
 // A Guard stores each resource's data with the highest token that it has accepted, and refuses
 // lower tokens with [ErrStaleToken]. A call waits up to 10 s for the store. The outcome of a write

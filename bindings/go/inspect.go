@@ -1,3 +1,5 @@
+//go:build linux || darwin
+
 package pawl
 
 /*
@@ -21,22 +23,6 @@ import (
 	"runtime/cgo"
 	"time"
 )
-
-// An Entry describes a holder or waiter. Unknown values are zero.
-type Entry struct {
-	Name      string
-	Label     string
-	Host      string
-	User      string
-	Command   string
-	PID       int
-	Token     int64
-	Since     time.Time
-	Remaining time.Duration // until the lease expires
-	Held      bool
-	Shared    bool
-	Position  int // in the queue, starting at 1, or 0 for a holder
-}
 
 // Inspect lists the holders and waiters of the lock name, or of all locks if name is empty. If ctx
 // has no deadline, the timeout is 5 s.

@@ -1,3 +1,5 @@
+//go:build linux || darwin
+
 package pawl
 
 // #include <pawl.h>
@@ -12,33 +14,6 @@ import (
 	"sync/atomic"
 	"time"
 )
-
-// A Grant is a lock name with its fencing token. It can be sent to another process, which then
-// writes on behalf of the holder.
-type Grant struct {
-	Name  string
-	Token int64
-
-	// Service is the scheme of the lock's URL, if known. A fence that a server's lock has raised
-	// refuses the tokens of "file" and "mem".
-	Service string
-}
-
-// A TokenSource is a [*Lock] or a [Grant].
-type TokenSource interface {
-	grant() Grant
-}
-
-func (g Grant) grant() Grant { return g }
-func (l *Lock) grant() Grant { return l.grants[0] }
-
-// grantOf turns a missing lock into an empty grant, which every guard refuses.
-func grantOf(source TokenSource) Grant {
-	if source == nil || source == (*Lock)(nil) {
-		return Grant{}
-	}
-	return source.grant()
-}
 
 // A Lock is the result of [Client.Lock]. It is held until it is unlocked or lost. The garbage
 // collector never releases it.
@@ -62,6 +37,8 @@ type Lock struct {
 }
 
 var errUnlocked = newError(ErrReleased, "the lock has been released")
+
+func (l *Lock) grant() Grant { return l.grants[0] }
 
 // Name returns the name of the lock. For a semaphore it is the name of the slot.
 func (l *Lock) Name() string { return l.grant().Name }

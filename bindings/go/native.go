@@ -1,6 +1,7 @@
+//go:build linux || darwin
+
 package pawl
 
-// #cgo pkg-config: libpawl
 // #include <pawl.h>
 // #include <stdlib.h>
 import "C"

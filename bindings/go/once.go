@@ -1,3 +1,5 @@
+//go:build linux || darwin
+
 package pawl
 
 // #include <pawl.h>
@@ -7,23 +9,6 @@ import (
 	"context"
 	"time"
 )
-
-// A Period is the interval for which [Client.Once] runs a job.
-type Period struct {
-	ID    string // the start in RFC 3339 format
-	Start time.Time
-	End   time.Time
-}
-
-// A Job is the work of [Client.Once]. Its context is cancelled if the lock is lost.
-type Job func(ctx context.Context, lock *Lock, period Period) error
-
-// PeriodOffset lets the periods of [Client.Once] begin later. A negative offset instead makes the
-// call count as that much later. It must be whole seconds, and shorter than the period. Other
-// methods refuse it.
-func PeriodOffset(offset time.Duration) Option {
-	return func(o *lockOptions) { o.periodOffset = offset }
-}
 
 // Once acquires the lock name and calls job, unless a job has already succeeded in the current
 // period on any host. It reports whether it called job. If job fails or crashes, the period stays

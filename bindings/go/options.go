@@ -80,3 +80,29 @@ func FixedLease() Option {
 func Label(label string) Option {
 	return func(o *lockOptions) { o.label = label }
 }
+
+// PeriodOffset lets the periods of [Client.Once] begin later. A negative offset instead makes the
+// call count as that much later. It must be whole seconds, and shorter than the period. Other
+// methods refuse it.
+func PeriodOffset(offset time.Duration) Option {
+	return func(o *lockOptions) { o.periodOffset = offset }
+}
+
+// A WriteOption changes a guarded write.
+type WriteOption func(*writeOptions)
+
+type writeOptions struct {
+	rule Rule
+}
+
+func collectWriteOptions(options []WriteOption) (collected writeOptions) {
+	for _, apply := range options {
+		apply(&collected)
+	}
+	return collected
+}
+
+// WithRule sets the rule of a new resource. An existing resource must have the same rule.
+func WithRule(rule Rule) WriteOption {
+	return func(o *writeOptions) { o.rule = rule }
+}

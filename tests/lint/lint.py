@@ -320,6 +320,8 @@ def one_version(root):
         ("debian/changelog", r"pawl \((.+?)\)", version),
         ("bindings/java/pom.xml", r"<version>(.+?)<", version),
         ("bindings/java/README.md", r"<version>(.+?)<", version),
+        ("bindings/java/README.md", r"pawl-([\d.]+)\.jar", version),
+        ("bindings/go/README.md", r"pawl-go-([\d.]+)\.tar", version),
         ("bindings/node/package.json", r'"version": "(.+?)"', version),
     ]
     for page in files(root, ("man",), (".1", ".3", ".5", ".7")):
@@ -334,11 +336,24 @@ def one_version(root):
             yield f"{path}: the version must be {expected}"
 
 
+def one_name(root):
+    """the Go module and the Maven group have the names of go.mod and pom.xml everywhere"""
+    for source, declaration, use in (
+            ("bindings/go/go.mod", r"module (\S+)", r"\b\w+\.[a-z]+/(?:[\w-]+/)?pawl(?=[\"@= ]|/tests|$)"),
+            ("bindings/java/pom.xml", r"<groupId>(.+?)<", r"(?<=<groupId>)[\w.]*pawl[\w.]*")):
+        if not os.path.exists(os.path.join(root, source)):
+            continue
+        name = re.search(declaration, read(root, source))[1]
+        yield from grep(root, "one_name", ("bench/go", "bindings/go", "bindings/java", "examples"),
+                        rf"(?!{re.escape(name)}\b){use}", f"{source} has {name}", (".go", ".mod", ".md"))
+
+
 RULES = (layers, standard_terms, clocks, linux_descriptors, library_side_effects, short_functions, no_sleeps_in_tests,
          headers_stand_alone, nothing_unfinished, links_resolve, named_tests_exist, every_test_is_registered, findings_are_tested,
-         api_is_documented, c_tests_do_not_return, bats_checks_can_fail, one_version)
+         api_is_documented, c_tests_do_not_return, bats_checks_can_fail, one_version, one_name)
 
 VIOLATIONS = (  # rule, file, text
+    (one_name, "examples/a.go", 'import "example.org/pawl"\n'),
     (one_version, "debian/changelog", "pawl (1.2.2) unstable; urgency=medium\n"),
     (one_version, "man/a.1", ".Os\n"),
     (layers, "src/backends/redlock/a.c", '#include "backends/redis/redis.h"\n'),
@@ -380,6 +395,7 @@ VIOLATIONS = (  # rule, file, text
     (named_tests_exist, "docs/a.md", "[`nothing`](../tests/ok.bats)\n"),
 )
 CLEAN_TREE = {
+    "bindings/go/go.mod": "module example.com/pawl\n",
     "meson.build": "project('pawl', 'c', version: '1.2.3')\n",
     "src/ok.c": '/* time(NULL), getenv("x") */\nint f(void) {\n    log->printf("time(NULL)");\n    uptime(0);\n'
                 '    snprintf(a, b, "printf()");\n' + "    g();\n" * (FUNCTION_LINES - 5) + "}\n",

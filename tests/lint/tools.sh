@@ -15,10 +15,10 @@ check_format() {
 }
 
 check_shell() {
-    find .ci bench bindings/*/check bindings/link-module bindings/node/{build,headers,package} bindings/python/package check release run completions examples models tests tools \
+    find .ci bench bindings/*/check bindings/link-module bindings/node/{build,headers,package} bindings/{go,java,python}/package bindings/java/build-native check release run completions examples models tests tools \
         -name corpus -prune -o -type f \
         \( -name '*.sh' -o -name '*.bash' -o -name build -o -name run -o -name check -o -name with-libpq \
-        -o -name release -o -name use-here -o -name package -o -name headers -o -name link-module \) \
+        -o -name release -o -name use-here -o -name package -o -name headers -o -name link-module -o -name build-native \) \
         -exec shellcheck --external-sources --severity=warning {} + &&
         find tests -name '*.bats' -exec shellcheck --severity=error {} +
 }

@@ -12,7 +12,7 @@ import (
 // addOrderProgram precedes the README's function addOrder.
 const addOrderProgram = `package main
 
-import ("context"; "database/sql"; "os"; "pawl"; _ "github.com/mattn/go-sqlite3")
+import ("context"; "database/sql"; "os"; "example.com/pawl"; _ "github.com/mattn/go-sqlite3")
 
 func main() {
 	locks, _ := pawl.Open(os.Args[1])
@@ -29,7 +29,7 @@ func readmeBlock(language string, index int) string {
 }
 
 func TestReadmeWorksInAnEmptyProject(t *testing.T) {
-	install := readmeBlock("sh", 0)
+	install := readmeBlock("sh", 1)
 	program := strings.Replace(readmeBlock("go", 1), "file:", serviceURL(t, "file"), 1)
 	t.Setenv("PAWL", must(filepath.Abs("../../..")))
 	t.Setenv("PKG_CONFIG_PATH", "")

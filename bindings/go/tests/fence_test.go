@@ -29,7 +29,7 @@ import (
 	"gorm.io/gorm"
 	"gorm.io/gorm/logger"
 
-	"pawl"
+	"example.com/pawl"
 )
 
 var (

@@ -1,9 +1,10 @@
 // The tests are a separate module, so that package pawl has no dependencies.
-module pawl/tests
+module example.com/pawl/tests
 
 go 1.24.0
 
 require (
+	example.com/pawl v0.0.0
 	github.com/go-sql-driver/mysql v1.9.3
 	github.com/jackc/pgx/v5 v5.8.0
 	github.com/lib/pq v1.10.9
@@ -17,7 +18,6 @@ require (
 	gorm.io/driver/postgres v1.6.0
 	gorm.io/driver/sqlite v1.6.0
 	gorm.io/gorm v1.31.1
-	pawl v0.0.0
 )
 
 require (
@@ -40,6 +40,6 @@ require (
 	golang.org/x/text v0.29.0 // indirect
 )
 
-replace pawl => ../
+replace example.com/pawl => ../
 
 tool github.com/jstemmer/go-junit-report/v2

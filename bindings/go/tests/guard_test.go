@@ -4,7 +4,7 @@ import (
 	"os"
 	"testing"
 
-	"pawl"
+	"example.com/pawl"
 )
 
 func twoHolders(t *testing.T) (stale, current *pawl.Lock) {

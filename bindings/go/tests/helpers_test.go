@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"pawl"
+	"example.com/pawl"
 )
 
 const patience = time.Minute

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"pawl"
+	"example.com/pawl"
 )
 
 func TestLockExcludesAndTokensRise(t *testing.T) {

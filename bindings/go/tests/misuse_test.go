@@ -13,7 +13,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"pawl"
+	"example.com/pawl"
 )
 
 func TestInvalidArgumentsAreRefused(t *testing.T) {

@@ -12,7 +12,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"pawl"
+	"example.com/pawl"
 )
 
 var (

@@ -1,0 +1,93 @@
+package pawl
+
+import (
+	"context"
+	"time"
+)
+
+// A Config holds the settings of a client. Zero values select the defaults.
+type Config struct {
+	// TTL is how long a lock outlives a dead holder, from 100 ms to 24 h. The default is 15 s.
+	TTL time.Duration
+	// Margin is how long before the end of its lease a lock counts as lost, at most TTL/2.
+	Margin time.Duration
+	// Label is shown by `pawl who`.
+	Label string
+	// ForCorrectness makes Open refuse backends that can reassign the lock of a paused holder.
+	ForCorrectness bool
+	// Guarded states that a guard checks the tokens. ForCorrectness then accepts every backend.
+	Guarded bool
+	// MaxPending limits the acquisitions in progress. The default is 131072.
+	MaxPending int
+}
+
+// A Grant is a lock name with its fencing token. It can be sent to another process, which then
+// writes on behalf of the holder.
+type Grant struct {
+	Name  string
+	Token int64
+
+	// Service is the scheme of the lock's URL, if known. A fence that a server's lock has raised
+	// refuses the tokens of "file" and "mem".
+	Service string
+}
+
+// A TokenSource is a [*Lock] or a [Grant].
+type TokenSource interface {
+	grant() Grant
+}
+
+func (g Grant) grant() Grant { return g }
+
+// grantOf turns a missing lock into an empty grant, which every guard refuses.
+func grantOf(source TokenSource) Grant {
+	if source == nil || source == (*Lock)(nil) {
+		return Grant{}
+	}
+	return source.grant()
+}
+
+// A Period is the interval for which [Client.Once] runs a job.
+type Period struct {
+	ID    string // the start in RFC 3339 format
+	Start time.Time
+	End   time.Time
+}
+
+// A Job is the work of [Client.Once]. Its context is cancelled if the lock is lost.
+type Job func(ctx context.Context, lock *Lock, period Period) error
+
+// An Entry describes a holder or waiter. Unknown values are zero.
+type Entry struct {
+	Name      string
+	Label     string
+	Host      string
+	User      string
+	Command   string
+	PID       int
+	Token     int64
+	Since     time.Time
+	Remaining time.Duration // until the lease expires
+	Held      bool
+	Shared    bool
+	Position  int // in the queue, starting at 1, or 0 for a holder
+}
+
+// A Rule decides which writes a resource accepts. Its first write or seal sets it permanently.
+type Rule int
+
+const (
+	RuleDefault Rule = iota // the existing rule, or RuleGE for a new resource
+	RuleGE                  // a holder may write many times
+	RuleGT                  // each token may write once
+)
+
+// A Record is the stored state of a resource.
+type Record struct {
+	Data    []byte
+	Written bool  // false if the resource has only been sealed
+	Grant   Grant // the lock, and the highest accepted token
+	Rule    Rule
+	Writer  string
+	Changed time.Time
+}
