@@ -16,7 +16,7 @@ install_artifact() {
     env -C "$root" jar -xf "$dist/$jar" "pawl/libpawl-$target.so"
     javac -h "$work/jni" -d "$work/jni" bindings/java/src/main/java/pawl/*.java
     "build-release/$target/bin/cc" -dynamic -I"$jdk"/include{,/linux} -I"$work/jni" \
-        tests/release/jni_smoke.c -o "$root/smoke"
+        bindings/java/smoke.c -o "$root/smoke"
 }
 
 smoke() {
