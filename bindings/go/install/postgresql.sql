@@ -1316,8 +1316,8 @@ DECLARE
   word text;
 BEGIN
   FOR place IN REVERSE length(expression)..1 LOOP
-    CONTINUE WHEN substr(expression, place - 1, 1) ~ '[[:alnum:]_$."]';
-    word := substring(substr(expression, place) FROM '^(?:"[^"]*")+|^[[:alnum:]_$]+');
+    CONTINUE WHEN substr(expression, place - 1, 1) ~ $r$[\w$."]$r$;
+    word := substring(substr(expression, place) FROM $r$^(("[^"]*")+|[\w$]+)$r$);
     CONTINUE WHEN NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = target AND attnum > 0
       AND (word = '"' || replace(attname, '"', '""') || '"' OR lower(word) = attname));
 
