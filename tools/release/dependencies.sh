@@ -91,6 +91,7 @@ build_libprotobuf-c() {
 
 build_jansson() {
     sed 's/@json_inline@/inline/; s/@json_have_[a-z_]*@/1/' src/jansson_config.h.in >src/jansson_config.h
+    touch src/jansson_private_config.h
     install_headers . src/jansson{,_config}.h
     flags+=(-Isrc -DUSE_URANDOM -DHAVE_ATOMIC_BUILTINS
         -DHAVE_{STDINT,UNISTD,FCNTL,SCHED,SYS_STAT,SYS_TIME,SYS_TYPES}_H)
