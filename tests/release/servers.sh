@@ -44,8 +44,8 @@ start_server() {
     local pid
     # shellcheck disable=SC2016 # the inner shell expands it
     read -r pid "${1?}" < <(exec "$build_dir/tests/lib/with-server" "${@:2}" -- \
-        sh -c 'echo $$ "$(printenv "$0")" && exec tail --pid "$1" -f /dev/null' "PAWL_TEST_${2^^}_PORT" $$) &&
-        server_pids+=("$pid")
+        sh -c 'echo $$ "$(printenv "$0")" && exec tail --pid "$1" -f /dev/null >/dev/null' \
+        "PAWL_TEST_${2^^}_PORT" $$) && server_pids+=("$pid")
 }
 
 free_port() {
