@@ -4,7 +4,7 @@ import pawl.Held;
 
 /** Acquires a lock at each URL. "./check release" runs this against the released jar. */
 class Smoke {
-    public static void main(String[] urls) {
+    public static void main(String[] urls) throws InterruptedException {
         for (String url : urls) {
             try (Client locks = new Client(url)) {
                 locks.connect();
