@@ -1,7 +1,6 @@
 #include "os/fs.h"
 #include "os/random.h"
 #include <errno.h>
-#include <fcntl.h>
 #include <pwd.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -116,15 +115,6 @@ int fs_default_lock_directory(char ret[PATH_MAX], pawl_error *error) {
 }
 
 /* --- checks --- */
-
-bool fs_inode_by_stat(int fd, const char *path, struct fs_inode *ret) {
-    struct stat status;
-    int result = *path ? fstatat(fd, path, &status, AT_SYMLINK_NOFOLLOW) : fstat(fd, &status);
-    if (result != 0) return false;
-
-    *ret = (struct fs_inode){status.st_dev, status.st_ino, status.st_size, status.st_nlink > 0};
-    return true;
-}
 
 /* Root and the directory's owner can replace any file there, so refusing theirs gains nothing. */
 static bool has_trusted_owner(const struct stat *dir, const struct stat *file) {

@@ -3,6 +3,7 @@
 #ifndef PAWL_OS_FS_H
 #define PAWL_OS_FS_H
 #include "base/error.h"
+#include <fcntl.h>
 #include <limits.h>
 #include <stdbool.h>
 #include <stdint.h>
@@ -82,9 +83,18 @@ struct fs_inode {
 };
 
 /* Inspects `path` relative to `fd`, or `fd` itself if `path` is "". Does not follow a symbolic
- * link. Sets errno on failure. The second function is the portable form of the first. */
+ * link. Sets errno on failure. */
 bool fs_inode(int fd, const char *path, struct fs_inode *ret);
-bool fs_inode_by_stat(int fd, const char *path, struct fs_inode *ret);
+
+/* The portable form of fs_inode. */
+static inline bool fs_inode_by_stat(int fd, const char *path, struct fs_inode *ret) {
+    struct stat status;
+    int result = *path ? fstatat(fd, path, &status, AT_SYMLINK_NOFOLLOW) : fstat(fd, &status);
+    if (result != 0) return false;
+
+    *ret = (struct fs_inode){status.st_dev, status.st_ino, status.st_size, status.st_nlink > 0};
+    return true;
+}
 
 /* Returns the creation time of a file in nanoseconds since 1970, or 0 if it is unknown. */
 uint64_t fs_birth_ns(int fd);
