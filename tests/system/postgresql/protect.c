@@ -83,6 +83,7 @@ static void test_an_expression_may_use_any_column_name(void **state) {
 
 static void test_a_lock_name_may_have_a_nondeterministic_collation(void **state) {
     (void)state;
+    if (!sql_int(admin, "SELECT count(*) FROM pg_collation WHERE collprovider = 'i'")) skip();
     sql_exec(admin, "CREATE COLLATION ci (provider = icu, locale = 'und', deterministic = false);"
                     "ALTER TABLE a ADD k text COLLATE ci DEFAULT 'k';"
                     "SELECT pawl.protect('a', expression => 'k')");
@@ -246,7 +247,8 @@ static void test_a_table_owner_can_protect_it_and_gains_nothing(void **state) {
     assert_accepted(7, "INSERT INTO own VALUES (1); SELECT pawl.require_fence('l')");
     assert_stale(6);
     assert_refused("SELECT pawl.unprotect('a')", "42501", "must be owner");
-    assert_refused("SELECT pawl.protect('a', 'l', log_only => true)", "42501", "permission denied");
+    assert_refused("SELECT pawl.protect('a', 'l', log_only => true)", "42501",
+                   PQserverVersion(admin) < 140000 ? "must be owner" : "permission denied");
 }
 
 static void test_protect_runs_no_partition_expression_of_another_role(void **state) {
@@ -258,6 +260,7 @@ static void test_protect_runs_no_partition_expression_of_another_role(void **sta
                      "CREATE TABLE q PARTITION OF p DEFAULT PARTITION BY LIST ((id + trap(1)))");
     assert_sql_fails(admin, "SELECT pawl.protect('p', 'l')", "42501", "code of role app");
     sql_exec(writer, "SELECT pawl.protect('p', 'l')");
+    sql_exec(writer, "DROP TABLE p"); /* version 12 would run the trap in the next setup */
 }
 
 static void test_fences_and_protection_survive_dump_and_restore(void **state) {
