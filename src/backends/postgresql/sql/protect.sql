@@ -9,7 +9,7 @@
 
 -- Whether a tag is in pawl.fenced. This is not really immutable. The label makes the server call it
 -- once per statement instead of once per row, because each execution of a statement prepares the
--- WHEN clause anew, even with a cached plan. The result true holds until the statement ends, and
+-- WHEN clause again, even with a cached plan. The result true holds until the statement ends, and
 -- after false, pawl.is_unfenced checks each row. Do not call it from anywhere else.
 CREATE OR REPLACE FUNCTION pawl.is_fenced_once(tag text) RETURNS boolean
 LANGUAGE plpgsql IMMUTABLE AS $$
