@@ -3,6 +3,7 @@
 #include "os/poller.h"
 #include "os/socket.h"
 #include "os/thread.h"
+#include "tests/lib/timing.h"
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -160,6 +161,9 @@ static bool child_has_its_own_timers(int inherited) {
 
 static void test_fork_at_any_time_disturbs_neither_process(void **state) {
     (void)state;
+#ifdef __SANITIZE_THREAD__
+    skip_unless(false, "ThreadSanitizer confuses child and parent threads");
+#endif
     int fired = poller_open_timer();
     poller_fire_timer(fired);
     pthread_t thread;
@@ -235,6 +239,9 @@ static void *use_half_a_megabyte(void *data) {
 
 static void test_threads_get_more_than_the_default_stack_of_musl(void **state) {
     (void)state;
+#ifdef __SANITIZE_THREAD__
+    skip_unless(false, "ThreadSanitizer keeps its own state on the stack");
+#endif
     pthread_attr_t small;
     pthread_attr_init(&small);
     pthread_attr_setstacksize(&small, 128 * 1024);
