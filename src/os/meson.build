@@ -24,7 +24,10 @@ os_sources += files(
 os_system = host_machine.system()
 os_sources += files(os_system / 'fs.c', os_system / 'mount.c')
 
-os_args = portable ? ['-include', meson.current_source_dir() / 'portable/gnu.h'] : []
+os_args = []
+if portable
+  os_args = ['-DPORTABLE_LAYER', '-include', meson.current_source_dir() / 'portable/gnu.h']
+endif
 
 # Mach-O has no version scripts. There, hidden visibility alone limits the exports.
 version_script = '-Wl,--version-script='

@@ -4,6 +4,7 @@
 #include "lab/harness/skew.h"
 #include "pawl_private.h"
 #include "tests/lib/active_clock.h"
+#include "tests/lib/timing.h"
 #include "tests/system/postgresql/locking.h"
 #include <arpa/inet.h>
 #include <dirent.h>
@@ -185,6 +186,9 @@ static int unacknowledged_bytes(int fd) {
 /* The server would free the lock while the holder waits for the ping's reply. */
 static void test_a_resumed_holder_detects_a_partition_without_a_ping(void **state) {
     (void)state;
+#ifdef PORTABLE_LAYER
+    skip_unless(false, "the portable layer cannot see failed keepalives");
+#endif
     enum { TTL_MS = 4000 };
     pid_t holder = fork();
     if (holder == 0) {
