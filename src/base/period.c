@@ -1,5 +1,6 @@
 #include "base/period.h"
 #include "base/error.h"
+#include "os/compat.h"
 #include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -36,12 +37,9 @@ static bool is_zone_rule(const char *zone) {
 /* tzset reports no errors. It uses UTC if it cannot load the zone, so this repeats its search. */
 static int check_zone(pawl_error *error) {
     const char *zone = getenv("TZ");
-    const char *directory = NULL;
+    const char *directory = COMPAT_TZSET_READS_TZDIR ? getenv("TZDIR") : NULL;
     char path[PATH_MAX] = "";
     char target[256] = "";
-#ifdef __GLIBC__
-    directory = getenv("TZDIR");
-#endif
     if (!directory || !*directory) directory = "/usr/share/zoneinfo";
 
     if (!zone) {

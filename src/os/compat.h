@@ -16,6 +16,12 @@
     })
 #endif
 
+#ifdef __GLIBC__
+#define COMPAT_TZSET_READS_TZDIR 1
+#else
+#define COMPAT_TZSET_READS_TZDIR 0
+#endif
+
 /* A thread-safe strerror. glibc's strerror_r returns the text, and that of POSIX returns a code. */
 static inline const char *compat_strerror(int errnum, char *buffer, size_t size) {
 #ifdef __GLIBC__

@@ -48,6 +48,20 @@ LAYERS = {
             "backends/redis/slot.h"),
 }
 
+# Headers, macros and functions that only some of Linux, glibc, musl and macOS have. Sockets and
+# threads must come from src/os, which sets their flags and stack sizes.
+SYSTEM_SPECIFIC = (
+    r"<(linux/|asm/|mach/|(link|elf|endian|malloc|mntent|semaphore|libproc)\.h)",
+    r"<sys/(epoll|eventfd|timerfd|signalfd|inotify|pidfd|prctl|syscall|sysmacros|vfs|statfs|xattr|auxv|random|event"
+    r"|sysctl|mount)\.h",
+    r"\b(__linux__|__APPLE__|__MACH__|__GLIBC__|program_invocation\w+|\w+_np)\b",
+    r"\b(EPOLL|EFD_|TFD_|SYS_|MADV_|STATX_|TCP_KEEP|SO_PEER)\w+",
+    r"\b(CLOCK_BOOTTIME|SOCK_CLOEXEC|SOCK_NONBLOCK|POLLRDHUP|TCP_INFO|TCP_USER_TIMEOUT|MSG_MORE|O_PATH|O_TMPFILE"
+    r"|AT_EMPTY_PATH|HOST_NAME_MAX)\b",
+    r"(?<![\w.>])((epoll|eventfd|timerfd|pidfd)\w*|syscall|ppoll|pipe2|accept4|dup3|getrandom|statx|renameat2|fstatfs"
+    r"|close_range|fallocate|fdatasync|prctl|gettid|qsort_r|rawmemchr|basename|strerror_r|socket|pthread_create)\(",
+)
+
 RETIRED_TERMS = ("questions?", "keepers?", "hubs?", "life", "pokes?", "nonsense",
                  "greet(s|ing)?", "dial(?!_timeout)", "souls?", "rack", "folders?", "event[ _]form",
                  "whoever", "somebody", "(?<!guard_row_)anew", "for[ _]ever", "give[sn]?[ _]back", "lets?[ _]go",
@@ -99,12 +113,15 @@ def clocks(root):
     yield from grep(root, "clocks", ALL, r"\bCLOCK_MONOTONIC\w*", "excludes suspended time; use CLOCK_BOOTTIME")
 
 
-def linux_descriptors(root):
-    """only src/os uses epoll, eventfd and timerfd"""
-    found = grep(root, "linux_descriptors", ("src", "cli", "include"),
-                 r"\b(epoll|eventfd|timerfd)\w*|\b(EPOLL|EFD_|TFD_)\w+",
-                 "exists only on Linux; use a wait set or os/poller.h")
+def portable_code(root):
+    """outside src/os, the library uses nothing that is specific to a system"""
+    found = grep(root, "portable_code", ("src", "include", "bindings/common"), "|".join(SYSTEM_SPECIFIC),
+                 "is specific to a system; use or extend src/os")
     yield from (problem for problem in found if not problem.startswith("src/os/"))
+
+    for path in files(root, ("src", "include"), (".c", ".h")):
+        if not path.startswith("src/os/linux/") and '#include "os/linux/' in read(root, path):
+            yield f"{path}: only src/os/linux may include its headers"
 
 
 def library_side_effects(root):
@@ -348,7 +365,7 @@ def one_name(root):
                         rf"(?!{re.escape(name)}\b){use}", f"{source} has {name}", (".go", ".mod", ".md"))
 
 
-RULES = (layers, standard_terms, clocks, linux_descriptors, library_side_effects, short_functions, no_sleeps_in_tests,
+RULES = (layers, standard_terms, clocks, portable_code, library_side_effects, short_functions, no_sleeps_in_tests,
          headers_stand_alone, nothing_unfinished, links_resolve, named_tests_exist, every_test_is_registered, findings_are_tested,
          api_is_documented, c_tests_do_not_return, bats_checks_can_fail, one_version, one_name)
 
@@ -363,9 +380,12 @@ VIOLATIONS = (  # rule, file, text
     (clocks, "src/a.c", "    clock_gettime(CLOCK_REALTIME, &t);\n"),
     (clocks, "tests/a.c", "    clock_gettime(CLOCK_MONOTONIC_RAW, &t);\n"),
     (clocks, "cli/a.c", "    gettimeofday(&t, NULL);\n"),
-    (linux_descriptors, "src/net/a.c", "#include <sys/epoll.h>\n"),
-    (linux_descriptors, "cli/a.c", "    eventfd_write(fd, 1);\n"),
-    (linux_descriptors, "include/a.h", "int timerfd_create(int, int);\n"),
+    (portable_code, "src/net/a.c", "#include <sys/epoll.h>\n"),
+    (portable_code, "src/core/a.c", "    eventfd_write(fd, 1);\n"),
+    (portable_code, "src/core/a.c", "#ifdef __APPLE__\n"),
+    (portable_code, "bindings/common/a.c", "    pthread_setname_np(thread, name);\n"),
+    (portable_code, "src/os/portable/a.c", '#include "os/linux/syscalls.h"\n'),
+    (portable_code, "include/a.h", "int timerfd_create(int, int);\n"),
     (library_side_effects, "src/x/a.c", '    fprintf(stderr, "x");\n'),
     (library_side_effects, "src/a.c", 'const char *f(void) { return getenv("HOME"); }\n'),
     (library_side_effects, "src/a.c", "    signal(SIGPIPE, SIG_IGN);\n"),
