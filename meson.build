@@ -49,7 +49,10 @@ include = include_directories('include')
 source = include_directories('src', '.')
 modules_dir = get_option('libdir') / 'pawl'
 # The dynamic linker already searches /usr, and distributions forbid a run path there.
-install_rpath = get_option('prefix') == '/usr' ? '' : get_option('prefix') / get_option('libdir')
+install_rpath = ''
+if get_option('prefix') != '/usr' and get_option('default_library') != 'static'
+  install_rpath = get_option('prefix') / get_option('libdir')
+endif
 # Raise this, the symbol versions and the Debian package names when the C ABI changes incompatibly.
 abi_version = 1
 

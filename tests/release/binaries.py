@@ -54,7 +54,7 @@ def elf_problems(path):
             yield f"needs glibc {major}.{minor}"
 
     yield from unexpected("needs", re.findall(r"Shared library: \[(.+)\]", headers), C_LIBRARY)
-    exports = output("llvm-nm", "--dynamic", "--defined-only", "--just-symbol-name", path).split()
+    exports = output("llvm-nm", "--dynamic", "--quiet", "--defined-only", "--just-symbol-name", path).split()
     yield from unexpected("exports", exports, OWN_SYMBOL)
 
 

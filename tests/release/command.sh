@@ -5,6 +5,11 @@ install_artifact() {
     tar -xf "$dist/pawl-$pawl_version-linux-$arch.tar.gz" -C "$root/usr/local" --strip-components 1
     ls "$root"/usr/local/share/{man/man1/pawl-run.1,bash-completion/completions/pawl}
     [[ $(in_root /usr/local/bin/pawl version) == "pawl $pawl_version "* ]]
+
+    # libpq's own default is /tmp, where the servers of Debian do not listen.
+    local error
+    error=$(in_root /usr/local/bin/pawl who -u 'postgresql:///db?user=app' name 2>&1) || true
+    grep -F /var/run/postgresql <<<"$error"
 }
 
 # The guard accepts only a write with a token, which it takes from the environment.

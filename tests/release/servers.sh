@@ -22,8 +22,8 @@ start_servers() {
         ssl_cert_file "'$work/server.crt'" ssl_key_file "'$work/server.key'" || return
     port=$postgresql postgresql="postgresql://postgres@127.0.0.1:$port/postgres?sslmode=disable"
     psql -qX "$postgresql" -c "CREATE USER app SUPERUSER PASSWORD 'secret'" &&
-        "$build_dir/cli/pawl" init "$postgresql" >"$work/log" &&
-        "$build_dir/cli/pawl" init "redlock://$redlock" >"$work/log" || return
+        "$build_dir/cli/pawl" init "$postgresql" &&
+        "$build_dir/cli/pawl" init "redlock://$redlock" || return
 
     local rediss=rediss://server.test:${tls_ports[0]} etcds=etcds://server.test:$etcd_tls
     local redlocks=redlocks://127.0.0.1:${tls_ports[0]},127.0.0.1:${tls_ports[1]},127.0.0.1:${tls_ports[2]}
