@@ -26,7 +26,7 @@ add_libc() {
 add_packages() {
     local package dir
     for package; do
-        dir=$(debian_package "$arch" "$package")
+        dir=$(debian_package "$arch" "$package") || return
         cp -a "$dir/usr" "$root"
         [ ! -d "$dir/etc" ] || cp -a "$dir/etc" "$root"
     done
@@ -36,16 +36,17 @@ add_packages() {
 debian_package() {
     local debian_arch=${1/x86_64/amd64}
     debian_arch=${debian_arch/aarch64/arm64}
-    run_once "$cache/debian/$debian_arch/$2" "downloading $2 for $1" unpack_package "$debian_arch" "$2"
-    echo "$cache/debian/$debian_arch/$2"
+    run_once "$cache/debian/$debian_arch/$2" "downloading $2 for $1" unpack_package "$debian_arch" "$2" &&
+        echo "$cache/debian/$debian_arch/$2"
 }
 
 unpack_package() { # DEBIAN_ARCH PACKAGE
     # The packages of one architecture share their index.
     mkdir -p ../apt
     ln -s ../apt .
-    flock ../apt bash -c '. "$0" && apt_get_debian13 "$@"' "$dist/../tools/packages.sh" \
-        deb -o "APT::Architecture=$1" -o "APT::Architectures=$1" download "$2"
+    exec 8<apt && flock 8
+    echo "APT { Architecture \"$1\"; Architectures \"$1\"; };" >apt/config
+    APT_CONFIG=$PWD/apt/config apt_get_debian13 deb download "$2"
     dpkg-deb --extract ./*.deb .
     rm ./*.deb
 }
