@@ -81,8 +81,9 @@ const (
 	update = "previous = token, token = {token}, is_local = {local}, " +
 		"saw_server = saw_server OR {server}"
 
-	mysqlInsert = "/*M! SET STATEMENT check_constraint_checks = 1 FOR */ " + insert +
-		"VALUES (X'{name}', {token}, {local}, {server}) ON DUPLICATE KEY UPDATE "
+	checked     = "/*M! SET STATEMENT check_constraint_checks = 1 FOR */ "
+	mysqlUpsert = checked + insert +
+		"VALUES (X'{name}', {token}, {local}, {server}) ON DUPLICATE KEY UPDATE " + update
 	sqliteUpsert = insert + "VALUES (CAST(X'{name}' AS TEXT), {token}, {local}, {server}) " +
 		"ON CONFLICT (name) DO UPDATE SET " + update
 )
@@ -97,11 +98,12 @@ var fenceSQL = templates{
 	},
 	MySQL: {
 		"SAVEPOINT pawl_transaction",
-		"INSERT INTO pawl_fence (name, token) VALUES (X'{name}', {token}) " +
-			"ON DUPLICATE KEY UPDATE token = token",
 		"RELEASE SAVEPOINT pawl_transaction",
-		"SELECT MAX(uses) INTO @pawl_uses FROM pawl_fence WHERE name = X'{name}'",
-		mysqlInsert + "uses = IF(uses = @pawl_uses OR token > {token}, uses + 1, -1), " + update,
+		mysqlUpsert,
+		"INSERT INTO pawl_fence_uses (name) VALUES (X'{name}') ON DUPLICATE KEY UPDATE uses = uses",
+		"SELECT MAX(uses) INTO @pawl_uses FROM pawl_fence_uses WHERE name = X'{name}'",
+		checked + "UPDATE pawl_fence_uses SET uses = IF(uses = @pawl_uses, uses + 1, -1) " +
+			"WHERE name = X'{name}'",
 	},
 	SQLite: {sqliteUpsert},
 }
@@ -110,7 +112,7 @@ var sealSQL = templates{
 	PostgreSQL: {
 		"SELECT CAST(pawl.seal(" + postgresName + ", {token}, {service}) AS pg_catalog.text)",
 	},
-	MySQL:  {mysqlInsert + update},
+	MySQL:  {mysqlUpsert},
 	SQLite: {sqliteUpsert},
 }
 
@@ -206,6 +208,7 @@ var refusals = []struct {
 	{"pawl_transaction does not exist", ErrInvalid, noTransaction},
 	{"schema \"pawl\" does not exist", ErrUnsafe, notInstalled},
 	{"pawl_fence' doesn't exist", ErrUnsafe, notInstalled},
+	{"pawl_fence_uses' doesn't exist", ErrUnsafe, notInstalled},
 	{"no such table: pawl_fence", ErrUnsafe, notInstalled},
 	{"hash to the same slot", ErrInvalid, otherSlot},
 	{"map to the same key slot", ErrInvalid, otherSlot},

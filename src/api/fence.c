@@ -22,7 +22,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define MAX_STRINGS 5
+#define MAX_STRINGS 6
 
 enum dialect { DIALECT_POSTGRESQL, DIALECT_MYSQL, DIALECT_SQLITE };
 
@@ -137,49 +137,54 @@ static void add_postgresql(struct strings *list, const pawl_grant *grant, const 
 #undef NAME
 }
 
+/* A MariaDB session can turn CHECK constraints off. */
+#define CHECKED "/*M! SET STATEMENT check_constraint_checks = 1 FOR */ "
+
 static void add_upsert(struct strings *list, enum dialect dialect, const pawl_grant *grant,
-                       const char *hex_name, const char *first_assignment) {
+                       const char *hex_name) {
     /* MySQL assigns from left to right, so `previous` must come before `token`. */
 #define COLUMNS "INSERT INTO pawl_fence (name, token, is_local, saw_server) "
-#define UPDATE                                                                                     \
-    "%sprevious = token, token = %" PRId64 ", is_local = %d, saw_server = saw_server OR %d"
+#define UPDATE "previous = token, token = %" PRId64 ", is_local = %d, saw_server = saw_server OR %d"
     int64_t token = grant->token;
     int local = is_local(grant);
     int server = is_from_server(grant);
 
     if (dialect == DIALECT_MYSQL)
         add(list,
-            "/*M! SET STATEMENT check_constraint_checks = 1 FOR */ " COLUMNS
-            "VALUES (X'%s', %" PRId64 ", %d, %d) ON DUPLICATE KEY UPDATE " UPDATE,
-            hex_name, token, local, server, first_assignment, token, local, server);
+            CHECKED COLUMNS "VALUES (X'%s', %" PRId64 ", %d, %d) ON DUPLICATE KEY UPDATE " UPDATE,
+            hex_name, token, local, server, token, local, server);
     else
         add(list,
             COLUMNS "VALUES (CAST(X'%s' AS TEXT), %" PRId64 ", %d, %d) "
                     "ON CONFLICT (name) DO UPDATE SET " UPDATE,
-            hex_name, token, local, server, first_assignment, token, local, server);
+            hex_name, token, local, server, token, local, server);
 #undef COLUMNS
 #undef UPDATE
 }
 
 /* In REPEATABLE READ, MySQL's default, a transaction's first read fixes its snapshot. If that read
- * came before the fence, later reads can miss the previous holder's writes. So the row counts the
- * transactions that have passed it. These statements lock the row without changing it, and read the
- * count from the snapshot. The upsert sees the latest count, and fails if the two differ. */
+ * came before the fence, later reads can miss the previous holder's writes. So a second row counts
+ * the transactions that have passed the fence. The SELECT reads the count from the snapshot. The
+ * UPDATE sees the latest count, and fails if the two differ.
+ *
+ * The count cannot be in the fence's row. A transaction sees the latest version of a row that it
+ * has changed, so its own seal would hide the old snapshot. */
 static void add_mysql_transaction(struct strings *list, const pawl_grant *grant,
                                   const char *hex_name) {
-    char count[128];
-    snprintf(count, sizeof count,
-             "uses = IF(uses = @pawl_uses OR token > %" PRId64 ", uses + 1, -1), ", grant->token);
-
     /* In autocommit mode the savepoint ends with its statement, so its release fails. */
     add(list, "SAVEPOINT pawl_transaction");
-    add(list,
-        "INSERT INTO pawl_fence (name, token) VALUES (X'%s', %" PRId64 ") "
-        "ON DUPLICATE KEY UPDATE token = token",
-        hex_name, grant->token);
     add(list, "RELEASE SAVEPOINT pawl_transaction");
-    add(list, "SELECT MAX(uses) INTO @pawl_uses FROM pawl_fence WHERE name = X'%s'", hex_name);
-    add_upsert(list, DIALECT_MYSQL, grant, hex_name, count);
+    add_upsert(list, DIALECT_MYSQL, grant, hex_name);
+
+    /* In SERIALIZABLE, reading a missing row would lock a gap and block other new names. */
+    add(list,
+        "INSERT INTO pawl_fence_uses (name) VALUES (X'%s') ON DUPLICATE KEY UPDATE uses = uses",
+        hex_name);
+    add(list, "SELECT MAX(uses) INTO @pawl_uses FROM pawl_fence_uses WHERE name = X'%s'", hex_name);
+    add(list,
+        CHECKED "UPDATE pawl_fence_uses SET uses = IF(uses = @pawl_uses, uses + 1, -1) "
+                "WHERE name = X'%s'",
+        hex_name);
 }
 
 static int generate_sql(const char *dialect_name, const pawl_grant *given, bool in_transaction,
@@ -200,7 +205,7 @@ static int generate_sql(const char *dialect_name, const pawl_grant *given, bool 
     else if (dialect == DIALECT_MYSQL && in_transaction)
         add_mysql_transaction(&list, &grant, hex_name);
     else
-        add_upsert(&list, dialect, &grant, hex_name, "");
+        add_upsert(&list, dialect, &grant, hex_name);
     return finish(&list, ret, error);
 }
 
@@ -252,8 +257,11 @@ PAWL_EXPORT int pawl_install_sql(const char *dialect_name, char ***ret, pawl_err
         add(&list, "%s", backend->admin->init_script);
     } else if (dialect == DIALECT_MYSQL) {
         add_table(&list, "name VARBINARY(512) PRIMARY KEY,\n  token BIGINT NOT NULL",
-                  ",\n  uses BIGINT NOT NULL DEFAULT 0,\n"
-                  "  CONSTRAINT pawl_old_snapshot CHECK (uses >= 0)\n) ENGINE = InnoDB");
+                  "\n) ENGINE = InnoDB");
+        add(&list, "CREATE TABLE IF NOT EXISTS pawl_fence_uses (\n"
+                   "  name VARBINARY(512) PRIMARY KEY,\n"
+                   "  uses BIGINT NOT NULL DEFAULT 0,\n"
+                   "  CONSTRAINT pawl_old_snapshot CHECK (uses >= 0)\n) ENGINE = InnoDB");
         add_constraint_test(&list);
     } else {
         /* SQLite would store a value of any type, and it sorts all text above all numbers. */
@@ -339,6 +347,7 @@ static const struct refusal {
     {"pawl_transaction does not exist", PAWL_EINVALID, NO_TRANSACTION},
     {"schema \"pawl\" does not exist", PAWL_EUNSAFE, NOT_INSTALLED},
     {"pawl_fence' doesn't exist", PAWL_EUNSAFE, NOT_INSTALLED},
+    {"pawl_fence_uses' doesn't exist", PAWL_EUNSAFE, NOT_INSTALLED},
     {"no such table: pawl_fence", PAWL_EUNSAFE, NOT_INSTALLED},
     {"hash to the same slot", PAWL_EINVALID, OTHER_SLOT},
     {"map to the same key slot", PAWL_EINVALID, OTHER_SLOT},

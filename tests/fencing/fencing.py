@@ -245,8 +245,8 @@ def shares_its_fence_with_the_command(a, b):
     command(*run)
 
 
-def shows_the_installed_table(a, b):
-    assert blocks(a.heading, "sql")[0].strip() == pawl.install_sql("mysql")[0]
+def shows_the_installed_tables(a, b):
+    assert blocks(a.heading, "sql")[0].strip() == ";\n".join(pawl.install_sql("mysql")[:2])
 
 
 def protects_a_table_in_steps(a, b):
@@ -346,6 +346,11 @@ def refuses_a_snapshot_from_before_the_last_write(a, b):
             if level == "REPEATABLE READ":
                 with raises(pawl.InvalidArgument, "read before"):
                     pawl.fence(b.db, new)
+
+                # The transaction now sees the latest fence, but still the old balance.
+                pawl.seal(b.db, new)
+                with raises(pawl.InvalidArgument, "read before"):
+                    pawl.fence(b.db, new)
                 b.db.rollback()
                 b.db.begin()
             pawl.fence(b.db, new)
@@ -428,7 +433,7 @@ STORES = {
     "mariadb": (stores.MariaDB, *STATEMENTS, does_not_install_if_checks_are_ignored,
                 refuses_a_snapshot_from_before_the_last_write,
                 refuses_a_stale_token_in_a_session_without_checks),
-    "mariadb-sql": (stores.PlainMariaDB, shares_its_fence_with_the_bindings, shows_the_installed_table),
+    "mariadb-sql": (stores.PlainMariaDB, shares_its_fence_with_the_bindings, shows_the_installed_tables),
     "mysql": (stores.MySQL, *STATEMENTS, does_not_install_if_checks_are_ignored,
               refuses_a_snapshot_from_before_the_last_write),
     "mysql-sql": (stores.PlainMySQL, shares_its_fence_with_the_bindings),

@@ -161,13 +161,14 @@ class SQLite(Sql):
 
 
 class PlainSql:
-    """Runs the section's last statement in place of pawl.fence."""
+    """Runs the section's last block in place of pawl.fence."""
 
     def run(self, grant, change, pause):
-        check = replace(blocks(self.heading, "sql")[-1], ":lock", f"'{grant.name}'")
+        check = blocks(self.heading, "sql")[-1].replace(":lock", f"'{grant.name}'")
         self.query("BEGIN")
         try:
-            self.query(check.replace(":token", str(grant.token)))
+            for statement in check.replace(":token", str(grant.token)).split(";"):
+                self.query(statement)
         except self.db.Error as error:
             self.query("ROLLBACK")
             if self.is_stale(error):

@@ -7,7 +7,11 @@ CREATE TABLE IF NOT EXISTS pawl_fence (
   is_local BOOLEAN NOT NULL DEFAULT 0,
   saw_server BOOLEAN NOT NULL DEFAULT 0,
   CONSTRAINT pawl_local_token CHECK (is_local = 0 OR saw_server = 0),
-  CONSTRAINT pawl_stale_token CHECK (token >= previous),
+  CONSTRAINT pawl_stale_token CHECK (token >= previous)
+) ENGINE = InnoDB
+-- statement
+CREATE TABLE IF NOT EXISTS pawl_fence_uses (
+  name VARBINARY(512) PRIMARY KEY,
   uses BIGINT NOT NULL DEFAULT 0,
   CONSTRAINT pawl_old_snapshot CHECK (uses >= 0)
 ) ENGINE = InnoDB
