@@ -27,29 +27,27 @@ const path = require('node:path');
 
 if (!fs.existsSync(path.join(__dirname, 'native.js'))) throw new Error(BUNDLED);
 
-// The start of an executable names its dynamic linker.
-function usesMusl() {
-  const start = Buffer.alloc(4096);
-  const fd = fs.openSync(process.execPath);
-  fs.readSync(fd, start);
-  fs.closeSync(fd);
-  return start.includes('/ld-musl-');
+// Names the libraries of this process. It is empty without /proc.
+const maps = fs.existsSync('/proc/self/maps') ? fs.readFileSync('/proc/self/maps', 'utf8') : '';
+
+function usesGlibc() {
+  if (maps) return /\/libc(\.so\.6|-2\.\d+\.so)/.test(maps);
+  return 'glibcVersionRuntime' in process.report.getReport().header; // can wait for DNS
 }
 
 // Returns the name of this platform in ./release.
 function target() {
   const cpu = { x64: 'x86_64', arm64: 'aarch64' }[process.arch] ?? process.arch;
   if (process.platform === 'darwin') return `${cpu}-macos`;
-  if (process.platform === 'linux') return `${cpu}-linux-${usesMusl() ? 'musl' : 'gnu'}`;
+  if (process.platform === 'linux') return `${cpu}-linux-${usesGlibc() ? 'gnu' : 'musl'}`;
   return `${cpu}-${process.platform}`;
 }
 
 // Node.js exports its own OpenSSL and nghttp2. RTLD_DEEPBIND makes libpawl and libpq use the
 // system's, which they were compiled for. It would also bypass a replacement for malloc.
 function canBindDeeply() {
-  const maps = '/proc/self/maps';
-  if (!RTLD_DEEPBIND || process.env.LD_PRELOAD || !fs.existsSync(maps)) return false;
-  return !/\/lib(\w*alloc|[alt]san)[^/\n]*\.so/.test(fs.readFileSync(maps, 'utf8'));
+  if (!RTLD_DEEPBIND || process.env.LD_PRELOAD || !maps) return false;
+  return !/\/lib(\w*alloc|[alt]san)[^/\n]*\.so/.test(maps);
 }
 
 function load(name, flags) {
