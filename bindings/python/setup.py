@@ -20,6 +20,7 @@ LIBPAWL = ("meson.build meson_options.txt include src man ops tools/packages.sh"
 
 class SourceWithLibpawl(sdist):
     def make_release_tree(self, base_dir, files):
+        files = [file for file in files if not file.startswith("tests/")]  # they need the clone
         super().make_release_tree(base_dir, files + ["backend.py", *glob("native/*.h")])
         for part in LIBPAWL:
             source, target = ROOT / part, Path(base_dir, "libpawl", part)

@@ -63,8 +63,9 @@ def test_the_build_explains_an_unsupported_platform(disguise, message):
     assert result.returncode == 1 and message in result.stderr
 
 
-def test_the_readme_has_correct_types(tmp_path):
-    command = ["mypy", "--check-untyped-defs", "--follow-imports=silent", "-c", EXAMPLES]
+def test_the_readme_has_correct_types_and_a_url_is_not_a_connection(tmp_path):
+    source = EXAMPLES + 'pawl.install("postgresql://db")  # type: ignore[arg-type]'
+    command = ["mypy", "--check-untyped-defs", "--warn-unused-ignores", "-c", source]
     subprocess.run([sys.executable, "-m", *command], cwd=tmp_path, check=True)
 
 

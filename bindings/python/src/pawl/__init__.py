@@ -45,7 +45,7 @@ from ._fence import (
     seal_async,
 )
 from ._guard import Guard, Record
-from ._libraries import Adapter
+from ._libraries import Adapter, Store
 from ._types import Duration, Entry, Fence, Grant, LockOptions, Names, OnLost
 
 __version__ = _native.VERSION.split()[0]
@@ -77,6 +77,7 @@ __all__ = [
     "Refused",
     "Skipped",
     "StaleToken",
+    "Store",
     "Timeout",
     "Unreachable",
     "Unsafe",

@@ -7,11 +7,11 @@ from typing import Any
 from . import _native
 from ._base import grants_of
 from ._errors import Error, InvalidArgument, from_code
-from ._libraries import Adapter, adapt, adapt_async
+from ._libraries import Adapter, Store, adapt, adapt_async
 from ._types import Fence, Grant
 
 
-def fence(db: object, lock: Fence) -> None:
+def fence(db: Store, lock: Fence) -> None:
     """Check and raise the lock's fence. Call this first in each transaction, before any read.
 
     Once the transaction has committed, the database refuses all earlier holders. If this call
@@ -41,7 +41,7 @@ def fence(db: object, lock: Fence) -> None:
                 _run(adapter, "COMMIT")
 
 
-async def fence_async(db: object, lock: Fence) -> None:
+async def fence_async(db: Store, lock: Fence) -> None:
     """Like `fence`, for asyncpg and the asyncio classes of psycopg and SQLAlchemy."""
     with refusals():
         async with adapt_async(db, standalone=False) as adapter:
@@ -54,7 +54,7 @@ async def fence_async(db: object, lock: Fence) -> None:
                     await adapter.run("COMMIT")
 
 
-def seal(db: object, lock: Fence) -> None:
+def seal(db: Store, lock: Fence) -> None:
     """Raise the lock's fence, so that the store refuses all earlier holders from now on.
 
     Call this before reading outside of a fenced transaction. On PostgreSQL above READ COMMITTED,
@@ -69,7 +69,7 @@ def seal(db: object, lock: Fence) -> None:
             _run(adapter, *arguments)
 
 
-async def seal_async(db: object, lock: Fence) -> None:
+async def seal_async(db: Store, lock: Fence) -> None:
     """Like `seal`, for asyncio."""
     _require_commit(db)
     with refusals():
@@ -78,7 +78,7 @@ async def seal_async(db: object, lock: Fence) -> None:
                 await adapter.run(*arguments)
 
 
-def install(db: object) -> None:
+def install(db: Store) -> None:
     """Create what `fence` needs in a SQL database. Repeating this is safe.
 
     `db` is as for `fence`, or a SQLAlchemy engine. This call commits, unless a transaction is
@@ -89,7 +89,7 @@ def install(db: object) -> None:
             _run(adapter, statement)
 
 
-async def install_async(db: object) -> None:
+async def install_async(db: Store) -> None:
     """Like `install`, for asyncio."""
     async with adapt_async(db, standalone=True) as adapter:
         for statement in install_sql(adapter.dialect):
@@ -102,7 +102,7 @@ def install_sql(dialect: str) -> list[str]:
 
 
 def fenced_eval(
-    redis: object, lock: Fence, script: str, keys: Iterable[Any] = (), args: Iterable[Any] = ()
+    redis: Store, lock: Fence, script: str, keys: Iterable[Any] = (), args: Iterable[Any] = ()
 ) -> Any:
     """Check and raise the lock's fence, run a Lua script in the same step, and return its reply.
 
@@ -124,7 +124,7 @@ def fenced_eval(
 
 
 async def fenced_eval_async(
-    redis: object, lock: Fence, script: str, keys: Iterable[Any] = (), args: Iterable[Any] = ()
+    redis: Store, lock: Fence, script: str, keys: Iterable[Any] = (), args: Iterable[Any] = ()
 ) -> Any:
     """Like `fenced_eval`, for redis.asyncio."""
     with refusals():

@@ -8,7 +8,7 @@ import sys
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, closing, contextmanager, suppress
 from types import EllipsisType
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 from ._errors import InvalidArgument
 
@@ -43,6 +43,30 @@ class Adapter(NamedTuple):
     dialect: str
     run: Callable[..., Any]
     commit: Callable[[], Any] | None | EllipsisType = ...
+
+
+class _HasCursor(Protocol):
+    @property
+    def cursor(self) -> object: ...
+
+
+class _HasBegin(Protocol):
+    @property
+    def begin(self) -> object: ...
+
+
+class _HasExecute(Protocol):
+    @property
+    def execute(self) -> object: ...
+
+
+class _HasEval(Protocol):
+    @property
+    def eval(self) -> object: ...
+
+
+# For type checkers: what the supported libraries have, and a URL or a path has not.
+Store = _HasCursor | _HasBegin | _HasExecute | _HasEval | Adapter
 
 
 def _is(db: Any, *classes: str) -> bool:
