@@ -17,7 +17,7 @@ struct fs_traits fs_traits = {.flock_covers_ranges = false, .may_ignore_case = f
 bool fs_inode(int fd, const char *path, struct fs_inode *ret) {
     const unsigned mask = STATX_INO | STATX_SIZE | STATX_NLINK;
     struct statx status;
-    if (statx(fd, path, *path ? AT_SYMLINK_NOFOLLOW : AT_EMPTY_PATH, mask, &status) != 0)
+    if (sys_statx(fd, path, *path ? AT_SYMLINK_NOFOLLOW : AT_EMPTY_PATH, mask, &status) != 0)
         return fs_inode_by_stat(fd, path, ret);
 
     *ret = (struct fs_inode){.dev = makedev(status.stx_dev_major, status.stx_dev_minor),
@@ -29,7 +29,7 @@ bool fs_inode(int fd, const char *path, struct fs_inode *ret) {
 
 uint64_t fs_birth_ns(int fd) {
     struct statx status;
-    if (statx(fd, "", AT_EMPTY_PATH, STATX_BTIME, &status) != 0) return 0;
+    if (sys_statx(fd, "", AT_EMPTY_PATH, STATX_BTIME, &status) != 0) return 0;
     if (!(status.stx_mask & STATX_BTIME)) return 0;
 
     return (uint64_t)status.stx_btime.tv_sec * 1000000000u + status.stx_btime.tv_nsec;
@@ -41,7 +41,7 @@ int64_t fs_kernel_time_us(void) {
     int fds[2];
     if (pipe2(fds, O_CLOEXEC) != 0) return 0;
 
-    bool known = statx(fds[0], "", AT_EMPTY_PATH, STATX_CTIME, &status) == 0;
+    bool known = sys_statx(fds[0], "", AT_EMPTY_PATH, STATX_CTIME, &status) == 0;
     close(fds[0]);
     close(fds[1]);
     return known ? status.stx_ctime.tv_sec * 1000000 + status.stx_ctime.tv_nsec / 1000 : 0;

@@ -10,10 +10,13 @@
 
 #ifdef MISSING_STATX
 #include <linux/stat.h>
-static inline int statx(int dir_fd, const char *path, int flags, unsigned mask, struct statx *ret) {
+#endif
+
+/* This never uses the C library, so that a release also loads with musl before 1.2.5. */
+static inline int sys_statx(int dir_fd, const char *path, int flags, unsigned mask,
+                            struct statx *ret) {
     return (int)syscall(SYS_statx, dir_fd, path, flags, mask, ret);
 }
-#endif
 
 #ifdef MISSING_CLOSE_RANGE
 static inline int close_range(unsigned first, unsigned last, int flags) {
