@@ -28,8 +28,9 @@
  * example with pawl_close. The parent's locks stay held, and requests fail with PAWL_EINVALID.
  *
  * Side effects: The library prints nothing, reads no configuration, installs no signal handlers and
- * never exits. Its threads block all signals. It reads only SSL_CERT_FILE, SSL_CERT_DIR and the
- * environment variables of tzset(3). libpq (PGHOST, ...) and the resolver read their own. */
+ * never exits. Its threads block all signals. It reads only the environment variables of tzset(3),
+ * SSL_CERT_FILE, SSL_CERT_DIR, and HOME for a user without a passwd entry. libpq (PGHOST, ...) and
+ * the resolver read their own. */
 #ifndef PAWL_H
 #define PAWL_H
 #include <stddef.h>

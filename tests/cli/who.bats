@@ -35,6 +35,23 @@ has_waiters() { pawl who --json "$1" | jq -e ".waiting | length == $2"; }
     assert_stderr_contains "nowhere"
 }
 
+@test "a stopped waiter whose turn has come is named as the holder" {
+    hold n
+    start_waiter --label paused n
+    wait_until 30 has_waiters n 1
+    waiter=$(pawl who --json n | jq '.waiting[0].pid')
+    kill -STOP "$waiter"
+    wait_until 30 grep -q '^State:.T' "/proc/$waiter/status"
+    pawl release "${handles[0]}"
+
+    run -123 pawl run -n n true
+    refused=$output
+    run -124 pawl run -w 100ms n true
+    kill -KILL "$waiter"
+    [[ $refused == *"(pid $waiter"* ]]
+    assert_output_contains "(pid $waiter"
+}
+
 @test "who prints the holder's process, label, start time and token" {
     hold --label 'nightly backup' n
     run -0 pawl who n

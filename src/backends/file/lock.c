@@ -148,9 +148,9 @@ static enum op_result complete_grant(struct backend_conn *conn, struct call *cal
     return OP_OK;
 }
 
-static void describe_holder(int fd, struct lock_busy_info *busy) {
+static void describe_holder(const struct lockfile *file, struct lock_busy_info *busy) {
     struct slot slot;
-    if (lockfile_holder(fd, &slot))
+    if (lockfile_holder(file->fd, &slot) || lockfile_successor(file, &slot))
         snprintf(busy->holder, sizeof busy->holder, "%s", slot.holder_info);
 }
 
@@ -173,7 +173,7 @@ static enum op_result handle_busy(const struct backend_conn *conn, struct call *
                                       queue ? PATH_CHECK_INTERVAL_MS : POLL_INTERVAL_MS,
                                   .wake_fd = -1,
                                   .queued = queue};
-    describe_holder(file->fd, &busy);
+    describe_holder(file, &busy);
     if (queue && !waiter) {
         if (lockfile_recheck(conn->dir, file, error)) {
             lockfile_close(file);

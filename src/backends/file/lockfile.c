@@ -548,6 +548,35 @@ bool lockfile_holder(int fd, struct slot *ret) {
     return false;
 }
 
+/* The trial uses its own descriptor, because a thread may be acquiring the lock through that of
+ * `file`. It must happen only while a waiter is ahead, when others cannot expect a free lock. */
+static bool is_unlocked(const struct lockfile *file) {
+    char buffer[PATH_MAX];
+    int flags = file->by_path ? O_RDONLY : O_RDWR | O_NOFOLLOW;
+    int fd = open(lockfile_path(file, buffer), flags | O_CLOEXEC | O_NOCTTY | O_NONBLOCK);
+    if (fd < 0) return false;
+
+    bool unlocked = set_lock(fd, file->by_path, F_WRLCK) == 0;
+    if (unlocked) set_lock(fd, file->by_path, F_UNLCK);
+    close(fd);
+    return unlocked;
+}
+
+bool lockfile_successor(const struct lockfile *file, struct slot *ret) {
+    int64_t first = 0, end = file->arrival ? QUEUE_BYTE(file->arrival) : QUEUE_END;
+    while (end > QUEUE_START &&
+           (end = find_locked_byte(file->fd, QUEUE_START, end - QUEUE_START)) > 0)
+        first = end;
+    if (!first || !is_unlocked(file)) return false;
+
+    int n_slots = lockfile_slots(lseek(file->fd, 0, SEEK_END));
+    for (int index = 1; index < n_slots; index++)
+        if (lockfile_read(file->fd, index, ret) && slot_is_waiter(ret) &&
+            liveness_byte(ret) == first)
+            return true;
+    return false;
+}
+
 int lockfile_slots(int64_t file_size) {
     int64_t n = (file_size - HEADER_SIZE) / SLOT_SIZE;
     if (n < 0) return 0;

@@ -161,6 +161,10 @@ bool lockfile_has_live_holder(int fd);
 /* Finds the record of a current holder. Returns false, and may overwrite *ret, if there is none. */
 bool lockfile_holder(int fd, struct slot *ret);
 
+/* Finds the record of the first waiter, if the lock is free for it to take. Such a waiter keeps
+ * others out as a holder does, for as long as it is stopped. Returns false if there is none. */
+bool lockfile_successor(const struct lockfile *file, struct slot *ret);
+
 /* Returns the number of slots in a file of this size. */
 int lockfile_slots(int64_t file_size);
 
