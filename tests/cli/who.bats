@@ -44,9 +44,9 @@ has_waiters() { pawl who --json "$1" | jq -e ".waiting | length == $2"; }
     wait_until 30 grep -q '^State:.T' "/proc/$waiter/status"
     pawl release "${handles[0]}"
 
-    run -123 pawl run -n n true
+    run -123 pawl run -v -n n true
     refused=$output
-    run -124 pawl run -w 100ms n true
+    run -124 pawl run -v -w 100ms n true
     kill -KILL "$waiter"
     [[ $refused == *"(pid $waiter"* ]]
     assert_output_contains "(pid $waiter"
