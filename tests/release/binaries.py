@@ -14,7 +14,7 @@ import zipfile
 
 OWN_SYMBOL = r"pawl_\w+|PyInit__native|napi_register_module_v1|node_api_module_get_api_version_v1|Java_\w+|JNI_On\w+"
 HOST_SYMBOL = r"_?Py\w+|napi_\w+|node_api_\w+|uv_\w+"
-C_LIBRARY = r"lib(c|m|dl|pthread|rt|resolv)\.so(\.\d)?|ld-linux-[\w-]+\.so\.\d"
+C_LIBRARY = r"lib(c|m|dl|pthread|rt|resolv)\.so(\.\d)?|libc\.musl-\w+\.so\.1|ld-linux-[\w-]+\.so\.\d"
 OLDEST_GLIBC = (2, 28)
 
 
@@ -54,6 +54,9 @@ def elf_problems(path):
             yield f"needs glibc {major}.{minor}"
 
     yield from unexpected("needs", re.findall(r"Shared library: \[(.+)\]", headers), C_LIBRARY)
+    imports = output("llvm-nm", "--dynamic", "--undefined-only", "--just-symbol-name", path).split()
+    if "GLIBC_" not in headers and "statx" in imports:
+        yield "needs musl 1.2.5 for statx"
     exports = output("llvm-nm", "--dynamic", "--quiet", "--defined-only", "--just-symbol-name", path).split()
     yield from unexpected("exports", exports, OWN_SYMBOL)
 
