@@ -9,7 +9,7 @@ build_musl_python() { # ARCH
         write_toolchain "$1-linux-musl" toolchain
         CC="$PWD/toolchain/cc -dynamic"
         cross=(--host="$1-linux-musl" --build="$(uname -m)-linux-gnu"
-            --with-build-python="$cache/python-musl/$(uname -m)/python" ac_cv_file__dev_pt{mx,c}=no)
+            --with-build-python="$cache/python-musl/$(uname -m)/python" ac_cv_file__dev_pt{mx,c}"=no")
     fi
 
     apt_get_debian13 deb-src source --download-only python3.13
