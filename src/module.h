@@ -2,6 +2,7 @@
 #ifndef PAWL_MODULE_H
 #define PAWL_MODULE_H
 #include "backend.h"
+#include "base/export.h"
 
 /* Increment this when the types in backend.h or guard/store.h change. */
 #define MODULE_ABI 9
@@ -16,6 +17,5 @@ struct module {
 #define MODULE_SYMBOL_PREFIX "pawlmodule_"
 #define MODULE_SYMBOL(name) pawlmodule_##name
 #define MODULE_DEFINE(name, backend, guard)                                                        \
-    __attribute__((visibility("default"))) const struct module MODULE_SYMBOL(name) = {             \
-        MODULE_ABI, backend, guard}
+    PAWL_EXPORT const struct module MODULE_SYMBOL(name) = {MODULE_ABI, backend, guard}
 #endif

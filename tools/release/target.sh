@@ -40,8 +40,12 @@ cpu = '${target%%-*}'
 endian = 'little'
 END
 
+# zig has no export list for macOS, so the bindings could not hide libpawl's functions themselves.
+c_args='-ffunction-sections -fdata-sections'
+[[ $target != *-macos ]] || c_args+=' -DPAWL_EXPORT='
+
 options=(--cross-file "$out/cross.ini" --prefix "$out" --libdir lib -Dbuildtype=release
-    -Doptimization=2 -Dc_args='-ffunction-sections -fdata-sections' -Ddefault_library=static
+    -Doptimization=2 -Dc_args="$c_args" -Ddefault_library=static
     -Dpkg_config_path="${PKG_CONFIG_LIBDIR//:/,}" -Dmodules=linked -Dlab=false -Dtests=none)
 if [[ $target == *-musl ]]; then
     options+=(-Dc_link_args='-static -Wl,--gc-sections')
