@@ -549,7 +549,14 @@ static int set_up(struct frontend *frontend) {
 
     sigfillset(&all); /* a real fault or abort() is fatal even while its signal is blocked */
     sigprocmask(SIG_SETMASK, &all, &frontend->run->mask);
+
+    int is_subreaper = 0;
     prctl(PR_SET_CHILD_SUBREAPER, 1);
+    prctl(PR_GET_CHILD_SUBREAPER, &is_subreaper);
+    if (!is_subreaper)
+        return log_error(EXIT_REFUSED, frontend->run->options.name,
+                         "cannot supervise the command: without PR_SET_CHILD_SUBREAPER, its "
+                         "children could outlive the lock; allow prctl, or update gVisor or QEMU");
 
     int terminal = open("/dev/tty", O_RDONLY | O_CLOEXEC | O_NOCTTY | O_NONBLOCK);
     frontend->run->terminal = terminal >= 0;

@@ -79,29 +79,11 @@ needs_seccomp() { "$DENY_SYSCALL" close_range true || skip "needs seccomp filter
     pids=()
 }
 
-@test "a job is supervised under gVisor" {
-    [ -n "${PAWL_TEST_FULL:-}" ] || skip "runs with --full"
-    command -v runsc >/dev/null || skip "needs runsc"
-    cat >script <<'END'
-set -e
-cd /run && mkdir locks
-pawl run n sh -c 'setsid sleep 300 & echo $! >daemon; wait' &
-until [ -s daemon ]; do kill -0 $!; sleep 0.05; done
-pawl run -n n true || echo "busy $?"
-kill -KILL $!
-pawl run -w 60s n test ! -e "/proc/$(cat daemon)"
-pawl run --max-hold 100ms n sleep 300 || echo "ended $?"
-END
-    jq -n --arg script "$(<script)" --arg path "${PAWL_BIN%/*}:/usr/bin:/bin" '{
-        ociVersion: "1.0.0",
-        root: {path: "/", readonly: true},
-        process: {cwd: "/", args: ["sh", "-c", $script], env: ["PATH=" + $path, "PAWL_URL=file:/run/locks"]},
-        mounts: [{destination: "/proc", type: "proc"}, {destination: "/run", type: "tmpfs"}],
-        linux: {namespaces: [{type: "pid"}, {type: "mount"}, {type: "ipc"}]}}' >config.json
-
-    run -0 unshare -m timeout -s KILL 300 runsc --root state --network=host --ignore-cgroups run test
-    assert_output_contains "busy 123"
-    assert_output_contains "ended 122"
+@test "a job is refused if its children could outlive the lock" {
+    needs_seccomp
+    run -119 "$DENY_SYSCALL" prctl "$PAWL_BIN" run n touch started
+    assert_output_contains "without PR_SET_CHILD_SUBREAPER"
+    [ ! -e started ]
 }
 
 @test "getrandom and close_range are optional" {

@@ -36,6 +36,7 @@ int main(int argc, char **argv) {
         {"getrandom", SYS_getrandom},
         {"pidfd_open", SYS_pidfd_open},
         {"pidfd_send_signal", SYS_pidfd_send_signal},
+        {"prctl", SYS_prctl},
         {"renameat2", SYS_renameat2},
         {"statx", SYS_statx},
     };

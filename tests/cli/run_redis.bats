@@ -319,3 +319,34 @@ EOF
     kill "$candidate"
     wait "$candidate" || true
 }
+
+@test "a job is supervised under gVisor" {
+    [ -n "${PAWL_TEST_FULL:-}" ] || skip "runs with --full"
+    command -v runsc >/dev/null || skip "needs runsc"
+    cat >script <<'END'
+set -e
+cd /run
+pawl run n sh -c 'setsid sleep 300 & echo $! >daemon; wait' &
+until [ -s daemon ]; do kill -0 $!; sleep 0.05; done
+pawl run -n n true || echo "busy $?"
+kill -KILL $!
+pawl run -w 60s n test ! -e "/proc/$(cat daemon)"
+pawl run --max-hold 100ms n sleep 300 || echo "ended $?"
+END
+    jq -n --arg script "$(<script)" --arg path "${PAWL_BIN%/*}:/usr/bin:/bin" '{
+        ociVersion: "1.0.0",
+        root: {path: "/", readonly: true},
+        process: {cwd: "/", args: ["sh", "-c", $script], env: ["PATH=" + $path, "PAWL_URL=" + env.PAWL_URL]},
+        mounts: [{destination: "/proc", type: "proc"}, {destination: "/run", type: "tmpfs"}],
+        linux: {namespaces: [{type: "pid"}, {type: "mount"}, {type: "ipc"}]}}' >config.json
+
+    run unshare -m timeout -s KILL 300 runsc --root state --network=host --ignore-cgroups run test
+    if [[ $(runsc --version) == *"~2022"* ]]; then
+        assert_output_contains "without PR_SET_CHILD_SUBREAPER"
+        skip "pawl refuses the gVisor of Debian 12; that of Debian 13 is needed"
+    fi
+
+    [ "$status" = 0 ]
+    assert_output_contains "busy 123"
+    assert_output_contains "ended 122"
+}

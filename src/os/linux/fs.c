@@ -77,5 +77,5 @@ int fs_boot_id(char ret[BOOT_ID_LENGTH + 1], pawl_error *error) {
 
     return error_set(error, PAWL_EUNSAFE, BOOT_ID_PATH,
                      "cannot read " BOOT_ID_PATH ", which keeps tokens rising after a crash; "
-                     "mount /proc, and in a systemd unit remove ProcSubset=pid");
+                     "mount /proc, remove ProcSubset=pid from a systemd unit, or update gVisor");
 }
