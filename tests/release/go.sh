@@ -7,7 +7,7 @@ install_artifact() {
 
     # These are the compilers of golang:bookworm and golang:alpine. zig cannot link glibc statically.
     case $(emulator):$libc in
-    :gnu) export CC=gcc ;;
+    :gnu) export CC=gcc && add_libc && add_packages libgcc-s1 ;; # the program must not load them
     :musl) need_packages musl-tools && export CC=musl-gcc ;;
     *:gnu) add_libc && link=() ;&
     *) export CC=$PAWL/build-release/$target/bin/cc ;;
@@ -26,7 +26,7 @@ install_artifact() {
     llvm-nm --extern-only --defined-only --portability --quiet vendor/*/*/*.a |
         awk 'NF > 1 && !/^_?pawl_/ { print "foreign symbol: " $1; found = 1 } END { exit found }'
 
-    [ "$CC" != gcc ] || go run -buildvcs=false . mem:
+    [ "$CC" != gcc ] || go run -buildvcs=false . mem:smoke
     go build -buildvcs=false "${link[@]}" -o "$root/smoke" .
 }
 

@@ -6,6 +6,7 @@
 #include <limits.h>
 #include <link.h>
 #include <linux/futex.h>
+#include <sys/auxv.h>
 #include <sys/syscall.h>
 #include <unistd.h>
 
@@ -30,10 +31,12 @@ size_t thread_small_stack_size(void) {
 static bool cancellable;
 
 /* glibc aborts if pthread_cancel cannot load the unwinder, for example in a minimal image or after
- * a chroot. */
+ * a chroot. A static program, which has no AT_BASE, must not try. The unwinder would bring the
+ * host's glibc with it, and another version of that crashes the program. */
 static void load_unwinder(void) {
 #ifdef __GLIBC__
-    cancellable = dlopen("libgcc_s.so.1", RTLD_NOW | RTLD_LOCAL | RTLD_NODELETE) != NULL;
+    cancellable = getauxval(AT_BASE) &&
+                  dlopen("libgcc_s.so.1", RTLD_NOW | RTLD_LOCAL | RTLD_NODELETE) != NULL;
 #else
     cancellable = true; /* musl needs no unwinder */
 #endif

@@ -1,11 +1,13 @@
-// Acquires a lock at each URL. ./check release runs this against the released module.
+// Acquires and waits for a lock at each URL. ./check release runs this against the released module.
 package main
 
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log"
 	"os"
+	"time"
 
 	"example.com/pawl"
 )
@@ -25,7 +27,22 @@ func acquire(url string) error {
 	if lock.Token() <= 0 {
 		return errors.New("the lock has no token")
 	}
-	return errors.Join(lock.Verify(ctx), lock.Unlock())
+	return errors.Join(waitInVain(url), lock.Verify(ctx), lock.Unlock())
+}
+
+func waitInVain(url string) error {
+	rival, err := pawl.Open(url)
+	if err != nil {
+		return err
+	}
+	defer rival.Close()
+
+	ctx, cancel := context.WithTimeout(context.Background(), 200*time.Millisecond)
+	defer cancel()
+	if _, err := rival.Lock(ctx, "smoke"); !errors.Is(err, pawl.ErrTimeout) {
+		return fmt.Errorf("a second client did not time out: %v", err)
+	}
+	return nil
 }
 
 func main() {
