@@ -22,7 +22,7 @@ static bool is_zone_file(const char *path) {
     return length == sizeof magic && memcmp(magic, "TZif", sizeof magic) == 0;
 }
 
-/* Recognizes the values of TZ that need no file: UTC, and rules such as CET-1CEST or <+03>-3. */
+/* Recognizes the values of TZ that need no file: UTC, and rules such as JST-9 or <+03>-3. */
 static bool is_zone_rule(const char *zone) {
     if (!*zone || !strcmp(zone, "UTC") || !strcmp(zone, "Etc/UTC") || !strcmp(zone, "GMT"))
         return true;
@@ -32,6 +32,13 @@ static bool is_zone_rule(const char *zone) {
     return (sscanf(zone, "<%15[^>]>%1[-+0-9]", name, offset) == 2 ||
             sscanf(zone, "%15[A-Za-z]%1[-+0-9]", name, offset) == 2) &&
            strlen(name) >= 3;
+}
+
+/* For a value such as PST8PDT, glibc reads the file of that name. musl takes it for a rule without
+ * dates, and applies summer time all year. */
+static bool lacks_summer_dates(const char *zone) {
+    char summer[2];
+    return sscanf(zone, "%*[A-Za-z]%*[-+0-9:]%1[A-Za-z]", summer) == 1 && !strchr(zone, ',');
 }
 
 /* tzset reports no errors. It uses UTC if it cannot load the zone, so this repeats its search. */
@@ -47,6 +54,12 @@ static int check_zone(pawl_error *error) {
         if (readlink("/etc/localtime", target, sizeof target - 1) < 0) return PAWL_OK;
         zone = "/etc/localtime";
     }
+    if (lacks_summer_dates(zone))
+        return error_set(error, PAWL_EINVALID, NULL,
+                         "C libraries disagree about the time zone '%.100s', so clients could use "
+                         "different periods; use a name such as America/New_York",
+                         zone);
+
     if (*zone == ':') zone++;
     if (*zone == '/')
         snprintf(path, sizeof path, "%s", zone);

@@ -32,13 +32,15 @@ static void test_length_must_divide_a_day(void **state) {
 
 static void test_a_zone_that_cannot_be_loaded_is_named(void **state) {
     (void)state;
-    const char *const valid[] = {"", ":Europe/Berlin", "Etc/GMT+5", "CET-1CEST", "<+03>-3"};
+    const char *const valid[] = {"", ":Europe/Berlin", "Etc/GMT+5", "CET-1CEST,M3.5.0,M10.5.0/3",
+                                 "<+03>-3"};
     for (size_t i = 0; i < sizeof valid / sizeof *valid; i++) {
         setenv("TZ", valid[i], 1);
         assert_int_equal(period_check(HOUR_MS, 0, NULL), PAWL_OK);
     }
 
-    const char *const invalid[] = {"Europe/Berln", "Europe", "PDT", "+02:00", "/dev/null"};
+    const char *const invalid[] = {"Europe/Berln", "Europe", "PDT",
+                                   "PST8PDT",      "+02:00", "/dev/null"};
     for (size_t i = 0; i < sizeof invalid / sizeof *invalid; i++) {
         pawl_error error = PAWL_ERROR_INIT;
         setenv("TZ", invalid[i], 1);
