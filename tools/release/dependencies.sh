@@ -41,6 +41,9 @@ build_openssl() {
     mapfile -t assembly < <(sed -n 's/^\([^ :]*\.[sS]\):.*/\1/p' Makefile)
     make build_generated "${assembly[@]}"
     sed -i -E "s/^\s*\.globa?l\s+(\w+).*/&\n$hidden \1/" "${assembly[@]}"
+    if [ "$system" = macos ]; then # that linker also exports every common symbol
+        sed -i -E 's/^\.comm\s+(_\w+),(.*)/.globl \1\n.zerofill __DATA,__bss,\1,\2/' "${assembly[@]}"
+    fi
 
     make libcrypto.a libssl.a
     install_headers openssl include/openssl/*.h
