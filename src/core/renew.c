@@ -362,7 +362,7 @@ void renew_revoke(pawl_client *client, struct lease *lease) {
     static const struct request_ops ops = {prepare_revocation, complete_revocation};
     assert(lease_is_shared(lease));
 
-    /* This includes a lease whose creation was never confirmed. */
+    /* The service may have created the lease even if its reply never arrived. */
     bool may_exist = !lease->preparing && lease->backend.priv;
     struct batch *batch = may_exist ? new_batch(client, &lease, 1) : NULL;
     lease_end(&client->leases, lease);

@@ -133,7 +133,8 @@ static enum attempt wait_connected(struct backend_conn *conn, struct deadline de
     return PQstatus(conn->pq) == CONNECTION_OK ? CONNECTED : report_failure(conn, error);
 }
 
-/* Keeps the reason why the server closes the connection. libpq would print every notice. */
+/* The server can send its reason for closing a connection as a notice, so this records it. It also
+ * replaces libpq's default receiver, which prints notices to stderr. */
 static void receive_notice(void *data, const PGresult *notice) {
     struct backend_conn *conn = data;
     pg_error_check_session(notice, conn->node, &conn->failure);

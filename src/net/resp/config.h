@@ -63,7 +63,8 @@ size_t resp_lock_key(const struct resp_config *config, const char *name, size_t 
 bool resp_lock_name(const struct resp_config *config, const char *key, size_t length,
                     char ret[NAME_MAX_BYTES + 1]);
 
-/* Returns whether `value`, which may be NULL, has the layout of a pawl lock. */
+/* Returns whether pawl wrote this value of a Redis key: it starts with a token, an owner and a
+ * time. `value` may be NULL. */
 bool resp_value_is_lock(const char *value, size_t length);
 
 /* Parses a decimal field that is `digits` characters wide. */
