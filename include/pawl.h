@@ -71,7 +71,8 @@ enum pawl_code {
     PAWL_EOVERLOAD,    /* the client already has max_pending acquisitions in progress */
     PAWL_ECLOSED,      /* the client has been shut down */
     PAWL_EPENDING,     /* not an error: the operation continues in the background */
-    PAWL_ESKIPPED      /* a start of a periodic job must not run, and no other host has run it */
+    PAWL_ESKIPPED,     /* a start of a periodic job must not run, and no other host has run it */
+    PAWL_EDEADLOCK     /* the acquisition would wait for one of its enclosing locks */
 };
 
 typedef struct {
@@ -80,9 +81,11 @@ typedef struct {
     int sys_errno;     /* errno of the failed system call, or 0 */
     char node[128];    /* the file, host or instance that failed, or "" */
     char message[512]; /* human-readable text; never contains a secret */
+    char holder[256];  /* for PAWL_EBUSY and PAWL_ETIMEOUT: who holds the lock, or "" if unknown */
+    int reason;        /* for PAWL_ELOST: PAWL_LOST_..., or -1 if released or never granted */
 } pawl_error;
 #define PAWL_ERROR_INIT                                                                            \
-    { sizeof(pawl_error), 0, 0, "", "" }
+    { sizeof(pawl_error), 0, 0, "", "", "", 0 }
 
 /* Event types. See pawl_next_event and pawl_observer. */
 enum pawl_event_type {
@@ -117,10 +120,11 @@ typedef struct {
     void *user; /* as given when the acquisition or connection was started */
     int64_t token;
     char message[512];
-    int reason; /* for PAWL_EVENT_LOST: PAWL_LOST_... */
+    char holder[256]; /* as in pawl_error */
+    int reason;       /* as in pawl_error */
 } pawl_event;
 #define PAWL_EVENT_INIT                                                                            \
-    { sizeof(pawl_event), 0, 0, NULL, NULL, 0, "", 0 }
+    { sizeof(pawl_event), 0, 0, NULL, NULL, 0, "", "", 0 }
 
 /* Receives the events of each lock in order, for logging and metrics. `name` is the lock name, and
  * `data` is pawl_options.observe_data. The callback can run in several threads at once, and must
@@ -140,6 +144,9 @@ typedef int pawl_password_fn(char *buffer, size_t size, void *data);
 /* States that a guard checks the tokens. for_correctness then accepts every backend, but a Redis
  * acquire fails with PAWL_EUNSAFE if it needs the clock rule and the URL lacks token=clock. */
 #define PAWL_GUARDED 2u
+/* Makes pawl_next_event return the events that belong in a log too: DEGRADED, RECOVERED,
+ * RENEWAL_LATE and WARNING. A healthy client has none of them. */
+#define PAWL_PROBLEM_EVENTS 4u
 
 typedef struct {
     size_t size;
@@ -154,7 +161,7 @@ typedef struct {
     /* Optional text that `pawl who` shows. More than 200 bytes (52 on PostgreSQL) are refused. A
      * byte other than ASCII letters, digits and -_.:/@ counts as three. */
     const char *label;
-    unsigned flags; /* any of PAWL_ALL_EVENTS and PAWL_GUARDED */
+    unsigned flags; /* any of PAWL_ALL_EVENTS, PAWL_GUARDED and PAWL_PROBLEM_EVENTS */
     pawl_observer *observe;
     void *observe_data;
     int64_t pid; /* the pid that `pawl who` shows, or 0 for this process */
@@ -192,9 +199,13 @@ typedef struct {
     size_t n_also;
     /* If nonzero, the lease is not renewed automatically. See "fixed leases" below. */
     int fixed;
+    /* The innermost lock that the caller cannot release before this acquisition ends, or NULL. It
+     * may belong to another client. If the acquisition would wait for that lock, or for one that
+     * encloses it in turn, it fails at once with PAWL_EDEADLOCK. */
+    pawl_lock *enclosing;
 } pawl_acquire_options;
 #define PAWL_ACQUIRE_INIT                                                                          \
-    { sizeof(pawl_acquire_options), PAWL_FOREVER, 0, 0, 0, -1, NULL, 0, NULL, 0, 0 }
+    { sizeof(pawl_acquire_options), PAWL_FOREVER, 0, 0, 0, -1, NULL, 0, NULL, 0, 0, NULL }
 
 /* --- client --- */
 
@@ -342,6 +353,9 @@ int64_t pawl_token(const pawl_lock *lock);
 /* Returns PAWL_OK if `lock` is held and its deadline has not passed, and PAWL_ELOST otherwise. Does
  * no I/O. Thread-safe and async-signal-safe. */
 int pawl_check(const pawl_lock *lock);
+
+/* Like pawl_check, but also fills `error` with the reason. Not async-signal-safe. */
+int pawl_explain(pawl_lock *lock, pawl_error *error);
 
 /* Returns the time until `lock` expires unless it is renewed, or 0 if it is not held. Returns
  * PAWL_FOREVER if there is no deadline, as when a session or the kernel holds the lock. Does no
@@ -552,6 +566,22 @@ typedef struct {
  *   PAWL_EBUSY         A prepared transaction holds the lock, so there is no session to end. */
 int pawl_break(pawl_client *client, const char *name, unsigned flags, int64_t wait_ms,
                pawl_break_result *ret, pawl_error *error);
+
+/* Faults that pawl_simulate can cause. */
+enum pawl_fault {
+    PAWL_FAULT_LOSS = 1, /* every holder of a name loses it, and the name becomes free */
+    PAWL_FAULT_OUTAGE,   /* the service becomes unreachable */
+    PAWL_FAULT_RECOVERY  /* the outage ends */
+};
+
+/* Causes `fault` on the mem: service of `client`, for an application's tests. It affects all
+ * clients and guards with that URL. `name` is the lock for PAWL_FAULT_LOSS, and otherwise NULL.
+ * When the call returns, pawl_check reports a loss and its event is queued. Thread-safe.
+ *
+ * Errors:
+ *   PAWL_EUNSUPPORTED  The backend is not mem:.
+ *   PAWL_EINVALID      `fault` is unknown, or nobody holds `name`. */
+int pawl_simulate(pawl_client *client, int fault, const char *name, pawl_error *error);
 
 /* Writes the metrics of all clients in this process to `text`, in Prometheus text format. Like
  * snprintf, it writes at most `size` bytes including the NUL and returns the untruncated length.

@@ -64,11 +64,11 @@ PAWL_EXPORT const char *pawl_strerror(int code) {
         "invalid argument", "not supported",
         "internal error",   "overloaded",
         "client closed",    "in progress",
-        "skipped",
+        "skipped",          "deadlock",
     };
     static const char *const guard_texts[] = {
         "stale token", "wrong lock", "damaged token", "no such record", "no token",
     };
     if (code >= PAWL_GSTALE && code <= PAWL_GNOTOKEN) return guard_texts[code - PAWL_GSTALE];
-    return code >= 0 && code <= PAWL_ESKIPPED ? texts[code] : "unknown code";
+    return code >= 0 && code <= PAWL_EDEADLOCK ? texts[code] : "unknown code";
 }
