@@ -452,6 +452,10 @@ struct admin_ops {
                              struct token_info *ret, pawl_error *);
     /* Implements pawl_init, or pawl_init_above if `floor` is not 0, over a separate connection. */
     enum op_result (*init)(struct backend *, uint64_t floor, struct deadline, pawl_error *);
+    /* Implements pawl_simulate, without a connection. Returns a PAWL_E* code. All later grants have
+     * tokens above *ret_last_token. */
+    int (*simulate)(struct backend *, int fault, const char *name, uint64_t *ret_last_token,
+                    pawl_error *);
     /* The equivalent of init as a script for the service's own tools. */
     const char *init_script;
 };

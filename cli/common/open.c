@@ -169,7 +169,12 @@ int open_guard(const char *url, const char *name, pawl_guard **ret) {
     options.writer = writer;
     options.password = config.origin ? config_current_password : NULL;
     options.password_data = config.origin;
-    code = pawl_guard_open(url, &options, ret, &error) ? log_pawl_error(name, &error) : 0;
+    if (strcmp(backend_of_url(url), "mem") == 0)
+        code = log_error(EXIT_FAILED, name,
+                         "cannot use mem: as a guard, because its records end with this process; "
+                         "use dir: or a server");
+    else if (pawl_guard_open(url, &options, ret, &error))
+        code = log_pawl_error(name, &error);
     config_free(&config);
     return code;
 }

@@ -1,4 +1,4 @@
-/* Administrative calls: listing and breaking locks, the token counter, and initialization. */
+/* Administrative calls: listing and breaking locks, simulated faults, tokens and initialization. */
 #include "api/client.h"
 #include "api/queries.h"
 #include "base/abi_struct.h"
@@ -131,6 +131,43 @@ PAWL_EXPORT int pawl_break(pawl_client *client, const char *name, unsigned flags
 
     abi_struct_write(ret, &broken);
     return PAWL_OK;
+}
+
+/* --- simulated faults --- */
+
+struct simulated_loss {
+    const struct url *url;
+    const char *name;
+    uint64_t last_token;
+};
+
+static void report_simulated_loss(pawl_client *client, void *data) {
+    const struct simulated_loss *loss = data;
+    const struct url *url = client->service.url;
+    if (strcmp(url->scheme, loss->url->scheme) != 0 || strcmp(url->path, loss->url->path) != 0)
+        return;
+
+    list_for_each (lock, &client->locks, link)
+        if (lock->state == LOCK_HELD && lock->role != ROLE_GROUP &&
+            lock->grant.token <= loss->last_token && slot_belongs_to(lock->name, loss->name))
+            lock_mark_lost(lock, PAWL_LOST_REVOKED, "the loss was simulated");
+}
+
+PAWL_EXPORT int pawl_simulate(pawl_client *client, int fault, const char *name, pawl_error *error) {
+    const struct admin_ops *ops = queries_admin_ops(client);
+    if (!ops->simulate) return unsupported(client, "cannot simulate faults; use mem:", error);
+    if (fault < PAWL_FAULT_LOSS || fault > PAWL_FAULT_RECOVERY)
+        return error_set(error, PAWL_EINVALID, NULL, "pawl_simulate: unknown fault %d", fault);
+    if (fault != PAWL_FAULT_LOSS && name)
+        return error_set(error, PAWL_EINVALID, NULL,
+                         "pawl_simulate: an outage affects all locks, so the name must be NULL");
+
+    struct simulated_loss loss = {.url = client->service.url, .name = name};
+    int code = client_start(client, error);
+    if (!code && fault == PAWL_FAULT_LOSS) code = client_check_name(client, name, error);
+    if (!code) code = ops->simulate(client->service.backend, fault, name, &loss.last_token, error);
+    if (!code && fault == PAWL_FAULT_LOSS) client_for_each(report_simulated_loss, &loss);
+    return code;
 }
 
 /* --- token counter --- */

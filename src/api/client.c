@@ -255,6 +255,18 @@ void client_leave(pawl_client *client) {
     scheduler_unlock(&client->scheduler);
 }
 
+void client_for_each(void (*fn)(pawl_client *, void *data), void *data) {
+    pthread_mutex_lock(&clients_mutex);
+    list_for_each (client, &clients, link) {
+        if (client->pid != process_id()) continue;
+
+        scheduler_lock(&client->scheduler);
+        fn(client, data);
+        client_leave(client);
+    }
+    pthread_mutex_unlock(&clients_mutex);
+}
+
 bool client_drop_lock(pawl_lock *lock) {
     assert(lock->refs > 0);
     if (--lock->refs > 0) return false;

@@ -18,6 +18,9 @@ int client_enter(pawl_client *client, pawl_error *error);
 /* Runs the woken tasks and the observer, and unlocks the mutex. */
 void client_leave(pawl_client *client);
 
+/* Calls `fn` for each client that this process has used, between client_enter and client_leave. */
+void client_for_each(void (*fn)(pawl_client *, void *data), void *data);
+
 /* Drops one of the application's references to a lock. Requires the mutex. Returns true for the
  * last one, after which the caller must leave the client and call pawl_client_unref. */
 bool client_drop_lock(pawl_lock *lock);

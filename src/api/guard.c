@@ -349,7 +349,7 @@ PAWL_EXPORT void pawl_guard_leave(pawl_guard *guard) {
 }
 
 PAWL_EXPORT int pawl_guard_fd(pawl_guard *guard) {
-    return guard->entered ? guard->ops->fd(guard->store) : -1;
+    return guard->entered && guard->ops->fd ? guard->ops->fd(guard->store) : -1;
 }
 
 static void set_no_record_error(const pawl_guard *guard, const char *resource, pawl_error *error) {

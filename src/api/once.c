@@ -249,7 +249,8 @@ static int update_with_retries(struct once *once, int64_t deadline_ns, pawl_erro
         pawl_guard_close(guard);
 
         bool has_time = clock_after_ms(clock_now_ns(), 2 * RETRY_INTERVAL_MS) < deadline_ns;
-        if (code != PAWL_EUNREACHABLE || !has_time) return code;
+        if (code != PAWL_EUNREACHABLE || !has_time || once->lock->client->service.caps.local)
+            return code;
         poll(NULL, 0, RETRY_INTERVAL_MS);
     }
 }

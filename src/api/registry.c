@@ -6,10 +6,11 @@
 extern const struct backend_ops file_backend;
 extern const struct backend_ops mem_backend;
 extern const struct guard_store_ops guard_dir;
+extern const struct guard_store_ops guard_mem;
 
 /* These modules are part of every build. */
 static const struct module file_module = {MODULE_ABI, &file_backend, &guard_dir};
-static const struct module mem_module = {MODULE_ABI, &mem_backend, NULL};
+static const struct module mem_module = {MODULE_ABI, &mem_backend, &guard_mem};
 
 enum use { LOCKS = 1, GUARDS = 2 };
 
@@ -21,7 +22,7 @@ static const struct scheme {
 } schemes[] = {
     {"file", LOCKS, "file", &file_module},
     {"dir", GUARDS, "file", &file_module},
-    {"mem", LOCKS, "mem", &mem_module},
+    {"mem", LOCKS | GUARDS, "mem", &mem_module},
     {"redis", LOCKS | GUARDS, "redis"},
     {"rediss", LOCKS | GUARDS, "redis"},
     {"redis+unix", LOCKS | GUARDS, "redis"},

@@ -7,6 +7,8 @@
 #include <stdbool.h>
 #include <stdint.h>
 #include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
 
 #define TURNSTILE_SLOT 0
 #define SLOT_SUFFIX_SIZE (sizeof "#1024")
@@ -31,5 +33,18 @@ static inline size_t slot_name(const char *name, int slot, char *ret, size_t siz
     int length =
         slot == 1 ? snprintf(ret, size, "%s", name) : snprintf(ret, size, "%s#%d", name, slot);
     return (size_t)length < size ? (size_t)length : size - 1;
+}
+
+/* Returns whether `lock` is one of the slots 1 to PAWL_MAX_SLOTS of `name`. */
+static inline bool slot_belongs_to(const char *lock, const char *name) {
+    size_t length = strlen(name);
+    if (strncmp(lock, name, length) != 0) return false;
+    if (lock[length] != '#') return lock[length] == 0;
+
+    char expected[SLOT_NAME_SIZE];
+    long slot = strtol(lock + length + 1, NULL, 10);
+    if (slot < 2 || slot > PAWL_MAX_SLOTS) return false;
+    slot_name(name, (int)slot, expected, sizeof expected);
+    return strcmp(lock, expected) == 0;
 }
 #endif

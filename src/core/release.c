@@ -105,7 +105,10 @@ static void complete_cleanup(struct request *request, const struct call *call) {
 
     bool retry = attempt_retry_cleanup(&lock->attempt, completed, has_expired(lock, now), now) &&
                  lock->client->state == CLIENT_OPEN;
-    bool retry_in_time = retry && lock->attempt.retry_at_ns < lock->attempt.deadline_ns;
+
+    /* Even a release that does not wait gets its result from a local backend. See api/lock.c. */
+    bool retry_in_time = retry && lock->attempt.retry_at_ns < lock->attempt.deadline_ns &&
+                         !lock->client->service.caps.local;
     if (completed)
         report_confirmed(lock, result == OP_OK);
     else if (!retry_in_time || call->error.code != PAWL_EUNREACHABLE)

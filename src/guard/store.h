@@ -1,4 +1,4 @@
-/* The interface between the guard API and the stores (dir, redis, postgresql, etcd).
+/* The interface between the guard API and the stores (dir, mem, redis, postgresql, etcd).
  *
  * A store makes updates atomic and durable. The pure function guard_check defines which tokens
  * are accepted, so the rules are the same for all stores.
@@ -97,7 +97,7 @@ struct guard_store_ops {
 
     /* Unlocks the resource and discards uncommitted changes. */
     void (*end)(struct guard_store *);
-    int (*fd)(struct guard_store *); /* see pawl_guard_fd */
+    int (*fd)(struct guard_store *); /* optional; see pawl_guard_fd */
 
     /* Checks and applies a request atomically. Replaces begin, commit, end and fd. If the token
      * is refused, returns the same code as guard_check and sets ret->checked. A reset may return

@@ -154,7 +154,7 @@ put() {
     run --separate-stderr -125 pawl guard pot x y
     assert_stderr_contains "did you mean 'put'?"
     run --separate-stderr -125 pawl guard put nothing:x y --token 1
-    assert_stderr_contains "dir: redis:"
+    assert_stderr_contains "dir: mem: redis:"
     for subcommand in put get seal exec install reset; do
         run --separate-stderr -0 pawl guard $subcommand --help
         assert_output_contains "pawl guard $subcommand URL"

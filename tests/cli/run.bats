@@ -143,7 +143,9 @@ release_holder() { touch free; wait "$pid"; pid=; }
     run -0 pawl run -u file:locks n -- "$PAWL" run -u file:other n -- true
 }
 
-@test "run and hold reject a mem: URL" {
+@test "run, hold and guard reject a mem: URL" {
+    run --separate-stderr -125 pawl guard seal --lock n --token 1 mem: r
+    assert_stderr_contains "cannot use mem: as a guard"
     run -125 pawl hold -u mem: --max-hold 1s n
     run --separate-stderr -125 pawl run -u mem: n touch ran
     assert_stderr_contains "pawl: n: cannot use mem: (from -u), because its locks do not exclude other processes"

@@ -118,7 +118,8 @@ enum {
     SERVERS = 256,     /* The service is reached over a network. */
     BREAKABLE = 512,   /* The backend supports pawl_break. */
     ADMIN = 1024,      /* The backend can list locks and check its configuration. */
-    MANY_LOCKS = 2048  /* One connection can hold many locks. */
+    MANY_LOCKS = 2048, /* One connection can hold many locks. */
+    SIMULATION = 4096  /* The backend supports pawl_simulate. */
 };
 
 struct contract_case {
@@ -151,6 +152,7 @@ extern const struct contract_case slot_cases[];
 extern const struct contract_case set_cases[];
 extern const struct contract_case fixed_cases[];
 extern const struct contract_case once_cases[];
+extern const struct contract_case simulation_cases[];
 
 /* The lists that this program runs. Both backend_suite.c and calls.c define them. */
 extern const struct contract_case *const contract_lists[];

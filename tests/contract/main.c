@@ -41,6 +41,7 @@ static unsigned backend_features(const struct backend_ops *backend) {
     if (backend->conn->subscribe) features |= NOTIFIER;
     if (backend->admin) features |= ADMIN;
     if (backend->admin && backend->admin->break_lock) features |= BREAKABLE;
+    if (backend->admin && backend->admin->simulate) features |= SIMULATION;
     if (strcmp(caps->scheme, "file") != 0 && strcmp(caps->scheme, "mem") != 0) features |= SERVERS;
     return features;
 }
@@ -76,7 +77,7 @@ int count_open_fds(void) {
 
 int main(int argc, char **argv) {
     struct suite suite = {0};
-    struct CMUnitTest tests[128];
+    struct CMUnitTest tests[256];
     size_t n = 0;
 
     if (argc < 2) return 2;

@@ -1,9 +1,6 @@
-/* The mem backend, an in-process lock service for tests and demos. Clients that open the same
- * "mem:NAME" share a store, and one mutex protects all stores.
- *
- * Only tests free a store, so its tokens never decrease. A forked child starts with no stores. */
+/* The mem backend, an in-process lock service for tests and demos. */
 #include "backends/mem/mem.h"
-#include "backends/mem/store.h"
+#include "backends/mem/service.h"
 #include "base/list.h"
 #include "os/clock.h"
 #include "os/poller.h"
@@ -34,20 +31,13 @@ struct backend_conn {
     struct waker *waker; /* NULL unless this is the subscription */
 };
 
-static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER;
+/* --- services --- */
+
+pthread_mutex_t service_mutex = PTHREAD_MUTEX_INITIALIZER;
 static LIST_OF(store) stores;
 
-static void unlock(pthread_mutex_t **held) {
-    pthread_mutex_unlock(*held);
-}
-
-/* Holds the mutex until the end of the enclosing block. */
-#define LOCK_STORES                                                                                \
-    __attribute__((cleanup(unlock), unused)) pthread_mutex_t *held = &mutex;                       \
-    pthread_mutex_lock(held)
-
 static void after_fork_in_child(void) {
-    pthread_mutex_init(&mutex, NULL);
+    pthread_mutex_init(&service_mutex, NULL);
     list_reset(&stores);
 }
 
@@ -55,9 +45,7 @@ static void register_fork_handler(void) {
     pthread_atfork(NULL, NULL, after_fork_in_child);
 }
 
-/* --- open --- */
-
-static struct store *find_or_create_store(const char *name) {
+struct store *service_find(const char *name) {
     struct store *store = list_first(&stores);
     while (store && strcmp(store->name, name) != 0)
         store = list_next(store, link);
@@ -67,24 +55,34 @@ static struct store *find_or_create_store(const char *name) {
 }
 
 void mem_free_stores(void) {
-    LOCK_STORES;
+    LOCK_SERVICES;
     list_for_each_safe (store, &stores, link)
         store_free(store);
     list_reset(&stores);
 }
 
+int service_check_url(const struct url *url, pawl_error *error) {
+    static pthread_once_t once = PTHREAD_ONCE_INIT;
+    pthread_once(&once, register_fork_handler);
+    if (!url->authority) return url_reject_unknown_params(url, error);
+
+    return error_set(error, PAWL_EINVALID, NULL, "url %s: write mem: or mem:NAME, without //",
+                     url->redacted);
+}
+
+int service_check_outage(const struct store *store, pawl_error *error) {
+    if (!store->is_down) return PAWL_OK;
+    return error_set(error, PAWL_EUNREACHABLE, "mem", "cannot reach mem:%s: simulated outage",
+                     store->name);
+}
+
+/* --- open --- */
+
 static enum op_result mem_open(const struct url *url, struct backend_caps *caps,
                                struct backend **ret, pawl_error *error) {
     (void)caps;
-    static pthread_once_t once = PTHREAD_ONCE_INIT;
-    if (url->authority) {
-        error_set(error, PAWL_EINVALID, NULL, "url %s: write mem: or mem:NAME, without //",
-                  url->redacted);
-        return OP_FAILED;
-    }
+    if (service_check_url(url, error)) return OP_FAILED;
 
-    if (url_reject_unknown_params(url, error)) return OP_FAILED;
-    pthread_once(&once, register_fork_handler);
     struct backend *backend = calloc(1, sizeof *backend);
     if (!backend) {
         error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
@@ -104,8 +102,8 @@ static void mem_close(struct backend *backend, bool forked) {
 static enum op_result mem_connect(struct backend *backend, struct deadline deadline,
                                   struct backend_conn **ret, pawl_error *error) {
     (void)deadline;
-    LOCK_STORES;
-    if (!backend->store) backend->store = find_or_create_store(backend->name);
+    LOCK_SERVICES;
+    if (!backend->store) backend->store = service_find(backend->name);
 
     struct backend_conn *conn = backend->store ? malloc(sizeof *conn) : NULL;
     if (!conn) {
@@ -128,7 +126,7 @@ static void mem_disconnect(struct backend_conn *conn, enum close_mode mode) {
     if (conn->waker && mode == CLOSE_FORKED) { /* the store belongs to the parent */
         close_notifications(conn->backend);
     } else if (conn->waker) {
-        LOCK_STORES;
+        LOCK_SERVICES;
         store_remove_listener(conn->backend->store, conn->backend);
         close_notifications(conn->backend);
     }
@@ -162,7 +160,7 @@ static enum op_result mem_subscribe(struct backend *backend, struct waker *waker
     struct backend_conn *conn;
     if (mem_connect(backend, deadline, &conn, error) != OP_OK) return OP_FAILED;
 
-    LOCK_STORES;
+    LOCK_SERVICES;
     assert(backend->wake_fd < 0);
     backend->wake_fd = poller_open_wakeup();
     if (backend->wake_fd < 0) {
@@ -192,7 +190,7 @@ static enum conn_status mem_process(struct backend_conn *conn, const struct wait
     size_t n;
     bool missed;
     {
-        LOCK_STORES;
+        LOCK_SERVICES;
         poller_drain(backend->wake_fd);
         woken = backend->woken;
         n = backend->n_woken;
@@ -211,9 +209,22 @@ static enum conn_status mem_process(struct backend_conn *conn, const struct wait
 
 /* --- lock operations --- */
 
+/* Completes the call and returns true during an outage. Requires the mutex. */
+static bool fail_if_down(struct backend_conn *conn, struct call *call) {
+    if (!service_check_outage(conn->backend->store, &call->error)) return false;
+    call_complete(call, OP_FAILED);
+    return true;
+}
+
+static void mem_check(struct backend_conn *conn, struct call *call) {
+    LOCK_SERVICES;
+    if (!fail_if_down(conn, call)) call_complete(call, OP_OK);
+}
+
 static void mem_acquire(struct backend_conn *conn, struct call *call) {
     struct backend *backend = conn->backend;
-    LOCK_STORES;
+    LOCK_SERVICES;
+    if (fail_if_down(conn, call)) return;
     void *listener = backend->wake_fd >= 0 ? backend : NULL;
     enum op_result result =
         store_acquire(backend->store, call->request, call->queue, listener, queue_notification,
@@ -222,19 +233,22 @@ static void mem_acquire(struct backend_conn *conn, struct call *call) {
 }
 
 static void mem_cancel(struct backend_conn *conn, struct call *call) {
-    LOCK_STORES;
+    LOCK_SERVICES;
+    if (fail_if_down(conn, call)) return;
     bool found = store_cancel(conn->backend->store, call->request, queue_notification, mem_clock());
     call_complete(call, found ? OP_OK : OP_REJECTED);
 }
 
 static void mem_release(struct backend_conn *conn, struct call *call) {
-    LOCK_STORES;
+    LOCK_SERVICES;
+    if (fail_if_down(conn, call)) return;
     bool found = store_release(conn->backend->store, call->grant, queue_notification, mem_clock());
     call_complete(call, found ? OP_OK : OP_REJECTED);
 }
 
 static void mem_renew(struct backend_conn *conn, struct call *call) {
-    LOCK_STORES;
+    LOCK_SERVICES;
+    if (fail_if_down(conn, call)) return;
     for (int i = 0; i < call->n_renewals; i++) {
         struct lease_renewal *renewal = &call->renewals[i];
         const struct backend_lease *lease = renewal->lease;
@@ -246,14 +260,16 @@ static void mem_renew(struct backend_conn *conn, struct call *call) {
 }
 
 static void mem_verify(struct backend_conn *conn, struct call *call) {
-    LOCK_STORES;
+    LOCK_SERVICES;
+    if (fail_if_down(conn, call)) return;
     int64_t remaining_ms =
         store_renew(conn->backend->store, call->grant, 0, false, queue_notification, mem_clock());
     call_complete(call, remaining_ms >= 0 ? OP_OK : OP_REJECTED);
 }
 
 static void mem_scan(struct backend_conn *conn, struct call *call) {
-    LOCK_STORES;
+    LOCK_SERVICES;
+    if (fail_if_down(conn, call)) return;
     store_scan(conn->backend->store, call->scan, queue_notification, mem_clock());
     call_complete(call, OP_OK);
 }
@@ -264,7 +280,8 @@ static enum op_result mem_break(struct backend_conn *conn, const struct lock_req
                                 bool immediate, struct deadline deadline, struct break_result *ret,
                                 pawl_error *error) {
     (void)deadline;
-    LOCK_STORES;
+    LOCK_SERVICES;
+    if (service_check_outage(conn->backend->store, error)) return OP_FAILED;
     return store_break(conn->backend->store, request, immediate, queue_notification, mem_clock(),
                        ret, error);
 }
@@ -276,7 +293,8 @@ static enum op_result mem_list(struct backend_conn *conn, const char *name,
     struct lock_record *list;
     int n;
     {
-        LOCK_STORES;
+        LOCK_SERVICES;
+        if (service_check_outage(conn->backend->store, error)) return OP_FAILED;
         list = store_records(conn->backend->store, name, queue_notification, mem_clock(), &n);
     }
 
@@ -295,8 +313,8 @@ static enum op_result mem_tokens(struct backend_conn *conn, bool advance, uint64
                                  struct deadline deadline, struct token_info *ret,
                                  pawl_error *error) {
     (void)deadline;
-    (void)error;
-    LOCK_STORES;
+    LOCK_SERVICES;
+    if (service_check_outage(conn->backend->store, error)) return OP_FAILED;
     struct token_state *state = &conn->backend->store->tokens;
     int64_t now_us = clock_wall_us();
     if (advance) token_advance(state, now_us, to);
@@ -306,11 +324,28 @@ static enum op_result mem_tokens(struct backend_conn *conn, bool advance, uint64
     return OP_OK;
 }
 
+static int mem_simulate(struct backend *backend, int fault, const char *name,
+                        uint64_t *ret_last_token, pawl_error *error) {
+    LOCK_SERVICES;
+    struct store *store = service_find(backend->name);
+    if (!store) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+
+    *ret_last_token = store->tokens.last;
+    if (fault != PAWL_FAULT_LOSS)
+        store_set_down(store, fault == PAWL_FAULT_OUTAGE, queue_notification);
+    else if (!store_revoke(store, name, queue_notification, mem_clock()))
+        return error_set(error, PAWL_EINVALID, NULL,
+                         "cannot simulate a loss: nobody holds '%.200s' on mem:%s", name,
+                         store->name);
+    return PAWL_OK;
+}
+
 static const struct conn_ops conn_ops = {
     .open = mem_open,
     .close = mem_close,
     .connect = mem_connect,
     .subscribe = mem_subscribe,
+    .check = mem_check,
     .disconnect = mem_disconnect,
     .wait_set = mem_wait_set,
     .process = mem_process,
@@ -332,6 +367,7 @@ static const struct admin_ops admin_ops = {
     .list = mem_list,
     .break_lock = mem_break,
     .tokens = mem_tokens,
+    .simulate = mem_simulate,
 };
 
 extern const struct backend_ops mem_backend;

@@ -1,4 +1,5 @@
 mem_sources = files(
   'backend.c',
+  'guard.c',
   'store.c',
 )

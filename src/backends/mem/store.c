@@ -54,17 +54,37 @@ void store_free(struct store *store) {
             free(lock);
         }
     }
+
+    for (struct map_node *node = map_iterate(&store->resources, NULL), *next; node; node = next) {
+        struct store_resource *resource = container_of(node, struct store_resource, node);
+        next = map_iterate(&store->resources, node);
+        free(resource->data);
+        free(resource);
+    }
+    map_free(&store->resources);
     free(store->name);
     free(store);
+}
+
+struct store_resource *store_find_resource(struct store *store, const char *name) {
+    uint64_t hash = map_hash(name, strlen(name));
+    struct store_resource *resource;
+    for (struct map_node *node = map_find(&store->resources, hash); node; node = map_next(node)) {
+        resource = container_of(node, struct store_resource, node);
+        if (strcmp(resource->name, name) == 0) return resource;
+    }
+
+    if (!map_reserve(&store->resources)) return NULL;
+    if (!(resource = calloc(1, sizeof *resource + strlen(name) + 1))) return NULL;
+    strcpy(resource->name, name);
+    map_add(&store->resources, &resource->node, hash);
+    return resource;
 }
 
 /* --- names --- */
 
 static store_lock_list *bucket(struct store *store, const char *name, size_t length) {
-    uint32_t hash = 2166136261u; /* FNV-1a */
-    for (size_t i = 0; i < length; i++)
-        hash = (hash ^ (unsigned char)name[i]) * 16777619u;
-    return &store->buckets[hash % STORE_BUCKETS];
+    return &store->buckets[map_hash(name, length) % STORE_BUCKETS];
 }
 
 static struct store_lock *find_lock(struct store *store, const char *name, size_t length) {
@@ -381,6 +401,31 @@ enum op_result store_break(struct store *store, const struct lock_request *reque
     drop_if_unused(store, lock);
     *ret = revoked;
     return OP_OK;
+}
+
+bool store_revoke(struct store *store, const char *name, store_wake *wake, int64_t now_ns) {
+    bool found = false;
+    for (size_t i = 0; i < STORE_BUCKETS; i++) {
+        list_for_each_safe (lock, &store->buckets[i], link) {
+            if (!slot_belongs_to(lock->name, name)) continue;
+
+            list_for_each_safe (holder, &lock->holders, link) {
+                found |= holder->expires_ns > now_ns;
+                remove_entry(&lock->holders, holder);
+            }
+            advance_queue(lock, NULL, false, wake, now_ns);
+            drop_if_unused(store, lock);
+        }
+    }
+    return found;
+}
+
+void store_set_down(struct store *store, bool is_down, store_wake *wake) {
+    store->is_down = is_down;
+    for (size_t i = 0; i < STORE_BUCKETS; i++)
+        list_for_each (lock, &store->buckets[i], link)
+            list_for_each (waiter, &lock->waiters, link)
+                if (waiter->listener) wake(waiter->listener, waiter->owner);
 }
 
 void store_remove_listener(struct store *store, const void *listener) {

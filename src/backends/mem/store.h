@@ -10,7 +10,9 @@
 #define PAWL_BACKENDS_MEM_STORE_H
 #include "backend.h"
 #include "base/list.h"
+#include "base/map.h"
 #include "base/token.h"
+#include "guard/store.h"
 
 #define STORE_TURN_MS 500
 
@@ -19,11 +21,24 @@ struct store_lock;  /* a lock with at least one holder or waiter */
 
 typedef LIST_OF(store_lock) store_lock_list;
 
+/* A guarded resource. */
+struct store_resource {
+    struct map_node node;
+    struct guard_mark mark;
+    void *data;
+    size_t length;
+    bool locked; /* by a writer */
+    int n_waiting_seals;
+    char name[];
+};
+
 #define STORE_BUCKETS 1024
 struct store {
     LIST_LINK(store) link;
     char *name;
+    bool is_down; /* a simulated outage */
     struct token_state tokens;
+    struct map resources;
     store_lock_list buckets[STORE_BUCKETS];
 };
 
@@ -54,6 +69,15 @@ void store_scan(struct store *, struct slot_scan *, store_wake *, int64_t now_ns
 /* Implements admin_ops.break_lock. */
 enum op_result store_break(struct store *, const struct lock_request *, bool immediate,
                            store_wake *, int64_t now_ns, struct break_result *ret, pawl_error *);
+
+/* Removes the holders of a lock and of its slots. Returns whether there were any. */
+bool store_revoke(struct store *, const char *name, store_wake *, int64_t now_ns);
+
+/* Starts or ends an outage. All waiters retry, as when a server closes or accepts a connection. */
+void store_set_down(struct store *, bool is_down, store_wake *);
+
+/* Finds a resource, or creates it without a record. Returns NULL if memory is exhausted. */
+struct store_resource *store_find_resource(struct store *, const char *name);
 
 /* Stops notifications to `listener`. */
 void store_remove_listener(struct store *, const void *listener);

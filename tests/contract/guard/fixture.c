@@ -24,7 +24,11 @@ static struct server server;
 static int test_number; /* Gives each test its own key prefix or database. */
 
 bool is_service(void) {
-    return strcmp(store, "dir") != 0;
+    return strcmp(store, "dir") != 0 && !is_memory();
+}
+
+bool is_memory(void) {
+    return strcmp(store, "mem") == 0;
 }
 
 void start_store(const char *name) {
@@ -73,6 +77,8 @@ int set_up(void **data) {
     } else if (is_service())
         snprintf(url, sizeof url, "%s%sprefix=t%d:", server.url,
                  strchr(server.url, '?') ? "&" : "?", test_number);
+    else if (is_memory())
+        snprintf(url, sizeof url, "mem:t%d", test_number);
     else
         snprintf(url, sizeof url, "dir:%s/set", temp_dir);
 

@@ -5,7 +5,7 @@
 #include <stdbool.h>
 #include <sys/types.h>
 
-extern const char *store; /* "dir", "redis", "etcd" or "postgresql" */
+extern const char *store; /* "dir", "mem", "redis", "etcd" or "postgresql" */
 extern char temp_dir[64];
 extern char url[192];
 extern pawl_guard *guard;
@@ -17,6 +17,7 @@ int set_up(void **data);
 int tear_down(void **data);
 
 bool is_service(void);
+bool is_memory(void); /* Other processes cannot see the store. */
 int service_port(void);
 void service_signal(int signal);
 void service_restart(void); /* The service keeps its data. */
@@ -52,5 +53,6 @@ void test_highest_token_wins_among_concurrent_writers(void **state);
 void test_concurrent_put_cannot_undo_a_seal(void **state);
 
 /* starvation.c */
+void test_threads_enter_one_at_a_time_until_a_seal(void **state);
 void test_busy_old_holder_cannot_starve_a_seal(void **state);
 #endif

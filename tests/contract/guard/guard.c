@@ -22,6 +22,10 @@
 #define MAX_TOKEN INT64_C(9007199254740991) /* 2^53 - 1 */
 #define DAY_US INT64_C(86400000000)
 
+static bool is_directory(void) {
+    return !is_service() && !is_memory();
+}
+
 static void assert_error_contains(const char *part) {
     if (!strstr(error.message, part)) fail_msg("'%s' does not contain '%s'", error.message, part);
 }
@@ -231,7 +235,7 @@ static void test_unusual_names_and_large_data_round_trip(void **data) {
     assert_int_equal(put("a", 0, "x"), PAWL_GNOTOKEN);
 
     /* No name escaped from the store. */
-    if (!is_service()) assert_int_equal(count_dir_entries(temp_dir), 1);
+    if (is_directory()) assert_int_equal(count_dir_entries(temp_dir), 1);
 
     size_t length = 1 << 20;
     char *big = malloc(length);
@@ -276,7 +280,7 @@ static void test_enter_blocks_other_writers(void **data) {
     if (pawl_guard_enter(guard, &write, &error)) fail_msg("enter: %s", error.message);
     assert_int_equal(put("r", 8, "x"), PAWL_EINVALID);
     assert_int_equal(pawl_guard_put(second, &later, "b", 1, &error), PAWL_ETIMEOUT);
-    assert_true(pawl_guard_fd(guard) >= 0);
+    assert_int_equal(pawl_guard_fd(guard) >= 0, is_directory());
 
     pawl_guard_leave(guard);
     assert_int_equal(pawl_guard_fd(guard), -1);
@@ -290,6 +294,7 @@ static void test_enter_blocks_other_writers(void **data) {
 
 static void test_foreign_content_is_not_overwritten(void **data) {
     (void)data;
+    if (is_memory()) skip();
     static const char text[] = "unrelated content";
     char *stored;
 
@@ -386,6 +391,7 @@ static void test_local_token_is_refused_after_a_server_token(void **data) {
 /* A file size limit simulates a full disk. */
 static void test_failed_write_leaves_the_old_record(void **data) {
     (void)data;
+    if (is_memory()) skip();
     size_t length = 1 << 20;
     char *big = calloc(1, length);
 
@@ -417,6 +423,7 @@ static void test_failed_write_leaves_the_old_record(void **data) {
 
 static void test_forked_child_can_use_only_an_unused_guard(void **data) {
     (void)data;
+    if (is_memory()) skip();
     assert_int_equal(put("r", 7, "a"), PAWL_OK);
     pid_t pid = fork();
     if (pid == 0) {
@@ -447,7 +454,7 @@ static void test_forked_child_can_use_only_an_unused_guard(void **data) {
 
 static void test_open_handle_refuses_a_replaced_store(void **data) {
     (void)data;
-    if (is_service()) skip();
+    if (!is_directory()) skip();
     assert_int_equal(put("r", 7, "a"), PAWL_OK);
 
     char command[160];
@@ -468,7 +475,7 @@ static void test_open_handle_refuses_a_replaced_store(void **data) {
 
 static void test_relative_path_is_resolved_at_open(void **data) {
     (void)data;
-    if (is_service()) skip();
+    if (!is_directory()) skip();
     assert_int_equal(seal("r", 8), PAWL_OK);
     pawl_guard_close(guard);
 
@@ -489,7 +496,7 @@ static void test_relative_path_is_resolved_at_open(void **data) {
 
 static void test_leave_admits_writers_despite_forked_child(void **data) {
     (void)data;
-    if (is_service()) skip();
+    if (!is_directory()) skip();
     pawl_guard_write write = make_write("r", 7);
     assert_int_equal(pawl_guard_enter(guard, &write, &error), PAWL_OK);
     pid_t child = fork();
@@ -536,7 +543,7 @@ static void replace_directory_and_write(void) {
 
 static void test_paused_write_fails_if_its_lock_file_was_removed(void **data) {
     (void)data;
-    if (is_service()) skip();
+    if (!is_directory()) skip();
     assert_int_equal(mkdir(url + strlen("dir:"), S_ISVTX | 0700), 0);
 
     before_next_rename = remove_lock_file_and_write;
@@ -546,7 +553,7 @@ static void test_paused_write_fails_if_its_lock_file_was_removed(void **data) {
 
 static void test_paused_write_fails_if_its_directory_was_replaced(void **data) {
     (void)data;
-    if (is_service()) skip();
+    if (!is_directory()) skip();
 
     before_next_rename = replace_directory_and_write;
     assert_int_equal(put("r", 7, "old"), PAWL_EUNSAFE);
@@ -557,7 +564,7 @@ static void test_invalid_arguments_are_refused(void **data) {
     pawl_guard *opened = NULL;
 
     assert_int_equal(pawl_guard_open("nothing:x", NULL, &opened, &error), PAWL_EINVALID);
-    assert_error_contains("dir: redis:");
+    assert_error_contains("dir: mem: redis:");
     assert_error_contains("redis+sentinel: postgresql: postgres: etcd: etcds:");
     assert_int_equal(pawl_guard_open("dir:", NULL, &opened, &error), PAWL_EINVALID);
 
@@ -577,6 +584,11 @@ static void test_invalid_arguments_are_refused(void **data) {
     write.rule = 9;
     assert_int_equal(pawl_guard_put(guard, &write, "", 0, NULL), PAWL_EINVALID);
 
+    pawl_guard_close(NULL);
+    assert_string_equal(pawl_guard_rule_name(PAWL_RULE_GT), "gt");
+    assert_null(pawl_guard_rule_name(9));
+    if (is_memory()) return;
+
     char unreachable[128];
     snprintf(unreachable, sizeof unreachable,
              is_service() ? "%s://127.0.0.1:1" : "%s:%s/no/such/place", store, temp_dir);
@@ -586,10 +598,6 @@ static void test_invalid_arguments_are_refused(void **data) {
     assert_true(code == PAWL_EUNREACHABLE || code == PAWL_EDENIED);
     assert_error_contains(is_service() ? "127.0.0.1" : "/no/such/place");
     pawl_guard_close(opened);
-    pawl_guard_close(NULL);
-
-    assert_string_equal(pawl_guard_rule_name(PAWL_RULE_GT), "gt");
-    assert_null(pawl_guard_rule_name(9));
 }
 
 /* The store must produce the same results and records as a model built on guard_check. */
@@ -634,6 +642,7 @@ int main(int argc, char **argv) {
         GUARD_TEST(test_random_operations_match_reference_model),
         GUARD_TEST(test_highest_token_wins_among_concurrent_writers),
         GUARD_TEST(test_concurrent_put_cannot_undo_a_seal),
+        GUARD_TEST(test_threads_enter_one_at_a_time_until_a_seal),
         GUARD_TEST(test_busy_old_holder_cannot_starve_a_seal),
         GUARD_TEST(test_failed_write_leaves_the_old_record)};
     size_t last = sizeof tests / sizeof *tests - 1;

@@ -69,6 +69,7 @@ static int put_own_token(int i) {
 
 void test_highest_token_wins_among_concurrent_writers(void **state) {
     (void)state;
+    if (is_memory()) skip();
     highest_accepted = mmap(NULL, sizeof *highest_accepted, PROT_READ | PROT_WRITE,
                             MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     assert_true(highest_accepted != MAP_FAILED);
@@ -97,6 +98,7 @@ static int put_twice_as_old_holder(int i) {
 
 void test_concurrent_put_cannot_undo_a_seal(void **state) {
     (void)state;
+    if (is_memory()) skip();
     assert_int_equal(put("r", 1, "same"), PAWL_OK);
 
     for (round_number = 1; round_number <= ROUNDS; round_number++) {

@@ -3,9 +3,11 @@
 #include "pawl_private.h"
 #include "tests/contract/guard/fixture.h"
 #include <poll.h>
+#include <pthread.h>
 #include <setjmp.h>
 #include <signal.h>
 #include <stdarg.h>
+#include <stdatomic.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/prctl.h>
@@ -88,6 +90,7 @@ static int seal_over_slow_link(void) {
 
 void test_busy_old_holder_cannot_starve_a_seal(void **state) {
     (void)state;
+    if (is_memory()) skip();
     pid_t writers[WRITERS];
 
     /* etcd does not queue writers that have the same token. */
@@ -108,4 +111,43 @@ void test_busy_old_holder_cannot_starve_a_seal(void **state) {
     pawl_guard_write request = with_token(OLD_TOKEN);
     assert_int_equal(pawl_guard_reset(guard, "balance", OLD_TOKEN, "ana", &error), PAWL_OK);
     assert_int_equal(pawl_guard_put(guard, &request, "new", 3, &error), PAWL_OK);
+}
+
+static atomic_int n_entries;
+static atomic_int n_inside;
+
+/* Returns NULL or a failure message. */
+static void *enter_until_refused(void *handle) {
+    pawl_guard_write request = with_token(OLD_TOKEN);
+    char *failure = NULL;
+    int code;
+
+    while ((code = pawl_guard_enter(handle, &request, NULL)) == PAWL_OK) {
+        if (n_inside++ > 0) failure = "two writers have entered";
+        n_entries++;
+        poll(NULL, 0, 5);
+        n_inside--;
+        pawl_guard_leave(handle);
+    }
+    pawl_guard_close(handle);
+    return code == PAWL_GSTALE ? failure : "the write was not refused as stale";
+}
+
+void test_threads_enter_one_at_a_time_until_a_seal(void **state) {
+    (void)state;
+    if (is_service()) skip();
+    pthread_t threads[WRITERS];
+    for (int i = 0; i < WRITERS; i++)
+        assert_int_equal(
+            pthread_create(&threads[i], NULL, enter_until_refused, open_with_long_wait(url)), 0);
+    for (int ms = 0; n_entries < 10 && ms < WAIT_MS; ms++)
+        poll(NULL, 0, 1);
+
+    assert_true(n_entries >= 10);
+    assert_int_equal(seal_over_slow_link(), PAWL_OK);
+    for (int i = 0; i < WRITERS; i++) {
+        void *failure;
+        pthread_join(threads[i], &failure);
+        if (failure) fail_msg("%s", (char *)failure);
+    }
 }
