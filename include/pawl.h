@@ -110,7 +110,7 @@ enum pawl_lost_reason {
     PAWL_LOST_REVOKED,  /* the service no longer lists this client as the holder */
     PAWL_LOST_SESSION,  /* the connection that held the lock was closed */
     PAWL_LOST_MAX_HOLD, /* max_hold_ms has passed */
-    PAWL_LOST_CLOSED    /* pawl_shutdown released the lock */
+    PAWL_LOST_CLOSED    /* the client was shut down */
 };
 typedef struct {
     size_t size;
@@ -181,7 +181,8 @@ typedef struct {
      * The default, PAWL_FOREVER, fails if the service has never replied, so that a wrong address
      * cannot hang the caller. */
     int64_t wait_ms;
-    int64_t ttl_ms; /* 0 selects the client's ttl; PostgreSQL accepts no other */
+    /* 0 selects the client's ttl. PostgreSQL accepts another only for a fixed lease. */
+    int64_t ttl_ms;
     /* After this time the lock is reported lost and then released. 0 means no limit. */
     int64_t max_hold_ms;
     /* If nonzero, other shared holders can hold the lock at the same time. */
@@ -234,9 +235,10 @@ int pawl_connect(pawl_client *client, int64_t wait_ms, pawl_error *error);
 void pawl_close(pawl_client *client);
 
 /* Releases all locks of `client`, closes its connections and stops its thread. Held locks are first
- * reported lost. Pending acquisitions and later requests fail with PAWL_ECLOSED. All handles stay
- * valid. Blocks for at most 5 s, and for about 1 s if the service does not reply. In a forked child
- * it only closes the inherited descriptors. Idempotent and thread-safe. */
+ * reported lost, and fixed leases are left to expire. Pending acquisitions and later requests fail
+ * with PAWL_ECLOSED. All handles stay valid. Blocks for at most 5 s, and for about 1 s if the
+ * service does not reply. In a forked child it only closes the inherited descriptors. Idempotent
+ * and thread-safe. */
 void pawl_shutdown(pawl_client *client);
 
 /* Add and drop a reference. Each lock also keeps its client alive. Dropping the last reference
@@ -261,7 +263,7 @@ void pawl_client_unref(pawl_client *client);
  *   PAWL_ECANCELLED    cancel_fd became readable.
  *   PAWL_EOVERLOAD     The client has too many acquisitions in progress.
  *   PAWL_EINVALID      A name is NULL or invalid, or an option is out of range.
- *   PAWL_EUNSUPPORTED  The backend does not support an option, such as `shared` or `fixed`. */
+ *   PAWL_EUNSUPPORTED  The backend does not support an option, such as `shared`. */
 int pawl_acquire(pawl_client *client, const char *name, const pawl_acquire_options *options,
                  pawl_lock **ret_lock, pawl_error *error);
 
@@ -424,13 +426,17 @@ int64_t pawl_token_at(const pawl_lock *lock, size_t index);
 
 /* --- fixed leases ---
  *
- * A lock acquired with options->fixed is lost when its ttl has passed, unless it is extended. This
- * needs a backend whose locks expire (pawl_backend_info.uses_lease). On files and PostgreSQL,
- * use max_hold_ms instead. etcd frees the lock later, because it rounds durations up to whole
- * seconds and to its minimum TTL. */
+ * A lock acquired with options->fixed is lost when its ttl has passed, unless it is extended. The
+ * ttl is from 1 ms to 366 days.
+ *
+ * If the backend has leases (pawl_backend_info.uses_lease), the service enforces the ttl and the
+ * delay of pawl_release_after, also after the client is shut down or its process exits. A ttl is
+ * raised to 100 ms and to twice margin_ms. etcd frees the lock later, because it rounds durations
+ * up to whole seconds and to its minimum TTL. On files and PostgreSQL, a timer in the client
+ * enforces both, and the lock ends early if the client is shut down or its process exits. */
 
-/* Makes the lease of `lock` end `ttl_ms` from now, unless it already ends later. The range is
- * that of any ttl. The token is unchanged. Waits up to `wait_ms` for the reply. Thread-safe.
+/* Makes the lease of `lock` end `ttl_ms` from now, unless it already ends later. The token is
+ * unchanged. Waits up to `wait_ms` for the reply. Thread-safe.
  *
  * Errors:
  *   PAWL_ELOST         The lock is not held. An expired lease cannot be extended.
@@ -438,8 +444,8 @@ int64_t pawl_token_at(const pawl_lock *lock, size_t index);
  *   PAWL_EINVALID      The lease is not fixed, or ttl_ms is out of range. */
 int pawl_extend(pawl_lock *lock, int64_t ttl_ms, int64_t wait_ms, pawl_error *error);
 
-/* Gives up `lock` now, but keeps others from acquiring it for `delay_ms` (0 to 24 h), even if this
- * process exits. Waits up to `wait_ms` for the reply. Keeps the reference, so call pawl_release or
+/* Gives up `lock` now, but keeps others from acquiring it for `delay_ms` (0 to 366 days).
+ * Waits up to `wait_ms` for the reply. Keeps the reference, so call pawl_release or
  * pawl_lock_unref afterwards. Thread-safe.
  *
  * Errors:
@@ -480,7 +486,7 @@ typedef struct {
  * Errors:
  *   PAWL_EINVALID      `period_ms` is not whole seconds that divide 24 hours, `offset_ms` is not
  *                      whole seconds and shorter than that, or the time zone cannot be loaded.
- *   PAWL_EUNSUPPORTED  The backend is Redlock or mem:, or the URL has token=off. */
+ *   PAWL_EUNSUPPORTED  The backend is Redlock, or the URL has token=off. */
 int pawl_once_period(pawl_client *client, int64_t period_ms, int64_t offset_ms, pawl_period *ret,
                      pawl_error *error);
 
@@ -575,8 +581,11 @@ enum pawl_fault {
 };
 
 /* Causes `fault` on the mem: service of `client`, for an application's tests. It affects all
- * clients and guards with that URL. `name` is the lock for PAWL_FAULT_LOSS, and otherwise NULL.
- * When the call returns, pawl_check reports a loss and its event is queued. Thread-safe.
+ * clients and guards with that URL, so give each test its own "mem:NAME". Thread-safe.
+ *
+ * `name` is the lock or semaphore for PAWL_FAULT_LOSS, and otherwise NULL. When the call returns,
+ * pawl_check reports a loss and its event is queued. During an outage, requests fail with
+ * PAWL_EUNREACHABLE and leases expire. An acquisition with a timeout retries until then.
  *
  * Errors:
  *   PAWL_EUNSUPPORTED  The backend is not mem:.

@@ -107,9 +107,9 @@ typedef struct {
     const char *service; /* the lock's last known URL scheme, or "" */
 } pawl_guard_record;
 
-/* Creates a handle for the store at `url`, such as "dir:/srv/guard" (see pawl-guard(1)). The store
- * is not accessed until it is used. `options` may be NULL. The caller must close *ret_guard with
- * pawl_guard_close. Thread-safe.
+/* Creates a handle for the store at `url`, such as "dir:/srv/guard" (see pawl-guard(1)), or
+ * "mem:NAME" for tests. The store is not accessed until it is used. `options` may be NULL. The
+ * caller must close *ret_guard with pawl_guard_close. Thread-safe.
  *
  * Errors: PAWL_EINVALID for a bad URL or option, PAWL_EUNSUPPORTED if the store's module is not
  * installed. */

@@ -40,6 +40,10 @@ struct lease_keys;   /* the keys that are attached to a shared lease, defined by
 /* The start of the name of doctor's test lock, which must not change how tokens are issued. */
 #define DOCTOR_LOCK_NAME "pawl-doctor"
 
+/* The longest ttl of a lock that is renewed, and the longest fixed lease or delayed release. */
+#define TTL_MAX_MS (INT64_C(24) * 3600 * 1000)
+#define FIXED_MAX_MS (366 * TTL_MAX_MS)
+
 /* One attempt to acquire a lock, including its retries, its wait and its cancellation. */
 struct lock_request {
     const char *name;
@@ -288,8 +292,7 @@ struct backend_caps {
     int max_calls_per_conn;  /* maximum number of calls in flight, or 0 for the core's default */
     int max_grants_per_conn; /* with session operations; includes acquires in flight */
     int max_waiters;         /* with session operations; further waiters poll; 0 means no limit */
-    int64_t ttl_min_ms;
-    int64_t ttl_max_ms;
+    int64_t ttl_min_ms;      /* of a lease */
 };
 
 /* The properties of the client that uses a backend. */

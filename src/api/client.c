@@ -17,7 +17,6 @@
 #include <string.h>
 
 #define TTL_MIN_MS 100
-#define TTL_MAX_MS (INT64_C(24) * 3600 * 1000)
 #define DEFAULT_MAX_PENDING 131072
 
 /* --- arguments --- */
@@ -41,17 +40,28 @@ int client_check_ttl(const pawl_client *client, int64_t ttl_ms, pawl_error *erro
     if (ttl_ms < TTL_MIN_MS || ttl_ms > TTL_MAX_MS)
         return error_set(error, PAWL_EINVALID, NULL,
                          "the ttl must be from 100 ms to 24 h, not %lld ms", (long long)ttl_ms);
-    if (caps->lease_scope != LEASE_SCOPE_NONE && ((caps->ttl_min_ms && ttl_ms < caps->ttl_min_ms) ||
-                                                  (caps->ttl_max_ms && ttl_ms > caps->ttl_max_ms)))
+    if (ttl_ms < caps->ttl_min_ms)
         return error_set(error, PAWL_EINVALID, NULL,
                          "the %s backend requires a ttl from %lld to %lld ms, not %lld ms",
-                         caps->scheme, (long long)caps->ttl_min_ms, (long long)caps->ttl_max_ms,
+                         caps->scheme, (long long)caps->ttl_min_ms, (long long)TTL_MAX_MS,
                          (long long)ttl_ms);
     int64_t margin = client->options.margin_ms;
     if (margin > ttl_ms / 2)
         return error_set(error, PAWL_EINVALID, NULL,
                          "the margin of %lld ms is more than half of the ttl of %lld ms",
                          (long long)margin, (long long)ttl_ms);
+    return PAWL_OK;
+}
+
+int client_round_fixed_ttl(const pawl_client *client, int64_t *ttl_ms, pawl_error *error) {
+    if (*ttl_ms < 1 || *ttl_ms > FIXED_MAX_MS)
+        return error_set(error, PAWL_EINVALID, NULL,
+                         "a fixed lease must last from 1 ms to 366 days, not %lld ms",
+                         (long long)*ttl_ms);
+
+    if (service_has_leases(&client->service))
+        *ttl_ms = max_i64(*ttl_ms,
+                          max_i64(client->service.caps.ttl_min_ms, 2 * client->options.margin_ms));
     return PAWL_OK;
 }
 

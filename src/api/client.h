@@ -29,6 +29,9 @@ bool client_drop_lock(pawl_lock *lock);
 int client_check_name(const pawl_client *client, const char *name, pawl_error *error);
 int client_check_ttl(const pawl_client *client, int64_t ttl_ms, pawl_error *error);
 
+/* Checks the duration of a fixed lease, and raises it to the shortest that the service allows. */
+int client_round_fixed_ttl(const pawl_client *client, int64_t *ttl_ms, pawl_error *error);
+
 /* Returns a deadline `wait_ms` from now. 0 or less selects REQUEST_TIMEOUT_MS. */
 struct deadline client_deadline(int64_t wait_ms);
 #endif

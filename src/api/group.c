@@ -60,19 +60,9 @@ static int check_names(const pawl_lock *lock, const pawl_acquire_options *option
     return PAWL_OK;
 }
 
-static int check_fixed(const struct backend_caps *caps, pawl_error *error) {
-    if (caps->lease_scope != LEASE_SCOPE_NONE) return PAWL_OK;
-
-    return error_set(error, PAWL_EUNSUPPORTED, NULL,
-                     "the %s backend has no fixed leases, because its locks do not expire; set a "
-                     "maximum hold time, or use redis:, redlock: or etcd:",
-                     caps->scheme);
-}
-
 int group_create(pawl_lock *lock, const pawl_acquire_options *options, pawl_error *error) {
     int code = check_slots(lock, options, error);
     if (!code) code = check_names(lock, options, error);
-    if (!code && options->fixed) code = check_fixed(&lock->client->service.caps, error);
     if (!code && !group_init(lock, options))
         code = error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
     if (!code) code = set_order_parts(lock, error);

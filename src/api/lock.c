@@ -64,13 +64,13 @@ static void drop_and_leave(pawl_lock *lock) {
 
 /* --- acquire --- */
 
-static int check_ttl(const pawl_client *client, const pawl_acquire_options *options,
-                     pawl_error *error) {
+static int check_ttl(const pawl_client *client, pawl_acquire_options *options, pawl_error *error) {
     const struct service *service = &client->service;
-    int code = client_check_ttl(client, options->ttl_ms, error);
+    if (options->fixed && options->ttl_ms)
+        return client_round_fixed_ttl(client, &options->ttl_ms, error);
 
-    /* group_create refuses a fixed lease, with better advice. */
-    if (code || !service->ops->session || options->fixed) return code;
+    int code = client_check_ttl(client, options->ttl_ms, error);
+    if (code || !service->ops->session) return code;
     if (options->ttl_ms == 0 || options->ttl_ms == service->ttl_ms) return PAWL_OK;
 
     return error_set(error, PAWL_EUNSUPPORTED, NULL,
@@ -79,8 +79,8 @@ static int check_ttl(const pawl_client *client, const pawl_acquire_options *opti
                      service->caps.scheme);
 }
 
-static int check_arguments(pawl_client *client, const char *name,
-                           const pawl_acquire_options *options, bool is_async, pawl_error *error) {
+static int check_arguments(pawl_client *client, const char *name, pawl_acquire_options *options,
+                           bool is_async, pawl_error *error) {
     const struct backend_caps *caps = &client->service.caps;
     int code = client_check_name(client, name, error);
     if (!code) code = holder_info_check_label(options->label, error);
@@ -230,9 +230,9 @@ PAWL_EXPORT int pawl_release_after(pawl_lock *lock, int64_t delay_ms, int64_t wa
         return error_set(error, PAWL_EINVALID, NULL,
                          "cannot delay the release of a lock that is renewed automatically; "
                          "acquire it with a fixed lease");
-    if (delay_ms < 0 || delay_ms > client->service.caps.ttl_max_ms)
-        return error_set(error, PAWL_EINVALID, NULL, "the delay must be from 0 to %lld ms",
-                         (long long)client->service.caps.ttl_max_ms);
+    if (delay_ms < 0 || delay_ms > FIXED_MAX_MS)
+        return error_set(error, PAWL_EINVALID, NULL,
+                         "the delay must be from 0 to 366 days, not %lld ms", (long long)delay_ms);
 
     int code = client_enter(client, error);
     if (code) return code;

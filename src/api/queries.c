@@ -103,9 +103,8 @@ PAWL_EXPORT int pawl_extend(pawl_lock *lock, int64_t ttl_ms, int64_t wait_ms, pa
         return error_set(
             error, PAWL_EINVALID, NULL,
             "cannot extend a lock that is renewed automatically; acquire it with a fixed lease");
-    if (ttl_ms <= 0) return error_set(error, PAWL_EINVALID, NULL, "the ttl must be positive");
 
-    int code = client_check_ttl(client, ttl_ms, error);
+    int code = client_round_fixed_ttl(client, &ttl_ms, error);
     if (!code) code = client_enter(client, error);
     if (code) return code;
 

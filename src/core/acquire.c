@@ -311,7 +311,8 @@ static void record_effects(pawl_lock *lock, const struct call *call) {
     } else if (call->result == OP_INDETERMINATE) {
         attempt->needs_cleanup = true;
         attempt->indeterminate = true;
-        attempt->in_flight_until_ns = clock_after_ms(clock_now_ns(), lock->request.ttl_ms);
+        attempt->in_flight_until_ns =
+            clock_after_ms(clock_now_ns(), min_i64(lock->request.ttl_ms, TTL_MAX_MS));
     }
 }
 

@@ -1,15 +1,60 @@
 #include "core/fixed.h"
+#include "core/parts.h"
 #include "core/renew.h"
 #include "os/clock.h"
 #include <assert.h>
 
-void fixed_stop_renewal(pawl_lock *part) {
+static void stop_renewal(pawl_lock *part) {
     struct lease *lease = part->member.lease;
     assert(part->state == LOCK_HELD && !lease_is_shared(lease));
 
     lease->fixed = true;
     lease_schedule(&part->client->leases, lease, lease->validity.valid_until_ns);
 }
+
+void fixed_start(pawl_lock *group) {
+    if (!service_has_leases(&group->client->service)) {
+        group->extra->fixed_end_ns = clock_after_ms(clock_now_ns(), group->request.ttl_ms);
+        return;
+    }
+    for (int i = 0; i < group_count_parts(group); i++)
+        stop_renewal(group_part(group, i));
+}
+
+void fixed_abandon(pawl_lock *group) {
+    if (!group->was_held || group->cleanup != CLEANUP_NOT_STARTED) return;
+
+    for (int i = 0; i < group_count_parts(group); i++) {
+        pawl_lock *part = group_part(group, i);
+        if (part->request.fixed) part->attempt.needs_cleanup = false;
+    }
+}
+
+/* --- without leases --- */
+
+static void move_timer(pawl_lock *lock, int64_t at_ns) {
+    int64_t previous_ns = lock->extra->fixed_end_ns;
+    lock->extra->fixed_end_ns = at_ns;
+    lock_extend(lock);
+    event_queue_rearm(&lock->client->events);
+    if (lock->state != LOCK_HELD && previous_ns) lock->extra->fixed_end_ns = previous_ns;
+}
+
+void fixed_extend_timer(pawl_lock *group, int64_t ttl_ms) {
+    if (group->state != LOCK_HELD) return;
+
+    move_timer(group, max_i64(group->extra->fixed_end_ns, clock_after_ms(clock_now_ns(), ttl_ms)));
+    if (group->state == LOCK_HELD) lock_emit(group, PAWL_EVENT_RENEWED);
+}
+
+void fixed_release_part_at(pawl_lock **part, int64_t at_ns) {
+    (*part)->extra->parent = NULL;
+    move_timer(*part, at_ns);
+    lock_unhold(*part);
+    *part = NULL;
+}
+
+/* --- with leases --- */
 
 static call_submit_fn *prepare_renewal(pawl_lock *part, struct call *call, int64_t ttl_ms,
                                        bool may_shorten) {
@@ -62,7 +107,7 @@ void fixed_confirm_extension(pawl_lock *part, const struct call *call) {
     lease_confirm(&client->leases, lease, call->sent_ns, ttl_ms);
     if (lease->validity.valid_until_ns < previous.valid_until_ns) lease->validity = previous;
 
-    fixed_stop_renewal(part);
+    stop_renewal(part);
     lock_extend(part);
     lock_emit(part, PAWL_EVENT_RENEWED);
     lock_warn(part, call->warning);

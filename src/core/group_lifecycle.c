@@ -61,11 +61,11 @@ static void restart_because(pawl_lock *lock, const pawl_lock *part, const char *
  * its fixed lease. A fixed lease also cannot remain shared with locks that are renewed. */
 static bool needs_check(const pawl_lock *lock, int index) {
     const struct attempt *attempt = &lock->attempt;
-    if (lock->request.fixed && lock->client->service.caps.lease_scope == LEASE_SCOPE_SHARED)
-        return true;
+    bool fixed = group_of(lock)->parts[index].lock->request.fixed;
+    if (fixed && lock->client->service.caps.lease_scope == LEASE_SCOPE_SHARED) return true;
 
     bool waited = attempt->saw_busy || attempt->was_blocked || attempt->failures > 0;
-    return index < group_of(lock)->n_parts - 1 && (waited || lock->request.fixed);
+    return index < group_of(lock)->n_parts - 1 && (waited || fixed);
 }
 
 /* Returns PAWL_OK, PAWL_EPENDING or the error of the check. */
@@ -74,7 +74,7 @@ static int check_part(pawl_lock *lock, struct group_part *part, pawl_error *erro
         return part->check->finished ? query_result(part->check, error) : PAWL_EPENDING;
 
     const struct rtt *rtt = &lock->client->pool.rtt;
-    enum query_type type = lock->request.fixed ? QUERY_EXTEND : QUERY_VERIFY;
+    enum query_type type = part->lock->request.fixed ? QUERY_EXTEND : QUERY_VERIFY;
     int64_t now = clock_now_ns();
     int64_t deadline_ns = now + rtt_timeout_ns(rtt, REQUEST_TIMEOUT_MS);
 
@@ -96,7 +96,7 @@ static bool confirm_parts(pawl_lock *lock) {
         pawl_error error = PAWL_ERROR_INIT;
 
         /* A delayed copy of the acquire would reset an extended lease to its first ttl. */
-        if (lock->request.fixed && part->lock->attempt.indeterminate) {
+        if (part->lock->request.fixed && part->lock->attempt.indeterminate) {
             restart_because(lock, part->lock, "a reply was lost");
             return false;
         }
@@ -115,8 +115,7 @@ static void grant(pawl_lock *lock) {
     struct group *group = group_of(lock);
     drop_checks(group);
 
-    for (int i = 0; lock->request.fixed && i < group->n_parts; i++)
-        fixed_stop_renewal(group->parts[i].lock);
+    if (lock->request.fixed) fixed_start(lock);
     for (int i = 0; i < group->n_parts; i++) {
         struct group_part *part = &group->parts[i];
         part->resolved_name = part->lock->resolved_name; /* the name must outlive the part */
@@ -184,7 +183,8 @@ static bool release_part(pawl_lock *lock, pawl_lock *part) {
     if (!part || part->state == LOCK_RELEASED) return true;
 
     if (!lock_release_started(part)) {
-        part->extra->release_at_ns = lock->extra->release_at_ns;
+        if (service_has_leases(&lock->client->service))
+            part->extra->release_at_ns = lock->extra->release_at_ns;
         lock_mark_releasing(part, REQUEST_TIMEOUT_MS);
     }
     if (lock->state == LOCK_RELEASING) part->attempt.deadline_ns = lock->attempt.deadline_ns;
@@ -215,8 +215,13 @@ static void step_cleanup(pawl_lock *lock) {
 
     /* A set acquires its names in order. If the first name were released first, its next holder
      * would have to wait again for the others. */
-    for (int i = group->n_parts - 1; i >= 0; i--)
-        finished &= release_part(lock, group->parts[i].lock);
+    for (int i = group->n_parts - 1; i >= 0; i--) {
+        pawl_lock **part = &group->parts[i].lock;
+        if (lock->extra->release_at_ns && *part && (*part)->state == LOCK_HELD &&
+            !service_has_leases(&lock->client->service))
+            fixed_release_part_at(part, lock->extra->release_at_ns);
+        finished &= release_part(lock, *part);
+    }
     if (!finished) return;
 
     if (lock->state == LOCK_RELEASING) lock_mark_released(lock, release_result(lock));

@@ -65,7 +65,10 @@ pawl_lock *lock_new(pawl_client *client, const char *name, const pawl_acquire_op
 pawl_lock *lock_new_part(pawl_lock *group, const char *name) {
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
     options.shared = group->request.shared;
-    options.ttl_ms = group->request.ttl_ms;
+
+    /* Elsewhere the ttl of a fixed lease applies only from the grant. See fixed.h. */
+    enum lease_scope scope = group->client->service.caps.lease_scope;
+    if (!group->request.fixed || scope == LEASE_SCOPE_LOCK) options.ttl_ms = group->request.ttl_ms;
 
     pawl_lock *part = allocate(group->client, name, group->request.holder_info, &options);
     if (!part || !lock_extra(part)) {
@@ -74,7 +77,7 @@ pawl_lock *lock_new_part(pawl_lock *group, const char *name) {
     }
 
     part->role = ROLE_PART;
-    part->request.fixed = group->request.fixed;
+    part->request.fixed = group->request.fixed && scope != LEASE_SCOPE_NONE;
     part->extra->parent = group;
     stats_init_unreported(&part->stats);
     return part;
@@ -348,12 +351,18 @@ static int64_t max_hold_deadline(const pawl_lock *lock) {
     return clock_after_ms(lock->stats.granted_ns, lock->max_hold_ms);
 }
 
+/* Returns when this client ends the hold, whatever the service does. */
+static int64_t local_deadline(const pawl_lock *lock) {
+    if (!lock->extra || !lock->extra->fixed_end_ns) return max_hold_deadline(lock);
+    return min_i64(lock->extra->fixed_end_ns, max_hold_deadline(lock));
+}
+
 static int64_t compute_deadline(const pawl_lock *lock) {
     const struct lease *lease = lock->member.lease;
     int64_t lease_deadline =
         lease ? lease->validity.valid_until_ns : session_valid_until_ns(lock->pin.conn);
     if (lock->role == ROLE_GROUP) lease_deadline = lock->extra->parts_deadline_ns;
-    return min_i64(lease_deadline, max_hold_deadline(lock));
+    return min_i64(lease_deadline, local_deadline(lock));
 }
 
 static void schedule_expiry(pawl_lock *lock, int64_t at_ns) {
@@ -433,10 +442,10 @@ void lock_check_loss(pawl_lock *lock) {
 void lock_limit_lost_hold(pawl_lock *lock) {
     if (lock->state != LOCK_LOST || lock->cleanup != CLEANUP_NOT_STARTED) return;
 
-    if (clock_now_ns() >= max_hold_deadline(lock))
+    if (clock_now_ns() >= local_deadline(lock))
         lock_start_cleanup(lock);
     else
-        scheduler_set_timer(&lock->client->scheduler, &lock->task, max_hold_deadline(lock));
+        scheduler_set_timer(&lock->client->scheduler, &lock->task, local_deadline(lock));
 }
 
 void lock_expire_overdue(pawl_client *client, int limit) {

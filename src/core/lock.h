@@ -64,6 +64,7 @@ struct lock_extra {
     char *texts[N_TEXTS];
     pawl_error *error;     /* the last error of the acquisition, or of the release after a grant */
     int64_t release_at_ns; /* when the service should free the released lock, or 0 for at once */
+    int64_t fixed_end_ns;  /* when a fixed lease ends on a backend without leases, or 0 */
 
     /* For a group. */
     struct group *group;
@@ -210,7 +211,8 @@ void lock_extend(pawl_lock *lock);
 /* Marks a held lock as lost if its deadline has passed or its session has ended. */
 void lock_check_loss(pawl_lock *lock);
 
-/* Starts the cleanup of a lost lock at its maximum hold time, or sets the task's timer for that. */
+/* Starts the cleanup of a lost lock at its maximum hold time or at extra->fixed_end_ns, or sets the
+ * task's timer for that. */
 void lock_limit_lost_hold(pawl_lock *lock);
 
 /* Marks up to `limit` locks as lost whose deadlines have passed. */

@@ -46,7 +46,7 @@ static call_submit_fn *prepare_query(struct request *request, struct call *call)
     }
 
     if (!query->lock || query->part->state != LOCK_HELD) return conn_submit_nothing;
-    if (query->type == QUERY_EXTEND)
+    if (query->type == QUERY_EXTEND && query->part->request.fixed)
         return fixed_prepare_extension(query->part, call, query->ttl_ms);
 
     call->request = &query->part->request;
@@ -87,11 +87,19 @@ static void handle_success(struct query *query, const struct call *call) {
     if (!query->lock || ++query->n_parts_done == group_count_parts(query->lock)) finish(query);
 }
 
+/* Without leases, the requests only verify the parts, and the last one moves the group's timer. */
+static void confirm_extension(struct query *query, const struct call *call) {
+    if (query->part->request.fixed)
+        fixed_confirm_extension(query->part, call);
+    else if (!query->finished && query->n_parts_done + 1 == group_count_parts(query->lock))
+        fixed_extend_timer(query->lock, query->ttl_ms);
+}
+
 static void complete_query(struct request *request, const struct call *call) {
     struct query *query = container_of(request, struct query, request);
     enum op_result result = request_result(call);
 
-    if (result == OP_OK && query->type == QUERY_EXTEND) fixed_confirm_extension(query->part, call);
+    if (result == OP_OK && query->type == QUERY_EXTEND) confirm_extension(query, call);
     if (result == OP_REJECTED)
         lock_mark_lost(query->part, PAWL_LOST_REVOKED,
                        query->type == QUERY_RECHECK

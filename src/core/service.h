@@ -11,4 +11,8 @@ struct service {
     int64_t ttl_ms;    /* the client's ttl */
     int64_t margin_ms; /* 0 selects the default */
 };
+
+static inline bool service_has_leases(const struct service *service) {
+    return service->caps.lease_scope != LEASE_SCOPE_NONE;
+}
 #endif

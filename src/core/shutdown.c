@@ -1,4 +1,5 @@
 #include "core/shutdown.h"
+#include "core/fixed.h"
 #include "core/query.h"
 #include "core/release.h"
 #include "core/renew.h"
@@ -57,6 +58,7 @@ void shutdown_start(pawl_client *client) {
     context_closed_error(&error);
     list_for_each (lock, &client->locks, link) {
         if (lock->state == LOCK_PENDING) lock_mark_failed(lock, &error);
+        if (lock->role == ROLE_GROUP) fixed_abandon(lock);
         lock_check_loss(lock);
         lock_mark_lost(lock, PAWL_LOST_CLOSED, "the client has been shut down");
         lock_start_cleanup(lock);

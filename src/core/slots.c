@@ -335,7 +335,7 @@ static void step_turnstile(pawl_lock *lock, int64_t now_ns) {
         if (!turnstile) return;
 
         int64_t ttl_ms = rtt_timeout_ns(&lock->client->pool.rtt, TURNSTILE_TTL_MS) / NS_PER_MS;
-        turnstile->request.ttl_ms = min_i64(lock->request.ttl_ms, ttl_ms);
+        turnstile->request.ttl_ms = min_i64(turnstile->request.ttl_ms, ttl_ms);
         turnstile->request.fixed = false;
     } else if (turnstile->state == LOCK_HELD && !search->turn_since_ns) {
         search->turn_since_ns = now_ns;

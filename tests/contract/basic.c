@@ -25,7 +25,6 @@ static void test_capabilities_match_operations(void **state) {
                          ops->lease->create && ops->lease->revoke && ops->lease->free);
         assert_true(caps->renew_batch >= 1);
         assert_true(caps->ttl_min_ms >= 1 && caps->ttl_min_ms <= 2000);
-        assert_true(caps->ttl_max_ms >= 3600000 && caps->ttl_max_ms <= 86400000);
     }
 
     if (ops->session) assert_true(caps->max_grants_per_conn >= 1);

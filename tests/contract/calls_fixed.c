@@ -6,6 +6,7 @@
 
 #define SHORT_TTL_MS 3000
 #define LONG_TTL_MS 600000
+#define YEAR_MS (INT64_C(366) * 24 * 3600 * 1000)
 
 static pawl_acquire_options fixed_options(int64_t ttl_ms) {
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
@@ -19,7 +20,7 @@ static pawl_lock *acquire_fixed(pawl_client *client, const char *name, int64_t t
     return call_expect_acquire(client, name, fixed_options(ttl_ms), PAWL_OK);
 }
 
-/* All locks have the same ttl, so on etcd they start on the same lease. */
+/* On etcd, all locks start on the same lease. */
 static void test_fixed_lease_expires_unless_extended(void **state) {
     pawl_client *client = call_open(*state);
     pawl_client *other = call_open(*state);
@@ -30,9 +31,7 @@ static void test_fixed_lease_expires_unless_extended(void **state) {
     pawl_lock *extended = call_expect_acquire(client, "extended", options, PAWL_OK);
     assert_int_equal(pawl_extend(extended, LONG_TTL_MS, AWAIT_MS, NULL), PAWL_OK);
     assert_int_equal(pawl_extend(extended, 1000, AWAIT_MS, NULL), PAWL_OK);
-    options.n_also = 0;
-    options.fixed = 0;
-    pawl_lock *renewed = call_expect_acquire(client, "renewed", options, PAWL_OK);
+    pawl_lock *renewed = call_acquire(client, "renewed", 3 * AWAIT_MS);
     pawl_lock *expiring = acquire_fixed(client, "expiring", SHORT_TTL_MS);
 
     pawl_lock *next = acquire_fixed(other, "expiring", LONG_TTL_MS);
@@ -47,7 +46,8 @@ static void test_fixed_lease_expires_unless_extended(void **state) {
     assert_int_equal(pawl_release_after(expiring, 1, AWAIT_MS, NULL), PAWL_ELOST);
     assert_int_equal(pawl_verify(renewed, AWAIT_MS, NULL), PAWL_OK);
     assert_int_equal(pawl_verify(extended, AWAIT_MS, NULL), PAWL_OK);
-    assert_true(pawl_remaining_ms(extended) > LONG_TTL_MS / 2);
+    if (!((struct suite *)*state)->backend->caps.session_expires)
+        assert_true(pawl_remaining_ms(extended) > LONG_TTL_MS / 2);
 
     call_release(extended);
     call_acquire(other, "extended too", AWAIT_MS);
@@ -111,7 +111,8 @@ static void test_fixed_lease_of_a_reader_with_delayed_release_wakes_the_waiter(v
 static void test_fixed_lease_is_not_recreated_by_an_extension(void **state) {
     pawl_client *client = call_open(*state);
     pawl_acquire_options options = fixed_options(TTL_MS);
-    options.slots = 2;
+    /* call_revoke cannot find the file of a slot. */
+    if (strcmp(((struct suite *)*state)->fixture->scheme, "file") != 0) options.slots = 2;
     pawl_lock *lock = call_expect_acquire(client, "slot", options, PAWL_OK);
 
     call_revoke(*state, pawl_name(lock));
@@ -132,7 +133,9 @@ static void test_fixed_lease_functions_check_their_arguments(void **state) {
     assert_int_equal(pawl_extend(plain, TTL_MS, 0, NULL), PAWL_EINVALID);
     assert_int_equal(pawl_release_after(plain, 1, 0, NULL), PAWL_EINVALID);
     assert_int_equal(pawl_extend(fixed, 0, 0, NULL), PAWL_EINVALID);
-    assert_int_equal(pawl_extend(fixed, PAWL_FOREVER, 0, NULL), PAWL_EINVALID);
+    assert_int_equal(pawl_extend(fixed, YEAR_MS + 1, 0, NULL), PAWL_EINVALID);
+    assert_int_equal(pawl_release_after(fixed, YEAR_MS + 1, 0, NULL), PAWL_EINVALID);
+    call_expect_acquire(client, "long", fixed_options(YEAR_MS + 1), PAWL_EINVALID);
     assert_int_equal(pawl_release_after(fixed, -1, 0, NULL), PAWL_EINVALID);
 
     assert_int_equal(pawl_check(plain), PAWL_OK);
@@ -140,25 +143,106 @@ static void test_fixed_lease_functions_check_their_arguments(void **state) {
     pawl_close(client);
 }
 
-static void test_fixed_lease_is_refused_where_locks_do_not_expire(void **state) {
-    pawl_client *client = call_open(*state);
-    call_expect_acquire(client, "fixed", fixed_options(0), PAWL_EUNSUPPORTED);
+static int64_t service_remaining_ms;
+
+static int note_remaining(const pawl_entry *entry, void *data) {
+    (void)data;
+    service_remaining_ms = entry->remaining_ms;
+    return 1;
+}
+
+static bool uses_lease(const struct suite *suite) {
+    return suite->backend->caps.lease_scope != LEASE_SCOPE_NONE;
+}
+
+static void test_fixed_lease_accepts_any_duration(void **state) {
+    struct suite *suite = *state;
+    pawl_client *client = call_open(suite);
+    pawl_client *other = call_open(suite);
+
+    for (int shared = 0; shared <= suite->backend->caps.shared; shared++) {
+        const char *name = shared ? "shared year" : "year";
+        pawl_acquire_options options = fixed_options(YEAR_MS);
+        options.shared = shared;
+        pawl_lock *lock = call_expect_acquire(client, name, options, PAWL_OK);
+        assert_int_equal(pawl_extend(lock, YEAR_MS, AWAIT_MS, NULL), PAWL_OK);
+        assert_int_equal(pawl_extend(lock, 1, AWAIT_MS, NULL), PAWL_OK);
+        if (suite->backend->caps.session_expires)
+            assert_int_equal(pawl_check(lock), PAWL_OK);
+        else
+            assert_in_range(pawl_remaining_ms(lock), YEAR_MS * 98 / 100, YEAR_MS);
+
+        assert_int_equal(pawl_release_after(lock, YEAR_MS, AWAIT_MS, NULL), PAWL_OK);
+        assert_int_equal(call_try(other, name), PAWL_EBUSY);
+        if (!uses_lease(suite) || !suite->backend->admin) continue;
+
+        assert_int_equal(pawl_inspect(other, name, AWAIT_MS, note_remaining, NULL, NULL), PAWL_OK);
+        assert_in_range(service_remaining_ms, YEAR_MS * 99 / 100, YEAR_MS + 2000);
+    }
+
+    /* On a slow machine, the shortest lease of a service can expire before its reply arrives. */
+    pawl_acquire_options options = fixed_options(1);
+    pawl_error error = PAWL_ERROR_INIT;
+    pawl_lock *lock;
+    int code = pawl_acquire(client, "instant", &options, &lock, &error);
+    if (code && (!uses_lease(suite) || !strstr(error.message, "granted too late")))
+        fail_msg("%s", error.message);
+    call_acquire(other, "instant", 3 * AWAIT_MS);
     pawl_close(client);
+    pawl_close(other);
+}
+
+static void test_fixed_lease_with_delayed_release_excludes_others(void **state) {
+    pawl_client *client = call_open(*state);
+    pawl_client *other = call_open(*state);
+    pawl_acquire_options options = fixed_options(LONG_TTL_MS);
+    options.also = (const char *[]){"delayed too"};
+    options.n_also = 1;
+    pawl_lock *lock = call_expect_acquire(client, "delayed", options, PAWL_OK);
+
+    int64_t released_ms = call_now_ms();
+    assert_int_equal(pawl_release_after(lock, 500, AWAIT_MS, NULL), PAWL_OK);
+    assert_int_equal(pawl_check(lock), PAWL_ELOST);
+    call_release(lock);
+
+    call_acquire(client, "delayed", 3 * AWAIT_MS);
+    assert_true(call_now_ms() - released_ms >= 490);
+    call_acquire(other, "delayed too", 3 * AWAIT_MS);
+    assert_int_equal(call_next_event(client, 0).type, 0);
+    pawl_close(client);
+    pawl_close(other);
 }
 
 /* On etcd, a client with many locks revokes its shared lease, which a fixed lock has left. */
-static void test_fixed_lease_is_released_when_a_client_with_many_locks_closes(void **state) {
-    enum { N_RENEWED = 260 };
-    pawl_client *client = call_open(*state);
-    pawl_client *other = call_open(*state);
-    pawl_lock *renewed[N_RENEWED];
+static void test_fixed_lease_outlives_its_client_if_the_service_has_leases(void **state) {
+    struct suite *suite = *state;
+    pawl_client *client = call_open(suite);
+    pawl_client *other = call_open(suite);
+    pawl_lock *renewed[260];
+    int n_renewed = suite->backend->caps.lease_scope == LEASE_SCOPE_SHARED ? 260 : 1;
+    call_acquire_many(client, "renewed", 3 * AWAIT_MS, renewed, n_renewed);
+    call_expect_events(client, n_renewed, PAWL_EVENT_GRANTED, PAWL_OK);
 
-    call_acquire_many(client, "renewed", 3 * AWAIT_MS, renewed, N_RENEWED);
-    call_expect_events(client, N_RENEWED, PAWL_EVENT_GRANTED, PAWL_OK);
-    acquire_fixed(client, "fixed", LONG_TTL_MS);
+    pawl_lock *held = acquire_fixed(client, "held", LONG_TTL_MS);
+    pawl_lock *delayed = acquire_fixed(client, "delayed", LONG_TTL_MS);
+    assert_int_equal(pawl_release_after(delayed, LONG_TTL_MS, AWAIT_MS, NULL), PAWL_OK);
+    pawl_lock_unref(delayed);
+    assert_int_equal(pawl_release(acquire_fixed(client, "released", LONG_TTL_MS), 0, NULL),
+                     PAWL_OK);
+
+    pawl_shutdown(client);
+    assert_int_equal(pawl_release(held, AWAIT_MS, NULL), PAWL_ELOST);
     pawl_close(client);
 
-    call_acquire(other, "fixed", AWAIT_MS);
+    call_acquire(other, "renewed/0", 6 * AWAIT_MS);
+    call_acquire(other, "released", 3 * AWAIT_MS);
+    for (int i = 0; i < 2; i++) {
+        const char *name = i ? "held" : "delayed";
+        if (uses_lease(suite))
+            assert_int_equal(call_try(other, name), PAWL_EBUSY);
+        else
+            call_acquire(other, name, 3 * AWAIT_MS);
+    }
     pawl_close(other);
 }
 
@@ -187,15 +271,16 @@ static void test_fixed_lease_reports_loss_when_delayed_release_is_retried(void *
 }
 
 const struct contract_case fixed_cases[] = {
-    CASE(test_fixed_lease_expires_unless_extended, TTL),
+    CASE(test_fixed_lease_expires_unless_extended, ALWAYS),
     CASE(test_fixed_lease_with_delayed_release_outlives_its_client, TTL),
     CASE(test_fixed_lease_with_delayed_release_wakes_the_waiter, TTL | NOTIFIER),
     CASE(test_fixed_lease_of_a_reader_with_delayed_release_wakes_the_waiter,
          TTL | NOTIFIER | SHARED),
-    CASE(test_fixed_lease_is_not_recreated_by_an_extension, TTL),
-    CASE(test_fixed_lease_functions_check_their_arguments, TTL),
-    CASE(test_fixed_lease_is_refused_where_locks_do_not_expire, DESCRIPTORS),
-    CASE(test_fixed_lease_is_released_when_a_client_with_many_locks_closes, TTL | MANY_LOCKS),
+    CASE(test_fixed_lease_is_not_recreated_by_an_extension, ALWAYS),
+    CASE(test_fixed_lease_functions_check_their_arguments, ALWAYS),
+    CASE(test_fixed_lease_accepts_any_duration, ALWAYS),
+    CASE(test_fixed_lease_with_delayed_release_excludes_others, ALWAYS),
+    CASE(test_fixed_lease_outlives_its_client_if_the_service_has_leases, ALWAYS),
     CASE(test_fixed_lease_reports_loss_when_delayed_release_is_retried, TTL | SERVERS | BREAKABLE),
     {0},
 };

@@ -228,7 +228,7 @@ MUTANTS = {
         invariant="WOKEN",
         bug="a lock is not freed after its maximum hold time",
         source="core/lock.c",
-        original=">= max_hold_deadline(lock)) `lock_start_cleanup(lock)`",
+        original=">= local_deadline(lock)) `lock_start_cleanup(lock)`",
         replacement="(void)0",
     ),
     "set_not_sorted": Mutant(

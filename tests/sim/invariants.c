@@ -277,6 +277,8 @@ void check_progress(void) {
 static bool may_be_orphaned(const struct app_attempt *attempt) {
     const struct client *client = attempt->client;
     if (world.late_requests || attempt->released_later) return true;
+    if (client->shutting_down && attempt->options.fixed && world.service != SERVICE_SESSIONS)
+        return attempt->token || !network_is_reliable();
     if (client->shutting_down) return !network_is_reliable();
     if (world.scenario != SCENARIO_CHAOS) return false;
 

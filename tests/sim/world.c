@@ -199,7 +199,7 @@ static void choose_world(void) {
         world.scenario == SCENARIO_CHAOS && world.service == SERVICE_LEASES && sched_chance(500);
 
     world.groups = sched_chance(300);
-    world.fixed_leases = world.groups && world.service != SERVICE_SESSIONS && sched_chance(500);
+    world.fixed_leases = world.groups && sched_chance(500);
 
     /* An extension would count as a slow renewal, and delay the acquires behind it. */
     if (world.scenario == SCENARIO_SLOW) world.fixed_leases = false;

@@ -134,7 +134,7 @@ static void succeed(struct acquisition *acquisition) {
 
     strcpy(call->warning, conn->warning);
     *conn->warning = 0;
-    redlock_warn_of_long_lease(conn->backend, grant->ttl_ms, call);
+    redlock_warn_of_long_lease(conn->backend, acquisition->fanout.ttl_ms, call);
     fanout_complete_call(call, OP_OK);
 
     node_set lacking =
@@ -227,7 +227,7 @@ static void on_commit_reply(void *data, int node, redisReply **reply) {
         fanout_record_bad_reply(fanout, node, *reply);
     } else if ((*reply)->str[1] == STATUS_HELD) {
         /* A commit restarts the lease, so the full TTL remains. */
-        votes_record_grant(&acquisition->votes, node, grant->token, grant->ttl_ms);
+        votes_record_grant(&acquisition->votes, node, grant->token, acquisition->fanout.ttl_ms);
         if (votes_have_quorum(&acquisition->votes, grant->token)) succeed(acquisition);
     } else {
         acquisition->commit_refused = true;
@@ -253,7 +253,7 @@ static void commit(struct acquisition *acquisition) {
     fanout_add_epoch(&request, acquisition->epoch);
     keys_format_owner(backend, grant->owner, owner);
     resp_arg(&request.args, owner, RESP_OWNER_LEN);
-    fanout_add_number(&request, (uint64_t)grant->ttl_ms, ttl);
+    fanout_add_number(&request, (uint64_t)acquisition->fanout.ttl_ms, ttl);
     fanout_add_number(&request, grant->token, token);
 
     node_set supporters = votes_supporters(&acquisition->votes, grant->token);
@@ -290,7 +290,7 @@ static void on_proposal(void *data, int node, redisReply **reply) {
     int quorum = votes->backend->quorum;
 
     if (fanout_abstained(fanout, node)) return;
-    if (!votes_record(votes, node, reply, acquisition->grant->ttl_ms)) {
+    if (!votes_record(votes, node, reply, acquisition->fanout.ttl_ms)) {
         fanout_record_bad_reply(fanout, node, *reply);
         return;
     }
@@ -346,7 +346,7 @@ static void request_proposals(void *data) {
     resp_arg_string(&request.args, conn->backend->leases_key);
     redlock_grant_format_value(conn->backend, grant, value);
     resp_arg_string(&request.args, value);
-    fanout_add_number(&request, (uint64_t)grant->ttl_ms, ttl);
+    fanout_add_number(&request, (uint64_t)acquisition->fanout.ttl_ms, ttl);
     fanout_add_number(&request, next_hint(conn), hint);
     fanout_add_epoch(&request, acquisition->epoch);
     add_queue_args(acquisition, &request, &queue_args);

@@ -21,7 +21,7 @@ struct redlock_grant *redlock_grant_new(const struct backend *backend,
         .refcount = 1,
         .queued = state->queued_at_ms != 0,
         .name_len = (uint16_t)request->name_len,
-        .ttl_ms = (int32_t)request->ttl_ms,
+        .repair_ms = (int32_t)(min_i64(request->ttl_ms, TTL_MAX_MS) / 2),
         .created_at_ms = (uint64_t)(clock_wall_us() / 1000),
         .holder_info = holder_info,
     };

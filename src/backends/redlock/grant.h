@@ -22,8 +22,8 @@ struct redlock_grant {
     _Atomic uint64_t ceiling;
     _Atomic int64_t expires_at_ns;
     _Atomic uint32_t released_on; /* the ID of the connection that sent the release, or 0 */
-    int32_t ttl_ms;
-    uint64_t created_at_ms; /* Unix time */
+    int32_t repair_ms;            /* how long to retry a repair */
+    uint64_t created_at_ms;       /* Unix time */
     const char *holder_info;
     unsigned char owner[OWNER_BYTES];
     char name[]; /* followed by the holder info, unless that is the client's */

@@ -138,7 +138,7 @@ static void start(struct backend_conn *conn, struct redlock_grant *const grants[
         .batch = batch,
         .node = node,
         .delay_ms = FIRST_DELAY_MS,
-        .give_up_at_ns = clock_after_ms(clock_now_ns(), grants[0]->ttl_ms / 2),
+        .give_up_at_ns = clock_after_ms(clock_now_ns(), grants[0]->repair_ms),
     };
     fanout_init(&batch->fanout, conn, "repair", "", repair);
     for (int i = 0; i < n; i++)

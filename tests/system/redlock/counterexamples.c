@@ -340,16 +340,17 @@ static void test_long_lease_delays_voting_only_until_it_ends(void **state) {
     steps_ttl_ms = 3600000;
     assert_int_equal(acquire_at(I1, 'A', 0), 1);
     assert_int_equal(acquire_at(I2, 'A', 0), 1);
-    steps_ttl_ms = 7200000;
+    steps_ttl_ms = FIXED_MAX_MS;
     assert_true(commit_at(I2, 'A', 1));
+    assert_true(server_redis_int(instances[I2].port, "PTTL s:%%r:leases") > FIXED_MAX_MS - 200000);
 
     /* A recovered instance passes the lease on to the next recovery. */
     flush_at(I1);
     assert_true(recover_first_instance());
-    assert_in_range(required_delay_ms(I1), 7000000, 7200000);
+    assert_in_range(required_delay_ms(I1), FIXED_MAX_MS - 200000, FIXED_MAX_MS);
 
     release_at(I2, 'B');
-    assert_in_range(required_delay_ms(I2), 7000000, 7200000);
+    assert_in_range(required_delay_ms(I2), FIXED_MAX_MS - 200000, FIXED_MAX_MS);
     release_at(I2, 'A');
     assert_int_equal(required_delay_ms(I2), 0);
 

@@ -18,6 +18,7 @@
 --@define TOKEN_LIMIT 2**53 - 192
 
 --@define DAY_MS 24 * 60 * 60 * 1000
+--@define FIXED_MAX_MS 366 * DAY_MS
 
 -- The floor replaces an expired counter, at the cost of an occasional commit.
 --@define COUNTER_TTL_MS 60000

@@ -7,7 +7,7 @@
 if tonumber(ttl) > SHORT_TTL_MAX_MS then
   local expires_at = now_ms + redis.call('PTTL', lock_key)
   redis.call('ZADD', leases_key, string.format('%d', expires_at), lock_key)
-  redis.call('PEXPIRE', leases_key, DAY_MS)
+  redis.call('PEXPIRE', leases_key, FIXED_MAX_MS)
 
   -- Each new entry removes up to two that expired without a release.
   local oldest = redis.call('ZRANGE', leases_key, '0', '1', 'WITHSCORES')

@@ -63,7 +63,7 @@ local function required_delay(current_meta)
 
   local last_expiry = redis.call('ZRANGE', leases_key, '-1', '-1', 'WITHSCORES')[2] or 0
   local votes_at = current_meta:sub(META_VOTES_AT_OFFSET + 1)
-  return math.min(DAY_MS, math.max(last_expiry - now_ms, votes_at - 1 - now_ms,
+  return math.min(FIXED_MAX_MS, math.max(last_expiry - now_ms, votes_at - 1 - now_ms,
     current_meta:sub(META_TTL_OFFSET + 1, META_TTL_END),
     current_meta:sub(META_PREVIOUS_TTL_OFFSET + 1, META_PREVIOUS_TTL_END)))
 end
