@@ -587,13 +587,18 @@ static void test_invalid_arguments_are_refused(void **data) {
     pawl_guard_close(NULL);
     assert_string_equal(pawl_guard_rule_name(PAWL_RULE_GT), "gt");
     assert_null(pawl_guard_rule_name(9));
-    if (is_memory()) return;
+}
+
+static void test_error_names_an_unreachable_store(void **data) {
+    (void)data;
+    if (is_memory()) skip();
+    pawl_guard *opened = NULL;
 
     char unreachable[128];
     snprintf(unreachable, sizeof unreachable,
              is_service() ? "%s://127.0.0.1:1" : "%s:%s/no/such/place", store, temp_dir);
     assert_int_equal(pawl_guard_open(unreachable, NULL, &opened, &error), PAWL_OK);
-    write = make_write("r", 1);
+    pawl_guard_write write = make_write("r", 1);
     int code = pawl_guard_put(opened, &write, "", 0, &error);
     assert_true(code == PAWL_EUNREACHABLE || code == PAWL_EDENIED);
     assert_error_contains(is_service() ? "127.0.0.1" : "/no/such/place");
@@ -639,6 +644,7 @@ int main(int argc, char **argv) {
         GUARD_TEST(test_paused_write_fails_if_its_lock_file_was_removed),
         GUARD_TEST(test_paused_write_fails_if_its_directory_was_replaced),
         GUARD_TEST(test_invalid_arguments_are_refused),
+        GUARD_TEST(test_error_names_an_unreachable_store),
         GUARD_TEST(test_random_operations_match_reference_model),
         GUARD_TEST(test_highest_token_wins_among_concurrent_writers),
         GUARD_TEST(test_concurrent_put_cannot_undo_a_seal),
