@@ -145,7 +145,10 @@ typedef int pawl_password_fn(char *buffer, size_t size, void *data);
  * acquire fails with PAWL_EUNSAFE if it needs the clock rule and the URL lacks token=clock. */
 #define PAWL_GUARDED 2u
 /* Makes pawl_next_event return the events that belong in a log too: DEGRADED, RECOVERED,
- * RENEWAL_LATE and WARNING. A healthy client has none of them. */
+ * RENEWAL_LATE and WARNING. A lock reports DEGRADED once per outage, and RECOVERED only after that.
+ * A client reports at most 10 events of each type but RECOVERED in 10 s, because an outage affects
+ * all its locks. Identify the lock with pawl_name. It may be one that a blocking call has not yet
+ * returned. These events also outlive the last reference, and `user` is then NULL. */
 #define PAWL_PROBLEM_EVENTS 4u
 
 typedef struct {
@@ -190,7 +193,7 @@ typedef struct {
     /* A descriptor that cancels the wait when it becomes readable, or -1. pawl never reads from it.
      * A free lock may still be granted. */
     int cancel_fd;
-    /* NULL selects the client's label. PostgreSQL accepts another only with pooler=transaction. */
+    /* NULL selects the client's label. On PostgreSQL, another one costs a connection. */
     const char *label;
     /* Makes the name a semaphore for this many holders, up to PAWL_MAX_SLOTS. 0 and 1 select a
      * plain lock. See "semaphores" below. */
@@ -202,7 +205,9 @@ typedef struct {
     int fixed;
     /* The innermost lock that the caller cannot release before this acquisition ends, or NULL. It
      * may belong to another client. If the acquisition would wait for that lock, or for one that
-     * encloses it in turn, it fails at once with PAWL_EDEADLOCK. */
+     * encloses it in turn, it fails at once with PAWL_EDEADLOCK. Only held locks of clients with
+     * the same URL count. A shared lock inside a shared one fails only if a writer is waiting. A
+     * try fails with PAWL_EBUSY instead. pawl does not keep the handle. */
     pawl_lock *enclosing;
 } pawl_acquire_options;
 #define PAWL_ACQUIRE_INIT                                                                          \
@@ -261,6 +266,7 @@ void pawl_client_unref(pawl_client *client);
  *   PAWL_EBUSY         The lock is held, and wait_ms is 0.
  *   PAWL_ETIMEOUT      The lock did not become free within wait_ms.
  *   PAWL_ECANCELLED    cancel_fd became readable.
+ *   PAWL_EDEADLOCK     The call would wait for an enclosing lock.
  *   PAWL_EOVERLOAD     The client has too many acquisitions in progress.
  *   PAWL_EINVALID      A name is NULL or invalid, or an option is out of range.
  *   PAWL_EUNSUPPORTED  The backend does not support an option, such as `shared`. */
@@ -309,7 +315,7 @@ int pawl_wait(pawl_lock *lock, int64_t budget_ms, pawl_error *error);
  * pawl_release in both cases. Releasing it earlier cancels the attempt.
  *
  * Errors: PAWL_EINVALID, PAWL_EUNSUPPORTED, PAWL_EOVERLOAD, PAWL_ECLOSED and PAWL_EINTERNAL. All
- * other failures are delivered as events. */
+ * other failures are delivered as events. PAWL_EDEADLOCK can be reported in either way. */
 int pawl_acquire_async(pawl_client *client, const char *name, const pawl_acquire_options *options,
                        void *user, pawl_lock **ret_lock, pawl_error *error);
 
@@ -339,8 +345,8 @@ int pawl_event_fd(pawl_client *client);
  *
  * The queue receives the results of background operations, and PAWL_EVENT_LOST for every lock. With
  * PAWL_ALL_EVENTS it also receives the other types, and merges unread repetitions. Dropping the
- * last reference to a lock discards its events. ret_event->lock stays valid until the next
- * pawl_next_event on this client, even if another thread drops that reference.
+ * last reference to a lock discards its events (but see PAWL_PROBLEM_EVENTS). ret_event->lock stays
+ * valid until the next pawl_next_event on this client, even if another thread drops that reference.
  *
  * A lock that is lost before its PAWL_EVENT_GRANTED is read still delivers that event, followed by
  * PAWL_EVENT_LOST. Call pawl_check before starting work. */
@@ -356,7 +362,8 @@ int64_t pawl_token(const pawl_lock *lock);
  * no I/O. Thread-safe and async-signal-safe. */
 int pawl_check(const pawl_lock *lock);
 
-/* Like pawl_check, but also fills `error` with the reason. Not async-signal-safe. */
+/* Like pawl_check, but also fills `error` with the reason. Thread-safe, but not for use in a signal
+ * handler. */
 int pawl_explain(pawl_lock *lock, pawl_error *error);
 
 /* Returns the time until `lock` expires unless it is renewed, or 0 if it is not held. Returns
@@ -394,6 +401,8 @@ const char *pawl_name(const pawl_lock *lock);
  * for the lock NAME#0, and each serves its callers in order. The first client in the queue polls
  * with one read every 2 to 100 ms (per 256 slots), and one free slot is reserved for it. Any caller
  * may take further free slots, or the reserved one once it has been unused for 1.5 s.
+ *
+ * PAWL_EBUSY and PAWL_ETIMEOUT name no holder, because there are several.
  *
  * Slots are refused with `shared` or `also`, for a path, and with PostgreSQL's key=int8 and
  * key=int4x2. */
@@ -538,6 +547,10 @@ typedef int pawl_entry_fn(const pawl_entry *entry, void *data);
 
 /* Calls `fn` with `data` for each holder and waiter of the lock `name`, or of all locks if `name`
  * is NULL. The callback runs in the calling thread. Listing never blocks a lock. Thread-safe.
+ *
+ * Only `client` itself can list the requests that wait behind its own. The same is true on
+ * PostgreSQL for several shared holders in one session, and for the names in a listing of all
+ * locks. Other locks appear there as "key:NUMBER".
  *
  * With file:, an empty listing does not prove that a lock is free. It omits programs that call
  * flock(2) without pawl and, for a path, the processes of other users.

@@ -18,9 +18,12 @@ namespace pawl {
 /* Thrown when a call fails. `code` is a PAWL_E* or PAWL_G* value. */
 class error : public std::runtime_error {
   public:
-    error(int code_, const char *text) : std::runtime_error(text), code(code_) {
+    error(int code_, const char *text, const char *holder_ = "", int reason_ = -1)
+        : std::runtime_error(text), code(code_), holder(holder_), reason(reason_) {
     }
     const int code;
+    const std::string holder; /* as in pawl_error */
+    const int reason;         /* as in pawl_error */
 };
 
 namespace detail {
@@ -28,7 +31,7 @@ struct call_status : pawl_error {
     call_status() : pawl_error(PAWL_ERROR_INIT) {
     }
     void throw_if_failed(int result) const {
-        if (result != PAWL_OK) throw error(result, message);
+        if (result != PAWL_OK) throw error(result, message, holder, reason);
     }
 };
 
@@ -94,6 +97,11 @@ class options {
         values.fixed = value;
         return *this;
     }
+    /* Names a held lock, as lock::get returns it, to detect a deadlock with the caller itself. */
+    options &enclosing(pawl_lock *value) {
+        values.enclosing = value;
+        return *this;
+    }
     /* Adds a name to acquire together with the first one. See "sets" in pawl.h. */
     options &also(const std::string &name) {
         names.push_back(name);
@@ -157,8 +165,9 @@ class lock {
     }
     /* Throws an error with the code PAWL_ELOST unless the lock is still held. */
     void check() const {
-        if (!held())
-            throw error(PAWL_ELOST, handle ? "the lock was lost" : "the lock was released");
+        detail::call_status status;
+        if (!handle) throw error(PAWL_ELOST, "the lock was released");
+        status.throw_if_failed(pawl_explain(handle, &status));
     }
     /* Extends a fixed lease. Throws the errors of pawl_extend. */
     void extend(int64_t ttl_ms, int64_t wait_ms = 2000) const {

@@ -14,6 +14,9 @@
  * if the backend has leases. The client must not acquire the same name again. */
 #define PAWL_DELAYS_RELEASES 0x10000u
 
+/* The message of pawl_explain has this prefix before the cause of a loss. */
+#define PAWL_LOST_PREFIX "the lock was lost: "
+
 /* Milliseconds for which the lock would stay held if the network failed now. Equals
  * pawl_remaining_ms, except on PostgreSQL, where it counts down from the last confirmed ping.
  * There, 0 or less does not mean that the lock is lost (after a wait or a pause, for example), and

@@ -1,7 +1,6 @@
 /* `pawl hold` acquires a lock and keeps it until stdin ends or a signal arrives. It prints each
  * event as a JSON line, so any language that can start a process can use it. With -d, the same
  * event loop runs in the background until `pawl release` connects (see hold_socket.h). */
-#include "base/holder_info.h"
 #include "cli/cmd/commands.h"
 #include "cli/common/hold_socket.h"
 #include "cli/common/open.h"
@@ -239,7 +238,7 @@ static void end_hold(struct hold *hold, int signal, const char *reason) {
         log_verbose(hold->name, "left the queue: %s", reason);
         finish(hold, signal ? 128 + signal : EXIT_FAILED, "cancelled: %s", reason);
     } else if (code == PAWL_ELOST) {
-        handle_loss(hold, PAWL_LOST_REVOKED, error.message);
+        handle_loss(hold, error.reason, error.message);
     } else {
         emit_event(hold, "released", code, code ? error.message : reason);
         if (code)
@@ -262,14 +261,9 @@ static void report_progress_event(struct hold *hold, const char *name, int code,
 }
 
 static void handle_progress(struct hold *hold, const pawl_event *event) {
-    char holder[HOLDER_INFO_SIZE];
-    char text[sizeof event->message];
-
     switch (event->type) {
     case PAWL_EVENT_WAITING:
-        holder_info_describe(event->message, holder, sizeof holder);
-        snprintf(text, sizeof text, "held by %s", holder);
-        report_progress_event(hold, "waiting", PAWL_OK, text);
+        report_progress_event(hold, "waiting", PAWL_OK, event->message);
         break;
     case PAWL_EVENT_DEGRADED:
         hold->run_result.renewal_failures += hold->held_since_ns != 0;

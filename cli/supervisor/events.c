@@ -3,7 +3,6 @@
 #include "cli/supervisor/supervisor.h"
 #include "os/clock.h"
 #include <pthread.h>
-#include <stdatomic.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -12,8 +11,6 @@ static char last_error[512];
 static char warning[512];
 static bool granted;
 static int renewal_failures;
-static atomic_bool lost;
-static atomic_int reason;
 
 void events_observe(const pawl_event *event, const char *name, void *data) {
     (void)name;
@@ -30,35 +27,20 @@ void events_observe(const pawl_event *event, const char *name, void *data) {
         break;
     case PAWL_EVENT_DEGRADED:
         renewal_failures += granted;
-        if (!lost) snprintf(last_error, sizeof last_error, "%s", event->message);
+        snprintf(last_error, sizeof last_error, "%s", event->message);
         break;
     case PAWL_EVENT_RECOVERED:
         if (granted && renewal_failures == 1)
             snprintf(warning, sizeof warning, RENEWAL_RECOVERED_FORMAT, last_error);
-        if (!lost) *last_error = 0;
+        *last_error = 0;
         break;
     case PAWL_EVENT_WARNING:
         snprintf(warning, sizeof warning, "%s", event->message);
-        break;
-    case PAWL_EVENT_LOST:
-        snprintf(last_error, sizeof last_error, "%s", event->message);
-        reason = event->reason;
-        lost = true;
         break;
     default:
         break;
     }
     pthread_mutex_unlock(&mutex);
-}
-
-void events_fetch_loss(pawl_client *client) {
-    pawl_event event = PAWL_EVENT_INIT;
-    while (!lost && pawl_next_event(client, &event))
-        events_observe(&event, NULL, NULL);
-}
-
-int events_lost_reason(int fallback) {
-    return lost ? reason : fallback;
 }
 
 void events_last_error(char *ret, size_t size) {
@@ -83,7 +65,7 @@ void events_report(struct supervisor *self) {
     events_report_warning(self);
     events_last_error(text, sizeof text);
 
-    if (*text && !self->error_reported && !lost)
+    if (*text && !self->error_reported)
         report_progress(self->run, "renewals are failing: %s", text);
     if (!*text && self->error_reported) report_progress(self->run, "renewals have recovered");
     self->error_reported = *text;

@@ -111,7 +111,6 @@ static bool publish_deadline(struct supervisor *self) {
     int64_t now = clock_now_ns();
     int64_t remaining_ms = self->lock ? pawl_assured_ms(self->lock) : PAWL_FOREVER;
     bool held = still_held(self);
-    if (!held) events_fetch_loss(self->client);
     if (held) atomic_store(&self->shared->safe_ns, clock_after_ms(now, remaining_ms));
     if (held && remaining_ms != PAWL_FOREVER)
         self->shared->result.min_remaining_ms =
@@ -357,8 +356,9 @@ static bool start_command(struct supervisor *self) {
     if (self->lock) grant_record(&self->run->options, self->lock, result);
     result->command_pid = self->child.pid;
     if (!publish_deadline(self)) { /* --seal took too long */
-        set_lost(self, events_lost_reason(PAWL_LOST_EXPIRED),
-                 "the lock was lost before the command was started");
+        pawl_error loss = PAWL_ERROR_INIT;
+        pawl_explain(self->lock, &loss);
+        set_lost(self, loss.reason, "the lock was lost before the command was started");
         return false;
     }
 
@@ -454,8 +454,9 @@ static void check_lease(struct supervisor *self) {
         snprintf(text, sizeof text, "the supervisor process (pid %d) was stopped", (int)getpid());
         handle_loss(self, METRICS_LOST_SUPERVISOR, text);
     } else if (!held) {
-        handle_loss(self, events_lost_reason(PAWL_LOST_REVOKED),
-                    *text ? text : "the service no longer lists this client as the holder");
+        pawl_error loss = PAWL_ERROR_INIT;
+        pawl_explain(self->lock, &loss);
+        handle_loss(self, loss.reason, loss.message + strlen(PAWL_LOST_PREFIX));
     } else if (expiring || frontend_gave_up) {
         handle_loss(self, PAWL_LOST_EXPIRED, *text ? text : "no renewal was confirmed in time");
     } else if (now >= self->max_hold_ns && !shutting_down(self)) {
@@ -704,7 +705,7 @@ static void release_lock(struct supervisor *self) {
         code = release_after_hold(self, timeout_ms, &error);
         if (code && result->outcome == OUTCOME_RAN) {
             result->code = code;
-            result->lost_reason = events_lost_reason(PAWL_LOST_REVOKED);
+            result->lost_reason = code == PAWL_ELOST ? error.reason : PAWL_LOST_REVOKED;
             result->unconfirmed =
                 self->run->options.receipt || self->run->options.common.for_correctness;
             snprintf(result->text, sizeof result->text, "%s", error.message);

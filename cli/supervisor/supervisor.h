@@ -34,14 +34,8 @@ struct supervisor {
 /* The library's event callback. It saves the state that the functions below read. */
 pawl_observer events_observe;
 
-/* Records the reason of a loss that pawl_check has reported. The observer may not have it yet. */
-void events_fetch_loss(pawl_client *client);
-
-/* Copies the latest reason for a failed request or a loss. It is empty after a recovery. */
+/* Copies the latest reason for a failed request. It is empty after a recovery. */
 void events_last_error(char *ret, size_t size);
-
-/* Returns the PAWL_LOST_* reason from the library, or `fallback` if it has reported no loss. */
-int events_lost_reason(int fallback);
 
 /* Prints a pending warning. With -v, also logs when renewals start to fail or recover. */
 void events_report(struct supervisor *self);

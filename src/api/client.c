@@ -70,7 +70,8 @@ static int check_options(pawl_client *client, pawl_error *error) {
     const pawl_options *options = &client->options;
     if (options->max_pending < 0)
         return error_set(error, PAWL_EINVALID, NULL, "max_pending must not be negative");
-    if (options->flags & ~(PAWL_ALL_EVENTS | PAWL_GUARDED | PAWL_DELAYS_RELEASES))
+    if (options->flags &
+        ~(PAWL_ALL_EVENTS | PAWL_GUARDED | PAWL_PROBLEM_EVENTS | PAWL_DELAYS_RELEASES))
         return error_set(error, PAWL_EINVALID, NULL, "unknown flags %#x in pawl_options",
                          options->flags);
     if (options->ttl_ms <= 0 || options->margin_ms < 0)
@@ -283,7 +284,7 @@ bool client_drop_lock(pawl_lock *lock) {
 
     /* No task may run in a forked child. There the lock is freed with its client. */
     if (!context_is_inherited(lock->client)) {
-        event_queue_discard(&lock->client->events, &lock->events);
+        event_queue_filter(&lock->client->events, &lock->events, lock_lasting_events(lock->client));
         lock_wake(lock);
     }
     return true;
@@ -321,6 +322,10 @@ static void drop_events(pawl_client *client) {
     if (client->event_lock) lock_unhold(client->event_lock);
     list_for_each (query, &client->queries, link)
         query_dispose(query);
+    list_for_each (lock, &client->locks, link) {
+        event_queue_discard(&client->events, &lock->events);
+        lock_wake(lock);
+    }
     client_leave(client);
     assert(client->n_locks == 0 && client->n_queries == 0);
 }

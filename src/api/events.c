@@ -3,7 +3,6 @@
 #include "base/abi_struct.h"
 #include "base/export.h"
 #include "core/report.h"
-#include <stdio.h>
 
 /* Keeps the caller's event loop responsive. The descriptor stays readable for the rest. */
 #define LOSSES_PER_CALL 64
@@ -31,7 +30,7 @@ static void consume_query(struct query *query, int type, pawl_event *ret) {
 
     ret->user = query->user;
     ret->code = query_result(query, &error);
-    snprintf(ret->message, sizeof ret->message, "%s", error.message);
+    report_copy_details(ret, &error);
     query_dispose(query);
 }
 
@@ -46,6 +45,9 @@ static bool pop_event(pawl_client *client, pawl_event *ret) {
             report_event(container_of(source, pawl_lock, events), type, ret);
 
         if (!ret->lock || ret->lock->refs > 0) return true;
+
+        ret->user = NULL; /* the application may have freed it */
+        if (lock_lasting_events(client) & 1u << type) return true;
     }
     return false;
 }

@@ -2,6 +2,7 @@
  * operation and then waits for it. */
 #include "api/client.h"
 #include "api/group.h"
+#include "api/nesting.h"
 #include "base/abi_struct.h"
 #include "base/export.h"
 #include "core/group_lifecycle.h"
@@ -116,6 +117,7 @@ static int start_acquire(pawl_client *client, const char *name, const pawl_acqui
     if (!lock) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
 
     if (group_is_requested(&options)) code = group_create(lock, &options, error);
+    if (!code && options.enclosing) code = nesting_enter(lock, options.enclosing, error);
     if (code) return code;
 
     scheduler_lock(&client->scheduler);
@@ -313,6 +315,18 @@ static int64_t remaining_ns(const pawl_lock *lock) {
 
 PAWL_EXPORT int pawl_check(const pawl_lock *lock) {
     return remaining_ns(lock) > 0 ? PAWL_OK : PAWL_ELOST;
+}
+
+PAWL_EXPORT int pawl_explain(pawl_lock *lock, pawl_error *error) {
+    pawl_client *client = lock->client;
+    if (pawl_check(lock) == PAWL_OK) return PAWL_OK;
+
+    scheduler_lock(&client->scheduler);
+    bool is_inherited = context_is_inherited(client);
+    if (!is_inherited) lock_check_loss(lock);
+    int code = lock->state == LOCK_HELD && !is_inherited ? PAWL_OK : report_not_held(lock, error);
+    client_leave(client);
+    return code;
 }
 
 PAWL_EXPORT int64_t pawl_remaining_ms(const pawl_lock *lock) {

@@ -284,15 +284,16 @@ static int run_once(struct once *once, const pawl_period *period, int64_t wait_m
 
     /* The job starts next, but reading the record can take longer than the lock lasts. */
     if (!code && !once->commit && !once->done && pawl_check(once->lock) != PAWL_OK)
-        code = error_set(&cause, PAWL_ELOST, NULL, "the lock was lost while its record was read");
+        code = PAWL_ELOST;
     if (code == PAWL_OK) return PAWL_OK;
     if (code == PAWL_ESKIPPED)
         return error_set(error, code, NULL, "skipped in the period %.39s: %s", once->period.id,
                          cause.message);
 
-    return error_set(error, translate_code(once->lock, code, wait_ms), cause.node,
-                     "cannot %s the period %.39s: %s", once->commit ? "record" : "check",
-                     once->period.id, cause.message);
+    code = translate_code(once->lock, code, wait_ms);
+    if (code == PAWL_ELOST && pawl_explain(once->lock, error)) return code;
+    return error_set(error, code, cause.node, "cannot %s the period %.39s: %s",
+                     once->commit ? "record" : "check", once->period.id, cause.message);
 }
 
 /* --- public functions --- */

@@ -10,6 +10,7 @@
 #include <unistd.h>
 
 #define ENCODED_LABEL_MAX 200
+#define UNKNOWN_HOLDER "another program"
 
 /* These characters are not percent-encoded, so that addresses stay short and readable. */
 #define LABEL_LITERALS "-_.:/@"
@@ -102,11 +103,16 @@ void holder_info_describe(const char *text, char *ret, size_t size) {
     pawl_entry entry = {.size = sizeof entry};
     holder_info_parse(text, &holder_info, &entry);
     if (!entry.command && !entry.pid)
-        snprintf(ret, size, "another program");
+        snprintf(ret, size, UNKNOWN_HOLDER);
     else
         snprintf(ret, size, "%s (pid %lld, %s%s%s)", entry.command ? entry.command : "a program",
                  (long long)entry.pid, entry.user ? entry.user : "", entry.user ? "@" : "",
                  entry.host ? entry.host : "?");
     replace_unprintable(ret);
     holder_info_free(&holder_info);
+}
+
+void holder_info_set_error(const char *text, pawl_error *error) {
+    holder_info_describe(text, error->holder, sizeof error->holder);
+    if (strcmp(error->holder, UNKNOWN_HOLDER) == 0) *error->holder = 0;
 }

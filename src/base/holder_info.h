@@ -27,4 +27,7 @@ void holder_info_free(struct holder_info *holder_info);
 /* Formats holder info as "backup (pid 4711, ana@web1)", or as "another program" if it is
  * unknown. */
 void holder_info_describe(const char *text, char *ret, size_t size);
+
+/* Sets error->holder to the same description, or to "" if the holder is unknown. */
+void holder_info_set_error(const char *text, pawl_error *error);
 #endif

@@ -9,8 +9,8 @@ static const int64_t limits_us[METRICS_BUCKETS] = {1000,      10000,      100000
                                                    1000000,   5000000,    10000000,   60000000,
                                                    300000000, 1800000000, 7200000000, 86400000000};
 static const char *const results[METRICS_RESULTS] = {
-    "granted", "busy",   "timeout", "cancelled",   "lost",     "unreachable",
-    "denied",  "unsafe", "invalid", "unsupported", "internal", "overload"};
+    "granted", "busy",    "timeout",     "cancelled", "lost",     "unreachable", "denied",
+    "unsafe",  "invalid", "unsupported", "internal",  "overload", "deadlock"};
 static const char *const reasons[METRICS_REASONS] = {"unproven", "gone", "session", "max_hold",
                                                      "watcher"};
 
@@ -95,8 +95,8 @@ void metrics_observe(struct metrics_histogram *histogram, int64_t us) {
 }
 
 void metrics_acquired(struct metrics_class *class, int result) {
-    counter_add(&class->acquire[result >= 0 && result < METRICS_RESULTS ? result : PAWL_EINTERNAL],
-                1);
+    int index = result >= 0 && result <= PAWL_EOVERLOAD ? result : PAWL_EINTERNAL;
+    counter_add(&class->acquire[result == PAWL_EDEADLOCK ? METRICS_DEADLOCK : index], 1);
 }
 
 void metrics_lost(struct metrics_class *class, int reason) {

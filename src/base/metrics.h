@@ -18,7 +18,8 @@
 #define METRICS_OTHER "other"
 
 enum {
-    METRICS_RESULTS = PAWL_EOVERLOAD + 1,
+    METRICS_DEADLOCK = PAWL_EOVERLOAD + 1, /* the lower results are PAWL_E* codes */
+    METRICS_RESULTS,
     /* a supervising process of `pawl run` died or hung */
     METRICS_LOST_SUPERVISOR = PAWL_LOST_MAX_HOLD + 1,
     METRICS_REASONS,

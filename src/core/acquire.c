@@ -39,13 +39,34 @@ static void fail_busy(pawl_lock *lock, const pawl_lock *witness) {
     pawl_error error = PAWL_ERROR_INIT;
     char holder[400] = "this process";
 
-    if (witness->state == LOCK_PENDING)
-        holder_info_describe(lock_text(witness, TEXT_HOLDER), holder, sizeof holder);
+    /* A lock can be in the service's queue behind a holder of its own client. */
+    const pawl_lock *blocker = find_blocker(lock);
+    if (blocker && blocker->state != LOCK_PENDING) witness = blocker;
+
+    const char *info = witness->request.holder_info;
+    if (witness->state == LOCK_PENDING) {
+        info = lock_text(witness, TEXT_HOLDER);
+        holder_info_describe(info, holder, sizeof holder);
+    }
     if (attempt->is_try)
         error_set(&error, PAWL_EBUSY, NULL, "busy, held by %s", holder);
     else
         error_set(&error, PAWL_ETIMEOUT, NULL, "busy, held by %s (waited %lld.%03lld s)", holder,
                   waited_ms / 1000, waited_ms % 1000);
+    holder_info_set_error(info, &error);
+    lock_mark_failed(lock, &error);
+}
+
+/* Only a writer can delay a reader whose caller is a reader too. That writer waits for the caller.
+ */
+static void check_nested_reader(pawl_lock *lock) {
+    if (lock->state != LOCK_PENDING || !(lock->attempt.saw_busy || find_blocker(lock))) return;
+
+    pawl_error error = PAWL_ERROR_INIT;
+    error_set(&error, PAWL_EDEADLOCK, NULL,
+              "deadlock: the caller already holds '%.200s' in shared mode, and a writer is waiting "
+              "for it; pass the held lock to the inner code, or release it first",
+              lock->name);
     lock_mark_failed(lock, &error);
 }
 
@@ -626,6 +647,7 @@ void acquire_step(pawl_lock *lock) {
     if (lock->cancel_fd >= 0)
         scheduler_set_watch(scheduler, &lock->extra->watch, WATCH_CANCEL, lock->cancel_fd);
     check_admission(lock, now);
+    if (lock->is_nested_reader) check_nested_reader(lock);
     if (lock->state != LOCK_PENDING) return;
 
     withdraw_if_lease_ended(lock);

@@ -19,6 +19,12 @@ enum client_state {
     CLIENT_CLOSED
 };
 
+/* Limits the events of one type for PAWL_PROBLEM_EVENTS. */
+struct event_quota {
+    int64_t renews_ns;
+    int remaining;
+};
+
 struct pawl_client {
     struct service service;
     pawl_options options;
@@ -37,6 +43,7 @@ struct pawl_client {
     struct notifier notifier;
     struct event_queue events;   /* for pawl_next_event */
     struct event_queue observed; /* for the observer */
+    struct event_quota quotas[PAWL_EVENT_CLOSED];
 
     LIST_OF(pawl_lock) locks;
     size_t n_locks;

@@ -85,8 +85,16 @@ struct event_source *event_queue_pop(struct event_queue *queue, int *ret_type) {
 }
 
 void event_queue_discard(struct event_queue *queue, struct event_source *source) {
-    if (is_linked(source)) unlink_source(queue, source);
-    source->n_types = 0;
+    event_queue_filter(queue, source, 0);
+}
+
+void event_queue_filter(struct event_queue *queue, struct event_source *source, unsigned kept) {
+    uint8_t n = 0;
+    for (int i = 0; i < source->n_types; i++)
+        if (kept & 1u << source->types[i]) source->types[n++] = source->types[i];
+
+    if (n == 0 && is_linked(source)) unlink_source(queue, source);
+    source->n_types = n;
 }
 
 void event_queue_set_paused(struct event_queue *queue, struct event_source *source, bool paused) {

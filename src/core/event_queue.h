@@ -44,6 +44,9 @@ void event_queue_post(struct event_queue *queue, struct event_source *source, in
 struct event_source *event_queue_pop(struct event_queue *queue, int *ret_type);
 void event_queue_discard(struct event_queue *queue, struct event_source *source);
 
+/* Discards the events of a source, except for the types whose bits are set in `kept`. */
+void event_queue_filter(struct event_queue *queue, struct event_source *source, unsigned kept);
+
 /* Holds back the events of a source, or queues them again. */
 void event_queue_set_paused(struct event_queue *queue, struct event_source *source, bool paused);
 

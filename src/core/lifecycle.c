@@ -89,7 +89,9 @@ static void step_cleanup(pawl_lock *lock) {
         return;
 
     lock_end_attempt(lock);
-    if (lock->refs == 0 && lock->n_holds == 0 && report_is_flushed(lock)) lock_free(lock);
+    if (lock->refs == 0 && lock->n_holds == 0 && lock->events.n_types == 0 &&
+        report_is_flushed(lock))
+        lock_free(lock);
 }
 
 void lifecycle_run_lock(struct task *task) {

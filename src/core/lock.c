@@ -1,5 +1,6 @@
 #include "core/lock.h"
 #include "core/parts.h"
+#include "core/scope.h"
 #include "core/session.h"
 #include "os/clock.h"
 #include "os/poller.h"
@@ -9,6 +10,10 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+
+/* An outage affects all locks of a client at once, and a log needs only a few of them. */
+#define PROBLEM_QUOTA 10
+#define PROBLEM_QUOTA_MS 10000
 
 /* --- lifetime --- */
 
@@ -175,6 +180,8 @@ void lock_free_memory(pawl_lock *lock) {
     if (lock->extra) {
         for (int i = 0; i < N_TEXTS; i++)
             free(lock->extra->texts[i]);
+        scope_unref(lock->extra->scope);
+        scope_unref(lock->extra->enclosing);
         free(lock->extra->error);
         free(lock->extra->group);
         free(lock->extra);
@@ -277,7 +284,36 @@ void lock_submit(pawl_lock *lock, const struct request_ops *ops, enum request_cl
 
 /* --- events and messages --- */
 
-static bool is_queued_event(const pawl_lock *lock, enum pawl_event_type type) {
+unsigned lock_lasting_events(const pawl_client *client) {
+    if (!(client->options.flags & PAWL_PROBLEM_EVENTS)) return 0;
+    return 1u << PAWL_EVENT_DEGRADED | 1u << PAWL_EVENT_RECOVERED | 1u << PAWL_EVENT_RENEWAL_LATE |
+           1u << PAWL_EVENT_WARNING;
+}
+
+static bool take_quota(struct event_quota *quota) {
+    int64_t now = clock_now_ns();
+    if (now >= quota->renews_ns)
+        *quota = (struct event_quota){clock_after_ms(now, PROBLEM_QUOTA_MS), PROBLEM_QUOTA};
+    if (quota->remaining == 0) return false;
+
+    quota->remaining--;
+    return true;
+}
+
+static bool admit_problem(pawl_lock *lock, enum pawl_event_type type) {
+    struct event_quota *quota = &lock->client->quotas[type];
+    bool was_queued = lock->outage_queued;
+
+    if (type == PAWL_EVENT_DEGRADED)
+        lock->outage_queued = was_queued || take_quota(quota);
+    else if (type == PAWL_EVENT_RECOVERED)
+        lock->outage_queued = false;
+    else
+        return take_quota(quota);
+    return lock->outage_queued != was_queued;
+}
+
+static bool admit_event(pawl_lock *lock, enum pawl_event_type type) {
     if (lock->refs == 0 || lock->client->state == CLIENT_CLOSED) return false;
 
     switch (type) {
@@ -289,12 +325,15 @@ static bool is_queued_event(const pawl_lock *lock, enum pawl_event_type type) {
     case PAWL_EVENT_RELEASED:
         return lock->release_is_async;
     default:
-        return lock->client->options.flags & PAWL_ALL_EVENTS;
+        if (lock->client->options.flags & PAWL_ALL_EVENTS) return true;
+        return (lock_lasting_events(lock->client) & 1u << type) && admit_problem(lock, type);
     }
 }
 
 void lock_emit(pawl_lock *lock, enum pawl_event_type type) {
     pawl_client *client = lock->client;
+    if (type == PAWL_EVENT_DEGRADED || type == PAWL_EVENT_RECOVERED)
+        lock->degraded = type == PAWL_EVENT_DEGRADED;
     if (lock->role == ROLE_PART) {
         lock->extra->unforwarded_events |= 1u << type;
         lock_wake(lock_handle(lock));
@@ -302,7 +341,7 @@ void lock_emit(pawl_lock *lock, enum pawl_event_type type) {
     }
 
     if (client->options.observe) event_queue_post(&client->observed, &lock->observed, (int)type);
-    if (is_queued_event(lock, type)) event_queue_post(&client->events, &lock->events, (int)type);
+    if (admit_event(lock, type)) event_queue_post(&client->events, &lock->events, (int)type);
 }
 
 const char *lock_text(const pawl_lock *lock, enum lock_text which) {
@@ -494,6 +533,16 @@ static void leave_held(pawl_lock *lock) {
     if (lease && !lease_is_shared(lease)) lease_end(&lock->client->leases, lease);
 }
 
+bool lock_excludes_others(const pawl_lock *lock) {
+    bool is_set = group_of(lock) && group_of(lock)->n_parts > 1;
+    return lock->state == LOCK_HELD ||
+           (is_set && lock->state == LOCK_LOST && lock->cleanup == CLEANUP_NOT_STARTED);
+}
+
+static void update_scope(pawl_lock *lock) {
+    if (lock->extra && lock->extra->scope) lock->extra->scope->is_open = lock_excludes_others(lock);
+}
+
 static void set_state(pawl_lock *lock, enum lock_state state) {
     assert(is_transition(lock->state, state));
     if (lock->state == LOCK_PENDING) leave_pending(lock);
@@ -501,6 +550,7 @@ static void set_state(pawl_lock *lock, enum lock_state state) {
     notifier_unsubscribe(&lock->client->notifier, &lock->subscriber);
 
     lock->state = state;
+    update_scope(lock);
     arm_timers(lock);
     lock_wake(lock);
 }
@@ -532,6 +582,7 @@ void lock_mark_held(pawl_lock *lock, int64_t now_ns) {
     lock->valid_until_ns = compute_deadline(lock);
 
     set_state(lock, LOCK_HELD);
+    if (lock->degraded) lock_emit(lock, PAWL_EVENT_RECOVERED);
     lock_emit(lock, PAWL_EVENT_GRANTED);
 }
 
@@ -583,7 +634,11 @@ void lock_mark_releasing(pawl_lock *lock, int64_t timeout_ms) {
 
 void lock_mark_released(pawl_lock *lock, int code) {
     if (!lock->was_held) code = PAWL_OK;
-    if (code == PAWL_ELOST && !lock->lost_cause) record_loss(lock, PAWL_LOST_REVOKED, "");
+    if (code == PAWL_ELOST && !lock->lost_cause) {
+        /* A group has stored the result of its lost part. */
+        const pawl_error *cause = group_of(lock) ? lock->extra->error : NULL;
+        record_loss(lock, cause ? cause->reason : PAWL_LOST_REVOKED, "");
+    }
     lock->release_code = (uint8_t)(lock->lost_cause ? PAWL_ELOST : code);
 
     set_state(lock, LOCK_RELEASED);
@@ -595,6 +650,7 @@ void lock_start_cleanup(pawl_lock *lock) {
     if (lock->cleanup != CLEANUP_NOT_STARTED) return;
 
     lock->cleanup = CLEANUP_STARTED;
+    update_scope(lock);
     attempt_start_cleanup(&lock->attempt, clock_now_ns());
     lock_wake(lock);
 

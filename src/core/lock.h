@@ -66,6 +66,10 @@ struct lock_extra {
     int64_t release_at_ns; /* when the service should free the released lock, or 0 for at once */
     int64_t fixed_end_ns;  /* when a fixed lease ends on a backend without leases, or 0 */
 
+    /* See scope.h. Both are references, or NULL. */
+    struct scope *scope;
+    struct scope *enclosing;
+
     /* For a group. */
     struct group *group;
     int64_t parts_deadline_ns;
@@ -104,6 +108,9 @@ struct pawl_lock {
     bool has_wait_slot : 1;    /* counts towards caps.max_waiters */
     bool keeps_wait_slot : 1;  /* also while it is held */
     bool key_is_listed : 1;    /* by the latest renewal of its shared lease */
+    bool degraded : 1;         /* PAWL_EVENT_RECOVERED has not yet followed PAWL_EVENT_DEGRADED */
+    bool outage_queued : 1;    /* likewise, among the events for PAWL_PROBLEM_EVENTS */
+    bool is_nested_reader : 1; /* an enclosing lock holds this name in shared mode too */
     atomic_bool was_held;      /* any thread may read grant.token */
     const char *lost_cause;    /* static or part of pin.conn; NULL unless the lock was lost */
 
@@ -189,6 +196,10 @@ static inline bool lock_release_started(const pawl_lock *lock) {
     return lock->state == LOCK_RELEASING || lock->state == LOCK_RELEASED;
 }
 
+/* Returns whether others must wait until the application releases the lock. That includes a set
+ * that has lost one of its names. */
+bool lock_excludes_others(const pawl_lock *lock);
+
 /* --- the deadline --- */
 
 static inline int64_t lock_valid_until(const pawl_lock *lock) {
@@ -224,6 +235,9 @@ int lock_lost_fd(pawl_lock *lock);
 /* --- events and messages --- */
 
 void lock_emit(pawl_lock *lock, enum pawl_event_type type);
+
+/* Returns the types of the client's events that outlive the last reference, one bit for each. */
+unsigned lock_lasting_events(const pawl_client *client);
 
 /* These copy the argument. Without memory, the lock later reports a generic message. */
 void lock_set_text(pawl_lock *lock, enum lock_text which, const char *text);

@@ -15,6 +15,7 @@ struct group_part {
     char *resolved_name; /* taken from the part when the group is granted, or NULL */
     pawl_lock *lock;     /* NULL before its acquisition starts, and after its release */
     struct query *check; /* confirms the part before the group is granted */
+    bool is_nested_reader;
 };
 
 /* The state of a caller that is looking for a slot. See slots.h. */

@@ -1,6 +1,7 @@
 #include "core/report.h"
 #include "core/parts.h"
 #include <stdio.h>
+#include <string.h>
 
 int report_stored_error(const pawl_lock *lock, int code, pawl_error *error) {
     if (!lock->extra || !lock->extra->error)
@@ -16,14 +17,19 @@ int report_acquire_result(const pawl_lock *lock, pawl_error *error) {
 }
 
 int report_not_held(const pawl_lock *lock, pawl_error *error) {
-    if (!lock->lost_cause) return error_set(error, PAWL_ELOST, NULL, "the lock is not held");
-    if (*lock->lost_cause)
-        return error_set(error, PAWL_ELOST, NULL, "the lock was lost: %s", lock->lost_cause);
+    pawl_error loss = PAWL_ERROR_INIT;
+    if (!lock->lost_cause)
+        error_set(&loss, PAWL_ELOST, NULL, "the lock is not held");
+    else if (*lock->lost_cause)
+        error_set(&loss, PAWL_ELOST, NULL, PAWL_LOST_PREFIX "%s", lock->lost_cause);
+    else if (lock->client->service.ops->lock->is_intact)
+        error_set(&loss, PAWL_ELOST, NULL,
+                  "the lock file was removed, renamed or replaced while it was locked");
+    else
+        error_set(&loss, PAWL_ELOST, NULL, "the lock was lost before it was released");
 
-    if (lock->client->service.ops->lock->is_intact)
-        return error_set(error, PAWL_ELOST, NULL,
-                         "the lock file was removed, renamed or replaced while it was locked");
-    return error_set(error, PAWL_ELOST, NULL, "the lock was lost before it was released");
+    loss.reason = lock->lost_cause ? lock->lost_reason : -1;
+    return request_error(&loss, error);
 }
 
 int report_unconfirmed_release(const pawl_lock *lock, const pawl_error *cause, pawl_error *error) {
@@ -38,9 +44,16 @@ int report_release_result(const pawl_lock *lock, pawl_error *error) {
     return lock->release_code ? report_stored_error(lock, lock->release_code, error) : PAWL_OK;
 }
 
+void report_copy_details(pawl_event *event, const pawl_error *error) {
+    strcpy(event->message, error->message);
+    strcpy(event->holder, error->holder);
+    event->reason = error->reason;
+}
+
 void report_event(pawl_lock *lock, int type, pawl_event *ret) {
     pawl_error error = PAWL_ERROR_INIT;
-    const char *message = error.message;
+    const char *message = NULL;
+    char holder[sizeof error.holder];
     *ret = (pawl_event){
         .size = sizeof *ret,
         .type = type,
@@ -58,17 +71,22 @@ void report_event(pawl_lock *lock, int type, pawl_event *ret) {
         break;
     case PAWL_EVENT_LOST:
         ret->code = PAWL_ELOST;
-        ret->reason = lock->lost_reason;
+        error.reason = lock->lost_reason;
         message = lock->lost_cause;
         break;
     case PAWL_EVENT_WAITING:
         ret->code = PAWL_EBUSY;
-        message = lock_text(lock, TEXT_HOLDER);
+        holder_info_describe(lock_text(lock, TEXT_HOLDER), holder, sizeof holder);
+        error_set(&error, PAWL_EBUSY, NULL, "held by %s", holder);
+        holder_info_set_error(lock_text(lock, TEXT_HOLDER), &error);
         break;
     case PAWL_EVENT_DEGRADED:
         ret->code = PAWL_EUNREACHABLE;
         message = lock_text(lock, TEXT_DEGRADED);
         if (!*message) message = lock->client->renewal_error;
+        break;
+    case PAWL_EVENT_RECOVERED:
+        message = "the service replies again";
         break;
     case PAWL_EVENT_WARNING:
         message = lock_text(lock, TEXT_WARNING);
@@ -79,7 +97,8 @@ void report_event(pawl_lock *lock, int type, pawl_event *ret) {
     default:
         break;
     }
-    snprintf(ret->message, sizeof ret->message, "%s", message);
+    report_copy_details(ret, &error);
+    if (message) snprintf(ret->message, sizeof ret->message, "%s", message);
 }
 
 void report_next_observed(pawl_client *client) {

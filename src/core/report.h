@@ -15,6 +15,9 @@ int report_stored_error(const pawl_lock *lock, int code, pawl_error *error);
 
 /* Returns the code of `cause`, with a message about the release. */
 int report_unconfirmed_release(const pawl_lock *lock, const pawl_error *cause, pawl_error *error);
+
+/* Copies the message, the holder and the reason. */
+void report_copy_details(pawl_event *event, const pawl_error *error);
 void report_event(pawl_lock *lock, int type, pawl_event *ret);
 
 /* Passes the oldest pending event to the observer. Unlocks the mutex. */

@@ -72,6 +72,7 @@ bool set_step(pawl_lock *lock) {
         struct group_part *part = &group->parts[i];
         if (!part->lock) part->lock = start_part(lock, part->name);
         if (!part->lock) return false;
+        part->lock->is_nested_reader = part->is_nested_reader;
 
         const struct attempt *attempt = &part->lock->attempt;
         lock->attempt.saw_busy |= attempt->saw_busy && !attempt->is_try;

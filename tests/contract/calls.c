@@ -215,7 +215,7 @@ void contract_prepare(struct suite *suite, const char *module) {
 const struct contract_case *const contract_lists[] = {
     call_cases,   argument_cases,  async_cases,      process_cases, outage_cases, loss_cases,
     handle_cases, interrupt_cases, load_cases,       backlog_cases, slot_cases,   set_cases,
-    fixed_cases,  once_cases,      simulation_cases, NULL};
+    fixed_cases,  once_cases,      simulation_cases, nesting_cases, NULL};
 
 /* --- blocking API --- */
 
@@ -321,6 +321,44 @@ static void test_wait_times_out_and_leaves_queue(void **state) {
 
     pawl_close(holder);
     pawl_close(rival);
+}
+
+static void assert_holder_is_this_process(const char *holder) {
+    char pid[32];
+    snprintf(pid, sizeof pid, "(pid %d,", (int)getpid());
+    if (!strstr(holder, pid)) fail_msg("the holder is '%s'", holder);
+}
+
+static void test_busy_errors_name_the_holder(void **state) {
+    static const char *const also[] = {"free0", "free1"};
+    pawl_client *clients[] = {call_open(*state), call_open(*state)};
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    pawl_lock *lock;
+    call_acquire(clients[0], "held", AWAIT_MS);
+
+    for (int i = 0; i < 8; i++) {
+        pawl_client *client = clients[i & 1];
+        pawl_error error = PAWL_ERROR_INIT;
+        int code = i & 2 ? PAWL_ETIMEOUT : PAWL_EBUSY;
+        options.wait_ms = i & 2 ? 20 : 0;
+        options.also = &also[i & 1];
+        options.n_also = i >= 4;
+
+        assert_int_equal(pawl_acquire(client, "held", &options, &lock, &error), code);
+        assert_holder_is_this_process(error.holder);
+        assert_int_equal(pawl_acquire_async(client, "held", &options, NULL, &lock, NULL), PAWL_OK);
+        assert_holder_is_this_process(
+            call_expect_events(client, 1, PAWL_EVENT_FAILED, code).holder);
+        assert_int_equal(pawl_explain(lock, &error), PAWL_ELOST);
+        assert_int_equal(error.reason, -1);
+
+        pawl_error shorter = {.size = offsetof(pawl_error, holder), .holder = "untouched"};
+        assert_int_equal(pawl_wait(lock, 0, &shorter), code);
+        assert_string_equal(shorter.holder, "untouched");
+        pawl_lock_unref(lock);
+    }
+    pawl_close(clients[0]);
+    pawl_close(clients[1]);
 }
 
 static void test_cancel_fd_interrupts_wait(void **state) {
@@ -663,6 +701,7 @@ const struct contract_case call_cases[] = {
     CASE(test_null_arguments_are_handled, ADMIN),
     CASE(test_try_on_held_lock_returns_busy, ALWAYS),
     CASE(test_wait_times_out_and_leaves_queue, ALWAYS),
+    CASE(test_busy_errors_name_the_holder, ALWAYS),
     CASE(test_cancel_fd_interrupts_wait, ALWAYS),
     CASE(test_waiters_acquire_after_release, ALWAYS),
     CASE(test_waiting_does_not_shorten_ttl, TTL),

@@ -37,6 +37,11 @@ static void assert_loss_is_reported(pawl_client *client, pawl_lock *lock) {
     assert_int_equal(event.type, PAWL_EVENT_LOST);
     assert_int_equal(pawl_next_event(client, &event), 0);
 
+    pawl_error error = PAWL_ERROR_INIT;
+    assert_int_equal(pawl_explain(lock, &error), PAWL_ELOST);
+    assert_int_equal(error.reason, event.reason);
+    assert_true(error.reason == PAWL_LOST_REVOKED || error.reason == PAWL_LOST_SESSION);
+    assert_non_null(strstr(error.message, event.message));
     assert_int_equal(pawl_release(lock, 0, NULL), PAWL_ELOST);
 }
 
@@ -103,6 +108,49 @@ static void test_async_release_reports_unnoticed_loss(void **state) {
     pawl_close(client);
 }
 
+#define assert_lost(call, expected)                                                                \
+    do {                                                                                           \
+        pawl_error error = PAWL_ERROR_INIT;                                                        \
+        assert_int_equal(call, PAWL_ELOST);                                                        \
+        assert_int_equal(error.reason, expected);                                                  \
+    } while (0)
+
+static void test_every_call_reports_the_reason_for_a_loss(void **state) {
+    static const char *const also[] = {"second"};
+    pawl_client *client = open_client(*state);
+
+    for (int kind = 0; kind < 3; kind++) {
+        pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+        options.max_hold_ms = 1;
+        options.also = also;
+        options.n_also = kind == 1;
+        options.slots = kind == 2 ? 2 : 0;
+        pawl_lock *lock = call_expect_acquire(client, NAME, options, PAWL_OK);
+        int reason = PAWL_LOST_MAX_HOLD;
+
+        assert_int_equal(call_expect_events(client, 1, PAWL_EVENT_LOST, PAWL_ELOST).reason, reason);
+        assert_lost(pawl_explain(lock, &error), reason);
+        assert_lost(pawl_verify(lock, AWAIT_MS, &error), reason);
+        assert_int_equal(pawl_verify_async(lock, AWAIT_MS, NULL), PAWL_OK);
+        assert_int_equal(call_expect_events(client, 1, PAWL_EVENT_VERIFIED, PAWL_ELOST).reason,
+                         reason);
+        assert_int_equal(pawl_release_async(lock, NULL), PAWL_OK);
+        assert_int_equal(call_expect_events(client, 1, PAWL_EVENT_RELEASED, PAWL_ELOST).reason,
+                         reason);
+        assert_lost(pawl_release(lock, AWAIT_MS, &error), reason);
+    }
+
+    pawl_lock *released = pawl_lock_ref(call_acquire(client, "released", AWAIT_MS));
+    pawl_lock *closed = call_acquire(client, "closed", AWAIT_MS);
+    assert_int_equal(pawl_explain(released, NULL), PAWL_OK);
+    call_release(released);
+    assert_lost(pawl_explain(released, &error), -1);
+    pawl_lock_unref(released);
+    pawl_shutdown(client);
+    assert_lost(pawl_explain(closed, &error), PAWL_LOST_CLOSED);
+    pawl_close(client);
+}
+
 /* The application makes no call that contacts the service. */
 static void check_idle_holder_notices_revocation(struct suite *suite, bool shared) {
     pawl_options options = PAWL_OPTIONS_INIT;
@@ -129,6 +177,7 @@ const struct contract_case loss_cases[] = {
     CASE(test_loss_found_by_verify_is_reported_everywhere, ALWAYS),
     CASE(test_breaking_own_lock_is_reported_everywhere, BREAKABLE),
     CASE(test_async_release_reports_unnoticed_loss, ALWAYS),
+    CASE(test_every_call_reports_the_reason_for_a_loss, ALWAYS),
     CASE(test_idle_holder_notices_revocation, ALWAYS),
     CASE(test_idle_reader_notices_revocation, SHARED),
     {0},

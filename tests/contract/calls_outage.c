@@ -121,6 +121,71 @@ static void test_outage_is_reported_to_every_caller(void **state) {
     network_close(proxied);
 }
 
+static pawl_client *open_for_problems(struct suite *suite, int64_t ttl_ms) {
+    pawl_options options = PAWL_OPTIONS_INIT;
+    options.ttl_ms = ttl_ms;
+    options.flags = PAWL_PROBLEM_EVENTS;
+    initialize_service(suite);
+    return network_open(suite, &options);
+}
+
+static pawl_event expect_problem(pawl_client *client, int type) {
+    pawl_event event;
+    do
+        event = call_next_event(client, 3 * AWAIT_MS);
+    while (event.type == PAWL_EVENT_WARNING || event.type == PAWL_EVENT_RENEWAL_LATE);
+
+    assert_int_equal(event.type, type);
+    assert_string_equal(pawl_name(event.lock), "away");
+    assert_true(*event.message);
+    return event;
+}
+
+static void test_problem_events_of_a_waiter_outlive_the_lock(void **state) {
+    pawl_client *client = open_for_problems(*state, TTL_MS);
+    struct call_thread waiter = {.client = client, .name = "away", .wait_ms = 60000};
+
+    network_cut(true);
+    call_thread_start(&waiter);
+    expect_problem(client, PAWL_EVENT_DEGRADED);
+    assert_int_equal(call_next_event(client, 300).type, 0); /* despite further retries */
+
+    network_cut(false);
+    call_thread_join(&waiter);
+    assert_int_equal(waiter.code, PAWL_OK);
+    call_release(waiter.lock);
+    expect_problem(client, PAWL_EVENT_RECOVERED);
+    network_close(client);
+}
+
+static void test_problem_events_of_a_holder(void **state) {
+    pawl_client *client = open_for_problems(*state, 24000);
+    pawl_lock *lock = call_acquire(client, "away", AWAIT_MS);
+
+    network_freeze(true);
+    expect_problem(client, PAWL_EVENT_DEGRADED);
+    network_freeze(false);
+    expect_problem(client, PAWL_EVENT_RECOVERED);
+    call_release(lock);
+    network_close(client);
+}
+
+static void test_problem_events_are_limited(void **state) {
+    pawl_client *client = open_for_problems(*state, TTL_MS);
+    pawl_lock *locks[200];
+    int64_t start_ms = call_now_ms();
+    int counts[PAWL_EVENT_CLOSED + 1] = {0};
+
+    network_cut(true);
+    call_acquire_many(client, "many", 300, locks, 200);
+    while (counts[PAWL_EVENT_FAILED] < 200 && counts[0] == 0)
+        counts[call_next_event(client, 3 * AWAIT_MS).type]++;
+
+    assert_int_equal(counts[PAWL_EVENT_FAILED], 200);
+    assert_true(counts[PAWL_EVENT_DEGRADED] <= 10 * (1 + (call_now_ms() - start_ms) / 10000));
+    network_close(client);
+}
+
 static void test_short_wait_acquires_a_free_lock(void **state) {
     initialize_service(*state);
     pawl_client *proxied = open_proxied(*state);
@@ -180,6 +245,9 @@ const struct contract_case outage_cases[] = {
     CASE(test_acquire_waits_for_service_to_come_up, SERVERS),
     CASE(test_unreachable_error_names_every_server, SERVERS),
     CASE(test_outage_is_reported_to_every_caller, SERVERS),
+    CASE(test_problem_events_of_a_waiter_outlive_the_lock, SERVERS),
+    CASE(test_problem_events_of_a_holder, SERVERS),
+    CASE(test_problem_events_are_limited, SERVERS),
     CASE(test_short_wait_acquires_a_free_lock, SERVERS),
     CASE(test_timeout_with_request_in_flight_reports_busy, SERVERS),
     CASE(test_waiter_reports_a_service_that_freezes, SERVERS),

@@ -153,6 +153,7 @@ extern const struct contract_case set_cases[];
 extern const struct contract_case fixed_cases[];
 extern const struct contract_case once_cases[];
 extern const struct contract_case simulation_cases[];
+extern const struct contract_case nesting_cases[];
 
 /* The lists that this program runs. Both backend_suite.c and calls.c define them. */
 extern const struct contract_case *const contract_lists[];
