@@ -98,8 +98,12 @@ void pty_line(struct pty *pty, const char *format, ...) {
     va_start(args, format);
     type_formatted(pty, format, args);
     va_end(args);
-    pty_type(pty, " # go\r");
-    pty_expect(pty, "# go\r\n");
+
+    /* Earlier commands may still print, and their output can split the echo at any byte. The marker
+     * is therefore one byte that no command prints. */
+    pty_type(pty, " #`\r");
+    pty_expect(pty, "`");
+    pty_expect(pty, "\r\n");
 }
 
 void pty_prompt(struct pty *pty) {
