@@ -81,6 +81,9 @@ LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enab
 AS $$
 DECLARE
   lock_name text COLLATE "C" := name;
+  fence_key bigint := pawl.fence_key(lock_name);
+  raiser text :=
+    coalesce(left(author, 255), concat(session_user, ' (process ', pg_backend_pid(), ')'));
   this_transaction bigint := txid_current(); -- fails on a standby, whose fences lag
   has_snapshot boolean := current_setting('transaction_isolation') NOT LIKE 'read%';
   fence pawl.fences;
@@ -98,10 +101,23 @@ BEGIN
 
   -- Repeats if another transaction changes the fence before this one has the advisory lock.
   LOOP
-    SELECT * INTO fence FROM pawl.fences f WHERE f.lock = lock_name;
+    -- The usual case needs only this statement: a new token that none of the checks below could
+    -- refuse, and a fence that is not in use.
+    IF NOT has_snapshot THEN
+      UPDATE pawl.fences f
+        SET token = claimed, writer = raiser, raised_at = clock_timestamp(),
+          raised_in = this_transaction
+        WHERE f.lock = lock_name AND CASE
+          WHEN claimed BETWEEN f.token + 1 AND least(f.token + @TOKEN_DAY_US@, @TOKEN_MAX@)
+            AND f.service = coalesce(lock_service, f.service)
+          THEN pg_try_advisory_xact_lock(fence_key) END;
+      EXIT WHEN FOUND;
+    END IF;
 
+    SELECT * INTO fence FROM pawl.fences f WHERE f.lock = lock_name;
     IF coalesce(claimed, 0) NOT BETWEEN 1 AND @TOKEN_MAX@ OR NOT accept_jump
-        AND claimed > greatest(fence.token, pawl.clock_us()) + @TOKEN_DAY_US@ THEN
+        AND claimed > coalesce(fence.token, 0) + @TOKEN_DAY_US@
+        AND claimed > pawl.clock_us() + @TOKEN_DAY_US@ THEN
       RETURN 'damaged';
     ELSIF pawl.is_local_intruder(lock_service, fence.service) THEN
       RETURN 'local';
@@ -115,7 +131,7 @@ BEGIN
     END IF;
 
     IF claimed = fence.token THEN
-      ignored := pg_advisory_xact_lock_shared(pawl.fence_key(lock_name));
+      ignored := pg_advisory_xact_lock_shared(fence_key);
       IF has_snapshot THEN
         -- Fails with 40001 if the row has changed since the snapshot. FOR SHARE would too, but it
         -- writes to the row and uses up MultiXact IDs.
@@ -124,13 +140,12 @@ BEGIN
       END IF;
       PERFORM FROM pawl.fences f WHERE f.lock = lock_name AND f.token = claimed;
     ELSE
-      IF NOT pg_try_advisory_xact_lock(pawl.fence_key(lock_name)) THEN
+      IF NOT pg_try_advisory_xact_lock(fence_key) THEN
         CONTINUE WHEN NOT pawl.fence_wait(lock_name, claimed);
       END IF;
       INSERT INTO pawl.fences AS f
         VALUES (lock_name, claimed, coalesce(nullif(left(lock_service, 31), ''), fence.service, ''),
-          coalesce(left(author, 255), concat(session_user, ' (process ', pg_backend_pid(), ')')),
-          clock_timestamp(), this_transaction)
+          raiser, clock_timestamp(), this_transaction)
         ON CONFLICT (lock) DO UPDATE
         SET token = excluded.token, service = excluded.service, writer = excluded.writer,
           raised_at = excluded.raised_at, raised_in = excluded.raised_in
