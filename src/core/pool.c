@@ -248,8 +248,10 @@ int64_t pool_give_up_ns(const struct pool *pool, const struct request *request, 
                         int64_t now_ns) {
     int64_t extended_ns = clock_after_ms(deadline_ns, ERROR_GRACE_MS);
     if (now_ns < deadline_ns || request->state == REQUEST_IDLE) return deadline_ns;
+
+    /* While its driver is inside the backend, a call cannot tell which servers are silent. */
     if (request->state == REQUEST_IN_FLIGHT)
-        return pool->service->caps.local ? extended_ns : deadline_ns;
+        return pool->service->caps.local || request->call->conn->in_io ? extended_ns : deadline_ns;
 
     list_for_each (conn, &pool->routes.conns, link)
         if (conn->state == CONN_STATE_CONNECTING &&
