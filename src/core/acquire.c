@@ -120,17 +120,29 @@ static void fail_at_deadline(pawl_lock *lock, int64_t now_ns) {
  *
  * A pending lock is no holder, so an overdue lock behind it cannot simply report "busy". It must
  * not ask the service either, where it would overtake that lock. It therefore adopts what the lock
- * ahead has last learned. If that has learned nothing yet, its next result is shared. */
+ * ahead has last learned. If that has learned nothing yet, its next result is shared.
+ *
+ * A waiter can go for seconds without a reply, and the service may have fallen silent since. An old
+ * "busy" is therefore confirmed first: the waiter repeats its request. A waiter that blocks a
+ * session cannot do so, and a ping on another session takes the place of that request. */
+
+static bool is_busy_outdated(const pawl_lock *lock, int64_t now_ns) {
+    return !lock->client->service.caps.local &&
+           now_ns >= clock_after_ms(lock->attempt.busy_ns, UNRESPONSIVE_MS);
+}
+
+static bool is_waiting(const pawl_lock *lock) {
+    return lock->state == LOCK_PENDING && lock->attempt.saw_busy && !lock->attempt.last_failed;
+}
 
 /* Fails `lock` if `blocker` knows why it is not available. */
 static void adopt_result(pawl_lock *lock, const pawl_lock *blocker, int64_t now_ns) {
-    const struct attempt *attempt = &blocker->attempt;
-    bool silent = blocker->io.state != REQUEST_IDLE && is_unresponsive(blocker, now_ns);
     pawl_error error = PAWL_ERROR_INIT;
 
-    if (blocker->state != LOCK_PENDING || (attempt->saw_busy && !attempt->last_failed && !silent)) {
+    if (blocker->state != LOCK_PENDING ||
+        (is_waiting(blocker) && !is_busy_outdated(blocker, now_ns))) {
         fail_busy(lock, blocker);
-    } else if (attempt->is_down) {
+    } else if (blocker->attempt.is_down) {
         report_stored_error(blocker, PAWL_EUNREACHABLE, &error);
         lock_mark_failed(lock, &error);
     }
@@ -158,11 +170,45 @@ static void share_result(pawl_lock *lock, int64_t now_ns) {
     }
 }
 
-static void step_overdue(pawl_lock *lock, const pawl_lock *blocker, int64_t now_ns) {
+static call_submit_fn *prepare_ping(struct request *request, struct call *call) {
+    (void)call;
+    return lock_of(request)->client->service.ops->session->ping;
+}
+
+static void complete_ping(struct request *request, const struct call *call) {
+    pawl_lock *lock = lock_of(request);
+    if (lock->state != LOCK_PENDING || lock->attempt.phase != ATTEMPT_QUEUED) return;
+
+    pawl_lock *blocker = find_blocker(lock);
+    if (!blocker || call->stale_conn) return;
+
+    if (call->result == OP_OK)
+        blocker->attempt.busy_ns = clock_now_ns();
+    else
+        lock_mark_failed(lock, &call->error);
+}
+
+static const struct request_ops ping_ops = {prepare_ping, complete_ping};
+
+static void confirm_busy(pawl_lock *lock, pawl_lock *blocker, int64_t now_ns) {
+    pawl_client *client = lock->client;
+    if (lock->io.state != REQUEST_IDLE || blocker->io.state != REQUEST_IDLE) return;
+
+    attempt_extend(&lock->attempt, now_ns + rtt_timeout_ns(&client->pool.rtt, REQUEST_TIMEOUT_MS));
+    if (blocker->pin.conn) {
+        lock_submit(lock, &ping_ops, CLASS_ACQUIRE, lock->attempt.deadline_ns);
+    } else {
+        blocker->attempt.retry_at_ns = now_ns;
+        scheduler_wake(&client->scheduler, &blocker->task);
+    }
+}
+
+static void step_overdue(pawl_lock *lock, pawl_lock *blocker, int64_t now_ns) {
     pawl_client *client = lock->client;
     struct attempt *attempt = &lock->attempt;
     if (blocker) adopt_result(lock, blocker, now_ns);
     if (lock->state != LOCK_PENDING) return;
+    if (blocker && is_waiting(blocker)) confirm_busy(lock, blocker, now_ns);
 
     /* The request of the lock ahead gets the time of a try. */
     struct local_node *first = local_queue_first(&client->local_queues, &lock->local);
@@ -605,7 +651,7 @@ static void check_admission(pawl_lock *lock, int64_t now_ns) {
     pawl_client *client = lock->client;
     if (lock->attempt.phase != ATTEMPT_QUEUED) return;
 
-    const pawl_lock *blocker = find_blocker(lock);
+    pawl_lock *blocker = find_blocker(lock);
     bool is_overdue = attempt_wait_is_over(&lock->attempt, now_ns);
     bool can_proceed = lock->local.state == LOCAL_ADMITTED;
 
@@ -668,7 +714,8 @@ void acquire_step(pawl_lock *lock) {
 
 void acquire_stop(pawl_lock *lock) {
     struct request *request = &lock->io;
-    if (request->ops != &acquire_ops && request->ops != &lease_ops) return;
+    if (request->ops != &acquire_ops && request->ops != &lease_ops && request->ops != &ping_ops)
+        return;
 
     if (request->ops == &lease_ops && request->state == REQUEST_QUEUED) {
         lock->member.lease->preparing = false;

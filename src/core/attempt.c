@@ -68,6 +68,7 @@ void attempt_extend(struct attempt *attempt, int64_t deadline_ns) {
 bool attempt_retry_busy(struct attempt *attempt, int64_t delay_ms, int64_t now_ns) {
     reset_failures(attempt);
     attempt->saw_busy = true;
+    attempt->busy_ns = now_ns;
     attempt->deadline_ns = attempt->wait_deadline_ns;
     attempt->retry_at_ns = clock_after_ms(now_ns, delay_ms + random_between(0, delay_ms / 8));
     return !attempt_wait_is_over(attempt, now_ns);

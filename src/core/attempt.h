@@ -36,6 +36,7 @@ struct attempt {
     int64_t deadline_ns;      /* when to give up the acquisition, or later the release */
     int64_t retry_at_ns;
     int64_t last_sent_ns;
+    int64_t busy_ns;            /* when the lock was last known to be busy */
     int64_t in_flight_until_ns; /* an indeterminate acquire may arrive until this time */
     enum attempt_phase phase;
     int backoff_ms;

@@ -241,6 +241,29 @@ static void test_waiter_reports_a_service_that_freezes(void **state) {
     if (wait.code != PAWL_EUNREACHABLE) fail_msg("%d: %s", wait.code, wait.error.message);
 }
 
+/* The waiter's last reply was "busy", but that is no evidence for long. */
+static void test_try_behind_a_waiter_reports_a_service_that_freezes(void **state) {
+    pawl_client *direct = call_open(*state);
+    pawl_client *proxied = open_proxied(*state);
+    pawl_lock *held = call_acquire(direct, "away", AWAIT_MS);
+    pawl_lock *waiter = call_acquire_async(proxied, "away", PAWL_FOREVER);
+    pawl_error error = PAWL_ERROR_INIT;
+
+    for (int frozen = 0; frozen <= 1; frozen++) {
+        network_freeze(frozen);
+        poll(NULL, 0, frozen ? 3000 : 1200);
+        int code = acquire_and_release(proxied, 0, &error);
+        if (code != (frozen ? PAWL_EUNREACHABLE : PAWL_EBUSY))
+            fail_msg("%d: %s", code, error.message);
+    }
+
+    network_freeze(false);
+    pawl_release(waiter, 0, NULL);
+    network_close(proxied);
+    call_release(held);
+    pawl_close(direct);
+}
+
 const struct contract_case outage_cases[] = {
     CASE(test_acquire_waits_for_service_to_come_up, SERVERS),
     CASE(test_unreachable_error_names_every_server, SERVERS),
@@ -251,5 +274,6 @@ const struct contract_case outage_cases[] = {
     CASE(test_short_wait_acquires_a_free_lock, SERVERS),
     CASE(test_timeout_with_request_in_flight_reports_busy, SERVERS),
     CASE(test_waiter_reports_a_service_that_freezes, SERVERS),
+    CASE(test_try_behind_a_waiter_reports_a_service_that_freezes, SERVERS),
     {0},
 };
