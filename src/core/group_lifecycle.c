@@ -83,6 +83,7 @@ static int check_part(pawl_lock *lock, struct group_part *part, pawl_error *erro
 
     lock->attempt.last_sent_ns = now;
     part->check->ttl_ms = lock->request.ttl_ms;
+    if (type == QUERY_EXTEND) part->lock->request.ttl_ms = lock->request.ttl_ms;
     return PAWL_EPENDING;
 }
 

@@ -91,7 +91,8 @@ static void handle_success(struct query *query, const struct call *call) {
 static void confirm_extension(struct query *query, const struct call *call) {
     if (query->part->request.fixed)
         fixed_confirm_extension(query->part, call);
-    else if (!query->finished && query->n_parts_done + 1 == group_count_parts(query->lock))
+    else if (!query->finished && query->part->state == LOCK_HELD &&
+             query->n_parts_done + 1 == group_count_parts(query->lock))
         fixed_extend_timer(query->lock, query->ttl_ms);
 }
 

@@ -86,7 +86,12 @@ static void finish(pawl_lock *lock) {
 static bool has_expired(const pawl_lock *lock, int64_t now_ns) {
     const struct lease *lease = lock->member.lease;
     if (lock->pin.conn) return false;
-    if (lease && lease_is_shared(lease)) return lease->state != LEASE_ALIVE;
+    if (lease && lease_is_shared(lease)) {
+        if (lease->state == LEASE_ALIVE) return false;
+
+        /* An extension without a reply may have moved the grant to a fixed lease. */
+        if (!lock->request.fixed) return true;
+    }
     return now_ns >= clock_after_ms(lock->attempt.last_sent_ns, lock_ttl_ms(lock));
 }
 

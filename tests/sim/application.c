@@ -38,6 +38,7 @@ static void choose_group(struct app_attempt *attempt) {
     pawl_acquire_options *options = &attempt->options;
 
     options->fixed = world.fixed_leases && sched_chance(500);
+    if (options->fixed) options->ttl_ms = sched_between(1, 2) * attempt->client->ttl_ms;
     if (sched_chance(400)) {
         options->also = &names[1 - attempt->name];
         options->n_also = 1;

@@ -231,6 +231,13 @@ MUTANTS = {
         original=">= local_deadline(lock)) `lock_start_cleanup(lock)`",
         replacement="(void)0",
     ),
+    "shutdown_ends_fixed_lease": Mutant(
+        invariant="CONTRACT",
+        bug="a shutdown releases a fixed lease",
+        source="core/shutdown.c",
+        original="`fixed_abandon(lock)`",
+        replacement="(void)0",
+    ),
     "set_not_sorted": Mutant(
         invariant="WOKEN",
         bug="a set acquires its names in the caller's order",

@@ -172,6 +172,25 @@ static bool may_be_unaware(const struct app_attempt *attempt) {
            !has_run_for(attempt->client, attempt->revoked_ns, attempt->client->ttl_ms);
 }
 
+static bool find_token(const struct lock_record *record, void *token) {
+    if (record->token == *(uint64_t *)token) *(uint64_t *)token = 0;
+    return true;
+}
+
+/* The application may still be working, so not even a shutdown may end the lease. */
+static void check_fixed_lease(struct app_attempt *attempt, int64_t now) {
+    if (!attempt->options.fixed || attempt->options.max_hold_ms) return;
+    attempt->fixed_until_ns = max_i64(attempt->fixed_until_ns, lock_valid_until(attempt->lock));
+    if (!attempt->client->shutting_down || now >= attempt->fixed_until_ns) return;
+
+    uint64_t token = (uint64_t)attempt->token;
+    mem_backend.admin->list(world.conn, pawl_name(attempt->lock), find_token, &token, no_deadline,
+                            NULL);
+    if (token)
+        report_violation(INVARIANT_CONTRACT, "the fixed lease of attempt %d ended early",
+                         attempt->number);
+}
+
 static void check_holder(struct app_attempt *attempt) {
     const struct client *client = attempt->client;
     bool confirmed = held_at_service(attempt);
@@ -195,6 +214,7 @@ static void check_holder(struct app_attempt *attempt) {
     if (held && system_fd_readable(attempt->lost_fd))
         report_violation(INVARIANT_NO_FALSE_LOSS, "lost_fd of attempt %d", attempt->number);
 
+    if (world.service != SERVICE_SESSIONS) check_fixed_lease(attempt, now);
     attempt->last_valid_until_ns = valid_until_ns;
     if (!held && !attempt->lost_ns) attempt->lost_ns = virtual_true_ns();
     if (!held) world.outcome->covered[COVERED_LOSS] = true;

@@ -67,6 +67,7 @@ struct app_attempt {
     int64_t revoked_ns;          /* When the service first denied the grant, or 0. */
     int64_t ended_ns;            /* When the attempt failed or its release began, or 0. */
     int64_t last_valid_until_ns; /* On the client's clock. */
+    int64_t fixed_until_ns;      /* The latest deadline of a fixed lease, on the same clock. */
     int events[PAWL_EVENT_CLOSED + 1]; /* The number of events of each type. */
 };
 

@@ -59,6 +59,28 @@ static void test_fixed_holder_notices_deleted_key(void **state) {
     pawl_close(client);
 }
 
+static void test_dead_waiter_for_a_fixed_lease_expires_with_the_client_ttl(void **state) {
+    (void)state;
+    struct proxy *proxy = proxy_start(members[0].port);
+    pawl_client *holder = open_client(url, LONG_TTL_MS);
+    pawl_client *waiter = open_client_via(proxy, TTL_MS);
+    pawl_lock *held = must_acquire(holder, "n", 20000);
+
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    pawl_lock *lock;
+    options.fixed = 1;
+    options.ttl_ms = 100 * LONG_TTL_MS;
+    assert_int_equal(pawl_acquire_async(waiter, "n", &options, NULL, &lock, NULL), PAWL_OK);
+    wait_for_keys(2);
+    proxy_cut(proxy, true);
+    pawl_close(waiter);
+
+    assert_int_equal(pawl_release(held, 20000, NULL), PAWL_OK);
+    must_acquire(holder, "n", 60000);
+    pawl_close(holder);
+    proxy_stop(proxy);
+}
+
 /* The unanswered request only creates a lease, so it cannot have removed the key. */
 static void test_retry_of_delayed_release_does_not_hide_a_loss(void **state) {
     (void)state;
@@ -599,6 +621,7 @@ int main(void) {
         WITH_ONE_MEMBER(test_lease_is_renewed_and_revoked_on_close),
         WITH_ONE_MEMBER(test_closing_the_client_frees_its_locks),
         WITH_ONE_MEMBER(test_fixed_holder_notices_deleted_key),
+        WITH_ONE_MEMBER(test_dead_waiter_for_a_fixed_lease_expires_with_the_client_ttl),
         WITH_ONE_MEMBER(test_retry_of_delayed_release_does_not_hide_a_loss),
         WITH_ONE_MEMBER(test_late_reply_to_extension_does_not_end_a_delayed_release),
         WITH_ONE_MEMBER(test_holder_notices_deleted_key),

@@ -1,5 +1,6 @@
 /* Replays the counterexamples that the model checker found for broken variants of the protocol.
  * The real scripts must refuse the step that caused each violation, or return a higher token. */
+#include "backend.h"
 #include "os/clock.h"
 #include "tests/system/redlock/steps.h"
 #include <poll.h>
