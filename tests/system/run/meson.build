@@ -4,7 +4,6 @@ run_worker = executable('run_worker', 'run_worker.c', include_directories: sourc
 run_kill = executable('run_kill', 'run_kill.c',
     dependencies: [libpawl_dep, server_dep, test_support_dep, cmocka],
                       c_args: '-DPAWL_SQL="' + meson.project_build_root() / 'src/backends/postgresql/pawl.sql' + '"')
-have_redis = find_program('redis-server', required: false).found()
 foreach backend : ['file', 'redis', 'redlock', 'postgresql', 'etcd']
   if backend == 'file' or backend in get_option('backends')
     test('run_kill_' + backend, run_kill, args: backend, suite: 'system', protocol: 'tap',
