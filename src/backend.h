@@ -117,6 +117,8 @@ struct lock_record {
     int64_t overdue_ms;      /* how long ago the lease should have expired, or 0 */
     bool shared;
     int position; /* queue position starting at 1, or 0 for a holder */
+    /* Has a key if `name` only spells that key, because the service does not store names. */
+    struct lock_identity identity;
 };
 
 /* Returns false to stop the listing. */
@@ -425,7 +427,8 @@ struct lease_ops {
 
 /* A backend with this group ties each grant to the connection that acquired it. The core releases
  * and verifies the grant there, and reports it lost when the connection closes. An acquire with
- * `queue` gets a connection that has no grants and no other calls.
+ * `queue` gets a connection that has no grants and no other calls. So does one whose holder info
+ * differs from the client's, and its grant then has the session to itself.
  *
  * An acquire that does not complete with OP_OK must leave no lock in the session, unless the
  * request is still pinned to it. If the backend cannot ensure that, it reports CONN_BROKEN. */

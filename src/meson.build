@@ -78,6 +78,7 @@ core = static_library(
   'api/group.c',
   'api/guard.c',
   'api/info.c',
+  'api/inspect.c',
   'api/lock.c',
   'api/nesting.c',
   'api/once.c',

@@ -1,4 +1,4 @@
-/* Administrative calls: listing and breaking locks, simulated faults, tokens and initialization. */
+/* Administrative calls: breaking locks, simulated faults, tokens and initialization. */
 #include "api/client.h"
 #include "api/queries.h"
 #include "base/abi_struct.h"
@@ -13,52 +13,6 @@
 static int unsupported(const pawl_client *client, const char *predicate, pawl_error *error) {
     return error_set(error, PAWL_EUNSUPPORTED, NULL, "the %s backend %s",
                      client->service.caps.scheme, predicate);
-}
-
-/* --- listing locks --- */
-
-struct inspection {
-    pawl_entry_fn *fn;
-    void *data;
-    bool delivered; /* a retry would repeat entries */
-};
-
-static bool deliver_entry(const struct lock_record *record, void *data) {
-    struct inspection *inspection = data;
-    struct holder_info holder_info;
-    pawl_entry entry = {.size = sizeof entry,
-                        .name = record->name,
-                        .token = (int64_t)record->token,
-                        .since_ms = record->since_ms,
-                        .remaining_ms = record->remaining_ms < 0 ? 0 : record->remaining_ms,
-                        .overdue_ms = record->overdue_ms,
-                        .held = record->position == 0,
-                        .shared = record->shared,
-                        .position = record->position};
-    holder_info_parse(record->holder_info, &holder_info, &entry);
-    inspection->delivered = true;
-    bool keep_going = inspection->fn(&entry, inspection->data) == 0;
-    holder_info_free(&holder_info);
-    return keep_going;
-}
-
-PAWL_EXPORT int pawl_inspect(pawl_client *client, const char *name, int64_t wait_ms,
-                             pawl_entry_fn *fn, void *data, pawl_error *error) {
-    const struct admin_ops *ops = queries_admin_ops(client);
-    int code = name ? client_check_name(client, name, error) : PAWL_OK;
-    if (code) return code;
-    if (!ops->list) return unsupported(client, "cannot list locks", error);
-
-    struct admin_call call = {.client = client, .deadline = client_deadline(wait_ms)};
-    struct inspection inspection = {.fn = fn, .data = data};
-    enum op_result result;
-    do {
-        code = queries_check_out(&call, error);
-        if (code) return code;
-        result = ops->list(call.conn, name, deliver_entry, &inspection, call.deadline, &call.error);
-    } while (queries_check_in(&call, result) && !inspection.delivered);
-
-    return result == OP_OK ? PAWL_OK : request_error(&call.error, error);
 }
 
 /* --- breaking a lock --- */

@@ -343,6 +343,13 @@ static void handle_grant(pawl_lock *lock, int64_t sent_ns) {
     }
 }
 
+/* A session shows one holder info for all its locks. */
+static bool needs_own_session(const pawl_lock *lock) {
+    const pawl_client *client = lock->client;
+    return client->service.ops->session && lock->request.holder_info != client->holder_info &&
+           client->service.caps.max_grants_per_conn != 1;
+}
+
 /* Pins a granted or waiting request to its session. */
 static void update_pin(pawl_lock *lock, const struct call *call) {
     struct pool *pool = &lock->client->pool;
@@ -362,6 +369,7 @@ static void update_pin(pawl_lock *lock, const struct call *call) {
         session_confirm(call->conn, call->sent_ns);
     lock->request.pinned_conn = NULL;
     pool_pin(pool, &lock->pin, call->conn, false);
+    call->conn->dedicated = needs_own_session(lock);
 }
 
 /* Records what the cleanup must undo. This also applies if the caller has given up. */
@@ -447,7 +455,8 @@ static void complete_acquire(struct request *request, const struct call *call) {
         handle_grant(lock, call->sent_ns);
     else if (call->result == OP_REJECTED)
         handle_busy(lock, call);
-    else if (request->class == CLASS_WAIT && !call->conn && call->error.code == PAWL_EUNREACHABLE)
+    else if (request->class == CLASS_WAIT && should_queue(lock) && !call->conn &&
+             call->error.code == PAWL_EUNREACHABLE)
         lock->attempt.must_poll = true; /* the server has no connection left for waiting */
     else
         handle_failure(lock, call);
@@ -613,7 +622,8 @@ static void send_next_request(pawl_lock *lock, int64_t now_ns) {
         if (lock->client->service.ops->session && !blocks_session &&
             local_queue_is_behind(&lock->client->local_queues, &lock->local))
             return;
-        submit(lock, &acquire_ops, blocks_session ? CLASS_WAIT : CLASS_ACQUIRE);
+        submit(lock, &acquire_ops,
+               blocks_session || needs_own_session(lock) ? CLASS_WAIT : CLASS_ACQUIRE);
     } else if (!lock->member.lease->preparing) {
         lock->member.lease->preparing = true;
         submit(lock, &lease_ops, CLASS_RELEASE);

@@ -78,6 +78,7 @@ struct conn {
     /* Sessions. */
     LIST_OF(pin) pins;
     int n_pins;
+    bool dedicated;       /* its grant has its own holder info, so it takes no other */
     bool reserved;        /* its only pin has exclusive use */
     int session_fd;       /* the socket, or -1 */
     int session_slot;     /* its position in the worker's poll set, or -1 */

@@ -19,7 +19,7 @@
 
 static pawl_lock *allocate(pawl_client *client, const char *name, const char *holder_info,
                            const pawl_acquire_options *options) {
-    bool has_label = holder_info != client->holder_info;
+    bool has_label = holder_info != client->holder_info && strcmp(holder_info, client->holder_info);
     size_t info_size = has_label ? strlen(holder_info) + 1 : 0;
     size_t name_size = strlen(name) + 1;
 

@@ -484,6 +484,7 @@ void pool_unpin(struct pool *pool, struct pin *pin) {
     list_remove(&conn->pins, pin, link);
     conn->n_pins--;
     conn->reserved = false;
+    conn->dedicated = false;
     if (conn->state == CONN_STATE_OPEN) wake_dispatcher(pool);
     free_if_unused(conn);
 }

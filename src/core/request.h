@@ -16,7 +16,7 @@ enum request_class {
     CLASS_RELEASE, /* and other requests that must not wait behind acquires */
     CLASS_ADMIN,
     CLASS_ACQUIRE,
-    CLASS_WAIT, /* an acquire that blocks its session */
+    CLASS_WAIT, /* an acquire that blocks its session, or needs it to itself */
     N_CLASSES
 };
 

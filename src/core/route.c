@@ -47,7 +47,7 @@ static bool is_silent(const struct routes *routes, const struct conn *conn) {
 }
 
 static bool is_full_session(const struct conn *conn) {
-    int limit = conn->service->caps.max_grants_per_conn;
+    int limit = conn->dedicated ? 1 : conn->service->caps.max_grants_per_conn;
     return conn->service->ops->session && limit > 0 && conn->n_pins + conn->n_acquires >= limit;
 }
 

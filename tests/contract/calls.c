@@ -554,6 +554,97 @@ static void test_waiter_behind_its_own_client_is_in_the_queue(void **state) {
     pawl_close(rival);
 }
 
+enum { LISTING_SIZE = 512 };
+
+static int append_entry(const pawl_entry *entry, void *text) {
+    size_t used = strlen(text);
+    if (strncmp(entry->name, "listed", 6) == 0)
+        snprintf((char *)text + used, LISTING_SIZE - used, "%s=%s@%d ", entry->name,
+                 entry->label ? entry->label : "", entry->position);
+    return 0;
+}
+
+/* Waits until the entries whose names start with "listed" are "NAME=LABEL@POSITION ...". */
+static void await_listing(pawl_client *client, const char *name, const char *expected) {
+    int64_t deadline_ms = call_now_ms() + 3 * AWAIT_MS;
+    char text[LISTING_SIZE];
+    do {
+        *text = 0;
+        assert_int_equal(pawl_inspect(client, name, AWAIT_MS, append_entry, text, NULL), PAWL_OK);
+    } while (strcmp(text, expected) != 0 && call_now_ms() < deadline_ms && !poll(NULL, 0, 5));
+    assert_string_equal(text, expected);
+}
+
+static pawl_lock *start_labelled(pawl_client *client, const char *name, const char *label) {
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    pawl_lock *lock = NULL;
+    options.label = label;
+    assert_int_equal(pawl_acquire_async(client, name, &options, NULL, &lock, NULL), PAWL_OK);
+    return lock;
+}
+
+static void test_inspect_lists_the_own_queue(void **state) {
+    static const char expected[] = "listed=contract@0 listed=one@1 listed=two@2 ";
+    pawl_client *client = call_open(*state);
+    call_acquire(client, "listed", AWAIT_MS);
+    start_labelled(client, "listed", "one");
+    start_labelled(client, "listed", "two");
+
+    /* Each is listed once, before and after the first one joins the service's queue. */
+    for (int i = 0; i < 2; i++, poll(NULL, 0, 200)) {
+        await_listing(client, "listed", expected);
+        await_listing(client, NULL, expected);
+    }
+    pawl_close(client);
+}
+
+static void test_inspect_lists_the_own_waiters_for_a_slot(void **state) {
+    pawl_client *client = call_open(*state);
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    pawl_lock *lock;
+    options.slots = 2;
+
+    for (int i = 0; i < 4; i++)
+        assert_int_equal(pawl_acquire_async(client, "listed", &options, NULL, &lock, NULL), 0);
+    await_listing(client, "listed#0", "listed#0=contract@0 listed#0=contract@1 ");
+    pawl_close(client);
+}
+
+static void test_inspect_lists_every_own_reader(void **state) {
+    pawl_client *client = call_open(*state);
+    for (int i = 0; i < 4; i++)
+        assert_int_equal(pawl_wait(start_waiting(client, "listed", 1), AWAIT_MS, NULL), PAWL_OK);
+
+    assert_int_equal(call_count_entries(client, "listed"), 4);
+    pawl_close(client);
+}
+
+static void test_inspect_shows_the_label_of_each_lock(void **state) {
+    pawl_client *client = call_open(*state);
+    pawl_client *rival = call_open(*state);
+    call_acquire(client, "listed1", AWAIT_MS);
+    pawl_lock *leader = start_labelled(client, "listed2", "leader");
+    assert_int_equal(pawl_wait(leader, AWAIT_MS, NULL), PAWL_OK);
+    call_acquire(client, "listed3", AWAIT_MS);
+
+    await_listing(rival, "listed1", "listed1=contract@0 ");
+    await_listing(rival, "listed2", "listed2=leader@0 ");
+    await_listing(rival, "listed3", "listed3=contract@0 ");
+
+    pawl_lock *successor = start_labelled(rival, "listed2", "successor");
+    if (((struct suite *)*state)->backend->caps.fifo)
+        await_listing(client, "listed2", "listed2=leader@0 listed2=successor@1 ");
+    call_release(leader);
+    await_listing(client, "listed2", "listed2=successor@0 ");
+
+    /* A connection that is reused does not keep the label. */
+    call_release(successor);
+    call_acquire(rival, "listed2", AWAIT_MS);
+    await_listing(client, "listed2", "listed2=contract@0 ");
+    pawl_close(client);
+    pawl_close(rival);
+}
+
 static void test_unsupported_shared_mode_is_refused(void **state) {
     struct suite *suite = *state;
     pawl_client *client = call_open(suite);
@@ -708,6 +799,10 @@ const struct contract_case call_cases[] = {
     CASE(test_threads_hold_lock_one_at_a_time, ALWAYS),
     CASE(test_shared_holders_coexist, SHARED),
     CASE(test_waiter_behind_its_own_client_is_in_the_queue, SHARED | FIFO | ADMIN),
+    CASE(test_inspect_lists_the_own_queue, ADMIN),
+    CASE(test_inspect_lists_the_own_waiters_for_a_slot, ADMIN),
+    CASE(test_inspect_lists_every_own_reader, SHARED | ADMIN),
+    CASE(test_inspect_shows_the_label_of_each_lock, ADMIN),
     CASE(test_unsupported_shared_mode_is_refused, NOT_SHARED),
     CASE(test_close_releases_all_locks, ALWAYS),
     CASE(test_guarantees_describe_the_backend, ALWAYS),

@@ -78,6 +78,18 @@ static void format_key(enum key_mode mode, const PGresult *result, int row, char
                  pack_key(classid, objid));
 }
 
+/* The inverse of lock_ops.identify. No name of this key mode has a key of another form. */
+static struct lock_identity identify_row(enum key_mode mode, const PGresult *result, int row) {
+    uint64_t classid = (uint64_t)result_int(result, row, LIST_CLASSID);
+    uint64_t objid = (uint64_t)result_int(result, row, LIST_OBJID);
+    uint64_t packed = classid << 32 | objid;
+    bool has_key = result_int(result, row, LIST_OBJSUBID) == pg_key_objsubid(mode);
+
+    if (mode == KEY_INT4X2) return (struct lock_identity){has_key, .key = {classid, objid}};
+    if (mode != KEY_HASHTEXT) return (struct lock_identity){has_key, .key = {packed}};
+    return (struct lock_identity){has_key && (int64_t)packed == (int32_t)objid, .key = {objid}};
+}
+
 static bool has_key_of_previous_row(const PGresult *result, int row) {
     if (row == 0) return false;
 
@@ -110,6 +122,7 @@ static void report_rows(enum key_mode mode, const PGresult *result, const char *
             .shared = strcmp(PQgetvalue(result, row, LIST_MODE), "ShareLock") == 0,
             .position = position,
         };
+        if (!name) record.identity = identify_row(mode, result, row);
         if (!callback(&record, data)) return;
     }
 }

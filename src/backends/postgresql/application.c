@@ -71,20 +71,3 @@ bool pg_application_format(const char *holder_info, char ret[PG_NAME_SIZE], pawl
               MAX_LABEL_BYTES);
     return false;
 }
-
-bool pg_application_check_label(const char *client_info, const char *lock_info, pawl_error *error) {
-    const char *label = find_field(lock_info, LABEL_KEY);
-    if (!*label) return true;
-
-    const char *client_label = find_field(client_info, LABEL_KEY);
-    size_t length = strcspn(label, "&");
-    if (length != strcspn(client_label, "&") || memcmp(label, client_label, length) != 0) {
-        error_set(error, PAWL_EUNSUPPORTED, NULL,
-                  "PostgreSQL cannot show a label for each lock, because locks share a session; "
-                  "set the label on the client");
-        return false;
-    }
-
-    char application[PG_NAME_SIZE];
-    return pg_application_format(client_info, application, error);
-}

@@ -10,7 +10,4 @@
 /* Stores the prefix and as many whole fields as fit. The name needs no escaping in an SQL literal.
  * Returns false and sets PAWL_EUNSUPPORTED if it lacks the label. */
 bool pg_application_format(const char *holder_info, char ret[PG_NAME_SIZE], pawl_error *error);
-
-/* Checks that a session that was named after `client_info` shows the label of `lock_info`. */
-bool pg_application_check_label(const char *client_info, const char *lock_info, pawl_error *error);
 #endif

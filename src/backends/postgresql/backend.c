@@ -55,7 +55,6 @@ fail:
 
 static void start(struct backend *backend, const struct client_info *client) {
     backend->ttl_ms = client->ttl_ms;
-    backend->holder_info = client->holder_info;
 
     /* A label that does not fit is refused by acquire. Other operations do not need it. */
     pg_application_format(client->holder_info, backend->application, NULL);

@@ -10,6 +10,7 @@
 #include "os/clock.h"
 #include "os/socket.h"
 #include <assert.h>
+#include <string.h>
 
 /* Finding a holder scans the server's lock table. Too many scans would delay the pings. */
 #define MAX_HOLDER_LOOKUPS 16
@@ -194,6 +195,43 @@ static void on_try(struct backend_conn *conn, struct pg_query *query) {
     }
 }
 
+static void try_or_wait(struct backend_conn *conn, struct pg_call *state) {
+    if (state->call->queue && pg_held_is_empty(&conn->held) && pg_pipeline_is_idle(conn))
+        pg_wait_start(conn, state);
+    else
+        send_in_mode(conn, state, STATEMENT_TRY, on_try);
+}
+
+static void on_rename(struct backend_conn *conn, struct pg_query *query) {
+    if (query->interrupted) {
+        pg_pipeline_submit(conn, query);
+    } else if (!pg_query_succeeded(query)) {
+        pg_call_fail(conn, pg_call_of(query));
+    } else if (!pg_is_broken(conn)) {
+        conn->is_renaming = false;
+        query->argument = NULL;
+        query->alone = false;
+        try_or_wait(conn, pg_call_of(query));
+    }
+}
+
+/* The core gives a lock with its own label a session of its own. The next lock renames it back. */
+static void rename_and_acquire(struct backend_conn *conn, struct pg_call *state) {
+    const char *current = *conn->application ? conn->application : conn->backend->application;
+    char wanted[PG_NAME_SIZE];
+
+    if (!pg_application_format(state->request->holder_info, wanted, &state->call->error)) {
+        finish_failed(conn, state);
+    } else if (!conn->is_renaming && strcmp(wanted, current) == 0) {
+        try_or_wait(conn, state);
+    } else {
+        conn->is_renaming = true;
+        state->query.argument = strcpy(conn->application, wanted);
+        state->query.alone = true; /* a neighbour's error would roll the setting back */
+        pg_call_send(conn, state, STATEMENT_SET_APPLICATION, on_rename);
+    }
+}
+
 void pg_lock_acquire(struct backend_conn *conn, struct call *call) {
     struct pg_call *state = pg_call_begin(conn, call, call->request);
     struct key key;
@@ -203,15 +241,10 @@ void pg_lock_acquire(struct backend_conn *conn, struct call *call) {
         finish_failed(conn, state);
     else if (conn->backend->pooler == POOLER_TRANSACTION)
         pg_pooled_acquire(conn, state);
-    else if (!pg_application_check_label(conn->backend->holder_info, call->request->holder_info,
-                                         &call->error))
-        finish_failed(conn, state);
     else if (call->request->pinned_conn == conn)
         pg_wait_resume(conn, state);
-    else if (call->queue && pg_held_is_empty(&conn->held) && pg_pipeline_is_idle(conn))
-        pg_wait_start(conn, state);
     else
-        send_in_mode(conn, state, STATEMENT_TRY, on_try);
+        rename_and_acquire(conn, state);
 }
 
 /* --- verifying --- */

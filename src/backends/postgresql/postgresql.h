@@ -24,7 +24,6 @@ struct backend {
     struct password_source password_source;
     int64_t connect_timeout_ms; /* for each address; no limit unless positive */
     int64_t ttl_ms;
-    const char *holder_info;
     char application[PG_NAME_SIZE];
     char *sql[STATEMENT_COUNT];
     char *restricted_sql[STATEMENT_COUNT]; /* for a server without WAL functions */
@@ -60,6 +59,10 @@ struct backend_conn {
     struct pg_session *session; /* NULL until the first grant */
     struct pg_wait wait;
     int holder_lookups; /* in flight */
+
+    /* The application_name that an acquire has last asked for, or "" if none has changed it. */
+    char application[PG_NAME_SIZE];
+    bool is_renaming; /* the server has not confirmed it */
 };
 
 static inline bool pg_is_broken(const struct backend_conn *conn) {

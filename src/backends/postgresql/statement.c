@@ -146,6 +146,8 @@ static bool build_set(const struct backend *backend, bool restricted, char *sql[
         format_select("SELECT %s", restricted ? "pawl.write_wal()" : WRITE_WAL_SQL);
     sql[STATEMENT_WAIT_TOKENLESS] = strdup(pawl_wait_tokenless_sql);
     sql[STATEMENT_UNLOCK_ALL] = format_select("SELECT %s", "pg_advisory_unlock_all()");
+    sql[STATEMENT_SET_APPLICATION] =
+        format_select("SELECT %s", "set_config('application_name', $1, false)");
     sql[STATEMENT_SCAN] = build_scan(&lock);
 
     for (int i = 0; i < STATEMENT_COUNT; i++)

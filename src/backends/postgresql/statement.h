@@ -24,6 +24,7 @@ enum statement {
     STATEMENT_COMMIT_TOKEN, /* makes the tokens of a batch that was rolled back durable */
     STATEMENT_WAIT_TOKENLESS,
     STATEMENT_UNLOCK_ALL,
+    STATEMENT_SET_APPLICATION, /* takes the application_name */
     STATEMENT_SCAN, /* takes an array of key parameters; returns the index of each held one */
     STATEMENT_COUNT
 };

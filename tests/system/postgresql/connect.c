@@ -515,7 +515,8 @@ static void test_a_label_is_listed_whole_or_refused(void **state) {
     assert_ok(acquire_with_label(primary.url, too_long + 1, NULL));
     assert_ok(acquire_with_label(primary.url, "a&pid=1 %41+'\\\xc3\xa9", NULL));
 
-    assert_int_equal(acquire_with_label(primary.url, "client", "lock"), PAWL_EUNSUPPORTED);
+    assert_int_equal(acquire_with_label(primary.url, "client", too_long), PAWL_EUNSUPPORTED);
+    assert_ok(acquire_with_label(primary.url, "client", "lock"));
     assert_ok(acquire_with_label(url_with(primary.url, "pooler=transaction"), "client", "lock"));
 }
 
