@@ -345,7 +345,7 @@ static void assert_each_name_is_found(pawl_client *client, char *names) {
 static void test_listed_keys_can_be_inspected_and_broken(void **state) {
     (void)state;
     static const char *const cases[][2] = {
-        {"", "key:7 key:-5/9 "}, {"key=int8", "7 key:-5/9 "}, {"key=int4x2", "key:7 -5/9 "}};
+        {"", "key:-5/9 key:7 "}, {"key=int8", "key:-5/9 7 "}, {"key=int4x2", "key:7 -5/9 "}};
     PGconn *conn = sql_connect(primary.port, "");
     sql_exec(conn, "SELECT pg_advisory_lock(7), pg_advisory_lock(-5, 9)");
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {

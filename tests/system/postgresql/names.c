@@ -32,6 +32,12 @@ static const char *const key_cases[][3] = {
     {"java31", "polygenelubricants", "0"},       /* hashCode() is Integer.MIN_VALUE */
 };
 
+static int assert_name(const pawl_entry *entry, void *expected) {
+    assert_string_equal(entry->name, *(const char **)expected);
+    *(const char **)expected = "only one entry";
+    return 0;
+}
+
 static void test_each_key_mode_excludes_other_programs(void **state) {
     (void)state;
     PGconn *conn = sql_connect(primary.port, "");
@@ -46,6 +52,11 @@ static void test_each_key_mode_excludes_other_programs(void **state) {
         char *foreign_sql = NULL;
         assert_true(asprintf(&foreign_sql, "SELECT pg_try_advisory_xact_lock(%s)::int", foreign) >
                     0);
+
+        /* The client recognizes the key of its own lock. */
+        const char *expected = name;
+        assert_ok(pawl_inspect(client, NULL, 30000, assert_name, &expected, &last_error));
+        assert_ptr_not_equal(expected, name);
 
         /* A session lock excludes raw SQL and transaction locks. */
         sql_exec(conn, "BEGIN");
