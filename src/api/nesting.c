@@ -26,7 +26,7 @@ static struct claim describe(const pawl_lock *lock, struct scope_name names[PAWL
 static bool get_chain(pawl_lock *lock, struct scope **ret) {
     struct scope_name names[PAWL_MAX_NAMES];
     struct claim claim = {0};
-    if (lock->was_held && (pawl_check(lock) == PAWL_OK || group_of(lock)))
+    if (lock->was_held && (lock_remaining_ns(lock) > 0 || group_of(lock)))
         claim = describe(lock, names);
 
     scheduler_lock(&lock->client->scheduler);
