@@ -31,7 +31,8 @@ LANGUAGES = {
     "node": Language("npm install --silent --no-audit --no-fund",
                      ["node", "--expose-gc", "worker.js"], 1),
     # Go does not relink an existing program when only a C library has changed.
-    "go": Language("rm -f worker && PKG_CONFIG_PATH=$(../../bindings/build-libpawl)"
+    "go": Language("rm -f worker && ../../bindings/go/generate"
+                   " && PKG_CONFIG_PATH=$(../../bindings/build-libpawl)"
                    " go build -buildvcs=false -o worker .", ["./worker"], 0.2),
     # A small young generation keeps garbage out of the memory measurement.
     "java": Language("rm -rf target && mvn -q -B dependency:copy-dependencies"

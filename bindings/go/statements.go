@@ -2,12 +2,13 @@ package pawl
 
 // This file produces the statements and scripts of a fence, and recognizes their errors. It is a
 // port of src/api/fence.c, which explains them, so that a fence needs no cgo.
-// tests/parity_test.go requires the same results as libpawl's, and generates install/*.sql.
+// tests/parity_test.go requires the same results as libpawl's.
 
 import (
-	"embed"
+	_ "embed"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 	"unicode/utf8"
 )
@@ -17,8 +18,40 @@ const (
 	maxToken     = 1<<53 - 1
 )
 
-//go:embed install/*.sql
-var installScripts embed.FS
+// In a clone, run the script "generate" to create this file.
+//
+//go:embed postgresql.sql
+var postgresSchema string
+
+const (
+	createFence  = "CREATE TABLE IF NOT EXISTS pawl_fence (\n"
+	fenceColumns = `
+  previous BIGINT NOT NULL DEFAULT 0,
+  is_local BOOLEAN NOT NULL DEFAULT 0,
+  saw_server BOOLEAN NOT NULL DEFAULT 0,
+  CONSTRAINT pawl_local_token CHECK (is_local = 0 OR saw_server = 0),
+  CONSTRAINT pawl_stale_token CHECK (token >= previous)
+)`
+	probeName = "'this server ignores CHECK constraints, so pawl cannot fence it'"
+)
+
+var installSQL = templates{
+	PostgreSQL: {postgresSchema},
+	MySQL: {
+		createFence + "  name VARBINARY(512) PRIMARY KEY,\n  token BIGINT NOT NULL," + fenceColumns +
+			" ENGINE = InnoDB",
+		"CREATE TABLE IF NOT EXISTS pawl_fence_uses (\n  name VARBINARY(512) PRIMARY KEY,\n" +
+			"  uses BIGINT NOT NULL DEFAULT 0,\n  CONSTRAINT pawl_old_snapshot CHECK (uses >= 0)\n" +
+			") ENGINE = InnoDB",
+		"DELETE FROM pawl_fence WHERE name = " + probeName,
+		"INSERT IGNORE INTO pawl_fence (name, token, previous) SELECT " + probeName + ", 1, 2",
+		"INSERT INTO pawl_fence (name, token) SELECT name, 1 FROM pawl_fence WHERE name = " + probeName,
+	},
+	SQLite: {
+		createFence + "  name TEXT PRIMARY KEY CHECK (typeof(name) = 'text'),\n" +
+			"  token BIGINT CONSTRAINT pawl_bad_token CHECK (typeof(token) = 'integer')," + fenceColumns,
+	},
+}
 
 func (d Dialect) canonical() (Dialect, error) {
 	switch d {
@@ -33,15 +66,7 @@ func (d Dialect) canonical() (Dialect, error) {
 // InstallSQL returns the statements of [DB.Install], for a migration tool.
 func InstallSQL(dialect Dialect) ([]string, error) {
 	dialect, err := dialect.canonical()
-	if err != nil {
-		return nil, err
-	}
-
-	script, err := installScripts.ReadFile("install/" + string(dialect) + ".sql")
-	if err != nil {
-		return nil, err
-	}
-	return strings.Split(string(script), "\n-- statement\n")[1:], nil
+	return slices.Clone(installSQL[dialect]), err
 }
 
 var scheme = regexp.MustCompile(`^[a-z0-9+.-]{0,31}$`)
