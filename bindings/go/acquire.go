@@ -21,28 +21,6 @@ import "context"
 // A lone caller does its own I/O for this long, which saves two thread switches.
 const inlineBudgetMs = 5
 
-// Lock acquires the lock name (1 to 512 bytes of UTF-8), and waits until it is free or ctx is done.
-// The context limits only the wait. The caller must call [Lock.Unlock], even after a loss. Locks
-// are not reentrant.
-//
-// If ctx ends the wait, the error matches ctx.Err(). If ctx has a deadline, a failed connection is
-// retried until then. Otherwise it can end the call early with [ErrUnreachable].
-//
-// A deadline limits the wait for a holder, so [ErrTimeout] means that the lock was held. The service
-// still has 5 s for its first reply, however near the deadline is. Cancelling ctx ends the call at
-// once.
-//
-// With the URL "file:", a name that starts with "/", "./" or "../" locks that file. Use "file:DIR"
-// for untrusted names.
-func (c *Client) Lock(ctx context.Context, name string, options ...Option) (*Lock, error) {
-	return c.acquire(ctx, name, timeLeft(ctx, C.PAWL_FOREVER), collectOptions(options))
-}
-
-// TryLock is like [Client.Lock], but fails with [ErrBusy] if the lock is held.
-func (c *Client) TryLock(ctx context.Context, name string, options ...Option) (*Lock, error) {
-	return c.acquire(ctx, name, 0, collectOptions(options))
-}
-
 // beginOperation returns how long the caller may block in C. Concurrent callers wait for events
 // instead, so that they need no threads and their requests are sent together.
 func (c *Client) beginOperation() (budgetMs C.int64_t) {
@@ -56,9 +34,8 @@ func (c *Client) endOperation() {
 	c.operations.Add(-1)
 }
 
-func (c *Client) acquire(
-	ctx context.Context, name string, waitMs C.int64_t, options lockOptions,
-) (*Lock, error) {
+func (c *Client) acquire(ctx context.Context, name string, options lockOptions) (_ *Lock, err error) {
+	defer func() { err = named(name, err) }()
 	if options.err != nil {
 		return nil, options.err
 	}
@@ -68,16 +45,20 @@ func (c *Client) acquire(
 	if ctx.Err() != nil {
 		return nil, contextError(ctx)
 	}
+	if err := refuseBubble(); err != nil {
+		return nil, err
+	}
 	budgetMs := c.beginOperation()
 	defer c.endOperation()
 
 	lock := &Lock{client: c, results: make(chan error, 1)}
-	lock.lifetime, lock.end = context.WithCancelCause(context.Background())
-
-	err := c.use(func(client *C.pawl_client) error {
+	err = c.use(func(client *C.pawl_client) error {
 		var args arguments
 		cName := args.string(name)
-		cOptions := options.native(&args, waitMs)
+		cOptions := options.native(ctx, &args)
+		if cOptions.enclosing = refEnclosing(ctx); cOptions.enclosing != nil {
+			defer C.pawl_lock_unref(cOptions.enclosing)
+		}
 
 		c.register(lock)
 		id := C.uintptr_t(lock.id)
@@ -98,10 +79,28 @@ func (c *Client) acquire(
 	}
 
 	lock.readGrants(1 + len(options.also))
+	c.report(Event{Type: EventGranted, Name: lock.Name(), Token: lock.Token()})
+	lock.granted.Store(true)
+	lock.Err() // reports a loss whose event came too early
 	return lock, nil
 }
 
-func (o lockOptions) native(args *arguments, waitMs C.int64_t) C.pawl_acquire_options {
+// refEnclosing returns a new reference to the innermost lock of ctx that is not unlocked, or nil.
+func refEnclosing(ctx context.Context) *C.pawl_lock {
+	for scope := scopeOf(ctx); scope != nil; scope = scope.outer {
+		if handle := scope.lock.ref(); handle != nil {
+			return handle
+		}
+	}
+	return nil
+}
+
+func (o lockOptions) native(ctx context.Context, args *arguments) C.pawl_acquire_options {
+	waitMs := timeLeft(ctx, C.PAWL_FOREVER)
+	if o.wait != forever {
+		waitMs = min(waitMs, milliseconds(o.wait))
+	}
+
 	return C.pawl_acquire_options{
 		size:        C.sizeof_pawl_acquire_options,
 		wait_ms:     waitMs,
@@ -124,7 +123,7 @@ func (l *Lock) awaitGrant(ctx context.Context) error {
 		case err := <-l.results:
 			return err
 		case <-l.client.stopped:
-			return newError(ErrClosed, "the client is closed")
+			return errClientClosed
 		case <-done:
 			if ctx.Err() != context.DeadlineExceeded {
 				return contextError(ctx)
@@ -145,5 +144,4 @@ func (l *Lock) readGrants(count int) {
 			Service: l.client.service,
 		}
 	}
-	l.granted.Store(true)
 }

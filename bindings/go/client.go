@@ -5,8 +5,21 @@ package pawl
 /*
 #include <pawl.h>
 
+extern int pawlGoPassword(char *buffer, size_t size, uintptr_t id);
+
 static pawl_options default_options(void) {
     return (pawl_options)PAWL_OPTIONS_INIT;
+}
+
+static int read_password(char *buffer, size_t size, void *id) {
+    return pawlGoPassword(buffer, size, (uintptr_t)id);
+}
+
+static int open_client(const char *url, pawl_options options, uintptr_t password_id,
+                       pawl_client **client, pawl_error *error) {
+    options.password = password_id ? read_password : NULL;
+    options.password_data = (void *)password_id;
+    return pawl_open(url, &options, client, error);
 }
 */
 import "C"
@@ -15,6 +28,9 @@ import (
 	"context"
 	"sync"
 	"sync/atomic"
+	"time"
+
+	"example.com/pawl/internal/fault"
 )
 
 // maxRequestThreads applies to requests such as Verify. Lock and Unlock need no thread.
@@ -22,7 +38,9 @@ const maxRequestThreads = 32
 
 // A Client owns the connections to one lock service. One client serves any number of locks.
 type Client struct {
+	reporter
 	service    string
+	passwordID C.uintptr_t
 	threads    threadLimit
 	operations atomic.Int64  // acquisitions and releases in progress
 	stopped    chan struct{} // closed after the last event
@@ -40,16 +58,16 @@ type Client struct {
 	lastID     uintptr
 }
 
-// Open creates a client with the default settings. See [Config.Open].
-func Open(url string) (*Client, error) {
-	return Config{}.Open(url)
-}
-
 // Open creates a client for a URL such as "file:" or "redis://host" (see pawl-url(7)). The client
 // connects on first use. Open fails with [ErrInvalid], [ErrUnsupported] or [ErrUnsafe].
 func (config Config) Open(url string) (*Client, error) {
+	if err := refuseBubble(); err != nil {
+		return nil, err
+	}
+
 	var args arguments
 	options := C.default_options()
+	options.flags = C.PAWL_PROBLEM_EVENTS
 	options.margin_ms = milliseconds(config.Margin)
 	options.label = args.optionalString(config.Label)
 	options.for_correctness = cBool(config.ForCorrectness)
@@ -63,8 +81,12 @@ func (config Config) Open(url string) (*Client, error) {
 
 	var handle *C.pawl_client
 	cURL := args.string(url)
-	err := args.call(func(e *C.pawl_error) C.int { return C.pawl_open(cURL, &options, &handle, e) })
+	passwordID := addPasswordSource(config.Password, config.Logger)
+	err := args.call(func(e *C.pawl_error) C.int {
+		return C.open_client(cURL, options, passwordID, &handle, e)
+	})
 	if err != nil {
+		passwordSources.Delete(passwordID)
 		return nil, err
 	}
 
@@ -72,14 +94,17 @@ func (config Config) Open(url string) (*Client, error) {
 	C.pawl_guarantees(handle, &backend)
 
 	client := &Client{
-		service: C.GoString(backend.scheme),
-		threads: make(threadLimit, maxRequestThreads),
-		stopped: make(chan struct{}),
-		handle:  handle,
-		locks:   map[uintptr]*Lock{},
+		reporter:   reporter{logger: config.Logger, onEvent: config.OnEvent},
+		passwordID: passwordID,
+		service:    C.GoString(backend.scheme),
+		threads:    make(threadLimit, maxRequestThreads),
+		stopped:    make(chan struct{}),
+		handle:     handle,
+		locks:      map[uintptr]*Lock{},
 	}
 	if err := client.startDispatcher(handle); err != nil {
 		C.pawl_client_unref(handle)
+		passwordSources.Delete(passwordID)
 		return nil, newError(ErrInternal, "cannot watch the event descriptor: "+err.Error())
 	}
 	return client, nil
@@ -93,9 +118,50 @@ func (c *Client) Connect(ctx context.Context) error {
 	})
 }
 
-// Close reports all held locks lost, releases them and disconnects. Waiting and later calls fail
-// with [ErrClosed]. Close takes at most 5 s, may be repeated, and always returns nil.
+// Break revokes the lock name from its holder, whichever process that is (see pawl-break(1)). On
+// Redis and mem:, the lock then stays unavailable for the rest of its TTL, so that the holder has time
+// to stop, unless immediate is set. Files and Redlock fail with [ErrUnsupported].
+func (c *Client) Break(ctx context.Context, name string, immediate bool) (BreakResult, error) {
+	result := C.pawl_break_result{size: C.sizeof_pawl_break_result}
+	flags := C.uint(cBool(immediate) * C.PAWL_BREAK_IMMEDIATE)
+	err := c.request(ctx, func(handle *C.pawl_client, waitMs C.int64_t) error {
+		var args arguments
+		cName := args.string(name)
+		return args.call(func(e *C.pawl_error) C.int {
+			return C.pawl_break(handle, cName, flags, waitMs, &result, e)
+		})
+	})
+	if err != nil {
+		return BreakResult{}, named(name, err)
+	}
+
+	freeIn := time.Duration(result.free_in_ms) * time.Millisecond
+	return BreakResult{result.was_held != 0, C.GoString(&result.holder[0]), int64(result.token), freeIn}, nil
+}
+
+func init() {
+	fault.Simulate = func(client any, fault int, name string) error {
+		return client.(*Client).simulate(C.int(fault), name)
+	}
+}
+
+func (c *Client) simulate(fault C.int, name string) error {
+	err := c.use(func(handle *C.pawl_client) error {
+		var args arguments
+		cName := args.optionalString(name)
+		return args.call(func(e *C.pawl_error) C.int { return C.pawl_simulate(handle, fault, cName, e) })
+	})
+	for _, lock := range c.grantedLocks() {
+		lock.Err() // reports a loss before its event arrives
+	}
+	return named(name, err)
+}
+
+// Close reports all held locks lost, releases them (but see [FixedLease]) and disconnects. Waiting and
+// later calls fail with [ErrClosed]. Close waits up to 5 s for the service and 1 s for OnEvent. It
+// may be repeated, and returns nil to implement io.Closer.
 func (c *Client) Close() error {
+	defer c.flush()
 	c.closeOnce.Do(func() {
 		if c.handle == nil {
 			return
@@ -106,6 +172,7 @@ func (c *Client) Close() error {
 		for _, lock := range c.grantedLocks() {
 			lock.Unlock()
 		}
+		passwordSources.Delete(c.passwordID)
 
 		c.handleMutex.Lock()
 		defer c.handleMutex.Unlock()
@@ -119,7 +186,7 @@ func (c *Client) Close() error {
 func (c *Client) use(function func(*C.pawl_client) error) error {
 	handle := c.ref()
 	if handle == nil {
-		return newError(ErrClosed, "the client is closed")
+		return errClientClosed
 	}
 
 	defer C.pawl_client_unref(handle)

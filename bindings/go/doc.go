@@ -2,9 +2,9 @@
 // PostgreSQL and etcd. It shares its locks, queues and tokens with the pawl command and with the
 // other bindings of libpawl.
 //
-// Create one [Client] per process and URL with [Open], and acquire locks with [Client.Lock]. The
-// client renews them in the background. Do the work under [Lock.Context], which is cancelled if
-// the lock is lost.
+// Create one [Client] per process and URL with [Open], and run a function under a lock with
+// [Client.Do]. The client renews the lock in the background. If the lock is lost, the client cancels
+// the function's context and logs a warning with [log/slog].
 //
 // A lock alone cannot stop a paused holder from writing after it has lost the lock. Make the
 // resource check the token, with [DB.Fence] in a SQL database, [Redis.Eval] in Redis, or a [Guard].

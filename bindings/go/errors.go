@@ -3,6 +3,7 @@ package pawl
 import (
 	"context"
 	"errors"
+	"fmt"
 )
 
 // A Code classifies an error. Use it as the target of [errors.Is].
@@ -10,7 +11,7 @@ type Code int
 
 // Errors of clients, locks and guards. The numbers are those of libpawl, which keeps them stable.
 const (
-	ErrBusy        Code = 1  // TryLock found the lock held
+	ErrBusy        Code = 1  // the lock is held, and the call does not wait
 	ErrTimeout     Code = 2  // the lock stayed held until the deadline
 	ErrCanceled    Code = 3  // the context was cancelled, or had already expired
 	ErrLost        Code = 4  // the lock expired or was revoked
@@ -23,6 +24,7 @@ const (
 	ErrOverload    Code = 11 // Config.MaxPending acquisitions are in progress
 	ErrClosed      Code = 12 // the client or guard is closed
 	ErrSkipped     Code = 14 // Once dropped a call that no other host has run
+	ErrDeadlock    Code = 15 // the call would wait for a lock of its own context; see Detach
 	ErrReleased    Code = -1 // Unlock has been called
 )
 
@@ -53,6 +55,7 @@ var codeTexts = map[Code]string{
 	ErrClosed:      "client closed",
 	errPending:     "in progress",
 	ErrSkipped:     "skipped",
+	ErrDeadlock:    "deadlock",
 	ErrReleased:    "the lock has been released",
 	ErrStaleToken:  "stale token",
 	ErrWrongLock:   "wrong lock",
@@ -68,14 +71,36 @@ func (c Code) Error() string {
 	return "pawl: unknown code"
 }
 
+// A Reason says why a lock was lost.
+type Reason string
+
+const (
+	ReasonExpired Reason = "expired"  // no renewal was confirmed in time
+	ReasonRevoked Reason = "revoked"  // the service no longer lists this holder
+	ReasonSession Reason = "session"  // the connection that held the lock was closed
+	ReasonMaxHold Reason = "max_hold" // the limit of MaxHold has passed
+	ReasonClosed  Reason = "closed"   // the client was closed
+)
+
+// reasons is in the order of enum pawl_lost_reason.
+var reasons = []Reason{ReasonExpired, ReasonRevoked, ReasonSession, ReasonMaxHold, ReasonClosed}
+
 // An Error describes a failure. [errors.Is] matches both its Code and its Cause.
 type Error struct {
 	Code    Code
 	Message string // never contains a secret
+	Name    string // the lock, or "" if the error concerns none
+	Holder  string // for ErrBusy and ErrTimeout, or "" if unknown
+	Reason  Reason // for ErrLost
 	Cause   error  // the error of the context or client library, or nil
 }
 
-func (e *Error) Error() string { return "pawl: " + e.Message }
+func (e *Error) Error() string {
+	if e.Name == "" {
+		return "pawl: " + e.Message
+	}
+	return fmt.Sprintf("pawl: lock %q: %s", e.Name, e.Message)
+}
 
 // Is reports whether target is the error's code.
 func (e *Error) Is(target error) bool { return target == e.Code }
@@ -87,10 +112,32 @@ func newError(code Code, message string) error {
 	return &Error{Code: code, Message: message}
 }
 
+var errClientClosed = newError(ErrClosed, "the client is closed")
+
+// codeOf returns 0 unless pawl itself has created err.
+func codeOf(err error) Code {
+	if failure, ok := err.(*Error); ok {
+		return failure.Code
+	}
+	return 0
+}
+
+// named returns a copy of pawl's own error with the lock's name, and any other error unchanged.
+func named(name string, err error) error {
+	failure, ok := err.(*Error)
+	if !ok || failure.Name != "" {
+		return err
+	}
+	copied := *failure
+	copied.Name = name
+	return &copied
+}
+
 // contextError describes a context that is done. It matches both ctx.Err and the context's cause.
 func contextError(ctx context.Context) error {
 	cause := context.Cause(ctx)
-	return &Error{ErrCanceled, "stopped waiting: " + cause.Error(), errors.Join(ctx.Err(), cause)}
+	return &Error{Code: ErrCanceled, Message: "stopped waiting: " + cause.Error(),
+		Cause: errors.Join(ctx.Err(), cause)}
 }
 
 // noReplyError describes a context that ended while the service owed a reply.
@@ -98,6 +145,6 @@ func noReplyError(ctx context.Context) error {
 	if ctx.Err() != context.DeadlineExceeded {
 		return contextError(ctx)
 	}
-	return &Error{ErrUnreachable, "the service did not reply before the deadline",
-		errors.Join(ctx.Err(), context.Cause(ctx))}
+	return &Error{Code: ErrUnreachable, Message: "the service did not reply before the deadline",
+		Cause: errors.Join(ctx.Err(), context.Cause(ctx))}
 }

@@ -81,7 +81,20 @@ func duplicate(original C.int) (*os.File, error) {
 	return os.NewFile(uintptr(fd), "pawl events"), nil
 }
 
+var problemEvents = map[C.int]EventType{
+	C.PAWL_EVENT_DEGRADED:     EventDegraded,
+	C.PAWL_EVENT_RECOVERED:    EventRecovered,
+	C.PAWL_EVENT_RENEWAL_LATE: EventRenewalLate,
+	C.PAWL_EVENT_WARNING:      EventWarning,
+}
+
 func (c *Client) deliver(id uintptr, event *C.pawl_event) {
+	if kind, found := problemEvents[event._type]; found {
+		name, message := C.GoString(C.pawl_name(event.lock)), C.GoString(&event.message[0])
+		c.report(Event{Type: kind, Name: name, Token: int64(event.token), Message: message})
+		return
+	}
+
 	c.locksMutex.Lock()
 	lock := c.locks[id]
 	c.locksMutex.Unlock()
@@ -91,9 +104,11 @@ func (c *Client) deliver(id uintptr, event *C.pawl_event) {
 
 	switch event._type {
 	case C.PAWL_EVENT_GRANTED, C.PAWL_EVENT_FAILED, C.PAWL_EVENT_RELEASED:
-		lock.results <- resultError(event.code, &event.message[0])
+		lock.results <- resultError(event.code, &event.message[0], &event.holder[0], event.reason)
 	case C.PAWL_EVENT_LOST:
-		lock.end(resultError(C.PAWL_ELOST, &event.message[0]))
+		if lock.granted.Load() { // otherwise, acquire finds the loss
+			lock.Err()
+		}
 	}
 }
 

@@ -40,7 +40,7 @@ type DB struct {
 func (db DB) Fence(ctx context.Context, lock TokenSource) error {
 	err := db.runForEach(ctx, lock, fenceSQL)
 	if err == nil && db.Dialect == SQLite {
-		return db.requireSQLiteTransaction(ctx)
+		return named(grantOf(lock).Name, db.requireSQLiteTransaction(ctx))
 	}
 	return err
 }
@@ -85,7 +85,7 @@ func (db DB) runForEach(ctx context.Context, lock TokenSource, sql templates) er
 			err = db.run(ctx, statements)
 		}
 		if err != nil {
-			return err
+			return named(grant.Name, err)
 		}
 	}
 	return nil
@@ -117,14 +117,14 @@ func (r Redis) Eval(
 	keys, args = slices.Clone(keys), slices.Clone(args)
 	for _, grant := range sortedGrants(lock) {
 		if err := grant.validate(); err != nil {
-			return nil, err
+			return nil, named(grant.Name, err)
 		}
 		script = withPrelude(script)
 		keys, args = append(keys, grant.fenceKey()), append(args, grant.fenceArgument())
 	}
 
 	reply, err := r(ctx, script, keys, args...)
-	return reply, Classify(err)
+	return reply, named(grantOf(lock).Name, Classify(err))
 }
 
 // Seal raises the lock's fence, so that [Redis.Eval] refuses all earlier holders from now on. Call

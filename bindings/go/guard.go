@@ -2,7 +2,25 @@
 
 package pawl
 
-// #include <pawl_guard.h>
+/*
+#include <pawl_guard.h>
+
+extern int pawlGoPassword(char *buffer, size_t size, uintptr_t id);
+
+static int read_password(char *buffer, size_t size, void *id) {
+    return pawlGoPassword(buffer, size, (uintptr_t)id);
+}
+
+static int open_guard(const char *url, int64_t wait_ms, const char *writer, uintptr_t password_id,
+                      pawl_guard **guard, pawl_error *error) {
+    pawl_guard_options options = PAWL_GUARD_OPTIONS_INIT;
+    if (wait_ms) options.wait_ms = wait_ms;
+    options.writer = writer;
+    options.password = password_id ? read_password : NULL;
+    options.password_data = (void *)password_id;
+    return pawl_guard_open(url, &options, guard, error);
+}
+*/
 import "C"
 
 import (
@@ -19,28 +37,32 @@ import (
 const maxGuardThreads = 16
 
 // A Guard stores each resource's data with the highest token that it has accepted, and refuses
-// lower tokens with [ErrStaleToken]. A call waits up to 10 s for the store. The outcome of a write
-// is unknown after [ErrUnreachable], or if its context ends first.
+// lower tokens with [ErrStaleToken]. The outcome of a write is unknown after [ErrUnreachable], or if
+// its context ends first.
 type Guard struct {
-	url     string
-	threads threadLimit
+	url        string
+	config     GuardConfig
+	passwordID C.uintptr_t
+	threads    threadLimit
 
 	mutex  sync.Mutex
 	idle   []*C.pawl_guard // each handle serves one call at a time
 	closed bool
 }
 
-// OpenGuard creates a guard for a directory, Redis, PostgreSQL or etcd, with a URL such as
+// Open creates a guard for a directory, Redis, PostgreSQL, etcd or mem:, with a URL such as
 // "dir:/srv/guard" (see pawl-guard(1)). The store is not accessed until it is used.
-func OpenGuard(url string) (*Guard, error) {
+func (config GuardConfig) Open(url string) (*Guard, error) {
 	url, err := absoluteURL(url)
 	if err != nil {
 		return nil, err
 	}
 
-	guard := &Guard{url: url, threads: make(threadLimit, maxGuardThreads)}
+	guard := &Guard{url: url, config: config, threads: make(threadLimit, maxGuardThreads)}
+	guard.passwordID = addPasswordSource(config.Password, nil)
 	handle, err := guard.takeHandle()
 	if err != nil {
+		guard.Close()
 		return nil, err
 	}
 	guard.returnHandle(handle)
@@ -77,54 +99,73 @@ func (g *Guard) Close() error {
 	}
 	g.idle = nil
 	g.closed = true
+	passwordSources.Delete(g.passwordID)
 	return nil
 }
 
 // Seal stores the token without changing the data, so that earlier holders are refused from now
 // on. Call it before reading data that will be written back.
-func (g *Guard) Seal(
-	ctx context.Context, resource string, lock TokenSource, options ...WriteOption,
-) error {
-	return g.request(ctx, func(handle *C.pawl_guard) error {
+func (g *Guard) Seal(ctx context.Context, resource string, lock TokenSource) error {
+	return named(grantOf(lock).Name, g.request(ctx, func(handle *C.pawl_guard) error {
 		var args arguments
-		write := newWrite(&args, resource, lock, options)
+		write := g.newWrite(&args, resource, lock)
 		return args.call(func(e *C.pawl_error) C.int { return C.pawl_guard_seal(handle, write, e) })
-	})
+	}))
 }
 
 // Put atomically checks the token and replaces the data. The first write or seal binds the
 // resource to the lock's name, and other names then fail with [ErrWrongLock].
-func (g *Guard) Put(
-	ctx context.Context, resource string, lock TokenSource, data []byte, options ...WriteOption,
-) error {
+func (g *Guard) Put(ctx context.Context, resource string, lock TokenSource, data []byte) error {
 	data = bytes.Clone(data) // the request can outlive this call
 	start := unsafe.Pointer(unsafe.SliceData(data))
 
-	return g.request(ctx, func(handle *C.pawl_guard) error {
+	return named(grantOf(lock).Name, g.request(ctx, func(handle *C.pawl_guard) error {
 		var args arguments
-		write := newWrite(&args, resource, lock, options)
+		write := g.newWrite(&args, resource, lock)
 		return args.call(func(e *C.pawl_error) C.int {
 			return C.pawl_guard_put(handle, write, start, C.size_t(len(data)), e)
 		})
-	})
+	}))
 }
 
-// Exec checks the token, and blocks other writers of the resource while change runs. Use it for
-// data that is stored elsewhere. Only directories support it.
-func (g *Guard) Exec(
-	resource string, lock TokenSource, change func() error, options ...WriteOption,
-) error {
-	return g.use(func(handle *C.pawl_guard) error {
-		var args arguments
-		write := newWrite(&args, resource, lock, options)
-		err := args.call(func(e *C.pawl_error) C.int { return C.pawl_guard_enter(handle, write, e) })
-		if err != nil {
-			return err
-		}
+// Exec checks the token, and blocks other writers of the resource while change runs. The context
+// limits the wait for them. Use it for data that is stored elsewhere. Only directories support it.
+func (g *Guard) Exec(ctx context.Context, resource string, lock TokenSource, change func() error) error {
+	name := grantOf(lock).Name
+	if ctx.Err() != nil {
+		return named(name, contextError(ctx))
+	}
+	handle, err := g.takeHandle()
+	if err != nil {
+		return named(name, err)
+	}
+	leave := func() {
+		C.pawl_guard_leave(handle)
+		g.returnHandle(handle)
+	}
 
-		defer C.pawl_guard_leave(handle)
-		return change()
-	})
+	// This wait bypasses g.threads, or waiters could keep the current writer from using the guard.
+	entered := make(chan error, 1)
+	go func() {
+		var args arguments
+		write := g.newWrite(&args, resource, lock)
+		entered <- args.call(func(e *C.pawl_error) C.int { return C.pawl_guard_enter(handle, write, e) })
+	}()
+
+	select {
+	case err = <-entered:
+		defer leave()
+	case <-ctx.Done():
+		err = contextError(ctx)
+		go func() {
+			<-entered
+			leave()
+		}()
+	}
+	if err != nil {
+		return named(name, err)
+	}
+	return change()
 }
 
 // Get reads a resource, or fails with [ErrNoRecord].
@@ -160,10 +201,7 @@ func copyRecord(native *C.pawl_guard_record) Record {
 	}
 }
 
-func newWrite(
-	args *arguments, resource string, lock TokenSource, options []WriteOption,
-) *C.pawl_guard_write {
-	collected := collectWriteOptions(options)
+func (g *Guard) newWrite(args *arguments, resource string, lock TokenSource) *C.pawl_guard_write {
 	grant := grantOf(lock)
 	return &C.pawl_guard_write{
 		size:     C.sizeof_pawl_guard_write,
@@ -171,22 +209,20 @@ func newWrite(
 		lock:     args.string(grant.Name),
 		token:    C.int64_t(grant.Token),
 		service:  args.optionalString(grant.Service),
-		rule:     C.int(collected.rule),
+		rule:     C.int(g.config.Rule),
 	}
 }
 
 // request runs a function that blocks in C. See threadLimit.run.
 func (g *Guard) request(ctx context.Context, send func(*C.pawl_guard) error) error {
-	return g.threads.run(ctx, func() error { return g.use(send) })
-}
-
-func (g *Guard) use(function func(*C.pawl_guard) error) error {
-	handle, err := g.takeHandle()
-	if err != nil {
-		return err
-	}
-	defer g.returnHandle(handle)
-	return function(handle)
+	return g.threads.run(ctx, func() error {
+		handle, err := g.takeHandle()
+		if err != nil {
+			return err
+		}
+		defer g.returnHandle(handle)
+		return send(handle)
+	})
 }
 
 func (g *Guard) takeHandle() (handle *C.pawl_guard, err error) {
@@ -202,8 +238,10 @@ func (g *Guard) takeHandle() (handle *C.pawl_guard, err error) {
 	}
 
 	var args arguments
-	url := args.string(g.url)
-	err = args.call(func(e *C.pawl_error) C.int { return C.pawl_guard_open(url, nil, &handle, e) })
+	url, writer := args.string(g.url), args.optionalString(g.config.Writer)
+	err = args.call(func(e *C.pawl_error) C.int {
+		return C.open_guard(url, milliseconds(g.config.Timeout), writer, g.passwordID, &handle, e)
+	})
 	return handle, err
 }
 

@@ -41,7 +41,7 @@ func (c *Client) Inspect(ctx context.Context, name string) ([]Entry, error) {
 		})
 	})
 	if err != nil {
-		return nil, err
+		return nil, named(name, err)
 	}
 	return entries, nil
 }

@@ -7,8 +7,6 @@ import "C"
 
 import (
 	"context"
-	"errors"
-	"math"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -26,19 +24,26 @@ type Lock struct {
 	grants  []Grant
 	slot    int
 
-	lifetime context.Context
-	end      context.CancelCauseFunc
-
+	lossOnce   sync.Once
+	lossErr    error
 	unlockOnce sync.Once
 	unlockErr  error
 
-	handleMutex sync.Mutex
-	handle      *C.pawl_lock // nil after Unlock
+	mutex    sync.Mutex
+	handle   *C.pawl_lock                          // nil after Unlock
+	endErr   error                                 // nil while the lock is held
+	contexts map[context.Context]func(cause error) // cancels each result of Context
+	done     chan struct{}                         // created on demand
 }
 
 var errUnlocked = newError(ErrReleased, "the lock has been released")
 
-func (l *Lock) grant() Grant { return l.grants[0] }
+func (l *Lock) grant() Grant {
+	if len(l.grants) == 0 {
+		return Grant{}
+	}
+	return l.grants[0]
+}
 
 // Name returns the name of the lock. For a semaphore it is the name of the slot.
 func (l *Lock) Name() string { return l.grant().Name }
@@ -53,44 +58,117 @@ func (l *Lock) Grants() []Grant { return slices.Clone(l.grants) }
 func (l *Lock) Slot() int { return l.slot }
 
 // Done returns a channel that is closed when the lock is lost or unlocked.
-func (l *Lock) Done() <-chan struct{} { return l.lifetime.Done() }
+func (l *Lock) Done() <-chan struct{} {
+	l.mutex.Lock()
+	defer l.mutex.Unlock()
+
+	if l.done == nil {
+		l.done = make(chan struct{})
+		if l.endErr != nil {
+			close(l.done)
+		}
+	}
+	return l.done
+}
 
 // Err returns nil while the lock is held, and then an error that matches [ErrLost] or
 // [ErrReleased]. It checks the clock, so it is accurate right after a pause. It does no I/O.
 // A loss that the release itself discovers is reported only by [Lock.Unlock].
 func (l *Lock) Err() error {
-	if l.Remaining() == 0 {
-		l.end(newError(ErrLost, "the lock "+l.Name()+" was lost"))
+	l.mutex.Lock()
+	err := l.endErr
+	if err == nil && l.handle == nil {
+		err = errUnlocked // a zero Lock
+	} else if err == nil && C.pawl_check(l.handle) != C.PAWL_OK {
+		err = call(func(e *C.pawl_error) C.int { return C.pawl_explain(l.handle, e) })
 	}
-	return context.Cause(l.lifetime)
+	l.mutex.Unlock()
+
+	if err == nil {
+		return nil
+	}
+	return l.end(l.notice(err))
 }
 
-// Context returns a copy of parent that is also cancelled just after [Lock.Done] is closed.
+// notice adds the name to an error of this lock. The first loss ends the lock and is reported. Later
+// ones wait for that, and become the same error.
+func (l *Lock) notice(err error) error {
+	err = named(l.Name(), err)
+	if codeOf(err) != ErrLost {
+		return err
+	}
+
+	l.lossOnce.Do(func() {
+		loss := err.(*Error)
+		l.lossErr = loss
+		l.end(loss)
+		l.client.report(Event{EventLost, l.Name(), l.Token(), loss.Reason, loss.Message})
+	})
+	return l.lossErr
+}
+
+// end cancels the lock's contexts, and returns the first cause that it was given.
+func (l *Lock) end(cause error) error {
+	l.mutex.Lock()
+	defer l.mutex.Unlock()
+
+	if l.endErr == nil {
+		l.endErr = cause
+		if l.done != nil {
+			close(l.done)
+		}
+		for _, cancel := range l.contexts {
+			cancel(cause)
+		}
+		l.contexts = nil
+	}
+	return l.endErr
+}
+
+// Context returns a copy of parent that is also cancelled when [Lock.Done] is closed.
 // [context.Cause] then returns the same error as [Lock.Err].
+//
+// The context also records that its user holds the lock. An acquisition with this context fails with
+// [ErrDeadlock] instead of waiting for that lock. See [Detach].
 func (l *Lock) Context(parent context.Context) context.Context {
-	ctx, cancel := context.WithCancelCause(parent)
-	if err := l.Err(); err != nil {
-		cancel(err)
+	ctx, cancel := context.WithCancelCause(context.WithValue(parent, scopeKey{}, &scope{l, scopeOf(parent)}))
+	l.Err() // records a loss whose event has not arrived yet
+
+	l.mutex.Lock()
+	defer l.mutex.Unlock()
+	if l.endErr != nil {
+		cancel(l.endErr)
 		return ctx
 	}
 
-	stop := context.AfterFunc(l.lifetime, func() { cancel(context.Cause(l.lifetime)) })
-	context.AfterFunc(ctx, func() { stop() })
+	// A lock that is held for long must not collect the contexts of finished requests.
+	stop := context.AfterFunc(ctx, func() {
+		l.mutex.Lock()
+		defer l.mutex.Unlock()
+		delete(l.contexts, ctx)
+	})
+	if l.contexts == nil {
+		l.contexts = map[context.Context]func(error){}
+	}
+	l.contexts[ctx] = func(cause error) {
+		stop()
+		cancel(cause)
+	}
 	return ctx
 }
 
 // Remaining returns the time until the lock expires unless it is renewed. The result is 0 if the
 // lock is not held, and the maximum duration if it has no deadline.
 func (l *Lock) Remaining() time.Duration {
-	l.handleMutex.Lock()
-	defer l.handleMutex.Unlock()
+	l.mutex.Lock()
+	defer l.mutex.Unlock()
 	if l.handle == nil {
 		return 0
 	}
 
 	remainingMs := C.pawl_remaining_ms(l.handle)
 	if remainingMs == C.PAWL_FOREVER {
-		return math.MaxInt64
+		return forever
 	}
 	return time.Duration(remainingMs) * time.Millisecond
 }
@@ -111,9 +189,22 @@ func (l *Lock) Extend(ctx context.Context, ttl time.Duration) error {
 	})
 }
 
-// Unlock releases the lock and waits up to 5 s for confirmation. A repeated call returns the first
-// result. It fails with [ErrLost] if the lock had been lost. After [ErrUnreachable], the lock
-// expires within its TTL.
+// UnlockAfter is like [Lock.Unlock] for a [FixedLease], but keeps others from acquiring the lock for
+// delay. After [ErrInvalid], the lock is still held.
+func (l *Lock) UnlockAfter(delay time.Duration) error {
+	err := l.request(context.Background(), func(handle *C.pawl_lock, waitMs C.int64_t, e *C.pawl_error) C.int {
+		return C.pawl_release_after(handle, milliseconds(delay), waitMs, e)
+	})
+	if codeOf(err) == ErrInvalid {
+		return err
+	}
+	return l.Unlock()
+}
+
+// Unlock releases the lock and waits up to 5 s for confirmation. It takes no context, because a
+// cancelled holder must release its lock too. A repeated call returns the first result. It fails with
+// [ErrLost] if the lock had been lost. After [ErrUnreachable], the lock expires within its TTL. Both
+// are also logged.
 func (l *Lock) Unlock() error {
 	if l == nil || l.client == nil {
 		return newError(ErrInvalid, "cannot release a lock that was never acquired")
@@ -122,8 +213,16 @@ func (l *Lock) Unlock() error {
 	l.unlockOnce.Do(func() {
 		l.Err() // records a loss whose event has not arrived yet
 		l.end(errUnlocked)
-		l.unlockErr = l.release()
+		l.unlockErr = l.notice(l.release())
 		l.free()
+
+		event := Event{Type: EventReleased, Name: l.Name(), Token: l.Token()}
+		if failure, failed := l.unlockErr.(*Error); failed {
+			event.Type, event.Message = EventWarning, failure.Message
+		}
+		if codeOf(l.unlockErr) != ErrLost {
+			l.client.report(event)
+		}
 	})
 	return l.unlockErr
 }
@@ -159,10 +258,10 @@ func (l *Lock) startRelease() bool {
 func (l *Lock) free() {
 	l.client.unregister(l)
 
-	l.handleMutex.Lock()
+	l.mutex.Lock()
 	handle := l.handle
 	l.handle = nil
-	l.handleMutex.Unlock()
+	l.mutex.Unlock()
 
 	l.client.entry.Lock()
 	defer l.client.entry.Unlock()
@@ -171,8 +270,8 @@ func (l *Lock) free() {
 
 // ref returns a new reference to the handle, or nil after Unlock.
 func (l *Lock) ref() *C.pawl_lock {
-	l.handleMutex.Lock()
-	defer l.handleMutex.Unlock()
+	l.mutex.Lock()
+	defer l.mutex.Unlock()
 
 	if l.handle == nil {
 		return nil
@@ -184,17 +283,17 @@ func (l *Lock) ref() *C.pawl_lock {
 func (l *Lock) request(
 	ctx context.Context, send func(*C.pawl_lock, C.int64_t, *C.pawl_error) C.int,
 ) error {
-	return l.client.threads.run(ctx, func() error {
+	if l.client == nil {
+		return l.Err()
+	}
+
+	return named(l.Name(), l.client.threads.run(ctx, func() error {
 		handle := l.ref()
 		if handle == nil {
 			return l.Err()
 		}
 		defer C.pawl_lock_unref(handle)
 
-		err := call(func(e *C.pawl_error) C.int { return send(handle, timeLeft(ctx, 0), e) })
-		if errors.Is(err, ErrLost) {
-			l.end(err) // the event may not have arrived yet
-		}
-		return err
-	})
+		return l.notice(call(func(e *C.pawl_error) C.int { return send(handle, timeLeft(ctx, 0), e) }))
+	}))
 }

@@ -23,17 +23,29 @@ var errorBuffers = sync.Pool{
 func call(function func(*C.pawl_error) C.int) error {
 	buffer := errorBuffers.Get().(*C.pawl_error)
 	defer errorBuffers.Put(buffer)
-	return resultError(function(buffer), &buffer.message[0])
+	return resultError(function(buffer), &buffer.message[0], &buffer.holder[0], buffer.reason)
 }
 
-func resultError(code C.int, message *C.char) error {
+func resultError(code C.int, message, holder *C.char, reason C.int) error {
 	switch code {
 	case C.PAWL_OK:
 		return nil
 	case C.PAWL_EPENDING:
 		return errPending
 	}
-	return newError(Code(code), C.GoString(message))
+
+	failure := &Error{Code: Code(code), Message: C.GoString(message)}
+	switch {
+	case code == C.PAWL_EBUSY || code == C.PAWL_ETIMEOUT:
+		failure.Holder = C.GoString(holder)
+	case code == C.PAWL_ELOST && reason < 0:
+		return errUnlocked
+	case code == C.PAWL_ELOST && int(reason) < len(reasons):
+		failure.Reason = reasons[reason]
+	case code == C.PAWL_EDEADLOCK:
+		failure.Message += "; if the holder does not wait for this goroutine, use pawl.Detach(ctx)"
+	}
+	return failure
 }
 
 // arguments owns the C strings of one call.
@@ -124,7 +136,19 @@ func noteDeadline(ctx context.Context, err error) error {
 	if !errors.As(err, &failure) || failure.Cause != nil {
 		return err
 	}
-	return &Error{failure.Code, failure.Message, context.DeadlineExceeded}
+	copied := *failure
+	copied.Cause = context.DeadlineExceeded
+	return &copied
+}
+
+// refuseBubble fails inside testing/synctest, the only place where time.Now has no monotonic reading.
+// libpawl's threads and clock are outside of any bubble, so a wait there would hang or crash.
+func refuseBubble() error {
+	if now := time.Now(); now != now.Round(0) {
+		return nil
+	}
+	return newError(ErrUnsupported, "locks do not work inside testing/synctest, because they follow the "+
+		`real clock; test outside of it, with the URL "mem:" and package pawltest`)
 }
 
 // A threadLimit bounds the number of calls that block in C, where each occupies a thread.

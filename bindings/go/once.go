@@ -15,6 +15,9 @@ import (
 // open, so use the period's ID as an idempotency key. If Once fails after job has succeeded, the
 // period may have been recorded.
 //
+// The context applies to both the wait and the job, and the result is that of [Client.Do]. Use [Wait]
+// to limit only the wait. With Wait(0), Once fails with [ErrBusy] while another host runs the job.
+//
 // The length must be a whole number of seconds that divides 24 hours. Periods follow the local
 // clock; see pawl-run(1) and [PeriodOffset]. Once waits for at most one length, and then fails with
 // [ErrTimeout]. It fails with [ErrSkipped] if a later period is done, or if another start of the
@@ -24,7 +27,10 @@ func (c *Client) Once(
 ) (ran bool, err error) {
 	collected := collectOptions(options)
 	if collected.shared || collected.slots > 1 {
-		return false, newError(ErrInvalid, "Once needs an exclusive lock; remove Shared and Slots")
+		collected.err = newError(ErrInvalid, "Once needs an exclusive lock; remove Shared and Slots")
+	}
+	if collected.err != nil {
+		return false, named(name, collected.err)
 	}
 
 	period := C.pawl_period{size: C.sizeof_pawl_period}
@@ -36,21 +42,23 @@ func (c *Client) Once(
 	})
 
 	// A limited wait retries until it ends, which would hide a wrong URL for a whole period.
-	if _, limited := ctx.Deadline(); err == nil && !limited {
+	if _, limited := ctx.Deadline(); err == nil && !limited && collected.wait == forever {
 		err = c.Connect(ctx)
 	}
 	if err != nil {
-		return false, err
+		return false, named(name, err)
 	}
 
-	waitMs := min(timeLeft(ctx, C.PAWL_FOREVER), period.length_ms)
-	collected.periodOffset = 0
-	lock, err := c.acquire(ctx, name, waitMs, collected)
+	collected.wait, collected.periodOffset = min(collected.wait, length), 0
+	lock, err := c.acquire(ctx, name, collected)
 	if err != nil {
 		return false, err
 	}
-	defer lock.Unlock()
-	return lock.runOnce(ctx, &period, job)
+	err = lock.run(ctx, func(ctx context.Context, lock *Lock) (err error) {
+		ran, err = lock.runOnce(ctx, &period, job)
+		return err
+	})
+	return ran, err
 }
 
 func (l *Lock) runOnce(ctx context.Context, period *C.pawl_period, job Job) (ran bool, err error) {
@@ -62,7 +70,7 @@ func (l *Lock) runOnce(ctx context.Context, period *C.pawl_period, job Job) (ran
 		return false, err
 	}
 
-	err = job(l.Context(ctx), l, Period{
+	err = job(ctx, l, Period{
 		ID:    C.GoString(&period.id[0]),
 		Start: time.UnixMilli(int64(period.start_ms)),
 		End:   time.UnixMilli(int64(period.end_ms)),

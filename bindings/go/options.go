@@ -1,11 +1,17 @@
 package pawl
 
-import "time"
+import (
+	"math"
+	"time"
+)
+
+const forever time.Duration = math.MaxInt64
 
 // An Option changes how a lock is acquired.
 type Option func(*lockOptions)
 
 type lockOptions struct {
+	wait    time.Duration
 	shared  bool
 	slots   int
 	also    []string
@@ -18,7 +24,8 @@ type lockOptions struct {
 	periodOffset time.Duration
 }
 
-func collectOptions(options []Option) (collected lockOptions) {
+func collectOptions(options []Option) lockOptions {
+	collected := lockOptions{wait: forever}
 	for _, apply := range options {
 		apply(&collected)
 	}
@@ -30,6 +37,12 @@ func (o *lockOptions) refuseZero(option string, value int64) {
 	if value == 0 {
 		o.err = newError(ErrInvalid, option+" must be more than 0; omit it to use the default")
 	}
+}
+
+// Wait limits the wait for the lock, but not the work under it. The call then fails with
+// [ErrTimeout]. With a limit of 0 or less, it tries once, and fails with [ErrBusy] if the lock is held.
+func Wait(limit time.Duration) Option {
+	return func(o *lockOptions) { o.wait = max(limit, 0) }
 }
 
 // Shared allows other shared holders to hold the lock at the same time.
@@ -52,7 +65,7 @@ func Also(names ...string) Option {
 	return func(o *lockOptions) { o.also = append(o.also, names...) }
 }
 
-// TTL overrides the TTL of the client's [Config]. PostgreSQL refuses that.
+// TTL overrides the TTL of the client's [Config]. PostgreSQL refuses that, except for a [FixedLease].
 func TTL(ttl time.Duration) Option {
 	return func(o *lockOptions) {
 		o.refuseZero("TTL", int64(ttl))
@@ -70,13 +83,12 @@ func MaxHold(limit time.Duration) Option {
 }
 
 // FixedLease disables renewal, so the lock is lost after its TTL unless [Lock.Extend] is called.
-// It needs Redis, Redlock or etcd.
+// The TTL can be from 1 ms to 366 days. The lease outlasts the client, except on files and PostgreSQL.
 func FixedLease() Option {
 	return func(o *lockOptions) { o.fixed = true }
 }
 
-// Label overrides the label of the client's [Config]. PostgreSQL accepts it only with
-// pooler=transaction.
+// Label overrides the label of the client's [Config]. On PostgreSQL, that costs a connection.
 func Label(label string) Option {
 	return func(o *lockOptions) { o.label = label }
 }
@@ -86,23 +98,4 @@ func Label(label string) Option {
 // methods refuse it.
 func PeriodOffset(offset time.Duration) Option {
 	return func(o *lockOptions) { o.periodOffset = offset }
-}
-
-// A WriteOption changes a guarded write.
-type WriteOption func(*writeOptions)
-
-type writeOptions struct {
-	rule Rule
-}
-
-func collectWriteOptions(options []WriteOption) (collected writeOptions) {
-	for _, apply := range options {
-		apply(&collected)
-	}
-	return collected
-}
-
-// WithRule sets the rule of a new resource. An existing resource must have the same rule.
-func WithRule(rule Rule) WriteOption {
-	return func(o *writeOptions) { o.rule = rule }
 }

@@ -2,6 +2,7 @@ package pawl
 
 import (
 	"context"
+	"log/slog"
 	"time"
 )
 
@@ -19,7 +20,33 @@ type Config struct {
 	Guarded bool
 	// MaxPending limits the acquisitions in progress. The default is 131072.
 	MaxPending int
+	// Password replaces the password of the URL, and is called for each login. It can run on the
+	// thread that renews locks, so it must return a cached value and must not call pawl. If it
+	// panics, that is logged, and the login uses the password from the time of Open.
+	Password func() string
+	// Logger receives a record for each [Event]. The default is [slog.Default].
+	Logger *slog.Logger
+	// OnEvent also receives the events, in order and on another goroutine. A panic is logged.
+	OnEvent func(Event)
 }
+
+// A GuardConfig holds the settings of a guard. Zero values select the defaults.
+type GuardConfig struct {
+	// Rule is the rule of each new resource. An existing resource must have the same rule.
+	Rule Rule
+	// Writer is shown in refusals, and has at most 255 bytes. The default describes this process.
+	Writer string
+	// Timeout is how long a call waits for other writers or for the store. The default is 10 s.
+	Timeout time.Duration
+	// Password is as in [Config].
+	Password func() string
+}
+
+// Open creates a client with the default settings. See [Config.Open].
+func Open(url string) (*Client, error) { return Config{}.Open(url) }
+
+// OpenGuard creates a guard with the default settings. See [GuardConfig.Open].
+func OpenGuard(url string) (*Guard, error) { return GuardConfig{}.Open(url) }
 
 // A Grant is a lock name with its fencing token. It can be sent to another process, which then
 // writes on behalf of the holder.
@@ -71,6 +98,14 @@ type Entry struct {
 	Held      bool
 	Shared    bool
 	Position  int // in the queue, starting at 1, or 0 for a holder
+}
+
+// A BreakResult describes the effect of [Client.Break].
+type BreakResult struct {
+	WasHeld bool          // false if the lock was free and nothing changed
+	Holder  string        // such as "backup.sh (pid 4711, root@db1)"
+	Token   int64         // of the old holder, or 0 if unknown
+	FreeIn  time.Duration // until the lock can be acquired again
 }
 
 // A Rule decides which writes a resource accepts. Its first write or seal sets it permanently.

@@ -21,9 +21,11 @@ func unsupported() error {
 }
 
 // A Client needs cgo, on Linux or macOS. In this build, [Open] fails with [ErrUnsupported].
-type Client struct{}
+type Client struct {
+	reporter
+	stopped chan struct{}
+}
 
-func Open(url string) (*Client, error)                 { return nil, unsupported() }
 func (config Config) Open(url string) (*Client, error) { return nil, unsupported() }
 func Metrics() string                                  { return "" }
 func Version() string                                  { return "no libpawl" }
@@ -31,12 +33,12 @@ func Version() string                                  { return "no libpawl" }
 func (c *Client) Connect(ctx context.Context) error { return unsupported() }
 func (c *Client) Close() error                      { return nil }
 
-func (c *Client) Lock(ctx context.Context, name string, options ...Option) (*Lock, error) {
+func (c *Client) acquire(context.Context, string, lockOptions) (*Lock, error) {
 	return nil, unsupported()
 }
 
-func (c *Client) TryLock(ctx context.Context, name string, options ...Option) (*Lock, error) {
-	return nil, unsupported()
+func (c *Client) Break(ctx context.Context, name string, immediate bool) (BreakResult, error) {
+	return BreakResult{}, unsupported()
 }
 
 func (c *Client) Inspect(ctx context.Context, name string) ([]Entry, error) {
@@ -61,6 +63,7 @@ func (l *Lock) Err() error                                          { return uns
 func (l *Lock) Remaining() time.Duration                            { return 0 }
 func (l *Lock) Verify(ctx context.Context) error                    { return unsupported() }
 func (l *Lock) Extend(ctx context.Context, ttl time.Duration) error { return unsupported() }
+func (l *Lock) UnlockAfter(delay time.Duration) error               { return unsupported() }
 func (l *Lock) Unlock() error                                       { return unsupported() }
 
 func (l *Lock) Done() <-chan struct{} { return l.Context(context.Background()).Done() }
@@ -74,24 +77,18 @@ func (l *Lock) Context(parent context.Context) context.Context {
 // A Guard needs cgo, on Linux or macOS. In this build, [OpenGuard] fails with [ErrUnsupported].
 type Guard struct{}
 
-func OpenGuard(url string) (*Guard, error) { return nil, unsupported() }
-func (g *Guard) Close() error              { return nil }
+func (config GuardConfig) Open(url string) (*Guard, error) { return nil, unsupported() }
+func (g *Guard) Close() error                              { return nil }
 
-func (g *Guard) Seal(
-	ctx context.Context, resource string, lock TokenSource, options ...WriteOption,
-) error {
+func (g *Guard) Seal(ctx context.Context, resource string, lock TokenSource) error {
 	return unsupported()
 }
 
-func (g *Guard) Put(
-	ctx context.Context, resource string, lock TokenSource, data []byte, options ...WriteOption,
-) error {
+func (g *Guard) Put(ctx context.Context, resource string, lock TokenSource, data []byte) error {
 	return unsupported()
 }
 
-func (g *Guard) Exec(
-	resource string, lock TokenSource, change func() error, options ...WriteOption,
-) error {
+func (g *Guard) Exec(ctx context.Context, resource string, lock TokenSource, change func() error) error {
 	return unsupported()
 }
 

@@ -68,14 +68,11 @@ func TestReadmeLinesAreThoseOfTheFenceTests(t *testing.T) {
 	}
 }
 
-func TestPaymentIsChargedOnce(t *testing.T) {
-	payment := filepath.Join(t.TempDir(), "payment")
-	run(t, "go", "build", "-o", payment, "../../../examples/payment.go")
-	t.Chdir(t.TempDir())
-
-	output := run(t, "sh", "-c", `"$@" & "$@" & "$@" & wait`, "sh",
-		payment, serviceURL(t, "redis"), "dir:payments", "4711", "995")
-	t.Log(output)
-	equal(t, strings.Count(output, "charged 995"), 1)
-	equal(t, strings.Count(output, "already paid"), 2)
+func TestReadmeTestPasses(t *testing.T) {
+	const header = `package app; import ("context"; "errors"; "testing"; "example.com/pawl"; "example.com/pawl/pawltest");`
+	source := filepath.Join(t.TempDir(), "app_test.go")
+	expect(t, os.WriteFile(source, []byte(header+readmeBlock("go", 2)), 0o600), nil)
+	output := run(t, "go", "test", "-v", "-vet=off", source)
+	equal(t, strings.Contains(output, "--- PASS: TestFailures"), true)
+	equal(t, strings.Contains(output, "WARN pawl: lock lost logger=pawl name=orders"), true)
 }

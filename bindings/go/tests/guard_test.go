@@ -1,8 +1,10 @@
 package tests
 
 import (
+	"context"
 	"os"
 	"testing"
+	"time"
 
 	"example.com/pawl"
 )
@@ -15,7 +17,7 @@ func twoHolders(t *testing.T) (stale, current *pawl.Lock) {
 }
 
 func TestGuardRefusesAStaleToken(t *testing.T) {
-	for _, store := range []string{"dir", "redis", "postgresql", "etcd"} {
+	for _, store := range []string{"mem", "dir", "redis", "postgresql", "etcd"} {
 		t.Run(store, func(t *testing.T) {
 			guard := must(pawl.OpenGuard(serviceURL(t, store)))
 			stale, current := twoHolders(t)
@@ -47,7 +49,7 @@ func TestRelativeURLKeepsItsStoreAfterChdir(t *testing.T) {
 
 	t.Chdir(t.TempDir())
 	onSecondHandle := func() error { return guard.Put(ctx, "record", stale, nil) }
-	expect(t, guard.Exec("other", current, onSecondHandle), pawl.ErrStaleToken)
+	expect(t, guard.Exec(ctx, "other", current, onSecondHandle), pawl.ErrStaleToken)
 }
 
 func TestRelativeURLKeepsItsStoreAfterASymlinkChanges(t *testing.T) {
@@ -66,7 +68,7 @@ func TestRelativeURLKeepsItsStoreAfterASymlinkChanges(t *testing.T) {
 }
 
 func TestExecRunsOnlyAnAcceptedChange(t *testing.T) {
-	guard := must(pawl.OpenGuard(serviceURL(t, "dir")))
+	guard := must(pawl.GuardConfig{Rule: pawl.RuleGT, Writer: "ana", Timeout: time.Hour}.Open(serviceURL(t, "dir")))
 	defer guard.Close()
 	stale, current := twoHolders(t)
 
@@ -75,8 +77,28 @@ func TestExecRunsOnlyAnAcceptedChange(t *testing.T) {
 		changes++
 		return nil
 	}
-	expect(t, guard.Exec("file", current, change, pawl.WithRule(pawl.RuleGT)), nil)
-	expect(t, guard.Exec("file", current, change), pawl.ErrStaleToken)
-	expect(t, guard.Exec("file", stale, change), pawl.ErrStaleToken)
+	expect(t, guard.Exec(ctx, "file", current, change), nil)
+	expect(t, guard.Exec(ctx, "file", current, change), pawl.ErrStaleToken)
+	expect(t, guard.Exec(ctx, "file", stale, change), pawl.ErrStaleToken)
+	equal(t, must(guard.Get(ctx, "file")).Writer, "ana")
+
+	// The cancelled call still enters later, and must then leave without running its change.
+	later := pawl.Grant{Name: current.Name(), Token: current.Token() + 1}
+	wait, cancel := context.WithCancel(ctx)
+	defer cancel()
+	blocked := func() error { return guard.Exec(cancelledByWaiting{wait, cancel}, "busy", later, change) }
+	expect(t, guard.Exec(ctx, "busy", current, blocked), context.Canceled)
+	eventually(t, func() bool { return must(guard.Get(ctx, "busy")).Grant.Token == later.Token })
+	expect(t, guard.Seal(within(t, patience), "busy", later), nil)
 	equal(t, changes, 1)
+}
+
+type cancelledByWaiting struct {
+	context.Context
+	cancel func()
+}
+
+func (c cancelledByWaiting) Done() <-chan struct{} {
+	c.cancel()
+	return c.Context.Done()
 }

@@ -3,10 +3,13 @@ package tests
 import (
 	"context"
 	"errors"
+	"fmt"
+	"log/slog"
 	"os"
 	"os/exec"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -15,7 +18,10 @@ import (
 
 const patience = time.Minute
 
-var ctx = context.Background()
+var (
+	ctx         = context.Background()
+	memServices atomic.Int32
+)
 
 func must[T any](value T, err error) T {
 	if err != nil {
@@ -50,6 +56,28 @@ func eventually(t *testing.T, condition func() bool) {
 	}
 }
 
+func receive[T any](t *testing.T, channel <-chan T) (value T) {
+	t.Helper()
+	select {
+	case value = <-channel:
+	case <-time.After(patience):
+		t.Fatal("nothing was received")
+	}
+	return value
+}
+
+// inBackground returns a channel that receives the function's result.
+func inBackground(function func() error) <-chan error {
+	result := make(chan error, 1)
+	go func() { result <- function() }()
+	return result
+}
+
+func details(err error) (failure *pawl.Error) {
+	errors.As(err, &failure)
+	return failure
+}
+
 func within(t *testing.T, timeout time.Duration) context.Context {
 	limited, cancel := context.WithTimeout(ctx, timeout)
 	t.Cleanup(cancel)
@@ -60,6 +88,8 @@ func serviceURL(t *testing.T, service string) string {
 	switch service {
 	case "file", "dir":
 		return service + ":" + t.TempDir()
+	case "mem":
+		return fmt.Sprint("mem:", memServices.Add(1))
 	}
 
 	url := os.Getenv("PAWL_TEST_" + strings.ToUpper(service))
@@ -70,13 +100,13 @@ func serviceURL(t *testing.T, service string) string {
 }
 
 func open(t *testing.T, url string) *pawl.Client {
-	client := must(pawl.Config{Label: "go test"}.Open(url))
+	client := must(pawl.Config{Label: "go test", Logger: slog.New(slog.DiscardHandler)}.Open(url))
 	t.Cleanup(func() { client.Close() })
 	return client
 }
 
 func onEachBackend(t *testing.T, test func(t *testing.T, url string), except ...string) {
-	for _, backend := range []string{"file", "redis", "redlock", "postgresql", "etcd"} {
+	for _, backend := range []string{"mem", "file", "redis", "redlock", "postgresql", "etcd"} {
 		if !slices.Contains(except, backend) {
 			t.Run(backend, func(t *testing.T) { test(t, serviceURL(t, backend)) })
 		}

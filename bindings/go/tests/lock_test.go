@@ -3,6 +3,7 @@ package tests
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"os"
 	"runtime"
@@ -24,7 +25,11 @@ func TestLockExcludesAndTokensRise(t *testing.T) {
 		equal(t, first.Name(), name)
 		expect(t, first.Err(), nil)
 		expect(t, first.Verify(ctx), nil)
-		expect(t, errorOf(rival.TryLock(ctx, name)), pawl.ErrBusy)
+		busy := errorOf(rival.TryLock(ctx, name))
+		expect(t, busy, pawl.ErrBusy)
+		equal(t, details(busy).Name, name)
+		equal(t, strings.HasPrefix(busy.Error(), `pawl: lock "`+name+`": `), true)
+		equal(t, strings.Contains(details(busy).Holder, fmt.Sprint("pid ", os.Getpid())), true)
 		expect(t, errorOf(rival.Lock(within(t, 50*time.Millisecond), name)), context.DeadlineExceeded)
 
 		expect(t, first.Unlock(), nil)
@@ -78,9 +83,19 @@ func TestOnceRepeatsOnlyAFailedJob(t *testing.T) {
 		holder := must(locks.Lock(ctx, "once"))
 		defer holder.Unlock()
 		expect(t, errorOf(locks.Once(ctx, "once", time.Second, fail)), pawl.ErrTimeout)
+		expect(t, errorOf(locks.Once(ctx, "once", time.Hour, fail, pawl.Wait(1))), pawl.ErrTimeout)
+		expect(t, errorOf(locks.Once(ctx, "once", time.Hour, fail, pawl.Wait(0))), pawl.ErrBusy)
 		offset := pawl.PeriodOffset(time.Hour)
 		expect(t, errorOf(locks.Once(ctx, "once", time.Hour, fail, offset)), pawl.ErrInvalid)
 	}, "redlock")
+}
+
+func TestWaitDoesNotLimitTheJob(t *testing.T) {
+	job := func(ctx context.Context, _ *pawl.Lock, _ pawl.Period) error {
+		<-within(t, 50*time.Millisecond).Done()
+		return ctx.Err()
+	}
+	equal(t, must(open(t, serviceURL(t, "mem")).Once(ctx, "slow", time.Hour, job, pawl.Wait(1))), true)
 }
 
 func TestOnceSkipsAPeriodAfterALaterOne(t *testing.T) {
@@ -97,7 +112,7 @@ func TestOnceSkipsAPeriodAfterALaterOne(t *testing.T) {
 	expect(t, errorOf(locks.Once(ctx, "skipped", day, job)), pawl.ErrSkipped)
 }
 
-func TestInspectAndMetricsShowAHolder(t *testing.T) {
+func TestInspectShowsAHolder(t *testing.T) {
 	locks := open(t, serviceURL(t, "redis"))
 	must(locks.Lock(ctx, "inspected"))
 
@@ -105,7 +120,6 @@ func TestInspectAndMetricsShowAHolder(t *testing.T) {
 	equal(t, entry.Held, true)
 	equal(t, entry.PID, os.Getpid())
 	equal(t, entry.Label, "go test")
-	equal(t, strings.Contains(pawl.Metrics(), `"inspected"`), true)
 }
 
 func expectLoss(t *testing.T, lock *pawl.Lock, work context.Context) {
@@ -129,7 +143,8 @@ func TestRevocationCancelsTheContext(t *testing.T) {
 		lock := must(open(t, url).Lock(ctx, "revoked"))
 		work := lock.Context(within(t, patience))
 
-		run(t, os.Getenv("PAWL_BIN"), "break", "-u", url, "revoked")
+		admin := open(t, url)
+		equal(t, must(admin.Break(within(t, patience), "revoked", true)).WasHeld, true)
 		if errors.Is(lock.Verify(ctx), pawl.ErrLost) {
 			select {
 			case <-lock.Done():
@@ -138,13 +153,60 @@ func TestRevocationCancelsTheContext(t *testing.T) {
 			}
 		}
 		expectLoss(t, lock, work)
+		must(admin.Lock(within(t, patience), "revoked"))
 	}, "file", "redlock")
 }
 
-func TestExtendLengthensAFixedLease(t *testing.T) {
-	lock := must(open(t, serviceURL(t, "redis")).Lock(ctx, "fixed", pawl.FixedLease()))
-	expect(t, lock.Extend(ctx, time.Hour), nil)
-	equal(t, lock.Remaining() > time.Minute, true)
+func TestFixedLeaseIsExtendedAndReleasedLater(t *testing.T) {
+	onEachBackend(t, func(t *testing.T, url string) {
+		locks := open(t, url)
+		lock := must(locks.Lock(ctx, "fixed", pawl.FixedLease()))
+		expect(t, lock.Extend(ctx, 50*time.Second), nil)
+		equal(t, lock.Remaining() > 15*time.Second, true)
+
+		expect(t, lock.UnlockAfter(-1), pawl.ErrInvalid)
+		expect(t, lock.UnlockAfter(50*time.Second), nil)
+		expect(t, lock.Err(), pawl.ErrReleased)
+		expect(t, lock.Unlock(), nil)
+		expect(t, errorOf(open(t, url).TryLock(ctx, "fixed")), pawl.ErrBusy)
+	})
+}
+
+func TestFixedLeaseOutlastsTheClient(t *testing.T) {
+	url := serviceURL(t, "redis")
+	locks := open(t, url)
+	must(locks.Lock(ctx, "outlasting", pawl.FixedLease(), pawl.TTL(48*time.Hour)))
+	locks.Close()
+	expect(t, errorOf(open(t, url).TryLock(ctx, "outlasting")), pawl.ErrBusy)
+}
+
+func TestRotatedPasswordIsUsedForTheNextLogin(t *testing.T) {
+	server := serviceURL(t, "redis")
+	var password atomic.Value
+	rotate := func(next string) {
+		password.Store(next)
+		run(t, "redis-cli", "-u", server, "ACL", "SETUSER", "rotating", "on", "resetpass", ">"+next, "~*", "&*", "+@all")
+		run(t, "redis-cli", "-u", server, "CLIENT", "KILL", "USER", "rotating")
+	}
+	current := func() string { return password.Load().(string) }
+	url := strings.Replace(server, "://", "://rotating:wrong@", 1)
+
+	rotate("first")
+	locks := must(pawl.Config{Password: current}.Open(url))
+	defer locks.Close()
+	guard := must(pawl.GuardConfig{Password: current}.Open(url))
+	defer guard.Close()
+
+	seal := func(ctx context.Context, lock *pawl.Lock) error { return guard.Seal(ctx, "rotated", lock) }
+	expect(t, locks.Do(within(t, patience), "rotated", seal), nil)
+	rotate("second")
+	expect(t, locks.Do(within(t, patience), "rotated", seal), nil)
+
+	var log journal
+	broken := must(pawl.Config{Password: func() string { panic("no vault") }, Logger: log.logger()}.Open(url))
+	defer broken.Close()
+	expect(t, broken.Connect(within(t, patience)), pawl.ErrDenied)
+	equal(t, log.count("ERROR .*no vault") > 0, true)
 }
 
 func TestCancellationEndsOnlyTheWait(t *testing.T) {

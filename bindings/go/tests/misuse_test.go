@@ -14,6 +14,7 @@ import (
 	"testing"
 
 	"example.com/pawl"
+	"example.com/pawl/pawltest"
 )
 
 func TestInvalidArgumentsAreRefused(t *testing.T) {
@@ -34,6 +35,14 @@ func TestInvalidArgumentsAreRefused(t *testing.T) {
 	expect(t, errorOf(pawl.Config{ForCorrectness: true}.Open("redis://host")), pawl.ErrUnsafe)
 	expect(t, errorOf(new(pawl.Client).Lock(ctx, "a")), pawl.ErrClosed)
 	expect(t, (*pawl.Lock)(nil).Unlock(), pawl.ErrInvalid)
+	expect(t, new(pawl.Lock).Verify(ctx), pawl.ErrReleased)
+	equal(t, fmt.Sprint(new(pawl.Lock)), `lock "" with token 0`)
+	expect(t, errorOf(locks.TryLock(ctx, "valid", pawl.Wait(1))), pawl.ErrInvalid)
+	expect(t, errorOf(locks.Leader(ctx, "")), pawl.ErrInvalid)
+	expect(t, locks.WatchLeader(ctx, "", 0, nil), pawl.ErrInvalid)
+	expect(t, locks.Lead(ctx, "", nil), pawl.ErrInvalid)
+	expect(t, locks.Lead(ctx, "valid", nil, pawl.Shared()), pawl.ErrInvalid)
+	expect(t, pawltest.Lose(locks, "valid"), pawl.ErrUnsupported)
 }
 
 func TestSecondUnlockDoesNotAffectTheNextHolder(t *testing.T) {

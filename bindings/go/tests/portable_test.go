@@ -47,5 +47,5 @@ func TestWithoutCgoTheFenceWorksAndOpenExplains(t *testing.T) {
 	output := run(t, "go", "run", "./nocgo", newDatabase(t, "postgresql").source)
 
 	equal(t, strings.Contains(output, "CGO_ENABLED=1"), true)
-	equal(t, strings.Contains(output, "token 2: <nil>\ntoken 1: pawl: stale token"), true)
+	equal(t, strings.Contains(output, "token 2: <nil>\ntoken 1: pawl: lock \"a\": stale token"), true)
 }
