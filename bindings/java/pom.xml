@@ -22,7 +22,13 @@
     <dependency>
       <groupId>net.javacrumbs.shedlock</groupId>
       <artifactId>shedlock-core</artifactId>
-      <version>6.3.0</version>
+      <version>6.6.1</version>
+      <optional>true</optional>
+    </dependency>
+    <dependency>
+      <groupId>io.micrometer</groupId>
+      <artifactId>micrometer-core</artifactId>
+      <version>1.16.7</version>
       <optional>true</optional>
     </dependency>
   </dependencies>
@@ -75,6 +81,18 @@
           <groupId>org.springframework</groupId>
           <artifactId>spring-orm</artifactId>
           <version>7.0.9</version>
+          <scope>test</scope>
+        </dependency>
+        <dependency>
+          <groupId>org.springframework.integration</groupId>
+          <artifactId>spring-integration-core</artifactId>
+          <version>7.0.6</version>
+          <scope>test</scope>
+        </dependency>
+        <dependency>
+          <groupId>net.javacrumbs.shedlock</groupId>
+          <artifactId>shedlock-test-support</artifactId>
+          <version>6.6.1</version>
           <scope>test</scope>
         </dependency>
         <dependency>
@@ -167,6 +185,8 @@
               <classesDirectory>${project.build.directory}/${project.build.finalName}.jar</classesDirectory>
               <reportsDirectory>${env.PAWL_TEST_OUT}</reportsDirectory>
               <argLine>-Xcheck:jni -XX:TieredStopAtLevel=1</argLine>
+              <!-- ShedLock's random names would use up the 100 classes of the metrics. -->
+              <runOrder>alphabetical</runOrder>
               <forkedProcessTimeoutInSeconds>600</forkedProcessTimeoutInSeconds>
             </configuration>
           </execution>

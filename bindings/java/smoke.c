@@ -75,9 +75,9 @@ int main(int argc, char **argv) {
     };
 
     for (int i = 2; i < argc; i++) {
-        jlong client = CALL(open, (jbyteArray)argv[i], 0, 0, 0, NULL, 0, 0), lock;
+        jlong client = CALL(open, (jbyteArray)argv[i], 0, 0, 0, NULL, 0, 0, 0), lock;
         CALL(connect, client);
-        if (!CALL(acquire, client, (jobjectArray)names, WAIT_MS, 0, 0, 0, 0, 0, NULL, 1, WAIT_MS,
+        if (!CALL(acquire, client, (jobjectArray)names, WAIT_MS, 0, 0, 0, 0, 0, NULL, 0, 1, WAIT_MS,
                   (jlongArray)&lock) ||
             CALL(token, lock, 0) <= 0 || !CALL(release, lock, WAIT_MS))
             errx(1, "cannot lock at %s", argv[i]);

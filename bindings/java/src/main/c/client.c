@@ -8,8 +8,17 @@
 static_assert(pawl_Native_GRANTED == PAWL_EVENT_GRANTED, "event type");
 static_assert(pawl_Native_FAILED == PAWL_EVENT_FAILED, "event type");
 static_assert(pawl_Native_LOST == PAWL_EVENT_LOST, "event type");
+static_assert(pawl_Native_DEGRADED == PAWL_EVENT_DEGRADED, "event type");
+static_assert(pawl_Native_RECOVERED == PAWL_EVENT_RECOVERED, "event type");
 static_assert(pawl_Native_RELEASED == PAWL_EVENT_RELEASED, "event type");
+static_assert(pawl_Native_RENEWAL_LATE == PAWL_EVENT_RENEWAL_LATE, "event type");
+static_assert(pawl_Native_WARNING == PAWL_EVENT_WARNING, "event type");
 static_assert(pawl_Native_CLOSED == PAWL_EVENT_CLOSED, "event type");
+static_assert(pawl_Native_FAULT_LOSS == PAWL_FAULT_LOSS, "fault");
+static_assert(pawl_Native_FAULT_OUTAGE == PAWL_FAULT_OUTAGE, "fault");
+static_assert(pawl_Native_FAULT_RECOVERY == PAWL_FAULT_RECOVERY, "fault");
+
+#define REPEAT_DELAY_MS 100
 
 JNIEXPORT jint JNICALL JNI_OnLoad(JavaVM *vm, void *reserved) {
     /* The JVM unloads a library with its class loader, but libpawl's threads can outlive that. */
@@ -20,7 +29,7 @@ JNIEXPORT jint JNICALL JNI_OnLoad(JavaVM *vm, void *reserved) {
 }
 
 jlong NATIVE(open, jbyteArray url, jlong ttl_ms, jlong margin_ms, jint max_pending,
-             jbyteArray label, jboolean for_correctness, jboolean guarded) {
+             jbyteArray label, jboolean for_correctness, jboolean guarded, jlong password) {
     name_buffer buffer;
     pawl_options options = PAWL_OPTIONS_INIT;
     if (ttl_ms) options.ttl_ms = ttl_ms;
@@ -28,7 +37,9 @@ jlong NATIVE(open, jbyteArray url, jlong ttl_ms, jlong margin_ms, jint max_pendi
     options.max_pending = max_pending;
     options.label = read_name(env, label, buffer);
     options.for_correctness = for_correctness;
-    options.flags = guarded ? PAWL_GUARDED : 0;
+    options.flags = PAWL_PROBLEM_EVENTS | (guarded ? PAWL_GUARDED : 0);
+    options.password = password ? password_ask : NULL;
+    options.password_data = to_pointer(password);
 
     jbyte *text = (*env)->GetByteArrayElements(env, url, NULL);
     if (!text) return 0;
@@ -37,11 +48,11 @@ jlong NATIVE(open, jbyteArray url, jlong ttl_ms, jlong margin_ms, jint max_pendi
     pawl_error error = PAWL_ERROR_INIT;
     int code = pawl_open((const char *)text, &options, &client, &error);
     (*env)->ReleaseByteArrayElements(env, url, text, JNI_ABORT);
-    if (!check(env, code, error.message)) return 0;
+    if (!check(env, code, NULL, &error)) return 0;
 
     if (pawl_event_fd(client) < 0 || !exit_register(client)) {
         pawl_client_unref(client);
-        check(env, PAWL_EINTERNAL, "cannot create a client: out of memory or file descriptors");
+        throw_internal(env, "cannot create a client: out of memory or file descriptors");
         return 0;
     }
     return to_handle(client);
@@ -49,7 +60,7 @@ jlong NATIVE(open, jbyteArray url, jlong ttl_ms, jlong margin_ms, jint max_pendi
 
 void NATIVE(connect, jlong client) {
     pawl_error error = PAWL_ERROR_INIT;
-    check(env, pawl_connect(to_pointer(client), DEFAULT_WAIT, &error), error.message);
+    check(env, pawl_connect(to_pointer(client), DEFAULT_WAIT, &error), NULL, &error);
 }
 
 void NATIVE(shutdown, jlong client) {
@@ -60,22 +71,34 @@ void NATIVE(freeClient, jlong client) {
     exit_drop_client(to_pointer(client));
 }
 
-jobject NATIVE(nextEvent, jlong client) {
-    pawl_event event = PAWL_EVENT_INIT;
-    while (!pawl_next_event(to_pointer(client), &event)) {
-        struct pollfd events = {.fd = pawl_event_fd(to_pointer(client)), .events = POLLIN};
-        poll(&events, 1, -1);
+jobject NATIVE(nextEvent, jlong client, jboolean repeat) {
+    /* Each client has its own event thread. The event is kept in case Java cannot deliver it. */
+    static _Thread_local pawl_event event;
+    if (repeat && event.type) {
+        poll(NULL, 0, REPEAT_DELAY_MS);
+    } else {
+        struct pollfd events = {.events = POLLIN};
+        event = (pawl_event)PAWL_EVENT_INIT;
+        while (!pawl_next_event(to_pointer(client), &event)) {
+            events.fd = pawl_event_fd(to_pointer(client));
+            poll(&events, 1, -1);
+        }
     }
 
-    jstring message = event.code ? new_string(env, event.message) : NULL;
-    return new_object(env, "pawl/Native$Event", "(IJI" STRING ")V", event.type,
-                      to_handle(event.user), event.code, message);
-}
-
-jboolean NATIVE(usesLease, jlong client) {
-    pawl_backend_info info = PAWL_BACKEND_INFO_INIT;
-    pawl_guarantees(to_pointer(client), &info);
-    return info.uses_lease != 0;
+    /* A loss gets the same message here as from any call on the lock. */
+    pawl_error loss = PAWL_ERROR_INIT;
+    bool is_loss = event.type == PAWL_EVENT_LOST && pawl_explain(event.lock, &loss) == PAWL_ELOST;
+    bool is_routine = event.code == PAWL_OK &&
+                      (event.type == PAWL_EVENT_GRANTED || event.type == PAWL_EVENT_RELEASED);
+    jstring name = NULL, message = NULL, holder = NULL;
+    if (!is_routine) {
+        name = new_string(env, event.lock ? pawl_name(event.lock) : NULL);
+        message = new_string(env, is_loss ? loss.message : event.message);
+        holder = new_string(env, event.holder);
+    }
+    return new_object(env, "pawl/Native$Event", "(IJJI" STRING STRING STRING "I)V", event.type,
+                      to_handle(event.user), event.token, event.code, name, message, holder,
+                      event.reason);
 }
 
 jstring NATIVE(service, jlong client) {
@@ -114,11 +137,31 @@ void NATIVE(inspect, jlong client, jbyteArray name, jobject list) {
     if (!add) return;
 
     name_buffer buffer;
+    const char *lock = read_name(env, name, buffer);
     struct listing listing = {env, list, add};
     pawl_error error = PAWL_ERROR_INIT;
-    int code = pawl_inspect(to_pointer(client), read_name(env, name, buffer), DEFAULT_WAIT,
-                            add_entry, &listing, &error);
-    check(env, code, error.message);
+    int code = pawl_inspect(to_pointer(client), lock, DEFAULT_WAIT, add_entry, &listing, &error);
+    check(env, code, lock, &error);
+}
+
+jobject NATIVE(breakLock, jlong client, jbyteArray name, jboolean immediate) {
+    name_buffer buffer;
+    const char *lock = read_name(env, name, buffer);
+    pawl_break_result result = PAWL_BREAK_RESULT_INIT;
+    pawl_error error = PAWL_ERROR_INIT;
+    int code = pawl_break(to_pointer(client), lock, immediate ? PAWL_BREAK_IMMEDIATE : 0,
+                          DEFAULT_WAIT, &result, &error);
+    if (!check(env, code, lock, &error) || !result.was_held) return NULL;
+
+    return new_object(env, "pawl/Client$Broken", "(" STRING "JJ)V", new_string(env, result.holder),
+                      result.token, result.free_in_ms);
+}
+
+void NATIVE(simulate, jlong client, jint fault, jbyteArray name) {
+    name_buffer buffer;
+    const char *lock = read_name(env, name, buffer);
+    pawl_error error = PAWL_ERROR_INIT;
+    check(env, pawl_simulate(to_pointer(client), fault, lock, &error), lock, &error);
 }
 
 jint NATIVE(metrics, jbyteArray buffer) {

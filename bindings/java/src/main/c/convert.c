@@ -14,7 +14,7 @@ const char *read_name(JNIEnv *env, jbyteArray bytes, name_buffer buffer) {
 jbyteArray new_bytes(JNIEnv *env, const void *data, size_t length) {
     if ((*env)->ExceptionCheck(env)) return NULL;
     if (length > INT32_MAX) {
-        check(env, PAWL_EINTERNAL, "the data is too large for a Java array");
+        throw_internal(env, "the data is too large for a Java array");
         return NULL;
     }
 
@@ -50,14 +50,24 @@ jstring new_string(JNIEnv *env, const char *text) {
     return string;
 }
 
-static void throw_error(JNIEnv *env, int code, const char *message) {
+static void throw_error(JNIEnv *env, int code, const char *name, const char *message,
+                        const char *holder, int reason) {
     jstring text = new_string(env, message);
-    jclass type = text ? (*env)->FindClass(env, "pawl/Native") : NULL;
-    jmethodID fail = type ? (*env)->GetStaticMethodID(env, type, "fail", "(I" STRING ")V") : NULL;
-    if (fail) (*env)->CallStaticVoidMethod(env, type, fail, code, text);
+    jstring lock = new_string(env, name), who = new_string(env, holder);
+    if ((*env)->ExceptionCheck(env)) return;
+
+    const char *signature = "(I" STRING STRING STRING "I)V";
+    jclass type = (*env)->FindClass(env, "pawl/Native");
+    jmethodID fail = type ? (*env)->GetStaticMethodID(env, type, "fail", signature) : NULL;
+    if (fail) (*env)->CallStaticVoidMethod(env, type, fail, code, lock, text, who, reason);
 }
 
-bool check(JNIEnv *env, int code, const char *message) {
-    if (code != PAWL_OK && code != PAWL_EPENDING) throw_error(env, code, message);
+void throw_internal(JNIEnv *env, const char *message) {
+    throw_error(env, PAWL_EINTERNAL, NULL, message, NULL, -1);
+}
+
+bool check(JNIEnv *env, int code, const char *name, const pawl_error *error) {
+    if (code != PAWL_OK && code != PAWL_EPENDING)
+        throw_error(env, code, name, error->message, error->holder, error->reason);
     return code == PAWL_OK;
 }

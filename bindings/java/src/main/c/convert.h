@@ -29,7 +29,12 @@ jbyteArray new_bytes(JNIEnv *env, const void *data, size_t length);
 jstring new_string(JNIEnv *env, const char *text); /* NULL becomes "" */
 jobject new_object(JNIEnv *env, const char *class_name, const char *signature, ...);
 
-/* Returns true for PAWL_OK. Otherwise throws a PawlException, except for PAWL_EPENDING. */
-bool check(JNIEnv *env, int code, const char *message);
+/* Returns true for PAWL_OK. Otherwise throws an exception about the lock `name`, which may be NULL.
+ * PAWL_EPENDING throws nothing. */
+bool check(JNIEnv *env, int code, const char *name, const pawl_error *error);
+void throw_internal(JNIEnv *env, const char *message);
+
+/* Its data is the address of a pawl.Password's buffer. */
+pawl_password_fn password_ask;
 
 #endif

@@ -44,7 +44,7 @@ jobjectArray NATIVE(generate, jint kind, jbyteArray dialect_or_script, jbyteArra
     pawl_error error = PAWL_ERROR_INIT;
     int code = functions[kind]((const char *)text, &grant, &strings, &error);
     (*env)->ReleaseByteArrayElements(env, dialect_or_script, text, JNI_ABORT);
-    return check(env, code, error.message) ? to_array(env, strings) : NULL;
+    return check(env, code, grant.lock, &error) ? to_array(env, strings) : NULL;
 }
 
 jobjectArray NATIVE(installSql, jbyteArray dialect) {
@@ -52,15 +52,17 @@ jobjectArray NATIVE(installSql, jbyteArray dialect) {
     char **strings;
     pawl_error error = PAWL_ERROR_INIT;
     int code = pawl_install_sql(read_name(env, dialect, buffer), &strings, &error);
-    return check(env, code, error.message) ? to_array(env, strings) : NULL;
+    return check(env, code, NULL, &error) ? to_array(env, strings) : NULL;
 }
 
-void NATIVE(classify, jbyteArray messages) {
+void NATIVE(classify, jbyteArray messages, jbyteArray lock) {
     jbyte *text = (*env)->GetByteArrayElements(env, messages, NULL);
     if (!text) return;
 
     pawl_error error = PAWL_ERROR_INIT;
     int code = pawl_fence_classify((const char *)text, &error);
     (*env)->ReleaseByteArrayElements(env, messages, text, JNI_ABORT);
-    check(env, code, error.message);
+
+    name_buffer buffer;
+    check(env, code, read_name(env, lock, buffer), &error);
 }

@@ -1,26 +1,17 @@
 /* The native methods for guards. */
 #include "convert.h"
+#include <assert.h>
 #include <pawl_guard.h>
 
-struct write_names {
-    name_buffer resource;
-    name_buffer lock;
-    name_buffer service;
-};
+static_assert(pawl_Native_RULE_GE == PAWL_RULE_GE && pawl_Native_RULE_GT == PAWL_RULE_GT, "rule");
 
-static pawl_guard_write describe_write(JNIEnv *env, jbyteArray resource, jbyteArray lock,
-                                       jlong token, jbyteArray service, struct write_names *names) {
-    pawl_guard_write write = PAWL_GUARD_WRITE_INIT;
-    write.resource = read_name(env, resource, names->resource);
-    write.lock = read_name(env, lock, names->lock);
-    write.token = token;
-    write.service = read_name(env, service, names->service);
-    return write;
-}
-
-jlong NATIVE(openGuard, jbyteArray url, jlong wait_ms) {
+jlong NATIVE(openGuard, jbyteArray url, jlong wait_ms, jbyteArray writer, jlong password) {
+    name_buffer buffer;
     pawl_guard_options options = PAWL_GUARD_OPTIONS_INIT;
     options.wait_ms = wait_ms;
+    options.writer = read_name(env, writer, buffer);
+    options.password = password ? password_ask : NULL;
+    options.password_data = to_pointer(password);
 
     jbyte *text = (*env)->GetByteArrayElements(env, url, NULL);
     if (!text) return 0;
@@ -29,7 +20,7 @@ jlong NATIVE(openGuard, jbyteArray url, jlong wait_ms) {
     pawl_error error = PAWL_ERROR_INIT;
     int code = pawl_guard_open((const char *)text, &options, &guard, &error);
     (*env)->ReleaseByteArrayElements(env, url, text, JNI_ABORT);
-    check(env, code, error.message);
+    check(env, code, NULL, &error);
     return to_handle(guard);
 }
 
@@ -37,35 +28,31 @@ void NATIVE(freeGuard, jlong guard) {
     pawl_guard_close(to_pointer(guard));
 }
 
-void NATIVE(put, jlong guard, jbyteArray resource, jbyteArray lock, jlong token, jbyteArray service,
-            jbyteArray data) {
-    struct write_names names;
-    pawl_guard_write write = describe_write(env, resource, lock, token, service, &names);
-
-    size_t length = (size_t)(*env)->GetArrayLength(env, data);
-    jbyte *bytes = (*env)->GetByteArrayElements(env, data, NULL);
-    if (!bytes) return;
+void NATIVE(write, jlong guard, jint kind, jbyteArray resource, jbyteArray lock, jlong token,
+            jbyteArray service, jint rule, jbyteArray data) {
+    name_buffer buffers[3];
+    pawl_guard_write write = PAWL_GUARD_WRITE_INIT;
+    write.resource = read_name(env, resource, buffers[0]);
+    write.lock = read_name(env, lock, buffers[1]);
+    write.service = read_name(env, service, buffers[2]);
+    write.token = token;
+    write.rule = rule;
 
     pawl_error error = PAWL_ERROR_INIT;
-    int code = pawl_guard_put(to_pointer(guard), &write, bytes, length, &error);
-    (*env)->ReleaseByteArrayElements(env, data, bytes, JNI_ABORT);
-    check(env, code, error.message);
-}
+    int code;
+    if (kind == pawl_Native_SEAL) {
+        code = pawl_guard_seal(to_pointer(guard), &write, &error);
+    } else if (kind == pawl_Native_ENTER) {
+        code = pawl_guard_enter(to_pointer(guard), &write, &error);
+    } else {
+        size_t length = (size_t)(*env)->GetArrayLength(env, data);
+        jbyte *bytes = (*env)->GetByteArrayElements(env, data, NULL);
+        if (!bytes) return;
 
-void NATIVE(seal, jlong guard, jbyteArray resource, jbyteArray lock, jlong token,
-            jbyteArray service) {
-    struct write_names names;
-    pawl_guard_write write = describe_write(env, resource, lock, token, service, &names);
-    pawl_error error = PAWL_ERROR_INIT;
-    check(env, pawl_guard_seal(to_pointer(guard), &write, &error), error.message);
-}
-
-void NATIVE(enter, jlong guard, jbyteArray resource, jbyteArray lock, jlong token,
-            jbyteArray service) {
-    struct write_names names;
-    pawl_guard_write write = describe_write(env, resource, lock, token, service, &names);
-    pawl_error error = PAWL_ERROR_INIT;
-    check(env, pawl_guard_enter(to_pointer(guard), &write, &error), error.message);
+        code = pawl_guard_put(to_pointer(guard), &write, bytes, length, &error);
+        (*env)->ReleaseByteArrayElements(env, data, bytes, JNI_ABORT);
+    }
+    check(env, code, write.lock, &error);
 }
 
 void NATIVE(leave, jlong guard) {
@@ -77,7 +64,7 @@ jbyteArray NATIVE(get, jlong guard, jbyteArray resource) {
     pawl_guard_record *record;
     pawl_error error = PAWL_ERROR_INIT;
     int code = pawl_guard_get(to_pointer(guard), read_name(env, resource, buffer), &record, &error);
-    if (code == PAWL_GNORECORD || !check(env, code, error.message)) return NULL;
+    if (code == PAWL_GNORECORD || !check(env, code, NULL, &error)) return NULL;
 
     jbyteArray data = record->written ? new_bytes(env, record->data, record->length) : NULL;
     pawl_guard_free(record);

@@ -4,9 +4,13 @@
 
 static_assert(pawl_Native_MAX_NAMES == PAWL_MAX_NAMES, "the size of a set");
 
+static bool check_lock(JNIEnv *env, jlong lock, int code, const pawl_error *error) {
+    return code == PAWL_OK || check(env, code, pawl_name(to_pointer(lock)), error);
+}
+
 jboolean NATIVE(acquire, jlong client, jobjectArray encoded_names, jlong wait_ms, jlong ttl_ms,
                 jlong max_hold_ms, jboolean shared, jint slots, jboolean fixed, jbyteArray label,
-                jlong id, jlong budget_ms, jlongArray ret_lock) {
+                jlong enclosing, jlong id, jlong budget_ms, jlongArray ret_lock) {
     name_buffer buffers[PAWL_MAX_NAMES];
     const char *names[PAWL_MAX_NAMES];
     jsize count = (*env)->GetArrayLength(env, encoded_names);
@@ -25,6 +29,7 @@ jboolean NATIVE(acquire, jlong client, jobjectArray encoded_names, jlong wait_ms
     options.label = read_name(env, label, label_buffer);
     options.also = count > 1 ? names + 1 : NULL;
     options.n_also = (size_t)count - 1;
+    options.enclosing = to_pointer(enclosing);
 
     pawl_lock *lock = NULL;
     pawl_error error = PAWL_ERROR_INIT;
@@ -38,14 +43,14 @@ jboolean NATIVE(acquire, jlong client, jobjectArray encoded_names, jlong wait_ms
 
     jlong handle = to_handle(lock);
     (*env)->SetLongArrayRegion(env, ret_lock, 0, 1, &handle);
-    return check(env, code, error.message) && budget_ms > 0;
+    return check(env, code, names[0], &error) && budget_ms > 0;
 }
 
 jboolean NATIVE(release, jlong lock, jlong budget_ms) {
     if (budget_ms == 0 && pawl_release_async(to_pointer(lock), NULL) == PAWL_OK) return false;
 
     pawl_error error = PAWL_ERROR_INIT;
-    return check(env, pawl_release_begin(to_pointer(lock), budget_ms, &error), error.message);
+    return check_lock(env, lock, pawl_release_begin(to_pointer(lock), budget_ms, &error), &error);
 }
 
 void NATIVE(freeLock, jlong lock) {
@@ -68,23 +73,29 @@ jboolean NATIVE(isHeld, jlong lock) {
     return pawl_check(to_pointer(lock)) == PAWL_OK;
 }
 
+void NATIVE(explain, jlong lock) {
+    pawl_error error = PAWL_ERROR_INIT;
+    check_lock(env, lock, pawl_explain(to_pointer(lock), &error), &error);
+}
+
 jlong NATIVE(remaining, jlong lock) {
     return pawl_remaining_ms(to_pointer(lock));
 }
 
 void NATIVE(verify, jlong lock) {
     pawl_error error = PAWL_ERROR_INIT;
-    check(env, pawl_verify(to_pointer(lock), DEFAULT_WAIT, &error), error.message);
+    check_lock(env, lock, pawl_verify(to_pointer(lock), DEFAULT_WAIT, &error), &error);
 }
 
 void NATIVE(extend, jlong lock, jlong ttl_ms) {
     pawl_error error = PAWL_ERROR_INIT;
-    check(env, pawl_extend(to_pointer(lock), ttl_ms, DEFAULT_WAIT, &error), error.message);
+    check_lock(env, lock, pawl_extend(to_pointer(lock), ttl_ms, DEFAULT_WAIT, &error), &error);
 }
 
 void NATIVE(releaseAfter, jlong lock, jlong delay_ms) {
     pawl_error error = PAWL_ERROR_INIT;
-    check(env, pawl_release_after(to_pointer(lock), delay_ms, DEFAULT_WAIT, &error), error.message);
+    check_lock(env, lock, pawl_release_after(to_pointer(lock), delay_ms, DEFAULT_WAIT, &error),
+               &error);
 }
 
 /* Java keeps a pawl_period as opaque bytes. */
@@ -94,11 +105,12 @@ static pawl_period read_period(JNIEnv *env, jbyteArray bytes) {
     return period;
 }
 
-jbyteArray NATIVE(period, jlong client, jlong period_ms, jlong offset_ms) {
+jbyteArray NATIVE(period, jlong client, jbyteArray name, jlong period_ms, jlong offset_ms) {
+    name_buffer buffer;
     pawl_period period = PAWL_PERIOD_INIT;
     pawl_error error = PAWL_ERROR_INIT;
-    check(env, pawl_once_period(to_pointer(client), period_ms, offset_ms, &period, &error),
-          error.message);
+    int code = pawl_once_period(to_pointer(client), period_ms, offset_ms, &period, &error);
+    check(env, code, read_name(env, name, buffer), &error);
     return new_bytes(env, &period, sizeof period);
 }
 
@@ -111,13 +123,14 @@ jboolean NATIVE(isPeriodDone, jlong lock, jbyteArray bytes) {
     pawl_period period = read_period(env, bytes);
     pawl_error error = PAWL_ERROR_INIT;
     int done = 0;
-    check(env, pawl_once_check(to_pointer(lock), &period, DEFAULT_WAIT, &done, &error),
-          error.message);
+    check_lock(env, lock, pawl_once_check(to_pointer(lock), &period, DEFAULT_WAIT, &done, &error),
+               &error);
     return done != 0;
 }
 
 void NATIVE(commitPeriod, jlong lock, jbyteArray bytes) {
     pawl_period period = read_period(env, bytes);
     pawl_error error = PAWL_ERROR_INIT;
-    check(env, pawl_once_commit(to_pointer(lock), &period, DEFAULT_WAIT, &error), error.message);
+    check_lock(env, lock, pawl_once_commit(to_pointer(lock), &period, DEFAULT_WAIT, &error),
+               &error);
 }

@@ -1,10 +1,16 @@
 package pawl;
 
+import java.lang.ref.Cleaner;
+import java.util.Deque;
 import java.util.List;
-import java.util.Map;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
+import java.util.concurrent.CompletionStage;
+import java.util.concurrent.ConcurrentLinkedDeque;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicLong;
+import java.util.function.LongConsumer;
+import pawl.LockEvent.Type;
 
 /**
  * One pawl_lock, from the request to the release. The event thread completes the futures, so
@@ -13,48 +19,71 @@ import java.util.concurrent.atomic.AtomicLong;
 final class Acquisition {
     private static final AtomicLong LAST_ID = new AtomicLong();
 
+    /** The locks that each thread must release itself, with the innermost last. */
+    private static final ThreadLocal<Deque<Acquisition>> SCOPES = new ThreadLocal<>();
+
     final CompletableFuture<Void> granted = new CompletableFuture<>();
-    final CompletableFuture<String> lost = new CompletableFuture<>();
+    final CompletableFuture<LockLostException> lost = new CompletableFuture<>();
     final List<String> names;
-    final String service;
+    final Client client;
     volatile Handle handle;
 
     private final CompletableFuture<Void> released = new CompletableFuture<>();
     private final AtomicBoolean releasing = new AtomicBoolean();
     private final long id = LAST_ID.incrementAndGet();
-    private final Map<Long, Acquisition> registry;
+    private volatile Deque<Acquisition> scopes;
+    private volatile String grantedName;
+    private volatile long token;
+    private volatile Cleaner.Cleanable leakCheck;
 
-    Acquisition(List<String> names, String service, Map<Long, Acquisition> registry) {
+    Acquisition(List<String> names, Client client) {
         this.names = List.copyOf(names);
-        this.service = service;
-        this.registry = registry;
+        this.client = client;
     }
 
-    void start(long client, LockOptions options, long budgetMs) {
+    /** If the caller is going to wait for the result, its scopes enclose this acquisition. */
+    void start(long pointer, LockOptions options, long budgetMs, boolean awaited) {
         if (names.isEmpty() || names.size() > Native.MAX_NAMES) {
             throw new IllegalArgumentException("a set needs 1 to " + Native.MAX_NAMES + " names");
         }
         byte[][] encoded = names.stream().map(Native::encodeName).toArray(byte[][]::new);
-        long[] lock = new long[1];
-
-        // An event can arrive before the call returns.
-        registry.put(id, this);
-        try {
-            boolean done = Native.acquire(client, encoded, options.timeoutMs, options.ttlMs,
+        LongConsumer request = enclosing -> {
+            long[] lock = new long[1];
+            boolean done = Native.acquire(pointer, encoded, options.timeoutMs, options.ttlMs,
                     options.maxHoldMs, options.shared, options.slots, options.fixed, options.label,
-                    id, budgetMs, lock);
+                    enclosing, id, budgetMs, lock);
             handle = new Handle(lock[0], Native::freeLock, this::notHeld);
             if (done) granted.complete(null);
+        };
+
+        Deque<Acquisition> open = awaited && !options.hasEnclosing ? SCOPES.get() : null;
+        Acquisition outer = open == null ? options.enclosing : open.peekLast();
+
+        // An event can arrive before the call returns.
+        client.acquisitions.put(id, this);
+        try {
+            if (outer == null) {
+                request.accept(0);
+            } else {
+                outer.handle.runNullable(request);
+            }
         } finally {
-            if (handle == null) registry.remove(id);
+            if (handle == null) client.acquisitions.remove(id);
         }
+    }
+
+    /** Makes this the innermost scope of the current thread, until its release starts. */
+    void enterScope() {
+        if (SCOPES.get() == null) SCOPES.set(new ConcurrentLinkedDeque<>());
+        scopes = SCOPES.get();
+        scopes.addLast(this);
     }
 
     Held await() throws InterruptedException {
         try {
             Threads.await(granted);
-            return new Held(this);
-        } catch (InterruptedException | RuntimeException error) {
+            return hold();
+        } catch (Throwable error) {
             release(0);
             throw error;
         }
@@ -63,8 +92,8 @@ final class Acquisition {
     Held awaitUninterruptibly() {
         try {
             Threads.awaitUninterruptibly(granted);
-            return new Held(this);
-        } catch (RuntimeException error) {
+            return hold();
+        } catch (Throwable error) {
             release(0);
             throw error;
         }
@@ -78,9 +107,37 @@ final class Acquisition {
 
         granted.whenCompleteAsync((ignored, failure) -> {
             try {
-                result.complete(awaitUninterruptibly());
-            } catch (RuntimeException error) {
+                result.complete(watchForLeak(awaitUninterruptibly()));
+            } catch (Throwable error) {
                 result.completeExceptionally(error);
+            }
+        }, Threads.CALLBACKS);
+        return result;
+    }
+
+    /** Implements {@link Client#withLockAsync}. */
+    <T> CompletableFuture<T> run(Client.Body<? extends CompletionStage<T>, ?> body) {
+        // Either the body starts, or a cancellation withdraws the request.
+        var decided = new AtomicBoolean();
+        var result = new CompletableFuture<T>();
+        result.whenComplete((value, error) -> {
+            if (!decided.getAndSet(true)) release(0);
+        });
+
+        granted.whenCompleteAsync((ignored, failure) -> {
+            if (decided.getAndSet(true)) return;
+            try {
+                Held lock = awaitUninterruptibly();
+                enterScope();
+                CompletionStage<T> stage;
+                try {
+                    stage = body.call(lock);
+                } finally {
+                    leaveScope();
+                }
+                stage.whenComplete((value, error) -> settle(result, value, error));
+            } catch (Throwable error) {
+                settle(result, null, error);
             }
         }, Threads.CALLBACKS);
         return result;
@@ -90,6 +147,8 @@ final class Acquisition {
     CompletableFuture<Void> release(long budgetMs) {
         if (releasing.getAndSet(true)) return released;
 
+        leaveScope();
+        if (leakCheck != null) leakCheck.clean();
         try {
             if (handle.call(lock -> Native.release(lock, budgetMs))) finish(null);
         } catch (RuntimeException error) {
@@ -98,30 +157,89 @@ final class Acquisition {
         return released;
     }
 
+    /** An event can be delivered again after an OutOfMemoryError. */
     void onEvent(Native.Event event) {
-        var error = event.code() == 0 ? null : Native.exception(event.code(), event.message());
         switch (event.type()) {
             case Native.GRANTED -> granted.complete(null);
-            case Native.FAILED -> granted.completeExceptionally(error);
-            case Native.LOST -> lost.complete(event.message());
-            case Native.RELEASED -> finish(error);
+            case Native.FAILED -> granted.completeExceptionally(event.error());
+            case Native.LOST -> lose((LockLostException) event.error(), event.token());
+            case Native.RELEASED -> finish(event.error());
             default -> {}
         }
     }
 
+    /** Returns a new exception each time, because callers add stack traces and suppressions. */
     LockLostException notHeld() {
-        return new LockLostException(lost.getNow("the lock " + names.get(0) + " is not held"));
+        LockLostException loss = lost.getNow(null);
+        String name = grantedName == null ? names.get(0) : grantedName;
+        var error = new LockLostException(
+                loss == null ? Native.about(name, "the lock is not held") : loss.getMessage());
+        error.name = name;
+        error.reason = loss == null ? null : loss.reason;
+        return error;
+    }
+
+    private Held hold() {
+        var lock = new Held(this);
+        grantedName = lock.name();
+        token = lock.token();
+        client.reporter.report(Type.GRANTED, grantedName, token, "granted");
+        return lock;
+    }
+
+    /** Warns if the application drops the lock. Releasing it could end work that still needs it. */
+    Held watchForLeak(Held lock) {
+        leakCheck = Threads.CLEANER.register(lock, () -> {
+            if (releasing.get() || lost.isDone()) return;
+            client.reporter.report(Type.WARNING, grantedName, token,
+                    "it was never closed, and stays held; use withLock or withLockAsync");
+        });
+        return lock;
+    }
+
+    private void leaveScope() {
+        if (scopes != null) scopes.removeLastOccurrence(this);
+    }
+
+    private <T> void settle(CompletableFuture<T> result, T value, Throwable failure) {
+        Throwable own = failure instanceof CompletionException && failure.getCause() != null
+                ? failure.getCause()
+                : failure;
+        release(0).whenCompleteAsync((ignored, error) -> {
+            if (own != null && error != null && own != error) own.addSuppressed(error);
+            if (own == null && error == null) {
+                result.complete(value);
+            } else {
+                result.completeExceptionally(own == null ? error : own);
+            }
+        }, Threads.CALLBACKS);
+    }
+
+    /** The event thread and a releasing thread can both get here. The loss is logged first. */
+    private void lose(LockLostException loss, long lostToken) {
+        client.losses.lock();
+        try {
+            if (lost.isDone() || loss.reason == null) return;
+            client.reporter.report(new LockEvent(
+                    Type.LOST, loss.name, lostToken, loss.reason(), loss.getMessage()));
+            lost.complete(loss);
+        } finally {
+            client.losses.unlock();
+        }
     }
 
     private void finish(RuntimeException error) {
-        registry.remove(id);
-        handle.close();
+        if (error instanceof LockLostException loss) lose(loss, token);
+        if (error == null && grantedName != null) {
+            client.reporter.report(Type.RELEASED, grantedName, token, "released");
+        }
 
-        if (error instanceof LockLostException) lost.complete(error.getMessage());
+        handle.close();
         if (error == null) {
             released.complete(null);
         } else {
             released.completeExceptionally(error);
         }
+        client.acquisitions.remove(id);
     }
 }

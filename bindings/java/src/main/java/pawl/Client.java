@@ -7,31 +7,56 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
+import java.util.concurrent.CancellationException;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionStage;
 import java.util.concurrent.ConcurrentHashMap;
-import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.locks.ReentrantLock;
+import java.util.function.Consumer;
+import pawl.LockEvent.Type;
 
 /**
  * A connection to one lock service. One client is enough for any number of threads and locks.
  *
  * <pre>{@code
- * try (Held lock = client.acquire("report", Duration.ofSeconds(5))) {
- *     publish(lock.token());
- * }
+ * client.runWithLock("report", lock -> publish(lock.token()));
  * }</pre>
  *
  * <p>A native thread renews the locks, also during garbage collection. Only {@link #reentrantLock}
  * is re-entrant. A client that is still open at exit releases its locks after the shutdown hooks.
+ *
+ * <p>A <i>scope</i> is a lock that belongs to one thread: that of {@link #withLock}, {@link
+ * #runOnce}, {@link #lead} or a {@link FencedLock}. A call that would wait for a scope of its own
+ * thread throws {@link DeadlockException}. The result of {@link #acquire} is not a scope, because
+ * any thread may close it.
  */
 public final class Client implements AutoCloseable {
-    static final LockOptions WAIT = new LockOptions();
+    private static final LockOptions WAIT = new LockOptions();
 
-    private final Handle handle;
-    private final String service;
-    private final Map<Long, Acquisition> acquisitions = new ConcurrentHashMap<>();
+    final Handle handle;
+    final String service;
+    final Reporter reporter;
+    final Map<Long, Acquisition> acquisitions = new ConcurrentHashMap<>();
+    final ReentrantLock losses = new ReentrantLock();
+
+    private final Password password;
     private final Map<FencedLock.Owner, FencedLock.Hold> holds = new ConcurrentHashMap<>();
-    private final AtomicBoolean closing = new AtomicBoolean();
+    private final CountDownLatch closing = new CountDownLatch(1);
     private final CompletableFuture<Void> closed = new CompletableFuture<>();
+
+    /** Work under a lock that has a result. */
+    @FunctionalInterface
+    public interface Body<T, E extends Exception> {
+        T call(Held lock) throws E;
+    }
+
+    /** Work under a lock that has no result. */
+    @FunctionalInterface
+    public interface Action<E extends Exception> {
+        void run(Held lock) throws E;
+    }
 
     /** The work of {@link #runOnce}. */
     @FunctionalInterface
@@ -39,6 +64,23 @@ public final class Client implements AutoCloseable {
         /** Receives the start of the period in RFC 3339 format, for use as an idempotency key. */
         void run(Held lock, String periodId) throws E;
     }
+
+    /** Like {@link Job} for {@link #callOnce}. */
+    @FunctionalInterface
+    public interface ValueJob<T, E extends Exception> {
+        T call(Held lock, String periodId) throws E;
+    }
+
+    /** The result of {@link #callOnce}. The value is null if the job did not run. */
+    public record Outcome<T>(boolean ran, T value) {}
+
+    /**
+     * The result of {@link #breakLock}.
+     *
+     * @param token the old holder's token, or 0 if it is unknown
+     * @param freeInMillis the time until the lock can be acquired again
+     */
+    public record Broken(String holder, long token, long freeInMillis) {}
 
     /** Creates a client with the default options. */
     public Client(String url) {
@@ -48,16 +90,93 @@ public final class Client implements AutoCloseable {
     /** Creates a client for a URL such as "redis://host" (see pawl-url(7)). Connects on demand. */
     public Client(String url, ClientOptions options) {
         Native.load();
-        long pointer = Native.open(Native.encode(url), options.ttlMs, options.marginMs,
-                options.maxPending, options.label, options.forCorrectness, options.guarded);
-        handle = new Handle(pointer, this::free, () -> new ClosedException("the client is closed"));
+        reporter = new Reporter(options.listener);
+        password = new Password(options.password);
+        long pointer = password.open(source -> Native.open(Native.encode(url), options.ttlMs,
+                options.marginMs, options.maxPending, options.label, options.forCorrectness,
+                options.guarded, source));
+        handle = new Handle(pointer, this::free, Client::closedError);
         service = Native.service(pointer);
-        Threads.daemon("pawl-events", this::dispatchEvents).start();
+        Threads.daemon("pawl-events", () -> dispatchEvents(pointer)).start();
     }
 
     /** Connects within 5 seconds, to detect a configuration problem early. */
     public void connect() {
-        handle.run(Native::connect);
+        handle.runBlocking(Native::connect);
+    }
+
+    /** Like {@link #withLock(String, LockOptions, Body)} with the default options. */
+    public <T, E extends Exception> T withLock(String name, Body<T, E> body)
+            throws E, InterruptedException {
+        return withLock(name, WAIT, body);
+    }
+
+    /**
+     * Acquires the lock as {@link #acquire(String, LockOptions)} does, calls the body in this
+     * thread, and releases the lock. If the body throws, an error of the release is added to its
+     * exception as suppressed. A loss does not interrupt the body; see {@link Held#lost}.
+     *
+     * @throws LockLostException if the body returned, but the lock had been lost
+     * @throws UnreachableException also if the body returned, but the release got no reply
+     */
+    public <T, E extends Exception> T withLock(String name, LockOptions options, Body<T, E> body)
+            throws E, InterruptedException {
+        return withLocks(List.of(name), options, body);
+    }
+
+    /** Like {@link #withLock(String, LockOptions, Body)} for a {@linkplain #acquireAll set}. */
+    public <T, E extends Exception> T withLocks(
+            List<String> names, LockOptions options, Body<T, E> body)
+            throws E, InterruptedException {
+        try (Held lock = await(names, options)) {
+            lock.acquisition.enterScope();
+            return body.call(lock);
+        }
+    }
+
+    /** Like {@link #withLock(String, Body)} without a result. */
+    public <E extends Exception> void runWithLock(String name, Action<E> action)
+            throws E, InterruptedException {
+        runWithLock(name, WAIT, action);
+    }
+
+    /** Like {@link #withLock(String, LockOptions, Body)} without a result. */
+    public <E extends Exception> void runWithLock(
+            String name, LockOptions options, Action<E> action) throws E, InterruptedException {
+        withLock(name, options, lock -> {
+            action.run(lock);
+            return null;
+        });
+    }
+
+    /** Like {@link #withLockAsync(String, LockOptions, Body)} with the default options. */
+    public <T> CompletableFuture<T> withLockAsync(
+            String name, Body<? extends CompletionStage<T>, ?> body) {
+        return withLockAsync(name, WAIT, body);
+    }
+
+    /**
+     * Like {@link #withLock(String, LockOptions, Body)}, but does not block. The body runs in a
+     * background thread and returns a stage. The lock is released when that stage completes, and
+     * the result completes after the release.
+     *
+     * <p>Calling {@code cancel} or {@code orTimeout} on the result withdraws a waiting request.
+     * Once the body has started, the lock stays held until its stage completes, because cancelling
+     * a future does not stop its work.
+     */
+    public <T> CompletableFuture<T> withLockAsync(
+            String name, LockOptions options, Body<? extends CompletionStage<T>, ?> body) {
+        return withLocksAsync(List.of(name), options, body);
+    }
+
+    /** Like {@link #withLockAsync(String, LockOptions, Body)} for a set of names. */
+    public <T> CompletableFuture<T> withLocksAsync(
+            List<String> names, LockOptions options, Body<? extends CompletionStage<T>, ?> body) {
+        try {
+            return start(names, options, 0, true).run(body);
+        } catch (RuntimeException error) {
+            return CompletableFuture.failedFuture(error);
+        }
     }
 
     /** Waits until the lock is free and acquires it. */
@@ -71,7 +190,7 @@ public final class Client implements AutoCloseable {
     }
 
     /**
-     * Acquires the lock.
+     * Acquires the lock. The caller must close it.
      *
      * @throws LockBusyException if the lock is held and the timeout is zero
      * @throws LockTimeoutException if the lock stays held until the timeout
@@ -88,8 +207,8 @@ public final class Client implements AutoCloseable {
 
     /** Acquires all of the names or none, and fails like {@link #acquire(String, LockOptions)}. */
     public Held acquireAll(List<String> names, LockOptions options) throws InterruptedException {
-        if (Thread.interrupted()) throw new InterruptedException();
-        return start(names, options, Threads.budgetMs()).await();
+        Held lock = await(names, options);
+        return lock.acquisition.watchForLeak(lock);
     }
 
     /** Acquires the lock if it is free. Ignores interrupts. */
@@ -97,13 +216,29 @@ public final class Client implements AutoCloseable {
         return tryAcquire(name, WAIT);
     }
 
-    /** Like {@link #tryAcquire(String)}. Waits only if the options have a timeout. */
+    /** Acquires the lock if it becomes free within the timeout. */
+    public Optional<Held> tryAcquire(String name, Duration timeout) throws InterruptedException {
+        try {
+            return Optional.of(acquire(name, timeout));
+        } catch (LockBusyException busy) {
+            return Optional.empty();
+        }
+    }
+
+    /**
+     * Like {@link #tryAcquire(String)}. Waits only if the options have a timeout. An interrupt ends
+     * that wait with a {@link CancellationException}, and leaves the thread interrupted.
+     */
     public Optional<Held> tryAcquire(String name, LockOptions options) {
         if (options.timeoutMs == Native.FOREVER) options = options.withTimeout(Duration.ZERO);
         try {
+            if (options.timeoutMs > 0) return Optional.of(acquire(name, options));
             return Optional.of(acquireUninterruptibly(name, options));
         } catch (LockBusyException busy) {
             return Optional.empty();
+        } catch (InterruptedException interrupt) {
+            Thread.currentThread().interrupt();
+            throw new CancellationException(Native.about(name, "the wait was interrupted"));
         }
     }
 
@@ -115,8 +250,9 @@ public final class Client implements AutoCloseable {
     /**
      * Acquires the lock without blocking a thread. Callbacks of the future may block.
      *
-     * <p>Calling {@code cancel} or {@code orTimeout} on this future cancels the request. Do not
-     * call them on a derived future: Java would skip the callback that closes the lock.
+     * <p>Calling {@code cancel} or {@code orTimeout} on this future cancels the request. If a
+     * derived future or a coroutine is cancelled instead, nobody closes the lock. Prefer {@link
+     * #withLockAsync}, which always releases it.
      */
     public CompletableFuture<Held> acquireAsync(String name, LockOptions options) {
         return acquireAllAsync(List.of(name), options);
@@ -125,7 +261,7 @@ public final class Client implements AutoCloseable {
     /** Like {@link #acquireAsync(String, LockOptions)} for a set of names. */
     public CompletableFuture<Held> acquireAllAsync(List<String> names, LockOptions options) {
         try {
-            return start(names, options, 0).toFuture();
+            return start(names, options, 0, false).toFuture();
         } catch (RuntimeException error) {
             return CompletableFuture.failedFuture(error);
         }
@@ -133,7 +269,17 @@ public final class Client implements AutoCloseable {
 
     /** Returns a re-entrant lock. All results for one name on this client are the same lock. */
     public FencedLock reentrantLock(String name) {
-        return new FencedLock(this, name, holds);
+        return reentrantLock(name, WAIT);
+    }
+
+    /** Like {@link #reentrantLock(String)}. A timeout, shared mode and slots are refused. */
+    public FencedLock reentrantLock(String name, LockOptions options) {
+        Native.encodeName(name);
+        options.requireExclusive("reentrantLock");
+        if (options.timeoutMs != Native.FOREVER) {
+            throw new IllegalArgumentException("pass the timeout to tryLock, not to reentrantLock");
+        }
+        return new FencedLock(this, name, options, holds);
     }
 
     /** Like {@link #runOnce(String, Duration, Duration, LockOptions, Job)} with the defaults. */
@@ -145,8 +291,10 @@ public final class Client implements AutoCloseable {
     /**
      * Runs a job under an exclusive lock, unless it has already succeeded in the current period.
      * If the job throws or crashes, the next call runs it again. If this call throws after the job
-     * has succeeded, the period may have been recorded. Redlock and mem: are not supported.
-     * The wait for the lock ends after one period, with {@link LockTimeoutException}.
+     * has succeeded, the period may have been recorded. Redlock is not supported.
+     *
+     * <p>The timeout of the options limits only the wait for the lock, which is at most one period.
+     * To skip a job that is running elsewhere, pass zero and catch {@link LockBusyException}.
      *
      * @param period whole seconds that divide 24 hours; periods follow the operating system's local
      *     clock, as pawl-run(1) describes
@@ -159,26 +307,102 @@ public final class Client implements AutoCloseable {
     public <E extends Exception> boolean runOnce(
             String name, Duration period, Duration offset, LockOptions options, Job<E> job)
             throws E, InterruptedException {
-        if (options.shared || options.slots > 1) {
-            throw new IllegalArgumentException("runOnce cannot use shared mode or slots");
-        }
+        return callOnce(name, period, offset, options, (lock, id) -> {
+            job.run(lock, id);
+            return null;
+        }).ran();
+    }
 
+    /** Like {@link #runOnce(String, Duration, Job)} for a job that has a result. */
+    public <T, E extends Exception> Outcome<T> callOnce(
+            String name, Duration period, ValueJob<T, E> job) throws E, InterruptedException {
+        return callOnce(name, period, Duration.ZERO, WAIT, job);
+    }
+
+    /** Like {@link #runOnce(String, Duration, Duration, LockOptions, Job)} with a result. */
+    public <T, E extends Exception> Outcome<T> callOnce(
+            String name, Duration period, Duration offset, LockOptions options, ValueJob<T, E> job)
+            throws E, InterruptedException {
+        options.requireExclusive("a periodic job");
         long periodMs = Native.millis(period);
-        long offsetMs = offset.toMillis();
-        byte[] current = handle.call(client -> Native.period(client, periodMs, offsetMs));
+        byte[] current = handle.call(client ->
+                Native.period(client, Native.encodeName(name), periodMs, offset.toMillis()));
 
         // A limited wait retries until it ends, which would hide a wrong URL for a whole period.
         if (options.timeoutMs == Native.FOREVER) connect();
 
         LockOptions limited = options.timeoutMs > periodMs ? options.withTimeout(period) : options;
-        try (Held held = acquire(name, limited)) {
-            Handle lock = held.acquisition.handle;
-            if (lock.call(pointer -> Native.isPeriodDone(pointer, current))) return false;
+        return withLock(name, limited, held -> {
+            if (held.handle.callBlocking(lock -> Native.isPeriodDone(lock, current))) {
+                return new Outcome<>(false, null);
+            }
+            T value = job.call(held, Native.periodId(current));
+            held.handle.runBlocking(lock -> Native.commitPeriod(lock, current));
+            return new Outcome<>(true, value);
+        });
+    }
 
-            job.run(held, Native.periodId(current));
-            lock.run(pointer -> Native.commitPeriod(pointer, current));
-            return true;
-        }
+    /** Like {@link #lead(String, LockOptions, Action)} with the default options. */
+    public <E extends Exception> void lead(String name, Action<E> action)
+            throws E, InterruptedException {
+        lead(name, WAIT, action);
+    }
+
+    /**
+     * Campaigns for an exclusive lock, and runs the action in a new thread while it is held.
+     * Followers see the {@linkplain LockOptions#withLabel label}.
+     *
+     * <p>After a loss, this interrupts the action, waits for it to end, and campaigns again. It
+     * pauses for 100 ms to 5 s after a loss, an outage or a timeout. If the action returns or
+     * throws while it still leads, so does this call. Any other error of pawl also ends the call.
+     *
+     * @throws InterruptedException if this thread is interrupted; the action is interrupted too,
+     *     and the lock is released after it has ended
+     * @throws ClosedException if the client is closed
+     */
+    public <E extends Exception> void lead(String name, LockOptions options, Action<E> action)
+            throws E, InterruptedException {
+        options.requireExclusive("lead");
+        Election.lead(this, name, options, action);
+    }
+
+    /** Returns the holder of the lock, if there is one. */
+    public Optional<Entry> leader(String name) {
+        return inspect(name).stream().filter(Entry::held).findFirst();
+    }
+
+    /** Like {@link #watchLeader(String, Duration, Consumer)} with an interval of 1 second. */
+    public void watchLeader(String name, Consumer<Optional<Entry>> listener)
+            throws InterruptedException {
+        watchLeader(name, Duration.ofSeconds(1), listener);
+    }
+
+    /**
+     * Polls {@link #leader} in this thread, and passes the first result and each change to the
+     * listener. It continues through outages, until the thread is interrupted.
+     *
+     * @throws ClosedException if the client is closed
+     */
+    public void watchLeader(String name, Duration interval, Consumer<Optional<Entry>> listener)
+            throws InterruptedException {
+        Election.watch(this, name, Native.positiveMillis(interval), listener);
+    }
+
+    /** Like {@link #breakLock(String, boolean)}, but gives the old holder time to stop. */
+    public Optional<Broken> breakLock(String name) {
+        return breakLock(name, false);
+    }
+
+    /**
+     * Revokes the lock, and describes its holder if it had one. File and Redlock locks cannot be
+     * broken. See pawl-break(1).
+     *
+     * @param immediate whether Redis and mem: free the lock now instead of after its lease, as
+     *     PostgreSQL and etcd always do; only a fence can then stop the old holder's writes
+     */
+    public Optional<Broken> breakLock(String name, boolean immediate) {
+        return Optional.ofNullable(handle.callBlocking(
+                client -> Native.breakLock(client, Native.encodeName(name), immediate)));
     }
 
     /** Lists the holders and waiters of all locks. */
@@ -194,11 +418,6 @@ public final class Client implements AutoCloseable {
         return list(Native.encodeName(name));
     }
 
-    /** Returns whether a dead holder's lock stays held until its TTL ends, as on Redis and etcd. */
-    public boolean usesLease() {
-        return handle.call(Native::usesLease);
-    }
-
     /** Returns the metrics of all clients in Prometheus text format. */
     public static String metrics() {
         Native.load();
@@ -209,37 +428,68 @@ public final class Client implements AutoCloseable {
     }
 
     /**
-     * Reports all locks lost, releases them and disconnects, within 5 seconds. Pending and later
-     * requests fail with {@link ClosedException}. Idempotent.
+     * Reports all locks lost, releases them and disconnects, within 5 seconds. A fixed lease is
+     * left to expire if the service has leases. Pending and later requests fail with {@link
+     * ClosedException}. The call also waits for the listener to receive its events. Idempotent.
      */
     @Override
     public void close() {
-        if (!closing.getAndSet(true)) handle.run(Native::shutdown);
+        closing.countDown();
+        handle.runNullable(client -> {
+            if (client != 0) Native.shutdown(client);
+        });
         closed.join();
+        reporter.flush();
     }
 
     Held acquireUninterruptibly(String name, LockOptions options) {
-        return start(List.of(name), options, Threads.budgetMs()).awaitUninterruptibly();
+        Held lock = start(List.of(name), options, Threads.budgetMs(), true).awaitUninterruptibly();
+        return lock.acquisition.watchForLeak(lock);
     }
 
-    private Acquisition start(List<String> names, LockOptions options, long budgetMs) {
-        var acquisition = new Acquisition(names, service, acquisitions);
-        handle.run(client -> acquisition.start(client, options, budgetMs));
+    /** Sleeps, but throws as soon as the client is closed. */
+    void pause(long ms) throws InterruptedException {
+        if (closing.await(ms, TimeUnit.MILLISECONDS)) throw closedError();
+    }
+
+    void simulate(int fault, byte[] name) {
+        handle.runBlocking(client -> Native.simulate(client, fault, name));
+    }
+
+    private static ClosedException closedError() {
+        return new ClosedException("the client is closed");
+    }
+
+    private Held await(List<String> names, LockOptions options) throws InterruptedException {
+        if (Thread.interrupted()) throw new InterruptedException();
+        return start(names, options, Threads.budgetMs(), true).await();
+    }
+
+    private Acquisition start(
+            List<String> names, LockOptions options, long budgetMs, boolean awaited) {
+        var acquisition = new Acquisition(names, this);
+        handle.run(client -> acquisition.start(client, options, budgetMs, awaited));
         return acquisition;
     }
 
     private List<Entry> list(byte[] name) {
         var entries = new ArrayList<Entry>();
-        handle.run(client -> Native.inspect(client, name, entries));
+        handle.runBlocking(client -> Native.inspect(client, name, entries));
         return entries;
     }
 
-    private void dispatchEvents() {
+    /** Only this thread closes the handle, so it can use the pointer directly. */
+    private void dispatchEvents(long client) {
         try {
-            Native.Event event;
-            while ((event = handle.call(Native::nextEvent)).type() != Native.CLOSED) {
-                Acquisition acquisition = acquisitions.get(event.id());
-                if (acquisition != null) acquisition.onEvent(event);
+            for (boolean repeat = false;;) {
+                try {
+                    Native.Event event = Native.nextEvent(client, repeat);
+                    if (event.type() == Native.CLOSED) break;
+                    dispatch(event);
+                    repeat = false;
+                } catch (VirtualMachineError passing) {
+                    repeat = true;
+                }
             }
             handle.close();
         } finally {
@@ -247,8 +497,26 @@ public final class Client implements AutoCloseable {
         }
     }
 
+    private void dispatch(Native.Event event) {
+        switch (event.type()) {
+            case Native.DEGRADED -> report(Type.DEGRADED, event, event.message());
+            case Native.RECOVERED -> report(Type.RECOVERED, event, "the service replies again");
+            case Native.RENEWAL_LATE -> report(Type.RENEWAL_LATE, event, event.message());
+            case Native.WARNING -> report(Type.WARNING, event, event.message());
+            default -> {
+                Acquisition acquisition = acquisitions.get(event.id());
+                if (acquisition != null) acquisition.onEvent(event);
+            }
+        }
+    }
+
+    private void report(Type type, Native.Event event, String text) {
+        reporter.report(type, event.name(), event.token(), text);
+    }
+
     private void free(long client) {
         for (Acquisition acquisition : acquisitions.values()) acquisition.release(0);
         Native.freeClient(client);
+        password.close();
     }
 }

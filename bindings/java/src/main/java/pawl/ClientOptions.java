@@ -1,6 +1,9 @@
 package pawl;
 
 import java.time.Duration;
+import java.util.Objects;
+import java.util.function.Consumer;
+import java.util.function.Supplier;
 
 /** Settings of a client. Immutable: each method returns a changed copy. */
 public final class ClientOptions {
@@ -10,6 +13,8 @@ public final class ClientOptions {
     byte[] label;
     boolean forCorrectness;
     boolean guarded;
+    Supplier<String> password;
+    Consumer<LockEvent> listener;
 
     /** Creates the default options. */
     public ClientOptions() {}
@@ -21,6 +26,8 @@ public final class ClientOptions {
         label = other.label;
         forCorrectness = other.forCorrectness;
         guarded = other.guarded;
+        password = other.password;
+        listener = other.listener;
     }
 
     /** Sets how long a lock outlives a dead holder, from 100 ms to 24 h. The default is 15 s. */
@@ -50,6 +57,27 @@ public final class ClientOptions {
     public ClientOptions withLabel(String text) {
         var copy = new ClientOptions(this);
         copy.label = Native.encodeName(text);
+        return copy;
+    }
+
+    /**
+     * Supplies a password that can change, in place of the URL's. The supplier is called when the
+     * client is created, and for each login. It should return a cached value, because it can delay
+     * renewals. If a later call throws or takes over 3 seconds, the previous password is used.
+     */
+    public ClientOptions withPassword(Supplier<String> supplier) {
+        var copy = new ClientOptions(this);
+        copy.password = Objects.requireNonNull(supplier);
+        return copy;
+    }
+
+    /**
+     * Passes each event to a listener as well as to the logger "pawl". The calls run one at a time
+     * in a background thread, and may block. An exception is logged.
+     */
+    public ClientOptions withListener(Consumer<LockEvent> listener) {
+        var copy = new ClientOptions(this);
+        copy.listener = Objects.requireNonNull(listener);
         return copy;
     }
 

@@ -11,10 +11,8 @@ import java.util.concurrent.locks.Lock;
  * A re-entrant distributed lock that a thread owns. Nested acquisitions share one token.
  *
  * <p>After a loss, a nested acquisition and the last {@link #unlock} throw {@link
- * LockLostException}. The thread can acquire the lock again after that last call.
- *
- * <p>A timed {@code tryLock} throws {@link UnreachableException} if no reply arrives in time, so
- * allow enough time to connect.
+ * LockLostException}. The thread can acquire the lock again after that last call. In a {@code
+ * finally} block, that exception replaces the body's own. {@link Client#withLock} keeps both.
  */
 public final class FencedLock implements Lock {
     record Owner(String name, Thread thread) {}
@@ -23,30 +21,32 @@ public final class FencedLock implements Lock {
 
     private final Client client;
     private final String name;
+    private final LockOptions options;
     private final Map<Owner, Hold> holds;
 
-    FencedLock(Client client, String name, Map<Owner, Hold> holds) {
+    FencedLock(Client client, String name, LockOptions options, Map<Owner, Hold> holds) {
         this.client = client;
         this.name = name;
+        this.options = options;
         this.holds = holds;
     }
 
     @Override
     public void lock() {
-        if (!reenter()) enter(client.acquireUninterruptibly(name, Client.WAIT));
+        if (!reenter()) enter(client.acquireUninterruptibly(name, options));
     }
 
     @Override
     public void lockInterruptibly() throws InterruptedException {
         if (Thread.interrupted()) throw new InterruptedException();
-        if (!reenter()) enter(client.acquire(name));
+        if (!reenter()) enter(client.acquire(name, options));
     }
 
     @Override
     public boolean tryLock() {
         if (reenter()) return true;
 
-        Optional<Held> lock = client.tryAcquire(name);
+        Optional<Held> lock = client.tryAcquire(name, options);
         lock.ifPresent(this::enter);
         return lock.isPresent();
     }
@@ -57,7 +57,8 @@ public final class FencedLock implements Lock {
         if (reenter()) return true;
 
         try {
-            enter(client.acquire(name, Duration.ofNanos(Math.max(0, unit.toNanos(time)))));
+            Duration timeout = Duration.ofNanos(Math.max(0, unit.toNanos(time)));
+            enter(client.acquire(name, options.withTimeout(timeout)));
             return true;
         } catch (LockBusyException busy) {
             return false;
@@ -77,7 +78,7 @@ public final class FencedLock implements Lock {
     }
 
     /** Returns this thread's grant and token, or throws {@link IllegalMonitorStateException}. */
-    public Held held() {
+    public LockView held() {
         return currentHold().lock;
     }
 
@@ -93,6 +94,22 @@ public final class FencedLock implements Lock {
         throw new UnsupportedOperationException("pawl locks do not support conditions");
     }
 
+    /** Locks are equal if they have the same client and name. */
+    @Override
+    public boolean equals(Object other) {
+        return other instanceof FencedLock lock && lock.client == client && lock.name.equals(name);
+    }
+
+    @Override
+    public int hashCode() {
+        return name.hashCode();
+    }
+
+    @Override
+    public String toString() {
+        return "FencedLock[name=" + name + "]";
+    }
+
     private Owner owner() {
         return new Owner(name, Thread.currentThread());
     }
@@ -106,6 +123,7 @@ public final class FencedLock implements Lock {
     }
 
     private void enter(Held lock) {
+        lock.acquisition.enterScope();
         holds.put(owner(), new Hold(lock, 1));
     }
 

@@ -21,11 +21,11 @@ import java.util.StringJoiner;
  * the lock was released before the commit.
  *
  * <pre>{@code
- * try (Held lock = locks.acquire("account:7")) {
+ * locks.runWithLock("account:7", lock -> {
  *     Fences.fence(lock, db);
  *     ...
  *     db.commit();
- * }
+ * });
  * }</pre>
  *
  * <p>A dialect is "postgresql", "mysql", "mariadb" or "sqlite". The methods that take a connection
@@ -65,7 +65,7 @@ public final class Fences {
     public static <E extends Exception> void fence(Grant lock, String dialect, Runner<E> runner)
             throws E {
         raise(Native.FENCE_SQL, lock, dialect, runner);
-        if (dialect.equals("sqlite")) requireSqliteTransaction(runner);
+        if (dialect.equals("sqlite")) requireSqliteTransaction(lock, runner);
     }
 
     /**
@@ -136,7 +136,7 @@ public final class Fences {
         try {
             return evaluator.eval(script, allKeys, allArguments);
         } catch (RuntimeException error) {
-            throwIfRefused(error);
+            throwIfRefused(error, lock);
             throw error;
         }
     }
@@ -146,6 +146,10 @@ public final class Fences {
      * errors of your own statements and commits, which a protected table can refuse.
      */
     public static void throwIfRefused(Throwable error) {
+        throwIfRefused(error, null);
+    }
+
+    private static void throwIfRefused(Throwable error, Grant lock) {
         List<Throwable> causes = causes(error);
         for (Throwable cause : causes) {
             if (cause instanceof GuardException refusal) throw refusal;
@@ -155,7 +159,7 @@ public final class Fences {
         byte[] text = (messages(causes).replace('\0', ' ') + '\0').getBytes(UTF_8);
         Native.load();
         try {
-            Native.classify(text);
+            Native.classify(text, lock == null ? null : Native.encodeName(lock.name()));
         } catch (RuntimeException refusal) {
             refusal.initCause(error);
             throw refusal;
@@ -172,13 +176,14 @@ public final class Fences {
         try {
             for (String statement : statements) runner.run(statement);
         } catch (Exception error) {
-            throwIfRefused(error);
+            throwIfRefused(error, lock);
             throw error;
         }
     }
 
     /** SQLite has no statement that fails only in autocommit mode, but BEGIN does the opposite. */
-    private static <E extends Exception> void requireSqliteTransaction(Runner<E> runner) throws E {
+    private static <E extends Exception> void requireSqliteTransaction(Grant lock, Runner<E> runner)
+            throws E {
         try {
             runner.run("BEGIN");
         } catch (Exception error) {
@@ -186,8 +191,8 @@ public final class Fences {
             throw error;
         }
 
-        var refusal = new IllegalArgumentException(
-                "no transaction is open, so the fence would protect nothing; begin one first");
+        var refusal = new IllegalArgumentException(Native.about(lock.name(),
+                "no transaction is open, so the fence would protect nothing; begin one first"));
         try {
             runner.run("COMMIT");
         } catch (Exception error) {
@@ -198,7 +203,7 @@ public final class Fences {
 
     /** Sorts the names of a set, so that two transactions cannot deadlock on its fences. */
     private static List<Grant> grants(Grant lock) {
-        if (!(lock instanceof Held held)) return List.of(lock);
+        if (!(lock instanceof LockView held)) return List.of(lock);
         return held.acquisition.names.stream().map(held::grant)
                 .sorted(Comparator.comparing(Grant::name)).toList();
     }

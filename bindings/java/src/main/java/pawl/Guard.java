@@ -3,10 +3,9 @@ package pawl;
 import static pawl.Native.encodeName;
 import static pawl.Native.encodeService;
 
-import java.lang.ref.Cleaner;
-import java.time.Duration;
 import java.util.Objects;
 import java.util.Optional;
+import java.util.concurrent.locks.ReentrantLock;
 
 /**
  * A store that refuses writes from earlier holders with {@link StaleTokenException}. For your own
@@ -15,9 +14,11 @@ import java.util.Optional;
  * <p>Calls on one guard run one at a time and ignore interrupts.
  */
 public final class Guard implements AutoCloseable {
-    private static final Cleaner CLEANER = Cleaner.create();
-
     private final Handle handle;
+    private final int rule;
+
+    /** Before Java 24, a virtual thread that waits in a synchronized method pins its carrier. */
+    private final ReentrantLock calls = new ReentrantLock();
 
     /** The work of {@link #run}. */
     @FunctionalInterface
@@ -25,62 +26,83 @@ public final class Guard implements AutoCloseable {
         void run() throws E;
     }
 
-    /** Opens a store with a timeout of 10 seconds. */
+    /** Opens a store with the default options. */
     public Guard(String url) {
-        this(url, Duration.ofSeconds(10));
+        this(url, new GuardOptions());
     }
 
-    /**
-     * Opens a store, such as "dir:/srv/guard" or "redis://host" (see pawl-guard(1)).
-     *
-     * @param timeout how long a call waits for other writers or for the server
-     */
-    public Guard(String url, Duration timeout) {
+    /** Opens a store, such as "dir:/srv/guard" or "redis://host" (see pawl-guard(1)). */
+    public Guard(String url, GuardOptions options) {
         Native.load();
-        handle = new Handle(Native.openGuard(Native.encode(url), Native.millis(timeout)),
-                Native::freeGuard, () -> new ClosedException("the guard is closed"));
-        CLEANER.register(this, handle::close);
+        var password = new Password(options.password);
+        long pointer = password.open(source ->
+                Native.openGuard(Native.encode(url), options.timeoutMs, options.writer, source));
+        handle = new Handle(pointer, guard -> {
+            Native.freeGuard(guard);
+            password.close();
+        }, () -> new ClosedException("the guard is closed"));
+        rule = options.rule;
+        Threads.CLEANER.register(this, handle::close);
     }
 
     /** Refuses earlier holders from now on. Call it before reading data that you will change. */
-    public synchronized void seal(String resource, Grant grant) {
-        byte[] lock = encodeName(grant.name());
-        handle.run(guard -> Native.seal(
-                guard, encodeName(resource), lock, grant.token(), encodeService(grant)));
+    public void seal(String resource, Grant grant) {
+        write(Native.SEAL, resource, grant, null);
     }
 
     /** Returns the data of the resource, if it has been written. */
-    public synchronized Optional<byte[]> get(String resource) {
-        return Optional.ofNullable(handle.call(guard -> Native.get(guard, encodeName(resource))));
+    public Optional<byte[]> get(String resource) {
+        calls.lock();
+        try {
+            return Optional.ofNullable(
+                    handle.callBlocking(guard -> Native.get(guard, encodeName(resource))));
+        } finally {
+            calls.unlock();
+        }
     }
 
     /** Atomically checks the token and replaces the data of the resource. */
-    public synchronized void put(String resource, Grant grant, byte[] data) {
-        Objects.requireNonNull(data, "data");
-        byte[] lock = encodeName(grant.name());
-        handle.run(guard -> Native.put(
-                guard, encodeName(resource), lock, grant.token(), encodeService(grant), data));
+    public void put(String resource, Grant grant, byte[] data) {
+        write(Native.PUT, resource, grant, Objects.requireNonNull(data, "data"));
     }
 
     /**
      * Checks the token, and blocks other writers while the action changes data that is stored
-     * elsewhere. Requires a dir: store. The action must not use this guard.
+     * elsewhere. Requires a dir: or mem: store. The action must not use this guard.
      */
-    public synchronized <E extends Exception> void run(
-            String resource, Grant grant, Action<E> action) throws E {
-        byte[] lock = encodeName(grant.name());
-        handle.run(guard -> Native.enter(
-                guard, encodeName(resource), lock, grant.token(), encodeService(grant)));
+    public <E extends Exception> void run(String resource, Grant grant, Action<E> action) throws E {
+        calls.lock();
         try {
-            action.run();
+            write(Native.ENTER, resource, grant, null);
+            try {
+                action.run();
+            } finally {
+                handle.run(Native::leave);
+            }
         } finally {
-            handle.run(Native::leave);
+            calls.unlock();
         }
     }
 
     /** Disconnects from the store. Idempotent. */
     @Override
-    public synchronized void close() {
-        handle.close();
+    public void close() {
+        calls.lock();
+        try {
+            handle.close();
+        } finally {
+            calls.unlock();
+        }
+    }
+
+    private void write(int kind, String resource, Grant grant, byte[] data) {
+        byte[] lock = encodeName(grant.name());
+        calls.lock();
+        try {
+            handle.runBlocking(guard -> Native.write(guard, kind, encodeName(resource), lock,
+                    grant.token(), encodeService(grant), rule, data));
+        } finally {
+            calls.unlock();
+        }
     }
 }

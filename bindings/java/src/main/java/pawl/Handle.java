@@ -49,6 +49,28 @@ final class Handle {
         }
     }
 
+    /** Like {@link #call} for a function that waits for a service. */
+    <T> T callBlocking(LongFunction<T> function) {
+        return Threads.block(() -> call(function));
+    }
+
+    void runBlocking(LongConsumer action) {
+        Threads.block(() -> {
+            run(action);
+            return null;
+        });
+    }
+
+    /** Calls the function with the pointer, or with 0 if the handle is closed. */
+    void runNullable(LongConsumer action) {
+        boolean entered = enter();
+        try {
+            action.accept(entered ? pointer : 0);
+        } finally {
+            if (entered) leave();
+        }
+    }
+
     void close() {
         if (state.getAndUpdate(calls -> calls | CLOSED) == 0) free.accept(pointer);
     }

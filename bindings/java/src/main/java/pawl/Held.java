@@ -1,93 +1,17 @@
 package pawl;
 
 import java.time.Duration;
-import java.util.List;
-import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.CompletionStage;
 
 /**
  * An acquired lock, slot or set of names. Any thread may close it. The garbage collector never
- * releases it.
+ * releases it, but logs a warning if it was not closed.
  */
-public final class Held implements Grant, AutoCloseable {
-    final Acquisition acquisition;
-
-    private final Handle handle;
-    private final String[] names;
-    private final int slot;
-    private final long[] tokens;
+public final class Held extends LockView implements AutoCloseable {
     private volatile Thread closedBy;
 
     Held(Acquisition acquisition) {
-        this.acquisition = acquisition;
-        handle = acquisition.handle;
-        slot = handle.call(Native::slot);
-        names = new String[acquisition.names.size()];
-        tokens = new long[names.length];
-        handle.run(lock -> {
-            for (int i = 0; i < tokens.length; i++) {
-                names[i] = Native.name(lock, i);
-                tokens[i] = Native.token(lock, i);
-            }
-        });
-    }
-
-    /**
-     * Returns the name of the lock, of the slot (such as "api#2"), or the first of a set. A path
-     * is absolute, with symbolic links resolved.
-     */
-    @Override
-    public String name() {
-        return names[0];
-    }
-
-    @Override
-    public long token() {
-        return tokens[0];
-    }
-
-    @Override
-    public Optional<String> service() {
-        return Optional.of(acquisition.service);
-    }
-
-    /** Returns the grant for one name of a set. */
-    public Grant grant(String member) {
-        int index = acquisition.names.indexOf(member);
-        if (index < 0) index = List.of(names).indexOf(member);
-        if (index < 0) throw new IllegalArgumentException(member + " is not part of this lock");
-        return Grant.of(names[index], tokens[index], acquisition.service);
-    }
-
-    /** Returns the slot of a semaphore, starting at 1, or 0 for a plain lock. */
-    public int slot() {
-        return slot;
-    }
-
-    /** Returns false once the lock is released or lost. Does no I/O. */
-    public boolean isHeld() {
-        return handle.callOrElse(Native::isHeld, false);
-    }
-
-    /** Throws {@link LockLostException} unless the lock {@linkplain #isHeld is held}. */
-    public void check() {
-        if (!isHeld()) throw acquisition.notHeld();
-    }
-
-    /** Like {@link #check}, but asks the service. Waits up to 5 seconds. */
-    public void verify() {
-        handle.run(Native::verify);
-    }
-
-    /** Returns the rest of the lease, or Long.MAX_VALUE milliseconds if there is no deadline. */
-    public Duration remaining() {
-        return Duration.ofMillis(handle.callOrElse(Native::remaining, 0L));
-    }
-
-    /** Completes with the reason if the lock is lost. A normal release does not complete it. */
-    public CompletionStage<LockLostException> lost() {
-        return acquisition.lost.thenApplyAsync(LockLostException::new, Threads.CALLBACKS);
+        super(acquisition);
     }
 
     /**
@@ -96,17 +20,17 @@ public final class Held implements Grant, AutoCloseable {
      * @throws LockLostException if the lease has already ended
      */
     public void extend(Duration ttl) {
-        handle.run(lock -> Native.extend(lock, Native.millis(ttl)));
+        handle.runBlocking(lock -> Native.extend(lock, Native.millis(ttl)));
     }
 
     /**
-     * Gives up a fixed lease, but keeps it unavailable for the delay even if this process exits.
-     * Call {@link #close} afterwards.
+     * Gives up a fixed lease, but keeps it unavailable for the delay. On Redis, Redlock and etcd,
+     * the delay outlives the client. Call {@link #close} afterwards.
      *
      * @throws LockLostException if the lease has already ended
      */
     public void releaseAfter(Duration delay) {
-        handle.run(lock -> Native.releaseAfter(lock, Native.millis(delay)));
+        handle.runBlocking(lock -> Native.releaseAfter(lock, Native.millis(delay)));
     }
 
     /**
@@ -128,10 +52,5 @@ public final class Held implements Grant, AutoCloseable {
     /** Like {@link #close}, but does not block. Every call reports the same result. */
     public CompletableFuture<Void> closeAsync() {
         return acquisition.release(0).whenCompleteAsync((ignored, error) -> {}, Threads.CALLBACKS);
-    }
-
-    @Override
-    public String toString() {
-        return "Held[name=" + name() + ", token=" + token() + "]";
     }
 }

@@ -11,6 +11,8 @@ public final class LockOptions {
     int slots;
     boolean fixed;
     byte[] label;
+    boolean hasEnclosing;
+    Acquisition enclosing;
 
     /** Creates the default options. */
     public LockOptions() {}
@@ -23,6 +25,8 @@ public final class LockOptions {
         slots = other.slots;
         fixed = other.fixed;
         label = other.label;
+        hasEnclosing = other.hasEnclosing;
+        enclosing = other.enclosing;
     }
 
     /** Limits the wait for a busy lock. Zero tries once. The default is no limit. */
@@ -62,7 +66,10 @@ public final class LockOptions {
         return copy;
     }
 
-    /** Selects a lease that is not renewed automatically. Requires {@link Client#usesLease}. */
+    /**
+     * Selects a lease of up to 366 days that is not renewed. On Redis, Redlock and etcd, it lasts
+     * at least 100 ms and outlives the client. On PostgreSQL and file:, it ends with the client.
+     */
     public LockOptions withFixedLease(Duration ttl) {
         var copy = new LockOptions(this);
         copy.ttlMs = Native.positiveMillis(ttl);
@@ -70,10 +77,28 @@ public final class LockOptions {
         return copy;
     }
 
-    /** Overrides the client's label. PostgreSQL allows this only with pooler=transaction. */
+    /** Overrides the client's label. */
     public LockOptions withLabel(String text) {
         var copy = new LockOptions(this);
         copy.label = Native.encodeName(text);
         return copy;
+    }
+
+    /**
+     * Names the lock that cannot be released before this acquisition ends, so that waiting for it
+     * throws {@link DeadlockException}. The default is the thread's innermost scope. Pass the lock
+     * in a later stage of {@link Client#withLockAsync}. Pass null if no scope awaits the result.
+     */
+    public LockOptions withEnclosing(LockView lock) {
+        var copy = new LockOptions(this);
+        copy.hasEnclosing = true;
+        copy.enclosing = lock == null ? null : lock.acquisition;
+        return copy;
+    }
+
+    void requireExclusive(String method) {
+        if (shared || slots > 1) {
+            throw new IllegalArgumentException(method + " cannot use shared mode or slots");
+        }
     }
 }

@@ -2,6 +2,7 @@ package pawl;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
+import java.nio.ByteBuffer;
 import java.time.Duration;
 import java.util.Arrays;
 import java.util.List;
@@ -11,13 +12,33 @@ import java.util.concurrent.CancellationException;
 final class Native {
     static final int MAX_NAME_BYTES = 512;
     static final int MAX_NAMES = 16;
+    static final int MAX_PASSWORD_BYTES = 8191;
+    static final int PASSWORD_STATE_BYTES = MAX_PASSWORD_BYTES + 64;
     static final long FOREVER = Long.MAX_VALUE;
 
     static final int GRANTED = 1;
     static final int FAILED = 2;
     static final int LOST = 3;
+    static final int DEGRADED = 4;
+    static final int RECOVERED = 5;
     static final int RELEASED = 6;
+    static final int RENEWAL_LATE = 9;
+    static final int WARNING = 10;
     static final int CLOSED = 13;
+
+    static final int ELOST = 4;
+
+    static final int FAULT_LOSS = 1;
+    static final int FAULT_OUTAGE = 2;
+    static final int FAULT_RECOVERY = 3;
+
+    static final int RULE_GE = 1;
+    static final int RULE_GT = 2;
+
+    // The kinds of write().
+    static final int PUT = 0;
+    static final int SEAL = 1;
+    static final int ENTER = 2;
 
     // The kinds of text that generate() returns.
     static final int FENCE_SQL = 0;
@@ -26,7 +47,13 @@ final class Native {
 
     private static boolean loaded;
 
-    record Event(int type, long id, int code, String message) {}
+    /** The strings are null for a successful grant or release. */
+    record Event(int type, long id, long token, int code, String name, String message,
+            String holder, int reason) {
+        RuntimeException error() {
+            return code == 0 ? null : exception(code, name, message, holder, reason);
+        }
+    }
 
     private Native() {}
 
@@ -40,7 +67,7 @@ final class Native {
         byte[] bytes = text.getBytes(UTF_8);
         if (text.indexOf(0) >= 0 || !new String(bytes, UTF_8).equals(text)) {
             throw new IllegalArgumentException(
-                    "a name, label, URL or script must not contain NUL or an unpaired surrogate");
+                    "text for pawl must not contain NUL or an unpaired surrogate");
         }
         return Arrays.copyOf(bytes, bytes.length + 1);
     }
@@ -72,13 +99,19 @@ final class Native {
         return millis(duration);
     }
 
-    /** Converts a PAWL_E* or PAWL_G* code. Their values are stable. */
-    static RuntimeException exception(int code, String message) {
-        return switch (code) {
+    static String about(String name, String text) {
+        return name.isEmpty() ? text : "lock \"" + name + "\": " + text;
+    }
+
+    /** Converts a PAWL_E* or PAWL_G* code. Their values are stable. Unknown strings are empty. */
+    static RuntimeException exception(
+            int code, String name, String text, String holder, int reason) {
+        String message = about(name, text);
+        RuntimeException result = switch (code) {
             case 1 -> new LockBusyException(message);
             case 2 -> new LockTimeoutException(message);
             case 3 -> new CancellationException(message);
-            case 4 -> new LockLostException(message);
+            case ELOST -> new LockLostException(message);
             case 5 -> new UnreachableException(message);
             case 6 -> new DeniedException(message);
             case 7 -> new UnsafeException(message);
@@ -87,33 +120,46 @@ final class Native {
             case 11 -> new OverloadedException(message);
             case 12 -> new ClosedException(message);
             case 14 -> new SkippedException(message);
+            case 15 -> new DeadlockException(message);
             case 101 -> new StaleTokenException(message);
             case 102 -> new WrongLockException(message);
             case 103, 105 -> new BadTokenException(message);
             default -> new PawlException(message);
         };
+
+        if (result instanceof PawlException error) {
+            if (!name.isEmpty()) error.name = name;
+            if (!holder.isEmpty()) error.holder = holder;
+            if (code == ELOST && reason >= 0) error.reason = LossReason.values()[reason];
+        }
+        return result;
     }
 
     /** Called from C. */
-    private static void fail(int code, String message) {
-        throw exception(code, message);
+    private static void fail(int code, String name, String text, String holder, int reason) {
+        throw exception(code, name, text, holder, reason);
     }
 
     static native long open(byte[] url, long ttlMs, long marginMs, int maxPending, byte[] label,
-            boolean forCorrectness, boolean guarded);
+            boolean forCorrectness, boolean guarded, long password);
     static native void connect(long client);
     static native void shutdown(long client);
     static native void freeClient(long client);
-    static native Event nextEvent(long client);
-    static native boolean usesLease(long client);
+    static native Event nextEvent(long client, boolean repeat); // or the last, after a pause
     static native String service(long client);
     static native void inspect(long client, byte[] name, List<Entry> entries);
+    static native Client.Broken breakLock(long client, byte[] name, boolean immediate);
+    static native void simulate(long client, int fault, byte[] name);
     static native int metrics(byte[] buffer);
+
+    static native long address(ByteBuffer direct);
+    static native boolean answerPassword(long state, byte[] password); // awaits the next request
+    static native void closePassword(long state);
 
     // These two return false if the result will arrive as an event.
     static native boolean acquire(long client, byte[][] names, long waitMs, long ttlMs,
-            long maxHoldMs, boolean shared, int slots, boolean fixed, byte[] label, long id,
-            long budgetMs, long[] lock);
+            long maxHoldMs, boolean shared, int slots, boolean fixed, byte[] label,
+            long enclosing, long id, long budgetMs, long[] lock);
     static native boolean release(long lock, long budgetMs);
 
     static native void freeLock(long lock);
@@ -121,27 +167,26 @@ final class Native {
     static native String name(long lock, int index);
     static native int slot(long lock);
     static native boolean isHeld(long lock);
+    static native void explain(long lock);
     static native long remaining(long lock);
     static native void verify(long lock);
     static native void extend(long lock, long ttlMs);
     static native void releaseAfter(long lock, long delayMs);
 
-    static native byte[] period(long client, long periodMs, long offsetMs);
+    static native byte[] period(long client, byte[] name, long periodMs, long offsetMs);
     static native String periodId(byte[] period);
     static native boolean isPeriodDone(long lock, byte[] period);
     static native void commitPeriod(long lock, byte[] period);
 
-    static native long openGuard(byte[] url, long waitMs);
+    static native long openGuard(byte[] url, long waitMs, byte[] writer, long password);
     static native void freeGuard(long guard);
-    static native void put(
-            long guard, byte[] resource, byte[] lock, long token, byte[] service, byte[] data);
-    static native void seal(long guard, byte[] resource, byte[] lock, long token, byte[] service);
-    static native void enter(long guard, byte[] resource, byte[] lock, long token, byte[] service);
+    static native void write(long guard, int kind, byte[] resource, byte[] lock, long token,
+            byte[] service, int rule, byte[] data);
     static native void leave(long guard);
     static native byte[] get(long guard, byte[] resource);
 
     static native String[] generate(
             int kind, byte[] dialectOrScript, byte[] lock, long token, byte[] service);
     static native String[] installSql(byte[] dialect);
-    static native void classify(byte[] messages); // throws the refusal, if there is one
+    static native void classify(byte[] messages, byte[] lock); // throws the refusal, if any
 }

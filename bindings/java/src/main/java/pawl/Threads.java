@@ -1,18 +1,25 @@
 package pawl;
 
+import java.lang.ref.Cleaner;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Executor;
 import java.util.concurrent.Executors;
+import java.util.concurrent.locks.LockSupport;
+import java.util.function.Supplier;
 
 /** Where callbacks run, and how threads wait. */
 final class Threads {
-    /** Grows on demand, so that a callback that blocks cannot delay the report of a loss. */
-    static final Executor CALLBACKS =
-            Executors.newCachedThreadPool(task -> daemon("pawl-callback", task));
+    static final Cleaner CLEANER = Cleaner.create();
 
+    /** Grows on demand, so that a callback that blocks cannot delay the report of a loss. */
+    static final Executor CALLBACKS = Threads::execute;
+
+    private static final Executor POOL =
+            Executors.newCachedThreadPool(task -> daemon("pawl-callback", task));
     private static final long BUDGET_MS = 20;
+    private static final long RETRY_NS = 100_000_000;
 
     private Threads() {}
 
@@ -24,11 +31,16 @@ final class Threads {
 
     /**
      * Returns how long this thread may wait in C. That saves two thread switches, but delays an
-     * interrupt and would pin a virtual thread. Java 17 lacks Thread.isVirtual.
+     * interrupt and would pin a virtual thread.
      */
     static long budgetMs() {
-        String type = Thread.currentThread().getClass().getName();
-        return type.equals("java.lang.VirtualThread") ? 0 : BUDGET_MS;
+        return isVirtual() ? 0 : BUDGET_MS;
+    }
+
+    /** Makes a native call that can block. For a virtual thread, a platform thread makes it. */
+    static <T> T block(Supplier<T> call) {
+        if (!isVirtual()) return call.get();
+        return awaitUninterruptibly(CompletableFuture.supplyAsync(call, CALLBACKS));
     }
 
     static void await(CompletableFuture<?> future) throws InterruptedException {
@@ -39,15 +51,33 @@ final class Threads {
         }
     }
 
-    static void awaitUninterruptibly(CompletableFuture<?> future) {
+    static <T> T awaitUninterruptibly(CompletableFuture<T> future) {
         try {
-            future.join();
+            return future.join();
         } catch (CompletionException error) {
             throw withCallerStack(error.getCause());
         }
     }
 
     private static RuntimeException withCallerStack(Throwable error) {
+        if (error instanceof Error fatal) throw fatal;
         return (RuntimeException) error.fillInStackTrace();
+    }
+
+    /** Java 17 lacks Thread.isVirtual. */
+    private static boolean isVirtual() {
+        return Thread.currentThread().getClass().getName().equals("java.lang.VirtualThread");
+    }
+
+    /** Waits for memory or a thread, because a CompletableFuture would drop the callback. */
+    private static void execute(Runnable task) {
+        while (true) {
+            try {
+                POOL.execute(task);
+                return;
+            } catch (OutOfMemoryError full) {
+                LockSupport.parkNanos(RETRY_NS);
+            }
+        }
     }
 }

@@ -6,7 +6,6 @@ import static pawl.Services.*;
 import java.io.IOException;
 import java.time.Duration;
 import java.util.HashSet;
-import java.util.concurrent.ExecutionException;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.MethodSource;
@@ -14,6 +13,8 @@ import org.junit.jupiter.params.provider.ValueSource;
 
 @Timeout(120)
 class BackendTest {
+    private static final String PID = "pid " + ProcessHandle.current().pid();
+
     private final String name = uniqueName();
 
     @ParameterizedTest
@@ -21,10 +22,14 @@ class BackendTest {
     void excludesOthersAndRaisesTheToken(String service) throws Exception {
         try (var client = open(service); var other = open(service)) {
             client.connect();
-            Held first = client.acquire(name);
+            Held first = client.acquire(name, new LockOptions().withLabel("leader"));
             first.verify();
             assertTrue(other.tryAcquire(name).isEmpty());
-            assertTrue(other.inspect(name).get(0).held());
+            assertEquals("leader", other.leader(name).orElseThrow().label());
+            var busy = assertThrows(LockBusyException.class,
+                    () -> other.acquire(name, Duration.ZERO));
+            assertEquals(name, busy.name().orElseThrow());
+            assertTrue(busy.holder().orElseThrow().contains(PID), busy.getMessage());
 
             var waiting = other.acquireAsync(name);
             first.close();
@@ -47,7 +52,7 @@ class BackendTest {
     }
 
     @ParameterizedTest
-    @ValueSource(strings = {"file", "redis", "postgresql", "etcd"})
+    @ValueSource(strings = {"mem", "file", "redis", "postgresql", "etcd"})
     void jobSucceedsOncePerPeriod(String service) throws Exception {
         try (var client = open(service)) {
             var day = Duration.ofDays(1);
@@ -58,7 +63,8 @@ class BackendTest {
             // Midnight may pass between the calls.
             var days = new HashSet<String>();
             Client.Job<RuntimeException> job = (lock, id) -> assertTrue(days.add(id));
-            assertTrue(client.runOnce(name, day, job));
+            assertEquals(new Client.Outcome<>(true, true),
+                    client.callOnce(name, day, (lock, id) -> days.add(id)));
             assertFalse(client.runOnce(name, day, job) && client.runOnce(name, day, job));
 
             assertThrows(IllegalArgumentException.class,
@@ -66,6 +72,18 @@ class BackendTest {
             client.acquire(name);
             assertThrows(LockTimeoutException.class,
                     () -> client.runOnce(name, Duration.ofSeconds(1), job));
+        }
+    }
+
+    @ParameterizedTest
+    @ValueSource(strings = {"mem", "redis", "postgresql", "etcd"})
+    void breaksALock(String service) throws Exception {
+        try (var client = open(service); var operator = open(service)) {
+            assertTrue(operator.breakLock(name).isEmpty());
+            Held lock = client.acquire(name);
+            assertTrue(operator.breakLock(name, true).orElseThrow().holder().contains(PID));
+            assertTrue(operator.withLock(name, Held::token) > lock.token());
+            assertThrows(LockLostException.class, lock::close);
         }
     }
 
@@ -78,8 +96,7 @@ class BackendTest {
         client.close();
         client.close();
 
-        var failure = assertThrows(ExecutionException.class, waiting::get);
-        assertInstanceOf(ClosedException.class, failure.getCause());
+        assertInstanceOf(ClosedException.class, failureOf(waiting));
         assertThrows(ClosedException.class, () -> client.acquire(name));
         assertThrows(ClosedException.class, client::inspect);
         lock.lost().toCompletableFuture().get();

@@ -3,20 +3,24 @@ package pawl;
 import static org.junit.jupiter.api.Assertions.*;
 import static pawl.Services.*;
 
+import java.net.URI;
 import java.time.Duration;
 import java.util.Collections;
 import java.util.List;
+import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.Callable;
+import java.util.concurrent.CancellationException;
 import java.util.concurrent.CountDownLatch;
-import java.util.concurrent.ExecutionException;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.Consumer;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
+import redis.clients.jedis.Jedis;
 
 @Timeout(120)
 class ClientTest {
@@ -69,12 +73,16 @@ class ClientTest {
     @Test
     void interruptCancelsTheWait() throws Exception {
         try (var other = open("redis"); Held lock = other.acquire(name)) {
-            var waiter = threads.submit(() -> client.acquire(name));
-            waitForEntries(2);
+            var limited = new LockOptions().withTimeout(LONG);
+            var waiters = Map.of(
+                    threads.submit(() -> client.acquire(name)), InterruptedException.class,
+                    threads.submit(() -> client.tryAcquire(name, LONG)), InterruptedException.class,
+                    threads.submit(() -> client.tryAcquire(name, limited)),
+                    CancellationException.class);
+            waitForEntries(4);
             threads.shutdownNow();
 
-            var failure = assertThrows(ExecutionException.class, waiter::get);
-            assertInstanceOf(InterruptedException.class, failure.getCause());
+            waiters.forEach((waiter, type) -> assertInstanceOf(type, failureOf(waiter)));
             waitForEntries(1);
         }
     }
@@ -105,6 +113,9 @@ class ClientTest {
     @Test
     void reentrantLockBelongsToItsThread() throws Exception {
         FencedLock lock = client.reentrantLock(name);
+        assertEquals(Set.of(lock), Set.of(client.reentrantLock(name)));
+        assertNotEquals(lock, client.reentrantLock(name + "2"));
+        assertTrue(lock.toString().contains(name));
         lock.lockInterruptibly();
         assertTrue(client.reentrantLock(name).tryLock());
         lock.unlock();
@@ -163,10 +174,7 @@ class ClientTest {
         running.await();
         client.close();
 
-        for (var caller : callers) {
-            var failure = assertThrows(ExecutionException.class, caller::get);
-            assertInstanceOf(PawlException.class, failure.getCause());
-        }
+        for (var caller : callers) assertInstanceOf(PawlException.class, failureOf(caller));
     }
 
     @Test
@@ -204,6 +212,7 @@ class ClientTest {
         for (String invalid : List.of("", "a\0b", "a\ud800", "\udc00", "é".repeat(257))) {
             assertThrows(IllegalArgumentException.class, () -> client.acquire(invalid));
             assertThrows(IllegalArgumentException.class, () -> client.inspect(invalid));
+            assertThrows(IllegalArgumentException.class, () -> client.reentrantLock(invalid));
             assertTrue(client.acquireAsync(invalid).isCompletedExceptionally());
         }
         for (int count : List.of(0, 16, 17)) {
@@ -239,6 +248,22 @@ class ClientTest {
     }
 
     @Test
+    void eachLoginUsesTheCurrentPassword() throws Exception {
+        var password = new AtomicReference<>("first");
+        String url = url("redis").replace("//", "//rotated@");
+        try (var admin = new Jedis(URI.create(url("redis")));
+             var user = new Client(url, new ClientOptions().withPassword(password::get));
+             var guard = new Guard(url, new GuardOptions().withPassword(password::get))) {
+            password.set("second");
+            admin.aclSetUser("rotated", "reset", "on", ">second", "~*", "&*", "+@all");
+            user.runWithLock(name, lock -> guard.seal(name, lock));
+        }
+
+        var failing = new ClientOptions().withPassword(() -> fail("no secret store"));
+        assertThrows(AssertionError.class, () -> new Client(url, failing));
+    }
+
+    @Test
     void errorsAreTyped() throws Exception {
         var strict = new ClientOptions().forCorrectness();
         assertThrows(UnsafeException.class, () -> new Client(url("redis"), strict));
@@ -254,8 +279,7 @@ class ClientTest {
             local.acquire(name);
             var timeout = Duration.ofMillis(500);
             assertThrows(LockTimeoutException.class, () -> local.acquire(name, timeout));
-            assertThrows(UnsupportedOperationException.class,
-                    () -> local.runOnce(name, LONG, (lock, id) -> {}));
+            assertThrows(UnsupportedOperationException.class, () -> Testing.lose(client, name));
         }
     }
 }

@@ -87,7 +87,8 @@ final class Database implements AutoCloseable {
         assertThrows(StaleTokenException.class, () -> library.increment(List.of(older)));
         assertThrows(WrongLockException.class, () -> library.increment(List.of(local)));
         var autocommit = assertThrows(IllegalArgumentException.class, () -> library.fence(newer));
-        assertTrue(autocommit.getMessage().startsWith("no transaction"), autocommit.getMessage());
+        String expected = "lock \"" + name + "\": no transaction";
+        assertTrue(autocommit.getMessage().startsWith(expected), autocommit.getMessage());
 
         // The tokens fall, so two names that shared a fence would be refused.
         long token = newer.token();

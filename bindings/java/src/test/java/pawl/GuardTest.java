@@ -20,7 +20,7 @@ class GuardTest {
     @TempDir Path directory;
 
     @ParameterizedTest
-    @ValueSource(strings = {"dir:", "redis", "postgresql", "etcd"})
+    @ValueSource(strings = {"dir:", "mem", "redis", "postgresql", "etcd"})
     void refusesEarlierHolders(String store) {
         byte[] data = {0, -1, 7};
         var guard = new Guard(store.endsWith(":") ? store + directory + "/store" : url(store));
@@ -37,6 +37,18 @@ class GuardTest {
         guard.close();
         guard.close();
         assertThrows(ClosedException.class, () -> guard.get(name));
+    }
+
+    @Test
+    void appliesTheRuleAndTheWriter() {
+        var options = new GuardOptions().withRule(GuardOptions.Rule.GT).withWriter("billing");
+        try (var guard = new Guard(url("mem"), options)) {
+            guard.put(name, earlier, new byte[0]);
+            var stale = assertThrows(
+                    StaleTokenException.class, () -> guard.put(name, earlier, new byte[0]));
+            assertEquals(name, stale.name().orElseThrow());
+            assertTrue(stale.getMessage().contains("billing"), stale.getMessage());
+        }
     }
 
     @Test

@@ -1,6 +1,7 @@
 package pawl;
 
 import static org.junit.jupiter.api.Assertions.*;
+import static org.junit.jupiter.api.Assumptions.assumeTrue;
 import static pawl.Services.*;
 
 import java.io.IOException;
@@ -10,6 +11,8 @@ import java.sql.DriverManager;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Optional;
+import java.util.concurrent.TimeUnit;
 import java.util.regex.Pattern;
 import java.util.stream.Stream;
 import javax.tools.ToolProvider;
@@ -92,7 +95,7 @@ class PackageTest {
     void readmeCodeRuns() throws Exception {
         var imports = new StringBuilder();
         var body = new StringBuilder();
-        readme("(?s)```java\n(?!@Transactional)(.*?)```")
+        readme("(?s)```java\n(?!@)(.*?)```")
                 .flatMap(String::lines)
                 .forEach(line -> (line.startsWith("import ") ? imports : body).append(line + "\n"));
         String sqlite = "jdbc:sqlite:" + directory.resolve("shop.db");
@@ -131,13 +134,65 @@ class PackageTest {
     }
 
     @Test
-    void paymentIsChargedOnce() throws Exception {
-        execute("CREATE TABLE payments (id text PRIMARY KEY, cents bigint)");
-        compile(Path.of("../../examples/Payment.java"));
+    void eventsSurviveAFullHeap() throws Exception {
+        java("-Xmx16m", "-XX:+UseSerialGC", FullHeap.class.getName());
+    }
 
-        String[] payment = {"Payment", url("redis"), JDBC_URL, "4711", "995"};
-        assertTrue(java(payment).contains("charging 9.95"));
-        assertTrue(java(payment).contains("already charged"));
+    static final class FullHeap {
+        static volatile Object[] ballast;
+
+        public static void main(String[] args) throws Exception {
+            var client = new Client("mem:", new ClientOptions().withTtl(Duration.ofHours(1)));
+            var lost = client.acquire("a").lost().toCompletableFuture();
+            var waiting = client.acquireAsync("a");
+
+            // Everything that runs while the heap is full must be linked, and allocate nothing.
+            long pointer = client.handle.call(Long::valueOf);
+            byte[] name = Native.encodeName("a");
+            Native.simulate(pointer, Native.FAULT_RECOVERY, null);
+            Thread.sleep(1);
+            for (int size = 1 << 16; size > 0; size /= 4) {
+                try {
+                    while (true) {
+                        var next = new Object[size];
+                        next[0] = ballast;
+                        ballast = next;
+                    }
+                } catch (OutOfMemoryError full) {
+                    continue;
+                }
+            }
+            Native.simulate(pointer, Native.FAULT_LOSS, name);
+            Thread.sleep(500);
+            ballast = null;
+
+            lost.get(60, TimeUnit.SECONDS);
+            waiting.get(60, TimeUnit.SECONDS).close();
+        }
+    }
+
+    @Test
+    void noCallBlocksTheCarrierOfVirtualThreads() throws Exception {
+        Optional<Path> java;
+        Path home = Path.of(System.getProperty("java.home"));
+        try (var homes = Files.list(home.getParent())) {
+            java = homes.filter(it -> Files.exists(it.resolve("bin/java")))
+                    .filter(PackageTest::hasVirtualThreads).sorted().findFirst();
+        }
+        assumeTrue(java.isPresent(), "no Java 21 or later is installed next to " + home);
+        run(java.get() + "/bin/java", "-XX:TieredStopAtLevel=1", "-cp", CLASS_PATH,
+                "-Djdk.virtualThreadScheduler.parallelism=1",
+                "-Djdk.virtualThreadScheduler.maxPoolSize=1",
+                VirtualThreads.class.getName(), url("redis"), "dir:" + directory.resolve("store"));
+    }
+
+    private static boolean hasVirtualThreads(Path home) {
+        try {
+            return Files.readString(home.resolve("release"))
+                    .matches("(?s).*JAVA_VERSION=\"(2[1-9]|[3-9]\\d).*");
+        } catch (IOException noJdk) {
+            return false;
+        }
     }
 
     @ParameterizedTest

@@ -11,6 +11,8 @@ import java.time.Duration;
 import java.util.List;
 import java.util.Locale;
 import java.util.UUID;
+import java.util.concurrent.ExecutionException;
+import java.util.concurrent.Future;
 import java.util.function.BooleanSupplier;
 
 /** The servers that tools/bindings.sh starts. */
@@ -25,6 +27,7 @@ final class Services {
 
     static String url(String service) {
         if (service.equals("file")) return "file:" + Path.of("target").toAbsolutePath();
+        if (service.startsWith("mem")) return "mem:" + service;
         return System.getenv("PAWL_TEST_" + service.toUpperCase(Locale.ROOT));
     }
 
@@ -42,6 +45,15 @@ final class Services {
         try (var db = DriverManager.getConnection(jdbcUrl(url("postgresql")))) {
             db.createStatement().execute(sql);
         }
+    }
+
+    /** Returns a service for a test that causes an outage. */
+    static String privateService() {
+        return "mem" + UUID.randomUUID();
+    }
+
+    static Throwable failureOf(Future<?> future) {
+        return assertThrows(ExecutionException.class, future::get).getCause();
     }
 
     static String uniqueName() {

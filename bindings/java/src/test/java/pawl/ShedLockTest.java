@@ -7,13 +7,16 @@ import java.time.Duration;
 import net.javacrumbs.shedlock.core.ClockProvider;
 import net.javacrumbs.shedlock.core.DefaultLockingTaskExecutor;
 import net.javacrumbs.shedlock.core.LockConfiguration;
+import net.javacrumbs.shedlock.core.LockExtender;
+import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.MethodSource;
 import org.junit.jupiter.params.provider.ValueSource;
 import pawl.shedlock.PawlLockProvider;
 
-@Timeout(120)
+/** Each test gets a new thread, because a task that never unlocks stays that thread's task. */
+@Timeout(value = 120, threadMode = Timeout.ThreadMode.SEPARATE_THREAD)
 class ShedLockTest {
     private final String name = uniqueName();
 
@@ -52,14 +55,53 @@ class ShedLockTest {
     }
 
     @ParameterizedTest
-    @ValueSource(strings = {"redis", "redlock", "etcd"})
-    void extendedMinimumOutlivesTheClient(String service) {
+    @MethodSource("pawl.Services#all")
+    void extendsALockByDays(String service) {
         try (var client = open(service)) {
-            var lock = new PawlLockProvider(client).lock(limits(LONG, Duration.ZERO)).orElseThrow();
-            lock.extend(LONG, LONG).orElseThrow().unlock();
+            var lock = new PawlLockProvider(client).lock(limits(Duration.ofDays(2), Duration.ZERO));
+            var extended = lock.orElseThrow().extend(Duration.ofDays(8), Duration.ZERO);
+            assertEquals(7, PawlLockProvider.currentLock().remaining().minusHours(1).toDays());
+            extended.orElseThrow().unlock();
+        }
+    }
+
+    @ParameterizedTest
+    @ValueSource(strings = {"redis", "redlock", "etcd"})
+    void runningTaskAndExtendedMinimumOutliveTheClient(String service) {
+        String finished = name + "-finished";
+        try (var client = open(service)) {
+            var provider = new PawlLockProvider(client);
+            var brief = new LockConfiguration(ClockProvider.now(), finished, LONG, Duration.ZERO);
+            provider.lock(brief).orElseThrow().extend(LONG, LONG).orElseThrow().unlock();
+
+            var running = provider.lock(limits(LONG, Duration.ZERO)).orElseThrow();
+            client.close();
+            running.unlock();
         }
         try (var client = open(service)) {
+            assertTrue(client.tryAcquire(finished).isEmpty());
             assertTrue(client.tryAcquire(name).isEmpty());
+        }
+    }
+
+    @Test
+    void taskFencesItsWritesWithItsLock() {
+        try (var client = open("mem"); var guard = new Guard(url("mem"))) {
+            Runnable task = () -> {
+                LockView lock = PawlLockProvider.currentLock();
+                guard.seal(name, lock);
+                Testing.lose(client, name);
+                guard.seal(name, client.tryAcquire(name).orElseThrow());
+
+                assertThrows(LockExtender.LockCanNotBeExtendedException.class,
+                        () -> LockExtender.extendActiveLock(LONG, Duration.ZERO));
+                guard.seal(name, PawlLockProvider.currentLock());
+            };
+
+            var executor = new DefaultLockingTaskExecutor(new PawlLockProvider(client));
+            assertThrows(StaleTokenException.class,
+                    () -> executor.executeWithLock(task, limits(LONG, LONG)));
+            assertThrows(IllegalStateException.class, PawlLockProvider::currentLock);
         }
     }
 }

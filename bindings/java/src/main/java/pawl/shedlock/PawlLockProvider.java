@@ -3,10 +3,10 @@ package pawl.shedlock;
 import java.lang.System.Logger.Level;
 import java.time.Duration;
 import java.time.Instant;
+import java.util.Deque;
 import java.util.Optional;
-import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.TimeUnit;
-import net.javacrumbs.shedlock.core.AbstractSimpleLock;
+import java.util.concurrent.ConcurrentLinkedDeque;
+import java.util.concurrent.locks.LockSupport;
 import net.javacrumbs.shedlock.core.ClockProvider;
 import net.javacrumbs.shedlock.core.ExtensibleLockProvider;
 import net.javacrumbs.shedlock.core.LockConfiguration;
@@ -15,75 +15,135 @@ import pawl.Client;
 import pawl.Held;
 import pawl.LockLostException;
 import pawl.LockOptions;
+import pawl.LockView;
+import pawl.PawlException;
 
 /**
- * A ShedLock provider. Task names are ordinary pawl lock names.
+ * A ShedLock provider for every backend. Task names are ordinary pawl lock names.
  *
- * <p>On Redis, Redlock and etcd, lockAtMostFor is a fixed lease of 100 ms to 24 h, and the service
- * enforces lockAtLeastFor after the task ends. An extension never shortens the lease.
- *
- * <p>PostgreSQL and file: locks cannot outlive their client. There, both limits apply only while
- * the client is open, and extending a lock throws {@link UnsupportedOperationException}.
+ * <p>lockAtMostFor is a {@linkplain LockOptions#withFixedLease fixed lease}, and lockAtLeastFor
+ * uses {@link Held#releaseAfter}. An extension never shortens the lease. Services round short
+ * durations up, so the client enforces those below 100 ms. Such a lease cannot be extended.
  */
 public final class PawlLockProvider implements ExtensibleLockProvider {
+    private static final System.Logger LOG = System.getLogger("pawl");
+    private static final Duration SHORT = Duration.ofMillis(100);
+
+    /** The locks of each thread's tasks, with the innermost last. Any thread may unlock one. */
+    private static final ThreadLocal<Deque<Held>> TASKS =
+            ThreadLocal.withInitial(ConcurrentLinkedDeque::new);
+
     private final Client client;
-    private final boolean usesLease;
 
     /** Creates a provider. The caller still has to close the client. */
     public PawlLockProvider(Client client) {
         this.client = client;
-        usesLease = client.usesLease();
+    }
+
+    /**
+     * Returns the lock of the task that this thread is running, to fence its writes or to notice a
+     * loss. Pass the result to any other threads that work for the task.
+     *
+     * @throws IllegalStateException if this thread is not running a task
+     */
+    public static LockView currentLock() {
+        Held lock = TASKS.get().peekLast();
+        if (lock == null) {
+            throw new IllegalStateException("this thread is not running a task of ShedLock;"
+                    + " check @EnableSchedulerLock, and call the method through its Spring bean");
+        }
+        return lock;
     }
 
     @Override
-    public Optional<SimpleLock> lock(LockConfiguration configuration) {
-        Duration limit = configuration.getLockAtMostFor();
-        LockOptions options = usesLease
-                ? new LockOptions().withFixedLease(limit)
-                : new LockOptions().withMaxHold(limit);
-        return client.tryAcquire(configuration.getName(), options)
-                .map(lock -> new TaskLock(lock, configuration));
+    public Optional<SimpleLock> lock(LockConfiguration limits) {
+        var options = new LockOptions().withFixedLease(lease(limits));
+        boolean extensible = !isShort(lease(limits));
+        if (!extensible) options = options.withMaxHold(lease(limits));
+
+        return client.tryAcquire(limits.getName(), options).map(lock -> {
+            TASKS.get().addLast(lock);
+            return new TaskLock(lock, limits, extensible, TASKS.get());
+        });
     }
 
-    private final class TaskLock extends AbstractSimpleLock {
+    private static boolean isShort(Duration duration) {
+        return duration.compareTo(SHORT) < 0;
+    }
+
+    private static Duration lease(LockConfiguration limits) {
+        Duration limit = limits.getLockAtMostFor();
+        return limit.isZero() ? Duration.ofMillis(1) : limit;
+    }
+
+    /**
+     * ShedLock's AbstractSimpleLock refuses to unlock after a failed extension. That would hide the
+     * task's own result, and leave the lock in TASKS.
+     */
+    private static final class TaskLock implements SimpleLock {
         private final Held lock;
+        private final LockConfiguration limits;
+        private final boolean extensible;
+        private final Deque<Held> tasks;
+        private volatile boolean valid = true;
 
-        TaskLock(Held lock, LockConfiguration configuration) {
-            super(configuration);
+        TaskLock(Held lock, LockConfiguration limits, boolean extensible, Deque<Held> tasks) {
             this.lock = lock;
+            this.limits = limits;
+            this.extensible = extensible;
+            this.tasks = tasks;
         }
 
         @Override
-        protected void doUnlock() {
-            Instant earliest = lockConfiguration.getLockAtLeastUntil();
-            long delayMs = Duration.between(ClockProvider.now(), earliest).toMillis();
-            if (delayMs > 0 && !usesLease) {
-                CompletableFuture.delayedExecutor(delayMs, TimeUnit.MILLISECONDS, Runnable::run)
-                        .execute(lock::closeAsync);
-                return;
-            }
+        public void unlock() {
+            checkValid();
+            valid = false;
+            tasks.removeLastOccurrence(lock);
 
-            try (lock) {
-                if (delayMs > 0) lock.releaseAfter(Duration.ofMillis(delayMs));
-            } catch (LockLostException lost) {
-                // ShedLock does not treat a task that outlasts its lock as failed.
-                System.getLogger("pawl").log(Level.WARNING, lost.getMessage());
-            }
+            if (isShort(untilMinimum())) LockSupport.parkNanos(untilMinimum().toNanos());
+            release(untilMinimum());
         }
 
         @Override
-        protected Optional<SimpleLock> doExtend(LockConfiguration extended) {
-            if (!usesLease) {
-                throw new UnsupportedOperationException(
-                        "only Redis, Redlock and etcd can extend a lock; raise lockAtMostFor");
-            }
-
+        public Optional<SimpleLock> extend(Duration atMost, Duration atLeast) {
+            checkValid();
+            Instant now = ClockProvider.now();
+            var extended = new LockConfiguration(now, limits.getName(), atMost, atLeast);
             try {
-                lock.extend(extended.getLockAtMostFor());
-                return Optional.of(new TaskLock(lock, extended));
+                lock.check();
+                if (!extensible) return Optional.empty();
+                lock.extend(lease(extended));
             } catch (LockLostException lost) {
-                lock.closeAsync();
+                release(Duration.ZERO);
                 return Optional.empty();
+            } catch (RuntimeException error) {
+                // KeepAliveLockProvider's executor would discard the exception.
+                LOG.log(Level.WARNING, error.getMessage() + "; the lease was not extended");
+                throw error;
+            }
+            valid = false;
+            return Optional.of(new TaskLock(lock, extended, true, tasks));
+        }
+
+        private Duration untilMinimum() {
+            return Duration.between(ClockProvider.now(), limits.getLockAtLeastUntil());
+        }
+
+        private void release(Duration delay) {
+            try (lock) {
+                if (delay.toMillis() > 0) lock.releaseAfter(delay);
+            } catch (LockLostException lost) {
+                // The loss has been logged. ShedLock does not treat the task as failed.
+            } catch (PawlException unconfirmed) {
+                // ShedLock unlocks in a finally block, so this would replace the task's exception.
+                LOG.log(Level.WARNING, unconfirmed.getMessage());
+            }
+        }
+
+        private void checkValid() {
+            if (!valid) {
+                throw new IllegalStateException(
+                        "lock \"" + limits.getName() + "\": it has been unlocked or extended");
             }
         }
     }

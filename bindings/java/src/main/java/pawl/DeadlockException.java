@@ -1,0 +1,14 @@
+package pawl;
+
+/**
+ * The acquisition would wait for a scope of its own thread, which cannot end first.
+ *
+ * @see LockOptions#withEnclosing
+ */
+public class DeadlockException extends PawlException {
+    private static final long serialVersionUID = 1;
+
+    public DeadlockException(String message) {
+        super(message);
+    }
+}

@@ -1,0 +1,103 @@
+package pawl;
+
+import java.lang.System.Logger.Level;
+import java.util.List;
+import java.util.Optional;
+import java.util.concurrent.ThreadLocalRandom;
+import java.util.function.Consumer;
+
+/** Implements {@link Client#lead} and {@link Client#watchLeader}. */
+final class Election {
+    private static final long MIN_BACKOFF_MS = 100;
+    private static final long MAX_BACKOFF_MS = 5000;
+
+    private Election() {}
+
+    @SuppressWarnings("unchecked")
+    static <E extends Exception> void lead(Client client, String name, LockOptions options,
+            Client.Action<E> action) throws E, InterruptedException {
+        var failure = new Throwable[1];
+        for (long limitMs = MIN_BACKOFF_MS;;) {
+            try {
+                Held lock = client.acquire(name, options);
+                limitMs = MIN_BACKOFF_MS;
+                serve(lock, action, failure);
+                break;
+            } catch (LockLostException lost) {
+                // The loss has been logged. The action's exception only matters if it is another.
+                boolean expected = failure[0] == null || failure[0] instanceof InterruptedException
+                        || failure[0] instanceof LockLostException;
+                Reporter.log(expected ? Level.INFO : Level.WARNING,
+                        Native.about(name, "stopped leading"), expected ? null : failure[0]);
+                failure[0] = null;
+            } catch (LockBusyException | UnreachableException | OverloadedException error) {
+                Reporter.log(error instanceof LockBusyException ? Level.INFO : Level.WARNING,
+                        error.getMessage() + "; campaigning again", null);
+            }
+
+            limitMs = Math.min(2 * limitMs, MAX_BACKOFF_MS);
+            client.pause(ThreadLocalRandom.current().nextLong(limitMs / 2, limitMs));
+        }
+
+        if (failure[0] instanceof Error error) throw error;
+        if (failure[0] != null) throw (E) failure[0];
+    }
+
+    /**
+     * Runs the action and releases the lock. The action gets its own thread, because one thread
+     * could not tell the interrupt for a loss from an interrupt by the application.
+     */
+    private static void serve(Held lock, Client.Action<?> action, Throwable[] failure)
+            throws InterruptedException {
+        try (lock) {
+            var thread = new Thread(() -> {
+                try {
+                    lock.acquisition.enterScope();
+                    lock.check();
+                    action.run(lock);
+                } catch (Throwable error) {
+                    failure[0] = error;
+                }
+            }, "pawl-leader");
+            thread.start();
+            lock.lost().thenRun(thread::interrupt);
+            join(thread);
+        } catch (UnreachableException unconfirmed) {
+            Reporter.log(Level.WARNING, unconfirmed.getMessage(), null);
+        }
+    }
+
+    /** Passes each interrupt on to the thread, and throws only after it has ended. */
+    private static void join(Thread thread) throws InterruptedException {
+        InterruptedException interrupt = null;
+        while (thread.isAlive()) {
+            try {
+                thread.join();
+            } catch (InterruptedException error) {
+                interrupt = error;
+                thread.interrupt();
+            }
+        }
+        if (interrupt != null) throw interrupt;
+    }
+
+    static void watch(Client client, String name, long intervalMs,
+            Consumer<Optional<Entry>> listener) throws InterruptedException {
+        Object last = null;
+        for (boolean reachable = true;; client.pause(intervalMs)) {
+            Optional<Entry> leader;
+            try {
+                leader = client.leader(name);
+                reachable = true;
+            } catch (UnreachableException outage) {
+                if (reachable) Reporter.log(Level.WARNING, outage.getMessage(), null);
+                reachable = false;
+                continue;
+            }
+
+            var identity = leader.map(it -> List.of(it.token(), it.label(), it.host(), it.pid()));
+            if (!identity.equals(last)) listener.accept(leader);
+            last = identity;
+        }
+    }
+}

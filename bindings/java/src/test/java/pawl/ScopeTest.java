@@ -1,0 +1,232 @@
+package pawl;
+
+import static java.util.concurrent.CompletableFuture.completedFuture;
+import static java.util.concurrent.CompletableFuture.failedFuture;
+import static org.junit.jupiter.api.Assertions.*;
+import static pawl.Services.*;
+
+import io.micrometer.core.instrument.simple.SimpleMeterRegistry;
+import java.io.IOException;
+import java.time.Duration;
+import java.util.List;
+import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.concurrent.TimeUnit;
+import java.util.function.Consumer;
+import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.Timeout;
+import pawl.LockEvent.Type;
+import pawl.micrometer.PawlMetrics;
+
+/** The forms in which the library owns the lock, and what an operator sees. */
+@Timeout(120)
+class ScopeTest {
+    private final String name = uniqueName();
+    private final String service = privateService();
+    private final Client client = open(service);
+    private final Log log = new Log(name);
+
+    @AfterEach
+    void close() {
+        client.close();
+        log.close();
+    }
+
+    private Client listening(Consumer<LockEvent> listener) {
+        return new Client(url(service), new ClientOptions().withTtl(LONG).withListener(listener));
+    }
+
+    @Test
+    void releasesOnEveryPath() throws Exception {
+        var own = new IOException();
+        assertEquals(name, client.withLock(name, Held::name));
+        assertEquals(name, client.withLockAsync(name, lock -> completedFuture(lock.name())).get());
+        assertSame(own, assertThrows(IOException.class, () -> client.runWithLock(name, lock -> {
+            throw own;
+        })));
+        assertSame(own, failureOf(client.withLockAsync(name, lock -> failedFuture(own))));
+        assertSame(own, failureOf(client.withLockAsync(name, lock -> {
+            throw own;
+        })));
+        assertInstanceOf(NullPointerException.class,
+                failureOf(client.withLockAsync(name, lock -> null)));
+        assertEquals(List.of(), client.inspect(name));
+    }
+
+    @Test
+    void reportsALossWithoutHidingTheBodysException() {
+        var lost = assertThrows(LockLostException.class,
+                () -> client.runWithLock(name, lock -> Testing.lose(client, name)));
+        assertEquals(Optional.of(name), lost.name());
+        assertEquals(Optional.of(LossReason.REVOKED), lost.reason());
+        assertTrue(lost.getMessage().startsWith("lock \"" + name + "\": "), lost.getMessage());
+        assertInstanceOf(LockLostException.class, failureOf(client.withLockAsync(name, lock -> {
+            Testing.lose(client, name);
+            return completedFuture(1);
+        })));
+
+        Client.Body<CompletableFuture<Void>, IOException> failing = lock -> {
+            Testing.lose(client, name);
+            throw new IOException();
+        };
+        for (Throwable own : List.of(failureOf(client.withLockAsync(name, failing)),
+                assertThrows(IOException.class, () -> client.withLock(name, failing)))) {
+            assertInstanceOf(IOException.class, own);
+            assertInstanceOf(LockLostException.class, own.getSuppressed()[0]);
+        }
+        assertEquals(4, log.count("WARNING the lock was lost"));
+    }
+
+    @Test
+    void cancellationWithdrawsTheRequestButOutlastsNoWork() throws Exception {
+        var started = new CompletableFuture<Held>();
+        var work = new CompletableFuture<Void>();
+        var running = client.withLockAsync(name, lock -> {
+            started.complete(lock);
+            return work;
+        });
+        started.get();
+
+        client.withLockAsync(name, lock -> new CompletableFuture<>()).cancel(true);
+        var afterDerived = client.withLockAsync(name, lock -> completedFuture(1));
+        afterDerived.thenApply(value -> value).cancel(true);
+        running.cancel(true);
+        started.get().verify();
+
+        work.complete(null);
+        afterDerived.get();
+        client.acquire(name).close();
+    }
+
+    @Test
+    void waitingForTheOwnScopeFailsAtOnce() throws Exception {
+        var reentrant = client.reentrantLock(name);
+        Client.Action<Exception> nested = outer -> client.runWithLock(uniqueName(), inner -> {
+            assertThrows(DeadlockException.class, () -> client.withLock(name, Held::token));
+            assertThrows(DeadlockException.class, () -> client.acquire(name, LONG));
+            assertThrows(DeadlockException.class, () -> client.lead(name, lock -> fail()));
+            assertInstanceOf(DeadlockException.class,
+                    failureOf(client.withLockAsync(name, lock -> completedFuture(1))));
+            assertTrue(client.tryAcquire(name).isEmpty());
+        });
+
+        client.runWithLock(name, nested);
+        client.runWithLock(name, new LockOptions().withSharedMode(), nested);
+        client.runWithLock(name, lock -> assertThrows(DeadlockException.class, reentrant::lock));
+        client.lead(name, nested);
+        assertTrue(client.runOnce(name, Duration.ofDays(1), (lock, day) -> nested.run(lock)));
+        client.withLockAsync(name, lock -> {
+            nested.run(lock);
+            return completedFuture(1);
+        }).get();
+
+        reentrant.lock();
+        nested.run(null);
+        reentrant.unlock();
+    }
+
+    @Test
+    void asynchronousCodeCanNameItsEnclosingLock() throws Exception {
+        Client.Body<CompletableFuture<Integer>, RuntimeException> one = lock -> completedFuture(1);
+        var detached = new LockOptions().withEnclosing(null);
+        var next = client.withLock(name, lock -> client.withLockAsync(name, detached, one));
+        assertEquals(1, next.get());
+
+        var later = client.withLockAsync(name, outer -> completedFuture(0).thenComposeAsync(
+                zero -> client.withLockAsync(name, new LockOptions().withEnclosing(outer), one)));
+        assertInstanceOf(DeadlockException.class, failureOf(later));
+    }
+
+    @Test
+    void logsALossOnceWhenItHappens() throws Exception {
+        var events = new CopyOnWriteArrayList<LockEvent>();
+        try (var traced = listening(event -> {
+            events.add(event);
+            throw new AssertionError("a faulty listener");
+        })) {
+            traced.withLock(name, Held::token);
+            Held lock = traced.acquire(name);
+            Testing.lose(traced, name);
+            var reason = Optional.of(LossReason.REVOKED);
+            assertEquals(reason, assertThrows(LockLostException.class, lock::check).reason());
+
+            waitUntil(() -> events.size() == 4);
+            String message = assertThrows(LockLostException.class, lock::close).getMessage();
+            var expected = new LockEvent(Type.LOST, name, lock.token(), reason, message);
+            assertEquals(expected, events.get(3));
+            assertEquals(reason, assertThrows(LockLostException.class, lock::verify).reason());
+        }
+
+        assertEquals(List.of(Type.GRANTED, Type.RELEASED, Type.GRANTED, Type.LOST),
+                events.stream().map(LockEvent::type).toList());
+        assertEquals(2, log.count("FINE granted"));
+        assertEquals(1, log.count("FINE released"));
+        assertEquals(1, log.count("WARNING the lock was lost"));
+        assertEquals(4, log.count("WARNING the event listener failed"));
+    }
+
+    @Test
+    void listenerMayCloseItsClient() throws Exception {
+        var traced = new CompletableFuture<Client>();
+        var done = new CompletableFuture<Void>();
+        traced.complete(listening(event -> {
+            if (event.type() != Type.LOST) return;
+            traced.join().close();
+            done.complete(null);
+        }));
+        traced.get().acquire(name);
+        Testing.lose(client, name);
+        done.get();
+    }
+
+    @Test
+    void logsAnOutageAndItsEnd() throws Exception {
+        var types = new CopyOnWriteArrayList<Type>();
+        try (var traced = listening(event -> types.add(event.type()))) {
+            traced.connect();
+            Testing.setReachable(client, false);
+            var waiting = traced.acquireAsync(name, new LockOptions().withTimeout(LONG));
+            waitUntil(() -> types.contains(Type.DEGRADED));
+            Testing.setReachable(client, true);
+            waitUntil(() -> types.contains(Type.RECOVERED));
+            waiting.get().close();
+        }
+        assertEquals(1, log.count("WARNING"));
+        assertEquals(1, log.count("INFO the service replies again"));
+    }
+
+    @Test
+    void warnsAboutADroppedLockAndKeepsIt() throws Exception {
+        client.acquireAsync(name).thenAccept(lock -> {}).get();
+        while (log.count("WARNING it was never closed") == 0) {
+            System.gc();
+            Thread.sleep(100);
+        }
+        assertTrue(client.tryAcquire(name).isEmpty());
+    }
+
+    @Test
+    void micrometerFindsNewClasses() throws Exception {
+        var registry = new SimpleMeterRegistry();
+        new PawlMetrics().bindTo(registry);
+        try {
+            String odd = "a\"b\\ {é}";
+            client.withLock(odd + ":1", Held::token);
+            client.acquire(odd + ":2");
+            waitUntil(() -> registry.find("pawl.locks.held").tag("class", odd).gauges().stream()
+                    .anyMatch(gauge -> gauge.value() == 1));
+
+            var waits = registry.find("pawl.lock.acquisition.duration").tag("class", odd);
+            waitUntil(() -> waits.functionTimer() != null && waits.functionTimer().count() == 2);
+            assertTrue(waits.functionTimer().totalTime(TimeUnit.SECONDS) >= 0);
+
+            Testing.lose(client, odd + ":2");
+            waitUntil(() -> registry.find("pawl.lost").tag("class", odd).functionCounters().stream()
+                    .anyMatch(counter -> counter.count() == 1));
+        } finally {
+            registry.close();
+        }
+    }
+}
