@@ -20,16 +20,17 @@ static PyObject *client_open(PyObject *module, PyObject *args) {
     const char *url;
     int guarded;
     pawl_options options = PAWL_OPTIONS_INIT;
-    if (!PyArg_ParseTuple(args, "O&LLO&ppL", to_text, &url, &options.ttl_ms, &options.margin_ms,
+    if (!PyArg_ParseTuple(args, "(O&LLO&ppL)O&", to_text, &url, &options.ttl_ms, &options.margin_ms,
                           to_optional_text, &options.label, &options.for_correctness, &guarded,
-                          &options.max_pending))
+                          &options.max_pending, to_password, &options.password_data))
         return NULL;
-    if (guarded) options.flags |= PAWL_GUARDED;
+    options.flags = PAWL_PROBLEM_EVENTS | (guarded ? PAWL_GUARDED : 0);
+    if (options.password_data) options.password = password_supply;
 
     pawl_client *client;
     pawl_error error = PAWL_ERROR_INIT;
     int code = pawl_open(url, &options, &client, &error);
-    if (code) return raise_error(code, error.message);
+    if (code) return raise_error(code, NULL, &error);
 
     PyObject *capsule =
         exit_register(client) ? PyCapsule_New(client, CAPSULE, drop_client) : PyErr_NoMemory();
@@ -44,7 +45,7 @@ static PyObject *client_connect(PyObject *module, PyObject *handle) {
     int code;
     pawl_error error = PAWL_ERROR_INIT;
     WITHOUT_GIL(code = pawl_connect(client, DEFAULT_WAIT, &error));
-    return none_or_raise(code, &error);
+    return none_or_raise(code, NULL, &error);
 }
 
 static PyObject *client_shutdown(PyObject *module, PyObject *handle) {
@@ -61,8 +62,8 @@ static PyObject *event_fd(PyObject *module, PyObject *handle) {
 
     int fd = pawl_event_fd(client);
     if (fd < 0)
-        return raise_error(PAWL_EINTERNAL,
-                           "cannot create an event descriptor; check the limit on open files");
+        return raise_message(PAWL_EINTERNAL,
+                             "cannot create an event descriptor; check the limit on open files");
     return PyLong_FromLong(fd);
 }
 
@@ -73,8 +74,10 @@ static PyObject *events(PyObject *module, PyObject *handle) {
     PyObject *list = PyList_New(0);
     pawl_event event = PAWL_EVENT_INIT;
     for (int i = 0; list && i < EVENTS_PER_CALL && pawl_next_event(client, &event); i++) {
-        PyObject *item = Py_BuildValue("iniN", event.type, (Py_ssize_t)event.user, event.code,
-                                       from_text(event.message));
+        PyObject *item = Py_BuildValue("inL(iNNNi)", event.type, (Py_ssize_t)event.user,
+                                       (long long)event.token, event.code, from_text(event.message),
+                                       from_text(event.lock ? pawl_name(event.lock) : NULL),
+                                       from_text(event.holder), event.reason);
         if (append_new(list, item)) Py_CLEAR(list);
     }
     return list;
@@ -104,9 +107,39 @@ static PyObject *inspect(PyObject *module, PyObject *args) {
     int code;
     pawl_error error = PAWL_ERROR_INIT;
     WITHOUT_GIL(code = pawl_inspect(client, name, DEFAULT_WAIT, append_entry, list, &error));
-    if (code && !PyErr_Occurred()) raise_error(code, error.message);
+    if (code && !PyErr_Occurred()) raise_error(code, name, &error);
     if (PyErr_Occurred()) Py_CLEAR(list);
     return list;
+}
+
+static PyObject *break_lock(PyObject *module, PyObject *args) {
+    pawl_client *client;
+    const char *name;
+    int immediate;
+    if (!PyArg_ParseTuple(args, "O&O&p", to_client, &client, to_text, &name, &immediate))
+        return NULL;
+
+    int code;
+    unsigned flags = immediate ? PAWL_BREAK_IMMEDIATE : 0;
+    pawl_break_result result = PAWL_BREAK_RESULT_INIT;
+    pawl_error error = PAWL_ERROR_INIT;
+    WITHOUT_GIL(code = pawl_break(client, name, flags, DEFAULT_WAIT, &result, &error));
+    if (code || !result.was_held) return none_or_raise(code, name, &error);
+    return Py_BuildValue("NLd", from_text(result.holder), (long long)result.token,
+                         result.free_in_ms / 1000.0);
+}
+
+static PyObject *simulate(PyObject *module, PyObject *args) {
+    pawl_client *client;
+    int fault;
+    const char *name;
+    if (!PyArg_ParseTuple(args, "O&iO&", to_client, &client, &fault, to_optional_text, &name))
+        return NULL;
+
+    int code;
+    pawl_error error = PAWL_ERROR_INIT;
+    WITHOUT_GIL(code = pawl_simulate(client, fault, name, &error));
+    return none_or_raise(code, name, &error);
 }
 
 /* Returns the period's id, and the struct as opaque bytes. */
@@ -119,7 +152,7 @@ static PyObject *once_period(PyObject *module, PyObject *args) {
     pawl_period period = PAWL_PERIOD_INIT;
     pawl_error error = PAWL_ERROR_INIT;
     int code = pawl_once_period(client, period_ms, offset_ms, &period, &error);
-    if (code) return raise_error(code, error.message);
+    if (code) return raise_error(code, NULL, &error);
     return Py_BuildValue("sy#", period.id, (const char *)&period, (Py_ssize_t)sizeof period);
 }
 
@@ -140,6 +173,8 @@ PyMethodDef client_functions[] = {
     {"event_fd", event_fd, METH_O, NULL},
     {"events", events, METH_O, NULL},
     {"inspect", inspect, METH_VARARGS, NULL},
+    {"break_lock", break_lock, METH_VARARGS, NULL},
+    {"simulate", simulate, METH_VARARGS, NULL},
     {"once_period", once_period, METH_VARARGS, NULL},
     {0},
 };

@@ -34,7 +34,7 @@ static PyObject *call_with_grant(text_fn *function, PyObject *args) {
     char **strings;
     pawl_error error = PAWL_ERROR_INIT;
     int code = function(text, &grant, &strings, &error);
-    return code ? raise_error(code, error.message) : from_strings(strings);
+    return code ? raise_error(code, NULL, &error) : from_strings(strings);
 }
 
 static PyObject *fence_sql(PyObject *module, PyObject *args) {
@@ -56,7 +56,7 @@ static PyObject *install_sql(PyObject *module, PyObject *object) {
     char **strings;
     pawl_error error = PAWL_ERROR_INIT;
     int code = pawl_install_sql(dialect, &strings, &error);
-    return code ? raise_error(code, error.message) : from_strings(strings);
+    return code ? raise_error(code, NULL, &error) : from_strings(strings);
 }
 
 static PyObject *classify(PyObject *module, PyObject *bytes) {

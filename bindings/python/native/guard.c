@@ -10,8 +10,8 @@ static int to_guard(PyObject *object, pawl_guard **ret) {
 
 static int to_write(PyObject *object, pawl_guard_write *ret) {
     *ret = (pawl_guard_write)PAWL_GUARD_WRITE_INIT;
-    return PyArg_ParseTuple(object, "O&O&LO&", to_text, &ret->resource, to_text, &ret->lock,
-                            &ret->token, to_optional_text, &ret->service);
+    return PyArg_ParseTuple(object, "O&O&LO&i", to_text, &ret->resource, to_text, &ret->lock,
+                            &ret->token, to_optional_text, &ret->service, &ret->rule);
 }
 
 static void drop_guard(PyObject *capsule) {
@@ -21,14 +21,16 @@ static void drop_guard(PyObject *capsule) {
 static PyObject *open_guard(PyObject *module, PyObject *args) {
     const char *url;
     pawl_guard_options options = PAWL_GUARD_OPTIONS_INIT;
-    if (!PyArg_ParseTuple(args, "O&LO&", to_text, &url, &options.wait_ms, to_optional_text,
-                          &options.writer))
+    if (!PyArg_ParseTuple(args, "O&LO&O&", to_text, &url, &options.wait_ms, to_optional_text,
+                          &options.writer, to_password, &options.password_data))
         return NULL;
+    if (options.password_data) options.password = password_supply;
 
     pawl_guard *guard;
     pawl_error error = PAWL_ERROR_INIT;
-    int code = pawl_guard_open(url, &options, &guard, &error);
-    if (code) return raise_error(code, error.message);
+    int code;
+    WITHOUT_GIL(code = pawl_guard_open(url, &options, &guard, &error));
+    if (code) return raise_error(code, NULL, &error);
 
     PyObject *capsule = PyCapsule_New(guard, CAPSULE, drop_guard);
     if (!capsule) pawl_guard_close(guard);
@@ -45,7 +47,7 @@ static PyObject *get(PyObject *module, PyObject *args) {
     pawl_error error = PAWL_ERROR_INIT;
     WITHOUT_GIL(code = pawl_guard_get(guard, resource, &record, &error));
     if (code == PAWL_GNORECORD) return Py_NewRef(Py_None);
-    if (code) return raise_error(code, error.message);
+    if (code) return raise_error(code, NULL, &error);
 
     const char *data = record->data ? record->data : "";
     PyObject *result =
@@ -66,7 +68,7 @@ static PyObject *put(PyObject *module, PyObject *args) {
     int code;
     pawl_error error = PAWL_ERROR_INIT;
     WITHOUT_GIL(code = pawl_guard_put(guard, &write, data, (size_t)length, &error));
-    return none_or_raise(code, &error);
+    return none_or_raise(code, write.lock, &error);
 }
 
 typedef int write_fn(pawl_guard *, const pawl_guard_write *, pawl_error *);
@@ -79,7 +81,7 @@ static PyObject *call_with_write(write_fn *function, PyObject *args) {
     int code;
     pawl_error error = PAWL_ERROR_INIT;
     WITHOUT_GIL(code = function(guard, &write, &error));
-    return none_or_raise(code, &error);
+    return none_or_raise(code, write.lock, &error);
 }
 
 static PyObject *seal(PyObject *module, PyObject *args) {

@@ -18,14 +18,14 @@ static int to_request(PyObject *object, struct request *ret) {
     PyObject *names;
     pawl_acquire_options *options = &ret->options;
     *options = (pawl_acquire_options)PAWL_ACQUIRE_INIT;
-    if (!PyArg_ParseTuple(object, "O!LLLpipO&", &PyTuple_Type, &names, &options->wait_ms,
+    if (!PyArg_ParseTuple(object, "O!(LLLpipO&)", &PyTuple_Type, &names, &options->wait_ms,
                           &options->ttl_ms, &options->max_hold_ms, &options->shared,
                           &options->slots, &options->fixed, to_optional_text, &options->label))
         return 0;
 
     Py_ssize_t count = PyTuple_Size(names);
     if (count < 1 || count > PAWL_MAX_NAMES) {
-        raise_error(PAWL_EINVALID, "a lock needs 1 to " Py_STRINGIFY(PAWL_MAX_NAMES) " names");
+        raise_message(PAWL_EINVALID, "a lock needs 1 to " Py_STRINGIFY(PAWL_MAX_NAMES) " names");
         return 0;
     }
 
@@ -56,36 +56,29 @@ static PyObject *from_lock(pawl_lock *lock) {
 
 /* --- acquire and release --- */
 
-static PyObject *acquire_begin(PyObject *module, PyObject *args) {
+/* A negative budget leaves all work to libpawl's thread. */
+static PyObject *acquire(PyObject *module, PyObject *args) {
     pawl_client *client;
     struct request request;
+    PyObject *enclosing;
     Py_ssize_t id;
     long long budget_ms;
-    if (!PyArg_ParseTuple(args, "O&O&nL", to_client, &client, to_request, &request, &id,
-                          &budget_ms))
+    if (!PyArg_ParseTuple(args, "O&O&OnL", to_client, &client, to_request, &request, &enclosing,
+                          &id, &budget_ms))
         return NULL;
+    if (enclosing != Py_None && !to_lock(enclosing, &request.options.enclosing)) return NULL;
 
     int code;
     pawl_lock *lock;
+    const char *name = request.names[0];
     pawl_error error = PAWL_ERROR_INIT;
-    WITHOUT_GIL(code = pawl_acquire_begin(client, request.names[0], &request.options, (void *)id,
-                                          budget_ms, &lock, &error));
-    if (code && code != PAWL_EPENDING) return raise_error(code, error.message);
-    return Py_BuildValue("NN", from_lock(lock), PyBool_FromLong(code == PAWL_OK));
-}
-
-static PyObject *acquire_async(PyObject *module, PyObject *args) {
-    pawl_client *client;
-    struct request request;
-    Py_ssize_t id;
-    if (!PyArg_ParseTuple(args, "O&O&n", to_client, &client, to_request, &request, &id))
-        return NULL;
-
-    pawl_lock *lock;
-    pawl_error error = PAWL_ERROR_INIT;
-    int code =
-        pawl_acquire_async(client, request.names[0], &request.options, (void *)id, &lock, &error);
-    return code ? raise_error(code, error.message) : from_lock(lock);
+    if (budget_ms < 0)
+        code = pawl_acquire_async(client, name, &request.options, (void *)id, &lock, &error);
+    else
+        WITHOUT_GIL(code = pawl_acquire_begin(client, name, &request.options, (void *)id, budget_ms,
+                                              &lock, &error));
+    if (code && code != PAWL_EPENDING) return raise_error(code, name, &error);
+    return Py_BuildValue("NN", from_lock(lock), PyBool_FromLong(budget_ms >= 0 && code == PAWL_OK));
 }
 
 static PyObject *release_async(PyObject *module, PyObject *handle) {
@@ -104,7 +97,7 @@ static PyObject *call_blocking(int (*function)(pawl_lock *, int64_t, pawl_error 
     int code;
     pawl_error error = PAWL_ERROR_INIT;
     WITHOUT_GIL(code = function(lock, duration_ms, &error));
-    if (code && code != PAWL_EPENDING) return raise_error(code, error.message);
+    if (code && code != PAWL_EPENDING) return raise_error(code, pawl_name(lock), &error);
     return PyBool_FromLong(code == PAWL_OK);
 }
 
@@ -128,6 +121,24 @@ static int extend_with_default_wait(pawl_lock *lock, int64_t ttl_ms, pawl_error 
 
 static PyObject *extend(PyObject *module, PyObject *args) {
     return call_blocking(extend_with_default_wait, args);
+}
+
+static int release_after_with_default_wait(pawl_lock *lock, int64_t delay_ms, pawl_error *error) {
+    return pawl_release_after(lock, delay_ms, DEFAULT_WAIT, error);
+}
+
+static PyObject *release_after(PyObject *module, PyObject *args) {
+    return call_blocking(release_after_with_default_wait, args);
+}
+
+static PyObject *check(PyObject *module, PyObject *handle) {
+    pawl_lock *lock;
+    if (!to_lock(handle, &lock)) return NULL;
+    if (pawl_check(lock) == PAWL_OK) return Py_NewRef(Py_None);
+
+    pawl_error error = PAWL_ERROR_INIT;
+    pawl_explain(lock, &error);
+    return raise_error(PAWL_ELOST, pawl_name(lock), &error);
 }
 
 static PyObject *remaining_ms(PyObject *module, PyObject *handle) {
@@ -162,7 +173,7 @@ static PyObject *once_check(PyObject *module, PyObject *args) {
     int done;
     pawl_error error = PAWL_ERROR_INIT;
     WITHOUT_GIL(code = pawl_once_check(lock, &period, DEFAULT_WAIT, &done, &error));
-    return code ? raise_error(code, error.message) : PyBool_FromLong(done);
+    return code ? raise_error(code, pawl_name(lock), &error) : PyBool_FromLong(done);
 }
 
 static PyObject *once_commit(PyObject *module, PyObject *args) {
@@ -173,17 +184,18 @@ static PyObject *once_commit(PyObject *module, PyObject *args) {
     int code;
     pawl_error error = PAWL_ERROR_INIT;
     WITHOUT_GIL(code = pawl_once_commit(lock, &period, DEFAULT_WAIT, &error));
-    return none_or_raise(code, &error);
+    return none_or_raise(code, pawl_name(lock), &error);
 }
 
 PyMethodDef lock_functions[] = {
-    {"acquire_begin", acquire_begin, METH_VARARGS, NULL},
-    {"acquire_async", acquire_async, METH_VARARGS, NULL},
+    {"acquire", acquire, METH_VARARGS, NULL},
     {"release_begin", release_begin, METH_VARARGS, NULL},
     {"release_async", release_async, METH_O, NULL},
     {"wait", lock_wait, METH_VARARGS, NULL},
     {"verify", verify, METH_VARARGS, NULL},
     {"extend", extend, METH_VARARGS, NULL},
+    {"release_after", release_after, METH_VARARGS, NULL},
+    {"check", check, METH_O, NULL},
     {"remaining_ms", remaining_ms, METH_O, NULL},
     {"slot", slot, METH_O, NULL},
     {"grants", grants, METH_O, NULL},

@@ -2,19 +2,27 @@
 #include "native.h"
 #include <string.h>
 
-PyObject *raise_error(int code, const char *message) {
+PyObject *raise_error(int code, const char *name, const pawl_error *cause) {
     PyObject *errors = PyImport_ImportModule("pawl._errors");
     if (!errors) return NULL;
 
-    PyObject *error = PyObject_CallMethod(errors, "from_code", "iN", code, from_text(message));
+    PyObject *error =
+        PyObject_CallMethod(errors, "from_code", "iNNNi", code, from_text(cause->message),
+                            from_text(name), from_text(cause->holder), cause->reason);
     if (error) PyErr_SetObject((PyObject *)Py_TYPE(error), error);
     Py_XDECREF(error);
     Py_DECREF(errors);
     return NULL;
 }
 
-PyObject *none_or_raise(int code, const pawl_error *error) {
-    return code ? raise_error(code, error->message) : Py_NewRef(Py_None);
+PyObject *raise_message(int code, const char *message) {
+    pawl_error error = PAWL_ERROR_INIT;
+    snprintf(error.message, sizeof error.message, "%s", message);
+    return raise_error(code, NULL, &error);
+}
+
+PyObject *none_or_raise(int code, const char *name, const pawl_error *error) {
+    return code ? raise_error(code, name, error) : Py_NewRef(Py_None);
 }
 
 PyObject *from_text(const char *text) {
@@ -39,7 +47,8 @@ int to_text(PyObject *object, const char **ret) {
     if (*ret && strlen(*ret) == (size_t)length) return 1;
 
     PyErr_Clear();
-    raise_error(PAWL_EINVALID, "a name, label or URL must be valid Unicode without NUL characters");
+    raise_message(PAWL_EINVALID,
+                  "a name, label or URL must be valid Unicode without NUL characters");
     return 0;
 }
 
@@ -65,6 +74,7 @@ static PyObject *metrics(PyObject *module, PyObject *unused) {
 
 static PyMethodDef functions[] = {
     {"metrics", metrics, METH_NOARGS, NULL},
+    {"password_open", password_open, METH_VARARGS, NULL},
     {0},
 };
 
@@ -86,9 +96,7 @@ PyMODINIT_FUNC PyInit__native(void) {
         PyModule_AddFunctions(module, lock_functions) ||
         PyModule_AddFunctions(module, guard_functions) ||
         PyModule_AddFunctions(module, fence_functions) ||
-        PyModule_AddStringConstant(module, "VERSION", pawl_version()) ||
-        PyModule_AddIntConstant(module, "LOST", PAWL_EVENT_LOST) ||
-        PyModule_AddIntConstant(module, "CLOSED", PAWL_EVENT_CLOSED))
+        PyModule_AddStringConstant(module, "VERSION", pawl_version()))
         Py_CLEAR(module);
     return module;
 }

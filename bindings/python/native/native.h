@@ -24,11 +24,13 @@ extern PyMethodDef lock_functions[];
 extern PyMethodDef guard_functions[];
 extern PyMethodDef fence_functions[];
 
-/* Raises the exception for a PAWL_E* or PAWL_G* code, and returns NULL. */
-PyObject *raise_error(int code, const char *message);
+/* Raises the exception for a PAWL_E* or PAWL_G* code, and returns NULL. `name` is the lock's name,
+ * or NULL. */
+PyObject *raise_error(int code, const char *name, const pawl_error *error);
+PyObject *raise_message(int code, const char *message);
 
 /* Returns None for PAWL_OK, and raises otherwise. */
-PyObject *none_or_raise(int code, const pawl_error *error);
+PyObject *none_or_raise(int code, const char *name, const pawl_error *error);
 
 /* Returns a str, or None for NULL. Text from a server need not be valid UTF-8. */
 PyObject *from_text(const char *text);
@@ -40,5 +42,10 @@ int append_new(PyObject *list, PyObject *item);
 int to_text(PyObject *object, const char **ret);
 int to_optional_text(PyObject *object, const char **ret);
 int to_client(PyObject *object, pawl_client **ret);
+int to_password(PyObject *object, void **ret); /* NULL for None */
+
+/* The callback, and the handle that is its `data`. The handle must outlive its client or guard. */
+pawl_password_fn password_supply;
+PyObject *password_open(PyObject *module, PyObject *args);
 
 #endif

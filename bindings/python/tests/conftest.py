@@ -17,6 +17,8 @@ def name():
 def url(request, tmp_path):
     if request.param in ("file", "dir"):
         return f"{request.param}:{tmp_path}"
+    if request.param == "mem":
+        return f"mem:{uuid.uuid4()}"
     return os.environ[f"PAWL_TEST_{request.param.upper()}"]
 
 

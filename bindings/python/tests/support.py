@@ -43,9 +43,10 @@ def in_event_loop(test):
 
 
 @contextmanager
-def python(source, **variables):
-    """Start a program with common imports and the given global variables."""
-    prelude = f"import asyncio, os, signal, sys, pawl; globals().update({variables!r})\n"
+def python(source, setup="", **variables):
+    """Start a program with common imports and global variables. `setup` runs before pawl loads."""
+    prelude = f"import asyncio, os, signal, sys\n{setup}\nimport pawl\n"
+    prelude += f"globals().update({variables!r})\n"
     command = [sys.executable, "-X", "dev", "-uc", prelude + textwrap.dedent(source)]
     pipe = subprocess.PIPE
     with subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True) as process:

@@ -1,4 +1,5 @@
 import asyncio
+import contextlib
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -136,12 +137,12 @@ async def test_an_unfinished_release_does_not_hide_a_loss(locks, name, cancel):
 
 @in_event_loop
 async def test_closing_ends_waiters_and_later_calls(locks, client, name):
-    with client.lock(name):
-        waiter = asyncio.create_task(locks.acquire(name))
-        await locks.close()
-        for call in (waiter, locks.acquire(name)):
-            with pytest.raises(pawl.ClientClosed):
-                await call
+    client.acquire(name)
+    waiter = asyncio.create_task(locks.acquire(name))
+    await locks.close()
+    for call in (waiter, locks.acquire(name)):
+        with pytest.raises(pawl.ClientClosed):
+            await call
 
 
 @in_event_loop
@@ -150,7 +151,57 @@ async def test_a_job_runs_once_per_period(locks, name, at_noon):
         assert (await locks.inspect(name))[0].token == lock.token
 
     ran = await asyncio.gather(*(locks.once(name, 86400, job) for _ in range(3)))
-    assert sorted(ran) == [False, False, True]
+    assert sorted(map(bool, ran)) == [False, False, True]
+
+
+@in_event_loop
+async def test_a_block_cannot_wait_for_its_own_task_but_a_new_task_can(locks, client, name):
+    @locks.lock(lambda suffix: name + suffix)
+    async def token(suffix):
+        return pawl.current_lock().token
+
+    async with await locks.acquire(name) as lock:
+        with pytest.raises(pawl.Deadlock):
+            await token("")
+        with pytest.raises(pawl.Deadlock):
+            client.acquire(name)
+        task = asyncio.create_task(token(""))
+        await asyncio.to_thread(wait_for_waiters, client, name, 1)
+    assert await task > lock.token
+
+
+@in_event_loop
+async def test_a_blocking_client_cannot_wait_for_another_coroutine(client, name):
+    async def hold():
+        with client.lock(name):
+            await asyncio.sleep(0)
+
+    first, second = await asyncio.gather(hold(), hold(), return_exceptions=True)
+    assert first is None and isinstance(second, pawl.Deadlock)
+
+
+@pytest.mark.parametrize("form", ["finite", "waiting", "context manager"])
+@in_event_loop
+async def test_a_loss_in_a_generator_reaches_the_consumer(locks, name, form):
+    async def rows():
+        async with locks.lock(name) as lock:
+            yield lock
+            if form == "waiting":
+                await asyncio.Future()
+
+    async def consume(lock):
+        revoke(name)
+        with contextlib.suppress(pawl.LockLost):
+            await lock.verify()
+        await (asyncio.Future() if form == "context manager" else asyncio.sleep(0.05))
+
+    with pytest.raises(pawl.LockLost):
+        if form == "context manager":
+            async with contextlib.asynccontextmanager(rows)() as lock:
+                await consume(lock)
+        else:
+            async for lock in rows():
+                await consume(lock)
 
 
 def test_event_loops_share_a_client(locks, name):

@@ -1,4 +1,5 @@
 import contextlib
+import contextvars
 import ctypes
 import gc
 import itertools
@@ -11,6 +12,7 @@ import threading
 import weakref
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
+from pathlib import Path
 
 import pytest
 from support import DEADLINE, REDIS, revoke, wait_for_waiters, wait_until
@@ -35,8 +37,49 @@ def test_a_lock_excludes_others_and_tokens_rise(url, name):
 
 def test_a_wait_times_out(tmp_path, name):
     client = pawl.Client(f"file:{tmp_path}")
-    with client.lock(name), pytest.raises(pawl.Timeout):
+    with client, pytest.raises(pawl.Timeout):
+        client.acquire(name)
         client.acquire(name, timeout=timedelta(milliseconds=500))
+
+
+@pytest.mark.parametrize("outer", [{}, {"shared": True}])
+@pytest.mark.parametrize("timeout", [None, DEADLINE])
+def test_a_block_cannot_wait_for_its_own_thread(client, name, outer, timeout):
+    with client.lock(name, **outer), client.lock(name + "b"), pawl.Client(REDIS) as other:
+        for locks in (client, other):
+            with pytest.raises(pawl.Deadlock, match=name):
+                locks.lock(name, timeout=timeout)(print)()
+        with pytest.raises(pawl.Busy):
+            client.acquire(name, timeout=0)
+
+
+def test_a_block_of_another_request_in_the_same_thread_is_no_deadlock(client, name):
+    """FastAPI enters a dependency in a pooled thread, with a context for each request."""
+    dependency = client.lock(name)
+    contextvars.copy_context().run(dependency.__enter__)
+    with pytest.raises(pawl.Timeout):
+        client.acquire(name, timeout=0.01)
+    dependency.__exit__(None, None, None)
+
+
+def test_a_decorated_function_names_and_gets_its_lock(client, name):
+    @client.lock(lambda account, **_: f"{name}:{account}")
+    def transfer(account, to=None):
+        inner = [] if to is None else transfer(account=to)
+        return [*inner, pawl.current_lock().name]
+
+    assert transfer(7, to=8) == [f"{name}:8", f"{name}:7"]
+    with pytest.raises(pawl.Deadlock):
+        transfer(7, to=7)
+    with pytest.raises(RuntimeError):
+        pawl.current_lock()
+    with pytest.raises(TypeError), client.lock(lambda: name):
+        pass
+
+
+def test_a_test_may_replace_sleep(client, name, monkeypatch):
+    monkeypatch.setattr("time.sleep", [].append)
+    assert client.lock(name)(lambda: "ran")() == "ran"
 
 
 def test_the_command_uses_the_same_locks(client, name):
@@ -92,13 +135,14 @@ def test_an_interrupt_at_any_call_of_the_decorator_releases_the_lock(tmp_path, n
 
     locked = pawl.Client(f"file:{tmp_path}").lock(name, timeout=DEADLINE)(int)
     gc.collect()  # a finalizer would swallow the exception
-    for step in range(100):
+    for step in range(200):
         calls = itertools.count()
         with contextlib.suppress(KeyboardInterrupt):
             sys.setprofile(interrupt)
             locked()
             sys.setprofile(None)
         locked()
+    assert next(calls) < step  # every call has had its interrupt
 
 
 def test_the_decorator_refuses_functions_that_run_after_the_release(client, name):
@@ -146,13 +190,16 @@ def test_several_names_have_their_own_tokens(client, name):
         assert lock.grants == expected
 
 
-def test_a_fixed_lease_can_be_extended(client, name):
+def test_a_fixed_lease_can_be_extended_and_released_later(client, name):
     with client.lock(name, fixed=True, ttl=60) as lock:
         lock.extend(600)
         assert 60 < lock.remaining <= 600
+        lock.release_after(600)
+    with pytest.raises(pawl.Busy):
+        client.acquire(name, timeout=0)
 
 
-@pytest.mark.parametrize("url", ["file", "redis", "postgresql", "etcd"], indirect=True)
+@pytest.mark.parametrize("url", ["mem", "file", "redis", "postgresql", "etcd"], indirect=True)
 def test_once_repeats_only_a_failed_job(url, name, at_noon):
     day = timedelta(days=1)
     with pawl.Client(url) as client:
@@ -161,13 +208,15 @@ def test_once_repeats_only_a_failed_job(url, name, at_noon):
         with pytest.raises(pawl.InvalidArgument):
             client.once(name, day, print, shared=True)
 
-        assert client.once(name, day, lambda lock, period: lock.check())
+        assert client.once(name, day, lambda lock, period: 0) == pawl.Outcome(True, 0)
         assert not client.once(name, day, lambda lock, period: 1 / 0)
 
         periods = []
         assert client.once(name, 60, lambda lock, period: periods.append(period), offset=7)
         assert periods[0][17:19] == "07"
-        with pawl.Client(url) as other, other.lock(name), pytest.raises(pawl.Timeout):
+        with pawl.Client(url) as other, pytest.raises(pawl.Timeout):
+            other.acquire(name)
+            assert not client.once(name, 3600, print, skip_if_busy=True)
             client.once(name, 1, print)
 
 
@@ -247,6 +296,17 @@ def test_invalid_names_are_refused(client, bad):
         client.acquire(bad)
 
 
+@pytest.mark.parametrize("bad", [("account", "7"), 7, Path("a"), b"a"])
+def test_a_name_is_a_string_or_a_list(client, bad):
+    with pytest.raises(TypeError, match="must be a str"):
+        client.lock(bad)
+
+
+def test_an_unknown_option_is_named(client, name):
+    with pytest.raises(TypeError, match="'blocking'; the options are timeout"):
+        client.lock(name, blocking=False)
+
+
 @pytest.mark.parametrize(
     "options", [{"timeout": -1}, {"timeout": math.nan}, {"ttl": 0}, {"slots": 0}, {"slots": 1025}]
 )
@@ -280,19 +340,21 @@ def test_closing_ends_holders_waiters_and_later_calls(client, name):
 
 
 def test_garbage_collection_frees_a_client_only_after_its_locks_are_released(client, name):
+    threads = set(threading.enumerate())
     lock = weakref.ref(pawl.Client(REDIS).acquire(name, on_lost=print))
     gc.collect()
     assert client.inspect(name)
 
     lock().release()
     gc.collect()
-    wait_until(lambda: all(thread.name != "pawl" for thread in threading.enumerate()))
+    wait_until(lambda: threads.issuperset(threading.enumerate()))
 
 
 def test_handles_can_be_finalized_in_any_order(name):
     for order in itertools.permutations(range(3)):
         client = pawl.Client(REDIS)
-        handles = [client._handle, client.acquire(name)._handle, client.acquire(name + "b")._handle]
+        handles = [client.acquire(each)._handle for each in (name, name + "b")]
+        handles.append(client._session().handle)
         client.close()
         del client
         for index in order:

@@ -1,4 +1,7 @@
+import json
+
 import pytest
+from support import in_event_loop
 
 import pawl
 
@@ -9,7 +12,7 @@ def test_a_path_lock_reports_its_real_path(tmp_path):
         assert lock.name == str(tmp_path.resolve() / "real")
 
 
-@pytest.mark.parametrize("url", ["dir", "redis", "postgresql", "etcd"], indirect=True)
+@pytest.mark.parametrize("url", ["mem", "dir", "redis", "postgresql", "etcd"], indirect=True)
 def test_a_store_refuses_a_stale_token(url, name, stale_and_current):
     stale, current = stale_and_current
     with pawl.Guard(url, writer="tester") as store:
@@ -25,6 +28,20 @@ def test_a_store_refuses_a_stale_token(url, name, stale_and_current):
 
     with pytest.raises(pawl.ClientClosed):
         store.get(name)
+
+
+@in_event_loop
+async def test_an_asynchronous_guard_applies_a_rule_to_a_grant_from_json(tmp_path, name):
+    grant = json.loads(json.dumps(pawl.Grant(name, 7, "redis")))
+    async with pawl.AsyncGuard(f"dir:{tmp_path}") as store:
+        await store.seal(name, grant, rule="gt")
+        await store.put(name, grant, b"first")
+        with pytest.raises(pawl.StaleToken) as refused:
+            await store.put(name, grant, b"second")
+        assert refused.value.name == name
+
+        async with store.enter(name, pawl.Grant(name, 8, "redis")):
+            assert (await store.get(name))[:3] == (b"first", name, 8)
 
 
 def test_entering_a_resource_blocks_other_writers(tmp_path, name, stale_and_current):

@@ -5,24 +5,14 @@ import sqlite3
 import subprocess
 import sys
 
-import psycopg
 import pytest
 import redis
-from support import DEADLINE, POSTGRESQL, README, REDIS, ROOT, run_python
+from support import README, REDIS, ROOT, run_python
 
 import pawl
 
-# A block that starts with a file name belongs to test_django.py.
+# A block that starts with a file name has its own test.
 EXAMPLES = "".join(re.findall(r"```python\n(?!#)(.*?)```", README, re.DOTALL))
-
-
-@pytest.fixture
-def balances():
-    with psycopg.connect(POSTGRESQL, autocommit=True) as db:
-        db.execute("CREATE TABLE accounts (id bigint PRIMARY KEY, balance bigint NOT NULL)")
-        db.execute("INSERT INTO accounts VALUES (7, 100), (8, 100)")
-        yield lambda: dict(db.execute("SELECT id, balance FROM accounts"))
-        db.execute("DROP TABLE accounts")
 
 
 def test_the_package_has_its_version_and_type_hints():
@@ -78,13 +68,12 @@ def test_the_readme_runs(tmp_path, monkeypatch):
     assert redis.from_url(REDIS).get("{stock}:tea") == b"9"
 
 
+def test_the_test_in_the_readme_passes():
+    (source,) = re.findall(r"```python\n# test_report.py\n(.*?)```", README, re.DOTALL)
+    exec(source + "test_report()", {})
+
+
 def test_the_package_imports_no_client_library():
     libraries = {"asyncpg", "django", "psycopg", "psycopg2", "pymysql", "redis", "sqlalchemy"}
+    libraries |= {"eventlet", "gevent", "prometheus_client"}
     assert libraries.isdisjoint(run_python("print(*sys.modules)").split())
-
-
-def test_concurrent_payments_do_not_overdraw_an_account(balances):
-    command = [sys.executable, ROOT / "examples/payment.py", REDIS, POSTGRESQL, "7", "40"]
-    payments = [subprocess.Popen(command) for _ in range(3)]
-    assert sorted(payment.wait(DEADLINE) for payment in payments) == [0, 0, 1]
-    assert balances()[7] == 20

@@ -27,7 +27,7 @@ locks = pawl.Client({REDIS!r})
 locks.acquire("preload").release()
 
 def application(environ, start_response):
-    with locks.lock("request") as lock:
+    with locks.lock("request", on_lost=print) as lock:
         start_response("200 OK", [])
         return [b"%d" % lock.token]
 """
@@ -107,7 +107,8 @@ def test_relative_urls_keep_their_meaning_in_a_child_after_chdir(tmp_path):
     assert run_python(source, directory=str(directory)) == "True True\n"
 
 
-def test_a_child_uses_the_clients_but_not_the_locks_of_its_parent(url, name):
+@pytest.mark.parametrize("hooks", [True, False])  # uWSGI skips Python's fork hooks
+def test_a_child_uses_the_clients_but_not_the_locks_of_its_parent(url, name, hooks):
     source = """
         locks, async_locks, unused = pawl.Client(url), pawl.AsyncClient(url), pawl.Client(url)
         cycle = async_locks.lock(name + "b")(asyncio.sleep)
@@ -124,7 +125,8 @@ def test_a_child_uses_the_clients_but_not_the_locks_of_its_parent(url, name):
             assert os.wait()[1] == 0
             lock.verify()
     """
-    run_python(source, url=url, name=name)
+    setup = "" if hooks else "os.register_at_fork = lambda **_: None"
+    run_python(source, setup=setup, url=url, name=name)
 
 
 @pytest.mark.parametrize("url", ["file", "postgresql"], indirect=True)
@@ -157,7 +159,8 @@ def test_a_process_pool_receives_a_client(client, name, tmp_path, method):
     assert counter.read_text() == "20"
 
 
-def test_gunicorn_workers_use_a_preloaded_client(tmp_path):
+@pytest.mark.parametrize("worker", ["sync", "gevent"])
+def test_gunicorn_workers_use_a_preloaded_client(tmp_path, worker):
     (tmp_path / "web.py").write_text(WEB_APPLICATION)
 
     def request_token(address):
@@ -165,9 +168,9 @@ def test_gunicorn_workers_use_a_preloaded_client(tmp_path):
         connection.request("GET", "/")
         return int(connection.getresponse().read())
 
-    with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor(4) as pool:
+    with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor(20) as pool:
         fd = listener.fileno()
-        command = [sys.executable, "-m", "gunicorn", "--preload", "--workers=2"]
+        command = [sys.executable, "-m", "gunicorn", "--preload", "--workers=2", "-k", worker]
         command += ["--no-control-socket", "--graceful-timeout=1", f"--bind=fd://{fd}", "web"]
         with subprocess.Popen(command, cwd=tmp_path, pass_fds=[fd]) as server:
             try:
@@ -176,12 +179,52 @@ def test_gunicorn_workers_use_a_preloaded_client(tmp_path):
                 server.terminate()
 
 
-def test_a_waiting_greenlet_does_not_block_the_holder(name):
-    source = """
-        import gevent.monkey
-        gevent.monkey.patch_all(ssl=False)
+@pytest.mark.parametrize(
+    "patch",
+    [
+        "from gevent import monkey, sleep, spawn; monkey.patch_all(ssl=False)",
+        "from gevent import monkey, sleep, spawn; monkey.patch_all(ssl=False, thread=False)",
+        "from eventlet import monkey_patch, sleep, spawn; monkey_patch()",
+    ],
+)
+def test_no_call_blocks_other_greenlets(name, patch, at_noon):
+    """The server is behind a proxy in the same thread, so a call that blocks cannot succeed."""
+    source = f"""
+        import socket, urllib.parse
+        listener = socket.create_server(("127.0.0.1", 0))
+        url = "redis://127.0.0.1:%d" % listener.getsockname()[1]
+        locks, store = pawl.Client(url, ttl=3600), pawl.Guard(url, timeout=60)
+        {patch}
 
-        work = pawl.Client(url).lock(name, on_lost=print)(gevent.sleep)
-        gevent.joinall([gevent.spawn(work, 0.01) for _ in range(5)], raise_error=True)
+        def copy(source, target):
+            while data := source.recv(65536):
+                target.sendall(data)
+
+        def proxy(listener):
+            while True:
+                near, _ = listener.accept()
+                far = socket.create_connection(("127.0.0.1", urllib.parse.urlsplit(server).port))
+                spawn(copy, near, far), spawn(copy, far, near)
+
+        @locks.lock(name, on_lost=print, fixed=True)
+        def work():
+            lock = pawl.current_lock()
+            lock.verify(), lock.extend(3600), store.put(name, lock, b"")
+            done.append(locks.leader(name).token == store.get(name).token)
+
+        spawn(proxy, socket.socket(fileno=listener.detach()))
+        locks.connect()
+        done = []
+        for _ in range(20):
+            spawn(work)
+        while len(done) < 20:
+            sleep(0.01)
+        assert all(done) and locks.once(name, 86400, lambda *_: None)
+
+        lost = []
+        locks.acquire(name, max_hold=0.01, on_lost=lambda: lost.append(1))
+        while not lost:
+            sleep(0.01)
+        locks.break_lock(name), locks.close()
     """
-    run_python(source, url=REDIS, name=name)
+    run_python(source, server=REDIS, name=name)

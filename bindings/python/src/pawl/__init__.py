@@ -9,14 +9,18 @@ holder that has lost its lock. All durations are seconds or `datetime.timedelta`
 # A module that was built from source links OpenSSL by name, and the first library of that name
 # serves the whole process. asyncio loads the interpreter's own, which may be newer.
 import asyncio as _  # noqa: F401
+import importlib as _importlib
+import typing as _typing
 
 from . import _native
 from ._asyncio import AsyncClient, AsyncLock, AsyncLockContext
+from ._base import current_lock
 from ._blocking import Client, Lock, LockContext
 from ._errors import (
     BadToken,
     Busy,
     ClientClosed,
+    Deadlock,
     Denied,
     Error,
     InvalidArgument,
@@ -44,24 +48,42 @@ from ._fence import (
     seal,
     seal_async,
 )
-from ._guard import Guard, Record
+from ._guard import AsyncGuard, Guard, Record
 from ._libraries import Adapter, Store
-from ._types import Duration, Entry, Fence, Grant, LockOptions, Names, OnLost
+from ._types import (
+    Broken,
+    Duration,
+    Entry,
+    Event,
+    Fence,
+    Grant,
+    LockOptions,
+    Names,
+    OnLost,
+    Outcome,
+    Password,
+    Rule,
+)
 
 __version__ = _native.VERSION.split()[0]
 __all__ = [
     "Adapter",
     "AsyncClient",
+    "AsyncGuard",
     "AsyncLock",
     "AsyncLockContext",
     "BadToken",
+    "Broken",
     "Busy",
     "Client",
     "ClientClosed",
+    "Collector",
+    "Deadlock",
     "Denied",
     "Duration",
     "Entry",
     "Error",
+    "Event",
     "Fence",
     "Grant",
     "Guard",
@@ -72,9 +94,12 @@ __all__ = [
     "LockOptions",
     "Names",
     "OnLost",
+    "Outcome",
     "Overloaded",
+    "Password",
     "Record",
     "Refused",
+    "Rule",
     "Skipped",
     "StaleToken",
     "Store",
@@ -84,6 +109,7 @@ __all__ = [
     "Unsupported",
     "WrongLock",
     "classify",
+    "current_lock",
     "fence",
     "fence_async",
     "fenced_eval",
@@ -101,3 +127,17 @@ __all__ = [
 def metrics() -> str:
     """Return the metrics of all clients in this process, in Prometheus text format."""
     return _native.metrics()
+
+
+class Collector:
+    """Exports `metrics`: `prometheus_client.REGISTRY.register(pawl.Collector())`."""
+
+    def collect(self) -> _typing.Iterable[_typing.Any]:
+        parser = _importlib.import_module("prometheus_client.parser")
+        return list(parser.text_string_to_metric_families(metrics()))
+
+
+# Tracebacks and Celery's stored results then show the public names.
+for _name in __all__:
+    if isinstance(_class := globals()[_name], type) and issubclass(_class, Error):
+        _class.__module__ = __name__

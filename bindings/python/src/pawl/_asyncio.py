@@ -4,24 +4,41 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
-import weakref
-from collections.abc import Awaitable, Callable, Coroutine
+import gc
+import inspect
+import sys
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from types import FrameType
 from typing import Any, ParamSpec, TypeVar
 
 from . import _native
 from ._base import (
-    POLL_SECONDS,
     BaseClient,
+    BaseContext,
     BaseLock,
+    Campaign,
+    LeaderWatch,
     OpenBlocks,
-    check_on_lost,
-    lock_ids,
+    check_callback,
+    raise_unless_hiding,
     refuse_deferred,
-    unreleased,
 )
-from ._compat import Cancellation, Self, Unpack, add_note
-from ._errors import Error, InvalidArgument, LockLost, from_code
-from ._types import Duration, Entry, LockOptions, Names, OnLost, Request, lock_request, to_ms
+from ._compat import Cancellation, Self, Unpack
+from ._errors import Error, Timeout
+from ._types import (
+    FOREVER,
+    Broken,
+    Duration,
+    Entry,
+    LockOptions,
+    Names,
+    OnLost,
+    Outcome,
+    Request,
+    to_ms,
+    to_names,
+    to_options,
+)
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -34,14 +51,18 @@ class AsyncClient(BaseClient):
     """
 
     def lock(
-        self, name: Names, *, on_lost: OnLost = None, **options: Unpack[LockOptions]
+        self,
+        name: Names | Callable[..., Names],
+        *,
+        on_lost: OnLost = None,
+        **options: Unpack[LockOptions],
     ) -> AsyncLockContext:
-        """Return an asynchronous context manager or decorator that holds a lock. See `acquire`.
+        """Like `Client.lock`, for `async with` and coroutine functions.
 
         Losing the lock cancels the block, which then raises `LockLost`. If `on_lost` is given, it
-        replaces the cancellation.
+        replaces the cancellation. An asynchronous generator is cancelled only while it awaits.
         """
-        return AsyncLockContext(self, lock_request(name, **options), on_lost)
+        return AsyncLockContext(self, name, on_lost, options)
 
     async def acquire(
         self, name: Names, *, on_lost: OnLost = None, **options: Unpack[LockOptions]
@@ -50,35 +71,76 @@ class AsyncClient(BaseClient):
 
         Cancellation leaves the queue, and releases a lock that was granted at the same moment.
         """
-        return await self._acquire(lock_request(name, **options), on_lost)
+        return await self._acquire((to_names(name), to_options(**options)), on_lost)
 
     async def once(
         self,
         name: Names,
         period: Duration,
-        job: Callable[[AsyncLock, str], Awaitable[object]],
+        job: Callable[[AsyncLock, str], Awaitable[T]],
         *,
         offset: Duration = 0,
+        skip_if_busy: bool = False,
         **options: Unpack[LockOptions],
-    ) -> bool:
+    ) -> Outcome[T]:
         """Like `Client.once`. Losing the lock cancels the job."""
-        period_id, current = await asyncio.to_thread(self._begin_period, period, offset, options)
-        async with self.lock(name, **options) as lock:
-            if await asyncio.to_thread(_native.once_check, lock._handle, current):
-                return False
+        period_id, current, connect = self._begin_period(period, offset, skip_if_busy, options)
+        if connect:
+            await self.connect()
+        lock = None
+        try:
+            async with self.lock(name, **options) as lock:
+                if await asyncio.to_thread(_native.once_check, lock._handle, current):
+                    return Outcome(False)
 
-            lock.check()  # the event loop may have been blocked
-            refuse_deferred(await job(lock, period_id))
-            await asyncio.to_thread(_native.once_commit, lock._handle, current)
-            return True
+                lock.check()  # the event loop may have been blocked
+                value = refuse_deferred(await job(lock, period_id))
+                await asyncio.to_thread(_native.once_commit, lock._handle, current)
+                return Outcome(True, value)
+        except Timeout:
+            if lock or not skip_if_busy:
+                raise
+            return Outcome(False)
+
+    async def lead(
+        self, name: str, job: Callable[[AsyncLock], Awaitable[T]], **options: Unpack[LockOptions]
+    ) -> T:
+        """Like `Client.lead`, but a loss cancels `job(lock)`. To stop, cancel this call."""
+        campaign = Campaign(name, options)
+        while True:
+            with campaign:
+                async with self.lock(name, **options) as lock:
+                    campaign.lock = lock
+                    return refuse_deferred(await job(lock))
+            await asyncio.sleep(campaign.delay)
+
+    async def leader(self, name: str) -> Entry | None:
+        """Like `Client.leader`."""
+        return next((entry for entry in await self.inspect(name) if entry.held), None)
+
+    async def watch_leader(self, name: str, interval: Duration = 1) -> AsyncIterator[Entry | None]:
+        """Like `Client.watch_leader`."""
+        watch = LeaderWatch(interval)
+        while True:
+            with watch:
+                if watch.is_new(leader := await self.leader(name)):
+                    yield leader
+            await asyncio.sleep(watch.interval)
+
+    async def break_lock(self, name: str, *, immediate: bool = False) -> Broken | None:
+        """Like `Client.break_lock`."""
+        handle = self._session().handle
+        fields = await asyncio.to_thread(_native.break_lock, handle, name, immediate)
+        return Broken(*fields) if fields else None
 
     async def inspect(self, name: str | None = None) -> list[Entry]:
         """Like `Client.inspect`."""
-        return await asyncio.to_thread(self._inspect, name)
+        entries = await asyncio.to_thread(_native.inspect, self._session().handle, name)
+        return [Entry(*fields) for fields in entries]
 
     async def connect(self) -> None:
         """Like `Client.connect`."""
-        await asyncio.to_thread(_native.connect, self._handle)
+        await asyncio.to_thread(_native.connect, self._session().handle)
 
     async def close(self) -> None:
         """Like `Client.close`."""
@@ -90,55 +152,69 @@ class AsyncClient(BaseClient):
     async def __aexit__(self, *_: object) -> None:
         await self.close()
 
-    def _open(self) -> None:
-        super()._open()
-        self._dispatcher = Dispatcher(self._handle)
-
     async def _acquire(self, request: Request, on_lost: OnLost) -> AsyncLock:
-        check_on_lost(on_lost)
-        lock_id = next(lock_ids)
-        listener = self._dispatcher.add(lock_id, on_lost)
-        handle = None
+        loop = asyncio.get_running_loop()
+        check_callback("on_lost", on_lost)
+        lock = AsyncLock(self, on_lost and functools.partial(_call_in, loop, on_lost))
+        session = lock._session
+        session.read_in_loop(loop)
+        result: asyncio.Future[Error | None] = loop.create_future()
         try:
-            handle = _native.acquire_async(self._handle, request, lock_id)
-            await listener.result
+            session.waiters[lock._id] = functools.partial(_deliver, result)
+            if lock._begin(request, 0 if session.can_send_directly() else -1, False):
+                del session.waiters[lock._id]
+                await asyncio.sleep(0)  # a loop of acquisitions must not starve other tasks
+            elif error := await result:
+                raise error
+            lock._finish_acquire()
+            return lock
         except BaseException:
-            self._dispatcher.remove(lock_id)
-            if handle:
-                _native.release_async(handle)
+            lock._abandon()
             raise
-
-        lock = unreleased[lock_id] = AsyncLock(self, handle, lock_id)
-        return lock
 
 
 class AsyncLock(BaseLock):
-    """A lock that an `AsyncClient` has acquired. Any task may use or release it."""
+    """A lock that an `AsyncClient` has acquired. Any task may use or release it.
 
-    __slots__ = ()
-    _client: AsyncClient
+    `async with lock` behaves like the block of `AsyncClient.lock`.
+    """
 
     async def release(self) -> None:
         """Like `Lock.release`. If this call is cancelled, the release continues."""
         if not self._released:
-            await self._finish_release()
+            await self._release()
 
-    async def _finish_release(self) -> None:
-        """Start the release unless another call has, and report its result."""
-        if self._released:
-            with contextlib.suppress(InvalidArgument):  # raised in a forked child
-                while not _native.release_begin(self._handle, 0):
-                    await asyncio.sleep(POLL_SECONDS)
-            return
-
-        self._mark_released()
-        listener = self._client._dispatcher.add(self._id, on_lost=None)
+    async def release_after(self, delay: Duration) -> None:
+        """Like `Lock.release_after`."""
+        delay_ms = to_ms("delay", delay)
+        # A cancelled block would otherwise release the lock before the thread has started.
+        request = asyncio.get_running_loop().run_in_executor(
+            None, _native.release_after, self._handle, delay_ms
+        )
         try:
-            if not _native.release_async(self._handle):
-                raise LockLost(f"the lock {self.name!r} was lost because its client was closed")
-            await listener.result
+            await asyncio.shield(request)
         finally:
-            self._client._dispatcher.remove(self._id)
+            await asyncio.wait([request])
+        await self.release()
+
+    async def _release(self) -> None:
+        """Start the release unless another call has, and report its result."""
+        loop = asyncio.get_running_loop()
+        result: asyncio.Future[Error | None] = loop.create_future()
+        self._on_lost = error = None
+        try:
+            if self._begin_release(functools.partial(_deliver, result)):
+                self._session.read_in_loop(loop)
+                error = await result
+            elif not _native.release_begin(self._handle, 0):
+                await asyncio.to_thread(_native.release_begin, self._handle, FOREVER)
+        except Error as release_error:
+            error = release_error
+        except BaseException:
+            self._released = True
+            self._session.held.pop(self._id, None)
+            raise
+        self._finish_release(error)
 
     async def verify(self) -> None:
         """Like `Lock.verify`."""
@@ -148,129 +224,125 @@ class AsyncLock(BaseLock):
         """Like `Lock.extend`."""
         await asyncio.to_thread(_native.extend, self._handle, to_ms("ttl", ttl))
 
+    async def __aenter__(self) -> Self:
+        self._block = Block()
+        if not self._on_lost:
+            loop = asyncio.get_running_loop()
+            self._session.read_in_loop(loop)
+            self._on_lost = functools.partial(_call_in, loop, self._block.cancel)
+        try:
+            self._open_block(blocks_thread=False)
+            self.check()
+        except BaseException as error:
+            await self.__aexit__(None, error, None)
+            raise
+        return self
 
-class AsyncLockContext:
+    async def __aexit__(
+        self, _type: object, error: BaseException | None, _traceback: object
+    ) -> None:
+        self._close_block()
+        # A cancellation from elsewhere must propagate, even if the lock was lost too.
+        if self._block.leave() and isinstance(error, asyncio.CancelledError):
+            error = None
+        try:
+            await self._release()
+        except Error as release_error:
+            raise_unless_hiding(release_error, error)
+
+
+class AsyncLockContext(BaseContext):
     """Acquires a lock for each `async with` block or decorated call. Tasks may share it."""
 
-    def __init__(self, client: AsyncClient, request: Request, on_lost: OnLost) -> None:
-        self._new_block = functools.partial(Block, client, request, on_lost)
-        self._blocks: OpenBlocks[Block] = OpenBlocks()
+    def __init__(
+        self,
+        client: AsyncClient,
+        name: Names | Callable[..., Names],
+        on_lost: OnLost,
+        options: LockOptions,
+    ) -> None:
+        super().__init__(name, on_lost, options)
+        self._client = client
+        self._blocks: OpenBlocks[AsyncLock] = OpenBlocks()
 
     async def __aenter__(self) -> AsyncLock:
-        block = self._new_block()
-        lock = await block.enter()
-        self._blocks.push(asyncio.current_task(), block)
+        lock = await self._client._acquire(self._request(), self._on_lost)
+        self._blocks.push(asyncio.current_task(), await lock.__aenter__())
         return lock
 
     async def __aexit__(
         self, _type: object, error: BaseException | None, _traceback: object
     ) -> None:
-        await self._blocks.pop(asyncio.current_task()).leave(error)
+        await self._blocks.pop(asyncio.current_task()).__aexit__(_type, error, _traceback)
 
     def __call__(self, function: Callable[P, Awaitable[T]]) -> Callable[P, Coroutine[Any, Any, T]]:
         @functools.wraps(function)
         async def locked(*args: P.args, **kwargs: P.kwargs) -> T:
-            async with self:
+            async with await self._client._acquire(self._request((args, kwargs)), self._on_lost):
                 return refuse_deferred(await function(*args, **kwargs))
 
         return locked
 
 
 class Block:
-    """One `async with` block. It turns a loss into a cancellation, and that into `LockLost`."""
+    """Cancels the task of one `async with` block, whose exit turns that into `LockLost`.
 
-    def __init__(self, client: AsyncClient, request: Request, on_lost: OnLost) -> None:
+    That fails while an asynchronous generator has yielded from inside the block. The task is then
+    in the consumer's code, so the cancellation would bypass the exit and end the task silently.
+    Such a block is cancelled when the task next waits inside the generator. A context manager made
+    from a generator needs no such care, because its exit passes the exception in.
+    """
+
+    def __init__(self) -> None:
         task = asyncio.current_task()
         if task is None:
             raise RuntimeError("an asynchronous lock must be entered in a task")
 
-        self._client = client
-        self._request = request
-        self._on_lost = on_lost
+        self._task = task
         self._cancellation = Cancellation(task)
-        self._running = False
+        self._running = True
         self._cancelled = False
 
-    async def enter(self) -> AsyncLock:
-        self._lock = await self._client._acquire(self._request, self._on_lost or self._cancel)
-        if not self._lock.held:  # lost before this task could resume
-            await self._lock.release()
-            self._lock.check()
+        frame: FrameType | None = sys._getframe(1)
+        while frame and not (
+            frame.f_code.co_flags & inspect.CO_ASYNC_GENERATOR
+            and not (frame.f_back and frame.f_back.f_code.co_name == "__aenter__")
+        ):
+            frame = frame.f_back
+        self._generator = frame
 
-        self._running = True
-        return self._lock
-
-    async def leave(self, error: BaseException | None) -> None:
-        self._running = False
-
-        # A cancellation from elsewhere must propagate, even if the lock was lost too.
-        only_lost = self._cancelled and self._cancellation.withdraw()
-        if only_lost and isinstance(error, asyncio.CancelledError):
-            error = None
-
-        try:
-            await self._lock._finish_release()
-        except Error as release_error:
-            if error is None:
-                raise
-            add_note(error, f"pawl: {release_error}")
-
-    def _cancel(self) -> None:
-        if self._running:
+    def cancel(self) -> None:
+        if not self._running or self._task.done():
+            return
+        if self._generator and not _waits_in(self._task.get_coro(), self._generator):
+            self._task.get_loop().call_later(0.01, self.cancel)
+        else:
             self._cancelled = self._cancellation.request()
 
-
-class Listener:
-    """Receives the result of one acquisition or release, and the loss of the lock."""
-
-    __slots__ = ("loop", "result", "on_lost")
-
-    def __init__(self, loop: asyncio.AbstractEventLoop, on_lost: OnLost) -> None:
-        self.loop = loop
-        self.result: asyncio.Future[None] = loop.create_future()
-        self.on_lost = on_lost
-
-    def deliver(self, event: int, code: int, message: str) -> None:
-        if self.result.cancelled():
-            return
-
-        if event == _native.LOST:
-            if self.on_lost:
-                self.loop.call_soon(self.on_lost)
-        elif code:
-            self.result.set_exception(from_code(code, message))
-        else:
-            self.result.set_result(None)
+    def leave(self) -> bool:
+        """Return whether this block has cancelled the task, and nobody else has."""
+        self._running, self._generator = False, None
+        return self._cancelled and self._cancellation.withdraw()
 
 
-class Dispatcher:
-    """Routes a client's events. Whichever loop reads an event passes it to the listener's loop."""
+def _waits_in(step: Any, generator: FrameType) -> bool:
+    """Follow the chain of awaits from `step`."""
+    if inspect.iscoroutine(step):
+        return _waits_in(step.cr_await, generator)
+    if inspect.isasyncgen(step):
+        return step.ag_frame is generator or _waits_in(step.ag_await, generator)
+    if type(step).__name__ in ("async_generator_asend", "anext_awaitable"):  # have no attributes
+        return _waits_in(gc.get_referents(step)[0], generator)
+    return False
 
-    def __init__(self, handle: _native.Client) -> None:
-        self._handle = handle
-        self._listeners: dict[int, Listener] = {}
-        self._loops: weakref.WeakSet[asyncio.AbstractEventLoop] = weakref.WeakSet()
 
-    def add(self, lock_id: int, on_lost: OnLost) -> Listener:
-        loop = asyncio.get_running_loop()
-        if loop not in self._loops:
-            fd = _native.event_fd(self._handle)
-            loop.add_reader(fd, self._read, loop, fd)
-            self._loops.add(loop)
+def _call_in(loop: asyncio.AbstractEventLoop, function: Callable[..., object], *args: Any) -> None:
+    with contextlib.suppress(RuntimeError):  # the loop has been closed
+        loop.call_soon_threadsafe(function, *args)
 
-        listener = self._listeners[lock_id] = Listener(loop, on_lost)
-        return listener
 
-    def remove(self, lock_id: int) -> None:
-        self._listeners.pop(lock_id, None)
-
-    def _read(self, loop: asyncio.AbstractEventLoop, fd: int) -> None:
-        for event, lock_id, code, message in _native.events(self._handle):
-            listener = self._listeners.get(lock_id)
-            if event == _native.CLOSED:
-                loop.remove_reader(fd)
-            elif listener and listener.loop is loop:
-                listener.deliver(event, code, message)
-            elif listener:
-                with contextlib.suppress(RuntimeError):  # that loop has been closed
-                    listener.loop.call_soon_threadsafe(listener.deliver, event, code, message)
+def _deliver(result: asyncio.Future[Error | None], error: Error | None) -> None:
+    if result.get_loop() is not asyncio._get_running_loop():
+        _call_in(result.get_loop(), _deliver, result, error)
+    elif not result.done():
+        result.set_result(error)

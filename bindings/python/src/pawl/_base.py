@@ -1,44 +1,63 @@
-"""What the blocking and asyncio interfaces share: handle lifetimes, fork and local state."""
+"""What the blocking and asyncio interfaces share: everything except how to wait."""
 from __future__ import annotations
 
+import asyncio
 import inspect
 import itertools
 import logging
 import math
 import os
+import random
 import sys
+import threading
 import weakref
+from collections.abc import Callable
+from contextvars import ContextVar
 from datetime import timedelta
 from types import FrameType
 from typing import Any, Generic, TypeVar
 
 from . import _native
-from ._errors import Error, InvalidArgument, LockLost
+from ._compat import add_note
+from ._errors import (
+    ClientClosed,
+    Error,
+    InvalidArgument,
+    LockLost,
+    Overloaded,
+    Timeout,
+    Unreachable,
+)
+from ._scheduler import call
+from ._session import Session, logger, run_callback
 from ._types import (
     FOREVER,
     Duration,
     Entry,
+    Event,
     Fence,
     Grant,
     LockOptions,
+    Names,
     OnLost,
+    Password,
+    Request,
     absolute_url,
     to_ms,
+    to_names,
+    to_options,
     to_positive_ms,
 )
 
 T = TypeVar("T")
 
-# The interval of a wait that can neither block its thread nor receive an event.
-POLL_SECONDS = 0.002
+_lock_ids = itertools.count(1)
+_sessions: weakref.WeakValueDictionary[int, Session] = weakref.WeakValueDictionary()
 
-logger = logging.getLogger("pawl")
-lock_ids = itertools.count(1)
-
-# Garbage collection must not release a lock, because its critical section may still be running.
-unreleased: dict[int, BaseLock] = {}
-
-_open_clients: weakref.WeakSet[BaseClient] = weakref.WeakSet()
+# The locks of the blocks that this context has entered or inherited, outermost first.
+_blocks: ContextVar[tuple[BaseLock, ...]] = ContextVar("pawl", default=())
+# The open blocks of `Client` in coroutines. A blocking wait in their thread stops all of them.
+_blocks_in_tasks: set[BaseLock] = set()
 
 
 class BaseClient:
@@ -52,6 +71,8 @@ class BaseClient:
         for_correctness: bool = False,
         guarded: bool = False,
         max_pending: int = 131072,
+        password: Password = None,
+        on_event: Callable[[Event], object] | None = None,
     ) -> None:
         """Create a client. It connects on first use.
 
@@ -66,6 +87,10 @@ class BaseClient:
             for_correctness: Refuses backends that can reassign the lock of a paused holder.
             guarded: States that a guard checks the tokens, so `for_correctness` accepts leases.
             max_pending: Limits the acquisitions in progress, including waiting ones.
+            password: Returns the current password. It is called now, and in a background thread
+                for each login. If it fails or takes 2 seconds, that login uses its last result.
+            on_event: Receives each `Event` that is logged, whatever the log level. "granted" and
+                "released" arrive in the caller's thread or task. Must not block.
 
         Raises:
             InvalidArgument: The URL is malformed, or an option is out of range.
@@ -74,60 +99,75 @@ class BaseClient:
         url = absolute_url(url)
         ttl_ms = to_positive_ms("ttl", ttl)
         margin_ms = 0 if margin is None else to_positive_ms("margin", margin)
-        self._settings = (url, ttl_ms, margin_ms, label, for_correctness, guarded, max_pending)
-        self._open()
+        check_callback("on_event", on_event)
+        settings = (url, ttl_ms, margin_ms, label, for_correctness, guarded, max_pending)
+        self.__setstate__((settings, password, on_event))
 
     def __getstate__(self) -> object:
         return self._settings
 
     def __setstate__(self, settings: Any) -> None:
         self._settings = settings
-        self._open()
+        self._sessions: dict[int, Session] = {}
+        self._closed = False
+        self._session()
 
-    def _open(self) -> None:
-        self._handle = _native.open(*self._settings)
-        self._service = _native.scheme(self._handle)
-        self._finalize = weakref.finalize(self, _native.shutdown, self._handle)
-        self._finalize.atexit = False  # too early; see common/exit.h
-        _open_clients.add(self)
+    def _session(self) -> Session:
+        """Return this process's session. uWSGI and other C programs fork without Python's hooks."""
+        pid = os.getpid()
+        if pid in self._sessions:
+            return self._sessions[pid]
+
+        _close_inherited()
+        if self._closed:
+            raise ClientClosed("the client was closed before this process was forked")
+        for ancestor in self._sessions.keys() - {pid}:
+            self._sessions.pop(ancestor, None)
+
+        # The finalizer also keeps the session alive, and with it the held locks and their client.
+        session = Session(*self._settings)
+        _sessions[id(session)] = session
+        finalizer = weakref.finalize(self, lambda: _native.shutdown(session.handle))
+        finalizer.atexit = False  # too early; see common/exit.h
+        return self._sessions.setdefault(pid, session)
 
     def _close(self) -> None:
-        _native.shutdown(self._handle)
-        _open_clients.discard(self)
-        for lock in unreleased.copy().values():
-            if lock._client is self:
-                unreleased.pop(lock._id, None)
-
-    def _inspect(self, name: str | None) -> list[Entry]:
-        return [Entry(*fields) for fields in _native.inspect(self._handle, name)]
+        self._closed = True
+        if session := self._sessions.get(os.getpid()):
+            call(_native.shutdown, session.handle)
+            for lock in session.held.copy().values():
+                lock._notice_loss()
+            session.held.clear()
 
     def _begin_period(
-        self, period: Duration, offset: Duration, options: LockOptions
-    ) -> tuple[str, bytes]:
-        """Return the current period, and limit the timeout in `options` to its length."""
-        if options.get("shared") or options.get("slots", 1) > 1:
-            raise InvalidArgument("once() needs an exclusive lock; remove shared and slots")
-
+        self, period: Duration, offset: Duration, skip_if_busy: bool, options: LockOptions
+    ) -> tuple[str, bytes, bool]:
+        """Return the current period and whether to connect first, and set the timeout."""
+        _require_exclusive("once", options)
         period_ms = to_ms("period", period)
         offset_s = offset.total_seconds() if isinstance(offset, timedelta) else offset
         offset_ms = to_ms("offset", abs(offset_s)) * (-1 if offset_s < 0 else 1)
-        current = _native.once_period(self._handle, period_ms, offset_ms)
+        current = _native.once_period(self._session().handle, period_ms, offset_ms)
+
         timeout = options.get("timeout")
-        if timeout is None:
-            # A limited wait retries until it ends, which would hide a wrong URL for a whole period.
-            _native.connect(self._handle)
-        if timeout is None or to_ms("timeout", timeout) > period_ms:
+        if timeout is None and skip_if_busy:
+            options["timeout"] = 0
+        elif timeout is None or to_ms("timeout", timeout) > period_ms:
             options["timeout"] = period
-        return current
+        # A limited wait retries until it ends, which would hide a wrong URL for a whole period.
+        return *current, timeout is None and not skip_if_busy
 
 
 class BaseLock:
-    __slots__ = ("_client", "_handle", "_id", "_released", "__weakref__")
-
-    def __init__(self, client: BaseClient, handle: _native.Lock, lock_id: int) -> None:
-        self._client = client
-        self._handle = handle
-        self._id = lock_id
+    def __init__(self, client: BaseClient, on_lost: OnLost) -> None:
+        check_callback("on_lost", on_lost)
+        self._client = client  # garbage collection would close it
+        self._session = client._session()
+        self._id = next(_lock_ids)
+        self._handle: _native.Lock = None  # type: ignore[assignment]
+        self._on_lost = on_lost
+        self._owner: tuple[int, object] | None = None  # the thread and task of an open block
+        self._lost = False
         self._released = False
 
     def __repr__(self) -> str:
@@ -146,7 +186,7 @@ class BaseLock:
     @property
     def grants(self) -> list[Grant]:
         """Each name with its token, in the order of the request."""
-        service = self._client._service
+        service = self._session.service
         return [Grant(name, token, service) for name, token in _native.grants(self._handle)]
 
     @property
@@ -167,12 +207,202 @@ class BaseLock:
 
     def check(self) -> None:
         """Raise `LockLost` unless the lock is `held`. Does no I/O."""
-        if not self.held:
-            raise LockLost(f"the lock {self.name!r} is no longer held")
+        _native.check(self._handle)
 
-    def _mark_released(self) -> None:
+    # --- acquiring and releasing ---
+
+    def _begin(self, request: Request, budget_ms: int, blocks_thread: bool) -> bool:
+        """Start to acquire. Returns False if the result is pending. A budget of -1 does no I/O."""
+        enclosing = _enclosing(blocks_thread) if _blocks.get() or _blocks_in_tasks else None
+        self._handle, granted = _native.acquire(
+            self._session.handle, request, enclosing, self._id, budget_ms
+        )
+        return granted
+
+    def _abandon(self) -> None:
+        """Leave the queue or release the lock, without waiting."""
+        if self._handle:
+            _native.release_async(self._handle)
+        self._session.waiters.pop(self._id, None)
+        self._session.held.pop(self._id, None)
         self._released = True
-        unreleased.pop(self._id, None)
+
+    def _finish_acquire(self) -> None:
+        self._trace("granted")
+        # This also keeps garbage collection from releasing a lock whose work is still running.
+        self._session.held[self._id] = self
+        self._notice_loss()  # a reader may have discarded the event already
+
+    def _begin_release(self, waiter: Callable[[Error | None], object]) -> bool:
+        """Returns False if no event follows, so that `release_begin` has the result."""
+        waiters = self._session.waiters
+        if waiters.setdefault(self._id, waiter) is not waiter:
+            return False
+
+        pending = False
+        try:
+            if self._session.can_send_directly():
+                pending = not _native.release_begin(self._handle, 0)
+            else:
+                pending = _native.release_async(self._handle)
+            return pending
+        finally:
+            if not pending:
+                waiters.pop(self._id, None)
+
+    def _finish_release(self, error: Error | None) -> None:
+        self._released = True
+        if isinstance(error, LockLost):
+            self._report_loss(error)
+        elif self._session.held.pop(self._id, None) and not error:
+            self._trace("released")
+        if error and self._session.pid == os.getpid():
+            raise error
+
+    def _notice_loss(self) -> None:
+        try:
+            _native.check(self._handle)
+        except LockLost as error:
+            if error.reason:  # otherwise it has been released
+                self._report_loss(error)
+
+    def _report_loss(self, error: LockLost) -> None:
+        self._lost = True
+        if self._session.held.pop(self._id, None):  # only one thread gets it
+            self._announce_loss(error)
+
+    def _announce_loss(self, error: LockLost) -> None:
+        if on_lost := self._on_lost:
+            run_callback("on_lost", on_lost)
+        self._session.report(Event("lost", self.name, self.token, error.reason, str(error)))
+
+    def _trace(self, kind: str) -> None:
+        if self._session.on_event or logger.isEnabledFor(logging.DEBUG):
+            name, token, _ = self.grants[0]
+            message = f'lock "{name}": {kind}, token {token}'
+            self._session.report(Event(kind, name, token, None, message))
+
+    # --- blocks ---
+
+    def _open_block(self, blocks_thread: bool) -> None:
+        self._owner = _caller()
+        _blocks.set((*(lock for lock in _blocks.get() if lock._owner), self))
+        if blocks_thread and self._owner[1]:
+            _blocks_in_tasks.add(self)
+
+    def _close_block(self) -> None:
+        self._owner = None
+        _blocks.set(tuple(lock for lock in _blocks.get() if lock._owner))
+        _blocks_in_tasks.discard(self)
+
+
+def current_lock() -> Any:
+    """Return the `Lock` or `AsyncLock` of the innermost open block or decorated call.
+
+    Tasks and `asyncio.to_thread` inherit it. Raises RuntimeError if there is none.
+    """
+    for lock in reversed(_blocks.get()):
+        if lock._owner:
+            return lock
+    raise RuntimeError("current_lock() was called outside of a locked block or function")
+
+
+def _caller() -> tuple[int, object]:
+    loop = asyncio._get_running_loop()
+    return threading.get_ident(), loop and asyncio.current_task(loop)
+
+
+def _enclosing(blocks_thread: bool) -> _native.Lock | None:
+    """Return the innermost lock whose block cannot end while the caller waits.
+
+    Neither the context nor the thread is enough to tell. A new task inherits the context, but the
+    block may not await it. A web framework leaves a block open while its thread serves another
+    request in another context.
+    """
+    thread, task = _caller()
+    locks = [lock for lock in _blocks.get() if lock._owner in ((thread, task), (thread, None))]
+    if blocks_thread:
+        locks += [lock for lock in _blocks_in_tasks.copy() if thread in (lock._owner or ())]
+    return max(locks, key=lambda lock: lock._id)._handle if locks else None
+
+
+def raise_unless_hiding(release_error: Error, error: BaseException | None) -> None:
+    if error is None:
+        raise release_error
+    add_note(error, f"pawl: {release_error}")
+
+
+class BaseContext:
+    def __init__(
+        self, name: Names | Callable[..., Names], on_lost: OnLost, options: LockOptions
+    ) -> None:
+        self._name = name if callable(name) else list(to_names(name))
+        self._on_lost = on_lost
+        self._options = to_options(**options)
+
+    def _request(self, call: tuple[Any, Any] | None = None) -> Request:
+        """`call` has the arguments of a decorated function."""
+        if not callable(self._name):
+            return tuple(self._name), self._options
+        if call is None:
+            raise TypeError("only a decorator can derive the lock's name from a function")
+        return to_names(self._name(*call[0], **call[1])), self._options
+
+
+class Campaign:
+    """Surrounds each term of `lead`, and suppresses the errors after which it campaigns again."""
+
+    def __init__(self, name: str, options: LockOptions) -> None:
+        _require_exclusive("lead", options)
+        self._name = name
+        self._limit = 0.1
+        self.lock: BaseLock | None = None  # set by the caller once it leads
+        self.delay = 0.0
+
+    def __enter__(self) -> None:
+        self.lock = None
+
+    def __exit__(self, _type: object, error: BaseException | None, _traceback: object) -> bool:
+        passing = isinstance(error, (Timeout, Unreachable, Overloaded, LockLost))
+        if not (isinstance(error, Exception) and (self.lock._lost if self.lock else passing)):
+            return False
+
+        self._limit = 0.2 if self.lock else min(self._limit * 2, 5)
+        self.delay = random.SystemRandom().uniform(self._limit / 2, self._limit)
+        logger.log(
+            logging.WARNING if self.lock or not isinstance(error, Timeout) else logging.INFO,
+            'lock "%s": campaigning again in %.1f s after %r',
+            *(self._name, self.delay, error),
+            exc_info=not passing,
+        )
+        return True
+
+
+class LeaderWatch:
+    """Surrounds each poll of `watch_leader`, and suppresses an outage."""
+
+    def __init__(self, interval: Duration) -> None:
+        self.interval = to_positive_ms("interval", interval) / 1000
+        self._last: object = ...
+        self._failing = False
+
+    def is_new(self, leader: Entry | None) -> bool:
+        last, self._last = self._last, leader and (leader.token, leader.host, leader.pid)
+        return last != self._last
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _type: object, error: BaseException | None, _traceback: object) -> bool:
+        was_failing, self._failing = self._failing, isinstance(error, Unreachable)
+        if self._failing and not was_failing:
+            logger.warning("%s; the leader is unknown until the service replies", error)
+        return self._failing
+
+
+def _require_exclusive(method: str, options: LockOptions) -> None:
+    if options.get("shared") or options.get("slots", 1) > 1:
+        raise InvalidArgument(f"{method}() needs an exclusive lock; remove shared and slots")
 
 
 class OpenBlocks(Generic[T]):
@@ -209,14 +439,14 @@ class OpenBlocks(Generic[T]):
 def grants_of(lock: Fence) -> list[Grant]:
     if isinstance(lock, BaseLock):
         return lock.grants
-    if isinstance(lock, Grant):
-        return [lock]
+    if isinstance(lock, (list, tuple)):  # JSON turns a Grant into a list
+        return [Grant(*lock)]
     return [Grant(lock.name, lock.token)]
 
 
-def check_on_lost(on_lost: OnLost) -> None:
-    if on_lost and inspect.iscoroutinefunction(on_lost):
-        raise TypeError("on_lost must be a plain function, such as the set method of an Event")
+def check_callback(option: str, callback: object) -> None:
+    if callback and inspect.iscoroutinefunction(callback):
+        raise TypeError(f"{option} must be a plain function, because nothing awaits it")
 
 
 def refuse_deferred(result: T) -> T:
@@ -230,17 +460,12 @@ def refuse_deferred(result: T) -> T:
     return result
 
 
-def _reopen_in_child() -> None:
-    """Close inherited descriptors at once, or an idle child would keep a dead parent's locks."""
-    for lock in list(unreleased.values()):
-        lock._mark_released()
-
-    for client in list(_open_clients):
-        client._finalize()
-        try:
-            client._open()
-        except Error as error:
-            logger.error("cannot reopen a client after fork: %s", error)
+def _close_inherited() -> None:
+    """Close inherited descriptors, or an idle child would keep a dead parent's locks."""
+    for reference in _sessions.valuerefs():
+        if (session := reference()) and session.pid != os.getpid():
+            _native.shutdown(session.handle)
+            session.held.clear()
 
 
-os.register_at_fork(after_in_child=_reopen_in_child)
+os.register_at_fork(after_in_child=_close_inherited)

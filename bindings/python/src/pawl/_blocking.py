@@ -3,28 +3,38 @@ from __future__ import annotations
 
 import functools
 import inspect
-import os
-import select
 import threading
-import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import ParamSpec, TypeVar
 
 from . import _native
 from ._base import (
-    POLL_SECONDS,
     BaseClient,
+    BaseContext,
     BaseLock,
+    Campaign,
+    LeaderWatch,
     OpenBlocks,
-    check_on_lost,
-    lock_ids,
-    logger,
+    raise_unless_hiding,
     refuse_deferred,
-    unreleased,
 )
-from ._compat import Self, Unpack, add_note
-from ._errors import Error, InvalidArgument
-from ._types import Duration, Entry, LockOptions, Names, OnLost, Request, lock_request, to_ms
+from ._compat import Self, Unpack
+from ._errors import Error, Timeout
+from ._scheduler import THREADS, call, scheduler
+from ._types import (
+    FOREVER,
+    Broken,
+    Duration,
+    Entry,
+    LockOptions,
+    Names,
+    OnLost,
+    Outcome,
+    Request,
+    to_ms,
+    to_names,
+    to_options,
+)
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -41,13 +51,19 @@ class Client(BaseClient):
     """
 
     def lock(
-        self, name: Names, *, on_lost: OnLost = None, **options: Unpack[LockOptions]
+        self,
+        name: Names | Callable[..., Names],
+        *,
+        on_lost: OnLost = None,
+        **options: Unpack[LockOptions],
     ) -> LockContext:
         """Return a context manager or decorator that holds a lock. See `acquire`.
 
         Leaving the block raises the errors of `Lock.release`, unless the block itself raised.
+        For a decorator, `name` can be a function of the call's arguments. The decorated function
+        gets its lock from `current_lock`.
         """
-        return LockContext(self, lock_request(name, **options), on_lost)
+        return LockContext(self, name, on_lost, options)
 
     def acquire(
         self, name: Names, *, on_lost: OnLost = None, **options: Unpack[LockOptions]
@@ -57,26 +73,28 @@ class Client(BaseClient):
         An exception from a signal handler, such as KeyboardInterrupt, cancels the wait.
 
         Args:
-            name: 1 to 512 bytes of UTF-8, or up to 16 such names to acquire all or none.
+            name: 1 to 512 bytes of UTF-8, or a list of up to 16 names to acquire all or none.
             on_lost: Called once if the lock is lost, usually in another thread. Must not block.
             **options: See `LockOptions`.
 
         Raises:
             Timeout: The lock did not become free in time.
+            Deadlock: An open block of this thread holds the lock.
             InvalidArgument: A name or option is invalid.
             Unsupported: The backend does not support an option.
         """
-        return self._acquire(lock_request(name, **options), on_lost)
+        return self._acquire((to_names(name), to_options(**options)), on_lost)
 
     def once(
         self,
         name: Names,
         period: Duration,
-        job: Callable[[Lock, str], object],
+        job: Callable[[Lock, str], T],
         *,
         offset: Duration = 0,
+        skip_if_busy: bool = False,
         **options: Unpack[LockOptions],
-    ) -> bool:
+    ) -> Outcome[T]:
         """Call `job(lock, period_id)` under the lock, unless it has succeeded in this period.
 
         `period` is a whole number of seconds that divides 24 hours. Periods follow the local
@@ -84,35 +102,107 @@ class Client(BaseClient):
         next caller repeats it. Use `period_id`, the period's start, as an idempotency key.
         If this call raises after the job has succeeded, the period may have been recorded.
 
-        Returns:
-            Whether the job ran.
+        With `skip_if_busy`, a lock that stays busy for `timeout` (default 0) skips the job.
 
         Raises:
             Timeout: The lock stayed busy for `timeout` or for one period.
             Skipped: A later period is done, or another start of the schedule has used this one;
                 see pawl-run(1).
-            Unsupported: The backend is Redlock or mem:, or has no tokens.
+            Unsupported: The backend is Redlock, or has no tokens.
         """
         _refuse_generator(job)
-        period_id, current = self._begin_period(period, offset, options)
-        with self.lock(name, **options) as lock:
-            if _native.once_check(lock._handle, current):
-                return False
+        period_id, current, connect = self._begin_period(period, offset, skip_if_busy, options)
+        if connect:
+            self.connect()
+        lock = None
+        try:
+            with self.lock(name, **options) as lock:
+                if call(_native.once_check, lock._handle, current):
+                    return Outcome(False)
 
-            refuse_deferred(job(lock, period_id))
-            _native.once_commit(lock._handle, current)
-            return True
+                value = refuse_deferred(job(lock, period_id))
+                call(_native.once_commit, lock._handle, current)
+                return Outcome(True, value)
+        except Timeout:
+            if lock or not skip_if_busy:
+                raise
+            return Outcome(False)
+
+    def lead(
+        self,
+        name: str,
+        job: Callable[[Lock, threading.Event], T],
+        *,
+        stop: threading.Event | None = None,
+        **options: Unpack[LockOptions],
+    ) -> T | None:
+        """Call `job(lock, ended)` whenever this process becomes the leader, and return its result.
+
+        A loss sets the event `ended`. The job must then return or raise, and the call campaigns
+        again. It also retries after an outage or a timeout, with a delay of 0.1 to 5 seconds.
+
+        The call ends if the job returns or raises while leading, or after any other error, such as
+        `ClientClosed`. Setting `stop` sets `ended` and ends the call, with None if no job runs.
+        """
+        _refuse_generator(job)
+        tasks = scheduler()
+        campaign = Campaign(name, options)
+        request = to_names(name), to_options(**options)
+        stopped = stop or tasks.event()
+
+        def relay_stop(ended: threading.Event) -> None:
+            while not ended.wait(WAIT_BUDGET_MS / 1000):
+                if stopped.is_set():
+                    ended.set()
+
+        while not stopped.wait(campaign.delay):
+            ended = tasks.event()
+            try:
+                with campaign, self._acquire(request, ended.set, stop) as lock:
+                    campaign.lock = lock
+                    if stop:
+                        tasks.spawn(functools.partial(relay_stop, ended))
+                    return refuse_deferred(job(lock, ended))
+            except _Stopped:
+                break
+            finally:
+                ended.set()
+        return None
+
+    def leader(self, name: str) -> Entry | None:
+        """Return the holder of a lock, with the `label` that it passed to `lead`."""
+        return next((entry for entry in self.inspect(name) if entry.held), None)
+
+    def watch_leader(self, name: str, interval: Duration = 1) -> Iterator[Entry | None]:
+        """Yield `leader(name)` now and after each change. It polls, and outlasts outages."""
+        watch = LeaderWatch(interval)
+        while True:
+            with watch:
+                if watch.is_new(leader := self.leader(name)):
+                    yield leader
+            scheduler().event().wait(watch.interval)
+
+    def break_lock(self, name: str, *, immediate: bool = False) -> Broken | None:
+        """Revoke a lock, or return None if it is free. See pawl-break(1).
+
+        On Redis, the lock stays unavailable for the rest of its TTL, unless `immediate` is set.
+
+        Raises:
+            Unsupported: The backend is file: or Redlock.
+        """
+        fields = call(_native.break_lock, self._session().handle, name, immediate)
+        return Broken(*fields) if fields else None
 
     def inspect(self, name: str | None = None) -> list[Entry]:
         """Return the holders and waiters of one lock, or of all locks.
 
         With file:, the list omits flock(1), and other users of a path.
         """
-        return self._inspect(name)
+        return [Entry(*fields) for fields in call(_native.inspect, self._session().handle, name)]
 
     def connect(self) -> None:
         """Connect within 5 seconds, to detect a configuration problem early. Optional."""
-        _native.connect(self._handle)
+        call(_native.connect, self._session().handle)
 
     def close(self) -> None:
         """Release all locks and disconnect. Holders see a loss, and waiters get `ClientClosed`."""
@@ -124,33 +214,41 @@ class Client(BaseClient):
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _open(self) -> None:
-        super()._open()
-        self._watcher = LossWatcher(self._handle)
-
-    def _acquire(self, request: Request, on_lost: OnLost) -> Lock:
-        check_on_lost(on_lost)
-        lock_id = next(lock_ids)
-        handle, granted = _native.acquire_begin(self._handle, request, lock_id, _budget_ms())
+    def _acquire(
+        self, request: Request, on_lost: OnLost, stop: threading.Event | None = None
+    ) -> Lock:
+        tasks = scheduler()
+        lock = Lock(self, on_lost)
+        lock._session.read_in_background(tasks)
         try:
-            if not granted:
-                _wait(handle)
-            lock = unreleased[lock_id] = Lock(self, handle, lock_id)
-            if on_lost:
-                self._watcher.add(lock, on_lost)
+            if tasks is not THREADS:
+                done = tasks.event()
+                lock._session.waiters[lock._id] = lambda _: done.set()
+                lock._begin(request, -1, True)
+                while not done.wait(WAIT_BUDGET_MS / 1000 if stop else None):
+                    _check_stop(stop)
+            # In a greenlet, this only fetches the result.
+            if lock._handle or not lock._begin(request, WAIT_BUDGET_MS, True):
+                while not _native.wait(lock._handle, WAIT_BUDGET_MS):
+                    _check_stop(stop)
+            lock._finish_acquire()
             return lock
         except BaseException:
-            _native.release_async(handle)
-            unreleased.pop(lock_id, None)
-            self._watcher.remove(lock_id)
+            lock._abandon()
             raise
+
+
+class _Stopped(Exception):
+    """The `stop` event of `lead` has ended a wait."""
+
+
+def _check_stop(stop: threading.Event | None) -> None:
+    if stop and stop.is_set():
+        raise _Stopped
 
 
 class Lock(BaseLock):
     """A lock that a `Client` has acquired. Any thread may use or release it."""
-
-    __slots__ = ()
-    _client: Client
 
     def release(self) -> None:
         """Release the lock. Does nothing if called again, or in a forked child.
@@ -160,58 +258,82 @@ class Lock(BaseLock):
             Unreachable: There was no reply within 5 seconds. The lock expires within its TTL.
         """
         if not self._released:
-            self._finish_release()
+            self._release()
 
-    def _finish_release(self) -> None:
+    def release_after(self, delay: Duration) -> None:
+        """Give up a `fixed` lease, but keep others out for `delay`. Raises like `release`."""
+        call(_native.release_after, self._handle, to_ms("delay", delay))
+        self.release()
+
+    def _release(self) -> None:
         """Start the release unless another call has, and report its result."""
+        error = None
         try:
-            self._client._watcher.remove(self._id)
-            if not _native.release_begin(self._handle, _budget_ms()):
-                _wait(self._handle)
-        except InvalidArgument:
-            pass  # this is a forked child
+            self._on_lost = None
+            tasks = scheduler()
+            if tasks is THREADS:
+                while not _native.release_begin(self._handle, WAIT_BUDGET_MS):
+                    pass
+            else:
+                done = tasks.event()
+                if self._begin_release(lambda _: done.set()):
+                    self._session.read_in_background(tasks)
+                    done.wait()
+                    _native.wait(self._handle, FOREVER)  # only fetches the result
+                elif not _native.release_begin(self._handle, 0):
+                    call(_native.release_begin, self._handle, FOREVER)
+        except Error as release_error:
+            error = release_error
         except BaseException:
-            _native.release_async(self._handle)  # KeyboardInterrupt may have come first
+            self._abandon()  # KeyboardInterrupt may have come first
             raise
-        finally:
-            self._mark_released()
+        self._finish_release(error)
 
     def verify(self) -> None:
         """Check with the service that the lock is held, or raise `LockLost` or `Unreachable`."""
-        _native.verify(self._handle)
+        call(_native.verify, self._handle)
 
     def extend(self, ttl: Duration) -> None:
         """Make a `fixed` lease last at least `ttl` from now. Raises like `verify`."""
-        _native.extend(self._handle, to_ms("ttl", ttl))
+        call(_native.extend, self._handle, to_ms("ttl", ttl))
 
     def __enter__(self) -> Self:
-        if not self.held:
-            self.release()  # __exit__ will not run
+        try:
+            self._open_block(blocks_thread=True)
             self.check()
+        except BaseException as error:
+            self.__exit__(None, error, None)
+            raise
         return self
 
     def __exit__(self, _type: object, error: BaseException | None, _traceback: object) -> None:
         try:
-            self._finish_release()
+            self._close_block()
+            self._release()
         except Error as release_error:
-            if error is None:
-                raise
-            add_note(error, f"pawl: {release_error}")
+            raise_unless_hiding(release_error, error)
 
 
-class LockContext:
+class LockContext(BaseContext):
     """Acquires a lock for each `with` block or decorated call. Threads may share it."""
 
-    def __init__(self, client: Client, request: Request, on_lost: OnLost) -> None:
-        # Python checks for signals after a C call such as functools.partial, but not a lambda.
-        self._acquire: Callable[[], Lock] = lambda: client._acquire(request, on_lost)
+    def __init__(
+        self,
+        client: Client,
+        name: Names | Callable[..., Names],
+        on_lost: OnLost,
+        options: LockOptions,
+    ) -> None:
+        super().__init__(name, on_lost, options)
+        self._client = client
         self._blocks: OpenBlocks[Lock] = OpenBlocks()
 
     def __enter__(self) -> Lock:
-        lock = self._acquire()
+        lock = self._client._acquire(self._request(), self._on_lost)
         try:
-            self._blocks.push(threading.get_ident(), lock)
+            self._blocks.push(threading.get_ident(), lock.__enter__())
         except BaseException:  # KeyboardInterrupt
+            lock._close_block()
             lock.release()
             raise
         return lock
@@ -227,73 +349,18 @@ class LockContext:
 
         @functools.wraps(function)
         def locked(*args: P.args, **kwargs: P.kwargs) -> T:
-            lock = self._acquire()
+            lock = self._client._acquire(self._request((args, kwargs)), self._on_lost)
             try:
                 with lock:
                     return refuse_deferred(function(*args, **kwargs))
             finally:
-                lock.release()  # KeyboardInterrupt can skip __exit__
+                lock._owner = None  # KeyboardInterrupt can skip __exit__
+                lock.release()
 
         return locked
-
-
-class LossWatcher:
-    """Runs a client's `on_lost` callbacks. Its thread starts with the first callback."""
-
-    def __init__(self, handle: _native.Client) -> None:
-        self._handle = handle
-        self._callbacks: dict[int, Callable[[], object]] = {}
-        self._start_mutex = threading.Lock()
-        self._started = False
-
-    def add(self, lock: Lock, callback: Callable[[], object]) -> None:
-        with self._start_mutex:
-            if not self._started:
-                fd = _native.event_fd(self._handle)
-                threading.Thread(target=self._run, args=(fd,), name="pawl", daemon=True).start()
-                self._started = True
-
-        self._callbacks[lock._id] = callback
-        if not lock.held:  # the thread may have discarded the event already
-            self._notify(lock._id)
-
-    def remove(self, lock_id: int) -> OnLost:
-        return self._callbacks.pop(lock_id, None)
-
-    def _notify(self, lock_id: int) -> None:
-        try:
-            if callback := self.remove(lock_id):
-                callback()
-        except (Exception, SystemExit):
-            logger.exception("an on_lost callback failed")
-
-    def _run(self, fd: int) -> None:
-        poller = select.poll()
-        poller.register(fd, select.POLLIN)
-
-        pid = os.getpid()
-        while os.getpid() == pid:  # a greenlet survives fork
-            poller.poll()
-            for event, lock_id, _, _ in _native.events(self._handle):
-                if event == _native.CLOSED:
-                    return
-                if event == _native.LOST:
-                    self._notify(lock_id)
 
 
 def _refuse_generator(function: Callable[..., object]) -> None:
     for layer in (function, inspect.unwrap(function)):
         if inspect.isgeneratorfunction(layer) or inspect.isasyncgenfunction(layer):
             raise TypeError("a generator would run after the release; acquire the lock inside it")
-
-
-def _budget_ms() -> int:
-    """Return how long libpawl may block this thread. Under gevent, the holder may share it."""
-    return 0 if time.sleep.__module__.startswith("gevent") else WAIT_BUDGET_MS
-
-
-def _wait(handle: _native.Lock) -> None:
-    budget_ms = _budget_ms()
-    while not _native.wait(handle, budget_ms):
-        if budget_ms == 0:
-            time.sleep(POLL_SECONDS)

@@ -2,7 +2,17 @@
 
 
 class Error(Exception):
-    """The base class of pawl's exceptions."""
+    """The base class of pawl's exceptions. An attribute that does not apply is None.
+
+    Attributes:
+        name: The lock's name.
+        holder: For `Timeout` and `Busy`, a description of the holder, if it is known.
+        reason: For `LockLost`, "expired", "revoked", "session", "max_hold" or "closed".
+    """
+
+    name: str | None = None
+    holder: str | None = None
+    reason: str | None = None
 
 
 class Timeout(Error, TimeoutError):
@@ -11,6 +21,10 @@ class Timeout(Error, TimeoutError):
 
 class Busy(Timeout):
     """The lock is held, and the timeout was 0."""
+
+
+class Deadlock(Error):
+    """The thread or task would wait for a lock that one of its own open blocks holds."""
 
 
 class LockLost(Error):
@@ -78,12 +92,20 @@ _BY_CODE: dict[int, type[Error]] = {
     11: Overloaded,
     12: ClientClosed,
     14: Skipped,
+    15: Deadlock,
     101: StaleToken,
     102: WrongLock,
     103: BadToken,
     105: BadToken,
 }
+_REASONS = dict(enumerate(["expired", "revoked", "session", "max_hold", "closed"]))
 
 
-def from_code(code: int, message: str) -> Error:
-    return _BY_CODE.get(code, Error)(message)
+def from_code(
+    code: int, message: str, name: str | None = None, holder: str = "", reason: int = -1
+) -> Error:
+    error = _BY_CODE.get(code, Error)(f'lock "{name}": {message}' if name else message)
+    error.name = name
+    error.holder = holder or None
+    error.reason = _REASONS.get(reason) if isinstance(error, LockLost) else None
+    return error

@@ -31,7 +31,7 @@ def fence(db: Store, lock: Fence) -> None:
         Unsafe: `install` has not been run.
         Denied: The role may not use fences.
     """
-    with refusals(), adapt(db, standalone=False) as adapter:
+    with _refusals_of(lock), adapt(db, standalone=False) as adapter:
         for statement in _statements(_native.fence_sql, adapter, lock):
             _run(adapter, statement)
 
@@ -43,7 +43,7 @@ def fence(db: Store, lock: Fence) -> None:
 
 async def fence_async(db: Store, lock: Fence) -> None:
     """Like `fence`, for asyncpg and the asyncio classes of psycopg and SQLAlchemy."""
-    with refusals():
+    with _refusals_of(lock):
         async with adapt_async(db, standalone=False) as adapter:
             for statement in _statements(_native.fence_sql, adapter, lock):
                 await adapter.run(statement)
@@ -64,7 +64,7 @@ def seal(db: Store, lock: Fence) -> None:
     `db` and the errors are as for `fence`. `db` can also be a SQLAlchemy engine or a Redis client.
     """
     _require_commit(db)
-    with refusals(), adapt(db, standalone=True) as adapter:
+    with _refusals_of(lock), adapt(db, standalone=True) as adapter:
         for arguments in _seal_calls(adapter, lock):
             _run(adapter, *arguments)
 
@@ -72,7 +72,7 @@ def seal(db: Store, lock: Fence) -> None:
 async def seal_async(db: Store, lock: Fence) -> None:
     """Like `seal`, for asyncio."""
     _require_commit(db)
-    with refusals():
+    with _refusals_of(lock):
         async with adapt_async(db, standalone=True) as adapter:
             for arguments in _seal_calls(adapter, lock):
                 await adapter.run(*arguments)
@@ -119,7 +119,7 @@ def fenced_eval(
         WrongLock, BadToken: As for `fence`.
         InvalidArgument: A key is in another hash slot.
     """
-    with refusals(), adapt(redis, standalone=False) as adapter:
+    with _refusals_of(lock), adapt(redis, standalone=False) as adapter:
         return _run(adapter, *_eval_arguments(adapter, lock, script, keys, args))
 
 
@@ -127,7 +127,7 @@ async def fenced_eval_async(
     redis: Store, lock: Fence, script: str, keys: Iterable[Any] = (), args: Iterable[Any] = ()
 ) -> Any:
     """Like `fenced_eval`, for redis.asyncio."""
-    with refusals():
+    with _refusals_of(lock):
         async with adapt_async(redis, standalone=False) as adapter:
             return await adapter.run(*_eval_arguments(adapter, lock, script, keys, args))
 
@@ -160,6 +160,17 @@ class refusals:
             return
         if refusal := classify(error):
             raise type(refusal)(*refusal.args) from error
+
+
+@contextmanager
+def _refusals_of(lock: Fence) -> Iterator[None]:
+    """Set the error's `name`. The message of a refusal already contains it."""
+    try:
+        with refusals():
+            yield
+    except Error as error:
+        error.name = grants_of(lock)[0].name
+        raise
 
 
 def _grants(lock: Fence) -> list[Grant]:

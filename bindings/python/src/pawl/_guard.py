@@ -1,16 +1,23 @@
 """Guarded stores."""
 from __future__ import annotations
 
+import asyncio
 import os
-from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager
-from typing import Any, NamedTuple
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from typing import Any, NamedTuple, TypeVar
 
 from . import _native
 from ._base import grants_of
 from ._compat import Self
-from ._errors import ClientClosed
-from ._types import Duration, Fence, absolute_url, to_ms
+from ._errors import ClientClosed, InvalidArgument
+from ._scheduler import call
+from ._session import serve_password
+from ._types import Duration, Fence, Password, Rule, absolute_url, to_ms
+
+T = TypeVar("T")
+
+_RULES = {None: 0, "ge": 1, "gt": 2}  # see pawl_guard.h
 
 
 class Record(NamedTuple):
@@ -22,79 +29,123 @@ class Record(NamedTuple):
     writer: str
 
 
-class _Block:
-    """A context manager that is not a decorator, which would not cover a coroutine's body."""
+class _Pool:
+    """The idle handles of one process. A handle serves one call at a time."""
 
-    def __init__(self, manager: AbstractContextManager[None]) -> None:
-        self._manager = manager
+    def __init__(self, settings: tuple[str, int, str | None], password: Password) -> None:
+        self._settings = (*settings, serve_password(password))
+        self.pid = os.getpid()
+        self.idle = [_native.guard_open(*self._settings)]
+
+    def take(self) -> _native.Guard:
+        try:
+            return self.idle.pop()
+        except IndexError:
+            return _native.guard_open(*self._settings)
+
+    def run(self, function: Callable[..., T], *args: Any) -> T:
+        handle = self.take()
+        try:
+            return function(handle, *args)
+        finally:
+            self.idle.append(handle)
+
+
+class _Entered:
+    """The block of `enter`. It is not a decorator, which would not cover a coroutine's body."""
+
+    def __init__(self, pool: _Pool, write: Any) -> None:
+        self._pool = pool
+        self._write = write
+
+    def _enter(self) -> _native.Guard:
+        """If the caller has been cancelled, dropping the result leaves the resource."""
+        handle = self._pool.take()
+        _native.guard_enter(handle, self._write)
+        return handle
+
+    def _leave(self, handle: _native.Guard) -> None:
+        if os.getpid() == self._pool.pid:
+            _native.guard_leave(handle)
+        self._pool.idle.append(handle)
 
     def __enter__(self) -> None:
-        self._manager.__enter__()
+        self._handle = call(self._enter)
 
-    def __exit__(self, *error: Any) -> None:
-        self._manager.__exit__(*error)
+    def __exit__(self, *_: object) -> None:
+        self._leave(self.__dict__.pop("_handle"))
+
+    async def __aenter__(self) -> None:
+        self._handle = await asyncio.to_thread(self._enter)
+
+    async def __aexit__(self, *_: object) -> None:
+        self.__exit__()
 
 
-class Guard:
+class BaseGuard:
+    def __init__(
+        self,
+        url: str,
+        *,
+        timeout: Duration = 10,
+        writer: str | None = None,
+        password: Password = None,
+    ) -> None:
+        """Create a guard. It connects on first use.
+
+        A guard can be shared by threads and inherited through fork. Each concurrent call uses its
+        own connection.
+
+        Args:
+            url: A dir:, mem:, Redis, PostgreSQL or etcd URL. See pawl-guard(1).
+            timeout: How long a call waits for other writers or for the server.
+            writer: The name that refusals show. The default describes this process.
+            password: As for `Client`.
+        """
+        self._settings = (absolute_url(url), to_ms("timeout", timeout), writer), password
+        self._pools: dict[int, _Pool] | None = {}
+        self._pool()
+
+    def _pool(self) -> _Pool:
+        if (pools := self._pools) is None:
+            raise ClientClosed("the guard has been closed")
+        return pools.get(os.getpid()) or pools.setdefault(os.getpid(), _Pool(*self._settings))
+
+
+class Guard(BaseGuard):
     """A store that keeps each resource's highest token with its data, and refuses lower tokens.
 
-    A guard can be shared by threads and inherited through fork. Each concurrent call uses its own
-    connection. Calls block, so use `asyncio.to_thread` in a coroutine.
-
     A write raises `StaleToken`, `WrongLock` or `BadToken` if it is refused. After `Unreachable`,
-    its outcome is unknown.
-
-    Args:
-        url: A dir:, Redis, PostgreSQL or etcd URL. See pawl-guard(1).
-        timeout: How long a call waits for other writers or for the server.
-        writer: The name that refusals show. The default describes this process.
+    its outcome is unknown. The first write or seal sets a resource's `rule`: a token may write
+    often ("ge", the default) or once ("gt").
     """
 
-    def __init__(self, url: str, *, timeout: Duration = 10, writer: str | None = None) -> None:
-        self._settings = (absolute_url(url), to_ms("timeout", timeout), writer)
-        self._idle_by_pid = {os.getpid(): [_native.guard_open(*self._settings)]}
-        self._closed = False
-
-    def seal(self, resource: str, lock: Fence) -> None:
+    def seal(self, resource: str, lock: Fence, *, rule: Rule = None) -> None:
         """Refuse earlier holders from now on. Call this before reading data to update it."""
-        with self._borrow() as handle:
-            _native.guard_seal(handle, (resource, *grants_of(lock)[0]))
+        call(self._pool().run, _native.guard_seal, _write(resource, lock, rule))
 
     def get(self, resource: str) -> Record | None:
         """Return the resource, or None if it has never been written or sealed."""
-        with self._borrow() as handle:
-            fields = _native.guard_get(handle, resource)
+        fields = call(self._pool().run, _native.guard_get, resource)
         return Record(*fields) if fields else None
 
-    def put(self, resource: str, lock: Fence, data: bytes) -> None:
+    def put(self, resource: str, lock: Fence, data: bytes, *, rule: Rule = None) -> None:
         """Check the token and replace the resource's data, atomically."""
-        data = bytes(memoryview(data))  # the limited API of Python 3.10 cannot read other buffers
-        with self._borrow() as handle:
-            _native.guard_put(handle, (resource, *grants_of(lock)[0]), data)
+        call(self._pool().run, _native.guard_put, _write(resource, lock, rule), _bytes(data))
 
-    def enter(self, resource: str, lock: Fence) -> AbstractContextManager[None]:
+    def enter(
+        self, resource: str, lock: Fence, *, rule: Rule = None
+    ) -> AbstractContextManager[None]:
         """Check the token, and block other writers while a `with` block changes external data.
 
         Raises:
-            Unsupported: The store is not dir:.
+            Unsupported: The store is on a server.
         """
-        return _Block(self._enter(resource, lock))
-
-    @contextmanager
-    def _enter(self, resource: str, lock: Fence) -> Iterator[None]:
-        pid = os.getpid()
-        with self._borrow() as handle:
-            try:
-                _native.guard_enter(handle, (resource, *grants_of(lock)[0]))
-                yield
-            finally:
-                if os.getpid() == pid:
-                    _native.guard_leave(handle)
+        return _Entered(self._pool(), _write(resource, lock, rule))
 
     def close(self) -> None:
         """Close the connections once the calls in progress have finished."""
-        self._closed = True
-        self._idle_by_pid.clear()
+        self._pools = None
 
     def __enter__(self) -> Self:
         return self
@@ -102,18 +153,41 @@ class Guard:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    @contextmanager
-    def _borrow(self) -> Iterator[_native.Guard]:
-        if self._closed:
-            raise ClientClosed("the guard has been closed")
 
-        idle = self._idle_by_pid.setdefault(os.getpid(), [])
-        try:
-            handle = idle.pop()
-        except IndexError:
-            handle = _native.guard_open(*self._settings)
+class AsyncGuard(BaseGuard):
+    """Like `Guard`, for asyncio. A cancelled write continues in the loop's default executor."""
 
-        try:
-            yield handle
-        finally:
-            idle.append(handle)
+    async def seal(self, resource: str, lock: Fence, *, rule: Rule = None) -> None:
+        await asyncio.to_thread(self._pool().run, _native.guard_seal, _write(resource, lock, rule))
+
+    async def get(self, resource: str) -> Record | None:
+        fields = await asyncio.to_thread(self._pool().run, _native.guard_get, resource)
+        return Record(*fields) if fields else None
+
+    async def put(self, resource: str, lock: Fence, data: bytes, *, rule: Rule = None) -> None:
+        write = _write(resource, lock, rule)
+        await asyncio.to_thread(self._pool().run, _native.guard_put, write, _bytes(data))
+
+    def enter(
+        self, resource: str, lock: Fence, *, rule: Rule = None
+    ) -> AbstractAsyncContextManager[None]:
+        return _Entered(self._pool(), _write(resource, lock, rule))
+
+    async def close(self) -> None:
+        self._pools = None
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+
+def _write(resource: str, lock: Fence, rule: Rule) -> tuple[str, str, int, str | None, int]:
+    if rule not in _RULES:
+        raise InvalidArgument(f'rule must be "ge" or "gt", not {rule!r}')
+    return resource, *grants_of(lock)[0], _RULES[rule]
+
+
+def _bytes(data: bytes) -> bytes:
+    return bytes(memoryview(data))  # the limited API of Python 3.10 cannot read other buffers

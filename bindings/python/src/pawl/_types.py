@@ -3,31 +3,38 @@ import math
 import os
 import re
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 from datetime import timedelta
-from typing import NamedTuple, Protocol, TypedDict
+from typing import Generic, Literal, NamedTuple, Protocol, TypedDict, TypeVar
 from urllib.parse import quote
 
 from ._errors import InvalidArgument
 
+T = TypeVar("T")
+
 Duration = float | timedelta
 Names = str | Iterable[str]
 OnLost = Callable[[], object] | None
-Request = tuple[tuple[str, ...], int, int, int, bool, int, bool, str | None]
+Password = Callable[[], str] | None
+Rule = Literal["ge", "gt"] | None
+Options = tuple[int, int, int, bool, int, bool, str | None]
+Request = tuple[tuple[str, ...], Options]
 
 FOREVER = 2**63 - 1
 
 
 class LockOptions(TypedDict, total=False):
-    """The keyword arguments of `lock`, `acquire` and `once`.
+    """The keyword arguments of `lock`, `acquire`, `once` and `lead`.
 
     Attributes:
-        timeout: How long to wait. 0 tries once. By default, there is no limit.
+        timeout: How long to wait for a holder, or for a service that is down. 0 tries once. By
+            default there is no limit, but a service that has never replied raises `Unreachable`.
         ttl: Replaces the client's TTL. PostgreSQL refuses that.
         max_hold: After this time, the lock is reported lost and then released.
         shared: Admits other shared holders at the same time.
         slots: Makes the name a semaphore for 1 to 1024 holders. A token fences only its own slot.
         fixed: Turns renewal off. The lock is lost after its TTL, unless it is extended.
-        label: Replaces the client's label. On PostgreSQL, this needs `?pooler=transaction`.
+        label: Replaces the client's label.
     """
 
     timeout: Duration | None
@@ -85,6 +92,41 @@ class Entry(NamedTuple):
     remaining: float
 
 
+class Event(NamedTuple):
+    """What `on_event` receives. Each log record has it as the attribute `pawl`.
+
+    Attributes:
+        type: "granted", "released", "lost", "degraded", "recovered", "renewal_late" or "warning".
+        token: 0 before the grant.
+        reason: As in `LockLost`.
+    """
+
+    type: str
+    name: str | None
+    token: int
+    reason: str | None
+    message: str
+
+
+class Broken(NamedTuple):
+    """The holder that `break_lock` has revoked, and the seconds until the lock is free."""
+
+    holder: str
+    token: int
+    free_in: float
+
+
+@dataclass(frozen=True)
+class Outcome(Generic[T]):
+    """The result of `once`. It is true if the job ran, and `value` is then the job's result."""
+
+    ran: bool
+    value: T | None = None
+
+    def __bool__(self) -> bool:
+        return self.ran
+
+
 def absolute_url(url: str) -> str:
     """Resolve a relative path, so that handles opened after a chdir use the same files."""
     if not re.match(r"(file|dir):(?![/:?]|%2[Ff]|$)", url):
@@ -108,8 +150,19 @@ def to_positive_ms(option: str, duration: Duration) -> int:
     return to_ms(option, duration)
 
 
-def lock_request(
-    name: Names,
+def to_names(name: object) -> tuple[str, ...]:
+    if isinstance(name, str):
+        return (name,)
+    # A tuple looks like one composite key, but would acquire each of its parts.
+    if isinstance(name, Iterable) and not isinstance(name, (tuple, bytes)):
+        return tuple(name)
+    raise TypeError(
+        f'a lock name must be a str such as "account:7", not {name!r}; '
+        "to acquire several locks, pass a list"
+    )
+
+
+def to_options(
     timeout: Duration | None = None,
     ttl: Duration | None = None,
     max_hold: Duration | None = None,
@@ -117,12 +170,15 @@ def lock_request(
     slots: int = 1,
     fixed: bool = False,
     label: str | None = None,
-) -> Request:
+    **unknown: object,
+) -> Options:
+    if unknown:
+        known = ", ".join(LockOptions.__annotations__)
+        raise TypeError(f"unknown lock option {min(unknown)!r}; the options are {known}")
     if slots < 1:
         raise InvalidArgument(f"slots must be at least 1, not {slots}")
 
     return (
-        (name,) if isinstance(name, (str, bytes)) else tuple(name),
         FOREVER if timeout is None else to_ms("timeout", timeout),
         0 if ttl is None else to_positive_ms("ttl", ttl),
         0 if max_hold is None else to_positive_ms("max_hold", max_hold),

@@ -1,0 +1,302 @@
+"""Logs, errors, metrics, passwords and elections, for both clients."""
+import asyncio
+import logging
+import os
+import pickle
+import queue
+import subprocess
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, suppress
+
+import prometheus_client
+import pytest
+import redis
+from support import DEADLINE, REDIS, in_event_loop, revoke, run_python, wait_until
+
+import pawl
+from pawl.testing import lose, set_reachable
+
+
+@pytest.fixture
+def mem(name):
+    return "mem:" + name.replace(":", "")
+
+
+def logged(caplog, name):
+    events = [(record.levelname, getattr(record, "pawl", None)) for record in caplog.records]
+    return [(level, event) for level, event in events if event and event.name == name]
+
+
+def test_the_log_and_the_hook_receive_each_event_once(mem, name, caplog):
+    caplog.set_level(logging.DEBUG, "pawl")
+    events = []
+    with pawl.Client(mem, ttl=3600, on_event=lambda event: events.append(event) or 1 / 0) as client:
+        client.acquire(name).release()
+        with pytest.raises(pawl.LockLost), client.lock(name) as lock:
+            lose(client, name)
+            assert events[-1][:4] == ("lost", name, lock.token, "revoked")
+
+    assert [event.type for event in events] == ["granted", "released", "granted", "lost"]
+    assert logged(caplog, name) == list(zip(["DEBUG"] * 3 + ["WARNING"], events))
+    assert all(event.message.startswith(f'lock "{name}": ') for event in events)
+    assert "ZeroDivisionError" in caplog.text
+
+
+@pytest.mark.parametrize("cause", ["max_hold", "revoked", "closed"])
+@pytest.mark.parametrize("kind", [pawl.Client, pawl.AsyncClient])
+@in_event_loop
+async def test_a_loss_is_logged_before_the_release(kind, cause, name, caplog):
+    async def result(value):
+        return await value if kind is pawl.AsyncClient else value
+
+    client = kind(REDIS, ttl=3600)
+    lock = await result(client.acquire(name, max_hold=0.1 if cause == "max_hold" else None))
+    if cause == "revoked":
+        assert (await result(client.break_lock(name, immediate=True))).token == lock.token
+        assert await result(client.break_lock(name)) is None
+        with pytest.raises(pawl.LockLost):
+            await result(lock.verify())
+    if cause == "closed":
+        await result(client.close())
+
+    await asyncio.to_thread(wait_until, lambda: logged(caplog, name))
+    for call in (lock.check, lock.release):
+        with pytest.raises(pawl.LockLost) as lost:
+            await result(call())
+        assert (lost.value.name, lost.value.reason) == (name, cause)
+    await result(client.close())
+    assert [event.reason for _, event in logged(caplog, name) if event.type == "lost"] == [cause]
+
+
+def test_a_faulty_log_handler_does_not_end_the_reports(client, name, monkeypatch):
+    monkeypatch.setattr(logging.getLogger("pawl"), "filters", [lambda record: 1 / 0])
+    lost = threading.Semaphore(0)
+    for suffix in "ab":
+        client.acquire(name + suffix, max_hold=0.05, on_lost=lost.release)
+        assert lost.acquire(timeout=DEADLINE)
+
+
+def test_a_loss_that_only_the_release_finds_is_logged(client, name, caplog):
+    with pytest.raises(pawl.LockLost), client.lock(name):
+        revoke(name)
+    wait_until(lambda: [event.type for _, event in logged(caplog, name)] == ["lost"])
+
+
+def test_an_outage_and_its_end_are_logged(mem, name, caplog):
+    caplog.set_level(logging.INFO, "pawl")
+    with pawl.Client(mem, ttl=3600) as client, ThreadPoolExecutor(1) as pool:
+        set_reachable(client, False)
+        waiter = pool.submit(client.acquire, name, timeout=DEADLINE)
+        wait_until(lambda: logged(caplog, name))
+        set_reachable(client, True)
+        waiter.result().release()
+        wait_until(lambda: logged(caplog, name)[-1][0] == "INFO")
+    events = [(level, event.type) for level, event in logged(caplog, name)]
+    assert (events[0], events[-1]) == (("WARNING", "degraded"), ("INFO", "recovered"))
+
+
+@in_event_loop
+async def test_errors_have_fields_and_survive_pickling(client, name):
+    async with pawl.AsyncClient(REDIS) as other:
+        client.acquire(name)
+        with pytest.raises(pawl.Busy) as blocking, pawl.Client(REDIS) as third:
+            third.acquire(name, timeout=0)
+        with pytest.raises(pawl.Busy) as asynchronous:
+            await other.acquire(name, timeout=0)
+
+    for error in (blocking.value, pickle.loads(pickle.dumps(asynchronous.value))):
+        assert str(error).startswith(f'lock "{name}": ') and type(error).__module__ == "pawl"
+        assert (error.name, error.reason) == (name, None) and f"pid {os.getpid()}" in error.holder
+
+
+def test_the_collector_exports_metrics(mem):
+    registry = prometheus_client.CollectorRegistry(auto_describe=True)
+    registry.register(pawl.Collector())
+    with pawl.Client(mem).lock("collected:1"):
+        text = prometheus_client.generate_latest(registry).decode()
+    assert 'pawl_locks_held{class="collected"} 1.0' in text
+
+
+@pytest.fixture
+def user(name):
+    """A Redis user's URL, and a function that sets its password and ends its connections."""
+    admin, user = redis.from_url(REDIS), name.replace(":", "")
+
+    def rotate(password):
+        admin.execute_command("ACL SETUSER", user, *f"reset on ~* &* +@all >{password}".split())
+        admin.client_kill_filter(user=user)
+
+    rotate("first")
+    yield REDIS.replace("//", f"//{user}@"), rotate
+    admin.acl_deluser(user)
+
+
+def eventually(call):
+    def succeeds():
+        with suppress(pawl.Denied, pawl.Unreachable):
+            call()
+            return True
+
+    wait_until(succeeds)
+
+
+def test_each_login_asks_for_the_password(user, name, caplog):
+    url, rotate = user
+    current = {"password": "first"}
+    options = {"password": lambda: current["password"]}
+    with pawl.Client(url, **options) as client, pawl.Guard(url, **options) as guard:
+        for password in ("first", "second", None):
+            if password:
+                current["password"] = password
+            else:
+                current.clear()  # the function fails, and its last result still works
+            rotate(password or "second")
+            eventually(client.inspect)
+            eventually(lambda: guard.get(name))
+    wait_until(lambda: "KeyError" in caplog.text)
+
+
+def test_a_password_function_harms_neither_fork_nor_exit(user, client, name):
+    source = """
+        import redis, threading
+        answering = threading.Event()
+        answering.set()
+        locks = pawl.Client(url, ttl=3600, password=lambda: answering.wait() and "first")
+        locks.connect()
+        if os.fork() == 0:
+            locks.connect()
+            sys.exit()
+        assert os.wait()[1] == 0
+
+        answering.clear()
+        redis.from_url(admin).client_kill_filter(user=name.replace(":", ""))
+        locks.acquire(name, timeout=60)
+    """
+    run_python(source, url=user[0], admin=REDIS, name=name)
+    client.acquire(name, timeout=DEADLINE)
+
+
+def test_a_leader_campaigns_again_after_a_loss_and_an_outage(mem, name, caplog):
+    client = pawl.Client(mem, ttl=3600)
+    leaders = client.watch_leader(name, 0.01)
+    assert next(leaders) is None
+    tokens = []
+
+    def job(lock, ended):
+        tokens.append(lock.token)
+        assert next(leaders)[4:6] == (lock.token, "me")
+        if len(tokens) == 3:
+            return "done"
+        lose(client, name)
+        assert ended.is_set()
+        if len(tokens) == 1:
+            raise KeyError
+
+    set_reachable(client, False)
+    with ThreadPoolExecutor(1) as pool, client:
+        leading = pool.submit(client.lead, name, job, label="me", timeout=0)
+        wait_until(lambda: "campaigning again" in caplog.text)
+        set_reachable(client, True)
+        assert leading.result(DEADLINE) == "done" and client.leader(name) is None
+    assert "KeyError" in caplog.text
+
+
+def test_an_election_ends_on_a_failure_a_stop_or_a_close(mem, name):
+    def job(lock, ended):
+        terms.put(lock)
+        return ended.wait()
+
+    terms = queue.Queue()
+    with ThreadPoolExecutor(3) as pool, pawl.Client(mem, ttl=3600) as client:
+        with pytest.raises(pawl.Timeout):  # the job's own
+            client.lead(name, lambda *_: client.acquire(name, timeout=0))
+        with pytest.raises(pawl.InvalidArgument):
+            client.lead("", job)
+
+        for leads in (True, False):
+            stop = threading.Event()
+            election = pool.submit(client.lead, name, job, stop=stop)
+            wait_until(lambda: terms.qsize() if leads else len(client.inspect(name)) == 2)
+            stop.set()
+            assert election.result(DEADLINE) is (leads or None)
+            if leads:
+                assert not terms.get().held
+                successor = pool.submit(client.lead, name, job)
+                terms.get(timeout=DEADLINE)
+
+        client.close()
+        assert isinstance(successor.exception(DEADLINE), pawl.ClientClosed)
+
+
+@in_event_loop
+async def test_a_loss_cancels_an_asynchronous_leader(mem, name):
+    steps = []
+
+    async def job(lock):
+        try:
+            steps.append("start")
+            await asyncio.Future()
+        finally:
+            await asyncio.sleep(0)
+            steps.append("end")
+
+    async with pawl.AsyncClient(mem, ttl=3600) as client:
+        election = asyncio.create_task(client.lead(name, job, label="me"))
+        async for leader in client.watch_leader(name, 0.01):
+            if leader:
+                await asyncio.to_thread(wait_until, lambda: steps[-1:] == ["start"])
+                if len(steps) > 1:
+                    break
+                lose(client, name)
+
+        election.cancel()
+        await asyncio.wait([election])
+        assert election.cancelled() and steps == ["start", "end"] * 2
+        await client.acquire(name, timeout=DEADLINE)
+
+
+@contextmanager
+def running(command, **options):
+    with subprocess.Popen(command, **options) as process:
+        try:
+            yield process
+        finally:
+            process.terminate()
+
+
+def test_a_leader_and_the_command_take_turns_across_a_restart(tmp_path, name):
+    url = f"redis+unix://{tmp_path}/s"
+    server = ["redis-server", "--port", "0", "--unixsocket", "s", "--save", ""]
+    terms = tmp_path / "terms"
+    terms.touch()
+
+    def job(lock, ended):
+        with terms.open("a") as file:
+            print("python", lock.token, file=file)
+        ended.wait()
+
+    def history():
+        return [(who, int(token)) for who, token in map(str.split, terms.read_text().splitlines())]
+
+    def both_lead_after(count):
+        wait_until(lambda: {who for who, _ in history()[count:]} == {"python", "command"})
+
+    rival = [os.environ["PAWL_BIN"], "run", "--repeat", "-u", url, "-t", "2s", name, "-c"]
+    with ExitStack() as stack:
+        first = stack.enter_context(running(server, cwd=tmp_path))
+        pool = stack.enter_context(ThreadPoolExecutor(1))
+        client = stack.enter_context(pawl.Client(url, ttl=2))
+        eventually(client.connect)
+        pool.submit(client.lead, name, job, max_hold=0.5)
+        stack.enter_context(running([*rival, f"echo command $PAWL_TOKEN >>{terms}"]))
+        both_lead_after(0)
+
+        first.kill()
+        first.wait()
+        before = len(history())
+        stack.enter_context(running(server, cwd=tmp_path))
+        both_lead_after(before + 2)  # each may still record a term of the first server
+
+    tokens = [token for _, token in history()]
+    assert len(set(tokens)) == len(tokens) and max(tokens[before + 2 :]) > max(tokens[:before])
