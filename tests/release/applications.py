@@ -43,6 +43,15 @@ class Application(NamedTuple):
 
 
 APPLICATIONS = {
+    "python": Application(
+        directory="django",
+        install="""python3 -m venv venv
+                   venv/bin/pip install --quiet --no-index --find-links "$PAWL/dist" pawl-lock
+                   venv/bin/pip install --quiet -r requirements.txt""",
+        start="""venv/bin/celery -A bank worker --concurrency 1 --hostname "$PORT" &
+                 venv/bin/gunicorn --preload --no-control-socket -b "127.0.0.1:$PORT" bank.wsgi""",
+        loss=r'WARNING.* lock "account:1": the lock was lost',
+    ),
     "go": Application(
         directory="go",
         install="""tar -xf "$PAWL/dist/pawl-go-$VERSION.tar.gz" --one-top-level=pawl --strip-components=1
