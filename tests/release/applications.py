@@ -60,6 +60,13 @@ APPLICATIONS = {
         start="./app",
         loss=r"WARN .*lost.* name=account:1",
     ),
+    "java": Application(
+        directory="spring",
+        install="""mvn -B -q install:install-file -Dfile="$PAWL/dist/pawl-$VERSION.jar" -DpomFile="$PAWL/dist/pawl-$VERSION.pom"
+                   mvn -B -q package""",
+        start="java -XX:TieredStopAtLevel=1 -jar target/shop-1.jar",
+        loss=r'WARN .* pawl +: lock "account:1": the lock was lost',
+    ),
 }
 
 # Protects the state of the bank and the workers, and signals each change.
