@@ -46,7 +46,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: 'A lock of class {{ $labels.class }} was lost while it was held ({{ $labels.reason }})'
-          description: 'Reasons: unproven (not renewed within the TTL), gone (revoked), session (connection closed), watcher (pawl was killed or stopped).'
+          description: 'Reasons: expired (not renewed within the TTL), revoked (no longer listed as the holder), session (connection closed), supervisor (pawl was killed or stopped).'
       - alert: PawlStaleWrite
         expr: >
           sum by (class) (increase(pawl_stale_rejections_total[1h])) > 0

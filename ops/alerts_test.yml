@@ -31,7 +31,7 @@ tests:
   - name: a lost lock and a stale write fire their alerts
     interval: 1m
     input_series:
-      - series: 'pawl_lost_total{class="c",reason="unproven"}'
+      - series: 'pawl_lost_total{class="c",reason="expired"}'
         values: '0x5 1x5'
       - series: 'pawl_lost_total{class="c",reason="max_hold"}'
         values: '0x10'
@@ -48,10 +48,10 @@ tests:
       - eval_time: 8m
         alertname: PawlLockLost
         exp_alerts:
-          - exp_labels: {class: c, reason: unproven, severity: critical}
+          - exp_labels: {class: c, reason: expired, severity: critical}
             exp_annotations:
-              summary: 'A lock of class c was lost while it was held (unproven)'
-              description: 'Reasons: unproven (not renewed within the TTL), gone (revoked), session (connection closed), watcher (pawl was killed or stopped).'
+              summary: 'A lock of class c was lost while it was held (expired)'
+              description: 'Reasons: expired (not renewed within the TTL), revoked (no longer listed as the holder), session (connection closed), supervisor (pawl was killed or stopped).'
       - eval_time: 8m
         alertname: PawlHeldTooLong
         exp_alerts: []
@@ -77,7 +77,7 @@ tests:
         values: '_x19 1x180'
       - series: 'pawl_acquire_total{class="quiet",result="unreachable",job="node",instance="db1"}'
         values: '_x19 0x180'
-      - series: 'pawl_lost_total{class="c",reason="gone",job="node",instance="db1"}'
+      - series: 'pawl_lost_total{class="c",reason="revoked",job="node",instance="db1"}'
         values: '_x79 1x120'
       - series: 'pawl_lost_total{class="c",reason="max_hold",job="node",instance="db1"}'
         values: '_x79 1x120'
@@ -118,10 +118,10 @@ tests:
       - eval_time: 82m
         alertname: PawlLockLost
         exp_alerts:
-          - exp_labels: {class: c, reason: gone, severity: critical}
+          - exp_labels: {class: c, reason: revoked, severity: critical}
             exp_annotations:
-              summary: 'A lock of class c was lost while it was held (gone)'
-              description: 'Reasons: unproven (not renewed within the TTL), gone (revoked), session (connection closed), watcher (pawl was killed or stopped).'
+              summary: 'A lock of class c was lost while it was held (revoked)'
+              description: 'Reasons: expired (not renewed within the TTL), revoked (no longer listed as the holder), session (connection closed), supervisor (pawl was killed or stopped).'
       - eval_time: 82m
         alertname: PawlHeldTooLong
         exp_alerts:

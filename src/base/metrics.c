@@ -11,8 +11,8 @@ static const int64_t limits_us[METRICS_BUCKETS] = {1000,      10000,      100000
 static const char *const results[METRICS_RESULTS] = {
     "granted", "busy",    "timeout",     "cancelled", "lost",     "unreachable", "denied",
     "unsafe",  "invalid", "unsupported", "internal",  "overload", "deadlock"};
-static const char *const reasons[METRICS_REASONS] = {"unproven", "gone", "session", "max_hold",
-                                                     "watcher"};
+static const char *const reasons[METRICS_REASONS] = {"expired", "revoked", "session", "max_hold",
+                                                     "supervisor"};
 
 /* --- classes --- */
 

@@ -92,7 +92,7 @@ static void test_text_format_round_trips(void **state) {
     char *second = format_counters(parsed);
     assert_string_equal(first, second);
     assert_non_null(
-        strstr(first, "pawl_lost_total{class=\"we\\\"ird\\\\na\\nme\",reason=\"gone\"} 1"));
+        strstr(first, "pawl_lost_total{class=\"we\\\"ird\\\\na\\nme\",reason=\"revoked\"} 1"));
     assert_non_null(strstr(first, "le=\"0.001\"} 2\n"));
     free(first);
     free(second);
@@ -124,7 +124,8 @@ static void test_malformed_lines_are_rejected(void **state) {
 static void test_losses_are_counted_by_reason(void **state) {
     (void)state;
     struct metrics *metrics = new_metrics();
-    static const char *const expected[] = {"unproven", "gone", "session", "max_hold", "watcher"};
+    static const char *const expected[] = {"expired", "revoked", "session", "max_hold",
+                                           "supervisor"};
     struct metrics_class *class = metrics_class(metrics, "n");
     char line[80];
 
