@@ -39,6 +39,7 @@ nav:
       - docs/migrating.md
       - ops/README.md
   - Languages:
+      - Compared: docs/bindings.md
       - Python: bindings/python/README.md
       - Node.js: bindings/node/README.md
       - Java: bindings/java/README.md
