@@ -1,9 +1,14 @@
-// Turns the events of a native client into promises.
+// Turns the events of a native client into promises and log records.
 'use strict';
-const { setImmediate } = require('node:timers');
-const { ClosedError, LockLostError } = require('./errors.js');
+const diagnostics = require('node:diagnostics_channel').channel('pawl');
+const timers = require('node:timers');
+const { ClosedError, LockLostError, aboutLock, describeLock } = require('./errors.js');
 const { InlinePolicy } = require('./inline.js');
 const native = require('./native.js');
+const { Password } = require('./password.js');
+
+// An application's tests may replace the timers later.
+const { clearInterval, clearTimeout, setImmediate, setInterval, setTimeout } = timers;
 
 // The values of pawl_event_type.
 const Event = {
@@ -15,6 +20,22 @@ const Event = {
   CONNECTED: 12,
   CLOSED: 13,
 };
+const PROBLEMS = { 4: 'degraded', 5: 'recovered', 9: 'renewal_late', 10: 'warning' };
+
+const LOG_LEVELS = { granted: 'debug', released: 'debug', recovered: 'info' }; // or else warn
+const DEFAULT_LOGGER = { warn: (message) => console.warn(message) };
+
+const MAX_JOBS = 32; // each has a thread
+const PASSWORD_CHECK_MS = 250;
+
+// A failing logger or listener must not disturb the lock that caused the event.
+function callSafely(listener, onError) {
+  try {
+    listener()?.then?.(undefined, onError);
+  } catch (error) {
+    onError(error);
+  }
+}
 
 // The handle of a native client.
 class Channel {
@@ -25,12 +46,114 @@ class Channel {
   #freed = false;
   #closed = null;
   #resolveClosed = null;
+  #sleepers = new Set();
+  #jobs = 0;
+  #queuedJobs = [];
+  #logger;
+  #onEvent;
+  #password;
+  #passwordTimer;
 
-  constructor(url, { ttl, margin, label, maxPending, forCorrectness, guarded }) {
-    const onEvent = this.#dispatch.bind(this);
-    const settings = [ttl, margin, label, maxPending, forCorrectness, guarded];
-    this.service = native.open(this, onEvent, url, ...settings);
+  constructor(url, options) {
+    const { ttl, margin, label, maxPending, forCorrectness, guarded } = options;
+    const { logger = DEFAULT_LOGGER, onEvent, password } = options;
+    this.#logger = logger;
+    this.#onEvent = onEvent;
+    this.#password = password && new Password(password);
     this.inline = new InlinePolicy(url);
+
+    const settings = [ttl, margin, label, maxPending, forCorrectness, guarded];
+    const dispatch = this.#dispatch.bind(this);
+    this.service = native.open(this, dispatch, url, ...settings, this.#password?.store);
+    if (password) this.#watchPassword();
+  }
+
+  // Renewals log in without a call from the application.
+  #watchPassword() {
+    let failing = false;
+    const check = async () => {
+      try {
+        if (this.#password.stale) await this.#password.refresh();
+        failing = false;
+      } catch (error) {
+        if (!failing) this.#log('warn', `the password callback failed: ${error}`);
+        failing = true;
+      }
+    };
+    this.#passwordTimer = setInterval(check, PASSWORD_CHECK_MS).unref();
+  }
+
+  withPassword(operation) {
+    return this.#password?.use(operation) ?? operation();
+  }
+
+  // Sends an event to the logger, to onEvent and to the diagnostics channel.
+  report(type, name, token, message, reason) {
+    const level = LOG_LEVELS[type] ?? 'warn';
+    if (!this.#logger?.[level] && !this.#onEvent && !diagnostics.hasSubscribers) return;
+
+    message ??= `${describeLock(name)}: ${type} with token ${token}`;
+    const event = { type, name, token, reason, message };
+    this.#log(level, message);
+    diagnostics.publish(event);
+    callSafely(
+      () => this.#onEvent?.(event),
+      (error) => this.#log('warn', `onEvent failed: ${error?.stack ?? error}`),
+    );
+  }
+
+  reportProblem(type, name, token, text) {
+    const message = `${describeLock(name)}: ${text || 'the service replies again'}`;
+    this.report(type, name, token || undefined, message);
+  }
+
+  #log(level, message) {
+    callSafely(
+      () => this.#logger?.[level]?.(`pawl: ${message}`),
+      (error) => console.warn(`pawl: ${message} (the logger failed: ${error})`),
+    );
+  }
+
+  // Returns the targets that have been granted `name`.
+  holders(name) {
+    const holds = (target) => target.grants?.some((grant) => grant.name === name);
+    return [...this.targets.values()].filter(holds);
+  }
+
+  // Awaits start(), which calls a native function that blocks a thread of its own.
+  async job(name, start) {
+    if (this.#jobs++ >= MAX_JOBS) await new Promise((resolve) => this.#queuedJobs.push(resolve));
+    try {
+      return await this.withPassword(start);
+    } catch (error) {
+      throw aboutLock(error, name);
+    } finally {
+      this.#jobs--;
+      this.#queuedJobs.shift()?.();
+    }
+  }
+
+  // Waits for `ms`, but throws as soon as `signal` aborts or the client closes.
+  async sleep(ms, signal) {
+    if (!this.#closed && !signal?.aborted) {
+      let wake;
+      const woken = new Promise((resolve) => (wake = resolve));
+      const timer = setTimeout(wake, Math.min(ms, 2 ** 31 - 1));
+      this.#sleepers.add(wake);
+      signal?.addEventListener('abort', wake);
+
+      await woken;
+      clearTimeout(timer);
+      this.#sleepers.delete(wake);
+      signal?.removeEventListener('abort', wake);
+    }
+
+    this.checkActive(signal);
+  }
+
+  checkActive(signal) {
+    signal?.throwIfAborted();
+    if (this.#closed) throw new ClosedError('the client is closed');
   }
 
   // Keeps the event loop alive until the matching unref().
@@ -47,18 +170,22 @@ class Channel {
       this.#resolveClosed = resolve;
       this.ref();
       native.shutdown(this);
+      this.#sleepers.forEach((wake) => wake());
     });
     return this.#closed;
   }
 
-  #dispatch(type, id, error) {
+  #dispatch(type, id, detail) {
     if (type === Event.CLOSED) {
       this.#freed = true;
+      clearInterval(this.#passwordTimer);
       native.freeClient(this);
       this.#resolveClosed?.();
       this.targets.forEach((target) => target.rejectAll(ClosedError, 'the client is closed'));
+    } else if (type in PROBLEMS) {
+      this.reportProblem(PROBLEMS[type], ...detail);
     } else {
-      this.targets.get(id)?.receive(type, error);
+      this.targets.get(id)?.receive(type, detail);
     }
   }
 }
@@ -67,19 +194,45 @@ class Channel {
 class Target {
   loss = null;
   freed = false;
+  grants = null;
+  #abortReason;
   #controller = null;
   #waiters = [];
 
-  constructor(channel) {
+  // `name` identifies the lock in errors and events. For a set, it is the first name.
+  constructor(channel, name) {
     this.channel = channel;
     this.id = ++channel.lastId;
+    this.name = name;
   }
 
   // Created on demand, because an AbortController costs more than the rest of a lock.
   get signal() {
     this.#controller ??= new AbortController();
-    if (this.loss) this.#controller.abort(this.loss);
+    if (this.#abortReason !== undefined) this.#controller.abort(this.#abortReason);
     return this.#controller.signal;
+  }
+
+  abort(reason) {
+    this.#abortReason ??= reason;
+    this.#controller?.abort(reason);
+  }
+
+  report(type, message, reason) {
+    this.channel.report(type, this.name, this.grants?.[0].token, message, reason);
+  }
+
+  // Returns why the lock is not held.
+  explain() {
+    const error = this.loss ?? (this.freed ? undefined : native.explain(this));
+    return aboutLock(error ?? new LockLostError('the lock has been released'), this.name);
+  }
+
+  job(method, argument) {
+    return this.channel.job(this.name, () => {
+      if (this.freed) throw this.explain();
+      return method(this, argument);
+    });
   }
 
   // Calls start(budget), which returns true if the request has already succeeded. Otherwise the
@@ -101,7 +254,7 @@ class Target {
   }
 
   receive(type, error) {
-    if (type === Event.LOST) this.markLost(error);
+    if (type === Event.LOST) this.markLost(this.explain());
     else this.#settle(type === Event.FAILED ? Event.GRANTED : type, error);
 
     // A lost lock may never be released, so allow it to be collected.
@@ -109,8 +262,11 @@ class Target {
   }
 
   markLost(error) {
-    this.loss ??= error;
-    this.#controller?.abort(this.loss);
+    if (this.loss) return;
+
+    this.loss = aboutLock(error, this.name);
+    this.report('lost', error.message, error.reason);
+    this.abort(error);
   }
 
   rejectAll(ErrorClass, message) {
@@ -139,7 +295,7 @@ class Target {
   #finish(waiter, error) {
     this.channel.inline.finish();
     this.channel.unref();
-    if (error) waiter.reject(error);
+    if (error) waiter.reject(aboutLock(error, this.name));
     else waiter.resolve();
   }
 }

@@ -1,9 +1,10 @@
 'use strict';
-const { addAbortListener } = require('node:events');
 const { Channel, Event, Target } = require('./channel.js');
-const { BusyError, InvalidArgumentError } = require('./errors.js');
+const { lead, watchLeader } = require('./election.js');
+const { BusyError, DeadlockError, PawlError } = require('./errors.js');
 const { Lock } = require('./lock.js');
 const native = require('./native.js');
+const { currentScope, observeAwait, runInScope } = require('./scope.js');
 const validate = require('./validate.js');
 
 const CLIENT_OPTIONS = {
@@ -13,85 +14,172 @@ const CLIENT_OPTIONS = {
   maxPending: validate.count,
   forCorrectness: validate.flag,
   guarded: validate.flag,
+  password: validate.callback,
+  logger: validate.logger,
+  onEvent: validate.callback,
 };
-const COMMON_OPTIONS = {
-  ifAvailable: validate.flag,
+const LEAD_OPTIONS = {
   timeout: validate.duration,
   signal: validate.signal,
   ttl: validate.positiveDuration,
   maxHold: validate.positiveDuration,
   label: validate.text,
   fixed: validate.flag,
+  detached: validate.flag,
 };
-const LOCK_OPTIONS = { ...COMMON_OPTIONS, mode: validate.mode, slots: validate.count };
+const COMMON_OPTIONS = { ...LEAD_OPTIONS, ifAvailable: validate.flag };
+const LOCK_OPTIONS = {
+  ...COMMON_OPTIONS,
+  mode: validate.mode,
+  slots: validate.count,
+  steal: validate.flag,
+};
 const ONCE_OPTIONS = { ...COMMON_OPTIONS, period: validate.duration, offset: validate.offset };
 const REPLY_OPTIONS = { timeout: validate.duration };
+const BREAK_OPTIONS = { ...REPLY_OPTIONS, immediate: validate.flag };
+const WATCH_OPTIONS = { interval: validate.positiveDuration, signal: validate.signal };
 
-function startAcquire(target, names, options, budget) {
-  const { ifAvailable, timeout, ttl, maxHold, mode, label, slots, fixed } = options;
-  for (const name of names) validate.text(name, 'the lock name');
-  if (ifAvailable && timeout !== undefined) {
-    throw new InvalidArgumentError('ifAvailable does not wait, so it cannot have a timeout');
-  }
+async function breakLock(channel, name, { timeout, immediate }) {
+  const result = await channel.job(name, () => native.breakLock(channel, name, timeout, immediate));
 
-  const { channel, id } = target;
-  const wait = ifAvailable ? 0 : timeout;
-  const shared = mode === 'shared';
-  const settings = [wait, ttl, maxHold, shared, label, slots, fixed];
-  return native.acquire(channel, target, id, names, ...settings, budget);
+  // A holder in this client would otherwise notice at its next renewal.
+  const verify = (target) => target.request(Event.VERIFIED, () => native.verify(target));
+  await Promise.allSettled(channel.holders(name).map(verify));
+  return result;
 }
 
-async function acquire(target, name, options) {
-  validate.options(options, LOCK_OPTIONS);
-  const { signal, ifAvailable, mode, slots } = options;
-  const names = Array.isArray(name) ? [...name] : [name];
-  signal?.throwIfAborted();
+// One call of acquire, request or once, or one campaign of lead.
+class Acquisition {
+  #channel;
+  #names;
+  #options;
+  #scope;
+  #awaited = false;
+  #deadlock = null; // the error to report if the caller awaits the result
 
-  let listener;
-  try {
-    listener = signal && addAbortListener(signal, () => target.free());
-    await target.request(Event.GRANTED, (budget) => startAcquire(target, names, options, budget));
+  constructor(channel, name, options) {
+    this.#channel = channel;
+    this.#names = Array.isArray(name) ? [...name] : [name];
+    this.#options = options;
+    this.#scope = options?.detached ? undefined : currentScope();
+    this.target = new Target(channel, this.#names[0]);
+  }
+
+  // Returns the promise that the caller gets. See scope.js.
+  observe(promise) {
+    if (!this.#scope) return promise;
+
+    return observeAwait(promise, () => {
+      if (!this.#scope.target || !currentScope()) return; // the callback is not the one that waits
+      this.#awaited = true;
+      if (this.#deadlock) this.target.free();
+    });
+  }
+
+  #validate() {
+    validate.options(this.#options, LOCK_OPTIONS);
+    for (const name of this.#names) validate.text(name, 'the lock name');
+
+    const { ifAvailable, timeout, steal, mode, slots } = this.#options;
+    if (ifAvailable && timeout !== undefined) {
+      throw new TypeError('ifAvailable does not wait, so it cannot have a timeout');
+    }
+    if (steal && (ifAvailable || mode === 'shared' || slots > 1 || this.#names.length > 1)) {
+      throw new TypeError('steal needs one exclusive name, and excludes ifAvailable');
+    }
+  }
+
+  async acquire() {
+    this.#validate();
+    const { signal, ifAvailable, steal, mode, slots } = this.#options;
     signal?.throwIfAborted();
 
-    // The lock may have been lost while the event loop was busy.
-    const lock = new Lock(target, names, { mode, slots });
-    lock.check();
-    return lock;
-  } catch (error) {
-    target.free();
+    const cancel = () => this.target.free();
+    try {
+      signal?.addEventListener('abort', cancel);
+      if (steal) await breakLock(this.#channel, this.#names[0], { immediate: true });
+      await this.#channel.withPassword(() => this.#request(!steal && this.#scope?.target));
+      signal?.throwIfAborted();
+
+      // The lock may have been lost while the event loop was busy.
+      const lock = new Lock(this.target, this.#names, { mode, slots });
+      this.target.report('granted');
+      lock.check();
+      return lock;
+    } catch (error) {
+      this.target.free();
+      signal?.throwIfAborted();
+      if (ifAvailable && error instanceof BusyError) return null;
+
+      // The error was created in an event callback, whose stack does not show the caller.
+      if (error instanceof PawlError) Error.captureStackTrace(error);
+      throw error;
+    } finally {
+      signal?.removeEventListener('abort', cancel);
+    }
+  }
+
+  async #request(enclosing) {
+    const { signal, ifAvailable, timeout, ttl, maxHold, mode, label, slots, fixed } = this.#options;
+    const wait = ifAvailable ? 0 : timeout;
+    const settings = [wait, ttl, maxHold, mode === 'shared', label, slots, fixed, enclosing];
+    const { target } = this;
     signal?.throwIfAborted();
-    if (ifAvailable && error instanceof BusyError) return null;
 
-    // The error was created in an event callback, whose stack does not show the caller.
-    Error.captureStackTrace(error);
-    throw error;
-  } finally {
-    listener?.[Symbol.dispose]();
+    try {
+      await target.request(Event.GRANTED, (budget) =>
+        native.acquire(this.#channel, target, target.id, this.#names, ...settings, budget),
+      );
+      if (target.freed) throw target.explain();
+      this.#deadlock = null;
+    } catch (error) {
+      if (this.#awaited && this.#deadlock) throw this.#deadlock;
+
+      // A handle serves one attempt, and a new password or the code below can cause another.
+      target.free();
+      this.target = new Target(this.#channel, target.name);
+      if (!(error instanceof DeadlockError)) throw error;
+
+      error.message += '. If the callback does not wait for this call, pass { detached: true }';
+      if (this.#awaited) throw error;
+      this.#deadlock = error;
+      await this.#request(undefined);
+    }
+  }
+
+  async run(callback) {
+    validate.callback(callback, 'the callback');
+    const lock = await this.acquire();
+    if (!lock) return callback(null);
+
+    // The callback may be waiting only for lock.signal.
+    const { target } = this;
+    this.#channel.ref();
+    try {
+      const result = validate.finished(await runInScope(target, this.#scope, () => callback(lock)));
+      await lock.release();
+      if (target.loss) throw target.loss; // the callback's own release() has received the error
+      return result;
+    } catch (error) {
+      // An API that lock.signal has interrupted wraps the loss in an AbortError.
+      const { loss } = target;
+      const interrupted = loss && error?.name === 'AbortError' && error.cause === loss;
+      await lock.release().catch(() => {});
+      throw interrupted ? loss : error;
+    } finally {
+      this.#channel.unref();
+    }
   }
 }
 
-async function runLocked(target, name, options, callback) {
-  const lock = await acquire(target, name, options);
-  if (!lock) return callback(null);
-
-  // The callback may be waiting only for lock.signal.
-  target.channel.ref();
-  try {
-    const result = validate.finished(await callback(lock));
-    await lock[Symbol.asyncDispose]();
-    return result;
-  } catch (error) {
-    // An API that lock.signal has interrupted wraps the loss in an AbortError.
-    const interrupted = target.loss && error?.name === 'AbortError' && error.cause === target.loss;
-    await lock.release().catch(() => {});
-    throw interrupted ? target.loss : error;
-  } finally {
-    target.channel.unref();
-  }
-}
+let channelOf;
 
 class Client {
   #channel;
+
+  static {
+    channelOf = (client) => client.#channel;
+  }
 
   constructor(url, options = {}) {
     validate.text(url, 'the URL');
@@ -100,13 +188,14 @@ class Client {
   }
 
   acquire(name, options = {}) {
-    return acquire(new Target(this.#channel), name, options);
+    const acquisition = new Acquisition(this.#channel, name, options);
+    return acquisition.observe(acquisition.acquire());
   }
 
-  async request(name, options = {}, callback) {
+  request(name, options = {}, callback) {
     if (callback === undefined) [options, callback] = [{}, options];
-    validate.callback(callback, 'the callback');
-    return await runLocked(new Target(this.#channel), name, options, callback);
+    const acquisition = new Acquisition(this.#channel, name, options);
+    return acquisition.observe(acquisition.run(callback));
   }
 
   async once(name, options, callback) {
@@ -124,16 +213,45 @@ class Client {
       lockOptions.timeout = Math.min(timeout, duration);
     }
 
-    const target = new Target(this.#channel);
-    return await runLocked(target, name, lockOptions, async (lock) => {
-      if (!lock || (await native.onceCheck(target, raw))) return { ran: false };
+    const acquisition = new Acquisition(this.#channel, name, lockOptions);
+    const running = acquisition.run(async (lock) => {
+      const { target } = acquisition;
+      if (!lock || (await target.job(native.onceCheck, raw))) return { ran: false };
 
       lock.check(); // the event loop may have been blocked
       const value = validate.finished(await callback(lock, period));
       lock.check();
-      await native.onceCommit(target, raw);
+      await target.job(native.onceCommit, raw);
       return { ran: true, value };
     });
+    return await acquisition.observe(running);
+  }
+
+  async lead(name, options = {}, callback) {
+    if (callback === undefined) [options, callback] = [{}, options];
+    validate.text(name, 'the lock name');
+    validate.options(options, LEAD_OPTIONS);
+    validate.callback(callback, 'the callback');
+
+    const newAcquisition = () => new Acquisition(this.#channel, name, options);
+    return await lead(newAcquisition, options.signal, callback);
+  }
+
+  async leader(name, options) {
+    validate.text(name, 'the lock name');
+    return (await this.query(name, options)).held[0] ?? null;
+  }
+
+  watchLeader(name, options = {}) {
+    validate.text(name, 'the lock name');
+    validate.options(options, WATCH_OPTIONS);
+    return watchLeader(this.#channel, name, () => this.leader(name), options);
+  }
+
+  async breakLock(name, options = {}) {
+    validate.text(name, 'the lock name');
+    validate.options(options, BREAK_OPTIONS);
+    return await breakLock(this.#channel, name, options);
   }
 
   async query(name, options = {}) {
@@ -141,7 +259,8 @@ class Client {
     validate.options(options, REPLY_OPTIONS);
 
     const snapshot = { held: [], pending: [] };
-    for (const { held, ...info } of await native.inspect(this.#channel, name, options.timeout)) {
+    const inspect = () => native.inspect(this.#channel, name, options.timeout);
+    for (const { held, ...info } of await this.#channel.job(name, inspect)) {
       if (held) snapshot.held.push(info);
       else snapshot.pending.push(info);
     }
@@ -153,7 +272,7 @@ class Client {
     const target = new Target(this.#channel);
     const start = () => native.connect(this.#channel, target.id, options.timeout);
     try {
-      await target.request(Event.CONNECTED, start);
+      await this.#channel.withPassword(() => target.request(Event.CONNECTED, start));
     } finally {
       this.#channel.targets.delete(target.id);
     }
@@ -168,4 +287,4 @@ class Client {
   }
 }
 
-module.exports = { Client };
+module.exports = { Client, channelOf };

@@ -3,106 +3,60 @@
 class PawlError extends Error {
   code = 'PAWL_EINTERNAL';
 
-  get name() {
-    return this.constructor.name;
+  constructor(message, fields) {
+    super(message);
+    Object.assign(this, fields);
   }
 }
-
-class BusyError extends PawlError {
-  code = 'PAWL_EBUSY';
-}
-
-class TimeoutError extends PawlError {
-  code = 'PAWL_ETIMEOUT';
-}
-
-class LockLostError extends PawlError {
-  code = 'PAWL_ELOST';
-}
-
-class UnreachableError extends PawlError {
-  code = 'PAWL_EUNREACHABLE';
-}
-
-class DeniedError extends PawlError {
-  code = 'PAWL_EDENIED';
-}
-
-class UnsafeError extends PawlError {
-  code = 'PAWL_EUNSAFE';
-}
-
-class InvalidArgumentError extends PawlError {
-  code = 'PAWL_EINVALID';
-}
-
-class UnsupportedError extends PawlError {
-  code = 'PAWL_EUNSUPPORTED';
-}
-
-class OverloadedError extends PawlError {
-  code = 'PAWL_EOVERLOAD';
-}
-
-class ClosedError extends PawlError {
-  code = 'PAWL_ECLOSED';
-}
-
-class SkippedError extends PawlError {
-  code = 'PAWL_ESKIPPED';
-}
-
-class StaleTokenError extends PawlError {
-  code = 'PAWL_GSTALE';
-}
-
-class WrongLockError extends PawlError {
-  code = 'PAWL_GWRONGLOCK';
-}
-
-class BadTokenError extends PawlError {
-  code = 'PAWL_GBADTOKEN';
-}
+PawlError.prototype.name = 'PawlError';
 
 // The result codes of pawl.h and pawl_guard.h.
-const CLASSES = {
-  1: BusyError,
-  2: TimeoutError,
-  4: LockLostError,
-  5: UnreachableError,
-  6: DeniedError,
-  7: UnsafeError,
-  8: InvalidArgumentError,
-  9: UnsupportedError,
-  11: OverloadedError,
-  12: ClosedError,
-  14: SkippedError,
-  101: StaleTokenError,
-  102: WrongLockError,
-  103: BadTokenError,
-  105: BadTokenError,
+const CODES = {
+  BusyError: ['PAWL_EBUSY', 1],
+  TimeoutError: ['PAWL_ETIMEOUT', 2],
+  LockLostError: ['PAWL_ELOST', 4],
+  UnreachableError: ['PAWL_EUNREACHABLE', 5],
+  DeniedError: ['PAWL_EDENIED', 6],
+  UnsafeError: ['PAWL_EUNSAFE', 7],
+  InvalidArgumentError: ['PAWL_EINVALID', 8],
+  UnsupportedError: ['PAWL_EUNSUPPORTED', 9],
+  OverloadedError: ['PAWL_EOVERLOAD', 11],
+  ClosedError: ['PAWL_ECLOSED', 12],
+  SkippedError: ['PAWL_ESKIPPED', 14],
+  DeadlockError: ['PAWL_EDEADLOCK', 15],
+  StaleTokenError: ['PAWL_GSTALE', 101],
+  WrongLockError: ['PAWL_GWRONGLOCK', 102],
+  BadTokenError: ['PAWL_GBADTOKEN', 103, 105],
 };
+const LOST_REASONS = ['expired', 'revoked', 'session', 'max_hold', 'closed'];
 
-function errorFromCode(code, message) {
-  const ErrorClass = CLASSES[code] ?? PawlError;
-  return new ErrorClass(message);
+const classes = new Map();
+for (const [name, [code, ...numbers]] of Object.entries(CODES)) {
+  exports[name] = class extends PawlError {
+    static name = name;
+    code = code;
+  };
+  exports[name].prototype.name = name;
+  for (const number of numbers) classes.set(number, exports[name]);
 }
 
-module.exports = {
-  PawlError,
-  BusyError,
-  TimeoutError,
-  LockLostError,
-  UnreachableError,
-  DeniedError,
-  UnsafeError,
-  InvalidArgumentError,
-  UnsupportedError,
-  OverloadedError,
-  ClosedError,
-  SkippedError,
-  StaleTokenError,
-  WrongLockError,
-  BadTokenError,
-  errorFromCode,
-};
+function errorFromCode(code, message, holder, reason) {
+  const error = new (classes.get(code) ?? PawlError)(message);
+  if (holder) error.holder = holder;
+  if (error instanceof exports.LockLostError && reason >= 0) error.reason = LOST_REASONS[reason];
+  return error;
+}
+
+const describeLock = (name) => `lock ${JSON.stringify(name)}`;
+
+// Adds the lock's name to an error of pawl, unless the error already has one. Returns `error`.
+function aboutLock(error, name) {
+  if (error instanceof PawlError && error.lockName === undefined && name !== undefined) {
+    error.lockName = name;
+    error.message = `${describeLock(name)}: ${error.message}`;
+    Error.captureStackTrace(error, aboutLock); // the stack contains the message
+  }
+  return error;
+}
+
+Object.assign(exports, { PawlError, aboutLock, describeLock, errorFromCode });

@@ -10,7 +10,7 @@
 // yields statements, and which stays synchronous until `run` returns a promise.
 'use strict';
 const { isNativeError } = require('node:util').types;
-const { InvalidArgumentError, PawlError } = require('./errors.js');
+const { InvalidArgumentError, PawlError, aboutLock } = require('./errors.js');
 const { Lock } = require('./lock.js');
 const native = require('./native.js');
 const validate = require('./validate.js');
@@ -113,11 +113,13 @@ function* requireSqliteTransaction() {
 }
 
 function* raise(generate, lock, dialect) {
-  const statements = grantsOf(lock).flatMap((grant) => generate(dialect, ...grant));
-  try {
-    for (const statement of statements) yield statement;
-  } catch (error) {
-    throw refusal(error) ?? error;
+  const scripts = grantsOf(lock).map((grant) => [grant[0], generate(dialect, ...grant)]);
+  for (const [name, statements] of scripts) {
+    try {
+      for (const statement of statements) yield statement;
+    } catch (error) {
+      throw aboutLock(refusal(error) ?? error, name);
+    }
   }
 }
 
@@ -161,7 +163,7 @@ async function fenceScript(lock, script, keys, args, run) {
   try {
     return await awaitResult(run(script, keys, args));
   } catch (error) {
-    throw refusal(error) ?? error;
+    throw aboutLock(refusal(error) ?? error, lock.name);
   }
 }
 

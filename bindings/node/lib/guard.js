@@ -1,10 +1,12 @@
 'use strict';
 const { pathToFileURL } = require('node:url');
-const { ClosedError } = require('./errors.js');
+const { ClosedError, aboutLock } = require('./errors.js');
 const native = require('./native.js');
+const { Password } = require('./password.js');
 const validate = require('./validate.js');
 
 const RULES = { ge: 1, gt: 2 };
+const OPTIONS = { timeout: validate.duration, writer: validate.text, password: validate.callback };
 const WRITE_OPTIONS = { rule: validate.oneOf(...Object.keys(RULES)) };
 
 function writeArguments(resource, lock, options = {}) {
@@ -25,14 +27,18 @@ function absoluteUrl(url) {
 class Guard {
   #handle = {};
   #settings;
+  #password;
   #queue = Promise.resolve();
   #entering = new Map();
   #closed = null;
 
   constructor(url, options = {}) {
     validate.text(url, 'the URL');
-    validate.options(options, { timeout: validate.duration, writer: validate.text });
-    this.#settings = [absoluteUrl(url), options.timeout, options.writer];
+    validate.options(options, OPTIONS);
+
+    // The handle keeps the password's memory alive during a call.
+    this.#password = this.#handle.password = options.password && new Password(options.password);
+    this.#settings = [absoluteUrl(url), options.timeout, options.writer, this.#password?.store];
     native.openGuard(this.#handle, ...this.#settings);
   }
 
@@ -66,7 +72,7 @@ class Guard {
   }
 
   close() {
-    this.#closed ??= this.#enqueue(native.closeGuard);
+    this.#closed ??= this.#queue.then(() => native.closeGuard(this.#handle));
     return this.#closed;
   }
 
@@ -78,24 +84,28 @@ class Guard {
     if (this.#closed) throw new ClosedError('the guard is closed');
   }
 
-  // A waiting call occupies a pool thread, which the current holder's callback may need for its
-  // file I/O. So only one call waits for each resource.
-  async #enterInTurn(handle, resource, ...args) {
-    const start = () => native.enter(handle, resource, ...args);
+  // A waiting call occupies a thread, so only one call waits for each resource.
+  async #enterInTurn(handle, resource, lockName, ...args) {
+    const start = () => native.enter(handle, resource, lockName, ...args);
     const entered = this.#entering.get(resource)?.then(start, start) ?? start();
 
     this.#entering.set(resource, entered);
     try {
       await entered;
+    } catch (error) {
+      throw aboutLock(error, lockName);
     } finally {
       if (this.#entering.get(resource) === entered) this.#entering.delete(resource);
     }
   }
 
   // Only one thread at a time may use the native handle.
-  #enqueue(method, ...args) {
+  #enqueue(method, resource, lockName, ...args) {
     this.#checkOpen();
-    const result = this.#queue.then(() => method(this.#handle, ...args));
+    const call = () => method(this.#handle, resource, lockName, ...args);
+    const result = this.#queue
+      .then(() => this.#password?.use(call) ?? call())
+      .catch((error) => Promise.reject(aboutLock(error, lockName)));
     this.#queue = result.catch(() => {});
     return result;
   }

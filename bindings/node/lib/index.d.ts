@@ -2,7 +2,8 @@
 
 /**
  * Distributed locks with fencing tokens. All durations are in milliseconds. Any call that contacts
- * the service can reject with an UnreachableError, a DeniedError or an UnsafeError.
+ * the service can reject with an UnreachableError, a DeniedError or an UnsafeError. An argument of
+ * the wrong type and an unknown option cause a TypeError.
  * @module
  */
 
@@ -10,52 +11,95 @@
 export type LockName = string | readonly string[];
 export type LockMode = 'exclusive' | 'shared';
 
+/**
+ * Returns the current password, within 5 s. It replaces the password of the URL. pawl calls it
+ * before the first login, after each login, and when the last answer is a minute old. If a login is
+ * denied, pawl calls it again, and repeats the operation if the answer has changed. A release is
+ * repeated only in the background, and still reports the DeniedError.
+ */
+export type PasswordCallback = () => string | PromiseLike<string>;
+
+/** `console`, pino and winston all fit. Each method receives one line of text. */
+export interface Logger {
+  warn(message: string): unknown;
+  info?(message: string): unknown;
+  debug?(message: string): unknown;
+}
+
+export type LostReason = 'expired' | 'revoked' | 'session' | 'max_hold' | 'closed';
+
+/** The diagnostics channel `pawl` publishes these events for all clients. */
+export interface LockEvent {
+  /** The log level is debug for `granted` and `released`, info for `recovered`, or else warn. */
+  type: 'granted' | 'released' | 'lost' | 'degraded' | 'recovered' | 'renewal_late' | 'warning';
+  /** The lock's name, or the first name of a set. */
+  name: string;
+  token: number | undefined;
+  reason: LostReason | undefined;
+  message: string;
+}
+
 export interface ClientOptions {
   /** How long a lock outlives a dead holder, from 100 ms to 24 h. The default is 15 s. */
-  ttl?: number;
+  ttl?: number | undefined;
   /** A lock counts as lost this long before its lease expires. The maximum is half the TTL. */
-  margin?: number;
+  margin?: number | undefined;
   /** Text that `query` and `pawl who` show. */
-  label?: string;
+  label?: string | undefined;
   /** Limits acquisitions in progress, including waiting ones. The default is 131072. */
-  maxPending?: number;
+  maxPending?: number | undefined;
   /** Refuses backends that can reassign the lock of a paused holder, unless `guarded` is set. */
-  forCorrectness?: boolean;
+  forCorrectness?: boolean | undefined;
   /** States that a guard checks the tokens. */
-  guarded?: boolean;
+  guarded?: boolean | undefined;
+  password?: PasswordCallback | undefined;
+  /** The default prints warnings with `console.warn`. null turns logging off. */
+  logger?: Logger | null | undefined;
+  /** Receives each event, for tracing. Its errors are logged. */
+  onEvent?: ((event: LockEvent) => unknown) | undefined;
 }
 
 export interface LockOptions {
   /** Shared holders exclude only exclusive ones. The default is `exclusive`. */
-  mode?: LockMode;
+  mode?: LockMode | undefined;
   /** Yields null instead of waiting if the lock is busy. */
-  ifAvailable?: boolean;
+  ifAvailable?: boolean | undefined;
   /** Limits the wait, which then fails with a TimeoutError, or a BusyError for 0. */
-  timeout?: number;
+  timeout?: number | undefined;
   /** Cancels the wait, which then fails with `signal.reason`. It has no effect after the grant. */
-  signal?: AbortSignal;
-  /** Replaces the client's TTL. PostgreSQL refuses that. */
-  ttl?: number;
+  signal?: AbortSignal | undefined;
+  /** Replaces the client's TTL. PostgreSQL accepts that only with `fixed`. */
+  ttl?: number | undefined;
   /** After this time the lock is reported lost and released, even if the event loop hangs. */
-  maxHold?: number;
-  /** Replaces the client's label. On PostgreSQL, this needs `?pooler=transaction`. */
-  label?: string;
+  maxHold?: number | undefined;
+  /** Replaces the client's label. */
+  label?: string | undefined;
   /** Makes one exclusive name a semaphore for this many holders, up to 1024. */
-  slots?: number;
-  /** Turns automatic renewal off. Needs a backend with leases. See {@link Lock.extend}. */
-  fixed?: boolean;
+  slots?: number | undefined;
+  /** Turns automatic renewal off. `ttl` can then be up to 366 days. See {@link Lock.extend}. */
+  fixed?: boolean | undefined;
+  /** First calls {@link Client.breakLock} with `immediate`. Earlier waiters still go first. */
+  steal?: boolean | undefined;
+  /**
+   * States that no enclosing callback waits for this call, as in a background task that a callback
+   * has started. The call then waits for that callback's lock, instead of a DeadlockError. This is
+   * implied if the callback only stores the promise or calls its `catch`.
+   */
+  detached?: boolean | undefined;
 }
 
-export interface OnceOptions extends Omit<LockOptions, 'mode' | 'slots'> {
+export type LeadOptions = Omit<LockOptions, 'mode' | 'slots' | 'steal' | 'ifAvailable'>;
+
+export interface OnceOptions extends Omit<LockOptions, 'mode' | 'slots' | 'steal'> {
   /** Whole seconds that divide 24 h. Periods follow the local clock; see pawl-run(1). */
   period: number;
   /** Whole seconds by which periods begin later. If negative, the call counts as later instead. */
-  offset?: number;
+  offset?: number | undefined;
 }
 
 export interface ReplyOptions {
   /** How long to wait for the reply. The default, which 0 also selects, is 5 s. */
-  timeout?: number;
+  timeout?: number | undefined;
 }
 
 export interface Period {
@@ -109,7 +153,10 @@ export interface Lock extends Grant, AsyncDisposable {
    */
   release(): Promise<void>;
 
-  /** Gives up a `fixed` lease, but keeps others out for `delay`, even if this process exits. */
+  /**
+   * Gives up a `fixed` lease, but keeps others out for `delay`. On `file:` and PostgreSQL, a
+   * fixed lease and this delay end early if the client closes. Other services outlast the client.
+   */
   releaseAfter(delay: number): Promise<void>;
 
   /** Like `release`, but reports a loss even if an earlier call has reported it. */
@@ -138,14 +185,16 @@ export class Client implements AsyncDisposable {
   constructor(url: string, options?: ClientOptions);
 
   /**
-   * Acquires a lock, awaits `callback`, releases the lock and returns the result. Rejects
-   * with the callback's error, or else like {@link Lock.release}. Locks are not reentrant.
-   * A result that is a generator is refused, because its body would run after the release.
+   * Acquires a lock, awaits `callback`, releases the lock and returns the result. Rejects with the
+   * callback's error, or else like {@link Lock.release}. A result that is a generator is refused,
+   * because its body would run after the release.
+   * @throws {DeadlockError} The callback of a `request`, `once` or `lead` awaits this call, and
+   *   holds a lock that this call would wait for. Locks are not reentrant.
    */
   request<T>(name: LockName, callback: (lock: Lock) => T): Promise<Awaited<T>>;
   request<T>(
     name: LockName,
-    options: LockOptions & { ifAvailable?: false },
+    options: LockOptions & { ifAvailable?: false | undefined },
     callback: (lock: Lock) => T,
   ): Promise<Awaited<T>>;
   request<T>(
@@ -155,7 +204,10 @@ export class Client implements AsyncDisposable {
   ): Promise<Awaited<T>>;
 
   /** Acquires a lock. Release it with `await using` or {@link Lock.release}. */
-  acquire(name: LockName, options?: LockOptions & { ifAvailable?: false }): Promise<Lock>;
+  acquire(
+    name: LockName,
+    options?: LockOptions & { ifAvailable?: false | undefined },
+  ): Promise<Lock>;
   acquire(name: LockName, options: LockOptions): Promise<Lock | null>;
 
   /**
@@ -165,7 +217,7 @@ export class Client implements AsyncDisposable {
    * @throws {TimeoutError} The lock stayed busy for `timeout` or for one period.
    * @throws {SkippedError} A later period is done, or another start of the schedule has used this
    *   one; see pawl-run(1).
-   * @throws {UnsupportedError} The backend is Redlock or `mem:`.
+   * @throws {UnsupportedError} The backend is Redlock.
    */
   once<T>(
     name: LockName,
@@ -174,8 +226,43 @@ export class Client implements AsyncDisposable {
   ): Promise<{ ran: true; value: Awaited<T> } | { ran: false }>;
 
   /**
-   * Lists the holders and waiters of one lock, or of all locks, as the service sees them. A request
-   * that waits behind another one of the same client may be absent.
+   * Runs `callback` while this client is the leader, which is the holder of the lock `name`. After
+   * a loss, `lock.signal` aborts. When `callback` has ended, the client campaigns again. After a
+   * loss, an outage or a timeout, it first waits for 100 ms to 5 s. `options.signal` cancels the
+   * campaign, and also aborts `lock.signal`.
+   *
+   * Settles like `request` when `callback` ends while it still leads. Rejects after a permanent
+   * error such as a DeniedError, and with a ClosedError when the client closes.
+   */
+  lead<T>(name: string, callback: (lock: Lock) => T): Promise<Awaited<T>>;
+  lead<T>(name: string, options: LeadOptions, callback: (lock: Lock) => T): Promise<Awaited<T>>;
+
+  /** Returns the holder of `name`, or null. */
+  leader(name: string, options?: ReplyOptions): Promise<LockInfo | null>;
+
+  /**
+   * Yields the current {@link leader} and each change. It polls every `interval` (default 1 s), so
+   * it can miss a shorter term. It continues after an outage. Throws if `signal` aborts or the
+   * client closes.
+   */
+  watchLeader(
+    name: string,
+    options?: { interval?: number | undefined; signal?: AbortSignal | undefined },
+  ): AsyncGenerator<LockInfo | null, void>;
+
+  /**
+   * Revokes a lock and describes its old holder. Returns null if the lock was free. On Redis and
+   * `mem:`, the lock stays unavailable for the rest of its TTL (`freeIn`), unless `immediate` is
+   * set. Without that delay, only a fence stops the old holder's writes. See pawl-break(1).
+   * @throws {UnsupportedError} The backend is `file:` or Redlock.
+   */
+  breakLock(
+    name: string,
+    options?: ReplyOptions & { immediate?: boolean | undefined },
+  ): Promise<{ holder: string; token?: number; freeIn: number } | null>;
+
+  /**
+   * Lists the holders and waiters of one lock, or of all locks.
    * With `file:`, the list omits flock(1), and other users of a path.
    */
   query(name?: string, options?: ReplyOptions): Promise<{ held: LockInfo[]; pending: LockInfo[] }>;
@@ -183,26 +270,33 @@ export class Client implements AsyncDisposable {
   /** Connects now, to detect a configuration problem early. */
   connect(options?: ReplyOptions): Promise<void>;
 
-  /** Reports held locks lost and releases them. Pending and later calls get a ClosedError. */
+  /**
+   * Reports held locks lost and releases them, but leaves `fixed` leases to expire. Pending and
+   * later calls get a ClosedError.
+   */
   close(): Promise<void>;
   [Symbol.asyncDispose](): Promise<void>;
 }
 
 export interface GuardOptions {
   /** How long a call waits for other writers or for the server. The default is 10 s. */
-  timeout?: number;
+  timeout?: number | undefined;
   /** The name that records and refusals show. The default describes this process. */
-  writer?: string;
+  writer?: string | undefined;
+  password?: PasswordCallback | undefined;
 }
 
 export interface WriteOptions {
   /** The rule of a new resource. A token may write often (`ge`) or once (`gt`). */
-  rule?: 'ge' | 'gt';
+  rule?: 'ge' | 'gt' | undefined;
 }
 
+/** Buffer, if the project has the types of Node.js. */
+type Bytes = typeof globalThis extends { Buffer: { alloc(n: number): infer B } } ? B : Uint8Array;
+
 export interface GuardRecord {
-  /** A Buffer, or null if the resource has only been sealed. */
-  data: Uint8Array | null;
+  /** null if the resource has only been sealed. */
+  data: Bytes | null;
   lock: string;
   token: number;
   writer: string;
@@ -210,8 +304,8 @@ export interface GuardRecord {
 }
 
 /**
- * A store that refuses older tokens with a StaleTokenError. Calls run in libuv's thread pool. Each
- * guard runs one `get`, `put` or `seal` at a time, in order.
+ * A store that refuses older tokens with a StaleTokenError. Each guard runs one `get`, `put` or
+ * `seal` at a time, in order.
  */
 export class Guard implements AsyncDisposable {
   /** `url` is `dir:PATH`, or a Redis, PostgreSQL or etcd URL. See pawl-guard(1). */
@@ -233,8 +327,7 @@ export class Guard implements AsyncDisposable {
 
   /**
    * Checks the token, and blocks all writers of the resource while `callback` changes data that is
-   * stored elsewhere. Only `dir:` supports this. Each resource with waiting calls
-   * occupies one thread of libuv's pool; see UV_THREADPOOL_SIZE.
+   * stored elsewhere. Only `dir:` supports this.
    */
   enter<T>(
     resource: string,
@@ -307,13 +400,25 @@ export function refusal(error: unknown): PawlError | null;
 /** Returns the metrics of all clients in this process, in Prometheus text format. */
 export function metrics(): string;
 
+/** Adds those metrics to a prom-client registry, such as its default `register`. */
+export function registerMetrics(registry: { registerMetric(metric: never): unknown }): void;
+
 /** The version of the embedded libpawl. */
 export const version: string;
 
 /** The base class of pawl's errors. */
 export class PawlError extends Error {
   /** The name of the C result code. */
-  readonly code: string;
+  readonly code:
+    | `PAWL_E${'BUSY' | 'TIMEOUT' | 'DEADLOCK' | 'LOST' | 'UNREACHABLE' | 'DENIED' | 'UNSAFE'}`
+    | `PAWL_E${'INVALID' | 'UNSUPPORTED' | 'INTERNAL' | 'OVERLOAD' | 'SKIPPED' | 'CLOSED'}`
+    | `PAWL_G${'STALE' | 'WRONGLOCK' | 'BADTOKEN'}`;
+  /** The lock that the error is about, or the first name of a set. */
+  readonly lockName?: string;
+  /** For a BusyError or a TimeoutError: who holds the lock, if that is known. */
+  readonly holder?: string;
+  /** For a LockLostError: why the lock was lost. It is absent if the lock has been released. */
+  readonly reason?: LostReason;
 }
 
 /** The lock is held and `timeout` was 0. */
@@ -324,6 +429,11 @@ export class BusyError extends PawlError {
 /** The lock or guarded resource did not become free in time. */
 export class TimeoutError extends PawlError {
   readonly code: 'PAWL_ETIMEOUT';
+}
+
+/** A callback would wait for its own lock. */
+export class DeadlockError extends PawlError {
+  readonly code: 'PAWL_EDEADLOCK';
 }
 
 /** The lock was lost, or has been released. */
@@ -346,7 +456,7 @@ export class UnsafeError extends PawlError {
   readonly code: 'PAWL_EUNSAFE';
 }
 
-/** An argument or URL is invalid, or no transaction is open. */
+/** A name, a URL or the value of an option is invalid, or no transaction is open. */
 export class InvalidArgumentError extends PawlError {
   readonly code: 'PAWL_EINVALID';
 }
@@ -385,3 +495,5 @@ export class WrongLockError extends PawlError {
 export class BadTokenError extends PawlError {
   readonly code: 'PAWL_GBADTOKEN';
 }
+
+export {}; // only declarations with `export` are public

@@ -13,11 +13,13 @@ exports.install = fences.install;
 exports.installSql = fences.installSql;
 exports.refusal = fences.refusal;
 exports.metrics = native.metrics;
+exports.registerMetrics = require('./metrics.js').registerMetrics;
 exports.version = native.version.split(' ')[0];
 
 exports.PawlError = errors.PawlError;
 exports.BusyError = errors.BusyError;
 exports.TimeoutError = errors.TimeoutError;
+exports.DeadlockError = errors.DeadlockError;
 exports.LockLostError = errors.LockLostError;
 exports.UnreachableError = errors.UnreachableError;
 exports.DeniedError = errors.DeniedError;

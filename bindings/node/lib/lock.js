@@ -18,6 +18,8 @@ class Lock {
     }));
 
     this.#target = target;
+    target.grants = grants;
+    target.name = grants[0].name;
     this.name = grants[0].name;
     this.token = grants[0].token;
     this.service = service;
@@ -39,18 +41,17 @@ class Lock {
   }
 
   check() {
-    if (this.held) return;
-    this.#fail(this.#target.loss ?? new LockLostError(`the lock "${this.name}" is no longer held`));
+    if (!this.held) this.#fail(this.#target.explain());
   }
 
   async verify(options = {}) {
     validate.options(options, { timeout: validate.duration });
-    const start = () => {
+    const target = this.#target;
+    const send = () => {
       this.check();
-      return this.#target.request(Event.VERIFIED, () =>
-        native.verify(this.#target, options.timeout),
-      );
+      return target.request(Event.VERIFIED, () => native.verify(target, options.timeout));
     };
+    const start = () => target.channel.withPassword(send);
 
     // An event does not identify its call, so concurrent calls could exchange their results.
     this.#lastVerify = this.#lastVerify?.then(start, start) ?? start();
@@ -60,7 +61,7 @@ class Lock {
   async extend(ttl) {
     validate.duration(ttl, 'ttl');
     this.check();
-    await native.extend(this.#target, ttl).catch((error) => this.#fail(error));
+    await this.#target.job(native.extend, ttl).catch((error) => this.#fail(error));
   }
 
   release() {
@@ -95,11 +96,13 @@ class Lock {
     const target = this.#target;
     try {
       await target.request(Event.RELEASED, (budget) => native.release(target, budget));
+      target.report('released');
     } catch (error) {
       if (error instanceof LockLostError) target.markLost(error);
       if (error instanceof ClosedError) {
-        target.markLost(new LockLostError(`closing the client released the lock "${this.name}"`));
+        target.markLost(new LockLostError('the client was closed', { reason: 'closed' }));
       }
+      if (!target.loss) target.report('warning', error.message);
       throw target.loss ?? error;
     } finally {
       target.free();
@@ -108,7 +111,8 @@ class Lock {
 
   async #releaseLater(delay) {
     try {
-      await native.releaseAfter(this.#target, delay);
+      await this.#target.job(native.releaseAfter, delay);
+      this.#target.report('released');
     } catch (error) {
       // After an invalid request, the lock is still held and needs a release.
       if (error instanceof InvalidArgumentError) this.#released = null;

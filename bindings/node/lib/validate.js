@@ -1,11 +1,10 @@
 // Checks that values reach C unchanged. libpawl checks their ranges.
 'use strict';
 const { isGeneratorObject, isUint8Array } = require('node:util').types;
-const { InvalidArgumentError } = require('./errors.js');
 
 function rule(expected, accepts) {
   return (value, what) => {
-    if (!accepts(value)) throw new InvalidArgumentError(`${what} must be ${expected}`);
+    if (!accepts(value)) throw new TypeError(`${what} must be ${expected}`);
   };
 }
 
@@ -34,6 +33,10 @@ const callback = rule('a function', (value) => typeof value === 'function');
 const array = rule('an array', Array.isArray);
 const object = rule('an object', (value) => typeof value === 'object' && value !== null);
 const signal = rule('an AbortSignal', (value) => typeof value?.throwIfAborted === 'function');
+const logger = rule(
+  'null or an object with a warn method',
+  (value) => value === null || typeof value.warn === 'function',
+);
 const data = rule(
   'a string or a Uint8Array',
   (value) => typeof value === 'string' || isUint8Array(value),
@@ -47,12 +50,12 @@ const mode = oneOf('exclusive', 'shared');
 
 function options(given, rules) {
   object(given, 'options');
-  if (given instanceof AbortSignal) throw new InvalidArgumentError('pass the signal as { signal }');
+  if (given instanceof AbortSignal) throw new TypeError('pass the signal as { signal }');
 
   for (const key in given) {
     if (!Object.hasOwn(rules, key)) {
       const known = Object.keys(rules).join(', ');
-      throw new InvalidArgumentError(`unknown option "${key}"; the options are ${known}`);
+      throw new TypeError(`unknown option "${key}"; the options are ${known}`);
     }
     if (given[key] !== undefined) rules[key](given[key], key);
   }
@@ -70,7 +73,7 @@ function grant(lock) {
 // Returns the result of a callback, unless the callback's body has not run yet.
 function finished(result) {
   if (!isGeneratorObject(result)) return result;
-  throw new InvalidArgumentError('a generator would run unprotected; iterate it in the callback');
+  throw new TypeError('a generator would run unprotected; iterate it in the callback');
 }
 
 module.exports = {
@@ -83,6 +86,7 @@ module.exports = {
   flag,
   grant,
   integer,
+  logger,
   mode,
   offset,
   oneOf,

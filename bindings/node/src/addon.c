@@ -1,10 +1,12 @@
-/* Module registration, value conversion and thread pool jobs.
+/* Module registration, value conversion and blocking jobs.
  *
  * Node-API calls fail once a worker thread is being terminated. Their results then stay NULL, which
  * later calls reject safely. */
 #include "addon.h"
 #include <assert.h>
 #include <math.h>
+#include <pthread.h>
+#include <stdio.h>
 #include <string.h>
 
 void *check_allocation(void *memory) {
@@ -108,53 +110,120 @@ napi_value new_object(napi_env env) {
     return value;
 }
 
-napi_value new_error(napi_env env, int code, const char *message) {
+napi_value new_error(napi_env env, int code, const pawl_error *details) {
     void *reference = NULL;
     napi_value factory = NULL;
     napi_value error = NULL;
-    napi_value args[] = {new_integer(env, code),
-                         new_string(env, *message ? message : pawl_strerror(code))};
+    const char *message = *details->message ? details->message : pawl_strerror(code);
+    napi_value args[] = {new_integer(env, code), new_string(env, message),
+                         new_string(env, details->holder), new_integer(env, details->reason)};
 
     napi_get_instance_data(env, &reference);
     napi_get_reference_value(env, reference, &factory);
-    napi_call_function(env, factory, factory, 2, args, &error);
+    napi_call_function(env, factory, factory, 4, args, &error);
     return error;
 }
 
-static void run_job(napi_env env, void *data) {
-    (void)env;
+static void run_job(void *data) {
     struct job *job = data;
     job->code = job->run(job);
+    uv_async_send(&job->done);
 }
 
-static void complete_job(napi_env env, napi_status status, void *data) {
-    (void)status; /* jobs are never cancelled */
-    struct job *job = data;
-    napi_value result = job->finish(env, job);
-    if (!result) napi_get_undefined(env, &result);
-
-    if (job->code == PAWL_OK)
-        napi_resolve_deferred(env, job->deferred, result);
-    else
-        napi_reject_deferred(env, job->deferred,
-                             new_error(env, job->code, job->call.error.message));
-
-    napi_delete_reference(env, job->handle);
-    napi_delete_async_work(env, job->work);
+static void free_job(uv_handle_t *done) {
+    struct job *job = done->data;
+    napi_remove_async_cleanup_hook(job->cleanup);
     free_strings(&job->call);
     free(job);
 }
 
+static void complete_job(uv_async_t *done) {
+    struct job *job = done->data;
+    napi_env env = job->call.env;
+    if (job->has_thread) uv_thread_join(&job->thread);
+
+    /* Closing the callback scope runs the reactions of the promise. */
+    napi_handle_scope handles = NULL;
+    napi_callback_scope callbacks = NULL;
+    napi_open_handle_scope(env, &handles);
+    if (job->context) napi_open_callback_scope(env, NULL, job->context, &callbacks);
+
+    napi_value result = job->finish(env, job);
+    if (!result) napi_get_undefined(env, &result);
+    if (job->deferred && job->code == PAWL_OK)
+        napi_resolve_deferred(env, job->deferred, result);
+    else if (job->deferred)
+        napi_reject_deferred(env, job->deferred, new_error(env, job->code, &job->call.error));
+
+    napi_close_callback_scope(env, callbacks);
+    napi_async_destroy(env, job->context);
+    napi_delete_reference(env, job->handle);
+    napi_close_handle_scope(env, handles);
+    uv_close((uv_handle_t *)done, free_job);
+}
+
+/* A worker thread that exits runs its event loop until free_job has removed this hook. */
+static void await_job(napi_async_cleanup_hook_handle hook, void *data) {
+    (void)hook;
+    (void)data;
+}
+
 int job_start(struct job *job, struct call *call) {
     napi_env env = call->env;
+    uv_loop_t *loop = NULL;
     job->call = *call;
     call->n_strings = 0;
 
     napi_create_reference(env, call->args[0], 1, &job->handle);
     napi_create_promise(env, &job->deferred, &call->result);
-    napi_create_async_work(env, NULL, new_string(env, "pawl"), run_job, complete_job, job,
-                           &job->work);
-    napi_queue_async_work(env, job->work);
+    napi_async_init(env, NULL, new_string(env, "pawl"), &job->context);
+    napi_add_async_cleanup_hook(env, await_job, NULL, &job->cleanup);
+    napi_get_uv_event_loop(env, &loop);
+    uv_async_init(loop, &job->done, complete_job);
+    job->done.data = job;
+
+    job->has_thread = uv_thread_create(&job->thread, run_job, job) == 0;
+    if (!job->has_thread) {
+        job->code = PAWL_EINTERNAL;
+        strcpy(job->call.error.message, "cannot start a thread; check the limit on processes");
+        uv_async_send(&job->done);
+    }
+    return PAWL_OK;
+}
+
+/* The contents of a Buffer that ../lib/password.js owns. */
+struct password_store {
+    bool used;
+    char text[];
+};
+static pthread_mutex_t password_mutex = PTHREAD_MUTEX_INITIALIZER;
+
+static int read_password(char *buffer, size_t size, void *data) {
+    struct password_store *store = data;
+    pthread_mutex_lock(&password_mutex);
+    snprintf(buffer, size, "%s", store->text);
+    store->used = true;
+    pthread_mutex_unlock(&password_mutex);
+    return PAWL_OK;
+}
+
+void get_password(struct call *call, napi_value store, pawl_password_fn **ret_fn, void **ret_data) {
+    if (napi_get_typedarray_info(call->env, store, NULL, NULL, ret_data, NULL, NULL) == napi_ok)
+        *ret_fn = read_password;
+}
+
+/* (store, text) */
+static int set_password(struct call *call) {
+    void *data = NULL;
+    size_t size = 0;
+    if (napi_get_buffer_info(call->env, call->args[0], &data, &size) != napi_ok)
+        return PAWL_EINTERNAL;
+
+    struct password_store *store = data;
+    pthread_mutex_lock(&password_mutex);
+    napi_get_value_string_utf8(call->env, call->args[1], store->text, size - sizeof *store, NULL);
+    store->used = false;
+    pthread_mutex_unlock(&password_mutex);
     return PAWL_OK;
 }
 
@@ -169,7 +238,7 @@ static napi_value call_method(napi_env env, napi_callback_info info) {
     if (!method->takes_handle || napi_unwrap(env, call.args[0], &call.handle) == napi_ok)
         code = method->fn(&call);
 
-    if (code) napi_throw(env, new_error(env, code, call.error.message));
+    if (code) napi_throw(env, new_error(env, code, &call.error));
     free_strings(&call);
     return call.result;
 }
@@ -204,6 +273,7 @@ static int metrics(struct call *call) {
 
 static const struct method module_methods[] = {
     {"setErrorFactory", set_error_factory, false},
+    {"setPassword", set_password, false},
     {"metrics", metrics, false},
     {0},
 };

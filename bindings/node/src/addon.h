@@ -7,8 +7,9 @@
 #include <node_api.h>
 #include <pawl_guard.h>
 #include <stdlib.h>
+#include <uv.h>
 
-enum { MAX_ARGUMENTS = 12, MAX_STRINGS = PAWL_MAX_NAMES + 1 };
+enum { MAX_ARGUMENTS = 13, MAX_STRINGS = PAWL_MAX_NAMES + 1 };
 
 /* One call from JavaScript. It owns the strings that are read from its arguments. */
 struct call {
@@ -31,15 +32,21 @@ struct method {
 };
 extern const struct method client_methods[], lock_methods[], guard_methods[], fence_methods[];
 
-/* A blocking call in libuv's thread pool. It is the first member of a larger, allocated struct. */
+/* A blocking call on a thread of its own. It is the first member of a larger, allocated struct.
+ * libuv's pool has only four threads, so a silent server would stop the application's file I/O and
+ * DNS lookups there. */
 struct job {
-    int (*run)(struct job *job); /* runs in the pool, and must not use Node-API */
+    int (*run)(struct job *job); /* runs on the job's thread, and must not use Node-API */
     napi_value (*finish)(napi_env env, struct job *job); /* frees resources; returns the result */
     struct call call;
     int code;
     napi_ref handle;
     napi_deferred deferred;
-    napi_async_work work;
+    napi_async_context context;
+    napi_async_cleanup_hook_handle cleanup;
+    uv_thread_t thread;
+    bool has_thread;
+    uv_async_t done;
 };
 
 /* Takes over `job` and the strings of `call`, and sets call->result to a promise. */
@@ -49,6 +56,9 @@ int job_start(struct job *job, struct call *call);
 void *check_allocation(void *memory);
 
 pawl_client *get_client(struct call *call);
+
+/* Sets a password callback that reads `store`, unless that is undefined. See ../lib/password.js. */
+void get_password(struct call *call, napi_value store, pawl_password_fn **ret_fn, void **ret_data);
 
 /* Makes later calls with this handle fail. If it returns true, the caller must free the pointer. */
 bool detach_handle(struct call *call);
@@ -70,6 +80,6 @@ napi_value new_integer(napi_env env, int64_t number);
 napi_value new_boolean(napi_env env, bool value);
 napi_value new_array(napi_env env);
 napi_value new_object(napi_env env);
-napi_value new_error(napi_env env, int code, const char *message);
+napi_value new_error(napi_env env, int code, const pawl_error *details);
 
 #endif

@@ -1,7 +1,6 @@
 /* Clients, and the delivery of their events to the event loop. */
 #include "addon.h"
 #include <string.h>
-#include <uv.h>
 
 enum { EVENTS_PER_POLL = 1024, EVENT_FIELDS = 3 };
 
@@ -18,7 +17,13 @@ pawl_client *get_client(struct call *call) {
     return client->pawl;
 }
 
-/* Stores the type, the ID and the error or null of the next event, if there is one. */
+static bool is_problem(int type) {
+    return type == PAWL_EVENT_DEGRADED || type == PAWL_EVENT_RECOVERED ||
+           type == PAWL_EVENT_RENEWAL_LATE || type == PAWL_EVENT_WARNING;
+}
+
+/* Stores the type, the ID and the error or null of the next event, if there is one. A problem can
+ * outlive its lock's ID, so it has its name, token and message in place of an error. */
 static bool read_event(struct client *client, napi_value ret[EVENT_FIELDS]) {
     pawl_event event = PAWL_EVENT_INIT;
     if (!pawl_next_event(client->pawl, &event)) return false;
@@ -26,7 +31,19 @@ static bool read_event(struct client *client, napi_value ret[EVENT_FIELDS]) {
     napi_env env = client->env;
     ret[0] = new_integer(env, event.type);
     ret[1] = new_integer(env, (intptr_t)event.user);
-    ret[2] = event.code ? new_error(env, event.code, event.message) : new_null(env);
+    if (is_problem(event.type)) {
+        ret[2] = new_array(env);
+        napi_set_element(env, ret[2], 0, new_string(env, pawl_name(event.lock)));
+        napi_set_element(env, ret[2], 1, new_integer(env, event.token));
+        napi_set_element(env, ret[2], 2, new_string(env, event.message));
+    } else if (event.code) {
+        pawl_error details = {.reason = event.reason};
+        strcpy(details.message, event.message);
+        strcpy(details.holder, event.holder);
+        ret[2] = new_error(env, event.code, &details);
+    } else {
+        ret[2] = new_null(env);
+    }
     return ret[2] != NULL; /* NULL if the worker thread is being terminated */
 }
 
@@ -104,7 +121,7 @@ static int watch_client(struct call *call, pawl_client *pawl) {
     return PAWL_OK;
 }
 
-/* (client, onEvent, url, ttl, margin, label, maxPending, forCorrectness, guarded)
+/* (client, onEvent, url, ttl, margin, label, maxPending, forCorrectness, guarded, password)
  * Returns the name of the backend. */
 static int open_client(struct call *call) {
     pawl_options options = PAWL_OPTIONS_INIT;
@@ -114,7 +131,8 @@ static int open_client(struct call *call) {
     options.label = get_string(call, call->args[5]);
     options.max_pending = get_integer(call, call->args[6], 0);
     options.for_correctness = get_boolean(call, call->args[7]);
-    options.flags = get_boolean(call, call->args[8]) ? PAWL_GUARDED : 0;
+    options.flags = PAWL_PROBLEM_EVENTS | (get_boolean(call, call->args[8]) ? PAWL_GUARDED : 0);
+    get_password(call, call->args[9], &options.password, &options.password_data);
 
     pawl_client *pawl;
     int code = pawl_open(url, &options, &pawl, &call->error);
@@ -254,9 +272,56 @@ static int inspect(struct call *call) {
     return job_start(&job->job, call);
 }
 
+struct break_job {
+    struct job job;
+    pawl_client *client;
+    const char *name;
+    int64_t wait_ms;
+    unsigned flags;
+    pawl_break_result result;
+};
+
+static int run_break(struct job *base) {
+    struct break_job *job = (struct break_job *)base;
+    return pawl_break(job->client, job->name, job->flags, job->wait_ms, &job->result,
+                      &base->call.error);
+}
+
+static napi_value finish_break(napi_env env, struct job *base) {
+    struct break_job *job = (struct break_job *)base;
+    pawl_client_unref(job->client);
+    if (!job->result.was_held) return new_null(env);
+
+    napi_value result = new_object(env);
+    napi_set_named_property(env, result, "holder", new_string(env, job->result.holder));
+    napi_set_named_property(env, result, "freeIn", new_integer(env, job->result.free_in_ms));
+    set_if_known(env, result, "token", job->result.token);
+    return result;
+}
+
+/* (client, name, timeout, immediate) */
+static int break_lock(struct call *call) {
+    struct break_job *job = check_allocation(calloc(1, sizeof *job));
+    job->job.run = run_break;
+    job->job.finish = finish_break;
+    job->client = pawl_client_ref(get_client(call));
+    job->name = get_string(call, call->args[1]);
+    job->wait_ms = get_integer(call, call->args[2], 0);
+    job->flags = get_boolean(call, call->args[3]) ? PAWL_BREAK_IMMEDIATE : 0;
+    job->result = (pawl_break_result)PAWL_BREAK_RESULT_INIT;
+    return job_start(&job->job, call);
+}
+
+/* (client, fault, name) */
+static int simulate(struct call *call) {
+    int fault = get_integer(call, call->args[1], 0);
+    return pawl_simulate(get_client(call), fault, get_string(call, call->args[2]), &call->error);
+}
+
 const struct method client_methods[] = {
     {"open", open_client, false},      {"keepAlive", keep_alive, true},
     {"connect", connect_client, true}, {"shutdown", shutdown_client, true},
     {"freeClient", free_client, true}, {"oncePeriod", once_period, true},
-    {"inspect", inspect, true},        {0},
+    {"inspect", inspect, true},        {"breakLock", break_lock, true},
+    {"simulate", simulate, true},      {0},
 };

@@ -47,7 +47,7 @@ static int install_sql(struct call *call) {
 /* (text) Returns the refusal without throwing it, or null. */
 static int classify(struct call *call) {
     int code = pawl_fence_classify(get_string(call, call->args[0]), &call->error);
-    call->result = code ? new_error(call->env, code, call->error.message) : new_null(call->env);
+    call->result = code ? new_error(call->env, code, &call->error) : new_null(call->env);
     return PAWL_OK;
 }
 

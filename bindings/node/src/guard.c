@@ -15,12 +15,13 @@ static void finalize_guard(napi_env env, void *guard, void *hint) {
     pawl_guard_close(guard);
 }
 
-/* (guard, url, timeout, writer) */
+/* (guard, url, timeout, writer, password) */
 static int open_guard(struct call *call) {
     pawl_guard_options options = PAWL_GUARD_OPTIONS_INIT;
     const char *url = get_string(call, call->args[1]);
     options.wait_ms = get_integer(call, call->args[2], options.wait_ms);
     options.writer = get_string(call, call->args[3]);
+    get_password(call, call->args[4], &options.password, &options.password_data);
 
     pawl_guard *guard;
     int code = pawl_guard_open(url, &options, &guard, &call->error);

@@ -26,7 +26,8 @@ static int get_names(struct call *call, napi_value array, const char *names[], u
     return PAWL_OK;
 }
 
-/* (client, lock, id, names, timeout, ttl, maxHold, shared, label, slots, fixed, budget) */
+/* (client, lock, id, names, timeout, ttl, maxHold, shared, label, slots, fixed, enclosing,
+ * budget) */
 static int acquire(struct call *call) {
     void *id = (void *)(intptr_t)get_integer(call, call->args[2], 0);
     const char *names[PAWL_MAX_NAMES];
@@ -45,9 +46,13 @@ static int acquire(struct call *call) {
     options.slots = get_integer(call, call->args[9], 0);
     options.fixed = get_boolean(call, call->args[10]);
 
+    void *enclosing = NULL; /* stays NULL for undefined, and for a lock that has been freed */
+    napi_unwrap(call->env, call->args[11], &enclosing);
+    options.enclosing = enclosing;
+
     pawl_lock *lock;
     pawl_client *client = get_client(call);
-    int64_t budget_ms = get_integer(call, call->args[11], 0);
+    int64_t budget_ms = get_integer(call, call->args[12], 0);
     if (budget_ms > 0)
         code = pawl_acquire_begin(client, names[0], &options, id, budget_ms, &lock, &call->error);
     else
@@ -106,6 +111,13 @@ static int slot(struct call *call) {
 /* (lock) */
 static int held(struct call *call) {
     call->result = new_boolean(call->env, pawl_check(call->handle) == PAWL_OK);
+    return PAWL_OK;
+}
+
+/* (lock) Returns why the lock is not held, without throwing it. */
+static int explain(struct call *call) {
+    int code = pawl_explain(call->handle, &call->error);
+    if (code) call->result = new_error(call->env, code, &call->error);
     return PAWL_OK;
 }
 
@@ -188,6 +200,7 @@ const struct method lock_methods[] = {
     {"name", name, true},
     {"slot", slot, true},
     {"held", held, true},
+    {"explain", explain, true},
     {"remaining", remaining, true},
     {"extend", extend, true},
     {"releaseAfter", release_after, true},

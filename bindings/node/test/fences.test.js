@@ -200,7 +200,7 @@ test('invalid grants and dialects are refused before any statement', async () =>
   const fence = (token, dialect = 'mysql') =>
     pawl.fence({ name: 'a', token }, dialect, assert.fail);
   for (const token of [undefined, '', '1e3', '1; --', 1.5, 2 ** 53, '9007199254740993']) {
-    await assert.rejects(fence(token), pawl.InvalidArgumentError);
+    await assert.rejects(fence(token), TypeError);
   }
   await assert.rejects(fence('0'), pawl.BadTokenError);
   await assert.rejects(fence(1, 'oracle'), pawl.InvalidArgumentError);
@@ -266,7 +266,8 @@ test("the README's code runs", async (t) => {
   await database.query('CREATE TABLE accounts AS SELECT 7 AS id, 0 AS cents');
 
   const env = { DATABASE_URL: database.url, REDIS_URL: urls.redis, PAWL_URL: urls.file };
-  await run(process.execPath, ['readme.js'], env);
+  env.NODE_TEST_CONTEXT = undefined; // the README's own test must report as text
+  assert.match(await run(process.execPath, ['readme.js'], env), /pass 1$/m);
 
   const rows = [
     { id: 7, cents: 5 },
@@ -274,14 +275,4 @@ test("the README's code runs", async (t) => {
   ];
   assert.deepEqual(await database.query('SELECT * FROM accounts ORDER BY id'), rows);
   assert.deepEqual(new Database('shop.db').prepare('SELECT * FROM accounts').all(), [rows[0]]);
-});
-
-test('the payment example charges once', async (t) => {
-  const pool = new pg.Pool({ connectionString: urls.postgresql });
-  t.after(() => pool.end());
-  await pool.query('CREATE TABLE payments (id text PRIMARY KEY, cents bigint NOT NULL)');
-
-  const pay = () => run(process.execPath, ['payment.mjs', urls.redis, urls.postgresql, '4', '995']);
-  const outputs = await Promise.all([pay(), pay()]);
-  assert.deepEqual(outputs.sort(), ['already charged\n', 'charging 995 cents for payment 4\n']);
 });

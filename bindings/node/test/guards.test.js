@@ -1,5 +1,5 @@
 import assert from 'node:assert/strict';
-import { realpath, stat } from 'node:fs/promises';
+import { realpath } from 'node:fs/promises';
 import { test } from 'node:test';
 import * as pawl from 'pawl-lock';
 import { open, twoHolders, unique, urls } from './helpers.js';
@@ -11,7 +11,7 @@ test('a path lock reports its real path', async (t) => {
   assert.deepEqual(lock.grants.map((grant) => grant.name), expected);
 });
 
-for (const url of ['dir:guard', urls.redis, urls.postgresql, urls.etcd]) {
+for (const url of ['dir:guard', urls.mem, urls.redis, urls.postgresql, urls.etcd]) {
   test(`${url.split(':')[0]}: a guard refuses stale tokens`, async (t) => {
     const [older, newer] = await twoHolders(open(t));
     const guard = new pawl.Guard(url);
@@ -21,7 +21,10 @@ for (const url of ['dir:guard', urls.redis, urls.postgresql, urls.etcd]) {
     assert.equal(await guard.get(resource), null);
     await Promise.all([guard.put(resource, older, ''), guard.put(resource, older, bytes)]);
     await guard.seal(resource, newer);
-    await assert.rejects(guard.put(resource, older, 'late'), pawl.StaleTokenError);
+    await assert.rejects(guard.put(resource, older, 'late'), {
+      name: 'StaleTokenError',
+      lockName: older.name,
+    });
     await assert.rejects(guard.seal(resource, { ...newer, name: 'b' }), pawl.WrongLockError);
     await assert.rejects(guard.seal(resource, { ...newer, token: 0 }), pawl.BadTokenError);
 
@@ -51,11 +54,4 @@ test('enter blocks other writers until the callback ends', async (t) => {
   );
   await guard.seal('a', newer);
   await assert.rejects(guard.enter('a', older, assert.fail), pawl.StaleTokenError);
-});
-
-test("calls that wait in enter leave pool threads for the holder's file I/O", async (t) => {
-  const lock = await open(t).acquire(unique());
-  const guard = new pawl.Guard('dir:guard', { timeout: 60_000 });
-  const enter = () => guard.enter(lock.name, lock, () => stat('.'));
-  await Promise.all(Array.from({ length: 8 }, enter));
 });

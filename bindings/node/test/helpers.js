@@ -17,10 +17,22 @@ export const urls = {
 
 export const unique = () => `test:${randomUUID().slice(0, 13)}`;
 
+// Returns a service that no other test uses.
+export const memory = () => `mem:${randomUUID()}`;
+
 export function open(t, url = urls.redis, options = {}) {
-  const client = new Client(url, options);
+  const client = new Client(url, { logger: null, ...options });
   t.after(() => client.close());
   return client;
+}
+
+// Returns a client with the events and log lines that it has produced.
+export function record(t, url) {
+  const [events, lines] = [[], []];
+  const method = (level) => [level, (line) => lines.push(`${level} ${line}`)];
+  const logger = Object.fromEntries(['warn', 'info', 'debug'].map(method));
+  const client = open(t, url, { ttl: HOUR, logger, onEvent: (event) => events.push(event) });
+  return { client, events, lines };
 }
 
 export function isFree(client, name, options = {}) {

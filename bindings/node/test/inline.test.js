@@ -16,7 +16,7 @@ async function openWithReplyTime(t, url, ms) {
 
 const cases = {
   'only the first request of a burst may block': [urls.redis, 0.2, [1, 0]],
-  'requests to a slow server never block': [urls.redis, 0.3, [0, 0]],
+  'requests to a slow server never block': [urls.redis, 0.6, [0, 0]],
   'requests for file locks never block': [urls.file, 0.2, [0, 0]],
 };
 for (const [title, [url, ms, expected]] of Object.entries(cases)) {

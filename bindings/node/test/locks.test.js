@@ -5,6 +5,7 @@ import { connect, createServer } from 'node:net';
 import { pipeline } from 'node:stream';
 import { test } from 'node:test';
 import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promises';
+import { Redis } from 'ioredis';
 import * as pawl from 'pawl-lock';
 import { HOUR, isFree, open, run, unique, until, urls } from './helpers.js';
 
@@ -55,7 +56,7 @@ for (const [backend, url] of Object.entries(urls)) {
   });
 }
 
-for (const backend of ['file', 'redis', 'postgresql', 'etcd']) {
+for (const backend of ['mem', 'file', 'redis', 'postgresql', 'etcd']) {
   test(`${backend}: once repeats a failed job but not a completed one`, async (t) => {
     const client = open(t, urls[backend]);
     const name = unique();
@@ -122,34 +123,53 @@ test('request releases the lock before it returns a result or an error', async (
 test('a generator is refused, because it would run after the release', async (t) => {
   const client = open(t);
   async function* job() {}
-  await assert.rejects(client.once(unique(), { period: HOUR }, job), pawl.InvalidArgumentError);
-  await assert.rejects(client.request(unique(), job), pawl.InvalidArgumentError);
+  await assert.rejects(client.once(unique(), { period: HOUR }, job), TypeError);
+  await assert.rejects(client.request(unique(), job), TypeError);
 });
 
-test('concurrent calls of verify receive their own results', async (t) => {
+// Returns the URL of a proxy for Redis. After pause(), its replies wait until resume().
+async function startProxy() {
   const { hostname, port } = new URL(urls.redis);
   const sockets = [];
+  let paused = false;
   const proxy = createServer((socket) => {
     sockets.push(socket);
+    if (paused) socket.cork();
     pipeline(socket, connect(port, hostname), socket, () => {});
   });
   await once(proxy.listen(0, '127.0.0.1').unref(), 'listening');
-  const client = open(t, `redis://127.0.0.1:${proxy.address().port}`, { ttl: HOUR });
+
+  return {
+    url: `redis://127.0.0.1:${proxy.address().port}`,
+    sockets,
+    pause: () => ((paused = true), sockets.forEach((socket) => socket.cork())),
+    resume: () => ((paused = false), sockets.forEach((socket) => socket.uncork())),
+  };
+}
+
+test('concurrent calls of verify receive their own results', async (t) => {
+  const proxy = await startProxy();
+  const client = open(t, proxy.url, { ttl: HOUR });
   const lock = await client.acquire(unique());
 
-  sockets.forEach((socket) => socket.cork());
+  proxy.pause();
   const results = Promise.allSettled([lock.verify({ timeout: HOUR }), lock.verify({ timeout: 1 })]);
   await sleep(300);
-  sockets.forEach((socket) => socket.uncork());
+  proxy.resume();
   assert.equal((await results)[0].status, 'fulfilled');
 });
 
 test('failures have their own classes', async (t) => {
   const client = open(t, urls.mem, { maxPending: 1 });
   const { name } = await client.acquire(unique());
-  await assert.rejects(client.acquire(name, { timeout: 0 }), pawl.BusyError);
+  await assert.rejects(client.acquire(name, { timeout: 0 }), (error) => {
+    assert.ok(error instanceof pawl.BusyError && error.holder);
+    assert.equal(error.lockName, name);
+    assert.ok(error.stack.startsWith(`BusyError: lock "${name}": busy`), error.stack);
+    return (error.name = 'Renamed') === error.name;
+  });
   await assert.rejects(client.acquire(name, { timeout: 0.5 }), pawl.TimeoutError);
-  await assert.rejects(client.once(name, { period: HOUR }, assert.fail), pawl.UnsupportedError);
+  await assert.rejects(open(t, urls.file).breakLock(name), pawl.UnsupportedError);
   client.acquire(name).catch(() => {});
   await assert.rejects(client.acquire(name), pawl.OverloadedError);
 
@@ -162,25 +182,73 @@ test('failures have their own classes', async (t) => {
 test('invalid names and options are refused', async (t) => {
   const client = open(t);
   const tooMany = Array.from({ length: 17 }, unique);
-  const names = ['', 'a\0b', '\ud800', 'a'.repeat(513), 7, null, [], ['a', '\udc00'], tooMany];
-  for (const name of names) {
+  for (const name of ['', 'a'.repeat(513), [], tooMany]) {
     await assert.rejects(client.acquire(name), pawl.InvalidArgumentError);
   }
+  await assert.rejects(client.acquire('a', { ttl: Infinity }), pawl.InvalidArgumentError);
 
-  const invalid = {
-    ttl: Infinity,
-    maxHold: 0,
-    timeout: NaN,
-    slots: 2 ** 32,
-    mode: 'x',
-    signal: 1,
-    steal: true,
-  };
-  for (const [key, value] of Object.entries(invalid)) {
-    await assert.rejects(client.acquire('a', { [key]: value }), pawl.InvalidArgumentError);
+  for (const name of ['a\0b', '\ud800', 7, null, ['a', '\udc00']]) {
+    await assert.rejects(client.acquire(name), TypeError);
   }
-  await assert.rejects(client.request('a'), pawl.InvalidArgumentError);
-  assert.throws(() => new pawl.Client(), pawl.InvalidArgumentError);
+  const invalid = { maxHold: 0, timeout: NaN, slots: 2 ** 32, mode: 'x', signal: 1, wait: 1 };
+  for (const [key, value] of Object.entries(invalid)) {
+    await assert.rejects(client.acquire('a', { [key]: value }), TypeError);
+  }
+  await assert.rejects(client.acquire('a', { steal: true, mode: 'shared' }), TypeError);
+  await assert.rejects(client.request('a'), TypeError);
+  assert.throws(() => new pawl.Client(), TypeError);
+});
+
+for (const backend of ['mem', 'redis', 'postgresql', 'etcd']) {
+  test(`${backend}: steal and breakLock revoke a lock`, async (t) => {
+    const client = open(t, urls[backend], { ttl: HOUR });
+    const old = await client.acquire(unique());
+    const thief = await client.acquire(old.name, { steal: true });
+    assert.ok(thief.token > old.token);
+    await until(() => old.signal.aborted);
+
+    assert.match((await client.breakLock(old.name)).holder, new RegExp(`pid ${process.pid}`));
+    await assert.rejects(thief.release(), pawl.LockLostError);
+    assert.equal(await client.breakLock(unique()), null);
+  });
+}
+
+for (const [backend, url] of Object.entries(urls)) {
+  test(`${backend}: a callback that awaits its own lock fails`, async (t) => {
+    const client = open(t, url);
+    const name = unique();
+    const nested = [
+      () => client.request(name, assert.fail),
+      () => client.acquire([unique(), name], { timeout: HOUR }),
+      () => client.request(unique(), () => client.lead(name, assert.fail)),
+      () => open(t, url).acquire(name),
+      async () => {
+        const later = client.acquire(name).catch((error) => Promise.reject(error));
+        await until(async () => (await client.query(name)).pending.length > 0);
+        await later;
+      },
+    ];
+    for (const callback of nested) {
+      await assert.rejects(client.request(name, callback), pawl.DeadlockError);
+    }
+    assert.equal(await client.request(name, () => isFree(client, name)), false);
+  });
+}
+
+test('a request that the callback does not await waits for its turn', async (t) => {
+  const client = open(t, urls.mem);
+  const name = unique();
+  const later = [];
+  let end;
+  const ended = new Promise((resolve) => (end = resolve));
+  await client.request(name, async () => {
+    later.push(client.request(name, () => 1).catch(assert.fail));
+    later.push((async () => await client.request(name, { detached: true }, () => 2))());
+    await until(async () => (await client.query(name)).pending.length === 2);
+    later.push(ended.then(async () => await client.request(name, () => 3)));
+  });
+  end();
+  assert.deepEqual(await Promise.all(later), [1, 2, 3]);
 });
 
 test('the command sees the same lock, also with a Unicode name', async (t) => {
@@ -281,13 +349,74 @@ test('a fixed lease can be extended, and kept after the client closes', async (t
   assert.equal(await isFree(open(t), lock.name), false);
 });
 
-test('waiters leave the thread pool free', async (t) => {
-  const client = open(t);
+test('calls to a silent server leave the event loop and the thread pool free', async (t) => {
+  const proxy = await startProxy();
+  const options = { timeout: HOUR };
+  const client = open(t, proxy.url);
+  const guards = Array.from({ length: 8 }, () => new pawl.Guard(proxy.url, options));
+  t.after(() => Promise.all(guards.map((guard) => guard.close())));
+
+  proxy.pause();
+  const calls = guards.map((guard) => guard.get('a'));
+  for (let i = 0; i < 40; i++) {
+    calls.push(client.query('a', options), client.breakLock('a', options));
+    calls.push(client.request(unique(), options, () => nextTurn()));
+  }
+  const settled = Promise.allSettled(calls);
+  try {
+    await until(() => proxy.sockets.length > guards.length);
+    assert.ok(await Promise.race([stat('.'), Promise.any(calls).then(() => false)]));
+  } finally {
+    proxy.resume();
+    await settled;
+  }
+});
+
+test('a client and a guard follow a password that changes', async (t) => {
+  const admin = new Redis(urls.redis);
+  t.after(() => admin.quit());
+  let current;
+  async function rotate() {
+    const next = unique();
+    await admin.acl('SETUSER', 'rotating', 'reset', 'on', `>${next}`, '~*', '&*', '+@all');
+    current = next;
+    await admin.client('KILL', 'USER', 'rotating');
+  }
+
+  await rotate();
+  const url = urls.redis.replace('//', '//rotating@');
+  const password = async () => (await nextTurn(), current);
+  const client = open(t, url, { password, ttl: HOUR });
+  const guard = new pawl.Guard(url, { password });
+  t.after(() => guard.close());
   const lock = await client.acquire(unique());
-  const waiters = Array.from({ length: 200 }, () => client.request(lock.name, () => nextTurn()));
-  await stat('.');
-  await lock.release();
-  await Promise.all(waiters);
+
+  const calls = [
+    () => guard.put(lock.name, lock, 'a'),
+    () => client.query(lock.name),
+    () => client.acquire(unique()),
+    () => lock.verify(),
+  ];
+  for (const call of calls) {
+    await rotate();
+    await call();
+  }
+
+  // libpawl itself retries a release, without a call that could ask for the password.
+  await rotate();
+  await lock.release().catch((error) => assert.ok(error instanceof pawl.DeniedError));
+  const observer = open(t);
+  await until(() => isFree(observer, lock.name));
+
+  await assert.rejects(open(t, url, { password: () => 'wrong' }).connect(), pawl.DeniedError);
+  await assert.rejects(open(t, url, { password: () => JSON.parse('') }).connect(), SyntaxError);
+});
+
+test("a signal of another realm, such as jsdom's, needs only the standard methods", async (t) => {
+  const { signal } = new AbortController();
+  const methods = ['throwIfAborted', 'addEventListener', 'removeEventListener'];
+  const foreign = Object.fromEntries(methods.map((key) => [key, signal[key].bind(signal)]));
+  assert.ok(await isFree(open(t), unique(), { signal: foreign }));
 });
 
 test('a loop that retries a refused request lets the event loop run', async (t) => {

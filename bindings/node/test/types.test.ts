@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { Client, fence, fenceScript, type Lock } from 'pawl-lock';
+import { Client, fence, fenceScript, type Guard, type Lock, type PawlError } from 'pawl-lock';
 import type { PoolClient } from 'pg';
 
 test('await using releases the lock at the end of its scope', async () => {
@@ -14,7 +14,11 @@ test('await using releases the lock at the end of its scope', async () => {
 });
 
 // Only the compiler checks this function.
-async function inference(client: Client, tx: PoolClient, held: Lock) {
+async function inference(client: Client, tx: PoolClient, held: Lock, guard: Guard, e: PawlError) {
+  await client.acquire('a', { signal: undefined, timeout: undefined });
+  (await guard.get('a'))?.data?.toString('utf8');
+  // @ts-expect-error: there is no such code
+  e.code === 'PAWL_ELOSS';
   (await client.request('a', async (lock) => lock.token)) satisfies number;
   fence(held, 'postgresql', (s) => tx.query(s)) satisfies Promise<void>;
   fence({ name: 'a', token: '7' }, 'sqlite', () => ({ changes: 1 })) satisfies void;

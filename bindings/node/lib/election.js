@@ -1,0 +1,74 @@
+// Leader election. The leader is the holder of an ordinary lock.
+'use strict';
+const { performance } = require('node:perf_hooks');
+const { describeLock } = require('./errors.js');
+
+const MIN_BACKOFF_MS = 100;
+const MAX_BACKOFF_MS = 5000;
+const TRANSIENT = /^PAWL_E(BUSY|TIMEOUT|LOST|UNREACHABLE|OVERLOAD|INTERNAL)$/;
+
+// newAcquisition() returns an Acquisition of client.js.
+async function lead(newAcquisition, signal, callback) {
+  for (let backoff = MIN_BACKOFF_MS; ; backoff = Math.min(2 * backoff, MAX_BACKOFF_MS)) {
+    const campaign = newAcquisition();
+    const resign = () => campaign.target.abort(signal.reason);
+    let electedAt = null;
+    let failure;
+
+    try {
+      const term = campaign.run((lock) => {
+        electedAt = performance.now();
+        signal?.throwIfAborted();
+        signal?.addEventListener('abort', resign);
+        return callback(lock);
+      });
+      return await campaign.observe(term);
+    } catch (error) {
+      if (error?.name === 'AbortError' && error.cause === signal?.reason) signal?.throwIfAborted();
+      const retries = electedAt === null ? TRANSIENT.test(error?.code) : campaign.target.loss;
+      if (!retries) throw error;
+      failure = error;
+    } finally {
+      signal?.removeEventListener('abort', resign);
+    }
+
+    const { target } = campaign;
+    const wasStable = electedAt !== null && performance.now() - electedAt > MAX_BACKOFF_MS;
+    if (wasStable) backoff = MIN_BACKOFF_MS;
+    const delay = Math.round(Math.min(backoff * (1 + Math.random() / 2), MAX_BACKOFF_MS));
+    target.channel.checkActive(signal);
+
+    // The loss itself has been logged.
+    const cause = failure === target.loss ? '' : ` after ${failure}`;
+    const text = `campaigning again in ${delay} ms${cause}`;
+    target.report('warning', `${describeLock(target.name)}: ${text}`);
+    await target.channel.sleep(delay, signal);
+  }
+}
+
+async function* watchLeader(channel, name, getLeader, { interval = 1000, signal }) {
+  let last;
+  let failing = false;
+  for (channel.checkActive(signal); ; await channel.sleep(interval, signal)) {
+    let leader;
+    try {
+      leader = await getLeader();
+    } catch (error) {
+      if (!TRANSIENT.test(error?.code)) throw error;
+      if (!failing) channel.report('degraded', name, undefined, error.message);
+      failing = true;
+      continue;
+    }
+
+    if (failing) channel.reportProblem('recovered', name);
+    failing = false;
+
+    // Not every backend shows the token.
+    const { token, host, pid, label } = leader ?? {};
+    const identity = JSON.stringify(leader && [token, host, pid, label]);
+    if (identity !== last) yield leader;
+    last = identity;
+  }
+}
+
+module.exports = { lead, watchLeader };
