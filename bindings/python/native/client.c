@@ -31,6 +31,7 @@ static PyObject *client_open(PyObject *module, PyObject *args) {
     pawl_error error = PAWL_ERROR_INIT;
     int code = pawl_open(url, &options, &client, &error);
     if (code) return raise_error(code, NULL, &error);
+    password_start(options.password_data);
 
     PyObject *capsule =
         exit_register(client) ? PyCapsule_New(client, CAPSULE, drop_client) : PyErr_NoMemory();

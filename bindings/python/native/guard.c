@@ -31,6 +31,7 @@ static PyObject *open_guard(PyObject *module, PyObject *args) {
     int code;
     WITHOUT_GIL(code = pawl_guard_open(url, &options, &guard, &error));
     if (code) return raise_error(code, NULL, &error);
+    password_start(options.password_data);
 
     PyObject *capsule = PyCapsule_New(guard, CAPSULE, drop_guard);
     if (!capsule) pawl_guard_close(guard);

@@ -48,4 +48,8 @@ int to_password(PyObject *object, void **ret); /* NULL for None */
 pawl_password_fn password_supply;
 PyObject *password_open(PyObject *module, PyObject *args);
 
+/* Call this after opening. Until then the callback supplies the first password without asking,
+ * because the opening thread may keep Python from replying. NULL is ignored. */
+void password_start(void *data);
+
 #endif

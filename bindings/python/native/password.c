@@ -18,7 +18,7 @@
 struct password {
     pthread_mutex_t mutex;
     int fd;
-    bool used;  /* the first call comes from opening, right after Python has supplied `text` */
+    _Atomic bool started;
     bool asked; /* a reply is outstanding */
     char text[8192];
 };
@@ -37,14 +37,17 @@ int password_supply(char *buffer, size_t size, void *data) {
     struct password *password = data;
     pthread_mutex_lock(&password->mutex);
     if (password->asked) receive(password, 0);
-    if (password->used && !password->asked && Py_IsInitialized()) {
+    if (password->started && !password->asked && Py_IsInitialized()) {
         password->asked = send(password->fd, "?", 1, 0) == 1;
         if (password->asked) receive(password, REPLY_WAIT_MS);
     }
-    password->used = true;
     snprintf(buffer, size, "%s", password->text);
     pthread_mutex_unlock(&password->mutex);
     return PAWL_OK;
+}
+
+void password_start(void *data) {
+    if (data) ((struct password *)data)->started = true;
 }
 
 int to_password(PyObject *object, void **ret) {

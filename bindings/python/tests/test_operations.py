@@ -12,7 +12,7 @@ from contextlib import ExitStack, contextmanager, suppress
 import prometheus_client
 import pytest
 import redis
-from support import DEADLINE, REDIS, in_event_loop, revoke, run_python, wait_until
+from support import DEADLINE, POSTGRESQL, REDIS, in_event_loop, revoke, run_python, wait_until
 
 import pawl
 from pawl.testing import lose, set_reachable
@@ -155,6 +155,13 @@ def test_each_login_asks_for_the_password(user, name, caplog):
             eventually(client.inspect)
             eventually(lambda: guard.get(name))
     wait_until(lambda: "KeyError" in caplog.text)
+
+
+@pytest.mark.parametrize("kind", [pawl.Client, pawl.Guard])
+def test_opening_asks_for_the_password_once(kind):
+    callers = []
+    with kind(POSTGRESQL, password=lambda: callers.append(threading.current_thread()) or "secret"):
+        assert callers == [threading.current_thread()]
 
 
 def test_a_password_function_harms_neither_fork_nor_exit(user, client, name):
