@@ -202,6 +202,7 @@ class AsyncLock(BaseLock):
         loop = asyncio.get_running_loop()
         result: asyncio.Future[Error | None] = loop.create_future()
         self._on_lost = error = None
+        self._released = True
         try:
             if self._begin_release(functools.partial(_deliver, result)):
                 self._session.read_in_loop(loop)
@@ -211,7 +212,6 @@ class AsyncLock(BaseLock):
         except Error as release_error:
             error = release_error
         except BaseException:
-            self._released = True
             self._session.held.pop(self._id, None)
             raise
         self._finish_release(error)
