@@ -85,9 +85,13 @@ func (c *Client) WatchLeader(
 
 	known, failing := Entry{Token: -1}, false
 	for {
-		leader, err := c.Leader(ctx, name)
+		// A distant deadline of ctx must not hide an outage.
+		poll, cancel := context.WithTimeout(ctx, maxBackoff)
+		leader, err := c.Leader(poll, name)
+		cancel()
+
 		switch {
-		case isPermanent(err):
+		case isPermanent(err) && codeOf(err) != ErrCanceled:
 			return err
 		case err == nil && leader.identity() != known:
 			known = leader.identity()
