@@ -588,7 +588,7 @@ static void test_foreign_keys_are_listed_and_can_be_broken(void **state) {
     etcdctl("put /locks/n/sub/x foreign");
     etcdctl("put /locks/n!a/x foreign");
     etcdctl("put /locks/n/a foreign");
-    assert_string_equal(describe_locks(client, NULL), "n!a held, n held, n waits, ");
+    assert_string_equal(describe_locks(client, NULL), "n held, n waits, n!a held, ");
 
     must_break(client, "n");
     assert_string_equal(etcdctl("get --prefix --keys-only /locks/n/"), "/locks/n/a\n\n");
