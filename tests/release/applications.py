@@ -52,6 +52,12 @@ APPLICATIONS = {
                  venv/bin/gunicorn --preload --no-control-socket -b "127.0.0.1:$PORT" bank.wsgi""",
         loss=r'WARNING.* lock "account:1": the lock was lost',
     ),
+    "node": Application(
+        directory="express",
+        install='npm install --no-audit --no-fund --prefer-offline "$PAWL/dist/pawl-lock-$VERSION.tgz"',
+        start="node server.js",
+        loss=r'^pawl: lock "account:1": .*was lost',
+    ),
     "go": Application(
         directory="go",
         install="""tar -xf "$PAWL/dist/pawl-go-$VERSION.tar.gz" --one-top-level=pawl --strip-components=1
