@@ -158,8 +158,8 @@ func (c *Client) simulate(fault C.int, name string) error {
 }
 
 // Close reports all held locks lost, releases them (but see [FixedLease]) and disconnects. Waiting and
-// later calls fail with [ErrClosed]. Close waits up to 5 s for the service and 1 s for OnEvent. It
-// may be repeated, and returns nil to implement io.Closer.
+// later calls fail with [ErrClosed]. Close waits up to 5 s for the service and 1 s for the log and
+// OnEvent. It may be repeated, and returns nil to implement io.Closer.
 func (c *Client) Close() error {
 	defer c.flush()
 	c.closeOnce.Do(func() {

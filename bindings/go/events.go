@@ -91,7 +91,9 @@ var problemEvents = map[C.int]EventType{
 func (c *Client) deliver(id uintptr, event *C.pawl_event) {
 	if kind, found := problemEvents[event._type]; found {
 		name, message := C.GoString(C.pawl_name(event.lock)), C.GoString(&event.message[0])
-		c.report(Event{Type: kind, Name: name, Token: int64(event.token), Message: message})
+		problem := Event{Type: kind, Name: name, Token: int64(event.token), Message: message}
+		c.notify(problem)
+		c.records.add(func() { c.logEvent(problem) })
 		return
 	}
 
@@ -107,7 +109,8 @@ func (c *Client) deliver(id uintptr, event *C.pawl_event) {
 		lock.results <- resultError(event.code, &event.message[0], &event.holder[0], event.reason)
 	case C.PAWL_EVENT_LOST:
 		if lock.granted.Load() { // otherwise, acquire finds the loss
-			lock.Err()
+			loss := lock.check()
+			c.records.add(func() { lock.notice(loss) })
 		}
 	}
 }

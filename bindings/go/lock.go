@@ -75,6 +75,15 @@ func (l *Lock) Done() <-chan struct{} {
 // [ErrReleased]. It checks the clock, so it is accurate right after a pause. It does no I/O.
 // A loss that the release itself discovers is reported only by [Lock.Unlock].
 func (l *Lock) Err() error {
+	err := l.check()
+	if codeOf(err) == ErrLost {
+		l.notice(err)
+	}
+	return err
+}
+
+// check is like Err, but does not report a loss.
+func (l *Lock) check() error {
 	l.mutex.Lock()
 	err := l.endErr
 	if err == nil && l.handle == nil {
@@ -87,7 +96,7 @@ func (l *Lock) Err() error {
 	if err == nil {
 		return nil
 	}
-	return l.end(l.notice(err))
+	return l.end(named(l.Name(), err))
 }
 
 // notice adds the name to an error of this lock. The first loss ends the lock and is reported. Later

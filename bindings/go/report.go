@@ -2,7 +2,9 @@ package pawl
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
+	"os"
 	"sync"
 	"time"
 )
@@ -30,13 +32,14 @@ type Event struct {
 	Message string // empty for EventGranted and EventReleased
 }
 
-// A reporter sends events to the log and to Config.OnEvent.
+// A reporter sends events to the log and to Config.OnEvent. Either can be slow, and the dispatcher
+// must not wait for them, because it cancels the work of lost locks. Other goroutines write their
+// own records, so that a program that exits after an error has logged the cause.
 type reporter struct {
 	logger  *slog.Logger // nil for the current default
 	onEvent func(Event)
-
-	mutex    sync.Mutex
-	lastCall chan struct{} // closed when onEvent has received all events so far
+	records queue // what the dispatcher has left to log
+	calls   queue // of onEvent, which may call the client
 }
 
 func loggerOrDefault(logger *slog.Logger) *slog.Logger {
@@ -47,11 +50,23 @@ func loggerOrDefault(logger *slog.Logger) *slog.Logger {
 }
 
 func (r *reporter) log(level slog.Level, message, name string, args ...any) {
+	// A panic would leave a lock held, or end the process from one of pawl's goroutines.
+	defer func() {
+		if failure := recover(); failure != nil {
+			fmt.Fprintf(os.Stderr, "%s: lock %q: the logger panicked: %v\n", message, name, failure)
+		}
+	}()
+
 	logger := loggerOrDefault(r.logger).With("logger", "pawl", "name", name)
 	logger.Log(context.Background(), level, message, args...)
 }
 
 func (r *reporter) report(event Event) {
+	r.notify(event)
+	r.logEvent(event)
+}
+
+func (r *reporter) logEvent(event Event) {
 	level := slog.LevelWarn
 	switch event.Type {
 	case EventGranted, EventReleased:
@@ -70,43 +85,58 @@ func (r *reporter) report(event Event) {
 		}
 		r.log(level, "pawl: lock "+string(event.Type), event.Name, args...)
 	}
-	if r.onEvent != nil {
-		r.callInOrder(event)
-	}
 }
 
-// callInOrder uses another goroutine, so that onEvent may block or call the client.
-func (r *reporter) callInOrder(event Event) {
-	r.mutex.Lock()
-	defer r.mutex.Unlock()
-
-	previous, done := r.lastCall, make(chan struct{})
-	r.lastCall = done
-	go func() {
-		defer close(done)
+func (r *reporter) notify(event Event) {
+	if r.onEvent == nil {
+		return
+	}
+	r.calls.add(func() {
 		defer func() {
 			if failure := recover(); failure != nil {
 				r.log(slog.LevelError, "pawl: OnEvent panicked", event.Name, "error", failure)
 			}
 		}()
-
-		if previous != nil {
-			<-previous
-		}
 		r.onEvent(event)
-	}()
+	})
 }
 
-// flush waits for onEvent. The wait is limited, because onEvent itself may be the caller.
+// flush waits for both queues. The wait is limited, because onEvent itself may be the caller.
 func (r *reporter) flush() {
-	r.mutex.Lock()
-	last := r.lastCall
-	r.mutex.Unlock()
+	done := make(chan struct{})
+	r.records.add(func() { r.calls.add(func() { close(done) }) })
 
-	if last != nil {
-		select {
-		case <-last:
-		case <-time.After(time.Second):
-		}
+	select {
+	case <-done:
+	case <-time.After(time.Second):
 	}
+}
+
+// A queue runs functions in order, on one goroutine at a time.
+type queue struct {
+	mutex sync.Mutex
+	tasks []func() // the first is running
+}
+
+func (q *queue) add(task func()) {
+	q.mutex.Lock()
+	defer q.mutex.Unlock()
+
+	if q.tasks = append(q.tasks, task); len(q.tasks) == 1 {
+		go q.run(task)
+	}
+}
+
+// run starts a new goroutine for the next task, because a task can call runtime.Goexit.
+func (q *queue) run(task func()) {
+	defer func() {
+		q.mutex.Lock()
+		defer q.mutex.Unlock()
+
+		q.tasks[0] = nil
+		if q.tasks = q.tasks[1:]; len(q.tasks) > 0 {
+			go q.run(q.tasks[0])
+		}
+	}()
+	task()
 }

@@ -26,7 +26,8 @@ type Config struct {
 	Password func() string
 	// Logger receives a record for each [Event]. The default is [slog.Default].
 	Logger *slog.Logger
-	// OnEvent also receives the events, in order and on another goroutine. A panic is logged.
+	// OnEvent also receives the events, in order and on another goroutine. They queue in memory
+	// while it is busy. A panic is logged.
 	OnEvent func(Event)
 }
 

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"os"
 	"regexp"
+	"runtime"
 	"strings"
 	"sync"
 	"testing"
@@ -96,6 +97,72 @@ func TestHookMayUseTheClient(t *testing.T) {
 	})
 	must(locks.Lock(ctx, "a", pawl.MaxHold(50*time.Millisecond)))
 	expect(t, receive(t, closed), nil)
+}
+
+type writerFunc func()
+
+func (w writerFunc) Write(record []byte) (int, error) {
+	w()
+	return len(record), nil
+}
+
+func openWithWriter(url string, write writerFunc, level slog.Level) *pawl.Client {
+	logger := slog.New(slog.NewTextHandler(write, &slog.HandlerOptions{Level: level}))
+	return must(pawl.Config{Logger: logger}.Open(url))
+}
+
+func TestBlockedLoggerDelaysNoGrantOrCancellation(t *testing.T) {
+	logging, unblock := make(chan bool, 100), make(chan struct{})
+	url := serviceURL(t, "mem")
+	locks := openWithWriter(url, func() { logging <- true; <-unblock }, slog.LevelInfo)
+	defer locks.Close()
+	defer close(unblock)
+	acquire := func(name string, options ...pawl.Option) <-chan *pawl.Lock {
+		granted := make(chan *pawl.Lock, 1)
+		go func() { granted <- must(locks.Lock(ctx, name, options...)) }()
+		return granted
+	}
+
+	expect(t, pawltest.SetReachable(locks, false), nil)
+	granted := acquire("a", pawl.Wait(time.Hour))
+	receive(t, logging)
+	expect(t, pawltest.SetReachable(locks, true), nil)
+	first := receive(t, granted)
+	second := receive(t, acquire("b"))
+
+	// Another client causes the losses, so that only events can report them.
+	admin := open(t, url)
+	for _, lock := range []*pawl.Lock{first, second} {
+		work := lock.Context(ctx)
+		expect(t, pawltest.Lose(admin, lock.Name()), nil)
+		receive(t, work.Done())
+	}
+}
+
+func TestPanickingLoggerKeepsNoLock(t *testing.T) {
+	locks := openWithWriter(serviceURL(t, "mem"), func() { panic("a faulty logger") }, slog.LevelDebug)
+	defer locks.Close()
+	expect(t, locks.Do(ctx, "a", doNothing), nil)
+	expect(t, locks.Do(ctx, "a", doNothing, pawl.Wait(0)), nil)
+}
+
+func TestSlowHookNeedsOneGoroutine(t *testing.T) {
+	const cycles = 1000
+	events := make(chan pawl.Event)
+	locks, _ := openLogged(t, serviceURL(t, "mem"), func(event pawl.Event) {
+		events <- event
+		runtime.Goexit() // as t.Fatal does
+	})
+
+	before := runtime.NumGoroutine()
+	for range cycles {
+		expect(t, locks.Do(ctx, "a", doNothing), nil)
+	}
+	equal(t, runtime.NumGoroutine()-before < cycles, true)
+	for range cycles {
+		equal(t, receive(t, events).Type, pawl.EventGranted)
+		equal(t, receive(t, events).Type, pawl.EventReleased)
+	}
 }
 
 func TestOutageIsLogged(t *testing.T) {
