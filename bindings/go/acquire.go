@@ -16,10 +16,17 @@ static int start_acquire(pawl_client *client, const char *name, pawl_acquire_opt
 */
 import "C"
 
-import "context"
+import (
+	"context"
+	"time"
+)
 
 // A lone caller does its own I/O for this long, which saves two thread switches.
 const inlineBudgetMs = 5
+
+// After the deadline of a context, libpawl has this long to say whether the lock was held or why the
+// service failed. By itself, it would wait 5 s for a first reply.
+const deadlineGrace = 250 * time.Millisecond
 
 // beginOperation returns how long the caller may block in C. Concurrent callers wait for events
 // instead, so that they need no threads and their requests are sent together.
@@ -117,6 +124,7 @@ func (o lockOptions) native(ctx context.Context, args *arguments) C.pawl_acquire
 }
 
 func (l *Lock) awaitGrant(ctx context.Context) error {
+	var overdue <-chan time.Time
 	done := ctx.Done()
 	for {
 		select {
@@ -128,7 +136,9 @@ func (l *Lock) awaitGrant(ctx context.Context) error {
 			if ctx.Err() != context.DeadlineExceeded {
 				return contextError(ctx)
 			}
-			done = nil // only libpawl can tell a holder from a slow or unreachable service
+			done, overdue = nil, time.After(deadlineGrace)
+		case <-overdue:
+			return noReplyError(ctx)
 		}
 	}
 }

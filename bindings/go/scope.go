@@ -13,9 +13,9 @@ import (
 // If ctx ends the wait, the error matches ctx.Err(). If a deadline or [Wait] limits the wait, a
 // failed connection is retried until then. Otherwise it can end the call with [ErrUnreachable].
 //
-// The limit applies to the wait for a holder, so [ErrTimeout] means that the lock was held. The
-// service still has 5 s for its first reply, however short the limit is. Cancelling ctx ends the
-// call at once.
+// [ErrTimeout] means that the lock was held, and [ErrUnreachable] that the service did not reply. It
+// has 5 s for its first reply, however short Wait is, but at most 250 ms after the deadline of ctx.
+// Cancelling ctx ends the call at once.
 //
 // With the URL "file:", a name that starts with "/", "./" or "../" locks that file. Use "file:DIR"
 // for untrusted names.

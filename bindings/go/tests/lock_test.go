@@ -241,20 +241,34 @@ func TestGrantThatRacesWithCancellationIsReleased(t *testing.T) {
 	}
 }
 
+// A startedContext cannot expire before a call has begun, which would fail with ErrCanceled.
+type startedContext struct {
+	context.Context
+	checked atomic.Bool
+}
+
+func (c *startedContext) Err() error {
+	if c.checked.Swap(true) {
+		return c.Context.Err()
+	}
+	return nil
+}
+
 func TestSilentServerIsNotATimeout(t *testing.T) {
 	listener := must(net.Listen("tcp", "127.0.0.1:0"))
 	defer listener.Close()
 	locks := open(t, "redis://"+listener.Addr().String())
 
 	const timeout = 50 * time.Millisecond
+	short := func() context.Context { return &startedContext{Context: within(t, timeout)} }
 	guard := must(pawl.OpenGuard("redis://" + listener.Addr().String()))
 	defer guard.Close()
 
 	for _, err := range []error{
-		locks.Connect(within(t, timeout)),
-		errorOf(locks.Inspect(within(t, timeout), "a")),
-		errorOf(guard.Get(within(t, timeout), "a")),
-		errorOf(locks.Lock(within(t, timeout), "a")),
+		locks.Connect(short()),
+		errorOf(locks.Inspect(short(), "a")),
+		errorOf(guard.Get(short(), "a")),
+		errorOf(locks.Lock(short(), "a")),
 	} {
 		expect(t, err, context.DeadlineExceeded)
 		expect(t, err, pawl.ErrUnreachable)
@@ -264,6 +278,20 @@ func TestSilentServerIsNotATimeout(t *testing.T) {
 	cancelled, cancel := context.WithCancel(ctx)
 	time.AfterFunc(timeout, cancel)
 	expect(t, errorOf(locks.TryLock(cancelled, "b")), context.Canceled)
+}
+
+// A hiddenDeadline tells libpawl nothing of its deadline, as if libpawl were awaiting a first reply.
+type hiddenDeadline struct{ context.Context }
+
+func (hiddenDeadline) Deadline() (time.Time, bool) { return time.Time{}, false }
+
+func TestDeadlineEndsAWaitThatLibpawlDoesNot(t *testing.T) {
+	locks := open(t, serviceURL(t, "mem"))
+	must(locks.Lock(ctx, "a"))
+	result := inBackground(func() error {
+		return locks.Do(hiddenDeadline{within(t, 50*time.Millisecond)}, "a", doNothing)
+	})
+	expect(t, receive(t, result), context.DeadlineExceeded)
 }
 
 func TestThousandWaitersUseFewThreads(t *testing.T) {
