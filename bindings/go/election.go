@@ -22,8 +22,8 @@ const (
 // as [ErrDenied].
 func (c *Client) Lead(ctx context.Context, name string, work Work, options ...Option) error {
 	collected := collectOptions(options)
-	if collected.shared {
-		collected.err = newError(ErrInvalid, "a leader needs an exclusive lock; remove Shared")
+	if collected.shared || collected.slots > 1 {
+		collected.err = newError(ErrInvalid, "a leader needs an exclusive lock; remove Shared and Slots")
 	}
 
 	for backoff := minBackoff; ; backoff = min(2*backoff, maxBackoff) {

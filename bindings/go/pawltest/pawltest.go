@@ -1,14 +1,22 @@
-// Package pawltest causes failures in an application's tests. It needs a client with the URL "mem:",
-// and otherwise fails with [pawl.ErrUnsupported].
-//
-// Clients and guards with the same URL share one service. Give each parallel test its own, as in
-// "mem:checkout".
+// Package pawltest causes failures in an application's tests. It needs a client with a "mem:" URL,
+// such as that of [URL], and otherwise fails with [pawl.ErrUnsupported].
 package pawltest
 
 import (
+	"fmt"
+	"sync/atomic"
+
 	"example.com/pawl"
 	"example.com/pawl/internal/fault"
 )
+
+var services atomic.Int64
+
+// URL returns the URL of a new, empty service inside the process. Clients and guards that open it
+// share that service. A fixed URL would keep its outage and its records for the next test.
+func URL() string {
+	return fmt.Sprint("mem:pawltest-", services.Add(1))
+}
 
 // Lose revokes the lock name from all of its holders. When it returns, client has logged its losses
 // and cancelled their contexts. It fails with [pawl.ErrInvalid] if the lock is not held.

@@ -72,7 +72,7 @@ func TestReadmeTestPasses(t *testing.T) {
 	const header = `package app; import ("context"; "errors"; "testing"; "example.com/pawl"; "example.com/pawl/pawltest");`
 	source := filepath.Join(t.TempDir(), "app_test.go")
 	expect(t, os.WriteFile(source, []byte(header+readmeBlock("go", 2)), 0o600), nil)
-	output := run(t, "go", "test", "-v", "-vet=off", source)
+	output := run(t, "go", "test", "-v", "-count=2", "-vet=off", source)
 	equal(t, strings.Contains(output, "--- PASS: TestFailures"), true)
 	equal(t, strings.Contains(output, "WARN pawl: lock lost logger=pawl name=orders"), true)
 }

@@ -3,25 +3,21 @@ package tests
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"os"
 	"os/exec"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
 	"example.com/pawl"
+	"example.com/pawl/pawltest"
 )
 
 const patience = time.Minute
 
-var (
-	ctx         = context.Background()
-	memServices atomic.Int32
-)
+var ctx = context.Background()
 
 func must[T any](value T, err error) T {
 	if err != nil {
@@ -89,7 +85,7 @@ func serviceURL(t *testing.T, service string) string {
 	case "file", "dir":
 		return service + ":" + t.TempDir()
 	case "mem":
-		return fmt.Sprint("mem:", memServices.Add(1))
+		return pawltest.URL()
 	}
 
 	url := os.Getenv("PAWL_TEST_" + strings.ToUpper(service))

@@ -42,6 +42,7 @@ func TestInvalidArgumentsAreRefused(t *testing.T) {
 	expect(t, locks.WatchLeader(ctx, "", 0, nil), pawl.ErrInvalid)
 	expect(t, locks.Lead(ctx, "", nil), pawl.ErrInvalid)
 	expect(t, locks.Lead(ctx, "valid", nil, pawl.Shared()), pawl.ErrInvalid)
+	expect(t, locks.Lead(ctx, "valid", doNothing, pawl.Slots(2)), pawl.ErrInvalid)
 	expect(t, pawltest.Lose(locks, "valid"), pawl.ErrUnsupported)
 }
 
