@@ -1,11 +1,12 @@
 import asyncio
 import contextlib
+import gc
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from support import REDIS, in_event_loop, revoke, wait_for_waiters, wait_until
+from support import DEADLINE, REDIS, in_event_loop, revoke, wait_for_waiters, wait_until
 
 import pawl
 
@@ -202,6 +203,66 @@ async def test_a_loss_in_a_generator_reaches_the_consumer(locks, name, form):
         else:
             async for lock in rows():
                 await consume(lock)
+
+
+@pytest.mark.parametrize("shared", [False, True])
+@in_event_loop
+async def test_an_abandoned_generator_releases_its_lock(locks, name, shared):
+    locked = locks.lock(name)
+
+    async def rows():
+        async with locked if shared else locks.lock(name):
+            yield
+
+    async def consume(generator):
+        async for _ in generator:
+            raise KeyError
+
+    await asyncio.gather(consume(rows()), return_exceptions=True)
+    while await locks.inspect(name):
+        gc.collect()
+
+
+@in_event_loop
+async def test_no_call_needs_the_default_executor(locks, name, at_noon):
+    async def job(lock, period):
+        await lock.verify()
+        await store.put(name, lock, b"")
+        return await locks.leader(name)
+
+    with ThreadPoolExecutor(1) as closed:
+        asyncio.get_running_loop().set_default_executor(closed)
+    async with pawl.AsyncGuard(REDIS, timeout=60) as store, locks:
+        assert (await locks.once(name, 86400, job)).value.held
+
+
+@in_event_loop
+async def test_repeated_cancellation_does_not_shorten_a_delayed_release(
+    locks, name, monkeypatch, caplog
+):
+    """A cancel scope of anyio cancels every await."""
+    started, ended = threading.Event(), threading.Event()
+    release_after = pawl._native.release_after
+
+    def late(*args):
+        started.set()
+        ended.wait(DEADLINE)
+        release_after(*args)
+
+    monkeypatch.setattr(pawl._native, "release_after", late)
+
+    @locks.lock(name, fixed=True)
+    async def work():
+        await pawl.current_lock().release_after(600)
+
+    task = asyncio.create_task(work())
+    await asyncio.to_thread(started.wait, DEADLINE)
+    while task.cancel():
+        await asyncio.sleep(0)
+    caplog.set_level("DEBUG", "pawl")
+    ended.set()
+    await asyncio.to_thread(wait_until, lambda: f'"{name}": released' in caplog.text)
+    assert 0 < (await locks.leader(name)).remaining <= 600
 
 
 def test_event_loops_share_a_client(locks, name):

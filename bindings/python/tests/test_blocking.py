@@ -273,9 +273,14 @@ def test_a_loss_does_not_hide_the_exception_of_the_block(client, name, caplog):
 
 
 def test_renewal_does_not_need_the_interpreter(client, name):
-    with client.lock(name, ttl=5) as lock:
-        ctypes.PyDLL(None).sleep(5)  # keeps the GIL
-        lock.verify()
+    await_renewal = f"""
+        ttl() {{ redis-cli -u {REDIS} pttl pawl:{name}; }}
+        old=$(ttl)
+        while new=$(ttl); [ $new -gt 0 ] && [ $new -le $old ]; do old=$new; sleep 0.2; done
+        [ $new -gt 0 ]
+    """
+    with client.lock(name, ttl=21):
+        assert ctypes.PyDLL(None).system(await_renewal.encode()) == 0  # keeps the GIL
 
 
 def test_an_unreachable_service_is_not_a_busy_lock(name):

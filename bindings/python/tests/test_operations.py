@@ -1,11 +1,14 @@
 """Logs, errors, metrics, passwords and elections, for both clients."""
 import asyncio
+import contextvars
+import gc
 import logging
 import os
 import pickle
 import queue
 import subprocess
 import threading
+import weakref
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 
@@ -81,6 +84,58 @@ def test_a_loss_that_only_the_release_finds_is_logged(client, name, caplog):
     with pytest.raises(pawl.LockLost), client.lock(name):
         revoke(name)
     wait_until(lambda: [event.type for _, event in logged(caplog, name)] == ["lost"])
+
+
+@pytest.mark.parametrize("ending", ["released", "lost"])
+@in_event_loop
+async def test_a_cancelled_release_is_reported(name, ending):
+    async def work():
+        async with client.lock(name):
+            if ending == "lost":
+                revoke(name)
+            asyncio.current_task().cancel()
+
+    events = []
+    async with pawl.AsyncClient(REDIS, ttl=3600, on_event=events.append) as client:
+        await asyncio.wait([asyncio.create_task(work())])
+        await asyncio.to_thread(wait_until, lambda: ending in [event.type for event in events])
+    assert [event.type for event in events if event.type in ("released", "lost")] == [ending]
+
+
+def test_an_unconfirmed_release_is_logged(mem, name, caplog):
+    with pawl.Client(mem, ttl=3600) as client, pytest.raises(KeyError), client.lock(name):
+        set_reachable(client, False)
+        raise KeyError
+    assert "warning" in [event.type for _, event in logged(caplog, name)]
+
+
+@in_event_loop
+async def test_a_loss_is_not_attributed_to_the_first_request(mem, name):
+    request = contextvars.ContextVar("request", default=None)
+    seen = {}
+
+    async def serve(name, **options):
+        request.set(name)
+        await client.acquire(name, **options)
+
+    async with pawl.AsyncClient(
+        mem, ttl=3600, on_event=lambda event: seen.setdefault(event.type, request.get())
+    ) as client:
+        await asyncio.create_task(serve("first"))
+        await asyncio.create_task(serve(name, max_hold=0.1))
+        await asyncio.to_thread(wait_until, lambda: "lost" in seen)
+    assert seen["lost"] != "first"
+
+
+def test_a_closed_client_is_freed_even_if_its_hook_refers_to_it(mem):
+    class Service:
+        def __init__(self):
+            self.locks = pawl.Client(mem, on_event=lambda _: self)
+
+    with Service().locks as client:
+        client.acquire("a").release()
+    client = weakref.ref(client)
+    wait_until(lambda: gc.collect() >= 0 and client() is None)
 
 
 def test_an_outage_and_its_end_are_logged(mem, name, caplog):

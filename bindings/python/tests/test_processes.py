@@ -179,14 +179,36 @@ def test_gunicorn_workers_use_a_preloaded_client(tmp_path, worker):
                 server.terminate()
 
 
-@pytest.mark.parametrize(
-    "patch",
-    [
-        "from gevent import monkey, sleep, spawn; monkey.patch_all(ssl=False)",
-        "from gevent import monkey, sleep, spawn; monkey.patch_all(ssl=False, thread=False)",
-        "from eventlet import monkey_patch, sleep, spawn; monkey_patch()",
-    ],
-)
+PATCHES = [
+    "from gevent import monkey, sleep, spawn; monkey.patch_all(ssl=False)",
+    "from gevent import monkey, sleep, spawn; monkey.patch_all(ssl=False, thread=False)",
+    "from eventlet import monkey_patch, sleep, spawn; monkey_patch()",
+]
+
+
+@pytest.mark.parametrize("caller", ["signal", "on_lost"])
+@pytest.mark.parametrize("patch", PATCHES[1:])
+def test_a_callback_can_release_and_close_among_greenlets(name, patch, caller):
+    source = """
+        def stop(*_):
+            lock.release()
+            locks.close()
+            os._exit(0)
+
+        locks = pawl.Client(url, ttl=3600)
+        lock = locks.acquire(name)
+        if caller == "signal":
+            signal.signal(signal.SIGALRM, stop)
+            signal.setitimer(signal.ITIMER_REAL, 0.1)
+        else:
+            locks.acquire(name + "b", max_hold=0.1, on_lost=stop)
+        while True:
+            sleep(1)
+    """
+    run_python(source, setup=patch, url=REDIS, name=name, caller=caller)
+
+
+@pytest.mark.parametrize("patch", PATCHES)
 def test_no_call_blocks_other_greenlets(name, patch, at_noon):
     """The server is behind a proxy in the same thread, so a call that blocks cannot succeed."""
     source = f"""
@@ -195,6 +217,8 @@ def test_no_call_blocks_other_greenlets(name, patch, at_noon):
         url = "redis://127.0.0.1:%d" % listener.getsockname()[1]
         locks, store = pawl.Client(url, ttl=3600), pawl.Guard(url, timeout=60)
         {patch}
+        if "gevent" in sys.modules:
+            sys.modules["gevent"].get_hub().threadpool.maxsize = 0  # as if DNS lookups filled it
 
         def copy(source, target):
             while data := source.recv(65536):
@@ -203,7 +227,8 @@ def test_no_call_blocks_other_greenlets(name, patch, at_noon):
         def proxy(listener):
             while True:
                 near, _ = listener.accept()
-                far = socket.create_connection(("127.0.0.1", urllib.parse.urlsplit(server).port))
+                far = socket.socket()
+                far.connect(("127.0.0.1", urllib.parse.urlsplit(server).port))
                 spawn(copy, near, far), spawn(copy, far, near)
 
         @locks.lock(name, on_lost=print, fixed=True)

@@ -7,6 +7,7 @@ import functools
 import gc
 import inspect
 import sys
+import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from types import FrameType
 from typing import Any, ParamSpec, TypeVar
@@ -25,6 +26,7 @@ from ._base import (
 )
 from ._compat import Cancellation, Self, Unpack
 from ._errors import Error, Timeout
+from ._scheduler import call_async
 from ._types import (
     FOREVER,
     Broken,
@@ -47,7 +49,7 @@ T = TypeVar("T")
 class AsyncClient(BaseClient):
     """Like `Client`, for asyncio. Several event loops may use one client.
 
-    Acquiring and releasing need no Python thread. Other requests use the loop's default executor.
+    Acquiring and releasing need no Python thread. Other requests use a pool of pawl's own.
     """
 
     def lock(
@@ -90,12 +92,12 @@ class AsyncClient(BaseClient):
         lock = None
         try:
             async with self.lock(name, **options) as lock:
-                if await asyncio.to_thread(_native.once_check, lock._handle, current):
+                if await call_async(_native.once_check, lock._handle, current):
                     return Outcome(False)
 
                 lock.check()  # the event loop may have been blocked
                 value = refuse_deferred(await job(lock, period_id))
-                await asyncio.to_thread(_native.once_commit, lock._handle, current)
+                await call_async(_native.once_commit, lock._handle, current)
                 return Outcome(True, value)
         except Timeout:
             if lock or not skip_if_busy:
@@ -130,21 +132,21 @@ class AsyncClient(BaseClient):
     async def break_lock(self, name: str, *, immediate: bool = False) -> Broken | None:
         """Like `Client.break_lock`."""
         handle = self._session().handle
-        fields = await asyncio.to_thread(_native.break_lock, handle, name, immediate)
+        fields = await call_async(_native.break_lock, handle, name, immediate)
         return Broken(*fields) if fields else None
 
     async def inspect(self, name: str | None = None) -> list[Entry]:
         """Like `Client.inspect`."""
-        entries = await asyncio.to_thread(_native.inspect, self._session().handle, name)
+        entries = await call_async(_native.inspect, self._session().handle, name)
         return [Entry(*fields) for fields in entries]
 
     async def connect(self) -> None:
         """Like `Client.connect`."""
-        await asyncio.to_thread(_native.connect, self._session().handle)
+        await call_async(_native.connect, self._session().handle)
 
     async def close(self) -> None:
         """Like `Client.close`."""
-        await asyncio.shield(asyncio.to_thread(self._close))
+        await asyncio.shield(call_async(self._close))
 
     async def __aenter__(self) -> Self:
         return self
@@ -187,14 +189,8 @@ class AsyncLock(BaseLock):
     async def release_after(self, delay: Duration) -> None:
         """Like `Lock.release_after`."""
         delay_ms = to_ms("delay", delay)
-        # A cancelled block would otherwise release the lock before the thread has started.
-        request = asyncio.get_running_loop().run_in_executor(
-            None, _native.release_after, self._handle, delay_ms
-        )
-        try:
-            await asyncio.shield(request)
-        finally:
-            await asyncio.wait([request])
+        self._delaying = True
+        await asyncio.shield(call_async(self._release_after, delay_ms))
         await self.release()
 
     async def _release(self) -> None:
@@ -204,25 +200,27 @@ class AsyncLock(BaseLock):
         self._on_lost = error = None
         self._released = True
         try:
+            if self._delaying:
+                return self._abandon()
             if self._begin_release(functools.partial(_deliver, result)):
                 self._session.read_in_loop(loop)
                 error = await result
             elif not _native.release_begin(self._handle, 0):
-                await asyncio.to_thread(_native.release_begin, self._handle, FOREVER)
+                await call_async(_native.release_begin, self._handle, FOREVER)
         except Error as release_error:
             error = release_error
         except BaseException:
-            self._session.held.pop(self._id, None)
+            self._abandon()
             raise
         self._finish_release(error)
 
     async def verify(self) -> None:
         """Like `Lock.verify`."""
-        await asyncio.to_thread(_native.verify, self._handle)
+        await call_async(_native.verify, self._handle)
 
     async def extend(self, ttl: Duration) -> None:
         """Like `Lock.extend`."""
-        await asyncio.to_thread(_native.extend, self._handle, to_ms("ttl", ttl))
+        await call_async(_native.extend, self._handle, to_ms("ttl", ttl))
 
     async def __aenter__(self) -> Self:
         self._block = Block()
@@ -267,13 +265,13 @@ class AsyncLockContext(BaseContext):
 
     async def __aenter__(self) -> AsyncLock:
         lock = await self._client._acquire(self._request(), self._on_lost)
-        self._blocks.push(asyncio.current_task(), await lock.__aenter__())
+        self._blocks.push(id(asyncio.current_task()), await lock.__aenter__())
         return lock
 
     async def __aexit__(
         self, _type: object, error: BaseException | None, _traceback: object
     ) -> None:
-        await self._blocks.pop(asyncio.current_task()).__aexit__(_type, error, _traceback)
+        await self._blocks.pop(id(asyncio.current_task())).__aexit__(_type, error, _traceback)
 
     def __call__(self, function: Callable[P, Awaitable[T]]) -> Callable[P, Coroutine[Any, Any, T]]:
         @functools.wraps(function)
@@ -291,6 +289,10 @@ class Block:
     in the consumer's code, so the cancellation would bypass the exit and end the task silently.
     Such a block is cancelled when the task next waits inside the generator. A context manager made
     from a generator needs no such care, because its exit passes the exception in.
+
+    If a consumer abandons the generator, only garbage collection ends the block. The session keeps
+    each held lock alive, so the lock must not refer to the generator's frame. Nor may it refer to
+    the task, whose exception refers to the consumer's variables.
     """
 
     def __init__(self) -> None:
@@ -298,7 +300,7 @@ class Block:
         if task is None:
             raise RuntimeError("an asynchronous lock must be entered in a task")
 
-        self._task = task
+        self._task = weakref.ref(task)
         self._cancellation = Cancellation(task)
         self._running = True
         self._cancelled = False
@@ -309,28 +311,30 @@ class Block:
             and not (frame.f_back and frame.f_back.f_code.co_name == "__aenter__")
         ):
             frame = frame.f_back
-        self._generator = frame
+        self._generator = id(frame) if frame else None
+        self._keep_alive = None if frame else task
 
     def cancel(self) -> None:
-        if not self._running or self._task.done():
+        task = self._task()
+        if not self._running or task is None or task.done():
             return
-        if self._generator and not _waits_in(self._task.get_coro(), self._generator):
-            self._task.get_loop().call_later(0.01, self.cancel)
+        if self._generator and not _waits_in(task.get_coro(), self._generator):
+            task.get_loop().call_later(0.01, self.cancel)
         else:
-            self._cancelled = self._cancellation.request()
+            self._cancelled = self._cancellation.request(task)
 
     def leave(self) -> bool:
         """Return whether this block has cancelled the task, and nobody else has."""
-        self._running, self._generator = False, None
+        self._running, self._keep_alive = False, None
         return self._cancelled and self._cancellation.withdraw()
 
 
-def _waits_in(step: Any, generator: FrameType) -> bool:
-    """Follow the chain of awaits from `step`."""
+def _waits_in(step: Any, generator: int) -> bool:
+    """Follow the chain of awaits from `step`. `generator` is the ID of a frame."""
     if inspect.iscoroutine(step):
         return _waits_in(step.cr_await, generator)
     if inspect.isasyncgen(step):
-        return step.ag_frame is generator or _waits_in(step.ag_await, generator)
+        return id(step.ag_frame) == generator or _waits_in(step.ag_await, generator)
     if type(step).__name__ in ("async_generator_asend", "anext_awaitable"):  # have no attributes
         return _waits_in(gc.get_referents(step)[0], generator)
     return False

@@ -89,8 +89,9 @@ class BaseClient:
             max_pending: Limits the acquisitions in progress, including waiting ones.
             password: Returns the current password. It is called now, and in a background thread
                 for each login. If it fails or takes 2 seconds, that login uses its last result.
-            on_event: Receives each `Event` that is logged, whatever the log level. "granted" and
-                "released" arrive in the caller's thread or task. Must not block.
+            on_event: Receives each `Event` that is logged, whatever the log level. Must not block.
+                "granted" arrives in the caller's thread or task. One "released" or "lost" with the
+                same name and token follows, possibly in another.
 
         Raises:
             InvalidArgument: The URL is malformed, or an option is out of range.
@@ -127,8 +128,8 @@ class BaseClient:
         # The finalizer also keeps the session alive, and with it the held locks and their client.
         session = Session(*self._settings)
         _sessions[id(session)] = session
-        finalizer = weakref.finalize(self, lambda: _native.shutdown(session.handle))
-        finalizer.atexit = False  # too early; see common/exit.h
+        self._finalizer = weakref.finalize(self, lambda: _native.shutdown(session.handle))
+        self._finalizer.atexit = False  # too early; see common/exit.h
         return self._sessions.setdefault(pid, session)
 
     def _close(self) -> None:
@@ -137,7 +138,10 @@ class BaseClient:
             call(_native.shutdown, session.handle)
             for lock in session.held.copy().values():
                 lock._notice_loss()
+                if lock._abandoned:
+                    lock._abandon()
             session.held.clear()
+            self._finalizer.detach()  # a callback may refer to this client
 
     def _begin_period(
         self, period: Duration, offset: Duration, skip_if_busy: bool, options: LockOptions
@@ -169,6 +173,8 @@ class BaseLock:
         self._owner: tuple[int, object] | None = None  # the thread and task of an open block
         self._lost = False
         self._released = False
+        self._abandoned = False  # no caller waits for the release
+        self._delaying = False  # a thread of `release_after` is about to start the release
 
     def __repr__(self) -> str:
         return f"<pawl.{type(self).__name__} {self.name!r} token={self.token} held={self.held}>"
@@ -220,12 +226,37 @@ class BaseLock:
         return granted
 
     def _abandon(self) -> None:
-        """Leave the queue or release the lock, without waiting."""
+        """Leave the queue or release the lock, without waiting.
+
+        A release can still find a loss. So the lock stays in `held` until there is a result, and a
+        reader calls this again when that arrives.
+        """
+        self._released = self._abandoned = True
+        if self._delaying:
+            return
+
+        error = None
         if self._handle:
             _native.release_async(self._handle)
-        self._session.waiters.pop(self._id, None)
-        self._session.held.pop(self._id, None)
-        self._released = True
+            try:
+                if self._id in self._session.held and not _native.release_begin(self._handle, 0):
+                    return
+                if self._lost:
+                    self.check()  # another caller may be waiting for this release
+            except Error as release_error:
+                error = release_error
+        if waiter := self._session.waiters.pop(self._id, None):
+            waiter(error)
+        self._report_release(error)
+
+    def _release_after(self, delay_ms: int) -> None:
+        """Runs in a thread. If a cancelled caller released the lock first, it would end early."""
+        try:
+            _native.release_after(self._handle, delay_ms)
+        finally:
+            self._delaying = False
+            if self._abandoned:
+                self._abandon()
 
     def _finish_acquire(self) -> None:
         self._trace("granted")
@@ -252,12 +283,17 @@ class BaseLock:
 
     def _finish_release(self, error: Error | None) -> None:
         self._released = True
-        if isinstance(error, LockLost):
-            self._report_loss(error)
-        elif self._session.held.pop(self._id, None) and not error:
-            self._trace("released")
+        self._report_release(error)
         if error and self._session.pid == os.getpid():
             raise error
+
+    def _report_release(self, error: Error | None) -> None:
+        if isinstance(error, LockLost):
+            self._report_loss(error)
+        elif self._session.held.pop(self._id, None) and self._session.pid == os.getpid():
+            if error:
+                self._session.report(Event("warning", self.name, self.token, None, str(error)))
+            self._trace("released")
 
     def _notice_loss(self) -> None:
         try:
@@ -308,8 +344,10 @@ def current_lock() -> Any:
 
 
 def _caller() -> tuple[int, object]:
+    """Return the thread, and a weak reference to the task. `Block` explains why it is weak."""
     loop = asyncio._get_running_loop()
-    return threading.get_ident(), loop and asyncio.current_task(loop)
+    task = loop and asyncio.current_task(loop)
+    return threading.get_ident(), task and weakref.ref(task)
 
 
 def _enclosing(blocks_thread: bool) -> _native.Lock | None:

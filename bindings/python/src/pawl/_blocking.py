@@ -20,7 +20,7 @@ from ._base import (
 )
 from ._compat import Self, Unpack
 from ._errors import Error, Timeout
-from ._scheduler import THREADS, call, scheduler
+from ._scheduler import call, scheduler
 from ._types import (
     FOREVER,
     Broken,
@@ -221,7 +221,7 @@ class Client(BaseClient):
         lock = Lock(self, on_lost)
         lock._session.read_in_background(tasks)
         try:
-            if tasks is not THREADS:
+            if tasks.yields:
                 done = tasks.event()
                 lock._session.waiters[lock._id] = lambda _: done.set()
                 lock._begin(request, -1, True)
@@ -262,7 +262,9 @@ class Lock(BaseLock):
 
     def release_after(self, delay: Duration) -> None:
         """Give up a `fixed` lease, but keep others out for `delay`. Raises like `release`."""
-        call(_native.release_after, self._handle, to_ms("delay", delay))
+        delay_ms = to_ms("delay", delay)
+        self._delaying = True
+        call(self._release_after, delay_ms)
         self.release()
 
     def _release(self) -> None:
@@ -271,7 +273,9 @@ class Lock(BaseLock):
         try:
             self._on_lost = None
             tasks = scheduler()
-            if tasks is THREADS:
+            if self._delaying:
+                return self._abandon()
+            if not tasks.yields:
                 while not _native.release_begin(self._handle, WAIT_BUDGET_MS):
                     pass
             else:

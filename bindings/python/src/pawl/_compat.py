@@ -19,11 +19,11 @@ if sys.version_info >= (3, 11):
         """Cancels a task, and tells that request apart from those of others."""
 
         def __init__(self, task: asyncio.Task[Any]) -> None:
-            self._task = task
             self._earlier = task.cancelling()
 
-        def request(self) -> bool:
-            return self._task.cancel()
+        def request(self, task: asyncio.Task[Any]) -> bool:
+            self._task = task
+            return task.cancel()
 
         def withdraw(self) -> bool:
             """Return whether nobody else has cancelled the task."""
@@ -42,11 +42,11 @@ else:
         """A task does not count its cancellations, so this watches for one after its own."""
 
         def __init__(self, task: asyncio.Task[Any]) -> None:
-            self._task = task
             self._alone = True
 
-        def request(self) -> bool:
-            cancel = self._task.cancel
+        def request(self, task: asyncio.Task[Any]) -> bool:
+            self._task = task
+            cancel = task.cancel
 
             def watch(msg: object = None) -> bool:
                 self._alone = False

@@ -1,7 +1,6 @@
 """Guarded stores."""
 from __future__ import annotations
 
-import asyncio
 import os
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
@@ -11,7 +10,7 @@ from . import _native
 from ._base import grants_of
 from ._compat import Self
 from ._errors import ClientClosed, InvalidArgument
-from ._scheduler import call
+from ._scheduler import call, call_async
 from ._session import serve_password
 from ._types import Duration, Fence, Password, Rule, absolute_url, to_ms
 
@@ -76,7 +75,7 @@ class _Entered:
         self._leave(self.__dict__.pop("_handle"))
 
     async def __aenter__(self) -> None:
-        self._handle = await asyncio.to_thread(self._enter)
+        self._handle = await call_async(self._enter)
 
     async def __aexit__(self, *_: object) -> None:
         self.__exit__()
@@ -155,18 +154,18 @@ class Guard(BaseGuard):
 
 
 class AsyncGuard(BaseGuard):
-    """Like `Guard`, for asyncio. A cancelled write continues in the loop's default executor."""
+    """Like `Guard`, for asyncio. A cancelled write continues in another thread."""
 
     async def seal(self, resource: str, lock: Fence, *, rule: Rule = None) -> None:
-        await asyncio.to_thread(self._pool().run, _native.guard_seal, _write(resource, lock, rule))
+        await call_async(self._pool().run, _native.guard_seal, _write(resource, lock, rule))
 
     async def get(self, resource: str) -> Record | None:
-        fields = await asyncio.to_thread(self._pool().run, _native.guard_get, resource)
+        fields = await call_async(self._pool().run, _native.guard_get, resource)
         return Record(*fields) if fields else None
 
     async def put(self, resource: str, lock: Fence, data: bytes, *, rule: Rule = None) -> None:
         write = _write(resource, lock, rule)
-        await asyncio.to_thread(self._pool().run, _native.guard_put, write, _bytes(data))
+        await call_async(self._pool().run, _native.guard_put, write, _bytes(data))
 
     def enter(
         self, resource: str, lock: Fence, *, rule: Rule = None

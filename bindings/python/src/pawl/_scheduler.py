@@ -1,20 +1,27 @@
-"""How the blocking interface waits: in a thread, or in a greenlet of gevent or eventlet.
+"""How a caller waits: in a thread, in a greenlet of gevent or eventlet, or in a task.
 
 Each call asks again, because a server such as gunicorn patches the process after it has imported
 the application.
 """
 from __future__ import annotations
 
+import asyncio
 import functools
+import os
 import select
 import sys
 import threading
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextvars import ContextVar
 from typing import Any, NamedTuple, TypeVar
 
 T = TypeVar("T")
 
 _poll: Any = getattr(select, "poll", None)  # eventlet removes it, perhaps while a thread needs it
+
+# True in a session's reader. A callback there would wait for ever for the reader's next event.
+in_reader = ContextVar("pawl.in_reader", default=False)
 
 
 class Scheduler(NamedTuple):
@@ -25,6 +32,7 @@ class Scheduler(NamedTuple):
     wait_read: Callable[[int], object]
     event: Callable[[], threading.Event]
     run_in_thread: Callable[[Callable[[], Any]], Any]
+    yields: bool  # whether the caller is a greenlet that can wait for others
 
 
 def _wait_read(fd: int) -> None:
@@ -39,6 +47,7 @@ THREADS = Scheduler(
     _wait_read,
     threading.Event,
     lambda function: function(),
+    False,
 )
 
 
@@ -47,17 +56,23 @@ def scheduler() -> Scheduler:
     if "gevent.monkey" in modules and modules["gevent.monkey"].is_module_patched("socket"):
         import gevent.event
         import gevent.socket
+        import gevent.threadpool
 
-        hub = gevent.get_hub
-        apply = hub().threadpool.apply
-        return Scheduler(hub, gevent.spawn, gevent.socket.wait_read, gevent.event.Event, apply)
+        hub = gevent.get_hub()
+        if not hasattr(hub, "pawl_pool"):  # as in `call_async`, the default pool serves DNS
+            hub.pawl_pool = gevent.threadpool.ThreadPool(10, hub)
+        # Signal handlers run in the hub.
+        yields = gevent.getcurrent() is not hub and not in_reader.get()
+        waits = gevent.socket.wait_read, gevent.event.Event, hub.pawl_pool.apply
+        return Scheduler(gevent.get_hub, gevent.spawn, *waits, yields)
 
     if "eventlet.patcher" in modules and modules["eventlet.patcher"].is_monkey_patched("socket"):
-        from eventlet import hubs, spawn, tpool
+        from eventlet import getcurrent, hubs, spawn, tpool
         from eventlet.green.threading import Event
 
         wait_read = functools.partial(hubs.trampoline, read=True)
-        return Scheduler(hubs.get_hub, spawn, wait_read, Event, tpool.execute)
+        yields = getcurrent() is not hubs.get_hub().greenlet and not in_reader.get()
+        return Scheduler(hubs.get_hub, spawn, wait_read, Event, tpool.execute, yields)
     return THREADS
 
 
@@ -70,7 +85,22 @@ def call(function: Callable[..., T], *args: Any) -> T:
         except Exception as error:  # a thread pool would print it
             return error
 
-    result: T | Exception = scheduler().run_in_thread(capture)
+    tasks = scheduler()
+    result: T | Exception = tasks.run_in_thread(capture) if tasks.yields else capture()
     if isinstance(result, Exception):
         raise result
     return result
+
+
+def call_async(function: Callable[..., T], *args: Any) -> asyncio.Future[T]:
+    """Like `call`, for asyncio.
+
+    The loop's default executor is unsuitable. During an outage, pawl would occupy it and delay the
+    application's DNS lookups. A busy application would likewise delay pawl's requests.
+    """
+    return asyncio.get_running_loop().run_in_executor(_executor(os.getpid()), function, *args)
+
+
+@functools.cache
+def _executor(_pid: int) -> ThreadPoolExecutor:
+    return ThreadPoolExecutor(thread_name_prefix="pawl")

@@ -3,6 +3,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import contextvars
 import logging
 import os
 import socket
@@ -12,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from . import _native
 from ._errors import Error, InvalidArgument, from_code
-from ._scheduler import Scheduler, scheduler
+from ._scheduler import Scheduler, in_reader, scheduler
 from ._types import Event, Password
 
 if TYPE_CHECKING:
@@ -68,11 +69,13 @@ class Session:
 
         if loop not in self._readers:
             fd = _native.event_fd(self.handle)
-            loop.add_reader(fd, read)
+            # Otherwise every loss would be logged with the trace ID of the first caller.
+            contextvars.Context().run(loop.add_reader, fd, read)
             self._readers[loop] = True
 
     def read_in_background(self, tasks: Scheduler) -> None:
         def read() -> None:
+            in_reader.set(True)
             while os.getpid() == self.pid:  # a greenlet survives fork
                 if not self._dispatch():
                     return os.close(fd)
@@ -99,6 +102,8 @@ class Session:
             if kind in (_GRANTED, _FAILED, _RELEASED):
                 if waiter := self.waiters.pop(lock_id, None):
                     waiter(from_code(*details) if details[0] else None)
+                if kind == _RELEASED and (lock := self.held.get(lock_id)) and lock._abandoned:
+                    lock._abandon()
             elif kind == _CLOSED:
                 return False
             elif kind == _LOST and (lock := self.held.get(lock_id)):
