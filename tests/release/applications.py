@@ -68,8 +68,9 @@ APPLICATIONS = {
     ),
     "java": Application(
         directory="spring",
-        install="""mvn -B -q install:install-file -Dfile="$PAWL/dist/pawl-$VERSION.jar" -DpomFile="$PAWL/dist/pawl-$VERSION.pom"
-                   mvn -B -q package""",
+        install="""maven() { mvn -B -q -Dmaven.repo.local="$PWD/repository" "$@"; }
+                   maven install:install-file -Dfile="$PAWL/dist/pawl-$VERSION.jar" -DpomFile="$PAWL/dist/pawl-$VERSION.pom"
+                   maven package""",
         start="java -XX:TieredStopAtLevel=1 -jar target/shop-1.jar",
         loss=r'WARN .* pawl +: lock "account:1": the lock was lost',
     ),
