@@ -4,6 +4,7 @@ import static org.junit.jupiter.api.Assertions.*;
 import static pawl.Services.*;
 
 import java.time.Duration;
+import java.util.concurrent.CompletableFuture;
 import net.javacrumbs.shedlock.core.ClockProvider;
 import net.javacrumbs.shedlock.core.DefaultLockingTaskExecutor;
 import net.javacrumbs.shedlock.core.LockConfiguration;
@@ -81,6 +82,18 @@ class ShedLockTest {
         try (var client = open(service)) {
             assertTrue(client.tryAcquire(finished).isEmpty());
             assertTrue(client.tryAcquire(name).isEmpty());
+        }
+    }
+
+    @Test
+    void extensionOutlastsAnOutage() throws Exception {
+        try (var client = open(privateService()); var log = new Log(name)) {
+            var lock = new PawlLockProvider(client).lock(limits(LONG, Duration.ZERO)).orElseThrow();
+            Testing.setReachable(client, false);
+            var extended = CompletableFuture.supplyAsync(() -> lock.extend(LONG, Duration.ZERO));
+            waitUntil(() -> log.count("WARNING") > 0);
+            Testing.setReachable(client, true);
+            extended.get().orElseThrow().unlock();
         }
     }
 

@@ -17,6 +17,7 @@ import pawl.LockLostException;
 import pawl.LockOptions;
 import pawl.LockView;
 import pawl.PawlException;
+import pawl.UnreachableException;
 
 /**
  * A ShedLock provider for every backend. Task names are ordinary pawl lock names.
@@ -24,10 +25,12 @@ import pawl.PawlException;
  * <p>lockAtMostFor is a {@linkplain LockOptions#withFixedLease fixed lease}, and lockAtLeastFor
  * uses {@link Held#releaseAfter}. An extension never shortens the lease. Services round short
  * durations up, so the client enforces those below 100 ms. Such a lease cannot be extended.
+ * During an outage, an extension is retried for up to a minute.
  */
 public final class PawlLockProvider implements ExtensibleLockProvider {
     private static final System.Logger LOG = System.getLogger("pawl");
     private static final Duration SHORT = Duration.ofMillis(100);
+    private static final Duration RETRY_LIMIT = Duration.ofMinutes(1);
 
     /** The locks of each thread's tasks, with the innermost last. Any thread may unlock one. */
     private static final ThreadLocal<Deque<Held>> TASKS =
@@ -112,7 +115,7 @@ public final class PawlLockProvider implements ExtensibleLockProvider {
             try {
                 lock.check();
                 if (!extensible) return Optional.empty();
-                lock.extend(lease(extended));
+                extendWithRetries(lease(extended));
             } catch (LockLostException lost) {
                 release(Duration.ZERO);
                 return Optional.empty();
@@ -123,6 +126,22 @@ public final class PawlLockProvider implements ExtensibleLockProvider {
             }
             valid = false;
             return Optional.of(new TaskLock(lock, extended, true, tasks));
+        }
+
+        /** KeepAliveLockProvider gives up after one failure, even if half the lease remains. */
+        private void extendWithRetries(Duration lease) {
+            long start = System.nanoTime();
+            for (boolean first = true;; first = false) {
+                try {
+                    lock.extend(lease);
+                    return;
+                } catch (UnreachableException outage) {
+                    boolean late = System.nanoTime() - start > RETRY_LIMIT.toNanos();
+                    if (late || Thread.currentThread().isInterrupted()) throw outage;
+                    if (first) LOG.log(Level.WARNING, outage.getMessage() + "; retrying");
+                    LockSupport.parkNanos(SHORT.toNanos());
+                }
+            }
         }
 
         private Duration untilMinimum() {
