@@ -35,6 +35,7 @@ final class Acquisition {
     private volatile String grantedName;
     private volatile long token;
     private volatile Cleaner.Cleanable leakCheck;
+    private volatile CompletableFuture<?> lossLogged;
 
     Acquisition(List<String> names, Client client) {
         this.names = List.copyOf(names);
@@ -187,10 +188,13 @@ final class Acquisition {
         return lock;
     }
 
-    /** Warns if the application drops the lock. Releasing it could end work that still needs it. */
+    /** Warns if the application drops the lock. Work may need it, so only a loss frees it. */
     Held watchForLeak(Held lock) {
         leakCheck = Threads.CLEANER.register(lock, () -> {
-            if (releasing.get() || lost.isDone()) return;
+            if (releasing.get()) return;
+
+            lost.thenRun(() -> release(0));
+            if (lost.isDone()) return;
             client.reporter.report(Type.WARNING, grantedName, token,
                     "it was never closed, and stays held; use withLock or withLockAsync");
         });
@@ -215,17 +219,14 @@ final class Acquisition {
         }, Threads.CALLBACKS);
     }
 
-    /** The event thread and a releasing thread can both get here. The loss is logged first. */
-    private void lose(LockLostException loss, long lostToken) {
-        client.losses.lock();
-        try {
-            if (lost.isDone() || loss.reason == null) return;
-            client.reporter.report(new LockEvent(
+    /** The event thread and a releasing thread can both get here. */
+    private synchronized void lose(LockLostException loss, long lostToken) {
+        if (loss.reason == null) return;
+        if (lossLogged == null) {
+            lossLogged = client.reporter.report(new LockEvent(
                     Type.LOST, loss.name, lostToken, loss.reason(), loss.getMessage()));
-            lost.complete(loss);
-        } finally {
-            client.losses.unlock();
         }
+        lost.complete(loss);
     }
 
     private void finish(RuntimeException error) {
@@ -237,8 +238,11 @@ final class Acquisition {
         handle.close();
         if (error == null) {
             released.complete(null);
-        } else {
+        } else if (lossLogged == null) {
             released.completeExceptionally(error);
+        } else {
+            // The program may exit as soon as it has the result.
+            lossLogged.whenComplete((ignored, failure) -> released.completeExceptionally(error));
         }
         client.acquisitions.remove(id);
     }

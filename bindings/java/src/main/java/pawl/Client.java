@@ -13,7 +13,6 @@ import java.util.concurrent.CompletionStage;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.TimeUnit;
-import java.util.concurrent.locks.ReentrantLock;
 import java.util.function.Consumer;
 import pawl.LockEvent.Type;
 
@@ -39,7 +38,6 @@ public final class Client implements AutoCloseable {
     final String service;
     final Reporter reporter;
     final Map<Long, Acquisition> acquisitions = new ConcurrentHashMap<>();
-    final ReentrantLock losses = new ReentrantLock();
 
     private final Password password;
     private final Map<FencedLock.Owner, FencedLock.Hold> holds = new ConcurrentHashMap<>();
@@ -430,7 +428,7 @@ public final class Client implements AutoCloseable {
     /**
      * Reports all locks lost, releases them and disconnects, within 5 seconds. A fixed lease is
      * left to expire if the service has leases. Pending and later requests fail with {@link
-     * ClosedException}. The call also waits for the listener to receive its events. Idempotent.
+     * ClosedException}. It also waits for the log and the listener to catch up. Idempotent.
      */
     @Override
     public void close() {

@@ -71,10 +71,18 @@ public final class FencedLock implements Lock {
         Hold hold = currentHold();
         if (hold.depth > 1) {
             holds.put(owner(), new Hold(hold.lock, hold.depth - 1));
-        } else {
-            holds.remove(owner());
-            hold.lock.close();
+            return;
         }
+
+        holds.remove(owner());
+        try {
+            hold.lock.check();
+        } catch (LockLostException lost) {
+            // Spring Integration stops a leader only after this call, so do not wait for a reply.
+            hold.lock.acquisition.release(0);
+            throw lost;
+        }
+        hold.lock.close();
     }
 
     /** Returns this thread's grant and token, or throws {@link IllegalMonitorStateException}. */

@@ -6,7 +6,10 @@ import java.util.concurrent.CompletableFuture;
 import java.util.function.Consumer;
 import pawl.LockEvent.Type;
 
-/** Sends a client's events to the log and to its listener. */
+/**
+ * Sends a client's events to the log and to its listener. Each has its own queue, because either
+ * can block, and the event thread must still deliver losses and grants.
+ */
 final class Reporter {
     private static final System.Logger LOG = System.getLogger("pawl");
 
@@ -17,7 +20,8 @@ final class Reporter {
     }
 
     private final Consumer<LockEvent> listener;
-    private volatile CompletableFuture<Void> lastCall = CompletableFuture.completedFuture(null);
+    private volatile CompletableFuture<?> lastRecord = CompletableFuture.completedFuture(null);
+    private volatile CompletableFuture<?> lastCall = lastRecord;
     private volatile Thread listening;
 
     Reporter(Consumer<LockEvent> listener) {
@@ -29,7 +33,7 @@ final class Reporter {
         try {
             LOG.log(level, message, cause);
         } catch (RuntimeException | LinkageError brokenHandler) {
-            // It must not stop the delivery of a loss, and there is nowhere else to report it.
+            // It must not end an election, and there is nowhere else to report it.
         }
     }
 
@@ -38,26 +42,30 @@ final class Reporter {
         report(new LockEvent(type, name, token, Optional.empty(), Native.about(name, text)));
     }
 
-    void report(LockEvent event) {
-        log(event.type().level, event.message(), null);
-        if (listener != null) enqueue(event);
+    /** The result completes when the event has been logged. */
+    synchronized CompletableFuture<?> report(LockEvent event) {
+        lastRecord = after(lastRecord, () -> log(event.type().level, event.message(), null));
+        if (listener != null) lastCall = after(lastCall, () -> deliver(event));
+        return lastRecord;
     }
 
-    /** Waits until the listener has received all events so far. */
+    /** Waits until the log and the listener have received all events so far. */
     void flush() {
-        if (listening != Thread.currentThread()) lastCall.exceptionally(error -> null).join();
+        if (listening == Thread.currentThread()) return;
+        CompletableFuture.allOf(lastRecord, lastCall).exceptionally(error -> null).join();
     }
 
-    private synchronized void enqueue(LockEvent event) {
-        lastCall = lastCall.handleAsync((previous, failure) -> {
-            listening = Thread.currentThread();
-            try {
-                listener.accept(event);
-            } catch (Throwable error) {
-                log(Level.WARNING, Native.about(event.name(), "the event listener failed"), error);
-            }
-            listening = null;
-            return null;
-        }, Threads.CALLBACKS);
+    private static CompletableFuture<?> after(CompletableFuture<?> previous, Runnable task) {
+        return previous.exceptionally(error -> null).thenRunAsync(task, Threads.CALLBACKS);
+    }
+
+    private void deliver(LockEvent event) {
+        listening = Thread.currentThread();
+        try {
+            listener.accept(event);
+        } catch (Throwable error) {
+            log(Level.WARNING, Native.about(event.name(), "the event listener failed"), error);
+        }
+        listening = null;
     }
 }

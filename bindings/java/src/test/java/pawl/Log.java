@@ -1,6 +1,7 @@
 package pawl;
 
 import java.util.List;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.logging.Handler;
 import java.util.logging.Level;
@@ -10,6 +11,9 @@ import java.util.logging.Logger;
 /** Collects pawl's log records about one lock, as "LEVEL text". */
 final class Log extends Handler implements AutoCloseable {
     final List<String> lines = new CopyOnWriteArrayList<>();
+
+    /** Blocks the logging thread until it is complete. */
+    volatile CompletableFuture<Void> writable = CompletableFuture.completedFuture(null);
 
     private final Logger logger = Logger.getLogger("pawl");
     private final String prefix;
@@ -28,6 +32,7 @@ final class Log extends Handler implements AutoCloseable {
     @Override
     public void publish(LogRecord record) {
         if (!record.getMessage().startsWith(prefix)) return;
+        writable.join();
         lines.add(record.getLevel() + " " + record.getMessage().substring(prefix.length()));
     }
 

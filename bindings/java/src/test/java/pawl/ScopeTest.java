@@ -168,6 +168,23 @@ class ScopeTest {
     }
 
     @Test
+    void blockedLogDelaysNoLossGrantOrUnlock() throws Exception {
+        FencedLock lock = client.reentrantLock(name);
+        lock.lock();
+        log.writable = new CompletableFuture<>();
+        try {
+            Testing.lose(client, name);
+            lock.held().lost().toCompletableFuture().get();
+            assertThrows(LockLostException.class, lock::unlock);
+            client.withLockAsync(name, next -> completedFuture(1)).get();
+        } finally {
+            log.writable.complete(null);
+        }
+        client.close();
+        assertEquals(1, log.count("WARNING the lock was lost"));
+    }
+
+    @Test
     void listenerMayCloseItsClient() throws Exception {
         var traced = new CompletableFuture<Client>();
         var done = new CompletableFuture<Void>();
@@ -198,13 +215,16 @@ class ScopeTest {
     }
 
     @Test
-    void warnsAboutADroppedLockAndKeepsIt() throws Exception {
+    void warnsAboutADroppedLockAndKeepsItUntilALoss() throws Exception {
         client.acquireAsync(name).thenAccept(lock -> {}).get();
         while (log.count("WARNING it was never closed") == 0) {
             System.gc();
             Thread.sleep(100);
         }
         assertTrue(client.tryAcquire(name).isEmpty());
+
+        Testing.lose(client, name);
+        waitUntil(client.acquisitions::isEmpty);
     }
 
     @Test
