@@ -7,6 +7,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.CompletionStage;
 import java.util.concurrent.ConcurrentLinkedDeque;
+import java.util.concurrent.ExecutionException;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicLong;
 import java.util.function.LongConsumer;
@@ -82,12 +83,14 @@ final class Acquisition {
 
     Held await() throws InterruptedException {
         try {
-            Threads.await(granted);
-            return hold();
+            granted.get();
+        } catch (ExecutionException failure) {
+            // The call below throws its cause.
         } catch (Throwable error) {
             release(0);
             throw error;
         }
+        return awaitUninterruptibly();
     }
 
     Held awaitUninterruptibly() {

@@ -253,13 +253,8 @@ public final class Client implements AutoCloseable {
      * #withLockAsync}, which always releases it.
      */
     public CompletableFuture<Held> acquireAsync(String name, LockOptions options) {
-        return acquireAllAsync(List.of(name), options);
-    }
-
-    /** Like {@link #acquireAsync(String, LockOptions)} for a set of names. */
-    public CompletableFuture<Held> acquireAllAsync(List<String> names, LockOptions options) {
         try {
-            return start(names, options, 0, false).toFuture();
+            return start(List.of(name), options, 0, false).toFuture();
         } catch (RuntimeException error) {
             return CompletableFuture.failedFuture(error);
         }
@@ -448,10 +443,6 @@ public final class Client implements AutoCloseable {
     /** Sleeps, but throws as soon as the client is closed. */
     void pause(long ms) throws InterruptedException {
         if (closing.await(ms, TimeUnit.MILLISECONDS)) throw closedError();
-    }
-
-    void simulate(int fault, byte[] name) {
-        handle.runBlocking(client -> Native.simulate(client, fault, name));
     }
 
     private static ClosedException closedError() {

@@ -6,7 +6,7 @@ import java.util.function.Consumer;
 import java.util.function.Supplier;
 
 /** Settings of a client. Immutable: each method returns a changed copy. */
-public final class ClientOptions {
+public final class ClientOptions extends Options<ClientOptions> {
     long ttlMs;
     long marginMs;
     int maxPending;
@@ -19,45 +19,25 @@ public final class ClientOptions {
     /** Creates the default options. */
     public ClientOptions() {}
 
-    private ClientOptions(ClientOptions other) {
-        ttlMs = other.ttlMs;
-        marginMs = other.marginMs;
-        maxPending = other.maxPending;
-        label = other.label;
-        forCorrectness = other.forCorrectness;
-        guarded = other.guarded;
-        password = other.password;
-        listener = other.listener;
-    }
-
     /** Sets how long a lock outlives a dead holder, from 100 ms to 24 h. The default is 15 s. */
     public ClientOptions withTtl(Duration ttl) {
-        var copy = new ClientOptions(this);
-        copy.ttlMs = Native.positiveMillis(ttl);
-        return copy;
+        return with(copy -> copy.ttlMs = Native.positiveMillis(ttl));
     }
 
     /** Sets how long before the end of its lease a lock counts as lost, at most half the TTL. */
     public ClientOptions withMargin(Duration margin) {
-        var copy = new ClientOptions(this);
-        copy.marginMs = Native.positiveMillis(margin);
-        return copy;
+        return with(copy -> copy.marginMs = Native.positiveMillis(margin));
     }
 
     /** Limits the acquisitions in progress, including waiting ones. The default is 131072. */
     public ClientOptions withMaxPending(int count) {
         if (count < 1) throw new IllegalArgumentException("maxPending must be at least 1");
-
-        var copy = new ClientOptions(this);
-        copy.maxPending = count;
-        return copy;
+        return with(copy -> copy.maxPending = count);
     }
 
     /** Sets the text that {@link Client#inspect} and {@code pawl who} show. */
     public ClientOptions withLabel(String text) {
-        var copy = new ClientOptions(this);
-        copy.label = Native.encodeName(text);
-        return copy;
+        return with(copy -> copy.label = Native.encodeName(text));
     }
 
     /**
@@ -66,9 +46,7 @@ public final class ClientOptions {
      * renewals. If a later call throws or takes over 3 seconds, the previous password is used.
      */
     public ClientOptions withPassword(Supplier<String> supplier) {
-        var copy = new ClientOptions(this);
-        copy.password = Objects.requireNonNull(supplier);
-        return copy;
+        return with(copy -> copy.password = Objects.requireNonNull(supplier));
     }
 
     /**
@@ -76,22 +54,16 @@ public final class ClientOptions {
      * in a background thread, and may block. An exception is logged.
      */
     public ClientOptions withListener(Consumer<LockEvent> listener) {
-        var copy = new ClientOptions(this);
-        copy.listener = Objects.requireNonNull(listener);
-        return copy;
+        return with(copy -> copy.listener = Objects.requireNonNull(listener));
     }
 
     /** Refuses backends that can reassign the lock of a paused holder. */
     public ClientOptions forCorrectness() {
-        var copy = new ClientOptions(this);
-        copy.forCorrectness = true;
-        return copy;
+        return with(copy -> copy.forCorrectness = true);
     }
 
     /** States that a guard checks the tokens, so {@link #forCorrectness} accepts leases. */
     public ClientOptions guarded() {
-        var copy = new ClientOptions(this);
-        copy.guarded = true;
-        return copy;
+        return with(copy -> copy.guarded = true);
     }
 }

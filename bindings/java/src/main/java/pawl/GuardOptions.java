@@ -5,7 +5,7 @@ import java.util.Objects;
 import java.util.function.Supplier;
 
 /** Settings of a guard. Immutable: each method returns a changed copy. */
-public final class GuardOptions {
+public final class GuardOptions extends Options<GuardOptions> {
     /** Which writes a resource accepts. Its first write or seal sets the rule permanently. */
     public enum Rule {
         /** A holder may write many times. */
@@ -22,38 +22,23 @@ public final class GuardOptions {
     /** Creates the default options. */
     public GuardOptions() {}
 
-    private GuardOptions(GuardOptions other) {
-        timeoutMs = other.timeoutMs;
-        writer = other.writer;
-        rule = other.rule;
-        password = other.password;
-    }
-
     /** Sets how long a call waits for other writers or for the server. The default is 10 s. */
     public GuardOptions withTimeout(Duration timeout) {
-        var copy = new GuardOptions(this);
-        copy.timeoutMs = Native.millis(timeout);
-        return copy;
+        return with(copy -> copy.timeoutMs = Native.millis(timeout));
     }
 
     /** Sets the name that refusals show, up to 255 bytes. The default describes this process. */
     public GuardOptions withWriter(String name) {
-        var copy = new GuardOptions(this);
-        copy.writer = Native.encodeName(name);
-        return copy;
+        return with(copy -> copy.writer = Native.encodeName(name));
     }
 
     /** Requires a rule. The default is the resource's rule, or GE for a new resource. */
     public GuardOptions withRule(Rule required) {
-        var copy = new GuardOptions(this);
-        copy.rule = required.equals(Rule.GT) ? Native.RULE_GT : Native.RULE_GE;
-        return copy;
+        return with(copy -> copy.rule = required.equals(Rule.GT) ? Native.RULE_GT : Native.RULE_GE);
     }
 
     /** Like {@link ClientOptions#withPassword}. */
     public GuardOptions withPassword(Supplier<String> supplier) {
-        var copy = new GuardOptions(this);
-        copy.password = Objects.requireNonNull(supplier);
-        return copy;
+        return with(copy -> copy.password = Objects.requireNonNull(supplier));
     }
 }

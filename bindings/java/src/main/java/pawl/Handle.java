@@ -23,30 +23,28 @@ final class Handle {
     }
 
     <T> T call(LongFunction<T> function) {
-        if (!enter()) throw closedError.get();
-        try {
-            return function.apply(pointer);
-        } finally {
-            leave();
-        }
+        return callNullable(open -> {
+            if (open == 0) throw closedError.get();
+            return function.apply(open);
+        });
     }
 
-    <T> T callOrElse(LongFunction<T> function, T ifClosed) {
-        if (!enter()) return ifClosed;
+    /** Calls the function with the pointer, or with 0 if the handle is closed. */
+    <T> T callNullable(LongFunction<T> function) {
+        if (state.getAndUpdate(n -> n < 0 ? n : n + 1) < 0) return function.apply(0);
         try {
             return function.apply(pointer);
         } finally {
-            leave();
+            if (state.decrementAndGet() == CLOSED) free.accept(pointer);
         }
     }
 
     void run(LongConsumer action) {
-        if (!enter()) throw closedError.get();
-        try {
-            action.accept(pointer);
-        } finally {
-            leave();
-        }
+        call(withoutResult(action));
+    }
+
+    void runNullable(LongConsumer action) {
+        callNullable(withoutResult(action));
     }
 
     /** Like {@link #call} for a function that waits for a service. */
@@ -55,31 +53,17 @@ final class Handle {
     }
 
     void runBlocking(LongConsumer action) {
-        Threads.block(() -> {
-            run(action);
-            return null;
-        });
-    }
-
-    /** Calls the function with the pointer, or with 0 if the handle is closed. */
-    void runNullable(LongConsumer action) {
-        boolean entered = enter();
-        try {
-            action.accept(entered ? pointer : 0);
-        } finally {
-            if (entered) leave();
-        }
+        callBlocking(withoutResult(action));
     }
 
     void close() {
         if (state.getAndUpdate(calls -> calls | CLOSED) == 0) free.accept(pointer);
     }
 
-    private boolean enter() {
-        return state.getAndUpdate(calls -> calls < 0 ? calls : calls + 1) >= 0;
-    }
-
-    private void leave() {
-        if (state.decrementAndGet() == CLOSED) free.accept(pointer);
+    private static LongFunction<Void> withoutResult(LongConsumer action) {
+        return pointer -> {
+            action.accept(pointer);
+            return null;
+        };
     }
 }

@@ -62,7 +62,7 @@ public sealed class LockView implements Grant permits Held {
 
     /** Returns false once the lock is released or lost. Does no I/O. */
     public boolean isHeld() {
-        return handle.callOrElse(Native::isHeld, false);
+        return handle.callNullable(lock -> lock != 0 && Native.isHeld(lock));
     }
 
     /** Throws {@link LockLostException} unless the lock {@linkplain #isHeld is held}. */
@@ -77,7 +77,7 @@ public sealed class LockView implements Grant permits Held {
 
     /** Returns the rest of the lease, or Long.MAX_VALUE milliseconds if there is no deadline. */
     public Duration remaining() {
-        return Duration.ofMillis(handle.callOrElse(Native::remaining, 0L));
+        return Duration.ofMillis(handle.callNullable(it -> it == 0 ? 0 : Native.remaining(it)));
     }
 
     /** Completes with the reason if the lock is lost. A normal release does not complete it. */

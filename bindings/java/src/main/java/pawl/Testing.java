@@ -14,11 +14,13 @@ public final class Testing {
      * @throws IllegalArgumentException if nobody holds the lock
      */
     public static void lose(Client client, String name) {
-        client.simulate(Native.FAULT_LOSS, Native.encodeName(name));
+        byte[] lock = Native.encodeName(name);
+        client.handle.runBlocking(pointer -> Native.simulate(pointer, Native.FAULT_LOSS, lock));
     }
 
     /** Starts or ends an outage of the service. */
     public static void setReachable(Client client, boolean reachable) {
-        client.simulate(reachable ? Native.FAULT_RECOVERY : Native.FAULT_OUTAGE, null);
+        int fault = reachable ? Native.FAULT_RECOVERY : Native.FAULT_OUTAGE;
+        client.handle.runBlocking(pointer -> Native.simulate(pointer, fault, null));
     }
 }

@@ -3,7 +3,6 @@ package pawl;
 import java.lang.ref.Cleaner;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
-import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Executor;
 import java.util.concurrent.Executors;
 import java.util.concurrent.locks.LockSupport;
@@ -43,25 +42,13 @@ final class Threads {
         return awaitUninterruptibly(CompletableFuture.supplyAsync(call, CALLBACKS));
     }
 
-    static void await(CompletableFuture<?> future) throws InterruptedException {
-        try {
-            future.get();
-        } catch (ExecutionException error) {
-            throw withCallerStack(error.getCause());
-        }
-    }
-
     static <T> T awaitUninterruptibly(CompletableFuture<T> future) {
         try {
             return future.join();
         } catch (CompletionException error) {
-            throw withCallerStack(error.getCause());
+            if (error.getCause() instanceof Error fatal) throw fatal;
+            throw (RuntimeException) error.getCause().fillInStackTrace();
         }
-    }
-
-    private static RuntimeException withCallerStack(Throwable error) {
-        if (error instanceof Error fatal) throw fatal;
-        return (RuntimeException) error.fillInStackTrace();
     }
 
     /** Java 17 lacks Thread.isVirtual. */
