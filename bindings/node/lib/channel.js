@@ -1,5 +1,6 @@
 // Turns the events of a native client into promises and log records.
 'use strict';
+const { AsyncResource } = require('node:async_hooks');
 const diagnostics = require('node:diagnostics_channel').channel('pawl');
 const timers = require('node:timers');
 const { ClosedError, LockLostError, aboutLock, describeLock } = require('./errors.js');
@@ -37,6 +38,18 @@ function callSafely(listener, onError) {
   }
 }
 
+// Settles like `promise`, but rejects as soon as `signal` aborts. The work continues.
+function abortable(promise, signal) {
+  if (!signal) return promise;
+
+  return new Promise((resolve, reject) => {
+    const abort = () => reject(signal.reason);
+    signal.addEventListener('abort', abort);
+    promise.finally(() => signal.removeEventListener('abort', abort)).then(resolve, reject);
+    signal.throwIfAborted();
+  });
+}
+
 // The handle of a native client.
 class Channel {
   // Maps IDs to targets. It also keeps the garbage collector from releasing held locks.
@@ -51,7 +64,6 @@ class Channel {
   #queuedJobs = [];
   #logger;
   #onEvent;
-  #password;
   #passwordTimer;
 
   constructor(url, options) {
@@ -59,12 +71,12 @@ class Channel {
     const { logger = DEFAULT_LOGGER, onEvent, password } = options;
     this.#logger = logger;
     this.#onEvent = onEvent;
-    this.#password = password && new Password(password);
+    this.password = password && new Password(password);
     this.inline = new InlinePolicy(url);
 
     const settings = [ttl, margin, label, maxPending, forCorrectness, guarded];
     const dispatch = this.#dispatch.bind(this);
-    this.service = native.open(this, dispatch, url, ...settings, this.#password?.store);
+    this.service = native.open(this, dispatch, url, ...settings, this.password?.store);
     if (password) this.#watchPassword();
   }
 
@@ -73,10 +85,10 @@ class Channel {
     let failing = false;
     const check = async () => {
       try {
-        if (this.#password.stale) await this.#password.refresh();
+        if (this.password.stale) await this.password.refresh();
         failing = false;
       } catch (error) {
-        if (!failing) this.#log('warn', `the password callback failed: ${error}`);
+        if (!failing) this.#log('warn', error.message);
         failing = true;
       }
     };
@@ -84,13 +96,17 @@ class Channel {
   }
 
   withPassword(operation) {
-    return this.#password?.use(operation) ?? operation();
+    return this.password?.use(operation) ?? operation();
+  }
+
+  get traced() {
+    return this.#onEvent !== undefined || diagnostics.hasSubscribers;
   }
 
   // Sends an event to the logger, to onEvent and to the diagnostics channel.
   report(type, name, token, message, reason) {
     const level = LOG_LEVELS[type] ?? 'warn';
-    if (!this.#logger?.[level] && !this.#onEvent && !diagnostics.hasSubscribers) return;
+    if (!this.#logger?.[level] && !this.traced) return;
 
     message ??= `${describeLock(name)}: ${type} with token ${token}`;
     const event = { type, name, token, reason, message };
@@ -195,6 +211,7 @@ class Target {
   loss = null;
   freed = false;
   grants = null;
+  #context; // lets a tracer attribute a loss to the caller
   #abortReason;
   #controller = null;
   #waiters = [];
@@ -204,6 +221,7 @@ class Target {
     this.channel = channel;
     this.id = ++channel.lastId;
     this.name = name;
+    if (channel.traced) this.#context = new AsyncResource('pawl');
   }
 
   // Created on demand, because an AbortController costs more than the rest of a lock.
@@ -265,7 +283,9 @@ class Target {
     if (this.loss) return;
 
     this.loss = aboutLock(error, this.name);
-    this.report('lost', error.message, error.reason);
+    const report = () => this.report('lost', error.message, error.reason);
+    if (this.#context) this.#context.runInAsyncScope(report);
+    else report();
     this.abort(error);
   }
 
@@ -300,4 +320,4 @@ class Target {
   }
 }
 
-module.exports = { Channel, Event, Target };
+module.exports = { Channel, Event, Target, abortable };

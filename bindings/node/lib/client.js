@@ -1,7 +1,7 @@
 'use strict';
-const { Channel, Event, Target } = require('./channel.js');
+const { Channel, Event, Target, abortable } = require('./channel.js');
 const { lead, watchLeader } = require('./election.js');
-const { BusyError, DeadlockError, PawlError } = require('./errors.js');
+const { BusyError, DeadlockError, PawlError, aboutLock } = require('./errors.js');
 const { Lock } = require('./lock.js');
 const native = require('./native.js');
 const { currentScope, observeAwait, runInScope } = require('./scope.js');
@@ -38,6 +38,7 @@ const ONCE_OPTIONS = { ...COMMON_OPTIONS, period: validate.duration, offset: val
 const REPLY_OPTIONS = { timeout: validate.duration };
 const BREAK_OPTIONS = { ...REPLY_OPTIONS, immediate: validate.flag };
 const WATCH_OPTIONS = { interval: validate.positiveDuration, signal: validate.signal };
+const DETACHED_HINT = '. If the callback does not wait for this call, pass { detached: true }';
 
 async function breakLock(channel, name, { timeout, immediate }) {
   const result = await channel.job(name, () => native.breakLock(channel, name, timeout, immediate));
@@ -54,8 +55,8 @@ class Acquisition {
   #names;
   #options;
   #scope;
-  #awaited = false;
-  #deadlock = null; // the error to report if the caller awaits the result
+  #awaiter; // the scope that awaits the result
+  #behindOwnLock = false;
 
   constructor(channel, name, options) {
     this.#channel = channel;
@@ -70,9 +71,11 @@ class Acquisition {
     if (!this.#scope) return promise;
 
     return observeAwait(promise, () => {
-      if (!this.#scope.target || !currentScope()) return; // the callback is not the one that waits
-      this.#awaited = true;
-      if (this.#deadlock) this.target.free();
+      const awaiter = currentScope();
+      if (!awaiter || awaiter === this.#awaiter) return;
+
+      this.#awaiter = awaiter;
+      if (this.#behindOwnLock) this.target.free(); // #request starts again
     });
   }
 
@@ -94,11 +97,11 @@ class Acquisition {
     const { signal, ifAvailable, steal, mode, slots } = this.#options;
     signal?.throwIfAborted();
 
-    const cancel = () => this.target.free();
+    const channel = this.#channel;
+    const request = () => this.#request(steal ? undefined : this.#scope);
     try {
-      signal?.addEventListener('abort', cancel);
-      if (steal) await breakLock(this.#channel, this.#names[0], { immediate: true });
-      await this.#channel.withPassword(() => this.#request(!steal && this.#scope?.target));
+      if (steal) await abortable(breakLock(channel, this.#names[0], { immediate: true }), signal);
+      await abortable(channel.withPassword(request), signal);
       signal?.throwIfAborted();
 
       // The lock may have been lost while the event loop was busy.
@@ -113,15 +116,14 @@ class Acquisition {
 
       // The error was created in an event callback, whose stack does not show the caller.
       if (error instanceof PawlError) Error.captureStackTrace(error);
-      throw error;
-    } finally {
-      signal?.removeEventListener('abort', cancel);
+      throw aboutLock(error, this.#names[0]);
     }
   }
 
-  async #request(enclosing) {
+  async #request(scope) {
     const { signal, ifAvailable, timeout, ttl, maxHold, mode, label, slots, fixed } = this.#options;
     const wait = ifAvailable ? 0 : timeout;
+    const enclosing = scope?.target;
     const settings = [wait, ttl, maxHold, mode === 'shared', label, slots, fixed, enclosing];
     const { target } = this;
     signal?.throwIfAborted();
@@ -131,19 +133,19 @@ class Acquisition {
         native.acquire(this.#channel, target, target.id, this.#names, ...settings, budget),
       );
       if (target.freed) throw target.explain();
-      this.#deadlock = null;
+      this.#behindOwnLock = false;
     } catch (error) {
-      if (this.#awaited && this.#deadlock) throw this.#deadlock;
+      const deadlock = error instanceof DeadlockError;
+      const again = (deadlock || target.freed) && scope !== this.#awaiter;
 
       // A handle serves one attempt, and a new password or the code below can cause another.
       target.free();
       this.target = new Target(this.#channel, target.name);
-      if (!(error instanceof DeadlockError)) throw error;
+      this.#behindOwnLock = again;
+      if (again) return await this.#request(this.#awaiter);
 
-      error.message += '. If the callback does not wait for this call, pass { detached: true }';
-      if (this.#awaited) throw error;
-      this.#deadlock = error;
-      await this.#request(undefined);
+      if (deadlock) error.message += DETACHED_HINT;
+      throw error;
     }
   }
 
@@ -208,8 +210,9 @@ class Client {
 
     if (!options.ifAvailable) {
       // A limited wait retries until it ends, which would hide a wrong URL for a whole period.
-      const { timeout = Infinity } = options;
-      if (timeout === Infinity) await this.connect();
+      const { timeout = Infinity, signal } = options;
+      const rethrow = (error) => Promise.reject(aboutLock(error, [name].flat()[0]));
+      if (timeout === Infinity) await abortable(this.connect().catch(rethrow), signal);
       lockOptions.timeout = Math.min(timeout, duration);
     }
 
@@ -245,7 +248,8 @@ class Client {
   watchLeader(name, options = {}) {
     validate.text(name, 'the lock name');
     validate.options(options, WATCH_OPTIONS);
-    return watchLeader(this.#channel, name, () => this.leader(name), options);
+    const getLeader = () => abortable(this.leader(name), options.signal);
+    return watchLeader(this.#channel, name, getLeader, options);
   }
 
   async breakLock(name, options = {}) {

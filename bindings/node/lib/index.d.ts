@@ -15,7 +15,8 @@ export type LockMode = 'exclusive' | 'shared';
  * Returns the current password, within 5 s. It replaces the password of the URL. pawl calls it
  * before the first login, after each login, and when the last answer is a minute old. If a login is
  * denied, pawl calls it again, and repeats the operation if the answer has changed. A release is
- * repeated only in the background, and still reports the DeniedError.
+ * repeated in the background, with a warning. An error of the callback is the `cause` of an
+ * UnreachableError.
  */
 export type PasswordCallback = () => string | PromiseLike<string>;
 
@@ -55,7 +56,10 @@ export interface ClientOptions {
   password?: PasswordCallback | undefined;
   /** The default prints warnings with `console.warn`. null turns logging off. */
   logger?: Logger | null | undefined;
-  /** Receives each event, for tracing. Its errors are logged. */
+  /**
+   * Receives each event, for tracing. Grants, releases and losses arrive in the asynchronous
+   * context of the caller. Errors of this function are logged.
+   */
   onEvent?: ((event: LockEvent) => unknown) | undefined;
 }
 
@@ -64,7 +68,10 @@ export interface LockOptions {
   mode?: LockMode | undefined;
   /** Yields null instead of waiting if the lock is busy. */
   ifAvailable?: boolean | undefined;
-  /** Limits the wait, which then fails with a TimeoutError, or a BusyError for 0. */
+  /**
+   * Limits the wait, which then fails with a TimeoutError, or a BusyError for 0. A silent service
+   * still has 5 s to reply. For a strict limit, pass `AbortSignal.timeout()` as `signal`.
+   */
   timeout?: number | undefined;
   /** Cancels the wait, which then fails with `signal.reason`. It has no effect after the grant. */
   signal?: AbortSignal | undefined;
@@ -82,8 +89,9 @@ export interface LockOptions {
   steal?: boolean | undefined;
   /**
    * States that no enclosing callback waits for this call, as in a background task that a callback
-   * has started. The call then waits for that callback's lock, instead of a DeadlockError. This is
-   * implied if the callback only stores the promise or calls its `catch`.
+   * has started. The call then waits for that callback's lock, instead of a DeadlockError. For a
+   * `request` or `acquire` of the callback's own lock, this is implied if the callback only stores
+   * the promise or calls its `catch`.
    */
   detached?: boolean | undefined;
 }
@@ -267,7 +275,7 @@ export class Client implements AsyncDisposable {
    */
   query(name?: string, options?: ReplyOptions): Promise<{ held: LockInfo[]; pending: LockInfo[] }>;
 
-  /** Connects now, to detect a configuration problem early. */
+  /** Connects now, to detect a configuration problem early. It does not test an open connection. */
   connect(options?: ReplyOptions): Promise<void>;
 
   /**
@@ -308,7 +316,7 @@ export interface GuardRecord {
  * `seal` at a time, in order.
  */
 export class Guard implements AsyncDisposable {
-  /** `url` is `dir:PATH`, or a Redis, PostgreSQL or etcd URL. See pawl-guard(1). */
+  /** `url` is `dir:PATH`, `mem:NAME`, or a Redis, PostgreSQL or etcd URL. See pawl-guard(1). */
   constructor(url: string, options?: GuardOptions);
 
   /** Reads a resource. Returns null if it has never been written or sealed. */

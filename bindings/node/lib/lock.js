@@ -102,8 +102,12 @@ class Lock {
       if (error instanceof ClosedError) {
         target.markLost(new LockLostError('the client was closed', { reason: 'closed' }));
       }
-      if (!target.loss) target.report('warning', error.message);
-      throw target.loss ?? error;
+      if (target.loss) throw target.loss;
+
+      // libpawl repeats the release in the background, and a new password lets that succeed.
+      target.report('warning', error.message);
+      const rotated = await target.channel.password?.explains(error).catch(() => false);
+      if (!rotated) throw error;
     } finally {
       target.free();
     }

@@ -37,9 +37,23 @@ class Password {
     return this.store[0] !== 0 || performance.now() - this.#askedAt > MAX_AGE_MS;
   }
 
-  refresh() {
+  // A failure counts as an outage, because the callback usually asks a service such as a vault.
+  async refresh() {
     this.#asking ??= this.#ask().finally(() => (this.#asking = null));
-    return this.#asking;
+    try {
+      await this.#asking;
+    } catch (cause) {
+      throw new UnreachableError(`the password callback failed: ${cause}`, { cause });
+    }
+  }
+
+  // Returns whether an old password may have caused `error`, which ends an operation that began at
+  // `startedAt`. The operation can share a login that began earlier, even when it is repeated.
+  async explains(error, startedAt = performance.now()) {
+    if (!(error instanceof DeniedError)) return false;
+
+    await this.refresh();
+    return this.#changedAt >= startedAt - TIMEOUT_MS;
   }
 
   // Awaits operation(), which may log in.
@@ -47,15 +61,12 @@ class Password {
     if (this.#answer === undefined) await this.refresh();
     else if (this.stale) await this.refresh().catch(() => {}); // the old answer may still work
 
-    // The operation can share a login that began before the change, even when it is repeated.
-    const since = performance.now() - TIMEOUT_MS;
+    const startedAt = performance.now();
     for (let attempt = 1; ; attempt++) {
       try {
         return await operation();
       } catch (error) {
-        if (!(error instanceof DeniedError) || attempt === MAX_ATTEMPTS) throw error;
-        await this.refresh();
-        if (this.#changedAt < since) throw error;
+        if (attempt === MAX_ATTEMPTS || !(await this.explains(error, startedAt))) throw error;
       }
     }
   }
@@ -63,8 +74,7 @@ class Password {
   async #ask() {
     let timer;
     const timeout = new Promise((resolve, reject) => {
-      const message = `the password callback did not return within ${TIMEOUT_MS} ms`;
-      timer = setTimeout(() => reject(new UnreachableError(message)), TIMEOUT_MS);
+      timer = setTimeout(() => reject(new Error(`no answer within ${TIMEOUT_MS} ms`)), TIMEOUT_MS);
     });
 
     try {

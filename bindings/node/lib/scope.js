@@ -3,7 +3,8 @@
 // AsyncLocalStorage tells each request which callbacks it was started from, and libpawl refuses a
 // request that would wait for one of their locks. That is a deadlock only if the callback awaits
 // the request. Web Locks programs also queue a request for later, without awaiting it. So a request
-// from a callback returns a promise that notices `await`, and keeps waiting until then.
+// from a callback returns a promise that notices `await`, and keeps waiting until then. It then
+// starts again on behalf of the callback that awaits it, which may hold other locks by that time.
 'use strict';
 const { AsyncLocalStorage } = require('node:async_hooks');
 
@@ -26,6 +27,7 @@ async function runInScope(target, parent, callback) {
     return await storage.run(scope, async () => await callback());
   } finally {
     scope.target = undefined;
+    scope.parent = innermostOpen(scope.parent); // callbacks that start each other form a chain
 
     // Before Node.js 24, an enabled storage adds about 0.4 µs to every await in the process.
     if (--openScopes === 0) storage.disable();

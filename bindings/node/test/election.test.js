@@ -40,6 +40,12 @@ test('lead ends with an error of the leading callback, or a permanent one', asyn
   assert.equal(await client.leader('a'), null);
 });
 
+test('lead continues after an error of the password callback', async (t) => {
+  let calls = 0;
+  const password = () => (calls++ === 0 ? Promise.reject(new Error('no vault')) : 'secret');
+  assert.equal(await open(t, memory(), { password }).lead('a', () => 7), 7);
+});
+
 test('a signal or close ends the leader, the candidates and the watchers', async (t) => {
   for (const expected of [RangeError, pawl.ClosedError]) {
     const url = memory();

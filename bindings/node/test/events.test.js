@@ -1,4 +1,5 @@
 import assert from 'node:assert/strict';
+import { AsyncLocalStorage } from 'node:async_hooks';
 import { subscribe, unsubscribe } from 'node:diagnostics_channel';
 import { once } from 'node:events';
 import { test } from 'node:test';
@@ -35,6 +36,17 @@ test('the logger, onEvent and the diagnostics channel see a loss at once, and on
   assert.equal(lines.length, expected.length);
   lines.forEach((line, i) => assert.match(line, expected[i]));
   assert.deepEqual(published, events);
+});
+
+test('a loss is reported in the context that acquired the lock', async (t) => {
+  const url = memory();
+  const spans = new AsyncLocalStorage();
+  const seen = [];
+  const client = open(t, url, { onEvent: ({ type }) => seen.push(`${type} ${spans.getStore()}`) });
+  const lock = await spans.run('span', () => client.acquire('a'));
+  lose(open(t, url), 'a');
+  await until(() => lock.signal.aborted);
+  assert.deepEqual(seen, ['granted span', 'lost span']);
 });
 
 test('an outage and its end are logged', async (t) => {

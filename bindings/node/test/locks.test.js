@@ -8,6 +8,7 @@ import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promi
 import { Redis } from 'ioredis';
 import * as pawl from 'pawl-lock';
 import { HOUR, isFree, open, run, unique, until, urls } from './helpers.js';
+import scopes from './node_modules/pawl-lock/lib/scope.js';
 
 const block = (ms) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
 
@@ -227,6 +228,10 @@ for (const [backend, url] of Object.entries(urls)) {
         await until(async () => (await client.query(name)).pending.length > 0);
         await later;
       },
+      async () => {
+        const { later } = await client.request(unique(), () => ({ later: client.acquire(name) }));
+        await later;
+      },
     ];
     for (const callback of nested) {
       await assert.rejects(client.request(name, callback), pawl.DeadlockError);
@@ -249,6 +254,43 @@ test('a request that the callback does not await waits for its turn', async (t) 
   });
   end();
   assert.deepEqual(await Promise.all(later), [1, 2, 3]);
+});
+
+test('a stored request is no deadlock after a release, or for another callback', async (t) => {
+  const client = open(t, urls.mem);
+  const name = unique();
+  const queued = () => until(async () => (await client.query(name)).pending.length > 0);
+  const afterRelease = client.request(name, async (lock) => {
+    const later = client.request(name, () => 1);
+    await queued();
+    lock.release();
+    return later;
+  });
+  assert.equal(await afterRelease, 1);
+
+  let stored, end;
+  const holding = client.request(name, () => {
+    stored = client.request(name, () => 2);
+    return new Promise((resolve) => (end = resolve));
+  });
+  await queued();
+  const unrelated = client.request(unique(), () => (setImmediate(end), stored));
+  assert.deepEqual(await Promise.all([unrelated, holding]), [2, undefined]);
+});
+
+test('callbacks that start each other do not keep all earlier scopes', async (t) => {
+  const client = open(t, urls.mem);
+  const depthOf = (scope) => (scope ? 1 + depthOf(scope.parent) : 0);
+  const depth = await new Promise((resolve) => {
+    const start = (count, endPrevious) =>
+      client.request(unique(), () => {
+        endPrevious?.();
+        if (count === 0) return resolve(depthOf(scopes.currentScope()));
+        return new Promise((end) => start(count - 1, end));
+      });
+    start(20);
+  });
+  assert.ok(depth <= 3, `${depth} scopes`);
 });
 
 test('the command sees the same lock, also with a Unicode name', async (t) => {
@@ -277,6 +319,26 @@ test('a signal applies only until the grant', async (t) => {
   assert.deepEqual(getEventListeners(controller.signal, 'abort'), []);
   controller.abort();
   await lock.verify();
+});
+
+test('a signal ends a call at once, whatever the call waits for', async (t) => {
+  const proxy = await startProxy();
+  proxy.pause();
+  const client = open(t, proxy.url);
+  const asking = open(t, proxy.url, { password: () => sleep(1000, 'late') });
+  const controller = new AbortController();
+  const { signal } = controller;
+  const calls = [
+    client.acquire('a', { signal, steal: true }),
+    client.once('a', { signal, period: HOUR }, assert.fail),
+    client.watchLeader('a', { signal }).next(),
+    asking.acquire('a', { signal }),
+  ];
+
+  controller.abort(new RangeError());
+  const outcomes = calls.map((call) => Promise.race([call.catch((e) => e.name), nextTurn()]));
+  assert.deepEqual(await Promise.all(outcomes), Array(calls.length).fill('RangeError'));
+  proxy.resume();
 });
 
 test('a grant that races with an abort is released', async (t) => {
@@ -402,14 +464,19 @@ test('a client and a guard follow a password that changes', async (t) => {
     await call();
   }
 
-  // libpawl itself retries a release, without a call that could ask for the password.
   await rotate();
-  await lock.release().catch((error) => assert.ok(error instanceof pawl.DeniedError));
+  await lock.release();
   const observer = open(t);
   await until(() => isFree(observer, lock.name));
 
   await assert.rejects(open(t, url, { password: () => 'wrong' }).connect(), pawl.DeniedError);
-  await assert.rejects(open(t, url, { password: () => JSON.parse('') }).connect(), SyntaxError);
+  const cause = new RangeError();
+  const failing = open(t, url, { password: () => Promise.reject(cause) });
+  for (const name of ['a', 'b']) {
+    const expected = { name: 'UnreachableError', lockName: name, cause };
+    await assert.rejects(failing.acquire(name), expected);
+    await assert.rejects(failing.once(name, { period: HOUR }, assert.fail), expected);
+  }
 });
 
 test("a signal of another realm, such as jsdom's, needs only the standard methods", async (t) => {
