@@ -21,6 +21,7 @@ const accounts = pgTable('accounts', {
 });
 
 const db = drizzle(process.env.DATABASE_URL);
+db.$client.on('error', (error) => console.warn(`an idle connection ended: ${error.message}`));
 const locks = new pawl.Client(process.env.LOCK_URL, { ttl: 2000 });
 pawl.registerMetrics(register);
 
