@@ -33,7 +33,9 @@ final class Loader {
 
             Path file = Files.createTempFile(Path.of(directory), "libpawl", ".so");
             try {
-                Files.write(file, library.readAllBytes());
+                try (var output = Files.newOutputStream(file)) {
+                    library.transferTo(output);
+                }
                 System.load(file.toAbsolutePath().toString());
             } finally {
                 Files.delete(file);
