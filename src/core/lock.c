@@ -637,7 +637,7 @@ void lock_mark_released(pawl_lock *lock, int code) {
     if (code == PAWL_ELOST && !lock->lost_cause) {
         /* A group has stored the result of its lost part. */
         const pawl_error *cause = group_of(lock) ? lock->extra->error : NULL;
-        record_loss(lock, cause ? cause->reason : PAWL_LOST_REVOKED, "");
+        record_loss(lock, cause ? (enum pawl_lost_reason)cause->reason : PAWL_LOST_REVOKED, "");
     }
     lock->release_code = (uint8_t)(lock->lost_cause ? PAWL_ELOST : code);
 
