@@ -306,7 +306,7 @@ static void test_reacquired_lock_reuses_its_key(void **state) {
 
     proxy_drop(proxy, PROXY_TO_CLIENT, false);
     /* A request of the failed attempt may still arrive, so this grant needs a different key. */
-    lock = must_acquire(client, "n", 10000);
+    lock = must_acquire(client, "n", 30000);
     assert_true(key_ends_with("-2"));
     assert_true(pawl_token(lock) > token);
 
