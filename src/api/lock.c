@@ -236,6 +236,11 @@ PAWL_EXPORT int pawl_release_after(pawl_lock *lock, int64_t delay_ms, int64_t wa
         return error_set(error, PAWL_EINVALID, NULL,
                          "the delay must be from 0 to 366 days, not %lld ms", (long long)delay_ms);
 
+    /* Without leases, the release sends nothing before the delay ends, and so cannot find a loss.
+     */
+    pawl_error cause = PAWL_ERROR_INIT;
+    if (delay_ms > 0 && !service_has_leases(&client->service)) pawl_verify(lock, wait_ms, &cause);
+
     int code = client_enter(client, error);
     if (code) return code;
 
@@ -244,6 +249,11 @@ PAWL_EXPORT int pawl_release_after(pawl_lock *lock, int64_t delay_ms, int64_t wa
         code = error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
     } else if (lock->state == LOCK_HELD) {
         if (delay_ms > 0) lock->extra->release_at_ns = clock_after_ms(clock_now_ns(), delay_ms);
+        if (cause.code) {
+            pawl_error result = PAWL_ERROR_INIT;
+            lock->release_code = (uint8_t)report_unconfirmed_release(lock, &cause, &result);
+            lock_set_error(lock, &result);
+        }
         code = release(lock, wait_ms > 0 ? wait_ms : REQUEST_TIMEOUT_MS, error);
     } else {
         code = report_not_held(lock, error);

@@ -196,7 +196,7 @@ static bool release_part(pawl_lock *lock, pawl_lock *part) {
 /* A loss takes precedence over other errors. */
 static int release_result(pawl_lock *lock) {
     const struct group *group = group_of(lock);
-    int code = PAWL_OK;
+    int code = lock->release_code; /* pawl_release_after may have failed already */
 
     for (int i = 0; lock->was_held && i < group->n_parts && code != PAWL_ELOST; i++) {
         const pawl_lock *part = group->parts[i].lock;
