@@ -90,7 +90,8 @@ static int by_start(const void *a, const void *b) {
     return (x->start > y->start) - (x->start < y->start);
 }
 
-/* Returns whether active[i] shares its slot with an earlier hold. count_overlap has judged that. */
+/* Returns whether an earlier hold in `active` has the same slot as active[i]. Such a slot counts
+ * once here, because count_overlap already checks two holders of one slot. */
 static bool shares_slot(const struct history_event *const active[], int i) {
     for (int k = 0; k < i; k++)
         if (strcmp(active[k]->lock, active[i]->lock) == 0) return true;

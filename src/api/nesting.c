@@ -59,7 +59,8 @@ static int check_deadlock(pawl_lock *lock, pawl_error *error) {
 }
 
 int nesting_enter(pawl_lock *lock, pawl_lock *enclosing, pawl_error *error) {
-    /* The parent process can release its locks while the child waits. */
+    /* A lock that was inherited through fork cannot cause a deadlock, because the parent process
+     * can still release it while this process waits. */
     if (context_is_inherited(enclosing->client)) return PAWL_OK;
 
     int code = PAWL_OK;
