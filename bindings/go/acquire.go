@@ -21,17 +21,21 @@ import (
 	"time"
 )
 
-// A lone caller does its own I/O for this long, which saves two thread switches.
-const inlineBudgetMs = 5
+// A few callers block in C for a short time, and do their own I/O. Requests that the background
+// thread sends together are also answered together, so each of them waits for the others.
+const (
+	maxInlineCallers = 16
+	inlineBudgetMs   = 5
+)
 
 // After the deadline of a context, libpawl has this long to say whether the lock was held or why the
 // service failed. By itself, it would wait 5 s for a first reply.
 const deadlineGrace = 250 * time.Millisecond
 
-// beginOperation returns how long the caller may block in C. Concurrent callers wait for events
-// instead, so that they need no threads and their requests are sent together.
+// beginOperation returns how long the caller may block in C. Further callers wait for events
+// instead, so that they need no threads.
 func (c *Client) beginOperation() (budgetMs C.int64_t) {
-	if c.operations.Add(1) == 1 {
+	if c.operations.Add(1) <= maxInlineCallers {
 		return inlineBudgetMs
 	}
 	return 0
