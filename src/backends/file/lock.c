@@ -138,7 +138,10 @@ static enum op_result complete_grant(struct backend_conn *conn, struct call *cal
         return OP_FAILED;
     }
 
-    if (request->shared) lockfile_leave_queue(file);
+    if (request->shared) {
+        lockfile_leave_queue(file);
+        file->arrival = 0;
+    }
     write_record(file, request, token);
     pthread_mutex_init(&held->mutex, NULL);
     memcpy(&held->file, file, lockfile_size(file));

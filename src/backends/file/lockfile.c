@@ -422,9 +422,8 @@ int lockfile_poll(struct lockfile *file, bool shared, int stop_fd) {
     }
 }
 
-void lockfile_leave_queue(struct lockfile *file) {
+void lockfile_leave_queue(const struct lockfile *file) {
     if (file->arrival) byte_lock(file->fd, F_OFD_SETLK, F_UNLCK, QUEUE_BYTE(file->arrival), 1);
-    file->arrival = 0;
 }
 
 /* --- Holder and waiter records --- */

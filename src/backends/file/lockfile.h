@@ -133,7 +133,8 @@ bool lockfile_can_block(void);
 int lockfile_block(struct lockfile *file, bool shared);
 int lockfile_poll(struct lockfile *file, bool shared, int stop_fd);
 
-void lockfile_leave_queue(struct lockfile *file);
+/* Unlocks the queue byte. `arrival` stays set, because another thread may be reading it. */
+void lockfile_leave_queue(const struct lockfile *file);
 
 /* Returns whether the path still refers to the open file. Updates file->size. */
 bool lockfile_is_current(struct lockfile *file);

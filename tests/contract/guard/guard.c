@@ -516,8 +516,10 @@ static void (*before_next_rename)(void);
 __attribute__((visibility("default"))) int renameat(int from_dir, const char *from, int to_dir,
                                                     const char *to) {
     void (*interrupt)(void) = before_next_rename;
-    before_next_rename = NULL;
-    if (interrupt) interrupt();
+    if (interrupt) {
+        before_next_rename = NULL;
+        interrupt();
+    }
     return (int)syscall(SYS_renameat2, from_dir, from, to_dir, to, 0);
 }
 
