@@ -523,7 +523,9 @@ int pawl_once_commit(pawl_lock *lock, const pawl_period *period, int64_t wait_ms
 
 /* --- inspection and administration --- */
 
-/* A holder or waiter. Unknown values are NULL or 0. */
+/* A holder or waiter. Unknown values are NULL or 0. During the delay of pawl_break, the lock has no
+ * holder, and an entry whose `held` and `position` are both 0 describes the client that broke it.
+ */
 typedef struct {
     size_t size;
     const char *name;

@@ -37,6 +37,7 @@ static int append_entry(const pawl_entry *entry, void *data) {
     pawl_entry *copy = &entries[listing->count++];
     *copy = *entry;
     copy->name = name;
+    copy->held = entry->position == 0; /* includes a reservation by pawl break */
     copy->label = copy_nonempty(entry->label);
     copy->host = copy_nonempty(entry->host);
     copy->user = copy_nonempty(entry->user);

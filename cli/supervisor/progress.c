@@ -49,7 +49,7 @@ static void collect_entry(struct progress *progress, const pawl_entry *entry) {
 
     /* A set holds its earlier names while it waits. */
     if (progress->run->options.also.count && entry->pid == progress->own_pid) return;
-    if (!entry->held || progress->holders++) return;
+    if (entry->position || progress->holders++) return;
 
     if (entry->since_ms) {
         char duration[32];
@@ -160,7 +160,7 @@ void progress_describe_holder(pawl_client *client, struct run *run, int code) {
 static int append_successor(const pawl_entry *entry, void *data) {
     struct run_result *result = data;
     size_t used = strlen(result->text);
-    if (!entry->held || entry->token == result->token) return 0;
+    if (entry->position || entry->token == result->token) return 0;
     if (!entry->command && !entry->pid) {
         snprintf(result->text + used, sizeof result->text - used, "; now held by another program");
         return 1;

@@ -52,10 +52,12 @@ PAWL_EXPORT int pawl_break(pawl_client *client, const char *name, unsigned flags
             client, "cannot break locks; find the holder with pawl who and stop that process",
             error);
 
+    char holder_info[HOLDER_INFO_SIZE];
+    holder_info_encode_broken(client->label, client->options.pid, holder_info);
     struct lock_request request = {
         .name = name,
         .name_len = strlen(name),
-        .holder_info = client->holder_info,
+        .holder_info = holder_info,
         .ttl_ms = client->options.ttl_ms,
     };
     random_bytes(request.owner, sizeof request.owner);

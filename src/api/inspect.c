@@ -168,6 +168,7 @@ static bool deliver_lock(struct row *const rows[], size_t n, const pawl_entry *s
         int position = origin >= OWN_ADMITTED ? last_position + 1 : record->position;
         if (position > last_position) last_position = position;
 
+        bool broken = !strncmp(record->holder_info, HOLDER_INFO_BROKEN, strlen(HOLDER_INFO_BROKEN));
         struct holder_info holder_info;
         pawl_entry entry = {.size = sizeof entry,
                             .name = name ? name : record->name,
@@ -175,7 +176,7 @@ static bool deliver_lock(struct row *const rows[], size_t n, const pawl_entry *s
                             .since_ms = record->since_ms,
                             .remaining_ms = record->remaining_ms < 0 ? 0 : record->remaining_ms,
                             .overdue_ms = record->overdue_ms,
-                            .held = position == 0,
+                            .held = position == 0 && !broken,
                             .shared = record->shared,
                             .position = position};
         holder_info_parse(record->holder_info, &holder_info, &entry);

@@ -42,10 +42,10 @@ static void append_field(char *text, size_t size, const char *key, const char *v
     if (length == 0 || !url_escape(text, size, value, length, "-_.")) text[used] = 0;
 }
 
-void holder_info_encode(const char *label, int64_t shown_pid, char ret[HOLDER_INFO_SIZE]) {
+static void encode(const char *label, int64_t shown_pid, char *ret, size_t size) {
     char encoded_label[ENCODED_LABEL_MAX + 1];
     encode_label(label, encoded_label);
-    size_t size = HOLDER_INFO_SIZE - strlen("&label=") - strlen(encoded_label);
+    size -= strlen("&label=") + strlen(encoded_label);
 
     char host[65] = "";
     char pid[16];
@@ -64,6 +64,15 @@ void holder_info_encode(const char *label, int64_t shown_pid, char ret[HOLDER_IN
     append_field(ret, size, "command", process_name(), 32);
 
     if (*encoded_label) strcat(strcat(ret, "&label="), encoded_label);
+}
+
+void holder_info_encode(const char *label, int64_t pid, char ret[HOLDER_INFO_SIZE]) {
+    encode(label, pid, ret, HOLDER_INFO_SIZE);
+}
+
+void holder_info_encode_broken(const char *label, int64_t pid, char ret[HOLDER_INFO_SIZE]) {
+    size_t n = strlen(strcpy(ret, HOLDER_INFO_BROKEN));
+    encode(label, pid, ret + n, HOLDER_INFO_SIZE - n);
 }
 
 void holder_info_parse(const char *text, struct holder_info *ret, pawl_entry *entry) {

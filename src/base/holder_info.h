@@ -14,6 +14,12 @@ int holder_info_check_label(const char *label, pawl_error *error);
  * getpid(). A long label can displace the command, the user and the host. */
 void holder_info_encode(const char *label, int64_t pid, char ret[HOLDER_INFO_SIZE]);
 
+/* Starts the holder info of the grant with which pawl_break keeps a lock unavailable. */
+#define HOLDER_INFO_BROKEN "broken=1&"
+
+/* Like holder_info_encode, for such a grant. */
+void holder_info_encode_broken(const char *label, int64_t pid, char ret[HOLDER_INFO_SIZE]);
+
 struct holder_info {
     struct url_param *params;
     size_t n;

@@ -748,6 +748,38 @@ static void test_broken_lock_is_lost_and_next_token_is_higher(void **state) {
     pawl_close(breaker);
 }
 
+static int copy_entry(const pawl_entry *entry, void *data) {
+    *(pawl_entry *)data = *entry;
+    return 0;
+}
+
+/* The bindings report an entry with `held` as the leader. */
+static void test_broken_lock_has_no_holder(void **state) {
+    char label[201] = "";
+    pawl_options options = PAWL_OPTIONS_INIT;
+    options.ttl_ms = 600000;
+    options.label = memset(label, 'x', sizeof label - 1); /* leaves the least room for a mark */
+    pawl_break_result result = PAWL_BREAK_RESULT_INIT;
+    pawl_entry entry = {0};
+
+    const char *scheme = ((struct suite *)*state)->backend->caps.scheme;
+    bool delays = strcmp(scheme, "redis") == 0 || strcmp(scheme, "mem") == 0;
+    skip_unless(delays && ((struct suite *)*state)->backend->admin, "a break has no delay");
+
+    pawl_client *breaker = call_open_with(*state, &options);
+    call_acquire(breaker, "deposed", AWAIT_MS);
+    assert_int_equal(pawl_break(breaker, "deposed", 0, AWAIT_MS, &result, NULL), PAWL_OK);
+    assert_int_equal(pawl_inspect(breaker, "deposed", AWAIT_MS, copy_entry, &entry, NULL), PAWL_OK);
+    assert_int_equal(entry.pid, getpid());
+    assert_true(entry.remaining_ms > 0);
+    assert_int_equal(entry.position, 0);
+    assert_false(entry.held);
+
+    assert_int_equal(pawl_break(breaker, "deposed", PAWL_BREAK_IMMEDIATE, AWAIT_MS, &result, NULL),
+                     PAWL_OK);
+    pawl_close(breaker);
+}
+
 struct findings {
     int n;
     char keys[64][200]; /* Each key is "ID subject", because one check can cover many subjects. */
@@ -808,5 +840,6 @@ const struct contract_case call_cases[] = {
     CASE(test_guarantees_describe_the_backend, ALWAYS),
     CASE(test_doctor_acquires_and_releases_probe_lock, ADMIN),
     CASE(test_broken_lock_is_lost_and_next_token_is_higher, ALWAYS),
+    CASE(test_broken_lock_has_no_holder, ALWAYS),
     {0},
 };

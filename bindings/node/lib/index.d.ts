@@ -183,7 +183,7 @@ export interface LockInfo {
   token?: number;
   since?: Date;
   remaining?: number;
-  /** The position in the queue, starting at 1. */
+  /** The position in the queue, starting at 1. A pending entry without one is a delayed break. */
   position?: number;
 }
 

@@ -73,7 +73,7 @@ class Entry(NamedTuple):
     """A holder or waiter. Unknown values are None or 0.
 
     Attributes:
-        position: The position in the queue, starting at 1, or 0 for a holder.
+        position: The position in the queue, starting at 1, or 0 for a holder or a delayed break.
         since: Seconds since 1970.
         remaining: Seconds until the lease expires.
     """

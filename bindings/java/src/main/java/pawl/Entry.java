@@ -5,7 +5,7 @@ package pawl;
  *
  * @param sinceMillis when it acquired the lock or began to wait, in milliseconds since 1970
  * @param remainingMillis the rest of its lease
- * @param position its place in the queue, starting at 1, or 0 for a holder
+ * @param position its place in the queue, starting at 1, or 0 for a holder or a delayed break
  */
 public record Entry(
         String name,
