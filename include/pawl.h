@@ -275,7 +275,7 @@ int pawl_acquire(pawl_client *client, const char *name, const pawl_acquire_optio
 
 /* Releases a held lock or cancels a pending one, and drops one reference even if that fails. NULL
  * is ignored. Waits up to `wait_ms` for confirmation. With 0, the release finishes in the
- * background. Thread-safe.
+ * background, as it does for a lock that is known to be lost. Thread-safe.
  *
  * Errors:
  *   PAWL_ELOST         The lock had already been lost.

@@ -630,6 +630,9 @@ void lock_mark_releasing(pawl_lock *lock, int64_t timeout_ms) {
     set_state(lock, LOCK_RELEASING);
     lock->attempt.deadline_ns = clock_after_ms(clock_now_ns(), timeout_ms);
     lock_start_cleanup(lock);
+
+    /* No reply can change this result, and the service is often silent. */
+    if (lock->lost_cause && !lock->client->service.caps.local) lock_mark_released(lock, PAWL_ELOST);
 }
 
 void lock_mark_released(pawl_lock *lock, int code) {
