@@ -226,7 +226,8 @@ typedef struct {
 int pawl_open(const char *url, const pawl_options *options, pawl_client **ret_client,
               pawl_error *error);
 
-/* Connects within `wait_ms`, to detect a configuration problem early. This call is optional,
+/* Connects if necessary, and waits up to `wait_ms` for a server (on Redlock, a majority) to reply.
+ * Use it as a health check, or to detect a configuration problem early. This call is optional,
  * because other calls connect on demand. Thread-safe.
  *
  * Errors:

@@ -334,8 +334,8 @@ struct conn_ops {
      * wait_set again after a rejected acquire, a release and a watch, which can add work for it. */
     enum op_result (*subscribe)(struct backend *, struct waker *, struct deadline,
                                 struct backend_conn **ret, pawl_error *);
-    /* Optional, for a connect that does not wait for the server. Completes with OP_OK when the
-     * server has replied and accepted the credentials. Only pawl_connect uses it. */
+    /* Optional without a server. Makes a round trip, and completes with OP_OK when the server has
+     * replied and accepted the credentials. Only pawl_connect uses it. */
     call_submit_fn *check;
     /* Frees the connection. First completes each remaining call with OP_FAILED if it certainly had
      * no effect, and otherwise with OP_INDETERMINATE. The core supplies any missing error. */

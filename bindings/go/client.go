@@ -110,7 +110,7 @@ func (config Config) Open(url string) (*Client, error) {
 	return client, nil
 }
 
-// Connect detects a configuration problem early. It is optional, because other calls connect on
+// Connect checks that the service replies. It is optional, because other calls connect on
 // demand. If ctx has no deadline, the timeout is 5 s.
 func (c *Client) Connect(ctx context.Context) error {
 	return c.request(ctx, func(handle *C.pawl_client, waitMs C.int64_t) error {

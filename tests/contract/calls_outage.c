@@ -264,7 +264,55 @@ static void test_try_behind_a_waiter_reports_a_service_that_freezes(void **state
     pawl_close(direct);
 }
 
+static pawl_client *open_patient(struct suite *suite) {
+    pawl_options options = PAWL_OPTIONS_INIT;
+    options.ttl_ms = 120000;
+    return network_open(suite, &options);
+}
+
+static void test_lost_lock_is_released_without_waiting_for_the_service(void **state) {
+    pawl_client *direct = call_open(*state);
+    pawl_client *proxied = open_patient(*state);
+
+    for (size_t n_also = 0; n_also <= 1; n_also++) {
+        pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+        options.also = (const char *[]){"rest"};
+        options.n_also = n_also;
+        pawl_lock *lock = call_expect_acquire(proxied, "gone", options, PAWL_OK);
+        call_revoke(*state, "gone");
+        assert_int_equal(pawl_verify(lock, 3 * AWAIT_MS, NULL), PAWL_ELOST);
+
+        /* With a budget of 0, a release that waited would be pending. */
+        network_freeze(true);
+        int code = pawl_release_begin(lock, 0, NULL);
+        pawl_lock_unref(lock);
+        network_freeze(false);
+        assert_int_equal(code, PAWL_ELOST);
+    }
+
+    call_release(call_acquire(direct, "rest", 3 * AWAIT_MS));
+    network_close(proxied);
+    pawl_close(direct);
+}
+
+static void test_connect_asks_the_service_every_time(void **state) {
+    pawl_client *client = open_patient(*state);
+    pawl_lock *lock = call_acquire(client, "kept", 3 * AWAIT_MS);
+    assert_int_equal(pawl_connect(client, 3 * AWAIT_MS, NULL), PAWL_OK);
+
+    network_freeze(true);
+    int code = pawl_connect(client, 200, NULL);
+    network_freeze(false);
+    assert_int_equal(code, PAWL_EUNREACHABLE);
+
+    assert_int_equal(pawl_connect(client, 3 * AWAIT_MS, NULL), PAWL_OK);
+    call_release(lock); /* the failed check has not ended its session */
+    network_close(client);
+}
+
 const struct contract_case outage_cases[] = {
+    CASE(test_lost_lock_is_released_without_waiting_for_the_service, SERVERS),
+    CASE(test_connect_asks_the_service_every_time, SERVERS),
     CASE(test_acquire_waits_for_service_to_come_up, SERVERS),
     CASE(test_unreachable_error_names_every_server, SERVERS),
     CASE(test_outage_is_reported_to_every_caller, SERVERS),

@@ -275,7 +275,7 @@ export class Client implements AsyncDisposable {
    */
   query(name?: string, options?: ReplyOptions): Promise<{ held: LockInfo[]; pending: LockInfo[] }>;
 
-  /** Connects now, to detect a configuration problem early. It does not test an open connection. */
+  /** Checks that the service replies. It is optional, because other calls connect on demand. */
   connect(options?: ReplyOptions): Promise<void>;
 
   /**

@@ -72,6 +72,7 @@ static const struct conn_ops conn_ops = {
     .start = start,
     .close = pg_close,
     .connect = pg_connect,
+    .check = pg_lock_ping,
     .disconnect = pg_disconnect,
     .flush = pg_pipeline_flush,
     .wait_set = pg_pipeline_wait_set,

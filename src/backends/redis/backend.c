@@ -1,5 +1,7 @@
 /* The operation table of the Redis backend, and the lifetime of a client. */
+#include "backends/redis/cluster.h"
 #include "backends/redis/conn.h"
+#include "os/clock.h"
 #include "os/poller.h"
 #include "os/random.h"
 #include <stdlib.h>
@@ -69,12 +71,40 @@ static void redis_close(struct backend *backend, bool forked) {
     free(backend);
 }
 
+/* An error counts as a reply, because the ACL need not allow PING. */
+static void on_pong(struct redis_result *result, void *call) {
+    call_complete(call, result->reply ? OP_OK : OP_FAILED);
+}
+
+static void redis_check(struct backend_conn *conn, struct call *call) {
+    struct resp_args args;
+    resp_args_from_argv(&args, (const char *const[]){"PING", NULL});
+    struct redis_command command = {
+        .args = &args,
+        .node = conn->node,
+        .deadline = call->deadline,
+        .retry_ms = NO_RETRY,
+        .action = "connect",
+        .name = "",
+        .error = &call->error,
+    };
+
+    /* A cluster outlives the node through which it was found. */
+    for (int i = 0; conn->cluster && i < conn->cluster->n_nodes; i++) {
+        struct redis_node *node = conn->cluster->nodes[i];
+        if (node->link.state != LINK_CLOSED && !redis_cluster_is_silent(node, clock_now_ns()))
+            command.node = node;
+    }
+    redis_submit(conn, &command, on_pong, call);
+}
+
 const struct conn_ops redis_conn_ops = {
     .open = redis_open,
     .start = redis_start,
     .close = redis_close,
     .connect = redis_connect,
     .subscribe = redis_subscribe,
+    .check = redis_check,
     .disconnect = redis_disconnect,
     .flush = redis_flush,
     .wait_set = redis_wait_set,

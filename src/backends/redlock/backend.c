@@ -4,6 +4,7 @@
 #include "backends/redlock/conn.h"
 #include "backends/redlock/doctor.h"
 #include "backends/redlock/errors.h"
+#include "backends/redlock/fanout.h"
 #include "backends/redlock/notify.h"
 #include "backends/redlock/release.h"
 #include "backends/redlock/renew.h"
@@ -111,12 +112,46 @@ static void redlock_start(struct backend *backend, const struct client_info *cli
     backend->holder_info = client->holder_info;
 }
 
+struct check {
+    struct fanout fanout;
+    struct call *call;
+};
+
+/* An error counts as a reply, because the ACL need not allow PING. */
+static void finish_check(void *data) {
+    struct check *check = data;
+    bool has_quorum = node_set_count(check->fanout.replied) >= check->fanout.required_replies;
+    if (!has_quorum) redlock_explain_failure(&check->fanout, &check->call->error);
+    fanout_complete_call(check->call, has_quorum ? OP_OK : OP_FAILED);
+    fanout_destroy(&check->fanout);
+    free(check);
+}
+
+static void redlock_check(struct backend_conn *conn, struct call *call) {
+    static const struct fanout_handlers handlers = {.end = finish_check};
+    struct check *check = malloc(sizeof *check);
+    if (!check) {
+        call_complete(call, redlock_out_of_memory(&call->error));
+        return;
+    }
+
+    struct fanout_request request;
+    fanout_request_init(&request, NULL, 0);
+    resp_arg_string(&request.args, "PING");
+    check->call = call;
+    fanout_init_call(&check->fanout, conn, call, "connect", &(struct lock_request){.name = ""},
+                     check);
+    fanout_start(&check->fanout, &request, redlock_all_nodes(conn), conn->backend->quorum,
+                 &handlers);
+}
+
 static const struct conn_ops conn_ops = {
     .open = redlock_open,
     .start = redlock_start,
     .close = redlock_close,
     .connect = redlock_connect,
     .subscribe = redlock_subscribe,
+    .check = redlock_check,
     .disconnect = redlock_disconnect,
     .flush = redlock_flush,
     .wait_set = redlock_wait_set,

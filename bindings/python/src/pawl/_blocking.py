@@ -201,7 +201,7 @@ class Client(BaseClient):
         return [Entry(*fields) for fields in call(_native.inspect, self._session().handle, name)]
 
     def connect(self) -> None:
-        """Connect within 5 seconds, to detect a configuration problem early. Optional."""
+        """Check that the service replies within 5 seconds. Other calls connect on demand."""
         call(_native.connect, self._session().handle)
 
     def close(self) -> None:

@@ -98,7 +98,7 @@ public final class Client implements AutoCloseable {
         Threads.daemon("pawl-events", () -> dispatchEvents(pointer)).start();
     }
 
-    /** Connects within 5 seconds, to detect a configuration problem early. */
+    /** Checks that the service replies within 5 seconds. Other calls connect on demand. */
     public void connect() {
         handle.runBlocking(Native::connect);
     }
