@@ -95,6 +95,13 @@ static bool has_expired(const pawl_lock *lock, int64_t now_ns) {
     return now_ns >= clock_after_ms(lock->attempt.last_sent_ns, lock_ttl_ms(lock));
 }
 
+/* A rotated password can reach its file or callback after the server has begun to require it. */
+static bool is_transient(const pawl_lock *lock, int code) {
+    const struct password_source *source = &lock->client->service.url->password_source;
+    return code == PAWL_EUNREACHABLE ||
+           (code == PAWL_EDENIED && (source->callback || *source->file));
+}
+
 static void complete_cleanup(struct request *request, const struct call *call) {
     pawl_lock *lock = container_of(request, pawl_lock, io);
     enum op_result result = request_result(call);
@@ -116,7 +123,7 @@ static void complete_cleanup(struct request *request, const struct call *call) {
                          !lock->client->service.caps.local;
     if (completed)
         report_confirmed(lock, result == OP_OK);
-    else if (!retry_in_time || call->error.code != PAWL_EUNREACHABLE)
+    else if (!retry_in_time || !is_transient(lock, call->error.code))
         report_unconfirmed(lock, &call->error);
 
     lock->cleanup = completed ? CLEANUP_CONFIRMED : CLEANUP_RETRYING;

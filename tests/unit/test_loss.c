@@ -253,6 +253,32 @@ static void test_result_does_not_depend_on_the_error_argument(void **state) {
     assert_int_equal(pawl_tokens_advance(client, 0, 0, &tokens, NULL), PAWL_EDENIED);
 }
 
+static int n_denials;
+
+static void deny_first_release(struct backend_conn *conn, struct call *call) {
+    if (n_denials++ > 0) {
+        mem_backend.lock->release(conn, call);
+        return;
+    }
+    error_set(&call->error, PAWL_EDENIED, NULL, "wrong password");
+    call_complete(call, OP_FAILED);
+}
+
+static void test_denied_release_waits_only_for_a_password_that_can_change(void **state) {
+    for (int can_change = 0; can_change <= 1; can_change++) {
+        struct backend_ops remote = mem_backend;
+        remote.caps.local = false;
+        close_client(state);
+        assert_int_equal(open_copy(&remote, can_change ? "mem:rotated" : "mem:denied"), PAWL_OK);
+        if (can_change) strcpy(((struct url *)client->service.url)->password_source.file, "/");
+
+        n_denials = 0;
+        lock_ops.release = deny_first_release;
+        acquire();
+        assert_int_equal(pawl_release(lock, WAIT_MS, NULL), can_change ? PAWL_OK : PAWL_EDENIED);
+    }
+}
+
 #define TEST(function) cmocka_unit_test_setup_teardown(function, open_client, close_client)
 #define FILE_TEST(test) cmocka_unit_test_setup_teardown(test, open_file_client, close_file_client)
 
@@ -266,6 +292,7 @@ int main(void) {
         FILE_TEST(test_period_check_reports_a_loss_during_the_check),
         TEST(test_verify_reports_a_session_that_ends_between_two_names),
         TEST(test_result_does_not_depend_on_the_error_argument),
+        TEST(test_denied_release_waits_only_for_a_password_that_can_change),
     };
     return cmocka_run_group_tests_name("loss", tests, NULL, NULL);
 }

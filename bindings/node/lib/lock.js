@@ -104,10 +104,8 @@ class Lock {
       }
       if (target.loss) throw target.loss;
 
-      // libpawl repeats the release in the background, and a new password lets that succeed.
       target.report('warning', error.message);
-      const rotated = await target.channel.password?.explains(error).catch(() => false);
-      if (!rotated) throw error;
+      throw error;
     } finally {
       target.free();
     }

@@ -49,7 +49,7 @@ class Password {
 
   // Returns whether an old password may have caused `error`, which ends an operation that began at
   // `startedAt`. The operation can share a login that began earlier, even when it is repeated.
-  async explains(error, startedAt = performance.now()) {
+  async #explains(error, startedAt) {
     if (!(error instanceof DeniedError)) return false;
 
     await this.refresh();
@@ -66,7 +66,7 @@ class Password {
       try {
         return await operation();
       } catch (error) {
-        if (attempt === MAX_ATTEMPTS || !(await this.explains(error, startedAt))) throw error;
+        if (attempt === MAX_ATTEMPTS || !(await this.#explains(error, startedAt))) throw error;
       }
     }
   }

@@ -466,8 +466,7 @@ test('a client and a guard follow a password that changes', async (t) => {
 
   await rotate();
   await lock.release();
-  const observer = open(t);
-  await until(() => isFree(observer, lock.name));
+  assert(await isFree(open(t), lock.name));
 
   await assert.rejects(open(t, url, { password: () => 'wrong' }).connect(), pawl.DeniedError);
   const cause = new RangeError();
