@@ -9,7 +9,8 @@
 #include <stdio.h>
 #include <time.h>
 
-#define WAIT_SECONDS 3
+/* The limit of 3 s is counted in steps, so that a pause of the process uses up only one of them. */
+enum { WAIT_STEPS = 30, STEP_NS = 100000000, NS_PER_S = 1000000000 };
 
 struct password {
     uint64_t asked, taken, answered;
@@ -21,17 +22,22 @@ static_assert(sizeof(struct password) <= pawl_Native_PASSWORD_STATE_BYTES, "the 
 static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER;
 static pthread_cond_t changed = PTHREAD_COND_INITIALIZER;
 
-int password_ask(char *buffer, size_t size, void *data) {
-    struct password *password = data;
+static bool step_timed_out(void) {
     struct timespec deadline;
     clock_gettime(CLOCK_REALTIME, &deadline);
-    deadline.tv_sec += WAIT_SECONDS;
+    deadline.tv_sec += (deadline.tv_nsec + STEP_NS) / NS_PER_S;
+    deadline.tv_nsec = (deadline.tv_nsec + STEP_NS) % NS_PER_S;
+    return pthread_cond_timedwait(&changed, &mutex, &deadline) != 0;
+}
+
+int password_ask(char *buffer, size_t size, void *data) {
+    struct password *password = data;
 
     pthread_mutex_lock(&mutex);
     uint64_t request = ++password->asked;
     pthread_cond_broadcast(&changed);
-    while (password->answered < request && !password->closed)
-        if (pthread_cond_timedwait(&changed, &mutex, &deadline)) break;
+    for (int steps = 0; steps < WAIT_STEPS && password->answered < request && !password->closed;)
+        steps += step_timed_out();
     snprintf(buffer, size, "%s", password->text);
     pthread_mutex_unlock(&mutex);
     return PAWL_OK;

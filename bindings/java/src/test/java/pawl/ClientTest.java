@@ -251,12 +251,16 @@ class ClientTest {
     void eachLoginUsesTheCurrentPassword() throws Exception {
         var password = new AtomicReference<>("first");
         String url = url("redis").replace("//", "//rotated@");
-        try (var admin = new Jedis(URI.create(url("redis")));
-             var user = new Client(url, new ClientOptions().withPassword(password::get));
-             var guard = new Guard(url, new GuardOptions().withPassword(password::get))) {
+        var options = new ClientOptions().withTtl(LONG).withPassword(password::get);
+        var guardOptions = new GuardOptions().withTimeout(LONG).withPassword(password::get);
+        try (var admin = new Jedis(URI.create(url("redis")), (int) LONG.toMillis());
+             var user = new Client(url, options);
+             var guard = new Guard(url, guardOptions)) {
             password.set("second");
             admin.aclSetUser("rotated", "reset", "on", ">second", "~*", "&*", "+@all");
-            user.runWithLock(name, lock -> guard.seal(name, lock));
+            try (Held lock = user.acquire(name, LONG)) {
+                guard.seal(name, lock);
+            }
         }
 
         var failing = new ClientOptions().withPassword(() -> fail("no secret store"));

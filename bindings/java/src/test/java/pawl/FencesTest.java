@@ -20,6 +20,7 @@ import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.support.JdbcTransactionManager;
 import org.springframework.transaction.support.TransactionTemplate;
+import redis.clients.jedis.DefaultJedisClientConfig;
 import redis.clients.jedis.HostAndPort;
 import redis.clients.jedis.JedisCluster;
 import redis.clients.jedis.UnifiedJedis;
@@ -160,8 +161,9 @@ class FencesTest {
     void jedis(String service) throws Exception {
         URI uri = URI.create(url(service));
         var address = new HostAndPort(uri.getHost(), uri.getPort());
-        try (var jedis = service.equals("redis") ? new UnifiedJedis(address)
-                                                 : new JedisCluster(Set.of(address))) {
+        var config = DefaultJedisClientConfig.builder().timeoutMillis(60_000).build();
+        try (var jedis = service.equals("redis") ? new UnifiedJedis(address, config)
+                                                 : new JedisCluster(Set.of(address), config)) {
             checkScripts(jedis::eval);
         }
     }

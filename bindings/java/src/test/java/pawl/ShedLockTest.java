@@ -9,6 +9,7 @@ import net.javacrumbs.shedlock.core.ClockProvider;
 import net.javacrumbs.shedlock.core.DefaultLockingTaskExecutor;
 import net.javacrumbs.shedlock.core.LockConfiguration;
 import net.javacrumbs.shedlock.core.LockExtender;
+import net.javacrumbs.shedlock.core.SimpleLock;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.params.ParameterizedTest;
@@ -23,6 +24,18 @@ class ShedLockTest {
 
     private LockConfiguration limits(Duration atMost, Duration atLeast) {
         return new LockConfiguration(ClockProvider.now(), name, atMost, atLeast);
+    }
+
+    /** A grant that expires during a stall must be refused. Only then does the lease grow. */
+    private SimpleLock lockBriefly(Client client, Duration lease) throws InterruptedException {
+        long start = System.nanoTime();
+        try {
+            return new PawlLockProvider(client).lock(limits(lease, Duration.ZERO)).orElseThrow();
+        } catch (UnreachableException late) {
+            if (System.nanoTime() - start < lease.toNanos() / 2) throw late;
+            client.acquire(name).close();
+            return lockBriefly(client, lease.multipliedBy(2));
+        }
     }
 
     @ParameterizedTest
@@ -47,7 +60,7 @@ class ShedLockTest {
             provider.lock(limits(LONG, Duration.ofMillis(200))).orElseThrow().unlock();
             client.acquire(name).close();
 
-            var overdue = provider.lock(limits(Duration.ofSeconds(3), Duration.ZERO)).orElseThrow();
+            var overdue = lockBriefly(client, Duration.ofSeconds(1));
             try (Held next = client.acquire(name)) {
                 overdue.unlock();
                 next.verify();
