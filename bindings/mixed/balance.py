@@ -4,7 +4,7 @@
 Workers contend for one lock and increment one fenced balance. Each is paused and killed between
 its read and its write. No update may be lost, and the write after each pause must be rejected.
 
-A worker receives the two URLs and repeats these steps:
+A worker receives the word "contend" and the two URLs, and repeats these steps:
 1. Acquire the lock "balance" with a TTL of 1 s.
 2. Read the amount in a transaction that starts with the lock's fence, and commit.
 3. Print "read TOKEN" and wait for a line on standard input.
@@ -22,6 +22,7 @@ import psycopg
 
 TIMEOUT_SECONDS = 300
 SCHEMA = """
+    DROP TABLE IF EXISTS balance, ledger;
     CREATE TABLE balance AS SELECT 0 AS amount;
     CREATE TABLE ledger (position serial, token bigint, language text)
 """
@@ -143,7 +144,7 @@ def main(lock_url, database_url, *programs):
     workers = []
     for program in programs:
         name, path = program.split("=", 1)
-        workers.append(Worker(name, [path, lock_url, database_url], history))
+        workers.append(Worker(name, [path, "contend", lock_url, database_url], history))
 
     with psycopg.connect(database_url, autocommit=True) as database:
         database.execute(SCHEMA)

@@ -2,9 +2,9 @@
  *
  * Usage: with-server SERVICE [OPTION VALUE...] -- CMD [ARG...]
  *
- * SERVICE is redis, redis_cluster, redlock (five Redis servers), postgresql, etcd or mysql
- * (MariaDB). The options are passed to the server. The command finds the URL in PAWL_TEST_<SERVICE>
- * and the port in PAWL_TEST_<SERVICE>_PORT. */
+ * SERVICE is redis, redis_cluster, redlock (five Redis servers), sentinel, postgresql, etcd or
+ * mysql (MariaDB). The options are passed to the server. The command finds the URL in
+ * PAWL_TEST_<SERVICE> and the port in PAWL_TEST_<SERVICE>_PORT. */
 #include "lab/harness/redis_cluster.h"
 #include <ctype.h>
 #include <signal.h>
@@ -20,8 +20,8 @@ static struct server servers[MAX_SERVERS];
 static struct server *const server = servers;
 
 static int usage(void) {
-    fputs("usage: with-server redis|redis_cluster|redlock|postgresql|etcd|mysql [OPTION VALUE...] "
-          "-- CMD [ARG...]\n",
+    fputs("usage: with-server redis|redis_cluster|redlock|sentinel|postgresql|etcd|mysql "
+          "[OPTION VALUE...] -- CMD [ARG...]\n",
           stderr);
     return 125;
 }
@@ -64,6 +64,27 @@ static void start_mariadb(const char *const options[]) {
     server_run(server);
 }
 
+/* Two sentinels monitor a primary and a replica. Only SENTINEL FAILOVER starts a failover, so that
+ * a stall of the machine cannot. */
+static void start_sentinels(const char *const options[]) {
+    struct server *primary = &servers[2], *replica = &servers[3];
+    char text[256];
+
+    server_start_redis(primary, options);
+    snprintf(text, sizeof text, "127.0.0.1 %d", primary->port);
+    server_start_redis(replica, (const char *const[]){"--replicaof", text, NULL});
+
+    snprintf(text, sizeof text,
+             "sentinel down-after-milliseconds mymaster 600000\n"
+             "sentinel failover-timeout mymaster 600000\n"
+             "sentinel known-replica mymaster 127.0.0.1 %d",
+             replica->port);
+    for (int i = 0; i < 2; i++)
+        server_start_sentinel(&servers[i], primary->port, text);
+    snprintf(server->url, sizeof server->url, "redis+sentinel://127.0.0.1:%d,127.0.0.1:%d/mymaster",
+             servers[0].port, servers[1].port);
+}
+
 static void start_service(const char *service, const char *const options[]) {
     char settings[1024] = "";
     char name[64];
@@ -74,6 +95,7 @@ static void start_service(const char *service, const char *const options[]) {
 
     if (strcmp(service, "redis") == 0) server_start_redis(server, options);
     if (strcmp(service, "redis_cluster") == 0) redis_cluster_start(servers, options, false);
+    if (strcmp(service, "sentinel") == 0) start_sentinels(options);
     if (strcmp(service, "etcd") == 0) server_start_etcd(server, options);
     if (strcmp(service, "mysql") == 0) start_mariadb(options);
 
@@ -106,7 +128,8 @@ int main(int argc, char **argv) {
     if (separator + 1 >= argc ||
         (strcmp(argv[1], "redis") != 0 && strcmp(argv[1], "redis_cluster") != 0 &&
          strcmp(argv[1], "redlock") != 0 && strcmp(argv[1], "postgresql") != 0 &&
-         strcmp(argv[1], "etcd") != 0 && strcmp(argv[1], "mysql") != 0))
+         strcmp(argv[1], "etcd") != 0 && strcmp(argv[1], "mysql") != 0 &&
+         strcmp(argv[1], "sentinel") != 0))
         return usage();
 
     argv[separator] = NULL;

@@ -3,11 +3,6 @@ package tests
 import (
 	"context"
 	"errors"
-	"os"
-	"os/exec"
-	"strconv"
-	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -88,66 +83,4 @@ func TestLeadSurvivesALossAndAnOutage(t *testing.T) {
 		expect(t, receive(t, watchResult), end)
 		equal(t, second.Err() != nil, true)
 	}
-}
-
-// start runs a program until the test ends or the returned function is called.
-func start(t *testing.T, signal os.Signal, program string, args ...string) (stop func()) {
-	command := exec.Command(program, args...)
-	command.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	expect(t, command.Start(), nil)
-
-	stop = func() {
-		command.Process.Signal(signal)
-		command.Wait()
-	}
-	t.Cleanup(stop)
-	return stop
-}
-
-func TestLeadWithARivalCommandAcrossARestart(t *testing.T) {
-	t.Parallel()
-	directory := must(os.MkdirTemp("", "pawl")) // t.TempDir is too long for a socket
-	t.Cleanup(func() { os.RemoveAll(directory) })
-	url := "redis+unix://" + directory + "/socket"
-	startServer := func() (stop func()) {
-		return start(t, syscall.SIGKILL, "redis-server", "--port", "0", "--dir", directory, "--save", "", "--unixsocket", directory+"/socket")
-	}
-	stopServer := startServer()
-
-	// Each term ends when the test says so, or with a loss.
-	locks, terms, resign := open(t, url), make(chan *pawl.Lock, 100), make(chan struct{})
-	result := inBackground(func() error {
-		return locks.Lead(ctx, "leader", func(ctx context.Context, lock *pawl.Lock) error {
-			terms <- lock
-			select {
-			case <-resign:
-			case <-ctx.Done():
-			}
-			return nil
-		}, pawl.Label("go"))
-	})
-	before := receive(t, terms)
-
-	start(t, syscall.SIGTERM, os.Getenv("PAWL_BIN"), "run", "-u", url, "--repeat", "--label", "rival", "leader", "--",
-		"sh", "-c", `echo "$PAWL_TOKEN" >>"$0/tokens"`, directory)
-	eventually(t, func() bool { return len(must(locks.Inspect(within(t, patience), "leader"))) == 2 })
-	rivalTokens := func() []string {
-		text, _ := os.ReadFile(directory + "/tokens")
-		return strings.Fields(string(text))
-	}
-	equal(t, len(rivalTokens()), 0)
-
-	stopServer()
-	startServer()
-	receive(t, before.Done())
-	expect(t, before.Err(), pawl.ErrLost)
-	after := receive(t, terms)
-	equal(t, after.Token() > before.Token(), true)
-
-	close(resign)
-	expect(t, receive(t, result), nil)
-	eventually(t, func() bool {
-		tokens := rivalTokens()
-		return len(tokens) > 0 && must(strconv.ParseInt(tokens[len(tokens)-1], 10, 64)) > after.Token()
-	})
 }

@@ -1,10 +1,12 @@
-// mixed-worker.js LOCK_URL POSTGRESQL_URL: the Node.js worker of bindings/mixed.
+// The Node.js worker of the cross-language tests. bindings/mixed describes the protocols.
+import { once } from 'node:events';
 import { createInterface } from 'node:readline';
 import { Client, fence, LockLostError, StaleTokenError, UnreachableError } from 'pawl-lock';
 import pg from 'pg';
 
-const locks = new Client(process.argv[2], { ttl: 1000 });
-const db = new pg.Client({ connectionString: process.argv[3] });
+const [role, lockUrl, connectionString] = process.argv.slice(2);
+const locks = new Client(lockUrl, { ttl: role === 'contend' ? 1000 : 45000 });
+const db = new pg.Client({ connectionString });
 const input = createInterface({ input: process.stdin }).on('close', () => process.exit());
 const lines = input[Symbol.asyncIterator]();
 
@@ -34,12 +36,28 @@ async function increment(lock) {
   }
 }
 
+async function serve(lock) {
+  const cancelled = once(lock.signal, 'abort');
+  await increment(lock);
+  await cancelled;
+  console.log(`cancelled ${lock.token}`);
+  await increment(lock);
+}
+
 await db.connect();
-const errorsAfterPause = [LockLostError, UnreachableError];
-for (;;) {
-  try {
-    await locks.request('balance', increment);
-  } catch (error) {
-    if (!errorsAfterPause.includes(error.constructor)) throw error;
+if (role === 'lead') {
+  await locks.lead('node', { label: 'candidate' }, serve);
+} else if (role === 'follow') {
+  for await (const leader of locks.watchLeader('node', { interval: 100 })) {
+    if (leader) console.log(`${leader.label} ${leader.token}`);
+  }
+} else {
+  const errorsAfterPause = [LockLostError, UnreachableError];
+  for (;;) {
+    try {
+      await locks.request('balance', increment);
+    } catch (error) {
+      if (!errorsAfterPause.includes(error.constructor)) throw error;
+    }
   }
 }

@@ -6,11 +6,10 @@ import logging
 import os
 import pickle
 import queue
-import subprocess
 import threading
 import weakref
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import suppress
 
 import prometheus_client
 import pytest
@@ -316,49 +315,3 @@ async def test_a_loss_cancels_an_asynchronous_leader(mem, name):
         await asyncio.wait([election])
         assert election.cancelled() and steps == ["start", "end"] * 2
         await client.acquire(name, timeout=DEADLINE)
-
-
-@contextmanager
-def running(command, **options):
-    with subprocess.Popen(command, **options) as process:
-        try:
-            yield process
-        finally:
-            process.terminate()
-
-
-def test_a_leader_and_the_command_take_turns_across_a_restart(tmp_path, name):
-    url = f"redis+unix://{tmp_path}/s"
-    server = ["redis-server", "--port", "0", "--unixsocket", "s", "--save", ""]
-    terms = tmp_path / "terms"
-    terms.touch()
-
-    def job(lock, ended):
-        with terms.open("a") as file:
-            print("python", lock.token, file=file)
-        ended.wait()
-
-    def history():
-        return [(who, int(token)) for who, token in map(str.split, terms.read_text().splitlines())]
-
-    def both_lead_after(count):
-        wait_until(lambda: {who for who, _ in history()[count:]} == {"python", "command"})
-
-    rival = [os.environ["PAWL_BIN"], "run", "--repeat", "-u", url, "-t", "2s", name, "-c"]
-    with ExitStack() as stack:
-        first = stack.enter_context(running(server, cwd=tmp_path))
-        pool = stack.enter_context(ThreadPoolExecutor(1))
-        client = stack.enter_context(pawl.Client(url, ttl=2))
-        eventually(client.connect)
-        pool.submit(client.lead, name, job, max_hold=0.5)
-        stack.enter_context(running([*rival, f"echo command $PAWL_TOKEN >>{terms}"]))
-        both_lead_after(0)
-
-        first.kill()
-        first.wait()
-        before = len(history())
-        stack.enter_context(running(server, cwd=tmp_path))
-        both_lead_after(before + 2)  # each may still record a term of the first server
-
-    tokens = [token for _, token in history()]
-    assert len(set(tokens)) == len(tokens) and max(tokens[before + 2 :]) > max(tokens[:before])

@@ -1,4 +1,4 @@
-"""The Python worker of the cross-language test: worker.py LOCK_URL POSTGRESQL_URL."""
+"""The Python worker of the cross-language tests. bindings/mixed describes the protocols."""
 import sys
 from contextlib import suppress
 
@@ -7,26 +7,42 @@ import psycopg
 import pawl
 
 
-def increment(db, lock):
-    with db.transaction():
-        pawl.fence(db, lock)
-        (amount,) = db.execute("SELECT amount FROM balance").fetchone()
+def increment(lock):
+    try:
+        with db.transaction():
+            pawl.fence(db, lock)
+            (amount,) = db.execute("SELECT amount FROM balance").fetchone()
 
-    print("read", lock.token, flush=True)
-    if not sys.stdin.readline():
-        sys.exit()
+        print("read", lock.token, flush=True)
+        if not sys.stdin.readline():
+            sys.exit()
 
-    with db.transaction():
-        pawl.fence(db, lock)
-        db.execute("UPDATE balance SET amount = %s", [amount + 1])
-        db.execute("INSERT INTO ledger (token, language) VALUES (%s, 'python')", [lock.token])
+        with db.transaction():
+            pawl.fence(db, lock)
+            db.execute("UPDATE balance SET amount = %s", [amount + 1])
+            db.execute("INSERT INTO ledger (token, language) VALUES (%s, 'python')", [lock.token])
+        print("ok", lock.token, flush=True)
+    except pawl.StaleToken:
+        print("stale", lock.token, flush=True)
 
 
-with pawl.Client(sys.argv[1], ttl=1) as locks, psycopg.connect(sys.argv[2]) as db:
+def serve(lock, ended):
+    increment(lock)
+    ended.wait()
+    print("cancelled", lock.token, flush=True)
+    increment(lock)
+
+
+role, lock_url, database_url = sys.argv[1:]
+locks = pawl.Client(lock_url, ttl=1 if role == "contend" else 45)
+db = psycopg.connect(database_url)
+
+if role == "lead":
+    locks.lead("python", serve, label="candidate")
+elif role == "follow":
+    for leader in filter(None, locks.watch_leader("python", 0.1)):
+        print(leader.label, leader.token, flush=True)
+else:
     while True:
         with suppress(pawl.LockLost, pawl.Unreachable), locks.lock("balance") as lock:
-            try:
-                increment(db, lock)
-                print("ok", lock.token, flush=True)
-            except pawl.StaleToken:
-                print("stale", lock.token, flush=True)
+            increment(lock)

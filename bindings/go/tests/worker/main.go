@@ -1,4 +1,4 @@
-// The Go worker of the cross-language test. bindings/mixed/balance.py describes the protocol.
+// The Go worker of the cross-language tests. bindings/mixed describes the protocols.
 package main
 
 import (
@@ -30,7 +30,7 @@ func fencedQuery(db *pgx.Conn, lock *pawl.Lock, query string, args ...any) (resu
 	return result, err
 }
 
-func increment(db *pgx.Conn, lock *pawl.Lock) error {
+func readAndWrite(db *pgx.Conn, lock *pawl.Lock) error {
 	amount, err := fencedQuery(db, lock, "SELECT amount FROM balance")
 	if err != nil {
 		return err
@@ -47,6 +47,17 @@ func increment(db *pgx.Conn, lock *pawl.Lock) error {
 	return err
 }
 
+func increment(db *pgx.Conn, lock *pawl.Lock) {
+	switch err := readAndWrite(db, lock); {
+	case err == nil:
+		fmt.Println("ok", lock.Token())
+	case errors.Is(err, pawl.ErrStaleToken):
+		fmt.Println("stale", lock.Token())
+	default:
+		log.Fatal(err)
+	}
+}
+
 func must[T any](value T, err error) T {
 	if err != nil {
 		log.Fatal(err)
@@ -55,23 +66,36 @@ func must[T any](value T, err error) T {
 }
 
 func main() {
-	locks := must(pawl.Config{TTL: time.Second}.Open(os.Args[1]))
-	db := must(pgx.Connect(ctx, os.Args[2]))
+	role, ttl := os.Args[1], 45*time.Second
+	if role == "contend" {
+		ttl = time.Second
+	}
+	locks := must(pawl.Config{TTL: ttl}.Open(os.Args[2]))
+	db := must(pgx.Connect(ctx, os.Args[3]))
+
+	switch role {
+	case "lead":
+		log.Fatal(locks.Lead(ctx, "go", func(term context.Context, lock *pawl.Lock) error {
+			increment(db, lock)
+			<-term.Done()
+			fmt.Println("cancelled", lock.Token())
+			increment(db, lock)
+			return nil
+		}, pawl.Label("candidate")))
+	case "follow":
+		log.Fatal(locks.WatchLeader(ctx, "go", 100*time.Millisecond, func(leader *pawl.Entry) {
+			if leader != nil {
+				fmt.Println(leader.Label, leader.Token)
+			}
+		}))
+	}
 
 	for {
 		lock, err := locks.Lock(ctx, "balance")
 		if errors.Is(err, pawl.ErrUnreachable) {
 			continue // the machine can be too slow for the TTL
 		}
-
-		switch err := increment(db, must(lock, err)); {
-		case err == nil:
-			fmt.Println("ok", lock.Token())
-		case errors.Is(err, pawl.ErrStaleToken):
-			fmt.Println("stale", lock.Token())
-		default:
-			log.Fatal(err)
-		}
+		increment(db, must(lock, err))
 		lock.Unlock()
 	}
 }

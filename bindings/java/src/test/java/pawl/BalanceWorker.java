@@ -6,15 +6,32 @@ import java.sql.SQLException;
 import java.time.Duration;
 import java.util.Scanner;
 
-/** The Java worker of the cross-language test in bindings/mixed. */
+/** The Java worker of the cross-language tests. bindings/mixed describes the protocols. */
 final class BalanceWorker {
     public static void main(String[] args) throws Exception {
         var input = new Scanner(System.in);
-        var locks = new Client(args[0], new ClientOptions().withTtl(Duration.ofSeconds(1)));
-        var db = DriverManager.getConnection(Services.jdbcUrl(args[1]));
+        String role = args[0];
+        var ttl = Duration.ofSeconds(role.equals("contend") ? 1 : 45);
+        var locks = new Client(args[1], new ClientOptions().withTtl(ttl));
+        var db = DriverManager.getConnection(Services.jdbcUrl(args[2]));
         db.setAutoCommit(false);
 
-        while (true) {
+        if (role.equals("lead")) {
+            locks.lead("java", new LockOptions().withLabel("candidate"), lock -> {
+                increment(db, lock, input);
+                try {
+                    Thread.sleep(Long.MAX_VALUE);
+                } catch (InterruptedException cancelled) {
+                    System.out.println("cancelled " + lock.token());
+                    increment(db, lock, input);
+                }
+            });
+        } else if (role.equals("follow")) {
+            locks.watchLeader("java", Duration.ofMillis(100), leader ->
+                    leader.ifPresent(it -> System.out.println(it.label() + " " + it.token())));
+        }
+
+        while (role.equals("contend")) {
             try (Held lock = locks.acquire("balance")) {
                 increment(db, lock, input);
             } catch (LockLostException | UnreachableException expected) {

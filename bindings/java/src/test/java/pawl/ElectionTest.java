@@ -3,10 +3,6 @@ package pawl;
 import static org.junit.jupiter.api.Assertions.*;
 import static pawl.Services.*;
 
-import java.io.IOException;
-import java.lang.ProcessBuilder.Redirect;
-import java.nio.file.Files;
-import java.nio.file.Path;
 import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.BlockingQueue;
@@ -19,7 +15,6 @@ import java.util.concurrent.Semaphore;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
-import org.junit.jupiter.api.io.TempDir;
 
 @Timeout(120)
 class ElectionTest {
@@ -114,48 +109,5 @@ class ElectionTest {
         mayEnd.release(2);
         client.close();
         for (var call : calls) assertInstanceOf(ClosedException.class, failureOf(call));
-    }
-
-    private static Process start(Path directory, String... command) throws IOException {
-        return new ProcessBuilder(command).directory(directory.toFile()).redirectErrorStream(true)
-                .redirectOutput(Redirect.DISCARD).start();
-    }
-
-    private static void stop(Process process) throws InterruptedException {
-        process.destroy();
-        process.waitFor();
-    }
-
-    @Test
-    void survivesARestartWithTheCommandAsARival(@TempDir Path directory) throws Exception {
-        String url = "redis+unix://" + directory.resolve("redis");
-        String[] redis = {"redis-server", "--port", "0", "--unixsocket", "redis", "--save", ""};
-        Process server = start(directory, redis);
-        Process rival = null;
-
-        try (var candidate = new Client(url, new ClientOptions().withTtl(Duration.ofSeconds(3)));
-             var follower = new Client(url)) {
-            campaign(candidate);
-            watch(follower);
-            long before = terms.take().token();
-
-            // The server returns empty. The rival takes the lock while the old leader is stopping.
-            stop(server);
-            server = start(directory, redis);
-            waitUntil(() -> Files.exists(directory.resolve("redis")));
-            interrupts.acquire();
-            rival = start(directory, System.getenv("PAWL_BIN"), "run", "--repeat", "-u", url,
-                    "-t", "3s", "--label", "rival", name, "--", "sleep", "600");
-            awaitLeader("rival");
-
-            mayEnd.release(100);
-            waitUntil(() -> follower.inspect(name).size() == 2 || !terms.isEmpty());
-            stop(rival);
-            assertTrue(terms.take().token() > before);
-            awaitLeader("java");
-        } finally {
-            if (rival != null) stop(rival);
-            stop(server);
-        }
     }
 }
