@@ -75,6 +75,13 @@ public final class FencedLock implements Lock {
         }
 
         holds.remove(owner());
+        try {
+            hold.lock.check();
+        } catch (LockLostException lost) {
+            // Spring Integration stops a leader only after this call, so do not wait for the log.
+            hold.lock.acquisition.release(0);
+            throw lost;
+        }
         hold.lock.close();
     }
 
