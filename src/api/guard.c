@@ -330,7 +330,10 @@ PAWL_EXPORT int pawl_guard_enter(pawl_guard *guard, const pawl_guard_write *give
     code = write_or_seal(guard, &write, GUARD_WRITE, NULL, 0, error);
     if (code) return code;
 
+    /* Under rule gt, the caller cannot repeat the call now. So even a short wait must outlast a
+     * writer that came in between only to be refused. */
     struct guard_target target = make_target(guard, write.resource);
+    target.deadline_ns = max_i64(target.deadline_ns, clock_after_ms(clock_now_ns(), 1000));
     struct guard_state state = {0};
     code = guard->ops->begin(guard->store, &target, &state, error);
     if (code) return code;

@@ -253,3 +253,33 @@ def test_no_call_blocks_other_greenlets(name, patch, at_noon):
         locks.break_lock(name), locks.close()
     """
     run_python(source, server=REDIS, name=name)
+
+
+@pytest.mark.parametrize("patch", ["", PATCHES[0], PATCHES[2]])
+def test_waiting_writers_leave_threads_for_other_calls(tmp_path, patch):
+    """There are more writers than threads, and the block cannot end without a thread."""
+    greenlets = """
+        def write():
+            with store.enter("busy", grant):
+                done.append(1)
+
+        store, done = pawl.Guard(url, timeout=3600), []
+        with store.enter("busy", grant):
+            for _ in range(40):
+                spawn(write)
+            sleep(0.1)
+            store.put("free", grant, b""), pawl.Client("mem:").connect()
+        while len(done) < 40:
+            sleep(0.01)
+    """
+    tasks = """
+        async def main(store):
+            async with store.enter("busy", grant):
+                writes = asyncio.gather(*(store.seal("busy", grant) for _ in range(40)))
+                await asyncio.sleep(0)
+                await store.put("free", grant, b""), await pawl.AsyncClient("mem:").connect()
+            await writes
+
+        asyncio.run(main(pawl.AsyncGuard(url, timeout=3600)))
+    """
+    run_python(greenlets if patch else tasks, setup=patch, url=f"dir:{tmp_path}", grant=("a", 1))

@@ -1,22 +1,23 @@
 """Guarded stores."""
 from __future__ import annotations
 
+import asyncio
 import os
+import time
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from . import _native
 from ._base import grants_of
 from ._compat import Self
-from ._errors import ClientClosed, InvalidArgument
-from ._scheduler import call, call_async
+from ._errors import ClientClosed, InvalidArgument, Timeout
+from ._scheduler import call, call_async, scheduler
 from ._session import serve_password
 from ._types import Duration, Fence, Password, Rule, absolute_url, to_ms
 
-T = TypeVar("T")
-
 _RULES = {None: 0, "ge": 1, "gt": 2}  # see pawl_guard.h
+_SLICE_MS = 20
 
 
 class Record(NamedTuple):
@@ -29,21 +30,54 @@ class Record(NamedTuple):
 
 
 class _Pool:
-    """The idle handles of one process. A handle serves one call at a time."""
+    """The idle handles of one process. A handle serves one call at a time.
 
-    def __init__(self, settings: tuple[str, int, str | None], password: Password) -> None:
-        self._settings = (*settings, serve_password(password))
+    In a local store, a writer waits for another's `enter` block, which may itself need a thread of
+    pawl's pool. Waiting writers must not occupy all of those threads. So each attempt waits for
+    one slice of the timeout, and the caller repeats it.
+    """
+
+    def __init__(self, url: str, timeout_ms: int, writer: str | None, password: Password) -> None:
+        sliced = url.lower().startswith(("dir:", "mem:")) and timeout_ms > _SLICE_MS
+        self._patience = timeout_ms / 1000 if sliced else 0
+        self._settings = url, _SLICE_MS if sliced else timeout_ms, writer, serve_password(password)
         self.pid = os.getpid()
         self.idle = [_native.guard_open(*self._settings)]
 
-    def take(self) -> _native.Guard:
-        try:
-            return self.idle.pop()
-        except IndexError:
-            return _native.guard_open(*self._settings)
+    def run(self, function: Callable[..., Any], *args: Any) -> Any:
+        began = time.monotonic()
+        while True:
+            attempted = time.monotonic()
+            try:
+                return call(self._attempt, function, *args)
+            except Timeout as error:
+                scheduler().event().wait(self._pause(error, began, attempted))
 
-    def run(self, function: Callable[..., T], *args: Any) -> T:
-        handle = self.take()
+    async def run_async(self, function: Callable[..., Any], *args: Any) -> Any:
+        began = time.monotonic()
+        while True:
+            attempted = time.monotonic()
+            try:
+                return await call_async(self._attempt, function, *args)
+            except Timeout as error:
+                await asyncio.sleep(self._pause(error, began, attempted))
+
+    def _pause(self, error: Timeout, began: float, attempted: float) -> float:
+        """Back off if the attempt had to wait for a thread, so that the queue stays short."""
+        now = time.monotonic()
+        if (remaining := began + self._patience - now) <= 0:
+            raise error
+        return min(max(now - attempted - 2 * _SLICE_MS / 1000, 0) * 10, 1, remaining)
+
+    def _attempt(self, function: Callable[..., Any], *args: Any) -> Any:
+        try:
+            handle = self.idle.pop()
+        except IndexError:
+            handle = _native.guard_open(*self._settings)
+
+        if function is _native.guard_enter:
+            function(handle, *args)
+            return handle  # if the caller has been cancelled, dropping it leaves the resource
         try:
             return function(handle, *args)
         finally:
@@ -57,25 +91,17 @@ class _Entered:
         self._pool = pool
         self._write = write
 
-    def _enter(self) -> _native.Guard:
-        """If the caller has been cancelled, dropping the result leaves the resource."""
-        handle = self._pool.take()
-        _native.guard_enter(handle, self._write)
-        return handle
+    def __enter__(self) -> None:
+        self._handle = self._pool.run(_native.guard_enter, self._write)
 
-    def _leave(self, handle: _native.Guard) -> None:
+    def __exit__(self, *_: object) -> None:
+        handle = self.__dict__.pop("_handle")
         if os.getpid() == self._pool.pid:
             _native.guard_leave(handle)
         self._pool.idle.append(handle)
 
-    def __enter__(self) -> None:
-        self._handle = call(self._enter)
-
-    def __exit__(self, *_: object) -> None:
-        self._leave(self.__dict__.pop("_handle"))
-
     async def __aenter__(self) -> None:
-        self._handle = await call_async(self._enter)
+        self._handle = await self._pool.run_async(_native.guard_enter, self._write)
 
     async def __aexit__(self, *_: object) -> None:
         self.__exit__()
@@ -101,7 +127,7 @@ class BaseGuard:
             writer: The name that refusals show. The default describes this process.
             password: As for `Client`.
         """
-        self._settings = (absolute_url(url), to_ms("timeout", timeout), writer), password
+        self._settings = absolute_url(url), to_ms("timeout", timeout), writer, password
         self._pools: dict[int, _Pool] | None = {}
         self._pool()
 
@@ -121,16 +147,16 @@ class Guard(BaseGuard):
 
     def seal(self, resource: str, lock: Fence, *, rule: Rule = None) -> None:
         """Refuse earlier holders from now on. Call this before reading data to update it."""
-        call(self._pool().run, _native.guard_seal, _write(resource, lock, rule))
+        self._pool().run(_native.guard_seal, _write(resource, lock, rule))
 
     def get(self, resource: str) -> Record | None:
         """Return the resource, or None if it has never been written or sealed."""
-        fields = call(self._pool().run, _native.guard_get, resource)
+        fields = self._pool().run(_native.guard_get, resource)
         return Record(*fields) if fields else None
 
     def put(self, resource: str, lock: Fence, data: bytes, *, rule: Rule = None) -> None:
         """Check the token and replace the resource's data, atomically."""
-        call(self._pool().run, _native.guard_put, _write(resource, lock, rule), _bytes(data))
+        self._pool().run(_native.guard_put, _write(resource, lock, rule), _bytes(data))
 
     def enter(
         self, resource: str, lock: Fence, *, rule: Rule = None
@@ -154,18 +180,18 @@ class Guard(BaseGuard):
 
 
 class AsyncGuard(BaseGuard):
-    """Like `Guard`, for asyncio. A cancelled write continues in another thread."""
+    """Like `Guard`, for asyncio. A cancelled write may still take effect."""
 
     async def seal(self, resource: str, lock: Fence, *, rule: Rule = None) -> None:
-        await call_async(self._pool().run, _native.guard_seal, _write(resource, lock, rule))
+        await self._pool().run_async(_native.guard_seal, _write(resource, lock, rule))
 
     async def get(self, resource: str) -> Record | None:
-        fields = await call_async(self._pool().run, _native.guard_get, resource)
+        fields = await self._pool().run_async(_native.guard_get, resource)
         return Record(*fields) if fields else None
 
     async def put(self, resource: str, lock: Fence, data: bytes, *, rule: Rule = None) -> None:
         write = _write(resource, lock, rule)
-        await call_async(self._pool().run, _native.guard_put, write, _bytes(data))
+        await self._pool().run_async(_native.guard_put, write, _bytes(data))
 
     def enter(
         self, resource: str, lock: Fence, *, rule: Rule = None
