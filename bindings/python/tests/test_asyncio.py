@@ -36,11 +36,11 @@ async def test_decorated_tasks_exclude_each_other(url, name):
 
 
 @in_event_loop
-async def test_many_locks_need_no_threads(locks, name):
+async def test_many_locks_need_only_one_thread(locks, name):
     threads = threading.active_count()
     held = await asyncio.gather(*(locks.acquire(f"{name}:{i}") for i in range(1000)))
     await asyncio.gather(*(lock.release() for lock in held + held))
-    assert threading.active_count() <= threads
+    assert threading.active_count() <= threads + 1
 
 
 @in_event_loop
@@ -276,3 +276,9 @@ def test_event_loops_share_a_client(locks, name):
     with ThreadPoolExecutor(4) as pool:
         list(pool.map(lambda _: work(), range(40)))
     assert tokens == sorted(set(tokens))
+
+
+def test_a_lock_that_outlives_its_event_loop_reports_its_loss(locks, name, caplog):
+    lock = asyncio.run(locks.acquire(name, max_hold=0.5))
+    wait_until(lambda: any(record.pawl.type == "lost" for record in caplog.records))
+    assert not lock.held

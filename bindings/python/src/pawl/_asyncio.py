@@ -26,7 +26,7 @@ from ._base import (
 )
 from ._compat import Cancellation, Self, Unpack
 from ._errors import Error, Timeout
-from ._scheduler import call_async
+from ._scheduler import call_async, scheduler
 from ._types import (
     FOREVER,
     Broken,
@@ -49,7 +49,7 @@ T = TypeVar("T")
 class AsyncClient(BaseClient):
     """Like `Client`, for asyncio. Several event loops may use one client.
 
-    Acquiring and releasing need no Python thread. Other requests use a pool of pawl's own.
+    Waiting for a lock occupies no Python thread. Other requests use a pool of pawl's own.
     """
 
     def lock(
@@ -73,6 +73,7 @@ class AsyncClient(BaseClient):
 
         Cancellation leaves the queue, and releases a lock that was granted at the same moment.
         """
+        self._session().read_in_background(scheduler())  # the lock may outlive the event loop
         return await self._acquire((to_names(name), to_options(**options)), on_lost)
 
     async def once(
