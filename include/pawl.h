@@ -441,9 +441,9 @@ int64_t pawl_token_at(const pawl_lock *lock, size_t index);
  *
  * If the backend has leases (pawl_backend_info.uses_lease), the service enforces the ttl and the
  * delay of pawl_release_after, also after the client is shut down or its process exits. A ttl is
- * raised to 100 ms and to twice margin_ms. etcd frees the lock later, because it rounds durations
- * up to whole seconds and to its minimum TTL. On files and PostgreSQL, a timer in the client
- * enforces both, and the lock ends early if the client is shut down or its process exits. */
+ * raised to 100 ms and to twice margin_ms. etcd rounds durations up to whole seconds and to its
+ * minimum TTL, but a running client ends a delay on time. On files and PostgreSQL, a timer in the
+ * client enforces both, and the lock ends early if the client is shut down or its process exits. */
 
 /* Makes the lease of `lock` end `ttl_ms` from now, unless it already ends later. The token is
  * unchanged. Waits up to `wait_ms` for the reply. Thread-safe.

@@ -16,7 +16,9 @@ bool release_is_needed(const pawl_lock *lock) {
 call_submit_fn *release_prepare(struct request *request, struct call *call) {
     pawl_lock *lock = container_of(request, pawl_lock, io);
     const struct lock_ops *ops = lock->client->service.ops->lock;
-    if (lock->extra && lock->extra->release_at_ns) return fixed_prepare_release(lock, call);
+    int64_t at_ns = lock->extra ? lock->extra->release_at_ns : 0;
+    if (at_ns && (lock->grant_state != GRANT_RELEASED || clock_now_ns() < at_ns))
+        return fixed_prepare_release(lock, call);
 
     call->request = &lock->request;
     call->grant = &lock->grant;
@@ -102,6 +104,23 @@ static bool is_transient(const pawl_lock *lock, int code) {
            (code == PAWL_EDENIED && (source->callback || *source->file));
 }
 
+/* etcd rounds the lease of a delayed release up. So the client deletes the lock when the delay
+ * ends, and the lease only matters if the client has stopped by then. */
+static bool schedule_deletion(pawl_lock *lock, const struct call *call) {
+    if (request_result(call) != OP_OK || !call->renewal.may_shorten ||
+        lock->client->service.caps.lease_scope != LEASE_SCOPE_SHARED)
+        return false;
+
+    lock->attempt.retry_at_ns = lock->extra->release_at_ns;
+    return true;
+}
+
+static bool deletion_is_early(const pawl_lock *lock, int64_t now_ns) {
+    return lock->cleanup == CLEANUP_CONFIRMED && lock->extra &&
+           lock->attempt.retry_at_ns == lock->extra->release_at_ns &&
+           now_ns < lock->attempt.retry_at_ns;
+}
+
 static void complete_cleanup(struct request *request, const struct call *call) {
     pawl_lock *lock = container_of(request, pawl_lock, io);
     enum op_result result = request_result(call);
@@ -128,7 +147,7 @@ static void complete_cleanup(struct request *request, const struct call *call) {
 
     lock->cleanup = completed ? CLEANUP_CONFIRMED : CLEANUP_RETRYING;
     lock_leave_local_queue(lock);
-    if (retry) return;
+    if (retry || schedule_deletion(lock, call)) return;
 
     lock->attempt.indeterminate |= !completed; /* a shared lease must not keep the grant alive */
     finish(lock);
@@ -140,7 +159,8 @@ static const struct request_ops cleanup_ops = {release_prepare, complete_cleanup
 static int64_t send_when_due(pawl_lock *lock, int64_t now_ns) {
     if (lock->cleanup == CLEANUP_FINISHED || lock->io.state != REQUEST_IDLE) return INT64_MAX;
 
-    if (!release_is_needed(lock)) {
+    if (!release_is_needed(lock) ||
+        (lock->client->state != CLIENT_OPEN && deletion_is_early(lock, now_ns))) {
         finish(lock);
         return INT64_MAX;
     }

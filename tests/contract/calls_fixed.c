@@ -92,7 +92,6 @@ static void check_delayed_release_reaches_the_waiter(struct suite *suite, bool s
     assert_int_equal(pawl_release_after(lock, 100, AWAIT_MS, NULL), PAWL_OK);
     call_expect_events(other, 1, PAWL_EVENT_GRANTED, PAWL_OK);
 
-    /* etcd rounds the delay up to its minimum ttl, and then reports the deletion. */
     if (suite->backend->caps.lease_scope == LEASE_SCOPE_LOCK)
         assert_in_range(call_active_ms() - released_ms, 0, 3500);
     pawl_lock_unref(lock);

@@ -98,6 +98,24 @@ static void test_retry_of_delayed_release_does_not_hide_a_loss(void **state) {
     proxy_stop(proxy);
 }
 
+static bool has_deleted_more(void *count) {
+    return count_requests("DeleteRange") > *(int *)count;
+}
+
+/* The lease alone would keep the key for etcd's minimum TTL. */
+static void test_running_client_ends_a_delayed_release(void **state) {
+    (void)state;
+    pawl_client *client = open_client(url, LONG_TTL_MS);
+    pawl_lock *lock = must_acquire_fixed(client);
+    int deletions = count_requests("DeleteRange");
+
+    assert_int_equal(pawl_release_after(lock, 100, 60000, NULL), PAWL_OK);
+    pawl_lock_unref(lock);
+    assert_true(poll_until(has_deleted_more, &deletions, 30000));
+    assert_true(poll_until(has_no_lock_keys, NULL, 30000));
+    pawl_close(client);
+}
+
 static void *extend_lock(void *lock) {
     pawl_extend(lock, LONG_TTL_MS, 60000, NULL);
     return NULL;
@@ -624,6 +642,7 @@ int main(void) {
         WITH_ONE_MEMBER(test_dead_waiter_for_a_fixed_lease_expires_with_the_client_ttl),
         WITH_ONE_MEMBER(test_retry_of_delayed_release_does_not_hide_a_loss),
         WITH_ONE_MEMBER(test_late_reply_to_extension_does_not_end_a_delayed_release),
+        WITH_ONE_MEMBER(test_running_client_ends_a_delayed_release),
         WITH_ONE_MEMBER(test_holder_notices_deleted_key),
         WITH_ONE_MEMBER(test_holder_notices_key_deleted_while_disconnected),
         WITH_ONE_MEMBER(test_holder_notices_break_if_new_connections_are_refused),

@@ -48,12 +48,6 @@ class ShedLockSupportTest {
             var limit = new LockOptions().withTimeout(Duration.ofSeconds(5));
             other.tryAcquire(name, limit).orElseThrow().close();
         }
-
-        /** ShedLock allows 100 ms. etcd rounds up to seconds, and any server can be busy. */
-        @Override
-        protected void doTestShouldLockAtLeastFor(int graceMs) throws InterruptedException {
-            super.doTestShouldLockAtLeastFor(3000);
-        }
     }
 
     @Nested

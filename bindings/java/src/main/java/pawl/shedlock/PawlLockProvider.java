@@ -24,7 +24,7 @@ import pawl.UnreachableException;
  *
  * <p>lockAtMostFor is a {@linkplain LockOptions#withFixedLease fixed lease}, and lockAtLeastFor
  * uses {@link Held#releaseAfter}. An extension never shortens the lease. Services round short
- * durations up, so the client enforces those below 100 ms. Such a lease cannot be extended.
+ * leases up, so the client enforces those below 100 ms. Such a lease cannot be extended.
  * During an outage, an extension is retried for up to a minute.
  */
 public final class PawlLockProvider implements ExtensibleLockProvider {
@@ -61,17 +61,13 @@ public final class PawlLockProvider implements ExtensibleLockProvider {
     @Override
     public Optional<SimpleLock> lock(LockConfiguration limits) {
         var options = new LockOptions().withFixedLease(lease(limits));
-        boolean extensible = !isShort(lease(limits));
+        boolean extensible = lease(limits).compareTo(SHORT) >= 0;
         if (!extensible) options = options.withMaxHold(lease(limits));
 
         return client.tryAcquire(limits.getName(), options).map(lock -> {
             TASKS.get().addLast(lock);
             return new TaskLock(lock, limits, extensible, TASKS.get());
         });
-    }
-
-    private static boolean isShort(Duration duration) {
-        return duration.compareTo(SHORT) < 0;
     }
 
     private static Duration lease(LockConfiguration limits) {
@@ -102,9 +98,7 @@ public final class PawlLockProvider implements ExtensibleLockProvider {
             checkValid();
             valid = false;
             tasks.removeLastOccurrence(lock);
-
-            if (isShort(untilMinimum())) LockSupport.parkNanos(untilMinimum().toNanos());
-            release(untilMinimum());
+            release(Duration.between(ClockProvider.now(), limits.getLockAtLeastUntil()));
         }
 
         @Override
@@ -142,10 +136,6 @@ public final class PawlLockProvider implements ExtensibleLockProvider {
                     LockSupport.parkNanos(SHORT.toNanos());
                 }
             }
-        }
-
-        private Duration untilMinimum() {
-            return Duration.between(ClockProvider.now(), limits.getLockAtLeastUntil());
         }
 
         private void release(Duration delay) {
