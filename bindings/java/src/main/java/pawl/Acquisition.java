@@ -54,7 +54,7 @@ final class Acquisition {
             boolean done = Native.acquire(pointer, encoded, options.timeoutMs, options.ttlMs,
                     options.maxHoldMs, options.shared, options.slots, options.fixed, options.label,
                     enclosing, id, budgetMs, lock);
-            handle = new Handle(lock[0], Native::freeLock, this::notHeld);
+            handle = new Handle(lock[0], client.handle.blocking, Native::freeLock, this::notHeld);
             if (done) granted.complete(null);
         };
 

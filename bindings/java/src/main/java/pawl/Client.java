@@ -93,7 +93,7 @@ public final class Client implements AutoCloseable {
         long pointer = password.open(source -> Native.open(Native.encode(url), options.ttlMs,
                 options.marginMs, options.maxPending, options.label, options.forCorrectness,
                 options.guarded, source));
-        handle = new Handle(pointer, this::free, Client::closedError);
+        handle = new Handle(pointer, new Threads.Blocking(), this::free, Client::closedError);
         service = Native.service(pointer);
         Threads.daemon("pawl-events", () -> dispatchEvents(pointer)).start();
     }

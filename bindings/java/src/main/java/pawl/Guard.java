@@ -6,6 +6,7 @@ import static pawl.Native.encodeService;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.concurrent.locks.ReentrantLock;
+import java.util.function.LongFunction;
 
 /**
  * A store that refuses writes from earlier holders with {@link StaleTokenException}. For your own
@@ -14,7 +15,15 @@ import java.util.concurrent.locks.ReentrantLock;
  * <p>Calls on one guard run one at a time and ignore interrupts.
  */
 public final class Guard implements AutoCloseable {
+    /**
+     * In a local store, a writer waits for another's action, which may itself need one of the
+     * threads of Threads.Blocking. So each attempt waits for one slice of the timeout.
+     */
+    private static final long SLICE_MS = 20;
+
     private final Handle handle;
+    private final long timeoutMs;
+    private final boolean sliced;
     private final int rule;
 
     /** Before Java 24, a virtual thread that waits in a synchronized method pins its carrier. */
@@ -34,10 +43,13 @@ public final class Guard implements AutoCloseable {
     /** Opens a store, such as "dir:/srv/guard" or "redis://host" (see pawl-guard(1)). */
     public Guard(String url, GuardOptions options) {
         Native.load();
+        timeoutMs = options.timeoutMs;
+        sliced = url.matches("(?is)(dir|mem):.*") && timeoutMs > SLICE_MS;
+        long waitMs = sliced ? SLICE_MS : timeoutMs;
         var password = new Password(options.password);
         long pointer = password.open(source ->
-                Native.openGuard(Native.encode(url), options.timeoutMs, options.writer, source));
-        handle = new Handle(pointer, guard -> {
+                Native.openGuard(Native.encode(url), waitMs, options.writer, source));
+        handle = new Handle(pointer, Threads.Blocking.SHARED, guard -> {
             Native.freeGuard(guard);
             password.close();
         }, () -> new ClosedException("the guard is closed"));
@@ -52,13 +64,7 @@ public final class Guard implements AutoCloseable {
 
     /** Returns the data of the resource, if it has been written. */
     public Optional<byte[]> get(String resource) {
-        calls.lock();
-        try {
-            return Optional.ofNullable(
-                    handle.callBlocking(guard -> Native.get(guard, encodeName(resource))));
-        } finally {
-            calls.unlock();
-        }
+        return Optional.ofNullable(call(guard -> Native.get(guard, encodeName(resource))));
     }
 
     /** Atomically checks the token and replaces the data of the resource. */
@@ -97,10 +103,20 @@ public final class Guard implements AutoCloseable {
 
     private void write(int kind, String resource, Grant grant, byte[] data) {
         byte[] lock = encodeName(grant.name());
+        call(Handle.withoutResult(guard -> Native.write(guard, kind, encodeName(resource), lock,
+                grant.token(), encodeService(grant), rule, data)));
+    }
+
+    private <T> T call(LongFunction<T> function) {
         calls.lock();
         try {
-            handle.runBlocking(guard -> Native.write(guard, kind, encodeName(resource), lock,
-                    grant.token(), encodeService(grant), rule, data));
+            for (long start = System.nanoTime();;) {
+                try {
+                    return handle.callBlocking(Math.max(timeoutMs, Threads.QUEUE_MS), function);
+                } catch (LockTimeoutException busy) {
+                    if (!sliced || (System.nanoTime() - start) / 1_000_000 >= timeoutMs) throw busy;
+                }
+            }
         } finally {
             calls.unlock();
         }

@@ -9,6 +9,8 @@ import java.util.function.Supplier;
 final class Handle {
     private static final int CLOSED = Integer.MIN_VALUE;
 
+    final Threads.Blocking blocking;
+
     private final long pointer;
     private final LongConsumer free;
     private final Supplier<PawlException> closedError;
@@ -16,7 +18,9 @@ final class Handle {
     /** The number of calls in progress, combined with the CLOSED bit. */
     private final AtomicInteger state = new AtomicInteger();
 
-    Handle(long pointer, LongConsumer free, Supplier<PawlException> closedError) {
+    Handle(long pointer, Threads.Blocking blocking, LongConsumer free,
+            Supplier<PawlException> closedError) {
+        this.blocking = blocking;
         this.pointer = pointer;
         this.free = free;
         this.closedError = closedError;
@@ -49,7 +53,11 @@ final class Handle {
 
     /** Like {@link #call} for a function that waits for a service. */
     <T> T callBlocking(LongFunction<T> function) {
-        return Threads.block(() -> call(function));
+        return callBlocking(Threads.QUEUE_MS, function);
+    }
+
+    <T> T callBlocking(long queueMs, LongFunction<T> function) {
+        return blocking.call(queueMs, () -> call(function));
     }
 
     void runBlocking(LongConsumer action) {
@@ -60,7 +68,7 @@ final class Handle {
         if (state.getAndUpdate(calls -> calls | CLOSED) == 0) free.accept(pointer);
     }
 
-    private static LongFunction<Void> withoutResult(LongConsumer action) {
+    static LongFunction<Void> withoutResult(LongConsumer action) {
         return pointer -> {
             action.accept(pointer);
             return null;

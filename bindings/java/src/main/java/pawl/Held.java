@@ -30,7 +30,9 @@ public final class Held extends LockView implements AutoCloseable {
      * @throws LockLostException if the lease has already ended
      */
     public void releaseAfter(Duration delay) {
-        handle.runBlocking(lock -> Native.releaseAfter(lock, Native.millis(delay)));
+        // If this call gave up before it had started, close() would free the lock too early.
+        handle.callBlocking(Native.FOREVER,
+                Handle.withoutResult(lock -> Native.releaseAfter(lock, Native.millis(delay))));
     }
 
     /**

@@ -25,7 +25,7 @@ final class Password {
     /** Runs a function that opens a client or guard with this password, and returns its pointer. */
     long open(LongFunction<Long> function) {
         try {
-            return Threads.block(() -> function.apply(address));
+            return Threads.Blocking.SHARED.call(Native.FOREVER, () -> function.apply(address));
         } catch (RuntimeException error) {
             close();
             throw error;

@@ -21,6 +21,7 @@ public final class Testing {
     /** Starts or ends an outage of the service. */
     public static void setReachable(Client client, boolean reachable) {
         int fault = reachable ? Native.FAULT_RECOVERY : Native.FAULT_OUTAGE;
-        client.handle.runBlocking(pointer -> Native.simulate(pointer, fault, null));
+        client.handle.callBlocking(Native.FOREVER,
+                Handle.withoutResult(pointer -> Native.simulate(pointer, fault, null)));
     }
 }

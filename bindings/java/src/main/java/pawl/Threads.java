@@ -5,12 +5,17 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.Executor;
 import java.util.concurrent.Executors;
+import java.util.concurrent.Semaphore;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.locks.LockSupport;
 import java.util.function.Supplier;
 
 /** Where callbacks run, and how threads wait. */
 final class Threads {
     static final Cleaner CLEANER = Cleaner.create();
+
+    /** How long a request normally waits for a thread. It equals libpawl's request timeout. */
+    static final long QUEUE_MS = 5000;
 
     /** Grows on demand, so that a callback that blocks cannot delay the report of a loss. */
     static final Executor CALLBACKS = Threads::execute;
@@ -36,10 +41,47 @@ final class Threads {
         return isVirtual() ? 0 : BUDGET_MS;
     }
 
-    /** Makes a native call that can block. For a virtual thread, a platform thread makes it. */
-    static <T> T block(Supplier<T> call) {
-        if (!isVirtual()) return call.get();
-        return awaitUninterruptibly(CompletableFuture.supplyAsync(call, CALLBACKS));
+    /**
+     * Makes native calls that can block. For a virtual thread, a platform thread makes the call.
+     * The number of those threads is limited, so a call must never wait long for Java code.
+     */
+    static final class Blocking {
+        /** For calls that belong to no client. A client's outage must not delay them. */
+        static final Blocking SHARED = new Blocking();
+
+        private static final int LIMIT = 64;
+
+        private final Semaphore threads = new Semaphore(LIMIT, true);
+
+        /** Waits up to queueMs for a thread. Ignores interrupts, as the native call does. */
+        <T> T call(long queueMs, Supplier<T> call) {
+            if (!isVirtual()) return call.get();
+
+            acquire(TimeUnit.MILLISECONDS.toNanos(queueMs));
+            try {
+                return awaitUninterruptibly(CompletableFuture.supplyAsync(call, CALLBACKS));
+            } finally {
+                threads.release();
+            }
+        }
+
+        private void acquire(long limitNs) {
+            boolean interrupted = false;
+            try {
+                for (long start = System.nanoTime();; interrupted = true) {
+                    try {
+                        long remainingNs = limitNs - (System.nanoTime() - start);
+                        if (threads.tryAcquire(remainingNs, TimeUnit.NANOSECONDS)) return;
+                        throw new UnreachableException("the request was not sent, because " + LIMIT
+                                + " earlier ones are still waiting for a reply; check the service");
+                    } catch (InterruptedException deferred) {
+                        // The finally block restores it.
+                    }
+                }
+            } finally {
+                if (interrupted) Thread.currentThread().interrupt();
+            }
+        }
     }
 
     static <T> T awaitUninterruptibly(CompletableFuture<T> future) {

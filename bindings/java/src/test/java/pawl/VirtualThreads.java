@@ -1,6 +1,9 @@
 package pawl;
 
+import static org.junit.jupiter.api.Assertions.assertThrows;
+
 import java.io.IOException;
+import java.lang.management.ManagementFactory;
 import java.net.InetAddress;
 import java.net.ServerSocket;
 import java.net.Socket;
@@ -31,16 +34,44 @@ final class VirtualThreads {
         });
         start(() -> callEverything("redis://127.0.0.1:" + relay.getLocalPort())).get();
 
-        // The holder sleeps, and needs the carrier again while the others wait.
+        start(() -> writeWhileOthersWait(args[1])).get();
+        callDuringAnOutage();
+
+        int peak = ManagementFactory.getThreadMXBean().getPeakThreadCount();
+        if (peak > 500) throw new AssertionError(peak + " platform threads");
+    }
+
+    /** The holder needs the carrier and a platform thread, while more writers than threads wait. */
+    private static Void writeWhileOthersWait(String url) throws Exception {
+        var patient = new GuardOptions().withTimeout(Services.LONG);
+        var shared = new Guard(url, patient);
+        var grant = Grant.of("lock", 1);
         var writers = new ArrayList<Future<?>>();
-        var shared = new Guard(args[1]);
-        for (Guard guard : new Guard[] {shared, shared, new Guard(args[1]), new Guard(args[1])}) {
-            writers.add(start(() -> {
-                guard.run("file", Grant.of("lock", 1), () -> Thread.sleep(20));
-                return null;
-            }));
-        }
+        shared.run("busy", grant, () -> {
+            for (int i = 0; i < 80; i++) {
+                Guard guard = i == 0 ? shared : new Guard(url, patient);
+                writers.add(start(() -> {
+                    guard.run("busy", grant, () -> Thread.sleep(1));
+                    return null;
+                }));
+            }
+            Thread.sleep(20);
+            new Guard(url, patient).put("free", grant, new byte[1]);
+        });
         for (var writer : writers) writer.get();
+        return null;
+    }
+
+    private static void callDuringAnOutage() throws Exception {
+        try (var silent = new ServerSocket(0, 50, InetAddress.getByName("127.0.0.1"));
+                var client = new Client("redis://127.0.0.1:" + silent.getLocalPort())) {
+            var calls = new ArrayList<Future<?>>();
+            for (int i = 0; i < 2000; i++) {
+                calls.add(start(
+                        () -> assertThrows(UnreachableException.class, () -> client.leader("a"))));
+            }
+            for (var call : calls) call.get();
+        }
     }
 
     private static Void callEverything(String url) throws Exception {
