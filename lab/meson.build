@@ -34,6 +34,7 @@ servers = static_library(
   'harness/redis_cluster.c',
   'harness/server.c',
   'harness/server_etcd.c',
+  'harness/server_mysql.c',
   'harness/server_postgres.c',
   'harness/server_redis.c',
   'harness/socket_owner.c',

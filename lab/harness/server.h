@@ -104,6 +104,11 @@ bool server_has_pgbouncer(void);
  * there are no rows, "-SQLSTATE message" on error, and NULL if it cannot connect. */
 char *server_sql(int port, const char *format, ...) __attribute__((format(printf, 2, 3)));
 
+/* Starts MariaDB, or the MySQL or MariaDB in $PAWL_LAB_MYSQL_BINDIR. The user "pawl" has the
+ * password "secret" and all privileges, and the database is "test". The Unix socket is "socket" in
+ * server->dir. `options` is NULL or a NULL-terminated list of arguments. */
+void server_start_mysql(struct server *server, const char *const options[]);
+
 /* Starts a single etcd member. `options` is NULL or a NULL-terminated list of arguments. */
 void server_start_etcd(struct server *server, const char *const options[]);
 

@@ -19,6 +19,11 @@ static void start_postgresql(struct server servers[], int n) {
     server_start_postgres(servers, "max_connections = 200\nmax_locks_per_transaction = 256");
 }
 
+static void start_mysql(struct server servers[], int n) {
+    (void)n;
+    server_start_mysql(servers, NULL);
+}
+
 static void start_etcd(struct server servers[], int n) {
     server_start_etcd_cluster(servers, n, NULL);
 }
@@ -32,6 +37,7 @@ static const struct service_type {
     {"redis", 1, 6379, start_redis},
     {"redlock", 5, 6379, start_redis},
     {"postgresql", 1, 5432, start_postgresql},
+    {"mysql", 1, 3306, start_mysql},
     {"etcd", 3, 2379, start_etcd},
 };
 
@@ -146,7 +152,8 @@ int service_add_rtt(struct service *service, int64_t rtt_ns) {
     const char *url = service->direct_url;
     const char *begin = strstr(url, "://");
     if (!type || !begin)
-        return lab_error("--rtt needs redis, redlock, postgresql or etcd, not %s", service->name);
+        return lab_error("--rtt needs redis, redlock, postgresql, mysql or etcd, not %s",
+                         service->name);
 
     begin += strlen("://");
     const char *end = begin + strcspn(begin, "/?");

@@ -119,8 +119,8 @@ assert_signal_cleans_up() {
 }
 
 @test "a run without results exits 125" {
-    run --separate-stderr -125 "$PAWL_LAB" run --service mysql
-    assert_stderr_contains "not mysql"
+    run --separate-stderr -125 "$PAWL_LAB" run --service oracle
+    assert_stderr_contains "not oracle"
     run --separate-stderr -125 "$PAWL_LAB" run --service redis stale-pid
     assert_stderr_contains "no scenario matches"
     mkdir bin

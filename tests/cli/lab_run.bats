@@ -114,8 +114,8 @@ assert_interrupt_cleans_up() {
     kill -INT $pid
     wait $pid
     ! kill -0 $servers 2>/dev/null || return 1
-    run --separate-stderr -125 lab up mysql
-    assert_stderr_contains "not mysql"
+    run --separate-stderr -125 lab up oracle
+    assert_stderr_contains "not oracle"
 }
 
 @test "unknown scenarios, options and files are named in the error" {
@@ -144,8 +144,8 @@ assert_interrupt_cleans_up() {
 }
 
 @test "torture rejects an unknown backend or guard" {
-    run --separate-stderr -125 lab torture --backend mysql
-    assert_stderr_contains "not mysql"
+    run --separate-stderr -125 lab torture --backend oracle
+    assert_stderr_contains "not oracle"
     run --separate-stderr -125 lab torture --backend redis --guard dog
     assert_stderr_contains "not dog"
 }

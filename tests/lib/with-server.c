@@ -26,44 +26,6 @@ static int usage(void) {
     return 125;
 }
 
-/* MariaDB listens before it has run its start-up script, but sends no handshake until then. */
-static bool sends_handshake(const struct server *mariadb) {
-    char byte;
-    int fd = server_connect(mariadb->port);
-    if (fd < 0) return false;
-
-    bool received = read(fd, &byte, 1) == 1;
-    close(fd);
-    return received;
-}
-
-/* The user "pawl" has all privileges, so that a test can create databases and other users. */
-static void start_mariadb(const char *const options[]) {
-    static const char script[] =
-        "printf '%s;\\n' 'CREATE DATABASE test' \"CREATE USER pawl IDENTIFIED BY 'secret'\" "
-        "'GRANT ALL ON *.* TO pawl WITH GRANT OPTION' >init.sql && "
-        "common=\"--no-defaults --datadir=$PWD/data --user=$(id -un) --innodb-log-file-size=8M\" "
-        "&& "
-        "mariadb-install-db $common --skip-test-db --skip-name-resolve && "
-        "PATH=$PATH:/usr/sbin exec mariadbd $common --init-file=$PWD/init.sql --socket=$PWD/socket "
-        "--bind-address=127.0.0.1 --skip-name-resolve --character-set-server=utf8mb4 \"$@\"";
-
-    server_make_dir(server, "mariadb");
-    server->port = server_free_port();
-    server->ready = sends_handshake;
-    snprintf(server->url, sizeof server->url, "mysql://pawl:secret@127.0.0.1:%d/test",
-             server->port);
-
-    server_arg(server, "sh");
-    server_arg(server, "-c");
-    server_arg(server, "%s", script);
-    server_arg(server, "sh");
-    server_arg(server, "--port=%d", server->port);
-    for (; *options; options++)
-        server_arg(server, "%s", *options);
-    server_run(server);
-}
-
 /* Two sentinels monitor a primary and a replica. Only SENTINEL FAILOVER starts a failover, so that
  * a stall of the machine cannot. */
 static void start_sentinels(const char *const options[]) {
@@ -97,7 +59,7 @@ static void start_service(const char *service, const char *const options[]) {
     if (strcmp(service, "redis_cluster") == 0) redis_cluster_start(servers, options, false);
     if (strcmp(service, "sentinel") == 0) start_sentinels(options);
     if (strcmp(service, "etcd") == 0) server_start_etcd(server, options);
-    if (strcmp(service, "mysql") == 0) start_mariadb(options);
+    if (strcmp(service, "mysql") == 0) server_start_mysql(server, options);
 
     for (int i = 0; redlock && i < REDLOCK_NODES; i++) {
         server_start_redis(&servers[i], options);
