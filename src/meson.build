@@ -43,6 +43,10 @@ base_dep = declare_dependency(
 
 subdir('net')
 
+# The adapter for backends whose operations block.
+blocking = static_library('blocking', 'blocking/adapter.c', dependencies: base_dep, pic: true)
+blocking_dep = declare_dependency(link_with: blocking, dependencies: base_dep)
+
 # These two backends are part of the library.
 subdir('backends/file')
 subdir('backends/mem')

@@ -289,6 +289,7 @@ static void test_advance_raises_later_tokens(void **state) {
     struct token_info before = {0};
     struct token_info after = {0};
     pawl_error error = PAWL_ERROR_INIT;
+    if (!suite->admin->tokens) skip();
 
     assert_true(contender_acquire(suite, holder, false));
     uint64_t token = holder->grant.token;

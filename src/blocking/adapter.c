@@ -1,0 +1,428 @@
+/* The adapter for blocking backends.
+ *
+ * The core expects calls that never block. Each connection therefore has a thread, which takes the
+ * submitted calls in order and runs the backend's operations. A descriptor tells the core when a
+ * call has finished. The core puts only one call on a connection, and opens more as it needs them.
+ *
+ * An operation in that thread has no time limit, because a late reply can still save a lease. When
+ * the core gives up, it closes the connection, and that cancels the operation's deadline. */
+#include "base/holder_info.h"
+#include "blocking/blocking.h"
+#include "os/poller.h"
+#include "os/random.h"
+#include "os/thread.h"
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#define POLL_INTERVAL_MS 100
+
+struct backend {
+    const struct blocking_ops *ops;
+    struct blocking_config *config;
+    const struct url *url;
+};
+
+struct backend_conn {
+    const struct backend *backend;
+    const struct blocking_ops *ops;
+    struct blocking_session *session;
+    pthread_t thread;
+    int finished_fd; /* readable while `finished` has calls */
+    int stop_fd;
+
+    pthread_mutex_t mutex; /* protects the remaining fields */
+    pthread_cond_t changed;
+    struct call_list submitted;
+    struct call_list finished;
+    bool stopping;
+};
+
+/* Runs in the connection's thread. call->state points to one of these. */
+typedef enum op_result job_fn(struct backend_conn *, struct call *, struct deadline);
+
+/* --- leases --- */
+
+static struct lease_record describe(const struct lock_request *request, uint64_t token) {
+    struct lease_record lease = {
+        .name = request->name,
+        .holder_info = request->holder_info,
+        .token = token,
+        .ttl_ms = request->ttl_ms,
+    };
+    hex_encode(request->owner, sizeof request->owner, lease.owner);
+    return lease;
+}
+
+struct stored_lease {
+    struct lease_record lease;
+    char holder_info[HOLDER_INFO_SIZE];
+    bool is_held;
+};
+
+static void copy_lease(const struct lease_record *lease, void *data) {
+    struct stored_lease *copy = data;
+    const char *name = copy->lease.name;
+
+    snprintf(copy->holder_info, sizeof copy->holder_info, "%s", lease->holder_info);
+    copy->lease = *lease;
+    copy->lease.name = name;
+    copy->lease.holder_info = copy->holder_info;
+    copy->is_held = true;
+}
+
+/* Returns OP_REJECTED if the lock is free. */
+static enum op_result read_lease(struct backend_conn *conn, const char *name,
+                                 struct deadline deadline, struct stored_lease *ret,
+                                 pawl_error *error) {
+    *ret = (struct stored_lease){.lease.name = name};
+    enum op_result result =
+        conn->ops->list(conn->session, name, false, copy_lease, ret, deadline, error);
+    return result == OP_OK && !ret->is_held ? OP_REJECTED : result;
+}
+
+/* --- jobs --- */
+
+static enum op_result run_acquire(struct backend_conn *conn, struct call *call,
+                                  struct deadline deadline) {
+    struct lease_record lease = describe(call->request, 0);
+    call->busy.retry_after_ms = POLL_INTERVAL_MS;
+
+    enum op_result result =
+        conn->ops->acquire(conn->session, &lease, &call->busy, deadline, &call->error);
+    if (result == OP_OK) {
+        call->grant->token = lease.token;
+        call->grant->remaining_ms = lease.ttl_ms;
+    }
+    return result;
+}
+
+static enum op_result run_cancel(struct backend_conn *conn, struct call *call,
+                                 struct deadline deadline) {
+    struct lease_record lease = describe(call->request, 0);
+    return conn->ops->release(conn->session, &lease, NULL, deadline, &call->error);
+}
+
+static enum op_result run_release(struct backend_conn *conn, struct call *call,
+                                  struct deadline deadline) {
+    struct lease_record lease = describe(call->grant->request, call->grant->token);
+    return conn->ops->release(conn->session, &lease, NULL, deadline, &call->error);
+}
+
+static enum op_result run_renew(struct backend_conn *conn, struct call *call,
+                                struct deadline deadline) {
+    for (int i = 0; i < call->n_renewals; i++) {
+        struct lease_renewal *renewal = &call->renewals[i];
+        const struct lock_grant *grant = renewal->lease->grant;
+        struct lease_record lease = describe(grant->request, grant->token);
+        lease.ttl_ms = renewal->lease->ttl_ms;
+
+        enum op_result result =
+            conn->ops->renew(conn->session, &lease, renewal->may_shorten, deadline, &call->error);
+        if (result != OP_OK && result != OP_REJECTED) return i == 0 ? result : OP_INDETERMINATE;
+        renewal->result = result;
+        renewal->remaining_ms = lease.ttl_ms;
+    }
+    return OP_OK;
+}
+
+static enum op_result run_verify(struct backend_conn *conn, struct call *call,
+                                 struct deadline deadline) {
+    struct lease_record own = describe(call->grant->request, call->grant->token);
+    struct stored_lease stored;
+
+    enum op_result result = read_lease(conn, own.name, deadline, &stored, &call->error);
+    if (result != OP_OK) return result;
+    bool is_own = stored.lease.token == own.token && strcmp(stored.lease.owner, own.owner) == 0;
+    return is_own ? OP_OK : OP_REJECTED;
+}
+
+static enum op_result run_check(struct backend_conn *conn, struct call *call,
+                                struct deadline deadline) {
+    struct stored_lease stored;
+    enum op_result result = read_lease(conn, DOCTOR_LOCK_NAME, deadline, &stored, &call->error);
+    return result == OP_REJECTED ? OP_OK : result;
+}
+
+static void add_slot(const struct lease_record *lease, void *data) {
+    struct slot_scan *scan = data;
+    const char *suffix = lease->name + strlen(scan->name);
+    if (strncmp(lease->name, scan->name, strlen(scan->name)) != 0) return;
+
+    if (strcmp(suffix, "#0") == 0) slot_set_add(&scan->held, TURNSTILE_SLOT);
+    if (!slot_belongs_to(lease->name, scan->name)) return;
+
+    int slot = *suffix ? atoi(suffix + 1) : 1;
+    if (slot <= scan->n_slots) slot_set_add(&scan->held, slot);
+}
+
+static enum op_result run_scan(struct backend_conn *conn, struct call *call,
+                               struct deadline deadline) {
+    return conn->ops->list(conn->session, call->scan->name, true, add_slot, call->scan, deadline,
+                           &call->error);
+}
+
+/* --- the connection's thread --- */
+
+/* A reply may be unread after such a call, so its session cannot be used again. */
+static bool has_broken_session(const struct call *call) {
+    return call->result == OP_INDETERMINATE ||
+           (call->result == OP_FAILED && call->error.code == PAWL_EUNREACHABLE);
+}
+
+static void *run_jobs(void *data) {
+    struct backend_conn *conn = data;
+    struct deadline deadline = {.at_ns = INT64_MAX, .cancel_fd = conn->stop_fd};
+
+    pthread_mutex_lock(&conn->mutex);
+    while (!conn->stopping) {
+        struct call *call = list_first(&conn->submitted.calls);
+        if (!call) {
+            pthread_cond_wait(&conn->changed, &conn->mutex);
+            continue;
+        }
+
+        list_remove(&conn->submitted.calls, call, link);
+        pthread_mutex_unlock(&conn->mutex);
+        job_fn *job = *(job_fn **)call->state;
+        call->result = job(conn, call, deadline);
+        pthread_mutex_lock(&conn->mutex);
+
+        conn->stopping |= has_broken_session(call);
+        list_append(&conn->finished.calls, call, link);
+        poller_signal(conn->finished_fd);
+    }
+    pthread_mutex_unlock(&conn->mutex);
+    return NULL;
+}
+
+static void submit(struct backend_conn *conn, struct call *call, job_fn *job) {
+    *(job_fn **)call->state = job;
+    pthread_mutex_lock(&conn->mutex);
+    list_append(&conn->submitted.calls, call, link);
+    pthread_mutex_unlock(&conn->mutex);
+}
+
+static void submit_acquire(struct backend_conn *conn, struct call *call) {
+    submit(conn, call, run_acquire);
+}
+
+static void submit_cancel(struct backend_conn *conn, struct call *call) {
+    submit(conn, call, run_cancel);
+}
+
+static void submit_release(struct backend_conn *conn, struct call *call) {
+    submit(conn, call, run_release);
+}
+
+static void submit_verify(struct backend_conn *conn, struct call *call) {
+    submit(conn, call, run_verify);
+}
+
+static void submit_scan(struct backend_conn *conn, struct call *call) {
+    submit(conn, call, run_scan);
+}
+
+static void submit_renew(struct backend_conn *conn, struct call *call) {
+    submit(conn, call, run_renew);
+}
+
+void adapter_check(struct backend_conn *conn, struct call *call) {
+    submit(conn, call, run_check);
+}
+
+const struct lock_ops adapter_lock_ops = {
+    .acquire = submit_acquire,
+    .cancel = submit_cancel,
+    .release = submit_release,
+    .verify = submit_verify,
+    .scan = submit_scan,
+};
+
+const struct lease_ops adapter_lease_ops = {.renew = submit_renew};
+
+enum conn_status adapter_flush(struct backend_conn *conn, pawl_error *error) {
+    (void)error;
+    pthread_cond_signal(&conn->changed);
+    return CONN_OK;
+}
+
+void adapter_wait_set(struct backend_conn *conn, struct wait_set *set) {
+    set->fds[set->n_fds++] = (struct pollfd){.fd = conn->finished_fd, .events = POLLIN};
+}
+
+enum conn_status adapter_process(struct backend_conn *conn, const struct wait_set *ready,
+                                 pawl_error *error) {
+    (void)ready;
+    enum conn_status status = CONN_OK;
+
+    pthread_mutex_lock(&conn->mutex);
+    poller_drain(conn->finished_fd);
+    list_for_each_safe (call, &conn->finished.calls, link) {
+        if (has_broken_session(call)) {
+            error_copy(error, &call->error);
+            status = CONN_BROKEN;
+        }
+        call_complete(call, call->result);
+    }
+    list_reset(&conn->finished.calls);
+    pthread_mutex_unlock(&conn->mutex);
+    return status;
+}
+
+void adapter_explain_timeout(struct backend_conn *conn, const struct call *call,
+                             pawl_error *error) {
+    (void)call;
+    const struct url *url = conn->backend->url;
+    char node[300];
+
+    if (url->n_hosts > 0 && url->hosts[0].port)
+        snprintf(node, sizeof node, "%s:%d", url->hosts[0].host, url->hosts[0].port);
+    else
+        snprintf(node, sizeof node, "%s", url->n_hosts > 0 ? url->hosts[0].host : url->redacted);
+    error_set(error, PAWL_EUNREACHABLE, node, "timed out waiting for a reply from %s", node);
+}
+
+/* --- lifetime --- */
+
+static enum op_result fail_out_of_memory(pawl_error *error) {
+    error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+    return OP_FAILED;
+}
+
+enum op_result adapter_open(const struct blocking_ops *ops, const struct url *url,
+                            struct backend **ret, pawl_error *error) {
+    struct backend *backend = malloc(sizeof *backend);
+    if (!backend) return fail_out_of_memory(error);
+
+    *backend = (struct backend){.ops = ops, .url = url};
+    if (ops->open(url, &backend->config, error) != OP_OK) {
+        free(backend);
+        return OP_FAILED;
+    }
+    *ret = backend;
+    return OP_OK;
+}
+
+void adapter_close(struct backend *backend, bool forked) {
+    (void)forked;
+    backend->ops->close(backend->config);
+    free(backend);
+}
+
+static void free_conn(struct backend_conn *conn, enum close_mode mode) {
+    if (conn->session) conn->ops->disconnect(conn->session, mode);
+    if (mode != CLOSE_FORKED) {
+        pthread_cond_destroy(&conn->changed);
+        pthread_mutex_destroy(&conn->mutex);
+    }
+    poller_close(&conn->finished_fd);
+    poller_close(&conn->stop_fd);
+    free(conn);
+}
+
+enum op_result adapter_connect(struct backend *backend, struct deadline deadline,
+                               struct backend_conn **ret, pawl_error *error) {
+    struct blocking_session *session;
+    if (backend->ops->connect(backend->config, deadline, &session, error) != OP_OK)
+        return OP_FAILED;
+
+    struct backend_conn *conn = malloc(sizeof *conn);
+    if (!conn) {
+        backend->ops->disconnect(session, CLOSE_NORMAL);
+        return fail_out_of_memory(error);
+    }
+
+    *conn = (struct backend_conn){
+        .backend = backend,
+        .ops = backend->ops,
+        .session = session,
+        .finished_fd = poller_open_wakeup(),
+        .stop_fd = poller_open_wakeup(),
+        .mutex = PTHREAD_MUTEX_INITIALIZER,
+        .changed = PTHREAD_COND_INITIALIZER,
+    };
+    if (conn->finished_fd < 0 || conn->stop_fd < 0 ||
+        !thread_start(&conn->thread, run_jobs, conn)) {
+        error_errno(error, PAWL_EINTERNAL, NULL, "cannot start the thread of a connection");
+        free_conn(conn, CLOSE_NORMAL);
+        return OP_FAILED;
+    }
+    *ret = conn;
+    return OP_OK;
+}
+
+void adapter_disconnect(struct backend_conn *conn, enum close_mode mode) {
+    if (mode != CLOSE_FORKED) {
+        pthread_mutex_lock(&conn->mutex);
+        conn->stopping = true;
+        pthread_cond_signal(&conn->changed);
+        pthread_mutex_unlock(&conn->mutex);
+        poller_signal(conn->stop_fd);
+        thread_join(conn->thread);
+
+        /* The core knows why it closes the connection. The operation saw only a cancellation. */
+        list_for_each_safe (call, &conn->finished.calls, link) {
+            if (has_broken_session(call) || call->error.code == PAWL_ECANCELLED)
+                call->error.code = PAWL_OK;
+            call_complete(call, call->result);
+        }
+        list_for_each_safe (call, &conn->submitted.calls, link)
+            call_complete(call, OP_FAILED);
+    }
+    free_conn(conn, mode);
+}
+
+/* --- administration, in the caller's thread --- */
+
+struct blocking_config *blocking_config_of(struct backend *backend) {
+    return backend->config;
+}
+
+struct blocking_session *blocking_session_of(struct backend_conn *conn) {
+    return conn->session;
+}
+
+struct listing {
+    lock_record_fn *callback; /* NULL after it has asked to stop */
+    void *data;
+};
+
+static void list_lease(const struct lease_record *lease, void *data) {
+    struct listing *listing = data;
+    struct lock_record record = {
+        .name = lease->name,
+        .holder_info = lease->holder_info,
+        .token = lease->token,
+        .remaining_ms = lease->ttl_ms,
+    };
+    if (listing->callback && !listing->callback(&record, listing->data)) listing->callback = NULL;
+}
+
+enum op_result adapter_list(struct backend_conn *conn, const char *name, lock_record_fn *callback,
+                            void *data, struct deadline deadline, pawl_error *error) {
+    struct listing listing = {callback, data};
+    return conn->ops->list(conn->session, name ? name : "", !name, list_lease, &listing, deadline,
+                           error);
+}
+
+enum op_result adapter_break(struct backend_conn *conn, const struct lock_request *request,
+                             bool immediate, struct deadline deadline, struct break_result *ret,
+                             pawl_error *error) {
+    struct lease_record successor = describe(request, 0);
+    struct stored_lease stored;
+    enum op_result result;
+
+    /* The lock can pass to another holder between the two operations. */
+    do {
+        result = read_lease(conn, request->name, deadline, &stored, error);
+        if (result != OP_OK) return result;
+        result = conn->ops->release(conn->session, &stored.lease, immediate ? NULL : &successor,
+                                    deadline, error);
+    } while (result == OP_REJECTED);
+
+    *ret = (struct break_result){.token = stored.lease.token,
+                                 .free_in_ms = immediate ? 0 : stored.lease.ttl_ms};
+    snprintf(ret->holder, sizeof ret->holder, "%s", stored.holder_info);
+    return result;
+}

@@ -1,0 +1,135 @@
+/* The interface of a blocking backend, and the adapter that turns one into a struct backend_ops.
+ * See docs/internals/backend.md.
+ *
+ * A blocking backend stores one lease for each lock name. Its operations are ordinary functions
+ * that send a request and wait for the reply. The adapter calls them in one thread per session.
+ * Renewals get sessions of their own, so they never wait behind other calls. The core supplies
+ * retries and polling, and builds semaphores, sets and fixed leases from these operations.
+ *
+ * Every operation returns one of these results, and sets `error` after the last two:
+ *
+ *   OP_OK             it succeeded
+ *   OP_REJECTED       the lease is not in the required state, and nothing has changed
+ *   OP_FAILED         it certainly had no effect
+ *   OP_INDETERMINATE  it may have taken effect, or may still do so
+ *
+ * The core retries after PAWL_EUNREACHABLE, on a new session. Other codes end the caller's request.
+ * An operation must return soon after its deadline has passed or was cancelled. clock_wait_fd and
+ * net/drive.h wait in that way. One thread at a time uses a session, but sessions run at once. */
+#ifndef PAWL_BLOCKING_BLOCKING_H
+#define PAWL_BLOCKING_BLOCKING_H
+#include "backend.h"
+
+#define LEASE_OWNER_SIZE 65
+
+struct blocking_config;  /* the parsed URL and other per-client state, defined by each backend */
+struct blocking_session; /* one connection, defined by each backend */
+
+/* A lease as the service stores it. */
+struct lease_record {
+    const char *name;             /* 1 to 512 bytes of UTF-8, compared byte by byte */
+    const char *holder_info;      /* at most 255 bytes of ASCII, for `pawl who`; "" if unknown */
+    char owner[LEASE_OWNER_SIZE]; /* identifies an attempt; pawl's have 32 hexadecimal digits */
+    uint64_t token;               /* 1 to TOKEN_MAX, or 0 if unknown */
+    /* In a request, the duration that is wanted: 1 to FIXED_MAX_MS. In a result, a time for which
+     * the lease certainly lasts, counted from the start of the operation. */
+    int64_t ttl_ms;
+};
+
+/* Receives a lease that is held. The strings are valid only during the call. */
+typedef void lease_record_fn(const struct lease_record *, void *data);
+
+struct blocking_ops {
+    /* Parses the URL, which stays valid until close. Does no I/O. */
+    enum op_result (*open)(const struct url *, struct blocking_config **ret, pawl_error *);
+    /* In a forked child, a mutex in the configuration may still be locked. */
+    void (*close)(struct blocking_config *);
+
+    /* Descriptors must be close-on-exec. */
+    enum op_result (*connect)(struct blocking_config *, struct deadline,
+                              struct blocking_session **ret, pawl_error *);
+    /* Must not block. Sends nothing unless the mode is CLOSE_NORMAL. With CLOSE_FORKED, an
+     * operation may have been running, so only close the descriptors. */
+    void (*disconnect)(struct blocking_session *, enum close_mode);
+
+    /* Stores the lease if the name is free or its lease has expired, with a token above all earlier
+     * ones of that name. If `lease->owner` already holds it, keeps the token and does not shorten
+     * the lease. Sets lease->token and lease->ttl_ms. Otherwise returns OP_REJECTED, and should set
+     * busy->holder. It may change busy->retry_after_ms, which starts as the polling interval. */
+    enum op_result (*acquire)(struct blocking_session *, struct lease_record *lease,
+                              struct lock_busy_info *busy, struct deadline, pawl_error *);
+
+    /* Makes the lease last for at least lease->ttl_ms from now, or with `may_shorten` for exactly
+     * that time. Sets lease->ttl_ms. Returns OP_REJECTED unless the name is held with this owner
+     * and token. */
+    enum op_result (*renew)(struct blocking_session *, struct lease_record *lease, bool may_shorten,
+                            struct deadline, pawl_error *);
+
+    /* Ends the lease, but keeps its token. If `successor` is not NULL, its owner and holder info
+     * take over the remaining time instead. Rejects like renew, except that token 0 matches any. */
+    enum op_result (*release)(struct blocking_session *, const struct lease_record *lease,
+                              const struct lease_record *successor, struct deadline, pawl_error *);
+
+    /* Reports the lease of `name` if it is held. With `is_prefix`, reports all held leases whose
+     * names start with `name`, which can then be "". Changes nothing. */
+    enum op_result (*list)(struct blocking_session *, const char *name, bool is_prefix,
+                           lease_record_fn *, void *data, struct deadline, pawl_error *);
+};
+
+/* --- the adapter --- */
+
+/* Defines `variable`, a const struct backend_ops, for a struct blocking_ops. `ttl_min` is the
+ * shortest lease in milliseconds. The remaining arguments, of which there must be one, initialize
+ * optional members of struct admin_ops, such as `.init = create_table` or `.doctor = NULL`. */
+#define BLOCKING_BACKEND_DEFINE(variable, scheme_name, ops, ttl_min, ...)                          \
+    static enum op_result variable##_open(const struct url *url, struct backend_caps *caps,        \
+                                          struct backend **ret, pawl_error *error) {               \
+        (void)caps;                                                                                \
+        return adapter_open(&(ops), url, ret, error);                                              \
+    }                                                                                              \
+    static const struct conn_ops variable##_conn = {.open = variable##_open, ADAPTER_CONN_OPS};    \
+    static const struct admin_ops variable##_admin = {                                             \
+        .list = adapter_list, .break_lock = adapter_break, __VA_ARGS__};                           \
+    extern const struct backend_ops variable;                                                      \
+    const struct backend_ops variable = {                                                          \
+        .caps = {.scheme = (scheme_name),                                                          \
+                 .lease_scope = LEASE_SCOPE_LOCK,                                                  \
+                 .renew_batch = 1,                                                                 \
+                 .max_calls_per_conn = 1,                                                          \
+                 .ttl_min_ms = (ttl_min)},                                                         \
+        .call_state_size = sizeof(void (*)(void)),                                                 \
+        .conn = &variable##_conn,                                                                  \
+        .lock = &adapter_lock_ops,                                                                 \
+        .lease = &adapter_lease_ops,                                                               \
+        .admin = &variable##_admin,                                                                \
+    }
+
+/* For the optional members of struct admin_ops. */
+struct blocking_config *blocking_config_of(struct backend *);
+struct blocking_session *blocking_session_of(struct backend_conn *);
+
+/* Only BLOCKING_BACKEND_DEFINE uses the remaining declarations. */
+
+#define ADAPTER_CONN_OPS                                                                           \
+    .close = adapter_close, .connect = adapter_connect, .check = adapter_check,                    \
+    .disconnect = adapter_disconnect, .flush = adapter_flush, .wait_set = adapter_wait_set,        \
+    .process = adapter_process, .explain_timeout = adapter_explain_timeout
+
+extern const struct lock_ops adapter_lock_ops;
+extern const struct lease_ops adapter_lease_ops;
+call_submit_fn adapter_check;
+enum op_result adapter_open(const struct blocking_ops *, const struct url *, struct backend **ret,
+                            pawl_error *);
+void adapter_close(struct backend *, bool forked);
+enum op_result adapter_connect(struct backend *, struct deadline, struct backend_conn **ret,
+                               pawl_error *);
+void adapter_disconnect(struct backend_conn *, enum close_mode);
+enum conn_status adapter_flush(struct backend_conn *, pawl_error *);
+void adapter_wait_set(struct backend_conn *, struct wait_set *);
+enum conn_status adapter_process(struct backend_conn *, const struct wait_set *, pawl_error *);
+void adapter_explain_timeout(struct backend_conn *, const struct call *, pawl_error *);
+enum op_result adapter_list(struct backend_conn *, const char *name, lock_record_fn *, void *data,
+                            struct deadline, pawl_error *);
+enum op_result adapter_break(struct backend_conn *, const struct lock_request *, bool immediate,
+                             struct deadline, struct break_result *ret, pawl_error *);
+#endif
