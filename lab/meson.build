@@ -35,6 +35,7 @@ servers = static_library(
   'harness/server.c',
   'harness/server_etcd.c',
   'harness/server_mysql.c',
+  'harness/server_kubernetes.c',
   'harness/server_postgres.c',
   'harness/server_redis.c',
   'harness/socket_owner.c',

@@ -290,6 +290,8 @@ void server_stop(struct server *server) {
     server_kill(server, server->stop_signal ? server->stop_signal : SIGKILL);
     if (server->dir[0]) remove_dir(server->dir);
     if (entry) *entry->dir = 0;
+    if (server->storage) server_stop(server->storage);
+    free(server->storage);
     for (int i = 0; server->argv[i]; i++)
         free(server->argv[i]);
     memset(server, 0, sizeof *server);

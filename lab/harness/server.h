@@ -17,11 +17,12 @@ struct server {
     /* The signal that stops the server without leaking resources. The default is SIGKILL. */
     int stop_signal;
     char dir[64];  /* under $TMPDIR or /tmp; removed by server_stop */
-    char url[128]; /* the pawl URL of this server */
+    char url[256]; /* the pawl URL of this server */
     uid_t user;    /* 0: run as the current user */
     gid_t group;
     const char *preload;     /* library for LD_PRELOAD (see skew.h), or NULL */
     struct proxy *bus_proxy; /* see redis_cluster.h; stopped by server_stop */
+    struct server *storage;  /* the etcd of an API server; stopped by server_stop */
     char *argv[SERVER_ARGS];
     bool (*ready)(const struct server *);
 };
@@ -122,6 +123,10 @@ void server_start_etcd_proxied(struct server members[], int n, const int listen[
 
 /* Returns whether the member reports that another member is the leader. */
 bool server_etcd_is_follower(const struct server *server);
+
+/* Starts kube-apiserver and its etcd. The file "token" in server->dir has an administrator's token,
+ * and "ca.crt" has the certificate. server_restart restarts only the API server. */
+void server_start_kubernetes(struct server *server);
 
 /* Polls condition(data) every 10 ms. Returns false if it is not true within `ms`. */
 bool poll_until(bool (*condition)(void *), void *data, int ms);

@@ -28,6 +28,11 @@ static void start_etcd(struct server servers[], int n) {
     server_start_etcd_cluster(servers, n, NULL);
 }
 
+static void start_kubernetes(struct server servers[], int n) {
+    (void)n;
+    server_start_kubernetes(servers);
+}
+
 static const struct service_type {
     const char *name;
     int default_nodes;
@@ -39,6 +44,7 @@ static const struct service_type {
     {"postgresql", 1, 5432, start_postgresql},
     {"mysql", 1, 3306, start_mysql},
     {"etcd", 3, 2379, start_etcd},
+    {"kubernetes", 1, 443, start_kubernetes},
 };
 
 static const struct service_type *find_type(const char *name) {

@@ -2,8 +2,8 @@
  *
  * Usage: with-server SERVICE [OPTION VALUE...] -- CMD [ARG...]
  *
- * SERVICE is redis, redis_cluster, redlock (five Redis servers), sentinel, postgresql, etcd or
- * mysql (MariaDB). The options are passed to the server. The command finds the URL in
+ * SERVICE is redis, redis_cluster, redlock (five Redis servers), sentinel, postgresql, etcd,
+ * kubernetes or mysql (MariaDB). The options are passed to the server. The command finds the URL in
  * PAWL_TEST_<SERVICE> and the port in PAWL_TEST_<SERVICE>_PORT. */
 #include "lab/harness/redis_cluster.h"
 #include <ctype.h>
@@ -20,9 +20,10 @@ static struct server servers[MAX_SERVERS];
 static struct server *const server = servers;
 
 static int usage(void) {
-    fputs("usage: with-server redis|redis_cluster|redlock|sentinel|postgresql|etcd|mysql "
-          "[OPTION VALUE...] -- CMD [ARG...]\n",
-          stderr);
+    fputs(
+        "usage: with-server redis|redis_cluster|redlock|sentinel|postgresql|etcd|kubernetes|mysql "
+        "[OPTION VALUE...] -- CMD [ARG...]\n",
+        stderr);
     return 125;
 }
 
@@ -60,6 +61,7 @@ static void start_service(const char *service, const char *const options[]) {
     if (strcmp(service, "sentinel") == 0) start_sentinels(options);
     if (strcmp(service, "etcd") == 0) server_start_etcd(server, options);
     if (strcmp(service, "mysql") == 0) server_start_mysql(server, options);
+    if (strcmp(service, "kubernetes") == 0) server_start_kubernetes(server);
 
     for (int i = 0; redlock && i < REDLOCK_NODES; i++) {
         server_start_redis(&servers[i], options);
@@ -91,7 +93,7 @@ int main(int argc, char **argv) {
         (strcmp(argv[1], "redis") != 0 && strcmp(argv[1], "redis_cluster") != 0 &&
          strcmp(argv[1], "redlock") != 0 && strcmp(argv[1], "postgresql") != 0 &&
          strcmp(argv[1], "etcd") != 0 && strcmp(argv[1], "mysql") != 0 &&
-         strcmp(argv[1], "sentinel") != 0))
+         strcmp(argv[1], "sentinel") != 0 && strcmp(argv[1], "kubernetes") != 0))
         return usage();
 
     argv[separator] = NULL;
