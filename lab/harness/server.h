@@ -17,7 +17,7 @@ struct server {
     /* The signal that stops the server without leaking resources. The default is SIGKILL. */
     int stop_signal;
     char dir[64];  /* under $TMPDIR or /tmp; removed by server_stop */
-    char url[256]; /* the pawl URL of this server */
+    char url[192]; /* the pawl URL of this server */
     uid_t user;    /* 0: run as the current user */
     gid_t group;
     const char *preload;     /* library for LD_PRELOAD (see skew.h), or NULL */

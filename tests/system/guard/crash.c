@@ -34,7 +34,7 @@ enum { WRITERS = 50, KILLS = 40, STEPS = 600 /* operations per round */ };
 static const char *store = "dir";
 static const char *injected_fault;
 static struct server server;
-static char service_url[160]; /* Empty for file stores. */
+static char service_url[192]; /* Empty for file stores. */
 
 static bool is_service(void) {
     return *service_url;

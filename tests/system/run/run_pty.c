@@ -374,7 +374,7 @@ static void test_wait_shows_status_and_obeys_job_control(void **state) {
 
 /* Stops the job for longer than the ttl, and checks that it still holds the lock. */
 static void renewed_while_stopped(const char *setup_command, const char *extra_options) {
-    char options[192];
+    char options[256];
     snprintf(options, sizeof options, "-u %s -t 4s --grace 0 %s", redis.url, extra_options);
     open_shell(options);
     pty_line(&terminal, "%s", setup_command);
@@ -415,7 +415,7 @@ static bool pid_written(void *data) {
 
 /* Writes block on a terminal that is paused with Ctrl-S. That must not delay killing the job. */
 static void test_blocked_terminal_does_not_delay_kill(void **state) {
-    char options[192];
+    char options[256];
     (void)state;
     if (!redis.pid) skip();
     snprintf(options, sizeof options, "-v -u %s -t 3s", redis.url);
