@@ -27,7 +27,7 @@ static const char help[] =
     "                    (default: cycle, handoff and relay; with --callers, threads and async)\n"
     "  -u, --url URL     lock service; repeatable (default: file: in a temporary directory)\n"
     "  --backend NAME    start a temporary redis, redis-cluster, redis-spread, redlock,\n"
-    "                    postgresql or etcd; repeatable\n"
+    "                    postgresql, mysql, etcd or kubernetes; repeatable\n"
     "  --nodes N         number of servers to start (default: 5 for redlock, 3 for etcd)\n"
     "  --rtt DUR         add this round-trip time, such as 2ms\n"
     "  --raw             also measure the service without pawl, and the ratio\n"
@@ -86,9 +86,7 @@ static int add_target(struct bench *bench, struct target target) {
     if (bench->n_targets == MAX_TARGETS)
         return lab_error("too many services; the maximum is %d", MAX_TARGETS);
     if (target.backend && !service_is_known(target.backend))
-        return lab_error("--backend must be redis, redis-cluster, redis-spread, redlock, "
-                         "postgresql or etcd, not %s",
-                         target.backend);
+        return lab_error("--backend must be " SERVICE_NAMES ", not %s", target.backend);
 
     bench->starts_servers |= target.backend != NULL;
     bench->targets[bench->n_targets++] = target;

@@ -157,9 +157,7 @@ int service_add_rtt(struct service *service, int64_t rtt_ns) {
     const struct service_type *type = find_type(service->name);
     const char *url = service->direct_url;
     const char *begin = strstr(url, "://");
-    if (!type || !begin)
-        return lab_error("--rtt needs redis, redlock, postgresql, mysql or etcd, not %s",
-                         service->name);
+    if (!type || !begin) return lab_error("--rtt needs " SERVICE_NAMES ", not %s", service->name);
 
     begin += strlen("://");
     const char *end = begin + strcspn(begin, "/?");

@@ -19,7 +19,10 @@ struct service {
 
 /* Functions with an int result return LAB_OK, or print an error and return LAB_FAILED. */
 
-/* Returns whether service_start supports a backend. */
+#define SERVICE_NAMES                                                                              \
+    "redis, redis-cluster, redis-spread, redlock, postgresql, mysql, etcd or kubernetes"
+
+/* Returns whether a backend is one of SERVICE_NAMES. */
 bool service_is_known(const char *backend);
 
 /* Starts temporary servers and initializes them for pawl. `nodes` is the size of a Redlock or etcd

@@ -7,7 +7,8 @@
 #include <stdio.h>
 
 static const char help[] =
-    "usage: pawl-lab up redis|redis-cluster|redis-spread|redlock|postgresql|etcd [options]\n"
+    "usage: pawl-lab up BACKEND [options]\n"
+    "  BACKEND     " SERVICE_NAMES "\n"
     "  --nodes N   number of servers (default: 5 for redlock, 3 for etcd)\n"
     "  --rtt DUR   add this round-trip time, such as 2ms\n"
     "  --json      print the URL and the servers' pids as a JSON object\n"
@@ -80,16 +81,11 @@ int lab_up(int argc, char **argv) {
             return lab_option_error(option, argv[optind - 1]);
         }
 
-    if (optind == argc)
-        return lab_error(
-            "up requires redis, redis-cluster, redis-spread, redlock, postgresql or etcd\n%s",
-            help);
+    if (optind == argc) return lab_error("up requires " SERVICE_NAMES "\n%s", help);
     if (optind + 1 < argc) return lab_error("up: unknown argument: %s", argv[optind + 1]);
 
     options.backend = argv[optind];
     if (!service_is_known(options.backend))
-        return lab_error(
-            "up requires redis, redis-cluster, redis-spread, redlock, postgresql or etcd, not %s",
-            options.backend);
+        return lab_error("up requires " SERVICE_NAMES ", not %s", options.backend);
     return sandbox_run(run_service, &options, true);
 }

@@ -58,9 +58,22 @@ static void start_pgbouncer(struct server servers[]) {
         "default_pool_size = 150\nmax_client_conn = 800\nserver_login_retry = 1");
 }
 
+static void start_mysql(struct server servers[]) {
+    server_start_mysql(&servers[0], (const char *[]){"--innodb-flush-log-at-trx-commit=2",
+                                                     "--max-connections=1000", NULL});
+}
+
 /* On a busy disk, fsync would limit the run to a few grants per second. */
 static void start_etcd(struct server servers[]) {
     server_start_etcd_cluster(servers, 3, (const char *[]){"--unsafe-no-fsync", NULL});
+}
+
+/* The API server's etcd becomes a server of the run, so that faults hit it too. */
+static void start_kubernetes(struct server servers[]) {
+    server_start_kubernetes(&servers[0]);
+    servers[1] = *servers[0].storage;
+    free(servers[0].storage);
+    servers[0].storage = NULL;
 }
 
 static void flush_redis(struct server *server) {
@@ -111,6 +124,7 @@ static const struct torture_target redlock = {
     .servers = 5,
     .restartable = 2, /* data loss on a majority would require pawl init --floor */
     .ttl_ms = 1500,
+    .no_shared_mode = true,
     .faults = WORKER_FAULTS | NETWORK_FAULTS | BIT(STOP) | BIT(RESTART) | BIT(DATA_LOSS),
     .start = start_redlock,
     .erase_data = flush_redis,
@@ -149,6 +163,18 @@ static const struct torture_target pgbouncer = {.name = "pgbouncer",
                                                 .start = start_pgbouncer,
                                                 .naive = &naive_postgresql};
 
+static const struct torture_target mysql = {
+    .name = "mysql",
+    .servers = 1,
+    .restartable = 1,
+    .ttl_ms = 2000,
+    .restart_gap_ms = 10000,
+    .no_shared_mode = true,
+    .no_guard = true,
+    .faults = WORKER_FAULTS | NETWORK_FAULTS | BIT(STOP) | BIT(RESTART),
+    .start = start_mysql,
+};
+
 /* A resumed leader can revoke valid leases (etcd issue 15247). Restarting it instead means that no
  * overlap has to be permitted. */
 static const struct torture_target etcd = {.name = "etcd",
@@ -160,9 +186,21 @@ static const struct torture_target etcd = {.name = "etcd",
                                            .start = start_etcd,
                                            .can_resume = server_etcd_is_follower,
                                            .naive = &naive_etcd};
+static const struct torture_target kubernetes = {
+    .name = "kubernetes",
+    .servers = 2, /* the API server and its etcd */
+    .restartable = 2,
+    .ttl_ms = 4000,
+    .restart_gap_ms = 45000,
+    .no_shared_mode = true,
+    .no_guard = true,
+    .faults = WORKER_FAULTS | NETWORK_FAULTS | BIT(STOP) | BIT(RESTART),
+    .start = start_kubernetes,
+};
 const struct torture_target *const torture_targets[] = {
-    &file,    &redis,      &redis_sentinel,     &redis_cluster, &redis_spread,
-    &redlock, &postgresql, &postgresql_standby, &pgbouncer,     &etcd,
+    &file,         &redis,   &redis_sentinel, &redis_cluster,
+    &redis_spread, &redlock, &postgresql,     &postgresql_standby,
+    &pgbouncer,    &mysql,   &etcd,           &kubernetes,
     NULL};
 
 struct proxy *torture_start_proxy(const struct server *server, int64_t rtt_ns) {
@@ -206,6 +244,14 @@ void target_lock_url(const struct torture_target *target, const struct server se
     if (target == &pgbouncer) {
         snprintf(ret, size, "postgresql://postgres@127.0.0.1:%d/postgres?pooler=transaction",
                  proxies ? proxy_port(proxies[0]) : servers[0].port);
+        return;
+    }
+
+    if (target == &mysql || target == &kubernetes) {
+        const char *url = servers[0].url;
+        const char *port = strstr(url, "127.0.0.1:") + strlen("127.0.0.1:");
+        snprintf(ret, size, "%.*s%d%s", (int)(port - url), url,
+                 proxies ? proxy_port(proxies[0]) : servers[0].port, strchr(port, '/'));
         return;
     }
 
@@ -259,6 +305,7 @@ int torture_schedule(const struct torture_target *target, uint64_t seed, int64_t
     uint64_t state = seed;
     uint64_t n_kinds = target->faults & BIT(CRASH) ? FAULT_KINDS : FIRST_CLUSTER_FAULT;
     int64_t end_ms = ms - TORTURE_QUIET_MS;
+    int64_t next_restart_ms = 0;
     int n = 0;
     struct fault *schedule = NULL;
 
@@ -269,7 +316,9 @@ int torture_schedule(const struct torture_target *target, uint64_t seed, int64_t
         struct fault fault = {.at_ms = at};
         do
             fault.kind = (enum fault_kind)(torture_random(&state) % n_kinds);
-        while (!(target->faults & 1u << fault.kind));
+        while (!(target->faults & 1u << fault.kind) ||
+               (fault.kind == FAULT_RESTART && at < next_restart_ms));
+        if (fault.kind == FAULT_RESTART) next_restart_ms = at + target->restart_gap_ms;
         fault.duration_ms = torture_random_between(&state, 20, max_duration_ms(target, fault.kind));
         fault.duration_ms = min_i64(fault.duration_ms, end_ms - at);
         int choices = count_choices(target, fault.kind);

@@ -28,7 +28,7 @@ enum { DEFAULT_SLOTS = 3 };
 static const char help[] =
     "usage: pawl-lab torture --backend NAME [options]\n"
     "  --backend NAME   file, redis, redis-sentinel, redis-cluster, redis-spread, redlock,\n"
-    "                   postgresql, postgresql-standby, pgbouncer or etcd\n"
+    "                   postgresql, postgresql-standby, pgbouncer, mysql, etcd or kubernetes\n"
     "  --workload NAME  locks (default), slots, readers or sets use library clients;\n"
     "                   bank uses jobs under pawl run --seal\n"
     "  --slots N        slots per semaphore in the slots workload (default: 3)\n"
@@ -640,8 +640,9 @@ static int check_options(struct torture_options *options, const char *guard) {
     if (options->isolation && options->workload != WORKLOAD_BANK)
         return lab_error("--isolation needs --workload bank");
     if (!options->slots && options->workload == WORKLOAD_SLOTS) options->slots = DEFAULT_SLOTS;
-    if (options->workload == WORKLOAD_READERS && strcmp(options->target->name, "redlock") == 0)
-        return lab_error("the redlock backend has no shared mode; use another backend for readers");
+    if (options->workload == WORKLOAD_READERS && options->target->no_shared_mode)
+        return lab_error("the %s backend has no shared mode; use another backend for readers",
+                         options->target->name);
     if (options->workload == WORKLOAD_BANK)
         return check_bank_options(options, guard ? guard : "table");
 
@@ -649,6 +650,8 @@ static int check_options(struct torture_options *options, const char *guard) {
     if (options->guard_on_service && (options->target->cluster_prefix || options->target->failover))
         return lab_error("%s can lose guard records in a failover; use --guard dir",
                          options->target->name);
+    if (options->guard_on_service && options->target->no_guard)
+        return lab_error("the %s backend has no guard; use --guard dir", options->target->name);
     if (guard && !options->guard_on_service && strcmp(guard, "dir") != 0)
         return lab_error("--guard must be dir or service, not %s", guard);
     return LAB_OK;
@@ -705,7 +708,7 @@ static int parse_options(int argc, char **argv, struct torture_options *options)
             if (!options->target)
                 return lab_error("--backend must be file, redis, redis-sentinel, redis-cluster, "
                                  "redis-spread, redlock, postgresql, postgresql-standby, "
-                                 "pgbouncer or etcd, not %s",
+                                 "pgbouncer, mysql, etcd or kubernetes, not %s",
                                  optarg);
             break;
         case MINUTES:

@@ -55,6 +55,9 @@ struct torture_target {
     int servers;
     int restartable; /* restarts and data loss affect only the first `restartable` servers */
     int64_t ttl_ms;
+    int64_t restart_gap_ms; /* the least time between restarts, for servers that start slowly */
+    bool no_shared_mode;
+    bool no_guard;
     unsigned faults;                     /* bit mask of the faults to inject */
     unsigned permitted;                  /* faults that may cause overlaps (docs/guarantees.md) */
     const char *cluster_prefix;          /* set for a Redis Cluster */

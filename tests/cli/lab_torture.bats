@@ -6,6 +6,7 @@ setup() {
     case $TORTURE_BACKEND in
     pgbouncer) [ -x /usr/sbin/pgbouncer ] || skip "pgbouncer is not installed" ;;
     redis-sentinel) command -v redis-sentinel >/dev/null || skip "redis-sentinel is not installed" ;;
+    kubernetes) command -v kube-apiserver >/dev/null || skip "kube-apiserver is not installed" ;;
     esac
     pawl_setup
     cd "$BATS_TEST_TMPDIR"
@@ -33,6 +34,7 @@ torture() {
 @test "torture finds no violation with a guard on the service" {
     case $TORTURE_BACKEND in
     redis-* | postgresql-standby) skip "a failover can lose guard records" ;;
+    mysql | kubernetes) skip "the backend has no guard" ;;
     esac
     torture --guard service
 }
@@ -48,7 +50,9 @@ torture() {
 }
 
 @test "torture finds no reader beside a writer" {
-    [ "$TORTURE_BACKEND" != redlock ] || skip "Redlock has no shared mode"
+    case $TORTURE_BACKEND in
+    redlock | mysql | kubernetes) skip "the backend has no shared mode" ;;
+    esac
     torture --workload readers --callers 4
 }
 
