@@ -151,7 +151,6 @@ while read -r name version license sha256 pool url; do
     run_once "$source" "downloading $name $version" download
     install -m 644 "$source/license" "$licenses/$name.txt"
     versions+=("$name $version")
-    [[ $name != jansson || $target == *-musl ]] || continue # only the command uses it
 
     key=$({
         echo "$sha256 $zig_version ${flags[*]} ${openssl##*/}"

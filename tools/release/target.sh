@@ -59,10 +59,11 @@ meson() { "$tools/bin/meson" "$@"; }
 build "$out/meson" "${options[@]}"
 meson install -C "$out/meson" --no-rebuild --only-changed --quiet
 
+libraries=$(pkg-config --libs libpq hiredis libnghttp2 libprotobuf-c jansson openssl)
 cat >"$out/lib/pkgconfig/libpawl.pc" <<END
 Name: libpawl
 Description: pawl with all backends and their dependencies
 Version: $pawl_version
 Cflags: -I\${pcfiledir}/../../include $(pkg-config --cflags openssl)
-Libs: \${pcfiledir}/../libpawl.a $(pkg-config --libs libpq hiredis libnghttp2 libprotobuf-c openssl) -lm -pthread
+Libs: \${pcfiledir}/../libpawl.a $libraries -ldl -lm -pthread
 END
