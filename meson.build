@@ -71,6 +71,6 @@ endif
 
 install_headers('include/pawl.h', 'include/pawl_fence.h', 'include/pawl_guard.h', 'include/pawl.hpp')
 install_data('ops/rules.yml', 'ops/alerts.yml', 'ops/alerts_test.yml', 'ops/grafana.json',
-    install_dir: get_option('datadir') / 'pawl' / 'ops')
+    'ops/kubernetes.yml', install_dir: get_option('datadir') / 'pawl' / 'ops')
 import('pkgconfig').generate(libpawl, name: 'libpawl', filebase: 'libpawl',
     description: 'locks with fencing tokens over files, Redis, PostgreSQL and etcd')

@@ -50,6 +50,7 @@ nav:
       - Redlock: docs/backends/redlock.md
       - PostgreSQL: docs/backends/postgresql.md
       - etcd: docs/backends/etcd.md
+      - Kubernetes: docs/backends/kubernetes.md
   - Reference:
       - docs/guarantees.md
       - docs/benchmarks.md

@@ -37,7 +37,7 @@ complete -c pawl -s v -l verbose -d 'more messages'
 complete -c pawl -s q -l quiet -d 'fewer messages'
 complete -c pawl -l log -x -a 'text json' -d 'message format'
 complete -c pawl -s h -l help -d 'show help'
-complete -c pawl -n '__pawl_using run hold who ls watch break doctor init token demo' -s u -l url -x -a 'file: redis:// rediss:// redis+unix:// redis+sentinel:// redlock:// redlocks:// postgresql:// etcd:// etcds:// mem:' -d 'URL of the lock service'
+complete -c pawl -n '__pawl_using run hold who ls watch break doctor init token demo' -s u -l url -x -a 'file: redis:// rediss:// redis+unix:// redis+sentinel:// redlock:// redlocks:// postgresql:// etcd:// etcds:// kubernetes: mem:' -d 'URL of the lock service'
 complete -c pawl -n '__pawl_using run hold release who ls watch break doctor token guard version' -l json -d 'print results as JSON'
 complete -c pawl -n '__pawl_using run hold who ls watch break doctor init token' -s w -l wait -l timeout -x -d 'how long to wait'
 

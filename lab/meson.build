@@ -116,7 +116,7 @@ lab_deps = [history_json_dep, libpawl_dep, server_dep, jansson, threads, cc.find
 if 'etcd' in backends
   lab_sources += ['bench/driver_etcd.c', grpc_sources, etcd_messages[0]]
   lab_args += '-DLAB_ETCD'
-  lab_deps += [nghttp2, protobuf_c, tls_dep, etcd_codec_dep]
+  lab_deps += [http2_dep, protobuf_c, etcd_codec_dep]
 endif
 
 pawl_lab = executable(

@@ -91,6 +91,7 @@ struct lock_busy_info {
     int wake_fd;
     bool queued;          /* the request is queued and will be notified */
     bool tie;             /* competing requests may all have failed, leaving the lock free */
+    bool undecided;       /* only a retry can tell whether the lock is free; see core/attempt.h */
     bool holder_deferred; /* a later reply will identify the holder (see will_wait) */
     char holder[256];     /* holder info, or "" if unknown */
 };

@@ -5,7 +5,7 @@
 #include "base/export.h"
 
 /* Increment this when the types in backend.h or guard/store.h change. */
-#define MODULE_ABI 9
+#define MODULE_ABI 10
 
 struct module {
     int abi;                             /* MODULE_ABI */

@@ -2,14 +2,14 @@
 # latest.sh BUILD_DIR [SERVICE...]: implements ./check --latest.
 #
 # Runs the contract, guard, permission and doctor tests against the newest version of each service:
-# redis, valkey, postgresql and etcd. The system's own servers are not replaced.
+# redis, valkey, postgresql, etcd and kubernetes. The system's own servers are not replaced.
 set -eu
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . tools/packages.sh
 
 build_dir=$1
 shift
-[ $# -gt 0 ] || set -- redis valkey postgresql etcd
+[ $# -gt 0 ] || set -- redis valkey postgresql etcd kubernetes
 
 redis_tests=({contract,calls}-{redis,redlock} guard-redis redis-{access,errors,shared,tokens}
     redlock-doctor cli_doctor cli_redis_restricted contract-redis-{cluster,spread}
@@ -60,6 +60,13 @@ use_etcd() {
     ln -s -t "$bin" "$prefix"/usr/bin/*
     etcd --version | grep -F 'etcd Version: 3.5.'
     tests=("${etcd_tests[@]}")
+}
+
+use_kubernetes() {
+    prefix=$(conda_packages kubernetes kubernetes-server=1.34)
+    ln -s -t "$bin" "$prefix"/bin/kube-{apiserver,scheduler}
+    kube-apiserver --version | grep -F ' v1.34.'
+    tests=({contract,calls}-kubernetes cli_kubernetes)
 }
 
 test_service() {

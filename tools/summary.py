@@ -18,7 +18,7 @@ CASE = re.compile(r"^(not )?ok\b(.*)$")
 PLAN = re.compile(r"^1\.\.(\d+)")
 CITATION = re.compile(r"\[`([^`]+)`\]\(([^)]*tests/[^)]+)\)")
 # Skip reasons that CI accepts: the program belongs to another tier, or needs an optional download.
-OPTIONAL = re.compile(r"PAWL_TEST_FULL|check --full|micromamba|clang-format 14")
+OPTIONAL = re.compile(r"PAWL_TEST_FULL|check --(full|latest)|micromamba|clang-format 14")
 SKIP_REASON = re.compile(r"#\s*skip\w*:? +(.+)", re.I)
 LINES = 300  # of a failed program's output, shown from each end
 

@@ -15,6 +15,7 @@ static const char usage[] =
     "\n"
     "  redis:       the lock stays reserved until the old holder's lease expires\n"
     "  etcd:        the lock is freed immediately, and the old holder is notified\n"
+    "  kubernetes:  as for redis:\n"
     "  postgresql:  the holder's session is terminated\n"
     "  file:        not supported; stop the holder\n"
     "  redlock:     not supported; stop the holder, and the lock expires within its TTL\n"

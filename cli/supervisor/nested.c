@@ -51,6 +51,7 @@ static const struct scheme_defaults {
     {"postgres", "postgresql", "5432", "", "key", "hashtextextended", false},
     {"etcd", "etcd", "2379", "", "prefix", "/pawl/", true},
     {"etcds", "etcd", "2379", "", "prefix", "/pawl/", true},
+    {"kubernetes", "kubernetes", "443", "default", "prefix", "", false},
 };
 
 static const struct scheme_defaults *find_defaults(const struct url *url) {

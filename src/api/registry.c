@@ -33,6 +33,7 @@ static const struct scheme {
     {"postgres", LOCKS | GUARDS, "postgresql"},
     {"etcd", LOCKS | GUARDS, "etcd"},
     {"etcds", LOCKS | GUARDS, "etcd"},
+    {"kubernetes", LOCKS, "kubernetes"},
     {NULL},
 };
 

@@ -289,6 +289,10 @@ static void handle_busy(pawl_lock *lock, const struct call *call) {
     if (busy->tie && attempt_retry_tie(attempt, delay_ms, now)) return;
     if (attempt->failures) lock_emit(lock, PAWL_EVENT_RECOVERED);
     if (*busy->holder || !busy->queued) lock_set_text(lock, TEXT_HOLDER, busy->holder);
+    if (busy->undecided && attempt_retry_undecided(attempt, delay_ms, now)) {
+        if (*busy->holder) lock_report_waiting(lock);
+        return;
+    }
 
     bool retry = attempt_retry_busy(attempt, delay_ms, now);
     share_result(lock, now);

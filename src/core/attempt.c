@@ -14,7 +14,8 @@
 /* With a timeout, an attempt retries until it expires. Without one, it gives up if the service has
  * never replied, so that a wrong address cannot hang the caller. */
 static bool needs_first_reply(const struct attempt *attempt) {
-    return !attempt->saw_busy && attempt->wait_deadline_ns == INT64_MAX;
+    bool has_replied = attempt->saw_busy || (attempt->saw_undecided && !attempt->is_try);
+    return !has_replied && attempt->wait_deadline_ns == INT64_MAX;
 }
 
 static void back_off(struct attempt *attempt, int64_t initial_ms, int64_t now_ns) {
@@ -80,6 +81,17 @@ bool attempt_retry_tie(struct attempt *attempt, int64_t delay_ms, int64_t now_ns
 
     attempt->ties++;
     attempt->retry_at_ns = clock_after_ms(now_ns, delay_ms);
+    return true;
+}
+
+bool attempt_retry_undecided(struct attempt *attempt, int64_t delay_ms, int64_t now_ns) {
+    if (attempt->saw_busy) return false;
+
+    reset_failures(attempt);
+    attempt->saw_undecided = true;
+    attempt->retry_at_ns = clock_after_ms(now_ns, delay_ms);
+    attempt_extend(attempt, clock_after_ms(attempt->retry_at_ns, REQUEST_TIMEOUT_MS));
+    if (!attempt->is_try) attempt_extend(attempt, attempt->wait_deadline_ns);
     return true;
 }
 

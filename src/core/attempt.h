@@ -11,7 +11,11 @@
  *     replies "busy" after 300 ms       PAWL_ETIMEOUT after 300 ms
  *     replies "busy" after 1 ms         PAWL_ETIMEOUT after 100 ms
  *     refuses each connection           PAWL_EUNREACHABLE after 100 ms
- *     is silent                         PAWL_EUNREACHABLE after 5 s */
+ *     is silent                         PAWL_EUNREACHABLE after 5 s
+ *
+ * A backend may need several requests for its first answer, for example to see whether a holder
+ * still renews. An undecided reply is not "busy", so even a try continues. The backend must decide
+ * within a bounded time. */
 #ifndef PAWL_CORE_ATTEMPT_H
 #define PAWL_CORE_ATTEMPT_H
 #include <stdbool.h>
@@ -47,6 +51,7 @@ struct attempt {
     bool is_try : 1;
     bool was_blocked : 1;   /* another lock of this client was ahead */
     bool saw_busy : 1;      /* the service has replied "busy" at least once */
+    bool saw_undecided : 1; /* the service has replied, but without a decision */
     bool last_failed : 1;   /* the most recent request failed */
     bool is_down : 1;       /* a try would have given up after these failures */
     bool must_poll : 1;     /* no connection is available for waiting */
@@ -76,6 +81,7 @@ void attempt_extend(struct attempt *attempt, int64_t deadline_ns);
 /* The following functions record a result. They return true and set retry_at_ns to continue. */
 bool attempt_retry_busy(struct attempt *attempt, int64_t delay_ms, int64_t now_ns);
 bool attempt_retry_tie(struct attempt *attempt, int64_t delay_ms, int64_t now_ns);
+bool attempt_retry_undecided(struct attempt *attempt, int64_t delay_ms, int64_t now_ns);
 bool attempt_retry_failure(struct attempt *attempt, enum attempt_failure failure, int64_t now_ns);
 bool attempt_retry_late_grant(struct attempt *attempt, int64_t now_ns);
 

@@ -37,12 +37,12 @@ static int pop_message(struct http2_call *call, unsigned char **ret, size_t *ret
 
 static bool start_call(struct http2 *http, struct http2_call *call, const char *path,
                        const char *token, bool require_leader) {
-    struct http2_header headers[2];
-    int n = 0;
+    struct http2_header headers[4] = {{"te", "trailers"}, {"content-type", "application/grpc"}};
+    int n = 2;
     if (token) headers[n++] = (struct http2_header){"token", token};
     /* Without this header, a stream hangs when the cluster loses its quorum. */
     if (require_leader) headers[n++] = (struct http2_header){"hasleader", "true"};
-    return http2_start(http, call, path, headers, n);
+    return http2_start(http, call, "POST", path, headers, n);
 }
 
 /* Only an HTTP client error shows that the request was not executed. A proxy can report a timeout

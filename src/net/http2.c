@@ -120,6 +120,8 @@ static int on_header(nghttp2_session *session, const nghttp2_frame *frame, const
     if (!call) return 0;
     if (header_is(name, name_length, ":status"))
         call->status = parse_status(value, length);
+    else if (header_is(name, name_length, "date"))
+        snprintf(call->date, sizeof call->date, "%.*s", (int)length, (const char *)value);
     else if (header_is(name, name_length, "grpc-status"))
         call->grpc_status = parse_status(value, length);
     else if (header_is(name, name_length, "grpc-message"))
@@ -373,7 +375,7 @@ static const char *detect_wrong_protocol(const uint8_t *first, size_t n) {
     if (first[0] == '-' || first[0] == '+') return "the server appears to be Redis; use redis://";
     if (first[0] == TLS_ALERT && first[1] == TLS_MAJOR_VERSION)
         return "the server requires TLS; use etcds://";
-    return "the server does not use HTTP/2; check that this is an etcd client port";
+    return "the server does not use HTTP/2; check the port, and any proxy in between";
 }
 
 /* Returns 0 once all available data is read, or -1 on an error. At end of file, it returns -1 with
@@ -433,15 +435,13 @@ enum op_result http2_flush(struct http2 *http, pawl_error *error) {
     return fail_connection(http, "the connection was lost", error);
 }
 
-bool http2_start(struct http2 *http, struct http2_call *call, const char *path,
+bool http2_start(struct http2 *http, struct http2_call *call, const char *method, const char *path,
                  const struct http2_header *headers, int n) {
     nghttp2_nv fields[16];
-    const struct http2_header fixed[] = {{":method", "POST"},
+    const struct http2_header fixed[] = {{":method", method},
                                          {":scheme", http->secure ? "https" : "http"},
                                          {":path", path},
                                          {":authority", http->authority},
-                                         {"te", "trailers"},
-                                         {"content-type", "application/grpc"},
                                          {"user-agent", "pawl/" PAWL_VERSION_TEXT}};
     const int n_fixed = sizeof fixed / sizeof *fixed;
 
@@ -449,7 +449,8 @@ bool http2_start(struct http2 *http, struct http2_call *call, const char *path,
     assert((size_t)(n_fixed + n) <= sizeof fields / sizeof *fields);
     for (int i = 0; i < n_fixed + n; i++) {
         const struct http2_header *from = i < n_fixed ? &fixed[i] : &headers[i - n_fixed];
-        bool is_secret = strcmp(from->name, "token") == 0;
+        bool is_secret =
+            strcmp(from->name, "token") == 0 || strcmp(from->name, "authorization") == 0;
         fields[i] =
             (nghttp2_nv){.name = (uint8_t *)(uintptr_t)from->name,
                          .value = (uint8_t *)(uintptr_t)from->value,

@@ -44,6 +44,7 @@ struct http2_call {
     bool interrupted;       /* The connection failed before the stream ended. */
     bool refused;           /* The server did not process the request (REFUSED_STREAM or GOAWAY). */
     int status;             /* the HTTP status, or 0 until it is received */
+    char date[32];          /* the Date header, or "" */
     int grpc_status;        /* -1 until it is received */
     char grpc_message[256]; /* percent-decoded */
 };
@@ -71,7 +72,7 @@ const char *http2_error_prefix(struct http2 *http);
 bool http2_is_unusable(const struct http2 *http);
 
 /* Queues a request for http2_run_io. Returns false if the connection accepts no more requests. */
-bool http2_start(struct http2 *http, struct http2_call *call, const char *path,
+bool http2_start(struct http2 *http, struct http2_call *call, const char *method, const char *path,
                  const struct http2_header *headers, int n);
 
 /* Appends to the request body, which `end` completes. Returns false if out of memory. */

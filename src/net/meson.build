@@ -1,10 +1,10 @@
 # Network protocols. A dependency is required only if an enabled backend uses it.
 needs_resp = 'redis' in backends or 'redlock' in backends
-needs_grpc = 'etcd' in backends
+needs_http2 = 'etcd' in backends or 'kubernetes' in backends
 
 pg_conninfo_sources = files('pg_conninfo.c')
 
-if needs_resp or needs_grpc
+if needs_resp or needs_http2
   openssl = dependency('openssl')
   tls = static_library('tls', 'tls.c', dependencies: [base_dep, openssl], pic: true)
   tls_dep = declare_dependency(link_with: tls, dependencies: openssl)
@@ -30,7 +30,9 @@ if needs_resp
   embed_lua = [find_program('python3'), files('resp/embed.py'), '@OUTPUT@', '@INPUT@']
 endif
 
-if needs_grpc
+if needs_http2
   nghttp2 = dependency('libnghttp2')
-  grpc_sources = files('grpc.c', 'http2.c')
+  http2 = static_library('http2', 'http2.c', dependencies: [base_dep, nghttp2, tls_dep], pic: true)
+  http2_dep = declare_dependency(link_with: http2, dependencies: [nghttp2, tls_dep])
+  grpc_sources = files('grpc.c')
 endif

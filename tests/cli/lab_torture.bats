@@ -6,7 +6,7 @@ setup() {
     case $TORTURE_BACKEND in
     pgbouncer) [ -x /usr/sbin/pgbouncer ] || skip "pgbouncer is not installed" ;;
     redis-sentinel) command -v redis-sentinel >/dev/null || skip "redis-sentinel is not installed" ;;
-    kubernetes) command -v kube-apiserver >/dev/null || skip "kube-apiserver is not installed" ;;
+    kubernetes) command -v kube-apiserver >/dev/null || skip "needs kube-apiserver, which ./check --latest installs" ;;
     esac
     pawl_setup
     cd "$BATS_TEST_TMPDIR"

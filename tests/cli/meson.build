@@ -159,6 +159,16 @@ foreach name, settings : cli_tests
        kwargs: settings.get('options', {}))
 endforeach
 
+if 'kubernetes' in cli_backends
+  if_installed = 'command -v kube-apiserver >/dev/null && exec "$@"; ' + \
+      'echo "1..0 # SKIP needs ./check --latest"'
+  test('cli_kubernetes', find_program('sh'),
+       args: ['-c', if_installed, 'sh', with_server, 'kubernetes', '--', bats.full_path(), '--tap',
+              files('kubernetes.bats')],
+       suite: 'cli', protocol: 'tap', depends: [pawl, kubernetes_module, skew_module], env: cli_env,
+       timeout: 600, priority: 2)
+endif
+
 torture_backends = ['file'] + cli_backends
 if have_redis
   torture_backends += ['redis-sentinel', 'redis-cluster', 'redis-spread']

@@ -84,7 +84,7 @@ check_errors() {
     start_http
     expect_error "etcd://$redis" "$redis: cannot create a lease: the server appears to be Redis; use redis://"
     expect_error "etcd://$postgresql" "$postgresql: cannot create a lease: the server closed the connection without replying; check that it is etcd"
-    expect_error "etcd://$http_server" "does not use HTTP/2; check that this is an etcd client port"
+    expect_error "etcd://$http_server" "does not use HTTP/2; check the port"
     expect_error "etcd://$tls_server" "the server closed the connection without replying" "use etcds:// if it requires TLS"
     check_errors
 }

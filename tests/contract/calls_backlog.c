@@ -134,6 +134,6 @@ const struct contract_case backlog_cases[] = {
     CASE(test_cancellation_does_not_wait_for_stalled_server, SERVERS),
     CASE(test_connecting_to_stalled_server_can_be_abandoned, SERVERS),
     CASE(test_close_does_not_wait_for_stalled_server, SERVERS | MANY_LOCKS),
-    CASE(test_pipeline_is_repeated_after_connection_reset, SERVERS | MANY_LOCKS),
+    CASE(test_pipeline_is_repeated_after_connection_reset, SERVERS | MANY_LOCKS | PIPELINING),
     {0},
 };

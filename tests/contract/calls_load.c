@@ -122,7 +122,7 @@ static void test_overload_is_refused_until_there_is_room(void **state) {
 
 const struct contract_case load_cases[] = {
     CASE(test_threads_and_async_callers_share_a_client, MANY_LOCKS),
-    CASE(test_requests_are_pipelined_on_few_connections, SERVERS | MANY_LOCKS),
+    CASE(test_requests_are_pipelined_on_few_connections, SERVERS | MANY_LOCKS | PIPELINING),
     CASE(test_close_releases_held_locks_and_those_in_flight, MANY_LOCKS),
     CASE(test_overload_is_refused_until_there_is_room, ALWAYS),
     {0},

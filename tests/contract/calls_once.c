@@ -12,7 +12,8 @@ static pawl_client *open_with_period(void **state, pawl_period *ret) {
     if (pawl_once_period(client, HOUR_MS, 0, ret, &error) == PAWL_OK) return client;
 
     assert_int_equal(error.code, PAWL_EUNSUPPORTED);
-    assert_string_equal(((struct suite *)*state)->fixture->scheme, "redlock");
+    const char *scheme = ((struct suite *)*state)->fixture->scheme;
+    assert_true(strcmp(scheme, "redlock") == 0 || strcmp(scheme, "kubernetes") == 0);
     pawl_close(client);
     skip();
     return NULL;

@@ -132,6 +132,16 @@ static void subscribe(struct suite *suite, struct contender *client) {
                  "subscribe", &error);
 }
 
+enum op_result contender_decide(struct suite *suite, struct contender *contender, bool queue,
+                                struct lock_grant *ret, pawl_error *error) {
+    for (;; suite->fixture->advance_ms(contender->busy.retry_after_ms)) {
+        enum op_result result =
+            blocking_acquire(suite->backend, &contender->conn, &contender->request, queue,
+                             test_deadline(), ret, &contender->busy, error);
+        if (result != OP_REJECTED || !contender->busy.undecided) return result;
+    }
+}
+
 bool contender_acquire(struct suite *suite, struct contender *contender, bool queue) {
     pawl_error error = PAWL_ERROR_INIT;
     const struct backend_ops *backend = suite->backend;
@@ -143,9 +153,8 @@ bool contender_acquire(struct suite *suite, struct contender *contender, bool qu
     bool was_queued = contender->request.pinned_conn;
     contender_create_lease(suite, contender);
 
-    if (!check_result(blocking_acquire(backend, &contender->conn, &contender->request, queue,
-                                       test_deadline(), &grant, &contender->busy, &error),
-                      "acquire", &error)) {
+    enum op_result result = contender_decide(suite, contender, queue, &grant, &error);
+    if (!check_result(result, "acquire", &error)) {
         if (!was_queued && contender->request.pinned_conn && suite->fixture->await_waiters)
             suite->fixture->await_waiters(count_waiters(suite));
         return false;

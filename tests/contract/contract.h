@@ -76,6 +76,10 @@ void contender_set_shared(struct contender *);
 void contender_set_ttl(struct contender *, int64_t ttl_ms);
 void contender_new_owner(struct contender *); /* Starts a new attempt with a new owner ID. */
 
+/* Sends an acquire, and repeats it while the reply is undecided. */
+enum op_result contender_decide(struct suite *, struct contender *, bool queue,
+                                struct lock_grant *ret, pawl_error *);
+
 /* The operations below return true for OP_OK and false for OP_REJECTED. Any other result fails the
  * test. With `queue`, contender_acquire first subscribes to notifications. */
 bool contender_acquire(struct suite *, struct contender *, bool queue);
@@ -119,7 +123,8 @@ enum {
     BREAKABLE = 512,   /* The backend supports pawl_break. */
     ADMIN = 1024,      /* The backend can list locks and check its configuration. */
     MANY_LOCKS = 2048, /* One connection can hold many locks. */
-    SIMULATION = 4096  /* The backend supports pawl_simulate. */
+    SIMULATION = 4096, /* The backend supports pawl_simulate. */
+    PIPELINING = 8192  /* One connection can carry many calls at once. */
 };
 
 struct contract_case {

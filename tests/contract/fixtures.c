@@ -318,6 +318,36 @@ static const char *etcd_url(void) {
     return url;
 }
 
+/* --- kubernetes, a namespace for each case --- */
+
+static struct server kubernetes;
+
+static const char *kubernetes_start(void) {
+    if (system("command -v kube-apiserver >/dev/null")) return "needs ./check --latest";
+    server_start_kubernetes(&kubernetes);
+    return NULL;
+}
+
+static void kubernetes_stop(void) {
+    server_stop(&kubernetes);
+}
+
+static const char *kubernetes_url(void) {
+    static int created_for_case;
+    char command[512];
+    snprintf(
+        command, sizeof command,
+        "curl -fsS -o /dev/null --noproxy '*' --cacert %s/ca.crt --oauth2-bearer secret --json "
+        "'{\"metadata\": {\"name\": \"case%d\"}}' https://127.0.0.1:%d/api/v1/namespaces",
+        kubernetes.dir, contract_case_number, kubernetes.port);
+    if (created_for_case != contract_case_number) assert_int_equal(system(command), 0);
+    created_for_case = contract_case_number;
+
+    snprintf(url, sizeof url, "kubernetes://127.0.0.1:%d/case%d%s", kubernetes.port,
+             contract_case_number, strchr(kubernetes.url, '?'));
+    return url;
+}
+
 const struct fixture fixtures[] = {
     {"file", "file", file_start, file_stop, file_url, wait_real_time},
     {"mem", "mem", mem_start, mem_stop, mem_url, advance_virtual_time},
@@ -329,6 +359,7 @@ const struct fixture fixtures[] = {
     {"pgbouncer", "postgresql", pgbouncer_start, pgbouncer_stop, pgbouncer_url, wait_real_time,
      apply_pooler_caps},
     {"etcd", "etcd", etcd_start, etcd_stop, etcd_url, wait_real_time, .wakes_new_watch = true},
+    {"kubernetes", "kubernetes", kubernetes_start, kubernetes_stop, kubernetes_url, wait_real_time},
     {"redlock", "redlock", redlock_start, redlock_stop, redlock_url, wait_real_time},
     {"redis", "redis", redis_start, redis_stop, redis_url, wait_real_time},
     {"redis-cluster", "redis", cluster_start, cluster_stop, one_slot_url, wait_real_time},

@@ -38,6 +38,7 @@ static unsigned backend_features(const struct backend_ops *backend) {
     if (caps->lease_scope == LEASE_SCOPE_NONE) features |= DESCRIPTORS;
     if (caps->fifo) features |= FIFO;
     if (caps->max_grants_per_conn != 1) features |= MANY_LOCKS;
+    if (caps->max_calls_per_conn != 1) features |= PIPELINING;
     if (backend->conn->subscribe) features |= NOTIFIER;
     if (backend->admin) features |= ADMIN;
     if (backend->admin && backend->admin->break_lock) features |= BREAKABLE;

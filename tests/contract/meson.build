@@ -28,11 +28,14 @@ endif
 if 'etcd' in server_backends
   contract_modules += {'etcd': [etcd_module]}
 endif
+if 'kubernetes' in server_backends
+  contract_modules += {'kubernetes': [kubernetes_module]}
+endif
 foreach name, module : contract_modules
   test('contract-' + name, contract, args: [name] + module, suite: 'contract', protocol: 'tap',
       env: contract_env, timeout: 300)
   if name not in ['fault', 'leased'] # The simulation runs the core on these.
-    tier = name == 'redis-cluster' ? ['CONTRACT_FULL_ONLY=1'] : []
+    tier = name in ['redis-cluster', 'kubernetes'] ? ['CONTRACT_FULL_ONLY=1'] : []
     test('calls-' + name, calls, args: [name] + module, suite: 'contract', protocol: 'tap',
         env: contract_env + tier, timeout: 600, priority: module.length() > 0 ? 1 : 0)
   endif

@@ -61,6 +61,11 @@ static int run(struct pipeline *pipeline, call_submit_fn *submit, int step,
             (struct call){.request = &pipeline->requests[i], .grant = &pipeline->grants[i]};
     blocking_pipeline(pipeline->ops, &pipeline->owner->conn, submit, pipeline->calls, n, deadline);
 
+    if (pipeline->calls[0].result == OP_REJECTED && pipeline->calls[0].busy.undecided) {
+        pipeline->owner->suite->fixture->advance_ms(pipeline->calls[0].busy.retry_after_ms);
+        return run(pipeline, submit, step, deadline);
+    }
+
     int succeeded = 0;
     for (int i = 0; i < n; i++)
         succeeded += pipeline->calls[i].result == OP_OK;

@@ -297,8 +297,7 @@ static void test_unsupported_shared_request_is_refused_or_exclusive(void **state
     pawl_error error = PAWL_ERROR_INIT;
 
     contender_set_shared(reader);
-    enum op_result result = blocking_acquire(suite->backend, &reader->conn, &reader->request, false,
-                                             test_deadline(), &grant, &reader->busy, &error);
+    enum op_result result = contender_decide(suite, reader, false, &grant, &error);
     if (result == OP_OK) {
         /* The core never sends such a request. A backend that grants it must exclude others. */
         assert_false(contender_acquire(suite, other, false));

@@ -21,7 +21,7 @@ endif
 if 'etcd' in get_option('backends')
   fuzz_targets += {'etcd': [[etcd_lock_sources, etcd_messages[0]],
       [base_dep, protobuf_c, tls_dep, etcd_codec_dep]],
-                   'http2': [grpc_sources, [base_dep, nghttp2, tls_dep]]}
+                   'http2': [grpc_sources, [base_dep, http2_dep]]}
 endif
 
 fuzz_flags = get_option('fuzz') ? ['-fsanitize=fuzzer'] : []

@@ -24,6 +24,7 @@ EXCEPTIONS = {
     ("headers_stand_alone", "src/backends/etcd/token.h"): "includes a generated header",
     ("headers_stand_alone", "src/backends/etcd/txn.h"): "includes a generated header",
     ("library_side_effects", "src/os/certificates.c"): "reads the variables of OpenSSL",
+    ("library_side_effects", "src/backends/kubernetes/api.c"): "reads the API server's address in a pod",
     ("library_side_effects", "src/base/period.c"): "reads the variables of tzset",
     ("standard_terms", "tests/lint/lint.py"): "lists the terms",
     ("no_sleeps_in_tests", "tests/system/run/run_worker.c"): "paces a workload; no assertion depends on it",

@@ -35,7 +35,7 @@ etcd_lock_sources = files(
   'token.c',
   'txn.c',
 )
-etcd_deps = [base_dep, etcd_codec_dep, nghttp2, protobuf_c, tls_dep]
+etcd_deps = [base_dep, etcd_codec_dep, http2_dep, protobuf_c]
 etcd_module = shared_module(
   'pawl-etcd',
   'module.c',

@@ -17,7 +17,7 @@
 
 const char *store;
 char temp_dir[64];
-char url[192];
+char url[224];
 pawl_guard *guard;
 pawl_error error;
 static struct server server;

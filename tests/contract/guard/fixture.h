@@ -7,7 +7,7 @@
 
 extern const char *store; /* "dir", "mem", "redis", "etcd" or "postgresql" */
 extern char temp_dir[64];
-extern char url[192];
+extern char url[224];
 extern pawl_guard *guard;
 extern pawl_error error;
 

@@ -14,7 +14,7 @@ if 'etcd' in get_option('backends')
       env: ['CMOCKA_MESSAGE_OUTPUT=TAP'])
   etcd_offline = executable('etcd_offline', 'offline.c', etcd_lock_sources,
       grpc_sources, etcd_messages[0],
-      dependencies: [base_dep, nghttp2, protobuf_c, tls_dep, etcd_codec_dep, cmocka])
+      dependencies: [base_dep, http2_dep, protobuf_c, etcd_codec_dep, cmocka])
   test('etcd-offline', etcd_offline, suite: 'system', protocol: 'tap', timeout: 60,
       env: ['CMOCKA_MESSAGE_OUTPUT=TAP'])
 endif

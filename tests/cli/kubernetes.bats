@@ -1,0 +1,272 @@
+# The Kubernetes backend on a real API server, with kube-scheduler as a client-go contender.
+load helper
+
+setup() {
+    pawl_setup
+    cd "$BATS_TEST_TMPDIR"
+    credentials=${PAWL_TEST_KUBERNETES#*\?}
+    ca=${credentials#*cacert=}
+    address=127.0.0.1:$PAWL_TEST_KUBERNETES_PORT
+    namespace=test$BATS_TEST_NUMBER
+    leases=apis/coordination.k8s.io/v1/namespaces/$namespace/leases
+    export PAWL_URL=kubernetes://$address/$namespace?$credentials
+    api POST api/v1/namespaces "{metadata: {name: $namespace}}" >/dev/null
+    pids=()
+}
+
+teardown() {
+    kill -KILL "${pids[@]}" 2>/dev/null || true
+    for pid in "${pids[@]}"; do wait "$pid" 2>/dev/null || true; done
+}
+
+api() { # METHOD PATH [YAML]
+    local type=application/yaml
+    [ "$1" != PATCH ] || type=application/apply-patch+yaml
+    curl -sS --fail-with-body --noproxy '*' --cacert "$ca" --oauth2-bearer secret -X "$1" \
+        -H "Content-Type: $type" ${3:+--data-binary "---"$'\n'"$3"} "https://$address/$2"
+}
+
+start() { "$@" 3>&- & pids+=($!); }
+token() { pawl run -q -w 60s job printenv PAWL_TOKEN; }
+lease_is() { api GET "$leases/$1" | jq -e "$2"; } # NAME CONDITION
+
+# await_renewals NAME N: asserts that the holder stays the same for N renewals.
+await_renewals() {
+    local holder time
+    holder=$(api GET "$leases/$1" | jq .spec.holderIdentity)
+    for _ in $(seq "$2"); do
+        time=$(api GET "$leases/$1" | jq .spec.renewTime)
+        wait_until 60 lease_is "$1" ".spec.renewTime != $time"
+    done
+    lease_is "$1" ".spec.holderIdentity == $holder"
+}
+
+# write_foreign NAME DURATION_S CLOCK: writes a Lease as a program with that clock would.
+write_foreign() {
+    api PATCH "$leases/$1?fieldManager=other&force=true" "
+        {apiVersion: coordination.k8s.io/v1, kind: Lease, metadata: {name: $1, labels: {team: a}},
+         spec: {holderIdentity: other, leaseDurationSeconds: $2,
+                renewTime: '$(date -u -d "$3" +%FT%T.%6NZ)'}}" >/dev/null
+}
+
+start_scheduler() {
+    cat >kubeconfig <<END
+---
+{apiVersion: v1, kind: Config, current-context: a,
+ contexts: [{name: a, context: {cluster: a, user: a}}], users: [{name: a, user: {token: secret}}],
+ clusters: [{name: a, cluster: {server: "https://$address", certificate-authority: $ca}}]}
+END
+    start kube-scheduler --kubeconfig=kubeconfig --secure-port=0 --leader-elect-retry-period=500ms \
+        --leader-elect-resource-namespace="$namespace" --leader-elect-resource-name=job \
+        --leader-elect-lease-duration=20s --leader-elect-renew-deadline=19s 2>scheduler.log
+}
+
+@test "a lock and a client-go leader exclude each other, in both directions" {
+    start "$PAWL_BIN" run -t 20s job -- sh -c 'echo $PAWL_TOKEN >first; exec sleep 600'
+    wait_until 60 test -s first
+    start_scheduler
+    wait_until 60 grep -i 'attempting to acquire' scheduler.log
+    await_renewals job 4 # longer than both durations
+    run -1 grep -i 'successfully acquired' scheduler.log
+
+    kill "${pids[0]}"
+    wait_until 60 grep -i 'successfully acquired' scheduler.log
+    identity=$(api GET "$leases/job" | jq -r .spec.holderIdentity)
+    run -0 pawl who job
+    assert_output_contains "$identity"
+    run -123 pawl run -n job true
+
+    start "$PAWL_BIN" run job -- sh -c 'echo $PAWL_TOKEN >second'
+    await_renewals job 44
+    [ ! -e second ]
+    kill -KILL "${pids[1]}"
+    wait_until 60 test -s second
+    [ "$(cat second)" -gt "$(cat first)" ]
+}
+
+@test "break revokes a foreign holder, and pawl keeps the fields of other programs" {
+    write_foreign job 3600 '1 day ago'
+    run -123 pawl run -n job true
+    run -0 pawl break job
+    lease_is job '.spec.holderIdentity != "other" and .spec.leaseDurationSeconds >= 3600'
+    run -123 pawl run -n job true
+
+    pawl break --now job
+    token
+    lease_is job '.metadata.labels.team == "a" and .spec.holderIdentity == ""'
+}
+
+@test "a try recovers from a crash, but only after it has watched for the whole duration" {
+    for clock in '1 day ago' tomorrow; do
+        write_foreign job 2 "$clock"
+        wait_until 60 sh -c "[ '$clock' = tomorrow ] || ! '$PAWL_BIN' who job"
+        started=$(now_ms)
+        pawl run -n job true
+        [ $(($(now_ms) - started)) -ge 2000 ]
+    done
+}
+
+@test "a wrong clock never causes a takeover" {
+    needs_preload
+    # With a clock that is behind, the server's certificate would not be valid yet.
+    for days in 1 2; do perl -e 'print pack("q", 86400000 * $ARGV[0])' $days >offset$days; done
+    ahead=(env "LD_PRELOAD=$SKEW_LIBRARY" "PAWL_TEST_SKEW=$PWD/offset1")
+    far_ahead=(env "LD_PRELOAD=$SKEW_LIBRARY" "PAWL_TEST_SKEW=$PWD/offset2")
+    [ "$("${ahead[@]}" date +%s)" -gt $(($(date +%s) + 80000)) ]
+
+    for ttl in 30s 1h; do
+        start "${ahead[@]}" "$PAWL_BIN" run -t $ttl "job-$ttl" -- sh -c "touch $ttl; exec sleep 600"
+        wait_until 60 test -e $ttl
+        run -123 pawl run -n "job-$ttl" true
+        run -123 "${far_ahead[@]}" "$PAWL_BIN" run -n "job-$ttl" true
+    done
+    wrong=$("${ahead[@]}" "$PAWL_BIN" run -q job printenv PAWL_TOKEN)
+    [ "$wrong" -le "$(date +%s%6N)" ]
+
+    # A try watches a foreign holder whose clock is ahead, until that renews.
+    renew_foreign() { while write_foreign foreign 60 tomorrow; do read -rt 0.2 <> <(:) || true; done; }
+    start renew_foreign
+    wait_until 60 pawl who foreign
+    run -123 pawl run -n foreign true
+}
+
+@test "a long lease and a delayed release end by the server's clock, without watching" {
+    pawl run --hold-at-least 1h job true
+    run -123 pawl run -n job true
+
+    start "$PAWL_BIN" run -t 1h crashed -- sh -c 'touch running; exec sleep 600'
+    wait_until 60 test -e running
+    kill -STOP "${pids[0]}" $(pgrep -P "${pids[0]}")
+    pids+=($(pgrep -P "${pids[0]}"))
+
+    for name in job crashed; do
+        api PATCH "$leases/$name?fieldManager=time&force=true" "
+            {apiVersion: coordination.k8s.io/v1, kind: Lease, metadata: {name: $name},
+             spec: {renewTime: '$(date -u -d '2 hours ago' +%FT%T.%6NZ)'}}"
+        timeout 60 "$PAWL_BIN" run -n $name true
+    done
+}
+
+@test "tokens rise after the Lease is deleted" {
+    last=0
+    for _ in 1 2 3 4; do
+        for _ in 1 2; do
+            next=$(token)
+            [ "$next" -gt "$last" ]
+            last=$next
+        done
+        api DELETE "$leases/job"
+    done
+}
+
+@test "errors say what to do, and unsupported modes take no lock" {
+    printf wrong >wrong
+    run --separate-stderr -120 pawl run -u "kubernetes://$address?cacert=$ca&token-file=wrong" job true
+    assert_stderr_contains "HTTP 401"
+    run --separate-stderr -120 pawl run -u "kubernetes://$address?cacert=$ca" job true
+    assert_stderr_contains "the Role pawl"
+    run --separate-stderr -125 pawl run -u "kubernetes://$address/absent?$credentials" job true
+    assert_stderr_contains "create the namespace"
+
+    for option in --shared --once-per=1h; do
+        run --separate-stderr -119 pawl run $option job true
+        assert_stderr_contains "; use file:"
+    done
+    api GET "$leases" | jq -e '.items == []'
+}
+
+apply_manifest() { # RESOURCE...: creates these parts of ops/kubernetes.yml
+    local rbac=apis/rbac.authorization.k8s.io resource
+    local -A part=([serviceaccounts]=0 [roles]=1 [rolebindings]=2 [deployments]=3)
+    local groups=(api "$rbac" "$rbac" apis/apps)
+    csplit -sf part --suppress-matched "$BATS_TEST_DIRNAME/../../ops/kubernetes.yml" '/^---/' '{*}'
+
+    for resource; do
+        api POST "${groups[part[$resource]]}/v1/namespaces/$namespace/$resource?fieldValidation=Strict" \
+            "$(cat "part0${part[$resource]}")" >created
+    done
+}
+
+# Writes a token that is valid while the Secret $1 exists, as the kubelet does for a pod.
+issue_token() {
+    api POST "api/v1/namespaces/$namespace/secrets" "{metadata: {name: $1}}" >/dev/null
+    api POST "api/v1/namespaces/$namespace/serviceaccounts/pawl/token" \
+        "{spec: {boundObjectRef: {apiVersion: v1, kind: Secret, name: $1}}}" | jq -j .status.token >new
+    mkdir -p account
+    mv new account/token
+}
+
+@test "the shipped manifest survives a token rotation and a rolling update" {
+    unshare -rm true || skip "needs user namespaces"
+    apply_manifest serviceaccounts roles rolebindings deployments
+    container='.spec.template.spec.containers[0]'
+    mapfile -t command < <(jq -r "$container.command[1:-1][]" created)
+    mapfile -t probe < <(jq -r "$container.readinessProbe.exec.command[1:][]" created)
+
+    issue_token old
+    cp "$ca" account
+    printf %s "$namespace" >account/namespace
+    pod=(env -u PAWL_URL KUBERNETES_SERVICE_HOST=127.0.0.1 "KUBERNETES_SERVICE_PORT=${address#*:}"
+        unshare -rm sh -c 'mount -n -t tmpfs none /var/run && mkdir -p /var/run/secrets/kubernetes.io &&
+            ln -s "$PWD/account" /var/run/secrets/kubernetes.io/serviceaccount && exec "$0" "$@"'
+        "$PAWL_BIN")
+    wait_until 60 "${pod[@]}" ls -u kubernetes:
+
+    start "${pod[@]}" "${command[@]}" sh -c 'echo $PAWL_TOKEN >>old-pod; exec sleep 600'
+    wait_until 60 test -s old-pod
+    start "${pod[@]}" "${command[@]}" sh -c 'echo $PAWL_TOKEN >>new-pod; exec sleep 600'
+    "${pod[@]}" "${probe[@]}"
+
+    cp account/token revoked
+    issue_token new
+    api DELETE "api/v1/namespaces/$namespace/secrets/old"
+    is_revoked() { pawl ls -u "kubernetes://$address?cacert=$ca&token-file=revoked" 2>&1 | grep 401; }
+    wait_until 60 is_revoked
+    await_renewals leader 1
+    [ ! -e new-pod ]
+
+    kill "${pids[0]}"
+    wait_until 60 test -s new-pod
+    [ "$(cat new-pod)" -gt "$(cat old-pod)" ]
+    "${pod[@]}" "${probe[@]}"
+}
+
+# This test replaces the servers, so it must be the last.
+@test "a lock survives a restart of the servers, and tokens rise after an etcd restore" {
+    apiserver=$(pgrep -f "^kube-apiserver .*--secure-port=${address#*:} ")
+    mapfile -d '' apiserver_command <"/proc/$apiserver/cmdline"
+    endpoint=${apiserver_command[-1]#*=}
+    etcd=$(pgrep -f "^etcd .*--listen-client-urls=$endpoint ")
+    mapfile -d '' etcd_command <"/proc/$etcd/cmdline"
+
+    start "$PAWL_BIN" run -t 10m kept -- sh -c 'touch held; until [ -e finish ]; do sleep 0.05; done'
+    wait_until 60 test -e held
+    token
+    apply_manifest serviceaccounts roles
+    issue_token waiter
+    ETCDCTL_API=3 etcdctl --endpoints "$endpoint" snapshot save snapshot
+    for _ in 1 2 3 4 5; do lost=$(token); done
+
+    # A starting server denies requests for a moment. The lost RoleBinding prolongs that moment.
+    apply_manifest rolebindings
+    url="kubernetes://$address/$namespace?cacert=$ca&token-file=account/token"
+    wait_until 60 pawl who -u "$url" kept
+    start "$PAWL_BIN" run -v -u "$url" kept true 2>waiter.log
+    wait_until 60 grep -i waiting waiter.log
+
+    kill -KILL "$apiserver" "$etcd"
+    ETCDCTL_API=3 etcdctl snapshot restore snapshot --data-dir restored
+    start "${etcd_command[@]}" --data-dir restored 2>etcd.log
+    start env -C "${ca%/*}" "${apiserver_command[@]}" 2>apiserver.log
+    wait_until 120 api GET readyz
+
+    lease_is job "(.metadata.annotations[\"pawl/token\"] | tonumber) < $lost"
+    [ "$(token)" -gt "$lost" ]
+    was_denied() { api GET metrics | grep '^authorization_attempts_total.*no-opinion'; }
+    wait_until 60 was_denied
+    apply_manifest rolebindings
+    run -123 pawl run -n kept true
+    touch finish
+    wait "${pids[0]}"
+    wait "${pids[1]}"
+}
