@@ -49,6 +49,7 @@ nav:
       - Redis: docs/backends/redis.md
       - Redlock: docs/backends/redlock.md
       - PostgreSQL: docs/backends/postgresql.md
+      - MySQL: docs/backends/mysql.md
       - etcd: docs/backends/etcd.md
       - Kubernetes: docs/backends/kubernetes.md
   - Reference:

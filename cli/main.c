@@ -24,7 +24,7 @@ static const struct command {
     {"watch", cmd_watch, "NAME", "show each change of holders and waiters"},
     {"break", cmd_break, "NAME", "revoke a stuck lock from its holder"},
     {"doctor", cmd_doctor, "[URL]", "check whether a service is safe for locks"},
-    {"init", cmd_init, "[URL] [--print]", "initialize a service (PostgreSQL, Redlock)"},
+    {"init", cmd_init, "[URL] [--print]", "initialize a service (PostgreSQL, MySQL, Redlock)"},
     {"token", cmd_token, "show|advance [URL]", "show or advance the token counter"},
     {"guard", cmd_guard, "put|get|seal|exec|...", "protect a resource from stale lock holders"},
     {"demo", cmd_demo, "[zombie]", "show how a fencing token stops a stale write"},
@@ -37,9 +37,10 @@ enum { N_COMMANDS = sizeof commands / sizeof *commands, SYNOPSIS_WIDTH = 30 };
 static void print_help(void) {
     const char *bold = use_color(STDOUT_FILENO) ? "\033[1m" : "";
     const char *normal = *bold ? "\033[0m" : "";
-    printf("%spawl%s: locks with fencing tokens, on this machine or over Redis, PostgreSQL and "
-           "etcd.\n\n",
-           bold, normal);
+    printf(
+        "%spawl%s: locks with fencing tokens, on this machine or over Redis, PostgreSQL, MySQL and "
+        "etcd.\n\n",
+        bold, normal);
 
     for (int i = 0; i < N_COMMANDS; i++) {
         const struct command *command = &commands[i];

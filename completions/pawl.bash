@@ -48,7 +48,7 @@ _pawl_value() {
         compopt -o nospace 2>/dev/null || :
         case $cur in
         file:*) _pawl_files -d "${cur#file:}" && COMPREPLY=("${COMPREPLY[@]/#/file:}") && COMPREPLY=("${COMPREPLY[@]#"$prefix"}") ;;
-        *) _pawl_offer "file: redis:// rediss:// redis+unix:// redis+sentinel:// redlock:// redlocks:// postgresql:// etcd:// etcds:// kubernetes: mem:" ;;
+        *) _pawl_offer "file: redis:// rediss:// redis+unix:// redis+sentinel:// redlock:// redlocks:// postgresql:// mysql:// etcd:// etcds:// kubernetes: mem:" ;;
         esac
         ;;
     --also) _pawl_locks "${url[@]}" ;;

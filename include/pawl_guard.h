@@ -22,7 +22,7 @@
  *   PAWL_EUNSAFE       the store is damaged or cannot be trusted
  *   PAWL_EINTERNAL     the process ran out of memory or file descriptors
  *
- * Setup: PostgreSQL needs `pawl init` first. Other stores are prepared by their first write. Use
+ * Setup: PostgreSQL and MySQL need `pawl init`. Other stores are prepared by their first write. Use
  * pawl-guard(1) to grant access, protect tables and reset tokens.
  *
  * Ownership: Strings, structs and data that you pass in need only be valid during the call.
@@ -131,8 +131,8 @@ int pawl_guard_put(pawl_guard *guard, const pawl_guard_write *write, const void 
 /* Stores the token in `write` without changing the data, so that earlier holders are refused from
  * now on. Every rule allows a repeated seal with the same token.
  *
- * On PostgreSQL and Redis, this also raises the lock's fence (see pawl_fence.h). Redis does so in a
- * second step, so the record may have the token even if the call fails.
+ * On PostgreSQL, MySQL and Redis, this also raises the lock's fence (see pawl_fence.h). Redis does
+ * so in a second step, so the record may have the token even if the call fails.
  *
  * Errors: as for pawl_guard_put. */
 int pawl_guard_seal(pawl_guard *guard, const pawl_guard_write *write, pawl_error *error);
@@ -141,8 +141,8 @@ int pawl_guard_seal(pawl_guard *guard, const pawl_guard_write *write, pawl_error
  * pawl_guard_leave. Use it to change data that is stored elsewhere. In the meantime, calls that
  * access the store through this handle fail with PAWL_EINVALID.
  *
- * Errors: as for pawl_guard_put, but the token may have been stored. PAWL_EUNSUPPORTED on Redis,
- * PostgreSQL and etcd, because a server cannot detect whether the caller is still writing. */
+ * Errors: as for pawl_guard_put, but the token may have been stored. PAWL_EUNSUPPORTED on a server,
+ * which cannot detect whether the caller is still writing. */
 int pawl_guard_enter(pawl_guard *guard, const pawl_guard_write *write, pawl_error *error);
 
 /* Unblocks other writers after pawl_guard_enter. Does nothing if no resource is entered. */

@@ -2,14 +2,14 @@
 # latest.sh BUILD_DIR [SERVICE...]: implements ./check --latest.
 #
 # Runs the contract, guard, permission and doctor tests against the newest version of each service:
-# redis, valkey, postgresql, etcd and kubernetes. The system's own servers are not replaced.
+# redis, valkey, postgresql, mysql, etcd and kubernetes. The system's own servers are not replaced.
 set -eu
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . tools/packages.sh
 
 build_dir=$1
 shift
-[ $# -gt 0 ] || set -- redis valkey postgresql etcd kubernetes
+[ $# -gt 0 ] || set -- redis valkey postgresql mysql etcd kubernetes
 
 redis_tests=({contract,calls}-{redis,redlock} guard-redis redis-{access,errors,shared,tokens}
     redlock-doctor cli_doctor cli_redis_restricted contract-redis-{cluster,spread}
@@ -48,6 +48,13 @@ use_postgresql() {
     "$prefix/bin/postgres" --version | grep -F ' 18.'
     ldd "$build_dir/src/backends/postgresql/pawl-postgresql.so" | grep -qF "$bin/libpq.so.5"
     tests=("${postgresql_tests[@]}")
+}
+
+use_mysql() {
+    prefix=$(conda_packages mysql mysql-server=9)
+    export PAWL_LAB_MYSQL_BINDIR=$prefix/bin
+    "$prefix/bin/mysqld" --version | grep -F ' Ver 9.'
+    tests=({contract,guard}-mysql cli_mysql)
 }
 
 use_etcd() {

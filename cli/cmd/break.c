@@ -17,6 +17,7 @@ static const char usage[] =
     "  etcd:        the lock is freed immediately, and the old holder is notified\n"
     "  kubernetes:  as for redis:\n"
     "  postgresql:  the holder's session is terminated\n"
+    "  mysql:       the same as redis:\n"
     "  file:        not supported; stop the holder\n"
     "  redlock:     not supported; stop the holder, and the lock expires within its TTL\n"
     "\n"

@@ -180,7 +180,7 @@ static int cmd_guard_put(int argc, char **argv) {
     static const char usage[] =
         "pawl guard put URL RESOURCE [options] < DATA\n\n"
         "Replaces the data of RESOURCE with stdin, unless the token is stale.\n"
-        "URL is dir:DIRECTORY, redis://HOST, postgresql://HOST, or "
+        "URL is dir:DIRECTORY, redis://HOST, postgresql://HOST, mysql://HOST/DB or\n"
         "etcd://HOST.\n\n" WRITE_OPTIONS_HELP "\nExit: 0 written; " EXIT_HELP;
     struct write_command command = {0};
     pawl_error error = PAWL_ERROR_INIT;
@@ -283,7 +283,8 @@ static void print_access(const char *function, const char *role) {
 static int print_install(pawl_guard *guard, const struct install_options *install) {
     const char *text = pawl_guard_install_script(guard);
     if (!text)
-        return log_error(EXIT_FAILED, NULL, "guard install --print is for postgresql: URLs only");
+        return log_error(EXIT_FAILED, NULL,
+                         "guard install --print is for postgresql: and mysql: URLs only");
 
     printf("DO " INSTALL_QUOTE " BEGIN\n%s", text);
     print_protect(&install->protection);
@@ -319,22 +320,22 @@ static int cmd_guard_install(int argc, char **argv) {
                                           {0}};
     const struct subcommand subcommand = {
         .name = "guard install",
-        .usage =
-            "pawl guard install URL [--protect TABLE --lock NAME|--lock-expression SQL "
-            "[--log-only]]\n"
-            "                       [--grant ROLE] [--revoke ROLE] [--print]\n\n"
-            "Installs the PostgreSQL schema, as pawl init does. Other stores need no preparation.\n"
-            "\n"
-            "  --protect TABLE        refuse writes of transactions that have not called "
-            "pawl.fence\n"
-            "  --lock NAME            the lock that protects all rows of TABLE\n"
-            "  --lock-expression SQL  computes the lock of each row: \"'account:' || id\"\n"
-            "  --log-only             allow such writes, and log a warning\n"
-            "  --grant ROLE           let ROLE use all fences and guarded resources\n"
-            "  --revoke ROLE          undo --grant; ROLE can still use locks\n"
-            "  --print                print the SQL instead of running it\n\n"
-            "Exit: 0 ready; 119 another role owns the schema; 120 unreachable or denied;\n"
-            "125 failed.\n",
+        .usage = "pawl guard install URL [--protect TABLE --lock NAME|--lock-expression SQL "
+                 "[--log-only]]\n"
+                 "                       [--grant ROLE] [--revoke ROLE] [--print]\n\n"
+                 "Initializes PostgreSQL or MySQL, as pawl init does. Other stores need no "
+                 "preparation.\n"
+                 "\n"
+                 "  --protect TABLE        refuse writes of transactions that have not called "
+                 "pawl.fence\n"
+                 "  --lock NAME            the lock that protects all rows of TABLE\n"
+                 "  --lock-expression SQL  computes the lock of each row: \"'account:' || id\"\n"
+                 "  --log-only             allow such writes, and log a warning\n"
+                 "  --grant ROLE           let ROLE use all fences and guarded resources\n"
+                 "  --revoke ROLE          undo --grant; ROLE can still use locks\n"
+                 "  --print                print the SQL instead of running it\n\n"
+                 "Exit: 0 ready; 119 another role owns the schema; 120 unreachable or denied;\n"
+                 "125 failed.\n",
         .options = options,
         .interleaved = true,
         SUBCOMMAND_OPERANDS(1, "URL"),
@@ -370,7 +371,8 @@ static int cmd_guard_reset(int argc, char **argv) {
             "\n"
             "Sets the stored token to N. Use it when a service has permanently lost its token\n"
             "counter, or to allow local locks again. The data, the lock and the rule are kept.\n"
-            "On PostgreSQL, RESOURCE can also be the name of a lock, whose fence is then set.\n"
+            "On PostgreSQL and MySQL, RESOURCE can also be the name of a lock, whose fence is then "
+            "set.\n"
             "\n"
             "  --by AUTHOR   the writer to record (default: the program that runs pawl)\n"
             "\n"
@@ -416,10 +418,10 @@ int cmd_guard(int argc, char **argv) {
                  "  seal URL RESOURCE                reject earlier holders from now on\n"
                  "  exec URL RESOURCE -- CMD         run CMD while other writers wait\n"
                  "  get URL RESOURCE [--json]        print the data or the whole record\n"
-                 "  install URL [--protect TABLE]    initialize PostgreSQL or protect a table\n"
+                 "  install URL [--protect TABLE]    initialize a database or protect a table\n"
                  "  reset URL RESOURCE --to N        overwrite the stored token\n"
                  "\n"
-                 "URL is dir:DIRECTORY, or a Redis, PostgreSQL or etcd URL.\n"
+                 "URL is dir:DIRECTORY, or a Redis, PostgreSQL, MySQL or etcd URL.\n"
                  "See pawl guard SUBCOMMAND --help for details.\n",
         .min_operands = 1,
         .max_operands = -1,

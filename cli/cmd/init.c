@@ -9,9 +9,10 @@
 static const char usage[] =
     "pawl init [URL] [--print] [--floor N]\n"
     "\n"
-    "Initializes a service for locks. It is safe to repeat. Only two backends need it:\n"
+    "Initializes a service for locks. It is safe to repeat. Only three backends need it:\n"
     "\n"
     "  postgresql:  installs the schema `pawl`, and sets its privileges\n"
+    "  mysql:       creates the tables for leases, guards and fences\n"
     "  redlock:     admits new instances, and those that lost their data, to the quorum\n"
     "\n"
     "      --print       print the SQL instead of running it, for psql or a migration tool\n"
@@ -28,7 +29,8 @@ static int print_script(pawl_client *client, int64_t floor) {
     if (floor) return log_error(EXIT_FAILED, NULL, "cannot combine --print and --floor");
 
     const char *script = pawl_init_script(client);
-    if (!script) return log_error(EXIT_FAILED, NULL, "--print is for postgresql: URLs only");
+    if (!script)
+        return log_error(EXIT_FAILED, NULL, "--print is for postgresql: and mysql: URLs only");
 
     fputs(script, stdout);
     return 0;

@@ -10,8 +10,8 @@
 #include <unistd.h>
 
 const char *backend_of_url(const char *url) {
-    static const char *const backends[] = {"file", "mem",        "redis",     "redlock",
-                                           "etcd", "kubernetes", "postgresql"};
+    static const char *const backends[] = {"file", "mem",        "redis",      "redlock",
+                                           "etcd", "kubernetes", "postgresql", "mysql"};
     const char *alias = url_scheme_alias(url);
     char scheme[32];
 

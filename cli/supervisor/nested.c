@@ -49,6 +49,7 @@ static const struct scheme_defaults {
     {"redlocks", "redlock", "6379", "0", "prefix", "pawl:", true},
     {"postgresql", "postgresql", "5432", "", "key", "hashtextextended", false},
     {"postgres", "postgresql", "5432", "", "key", "hashtextextended", false},
+    {"mysql", "mysql", "3306", "", "socket", "", false},
     {"etcd", "etcd", "2379", "", "prefix", "/pawl/", true},
     {"etcds", "etcd", "2379", "", "prefix", "/pawl/", true},
     {"kubernetes", "kubernetes", "443", "default", "prefix", "", false},

@@ -110,6 +110,10 @@ char *server_sql(int port, const char *format, ...) __attribute__((format(printf
  * server->dir. `options` is NULL or a NULL-terminated list of arguments. */
 void server_start_mysql(struct server *server, const char *const options[]);
 
+/* Runs SQL, which must not contain a double quote, in the database "test". Returns whether it
+ * succeeded. */
+bool server_mysql(const struct server *server, const char *sql);
+
 /* Starts a single etcd member. `options` is NULL or a NULL-terminated list of arguments. */
 void server_start_etcd(struct server *server, const char *const options[]);
 

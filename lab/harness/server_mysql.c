@@ -1,5 +1,6 @@
 #include "lab/harness/server.h"
 #include <stdio.h>
+#include <stdlib.h>
 #include <unistd.h>
 
 /* The script also runs at a restart, so it creates only what is missing. The caller's options come
@@ -50,4 +51,11 @@ void server_start_mysql(struct server *server, const char *const options[]) {
     for (; options && *options; options++)
         server_arg(server, "%s", *options);
     server_run(server);
+}
+
+bool server_mysql(const struct server *server, const char *sql) {
+    char command[1024];
+    snprintf(command, sizeof command,
+             "mariadb --no-defaults -S %s/socket -upawl -psecret test -e \"%s\"", server->dir, sql);
+    return system(command) == 0;
 }

@@ -14,6 +14,7 @@
 #include "base/token.h"
 #include "base/utf8.h"
 #include "guard/redis_fence.h"
+#include "guard/sql_fence.h"
 #include "pawl_fence.h"
 #include <assert.h>
 #include <inttypes.h>
@@ -137,29 +138,19 @@ static void add_postgresql(struct strings *list, const pawl_grant *grant, const 
 #undef NAME
 }
 
-/* A MariaDB session can turn CHECK constraints off. */
-#define CHECKED "/*M! SET STATEMENT check_constraint_checks = 1 FOR */ "
-
 static void add_upsert(struct strings *list, enum dialect dialect, const pawl_grant *grant,
                        const char *hex_name) {
-    /* MySQL assigns from left to right, so `previous` must come before `token`. */
-#define COLUMNS "INSERT INTO pawl_fence (name, token, is_local, saw_server) "
-#define UPDATE "previous = token, token = %" PRId64 ", is_local = %d, saw_server = saw_server OR %d"
     int64_t token = grant->token;
     int local = is_local(grant);
     int server = is_from_server(grant);
 
     if (dialect == DIALECT_MYSQL)
-        add(list,
-            CHECKED COLUMNS "VALUES (X'%s', %" PRId64 ", %d, %d) ON DUPLICATE KEY UPDATE " UPDATE,
-            hex_name, token, local, server, token, local, server);
+        add(list, MYSQL_FENCE_UPSERT, hex_name, token, local, server, token, local, server);
     else
         add(list,
-            COLUMNS "VALUES (CAST(X'%s' AS TEXT), %" PRId64 ", %d, %d) "
-                    "ON CONFLICT (name) DO UPDATE SET " UPDATE,
+            SQL_FENCE_INSERT "VALUES (CAST(X'%s' AS TEXT), %" PRId64 ", %d, %d) "
+                             "ON CONFLICT (name) DO UPDATE SET " SQL_FENCE_ASSIGNMENTS,
             hex_name, token, local, server, token, local, server);
-#undef COLUMNS
-#undef UPDATE
 }
 
 /* In REPEATABLE READ, MySQL's default, a transaction's first read fixes its snapshot. If that read
@@ -182,8 +173,8 @@ static void add_mysql_transaction(struct strings *list, const pawl_grant *grant,
         hex_name);
     add(list, "SELECT MAX(uses) INTO @pawl_uses FROM pawl_fence_uses WHERE name = X'%s'", hex_name);
     add(list,
-        CHECKED "UPDATE pawl_fence_uses SET uses = IF(uses = @pawl_uses, uses + 1, -1) "
-                "WHERE name = X'%s'",
+        MYSQL_CHECKED "UPDATE pawl_fence_uses SET uses = IF(uses = @pawl_uses, uses + 1, -1) "
+                      "WHERE name = X'%s'",
         hex_name);
 }
 
@@ -219,30 +210,6 @@ PAWL_EXPORT int pawl_seal_sql(const char *dialect, const pawl_grant *grant, char
     return generate_sql(dialect, grant, false, ret, error);
 }
 
-static void add_table(struct strings *list, const char *name_and_token, const char *ending) {
-    add(list,
-        "CREATE TABLE IF NOT EXISTS pawl_fence (\n"
-        "  %s,\n"
-        "  previous BIGINT NOT NULL DEFAULT 0,\n"
-        "  is_local BOOLEAN NOT NULL DEFAULT 0,\n"
-        "  saw_server BOOLEAN NOT NULL DEFAULT 0,\n"
-        "  CONSTRAINT pawl_local_token CHECK (is_local = 0 OR saw_server = 0),\n"
-        "  CONSTRAINT pawl_stale_token CHECK (token >= previous)%s",
-        name_and_token, ending);
-}
-
-/* Some servers accept a CHECK constraint and then ignore it. Only such a server stores the invalid
- * row, and the last statement then fails with a message that quotes the row's name. The row
- * comes from a SELECT, because MariaDB's IGNORE does not skip a single row of VALUES. */
-static void add_constraint_test(struct strings *list) {
-#define NAME "'this server ignores CHECK constraints, so pawl cannot fence it'"
-    add(list, "DELETE FROM pawl_fence WHERE name = " NAME);
-    add(list, "INSERT IGNORE INTO pawl_fence (name, token, previous) SELECT " NAME ", 1, 2");
-    add(list,
-        "INSERT INTO pawl_fence (name, token) SELECT name, 1 FROM pawl_fence WHERE name = " NAME);
-#undef NAME
-}
-
 PAWL_EXPORT int pawl_install_sql(const char *dialect_name, char ***ret, pawl_error *error) {
     enum dialect dialect = DIALECT_POSTGRESQL;
     int code = parse_dialect(dialect_name, &dialect, error);
@@ -256,19 +223,15 @@ PAWL_EXPORT int pawl_install_sql(const char *dialect_name, char ***ret, pawl_err
 
         add(&list, "%s", backend->admin->init_script);
     } else if (dialect == DIALECT_MYSQL) {
-        add_table(&list, "name VARBINARY(512) PRIMARY KEY,\n  token BIGINT NOT NULL",
-                  "\n) ENGINE = InnoDB");
-        add(&list, "CREATE TABLE IF NOT EXISTS pawl_fence_uses (\n"
-                   "  name VARBINARY(512) PRIMARY KEY,\n"
-                   "  uses BIGINT NOT NULL DEFAULT 0,\n"
-                   "  CONSTRAINT pawl_old_snapshot CHECK (uses >= 0)\n) ENGINE = InnoDB");
-        add_constraint_test(&list);
+#define ADD(sql) add(&list, sql);
+        MYSQL_FENCE(ADD)
+#undef ADD
     } else {
         /* SQLite would store a value of any type, and it sorts all text above all numbers. */
-        add_table(&list,
-                  "name TEXT PRIMARY KEY CHECK (typeof(name) = 'text'),\n"
-                  "  token BIGINT CONSTRAINT pawl_bad_token CHECK (typeof(token) = 'integer')",
-                  "\n)");
+        add(&list,
+            SQL_FENCE_TABLE(
+                "name TEXT PRIMARY KEY CHECK (typeof(name) = 'text'),\n"
+                "  token BIGINT CONSTRAINT pawl_bad_token CHECK (typeof(token) = 'integer')"));
     }
     return finish(&list, ret, error);
 }

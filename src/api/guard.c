@@ -175,6 +175,11 @@ static int explain_stale(const pawl_guard_write *write, const struct guard_state
                          "stale token %" PRId64
                          "%s: lock '%s' is no longer held with this token. Nothing was changed.",
                          write->token, from, write->lock);
+    if (!mark->at_us) /* an SQL fence stores only the token */
+        return error_set(error, PAWL_GSTALE, node,
+                         "stale token %" PRId64 "%.100s; current is %" PRIu64
+                         ", in the fence of lock '%.100s'. Nothing was changed.",
+                         write->token, from, mark->token, write->lock);
     if ((uint64_t)write->token < mark->token) {
         char advice[256] = "";
         if (write->service && *mark->service && strcmp(write->service, mark->service) != 0)
@@ -207,10 +212,11 @@ static int explain_refusal(const pawl_guard *guard, const pawl_guard_write *writ
         if (write->service && strcmp(mark->lock, write->lock) == 0)
             return error_set(error, code, guard->redacted_url,
                              "local token %" PRId64 "%.100s: it comes from a %s: lock, which does "
-                             "not exclude the holders of the %s: lock that was used here before. "
+                             "not exclude the holders of the %s%s lock that was used here before. "
                              "Nothing was changed. Use the URL of that lock service (-u). To leave "
                              "it for good, run pawl guard reset URL RESOURCE --to %" PRIu64 ".",
-                             write->token, from, write->service, mark->service, mark->token);
+                             write->token, from, write->service, mark->service,
+                             *mark->service ? ":" : "server's", mark->token);
         return error_set(error, code, guard->redacted_url,
                          "wrong lock: the resource belongs to lock '%s', not '%s' (token %" PRId64
                          "%s). Nothing was changed.",

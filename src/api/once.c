@@ -45,7 +45,7 @@ static int check_service(const struct service *service, pawl_error *error) {
 
     return error_set(error, PAWL_EUNSUPPORTED, NULL,
                      "the %s backend cannot record completed periods; use file:, redis:, "
-                     "postgresql: or etcd:",
+                     "postgresql:, mysql: or etcd:",
                      service->caps.scheme);
 }
 

@@ -31,6 +31,7 @@ static const struct scheme {
     {"redlocks", LOCKS, "redlock"},
     {"postgresql", LOCKS | GUARDS, "postgresql"},
     {"postgres", LOCKS | GUARDS, "postgresql"},
+    {"mysql", LOCKS | GUARDS, "mysql"},
     {"etcd", LOCKS | GUARDS, "etcd"},
     {"etcds", LOCKS | GUARDS, "etcd"},
     {"kubernetes", LOCKS, "kubernetes"},
@@ -84,7 +85,7 @@ int registry_find_guard(const char *name, const struct guard_store_ops **ret, pa
             if (scheme->uses & GUARDS) append_word(list, sizeof list, scheme->name, ":");
         return error_set(error, PAWL_EINVALID, NULL,
                          "unknown guard scheme '%s:'; use one of %s, or for another store such as "
-                         "MySQL or SQLite, seal in your program (see docs/fencing.md)",
+                         "SQLite, seal in your program (see docs/fencing.md)",
                          name, list);
     }
 

@@ -28,8 +28,9 @@ bool redact_is_connection_string(const char *text) {
     snprintf(scheme, sizeof scheme, "%.*s", (int)strcspn(text, ":;/ "), text);
     const char *rest = text + strlen(scheme);
 
-    bool is_service =
-        url_matches("redis* redlock* valkey* postg* pgsql psql pgx* etcd* unix sentinel", scheme);
+    bool is_service = url_matches(
+        "redis* redlock* valkey* postg* pgsql psql pgx* mysql* mariadb* etcd* unix sentinel",
+        scheme);
     if (is_service && url_matches(":/* ;/* //* :*=* :*:*@/*", rest)) return true;
 
     /* "reset-password=7" is a valid lock name. */

@@ -8,7 +8,7 @@
  *            since = last = now, or last + 2^20 if the counter is ahead of the clock
  *   ADVANCE  like RESEED, but at least to a given number
  *   GRANT    redis, postgresql:  last + 1
- *            file, mem:          max(last + 1, now)
+ *            file, mem, mysql:   max(last + 1, now)
  *            redis, clock rule:  the same; used if the server's identity cannot be checked
  *            etcd:               max(last + 1, the member's start time); see etcd/token.h
  *

@@ -29,7 +29,9 @@ bool url_matches(const char *patterns, const char *text) {
 /* --- schemes --- */
 
 const char *url_skip_api_prefix(const char *text) {
-    return url_matches("jdbc:postgresql://* r2dbc:postgres://* r2dbc:postgresql://*", text)
+    return url_matches("jdbc:postgresql://* r2dbc:postgres://* r2dbc:postgresql://* "
+                       "jdbc:mysql://* jdbc:mariadb://* r2dbc:mysql://* r2dbc:mariadb://*",
+                       text)
                ? strchr(text, ':') + 1
                : text;
 }
@@ -45,6 +47,8 @@ const char *url_scheme_alias(const char *text) {
         {"redis+sentinel", "valkey+sentinel:*"},
         {"postgresql", "postgresql:* postgresql+*://* postgres+*://* postgis://* pgsql://* "
                        "psql://* pgx://* pgx5://*"},
+        {"mysql", "mysql:* mariadb:* mysql+*://* mariadb+*://* mysql2://* mysqlgis://* "
+                  "mysql-connector://* trilogy://*"},
         {"etcd", "etcd:* etcd3:* etcd3+http:*"},
         {"etcds", "etcds:* etcd3+https:*"},
     };
@@ -69,6 +73,8 @@ int url_reject_foreign_form(const char *text, pawl_error *error) {
         {"tls://*", "for Redis, write rediss://HOST:PORT"},
         {"sentinel://* redis-sentinel://*", "write redis+sentinel://HOST,HOST/MASTER/DB"},
         {"rediss[+-]sentinel://*", "write redis+sentinel://HOST,HOST/MASTER/DB?tls=yes"},
+        {"jdbc:mysql:[!/]* jdbc:mariadb:[!/]* *@tcp(*)/* *@unix(*)/* mysql:host=* mysqlx://*",
+         "for MySQL, write mysql://USER:PASSWORD@HOST:PORT/DATABASE"},
         {"ecto://* pgsql:[!/]* host=*;* server=*;* user?id=*;* jdbc:postgresql:[!/]*",
          "for PostgreSQL, write postgresql://USER:PASSWORD@HOST:PORT/DATABASE"},
     };
@@ -165,6 +171,40 @@ static const struct rule postgresql_rules[] = {
     {0},
 };
 
+static const struct rule mysql_rules[] = {
+    {"ssl tls useSSL requireSSL", TRUE_VALUES " {*rejectUnauthorized?:true}", IMPLY, "ssl=true"},
+    {"ssl tls useSSL", FALSE_VALUES, IMPLY, "ssl=false"},
+    {"ssl_disabled", TRUE_VALUES, IMPLY, "ssl=false"},
+    {"requireSSL ssl_disabled", FALSE_VALUES, DROP, NULL},
+    {"ssl tls sslaccept", "skip-verify accept_invalid_certs {*rejectUnauthorized?:false}", IMPLY,
+     "ssl-mode=required"},
+    {"tls", "preferred", IMPLY, "ssl-mode=preferred"},
+    {"sslaccept verifyServerCertificate ssl_verify_cert ssl_verify_identity ssl_check_hostname",
+     "strict " TRUE_VALUES, IMPLY, "ssl-verify-server-cert=true"},
+    {"verifyServerCertificate ssl_verify_cert", FALSE_VALUES, IMPLY,
+     "ssl-verify-server-cert=false"},
+    {"trustServerCertificate", TRUE_VALUES, IMPLY, "ssl-verify-server-cert=false"},
+    {"ssl_verify_identity ssl_check_hostname", FALSE_VALUES, IMPLY, "ssl-mode=verify-ca"},
+    {"sslMode ssl_mode", "*", RENAME, "ssl-mode"},
+    {"ssl_ca sslca serverSslCert", "*", RENAME, "ssl-ca"},
+    {"ssl_cert", "*", RENAME, "ssl-cert"},
+    {"ssl_key sslkey", "*", RENAME, "ssl-key"},
+    {"sslidentity *KeyStore* trustStore*", "*", REFUSE,
+     "convert the file to PEM, and write ssl-ca=FILE, or ssl-cert=FILE&ssl-key=FILE"},
+    {"unix_socket socketPath localSocket", "*", RENAME, "socket"},
+
+    /* pawl's statements do not depend on these. The others tune a client or its pool. */
+    {"charset characterEncoding encoding collation connectionCollation useUnicode use_unicode "
+     "*timezone loc parseTime useLegacyDatetimeCode zeroDateTimeBehavior dateStrings tinyInt1isBit "
+     "autocommit sql_mode serverVersion allowPublicKeyRetrieval allowMultiQueries "
+     "multipleStatements multiStatements interpolateParams rewriteBatchedStatements *PrepStmt* "
+     "autoReconnect reconnect connection_limit connectionLimit pool pool_size pool_timeout "
+     "pool_recycle conn_max_age timeout connect*timeout socket*timeout read*timeout write*timeout "
+     "tcpKeepAlive statement_cache_size binary_prefix local_infile",
+     "*", DROP, NULL},
+    {0},
+};
+
 static const struct rule etcd_rules[] = {
     {"ca_cert", "*", RENAME, "cacert"},
     {"cert_cert", "*", RENAME, "cert"},
@@ -234,7 +274,8 @@ static int translate_query(struct translation *translation, const struct rule *r
         translation->plain |= rule->action == REQUIRE_PLAIN;
         if (rule->action == RENAME || rule->action == RENAME_ENUM)
             append_renamed(translation, rule, raw);
-        if (rule->action == IMPLY && !is_overridden(url, param, rule->text))
+        if (rule->action == IMPLY && !is_overridden(url, param, rule->text) &&
+            !strstr(translation->query, rule->text))
             append(translation, rule->text, "");
         if (rule->action == REFUSE)
             return error_set(error, PAWL_EINVALID, NULL, "url %.250s: cannot apply %s: %s",
@@ -264,6 +305,7 @@ int url_translate(const struct url *url, char **ret, pawl_error *error) {
     if (!scheme) scheme = url->scheme;
     if (url_matches("redis* redlock*", scheme)) rules = redis_rules;
     if (url_matches("postgres*", scheme)) rules = postgresql_rules;
+    if (url_matches("mysql", scheme)) rules = mysql_rules;
     if (url_matches("etcd*", scheme)) rules = etcd_rules;
 
     size_t size = strlen(url->rest) + (url->n_params + 1) * REPLACEMENT_MAX;

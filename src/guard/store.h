@@ -1,4 +1,4 @@
-/* The interface between the guard API and the stores (dir, mem, redis, postgresql, etcd).
+/* The interface between the guard API and the stores (dir, mem, redis, postgresql, mysql, etcd).
  *
  * A store makes updates atomic and durable. The pure function guard_check defines which tokens
  * are accepted, so the rules are the same for all stores.

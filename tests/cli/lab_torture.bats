@@ -34,7 +34,7 @@ torture() {
 @test "torture finds no violation with a guard on the service" {
     case $TORTURE_BACKEND in
     redis-* | postgresql-standby) skip "a failover can lose guard records" ;;
-    mysql | kubernetes) skip "the backend has no guard" ;;
+    kubernetes) skip "the backend has no guard" ;;
     esac
     torture --guard service
 }

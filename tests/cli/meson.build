@@ -40,6 +40,7 @@ cli_env = [
   'PAWL_BIN=' + pawl.full_path(),
   'PAWL_LAB=' + pawl_lab.full_path(),
   'SKEW_LIBRARY=' + skew_module.full_path(),
+  'WITH_SERVER=' + with_server.full_path(),
 ]
 
 # Each entry holds the arguments of with-server for one available service.
@@ -48,6 +49,7 @@ cli_has_etcd = 'etcd' in cli_backends and find_program('etcd', required: false).
 cli_redis = have_redis ? [['redis']] : []
 cli_etcd = cli_has_etcd ? [['etcd']] : []
 cli_postgresql = 'postgresql' in cli_backends ? [['postgresql']] : []
+cli_mysql = 'mysql' in cli_backends ? [['mysql']] : []
 cli_redlock = have_redis and 'redlock' in cli_backends ? [['redlock']] : []
 cli_guard_servers = cli_redis + cli_etcd + cli_postgresql
 cli_all_servers = cli_guard_servers + cli_redlock
@@ -128,6 +130,10 @@ if 'postgresql' in cli_backends
   }
 endif
 
+if 'mysql' in cli_backends
+  cli_tests += {'mysql': {'depends': [mysql_module, skew_module, with_server]}}
+endif
+
 if 'etcd' in cli_backends
   cli_tests += {'doctor_etcd': {'depends': etcd_module, 'options': {'priority': 2}}}
 endif
@@ -141,7 +147,7 @@ if cli_has_etcd
 endif
 
 if cli_has_etcd and cli_redlock.length() > 0 and cli_postgresql.length() > 0
-  cli_tests += {'url_forms': {'servers': cli_guard_servers}}
+  cli_tests += {'url_forms': {'servers': cli_guard_servers + cli_mysql}}
   cli_login_servers = cli_redis + cli_redlock + cli_postgresql + [['etcd', '--bcrypt-cost=4']]
   cli_tests += {'credentials': {'servers': cli_login_servers}}
   cli_tests += {'token_clocks': {'servers': cli_all_servers, 'depends': skew_module}}

@@ -98,6 +98,37 @@ refused() {
     run -120 pawl run -n -u "etcd3+https://$etcd?$files" other true
 }
 
+@test "MySQL URLs of other clients work" {
+    [ -n "${PAWL_TEST_MYSQL-}" ] || skip "needs the mysql backend"
+    at=127.0.0.1:$PAWL_TEST_MYSQL_PORT
+    db=app:S3CRET@$at/test
+    mariadb --no-defaults -h127.0.0.1 -P"$PAWL_TEST_MYSQL_PORT" -upawl -psecret \
+        -e "CREATE USER app IDENTIFIED BY 'S3CRET'; GRANT ALL ON test.* TO app"
+    pawl init "mariadb://$db"
+    hold "mysql://$db"
+    works SQLAlchemy "mysql+pymysql://$db?charset=utf8mb4"
+    works SQLAlchemy "mariadb+mariadbconnector://$db"
+    works Airflow "mysql+mysqldb://$db?ssl_mode=DISABLED"
+    works Rails "mysql2://$db?encoding=utf8mb4&pool=5&reconnect=true"
+    works Prisma "mysql://$db?connection_limit=5&connect_timeout=10"
+    works Symfony "mysql://$db?serverVersion=8.0.32&charset=utf8mb4"
+    works Spring "jdbc:mysql://$at/test?user=app&password=S3CRET&useSSL=false&serverTimezone=UTC"
+    works Spring "jdbc:mariadb://$at/test?user=app&password=S3CRET&sslMode=disable"
+    refused Go "app:S3CRET@tcp($at)/test" "mysql://USER:PASSWORD@"
+    refused PDO "mysql:host=127.0.0.1;dbname=test" "mysql://USER:PASSWORD@"
+    refused Prisma "mysql://$db?sslidentity=client.p12" "ssl-cert=FILE"
+    refused conflict "mysql://$db?ssl=true&ssl-mode=disabled" "contradict"
+    refused typo "mysql://$db?ssl-mod=required" "ssl-mod"
+
+    # This server has no TLS, and the other one is not MySQL.
+    for query in ssl-mode=REQUIRED ssl=true; do
+        run -120 pawl run -n -u "mysql://$db?$query" other true
+        assert_output_contains "does not support"
+    done
+    run -120 pawl run -n -u "mysql://app:S3CRET@$redis/test" other true
+    assert_output_contains "check that a MySQL or MariaDB server listens"
+}
+
 @test "other forms are refused with the right spelling" {
     refused etcdctl "http://$etcd,http://127.0.0.2:2379" "write etcd://HOST:PORT,HOST:PORT"
     refused Kubernetes "https://$etcd" "write etcds://HOST:PORT"

@@ -90,10 +90,12 @@ static void test_once_needs_a_single_holder_and_a_valid_period(void **state) {
     pawl_lock *lock = call_expect_acquire(client, "once-slot", options, PAWL_OK);
     assert_int_equal(commit(lock, period), PAWL_EINVALID);
 
-    options.slots = 0;
-    options.shared = 1;
-    lock = call_expect_acquire(client, "once-shared", options, PAWL_OK);
-    assert_int_equal(commit(lock, period), PAWL_EINVALID);
+    if (((struct suite *)*state)->backend->caps.shared) {
+        options.slots = 0;
+        options.shared = 1;
+        lock = call_expect_acquire(client, "once-shared", options, PAWL_OK);
+        assert_int_equal(commit(lock, period), PAWL_EINVALID);
+    }
 
     lock = call_acquire(client, "once-plain", AWAIT_MS);
     assert_int_equal(pawl_once_commit(lock, NULL, AWAIT_MS, NULL), PAWL_EINVALID);

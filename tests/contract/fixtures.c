@@ -298,6 +298,50 @@ static const struct backend_ops *apply_pooler_caps(const struct backend_ops *ori
     return &ops;
 }
 
+/* --- mysql, with empty tables for each case --- */
+
+static struct server mysql;
+
+/* The backend must not depend on the server's defaults. */
+static const char *mysql_start(void) {
+    if (access("/usr/sbin/mariadbd", X_OK)) return "MariaDB is not installed";
+    make_clock_stoppable(&mysql);
+    server_start_mysql(&mysql, (const char *const[]){"--autocommit=0", "--default-time-zone=+05:30",
+                                                     "--sql-mode=ANSI,NO_BACKSLASH_ESCAPES",
+                                                     "--character-set-server=latin1",
+                                                     "--innodb-flush-log-at-trx-commit=2", NULL});
+    return NULL;
+}
+
+static const struct backend_ops *create_tables(const struct backend_ops *ops) {
+    struct url *parsed;
+    struct backend *backend;
+    struct backend_caps caps = ops->caps;
+    pawl_error error = PAWL_ERROR_INIT;
+    if (url_parse(mysql.url, &parsed, &error) || ops->conn->open(parsed, &caps, &backend, &error) ||
+        ops->admin->init(backend, 0, (struct deadline){INT64_MAX, -1}, &error)) {
+        printf("Bail out! %s\n", error.message);
+        exit(1);
+    }
+
+    ops->conn->close(backend, false);
+    url_free(parsed);
+    return ops;
+}
+
+static void mysql_stop(void) {
+    server_stop(&mysql);
+}
+
+static const char *mysql_url(void) {
+    static int current_case;
+    if (current_case != contract_case_number)
+        assert_true(server_mysql(&mysql, "DELETE FROM pawl_lease; DELETE FROM pawl_guard; "
+                                         "DELETE FROM pawl_fence; COMMIT"));
+    current_case = contract_case_number;
+    return mysql.url;
+}
+
 /* --- etcd --- */
 
 static struct server etcd;
@@ -358,6 +402,7 @@ const struct fixture fixtures[] = {
      .await_waiters = postgres_await_waiters},
     {"pgbouncer", "postgresql", pgbouncer_start, pgbouncer_stop, pgbouncer_url, wait_real_time,
      apply_pooler_caps},
+    {"mysql", "mysql", mysql_start, mysql_stop, mysql_url, wait_real_time, create_tables},
     {"etcd", "etcd", etcd_start, etcd_stop, etcd_url, wait_real_time, .wakes_new_watch = true},
     {"kubernetes", "kubernetes", kubernetes_start, kubernetes_stop, kubernetes_url, wait_real_time},
     {"redlock", "redlock", redlock_start, redlock_stop, redlock_url, wait_real_time},

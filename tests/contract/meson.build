@@ -25,6 +25,9 @@ endif
 if 'postgresql' in server_backends
   contract_modules += {'postgresql': [postgresql_module], 'pgbouncer': [postgresql_module]}
 endif
+if 'mysql' in server_backends
+  contract_modules += {'mysql': [mysql_module]}
+endif
 if 'etcd' in server_backends
   contract_modules += {'etcd': [etcd_module]}
 endif

@@ -8,7 +8,7 @@
 
 /* Exits with a message if the file cannot be loaded. */
 static inline const struct backend_ops *load_backend_file(const char *path) {
-    static const char *const names[] = {"redis", "redlock",    "postgresql",
+    static const char *const names[] = {"redis", "redlock",    "postgresql", "mysql",
                                         "etcd",  "kubernetes", NULL};
     void *handle = dlopen(path, RTLD_NOW | RTLD_LOCAL);
 

@@ -18,6 +18,7 @@ EXCEPTIONS = {
     ("clocks", "src/os/portable/thread.c"): "POSIX has no other wait for a semaphore",
     ("library_side_effects", "src/os/fs.c"): "reads HOME for a user without a passwd entry",
     ("library_side_effects", "src/backends/file/token.c"): "poll(2) cannot wait for 50 microseconds",
+    ("library_side_effects", "src/backends/mysql/library.c"): "restores the handler that libmariadb replaces",
     ("clocks", "lab/harness/skew.c"): "emulates a wrong clock for servers",
     ("clocks", "lab/harness/measure.c"): "reads the CPU clocks of servers",
     ("headers_stand_alone", "src/backends/etcd/identity.h"): "includes a generated header",

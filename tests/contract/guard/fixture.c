@@ -36,6 +36,9 @@ void start_store(const char *name) {
     static const char *const durable[] = {"--appendonly", "yes", "--appendfsync", "always", NULL};
     if (strcmp(store, "redis") == 0) server_start_redis(&server, durable);
     if (strcmp(store, "etcd") == 0) server_start_etcd(&server, NULL);
+    if (strcmp(store, "mysql") == 0)
+        server_start_mysql(&server,
+                           (const char *const[]){"--innodb-flush-log-at-trx-commit=2", NULL});
     if (strcmp(store, "postgresql") == 0) {
         pawl_client *client = NULL;
         error = (pawl_error)PAWL_ERROR_INIT;
@@ -74,6 +77,10 @@ int set_up(void **data) {
         free(server_sql(server.port, "CREATE DATABASE t%d TEMPLATE postgres", test_number));
         snprintf(url, sizeof url, "postgresql://postgres@127.0.0.1:%d/t%d", server.port,
                  test_number);
+    } else if (strcmp(store, "mysql") == 0) {
+        snprintf(url, sizeof url, "CREATE DATABASE t%d", test_number);
+        if (!server_mysql(&server, url)) return -1;
+        snprintf(url, sizeof url, "mysql://pawl:secret@127.0.0.1:%d/t%d", server.port, test_number);
     } else if (is_service())
         snprintf(url, sizeof url, "%s%sprefix=t%d:", server.url,
                  strchr(server.url, '?') ? "&" : "?", test_number);
@@ -87,6 +94,7 @@ int set_up(void **data) {
 
     error = (pawl_error)PAWL_ERROR_INIT;
     int code = pawl_guard_open(url, NULL, &guard, &error);
+    if (!code && strcmp(store, "mysql") == 0) code = pawl_guard_install(guard, &error);
     if (code) fprintf(stderr, "%s\n", error.message);
     return code;
 }
@@ -169,7 +177,7 @@ const char *foreign_location(void) {
         snprintf(location, sizeof location, "127.0.0.1:%d", server.port);
     else if (strcmp(store, "etcd") == 0)
         snprintf(location, sizeof location, "t%d:%%guard/r/", test_number);
-    else if (strcmp(store, "postgresql") == 0)
+    else if (strcmp(store, "postgresql") == 0 || strcmp(store, "mysql") == 0)
         snprintf(location, sizeof location, "127.0.0.1:%d", server.port);
     else
         snprintf(location, sizeof location, "%s/set/r.record", temp_dir);
@@ -188,6 +196,12 @@ static void format_foreign_command(bool write, char *ret, size_t size) {
                  write ? "ALTER TABLE pawl.guarded RENAME TO old; CREATE TABLE pawl.guarded AS "
                          "SELECT 'unrelated content'::text AS note"
                        : "SELECT note FROM pawl.guarded");
+    else if (strcmp(store, "mysql") == 0)
+        snprintf(ret, size, "mariadb --no-defaults -N -S %s/socket -upawl -psecret t%d -e \"%s\"",
+                 server.dir, test_number,
+                 write ? "DROP TABLE pawl_guard; CREATE TABLE pawl_guard AS "
+                         "SELECT 'unrelated content' AS note"
+                       : "SELECT note FROM pawl_guard");
     else if (strcmp(store, "etcd") == 0)
         snprintf(ret, size, "ETCDCTL_API=3 etcdctl --endpoints 127.0.0.1:%d %s %s", server.port,
                  write ? "put" : "get --print-value-only", location);

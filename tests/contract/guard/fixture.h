@@ -5,7 +5,7 @@
 #include <stdbool.h>
 #include <sys/types.h>
 
-extern const char *store; /* "dir", "mem", "redis", "etcd" or "postgresql" */
+extern const char *store; /* "dir", "mem", "redis", "etcd", "postgresql" or "mysql" */
 extern char temp_dir[64];
 extern char url[224];
 extern pawl_guard *guard;

@@ -567,7 +567,7 @@ static void test_invalid_arguments_are_refused(void **data) {
 
     assert_int_equal(pawl_guard_open("nothing:x", NULL, &opened, &error), PAWL_EINVALID);
     assert_error_contains("dir: mem: redis:");
-    assert_error_contains("redis+sentinel: postgresql: postgres: etcd: etcds:");
+    assert_error_contains("redis+sentinel: postgresql: postgres: mysql: etcd: etcds:");
     assert_int_equal(pawl_guard_open("dir:", NULL, &opened, &error), PAWL_EINVALID);
 
     char unknown[256];
@@ -598,7 +598,7 @@ static void test_error_names_an_unreachable_store(void **data) {
 
     char unreachable[128];
     snprintf(unreachable, sizeof unreachable,
-             is_service() ? "%s://127.0.0.1:1" : "%s:%s/no/such/place", store, temp_dir);
+             is_service() ? "%s://127.0.0.1:1/0" : "%s:%s/no/such/place", store, temp_dir);
     assert_int_equal(pawl_guard_open(unreachable, NULL, &opened, &error), PAWL_OK);
     pawl_guard_write write = make_write("r", 1);
     int code = pawl_guard_put(opened, &write, "", 0, &error);

@@ -2,7 +2,7 @@
 guard_contract = executable('guard_contract', 'fixture.c', 'guard.c', 'mirror.c', 'race.c',
     'starvation.c', dependencies: [base_dep, libpawl_dep, server_dep, cmocka])
 guard_services = {}
-foreach name : ['redis', 'etcd', 'postgresql']
+foreach name : ['redis', 'etcd', 'postgresql', 'mysql']
   if name in server_backends
     guard_services += {name: contract_modules[name]}
   endif

@@ -291,6 +291,7 @@ static const char *round_with_files(unsigned *seed) {
 static void start_service(void) {
     static const char *const saved[] = {"--appendonly", "yes", "--appendfsync", "always", NULL};
     if (strcmp(store, "redis") == 0) server_start_redis(&server, injected_fault ? NULL : saved);
+    if (strcmp(store, "mysql") == 0) server_start_mysql(&server, NULL);
     if (strcmp(store, "etcd") == 0) server_start_etcd(&server, NULL);
 
     /* The guard must be durable even if the server commits asynchronously by default. */

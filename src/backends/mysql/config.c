@@ -1,0 +1,122 @@
+/* Reads a mysql: URL. The parameters have the names of the mysql and mariadb commands' options. */
+#include "backends/mysql/sql.h"
+#include "base/url_alias.h"
+#include <stdio.h>
+#include <stdlib.h>
+
+#define DEFAULT_PORT 3306
+
+static bool is_true(const char *value) {
+    return value && strcmp(value, "true") == 0;
+}
+
+static bool is_false(const char *value) {
+    return value && strcmp(value, "false") == 0;
+}
+
+/* Returns the problem, or NULL. A URL that asks for TLS without a mode gets the strictest one. */
+static const char *parse_ssl_mode(const struct url *url, struct blocking_config *config) {
+    static const char *const modes[] = {"disable disabled", "prefer preferred",
+                                        "require required trust", "verify[_-]ca",
+                                        "verify[_-]identity verify[_-]full"};
+    const char *mode = url_param(url, "ssl-mode");
+    const char *ssl = url_param(url, "ssl");
+    const char *verify = url_param(url, "ssl-verify-server-cert");
+    bool has_files = config->ssl_ca || config->ssl_cert;
+    bool wants_tls = is_true(ssl) || is_true(verify) || has_files;
+
+    if ((ssl && !is_true(ssl) && !is_false(ssl)) ||
+        (verify && !is_true(verify) && !is_false(verify)))
+        return "ssl and ssl-verify-server-cert must be true or false";
+    if (config->ssl_key && !config->ssl_cert) return "ssl-key requires ssl-cert";
+
+    if (mode) {
+        while (!url_matches(modes[config->ssl_mode], mode))
+            if (config->ssl_mode++ == SSL_VERIFY_IDENTITY)
+                return "ssl-mode must be disabled, preferred, required, verify-ca or "
+                       "verify-identity";
+    } else if (wants_tls) {
+        config->ssl_mode = is_false(verify) ? SSL_REQUIRED : SSL_VERIFY_IDENTITY;
+    } else {
+        config->ssl_mode = is_false(ssl) || config->socket ? SSL_DISABLED : SSL_PREFERRED;
+    }
+
+    if ((is_false(ssl) && config->ssl_mode != SSL_DISABLED) ||
+        (wants_tls && config->ssl_mode < SSL_REQUIRED) ||
+        (is_true(verify) && config->ssl_mode < SSL_VERIFY_CA))
+        return "the TLS settings contradict each other; keep only ssl-mode and the files";
+    if (config->ssl_mode == SSL_VERIFY_CA && !config->ssl_ca)
+        return "ssl-mode=verify-ca requires ssl-ca=FILE";
+    return NULL;
+}
+
+static bool copy(const char *text, char **ret) {
+    return !text || (*ret = strdup(text));
+}
+
+static const char *param_or(const struct url *url, const char *key, const char *fallback) {
+    const char *value = url_param(url, key);
+    return value ? value : fallback;
+}
+
+/* Returns false if memory is exhausted. */
+static bool copy_settings(const struct url *url, struct blocking_config *config) {
+    const char *host = url->n_hosts && *url->hosts[0].host ? url->hosts[0].host : "localhost";
+    const char *socket = param_or(url, "socket", *host == '/' ? host : NULL);
+    const char *key = url_param(url, "ssl-key");
+
+    /* sslcert is the client's certificate in Rails, but the server's in Prisma. */
+    const char *ca = param_or(url, "ssl-ca", key ? NULL : url_param(url, "sslcert"));
+    const char *cert = param_or(url, "ssl-cert", key ? url_param(url, "sslcert") : NULL);
+
+    config->port = url->n_hosts && url->hosts[0].port ? url->hosts[0].port : DEFAULT_PORT;
+    config->password_source = url->password_source;
+    if (socket)
+        snprintf(config->node, sizeof config->node, "%s", socket);
+    else
+        snprintf(config->node, sizeof config->node, strchr(host, ':') ? "[%s]:%d" : "%s:%d", host,
+                 config->port);
+
+    return copy(host, &config->host) && copy(socket, &config->socket) &&
+           copy(url->user ? url->user : url_param(url, "user"), &config->user) &&
+           copy(url->password ? url->password : param_or(url, "password", ""), &config->password) &&
+           copy(url->path, &config->database) && copy(ca, &config->ssl_ca) &&
+           copy(cert, &config->ssl_cert) && copy(key, &config->ssl_key);
+}
+
+static int parse_url(const struct url *url, struct blocking_config *config, pawl_error *error) {
+    if (!config || !copy_settings(url, config))
+        return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+
+    const char *problem = parse_ssl_mode(url, config);
+    if (!url->authority || !*url->path)
+        problem = "name a database, as in mysql://USER:PASSWORD@HOST/DATABASE";
+    if ((url->user && url_param(url, "user")) || (url->password && url_param(url, "password")))
+        problem = "the user or the password is given twice";
+    if (url->n_hosts > 1) problem = "name one host, which always leads to the primary";
+    if (problem) return error_set(error, PAWL_EINVALID, NULL, "url %s: %s", url->redacted, problem);
+    return url_reject_unknown_params(url, error);
+}
+
+enum op_result sql_open(const struct url *url, struct blocking_config **ret, pawl_error *error) {
+    struct blocking_config *config = calloc(1, sizeof *config);
+    if (parse_url(url, config, error)) {
+        if (config) sql_close(config);
+        return OP_FAILED;
+    }
+    *ret = config;
+    return OP_OK;
+}
+
+void sql_close(struct blocking_config *config) {
+    if (config->password) explicit_bzero(config->password, strlen(config->password));
+    free(config->host);
+    free(config->socket);
+    free(config->user);
+    free(config->password);
+    free(config->database);
+    free(config->ssl_ca);
+    free(config->ssl_cert);
+    free(config->ssl_key);
+    free(config);
+}

@@ -1,0 +1,40 @@
+/* The MySQL checks of `pawl doctor`. They need no special privileges. */
+#include "backends/mysql/sql.h"
+
+/* `observed` and `is_bad` are SQL expressions. A read-only server fails when pawl connects. */
+static const struct check {
+    struct doctor_finding finding;
+    const char *is_bad;
+} checks[] = {
+    {{"M01", PAWL_CHECK_UNSAFE, "durability",
+      "CONCAT('innodb_flush_log_at_trx_commit ', @@innodb_flush_log_at_trx_commit)",
+      "a crash can lose a lock that is still held, and the last changes to fences",
+      "SET GLOBAL innodb_flush_log_at_trx_commit = 1, also in the server's configuration"},
+     "@@innodb_flush_log_at_trx_commit IN (0, 2)"},
+    {{"M02", PAWL_CHECK_WARNING, "binary log",
+      "IF(@@log_bin, CONCAT('sync_binlog ', @@sync_binlog), 'off')",
+      "after a crash, the server or its replicas can lack a lock that is still held",
+      "SET GLOBAL sync_binlog = 1, and protect the resource with a fence"},
+     "@@log_bin AND @@sync_binlog <> 1"},
+};
+
+enum op_result sql_doctor(struct backend_conn *conn, doctor_report_fn *report, void *data,
+                          struct deadline deadline, pawl_error *error) {
+    struct blocking_session *session = blocking_session_of(conn);
+
+    for (size_t i = 0; i < sizeof checks / sizeof *checks; i++) {
+        struct doctor_finding finding = checks[i].finding;
+        enum op_result result = sql_run(session, deadline, error, "SELECT %s, %s FOR UPDATE",
+                                        finding.observed, checks[i].is_bad);
+        if (result != OP_OK) return result;
+
+        MYSQL_ROW row = sql_next_row(session, 2);
+        finding.observed = row ? row[0] : "unknown";
+        if (!row || strcmp(row[1], "0") == 0) {
+            finding.level = row ? PAWL_CHECK_OK : PAWL_CHECK_SKIPPED;
+            finding.reason = finding.fix = "";
+        }
+        report(&finding, data);
+    }
+    return OP_OK;
+}

@@ -1,0 +1,200 @@
+/* Locks as rows of pawl_lease, which expire by the server's clock.
+ *
+ * A new token is the server's time in microseconds, or the row's token plus one if that is higher.
+ * The row protects tokens from a clock that steps back, and the clock protects them from the loss
+ * of the row. A release therefore keeps the row. */
+#include "backends/mysql/sql.h"
+#include "base/token.h"
+#include "guard/sql_fence.h"
+#include "os/clock.h"
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+#define TTL_MIN_MS 100
+#define SWEEP_INTERVAL 61 /* new rows; a prime, because some clocks count in round steps */
+
+#define IS_FREE "expires <= " SQL_NOW
+#define IS_HELD "expires > " SQL_NOW
+#define AFTER_MS SQL_NOW " + 1000 * %" PRId64
+
+/* --- leases --- */
+
+/* FOR UPDATE makes a proxy send the statement to the primary. A replica's reply could be old, and
+ * a holder would take it for a loss. */
+static enum op_result list(struct blocking_session *session, const char *name, bool is_prefix,
+                           lease_record_fn *callback, void *data, struct deadline deadline,
+                           pawl_error *error) {
+    const char *hex = SQL_HEX(name);
+    enum op_result result =
+        sql_run(session, deadline, error,
+                "SELECT name, holder, owner, token, expires - " SQL_NOW " FROM pawl_lease "
+                "WHERE name BETWEEN X'%s' AND X'%s%s' AND " IS_HELD " ORDER BY name%s",
+                hex, hex, is_prefix ? "ff" : "", is_prefix ? "" : " FOR UPDATE");
+
+    for (MYSQL_ROW row; result == OP_OK && (row = sql_next_row(session, 5));) {
+        struct lease_record lease = {.name = row[0],
+                                     .holder_info = row[1],
+                                     .token = strtoull(row[3], NULL, 10),
+                                     .ttl_ms = atoll(row[4]) / 1000};
+        snprintf(lease.owner, sizeof lease.owner, "%s", row[2]);
+        callback(&lease, data);
+    }
+    return result;
+}
+
+static void copy_holder(const struct lease_record *lease, void *data) {
+    struct lock_busy_info *busy = data;
+    snprintf(busy->holder, sizeof busy->holder, "%s", lease->holder_info);
+    busy->retry_after_ms = min_i64(busy->retry_after_ms, lease->ttl_ms + 1);
+}
+
+/* Deletes rows that have been free for a day, which is more than the clock can step back without
+ * being refused. The lock has been granted, so only a broken connection matters. */
+static enum op_result sweep(struct blocking_session *session, struct deadline deadline,
+                            pawl_error *error) {
+    pawl_error cause = PAWL_ERROR_INIT;
+    sql_run(session, deadline, &cause,
+            "DELETE FROM pawl_lease WHERE token < " SQL_NOW " - %" PRId64 " AND " IS_FREE
+            " ORDER BY token LIMIT %d",
+            TOKEN_DAY_US, 4 * SWEEP_INTERVAL);
+    if (!sql_is_closed(session)) return OP_OK;
+
+    error_set(error, PAWL_EUNREACHABLE, cause.node, "%s closed the connection",
+              session->config->node);
+    return OP_INDETERMINATE;
+}
+
+/* LAST_INSERT_ID(x) puts x into the statement's reply: the token, or 0 if the lock is busy. The
+ * assignments give the same result from left to right and with SIMULTANEOUS_ASSIGNMENT.
+ *
+ * A token cannot be lowered again, so a second clock must confirm the server's. Otherwise the new
+ * row's token is NULL, which the server refuses before it looks for an existing row. */
+static enum op_result acquire(struct blocking_session *session, struct lease_record *lease,
+                              struct lock_busy_info *busy, struct deadline deadline,
+                              pawl_error *error) {
+    const char *owner = SQL_HEX(lease->owner);
+    const char *holder = SQL_HEX(lease->holder_info);
+    enum op_result result = sql_run(
+        session, deadline, error,
+        "INSERT INTO pawl_lease (name, token, holder, owner, expires) VALUES (X'%s', "
+        "IF(ABS(" SQL_NOW " - %" PRId64 ") > %" PRId64 ", NULL, LAST_INSERT_ID(" SQL_NOW ")), "
+        "X'%s', X'%s', " AFTER_MS ") ON DUPLICATE KEY UPDATE "
+        "token = IF(" IS_FREE ", LAST_INSERT_ID(GREATEST(token + 1, " SQL_NOW ")), "
+        "GREATEST(token, LAST_INSERT_ID(IF(owner = X'%s', token, 0)))), "
+        "holder = IF(" IS_FREE ", X'%s', holder), "
+        "owner = IF(" IS_FREE ", X'%s', owner), "
+        "expires = IF(" IS_FREE " OR owner = X'%s', GREATEST(expires, " AFTER_MS "), expires)",
+        SQL_HEX(lease->name), clock_wall_us(), TOKEN_SKEW_US, holder, owner, lease->ttl_ms, owner,
+        holder, owner, owner, lease->ttl_ms);
+    if (result != OP_OK) return result;
+
+    lease->token = mariadb.mysql_insert_id(session->mysql);
+    if (lease->token) {
+        bool is_new_row = mariadb.mysql_affected_rows(session->mysql) == 1;
+        return is_new_row && lease->token % SWEEP_INTERVAL == 0 ? sweep(session, deadline, error)
+                                                                : OP_OK;
+    }
+
+    result = list(session, lease->name, false, copy_holder, busy, deadline, error);
+    return result == OP_OK ? OP_REJECTED : result;
+}
+
+/* Applies the assignments if the lease is held. Token 0 matches any. */
+static enum op_result update(struct blocking_session *session, const struct lease_record *lease,
+                             const char *assignments, struct deadline deadline, pawl_error *error) {
+    enum op_result result =
+        sql_run(session, deadline, error,
+                "UPDATE pawl_lease SET %s WHERE name = X'%s' AND owner = X'%s' "
+                "AND %" PRIu64 " IN (0, token) AND " IS_HELD,
+                assignments, SQL_HEX(lease->name), SQL_HEX(lease->owner), lease->token);
+    return result == OP_OK && mariadb.mysql_affected_rows(session->mysql) == 0 ? OP_REJECTED
+                                                                               : result;
+}
+
+static enum op_result renew(struct blocking_session *session, struct lease_record *lease,
+                            bool may_shorten, struct deadline deadline, pawl_error *error) {
+    char assignment[160];
+    snprintf(assignment, sizeof assignment, "expires = GREATEST(%s, " AFTER_MS ")",
+             may_shorten ? "0" : "expires", lease->ttl_ms);
+    return update(session, lease, assignment, deadline, error);
+}
+
+static enum op_result release(struct blocking_session *session, const struct lease_record *lease,
+                              const struct lease_record *successor, struct deadline deadline,
+                              pawl_error *error) {
+    char assignments[2100] = "expires = 0";
+    if (successor)
+        snprintf(assignments, sizeof assignments, "owner = X'%s', holder = X'%s'",
+                 SQL_HEX(successor->owner), SQL_HEX(successor->holder_info));
+    return update(session, lease, assignments, deadline, error);
+}
+
+/* --- installation --- */
+
+#define LEASE_TABLE                                                                                \
+    "CREATE TABLE IF NOT EXISTS pawl_lease (\n"                                                    \
+    "  name VARBINARY(512) PRIMARY KEY,\n"                                                         \
+    "  token BIGINT NOT NULL,\n"                                                                   \
+    "  holder VARBINARY(255) NOT NULL,\n"                                                          \
+    "  owner VARBINARY(64) NOT NULL,\n"                                                            \
+    "  expires BIGINT NOT NULL,\n"                                                                 \
+    "  INDEX (token)\n"                                                                            \
+    ") ENGINE = InnoDB"
+
+#define GUARD_TABLE                                                                                \
+    "CREATE TABLE IF NOT EXISTS pawl_guard (\n"                                                    \
+    "  resource VARBINARY(512) PRIMARY KEY,\n"                                                     \
+    "  lock_name VARBINARY(512) NOT NULL,\n"                                                       \
+    "  token BIGINT NOT NULL,\n"                                                                   \
+    "  rule VARBINARY(2) NOT NULL,\n"                                                              \
+    "  used BOOLEAN NOT NULL,\n"                                                                   \
+    "  service VARBINARY(31) NOT NULL,\n"                                                          \
+    "  writer VARBINARY(255) NOT NULL,\n"                                                          \
+    "  at_us BIGINT NOT NULL,\n"                                                                   \
+    "  expires BIGINT,\n"                                                                          \
+    "  data LONGBLOB,\n"                                                                           \
+    "  INDEX (expires)\n"                                                                          \
+    ") ENGINE = InnoDB"
+
+#define INSTALL(STATEMENT) STATEMENT(LEASE_TABLE) STATEMENT(GUARD_TABLE) MYSQL_FENCE(STATEMENT)
+#define IN_SCRIPT(sql) sql ";\n"
+#define IN_ARRAY(sql) (sql),
+
+const char sql_install_script[] = INSTALL(IN_SCRIPT);
+
+enum op_result sql_install(struct blocking_config *config, struct deadline deadline,
+                           pawl_error *error) {
+    static const char *const statements[] = {INSTALL(IN_ARRAY) NULL};
+    struct blocking_session *session;
+    enum op_result result = sql_connect(config, deadline, &session, error);
+    if (result != OP_OK) return result;
+
+    for (const char *const *sql = statements; *sql && result == OP_OK; sql++)
+        result = sql_run(session, deadline, error, "%s", *sql);
+    sql_disconnect(session, CLOSE_NORMAL);
+    return result;
+}
+
+static enum op_result init(struct backend *backend, uint64_t floor, struct deadline deadline,
+                           pawl_error *error) {
+    if (!floor) return sql_install(blocking_config_of(backend), deadline, error);
+
+    error_set(error, PAWL_EINVALID, NULL,
+              "the mysql backend has no floor setting, because its tokens follow the clock");
+    return OP_FAILED;
+}
+
+static const struct blocking_ops ops = {
+    .open = sql_open,
+    .close = sql_close,
+    .connect = sql_connect,
+    .disconnect = sql_disconnect,
+    .acquire = acquire,
+    .renew = renew,
+    .release = release,
+    .list = list,
+};
+
+BLOCKING_BACKEND_DEFINE(mysql_backend, "mysql", ops, TTL_MIN_MS, .init = init,
+                        .init_script = sql_install_script, .doctor = sql_doctor);

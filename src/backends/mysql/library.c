@@ -1,0 +1,68 @@
+/* Loads libmariadb at run time. */
+#include "backends/mysql/library.h"
+#include "base/error.h"
+#include <dlfcn.h>
+#include <pthread.h>
+#include <signal.h>
+
+struct mariadb_functions mariadb;
+
+/* Homebrew's directories are not on the search path of macOS. */
+static const char *const paths[] = {
+    "/opt/homebrew/opt/mariadb-connector-c/lib/mariadb/libmariadb.3.dylib",
+    "/usr/local/opt/mariadb-connector-c/lib/mariadb/libmariadb.3.dylib",
+    "libmariadb.3.dylib",
+    "libmariadb.so.3",
+};
+
+static const struct {
+    const char *name;
+    void *address;
+} functions[] = {
+#define ENTRY(result, name, ...) {#name, &mariadb.name},
+    MARIADB_FUNCTIONS(ENTRY)
+#undef ENTRY
+};
+
+static pawl_error failure = {.size = sizeof failure};
+
+static void fail_to_load(const char *reason) {
+    error_set(&failure, PAWL_EUNSUPPORTED, NULL,
+              "cannot load libmariadb, which MySQL and MariaDB need: %.150s; run "
+              "'apt-get install libmariadb3', or install mariadb-connector-c with apk, dnf or brew",
+              reason);
+}
+
+static void load(void) {
+    /* Only a static executable has no dynamic symbols. */
+    if (!dlsym(RTLD_DEFAULT, "malloc")) {
+        error_set(&failure, PAWL_EUNSUPPORTED, NULL,
+                  "cannot load libmariadb, which MySQL and MariaDB need: this program is linked "
+                  "statically; use the Debian packages pawl and pawl-mysql, or a dynamic build");
+        return;
+    }
+
+    void *handle = NULL;
+    for (size_t i = 0; i < sizeof paths / sizeof *paths && !handle; i++)
+        handle = dlopen(paths[i], RTLD_NOW | RTLD_LOCAL);
+    for (size_t i = 0; i < sizeof functions / sizeof *functions; i++) {
+        void **function = functions[i].address;
+        if (!handle || !(*function = dlsym(handle, functions[i].name))) {
+            fail_to_load(dlerror());
+            return;
+        }
+    }
+
+    /* The initialization makes the whole process ignore SIGPIPE, which children would inherit. */
+    struct sigaction action;
+    sigaction(SIGPIPE, NULL, &action);
+    if (mariadb.mysql_server_init(0, NULL, NULL) != 0) fail_to_load("its initialization failed");
+    sigaction(SIGPIPE, &action, NULL);
+}
+
+int mariadb_load(pawl_error *error) {
+    static pthread_once_t once = PTHREAD_ONCE_INIT;
+    pthread_once(&once, load);
+    if (failure.code != PAWL_OK) error_copy(error, &failure);
+    return failure.code;
+}

@@ -1,0 +1,14 @@
+# Locks on MySQL and MariaDB.
+mysql_deps = [base_dep, blocking_dep, dl]
+mysql_module = shared_module(
+  'pawl-mysql',
+  'config.c',
+  'doctor.c',
+  'guard.c',
+  'lease.c',
+  'library.c',
+  'module.c',
+  'session.c',
+  dependencies: mysql_deps,
+  kwargs: module_options,
+)

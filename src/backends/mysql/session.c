@@ -1,0 +1,381 @@
+/* Connects and runs statements with libmariadb, within a deadline.
+ *
+ * The non-blocking API runs each function on a stack of its own, and suspends it when it would
+ * wait. A suspended function cannot be abandoned. So at the deadline pawl shuts the socket down and
+ * resumes the function, which then fails.
+ *
+ * Parts of that API still block. pawl replaces the DNS lookup with its own. libmariadb also makes
+ * the socket blocking once it is connected, which would stop OpenSSL in read(2). During the TLS
+ * handshake, a receive timeout makes it call wait_in_handshake instead. Afterwards pawl makes the
+ * socket non-blocking again. */
+#include "backends/mysql/sql.h"
+#include "base/redact.h"
+#include "base/url_alias.h"
+#include "net/drive.h"
+#include "net/resolve.h"
+#include "os/certificates.h"
+#include "os/clock.h"
+#include <fcntl.h>
+#include <netdb.h>
+#include <pthread.h>
+#include <signal.h>
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/time.h>
+#include <unistd.h>
+
+#define STACK_SIZE (512 * 1024) /* OpenSSL and dlopen run on it */
+
+/* These plugins never send the password itself over a connection without TLS, and never prompt. */
+#define SAFE_PLUGINS                                                                               \
+    "mysql_native_password,caching_sha2_password,sha256_password,client_ed25519,parsec"
+
+/* --- errors --- */
+
+#define INIT_ADVICE "run pawl init with this URL, or apply the output of pawl init --print"
+#define PRIMARY_ADVICE "connect to the primary, not to a read-only replica"
+#define SERVICE_ADVICE "check that a MySQL or MariaDB server listens there"
+
+/* After these errors a statement has had no effect. */
+static const struct known_error {
+    unsigned numbers[8]; /* from MySQL's and MariaDB's error references; ends with 0 */
+    int code;
+    const char *advice;
+} known_errors[] = {
+    {{1045, 1698, 1130, 1820, 1862, 3118, 4151},
+     PAWL_EDENIED,
+     "check the user and the password, and whether the account requires TLS"},
+    {{1044, 1142, 1143},
+     PAWL_EDENIED,
+     "grant SELECT, INSERT, UPDATE and DELETE on pawl's tables, and CREATE for pawl init"},
+    {{1049}, PAWL_EDENIED, "create the database, or correct the URL"},
+    {{3159}, PAWL_EDENIED, "add ssl=true to the URL"},
+    {{CR_SSL_CONNECTION_ERROR},
+     PAWL_EDENIED,
+     "check that the server has TLS and a certificate for this host; write ssl-ca=FILE to trust "
+     "its issuer, or ssl-mode=required to skip the verification"},
+    {{5010},
+     PAWL_EDENIED,
+     "pawl sends a password in clear text only to a verified server; add ssl=true to the URL"},
+    {{2059},
+     PAWL_EUNSUPPORTED,
+     "install the plugins of libmariadb, or set MARIADB_PLUGIN_DIR to their directory"},
+    {{1146}, PAWL_EUNSAFE, INIT_ADVICE},
+    {{1054}, PAWL_EUNSAFE, "another program owns this table; use another database"},
+    {{1048}, /* a NULL token; see acquire in lease.c */
+     PAWL_EUNSAFE,
+     "the clocks of the server and of this machine differ by over 12 hours; correct the wrong one"},
+    {{1153}, PAWL_EINVALID, "raise the server's max_allowed_packet"},
+    /* After a failover, a new connection can reach the new primary. */
+    {{1290, 1836, 1792}, PAWL_EUNREACHABLE, PRIMARY_ADVICE},
+    {{ER_LOCK_WAIT_TIMEOUT, ER_LOCK_DEADLOCK},
+     PAWL_EUNREACHABLE,
+     "end the transaction that has locked pawl's rows"},
+    {{2002, 2003, 2007, 2027}, PAWL_EUNREACHABLE, SERVICE_ADVICE},
+};
+
+/* `action` completes "cannot" and "timed out trying to". `advice` is for an unknown error. */
+static enum op_result explain_failure(const struct blocking_session *session, const char *action,
+                                      const char *advice, pawl_error *error) {
+    const char *node = session->config->node;
+    unsigned number = mariadb.mysql_errno(session->mysql);
+    const char *text = mariadb.mysql_error(session->mysql);
+    const struct known_error *known = NULL;
+
+    if (session->interruption == PAWL_ECANCELLED) {
+        error_set(error, PAWL_ECANCELLED, node, "cancelled");
+        return OP_INDETERMINATE;
+    }
+    if (session->interruption) {
+        error_set(error, PAWL_EUNREACHABLE, node, "cannot %s %s: timed out; %s", action, node,
+                  advice);
+        return OP_INDETERMINATE;
+    }
+
+    for (size_t i = 0; i < sizeof known_errors / sizeof *known_errors; i++)
+        for (size_t j = 0; known_errors[i].numbers[j]; j++)
+            if (known_errors[i].numbers[j] == number) known = &known_errors[i];
+
+    /* libmariadb has one number for a refused certificate and for a broken TLS connection. */
+    if (number == CR_SSL_CONNECTION_ERROR &&
+        (session->is_connected || !(strstr(text, "certificate") || strstr(text, "support"))))
+        known = NULL;
+
+    error_set(error, known ? known->code : PAWL_EUNREACHABLE, node, "cannot %s %s: %.200s (%u); %s",
+              action, node, text, number, known ? known->advice : advice);
+    return known ? OP_FAILED : OP_INDETERMINATE;
+}
+
+/* --- waiting --- */
+
+/* Makes a later close discard unsent data. */
+static void abort_socket(int fd) {
+    struct linger linger = {.l_onoff = 1};
+    setsockopt(fd, SOL_SOCKET, SO_LINGER, &linger, sizeof linger);
+    shutdown(fd, SHUT_RDWR);
+}
+
+/* Takes and returns MYSQL_WAIT_* flags. */
+static int wait_for_socket(struct blocking_session *session, int wanted) {
+    int fd = mariadb.mysql_get_socket(session->mysql);
+    int ready = clock_wait_fd(fd, wanted & MYSQL_WAIT_WRITE ? POLLOUT : POLLIN,
+                              session->deadline.at_ns, session->deadline.cancel_fd);
+    if (ready == 1) return wanted & ~MYSQL_WAIT_TIMEOUT;
+
+    session->interruption = ready == -1 ? PAWL_ECANCELLED : PAWL_ETIMEOUT;
+    abort_socket(fd);
+    return MYSQL_WAIT_TIMEOUT;
+}
+
+static _Thread_local struct blocking_session *connecting; /* the callback has no argument for it */
+
+static int wait_in_handshake(int fd, char is_read, int timeout) {
+    (void)fd;
+    (void)timeout;
+    return wait_for_socket(connecting, is_read ? MYSQL_WAIT_READ : MYSQL_WAIT_WRITE) !=
+           MYSQL_WAIT_TIMEOUT;
+}
+
+/* Calls a function of libmariadb through its non-blocking variants. */
+#define AWAIT(session, function, ret, ...)                                                         \
+    for (int wanted = mariadb.function##_start(ret, __VA_ARGS__); wanted;)                         \
+    wanted = mariadb.function##_cont(ret, (session)->mysql, wait_for_socket(session, wanted))
+
+/* --- SIGPIPE --- */
+
+/* libmariadb lets OpenSSL write to the socket, which can raise SIGPIPE. Returns false if the thread
+ * had blocked it already. */
+static bool block_sigpipe(void) {
+    sigset_t signals, previous;
+    sigemptyset(&signals);
+    sigaddset(&signals, SIGPIPE);
+    pthread_sigmask(SIG_BLOCK, &signals, &previous);
+    return !sigismember(&previous, SIGPIPE);
+}
+
+static void unblock_sigpipe(const bool *has_blocked) {
+    sigset_t signals, pending;
+    if (!*has_blocked) return;
+
+    sigemptyset(&signals);
+    sigaddset(&signals, SIGPIPE);
+    if (sigpending(&pending) == 0 && sigismember(&pending, SIGPIPE)) sigwait(&signals, &(int){0});
+    pthread_sigmask(SIG_UNBLOCK, &signals, NULL);
+}
+
+/* Discards SIGPIPE in this thread until the end of the scope. */
+#define SUPPRESS_SIGPIPE(config)                                                                   \
+    __attribute__((cleanup(unblock_sigpipe), unused)) bool has_blocked =                           \
+        (config)->ssl_mode != SSL_DISABLED && block_sigpipe()
+
+/* --- statements --- */
+
+bool sql_is_closed(const struct blocking_session *session) {
+    struct pollfd pollfd = {.fd = mariadb.mysql_get_socket(session->mysql), .events = POLLIN};
+    return session->interruption || pollfd.fd < 0 || poll(&pollfd, 1, 0) > 0;
+}
+
+enum op_result sql_run(struct blocking_session *session, struct deadline deadline,
+                       pawl_error *error, const char *format, ...) {
+    const char *node = session->config->node;
+    if (sql_is_closed(session)) {
+        error_set(error, PAWL_EUNREACHABLE, node, "%s closed the connection", node);
+        return OP_FAILED;
+    }
+
+    char *sql;
+    va_list arguments;
+    va_start(arguments, format);
+    int length = vasprintf(&sql, format, arguments);
+    va_end(arguments);
+    if (length < 0) {
+        error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+        return OP_FAILED;
+    }
+
+    SUPPRESS_SIGPIPE(session->config);
+    int failed;
+    mariadb.mysql_free_result(session->rows);
+    session->rows = NULL;
+    session->deadline = deadline;
+    AWAIT(session, mysql_real_query, &failed, session->mysql, sql, (unsigned long)length);
+    free(sql);
+
+    if (!failed && mariadb.mysql_field_count(session->mysql) > 0) {
+        AWAIT(session, mysql_store_result, &session->rows, session->mysql);
+        failed = !session->rows;
+    }
+    return failed ? explain_failure(session, "run a statement on",
+                                    "check the server and the network", error)
+                  : OP_OK;
+}
+
+MYSQL_ROW sql_next_row(struct blocking_session *session, unsigned n_columns) {
+    if (!session->rows || mariadb.mysql_num_fields(session->rows) != n_columns) return NULL;
+
+    MYSQL_ROW row = mariadb.mysql_fetch_row(session->rows);
+    for (unsigned i = 0; row && i < n_columns; i++)
+        if (!row[i]) return NULL;
+    return row;
+}
+
+/* --- connections --- */
+
+/* libmariadb reads no option file and does not reconnect, unless it is told to. */
+static bool set_options(MYSQL *mysql, const struct blocking_config *config) {
+    char use_tls = config->ssl_mode != SSL_DISABLED;
+    char verify_name = config->ssl_mode == SSL_VERIFY_IDENTITY;
+    unsigned protocol = config->socket ? MYSQL_PROTOCOL_SOCKET : MYSQL_PROTOCOL_TCP;
+    const char *ca = verify_name && !config->ssl_ca ? certificates_system_bundle() : config->ssl_ca;
+    bool is_trusted = config->socket || config->ssl_mode >= SSL_VERIFY_CA;
+
+    const struct {
+        enum mysql_option option;
+        const void *value;
+    } options[] = {
+        {MYSQL_OPT_NONBLOCK, &(size_t){STACK_SIZE}},
+        {MARIADB_OPT_IO_WAIT, __extension__(void *) wait_in_handshake},
+        {MYSQL_OPT_PROTOCOL, &protocol},
+        {MYSQL_OPT_LOCAL_INFILE, &(unsigned){0}},
+        {MYSQL_SET_CHARSET_NAME, "utf8mb4"},
+        {MARIADB_OPT_RESTRICTED_AUTH,
+         is_trusted ? SAFE_PLUGINS ",mysql_clear_password" : SAFE_PLUGINS},
+        {MYSQL_OPT_SSL_ENFORCE, &use_tls},
+        {MYSQL_OPT_SSL_VERIFY_SERVER_CERT, &verify_name},
+        {MYSQL_OPT_SSL_CA, ca},
+        {MYSQL_OPT_SSL_CERT, config->ssl_cert},
+        {MYSQL_OPT_SSL_KEY, config->ssl_key},
+    };
+
+    for (size_t i = 0; i < sizeof options / sizeof *options; i++)
+        if (mariadb.mysql_options(mysql, options[i].option, options[i].value)) return false;
+    return true;
+}
+
+/* `host` is a numeric address, or "localhost" for the Unix socket. It is overwritten. */
+static enum op_result log_in(struct blocking_session *session, char host[NI_MAXHOST],
+                             pawl_error *error) {
+    const struct blocking_config *config = session->config;
+    SUPPRESS_SIGPIPE(config);
+    AUTO_PASSWORD buffer;
+    const char *password = password_read(&config->password_source, config->password, &buffer);
+    const struct timeval shortest_wait = {.tv_usec = 1};
+    MYSQL *connected;
+
+    connecting = session;
+    int wanted = mariadb.mysql_real_connect_start(
+        &connected, session->mysql, host, config->user, password, config->database,
+        (unsigned)config->port, config->socket, CLIENT_FOUND_ROWS);
+
+    /* The socket now exists. libmariadb reads `host` again when the server's handshake arrives, and
+     * verifies the certificate against it. */
+    int fd = mariadb.mysql_get_socket(session->mysql);
+    snprintf(host, NI_MAXHOST, "%s", config->host);
+    fcntl(fd, F_SETFD, FD_CLOEXEC);
+    setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &shortest_wait, sizeof shortest_wait);
+    while (wanted)
+        wanted = mariadb.mysql_real_connect_cont(&connected, session->mysql,
+                                                 wait_for_socket(session, wanted));
+
+    session->is_connected = connected;
+    if (!connected) {
+        explain_failure(session, "connect to", SERVICE_ADVICE, error);
+        redact_echo(error->message, password);
+        return OP_FAILED;
+    }
+
+    fcntl(fd, F_SETFL, O_NONBLOCK);
+    if (config->ssl_mode < SSL_REQUIRED || mariadb.mysql_get_ssl_cipher(session->mysql))
+        return OP_OK;
+
+    error_set(error, PAWL_EDENIED, config->node,
+              "cannot connect to %s: the URL requires TLS, but the server does not support it",
+              config->node);
+    return OP_FAILED;
+}
+
+/* An administrator's account can write to a read-only replica, and would get a second lock there.
+ * FOR UPDATE makes a proxy send the statement where it sends writes. */
+static enum op_result prepare_session(struct blocking_session *session, struct deadline deadline,
+                                      pawl_error *error) {
+    const char *node = session->config->node;
+    if (sql_run(session, deadline, error, "SELECT @@read_only, @@autocommit FOR UPDATE") != OP_OK)
+        return OP_FAILED;
+
+    MYSQL_ROW row = sql_next_row(session, 2);
+    if (!row || !url_matches("0 OFF", row[0])) {
+        error_set(error, PAWL_EUNREACHABLE, node, "%s is read-only; " PRIMARY_ADVICE, node);
+        return OP_FAILED;
+    }
+    if (url_matches("1 ON", row[1])) return OP_OK;
+    return sql_run(session, deadline, error, "SET autocommit = 1");
+}
+
+static enum op_result connect_to(const struct blocking_config *config, char host[NI_MAXHOST],
+                                 struct deadline deadline, struct blocking_session **ret,
+                                 pawl_error *error) {
+    struct blocking_session *session = malloc(sizeof *session);
+    if (session)
+        *session = (struct blocking_session){config, mariadb.mysql_init(NULL), NULL, deadline};
+
+    if (!session || !session->mysql || !set_options(session->mysql, config)) {
+        error_set(error, PAWL_EINTERNAL, NULL,
+                  "cannot set up libmariadb; pawl needs version 3.3 or later");
+    } else if (log_in(session, host, error) == OP_OK &&
+               prepare_session(session, deadline, error) == OP_OK) {
+        *ret = session;
+        return OP_OK;
+    }
+    if (session) sql_disconnect(session, CLOSE_NORMAL);
+    return OP_FAILED;
+}
+
+enum op_result sql_connect(struct blocking_config *config, struct deadline deadline,
+                           struct blocking_session **ret, pawl_error *error) {
+    const char *files[] = {config->ssl_ca, config->ssl_cert, config->ssl_key};
+    char host[NI_MAXHOST] = "localhost";
+    struct address_list addresses;
+
+    for (size_t i = 0; i < sizeof files / sizeof *files; i++) {
+        if (!files[i] || access(files[i], R_OK) == 0) continue;
+        error_errno(error, PAWL_EINVALID, NULL, "cannot read %s", files[i]);
+        return OP_FAILED;
+    }
+
+    if (mariadb_load(error)) return OP_FAILED;
+    if (config->socket) return connect_to(config, host, deadline, ret, error);
+    if (resolve(config->host, config->port, deadline, &addresses, error) != OP_OK) return OP_FAILED;
+
+    /* Start with the address that worked last, so that a silent one delays only one connection. */
+    int first = config->last_address;
+    for (int i = 0; i < addresses.n; i++) {
+        int index = (first + i) % addresses.n;
+        getnameinfo((struct sockaddr *)&addresses.address[index], addresses.length[index], host,
+                    sizeof host, NULL, 0, NI_NUMERICHOST);
+        if (connect_to(config, host, deadline_share(deadline, addresses.n - i), ret, error) ==
+            OP_OK) {
+            config->last_address = index;
+            error_set(error, PAWL_OK, NULL, "%s", "");
+            return OP_OK;
+        }
+        if (error->code != PAWL_EUNREACHABLE) break;
+    }
+    return OP_FAILED;
+}
+
+void sql_disconnect(struct blocking_session *session, enum close_mode mode) {
+    int fd = session->mysql ? mariadb.mysql_get_socket(session->mysql) : -1;
+
+    /* The parent may have been in the middle of a statement, so its memory is left alone. */
+    if (mode == CLOSE_FORKED) {
+        if (fd >= 0) close(fd);
+        return;
+    }
+
+    SUPPRESS_SIGPIPE(session->config);
+    if (mode == CLOSE_ABORT && fd >= 0) abort_socket(fd);
+    mariadb.mysql_free_result(session->rows);
+    mariadb.mysql_close(session->mysql);
+    free(session);
+}

@@ -1,0 +1,78 @@
+/* The connection to MySQL or MariaDB, which the locks and the guard store share. Every statement is
+ * a transaction of its own and leaves no state in the session. */
+#ifndef PAWL_BACKENDS_MYSQL_SQL_H
+#define PAWL_BACKENDS_MYSQL_SQL_H
+#include "backends/mysql/library.h"
+#include "blocking/blocking.h"
+#include "os/random.h"
+#include <stdatomic.h>
+#include <string.h>
+
+/* The server's time in microseconds since 1970, in any time zone. It is the start of the statement,
+ * also if that then waits for a row lock. */
+#define SQL_NOW "TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6))"
+
+/* Formats up to 512 bytes for X'%s', because no quoting is safe in every SQL mode and character
+ * set. The result lasts until the end of the enclosing block. */
+#define SQL_HEX(text) sql_hex(text, (char[2 * 512 + 1]){0})
+
+static inline const char *sql_hex(const char *text, char *buffer) {
+    size_t length = strlen(text);
+    hex_encode((const unsigned char *)text, length < 512 ? length : 512, buffer);
+    return buffer;
+}
+
+enum ssl_mode { SSL_DISABLED, SSL_PREFERRED, SSL_REQUIRED, SSL_VERIFY_CA, SSL_VERIFY_IDENTITY };
+
+struct blocking_config {
+    char *host;
+    int port;
+    char *socket; /* replaces the host and the port, or NULL */
+    char *user;
+    char *password;
+    struct password_source password_source;
+    char *database;
+    enum ssl_mode ssl_mode;
+    char *ssl_ca;
+    char *ssl_cert;
+    char *ssl_key;
+    char node[288];
+    atomic_int last_address; /* the index of the address that accepted the last connection */
+};
+
+struct blocking_session {
+    const struct blocking_config *config;
+    MYSQL *mysql;
+    MYSQL_RES *rows;          /* the result of the last statement, or NULL */
+    struct deadline deadline; /* of the current operation */
+    int interruption;         /* PAWL_ETIMEOUT or PAWL_ECANCELLED after an operation was given up */
+    bool is_connected;
+};
+
+enum op_result sql_open(const struct url *, struct blocking_config **ret, pawl_error *);
+void sql_close(struct blocking_config *);
+
+/* Fails unless the server accepts writes. */
+enum op_result sql_connect(struct blocking_config *, struct deadline, struct blocking_session **ret,
+                           pawl_error *);
+void sql_disconnect(struct blocking_session *, enum close_mode);
+
+/* Returns whether the connection has ended. It must be idle. */
+bool sql_is_closed(const struct blocking_session *);
+
+/* Formats and runs one statement. Never returns OP_REJECTED. Afterwards mysql_affected_rows counts
+ * the rows that matched, whether or not they changed. */
+enum op_result sql_run(struct blocking_session *, struct deadline, pawl_error *, const char *format,
+                       ...) __attribute__((format(printf, 4, 5)));
+
+/* Returns the next row of the last statement, or NULL. A row without `n_columns` columns, or with
+ * NULL in one of them, also ends the result. */
+MYSQL_ROW sql_next_row(struct blocking_session *, unsigned n_columns);
+
+/* Creates the tables over a new connection. */
+enum op_result sql_install(struct blocking_config *, struct deadline, pawl_error *);
+extern const char sql_install_script[];
+
+enum op_result sql_doctor(struct backend_conn *, doctor_report_fn *, void *data, struct deadline,
+                          pawl_error *);
+#endif

@@ -1,0 +1,239 @@
+# The mysql: backend on a server with TLS. The contract tests cover the locks themselves.
+load helper
+load tls
+
+sql() { mariadb --no-defaults -N -h127.0.0.1 -P"$port" -upawl -psecret test -e "$1"; }
+token() { pawl run "$@" printenv PAWL_TOKEN; }
+
+setup_file() {
+    cd "$BATS_FILE_TMPDIR"
+    make_certificate server
+    make_certificate other
+    # shellcheck disable=SC2016 # the inner shell expands the variables
+    "$WITH_SERVER" mysql --ssl-{cert,ca}="$PWD/server.crt" --ssl-key="$PWD/server.key" \
+        --log-bin=binlog --sync-binlog=1 -- \
+        sh -c 'echo $$ $PAWL_TEST_MYSQL_PORT >started; exec tail -f /dev/null' 3>&- &
+    server_job=$!
+    wait_until 120 test -s started
+    read -r placeholder port <started
+    export port at=127.0.0.1:$port
+    pawl init "mysql://pawl:secret@$at/test"
+}
+
+teardown_file() {
+    [ ! -s restarted ] || kill -9 "$(<restarted)"
+    kill "$placeholder"
+    wait "$server_job" || true
+}
+
+setup() {
+    tls_setup
+    cp "$BATS_FILE_TMPDIR"/*.{crt,key} .
+    mkdir -m 700 locks
+    export PAWL_URL=mysql://pawl:secret@$at/test
+}
+
+teardown() {
+    tls_teardown
+    sql 'SET GLOBAL read_only = 0, innodb_flush_log_at_trx_commit = 1, general_log = 0'
+}
+
+# fails STATUS MESSAGE URL
+fails() {
+    run "-$1" pawl run -n -u "$3" job touch ran
+    assert_output_contains "$2"
+    [[ $output != *secret* && ! -e ran ]]
+}
+
+@test "an uncontended cycle takes two statements" {
+    pawl run counted true
+    sql "SET GLOBAL log_output = 'TABLE', general_log = 1"
+    pawl run -t 10m counted true
+    sql 'SET GLOBAL general_log = 0'
+    [ "$(sql "SELECT COUNT(*) FROM mysql.general_log WHERE argument LIKE '%pawl_lease%'")" = 2 ]
+}
+
+@test "a held lock survives a crash of the server" {
+    handle=$(pawl hold -d -t 10m durable 3>&-)
+    pid=$(<"$(sql 'SELECT @@pid_file')")
+    mapfile -d '' command <"/proc/$pid/cmdline"
+    rm -f "$(sql 'SELECT @@socket').lock" # MySQL would take the zombie for a running server.
+    kill -9 "$pid"
+    wait_until 30 grep -zP 'State:\tZ(?s).*Threads:\t1\n' "/proc/$pid/status"
+    PATH=$PATH:/usr/sbin "${command[@]}" >"$BATS_FILE_TMPDIR/log" 2>&1 3>&- &
+    echo $! >"$BATS_FILE_TMPDIR/restarted"
+    disown
+    wait_until 60 sql 'SELECT 1'
+
+    run -123 pawl run -n durable true
+    pawl release "$handle"
+    pawl run -n durable true
+}
+
+@test "tokens rise after a deleted row, TRUNCATE and a restore, and if the clock is behind" {
+    last=$(token rising)
+    sql 'CREATE TABLE backup AS SELECT * FROM pawl_lease'
+    for damage in "DELETE FROM pawl_lease WHERE name = 'rising'" 'TRUNCATE pawl_lease' \
+        'REPLACE INTO pawl_lease SELECT * FROM backup'; do
+        sql "$damage"
+        next=$(token rising)
+        [ "$next" -gt "$last" ]
+        last=$next
+    done
+
+    sql "UPDATE pawl_lease SET token = token + 3600000000 WHERE name = 'rising'"
+    [ "$(token rising)" = $((last + 3600000001)) ]
+}
+
+@test "a clock that is wrong by days issues no token" {
+    needs_preload
+    printf '\0\0\0\x10\0\0\0\0' >clock # 3 days, in milliseconds
+    LD_PRELOAD=$SKEW_LIBRARY PAWL_TEST_SKEW=$PWD/clock fails 119 "differ by over 12 hours" "$PAWL_URL"
+}
+
+@test "old rows of free locks and of periods are deleted" {
+    sql "INSERT INTO pawl_lease VALUES ('free', 1, 'x', 'x', 0), ('held', 1, 'x', 'x', 1 << 60)"
+    is_swept() {
+        # shellcheck disable=SC2046 # one word per argument
+        pawl run $(printf -- "--also $EPOCHREALTIME-%d " {1..15}) new true
+        [ "$(sql 'SELECT name FROM pawl_lease WHERE token = 1')" = held ]
+    }
+    wait_until 120 is_swept
+
+    sql 'DELETE FROM pawl_guard'
+    pawl run --once-per 24h old true
+    pawl guard put "$PAWL_URL" kept --lock kept --token 1 <<<data
+    sql 'UPDATE pawl_guard SET expires = expires - 4 * 86400000000'
+    pawl run --once-per 24h recent true
+    [ "$(sql 'SELECT resource FROM pawl_guard ORDER BY 1' | xargs)" = "kept pawl-once:86400:recent" ]
+}
+
+@test "each failure has its own message" {
+    sql "CREATE DATABASE bare; CREATE USER reader IDENTIFIED BY 'secret'; GRANT SELECT ON test.* TO reader"
+    fails 120 "check that a MySQL or MariaDB server listens" mysql://pawl:secret@127.0.0.1:1/test
+    fails 120 "check the user and the password" "mysql://pawl:wrong@$at/test"
+    fails 120 "grant SELECT, INSERT" "mysql://reader:secret@$at/test"
+    fails 120 "create the database" "mysql://pawl:secret@$at/missing"
+    fails 119 "run pawl init" "mysql://pawl:secret@$at/bare"
+    fails 125 "name a database" "mysql://pawl:secret@$at"
+
+    run -119 pawl run --shared shared true
+    assert_output_contains "no shared mode"
+    [ -z "$(sql "SELECT 1 FROM pawl_lease WHERE name = 'shared'")" ]
+
+    # This account could write in spite of the setting.
+    sql 'SET GLOBAL read_only = 1'
+    fails 120 "is read-only; connect to the primary" "$PAWL_URL"
+}
+
+@test "the printed script installs everything, and can be repeated" {
+    url=mysql://pawl:secret@$at/printed
+    script=$(pawl init "$url" --print)
+    sql "CREATE DATABASE printed; USE printed; $script $script"
+    pawl run -u "$url" --seal "$url" job true
+}
+
+@test "TLS verifies the server unless the URL says otherwise" {
+    sql "CREATE USER secure IDENTIFIED BY 'secret' REQUIRE SSL; GRANT ALL ON test.* TO secure;
+         CREATE USER certified IDENTIFIED BY 'secret' REQUIRE X509; GRANT ALL ON test.* TO certified"
+    url=mysql://secure:secret@$at/test
+    for query in '' '?ssl-mode=REQUIRED' '?ssl-ca=server.crt' '?sslcert=server.crt&sslaccept=strict' \
+        '?sslaccept=accept_invalid_certs' '?useSSL=true&requireSSL=true&verifyServerCertificate=false'; do
+        pawl run -u "$url$query" job true
+    done
+    SSL_CERT_FILE=server.crt pawl run -u "$url?ssl=true" job true
+
+    for query in ssl=true useSSL=true sslaccept=strict ssl-ca=other.crt \
+        'ssl={"rejectUnauthorized":true}' 'sslMode=VERIFY_CA&ssl-ca=other.crt'; do
+        fails 120 "write ssl-ca=FILE" "$url?$query"
+    done
+    fails 120 "requires TLS" "$url?ssl-mode=disabled"
+    fails 125 "cannot read missing.crt" "$url?ssl-ca=missing.crt"
+
+    # The certificate names only the address.
+    fails 120 "certificate for this host" "${url/127.0.0.1/localhost}?ssl-ca=server.crt"
+    pawl run -u "${url/127.0.0.1/localhost}?ssl-ca=server.crt&ssl-mode=verify-ca" job true
+
+    url="mysql://certified:secret@$at/test?ssl-ca=server.crt"
+    fails 120 "Access denied" "$url"
+    pawl run -u "$url&ssl-cert=server.crt&ssl-key=server.key" job true
+}
+
+@test "a TLS handshake that stalls ends at the deadline" {
+    start_delay_proxy "$port" 600000
+    run -120 timeout 60 "$PAWL_BIN" init -w 500ms "mysql://pawl:secret@127.0.0.1:$slow/test"
+    assert_output_contains "timed out"
+}
+
+@test "a Unix socket and a first login without TLS work" {
+    pawl run -u "mysql://pawl:secret@localhost/test?unix_socket=$(sql 'SELECT @@socket')" job true
+
+    # MySQL has not cached this password yet, so it asks for an RSA exchange.
+    sql "CREATE USER fresh IDENTIFIED BY 'secret'; GRANT ALL ON test.* TO fresh"
+    pawl run -u "mysql://fresh:secret@$at/test?ssl=false" job true
+}
+
+@test "a holder reconnects with a rotated password" {
+    sql "CREATE USER rotated IDENTIFIED BY 'first'; GRANT ALL ON test.* TO rotated"
+    echo first >password
+    handle=$(pawl hold -d -t 10m -u "mysql://rotated@$at/test?password-file=password" rotated 3>&-)
+
+    echo second >password
+    sql "ALTER USER rotated IDENTIFIED BY 'second'"
+    sql "$(sql "SELECT CONCAT('KILL ', id, ';') FROM information_schema.processlist WHERE user = 'rotated'")"
+    pawl release "$handle"
+    pawl run -n rotated true
+}
+
+@test "the command inherits neither a socket nor an ignored SIGPIPE" {
+    pawl run -u "file:$PWD/locks" job grep SigIgn /proc/self/status >expected
+    pawl run --seal "$PAWL_URL" job grep SigIgn /proc/self/status | diff expected -
+    run -0 pawl run --seal "$PAWL_URL" job find /proc/self/fd/ -lname 'socket:*' ! -name 0
+    [ -z "$output" ]
+}
+
+@test "a seal raises the SQL fence, waits for a fenced transaction, and reports a stale token" {
+    fence() { echo "UPDATE pawl_fence SET previous = token, token = $1 WHERE name = 'bank'"; }
+    old=$(token --seal "$PAWL_URL" bank)
+    sql 'CREATE TABLE account (balance INT)'
+
+    mkfifo transaction
+    mariadb --no-defaults -N --unbuffered -h127.0.0.1 -P"$port" -upawl -psecret test \
+        <transaction >replies 3>&- &
+    exec 5>transaction
+    echo "BEGIN; $(fence "$old"); INSERT INTO account VALUES (90); SELECT 'fenced';" >&5
+    wait_until 30 grep fenced replies
+
+    run -124 pawl guard seal "$PAWL_URL" bank --lock bank --token "$old"
+    assert_output_contains "end the open transaction"
+
+    export -f sql
+    pawl run -t 10m --seal "$PAWL_URL" bank bash -c "sql 'SELECT * FROM account'" >balance 3>&- 5>&- &
+    job=$!
+    is_waiting() { sql 'SHOW FULL PROCESSLIST' | grep 'INSERT INTO pawl_fence' | grep -v "$old"; }
+    wait_until 30 is_waiting
+    echo 'COMMIT;' >&5
+    exec 5>&-
+    wait $job
+    [ "$(<balance)" = 90 ]
+
+    run -1 sql "$(fence "$old")"
+    assert_output_contains pawl_stale_token
+    run -121 pawl guard seal "$PAWL_URL" unused --lock bank --token "$old"
+    assert_output_contains "stale token $old; current is $(sql "SELECT token FROM pawl_fence WHERE name = 'bank'")"
+    run ! pawl run -u "file:$PWD/locks" --seal "$PAWL_URL#unused" bank true
+    assert_output_contains "local token"
+
+    pawl guard reset "$PAWL_URL" bank --to "$old"
+    sql "$(fence "$old")"
+}
+
+@test "doctor reports weak durability" {
+    usual="C02 unseen"
+    assert_doctor_finds "the defaults" ""
+    sql 'SET GLOBAL innodb_flush_log_at_trx_commit = 2'
+    assert_doctor_finds "commits are not flushed" "M01 unsafe"
+
+    sql 'SET GLOBAL innodb_flush_log_at_trx_commit = 1, sync_binlog = 0'
+    assert_doctor_finds "the binary log is not flushed" "M02 warning"
+}
