@@ -83,8 +83,15 @@ static void test_distinct_names_do_not_collide(void **state) {
             names[n++] = odd_names[i];
     }
 
+    /* On Kubernetes, the first use of a name takes a second. Let these seconds overlap. */
     for (int i = 0; i < n; i++) {
         holders[i] = i ? contender_new_sibling(suite, client, names[i]) : client;
+        if (strcmp(suite->fixture->scheme, "kubernetes") == 0)
+            blocking_acquire(suite->backend, &holders[i]->conn, &holders[i]->request, false,
+                             test_deadline(), &holders[i]->grant, &holders[i]->busy, NULL);
+    }
+
+    for (int i = 0; i < n; i++) {
         if (!contender_acquire(suite, holders[i], false))
             fail_msg("name %d (%.40s) collides with another name", i, names[i]);
     }
