@@ -109,6 +109,7 @@ test_command
 test_module pawl-redis "${PAWL_TEST_REDIS:-}" redis://127.0.0.1:1
 test_module pawl-redis "${PAWL_TEST_REDLOCK:-}" redlock://127.0.0.1:1,127.0.0.1:2,127.0.0.1:3
 test_module pawl-postgresql "${PAWL_TEST_POSTGRESQL:-}" postgresql://127.0.0.1:1/db
+test_module pawl-mysql "${PAWL_TEST_MYSQL:-}" mysql://app@127.0.0.1:1/db
 test_module pawl-etcd "${PAWL_TEST_ETCD:-}" etcd://127.0.0.1:1
 test_development_files
 test_removal

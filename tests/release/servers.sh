@@ -4,8 +4,9 @@
 server_pids=()
 
 # Sets $urls, which name the CA file in the root, and $system_ca_urls, which rely on the system's.
+# $mysql_urls also need libmariadb.
 start_servers() {
-    local redis redlock postgresql etcd etcd_tls port tls_ports=()
+    local redis redlock postgresql mysql etcd etcd_tls port tls_ports=()
     make_certificates 2>"$work/log" || return
 
     for _ in 1 2 3; do
@@ -24,6 +25,10 @@ start_servers() {
     psql -qX "$postgresql" -c "CREATE USER app SUPERUSER PASSWORD 'secret'" &&
         "$build_dir/cli/pawl" init "$postgresql" &&
         "$build_dir/cli/pawl" init "redlock://$redlock" || return
+
+    start_server mysql mysql "--ssl-cert=$work/server.crt" "--ssl-key=$work/server.key" || return
+    mysql_urls=("mysql://pawl:secret@server.test:$mysql/test"{,"?ssl-mode=VERIFY_IDENTITY&ssl-ca=/ca.crt"})
+    "$build_dir/cli/pawl" init "mysql://pawl:secret@127.0.0.1:$mysql/test" || return
 
     local rediss=rediss://server.test:${tls_ports[0]} etcds=etcds://server.test:$etcd_tls
     local redlocks=redlocks://127.0.0.1:${tls_ports[0]},127.0.0.1:${tls_ports[1]},127.0.0.1:${tls_ports[2]}
