@@ -4,7 +4,7 @@
 # Runs each bindings/NAME/check in its directory, with its own servers and this environment:
 #   PAWL_TEST_REDIS, PAWL_TEST_REDLOCK, PAWL_TEST_POSTGRESQL, PAWL_TEST_ETCD   initialized services
 #   PAWL_TEST_REDIS_CLUSTER      redis://HOST:PORT, one node of a cluster
-#   PAWL_TEST_MYSQL              mysql://USER:PASSWORD@HOST:PORT/DATABASE, an empty MariaDB database
+#   PAWL_TEST_MYSQL              mysql://USER:PASSWORD@HOST:PORT/DATABASE, an initialized MariaDB database
 #   PAWL_TEST_FULL               set by --full, which also tests the heavy frameworks
 #   PAWL_BIN, PAWL_WITH_SERVER   the command, and tests/lib/with-server
 #   PAWL_TEST_OUT                build-bindings/NAME, for build products and JUnit reports (*.xml)
@@ -20,7 +20,8 @@ for service in redis redis_cluster redlock postgresql etcd mysql; do
     with_servers+=("$PAWL_WITH_SERVER" "$service" --)
 done
 # shellcheck disable=SC2016 # with-server sets the variables
-initialize='"$PAWL_BIN" init "$PAWL_TEST_POSTGRESQL" && "$PAWL_BIN" init "$PAWL_TEST_REDLOCK"'
+initialize='"$PAWL_BIN" init "$PAWL_TEST_POSTGRESQL" && "$PAWL_BIN" init "$PAWL_TEST_REDLOCK" &&
+    "$PAWL_BIN" init "$PAWL_TEST_MYSQL"'
 
 bindings/build-libpawl >/dev/null
 summaries=()

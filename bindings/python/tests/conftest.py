@@ -13,7 +13,7 @@ def name():
     return f"test:{uuid.uuid4().hex}"
 
 
-@pytest.fixture(params=["file", "redis", "redlock", "postgresql", "etcd"])
+@pytest.fixture(params=["file", "redis", "redlock", "postgresql", "mysql", "etcd"])
 def url(request, tmp_path):
     if request.param in ("file", "dir"):
         return f"{request.param}:{tmp_path}"

@@ -22,7 +22,7 @@ final class Services {
     private Services() {}
 
     static List<String> all() {
-        return List.of("file", "redis", "redlock", "postgresql", "etcd");
+        return List.of("file", "redis", "redlock", "postgresql", "mysql", "etcd");
     }
 
     static String url(String service) {

@@ -66,5 +66,8 @@ class ShedLockSupportTest {
     class Postgresql extends Suite {}
 
     @Nested
+    class Mysql extends Suite {}
+
+    @Nested
     class Etcd extends Suite {}
 }

@@ -80,7 +80,7 @@ class ShedLockTest {
     }
 
     @ParameterizedTest
-    @ValueSource(strings = {"redis", "redlock", "etcd"})
+    @ValueSource(strings = {"redis", "redlock", "mysql", "etcd"})
     void runningTaskAndExtendedMinimumOutliveTheClient(String service) {
         String finished = name + "-finished";
         try (var client = open(service)) {
