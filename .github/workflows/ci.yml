@@ -26,7 +26,7 @@ jobs:
       # The tests create namespaces, and need an init process that reaps orphans.
       options: --privileged --init
     steps:
-      - run: apt-get update && apt-get install -y --no-install-recommends ca-certificates git xz-utils
+      - run: apt-get update && apt-get install -y --no-install-recommends bzip2 ca-certificates git xz-utils
       - uses: actions/checkout@v5
       - uses: actions/setup-node@v5
         with: {node-version: 20}
@@ -34,6 +34,9 @@ jobs:
         with: {distribution: temurin, java-version: 17}
       - uses: actions/setup-go@v6
         with: {go-version: stable, cache: false}
+      - if: matrix.script == './check release'
+        uses: mamba-org/setup-micromamba@v2 # installs kube-apiserver
+        with: {init-shell: none}
       - if: matrix.script == './check release'
         uses: actions/cache@v4
         with:

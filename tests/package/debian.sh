@@ -111,6 +111,7 @@ test_module pawl-redis "${PAWL_TEST_REDLOCK:-}" redlock://127.0.0.1:1,127.0.0.1:
 test_module pawl-postgresql "${PAWL_TEST_POSTGRESQL:-}" postgresql://127.0.0.1:1/db
 test_module pawl-mysql "${PAWL_TEST_MYSQL:-}" mysql://app@127.0.0.1:1/db
 test_module pawl-etcd "${PAWL_TEST_ETCD:-}" etcd://127.0.0.1:1
+test_module pawl-kubernetes "" kubernetes://127.0.0.1:1/default
 test_development_files
 test_removal
 echo "ok: installed, used and removed on $suite"

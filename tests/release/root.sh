@@ -6,7 +6,7 @@ create_root() {
     mkdir -p "$root"/{dev,dist,etc,proc,tmp,usr/{bin,lib,lib64,local}}
     ln -s -t "$root" usr/{bin,lib,lib64}
     echo '127.0.0.1 localhost server.test' >"$root/etc/hosts"
-    cp "$work/ca.crt" "$root"
+    cp -r "$work"/{ca.crt,kubernetes} "$root"
 
     if [ -n "$(emulator)" ]; then
         cp "$(debian_package "$(uname -m)" qemu-user)/usr/bin/qemu-$arch" "$root/qemu"

@@ -6,7 +6,7 @@ server_pids=()
 # Sets $urls, which name the CA file in the root, and $system_ca_urls, which rely on the system's.
 # $mysql_urls also need libmariadb.
 start_servers() {
-    local redis redlock postgresql mysql etcd etcd_tls port tls_ports=()
+    local redis redlock postgresql mysql etcd etcd_tls kubernetes port tls_ports=()
     make_certificates 2>"$work/log" || return
 
     for _ in 1 2 3; do
@@ -30,11 +30,21 @@ start_servers() {
     mysql_urls=("mysql://pawl:secret@server.test:$mysql/test"{,"?ssl-mode=VERIFY_IDENTITY&ssl-ca=/ca.crt"})
     "$build_dir/cli/pawl" init "mysql://pawl:secret@127.0.0.1:$mysql/test" || return
 
+    kubernetes=$(conda_packages kubernetes kubernetes-server) || {
+        say "check: cannot install kube-apiserver from conda-forge; is micromamba in PATH?"
+        return 1
+    }
+    PATH=$kubernetes/bin:$PATH start_server kubernetes kubernetes || return
+    mkdir "$work/kubernetes"
+    cp "$(dirname "${server_url##*cacert=}")"/{token,ca.crt} "$work/kubernetes"
+    chmod a+r "$work"/kubernetes/*
+
     local rediss=rediss://server.test:${tls_ports[0]} etcds=etcds://server.test:$etcd_tls
     local redlocks=redlocks://127.0.0.1:${tls_ports[0]},127.0.0.1:${tls_ports[1]},127.0.0.1:${tls_ports[2]}
     local verified="postgresql://app:secret@server.test:$port/postgres?sslmode=verify-full"
     urls=(file:/tmp "redis://127.0.0.1:$redis" "redlock://$redlock" "$postgresql" "etcd://127.0.0.1:$etcd"
         {"$rediss","$redlocks","$etcds"}"?cacert=/ca.crt"
+        "kubernetes://127.0.0.1:$kubernetes/default?token-file=/kubernetes/token&cacert=/kubernetes/ca.crt"
         "$verified&channel_binding=require&sslrootcert=/ca.crt")
     system_ca_urls=("$rediss" "$etcds" "$verified&sslrootcert=system")
 }
@@ -44,13 +54,14 @@ stop_servers() {
     wait
 }
 
-# VARIABLE SERVICE [OPTION...]: stores the port. The server runs until its placeholder command ends.
+# VARIABLE SERVICE [OPTION...]: stores the port, and sets $server_url. The server runs until its
+# placeholder command ends.
 start_server() {
     local pid
     # shellcheck disable=SC2016 # the inner shell expands it
-    read -r pid "${1?}" < <(exec "$build_dir/tests/lib/with-server" "${@:2}" -- \
-        sh -c 'echo $$ "$(printenv "$0")" && exec tail --pid "$1" -f /dev/null >/dev/null' \
-        "PAWL_TEST_${2^^}_PORT" $$) && server_pids+=("$pid")
+    read -r pid server_url "${1?}" < <(exec "$build_dir/tests/lib/with-server" "${@:2}" -- \
+        sh -c 'echo $$ $(printenv "$0" "$0_PORT") && exec tail --pid "$1" -f /dev/null >/dev/null' \
+        "PAWL_TEST_${2^^}" $$) && server_pids+=("$pid")
 }
 
 free_port() {
