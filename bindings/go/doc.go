@@ -1,6 +1,6 @@
 // Package pawl provides distributed locks with fencing tokens over files, Redis, Redlock,
-// PostgreSQL and etcd. It shares its locks, queues and tokens with the pawl command and with the
-// other bindings of libpawl.
+// PostgreSQL, MySQL, etcd and Kubernetes. It shares its locks, queues and tokens with the pawl
+// command and with the other bindings of libpawl.
 //
 // Create one [Client] per process and URL with [Open], and run a function under a lock with
 // [Client.Do]. The client renews the lock in the background. If the lock is lost, the client cancels

@@ -24,8 +24,8 @@ public final class Held extends LockView implements AutoCloseable {
     }
 
     /**
-     * Gives up a fixed lease, but keeps it unavailable for the delay. On Redis, Redlock and etcd,
-     * the delay outlives the client. Call {@link #close} afterwards.
+     * Gives up a fixed lease, but keeps it unavailable for the delay. Except on PostgreSQL and
+     * file:, the delay outlives the client. Call {@link #close} afterwards.
      *
      * @throws LockLostException if the lease has already ended
      */

@@ -44,8 +44,8 @@ public final class LockOptions extends Options<LockOptions> {
     }
 
     /**
-     * Selects a lease of up to 366 days that is not renewed. On Redis, Redlock and etcd, it lasts
-     * at least 100 ms and outlives the client. On PostgreSQL and file:, it ends with the client.
+     * Selects a lease of up to 366 days that is not renewed. On PostgreSQL and file:, it ends with
+     * the client. Elsewhere it lasts at least 100 ms and outlives the client.
      */
     public LockOptions withFixedLease(Duration ttl) {
         return withTtl(ttl).with(copy -> copy.fixed = true);
