@@ -50,7 +50,7 @@ type Guard struct {
 	closed bool
 }
 
-// Open creates a guard for a directory, Redis, PostgreSQL, etcd or mem:, with a URL such as
+// Open creates a guard for a directory, Redis, PostgreSQL, MySQL, etcd or mem:, with a URL such as
 // "dir:/srv/guard" (see pawl-guard(1)). The store is not accessed until it is used.
 func (config GuardConfig) Open(url string) (*Guard, error) {
 	url, err := absoluteURL(url)

@@ -170,7 +170,6 @@ static const struct torture_target mysql = {
     .ttl_ms = 2000,
     .restart_gap_ms = 10000,
     .no_shared_mode = true,
-    .no_guard = true,
     .faults = WORKER_FAULTS | NETWORK_FAULTS | BIT(STOP) | BIT(RESTART),
     .start = start_mysql,
 };

@@ -316,7 +316,7 @@ export interface GuardRecord {
  * `seal` at a time, in order.
  */
 export class Guard implements AsyncDisposable {
-  /** `url` is `dir:PATH`, `mem:NAME`, or a Redis, PostgreSQL or etcd URL. See pawl-guard(1). */
+  /** `url` is `dir:PATH`, `mem:NAME`, or a Redis, PostgreSQL, MySQL or etcd URL (pawl-guard(1)). */
   constructor(url: string, options?: GuardOptions);
 
   /** Reads a resource. Returns null if it has never been written or sealed. */

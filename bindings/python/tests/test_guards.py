@@ -12,7 +12,7 @@ def test_a_path_lock_reports_its_real_path(tmp_path):
         assert lock.name == str(tmp_path.resolve() / "real")
 
 
-@pytest.mark.parametrize("url", ["mem", "dir", "redis", "postgresql", "etcd"], indirect=True)
+@pytest.mark.parametrize("url", "mem dir redis postgresql mysql etcd".split(), indirect=True)
 def test_a_store_refuses_a_stale_token(url, name, stale_and_current):
     stale, current = stale_and_current
     with pawl.Guard(url, writer="tester") as store:

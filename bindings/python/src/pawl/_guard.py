@@ -122,7 +122,7 @@ class BaseGuard:
         own connection.
 
         Args:
-            url: A dir:, mem:, Redis, PostgreSQL or etcd URL. See pawl-guard(1).
+            url: A dir:, mem:, Redis, PostgreSQL, MySQL or etcd URL. See pawl-guard(1).
             timeout: How long a call waits for other writers or for the server.
             writer: The name that refusals show. The default describes this process.
             password: As for `Client`.
