@@ -30,7 +30,7 @@ start_servers() {
     mysql_urls=("mysql://pawl:secret@server.test:$mysql/test"{,"?ssl-mode=VERIFY_IDENTITY&ssl-ca=/ca.crt"})
     "$build_dir/cli/pawl" init "mysql://pawl:secret@127.0.0.1:$mysql/test" || return
 
-    kubernetes=$(conda_packages kubernetes kubernetes-server) || {
+    kubernetes=$(conda_packages kubernetes kubernetes-server=1.34) || {
         say "check: cannot install kube-apiserver from conda-forge; is micromamba in PATH?"
         return 1
     }
