@@ -527,11 +527,16 @@ const char *url_param(const struct url *url, const char *key) {
 }
 
 int url_reject_unknown_params(const struct url *url, pawl_error *error) {
-    for (size_t i = 0; i < url->n_params; i++)
-        if (!url->params[i].read)
-            return error_set(error, PAWL_EINVALID, NULL,
-                             "url %s: the %s backend has no parameter '%s'", url->redacted,
-                             url->scheme, shown_key(url, url->params[i].key));
+    for (size_t i = 0; i < url->n_params; i++) {
+        if (url->params[i].read) continue;
+
+        const char *key = shown_key(url, url->params[i].key);
+        const char *advice = "; move the password to the end to see the name, and write an & in "
+                             "the password as %26";
+        return error_set(error, PAWL_EINVALID, NULL,
+                         "url %s: the %s backend has no parameter '%s'%s", url->redacted,
+                         url->scheme, key, key == url->params[i].key ? "" : advice);
+    }
     return PAWL_OK;
 }
 

@@ -194,13 +194,17 @@ static const struct rule mysql_rules[] = {
     {"unix_socket socketPath localSocket", "*", RENAME, "socket"},
 
     /* pawl's statements do not depend on these. The others tune a client or its pool. */
-    {"charset characterEncoding encoding collation connectionCollation useUnicode use_unicode "
-     "*timezone loc parseTime useLegacyDatetimeCode zeroDateTimeBehavior dateStrings tinyInt1isBit "
-     "autocommit sql_mode serverVersion allowPublicKeyRetrieval allowMultiQueries "
-     "multipleStatements multiStatements interpolateParams rewriteBatchedStatements *PrepStmt* "
-     "autoReconnect reconnect connection_limit connectionLimit pool pool_size pool_timeout "
-     "pool_recycle conn_max_age timeout connect*timeout socket*timeout read*timeout write*timeout "
-     "tcpKeepAlive statement_cache_size binary_prefix local_infile",
+    {"init_command sessionVariables", "SET?sql_mode* SET?NAMES?* sql_mode=*", DROP, NULL},
+    {"auth_plugin", "mysql_native_password caching_sha2_password", DROP, NULL},
+    {"charset character* encoding collation connectionCollation useUnicode use_unicode *timezone* "
+     "loc parseTime useLegacyDatetimeCode zeroDateTimeBehavior dateStrings tinyInt1isBit "
+     "autocommit sql_mode strict isolation_level serverVersion schema allowPublicKeyRetrieval "
+     "allowMultiQueries multipleStatements multiStatements interpolateParams "
+     "rewriteBatchedStatements *PrepStmt* prepared_statements useAffectedRows useCursorFetch "
+     "nullCatalogMeansCurrent createDatabaseIfNotExist permitMysqlScheme advisory_locks "
+     "atomic_requests *reconnect* failOverReadOnly connection_limit connectionLimit pool pool_size "
+     "pool_recycle reaping_frequency conn_max_age conn_health_checks max_*_lifetime *timeout "
+     "tcpKeepAlive statement_cache_size binary_prefix local_infile use_pure",
      "*", DROP, NULL},
     {0},
 };

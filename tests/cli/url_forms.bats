@@ -110,7 +110,11 @@ refused() {
     works SQLAlchemy "mariadb+mariadbconnector://$db"
     works Airflow "mysql+mysqldb://$db?ssl_mode=DISABLED"
     works Rails "mysql2://$db?encoding=utf8mb4&pool=5&reconnect=true"
-    works Prisma "mysql://$db?connection_limit=5&connect_timeout=10"
+    works Rails "trilogy://$db?checkout_timeout=5&prepared_statements=false&wait_timeout=30"
+    works Django "mysql://$db?init_command=SET%20sql_mode%3DTRADITIONAL&conn_health_checks=true"
+    works Connector "mysql+mysqlconnector://$db?auth_plugin=mysql_native_password&use_pure=true"
+    works Prisma "mysql://$db?connection_limit=5&connect_timeout=10&schema=public"
+    works Spring "jdbc:mysql://$db?createDatabaseIfNotExist=true&useJDBCCompliantTimezoneShift=true"
     works Symfony "mysql://$db?serverVersion=8.0.32&charset=utf8mb4"
     works Spring "jdbc:mysql://$at/test?user=app&password=S3CRET&useSSL=false&serverTimezone=UTC"
     works Spring "jdbc:mariadb://$at/test?user=app&password=S3CRET&sslMode=disable"
@@ -119,6 +123,8 @@ refused() {
     refused Prisma "mysql://$db?sslidentity=client.p12" "ssl-cert=FILE"
     refused conflict "mysql://$db?ssl=true&ssl-mode=disabled" "contradict"
     refused typo "mysql://$db?ssl-mod=required" "ssl-mod"
+    refused typo "jdbc:mysql://$at/test?user=app&password=S3CRET&usSSL=true" "move the password to the end"
+    refused role "mysql://$db?init_command=SET%20ROLE%20app" "init_command"
 
     # This server has no TLS, and the other one is not MySQL.
     for query in ssl-mode=REQUIRED ssl=true; do
