@@ -117,6 +117,10 @@ fails() {
     fails 119 "run pawl init" "mysql://pawl:secret@$at/bare"
     fails 125 "name a database" "mysql://pawl:secret@$at"
 
+    sql "CREATE USER single IDENTIFIED BY 'secret' WITH MAX_USER_CONNECTIONS 1; GRANT ALL ON test.* TO single"
+    run -120 pawl run -u "mysql://single:secret@$at/test" --seal "mysql://single:secret@$at/test" job true
+    assert_output_contains "raise that limit"
+
     run -119 pawl run --shared shared true
     assert_output_contains "no shared mode"
     [ -z "$(sql "SELECT 1 FROM pawl_lease WHERE name = 'shared'")" ]
@@ -131,6 +135,18 @@ fails() {
     script=$(pawl init "$url" --print)
     sql "CREATE DATABASE printed; USE printed; $script $script"
     pawl run -u "$url" --seal "$url" job true
+}
+
+@test "the documented privileges are enough" {
+    rights="SELECT, INSERT, UPDATE, DELETE"
+    sql "CREATE DATABASE least; CREATE USER owner IDENTIFIED BY 'secret', app IDENTIFIED BY 'secret';
+         GRANT CREATE, $rights ON least.* TO owner"
+    pawl init "mysql://owner:secret@$at/least"
+    sql "$(printf "GRANT $rights ON least.pawl_%s TO app;" lease guard fence fence_uses)"
+
+    url=mysql://app:secret@$at/least
+    pawl run -u "$url" --seal "$url" job true
+    pawl run -u "$url" --once-per 1h job true
 }
 
 @test "TLS verifies the server unless the URL says otherwise" {

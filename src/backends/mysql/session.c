@@ -72,6 +72,7 @@ static const struct known_error {
     {{ER_LOCK_WAIT_TIMEOUT, ER_LOCK_DEADLOCK},
      PAWL_EUNREACHABLE,
      "end the transaction that has locked pawl's rows"},
+    {{1040, 1203, 1226}, PAWL_EUNREACHABLE, "raise that limit, or run fewer clients at once"},
     {{2002, 2003, 2007, 2027}, PAWL_EUNREACHABLE, SERVICE_ADVICE},
 };
 
