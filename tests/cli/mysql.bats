@@ -36,6 +36,7 @@ setup() {
 teardown() {
     tls_teardown
     sql 'SET GLOBAL read_only = 0, innodb_flush_log_at_trx_commit = 1, general_log = 0'
+    sql 'SET GLOBAL sql_mode = DEFAULT, binlog_format = DEFAULT'
 }
 
 # fails STATUS MESSAGE URL
@@ -149,6 +150,25 @@ fails() {
     pawl run -u "$url" --once-per 1h job true
 }
 
+@test "MariaDB's unusual modes change nothing, except that CHECK constraints are required" {
+    [[ $(sql 'SELECT VERSION()') == *MariaDB* ]] || skip "needs MariaDB"
+    url=mysql://pawl:secret@$at/unusual
+    sql "CREATE DATABASE unusual; SET GLOBAL check_constraint_checks = 0"
+    run pawl init "$url"
+    sql "SET GLOBAL check_constraint_checks = 1"
+    [ "$status" = 119 ]
+
+    sql "SET GLOBAL sql_mode = 'ORACLE,EMPTY_STRING_IS_NULL', binlog_format = STATEMENT"
+    pawl init "$url"
+    first=$(token -u "$url" --seal "$url" job)
+    [ "$(token -u "$url" --seal "$url" job)" -gt "$first" ]
+    handle=$(pawl hold -d -t 10m -u "$url" job 3>&-)
+    run -123 pawl run -n -u "$url" job true
+    pawl release "$handle"
+    pawl guard put "$url" empty --lock job --token "$first" </dev/null
+    [ "$(pawl guard get "$url" empty | wc -c)" = 0 ]
+}
+
 @test "TLS verifies the server unless the URL says otherwise" {
     sql "CREATE USER secure IDENTIFIED BY 'secret' REQUIRE SSL; GRANT ALL ON test.* TO secure;
          CREATE USER certified IDENTIFIED BY 'secret' REQUIRE X509; GRANT ALL ON test.* TO certified"
@@ -173,6 +193,9 @@ fails() {
     url="mysql://certified:secret@$at/test?ssl-ca=server.crt"
     fails 120 "Access denied" "$url"
     pawl run -u "$url&ssl-cert=server.crt&ssl-key=server.key" job true
+
+    openssl pkey -in server.key -aes128 -passout pass:phrase -out encrypted.key
+    run ! pawl run -n -u "$url&ssl-cert=server.crt&ssl-key=encrypted.key" job true <<<phrase
 }
 
 @test "a TLS handshake that stalls ends at the deadline" {

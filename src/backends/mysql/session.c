@@ -66,6 +66,9 @@ static const struct known_error {
     {{1048}, /* a NULL token; see acquire in lease.c */
      PAWL_EUNSAFE,
      "the clocks of the server and of this machine differ by over 12 hours; correct the wrong one"},
+    {{ER_DUP_ENTRY}, /* the last statement of MYSQL_FENCE */
+     PAWL_EUNSAFE,
+     "use MySQL 8.0.16 or later, or MariaDB with check_constraint_checks on"},
     {{1153}, PAWL_EINVALID, "raise the server's max_allowed_packet"},
     /* After a failover, a new connection can reach the new primary. */
     {{1290, 1836, 1792}, PAWL_EUNREACHABLE, PRIMARY_ADVICE},
@@ -247,6 +250,7 @@ static bool set_options(MYSQL *mysql, const struct blocking_config *config) {
         {MYSQL_OPT_SSL_CA, ca},
         {MYSQL_OPT_SSL_CERT, config->ssl_cert},
         {MYSQL_OPT_SSL_KEY, config->ssl_key},
+        {MARIADB_OPT_TLS_PASSPHRASE, ""}, /* otherwise OpenSSL would prompt for one */
     };
 
     for (size_t i = 0; i < sizeof options / sizeof *options; i++)
