@@ -58,6 +58,11 @@ LIBRARIES = [
     Library("etcd-mutex", "go", backend="etcd"),
 ]
 
+MYSQL_LIBRARIES = [
+    Library("shedlock", "java", backend="mysql"),
+    Library("pawl-java", "java", backend="mysql", rival="shedlock"),
+]
+
 
 def build_worker(language):
     """Builds in build-bench/LANGUAGE, where relative paths to the source tree remain valid."""

@@ -3,13 +3,14 @@ from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack
 from statistics import median
 
-from libraries import LANGUAGES
+from libraries import LANGUAGES, MYSQL_LIBRARIES
 from processes import NODES, lab_bench, progress, start_worker
 from targets import fence, targets
 
 # Pairs of callers and RTT in milliseconds. The table's points are measured repeatedly.
 TABLE_POINTS = [(1, 0), (100, 1)]
 PLOT_POINTS = [(1, 1), (10, 1), (256, 1), (100, 0), (100, 5), (100, 20)]
+MYSQL_POINTS = [(1, 0), (1, 1), (10, 0), (10, 1), (100, 1)]
 
 # Triples of backend, slots and clients.
 SEMAPHORE_POINTS = [("redis", 64, 4), ("redis", 256, 4), ("redis", 64, 128), ("redlock", 64, 4),
@@ -46,9 +47,9 @@ def summarize(library, trials, **parameters):
     return medians | labels | parameters
 
 
-def compare_libraries(session, callers, rtt_ms, tries):
+def compare_libraries(session, libraries, callers, rtt_ms, tries):
     """Lets the libraries take turns, so that a change in machine speed affects all of them."""
-    trials = {session.warm_worker(library): [] for library in session.libraries}
+    trials = {session.warm_worker(library): [] for library in libraries}
     progress(f"all libraries: {callers} callers, RTT {rtt_ms} ms")
 
     with ExitStack() as connections:
@@ -70,7 +71,12 @@ def peers(session):
         for backend in session.backends():
             yield lab_bench(backend, "threads", callers=callers, rtt=f"{rtt_ms}ms", tries=tries,
                             seconds=session.seconds)
-        yield from compare_libraries(session, callers, rtt_ms, tries)
+        yield from compare_libraries(session, session.libraries, callers, rtt_ms, tries)
+
+
+def mysql(session):
+    for callers, rtt_ms in MYSQL_POINTS:
+        yield from compare_libraries(session, MYSQL_LIBRARIES, callers, rtt_ms, session.tries)
 
 
 def scaling(session):
@@ -176,6 +182,6 @@ def hold(session):
 
 
 SECTIONS = {section.__name__: section
-            for section in (loopback, latency, scaling, peers, contention, semaphore, burst,
-                            memory, hold, fence, targets)}
-SECTIONS_WITH_WORKERS = {"peers", "contention", "semaphore", "burst", "memory"}
+            for section in (loopback, latency, scaling, peers, mysql, contention, semaphore,
+                            burst, memory, hold, fence, targets)}
+SECTIONS_WITH_WORKERS = {"peers", "mysql", "contention", "semaphore", "burst", "memory"}

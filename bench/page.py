@@ -11,6 +11,8 @@ COLUMNS = {
     "backend": ("backend", ""),
     "library": ("library", ""),
     "scenario": ("callers", ""),
+    "callers": ("callers", ".0f"),
+    "rtt_ms": ("RTT, ms", ".0f"),
     "locks": ("locks", ",.0f"),
     "slots": ("slots", ".0f"),
     "clients": ("clients", ".0f"),
@@ -40,6 +42,7 @@ TABLES = {
     "latency": "backend ops_s round_trips requests_per_op",
     "scaling": "backend scenario ops_s speedup connections cpu_us server_cpu_us",
     "peers": "library ops_s versus cpu_us server_cpu_us",
+    "mysql": "library callers rtt_ms ops_s versus cpu_us server_cpu_us",
     "contention": "library ops_s ratio versus wait_p99_us requests_per_op server_cpu_us",
     "semaphore": "library slots clients busy_percent ops_s wait_max_us server_cpu_us",
     "burst": "library acquire_ms versus",
@@ -84,6 +87,7 @@ def counterpart(peer, rows):
     if peer["library"].startswith("pawl"):
         return None
     rows = [row for row in rows if row["backend"] == peer["backend"] and "error" not in row]
+    rows = [row for row in rows if point(row) == point(peer)] or rows
     matches = [row for row in rows if row.get("rival") == peer["library"]]
     matches += [row for row in rows if row["library"] == "pawl"]
     return matches[0] if matches else None
@@ -158,6 +162,9 @@ def losses_text(sections):
         rows = [row for row in sections["peers"] if point(row) == measured]
         keys = COMPARED["peers"] if measured in TABLE_POINTS else ("ops_s",)
         cases += [(point_name(*measured), rows, key) for key in keys]
+    for measured in sorted({point(row) for row in sections.get("mysql", [])}):
+        rows = [row for row in sections["mysql"] if point(row) == measured]
+        cases.append((f"MariaDB, {point_name(*measured)}", rows, "ops_s"))
     for size in dict.fromkeys(semaphore_size(row) for row in sections.get("semaphore", [])):
         rows = [row for row in sections["semaphore"] if semaphore_size(row) == size]
         cases += [(size, rows, key) for key in COMPARED["semaphore"]]

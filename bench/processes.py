@@ -66,7 +66,7 @@ def read_line(process):
 def start_service(backend, rtt_ms=0):
     """Yields the "url" and the "pids" of new servers."""
     with child([str(LAB), "up", backend, "--json", f"--rtt={rtt_ms}ms",
-                f"--nodes={NODES[backend]}"]) as lab:
+                f"--nodes={NODES.get(backend, 1)}"]) as lab:
         yield json.loads(read_line(lab))
 
 

@@ -1,4 +1,7 @@
+import com.zaxxer.hikari.HikariDataSource;
+import java.net.URI;
 import java.time.Duration;
+import java.time.Instant;
 import java.util.ArrayList;
 import java.util.Collections;
 import java.util.List;
@@ -8,6 +11,8 @@ import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.atomic.AtomicLong;
+import net.javacrumbs.shedlock.core.LockConfiguration;
+import net.javacrumbs.shedlock.provider.jdbc.JdbcLockProvider;
 import org.redisson.Redisson;
 import org.redisson.config.Config;
 
@@ -26,6 +31,7 @@ public class Worker {
         return switch (library) {
             case "pawl-java" -> openPawl(url);
             case "redisson" -> openRedisson(url);
+            case "shedlock" -> openShedLock(URI.create(url));
             default -> throw new IllegalArgumentException("unknown library: " + library);
         };
     }
@@ -51,6 +57,29 @@ public class Worker {
             return lock::unlock;
         };
         return new Client(locks, redisson::shutdown);
+    }
+
+    /** Uses HikariCP's default of ten connections, as Spring Boot does. */
+    static Client openShedLock(URI url) throws Exception {
+        var pool = new HikariDataSource();
+        pool.setJdbcUrl("jdbc:mariadb://" + url.getHost() + ":" + url.getPort() + url.getPath());
+        pool.setUsername(url.getUserInfo().split(":")[0]);
+        pool.setPassword(url.getUserInfo().split(":")[1]);
+        try (var connection = pool.getConnection()) {
+            connection.createStatement().execute("""
+                    CREATE TABLE shedlock (name VARCHAR(64) PRIMARY KEY, lock_until TIMESTAMP(3),
+                                           locked_at TIMESTAMP(3), locked_by VARCHAR(255))""");
+        }
+
+        var provider = new JdbcLockProvider(pool);
+        Locks locks = name -> {
+            var ttl = Duration.ofMillis(TTL_MS);
+            for (;;) {
+                var lock = provider.lock(new LockConfiguration(Instant.now(), name, ttl, Duration.ZERO));
+                if (lock.isPresent()) return lock.get()::unlock;
+            }
+        };
+        return new Client(locks, pool);
     }
 
     static final List<Client> clients = new ArrayList<>();
