@@ -14,8 +14,11 @@
  *   OP_INDETERMINATE  it may have taken effect, or may still do so
  *
  * The core retries after PAWL_EUNREACHABLE, on a new session. Other codes end the caller's request.
- * An operation must return soon after its deadline has passed or was cancelled. clock_wait_fd and
- * net/drive.h wait in that way. One thread at a time uses a session, but sessions run at once. */
+ * An operation must return soon after its deadline has passed or was cancelled, also with
+ * PAWL_EUNREACHABLE. clock_wait_fd and net/drive.h wait in that way.
+ *
+ * One thread at a time uses a session, but different sessions run concurrently. Connecting,
+ * disconnecting and administration can run in the caller's thread, which does not block SIGPIPE. */
 #ifndef PAWL_BLOCKING_BLOCKING_H
 #define PAWL_BLOCKING_BLOCKING_H
 #include "backend.h"
@@ -71,7 +74,7 @@ struct blocking_ops {
                               const struct lease_record *successor, struct deadline, pawl_error *);
 
     /* Reports the lease of `name` if it is held. With `is_prefix`, reports all held leases whose
-     * names start with `name`, which can then be "". Changes nothing. */
+     * names start with `name`, which can then be "". Returns OP_OK even if there is none. */
     enum op_result (*list)(struct blocking_session *, const char *name, bool is_prefix,
                            lease_record_fn *, void *data, struct deadline, pawl_error *);
 };
