@@ -71,6 +71,10 @@ static void copy_lease(const struct lease_record *lease, void *data) {
     copy->is_held = true;
 }
 
+static bool is_same_grant(const struct lease_record *a, const struct lease_record *b) {
+    return a->token == b->token && strcmp(a->owner, b->owner) == 0;
+}
+
 /* Returns OP_REJECTED if the lock is free. */
 static enum op_result read_lease(struct backend_conn *conn, const char *name,
                                  struct deadline deadline, struct stored_lease *ret,
@@ -133,8 +137,7 @@ static enum op_result run_verify(struct backend_conn *conn, struct call *call,
 
     enum op_result result = read_lease(conn, own.name, deadline, &stored, &call->error);
     if (result != OP_OK) return result;
-    bool is_own = stored.lease.token == own.token && strcmp(stored.lease.owner, own.owner) == 0;
-    return is_own ? OP_OK : OP_REJECTED;
+    return is_same_grant(&stored.lease, &own) ? OP_OK : OP_REJECTED;
 }
 
 static enum op_result run_check(struct backend_conn *conn, struct call *call,
@@ -410,13 +413,19 @@ enum op_result adapter_break(struct backend_conn *conn, const struct lock_reques
                              bool immediate, struct deadline deadline, struct break_result *ret,
                              pawl_error *error) {
     struct lease_record successor = describe(request, 0);
-    struct stored_lease stored;
+    struct stored_lease stored = {0};
     enum op_result result;
 
     /* The lock can pass to another holder between the two operations. */
     do {
+        struct lease_record rejected = stored.lease;
         result = read_lease(conn, request->name, deadline, &stored, error);
         if (result != OP_OK) return result;
+        if (rejected.name && is_same_grant(&rejected, &stored.lease)) {
+            error_set(error, PAWL_EUNSUPPORTED, NULL,
+                      "cannot break a lease that another program has written; stop that program");
+            return OP_FAILED;
+        }
         result = conn->ops->release(conn->session, &stored.lease, immediate ? NULL : &successor,
                                     deadline, error);
     } while (result == OP_REJECTED);

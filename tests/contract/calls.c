@@ -763,8 +763,8 @@ static void test_broken_lock_has_no_holder(void **state) {
     pawl_entry entry = {0};
 
     const char *scheme = ((struct suite *)*state)->backend->caps.scheme;
-    bool delays = strcmp(scheme, "redis") == 0 || strcmp(scheme, "mem") == 0;
-    skip_unless(delays && ((struct suite *)*state)->backend->admin, "a break has no delay");
+    bool delays = strcmp(scheme, "etcd") != 0 && strcmp(scheme, "postgresql") != 0;
+    skip_unless(delays, "a break has no delay");
 
     pawl_client *breaker = call_open_with(*state, &options);
     call_acquire(breaker, "deposed", AWAIT_MS);
@@ -840,6 +840,6 @@ const struct contract_case call_cases[] = {
     CASE(test_guarantees_describe_the_backend, ALWAYS),
     CASE(test_doctor_acquires_and_releases_probe_lock, ADMIN),
     CASE(test_broken_lock_is_lost_and_next_token_is_higher, ALWAYS),
-    CASE(test_broken_lock_has_no_holder, ALWAYS),
+    CASE(test_broken_lock_has_no_holder, BREAKABLE),
     {0},
 };

@@ -1,4 +1,5 @@
 /* Once per period. */
+#include "api/registry.h"
 #include "tests/contract/calls.h"
 #include <string.h>
 
@@ -12,8 +13,10 @@ static pawl_client *open_with_period(void **state, pawl_period *ret) {
     if (pawl_once_period(client, HOUR_MS, 0, ret, &error) == PAWL_OK) return client;
 
     assert_int_equal(error.code, PAWL_EUNSUPPORTED);
-    const char *scheme = ((struct suite *)*state)->fixture->scheme;
-    assert_true(strcmp(scheme, "redlock") == 0 || strcmp(scheme, "kubernetes") == 0);
+    const struct suite *suite = *state;
+    const struct guard_store_ops *store;
+    assert_null(suite->backend->lock->locate_record);
+    assert_int_equal(registry_find_guard(suite->fixture->scheme, &store, NULL), PAWL_EINVALID);
     pawl_close(client);
     skip();
     return NULL;

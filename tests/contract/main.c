@@ -29,7 +29,8 @@ static const struct backend_ops *load_backend(const struct fixture *fixture, con
     return load_backend_file(path);
 }
 
-static unsigned backend_features(const struct backend_ops *backend) {
+static unsigned backend_features(const struct suite *suite) {
+    const struct backend_ops *backend = suite->backend;
     const struct backend_caps *caps = &backend->caps;
     unsigned features = caps->shared ? SHARED : NOT_SHARED;
 
@@ -43,7 +44,7 @@ static unsigned backend_features(const struct backend_ops *backend) {
     if (backend->admin) features |= ADMIN;
     if (backend->admin && backend->admin->break_lock) features |= BREAKABLE;
     if (backend->admin && backend->admin->simulate) features |= SIMULATION;
-    if (strcmp(caps->scheme, "file") != 0 && strcmp(caps->scheme, "mem") != 0) features |= SERVERS;
+    if (strstr(suite->fixture->url(), "://")) features |= SERVERS;
     return features;
 }
 
@@ -56,7 +57,7 @@ static void skip_unsupported(void **state) {
 static void add_tests(struct CMUnitTest *tests, size_t *count, const struct contract_case *cases,
                       struct suite *suite) {
     for (; cases->name; cases++) {
-        bool supported = (cases->needs & ~backend_features(suite->backend)) == 0;
+        bool supported = (cases->needs & ~backend_features(suite)) == 0;
         tests[(*count)++] = (struct CMUnitTest){
             .name = cases->name,
             .test_func = supported ? cases->function : skip_unsupported,

@@ -5,19 +5,17 @@
 #include <dlfcn.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 
-/* Exits with a message if the file cannot be loaded. */
+/* Loads DIRECTORY/pawl-NAME.so. Exits with a message if that fails. */
 static inline const struct backend_ops *load_backend_file(const char *path) {
-    static const char *const names[] = {"redis", "redlock",    "postgresql", "mysql",
-                                        "etcd",  "kubernetes", NULL};
-    void *handle = dlopen(path, RTLD_NOW | RTLD_LOCAL);
+    const char *name = strrchr(path, '-') + 1;
+    char symbol[64];
+    snprintf(symbol, sizeof symbol, MODULE_SYMBOL_PREFIX "%.*s", (int)strcspn(name, "."), name);
 
-    for (const char *const *name = names; handle && *name; name++) {
-        char symbol[64];
-        snprintf(symbol, sizeof symbol, MODULE_SYMBOL_PREFIX "%s", *name);
-        const struct module *module = dlsym(handle, symbol);
-        if (module) return module->backend;
-    }
+    void *handle = dlopen(path, RTLD_NOW | RTLD_LOCAL);
+    const struct module *module = handle ? dlsym(handle, symbol) : NULL;
+    if (module) return module->backend;
     fprintf(stderr, "%s\n", dlerror());
     exit(1);
 }
