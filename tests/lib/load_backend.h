@@ -7,7 +7,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-/* Loads DIRECTORY/pawl-NAME.so. Exits with a message if that fails. */
+/* Loads the module NAME from a file that ends with -NAME.so. Exits with a message if that fails. */
 static inline const struct backend_ops *load_backend_file(const char *path) {
     const char *name = strrchr(path, '-') + 1;
     char symbol[64];

@@ -69,7 +69,7 @@ foreach mutant, replaced : {'no_commit': 'commit.lua', 'no_voting_delay': 'recov
   )
   adversary_modules += {
     mutant: shared_module(
-      'pawl-' + mutant,
+      mutant + '-redlock',
       mutant_scripts,
       objects: redlock_module.extract_objects(redlock_files),
       name_prefix: '',
