@@ -228,7 +228,7 @@ static enum attempt_failure classify_failure(const struct call *call) {
     bool is_local = call->conn && call->conn->service->caps.local;
     if (is_local && clock_now_ns() >= call->deadline.at_ns) return FAILURE_TRANSIENT;
 
-    /* A backend drains a connection in order to move to another server. */
+    /* A draining connection means that the backend is failing over, so a retry can succeed. */
     bool failing_over = call->conn && call->conn->state == CONN_STATE_DRAINING;
     return failing_over || call->result == OP_INDETERMINATE ? FAILURE_TRANSIENT : FAILURE_REFUSED;
 }

@@ -26,6 +26,7 @@ void fixed_release_part_at(pawl_lock **part, int64_t at_ns);
 call_submit_fn *fixed_prepare_extension(pawl_lock *part, struct call *call, int64_t ttl_ms);
 call_submit_fn *fixed_prepare_release(pawl_lock *part, struct call *call);
 
-/* Publishes the deadline of a confirmed extension. A member of a shared lease gets its own. */
+/* Updates the deadline of the lock after the service has confirmed an extension. If the lock shared
+ * a lease with others, as on etcd, it moves to a lease of its own. */
 void fixed_confirm_extension(pawl_lock *part, const struct call *call);
 #endif
