@@ -115,7 +115,7 @@ static bool has_too_many_spares(const struct pool *pool) {
     int n = 0;
     list_for_each (conn, &pool->routes.conns, link)
         n += is_spare(conn);
-    return n > ROUTE_MAX_CONNS;
+    return n > route_max_conns(pool->service);
 }
 
 /* Dismisses the driver of a connection without calls. */
@@ -346,7 +346,7 @@ static void start_probe(struct pool *pool, int64_t now_ns) {
     static const struct request_ops ops = {prepare_probe, complete_probe};
     assert(pool->probe.state == REQUEST_IDLE);
     pool->probe_started_ns = now_ns;
-    if (!route_can_probe(&pool->routes)) {
+    if (!route_can_probe(&pool->routes, pool->service)) {
         discard_spares(pool, now_ns);
         return;
     }

@@ -10,12 +10,20 @@
 #define THROTTLED_WINDOW 16 /* for the whole lane */
 #define MAX_PARALLEL_CONNECTS 8
 
-static const int lane_limits[N_LANES] = {
-    [LANE_RENEW] = 3,
-    [LANE_LOCKS] = 4,
-    [LANE_ADMIN] = 2,
-    [LANE_WAIT] = INT_MAX,
-};
+static int lane_limit(const struct service *service, enum lane lane) {
+    const int limits[N_LANES] = {
+        [LANE_RENEW] = 3,
+        [LANE_LOCKS] = service->caps.max_calls_per_conn == 1 ? 10 : 4,
+        [LANE_ADMIN] = 2,
+        [LANE_WAIT] = INT_MAX,
+    };
+    return limits[lane];
+}
+
+int route_max_conns(const struct service *service) {
+    return lane_limit(service, LANE_RENEW) + lane_limit(service, LANE_LOCKS) +
+           lane_limit(service, LANE_ADMIN);
+}
 
 /* The connections that matter to one request. */
 struct survey {
@@ -110,14 +118,14 @@ static struct survey survey_conns(const struct routes *routes, enum request_clas
     return survey;
 }
 
-bool route_can_probe(const struct routes *routes) {
+bool route_can_probe(const struct routes *routes, const struct service *service) {
     int n = 0;
     list_for_each (conn, &routes->conns, link) {
         bool is_waiting = conn_is_in_use(conn) && conn->lane == LANE_WAIT;
         n += !is_waiting && !conn_has_grants(conn);
     }
-    return n < ROUTE_MAX_CONNS &&
-           survey_conns(routes, CLASS_ADMIN).n_in_lane < lane_limits[LANE_ADMIN];
+    return n < route_max_conns(service) &&
+           survey_conns(routes, CLASS_ADMIN).n_in_lane < lane_limit(service, LANE_ADMIN);
 }
 
 /* Returns a healthy connection on which the worker has acquires in flight, or NULL. */
@@ -150,7 +158,7 @@ struct route route_request(const struct routes *routes, const struct service *se
 
     enum lane lane = route_lane(request->class);
     struct survey survey = survey_conns(routes, request->class);
-    bool has_room = survey.n_in_lane < lane_limits[lane];
+    bool has_room = survey.n_in_lane < lane_limit(service, lane);
 
     bool throttled = lane == LANE_LOCKS && now_ns < routes->throttled_until_ns;
     if (throttled && survey.n_calls >= THROTTLED_WINDOW) return (struct route){ROUTE_WAIT, NULL};

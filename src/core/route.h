@@ -14,7 +14,8 @@
  * An idle connection belongs to no lane, and a connection is opened only if none is idle. A client
  * with one lock thus acquires, renews and releases it on a single connection. The limits and the
  * subscription add up to 10 connections per server. Sessions that wait for a lock or are full of
- * grants do not count.
+ * grants do not count. A service without pipelining gets 10 connections for locks, as in the
+ * default pools of most SQL drivers.
  *
  * Within a lane, a request joins an existing pipeline, because one write then carries many
  * requests. Only a caller that can drive a connection by itself prefers an idle one. */
@@ -22,7 +23,7 @@
 #define PAWL_CORE_ROUTE_H
 #include "core/conn.h"
 
-#define ROUTE_MAX_CONNS 9
+#define ROUTE_MAX_CONNS 9 /* the result of route_max_conns for a service with pipelining */
 
 struct routes {
     LIST_OF(conn) conns; /* oldest first */
@@ -46,6 +47,7 @@ struct route {
 };
 
 enum lane route_lane(enum request_class class);
+int route_max_conns(const struct service *service);
 
 /* Routes the first request of a queue. With `direct`, its caller can drive a connection. */
 struct route route_request(const struct routes *routes, const struct service *service,
@@ -58,5 +60,5 @@ bool route_accepts_bound(const struct conn *conn);
 bool route_has_alternative(const struct routes *routes, enum request_class class);
 
 /* Returns whether the limits allow a new connection in the admin lane, besides any unused ones. */
-bool route_can_probe(const struct routes *routes);
+bool route_can_probe(const struct routes *routes, const struct service *service);
 #endif

@@ -9,13 +9,13 @@
 enum { WINDOW = 4 };
 
 static const struct backend_ops backend;
-static struct service service = {.ops = &backend, .caps.max_calls_per_conn = WINDOW};
+static struct service service = {.ops = &backend};
 static struct routes routes;
 
 static int set_up(void **state) {
     (void)state;
     routes = (struct routes){0};
-    service.caps.single_pipeline = false;
+    service.caps = (struct backend_caps){.max_calls_per_conn = WINDOW};
     return 0;
 }
 
@@ -108,13 +108,21 @@ static void test_throttling_delays_only_acquires_and_releases(void **state) {
     assert_ptr_equal(route(CLASS_ACQUIRE, false).conn, idle);
 }
 
-static void test_connections_are_limited(void **state) {
-    (void)state;
+static int open_all_conns(void) {
     int n = 0;
     for (enum request_class class = 0; class < CLASS_WAIT; class ++)
         for (; route(class, true).action == ROUTE_CONNECT; n++)
             add_conn(route_lane(class), WINDOW);
-    assert_int_equal(n, ROUTE_MAX_CONNS);
+    return n;
+}
+
+static void test_connections_are_limited(void **state) {
+    (void)state;
+    assert_int_equal(open_all_conns(), ROUTE_MAX_CONNS);
+    assert_int_equal(route_max_conns(&service), ROUTE_MAX_CONNS);
+
+    service.caps.max_calls_per_conn = 1;
+    assert_int_equal(ROUTE_MAX_CONNS + open_all_conns(), 15);
 }
 
 static void test_blocking_requests_avoid_sessions_with_grants(void **state) {
