@@ -11,6 +11,7 @@
 #include "os/poller.h"
 #include "os/random.h"
 #include "os/thread.h"
+#include <assert.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -113,21 +114,42 @@ static enum op_result run_release(struct backend_conn *conn, struct call *call,
     return conn->ops->release(conn->session, &lease, NULL, deadline, &call->error);
 }
 
-static enum op_result run_renew(struct backend_conn *conn, struct call *call,
-                                struct deadline deadline) {
-    for (int i = 0; i < call->n_renewals; i++) {
-        struct lease_renewal *renewal = &call->renewals[i];
-        const struct lock_grant *grant = renewal->lease->grant;
-        struct lease_record lease = describe(grant->request, grant->token);
-        lease.ttl_ms = renewal->lease->ttl_ms;
-
+static enum op_result renew_each(struct backend_conn *conn, struct lease_record leases[], int n,
+                                 bool may_shorten, struct deadline deadline, pawl_error *error) {
+    for (int i = 0; i < n; i++) {
         enum op_result result =
-            conn->ops->renew(conn->session, &lease, renewal->may_shorten, deadline, &call->error);
-        if (result != OP_OK && result != OP_REJECTED) return i == 0 ? result : OP_INDETERMINATE;
-        renewal->result = result;
-        renewal->remaining_ms = lease.ttl_ms;
+            conn->ops->renew(conn->session, &leases[i], may_shorten, deadline, error);
+        if (result == OP_REJECTED)
+            leases[i].ttl_ms = 0;
+        else if (result != OP_OK)
+            return i == 0 ? result : OP_INDETERMINATE;
     }
     return OP_OK;
+}
+
+static enum op_result run_renew(struct backend_conn *conn, struct call *call,
+                                struct deadline deadline) {
+    struct lease_record leases[RENEW_ALL_MAX];
+    bool may_shorten = call->renewals[0].may_shorten;
+    int n = call->n_renewals;
+    assert(n <= RENEW_ALL_MAX && (n == 1 || !may_shorten));
+
+    for (int i = 0; i < n; i++) {
+        const struct backend_lease *lease = call->renewals[i].lease;
+        leases[i] = describe(lease->grant->request, lease->grant->token);
+        leases[i].ttl_ms = lease->ttl_ms;
+    }
+
+    enum op_result result =
+        conn->ops->renew_all
+            ? conn->ops->renew_all(conn->session, leases, n, may_shorten, deadline, &call->error)
+            : renew_each(conn, leases, n, may_shorten, deadline, &call->error);
+
+    for (int i = 0; result == OP_OK && i < n; i++) {
+        call->renewals[i].result = leases[i].ttl_ms > 0 ? OP_OK : OP_REJECTED;
+        call->renewals[i].remaining_ms = leases[i].ttl_ms;
+    }
+    return result;
 }
 
 static enum op_result run_verify(struct backend_conn *conn, struct call *call,

@@ -24,6 +24,7 @@
 #include "backend.h"
 
 #define LEASE_OWNER_SIZE 65
+#define RENEW_ALL_MAX 256
 
 struct blocking_config;  /* the parsed URL and other per-client state, defined by each backend */
 struct blocking_session; /* one connection, defined by each backend */
@@ -67,6 +68,10 @@ struct blocking_ops {
      * and token. */
     enum op_result (*renew)(struct blocking_session *, struct lease_record *lease, bool may_shorten,
                             struct deadline, pawl_error *);
+    /* Replaces renew, for a service that can renew `n` leases in one request. `n` is 1 to
+     * RENEW_ALL_MAX. Sets ttl_ms to 0 in the leases that are not held, and never rejects. */
+    enum op_result (*renew_all)(struct blocking_session *, struct lease_record leases[], int n,
+                                bool may_shorten, struct deadline, pawl_error *);
 
     /* Ends the lease, but keeps its token. If `successor` is not NULL, its owner and holder info
      * take over the remaining time instead. Rejects like renew, except that token 0 matches any. */
@@ -87,7 +92,7 @@ struct blocking_ops {
 #define BLOCKING_BACKEND_DEFINE(variable, scheme_name, ops, ttl_min, ...)                          \
     static enum op_result variable##_open(const struct url *url, struct backend_caps *caps,        \
                                           struct backend **ret, pawl_error *error) {               \
-        (void)caps;                                                                                \
+        if ((ops).renew_all) caps->renew_batch = RENEW_ALL_MAX;                                    \
         return adapter_open(&(ops), url, ret, error);                                              \
     }                                                                                              \
     static const struct conn_ops variable##_conn = {.open = variable##_open, ADAPTER_CONN_OPS};    \

@@ -5,6 +5,16 @@ load tls
 sql() { mariadb --no-defaults -N -h127.0.0.1 -P"$port" -upawl -psecret test -e "$1"; }
 token() { pawl run "$@" printenv PAWL_TOKEN; }
 
+# open_transaction SQL: runs SQL in a transaction that reads further statements from descriptor 5.
+open_transaction() {
+    mkfifo transaction
+    mariadb --no-defaults -N --unbuffered -h127.0.0.1 -P"$port" -upawl -psecret test \
+        <transaction >replies 3>&- &
+    exec 5>transaction
+    echo "BEGIN; $1; SELECT 'opened';" >&5
+    wait_until 30 grep opened replies
+}
+
 setup_file() {
     cd "$BATS_FILE_TMPDIR"
     make_certificate server
@@ -48,10 +58,32 @@ fails() {
 
 @test "an uncontended cycle takes two statements" {
     pawl run counted true
-    sql "SET GLOBAL log_output = 'TABLE', general_log = 1"
+    sql "TRUNCATE mysql.general_log; SET GLOBAL log_output = 'TABLE', general_log = 1"
     pawl run -t 10m counted true
     sql 'SET GLOBAL general_log = 0'
     [ "$(sql "SELECT COUNT(*) FROM mysql.general_log WHERE argument LIKE '%pawl_lease%'")" = 2 ]
+}
+
+@test "one statement renews many locks, and locks no other row" {
+    pawl run bystander true
+    open_transaction "SELECT name FROM pawl_lease WHERE name = 'bystander' FOR UPDATE"
+    sql "SET GLOBAL log_output = 'TABLE', general_log = 1"
+    # shellcheck disable=SC2046 # one word per argument
+    handle=$(pawl hold -d $(printf -- '--also many-%d ' {1..15}) many-0 3>&- 5>&-)
+
+    latest=$(sql "SELECT MAX(expires) FROM pawl_lease WHERE name LIKE 'many-%'")
+    is_renewed() { [ "$(sql "SELECT COUNT(*) FROM pawl_lease WHERE name LIKE 'many-%' AND expires > '$latest'")" = 16 ]; }
+    wait_until 120 is_renewed
+    [ "$(sql "SELECT COUNT(*) FROM mysql.general_log WHERE argument LIKE 'UPDATE%WHEN%WHEN%'")" -gt 0 ]
+    pawl release "$handle"
+    exec 5>&-
+}
+
+@test "a holder with an administrator's account does not renew on a former primary" {
+    export -f sql
+    run -122 timeout 120 "$PAWL_BIN" run -t 6s demoted \
+        bash -c "sql 'SET GLOBAL read_only = 1'; exec tail -f /dev/null"
+    assert_output_contains "is read-only"
 }
 
 @test "a held lock survives a crash of the server" {
@@ -93,7 +125,8 @@ fails() {
 }
 
 @test "old rows of free locks and of periods are deleted" {
-    sql "INSERT INTO pawl_lease VALUES ('free', 1, 'x', 'x', 0), ('held', 1, 'x', 'x', 1 << 60)"
+    sql "INSERT INTO pawl_lease VALUES ('free', 1, 'x', 'x', '2001-01-01'),
+                                       ('held', 1, 'x', 'x', '2999-01-01')"
     is_swept() {
         # shellcheck disable=SC2046 # one word per argument
         pawl run $(printf -- "--also $EPOCHREALTIME-%d " {1..15}) new true
@@ -236,12 +269,7 @@ fails() {
     old=$(token --seal "$PAWL_URL" bank)
     sql 'CREATE TABLE account (balance INT)'
 
-    mkfifo transaction
-    mariadb --no-defaults -N --unbuffered -h127.0.0.1 -P"$port" -upawl -psecret test \
-        <transaction >replies 3>&- &
-    exec 5>transaction
-    echo "BEGIN; $(fence "$old"); INSERT INTO account VALUES (90); SELECT 'fenced';" >&5
-    wait_until 30 grep fenced replies
+    open_transaction "$(fence "$old"); INSERT INTO account VALUES (90)"
 
     run -124 pawl guard seal "$PAWL_URL" bank --lock bank --token "$old"
     assert_output_contains "end the open transaction"

@@ -192,12 +192,19 @@ static void test_batch_renew_reports_each_result(void **state) {
     enum op_result result[3] = {OP_INDETERMINATE, OP_INDETERMINATE, OP_INDETERMINATE};
     int64_t remaining_ms[3] = {0, -7, 0};
     pawl_error error = PAWL_ERROR_INIT;
+    last->lease.ttl_ms = 3 * TTL_MS;
     assert_int_equal(blocking_renew(suite->backend, &first->conn, leases, 3, test_deadline(),
                                     result, remaining_ms, &error),
                      OP_OK);
     assert_true(result[0] == OP_OK && result[1] == OP_REJECTED && result[2] == OP_OK);
     assert_in_range(remaining_ms[0], 1, TTL_MS);
-    assert_in_range(remaining_ms[2], 1, TTL_MS);
+    assert_in_range(remaining_ms[2], TTL_MS + 1, 3 * TTL_MS);
+
+    struct lock_record record;
+    assert_int_equal(contender_count_records(suite, first, "each-a", &record), 1);
+    assert_true(record.remaining_ms < 2 * TTL_MS);
+    assert_int_equal(contender_count_records(suite, first, "each-c", &record), 1);
+    assert_true(record.remaining_ms > TTL_MS);
 }
 
 static void test_batch_release_reports_each_result(void **state) {

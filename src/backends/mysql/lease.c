@@ -12,11 +12,18 @@
 #include <stdlib.h>
 
 #define TTL_MIN_MS 100
+#define GRANT_SIZE_MAX                                                                             \
+    1400                  /* IS_GRANT with the longest name and owner, and the words around it     \
+                           */
 #define SWEEP_INTERVAL 61 /* new rows; a prime, because some clocks count in round steps */
 
-#define IS_FREE "expires <= " SQL_NOW
-#define IS_HELD "expires > " SQL_NOW
-#define AFTER_MS SQL_NOW " + 1000 * %" PRId64
+/* Parsing is the server's main cost for these statements, so they use SQL_NOW only for tokens. */
+#define IS_FREE "expires <= UTC_TIMESTAMP(6)"
+#define IS_HELD "expires > UTC_TIMESTAMP(6)"
+#define AFTER_US "UTC_TIMESTAMP(6) + INTERVAL %" PRId64 " MICROSECOND"
+#define REMAINING_MS "TIMESTAMPDIFF(MICROSECOND, UTC_TIMESTAMP(6), expires) DIV 1000"
+#define IS_GRANT "name = X'%s' AND owner = X'%s' AND %" PRIu64 " IN (0, token)"
+#define GRANT_OF(lease) SQL_HEX((lease)->name), SQL_HEX((lease)->owner), (lease)->token
 
 /* --- leases --- */
 
@@ -28,7 +35,7 @@ static enum op_result list(struct blocking_session *session, const char *name, b
     const char *hex = SQL_HEX(name);
     enum op_result result =
         sql_run(session, deadline, error,
-                "SELECT name, holder, owner, token, expires - " SQL_NOW " FROM pawl_lease "
+                "SELECT name, holder, owner, token, " REMAINING_MS " FROM pawl_lease "
                 "WHERE name BETWEEN X'%s' AND X'%s%s' AND " IS_HELD " ORDER BY name%s",
                 hex, hex, is_prefix ? "ff" : "", is_prefix ? "" : " FOR UPDATE");
 
@@ -36,17 +43,30 @@ static enum op_result list(struct blocking_session *session, const char *name, b
         struct lease_record lease = {.name = row[0],
                                      .holder_info = row[1],
                                      .token = strtoull(row[3], NULL, 10),
-                                     .ttl_ms = atoll(row[4]) / 1000};
+                                     .ttl_ms = atoll(row[4])};
         snprintf(lease.owner, sizeof lease.owner, "%s", row[2]);
         callback(&lease, data);
     }
     return result;
 }
 
-static void copy_holder(const struct lease_record *lease, void *data) {
-    struct lock_busy_info *busy = data;
-    snprintf(busy->holder, sizeof busy->holder, "%s", lease->holder_info);
-    busy->retry_after_ms = min_i64(busy->retry_after_ms, lease->ttl_ms + 1);
+struct attempt {
+    struct lease_record *lease;
+    struct lock_busy_info *busy;
+};
+
+/* The holder is the attempt itself if the reply to an earlier try was lost. */
+static void examine_holder(const struct lease_record *holder, void *data) {
+    struct attempt *attempt = data;
+    struct lock_busy_info *busy = attempt->busy;
+
+    if (strcmp(holder->owner, attempt->lease->owner) == 0 && holder->ttl_ms > 0) {
+        attempt->lease->token = holder->token;
+        attempt->lease->ttl_ms = holder->ttl_ms;
+    } else {
+        snprintf(busy->holder, sizeof busy->holder, "%s", holder->holder_info);
+        busy->retry_after_ms = min_i64(busy->retry_after_ms, holder->ttl_ms + 1);
+    }
 }
 
 /* Deletes rows that have been free for a day, which is more than the clock can step back without
@@ -75,18 +95,19 @@ static enum op_result acquire(struct blocking_session *session, struct lease_rec
                               pawl_error *error) {
     const char *owner = SQL_HEX(lease->owner);
     const char *holder = SQL_HEX(lease->holder_info);
+    int64_t ttl_us = lease->ttl_ms * 1000;
     enum op_result result = sql_run(
         session, deadline, error,
         "INSERT INTO pawl_lease (name, token, holder, owner, expires) VALUES (X'%s', "
         "IF(ABS(" SQL_NOW " - %" PRId64 ") > %" PRId64 ", NULL, LAST_INSERT_ID(" SQL_NOW ")), "
-        "X'%s', X'%s', " AFTER_MS ") ON DUPLICATE KEY UPDATE "
+        "X'%s', X'%s', " AFTER_US ") ON DUPLICATE KEY UPDATE "
         "token = IF(" IS_FREE ", LAST_INSERT_ID(GREATEST(token + 1, " SQL_NOW ")), "
-        "GREATEST(token, LAST_INSERT_ID(IF(owner = X'%s', token, 0)))), "
+        "token + LAST_INSERT_ID(0)), "
         "holder = IF(" IS_FREE ", X'%s', holder), "
         "owner = IF(" IS_FREE ", X'%s', owner), "
-        "expires = IF(" IS_FREE " OR owner = X'%s', GREATEST(expires, " AFTER_MS "), expires)",
-        SQL_HEX(lease->name), clock_wall_us(), TOKEN_SKEW_US, holder, owner, lease->ttl_ms, owner,
-        holder, owner, owner, lease->ttl_ms);
+        "expires = IF(" IS_FREE ", " AFTER_US ", expires)",
+        SQL_HEX(lease->name), clock_wall_us(), TOKEN_SKEW_US, holder, owner, ttl_us, holder, owner,
+        ttl_us);
     if (result != OP_OK) return result;
 
     lease->token = mariadb.mysql_insert_id(session->mysql);
@@ -96,38 +117,78 @@ static enum op_result acquire(struct blocking_session *session, struct lease_rec
                                                                 : OP_OK;
     }
 
-    result = list(session, lease->name, false, copy_holder, busy, deadline, error);
-    return result == OP_OK ? OP_REJECTED : result;
+    result = list(session, lease->name, false, examine_holder, &(struct attempt){lease, busy},
+                  deadline, error);
+    return result == OP_OK && !lease->token ? OP_REJECTED : result;
 }
 
-/* Applies the assignments if the lease is held. Token 0 matches any. */
-static enum op_result update(struct blocking_session *session, const struct lease_record *lease,
-                             const char *assignments, struct deadline deadline, pawl_error *error) {
+/* Finds out which of the leases are held, and for how long. */
+static enum op_result read_remaining(struct blocking_session *session, struct lease_record leases[],
+                                     int n, const char *condition, struct deadline deadline,
+                                     pawl_error *error) {
+    enum op_result result = sql_run(session, deadline, error,
+                                    "SELECT name, token, " REMAINING_MS " FROM pawl_lease "
+                                    "FORCE INDEX (PRIMARY) WHERE (%s) AND " IS_HELD " FOR UPDATE",
+                                    condition);
+    if (result != OP_OK) return OP_INDETERMINATE;
+
+    for (int i = 0; i < n; i++)
+        leases[i].ttl_ms = 0;
+    for (MYSQL_ROW row; (row = sql_next_row(session, 3));)
+        for (int i = 0; i < n; i++)
+            if (leases[i].token == strtoull(row[1], NULL, 10) && !strcmp(leases[i].name, row[0]))
+                leases[i].ttl_ms = atoll(row[2]);
+    return OP_OK;
+}
+
+/* An administrator's account can still write after a switchover has made the server a replica. Its
+ * renewals there would not keep the lock on the new primary, so they first check the server's role.
+ *
+ * Without the index hint, the server may prefer a table scan, which would lock every row. */
+static enum op_result renew_all(struct blocking_session *session, struct lease_record leases[],
+                                int n, bool may_shorten, struct deadline deadline,
+                                pawl_error *error) {
+    if (sql_check_primary(session, deadline, error) != OP_OK) return OP_FAILED;
+
+    size_t size = (size_t)n * GRANT_SIZE_MAX, condition_length = 0, cases_length = 0;
+    char *condition = malloc(2 * size), *cases = condition ? condition + size : NULL;
+    if (!condition) {
+        error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+        return OP_FAILED;
+    }
+    for (int i = 0; i < n; i++) {
+        char grant[GRANT_SIZE_MAX - 64];
+        snprintf(grant, sizeof grant, IS_GRANT, GRANT_OF(&leases[i]));
+        condition_length +=
+            (size_t)sprintf(condition + condition_length, "%s%s", i > 0 ? " OR " : "", grant);
+        cases_length += (size_t)sprintf(cases + cases_length, "WHEN %s THEN %" PRId64 " ", grant,
+                                        leases[i].ttl_ms * 1000);
+    }
+
     enum op_result result =
         sql_run(session, deadline, error,
-                "UPDATE pawl_lease SET %s WHERE name = X'%s' AND owner = X'%s' "
-                "AND %" PRIu64 " IN (0, token) AND " IS_HELD,
-                assignments, SQL_HEX(lease->name), SQL_HEX(lease->owner), lease->token);
-    return result == OP_OK && mariadb.mysql_affected_rows(session->mysql) == 0 ? OP_REJECTED
-                                                                               : result;
-}
-
-static enum op_result renew(struct blocking_session *session, struct lease_record *lease,
-                            bool may_shorten, struct deadline deadline, pawl_error *error) {
-    char assignment[160];
-    snprintf(assignment, sizeof assignment, "expires = GREATEST(%s, " AFTER_MS ")",
-             may_shorten ? "0" : "expires", lease->ttl_ms);
-    return update(session, lease, assignment, deadline, error);
+                "UPDATE pawl_lease FORCE INDEX (PRIMARY) SET expires = GREATEST(%s, "
+                "UTC_TIMESTAMP(6) + INTERVAL CASE %s END MICROSECOND) WHERE (%s) AND " IS_HELD,
+                may_shorten ? "UTC_TIMESTAMP(6)" : "expires", cases, condition);
+    if (result == OP_OK && mariadb.mysql_affected_rows(session->mysql) != (unsigned)n)
+        result = read_remaining(session, leases, n, condition, deadline, error);
+    free(condition);
+    return result;
 }
 
 static enum op_result release(struct blocking_session *session, const struct lease_record *lease,
                               const struct lease_record *successor, struct deadline deadline,
                               pawl_error *error) {
-    char assignments[2100] = "expires = 0";
+    char assignments[2100] = "expires = '1970-01-01'";
     if (successor)
         snprintf(assignments, sizeof assignments, "owner = X'%s', holder = X'%s'",
                  SQL_HEX(successor->owner), SQL_HEX(successor->holder_info));
-    return update(session, lease, assignments, deadline, error);
+
+    enum op_result result = sql_run(session, deadline, error,
+                                    "UPDATE pawl_lease SET %s WHERE " IS_GRANT " AND " IS_HELD,
+                                    assignments, GRANT_OF(lease));
+    return result == OP_OK && mariadb.mysql_affected_rows(session->mysql) == 0 ? OP_REJECTED
+                                                                               : result;
 }
 
 /* --- installation --- */
@@ -138,7 +199,7 @@ static enum op_result release(struct blocking_session *session, const struct lea
     "  token BIGINT NOT NULL,\n"                                                                   \
     "  holder VARBINARY(255) NOT NULL,\n"                                                          \
     "  owner VARBINARY(64) NOT NULL,\n"                                                            \
-    "  expires BIGINT NOT NULL,\n"                                                                 \
+    "  expires DATETIME(6) NOT NULL,\n"                                                            \
     "  INDEX (token)\n"                                                                            \
     ") ENGINE = InnoDB"
 
@@ -191,7 +252,7 @@ static const struct blocking_ops ops = {
     .connect = sql_connect,
     .disconnect = sql_disconnect,
     .acquire = acquire,
-    .renew = renew,
+    .renew_all = renew_all,
     .release = release,
     .list = list,
 };

@@ -300,10 +300,9 @@ static enum op_result log_in(struct blocking_session *session, char host[NI_MAXH
     return OP_FAILED;
 }
 
-/* An administrator's account can write to a read-only replica, and would get a second lock there.
- * FOR UPDATE makes a proxy send the statement where it sends writes. */
-static enum op_result prepare_session(struct blocking_session *session, struct deadline deadline,
-                                      pawl_error *error) {
+/* FOR UPDATE makes a proxy send the statement where it sends writes. */
+enum op_result sql_check_primary(struct blocking_session *session, struct deadline deadline,
+                                 pawl_error *error) {
     const char *node = session->config->node;
     if (sql_run(session, deadline, error, "SELECT @@read_only, @@autocommit FOR UPDATE") != OP_OK)
         return OP_FAILED;
@@ -328,7 +327,7 @@ static enum op_result connect_to(const struct blocking_config *config, char host
         error_set(error, PAWL_EINTERNAL, NULL,
                   "cannot set up libmariadb; pawl needs version 3.3 or later");
     } else if (log_in(session, host, error) == OP_OK &&
-               prepare_session(session, deadline, error) == OP_OK) {
+               sql_check_primary(session, deadline, error) == OP_OK) {
         *ret = session;
         return OP_OK;
     }

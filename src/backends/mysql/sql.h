@@ -57,6 +57,10 @@ enum op_result sql_connect(struct blocking_config *, struct deadline, struct blo
                            pawl_error *);
 void sql_disconnect(struct blocking_session *, enum close_mode);
 
+/* Fails if the server is read-only, which an administrator's writes would not reveal. Also turns
+ * autocommit on, if the server's default is off. */
+enum op_result sql_check_primary(struct blocking_session *, struct deadline, pawl_error *);
+
 /* Returns whether the connection has ended. It must be idle. */
 bool sql_is_closed(const struct blocking_session *);
 
