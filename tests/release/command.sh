@@ -1,8 +1,9 @@
-# The static command runs in a root without any other program or library. See ./run.
+# The command runs in a root without any other program, and the static one without any library. See ./run.
 # shellcheck shell=bash disable=SC2154
 
 install_artifact() {
-    tar -xf "$dist/pawl-$pawl_version-linux-$arch.tar.gz" -C "$root/usr/local" --strip-components 1
+    [ "$libc" = musl ] || add_libc
+    tar -xf "$dist/$(command_archive "$target").tar.gz" -C "$root/usr/local" --strip-components 1
     ls "$root"/usr/local/share/{man/man1/pawl-run.1,bash-completion/completions/pawl}
     [[ $(in_root /usr/local/bin/pawl version) == "pawl $pawl_version "* ]]
 

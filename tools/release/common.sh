@@ -16,6 +16,9 @@ tools=$cache/zig-$zig_version-meson-$meson_version
 
 is_one_of() { [[ " ${*:2} " == *" $1 "* ]]; }
 
+# TARGET: prints the name of the command's archive. The one for musl is static, and runs on any Linux.
+command_archive() { echo "pawl-$pawl_version-linux-${1%%-*}$([[ $1 == *-musl ]] || echo -glibc)"; }
+
 # WORD...: sorts the names of artifacts and targets into $artifacts and $targets. The default is all.
 parse_selection() {
     local word

@@ -5,7 +5,7 @@
 #   bin/cc, bin/ar              the toolchain
 #   include/                    pawl's headers
 #   lib/pkgconfig/libpawl.pc    Libs has the path of every static archive, in the order of linking
-#   bin/pawl, share/            for musl only: the static command, its manual pages and completions
+#   bin/pawl, share/            for Linux only: the command, its manual pages and completions
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 . tools/release/common.sh
@@ -47,11 +47,11 @@ c_args='-ffunction-sections -fdata-sections'
 options=(--cross-file "$out/cross.ini" --prefix "$out" --libdir lib -Dbuildtype=release
     -Doptimization=2 -Dc_args="$c_args" -Ddefault_library=static
     -Dpkg_config_path="${PKG_CONFIG_LIBDIR//:/,}" -Dmodules=linked -Dlab=false -Dtests=none)
-if [[ $target == *-musl ]]; then
-    options+=(-Dc_link_args='-static -Wl,--gc-sections')
-else
-    options+=(-Dcli=false)
-fi
+case $target in
+*-musl) options+=(-Dc_link_args='-static -Wl,--gc-sections') ;;
+*-gnu) options+=(-Dc_link_args='-Wl,--gc-sections') ;;
+*) options+=(-Dcli=false) ;;
+esac
 [ "${CI:-}" != true ] || options+=(-Dwerror=true)
 
 say "release: $target: building pawl $pawl_version"

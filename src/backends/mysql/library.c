@@ -38,7 +38,7 @@ static void load(void) {
     if (!dlsym(RTLD_DEFAULT, "malloc")) {
         error_set(&failure, PAWL_EUNSUPPORTED, NULL,
                   "cannot load libmariadb, which MySQL and MariaDB need: this program is linked "
-                  "statically; use the Debian packages pawl and pawl-mysql, or a dynamic build");
+                  "statically; use a dynamic build, such as the command's -glibc archive");
         return;
     }
 
