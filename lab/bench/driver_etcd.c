@@ -94,7 +94,7 @@ static void close_client(void *data, bool remove_files) {
 
     free(reply.body);
     if (client->watching) grpc_stream_close(client->conn, &client->watch);
-    http2_close(client->conn, false);
+    http2_close(client->conn, CLOSE_NORMAL);
     free(client);
 }
 
@@ -266,7 +266,7 @@ static int wait_for_watch(struct client *client, pawl_error *error) {
             grpc_stream_next(client->conn, &client->watch, &message, &size, error);
         if (result == OP_FAILED ||
             (result == OP_REJECTED &&
-             !grpc_wait(client->conn, call, call->in_used + 1, request_deadline(), error)))
+             !http2_wait(client->conn, call, call->in_used + 1, request_deadline(), error)))
             return PAWL_EUNREACHABLE;
         if (result != OP_OK) continue;
         Pb__WatchResponse *response = pb__watch_response__unpack(NULL, size, message);

@@ -216,6 +216,11 @@ static const struct rule etcd_rules[] = {
     {0},
 };
 
+static const struct rule kubernetes_rules[] = {
+    {"token-file", "*", RENAME, "password-file"},
+    {0},
+};
+
 struct translation {
     const struct url *url;
     char *query;
@@ -311,6 +316,7 @@ int url_translate(const struct url *url, char **ret, pawl_error *error) {
     if (url_matches("postgres*", scheme)) rules = postgresql_rules;
     if (url_matches("mysql", scheme)) rules = mysql_rules;
     if (url_matches("etcd*", scheme)) rules = etcd_rules;
+    if (url_matches("kubernetes", scheme)) rules = kubernetes_rules;
 
     size_t size = strlen(url->rest) + (url->n_params + 1) * REPLACEMENT_MAX;
     char *query = calloc(1, size);

@@ -310,7 +310,7 @@ void adapter_explain_timeout(struct backend_conn *conn, const struct call *call,
 
 /* --- lifetime --- */
 
-static enum op_result fail_out_of_memory(pawl_error *error) {
+enum op_result blocking_out_of_memory(pawl_error *error) {
     error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
     return OP_FAILED;
 }
@@ -318,7 +318,7 @@ static enum op_result fail_out_of_memory(pawl_error *error) {
 enum op_result adapter_open(const struct blocking_ops *ops, const struct url *url,
                             struct backend **ret, pawl_error *error) {
     struct backend *backend = malloc(sizeof *backend);
-    if (!backend) return fail_out_of_memory(error);
+    if (!backend) return blocking_out_of_memory(error);
 
     *backend = (struct backend){.ops = ops, .url = url};
     if (ops->open(url, &backend->config, error) != OP_OK) {
@@ -355,7 +355,7 @@ enum op_result adapter_connect(struct backend *backend, struct deadline deadline
     struct backend_conn *conn = malloc(sizeof *conn);
     if (!conn) {
         backend->ops->disconnect(session, CLOSE_NORMAL);
-        return fail_out_of_memory(error);
+        return blocking_out_of_memory(error);
     }
 
     *conn = (struct backend_conn){

@@ -79,7 +79,8 @@ struct blocking_ops {
                               const struct lease_record *successor, struct deadline, pawl_error *);
 
     /* Reports the lease of `name` if it is held. With `is_prefix`, reports all held leases whose
-     * names start with `name`, which can then be "". Returns OP_OK even if there is none. */
+     * names start with `name`, which can then be "". For any other prefix, `name` itself and the
+     * names that continue with '#' are enough. Returns OP_OK even if there is none. */
     enum op_result (*list)(struct blocking_session *, const char *name, bool is_prefix,
                            lease_record_fn *, void *data, struct deadline, pawl_error *);
 };
@@ -111,6 +112,9 @@ struct blocking_ops {
         .lease = &adapter_lease_ops,                                                               \
         .admin = &variable##_admin,                                                                \
     }
+
+/* Sets the error and returns OP_FAILED. */
+enum op_result blocking_out_of_memory(pawl_error *);
 
 /* For the optional members of struct admin_ops. */
 struct blocking_config *blocking_config_of(struct backend *);

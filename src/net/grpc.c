@@ -45,13 +45,6 @@ static bool start_call(struct http2 *http, struct http2_call *call, const char *
     return http2_start(http, call, "POST", path, headers, n);
 }
 
-/* Only an HTTP client error shows that the request was not executed. A proxy can report a timeout
- * or a server error after the server has executed it. */
-static bool is_request_rejected(int http_status) {
-    /* 408 and nginx's 499 are timeouts. */
-    return http_status >= 400 && http_status <= 499 && http_status != 408 && http_status != 499;
-}
-
 enum op_result grpc_read_reply(struct http2 *http, struct http2_call *call, struct grpc_reply *ret,
                                pawl_error *error) {
     struct grpc_reply reply = {.status = call->grpc_status};
@@ -71,7 +64,7 @@ enum op_result grpc_read_reply(struct http2 *http, struct http2_call *call, stru
         error_set(error, PAWL_EUNREACHABLE, http2_node(http),
                   "%s: the reply is not gRPC (HTTP status %d)", http2_error_prefix(http),
                   call->status);
-        return is_request_rejected(call->status) ? OP_FAILED : OP_INDETERMINATE;
+        return http2_is_rejection(call->status) ? OP_FAILED : OP_INDETERMINATE;
     }
 
     snprintf(reply.message, sizeof reply.message, "%s", call->grpc_message);

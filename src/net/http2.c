@@ -1,6 +1,7 @@
 #include "net/http2.h"
 #include "base/list.h"
 #include "base/percent.h"
+#include "net/drive.h"
 #include "os/clock.h"
 #include <assert.h>
 #include <errno.h>
@@ -10,6 +11,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
+#include <time.h>
 #include <unistd.h>
 
 #define BODY_MAX (64u << 20)      /* far larger than any expected reply */
@@ -110,6 +112,21 @@ static int parse_status(const uint8_t *value, size_t length) {
     return n;
 }
 
+/* Parses "Sat, 26 Dec 2026 13:21:24 GMT" in any locale. nghttp2 terminates the text. */
+static int64_t parse_date(const uint8_t *text) {
+    static const char months[] = "JanFebMarAprMayJunJulAugSepOctNovDec";
+    struct tm date = {0};
+    char month[4];
+    if (sscanf((const char *)text, "%*3s, %2d %3s %4d %2d:%2d:%2d", &date.tm_mday, month,
+               &date.tm_year, &date.tm_hour, &date.tm_min, &date.tm_sec) != 6 ||
+        !strstr(months, month))
+        return 0;
+
+    date.tm_mon = (int)(strstr(months, month) - months) / 3;
+    date.tm_year -= 1900;
+    return timegm(&date);
+}
+
 static int on_header(nghttp2_session *session, const nghttp2_frame *frame, const uint8_t *name,
                      size_t name_length, const uint8_t *value, size_t length, uint8_t flags,
                      void *data) {
@@ -121,7 +138,9 @@ static int on_header(nghttp2_session *session, const nghttp2_frame *frame, const
     if (header_is(name, name_length, ":status"))
         call->status = parse_status(value, length);
     else if (header_is(name, name_length, "date"))
-        snprintf(call->date, sizeof call->date, "%.*s", (int)length, (const char *)value);
+        call->date_s = parse_date(value);
+    else if (header_is(name, name_length, "retry-after"))
+        call->retry_after_s = parse_status(value, length);
     else if (header_is(name, name_length, "grpc-status"))
         call->grpc_status = parse_status(value, length);
     else if (header_is(name, name_length, "grpc-message"))
@@ -231,14 +250,34 @@ struct http2 *http2_open(int fd, struct tls *tls, const char *authority, bool se
     snprintf(http->node, sizeof http->node, "%s", node);
     if (create_session(http)) return http;
 
-    http2_close(http, true);
+    http2_close(http, CLOSE_ABORT);
     return NULL;
 }
 
-void http2_close(struct http2 *http, bool quiet) {
+enum op_result http2_connect(int fd, const char *host, int port, const struct tls_options *options,
+                             struct deadline deadline, struct http2 **ret, pawl_error *error) {
+    struct tls *tls = NULL;
+    char node[128];
+    snprintf(node, sizeof node, strchr(host, ':') ? "[%.110s]:%d" : "%.110s:%d", host, port);
+
+    if (options && tls_connect(fd, options, host, node, deadline, &tls, error) != OP_OK) {
+        close(fd);
+        return OP_FAILED;
+    }
+    *ret = http2_open(fd, tls, node, options != NULL, node);
+    if (*ret) return OP_OK;
+
+    error_set(error, PAWL_EINTERNAL, node, "out of memory");
+    return OP_FAILED;
+}
+
+void http2_close(struct http2 *http, enum close_mode mode) {
+    const struct linger discard = {.l_onoff = 1};
     if (!http) return;
+
+    if (mode == CLOSE_ABORT) setsockopt(http->fd, SOL_SOCKET, SO_LINGER, &discard, sizeof discard);
     if (http->session) nghttp2_session_del(http->session);
-    tls_close(http->tls, quiet);
+    tls_close(http->tls, mode != CLOSE_NORMAL);
     close(http->fd);
     map_free(&http->calls_by_id);
     free(http);
@@ -500,4 +539,32 @@ void http2_finish(struct http2 *http, struct http2_call *call) {
     free(call->in);
     free(call->out);
     memset(call, 0, sizeof *call);
+}
+
+struct call_wait {
+    struct http2 *http;
+    const struct http2_call *call;
+    size_t enough;
+};
+
+static bool step_call(void *data, const struct wait_set *ready, struct wait_set *next) {
+    const struct call_wait *wait = data;
+    if (ready) http2_run_io(wait->http, NULL);
+    http2_flush(wait->http, NULL);
+
+    wait_set_add(next, wait->http->fd, http2_poll_events(wait->http));
+    return wait->call->closed || wait->call->in_used >= wait->enough;
+}
+
+bool http2_wait(struct http2 *http, const struct http2_call *call, size_t enough,
+                struct deadline deadline, pawl_error *error) {
+    int64_t start_ns = clock_now_ns();
+    int code = drive(step_call, &(struct call_wait){http, call, enough}, deadline);
+    if (code == PAWL_ECANCELLED)
+        error_set(error, code, http->node, "%s: cancelled", http2_error_prefix(http));
+    if (code == PAWL_ETIMEOUT)
+        error_set(error, PAWL_EUNREACHABLE, http->node,
+                  "%s: the server did not reply in time (%.1f s)", http2_error_prefix(http),
+                  (double)(clock_now_ns() - start_ns) / NS_PER_S);
+    return code == PAWL_OK;
 }

@@ -44,7 +44,8 @@ struct http2_call {
     bool interrupted;       /* The connection failed before the stream ended. */
     bool refused;           /* The server did not process the request (REFUSED_STREAM or GOAWAY). */
     int status;             /* the HTTP status, or 0 until it is received */
-    char date[32];          /* the Date header, or "" */
+    int64_t date_s;         /* the Date header as Unix time, or 0 */
+    int retry_after_s;      /* the Retry-After header; not positive if it is absent or a date */
     int grpc_status;        /* -1 until it is received */
     char grpc_message[256]; /* percent-decoded */
 };
@@ -52,7 +53,13 @@ struct http2_call {
 /* Takes ownership of `fd` and `tls`. If out of memory, it closes both and returns NULL. */
 struct http2 *http2_open(int fd, struct tls *tls, const char *authority, bool secure,
                          const char *node);
-void http2_close(struct http2 *http, bool quiet);
+
+/* Opens HTTP/2 on a socket that is connected to `host`, after a TLS handshake unless the options
+ * are NULL. Takes ownership of `fd`, also on failure. */
+enum op_result http2_connect(int fd, const char *host, int port, const struct tls_options *,
+                             struct deadline, struct http2 **ret, pawl_error *);
+
+void http2_close(struct http2 *http, enum close_mode);
 int http2_fd(const struct http2 *http);
 const char *http2_node(const struct http2 *http);
 
@@ -88,6 +95,17 @@ enum op_result http2_flush(struct http2 *http, pawl_error *error);
 
 /* Returns the poll events to wait for after http2_flush. */
 short http2_poll_events(const struct http2 *http);
+
+/* Blocks until the call is closed or has buffered `enough` bytes. Returns false and sets the error
+ * if the deadline passes or is cancelled. */
+bool http2_wait(struct http2 *http, const struct http2_call *call, size_t enough, struct deadline,
+                pawl_error *error);
+
+/* Returns whether an HTTP status shows that the request was not executed. A proxy can report a
+ * timeout or a server error after the server has executed it. */
+static inline bool http2_is_rejection(int status) {
+    return status / 100 == 4 && status != 408 && status != 499; /* nginx's 499 is a timeout */
+}
 
 /* Returns the oldest call that is closed but not finished, or NULL. */
 struct http2_call *http2_first_closed(const struct http2 *http);

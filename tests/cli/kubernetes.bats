@@ -41,10 +41,18 @@ await_renewals() {
     lease_is "$1" ".spec.holderIdentity == $holder"
 }
 
+edit_lease() { api PUT "$leases/$1" "$(api GET "$leases/$1" | jq "$2")" >/dev/null; } # NAME FILTER
+
+# metric PATTERN: prints the sum of the API server's matching metrics.
+metric() { api GET metrics | awk "/^$1/ { sum += \$NF } END { printf \"%d\", sum }"; }
+metric_is() { [ "$(metric "$1")" = "$2" ]; }
+
 # write_foreign NAME DURATION_S CLOCK: writes a Lease as a program with that clock would.
 write_foreign() {
     api PATCH "$leases/$1?fieldManager=other&force=true" "
-        {apiVersion: coordination.k8s.io/v1, kind: Lease, metadata: {name: $1, labels: {team: a}},
+        {apiVersion: coordination.k8s.io/v1, kind: Lease,
+         metadata: {name: $1, labels: {team: a}, annotations: {note: b},
+                    ownerReferences: [{apiVersion: v1, kind: Pod, name: c, uid: d}]},
          spec: {holderIdentity: other, leaseDurationSeconds: $2,
                 renewTime: '$(date -u -d "$3" +%FT%T.%6NZ)'}}" >/dev/null
 }
@@ -58,11 +66,11 @@ start_scheduler() {
 END
     start kube-scheduler --kubeconfig=kubeconfig --secure-port=0 --leader-elect-retry-period=500ms \
         --leader-elect-resource-namespace="$namespace" --leader-elect-resource-name=job \
-        --leader-elect-lease-duration=20s --leader-elect-renew-deadline=19s 2>scheduler.log
+        --leader-elect-lease-duration=30s --leader-elect-renew-deadline=29s 2>scheduler.log
 }
 
 @test "a lock and a client-go leader exclude each other, in both directions" {
-    start "$PAWL_BIN" run -t 20s job -- sh -c 'echo $PAWL_TOKEN >first; exec sleep 600'
+    start "$PAWL_BIN" run -t 30s job -- sh -c 'echo $PAWL_TOKEN >first; exec sleep 600'
     wait_until 60 test -s first
     start_scheduler
     wait_until 60 grep -i 'attempting to acquire' scheduler.log
@@ -77,10 +85,10 @@ END
     run -123 pawl run -n job true
 
     start "$PAWL_BIN" run job -- sh -c 'echo $PAWL_TOKEN >second'
-    await_renewals job 44
+    await_renewals job 64
     [ ! -e second ]
     kill -KILL "${pids[1]}"
-    wait_until 60 test -s second
+    wait_until 120 test -s second
     [ "$(cat second)" -gt "$(cat first)" ]
 }
 
@@ -93,7 +101,8 @@ END
 
     pawl break --now job
     token
-    lease_is job '.metadata.labels.team == "a" and .spec.holderIdentity == ""'
+    lease_is job '.spec.holderIdentity == ""'
+    lease_is job '.metadata | .labels.team + .annotations.note + .ownerReferences[0].name == "abc"'
 }
 
 @test "a try recovers from a crash, but only after it has watched for the whole duration" {
@@ -114,7 +123,7 @@ END
     far_ahead=(env "LD_PRELOAD=$SKEW_LIBRARY" "PAWL_TEST_SKEW=$PWD/offset2")
     [ "$("${ahead[@]}" date +%s)" -gt $(($(date +%s) + 80000)) ]
 
-    for ttl in 30s 1h; do
+    for ttl in 60s 1h; do
         start "${ahead[@]}" "$PAWL_BIN" run -t $ttl "job-$ttl" -- sh -c "touch $ttl; exec sleep 600"
         wait_until 60 test -e $ttl
         run -123 pawl run -n "job-$ttl" true
@@ -145,6 +154,59 @@ END
              spec: {renewTime: '$(date -u -d '2 hours ago' +%FT%T.%6NZ)'}}"
         timeout 60 "$PAWL_BIN" run -n $name true
     done
+}
+
+@test "a long foreign lease ends by the server's record of its last write, never by its own time" {
+    write_foreign job 3600 '1 day ago'
+    run -123 pawl run -n job true
+    edit_lease job '.metadata.managedFields[] += {manager: "old", time: (now - 7200 | todate)}'
+    timeout 60 "$PAWL_BIN" run -n job true
+
+    write_foreign unrecorded 3600 '1 day ago'
+    edit_lease unrecorded '.metadata.managedFields = [{}]'
+    run -124 timeout 3 "$PAWL_BIN" run -n unrecorded true
+    lease_is unrecorded '.spec.holderIdentity == "other"'
+}
+
+@test "a semaphore lists only its own Leases" {
+    api POST "$leases" "{metadata: {name: big, annotations: {a: $(printf 'x%.0s' {1..100000})}}}" >/dev/null
+    listed='apiserver_response_sizes_sum.*"leases",scope="namespace".*"LIST"'
+    before=$(metric "$listed")
+
+    for _ in 1 2; do pawl run --hold-at-least 1h --slots 2 s true; done
+    run -123 pawl run -n --slots 2 s true
+    bytes=$(($(metric "$listed") - before))
+    [ "$bytes" -gt 0 ]
+    [ "$bytes" -lt 100000 ]
+}
+
+@test "a connection is retried behind a load balancer, and a token can come from a pipe" {
+    cat >balancer.py <<'END'
+import asyncio, itertools, sys
+turns = itertools.cycle([False, True])
+
+async def copy(reader, writer):
+    while data := await reader.read(65536):
+        writer.write(data)
+    writer.close()
+
+async def serve(reader, writer):
+    if next(turns):
+        source, target = await asyncio.open_connection("127.0.0.1", sys.argv[1])
+        await asyncio.gather(copy(reader, target), copy(source, writer))
+    writer.close()
+
+async def main():
+    server = await asyncio.start_server(serve, "127.0.0.1", 0)
+    print(server.sockets[0].getsockname()[1], flush=True)
+    await server.serve_forever()
+
+asyncio.run(main())
+END
+    start python3 balancer.py "${address#*:}" >port
+    wait_until 60 grep . port
+    pawl run -u "kubernetes://127.0.0.1:$(cat port)/$namespace?$credentials" job true
+    printf secret | pawl run -u "kubernetes://$address/$namespace?cacert=$ca&token-file=/dev/stdin" job true
 }
 
 @test "tokens rise after the Lease is deleted" {
@@ -201,6 +263,7 @@ issue_token() {
     apply_manifest serviceaccounts roles rolebindings deployments
     container='.spec.template.spec.containers[0]'
     mapfile -t command < <(jq -r "$container.command[1:-1][]" created)
+    command=("${command[0]}" -t 60s "${command[@]:1}") # the default is too short for a slow machine
     mapfile -t probe < <(jq -r "$container.readinessProbe.exec.command[1:][]" created)
 
     issue_token old
@@ -231,6 +294,76 @@ issue_token() {
     "${pod[@]}" "${probe[@]}"
 }
 
+# Sets $url to one for the shipped service account.
+use_account() {
+    apply_manifest serviceaccounts roles rolebindings
+    issue_token account
+    url="kubernetes://$address/$namespace?cacert=$ca&token-file=account/token"
+    wait_until 60 pawl ls -u "$url"
+}
+
+hold_until_finish() {
+    start "$PAWL_BIN" run -t 10m kept -- sh -c 'touch held; until [ -e finish ]; do sleep 0.05; done'
+    wait_until 60 test -e held
+    start "$PAWL_BIN" run -v -u "$url" kept true 2>waiter.log
+    wait_until 60 grep -i waiting waiter.log
+}
+
+@test "a request that the server throttles pauses before it fails" {
+    use_account
+    flow=apis/flowcontrol.apiserver.k8s.io/v1
+    api POST $flow/prioritylevelconfigurations "{metadata: {name: one}, spec: {type: Limited, limited:
+        {nominalConcurrencyShares: 0, borrowingLimitPercent: 0, limitResponse: {type: Reject}}}}"
+    api POST $flow/flowschemas "{metadata: {name: one}, spec: {priorityLevelConfiguration: {name: one},
+        rules: [{subjects: [{kind: ServiceAccount, serviceAccount: {name: pawl, namespace: $namespace}}],
+                 resourceRules: [{verbs: ['*'], apiGroups: ['*'], resources: ['*'], namespaces: ['*']}]}]}}"
+    applies() { pawl ls -u "$url" && ! metric_is 'apiserver_flowcontrol_dispatched_requests.*"one"' 0; }
+    wait_until 60 applies
+
+    # An upload that never ends occupies the only seat.
+    executing='apiserver_flowcontrol_current_executing_requests.*"one"'
+    wait_until 60 metric_is "$executing" 0
+    mkfifo body
+    start curl -s --noproxy '*' --cacert "$ca" --oauth2-bearer "$(cat account/token)" -T body \
+        -H 'Content-Type: application/json' "https://$address/$leases/upload" 5<>body
+    wait_until 60 metric_is "$executing" 1
+
+    started=$(now_ms)
+    run -120 pawl run -u "$url" job true
+    [ $(($(now_ms) - started)) -ge 1000 ]
+    is_throttled() { pawl ls -u "$url" 2>&1 | grep 'HTTP 429.*FlowSchema'; }
+    wait_until 60 is_throttled
+
+    kill "${pids[0]}"
+    pawl run -u "$url" -w 60s job true
+}
+
+# A starting server has loaded no Roles, so it denies all requests, even those for /readyz.
+@test "a denial ends a wait only if the server is ready" {
+    use_account
+    hold_until_finish
+    rbac=apis/rbac.authorization.k8s.io/v1
+    for name in system:discovery system:public-info-viewer; do
+        api GET $rbac/clusterrolebindings/$name | jq 'del(.metadata.resourceVersion)' >$name
+        api DELETE $rbac/clusterrolebindings/$name
+    done
+    hides_readiness() {
+        curl -s --noproxy '*' --cacert "$ca" --oauth2-bearer "$(cat account/token)" \
+            "https://$address/readyz" | grep Forbidden
+    }
+    wait_until 60 hides_readiness
+    api DELETE "$rbac/namespaces/$namespace/rolebindings/pawl"
+    wait_until 60 grep 'service unavailable' waiter.log
+
+    for name in system:*; do api POST $rbac/clusterrolebindings "$(cat "$name")"; done
+    wait_until 60 has_exited "${pids[1]}"
+    status=0
+    wait "${pids[1]}" || status=$?
+    [ $status = 120 ]
+    tail -n 1 waiter.log | grep 'HTTP 403'
+    touch finish
+}
+
 # This test replaces the servers, so it must be the last.
 @test "a lock survives a restart of the servers, and tokens rise after an etcd restore" {
     apiserver=$(pgrep -f "^kube-apiserver .*--secure-port=${address#*:} ")
@@ -239,20 +372,11 @@ issue_token() {
     etcd=$(pgrep -f "^etcd .*--listen-client-urls=$endpoint ")
     mapfile -d '' etcd_command <"/proc/$etcd/cmdline"
 
-    start "$PAWL_BIN" run -t 10m kept -- sh -c 'touch held; until [ -e finish ]; do sleep 0.05; done'
-    wait_until 60 test -e held
+    use_account
+    hold_until_finish
     token
-    apply_manifest serviceaccounts roles
-    issue_token waiter
     ETCDCTL_API=3 etcdctl --endpoints "$endpoint" snapshot save snapshot
     for _ in 1 2 3 4 5; do lost=$(token); done
-
-    # A starting server denies requests for a moment. The lost RoleBinding prolongs that moment.
-    apply_manifest rolebindings
-    url="kubernetes://$address/$namespace?cacert=$ca&token-file=account/token"
-    wait_until 60 pawl who -u "$url" kept
-    start "$PAWL_BIN" run -v -u "$url" kept true 2>waiter.log
-    wait_until 60 grep -i waiting waiter.log
 
     kill -KILL "$apiserver" "$etcd"
     ETCDCTL_API=3 etcdctl snapshot restore snapshot --data-dir restored
@@ -262,9 +386,6 @@ issue_token() {
 
     lease_is job "(.metadata.annotations[\"pawl/token\"] | tonumber) < $lost"
     [ "$(token)" -gt "$lost" ]
-    was_denied() { api GET metrics | grep '^authorization_attempts_total.*no-opinion'; }
-    wait_until 60 was_denied
-    apply_manifest rolebindings
     run -123 pawl run -n kept true
     touch finish
     wait "${pids[0]}"

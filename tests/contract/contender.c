@@ -17,7 +17,9 @@ static void open_backend(struct suite *suite, struct contender *contender) {
     struct client_info client = {.ttl_ms = TTL_MS, .holder_info = contender->holder_info};
     pawl_error error = PAWL_ERROR_INIT;
 
-    if (url_parse(suite->fixture->url(), &contender->url, &error)) fail_msg("%s", error.message);
+    if (url_parse(suite->fixture->url(), &contender->url, &error) ||
+        password_attach(contender->url, NULL, NULL, &error))
+        fail_msg("%s", error.message);
     if (ops->open(contender->url, &caps, &contender->backend, &error) != OP_OK)
         fail_msg("open: %s", error.message);
     if (ops->start) ops->start(contender->backend, &client);

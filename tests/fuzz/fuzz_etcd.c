@@ -40,19 +40,15 @@ bool http2_is_unusable(const struct http2 *http) {
     return http != NULL;
 }
 
-void http2_close(struct http2 *http, bool quiet) {
+void http2_close(struct http2 *http, enum close_mode mode) {
     (void)http;
-    (void)quiet;
+    (void)mode;
 }
 
-struct http2 *http2_open(int fd, struct tls *tls, const char *authority, bool secure,
-                         const char *node) {
-    (void)fd;
-    (void)tls;
-    (void)authority;
-    (void)secure;
-    (void)node;
-    return NULL;
+enum op_result http2_connect(int fd, const char *host, int port, const struct tls_options *options,
+                             struct deadline deadline, struct http2 **ret, pawl_error *error) {
+    (void)fd, (void)host, (void)port, (void)options, (void)deadline, (void)ret, (void)error;
+    return OP_FAILED;
 }
 
 enum op_result http2_run_io(struct http2 *http, pawl_error *error) {

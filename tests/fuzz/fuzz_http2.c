@@ -55,7 +55,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
         fuzz_stream(http);
     else
         fuzz_calls(http, 1 + data[0] % 3);
-    http2_close(http, true);
+    http2_close(http, CLOSE_NORMAL);
     close(sockets[1]);
     return 0;
 }

@@ -5,10 +5,7 @@
 #include "net/drive.h"
 #include "net/resolve.h"
 #include "os/clock.h"
-#include <stdio.h>
 #include <stdlib.h>
-#include <string.h>
-#include <unistd.h>
 
 /* Returns the deadline for the first of `n` alternatives. The last one gets all remaining time. */
 static struct deadline share_of(struct backend *backend, struct deadline deadline, int n) {
@@ -22,34 +19,21 @@ static struct deadline share_of(struct backend *backend, struct deadline deadlin
 static enum op_result open_http2(struct backend *backend, const struct url_host *host,
                                  struct address_cursor *address, struct deadline deadline,
                                  struct http2 **ret, pawl_error *error) {
-    struct tls *tls = NULL;
-    char node[128];
+    const struct tls_options *tls = backend->config.tls ? &backend->config.tls_options : NULL;
     int fd;
-
-    snprintf(node, sizeof node, strchr(host->host, ':') ? "[%.110s]:%d" : "%.110s:%d", host->host,
-             host->port);
 
     for (int tried = 1;; tried++) {
         if (resolve_connect_next(host->host, host->port, address, deadline, &fd, error) != OP_OK)
             return OP_FAILED;
-        if (!backend->config.tls) break;
 
         struct deadline share = share_of(backend, deadline, address->n_addresses - tried + 1);
         int64_t started_ns = clock_now_ns();
-        if (tls_connect(fd, &backend->config.tls_options, host->host, node, share, &tls, error) ==
-            OP_OK)
-            break;
+        if (http2_connect(fd, host->host, host->port, tls, share, ret, error) == OP_OK)
+            return OP_OK;
 
-        close(fd);
         if (tried >= address->n_addresses) return OP_FAILED;
         etcd_record_latency(backend, started_ns, clock_now_ns());
     }
-
-    *ret = http2_open(fd, tls, node, backend->config.tls, node);
-    if (*ret) return OP_OK;
-
-    error_set(error, PAWL_EINTERNAL, node, "out of memory");
-    return OP_FAILED;
 }
 
 enum op_result etcd_connect_member(struct backend *backend, size_t i, bool log_in,
@@ -151,11 +135,7 @@ void etcd_disconnect(struct backend_conn *conn, enum close_mode mode) {
         etcd_abandon_tasks(conn, NULL);
     }
 
-    if (mode == CLOSE_ABORT) {
-        struct linger discard = {.l_onoff = 1, .l_linger = 0};
-        setsockopt(http2_fd(conn->http), SOL_SOCKET, SO_LINGER, &discard, sizeof discard);
-    }
-    http2_close(conn->http, mode != CLOSE_NORMAL);
+    http2_close(conn->http, mode);
     free(conn);
 }
 

@@ -1,47 +1,62 @@
 /* A blocking client for the Leases of one namespace. */
 #ifndef PAWL_BACKENDS_KUBERNETES_API_H
 #define PAWL_BACKENDS_KUBERNETES_API_H
+#include "backends/kubernetes/lease.h"
+#include "backends/kubernetes/observer.h"
 #include "net/tls.h"
-#include <jansson.h>
 
-#define KUBE_NAME_SIZE 254
-
-struct kube_settings {
+struct blocking_config {
+    const struct url *url;
     char host[256];
     int port;
     char namespace_name[64];
     struct tls_options tls;
     struct password_source token_source;
-    const char *token;                 /* used if the source has none; NULL if the URL gives none */
-    _Atomic int64_t starting_until_ns; /* the server may be restarting until this time */
+    struct kube_observer observer;
 };
 
-struct kube_api {
-    struct kube_settings *settings;
+struct blocking_session {
+    struct blocking_config *config;
     struct http2 *http;
-    int64_t date_s; /* the server's clock in the last reply, as Unix time */
 };
 
-/* The settings point into the URL. They need not be freed. */
-enum op_result kube_parse_url(const struct url *, struct kube_settings *ret, pawl_error *);
+/* The state that the requests of one operation share. */
+struct kube_op {
+    struct blocking_session *session;
+    struct deadline deadline;
+    pawl_error *error;
+    int64_t patience_ms; /* how much longer it may pause for an overloaded or starting server */
+    char name[KUBE_NAME_SIZE]; /* of the Lease */
 
-enum op_result kube_connect(struct kube_settings *, struct deadline, struct kube_api *ret,
-                            pawl_error *);
-void kube_disconnect(struct kube_api *, enum close_mode);
+    /* The last request and its reply. */
+    int64_t sent_ns;
+    int status;
+    int retry_after_s;
+    int64_t date_s; /* the server's clock, as Unix time */
+    json_t *object; /* owned */
+};
 
-/* Reads the Lease `name`, or the list of all Leases if that is "". The caller frees *ret. Returns
- * OP_REJECTED if the Lease does not exist. */
-enum op_result kube_get(struct kube_api *, const char *name, struct deadline, json_t **ret,
-                        pawl_error *);
+static inline void kube_op_finish(struct kube_op *op) {
+    json_decref(op->object);
+}
 
-/* Replaces the Lease if its uid and resourceVersion still match, or creates it if `object` has
- * neither. Otherwise returns OP_REJECTED. */
-enum op_result kube_put(struct kube_api *, const char *name, const json_t *object, struct deadline,
-                        pawl_error *);
+/* Declares an operation that is finished when it goes out of scope. */
+#define AUTO_KUBE_OP __attribute__((cleanup(kube_op_finish))) struct kube_op
 
-/* Returns whether `text` is a DNS subdomain, which Kubernetes requires of a Lease's name. */
-bool kube_is_valid_name(const char *text);
+/* These four are members of struct blocking_ops. */
+enum op_result kube_open(const struct url *, struct blocking_config **ret, pawl_error *);
+void kube_close(struct blocking_config *);
+enum op_result kube_connect(struct blocking_config *, struct deadline,
+                            struct blocking_session **ret, pawl_error *);
+void kube_disconnect(struct blocking_session *, enum close_mode);
 
-/* Sets the error and returns OP_FAILED. */
-enum op_result kube_out_of_memory(pawl_error *);
+/* Reads the Lease into op->object. Returns OP_REJECTED if it does not exist. */
+enum op_result kube_get(struct kube_op *);
+
+/* Reads the list of a group's Leases into op->object, or of all Leases if `group` is "". */
+enum op_result kube_list(struct kube_op *, const char *group);
+
+/* Replaces the Lease with op->object if its uid and resourceVersion still match, or creates it if
+ * the object has neither. Otherwise returns OP_REJECTED. */
+enum op_result kube_put(struct kube_op *);
 #endif

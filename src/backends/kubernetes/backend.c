@@ -11,94 +11,41 @@
  * A token is at least the server's time, so tokens still rise after a Lease has been deleted or
  * restored. That time has whole seconds. A Lease without a token is therefore watched for a second,
  * which moves the clock past all tokens of an earlier Lease with that name. */
-#include "backends/kubernetes/lease.h"
-#include "backends/kubernetes/observer.h"
+#include "backends/kubernetes/api.h"
 #include "base/token.h"
 #include "os/clock.h"
-#include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
 #define MAX_WATCH_S 61 /* the duration for a ttl of a minute */
 #define MAX_POLL_MS 500
 #define MAX_CONFLICTS 8 /* in one operation */
-
-struct blocking_config {
-    struct kube_settings settings;
-    struct kube_observer observer;
-};
-
-struct blocking_session {
-    struct kube_api api;
-    struct kube_observer *observer;
-    /* The current operation. */
-    char name[KUBE_NAME_SIZE];
-    struct kube_lease lease; /* as last read; owns its object */
-    int64_t read_sent_ns;
-};
-
-/* --- lifetime --- */
-
-static enum op_result open_config(const struct url *url, struct blocking_config **ret,
-                                  pawl_error *error) {
-    struct blocking_config *config = calloc(1, sizeof *config);
-    if (!config) return kube_out_of_memory(error);
-
-    if (kube_parse_url(url, &config->settings, error) != OP_OK) {
-        free(config);
-        return OP_FAILED;
-    }
-    config->observer.mutex = (pthread_mutex_t)PTHREAD_MUTEX_INITIALIZER;
-    *ret = config;
-    return OP_OK;
-}
-
-static void close_config(struct blocking_config *config) {
-    free(config);
-}
-
-static enum op_result open_session(struct blocking_config *config, struct deadline deadline,
-                                   struct blocking_session **ret, pawl_error *error) {
-    struct blocking_session *session = calloc(1, sizeof *session);
-    if (!session) return kube_out_of_memory(error);
-
-    if (kube_connect(&config->settings, deadline, &session->api, error) != OP_OK) {
-        free(session);
-        return OP_FAILED;
-    }
-    session->observer = &config->observer;
-    *ret = session;
-    return OP_OK;
-}
-
-static void close_session(struct blocking_session *session, enum close_mode mode) {
-    kube_disconnect(&session->api, mode);
-    /* The fork may have interrupted another thread while it changed the object. */
-    if (mode != CLOSE_FORKED) json_decref(session->lease.object);
-    free(session);
-}
+#define PATIENCE_MS                                                                                \
+    3000 /* below the core's timeout, so that the caller sees the server's reason                  \
+          */
 
 /* --- reading and writing --- */
 
 /* Returns OP_REJECTED if the Lease does not exist. */
-static enum op_result read_lease(struct blocking_session *session, const char *lock_name,
-                                 struct deadline deadline, pawl_error *error) {
-    json_t *object = NULL;
-    kube_lease_name(lock_name, session->name);
-    session->read_sent_ns = clock_now_ns();
-
-    enum op_result result = kube_get(&session->api, session->name, deadline, &object, error);
-    json_decref(session->lease.object);
-    kube_lease_decode(object, &session->lease);
+static enum op_result read_lease(struct kube_op *op, const char *lock_name,
+                                 struct kube_lease *ret) {
+    kube_lease_name(lock_name, op->name);
+    enum op_result result = kube_get(op);
+    if (result == OP_OK) kube_lease_decode(op->object, ret);
     return result;
 }
 
-/* Returns OP_REJECTED if the Lease has changed since it was read. */
-static enum op_result write_lease(struct blocking_session *session, int64_t duration_s,
-                                  bool is_ending, struct deadline deadline, pawl_error *error) {
-    if (!kube_lease_set_duration(&session->lease, duration_s, is_ending, session->api.date_s))
-        return kube_out_of_memory(error);
-    return kube_put(&session->api, session->name, session->lease.object, deadline, error);
+/* Keeps the holder if `holder` is NULL. Returns OP_REJECTED if the Lease has changed since it was
+ * read. */
+static enum op_result write_lease(struct kube_op *op, const struct lease_record *holder,
+                                  int64_t duration_s, bool is_ending) {
+    if ((holder && !kube_lease_set_holder(op->object, holder, op->date_s)) ||
+        !kube_lease_set_duration(op->object, max_i64(duration_s, 1), is_ending, op->date_s))
+        return blocking_out_of_memory(op->error);
+    return kube_put(op);
+}
+
+static enum op_result write_free_lease(struct kube_op *op, const char *lock_name) {
+    return write_lease(op, &(struct lease_record){.name = lock_name, .holder_info = ""}, 1, false);
 }
 
 /* The extra second covers the rounding of the server's time. client-go also needs it, because it
@@ -117,91 +64,82 @@ static bool is_held_by(const struct kube_lease *lease, const struct lease_record
            (!record->token || record->token == lease->last_token);
 }
 
-static enum op_result extend(struct blocking_session *session, int64_t ttl_ms, bool may_shorten,
-                             struct deadline deadline, pawl_error *error) {
-    int64_t least_s = may_shorten ? 0 : remaining_s(&session->lease, session->api.date_s);
-    return write_lease(session, max_i64(duration_for(ttl_ms), least_s), may_shorten, deadline,
-                       error);
+static enum op_result extend(struct kube_op *op, const struct kube_lease *lease, int64_t ttl_ms,
+                             bool may_shorten) {
+    int64_t least_s = may_shorten ? 0 : remaining_s(lease, op->date_s);
+    return write_lease(op, NULL, max_i64(duration_for(ttl_ms), least_s), may_shorten);
 }
 
 /* --- acquiring --- */
 
-static enum op_result read_or_create(struct blocking_session *session, const char *lock_name,
-                                     struct deadline deadline, pawl_error *error) {
-    enum op_result result = read_lease(session, lock_name, deadline, error);
+static enum op_result read_or_create(struct kube_op *op, const char *lock_name,
+                                     struct kube_lease *ret) {
+    enum op_result result = read_lease(op, lock_name, ret);
     if (result != OP_REJECTED) return result;
 
-    json_t *object = kube_lease_new(session->name);
-    if (!object) return kube_out_of_memory(error);
-    result = kube_put(&session->api, session->name, object, deadline, error);
-    json_decref(object);
+    json_decref(op->object);
+    op->object = kube_lease_new(op->name);
+    result = write_free_lease(op, lock_name);
 
     /* A free Lease grants nothing, so it does not matter whether a failed write has arrived. */
-    if (result != OP_OK && result != OP_REJECTED) return OP_FAILED;
-    return read_lease(session, lock_name, deadline, error);
+    return result == OP_OK || result == OP_REJECTED ? read_lease(op, lock_name, ret) : OP_FAILED;
 }
 
 /* Returns whether the Lease that was just read may be taken. Otherwise fills `busy`. */
-static bool is_available(struct blocking_session *session, struct lock_busy_info *busy) {
-    const struct kube_lease *lease = &session->lease;
-    int64_t now_s = session->api.date_s;
-    bool is_held = *lease->owner;
+static bool is_available(struct kube_op *op, const struct kube_lease *lease,
+                         struct lock_busy_info *busy) {
+    int64_t now_s = op->date_s;
     bool is_long = lease->duration_s > MAX_WATCH_S;
     bool looks_expired = remaining_s(lease, now_s) <= 0;
-
-    if (is_held && !lease->is_foreign && (is_long || lease->is_ending) && looks_expired)
-        is_held = false;
+    bool ends_by_clock = lease->has_server_time && (is_long || lease->is_ending);
+    bool is_held = *lease->owner && !(ends_by_clock && looks_expired);
     if (!is_held && lease->last_token) return true;
 
-    /* Times in the future say nothing about the holder. */
-    bool is_doubtful = !is_held || (!is_long && (looks_expired || lease->renewed_s > now_s + 1));
     int64_t watch_ns = (is_held ? max_i64(lease->duration_s, 1) : 1) * NS_PER_S;
-    struct kube_observation seen = kube_observe(session->observer, session->name, lease->object,
-                                                session->read_sent_ns, is_doubtful);
-    int64_t missing_ns = seen.unchanged_since_ns + watch_ns - session->read_sent_ns;
+    struct kube_observation seen =
+        kube_observe(&op->session->config->observer, op->name, op->object, op->sent_ns);
+    int64_t missing_ns = seen.unchanged_since_ns + watch_ns - op->sent_ns;
     if (missing_ns <= 0) return true;
 
     /* The API server is shared, so poll less often the longer the holder has had the lock. */
     int64_t poll_ms = max_i64(busy->retry_after_ms, (now_s - lease->acquired_s) * 100);
     busy->retry_after_ms = min_i64(min_i64(poll_ms, MAX_POLL_MS), missing_ns / NS_PER_MS + 1);
 
-    bool was_renewed = is_held && seen.changed_after_ns + watch_ns > session->read_sent_ns;
-    busy->undecided = is_doubtful && !was_renewed;
+    /* Times in the future say nothing about the holder. */
+    bool is_doubtful = looks_expired || (!is_long && lease->renewed_s > now_s + 1);
+    bool was_renewed = seen.changed_after_ns + watch_ns > op->sent_ns;
+    busy->undecided = !is_held || (is_doubtful && !was_renewed);
     strcpy(busy->holder, is_held ? lease->holder_info : "");
     return false;
 }
 
-static enum op_result take(struct blocking_session *session, struct lease_record *record,
-                           struct deadline deadline, pawl_error *error) {
-    struct token_state counter = {.last = session->lease.last_token};
-    record->token = token_grant(&counter, session->api.date_s * 1000000);
-    if (!record->token) {
-        error_set(error, PAWL_EUNSAFE, NULL,
-                  "the Lease '%s' has no tokens left; check its annotation pawl/token and the API "
-                  "server's clock",
-                  session->name);
-        return OP_FAILED;
-    }
+static enum op_result take(struct kube_op *op, uint64_t last_token, struct lease_record *record) {
+    record->token = token_grant(&(struct token_state){.last = last_token}, op->date_s * 1000000);
+    if (record->token) return write_lease(op, record, duration_for(record->ttl_ms), false);
 
-    if (!kube_lease_set_holder(&session->lease, record, session->api.date_s))
-        return kube_out_of_memory(error);
-    kube_forget(session->observer, session->name);
-    return write_lease(session, duration_for(record->ttl_ms), false, deadline, error);
+    error_set(op->error, PAWL_EUNSAFE, NULL,
+              "the Lease '%s' has no tokens left; check its annotation pawl/token and the API "
+              "server's clock",
+              op->name);
+    return OP_FAILED;
 }
 
 static enum op_result acquire(struct blocking_session *session, struct lease_record *record,
                               struct lock_busy_info *busy, struct deadline deadline,
                               pawl_error *error) {
+    AUTO_KUBE_OP op = {session, deadline, error, .patience_ms = PATIENCE_MS};
+    struct kube_lease lease;
+
     for (int conflicts = 0; conflicts < MAX_CONFLICTS; conflicts++) {
-        enum op_result result = read_or_create(session, record->name, deadline, error);
+        enum op_result result = read_or_create(&op, record->name, &lease);
         if (result == OP_REJECTED) continue;
         if (result != OP_OK) return result;
 
-        if (strcmp(session->lease.owner, record->owner) == 0 && session->lease.last_token) {
-            record->token = session->lease.last_token;
-            result = extend(session, record->ttl_ms, false, deadline, error);
-        } else if (is_available(session, busy)) {
-            result = take(session, record, deadline, error);
+        if (strcmp(lease.owner, record->owner) == 0 && lease.last_token) {
+            record->token = lease.last_token;
+            result = extend(&op, &lease, record->ttl_ms, false);
+        } else if (is_available(&op, &lease, busy)) {
+            result = take(&op, lease.last_token, record);
         } else {
             return OP_REJECTED;
         }
@@ -214,57 +152,55 @@ static enum op_result acquire(struct blocking_session *session, struct lease_rec
 
 /* --- the other operations --- */
 
-static enum op_result fail_conflicts(struct blocking_session *session, pawl_error *error) {
-    error_set(error, PAWL_EUNREACHABLE, NULL,
-              "cannot write the Lease '%s': another program keeps changing it", session->name);
+static enum op_result fail_conflicts(struct kube_op *op) {
+    error_set(op->error, PAWL_EUNREACHABLE, NULL,
+              "cannot write the Lease '%s': another program keeps changing it", op->name);
     return OP_FAILED;
 }
 
+/* A renewal never pauses, because only the core knows how much time the lock has left. */
 static enum op_result renew(struct blocking_session *session, struct lease_record *record,
                             bool may_shorten, struct deadline deadline, pawl_error *error) {
-    for (int conflicts = 0; conflicts < MAX_CONFLICTS; conflicts++) {
-        enum op_result result = read_lease(session, record->name, deadline, error);
-        if (result != OP_OK) return result;
-        if (!is_held_by(&session->lease, record)) return OP_REJECTED;
+    AUTO_KUBE_OP op = {session, deadline, error, .patience_ms = 0};
+    struct kube_lease lease;
 
-        result = extend(session, record->ttl_ms, may_shorten, deadline, error);
+    for (int conflicts = 0; conflicts < MAX_CONFLICTS; conflicts++) {
+        enum op_result result = read_lease(&op, record->name, &lease);
+        if (result != OP_OK) return result;
+        if (!is_held_by(&lease, record)) return OP_REJECTED;
+
+        result = extend(&op, &lease, record->ttl_ms, may_shorten);
         if (result != OP_REJECTED) return result;
     }
-    return fail_conflicts(session, error);
+    return fail_conflicts(&op);
 }
 
 static enum op_result release(struct blocking_session *session, const struct lease_record *record,
                               const struct lease_record *successor, struct deadline deadline,
                               pawl_error *error) {
-    struct kube_lease *lease = &session->lease;
+    AUTO_KUBE_OP op = {session, deadline, error, .patience_ms = PATIENCE_MS};
+    struct kube_lease lease;
 
     for (int conflicts = 0; conflicts < MAX_CONFLICTS; conflicts++) {
-        enum op_result result = read_lease(session, record->name, deadline, error);
+        enum op_result result = read_lease(&op, record->name, &lease);
         if (result != OP_OK) return result;
 
         /* A cancellation also rewrites a free Lease, so that a delayed acquire conflicts. */
-        bool is_held = is_held_by(lease, record);
-        if (!is_held && (*lease->owner || record->token || successor)) return OP_REJECTED;
+        bool is_held = is_held_by(&lease, record);
+        if (!is_held && (*lease.owner || record->token || successor)) return OP_REJECTED;
 
-        int64_t now_s = session->api.date_s;
-        int64_t duration_s = 1;
-        if (successor)
-            duration_s = lease->is_foreign ? lease->duration_s + 1 : remaining_s(lease, now_s);
-        if (!(successor ? kube_lease_set_holder(lease, successor, now_s)
-                        : kube_lease_clear_holder(lease)))
-            return kube_out_of_memory(error);
-
-        result = write_lease(session, max_i64(duration_s, 1), false, deadline, error);
+        int64_t left_s = lease.is_foreign ? lease.duration_s + 1 : remaining_s(&lease, op.date_s);
+        result = successor ? write_lease(&op, successor, left_s, false)
+                           : write_free_lease(&op, record->name);
         if (result != OP_REJECTED) return result == OP_OK && !is_held ? OP_REJECTED : result;
     }
-    return fail_conflicts(session, error);
+    return fail_conflicts(&op);
 }
 
 static void report_if_held(const struct kube_lease *lease, const char *name, int64_t now_s,
                            lease_record_fn *callback, void *data) {
     int64_t left_s = remaining_s(lease, now_s);
-    bool blocks_tries = lease->is_foreign && lease->duration_s > MAX_WATCH_S;
-    if (!*lease->owner || (left_s <= 0 && !blocks_tries)) return;
+    if (!*lease->owner || left_s <= 0) return;
 
     struct lease_record record = {
         .name = name,
@@ -279,28 +215,34 @@ static void report_if_held(const struct kube_lease *lease, const char *name, int
 static enum op_result list(struct blocking_session *session, const char *name, bool is_prefix,
                            lease_record_fn *callback, void *data, struct deadline deadline,
                            pawl_error *error) {
-    json_t *reply = NULL;
-    enum op_result result = is_prefix ? kube_get(&session->api, "", deadline, &reply, error)
-                                      : read_lease(session, name, deadline, error);
-    if (result != OP_OK) return result == OP_REJECTED ? OP_OK : result;
-    if (!is_prefix) report_if_held(&session->lease, name, session->api.date_s, callback, data);
+    AUTO_KUBE_OP op = {session, deadline, error, .patience_ms = PATIENCE_MS};
+    struct kube_lease lease;
 
-    json_t *items = json_object_get(reply, "items");
+    if (!is_prefix) {
+        enum op_result result = read_lease(&op, name, &lease);
+        if (result == OP_OK) report_if_held(&lease, name, op.date_s, callback, data);
+        return result == OP_REJECTED ? OP_OK : result;
+    }
+
+    /* The waiters of a semaphore list often, so they must not fetch the whole namespace. */
+    char group[KUBE_GROUP_SIZE];
+    kube_lease_group(name, group);
+    enum op_result result = kube_list(&op, *name ? group : "");
+
+    const json_t *items = json_object_get(op.object, "items");
     for (size_t i = 0; i < json_array_size(items); i++) {
-        struct kube_lease lease;
         kube_lease_decode(json_array_get(items, i), &lease);
         if (strncmp(lease.name, name, strlen(name)) == 0)
-            report_if_held(&lease, lease.name, session->api.date_s, callback, data);
+            report_if_held(&lease, lease.name, op.date_s, callback, data);
     }
-    json_decref(reply);
-    return OP_OK;
+    return result;
 }
 
 static const struct blocking_ops ops = {
-    .open = open_config,
-    .close = close_config,
-    .connect = open_session,
-    .disconnect = close_session,
+    .open = kube_open,
+    .close = kube_close,
+    .connect = kube_connect,
+    .disconnect = kube_disconnect,
     .acquire = acquire,
     .renew = renew,
     .release = release,

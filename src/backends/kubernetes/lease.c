@@ -1,4 +1,5 @@
 #include "backends/kubernetes/lease.h"
+#include "base/map.h"
 #include "base/sha256.h"
 #include "base/token.h"
 #include "os/clock.h"
@@ -15,6 +16,17 @@ static void hash_text(const char *text, char ret[65]) {
     hex_encode(digest, sizeof digest, ret);
 }
 
+bool kube_is_valid_name(const char *text) {
+    if (strlen(text) >= KUBE_NAME_SIZE) return false;
+
+    for (;; text++) {
+        size_t n = strspn(text, "abcdefghijklmnopqrstuvwxyz0123456789-");
+        if (n == 0 || text[0] == '-' || text[n - 1] == '-') return false;
+        text += n;
+        if (*text != '.') return !*text;
+    }
+}
+
 void kube_lease_name(const char *lock_name, char ret[KUBE_NAME_SIZE]) {
     /* Leases are never deleted, so the random names of pawl doctor share one. */
     if (strncmp(lock_name, DOCTOR_LOCK_NAME "-", sizeof DOCTOR_LOCK_NAME) == 0)
@@ -26,6 +38,10 @@ void kube_lease_name(const char *lock_name, char ret[KUBE_NAME_SIZE]) {
         hash_text(lock_name, stpcpy(ret, "pawl-"));
 }
 
+void kube_lease_group(const char *lock_name, char ret[KUBE_GROUP_SIZE]) {
+    snprintf(ret, KUBE_GROUP_SIZE, "%016" PRIx64, map_hash(lock_name, strcspn(lock_name, "#")));
+}
+
 json_t *kube_lease_new(const char *lease_name) {
     return json_pack("{ss ss s{ss}}", "apiVersion", "coordination.k8s.io/v1", "kind", "Lease",
                      "metadata", "name", lease_name);
@@ -33,7 +49,7 @@ json_t *kube_lease_new(const char *lease_name) {
 
 /* --- decoding --- */
 
-static const char *get_text(const json_t *object, const char *key) {
+const char *kube_text(const json_t *object, const char *key) {
     const char *text = json_string_value(json_object_get(object, key));
     return text ? text : "";
 }
@@ -41,7 +57,7 @@ static const char *get_text(const json_t *object, const char *key) {
 /* The API server writes all times in UTC. */
 static int64_t get_time(const json_t *object, const char *key) {
     struct tm date = {0};
-    if (sscanf(get_text(object, key), "%4d-%2d-%2dT%2d:%2d:%2d", &date.tm_year, &date.tm_mon,
+    if (sscanf(kube_text(object, key), "%4d-%2d-%2dT%2d:%2d:%2d", &date.tm_year, &date.tm_mon,
                &date.tm_mday, &date.tm_hour, &date.tm_min, &date.tm_sec) != 6)
         return 0;
 
@@ -60,33 +76,36 @@ static void decode_foreign_holder(const json_t *metadata, const char *identity,
 
     /* The holder's clock may be behind. The server usually records when each field was written. */
     const json_t *writes = json_object_get(metadata, "managedFields");
-    for (size_t i = 0; i < json_array_size(writes); i++)
-        lease->renewed_s = max_i64(lease->renewed_s, get_time(json_array_get(writes, i), "time"));
+    for (size_t i = 0; i < json_array_size(writes); i++) {
+        int64_t written_s = get_time(json_array_get(writes, i), "time");
+        lease->renewed_s = max_i64(lease->renewed_s, written_s + 1);
+        lease->has_server_time |= written_s > 0;
+    }
 }
 
-void kube_lease_decode(json_t *object, struct kube_lease *ret) {
+void kube_lease_decode(const json_t *object, struct kube_lease *ret) {
     const json_t *metadata = json_object_get(object, "metadata");
     const json_t *annotations = json_object_get(metadata, "annotations");
     const json_t *spec = json_object_get(object, "spec");
-    const char *identity = get_text(spec, "holderIdentity");
+    const char *identity = kube_text(spec, "holderIdentity");
     const char *separator = strrchr(identity, '_');
-    const char *owner = get_text(annotations, "pawl/owner");
+    const char *owner = kube_text(annotations, "pawl/owner");
 
     *ret = (struct kube_lease){
-        .object = object,
-        .name = get_text(annotations, "pawl/name"),
+        .name = kube_text(annotations, "pawl/name"),
         .acquired_s = get_time(spec, "acquireTime"),
         .renewed_s = get_time(spec, "renewTime"),
         .duration_s = (int32_t)json_integer_value(json_object_get(spec, "leaseDurationSeconds")),
     };
-    if (!*ret->name) ret->name = get_text(metadata, "name");
-    token_parse(get_text(annotations, "pawl/token"), &ret->last_token);
+    if (!*ret->name) ret->name = kube_text(metadata, "name");
+    token_parse(kube_text(annotations, "pawl/token"), &ret->last_token);
 
     if (*owner && separator && strcmp(separator + 1, owner) == 0) {
         snprintf(ret->owner, sizeof ret->owner, "%s", owner);
         snprintf(ret->holder_info, sizeof ret->holder_info, "%s",
-                 get_text(annotations, "pawl/holder"));
-        ret->is_ending = *get_text(annotations, "pawl/ending");
+                 kube_text(annotations, "pawl/holder"));
+        ret->is_ending = *kube_text(annotations, "pawl/ending");
+        ret->has_server_time = true;
     } else if (*identity) {
         decode_foreign_holder(metadata, identity, ret);
     }
@@ -94,71 +113,60 @@ void kube_lease_decode(json_t *object, struct kube_lease *ret) {
 
 /* --- changing --- */
 
-/* Adds the member if it is absent. Returns NULL on failure, on which the setters below fail. */
+/* Adds the member if it is absent. Returns NULL on failure, on which merge fails. */
 static json_t *member(json_t *object, const char *key) {
     if (!json_is_object(json_object_get(object, key)))
         json_object_set_new(object, key, json_object());
     return json_object_get(object, key);
 }
 
-static json_t *annotations_of(struct kube_lease *lease) {
-    return member(member(lease->object, "metadata"), "annotations");
+/* Copies `fields` into the member `key`, and frees them. */
+static bool merge(json_t *object, const char *key, json_t *fields) {
+    bool merged = json_object_update(member(object, key), fields) == 0;
+    json_decref(fields);
+    return merged;
 }
 
-static bool set_text(json_t *object, const char *key, const char *text) {
-    return json_object_set_new(object, key, json_string(text)) == 0;
-}
-
-static bool set_integer(json_t *object, const char *key, int64_t value) {
-    return json_object_set_new(object, key, json_integer(min_i64(value, INT32_MAX))) == 0;
-}
-
-static bool set_time(json_t *object, const char *key, int64_t seconds, unsigned microseconds) {
-    char text[48];
+static json_t *encode_time(int64_t seconds, unsigned microseconds) {
+    char text[32];
     struct tm date;
-    gmtime_r(&(time_t){(time_t)seconds}, &date);
-    size_t n = strftime(text, sizeof text, "%Y-%m-%dT%H:%M:%S", &date);
-    snprintf(text + n, sizeof text - n, ".%06uZ", microseconds);
-    return set_text(object, key, text);
+    strftime(text, sizeof text, "%Y-%m-%dT%H:%M:%S", gmtime_r(&(time_t){(time_t)seconds}, &date));
+    return json_sprintf("%s.%06uZ", text, microseconds);
 }
 
-bool kube_lease_set_holder(struct kube_lease *lease, const struct lease_record *holder,
-                           int64_t now_s) {
-    json_t *annotations = annotations_of(lease);
-    json_t *spec = member(lease->object, "spec");
-    json_t *transitions = json_object_get(spec, "leaseTransitions");
-    char token[24];
-    snprintf(token, sizeof token, "%" PRIu64, holder->token);
+bool kube_lease_set_holder(json_t *object, const struct lease_record *holder, int64_t now_s) {
+    json_t *metadata = member(object, "metadata");
+    json_int_t transitions =
+        json_integer_value(json_object_get(member(object, "spec"), "leaseTransitions"));
+    char group[KUBE_GROUP_SIZE];
+    kube_lease_group(holder->name, group);
 
     /* As with client-go, kubectl get leases shows the name of the pod. */
     const char *host = strncmp(holder->holder_info, "host=", 5) == 0 ? holder->holder_info + 5 : "";
-    char identity[HOLDER_INFO_SIZE + LEASE_OWNER_SIZE];
-    snprintf(identity, sizeof identity, "%.*s_%s", (int)strcspn(host, "&"), host, holder->owner);
+    json_t *identity = json_sprintf("%.*s%s%s", (int)strcspn(host, "&"), host,
+                                    *holder->owner ? "_" : "", holder->owner);
 
-    return set_text(spec, "holderIdentity", identity) && set_time(spec, "acquireTime", now_s, 0) &&
-           set_integer(spec, "leaseTransitions",
-                       transitions ? json_integer_value(transitions) + 1 : 0) &&
-           set_text(annotations, "pawl/name", holder->name) &&
-           set_text(annotations, "pawl/owner", holder->owner) &&
-           set_text(annotations, "pawl/holder", holder->holder_info) &&
-           (!holder->token || set_text(annotations, "pawl/token", token));
-}
-
-bool kube_lease_clear_holder(struct kube_lease *lease) {
-    json_object_del(annotations_of(lease), "pawl/owner");
-    json_object_del(annotations_of(lease), "pawl/holder");
-    return set_text(member(lease->object, "spec"), "holderIdentity", "");
+    return merge(object, "spec",
+                 json_pack("{so so sI}", "holderIdentity", identity, "acquireTime",
+                           encode_time(now_s, 0), "leaseTransitions",
+                           (json_int_t)min_i64(transitions + !!*holder->owner, INT32_MAX))) &&
+           merge(metadata, "labels", json_pack("{ss}", KUBE_GROUP_LABEL, group)) &&
+           merge(metadata, "annotations",
+                 json_pack("{ss ss ss}", "pawl/name", holder->name, "pawl/owner", holder->owner,
+                           "pawl/holder", holder->holder_info)) &&
+           (!holder->token ||
+            merge(metadata, "annotations",
+                  json_pack("{so}", "pawl/token", json_sprintf("%" PRIu64, holder->token))));
 }
 
 /* The server's time has whole seconds, so the microseconds of renewTime can count the writes. */
-bool kube_lease_set_duration(struct kube_lease *lease, int64_t duration_s, bool is_ending,
-                             int64_t now_s) {
-    json_t *spec = member(lease->object, "spec");
-    const char *fraction = strchr(get_text(spec, "renewTime"), '.');
+bool kube_lease_set_duration(json_t *object, int64_t duration_s, bool is_ending, int64_t now_s) {
+    const char *fraction = strchr(kube_text(member(object, "spec"), "renewTime"), '.');
     unsigned writes = fraction ? (unsigned)strtoul(fraction + 1, NULL, 10) : 0;
 
-    json_object_del(annotations_of(lease), "pawl/ending");
-    return set_time(spec, "renewTime", now_s, (writes + 1) % 1000000) &&
-           set_integer(spec, "leaseDurationSeconds", duration_s) &&
-           (!is_ending || set_text(annotations_of(lease), "pawl/ending", "true"));
+    return merge(object, "spec",
+                 json_pack("{so sI}", "renewTime", encode_time(now_s, (writes + 1) % 1000000),
+                           "leaseDurationSeconds", (json_int_t)min_i64(duration_s, INT32_MAX))) &&
+           merge(member(object, "metadata"), "annotations",
+                 json_pack("{ss}", "pawl/ending", is_ending ? "true" : ""));
 }

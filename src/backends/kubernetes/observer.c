@@ -1,73 +1,57 @@
 #include "backends/kubernetes/observer.h"
-#include "base/sha256.h"
+#include "base/map.h"
 #include "os/clock.h"
 #include <stdlib.h>
 #include <string.h>
 
-#define KEEP_MS 10000
+#define KEEP_MS 60000 /* after the last read; another Lease can then reuse the entry */
 
-static uint64_t hash_text(const char *text) {
-    unsigned char digest[32];
-    uint64_t hash;
-    sha256(text, strlen(text), digest);
-    memcpy(&hash, digest, sizeof hash);
-    return hash;
-}
+struct watched_lease {
+    struct watched_lease *next;
+    uint64_t name_hash;
+    uint64_t content_hash;
+    int64_t last_sent_ns;
+    struct kube_observation seen;
+};
 
-static struct kube_observation *find(struct kube_observer *observer, uint64_t name_hash) {
-    for (size_t i = 0; i < observer->n; i++)
-        if (observer->entries[i].name_hash == name_hash) return &observer->entries[i];
-    return NULL;
-}
-
-static struct kube_observation *make_room(struct kube_observer *observer, int64_t now_ns) {
-    struct kube_observation *oldest = observer->entries;
-    if (observer->n < sizeof observer->entries / sizeof *oldest)
-        return &observer->entries[observer->n++];
-
-    for (size_t i = 0; i < observer->n; i++)
-        if (observer->entries[i].keep_until_ns < oldest->keep_until_ns)
-            oldest = &observer->entries[i];
-    return oldest->keep_until_ns <= now_ns ? oldest : NULL;
+/* Returns the entry of a name, or else an unused one. Returns NULL if memory is exhausted. */
+static struct watched_lease *find(struct kube_observer *observer, uint64_t name_hash, int64_t now) {
+    struct watched_lease *unused = NULL;
+    for (struct watched_lease *entry = observer->first; entry; entry = entry->next) {
+        if (entry->name_hash == name_hash) return entry;
+        if (clock_after_ms(entry->last_sent_ns, KEEP_MS) < now) unused = entry;
+    }
+    if (!unused && (unused = calloc(1, sizeof *unused))) {
+        unused->next = observer->first;
+        observer->first = unused;
+    }
+    return unused;
 }
 
 struct kube_observation kube_observe(struct kube_observer *observer, const char *name,
-                                     const json_t *object, int64_t sent_ns, bool keep) {
+                                     const json_t *object, int64_t sent_ns) {
     int64_t now = clock_now_ns();
-    struct kube_observation seen = {
-        .name_hash = hash_text(name),
-        .unchanged_since_ns = now,
-        .changed_after_ns = INT64_MIN,
-        .last_sent_ns = sent_ns,
-        .keep_until_ns = clock_after_ms(now, keep ? KEEP_MS : 0),
-    };
+    struct kube_observation seen = {.unchanged_since_ns = now, .changed_after_ns = INT64_MIN};
 
     /* The resourceVersion alone can repeat after etcd has been restored. */
     char *content = json_dumps(object, JSON_COMPACT | JSON_SORT_KEYS);
     if (!content) return seen;
-    seen.content_hash = hash_text(content);
+    uint64_t name_hash = map_hash(name, strlen(name));
+    uint64_t content_hash = map_hash(content, strlen(content));
     free(content);
 
     pthread_mutex_lock(&observer->mutex);
-    struct kube_observation *entry = find(observer, seen.name_hash);
-    if (!entry) {
-        entry = make_room(observer, now);
-    } else if (entry->content_hash != seen.content_hash) {
+    struct watched_lease *entry = find(observer, name_hash, now);
+    if (entry && entry->content_hash == content_hash)
+        seen = entry->seen;
+    else if (entry && entry->name_hash == name_hash)
         seen.changed_after_ns = entry->last_sent_ns;
-    } else {
-        seen.unchanged_since_ns = entry->unchanged_since_ns;
-        seen.changed_after_ns = entry->changed_after_ns;
-    }
-    if (entry) *entry = seen;
+    if (entry) *entry = (struct watched_lease){entry->next, name_hash, content_hash, sent_ns, seen};
     pthread_mutex_unlock(&observer->mutex);
     return seen;
 }
 
-void kube_forget(struct kube_observer *observer, const char *name) {
-    uint64_t name_hash = hash_text(name);
-
-    pthread_mutex_lock(&observer->mutex);
-    struct kube_observation *entry = find(observer, name_hash);
-    if (entry) *entry = observer->entries[--observer->n];
-    pthread_mutex_unlock(&observer->mutex);
+void kube_observer_free(struct kube_observer *observer) {
+    for (struct watched_lease *entry; (entry = observer->first); free(entry))
+        observer->first = entry->next;
 }

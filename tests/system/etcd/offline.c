@@ -443,7 +443,7 @@ static void test_write_that_exceeds_the_quota_is_indeterminate(void **state) {
                                .message = "etcdserver: mvcc: database space exceeded"};
 
     assert_int_equal(etcd_map_error(&config, http, &reply, NULL), OP_INDETERMINATE);
-    http2_close(http, true);
+    http2_close(http, CLOSE_NORMAL);
 }
 
 int main(void) {

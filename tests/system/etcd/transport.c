@@ -175,7 +175,7 @@ static struct http2 *start_server(struct fake_server *server, enum behavior beha
 }
 
 static void stop_server(struct fake_server *server, struct http2 *http) {
-    http2_close(http, true);
+    http2_close(http, CLOSE_NORMAL);
     pthread_join(server->thread, NULL);
     nghttp2_session_del(server->session);
     close(server->fd);
@@ -213,7 +213,7 @@ static void test_wrong_protocol_is_identified(void **state) {
         assert_int_equal(send(ends[1], cases[i][0], strlen(cases[i][0]), 0), strlen(cases[i][0]));
         assert_true(send_request(http, 10, 20000, NULL, &error) > OP_REJECTED);
         if (!strstr(error.message, cases[i][1])) fail_msg("%s", error.message);
-        http2_close(http, true);
+        http2_close(http, CLOSE_NORMAL);
         close(ends[1]);
     }
 }
