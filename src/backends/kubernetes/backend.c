@@ -19,9 +19,9 @@
 #define MAX_WATCH_S 61 /* the duration for a ttl of a minute */
 #define MAX_POLL_MS 500
 #define MAX_CONFLICTS 8 /* in one operation */
-#define PATIENCE_MS                                                                                \
-    3000 /* below the core's timeout, so that the caller sees the server's reason                  \
-          */
+
+/* Below the core's timeout, so that the caller sees the server's reason. */
+#define PATIENCE_MS 3000
 
 /* --- reading and writing --- */
 
