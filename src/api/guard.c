@@ -18,7 +18,7 @@
 struct pawl_guard {
     const struct guard_store_ops *ops;
     struct guard_store *store;
-    char *redacted_url; /* the URL without secrets */
+    struct url *url;
     int64_t wait_ms;
     char writer[GUARD_WRITER_MAX + 1];
     bool entered; /* between enter and leave */
@@ -55,10 +55,7 @@ PAWL_EXPORT int pawl_guard_open(const char *text, const pawl_guard_options *give
     if (code) return code;
 
     pawl_guard *guard = calloc(1, sizeof *guard);
-    if (!guard || !(guard->redacted_url = strdup(url->redacted))) {
-        free(guard);
-        return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-    }
+    if (!guard) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
 
     guard->ops = ops;
     guard->wait_ms = options.wait_ms;
@@ -77,11 +74,12 @@ PAWL_EXPORT int pawl_guard_open(const char *text, const pawl_guard_options *give
     }
 
     if (code) {
-        free(guard->redacted_url);
         free(guard);
         return code;
     }
 
+    guard->url = url;
+    url = NULL;
     *ret_guard = guard;
     return PAWL_OK;
 }
@@ -95,7 +93,7 @@ PAWL_EXPORT void pawl_guard_close(pawl_guard *guard) {
         guard->ops->close(guard->store);
     }
 
-    free(guard->redacted_url);
+    url_free(guard->url);
     free(guard);
 }
 
@@ -108,23 +106,23 @@ static bool is_valid_name(const char *text) {
 static int check_name(const pawl_guard *guard, const char *what, const char *name,
                       pawl_error *error) {
     if (is_valid_name(name)) return PAWL_OK;
-    return error_set(error, PAWL_EINVALID, guard->redacted_url,
+    return error_set(error, PAWL_EINVALID, guard->url->redacted,
                      "a %s name must be 1 to %d bytes of UTF-8", what, GUARD_NAME_MAX);
 }
 
 static int check_write(const pawl_guard *guard, const pawl_guard_write *write, pawl_error *error) {
     int code = check_name(guard, "resource", write->resource, error);
     if (!code) code = check_name(guard, "lock", write->lock, error);
-    if (!code) code = check_writer(write->writer, guard->redacted_url, error);
+    if (!code) code = check_writer(write->writer, guard->url->redacted, error);
     if (code) return code;
     if (write->rule && !guard_rule_name(write->rule))
-        return error_set(error, PAWL_EINVALID, guard->redacted_url, "unknown guard rule %d",
+        return error_set(error, PAWL_EINVALID, guard->url->redacted, "unknown guard rule %d",
                          write->rule);
     if (write->service && (!*write->service || strlen(write->service) > GUARD_SERVICE_MAX))
-        return error_set(error, PAWL_EINVALID, guard->redacted_url,
+        return error_set(error, PAWL_EINVALID, guard->url->redacted,
                          "the service must be a URL scheme of 1 to %d bytes", GUARD_SERVICE_MAX);
     if (write->flags & ~PAWL_GUARD_ACCEPT_JUMP)
-        return error_set(error, PAWL_EINVALID, guard->redacted_url, "unknown flags %#x",
+        return error_set(error, PAWL_EINVALID, guard->url->redacted, "unknown flags %#x",
                          write->flags);
     return PAWL_OK;
 }
@@ -132,12 +130,12 @@ static int check_write(const pawl_guard *guard, const pawl_guard_write *write, p
 /* Fails if a resource is still entered, or if the handle was inherited through fork after use. */
 static int check_handle(pawl_guard *guard, pawl_error *error) {
     if (guard->entered)
-        return error_set(error, PAWL_EINVALID, guard->redacted_url,
+        return error_set(error, PAWL_EINVALID, guard->url->redacted,
                          "pawl_guard_leave was not called after pawl_guard_enter");
     if (guard->owner_pid == 0) guard->owner_pid = getpid();
     if (guard->owner_pid == getpid()) return PAWL_OK;
     return error_set(
-        error, PAWL_EINVALID, guard->redacted_url,
+        error, PAWL_EINVALID, guard->url->redacted,
         "cannot use a guard that the parent process used before fork; open a new one in the child");
 }
 
@@ -207,38 +205,38 @@ static int explain_refusal(const pawl_guard *guard, const pawl_guard_write *writ
     switch (code) {
     case PAWL_GSTALE:
         metrics_class(&process_metrics, write->lock)->stale++;
-        return explain_stale(write, state, guard->redacted_url, from, error);
+        return explain_stale(write, state, guard->url->redacted, from, error);
     case PAWL_GWRONGLOCK:
         if (write->service && strcmp(mark->lock, write->lock) == 0)
-            return error_set(error, code, guard->redacted_url,
+            return error_set(error, code, guard->url->redacted,
                              "local token %" PRId64 "%.100s: it comes from a %s: lock, which does "
                              "not exclude the holders of the %s%s lock that was used here before. "
                              "Nothing was changed. Use the URL of that lock service (-u). To leave "
                              "it for good, run pawl guard reset URL RESOURCE --to %" PRIu64 ".",
                              write->token, from, write->service, mark->service,
                              *mark->service ? ":" : "server's", mark->token);
-        return error_set(error, code, guard->redacted_url,
+        return error_set(error, code, guard->url->redacted,
                          "wrong lock: the resource belongs to lock '%s', not '%s' (token %" PRId64
                          "%s). Nothing was changed.",
                          mark->lock, write->lock, write->token, from);
     case PAWL_GBADTOKEN:
         if (write->token < 0 || (uint64_t)write->token > TOKEN_MAX)
-            return error_set(error, code, guard->redacted_url,
+            return error_set(error, code, guard->url->redacted,
                              "damaged token %" PRId64 "%s: a token must be from 1 to %" PRIu64
                              ". Nothing was changed.",
                              write->token, from, TOKEN_MAX);
         return error_set(
-            error, code, guard->redacted_url,
+            error, code, guard->url->redacted,
             "damaged token %" PRId64 "%s: more than a day ahead of both the stored token (%" PRIu64
             ") and the guard's clock (%" PRId64 "). Nothing was changed. If the token is correct, "
             "use --accept-jump (PAWL_GUARD_ACCEPT_JUMP).",
             write->token, from, mark->token, state->now_us);
     case PAWL_GNOTOKEN:
-        return error_set(error, code, guard->redacted_url,
+        return error_set(error, code, guard->url->redacted,
                          "no token%s: a write needs the token of lock '%s'. Nothing was changed.",
                          from, write->lock);
     default:
-        return error_set(error, code, guard->redacted_url,
+        return error_set(error, code, guard->url->redacted,
                          "cannot change the rule of this resource from %s",
                          write->rule == PAWL_RULE_GT ? "ge to gt" : "gt to ge");
     }
@@ -328,7 +326,7 @@ PAWL_EXPORT int pawl_guard_enter(pawl_guard *guard, const pawl_guard_write *give
     int code = abi_struct_read(&write, given, "guarded write", error);
     if (code) return code;
     if (guard->ops->execute)
-        return error_set(error, PAWL_EUNSUPPORTED, guard->redacted_url,
+        return error_set(error, PAWL_EUNSUPPORTED, guard->url->redacted,
                          "%s guards cannot block other writers, because the server cannot detect "
                          "whether this client is still writing; use a dir: guard",
                          guard->ops->scheme);
@@ -362,7 +360,7 @@ PAWL_EXPORT int pawl_guard_fd(pawl_guard *guard) {
 }
 
 static void set_no_record_error(const pawl_guard *guard, const char *resource, pawl_error *error) {
-    error_set(error, PAWL_GNORECORD, guard->redacted_url,
+    error_set(error, PAWL_GNORECORD, guard->url->redacted,
               "no such record: '%s' has never been written or sealed", resource);
 }
 
@@ -391,10 +389,10 @@ static int apply_reset(pawl_guard *guard, const struct guard_target *target,
 PAWL_EXPORT int pawl_guard_reset(pawl_guard *guard, const char *resource, int64_t to,
                                  const char *writer, pawl_error *error) {
     int code = check_name(guard, "resource", resource, error);
-    if (!code) code = check_writer(writer, guard->redacted_url, error);
+    if (!code) code = check_writer(writer, guard->url->redacted, error);
     if (code) return code;
     if (to < 1 || (uint64_t)to > TOKEN_MAX)
-        return error_set(error, PAWL_EINVALID, guard->redacted_url,
+        return error_set(error, PAWL_EINVALID, guard->url->redacted,
                          "a token must be from 1 to %" PRIu64 ", not %" PRId64, TOKEN_MAX, to);
     code = check_handle(guard, error);
     if (code) return code;
@@ -437,7 +435,7 @@ PAWL_EXPORT void pawl_guard_free(pawl_guard_record *record) {
 PAWL_EXPORT int pawl_guard_protect(pawl_guard *guard, const pawl_protection *protection,
                                    pawl_error *error) {
     if (!guard->ops->protect)
-        return error_set(error, PAWL_EUNSUPPORTED, guard->redacted_url,
+        return error_set(error, PAWL_EUNSUPPORTED, guard->url->redacted,
                          "tables can be protected only on postgresql:");
 
     int code = check_handle(guard, error);
@@ -450,10 +448,10 @@ PAWL_EXPORT int pawl_guard_protect(pawl_guard *guard, const pawl_protection *pro
 PAWL_EXPORT int pawl_guard_set_access(pawl_guard *guard, const char *role, int allow,
                                       pawl_error *error) {
     if (!guard->ops->set_access)
-        return error_set(error, PAWL_EUNSUPPORTED, guard->redacted_url,
+        return error_set(error, PAWL_EUNSUPPORTED, guard->url->redacted,
                          "guard access can be granted and revoked only on postgresql:");
     if (!role || !*role)
-        return error_set(error, PAWL_EINVALID, guard->redacted_url, "the role is empty");
+        return error_set(error, PAWL_EINVALID, guard->url->redacted, "the role is empty");
 
     int code = check_handle(guard, error);
     if (code) return code;

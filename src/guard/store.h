@@ -85,7 +85,8 @@ struct guard_request {
 
 struct guard_store_ops {
     const char *scheme;
-    int (*open)(const struct url *, struct guard_store **ret, pawl_error *); /* no I/O */
+    /* Does no I/O. The URL stays valid until close. */
+    int (*open)(const struct url *, struct guard_store **ret, pawl_error *);
     void (*close)(struct guard_store *);
 
     /* Locks the resource and reads its mark. */

@@ -66,10 +66,10 @@ fails() {
 
 @test "one statement renews many locks, and locks no other row" {
     pawl run bystander true
-    open_transaction "SELECT name FROM pawl_lease WHERE name = 'bystander' FOR UPDATE"
     sql "SET GLOBAL log_output = 'TABLE', general_log = 1"
     # shellcheck disable=SC2046 # one word per argument
-    handle=$(pawl hold -d $(printf -- '--also many-%d ' {1..15}) many-0 3>&- 5>&-)
+    handle=$(pawl hold -d $(printf -- '--also many-%d ' {1..15}) many-0 3>&-)
+    open_transaction "SELECT name FROM pawl_lease WHERE name = 'bystander' FOR UPDATE"
 
     latest=$(sql "SELECT MAX(expires) FROM pawl_lease WHERE name LIKE 'many-%'")
     is_renewed() { [ "$(sql "SELECT COUNT(*) FROM pawl_lease WHERE name LIKE 'many-%' AND expires > '$latest'")" = 16 ]; }
@@ -79,11 +79,36 @@ fails() {
     exec 5>&-
 }
 
+@test "a semaphore does not read the rows of other names that start with its own" {
+    sql "INSERT INTO pawl_lease VALUES $(printf "('pool:%d', 3, '', '', '2999-01-01')," {1..999})
+         ('pool:', 3, '', '', '2999-01-01')"
+    rows_read() { sql "SHOW GLOBAL STATUS LIKE 'Handler_read_next'" | cut -f2; }
+    before=$(rows_read)
+    pawl run --slots 2 pool true
+    [ $(($(rows_read) - before)) -lt 1000 ]
+    sql "DELETE FROM pawl_lease WHERE token = 3"
+}
+
 @test "a holder with an administrator's account does not renew on a former primary" {
     export -f sql
-    run -122 timeout 120 "$PAWL_BIN" run -t 6s demoted \
+    run -122 timeout 120 "$PAWL_BIN" run -t 15s demoted \
         bash -c "sql 'SET GLOBAL read_only = 1'; exec tail -f /dev/null"
     assert_output_contains "is read-only"
+}
+
+@test "a statement that loses a deadlock or a cluster's conflict is repeated" {
+    url=mysql://pawl:secret@$at/conflict
+    sql 'CREATE DATABASE conflict'
+    pawl init "$url"
+
+    # The first two statements of each connection fail, as on Galera and with Group Replication.
+    sql "DELIMITER //
+        CREATE TRIGGER conflict.lose BEFORE INSERT ON conflict.pawl_lease FOR EACH ROW BEGIN
+            SET @tries = IFNULL(@tries, 0) + 1;
+            IF @tries = 1 THEN SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1213; END IF;
+            IF @tries = 2 THEN SIGNAL SQLSTATE '40000' SET MYSQL_ERRNO = 3101; END IF;
+        END //"
+    pawl run -n -u "$url" job true
 }
 
 @test "a held lock survives a crash of the server" {
@@ -158,6 +183,15 @@ fails() {
     run -119 pawl run --shared shared true
     assert_output_contains "no shared mode"
     [ -z "$(sql "SELECT 1 FROM pawl_lease WHERE name = 'shared'")" ]
+
+    # The proxy turns the start of the server's handshake into error 1130.
+    start_delay_proxy "$port" 0 "$(head -c 7 </dev/tcp/127.0.0.1/"$port" | tail -c 3)" $'\xff\x6a\x04'
+    fails 120 "create an account for this host" "mysql://pawl:secret@127.0.0.1:$slow/test"
+
+    # pawl reads this owner only up to the zero byte, so no release matches the row.
+    sql "INSERT INTO pawl_lease VALUES ('foreign', 2, '', X'610062', '2999-01-01')"
+    run -119 timeout 60 "$PAWL_BIN" break foreign
+    assert_output_contains "another program has written"
 
     # This account could write in spite of the setting.
     sql 'SET GLOBAL read_only = 1'
@@ -275,7 +309,10 @@ fails() {
     assert_output_contains "end the open transaction"
 
     export -f sql
-    pawl run -t 10m --seal "$PAWL_URL" bank bash -c "sql 'SELECT * FROM account'" >balance 3>&- 5>&- &
+    # A seal gives up after 10 s, as above, and a slow machine can keep the transaction open longer.
+    until pawl run -t 10m --seal "$PAWL_URL" bank bash -c "sql 'SELECT * FROM account'" 2>log; do
+        grep -q "end the open transaction" log || exit 1
+    done >balance 3>&- 5>&- &
     job=$!
     is_waiting() { sql 'SHOW FULL PROCESSLIST' | grep 'INSERT INTO pawl_fence' | grep -v "$old"; }
     wait_until 30 is_waiting

@@ -1,8 +1,6 @@
 /* Reads a mysql: URL. The parameters have the names of the mysql and mariadb commands' options. */
 #include "backends/mysql/sql.h"
 #include "base/url_alias.h"
-#include <stdio.h>
-#include <stdlib.h>
 
 #define DEFAULT_PORT 3306
 
@@ -50,43 +48,32 @@ static const char *parse_ssl_mode(const struct url *url, struct blocking_config 
     return NULL;
 }
 
-static bool copy(const char *text, char **ret) {
-    return !text || (*ret = strdup(text));
-}
-
 static const char *param_or(const struct url *url, const char *key, const char *fallback) {
     const char *value = url_param(url, key);
     return value ? value : fallback;
 }
 
-/* Returns false if memory is exhausted. */
-static bool copy_settings(const struct url *url, struct blocking_config *config) {
+int sql_parse_url(const struct url *url, struct blocking_config *config, pawl_error *error) {
     const char *host = url->n_hosts && *url->hosts[0].host ? url->hosts[0].host : "localhost";
-    const char *socket = param_or(url, "socket", *host == '/' ? host : NULL);
     const char *key = url_param(url, "ssl-key");
 
-    /* sslcert is the client's certificate in Rails, but the server's in Prisma. */
-    const char *ca = param_or(url, "ssl-ca", key ? NULL : url_param(url, "sslcert"));
-    const char *cert = param_or(url, "ssl-cert", key ? url_param(url, "sslcert") : NULL);
-
-    config->port = url->n_hosts && url->hosts[0].port ? url->hosts[0].port : DEFAULT_PORT;
-    config->password_source = url->password_source;
-    if (socket)
-        snprintf(config->node, sizeof config->node, "%s", socket);
+    *config = (struct blocking_config){
+        .url = url,
+        .host = host,
+        .port = url->n_hosts && url->hosts[0].port ? url->hosts[0].port : DEFAULT_PORT,
+        .socket = param_or(url, "socket", *host == '/' ? host : NULL),
+        .user = param_or(url, "user", url->user),
+        .password = param_or(url, "password", url->password ? url->password : ""),
+        /* sslcert is the client's certificate in Rails, but the server's in Prisma. */
+        .ssl_ca = param_or(url, "ssl-ca", key ? NULL : url_param(url, "sslcert")),
+        .ssl_cert = param_or(url, "ssl-cert", key ? url_param(url, "sslcert") : NULL),
+        .ssl_key = key,
+    };
+    if (config->socket)
+        snprintf(config->node, sizeof config->node, "%s", config->socket);
     else
         snprintf(config->node, sizeof config->node, strchr(host, ':') ? "[%s]:%d" : "%s:%d", host,
                  config->port);
-
-    return copy(host, &config->host) && copy(socket, &config->socket) &&
-           copy(url->user ? url->user : url_param(url, "user"), &config->user) &&
-           copy(url->password ? url->password : param_or(url, "password", ""), &config->password) &&
-           copy(url->path, &config->database) && copy(ca, &config->ssl_ca) &&
-           copy(cert, &config->ssl_cert) && copy(key, &config->ssl_key);
-}
-
-static int parse_url(const struct url *url, struct blocking_config *config, pawl_error *error) {
-    if (!config || !copy_settings(url, config))
-        return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
 
     const char *problem = parse_ssl_mode(url, config);
     if (!url->authority || !*url->path)
@@ -96,27 +83,4 @@ static int parse_url(const struct url *url, struct blocking_config *config, pawl
     if (url->n_hosts > 1) problem = "name one host, which always leads to the primary";
     if (problem) return error_set(error, PAWL_EINVALID, NULL, "url %s: %s", url->redacted, problem);
     return url_reject_unknown_params(url, error);
-}
-
-enum op_result sql_open(const struct url *url, struct blocking_config **ret, pawl_error *error) {
-    struct blocking_config *config = calloc(1, sizeof *config);
-    if (parse_url(url, config, error)) {
-        if (config) sql_close(config);
-        return OP_FAILED;
-    }
-    *ret = config;
-    return OP_OK;
-}
-
-void sql_close(struct blocking_config *config) {
-    if (config->password) explicit_bzero(config->password, strlen(config->password));
-    free(config->host);
-    free(config->socket);
-    free(config->user);
-    free(config->password);
-    free(config->database);
-    free(config->ssl_ca);
-    free(config->ssl_cert);
-    free(config->ssl_key);
-    free(config);
 }

@@ -5,17 +5,12 @@
  * same token leave the mark as it is, so an old holder cannot starve a seal. */
 #include "backends/mysql/sql.h"
 #include "guard/sql_fence.h"
-#include "guard/store.h"
-#include "os/clock.h"
-#include <inttypes.h>
-#include <stdio.h>
-#include <stdlib.h>
 
 /* In hexadecimal, this fits MariaDB's default max_allowed_packet. */
 #define DATA_MAX_MIB 7
 
 struct guard_store {
-    struct blocking_config *config;
+    struct blocking_config config;
     struct blocking_session *session; /* may be NULL */
     struct deadline deadline;         /* of the current request */
     pawl_error error;
@@ -29,15 +24,14 @@ struct guard_store {
 
 static int store_open(const struct url *url, struct guard_store **ret, pawl_error *error) {
     struct guard_store *store = calloc(1, sizeof *store);
-    pawl_error cause = PAWL_ERROR_INIT;
     if (!store) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-    if (sql_open(url, &store->config, &cause) != OP_OK) {
-        error_copy(error, &cause);
+
+    int code = sql_parse_url(url, &store->config, error);
+    if (code)
         free(store);
-        return cause.code;
-    }
-    *ret = store;
-    return PAWL_OK;
+    else
+        *ret = store;
+    return code;
 }
 
 static void disconnect(struct guard_store *store) {
@@ -47,7 +41,6 @@ static void disconnect(struct guard_store *store) {
 
 static void store_close(struct guard_store *store) {
     disconnect(store);
-    sql_close(store->config);
     free(store);
 }
 
@@ -56,7 +49,7 @@ static int start_request(struct guard_store *store, int64_t deadline_ns) {
     store->error = (pawl_error)PAWL_ERROR_INIT;
     if (store->session && sql_is_closed(store->session)) disconnect(store);
     if (!store->session)
-        sql_connect(store->config, store->deadline, &store->session, &store->error);
+        sql_connect(&store->config, store->deadline, &store->session, &store->error);
     return store->session ? PAWL_OK : store->error.code;
 }
 
@@ -91,7 +84,7 @@ static int read_record(struct guard_store *store, const char *resource, struct g
     snprintf(mark->service, sizeof mark->service, "%s", row[4]);
     snprintf(mark->writer, sizeof mark->writer, "%s", row[5]);
     if (!mark->rule)
-        return error_set(&store->error, PAWL_EUNSAFE, store->config->node,
+        return error_set(&store->error, PAWL_EUNSAFE, store->config.node,
                          "the row of '%s' in pawl_guard is damaged; delete it", resource);
     if (!ret_record) return PAWL_OK;
 
@@ -127,10 +120,10 @@ static int raise_fence(struct guard_store *store, const struct guard_fence *fenc
            !sql_is_closed(store->session));
 
     if (store->session->interruption)
-        return error_set(&store->error, PAWL_ETIMEOUT, store->config->node,
+        return error_set(&store->error, PAWL_ETIMEOUT, store->config.node,
                          "%s: timed out waiting for the fence of lock '%s'; end the open "
                          "transaction that has passed it (see information_schema.innodb_trx)",
-                         store->config->node, fence->lock);
+                         store->config.node, fence->lock);
 
     bool is_stale = strstr(mariadb.mysql_error(mysql), "pawl_stale_token");
     if (!code || !(is_stale || strstr(mariadb.mysql_error(mysql), "pawl_local_token"))) return code;
@@ -169,9 +162,8 @@ static int write_record(struct guard_store *store, const char *resource,
                                SQL_HEX(old->service))
                          : RUN(store, "INSERT INTO pawl_guard SET resource = X'%s', %s, data = %s",
                                SQL_HEX(resource), assignments, data);
-    bool has_lost_race = code ? mariadb.mysql_errno(mysql) == ER_DUP_ENTRY ||
-                                    mariadb.mysql_errno(mysql) == ER_LOCK_DEADLOCK
-                              : mariadb.mysql_affected_rows(mysql) == 0;
+    bool has_lost_race =
+        code ? mariadb.mysql_errno(mysql) == ER_DUP_ENTRY : mariadb.mysql_affected_rows(mysql) == 0;
     return has_lost_race ? PAWL_EBUSY : code;
 }
 
@@ -243,13 +235,12 @@ static int store_execute(struct guard_store *store, const struct guard_target *t
 
 static int store_install(struct guard_store *store, int64_t deadline_ns, pawl_error *error) {
     pawl_error cause = PAWL_ERROR_INIT;
-    if (sql_install(store->config, (struct deadline){deadline_ns, -1}, &cause) == OP_OK)
+    if (sql_install(&store->config, (struct deadline){deadline_ns, -1}, &cause) == OP_OK)
         return PAWL_OK;
     error_copy(error, &cause);
     return cause.code;
 }
 
-extern const struct guard_store_ops guard_mysql;
 const struct guard_store_ops guard_mysql = {.scheme = "mysql",
                                             .open = store_open,
                                             .close = store_close,

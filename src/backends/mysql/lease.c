@@ -6,82 +6,69 @@
 #include "backends/mysql/sql.h"
 #include "base/token.h"
 #include "guard/sql_fence.h"
-#include "os/clock.h"
-#include <inttypes.h>
-#include <stdio.h>
-#include <stdlib.h>
+#include "module.h"
 
 #define TTL_MIN_MS 100
-#define GRANT_SIZE_MAX                                                                             \
-    1400                  /* IS_GRANT with the longest name and owner, and the words around it     \
-                           */
+#define GRANT_SIZE 1400   /* holds IS_GRANT with the longest name, and the words around it */
 #define SWEEP_INTERVAL 61 /* new rows; a prime, because some clocks count in round steps */
 
 /* Parsing is the server's main cost for these statements, so they use SQL_NOW only for tokens. */
 #define IS_FREE "expires <= UTC_TIMESTAMP(6)"
 #define IS_HELD "expires > UTC_TIMESTAMP(6)"
 #define AFTER_US "UTC_TIMESTAMP(6) + INTERVAL %" PRId64 " MICROSECOND"
-#define REMAINING_MS "TIMESTAMPDIFF(MICROSECOND, UTC_TIMESTAMP(6), expires) DIV 1000"
 #define IS_GRANT "name = X'%s' AND owner = X'%s' AND %" PRIu64 " IN (0, token)"
 #define GRANT_OF(lease) SQL_HEX((lease)->name), SQL_HEX((lease)->owner), (lease)->token
 
+/* Without the index hint, the server may prefer a table scan, which would lock every row. */
+#define BY_NAME "pawl_lease FORCE INDEX (PRIMARY)"
+
+/* Add FOR UPDATE to make a proxy send the statement to the primary. A replica's reply could be old,
+ * and a holder would take it for a loss. */
+#define SELECT_HELD(condition)                                                                     \
+    "SELECT name, holder, owner, token, TIMESTAMPDIFF(MICROSECOND, UTC_TIMESTAMP(6), expires) "    \
+    "DIV 1000 FROM " BY_NAME " WHERE (" condition ") AND " IS_HELD
+
 /* --- leases --- */
 
-/* FOR UPDATE makes a proxy send the statement to the primary. A replica's reply could be old, and
- * a holder would take it for a loss. */
+/* Reads the next row of SELECT_HELD. The strings are valid until the next statement. */
+static bool next_lease(struct blocking_session *session, struct lease_record *ret) {
+    MYSQL_ROW row = sql_next_row(session, 5);
+    if (!row) return false;
+
+    *ret = (struct lease_record){.name = row[0],
+                                 .holder_info = row[1],
+                                 .token = strtoull(row[3], NULL, 10),
+                                 .ttl_ms = atoll(row[4])};
+    snprintf(ret->owner, sizeof ret->owner, "%s", row[2]);
+    return true;
+}
+
 static enum op_result list(struct blocking_session *session, const char *name, bool is_prefix,
                            lease_record_fn *callback, void *data, struct deadline deadline,
                            pawl_error *error) {
     const char *hex = SQL_HEX(name);
+    const char *end = !is_prefix ? "" : *name ? "23ff" : "ff"; /* 0x23 is '#' */
     enum op_result result =
-        sql_run(session, deadline, error,
-                "SELECT name, holder, owner, token, " REMAINING_MS " FROM pawl_lease "
-                "WHERE name BETWEEN X'%s' AND X'%s%s' AND " IS_HELD " ORDER BY name%s",
-                hex, hex, is_prefix ? "ff" : "", is_prefix ? "" : " FOR UPDATE");
+        sql_run(session, deadline, error, SELECT_HELD("name BETWEEN X'%s' AND X'%s%s'") " %s", hex,
+                hex, end, is_prefix ? "ORDER BY name" : "FOR UPDATE");
 
-    for (MYSQL_ROW row; result == OP_OK && (row = sql_next_row(session, 5));) {
-        struct lease_record lease = {.name = row[0],
-                                     .holder_info = row[1],
-                                     .token = strtoull(row[3], NULL, 10),
-                                     .ttl_ms = atoll(row[4])};
-        snprintf(lease.owner, sizeof lease.owner, "%s", row[2]);
+    for (struct lease_record lease; result == OP_OK && next_lease(session, &lease);)
         callback(&lease, data);
-    }
     return result;
-}
-
-struct attempt {
-    struct lease_record *lease;
-    struct lock_busy_info *busy;
-};
-
-/* The holder is the attempt itself if the reply to an earlier try was lost. */
-static void examine_holder(const struct lease_record *holder, void *data) {
-    struct attempt *attempt = data;
-    struct lock_busy_info *busy = attempt->busy;
-
-    if (strcmp(holder->owner, attempt->lease->owner) == 0 && holder->ttl_ms > 0) {
-        attempt->lease->token = holder->token;
-        attempt->lease->ttl_ms = holder->ttl_ms;
-    } else {
-        snprintf(busy->holder, sizeof busy->holder, "%s", holder->holder_info);
-        busy->retry_after_ms = min_i64(busy->retry_after_ms, holder->ttl_ms + 1);
-    }
 }
 
 /* Deletes rows that have been free for a day, which is more than the clock can step back without
  * being refused. The lock has been granted, so only a broken connection matters. */
 static enum op_result sweep(struct blocking_session *session, struct deadline deadline,
                             pawl_error *error) {
-    pawl_error cause = PAWL_ERROR_INIT;
-    sql_run(session, deadline, &cause,
+    sql_run(session, deadline, NULL,
             "DELETE FROM pawl_lease WHERE token < " SQL_NOW " - %" PRId64 " AND " IS_FREE
             " ORDER BY token LIMIT %d",
             TOKEN_DAY_US, 4 * SWEEP_INTERVAL);
     if (!sql_is_closed(session)) return OP_OK;
 
-    error_set(error, PAWL_EUNREACHABLE, cause.node, "%s closed the connection",
-              session->config->node);
+    const char *node = session->config->node;
+    error_set(error, PAWL_EUNREACHABLE, node, "%s closed the connection", node);
     return OP_INDETERMINATE;
 }
 
@@ -117,47 +104,51 @@ static enum op_result acquire(struct blocking_session *session, struct lease_rec
                                                                 : OP_OK;
     }
 
-    result = list(session, lease->name, false, examine_holder, &(struct attempt){lease, busy},
-                  deadline, error);
-    return result == OP_OK && !lease->token ? OP_REJECTED : result;
+    struct lease_record held;
+    result = sql_run(session, deadline, error, SELECT_HELD("name = X'%s'") " FOR UPDATE",
+                     SQL_HEX(lease->name));
+    if (result != OP_OK) return result;
+    if (!next_lease(session, &held)) return OP_REJECTED;
+
+    /* The holder is this attempt if the reply to an earlier try was lost. */
+    if (strcmp(held.owner, lease->owner) == 0 && held.ttl_ms > 0) {
+        lease->token = held.token;
+        lease->ttl_ms = held.ttl_ms;
+        return OP_OK;
+    }
+    snprintf(busy->holder, sizeof busy->holder, "%s", held.holder_info);
+    busy->retry_after_ms = min_i64(busy->retry_after_ms, held.ttl_ms + 1);
+    return OP_REJECTED;
 }
 
 /* Finds out which of the leases are held, and for how long. */
 static enum op_result read_remaining(struct blocking_session *session, struct lease_record leases[],
                                      int n, const char *condition, struct deadline deadline,
                                      pawl_error *error) {
-    enum op_result result = sql_run(session, deadline, error,
-                                    "SELECT name, token, " REMAINING_MS " FROM pawl_lease "
-                                    "FORCE INDEX (PRIMARY) WHERE (%s) AND " IS_HELD " FOR UPDATE",
-                                    condition);
-    if (result != OP_OK) return OP_INDETERMINATE;
+    if (sql_run(session, deadline, error, SELECT_HELD("%s") " FOR UPDATE", condition) != OP_OK)
+        return OP_INDETERMINATE;
 
     for (int i = 0; i < n; i++)
         leases[i].ttl_ms = 0;
-    for (MYSQL_ROW row; (row = sql_next_row(session, 3));)
+    for (struct lease_record held; next_lease(session, &held);)
         for (int i = 0; i < n; i++)
-            if (leases[i].token == strtoull(row[1], NULL, 10) && !strcmp(leases[i].name, row[0]))
-                leases[i].ttl_ms = atoll(row[2]);
+            if (leases[i].token == held.token && strcmp(leases[i].name, held.name) == 0)
+                leases[i].ttl_ms = held.ttl_ms;
     return OP_OK;
 }
 
 /* An administrator's account can still write after a switchover has made the server a replica. Its
- * renewals there would not keep the lock on the new primary, so they first check the server's role.
- *
- * Without the index hint, the server may prefer a table scan, which would lock every row. */
+ * renewals there would not keep the lock on the new primary, so they first check its role. */
 static enum op_result renew_all(struct blocking_session *session, struct lease_record leases[],
                                 int n, bool may_shorten, struct deadline deadline,
                                 pawl_error *error) {
     if (sql_check_primary(session, deadline, error) != OP_OK) return OP_FAILED;
 
-    size_t size = (size_t)n * GRANT_SIZE_MAX, condition_length = 0, cases_length = 0;
+    size_t size = (size_t)n * GRANT_SIZE, condition_length = 0, cases_length = 0;
     char *condition = malloc(2 * size), *cases = condition ? condition + size : NULL;
-    if (!condition) {
-        error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-        return OP_FAILED;
-    }
+    if (!condition) return blocking_out_of_memory(error);
     for (int i = 0; i < n; i++) {
-        char grant[GRANT_SIZE_MAX - 64];
+        char grant[GRANT_SIZE - 64];
         snprintf(grant, sizeof grant, IS_GRANT, GRANT_OF(&leases[i]));
         condition_length +=
             (size_t)sprintf(condition + condition_length, "%s%s", i > 0 ? " OR " : "", grant);
@@ -167,7 +158,7 @@ static enum op_result renew_all(struct blocking_session *session, struct lease_r
 
     enum op_result result =
         sql_run(session, deadline, error,
-                "UPDATE pawl_lease FORCE INDEX (PRIMARY) SET expires = GREATEST(%s, "
+                "UPDATE " BY_NAME " SET expires = GREATEST(%s, "
                 "UTC_TIMESTAMP(6) + INTERVAL CASE %s END MICROSECOND) WHERE (%s) AND " IS_HELD,
                 may_shorten ? "UTC_TIMESTAMP(6)" : "expires", cases, condition);
     if (result == OP_OK && mariadb.mysql_affected_rows(session->mysql) != (unsigned)n)
@@ -241,14 +232,29 @@ static enum op_result init(struct backend *backend, uint64_t floor, struct deadl
                            pawl_error *error) {
     if (!floor) return sql_install(blocking_config_of(backend), deadline, error);
 
-    error_set(error, PAWL_EINVALID, NULL,
-              "the mysql backend has no floor setting, because its tokens follow the clock");
-    return OP_FAILED;
+    return OP_FAIL(error, PAWL_EINVALID, NULL,
+                   "the mysql backend has no floor setting, because its tokens follow the clock");
+}
+
+/* --- the module --- */
+
+static enum op_result open_config(const struct url *url, struct blocking_config **ret,
+                                  pawl_error *error) {
+    struct blocking_config config;
+    if (sql_parse_url(url, &config, error)) return OP_FAILED;
+    if (!(*ret = malloc(sizeof config))) return blocking_out_of_memory(error);
+
+    **ret = config;
+    return OP_OK;
+}
+
+static void close_config(struct blocking_config *config) {
+    free(config);
 }
 
 static const struct blocking_ops ops = {
-    .open = sql_open,
-    .close = sql_close,
+    .open = open_config,
+    .close = close_config,
     .connect = sql_connect,
     .disconnect = sql_disconnect,
     .acquire = acquire,
@@ -259,3 +265,4 @@ static const struct blocking_ops ops = {
 
 BLOCKING_BACKEND_DEFINE(mysql_backend, "mysql", ops, TTL_MIN_MS, .init = init,
                         .init_script = sql_install_script, .doctor = sql_doctor);
+MODULE_DEFINE(mysql, &mysql_backend, &guard_mysql);

@@ -14,14 +14,11 @@
 #include "net/drive.h"
 #include "net/resolve.h"
 #include "os/certificates.h"
-#include "os/clock.h"
 #include <fcntl.h>
 #include <netdb.h>
 #include <pthread.h>
 #include <signal.h>
 #include <stdarg.h>
-#include <stdio.h>
-#include <stdlib.h>
 #include <sys/time.h>
 #include <unistd.h>
 
@@ -33,7 +30,6 @@
 
 /* --- errors --- */
 
-#define INIT_ADVICE "run pawl init with this URL, or apply the output of pawl init --print"
 #define PRIMARY_ADVICE "connect to the primary, not to a read-only replica"
 #define SERVICE_ADVICE "check that a MySQL or MariaDB server listens there"
 
@@ -43,7 +39,8 @@ static const struct known_error {
     int code;
     const char *advice;
 } known_errors[] = {
-    {{1045, 1698, 1130, 1820, 1862, 3118, 4151},
+    {{1130}, PAWL_EDENIED, "create an account for this host"},
+    {{1045, 1698, 1820, 1862, 3118, 4151},
      PAWL_EDENIED,
      "check the user and the password, and whether the account requires TLS"},
     {{1044, 1142, 1143},
@@ -61,7 +58,7 @@ static const struct known_error {
     {{2059},
      PAWL_EUNSUPPORTED,
      "install the plugins of libmariadb, or set MARIADB_PLUGIN_DIR to their directory"},
-    {{1146}, PAWL_EUNSAFE, INIT_ADVICE},
+    {{1146}, PAWL_EUNSAFE, "run pawl init with this URL, or apply the output of pawl init --print"},
     {{1054}, PAWL_EUNSAFE, "another program owns this table; use another database"},
     {{1048}, /* a NULL token; see acquire in lease.c */
      PAWL_EUNSAFE,
@@ -72,9 +69,8 @@ static const struct known_error {
     {{1153}, PAWL_EINVALID, "raise the server's max_allowed_packet"},
     /* After a failover, a new connection can reach the new primary. */
     {{1290, 1836, 1792}, PAWL_EUNREACHABLE, PRIMARY_ADVICE},
-    {{ER_LOCK_WAIT_TIMEOUT, ER_LOCK_DEADLOCK},
-     PAWL_EUNREACHABLE,
-     "end the transaction that has locked pawl's rows"},
+    {{1047}, PAWL_EUNREACHABLE, "connect to a Galera node that is part of the quorum"},
+    {{ER_LOCK_WAIT_TIMEOUT}, PAWL_EUNREACHABLE, "end the transaction that has locked pawl's rows"},
     {{1040, 1203, 1226}, PAWL_EUNREACHABLE, "raise that limit, or run fewer clients at once"},
     {{2002, 2003, 2007, 2027}, PAWL_EUNREACHABLE, SERVICE_ADVICE},
 };
@@ -96,6 +92,11 @@ static enum op_result explain_failure(const struct blocking_session *session, co
                   advice);
         return OP_INDETERMINATE;
     }
+
+    /* libmariadb wraps a refusal that arrives before TLS has started, as "...: NUMBER - TEXT". */
+    int offset = 0;
+    sscanf(text, "Received error packet before%*[^:]: %u - %n", &number, &offset);
+    text += offset;
 
     for (size_t i = 0; i < sizeof known_errors / sizeof *known_errors; i++)
         for (size_t j = 0; known_errors[i].numbers[j]; j++)
@@ -180,36 +181,40 @@ bool sql_is_closed(const struct blocking_session *session) {
     return session->interruption || pollfd.fd < 0 || poll(&pollfd, 1, 0) > 0;
 }
 
+/* A statement can lose a deadlock, or in a cluster a conflict with a write on another node. The
+ * server has then rolled it back, and the winner has made progress, so it is repeated at once. */
+static bool has_lost_conflict(MYSQL *mysql) {
+    unsigned number = mariadb.mysql_errno(mysql);
+    return number == ER_LOCK_DEADLOCK || number == ER_TRANSACTION_ROLLBACK_DURING_COMMIT;
+}
+
 enum op_result sql_run(struct blocking_session *session, struct deadline deadline,
                        pawl_error *error, const char *format, ...) {
     const char *node = session->config->node;
-    if (sql_is_closed(session)) {
-        error_set(error, PAWL_EUNREACHABLE, node, "%s closed the connection", node);
-        return OP_FAILED;
-    }
+    if (sql_is_closed(session))
+        return OP_FAIL(error, PAWL_EUNREACHABLE, node, "%s closed the connection", node);
 
     char *sql;
     va_list arguments;
     va_start(arguments, format);
     int length = vasprintf(&sql, format, arguments);
     va_end(arguments);
-    if (length < 0) {
-        error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-        return OP_FAILED;
-    }
+    if (length < 0) return blocking_out_of_memory(error);
 
     SUPPRESS_SIGPIPE(session->config);
     int failed;
     mariadb.mysql_free_result(session->rows);
     session->rows = NULL;
     session->deadline = deadline;
-    AWAIT(session, mysql_real_query, &failed, session->mysql, sql, (unsigned long)length);
+    do {
+        AWAIT(session, mysql_real_query, &failed, session->mysql, sql, (unsigned long)length);
+        if (!failed && mariadb.mysql_field_count(session->mysql) > 0) {
+            AWAIT(session, mysql_store_result, &session->rows, session->mysql);
+            failed = !session->rows;
+        }
+    } while (failed && has_lost_conflict(session->mysql));
     free(sql);
 
-    if (!failed && mariadb.mysql_field_count(session->mysql) > 0) {
-        AWAIT(session, mysql_store_result, &session->rows, session->mysql);
-        failed = !session->rows;
-    }
     return failed ? explain_failure(session, "run a statement on",
                                     "check the server and the network", error)
                   : OP_OK;
@@ -264,13 +269,13 @@ static enum op_result log_in(struct blocking_session *session, char host[NI_MAXH
     const struct blocking_config *config = session->config;
     SUPPRESS_SIGPIPE(config);
     AUTO_PASSWORD buffer;
-    const char *password = password_read(&config->password_source, config->password, &buffer);
+    const char *password = password_read(&config->url->password_source, config->password, &buffer);
     const struct timeval shortest_wait = {.tv_usec = 1};
     MYSQL *connected;
 
     connecting = session;
     int wanted = mariadb.mysql_real_connect_start(
-        &connected, session->mysql, host, config->user, password, config->database,
+        &connected, session->mysql, host, config->user, password, config->url->path,
         (unsigned)config->port, config->socket, CLIENT_FOUND_ROWS);
 
     /* The socket now exists. libmariadb reads `host` again when the server's handshake arrives, and
@@ -294,10 +299,9 @@ static enum op_result log_in(struct blocking_session *session, char host[NI_MAXH
     if (config->ssl_mode < SSL_REQUIRED || mariadb.mysql_get_ssl_cipher(session->mysql))
         return OP_OK;
 
-    error_set(error, PAWL_EDENIED, config->node,
-              "cannot connect to %s: the URL requires TLS, but the server does not support it",
-              config->node);
-    return OP_FAILED;
+    return OP_FAIL(error, PAWL_EDENIED, config->node,
+                   "cannot connect to %s: the URL requires TLS, but the server does not support it",
+                   config->node);
 }
 
 /* FOR UPDATE makes a proxy send the statement where it sends writes. */
@@ -308,10 +312,8 @@ enum op_result sql_check_primary(struct blocking_session *session, struct deadli
         return OP_FAILED;
 
     MYSQL_ROW row = sql_next_row(session, 2);
-    if (!row || !url_matches("0 OFF", row[0])) {
-        error_set(error, PAWL_EUNREACHABLE, node, "%s is read-only; " PRIMARY_ADVICE, node);
-        return OP_FAILED;
-    }
+    if (!row || !url_matches("0 OFF", row[0]))
+        return OP_FAIL(error, PAWL_EUNREACHABLE, node, "%s is read-only; " PRIMARY_ADVICE, node);
     if (url_matches("1 ON", row[1])) return OP_OK;
     return sql_run(session, deadline, error, "SET autocommit = 1");
 }

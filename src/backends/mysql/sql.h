@@ -4,8 +4,13 @@
 #define PAWL_BACKENDS_MYSQL_SQL_H
 #include "backends/mysql/library.h"
 #include "blocking/blocking.h"
+#include "guard/store.h"
+#include "os/clock.h"
 #include "os/random.h"
+#include <inttypes.h>
 #include <stdatomic.h>
+#include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 /* The server's time in microseconds since 1970, in any time zone. It is the start of the statement,
@@ -22,20 +27,23 @@ static inline const char *sql_hex(const char *text, char *buffer) {
     return buffer;
 }
 
+/* Calls error_set, and evaluates to OP_FAILED. */
+#define OP_FAIL(...) (error_set(__VA_ARGS__), OP_FAILED)
+
 enum ssl_mode { SSL_DISABLED, SSL_PREFERRED, SSL_REQUIRED, SSL_VERIFY_CA, SSL_VERIFY_IDENTITY };
 
+/* The strings belong to the URL. */
 struct blocking_config {
-    char *host;
+    const struct url *url;
+    const char *host;
     int port;
-    char *socket; /* replaces the host and the port, or NULL */
-    char *user;
-    char *password;
-    struct password_source password_source;
-    char *database;
+    const char *socket; /* replaces the host and the port, or NULL */
+    const char *user;
+    const char *password;
     enum ssl_mode ssl_mode;
-    char *ssl_ca;
-    char *ssl_cert;
-    char *ssl_key;
+    const char *ssl_ca;
+    const char *ssl_cert;
+    const char *ssl_key;
     char node[288];
     atomic_int last_address; /* the index of the address that accepted the last connection */
 };
@@ -49,8 +57,8 @@ struct blocking_session {
     bool is_connected;
 };
 
-enum op_result sql_open(const struct url *, struct blocking_config **ret, pawl_error *);
-void sql_close(struct blocking_config *);
+/* Returns PAWL_OK or PAWL_EINVALID. */
+int sql_parse_url(const struct url *, struct blocking_config *, pawl_error *);
 
 /* Fails unless the server accepts writes. */
 enum op_result sql_connect(struct blocking_config *, struct deadline, struct blocking_session **ret,
@@ -76,6 +84,7 @@ MYSQL_ROW sql_next_row(struct blocking_session *, unsigned n_columns);
 /* Creates the tables over a new connection. */
 enum op_result sql_install(struct blocking_config *, struct deadline, pawl_error *);
 extern const char sql_install_script[];
+extern const struct guard_store_ops guard_mysql;
 
 enum op_result sql_doctor(struct backend_conn *, doctor_report_fn *, void *data, struct deadline,
                           pawl_error *);
