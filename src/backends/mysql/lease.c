@@ -58,18 +58,12 @@ static enum op_result list(struct blocking_session *session, const char *name, b
 }
 
 /* Deletes rows that have been free for a day, which is more than the clock can step back without
- * being refused. The lock has been granted, so only a broken connection matters. */
-static enum op_result sweep(struct blocking_session *session, struct deadline deadline,
-                            pawl_error *error) {
+ * being refused. A failure does not affect the grant, and sql_run notices a broken connection. */
+static void sweep(struct blocking_session *session, struct deadline deadline) {
     sql_run(session, deadline, NULL,
             "DELETE FROM pawl_lease WHERE token < " SQL_NOW " - %" PRId64 " AND " IS_FREE
             " ORDER BY token LIMIT %d",
             TOKEN_DAY_US, 4 * SWEEP_INTERVAL);
-    if (!sql_is_closed(session)) return OP_OK;
-
-    const char *node = session->config->node;
-    error_set(error, PAWL_EUNREACHABLE, node, "%s closed the connection", node);
-    return OP_INDETERMINATE;
 }
 
 /* LAST_INSERT_ID(x) puts x into the statement's reply: the token, or 0 if the lock is busy. The
@@ -98,11 +92,9 @@ static enum op_result acquire(struct blocking_session *session, struct lease_rec
     if (result != OP_OK) return result;
 
     lease->token = mariadb.mysql_insert_id(session->mysql);
-    if (lease->token) {
-        bool is_new_row = mariadb.mysql_affected_rows(session->mysql) == 1;
-        return is_new_row && lease->token % SWEEP_INTERVAL == 0 ? sweep(session, deadline, error)
-                                                                : OP_OK;
-    }
+    bool is_new_row = lease->token && mariadb.mysql_affected_rows(session->mysql) == 1;
+    if (is_new_row && lease->token % SWEEP_INTERVAL == 0) sweep(session, deadline);
+    if (lease->token) return OP_OK;
 
     struct lease_record held;
     result = sql_run(session, deadline, error, SELECT_HELD("name = X'%s'") " FOR UPDATE",
