@@ -9,6 +9,7 @@
 #define MAX_LATE_REPLY_MS 60000
 #define PROBE_INTERVAL_MS 50
 #define NO_GROWTH_MS 1000
+#define MAX_IDLE_MS 10000
 #define ERROR_GRACE_MS 250 /* time for a backend to report that it has reached its deadline */
 
 /* --- queues --- */
@@ -118,6 +119,18 @@ static bool has_too_many_spares(const struct pool *pool) {
     return n > route_max_conns(pool->service);
 }
 
+/* Without pipelining, one burst opens many connections, and an SQL server allows only a few hundred
+ * for all its clients. Requests prefer the oldest connection, so the others can time out. */
+static int64_t idle_limit_ns(const struct pool *pool, const struct conn *conn) {
+    bool is_surplus = pool->service->caps.max_calls_per_conn == 1 && is_spare(conn) &&
+                      conn != list_first(&pool->routes.conns);
+    return is_surplus ? clock_after_ms(conn->progress_ns, MAX_IDLE_MS) : INT64_MAX;
+}
+
+static int64_t idle_due_ns(const struct pool *pool, const struct conn *conn) {
+    return min_i64(conn->wait_set.wake_at_ns, idle_limit_ns(pool, conn));
+}
+
 /* Dismisses the driver of a connection without calls. */
 static void check_in(struct pool *pool, struct conn *conn) {
     assert(conn->n_calls == 0 && conn->state == CONN_STATE_OPEN);
@@ -126,7 +139,7 @@ static void check_in(struct pool *pool, struct conn *conn) {
 
     if (is_spare(conn) && has_too_many_spares(pool)) pool_discard(pool, conn);
     if (conn->wait_set.background) wake_driver(pool, conn);
-    scheduler_set_alarm(pool->scheduler, conn->wait_set.wake_at_ns);
+    scheduler_set_alarm(pool->scheduler, idle_due_ns(pool, conn));
 }
 
 /* --- dispatching --- */
@@ -445,7 +458,8 @@ void pool_drive(struct pool *pool, struct conn *conn, int64_t now_ns) {
             start_probe(pool, now_ns);
     }
 
-    bool unusable = conn->state == CONN_STATE_DRAINING || conn->must_close;
+    bool unusable = conn->state == CONN_STATE_DRAINING || conn->must_close ||
+                    now_ns >= idle_limit_ns(pool, conn);
     if (conn->state == CONN_STATE_CLOSED || (unusable && conn->n_calls == 0))
         close_conn(pool, conn);
     else if (conn->n_calls == 0)
@@ -546,7 +560,7 @@ static int64_t worker_due_ns(const struct pool *pool, const struct conn *conn) {
     if (conn->state == CONN_STATE_CONNECTING)
         return conn->connector.finished || pool->closed ? 0 : INT64_MAX;
     if (conn->driver == DRIVER_WORKER) return pool_drive_at_ns(pool, conn);
-    return conn->driver == DRIVER_NONE && !conn->reserved ? conn->wait_set.wake_at_ns : INT64_MAX;
+    return conn->driver == DRIVER_NONE && !conn->reserved ? idle_due_ns(pool, conn) : INT64_MAX;
 }
 
 /* Searches from the start, because the list can change whenever the mutex is unlocked. */

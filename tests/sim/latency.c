@@ -20,6 +20,7 @@ extern const struct backend_ops mem_backend;
 static struct fault *network;
 static int64_t rtt_ms;
 static bool connects_are_fast;
+static int max_conns;
 static pawl_client *client;
 static pawl_lock *lock;
 static pawl_error error;
@@ -103,6 +104,18 @@ static int lose_service_while_waiting(int64_t wait_ms) {
     fault_set_rate(network, FAULT_CONNECT, FAULT_REQUEST_LOST, 1000);
     fault_silence_connections(network);
     return pawl_wait(lock, PAWL_FOREVER, &error) == PAWL_EUNREACHABLE ? PAWL_OK : PAWL_EINTERNAL;
+}
+
+static int pause_after_burst(int64_t wait_ms) {
+    client->service.caps.max_calls_per_conn = 1;
+    max_conns = route_max_conns(&client->service);
+    if (acquire_behind_backlog(wait_ms)) return error.code;
+
+    int n_busy = fault_get_stats(network).open_connections;
+    poll(NULL, 0, 15000);
+    int n_idle = fault_get_stats(network).open_connections;
+    if (n_busy >= 10 && n_idle == 1) return pawl_verify(lock, wait_ms, &error);
+    return error_set(&error, PAWL_EINTERNAL, NULL, "%d connections, then %d", n_busy, n_idle);
 }
 
 static int acquire_in_time(int64_t wait_ms) {
@@ -331,6 +344,7 @@ static struct test {
     {"doctor accepts a distant service", NULL, doctor, 600, 5000},
     {"a backlog leaves each acquire time for its reply", hold_lock, drain_backlog, 900, 60000},
     {"a probe respects the connection limit", hold_lock, fill_all_lanes, 2, 10000},
+    {"a client without pipelining closes idle connections", hold_lock, pause_after_burst, 2, 10000},
 };
 
 static int64_t one_way_ns(enum fault_op op, void *data) {
@@ -359,13 +373,14 @@ static void *run_client(void *data) {
 static bool check_connections(void *data) {
     (void)data;
     int n = fault_get_stats(network).open_connections;
-    if (n > ROUTE_MAX_CONNS) error_set(&error, PAWL_EINTERNAL, NULL, "%d connections are open", n);
-    return n <= ROUTE_MAX_CONNS;
+    if (n > max_conns) error_set(&error, PAWL_EINTERNAL, NULL, "%d connections are open", n);
+    return n <= max_conns;
 }
 
 static bool passes(struct test *test) {
     static struct host host;
     error = (pawl_error)PAWL_ERROR_INIT;
+    max_conns = ROUTE_MAX_CONNS;
     virtual_set_ns(START_NS);
     sched_start(1);
     system_start(0);
