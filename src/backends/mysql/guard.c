@@ -241,6 +241,7 @@ static int store_install(struct guard_store *store, int64_t deadline_ns, pawl_er
     return cause.code;
 }
 
+extern const struct guard_store_ops guard_mysql;
 const struct guard_store_ops guard_mysql = {.scheme = "mysql",
                                             .open = store_open,
                                             .close = store_close,

@@ -6,7 +6,6 @@
 #include "backends/mysql/sql.h"
 #include "base/token.h"
 #include "guard/sql_fence.h"
-#include "module.h"
 
 #define TTL_MIN_MS 100
 #define GRANT_SIZE 1400   /* holds IS_GRANT with the longest name, and the words around it */
@@ -228,7 +227,7 @@ static enum op_result init(struct backend *backend, uint64_t floor, struct deadl
                    "the mysql backend has no floor setting, because its tokens follow the clock");
 }
 
-/* --- the module --- */
+/* --- the backend --- */
 
 static enum op_result open_config(const struct url *url, struct blocking_config **ret,
                                   pawl_error *error) {
@@ -257,4 +256,3 @@ static const struct blocking_ops ops = {
 
 BLOCKING_BACKEND_DEFINE(mysql_backend, "mysql", ops, TTL_MIN_MS, .init = init,
                         .init_script = sql_install_script, .doctor = sql_doctor);
-MODULE_DEFINE(mysql, &mysql_backend, &guard_mysql);

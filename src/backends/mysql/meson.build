@@ -7,6 +7,7 @@ mysql_module = shared_module(
   'guard.c',
   'lease.c',
   'library.c',
+  'module.c',
   'session.c',
   dependencies: mysql_deps,
   kwargs: module_options,

@@ -84,7 +84,6 @@ MYSQL_ROW sql_next_row(struct blocking_session *, unsigned n_columns);
 /* Creates the tables over a new connection. */
 enum op_result sql_install(struct blocking_config *, struct deadline, pawl_error *);
 extern const char sql_install_script[];
-extern const struct guard_store_ops guard_mysql;
 
 enum op_result sql_doctor(struct backend_conn *, doctor_report_fn *, void *data, struct deadline,
                           pawl_error *);
