@@ -87,10 +87,10 @@ def counterpart(peer, rows):
     if peer["library"].startswith("pawl"):
         return None
     rows = [row for row in rows if row["backend"] == peer["backend"] and "error" not in row]
-    rows = [row for row in rows if point(row) == point(peer)] or rows
     matches = [row for row in rows if row.get("rival") == peer["library"]]
     matches += [row for row in rows if row["library"] == "pawl"]
-    return matches[0] if matches else None
+    # The C library's rows lack a point in the sections that have only one.
+    return min(matches, key=lambda row: point(row) != point(peer), default=None)
 
 
 def with_ratios(row, rows):
