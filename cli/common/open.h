@@ -16,7 +16,7 @@ int reject_url_as_name(const char *name);
 
 int open_client(const struct common_options *common, const char *name, pawl_client **ret);
 
-/* These two split open_client in half, so that the caller can adjust the options. */
+/* The two steps of open_client, for a caller that changes the options in between. */
 void make_client_options(const struct common_options *common, pawl_options *ret);
 int open_client_with(const struct common_options *common, const pawl_options *options,
                      const char *name, pawl_client **ret);

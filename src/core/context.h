@@ -54,7 +54,8 @@ struct pawl_client {
     size_t n_queries;
     size_t n_revocations;
     char renewal_error[512]; /* stored once, because one failure can affect all locks */
-    pawl_lock *event_lock;   /* the lock of the last event that the application has read */
+    /* A reference that keeps the last event's lock valid until the application reads again. */
+    pawl_lock *event_lock;
 
     struct {
         pthread_t thread;

@@ -631,7 +631,8 @@ void lock_mark_releasing(pawl_lock *lock, int64_t timeout_ms) {
     lock->attempt.deadline_ns = clock_after_ms(clock_now_ns(), timeout_ms);
     lock_start_cleanup(lock);
 
-    /* No reply can change this result, and the service is often silent. */
+    /* The release of a lost lock gives PAWL_ELOST whatever the service replies. An outage is a
+     * common cause of the loss, so report the result now, and let the cleanup continue. */
     if (lock->lost_cause && !lock->client->service.caps.local) lock_mark_released(lock, PAWL_ELOST);
 }
 

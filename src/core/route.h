@@ -14,8 +14,8 @@
  * An idle connection belongs to no lane, and a connection is opened only if none is idle. A client
  * with one lock thus acquires, renews and releases it on a single connection. The limits and the
  * subscription add up to 10 connections per server. Sessions that wait for a lock or are full of
- * grants do not count. A service without pipelining gets 10 connections for locks, as in the
- * default pools of most SQL drivers.
+ * grants do not count. A service without pipelining gets 10 connections for locks, which is the
+ * default size of HikariCP's pool.
  *
  * Within a lane, a request joins an existing pipeline, because one write then carries many
  * requests. Only a caller that can drive a connection by itself prefers an idle one. */

@@ -16,7 +16,8 @@ struct kube_observer {
     struct watched_lease *first;
 };
 
-/* Records the reply to a read that was sent at `sent_ns`. */
+/* Records that the Lease `name` has the content `object`, and returns since when it has had it.
+ * `sent_ns` is the monotonic time at which the request for `object` was sent. */
 struct kube_observation kube_observe(struct kube_observer *, const char *name, const json_t *object,
                                      int64_t sent_ns);
 

@@ -30,7 +30,7 @@ struct recovery {
     node_set responsive;
     struct survey survey;
     node_set prepared;
-    int64_t time_us; /* the median clock when the instances were prepared */
+    int64_t time_us; /* the median of the instances' clocks, from the prepare step */
     node_set to_bump;
     int bumped;
     int polls;
