@@ -274,6 +274,10 @@ enum op_result http2_connect(int fd, const char *host, int port, const struct tl
 void http2_close(struct http2 *http, enum close_mode mode) {
     const struct linger discard = {.l_onoff = 1};
     if (!http) return;
+    if (mode == CLOSE_FORKED) { /* a thread of the parent may have been inside either library */
+        close(http->fd);
+        return;
+    }
 
     if (mode == CLOSE_ABORT) setsockopt(http->fd, SOL_SOCKET, SO_LINGER, &discard, sizeof discard);
     if (http->session) nghttp2_session_del(http->session);

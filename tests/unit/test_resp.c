@@ -193,11 +193,21 @@ static void test_quorum_of_messages_wakes_at_once(void **state) {
     assert_int_equal(hang_up(2), CONN_BROKEN);
 }
 
+/* OpenSSL could wait for a lock of the parent. Any use of this TLS state would crash. */
+static void test_forked_child_closes_only_the_descriptor(void **state) {
+    (void)state;
+    struct resp_link link = {.state = LINK_READY, .resp = {.fd = dup(1), .tls = (struct tls *)8}};
+    int fd = link.resp.fd;
+    resp_link_close(&link, CLOSE_FORKED);
+    assert_int_equal(close(fd), -1);
+}
+
 #define CONN_TEST(test) cmocka_unit_test_setup_teardown(test, open_conn, close_conn)
 
 int main(void) {
     const struct CMUnitTest tests[] = {
         CONN_TEST(test_long_array_is_refused_before_its_elements_arrive),
+        cmocka_unit_test(test_forked_child_closes_only_the_descriptor),
         CONN_TEST(test_deep_nesting_is_refused),
         CONN_TEST(test_elements_count_towards_the_size_limit),
         CONN_TEST(test_size_limit_applies_to_each_reply_separately),

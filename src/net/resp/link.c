@@ -40,6 +40,9 @@ void resp_link_close(struct resp_link *link, enum close_mode mode) {
         setsockopt(link->resp.fd, SOL_SOCKET, SO_LINGER, &discard, sizeof discard);
     }
 
+    /* A thread of the parent may have held one of OpenSSL's locks. */
+    if (mode == CLOSE_FORKED) link->resp.tls = NULL;
+
     /* Detach the pending commands first, because a handler may reopen the link. */
     const struct resp_link old = *link;
     stop_race(link);

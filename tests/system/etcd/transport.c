@@ -432,6 +432,18 @@ static void test_connection_is_retired_before_stream_ids_run_out(void **state) {
     stop_server(&server, http);
 }
 
+/* OpenSSL could wait for a lock of the parent. Any use of these two pointers would crash. */
+static void test_forked_child_closes_only_the_descriptor(void **state) {
+    (void)state;
+    int fd = dup(STDOUT_FILENO);
+    static struct http2 inherited;
+    struct http2 *volatile http = &inherited;
+    *http = (struct http2){.fd = fd, .tls = (struct tls *)8, .session = (nghttp2_session *)8};
+
+    http2_close(http, CLOSE_FORKED);
+    assert_int_equal(close(fd), -1);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_wrong_protocol_is_identified),
@@ -445,6 +457,7 @@ int main(void) {
         cmocka_unit_test(test_reset_after_headers_is_indeterminate),
         cmocka_unit_test(test_ok_status_requires_complete_message),
         cmocka_unit_test(test_messages_can_exceed_flow_control_window),
+        cmocka_unit_test(test_forked_child_closes_only_the_descriptor),
         cmocka_unit_test(test_request_times_out_at_deadline),
         cmocka_unit_test(test_connection_is_retired_before_stream_ids_run_out),
     };
