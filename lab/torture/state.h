@@ -21,6 +21,7 @@ struct torture_options {
     double minutes;
     int64_t seed;
     int64_t rtt_ns;
+    int64_t hold_ns;
     int callers; /* workers per client */
     int slots;   /* per semaphore, or 0 for other workloads */
     bool schedule;

@@ -35,6 +35,7 @@ static const char help[] =
     "  --minutes N      duration, from 0.3 to 10000 (default: 1)\n"
     "  --rtt DUR        add this round-trip time for all clients, such as 5ms\n"
     "  --callers N      concurrent callers per client, half of them async (default: 1)\n"
+    "  --hold DUR       add this time to each hold, such as 600ms\n"
     "  --seed S         random seed for the fault schedule (default: chosen at random)\n"
     "  --schedule       print the fault schedule and exit\n"
     "  --guard WHERE    dir (a local directory, default) or service (the lock service)\n"
@@ -209,6 +210,7 @@ static void on_acquire_reply(struct torture_run *run, struct torture_worker *wor
     bool is_short = pick_random(worker, 0, 9) || is_quiet(run, reply->done_ns);
     int64_t max_hold_ms = is_short ? 40 : 2 * run->options->target->ttl_ms;
     worker->due_ns = reply->done_ns + pick_random(worker, 0, max_hold_ms) * NS_PER_MS;
+    if (!is_quiet(run, reply->done_ns)) worker->due_ns += run->options->hold_ns;
 }
 
 static void on_write_reply(struct torture_run *run, struct torture_worker *worker,
@@ -637,6 +639,8 @@ static int check_options(struct torture_options *options, const char *guard) {
         return lab_error("--rtt needs a network backend");
     if (options->slots && options->workload != WORKLOAD_SLOTS)
         return lab_error("--slots needs --workload slots");
+    if (options->hold_ns && options->workload == WORKLOAD_BANK)
+        return lab_error("--hold does not apply to --workload bank");
     if (options->isolation && options->workload != WORKLOAD_BANK)
         return lab_error("--isolation needs --workload bank");
     if (!options->slots && options->workload == WORKLOAD_SLOTS) options->slots = DEFAULT_SLOTS;
@@ -672,6 +676,7 @@ static int parse_options(int argc, char **argv, struct torture_options *options)
         WORKLOAD,
         MINUTES,
         RTT,
+        HOLD,
         CALLERS,
         SLOTS,
         SEED,
@@ -684,6 +689,7 @@ static int parse_options(int argc, char **argv, struct torture_options *options)
     static const struct option long_options[] = {{"backend", required_argument, NULL, BACKEND},
                                                  {"minutes", required_argument, NULL, MINUTES},
                                                  {"rtt", required_argument, NULL, RTT},
+                                                 {"hold", required_argument, NULL, HOLD},
                                                  {"callers", required_argument, NULL, CALLERS},
                                                  {"slots", required_argument, NULL, SLOTS},
                                                  {"seed", required_argument, NULL, SEED},
@@ -718,6 +724,9 @@ static int parse_options(int argc, char **argv, struct torture_options *options)
             break;
         case RTT:
             if (lab_option_duration("--rtt", &options->rtt_ns)) return LAB_FAILED;
+            break;
+        case HOLD:
+            if (lab_option_duration("--hold", &options->hold_ns)) return LAB_FAILED;
             break;
         case CALLERS:
             if (lab_option_int("--callers", 1, WORKER_MAX_GROUP, &options->callers))
