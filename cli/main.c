@@ -38,8 +38,8 @@ static void print_help(void) {
     const char *bold = use_color(STDOUT_FILENO) ? "\033[1m" : "";
     const char *normal = *bold ? "\033[0m" : "";
     printf(
-        "%spawl%s: locks with fencing tokens, on this machine or over Redis, PostgreSQL, MySQL and "
-        "etcd.\n\n",
+        "%spawl%s: locks with fencing tokens, on this machine or over Redis, PostgreSQL, MySQL,\n"
+        "etcd and Kubernetes.\n\n",
         bold, normal);
 
     for (int i = 0; i < N_COMMANDS; i++) {

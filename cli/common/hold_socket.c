@@ -42,24 +42,25 @@ static void make_directories(char *path) {
     mkdir(path, 0700);
 }
 
-/* A service account or a container may have no writable home or /run. */
-static void choose_directory(bool create, char ret[PATH_MAX]) {
+/* A service account or a container may have no writable home or /run. Returns false, with errno
+ * set, if the directory cannot be created. */
+static bool choose_directory(bool create, char ret[PATH_MAX]) {
     if (usual_directory(ret)) {
         if (create) make_directories(ret);
-        if (access(ret, W_OK) == 0) return;
+        if (access(ret, W_OK) == 0) return true;
     }
 
     const char *temporary = getenv("TMPDIR");
     if (!temporary || *temporary != '/') temporary = "/tmp";
     snprintf(ret, PATH_MAX, "%s/pawl-hold-%u", temporary, (unsigned)geteuid());
-    if (create) mkdir(ret, 0700);
+    return !create || mkdir(ret, 0700) == 0 || errno == EEXIST;
 }
 
 /* Returns a descriptor, or -1 with errno set. ret_path is filled in both cases. */
 static int open_directory(bool create, char ret_path[PATH_MAX]) {
     struct stat status;
 
-    choose_directory(create, ret_path);
+    if (!choose_directory(create, ret_path)) return -1;
     int fd = open(ret_path, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
     if (fd < 0) return -1;
     if (fstat(fd, &status) || status.st_uid != geteuid() ||
@@ -110,10 +111,11 @@ int hold_socket_listen(char ret[HOLD_HANDLE_SIZE]) {
     unsigned char bytes[8];
     int directory = open_directory(true, path);
     if (directory < 0) {
-        log_error(EXIT_FAILED, NULL,
-                  "cannot use the directory %s: %s; it must belong to this user and have mode 0700 "
-                  "(without a writable home, TMPDIR selects its place)",
-                  path, strerror(errno));
+        log_error(
+            EXIT_FAILED, NULL,
+            "cannot use the directory %s: %s; %swithout a writable home, TMPDIR selects its place",
+            path, strerror(errno),
+            errno == EPERM ? "it must belong to this user and have mode 0700; " : "");
         return -1;
     }
 

@@ -3,7 +3,7 @@
 
 install_artifact() {
     [ "$libc" = musl ] || add_libc
-    tar -xf "$dist/$(command_archive "$target").tar.gz" -C "$root/usr/local" --strip-components 1
+    tar -xzf "$dist/$(command_archive "$target").tar.gz" -C "$root/usr/local" --strip-components 1
     ls "$root"/usr/local/share/{man/man1/pawl-run.1,bash-completion/completions/pawl}
     [[ $(in_root /usr/local/bin/pawl version) == "pawl $pawl_version "* ]]
 

@@ -79,7 +79,7 @@ static void check_location(const struct doctor_context *context) {
         report_finding(context, "F04", PAWL_CHECK_WARNING, "location", path,
                        "services with PrivateTmp= see a different directory, and cleanup jobs may "
                        "delete lock files",
-                       "use the default directory (file:) or one under /var/lib");
+                       "use a directory under /var/lib, or in a home directory");
         return;
     }
     report_finding(context, "F04", PAWL_CHECK_OK, "location", path, "", "");
