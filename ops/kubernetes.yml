@@ -31,7 +31,8 @@ spec:
       containers:
       - name: scheduler
         image: example/scheduler:1
-        command: [pawl, run, -u, "kubernetes:", --repeat, leader, --, /serve]
+        # If /serve fails or the lock is lost, pawl exits, and the kubelet reports and restarts it.
+        command: [pawl, run, -u, "kubernetes:", leader, --, /serve]
         # A waiting pod must count as ready, or a rolling update never ends. While there is a
         # leader, this probe passes in every pod that can read the Lease.
         readinessProbe:

@@ -24,9 +24,10 @@
 #include <unistd.h>
 
 enum {
-    STATUS_DELAY_MS = 2000,   /* waits shorter than this show no status */
-    STATUS_POLL_MS = 100,     /* interval between checks for a new status text */
-    REPEAT_INTERVAL_MS = 1000 /* minimum time between two starts with --repeat */
+    STATUS_DELAY_MS = 2000,    /* waits shorter than this show no status */
+    STATUS_POLL_MS = 100,      /* interval between checks for a new status text */
+    REPEAT_INTERVAL_MS = 1000, /* minimum time between two starts with --repeat */
+    FAILURE_PAUSE_MS = 3000    /* after a failed run; longer than a standby's polling interval */
 };
 
 /* How long the supervisor may take to react to a closed connection before the frontend does. */
@@ -572,9 +573,15 @@ static int set_up(struct frontend *frontend) {
     return 0;
 }
 
-/* Limits the rate of --repeat. A terminating signal ends the pause early. */
-static void pause_before_next(struct frontend *frontend) {
+/* Limits the rate of --repeat, and lets a standby replace a failing job. A terminating signal ends
+ * the pause early. */
+static void pause_before_next(struct frontend *frontend, const struct run_result *result) {
     int64_t deadline = clock_after_ms(frontend->start_ns, REPEAT_INTERVAL_MS);
+    if (result->outcome == OUTCOME_RAN && result->status != 0) {
+        report_failed_run(frontend->run, result, FAILURE_PAUSE_MS);
+        deadline = clock_after_ms(clock_now_ns(), FAILURE_PAUSE_MS);
+    }
+
     frontend->supervisor = 0;
     atomic_store(&frontend->shared->command_pid, 0); /* both processes have been reaped */
     reap_orphans(frontend);
@@ -588,7 +595,8 @@ static void pause_before_next(struct frontend *frontend) {
     }
 }
 
-static bool should_repeat(const struct frontend *frontend, const struct run_result *result) {
+static bool should_repeat(const struct frontend *frontend, const struct run_result *result,
+                          bool is_first) {
     if (!frontend->run->options.repeat || frontend->stop_requested) return false;
 
     switch (result->outcome) {
@@ -596,6 +604,7 @@ static bool should_repeat(const struct frontend *frontend, const struct run_resu
     case OUTCOME_LOST:
         return true;
     case OUTCOME_NOT_ACQUIRED:
+        if (result->code == PAWL_EDENIED) return !is_first; /* the credentials may be rotating */
         return result->code == PAWL_EBUSY || result->code == PAWL_ETIMEOUT ||
                result->code == PAWL_EUNREACHABLE || result->code == PAWL_ELOST;
     default:
@@ -632,11 +641,11 @@ int frontend_run(struct run *run) {
     int code = set_up(&frontend);
     if (code) return code;
 
-    for (;;) {
+    for (bool is_first = true;; is_first = false) {
         code = run_once(&frontend, &result);
-        if (!should_repeat(&frontend, &result)) break;
+        if (!should_repeat(&frontend, &result, is_first)) break;
         if (result.survivor_pid) kill_tree(&frontend, true); /* two rounds must not overlap */
-        pause_before_next(&frontend);
+        pause_before_next(&frontend, &result);
         if (frontend.stop_requested) break;
     }
 

@@ -217,6 +217,12 @@ static int report_ran(const struct run *run, const struct run_result *result) {
     return result->unconfirmed ? EXIT_LOST : code;
 }
 
+void report_failed_run(const struct run *run, const struct run_result *result, int pause_ms) {
+    log_error(code_of_status(result->status), run->options.name,
+              "%s failed with status %d; asking for the lock again in %d s", command_name(run),
+              code_of_status(result->status), pause_ms / 1000);
+}
+
 int report_result(const struct run *run, const struct run_result *result) {
     bool misplaced_option = !run->guard_only && *run->options.command[0] == '-';
     switch (result->outcome) {

@@ -251,6 +251,9 @@ int64_t deadlines_poll_ms(const struct run *run, int64_t remaining_ns);
 /* Logs the result and returns the exit code. This is the only report function that may block. */
 int report_result(const struct run *run, const struct run_result *result);
 
+/* For --repeat, whose exit status does not show that a run has failed. */
+void report_failed_run(const struct run *, const struct run_result *, int pause_ms);
+
 /* Returns whether a busy lock, a timeout and a skipped start are logged. */
 bool report_prints_conflicts(const struct run *run);
 

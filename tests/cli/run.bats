@@ -445,6 +445,17 @@ os.execv(sys.argv[1], ["pawl", "run", "n", "sh", "-c", "sh -c \"exit 3\"; exit $
     [ ! -e elected ]
 }
 
+@test "--repeat reports each failed run, and pauses after its end" {
+    "$PAWL" run -q --repeat n sh -c 'date +%s%3N >>times; sleep 1; exit 3' 2>log 3>&- &
+    pid=$!
+    wait_until 60 sh -c '[ "$(grep -c "sh failed with status 3" log)" -ge 2 ]'
+    kill "$pid"
+    wait "$pid" || true
+    pid=
+    mapfile -t times <times
+    [ $((times[1] - times[0])) -ge 3900 ]
+}
+
 @test "--repeat reaps orphans from earlier runs" {
     no_zombies() { ! ps -o stat= --ppid "$pid" | grep -q Z; }
     "$PAWL" run -q --repeat n sh -c 'echo >>rounds; sleep 0.2 3>&- & exit 0' 3>&- &
