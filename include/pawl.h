@@ -259,6 +259,7 @@ void pawl_client_unref(pawl_client *client);
  *
  * Locks are not reentrant, so acquiring the same lock twice waits for the first to be released. If
  * the call fails after a lost reply, a possible grant is cancelled in the background or expires.
+ * Once the lock has been found busy, a denial of access counts as an outage for two minutes.
  *
  * With the URL "file:", a name that starts with "/", "./" or "../" locks that file, as in flock(1).
  * Use "file:DIR" for untrusted names. Redis and Redlock refuse a name that starts with '%'.

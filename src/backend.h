@@ -89,9 +89,8 @@ struct lock_busy_info {
     int64_t retry_after_ms;
     /* A descriptor that becomes readable when it is time to retry, or -1. The request owns it. */
     int wake_fd;
-    bool queued;          /* the request is queued and will be notified */
-    bool tie;             /* competing requests may all have failed, leaving the lock free */
-    bool undecided;       /* only a retry can tell whether the lock is free; see core/attempt.h */
+    bool queued;          /* the request has a place in a queue, which a cancel must remove */
+    bool tie;             /* nobody may have won the lock, so even a try asks again a few times */
     bool holder_deferred; /* a later reply will identify the holder (see will_wait) */
     char holder[256];     /* holder info, or "" if unknown */
 };
@@ -201,6 +200,7 @@ struct call {
     int n_renewals;
     struct slot_scan *scan;
     bool queue;
+    int64_t waited_ms; /* since the service first replied that the lock is busy, or 0 */
     /* If this time is ahead, the core repeats the acquire then, to see whether the service still
      * replies. A request that waits on a connection must be able to get a reply at that time. */
     int64_t check_at_ns;

@@ -70,8 +70,8 @@ use_etcd() {
 }
 
 use_kubernetes() {
-    prefix=$(conda_packages kubernetes kubernetes-server=1.34)
-    ln -s -t "$bin" "$prefix"/bin/kube-{apiserver,scheduler}
+    prefix=$(conda_packages kubernetes kubernetes-{server,client}=1.34)
+    ln -s -t "$bin" "$prefix"/bin/{kube-apiserver,kube-scheduler,kubectl}
     kube-apiserver --version | grep -F ' v1.34.'
     tests=({contract,calls}-kubernetes cli_kubernetes)
 }

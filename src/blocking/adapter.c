@@ -55,6 +55,17 @@ static struct lease_record describe(const struct lock_request *request, uint64_t
     return lease;
 }
 
+static struct lease_record describe_grant(const struct lock_grant *grant) {
+    struct lease_record lease = describe(grant->request, grant->token);
+    lease.memo = grant->priv;
+    return lease;
+}
+
+static void free_grant(struct lock_grant *grant, bool forked) {
+    struct lease_memo *memo = grant->priv;
+    if (memo && !forked) memo->free(memo);
+}
+
 struct stored_lease {
     struct lease_record lease;
     char holder_info[HOLDER_INFO_SIZE];
@@ -91,6 +102,7 @@ static enum op_result read_lease(struct backend_conn *conn, const char *name,
 static enum op_result run_acquire(struct backend_conn *conn, struct call *call,
                                   struct deadline deadline) {
     struct lease_record lease = describe(call->request, 0);
+    lease.waited_ms = call->waited_ms;
     call->busy.retry_after_ms = POLL_INTERVAL_MS;
 
     enum op_result result =
@@ -98,6 +110,7 @@ static enum op_result run_acquire(struct backend_conn *conn, struct call *call,
     if (result == OP_OK) {
         call->grant->token = lease.token;
         call->grant->remaining_ms = lease.ttl_ms;
+        call->grant->priv = lease.memo;
     }
     return result;
 }
@@ -110,7 +123,7 @@ static enum op_result run_cancel(struct backend_conn *conn, struct call *call,
 
 static enum op_result run_release(struct backend_conn *conn, struct call *call,
                                   struct deadline deadline) {
-    struct lease_record lease = describe(call->grant->request, call->grant->token);
+    struct lease_record lease = describe_grant(call->grant);
     return conn->ops->release(conn->session, &lease, NULL, deadline, &call->error);
 }
 
@@ -136,7 +149,7 @@ static enum op_result run_renew(struct backend_conn *conn, struct call *call,
 
     for (int i = 0; i < n; i++) {
         const struct backend_lease *lease = call->renewals[i].lease;
-        leases[i] = describe(lease->grant->request, lease->grant->token);
+        leases[i] = describe_grant(lease->grant);
         leases[i].ttl_ms = lease->ttl_ms;
     }
 
@@ -154,7 +167,7 @@ static enum op_result run_renew(struct backend_conn *conn, struct call *call,
 
 static enum op_result run_verify(struct backend_conn *conn, struct call *call,
                                  struct deadline deadline) {
-    struct lease_record own = describe(call->grant->request, call->grant->token);
+    struct lease_record own = describe_grant(call->grant);
     struct stored_lease stored;
 
     enum op_result result = read_lease(conn, own.name, deadline, &stored, &call->error);
@@ -262,6 +275,7 @@ const struct lock_ops adapter_lock_ops = {
     .release = submit_release,
     .verify = submit_verify,
     .scan = submit_scan,
+    .free_grant = free_grant,
 };
 
 const struct lease_ops adapter_lease_ops = {.renew = submit_renew};

@@ -29,6 +29,15 @@
 struct blocking_config;  /* the parsed URL and other per-client state, defined by each backend */
 struct blocking_session; /* one connection, defined by each backend */
 
+/* How long a lock must have been busy before a waiter claims the next turn. Until then a busy
+ * holder may take it again, which is much faster than a handover to a waiter that polls. */
+#define STARVING_MS 500
+
+/* The first member of whatever a backend remembers about a grant. */
+struct lease_memo {
+    void (*free)(struct lease_memo *);
+};
+
 /* A lease as the service stores it. */
 struct lease_record {
     const char *name;             /* 1 to 512 bytes of UTF-8, compared byte by byte */
@@ -38,6 +47,12 @@ struct lease_record {
     /* In a request, the duration that is wanted: 1 to FIXED_MAX_MS. In a result, a time for which
      * the lease certainly lasts, counted from the start of the operation. */
     int64_t ttl_ms;
+
+    /* These two are not stored. */
+    int64_t waited_ms; /* for acquire: how long this owner has found the lock busy */
+    /* A successful acquire may set this. Renewals and the release then get it, also concurrently.
+     */
+    struct lease_memo *memo;
 };
 
 /* Receives a lease that is held. The strings are valid only during the call. */
@@ -46,7 +61,6 @@ typedef void lease_record_fn(const struct lease_record *, void *data);
 struct blocking_ops {
     /* Parses the URL, which stays valid until close. Does no I/O. */
     enum op_result (*open)(const struct url *, struct blocking_config **ret, pawl_error *);
-    /* In a forked child, a mutex in the configuration may still be locked. */
     void (*close)(struct blocking_config *);
 
     /* Descriptors must be close-on-exec. */
@@ -59,7 +73,12 @@ struct blocking_ops {
     /* Stores the lease if the name is free or its lease has expired, with a token above all earlier
      * ones of that name. If `lease->owner` already holds it, keeps the token and does not shorten
      * the lease. Sets lease->token and lease->ttl_ms. Otherwise returns OP_REJECTED, and should set
-     * busy->holder. It may change busy->retry_after_ms, which starts as the polling interval. */
+     * busy->holder. It may change busy->retry_after_ms, which starts as the polling interval.
+     *
+     * A client that releases and asks again is faster than any waiter that polls. As in Go's
+     * sync.Mutex, a waiter that has been overtaken and has waited for STARVING_MS therefore claims
+     * the next turn, unless another has. It then sets busy->queued. For a few polling intervals
+     * after the lease has ended, only that owner can acquire it. Any grant clears the claim. */
     enum op_result (*acquire)(struct blocking_session *, struct lease_record *lease,
                               struct lock_busy_info *busy, struct deadline, pawl_error *);
 
@@ -74,7 +93,8 @@ struct blocking_ops {
                                 bool may_shorten, struct deadline, pawl_error *);
 
     /* Ends the lease, but keeps its token. If `successor` is not NULL, its owner and holder info
-     * take over the remaining time instead. Rejects like renew, except that token 0 matches any. */
+     * take over the remaining time instead. Rejects like renew, except that token 0 matches any.
+     * Token 0 also withdraws the owner's claim to the next turn. */
     enum op_result (*release)(struct blocking_session *, const struct lease_record *lease,
                               const struct lease_record *successor, struct deadline, pawl_error *);
 

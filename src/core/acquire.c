@@ -242,7 +242,7 @@ static void handle_failure(pawl_lock *lock, const struct call *call) {
     /* These codes describe the failed request. The caller would take them to describe the lock. */
     if (error.code == PAWL_EBUSY || error.code == PAWL_ETIMEOUT || error.code == PAWL_ELOST)
         error.code = PAWL_EUNREACHABLE;
-    if (error.code != PAWL_EUNREACHABLE) {
+    if (!attempt_note_error(attempt, error.code, now)) {
         lock_mark_failed(lock, &error);
         return;
     }
@@ -289,10 +289,6 @@ static void handle_busy(pawl_lock *lock, const struct call *call) {
     if (busy->tie && attempt_retry_tie(attempt, delay_ms, now)) return;
     if (attempt->failures) lock_emit(lock, PAWL_EVENT_RECOVERED);
     if (*busy->holder || !busy->queued) lock_set_text(lock, TEXT_HOLDER, busy->holder);
-    if (busy->undecided && attempt_retry_undecided(attempt, delay_ms, now)) {
-        if (*busy->holder) lock_report_waiting(lock);
-        return;
-    }
 
     bool retry = attempt_retry_busy(attempt, delay_ms, now);
     share_result(lock, now);
@@ -420,6 +416,7 @@ static call_submit_fn *prepare_acquire(struct request *request, struct call *cal
     lock->request.will_wait |= attempt->ignores_holder;
     call->request = &lock->request;
     call->grant = &lock->grant;
+    if (attempt->saw_busy) call->waited_ms = (call->sent_ns - attempt->first_busy_ns) / NS_PER_MS;
     call->queue = lock->state == LOCK_PENDING && should_queue(lock) && subscribe(lock);
     lock->subscriber.notified = false;
 

@@ -3,19 +3,20 @@
 #include "core/rtt.h"
 #include "os/clock.h"
 #include "os/random.h"
+#include "pawl.h"
 #include <limits.h>
 
 #define ACQUIRE_BACKOFF_MS 50
 #define CLEANUP_BACKOFF_MS 10
 #define MAX_BACKOFF_MS 2000
+#define MAX_DENIAL_MS 120000 /* the kubelet and the bindings refresh credentials each minute */
 #define MAX_TIES 4
 #define MIN_CLEANUP_ATTEMPTS 3
 
 /* With a timeout, an attempt retries until it expires. Without one, it gives up if the service has
  * never replied, so that a wrong address cannot hang the caller. */
 static bool needs_first_reply(const struct attempt *attempt) {
-    bool has_replied = attempt->saw_busy || (attempt->saw_undecided && !attempt->is_try);
-    return !has_replied && attempt->wait_deadline_ns == INT64_MAX;
+    return !attempt->saw_busy && attempt->wait_deadline_ns == INT64_MAX;
 }
 
 static void back_off(struct attempt *attempt, int64_t initial_ms, int64_t now_ns) {
@@ -33,6 +34,7 @@ static void reset_failures(struct attempt *attempt) {
     attempt->is_down = false;
     attempt->failures = 0;
     attempt->backoff_ms = 0;
+    attempt->denied_ns = 0;
 }
 
 void attempt_init(struct attempt *attempt, int64_t wait_ms, int64_t now_ns) {
@@ -61,6 +63,13 @@ bool attempt_wait_is_over(const struct attempt *attempt, int64_t now_ns) {
     return attempt->is_try || now_ns >= attempt->wait_deadline_ns;
 }
 
+bool attempt_note_error(struct attempt *attempt, int code, int64_t now_ns) {
+    if (code != PAWL_EDENIED || !attempt->saw_busy) return code == PAWL_EUNREACHABLE;
+
+    if (!attempt->denied_ns) attempt->denied_ns = now_ns;
+    return now_ns < clock_after_ms(attempt->denied_ns, MAX_DENIAL_MS);
+}
+
 void attempt_extend(struct attempt *attempt, int64_t deadline_ns) {
     if (!attempt->saw_busy && !attempt->last_failed)
         attempt->deadline_ns = max_i64(attempt->deadline_ns, deadline_ns);
@@ -68,6 +77,7 @@ void attempt_extend(struct attempt *attempt, int64_t deadline_ns) {
 
 bool attempt_retry_busy(struct attempt *attempt, int64_t delay_ms, int64_t now_ns) {
     reset_failures(attempt);
+    if (!attempt->saw_busy) attempt->first_busy_ns = now_ns;
     attempt->saw_busy = true;
     attempt->busy_ns = now_ns;
     attempt->deadline_ns = attempt->wait_deadline_ns;
@@ -81,17 +91,6 @@ bool attempt_retry_tie(struct attempt *attempt, int64_t delay_ms, int64_t now_ns
 
     attempt->ties++;
     attempt->retry_at_ns = clock_after_ms(now_ns, delay_ms);
-    return true;
-}
-
-bool attempt_retry_undecided(struct attempt *attempt, int64_t delay_ms, int64_t now_ns) {
-    if (attempt->saw_busy) return false;
-
-    reset_failures(attempt);
-    attempt->saw_undecided = true;
-    attempt->retry_at_ns = clock_after_ms(now_ns, delay_ms);
-    attempt_extend(attempt, clock_after_ms(attempt->retry_at_ns, REQUEST_TIMEOUT_MS));
-    if (!attempt->is_try) attempt_extend(attempt, attempt->wait_deadline_ns);
     return true;
 }
 

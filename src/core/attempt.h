@@ -11,11 +11,7 @@
  *     replies "busy" after 300 ms       PAWL_ETIMEOUT after 300 ms
  *     replies "busy" after 1 ms         PAWL_ETIMEOUT after 100 ms
  *     refuses each connection           PAWL_EUNREACHABLE after 100 ms
- *     is silent                         PAWL_EUNREACHABLE after 5 s
- *
- * A backend may need several requests for its first answer, for example to see whether a holder
- * still renews. An undecided reply is not "busy", so even a try continues. The backend must decide
- * within a bounded time. */
+ *     is silent                         PAWL_EUNREACHABLE after 5 s */
 #ifndef PAWL_CORE_ATTEMPT_H
 #define PAWL_CORE_ATTEMPT_H
 #include <stdbool.h>
@@ -40,7 +36,9 @@ struct attempt {
     int64_t deadline_ns;      /* when to give up the acquisition, or later the release */
     int64_t retry_at_ns;
     int64_t last_sent_ns;
+    int64_t first_busy_ns;
     int64_t busy_ns;            /* when the lock was last known to be busy */
+    int64_t denied_ns;          /* the first denial since then, or 0 */
     int64_t in_flight_until_ns; /* an indeterminate acquire may arrive until this time */
     enum attempt_phase phase;
     int backoff_ms;
@@ -51,7 +49,6 @@ struct attempt {
     bool is_try : 1;
     bool was_blocked : 1;   /* another lock of this client was ahead */
     bool saw_busy : 1;      /* the service has replied "busy" at least once */
-    bool saw_undecided : 1; /* the service has replied, but without a decision */
     bool last_failed : 1;   /* the most recent request failed */
     bool is_down : 1;       /* a try would have given up after these failures */
     bool must_poll : 1;     /* no connection is available for waiting */
@@ -75,13 +72,16 @@ void attempt_activate(struct attempt *attempt, int64_t timeout_ns, int64_t now_n
 /* Returns whether the caller does not wait for a holder, or no longer. */
 bool attempt_wait_is_over(const struct attempt *attempt, int64_t now_ns);
 
+/* Returns whether a retry can overcome an error. Credentials that have worked during this wait may
+ * be rotating, so their denial counts as an outage for a limited time. */
+bool attempt_note_error(struct attempt *attempt, int code, int64_t now_ns);
+
 /* Postpones the deadline for the first reply. */
 void attempt_extend(struct attempt *attempt, int64_t deadline_ns);
 
 /* The following functions record a result. They return true and set retry_at_ns to continue. */
 bool attempt_retry_busy(struct attempt *attempt, int64_t delay_ms, int64_t now_ns);
 bool attempt_retry_tie(struct attempt *attempt, int64_t delay_ms, int64_t now_ns);
-bool attempt_retry_undecided(struct attempt *attempt, int64_t delay_ms, int64_t now_ns);
 bool attempt_retry_failure(struct attempt *attempt, enum attempt_failure failure, int64_t now_ns);
 bool attempt_retry_late_grant(struct attempt *attempt, int64_t now_ns);
 

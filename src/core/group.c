@@ -56,7 +56,7 @@ void group_drop_part(pawl_lock **part) {
 
 void group_handle_failure(pawl_lock *lock, const pawl_error *error, enum attempt_failure failure) {
     struct attempt *attempt = &lock->attempt;
-    if (error->code != PAWL_EUNREACHABLE ||
+    if (!attempt_note_error(attempt, error->code, clock_now_ns()) ||
         !attempt_retry_failure(attempt, failure, clock_now_ns())) {
         lock_mark_failed(lock, error);
         return;

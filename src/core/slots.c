@@ -350,8 +350,8 @@ static const struct request *find_silent_request(const pawl_lock *lock, int64_t 
     const pawl_lock *part = group_of(lock)->parts[0].lock;
     int64_t limit_ns = now_ns - rtt_timeout_ns(&lock->client->pool.rtt, UNRESPONSIVE_MS);
 
-    if (part && (part->attempt.saw_undecided ? part->attempt.retry_at_ns
-                                             : part->attempt.started_ns) <= limit_ns)
+    if (part &&
+        (part->attempt.ties ? part->attempt.retry_at_ns : part->attempt.started_ns) <= limit_ns)
         return &part->io;
     return line->scan && line->scan_started_ns <= limit_ns ? &line->scan->request : NULL;
 }

@@ -57,13 +57,18 @@ write_foreign() {
                 renewTime: '$(date -u -d "$3" +%FT%T.%6NZ)'}}" >/dev/null
 }
 
-start_scheduler() {
+write_kubeconfig() {
     cat >kubeconfig <<END
 ---
 {apiVersion: v1, kind: Config, current-context: a,
- contexts: [{name: a, context: {cluster: a, user: a}}], users: [{name: a, user: {token: secret}}],
+ contexts: [{name: a, context: {cluster: a, user: a, namespace: $namespace}}],
+ users: [{name: a, user: {token: secret}}],
  clusters: [{name: a, cluster: {server: "https://$address", certificate-authority: $ca}}]}
 END
+}
+
+start_scheduler() {
+    write_kubeconfig
     start kube-scheduler --kubeconfig=kubeconfig --secure-port=0 --leader-elect-retry-period=500ms \
         --leader-elect-resource-namespace="$namespace" --leader-elect-resource-name=job \
         --leader-elect-lease-duration=30s --leader-elect-renew-deadline=29s 2>scheduler.log
@@ -105,14 +110,29 @@ END
     lease_is job '.metadata | .labels.team + .annotations.note + .ownerReferences[0].name == "abc"'
 }
 
-@test "a try recovers from a crash, but only after it has watched for the whole duration" {
+is_free() { pawl who "$1" >/dev/null && return 1; [ $? = 1 ]; }
+
+# backdate NAME SECONDS: moves the server's record of the Lease's writes into the past.
+backdate() { edit_lease "$1" ".metadata.managedFields[] |= . + {manager: (.manager + \"-old\"), time: (now - $2 | todate)}"; }
+
+@test "a foreign Lease ends by the server's record of its last write, never by its own time" {
     for clock in '1 day ago' tomorrow; do
-        write_foreign job 2 "$clock"
-        wait_until 60 sh -c "[ '$clock' = tomorrow ] || ! '$PAWL_BIN' who job"
-        started=$(now_ms)
+        write_foreign job 3600 "$clock"
+        run -123 pawl run -n job true
+        backdate job 3700
+        is_free job
         pawl run -n job true
-        [ $(($(now_ms) - started)) -ge 2000 ]
     done
+}
+
+@test "a foreign Lease without a record lasts for its duration from the first contender" {
+    write_foreign job 3600 '1 day ago'
+    edit_lease job '.metadata.managedFields = [{}]'
+    run -123 pawl run -n job true
+    run -123 pawl run -n job true
+    lease_is job '.spec.holderIdentity == "other"'
+    backdate job 3700
+    pawl run -n job true
 }
 
 @test "a wrong clock never causes a takeover" {
@@ -131,41 +151,67 @@ END
     done
     wrong=$("${ahead[@]}" "$PAWL_BIN" run -q job printenv PAWL_TOKEN)
     [ "$wrong" -le "$(date +%s%6N)" ]
-
-    # A try watches a foreign holder whose clock is ahead, until that renews.
-    renew_foreign() { while write_foreign foreign 60 tomorrow; do read -rt 0.2 <> <(:) || true; done; }
-    start renew_foreign
-    wait_until 60 pawl who foreign
-    run -123 pawl run -n foreign true
 }
 
-@test "a long lease and a delayed release end by the server's clock, without watching" {
+@test "an expired Lease is granted at once, also as the slot of a semaphore" {
     pawl run --hold-at-least 1h job true
     run -123 pawl run -n job true
+    backdate job 3700
+    pawl run -n job true
 
-    start "$PAWL_BIN" run -t 1h crashed -- sh -c 'touch running; exec sleep 600'
+    start "$PAWL_BIN" run -t 60s crashed -- sh -c 'touch running; exec sleep 600'
     wait_until 60 test -e running
     kill -STOP "${pids[0]}" $(pgrep -P "${pids[0]}")
     pids+=($(pgrep -P "${pids[0]}"))
+    pawl run --hold-at-least 1h --slots 2 crashed true
 
-    for name in job crashed; do
-        api PATCH "$leases/$name?fieldManager=time&force=true" "
-            {apiVersion: coordination.k8s.io/v1, kind: Lease, metadata: {name: $name},
-             spec: {renewTime: '$(date -u -d '2 hours ago' +%FT%T.%6NZ)'}}"
-        timeout 60 "$PAWL_BIN" run -n $name true
-    done
+    backdate crashed 70
+    timeout 50 "$PAWL_BIN" run -n --slots 2 crashed true # less than the Lease's duration
 }
 
-@test "a long foreign lease ends by the server's record of its last write, never by its own time" {
-    write_foreign job 3600 '1 day ago'
-    run -123 pawl run -n job true
-    edit_lease job '.metadata.managedFields[] += {manager: "old", time: (now - 7200 | todate)}'
-    timeout 60 "$PAWL_BIN" run -n job true
+lease_requests() { metric "apiserver_request_total.*resource=\"leases\".*verb=\"$1\""; } # VERB
 
-    write_foreign unrecorded 3600 '1 day ago'
-    edit_lease unrecorded '.metadata.managedFields = [{}]'
-    run -124 timeout 3 "$PAWL_BIN" run -n unrecorded true
-    lease_is unrecorded '.spec.holderIdentity == "other"'
+@test "a renewal is one request, and a standby sends at most one in 2 s" {
+    start "$PAWL_BIN" run -t 45s job -- sh -c 'touch running; exec sleep 600'
+    wait_until 60 test -e running
+    reads=$(lease_requests GET)
+    renewed() { api GET "$leases" | jq -e '.items[0].spec.renewTime | endswith(".000003Z")'; }
+    wait_until 60 renewed # the microseconds count the writes
+    [ "$(lease_requests GET)" = "$reads" ]
+
+    started=$(now_ms)
+    run -124 timeout 8 "$PAWL_BIN" run job true
+    [ $(($(lease_requests GET) - reads)) -le $((1 + ($(now_ms) - started) / 2000)) ]
+}
+
+@test "a waiter's claim does not prolong the Lease" {
+    pawl run --hold-at-least 1h job true
+    start "$PAWL_BIN" run job true
+    edit_lease job '.spec.acquireTime = "2999-01-01T00:00:00.000000Z"' # as if it had been overtaken
+    wait_until 60 lease_is job '.metadata.annotations["pawl/waiter"] != ""'
+    lease_is job '[.metadata.managedFields[] | select(.fieldsV1["f:metadata"]["f:annotations"]["f:pawl/waiter"])
+                   | .fieldsV1["f:spec"]] == [null]'
+
+    kill "${pids[0]}"
+    wait_until 60 lease_is job '.metadata.annotations["pawl/waiter"] == ""'
+}
+
+@test "the guide's command deletes only Leases that have been free for a day" {
+    write_kubeconfig
+    sed -n '/^## Deleting unused/,$p' "$BATS_TEST_DIRNAME/../../docs/backends/kubernetes.md" |
+        sed -n '/^```sh$/,/^```$/{/^```/!p}' >recipe
+    for name in old recent raced; do pawl run $name true; done
+    pawl run --hold-at-least 1h held true
+    for name in old held raced; do edit_lease $name '.spec.renewTime = "2020-01-01T00:00:00.000000Z"'; done
+
+    # One lock is acquired between the listing and the deletion.
+    kubectl() {
+        command kubectl --kubeconfig kubeconfig --cache-dir cache "$@" >reply.$1 || return
+        [ "$1" != get ] || pawl run --hold-at-least 1h raced true
+        cat "reply.$1"
+    }
+    . ./recipe || true
+    api GET "$leases" | jq -e '[.items[].metadata.name] == ["held", "raced", "recent"]'
 }
 
 @test "a semaphore lists only its own Leases" {
@@ -235,6 +281,10 @@ END
         assert_stderr_contains "; use file:"
     done
     api GET "$leases" | jq -e '.items == []'
+
+    api DELETE "api/v1/namespaces/$namespace"
+    is_refused() { pawl run "job$RANDOM" true 2>&1 | grep 'being terminated; use another namespace'; }
+    wait_until 60 is_refused
 }
 
 apply_manifest() { # RESOURCE...: creates these parts of ops/kubernetes.yml
@@ -292,6 +342,9 @@ issue_token() {
     wait_until 60 test -s new-pod
     [ "$(cat new-pod)" -gt "$(cat old-pod)" ]
     "${pod[@]}" "${probe[@]}"
+
+    kill "${pids[1]}"
+    run -3 timeout 60 "${pod[@]}" "${command[@]}" sh -c 'exit 3' # the kubelet must see a failure
 }
 
 # Sets $url to one for the shipped service account.
@@ -339,7 +392,7 @@ hold_until_finish() {
 }
 
 # A starting server has loaded no Roles, so it denies all requests, even those for /readyz.
-@test "a denial ends a wait only if the server is ready" {
+@test "a waiter outlasts a denial, and a new caller reports it only if the server is ready" {
     use_account
     hold_until_finish
     rbac=apis/rbac.authorization.k8s.io/v1
@@ -354,14 +407,22 @@ hold_until_finish() {
     wait_until 60 hides_readiness
     api DELETE "$rbac/namespaces/$namespace/rolebindings/pawl"
     wait_until 60 grep 'service unavailable' waiter.log
+    fails_as() { timeout 60 "$PAWL_BIN" hold -n -u "$url" job </dev/null | grep "\"$1\""; }
+    fails_as unreachable
 
     for name in system:*; do api POST $rbac/clusterrolebindings "$(cat "$name")"; done
-    wait_until 60 has_exited "${pids[1]}"
-    status=0
-    wait "${pids[1]}" || status=$?
-    [ $status = 120 ]
-    tail -n 1 waiter.log | grep 'HTTP 403'
+    wait_until 60 fails_as denied
+    mv account/token valid
+    printf expired >account/token
+    refusals() { metric 'authentication_attempts.*result="error"'; }
+    before=$(refusals)
+    is_refused_twice() { [ "$(refusals)" -ge $((before + 2)) ]; }
+    wait_until 60 is_refused_twice
+
+    mv valid account/token
+    apply_manifest rolebindings
     touch finish
+    wait "${pids[1]}"
 }
 
 # This test replaces the servers, so it must be the last.

@@ -80,7 +80,7 @@ fails() {
 }
 
 @test "a semaphore does not read the rows of other names that start with its own" {
-    sql "INSERT INTO pawl_lease VALUES $(printf "('pool:%d', 3, '', '', '2999-01-01')," {1..999})
+    sql "INSERT INTO pawl_lease (name, token, holder, owner, expires) VALUES $(printf "('pool:%d', 3, '', '', '2999-01-01')," {1..999})
          ('pool:', 3, '', '', '2999-01-01')"
     rows_read() { sql "SHOW GLOBAL STATUS LIKE 'Handler_read_next'" | cut -f2; }
     before=$(rows_read)
@@ -150,7 +150,7 @@ fails() {
 }
 
 @test "old rows of free locks and of periods are deleted" {
-    sql "INSERT INTO pawl_lease VALUES ('free', 1, 'x', 'x', '2001-01-01'),
+    sql "INSERT INTO pawl_lease (name, token, holder, owner, expires) VALUES ('free', 1, 'x', 'x', '2001-01-01'),
                                        ('held', 1, 'x', 'x', '2999-01-01')"
     is_swept() {
         # shellcheck disable=SC2046 # one word per argument
@@ -189,7 +189,7 @@ fails() {
     fails 120 "create an account for this host" "mysql://pawl:secret@127.0.0.1:$slow/test"
 
     # pawl reads this owner only up to the zero byte, so no release matches the row.
-    sql "INSERT INTO pawl_lease VALUES ('foreign', 2, '', X'610062', '2999-01-01')"
+    sql "INSERT INTO pawl_lease (name, token, holder, owner, expires) VALUES ('foreign', 2, '', X'610062', '2999-01-01')"
     run -119 timeout 60 "$PAWL_BIN" break foreign
     assert_output_contains "another program has written"
 

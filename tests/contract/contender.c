@@ -136,11 +136,12 @@ static void subscribe(struct suite *suite, struct contender *client) {
 
 enum op_result contender_decide(struct suite *suite, struct contender *contender, bool queue,
                                 struct lock_grant *ret, pawl_error *error) {
-    for (;; suite->fixture->advance_ms(contender->busy.retry_after_ms)) {
+    enum { MAX_TIES = 4 };
+    for (int ties = 0;; ties++, suite->fixture->advance_ms(contender->busy.retry_after_ms)) {
         enum op_result result =
             blocking_acquire(suite->backend, &contender->conn, &contender->request, queue,
                              test_deadline(), ret, &contender->busy, error);
-        if (result != OP_REJECTED || !contender->busy.undecided) return result;
+        if (result != OP_REJECTED || !contender->busy.tie || ties == MAX_TIES) return result;
     }
 }
 

@@ -76,7 +76,7 @@ void contender_set_shared(struct contender *);
 void contender_set_ttl(struct contender *, int64_t ttl_ms);
 void contender_new_owner(struct contender *); /* Starts a new attempt with a new owner ID. */
 
-/* Sends an acquire, and repeats it while the reply is undecided. */
+/* Sends an acquire, and repeats it after a tie, as the core does. */
 enum op_result contender_decide(struct suite *, struct contender *, bool queue,
                                 struct lock_grant *ret, pawl_error *);
 
@@ -124,7 +124,8 @@ enum {
     ADMIN = 1024,      /* The backend can list locks and check its configuration. */
     MANY_LOCKS = 2048, /* One connection can hold many locks. */
     SIMULATION = 4096, /* The backend supports pawl_simulate. */
-    PIPELINING = 8192  /* One connection can carry many calls at once. */
+    PIPELINING = 8192, /* One connection can carry many calls at once. */
+    POLLING = 16384    /* The service has leases, but neither a queue nor notifications. */
 };
 
 struct contract_case {

@@ -83,7 +83,7 @@ static void test_distinct_names_do_not_collide(void **state) {
             names[n++] = odd_names[i];
     }
 
-    /* On Kubernetes, the first use of a name takes a second. Let these seconds overlap. */
+    /* On Kubernetes, the first use of a name takes up to a second. Let these waits overlap. */
     for (int i = 0; i < n; i++) {
         holders[i] = i ? contender_new_sibling(suite, client, names[i]) : client;
         if (strcmp(suite->fixture->scheme, "kubernetes") == 0)

@@ -45,6 +45,7 @@ static unsigned backend_features(const struct suite *suite) {
     if (backend->admin && backend->admin->break_lock) features |= BREAKABLE;
     if (backend->admin && backend->admin->simulate) features |= SIMULATION;
     if (strstr(suite->fixture->url(), "://")) features |= SERVERS;
+    if ((features & (SERVERS | TTL | FIFO | NOTIFIER)) == (SERVERS | TTL)) features |= POLLING;
     return features;
 }
 

@@ -61,7 +61,8 @@ static int run(struct pipeline *pipeline, call_submit_fn *submit, int step,
             (struct call){.request = &pipeline->requests[i], .grant = &pipeline->grants[i]};
     blocking_pipeline(pipeline->ops, &pipeline->owner->conn, submit, pipeline->calls, n, deadline);
 
-    if (pipeline->calls[0].result == OP_REJECTED && pipeline->calls[0].busy.undecided) {
+    /* On Kubernetes, the first use of a name is a tie. */
+    if (n == 1 && pipeline->calls[0].result == OP_REJECTED && pipeline->calls[0].busy.tie) {
         pipeline->owner->suite->fixture->advance_ms(pipeline->calls[0].busy.retry_after_ms);
         return run(pipeline, submit, step, deadline);
     }

@@ -12,7 +12,7 @@ static int64_t short_ttl(struct suite *suite) {
     return max_i64(suite->backend->caps.ttl_min_ms, 1500);
 }
 
-/* Redis and Redlock reserve a released lock for the next waiter for this long. */
+/* Redis, Redlock and MySQL reserve a released lock for the next waiter for this long. */
 #define TURN_MS 500
 
 static int64_t turn_ends_ns;
@@ -340,6 +340,65 @@ static void test_adjacent_queued_readers_acquire_together(void **state) {
     assert_true(contender_release(suite, reader3));
 }
 
+/* Polls as a waiter that began long before the current hold, until it has the next turn. */
+static void claim_turn(struct suite *suite, struct contender *waiter) {
+    struct deadline deadline = test_deadline();
+    struct call call;
+    do {
+        call = (struct call){.request = &waiter->request,
+                             .grant = &waiter->grant,
+                             .queue = true,
+                             .waited_ms = 10 * TTL_MS};
+        assert_int_equal(blocking_call(suite->backend, &waiter->conn, suite->backend->lock->acquire,
+                                       &call, deadline, NULL),
+                         OP_REJECTED);
+    } while (!call.busy.queued && clock_now_ns() < deadline.at_ns);
+    assert_true(call.busy.queued);
+}
+
+static void test_overtaken_waiter_gets_the_next_turn(void **state) {
+    struct suite *suite = *state;
+    struct contender *holder = contender_new(suite, "hot");
+    struct contender *waiter = contender_new(suite, "hot");
+    assert_true(contender_acquire(suite, holder, false));
+
+    /* The holder may win only if the machine has stalled for the whole turn. */
+    for (;;) {
+        claim_turn(suite, waiter);
+        assert_true(contender_verify(suite, holder));
+        release_to_next_waiter(suite, holder);
+        contender_new_owner(holder);
+        if (!contender_acquire(suite, holder, true)) break;
+        assert_true(clock_now_ns() >= turn_ends_ns);
+    }
+
+    assert_true(contender_acquire(suite, waiter, true));
+    assert_true(contender_release(suite, waiter));
+    assert_true(contender_acquire(suite, holder, false));
+}
+
+static void test_turn_of_a_cancelled_or_dead_waiter_ends(void **state) {
+    struct suite *suite = *state;
+    struct contender *holder = contender_new(suite, "left");
+    struct contender *waiter = contender_new(suite, "left");
+    assert_true(contender_acquire(suite, holder, false));
+
+    claim_turn(suite, waiter);
+    contender_cancel(suite, waiter);
+    assert_true(contender_release(suite, holder));
+    contender_new_owner(holder);
+    assert_true(contender_acquire(suite, holder, false));
+
+    claim_turn(suite, waiter);
+    assert_true(contender_release(suite, holder));
+    contender_new_owner(holder);
+    int64_t deadline_ns = test_deadline().at_ns;
+    while (!contender_acquire(suite, holder, false)) {
+        assert_true(clock_now_ns() < deadline_ns);
+        suite->fixture->advance_ms(TURN_MS);
+    }
+}
+
 const struct contract_case wait_cases[] = {
     CASE(test_waiter_acquires_after_release, ALWAYS),
     CASE(test_waiters_acquire_in_arrival_order, FIFO),
@@ -347,6 +406,8 @@ const struct contract_case wait_cases[] = {
     CASE(test_release_wakes_one_waiter, NOTIFIER | FIFO),
     CASE(test_cancel_passes_lock_to_next_waiter, ALWAYS),
     CASE(test_unresponsive_waiter_loses_its_turn, NOTIFIER | FIFO | LEASE_PER_LOCK),
+    CASE(test_overtaken_waiter_gets_the_next_turn, POLLING),
+    CASE(test_turn_of_a_cancelled_or_dead_waiter_ends, POLLING),
     CASE(test_expiry_frees_lock, TTL),
     CASE(test_waiter_acquires_after_expiry, TTL),
     CASE(test_renewals_keep_lock_beyond_ttl, TTL),

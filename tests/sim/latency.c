@@ -65,10 +65,6 @@ static int expect_failure(int64_t wait_ms, int code) {
     return actual == code ? PAWL_OK : PAWL_EINTERNAL;
 }
 
-static int find_busy(int64_t wait_ms) {
-    return expect_failure(wait_ms, wait_ms ? PAWL_ETIMEOUT : PAWL_EBUSY);
-}
-
 static void start_waiter(int64_t wait_ms) {
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
     options.wait_ms = wait_ms;
@@ -238,25 +234,59 @@ static int drain_backlog(int64_t wait_ms) {
     return code ? code : error.code;
 }
 
-static int64_t decided_at_ns;
+static int64_t denied_until_ns;
 
-static void delay_decision(struct backend_conn *conn, struct call *call) {
-    if (clock_now_ns() >= decided_at_ns) {
+static void deny_acquire(struct backend_conn *conn, struct call *call) {
+    if (clock_now_ns() >= denied_until_ns) {
         submit_acquire(conn, call);
         return;
     }
-    call->busy = (struct lock_busy_info){.undecided = true, .retry_after_ms = 500, .wake_fd = -1};
-    call_complete(call, OP_REJECTED);
+    error_set(&call->error, PAWL_EDENIED, NULL, "the token has expired");
+    call_complete(call, OP_FAILED);
+}
+
+static void deny_for_ms(int64_t ms) {
+    intercept_lock_ops();
+    lock_ops.acquire = deny_acquire;
+    denied_until_ns = clock_after_ms(clock_now_ns(), ms);
+}
+
+static int outlast_denial(int64_t wait_ms) {
+    start_waiter(wait_ms);
+    poll(NULL, 0, 500);
+    deny_for_ms(TTL_MS + 10000);
+    return pawl_wait(lock, PAWL_FOREVER, &error);
+}
+
+static int report_lasting_denial(int64_t wait_ms) {
+    start_waiter(wait_ms);
+    poll(NULL, 0, 500);
+    deny_for_ms(10 * TTL_MS);
+    return pawl_wait(lock, PAWL_FOREVER, &error) == PAWL_EDENIED ? PAWL_OK : PAWL_EINTERNAL;
+}
+
+static int64_t last_waited_ms;
+
+static void record_wait(struct backend_conn *conn, struct call *call) {
+    last_waited_ms = call->waited_ms;
+    submit_acquire(conn, call);
+}
+
+/* A backend without a queue decides by this time whether a waiter is starving. */
+static int tell_length_of_wait(int64_t wait_ms) {
+    intercept_lock_ops();
+    lock_ops.acquire = record_wait;
+    if (acquire(wait_ms)) return error.code;
+    if (llabs(last_waited_ms - TTL_MS) < TTL_MS / 4) return PAWL_OK;
+    return error_set(&error, PAWL_EINTERNAL, NULL, "waited %lld ms", (long long)last_waited_ms);
+}
+
+static int report_denial(int64_t wait_ms) {
+    deny_for_ms(1000);
+    return expect_failure(wait_ms, PAWL_EDENIED);
 }
 
 /* --- conditions --- */
-
-/* Kubernetes replies like this while it watches a Lease that looks expired. */
-static void leave_undecided(void) {
-    intercept_lock_ops();
-    lock_ops.acquire = delay_decision;
-    decided_at_ns = clock_after_ms(clock_now_ns(), 30000);
-}
 
 static void hold_lock(void) {
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
@@ -296,11 +326,6 @@ static void make_busy(void) {
     if (pawl_release_after(lock, TTL_MS, 0, NULL)) abort();
 }
 
-static void leave_busy_undecided(void) {
-    make_busy();
-    leave_undecided();
-}
-
 static struct test {
     const char *name;
     void (*prepare)(void); /* optional; runs while the network is fast */
@@ -337,9 +362,10 @@ static struct test {
     {"tries share the news of a grant", hold_lock, find_busy_behind_tries, 100, 1},
     {"a waiter reports a service that fell silent", make_busy, lose_service_while_waiting, 2, 3000},
     {"a wait survives the loss of a late grant", hold_lock, acquire_after_late_grant, 4500, 60000},
-    {"a try outlasts undecided replies", leave_undecided, acquire, 2, 0},
-    {"a short wait for a set outlasts undecided replies", leave_undecided, acquire_set, 2, 1},
-    {"a try ends when the lock turns out to be busy", leave_busy_undecided, find_busy, 2, 0},
+    {"a wait outlasts a passing denial", make_busy, outlast_denial, 2, PAWL_FOREVER},
+    {"a lasting denial ends a wait", make_busy, report_lasting_denial, 2, PAWL_FOREVER},
+    {"a backend learns the length of a wait", make_busy, tell_length_of_wait, 2, PAWL_FOREVER},
+    {"a denial of the first request ends a wait", make_busy, report_denial, 2, PAWL_FOREVER},
     {"a connect reaches a distant service", NULL, connect_client, 7000, 15000},
     {"doctor accepts a distant service", NULL, doctor, 600, 5000},
     {"a backlog leaves each acquire time for its reply", hold_lock, drain_backlog, 900, 60000},

@@ -74,7 +74,6 @@ enum op_result kube_open(const struct url *url, struct blocking_config **ret, pa
                 .service = "a Kubernetes API server",
                 .plaintext_hint = "the address that kubectl cluster-info shows"},
         .token_source = url->password_source,
-        .observer.mutex = PTHREAD_MUTEX_INITIALIZER,
     };
 
     const char *reason = configure(&config);
@@ -87,7 +86,6 @@ enum op_result kube_open(const struct url *url, struct blocking_config **ret, pa
 }
 
 void kube_close(struct blocking_config *config) {
-    kube_observer_free(&config->observer);
     free(config);
 }
 
@@ -186,6 +184,7 @@ static void explain_status(struct kube_op *op, int status, const char *message, 
     if (status == 403)
         advice = "bind a Role that allows get, list, create and update on leases, such as the Role "
                  "pawl in ops/kubernetes.yml";
+    if (status == 403 && strstr(message, "being terminated")) advice = "use another namespace";
     if (status == 404 && *message) advice = "create the namespace, or correct the URL";
     if (status == 422) advice = "check the cluster's admission policies";
     if (status == 429) advice = "the API server is overloaded; check this account's FlowSchema";
@@ -213,7 +212,7 @@ static bool pause_op(struct kube_op *op) {
  * 403 until it has loaded the Roles, so a denial counts only if the server was ready before it. */
 static enum op_result request(struct kube_op *op, const char *separator, const char *suffix,
                               const char *body) {
-    char path[128 + KUBE_NAME_SIZE];
+    char path[160 + KUBE_NAME_SIZE];
     snprintf(path, sizeof path, "/apis/coordination.k8s.io/v1/namespaces/%s/leases%s%s",
              op->session->config->namespace_name, separator, suffix);
 
@@ -255,12 +254,15 @@ enum op_result kube_list(struct kube_op *op, const char *group) {
     return request(op, *group ? "?labelSelector=" KUBE_GROUP_LABEL "%3D" : "", group, NULL);
 }
 
-enum op_result kube_put(struct kube_op *op) {
+enum op_result kube_put(struct kube_op *op, enum kube_writer writer) {
     char *body = json_dumps(op->object, JSON_COMPACT);
     if (!body) return blocking_out_of_memory(op->error);
 
     http2_set_context(op->session->http, "write the Lease", op->name);
-    enum op_result result = request(op, "/", op->name, body);
+    char target[KUBE_NAME_SIZE + 32];
+    snprintf(target, sizeof target, "%s?fieldManager=%s", op->name,
+             writer == KUBE_HOLDER ? "pawl" : "pawl-waiter");
+    enum op_result result = request(op, "/", target, body);
     free(body);
     return result;
 }

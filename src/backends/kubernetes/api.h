@@ -2,7 +2,6 @@
 #ifndef PAWL_BACKENDS_KUBERNETES_API_H
 #define PAWL_BACKENDS_KUBERNETES_API_H
 #include "backends/kubernetes/lease.h"
-#include "backends/kubernetes/observer.h"
 #include "net/tls.h"
 
 struct blocking_config {
@@ -12,7 +11,6 @@ struct blocking_config {
     char namespace_name[64];
     struct tls_options tls;
     struct password_source token_source;
-    struct kube_observer observer;
 };
 
 struct blocking_session {
@@ -56,7 +54,10 @@ enum op_result kube_get(struct kube_op *);
 /* Reads the list of a group's Leases into op->object, or of all Leases if `group` is "". */
 enum op_result kube_list(struct kube_op *, const char *group);
 
+/* The server records one time for each writer, so a waiter's write does not renew the Lease. */
+enum kube_writer { KUBE_HOLDER, KUBE_WAITER };
+
 /* Replaces the Lease with op->object if its uid and resourceVersion still match, or creates it if
  * the object has neither. Otherwise returns OP_REJECTED. */
-enum op_result kube_put(struct kube_op *);
+enum op_result kube_put(struct kube_op *, enum kube_writer);
 #endif

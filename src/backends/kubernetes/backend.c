@@ -1,23 +1,25 @@
-/* Locks on Kubernetes Leases. Each operation reads the Lease and replaces it if it is unchanged.
+/* Locks on Kubernetes Leases. Each write replaces the Lease only if it is unchanged.
  *
- * The API server expires nothing. As in client-go, a contender takes over once it has seen a Lease
- * unchanged for that Lease's duration, on its own monotonic clock. The times in the Lease only tell
- * whether watching is worthwhile: if it looks expired, the result stays undecided until the holder
- * renews it or the duration has passed.
- *
- * Watching cannot work for a lease of hours, and a delayed release must end on time. pawl therefore
- * writes the API server's time, never the client's, and lets that clock end these two kinds.
+ * The API server expires nothing, but it records the time of each write in managedFields, and sends
+ * its time with each reply. A Lease has expired when these two times differ by its duration. No
+ * client's clock is involved, so the same rule applies to the Leases of other programs. If someone
+ * removes the record, pawl's own Leases use renewTime, which then comes from the server's reply.
+ * A foreign Lease gets a new record from the first contender.
  *
  * A token is at least the server's time, so tokens still rise after a Lease has been deleted or
- * restored. That time has whole seconds. A Lease without a token is therefore watched for a second,
- * which moves the clock past all tokens of an earlier Lease with that name. */
+ * restored. That time has whole seconds. A new Lease is therefore not granted in the second of its
+ * creation, in which a deleted Lease with that name may have issued tokens. */
 #include "backends/kubernetes/api.h"
 #include "base/token.h"
 #include "os/clock.h"
+#include <pthread.h>
+#include <stdlib.h>
 #include <string.h>
 
-#define MAX_WATCH_S 61 /* the duration for a ttl of a minute */
-#define MAX_POLL_MS 500
+#define MAX_POLL_MS 2000 /* client-go's usual retry period */
+#define NEW_LEASE_POLL_MS 400
+#define TURN_S 3 /* after a Lease has ended; longer than MAX_POLL_MS and its jitter */
+#define MAX_CLAIM_RTT_MS 1000
 #define MAX_CONFLICTS 8 /* in one operation */
 
 /* Below the core's timeout, so that the caller sees the server's reason. */
@@ -37,15 +39,20 @@ static enum op_result read_lease(struct kube_op *op, const char *lock_name,
 /* Keeps the holder if `holder` is NULL. Returns OP_REJECTED if the Lease has changed since it was
  * read. */
 static enum op_result write_lease(struct kube_op *op, const struct lease_record *holder,
-                                  int64_t duration_s, bool is_ending) {
+                                  int64_t duration_s) {
     if ((holder && !kube_lease_set_holder(op->object, holder, op->date_s)) ||
-        !kube_lease_set_duration(op->object, max_i64(duration_s, 1), is_ending, op->date_s))
+        !kube_lease_set_duration(op->object, max_i64(duration_s, 1), op->date_s))
         return blocking_out_of_memory(op->error);
-    return kube_put(op);
+    return kube_put(op, KUBE_HOLDER);
 }
 
 static enum op_result write_free_lease(struct kube_op *op, const char *lock_name) {
-    return write_lease(op, &(struct lease_record){.name = lock_name, .holder_info = ""}, 1, false);
+    return write_lease(op, &(struct lease_record){.name = lock_name, .holder_info = ""}, 1);
+}
+
+static enum op_result write_waiter(struct kube_op *op, const char *owner) {
+    if (!kube_lease_set_waiter(op->object, owner)) return blocking_out_of_memory(op->error);
+    return kube_put(op, KUBE_WAITER);
 }
 
 /* The extra second covers the rounding of the server's time. client-go also needs it, because it
@@ -54,9 +61,9 @@ static int64_t duration_for(int64_t ttl_ms) {
     return (ttl_ms + 999) / 1000 + 1;
 }
 
-/* An estimate from the times in the Lease. It is not positive if the Lease looks expired. */
+/* Returns an upper bound, which is not positive if the Lease has expired. */
 static int64_t remaining_s(const struct kube_lease *lease, int64_t now_s) {
-    return min_i64(lease->renewed_s - now_s, 0) + lease->duration_s;
+    return lease->is_foreign && !lease->is_recorded ? lease->duration_s : lease->expires_s - now_s;
 }
 
 static bool is_held_by(const struct kube_lease *lease, const struct lease_record *record) {
@@ -67,7 +74,67 @@ static bool is_held_by(const struct kube_lease *lease, const struct lease_record
 static enum op_result extend(struct kube_op *op, const struct kube_lease *lease, int64_t ttl_ms,
                              bool may_shorten) {
     int64_t least_s = may_shorten ? 0 : remaining_s(lease, op->date_s);
-    return write_lease(op, NULL, max_i64(duration_for(ttl_ms), least_s), may_shorten);
+    return write_lease(op, NULL, max_i64(duration_for(ttl_ms), least_s));
+}
+
+/* --- the holder's copy of its Lease, which saves the read before a write --- */
+
+struct last_write {
+    struct lease_memo memo;
+    pthread_mutex_t mutex; /* protects the remaining fields */
+    json_t *object;
+    int64_t date_s;
+    int64_t sent_ns;
+    int64_t received_ns;
+};
+
+static void free_last_write(struct lease_memo *memo) {
+    struct last_write *last = container_of(memo, struct last_write, memo);
+    pthread_mutex_destroy(&last->mutex);
+    json_decref(last->object);
+    free(last);
+}
+
+/* Returns NULL if memory is exhausted, which only costs requests. */
+static struct lease_memo *new_last_write(void) {
+    struct last_write *last = malloc(sizeof *last);
+    if (!last) return NULL;
+
+    *last = (struct last_write){.memo.free = free_last_write, .mutex = PTHREAD_MUTEX_INITIALIZER};
+    return &last->memo;
+}
+
+/* Keeps the reply to a write, unless the reply to a later write has overtaken it. */
+static void remember(const struct kube_op *op, struct lease_memo *memo) {
+    if (!memo) return;
+    struct last_write *last = container_of(memo, struct last_write, memo);
+
+    pthread_mutex_lock(&last->mutex);
+    if (op->sent_ns >= last->sent_ns) {
+        json_decref(last->object);
+        last->object = json_deep_copy(op->object);
+        last->date_s = op->date_s;
+        last->sent_ns = op->sent_ns;
+        last->received_ns = clock_now_ns();
+    }
+    pthread_mutex_unlock(&last->mutex);
+}
+
+/* Takes the place of read_lease, with a lower bound of the server's time. Returns false if there is
+ * no copy, or if the expiry would depend on that bound because the server does not record writes.
+ */
+static bool recall(struct kube_op *op, const struct lease_record *record, struct kube_lease *ret) {
+    if (!record->memo) return false;
+    struct last_write *last = container_of(record->memo, struct last_write, memo);
+
+    pthread_mutex_lock(&last->mutex);
+    op->object = json_deep_copy(last->object);
+    op->date_s = last->date_s + (clock_now_ns() - last->received_ns) / NS_PER_S;
+    pthread_mutex_unlock(&last->mutex);
+
+    kube_lease_name(record->name, op->name);
+    kube_lease_decode(op->object, ret);
+    return ret->is_recorded && is_held_by(ret, record);
 }
 
 /* --- acquiring --- */
@@ -80,42 +147,47 @@ static enum op_result read_or_create(struct kube_op *op, const char *lock_name,
     json_decref(op->object);
     op->object = kube_lease_new(op->name);
     result = write_free_lease(op, lock_name);
+    if (result == OP_OK) kube_lease_decode(op->object, ret);
 
     /* A free Lease grants nothing, so it does not matter whether a failed write has arrived. */
-    return result == OP_OK || result == OP_REJECTED ? read_lease(op, lock_name, ret) : OP_FAILED;
+    return result == OP_INDETERMINATE ? OP_FAILED : result;
 }
 
-/* Returns whether the Lease that was just read may be taken. Otherwise fills `busy`. */
-static bool is_available(struct kube_op *op, const struct kube_lease *lease,
+/* Returns whether `owner` may take the Lease that was just read. Otherwise fills `busy`. */
+static bool is_available(const struct kube_lease *lease, const char *owner, int64_t now_s,
                          struct lock_busy_info *busy) {
-    int64_t now_s = op->date_s;
-    bool is_long = lease->duration_s > MAX_WATCH_S;
-    bool looks_expired = remaining_s(lease, now_s) <= 0;
-    bool ends_by_clock = lease->has_server_time && (is_long || lease->is_ending);
-    bool is_held = *lease->owner && !(ends_by_clock && looks_expired);
-    if (!is_held && lease->last_token) return true;
+    int64_t left_s = remaining_s(lease, now_s);
+    busy->queued = strcmp(lease->waiter, owner) == 0;
 
-    int64_t watch_ns = (is_held ? max_i64(lease->duration_s, 1) : 1) * NS_PER_S;
-    struct kube_observation seen =
-        kube_observe(&op->session->config->observer, op->name, op->object, op->sent_ns);
-    int64_t missing_ns = seen.unchanged_since_ns + watch_ns - op->sent_ns;
-    if (missing_ns <= 0) return true;
+    if (*lease->owner && left_s > 0) {
+        /* The API server is shared, so poll less often the longer the holder has had the lock. */
+        int64_t poll_ms = lease->is_foreign ? MAX_POLL_MS : (now_s - lease->acquired_s) * 1000 / 4;
+        poll_ms = min_i64(poll_ms, min_i64(left_s * 1000, MAX_POLL_MS));
+        busy->retry_after_ms = max_i64(busy->retry_after_ms, poll_ms);
+        strcpy(busy->holder, lease->holder_info);
+        return false;
+    }
+    if (!lease->last_token && now_s <= lease->created_s) {
+        busy->tie = true;
+        busy->retry_after_ms = NEW_LEASE_POLL_MS;
+        return false;
+    }
+    return !*lease->waiter || busy->queued || left_s + TURN_S <= 0;
+}
 
-    /* The API server is shared, so poll less often the longer the holder has had the lock. */
-    int64_t poll_ms = max_i64(busy->retry_after_ms, (now_s - lease->acquired_s) * 100);
-    busy->retry_after_ms = min_i64(min_i64(poll_ms, MAX_POLL_MS), missing_ns / NS_PER_MS + 1);
-
-    /* Times in the future say nothing about the holder. */
-    bool is_doubtful = looks_expired || (!is_long && lease->renewed_s > now_s + 1);
-    bool was_renewed = seen.changed_after_ns + watch_ns > op->sent_ns;
-    busy->undecided = !is_held || (is_doubtful && !was_renewed);
-    strcpy(busy->holder, is_held ? lease->holder_info : "");
-    return false;
+/* A claim makes the holder's next renewal take three requests, for which a slow server leaves no
+ * time. A foreign holder would ignore it. */
+static bool should_claim(const struct kube_op *op, const struct kube_lease *lease,
+                         int64_t waited_ms) {
+    int64_t held_ms = (op->date_s + 1 - lease->acquired_s) * 1000;
+    return *lease->owner && !lease->is_foreign && !*lease->waiter &&
+           waited_ms > max_i64(held_ms, STARVING_MS) &&
+           clock_now_ns() < clock_after_ms(op->sent_ns, MAX_CLAIM_RTT_MS);
 }
 
 static enum op_result take(struct kube_op *op, uint64_t last_token, struct lease_record *record) {
     record->token = token_grant(&(struct token_state){.last = last_token}, op->date_s * 1000000);
-    if (record->token) return write_lease(op, record, duration_for(record->ttl_ms), false);
+    if (record->token) return write_lease(op, record, duration_for(record->ttl_ms));
 
     error_set(op->error, PAWL_EUNSAFE, NULL,
               "the Lease '%s' has no tokens left; check its annotation pawl/token and the API "
@@ -138,11 +210,21 @@ static enum op_result acquire(struct blocking_session *session, struct lease_rec
         if (strcmp(lease.owner, record->owner) == 0 && lease.last_token) {
             record->token = lease.last_token;
             result = extend(&op, &lease, record->ttl_ms, false);
-        } else if (is_available(&op, &lease, busy)) {
+        } else if (is_available(&lease, record->owner, op.date_s, busy)) {
             result = take(&op, lease.last_token, record);
+        } else if (lease.is_foreign && !lease.is_recorded) {
+            if (!kube_lease_set_record(op.object, op.date_s)) return blocking_out_of_memory(error);
+            result = kube_put(&op, KUBE_WAITER);
+            return result == OP_OK ? OP_REJECTED : result;
+        } else if (should_claim(&op, &lease, record->waited_ms)) {
+            result = write_waiter(&op, record->owner);
+            busy->queued = result == OP_OK;
+            if (result == OP_OK) return OP_REJECTED;
         } else {
             return OP_REJECTED;
         }
+
+        if (result == OP_OK) remember(&op, record->memo = new_last_write());
         if (result != OP_REJECTED) return result;
     }
 
@@ -158,18 +240,29 @@ static enum op_result fail_conflicts(struct kube_op *op) {
     return OP_FAILED;
 }
 
-/* A renewal never pauses, because only the core knows how much time the lock has left. */
+/* A renewal never pauses, because only the core knows how much time the lock has left.
+ *
+ * The core repeats a slow renewal on another connection, and one of the two then conflicts. It must
+ * not write without need, or it would make the next renewal conflict too. */
 static enum op_result renew(struct blocking_session *session, struct lease_record *record,
                             bool may_shorten, struct deadline deadline, pawl_error *error) {
     AUTO_KUBE_OP op = {session, deadline, error, .patience_ms = 0};
     struct kube_lease lease;
+    int64_t started_ns = clock_now_ns();
 
     for (int conflicts = 0; conflicts < MAX_CONFLICTS; conflicts++) {
-        enum op_result result = read_lease(&op, record->name, &lease);
-        if (result != OP_OK) return result;
-        if (!is_held_by(&lease, record)) return OP_REJECTED;
+        if (conflicts > 0 || !recall(&op, record, &lease)) {
+            enum op_result result = read_lease(&op, record->name, &lease);
+            if (result != OP_OK) return result;
+            if (!is_held_by(&lease, record)) return OP_REJECTED;
 
-        result = extend(&op, &lease, record->ttl_ms, may_shorten);
+            int64_t lasts_ms =
+                (op.sent_ns - started_ns) / NS_PER_MS + (remaining_s(&lease, op.date_s) - 1) * 1000;
+            if (!may_shorten && lasts_ms >= record->ttl_ms) return OP_OK;
+        }
+
+        enum op_result result = extend(&op, &lease, record->ttl_ms, may_shorten);
+        if (result == OP_OK) remember(&op, record->memo);
         if (result != OP_REJECTED) return result;
     }
     return fail_conflicts(&op);
@@ -182,16 +275,20 @@ static enum op_result release(struct blocking_session *session, const struct lea
     struct kube_lease lease;
 
     for (int conflicts = 0; conflicts < MAX_CONFLICTS; conflicts++) {
-        enum op_result result = read_lease(&op, record->name, &lease);
+        enum op_result result = OP_OK;
+        if (conflicts > 0 || !recall(&op, record, &lease))
+            result = read_lease(&op, record->name, &lease);
         if (result != OP_OK) return result;
 
-        /* A cancellation also rewrites a free Lease, so that a delayed acquire conflicts. */
         bool is_held = is_held_by(&lease, record);
-        if (!is_held && (*lease.owner || record->token || successor)) return OP_REJECTED;
-
-        int64_t left_s = lease.is_foreign ? lease.duration_s + 1 : remaining_s(&lease, op.date_s);
-        result = successor ? write_lease(&op, successor, left_s, false)
-                           : write_free_lease(&op, record->name);
+        if (is_held && successor)
+            result = write_lease(&op, successor, remaining_s(&lease, op.date_s));
+        else if (!is_held && strcmp(lease.waiter, record->owner) == 0)
+            result = write_waiter(&op, "");
+        else if (is_held || (!*lease.owner && !record->token && !successor))
+            result = write_free_lease(&op, record->name); /* a delayed acquire then conflicts */
+        else
+            return OP_REJECTED;
         if (result != OP_REJECTED) return result == OP_OK && !is_held ? OP_REJECTED : result;
     }
     return fail_conflicts(&op);

@@ -66,21 +66,28 @@ static int64_t get_time(const json_t *object, const char *key) {
     return timegm(&date);
 }
 
-static void decode_foreign_holder(const json_t *metadata, const char *identity,
-                                  struct kube_lease *lease) {
+/* Returns when the server last accepted a change of the spec, or 0 if it has no record of that. */
+static int64_t get_write_time(const json_t *metadata) {
+    const json_t *writes = json_object_get(metadata, "managedFields");
+    int64_t latest_s = 0;
+
+    for (size_t i = 0; i < json_array_size(writes); i++) {
+        const json_t *write = json_array_get(writes, i);
+        if (json_object_get(json_object_get(write, "fieldsV1"), "f:spec"))
+            latest_s = max_i64(latest_s, get_time(write, "time"));
+    }
+    return latest_s;
+}
+
+static void decode_foreign_holder(const char *identity, struct kube_lease *lease) {
     lease->is_foreign = true;
     hash_text(identity, lease->owner);
     strcpy(lease->holder_info, "label=");
     for (const char *byte = identity; *byte; byte++)
         if (!url_escape(lease->holder_info, sizeof lease->holder_info, byte, 1, "-_.")) break;
 
-    /* The holder's clock may be behind. The server usually records when each field was written. */
-    const json_t *writes = json_object_get(metadata, "managedFields");
-    for (size_t i = 0; i < json_array_size(writes); i++) {
-        int64_t written_s = get_time(json_array_get(writes, i), "time");
-        lease->renewed_s = max_i64(lease->renewed_s, written_s + 1);
-        lease->has_server_time |= written_s > 0;
-    }
+    /* The server's time is rounded down. The durations that pawl writes already allow for that. */
+    lease->duration_s++;
 }
 
 void kube_lease_decode(const json_t *object, struct kube_lease *ret) {
@@ -93,8 +100,9 @@ void kube_lease_decode(const json_t *object, struct kube_lease *ret) {
 
     *ret = (struct kube_lease){
         .name = kube_text(annotations, "pawl/name"),
+        .waiter = kube_text(annotations, "pawl/waiter"),
+        .created_s = get_time(metadata, "creationTimestamp"),
         .acquired_s = get_time(spec, "acquireTime"),
-        .renewed_s = get_time(spec, "renewTime"),
         .duration_s = (int32_t)json_integer_value(json_object_get(spec, "leaseDurationSeconds")),
     };
     if (!*ret->name) ret->name = kube_text(metadata, "name");
@@ -104,11 +112,13 @@ void kube_lease_decode(const json_t *object, struct kube_lease *ret) {
         snprintf(ret->owner, sizeof ret->owner, "%s", owner);
         snprintf(ret->holder_info, sizeof ret->holder_info, "%s",
                  kube_text(annotations, "pawl/holder"));
-        ret->is_ending = *kube_text(annotations, "pawl/ending");
-        ret->has_server_time = true;
     } else if (*identity) {
-        decode_foreign_holder(metadata, identity, ret);
+        decode_foreign_holder(identity, ret);
     }
+
+    int64_t written_s = get_write_time(metadata);
+    ret->is_recorded = written_s > 0;
+    ret->expires_s = (written_s ? written_s : get_time(spec, "renewTime")) + ret->duration_s;
 }
 
 /* --- changing --- */
@@ -156,17 +166,29 @@ bool kube_lease_set_holder(json_t *object, const struct lease_record *holder, in
                            "pawl/holder", holder->holder_info)) &&
            (!holder->token ||
             merge(metadata, "annotations",
-                  json_pack("{so}", "pawl/token", json_sprintf("%" PRIu64, holder->token))));
+                  json_pack("{so ss}", "pawl/token", json_sprintf("%" PRIu64, holder->token),
+                            "pawl/waiter", "")));
 }
 
 /* The server's time has whole seconds, so the microseconds of renewTime can count the writes. */
-bool kube_lease_set_duration(json_t *object, int64_t duration_s, bool is_ending, int64_t now_s) {
+bool kube_lease_set_duration(json_t *object, int64_t duration_s, int64_t now_s) {
     const char *fraction = strchr(kube_text(member(object, "spec"), "renewTime"), '.');
     unsigned writes = fraction ? (unsigned)strtoul(fraction + 1, NULL, 10) : 0;
 
     return merge(object, "spec",
                  json_pack("{so sI}", "renewTime", encode_time(now_s, (writes + 1) % 1000000),
-                           "leaseDurationSeconds", (json_int_t)min_i64(duration_s, INT32_MAX))) &&
-           merge(member(object, "metadata"), "annotations",
-                 json_pack("{ss}", "pawl/ending", is_ending ? "true" : ""));
+                           "leaseDurationSeconds", (json_int_t)min_i64(duration_s, INT32_MAX)));
+}
+
+bool kube_lease_set_waiter(json_t *object, const char *owner) {
+    return merge(member(object, "metadata"), "annotations",
+                 json_pack("{ss}", "pawl/waiter", owner));
+}
+
+bool kube_lease_set_record(json_t *object, int64_t now_s) {
+    return merge(object, "metadata",
+                 json_pack("{s[{ss ss ss so ss s{s{s{}}}}]}", "managedFields", "manager",
+                           "unrecorded", "operation", "Update", "apiVersion",
+                           "coordination.k8s.io/v1", "time", encode_time(now_s, 0), "fieldsType",
+                           "FieldsV1", "fieldsV1", "f:spec", "f:holderIdentity"));
 }

@@ -6,7 +6,7 @@
  *     pawl/token    the last token; it outlives the holder
  *     pawl/owner    the end of holderIdentity; if that differs, another program holds the Lease
  *     pawl/holder   the holder info
- *     pawl/ending   "true" after a delayed release */
+ *     pawl/waiter   the owner that has claimed the next turn */
 #ifndef PAWL_BACKENDS_KUBERNETES_LEASE_H
 #define PAWL_BACKENDS_KUBERNETES_LEASE_H
 #include "base/holder_info.h"
@@ -22,12 +22,13 @@ struct kube_lease {
     const char *name;             /* the lock's name; points into the object */
     char owner[LEASE_OWNER_SIZE]; /* "" if free; a hash of the identity of a foreign holder */
     char holder_info[HOLDER_INFO_SIZE];
+    const char *waiter; /* "" if there is no claim; points into the object */
     bool is_foreign;
-    bool is_ending;
-    bool has_server_time; /* renewed_s is not behind the server's clock at the last renewal */
-    uint64_t last_token;  /* 0 if unknown */
-    int64_t acquired_s;
-    int64_t renewed_s;
+    bool is_recorded;    /* the server has recorded when the spec was last written */
+    uint64_t last_token; /* 0 if unknown */
+    int64_t created_s;
+    int64_t acquired_s; /* by the holder's clock if that is foreign */
+    int64_t expires_s;  /* by the server's clock; unknown if foreign and not recorded */
     int64_t duration_s;
 };
 
@@ -51,9 +52,15 @@ void kube_lease_decode(const json_t *object, struct kube_lease *ret);
 /* The following functions keep all fields that they do not know. `now_s` is the server's time. They
  * return false if memory is exhausted. */
 
-/* Sets the holder, and the token unless that is 0. An owner of "" frees the Lease. */
+/* Sets the holder, and the token unless that is 0. An owner of "" frees the Lease. A token
+ * clears the claim to the next turn. */
 bool kube_lease_set_holder(json_t *object, const struct lease_record *holder, int64_t now_s);
 
 /* Starts the duration again. The object always changes, and so does its resourceVersion. */
-bool kube_lease_set_duration(json_t *object, int64_t duration_s, bool is_ending, int64_t now_s);
+bool kube_lease_set_duration(json_t *object, int64_t duration_s, int64_t now_s);
+
+bool kube_lease_set_waiter(json_t *object, const char *owner);
+
+/* Records that the spec was written at `now_s`. The server then records all later writes. */
+bool kube_lease_set_record(json_t *object, int64_t now_s);
 #endif

@@ -6,7 +6,6 @@ kubernetes_module = shared_module(
   'backend.c',
   'lease.c',
   'module.c',
-  'observer.c',
   dependencies: kubernetes_deps,
   kwargs: module_options,
 )

@@ -2,18 +2,23 @@
  *
  * A new token is the server's time in microseconds, or the row's token plus one if that is higher.
  * The row protects tokens from a clock that steps back, and the clock protects them from the loss
- * of the row. A release therefore keeps the row. */
+ * of the row. A release therefore keeps the row.
+ *
+ * The column `waiter` holds the claim to the next turn that blocking.h describes, or NULL. */
 #include "backends/mysql/sql.h"
 #include "base/token.h"
 #include "guard/sql_fence.h"
 
 #define TTL_MIN_MS 100
+#define TURN_US "500000"
 #define GRANT_SIZE 1400   /* holds IS_GRANT with the longest name, and the words around it */
 #define SWEEP_INTERVAL 61 /* new rows; a prime, because some clocks count in round steps */
 
 /* Parsing is the server's main cost for these statements, so they use SQL_NOW only for tokens. */
 #define IS_FREE "expires <= UTC_TIMESTAMP(6)"
 #define IS_HELD "expires > UTC_TIMESTAMP(6)"
+#define IS_FREE_FOR                                                                                \
+    "expires <= UTC_TIMESTAMP(6) - INTERVAL IF(waiter <> X'%s', " TURN_US ", 0) MICROSECOND"
 #define AFTER_US "UTC_TIMESTAMP(6) + INTERVAL %" PRId64 " MICROSECOND"
 #define IS_GRANT "name = X'%s' AND owner = X'%s' AND %" PRIu64 " IN (0, token)"
 #define GRANT_OF(lease) SQL_HEX((lease)->name), SQL_HEX((lease)->owner), (lease)->token
@@ -65,6 +70,48 @@ static void sweep(struct blocking_session *session, struct deadline deadline) {
             TOKEN_DAY_US, 4 * SWEEP_INTERVAL);
 }
 
+/* Continues an acquire that has found the lock busy. */
+static enum op_result examine_holder(struct blocking_session *session, struct lease_record *lease,
+                                     struct lock_busy_info *busy, struct deadline deadline,
+                                     pawl_error *error) {
+    enum op_result result =
+        sql_run(session, deadline, error,
+                "SELECT holder, owner, IFNULL(waiter, X''), token, " SQL_NOW ", "
+                "TIMESTAMPDIFF(MICROSECOND, UTC_TIMESTAMP(6), expires) DIV 1000 "
+                "FROM pawl_lease WHERE name = X'%s' FOR UPDATE",
+                SQL_HEX(lease->name));
+    if (result != OP_OK) return result;
+    MYSQL_ROW row = sql_next_row(session, 6);
+    if (!row) return OP_REJECTED;
+
+    const char *holder = row[0], *owner = row[1], *waiter = row[2];
+    int64_t token = atoll(row[3]), left_ms = atoll(row[5]);
+    int64_t held_ms = max_i64(atoll(row[4]) - token, 0) / 1000;
+
+    /* The holder is this attempt if the reply to an earlier try was lost. */
+    if (strcmp(owner, lease->owner) == 0 && left_ms > 0) {
+        lease->token = (uint64_t)token;
+        lease->ttl_ms = left_ms;
+        return OP_OK;
+    }
+    snprintf(busy->holder, sizeof busy->holder, "%s", holder);
+    if (left_ms > 0) busy->retry_after_ms = min_i64(busy->retry_after_ms, left_ms + 1);
+
+    busy->queued = strcmp(waiter, lease->owner) == 0;
+    if (!*waiter && lease->waited_ms > max_i64(held_ms, STARVING_MS)) {
+        result =
+            sql_run(session, deadline, error,
+                    "UPDATE pawl_lease SET waiter = X'%s' WHERE name = X'%s' AND waiter IS NULL",
+                    SQL_HEX(lease->owner), SQL_HEX(lease->name));
+        if (result != OP_OK) return result;
+        busy->queued = mariadb.mysql_affected_rows(session->mysql) > 0;
+    }
+
+    /* The lock is idle from its release until this waiter asks again. */
+    if (busy->queued) busy->retry_after_ms = min_i64(busy->retry_after_ms, held_ms / 2 + 1);
+    return OP_REJECTED;
+}
+
 /* LAST_INSERT_ID(x) puts x into the statement's reply: the token, or 0 if the lock is busy. The
  * assignments give the same result from left to right and with SIMULTANEOUS_ASSIGNMENT.
  *
@@ -76,40 +123,25 @@ static enum op_result acquire(struct blocking_session *session, struct lease_rec
     const char *owner = SQL_HEX(lease->owner);
     const char *holder = SQL_HEX(lease->holder_info);
     int64_t ttl_us = lease->ttl_ms * 1000;
+    char is_free[sizeof IS_FREE_FOR + 2 * LEASE_OWNER_SIZE];
+    snprintf(is_free, sizeof is_free, IS_FREE_FOR, owner);
+
     enum op_result result = sql_run(
         session, deadline, error,
         "INSERT INTO pawl_lease (name, token, holder, owner, expires) VALUES (X'%s', "
         "IF(ABS(" SQL_NOW " - %" PRId64 ") > %" PRId64 ", NULL, LAST_INSERT_ID(" SQL_NOW ")), "
         "X'%s', X'%s', " AFTER_US ") ON DUPLICATE KEY UPDATE "
-        "token = IF(" IS_FREE ", LAST_INSERT_ID(GREATEST(token + 1, " SQL_NOW ")), "
-        "token + LAST_INSERT_ID(0)), "
-        "holder = IF(" IS_FREE ", X'%s', holder), "
-        "owner = IF(" IS_FREE ", X'%s', owner), "
-        "expires = IF(" IS_FREE ", " AFTER_US ", expires)",
-        SQL_HEX(lease->name), clock_wall_us(), TOKEN_SKEW_US, holder, owner, ttl_us, holder, owner,
-        ttl_us);
+        "token = IF(%s, LAST_INSERT_ID(GREATEST(token + 1, " SQL_NOW ")), "
+        "token + LAST_INSERT_ID(0)), holder = IF(%s, X'%s', holder), owner = IF(%s, X'%s', owner), "
+        "waiter = IF(%s, NULL, waiter), expires = IF(%s, " AFTER_US ", expires)",
+        SQL_HEX(lease->name), clock_wall_us(), TOKEN_SKEW_US, holder, owner, ttl_us, is_free,
+        is_free, holder, is_free, owner, is_free, is_free, ttl_us);
     if (result != OP_OK) return result;
 
     lease->token = mariadb.mysql_insert_id(session->mysql);
     bool is_new_row = lease->token && mariadb.mysql_affected_rows(session->mysql) == 1;
     if (is_new_row && lease->token % SWEEP_INTERVAL == 0) sweep(session, deadline);
-    if (lease->token) return OP_OK;
-
-    struct lease_record held;
-    result = sql_run(session, deadline, error, SELECT_HELD("name = X'%s'") " FOR UPDATE",
-                     SQL_HEX(lease->name));
-    if (result != OP_OK) return result;
-    if (!next_lease(session, &held)) return OP_REJECTED;
-
-    /* The holder is this attempt if the reply to an earlier try was lost. */
-    if (strcmp(held.owner, lease->owner) == 0 && held.ttl_ms > 0) {
-        lease->token = held.token;
-        lease->ttl_ms = held.ttl_ms;
-        return OP_OK;
-    }
-    snprintf(busy->holder, sizeof busy->holder, "%s", held.holder_info);
-    busy->retry_after_ms = min_i64(busy->retry_after_ms, held.ttl_ms + 1);
-    return OP_REJECTED;
+    return lease->token ? OP_OK : examine_holder(session, lease, busy, deadline, error);
 }
 
 /* Finds out which of the leases are held, and for how long. */
@@ -161,14 +193,22 @@ static enum op_result renew_all(struct blocking_session *session, struct lease_r
 static enum op_result release(struct blocking_session *session, const struct lease_record *lease,
                               const struct lease_record *successor, struct deadline deadline,
                               pawl_error *error) {
-    char assignments[2100] = "expires = '1970-01-01'";
+    char assignments[2100] = "expires = IF(waiter IS NULL, '1970-01-01', UTC_TIMESTAMP(6))";
     if (successor)
         snprintf(assignments, sizeof assignments, "owner = X'%s', holder = X'%s'",
                  SQL_HEX(successor->owner), SQL_HEX(successor->holder_info));
 
-    enum op_result result = sql_run(session, deadline, error,
-                                    "UPDATE pawl_lease SET %s WHERE " IS_GRANT " AND " IS_HELD,
-                                    assignments, GRANT_OF(lease));
+    enum op_result result = OP_OK;
+    if (!lease->token)
+        result =
+            sql_run(session, deadline, error,
+                    "UPDATE pawl_lease SET waiter = NULL WHERE name = X'%s' AND waiter = X'%s'",
+                    SQL_HEX(lease->name), SQL_HEX(lease->owner));
+    if (result != OP_OK) return result;
+
+    result = sql_run(session, deadline, error,
+                     "UPDATE pawl_lease SET %s WHERE " IS_GRANT " AND " IS_HELD, assignments,
+                     GRANT_OF(lease));
     return result == OP_OK && mariadb.mysql_affected_rows(session->mysql) == 0 ? OP_REJECTED
                                                                                : result;
 }
@@ -182,6 +222,7 @@ static enum op_result release(struct blocking_session *session, const struct lea
     "  holder VARBINARY(255) NOT NULL,\n"                                                          \
     "  owner VARBINARY(64) NOT NULL,\n"                                                            \
     "  expires DATETIME(6) NOT NULL,\n"                                                            \
+    "  waiter VARBINARY(64),\n"                                                                    \
     "  INDEX (token)\n"                                                                            \
     ") ENGINE = InnoDB"
 
