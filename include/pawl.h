@@ -43,7 +43,7 @@ extern "C" {
 #define PAWL_VERSION 0x000300
 #define PAWL_FOREVER INT64_MAX
 #define PAWL_MAX_SLOTS 1024
-#define PAWL_MAX_NAMES 16
+#define PAWL_MAX_NAMES 256
 
 /* Owns the connections to one lock service and a background thread. One client per process and URL
  * is enough for any number of locks. */
@@ -101,7 +101,8 @@ enum pawl_event_type {
     PAWL_EVENT_WARNING,      /* a non-fatal problem, such as a ttl that the service raised */
     PAWL_EVENT_VERIFIED,     /* the result of pawl_verify_async */
     PAWL_EVENT_CONNECTED,    /* the result of pawl_connect_async; `lock` is NULL */
-    PAWL_EVENT_CLOSED        /* the client has shut down; `lock` is NULL, and no event follows */
+    PAWL_EVENT_CLOSED,       /* the client has shut down; `lock` is NULL, and no event follows */
+    PAWL_EVENT_DENIED        /* asks for a call of pawl_set_password; `lock` is NULL */
 };
 
 /* Reasons for losing a lock. */
@@ -129,14 +130,16 @@ typedef struct {
 /* Receives the events of each lock in order, for logging and metrics. `name` is the lock name, and
  * `data` is pawl_options.observe_data. The callback can run in several threads at once, and must
  * not block or call pawl. It runs just after the change, without any mutex of the library, and does
- * not receive VERIFIED, CONNECTED or CLOSED. `event` and `name` are valid only during the call. */
+ * not receive VERIFIED, CONNECTED, CLOSED or DENIED. `event` and `name` are valid only during the
+ * call. */
 typedef void pawl_observer(const pawl_event *event, const char *name, void *data);
 
 /* Supplies a password that can change, such as an access token. pawl calls it when it opens a
  * client or guard for a server, and for each login. Write a string of at most `size` bytes,
  * including the terminator, and return PAWL_OK. After any other result, pawl uses the password that
  * it had when it was opened. The callback can run in several threads at once, including the one
- * that renews locks, so it must not wait for the network or call pawl. */
+ * that renews locks, so it must not wait for the network or call pawl. If it would have to, use
+ * pawl_set_password instead. */
 typedef int pawl_password_fn(char *buffer, size_t size, void *data);
 
 /* Makes pawl_next_event return informational events too, such as PAWL_EVENT_DEGRADED. */
@@ -173,9 +176,12 @@ typedef struct {
     /* Optional. Replaces the password of the URL, unless that has the parameter password-file. */
     pawl_password_fn *password;
     void *password_data;
+    /* Optional. Replaces the password of the URL, and enables pawl_set_password. It cannot be
+     * combined with `password` or password-file. */
+    const char *first_password;
 } pawl_options;
 #define PAWL_OPTIONS_INIT                                                                          \
-    { sizeof(pawl_options), 0, 15000, 0, NULL, 0, NULL, NULL, 0, 0, NULL, NULL }
+    { sizeof(pawl_options), 0, 15000, 0, NULL, 0, NULL, NULL, 0, 0, NULL, NULL, NULL }
 
 typedef struct {
     size_t size;
@@ -235,6 +241,15 @@ int pawl_open(const char *url, const pawl_options *options, pawl_client **ret_cl
  *   PAWL_EDENIED       The service rejected the credentials. */
 int pawl_connect(pawl_client *client, int64_t wait_ms, pawl_error *error);
 
+/* Sets the password for later logins, which has at most 8191 bytes. Open connections are not
+ * affected. NULL keeps the current password. Does no I/O. Thread-safe.
+ *
+ * If the service denies a request, pawl_next_event returns PAWL_EVENT_DENIED. The request then
+ * waits up to 2 s for this call, and is repeated. The third denial fails with PAWL_EDENIED.
+ *
+ * Errors: PAWL_EINVALID if the password is too long, or the client has no first_password. */
+int pawl_set_password(pawl_client *client, const char *password, pawl_error *error);
+
 /* Shuts `client` down, drops one reference to each lock that the application has not released, and
  * drops one reference to the client. NULL is ignored. Blocks like pawl_shutdown. No other thread
  * may use a handle whose last reference this drops. */
@@ -257,12 +272,14 @@ void pawl_client_unref(pawl_client *client);
 /* Acquires the lock `name` (1 to 512 bytes of UTF-8), waiting up to options->wait_ms. The client
  * renews the lock in the background. Free *ret_lock with pawl_release. Thread-safe.
  *
- * Locks are not reentrant, so acquiring the same lock twice waits for the first to be released. If
- * the call fails after a lost reply, a possible grant is cancelled in the background or expires.
+ * Locks are not reentrant, so acquiring the same lock twice waits for the first to be released.
+ * Such a wait causes one PAWL_EVENT_WARNING after 10 s. If the call fails after a lost reply, a
+ * possible grant is cancelled in the background or expires.
  * Once the lock has been found busy, a denial of access counts as an outage for two minutes.
  *
  * With the URL "file:", a name that starts with "/", "./" or "../" locks that file, as in flock(1).
- * Use "file:DIR" for untrusted names. Redis and Redlock refuse a name that starts with '%'.
+ * Another name that looks like a lock file, such as "job.lock", is refused there. Use "file:DIR"
+ * for untrusted names. Redis and Redlock refuse a name that starts with '%'.
  *
  * Errors:
  *   PAWL_EBUSY         The lock is held, and wait_ms is 0.
@@ -421,11 +438,11 @@ int pawl_slot(const pawl_lock *lock);
  * All clients acquire names in the same order, so sets cannot deadlock with each other (Havender
  * 1968). Earlier names stay held during the wait for a later one. Each name has its own token. If
  * one name is lost, the set is lost, and the other names stay held until the set is released or
- * max_hold_ms has passed. Names that refer to one lock, such as two paths of a file, share a grant
- * and a token.
+ * max_hold_ms has passed. Names that refer to one lock, such as a repeated name or two paths of a
+ * file, share a grant and a token.
  *
- * The result is PAWL_EINVALID if a name is given twice, or if two names collide in one of the
- * PostgreSQL server's hash functions. */
+ * The result is PAWL_EINVALID if two different names collide in one of the PostgreSQL server's hash
+ * functions. */
 
 /* Returns the number of names of `lock`, which is 1 unless it is a set. Thread-safe. */
 size_t pawl_name_count(const pawl_lock *lock);
@@ -462,7 +479,8 @@ int pawl_extend(pawl_lock *lock, int64_t ttl_ms, int64_t wait_ms, pawl_error *er
  * Errors:
  *   PAWL_ELOST         The lock is not held.
  *   PAWL_EUNREACHABLE  There was no reply. The lock expires after its lease or after the delay.
- *   PAWL_EINVALID      The lease is not fixed, or delay_ms is out of range. */
+ *   PAWL_EINVALID      The lease is not fixed, or delay_ms is out of range. The lock is then
+ *                      released without a delay. */
 int pawl_release_after(pawl_lock *lock, int64_t delay_ms, int64_t wait_ms, pawl_error *error);
 
 /* --- once per period ---

@@ -72,9 +72,10 @@ typedef struct {
     /* Optional, as in pawl_options. */
     pawl_password_fn *password;
     void *password_data;
+    const char *first_password;
 } pawl_guard_options;
 #define PAWL_GUARD_OPTIONS_INIT                                                                    \
-    { sizeof(pawl_guard_options), 10000, NULL, NULL, NULL }
+    { sizeof(pawl_guard_options), 10000, NULL, NULL, NULL, NULL }
 
 /* Describes a write or seal. Initialize with PAWL_GUARD_WRITE_INIT. */
 typedef struct {
@@ -118,6 +119,9 @@ int pawl_guard_open(const char *url, const pawl_guard_options *options, pawl_gua
 
 /* Calls pawl_guard_leave and frees the handle. `guard` may be NULL. Records remain valid. */
 void pawl_guard_close(pawl_guard *guard);
+
+/* Like pawl_set_password. A guard has no events, so the caller repeats a call that was denied. */
+int pawl_guard_set_password(pawl_guard *guard, const char *password, pawl_error *error);
 
 /* Checks the token in `write`, then stores it and replaces the resource's data with `length` bytes
  * from `data`. If `data` is NULL, the new data is empty. The first write or seal creates the

@@ -100,6 +100,7 @@ core = static_library(
   'core/lifecycle.c',
   'core/local_queue.c',
   'core/lock.c',
+  'core/login.c',
   'core/notifier.c',
   'core/pool.c',
   'core/query.c',

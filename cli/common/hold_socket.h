@@ -9,6 +9,7 @@
  * the JSON event and the message. */
 #ifndef PAWL_CLI_COMMON_HOLD_SOCKET_H
 #define PAWL_CLI_COMMON_HOLD_SOCKET_H
+#include "pawl.h"
 #include <stdbool.h>
 #include <sys/types.h>
 
@@ -16,7 +17,7 @@
 
 struct hold_result {
     int code;
-    char json[8192];
+    char json[8192 + 600 * PAWL_MAX_NAMES]; /* lists each name with its token */
     char text[4096];
 };
 

@@ -1,7 +1,6 @@
 #include "cli/common/lock_name.h"
 #include "base/slot_set.h"
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
 
@@ -28,13 +27,6 @@ struct lock_variables lock_name_variables(int index) {
     return variables;
 }
 
-static bool has_lock_suffix(const char *name) {
-    const char *suffix = strrchr(name, '.');
-    if (!suffix) return false;
-    return strcmp(suffix, ".lock") == 0 || strcmp(suffix, ".lck") == 0 ||
-           strcmp(suffix, ".pid") == 0;
-}
-
 /* Returns whether `name` starts with a directory that exists, other than the root directory. */
 static bool has_existing_directory(const char *name) {
     char parent[PATH_MAX];
@@ -43,33 +35,8 @@ static bool has_existing_directory(const char *name) {
            strcmp(parent, "/") != 0;
 }
 
-/* An existing file alone is not suspicious, because `pawl run backup ./backup` must work. */
-static bool looks_like_lock_file(const char *name) {
-    struct stat file;
-    if (stat(name, &file) != 0) return has_lock_suffix(name) && has_existing_directory(name);
-
-    bool is_dots = strcmp(name, ".") == 0 || strcmp(name, "..") == 0;
-    if (is_dots || name[strlen(name) - 1] == '/') return true;
-
-    bool empty = S_ISREG(file.st_mode) && file.st_size == 0;
-    return has_lock_suffix(name) || (empty && strcasestr(name, "lock"));
-}
-
-static int check_default_url(const char *name) {
-    if (fs_is_path(name) || !looks_like_lock_file(name)) return 0;
-
-    char *url = display_url("file:");
-    log_error(EXIT_FAILED, name,
-              "ambiguous name: write ./%s to lock that file as flock(1) does, or add -u %s for a "
-              "named lock",
-              name, url ? url : "file:DIR");
-    free(url);
-    return EXIT_FAILED;
-}
-
 int lock_name_check(const struct common_options *common, const char *name) {
-    if (strcmp(common->url, "file:") == 0) return check_default_url(name);
-    if (!fs_is_path(name)) return 0;
+    if (strcmp(common->url, "file:") == 0 || !fs_is_path(name)) return 0;
 
     /* The name is not ambiguous if the command line also names a server. */
     bool server = strncmp(common->url, "file:", 5) != 0;

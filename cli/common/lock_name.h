@@ -24,7 +24,7 @@ struct lock_variables {
 /* Returns "PAWL_NAME" and "PAWL_TOKEN" for index 0, "PAWL_NAME_2" and "PAWL_TOKEN_2" for 1, etc. */
 struct lock_variables lock_name_variables(int index);
 
-/* Refuses a NAME that appears to mean a file but would select a different lock. Returns 0, or an
+/* Refuses a path if the URL would make it an ordinary name, which locks no file. Returns 0, or an
  * exit code after printing the spellings to choose from. */
 int lock_name_check(const struct common_options *common, const char *name);
 #endif

@@ -17,7 +17,7 @@ enum option_kind {
     OPT_EXIT_CODE /* int from 0 to 255 */
 };
 
-enum { OPTION_LIST_MAX = 32 };
+enum { OPTION_LIST_MAX = PAWL_MAX_NAMES };
 
 struct option_list {
     const char *values[OPTION_LIST_MAX];

@@ -240,8 +240,10 @@ static void receive_lock_fds(struct frontend *frontend, struct msghdr *msg) {
     struct cmsghdr *header = CMSG_FIRSTHDR(msg);
     if (!header || header->cmsg_level != SOL_SOCKET || header->cmsg_type != SCM_RIGHTS) return;
 
-    frontend->n_lock_fds = (header->cmsg_len - CMSG_LEN(0)) / sizeof(int);
-    memcpy(frontend->lock_fds, CMSG_DATA(header), frontend->n_lock_fds * sizeof(int));
+    size_t n = (header->cmsg_len - CMSG_LEN(0)) / sizeof(int);
+    assert(frontend->n_lock_fds + n <= MAX_LOCK_FDS);
+    memcpy(frontend->lock_fds + frontend->n_lock_fds, CMSG_DATA(header), n * sizeof(int));
+    frontend->n_lock_fds += n;
 }
 
 static void clear_status(struct frontend *frontend) {
@@ -257,7 +259,7 @@ static void clear_status(struct frontend *frontend) {
 static bool read_message(struct frontend *frontend) {
     union {
         struct cmsghdr align;
-        char space[CMSG_SPACE(MAX_LOCK_FDS * sizeof(int))];
+        char space[CMSG_SPACE(FDS_PER_MESSAGE * sizeof(int))];
     } control;
     char message;
     struct iovec iov = {.iov_base = &message, .iov_len = 1};

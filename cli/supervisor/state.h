@@ -31,6 +31,7 @@
 
 enum {
     MAX_LOCK_FDS = PAWL_MAX_NAMES, /* each name has at most one descriptor */
+    FDS_PER_MESSAGE = 128,         /* Linux accepts at most 253 */
     DEFAULT_GRACE_MS = 2000,
     KILL_RETRY_MS = 100 /* between attempts to kill processes that survived SIGKILL */
 };
@@ -153,7 +154,7 @@ struct run {
 
 /* The first byte of a message between the frontend and the supervisor. */
 enum {
-    MESSAGE_HELD = 'H',    /* the lock was granted; carries its descriptors */
+    MESSAGE_HELD = 'H',    /* the lock was granted; repeats until all descriptors are sent */
     MESSAGE_STOPPED = 'S', /* the command has stopped */
     MESSAGE_CLEARED = 'L', /* the frontend has erased the status line */
     MESSAGE_CANCEL = 'C',  /* a signal cancels the run; the second byte is its number */

@@ -40,11 +40,11 @@ enum {
 static void send_message(int sock, char message, int *fds, size_t n) {
     union {
         struct cmsghdr align;
-        char space[CMSG_SPACE(MAX_LOCK_FDS * sizeof(int))];
+        char space[CMSG_SPACE(FDS_PER_MESSAGE * sizeof(int))];
     } control = {0};
     struct iovec iov = {.iov_base = &message, .iov_len = 1};
     struct msghdr msg = {.msg_iov = &iov, .msg_iovlen = 1};
-    assert(n <= MAX_LOCK_FDS);
+    assert(n <= FDS_PER_MESSAGE);
     if (n) {
         msg.msg_control = &control;
         msg.msg_controllen = (socklen_t)CMSG_SPACE(n * sizeof(int));
@@ -368,7 +368,8 @@ static bool start_command(struct supervisor *self) {
     atomic_store(&self->shared->command_pid, self->child.pid);
     assert(atomic_load(&self->shared->safe_ns) != 0); /* the frontend enforces it from now on */
     atomic_store(&self->shared->phase, PHASE_HELD);
-    send_message(self->sock, MESSAGE_HELD, fds, n > 0 ? (size_t)n : 0);
+    for (int i = 0; i == 0 || i < n; i += FDS_PER_MESSAGE)
+        send_message(self->sock, MESSAGE_HELD, fds + i, (size_t)min_i64(n - i, FDS_PER_MESSAGE));
     wait_for_status_cleared(self);
     events_report_warning(self);
 

@@ -5,6 +5,7 @@
 #include "base/export.h"
 #include "base/utf8.h"
 #include "core/lifecycle.h"
+#include "core/login.h"
 #include "core/report.h"
 #include "core/shutdown.h"
 #include "core/slots.h"
@@ -13,10 +14,12 @@
 #include "os/clock.h"
 #include "pawl_private.h"
 #include <assert.h>
+#include <poll.h>
 #include <stdlib.h>
 #include <string.h>
 
 #define TTL_MIN_MS 100
+#define PASSWORD_POLL_MS 5
 #define DEFAULT_MAX_PENDING 131072
 
 /* --- arguments --- */
@@ -175,7 +178,8 @@ static int open_service(struct service *service, const struct backend_ops *ops, 
                         const pawl_options *options, pawl_error *error) {
     int code = url_parse(url, &service->url, error);
     if (!code)
-        code = password_attach(service->url, options->password, options->password_data, error);
+        code = password_attach(service->url, options->password, options->password_data,
+                               options->first_password, error);
     if (!code && !ops) code = registry_find_backend(service->url->scheme, &ops, error);
     if (code) return code;
 
@@ -288,6 +292,31 @@ bool client_drop_lock(pawl_lock *lock) {
         lock_wake(lock);
     }
     return true;
+}
+
+/* --- passwords --- */
+
+PAWL_EXPORT int pawl_set_password(pawl_client *client, const char *password, pawl_error *error) {
+    int code = password_set(client->service.url, password, error);
+    if (code || client->pid != process_id()) return code;
+
+    scheduler_lock(&client->scheduler);
+    login_resume(client);
+    client_leave(client);
+    return PAWL_OK;
+}
+
+bool client_await_password(pawl_client *client, int code, uint8_t *denials, int64_t deadline_ns) {
+    if (code != PAWL_EDENIED) return false;
+
+    scheduler_lock(&client->scheduler);
+    int64_t until_ns = login_retry_ns(client, code, denials);
+    unsigned n_answers = client->login.n_answers;
+    client_leave(client);
+
+    while (client->login.n_answers == n_answers && clock_now_ns() < min_i64(until_ns, deadline_ns))
+        poll(NULL, 0, PASSWORD_POLL_MS);
+    return until_ns && clock_now_ns() < deadline_ns;
 }
 
 /* --- closing --- */

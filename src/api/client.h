@@ -27,6 +27,9 @@ bool client_drop_lock(pawl_lock *lock);
 
 /* These return PAWL_EINVALID for a bad argument. A ttl of 0 means the default and is valid. */
 int client_check_name(const pawl_client *client, const char *name, pawl_error *error);
+
+/* Blocks after a denial as login_retry_ns describes. Returns whether to repeat the request. */
+bool client_await_password(pawl_client *client, int code, uint8_t *denials, int64_t deadline_ns);
 int client_check_ttl(const pawl_client *client, int64_t ttl_ms, pawl_error *error);
 
 /* Checks the duration of a fixed lease, and raises it to the shortest that the service allows. */

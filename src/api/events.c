@@ -41,7 +41,7 @@ static bool pop_event(pawl_client *client, pawl_event *ret) {
 
         if (type == PAWL_EVENT_VERIFIED || type == PAWL_EVENT_CONNECTED)
             consume_query(container_of(source, struct query, events), type, ret);
-        else if (type != PAWL_EVENT_CLOSED)
+        else if (type != PAWL_EVENT_CLOSED && type != PAWL_EVENT_DENIED)
             report_event(container_of(source, pawl_lock, events), type, ret);
 
         if (!ret->lock || ret->lock->refs > 0) return true;

@@ -49,13 +49,6 @@ static int check_names(const pawl_lock *lock, const pawl_acquire_options *option
 
         int code = client_check_name(lock->client, name, error);
         if (code) return code;
-
-        bool repeated = strcmp(name, lock->name) == 0;
-        for (size_t j = 0; j < i; j++)
-            repeated |= strcmp(name, options->also[j]) == 0;
-        if (repeated)
-            return error_set(error, PAWL_EINVALID, NULL,
-                             "the name '%.200s' is given twice; give each name once", name);
     }
     return PAWL_OK;
 }

@@ -47,7 +47,9 @@ PAWL_EXPORT int pawl_guard_open(const char *text, const pawl_guard_options *give
 
     __attribute__((cleanup(free_url))) struct url *url = NULL;
     code = url_parse(text, &url, error);
-    if (!code) code = password_attach(url, options.password, options.password_data, error);
+    if (!code)
+        code = password_attach(url, options.password, options.password_data, options.first_password,
+                               error);
     if (code) return code;
 
     const struct guard_store_ops *ops = NULL;
@@ -95,6 +97,11 @@ PAWL_EXPORT void pawl_guard_close(pawl_guard *guard) {
 
     url_free(guard->url);
     free(guard);
+}
+
+PAWL_EXPORT int pawl_guard_set_password(pawl_guard *guard, const char *password,
+                                        pawl_error *error) {
+    return password_set(guard->url, password, error);
 }
 
 /* --- Argument checks --- */

@@ -225,16 +225,28 @@ PAWL_EXPORT int pawl_release(pawl_lock *lock, int64_t wait_ms, pawl_error *error
     return code;
 }
 
-PAWL_EXPORT int pawl_release_after(pawl_lock *lock, int64_t delay_ms, int64_t wait_ms,
-                                   pawl_error *error) {
-    pawl_client *client = lock->client;
-    if (!lock->request.fixed && !(lock->request.may_delay && client->service.ops->lease))
+static int check_delay(const pawl_lock *lock, int64_t delay_ms, pawl_error *error) {
+    if (!lock->request.fixed && !(lock->request.may_delay && lock->client->service.ops->lease))
         return error_set(error, PAWL_EINVALID, NULL,
-                         "cannot delay the release of a lock that is renewed automatically; "
+                         "released without a delay, because the lock was renewed automatically; "
                          "acquire it with a fixed lease");
     if (delay_ms < 0 || delay_ms > FIXED_MAX_MS)
         return error_set(error, PAWL_EINVALID, NULL,
-                         "the delay must be from 0 to 366 days, not %lld ms", (long long)delay_ms);
+                         "released without a delay, which must be from 0 to 366 days, not %lld ms",
+                         (long long)delay_ms);
+    return PAWL_OK;
+}
+
+PAWL_EXPORT int pawl_release_after(pawl_lock *lock, int64_t delay_ms, int64_t wait_ms,
+                                   pawl_error *error) {
+    pawl_client *client = lock->client;
+
+    /* The caller is done with the lock, and may ignore the error. Nothing must go on renewing it.
+     */
+    if (check_delay(lock, delay_ms, error)) {
+        pawl_release(pawl_lock_ref(lock), wait_ms > 0 ? wait_ms : REQUEST_TIMEOUT_MS, NULL);
+        return PAWL_EINVALID;
+    }
 
     /* Without leases, the release sends nothing before the delay ends, and so cannot find a loss.
      */

@@ -49,12 +49,12 @@ static int check_deadlock(pawl_lock *lock, pawl_error *error) {
     struct scope_name names[PAWL_MAX_NAMES];
     struct claim claim = describe(lock, names);
     struct group *group = group_of(lock);
-    unsigned reread = 0;
-    int code = scope_check(lock->extra->enclosing, &claim, &reread, error);
+    bool reread[PAWL_MAX_NAMES] = {0};
+    int code = scope_check(lock->extra->enclosing, &claim, reread, error);
 
-    lock->is_nested_reader = !group && reread;
+    lock->is_nested_reader = !group && reread[0];
     for (int i = 0; group && i < group->n_names; i++)
-        group->parts[group->names[i].part].is_nested_reader |= reread >> i & 1;
+        group->parts[group->names[i].part].is_nested_reader |= reread[i];
     return code;
 }
 

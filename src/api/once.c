@@ -241,12 +241,13 @@ static int update_record(struct once *once, pawl_guard *guard, pawl_error *error
 }
 
 static int update_with_retries(struct once *once, int64_t deadline_ns, pawl_error *error) {
-    for (;;) {
+    for (uint8_t logins = 0;;) {
         pawl_guard *guard = NULL;
         int code = locate_record(once, error);
         if (!code) code = open_guard(once, deadline_ns, &guard, error);
         if (!code) code = update_record(once, guard, error);
         pawl_guard_close(guard);
+        if (client_await_password(once->lock->client, code, &logins, deadline_ns)) continue;
 
         bool has_time = clock_after_ms(clock_now_ns(), 2 * RETRY_INTERVAL_MS) < deadline_ns;
         if (code != PAWL_EUNREACHABLE || !has_time || once->lock->client->service.caps.local)

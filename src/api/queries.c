@@ -146,6 +146,9 @@ bool queries_check_in(struct admin_call *call, enum op_result result) {
     query_dispose(call->query);
     client_leave(client);
 
+    if (result == OP_FAILED &&
+        client_await_password(client, call->error.code, &call->logins, call->deadline.at_ns))
+        return true;
     return broken && call->failures < MAX_ATTEMPTS &&
            clock_after_ms(clock_now_ns(), MIN_REQUEST_TIMEOUT_MS) < call->deadline.at_ns;
 }

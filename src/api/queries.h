@@ -10,6 +10,7 @@ struct admin_call {
     struct backend_conn *conn;
     pawl_error error; /* for the backend to fill */
     struct query *query;
+    uint8_t logins; /* retries for a new password */
     int failures;
 };
 

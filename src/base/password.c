@@ -4,8 +4,47 @@
 #include "os/fs.h"
 #include <errno.h>
 #include <fcntl.h>
+#include <pthread.h>
 #include <stdlib.h>
 #include <unistd.h>
+
+/* Protects url->set_password of all URLs. No other mutex is locked under it. */
+static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER;
+
+static void lock_passwords(void) {
+    pthread_mutex_lock(&mutex);
+}
+
+static void unlock_passwords(void) {
+    pthread_mutex_unlock(&mutex);
+}
+
+__attribute__((constructor)) static void register_fork_handlers(void) {
+    pthread_atfork(lock_passwords, unlock_passwords, unlock_passwords);
+}
+
+int password_set(const struct url *url, const char *text, pawl_error *error) {
+    if (!url->set_password)
+        return error_set(error, PAWL_EINVALID, NULL,
+                         "cannot set the password; pass first_password when you open the handle");
+    if (!text) return PAWL_OK;
+    if (strlen(text) >= PASSWORD_SIZE)
+        return error_set(error, PAWL_EINVALID, NULL, "a password has at most %d bytes",
+                         PASSWORD_SIZE - 1);
+
+    lock_passwords();
+    password_erase(url->set_password);
+    strcpy(url->set_password->text, text);
+    unlock_passwords();
+    return PAWL_OK;
+}
+
+static int read_set_password(char *buffer, size_t size, void *data) {
+    lock_passwords();
+    memcpy(buffer, data, size);
+    unlock_passwords();
+    return PAWL_OK;
+}
 
 /* Reads the first line. Sets errno on failure. */
 static bool read_file(const char *path, struct password_buffer *buffer) {
@@ -59,9 +98,28 @@ static bool has_login(const char *scheme) {
     return strcmp(scheme, "file") != 0 && strcmp(scheme, "mem") != 0 && strcmp(scheme, "dir") != 0;
 }
 
-int password_attach(struct url *url, pawl_password_fn *callback, void *data, pawl_error *error) {
+static int attach_first(struct url *url, const char *first, pawl_error *error) {
+    url->set_password = malloc(sizeof *url->set_password);
+    if (!url->set_password) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+    return password_set(url, first, error);
+}
+
+int password_attach(struct url *url, pawl_password_fn *callback, void *data, const char *first,
+                    pawl_error *error) {
     AUTO_PASSWORD buffer;
     const char *password = buffer.text;
+
+    if (first) {
+        if (callback || url_param(url, "password-file"))
+            return error_set(error, PAWL_EINVALID, NULL,
+                             "url %s: the password has two sources; remove password-file or the "
+                             "password function",
+                             url->redacted);
+        int code = attach_first(url, first, error);
+        if (code) return code;
+        callback = read_set_password;
+        data = url->set_password;
+    }
     if (!has_login(url->scheme)) return PAWL_OK;
 
     const char *file = url_param(url, "password-file");

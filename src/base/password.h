@@ -25,10 +25,14 @@ static inline void password_erase(struct password_buffer *buffer) {
 /* Declares a buffer that is erased when it goes out of scope. */
 #define AUTO_PASSWORD __attribute__((cleanup(password_erase))) struct password_buffer
 
-/* Sets url->password_source from the parameter password-file or from the optional callback, and
- * stores the current password in url->password. */
+/* Sets url->password_source from the parameter password-file, the callback or the first password,
+ * and stores the current password in url->password. The last two are optional. */
 struct url;
-int password_attach(struct url *url, pawl_password_fn *callback, void *data, pawl_error *error);
+int password_attach(struct url *url, pawl_password_fn *callback, void *data, const char *first,
+                    pawl_error *error);
+
+/* Replaces the first password of password_attach, unless `text` is NULL. Thread-safe. */
+int password_set(const struct url *url, const char *text, pawl_error *error);
 
 /* Returns the current password, or `fallback` if the source has none at the moment. */
 const char *password_read(const struct password_source *source, const char *fallback,

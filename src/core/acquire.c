@@ -1,4 +1,5 @@
 #include "core/acquire.h"
+#include "core/login.h"
 #include "core/release.h"
 #include "core/renew.h"
 #include "core/report.h"
@@ -238,6 +239,14 @@ static void handle_failure(pawl_lock *lock, const struct call *call) {
     pawl_error error = call->error;
     int64_t now = clock_now_ns();
     bool recently_busy = attempt->saw_busy && !attempt->last_failed && !is_unresponsive(lock, now);
+
+    int64_t retry_ns = login_retry_ns(lock->client, error.code, &attempt->logins);
+    if (retry_ns) {
+        attempt->last_failed = true;
+        attempt->retry_at_ns = retry_ns;
+        lock_set_error(lock, &error);
+        return;
+    }
 
     /* These codes describe the failed request. The caller would take them to describe the lock. */
     if (error.code == PAWL_EBUSY || error.code == PAWL_ETIMEOUT || error.code == PAWL_ELOST)
@@ -658,6 +667,12 @@ static bool can_queue_behind(pawl_lock *lock, const pawl_lock *holder, int64_t n
     return now_ns >= lock->attempt.retry_at_ns;
 }
 
+/* No renewal reveals that a fixed lease was broken, so only the service knows if the name is free.
+ */
+static bool is_unwatched(const pawl_lock *holder) {
+    return holder->state == LOCK_HELD && holder->member.lease && holder->member.lease->fixed;
+}
+
 static void check_admission(pawl_lock *lock, int64_t now_ns) {
     pawl_client *client = lock->client;
     if (lock->attempt.phase != ATTEMPT_QUEUED) return;
@@ -667,7 +682,8 @@ static void check_admission(pawl_lock *lock, int64_t now_ns) {
     bool can_proceed = lock->local.state == LOCAL_ADMITTED;
 
     if (can_proceed && local_queue_is_behind(&client->local_queues, &lock->local))
-        can_proceed = blocker && !is_overdue && can_queue_behind(lock, blocker, now_ns);
+        can_proceed = blocker && (is_unwatched(blocker) ||
+                                  (!is_overdue && can_queue_behind(lock, blocker, now_ns)));
 
     lock->attempt.was_blocked |= blocker != NULL;
     if (!can_proceed) {
@@ -679,7 +695,7 @@ static void check_admission(pawl_lock *lock, int64_t now_ns) {
     if (client->service.caps.lease_scope == LEASE_SCOPE_SHARED && !lock->request.fixed)
         local_queue_assign_slot(&client->local_queues, &lock->request);
     attempt_activate(&lock->attempt, rtt_timeout_ns(&client->pool.rtt, REQUEST_TIMEOUT_MS), now_ns);
-    if (!blocker) return;
+    if (!blocker || is_unwatched(blocker)) return;
 
     /* Otherwise the threads of one client could end up with a session for each name they share. */
     lock->keeps_wait_slot = true;

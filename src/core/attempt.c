@@ -33,6 +33,7 @@ static void reset_failures(struct attempt *attempt) {
     attempt->last_failed = false;
     attempt->is_down = false;
     attempt->failures = 0;
+    attempt->logins = 0;
     attempt->backoff_ms = 0;
     attempt->denied_ns = 0;
 }

@@ -46,6 +46,7 @@ struct attempt {
     uint8_t late_grants; /* grants that had expired when they arrived */
     uint8_t ties;        /* replies that nobody has won the lock */
     uint8_t failures;    /* consecutive failed requests, up to MAX_ATTEMPTS */
+    uint8_t logins;      /* consecutive retries for a new password; see login.h */
     bool is_try : 1;
     bool was_blocked : 1;   /* another lock of this client was ahead */
     bool saw_busy : 1;      /* the service has replied "busy" at least once */

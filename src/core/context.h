@@ -58,6 +58,12 @@ struct pawl_client {
     pawl_lock *event_lock;
 
     struct {
+        struct event_source events;
+        bool has_waiters;      /* a denied request is waiting for the password */
+        atomic_uint n_answers; /* calls of pawl_set_password */
+    } login;
+
+    struct {
         pthread_t thread;
         bool joinable;
     } worker;

@@ -244,6 +244,7 @@ void group_lifecycle_run(struct task *task) {
     }
 
     if (lock->state == LOCK_PENDING) step_pending(lock);
+    if (group->n_slots) lock_check_long_wait(lock); /* the parts of a set check for themselves */
     lock_limit_lost_hold(lock);
     if (lock->cleanup != CLEANUP_NOT_STARTED) step_cleanup(lock);
 }

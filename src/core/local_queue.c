@@ -68,6 +68,10 @@ struct local_node *local_queue_first(const struct local_queues *queues, struct l
     return node->is_first ? node : find_first(&queues->by_name, node->name, node->entry.hash);
 }
 
+struct local_node *local_queue_find(const struct local_queues *queues, const char *name) {
+    return find_first(&queues->by_name, name, map_hash(name, strlen(name)));
+}
+
 bool local_queue_is_behind(const struct local_queues *queues, struct local_node *node) {
     assert(node->state == LOCAL_ADMITTED);
     return !node->is_first && !are_readers(node, local_queue_first(queues, node));

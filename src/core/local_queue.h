@@ -55,6 +55,9 @@ void local_queue_leave(struct local_queues *queues, struct local_node *node,
 
 struct local_node *local_queue_first(const struct local_queues *queues, struct local_node *node);
 
+/* Returns the first node of `name`, which is a holder if there is one, or NULL. */
+struct local_node *local_queue_find(const struct local_queues *queues, const char *name);
+
 /* Returns whether an admitted node conflicts with a grant of this client, or with its release. */
 bool local_queue_is_behind(const struct local_queues *queues, struct local_node *node);
 

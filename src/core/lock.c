@@ -15,6 +15,8 @@
 #define PROBLEM_QUOTA 10
 #define PROBLEM_QUOTA_MS 10000
 
+#define OWN_WAIT_WARNING_MS 10000
+
 /* --- lifetime --- */
 
 static pawl_lock *allocate(pawl_client *client, const char *name, const char *holder_info,
@@ -373,6 +375,33 @@ void lock_report_waiting(pawl_lock *lock) {
     lock->waiting = true;
     stats_add_waiter(&lock->stats, 1);
     lock_emit(lock, PAWL_EVENT_WAITING);
+}
+
+/* A later holder is not the caller of the waiting lock. */
+static bool is_held_since(const pawl_client *client, const char *name, int64_t since_ns) {
+    struct local_node *node = local_queue_find(&client->local_queues, name);
+    const pawl_lock *holder = node ? container_of(node, pawl_lock, local) : NULL;
+    return holder && holder->state == LOCK_HELD && holder->stats.granted_ns <= since_ns;
+}
+
+void lock_check_long_wait(pawl_lock *lock) {
+    if (lock->state != LOCK_PENDING || lock->waited_long) return;
+
+    int64_t at_ns = clock_after_ms(lock->attempt.started_ns, OWN_WAIT_WARNING_MS);
+    if (clock_now_ns() < at_ns) {
+        if (at_ns < lock->task.timer.at_ns)
+            scheduler_set_timer(&lock->client->scheduler, &lock->task, at_ns);
+        return;
+    }
+
+    lock->waited_long = true;
+    for (int slot = 1; slot <= (group_of(lock) ? group_of(lock)->n_slots : 1); slot++) {
+        char name[SLOT_NAME_SIZE];
+        slot_name(lock->name, slot, name, sizeof name);
+        if (!is_held_since(lock->client, name, lock->attempt.started_ns)) return;
+    }
+    lock_warn(lock, "still waiting after 10 s for a lock that this client holds; if the holder is "
+                    "waiting for this call, that is a deadlock, because locks are not reentrant");
 }
 
 void lock_report_degraded(pawl_lock *lock, const char *cause, int64_t lag_ns) {

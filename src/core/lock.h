@@ -111,6 +111,7 @@ struct pawl_lock {
     bool degraded : 1;         /* PAWL_EVENT_RECOVERED has not yet followed PAWL_EVENT_DEGRADED */
     bool outage_queued : 1;    /* likewise, among the events for PAWL_PROBLEM_EVENTS */
     bool is_nested_reader : 1; /* an enclosing lock holds this name in shared mode too */
+    bool waited_long : 1;      /* lock_check_long_wait has made its check */
     atomic_bool was_held;      /* any thread may read grant.token */
     const char *lost_cause;    /* static or part of pin.conn; NULL unless the lock was lost */
 
@@ -246,6 +247,10 @@ void lock_set_error(pawl_lock *lock, const pawl_error *error);
 /* Emits PAWL_EVENT_WARNING unless `text` is empty. */
 void lock_warn(pawl_lock *lock, const char *text);
 void lock_report_waiting(pawl_lock *lock);
+
+/* Warns once if a pending lock has waited long for holders of its own client. Call it after each
+ * step, because it may advance the task's timer. */
+void lock_check_long_wait(pawl_lock *lock);
 
 /* Reports a failed or overdue renewal, if the lock is held. */
 void lock_report_degraded(pawl_lock *lock, const char *cause, int64_t lag_ns);

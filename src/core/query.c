@@ -1,5 +1,6 @@
 #include "core/query.h"
 #include "core/fixed.h"
+#include "core/login.h"
 #include "core/parts.h"
 #include "core/report.h"
 #include "core/session.h"
@@ -65,6 +66,9 @@ static void handle_failure(struct query *query, const struct call *call) {
                   "the service did not confirm the request");
     if (query->error.code == PAWL_ELOST) query->error.code = PAWL_EUNREACHABLE; /* a new lease */
     if (call->stale_conn) return;
+
+    query->retry_at_ns = login_retry_ns(query->client, call->error.code, &query->logins);
+    if (query->retry_at_ns) return;
 
     query->retry_at_ns = clock_after_ms(clock_now_ns(), delay_ms);
     if (query->type == QUERY_RECHECK) return;
@@ -163,7 +167,7 @@ static void step(struct query *query) {
             pool_explain_timeout(&client->pool, request, &query->error);
         finish(query);
     } else if (now < query->retry_at_ns) {
-        scheduler_set_timer(&client->scheduler, &query->task, query->retry_at_ns);
+        scheduler_set_timer(&client->scheduler, &query->task, min_i64(query->retry_at_ns, next_ns));
     } else {
         if (request->state == REQUEST_IDLE && !submit(query))
             next_ns = min_i64(next_ns, clock_after_ms(now, RETRY_MS));

@@ -31,7 +31,8 @@ struct query {
     int64_t submitted_ns;
     int64_t retry_at_ns;
     int failures;
-    bool is_async; /* the result goes to the event queue */
+    uint8_t logins; /* retries for a new password; see login.h */
+    bool is_async;  /* the result goes to the event queue */
     bool reused_conn;
     bool finished;
     bool disposed;

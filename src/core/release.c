@@ -1,5 +1,6 @@
 #include "core/release.h"
 #include "core/fixed.h"
+#include "core/login.h"
 #include "core/report.h"
 #include "os/clock.h"
 #include <assert.h>
@@ -128,6 +129,7 @@ static void complete_cleanup(struct request *request, const struct call *call) {
     int64_t now = clock_now_ns();
 
     release_record(lock, call);
+    login_report(lock->client, call->error.code);
 
     /* A session that has ended may have lost the lock long before this request. */
     lock->maybe_released |= result == OP_INDETERMINATE && !conn_pin_is_broken(&lock->pin);

@@ -1,5 +1,6 @@
 #include "core/renew.h"
 #include "core/lock.h"
+#include "core/login.h"
 #include "os/clock.h"
 #include <assert.h>
 #include <stdlib.h>
@@ -197,6 +198,7 @@ static call_submit_fn *prepare_renewal(struct request *request, struct call *cal
 
 static void complete_renewal(struct request *request, const struct call *call) {
     struct batch *batch = container_of(request, struct batch, request);
+    login_report(batch->client, call->error.code);
     for (int i = 0; i < batch->n; i++)
         apply_result(batch, &batch->entries[i], call);
     event_queue_rearm(&batch->client->events);

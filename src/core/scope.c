@@ -79,19 +79,22 @@ static int find_slot(const struct claim *wanted, const char *name) {
 }
 
 struct overlap {
-    unsigned conflicts; /* one bit per wanted name */
-    unsigned rereads;
+    const char *conflict; /* a wanted name */
+    bool rereads[PAWL_MAX_NAMES];
     struct slot_set slots;
     int n_slots;
 };
 
 static void add_overlap(struct overlap *overlap, const struct claim *held,
                         const struct claim *wanted) {
-    unsigned *names = held->shared && wanted->shared ? &overlap->rereads : &overlap->conflicts;
-
     for (int i = 0; i < held->n_names; i++) {
-        for (int j = 0; !wanted->n_slots && j < wanted->n_names; j++)
-            if (is_same_lock(&held->names[i], &wanted->names[j])) *names |= 1u << j;
+        for (int j = 0; !wanted->n_slots && j < wanted->n_names; j++) {
+            if (!is_same_lock(&held->names[i], &wanted->names[j])) continue;
+            if (held->shared && wanted->shared)
+                overlap->rereads[j] = true;
+            else
+                overlap->conflict = wanted->names[j].text;
+        }
 
         int slot = wanted->n_slots ? find_slot(wanted, held->names[i].text) : 0;
         if (!slot || slot_set_has(&overlap->slots, slot)) continue;
@@ -100,7 +103,7 @@ static void add_overlap(struct overlap *overlap, const struct claim *held,
     }
 }
 
-int scope_check(struct scope *chain, const struct claim *wanted, unsigned *ret_reread,
+int scope_check(struct scope *chain, const struct claim *wanted, bool ret_reread[PAWL_MAX_NAMES],
                 pawl_error *error) {
     struct overlap overlap = {0};
     lock_chains();
@@ -109,17 +112,17 @@ int scope_check(struct scope *chain, const struct claim *wanted, unsigned *ret_r
             add_overlap(&overlap, &scope->claim, wanted);
     unlock_chains();
 
-    if (overlap.conflicts)
+    if (overlap.conflict)
         return error_set(error, PAWL_EDEADLOCK, NULL,
                          "deadlock: the caller already holds '%.200s', and locks are not "
                          "reentrant; pass the held lock to the inner code, or release it first",
-                         wanted->names[__builtin_ctz(overlap.conflicts)].text);
+                         overlap.conflict);
     if (wanted->n_slots && overlap.n_slots == wanted->n_slots)
         return error_set(error, PAWL_EDEADLOCK, NULL,
                          "deadlock: the caller already holds all %d slots of '%.200s'; pass a held "
                          "slot to the inner code, or release one first",
                          wanted->n_slots, wanted->names[0].text);
 
-    *ret_reread = overlap.rereads;
+    memcpy(ret_reread, overlap.rereads, sizeof overlap.rereads);
     return PAWL_OK;
 }

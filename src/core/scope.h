@@ -39,8 +39,8 @@ struct scope *scope_new(const struct claim *claim, struct scope *outer);
 struct scope *scope_ref(struct scope *scope);
 void scope_unref(struct scope *scope);
 
-/* Returns PAWL_EDEADLOCK if `wanted` conflicts with an open scope of the chain. Otherwise sets bit
- * N of *ret_reread if name N is both wanted and held in shared mode. Call it without a mutex. */
-int scope_check(struct scope *chain, const struct claim *wanted, unsigned *ret_reread,
+/* Returns PAWL_EDEADLOCK if `wanted` conflicts with an open scope of the chain. Otherwise sets
+ * ret_reread[N] if name N is both wanted and held in shared mode. Call it without a mutex. */
+int scope_check(struct scope *chain, const struct claim *wanted, bool ret_reread[PAWL_MAX_NAMES],
                 pawl_error *error);
 #endif

@@ -40,7 +40,8 @@ int set_order_parts(pawl_lock *lock, pawl_error *error) {
     for (int i = 0; i < group->n_names; i++) {
         if (i == 0 || compare_entries(&entries[i - 1], &entries[i]) != 0)
             group->parts[group->n_parts++].name = entries[i].name->text;
-        else if (entries[i].identity.is_estimate)
+        else if (entries[i].identity.is_estimate &&
+                 strcmp(entries[i - 1].name->text, entries[i].name->text) != 0)
             return error_set(error, PAWL_EINVALID, NULL,
                              "the names '%.100s' and '%.100s' hash to the same key; rename one, or "
                              "use a 64-bit key",

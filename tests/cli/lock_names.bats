@@ -199,7 +199,7 @@ has_waiters() { pawl who --json ./job | jq -e ".waiting | length == $1"; }
     mkdir sub
     touch job.lock lockfile
     echo data >backup
-    for name in job.lock lockfile sub/new.lock . .. sub/; do
+    for name in job.lock lockfile new.lock sub/new.lock . .. sub/; do
         run -125 pawl run $name true
         assert_output_contains "write ./$name"
     done
@@ -207,7 +207,7 @@ has_waiters() { pawl who --json ./job | jq -e ".waiting | length == $1"; }
         run -125 pawl $subcommand job.lock </dev/null
         assert_output_contains "write ./job.lock"
     done
-    for name in backup sub sub/42 new.lock; do pawl run $name true; done
+    for name in backup sub sub/42 unlock; do pawl run $name true; done
 
     run -125 pawl run -u file:sub "$PWD/job.lock" true
     assert_output_contains "write -u file: $PWD/job.lock"

@@ -181,7 +181,8 @@ stop_all() {
 @test "no name of a set is free before the job is gone, if the supervisor is killed" {
     for PAWL_URL in "$PAWL_URL" ${PAWL_TEST_POSTGRESQL:-} ${PAWL_TEST_POSTGRESQL:+"$PAWL_TEST_POSTGRESQL?pooler=transaction"}; do
         rm -f job
-        start run -t 5m --also=n{2..16} n1 sh -c 'sleep 600 & echo $PPID $! >job; wait'
+        [[ $PAWL_URL == file:* ]] && last=256 || last=16
+        start run -t 5m $(seq --format=--also=n%g 2 $last) n1 sh -c 'sleep 600 & echo $PPID $! >job; wait'
         wait_until 30 test -s job
         read -r supervisor worker <job
         echo "testing $PAWL_URL"
@@ -196,13 +197,22 @@ stop_all() {
         wait_until 30 grep '^State:.T' "/proc/$started/status"
         kill -KILL "$supervisor"
         wait_until 30 grep '^State:.Z' "/proc/$supervisor/status"
-        for name in n{1..16}; do run -123 pawl run -n "$name" true; done
+        for name in n{1..15} n99 n$last; do
+            [ ${name#n} -gt $last ] || run -123 pawl run -n "$name" true
+        done
 
         kill -CONT "$started"
         for pipe in "${pipes[@]}"; do exec {pipe}>&-; done
         pawl run -w 60s n9 test ! -e "/proc/$worker"
         stop_all
     done
+}
+
+@test "a set has up to 256 names, and a repeated name is locked once" {
+    pawl run --also a a sh -c '[ "$PAWL_TOKEN" = "$PAWL_TOKEN_2" ]'
+    pawl run --also=n{2..256} n1 sh -c '[ "$PAWL_NAME_256" = n256 ]'
+    handle=$(pawl hold -d --also=a-name-of-some-length-{2..256} n1)
+    pawl release --json "$handle" | jq -e .
 }
 
 @test "an unsupported combination is refused with an alternative before any lock is taken" {
@@ -222,11 +232,10 @@ stop_all() {
 --once-per 1h --period-offset 1h|shorter than the period
 --period-offset 1h|needs --once-per
 --once-per 0|1s or more
---also a|give each name once
 --also redis://host|write -u URL
 --also ./b|write -u file:
 --also b --seal dir:state#balance|pawl guard seal --lock
-$(echo --also=n{1..16})|at most 15
+$(echo --also=n{1..256})|at most 255
 EOF
     run -125 pawl hold --slots 2 --also b a
     run -119 pawl run -u file: --slots 2 ./locks/a touch ran

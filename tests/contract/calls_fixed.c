@@ -130,15 +130,45 @@ static void test_fixed_lease_functions_check_their_arguments(void **state) {
     pawl_lock *fixed = acquire_fixed(client, "fixed", TTL_MS);
 
     assert_int_equal(pawl_extend(plain, TTL_MS, 0, NULL), PAWL_EINVALID);
-    assert_int_equal(pawl_release_after(plain, 1, 0, NULL), PAWL_EINVALID);
     assert_int_equal(pawl_extend(fixed, 0, 0, NULL), PAWL_EINVALID);
     assert_int_equal(pawl_extend(fixed, YEAR_MS + 1, 0, NULL), PAWL_EINVALID);
-    assert_int_equal(pawl_release_after(fixed, YEAR_MS + 1, 0, NULL), PAWL_EINVALID);
     call_expect_acquire(client, "long", fixed_options(YEAR_MS + 1), PAWL_EINVALID);
-    assert_int_equal(pawl_release_after(fixed, -1, 0, NULL), PAWL_EINVALID);
 
     assert_int_equal(pawl_check(plain), PAWL_OK);
     assert_int_equal(pawl_check(fixed), PAWL_OK);
+    pawl_close(client);
+}
+
+static void test_refused_delay_still_releases_the_lock(void **state) {
+    pawl_client *client = call_open(*state);
+    const int64_t delays_ms[] = {1, -1, YEAR_MS + 1};
+
+    for (int i = 0; i < 3; i++) {
+        pawl_lock *lock = i ? acquire_fixed(client, "a", 60000) : call_acquire(client, "a", 0);
+        assert_int_equal(pawl_release_after(lock, delays_ms[i], AWAIT_MS, NULL), PAWL_EINVALID);
+        assert_int_equal(pawl_check(lock), PAWL_ELOST);
+        assert_int_equal(call_try(client, "a"), PAWL_OK);
+        call_release(lock);
+    }
+    pawl_close(client);
+}
+
+static void test_broken_fixed_lease_does_not_block_its_own_client(void **state) {
+    pawl_client *client = call_open(*state);
+    if (strcmp(((struct suite *)*state)->fixture->scheme, "file") == 0) skip();
+
+    for (int waits = 0; waits < 2; waits++) {
+        pawl_lock *fixed = acquire_fixed(client, "a", 600000);
+        assert_int_equal(call_try(client, "a"), PAWL_EBUSY);
+        assert_int_equal(pawl_check(fixed), PAWL_OK);
+        call_revoke(*state, "a");
+
+        int64_t deadline_ms = call_now_ms() + AWAIT_MS;
+        while (!waits && call_try(client, "a") != PAWL_OK)
+            assert_true(call_now_ms() < deadline_ms);
+        call_release(call_acquire(client, "a", AWAIT_MS));
+        assert_int_equal(pawl_release(fixed, AWAIT_MS, NULL), PAWL_ELOST);
+    }
     pawl_close(client);
 }
 
@@ -276,6 +306,8 @@ const struct contract_case fixed_cases[] = {
     CASE(test_fixed_lease_of_a_reader_with_delayed_release_wakes_the_waiter,
          TTL | NOTIFIER | SHARED),
     CASE(test_fixed_lease_is_not_recreated_by_an_extension, ALWAYS),
+    CASE(test_refused_delay_still_releases_the_lock, ALWAYS),
+    CASE(test_broken_fixed_lease_does_not_block_its_own_client, ALWAYS),
     CASE(test_fixed_lease_functions_check_their_arguments, ALWAYS),
     CASE(test_fixed_lease_accepts_any_duration, ALWAYS),
     CASE(test_fixed_lease_with_delayed_release_excludes_others, ALWAYS),

@@ -190,8 +190,7 @@ static void test_sets_in_random_order_do_not_deadlock(void **state) {
 
 static void test_set_refuses_invalid_names(void **state) {
     pawl_client *client = call_open(*state);
-    const char *const invalid[][3] = {
-        {"a", "b", "a"}, {"a", "b", "b"}, {"a", "b", ""}, {"a", NULL, "b"}};
+    const char *const invalid[][3] = {{"a", "b", ""}, {"a", NULL, "b"}};
     const char *too_many[PAWL_MAX_NAMES + 1] = {"a"};
     pawl_lock *set;
 
@@ -200,6 +199,35 @@ static void test_set_refuses_invalid_names(void **state) {
     assert_int_equal(acquire_set(client, too_many, PAWL_MAX_NAMES + 1, NULL, &set), PAWL_EINVALID);
 
     assert_int_equal(call_count_entries(client, NULL), 0);
+    pawl_close(client);
+}
+
+static void test_set_takes_the_maximum_of_names_and_a_repeated_one(void **state) {
+    /* Behind a pooler, each name occupies a server connection. */
+    if (strcmp(((struct suite *)*state)->fixture->name, "pgbouncer") == 0) skip();
+
+    pawl_options lasting = PAWL_OPTIONS_INIT;
+    lasting.ttl_ms = 60000;
+    pawl_client *client = call_open_with(*state, &lasting);
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    char texts[PAWL_MAX_NAMES][16];
+    const char *many[PAWL_MAX_NAMES];
+    pawl_lock *set;
+
+    for (int i = 0; i < PAWL_MAX_NAMES; i++) {
+        snprintf(texts[i], sizeof texts[i], "item:%d", i % (PAWL_MAX_NAMES - 1));
+        many[i] = texts[i];
+    }
+    assert_int_equal(acquire_set(client, many, PAWL_MAX_NAMES, &options, &set), PAWL_OK);
+    assert_int_equal(pawl_token_at(set, PAWL_MAX_NAMES - 1), pawl_token(set));
+    assert_int_equal(call_try(client, many[200]), PAWL_EBUSY);
+
+    pawl_lock *nested;
+    many[0] = many[PAWL_MAX_NAMES - 1] = "other";
+    options.enclosing = set;
+    assert_int_equal(acquire_set(client, many, PAWL_MAX_NAMES, &options, &nested), PAWL_EDEADLOCK);
+    assert_int_equal(pawl_release(set, 60000, NULL), PAWL_OK);
+    assert_int_equal(call_try(client, many[200]), PAWL_OK);
     pawl_close(client);
 }
 
@@ -343,6 +371,7 @@ const struct contract_case set_cases[] = {
     CASE(test_set_can_be_shared, SHARED),
     CASE(test_set_exports_a_descriptor_per_name, DESCRIPTORS),
     CASE(test_sets_in_random_order_do_not_deadlock, ALWAYS),
+    CASE(test_set_takes_the_maximum_of_names_and_a_repeated_one, ALWAYS),
     CASE(test_set_refuses_invalid_names, ALWAYS),
     CASE(test_set_acquires_colliding_advisory_keys_once, ALWAYS),
     CASE(test_set_order_uses_the_hash_of_the_server, ALWAYS),

@@ -9,6 +9,7 @@
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 
 #include <cmocka.h>
 
@@ -23,6 +24,8 @@ static struct conn_ops conn_ops;
 static struct lock_ops lock_ops;
 static pawl_client *client;
 static pawl_lock *lock;
+static unsigned flags;
+static const char *first_password;
 static _Atomic int64_t offset_ms;
 static _Thread_local void (*on_clock_read)(void);
 
@@ -37,6 +40,8 @@ int64_t __wrap_clock_now_ns(void) {
 static int open_copy(const struct backend_ops *original, const char *url) {
     pawl_options options = PAWL_OPTIONS_INIT;
     options.ttl_ms = TTL_MS;
+    options.flags = flags;
+    options.first_password = first_password;
 
     backend = *original;
     conn_ops = *backend.conn;
@@ -54,6 +59,8 @@ static int open_client(void **state) {
 static int close_client(void **state) {
     (void)state;
     pawl_close(client);
+    flags = 0;
+    first_password = NULL;
     return 0;
 }
 
@@ -279,6 +286,72 @@ static void test_denied_release_waits_only_for_a_password_that_can_change(void *
     }
 }
 
+static pawl_event await_event(void) {
+    pawl_event event = PAWL_EVENT_INIT;
+    while (!pawl_next_event(client, &event))
+        assert_int_equal(poll(&(struct pollfd){pawl_event_fd(client), POLLIN, 0}, 1, WAIT_MS), 1);
+    return event;
+}
+
+static void check_password(struct backend_conn *conn, struct call *call) {
+    if (strcmp(client->service.url->set_password->text, "new") == 0) {
+        mem_backend.lock->acquire(conn, call);
+        return;
+    }
+    error_set(&call->error, PAWL_EDENIED, NULL, "wrong password");
+    call_complete(call, OP_FAILED);
+}
+
+static void test_denied_acquisition_is_repeated_with_the_new_password(void **state) {
+    assert_int_equal(pawl_set_password(client, "new", NULL), PAWL_EINVALID);
+    close_client(state);
+    first_password = "old";
+    assert_int_equal(open_copy(&mem_backend, "mem:password"), PAWL_OK);
+    lock_ops.acquire = check_password;
+
+    for (int is_right = 0; is_right <= 1; is_right++) {
+        pawl_event event;
+        assert_int_equal(pawl_acquire_async(client, "a", NULL, NULL, &lock, NULL), PAWL_OK);
+        while ((event = await_event()).type == PAWL_EVENT_DENIED)
+            assert_int_equal(pawl_set_password(client, is_right ? "new" : NULL, NULL), PAWL_OK);
+        assert_int_equal(event.code, is_right ? PAWL_OK : PAWL_EDENIED);
+    }
+}
+
+static void test_long_wait_for_the_same_client_warns_once(void **state) {
+    const char *const also[] = {"a"};
+    const struct {
+        const char *name;
+        int slots;
+        size_t n_also;
+    } cases[] = {{"a", 0, 0}, {"a", 2, 0}, {"b", 0, 1}};
+
+    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+        pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+        pawl_event event = PAWL_EVENT_INIT;
+        close_client(state);
+        flags = PAWL_PROBLEM_EVENTS;
+        assert_int_equal(open_copy(&mem_backend, "mem:nested"), PAWL_OK);
+        assert_int_equal(pawl_acquire(client, "a", NULL, &lock, NULL), PAWL_OK);
+        assert_int_equal(pawl_acquire(client, "a#2", NULL, &lock, NULL), PAWL_OK);
+
+        options.slots = cases[i].slots;
+        options.also = also;
+        options.n_also = cases[i].n_also;
+        assert_int_equal(pawl_acquire_begin(client, cases[i].name, &options, NULL, 50, &lock, NULL),
+                         PAWL_EPENDING);
+        for (int round = 0; round < 3; round++) {
+            offset_ms += round ? 10000 : 0;
+            scheduler_lock(&client->scheduler);
+            scheduler_set_alarm(&client->scheduler, 0); /* the worker sleeps in real time */
+            client_leave(client);
+            assert_int_equal(pawl_wait(lock, 50, NULL), PAWL_EPENDING);
+            if (round == 1) assert_non_null(strstr(await_event().message, "this client holds"));
+            assert_int_equal(pawl_next_event(client, &event), 0);
+        }
+    }
+}
+
 #define TEST(function) cmocka_unit_test_setup_teardown(function, open_client, close_client)
 #define FILE_TEST(test) cmocka_unit_test_setup_teardown(test, open_file_client, close_file_client)
 
@@ -293,6 +366,8 @@ int main(void) {
         TEST(test_verify_reports_a_session_that_ends_between_two_names),
         TEST(test_result_does_not_depend_on_the_error_argument),
         TEST(test_denied_release_waits_only_for_a_password_that_can_change),
+        TEST(test_denied_acquisition_is_repeated_with_the_new_password),
+        TEST(test_long_wait_for_the_same_client_warns_once),
     };
     return cmocka_run_group_tests_name("loss", tests, NULL, NULL);
 }

@@ -356,6 +356,28 @@ static void file_scan(struct backend_conn *conn, struct call *call) {
     call_complete(call, OP_OK);
 }
 
+/* A suffix is enough, because the other program may not have created its file yet. An existing file
+ * alone is not, because `pawl run backup ./backup` must work. */
+static bool looks_like_lock_file(const char *name) {
+    const char *suffix = strchr(name, '.') ? strrchr(name, '.') : "";
+    bool is_dots = strcmp(name, ".") == 0 || strcmp(name, "..") == 0;
+    struct stat file;
+
+    if (!strcmp(suffix, ".lock") || !strcmp(suffix, ".lck") || !strcmp(suffix, ".pid")) return true;
+    if (is_dots || name[strlen(name) - 1] == '/') return stat(name, &file) == 0;
+    return strcasestr(name, "lock") && stat(name, &file) == 0 && S_ISREG(file.st_mode) &&
+           file.st_size == 0;
+}
+
+static int file_check_name(struct backend *backend, const char *name, pawl_error *error) {
+    if (backend->path || fs_is_path(name) || !looks_like_lock_file(name)) return PAWL_OK;
+
+    return error_set(error, PAWL_EINVALID, NULL,
+                     "ambiguous name: write ./%.200s to lock that file as flock(1) does, or use "
+                     "the URL file:DIR for a named lock",
+                     name);
+}
+
 /* Each alias of a path would have its own slots. */
 static int file_check_slots(struct backend *backend, const char *name, pawl_error *error) {
     if (backend->path || !fs_is_path(name)) return PAWL_OK;
@@ -397,6 +419,7 @@ const struct lock_ops file_lock_ops = {
     .grant_fd = file_grant_fd,
     .free_grant = file_free_grant,
     .free_request = file_free_request,
+    .check_name = file_check_name,
     .identify = file_identify,
     .check_slots = file_check_slots,
     .resolve_name = file_resolve_name,
