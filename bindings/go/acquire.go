@@ -59,6 +59,7 @@ func (c *Client) acquire(ctx context.Context, name string, options lockOptions) 
 	if err := refuseBubble(); err != nil {
 		return nil, err
 	}
+	options.also = distinct(name, options.also)
 	budgetMs := c.beginOperation()
 	defer c.endOperation()
 
@@ -67,9 +68,6 @@ func (c *Client) acquire(ctx context.Context, name string, options lockOptions) 
 		var args arguments
 		cName := args.string(name)
 		cOptions := options.native(ctx, &args)
-		if cOptions.enclosing = refEnclosing(ctx); cOptions.enclosing != nil {
-			defer C.pawl_lock_unref(cOptions.enclosing)
-		}
 
 		c.register(lock)
 		id := C.uintptr_t(lock.id)
@@ -96,14 +94,20 @@ func (c *Client) acquire(ctx context.Context, name string, options lockOptions) 
 	return lock, nil
 }
 
-// refEnclosing returns a new reference to the innermost lock of ctx that is not unlocked, or nil.
-func refEnclosing(ctx context.Context) *C.pawl_lock {
-	for scope := scopeOf(ctx); scope != nil; scope = scope.outer {
-		if handle := scope.lock.ref(); handle != nil {
-			return handle
+// distinct returns the names without repetitions, and without first.
+func distinct(first string, names []string) (result []string) {
+	if len(names) == 0 {
+		return nil
+	}
+
+	seen := map[string]bool{first: true}
+	for _, name := range names {
+		if !seen[name] {
+			seen[name] = true
+			result = append(result, name)
 		}
 	}
-	return nil
+	return result
 }
 
 func (o lockOptions) native(ctx context.Context, args *arguments) C.pawl_acquire_options {

@@ -5,21 +5,8 @@ package pawl
 /*
 #include <pawl.h>
 
-extern int pawlGoPassword(char *buffer, size_t size, uintptr_t id);
-
 static pawl_options default_options(void) {
     return (pawl_options)PAWL_OPTIONS_INIT;
-}
-
-static int read_password(char *buffer, size_t size, void *id) {
-    return pawlGoPassword(buffer, size, (uintptr_t)id);
-}
-
-static int open_client(const char *url, pawl_options options, uintptr_t password_id,
-                       pawl_client **client, pawl_error *error) {
-    options.password = password_id ? read_password : NULL;
-    options.password_data = (void *)password_id;
-    return pawl_open(url, &options, client, error);
 }
 */
 import "C"
@@ -40,10 +27,10 @@ const maxRequestThreads = 32
 type Client struct {
 	reporter
 	service    string
-	passwordID C.uintptr_t
 	threads    threadLimit
 	operations atomic.Int64  // acquisitions and releases in progress
 	stopped    chan struct{} // closed after the last event
+	denied     chan struct{} // asks for a new password
 	closeOnce  sync.Once
 
 	// Short calls queue here. Each goroutine that waited for libpawl's mutex would need a thread.
@@ -66,7 +53,13 @@ func (config Config) Open(url string) (*Client, error) {
 	}
 
 	var args arguments
+	password, err := readPassword(config.Password, &args)
+	if err != nil {
+		return nil, err
+	}
+
 	options := C.default_options()
+	options.first_password = password
 	options.flags = C.PAWL_PROBLEM_EVENTS
 	options.margin_ms = milliseconds(config.Margin)
 	options.label = args.optionalString(config.Label)
@@ -81,12 +74,8 @@ func (config Config) Open(url string) (*Client, error) {
 
 	var handle *C.pawl_client
 	cURL := args.string(url)
-	passwordID := addPasswordSource(config.Password, config.Logger)
-	err := args.call(func(e *C.pawl_error) C.int {
-		return C.open_client(cURL, options, passwordID, &handle, e)
-	})
+	err = args.call(func(e *C.pawl_error) C.int { return C.pawl_open(cURL, &options, &handle, e) })
 	if err != nil {
-		passwordSources.Delete(passwordID)
 		return nil, err
 	}
 
@@ -94,21 +83,26 @@ func (config Config) Open(url string) (*Client, error) {
 	C.pawl_guarantees(handle, &backend)
 
 	client := &Client{
-		reporter:   reporter{logger: config.Logger, onEvent: config.OnEvent},
-		passwordID: passwordID,
-		service:    C.GoString(backend.scheme),
-		threads:    make(threadLimit, maxRequestThreads),
-		stopped:    make(chan struct{}),
-		handle:     handle,
-		locks:      map[uintptr]*Lock{},
+		reporter: reporter{logger: config.Logger, onEvent: config.OnEvent},
+		denied:   make(chan struct{}, 1),
+		service:  C.GoString(backend.scheme),
+		threads:  make(threadLimit, maxRequestThreads),
+		stopped:  make(chan struct{}),
+		handle:   handle,
+		locks:    map[uintptr]*Lock{},
 	}
 	if err := client.startDispatcher(handle); err != nil {
 		C.pawl_client_unref(handle)
-		passwordSources.Delete(passwordID)
 		return nil, newError(ErrInternal, "cannot watch the event descriptor: "+err.Error())
+	}
+	if config.Password != nil {
+		go client.rotatePassword(config.Password)
 	}
 	return client, nil
 }
+
+// Open creates a client with the default settings. See [Config.Open].
+func Open(url string) (*Client, error) { return Config{}.Open(url) }
 
 // Connect checks that the service replies. It is optional, because other calls connect on
 // demand. If ctx has no deadline, the timeout is 5 s.
@@ -172,7 +166,6 @@ func (c *Client) Close() error {
 		for _, lock := range c.grantedLocks() {
 			lock.Unlock()
 		}
-		passwordSources.Delete(c.passwordID)
 
 		c.handleMutex.Lock()
 		defer c.handleMutex.Unlock()

@@ -11,8 +11,8 @@ type Code int
 
 // Errors of clients, locks and guards. The numbers are those of libpawl, which keeps them stable.
 const (
-	ErrBusy        Code = 1  // the lock is held, and the call does not wait
-	ErrTimeout     Code = 2  // the lock stayed held until the deadline
+	ErrBusy        Code = 1  // another holder has the lock
+	ErrTimeout     Code = 2  // the lock stayed held until the deadline; also matches ErrBusy
 	ErrCanceled    Code = 3  // the context was cancelled, or had already expired
 	ErrLost        Code = 4  // the lock expired or was revoked
 	ErrUnreachable Code = 5  // the service is down or too slow
@@ -24,7 +24,6 @@ const (
 	ErrOverload    Code = 11 // Config.MaxPending acquisitions are in progress
 	ErrClosed      Code = 12 // the client or guard is closed
 	ErrSkipped     Code = 14 // Once dropped a call that no other host has run
-	ErrDeadlock    Code = 15 // the call would wait for a lock of its own context; see Detach
 	ErrReleased    Code = -1 // Unlock has been called
 )
 
@@ -55,7 +54,6 @@ var codeTexts = map[Code]string{
 	ErrClosed:      "client closed",
 	errPending:     "in progress",
 	ErrSkipped:     "skipped",
-	ErrDeadlock:    "deadlock",
 	ErrReleased:    "the lock has been released",
 	ErrStaleToken:  "stale token",
 	ErrWrongLock:   "wrong lock",
@@ -102,8 +100,10 @@ func (e *Error) Error() string {
 	return fmt.Sprintf("pawl: lock %q: %s", e.Name, e.Message)
 }
 
-// Is reports whether target is the error's code.
-func (e *Error) Is(target error) bool { return target == e.Code }
+// Is reports whether target is the error's code, or [ErrBusy] after a timeout.
+func (e *Error) Is(target error) bool {
+	return target == e.Code || target == ErrBusy && e.Code == ErrTimeout
+}
 
 // Unwrap returns the cause.
 func (e *Error) Unwrap() error { return e.Cause }

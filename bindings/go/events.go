@@ -89,6 +89,13 @@ var problemEvents = map[C.int]EventType{
 }
 
 func (c *Client) deliver(id uintptr, event *C.pawl_event) {
+	if event._type == C.PAWL_EVENT_DENIED {
+		select {
+		case c.denied <- struct{}{}:
+		default:
+		}
+		return
+	}
 	if kind, found := problemEvents[event._type]; found {
 		name, message := C.GoString(C.pawl_name(event.lock)), C.GoString(&event.message[0])
 		problem := Event{Type: kind, Name: name, Token: int64(event.token), Message: message}

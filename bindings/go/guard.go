@@ -5,19 +5,12 @@ package pawl
 /*
 #include <pawl_guard.h>
 
-extern int pawlGoPassword(char *buffer, size_t size, uintptr_t id);
-
-static int read_password(char *buffer, size_t size, void *id) {
-    return pawlGoPassword(buffer, size, (uintptr_t)id);
-}
-
-static int open_guard(const char *url, int64_t wait_ms, const char *writer, uintptr_t password_id,
+static int open_guard(const char *url, int64_t wait_ms, const char *writer, const char *password,
                       pawl_guard **guard, pawl_error *error) {
     pawl_guard_options options = PAWL_GUARD_OPTIONS_INIT;
     if (wait_ms) options.wait_ms = wait_ms;
     options.writer = writer;
-    options.password = password_id ? read_password : NULL;
-    options.password_data = (void *)password_id;
+    options.first_password = password;
     return pawl_guard_open(url, &options, guard, error);
 }
 */
@@ -40,10 +33,9 @@ const maxGuardThreads = 16
 // lower tokens with [ErrStaleToken]. The outcome of a write is unknown after [ErrUnreachable], or if
 // its context ends first.
 type Guard struct {
-	url        string
-	config     GuardConfig
-	passwordID C.uintptr_t
-	threads    threadLimit
+	url     string
+	config  GuardConfig
+	threads threadLimit
 
 	mutex  sync.Mutex
 	idle   []*C.pawl_guard // each handle serves one call at a time
@@ -59,15 +51,16 @@ func (config GuardConfig) Open(url string) (*Guard, error) {
 	}
 
 	guard := &Guard{url: url, config: config, threads: make(threadLimit, maxGuardThreads)}
-	guard.passwordID = addPasswordSource(config.Password, nil)
 	handle, err := guard.takeHandle()
 	if err != nil {
-		guard.Close()
 		return nil, err
 	}
 	guard.returnHandle(handle)
 	return guard, nil
 }
+
+// OpenGuard creates a guard with the default settings. See [GuardConfig.Open].
+func OpenGuard(url string) (*Guard, error) { return GuardConfig{}.Open(url) }
 
 var (
 	relativeURL = regexp.MustCompile(`^dir:([^/:?%]|%[^2]|%2[^Ff])`)
@@ -99,7 +92,6 @@ func (g *Guard) Close() error {
 	}
 	g.idle = nil
 	g.closed = true
-	passwordSources.Delete(g.passwordID)
 	return nil
 }
 
@@ -221,26 +213,44 @@ func (g *Guard) request(ctx context.Context, send func(*C.pawl_guard) error) err
 			return err
 		}
 		defer g.returnHandle(handle)
+		if err = send(handle); codeOf(err) != ErrDenied || g.config.Password == nil {
+			return err
+		}
+
+		var args arguments
+		password, err := readPassword(g.config.Password, &args)
+		if err == nil {
+			err = args.call(func(e *C.pawl_error) C.int { return C.pawl_guard_set_password(handle, password, e) })
+		}
+		if err != nil {
+			return err
+		}
 		return send(handle)
 	})
 }
 
 func (g *Guard) takeHandle() (handle *C.pawl_guard, err error) {
 	g.mutex.Lock()
-	defer g.mutex.Unlock()
-
-	if g.closed {
-		return nil, newError(ErrClosed, "the guard is closed")
-	}
+	closed := g.closed
 	if last := len(g.idle) - 1; last >= 0 {
 		handle, g.idle = g.idle[last], g.idle[:last]
+	}
+	g.mutex.Unlock()
+
+	if closed {
+		return nil, newError(ErrClosed, "the guard is closed")
+	} else if handle != nil {
 		return handle, nil
 	}
 
 	var args arguments
+	password, err := readPassword(g.config.Password, &args)
+	if err != nil {
+		return nil, err
+	}
 	url, writer := args.string(g.url), args.optionalString(g.config.Writer)
 	err = args.call(func(e *C.pawl_error) C.int {
-		return C.open_guard(url, milliseconds(g.config.Timeout), writer, g.passwordID, &handle, e)
+		return C.open_guard(url, milliseconds(g.config.Timeout), writer, password, &handle, e)
 	})
 	return handle, err
 }

@@ -51,7 +51,8 @@ func (l *Lock) Name() string { return l.grant().Name }
 // Token returns the fencing token, which is higher than all earlier tokens for the name.
 func (l *Lock) Token() int64 { return l.grant().Token }
 
-// Grants returns the first name and those given to [Also], in that order, with their tokens.
+// Grants returns the first name and those given to [Also], in that order and without
+// repetitions, with their tokens.
 func (l *Lock) Grants() []Grant { return slices.Clone(l.grants) }
 
 // Slot returns the slot of a semaphore, starting at 1, or 0 for a plain lock.
@@ -136,11 +137,8 @@ func (l *Lock) end(cause error) error {
 
 // Context returns a copy of parent that is also cancelled when [Lock.Done] is closed.
 // [context.Cause] then returns the same error as [Lock.Err].
-//
-// The context also records that its user holds the lock. An acquisition with this context fails with
-// [ErrDeadlock] instead of waiting for that lock. See [Detach].
 func (l *Lock) Context(parent context.Context) context.Context {
-	ctx, cancel := context.WithCancelCause(context.WithValue(parent, scopeKey{}, &scope{l, scopeOf(parent)}))
+	ctx, cancel := context.WithCancelCause(parent)
 	l.Err() // records a loss whose event has not arrived yet
 
 	l.mutex.Lock()
@@ -199,21 +197,24 @@ func (l *Lock) Extend(ctx context.Context, ttl time.Duration) error {
 }
 
 // UnlockAfter is like [Lock.Unlock] for a [FixedLease], but keeps others from acquiring the lock for
-// delay. After [ErrInvalid], the lock is still held.
+// delay. After [ErrInvalid], the lock has been released without a delay. That is also logged.
 func (l *Lock) UnlockAfter(delay time.Duration) error {
 	err := l.request(context.Background(), func(handle *C.pawl_lock, waitMs C.int64_t, e *C.pawl_error) C.int {
 		return C.pawl_release_after(handle, milliseconds(delay), waitMs, e)
 	})
-	if codeOf(err) == ErrInvalid {
-		return err
+	if codeOf(err) != ErrInvalid || l.client == nil {
+		return l.Unlock()
 	}
-	return l.Unlock()
+
+	l.warn(err, "") // a scheduler such as gocron discards the result
+	l.Unlock()
+	return err
 }
 
 // Unlock releases the lock and waits up to 5 s for confirmation. It takes no context, because a
 // cancelled holder must release its lock too. A repeated call returns the first result. It fails with
-// [ErrLost] if the lock had been lost. After [ErrUnreachable], the lock expires within its TTL. Both
-// are also logged.
+// [ErrLost] if the lock had been lost. A release that the service does not confirm is only logged,
+// and the lock then expires within its TTL.
 func (l *Lock) Unlock() error {
 	if l == nil || l.client == nil {
 		return newError(ErrInvalid, "cannot release a lock that was never acquired")
@@ -222,18 +223,24 @@ func (l *Lock) Unlock() error {
 	l.unlockOnce.Do(func() {
 		l.Err() // records a loss whose event has not arrived yet
 		l.end(errUnlocked)
-		l.unlockErr = l.notice(l.release())
+		err := l.notice(l.release())
 		l.free()
 
-		event := Event{Type: EventReleased, Name: l.Name(), Token: l.Token()}
-		if failure, failed := l.unlockErr.(*Error); failed {
-			event.Type, event.Message = EventWarning, failure.Message
-		}
-		if codeOf(l.unlockErr) != ErrLost {
-			l.client.report(event)
+		switch {
+		case err == nil:
+			l.client.report(Event{Type: EventReleased, Name: l.Name(), Token: l.Token()})
+		case codeOf(err) == ErrLost:
+			l.unlockErr = err
+		default:
+			l.warn(err, "")
 		}
 	})
 	return l.unlockErr
+}
+
+// warn reports an error of pawl, followed by the text.
+func (l *Lock) warn(err error, text string) {
+	l.client.report(Event{Type: EventWarning, Name: l.Name(), Token: l.Token(), Message: err.(*Error).Message + text})
 }
 
 func (l *Lock) release() error {

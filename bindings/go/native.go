@@ -42,8 +42,6 @@ func resultError(code C.int, message, holder *C.char, reason C.int) error {
 		return errUnlocked
 	case code == C.PAWL_ELOST && int(reason) < len(reasons):
 		failure.Reason = reasons[reason]
-	case code == C.PAWL_EDEADLOCK:
-		failure.Message += "; if the holder does not wait for this goroutine, use pawl.Detach(ctx)"
 	}
 	return failure
 }
@@ -93,7 +91,7 @@ func (a *arguments) call(function func(*C.pawl_error) C.int) error {
 	}()
 
 	if a.hasNUL {
-		return newError(ErrInvalid, "a name, label or URL must not contain a NUL byte")
+		return newError(ErrInvalid, "a name, label, URL or password must not contain a NUL byte")
 	}
 	return call(function)
 }

@@ -12,15 +12,17 @@ import (
 
 // Once acquires the lock name and calls job, unless a job has already succeeded in the current
 // period on any host. It reports whether it called job. If job fails or crashes, the period stays
-// open, so use the period's ID as an idempotency key. If Once fails after job has succeeded, the
-// period may have been recorded.
+// open, so use the period's ID as an idempotency key. If job succeeds but its period cannot be
+// recorded, that is only logged.
 //
 // The context applies to both the wait and the job, and the result is that of [Client.Do]. Use [Wait]
 // to limit only the wait. With Wait(0), Once fails with [ErrBusy] while another host runs the job.
 //
-// The length must be a whole number of seconds that divides 24 hours. Periods follow the local
-// clock; see pawl-run(1) and [PeriodOffset]. Once waits for at most one length, and then fails with
-// [ErrTimeout]. It fails with [ErrSkipped] if a later period is done, or if another start of the
+// The length must be a whole number of seconds that divides 24 hours. Periods follow the process's
+// time zone, which the variable TZ selects, and not [time.Local]. See pawl-run(1) and [PeriodOffset].
+//
+// Once waits for at most one length, and then fails with [ErrTimeout].
+// It fails with [ErrSkipped] if a later period is done, or if another start of the
 // schedule has used this one. Redlock fails with [ErrUnsupported].
 func (c *Client) Once(
 	ctx context.Context, name string, length time.Duration, job Job, options ...Option,
@@ -83,5 +85,9 @@ func (l *Lock) runOnce(ctx context.Context, period *C.pawl_period, job Job) (ran
 	commit := func(handle *C.pawl_lock, waitMs C.int64_t, e *C.pawl_error) C.int {
 		return C.pawl_once_commit(handle, period, waitMs, e)
 	}
-	return true, l.request(context.WithoutCancel(ctx), commit)
+	if err = l.request(context.WithoutCancel(ctx), commit); err == nil || codeOf(err) == ErrLost {
+		return true, err
+	}
+	l.warn(err, "; the job succeeded, but its period may not be recorded") // an error would invite a retry
+	return true, nil
 }

@@ -59,8 +59,9 @@ func Slots(n int) Option {
 	}
 }
 
-// Also acquires up to 15 further names, all or none. Such sets cannot deadlock with each other. If
-// one name is lost, the lock is lost. Each name has its own token; see [Lock.Grants].
+// Also acquires up to 255 further names, all or none. A repeated name counts once. Such sets cannot
+// deadlock with each other. If one name is lost, the lock is lost. Each name has its own token; see
+// [Lock.Grants].
 func Also(names ...string) Option {
 	return func(o *lockOptions) { o.also = append(o.also, names...) }
 }

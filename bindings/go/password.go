@@ -6,56 +6,55 @@ package pawl
 import "C"
 
 import (
+	"errors"
 	"fmt"
 	"log/slog"
-	"strings"
-	"sync"
-	"sync/atomic"
-	"unsafe"
+	"time"
 )
 
-// A request can outlive Close and still log in. A deleted cgo.Handle would panic then.
-var (
-	passwordSources sync.Map // from an ID to a passwordSource
-	lastPasswordID  atomic.Uintptr
-)
+const passwordInterval = time.Minute
 
-type passwordSource struct {
-	read   func() string
-	logger *slog.Logger
-}
-
-// addPasswordSource returns the ID for pawlGoPassword, or 0 if read is nil.
-func addPasswordSource(read func() string, logger *slog.Logger) C.uintptr_t {
+// readPassword calls the application's function, which may be nil. The result then is nil too.
+func readPassword(read func() string, args *arguments) (_ *C.char, err error) {
 	if read == nil {
-		return 0
+		return nil, nil
 	}
-	id := C.uintptr_t(lastPasswordID.Add(1))
-	passwordSources.Store(id, passwordSource{read, logger})
-	return id
-}
 
-//export pawlGoPassword
-func pawlGoPassword(buffer *C.char, size C.size_t, id C.uintptr_t) (code C.int) {
-	value, found := passwordSources.Load(id)
-	if !found {
-		return C.PAWL_ECLOSED
-	}
-	source := value.(passwordSource)
-
-	// A panic must not unwind libpawl's stack.
+	// A panic on one of pawl's goroutines would end the process.
 	defer func() {
 		if failure := recover(); failure != nil {
-			code = C.PAWL_EINVALID
-			loggerOrDefault(source.logger).Error("pawl: the Password function failed",
-				"logger", "pawl", "error", failure)
+			err = newError(ErrDenied, fmt.Sprint("the Password function failed: ", failure))
 		}
 	}()
+	return args.string(read()), nil
+}
 
-	password := source.read()
-	if len(password) >= int(size) || strings.ContainsRune(password, 0) {
-		panic(fmt.Sprintf("a password must be shorter than %d bytes and have no NUL byte", size))
+// rotatePassword runs apart from the dispatcher, because the function may be slow.
+func (c *Client) rotatePassword(read func() string) {
+	ticker := time.NewTicker(passwordInterval)
+	defer ticker.Stop()
+
+	for {
+		select {
+		case <-c.stopped:
+			return
+		case <-ticker.C:
+		case <-c.denied:
+		}
+
+		// Without a result, the call keeps the last password, and ends the wait of denied requests.
+		var args arguments
+		password, readErr := readPassword(read, &args)
+		err := args.call(func(e *C.pawl_error) C.int {
+			handle := c.ref()
+			if handle == nil {
+				return C.PAWL_OK
+			}
+			defer C.pawl_client_unref(handle)
+			return C.pawl_set_password(handle, password, e)
+		})
+		if err = errors.Join(readErr, err); err != nil {
+			c.log(slog.LevelWarn, "pawl: keeping the last password", "", "error", err)
+		}
 	}
-	copy(unsafe.Slice((*byte)(unsafe.Pointer(buffer)), size), password+"\x00")
-	return C.PAWL_OK
 }

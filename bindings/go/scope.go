@@ -8,17 +8,17 @@ import (
 
 // Lock acquires the lock name (1 to 512 bytes of UTF-8), and waits until it is free or ctx is done.
 // The context limits only the wait. The caller must call [Lock.Unlock], even after a loss, so prefer
-// [Client.Do]. Locks are not reentrant.
+// [Client.Do]. Locks are not reentrant. A wait for a lock of the same client logs a warning after 10 s.
 //
 // If ctx ends the wait, the error matches ctx.Err(). If a deadline or [Wait] limits the wait, a
 // failed connection is retried until then. Otherwise it can end the call with [ErrUnreachable].
 //
-// [ErrTimeout] means that the lock was held, and [ErrUnreachable] that the service did not reply. It
+// [ErrBusy] means that the lock was held, and [ErrUnreachable] that the service did not reply. It
 // has 5 s for its first reply, however short Wait is, but at most 250 ms after the deadline of ctx.
 // Cancelling ctx ends the call at once.
 //
-// With the URL "file:", a name that starts with "/", "./" or "../" locks that file. Use "file:DIR"
-// for untrusted names.
+// With the URL "file:", a name that starts with "/", "./" or "../" locks that file, and another
+// one that looks like a lock file is refused. Use "file:DIR" for untrusted names.
 func (c *Client) Lock(ctx context.Context, name string, options ...Option) (*Lock, error) {
 	return c.acquire(ctx, name, collectOptions(options))
 }
@@ -40,8 +40,8 @@ type Work func(ctx context.Context, lock *Lock) error
 // Do acquires the lock name like [Client.Lock], calls work, and releases the lock, even after a
 // panic. The context applies to both the wait and the work. Use [Wait] to limit only the wait.
 //
-// Do returns the error of work. If the lock was lost, the result also matches [ErrLost]. A release
-// that the service does not confirm is only logged, because the work was done under the lock.
+// Do returns the error of work. If the lock was lost, the result also matches [ErrLost]. Any other
+// error of pawl means that work has not run.
 func (c *Client) Do(ctx context.Context, name string, work Work, options ...Option) error {
 	lock, err := c.Lock(ctx, name, options...)
 	if err != nil {
@@ -53,7 +53,7 @@ func (c *Client) Do(ctx context.Context, name string, work Work, options ...Opti
 func (l *Lock) run(ctx context.Context, work Work) (err error) {
 	defer func() {
 		switch loss := l.Unlock(); {
-		case !errors.Is(loss, ErrLost) || errors.Is(err, loss):
+		case loss == nil || errors.Is(err, loss):
 		case err == nil:
 			err = loss
 		default:
@@ -67,24 +67,4 @@ func (l *Lock) run(ctx context.Context, work Work) (err error) {
 func (l *Lock) String() string {
 	grant := grantOf(l)
 	return fmt.Sprintf("lock %q with token %d", grant.Name, grant.Token)
-}
-
-// A scope is a context value that lists the locks of [Lock.Context], starting with the innermost.
-type scope struct {
-	lock  *Lock
-	outer *scope
-}
-
-type scopeKey struct{}
-
-func scopeOf(ctx context.Context) *scope {
-	innermost, _ := ctx.Value(scopeKey{}).(*scope)
-	return innermost
-}
-
-// Detach returns a context for a goroutine that a holder starts and does not wait for. It keeps the
-// application's values, but is never cancelled and belongs to no lock. The goroutine can therefore
-// wait for the holder's lock, instead of failing with [ErrDeadlock].
-func Detach(ctx context.Context) context.Context {
-	return context.WithValue(context.WithoutCancel(ctx), scopeKey{}, nil)
 }

@@ -20,9 +20,9 @@ type Config struct {
 	Guarded bool
 	// MaxPending limits the acquisitions in progress. The default is 131072.
 	MaxPending int
-	// Password replaces the password of the URL, and is called for each login. It can run on the
-	// thread that renews locks, so it must return a cached value and must not call pawl. If it
-	// panics, that is logged, and the login uses the password from the time of Open.
+	// Password replaces the password of the URL. Open calls it, and then one of pawl's goroutines
+	// does every minute and after a denial. The denied request is repeated. A panic makes Open fail.
+	// A later one is logged, and the last result is kept.
 	Password func() string
 	// Logger receives a record for each [Event]. The default is [slog.Default].
 	Logger *slog.Logger
@@ -39,15 +39,10 @@ type GuardConfig struct {
 	Writer string
 	// Timeout is how long a call waits for other writers or for the store. The default is 10 s.
 	Timeout time.Duration
-	// Password is as in [Config].
+	// Password replaces the password of the URL. It is called by Open, when concurrent calls need
+	// another connection, and after a denial.
 	Password func() string
 }
-
-// Open creates a client with the default settings. See [Config.Open].
-func Open(url string) (*Client, error) { return Config{}.Open(url) }
-
-// OpenGuard creates a guard with the default settings. See [GuardConfig.Open].
-func OpenGuard(url string) (*Guard, error) { return GuardConfig{}.Open(url) }
 
 // A Grant is a lock name with its fencing token. It can be sent to another process, which then
 // writes on behalf of the holder.

@@ -2,33 +2,27 @@
 
 package pawl
 
-// Locks and guards need libpawl. Without it, this file provides the same API, so that importing
-// packages still compile and can fence with a Grant. No client, lock or guard can be created.
+// Locks and guards need libpawl. Without it, this file provides the same types, so that importing
+// packages still compile and can fence with a Grant. It omits Open and OpenGuard, so that a program
+// that needs a lock fails to compile, and not after it has been deployed.
 
 import (
 	"context"
-	"runtime"
 	"time"
 )
 
 func unsupported() error {
-	if runtime.GOOS == "linux" || runtime.GOOS == "darwin" {
-		return newError(ErrUnsupported, "locks and guards need cgo, but this program was built "+
-			"without it; install a C compiler, and build with CGO_ENABLED=1")
-	}
-	return newError(ErrUnsupported, "locks and guards need Linux or macOS, but this is "+
-		runtime.GOOS+"; on Windows, build and run the program in WSL")
+	return newError(ErrUnsupported, "locks and guards need cgo, on Linux or macOS")
 }
 
-// A Client needs cgo, on Linux or macOS. In this build, [Open] fails with [ErrUnsupported].
+// A Client needs cgo, on Linux or macOS. In this build, Open is undefined.
 type Client struct {
 	reporter
 	stopped chan struct{}
 }
 
-func (config Config) Open(url string) (*Client, error) { return nil, unsupported() }
-func Metrics() string                                  { return "" }
-func Version() string                                  { return "no libpawl" }
+func Metrics() string { return "" }
+func Version() string { return "no libpawl" }
 
 func (c *Client) Connect(ctx context.Context) error { return unsupported() }
 func (c *Client) Close() error                      { return nil }
@@ -74,11 +68,10 @@ func (l *Lock) Context(parent context.Context) context.Context {
 	return ctx
 }
 
-// A Guard needs cgo, on Linux or macOS. In this build, [OpenGuard] fails with [ErrUnsupported].
+// A Guard needs cgo, on Linux or macOS. In this build, OpenGuard is undefined.
 type Guard struct{}
 
-func (config GuardConfig) Open(url string) (*Guard, error) { return nil, unsupported() }
-func (g *Guard) Close() error                              { return nil }
+func (g *Guard) Close() error { return nil }
 
 func (g *Guard) Seal(ctx context.Context, resource string, lock TokenSource) error {
 	return unsupported()

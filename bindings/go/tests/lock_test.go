@@ -164,7 +164,6 @@ func TestFixedLeaseIsExtendedAndReleasedLater(t *testing.T) {
 		expect(t, lock.Extend(ctx, 50*time.Second), nil)
 		equal(t, lock.Remaining() > 15*time.Second, true)
 
-		expect(t, lock.UnlockAfter(-1), pawl.ErrInvalid)
 		expect(t, lock.UnlockAfter(50*time.Second), nil)
 		expect(t, lock.Err(), pawl.ErrReleased)
 		expect(t, lock.Unlock(), nil)
@@ -202,11 +201,13 @@ func TestRotatedPasswordIsUsedForTheNextLogin(t *testing.T) {
 	rotate("second")
 	expect(t, locks.Do(within(t, patience), "rotated", seal), nil)
 
-	var log journal
-	broken := must(pawl.Config{Password: func() string { panic("no vault") }, Logger: log.logger()}.Open(url))
-	defer broken.Close()
-	expect(t, broken.Connect(within(t, patience)), pawl.ErrDenied)
-	equal(t, log.count("ERROR .*no vault") > 0, true)
+	password.Store("wrong")
+	run(t, "redis-cli", "-u", server, "ACL", "SETUSER", "rotating", "resetpass", ">third")
+	run(t, "redis-cli", "-u", server, "CLIENT", "KILL", "USER", "rotating")
+	expect(t, errorOf(locks.TryLock(ctx, "rotated")), pawl.ErrDenied)
+
+	broken := pawl.Config{Password: func() string { panic("no vault") }}
+	expect(t, errorOf(broken.Open(url)), pawl.ErrDenied)
 }
 
 func TestCancellationEndsOnlyTheWait(t *testing.T) {

@@ -107,6 +107,8 @@ func TestRefusalsAreThoseOfLibpawl(t *testing.T) {
 
 func TestCodesAreThoseOfLibpawl(t *testing.T) {
 	for code := 1; code < 200; code++ {
-		equal(t, pawl.Code(code).Error(), "pawl: "+libpawl.Strerror(code))
+		if text := libpawl.Strerror(code); text != "deadlock" { // Go names no enclosing lock
+			equal(t, pawl.Code(code).Error(), "pawl: "+text)
+		}
 	}
 }

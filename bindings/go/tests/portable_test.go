@@ -6,6 +6,7 @@ import (
 	"go/types"
 	"io"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -30,8 +31,9 @@ func exportedAPI(t *testing.T) (lines []string) {
 	return lines
 }
 
-func TestAPIIsTheSameWithoutCgo(t *testing.T) {
-	complete := strings.Join(exportedAPI(t), "\n")
+func TestOnlyOpenIsMissingWithoutCgo(t *testing.T) {
+	opens := regexp.MustCompile(`^Open|\.Open\(`)
+	complete := strings.Join(slices.DeleteFunc(exportedAPI(t), opens.MatchString), "\n")
 	equal(t, strings.Contains(complete, "Lock).Unlock() error"), true)
 
 	t.Setenv("GOFLAGS", "")
@@ -41,11 +43,10 @@ func TestAPIIsTheSameWithoutCgo(t *testing.T) {
 	equal(t, strings.Join(exportedAPI(t), "\n"), complete)
 }
 
-func TestWithoutCgoTheFenceWorksAndOpenExplains(t *testing.T) {
+func TestWithoutCgoTheFenceWorks(t *testing.T) {
 	t.Setenv("GOFLAGS", "-buildvcs=false")
 	t.Setenv("CGO_ENABLED", "0")
 	output := run(t, "go", "run", "./nocgo", newDatabase(t, "postgresql").source)
 
-	equal(t, strings.Contains(output, "CGO_ENABLED=1"), true)
 	equal(t, strings.Contains(output, "token 2: <nil>\ntoken 1: pawl: lock \"a\": stale token"), true)
 }

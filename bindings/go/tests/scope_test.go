@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"runtime"
+	"strconv"
 	"testing"
 	"time"
 
@@ -54,41 +55,51 @@ func TestDoReportsALossWithTheErrorOfTheWork(t *testing.T) {
 	}
 }
 
-func TestWaitingForAnEnclosingLockFailsAtOnce(t *testing.T) {
-	onEachBackend(t, func(t *testing.T, url string) {
-		locks, other := open(t, url), open(t, url)
-		job := func(context.Context, *pawl.Lock, pawl.Period) error { return nil }
-
-		inner := func(ctx context.Context, _ *pawl.Lock) error {
-			for _, name := range []string{"outer", "inner"} {
-				expect(t, locks.Do(ctx, name, doNothing), pawl.ErrDeadlock)
-				expect(t, errorOf(other.Lock(ctx, name, pawl.Wait(time.Hour))), pawl.ErrDeadlock)
-				expect(t, locks.Do(ctx, "free", doNothing, pawl.Also(name)), pawl.ErrDeadlock)
-				expect(t, locks.Lead(ctx, name, doNothing), pawl.ErrDeadlock)
-				expect(t, errorOf(locks.TryLock(ctx, name)), pawl.ErrBusy)
-			}
-			if err := errorOf(locks.Once(ctx, "outer", time.Hour, job)); !errors.Is(err, pawl.ErrUnsupported) {
-				expect(t, err, pawl.ErrDeadlock)
-			}
-			return nil
-		}
-		outer := func(ctx context.Context, _ *pawl.Lock) error { return locks.Do(ctx, "inner", inner) }
-		expect(t, locks.Do(within(t, patience), "outer", outer), nil)
-	})
-}
-
-func TestDetachedGoroutineWaitsForItsStarter(t *testing.T) {
+func TestGoroutineWaitsForTheLockOfItsStarter(t *testing.T) {
 	locks := open(t, serviceURL(t, "mem"))
 	var result <-chan error
-	var finished context.Context
 
 	expect(t, locks.Do(ctx, "a", func(ctx context.Context, _ *pawl.Lock) error {
-		finished = context.WithoutCancel(ctx)
-		result = inBackground(func() error { return locks.Do(pawl.Detach(ctx), "a", doNothing) })
+		result = inBackground(func() error { return locks.Do(context.WithoutCancel(ctx), "a", doNothing) })
 		eventually(t, func() bool { return len(must(locks.Inspect(ctx, "a"))) == 2 })
+		expect(t, locks.Do(ctx, "a", doNothing, pawl.Wait(time.Millisecond)), pawl.ErrBusy)
 		return nil
 	}), nil)
-
 	expect(t, receive(t, result), nil)
-	expect(t, locks.Do(finished, "a", doNothing), nil)
+}
+
+func TestFinishedWorkSucceedsWithoutAConfirmedReleaseOrRecord(t *testing.T) {
+	var log journal
+	locks := must(pawl.Config{TTL: time.Hour, Logger: log.logger()}.Open(serviceURL(t, "mem")))
+	defer locks.Close()
+
+	job := func(context.Context, *pawl.Lock, pawl.Period) error { return pawltest.SetReachable(locks, false) }
+	equal(t, must(locks.Once(ctx, "a", 24*time.Hour, job)), true)
+	log.await(t, "WARN .*may not be recorded")
+
+	pawltest.SetReachable(locks, true)
+	lock := must(locks.Lock(ctx, "b"))
+	pawltest.SetReachable(locks, false)
+	expect(t, lock.Unlock(), nil)
+	log.await(t, "WARN .*name=b .*cannot confirm the release")
+}
+
+func TestRefusedDelayStillReleasesTheLock(t *testing.T) {
+	var log journal
+	locks := must(pawl.Config{Logger: log.logger()}.Open(serviceURL(t, "mem")))
+	defer locks.Close()
+
+	lock := must(locks.TryLock(ctx, "a"))
+	expect(t, lock.UnlockAfter(time.Second), pawl.ErrInvalid)
+	expect(t, lock.Err(), pawl.ErrReleased)
+	expect(t, locks.Do(ctx, "a", doNothing, pawl.Wait(0)), nil)
+	log.await(t, "WARN .*released without a delay")
+}
+
+func TestSetCountsARepeatedNameOnce(t *testing.T) {
+	var names []string
+	for i := range 512 {
+		names = append(names, strconv.Itoa(i%256))
+	}
+	equal(t, len(must(open(t, serviceURL(t, "mem")).Lock(ctx, "7", pawl.Also(names...))).Grants()), 256)
 }

@@ -20,6 +20,7 @@ const Event = {
   VERIFIED: 11,
   CONNECTED: 12,
   CLOSED: 13,
+  DENIED: 14,
 };
 const PROBLEMS = { 4: 'degraded', 5: 'recovered', 9: 'renewal_late', 10: 'warning' };
 
@@ -27,7 +28,7 @@ const LOG_LEVELS = { granted: 'debug', released: 'debug', recovered: 'info' }; /
 const DEFAULT_LOGGER = { warn: (message) => console.warn(message) };
 
 const MAX_JOBS = 32; // each has a thread
-const PASSWORD_CHECK_MS = 250;
+const PASSWORD_INTERVAL_MS = 60_000;
 
 // A failing logger or listener must not disturb the lock that caused the event.
 function callSafely(listener, onError) {
@@ -64,6 +65,7 @@ class Channel {
   #queuedJobs = [];
   #logger;
   #onEvent;
+  #password;
   #passwordTimer;
 
   constructor(url, options) {
@@ -71,32 +73,32 @@ class Channel {
     const { logger = DEFAULT_LOGGER, onEvent, password } = options;
     this.#logger = logger;
     this.#onEvent = onEvent;
-    this.password = password && new Password(password);
     this.inline = new InlinePolicy(url);
 
     const settings = [ttl, margin, label, maxPending, forCorrectness, guarded];
     const dispatch = this.#dispatch.bind(this);
-    this.service = native.open(this, dispatch, url, ...settings, this.password?.store);
-    if (password) this.#watchPassword();
+    this.service = native.open(this, dispatch, url, ...settings, password && Password.PLACEHOLDER);
+    if (!password) return;
+
+    this.#password = new Password(password, (text) => this.#setPassword(text));
+    this.#passwordTimer = setInterval(() => this.#refreshPassword(), PASSWORD_INTERVAL_MS).unref();
+    this.#refreshPassword();
   }
 
-  // Renewals log in without a call from the application.
-  #watchPassword() {
-    let failing = false;
-    const check = async () => {
-      try {
-        if (this.password.stale) await this.password.refresh();
-        failing = false;
-      } catch (error) {
-        if (!failing) this.#log('warn', error.message);
-        failing = true;
-      }
-    };
-    this.#passwordTimer = setInterval(check, PASSWORD_CHECK_MS).unref();
+  #setPassword(text) {
+    if (!this.#freed) native.setPassword(this, text);
   }
 
+  #refreshPassword() {
+    this.#password.refresh().catch((error) => {
+      this.#log('warn', error.message);
+      this.#setPassword(undefined); // a denied request need not wait any longer
+    });
+  }
+
+  // Calls operation(), which may log in, once there is a password.
   withPassword(operation) {
-    return this.password?.use(operation) ?? operation();
+    return this.#password?.ready().then(operation) ?? operation();
   }
 
   get traced() {
@@ -198,6 +200,8 @@ class Channel {
       native.freeClient(this);
       this.#resolveClosed?.();
       this.targets.forEach((target) => target.rejectAll(ClosedError, 'the client is closed'));
+    } else if (type === Event.DENIED) {
+      this.#refreshPassword();
     } else if (type in PROBLEMS) {
       this.reportProblem(PROBLEMS[type], ...detail);
     } else {

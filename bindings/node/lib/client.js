@@ -1,10 +1,9 @@
 'use strict';
 const { Channel, Event, Target, abortable } = require('./channel.js');
 const { lead, watchLeader } = require('./election.js');
-const { BusyError, DeadlockError, PawlError, aboutLock } = require('./errors.js');
+const { BusyError, LockLostError, PawlError, aboutLock } = require('./errors.js');
 const { Lock } = require('./lock.js');
 const native = require('./native.js');
-const { currentScope, observeAwait, runInScope } = require('./scope.js');
 const validate = require('./validate.js');
 
 const CLIENT_OPTIONS = {
@@ -25,7 +24,6 @@ const LEAD_OPTIONS = {
   maxHold: validate.positiveDuration,
   label: validate.text,
   fixed: validate.flag,
-  detached: validate.flag,
 };
 const COMMON_OPTIONS = { ...LEAD_OPTIONS, ifAvailable: validate.flag };
 const LOCK_OPTIONS = {
@@ -38,7 +36,6 @@ const ONCE_OPTIONS = { ...COMMON_OPTIONS, period: validate.duration, offset: val
 const REPLY_OPTIONS = { timeout: validate.duration };
 const BREAK_OPTIONS = { ...REPLY_OPTIONS, immediate: validate.flag };
 const WATCH_OPTIONS = { interval: validate.positiveDuration, signal: validate.signal };
-const DETACHED_HINT = '. If the callback does not wait for this call, pass { detached: true }';
 
 async function breakLock(channel, name, { timeout, immediate }) {
   const result = await channel.job(name, () => native.breakLock(channel, name, timeout, immediate));
@@ -54,29 +51,12 @@ class Acquisition {
   #channel;
   #names;
   #options;
-  #scope;
-  #awaiter; // the scope that awaits the result
-  #behindOwnLock = false;
 
   constructor(channel, name, options) {
     this.#channel = channel;
-    this.#names = Array.isArray(name) ? [...name] : [name];
+    this.#names = Array.isArray(name) ? [...new Set(name)] : [name];
     this.#options = options;
-    this.#scope = options?.detached ? undefined : currentScope();
     this.target = new Target(channel, this.#names[0]);
-  }
-
-  // Returns the promise that the caller gets. See scope.js.
-  observe(promise) {
-    if (!this.#scope) return promise;
-
-    return observeAwait(promise, () => {
-      const awaiter = currentScope();
-      if (!awaiter || awaiter === this.#awaiter) return;
-
-      this.#awaiter = awaiter;
-      if (this.#behindOwnLock) this.target.free(); // #request starts again
-    });
   }
 
   #validate() {
@@ -98,10 +78,9 @@ class Acquisition {
     signal?.throwIfAborted();
 
     const channel = this.#channel;
-    const request = () => this.#request(steal ? undefined : this.#scope);
     try {
       if (steal) await abortable(breakLock(channel, this.#names[0], { immediate: true }), signal);
-      await abortable(channel.withPassword(request), signal);
+      await abortable(channel.withPassword(() => this.#request()), signal);
       signal?.throwIfAborted();
 
       // The lock may have been lost while the event loop was busy.
@@ -120,33 +99,16 @@ class Acquisition {
     }
   }
 
-  async #request(scope) {
+  #request() {
     const { signal, ifAvailable, timeout, ttl, maxHold, mode, label, slots, fixed } = this.#options;
     const wait = ifAvailable ? 0 : timeout;
-    const enclosing = scope?.target;
-    const settings = [wait, ttl, maxHold, mode === 'shared', label, slots, fixed, enclosing];
+    const settings = [wait, ttl, maxHold, mode === 'shared', label, slots, fixed];
     const { target } = this;
     signal?.throwIfAborted();
 
-    try {
-      await target.request(Event.GRANTED, (budget) =>
-        native.acquire(this.#channel, target, target.id, this.#names, ...settings, budget),
-      );
-      if (target.freed) throw target.explain();
-      this.#behindOwnLock = false;
-    } catch (error) {
-      const deadlock = error instanceof DeadlockError;
-      const again = (deadlock || target.freed) && scope !== this.#awaiter;
-
-      // A handle serves one attempt, and a new password or the code below can cause another.
-      target.free();
-      this.target = new Target(this.#channel, target.name);
-      this.#behindOwnLock = again;
-      if (again) return await this.#request(this.#awaiter);
-
-      if (deadlock) error.message += DETACHED_HINT;
-      throw error;
-    }
+    return target.request(Event.GRANTED, (budget) =>
+      native.acquire(this.#channel, target, target.id, this.#names, ...settings, budget),
+    );
   }
 
   async run(callback) {
@@ -158,7 +120,7 @@ class Acquisition {
     const { target } = this;
     this.#channel.ref();
     try {
-      const result = validate.finished(await runInScope(target, this.#scope, () => callback(lock)));
+      const result = validate.finished(await callback(lock));
       await lock.release();
       if (target.loss) throw target.loss; // the callback's own release() has received the error
       return result;
@@ -190,14 +152,12 @@ class Client {
   }
 
   acquire(name, options = {}) {
-    const acquisition = new Acquisition(this.#channel, name, options);
-    return acquisition.observe(acquisition.acquire());
+    return new Acquisition(this.#channel, name, options).acquire();
   }
 
   request(name, options = {}, callback) {
     if (callback === undefined) [options, callback] = [{}, options];
-    const acquisition = new Acquisition(this.#channel, name, options);
-    return acquisition.observe(acquisition.run(callback));
+    return new Acquisition(this.#channel, name, options).run(callback);
   }
 
   async once(name, options, callback) {
@@ -217,17 +177,22 @@ class Client {
     }
 
     const acquisition = new Acquisition(this.#channel, name, lockOptions);
-    const running = acquisition.run(async (lock) => {
+    return await acquisition.run(async (lock) => {
       const { target } = acquisition;
       if (!lock || (await target.job(native.onceCheck, raw))) return { ran: false };
 
       lock.check(); // the event loop may have been blocked
       const value = validate.finished(await callback(lock, period));
       lock.check();
-      await target.job(native.onceCommit, raw);
+
+      // The job has run, so an error that invites a retry must not reach the caller.
+      await target.job(native.onceCommit, raw).catch((error) => {
+        if (error instanceof LockLostError) throw error;
+        const text = 'the job succeeded, but its period may not be recorded';
+        target.report('warning', `${error.message}; ${text}`);
+      });
       return { ran: true, value };
     });
-    return await acquisition.observe(running);
   }
 
   async lead(name, options = {}, callback) {

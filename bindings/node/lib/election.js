@@ -16,13 +16,12 @@ async function lead(newAcquisition, signal, callback) {
     let failure;
 
     try {
-      const term = campaign.run((lock) => {
+      return await campaign.run((lock) => {
         electedAt = performance.now();
         signal?.throwIfAborted();
         signal?.addEventListener('abort', resign);
         return callback(lock);
       });
-      return await campaign.observe(term);
     } catch (error) {
       if (error?.name === 'AbortError' && error.cause === signal?.reason) signal?.throwIfAborted();
       const retries = electedAt === null ? TRANSIENT.test(error?.code) : campaign.target.loss;

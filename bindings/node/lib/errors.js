@@ -23,7 +23,6 @@ const CODES = {
   OverloadedError: ['PAWL_EOVERLOAD', 11],
   ClosedError: ['PAWL_ECLOSED', 12],
   SkippedError: ['PAWL_ESKIPPED', 14],
-  DeadlockError: ['PAWL_EDEADLOCK', 15],
   StaleTokenError: ['PAWL_GSTALE', 101],
   WrongLockError: ['PAWL_GWRONGLOCK', 102],
   BadTokenError: ['PAWL_GBADTOKEN', 103, 105],
@@ -32,7 +31,7 @@ const LOST_REASONS = ['expired', 'revoked', 'session', 'max_hold', 'closed'];
 
 const classes = new Map();
 for (const [name, [code, ...numbers]] of Object.entries(CODES)) {
-  exports[name] = class extends PawlError {
+  exports[name] = class extends (name === 'TimeoutError' ? exports.BusyError : PawlError) {
     static name = name;
     code = code;
   };

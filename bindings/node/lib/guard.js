@@ -1,6 +1,6 @@
 'use strict';
 const { pathToFileURL } = require('node:url');
-const { ClosedError, aboutLock } = require('./errors.js');
+const { ClosedError, DeniedError, aboutLock } = require('./errors.js');
 const native = require('./native.js');
 const { Password } = require('./password.js');
 const validate = require('./validate.js');
@@ -36,9 +36,10 @@ class Guard {
     validate.text(url, 'the URL');
     validate.options(options, OPTIONS);
 
-    // The handle keeps the password's memory alive during a call.
-    this.#password = this.#handle.password = options.password && new Password(options.password);
-    this.#settings = [absoluteUrl(url), options.timeout, options.writer, this.#password?.store];
+    const { timeout, writer, password } = options;
+    const setPassword = (text) => native.setGuardPassword(this.#handle, text);
+    this.#password = password && new Password(password, setPassword);
+    this.#settings = [absoluteUrl(url), timeout, writer, password && Password.PLACEHOLDER];
     native.openGuard(this.#handle, ...this.#settings);
   }
 
@@ -99,12 +100,20 @@ class Guard {
     }
   }
 
+  async #withPassword(call) {
+    await this.#password.ready();
+    return call().catch((error) => {
+      if (error instanceof DeniedError) return this.#password.refresh().then(call);
+      throw error;
+    });
+  }
+
   // Only one thread at a time may use the native handle.
   #enqueue(method, resource, lockName, ...args) {
     this.#checkOpen();
     const call = () => method(this.#handle, resource, lockName, ...args);
     const result = this.#queue
-      .then(() => this.#password?.use(call) ?? call())
+      .then(() => (this.#password ? this.#withPassword(call) : call()))
       .catch((error) => Promise.reject(aboutLock(error, lockName)));
     this.#queue = result.catch(() => {});
     return result;

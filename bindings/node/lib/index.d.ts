@@ -7,16 +7,19 @@
  * @module
  */
 
-/** A name of 1 to 512 bytes of UTF-8, or up to 16 names to acquire together without deadlock. */
+/**
+ * A name of 1 to 512 bytes of UTF-8, or up to 256 names to acquire together without deadlock. A
+ * repeated name counts once. With the URL `file:`, a name that starts with `/`, `./` or `../` locks
+ * that file.
+ */
 export type LockName = string | readonly string[];
 export type LockMode = 'exclusive' | 'shared';
 
 /**
- * Returns the current password, within 5 s. It replaces the password of the URL. pawl calls it
- * before the first login, after each login, and when the last answer is a minute old. If a login is
- * denied, pawl calls it again, and repeats the operation if the answer has changed. A release is
- * repeated in the background, with a warning. An error of the callback is the `cause` of an
- * UnreachableError.
+ * Returns the current password, within 5 s. It replaces the password of the URL. A client calls
+ * it when it is created, every minute and after a denial. A guard calls it before its first request
+ * and after a denial. The denied request is then repeated. Until the first answer, an error of the
+ * callback is the `cause` of an UnreachableError. A client logs later errors.
  */
 export type PasswordCallback = () => string | PromiseLike<string>;
 
@@ -87,13 +90,6 @@ export interface LockOptions {
   fixed?: boolean | undefined;
   /** First calls {@link Client.breakLock} with `immediate`. Earlier waiters still go first. */
   steal?: boolean | undefined;
-  /**
-   * States that no enclosing callback waits for this call, as in a background task that a callback
-   * has started. The call then waits for that callback's lock, instead of a DeadlockError. For a
-   * `request` or `acquire` of the callback's own lock, this is implied if the callback only stores
-   * the promise or calls its `catch`.
-   */
-  detached?: boolean | undefined;
 }
 
 export type LeadOptions = Omit<LockOptions, 'mode' | 'slots' | 'steal' | 'ifAvailable'>;
@@ -155,15 +151,16 @@ export interface Lock extends Grant, AsyncDisposable {
   extend(ttl: number): Promise<void>;
 
   /**
-   * Releases the lock. Further calls wait for the first one and do not fail.
+   * Releases the lock. Further calls wait for the first one and do not fail. If the service does
+   * not confirm the release within 5 s, that is only logged, and the lock expires within its TTL.
    * @throws {LockLostError} The lock had been lost, so the work may not have been exclusive.
-   * @throws {UnreachableError} The release was not confirmed. The lock expires within its TTL.
    */
   release(): Promise<void>;
 
   /**
    * Gives up a `fixed` lease, but keeps others out for `delay`. On `file:` and PostgreSQL, a
    * fixed lease and this delay end early if the client closes. Other services outlast the client.
+   * If the delay is refused, the lock is released without one, and the call rejects.
    */
   releaseAfter(delay: number): Promise<void>;
 
@@ -194,10 +191,12 @@ export class Client implements AsyncDisposable {
 
   /**
    * Acquires a lock, awaits `callback`, releases the lock and returns the result. Rejects with the
-   * callback's error, or else like {@link Lock.release}. A result that is a generator is refused,
-   * because its body would run after the release.
-   * @throws {DeadlockError} The callback of a `request`, `once` or `lead` awaits this call, and
-   *   holds a lock that this call would wait for. Locks are not reentrant.
+   * callback's error, or else with a LockLostError after a loss. Any other error of pawl means that
+   * the callback has not run. A result that is a generator is refused, because its body would run
+   * after the release.
+   *
+   * Locks are not reentrant. A callback that awaits its own lock waits until the `timeout`, and
+   * pawl logs a warning after 10 s.
    */
   request<T>(name: LockName, callback: (lock: Lock) => T): Promise<Awaited<T>>;
   request<T>(
@@ -221,7 +220,7 @@ export class Client implements AsyncDisposable {
   /**
    * Like `request`, but skips `callback` if a holder has completed it in this period, or if
    * `ifAvailable` finds the lock busy. If `callback` fails or crashes, the next caller repeats it.
-   * If this call rejects after `callback` has succeeded, the period may have been recorded.
+   * If `callback` succeeds but its period cannot be recorded, that is only logged.
    * @throws {TimeoutError} The lock stayed busy for `timeout` or for one period.
    * @throws {SkippedError} A later period is done, or another start of the schedule has used this
    *   one; see pawl-run(1).
@@ -418,30 +417,25 @@ export const version: string;
 export class PawlError extends Error {
   /** The name of the C result code. */
   readonly code:
-    | `PAWL_E${'BUSY' | 'TIMEOUT' | 'DEADLOCK' | 'LOST' | 'UNREACHABLE' | 'DENIED' | 'UNSAFE'}`
+    | `PAWL_E${'BUSY' | 'TIMEOUT' | 'LOST' | 'UNREACHABLE' | 'DENIED' | 'UNSAFE'}`
     | `PAWL_E${'INVALID' | 'UNSUPPORTED' | 'INTERNAL' | 'OVERLOAD' | 'SKIPPED' | 'CLOSED'}`
     | `PAWL_G${'STALE' | 'WRONGLOCK' | 'BADTOKEN'}`;
   /** The lock that the error is about, or the first name of a set. */
   readonly lockName?: string;
-  /** For a BusyError or a TimeoutError: who holds the lock, if that is known. */
+  /** For a BusyError: who holds the lock, if that is known. */
   readonly holder?: string;
   /** For a LockLostError: why the lock was lost. It is absent if the lock has been released. */
   readonly reason?: LostReason;
 }
 
-/** The lock is held and `timeout` was 0. */
+/** Another holder has the lock. With a `timeout` other than 0, the class is TimeoutError. */
 export class BusyError extends PawlError {
-  readonly code: 'PAWL_EBUSY';
+  readonly code: 'PAWL_EBUSY' | 'PAWL_ETIMEOUT';
 }
 
-/** The lock or guarded resource did not become free in time. */
-export class TimeoutError extends PawlError {
+/** The lock or guarded resource stayed busy until the timeout. */
+export class TimeoutError extends BusyError {
   readonly code: 'PAWL_ETIMEOUT';
-}
-
-/** A callback would wait for its own lock. */
-export class DeadlockError extends PawlError {
-  readonly code: 'PAWL_EDEADLOCK';
 }
 
 /** The lock was lost, or has been released. */

@@ -19,7 +19,6 @@ exports.version = native.version.split(' ')[0];
 exports.PawlError = errors.PawlError;
 exports.BusyError = errors.BusyError;
 exports.TimeoutError = errors.TimeoutError;
-exports.DeadlockError = errors.DeadlockError;
 exports.LockLostError = errors.LockLostError;
 exports.UnreachableError = errors.UnreachableError;
 exports.DeniedError = errors.DeniedError;

@@ -65,19 +65,22 @@ class Lock {
   }
 
   release() {
-    // Only the first call reports an error.
-    if (this.#released) {
-      return this.#released.catch(() => (this.#target.freed ? undefined : this.release()));
-    }
+    if (this.#released) return this.#released.catch(() => {}); // only the first call reports a loss
 
-    this.#released = this.#releaseNow();
-    return this.#released;
+    const target = this.#target;
+    const start = (budget) => native.release(target, budget);
+    return (this.#released = this.#finish(target.request(Event.RELEASED, start)));
   }
 
   async releaseAfter(delay) {
-    validate.duration(delay, 'delay');
-    this.check();
-    this.#released ??= this.#releaseLater(delay);
+    try {
+      validate.duration(delay, 'delay');
+      this.check();
+    } catch (error) {
+      await this.release();
+      throw error;
+    }
+    this.#released ??= this.#finish(this.#target.job(native.releaseAfter, delay));
     await this.#released;
   }
 
@@ -92,10 +95,11 @@ class Lock {
     throw error;
   }
 
-  async #releaseNow() {
+  // The work is done, so an error that invites a retry is only logged.
+  async #finish(releasing) {
     const target = this.#target;
     try {
-      await target.request(Event.RELEASED, (budget) => native.release(target, budget));
+      await releasing;
       target.report('released');
     } catch (error) {
       if (error instanceof LockLostError) target.markLost(error);
@@ -105,23 +109,9 @@ class Lock {
       if (target.loss) throw target.loss;
 
       target.report('warning', error.message);
-      throw error;
+      if (error instanceof InvalidArgumentError) throw error; // released without the delay
     } finally {
       target.free();
-    }
-  }
-
-  async #releaseLater(delay) {
-    try {
-      await this.#target.job(native.releaseAfter, delay);
-      this.#target.report('released');
-    } catch (error) {
-      // After an invalid request, the lock is still held and needs a release.
-      if (error instanceof InvalidArgumentError) this.#released = null;
-      if (error instanceof LockLostError) this.#target.markLost(error);
-      throw error;
-    } finally {
-      if (this.#released) this.#target.free();
     }
   }
 }

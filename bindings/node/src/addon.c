@@ -5,7 +5,6 @@
 #include "addon.h"
 #include <assert.h>
 #include <math.h>
-#include <pthread.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -191,42 +190,6 @@ int job_start(struct job *job, struct call *call) {
     return PAWL_OK;
 }
 
-/* The contents of a Buffer that ../lib/password.js owns. */
-struct password_store {
-    bool used;
-    char text[];
-};
-static pthread_mutex_t password_mutex = PTHREAD_MUTEX_INITIALIZER;
-
-static int read_password(char *buffer, size_t size, void *data) {
-    struct password_store *store = data;
-    pthread_mutex_lock(&password_mutex);
-    snprintf(buffer, size, "%s", store->text);
-    store->used = true;
-    pthread_mutex_unlock(&password_mutex);
-    return PAWL_OK;
-}
-
-void get_password(struct call *call, napi_value store, pawl_password_fn **ret_fn, void **ret_data) {
-    if (napi_get_typedarray_info(call->env, store, NULL, NULL, ret_data, NULL, NULL) == napi_ok)
-        *ret_fn = read_password;
-}
-
-/* (store, text) */
-static int set_password(struct call *call) {
-    void *data = NULL;
-    size_t size = 0;
-    if (napi_get_buffer_info(call->env, call->args[0], &data, &size) != napi_ok)
-        return PAWL_EINTERNAL;
-
-    struct password_store *store = data;
-    pthread_mutex_lock(&password_mutex);
-    napi_get_value_string_utf8(call->env, call->args[1], store->text, size - sizeof *store, NULL);
-    store->used = false;
-    pthread_mutex_unlock(&password_mutex);
-    return PAWL_OK;
-}
-
 static napi_value call_method(napi_env env, napi_callback_info info) {
     struct call call = {.env = env, .error = PAWL_ERROR_INIT};
     size_t n_args = MAX_ARGUMENTS;
@@ -273,7 +236,6 @@ static int metrics(struct call *call) {
 
 static const struct method module_methods[] = {
     {"setErrorFactory", set_error_factory, false},
-    {"setPassword", set_password, false},
     {"metrics", metrics, false},
     {0},
 };

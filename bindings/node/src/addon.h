@@ -9,7 +9,7 @@
 #include <stdlib.h>
 #include <uv.h>
 
-enum { MAX_ARGUMENTS = 13, MAX_STRINGS = PAWL_MAX_NAMES + 1 };
+enum { MAX_ARGUMENTS = 12, MAX_STRINGS = PAWL_MAX_NAMES + 1 };
 
 /* One call from JavaScript. It owns the strings that are read from its arguments. */
 struct call {
@@ -56,9 +56,6 @@ int job_start(struct job *job, struct call *call);
 void *check_allocation(void *memory);
 
 pawl_client *get_client(struct call *call);
-
-/* Sets a password callback that reads `store`, unless that is undefined. See ../lib/password.js. */
-void get_password(struct call *call, napi_value store, pawl_password_fn **ret_fn, void **ret_data);
 
 /* Makes later calls with this handle fail. If it returns true, the caller must free the pointer. */
 bool detach_handle(struct call *call);

@@ -132,7 +132,7 @@ static int open_client(struct call *call) {
     options.max_pending = get_integer(call, call->args[6], 0);
     options.for_correctness = get_boolean(call, call->args[7]);
     options.flags = PAWL_PROBLEM_EVENTS | (get_boolean(call, call->args[8]) ? PAWL_GUARDED : 0);
-    get_password(call, call->args[9], &options.password, &options.password_data);
+    options.first_password = get_string(call, call->args[9]);
 
     pawl_client *pawl;
     int code = pawl_open(url, &options, &pawl, &call->error);
@@ -142,6 +142,11 @@ static int open_client(struct call *call) {
     pawl_guarantees(pawl, &info);
     call->result = new_string(call->env, info.scheme);
     return watch_client(call, pawl);
+}
+
+/* (client, password) */
+static int set_password(struct call *call) {
+    return pawl_set_password(get_client(call), get_string(call, call->args[1]), &call->error);
 }
 
 /* (client, enabled) */
@@ -319,9 +324,15 @@ static int simulate(struct call *call) {
 }
 
 const struct method client_methods[] = {
-    {"open", open_client, false},      {"keepAlive", keep_alive, true},
-    {"connect", connect_client, true}, {"shutdown", shutdown_client, true},
-    {"freeClient", free_client, true}, {"oncePeriod", once_period, true},
-    {"inspect", inspect, true},        {"breakLock", break_lock, true},
-    {"simulate", simulate, true},      {0},
+    {"open", open_client, false},
+    {"setPassword", set_password, true},
+    {"keepAlive", keep_alive, true},
+    {"connect", connect_client, true},
+    {"shutdown", shutdown_client, true},
+    {"freeClient", free_client, true},
+    {"oncePeriod", once_period, true},
+    {"inspect", inspect, true},
+    {"breakLock", break_lock, true},
+    {"simulate", simulate, true},
+    {0},
 };

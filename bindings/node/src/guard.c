@@ -21,7 +21,7 @@ static int open_guard(struct call *call) {
     const char *url = get_string(call, call->args[1]);
     options.wait_ms = get_integer(call, call->args[2], options.wait_ms);
     options.writer = get_string(call, call->args[3]);
-    get_password(call, call->args[4], &options.password, &options.password_data);
+    options.first_password = get_string(call, call->args[4]);
 
     pawl_guard *guard;
     int code = pawl_guard_open(url, &options, &guard, &call->error);
@@ -111,7 +111,13 @@ static int get(struct call *call) {
     return start_guard_job(call, run_get);
 }
 
+/* (guard, password) */
+static int set_password(struct call *call) {
+    return pawl_guard_set_password(call->handle, get_string(call, call->args[1]), &call->error);
+}
+
 const struct method guard_methods[] = {
+    {"setGuardPassword", set_password, true},
     {"openGuard", open_guard, false},
     {"closeGuard", close_guard, true},
     {"put", put, true},

@@ -26,8 +26,7 @@ static int get_names(struct call *call, napi_value array, const char *names[], u
     return PAWL_OK;
 }
 
-/* (client, lock, id, names, timeout, ttl, maxHold, shared, label, slots, fixed, enclosing,
- * budget) */
+/* (client, lock, id, names, timeout, ttl, maxHold, shared, label, slots, fixed, budget) */
 static int acquire(struct call *call) {
     void *id = (void *)(intptr_t)get_integer(call, call->args[2], 0);
     const char *names[PAWL_MAX_NAMES];
@@ -46,13 +45,9 @@ static int acquire(struct call *call) {
     options.slots = get_integer(call, call->args[9], 0);
     options.fixed = get_boolean(call, call->args[10]);
 
-    void *enclosing = NULL; /* stays NULL for undefined, and for a lock that has been freed */
-    napi_unwrap(call->env, call->args[11], &enclosing);
-    options.enclosing = enclosing;
-
     pawl_lock *lock;
     pawl_client *client = get_client(call);
-    int64_t budget_ms = get_integer(call, call->args[12], 0);
+    int64_t budget_ms = get_integer(call, call->args[11], 0);
     if (budget_ms > 0)
         code = pawl_acquire_begin(client, names[0], &options, id, budget_ms, &lock, &call->error);
     else

@@ -7,8 +7,8 @@ import { test } from 'node:test';
 import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promises';
 import { Redis } from 'ioredis';
 import * as pawl from 'pawl-lock';
-import { HOUR, isFree, open, run, unique, until, urls } from './helpers.js';
-import scopes from './node_modules/pawl-lock/lib/scope.js';
+import { setReachable } from 'pawl-lock/testing';
+import { HOUR, isFree, memory, open, record, run, unique, until, urls } from './helpers.js';
 
 const block = (ms) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
 
@@ -93,8 +93,9 @@ test('slots and sets', async (t) => {
   assert.deepEqual(slots.sort(), [`1 ${name}`, `2 ${name}#2`]);
   assert.equal(await isFree(client, name, { slots: 2 }), false);
 
-  const names = [unique(), unique()];
-  const { grants } = await client.acquire(names);
+  const names = Array.from({ length: 256 }, unique);
+  const { grants } = await client.acquire([...names, ...names]);
+  assert.equal(grants.length, names.length);
   for (const [index, member] of names.entries()) {
     assert.equal(grants[index].name, member);
     assert.ok(grants[index].token > 0);
@@ -169,7 +170,10 @@ test('failures have their own classes', async (t) => {
     assert.ok(error.stack.startsWith(`BusyError: lock "${name}": busy`), error.stack);
     return (error.name = 'Renamed') === error.name;
   });
-  await assert.rejects(client.acquire(name, { timeout: 0.5 }), pawl.TimeoutError);
+  for (const expected of [pawl.TimeoutError, pawl.BusyError]) {
+    await assert.rejects(client.acquire(name, { timeout: 0.5 }), expected);
+  }
+  await assert.rejects(open(t, 'file:').acquire('data.lock'), /write \.\/data\.lock/);
   await assert.rejects(open(t, urls.file).breakLock(name), pawl.UnsupportedError);
   client.acquire(name).catch(() => {});
   await assert.rejects(client.acquire(name), pawl.OverloadedError);
@@ -182,7 +186,7 @@ test('failures have their own classes', async (t) => {
 
 test('invalid names and options are refused', async (t) => {
   const client = open(t);
-  const tooMany = Array.from({ length: 17 }, unique);
+  const tooMany = Array.from({ length: 257 }, unique);
   for (const name of ['', 'a'.repeat(513), [], tooMany]) {
     await assert.rejects(client.acquire(name), pawl.InvalidArgumentError);
   }
@@ -214,83 +218,46 @@ for (const backend of ['mem', 'redis', 'postgresql', 'etcd']) {
   });
 }
 
-for (const [backend, url] of Object.entries(urls)) {
-  test(`${backend}: a callback that awaits its own lock fails`, async (t) => {
-    const client = open(t, url);
-    const name = unique();
-    const nested = [
-      () => client.request(name, assert.fail),
-      () => client.acquire([unique(), name], { timeout: HOUR }),
-      () => client.request(unique(), () => client.lead(name, assert.fail)),
-      () => open(t, url).acquire(name),
-      async () => {
-        const later = client.acquire(name).catch((error) => Promise.reject(error));
-        await until(async () => (await client.query(name)).pending.length > 0);
-        await later;
-      },
-      async () => {
-        const { later } = await client.request(unique(), () => ({ later: client.acquire(name) }));
-        await later;
-      },
-    ];
-    for (const callback of nested) {
-      await assert.rejects(client.request(name, callback), pawl.DeadlockError);
-    }
-    assert.equal(await client.request(name, () => isFree(client, name)), false);
-  });
-}
-
-test('a request that the callback does not await waits for its turn', async (t) => {
+test('work that a callback starts waits for its turn', async (t) => {
   const client = open(t, urls.mem);
   const name = unique();
-  const later = [];
-  let end;
-  const ended = new Promise((resolve) => (end = resolve));
+  let listening;
   await client.request(name, async () => {
-    later.push(client.request(name, () => 1).catch(assert.fail));
-    later.push((async () => await client.request(name, { detached: true }, () => 2))());
-    await until(async () => (await client.query(name)).pending.length === 2);
-    later.push(ended.then(async () => await client.request(name, () => 3)));
+    listening = (async () => await client.request(name, () => 1))();
+    await until(async () => (await client.query(name)).pending.length === 1);
   });
-  end();
-  assert.deepEqual(await Promise.all(later), [1, 2, 3]);
+  assert.equal(await listening, 1);
 });
 
-test('a stored request is no deadlock after a release, or for another callback', async (t) => {
-  const client = open(t, urls.mem);
-  const name = unique();
-  const queued = () => until(async () => (await client.query(name)).pending.length > 0);
-  const afterRelease = client.request(name, async (lock) => {
-    const later = client.request(name, () => 1);
-    await queued();
-    lock.release();
-    return later;
-  });
-  assert.equal(await afterRelease, 1);
+test('finished work succeeds without a confirmed release or record', async (t) => {
+  const { client, lines } = record(t, memory());
+  const work = () => (setReachable(client, false), 'done');
+  const forms = [
+    () => client.request('a', work),
+    () => client.lead('b', work),
+    async () => (await client.once('c', { period: 24 * HOUR }, work)).value,
+    async () => {
+      const lock = await client.acquire('d');
+      return Promise.resolve(work()).finally(() => lock.release());
+    },
+  ];
+  for (const form of forms) {
+    assert.equal(await form(), 'done');
+    setReachable(client, true);
+  }
 
-  let stored, end;
-  const holding = client.request(name, () => {
-    stored = client.request(name, () => 2);
-    return new Promise((resolve) => (end = resolve));
-  });
-  await queued();
-  const unrelated = client.request(unique(), () => (setImmediate(end), stored));
-  assert.deepEqual(await Promise.all([unrelated, holding]), [2, undefined]);
+  const count = (text) => lines.filter((line) => line.includes(text)).length;
+  assert.equal(count('cannot confirm the release'), forms.length);
+  assert.equal(count('may not be recorded'), 1);
 });
 
-test('callbacks that start each other do not keep all earlier scopes', async (t) => {
-  const client = open(t, urls.mem);
-  const depthOf = (scope) => (scope ? 1 + depthOf(scope.parent) : 0);
-  const depth = await new Promise((resolve) => {
-    const start = (count, endPrevious) =>
-      client.request(unique(), () => {
-        endPrevious?.();
-        if (count === 0) return resolve(depthOf(scopes.currentScope()));
-        return new Promise((end) => start(count - 1, end));
-      });
-    start(20);
-  });
-  assert.ok(depth <= 3, `${depth} scopes`);
+test('a refused delay still releases the lock', async (t) => {
+  const client = open(t, memory());
+  for (const delay of [1, -1, Infinity]) {
+    const lock = await client.acquire('a');
+    await assert.rejects(lock.releaseAfter(delay), /delay/);
+    assert.ok(await isFree(client, 'a'));
+  }
 });
 
 test('the command sees the same lock, also with a Unicode name', async (t) => {
@@ -404,7 +371,6 @@ test('a fixed lease can be extended, and kept after the client closes', async (t
   await lock.extend(HOUR);
   assert.ok(lock.remaining > 60_000);
 
-  await assert.rejects(lock.releaseAfter(Infinity), pawl.InvalidArgumentError);
   await lock.releaseAfter(HOUR);
   await lock.release();
   await client.close();

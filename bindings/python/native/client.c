@@ -22,21 +22,30 @@ static PyObject *client_open(PyObject *module, PyObject *args) {
     pawl_options options = PAWL_OPTIONS_INIT;
     if (!PyArg_ParseTuple(args, "(O&LLO&ppL)O&", to_text, &url, &options.ttl_ms, &options.margin_ms,
                           to_optional_text, &options.label, &options.for_correctness, &guarded,
-                          &options.max_pending, to_password, &options.password_data))
+                          &options.max_pending, to_optional_text, &options.first_password))
         return NULL;
     options.flags = PAWL_PROBLEM_EVENTS | (guarded ? PAWL_GUARDED : 0);
-    if (options.password_data) options.password = password_supply;
 
     pawl_client *client;
     pawl_error error = PAWL_ERROR_INIT;
     int code = pawl_open(url, &options, &client, &error);
     if (code) return raise_error(code, NULL, &error);
-    password_start(options.password_data);
 
     PyObject *capsule =
         exit_register(client) ? PyCapsule_New(client, CAPSULE, drop_client) : PyErr_NoMemory();
     if (!capsule) exit_drop_client(client);
     return capsule;
+}
+
+static PyObject *set_password(PyObject *module, PyObject *args) {
+    pawl_client *client;
+    const char *text;
+    if (!PyArg_ParseTuple(args, "O&O&", to_client, &client, to_optional_text, &text)) return NULL;
+
+    int code;
+    pawl_error error = PAWL_ERROR_INIT;
+    WITHOUT_GIL(code = pawl_set_password(client, text, &error));
+    return none_or_raise(code, NULL, &error);
 }
 
 static PyObject *client_connect(PyObject *module, PyObject *handle) {
@@ -169,6 +178,7 @@ static PyObject *scheme(PyObject *module, PyObject *handle) {
 PyMethodDef client_functions[] = {
     {"scheme", scheme, METH_O, NULL},
     {"open", client_open, METH_VARARGS, NULL},
+    {"set_password", set_password, METH_VARARGS, NULL},
     {"connect", client_connect, METH_O, NULL},
     {"shutdown", client_shutdown, METH_O, NULL},
     {"event_fd", event_fd, METH_O, NULL},

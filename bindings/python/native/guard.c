@@ -22,20 +22,27 @@ static PyObject *open_guard(PyObject *module, PyObject *args) {
     const char *url;
     pawl_guard_options options = PAWL_GUARD_OPTIONS_INIT;
     if (!PyArg_ParseTuple(args, "O&LO&O&", to_text, &url, &options.wait_ms, to_optional_text,
-                          &options.writer, to_password, &options.password_data))
+                          &options.writer, to_optional_text, &options.first_password))
         return NULL;
-    if (options.password_data) options.password = password_supply;
 
     pawl_guard *guard;
     pawl_error error = PAWL_ERROR_INIT;
     int code;
     WITHOUT_GIL(code = pawl_guard_open(url, &options, &guard, &error));
     if (code) return raise_error(code, NULL, &error);
-    password_start(options.password_data);
 
     PyObject *capsule = PyCapsule_New(guard, CAPSULE, drop_guard);
     if (!capsule) pawl_guard_close(guard);
     return capsule;
+}
+
+static PyObject *set_password(PyObject *module, PyObject *args) {
+    pawl_guard *guard;
+    const char *text;
+    if (!PyArg_ParseTuple(args, "O&O&", to_guard, &guard, to_text, &text)) return NULL;
+
+    pawl_error error = PAWL_ERROR_INIT;
+    return none_or_raise(pawl_guard_set_password(guard, text, &error), NULL, &error);
 }
 
 static PyObject *get(PyObject *module, PyObject *args) {
@@ -103,6 +110,7 @@ static PyObject *leave(PyObject *module, PyObject *handle) {
 
 PyMethodDef guard_functions[] = {
     {"guard_open", open_guard, METH_VARARGS, NULL},
+    {"guard_set_password", set_password, METH_VARARGS, NULL},
     {"guard_get", get, METH_VARARGS, NULL},
     {"guard_put", put, METH_VARARGS, NULL},
     {"guard_seal", seal, METH_VARARGS, NULL},

@@ -74,7 +74,6 @@ static PyObject *metrics(PyObject *module, PyObject *unused) {
 
 static PyMethodDef functions[] = {
     {"metrics", metrics, METH_NOARGS, NULL},
-    {"password_open", password_open, METH_VARARGS, NULL},
     {0},
 };
 

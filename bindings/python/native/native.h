@@ -42,14 +42,5 @@ int append_new(PyObject *list, PyObject *item);
 int to_text(PyObject *object, const char **ret);
 int to_optional_text(PyObject *object, const char **ret);
 int to_client(PyObject *object, pawl_client **ret);
-int to_password(PyObject *object, void **ret); /* NULL for None */
-
-/* The callback, and the handle that is its `data`. The handle must outlive its client or guard. */
-pawl_password_fn password_supply;
-PyObject *password_open(PyObject *module, PyObject *args);
-
-/* Call this after opening. Until then the callback supplies the first password without asking,
- * because the opening thread may keep Python from replying. NULL is ignored. */
-void password_start(void *data);
 
 #endif

@@ -1,6 +1,7 @@
 import contextlib
 import contextvars
 import ctypes
+import fcntl
 import gc
 import itertools
 import math
@@ -295,16 +296,51 @@ def test_correctness_on_a_lease_needs_a_guard():
     pawl.Client(REDIS, for_correctness=True, guarded=True)
 
 
-@pytest.mark.parametrize("bad", ["", "a\0b", "\ud800", "x" * 513, [], ["a", "\0"], ["a"] * 17])
+@pytest.mark.parametrize(
+    "bad", ["", "a\0b", "\ud800", "x" * 513, [], ["a", "\0"], [*map(str, range(257))], Path("a")]
+)
 def test_invalid_names_are_refused(client, bad):
     with pytest.raises(pawl.InvalidArgument):
         client.acquire(bad)
 
 
-@pytest.mark.parametrize("bad", [("account", "7"), 7, Path("a"), b"a"])
+@pytest.mark.parametrize("bad", [("account", "7"), 7, b"a"])
 def test_a_name_is_a_string_or_a_list(client, bad):
     with pytest.raises(TypeError, match="must be a str"):
         client.lock(bad)
+
+
+def test_a_set_counts_a_repeated_name_once(client, name):
+    names = [f"{name}:{i}" for i in range(256)]
+    with client.lock(names + names) as lock:
+        assert [grant.name for grant in lock.grants] == names
+
+
+def test_a_path_locks_its_file_and_an_ambiguous_name_is_refused(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("HOME", str(tmp_path))
+    with pawl.Client("file:") as client:
+        with pytest.raises(pawl.InvalidArgument, match="write ./data.lock"):
+            client.acquire("data.lock")
+        with client.lock(Path("data.lock")), open("data.lock") as file:
+            assert client.leader(Path("data.lock"))
+            with pytest.raises(BlockingIOError):
+                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+
+
+def test_a_name_function_receives_the_arguments_that_it_names(client, name):
+    def settle(amount, account=7, *, note=""):
+        return pawl.current_lock().name
+
+    assert client.lock(lambda account: f"{name}{account}")(settle)(5, note="a") == f"{name}7"
+    assert client.lock(lambda a, b: f"{name}{a}{b}")(settle)(5, 8) == f"{name}58"
+    assert client.lock(f"{name}{{}}".format)(settle)(5) == f"{name}5"
+
+
+@pytest.mark.parametrize("url", [None, object()])
+def test_a_url_is_a_string(url):
+    with pytest.raises(TypeError, match="the URL must be a str"):
+        pawl.Client(url)
 
 
 def test_an_unknown_option_is_named(client, name):

@@ -9,7 +9,6 @@ import queue
 import threading
 import weakref
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 
 import prometheus_client
 import pytest
@@ -186,29 +185,98 @@ def user(name):
     admin.acl_deluser(user)
 
 
-def eventually(call):
-    def succeeds():
-        with suppress(pawl.Denied, pawl.Unreachable):
-            call()
-            return True
-
-    wait_until(succeeds)
-
-
-def test_each_login_asks_for_the_password(user, name, caplog):
+def test_a_denied_call_is_repeated_with_the_new_password(user, name, caplog):
     url, rotate = user
     current = {"password": "first"}
     options = {"password": lambda: current["password"]}
-    with pawl.Client(url, **options) as client, pawl.Guard(url, **options) as guard:
-        for password in ("first", "second", None):
-            if password:
-                current["password"] = password
-            else:
-                current.clear()  # the function fails, and its last result still works
-            rotate(password or "second")
-            eventually(client.inspect)
-            eventually(lambda: guard.get(name))
-    wait_until(lambda: "KeyError" in caplog.text)
+    with pawl.Client(url, ttl=3600, **options) as client, pawl.Guard(url, **options) as guard:
+        lock = client.acquire(name)
+        calls = [
+            lock.verify,
+            lambda: client.inspect(name),
+            lambda: client.acquire(f"{name}:other"),
+            lambda: guard.get(name),
+            lambda: asyncio.run(pawl.AsyncClient(url, **options).connect()),
+            lock.release,
+        ]
+        for number, call in enumerate(calls):
+            current["password"] = str(number)
+            rotate(number)
+            call()
+        assert client.once(name, 86400, lambda *_: (current.update(password="x"), rotate("x")))
+        assert not client.leader(name) and "cannot confirm" not in caplog.text
+        assert "may not be recorded" not in caplog.text
+
+        current.clear()
+        rotate("unknown")
+        with pytest.raises(pawl.Denied):
+            client.connect()
+        assert "KeyError" in caplog.text
+
+
+def test_the_password_is_also_fetched_without_a_denial(mem, monkeypatch):
+    monkeypatch.setattr(pawl._session, "_PASSWORD_INTERVAL", 0.01)
+    calls = []
+    with pawl.Client(mem, password=lambda: calls.append(1) or "secret"):
+        wait_until(lambda: len(calls) > 2)
+
+
+def test_finished_work_succeeds_without_a_confirmed_release_or_record(mem, name, caplog):
+    def work(*_):
+        set_reachable(client, False)
+        return "done"
+
+    async def work_async(*_):
+        return work()
+
+    async def run_async(form):
+        async with pawl.AsyncClient(mem, ttl=3600) as locks:
+            return await form(locks)
+
+    forms = [
+        lambda: client.lock("a")(work)(),
+        lambda: client.once("b", 86400, work).value,
+        lambda: client.lead("c", work),
+        lambda: asyncio.run(run_async(lambda locks: locks.lock("d")(work_async)())),
+        lambda: asyncio.run(run_async(lambda locks: locks.once("e", 86400, work_async))).value,
+    ]
+    with pawl.Client(mem, ttl=3600) as client:
+        for form in forms:
+            assert form() == "done"
+            set_reachable(client, True)
+    assert caplog.text.count("cannot confirm the release") == len(forms)
+    assert caplog.text.count("may not be recorded") == 2
+
+
+def test_a_try_returns_none_and_a_timeout_is_busy(mem, name):
+    async def try_async():
+        async with pawl.AsyncClient(mem) as locks:
+            return bool(await locks.try_acquire(name))
+
+    with pawl.Client(mem, ttl=3600) as client:
+        with client.try_acquire(name):
+            assert client.try_acquire(name) is None and not asyncio.run(try_async())
+        assert asyncio.run(try_async())
+
+        client.acquire(name)
+        assert client.try_acquire(name, timeout=0.01) is None
+        with pytest.raises(pawl.Busy):
+            client.acquire(name, timeout=0.01)
+
+
+@pytest.mark.parametrize("delay", [1, -1])
+def test_a_refused_delay_still_releases_the_lock(mem, name, delay):
+    async def release_async():
+        await (await locks.acquire(name, timeout=0)).release_after(delay)
+
+    client, locks = pawl.Client(mem), pawl.AsyncClient(mem)
+    for release in (
+        lambda: client.acquire(name).release_after(delay),
+        lambda: asyncio.run(release_async()),
+    ):
+        with pytest.raises(pawl.InvalidArgument):
+            release()
+        assert client.inspect(name) == []
 
 
 @pytest.mark.parametrize("kind", [pawl.Client, pawl.Guard])
@@ -270,7 +338,7 @@ def test_an_election_ends_on_a_failure_a_stop_or_a_close(mem, name):
 
     terms = queue.Queue()
     with ThreadPoolExecutor(3) as pool, pawl.Client(mem, ttl=3600) as client:
-        with pytest.raises(pawl.Timeout):  # the job's own
+        with pytest.raises(pawl.Busy):  # the job's own
             client.lead(name, lambda *_: client.acquire(name, timeout=0))
         with pytest.raises(pawl.InvalidArgument):
             client.lead("", job)

@@ -59,6 +59,18 @@ def test_the_readme_has_correct_types_and_a_url_is_not_a_connection(tmp_path):
     subprocess.run([sys.executable, "-m", *command], cwd=tmp_path, check=True)
 
 
+def test_the_current_lock_and_an_outcome_are_typed(tmp_path):
+    source = """import pawl
+pawl.current_lock().tokn  # type: ignore[union-attr]
+outcome = pawl.Client("mem:").once("a", 60, lambda lock, period: 1)
+outcome.value + 1  # type: ignore[operator]
+if outcome:
+    outcome.value + 1
+"""
+    command = ["mypy", "--strict", "-c", source]
+    subprocess.run([sys.executable, "-m", *command], cwd=tmp_path, check=True)
+
+
 def test_the_readme_runs(tmp_path, monkeypatch):
     source = EXAMPLES.replace("redis://localhost", REDIS).replace('("file:")', '("file:.")')
     monkeypatch.chdir(tmp_path)

@@ -12,9 +12,6 @@ import (
 )
 
 func main() {
-	_, err := pawl.Open("file:")
-	fmt.Println(err)
-
 	ctx := context.Background()
 	db, err := pgx.Connect(ctx, os.Args[1])
 	if err == nil {

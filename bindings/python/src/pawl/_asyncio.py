@@ -25,21 +25,23 @@ from ._base import (
     refuse_deferred,
 )
 from ._compat import Cancellation, Self, Unpack
-from ._errors import Error, Timeout
-from ._scheduler import call_async, scheduler
+from ._errors import Busy, Error, LockLost
+from ._scheduler import call_async, running_loop, scheduler
 from ._types import (
     FOREVER,
     Broken,
     Duration,
     Entry,
     LockOptions,
+    Name,
+    NameFunction,
     Names,
+    NotRun,
     OnLost,
-    Outcome,
+    Ran,
     Request,
     to_ms,
-    to_names,
-    to_options,
+    without_wait,
 )
 
 P = ParamSpec("P")
@@ -54,7 +56,7 @@ class AsyncClient(BaseClient):
 
     def lock(
         self,
-        name: Names | Callable[..., Names],
+        name: Names | NameFunction,
         *,
         on_lost: OnLost = None,
         **options: Unpack[LockOptions],
@@ -74,7 +76,16 @@ class AsyncClient(BaseClient):
         Cancellation leaves the queue, and releases a lock that was granted at the same moment.
         """
         self._session().read_in_background(scheduler())  # the lock may outlive the event loop
-        return await self._acquire((to_names(name), to_options(**options)), on_lost)
+        return await self._acquire(self._request(name, options), on_lost)
+
+    async def try_acquire(
+        self, name: Names, *, on_lost: OnLost = None, **options: Unpack[LockOptions]
+    ) -> AsyncLock | None:
+        """Like `Client.try_acquire`."""
+        try:
+            return await self.acquire(name, on_lost=on_lost, **without_wait(options))
+        except Busy:
+            return None
 
     async def once(
         self,
@@ -85,7 +96,7 @@ class AsyncClient(BaseClient):
         offset: Duration = 0,
         skip_if_busy: bool = False,
         **options: Unpack[LockOptions],
-    ) -> Outcome[T]:
+    ) -> Ran[T] | NotRun[T]:
         """Like `Client.once`. Losing the lock cancels the job."""
         period_id, current, connect = self._begin_period(period, offset, skip_if_busy, options)
         if connect:
@@ -94,22 +105,22 @@ class AsyncClient(BaseClient):
         try:
             async with self.lock(name, **options) as lock:
                 if await call_async(_native.once_check, lock._handle, current):
-                    return Outcome(False)
+                    return NotRun(False)
 
                 lock.check()  # the event loop may have been blocked
                 value = refuse_deferred(await job(lock, period_id))
-                await call_async(_native.once_commit, lock._handle, current)
-                return Outcome(True, value)
-        except Timeout:
+                await call_async(lock._commit_period, current)
+                return Ran(True, value)
+        except Busy:
             if lock or not skip_if_busy:
                 raise
-            return Outcome(False)
+            return NotRun(False)
 
     async def lead(
-        self, name: str, job: Callable[[AsyncLock], Awaitable[T]], **options: Unpack[LockOptions]
+        self, name: Name, job: Callable[[AsyncLock], Awaitable[T]], **options: Unpack[LockOptions]
     ) -> T:
         """Like `Client.lead`, but a loss cancels `job(lock)`. To stop, cancel this call."""
-        campaign = Campaign(name, options)
+        campaign = Campaign(self._name(name), options)
         while True:
             with campaign:
                 async with self.lock(name, **options) as lock:
@@ -117,11 +128,13 @@ class AsyncClient(BaseClient):
                     return refuse_deferred(await job(lock))
             await asyncio.sleep(campaign.delay)
 
-    async def leader(self, name: str) -> Entry | None:
+    async def leader(self, name: Name) -> Entry | None:
         """Like `Client.leader`."""
         return next((entry for entry in await self.inspect(name) if entry.held), None)
 
-    async def watch_leader(self, name: str, interval: Duration = 1) -> AsyncIterator[Entry | None]:
+    async def watch_leader(
+        self, name: Name, interval: Duration = 1
+    ) -> AsyncIterator[Entry | None]:
         """Like `Client.watch_leader`."""
         watch = LeaderWatch(interval)
         while True:
@@ -130,15 +143,16 @@ class AsyncClient(BaseClient):
                     yield leader
             await asyncio.sleep(watch.interval)
 
-    async def break_lock(self, name: str, *, immediate: bool = False) -> Broken | None:
+    async def break_lock(self, name: Name, *, immediate: bool = False) -> Broken | None:
         """Like `Client.break_lock`."""
         handle = self._session().handle
-        fields = await call_async(_native.break_lock, handle, name, immediate)
+        fields = await call_async(_native.break_lock, handle, self._name(name), immediate)
         return Broken(*fields) if fields else None
 
-    async def inspect(self, name: str | None = None) -> list[Entry]:
+    async def inspect(self, name: Name | None = None) -> list[Entry]:
         """Like `Client.inspect`."""
-        entries = await call_async(_native.inspect, self._session().handle, name)
+        handle = self._session().handle
+        entries = await call_async(_native.inspect, handle, name and self._name(name))
         return [Entry(*fields) for fields in entries]
 
     async def connect(self) -> None:
@@ -156,7 +170,7 @@ class AsyncClient(BaseClient):
         await self.close()
 
     async def _acquire(self, request: Request, on_lost: OnLost) -> AsyncLock:
-        loop = asyncio.get_running_loop()
+        loop = running_loop()
         check_callback("on_lost", on_lost)
         lock = AsyncLock(self, on_lost and functools.partial(_call_in, loop, on_lost))
         session = lock._session
@@ -189,10 +203,12 @@ class AsyncLock(BaseLock):
 
     async def release_after(self, delay: Duration) -> None:
         """Like `Lock.release_after`."""
-        delay_ms = to_ms("delay", delay)
-        self._delaying = True
-        await asyncio.shield(call_async(self._release_after, delay_ms))
-        await self.release()
+        try:
+            delay_ms = to_ms("delay", delay)
+            self._delaying = True
+            await asyncio.shield(call_async(self._release_after, delay_ms))
+        finally:
+            await self.release()
 
     async def _release(self) -> None:
         """Start the release unless another call has, and report its result."""
@@ -246,8 +262,8 @@ class AsyncLock(BaseLock):
             error = None
         try:
             await self._release()
-        except Error as release_error:
-            raise_unless_hiding(release_error, error)
+        except LockLost as loss:
+            raise_unless_hiding(loss, error)
 
 
 class AsyncLockContext(BaseContext):
@@ -256,11 +272,11 @@ class AsyncLockContext(BaseContext):
     def __init__(
         self,
         client: AsyncClient,
-        name: Names | Callable[..., Names],
+        name: Names | NameFunction,
         on_lost: OnLost,
         options: LockOptions,
     ) -> None:
-        super().__init__(name, on_lost, options)
+        super().__init__(client, name, on_lost, options)
         self._client = client
         self._blocks: OpenBlocks[AsyncLock] = OpenBlocks()
 
@@ -275,9 +291,11 @@ class AsyncLockContext(BaseContext):
         await self._blocks.pop(id(asyncio.current_task())).__aexit__(_type, error, _traceback)
 
     def __call__(self, function: Callable[P, Awaitable[T]]) -> Callable[P, Coroutine[Any, Any, T]]:
+        request = self._requests_for(function)
+
         @functools.wraps(function)
         async def locked(*args: P.args, **kwargs: P.kwargs) -> T:
-            async with await self._client._acquire(self._request((args, kwargs)), self._on_lost):
+            async with await self._client._acquire(request(*args, **kwargs), self._on_lost):
                 return refuse_deferred(await function(*args, **kwargs))
 
         return locked

@@ -15,17 +15,17 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from datetime import timedelta
 from types import FrameType
-from typing import Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from . import _native
 from ._compat import add_note
 from ._errors import (
+    Busy,
     ClientClosed,
     Error,
     InvalidArgument,
     LockLost,
     Overloaded,
-    Timeout,
     Unreachable,
 )
 from ._scheduler import call
@@ -35,19 +35,27 @@ from ._types import (
     Duration,
     Entry,
     Event,
+    EventType,
     Fence,
     Grant,
     LockOptions,
+    Name,
+    NameFunction,
     Names,
     OnLost,
     Password,
     Request,
     absolute_url,
     to_ms,
+    to_name,
     to_names,
     to_options,
     to_positive_ms,
 )
+
+if TYPE_CHECKING:
+    from ._asyncio import AsyncLock
+    from ._blocking import Lock
 
 T = TypeVar("T")
 
@@ -87,8 +95,8 @@ class BaseClient:
             for_correctness: Refuses backends that can reassign the lock of a paused holder.
             guarded: States that a guard checks the tokens, so `for_correctness` accepts leases.
             max_pending: Limits the acquisitions in progress, including waiting ones.
-            password: Returns the current password. It is called now, and in a background thread
-                for each login. If it fails or takes 2 seconds, that login uses its last result.
+            password: Returns the current password. It is called now, and then in a background
+                thread every minute and after a denial. If it fails there, its last result is kept.
             on_event: Receives each `Event` that is logged, whatever the log level. Must not block.
                 "granted" arrives in the caller's thread or task. One "released" or "lost" with the
                 same name and token follows, possibly in another.
@@ -109,6 +117,7 @@ class BaseClient:
 
     def __setstate__(self, settings: Any) -> None:
         self._settings = settings
+        self._url: str = settings[0][0]
         self._sessions: dict[int, Session] = {}
         self._closed = False
         self._session()
@@ -131,6 +140,12 @@ class BaseClient:
         self._finalizer = weakref.finalize(self, lambda: _native.shutdown(session.handle))
         self._finalizer.atexit = False  # too early; see common/exit.h
         return self._sessions.setdefault(pid, session)
+
+    def _name(self, name: Name) -> str:
+        return to_name(name, self._url)
+
+    def _request(self, name: Names, options: LockOptions) -> Request:
+        return to_names(name, self._url), to_options(**options)
 
     def _close(self) -> None:
         self._closed = True
@@ -253,6 +268,10 @@ class BaseLock:
         """Runs in a thread. If a cancelled caller released the lock first, it would end early."""
         try:
             _native.release_after(self._handle, delay_ms)
+        except (InvalidArgument, LockLost):
+            raise
+        except Error:
+            pass  # the release that follows has the same result
         finally:
             self._delaying = False
             if self._abandoned:
@@ -284,8 +303,18 @@ class BaseLock:
     def _finish_release(self, error: Error | None) -> None:
         self._released = True
         self._report_release(error)
-        if error and self._session.pid == os.getpid():
+        if isinstance(error, LockLost) and self._session.pid == os.getpid():
             raise error
+
+    def _commit_period(self, period: bytes) -> None:
+        """The job has run, so an error that invites a retry must not reach the caller."""
+        try:
+            _native.once_commit(self._handle, period)
+        except LockLost:
+            raise
+        except Error as error:
+            message = f"{error}; the job succeeded, but its period may not be recorded"
+            self._session.report(Event("warning", self.name, self.token, None, message))
 
     def _report_release(self, error: Error | None) -> None:
         if isinstance(error, LockLost):
@@ -312,7 +341,7 @@ class BaseLock:
             run_callback("on_lost", on_lost)
         self._session.report(Event("lost", self.name, self.token, error.reason, str(error)))
 
-    def _trace(self, kind: str) -> None:
+    def _trace(self, kind: EventType) -> None:
         if self._session.on_event or logger.isEnabledFor(logging.DEBUG):
             name, token, _ = self.grants[0]
             message = f'lock "{name}": {kind}, token {token}'
@@ -332,14 +361,14 @@ class BaseLock:
         _blocks_in_tasks.discard(self)
 
 
-def current_lock() -> Any:
+def current_lock() -> Lock | AsyncLock:
     """Return the `Lock` or `AsyncLock` of the innermost open block or decorated call.
 
     Tasks and `asyncio.to_thread` inherit it. Raises RuntimeError if there is none.
     """
     for lock in reversed(_blocks.get()):
         if lock._owner:
-            return lock
+            return cast("Lock | AsyncLock", lock)
     raise RuntimeError("current_lock() was called outside of a locked block or function")
 
 
@@ -364,27 +393,58 @@ def _enclosing(blocks_thread: bool) -> _native.Lock | None:
     return max(locks, key=lambda lock: lock._id)._handle if locks else None
 
 
-def raise_unless_hiding(release_error: Error, error: BaseException | None) -> None:
+def raise_unless_hiding(loss: LockLost, error: BaseException | None) -> None:
     if error is None:
-        raise release_error
-    add_note(error, f"pawl: {release_error}")
+        raise loss
+    add_note(error, f"pawl: {loss}")
 
 
 class BaseContext:
     def __init__(
-        self, name: Names | Callable[..., Names], on_lost: OnLost, options: LockOptions
+        self, client: BaseClient, name: Names | NameFunction, on_lost: OnLost, options: LockOptions
     ) -> None:
-        self._name = name if callable(name) else list(to_names(name))
+        self._url = client._url
+        self._name = name if callable(name) else list(to_names(name, self._url))
         self._on_lost = on_lost
         self._options = to_options(**options)
 
-    def _request(self, call: tuple[Any, Any] | None = None) -> Request:
-        """`call` has the arguments of a decorated function."""
-        if not callable(self._name):
-            return tuple(self._name), self._options
-        if call is None:
+    def _request(self) -> Request:
+        if callable(self._name):
             raise TypeError("only a decorator can derive the lock's name from a function")
-        return to_names(self._name(*call[0], **call[1])), self._options
+        return tuple(self._name), self._options
+
+    def _requests_for(self, function: Callable[..., object]) -> Callable[..., Request]:
+        """Return a function that makes the request for the arguments of a call of `function`."""
+        if not callable(self._name):
+            return lambda *_, **__: self._request()
+
+        get_name = _select_arguments(self._name, function)
+        return lambda *args, **kwargs: (
+            to_names(get_name(*args, **kwargs), self._url),
+            self._options,
+        )
+
+
+def _select_arguments(
+    get_name: Callable[..., Names], function: Callable[..., object]
+) -> Callable[..., Names]:
+    """Pass only the arguments that `get_name` names, if `function` has all of those names."""
+    try:
+        wanted, offered = inspect.signature(get_name).parameters, inspect.signature(function)
+    except ValueError:  # a builtin such as str.format
+        return get_name
+    if any(
+        name not in offered.parameters or parameter.kind != parameter.POSITIONAL_OR_KEYWORD
+        for name, parameter in wanted.items()
+    ):
+        return get_name
+
+    def select(*args: object, **kwargs: object) -> Names:
+        bound = offered.bind(*args, **kwargs)
+        bound.apply_defaults()
+        return get_name(*(bound.arguments[name] for name in wanted))
+
+    return select
 
 
 class Campaign:
@@ -401,14 +461,14 @@ class Campaign:
         self.lock = None
 
     def __exit__(self, _type: object, error: BaseException | None, _traceback: object) -> bool:
-        passing = isinstance(error, (Timeout, Unreachable, Overloaded, LockLost))
+        passing = isinstance(error, (Busy, Unreachable, Overloaded, LockLost))
         if not (isinstance(error, Exception) and (self.lock._lost if self.lock else passing)):
             return False
 
         self._limit = 0.2 if self.lock else min(self._limit * 2, 5)
         self.delay = random.SystemRandom().uniform(self._limit / 2, self._limit)
         logger.log(
-            logging.WARNING if self.lock or not isinstance(error, Timeout) else logging.INFO,
+            logging.WARNING if self.lock or not isinstance(error, Busy) else logging.INFO,
             'lock "%s": campaigning again in %.1f s after %r',
             *(self._name, self.delay, error),
             exc_info=not passing,

@@ -19,7 +19,7 @@ from ._base import (
     refuse_deferred,
 )
 from ._compat import Self, Unpack
-from ._errors import Error, Timeout
+from ._errors import Busy, Error, LockLost
 from ._scheduler import call, scheduler
 from ._types import (
     FOREVER,
@@ -27,13 +27,15 @@ from ._types import (
     Duration,
     Entry,
     LockOptions,
+    Name,
+    NameFunction,
     Names,
+    NotRun,
     OnLost,
-    Outcome,
+    Ran,
     Request,
     to_ms,
-    to_names,
-    to_options,
+    without_wait,
 )
 
 P = ParamSpec("P")
@@ -52,16 +54,19 @@ class Client(BaseClient):
 
     def lock(
         self,
-        name: Names | Callable[..., Names],
+        name: Names | NameFunction,
         *,
         on_lost: OnLost = None,
         **options: Unpack[LockOptions],
     ) -> LockContext:
         """Return a context manager or decorator that holds a lock. See `acquire`.
 
-        Leaving the block raises the errors of `Lock.release`, unless the block itself raised.
-        For a decorator, `name` can be a function of the call's arguments. The decorated function
-        gets its lock from `current_lock`.
+        Leaving the block raises `LockLost` after a loss, unless the block itself raised. Any other
+        error of pawl means that the block has not run.
+
+        For a decorator, `name` can be a function. If its parameters are named like some of the
+        decorated function's, it receives those arguments, and otherwise all of them. The decorated
+        function gets its lock from `current_lock`.
         """
         return LockContext(self, name, on_lost, options)
 
@@ -73,17 +78,27 @@ class Client(BaseClient):
         An exception from a signal handler, such as KeyboardInterrupt, cancels the wait.
 
         Args:
-            name: 1 to 512 bytes of UTF-8, or a list of up to 16 names to acquire all or none.
+            name: 1 to 512 bytes of UTF-8, or a list of up to 256 names to acquire all or none.
+                A repeated name counts once. With the URL "file:", a `Path` locks that file.
             on_lost: Called once if the lock is lost, usually in another thread. Must not block.
             **options: See `LockOptions`.
 
         Raises:
-            Timeout: The lock did not become free in time.
+            Busy: The lock did not become free in time.
             Deadlock: An open block of this thread holds the lock.
             InvalidArgument: A name or option is invalid.
             Unsupported: The backend does not support an option.
         """
-        return self._acquire((to_names(name), to_options(**options)), on_lost)
+        return self._acquire(self._request(name, options), on_lost)
+
+    def try_acquire(
+        self, name: Names, *, on_lost: OnLost = None, **options: Unpack[LockOptions]
+    ) -> Lock | None:
+        """Like `acquire`, but return None if the lock is busy. The default timeout is 0."""
+        try:
+            return self.acquire(name, on_lost=on_lost, **without_wait(options))
+        except Busy:
+            return None
 
     def once(
         self,
@@ -94,18 +109,18 @@ class Client(BaseClient):
         offset: Duration = 0,
         skip_if_busy: bool = False,
         **options: Unpack[LockOptions],
-    ) -> Outcome[T]:
+    ) -> Ran[T] | NotRun[T]:
         """Call `job(lock, period_id)` under the lock, unless it has succeeded in this period.
 
         `period` is a whole number of seconds that divides 24 hours. Periods follow the local
         clock. `offset` is --period-offset of pawl-run(1). If the job raises or crashes, the
         next caller repeats it. Use `period_id`, the period's start, as an idempotency key.
-        If this call raises after the job has succeeded, the period may have been recorded.
+        If the job succeeds but its period cannot be recorded, that is only logged.
 
         With `skip_if_busy`, a lock that stays busy for `timeout` (default 0) skips the job.
 
         Raises:
-            Timeout: The lock stayed busy for `timeout` or for one period.
+            Busy: The lock stayed busy for `timeout` or for one period.
             Skipped: A later period is done, or another start of the schedule has used this one;
                 see pawl-run(1).
             Unsupported: The backend is Redlock, or has no tokens.
@@ -118,19 +133,19 @@ class Client(BaseClient):
         try:
             with self.lock(name, **options) as lock:
                 if call(_native.once_check, lock._handle, current):
-                    return Outcome(False)
+                    return NotRun(False)
 
                 value = refuse_deferred(job(lock, period_id))
-                call(_native.once_commit, lock._handle, current)
-                return Outcome(True, value)
-        except Timeout:
+                call(lock._commit_period, current)
+                return Ran(True, value)
+        except Busy:
             if lock or not skip_if_busy:
                 raise
-            return Outcome(False)
+            return NotRun(False)
 
     def lead(
         self,
-        name: str,
+        name: Name,
         job: Callable[[Lock, threading.Event], T],
         *,
         stop: threading.Event | None = None,
@@ -146,8 +161,8 @@ class Client(BaseClient):
         """
         _refuse_generator(job)
         tasks = scheduler()
-        campaign = Campaign(name, options)
-        request = to_names(name), to_options(**options)
+        campaign = Campaign(self._name(name), options)
+        request = self._request(name, options)
         stopped = stop or tasks.event()
 
         def relay_stop(ended: threading.Event) -> None:
@@ -169,11 +184,11 @@ class Client(BaseClient):
                 ended.set()
         return None
 
-    def leader(self, name: str) -> Entry | None:
+    def leader(self, name: Name) -> Entry | None:
         """Return the holder of a lock, with the `label` that it passed to `lead`."""
         return next((entry for entry in self.inspect(name) if entry.held), None)
 
-    def watch_leader(self, name: str, interval: Duration = 1) -> Iterator[Entry | None]:
+    def watch_leader(self, name: Name, interval: Duration = 1) -> Iterator[Entry | None]:
         """Yield `leader(name)` now and after each change. It polls, and outlasts outages."""
         watch = LeaderWatch(interval)
         while True:
@@ -182,7 +197,7 @@ class Client(BaseClient):
                     yield leader
             scheduler().event().wait(watch.interval)
 
-    def break_lock(self, name: str, *, immediate: bool = False) -> Broken | None:
+    def break_lock(self, name: Name, *, immediate: bool = False) -> Broken | None:
         """Revoke a lock, or return None if it is free. See pawl-break(1).
 
         On Redis, the lock stays unavailable for the rest of its TTL, unless `immediate` is set.
@@ -190,15 +205,16 @@ class Client(BaseClient):
         Raises:
             Unsupported: The backend is file: or Redlock.
         """
-        fields = call(_native.break_lock, self._session().handle, name, immediate)
+        fields = call(_native.break_lock, self._session().handle, self._name(name), immediate)
         return Broken(*fields) if fields else None
 
-    def inspect(self, name: str | None = None) -> list[Entry]:
+    def inspect(self, name: Name | None = None) -> list[Entry]:
         """Return the holders and waiters of one lock, or of all locks.
 
         With file:, the list omits flock(1), and other users of a path.
         """
-        return [Entry(*fields) for fields in call(_native.inspect, self._session().handle, name)]
+        entries = call(_native.inspect, self._session().handle, name and self._name(name))
+        return [Entry(*fields) for fields in entries]
 
     def connect(self) -> None:
         """Check that the service replies within 5 seconds. Other calls connect on demand."""
@@ -253,19 +269,26 @@ class Lock(BaseLock):
     def release(self) -> None:
         """Release the lock. Does nothing if called again, or in a forked child.
 
+        If the service does not confirm the release within 5 seconds, that is only logged. The lock
+        then expires within its TTL.
+
         Raises:
             LockLost: The lock had already been lost.
-            Unreachable: There was no reply within 5 seconds. The lock expires within its TTL.
         """
         if not self._released:
             self._release()
 
     def release_after(self, delay: Duration) -> None:
-        """Give up a `fixed` lease, but keep others out for `delay`. Raises like `release`."""
-        delay_ms = to_ms("delay", delay)
-        self._delaying = True
-        call(self._release_after, delay_ms)
-        self.release()
+        """Give up a `fixed` lease, but keep others out for `delay`. Raises like `release`.
+
+        If the delay is refused with `InvalidArgument`, the lock is released without one.
+        """
+        try:
+            delay_ms = to_ms("delay", delay)
+            self._delaying = True
+            call(self._release_after, delay_ms)
+        finally:
+            self.release()
 
     def _release(self) -> None:
         """Start the release unless another call has, and report its result."""
@@ -314,8 +337,8 @@ class Lock(BaseLock):
         try:
             self._close_block()
             self._release()
-        except Error as release_error:
-            raise_unless_hiding(release_error, error)
+        except LockLost as loss:
+            raise_unless_hiding(loss, error)
 
 
 class LockContext(BaseContext):
@@ -324,11 +347,11 @@ class LockContext(BaseContext):
     def __init__(
         self,
         client: Client,
-        name: Names | Callable[..., Names],
+        name: Names | NameFunction,
         on_lost: OnLost,
         options: LockOptions,
     ) -> None:
-        super().__init__(name, on_lost, options)
+        super().__init__(client, name, on_lost, options)
         self._client = client
         self._blocks: OpenBlocks[Lock] = OpenBlocks()
 
@@ -350,10 +373,11 @@ class LockContext(BaseContext):
         if inspect.iscoroutinefunction(function):
             raise TypeError("cannot decorate a coroutine function; use AsyncClient")
         _refuse_generator(function)
+        request = self._requests_for(function)
 
         @functools.wraps(function)
         def locked(*args: P.args, **kwargs: P.kwargs) -> T:
-            lock = self._client._acquire(self._request((args, kwargs)), self._on_lost)
+            lock = self._client._acquire(request(*args, **kwargs), self._on_lost)
             try:
                 with lock:
                     return refuse_deferred(function(*args, **kwargs))

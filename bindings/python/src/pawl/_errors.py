@@ -6,7 +6,7 @@ class Error(Exception):
 
     Attributes:
         name: The lock's name.
-        holder: For `Timeout` and `Busy`, a description of the holder, if it is known.
+        holder: For `Busy`, a description of the holder, if it is known.
         reason: For `LockLost`, "expired", "revoked", "session", "max_hold" or "closed".
     """
 
@@ -15,12 +15,12 @@ class Error(Exception):
     reason: str | None = None
 
 
-class Timeout(Error, TimeoutError):
-    """The lock or resource did not become free within the timeout."""
+class Busy(Error):
+    """Another holder has the lock. With a timeout other than 0, the class is `Timeout`."""
 
 
-class Busy(Timeout):
-    """The lock is held, and the timeout was 0."""
+class Timeout(Busy, TimeoutError):
+    """The lock or resource stayed busy until the timeout."""
 
 
 class Deadlock(Error):
@@ -32,7 +32,7 @@ class LockLost(Error):
 
 
 class Unreachable(Error, ConnectionError):
-    """The service is down or did not reply in time."""
+    """The service is down or did not reply in time. pawl never raises this after a block."""
 
 
 class Denied(Error, PermissionError):

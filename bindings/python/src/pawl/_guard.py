@@ -11,9 +11,9 @@ from typing import Any, NamedTuple
 from . import _native
 from ._base import grants_of
 from ._compat import Self
-from ._errors import ClientClosed, InvalidArgument, Timeout
+from ._errors import ClientClosed, Denied, InvalidArgument, Timeout
 from ._scheduler import call, call_async, scheduler
-from ._session import serve_password
+from ._session import fetch_password
 from ._types import Duration, Fence, Password, Rule, absolute_url, to_ms
 
 _RULES = {None: 0, "ge": 1, "gt": 2}  # see pawl_guard.h
@@ -40,9 +40,11 @@ class _Pool:
     def __init__(self, url: str, timeout_ms: int, writer: str | None, password: Password) -> None:
         sliced = url.lower().startswith(("dir:", "mem:")) and timeout_ms > _SLICE_MS
         self._patience = timeout_ms / 1000 if sliced else 0
-        self._settings = url, _SLICE_MS if sliced else timeout_ms, writer, serve_password(password)
+        self._settings = url, _SLICE_MS if sliced else timeout_ms, writer
+        self._get_password = password
+        self._password = fetch_password(password) if password else None
         self.pid = os.getpid()
-        self.idle = [_native.guard_open(*self._settings)]
+        self.idle = [_native.guard_open(*self._settings, self._password)]
 
     def run(self, function: Callable[..., Any], *args: Any) -> Any:
         began = time.monotonic()
@@ -73,12 +75,18 @@ class _Pool:
         try:
             handle = self.idle.pop()
         except IndexError:
-            handle = _native.guard_open(*self._settings)
+            handle = _native.guard_open(*self._settings, self._password)
 
         if function is _native.guard_enter:
             function(handle, *args)
             return handle  # if the caller has been cancelled, dropping it leaves the resource
         try:
+            return function(handle, *args)
+        except Denied:
+            if not self._get_password:
+                raise
+            self._password = password = fetch_password(self._get_password)
+            _native.guard_set_password(handle, password)
             return function(handle, *args)
         finally:
             self.idle.append(handle)
@@ -125,7 +133,7 @@ class BaseGuard:
             url: A dir:, mem:, Redis, PostgreSQL, MySQL or etcd URL. See pawl-guard(1).
             timeout: How long a call waits for other writers or for the server.
             writer: The name that refusals show. The default describes this process.
-            password: As for `Client`.
+            password: Returns the current password. It is called now, and after a denial.
         """
         self._settings = absolute_url(url), to_ms("timeout", timeout), writer, password
         self._pools: dict[int, _Pool] | None = {}

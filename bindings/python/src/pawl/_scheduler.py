@@ -92,13 +92,19 @@ def call(function: Callable[..., T], *args: Any) -> T:
     return result
 
 
+def running_loop() -> asyncio.AbstractEventLoop:
+    if loop := asyncio._get_running_loop():
+        return loop
+    raise RuntimeError("this call needs an asyncio event loop; under trio, use Client in a thread")
+
+
 def call_async(function: Callable[..., T], *args: Any) -> asyncio.Future[T]:
     """Like `call`, for asyncio.
 
     The loop's default executor is unsuitable. During an outage, pawl would occupy it and delay the
     application's DNS lookups. A busy application would likewise delay pawl's requests.
     """
-    return asyncio.get_running_loop().run_in_executor(_executor(os.getpid()), function, *args)
+    return running_loop().run_in_executor(_executor(os.getpid()), function, *args)
 
 
 @functools.cache

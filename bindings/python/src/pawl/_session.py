@@ -6,7 +6,7 @@ import contextlib
 import contextvars
 import logging
 import os
-import socket
+import threading
 import weakref
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from . import _native
 from ._errors import Error, InvalidArgument, from_code
 from ._scheduler import Scheduler, in_reader, scheduler
-from ._types import Event, Password
+from ._types import Event, EventType, Password
 
 if TYPE_CHECKING:
     from ._base import BaseLock
@@ -22,9 +22,11 @@ if TYPE_CHECKING:
 logger = logging.getLogger("pawl")
 
 # The stable event types of pawl.h.
-_GRANTED, _FAILED, _LOST, _RELEASED, _CLOSED = 1, 2, 3, 6, 13
+_GRANTED, _FAILED, _LOST, _RELEASED, _CLOSED, _DENIED = 1, 2, 3, 6, 13, 14
+_PROBLEMS: dict[int, EventType]
 _PROBLEMS = {4: "degraded", 5: "recovered", 9: "renewal_late", 10: "warning"}
 _LEVELS = {"granted": logging.DEBUG, "released": logging.DEBUG, "recovered": logging.INFO}
+_PASSWORD_INTERVAL = 60
 
 
 class Session:
@@ -38,21 +40,40 @@ class Session:
         self, settings: Any, password: Password, on_event: Callable[[Event], object] | None
     ) -> None:
         self.pid = os.getpid()
-        self._password = serve_password(password)
-        self.handle = _native.open(settings, self._password)
+        self.handle = _native.open(settings, fetch_password(password) if password else None)
         self.service = _native.scheme(self.handle)
         self.on_event = on_event
-        self._may_block = self.service in ("file", "mem") or password is not None
+        self._may_block = self.service in ("file", "mem")
         # Both by lock ID. A waiter receives the result of an acquisition or release.
         self.held: dict[int, BaseLock] = {}
         self.waiters: dict[int, Callable[[Error | None], object]] = {}
         self._readers: weakref.WeakKeyDictionary[Any, object] = weakref.WeakKeyDictionary()
+        self._closed = False
+        self._password_wanted = None
+        if password:
+            tasks = scheduler()
+            self._password_wanted = wanted = tasks.event()
+            tasks.spawn(lambda: self._rotate_password(password, wanted))
+            self.read_in_background(tasks)
+
+    def _rotate_password(self, function: Callable[[], str], wanted: threading.Event) -> None:
+        """Runs apart from the readers, because the function may be slow."""
+        while True:
+            wanted.wait(_PASSWORD_INTERVAL)
+            wanted.clear()
+            if self._closed or os.getpid() != self.pid:
+                return
+            try:
+                _native.set_password(self.handle, fetch_password(function))
+            except Exception:
+                logger.warning("password failed, so its last result is kept", exc_info=True)
+                _native.set_password(self.handle, None)
 
     def can_send_directly(self) -> bool:
         """Whether an event loop's thread should send the request of the only waiter itself.
 
         The server then works while libpawl's thread wakes up. Several requests are better left to
-        that thread, which batches them. So are local locks, and logins that wait for a password.
+        that thread, which batches them. So are local locks.
         """
         return len(self.waiters) == 1 and not self._may_block
 
@@ -104,8 +125,12 @@ class Session:
                     waiter(from_code(*details) if details[0] else None)
                 if kind == _RELEASED and (lock := self.held.get(lock_id)) and lock._abandoned:
                     lock._abandon()
-            elif kind == _CLOSED:
-                return False
+            elif kind in (_DENIED, _CLOSED):
+                self._closed |= kind == _CLOSED
+                if self._password_wanted:
+                    self._password_wanted.set()
+                if self._closed:
+                    return False
             elif kind == _LOST and (lock := self.held.get(lock_id)):
                 lock._notice_loss()
             elif kind in _PROBLEMS:
@@ -123,32 +148,8 @@ def run_callback(what: str, callback: Callable[..., object], *args: object) -> N
             logger.exception("%s failed", what)
 
 
-def serve_password(function: Password) -> _native.Password | None:
-    """Answer the requests of native/password.c until the result is garbage."""
-    if function is None:
-        return None
-
-    def fetch() -> bytes:
-        password = function()
-        if not isinstance(password, str) or "\0" in password or len(password.encode()) > 8191:
-            raise InvalidArgument("password must return a str of at most 8191 bytes without NUL")
-        return password.encode()
-
-    def serve() -> None:
-        with ours, contextlib.suppress(ConnectionError):
-            while True:
-                tasks.wait_read(ours.fileno())
-                if os.getpid() != pid or not ours.recv(1):
-                    return
-                try:
-                    reply = fetch() + b"\0"
-                except Exception:
-                    logger.exception("password failed, so this login uses its last result")
-                    reply = b"!"
-                ours.sendall(reply)
-
-    first, pid, tasks = fetch(), os.getpid(), scheduler()
-    ours, theirs = socket.socketpair()
-    handle = _native.password_open(theirs.detach(), first)
-    tasks.spawn(serve)
-    return handle
+def fetch_password(function: Callable[[], str]) -> str:
+    password = function()
+    if not isinstance(password, str):
+        raise InvalidArgument(f"password must return a str, not {type(password).__name__}")
+    return password

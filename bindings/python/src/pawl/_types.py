@@ -5,7 +5,7 @@ import re
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import Generic, Literal, NamedTuple, Protocol, TypedDict, TypeVar
+from typing import TYPE_CHECKING, Generic, Literal, NamedTuple, Protocol, TypedDict, TypeVar
 from urllib.parse import quote
 
 from ._errors import InvalidArgument
@@ -13,10 +13,14 @@ from ._errors import InvalidArgument
 T = TypeVar("T")
 
 Duration = float | timedelta
-Names = str | Iterable[str]
+Name = str | os.PathLike[str]
+Names = Name | Iterable[Name]
 OnLost = Callable[[], object] | None
 Password = Callable[[], str] | None
 Rule = Literal["ge", "gt"] | None
+EventType = Literal[
+    "granted", "released", "lost", "degraded", "recovered", "renewal_late", "warning"
+]
 Options = tuple[int, int, int, bool, int, bool, str | None]
 Request = tuple[tuple[str, ...], Options]
 
@@ -29,7 +33,7 @@ class LockOptions(TypedDict, total=False):
     Attributes:
         timeout: How long to wait for a holder, or for a service that is down. 0 tries once. By
             default there is no limit, but a service that has never replied raises `Unreachable`.
-        ttl: Replaces the client's TTL. PostgreSQL refuses that.
+        ttl: Replaces the client's TTL. PostgreSQL refuses that, except with `fixed`.
         max_hold: After this time, the lock is reported lost and then released.
         shared: Admits other shared holders at the same time.
         slots: Makes the name a semaphore for 1 to 1024 holders. A token fences only its own slot.
@@ -96,12 +100,11 @@ class Event(NamedTuple):
     """What `on_event` receives. Each log record has it as the attribute `pawl`.
 
     Attributes:
-        type: "granted", "released", "lost", "degraded", "recovered", "renewal_late" or "warning".
         token: 0 before the grant.
         reason: As in `LockLost`.
     """
 
-    type: str
+    type: EventType
     name: str | None
     token: int
     reason: str | None
@@ -127,8 +130,39 @@ class Outcome(Generic[T]):
         return self.ran
 
 
-def absolute_url(url: str) -> str:
+if TYPE_CHECKING:
+    from typing import Any, Concatenate, TypeAlias
+
+    # Callable[..., Names] would leave a lambda untyped, which pyright's strict mode refuses.
+    NameFunction: TypeAlias = (
+        Callable[[], Names]
+        | Callable[[Any], Names]
+        | Callable[[Any, Any], Names]
+        | Callable[Concatenate[Any, Any, Any, ...], Names]
+    )
+
+    # With these two, `if outcome:` narrows the value.
+    class Ran(Outcome[T]):
+        ran: Literal[True]
+        value: T
+
+        def __bool__(self) -> Literal[True]: ...
+
+    class NotRun(Outcome[T]):
+        ran: Literal[False]
+        value: None
+
+        def __bool__(self) -> Literal[False]: ...
+
+else:
+    NameFunction = Callable[..., Names]
+    Ran = NotRun = Outcome
+
+
+def absolute_url(url: object) -> str:
     """Resolve a relative path, so that handles opened after a chdir use the same files."""
+    if not isinstance(url, str):
+        raise TypeError(f'the URL must be a str such as "redis://host", not {type(url).__name__}')
     if not re.match(r"(file|dir):(?![/:?]|%2[Ff]|$)", url):
         return url
 
@@ -150,16 +184,30 @@ def to_positive_ms(option: str, duration: Duration) -> int:
     return to_ms(option, duration)
 
 
-def to_names(name: object) -> tuple[str, ...]:
-    if isinstance(name, str):
-        return (name,)
+def to_name(name: Name, url: str) -> str:
+    """Spell a path so that libpawl locks the file, which only the URL "file:" does."""
+    if not isinstance(name, os.PathLike):
+        return name
+    if url != "file:" and not url.startswith("mem:"):
+        raise InvalidArgument(f'only the URL "file:" locks a file; pass a str instead of {name!r}')
+    return os.path.join(".", name)
+
+
+def to_names(name: object, url: str) -> tuple[str, ...]:
+    if isinstance(name, (str, os.PathLike)):
+        return (to_name(name, url),)
     # A tuple looks like one composite key, but would acquire each of its parts.
     if isinstance(name, Iterable) and not isinstance(name, (tuple, bytes)):
-        return tuple(name)
+        return tuple(dict.fromkeys(to_name(each, url) for each in name))
     raise TypeError(
         f'a lock name must be a str such as "account:7", not {name!r}; '
         "to acquire several locks, pass a list"
     )
+
+
+def without_wait(options: LockOptions) -> LockOptions:
+    options["timeout"] = options.get("timeout") or 0
+    return options
 
 
 def to_options(

@@ -14,6 +14,7 @@ static_assert(pawl_Native_RELEASED == PAWL_EVENT_RELEASED, "event type");
 static_assert(pawl_Native_RENEWAL_LATE == PAWL_EVENT_RENEWAL_LATE, "event type");
 static_assert(pawl_Native_WARNING == PAWL_EVENT_WARNING, "event type");
 static_assert(pawl_Native_CLOSED == PAWL_EVENT_CLOSED, "event type");
+static_assert(pawl_Native_DENIED == PAWL_EVENT_DENIED, "event type");
 static_assert(pawl_Native_FAULT_LOSS == PAWL_FAULT_LOSS, "fault");
 static_assert(pawl_Native_FAULT_OUTAGE == PAWL_FAULT_OUTAGE, "fault");
 static_assert(pawl_Native_FAULT_RECOVERY == PAWL_FAULT_RECOVERY, "fault");
@@ -29,7 +30,7 @@ JNIEXPORT jint JNICALL JNI_OnLoad(JavaVM *vm, void *reserved) {
 }
 
 jlong NATIVE(open, jbyteArray url, jlong ttl_ms, jlong margin_ms, jint max_pending,
-             jbyteArray label, jboolean for_correctness, jboolean guarded, jlong password) {
+             jbyteArray label, jboolean for_correctness, jboolean guarded, jbyteArray password) {
     name_buffer buffer;
     pawl_options options = PAWL_OPTIONS_INIT;
     if (ttl_ms) options.ttl_ms = ttl_ms;
@@ -38,16 +39,15 @@ jlong NATIVE(open, jbyteArray url, jlong ttl_ms, jlong margin_ms, jint max_pendi
     options.label = read_name(env, label, buffer);
     options.for_correctness = for_correctness;
     options.flags = PAWL_PROBLEM_EVENTS | (guarded ? PAWL_GUARDED : 0);
-    options.password = password ? password_ask : NULL;
-    options.password_data = to_pointer(password);
+    options.first_password = take_text(env, password);
+    const char *text = take_text(env, url);
 
-    jbyte *text = (*env)->GetByteArrayElements(env, url, NULL);
-    if (!text) return 0;
-
-    pawl_client *client;
+    pawl_client *client = NULL;
     pawl_error error = PAWL_ERROR_INIT;
-    int code = pawl_open((const char *)text, &options, &client, &error);
-    (*env)->ReleaseByteArrayElements(env, url, text, JNI_ABORT);
+    int code = text ? pawl_open(text, &options, &client, &error) : PAWL_EINTERNAL;
+    drop_text(env, password, options.first_password);
+    drop_text(env, url, text);
+    if (!text) return 0;
     if (!check(env, code, NULL, &error)) return 0;
 
     if (pawl_event_fd(client) < 0 || !exit_register(client)) {
@@ -56,6 +56,14 @@ jlong NATIVE(open, jbyteArray url, jlong ttl_ms, jlong margin_ms, jint max_pendi
         return 0;
     }
     return to_handle(client);
+}
+
+void NATIVE(setPassword, jlong client, jbyteArray password) {
+    pawl_error error = PAWL_ERROR_INIT;
+    const char *text = take_text(env, password);
+    int code = pawl_set_password(to_pointer(client), text, &error);
+    drop_text(env, password, text);
+    check(env, code, NULL, &error);
 }
 
 void NATIVE(connect, jlong client) {

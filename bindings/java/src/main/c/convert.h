@@ -24,6 +24,16 @@ static inline jlong to_handle(const void *pointer) {
 /* Copies the result of Native.encodeName into `buffer`. Returns NULL if `bytes` is null. */
 const char *read_name(JNIEnv *env, jbyteArray bytes, name_buffer buffer);
 
+/* Returns the bytes of a result of Native.encode, or NULL if `bytes` is null or an exception is
+ * pending. Pass the result to drop_text. */
+static inline const char *take_text(JNIEnv *env, jbyteArray bytes) {
+    if (!bytes || (*env)->ExceptionCheck(env)) return NULL;
+    return (const char *)(*env)->GetByteArrayElements(env, bytes, NULL);
+}
+static inline void drop_text(JNIEnv *env, jbyteArray bytes, const char *text) {
+    if (text) (*env)->ReleaseByteArrayElements(env, bytes, (jbyte *)text, JNI_ABORT);
+}
+
 /* These return NULL if an exception is pending, so their calls can be nested. */
 jbyteArray new_bytes(JNIEnv *env, const void *data, size_t length);
 jstring new_string(JNIEnv *env, const char *text); /* NULL becomes "" */
@@ -33,8 +43,5 @@ jobject new_object(JNIEnv *env, const char *class_name, const char *signature, .
  * PAWL_EPENDING throws nothing. */
 bool check(JNIEnv *env, int code, const char *name, const pawl_error *error);
 void throw_internal(JNIEnv *env, const char *message);
-
-/* Its data is the address of a pawl.Password's buffer. */
-pawl_password_fn password_ask;
 
 #endif

@@ -5,23 +5,30 @@
 
 static_assert(pawl_Native_RULE_GE == PAWL_RULE_GE && pawl_Native_RULE_GT == PAWL_RULE_GT, "rule");
 
-jlong NATIVE(openGuard, jbyteArray url, jlong wait_ms, jbyteArray writer, jlong password) {
+jlong NATIVE(openGuard, jbyteArray url, jlong wait_ms, jbyteArray writer, jbyteArray password) {
     name_buffer buffer;
     pawl_guard_options options = PAWL_GUARD_OPTIONS_INIT;
     options.wait_ms = wait_ms;
     options.writer = read_name(env, writer, buffer);
-    options.password = password ? password_ask : NULL;
-    options.password_data = to_pointer(password);
-
-    jbyte *text = (*env)->GetByteArrayElements(env, url, NULL);
-    if (!text) return 0;
+    options.first_password = take_text(env, password);
+    const char *text = take_text(env, url);
 
     pawl_guard *guard = NULL;
     pawl_error error = PAWL_ERROR_INIT;
-    int code = pawl_guard_open((const char *)text, &options, &guard, &error);
-    (*env)->ReleaseByteArrayElements(env, url, text, JNI_ABORT);
+    int code = text ? pawl_guard_open(text, &options, &guard, &error) : PAWL_EINTERNAL;
+    drop_text(env, password, options.first_password);
+    drop_text(env, url, text);
+    if (!text) return 0;
     check(env, code, NULL, &error);
     return to_handle(guard);
+}
+
+void NATIVE(setGuardPassword, jlong guard, jbyteArray password) {
+    pawl_error error = PAWL_ERROR_INIT;
+    const char *text = take_text(env, password);
+    int code = pawl_guard_set_password(to_pointer(guard), text, &error);
+    drop_text(env, password, text);
+    check(env, code, NULL, &error);
 }
 
 void NATIVE(freeGuard, jlong guard) {

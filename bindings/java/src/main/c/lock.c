@@ -1,6 +1,7 @@
 /* The native methods for locks. */
 #include "convert.h"
 #include <assert.h>
+#include <stdlib.h>
 
 static_assert(pawl_Native_MAX_NAMES == PAWL_MAX_NAMES, "the size of a set");
 
@@ -11,12 +12,20 @@ static bool check_lock(JNIEnv *env, jlong lock, int code, const pawl_error *erro
 jboolean NATIVE(acquire, jlong client, jobjectArray encoded_names, jlong wait_ms, jlong ttl_ms,
                 jlong max_hold_ms, jboolean shared, jint slots, jboolean fixed, jbyteArray label,
                 jlong enclosing, jlong id, jlong budget_ms, jlongArray ret_lock) {
-    name_buffer buffers[PAWL_MAX_NAMES];
     const char *names[PAWL_MAX_NAMES];
     jsize count = (*env)->GetArrayLength(env, encoded_names);
     assert(count >= 1 && count <= PAWL_MAX_NAMES);
-    for (jsize i = 0; i < count; i++)
-        names[i] = read_name(env, (*env)->GetObjectArrayElement(env, encoded_names, i), buffers[i]);
+
+    name_buffer *buffers = malloc((size_t)count * sizeof *buffers); /* too large for the stack */
+    if (!buffers) {
+        throw_internal(env, "out of memory");
+        return false;
+    }
+    for (jsize i = 0; i < count; i++) {
+        jbyteArray name = (*env)->GetObjectArrayElement(env, encoded_names, i);
+        names[i] = read_name(env, name, buffers[i]);
+        (*env)->DeleteLocalRef(env, name);
+    }
 
     name_buffer label_buffer;
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
@@ -43,7 +52,9 @@ jboolean NATIVE(acquire, jlong client, jobjectArray encoded_names, jlong wait_ms
 
     jlong handle = to_handle(lock);
     (*env)->SetLongArrayRegion(env, ret_lock, 0, 1, &handle);
-    return check(env, code, names[0], &error) && budget_ms > 0;
+    bool is_done = check(env, code, names[0], &error) && budget_ms > 0;
+    free(buffers);
+    return is_done;
 }
 
 jboolean NATIVE(release, jlong lock, jlong budget_ms) {

@@ -2,7 +2,9 @@ package pawl;
 
 import java.lang.ref.Cleaner;
 import java.util.Deque;
+import java.util.LinkedHashSet;
 import java.util.List;
+import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.CompletionStage;
@@ -39,12 +41,12 @@ final class Acquisition {
     private volatile CompletableFuture<?> lossLogged;
 
     Acquisition(List<String> names, Client client) {
-        this.names = List.copyOf(names);
+        this.names = List.copyOf(names.size() > 1 ? new LinkedHashSet<>(names) : names);
         this.client = client;
     }
 
-    /** If the caller is going to wait for the result, its scopes enclose this acquisition. */
-    void start(long pointer, LockOptions options, long budgetMs, boolean awaited) {
+    /** If the thread is going to block for the result, its scopes enclose this acquisition. */
+    void start(long pointer, LockOptions options, long budgetMs, boolean blocks) {
         if (names.isEmpty() || names.size() > Native.MAX_NAMES) {
             throw new IllegalArgumentException("a set needs 1 to " + Native.MAX_NAMES + " names");
         }
@@ -58,8 +60,8 @@ final class Acquisition {
             if (done) granted.complete(null);
         };
 
-        Deque<Acquisition> open = awaited && !options.hasEnclosing ? SCOPES.get() : null;
-        Acquisition outer = open == null ? options.enclosing : open.peekLast();
+        Deque<Acquisition> open = blocks ? SCOPES.get() : null;
+        Acquisition outer = open == null ? null : open.peekLast();
 
         // An event can arrive before the call returns.
         client.acquisitions.put(id, this);
@@ -204,6 +206,13 @@ final class Acquisition {
         return lock;
     }
 
+    /** Reports an error, followed by the text. The result completes when that has been logged. */
+    CompletableFuture<?> warn(RuntimeException error, String text) {
+        String name = grantedName == null ? names.get(0) : grantedName;
+        return client.reporter.report(new LockEvent(
+                Type.WARNING, name, token, Optional.empty(), error.getMessage() + text));
+    }
+
     private void leaveScope() {
         if (scopes != null) scopes.removeLastOccurrence(this);
     }
@@ -238,13 +247,16 @@ final class Acquisition {
             client.reporter.report(Type.RELEASED, grantedName, token, "released");
         }
 
+        // The work is done, so an exception that invites a retry is only logged. The program may
+        // exit as soon as it has the result, so the result waits for the log.
         handle.close();
         if (error == null) {
             released.complete(null);
+        } else if (!(error instanceof LockLostException)) {
+            warn(error, "").whenComplete((ignored, failure) -> released.complete(null));
         } else if (lossLogged == null) {
             released.completeExceptionally(error);
         } else {
-            // The program may exit as soon as it has the result.
             lossLogged.whenComplete((ignored, failure) -> released.completeExceptionally(error));
         }
         client.acquisitions.remove(id);

@@ -27,9 +27,9 @@ import pawl.LockEvent.Type;
  * is re-entrant. A client that is still open at exit releases its locks after the shutdown hooks.
  *
  * <p>A <i>scope</i> is a lock that belongs to one thread: that of {@link #withLock}, {@link
- * #runOnce}, {@link #lead} or a {@link FencedLock}. A call that would wait for a scope of its own
+ * #runOnce}, {@link #lead} or a {@link FencedLock}. A call that would block for a scope of its own
  * thread throws {@link DeadlockException}. The result of {@link #acquire} is not a scope, because
- * any thread may close it.
+ * any thread may close it. Any other wait for a lock of the same client logs a warning after 10 s.
  */
 public final class Client implements AutoCloseable {
     private static final LockOptions WAIT = new LockOptions();
@@ -39,7 +39,7 @@ public final class Client implements AutoCloseable {
     final Reporter reporter;
     final Map<Long, Acquisition> acquisitions = new ConcurrentHashMap<>();
 
-    private final Password password;
+    private final Password password = new Password();
     private final Map<FencedLock.Owner, FencedLock.Hold> holds = new ConcurrentHashMap<>();
     private final CountDownLatch closing = new CountDownLatch(1);
     private final CompletableFuture<Void> closed = new CompletableFuture<>();
@@ -89,13 +89,15 @@ public final class Client implements AutoCloseable {
     public Client(String url, ClientOptions options) {
         Native.load();
         reporter = new Reporter(options.listener);
-        password = new Password(options.password);
-        long pointer = password.open(source -> Native.open(Native.encode(url), options.ttlMs,
-                options.marginMs, options.maxPending, options.label, options.forCorrectness,
-                options.guarded, source));
+        byte[] first = Password.fetch(options.password);
+        long pointer = Threads.Blocking.SHARED.call(Native.FOREVER,
+                () -> Native.open(Native.encode(url), options.ttlMs, options.marginMs,
+                        options.maxPending, options.label, options.forCorrectness, options.guarded,
+                        first));
         handle = new Handle(pointer, new Threads.Blocking(), this::free, Client::closedError);
         service = Native.service(pointer);
         Threads.daemon("pawl-events", () -> dispatchEvents(pointer)).start();
+        password.start(options.password, handle);
     }
 
     /** Checks that the service replies within 5 seconds. Other calls connect on demand. */
@@ -111,11 +113,11 @@ public final class Client implements AutoCloseable {
 
     /**
      * Acquires the lock as {@link #acquire(String, LockOptions)} does, calls the body in this
-     * thread, and releases the lock. If the body throws, an error of the release is added to its
-     * exception as suppressed. A loss does not interrupt the body; see {@link Held#lost}.
+     * thread, and releases the lock. If the body throws, a loss is added to its exception as
+     * suppressed. A loss does not interrupt the body; see {@link Held#lost}.
      *
-     * @throws LockLostException if the body returned, but the lock had been lost
-     * @throws UnreachableException also if the body returned, but the release got no reply
+     * @throws LockLostException if the body returned, but the lock had been lost; any other
+     *     exception of pawl means that the body has not run
      */
     public <T, E extends Exception> T withLock(String name, LockOptions options, Body<T, E> body)
             throws E, InterruptedException {
@@ -171,7 +173,7 @@ public final class Client implements AutoCloseable {
     public <T> CompletableFuture<T> withLocksAsync(
             List<String> names, LockOptions options, Body<? extends CompletionStage<T>, ?> body) {
         try {
-            return start(names, options, 0, true).run(body);
+            return start(names, options, 0, false).run(body);
         } catch (RuntimeException error) {
             return CompletableFuture.failedFuture(error);
         }
@@ -198,7 +200,7 @@ public final class Client implements AutoCloseable {
         return acquireAll(List.of(name), options);
     }
 
-    /** Waits for all of 1 to 16 names. Sets cannot deadlock with each other. */
+    /** Waits for 1 to 256 names. A repeated name counts once. Sets cannot deadlock each other. */
     public Held acquireAll(List<String> names) throws InterruptedException {
         return acquireAll(names, WAIT);
     }
@@ -283,8 +285,8 @@ public final class Client implements AutoCloseable {
 
     /**
      * Runs a job under an exclusive lock, unless it has already succeeded in the current period.
-     * If the job throws or crashes, the next call runs it again. If this call throws after the job
-     * has succeeded, the period may have been recorded. Redlock is not supported.
+     * If the job throws or crashes, the next call runs it again. If the job succeeds but its period
+     * cannot be recorded, that is only logged. Redlock is not supported.
      *
      * <p>The timeout of the options limits only the wait for the lock, which is at most one period.
      * To skip a job that is running elsewhere, pass zero and catch {@link LockBusyException}.
@@ -330,7 +332,7 @@ public final class Client implements AutoCloseable {
                 return new Outcome<>(false, null);
             }
             T value = job.call(held, Native.periodId(current));
-            held.handle.runBlocking(lock -> Native.commitPeriod(lock, current));
+            commitPeriod(held, current);
             return new Outcome<>(true, value);
         });
     }
@@ -449,15 +451,26 @@ public final class Client implements AutoCloseable {
         return new ClosedException("the client is closed");
     }
 
+    /** The job has run, so an exception that invites a retry must not reach the caller. */
+    private void commitPeriod(Held held, byte[] period) {
+        try {
+            held.handle.runBlocking(lock -> Native.commitPeriod(lock, period));
+        } catch (LockLostException lost) {
+            throw lost;
+        } catch (PawlException error) {
+            held.acquisition.warn(error, "; the job succeeded, but its period may not be recorded");
+        }
+    }
+
     private Held await(List<String> names, LockOptions options) throws InterruptedException {
         if (Thread.interrupted()) throw new InterruptedException();
         return start(names, options, Threads.budgetMs(), true).await();
     }
 
     private Acquisition start(
-            List<String> names, LockOptions options, long budgetMs, boolean awaited) {
+            List<String> names, LockOptions options, long budgetMs, boolean blocks) {
         var acquisition = new Acquisition(names, this);
-        handle.run(client -> acquisition.start(client, options, budgetMs, awaited));
+        handle.run(client -> acquisition.start(client, options, budgetMs, blocks));
         return acquisition;
     }
 
@@ -492,6 +505,7 @@ public final class Client implements AutoCloseable {
             case Native.RECOVERED -> report(Type.RECOVERED, event, "the service replies again");
             case Native.RENEWAL_LATE -> report(Type.RENEWAL_LATE, event, event.message());
             case Native.WARNING -> report(Type.WARNING, event, event.message());
+            case Native.DENIED -> password.refresh();
             default -> {
                 Acquisition acquisition = acquisitions.get(event.id());
                 if (acquisition != null) acquisition.onEvent(event);

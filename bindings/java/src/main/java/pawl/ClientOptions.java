@@ -42,8 +42,8 @@ public final class ClientOptions extends Options<ClientOptions> {
 
     /**
      * Supplies a password that can change, in place of the URL's. The supplier is called when the
-     * client is created, and for each login. It should return a cached value, because it can delay
-     * renewals. If a later call throws or takes over 3 seconds, the previous password is used.
+     * client is created, and then in a background thread every minute and after a denial. The
+     * denied request is repeated. If a later call throws, the last result is kept.
      */
     public ClientOptions withPassword(Supplier<String> supplier) {
         return with(copy -> copy.password = Objects.requireNonNull(supplier));

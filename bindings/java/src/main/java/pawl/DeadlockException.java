@@ -1,10 +1,6 @@
 package pawl;
 
-/**
- * The acquisition would wait for a scope of its own thread, which cannot end first.
- *
- * @see LockOptions#withEnclosing
- */
+/** The acquisition would block for a scope of its own thread, which cannot end first. */
 public class DeadlockException extends PawlException {
     private static final long serialVersionUID = 1;
 

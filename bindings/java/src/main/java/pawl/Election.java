@@ -62,8 +62,6 @@ final class Election {
             thread.start();
             lock.lost().thenRun(thread::interrupt);
             join(thread);
-        } catch (UnreachableException unconfirmed) {
-            Reporter.log(Level.WARNING, unconfirmed.getMessage(), null);
         }
     }
 

@@ -10,14 +10,17 @@ import java.util.concurrent.locks.Lock;
 /**
  * A re-entrant distributed lock that a thread owns. Nested acquisitions share one token.
  *
- * <p>After a loss, a nested acquisition and the last {@link #unlock} throw {@link
- * LockLostException}. The thread can acquire the lock again after that last call. In a {@code
- * finally} block, that exception replaces the body's own. {@link Client#withLock} keeps both.
+ * <p>After a loss, the last {@link #unlock} throws {@link LockLostException}. In a {@code finally}
+ * block, that exception replaces the body's own. {@link Client#withLock} keeps both.
+ *
+ * <p>A lost lock need not be unlocked. The thread's next acquisition is then a new one, with a new
+ * token, even if it is nested. Read the token once, before the work that depends on it.
  */
 public final class FencedLock implements Lock {
     record Owner(String name, Thread thread) {}
 
-    record Hold(Held lock, long depth) {}
+    /** {@code lost} is an earlier hold that the thread has not unlocked, or null. */
+    record Hold(Held lock, long depth, Hold lost) {}
 
     private final Client client;
     private final String name;
@@ -70,11 +73,11 @@ public final class FencedLock implements Lock {
     public void unlock() {
         Hold hold = currentHold();
         if (hold.depth > 1) {
-            holds.put(owner(), new Hold(hold.lock, hold.depth - 1));
+            holds.put(owner(), new Hold(hold.lock, hold.depth - 1, hold.lost));
             return;
         }
 
-        holds.remove(owner());
+        holds.compute(owner(), (owner, ended) -> ended.lost);
         try {
             hold.lock.check();
         } catch (LockLostException lost) {
@@ -132,15 +135,24 @@ public final class FencedLock implements Lock {
 
     private void enter(Held lock) {
         lock.acquisition.enterScope();
-        holds.put(owner(), new Hold(lock, 1));
+
+        // Lost holds are merged, because the thread may never unlock them.
+        Hold lost = holds.get(owner());
+        if (lost != null && lost.lost != null) {
+            lost = new Hold(lost.lock, lost.depth + lost.lost.depth, null);
+        }
+        holds.put(owner(), new Hold(lock, 1, lost));
     }
 
     private boolean reenter() {
         Hold hold = holds.get(owner());
         if (hold == null) return false;
+        if (!hold.lock.isHeld()) {
+            hold.lock.acquisition.release(0);
+            return false;
+        }
 
-        hold.lock.check();
-        holds.put(owner(), new Hold(hold.lock, hold.depth + 1));
+        holds.put(owner(), new Hold(hold.lock, hold.depth + 1, hold.lost));
         return true;
     }
 }

@@ -7,6 +7,7 @@ import java.util.Objects;
 import java.util.Optional;
 import java.util.concurrent.locks.ReentrantLock;
 import java.util.function.LongFunction;
+import java.util.function.Supplier;
 
 /**
  * A store that refuses writes from earlier holders with {@link StaleTokenException}. For your own
@@ -25,6 +26,7 @@ public final class Guard implements AutoCloseable {
     private final long timeoutMs;
     private final boolean sliced;
     private final int rule;
+    private final Supplier<String> password;
 
     /** Before Java 24, a virtual thread that waits in a synchronized method pins its carrier. */
     private final ReentrantLock calls = new ReentrantLock();
@@ -46,13 +48,12 @@ public final class Guard implements AutoCloseable {
         timeoutMs = options.timeoutMs;
         sliced = url.matches("(?is)(dir|mem):.*") && timeoutMs > SLICE_MS;
         long waitMs = sliced ? SLICE_MS : timeoutMs;
-        var password = new Password(options.password);
-        long pointer = password.open(source ->
-                Native.openGuard(Native.encode(url), waitMs, options.writer, source));
-        handle = new Handle(pointer, Threads.Blocking.SHARED, guard -> {
-            Native.freeGuard(guard);
-            password.close();
-        }, () -> new ClosedException("the guard is closed"));
+        password = options.password;
+        byte[] first = Password.fetch(password);
+        long pointer = Threads.Blocking.SHARED.call(Native.FOREVER,
+                () -> Native.openGuard(Native.encode(url), waitMs, options.writer, first));
+        handle = new Handle(pointer, Threads.Blocking.SHARED, Native::freeGuard,
+                () -> new ClosedException("the guard is closed"));
         rule = options.rule;
         Threads.CLEANER.register(this, handle::close);
     }
@@ -110,11 +111,17 @@ public final class Guard implements AutoCloseable {
     private <T> T call(LongFunction<T> function) {
         calls.lock();
         try {
+            boolean mayAsk = password != null;
             for (long start = System.nanoTime();;) {
                 try {
                     return handle.callBlocking(Math.max(timeoutMs, Threads.QUEUE_MS), function);
                 } catch (LockTimeoutException busy) {
                     if (!sliced || (System.nanoTime() - start) / 1_000_000 >= timeoutMs) throw busy;
+                } catch (DeniedException denied) {
+                    if (!mayAsk) throw denied;
+                    mayAsk = false;
+                    byte[] current = Password.fetch(password);
+                    handle.run(guard -> Native.setGuardPassword(guard, current));
                 }
             }
         } finally {

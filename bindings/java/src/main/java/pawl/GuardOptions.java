@@ -37,7 +37,7 @@ public final class GuardOptions extends Options<GuardOptions> {
         return with(copy -> copy.rule = required.equals(Rule.GT) ? Native.RULE_GT : Native.RULE_GE);
     }
 
-    /** Like {@link ClientOptions#withPassword}. */
+    /** Supplies the password when the guard is created, and after a denial. */
     public GuardOptions withPassword(Supplier<String> supplier) {
         return with(copy -> copy.password = Objects.requireNonNull(supplier));
     }

@@ -25,23 +25,30 @@ public final class Held extends LockView implements AutoCloseable {
 
     /**
      * Gives up a fixed lease, but keeps it unavailable for the delay. Except on PostgreSQL and
-     * file:, the delay outlives the client. Call {@link #close} afterwards.
+     * file:, the delay outlives the client. This closes the lock, even if it throws.
      *
      * @throws LockLostException if the lease has already ended
+     * @throws IllegalArgumentException if the delay is refused; the lock is released without one
      */
     public void releaseAfter(Duration delay) {
-        // If this call gave up before it had started, close() would free the lock too early.
-        handle.callBlocking(Native.FOREVER,
-                Handle.withoutResult(lock -> Native.releaseAfter(lock, Native.millis(delay))));
+        try {
+            // If this call gave up before it had started, close() would free the lock too early.
+            handle.callBlocking(Native.FOREVER,
+                    Handle.withoutResult(lock -> Native.releaseAfter(lock, Native.millis(delay))));
+        } catch (UnreachableException | DeniedException unconfirmed) {
+            // close() has the same result, and logs it.
+        } finally {
+            close();
+        }
     }
 
     /**
      * Releases the lock, even in an interrupted thread, and waits up to 5 seconds for the reply.
      * If another thread or {@link #closeAsync} has started the release, this reports its result.
-     * Repeating the call in the same thread does nothing.
+     * Repeating the call in the same thread does nothing. A release that the service does not
+     * confirm is only logged, and the lock then expires within its TTL.
      *
      * @throws LockLostException if the lock was lost before the release
-     * @throws UnreachableException if there was no reply; the lock then expires within its TTL
      */
     @Override
     public void close() {

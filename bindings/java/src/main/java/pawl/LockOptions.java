@@ -11,8 +11,6 @@ public final class LockOptions extends Options<LockOptions> {
     int slots;
     boolean fixed;
     byte[] label;
-    boolean hasEnclosing;
-    Acquisition enclosing;
 
     /** Creates the default options. */
     public LockOptions() {}
@@ -54,16 +52,6 @@ public final class LockOptions extends Options<LockOptions> {
     /** Overrides the client's label. */
     public LockOptions withLabel(String text) {
         return with(copy -> copy.label = Native.encodeName(text));
-    }
-
-    /**
-     * Names the lock that cannot be released before this acquisition ends, so that waiting for it
-     * throws {@link DeadlockException}. The default is the thread's innermost scope. Pass the lock
-     * in a later stage of {@link Client#withLockAsync}. Pass null if no scope awaits the result.
-     */
-    public LockOptions withEnclosing(LockView lock) {
-        return with(copy -> copy.hasEnclosing = true)
-                .with(copy -> copy.enclosing = lock == null ? null : lock.acquisition);
     }
 
     void requireExclusive(String method) {

@@ -2,7 +2,6 @@ package pawl;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
-import java.nio.ByteBuffer;
 import java.time.Duration;
 import java.util.Arrays;
 import java.util.List;
@@ -11,9 +10,7 @@ import java.util.concurrent.CancellationException;
 /** The functions of libpawl, which its headers describe, and their conversions. */
 final class Native {
     static final int MAX_NAME_BYTES = 512;
-    static final int MAX_NAMES = 16;
-    static final int MAX_PASSWORD_BYTES = 8191;
-    static final int PASSWORD_STATE_BYTES = MAX_PASSWORD_BYTES + 64;
+    static final int MAX_NAMES = 256;
     static final long FOREVER = Long.MAX_VALUE;
 
     static final int GRANTED = 1;
@@ -25,6 +22,7 @@ final class Native {
     static final int RENEWAL_LATE = 9;
     static final int WARNING = 10;
     static final int CLOSED = 13;
+    static final int DENIED = 14;
 
     static final int ELOST = 4;
 
@@ -141,7 +139,8 @@ final class Native {
     }
 
     static native long open(byte[] url, long ttlMs, long marginMs, int maxPending, byte[] label,
-            boolean forCorrectness, boolean guarded, long password);
+            boolean forCorrectness, boolean guarded, byte[] password);
+    static native void setPassword(long client, byte[] password); // null keeps the last one
     static native void connect(long client);
     static native void shutdown(long client);
     static native void freeClient(long client);
@@ -151,10 +150,6 @@ final class Native {
     static native Client.Broken breakLock(long client, byte[] name, boolean immediate);
     static native void simulate(long client, int fault, byte[] name);
     static native int metrics(byte[] buffer);
-
-    static native long address(ByteBuffer direct);
-    static native boolean answerPassword(long state, byte[] password); // awaits the next request
-    static native void closePassword(long state);
 
     // These two return false if the result will arrive as an event.
     static native boolean acquire(long client, byte[][] names, long waitMs, long ttlMs,
@@ -178,7 +173,8 @@ final class Native {
     static native boolean isPeriodDone(long lock, byte[] period);
     static native void commitPeriod(long lock, byte[] period);
 
-    static native long openGuard(byte[] url, long waitMs, byte[] writer, long password);
+    static native long openGuard(byte[] url, long waitMs, byte[] writer, byte[] password);
+    static native void setGuardPassword(long guard, byte[] password);
     static native void freeGuard(long guard);
     static native void write(long guard, int kind, byte[] resource, byte[] lock, long token,
             byte[] service, int rule, byte[] data);

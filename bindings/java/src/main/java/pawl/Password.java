@@ -1,58 +1,53 @@
 package pawl;
 
 import java.lang.System.Logger.Level;
-import java.nio.ByteBuffer;
 import java.util.Objects;
-import java.util.function.LongFunction;
+import java.util.concurrent.Semaphore;
+import java.util.concurrent.TimeUnit;
 import java.util.function.Supplier;
 
-/** A thread that calls a password supplier for libpawl, as password.c describes. */
+/** Calls a client's password supplier in a thread of its own, because the supplier may be slow. */
 final class Password {
-    /** The collector frees this memory, so the client or guard must keep this object. */
-    private final ByteBuffer state;
-    private final long address;
+    private final Semaphore wanted = new Semaphore(0);
+    private volatile boolean closed;
 
-    /** The supplier may be null. Its first call runs here, so that a failure reaches the caller. */
-    Password(Supplier<String> supplier) {
-        state = supplier == null ? null : ByteBuffer.allocateDirect(Native.PASSWORD_STATE_BYTES);
-        address = supplier == null ? 0 : Native.address(state);
-        if (supplier == null) return;
-
-        byte[] first = fetch(supplier);
-        Threads.daemon("pawl-password", () -> answer(supplier, first)).start();
+    /** Returns null if the supplier is null. */
+    static byte[] fetch(Supplier<String> supplier) {
+        if (supplier == null) return null;
+        return Native.encode(Objects.requireNonNull(supplier.get(), "the password"));
     }
 
-    /** Runs a function that opens a client or guard with this password, and returns its pointer. */
-    long open(LongFunction<Long> function) {
-        try {
-            return Threads.Blocking.SHARED.call(Native.FOREVER, () -> function.apply(address));
-        } catch (RuntimeException error) {
-            close();
-            throw error;
-        }
+    void start(Supplier<String> supplier, Handle client) {
+        if (supplier != null) Threads.daemon("pawl-password", () -> run(supplier, client)).start();
+    }
+
+    void refresh() {
+        wanted.release();
     }
 
     void close() {
-        if (state != null) Native.closePassword(address);
+        closed = true;
+        wanted.release();
     }
 
-    private void answer(Supplier<String> supplier, byte[] password) {
-        while (Native.answerPassword(address, password)) {
+    private void run(Supplier<String> supplier, Handle client) {
+        while (true) {
             try {
-                password = fetch(supplier);
+                wanted.tryAcquire(1, TimeUnit.MINUTES);
+                wanted.drainPermits();
+                if (closed) return;
+                set(client, fetch(supplier));
             } catch (Throwable error) {
                 Reporter.log(Level.WARNING,
-                        "the password supplier failed; using its previous password", error);
+                        "the password supplier failed; keeping its last result", error);
+                set(client, null);
             }
         }
     }
 
-    private static byte[] fetch(Supplier<String> supplier) {
-        byte[] password = Native.encode(Objects.requireNonNull(supplier.get(), "the password"));
-        if (password.length - 1 > Native.MAX_PASSWORD_BYTES) {
-            throw new IllegalArgumentException(
-                    "the password is longer than " + Native.MAX_PASSWORD_BYTES + " bytes");
-        }
-        return password;
+    private static void set(Handle handle, byte[] password) {
+        handle.runNullable(client -> {
+            if (client != 0) Native.setPassword(client, password);
+        });
     }
 }

@@ -17,6 +17,7 @@ import java.util.concurrent.Executors;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.Consumer;
+import java.util.stream.IntStream;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
@@ -134,7 +135,7 @@ class ClientTest {
         lock.lock();
         client.close();
 
-        assertThrows(LockLostException.class, lock::lock);
+        assertThrows(ClosedException.class, lock::lock);
         assertThrows(LockLostException.class, lock::unlock);
         assertThrows(IllegalMonitorStateException.class, lock::unlock);
     }
@@ -215,8 +216,8 @@ class ClientTest {
             assertThrows(IllegalArgumentException.class, () -> client.reentrantLock(invalid));
             assertTrue(client.acquireAsync(invalid).isCompletedExceptionally());
         }
-        for (int count : List.of(0, 16, 17)) {
-            var names = Collections.nCopies(count, name);
+        for (int count : List.of(0, 257)) {
+            var names = IntStream.range(0, count).mapToObj(i -> name + i).toList();
             assertThrows(IllegalArgumentException.class, () -> client.acquireAll(names));
         }
         assertThrows(NullPointerException.class, () -> client.acquire(null));
@@ -248,7 +249,7 @@ class ClientTest {
     }
 
     @Test
-    void eachLoginUsesTheCurrentPassword() throws Exception {
+    void deniedCallIsRepeatedWithTheCurrentPassword() throws Exception {
         var password = new AtomicReference<>("first");
         String url = url("redis").replace("//", "//rotated@");
         var options = new ClientOptions().withTtl(LONG).withPassword(password::get);

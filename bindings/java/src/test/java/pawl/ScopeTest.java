@@ -10,10 +10,12 @@ import java.io.IOException;
 import java.time.Duration;
 import java.util.List;
 import java.util.Optional;
+import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.TimeUnit;
 import java.util.function.Consumer;
+import java.util.stream.IntStream;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
@@ -107,8 +109,6 @@ class ScopeTest {
             assertThrows(DeadlockException.class, () -> client.withLock(name, Held::token));
             assertThrows(DeadlockException.class, () -> client.acquire(name, LONG));
             assertThrows(DeadlockException.class, () -> client.lead(name, lock -> fail()));
-            assertInstanceOf(DeadlockException.class,
-                    failureOf(client.withLockAsync(name, lock -> completedFuture(1))));
             assertTrue(client.tryAcquire(name).isEmpty());
         });
 
@@ -128,15 +128,64 @@ class ScopeTest {
     }
 
     @Test
-    void asynchronousCodeCanNameItsEnclosingLock() throws Exception {
+    void asynchronousWorkWaitsForTheScopeThatStartedIt() throws Exception {
         Client.Body<CompletableFuture<Integer>, RuntimeException> one = lock -> completedFuture(1);
-        var detached = new LockOptions().withEnclosing(null);
-        var next = client.withLock(name, lock -> client.withLockAsync(name, detached, one));
-        assertEquals(1, next.get());
+        assertEquals(1, client.withLock(name, lock -> client.withLockAsync(name, one)).get());
+    }
 
-        var later = client.withLockAsync(name, outer -> completedFuture(0).thenComposeAsync(
-                zero -> client.withLockAsync(name, new LockOptions().withEnclosing(outer), one)));
-        assertInstanceOf(DeadlockException.class, failureOf(later));
+    @Test
+    void finishedWorkSucceedsWithoutAConfirmedReleaseOrRecord() throws Exception {
+        Client.Body<Integer, RuntimeException> work = lock -> {
+            Testing.setReachable(client, false);
+            return 1;
+        };
+        List<Callable<Integer>> forms = List.of(() -> client.withLock(name + "a", work),
+                () -> client.withLockAsync(name + "b", it -> completedFuture(work.call(it))).get(),
+                () -> client.callOnce(name + "c", Duration.ofDays(1), (it, day) -> work.call(it))
+                        .value(),
+                () -> {
+                    try (Held lock = client.acquire(name + "d")) {
+                        return work.call(lock);
+                    }
+                });
+
+        for (var form : forms) {
+            assertEquals(1, form.call());
+            Testing.setReachable(client, true);
+        }
+    }
+
+    @Test
+    void refusedDelayStillReleasesTheLock() throws Exception {
+        for (Duration delay : List.of(LONG, LONG.negated())) {
+            Held lock = client.acquire(name);
+            assertThrows(IllegalArgumentException.class, () -> lock.releaseAfter(delay));
+            assertEquals(List.of(), client.inspect(name));
+        }
+    }
+
+    @Test
+    void threadAcquiresALostLockAgainAndItsOuterUnlockReportsTheLoss() {
+        FencedLock lock = client.reentrantLock(name);
+        for (int i = 0; i < 3; i++) {
+            assertTrue(lock.tryLock());
+            Testing.lose(client, name);
+            assertFalse(lock.isHeldByCurrentThread());
+        }
+
+        assertTrue(lock.tryLock());
+        lock.unlock();
+        assertFalse(lock.held().isHeld());
+        lock.unlock();
+        lock.unlock();
+        assertThrows(LockLostException.class, lock::unlock);
+        assertThrows(IllegalMonitorStateException.class, lock::unlock);
+    }
+
+    @Test
+    void setCountsARepeatedNameOnce() throws Exception {
+        var names = IntStream.range(0, 512).mapToObj(i -> name + i % 256).toList();
+        client.withLocks(names, new LockOptions(), lock -> lock.grant(name + 255));
     }
 
     @Test

@@ -143,9 +143,6 @@ public final class PawlLockProvider implements ExtensibleLockProvider {
                 if (delay.toMillis() > 0) lock.releaseAfter(delay);
             } catch (LockLostException lost) {
                 // The loss has been logged. ShedLock does not treat the task as failed.
-            } catch (PawlException unconfirmed) {
-                // ShedLock unlocks in a finally block, so this would replace the task's exception.
-                LOG.log(Level.WARNING, unconfirmed.getMessage());
             }
         }
 
