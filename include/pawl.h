@@ -441,6 +441,9 @@ int pawl_slot(const pawl_lock *lock);
  * max_hold_ms has passed. Names that refer to one lock, such as a repeated name or two paths of a
  * file, share a grant and a token.
  *
+ * Names are acquired one after another. A large set is therefore slow on Kubernetes, where a name's
+ * first use takes about a second. Behind a PostgreSQL pooler, each name needs a server connection.
+ *
  * The result is PAWL_EINVALID if two different names collide in one of the PostgreSQL server's hash
  * functions. */
 

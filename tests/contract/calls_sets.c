@@ -203,8 +203,9 @@ static void test_set_refuses_invalid_names(void **state) {
 }
 
 static void test_set_takes_the_maximum_of_names_and_a_repeated_one(void **state) {
-    /* Behind a pooler, each name occupies a server connection. */
-    if (strcmp(((struct suite *)*state)->fixture->name, "pgbouncer") == 0) skip();
+    /* Each name occupies a connection behind a pooler, and a new Lease takes a second. */
+    const char *service = ((struct suite *)*state)->fixture->name;
+    if (strcmp(service, "pgbouncer") == 0 || strcmp(service, "kubernetes") == 0) skip();
 
     pawl_options lasting = PAWL_OPTIONS_INIT;
     lasting.ttl_ms = 60000;
