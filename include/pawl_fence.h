@@ -31,23 +31,31 @@ typedef struct {
 #define PAWL_GRANT_INIT                                                                            \
     { sizeof(pawl_grant), NULL, 0, NULL }
 
+/* The end of a statement that only checks whether a transaction is open. A caller whose driver
+ * shows that state can check it there, and skip such statements. */
+#define PAWL_PROBE " /* probe */"
+
 /* Returns the statements that check and raise the fence in the current transaction. Run them in
  * order, before any other statement, and roll back if one fails. They have no placeholders, and
  * their results can be ignored. PostgreSQL and MySQL refuse them outside of a transaction. SQLite
  * cannot, so check sqlite3_get_autocommit.
  *
- * `dialect` is "postgresql", "mysql", "mariadb" or "sqlite".
+ * The first statement waits for earlier holders, and a later one fixes MySQL's snapshot. So with
+ * several locks, sort them by name, and run the first statement of each before the others.
+ *
+ * `dialect` is "postgresql", "mysql", "mariadb" or "sqlite". Java's tests can also use "h2".
  *
  * Errors: PAWL_EINVALID for a bad dialect or name, PAWL_GNOTOKEN or PAWL_GBADTOKEN for a token that
  * is 0 or out of range, PAWL_EINTERNAL if memory is exhausted. */
 int pawl_fence_sql(const char *dialect, const pawl_grant *grant, char ***ret, pawl_error *error);
 
-/* Like pawl_fence_sql, but the statements only raise the fence. Run them in autocommit mode, or in
- * a transaction of their own. */
+/* Like pawl_fence_sql, but the statements only raise the fence. Run them in autocommit mode. They
+ * fail in a transaction, whose rollback would undo the seal, and whose snapshot can be older. */
 int pawl_seal_sql(const char *dialect, const pawl_grant *grant, char ***ret, pawl_error *error);
 
 /* Returns the statements that create what a fence needs. Repeating them is safe. On PostgreSQL they
- * are the script of pawl-init(1). On MySQL they commit the current transaction.
+ * are the script of pawl-init(1). On MySQL they need the CREATE privilege, and commit the current
+ * transaction.
  *
  * Errors: PAWL_EINVALID for a bad dialect, PAWL_EUNSUPPORTED if the PostgreSQL module is not
  * installed, PAWL_EINTERNAL if memory is exhausted. */
@@ -70,13 +78,13 @@ void pawl_fence_free(char **strings);
  * exception and its causes. Returns PAWL_OK if the error has another cause. Otherwise it fills
  * *error, unless `error` is NULL, and returns:
  *
- *   PAWL_GSTALE      a later holder has raised the fence
+ *   PAWL_GSTALE      a later holder, or the holder on another lock service, has raised the fence
  *   PAWL_GWRONGLOCK  the lock is local, but a server's lock has raised the fence
  *   PAWL_GBADTOKEN   the token is out of range or too far ahead of the clock
  *   PAWL_GNOTOKEN    a transaction wrote to a protected table without its fence
- *   PAWL_EINVALID    no transaction is open, its snapshot is too old, the token must be sealed
- *                    first, or a script's keys are in another hash slot
- *   PAWL_EUNSAFE     the statements of pawl_install_sql have not been run
+ *   PAWL_EINVALID    a fence has no transaction or a seal has one, the snapshot is too old, the
+ *                    token must be sealed first, or a script's keys are in another hash slot
+ *   PAWL_EUNSAFE     the table of pawl_install_sql is missing or has another shape
  *   PAWL_EDENIED     the role may not use fences */
 int pawl_fence_classify(const char *text, pawl_error *error);
 

@@ -85,8 +85,8 @@ int pawl_postgres_lock(struct pg_conn *conn, const char *name, const pawl_postgr
  * or an error of pawl_postgres_result, which aborts the transaction. */
 int pawl_postgres_fence(struct pg_conn *conn, const pawl_grant *grant, pawl_error *error);
 
-/* Only raises the fence. Call it outside of a transaction, or commit it in one of its own. Earlier
- * holders are refused from then on. The results are those of pawl_postgres_fence. */
+/* Only raises the fence. Earlier holders are refused from then on. The results are those of
+ * pawl_postgres_fence, except that PAWL_EINVALID refuses a call inside of a transaction. */
 int pawl_postgres_seal(struct pg_conn *conn, const pawl_grant *grant, pawl_error *error);
 
 /* Translates the result of any statement, such as a write to a protected table. `result` may be

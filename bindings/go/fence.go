@@ -3,6 +3,7 @@ package pawl
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 )
@@ -16,16 +17,12 @@ const (
 	SQLite     Dialect = "sqlite"
 )
 
-// A DB fences data in the application's own SQL database. Create it with [SQL] or [Pgx], or fill
-// in its fields for any other library. No method ends the caller's transaction.
+// A DB fences data in the application's own SQL database. Create it with [SQL] or [Pgx]. No method
+// ends the caller's transaction.
 type DB struct {
-	Dialect Dialect
-
-	// Exec runs one statement, which has no placeholders.
-	Exec func(ctx context.Context, statement string) error
-
-	// A handle that may be a pool is refused without a BEGIN, which could stay open in the pool.
-	mayBePool bool
+	dialect       Dialect
+	exec          func(ctx context.Context, statement string) error
+	isTransaction bool // by the type of the handle
 }
 
 // Fence checks and raises the fence of each of the lock's names. Call it first in each transaction,
@@ -35,66 +32,72 @@ type DB struct {
 //
 // Fence fails with [ErrStaleToken] if a later holder has raised the fence, and with [ErrWrongLock]
 // if the lock is local but a server's lock has raised it. It fails with [ErrInvalid] if no
-// transaction is open or the isolation level needs [DB.Seal] first, with [ErrUnsafe] before
-// [DB.Install], and with [ErrDenied] if the role may not use fences. Other errors are the library's.
+// transaction is open, its snapshot is too old, or the isolation level needs [DB.Seal] first. It
+// fails with [ErrUnsafe] before [DB.Install] or if the table has another shape, and with
+// [ErrDenied] if the role may not use fences. Other errors are the library's.
 func (db DB) Fence(ctx context.Context, lock TokenSource) error {
-	err := db.runForEach(ctx, lock, fenceSQL)
-	if err == nil && db.Dialect == SQLite {
-		return named(grantOf(lock).Name, db.requireSQLiteTransaction(ctx))
+	err := db.runForEach(ctx, lock, fenceSQL, !db.isTransaction)
+	if err != nil || db.isTransaction || db.dialect != SQLite {
+		return err
+	}
+
+	// SQLite has no statement that fails only in autocommit mode, but a seal's probe does the opposite.
+	if err = db.exec(ctx, sqliteProbe); err == nil {
+		return named(grantOf(lock).Name, newError(ErrInvalid, noTransaction))
+	} else if errors.Is(Classify(err), ErrInvalid) {
+		return nil
 	}
 	return err
 }
 
-// SQLite has no statement that fails only in autocommit mode, but BEGIN does the opposite.
-func (db DB) requireSQLiteTransaction(ctx context.Context) error {
-	if !db.mayBePool {
-		if err := db.Exec(ctx, "BEGIN"); err != nil {
-			if strings.Contains(err.Error(), "within a transaction") {
-				return nil
-			}
-			return err
-		}
-		_ = db.Exec(context.WithoutCancel(ctx), "COMMIT") // the library may have ended it already
-	}
-	return newError(ErrInvalid,
-		"no transaction is open, so the fence would protect nothing; begin one, and pass it")
-}
-
 // Seal raises the lock's fence, so that the database refuses all earlier holders from now on. Call
-// it before reading outside of a fenced transaction. On PostgreSQL above READ COMMITTED, also call
-// it before the first [DB.Fence]. Use a pool or connection, because in a transaction the seal
-// takes effect only at the commit. The errors are those of Fence.
+// it first if you use what you read in a later transaction. On PostgreSQL above READ COMMITTED,
+// also call it before the first [DB.Fence]. The errors are those of Fence, except that Seal needs
+// a pool or connection, and refuses a transaction.
 func (db DB) Seal(ctx context.Context, lock TokenSource) error {
-	return db.runForEach(ctx, lock, sealSQL)
-}
-
-// Install creates what [DB.Fence] needs. Repeating it is safe. On MySQL it commits the current
-// transaction.
-func (db DB) Install(ctx context.Context) error {
-	statements, err := InstallSQL(db.Dialect)
-	if err != nil {
-		return err
+	if db.isTransaction {
+		return named(grantOf(lock).Name, newError(ErrInvalid, openTransaction))
 	}
-	return db.run(ctx, statements)
+	return db.runForEach(ctx, lock, sealSQL, true)
 }
 
-func (db DB) runForEach(ctx context.Context, lock TokenSource, sql templates) error {
+// Install creates what [DB.Fence] needs. Any role that may fence can repeat it. On MySQL it commits
+// the current transaction.
+func (db DB) Install(ctx context.Context) error {
+	statements, err := InstallSQL(db.dialect)
+	for i := 0; err == nil && i < len(statements); i++ {
+		err = db.exec(ctx, statements[i])
+	}
+
+	// MySQL needs the privilege even if the table exists.
+	if err != nil && strings.Contains(err.Error(), "CREATE command denied") &&
+		db.exec(ctx, "DO (SELECT uses FROM pawl_fence LIMIT 0)") == nil {
+		return nil
+	}
+	return err
+}
+
+// runForEach runs the statements for all names, in the order that pawl_fence.h prescribes.
+func (db DB) runForEach(ctx context.Context, lock TokenSource, sql templates, probes bool) error {
+	type step struct{ name, statement string }
+	var first, rest []step
 	for _, grant := range sortedGrants(lock) {
-		statements, err := sql.generate(db.Dialect, grant)
-		if err == nil {
-			err = db.run(ctx, statements)
-		}
+		statements, err := sql.generate(db.dialect, grant)
 		if err != nil {
 			return named(grant.Name, err)
 		}
-	}
-	return nil
-}
 
-func (db DB) run(ctx context.Context, statements []string) error {
-	for _, statement := range statements {
-		if err := db.Exec(ctx, statement); err != nil {
-			return Classify(err)
+		first = append(first, step{grant.Name, statements[0]})
+		for _, statement := range statements[1:] {
+			if probes || !strings.HasSuffix(statement, probe) {
+				rest = append(rest, step{grant.Name, statement})
+			}
+		}
+	}
+
+	for _, step := range append(first, rest...) {
+		if err := db.exec(ctx, step.statement); err != nil {
+			return named(step.name, Classify(err))
 		}
 	}
 	return nil
@@ -131,9 +134,13 @@ func (r Redis) Eval(
 // it before reading keys that a later script updates.
 func (r Redis) Seal(ctx context.Context, lock TokenSource) error {
 	for _, grant := range sortedGrants(lock) {
-		// Some libraries report an empty reply as an error.
-		if _, err := r.Eval(ctx, grant, "return 1", nil); err != nil {
+		reply, err := r.Eval(ctx, grant, "return 1", nil)
+		if err != nil {
 			return err
+		}
+		if fmt.Sprint(reply) != "1" {
+			return named(grant.Name,
+				newError(ErrInvalid, "the seal has no reply; use a client instead of a pipeline"))
 		}
 	}
 	return nil

@@ -8,7 +8,7 @@ import (
 )
 
 // SQLHandle is implemented by the transactions, connections and pools of database/sql and bun, and
-// by GORM's Statement.ConnPool.
+// by GORM's Statement.ConnPool. For another library, write this method yourself.
 type SQLHandle interface {
 	ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error)
 }
@@ -28,8 +28,7 @@ type GoRedisCommand interface {
 	Result() (any, error)
 }
 
-// SQL adapts database/sql or a library that is built on it. [DB.Fence] needs a transaction. On
-// SQLite, that is a handle with the methods Commit and Rollback.
+// SQL adapts database/sql or a library that is built on it. [DB.Fence] needs a transaction.
 func SQL(dialect Dialect, handle SQLHandle) DB {
 	_, isTransaction := handle.(driver.Tx)
 	handle = withoutStatementCache(handle)
@@ -37,7 +36,7 @@ func SQL(dialect Dialect, handle SQLHandle) DB {
 		_, err := handle.ExecContext(ctx, statement)
 		return err
 	}
-	return DB{Dialect: dialect, Exec: exec, mayBePool: !isTransaction}
+	return DB{dialect, exec, isTransaction}
 }
 
 // withoutStatementCache bypasses GORM's PrepareStmt mode. That mode caches every statement, and
@@ -63,7 +62,8 @@ func Pgx[Tag any](handle PgxHandle[Tag]) DB {
 		_, err := handle.Exec(ctx, statement)
 		return err
 	}
-	return DB{Dialect: PostgreSQL, Exec: exec}
+	_, isTransaction := handle.(interface{ Rollback(context.Context) error })
+	return DB{PostgreSQL, exec, isTransaction}
 }
 
 // GoRedis adapts a client of go-redis. Do not pass a pipeline, which has no reply yet, and whose

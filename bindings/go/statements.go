@@ -23,34 +23,19 @@ const (
 //go:embed postgresql.sql
 var postgresSchema string
 
-const (
-	createFence  = "CREATE TABLE IF NOT EXISTS pawl_fence (\n"
-	fenceColumns = `
-  previous BIGINT NOT NULL DEFAULT 0,
-  is_local BOOLEAN NOT NULL DEFAULT 0,
-  saw_server BOOLEAN NOT NULL DEFAULT 0,
-  CONSTRAINT pawl_local_token CHECK (is_local = 0 OR saw_server = 0),
-  CONSTRAINT pawl_stale_token CHECK (token >= previous)
-)`
-	probeName = "'this server ignores CHECK constraints, so pawl cannot fence it'"
-)
-
 var installSQL = templates{
 	PostgreSQL: {postgresSchema},
-	MySQL: {
-		createFence + "  name VARBINARY(512) PRIMARY KEY,\n  token BIGINT NOT NULL," + fenceColumns +
-			" ENGINE = InnoDB",
-		"CREATE TABLE IF NOT EXISTS pawl_fence_uses (\n  name VARBINARY(512) PRIMARY KEY,\n" +
-			"  uses BIGINT NOT NULL DEFAULT 0,\n  CONSTRAINT pawl_old_snapshot CHECK (uses >= 0)\n" +
-			") ENGINE = InnoDB",
-		"DELETE FROM pawl_fence WHERE name = " + probeName,
-		"INSERT IGNORE INTO pawl_fence (name, token, previous) SELECT " + probeName + ", 1, 2",
-		"INSERT INTO pawl_fence (name, token) SELECT name, 1 FROM pawl_fence WHERE name = " + probeName,
-	},
-	SQLite: {
-		createFence + "  name TEXT PRIMARY KEY CHECK (typeof(name) = 'text'),\n" +
-			"  token BIGINT CONSTRAINT pawl_bad_token CHECK (typeof(token) = 'integer')," + fenceColumns,
-	},
+	MySQL: {`CREATE TABLE IF NOT EXISTS pawl_fence (
+  name VARBINARY(512) NOT NULL PRIMARY KEY,
+  token BIGINT NOT NULL,
+  service VARCHAR(31),
+  uses BIGINT NOT NULL DEFAULT 0
+) ENGINE = InnoDB`},
+	SQLite: {`CREATE TABLE IF NOT EXISTS pawl_fence (
+  name TEXT NOT NULL PRIMARY KEY,
+  token BIGINT NOT NULL,
+  service TEXT
+)`},
 }
 
 func (d Dialect) canonical() (Dialect, error) {
@@ -89,56 +74,80 @@ func (g Grant) validate() error {
 	return nil
 }
 
-func (g Grant) origin() string {
-	switch g.Service {
-	case "":
-		return "unknown"
-	case "file", "mem":
-		return "local"
-	}
-	return "server"
+const (
+	probe        = " /* probe */"
+	postgresName = "pg_catalog.convert_from(pg_catalog.decode('{name}', 'hex'), 'UTF8')"
+	setService   = "service = COALESCE({service}, service)"
+	mysqlRow     = "(X'{name}', {token}, {service}, 0)"
+	mysqlInsert  = "INSERT INTO pawl_fence (pawl_fence.name, pawl_fence.token, pawl_fence.service, " +
+		"pawl_fence.uses) VALUES " + mysqlRow
+	sqliteProbe = "PRAGMA temp.synchronous = OFF" + probe
+)
+
+func check(fail func(marker string) string, isIntact, value string) string {
+	return "CASE WHEN (" + isIntact + ") IS NOT TRUE THEN " + fail("wrong_table") +
+		" WHEN {service} IN ('file', 'mem') AND service NOT IN ('file', 'mem') THEN " + fail("local_token") +
+		" WHEN token <= {token} THEN " + value +
+		" WHEN service <> {service} THEN " + fail("other_service") +
+		" ELSE " + fail("stale_token") + " END"
 }
 
-const (
-	postgresName = "pg_catalog.convert_from(pg_catalog.decode('{name}', 'hex'), 'UTF8')"
+func postgresCall(call string) string { return "SELECT CAST(pawl." + call + " AS pg_catalog.text)" }
 
-	insert = "INSERT INTO pawl_fence (name, token, is_local, saw_server) "
-	update = "previous = token, token = {token}, is_local = {local}, " +
-		"saw_server = saw_server OR {server}"
+func mysqlFailOn(marker, column string) string {
+	return "~0 + LENGTH(COALESCE('pawl_' '" + marker + "', " + column + "))"
+}
 
-	checked     = "/*M! SET STATEMENT check_constraint_checks = 1 FOR */ "
-	mysqlUpsert = checked + insert +
-		"VALUES (X'{name}', {token}, {local}, {server}) ON DUPLICATE KEY UPDATE " + update
-	sqliteUpsert = insert + "VALUES (CAST(X'{name}' AS TEXT), {token}, {local}, {server}) " +
-		"ON CONFLICT (name) DO UPDATE SET " + update
-)
+func mysqlFail(marker string) string { return mysqlFailOn(marker, "name") }
+
+func mysqlCheck(value string) string {
+	return check(mysqlFail, "name = X'{name}' AND token IS NOT NULL", value)
+}
+
+func sqliteFail(marker string) string {
+	return "json_extract('0', coalesce('pawl_' || '" + marker + "', name))"
+}
+
+var sqliteUpsert = "INSERT INTO pawl_fence (name, token, service) " +
+	"VALUES (CAST(X'{name}' AS TEXT), {token}, {service}) ON CONFLICT (name) DO UPDATE " +
+	"SET token = " + check(sqliteFail, "typeof(token) = 'integer'", "{token}") + ", " + setService
 
 // templates has the statements for each dialect.
 type templates map[Dialect][]string
 
 var fenceSQL = templates{
 	PostgreSQL: {
-		"SELECT CAST(pawl.fence(" + postgresName + ", {token}, {service}) AS pg_catalog.text)",
-		"SELECT CAST(pawl.require_fence(" + postgresName + ") AS pg_catalog.text)",
+		postgresCall("fence(" + postgresName + ", {token}, {service})"),
+		postgresCall("require_fence("+postgresName+")") + probe,
 	},
 	MySQL: {
-		"SAVEPOINT pawl_transaction",
-		"RELEASE SAVEPOINT pawl_transaction",
-		mysqlUpsert,
-		"INSERT INTO pawl_fence_uses (name) VALUES (X'{name}') ON DUPLICATE KEY UPDATE uses = uses",
-		"SELECT MAX(uses) INTO @pawl_uses FROM pawl_fence_uses WHERE name = X'{name}'",
-		checked + "UPDATE pawl_fence_uses SET uses = IF(uses = @pawl_uses, uses + 1, -1) " +
-			"WHERE name = X'{name}'",
+		mysqlInsert + ", " + mysqlRow + " ON DUPLICATE KEY UPDATE uses = " + mysqlCheck("uses"),
+		"SAVEPOINT pawl_transaction" + probe,
+		"RELEASE SAVEPOINT pawl_transaction" + probe,
+		"SELECT CASE WHEN COUNT(*) > 1 OR (SELECT engine FROM information_schema.tables " +
+			"WHERE table_schema = DATABASE() AND table_name = 'pawl_fence') " +
+			"IN ('MyISAM', 'Aria', 'MEMORY') THEN " + mysqlFailOn("wrong_table", "COUNT(*)") +
+			" WHEN COUNT(*) = 0 THEN " + mysqlFailOn("old_snapshot", "COUNT(*)") +
+			" ELSE MAX(uses) END INTO @pawl_uses FROM pawl_fence WHERE name = X'{name}'",
+		"/*M! SET STATEMENT sql_mode = 'STRICT_ALL_TABLES' FOR */ " +
+			"UPDATE pawl_fence SET token = GREATEST(token, {token}), " + setService +
+			", uses = CASE WHEN token <> {token} THEN " + mysqlFail("wrong_table") +
+			" WHEN uses = @pawl_uses THEN uses + 1 ELSE " + mysqlFail("old_snapshot") +
+			" END WHERE name = X'{name}'",
 	},
 	SQLite: {sqliteUpsert},
 }
 
 var sealSQL = templates{
 	PostgreSQL: {
-		"SELECT CAST(pawl.seal(" + postgresName + ", {token}, {service}) AS pg_catalog.text)",
+		postgresCall("seal(" + postgresName + ", {token}, {service})"),
+		postgresCall("require_commit()") + probe,
 	},
-	MySQL:  {mysqlUpsert},
-	SQLite: {sqliteUpsert},
+	MySQL: {
+		mysqlInsert + " ON DUPLICATE KEY UPDATE token = " + mysqlCheck("{token}") + ", " + setService,
+		"SET TRANSACTION READ WRITE" + probe,
+	},
+	SQLite: {sqliteUpsert, sqliteProbe},
 }
 
 func (t templates) generate(dialect Dialect, grant Grant) (statements []string, err error) {
@@ -149,18 +158,13 @@ func (t templates) generate(dialect Dialect, grant Grant) (statements []string, 
 		return nil, err
 	}
 
-	service, local, server := "'"+grant.Service+"'", "0", "0"
-	switch grant.origin() {
-	case "local":
-		local = "1"
-	case "server":
-		server = "1"
-	default:
+	service := "'" + grant.Service + "'"
+	if grant.Service == "" {
 		service = "NULL"
 	}
 
 	values := strings.NewReplacer("{name}", fmt.Sprintf("%x", grant.Name),
-		"{token}", fmt.Sprint(grant.Token), "{service}", service, "{local}", local, "{server}", server)
+		"{token}", fmt.Sprint(grant.Token), "{service}", service)
 	for _, template := range t[dialect] {
 		statements = append(statements, values.Replace(template))
 	}
@@ -169,15 +173,21 @@ func (t templates) generate(dialect Dialect, grant Grant) (statements []string, 
 
 const luaPrelude = "do " +
 	"local key = table.remove(KEYS) " +
-	"local token, origin = string.match(table.remove(ARGV), '^(%d+) (%a+)$') " +
-	"local fence = redis.call('HMGET', key, 'token', 'saw_server') " +
+	"local token, service = string.match(table.remove(ARGV), '^(%d+) (.*)$') " +
+	"local current, origin = unpack(redis.call('HMGET', key, 'token', 'service')) " +
+	"local is_local = {file = true, mem = true} " +
 	"local function refuse(kind, reason) return redis.error_reply(" +
-	"'ERR pawl: ' .. kind .. ' token ' .. token .. ': ' .. reason .. ' has raised ' .. key) end " +
-	"if origin == 'local' and fence[2] then return refuse('local', 'the lock of a server') end " +
-	"if tonumber(token) < tonumber(fence[1] or 0) then " +
-	"return refuse('stale', 'a later holder, with token ' .. fence[1] .. ',') end " +
+	"'ERR pawl: ' .. kind .. ' token ' .. token .. ': ' .. reason) end " +
+	"if is_local[service] and origin and not is_local[origin] then " +
+	"return refuse('local', 'a ' .. origin .. ' lock has raised the fence; use the URL of that " +
+	"service or, in a development database, delete the key ' .. key) end " +
+	"if tonumber(token) < tonumber(current or 0) then " +
+	"local raiser = origin and service ~= '' and service ~= origin " +
+	"and 'another lock service (' .. origin .. ')' or 'a later holder' " +
+	"return refuse('stale', raiser .. ' has raised the fence to ' .. current .. '; if the lock has " +
+	"moved to a new service, run pawl token advance URL --to ' .. current .. ' on that one') end " +
 	"redis.call('HSET', key, 'token', token) " +
-	"if origin == 'server' then redis.call('HSET', key, 'saw_server', 1) end " +
+	"if service ~= '' then redis.call('HSET', key, 'service', service) end " +
 	"end "
 
 // withPrelude keeps a shebang line first.
@@ -198,12 +208,19 @@ func (g Grant) fenceKey() string {
 }
 
 func (g Grant) fenceArgument() string {
-	return fmt.Sprintf("%d %s", g.Token, g.origin())
+	return fmt.Sprintf("%d %s", g.Token, g.Service)
 }
 
 const (
 	noTransaction = "no transaction is open, so the fence would protect nothing; begin one, and " +
 		"pass its connection instead of a pool"
+	openTransaction = "a transaction is open, so a rollback would undo the seal; roll back, and " +
+		"seal before you begin, or in autocommit mode"
+	oldSnapshot = "the transaction has read before this fence, so it cannot see a later write " +
+		"under the lock; roll back and retry, and acquire all locks before you begin"
+	advance    = "if the lock has moved to a new service, run pawl token advance URL on that one"
+	wrongTable = "the table pawl_fence has the wrong columns, key or engine; create it with pawl's " +
+		"install function, and keep schema tools away from it"
 	notInstalled = "the database has no pawl fence; call pawl's install function once"
 	otherSlot    = "the script's keys and the lock's name are in different hash slots; give them " +
 		"the same hash tag, such as {7}"
@@ -221,19 +238,25 @@ var refusals = []struct {
 	{"pawl: no transaction ", ErrInvalid, ""},
 	{"pawl: unsealed token ", ErrInvalid, ""},
 	{"pawl: fence denied ", ErrDenied, ""},
+	{"pawl: open transaction", ErrInvalid, openTransaction},
 	{"pawl_stale_token", ErrStaleToken,
-		"stale token: a later holder of the lock has raised the fence; roll back"},
+		"stale token: a later holder of the lock has raised the fence, so roll back; " + advance},
+	{"pawl_other_service", ErrStaleToken,
+		"stale token: another lock service has raised the fence, so roll back; " + advance},
 	{"pawl_local_token", ErrWrongLock,
-		"local token: the lock of a server has raised the fence, but this lock is local; roll back, " +
-			"and check the lock's URL"},
-	{"pawl_old_snapshot", ErrInvalid,
-		"the transaction has read before this fence, so it cannot see a later write under the lock; " +
-			"roll back, and acquire and fence all locks before the first read, or use READ COMMITTED"},
-	{"pawl_bad_token", ErrBadToken, "bad token: a token must be an integer"},
+		"local token: the lock of a server has raised the fence, but this lock is local; use the URL " +
+			"of that server or, in a development database, run DELETE FROM pawl_fence"},
+	{"pawl_old_snapshot", ErrInvalid, oldSnapshot},
+	{"last read in table 'pawl_fence'", ErrInvalid, oldSnapshot},
+	{"pawl_wrong_table", ErrUnsafe, wrongTable},
+	{"Unknown column 'pawl_fence.", ErrUnsafe, wrongTable},
+	{"pawl_fence has no column", ErrUnsafe, wrongTable},
+	{"be changed while a transaction is in progress", ErrInvalid, openTransaction},
+	{"may not be changed inside a transaction", ErrInvalid, openTransaction},
 	{"pawl_transaction does not exist", ErrInvalid, noTransaction},
 	{"schema \"pawl\" does not exist", ErrUnsafe, notInstalled},
 	{"pawl_fence' doesn't exist", ErrUnsafe, notInstalled},
-	{"pawl_fence_uses' doesn't exist", ErrUnsafe, notInstalled},
+	{`Table "PAWL_FENCE" not found`, ErrUnsafe, notInstalled},
 	{"no such table: pawl_fence", ErrUnsafe, notInstalled},
 	{"hash to the same slot", ErrInvalid, otherSlot},
 	{"map to the same key slot", ErrInvalid, otherSlot},

@@ -40,8 +40,8 @@ static bool is_problem(int level) {
 
 /* Returns false for findings whose only effect is an occasional double grant or a lower token. */
 static bool affects_efficiency(const char *id, int level) {
-    static const char *const correctness_only[] = {ID_GUARD, "R02", "R10", "R16", "L02",
-                                                   "L05",    "E08", "P05", "P11", "P12"};
+    static const char *const correctness_only[] = {ID_GUARD, "R02", "R10", "R16", "L02", "L05",
+                                                   "E08",    "P05", "P11", "P12", "M03"};
     for (size_t i = 0; i < sizeof correctness_only / sizeof *correctness_only; i++)
         if (strcmp(id, correctness_only[i]) == 0) return false;
 

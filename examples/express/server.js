@@ -25,13 +25,6 @@ db.$client.on('error', (error) => console.warn(`an idle connection ended: ${erro
 const locks = new pawl.Client(process.env.LOCK_URL, { ttl: 2000 });
 pawl.registerMetrics(register);
 
-function fenced(lock, work) {
-  return db.transaction(async (tx) => {
-    await pawl.fence(lock, 'postgresql', (statement) => tx.execute(statement));
-    return work(tx);
-  });
-}
-
 async function askBank() {
   const reply = await fetch(process.env.BANK_URL);
   if (!reply.ok) throw new Error(`the bank replied with status ${reply.status}`);
@@ -39,9 +32,10 @@ async function askBank() {
 }
 
 async function collect(lock, id) {
-  // Fence the read too, so that no earlier holder can write after it.
+  // A later transaction uses this read. After the seal, no earlier holder can write in between.
+  await pawl.seal(lock, 'postgresql', (statement) => db.execute(statement));
   const row = eq(accounts.id, id);
-  const [account] = await fenced(lock, (tx) => tx.select().from(accounts).where(row));
+  const [account] = await db.select().from(accounts).where(row);
   if (!account) return null;
 
   // No transaction is open during this slow call.
@@ -49,7 +43,10 @@ async function collect(lock, id) {
   const balance = account.balance + amount;
 
   try {
-    await fenced(lock, (tx) => tx.update(accounts).set({ balance }).where(row));
+    await db.transaction(async (tx) => {
+      await pawl.fence(lock, 'postgresql', (statement) => tx.execute(statement));
+      await tx.update(accounts).set({ balance }).where(row);
+    });
   } catch (error) {
     if (error instanceof pawl.StaleTokenError) console.log(`refused ${amount}: ${error.message}`);
     throw error;

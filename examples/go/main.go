@@ -26,17 +26,6 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-// fenced runs one query in a transaction that fails if a later holder of the lock has come first.
-func fenced(ctx context.Context, db *pgxpool.Pool, lock *pawl.Lock, query string, args ...any) (balance int64, err error) {
-	err = pgx.BeginFunc(ctx, db, func(tx pgx.Tx) error {
-		if err := pawl.Pgx(tx).Fence(ctx, lock); err != nil {
-			return err
-		}
-		return tx.QueryRow(ctx, query, args...).Scan(&balance)
-	})
-	return balance, err
-}
-
 func askBank() (amount int64, err error) {
 	response, err := http.Get(os.Getenv("BANK_URL"))
 	if err != nil {
@@ -49,8 +38,12 @@ func askBank() (amount int64, err error) {
 }
 
 func collect(ctx context.Context, db *pgxpool.Pool, lock *pawl.Lock, id int) error {
-	balance, err := fenced(ctx, db, lock, "SELECT balance FROM accounts WHERE id = $1", id)
-	if err != nil {
+	// A later transaction uses this read. After the seal, no earlier holder can write in between.
+	if err := pawl.Pgx(db).Seal(ctx, lock); err != nil {
+		return err
+	}
+	var balance int64
+	if err := db.QueryRow(ctx, "SELECT balance FROM accounts WHERE id = $1", id).Scan(&balance); err != nil {
 		return err
 	}
 
@@ -61,8 +54,14 @@ func collect(ctx context.Context, db *pgxpool.Pool, lock *pawl.Lock, id int) err
 	}
 
 	// The bank has replied, so attempt the write even after a loss. The fence decides.
-	_, err = fenced(context.WithoutCancel(ctx), db, lock,
-		"UPDATE accounts SET balance = $2 WHERE id = $1 RETURNING balance", id, balance+amount)
+	ctx = context.WithoutCancel(ctx)
+	err = pgx.BeginFunc(ctx, db, func(tx pgx.Tx) error {
+		if err := pawl.Pgx(tx).Fence(ctx, lock); err != nil {
+			return err
+		}
+		_, err := tx.Exec(ctx, "UPDATE accounts SET balance = $2 WHERE id = $1", id, balance+amount)
+		return err
+	})
 	if errors.Is(err, pawl.ErrStaleToken) {
 		log.Printf("refused %d: %v", amount, err)
 	} else if err == nil {

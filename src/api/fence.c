@@ -1,13 +1,11 @@
 /* Generates the statements and scripts of pawl_fence.h, and recognizes their errors.
  *
  * Client libraries disagree about placeholders, result rows and error classes. All of them can run
- * a complete statement and report the server's message, so a fence needs nothing else. Names are
- * written in hexadecimal, because no quoting is safe in every SQL mode, and because some libraries
- * look for placeholders inside string literals.
+ * a complete statement and report the server's message, so a fence needs nothing else.
  *
- * On MySQL and SQLite the fence is one upsert. It copies the stored token to `previous`, so a CHECK
- * constraint can refuse a lower one. The upsert locks the row until the transaction ends. A new
- * holder therefore waits for an earlier holder's open transaction, and then reads its writes. */
+ * Every fence locks something until its transaction ends. A new holder therefore waits for an
+ * earlier holder's open transaction, and then reads its writes. See postgresql/sql/fence.sql for
+ * PostgreSQL, and guard/sql_fence.h for how the other databases refuse a token. */
 #include "api/registry.h"
 #include "base/abi_struct.h"
 #include "base/export.h"
@@ -23,9 +21,96 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define MAX_STRINGS 6
+#define MAX_STRINGS 5
 
-enum dialect { DIALECT_POSTGRESQL, DIALECT_MYSQL, DIALECT_SQLITE };
+/* --- statements --- */
+
+/* clang-format off */
+
+/* The casts are for libraries that cannot read a column of type void. */
+#define POSTGRESQL_CALL(call) "SELECT CAST(pawl." call " AS pg_catalog.text)"
+#define POSTGRESQL_NAME "pg_catalog.convert_from(pg_catalog.decode('{name}', 'hex'), 'UTF8')"
+
+/* In REPEATABLE READ, MySQL's default, a transaction's first read fixes its snapshot. If that read
+ * came before the fence, later reads can miss the previous holder's writes. So the column `uses`
+ * counts the transactions that have passed the fence, and the fence takes three steps:
+ *
+ *   LOCK   waits for the row and checks the token. It changes nothing, because a transaction sees
+ *          the latest version of a row that it has changed.
+ *   READ   reads the count from the snapshot.
+ *   RAISE  sees the latest count, fails if the two differ, and stores the token.
+ *
+ * The steps also refuse a table that could let a stale token pass. LOCK inserts the row twice, so
+ * that READ finds two if the name is not a key. READ rules out the engines without row locks.
+ * RAISE reads the token back, because outside of strict mode a narrow column would cap it. That
+ * needs assignments from left to right, which one of MariaDB's modes turns off. */
+#define MYSQL_LOCK                                                                                 \
+    MYSQL_FENCE_INSERT MYSQL_FENCE_ROW ", " MYSQL_FENCE_ROW                                        \
+    " ON DUPLICATE KEY UPDATE uses = " MYSQL_FENCE_CHECK("uses")
+#define MYSQL_READ                                                                                 \
+    "SELECT CASE WHEN COUNT(*) > 1 OR (SELECT engine FROM information_schema.tables"               \
+    " WHERE table_schema = DATABASE() AND table_name = 'pawl_fence')"                              \
+    " IN ('MyISAM', 'Aria', 'MEMORY') THEN " MYSQL_FAIL_ON("wrong_table", "COUNT(*)")              \
+    " WHEN COUNT(*) = 0 THEN " MYSQL_FAIL_ON("old_snapshot", "COUNT(*)")                           \
+    " ELSE MAX(uses) END INTO @pawl_uses FROM pawl_fence WHERE name = X'{name}'"
+#define MYSQL_RAISE                                                                                \
+    "/*M! SET STATEMENT sql_mode = 'STRICT_ALL_TABLES' FOR */ "                                    \
+    "UPDATE pawl_fence SET token = GREATEST(token, {token}), " SQL_FENCE_SET_SERVICE ","           \
+    " uses = CASE WHEN token <> {token} THEN " MYSQL_FAIL("wrong_table")                           \
+    " WHEN uses = @pawl_uses THEN uses + 1 ELSE " MYSQL_FAIL("old_snapshot") " END"                \
+    " WHERE name = X'{name}'"
+
+/* A malformed JSON path is an error. SQLite itself refuses ON CONFLICT if the name is not a key. */
+#define SQLITE_FAIL(marker) "json_extract('0', coalesce('pawl_' || '" marker "', name))"
+#define SQLITE_UPSERT                                                                              \
+    "INSERT INTO pawl_fence (name, token, service)"                                                \
+    " VALUES (CAST(X'{name}' AS TEXT), {token}, {service}) ON CONFLICT (name) DO UPDATE"           \
+    " SET token = " SQL_FENCE_CHECK(SQLITE_FAIL, "typeof(token) = 'integer'", "{token}")           \
+    ", " SQL_FENCE_SET_SERVICE
+
+#define H2_FAIL(marker) "SIGNAL('PW001', 'pawl_' || '" marker "')"
+#define H2_MERGE                                                                                   \
+    "MERGE INTO pawl_fence USING (VALUES 1) one ON name = UTF8TOSTRING(X'{name}')"                 \
+    " WHEN NOT MATCHED THEN INSERT (name, token, service)"                                         \
+    " VALUES (UTF8TOSTRING(X'{name}'), {token}, {service}) WHEN MATCHED THEN UPDATE"               \
+    " SET token = " SQL_FENCE_CHECK(H2_FAIL, "token IS NOT NULL", "{token}")                       \
+    ", " SQL_FENCE_SET_SERVICE
+
+#define PLAIN_TABLE(text)                                                                          \
+    "CREATE TABLE IF NOT EXISTS pawl_fence (\n"                                                    \
+    "  name " text " NOT NULL PRIMARY KEY,\n"                                                      \
+    "  token BIGINT NOT NULL,\n"                                                                   \
+    "  service " text "\n"                                                                         \
+    ")"
+
+/* A fence's probes fail outside of a transaction: in autocommit mode, a savepoint ends with its
+ * statement. A seal's probe fails inside of one. Otherwise the probes have no lasting effect. */
+static const struct dialect {
+    const char *name;
+    const char *alias;
+    const char *table; /* NULL if the backend has the script */
+    const char *fence[MAX_STRINGS + 1];
+    const char *seal[MAX_STRINGS + 1];
+} dialects[] = {
+    {"postgresql", "postgresql", NULL,
+     {POSTGRESQL_CALL("fence(" POSTGRESQL_NAME ", {token}, {service})"),
+      POSTGRESQL_CALL("require_fence(" POSTGRESQL_NAME ")") PAWL_PROBE},
+     {POSTGRESQL_CALL("seal(" POSTGRESQL_NAME ", {token}, {service})"),
+      POSTGRESQL_CALL("require_commit()") PAWL_PROBE}},
+    {"mysql", "mariadb", MYSQL_FENCE_TABLE,
+     {(MYSQL_LOCK),
+      "SAVEPOINT pawl_transaction" PAWL_PROBE,
+      "RELEASE SAVEPOINT pawl_transaction" PAWL_PROBE,
+      (MYSQL_READ),
+      (MYSQL_RAISE)},
+     {(MYSQL_SEAL), "SET TRANSACTION READ WRITE" PAWL_PROBE}},
+    {"sqlite", "sqlite", PLAIN_TABLE("TEXT"),
+     {(SQLITE_UPSERT)},
+     {(SQLITE_UPSERT), "PRAGMA temp.synchronous = OFF" PAWL_PROBE}},
+    {"h2", "h2", PLAIN_TABLE("VARCHAR"), {(H2_MERGE)}, {(H2_MERGE)}},
+};
+
+/* clang-format on */
 
 /* --- results --- */
 
@@ -67,30 +152,14 @@ PAWL_EXPORT void pawl_fence_free(char **strings) {
 
 /* --- arguments --- */
 
-static int parse_dialect(const char *name, enum dialect *ret, pawl_error *error) {
-    static const struct {
-        const char *name;
-        enum dialect dialect;
-    } dialects[] = {
-        {"postgresql", DIALECT_POSTGRESQL},
-        {"mysql", DIALECT_MYSQL},
-        {"mariadb", DIALECT_MYSQL},
-        {"sqlite", DIALECT_SQLITE},
-    };
+static const struct dialect *find_dialect(const char *name, pawl_error *error) {
+    for (size_t i = 0; name && i < sizeof dialects / sizeof *dialects; i++)
+        if (!strcmp(name, dialects[i].name) || !strcmp(name, dialects[i].alias))
+            return &dialects[i];
 
-    for (size_t i = 0; name && i < sizeof dialects / sizeof *dialects; i++) {
-        if (strcmp(name, dialects[i].name)) continue;
-
-        *ret = dialects[i].dialect;
-        return PAWL_OK;
-    }
-    return error_set(error, PAWL_EINVALID, NULL,
-                     "the SQL dialect must be postgresql, mysql, mariadb or sqlite");
-}
-
-static bool is_scheme(const char *text) {
-    size_t length = strspn(text, "abcdefghijklmnopqrstuvwxyz0123456789+-.");
-    return length > 0 && length <= GUARD_SERVICE_MAX && !text[length];
+    error_set(error, PAWL_EINVALID, NULL,
+              "the SQL dialect must be postgresql, mysql, mariadb or sqlite");
+    return NULL;
 }
 
 static int read_grant(const pawl_grant *given, pawl_grant *ret, pawl_error *error) {
@@ -102,7 +171,7 @@ static int read_grant(const pawl_grant *given, pawl_grant *ret, pawl_error *erro
     if (length == 0 || length > GUARD_NAME_MAX || !utf8_is_valid(ret->lock, length))
         return error_set(error, PAWL_EINVALID, NULL, "a lock name must be 1 to %d bytes of UTF-8",
                          GUARD_NAME_MAX);
-    if (ret->service && !is_scheme(ret->service))
+    if (ret->service && !sql_fence_is_scheme(ret->service))
         return error_set(error, PAWL_EINVALID, NULL,
                          "the service must be a URL scheme in lower case, such as redis");
     if (ret->token == 0)
@@ -114,125 +183,45 @@ static int read_grant(const pawl_grant *given, pawl_grant *ret, pawl_error *erro
     return PAWL_OK;
 }
 
-static bool is_local(const pawl_grant *grant) {
-    return grant->service && guard_is_local_service(grant->service);
-}
-
-static bool is_from_server(const pawl_grant *grant) {
-    return grant->service && !is_local(grant);
-}
-
 /* --- SQL --- */
 
-static void add_postgresql(struct strings *list, const pawl_grant *grant, const char *hex_name,
-                           bool in_transaction) {
-    char service[GUARD_SERVICE_MAX + sizeof "''"] = "NULL";
-    if (grant->service) snprintf(service, sizeof service, "'%s'", grant->service);
-
-        /* The casts are for libraries that cannot read a column of type void. */
-#define NAME "pg_catalog.convert_from(pg_catalog.decode('%s', 'hex'), 'UTF8')"
-    add(list, "SELECT CAST(pawl.%s(" NAME ", %" PRId64 ", %s) AS pg_catalog.text)",
-        in_transaction ? "fence" : "seal", hex_name, grant->token, service);
-    if (in_transaction)
-        add(list, "SELECT CAST(pawl.require_fence(" NAME ") AS pg_catalog.text)", hex_name);
-#undef NAME
-}
-
-static void add_upsert(struct strings *list, enum dialect dialect, const pawl_grant *grant,
-                       const char *hex_name) {
-    int64_t token = grant->token;
-    int local = is_local(grant);
-    int server = is_from_server(grant);
-
-    if (dialect == DIALECT_MYSQL)
-        add(list, MYSQL_FENCE_UPSERT, hex_name, token, local, server, token, local, server);
-    else
-        add(list,
-            SQL_FENCE_INSERT "VALUES (CAST(X'%s' AS TEXT), %" PRId64 ", %d, %d) "
-                             "ON CONFLICT (name) DO UPDATE SET " SQL_FENCE_ASSIGNMENTS,
-            hex_name, token, local, server, token, local, server);
-}
-
-/* In REPEATABLE READ, MySQL's default, a transaction's first read fixes its snapshot. If that read
- * came before the fence, later reads can miss the previous holder's writes. So a second row counts
- * the transactions that have passed the fence. The SELECT reads the count from the snapshot. The
- * UPDATE sees the latest count, and fails if the two differ.
- *
- * The count cannot be in the fence's row. A transaction sees the latest version of a row that it
- * has changed, so its own seal would hide the old snapshot. */
-static void add_mysql_transaction(struct strings *list, const pawl_grant *grant,
-                                  const char *hex_name) {
-    /* In autocommit mode the savepoint ends with its statement, so its release fails. */
-    add(list, "SAVEPOINT pawl_transaction");
-    add(list, "RELEASE SAVEPOINT pawl_transaction");
-    add_upsert(list, DIALECT_MYSQL, grant, hex_name);
-
-    /* In SERIALIZABLE, reading a missing row would lock a gap and block other new names. */
-    add(list,
-        "INSERT INTO pawl_fence_uses (name) VALUES (X'%s') ON DUPLICATE KEY UPDATE uses = uses",
-        hex_name);
-    add(list, "SELECT MAX(uses) INTO @pawl_uses FROM pawl_fence_uses WHERE name = X'%s'", hex_name);
-    add(list,
-        MYSQL_CHECKED "UPDATE pawl_fence_uses SET uses = IF(uses = @pawl_uses, uses + 1, -1) "
-                      "WHERE name = X'%s'",
-        hex_name);
-}
-
-static int generate_sql(const char *dialect_name, const pawl_grant *given, bool in_transaction,
+static int generate_sql(const char *dialect_name, const pawl_grant *given, bool is_seal,
                         char ***ret, pawl_error *error) {
-    enum dialect dialect = DIALECT_POSTGRESQL;
+    const struct dialect *dialect = find_dialect(dialect_name, error);
+    if (!dialect) return PAWL_EINVALID;
+
     pawl_grant grant;
-    int code = parse_dialect(dialect_name, &dialect, error);
-    if (!code) code = read_grant(given, &grant, error);
+    int code = read_grant(given, &grant, error);
     if (code) return code;
 
-    char hex_name[2 * GUARD_NAME_MAX + 1];
-    for (size_t i = 0; grant.lock[i]; i++)
-        snprintf(hex_name + 2 * i, 3, "%02x", (unsigned char)grant.lock[i]);
-
     struct strings list = {0};
-    if (dialect == DIALECT_POSTGRESQL)
-        add_postgresql(&list, &grant, hex_name, in_transaction);
-    else if (dialect == DIALECT_MYSQL && in_transaction)
-        add_mysql_transaction(&list, &grant, hex_name);
-    else
-        add_upsert(&list, dialect, &grant, hex_name);
+    for (const char *const *text = is_seal ? dialect->seal : dialect->fence; *text; text++) {
+        list.items[list.n] = sql_fence_expand(*text, grant.lock, grant.token, grant.service);
+        if (!list.items[list.n++]) list.failed = true;
+    }
     return finish(&list, ret, error);
 }
 
 PAWL_EXPORT int pawl_fence_sql(const char *dialect, const pawl_grant *grant, char ***ret,
                                pawl_error *error) {
-    return generate_sql(dialect, grant, true, ret, error);
+    return generate_sql(dialect, grant, false, ret, error);
 }
 
 PAWL_EXPORT int pawl_seal_sql(const char *dialect, const pawl_grant *grant, char ***ret,
                               pawl_error *error) {
-    return generate_sql(dialect, grant, false, ret, error);
+    return generate_sql(dialect, grant, true, ret, error);
 }
 
 PAWL_EXPORT int pawl_install_sql(const char *dialect_name, char ***ret, pawl_error *error) {
-    enum dialect dialect = DIALECT_POSTGRESQL;
-    int code = parse_dialect(dialect_name, &dialect, error);
+    const struct dialect *dialect = find_dialect(dialect_name, error);
+    if (!dialect) return PAWL_EINVALID;
+
+    const struct backend_ops *backend = NULL;
+    int code = dialect->table ? PAWL_OK : registry_find_backend(dialect->name, &backend, error);
     if (code) return code;
 
     struct strings list = {0};
-    if (dialect == DIALECT_POSTGRESQL) {
-        const struct backend_ops *backend;
-        code = registry_find_backend("postgresql", &backend, error);
-        if (code) return code;
-
-        add(&list, "%s", backend->admin->init_script);
-    } else if (dialect == DIALECT_MYSQL) {
-#define ADD(sql) add(&list, sql);
-        MYSQL_FENCE(ADD)
-#undef ADD
-    } else {
-        /* SQLite would store a value of any type, and it sorts all text above all numbers. */
-        add(&list,
-            SQL_FENCE_TABLE(
-                "name TEXT PRIMARY KEY CHECK (typeof(name) = 'text'),\n"
-                "  token BIGINT CONSTRAINT pawl_bad_token CHECK (typeof(token) = 'integer')"));
-    }
+    add(&list, "%s", backend ? backend->admin->init_script : dialect->table);
     return finish(&list, ret, error);
 }
 
@@ -243,15 +232,21 @@ PAWL_EXPORT int pawl_install_sql(const char *dialect_name, char ***ret, pawl_err
 static const char lua_prelude[] =
     "do "
     "local key = table.remove(KEYS) "
-    "local token, origin = string.match(table.remove(ARGV), '^(%d+) (%a+)$') "
-    "local fence = redis.call('HMGET', key, 'token', 'saw_server') "
+    "local token, service = string.match(table.remove(ARGV), '^(%d+) (.*)$') "
+    "local current, origin = unpack(redis.call('HMGET', key, 'token', 'service')) "
+    "local is_local = {file = true, mem = true} "
     "local function refuse(kind, reason) return redis.error_reply("
-    "'ERR pawl: ' .. kind .. ' token ' .. token .. ': ' .. reason .. ' has raised ' .. key) end "
-    "if origin == 'local' and fence[2] then return refuse('local', 'the lock of a server') end "
-    "if tonumber(token) < tonumber(fence[1] or 0) then "
-    "return refuse('stale', 'a later holder, with token ' .. fence[1] .. ',') end "
+    "'ERR pawl: ' .. kind .. ' token ' .. token .. ': ' .. reason) end "
+    "if is_local[service] and origin and not is_local[origin] then "
+    "return refuse('local', 'a ' .. origin .. ' lock has raised the fence; use the URL of that "
+    "service or, in a development database, delete the key ' .. key) end "
+    "if tonumber(token) < tonumber(current or 0) then "
+    "local raiser = origin and service ~= '' and service ~= origin "
+    "and 'another lock service (' .. origin .. ')' or 'a later holder' "
+    "return refuse('stale', raiser .. ' has raised the fence to ' .. current .. '; if the lock has "
+    "moved to a new service, run pawl token advance URL --to ' .. current .. ' on that one') end "
     "redis.call('HSET', key, 'token', token) "
-    "if origin == 'server' then redis.call('HSET', key, 'saw_server', 1) end "
+    "if service ~= '' then redis.call('HSET', key, 'service', service) end "
     "end ";
 
 PAWL_EXPORT int pawl_fence_lua(const char *script, const pawl_grant *given, char ***ret,
@@ -270,7 +265,7 @@ PAWL_EXPORT int pawl_fence_lua(const char *script, const pawl_grant *given, char
     char key[REDIS_FENCE_KEY_SIZE];
     redis_fence_key(grant.lock, key);
     add(&list, "%s", key);
-    add(&list, "%" PRId64 " %s", grant.token, redis_fence_origin(grant.service));
+    add(&list, "%" PRId64 " %s", grant.token, grant.service ? grant.service : "");
     return finish(&list, ret, error);
 }
 
@@ -279,6 +274,16 @@ PAWL_EXPORT int pawl_fence_lua(const char *script, const pawl_grant *given, char
 #define NO_TRANSACTION                                                                             \
     "no transaction is open, so the fence would protect nothing; begin one, and pass its "         \
     "connection instead of a pool"
+#define OPEN_TRANSACTION                                                                           \
+    "a transaction is open, so a rollback would undo the seal; roll back, and seal before you "    \
+    "begin, or in autocommit mode"
+#define OLD_SNAPSHOT                                                                               \
+    "the transaction has read before this fence, so it cannot see a later write under the lock; "  \
+    "roll back and retry, and acquire all locks before you begin"
+#define ADVANCE "if the lock has moved to a new service, run pawl token advance URL on that one"
+#define WRONG_TABLE                                                                                \
+    "the table pawl_fence has the wrong columns, key or engine; create it with pawl's install "    \
+    "function, and keep schema tools away from it"
 #define NOT_INSTALLED "the database has no pawl fence; call pawl's install function once"
 #define OTHER_SLOT                                                                                 \
     "the script's keys and the lock's name are in different hash slots; give them the same hash "  \
@@ -298,19 +303,25 @@ static const struct refusal {
     {"pawl: no transaction ", PAWL_EINVALID, NULL},
     {"pawl: unsealed token ", PAWL_EINVALID, NULL},
     {"pawl: fence denied ", PAWL_EDENIED, NULL},
+    {"pawl: open transaction", PAWL_EINVALID, OPEN_TRANSACTION},
     {"pawl_stale_token", PAWL_GSTALE,
-     "stale token: a later holder of the lock has raised the fence; roll back"},
+     "stale token: a later holder of the lock has raised the fence, so roll back; " ADVANCE},
+    {"pawl_other_service", PAWL_GSTALE,
+     "stale token: another lock service has raised the fence, so roll back; " ADVANCE},
     {"pawl_local_token", PAWL_GWRONGLOCK,
-     "local token: the lock of a server has raised the fence, but this lock is local; roll back, "
-     "and check the lock's URL"},
-    {"pawl_old_snapshot", PAWL_EINVALID,
-     "the transaction has read before this fence, so it cannot see a later write under the lock; "
-     "roll back, and acquire and fence all locks before the first read, or use READ COMMITTED"},
-    {"pawl_bad_token", PAWL_GBADTOKEN, "bad token: a token must be an integer"},
+     "local token: the lock of a server has raised the fence, but this lock is local; use the URL "
+     "of that server or, in a development database, run DELETE FROM pawl_fence"},
+    {"pawl_old_snapshot", PAWL_EINVALID, OLD_SNAPSHOT},
+    {"last read in table 'pawl_fence'", PAWL_EINVALID, OLD_SNAPSHOT},
+    {"pawl_wrong_table", PAWL_EUNSAFE, WRONG_TABLE},
+    {"Unknown column 'pawl_fence.", PAWL_EUNSAFE, WRONG_TABLE},
+    {"pawl_fence has no column", PAWL_EUNSAFE, WRONG_TABLE},
+    {"be changed while a transaction is in progress", PAWL_EINVALID, OPEN_TRANSACTION},
+    {"may not be changed inside a transaction", PAWL_EINVALID, OPEN_TRANSACTION},
     {"pawl_transaction does not exist", PAWL_EINVALID, NO_TRANSACTION},
     {"schema \"pawl\" does not exist", PAWL_EUNSAFE, NOT_INSTALLED},
     {"pawl_fence' doesn't exist", PAWL_EUNSAFE, NOT_INSTALLED},
-    {"pawl_fence_uses' doesn't exist", PAWL_EUNSAFE, NOT_INSTALLED},
+    {"Table \"PAWL_FENCE\" not found", PAWL_EUNSAFE, NOT_INSTALLED},
     {"no such table: pawl_fence", PAWL_EUNSAFE, NOT_INSTALLED},
     {"hash to the same slot", PAWL_EINVALID, OTHER_SLOT},
     {"map to the same key slot", PAWL_EINVALID, OTHER_SLOT},

@@ -180,18 +180,26 @@ static int explain_stale(const pawl_guard_write *write, const struct guard_state
                          "stale token %" PRId64
                          "%s: lock '%s' is no longer held with this token. Nothing was changed.",
                          write->token, from, write->lock);
-    if (!mark->at_us) /* an SQL fence stores only the token */
+
+    /* Two servers of one kind have the same scheme, so a move can look like a later holder. */
+    char advice[256] = "";
+    if (write->service && *mark->service && strcmp(write->service, mark->service) != 0)
+        snprintf(advice, sizeof advice,
+                 " The lock moved from another service (%s: to %s:). On the new service, run "
+                 "pawl token advance URL --to %" PRIu64 ".",
+                 mark->service, write->service, mark->token);
+    else if (!mark->at_us || (write->service && !guard_is_local_service(write->service)))
+        snprintf(advice, sizeof advice,
+                 " If the lock has moved to a new service, run pawl token advance URL --to %" PRIu64
+                 ".",
+                 mark->token);
+
+    if (!mark->at_us) /* an SQL fence stores neither the writer nor the time */
         return error_set(error, PAWL_GSTALE, node,
                          "stale token %" PRId64 "%.100s; current is %" PRIu64
-                         ", in the fence of lock '%.100s'. Nothing was changed.",
-                         write->token, from, mark->token, write->lock);
+                         ", in the fence of lock '%.100s'. Nothing was changed.%s",
+                         write->token, from, mark->token, write->lock, advice);
     if ((uint64_t)write->token < mark->token) {
-        char advice[256] = "";
-        if (write->service && *mark->service && strcmp(write->service, mark->service) != 0)
-            snprintf(advice, sizeof advice,
-                     " The lock moved from another service (%s: to %s:). On the new service, run "
-                     "pawl token advance URL --to %" PRIu64 ".",
-                     mark->service, write->service, mark->token);
         return error_set(error, PAWL_GSTALE, node,
                          "stale token %" PRId64 "%.100s; current is %" PRIu64
                          ", %s by %.100s %s ago. Nothing was changed.%s",

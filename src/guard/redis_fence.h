@@ -17,10 +17,4 @@ static inline void redis_fence_key(const char *lock, char ret[REDIS_FENCE_KEY_SI
     else
         snprintf(ret, REDIS_FENCE_KEY_SIZE, "pawl_fence:{%s}", lock);
 }
-
-/* Tells a script where the lock is. `service` is its URL scheme, or NULL. */
-static inline const char *redis_fence_origin(const char *service) {
-    if (!service) return "unknown";
-    return guard_is_local_service(service) ? "local" : "server";
-}
 #endif

@@ -1,49 +1,101 @@
-/* The SQL that the fences of api/fence.c share with the MySQL guard store. */
+/* The fences of MySQL, SQLite and H2, for api/fence.c and the MySQL guard store.
+ *
+ * A fence is one row. A statement refuses a token by evaluating an expression that always fails,
+ * and whose error quotes a marker such as pawl_stale_token. So no check depends on a constraint or
+ * a setting, which a schema tool or a session could remove. The marker is written in two parts,
+ * because some libraries quote the failed statement in every error. The failing expression refers
+ * to a column, so that the server does not evaluate it in advance. */
 #ifndef PAWL_GUARD_SQL_FENCE_H
 #define PAWL_GUARD_SQL_FENCE_H
+#include "guard/store.h"
+#include "os/random.h"
+#include <assert.h>
 #include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
 
-#define SQL_FENCE_TABLE(name_and_token)                                                            \
+/* clang-format off */
+
+/* Evaluates to `value` if the token passes. `is_intact` is false if the table has changed the name
+ * or the token while storing it. A NULL service is unknown, and neither local nor different. */
+#define SQL_FENCE_CHECK(FAIL, is_intact, value)                                                    \
+    "CASE WHEN (" is_intact ") IS NOT TRUE THEN " FAIL("wrong_table")                              \
+    " WHEN {service} IN ('file', 'mem') AND service NOT IN ('file', 'mem')"                        \
+    " THEN " FAIL("local_token")                                                                   \
+    " WHEN token <= {token} THEN " value                                                           \
+    " WHEN service <> {service} THEN " FAIL("other_service")                                       \
+    " ELSE " FAIL("stale_token") " END"
+
+#define SQL_FENCE_SET_SERVICE "service = COALESCE({service}, service)"
+
+/* An overflow is an error in every SQL mode. */
+#define MYSQL_FAIL_ON(marker, column) "~0 + LENGTH(COALESCE('pawl_' '" marker "', " column "))"
+#define MYSQL_FAIL(marker) MYSQL_FAIL_ON(marker, "name")
+
+#define MYSQL_FENCE_CHECK(value)                                                                   \
+    SQL_FENCE_CHECK(MYSQL_FAIL, "name = X'{name}' AND token IS NOT NULL", value)
+
+/* The error for a missing column names the table only if the statement does. */
+#define MYSQL_FENCE_INSERT                                                                         \
+    "INSERT INTO pawl_fence"                                                                       \
+    " (pawl_fence.name, pawl_fence.token, pawl_fence.service, pawl_fence.uses) VALUES "
+#define MYSQL_FENCE_ROW "(X'{name}', {token}, {service}, 0)"
+
+#define MYSQL_SEAL                                                                                 \
+    MYSQL_FENCE_INSERT MYSQL_FENCE_ROW " ON DUPLICATE KEY UPDATE"                                  \
+    " token = " MYSQL_FENCE_CHECK("{token}") ", " SQL_FENCE_SET_SERVICE
+
+#define MYSQL_FENCE_TABLE                                                                          \
     "CREATE TABLE IF NOT EXISTS pawl_fence (\n"                                                    \
-    "  " name_and_token ",\n"                                                                      \
-    "  previous BIGINT NOT NULL DEFAULT 0,\n"                                                      \
-    "  is_local BOOLEAN NOT NULL DEFAULT 0,\n"                                                     \
-    "  saw_server BOOLEAN NOT NULL DEFAULT 0,\n"                                                   \
-    "  CONSTRAINT pawl_local_token CHECK (is_local = 0 OR saw_server = 0),\n"                      \
-    "  CONSTRAINT pawl_stale_token CHECK (token >= previous)\n)"
+    "  name VARBINARY(512) NOT NULL PRIMARY KEY,\n"                                                \
+    "  token BIGINT NOT NULL,\n"                                                                   \
+    "  service VARCHAR(31),\n"                                                                     \
+    "  uses BIGINT NOT NULL DEFAULT 0\n"                                                           \
+    ") ENGINE = InnoDB"
 
-#define SQL_FENCE_INSERT "INSERT INTO pawl_fence (name, token, is_local, saw_server) "
+/* clang-format on */
 
-/* MySQL assigns from left to right, so `previous` must come before `token`. */
-#define SQL_FENCE_ASSIGNMENTS                                                                      \
-    "previous = token, token = %" PRId64 ", is_local = %d, saw_server = saw_server OR %d"
+static inline bool sql_fence_is_scheme(const char *text) {
+    size_t length = strspn(text, "abcdefghijklmnopqrstuvwxyz0123456789+-.");
+    return length > 0 && length <= GUARD_SERVICE_MAX && !text[length];
+}
 
-/* A MariaDB session can turn CHECK constraints off. */
-#define MYSQL_CHECKED "/*M! SET STATEMENT check_constraint_checks = 1 FOR */ "
+static inline bool sql_fence_skip(const char **text, const char *prefix) {
+    if (strncmp(*text, prefix, strlen(prefix)) != 0) return false;
+    *text += strlen(prefix);
+    return true;
+}
 
-/* A format that takes the name in hexadecimal, and then twice: the token, whether the lock is
- * local, and whether it is a server's. */
-#define MYSQL_FENCE_UPSERT                                                                         \
-    MYSQL_CHECKED SQL_FENCE_INSERT "VALUES (X'%s', %" PRId64                                       \
-                                   ", %d, %d) ON DUPLICATE KEY UPDATE " SQL_FENCE_ASSIGNMENTS
+/* Replaces {name}, {token} and {service} in `text`. `service` is a URL scheme or NULL. The name is
+ * written in hexadecimal, because no quoting is safe in every SQL mode, and because some libraries
+ * look for placeholders inside string literals. Returns a string that the caller must free, or NULL
+ * if memory is exhausted. */
+static inline char *sql_fence_expand(const char *text, const char *lock, int64_t token,
+                                     const char *service) {
+    assert(!service || sql_fence_is_scheme(service));
+    char name[2 * GUARD_NAME_MAX + 1], *result = NULL;
+    size_t length;
+    FILE *file = open_memstream(&result, &length);
+    if (!file) return NULL;
 
-#define MYSQL_TEST_ROW "'this server ignores CHECK constraints, so pawl cannot fence it'"
+    hex_encode((const unsigned char *)lock, strnlen(lock, GUARD_NAME_MAX), name);
+    while (*text) {
+        if (sql_fence_skip(&text, "{name}"))
+            fputs(name, file);
+        else if (sql_fence_skip(&text, "{token}"))
+            fprintf(file, "%" PRId64, token);
+        else if (!sql_fence_skip(&text, "{service}"))
+            fputc(*text++, file);
+        else if (service)
+            fprintf(file, "'%s'", service);
+        else
+            fputs("NULL", file);
+    }
 
-/* Applies a macro to each statement of the installation.
- *
- * Some servers accept a CHECK constraint and then ignore it. Only such a server stores the invalid
- * row, and the last statement then fails with a message that quotes the row's name. The row
- * comes from a SELECT, because MariaDB's IGNORE does not skip a single row of VALUES. */
-#define MYSQL_FENCE(STATEMENT)                                                                     \
-    STATEMENT(SQL_FENCE_TABLE(                                                                     \
-        "name VARBINARY(512) PRIMARY KEY,\n  token BIGINT NOT NULL") " ENGINE = InnoDB")           \
-    STATEMENT("CREATE TABLE IF NOT EXISTS pawl_fence_uses (\n"                                     \
-              "  name VARBINARY(512) PRIMARY KEY,\n"                                               \
-              "  uses BIGINT NOT NULL DEFAULT 0,\n"                                                \
-              "  CONSTRAINT pawl_old_snapshot CHECK (uses >= 0)\n) ENGINE = InnoDB")               \
-    STATEMENT("DELETE FROM pawl_fence WHERE name = " MYSQL_TEST_ROW)                               \
-    STATEMENT("INSERT IGNORE INTO pawl_fence (name, token, previous) SELECT " MYSQL_TEST_ROW       \
-              ", 1, 2")                                                                            \
-    STATEMENT("INSERT INTO pawl_fence (name, token) SELECT name, 1 FROM pawl_fence "               \
-              "WHERE name = " MYSQL_TEST_ROW)
+    bool failed = ferror(file);
+    if (fclose(file) == 0 && !failed) return result;
+    free(result);
+    return NULL;
+}
 #endif

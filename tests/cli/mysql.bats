@@ -210,21 +210,18 @@ fails() {
     sql "CREATE DATABASE least; CREATE USER owner IDENTIFIED BY 'secret', app IDENTIFIED BY 'secret';
          GRANT CREATE, $rights ON least.* TO owner"
     pawl init "mysql://owner:secret@$at/least"
-    sql "$(printf "GRANT $rights ON least.pawl_%s TO app;" lease guard fence fence_uses)"
+    sql "$(printf "GRANT $rights ON least.pawl_%s TO app;" lease guard fence)"
 
     url=mysql://app:secret@$at/least
+    pawl init "$url"
     pawl run -u "$url" --seal "$url" job true
     pawl run -u "$url" --once-per 1h job true
 }
 
-@test "MariaDB's unusual modes change nothing, except that CHECK constraints are required" {
+@test "MariaDB's unusual modes change nothing" {
     [[ $(sql 'SELECT VERSION()') == *MariaDB* ]] || skip "needs MariaDB"
     url=mysql://pawl:secret@$at/unusual
-    sql "CREATE DATABASE unusual; SET GLOBAL check_constraint_checks = 0"
-    run pawl init "$url"
-    sql "SET GLOBAL check_constraint_checks = 1"
-    [ "$status" = 119 ]
-
+    sql "CREATE DATABASE unusual"
     sql "SET GLOBAL sql_mode = 'ORACLE,EMPTY_STRING_IS_NULL', binlog_format = STATEMENT"
     pawl init "$url"
     first=$(token -u "$url" --seal "$url" job)
@@ -299,11 +296,11 @@ fails() {
 }
 
 @test "a seal raises the SQL fence, waits for a fenced transaction, and reports a stale token" {
-    fence() { echo "UPDATE pawl_fence SET previous = token, token = $1 WHERE name = 'bank'"; }
+    fence() { echo "UPDATE pawl_fence SET uses = uses + 1 WHERE name = 'bank'"; }
     old=$(token --seal "$PAWL_URL" bank)
     sql 'CREATE TABLE account (balance INT)'
 
-    open_transaction "$(fence "$old"); INSERT INTO account VALUES (90)"
+    open_transaction "$(fence); INSERT INTO account VALUES (90)"
 
     run -124 pawl guard seal "$PAWL_URL" bank --lock bank --token "$old"
     assert_output_contains "end the open transaction"
@@ -321,20 +318,21 @@ fails() {
     wait $job
     [ "$(<balance)" = 90 ]
 
-    run -1 sql "$(fence "$old")"
-    assert_output_contains pawl_stale_token
     run -121 pawl guard seal "$PAWL_URL" unused --lock bank --token "$old"
     assert_output_contains "stale token $old; current is $(sql "SELECT token FROM pawl_fence WHERE name = 'bank'")"
+    assert_output_contains "pawl token advance URL"
     run ! pawl run -u "file:$PWD/locks" --seal "$PAWL_URL#unused" bank true
     assert_output_contains "local token"
 
     pawl guard reset "$PAWL_URL" bank --to "$old"
-    sql "$(fence "$old")"
+    [ "$(sql "SELECT token, service FROM pawl_fence WHERE name = 'bank'")" = "$old"$'\tNULL' ]
 }
 
-@test "doctor reports weak durability" {
+@test "doctor reports weak durability, and idle transactions without a limit" {
     usual="C02 unseen"
-    assert_doctor_finds "the defaults" ""
+    assert_doctor_finds "the defaults" "M03 warning"
+    sql 'SET GLOBAL wait_timeout = 600 /*M! , wait_timeout = DEFAULT, idle_transaction_timeout = 600 */'
+    assert_doctor_finds "an idle timeout" ""
     sql 'SET GLOBAL innodb_flush_log_at_trx_commit = 2'
     assert_doctor_finds "commits are not flushed" "M01 unsafe"
 

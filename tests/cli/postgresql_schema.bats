@@ -242,6 +242,26 @@ refuses() { # TEXT ARGUMENT...
     pawl guard seal "$app" r --lock l --token 1
 }
 
+@test "any role that may fence can repeat the installation, at any isolation level" {
+    sql "$super" "ALTER DATABASE $database SET default_transaction_isolation = serializable"
+    pawl init "$owner" --print >init.sql
+    install() { psql -qX -v ON_ERROR_STOP=1 "$1" -f init.sql; }
+    install "$owner"
+    sql "$owner" "SELECT pawl.grant_guard('app')"
+
+    for url in "$owner" "$app" "$admin" "$super"; do
+        install "$url"
+        pawl init "$url"
+    done
+    refuses "is owned by role owner" init "$stranger"
+}
+
+@test "an administrator can prepare the schema for a role without CREATE" {
+    sql "$super" "CREATE SCHEMA pawl AUTHORIZATION app"
+    pawl init "$app"
+    sql "$app" "SELECT pawl.seal('l', 1)"
+}
+
 @test "objects of another role in the schema are refused" {
     pawl init "$super"
     sql "$super" "GRANT CREATE ON SCHEMA pawl TO owner"

@@ -15,6 +15,7 @@ import traceback
 import types
 
 import pawl
+import programs
 import stores
 from stores import blocks, replace
 
@@ -246,7 +247,7 @@ def shares_its_fence_with_the_command(a, b):
 
 
 def shows_the_installed_tables(a, b):
-    assert blocks(a.heading, "sql")[0].strip() == ";\n".join(pawl.install_sql("mysql")[:2])
+    assert blocks(a.heading, "sql")[0].strip() == pawl.install_sql(a.dialect)[0]
 
 
 def protects_a_table_in_steps(a, b):
@@ -307,6 +308,12 @@ def charges_a_payment_once(a, b):
     assert charges(replace(code, "str(key)", "f'{key}-{lock.token}'")) == [995, 995]
 
 
+def seals_a_read_that_ends_in_an_error(a, b):
+    old, new, account = two_holders()
+    assert b.request(new, "GET", account) == 404
+    assert not accepts(a, old, (account, 1))
+
+
 # --- libpawl's statements for MySQL, MariaDB and SQLite ---
 
 
@@ -346,11 +353,8 @@ def refuses_a_snapshot_from_before_the_last_write(a, b):
             if level == "REPEATABLE READ":
                 with raises(pawl.InvalidArgument, "read before"):
                     pawl.fence(b.db, new)
-
-                # The transaction now sees the latest fence, but still the old balance.
-                pawl.seal(b.db, new)
-                with raises(pawl.InvalidArgument, "read before"):
-                    pawl.fence(b.db, new)
+                with raises(pawl.InvalidArgument, "transaction is open"):
+                    pawl.seal(b.db, new)
                 b.db.rollback()
                 b.db.begin()
             pawl.fence(b.db, new)
@@ -392,54 +396,121 @@ def reports_a_missing_table(a, b):
         a.query("ALTER TABLE away RENAME TO pawl_fence")
 
 
-def refuses_a_token_that_is_text(a, b):
-    with raises(pawl.BadToken), pawl.refusals(), a.db:
-        a.query("INSERT INTO pawl_fence (name, token) VALUES ('text', '')")
-
-
-def refuses_a_stale_token_in_a_session_without_checks(a, b):
-    old, new, _ = two_holders()
-    client = type(a)()
-    client.query("SET check_constraint_checks = 0")
-    assert accepts(client, new)
-    assert not accepts(client, old)
-
-
-def does_not_install_if_checks_are_ignored(a, b):
-    switch, off, on = {
-        "mariadb": ("SET check_constraint_checks =", "0", "1"),
-        "mysql": ("ALTER TABLE pawl_fence ALTER CHECK pawl_stale_token", "NOT ENFORCED", "ENFORCED"),
-    }[a.dialect]
-    a.query(f"{switch} {off}")
+@contextlib.contextmanager
+def replaced_table(store, definition):
+    store.query("ALTER TABLE pawl_fence RENAME TO away")
     try:
-        with raises(a.db.Error, "ignores CHECK constraints"):
-            pawl.install(a.db)
+        store.query(f"CREATE TABLE pawl_fence {definition}")
+        yield
     finally:
-        a.query("DELETE FROM pawl_fence WHERE token < previous")
-        a.query(f"{switch} {on}")
-    pawl.install(a.db)
+        store.db.rollback()
+        store.query("DROP TABLE IF EXISTS pawl_fence")
+        store.query("ALTER TABLE away RENAME TO pawl_fence")
 
 
-STATEMENTS = (runs_the_example_unchanged, refuses_autocommit, refuses_a_local_token_after_a_server_token,
-              keeps_odd_names_apart, keeps_its_fences_when_installed_again, reports_a_missing_table)
+def settings_of(store):
+    """Returns statements that change how a session treats constraints, values and assignments."""
+    if store.dialect == "sqlite":
+        return ["PRAGMA ignore_check_constraints = on"]
+    modes = ["", "TRADITIONAL,ANSI,NO_UNSIGNED_SUBTRACTION"]
+    if store.dialect == "mariadb":
+        modes += ["SIMULTANEOUS_ASSIGNMENT,EMPTY_STRING_IS_NULL", "', check_constraint_checks = 'off"]
+    return [f"SET sql_mode = '{mode}'" for mode in modes]
+
+
+def needs_no_constraint_or_setting(a, b):
+    """The table has only columns and a key, as schema tools copy it."""
+    name = "TEXT" if a.dialect == "sqlite" else "VARCHAR(191)"
+    with replaced_table(a, f"(name {name} PRIMARY KEY, token BIGINT, service TEXT, uses BIGINT)"):
+        for setting in settings_of(a):
+            client = type(a)()
+            client.query(setting)
+            old, new, _ = two_holders()
+            assert accepts(client, old) and accepts(client, new) and accepts(client, new), setting
+            assert not accepts(client, old), setting
+
+
+def refuses_a_table_of_the_wrong_shape(a, b):
+    if a.dialect == "sqlite":
+        shapes = ["(name TEXT, token BIGINT, service TEXT)",
+                  "(name TEXT PRIMARY KEY, token TEXT, service TEXT)",
+                  "(name TEXT PRIMARY KEY, token REAL, service TEXT)",
+                  "(name TEXT PRIMARY KEY, token BIGINT)"]
+    else:
+        rest = "service TEXT, uses BIGINT"
+        shapes = [f"(name VARBINARY(512), token BIGINT, {rest})",
+                  f"(name VARBINARY(512), token BIGINT, {rest}, id SERIAL PRIMARY KEY)",
+                  f"(name VARBINARY(4) PRIMARY KEY, token BIGINT, {rest})",
+                  f"(name VARBINARY(4), token BIGINT, {rest})",
+                  f"(name VARBINARY(512) PRIMARY KEY, token INT, {rest})",
+                  f"(name VARBINARY(512) PRIMARY KEY, token FLOAT, {rest})",
+                  f"(name VARBINARY(512) PRIMARY KEY, token BIGINT, {rest}) ENGINE = MyISAM",
+                  "(name VARBINARY(512) PRIMARY KEY, token BIGINT, service TEXT)"]
+
+    for shape, setting in itertools.product(shapes, settings_of(a)):
+        client, grant = type(a)(), two_holders()[0]
+        client.query(setting)
+        with replaced_table(a, shape), contextlib.suppress(pawl.Unsafe, pawl.InvalidArgument, a.db.Error):
+            # A first token is never stale, so the error can come with the second call.
+            assert not (accepts(client, grant) and accepts(client, grant)), (shape, setting)
+
+
+def takes_few_requests(a, b):
+    """The driver's own state replaces the probes."""
+    class Counting(type(a.db.cursor())):
+        def execute(self, statement):
+            statements.append(statement)
+            return super().execute(statement)
+
+    client, statements = type(a)(), []
+    client.query("BEGIN")
+    client.db.cursor_factory = client.db.cursorclass = Counting
+    pawl.fence(client.db, two_holders()[0])
+    assert len(statements) == (1 if a.dialect == "postgresql" else 3), statements
+    client.db.close()
+
+
+def names_the_command_after_a_move(a, b):
+    connection = a.redis if isinstance(a, stores.Redis) else a.db
+    old, new, _ = two_holders()
+    pawl.seal(connection, new._replace(service="redis"))
+    for service, cause in ("etcd", "another lock service"), ("redis", "if the lock has moved"):
+        for text in cause, "pawl token advance URL":
+            with raises(pawl.StaleToken, text):
+                pawl.seal(connection, old._replace(service=service))
+    with raises(pawl.WrongLock, "in a development database"):
+        pawl.seal(connection, new._replace(service="file"))
+
+
+def loses_no_update_in_generated_programs(a, b):
+    programs.check(type(a))
+
+
+def generated_programs_find_the_mistakes(a, b):
+    programs.check_mistakes(type(a))
+
+
+SQL = (runs_the_example_unchanged, names_the_command_after_a_move, loses_no_update_in_generated_programs)
+STATEMENTS = (*SQL, refuses_autocommit, refuses_a_local_token_after_a_server_token, keeps_odd_names_apart,
+              keeps_its_fences_when_installed_again, reports_a_missing_table, needs_no_constraint_or_setting,
+              refuses_a_table_of_the_wrong_shape)
+MYSQL = (*STATEMENTS, refuses_a_snapshot_from_before_the_last_write, takes_few_requests)
+REDIS = (runs_the_example_unchanged, names_the_command_after_a_move, shares_its_fence_with_the_command)
 
 # Each store's class, and its tests in addition to those that all stores share.
 STORES = {
-    "postgresql": (stores.PostgreSQL, runs_the_example_unchanged, protects_a_table_in_steps,
-                   charges_a_payment_once, shares_its_fence_with_the_command),
+    "postgresql": (stores.PostgreSQL, *SQL, protects_a_table_in_steps, charges_a_payment_once,
+                   shares_its_fence_with_the_command, takes_few_requests),
     "postgresql-serializable": (stores.Serializable, runs_the_example_unchanged),
     "postgresql-sql": (stores.PlainPostgreSQL, shares_its_fence_with_the_bindings),
-    "http": (stores.Http,),
-    "mariadb": (stores.MariaDB, *STATEMENTS, does_not_install_if_checks_are_ignored,
-                refuses_a_snapshot_from_before_the_last_write,
-                refuses_a_stale_token_in_a_session_without_checks),
+    "http": (stores.Http, seals_a_read_that_ends_in_an_error),
+    "mariadb": (stores.MariaDB, *MYSQL, generated_programs_find_the_mistakes),
     "mariadb-sql": (stores.PlainMariaDB, shares_its_fence_with_the_bindings, shows_the_installed_tables),
-    "mysql": (stores.MySQL, *STATEMENTS, does_not_install_if_checks_are_ignored,
-              refuses_a_snapshot_from_before_the_last_write),
+    "mysql": (stores.MySQL, *MYSQL),
     "mysql-sql": (stores.PlainMySQL, shares_its_fence_with_the_bindings),
-    "sqlite": (stores.SQLite, *STATEMENTS, refuses_a_token_that_is_text),
-    "redis": (stores.Redis, runs_the_example_unchanged, shares_its_fence_with_the_command),
-    "redis-cluster": (stores.RedisCluster, runs_the_example_unchanged, shares_its_fence_with_the_command),
+    "sqlite": (stores.SQLite, *STATEMENTS, generated_programs_find_the_mistakes),
+    "redis": (stores.Redis, *REDIS),
+    "redis-cluster": (stores.RedisCluster, *REDIS),
     "redis-lua": (stores.PlainRedis, shares_its_fence_with_the_bindings),
     "mongodb": (stores.MongoDB,),
     "cassandra": (stores.Cassandra,),

@@ -38,7 +38,7 @@ def replace(text, old, new):
 
 def holding(grant):
     """Returns a client whose lock is `grant`, which may have been released long ago."""
-    return types.SimpleNamespace(lock=lambda name: contextlib.nullcontext(grant))
+    return types.SimpleNamespace(lock=lambda name, timeout: contextlib.nullcontext(grant))
 
 
 class Store:
@@ -101,6 +101,7 @@ class Sql(Store):
 
 class PostgreSQL(Sql):
     heading = "PostgreSQL"
+    dialect = "postgresql"
     url_variable = "PAWL_TEST_POSTGRESQL"
     accepts_any_token = False
 
@@ -116,9 +117,6 @@ class Serializable(PostgreSQL):
     def connect(self):
         super().connect()
         self.query("SET default_transaction_isolation = serializable")
-
-    def install(self):
-        PostgreSQL().install()  # The installation requires READ COMMITTED.
 
     def run(self, grant, change, pause):
         from psycopg.errors import SerializationFailure
@@ -207,6 +205,8 @@ class Http(PostgreSQL):
         from werkzeug.serving import make_server
 
         def handle(db, account):
+            if flask.request.method == "GET" and account and self.read(None, account) is None:
+                flask.abort(404)
             balance = int(flask.request.data) if flask.request.method == "PUT" else None
             self.apply(None if flask.request.method == "GET" else (account, balance), self.pause)
             return ""
@@ -220,6 +220,12 @@ class Http(PostgreSQL):
         self.server = make_server("127.0.0.1", 0, app)
         threading.Thread(target=self.server.serve_forever, daemon=True).start()
 
+    def request(self, grant, method, account, balance=None):
+        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", self.server.port)) as client:
+            client.request(method, f"/banks/{grant.name}/accounts/{account}", str(balance),
+                           {"Fencing-Token": str(grant.token)})
+            return client.getresponse().status
+
     def run(self, grant, change, pause):
         self.pause = pause
         account, balance = change or (0, None)
@@ -227,10 +233,7 @@ class Http(PostgreSQL):
         if balance is not None:
             method = "PUT"
 
-        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", self.server.port)) as client:
-            client.request(method, f"/banks/{grant.name}/accounts/{account}", str(balance),
-                           {"Fencing-Token": str(grant.token)})
-            status = client.getresponse().status
+        status = self.request(grant, method, account, balance)
         if status == 409:
             raise pawl.StaleToken
         assert status == 200, status

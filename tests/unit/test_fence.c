@@ -9,7 +9,7 @@
 
 #define COUNT(array) (sizeof(array) / sizeof *(array))
 
-static const char *const dialects[] = {"postgresql", "mysql", "mariadb", "sqlite"};
+static const char *const dialects[] = {"postgresql", "mysql", "mariadb", "sqlite", "h2"};
 
 static pawl_grant make_grant(const char *lock, int64_t token, const char *service) {
     return (pawl_grant){sizeof(pawl_grant), lock, token, service};

@@ -12,7 +12,7 @@ import (
 // addOrderProgram precedes the README's function addOrder.
 const addOrderProgram = `package main
 
-import ("context"; "database/sql"; "os"; "example.com/pawl"; _ "github.com/mattn/go-sqlite3")
+import ("context"; "time"; "database/sql"; "os"; "example.com/pawl"; _ "github.com/mattn/go-sqlite3")
 
 func main() {
 	locks, _ := pawl.Open(os.Args[1])
@@ -58,7 +58,7 @@ func TestReadmeFencesAWrite(t *testing.T) {
 func TestReadmeLinesAreThoseOfTheFenceTests(t *testing.T) {
 	calls := regexp.MustCompile("`(pawl[.].*[.](?:Fence|Eval)[(].*)`")
 	lines := calls.FindAllSubmatch(must(os.ReadFile("../README.md")), -1)
-	equal(t, len(lines), 6)
+	equal(t, len(lines), 5)
 
 	source := string(must(os.ReadFile("fence_test.go")))
 	for _, line := range lines {

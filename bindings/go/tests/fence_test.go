@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/fstest"
 
 	_ "github.com/go-sql-driver/mysql"
 	"github.com/jackc/pgx/v5"
@@ -17,6 +18,7 @@ import (
 	_ "github.com/jackc/pgx/v5/stdlib"
 	_ "github.com/lib/pq"
 	_ "github.com/mattn/go-sqlite3"
+	"github.com/pressly/goose/v3"
 	"github.com/redis/go-redis/v9"
 	"github.com/uptrace/bun"
 	"github.com/uptrace/bun/dialect/mysqldialect"
@@ -106,20 +108,13 @@ func withLibpq(t *testing.T, d database) library {
 	return withSQL(t, d)
 }
 
-func withFunction(_ *testing.T, d database) library {
-	dialect := d.dialect
-	execOn := func(handle pawl.SQLHandle) func(context.Context, string) error {
-		return func(ctx context.Context, statement string) error {
-			return errorOf(handle.ExecContext(ctx, statement))
-		}
-	}
+// An anonymous handle does not show whether it is a transaction.
+type anonymous struct{ pawl.SQLHandle }
 
-	autocommit := pawl.DB{Dialect: dialect, Exec: execOn(d.pool)}
-	return library{autocommit, func(lock pawl.TokenSource, statement string) error {
+func withAnonymous(_ *testing.T, d database) library {
+	return library{pawl.SQL(d.dialect, anonymous{d.pool}), func(lock pawl.TokenSource, statement string) error {
 		tx := must(d.pool.Begin())
-		exec := execOn(tx)
-		fence := func() error { return pawl.DB{Dialect: dialect, Exec: exec}.Fence(ctx, lock) }
-		return fenced(tx, fence, statement)
+		return fenced(tx, func() error { return pawl.SQL(d.dialect, anonymous{tx}).Fence(ctx, lock) }, statement)
 	}}
 }
 
@@ -192,7 +187,7 @@ func TestFenceWithEachLibrary(t *testing.T) {
 		{"bun", allDialects, withBun},
 		{"gorm", allDialects, withGORM(false)},
 		{"gorm-prepared", allDialects, withGORM(true)},
-		{"function", allDialects[2:], withFunction},
+		{"anonymous", allDialects, withAnonymous},
 	} {
 		for _, dialect := range entry.dialects {
 			t.Run(entry.name+"-"+string(dialect), func(t *testing.T) {
@@ -253,6 +248,26 @@ func TestFenceCoversEachNameAndRefusesALocalLock(t *testing.T) {
 			expect(t, l.transact(local, "SELECT 1"), pawl.ErrWrongLock)
 			expect(t, l.transact(nil, "SELECT 1"), pawl.ErrInvalid)
 			expect(t, l.transact(pawl.Grant{Name: "a\x00b", Token: 1}, "SELECT 1"), pawl.ErrInvalid)
+		})
+	}
+}
+
+func TestGooseInstallsTheFenceAndASealRefusesATransaction(t *testing.T) {
+	for _, dialect := range allDialects {
+		t.Run(string(dialect), func(t *testing.T) {
+			d := newDatabase(t, dialect)
+			script := "-- +goose Up\n-- +goose StatementBegin\n" + must(pawl.InstallSQL(dialect))[0] +
+				"\n-- +goose StatementEnd\n"
+			names := map[pawl.Dialect]goose.Dialect{"postgresql": "postgres", "mysql": "mysql", "sqlite": "sqlite3"}
+			files := fstest.MapFS{"1_fence.sql": {Data: []byte(script)}}
+			must(must(goose.NewProvider(names[dialect], d.pool, files)).Up(ctx))
+
+			grant := pawl.Grant{Name: "a", Token: 1}
+			expect(t, pawl.SQL(dialect, d.pool).Seal(ctx, grant), nil)
+			tx := must(d.pool.Begin())
+			defer tx.Rollback()
+			expect(t, pawl.SQL(dialect, tx).Seal(ctx, grant), pawl.ErrInvalid)
+			expect(t, pawl.SQL(dialect, anonymous{tx}).Seal(ctx, grant), pawl.ErrInvalid)
 		})
 	}
 }

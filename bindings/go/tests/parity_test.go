@@ -4,6 +4,7 @@ package tests
 
 import (
 	"context"
+	"database/sql"
 	"errors"
 	"fmt"
 	"os"
@@ -42,25 +43,32 @@ func variousGrants() (grants []pawl.Grant) {
 	return grants
 }
 
+type execFunc func(statement string) error
+
+func (f execFunc) ExecContext(_ context.Context, statement string, _ ...any) (sql.Result, error) {
+	return nil, f(statement)
+}
+
 func TestStatementsAreThoseOfLibpawl(t *testing.T) {
 	var sent []string
-	record := func(_ context.Context, statement string) error {
-		if statement == "BEGIN" { // the test for a transaction on SQLite
-			return errors.New("cannot start a transaction within a transaction")
+	var function string
+	record := execFunc(func(statement string) error {
+		if function == "fence" && strings.HasPrefix(statement, "PRAGMA") { // the test for a transaction
+			return errors.New("Safety level may not be changed inside a transaction")
 		}
 		sent = append(sent, statement)
 		return nil
-	}
+	})
 
 	for _, dialect := range append([]pawl.Dialect{"mariadb", "oracle", ""}, allDialects...) {
-		db := pawl.DB{Dialect: dialect, Exec: record}
+		db := pawl.SQL(dialect, record)
 		methods := map[string]func(context.Context, pawl.TokenSource) error{
 			"fence": db.Fence, "seal": db.Seal,
 		}
 		for _, grant := range variousGrants() {
-			for function, method := range methods {
+			for function = range methods {
 				sent = nil
-				err := method(ctx, grant)
+				err := methods[function](ctx, grant)
 				equal(t, outcome(sent, err), outcome(libpawl.Call(function, string(dialect), grant)))
 			}
 		}

@@ -3,7 +3,7 @@
 //
 // A refusal arrives only through what `run` returns or throws, so this file must not let one pass
 // unseen. It awaits every result, which also starts the lazy queries of Prisma, Drizzle and Knex,
-// and it refuses a `run` that returns nothing.
+// and it needs evidence that a statement has run: a database's result, or an expected error.
 //
 // Some SQLite drivers are synchronous, and commit as soon as the transaction's callback returns. A
 // rejected promise would come too late for them. So the steps of each call are a generator, which
@@ -50,29 +50,33 @@ function grantsOf(lock) {
   return grants.map(validate.grant).sort(([a], [b]) => (a < b ? -1 : 1));
 }
 
+const PROBE = ' /* probe */'; // PAWL_PROBE
+const IN_TRANSACTION = 1; // MySQL's SERVER_STATUS_IN_TRANS
+
 const isThenable = (value) => typeof value?.then === 'function';
 
 function missingResult() {
   return new InvalidArgumentError(
-    "`run` must return the result of the library's call, or a refusal would go unnoticed; " +
-      'add `return`, and use the promise API of the library',
+    '`run` must execute the statement and return its result (rows or a count), or a refusal would ' +
+      'go unnoticed; add `return`, call `execute` on a query, and use the promise API',
   );
 }
 
-async function awaitResult(pending) {
-  if (!isThenable(pending)) throw missingResult();
+// Anything else may be a query that has only been built.
+const isResult = (value) =>
+  typeof value === 'number' || Array.isArray(value) || !!value?.rows || value?.affectedRows >= 0;
 
-  const result = await pending;
-  if (result === undefined) throw missingResult();
-  return result;
-}
-
-// Runs the statements that `steps` yields, from `step` on, and throws their errors into `steps`.
-function drive(steps, run, maySync, step = steps.next()) {
+// Runs the statements that `steps` yields, from `step` on, and gives it their results and errors.
+// SQLite's drivers return all kinds of results, so an expected error is the evidence there.
+function drive(steps, run, isSqlite, step = steps.next()) {
   if (step.done) return undefined;
 
-  const resume = () => drive(steps, run, maySync, steps.next());
-  const fail = (error) => drive(steps, run, maySync, steps.throw(error));
+  const fail = (error) => drive(steps, run, isSqlite, steps.throw(error));
+  const resume = (result) =>
+    isSqlite || isResult(result)
+      ? drive(steps, run, isSqlite, steps.next(result))
+      : fail(missingResult());
+
   let result;
   try {
     result = run(step.value);
@@ -80,27 +84,62 @@ function drive(steps, run, maySync, step = steps.next()) {
     return fail(error);
   }
 
-  if (!maySync || isThenable(result)) return awaitResult(result).then(resume, fail);
-  return result === undefined ? fail(missingResult()) : resume();
+  if (isThenable(result)) return Promise.resolve(result).then(resume, fail);
+  return isSqlite ? resume(result) : fail(missingResult());
+}
+
+// `await` calls `then` on a subclass of Promise.
+class Watched extends Promise {
+  then(...handlers) {
+    this.isAwaited = true;
+    return super.then(...handlers);
+  }
+}
+
+// A caller that forgets `await` writes beside the fence. So the call fails, with a current token
+// too, if nothing waits for it when the event loop turns. By default that ends the process.
+function requireAwait(pending) {
+  if (!pending) return undefined;
+
+  const watched = new Watched((resolve, reject) => {
+    const turn = new Promise(setImmediate).then(() => {
+      if (!watched.isAwaited) throw new InvalidArgumentError('a fence was called without `await`');
+    });
+    turn.catch(reject);
+    pending.then((result) => resolve(watched.isAwaited ? result : turn.then(() => result)), reject);
+  });
+  return watched;
 }
 
 function execute(dialect, run, steps) {
-  function start(maySync) {
+  function start() {
     validate.text(dialect, 'the dialect');
     validate.callback(run, 'run');
-    return drive(steps, run, maySync);
+    return drive(steps, run, dialect === 'sqlite');
   }
-  return dialect === 'sqlite' ? start(true) : new Promise((resolve) => resolve(start(false)));
+  return dialect === 'sqlite' ? start() : new Promise((resolve) => resolve(start()));
+}
+
+// Returns whether the statement fails with this text.
+function* failsWith(statement, text) {
+  try {
+    yield statement;
+    return false;
+  } catch (error) {
+    if (messages(unwrap(error)).includes(text)) return true;
+    throw error;
+  }
+}
+
+function* requireSqliteErrors() {
+  const hasRun = yield* failsWith("SELECT json_extract('0', 'pawl_' || 'ran')", 'pawl_ran');
+  if (!hasRun) throw missingResult();
 }
 
 // SQLite has no statement that fails only in autocommit mode, but BEGIN does the opposite.
 function* requireSqliteTransaction() {
-  try {
-    yield 'BEGIN';
-  } catch (error) {
-    if (messages(unwrap(error)).includes('within a transaction')) return;
-    throw error;
-  }
+  yield* requireSqliteErrors();
+  if (yield* failsWith('BEGIN', 'within a transaction')) return;
 
   try {
     yield 'COMMIT';
@@ -112,33 +151,59 @@ function* requireSqliteTransaction() {
   );
 }
 
-function* raise(generate, lock, dialect) {
+// MySQL reports its state with each result, but some libraries drop that. The next best test also
+// works where the library prepares every statement, which MySQL refuses for a savepoint.
+function* isInMysqlTransaction(result) {
+  if ([result].flat()[0]?.serverStatus & IN_TRANSACTION) return true;
+  return yield* failsWith('SET TRANSACTION READ WRITE', 'transaction is in progress');
+}
+
+// Yields the statements for all names, in the order that pawl_fence.h prescribes. `isOpen` receives
+// the last result, and tells whether the probes can be skipped.
+function* raise(generate, lock, dialect, isOpen) {
   const scripts = grantsOf(lock).map((grant) => [grant[0], generate(dialect, ...grant)]);
-  for (const [name, statements] of scripts) {
+  const first = scripts.map(([name, statements]) => [name, statements[0]]);
+  const rest = scripts.flatMap(([name, statements]) => statements.slice(1).map((s) => [name, s]));
+
+  let result, skipsProbes;
+  for (const [name, statement] of [...first, ...rest]) {
     try {
-      for (const statement of statements) yield statement;
+      if (isOpen && statement.endsWith(PROBE) && (skipsProbes ??= yield* isOpen(result))) continue;
+      result = yield statement;
     } catch (error) {
       throw aboutLock(refusal(error) ?? error, name);
     }
   }
 }
 
+const isMysql = (dialect) => dialect === 'mysql' || dialect === 'mariadb';
+
 function fence(lock, dialect, run) {
   function* steps() {
-    yield* raise(native.fenceSql, lock, dialect);
+    yield* raise(native.fenceSql, lock, dialect, isMysql(dialect) && isInMysqlTransaction);
     if (dialect === 'sqlite') yield* requireSqliteTransaction();
   }
-  return execute(dialect, run, steps());
+  return requireAwait(execute(dialect, run, steps()));
 }
 
 function seal(lock, dialect, run) {
-  return execute(dialect, run, raise(native.sealSql, lock, dialect));
+  function* steps() {
+    yield* raise(native.sealSql, lock, dialect);
+    if (dialect === 'sqlite') yield* requireSqliteErrors();
+  }
+  return requireAwait(execute(dialect, run, steps()));
 }
 
 // These errors are not classified. They can quote the script, which contains the refusals' texts.
 function install(dialect, run) {
   function* steps() {
-    for (const statement of native.installSql(dialect)) yield statement;
+    try {
+      for (const statement of native.installSql(dialect)) yield statement;
+    } catch (error) {
+      // MySQL needs the privilege even if the table exists.
+      if (!messages(unwrap(error)).includes('CREATE command denied')) throw error;
+      if (yield* failsWith('DO (SELECT uses FROM pawl_fence LIMIT 0)', '')) throw error;
+    }
   }
   return execute(dialect, run, steps());
 }
@@ -149,22 +214,33 @@ function installSql(dialect) {
   return native.installSql(dialect).map(terminate).join('');
 }
 
-async function fenceScript(lock, script, keys, args, run) {
+async function evaluate(lock, script, keys, args, run) {
   validate.text(script, 'the script');
   validate.array(keys, 'the keys');
   validate.array(args, 'the arguments');
   validate.callback(run, 'run');
 
+  // A script cannot write without its fence, but only a known reply shows that a seal has run.
+  const isSeal = script === '';
+  if (isSeal) script = 'return 1';
   for (const grant of grantsOf(lock)) {
     const [wrapped, key, argument] = native.fenceLua(script, ...grant);
     [script, keys, args] = [wrapped, [...keys, key], [...args, argument]];
   }
 
   try {
-    return await awaitResult(run(script, keys, args));
+    const pending = run(script, keys, args);
+    const reply = isThenable(pending) ? await pending : undefined;
+    if (reply === undefined || (isSeal && String(reply) !== '1')) throw missingResult();
+    return reply;
   } catch (error) {
     throw aboutLock(refusal(error) ?? error, lock.name);
   }
+}
+
+function fenceScript(lock, script, keys, args, run) {
+  const pending = evaluate(lock, script, keys, args, run);
+  return script === '' ? requireAwait(pending) : pending;
 }
 
 module.exports = { fence, fenceScript, install, installSql, refusal, seal };

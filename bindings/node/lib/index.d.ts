@@ -351,41 +351,49 @@ export class Guard implements AsyncDisposable {
 export type Dialect = 'postgresql' | 'mysql' | 'mariadb' | 'sqlite';
 
 /**
- * Runs one statement, which has no placeholders, and returns the library's result. A result of
- * undefined is refused with an InvalidArgumentError, because a forgotten `return` hides errors.
+ * Executes one statement, which has no placeholders, and returns the library's result. That is a
+ * count, an array, or an object with `rows` or `affectedRows`. Anything else may be a query that
+ * has not run, and is refused with an InvalidArgumentError.
  */
 export type Run = (statement: string) => PromiseLike<unknown>;
 
-/** Like {@link Run}, for a synchronous SQLite driver. The call that uses it is synchronous too. */
-export type RunSync = (statement: string) => object;
+/** A call on SQLite is synchronous if `run`, which returns `T`, is. */
+export type Done<T> = T extends PromiseLike<unknown> ? Promise<void> : void;
 
 /**
  * Checks and raises the fence of each name of `lock`. Call it first in each transaction, and roll
  * back if it fails. A later holder waits until the transaction ends. Errors other than refusals are
- * those of the library.
+ * those of the library. The promise is rejected if nothing awaits it.
  * @throws {StaleTokenError} A later holder has raised the fence.
  * @throws {WrongLockError} The lock is local, but a server's lock has raised the fence.
- * @throws {InvalidArgumentError} `run` is outside of a transaction, for example on a pool. Or
- *   PostgreSQL's isolation level is above READ COMMITTED, and {@link seal} has not been called.
- * @throws {UnsafeError} {@link install} has not run.
+ * @throws {InvalidArgumentError} `run` is outside of a transaction, for example on a pool. Or the
+ *   snapshot is too old, or PostgreSQL's isolation level needs {@link seal} first.
+ * @throws {UnsafeError} {@link install} has not run, or the table has another shape.
  */
+export function fence<T>(lock: Grant, dialect: 'sqlite', run: (statement: string) => T): Done<T>;
 export function fence(lock: Grant, dialect: Dialect, run: Run): Promise<void>;
-export function fence(lock: Grant, dialect: 'sqlite', run: RunSync): void;
 
-/** Like {@link fence}, but needs no transaction. Once it commits, earlier holders are refused. */
+/**
+ * Raises the fence, so that earlier holders are refused from now on. Call it first if you use what
+ * you read in a later transaction. The errors are those of {@link fence}, except that `run` must
+ * be outside of a transaction.
+ */
+export function seal<T>(lock: Grant, dialect: 'sqlite', run: (statement: string) => T): Done<T>;
 export function seal(lock: Grant, dialect: Dialect, run: Run): Promise<void>;
-export function seal(lock: Grant, dialect: 'sqlite', run: RunSync): void;
 
-/** Creates what fences need. Repeating it is safe. On MySQL, it commits an open transaction. */
+/**
+ * Creates what fences need. Any role that may fence can repeat it. On MySQL, it commits an open
+ * transaction.
+ */
+export function install<T>(dialect: 'sqlite', run: (statement: string) => T): Done<T>;
 export function install(dialect: Dialect, run: Run): Promise<void>;
-export function install(dialect: 'sqlite', run: RunSync): void;
 
 /** Returns the statements of {@link install} as a script for a migration tool. */
 export function installSql(dialect: Dialect): string;
 
 /**
  * Runs a Lua script on the application's Redis, unless a later holder has raised the fence there.
- * `run` sends EVAL and returns its reply. An empty script only raises the fence. In a cluster,
+ * `run` sends EVAL and returns its reply. An empty script seals, and returns 1. In a cluster,
  * `keys` must be in the hash slot of the lock's name, as `items:{7}` is for the lock `order:{7}`.
  * @throws {StaleTokenError} A later holder has raised the fence. The script did not run.
  * @throws {WrongLockError} The lock is local, but a server's lock has raised the fence.

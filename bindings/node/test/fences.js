@@ -96,6 +96,11 @@ export function testLibrary(library, dialect, connect, options = {}) {
       await assert.rejects(fence, { name: 'InvalidArgumentError', message: /no transaction/ });
     });
 
+    await t.test('a seal refuses a transaction', async () => {
+      const seal = async () => db.transaction((tx) => pawl.seal(newer, dialect, run(tx)));
+      await assert.rejects(seal, { name: 'InvalidArgumentError', message: /transaction is open/ });
+    });
+
     await t.test('a seal refuses earlier holders, whatever the name', async () => {
       for (const [index, name] of ODD_NAMES.entries()) {
         // The tokens fall, so two names that shared a fence would be refused.

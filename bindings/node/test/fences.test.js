@@ -147,7 +147,7 @@ for (const [library, server, connect] of redisClients) {
       const add = (lock) => pawl.fenceScript(lock, script, [key], ['5'], send);
 
       assert.equal(await add(older), 5);
-      assert.equal(await pawl.fenceScript(newer, '', [], [], send), null);
+      assert.equal(await pawl.fenceScript(newer, '', [], [], send), 1);
       await assert.rejects(add(older), pawl.StaleTokenError);
       await assert.rejects(add({ ...newer, service: 'file' }), pawl.WrongLockError);
       assert.equal(await add(newer), 10);
@@ -159,22 +159,54 @@ for (const [library, server, connect] of redisClients) {
   });
 }
 
-test('a run function that hides its result is refused', async () => {
+test('a run function that hides its result or only builds a query is refused', async () => {
   const lock = { name: 'a', token: 1 };
-  const refused = { name: 'InvalidArgumentError', message: /must return/ };
-  for (const forgetful of [() => {}, async () => {}]) {
+  const refused = { name: 'InvalidArgumentError', message: /must execute/ };
+
+  // Callback APIs and Redis pipelines also return an object before the server has replied.
+  const build = (statement) => sql.raw(statement);
+  for (const lazy of [() => {}, async () => {}, build, async (statement) => build(statement)]) {
     for (const dialect of Object.keys(databases)) {
-      await assert.rejects(async () => pawl.fence(lock, dialect, forgetful), refused);
-      await assert.rejects(async () => pawl.seal(lock, dialect, forgetful), refused);
-      await assert.rejects(async () => pawl.install(dialect, forgetful), refused);
+      await assert.rejects(async () => pawl.fence(lock, dialect, lazy), refused);
+      await assert.rejects(async () => pawl.seal(lock, dialect, lazy), refused);
     }
-    await assert.rejects(pawl.fenceScript(lock, '', [], [], forgetful), refused);
+    await assert.rejects(pawl.install('mysql', lazy), refused);
+    await assert.rejects(pawl.fenceScript(lock, '', [], [], lazy), refused);
   }
 
-  // Callback APIs and Redis pipelines return an object before the server has replied.
-  const queue = () => ({});
-  await assert.rejects(pawl.fence(lock, 'mysql', queue), refused);
-  await assert.rejects(pawl.fenceScript(lock, '', [], [], queue), refused);
+  const db = new Database(':memory:');
+  pawl.install('sqlite', (s) => db.exec(s));
+  assert.throws(() => pawl.seal(lock, 'sqlite', (s) => db.prepare(s)), refused);
+  db.transaction(() => pawl.fence(lock, 'sqlite', (s) => void db.exec(s)))();
+});
+
+test('a fence without await ends the process before the write', async () => {
+  for (const call of ["fence(lock, 'postgresql', run)", "fenceScript(lock, '', [], [], run)"]) {
+    const program = `
+      const [lock, run] = [{ name: 'a', token: 1 }, async () => 1];
+      process.on('unhandledRejection', (error) => {
+        console.log(error.message);
+        process.exit(0);
+      });
+      require('pawl-lock').${call};
+      setImmediate(setImmediate, () => console.log('written'));`;
+    const output = await run(process.execPath, ['--input-type=commonjs', '--eval', program]);
+    assert.match(output, /^a fence was called without `await`\s*$/);
+  }
+});
+
+test('MySQL takes three requests, or four if the library hides its state', async (t) => {
+  const database = await databases.mariadb();
+  const db = await mysql.createConnection(database.url);
+  t.after(() => Promise.all([db.end(), database.close()]));
+  await pawl.install('mysql', (s) => db.query(s));
+  await db.beginTransaction();
+
+  for (const [convert, expected] of [[(result) => result, 3], [() => 1, 4]]) {
+    const execute = t.mock.fn((s) => db.query(s).then(convert));
+    await pawl.fence({ name: 'a', token: 1 }, 'mysql', execute);
+    assert.equal(execute.mock.callCount(), expected);
+  }
 });
 
 test('a set of locks raises the fence of each name', async (t) => {

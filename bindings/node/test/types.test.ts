@@ -22,6 +22,7 @@ async function inference(client: Client, tx: PoolClient, held: Lock, guard: Guar
   (await client.request('a', async (lock) => lock.token)) satisfies number;
   fence(held, 'postgresql', (s) => tx.query(s)) satisfies Promise<void>;
   fence({ name: 'a', token: '7' }, 'sqlite', () => ({ changes: 1 })) satisfies void;
+  fence(held, 'sqlite', async () => ({ rows: [] })) satisfies Promise<void>;
   (await fenceScript(held, '', [], [], async () => 7)) satisfies number;
   // @ts-expect-error: the result of the query is not returned
   fence(held, 'postgresql', (s) => void tx.query(s));

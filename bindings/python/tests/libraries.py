@@ -12,6 +12,7 @@ from types import SimpleNamespace
 import asyncpg
 import django.conf
 import django.db.transaction
+import mysql.connector
 import psycopg
 import psycopg2.extras
 import pymysql
@@ -112,6 +113,11 @@ def open_pymysql(stack, database, autocommit):
     return closed_by(stack, pymysql.connect(**address, autocommit=autocommit))
 
 
+def open_mysql_connector(stack, database, autocommit):
+    address = database.url.translate_connect_args(username="user")
+    return closed_by(stack, mysql.connector.connect(**address, autocommit=autocommit, buffered=True))
+
+
 def open_sqlite3(stack, database, autocommit):
     level = None if autocommit else ""
     return closed_by(stack, sqlite3.connect(database.url.database, isolation_level=level))
@@ -167,6 +173,7 @@ LIBRARIES = {
     "asyncpg": ("asyncpg", PG, open_asyncpg),
     "asyncpg-pooled": ("asyncpg", PG, open_asyncpg_pool),
     "pymysql": ("PyMySQL", ("mysql",), open_pymysql),
+    "mysql-connector": ("mysql-connector", ("mysql",), open_mysql_connector),
     "sqlite3": ("sqlite3", ("sqlite",), open_sqlite3),
     "django": ("Django", ALL, open_django),
     "core": ("SQLAlchemy", ALL, open_core),
@@ -190,8 +197,8 @@ class Library:
 
     def __init__(self, name, database):
         self.database = database
-        self._row, _, self._open = LIBRARIES[name]
-        self._line = README_LINES[self._row]
+        self.row, _, self._open = LIBRARIES[name]
+        self._line = README_LINES[self.row]
         self.is_async = "await" in self._line
 
     @contextmanager
@@ -201,7 +208,10 @@ class Library:
 
     def call(self, function, *arguments, autocommit=False):
         with self.connect(autocommit) as db:
-            finish(getattr(pawl, function + "_async" * self.is_async)(db, *arguments))
+            self.call_on(db, function, *arguments)
+
+    def call_on(self, db, function, *arguments):
+        finish(getattr(pawl, function + "_async" * self.is_async)(db, *arguments))
 
     def transact(self, lock, sql):
         """Run the README's line, with `sql` in place of its dots."""
@@ -209,11 +219,11 @@ class Library:
         code = compile(line, "README.md", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
         with self.connect() as db:
             names = {"db": db, "connection": db, "lock": lock, "pawl": pawl}
-            names.update(transaction=django.db.transaction, execute=lambda: self._execute(db, sql))
+            names.update(transaction=django.db.transaction, execute=lambda: self.execute(db, sql))
             finish(eval(code, names))
 
-    def _execute(self, db, sql):
-        if self._row.startswith("SQLAlchemy"):
+    def execute(self, db, sql):
+        if self.row.startswith("SQLAlchemy"):
             return db.execute(sqlalchemy.text(sql))
         if self.is_async:
             return db.execute(sql)

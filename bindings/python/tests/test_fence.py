@@ -1,11 +1,17 @@
+import asyncio
 import functools
 import os
+import re
 import sqlite3
 import uuid
-from contextlib import closing
+from contextlib import closing, nullcontext
+from pathlib import Path
 
+import alembic.autogenerate
 import alembic.migration
 import alembic.operations
+import django.db.migrations
+import django.test
 import libraries
 import pytest
 import redis.asyncio
@@ -117,14 +123,65 @@ def test_the_refusal_of_a_protected_table_is_typed(library, name, stale_and_curr
     assert pawl.classify(caught.value) is None
 
 
-@pytest.mark.parametrize("driver", ["psycopg", "psycopg2", "pymysql", "sqlite3", "session"])
-def test_a_seal_does_not_commit_the_callers_transaction(driver, installed, stale_and_current):
-    stale, current = stale_and_current
+def test_a_seal_refuses_an_open_transaction_and_does_not_commit_it(library, stale_and_current):
+    table = create_table(library.database)
+
+    def insert_and_seal(db):
+        finish(library.execute(db, f"INSERT INTO {table} VALUES (1)"))
+        library.call_on(db, "seal", stale_and_current[1])
+
+    with library.connect() as db, pytest.raises(pawl.InvalidArgument, match="transaction is open"):
+        if library.row == "asyncpg":
+            finish(db.execute("BEGIN"))
+        with django.db.transaction.atomic() if library.row == "Django" else nullcontext():
+            insert_and_seal(db)
+    assert library.database.query(f"SELECT n FROM {table}") == []
+
+
+@pytest.mark.parametrize("driver", ["psycopg", "pymysql", "mysql-connector", "session"])
+def test_a_seal_refuses_a_transaction_that_has_only_read(driver, installed, stale_and_current):
     library = Library(driver, installed(LIBRARIES[driver][1][0]))
-    with library.connect() as db:
-        pawl.fence(db, stale)
-        pawl.seal(db, current)
-    library.transact(stale, "SELECT 1")
+    table = create_table(library.database)
+    with library.connect() as db, pytest.raises(pawl.InvalidArgument, match="transaction is open"):
+        library.execute(db, f"SELECT n FROM {table}")
+        pawl.seal(db, stale_and_current[1])
+
+
+@pytest.mark.parametrize("dialect", libraries.ALL)
+def test_a_seal_outlasts_a_block_that_it_begins(dialect, installed, stale_and_current):
+    stale, current = stale_and_current
+    with orm.Session(installed(dialect).engine()) as session, session.begin() as transaction:
+        pawl.seal(session, current)
+        transaction.rollback()
+    with pytest.raises(pawl.StaleToken):
+        pawl.seal(installed(dialect).engine(), stale)
+
+
+def test_a_seal_works_in_the_transaction_of_a_test(installed, stale_and_current):
+    database = installed("postgresql")
+    with Library("django", database).connect() as db:
+        atomics = django.test.TestCase._enter_atomics()
+        pawl.seal(db, stale_and_current[1])
+        django.test.TestCase._rollback_atomics(atomics)
+
+    with database.engine().connect() as outer, outer.begin():
+        pawl.seal(orm.Session(outer, join_transaction_mode="create_savepoint"), stale_and_current[1])
+        with pytest.raises(pawl.InvalidArgument, match="transaction is open"):
+            pawl.seal(orm.Session(outer), stale_and_current[1])
+
+
+def test_a_role_without_create_can_repeat_the_installation(tmp_path):
+    database, user = Database("mysql", tmp_path), uuid.uuid4().hex
+    database.query(f"CREATE USER '{user}'@'127.0.0.1'")
+    database.query(f"GRANT SELECT, INSERT, UPDATE ON {database.url.database}.* TO '{user}'@'127.0.0.1'")
+    url = database.url._replace(drivername="mysql+pymysql", username=user, password=None)
+    application = sqlalchemy.create_engine(url, poolclass=sqlalchemy.NullPool)
+
+    with pytest.raises(sqlalchemy.exc.OperationalError, match="CREATE command denied"):
+        pawl.install(application)
+    pawl.install(database.engine())
+    pawl.install(application)
+    pawl.seal(application, pawl.Grant("a", 1))
 
 
 @pytest.mark.parametrize("dialect", libraries.ALL)
@@ -167,8 +224,9 @@ def test_an_adapter_connects_any_library():
 def test_an_adapter_commits_a_seal_or_refuses_it():
     with closing(sqlite3.connect(":memory:")) as db:
         pawl.install(db)
-        with pytest.raises(TypeError, match="commit="):
-            pawl.seal(pawl.Adapter("sqlite", db.execute), pawl.Grant("a", 2))
+        with pytest.raises(pawl.InvalidArgument, match="transaction is open"):
+            pawl.seal(pawl.Adapter("sqlite", db.execute), pawl.Grant("d", 2))
+        db.rollback()
 
         async def run(statement):
             db.execute(statement)
@@ -199,6 +257,46 @@ def test_what_would_not_fence_is_refused(installed):
         for db in (blocking, database.engine(create=create_async_engine)):
             with pytest.raises(TypeError):
                 finish(pawl.fence_async(db, grant))
+
+
+@pytest.mark.parametrize("dialect", [*libraries.ALL, "redis"])
+def test_an_adapter_that_only_builds_a_query_is_refused(dialect):
+    def generator(*arguments):
+        yield
+
+    async def builder(statement, *arguments):
+        return sqlalchemy.text(statement)
+
+    grant = pawl.Grant("a", 1)
+    for function in ["seal"] + ["fence"] * (dialect != "redis"):
+        for lazy in generator, lambda statement, *_: sqlalchemy.text(statement):
+            with pytest.raises(TypeError, match="may not have run"):
+                getattr(pawl, function)(pawl.Adapter(dialect, lazy), grant)
+        with pytest.raises(TypeError, match="may not have run"):
+            finish(getattr(pawl, function + "_async")(pawl.Adapter(dialect, builder), grant))
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+@pytest.mark.parametrize("function", [pawl.fence_async, pawl.seal_async])
+def test_a_task_that_forgets_await_does_not_commit(function, installed):
+    database = installed("postgresql")
+    table = create_table(database)
+
+    async def write(db):
+        async with db.transaction():
+            function(db, pawl.Grant(table, 1))
+            await db.execute(f"INSERT INTO {table} VALUES (1)")
+
+    async def call_as_task(db):
+        await asyncio.create_task(pawl.seal_async(db, pawl.Grant(table, 1)))
+        asyncio.create_task(function(db, pawl.Grant(table, 1))).cancel()
+        await asyncio.sleep(0.01)
+
+    with Library("asyncpg", database).connect() as db:
+        finish(call_as_task(db))
+        with pytest.raises(asyncio.CancelledError, match="was not awaited"):
+            finish(write(db))
+    assert database.query(f"SELECT n FROM {table}") == []
 
 
 def test_quoted_data_is_not_a_refusal(installed):
@@ -242,6 +340,45 @@ def test_the_fence_precedes_pending_writes_on_the_only_bind(installed, name, sta
     assert database.query(f"SELECT n FROM {model.__tablename__}") == [1]
 
 
+@pytest.mark.parametrize("function", ["fence", "seal"])
+@pytest.mark.parametrize("has_changes", [False, True])
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_session_loads_its_objects_again(function, has_changes, is_async, installed, name):
+    database = installed("sqlite")
+    table = f"t{uuid.uuid4().hex}"
+    database.query(f"CREATE TABLE {table} (id int PRIMARY KEY, n int, note text, parent_id int)")
+    database.query(f"INSERT INTO {table} VALUES (1, 0, '', NULL), (2, 0, '', 1), (3, 0, '', NULL)")
+
+    class Base(orm.DeclarativeBase):
+        pass
+
+    class Row(Base):
+        __tablename__ = table
+        id: orm.Mapped[int] = orm.mapped_column(primary_key=True)
+        n: orm.Mapped[int]
+        note: orm.Mapped[str]
+        parent_id: orm.Mapped[int | None] = orm.mapped_column(sqlalchemy.ForeignKey(f"{table}.id"))
+        children: orm.Mapped[list["Row"]] = orm.relationship(cascade="all", lazy="immediate")
+
+    library = Library("scoped-async" if is_async else "session", database)
+    with library.connect() as session:
+        parent, child, deleted = (finish(session.get(Row, id)) for id in (1, 2, 3))
+        if has_changes:
+            child.note = "changed"
+            session.add(Row(id=4, n=0, note="new"))
+        database.query(f"UPDATE {table} SET n = 5")
+        database.query(f"DELETE FROM {table} WHERE id = 3")
+
+        library.call_on(session, function, pawl.Grant(name, 1))
+        assert (parent.n, child.n, parent.children) == (5, 5, [child])
+        if not has_changes:
+            assert finish(session.get(Row, 3)) is None
+        finish(session.commit())
+
+    notes = database.query(f"SELECT note FROM {table} ORDER BY id")
+    assert notes == (["", "changed", "new"] if has_changes else ["", ""])
+
+
 def test_a_session_with_several_databases_must_choose_one(installed, stale_and_current):
     stale, current = stale_and_current
     model = create_model(installed("mysql"))
@@ -263,17 +400,37 @@ def test_an_asynchronous_engine_installs_and_seals(tmp_path):
         finish(pawl.seal_async(engine, pawl.Grant("a", 1)))
 
 
-@pytest.mark.parametrize("dialect", libraries.ALL)
-def test_an_alembic_migration_installs_the_fence(dialect, tmp_path):
-    database = Database(dialect, tmp_path)
-    with database.engine().begin() as connection:
-        op = alembic.operations.Operations(alembic.migration.MigrationContext.configure(connection))
-        for statement in pawl.install_sql(dialect):
-            op.execute(statement)
+def guide_for(tool):
+    """Return the code in the tool's row of the guide."""
+    guide = (Path(__file__).parents[3] / "docs/fencing.md").read_text(encoding="utf-8")
+    return re.findall("`(.*?)`", re.search(rf"^\| {tool} \|.*", guide, re.MULTILINE)[0])
 
+
+def assert_installed(database):
     pawl.seal(database.engine(), pawl.Grant("a", 2))
     with pytest.raises(pawl.StaleToken):
         Library("core", database).transact(pawl.Grant("a", 1), "SELECT 1")
+
+
+@pytest.mark.parametrize("dialect", libraries.ALL)
+def test_alembic_installs_the_fence_and_leaves_it_alone(dialect, tmp_path):
+    database = Database(dialect, tmp_path)
+    install, setting, _ = guide_for("Alembic")
+    with database.engine().begin() as connection:
+        context = alembic.migration.MigrationContext.configure(connection, opts=eval(f"dict({setting})"))
+        eval(install, {"pawl": pawl, "op": alembic.operations.Operations(context)})
+        assert alembic.autogenerate.compare_metadata(context, sqlalchemy.MetaData()) == []
+    assert_installed(database)
+
+
+@pytest.mark.parametrize("dialect", libraries.ALL)
+def test_a_django_migration_installs_the_fence(dialect, tmp_path):
+    database, migrations = Database(dialect, tmp_path), django.db.migrations
+    migration = migrations.Migration("fence", "shop")
+    migration.operations = [eval(guide_for("Django")[0], {"pawl": pawl, "migrations": migrations})]
+    with Library("django", database).connect() as db, db.schema_editor() as editor:
+        migration.apply(migrations.state.ProjectState(), editor)
+    assert_installed(database)
 
 
 # Redis

@@ -12,14 +12,13 @@ locks = pawl.Client(os.environ["LOCK_URL"], ttl=2)
 
 
 @app.task(throws=(pawl.LockLost,))
-@locks.lock(lambda account: f"account:{account}")
+@locks.lock(lambda account: f"account:{account}", timeout=60)
 def collect(account):
     lock = pawl.current_lock()
 
-    # Fence the read too, so that an earlier holder cannot write after it.
-    with transaction.atomic():
-        pawl.fence(connection, lock)
-        balance = Account.objects.get(id=account).balance
+    # A later transaction uses this read. After the seal, no earlier holder can write in between.
+    pawl.seal(connection, lock)
+    balance = Account.objects.get(id=account).balance
 
     # No transaction is open during the slow part.
     with urlopen(os.environ["BANK_URL"], timeout=120) as reply:

@@ -1,6 +1,11 @@
 /* The MySQL checks of `pawl doctor`. They need no special privileges. */
 #include "backends/mysql/sql.h"
 
+/* Only MariaDB runs the comment. Its timeouts are off if they are 0. */
+#define IDLE_LIMIT_S                                                                               \
+    "COALESCE(/*M! NULLIF(@@global.idle_write_transaction_timeout, 0), "                           \
+    "NULLIF(@@global.idle_transaction_timeout, 0), */ @@global.wait_timeout, 0)"
+
 /* `observed` and `is_bad` are SQL expressions. A read-only server fails when pawl connects. */
 static const struct check {
     struct doctor_finding finding;
@@ -16,6 +21,12 @@ static const struct check {
       "after a crash, the server or its replicas can lack a lock that is still held",
       "SET GLOBAL sync_binlog = 1, and protect the resource with a fence"},
      "@@log_bin AND @@sync_binlog <> 1"},
+    {{"M03", PAWL_CHECK_WARNING, "idle transactions",
+      "CONCAT('ended after ', " IDLE_LIMIT_S ", ' s')",
+      "a holder that pauses in a fenced transaction blocks all later holders for so long",
+      "on the server with your data, SET GLOBAL idle_transaction_timeout = 60 (MariaDB) or "
+      "wait_timeout = 60 (MySQL), also in its configuration"},
+     IDLE_LIMIT_S " > 600"},
 };
 
 enum op_result sql_doctor(struct backend_conn *conn, doctor_report_fn *report, void *data,

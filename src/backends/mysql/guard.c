@@ -108,16 +108,20 @@ static int store_read(struct guard_store *store, const struct guard_target *targ
  * refusal, `state` describes the fence. */
 static int raise_fence(struct guard_store *store, const struct guard_fence *fence,
                        struct guard_state *state) {
-    const char *name = SQL_HEX(fence->lock);
-    int local = fence->service && guard_is_local_service(fence->service);
-    int server = fence->service && !local;
+    if (fence->service && !sql_fence_is_scheme(fence->service))
+        return error_set(&store->error, PAWL_EINVALID, NULL,
+                         "the service must be a URL scheme in lower case, such as redis");
+
+    char *seal = sql_fence_expand(MYSQL_SEAL, fence->lock, fence->token, fence->service);
+    if (!seal) return error_set(&store->error, PAWL_EINTERNAL, NULL, "out of memory");
+
     MYSQL *mysql = store->session->mysql;
     int code;
     do
-        code = RUN(store, MYSQL_FENCE_UPSERT, name, fence->token, local, server, fence->token,
-                   local, server);
+        code = RUN(store, "%s", seal);
     while (code && mariadb.mysql_errno(mysql) == ER_LOCK_WAIT_TIMEOUT &&
            !sql_is_closed(store->session));
+    free(seal);
 
     if (store->session->interruption)
         return error_set(&store->error, PAWL_ETIMEOUT, store->config.node,
@@ -125,17 +129,21 @@ static int raise_fence(struct guard_store *store, const struct guard_fence *fenc
                          "transaction that has passed it (see information_schema.innodb_trx)",
                          store->config.node, fence->lock);
 
-    bool is_stale = strstr(mariadb.mysql_error(mysql), "pawl_stale_token");
-    if (!code || !(is_stale || strstr(mariadb.mysql_error(mysql), "pawl_local_token"))) return code;
+    const char *text = mariadb.mysql_error(mysql);
+    bool is_stale = strstr(text, "pawl_stale_token") || strstr(text, "pawl_other_service");
+    if (!code || !(is_stale || strstr(text, "pawl_local_token"))) return code;
 
-    code = RUN(store, "SELECT token FROM pawl_fence WHERE name = X'%s' FOR UPDATE", name);
+    code =
+        RUN(store, "SELECT token, IFNULL(service, 0) FROM pawl_fence WHERE name = X'%s' FOR UPDATE",
+            SQL_HEX(fence->lock));
     if (code) return code;
 
-    /* The fence stores neither the service, the writer nor the time. */
-    MYSQL_ROW row = sql_next_row(store->session, 1);
+    MYSQL_ROW row = sql_next_row(store->session, 2);
     state->checked = true;
     state->mark = (struct guard_mark){.token = row ? strtoull(row[0], NULL, 10) : 0};
     snprintf(state->mark.lock, sizeof state->mark.lock, "%s", fence->lock);
+    if (row && strcmp(row[1], "0") != 0)
+        snprintf(state->mark.service, sizeof state->mark.service, "%s", row[1]);
     return is_stale ? PAWL_GSTALE : PAWL_GWRONGLOCK;
 }
 
@@ -173,8 +181,8 @@ static int reset(struct guard_store *store, const char *resource,
                  const struct guard_request *request, const struct guard_state *state) {
     int code =
         RUN(store,
-            "UPDATE pawl_fence SET token = %" PRId64 ", previous = 0, is_local = 0, "
-            "saw_server = 0 WHERE name = X'%s' OR (name = X'%s' AND token <= %" PRIu64 ")",
+            "UPDATE pawl_fence SET token = %" PRId64 ", service = NULL "
+            "WHERE name = X'%s' OR (name = X'%s' AND token <= %" PRIu64 ")",
             request->fence.token, SQL_HEX(resource), SQL_HEX(state->mark.lock), state->mark.token);
     if (code) return code;
     if (!state->mark.rule)

@@ -241,7 +241,8 @@ static enum op_result release(struct blocking_session *session, const struct lea
     "  INDEX (expires)\n"                                                                          \
     ") ENGINE = InnoDB"
 
-#define INSTALL(STATEMENT) STATEMENT(LEASE_TABLE) STATEMENT(GUARD_TABLE) MYSQL_FENCE(STATEMENT)
+#define INSTALL(STATEMENT)                                                                         \
+    STATEMENT(LEASE_TABLE) STATEMENT(GUARD_TABLE) STATEMENT(MYSQL_FENCE_TABLE)
 #define IN_SCRIPT(sql) sql ";\n"
 #define IN_ARRAY(sql) (sql),
 
@@ -256,6 +257,15 @@ enum op_result sql_install(struct blocking_config *config, struct deadline deadl
 
     for (const char *const *sql = statements; *sql && result == OP_OK; sql++)
         result = sql_run(session, deadline, error, "%s", *sql);
+
+    /* CREATE TABLE needs its privilege even if the table exists. */
+    pawl_error ignored = PAWL_ERROR_INIT;
+    if (result != OP_OK && error->code == PAWL_EDENIED &&
+        sql_run(session, deadline, &ignored,
+                "SELECT 1 FROM pawl_lease, pawl_guard, pawl_fence LIMIT 0") == OP_OK) {
+        *error = ignored;
+        result = OP_OK;
+    }
     sql_disconnect(session, CLOSE_NORMAL);
     return result;
 }

@@ -63,9 +63,9 @@ static const struct known_error {
     {{1048}, /* a NULL token; see acquire in lease.c */
      PAWL_EUNSAFE,
      "the clocks of the server and of this machine differ by over 12 hours; correct the wrong one"},
-    {{ER_DUP_ENTRY}, /* the last statement of MYSQL_FENCE */
+    {{1690}, /* the refusals of guard/sql_fence.h */
      PAWL_EUNSAFE,
-     "use MySQL 8.0.16 or later, or MariaDB with check_constraint_checks on"},
+     "check that the table pawl_fence is as pawl init --print shows it"},
     {{1153}, PAWL_EINVALID, "raise the server's max_allowed_packet"},
     /* After a failover, a new connection can reach the new primary. */
     {{1290, 1836, 1792}, PAWL_EUNREACHABLE, PRIMARY_ADVICE},

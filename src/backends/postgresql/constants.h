@@ -4,7 +4,7 @@
 #define PAWL_BACKENDS_POSTGRESQL_CONSTANTS_H
 
 /* Stored in pawl.meta. Increment it whenever a table or the meaning of a function changes. */
-#define SCHEMA_LAYOUT 5
+#define SCHEMA_LAYOUT 6
 
 #define MAX_NAME_BYTES 512 /* for lock and resource names */
 
@@ -16,6 +16,10 @@
 #define FENCE_KEY_PREFIX 7364966 /* "paf" in ASCII */
 #define FENCE_KEY_HASH_BITS 40
 #define FENCE_KEY_HASH_MASK ((INT64_C(1) << FENCE_KEY_HASH_BITS) - 1)
+
+/* The defaults of two settings in a fenced transaction. See sql/fence.sql. */
+#define FENCE_IDLE_TIMEOUT "60s"
+#define FENCE_LOCK_TIMEOUT "20s"
 
 /* pg_locks shows an advisory key as two unsigned 32-bit numbers, classid and objid. The column
  * objsubid shows whether the key was one bigint or a pair of integers. */
@@ -40,4 +44,5 @@
 #define SQLSTATE_WRONG_LAYOUT "PW008"
 #define SQLSTATE_UNTRUSTED_SCHEMA "PW009"
 #define SQLSTATE_UNSEALED "PW010"
+#define SQLSTATE_OPEN_TRANSACTION "PW011"
 #endif

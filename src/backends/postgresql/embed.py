@@ -2,6 +2,8 @@
 
 A line "-- include FILE" is replaced by that file, at the same indentation.
 @NAME@ is replaced by the value of that macro in constants.h or base/token.h.
+Text between two $pawl_script$ becomes an ordinary string literal. Schema tools that do not know
+dollar quoting would split it at each semicolon, and would remove its line breaks.
 """
 import re
 import sys
@@ -31,9 +33,14 @@ def expand_includes(path):
     return re.sub(r"^( *)-- include (\S+)\n", included, path.read_text("ascii"), flags=re.M)
 
 
+def quoted(match):
+    return "E'" + match[1].replace("\\", "\\\\").replace("'", "''") + "'"
+
+
 symbol, sql_path, c_path, *parts = sys.argv[1:]
 text = "\n".join(expand_includes(Path(part)) for part in parts)
 text = re.sub(r"@(\w+)@", lambda match: sql_literal(match[1]), text)
+text = re.sub(r"\$pawl_script\$(.*)\$pawl_script\$", quoted, text, flags=re.S)
 
 Path(sql_path).write_text(text)
 with open(c_path, "w") as out:

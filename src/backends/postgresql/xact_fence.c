@@ -82,5 +82,8 @@ PAWL_EXPORT int pawl_postgres_fence(PGconn *conn, const pawl_grant *grant, pawl_
 }
 
 PAWL_EXPORT int pawl_postgres_seal(PGconn *conn, const pawl_grant *grant, pawl_error *error) {
+    if (PQtransactionStatus(conn) == PQTRANS_INTRANS)
+        return error_set(error, PAWL_EINVALID, NULL,
+                         "cannot seal: a rollback would undo the seal; call it before BEGIN");
     return call(conn, "seal", grant, error);
 }

@@ -308,8 +308,9 @@ static int change_fence(struct guard_store *store, const char *operation, const 
                          "LOCK --to %s.",
                          token_text, key, current);
     return error_set(error, PAWL_GSTALE, node,
-                     "stale token %s; current is %s, which a later holder has stored in %.200s",
-                     token_text, current, key);
+                     "stale token %s; current is %s, which a later holder has stored in %.200s. "
+                     "If the lock has moved to a new service, run pawl token advance URL --to %s.",
+                     token_text, current, key, current);
 }
 
 /* Sets the record and the fence that have the name of the resource. The fence of the record's lock
@@ -348,7 +349,7 @@ static int redis_guard_execute(struct guard_store *store, const struct guard_tar
 
     const struct guard_fence *fence = &request->fence;
     return change_fence(store, "seal", fence->lock, fence->token,
-                        redis_fence_origin(fence->service), error);
+                        fence->service ? fence->service : "", error);
 }
 
 const struct guard_store_ops guard_redis = {.scheme = "redis",

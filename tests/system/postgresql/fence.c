@@ -148,6 +148,32 @@ static void test_a_seal_names_the_transaction_that_blocks_it(void **state) {
     seal(9);
 }
 
+static void test_a_fence_limits_idle_time_and_waits(void **state) {
+    (void)state;
+    static const char *const calls[] = {"fence('l', 7)", "lock('unused')"};
+    static const char show_idle[] = "SHOW idle_in_transaction_session_timeout";
+    for (int i = 0; i < 2; i++) {
+        sql_exec(writer, "BEGIN");
+        sql_exec(writer, "SELECT pawl.%s", calls[i]);
+        assert_sql_value(writer, show_idle, "1min");
+        sql_exec(writer, "COMMIT");
+        assert_sql_value(writer, show_idle, "0");
+    }
+
+    sql_exec(writer, "SET idle_in_transaction_session_timeout = '1h'");
+    begin_with(writer, 8);
+    assert_sql_value(writer, show_idle, "1h");
+
+    /* This is a holder that waits for its own first transaction. */
+    assert_sql_fails(admin, "SELECT pawl.fence('l', 8)", "55P03", "in use by an open transaction");
+
+    sql_exec(admin, "BEGIN");
+    start_blocked(admin, "SELECT pawl.fence('l', 9)");
+    sql_exec(writer, "COMMIT");
+    sql_await(admin, "");
+    assert_sql_value(admin, "SHOW lock_timeout", "0");
+}
+
 static void test_transactions_of_one_holder_do_not_disturb_each_other(void **state) {
     (void)state;
     seal(7);
@@ -467,6 +493,7 @@ static void test_the_c_functions_fence_a_transaction(void **state) {
 
     assert_int_equal(pawl_postgres_seal(writer, &grant, &error), PAWL_OK);
     sql_exec(writer, "BEGIN");
+    assert_int_equal(pawl_postgres_seal(writer, &grant, &error), PAWL_EINVALID);
     assert_int_equal(pawl_postgres_fence(writer, &grant, &error), PAWL_OK);
     sql_exec(writer, "UPDATE a SET v = 8; COMMIT");
 
@@ -496,6 +523,7 @@ int main(void) {
         FENCED_TEST(test_a_reset_lowers_the_fence_and_forgets_its_service),
         FENCED_TEST(test_a_later_holder_waits_and_cannot_be_starved),
         FENCED_TEST(test_a_seal_names_the_transaction_that_blocks_it),
+        FENCED_TEST(test_a_fence_limits_idle_time_and_waits),
         FENCED_TEST(test_transactions_of_one_holder_do_not_disturb_each_other),
         FENCED_TEST(test_a_transaction_that_waited_for_its_own_seal_blocks_no_other),
         FENCED_TEST(test_records_do_not_wait_for_fenced_transactions),

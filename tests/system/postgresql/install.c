@@ -64,7 +64,7 @@ static void test_concurrent_inits_succeed(void **state) {
             assert_int_equal(pthread_create(&threads[i], NULL, install, (void *)url), 0);
         for (int i = 0; i < 4; i++)
             pthread_join(threads[i], NULL);
-        assert_int_equal(sql_int(conn, "SELECT layout FROM pawl.meta"), 5);
+        assert_int_equal(sql_int(conn, "SELECT layout FROM pawl.meta"), 6);
         PQfinish(conn);
     }
 }
@@ -312,9 +312,9 @@ static void test_functions_do_not_depend_on_the_search_path(void **state) {
                      "SELECT string_agg(proname, ' ' ORDER BY proname) "
                      "FROM pg_proc p JOIN pawl.objects() o ON o.id = p.oid "
                      "WHERE proconfig IS NULL AND o.level <> 'owner'",
-                     "clock_us fence fence_key fence_own_lock fence_tag is_fenced_once lock "
-                     "lock_shared may_fence next_token require_fence take try_lock "
-                     "try_lock_shared try_xact_lock xact_lock");
+                     "clock_us fence fence_key fence_own_lock fence_tag is_fenced_once "
+                     "limit_idle_time lock lock_shared may_fence next_token require_commit "
+                     "require_fence take try_lock try_lock_shared try_xact_lock xact_lock");
     PQfinish(conn);
 }
 

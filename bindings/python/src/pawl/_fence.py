@@ -1,14 +1,61 @@
 """Fences for data in the application's own SQL database or Redis server."""
+import asyncio
+import functools
 import inspect
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
-from typing import Any
+from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from typing import Any, TypeVar, cast
 
 from . import _native
 from ._base import grants_of
 from ._errors import Error, InvalidArgument, from_code
-from ._libraries import Adapter, Store, adapt, adapt_async
+from ._libraries import Link, Store, connect, connect_async, in_transaction, is_instance
 from ._types import Fence, Grant
+
+_PROBE = " /* probe */"  # PAWL_PROBE
+
+_Function = TypeVar("_Function", bound=Callable[..., Coroutine[Any, Any, Any]])
+_Steps = Callable[..., Coroutine[Any, Any, Any]]
+
+
+class _Call(Coroutine[Any, Any, Any]):
+    """A coroutine that cancels the calling task if that drops it without `await`.
+
+    Python would only warn, and the task would go on to write without a fence.
+    """
+
+    def __init__(self, coroutine: Any) -> None:
+        self._coroutine, self._caller = coroutine, None
+        with suppress(RuntimeError):  # no event loop is running
+            self._caller = asyncio.current_task()
+
+    def _use(self) -> Any:
+        self._caller = None
+        return self._coroutine
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        return cast(Generator[Any, None, Any], self._use().__await__())
+
+    def send(self, value: Any) -> Any:
+        return self._use().send(value)
+
+    def throw(self, *error: Any) -> Any:
+        return self._use().throw(*error)
+
+    def close(self) -> None:
+        self._use().close()
+
+    def __del__(self) -> None:
+        if self._caller:
+            self._caller.cancel(f"pawl.{self._coroutine.__name__} was not awaited")
+
+
+def _needs_await(function: _Function) -> _Function:
+    @functools.wraps(function)
+    def call(*args: Any, **kwargs: Any) -> _Call:
+        return _Call(function(*args, **kwargs))
+
+    return cast(_Function, call)
 
 
 def fence(db: Store, lock: Fence) -> None:
@@ -19,81 +66,62 @@ def fence(db: Store, lock: Fence) -> None:
     Errors that are not specific to pawl remain the library's exceptions.
 
     Args:
-        db: A connection of psycopg, psycopg2, PyMySQL, sqlite3 or Django, a connection or session
-            of SQLAlchemy, or an `Adapter`.
+        db: A connection of psycopg, psycopg2, PyMySQL, mysqlclient, mysql-connector, sqlite3 or
+            Django, a connection or session of SQLAlchemy, or an `Adapter`. A session loads its
+            objects again, and keeps its pending changes.
         lock: A lock from any backend, or a `Grant`. Each name of a lock has its own fence.
 
     Raises:
         StaleToken: A later holder has raised the fence.
         WrongLock: The lock is local, but a server's lock has raised the fence.
         BadToken: The token is out of range.
-        InvalidArgument: No transaction is open, or the isolation level needs `seal` first.
-        Unsafe: `install` has not been run.
+        InvalidArgument: No transaction is open, its snapshot is too old, or the isolation level
+            needs `seal` first.
+        Unsafe: `install` has not been run, or the table has another shape.
         Denied: The role may not use fences.
     """
-    with _refusals_of(lock), adapt(db, standalone=False) as adapter:
-        for statement in _statements(_native.fence_sql, adapter, lock):
-            _run(adapter, statement)
-
-        if adapter.dialect == "sqlite":
-            with _refuse_unless_begin_fails():
-                _run(adapter, "BEGIN")
-                _run(adapter, "COMMIT")
+    _blocking(_fence, "fence", db, lock)
 
 
+@_needs_await
 async def fence_async(db: Store, lock: Fence) -> None:
-    """Like `fence`, for asyncpg and the asyncio classes of psycopg and SQLAlchemy."""
-    with _refusals_of(lock):
-        async with adapt_async(db, standalone=False) as adapter:
-            for statement in _statements(_native.fence_sql, adapter, lock):
-                await adapter.run(statement)
+    """Like `fence`, for asyncpg and the asyncio classes of psycopg and SQLAlchemy.
 
-            if adapter.dialect == "sqlite":
-                with _refuse_unless_begin_fails():
-                    await adapter.run("BEGIN")
-                    await adapter.run("COMMIT")
+    A task that calls this function without `await` is cancelled.
+    """
+    await _asynchronous(_fence, "fence", db, lock)
 
 
 def seal(db: Store, lock: Fence) -> None:
-    """Raise the lock's fence, so that the store refuses all earlier holders from now on.
+    """Raise the lock's fence and commit, so that the store refuses all earlier holders from now on.
 
-    Call this before reading outside of a fenced transaction. On PostgreSQL above READ COMMITTED,
-    also call it before the first `fence`. If a transaction is already open, the seal takes effect
-    when the caller commits. Otherwise this call commits it. An `Adapter`'s `commit` is always called.
+    Call this first if you use what you read in a later transaction. On PostgreSQL above READ
+    COMMITTED, also call it before the first `fence`.
 
-    `db` and the errors are as for `fence`. `db` can also be a SQLAlchemy engine or a Redis client.
+    `db` and the errors are as for `fence`, except that `InvalidArgument` refuses an open
+    transaction. `db` can also be a SQLAlchemy engine or a Redis client.
     """
-    _require_commit(db)
-    with _refusals_of(lock), adapt(db, standalone=True) as adapter:
-        for arguments in _seal_calls(adapter, lock):
-            _run(adapter, *arguments)
+    _blocking(_seal, "seal", db, lock)
 
 
+@_needs_await
 async def seal_async(db: Store, lock: Fence) -> None:
     """Like `seal`, for asyncio."""
-    _require_commit(db)
-    with _refusals_of(lock):
-        async with adapt_async(db, standalone=True) as adapter:
-            for arguments in _seal_calls(adapter, lock):
-                await adapter.run(*arguments)
+    await _asynchronous(_seal, "seal", db, lock)
 
 
 def install(db: Store) -> None:
-    """Create what `fence` needs in a SQL database. Repeating this is safe.
+    """Create what `fence` needs in a SQL database. Any role that may fence can repeat this.
 
     `db` is as for `fence`, or a SQLAlchemy engine. This call commits, unless a transaction is
     already open. MySQL commits that transaction too.
     """
-    with adapt(db, standalone=True) as adapter:
-        for statement in install_sql(adapter.dialect):
-            _run(adapter, statement)
+    _blocking(_install, "install", db)
 
 
 async def install_async(db: Store) -> None:
     """Like `install`, for asyncio."""
-    async with adapt_async(db, standalone=True) as adapter:
-        for statement in install_sql(adapter.dialect):
-            await adapter.run(statement)
+    await _asynchronous(_install, "install", db)
 
 
 def install_sql(dialect: str) -> list[str]:
@@ -119,17 +147,15 @@ def fenced_eval(
         WrongLock, BadToken: As for `fence`.
         InvalidArgument: A key is in another hash slot.
     """
-    with _refusals_of(lock), adapt(redis, standalone=False) as adapter:
-        return _run(adapter, *_eval_arguments(adapter, lock, script, keys, args))
+    return _blocking(_eval, "fence", redis, lock, script, keys, args)
 
 
+@_needs_await
 async def fenced_eval_async(
     redis: Store, lock: Fence, script: str, keys: Iterable[Any] = (), args: Iterable[Any] = ()
 ) -> Any:
     """Like `fenced_eval`, for redis.asyncio."""
-    with _refusals_of(lock):
-        async with adapt_async(redis, standalone=False) as adapter:
-            return await adapter.run(*_eval_arguments(adapter, lock, script, keys, args))
+    return await _asynchronous(_eval, "fence", redis, lock, script, keys, args)
 
 
 def classify(error: BaseException) -> Error | None:
@@ -173,66 +199,70 @@ def _refusals_of(lock: Fence) -> Iterator[None]:
         raise
 
 
-def _grants(lock: Fence) -> list[Grant]:
-    return sorted(grants_of(lock))  # in one order, so that two holders cannot deadlock
+# The steps of each call are written once, as a coroutine. On a blocking link it never suspends.
 
 
-def _statements(
-    produce: Callable[[str, Grant], list[str]], adapter: Adapter, lock: Fence
-) -> list[str]:
-    if adapter.dialect == "redis":
-        raise TypeError("Redis cannot fence a transaction; use fenced_eval")
-    return [statement for grant in _grants(lock) for statement in produce(adapter.dialect, grant)]
+def _blocking(steps: _Steps, purpose: str, db: Any, *args: Any, reloads_now: bool = False) -> Any:
+    if purpose != "fence" and is_instance(db, "sqlalchemy.engine.Engine"):
+        with db.connect() as connection:
+            return _blocking(steps, purpose, connection, *args)
+
+    try:
+        steps(connect(db, purpose, reloads_now=reloads_now), *args).send(None)
+    except StopIteration as end:
+        return end.value
+    raise AssertionError("a blocking call was suspended")
 
 
-def _require_commit(db: object) -> None:
-    """An adapter hides whether its library has begun a transaction, which a rollback would undo."""
-    if isinstance(db, Adapter) and db.commit is ... and db.dialect != "redis":
-        raise TypeError(
-            "a seal must be committed; create the adapter with commit=connection.commit, or with "
-            "commit=None in autocommit mode"
-        )
+async def _asynchronous(steps: _Steps, purpose: str, db: Any, *args: Any) -> Any:
+    module = "sqlalchemy.ext.asyncio."
+    if purpose != "fence" and is_instance(db, module + "AsyncEngine"):
+        async with db.connect() as connection:
+            return await _asynchronous(steps, purpose, connection, *args)
+
+    if is_instance(db, module + "async_scoped_session"):
+        db = db()
+    if is_instance(db, module + "AsyncConnection", module + "AsyncSession"):
+        return await db.run_sync(lambda db: _blocking(steps, purpose, db, *args, reloads_now=True))
+    return await steps(connect_async(db), *args)
 
 
-def _seal_calls(adapter: Adapter, lock: Fence) -> list[list[Any]]:
-    if adapter.dialect == "redis":
-        return [_eval_arguments(adapter, grant, "", (), ()) for grant in _grants(lock)]
-    return [[statement] for statement in _statements(_native.seal_sql, adapter, lock)]
-
-
-def _eval_arguments(
-    adapter: Adapter, lock: Fence, script: str, keys: Iterable[Any], args: Iterable[Any]
-) -> list[Any]:
-    if adapter.dialect != "redis":
-        raise TypeError("fenced_eval needs a Redis client; for SQL, use fence")
-    if isinstance(keys, (str, bytes)) or isinstance(args, (str, bytes)):
-        raise TypeError("keys and args must be lists, not strings")
-
-    keys, args = list(keys), list(args)
-    for grant in _grants(lock):
-        script, key, argument = _native.fence_lua(script, grant)
-        keys.append(key)
-        args.append(argument)
-    return [script, len(keys), *keys, *args]
-
-
-def _run(adapter: Adapter, *arguments: Any) -> Any:
-    result = adapter.run(*arguments)
+async def _call(link: Link, function: Callable[..., Any], *args: Any) -> Any:
+    result = function(*args)
+    if link.is_async:
+        result = await result
     if inspect.iscoroutine(result):
         result.close()
-    if inspect.isawaitable(result):
-        raise TypeError("the adapter is asynchronous; use the function that ends in _async")
-    return result
+
+    # Many libraries build a query, and run it only when it is iterated, awaited or executed.
+    is_data = isinstance(result, (int, float, str, bytes, list, tuple, dict, set, type(None)))
+    if is_data or hasattr(type(result), "fetchone"):
+        return result
+    raise TypeError(
+        f"the adapter returned a {type(result).__name__}, so the statement may not have run; "
+        "execute it, and with asyncio, await it and use the function that ends in _async"
+    )
 
 
-@contextmanager
-def _refuse_unless_begin_fails() -> Iterator[None]:
+async def _fence(link: Link, lock: Fence) -> None:
+    with _refusals_of(lock):
+        for statement in _statements(_native.fence_sql, link, lock):
+            if not (statement.endswith(_PROBE) and in_transaction(link.driver)):
+                await _call(link, link.run, statement)
+
+        if link.dialect == "sqlite" and not in_transaction(link.driver):
+            await _require_sqlite_transaction(link)
+    link.reload()
+
+
+async def _require_sqlite_transaction(link: Link) -> None:
     """SQLite has no statement that fails only in autocommit mode, but BEGIN does the opposite.
 
-    Use this after the fence's statements, because sqlite3 begins only at the first write.
+    Call this after the fence's statements, because sqlite3 begins only at the first write.
     """
     try:
-        yield
+        await _call(link, link.run, "BEGIN")
+        await _call(link, link.run, "COMMIT")
     except Exception as error:
         if "within a transaction" in str(error):
             return
@@ -241,3 +271,87 @@ def _refuse_unless_begin_fails() -> Iterator[None]:
     raise InvalidArgument(
         "no transaction is open, so the fence would not cover later statements; begin one first"
     )
+
+
+async def _seal(link: Link, lock: Fence) -> None:
+    with _refusals_of(lock):
+        if link.dialect == "redis":
+            for grant in _grants(lock):
+                await _eval(link, grant, "", (), ())
+            return
+
+        if link.was_idle is False:
+            raise InvalidArgument(
+                "a transaction is open, so a rollback would undo the seal; commit or roll back "
+                "first, and seal before the next transaction reads"
+            )
+
+        statements = _statements(_native.seal_sql, link, lock)
+        if link.was_idle or link.commit:
+            statements = (statement for statement in statements if not statement.endswith(_PROBE))
+        await _run_and_commit(link, statements)
+
+    link.reload()
+    if link.loads:
+        await _run_and_commit(link, [])
+
+
+async def _install(link: Link) -> None:
+    try:
+        await _run_and_commit(link, install_sql(link.dialect))
+    except Exception as error:
+        # MySQL needs the privilege even if the table exists.
+        if "CREATE command denied" not in str(error):
+            raise
+        with suppress(Exception):
+            return await _run_and_commit(link, ["DO (SELECT uses FROM pawl_fence LIMIT 0)"])
+        raise
+
+
+async def _run_and_commit(link: Link, statements: Iterable[str]) -> None:
+    """Most libraries begin a transaction implicitly. If the statements began one, end it."""
+    try:
+        for statement in statements:
+            await _call(link, link.run, statement)
+    except Exception:
+        if link.rollback and link.was_idle:
+            with suppress(Exception):  # on a broken connection, report the first error
+                await _call(link, link.rollback)
+        raise
+
+    if link.commit and link.was_idle is not False:
+        await _call(link, link.commit)
+
+
+async def _eval(
+    link: Link, lock: Fence, script: str, keys: Iterable[Any], args: Iterable[Any]
+) -> Any:
+    if link.dialect != "redis":
+        raise TypeError("fenced_eval needs a Redis client; for SQL, use fence")
+    if isinstance(keys, (str, bytes)) or isinstance(args, (str, bytes)):
+        raise TypeError("keys and args must be lists, not strings")
+
+    with _refusals_of(lock):
+        keys, args = list(keys), list(args)
+        for grant in _grants(lock):
+            script, key, argument = _native.fence_lua(script, grant)
+            keys.append(key)
+            args.append(argument)
+        return await _call(link, link.run, script, len(keys), *keys, *args)
+
+
+def _grants(lock: Fence) -> list[Grant]:
+    return sorted(grants_of(lock))  # in one order, so that two holders cannot deadlock
+
+
+def _statements(
+    produce: Callable[[str, Grant], list[str]], link: Link, lock: Fence
+) -> Iterator[str]:
+    """Yield the statements for all names, in the order that pawl_fence.h prescribes."""
+    if link.dialect == "redis":
+        raise TypeError("Redis cannot fence a transaction; use fenced_eval")
+
+    scripts = [produce(link.dialect, grant) for grant in _grants(lock)]
+    yield from (script[0] for script in scripts)
+    for script in scripts:
+        yield from script[1:]

@@ -1,5 +1,6 @@
 -- Installs the schema pawl (PostgreSQL 12 or newer, no extensions).
--- Run it as the role that owns the schema, or is to own it. It is safe to repeat.
+-- Run it as the role that owns the schema, or is to own it. The owner can repeat it to repair the
+-- schema. For another role that may use fences, it does nothing if the schema is current.
 --
 -- The script is a single statement, so nothing runs after a failed check, even in a client that
 -- continues after errors.
@@ -14,6 +15,7 @@ PERFORM pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true);
 
 DO $pawl_install$
 DECLARE
+  layout_comment pg_catalog.text := concat('pawl, layout ', @SCHEMA_LAYOUT@);
   installed_layout integer;
   schema_id pg_catalog.oid;
   schema_owner pg_catalog.regrole;
@@ -24,14 +26,10 @@ BEGIN
 PERFORM set_config('client_min_messages', 'warning', true);
 PERFORM pg_advisory_xact_lock(@INSTALL_LOCK_CLASS@, 1); -- one installation at a time
 
--- An older snapshot could hide a trigger from the checks.
-IF current_setting('transaction_isolation') NOT LIKE 'read%' THEN
-  RAISE EXCEPTION 'pawl: the installation requires READ COMMITTED'
-    USING ERRCODE = @SQLSTATE_WRONG_ISOLATION@, HINT = 'Use BEGIN ISOLATION LEVEL READ COMMITTED.';
-END IF;
-
 DECLARE
   installer name := current_user;
+  is_owner boolean;
+  has_snapshot boolean := current_setting('transaction_isolation') NOT LIKE 'read%';
   own_table regclass;
 BEGIN
   SELECT oid, nspowner INTO schema_id, schema_owner FROM pg_namespace WHERE nspname = 'pawl';
@@ -44,6 +42,19 @@ BEGIN
     installer := session_user;
   END IF;
 
+  is_owner := EXISTS (SELECT FROM pg_roles caller, pg_roles owner
+                      WHERE caller.rolname = installer AND owner.oid = schema_owner
+                        AND (caller.oid = owner.oid OR caller.rolsuper AND owner.rolsuper));
+
+  -- This reads only system catalogs, because the schema's own objects could run its owner's code.
+  -- If PUBLIC may use fences, a restore has lost the privileges, and the schema needs a repair.
+  IF (has_snapshot OR NOT is_owner) AND obj_description(schema_id, 'pg_namespace') = layout_comment
+      AND EXISTS (SELECT FROM pg_proc WHERE pronamespace = schema_id AND proname = 'fence_step'
+                    AND has_function_privilege(oid, 'EXECUTE')
+                    AND NOT has_function_privilege('public', oid, 'EXECUTE')) THEN
+    RETURN;
+  END IF;
+
   IF schema_is_new THEN
     BEGIN
       CREATE SCHEMA pawl;
@@ -52,12 +63,14 @@ BEGIN
         USING ERRCODE = @SQLSTATE_UNTRUSTED_SCHEMA@, HINT = 'Check who owns it, then try again.';
     END;
     SELECT oid, nspowner INTO schema_id, schema_owner FROM pg_namespace WHERE nspname = 'pawl';
-  ELSIF NOT EXISTS (SELECT FROM pg_roles caller, pg_roles owner
-                    WHERE caller.rolname = installer AND owner.oid = schema_owner
-                      AND (caller.oid = owner.oid OR caller.rolsuper AND owner.rolsuper)) THEN
+  ELSIF NOT is_owner THEN
     RAISE EXCEPTION 'pawl: schema pawl is owned by role %, not by %', schema_owner, installer
       USING ERRCODE = @SQLSTATE_UNTRUSTED_SCHEMA@,
         HINT = 'Connect as its owner. If you do not trust that role, drop or rename the schema.';
+  ELSIF has_snapshot THEN
+    -- An older snapshot could hide a trigger from the checks.
+    RAISE EXCEPTION 'pawl: installing into an existing schema requires READ COMMITTED'
+      USING ERRCODE = @SQLSTATE_WRONG_ISOLATION@, HINT = 'Use BEGIN ISOLATION LEVEL READ COMMITTED.';
   END IF;
 
   -- Blocks CREATE TRIGGER between the following checks and the commit. It does not block writers.

@@ -16,6 +16,11 @@
 -- Above READ COMMITTED, B's snapshot is older than its wait, and would miss A's update. So there B
 -- must first commit pawl.seal, which only raises the fence.
 --
+-- A could pause inside its transaction forever. So unless the session has its own limits, the
+-- server ends a fenced transaction that stays idle, and B's wait ends with an error that names A.
+-- The second limit is the shorter one. A holder whose second connection waits for its first then
+-- gets that error, and keeps its first transaction.
+--
 -- The setting pawl.fenced lists the locks whose fences the transaction has passed. A rollback to a
 -- savepoint undoes an entry together with its advisory lock. Every write to a protected table
 -- searches that list, so it is kept short: further entries go to pawl.fenced_XX, where XX is the
@@ -52,12 +57,23 @@ RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
   SELECT claimed_service IN ('file', 'mem') AND stored_service NOT IN ('file', 'mem', '')
 $$;
 
+CREATE OR REPLACE FUNCTION pawl.limit_idle_time() RETURNS text LANGUAGE sql AS $$
+  SELECT CASE WHEN pg_catalog.current_setting('idle_in_transaction_session_timeout')
+      OPERATOR(pg_catalog.=) '0'
+    THEN pg_catalog.set_config('idle_in_transaction_session_timeout', @FENCE_IDLE_TIMEOUT@, true) END
+$$;
+
 -- Waits for the exclusive lock of a fence. Returns false, without that lock, if the fence has
 -- reached the token meanwhile. Keeping the lock would then block the holder's other transactions.
 CREATE OR REPLACE FUNCTION pawl.fence_wait(lock_name text, claimed bigint) RETURNS boolean
 LANGUAGE plpgsql AS $$
+DECLARE
+  caller_timeout text := current_setting('lock_timeout');
 BEGIN
+  PERFORM set_config('lock_timeout', coalesce(nullif(caller_timeout, '0'), @FENCE_LOCK_TIMEOUT@),
+    true);
   PERFORM pg_advisory_xact_lock(pawl.fence_key(lock_name));
+  PERFORM set_config('lock_timeout', caller_timeout, true);
   IF EXISTS (SELECT FROM pawl.fences f WHERE f.lock = lock_name AND f.token >= claimed) THEN
     RAISE SQLSTATE @SQLSTATE_UNDO_BLOCK@;
   END IF;
@@ -70,7 +86,8 @@ EXCEPTION
       quote_literal(left(lock_name, 100)),
       coalesce(pawl.holders(pawl.fence_key(lock_name), NULL, NULL), 'it has just ended')
       USING ERRCODE = 'lock_not_available',
-        HINT = 'End it with pg_terminate_backend or ROLLBACK PREPARED, and try again.';
+        HINT = 'If it is your own, seal before you begin. Otherwise try again, or end it with '
+          'pg_terminate_backend or ROLLBACK PREPARED.';
 END $$;
 
 -- Checks and raises a fence. Returns ok, damaged, local, stale or unsealed.
@@ -98,6 +115,7 @@ BEGIN
   IF current_setting('synchronous_commit') = 'off' THEN
     SET LOCAL synchronous_commit = on;
   END IF;
+  ignored := pawl.limit_idle_time();
 
   -- Repeats if another transaction changes the fence before this one has the advisory lock.
   LOOP
@@ -174,9 +192,8 @@ $$;
 CREATE OR REPLACE FUNCTION pawl.fence_refuse(answer text, name text, claimed bigint,
   lock_service text) RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-  subject text := format('token %s for lock %L', coalesce(claimed::text, 'NULL'), name);
+  subject text := format('token %s for lock %L', coalesce(claimed::text, 'NULL'), left(name, 100));
   fence pawl.fences;
-  hint text := 'The lock was lost. Its current holder has a higher token.';
 BEGIN
   IF answer = 'denied' THEN
     RAISE insufficient_privilege USING MESSAGE = format('pawl: fence denied to role %I; as the '
@@ -195,19 +212,20 @@ BEGIN
 
   SELECT * INTO fence FROM pawl.fences f WHERE f.lock = name COLLATE "C";
   IF answer = 'local' THEN
-    RAISE EXCEPTION 'pawl: local %: it comes from a % lock, but a % lock has raised the fence',
-      subject, lock_service, fence.service
-      USING ERRCODE = @SQLSTATE_WRONG_LOCK@,
-        HINT = 'Use the URL of that lock service. To leave it, run pawl guard reset.';
+    RAISE EXCEPTION 'pawl: local %: it comes from a % lock, but a % lock has raised the fence; use '
+      'the URL of that service or, in a development database, run DELETE FROM pawl.fences',
+      subject, lock_service, fence.service USING ERRCODE = @SQLSTATE_WRONG_LOCK@;
   END IF;
 
-  IF nullif(lock_service, '') <> nullif(fence.service, '') THEN
-    hint := format('The lock has moved from %s to %s. Run pawl token advance URL --to %s.',
-      fence.service, lock_service, fence.token);
-  END IF;
-  RAISE EXCEPTION 'pawl: stale %; current is %, set by % % s ago', subject, fence.token,
-    fence.writer, round(extract(epoch FROM clock_timestamp() - fence.raised_at)::numeric, 1)
-    USING ERRCODE = @SQLSTATE_STALE@, HINT = hint;
+  -- The advice is not a HINT, which many libraries omit. Two servers of one kind have the same
+  -- scheme, so a move can look like a later holder.
+  RAISE EXCEPTION 'pawl: stale %; current is %, set by % % s ago%; if the lock has moved to a new '
+    'service, run pawl token advance URL --to % on that one', subject, fence.token,
+    left(fence.writer, 100),
+    round(extract(epoch FROM clock_timestamp() - fence.raised_at)::numeric, 1),
+    CASE WHEN nullif(lock_service, '') <> nullif(fence.service, '')
+      THEN format(' with another lock service (%s)', fence.service) ELSE '' END,
+    fence.token USING ERRCODE = @SQLSTATE_STALE@;
 END $$;
 
 -- Call this in each transaction, before its first read. Returns the token, or raises an error.
@@ -259,6 +277,16 @@ BEGIN
     USING ERRCODE = @SQLSTATE_NO_TRANSACTION@;
 END $$;
 
+-- As a separate statement after pawl.seal, this fails unless the seal has been committed.
+CREATE OR REPLACE FUNCTION pawl.require_commit() RETURNS boolean LANGUAGE plpgsql AS $$
+BEGIN
+  IF pg_catalog.txid_current_if_assigned() IS NULL THEN
+    RETURN true;
+  END IF;
+  RAISE EXCEPTION 'pawl: open transaction, whose rollback would undo the seal; seal before BEGIN'
+    USING ERRCODE = @SQLSTATE_OPEN_TRANSACTION@;
+END $$;
+
 -- Every role may ask this, so that pawl.lock can fail for a role that may not raise the fence.
 CREATE OR REPLACE FUNCTION pawl.has_fence(name text) RETURNS boolean
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off
@@ -277,6 +305,7 @@ DECLARE
   ignored pg_catalog.text := pg_catalog.set_config('pawl.locked', pg_catalog.concat(' ',
     pawl.fence_tag(name), '=', token, pg_catalog.current_setting('pawl.locked', true)), true);
 BEGIN
+  ignored := pawl.limit_idle_time();
   IF pawl.has_fence(name) THEN
     ignored := pawl.fence(name, token, 'postgresql');
   END IF;

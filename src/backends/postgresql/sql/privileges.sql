@@ -12,11 +12,11 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
       WHEN proname IN ('admit', 'busy', 'check_at_commit', 'check_transaction', 'clock_us',
                        'fence', 'fence_key', 'fence_own_lock', 'fence_refuse', 'fence_tag',
                        'has_fence', 'holders', 'identity', 'is_direct_call', 'is_fenced_once',
-                       'is_unfenced', 'key', 'limit_wait', 'lock', 'lock_shared', 'may_fence',
-                       'next_token', 'pass_gate', 'protect', 'qualify_columns', 'refuse_write',
-                       'require_fence', 'seal', 'system_id', 'take', 'timeline', 'triggers_of',
-                       'try_lock', 'try_lock_shared', 'try_xact_lock', 'unprotect', 'wait',
-                       'write_wal', 'xact_lock')
+                       'is_unfenced', 'key', 'limit_idle_time', 'limit_wait', 'lock', 'lock_shared',
+                       'may_fence', 'next_token', 'pass_gate', 'protect', 'qualify_columns',
+                       'refuse_write', 'require_commit', 'require_fence', 'seal', 'system_id',
+                       'take', 'timeline', 'triggers_of', 'try_lock', 'try_lock_shared',
+                       'try_xact_lock', 'unprotect', 'wait', 'write_wal', 'xact_lock')
         THEN 'lock'
       WHEN proname IN ('fence_step', 'guard_step')
         THEN 'guard'

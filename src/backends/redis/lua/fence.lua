@@ -3,22 +3,22 @@
 -- KEYS[1]  the fence, a hash
 -- ARGV[1]  operation: seal or reset
 -- ARGV[2]  token
--- ARGV[3]  for seal, where the lock is: local, server or unknown.
+-- ARGV[3]  for seal, the URL scheme of the lock, or '' if unknown.
 --          For reset, the highest token that may be replaced.
 --
 -- Returns {answer, the fence's previous token}. The answer is ok, local, stale or missing.
 local fence_key, operation, token = KEYS[1], ARGV[1], ARGV[2]
-local stored_token, saw_server = unpack(redis.call('HMGET', fence_key, 'token', 'saw_server'))
+local stored_token, origin = unpack(redis.call('HMGET', fence_key, 'token', 'service'))
 
 if operation == 'reset' then
   if not stored_token then return {'missing', ''} end
   if tonumber(stored_token) > tonumber(ARGV[3]) then return {'stale', stored_token} end
-  redis.call('HDEL', fence_key, 'saw_server')
+  redis.call('HDEL', fence_key, 'service')
 else
-  local origin = ARGV[3]
-  if origin == 'local' and saw_server then return {'local', stored_token} end
+  local service, is_local = ARGV[3], {file = true, mem = true}
+  if is_local[service] and origin and not is_local[origin] then return {'local', stored_token} end
   if tonumber(token) < tonumber(stored_token or 0) then return {'stale', stored_token} end
-  if origin == 'server' then redis.call('HSET', fence_key, 'saw_server', 1) end
+  if service ~= '' then redis.call('HSET', fence_key, 'service', service) end
 end
 
 redis.call('HSET', fence_key, 'token', token)

@@ -28,16 +28,13 @@ import java.util.StringJoiner;
  * });
  * }</pre>
  *
- * <p>A dialect is "postgresql", "mysql", "mariadb" or "sqlite". The methods that take a connection
- * read it from the metadata. Refusals are unchecked exceptions, so they roll back a Spring or
- * Jakarta transaction. All other exceptions are those of the application's library.
+ * <p>The database is PostgreSQL, MySQL, MariaDB or SQLite, or H2 in tests. Every JDBC library
+ * provides its {@link Connection}. For R2DBC, see {@link R2dbcFences}. Refusals are unchecked
+ * exceptions, so they roll back a Spring or Jakarta transaction. All other exceptions are those of
+ * the application's library.
  */
 public final class Fences {
-    /** Runs one statement, which has no placeholders, and waits for the result. */
-    @FunctionalInterface
-    public interface Runner<E extends Exception> {
-        void run(String statement) throws E;
-    }
+    private static final String PROBE = " /* probe */"; // PAWL_PROBE
 
     /** Sends EVAL to Redis, and waits for the reply. */
     @FunctionalInterface
@@ -53,58 +50,73 @@ public final class Fences {
      *
      * @throws StaleTokenException if a later holder has raised the fence
      * @throws WrongLockException if the lock is local, but a server's lock has raised the fence
-     * @throws IllegalArgumentException if no transaction is open, or if PostgreSQL's isolation
-     *     level is above READ COMMITTED and no {@link #seal} has been committed
-     * @throws UnsafeException if {@link #install} has not run
+     * @throws IllegalArgumentException if no transaction is open, if its snapshot is too old, or if
+     *     PostgreSQL's isolation level is above READ COMMITTED and {@link #seal} has not run
+     * @throws UnsafeException if {@link #install} has not run, or the table has another shape
      */
     public static void fence(Grant lock, Connection db) throws SQLException {
-        fence(lock, dialect(db), runner(db));
-    }
+        String dialect = dialect(db);
 
-    /** Like {@link #fence(Grant, Connection)} for any library. */
-    public static <E extends Exception> void fence(Grant lock, String dialect, Runner<E> runner)
-            throws E {
-        raise(Native.FENCE_SQL, lock, dialect, runner);
-        if (dialect.equals("sqlite")) requireSqliteTransaction(lock, runner);
+        // In autocommit mode, BEGIN or a transaction manager may still have opened a transaction.
+        boolean isUncertain = db.getAutoCommit();
+        run(statements(Native.FENCE_SQL, lock, dialect, isUncertain), lock, db);
+        if (!isUncertain || !Set.of("sqlite", "h2").contains(dialect)) return;
+
+        if (dialect.equals("h2") || !hasBegun(db)) {
+            throw new IllegalArgumentException(Native.about(lock.name(),
+                    "no transaction is open, so the fence would protect nothing; begin one first"));
+        }
     }
 
     /**
-     * Raises the fence and commits, so that earlier holders are refused from now on. If the
-     * connection's transaction has already begun, the seal takes effect when the caller commits.
+     * Raises the fence and commits, so that earlier holders are refused from now on. Call it first
+     * if you use what you read in a later transaction. The exceptions are those of {@link #fence},
+     * except that a transaction must not have begun. On H2, a seal joins the test's transaction.
      */
     public static void seal(Grant lock, Connection db) throws SQLException {
-        boolean endsTransaction = !db.getAutoCommit() && !hasBegun(db);
+        String dialect = dialect(db);
+        List<String> statements = statements(Native.SEAL_SQL, lock, dialect, db.getAutoCommit());
+        if (db.getAutoCommit() || dialect.equals("h2")) {
+            run(statements, lock, db);
+            return;
+        }
+
+        if (hasBegun(db)) {
+            throw new IllegalArgumentException(Native.about(lock.name(), "a transaction is open, so "
+                    + "a rollback would undo the seal; seal before the transaction begins"));
+        }
         try {
-            seal(lock, dialect(db), runner(db));
+            run(statements, lock, db);
         } catch (SQLException | RuntimeException error) {
             try {
-                if (endsTransaction) db.rollback();
+                db.rollback();
             } catch (SQLException failure) {
                 error.addSuppressed(failure);
             }
             throw error;
         }
-        if (endsTransaction) db.commit();
+        db.commit();
     }
 
-    /** Like {@link #seal(Grant, Connection)} for any library in autocommit mode. */
-    public static <E extends Exception> void seal(Grant lock, String dialect, Runner<E> runner)
-            throws E {
-        raise(Native.SEAL_SQL, lock, dialect, runner);
-    }
-
-    /** Creates what fences need. Repeating it is safe. On MySQL, it commits an open transaction. */
+    /**
+     * Creates what fences need. Any role that may fence can repeat it. On MySQL and H2, it commits
+     * an open transaction.
+     */
     public static void install(Connection db) throws SQLException {
-        install(dialect(db), runner(db));
-    }
-
-    /** Like {@link #install(Connection)} for any library. */
-    public static <E extends Exception> void install(String dialect, Runner<E> runner) throws E {
         // Errors are not classified. They can quote the script, which contains the refusals' texts.
-        for (String statement : installStatements(dialect)) runner.run(statement);
+        try {
+            for (String statement : installStatements(dialect(db))) execute(statement, db);
+        } catch (SQLException error) {
+            // MySQL needs the privilege even if the table exists.
+            boolean isDenied = messages(causes(error)).contains("CREATE command denied");
+            if (!isDenied || fails("DO (SELECT uses FROM pawl_fence LIMIT 0)", db)) throw error;
+        }
     }
 
-    /** Returns the statements of {@link #install} as a script for a migration tool. */
+    /**
+     * Returns the statement of {@link #install} as a script for a migration tool. The dialect is
+     * "postgresql", "mysql", "mariadb", "sqlite" or "h2".
+     */
     public static String installSql(String dialect) {
         var script = new StringBuilder();
         for (String statement : installStatements(dialect)) {
@@ -116,7 +128,7 @@ public final class Fences {
 
     /**
      * Runs a Lua script on the application's Redis if the token is current, and returns its reply.
-     * An empty script only raises the fence. In a cluster, the keys must be in the hash slot of the
+     * An empty script seals, and returns 1. In a cluster, the keys must be in the hash slot of the
      * lock's name, as "items:{7}" is for the lock "order:{7}".
      *
      * @throws StaleTokenException if a later holder has raised the fence
@@ -124,6 +136,10 @@ public final class Fences {
      */
     public static <T> T fenceScript(Grant lock, String script, List<String> keys,
             List<String> arguments, Evaluator<T> evaluator) {
+        // A script cannot write without its fence, but only a known reply shows that a seal has run.
+        boolean isSeal = script.isEmpty();
+        if (isSeal) script = "return 1";
+
         var allKeys = new ArrayList<>(keys);
         var allArguments = new ArrayList<>(arguments);
         for (Grant grant : grants(lock)) {
@@ -133,12 +149,17 @@ public final class Fences {
             allArguments.add(wrapped[2]);
         }
 
+        T reply;
         try {
-            return evaluator.eval(script, allKeys, allArguments);
+            reply = evaluator.eval(script, allKeys, allArguments);
         } catch (RuntimeException error) {
             throwIfRefused(error, lock);
             throw error;
         }
+
+        if (!isSeal || String.valueOf(reply).equals("1")) return reply;
+        throw new IllegalArgumentException(Native.about(lock.name(),
+                "the seal may not have run; the evaluator must wait for its reply, an integer"));
     }
 
     /**
@@ -149,7 +170,7 @@ public final class Fences {
         throwIfRefused(error, null);
     }
 
-    private static void throwIfRefused(Throwable error, Grant lock) {
+    static void throwIfRefused(Throwable error, Grant lock) {
         List<Throwable> causes = causes(error);
         for (Throwable cause : causes) {
             if (cause instanceof GuardException refusal) throw refusal;
@@ -166,39 +187,29 @@ public final class Fences {
         }
     }
 
-    private static <E extends Exception> void raise(
-            int kind, Grant lock, String dialect, Runner<E> runner) throws E {
+    /** Returns the statements for all names, in the order that pawl_fence.h prescribes. */
+    static List<String> statements(int kind, Grant lock, String dialect, boolean withProbes) {
         var statements = new ArrayList<String>();
+        var later = new ArrayList<String>();
         for (Grant grant : grants(lock)) {
-            Collections.addAll(statements, generate(kind, dialect, grant));
+            List<String> script = List.of(generate(kind, dialect, grant));
+            statements.add(script.get(0));
+            later.addAll(script.subList(1, script.size()));
         }
 
+        statements.addAll(later);
+        if (!withProbes) statements.removeIf(statement -> statement.endsWith(PROBE));
+        return statements;
+    }
+
+    private static void run(List<String> statements, Grant lock, Connection db)
+            throws SQLException {
         try {
-            for (String statement : statements) runner.run(statement);
-        } catch (Exception error) {
+            for (String statement : statements) execute(statement, db);
+        } catch (SQLException error) {
             throwIfRefused(error, lock);
             throw error;
         }
-    }
-
-    /** SQLite has no statement that fails only in autocommit mode, but BEGIN does the opposite. */
-    private static <E extends Exception> void requireSqliteTransaction(Grant lock, Runner<E> runner)
-            throws E {
-        try {
-            runner.run("BEGIN");
-        } catch (Exception error) {
-            if (messages(causes(error)).contains("within a transaction")) return;
-            throw error;
-        }
-
-        var refusal = new IllegalArgumentException(Native.about(lock.name(),
-                "no transaction is open, so the fence would protect nothing; begin one first"));
-        try {
-            runner.run("COMMIT");
-        } catch (Exception error) {
-            refusal.addSuppressed(error); // a pool may have ended the transaction already
-        }
-        throw refusal;
     }
 
     /** Sorts the names of a set, so that two transactions cannot deadlock on its fences. */
@@ -224,25 +235,36 @@ public final class Fences {
     }
 
     /** JDBC cannot tell, so this tries something harmless that fails during a transaction. */
-    private static boolean hasBegun(Connection db) {
+    private static boolean hasBegun(Connection db) throws SQLException {
+        String dialect = dialect(db);
+        if (dialect.equals("sqlite")) {
+            // Without autocommit, the driver has always run BEGIN, so only a read or write counts.
+            return fails(db.getAutoCommit() ? "PRAGMA temp.synchronous = OFF"
+                                            : "PRAGMA main.wal_checkpoint(PASSIVE)", db);
+        }
+        if (!dialect.equals("postgresql")) return fails("SET TRANSACTION READ WRITE", db);
+
         try {
-            switch (dialect(db)) {
-                case "postgresql" -> db.setReadOnly(db.isReadOnly());
-                case "sqlite" -> runner(db).run("PRAGMA main.wal_checkpoint(PASSIVE)");
-                default -> runner(db).run("SET TRANSACTION READ WRITE");
-            }
+            db.setReadOnly(db.isReadOnly());
             return false;
         } catch (SQLException refused) {
             return true;
         }
     }
 
-    private static Runner<SQLException> runner(Connection db) {
-        return sql -> {
-            try (var statement = db.createStatement()) {
-                statement.execute(sql);
-            }
-        };
+    private static boolean fails(String sql, Connection db) {
+        try {
+            execute(sql, db);
+            return false;
+        } catch (SQLException refused) {
+            return true;
+        }
+    }
+
+    private static void execute(String sql, Connection db) throws SQLException {
+        try (var statement = db.createStatement()) {
+            statement.execute(sql);
+        }
     }
 
     /** Returns the error and its causes, innermost first. A failed batch has "next" exceptions. */

@@ -36,7 +36,9 @@ final class Database implements AutoCloseable {
         this.dialect = dialect;
         pool.setJdbcUrl(create(dialect));
         pool.setMinimumIdle(0);
-        execute("DROP TABLE IF EXISTS pawl_fence");
+        for (String table : List.of("pawl_fence", "flyway_schema_history", "DATABASECHANGELOG")) {
+            execute("DROP TABLE IF EXISTS " + table);
+        }
         execute("DROP TABLE IF EXISTS counter");
         execute("CREATE TABLE counter (id int PRIMARY KEY, n int NOT NULL)");
         execute("INSERT INTO counter VALUES (1, 0), (2, 0)");
@@ -45,6 +47,7 @@ final class Database implements AutoCloseable {
     private static String create(String dialect) throws SQLException {
         String name = "db" + UUID.randomUUID().toString().replace("-", "");
         if (dialect.equals("sqlite")) return "jdbc:sqlite:target/" + name;
+        if (dialect.equals("h2")) return "jdbc:h2:mem:" + name + ";DB_CLOSE_DELAY=-1";
 
         if (dialect.equals("postgresql")) {
             Services.execute("CREATE DATABASE " + name);
@@ -59,6 +62,12 @@ final class Database implements AutoCloseable {
     void execute(String sql) throws SQLException {
         try (var db = pool.getConnection(); var statement = db.createStatement()) {
             statement.execute(sql);
+        }
+    }
+
+    void install() throws SQLException {
+        try (var db = pool.getConnection()) {
+            Fences.install(db);
         }
     }
 

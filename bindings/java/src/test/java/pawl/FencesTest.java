@@ -7,19 +7,36 @@ import io.lettuce.core.RedisClient;
 import io.lettuce.core.ScriptOutputType;
 import io.lettuce.core.api.sync.RedisScriptingCommands;
 import io.lettuce.core.cluster.RedisClusterClient;
+import io.r2dbc.spi.ConnectionFactories;
 import java.net.URI;
+import java.nio.file.Files;
 import java.nio.file.Path;
 import java.sql.BatchUpdateException;
+import java.sql.Connection;
 import java.sql.SQLException;
 import java.util.List;
 import java.util.Set;
+import javax.sql.DataSource;
+import liquibase.Liquibase;
+import liquibase.database.jvm.JdbcConnection;
+import liquibase.resource.DirectoryResourceAccessor;
+import org.flywaydb.core.Flyway;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
+import org.junit.jupiter.api.condition.EnabledIfEnvironmentVariable;
+import org.junit.jupiter.api.function.ThrowingConsumer;
+import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
+import org.springframework.core.io.FileSystemResource;
 import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.jdbc.datasource.init.ResourceDatabasePopulator;
 import org.springframework.jdbc.support.JdbcTransactionManager;
+import org.springframework.r2dbc.connection.R2dbcTransactionManager;
+import org.springframework.r2dbc.core.DatabaseClient;
+import org.springframework.transaction.reactive.TransactionalOperator;
 import org.springframework.transaction.support.TransactionTemplate;
+import reactor.core.publisher.Flux;
 import redis.clients.jedis.DefaultJedisClientConfig;
 import redis.clients.jedis.HostAndPort;
 import redis.clients.jedis.JedisCluster;
@@ -30,7 +47,7 @@ class FencesTest {
     private final String name = uniqueName();
 
     @ParameterizedTest
-    @ValueSource(strings = {"postgresql", "mariadb", "sqlite"})
+    @ValueSource(strings = {"postgresql", "mariadb", "sqlite", "h2"})
     void jdbc(String dialect) throws Exception {
         try (var database = new Database(dialect); var db = database.pool.getConnection()) {
             database.check(new Database.Library() {
@@ -68,16 +85,21 @@ class FencesTest {
             var jdbc = new JdbcTemplate(database.pool);
             var transaction = new TransactionTemplate(new JdbcTransactionManager(database.pool));
             database.check(new Database.Library() {
-                public void install() {
-                    Fences.install(dialect, jdbc::execute);
+                public void install() throws SQLException {
+                    database.install();
                 }
 
-                public void seal(Grant lock) {
-                    Fences.seal(lock, dialect, jdbc::execute);
+                public void seal(Grant lock) throws SQLException {
+                    try (var db = database.pool.getConnection()) {
+                        Fences.seal(lock, db);
+                    }
                 }
 
                 public void fence(Grant lock) {
-                    Fences.fence(lock, dialect, jdbc::execute);
+                    jdbc.execute((Connection db) -> {
+                        Fences.fence(lock, db);
+                        return null;
+                    });
                 }
 
                 public void increment(List<Grant> locks) {
@@ -87,6 +109,71 @@ class FencesTest {
                     });
                 }
             });
+        }
+    }
+
+    @ParameterizedTest
+    @ValueSource(strings = {"postgresql", "mariadb"})
+    void r2dbc(String dialect) throws Exception {
+        try (var database = new Database(dialect); var db = database.pool.getConnection()) {
+            URI server = URI.create(url(dialect.replace("mariadb", "mysql")));
+            var factory = ConnectionFactories.get("r2dbc:" + server.resolve("/" + db.getCatalog()));
+            var client = DatabaseClient.create(factory);
+            var transaction = TransactionalOperator.create(new R2dbcTransactionManager(factory));
+
+            database.check(new Database.Library() {
+                public void install() throws SQLException {
+                    database.install();
+                }
+
+                public void seal(Grant lock) {
+                    client.inConnectionMany(connection ->
+                            R2dbcFences.seal(lock, connection, Flux.empty())).blockLast();
+                }
+
+                public void fence(Grant lock) {
+                    fenced(lock, Flux.empty()).blockLast();
+                }
+
+                public void increment(List<Grant> locks) {
+                    Flux<Void> work = client.sql(Database.INCREMENT).then().flux();
+                    for (Grant lock : locks) work = fenced(lock, work);
+                    transaction.transactional(work).blockLast();
+                }
+
+                Flux<Void> fenced(Grant lock, Flux<Void> work) {
+                    return client.inConnectionMany(connection -> R2dbcFences.fence(lock, connection, work));
+                }
+            });
+        }
+    }
+
+    @EnabledIfEnvironmentVariable(named = "PAWL_TEST_FULL", matches = ".+")
+    @ParameterizedTest
+    @ValueSource(strings = {"postgresql", "mariadb", "sqlite"})
+    void schemaToolsInstallTheFence(String dialect, @TempDir Path directory) throws Throwable {
+        String script = Fences.installSql(dialect);
+        Path plain = Files.writeString(directory.resolve("V1__fence.sql"), script);
+        Files.writeString(directory.resolve("changes.sql"),
+                "--liquibase formatted sql\n--changeset pawl:fence\n" + script);
+
+        List<ThrowingConsumer<DataSource>> tools = List.of(
+                pool -> Flyway.configure().dataSource(pool).locations("filesystem:" + directory)
+                        .baselineOnMigrate(true).baselineVersion("0").load().migrate(), // has tables
+                pool -> {
+                    try (var liquibase = new Liquibase("changes.sql", new DirectoryResourceAccessor(directory),
+                            new JdbcConnection(pool.getConnection()))) {
+                        liquibase.update("");
+                    }
+                },
+                new ResourceDatabasePopulator(new FileSystemResource(plain))::execute);
+
+        for (var tool : tools) {
+            try (var database = new Database(dialect); var db = database.pool.getConnection()) {
+                tool.accept(database.pool);
+                Fences.seal(Grant.of(name, 2), db);
+                assertThrows(StaleTokenException.class, () -> Fences.seal(Grant.of(name, 1), db));
+            }
         }
     }
 
@@ -109,7 +196,7 @@ class FencesTest {
 
     @ParameterizedTest
     @ValueSource(strings = {"postgresql", "mariadb", "sqlite"})
-    void sealCommitsItselfButNotTheCallersWrites(String dialect) throws Exception {
+    void sealCommitsItselfAndRefusesAnOpenTransaction(String dialect) throws Exception {
         try (var database = new Database(dialect); var db = database.pool.getConnection()) {
             Fences.install(db);
             db.setAutoCommit(false);
@@ -119,9 +206,13 @@ class FencesTest {
             Fences.seal(Grant.of(name, 3), db);
             db.rollback();
 
-            db.createStatement().execute(Database.INCREMENT);
-            Fences.seal(Grant.of(name, 4), db);
-            db.rollback();
+            for (String earlier : List.of(Database.INCREMENT, "SELECT n FROM counter")) {
+                try (var statement = db.createStatement()) {
+                    statement.execute(earlier);
+                }
+                assertThrows(IllegalArgumentException.class, () -> Fences.seal(Grant.of(name, 4), db));
+                db.rollback();
+            }
             assertEquals(0, database.total());
             assertThrows(StaleTokenException.class, () -> Fences.seal(Grant.of(name, 2), db));
         }
@@ -198,7 +289,7 @@ class FencesTest {
             Grant local = Grant.of(lock, 3, "file");
 
             assertEquals(5L, Fences.fenceScript(older, script, keys, five, eval));
-            assertNull(Fences.fenceScript(newer, "", List.of(), List.of(), eval));
+            assertEquals(1L, Fences.fenceScript(newer, "", List.of(), List.of(), eval));
             assertThrows(StaleTokenException.class,
                     () -> Fences.fenceScript(older, script, keys, five, eval));
             assertThrows(WrongLockException.class,
@@ -225,10 +316,8 @@ class FencesTest {
     }
 
     @Test
-    void invalidArgumentsAreRefusedBeforeAnyStatement() {
-        assertThrows(BadTokenException.class,
-                () -> Fences.fence(Grant.of(name, 0), "mysql", sql -> fail(sql)));
-        assertThrows(IllegalArgumentException.class,
-                () -> Fences.fence(Grant.of(name, 1), "h2", sql -> fail(sql)));
+    void sealThatIsOnlyBuiltIsRefused() {
+        assertThrows(IllegalArgumentException.class, () -> Fences.fenceScript(Grant.of(name, 1), "",
+                List.of(), List.of(), (script, keys, arguments) -> Flux.just(1L)));
     }
 }

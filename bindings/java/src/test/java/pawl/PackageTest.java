@@ -129,7 +129,7 @@ class PackageTest {
 
         List<String> snippets = Stream.concat(
                 readme("(?s)```java\n(@Transactional.*?)```"), readme("\\| `(.*)` \\|")).toList();
-        assertEquals(6, snippets.size());
+        assertEquals(7, snippets.size());
         for (String code : snippets) assertTrue(tests.contains(code.replaceAll("\\s+", " ")), code);
     }
 

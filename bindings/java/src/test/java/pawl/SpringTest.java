@@ -9,6 +9,7 @@ import jakarta.persistence.EntityManagerFactory;
 import jakarta.persistence.Id;
 import jakarta.persistence.PersistenceContext;
 import jakarta.persistence.Table;
+import java.time.Duration;
 import java.util.Collections;
 import java.util.List;
 import java.util.concurrent.Callable;
@@ -22,14 +23,18 @@ import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.context.annotation.AnnotationConfigApplicationContext;
 import org.springframework.context.annotation.Bean;
+import org.springframework.orm.jpa.EntityManagerHolder;
 import org.springframework.orm.jpa.JpaTransactionManager;
 import org.springframework.orm.jpa.LocalContainerEntityManagerFactoryBean;
 import org.springframework.orm.jpa.persistenceunit.PersistenceManagedTypes;
 import org.springframework.orm.jpa.vendor.HibernateJpaVendorAdapter;
 import org.springframework.transaction.annotation.EnableTransactionManagement;
+import org.springframework.transaction.annotation.Propagation;
 import org.springframework.transaction.annotation.Transactional;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
+import org.springframework.transaction.support.TransactionTemplate;
 
-/** Hibernate writes at the commit, after a {@code @Transactional} method has released its lock. */
+/** {@code transfer} is the README's method. */
 @EnabledIfEnvironmentVariable(named = "PAWL_TEST_FULL", matches = ".+")
 @Timeout(300)
 class SpringTest {
@@ -48,17 +53,25 @@ class SpringTest {
         @PersistenceContext EntityManager entities;
 
         private final Client locks;
+        private final TransactionTemplate transactions;
 
-        Bank(Client locks) {
+        Bank(Client locks, JpaTransactionManager manager) {
             this.locks = locks;
+            this.transactions = new TransactionTemplate(manager);
         }
 
-        @Transactional
+        @Transactional(propagation = Propagation.NEVER)
         public void transfer(int from, int to, int cents) throws InterruptedException {
-            try (Held lock = locks.acquireAll(List.of("account:" + from, "account:" + to))) {
-                entities.unwrap(Session.class).doWork(db -> Fences.fence(lock, db));
-                entities.find(Account.class, from).add(-cents);
-                entities.find(Account.class, to).add(cents);
+            var patiently = new LockOptions().withTimeout(Duration.ofSeconds(30));
+            try (Held lock = locks.acquireAll(List.of("account:" + from, "account:" + to), patiently)) {
+                transactions.executeWithoutResult(status -> {
+                    entities.unwrap(Session.class).doWork(db -> Fences.fence(lock, db));
+                    entities.flush();
+                    entities.clear();
+
+                    entities.find(Account.class, from).add(-cents);
+                    entities.find(Account.class, to).add(cents);
+                });
             }
         }
 
@@ -131,13 +144,22 @@ class SpringTest {
 
     @ParameterizedTest
     @ValueSource(strings = {"postgresql", "mariadb"})
-    void releaseBeforeTheCommitLosesNoUpdate(String dialect) throws Exception {
+    void sessionFromBeforeTheLockLosesNoUpdate(String dialect) throws Exception {
         var threads = Executors.newFixedThreadPool(4);
         try (var database = new Database(dialect); var context = start(database)) {
-            Fences.install(dialect, database::execute);
+            database.install();
             Bank bank = context.getBean(Bank.class);
+            var factory = context.getBean(EntityManagerFactory.class);
+
+            // As in a web request of Spring Boot, one session covers the check and the transfer.
             Callable<Void> transfer = () -> {
-                bank.transfer(1, 2, 1);
+                try (var session = factory.createEntityManager()) {
+                    TransactionSynchronizationManager.bindResource(factory, new EntityManagerHolder(session));
+                    assertNotNull(session.find(Account.class, 1));
+                    bank.transfer(1, 2, 1);
+                } finally {
+                    TransactionSynchronizationManager.unbindResource(factory);
+                }
                 return null;
             };
 
@@ -151,7 +173,7 @@ class SpringTest {
     @Test
     void oneFlushWritesTheRowsOfTwoLocks() throws Exception {
         try (var database = new Database("postgresql"); var context = start(database)) {
-            Fences.install("postgresql", database::execute);
+            database.install();
             database.execute("SELECT pawl.protect('counter', expression => $$'account:' || id$$)");
 
             Bank bank = context.getBean(Bank.class);

@@ -6,7 +6,8 @@ import jakarta.persistence.Id;
 import jakarta.persistence.Table;
 import java.io.IOException;
 import java.net.URL;
-import java.util.function.Function;
+import java.sql.SQLException;
+import javax.sql.DataSource;
 import net.javacrumbs.shedlock.core.LockProvider;
 import net.javacrumbs.shedlock.spring.annotation.EnableSchedulerLock;
 import net.javacrumbs.shedlock.spring.annotation.SchedulerLock;
@@ -21,6 +22,7 @@ import org.springframework.stereotype.Component;
 import org.springframework.transaction.support.TransactionTemplate;
 import pawl.Client;
 import pawl.Fences;
+import pawl.Grant;
 import pawl.StaleTokenException;
 import pawl.shedlock.PawlLockProvider;
 
@@ -61,12 +63,14 @@ class Account {
 
 @Component
 class Collector {
+    private final DataSource pool;
     private final EntityManager entities;
     private final TransactionTemplate transactions;
     private final URL bank;
 
-    Collector(EntityManager entities, TransactionTemplate transactions,
+    Collector(DataSource pool, EntityManager entities, TransactionTemplate transactions,
             @Value("${BANK_URL}") URL bank) {
+        this.pool = pool;
         this.entities = entities;
         this.transactions = transactions;
         this.bank = bank;
@@ -74,8 +78,13 @@ class Collector {
 
     @Scheduled(fixedDelay = 50)
     @SchedulerLock(name = "account:1", lockAtMostFor = "2s")
-    public void collect() throws IOException {
-        long balance = fenced(account -> account.balance);
+    public void collect() throws IOException, SQLException {
+        // A later transaction uses this read. After the seal, no earlier holder can write in between.
+        Grant lock = PawlLockProvider.currentLock();
+        try (var db = pool.getConnection()) {
+            Fences.seal(lock, db);
+        }
+        long balance = entities.find(Account.class, 1L).balance;
 
         // No transaction stays open during this slow call.
         long amount;
@@ -84,19 +93,13 @@ class Collector {
         }
 
         try {
-            fenced(account -> account.balance = balance + amount);
+            transactions.executeWithoutResult(status -> {
+                entities.unwrap(Session.class).doWork(db -> Fences.fence(lock, db));
+                entities.find(Account.class, 1L).balance = balance + amount;
+            });
             System.out.println("credited " + amount);
         } catch (StaleTokenException stale) {
             System.out.println("refused " + amount + ": " + stale.getMessage());
         }
-    }
-
-    /** Runs one transaction, unless a later holder of the task's lock has already run one. */
-    private long fenced(Function<Account, Long> work) {
-        return transactions.execute(status -> {
-            entities.unwrap(Session.class)
-                    .doWork(db -> Fences.fence(PawlLockProvider.currentLock(), db));
-            return work.apply(entities.find(Account.class, 1L));
-        });
     }
 }
