@@ -237,16 +237,13 @@ static void assert_released_after_token_error(bool shared, bool read_error) {
     sql_exec(conn, "REVOKE ALL ON SEQUENCE pawl.token FROM PUBLIC");
     if (!read_error) sql_exec(conn, "REVOKE ALL ON pg_catalog.pg_locks FROM PUBLIC");
     release(held);
-    if (read_error) {
-        pawl_event event = wait_for_event(contender);
-        assert_int_equal(event.type, PAWL_EVENT_FAILED);
-        assert_int_equal(event.code, PAWL_EDENIED);
-    } else {
-        pawl_release(lock, 5000, NULL);
-    }
+    if (!read_error) pawl_release(lock, 5000, NULL);
 
+    /* A wait outlasts a denial, so only a new request reports it. */
     assert_ok(acquire(holder, "refused", 20000, &held));
+    if (read_error) pawl_release(lock, 5000, NULL);
     release(held);
+    if (read_error) assert_int_equal(acquire(contender, "other", 20000, &lock), PAWL_EDENIED);
     sql_exec(conn, "GRANT USAGE, SELECT ON SEQUENCE pawl.token TO PUBLIC; "
                    "GRANT SELECT ON pg_catalog.pg_locks TO PUBLIC");
 
