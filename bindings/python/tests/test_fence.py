@@ -18,7 +18,7 @@ import redis.asyncio
 import sqlalchemy
 from libraries import LIBRARIES, Database, Library, finish
 from sqlalchemy import orm
-from sqlalchemy.ext.asyncio import create_async_engine
+from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from support import REDIS
 
 import pawl
@@ -371,12 +371,55 @@ def test_a_session_loads_its_objects_again(function, has_changes, is_async, inst
 
         library.call_on(session, function, pawl.Grant(name, 1))
         assert (parent.n, child.n, parent.children) == (5, 5, [child])
-        if not has_changes:
+        if function == "fence" or not has_changes:
             assert finish(session.get(Row, 3)) is None
         finish(session.commit())
 
     notes = database.query(f"SELECT note FROM {table} ORDER BY id")
     assert notes == (["", "changed", "new"] if has_changes else ["", ""])
+
+
+def test_a_fence_reloads_a_collection_with_a_pending_member(installed, name):
+    database, table = installed("sqlite"), f"t{uuid.uuid4().hex}"
+    database.query(f"CREATE TABLE {table} (id int PRIMARY KEY, parent_id int)")
+    database.query(f"INSERT INTO {table} VALUES (1, NULL)")
+
+    class Base(orm.DeclarativeBase):
+        pass
+
+    class Row(Base):
+        __tablename__ = table
+        id: orm.Mapped[int] = orm.mapped_column(primary_key=True)
+        parent_id: orm.Mapped[int | None] = orm.mapped_column(sqlalchemy.ForeignKey(f"{table}.id"))
+        children: orm.Mapped[list["Row"]] = orm.relationship()
+
+    with orm.Session(database.engine()) as session:
+        parent = session.get(Row, 1)
+        parent.children.append(Row(id=2))
+        database.query(f"INSERT INTO {table} VALUES (3, 1)")
+        pawl.fence(session, pawl.Grant(name, 1))
+        assert sorted(child.id for child in parent.children) == [2, 3]
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+def test_a_shielded_commit_fails_if_await_is_forgotten(installed, name):
+    database = installed("sqlite")
+    model = create_model(database)
+    sessions = async_sessionmaker(database.engine("aiosqlite", create=create_async_engine))
+
+    async def write():
+        async with sessions.begin() as session:
+            pawl.fence_async(session, pawl.Grant(name, 1))
+            session.add(model(n=1))
+
+    async def write_and_finish():
+        earlier = asyncio.all_tasks()
+        with pytest.raises(asyncio.CancelledError):
+            await asyncio.create_task(write())
+        await asyncio.gather(*asyncio.all_tasks() - earlier, return_exceptions=True)
+
+    finish(write_and_finish())
+    assert database.query(f"SELECT n FROM {model.__tablename__}") == []
 
 
 def test_a_session_with_several_databases_must_choose_one(installed, stale_and_current):

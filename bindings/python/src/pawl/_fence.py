@@ -2,6 +2,7 @@
 import asyncio
 import functools
 import inspect
+import sys
 from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, TypeVar, cast
@@ -24,8 +25,8 @@ class _Call(Coroutine[Any, Any, Any]):
     Python would only warn, and the task would go on to write without a fence.
     """
 
-    def __init__(self, coroutine: Any) -> None:
-        self._coroutine, self._caller = coroutine, None
+    def __init__(self, coroutine: Any, db: Any) -> None:
+        self._coroutine, self._db, self._caller = coroutine, db, None
         with suppress(RuntimeError):  # no event loop is running
             self._caller = asyncio.current_task()
 
@@ -46,14 +47,24 @@ class _Call(Coroutine[Any, Any, Any]):
         self._use().close()
 
     def __del__(self) -> None:
-        if self._caller:
-            self._caller.cancel(f"pawl.{self._coroutine.__name__} was not awaited")
+        if not self._caller:
+            return
+        message = f"pawl.{self._coroutine.__name__} was not awaited"
+        self._caller.cancel(message)
+
+        def refuse(session: Any) -> None:
+            raise TypeError(message)
+
+        # SQLAlchemy can shield a commit from the cancellation.
+        if is_instance(self._db, "sqlalchemy.ext.asyncio.AsyncSession"):
+            listen = sys.modules["sqlalchemy.event"].listen
+            listen(self._db.sync_session, "before_commit", refuse, once=True)
 
 
 def _needs_await(function: _Function) -> _Function:
     @functools.wraps(function)
     def call(*args: Any, **kwargs: Any) -> _Call:
-        return _Call(function(*args, **kwargs))
+        return _Call(function(*args, **kwargs), args[0] if args else kwargs.get("db"))
 
     return cast(_Function, call)
 
@@ -67,8 +78,8 @@ def fence(db: Store, lock: Fence) -> None:
 
     Args:
         db: A connection of psycopg, psycopg2, PyMySQL, mysqlclient, mysql-connector, sqlite3 or
-            Django, a connection or session of SQLAlchemy, or an `Adapter`. A session loads its
-            objects again, and keeps its pending changes.
+            Django, a connection or session of SQLAlchemy, or an `Adapter`. A session flushes
+            its pending changes after the check, and loads its objects again.
         lock: A lock from any backend, or a `Grant`. Each name of a lock has its own fence.
 
     Raises:

@@ -144,7 +144,7 @@ def connect(db: Any, purpose: str, *, reloads_now: bool = False) -> Link:
         return _sqlalchemy(db, not db.in_transaction(), db, purpose)
     if is_instance(db, "sqlalchemy.orm.Session"):
         link = _sqlalchemy(db, _begins_its_own(db), _connection_of(db), purpose)
-        return replace(link, reload=lambda: _reload(db, reloads_now), loads=reloads_now)
+        return replace(link, reload=lambda: _reload(db, purpose, reloads_now), loads=reloads_now)
     if is_instance(db, "redis.Redis", "redis.RedisCluster"):
         return _redis(db)
 
@@ -237,13 +237,18 @@ def _connection_of(session: Any) -> Any:
     return session.connection()
 
 
-def _reload(session: Any, now: bool) -> None:
+def _reload(session: Any, purpose: str, now: bool) -> None:
     """Expire what the session has loaded, except for pending changes.
 
-    With asyncio, an attribute cannot load itself. So `now` loads the expired ones at once.
+    A fence flushes those first, so that a changed collection is loaded again too. A seal cannot,
+    because no fence would cover the writes. With asyncio, an attribute cannot load itself. So `now`
+    loads the expired ones at once.
     """
+    if purpose == "fence":
+        session.flush()
+
     sqlalchemy = sys.modules["sqlalchemy"]
-    loaded = []
+    loaded, deleted = [], session.deleted
     for instance in session.identity_map.values():
         state = sqlalchemy.inspect(instance)
         names = state.unmodified - state.unloaded
@@ -251,11 +256,11 @@ def _reload(session: Any, now: bool) -> None:
         # The flush must compare the version on which a pending change is based.
         if state.modified and state.mapper.version_id_col is not None:
             names.discard(state.mapper.get_property_by_column(state.mapper.version_id_col).key)
-        if names:
+        if names and instance not in deleted:
             loaded.append((instance, list(names)))
 
     # Only a complete expiry makes `get` notice a deleted row, but it drops pending changes.
-    if not session.dirty:
+    if not (session.dirty or deleted):
         session.expire_all()
     for instance, names in loaded:
         session.expire(instance, names)
