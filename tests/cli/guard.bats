@@ -183,7 +183,7 @@ put() {
     run -119 pawl run --seal "$url#new" --seal "$url#first" other touch ran
     [ ! -e ran ]
 
-    run -125 pawl run "--seal=$url#"{1..33} acct true
+    run -125 pawl run "--seal=$url#"{1..257} acct true
     run -125 pawl doctor --seal "$url#first" --seal "$url#second"
 }
 
