@@ -63,7 +63,7 @@ nav:
       - docs/internals/backend.md
       - docs/internals/protocol.md
       - docs/internals/testing.md
-      - tests/sim/README.md
+      - tests/c/sim/README.md
       - models/README.md
       - bench/README.md
       - docs/internals/bibliography.md

@@ -18,15 +18,6 @@ history_json = static_library(
 )
 history_json_dep = declare_dependency(link_with: history_json, dependencies: history_json_deps)
 
-# Shifts the wall clock. It is preloaded into servers that were built without sanitizers.
-skew_module = shared_module(
-  'skew',
-  'harness/skew.c',
-  include_directories: [include, source],
-  override_options: 'b_sanitize=none',
-  kwargs: module_options,
-)
-
 # Starts real servers and injects network faults. Tests link it too.
 servers = static_library(
   'servers',
@@ -41,7 +32,7 @@ servers = static_library(
   'harness/socket_owner.c',
   pg_conninfo_sources,
   c_args: [
-    '-DSKEW_BUILT="' + meson.current_build_dir() / 'skew.so"',
+    '-DSKEW_BUILT="' + meson.project_build_root() / 'tests/harness/skew.so"',
     '-DSKEW_INSTALLED="' + get_option('prefix') / modules_dir / 'skew.so"',
   ],
   dependencies: [base_dep, hiredis, libpq],

@@ -15,31 +15,30 @@ have_redis = with_redis and find_program('redis-server', required: false).found(
 
 # Build only the fuzz targets, so that other programs need not link with the fuzzer's runtime.
 if get_option('fuzz')
-  subdir('fuzz')
+  subdir('c/fuzz')
   subdir_done()
 endif
 
 # For tests that measure time or hold thousands of file locks, which slows down other programs.
 run_alone = {'is_parallel': false, 'priority': -1}
 
-subdir('unit')
+subdir('c/unit')
 if get_option('tests') == 'unit'
   subdir_done()
 endif
-subdir('lib')
-subdir('contract')
+subdir('harness')
+subdir('c/lib')
+subdir('c/contract')
 if not portable # The simulation replaces the calls of the Linux layer.
-  subdir('sim')
+  subdir('c/sim')
 endif
-subdir('fuzz')
-subdir('lint')
+subdir('c/fuzz')
+subdir('package/lint')
 if get_option('tests') == 'quick'
   subdir_done()
 endif
-subdir('system')
-subdir('interop')
-subdir('cli')
-subdir('libpq')
-subdir('examples')
-subdir('fencing')
-subdir('package')
+subdir('c/system')
+subdir('faults/interop')
+subdir('command')
+subdir('package/examples')
+subdir('faults/fencing')

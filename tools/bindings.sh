@@ -6,13 +6,13 @@
 #   PAWL_TEST_REDIS_CLUSTER      redis://HOST:PORT, one node of a cluster
 #   PAWL_TEST_MYSQL              mysql://USER:PASSWORD@HOST:PORT/DATABASE, an initialized MariaDB database
 #   PAWL_TEST_FULL               set by --full, which also tests the heavy frameworks
-#   PAWL_BIN, PAWL_WITH_SERVER   the command, and tests/lib/with-server
+#   PAWL_BIN, PAWL_WITH_SERVER   the command, and tests/c/lib/with-server
 #   PAWL_TEST_OUT                build-bindings/NAME, for build products and JUnit reports (*.xml)
 set -eu
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . tools/packages.sh
 
-export PAWL_BIN=$PWD/$1/cli/pawl PAWL_WITH_SERVER=$PWD/$1/tests/lib/with-server
+export PAWL_BIN=$PWD/$1/cli/pawl PAWL_WITH_SERVER=$PWD/$1/tests/c/lib/with-server
 shift
 
 with_servers=()

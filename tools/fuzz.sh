@@ -13,7 +13,7 @@ build "$PWD/build-fuzz" -Dfuzz=true -Dbuildtype=debugoptimized -Db_sanitize=addr
     -Db_lundef=false -Dc_args=-fsanitize=fuzzer-no-link
 
 targets=0 failures=0
-for target in build-fuzz/tests/fuzz/fuzz_*; do
+for target in build-fuzz/tests/c/fuzz/fuzz_*; do
     [[ -f $target && -x $target ]] || continue
     name=${target##*/fuzz_}
     log=build-fuzz/$name.log
@@ -22,7 +22,7 @@ for target in build-fuzz/tests/fuzz/fuzz_*; do
 
     if "$target" -max_total_time="$seconds" -timeout=10 -rss_limit_mb=4096 -close_fd_mask=2 \
         -max_len=4096 -print_final_stats=1 -artifact_prefix="build-fuzz/found/$name-" \
-        "build-fuzz/corpus/$name" "tests/fuzz/corpus/$name" >"$log" 2>&1 </dev/null; then
+        "build-fuzz/corpus/$name" "tests/c/fuzz/corpus/$name" >"$log" 2>&1 </dev/null; then
         echo "ok $name: $(sed -n 's/stat::number_of_executed_units: *//p' "$log") inputs"
     else
         failures=$((failures + 1))

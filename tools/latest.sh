@@ -44,7 +44,7 @@ use_postgresql() {
 
     ln -s -t "$bin" "$prefix"/bin/{psql,pg_*}
     link_libpq "$prefix" "$bin"
-    export PAWL_LAB_PG_BINDIR=$prefix/bin LD_LIBRARY_PATH=$bin
+    export PAWL_TEST_PG_BINDIR=$prefix/bin LD_LIBRARY_PATH=$bin
     "$prefix/bin/postgres" --version | grep -F ' 18.'
     ldd "$build_dir/src/backends/postgresql/pawl-postgresql.so" | grep -qF "$bin/libpq.so.5"
     tests=("${postgresql_tests[@]}")
@@ -52,7 +52,7 @@ use_postgresql() {
 
 use_mysql() {
     prefix=$(conda_packages mysql mysql-server=9)
-    export PAWL_LAB_MYSQL_BINDIR=$prefix/bin
+    export PAWL_TEST_MYSQL_BINDIR=$prefix/bin
     "$prefix/bin/mysqld" --version | grep -F ' Ver 9.'
     tests=({contract,guard}-mysql cli_mysql)
 }

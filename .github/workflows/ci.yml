@@ -84,7 +84,7 @@ jobs:
             -f build/src/backends/postgresql/pawl.sql
           echo "URLS=$URLS postgresql://127.0.0.1/postgres" >>"$GITHUB_ENV"
       - name: Use the released artifacts
-        run: echo "$URLS" | xargs tests/release/use-here
+        run: echo "$URLS" | xargs tests/package/release/use-here
       - name: Use the Python binding, built from source
         run: |
           python3 -m venv build/venv

@@ -85,7 +85,7 @@ int64_t server_redis_int(int port, const char *format, ...) __attribute__((forma
  * `settings` is appended to the configuration. Under root, the server runs as the user postgres. */
 void server_start_postgres(struct server *server, const char *settings);
 
-/* Locates a PostgreSQL program: in $PAWL_LAB_PG_BINDIR, in Debian's newest version, or in PATH. */
+/* Locates a PostgreSQL program: in $PAWL_TEST_PG_BINDIR, in Debian's newest version, or in PATH. */
 void server_postgres_program(const char *name, char ret[256]);
 
 /* Calls PQconnectdb with a pawl URL, without the parameters that only pawl knows. */
@@ -105,7 +105,7 @@ bool server_has_pgbouncer(void);
  * there are no rows, "-SQLSTATE message" on error, and NULL if it cannot connect. */
 char *server_sql(int port, const char *format, ...) __attribute__((format(printf, 2, 3)));
 
-/* Starts MariaDB, or the MySQL or MariaDB in $PAWL_LAB_MYSQL_BINDIR. The user "pawl" has the
+/* Starts MariaDB, or the MySQL or MariaDB in $PAWL_TEST_MYSQL_BINDIR. The user "pawl" has the
  * password "secret" and all privileges, and the database is "test". The Unix socket is "socket" in
  * server->dir. `options` is NULL or a NULL-terminated list of arguments. */
 void server_start_mysql(struct server *server, const char *const options[]);

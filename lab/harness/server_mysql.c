@@ -11,7 +11,7 @@ static const char script[] =
     "\"CREATE USER IF NOT EXISTS pawl IDENTIFIED BY 'secret'\" "
     "'GRANT ALL ON *.* TO pawl WITH GRANT OPTION' >init.sql\n"
     "common=\"--no-defaults --datadir=$PWD/data --user=$(id -un) --tmpdir=$PWD\"\n"
-    "bin=${PAWL_LAB_MYSQL_BINDIR:+$PAWL_LAB_MYSQL_BINDIR/}\n"
+    "bin=${PAWL_TEST_MYSQL_BINDIR:+$PAWL_LAB_MYSQL_BINDIR/}\n"
     "PATH=$PATH:/usr/sbin\n"
     "if [ -z \"$bin\" ] || [ -x \"${bin}mariadbd\" ]; then\n"
     "    server=\"${bin}mariadbd $common --innodb-log-file-size=8M\"\n"

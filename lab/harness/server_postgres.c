@@ -14,7 +14,7 @@
 #include <unistd.h>
 
 void server_postgres_program(const char *name, char ret[256]) {
-    const char *chosen = getenv("PAWL_LAB_PG_BINDIR");
+    const char *chosen = getenv("PAWL_TEST_PG_BINDIR");
     glob_t found;
 
     if (chosen && *chosen) {

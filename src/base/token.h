@@ -2,7 +2,7 @@
  *
  * A token is a counter on the scale of microseconds since 1970. While clocks are correct it never
  * runs ahead of them. A service that lost data can therefore restart at the current time, above all
- * earlier tokens. See docs/internals/architecture.md; tests/sim/tokens.c simulates the rules.
+ * earlier tokens. See docs/internals/architecture.md; tests/c/sim/tokens.c simulates the rules.
  *
  *   RESEED   on first use, or when the identity of the service has changed:
  *            since = last = now, or last + 2^20 if the counter is ahead of the clock

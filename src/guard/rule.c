@@ -19,7 +19,7 @@
  *     B writes, and A's update is lost   B writes
  *
  * The Redis and PostgreSQL stores repeat these rules in guard.lua and guard.sql, which run in the
- * server. tests/contract/guard compares each store with guard_check. */
+ * server. tests/c/contract/guard compares each store with guard_check. */
 #include "base/token.h"
 #include "guard/store.h"
 #include <assert.h>

@@ -1,5 +1,6 @@
 # Tests ./run and the scripts in tools/ that install packages and summarize test results.
 # SOURCE is meson's source directory.
+# Marks: early
 
 bats_require_minimum_version 1.5.0
 

@@ -1,4 +1,5 @@
 # Builds pawl with other compilers and C libraries. SOURCE is meson's source directory.
+# Marks: early
 
 bats_require_minimum_version 1.5.0
 
@@ -48,7 +49,7 @@ make_musl_sysroot() {
     make_musl_sysroot
     CFLAGS="-isystem $PWD/sysroot/include" PKG_CONFIG_LIBDIR=$PWD/sysroot/lib/pkgconfig \
         meson setup build "$SOURCE" -Dwerror=true -Dtests=quick -Dbackends= -Db_pie=false
-    ninja -k 0 -C build cli/pawl tests/contract/{contract,calls}
+    ninja -k 0 -C build cli/pawl tests/c/contract/{contract,calls}
     readelf -l build/cli/pawl | grep ld-musl
 
     assert_command_locks

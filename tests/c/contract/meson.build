@@ -1,0 +1,42 @@
+# Two programs run for every backend: `contract` tests struct backend_ops, and `calls` tests pawl.h.
+contract_common = static_library('contractcommon', 'main.c', 'fixtures.c', 'contender.c',
+    '../lib/virtual_clock.c', '../lib/fault.c', '../lib/lease_backend.c', '../lib/macos_files.c',
+    include_directories: test_inc, dependencies: [base_dep, cmocka])
+contract_deps = [internal_dep, test_support_dep, cmocka]
+executable('contract', 'backend_suite.c', 'basic.c', 'wait.c', 'limits.c', 'pipeline.c',
+    include_directories: test_inc, link_whole: contract_common, dependencies: contract_deps)
+executable('calls', 'calls.c', 'calls_arguments.c', 'calls_async.c', 'calls_process.c',
+    'calls_outage.c', 'calls_loss.c', 'calls_handles.c', 'calls_interrupt.c', 'calls_load.c',
+    'calls_backlog.c', 'calls_slots.c', 'calls_sets.c', 'calls_fixed.c', 'calls_once.c',
+    'calls_simulate.c', 'calls_nesting.c', 'network.c', include_directories: test_inc,
+    link_whole: contract_common, dependencies: contract_deps)
+contract_env = ['CMOCKA_MESSAGE_OUTPUT=TAP']
+
+contract_modules = {'file': [], 'mem': [], 'fault': [], 'leased': [], 'minimal': []}
+if 'redis' in server_backends
+  foreach name : ['redis', 'redis-cluster', 'redis-spread']
+    contract_modules += {name: [redis_module]}
+  endforeach
+endif
+if 'redlock' in server_backends
+  contract_modules += {'redlock': [redlock_module]}
+endif
+if 'postgresql' in server_backends
+  contract_modules += {'postgresql': [postgresql_module], 'pgbouncer': [postgresql_module]}
+endif
+if 'mysql' in server_backends
+  contract_modules += {'mysql': [mysql_module]}
+endif
+if 'etcd' in server_backends
+  contract_modules += {'etcd': [etcd_module]}
+endif
+if 'kubernetes' in server_backends
+  contract_modules += {'kubernetes': [kubernetes_module]}
+endif
+oom_wraps = []
+foreach name : ['malloc', 'calloc', 'realloc', 'strdup', 'strndup']
+  oom_wraps += '-Wl,--wrap=' + name
+endforeach
+test('oom', executable('oom', 'oom.c', dependencies: [internal_dep, cmocka], link_args: oom_wraps),
+    suite: 'contract', protocol: 'tap', env: contract_env, timeout: 60)
+subdir('guard')

@@ -1,0 +1,35 @@
+# A target consists of fuzz_NAME.c and corpus/NAME. By default, driver.c runs the corpus and some
+# mutations of it. With -Dfuzz=true (clang only), each target is a libFuzzer program.
+fuzz_lockfile = files('../../../src/backends/file/token_clock.c', '../../../src/backends/file/lockfile.c',
+    '../../../src/backends/file/sweep.c',
+    '../../../src/backends/file/name.c', '../../../src/backends/file/directory.c')
+fuzz_targets = {
+  'holder_info': [[], base_dep],
+  'guard': [[], internal_dep],
+  'file': [[], internal_dep],
+  'config': [cli_output + files('../../../cli/common/config.c'), [internal_dep, jansson]],
+  'history': [[], history_json_dep],
+  'lockfile': [fuzz_lockfile, base_dep], # includes token.c
+  'url': [[], base_dep],
+}
+if 'redis' in get_option('backends')
+  fuzz_targets += {'redis': [[redis_scripts, redis_sources[0]], [internal_dep, resp_dep]]}
+endif
+if 'redlock' in get_option('backends')
+  fuzz_targets += {'redlock': [redlock_sources, [internal_dep, resp_dep]]}
+endif
+if 'etcd' in get_option('backends')
+  fuzz_targets += {'etcd': [[etcd_lock_sources, etcd_messages[0]],
+      [base_dep, protobuf_c, tls_dep, etcd_codec_dep]],
+                   'http2': [grpc_sources, [base_dep, http2_dep]]}
+endif
+
+fuzz_flags = get_option('fuzz') ? ['-fsanitize=fuzzer'] : []
+foreach name, needs : fuzz_targets
+  sources = ['fuzz_' + name + '.c'] + needs[0] + (get_option('fuzz') ? [] : files('driver.c'))
+  exe = executable('fuzz_' + name, sources, dependencies: needs[1], link_args: fuzz_flags)
+  if not get_option('fuzz')
+    test('fuzz_' + name, exe, args: meson.current_source_dir() / 'corpus' / name, suite: 'fuzz',
+        protocol: 'tap', timeout: 60)
+  endif
+endforeach

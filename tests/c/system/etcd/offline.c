@@ -1,0 +1,465 @@
+/* Tests that link the backend's sources directly and need no etcd server. */
+#include "backends/etcd/cluster.h"
+#include "backends/etcd/conn.h"
+#include "backends/etcd/fixed.h"
+#include "backends/etcd/lock.h"
+#include "backends/etcd/notify.h"
+#include "backends/etcd/txn.h"
+#include "base/url.h"
+#include "os/clock.h"
+#include <netinet/in.h>
+#include <nghttp2/nghttp2.h>
+#include <poll.h>
+#include <pthread.h>
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/socket.h>
+#include <unistd.h>
+
+#include <cmocka.h>
+
+static struct backend *open_backend(const char *text) {
+    struct url *url;
+    struct backend *backend = NULL;
+    assert_int_equal(url_parse(text, &url, NULL), PAWL_OK);
+    assert_int_equal(etcd_open(url, NULL, &backend, NULL), OP_OK);
+    url_free(url);
+    return backend;
+}
+
+static struct backend_conn *open_conn(struct backend *backend, int *ret_server) {
+    int sockets[2];
+    assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, sockets), 0);
+    *ret_server = sockets[1];
+
+    struct backend_conn *conn = calloc(1, sizeof *conn);
+    conn->backend = backend;
+    conn->http = http2_open(sockets[0], NULL, "server:2379", false, "server:2379");
+    return conn;
+}
+
+static void test_failover_timeout_follows_recent_latency(void **state) {
+    (void)state;
+    struct backend *backend = open_backend("etcd://localhost");
+
+    etcd_record_latency(backend, 0, NS_PER_MS);
+    assert_int_equal(etcd_failover_timeout_ns(backend, NS_PER_MS), NS_PER_S);
+
+    /* Fast reads must not hide slow writes. */
+    etcd_record_latency(backend, 0, 3 * NS_PER_S);
+    etcd_record_latency(backend, 3 * NS_PER_S, 3 * NS_PER_S + NS_PER_MS);
+    assert_int_equal(etcd_failover_timeout_ns(backend, 4 * NS_PER_S), 6 * NS_PER_S);
+    assert_int_equal(etcd_failover_timeout_ns(backend, 60 * NS_PER_S), NS_PER_S);
+
+    etcd_close(backend, false);
+}
+
+static void test_disconnect_reports_only_sent_calls_as_indeterminate(void **state) {
+    (void)state;
+    struct backend *backend = open_backend("etcd://localhost");
+    int64_t lease_id = 77;
+    struct backend_lease lease = {.ttl_ms = 6000, .priv = &lease_id};
+    struct lock_request request = {.name = "n", .name_len = 1, .lease = &lease};
+
+    int server;
+    struct backend_conn *conn = open_conn(backend, &server);
+
+    enum { SENT, WAITS_FOR_TOKEN_BASE, UNSENT, N_CALLS };
+    struct call_list completed = {0};
+    struct etcd_task tasks[N_CALLS] = {0};
+    struct call calls[N_CALLS];
+    for (int i = 0; i < N_CALLS; i++)
+        calls[i] = (struct call){.request = &request,
+                                 .error = PAWL_ERROR_INIT,
+                                 .completed = &completed,
+                                 .state = &tasks[i]};
+
+    etcd_lock_ops.cancel(conn, &calls[SENT]);
+    etcd_lock_ops.acquire(conn, &calls[WAITS_FOR_TOKEN_BASE]);
+    assert_int_equal(etcd_flush(conn, NULL), CONN_OK);
+    etcd_lock_ops.cancel(conn, &calls[UNSENT]);
+    etcd_disconnect(conn, CLOSE_ABORT);
+
+    assert_int_equal(calls[SENT].result, OP_INDETERMINATE);
+    assert_int_equal(calls[WAITS_FOR_TOKEN_BASE].result, OP_FAILED);
+    assert_int_equal(calls[UNSENT].result, OP_FAILED);
+
+    close(server);
+    etcd_close(backend, false);
+}
+
+static void send_frame(int fd, uint8_t type, uint8_t flags, int stream, const void *payload,
+                       size_t size) {
+    uint8_t header[] = {0, 0, (uint8_t)size, type, flags, 0, 0, 0, (uint8_t)stream};
+    assert_int_equal(write(fd, header, sizeof header), sizeof header);
+    assert_int_equal(write(fd, payload, size), size);
+}
+
+static void send_reply(int server, const struct etcd_task *task, const ProtobufCMessage *reply) {
+    uint8_t message[64] = {0};
+    message[4] = (uint8_t)protobuf_c_message_pack(reply, message + 5);
+
+    static const char ok[] = "\210\000\013grpc-status\0010"; /* HPACK, with :status 200 */
+    int stream = task->stream.id;
+    send_frame(server, NGHTTP2_HEADERS, NGHTTP2_FLAG_END_HEADERS, stream, ok, sizeof ok - 1);
+    send_frame(server, NGHTTP2_DATA, NGHTTP2_FLAG_END_STREAM, stream, message, message[4] + 5U);
+}
+
+static void ignore_reply(struct etcd_task *task, const void *reply) {
+    if (txn_check_reply(task, reply)) etcd_task_finish(task, OP_OK);
+}
+
+static void start_txn(struct backend_conn *conn, struct etcd_task *task) {
+    struct txn txn;
+    txn_init(&txn);
+    *task = etcd_blocking_task(conn, NULL);
+    txn_send(task, &txn, ignore_reply);
+    assert_int_equal(etcd_flush(conn, NULL), CONN_OK);
+}
+
+static enum op_result reply_to_txn(int server, struct etcd_task *task, uint64_t cluster,
+                                   uint64_t term, int64_t revision) {
+    Pb__Header header = PB__HEADER__INIT;
+    header.cluster_id = cluster;
+    header.raft_term = term;
+    header.revision = revision;
+
+    Pb__TxnResponse response = PB__TXN_RESPONSE__INIT;
+    response.header = &header;
+    send_reply(server, task, &response.base);
+    return etcd_wait(task, (struct deadline){clock_after_ms(clock_now_ns(), 60000), -1});
+}
+
+/* Before the restore, cluster 1 has reached term 5 and revision 100. */
+static void check_restore_is_detected(uint64_t cluster, uint64_t term, int64_t revision) {
+    struct backend *backend = open_backend("etcd://localhost");
+    int server;
+    struct backend_conn *conn = open_conn(backend, &server);
+    struct etcd_task first;
+    struct etcd_task second;
+    send_frame(server, NGHTTP2_SETTINGS, 0, 0, "", 0);
+
+    /* Concurrent replies may arrive in any order. */
+    start_txn(conn, &first);
+    start_txn(conn, &second);
+    assert_int_equal(reply_to_txn(server, &second, 1, 5, 100), OP_OK);
+    assert_int_equal(reply_to_txn(server, &first, 1, 4, 99), OP_OK);
+
+    start_txn(conn, &first);
+    start_txn(conn, &second);
+    assert_int_equal(reply_to_txn(server, &first, cluster, term, revision), OP_INDETERMINATE);
+    assert_int_equal(reply_to_txn(server, &second, cluster, term, 200), OP_INDETERMINATE);
+    assert_int_equal(etcd_flush(conn, NULL), CONN_DRAINING);
+
+    etcd_disconnect(conn, CLOSE_NORMAL);
+    close(server);
+    etcd_close(backend, false);
+}
+
+/* Guarantees: etcd-13 */
+static void test_connection_that_outlives_a_restore_is_replaced(void **state) {
+    (void)state;
+    check_restore_is_detected(2, 5, 101);
+    check_restore_is_detected(1, 4, 101);
+    check_restore_is_detected(1, 5, 99);
+}
+
+static void test_negative_revision_is_a_protocol_error(void **state) {
+    (void)state;
+    struct backend *backend = open_backend("etcd://localhost");
+    int server;
+    struct backend_conn *conn = open_conn(backend, &server);
+    pawl_error error = PAWL_ERROR_INIT;
+    struct etcd_task task;
+    send_frame(server, NGHTTP2_SETTINGS, 0, 0, "", 0);
+
+    start_txn(conn, &task);
+    task.error = &error;
+    assert_int_equal(reply_to_txn(server, &task, 1, 5, -1), OP_INDETERMINATE);
+    assert_non_null(strstr(error.message, "unexpected reply"));
+
+    etcd_disconnect(conn, CLOSE_NORMAL);
+    close(server);
+    etcd_close(backend, false);
+}
+
+/* After OP_FAILED, the core would take the missing key for a lost lock. */
+static void test_refused_revocation_does_not_hide_the_release(void **state) {
+    (void)state;
+    struct backend *backend = open_backend("etcd://localhost");
+    int server;
+    struct backend_conn *conn = open_conn(backend, &server);
+    send_frame(server, NGHTTP2_SETTINGS, 0, 0, "", 0);
+
+    struct backend_lease lease = {.priv = &(int64_t){77}};
+    struct lock_request request = {.name = "n", .name_len = 1, .lease = &lease};
+    struct queue_entry entry = {.token = 1, .own_lease = 78};
+    struct lock_grant grant = {.request = &request, .token = 1, .priv = &entry};
+    struct call_list completed = {0};
+    struct etcd_task task = {0};
+    struct call call = {
+        .grant = &grant, .error = PAWL_ERROR_INIT, .completed = &completed, .state = &task};
+    etcd_lock_ops.release(conn, &call);
+    assert_int_equal(etcd_flush(conn, NULL), CONN_OK);
+
+    Pb__DeleteRangeResponse response = PB__DELETE_RANGE_RESPONSE__INIT;
+    response.deleted = 1;
+    send_reply(server, &task, &response.base);
+    assert_int_equal(etcd_process(conn, NULL, NULL), CONN_OK);
+    assert_non_null(strstr(task.method->path, "LeaseRevoke"));
+
+    static const char overloaded[] = "\210\000\013grpc-status\0018";
+    send_frame(server, NGHTTP2_HEADERS, NGHTTP2_FLAG_END_HEADERS | NGHTTP2_FLAG_END_STREAM,
+               task.stream.id, overloaded, sizeof overloaded - 1);
+    assert_int_equal(etcd_process(conn, NULL, NULL), CONN_OK);
+    assert_int_equal(call.result, OP_INDETERMINATE);
+
+    etcd_disconnect(conn, CLOSE_NORMAL);
+    close(server);
+    etcd_close(backend, false);
+}
+
+/* A restore can bring back the key of the previous holder. */
+/* Guarantees: etcd-8 */
+static void test_extension_is_rejected_behind_an_older_key(void **state) {
+    (void)state;
+    struct backend *backend = open_backend("etcd://localhost");
+    int server;
+    struct backend_conn *conn = open_conn(backend, &server);
+    send_frame(server, NGHTTP2_SETTINGS, 0, 0, "", 0);
+
+    struct backend_lease first_lease = {.priv = &(int64_t){77}};
+    struct lock_request request = {
+        .name = "n", .name_len = 1, .holder_info = "", .lease = &first_lease};
+    struct queue_entry entry = {.revision = 5};
+    struct lock_grant grant = {.request = &request, .priv = &entry};
+    struct backend_lease lease = {.ttl_ms = 6000, .grant = &grant};
+    struct lease_renewal renewal = {.lease = &lease};
+    struct call_list completed = {0};
+    struct etcd_fixed_task fixed = {0};
+    struct call call = {
+        .renewals = &renewal, .error = PAWL_ERROR_INIT, .completed = &completed, .state = &fixed};
+    etcd_fixed_replace_lease(conn, &call);
+    assert_int_equal(etcd_flush(conn, NULL), CONN_OK);
+
+    Pb__LeaseGrantResponse created = PB__LEASE_GRANT_RESPONSE__INIT;
+    created.id = 78;
+    created.ttl = 6;
+    send_reply(server, &fixed.task, &created.base);
+    assert_int_equal(etcd_process(conn, NULL, NULL), CONN_OK);
+
+    Pb__KeyValue older = PB__KEY_VALUE__INIT;
+    Pb__RangeResponse blockers = PB__RANGE_RESPONSE__INIT;
+    blockers.n_kvs = 1;
+    blockers.kvs = (Pb__KeyValue *[]){&older};
+    Pb__ResponseOp result = PB__RESPONSE_OP__INIT;
+    result.response_case = PB__RESPONSE_OP__RESPONSE_RESPONSE_RANGE;
+    result.response_range = &blockers;
+
+    Pb__Header header = PB__HEADER__INIT;
+    Pb__TxnResponse moved = PB__TXN_RESPONSE__INIT;
+    moved.header = &header;
+    moved.succeeded = true;
+    moved.n_responses = 1;
+    moved.responses = (Pb__ResponseOp *[]){&result};
+    send_reply(server, &fixed.task, &moved.base);
+    assert_int_equal(etcd_process(conn, NULL, NULL), CONN_OK);
+    assert_int_equal(renewal.result, OP_REJECTED);
+
+    etcd_disconnect(conn, CLOSE_ABORT);
+    close(server);
+    etcd_close(backend, false);
+}
+
+/* The thread that extends can be paused after the core has checked that the lock is held. */
+static void test_extension_is_refused_after_a_delayed_release(void **state) {
+    (void)state;
+    struct backend *backend = open_backend("etcd://localhost");
+    int server;
+    struct backend_conn *conn = open_conn(backend, &server);
+
+    struct lock_request request = {.name = "n", .name_len = 1};
+    struct queue_entry entry = {0};
+    struct lock_grant grant = {.request = &request, .priv = &entry};
+    struct backend_lease lease = {.ttl_ms = 6000, .grant = &grant};
+
+    enum { RELEASE, EXTENSION, N_CALLS };
+    struct call_list completed = {0};
+    struct etcd_fixed_task tasks[N_CALLS] = {0};
+    struct lease_renewal renewals[N_CALLS];
+    struct call calls[N_CALLS];
+    for (int i = 0; i < N_CALLS; i++) {
+        renewals[i] = (struct lease_renewal){.lease = &lease, .may_shorten = i == RELEASE};
+        calls[i] = (struct call){.renewals = &renewals[i],
+                                 .error = PAWL_ERROR_INIT,
+                                 .completed = &completed,
+                                 .state = &tasks[i]};
+        etcd_fixed_replace_lease(conn, &calls[i]);
+    }
+    assert_false(tasks[RELEASE].task.finished);
+    assert_int_equal(calls[EXTENSION].result, OP_FAILED);
+
+    etcd_disconnect(conn, CLOSE_ABORT);
+    close(server);
+    etcd_close(backend, false);
+}
+
+/* Like a newer etcd, this fake server sends nothing on an idle watch stream. */
+
+static int on_path(nghttp2_session *conn, const nghttp2_frame *frame, const uint8_t *name,
+                   size_t name_length, const uint8_t *value, size_t length, uint8_t flags,
+                   void *data) {
+    nghttp2_nv response[] = {
+        {(uint8_t *)(uintptr_t) ":status", (uint8_t *)(uintptr_t) "200", 7, 3, 0},
+        {(uint8_t *)(uintptr_t) "grpc-status", (uint8_t *)(uintptr_t) "0", 11, 1, 0}};
+    (void)flags;
+    (void)data;
+    if (name_length == 5 && memcmp(name, ":path", 5) == 0 && !memmem(value, length, "/Watch", 6))
+        nghttp2_submit_response(conn, frame->hd.stream_id, response, 2, NULL);
+    return 0;
+}
+
+static ssize_t on_send(nghttp2_session *conn, const uint8_t *bytes, size_t length, int flags,
+                       void *data) {
+    (void)conn;
+    (void)flags;
+    ssize_t n = send(*(int *)data, bytes, length, MSG_NOSIGNAL);
+    return n < 0 ? NGHTTP2_ERR_CALLBACK_FAILURE : n;
+}
+
+static void *serve(void *data) {
+    int listener = *(int *)data;
+    int fd = accept(listener, NULL, NULL);
+    uint8_t buffer[4096];
+    nghttp2_session *conn;
+    nghttp2_session_callbacks *callbacks;
+
+    assert_int_equal(nghttp2_session_callbacks_new(&callbacks), 0);
+    nghttp2_session_callbacks_set_on_header_callback(callbacks, on_path);
+    nghttp2_session_callbacks_set_send_callback(callbacks, on_send);
+    assert_int_equal(nghttp2_session_server_new(&conn, callbacks, &fd), 0);
+
+    nghttp2_submit_settings(conn, NGHTTP2_FLAG_NONE, NULL, 0);
+    nghttp2_session_send(conn);
+    for (ssize_t n; (n = recv(fd, buffer, sizeof buffer, 0)) > 0;)
+        if (nghttp2_session_mem_recv(conn, buffer, (size_t)n) != n || nghttp2_session_send(conn))
+            break;
+    nghttp2_session_del(conn);
+    nghttp2_session_callbacks_del(callbacks);
+    close(fd);
+    return NULL;
+}
+
+/* Opens a subscription that is pending on *ret_listener. */
+static struct backend_conn *open_subscription(int *ret_listener) {
+    struct sockaddr_in address = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
+    socklen_t size = sizeof address;
+    int listener = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
+    setsockopt(listener, SOL_SOCKET, SO_RCVBUF, &(int){4096}, sizeof(int));
+    assert_int_equal(bind(listener, (struct sockaddr *)&address, size), 0);
+    assert_int_equal(listen(listener, 1), 0);
+    assert_int_equal(getsockname(listener, (struct sockaddr *)&address, &size), 0);
+
+    char text[64];
+    snprintf(text, sizeof text, "etcd://127.0.0.1:%d", ntohs(address.sin_port));
+    struct backend *backend = open_backend(text);
+
+    struct deadline deadline = {clock_after_ms(clock_now_ns(), 60000), -1};
+    struct backend_conn *conn;
+    assert_int_equal(etcd_subscribe(backend, NULL, deadline, &conn, NULL), OP_OK);
+    *ret_listener = listener;
+    return conn;
+}
+
+static void close_subscription(struct backend_conn *conn) {
+    struct backend *backend = conn->backend;
+    etcd_disconnect(conn, CLOSE_NORMAL);
+    etcd_close(backend, false);
+}
+
+static void process_subscription(struct backend_conn *conn) {
+    pawl_error error = PAWL_ERROR_INIT;
+    if (etcd_process(conn, NULL, &error) != CONN_OK) fail_msg("%s", error.message);
+}
+
+static void test_idle_watch_stream_stays_open(void **state) {
+    (void)state;
+    int listener;
+    struct backend_conn *conn = open_subscription(&listener);
+    pthread_t thread;
+    assert_int_equal(pthread_create(&thread, NULL, serve, &listener), 0);
+
+    int64_t end = clock_after_ms(clock_now_ns(), 9500);
+    while (clock_now_ns() < end) {
+        struct wait_set set = WAIT_SET_INIT;
+        etcd_wait_set(conn, &set);
+        poll(set.fds, (nfds_t)set.n_fds,
+             clock_poll_ms(clock_now_ns(), min_i64(end, set.wake_at_ns)));
+        process_subscription(conn);
+    }
+
+    close_subscription(conn);
+    pthread_join(thread, NULL);
+    close(listener);
+}
+
+/* The server sends nothing, so only free space in the socket can wake the notifier. */
+static void test_notifier_resumes_a_blocked_write(void **state) {
+    (void)state;
+    enum { N_WATCHES = 60 };
+    static const unsigned char key[1000];
+    int listener;
+    struct backend_conn *conn = open_subscription(&listener);
+    int server = accept(listener, NULL, NULL);
+
+    for (int fd = listener; fd < listener + 16; fd++) /* One of these is the notifier's socket. */
+        setsockopt(fd, SOL_SOCKET, SO_SNDBUF, &(int){4096}, sizeof(int));
+    for (int i = 0; i < N_WATCHES; i++)
+        assert_true(etcd_notify_add_watch(conn->backend, key, key, sizeof key, 1));
+    process_subscription(conn);
+
+    for (size_t received = 0; received < N_WATCHES * sizeof key;) {
+        char buffer[4096];
+        struct wait_set set = WAIT_SET_INIT;
+        etcd_wait_set(conn, &set);
+        struct pollfd fds[] = {{server, POLLIN, 0}, set.fds[0]};
+        assert_true(poll(fds, 2, 60000) > 0);
+        if (fds[0].revents) received += (size_t)recv(server, buffer, sizeof buffer, 0);
+        if (fds[1].revents) process_subscription(conn);
+    }
+
+    close_subscription(conn);
+    close(server);
+    close(listener);
+}
+
+static void test_write_that_exceeds_the_quota_is_indeterminate(void **state) {
+    (void)state;
+    struct etcd_config config = {0};
+    struct http2 *http = http2_open(-1, NULL, "server:2379", false, "server:2379");
+    struct grpc_reply reply = {.status = GRPC_EXHAUSTED,
+                               .message = "etcdserver: mvcc: database space exceeded"};
+
+    assert_int_equal(etcd_map_error(&config, http, &reply, NULL), OP_INDETERMINATE);
+    http2_close(http, CLOSE_NORMAL);
+}
+
+int main(void) {
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(test_failover_timeout_follows_recent_latency),
+        cmocka_unit_test(test_disconnect_reports_only_sent_calls_as_indeterminate),
+        cmocka_unit_test(test_connection_that_outlives_a_restore_is_replaced),
+        cmocka_unit_test(test_negative_revision_is_a_protocol_error),
+        cmocka_unit_test(test_refused_revocation_does_not_hide_the_release),
+        cmocka_unit_test(test_extension_is_rejected_behind_an_older_key),
+        cmocka_unit_test(test_extension_is_refused_after_a_delayed_release),
+        cmocka_unit_test(test_idle_watch_stream_stays_open),
+        cmocka_unit_test(test_notifier_resumes_a_blocked_write),
+        cmocka_unit_test(test_write_that_exceeds_the_quota_is_indeterminate),
+    };
+    return cmocka_run_group_tests_name("etcd: offline", tests, NULL, NULL);
+}

@@ -1,0 +1,348 @@
+# The mysql: backend on a server with TLS. The contract tests cover the locks themselves.
+load helper
+load tls
+
+sql() { mariadb --no-defaults -N -h127.0.0.1 -P"$port" -upawl -psecret test -e "$1"; }
+token() { pawl run "$@" printenv PAWL_TOKEN; }
+
+# open_transaction SQL: runs SQL in a transaction that reads further statements from descriptor 5.
+open_transaction() {
+    mkfifo transaction
+    mariadb --no-defaults -N --unbuffered -h127.0.0.1 -P"$port" -upawl -psecret test \
+        <transaction >replies 3>&- &
+    exec 5>transaction
+    echo "BEGIN; $1; SELECT 'opened';" >&5
+    wait_until 30 grep opened replies
+}
+
+setup_file() {
+    cd "$BATS_FILE_TMPDIR"
+    make_certificate server
+    make_certificate other
+    # shellcheck disable=SC2016 # the inner shell expands the variables
+    "$WITH_SERVER" mysql --ssl-{cert,ca}="$PWD/server.crt" --ssl-key="$PWD/server.key" \
+        --log-bin=binlog --sync-binlog=1 -- \
+        sh -c 'echo $$ $PAWL_TEST_MYSQL_PORT >started; exec tail -f /dev/null' 3>&- &
+    server_job=$!
+    wait_until 120 test -s started
+    read -r placeholder port <started
+    export port at=127.0.0.1:$port
+    pawl init "mysql://pawl:secret@$at/test"
+}
+
+teardown_file() {
+    [ ! -s restarted ] || kill -9 "$(<restarted)"
+    kill "$placeholder"
+    wait "$server_job" || true
+}
+
+setup() {
+    tls_setup
+    cp "$BATS_FILE_TMPDIR"/*.{crt,key} .
+    mkdir -m 700 locks
+    export PAWL_URL=mysql://pawl:secret@$at/test
+}
+
+teardown() {
+    tls_teardown
+    sql 'SET GLOBAL read_only = 0, innodb_flush_log_at_trx_commit = 1, general_log = 0'
+    sql 'SET GLOBAL sql_mode = DEFAULT, binlog_format = DEFAULT'
+}
+
+# fails STATUS MESSAGE URL
+fails() {
+    run "-$1" pawl run -n -u "$3" job touch ran
+    assert_output_contains "$2"
+    [[ $output != *secret* && ! -e ran ]]
+}
+
+@test "an uncontended cycle takes two statements" {
+    pawl run counted true
+    sql "TRUNCATE mysql.general_log; SET GLOBAL log_output = 'TABLE', general_log = 1"
+    pawl run -t 10m counted true
+    sql 'SET GLOBAL general_log = 0'
+    [ "$(sql "SELECT COUNT(*) FROM mysql.general_log WHERE argument LIKE '%pawl_lease%'")" = 2 ]
+}
+
+@test "one statement renews many locks, and locks no other row" {
+    pawl run bystander true
+    sql "SET GLOBAL log_output = 'TABLE', general_log = 1"
+    # shellcheck disable=SC2046 # one word per argument
+    handle=$(pawl hold -d $(printf -- '--also many-%d ' {1..15}) many-0 3>&-)
+    open_transaction "SELECT name FROM pawl_lease WHERE name = 'bystander' FOR UPDATE"
+
+    latest=$(sql "SELECT MAX(expires) FROM pawl_lease WHERE name LIKE 'many-%'")
+    is_renewed() { [ "$(sql "SELECT COUNT(*) FROM pawl_lease WHERE name LIKE 'many-%' AND expires > '$latest'")" = 16 ]; }
+    wait_until 120 is_renewed
+    [ "$(sql "SELECT COUNT(*) FROM mysql.general_log WHERE argument LIKE 'UPDATE%WHEN%WHEN%'")" -gt 0 ]
+    pawl release "$handle"
+    exec 5>&-
+}
+
+@test "a semaphore does not read the rows of other names that start with its own" {
+    sql "INSERT INTO pawl_lease (name, token, holder, owner, expires) VALUES $(printf "('pool:%d', 3, '', '', '2999-01-01')," {1..999})
+         ('pool:', 3, '', '', '2999-01-01')"
+    rows_read() { sql "SHOW GLOBAL STATUS LIKE 'Handler_read_next'" | cut -f2; }
+    before=$(rows_read)
+    pawl run --slots 2 pool true
+    [ $(($(rows_read) - before)) -lt 1000 ]
+    sql "DELETE FROM pawl_lease WHERE token = 3"
+}
+
+# Guarantees: mysql-6
+@test "a holder with an administrator's account does not renew on a former primary" {
+    export -f sql
+    run -122 timeout 120 "$PAWL_BIN" run -t 15s demoted \
+        bash -c "sql 'SET GLOBAL read_only = 1'; exec tail -f /dev/null"
+    assert_output_contains "is read-only"
+}
+
+@test "a statement that loses a deadlock or a cluster's conflict is repeated" {
+    url=mysql://pawl:secret@$at/conflict
+    sql 'CREATE DATABASE conflict'
+    pawl init "$url"
+
+    # The first two statements of each connection fail, as on Galera and with Group Replication.
+    sql "DELIMITER //
+        CREATE TRIGGER conflict.lose BEFORE INSERT ON conflict.pawl_lease FOR EACH ROW BEGIN
+            SET @tries = IFNULL(@tries, 0) + 1;
+            IF @tries = 1 THEN SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1213; END IF;
+            IF @tries = 2 THEN SIGNAL SQLSTATE '40000' SET MYSQL_ERRNO = 3101; END IF;
+        END //"
+    pawl run -n -u "$url" job true
+}
+
+# Guarantees: mysql-1
+@test "a held lock survives a crash of the server" {
+    handle=$(pawl hold -d -t 10m durable 3>&-)
+    pid=$(<"$(sql 'SELECT @@pid_file')")
+    mapfile -d '' command <"/proc/$pid/cmdline"
+    rm -f "$(sql 'SELECT @@socket').lock" # MySQL would take the zombie for a running server.
+    kill -9 "$pid"
+    wait_until 30 grep -zP 'State:\tZ(?s).*Threads:\t1\n' "/proc/$pid/status"
+    PATH=$PATH:/usr/sbin "${command[@]}" >"$BATS_FILE_TMPDIR/log" 2>&1 3>&- &
+    echo $! >"$BATS_FILE_TMPDIR/restarted"
+    disown
+    wait_until 60 sql 'SELECT 1'
+
+    run -123 pawl run -n durable true
+    pawl release "$handle"
+    pawl run -n durable true
+}
+
+# Guarantees: mysql-3
+@test "tokens rise after a deleted row, TRUNCATE and a restore, and if the clock is behind" {
+    last=$(token rising)
+    sql 'CREATE TABLE backup AS SELECT * FROM pawl_lease'
+    for damage in "DELETE FROM pawl_lease WHERE name = 'rising'" 'TRUNCATE pawl_lease' \
+        'REPLACE INTO pawl_lease SELECT * FROM backup'; do
+        sql "$damage"
+        next=$(token rising)
+        [ "$next" -gt "$last" ]
+        last=$next
+    done
+
+    sql "UPDATE pawl_lease SET token = token + 3600000000 WHERE name = 'rising'"
+    [ "$(token rising)" = $((last + 3600000001)) ]
+}
+
+# Guarantees: mysql-3
+@test "a clock that is wrong by days issues no token" {
+    needs_preload
+    printf '\0\0\0\x10\0\0\0\0' >clock # 3 days, in milliseconds
+    LD_PRELOAD=$SKEW_LIBRARY PAWL_TEST_SKEW=$PWD/clock fails 119 "differ by over 12 hours" "$PAWL_URL"
+}
+
+@test "old rows of free locks and of periods are deleted" {
+    sql "INSERT INTO pawl_lease (name, token, holder, owner, expires) VALUES ('free', 1, 'x', 'x', '2001-01-01'),
+                                       ('held', 1, 'x', 'x', '2999-01-01')"
+    is_swept() {
+        # shellcheck disable=SC2046 # one word per argument
+        pawl run $(printf -- "--also $EPOCHREALTIME-%d " {1..15}) new true
+        [ "$(sql 'SELECT name FROM pawl_lease WHERE token = 1')" = held ]
+    }
+    wait_until 120 is_swept
+
+    sql 'DELETE FROM pawl_guard'
+    pawl run --once-per 24h old true
+    pawl guard put "$PAWL_URL" kept --lock kept --token 1 <<<data
+    sql 'UPDATE pawl_guard SET expires = expires - 4 * 86400000000'
+    pawl run --once-per 24h recent true
+    [ "$(sql 'SELECT resource FROM pawl_guard ORDER BY 1' | xargs)" = "kept pawl-once:86400:recent" ]
+}
+
+# Guarantees: mysql-6
+@test "each failure has its own message" {
+    sql "CREATE DATABASE bare; CREATE USER reader IDENTIFIED BY 'secret'; GRANT SELECT ON test.* TO reader"
+    fails 120 "check that a MySQL or MariaDB server listens" mysql://pawl:secret@127.0.0.1:1/test
+    fails 120 "check the user and the password" "mysql://pawl:wrong@$at/test"
+    fails 120 "grant SELECT, INSERT" "mysql://reader:secret@$at/test"
+    fails 120 "create the database" "mysql://pawl:secret@$at/missing"
+    fails 119 "run pawl init" "mysql://pawl:secret@$at/bare"
+    fails 125 "name a database" "mysql://pawl:secret@$at"
+
+    sql "CREATE USER single IDENTIFIED BY 'secret' WITH MAX_USER_CONNECTIONS 1; GRANT ALL ON test.* TO single"
+    run -120 pawl run -u "mysql://single:secret@$at/test" --seal "mysql://single:secret@$at/test" job true
+    assert_output_contains "raise that limit"
+
+    run -119 pawl run --shared shared true
+    assert_output_contains "no shared mode"
+    [ -z "$(sql "SELECT 1 FROM pawl_lease WHERE name = 'shared'")" ]
+
+    # The proxy turns the start of the server's handshake into error 1130.
+    start_delay_proxy "$port" 0 "$(head -c 7 </dev/tcp/127.0.0.1/"$port" | tail -c 3)" $'\xff\x6a\x04'
+    fails 120 "create an account for this host" "mysql://pawl:secret@127.0.0.1:$slow/test"
+
+    # pawl reads this owner only up to the zero byte, so no release matches the row.
+    sql "INSERT INTO pawl_lease (name, token, holder, owner, expires) VALUES ('foreign', 2, '', X'610062', '2999-01-01')"
+    run -119 timeout 60 "$PAWL_BIN" break foreign
+    assert_output_contains "another program has written"
+
+    # This account could write in spite of the setting.
+    sql 'SET GLOBAL read_only = 1'
+    fails 120 "is read-only; connect to the primary" "$PAWL_URL"
+}
+
+@test "the printed script installs everything, and can be repeated" {
+    url=mysql://pawl:secret@$at/printed
+    script=$(pawl init "$url" --print)
+    sql "CREATE DATABASE printed; USE printed; $script $script"
+    pawl run -u "$url" --seal "$url" job true
+}
+
+@test "the documented privileges are enough" {
+    rights="SELECT, INSERT, UPDATE, DELETE"
+    sql "CREATE DATABASE least; CREATE USER owner IDENTIFIED BY 'secret', app IDENTIFIED BY 'secret';
+         GRANT CREATE, $rights ON least.* TO owner"
+    pawl init "mysql://owner:secret@$at/least"
+    sql "$(printf "GRANT $rights ON least.pawl_%s TO app;" lease guard fence)"
+
+    url=mysql://app:secret@$at/least
+    pawl init "$url"
+    pawl run -u "$url" --seal "$url" job true
+    pawl run -u "$url" --once-per 1h job true
+}
+
+@test "MariaDB's unusual modes change nothing" {
+    [[ $(sql 'SELECT VERSION()') == *MariaDB* ]] || skip "needs MariaDB"
+    url=mysql://pawl:secret@$at/unusual
+    sql "CREATE DATABASE unusual"
+    sql "SET GLOBAL sql_mode = 'ORACLE,EMPTY_STRING_IS_NULL', binlog_format = STATEMENT"
+    pawl init "$url"
+    first=$(token -u "$url" --seal "$url" job)
+    [ "$(token -u "$url" --seal "$url" job)" -gt "$first" ]
+    handle=$(pawl hold -d -t 10m -u "$url" job 3>&-)
+    run -123 pawl run -n -u "$url" job true
+    pawl release "$handle"
+    pawl guard put "$url" empty --lock job --token "$first" </dev/null
+    [ "$(pawl guard get "$url" empty | wc -c)" = 0 ]
+}
+
+@test "TLS verifies the server unless the URL says otherwise" {
+    sql "CREATE USER secure IDENTIFIED BY 'secret' REQUIRE SSL; GRANT ALL ON test.* TO secure;
+         CREATE USER certified IDENTIFIED BY 'secret' REQUIRE X509; GRANT ALL ON test.* TO certified"
+    url=mysql://secure:secret@$at/test
+    for query in '' '?ssl-mode=REQUIRED' '?ssl-ca=server.crt' '?sslcert=server.crt&sslaccept=strict' \
+        '?sslaccept=accept_invalid_certs' '?useSSL=true&requireSSL=true&verifyServerCertificate=false'; do
+        pawl run -u "$url$query" job true
+    done
+    SSL_CERT_FILE=server.crt pawl run -u "$url?ssl=true" job true
+
+    for query in ssl=true useSSL=true sslaccept=strict ssl-ca=other.crt \
+        'ssl={"rejectUnauthorized":true}' 'sslMode=VERIFY_CA&ssl-ca=other.crt'; do
+        fails 120 "write ssl-ca=FILE" "$url?$query"
+    done
+    fails 120 "requires TLS" "$url?ssl-mode=disabled"
+    fails 125 "cannot read missing.crt" "$url?ssl-ca=missing.crt"
+
+    # The certificate names only the address.
+    fails 120 "certificate for this host" "${url/127.0.0.1/localhost}?ssl-ca=server.crt"
+    pawl run -u "${url/127.0.0.1/localhost}?ssl-ca=server.crt&ssl-mode=verify-ca" job true
+
+    url="mysql://certified:secret@$at/test?ssl-ca=server.crt"
+    fails 120 "Access denied" "$url"
+    pawl run -u "$url&ssl-cert=server.crt&ssl-key=server.key" job true
+
+    openssl pkey -in server.key -aes128 -passout pass:phrase -out encrypted.key
+    run ! pawl run -n -u "$url&ssl-cert=server.crt&ssl-key=encrypted.key" job true <<<phrase
+}
+
+@test "a TLS handshake that stalls ends at the deadline" {
+    start_delay_proxy "$port" 600000
+    run -120 timeout 60 "$PAWL_BIN" init -w 500ms "mysql://pawl:secret@127.0.0.1:$slow/test"
+    assert_output_contains "timed out"
+}
+
+@test "a Unix socket and a first login without TLS work" {
+    pawl run -u "mysql://pawl:secret@localhost/test?unix_socket=$(sql 'SELECT @@socket')" job true
+
+    # MySQL has not cached this password yet, so it asks for an RSA exchange.
+    sql "CREATE USER fresh IDENTIFIED BY 'secret'; GRANT ALL ON test.* TO fresh"
+    pawl run -u "mysql://fresh:secret@$at/test?ssl=false" job true
+}
+
+@test "a holder reconnects with a rotated password" {
+    sql "CREATE USER rotated IDENTIFIED BY 'first'; GRANT ALL ON test.* TO rotated"
+    echo first >password
+    handle=$(pawl hold -d -t 10m -u "mysql://rotated@$at/test?password-file=password" rotated 3>&-)
+
+    echo second >password
+    sql "ALTER USER rotated IDENTIFIED BY 'second'"
+    sql "$(sql "SELECT CONCAT('KILL ', id, ';') FROM information_schema.processlist WHERE user = 'rotated'")"
+    pawl release "$handle"
+    pawl run -n rotated true
+}
+
+@test "the command inherits neither a socket nor an ignored SIGPIPE" {
+    pawl run -u "file:$PWD/locks" job grep SigIgn /proc/self/status >expected
+    pawl run --seal "$PAWL_URL" job grep SigIgn /proc/self/status | diff expected -
+    run -0 pawl run --seal "$PAWL_URL" job find /proc/self/fd/ -lname 'socket:*' ! -name 0
+    [ -z "$output" ]
+}
+
+# Guarantees: mysql-5
+@test "a seal raises the SQL fence, waits for a fenced transaction, and reports a stale token" {
+    fence() { echo "UPDATE pawl_fence SET uses = uses + 1 WHERE name = 'bank'"; }
+    old=$(token --seal "$PAWL_URL" bank)
+    sql 'CREATE TABLE account (balance INT)'
+
+    open_transaction "$(fence); INSERT INTO account VALUES (90)"
+
+    run -124 pawl guard seal "$PAWL_URL" bank --lock bank --token "$old"
+    assert_output_contains "end the open transaction"
+
+    export -f sql
+    # A seal gives up after 10 s, as above, and a slow machine can keep the transaction open longer.
+    until pawl run -t 10m --seal "$PAWL_URL" bank bash -c "sql 'SELECT * FROM account'" 2>log; do
+        grep -q "end the open transaction" log || exit 1
+    done >balance 3>&- 5>&- &
+    job=$!
+    is_waiting() { sql 'SHOW FULL PROCESSLIST' | grep 'INSERT INTO pawl_fence' | grep -v "$old"; }
+    wait_until 30 is_waiting
+    echo 'COMMIT;' >&5
+    exec 5>&-
+    wait $job
+    [ "$(<balance)" = 90 ]
+
+    run -121 pawl guard seal "$PAWL_URL" unused --lock bank --token "$old"
+    assert_output_contains "stale token $old; current is $(sql "SELECT token FROM pawl_fence WHERE name = 'bank'")"
+    assert_output_contains "pawl token advance URL"
+    run ! pawl run -u "file:$PWD/locks" --seal "$PAWL_URL#unused" bank true
+    assert_output_contains "local token"
+
+    pawl guard reset "$PAWL_URL" bank --to "$old"
+    [ "$(sql "SELECT token, service FROM pawl_fence WHERE name = 'bank'")" = "$old"$'\tNULL' ]
+}
+
+# Guarantees: mysql-1
+@test "doctor reports weak durability, and idle transactions without a limit" {
+    usual="C02 unseen"
+    assert_doctor_finds "the defaults" "M03 warning"
+    sql 'SET GLOBAL wait_timeout = 600 /*M! , wait_timeout = DEFAULT, idle_transaction_timeout = 600 */'
+    assert_doctor_finds "an idle timeout" ""
+    sql 'SET GLOBAL innodb_flush_log_at_trx_commit = 2'
+    assert_doctor_finds "commits are not flushed" "M01 unsafe"
+
+    sql 'SET GLOBAL innodb_flush_log_at_trx_commit = 1, sync_binlog = 0'
+    assert_doctor_finds "the binary log is not flushed" "M02 warning"
+}

@@ -1,0 +1,475 @@
+"""Drives the code blocks of docs/fencing.md, with one class per store.
+
+An instance is one client with its own connection. A change is None for a seal, (ACCOUNT, BALANCE) for
+a write, or (ACCOUNT, None) for a delete. Blocks that contain an example of a write get the change in
+its place. `pause` is called as late as possible before the change takes effect.
+
+A naive instance differs in one detail, which lets a write that is in flight pass a seal.
+"""
+import contextlib
+import functools
+import http.client
+import json
+import logging
+import os
+import re
+import sqlite3
+import threading
+import types
+import uuid
+from pathlib import Path
+
+import pawl
+
+PAGE = (Path(__file__).parents[3] / "docs/fencing.md").read_text(encoding="utf-8")
+ACCOUNTS = "CREATE TABLE IF NOT EXISTS accounts (id integer PRIMARY KEY, balance bigint)"
+EXAMPLE = '.execute("UPDATE accounts SET balance = 90 WHERE id = 7")'
+
+
+def blocks(heading, language):
+    section = re.search(rf"^#+ {heading}\n(.*?)(?=^#+ |\Z)", PAGE, flags=re.M | re.S)[1]
+    return re.findall(rf"^```{language}\n(.*?)^```$", section, flags=re.M | re.S)
+
+
+def replace(text, old, new):
+    assert text.count(old) == 1, f"the page must contain {old!r} once in:\n{text}"
+    return text.replace(old, new)
+
+
+def holding(grant):
+    """Returns a client whose lock is `grant`, which may have been released long ago."""
+    return types.SimpleNamespace(lock=lambda name, timeout: contextlib.nullcontext(grant))
+
+
+class Store:
+    heading = None
+    mistake = None  # (OLD, NEW): the edit that makes the block naive
+    accepts_any_token = True  # even one that is far ahead of the clock
+
+    def __init__(self, naive=False):
+        self.naive = naive
+        self.connect()
+
+    def code(self):
+        code = blocks(self.heading, "python")[0]
+        return replace(code, *self.mistake) if self.naive and self.mistake else code
+
+    def define(self, **names):
+        """Runs the block with these global names, and returns them with its definitions."""
+        names["pawl"] = pawl
+        exec(self.code(), names)
+        return names
+
+    def install(self):
+        pass
+
+
+# --- SQL ---
+
+
+class Sql(Store):
+    mistake = ("pawl.fence(db, lock)", "pawl.fence(db, lock); db.cursor().execute('COMMIT AND CHAIN')")
+    upsert = "ON CONFLICT (id) DO UPDATE SET"
+
+    def query(self, statement):
+        cursor = self.db.cursor()
+        cursor.execute(statement)
+        return cursor.fetchall() if cursor.description else None
+
+    def install(self):
+        pawl.install(self.db)
+        self.query(ACCOUNTS)
+
+    def apply(self, change, pause):
+        pause()
+        if not change:
+            return
+        account, balance = change
+        if balance is None:
+            self.query(f"DELETE FROM accounts WHERE id = {account}")
+        else:
+            self.query(f"INSERT INTO accounts VALUES ({account}, {balance}) {self.upsert} balance = {balance}")
+
+    def run(self, grant, change, pause):
+        code = replace(self.code(), EXAMPLE, "; apply()")
+        exec(code, {"pawl": pawl, "db": self.db, "locks": holding(grant), "apply": lambda: self.apply(change, pause)})
+
+    def read(self, grant, account):
+        rows = self.query(f"SELECT balance FROM accounts WHERE id = {account}")
+        return rows[0][0] if rows else None
+
+
+class PostgreSQL(Sql):
+    heading = "PostgreSQL"
+    dialect = "postgresql"
+    url_variable = "PAWL_TEST_POSTGRESQL"
+    accepts_any_token = False
+
+    def connect(self):
+        import psycopg
+
+        self.db = psycopg.connect(os.environ["PAWL_TEST_POSTGRESQL"], autocommit=True)
+
+
+class Serializable(PostgreSQL):
+    heading = "REPEATABLE READ and SERIALIZABLE"
+
+    def connect(self):
+        super().connect()
+        self.query("SET default_transaction_isolation = serializable")
+
+    def run(self, grant, change, pause):
+        from psycopg.errors import SerializationFailure
+
+        while True:
+            with contextlib.suppress(SerializationFailure):
+                return super().run(grant, change, pause)
+
+
+class MariaDB(Sql):
+    heading = "MySQL and MariaDB"
+    dialect = "mariadb"
+    upsert = "ON DUPLICATE KEY UPDATE"
+
+    def connect(self):
+        import pymysql
+
+        port = int(os.environ["PAWL_TEST_MYSQL_PORT"])
+        self.db = pymysql.connect(host="127.0.0.1", port=port, user="pawl", password="secret",
+                                  database="test", autocommit=True)
+
+
+class MySQL(MariaDB):
+    dialect = "mysql"
+
+    def connect(self):
+        import pymysql
+
+        self.db = pymysql.connect(host="127.0.0.1", user="root", database="test", autocommit=True)
+
+
+class SQLite(Sql):
+    heading = "SQLite"
+    dialect = "sqlite"
+    mistake = ("pawl.fence(db, lock)", "pawl.fence(db, lock); db.commit()")
+
+    def connect(self):
+        self.db = sqlite3.connect("bank.db", timeout=600, check_same_thread=False)
+        self.query("PRAGMA synchronous = off")
+
+
+class PlainSql:
+    """Runs the section's last block in place of pawl.fence."""
+
+    def run(self, grant, change, pause):
+        check = blocks(self.heading, "sql")[-1].replace(":lock", f"'{grant.name}'")
+        self.query("BEGIN")
+        try:
+            for statement in check.replace(":token", str(grant.token)).split(";"):
+                self.query(statement)
+        except self.db.Error as error:
+            self.query("ROLLBACK")
+            if self.is_stale(error):
+                raise pawl.StaleToken from error
+            raise
+
+        if self.naive:
+            self.query("COMMIT AND CHAIN")
+        self.apply(change, pause)
+        self.query("COMMIT")
+
+
+class PlainPostgreSQL(PlainSql, PostgreSQL):
+    heading = "PostgreSQL in SQL"
+
+    def is_stale(self, error):
+        return error.sqlstate == "PW001"
+
+
+class PlainMariaDB(PlainSql, MariaDB):
+    heading = "MySQL in SQL"
+
+    def is_stale(self, error):
+        return "pawl_stale_token" in str(error)
+
+
+class PlainMySQL(PlainMariaDB, MySQL):
+    pass
+
+
+class Http(PostgreSQL):
+    heading = "HTTP services"
+
+    def connect(self):
+        import flask
+        from werkzeug.serving import make_server
+
+        def handle(db, account):
+            if flask.request.method == "GET" and account and self.read(None, account) is None:
+                flask.abort(404)
+            balance = int(flask.request.data) if flask.request.method == "PUT" else None
+            self.apply(None if flask.request.method == "GET" else (account, balance), self.pause)
+            return ""
+
+        super().connect()
+        app = flask.Flask("bank")
+        pool = types.SimpleNamespace(connection=lambda: contextlib.nullcontext(self.db))
+        self.define(app=app, request=flask.request, pool=pool, handle=handle)
+
+        logging.getLogger("werkzeug").setLevel(logging.ERROR)
+        self.server = make_server("127.0.0.1", 0, app)
+        threading.Thread(target=self.server.serve_forever, daemon=True).start()
+
+    def request(self, grant, method, account, balance=None):
+        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", self.server.port)) as client:
+            client.request(method, f"/banks/{grant.name}/accounts/{account}", str(balance),
+                           {"Fencing-Token": str(grant.token)})
+            return client.getresponse().status
+
+    def run(self, grant, change, pause):
+        self.pause = pause
+        account, balance = change or (0, None)
+        method = "DELETE" if change else "GET"
+        if balance is not None:
+            method = "PUT"
+
+        status = self.request(grant, method, account, balance)
+        if status == 409:
+            raise pawl.StaleToken
+        assert status == 200, status
+
+
+# --- stores that check and write in one request ---
+
+
+class OneRequest(Store):
+    """A write cannot pause after its check. The naive variant checks in a request of its own."""
+
+    def run(self, grant, change, pause):
+        if self.naive and change:
+            self.fenced(grant, None)
+            pause()
+            self.unfenced(grant, change)
+        else:
+            pause()
+            self.fenced(grant, change)
+
+
+class Redis(OneRequest):
+    heading = "Redis"
+    url_variable = "PAWL_TEST_REDIS"
+
+    def connect(self):
+        import redis
+
+        self.redis = redis.Redis("127.0.0.1", int(os.environ["PAWL_TEST_REDIS_PORT"]))
+
+    @staticmethod
+    def script(change):
+        """Returns a script that changes the hash at its last key."""
+        if not change:
+            return ""
+        account, balance = change
+        if balance is None:
+            return f"redis.call('HDEL', KEYS[#KEYS], {account})"
+        return f"redis.call('HSET', KEYS[#KEYS], {account}, {balance})"
+
+    def fenced(self, grant, change):
+        if not change:
+            return pawl.seal(self.redis, grant)
+        code = replace(self.code(), "lock, script,", "lock, change,")
+        code = replace(code, "{bank}:log", f"{{{grant.name}}}:balances")
+        exec(code, {"pawl": pawl, "redis": self.redis, "locks": holding(grant), "change": self.script(change)})
+
+    def unfenced(self, grant, change):
+        self.redis.eval(self.script(change), 1, f"{{{grant.name}}}:balances")
+
+    def read(self, grant, account):
+        balance = self.redis.hget(f"{{{grant.name}}}:balances", account)
+        return balance and int(balance)
+
+
+class RedisCluster(Redis):
+    url_variable = "PAWL_TEST_REDIS_CLUSTER"
+
+    def connect(self):
+        import redis
+
+        logging.getLogger("redis.cluster").disabled = True  # It logs every refusal.
+        self.redis = redis.RedisCluster("127.0.0.1", int(os.environ["PAWL_TEST_REDIS_CLUSTER_PORT"]))
+
+
+class PlainRedis(Redis):
+    heading = "Redis in Lua"
+
+    def fenced(self, grant, change):
+        from redis import ResponseError
+
+        keys = [f"pawl_fence:{{{grant.name}}}", f"{{{grant.name}}}:balances"]
+        try:
+            self.redis.eval(blocks(self.heading, "lua")[0] + self.script(change), 2, *keys, grant.token)
+        except ResponseError as error:
+            if "stale token" in str(error):
+                raise pawl.StaleToken from error
+            raise
+
+
+class Cassandra(OneRequest):
+    heading = "Cassandra"
+
+    @staticmethod
+    @functools.cache
+    def open_session():
+        from cassandra import ConsistencyLevel
+        from cassandra.cluster import EXEC_PROFILE_DEFAULT, Cluster, ExecutionProfile
+
+        profile = ExecutionProfile(consistency_level=ConsistencyLevel.QUORUM, request_timeout=600)
+        return Cluster(["127.0.0.1"], execution_profiles={EXEC_PROFILE_DEFAULT: profile},
+                       connect_timeout=60, control_connection_timeout=60).connect()
+
+    def connect(self):
+        self.session = self.open_session()
+        self.function = self.define(session=self.session)["fenced"]
+
+    def install(self):
+        self.session.execute("CREATE KEYSPACE test WITH replication = "
+                             "{'class': 'SimpleStrategy', 'replication_factor': 1}")
+        self.session.set_keyspace("test")
+        self.session.execute(blocks(self.heading, "sql")[0])
+
+    @staticmethod
+    def statement(grant, change):
+        account, balance = change
+        if balance is None:
+            return "DELETE FROM accounts WHERE bank = %s AND id = %s;", [grant.name, account]
+        return "INSERT INTO accounts (bank, id, balance) VALUES (%s, %s, %s);", [grant.name, *change]
+
+    def fenced(self, grant, change):
+        self.function(grant, *(self.statement(grant, change) if change else ()))
+
+    def unfenced(self, grant, change):
+        self.session.execute(*self.statement(grant, change))
+
+    def read(self, grant, account):
+        from cassandra import ConsistencyLevel
+        from cassandra.query import SimpleStatement
+
+        select = SimpleStatement("SELECT balance FROM accounts WHERE bank = %s AND id = %s",
+                                 consistency_level=ConsistencyLevel.SERIAL)
+        row = self.session.execute(select, [grant.name, account]).one()
+        return row and row.balance
+
+
+class DynamoDB(OneRequest):
+    """moto runs in this process. Its transactions are not atomic, so calls take turns."""
+
+    heading = "DynamoDB"
+    turn = threading.Lock()
+
+    @staticmethod
+    @functools.cache
+    def emulate():
+        import boto3
+        import moto
+
+        moto.mock_aws().start()
+        return boto3.client("dynamodb", region_name="us-east-1")
+
+    def connect(self):
+        self.dynamodb = self.emulate()
+        self.function = self.define(dynamodb=self.dynamodb)["fenced"]
+
+    def install(self):
+        for table, key, kind in ("pawl_fence", "name", "S"), ("accounts", "id", "N"):
+            self.dynamodb.create_table(
+                TableName=table, BillingMode="PAY_PER_REQUEST",
+                KeySchema=[{"AttributeName": key, "KeyType": "HASH"}],
+                AttributeDefinitions=[{"AttributeName": key, "AttributeType": kind}])
+
+    @staticmethod
+    def writes(change):
+        if not change:
+            return []
+        account, balance = change
+        key = {"id": {"N": str(account)}}
+        if balance is None:
+            return [{"Delete": {"TableName": "accounts", "Key": key}}]
+        return [{"Put": {"TableName": "accounts", "Item": key | {"balance": {"N": str(balance)}}}}]
+
+    def fenced(self, grant, change):
+        with self.turn:
+            self.function(grant, *self.writes(change))
+
+    def unfenced(self, grant, change):
+        with self.turn:
+            self.dynamodb.transact_write_items(TransactItems=self.writes(change))
+
+    def read(self, grant, account):
+        with self.turn:
+            reply = self.dynamodb.get_item(TableName="accounts", Key={"id": {"N": str(account)}},
+                                           ConsistentRead=True)
+        return int(reply["Item"]["balance"]["N"]) if "Item" in reply else None
+
+
+# --- stores that retry after a conflict ---
+
+
+class MongoDB(Store):
+    heading = "MongoDB"
+    mistake = (', "$inc": {"uses": 1}', "")
+
+    def connect(self):
+        import pymongo
+
+        self.db = pymongo.MongoClient("127.0.0.1", directConnection=True).test
+        names = self.define(db=self.db, ReturnDocument=pymongo.ReturnDocument, WriteConcern=pymongo.WriteConcern)
+        self.fenced = names["fenced"]
+
+    def run(self, grant, change, pause):
+        def work(session):
+            pause()
+            account, balance = change
+            if balance is None:
+                self.db.accounts.delete_one({"_id": account}, session=session)
+            else:
+                self.db.accounts.replace_one({"_id": account}, {"balance": balance}, upsert=True, session=session)
+
+        self.fenced(grant, *([work] if change else []))
+
+    def read(self, grant, account):
+        return (self.db.accounts.find_one(account) or {}).get("balance")
+
+
+class S3(Store):
+    heading = "S3"
+    mistake = (", **condition", "")
+
+    def connect(self):
+        import boto3
+
+        self.s3 = boto3.client("s3", endpoint_url="http://127.0.0.1:9000", region_name="us-east-1",
+                               aws_access_key_id="test", aws_secret_access_key="testtest")
+        self.fenced = self.define(s3=self.s3, json=json)["fenced"]
+
+    def install(self):
+        self.s3.create_bucket(Bucket="reports")
+
+    def run(self, grant, change, pause):
+        changes = {}
+        if change:
+            account, balance = change
+            key = None if balance is None else f"objects/{uuid.uuid4()}"
+            if key:
+                self.s3.put_object(Bucket="reports", Key=key, Body=str(balance))
+            changes = {str(account): key}
+
+        self.s3.meta.events.register("before-call.s3.PutObject", lambda **_: pause() and None, "pause")
+        try:
+            self.fenced(grant, changes)
+        finally:
+            self.s3.meta.events.unregister("before-call.s3.PutObject", unique_id="pause")
+
+    def read(self, grant, account):
+        index = json.load(self.s3.get_object(Bucket="reports", Key=f"index/{grant.name}")["Body"])
+        key = index["keys"].get(str(account))
+        return key and int(self.s3.get_object(Bucket="reports", Key=key)["Body"].read())

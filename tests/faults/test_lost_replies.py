@@ -1,0 +1,71 @@
+"""On every backend, a request whose reply is lost takes effect once or not at all."""
+
+import itertools
+
+import pytest
+from harness.libpawl import Client, Unreachable
+from harness.proxy import Proxy
+from harness.timing import PATIENCE, SLACK, takes, wait_until
+
+
+def acquisitions_with_a_lost_reply(service):
+    """Yield pending locks: the first has lost its first reply, the next its second, and so on.
+
+    The connection is down while the caller has the lock, and works again after `proxy.heal()`.
+    """
+    proxy, direct = Proxy(service), Client(service.url)
+    client = Client(proxy.url)
+    granted_unnoticed = False
+
+    for n_replies in itertools.count():
+        client.cycle()
+        proxy.replies.dropped, proxy.replies.drop_after = 0, n_replies
+        lock = client.start()
+        wait_until(lambda: proxy.replies.dropped or lock.token)
+        if lock.token:
+            break
+
+        # The reply may belong to an earlier request, so the grant can still follow.
+        granted_unnoticed |= any(entry.held for entry in direct.inspect())
+        proxy.disconnect()
+        yield proxy, lock
+        direct.cycle()  # The lease is far longer than this wait.
+
+    proxy.heal()
+    proxy.cut()
+    assert granted_unnoticed
+
+
+def test_cancelled_acquire_with_a_lost_reply_leaves_the_lock_free(service):
+    for proxy, lock in acquisitions_with_a_lost_reply(service):
+        lock.abandon()
+        proxy.heal()
+
+
+def test_retried_acquire_is_granted_once(service):
+    for proxy, lock in acquisitions_with_a_lost_reply(service):
+        proxy.heal()
+        lock.await_grant(PATIENCE).verify()
+        assert [entry.held for entry in lock.client.inspect()] == [True]
+        lock.release()
+
+
+def test_failed_release_stops_renewal_and_spares_the_next_holder(service):
+    ttl = 6
+    proxy = Proxy(service)
+    lock = Client(proxy.url, ttl).acquire()
+
+    if service.has_leases:
+        proxy.disconnect()
+    else:
+        proxy.frozen = True  # A reset would end the session, and so the lock.
+    with pytest.raises(Unreachable):
+        lock.release(wait=0.3)
+    assert all(entry.remaining_ms <= 1000 * (ttl + 1) for entry in Client(service.url).inspect())
+
+    proxy.heal()
+    with takes(at_most=ttl + SLACK):
+        successor = Client(service.url).acquire()
+    assert successor.stays_held(3.5)  # The first client retries its release meanwhile.
+    successor.verify()
+    successor.release()

@@ -1,0 +1,288 @@
+"""The C API of pawl.h, through ctypes.
+
+The Python binding hides what these tests need: the timeout of each call, the event queue and the
+descriptors. Here each method is one call of libpawl, and a result other than PAWL_OK is an
+exception.
+"""
+
+import contextlib
+import ctypes
+import time
+from ctypes import POINTER, byref, c_char, c_char_p, c_int, c_int64, c_size_t, c_void_p
+from types import SimpleNamespace
+
+from .process import BUILD, defer
+from .timing import LONG_TTL, PATIENCE, SLACK, readable
+
+library = ctypes.CDLL(BUILD / "src/libpawl.so")
+for _function in library.pawl_token, library.pawl_remaining_ms, library.pawl_assured_ms:
+    _function.restype = c_int64
+
+
+def shim_variable(type, name):
+    """Return a variable of shim.c."""
+    return type.in_dll(ctypes.CDLL(None), f"shim_{name}")
+
+
+GRANTED, FAILED, LOST, DEGRADED, WAITING, WARNING = 1, 2, 3, 4, 7, 10
+FOREVER = None
+
+# A waiter on etcd that misses its notification checks again after 30 s, so this limit detects that.
+HANDOVER = 25
+
+
+class Error(Exception):
+    by_code = {}
+
+    def __init_subclass__(cls, code):
+        cls.code = code
+        Error.by_code[code] = cls
+
+
+class Busy(Error, code=1): ...
+class Timeout(Error, code=2): ...
+class Cancelled(Error, code=3): ...
+class Lost(Error, code=4): ...
+class Unreachable(Error, code=5): ...
+class Denied(Error, code=6): ...
+class Unsafe(Error, code=7): ...
+class Invalid(Error, code=8): ...
+
+
+class _Struct(ctypes.Structure):
+    """Each struct starts with its size, so libpawl accepts one that lacks the last fields."""
+
+    _fields_ = [("size", c_size_t)]
+
+    def __init__(self, **fields):
+        super().__init__(ctypes.sizeof(self), **fields)
+
+    def copy(self):
+        values = {name: getattr(self, name) for name, _ in self._fields_}
+        return SimpleNamespace(**{
+            name: value.decode(errors="replace") if isinstance(value, bytes) else value
+            for name, value in values.items()
+        })
+
+
+def _struct(**fields):
+    return type("Struct", (_Struct,), {"_fields_": list(fields.items())})
+
+
+_Error = _struct(code=c_int, sys_errno=c_int, node=c_char * 128, message=c_char * 512,
+                 holder=c_char * 256, reason=c_int)
+_Event = _struct(type=c_int, code=c_int, lock=c_void_p, user=c_void_p, token=c_int64,
+                 message=c_char * 512, holder=c_char * 256, reason=c_int)
+_Observer = ctypes.CFUNCTYPE(None, POINTER(_Event), c_char_p, c_void_p)
+_Options = _struct(for_correctness=c_int, ttl_ms=c_int64, margin_ms=c_int64, label=c_char_p,
+                   flags=ctypes.c_uint, observe=_Observer, observe_data=c_void_p, pid=c_int64,
+                   max_pending=c_int64, password=c_void_p, password_data=c_void_p,
+                   first_password=c_char_p)
+_Acquire = _struct(wait_ms=c_int64, ttl_ms=c_int64, max_hold_ms=c_int64, shared=c_int,
+                   cancel_fd=c_int, label=c_char_p, slots=c_int, also=c_void_p, n_also=c_size_t,
+                   fixed=c_int, enclosing=c_void_p)
+_Entry = _struct(name=c_char_p, label=c_char_p, host=c_char_p, user=c_char_p, command=c_char_p,
+                 pid=c_int64, token=c_int64, since_ms=c_int64, remaining_ms=c_int64, held=c_int,
+                 shared=c_int, position=c_int)
+_Broken = _struct(was_held=c_int, holder=c_char * 256, token=c_int64, free_in_ms=c_int64)
+_Tokens = _struct(last=c_int64, since=c_int64, clock_us=c_int64, stored_id=c_char * 96,
+                  server_id=c_char * 96)
+_Finding = _struct(level=c_int, id=c_char_p)
+
+
+def _ms(seconds):
+    return c_int64(2**63 - 1 if seconds is FOREVER else round(1000 * seconds))
+
+
+def call(function, *arguments):
+    """Call pawl_FUNCTION, whose last parameter is the error."""
+    error = _Error()
+    if code := getattr(library, f"pawl_{function}")(*arguments, byref(error)):
+        raise Error.by_code.get(code, Error)(error.copy().message)
+
+
+def _collect(struct, function, *arguments):
+    """Call a function that reports its results to a callback, and return them."""
+    results = []
+
+    @ctypes.CFUNCTYPE(c_int, POINTER(struct), c_void_p)
+    def append(result, _):
+        results.append(result.contents.copy())
+        return 0
+
+    call(function, *arguments, append, None)
+    return results
+
+
+class Client:
+    def __init__(self, url, ttl=LONG_TTL, observe=None):
+        """`observe` is called with each event, in a thread of libpawl."""
+        self.handle = c_void_p()
+        self._options = _Options(ttl_ms=_ms(ttl))
+        if observe:
+            self._options.observe = _Observer(lambda event, *_: observe(event.contents.copy()))
+        call("open", url.encode(), byref(self._options), byref(self.handle))
+        defer(self.close)
+
+    def close(self):
+        library.pawl_close(self.handle)
+        self.handle = None
+
+    def close_patiently(self):
+        """Close the client while its clock runs ten times slower.
+
+        pawl_close waits only 400 ms for some replies, and a busy machine can take longer. Use this
+        method if the test then asserts that the client has left nothing behind.
+        """
+        slow_from_ns = shim_variable(c_int64, "slow_from_ns")
+        slow_from_ns.value = time.clock_gettime_ns(time.CLOCK_BOOTTIME) + 20_000_000
+        self.close()
+        slow_from_ns.value = 2**63 - 1
+
+    def connect(self):
+        call("connect", self.handle, _ms(PATIENCE))
+
+    def init(self):
+        call("init", self.handle, _ms(PATIENCE))
+
+    def acquire(self, name="n", wait=PATIENCE, **options):
+        return self._acquire("acquire", name, wait, **options)
+
+    def start(self, name="n", wait=2 * LONG_TTL, **options):
+        """Start to acquire a lock. Its result is an event; see Lock.await_grant."""
+        return self._acquire("acquire_async", name, wait, None, **options)
+
+    def _acquire(self, function, name, wait, *user, ttl=0, cancel_fd=-1, **options):
+        options = _Acquire(wait_ms=_ms(wait), ttl_ms=_ms(ttl), cancel_fd=cancel_fd, **options)
+        handle = c_void_p()
+        try:
+            call(function, self.handle, name.encode(), byref(options), *user, byref(handle))
+        except Error:
+            assert not handle
+            raise
+        return Lock(self, handle)
+
+    def cycle(self, name="n", wait=PATIENCE, **options):
+        """Acquire and release a lock, and return its token."""
+        lock = self.acquire(name, wait, **options)
+        lock.release()
+        return lock.token
+
+    def is_busy(self, name="n", **options):
+        try:
+            self.cycle(name, 0, **options)
+        except Busy:
+            return True
+        return False
+
+    def times_out(self, name, wait, **options):
+        """On a stalled machine, a short wait can end before the server has replied."""
+        for attempt in wait, wait + SLACK:
+            try:
+                self.cycle(name, attempt, **options)
+                break
+            except Timeout:
+                return True
+            except Unreachable:
+                if attempt > wait:
+                    raise
+        return False
+
+    def fileno(self):
+        return library.pawl_event_fd(self.handle)
+
+    def next_event(self, within=0):
+        """Return the next event, or None if there is none in time."""
+        event = _Event()
+        readable([self], within)
+        return event.copy() if library.pawl_next_event(self.handle, byref(event)) else None
+
+    def await_grant(self, within=HANDOVER):
+        """Assert that the next event is a grant, and return it."""
+        event = self.next_event(within)
+        assert event and event.type == GRANTED, event
+        return event
+
+    def inspect(self, name="n"):
+        """Return the holders and waiters of a lock, or of all locks if `name` is None."""
+        return _collect(_Entry, "inspect", self.handle, name and name.encode(), _ms(PATIENCE))
+
+    def doctor(self, wait=20):
+        return {each.id: each.level for each in _collect(_Finding, "doctor", self.handle, _ms(wait))}
+
+    def break_lock(self, name="n", wait=PATIENCE):
+        call("break", self.handle, name.encode(), 0, _ms(wait), byref(result := _Broken()))
+        return result.copy()
+
+    def tokens(self):
+        call("tokens_get", self.handle, _ms(PATIENCE), byref(result := _Tokens()))
+        return result.copy()
+
+    def advance_tokens(self, to=0):
+        call("tokens_advance", self.handle, c_int64(to), _ms(PATIENCE), byref(_Tokens()))
+
+
+class Lock:
+    def __init__(self, client, handle):
+        self.client, self._handle, self._last_token = client, handle, None
+
+    @property
+    def handle(self):
+        assert self._handle and self.client.handle, "the lock has been freed"
+        return self._handle
+
+    @property
+    def token(self):
+        """Remains available after the release."""
+        return library.pawl_token(self.handle) if self._handle else self._last_token
+
+    @property
+    def held(self):
+        return library.pawl_check(self.handle) == 0
+
+    @property
+    def remaining(self):
+        return library.pawl_remaining_ms(self.handle) / 1000
+
+    @property
+    def assured(self):
+        return library.pawl_assured_ms(self.handle) / 1000
+
+    @property
+    def lost_fd(self):
+        return library.pawl_lost_fd(self.handle)
+
+    @property
+    def holding_fds(self):
+        descriptors = (c_int * 8)()
+        return descriptors[: library.pawl_holding_fds(self.handle, descriptors, 8)]
+
+    def await_grant(self, within=HANDOVER):
+        """Assert that the client's next event grants this lock, and return the lock."""
+        event = self.client.await_grant(within)
+        assert (event.lock, event.token) == (self.handle.value, self.token)
+        return self
+
+    def lost_within(self, duration):
+        return bool(readable([self.lost_fd], duration)) and not self.held
+
+    def stays_held(self, duration):
+        return not readable([self.lost_fd], duration) and self.held
+
+    def verify(self, wait=PATIENCE):
+        call("verify", self.handle, _ms(wait))
+
+    def extend(self, ttl):
+        call("extend", self.handle, _ms(ttl), _ms(PATIENCE))
+
+    def release_after(self, delay):
+        call("release_after", self.handle, _ms(delay), _ms(PATIENCE))
+
+    def release(self, wait=PATIENCE):
+        handle, self._last_token, self._handle = self.handle, self.token, None
+        call("release", handle, _ms(wait))
+
+    def abandon(self, wait=0):
+        """Release or cancel the lock, whatever its state."""
+        with contextlib.suppress(Error):
+            self.release(wait)

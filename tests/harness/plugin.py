@@ -1,0 +1,93 @@
+"""The pytest plugin: fixtures, tiers and the choice of backends."""
+
+import os
+import resource
+import signal
+
+import pytest
+
+pytest.register_assert_rewrite("harness.libpawl", "harness.process", "harness.timing")
+from . import process, timing
+from .programs import BatsFile
+from .servers import BACKENDS
+from .summary import Summary
+
+
+def pytest_addoption(parser):
+    parser.addoption("--backend", action="append", help="run shared tests only on this backend")
+    parser.addoption("--slow", action="store_true", help="also run the tests that are marked slow")
+    parser.addoption("--summary", metavar="FILE", help="write the numbers of cases to this file")
+
+
+def pytest_configure(config):
+    if not hasattr(config, "workerinput"):
+        config.pluginmanager.register(Summary(config.option.summary))
+
+    if config.args_source != pytest.Config.ArgsSource.ARGS:
+        config.args = [str(config.rootpath)]
+
+    process.forget_libpq_variables()
+    os.environ["ETCDCTL_API"] = "3"
+    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (min(most, 65536), most))
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # Clean up after a timeout.
+
+
+def pytest_collection(session):
+    """The script `run` sets these for pytest and its workers, which have started by now."""
+    if not session.config.pluginmanager.has_plugin("dsession"):
+        for name in "LD_PRELOAD", "LSAN_OPTIONS", "PYTHONPATH", "PYTEST_DISABLE_PLUGIN_AUTOLOAD":
+            os.environ.pop(name, None)
+
+
+def pytest_collect_file(file_path, parent):
+    if file_path.suffix == ".bats":
+        return BatsFile.from_parent(parent, path=file_path)
+
+
+def pytest_generate_tests(metafunc):
+    own = [mark.args[0] for mark in metafunc.definition.iter_markers("parametrize")]
+    if "backend" in metafunc.fixturenames and not any("backend" in names for names in own):
+        marker = metafunc.definition.get_closest_marker("backends")
+        metafunc.parametrize("backend", marker.args if marker else BACKENDS)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(config, items):
+    for item in items:
+        suite = item.path.relative_to(config.rootpath).parts[0]
+        if suite != "c":
+            item.add_marker(suite)
+
+    def is_selected(item):
+        backend = item.callspec.params.get("backend") if hasattr(item, "callspec") else None
+        item.user_properties.append(("backend", backend))
+        if backend and config.option.backend and backend not in config.option.backend:
+            return False
+        if item.get_closest_marker("full"):
+            return timing.FULL
+        return timing.FULL or config.option.slow or not item.get_closest_marker("slow")
+
+    items[:] = sorted(filter(is_selected, items), key=lambda item: not item.get_closest_marker("early"))
+
+
+@pytest.fixture
+def service(backend):
+    """A new service of each backend in turn, which is ready for locks."""
+    return BACKENDS[backend]().init()
+
+
+@pytest.fixture(autouse=True)
+def _scope():
+    with process.scope():
+        yield
+
+
+@pytest.fixture(autouse=True)
+def directory(_scope, monkeypatch):
+    """The working directory of the test. pawl reads an empty configuration file in it."""
+    path = process.temporary_directory()
+    (path / "config").touch(0o600)
+    monkeypatch.setenv("PAWL_CONFIG", str(path / "config"))
+    monkeypatch.chdir(path)
+    return path

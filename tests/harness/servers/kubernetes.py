@@ -1,0 +1,88 @@
+"""A Kubernetes API server."""
+
+import contextlib
+import http.client
+import json
+import ssl
+
+from ..process import run
+from .base import Server, find_program
+from .etcd import Etcd
+
+
+class Kubernetes(Server):
+    """An API server and its etcd. The password is a bearer token."""
+
+    password = "first-token"
+
+    def __init__(self):
+        program = find_program("kube-apiserver", hint="; run ./check --latest")
+        self.storage = Etcd()
+        super().__init__()
+        self._certificate = self.directory / "ca.crt"
+        run("openssl", "ecparam", "-name", "prime256v1", "-genkey", "-noout", "-out", "key",
+            cwd=self.directory)
+        run("openssl", "req", "-x509", "-key", "key", "-out", "ca.crt", "-subj", "/CN=test",
+            "-addext", "subjectAltName=IP:127.0.0.1,IP:::1", cwd=self.directory)
+        (self.directory / "token").touch(0o600)
+        (self.directory / "token").write_text("secret")
+        self._write_tokens(self.password)
+        self.command = [
+            program, "--bind-address=127.0.0.1", "--advertise-address=127.0.0.1",
+            f"--secure-port={self.port}", f"--etcd-servers=http://{self.storage.address}",
+            "--endpoint-reconciler-type=none", "--service-cluster-ip-range=10.0.0.0/24",
+            "--tls-cert-file=ca.crt", "--tls-private-key-file=key", "--token-auth-file=tokens.csv",
+            "--authorization-mode=RBAC", "--service-account-issuer=https://127.0.0.1",
+            "--service-account-key-file=key", "--service-account-signing-key-file=key",
+        ]
+        self.start()
+
+    def url_at(self, ports):
+        return (f"kubernetes://127.0.0.1:{ports[0]}/default?token-file={self.directory}/token"
+                f"&cacert={self._certificate}")
+
+    def login_url(self, password, url=None):
+        url = (url or self.url).replace(f"token-file={self.directory}/token&", "")
+        return super().login_url(password, url).replace("//app@", "//").replace("//app:", "//:")
+
+    def request(self, path, body=None):
+        """Send a GET, or POST the body as JSON. Return whether the request succeeded."""
+        context = ssl.create_default_context(cafile=self._certificate)
+        connection = http.client.HTTPSConnection("127.0.0.1", self.port, timeout=30, context=context)
+        headers = {"Authorization": "Bearer secret", "Content-Type": "application/json"}
+        with contextlib.closing(connection):
+            connection.request("POST" if body else "GET", path, body and json.dumps(body), headers)
+            return connection.getresponse().status < 300
+
+    def is_ready(self):
+        """The API server creates the namespace shortly after it has reported that it is ready."""
+        return self.request("/readyz") and self.request("/api/v1/namespaces/default")
+
+    def start(self):
+        self.storage.start()
+        super().start()
+
+    def kill(self):
+        super().kill()
+        self.storage.kill()
+
+    def erase(self):
+        self.storage.erase()
+
+    def back_up(self):
+        self.storage.back_up()
+
+    def restore(self):
+        self.kill()
+        self.storage.restore()
+        self.start()
+
+    def _write_tokens(self, token):
+        self._token = token
+        (self.directory / "tokens.csv").write_text(
+            f"secret,admin,1,system:masters\n{token},app,2,system:masters\n")
+
+    def set_password(self, password):
+        if password != self._token:
+            self._write_tokens(password)
+            self.restart()

@@ -1,0 +1,12 @@
+# Builds and tests the programs in examples/.
+example_programs = []
+foreach name : ['payment', 'twice']
+  example_programs += executable('example_' + name, '../../../examples/' + name + '.c',
+      dependencies: libpawl_dep)
+endforeach
+if add_languages('cpp', native: false, required: false)
+  example_programs += executable('example_ledger', '../../../examples/ledger.cpp',
+      dependencies: libpawl_dep)
+  test('after-release', executable('after_release', 'after_release.cpp', dependencies: libpawl_dep),
+      suite: 'command')
+endif
