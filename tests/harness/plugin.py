@@ -6,7 +6,8 @@ import signal
 
 import pytest
 
-pytest.register_assert_rewrite("harness.libpawl", "harness.process", "harness.timing")
+pytest.register_assert_rewrite(*(f"harness.{name}" for name in
+                                 ["command", "libpawl", "process", "timing"]))
 from . import process, timing
 from .programs import BatsFile
 from .servers import BACKENDS

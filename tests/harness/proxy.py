@@ -9,6 +9,7 @@ import socket
 import struct
 import threading
 import time
+import typing
 
 from .process import defer, reserve_port
 from .timing import PATIENCE
@@ -21,6 +22,7 @@ class Direction:
     delay: float = 0
     drop: bool = False
     drop_after: float = math.inf  # sets `drop` once this many further segments have passed
+    rewrite: typing.Callable = bytes  # replaces each segment with its result
     dropped: int = 0  # segments
     received: int = 0  # bytes
 
@@ -49,7 +51,7 @@ class _End(asyncio.Protocol):
         if direction.drop:
             direction.dropped += 1
         else:
-            self.enqueue(data)
+            self.enqueue(direction.rewrite(data))
 
     def connection_lost(self, error):
         self.enqueue(b"")
