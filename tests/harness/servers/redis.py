@@ -3,6 +3,7 @@
 import contextlib
 import dataclasses
 import socket
+import time
 
 import redis
 
@@ -59,7 +60,60 @@ class Redis(Server):
         return sum(stats[name]["calls"] for name in stats if name.startswith(f"cmdstat_{prefix}"))
 
     def expired_keys(self):
-        return self("INFO", "stats")["expired_keys"]
+        return self.info("expired_keys")
+
+    def info(self, field):
+        return self("INFO").get(field)
+
+    def allow(self, *rules):
+        """Replace the ACL rules of the user "app", and return its URL."""
+        self("ACL", "SETUSER", "app", "reset", "on", ">secret", *" ".join(rules).split())
+        return self.login_url("secret")
+
+    def listen_with_tls(self, directory):
+        """Use server.crt, require a client certificate from ca.crt, and return the new port."""
+        self("CONFIG", "SET", "tls-cert-file", f"{directory}/server.crt",
+             "tls-key-file", f"{directory}/server.key", "tls-ca-cert-file", f"{directory}/ca.crt",
+             "tls-port", port := reserve_port())
+        return port
+
+    def follow(self, primary):
+        """Become a replica, and wait until this server has all of the primary's data."""
+        self("REPLICAOF", "127.0.0.1", primary.port)
+        primary("SET", "mark", mark := str(time.monotonic_ns()))
+
+        def has_mark():
+            with contextlib.suppress(redis.BusyLoadingError):
+                return self("GET", "mark") == mark
+
+        wait_until(has_mark)
+
+    def demote(self):
+        """Become the replica of an unreachable primary. The data remains."""
+        self("REPLICAOF", "127.0.0.1", 1)
+
+    def promote(self):
+        self("REPLICAOF", "NO", "ONE")
+
+    def break_saving(self):
+        (self.data / "dump.rdb").mkdir()
+        self("BGSAVE")
+        wait_until(lambda: self.info("rdb_last_bgsave_status") == "err")
+
+    def restart_loading(self):
+        """Restart with a snapshot that takes minutes to load."""
+        self("CONFIG", "SET", "rdbcompression", "no")
+        self.client.mset({f"filler:{i}": "x" * 2000 for i in range(2000)})
+        self("SAVE")
+        self.kill()
+        self.command += ["--key-load-delay", 100000, "--loading-process-events-interval-bytes", 1024]
+        self.spawn()
+
+        def is_loading():
+            with contextlib.suppress(redis.ConnectionError):
+                return self.info("loading")
+
+        wait_until(is_loading)
 
 
 class Redlock(Group):
@@ -71,24 +125,29 @@ class Redlock(Group):
         return f"redlock://{addresses(ports)}{self._query}"
 
 
+def start_sentinel(primary, *lines, quorum=2):
+    """Start one sentinel that monitors "mymaster". `lines` are added to its configuration."""
+    monitor = f"sentinel monitor mymaster 127.0.0.1 {primary.port} {quorum}"
+    return Redis("--sentinel", configuration="\n".join([monitor, *lines, ""]))
+
+
 class Sentinel(Group):
     """Sentinels that monitor a primary and a replica as "mymaster".
 
     Unless `down_after` is set, only SENTINEL FAILOVER starts a failover, so that a stall of the
-    machine cannot.
+    machine cannot. `primary` and `replica` keep their initial values.
     """
+
+    # After a stall of two seconds, a sentinel does nothing for 30 seconds.
+    FAILOVER = 3 * PATIENCE
 
     def __init__(self, *options, count=2, down_after=600, configuration="", **settings):
         self.primary = Redis(*options, **settings)
         self.replica = Redis(*options, "--replicaof", "127.0.0.1", self.primary.port, **settings)
-        configuration = f"""
-            sentinel monitor mymaster 127.0.0.1 {self.primary.port} 2
-            sentinel down-after-milliseconds mymaster {round(1000 * down_after)}
-            sentinel failover-timeout mymaster {round(1000 * max(4, down_after))}
-            sentinel known-replica mymaster 127.0.0.1 {self.replica.port}
-            {configuration}
-        """
-        self.sentinels = [Redis("--sentinel", configuration=configuration) for _ in range(count)]
+        wait_until(lambda: self.replica.info("master_link_status") == "up")
+        self.sentinels = [start_sentinel(
+            self.primary, f"sentinel down-after-milliseconds mymaster {round(1000 * down_after)}",
+            "sentinel failover-timeout mymaster 4000", configuration) for _ in range(count)]
         self.nodes = [self.primary, self.replica, *self.sentinels]
 
     @property
@@ -97,6 +156,34 @@ class Sentinel(Group):
 
     def url_at(self, ports):
         return f"redis+sentinel://{addresses(ports)}/mymaster"
+
+    def await_discovery(self):
+        """Wait until each sentinel knows the replica and its peers, as a failover requires."""
+        def knows_all(sentinel):
+            state = sentinel.client.sentinel_master("mymaster")
+            return state["num-slaves"] and state["num-other-sentinels"] == len(self.sentinels) - 1
+
+        wait_until(lambda: all(map(knows_all, self.sentinels)), self.FAILOVER)
+
+    def detect_failures(self, after=2):
+        """Let the sentinels replace a primary that does not reply for this time."""
+        self.await_discovery()
+        for sentinel in self.sentinels:
+            sentinel("SENTINEL", "SET", "mymaster", "down-after-milliseconds", round(1000 * after))
+
+    def fail_over(self):
+        """Promote the replica while the primary still accepts writes."""
+        def has_started():
+            with contextlib.suppress(redis.ResponseError):  # It knows no suitable replica yet.
+                return self.sentinels[0]("SENTINEL", "FAILOVER", "mymaster")
+
+        wait_until(has_started, self.FAILOVER)
+        self.await_failover()
+
+    def await_failover(self):
+        """Wait until the first sentinel names the replica as the primary."""
+        ask = "SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster"
+        wait_until(lambda: int(self.sentinels[0](*ask)[1]) == self.replica.port, self.FAILOVER)
 
 
 @dataclasses.dataclass
