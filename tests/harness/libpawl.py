@@ -24,7 +24,7 @@ def shim_variable(type, name):
     return type.in_dll(ctypes.CDLL(None), f"shim_{name}")
 
 
-GRANTED, FAILED, LOST, DEGRADED, WAITING, WARNING = 1, 2, 3, 4, 7, 10
+GRANTED, FAILED, LOST, DEGRADED, RECOVERED, WAITING, WARNING = 1, 2, 3, 4, 5, 7, 10
 FOREVER = None
 
 # A waiter on etcd that misses its notification checks again after 30 s, so this limit detects that.
@@ -47,6 +47,7 @@ class Unreachable(Error, code=5): ...
 class Denied(Error, code=6): ...
 class Unsafe(Error, code=7): ...
 class Invalid(Error, code=8): ...
+class Unsupported(Error, code=9): ...
 
 
 class _Struct(ctypes.Structure):
@@ -87,7 +88,8 @@ _Entry = _struct(name=c_char_p, label=c_char_p, host=c_char_p, user=c_char_p, co
 _Broken = _struct(was_held=c_int, holder=c_char * 256, token=c_int64, free_in_ms=c_int64)
 _Tokens = _struct(last=c_int64, since=c_int64, clock_us=c_int64, stored_id=c_char * 96,
                   server_id=c_char * 96)
-_Finding = _struct(level=c_int, id=c_char_p)
+_Finding = _struct(level=c_int, id=c_char_p, subject=c_char_p, observed=c_char_p, reason=c_char_p,
+                   fix=c_char_p)
 
 
 def _ms(seconds):
@@ -95,10 +97,11 @@ def _ms(seconds):
 
 
 def call(function, *arguments):
-    """Call pawl_FUNCTION, whose last parameter is the error."""
+    """Call pawl_FUNCTION, whose last parameter is the error. Return its warning, if any."""
     error = _Error()
     if code := getattr(library, f"pawl_{function}")(*arguments, byref(error)):
         raise Error.by_code.get(code, Error)(error.copy().message)
+    return error.message.decode()
 
 
 def _collect(struct, function, *arguments):
@@ -115,10 +118,10 @@ def _collect(struct, function, *arguments):
 
 
 class Client:
-    def __init__(self, url, ttl=LONG_TTL, observe=None):
+    def __init__(self, url, ttl=LONG_TTL, observe=None, margin=0):
         """`observe` is called with each event, in a thread of libpawl."""
         self.handle = c_void_p()
-        self._options = _Options(ttl_ms=_ms(ttl))
+        self._options = _Options(ttl_ms=_ms(ttl), margin_ms=_ms(margin))
         if observe:
             self._options.observe = _Observer(lambda event, *_: observe(event.contents.copy()))
         call("open", url.encode(), byref(self._options), byref(self.handle))
@@ -139,11 +142,14 @@ class Client:
         self.close()
         slow_from_ns.value = 2**63 - 1
 
-    def connect(self):
-        call("connect", self.handle, _ms(PATIENCE))
+    def connect(self, wait=PATIENCE):
+        call("connect", self.handle, _ms(wait))
 
-    def init(self):
-        call("init", self.handle, _ms(PATIENCE))
+    def init(self, wait=PATIENCE):
+        return call("init", self.handle, _ms(wait))
+
+    def init_above(self, floor, wait=PATIENCE):
+        call("init_above", self.handle, c_int64(floor), _ms(wait))
 
     def acquire(self, name="n", wait=PATIENCE, **options):
         return self._acquire("acquire", name, wait, **options)
@@ -203,23 +209,26 @@ class Client:
         assert event and event.type == GRANTED, event
         return event
 
-    def inspect(self, name="n"):
+    def inspect(self, name="n", wait=PATIENCE):
         """Return the holders and waiters of a lock, or of all locks if `name` is None."""
-        return _collect(_Entry, "inspect", self.handle, name and name.encode(), _ms(PATIENCE))
+        return _collect(_Entry, "inspect", self.handle, name and name.encode(), _ms(wait))
+
+    def findings(self, wait=20):
+        return _collect(_Finding, "doctor", self.handle, _ms(wait))
 
     def doctor(self, wait=20):
-        return {each.id: each.level for each in _collect(_Finding, "doctor", self.handle, _ms(wait))}
+        return {each.id: each.level for each in self.findings(wait)}
 
     def break_lock(self, name="n", wait=PATIENCE):
         call("break", self.handle, name.encode(), 0, _ms(wait), byref(result := _Broken()))
         return result.copy()
 
-    def tokens(self):
-        call("tokens_get", self.handle, _ms(PATIENCE), byref(result := _Tokens()))
+    def tokens(self, wait=PATIENCE):
+        call("tokens_get", self.handle, _ms(wait), byref(result := _Tokens()))
         return result.copy()
 
-    def advance_tokens(self, to=0):
-        call("tokens_advance", self.handle, c_int64(to), _ms(PATIENCE), byref(_Tokens()))
+    def advance_tokens(self, to=0, wait=PATIENCE):
+        call("tokens_advance", self.handle, c_int64(to), _ms(wait), byref(_Tokens()))
 
 
 class Lock:
