@@ -7,10 +7,10 @@
 #include "base/error.h"
 #include "base/url.h"
 #include "lab/bench/driver.h"
-#include "lab/harness/grpc_blocking.h"
 #include "net/resolve.h"
 #include "os/clock.h"
 #include "os/random.h"
+#include "tests/c/lib/grpc_blocking.h"
 #include <inttypes.h>
 #include <poll.h>
 #include <stdio.h>

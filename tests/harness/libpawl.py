@@ -15,8 +15,8 @@ from .process import BUILD, defer
 from .timing import LONG_TTL, PATIENCE, SLACK, readable
 
 library = ctypes.CDLL(BUILD / "src/libpawl.so")
-for _function in library.pawl_token, library.pawl_remaining_ms, library.pawl_assured_ms:
-    _function.restype = c_int64
+for _name in "token", "token_at", "remaining_ms", "assured_ms":
+    getattr(library, f"pawl_{_name}").restype = c_int64
 
 
 def shim_variable(type, name):
@@ -154,12 +154,15 @@ class Client:
     def acquire(self, name="n", wait=PATIENCE, **options):
         return self._acquire("acquire", name, wait, **options)
 
-    def start(self, name="n", wait=2 * LONG_TTL, **options):
+    def start(self, name="n", wait=2 * LONG_TTL, user=None, **options):
         """Start to acquire a lock. Its result is an event; see Lock.await_grant."""
-        return self._acquire("acquire_async", name, wait, None, **options)
+        return self._acquire("acquire_async", name, wait, c_void_p(user), **options)
 
-    def _acquire(self, function, name, wait, *user, ttl=0, cancel_fd=-1, **options):
+    def _acquire(self, function, name, wait, *user, ttl=0, cancel_fd=-1, also=(), **options):
         options = _Acquire(wait_ms=_ms(wait), ttl_ms=_ms(ttl), cancel_fd=cancel_fd, **options)
+        if also:
+            names = (c_char_p * len(also))(*map(str.encode, also))
+            options.also, options.n_also = ctypes.addressof(names), len(also)
         handle = c_void_p()
         try:
             call(function, self.handle, name.encode(), byref(options), *user, byref(handle))
@@ -244,6 +247,13 @@ class Lock:
     def token(self):
         """Remains available after the release."""
         return library.pawl_token(self.handle) if self._handle else self._last_token
+
+    def token_at(self, index):
+        return library.pawl_token_at(self.handle, c_size_t(index))
+
+    @property
+    def slot(self):
+        return library.pawl_slot(self.handle)
 
     @property
     def held(self):

@@ -1,8 +1,8 @@
 /* Fuzzes the HTTP/2 and gRPC client with arbitrary bytes from the server. The first byte selects
  * one call, two calls or a stream. */
-#include "lab/harness/grpc_blocking.h"
 #include "os/clock.h"
 #include "tests/c/fuzz/fuzz.h"
+#include "tests/c/lib/grpc_blocking.h"
 #include <stdlib.h>
 #include <sys/socket.h>
 #include <unistd.h>

@@ -102,6 +102,11 @@ class Server(Service):
         return self._process.pid
 
     @property
+    def has_exited(self):
+        """Whether the process has ended without a call of `kill`."""
+        return self._process and self._process.poll() is not None
+
+    @property
     def log(self):
         return (self.directory / "log").read_text(errors="replace")
 
@@ -116,6 +121,7 @@ class Server(Service):
         program = Path(self.command[0])
         version = zlib.crc32(f"{program} {program.stat().st_size} {self.user}".encode())
         template = BUILD / f"tests/{program.name}-{version:x}"
+        template.parent.mkdir(exist_ok=True)
         with open(f"{template}.lock", "w") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
             if not template.exists():

@@ -29,9 +29,13 @@ class PostgreSQL(Server):
         self.command = [self.program("postgres"), "-D", self.data]
         self._settings = settings | dict(option.split("=", 1) for option in options)
         if primary:
-            self._set_up("pg_basebackup", "-d", primary.url, "-R", "-X", "stream", "-c", "fast")
-            self._configure()
+            self.copy_from(primary)
         self.start()
+
+    def copy_from(self, primary):
+        """Create the data directory of a standby."""
+        self._set_up("pg_basebackup", "-d", primary.url, "-R", "-X", "stream", "-c", "fast")
+        self._configure()
 
     @staticmethod
     def program(name):

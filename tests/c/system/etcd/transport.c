@@ -1,7 +1,7 @@
 /* Tests http2.c and grpc.c against a fake nghttp2 server that misbehaves in various ways. The
  * server runs in a thread at the other end of a socket pair. */
-#include "lab/harness/grpc_blocking.h"
 #include "net/http2.c" /* included for access to the stream ID and the ping state */
+#include "tests/c/lib/grpc_blocking.h"
 #include <pthread.h>
 #include <setjmp.h>
 #include <stdarg.h>

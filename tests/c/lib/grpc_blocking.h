@@ -1,6 +1,6 @@
 /* Blocking gRPC, for benchmarks and tests that use the transport without the etcd backend. */
-#ifndef PAWL_LAB_HARNESS_GRPC_BLOCKING_H
-#define PAWL_LAB_HARNESS_GRPC_BLOCKING_H
+#ifndef PAWL_TESTS_GRPC_BLOCKING_H
+#define PAWL_TESTS_GRPC_BLOCKING_H
 #include "net/grpc.h"
 #include "os/clock.h"
 
