@@ -22,7 +22,7 @@ class Direction:
     delay: float = 0
     drop: bool = False
     drop_after: float = math.inf  # sets `drop` once this many further segments have passed
-    rewrite: typing.Callable = bytes  # replaces each segment with its result
+    rewrite: typing.Callable = bytes  # replaces each segment; b"" closes the connection
     dropped: int = 0  # segments
     received: int = 0  # bytes
 

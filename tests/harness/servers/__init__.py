@@ -2,7 +2,7 @@
 
 import functools
 
-from .etcd import Etcd, etcd_cluster
+from .etcd import Etcd, etcd_cluster, etcd_url
 from .kubernetes import Kubernetes
 from .mysql import MySQL
 from .postgresql import PgBouncer, PostgreSQL

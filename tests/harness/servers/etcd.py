@@ -28,7 +28,7 @@ class Etcd(Server):
         self.address = f"{host}:{self.port}"
         self.peer_url = f"http://{peer_host}:{reserve_port()}"
         self._tls = any(option.startswith("--cert-file") for option in options)
-        self._root = []
+        self._needs_login = False
         client_url = f"{'https' if self._tls else 'http'}://{self.address}"
         self.command = [
             find_program("etcd"), f"--data-dir={self.data}", f"--listen-client-urls={client_url}",
@@ -58,18 +58,51 @@ class Etcd(Server):
         """Send a request to the JSON gateway, which costs far less than starting etcdctl."""
         if prefix:
             fields |= {"key": prefix, "range_end": prefix[:-1] + chr(ord(prefix[-1]) + 1)}
-        for name in fields.keys() & {"key", "range_end", "value", "name"}:
+        for name in fields.keys() & {"key", "range_end", "value"}:
             fields[name] = _encode(fields[name])
-        reply = json.loads(self.http(f"/v3/{method}", json.dumps(fields)))
+
+        headers = {}
+        if self._needs_login and method != "auth/authenticate":
+            login = self.call("auth/authenticate", name="root", password="rootpw")
+            headers["Authorization"] = login["token"]
+        reply = json.loads(self.http(f"/v3/{method}", json.dumps(fields), headers))
         assert "error" not in reply, reply
         return reply
 
     def ctl(self, *arguments, **options):
+        login = ["--user=root:rootpw"] if self._needs_login else []
         return run("etcdctl", "--command-timeout=30s", "--dial-timeout=30s",
-                   f"--endpoints={self.address}", *self._root, *arguments, **options)
+                   f"--endpoints={self.address}", *login, *arguments, **options)
+
+    @property
+    def version(self):
+        return tuple(map(int, json.loads(self.http("/version"))["etcdserver"].split(".")))
+
+    def is_leader(self):
+        status = self.call("maintenance/status")
+        return status.get("leader") == status["header"]["member_id"]
+
+    def save_snapshot(self):
+        self.ctl("snapshot", "save", self.directory / "snapshot")
+
+    def restore_snapshot(self, *options):
+        self.kill()
+        self.erase()
+        self.ctl("snapshot", "restore", self.directory / "snapshot", f"--data-dir={self.data}",
+                 f"--initial-cluster=default={self.peer_url}",
+                 f"--initial-advertise-peer-urls={self.peer_url}", *options)
+        self.start()
 
     def put(self, key, value="value", **fields):
         self.call("kv/put", key=key, value=value, **fields)
+
+    def fill(self):
+        """Write until the member has exceeded its --quota-backend-bytes."""
+        def raises_alarm():
+            self.http("/v3/kv/put", json.dumps({"key": _encode("big"), "value": "x" * 100000}))
+            return "NOSPACE" in str(self.call("maintenance/alarm"))
+
+        wait_until(raises_alarm)
 
     def delete(self, prefix="/locks/n/"):
         self.call("kv/deleterange", prefix)
@@ -95,10 +128,11 @@ class Etcd(Server):
         return int(self.call("kv/range", key="x")["header"]["revision"])
 
     def leases(self):
-        """Omits the leases from which connections read the start time, which have the least TTL."""
+        """Omits the leases with the least TTL, from which connections read the start time."""
         self.put("barrier")  # The list of leases is not linearizable.
         ids = [lease["ID"] for lease in self.call("lease/leases").get("leases", [])]
-        return [id for id in ids if int(self.call("lease/timetolive", ID=id).get("grantedTTL", 0)) > 2]
+        return [id for id in ids
+                if int(self.call("lease/timetolive", ID=id).get("grantedTTL", 0)) > 2]
 
     def revoke_only_lease(self):
         [lease] = self.leases()
@@ -123,31 +157,24 @@ class Etcd(Server):
     def add_users(self):
         """Create root, and the user "app" with a role for /locks/."""
         for name, password in ("root", "rootpw"), ("app", self.password):
-            self.call_auth("user/add", name=name, password=password)
-        self.call_auth("role/add", name="locks")
+            self.call("auth/user/add", name=name, password=password)
+        self.call("auth/role/add", name="locks")
         permission = {"permType": "READWRITE", "key": _encode("/locks/"),
                       "range_end": _encode("/locks0")}
-        self.call_auth("role/grant", name="locks", perm=permission)
-        self.call_auth("user/grant", user="app", role="locks")
-        self.call_auth("user/grant", user="root", role="root")
-
-    def call_auth(self, method, token="", **fields):
-        headers = {"Authorization": token} if token else {}
-        reply = json.loads(self.http(f"/v3/auth/{method}", json.dumps(fields), headers))
-        assert "error" not in reply, reply
-        return reply
+        self.call("auth/role/grant", name="locks", perm=permission)
+        self.call("auth/user/grant", user="app", role="locks")
+        self.call("auth/user/grant", user="root", role="root")
 
     def enable_authentication(self):
-        """From now on, only `ctl` has access."""
-        self.call_auth("enable")
-        self._root = ["--user=root:rootpw"]
+        """From now on, `call` and `ctl` log in as root."""
+        self.call("auth/enable")
+        self._needs_login = True
 
     def set_password(self, password):
-        if not self._root:
+        if not self._needs_login:
             self.add_users()
             self.enable_authentication()
-        token = self.call_auth("authenticate", name="root", password="rootpw")["token"]
-        self.call_auth("user/changepw", token, name="app", password=password)
+        self.call("auth/user/changepw", name="app", password=password)
 
 
 def etcd_cluster(members):
@@ -156,3 +183,8 @@ def etcd_cluster(members):
     for i, member in enumerate(members):
         member.command += [f"--name=m{i}", f"--initial-cluster={peers}"]
     start_together(members)
+    return members
+
+
+def etcd_url(members):
+    return f"etcd://{','.join(member.address for member in members)}{members[0].prefix}"
