@@ -1,8 +1,14 @@
 """Passwords, on every backend."""
 
+import os
+from pathlib import Path
+
 import pytest
+from faults.test_waiters import start_waiter
+from harness.command import pawl
 from harness.libpawl import Client, Denied
 from harness.proxy import Proxy
+from harness.timing import PATIENCE
 
 
 def test_only_the_right_password_is_accepted(service):
@@ -17,7 +23,23 @@ def test_only_the_right_password_is_accepted(service):
         assert "mistyped" not in str(error.value)
 
 
-def test_client_follows_a_rotated_password_file(service, directory):
+def test_password_from_a_pipe_serves_every_connection(service):
+    service.set_password(service.password)
+    url = service.login_url(Path("/dev/stdin"))
+    pawl("run", "-w", "60s", "-u", url, "n", "true", input=service.password + "\n")
+
+    # A detached holder has only what its parent has read.
+    reader, writer = os.pipe()
+    with open(reader), open(writer, "w") as pipe:
+        pipe.write(service.password + "\n")
+        pipe.close()
+        url = service.login_url(Path(f"/dev/fd/{reader}"))
+        handle = pawl("hold", "-d", "-w", "60s", "-u", url, "n", pass_fds=[reader], stderr=None)
+    pawl("release", handle.strip())
+
+
+# Guarantees: run-12 etcd-16 k8s-2
+def test_clients_follow_a_rotated_password_file(service, directory):
     file = directory / "password"
     file.touch(0o600)
     file.write_text(service.password + "\n")
@@ -25,6 +47,8 @@ def test_client_follows_a_rotated_password_file(service, directory):
     proxy = Proxy(service)
     client = Client(service.login_url(file, proxy.url))
     lock = client.acquire()
+    blocker = Client(service.login_url(file)).acquire("busy")
+    waiter = start_waiter(service.login_url(file, proxy.url), "busy")
 
     file.write_text("changed\n")
     service.set_password("changed")
@@ -35,4 +59,6 @@ def test_client_follows_a_rotated_password_file(service, directory):
     if service.has_leases:
         lock.verify()
         lock.release()
-    assert client.cycle("next" if not service.has_leases else "n") > lock.token
+    assert client.cycle() > lock.token
+    blocker.release()
+    waiter.await_grant(PATIENCE)

@@ -36,12 +36,14 @@ def acquisitions_with_a_lost_reply(service):
     assert granted_unnoticed
 
 
+# Guarantees: etcd-10
 def test_cancelled_acquire_with_a_lost_reply_leaves_the_lock_free(service):
     for proxy, lock in acquisitions_with_a_lost_reply(service):
         lock.abandon()
         proxy.heal()
 
 
+# Guarantees: all-7 etcd-10
 def test_retried_acquire_is_granted_once(service):
     for proxy, lock in acquisitions_with_a_lost_reply(service):
         proxy.heal()
@@ -50,6 +52,7 @@ def test_retried_acquire_is_granted_once(service):
         lock.release()
 
 
+@pytest.mark.slow
 def test_failed_release_stops_renewal_and_spares_the_next_holder(service):
     ttl = 6
     proxy = Proxy(service)

@@ -14,6 +14,8 @@ from harness.timing import PATIENCE, SLACK, TTL, Stopwatch, let_pass, takes, wai
 with_leases = pytest.mark.backends("redis", "redlock", "mysql", "etcd", "kubernetes")
 
 
+# Guarantees: redis-2 redlock-13 pg-4 mysql-2 etcd-3 k8s-3
+@pytest.mark.slow
 def test_holder_and_command_stop_in_time_if_the_server_hangs(service, backend, directory):
     """The command ignores SIGTERM, so pawl must use SIGKILL before the lease can expire."""
     log = directory / "times"
@@ -46,6 +48,8 @@ def test_holder_and_command_stop_in_time_if_the_server_hangs(service, backend, d
         newcomer.cycle(each)
 
 
+# Guarantees: redis-2 redis-7 redlock-2 redlock-17 mysql-2 etcd-3 etcd-18 k8s-3 k8s-5
+@pytest.mark.slow
 @with_leases
 def test_partitioned_holder_stops_before_its_successor_starts(service):
     proxy = Proxy(service)
@@ -70,6 +74,9 @@ def test_partitioned_holder_stops_before_its_successor_starts(service):
     lock.release()
 
 
+# Guarantees: all-7 redlock-11
+@pytest.mark.slow
+@pytest.mark.early
 @with_leases
 def test_lock_survives_short_outages(service):
     """Three holders suffer one fault each. An outage lasts until a renewal is overdue."""
@@ -118,6 +125,7 @@ def test_reconnect_respects_the_timeout(service):
     lock.release()
 
 
+# Guarantees: all-2
 def test_outage_during_a_wait_is_not_reported_as_busy(service):
     proxy = Proxy(service)
     waiter = Client(proxy.url, observe=lambda event: event.type == WAITING and proxy.disconnect())
@@ -129,6 +137,7 @@ def test_outage_during_a_wait_is_not_reported_as_busy(service):
     lock.release()
 
 
+# Guarantees: redlock-9 mysql-1 k8s-2
 @with_leases
 def test_lock_and_waiters_survive_a_restart_with_data(service):
     lock = Client(service.url).acquire()
@@ -138,11 +147,13 @@ def test_lock_and_waiters_survive_a_restart_with_data(service):
 
     service.restart()
     lock.verify()
+    assert Client(service.url).is_busy()
     assert not waiter.client.next_event()
     lock.release()
     assert waiter.await_grant(PATIENCE).token > lock.token
 
 
+# Guarantees: all-9 etcd-18
 def test_closing_the_client_frees_its_locks(service):
     holder = Client(service.url)
     holder.acquire()

@@ -4,6 +4,7 @@ import pytest
 from harness.libpawl import Client
 
 
+# Guarantees: redis-3 redlock-9 pg-10 mysql-3 etcd-12 k8s-4
 def test_tokens_increase_after_a_crash(service):
     client = Client(service.url)
     before = client.cycle()
@@ -12,6 +13,7 @@ def test_tokens_increase_after_a_crash(service):
     assert before < Client(service.url).cycle() < client.cycle()
 
 
+# Guarantees: redis-3 pg-11 mysql-3 etcd-12 k8s-4
 def test_tokens_increase_after_data_loss(service):
     client = Client(service.url)
     first, second = client.cycle(), client.cycle()
@@ -22,6 +24,7 @@ def test_tokens_increase_after_data_loss(service):
 
 
 # Redlock grants no lock after a majority was restored, until `pawl init --floor`.
+# Guarantees: redis-3 pg-11 mysql-3 etcd-12 k8s-4
 @pytest.mark.backends("redis", "postgresql", "mysql", "etcd", "kubernetes")
 def test_tokens_increase_after_a_restore(service, backend):
     client = Client(service.url)

@@ -14,10 +14,10 @@ def await_queue(client, length):
     wait_until(lambda: sum(not entry.held for entry in client.inspect()) == length)
 
 
-def start_waiter(url):
+def start_waiter(url, name="n"):
     """Return the pending lock of a new client, once that has found the lock busy."""
     waiting = threading.Event()
-    lock = Client(url, observe=lambda event: event.type == WAITING and waiting.set()).start()
+    lock = Client(url, observe=lambda event: event.type == WAITING and waiting.set()).start(name)
     assert waiting.wait(PATIENCE)
     return lock
 
@@ -36,12 +36,14 @@ def serve(holder, waiters, hold=0.001):
     return served
 
 
+# Guarantees: redis-1 redlock-1 pg-1 mysql-1 etcd-1 k8s-1
 def test_waiters_are_served_one_at_a_time(service):
     holder = Client(service.url).acquire()
     serve(holder, [start_waiter(service.url) for _ in range(3)])
 
 
 # PostgreSQL keeps the order only during short waits, which a slow machine cannot ensure.
+# Guarantees: redis-1 redis-8 etcd-19
 @pytest.mark.backends("redis", "etcd")
 @pytest.mark.parametrize("count, hold", [(40, 0.001), (5, 3)] if FULL else [(12, 0.001)])
 def test_waiters_are_served_in_order(service, backend, count, hold):
@@ -60,6 +62,7 @@ def test_waiters_are_served_in_order(service, backend, count, hold):
     wait_until(lambda: not service.records("n"))
 
 
+# Guarantees: redis-10 pg-14 etcd-20
 @pytest.mark.backends("redis", "postgresql", "etcd")
 def test_later_readers_do_not_overtake_a_waiting_writer(service, backend):
     for url in [service.url] + [f"{service.url}?token=off"] * (backend == "postgresql"):
@@ -83,6 +86,8 @@ def test_later_readers_do_not_overtake_a_waiting_writer(service, backend):
             client.close_patiently()
 
 
+# Guarantees: etcd-9
+@pytest.mark.slow
 def test_cancel_that_races_with_a_grant_reports_the_true_outcome(service, backend):
     rounds = 1000 if FULL else 200 if backend == "redis" else 60 if backend == "etcd" else 20
     waiting = threading.Event()

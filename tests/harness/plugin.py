@@ -10,7 +10,7 @@ pytest.register_assert_rewrite(*(f"harness.{name}" for name in
                                  ["command", "libpawl", "process", "timing"]))
 from . import process, timing
 from .programs import BatsFile
-from .servers import BACKENDS
+from .servers import BACKENDS, Kubernetes
 from .summary import Summary
 
 
@@ -72,9 +72,21 @@ def pytest_collection_modifyitems(config, items):
     items[:] = sorted(filter(is_selected, items), key=lambda item: not item.get_closest_marker("early"))
 
 
+@pytest.fixture(scope="session")
+def _api_server():
+    """Starting an API server takes seconds of CPU time, so the tests of one worker share it."""
+    with process.scope() as cleanup:
+        server = Kubernetes()
+        later = cleanup.pop_all()
+    with later:
+        yield server
+
+
 @pytest.fixture
-def service(backend):
-    """A new service of each backend in turn, which is ready for locks."""
+def service(request, backend):
+    """An empty service of each backend in turn, which is ready for locks."""
+    if backend == "kubernetes":
+        return request.getfixturevalue("_api_server").use_new_namespace()
     return BACKENDS[backend]().init()
 
 

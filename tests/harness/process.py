@@ -29,7 +29,7 @@ def scope():
     with contextlib.ExitStack() as stack:
         _scopes.append(stack)
         try:
-            yield
+            yield stack
         finally:
             _scopes.remove(stack)
 

@@ -4,16 +4,22 @@ import contextlib
 import http.client
 import json
 import ssl
+import uuid
 
 from ..process import run
+from ..timing import wait_until
 from .base import Server, find_program
 from .etcd import Etcd
 
 
 class Kubernetes(Server):
-    """An API server and its etcd. The password is a bearer token."""
+    """An API server and its etcd. The password is a bearer token.
+
+    `url` belongs to an administrator. The user "app" has access only through a RoleBinding.
+    """
 
     password = "first-token"
+    namespace = "default"
 
     def __init__(self):
         program = find_program("kube-apiserver", hint="; run ./check --latest")
@@ -38,18 +44,19 @@ class Kubernetes(Server):
         self.start()
 
     def url_at(self, ports):
-        return (f"kubernetes://127.0.0.1:{ports[0]}/default?token-file={self.directory}/token"
-                f"&cacert={self._certificate}")
+        return (f"kubernetes://127.0.0.1:{ports[0]}/{self.namespace}"
+                f"?token-file={self.directory}/token&cacert={self._certificate}")
 
     def login_url(self, password, url=None):
         url = (url or self.url).replace(f"token-file={self.directory}/token&", "")
         return super().login_url(password, url).replace("//app@", "//").replace("//app:", "//:")
 
-    def request(self, path, body=None):
+    def request(self, path, body=None, token="secret"):
         """Send a GET, or POST the body as JSON. Return whether the request succeeded."""
         context = ssl.create_default_context(cafile=self._certificate)
-        connection = http.client.HTTPSConnection("127.0.0.1", self.port, timeout=30, context=context)
-        headers = {"Authorization": "Bearer secret", "Content-Type": "application/json"}
+        connection = http.client.HTTPSConnection("127.0.0.1", self.port, timeout=30,
+                                                 context=context)
+        headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
         with contextlib.closing(connection):
             connection.request("POST" if body else "GET", path, body and json.dumps(body), headers)
             return connection.getresponse().status < 300
@@ -57,6 +64,21 @@ class Kubernetes(Server):
     def is_ready(self):
         """The API server creates the namespace shortly after it has reported that it is ready."""
         return self.request("/readyz") and self.request("/api/v1/namespaces/default")
+
+    def use_new_namespace(self):
+        self.start()
+        self.namespace = f"test-{uuid.uuid4().hex[:8]}"
+        return self.init()
+
+    def init(self):
+        rbac, leases = (f"/apis/{group}.k8s.io/v1/namespaces/{self.namespace}"
+                        for group in ["rbac.authorization", "coordination"])
+        self.request("/api/v1/namespaces", {"metadata": {"name": self.namespace}})
+        assert self.request(f"{rbac}/rolebindings", {
+            "metadata": {"name": "app"}, "subjects": [{"kind": "User", "name": "app"}],
+            "roleRef": {"kind": "ClusterRole", "name": "cluster-admin"}})
+        wait_until(lambda: self.request(f"{leases}/leases", token=self._token))
+        return self
 
     def start(self):
         self.storage.start()
@@ -70,17 +92,16 @@ class Kubernetes(Server):
         self.storage.erase()
 
     def back_up(self):
-        self.storage.back_up()
+        self.storage.save_snapshot()
 
     def restore(self):
         self.kill()
-        self.storage.restore()
+        self.storage.restore_snapshot()
         self.start()
 
     def _write_tokens(self, token):
         self._token = token
-        (self.directory / "tokens.csv").write_text(
-            f"secret,admin,1,system:masters\n{token},app,2,system:masters\n")
+        (self.directory / "tokens.csv").write_text(f"secret,admin,1,system:masters\n{token},app,2\n")
 
     def set_password(self, password):
         if password != self._token:
