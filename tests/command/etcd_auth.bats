@@ -1,10 +1,10 @@
 # Commands that outlive their etcd authentication token. The server expires a token after one idle
 # second, so almost every request needs a new login. The user's role covers only the lock prefix.
-# Servers: etcd,--auth-token-ttl=1,--bcrypt-cost=4
+# Servers: etcd,--auth-token-ttl=1
+# Marks: slow
 load helper
 ctl() { ETCDCTL_API=3 etcdctl --command-timeout=20s --endpoints="127.0.0.1:$PAWL_TEST_ETCD_PORT" "$@" >/dev/null; }
 setup_file() {
-    [ -n "${PAWL_TEST_ETCD:-}" ] || return 0
     ctl user add root:rootpw
     ctl user grant-role root root
     ctl user add app:secret
@@ -15,7 +15,6 @@ setup_file() {
 }
 
 setup() {
-    [ -n "${PAWL_TEST_ETCD:-}" ] || skip "etcd is not installed"
     pawl_setup
     cd "$BATS_TEST_TMPDIR"
     export PAWL_URL=etcd://app:secret@127.0.0.1:$PAWL_TEST_ETCD_PORT/locks/
@@ -33,9 +32,9 @@ count() { grep -c "$1" "$2" || true; }
 has_matches() { [ "$(count "$1" "$2")" -ge "$3" ]; } # TEXT FILE TIMES
 
 @test "run, hold, who, ls and release work after the login expires" {
-    handle=$(pawl hold -d -w 60s -t 10s kept)
+    handle=$(pawl hold -d -w 60s -t 10m kept)
     holder=$(pawl who --json kept | jq '.holders[0].pid')
-    run -0 --separate-stderr pawl run -t 10s running -- sleep 12 # longer than the TTL
+    run -0 --separate-stderr pawl run -t 10m running -- sleep 3 # outlives both logins
     run -0 --separate-stderr pawl who --json kept
     [ "$(jq '.holders[0].pid' <<<"$output")" = "$holder" ]
     run -0 --separate-stderr pawl ls
@@ -47,7 +46,7 @@ has_matches() { [ "$(count "$1" "$2")" -ge "$3" ]; } # TEXT FILE TIMES
 
 @test "two run --repeat processes alternate although their logins expire while they wait" {
     for runner in one two; do
-        "$PAWL" run --repeat -w 300s -t 15s turns -- sh -c "echo $runner >>runs; sleep 2" 2>"$runner" 3>&- &
+        "$PAWL" run --repeat -w 300s -t 10m turns -- sh -c "echo $runner >>runs; sleep 2" 2>"$runner" 3>&- &
         pids+=($!)
     done
     wait_until 240 has_matches one runs 3
@@ -63,7 +62,7 @@ has_matches() { [ "$(count "$1" "$2")" -ge "$3" ]; } # TEXT FILE TIMES
     pids+=($!)
     wait_until 60 test -s changes
     for i in 1 2; do
-        handle=$(pawl hold -d -w 60s -t 10s --label "holder $i" seen)
+        handle=$(pawl hold -d -w 60s -t 10m --label "holder $i" seen)
         wait_until 60 has_matches "holder $i" changes 1
         pawl release "$handle"
         handle=

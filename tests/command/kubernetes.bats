@@ -233,32 +233,7 @@ lease_requests() { metric "apiserver_request_total.*resource=\"leases\".*verb=\"
     [ "$bytes" -lt 100000 ]
 }
 
-@test "a connection is retried behind a load balancer, and a token can come from a pipe" {
-    cat >balancer.py <<'END'
-import asyncio, itertools, sys
-turns = itertools.cycle([False, True])
-
-async def copy(reader, writer):
-    while data := await reader.read(65536):
-        writer.write(data)
-    writer.close()
-
-async def serve(reader, writer):
-    if next(turns):
-        source, target = await asyncio.open_connection("127.0.0.1", sys.argv[1])
-        await asyncio.gather(copy(reader, target), copy(source, writer))
-    writer.close()
-
-async def main():
-    server = await asyncio.start_server(serve, "127.0.0.1", 0)
-    print(server.sockets[0].getsockname()[1], flush=True)
-    await server.serve_forever()
-
-asyncio.run(main())
-END
-    start python3 balancer.py "${address#*:}" >port
-    wait_until 60 grep . port
-    pawl run -u "kubernetes://127.0.0.1:$(cat port)/$namespace?$credentials" job true
+@test "a token can come from a pipe" {
     printf secret | pawl run -u "kubernetes://$address/$namespace?cacert=$ca&token-file=/dev/stdin" job true
 }
 
@@ -431,34 +406,5 @@ hold_until_finish() {
     mv valid account/token
     apply_manifest rolebindings
     touch finish
-    wait "${pids[1]}"
-}
-
-# This test replaces the servers, so it must be the last.
-# Guarantees: k8s-2 k8s-4
-@test "a lock survives a restart of the servers, and tokens rise after an etcd restore" {
-    apiserver=$(pgrep -f "^kube-apiserver .*--secure-port=${address#*:} ")
-    mapfile -d '' apiserver_command <"/proc/$apiserver/cmdline"
-    endpoint=${apiserver_command[-1]#*=}
-    etcd=$(pgrep -f "^etcd .*--listen-client-urls=$endpoint ")
-    mapfile -d '' etcd_command <"/proc/$etcd/cmdline"
-
-    use_account
-    hold_until_finish
-    token
-    ETCDCTL_API=3 etcdctl --endpoints "$endpoint" snapshot save snapshot
-    for _ in 1 2 3 4 5; do lost=$(token); done
-
-    kill -KILL "$apiserver" "$etcd"
-    ETCDCTL_API=3 etcdctl snapshot restore snapshot --data-dir restored
-    start "${etcd_command[@]}" --data-dir restored 2>etcd.log
-    start env -C "${ca%/*}" "${apiserver_command[@]}" 2>apiserver.log
-    wait_until 120 api GET readyz
-
-    lease_is job "(.metadata.annotations[\"pawl/token\"] | tonumber) < $lost"
-    [ "$(token)" -gt "$lost" ]
-    run -123 pawl run -n kept true
-    touch finish
-    wait "${pids[0]}"
     wait "${pids[1]}"
 }

@@ -1,6 +1,10 @@
-# The mysql: backend on a server with TLS. The contract tests cover the locks themselves.
+# What is special to the mysql: backend. See also tests/faults/mysql.
+# Servers: mysql,--log-bin=binlog,--sync-binlog=1
+# Marks: slow
 load helper
-load tls
+
+port=$PAWL_TEST_MYSQL_PORT at=127.0.0.1:$PAWL_TEST_MYSQL_PORT
+export port
 
 sql() { mariadb --no-defaults -N -h127.0.0.1 -P"$port" -upawl -psecret test -e "$1"; }
 token() { pawl run "$@" printenv PAWL_TOKEN; }
@@ -15,36 +19,16 @@ open_transaction() {
     wait_until 30 grep opened replies
 }
 
-setup_file() {
-    cd "$BATS_FILE_TMPDIR"
-    make_certificate server
-    make_certificate other
-    # shellcheck disable=SC2016 # the inner shell expands the variables
-    "$WITH_SERVER" mysql --ssl-{cert,ca}="$PWD/server.crt" --ssl-key="$PWD/server.key" \
-        --log-bin=binlog --sync-binlog=1 -- \
-        sh -c 'echo $$ $PAWL_TEST_MYSQL_PORT >started; exec tail -f /dev/null' 3>&- &
-    server_job=$!
-    wait_until 120 test -s started
-    read -r placeholder port <started
-    export port at=127.0.0.1:$port
-    pawl init "mysql://pawl:secret@$at/test"
-}
-
-teardown_file() {
-    [ ! -s restarted ] || kill -9 "$(<restarted)"
-    kill "$placeholder"
-    wait "$server_job" || true
-}
+setup_file() { pawl init "$PAWL_TEST_MYSQL"; }
 
 setup() {
-    tls_setup
-    cp "$BATS_FILE_TMPDIR"/*.{crt,key} .
+    pawl_setup
+    cd "$BATS_TEST_TMPDIR"
     mkdir -m 700 locks
     export PAWL_URL=mysql://pawl:secret@$at/test
 }
 
 teardown() {
-    tls_teardown
     sql 'SET GLOBAL read_only = 0, innodb_flush_log_at_trx_commit = 1, general_log = 0'
     sql 'SET GLOBAL sql_mode = DEFAULT, binlog_format = DEFAULT'
 }
@@ -112,24 +96,6 @@ fails() {
     pawl run -n -u "$url" job true
 }
 
-# Guarantees: mysql-1
-@test "a held lock survives a crash of the server" {
-    handle=$(pawl hold -d -t 10m durable 3>&-)
-    pid=$(<"$(sql 'SELECT @@pid_file')")
-    mapfile -d '' command <"/proc/$pid/cmdline"
-    rm -f "$(sql 'SELECT @@socket').lock" # MySQL would take the zombie for a running server.
-    kill -9 "$pid"
-    wait_until 30 grep -zP 'State:\tZ(?s).*Threads:\t1\n' "/proc/$pid/status"
-    PATH=$PATH:/usr/sbin "${command[@]}" >"$BATS_FILE_TMPDIR/log" 2>&1 3>&- &
-    echo $! >"$BATS_FILE_TMPDIR/restarted"
-    disown
-    wait_until 60 sql 'SELECT 1'
-
-    run -123 pawl run -n durable true
-    pawl release "$handle"
-    pawl run -n durable true
-}
-
 # Guarantees: mysql-3
 @test "tokens rise after a deleted row, TRUNCATE and a restore, and if the clock is behind" {
     last=$(token rising)
@@ -144,13 +110,6 @@ fails() {
 
     sql "UPDATE pawl_lease SET token = token + 3600000000 WHERE name = 'rising'"
     [ "$(token rising)" = $((last + 3600000001)) ]
-}
-
-# Guarantees: mysql-3
-@test "a clock that is wrong by days issues no token" {
-    needs_preload
-    printf '\0\0\0\x10\0\0\0\0' >clock # 3 days, in milliseconds
-    LD_PRELOAD=$SKEW_LIBRARY PAWL_TEST_SKEW=$PWD/clock fails 119 "differ by over 12 hours" "$PAWL_URL"
 }
 
 @test "old rows of free locks and of periods are deleted" {
@@ -188,10 +147,6 @@ fails() {
     run -119 pawl run --shared shared true
     assert_output_contains "no shared mode"
     [ -z "$(sql "SELECT 1 FROM pawl_lease WHERE name = 'shared'")" ]
-
-    # The proxy turns the start of the server's handshake into error 1130.
-    start_delay_proxy "$port" 0 "$(head -c 7 </dev/tcp/127.0.0.1/"$port" | tail -c 3)" $'\xff\x6a\x04'
-    fails 120 "create an account for this host" "mysql://pawl:secret@127.0.0.1:$slow/test"
 
     # pawl reads this owner only up to the zero byte, so no release matches the row.
     sql "INSERT INTO pawl_lease (name, token, holder, owner, expires) VALUES ('foreign', 2, '', X'610062', '2999-01-01')"
@@ -238,66 +193,12 @@ fails() {
     [ "$(pawl guard get "$url" empty | wc -c)" = 0 ]
 }
 
-@test "TLS verifies the server unless the URL says otherwise" {
-    sql "CREATE USER secure IDENTIFIED BY 'secret' REQUIRE SSL; GRANT ALL ON test.* TO secure;
-         CREATE USER certified IDENTIFIED BY 'secret' REQUIRE X509; GRANT ALL ON test.* TO certified"
-    url=mysql://secure:secret@$at/test
-    for query in '' '?ssl-mode=REQUIRED' '?ssl-ca=server.crt' '?sslcert=server.crt&sslaccept=strict' \
-        '?sslaccept=accept_invalid_certs' '?useSSL=true&requireSSL=true&verifyServerCertificate=false'; do
-        pawl run -u "$url$query" job true
-    done
-    SSL_CERT_FILE=server.crt pawl run -u "$url?ssl=true" job true
-
-    for query in ssl=true useSSL=true sslaccept=strict ssl-ca=other.crt \
-        'ssl={"rejectUnauthorized":true}' 'sslMode=VERIFY_CA&ssl-ca=other.crt'; do
-        fails 120 "write ssl-ca=FILE" "$url?$query"
-    done
-    fails 120 "requires TLS" "$url?ssl-mode=disabled"
-    fails 125 "cannot read missing.crt" "$url?ssl-ca=missing.crt"
-
-    # The certificate names only the address.
-    fails 120 "certificate for this host" "${url/127.0.0.1/localhost}?ssl-ca=server.crt"
-    pawl run -u "${url/127.0.0.1/localhost}?ssl-ca=server.crt&ssl-mode=verify-ca" job true
-
-    url="mysql://certified:secret@$at/test?ssl-ca=server.crt"
-    fails 120 "Access denied" "$url"
-    pawl run -u "$url&ssl-cert=server.crt&ssl-key=server.key" job true
-
-    openssl pkey -in server.key -aes128 -passout pass:phrase -out encrypted.key
-    run ! pawl run -n -u "$url&ssl-cert=server.crt&ssl-key=encrypted.key" job true <<<phrase
-}
-
-@test "a TLS handshake that stalls ends at the deadline" {
-    start_delay_proxy "$port" 600000
-    run -120 timeout 60 "$PAWL_BIN" init -w 500ms "mysql://pawl:secret@127.0.0.1:$slow/test"
-    assert_output_contains "timed out"
-}
-
 @test "a Unix socket and a first login without TLS work" {
     pawl run -u "mysql://pawl:secret@localhost/test?unix_socket=$(sql 'SELECT @@socket')" job true
 
     # MySQL has not cached this password yet, so it asks for an RSA exchange.
     sql "CREATE USER fresh IDENTIFIED BY 'secret'; GRANT ALL ON test.* TO fresh"
     pawl run -u "mysql://fresh:secret@$at/test?ssl=false" job true
-}
-
-@test "a holder reconnects with a rotated password" {
-    sql "CREATE USER rotated IDENTIFIED BY 'first'; GRANT ALL ON test.* TO rotated"
-    echo first >password
-    handle=$(pawl hold -d -t 10m -u "mysql://rotated@$at/test?password-file=password" rotated 3>&-)
-
-    echo second >password
-    sql "ALTER USER rotated IDENTIFIED BY 'second'"
-    sql "$(sql "SELECT CONCAT('KILL ', id, ';') FROM information_schema.processlist WHERE user = 'rotated'")"
-    pawl release "$handle"
-    pawl run -n rotated true
-}
-
-@test "the command inherits neither a socket nor an ignored SIGPIPE" {
-    pawl run -u "file:$PWD/locks" job grep SigIgn /proc/self/status >expected
-    pawl run --seal "$PAWL_URL" job grep SigIgn /proc/self/status | diff expected -
-    run -0 pawl run --seal "$PAWL_URL" job find /proc/self/fd/ -lname 'socket:*' ! -name 0
-    [ -z "$output" ]
 }
 
 # Guarantees: mysql-5

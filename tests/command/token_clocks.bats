@@ -1,22 +1,18 @@
 # Tests that wrong client or server clocks do not corrupt tokens, on every backend.
+# tests/faults/etcd/test_clocks.py has the cases that need a proxy.
 # Servers: redis etcd postgresql redlock
 load helper
 
-HOUR=3600 DAY=86400 MONTH=2592000 YEAR=31536000
+HOUR=3600 MONTH=2592000 YEAR=31536000
 
 setup() {
     pawl_setup
     cd "$BATS_TEST_TMPDIR"
     mkdir locks
-    pids=()
     needs_preload
     ETCD=etcd://127.0.0.1:$PAWL_TEST_ETCD_PORT
     URLS=("file:$PWD/locks" "$ETCD" "$PAWL_TEST_REDIS" "$PAWL_TEST_REDLOCK" "$PAWL_TEST_POSTGRESQL")
     erase_counter "$ETCD"
-}
-
-teardown() {
-    for pid in "${pids[@]}"; do kill "$pid" 2>/dev/null || true; done
 }
 
 now_us() { date +%s%6N; }
@@ -53,16 +49,6 @@ etcd_start_us() {
 age_etcd() {
     read -r since base identity < <(ctl get --print-value-only /pawl/%token)
     ctl put /pawl/%token "$((since - $1 * 1000000)) $((base - $1 * 1000000)) $identity"
-}
-
-start_relay() { # START_ERROR_MS DATE_ERROR_S: sets $relay to the URL of an etcd_relay.py
-    local port
-    port=$(free_port)
-    python3 "$BATS_TEST_DIRNAME/etcd_relay.py" "$port" "$PAWL_TEST_ETCD_PORT" "$@" \
-        2>/dev/null 3>&- &
-    pids+=($!)
-    wait_until 30 bash -c "exec 4<>/dev/tcp/127.0.0.1/$port"
-    relay=etcd://127.0.0.1:$port
 }
 
 # A correct client gets a token that is above $last, not ahead of the clock, and valid for a guard.
@@ -180,65 +166,10 @@ succeeds_or_blames_clock() {
     [ "$next" -lt $((last + 2000000)) ]
 }
 
-# Guarantees: etcd-14
-@test "etcd: a client that is ahead does not move the base, even if its proxy shows the same time" {
-    last=$(token "$ETCD")
-    base=$(ctl get /pawl/%token)
-    start_relay 0 $MONTH
-    with_clock_offset $MONTH token "$relay"
-    [ "$(ctl get /pawl/%token)" = "$base" ]
-    assert_healthy "$ETCD"
-}
-
-@test "etcd: advance needs --to if the member has run for long, and no clock is shown" {
-    token "$ETCD"
-    age_etcd $MONTH
-    start_relay $((-MONTH * 1000)) 0
-    run --separate-stderr -119 pawl token advance "$relay"
-    assert_stderr_contains 'pass --to $(date +%s%6N)'
-    last=$(now_us)
-    with_clock_offset $MONTH pawl token advance "$relay" --to "$last"
-    assert_healthy "$relay"
-    pawl token show --json "$ETCD" | jq -e '.clock == null'
-}
-
 @test "etcd: advances by a client with a slow clock do not put tokens ahead of the time" {
     token "$ETCD"
     for _ in 1 2 3 4 5; do with_clock_offset -5 pawl token advance "$ETCD"; done
     [ "$(token "$ETCD")" -le "$(now_us)" ]
-}
-
-# Guarantees: etcd-14
-@test "etcd: a member with a wrong clock does not affect tokens" {
-    last=$(token "$ETCD")
-    for offset in $MONTH -$MONTH; do
-        start_relay $((offset * 1000)) 0
-        assert_healthy "$relay"
-    done
-}
-
-@test "etcd: doctor reports a start time in the future, and lease IDs of another layout" {
-    token "$ETCD"
-    [[ $(doctor_problems "$ETCD") != *E16* ]]
-    start_relay $((MONTH * 1000)) 0
-    run -119 pawl token advance "$relay"
-    [[ $(doctor_problems "$relay") == *"E16 warning"* ]]
-    start_relay $((1 << 40)) 0 # This changes only the bits of the member ID.
-    run pawl doctor "$relay"
-    assert_output_contains "does not have etcd's layout"
-}
-
-# Guarantees: etcd-2
-@test "etcd: a holder keeps its lock while client clocks jump" {
-    with_clock_offset 0 pawl run -t 9s -u "$ETCD" job \
-        timeout 120 sh -c 'touch held; until [ -e finish ]; do sleep 0.1; done' 3>&- &
-    holder=$!
-    wait_until 30 test -e held
-    for offset in $DAY -$DAY; do # The two waits together exceed the TTL.
-        run -124 with_clock_offset "$offset" pawl run -w 5s -u "$ETCD" job true
-    done
-    touch finish
-    wait "$holder"
 }
 
 # Guarantees: file-8

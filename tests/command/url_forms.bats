@@ -1,17 +1,18 @@
 # Tests the URL forms that providers and frameworks document, pointed at loopback. Each one works,
-# or its error shows the right spelling.
+# or its error shows the right spelling. test_tls.py has the forms with TLS.
 # Servers: redis etcd postgresql mysql
 load helper
-load tls
 
 setup() {
-    tls_setup
+    pawl_setup
+    cd "$BATS_TEST_TMPDIR"
+    pids=()
     redis=127.0.0.1:$PAWL_TEST_REDIS_PORT
     pg=127.0.0.1:$PAWL_TEST_POSTGRESQL_PORT
     etcd=127.0.0.1:$PAWL_TEST_ETCD_PORT
 }
 
-teardown() { tls_teardown; }
+teardown() { [ ${#pids[@]} = 0 ] || kill "${pids[@]}"; }
 
 # hold URL: holds the lock n through pawl's own spelling.
 hold() {
@@ -51,24 +52,6 @@ refused() {
     run -120 pawl run -n -u "redis+sentinel://$redis/m?sentinel_username=a&sentinel_password=b" n true
 }
 
-@test "Redis URLs with TLS or a socket work" {
-    make_certificate server
-    start_tls_redis server --requirepass S3CRET --tls-auth-clients optional
-    tls=127.0.0.1:$tls_port
-    hold "rediss://:S3CRET@$tls?cacert=server.crt"
-    files="ssl_ca_certs=server.crt&ssl_certfile=server.crt&ssl_keyfile=server.key"
-    works Celery "rediss://:S3CRET@$tls/0?ssl_cert_reqs=required&$files"
-    works "Celery socket" "redis+socket://:S3CRET@/proc/self/cwd/redis.sock?virtual_host=0"
-    works "redis-py socket" "unix:///proc/self/cwd/redis.sock?db=0&password=S3CRET"
-    run -120 pawl run -u "valkeys://:S3CRET@$tls" other true
-    assert_output_contains "certificate was not accepted"
-
-    export SSL_CERT_FILE=$PWD/server.crt
-    works Upstash "rediss://default:S3CRET@$tls?ssl_cert_reqs=CERT_REQUIRED"
-    works Aiven "valkeys://default:S3CRET@$tls"
-    works Azure "redis://:S3CRET@$tls?ssl=True"
-}
-
 # Guarantees: run-11
 @test "PostgreSQL URLs of other clients work" {
     db=postgres:S3CRET@$pg/postgres
@@ -94,15 +77,9 @@ refused() {
 @test "etcd URLs of other clients work" {
     hold "etcd://$etcd"
     works tooz "etcd3+http://$etcd"
-
-    # The server has no TLS, so the parameters are accepted and the connection fails.
-    make_certificate client
-    files="ca_cert=client.crt&cert_cert=client.crt&cert_key=client.key"
-    run -120 pawl run -n -u "etcd3+https://$etcd?$files" other true
 }
 
 @test "MySQL URLs of other clients work" {
-    [ -n "${PAWL_TEST_MYSQL-}" ] || skip "needs the mysql backend"
     at=127.0.0.1:$PAWL_TEST_MYSQL_PORT
     db=app:S3CRET@$at/test
     mariadb --no-defaults -h127.0.0.1 -P"$PAWL_TEST_MYSQL_PORT" -upawl -psecret \
