@@ -1,19 +1,11 @@
 #!/bin/bash
-# Usage: check.sh [--large | --test]
+# Usage: check.sh [--large]
 #
 # Checks that each sound model has no violation and that each deliberately broken one has one.
 # --large adds configurations that need several minutes and 3 GB of memory.
-# --test runs only under ./check --full, and adds the large configurations under --soak.
 set -eu
 large=''
-case ${1:-} in
---large) large=1 ;;
---test)
-    [ -n "${PAWL_TEST_FULL:-}" ] || { echo "# SKIP needs ./check --full" && exit 77; }
-    command -v spin >/dev/null || { echo "# SKIP spin is not installed" && exit 77; }
-    large=${PAWL_TEST_SOAK:-}
-    ;;
-esac
+[ "${1:-}" != --large ] || large=1
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 OUT=$(mktemp -d)
 export OUT

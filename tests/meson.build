@@ -33,7 +33,6 @@ if not portable # The simulation replaces the calls of the Linux layer.
   subdir('c/sim')
 endif
 subdir('c/fuzz')
-subdir('package/lint')
 if get_option('tests') == 'quick'
   subdir_done()
 endif

@@ -6,20 +6,17 @@
 #   PAWL_TEST_REDIS_CLUSTER      redis://HOST:PORT, one node of a cluster
 #   PAWL_TEST_MYSQL              mysql://USER:PASSWORD@HOST:PORT/DATABASE, an initialized MariaDB database
 #   PAWL_TEST_FULL               set by --full, which also tests the heavy frameworks
-#   PAWL_BIN, PAWL_WITH_SERVER   the command, and tests/c/lib/with-server
+#   PAWL_BIN, PAWL_WITH_SERVERS  the command, and tests/harness/with-servers
 #   PAWL_TEST_OUT                build-bindings/NAME, for build products and JUnit reports (*.xml)
 set -eu
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . tools/packages.sh
 
-export PAWL_BIN=$PWD/$1/cli/pawl PAWL_WITH_SERVER=$PWD/$1/tests/c/lib/with-server
+export PAWL_BUILD=$PWD/$1 PAWL_BIN=$PWD/$1/cli/pawl PAWL_WITH_SERVERS=$PWD/tests/harness/with-servers
 shift
 
-with_servers=()
-for service in redis redis_cluster redlock postgresql etcd mysql; do
-    with_servers+=("$PAWL_WITH_SERVER" "$service" --)
-done
-# shellcheck disable=SC2016 # with-server sets the variables
+with_servers=("$PAWL_WITH_SERVERS" redis redis_cluster redlock postgresql etcd mysql --)
+# shellcheck disable=SC2016 # with-servers sets the variables
 initialize='"$PAWL_BIN" init "$PAWL_TEST_POSTGRESQL" && "$PAWL_BIN" init "$PAWL_TEST_REDLOCK" &&
     "$PAWL_BIN" init "$PAWL_TEST_MYSQL"'
 

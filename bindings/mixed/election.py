@@ -1,5 +1,5 @@
 #!/usr/bin/python3 -B
-"""Usage: with-server sentinel -- election.py LANGUAGE=WORKER...
+"""Usage: with-servers sentinel -- election.py LANGUAGE=WORKER...
 
 Tests leader election across a Sentinel failover that loses the leaders' locks. Each language has
 one election, named after it, with a candidate, a follower and `pawl run --repeat` as a rival.

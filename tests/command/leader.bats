@@ -1,31 +1,18 @@
 # Tests leader election on every backend: handover, failover time and independence from client
-# clocks. A backend is omitted if its test server is not available.
-# Servers: redis etcd postgresql
+# clocks.
+# Servers: redis redlock etcd postgresql
 load helper
 
-setup_file() {
-    export redlock_url= redlock_pids=
-    pawl version | grep -qw redlock && command -v redis-server >/dev/null || return 0
-    for _ in 1 2 3; do
-        port=$(free_port)
-        redis-server --port "$port" --bind 127.0.0.1 --save '' >/dev/null 2>&1 3>&- &
-        redlock_pids+=" $!"
-        wait_until 30 redis-cli -p "$port" PING
-        redlock_url+=,127.0.0.1:$port
-    done
-    redlock_url=redlock://${redlock_url#,}
-}
-teardown_file() { for pid in $redlock_pids; do kill "$pid" && wait "$pid" || true; done; }
 setup() {
     pawl_setup
     mkdir -m 700 "${PAWL_URL#file:}"
     cd "$BATS_TEST_TMPDIR"
     mkfifo never
     PAWL=$PAWL_BIN
-    lease_urls=(${PAWL_TEST_REDIS:+"$PAWL_TEST_REDIS"} ${PAWL_TEST_ETCD:+"$PAWL_TEST_ETCD"} ${redlock_url:+"$redlock_url"})
-    urls=("$PAWL_URL" "${lease_urls[@]}" ${PAWL_TEST_POSTGRESQL:+"$PAWL_TEST_POSTGRESQL"})
-    [ -z "${PAWL_TEST_POSTGRESQL:-}" ] || pawl init "$PAWL_TEST_POSTGRESQL"
-    [ -z "$redlock_url" ] || pawl init "$redlock_url"
+    lease_urls=("$PAWL_TEST_REDIS" "$PAWL_TEST_ETCD" "$PAWL_TEST_REDLOCK")
+    urls=("$PAWL_URL" "${lease_urls[@]}" "$PAWL_TEST_POSTGRESQL")
+    pawl init "$PAWL_TEST_POSTGRESQL"
+    pawl init "$PAWL_TEST_REDLOCK"
     pids=() handles=()
 }
 teardown() {

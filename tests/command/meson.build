@@ -32,8 +32,3 @@ executable(
   link_args: '-Wl,--wrap=pawl_inspect',
   dependencies: [base_dep, libpawl_dep, jansson],
 )
-
-foreach shell : ['bash', 'zsh', 'fish']
-  test('cli_completions_' + shell, find_program('python3'), args: [files('completions.py'), shell],
-       suite: 'command', protocol: 'tap', depends: pawl, env: ['PAWL_BIN=' + pawl.full_path()], timeout: 300)
-endforeach

@@ -56,9 +56,9 @@ def pytest_generate_tests(metafunc):
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config, items):
     for item in items:
-        suite = item.path.relative_to(config.rootpath).parts[0]
-        if suite != "c":
-            item.add_marker(suite)
+        for suite in "faults", "scenarios", "command", "package":
+            if item.path.is_relative_to(config.rootpath / suite):
+                item.add_marker(suite)
 
     def is_selected(item):
         backend = item.callspec.params.get("backend") if hasattr(item, "callspec") else None

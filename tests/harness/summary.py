@@ -28,7 +28,7 @@ class Summary:
     def pytest_runtest_logreport(self, report):
         if report.when != "call" and report.passed:
             return
-        properties = dict(report.user_properties) if isinstance(report.user_properties, list) else {}
+        properties = dict(report.user_properties)
         name = report.nodeid.rpartition("::")[2].partition("[")[0]
         cases = report.when == "call" and properties.get("cases") or [(name, report.outcome, "")]
         outcomes = [outcome for _, outcome, _ in cases]

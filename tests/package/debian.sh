@@ -5,7 +5,7 @@
 # clean Debian root without a compiler. Needs root, debootstrap and lintian.
 #
 # ROOT is an existing minimal system to copy instead of running debootstrap.
-# Under tests/c/lib/with-server, the modules are used with real servers. Otherwise they only connect
+# Under tests/harness/with-servers, the modules are used with real servers. Otherwise they only connect
 # to a closed port.
 set -Eeuo pipefail
 trap 'echo "debian.sh: line $LINENO failed: $BASH_COMMAND" >&2' ERR

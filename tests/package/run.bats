@@ -1,8 +1,9 @@
-# Tests ./run and the scripts in tools/ that install packages and summarize test results.
+# Tests ./run and the scripts in tools/ that install packages.
 # SOURCE is meson's source directory.
-# Marks: early
+# Marks: slow early
 
 bats_require_minimum_version 1.5.0
+unset CFLAGS
 
 @test "run: build output does not reach stdout" {
     run --separate-stderr bash -c 'PAWL_URL=file:$BATS_TEST_TMPDIR "$SOURCE/run" run n -- sh -c "echo \$PAWL_TOKEN" </dev/null'
@@ -102,81 +103,9 @@ install_stubs() { # UID
     [ ! -s "$BATS_TEST_TMPDIR/calls" ]
 }
 
-# Runs tools/summary.py. The totals go to the file `line`, and the report to `shown`.
-summary() { # TESTLOG STATUS [GUARANTEES]
-    printf '%s' "$1" >"$BATS_TEST_TMPDIR/log"
-    python3 "$SOURCE/tools/summary.py" "$BATS_TEST_TMPDIR/log" "$2" "$BATS_TEST_TMPDIR/line" label "${@:3}" >"$BATS_TEST_TMPDIR/shown"
-}
-entry() { # NAME RESULT STDOUT
-    printf '{"name": "%s", "stdout": "%s", "result": "%s", "duration": 1.0, "returncode": 0}\n' "$1" "$3" "$2"
-}
-
-@test "summary: each TAP case counts as one test, as does each non-TAP program" {
-    summary "$(entry a OK '1..3\nok 1 - x\nok 2 # SKIP y\nok 3\n'; echo; entry b OK 'ok then')" 0
-    [ "$(cat "$BATS_TEST_TMPDIR/line")" = "3 passed, 0 failed, 1 skipped" ]
-}
-
-@test "summary: a failing case is counted and its log shown" {
-    run -1 summary "$(entry a FAIL '1..2\nok 1\nnot ok 2 - the reason\n')" 1
-    [ "$(cat "$BATS_TEST_TMPDIR/line")" = "1 passed, 1 failed" ]
-    grep -q 'the reason' "$BATS_TEST_TMPDIR/shown"
-}
-
-@test "summary: a timeout after passing cases is a failure" {
-    run -1 summary "$(entry a TIMEOUT '1..9\nok 1\nok 2\n')" 1
-    [ "$(cat "$BATS_TEST_TMPDIR/line")" = "2 passed, 1 failed" ]
-}
-
-@test "summary: an empty run or a meson error is a failure" {
-    run -1 summary "" 0
-    [ "$(cat "$BATS_TEST_TMPDIR/line")" = "0 passed, 1 failed" ]
-    run -1 summary "$(entry a OK '1..1\nok 1\n')" 124
-    [ "$(cat "$BATS_TEST_TMPDIR/line")" = "1 passed, 1 failed" ]
-    grep -q 'took too long' "$BATS_TEST_TMPDIR/shown"
-}
-
-@test "summary: a program skipped as a whole fails in CI only" {
-    unset CI
-    log=$(entry a OK '1..1\nok 1\n'; echo; entry redis SKIP '')
-    summary "$log" 0
-    [ "$(cat "$BATS_TEST_TMPDIR/line")" = "1 passed, 0 failed, 1 skipped" ]
-    export CI=true
-    run -1 summary "$log" 0
-    [ "$(cat "$BATS_TEST_TMPDIR/line")" = "1 passed, 1 failed, 1 skipped" ]
-}
-
-@test "summary: a test of a longer tier may be skipped in CI" {
-    export CI=true
-    summary "$(entry a OK '1..1\nok 1\n'; echo; entry slow SKIP '1..0 # SKIP PAWL_TEST_FULL=1\n')" 0
-    [ "$(cat "$BATS_TEST_TMPDIR/line")" = "1 passed, 0 failed, 1 skipped" ]
-}
-
-@test "summary: a failed optional download is a visible skip in CI" {
-    export CI=true
-    summary "$(entry a OK ''; entry libpq SKIP '1..0 # SKIP micromamba could not install it')" 0
-    [ "$(cat "$BATS_TEST_TMPDIR/line")" = "1 passed, 0 failed, 1 skipped" ]
-    grep -q 'skipped libpq: micromamba could not install it' "$BATS_TEST_TMPDIR/shown"
-}
-
 @test "tap.sh: a cmocka skip becomes a TAP skip; failures and the exit status are kept" {
     run -3 "$SOURCE/tools/tap.sh" sh -c 'echo "not ok 1 # SKIP x"; echo "not ok 2 - y"; exit 3'
     [ "$output" = $'ok 1 - x # SKIP\nnot ok 2 - y' ]
-}
-
-@test "summary: in CI a cited test must pass, in the cited file and on the cited backend" {
-    export CI=true
-    cd "$BATS_TEST_TMPDIR"
-    log=$({ entry contract-redis OK '1..1\nok 1 - x\n'; entry contract-etcd OK '1..2\nok 1 - x # SKIP\nok 2 - y\n'; } |
-        jq -c --arg script "$PWD/tests/a.py" '.command = [$script]')
-    cite() { printf '\n## %s:\n[`%s`](tests/%s)\n' "$@" >guarantees.md; }
-
-    cite redis x a.py
-    run -0 summary "$log" 0 guarantees.md
-    for citation in "etcd x a.py" "redis y a.py" "redis x b.py"; do
-        cite $citation
-        run -1 summary "$log" 0 guarantees.md
-        grep -q 'did not pass' shown
-    done
 }
 
 @test "without dpkg, ./run names every missing dependency" {

@@ -1,10 +1,9 @@
 # Builds pawl with other compilers and C libraries. SOURCE is meson's source directory.
-# Marks: early
+# Marks: full early
 
 bats_require_minimum_version 1.5.0
 
 setup() {
-    [ -n "${PAWL_TEST_FULL:-}" ] || skip "needs ./check --full"
     unset CFLAGS LD_LIBRARY_PATH
     cd "$BATS_TEST_TMPDIR"
     mkdir -m 700 locks
@@ -53,5 +52,8 @@ make_musl_sysroot() {
     readelf -l build/cli/pawl | grep ld-musl
 
     assert_command_locks
-    meson test -C build --no-rebuild --print-errorlogs {contract,calls}-{file,mem}
+    for backend in file mem; do
+        build/tests/c/contract/contract "$backend"
+        build/tests/c/contract/calls "$backend"
+    done
 }

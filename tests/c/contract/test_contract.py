@@ -158,7 +158,8 @@ SERVERS = {
     ("etcd", "etcd"): Etcd,
     ("kubernetes", "kubernetes"): Kubernetes,
 }
-FULL_ONLY = {"redis-cluster", "kubernetes"}
+TIERS = {"redis-cluster": pytest.mark.full, "kubernetes": pytest.mark.full,
+         "redis-spread": pytest.mark.slow, "pgbouncer": pytest.mark.slow}
 pytestmark = pytest.mark.contract
 
 
@@ -173,7 +174,7 @@ def on_servers(request, program, name, backend):
 
 @pytest.mark.early
 @pytest.mark.parametrize("name, backend", [
-    pytest.param(*key, id=key[0], marks=[pytest.mark.full] * (key[0] in FULL_ONLY)) for key in SERVERS])
+    pytest.param(*key, id=key[0], marks=TIERS.get(key[0], ())) for key in SERVERS])
 def test_calls(request, name, backend):
     on_servers(request, "calls", name, backend)
 
@@ -185,11 +186,11 @@ def test_contract(request, name, backend):
 
 # The simulation runs the core on the variants "fault" and "leased" of mem.
 @pytest.mark.quick
-@pytest.mark.parametrize("program, name", [
+@pytest.mark.parametrize("program, backend", [
     *(("contract", name) for name in ["file", "mem", "fault", "leased", "minimal"]),
     *(("calls", name) for name in ["file", "mem", "minimal"])])
-def test_without_a_server(request, program, name):
-    run_program(request, program, name)
+def test_without_a_server(request, program, backend):
+    run_program(request, program, backend)
 
 
 @pytest.mark.quick

@@ -15,5 +15,3 @@ if with_redis
       dependencies: [libpawl_dep, history_dep, server_dep, cmocka]), suite: 'system',
       protocol: 'tap', env: ['CMOCKA_MESSAGE_OUTPUT=TAP'], timeout: 480, kwargs: run_alone)
 endif
-test('models', find_program('../../../models/check.sh'), args: '--test', suite: 'sim', timeout: 400,
-    priority: 3)

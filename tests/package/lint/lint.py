@@ -1,16 +1,12 @@
 #!/usr/bin/python3
-"""Checks project rules that the compiler cannot check, and prints one TAP line per rule.
+"""Checks project rules that the compiler cannot check, and prints the violations.
 
-    lint.py [--root DIR]   checks a source tree
-    lint.py --self-test    checks that each rule detects a sample violation
-
-A rule is a generator of "file:line: problem" strings. Its docstring is the test name.
+A rule is a generator of "file:line: problem" strings. test_lint.py runs each rule as a test.
 """
 import os
 import re
 import subprocess
 import sys
-import tempfile
 
 EXCEPTIONS = {
     # (rule, file): why
@@ -212,6 +208,13 @@ def links_resolve(root):
                     yield f"{path}: link to {target}: no such heading"
 
 
+def guarantees_exist(root):
+    """each guarantee that a test names is in docs/guarantees.md"""
+    ids = "|".join(re.findall(r"^\| (\w+-\d+) ", read(root, "docs/guarantees.md"), re.M))
+    yield from grep(root, "guarantees_exist", ("tests",), rf"(#|/\*) Guarantees:.*? (?!({ids})\b)\w+-\d+",
+                    "not in docs/guarantees.md", (".c", ".bats", ".py"))
+
+
 def every_test_is_registered(root):
     """every C test file is named in the meson.build of its directory"""
     for path in files(root, ("tests",), (".c",)):
@@ -362,7 +365,7 @@ def one_name(root):
 
 
 RULES = (layers, standard_terms, clocks, portable_code, library_side_effects, short_functions, no_sleeps_in_tests,
-         headers_stand_alone, nothing_unfinished, links_resolve, every_test_is_registered, findings_are_tested,
+         headers_stand_alone, nothing_unfinished, links_resolve, guarantees_exist, every_test_is_registered, findings_are_tested,
          api_is_documented, c_tests_do_not_return, bats_checks_can_fail, one_version, one_name)
 
 VIOLATIONS = (  # rule, file, text
@@ -404,6 +407,7 @@ VIOLATIONS = (  # rule, file, text
     (nothing_unfinished, "src/a.c", "/* TODO: the rest */\n"),
     (links_resolve, "docs/a.md", "see [b](b.md)\n"),
     (links_resolve, "docs/a.md", "# one\nsee [b](#two)\n"),
+    (guarantees_exist, "tests/a.py", "# Guarantees" ": all-1 all-10\n"),
     (every_test_is_registered, "tests/c/a.c", "\n"),
     (findings_are_tested, "src/x/doctor.c", '    report(doctor, "E99", bad(old, PAWL_CHECK_WARNING), "version", seen, "", "");\n'),
     (findings_are_tested, "src/api/doctor.c", '    pawl_finding f = {sizeof f, PAWL_CHECK_UNSAFE, "C99", "a", seen, "", ""};\n'),
@@ -417,48 +421,11 @@ CLEAN_TREE = {
     "src/os/clock.c": "    clock_gettime(CLOCK_REALTIME, &t);\n    timerfd_settime(fd, 0, &t, NULL);\n",
     "src/api/doctor.c": '    report(doctor, "E01", PAWL_CHECK_OK, "version", seen, "", "");\n',
     "tests/meson.build": "files('cli/doctor.bats')\ntest('ok', bats, args: files('ok.bats'))\ntest('a', files('a.c', 'a.bats'))\n",
+    "docs/guarantees.md": "| all-1 | Locks exclude. |\n",
     "tests/ok.bats": '    pawl run n -- sleep 60 &\n',
     "docs/ok.md": "# A heading: with `code`\n[x](#a-heading-with-code) [y](ok.md) [z](https://example.org/#q) [`sleep`](../tests/ok.bats)\n",
 }
 
 
-def write_tree(root, tree):
-    for path, text in tree.items():
-        full = os.path.join(root, path)
-        os.makedirs(os.path.dirname(full), exist_ok=True)
-        with open(full, "w", encoding="utf-8") as file:
-            file.write(text)
-
-
-def self_test():
-    print(f"1..{len(VIOLATIONS) + 1}")
-    bad = 0
-    for number, (rule, path, text) in enumerate((*VIOLATIONS, (None, "src/ok.h", "int f(void);\n")), 1):
-        with tempfile.TemporaryDirectory() as root:
-            write_tree(root, {**CLEAN_TREE, path: text})
-            broken = {other.__name__ for other in RULES if list(other(root))}
-        wanted = {rule.__name__} if rule else set()
-        good = broken == wanted
-        bad += not good
-        print(f"{'ok' if good else 'not ok'} {number} - {path} breaks {', '.join(wanted) or 'nothing'}")
-        if not good:
-            print(f"# broken: {', '.join(sorted(broken)) or 'nothing'}")
-    return bad
-
-
-def main():
-    if "--self-test" in sys.argv:
-        return 1 if self_test() else 0
-    root = sys.argv[sys.argv.index("--root") + 1] if "--root" in sys.argv else "."
-    print(f"1..{len(RULES)}")
-    bad = 0
-    for number, rule in enumerate(RULES, 1):
-        found = list(rule(root))
-        bad += bool(found)
-        print(f"{'not ok' if found else 'ok'} {number} - {rule.__doc__}")
-        for line in found:
-            print(f"# {line}")
-    return 1 if bad else 0
-
-
-sys.exit(main())
+if __name__ == "__main__":
+    sys.exit("\n".join(problem for rule in RULES for problem in rule(".")) or 0)

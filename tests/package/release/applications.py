@@ -2,7 +2,7 @@
 """Usage: applications.py BUILD_DIR [ARTIFACT...]
 
 Installs each application of examples/ with its artifact from dist/, and pauses one of two workers
-beyond its lease under load. BUILD_DIR has with-server and pawl.
+beyond its lease under load. BUILD_DIR has pawl.
 
 An application moves money from a bank into an account. This program is the bank, so it knows when
 a worker is between its read and its write. A worker gets LOCK_URL, DATABASE_URL, BANK_URL and PORT.
@@ -224,9 +224,8 @@ def test(application, directory):
 
 def main(build_dir, *artifacts):
     if artifacts[:1] != ("--with-servers",):
-        with_server = f"{build_dir}/tests/c/lib/with-server"
         for artifact in artifacts or APPLICATIONS:
-            if status := subprocess.call([with_server, "redis", "--", with_server, "postgresql", "--",
+            if status := subprocess.call([ROOT / "tests/harness/with-servers", "redis", "postgresql", "--",
                                           sys.executable, __file__, build_dir, "--with-servers", artifact]):
                 sys.exit(status)
         return

@@ -19,8 +19,8 @@ start_servers() {
     start_server etcd_tls etcd "--cert-file=$work/server.crt" "--key-file=$work/server.key" || return
 
     printf '%s\n' 'hostssl all app all scram-sha-256' 'host all postgres all trust' >"$work/hba.conf"
-    start_server postgresql postgresql ssl on hba_file "'$work/hba.conf'" \
-        ssl_cert_file "'$work/server.crt'" ssl_key_file "'$work/server.key'" || return
+    start_server postgresql postgresql ssl=on "hba_file=$work/hba.conf" \
+        "ssl_cert_file=$work/server.crt" "ssl_key_file=$work/server.key" || return
     port=$postgresql postgresql="postgresql://postgres@127.0.0.1:$port/postgres?sslmode=disable"
     psql -qX "$postgresql" -c "CREATE USER app SUPERUSER PASSWORD 'secret'" &&
         "$build_dir/cli/pawl" init "$postgresql" &&
@@ -57,9 +57,10 @@ stop_servers() {
 # VARIABLE SERVICE [OPTION...]: stores the port, and sets $server_url. The server runs until its
 # placeholder command ends.
 start_server() {
-    local pid
+    local pid specification
+    printf -v specification '%s,' "${@:2}"
     # shellcheck disable=SC2016 # the inner shell expands it
-    read -r pid server_url "${1?}" < <(exec "$build_dir/tests/c/lib/with-server" "${@:2}" -- \
+    read -r pid server_url "${1?}" < <(exec tests/harness/with-servers "${specification%,}" -- \
         sh -c 'echo $$ $(printenv "$0" "$0_PORT") && exec tail --pid "$1" -f /dev/null >/dev/null' \
         "PAWL_TEST_${2^^}" $$) && server_pids+=("$pid")
 }

@@ -1,13 +1,15 @@
-#!/usr/bin/python3
-"""Checks with nm(1) that the object files of the library and its modules form no cycle.
+"""Checks with nm(1) that the object files of the library and its modules form no cycle."""
 
-Usage: cycles.py BUILD_DIR   prints one TAP line per library or module under src/"""
 import graphlib
 import json
 import subprocess
-import sys
 from collections import defaultdict
 from pathlib import Path
+
+import pytest
+from harness.process import BUILD
+
+pytestmark = [pytest.mark.lint, pytest.mark.quick]
 
 
 def objects_by_target(build):
@@ -43,20 +45,12 @@ def find_cycle(graph):
     return None
 
 
-def main():
+def test_a_cycle_is_found():
     assert find_cycle({"a": {"b"}, "b": {"a"}})
-    targets = objects_by_target(Path(sys.argv[1]))
-    print(f"1..{len(targets)}")
-
-    for number, (target, objects) in enumerate(sorted(targets.items()), 1):
-        title = f"{number} - no cycle in {target.stem}"
-        if not all(path.exists() for path in objects):
-            print(f"ok {title} # SKIP not built")
-        elif cycle := find_cycle(dependency_graph(objects)):
-            print(f"not ok {title}\n# {cycle}")
-        else:
-            print(f"ok {title}")
 
 
-if __name__ == "__main__":
-    main()
+@pytest.mark.parametrize("objects", [
+    pytest.param(objects, id=target.stem) for target, objects in objects_by_target(BUILD).items()
+    if all(path.exists() for path in objects)])
+def test_objects_form_no_cycle(objects):
+    assert not find_cycle(dependency_graph(objects))

@@ -1,23 +1,21 @@
-#!/usr/bin/python3
-"""Usage: completions.py bash|zsh|fish
+"""Tab completion.
 
-Tests tab completion and prints TAP. bash and zsh run interactively on a pseudo-terminal, without
-user settings or the bash-completion package. The completed line runs a stub that prints its
-arguments. fish is queried with `complete -C`, which needs no terminal.
+bash and zsh run interactively on a pseudo-terminal, without user settings or the bash-completion
+package. The completed line runs a stub that prints its arguments. fish is queried with
+`complete -C`, which needs no terminal.
 """
 import os
 import pty
 import re
 import select
-import shutil
 import subprocess
-import sys
-import tempfile
 import time
 
+import pytest
+from harness.process import PAWL, SOURCE, defer, run
+
 TIMEOUT_S = 60.0  # only detects a hung shell
-COMPLETIONS = os.path.join(os.path.dirname(os.path.abspath(__file__)), "../../completions")
-PAWL = os.environ["PAWL_BIN"]
+COMPLETIONS = SOURCE / "completions"
 
 
 class Shell:
@@ -35,7 +33,7 @@ class Shell:
         text, end = "", time.monotonic() + TIMEOUT_S
         while until not in text:
             if time.monotonic() > end or not select.select([self.terminal], [], [], TIMEOUT_S)[0]:
-                raise SystemExit(f"Bail out! timed out waiting for {until!r}: {text!r}")
+                pytest.fail(f"timed out waiting for {until!r}: {text!r}")
             text += os.read(self.terminal, 65536).decode(errors="replace")
         return text
 
@@ -103,49 +101,27 @@ def cases(directory, name):
     yield "who $", "who $"  # a name with a command substitution must not be offered
 
 
-def prepare(directory):
-    """Installs the stub, acquires locks in two directories and returns their handles."""
-    os.environ.update(PAWL_URL=f"file:{directory}/locks", PAWL_CONFIG="/dev/null", TERM="dumb", HOME=directory, PATH=f"{directory}/bin:{os.environ['PATH']}")
+def prepare(directory, monkeypatch):
+    """Installs the stub, and acquires locks in two directories."""
+    for name, value in dict(PAWL_URL=f"file:{directory}/locks", TERM="dumb", HOME=str(directory)).items():
+        monkeypatch.setenv(name, value)
+    monkeypatch.setenv("PATH", f"{directory}/bin", prepend=":")
     os.mkdir(f"{directory}/bin")
     with open(f"{directory}/bin/pawl", "w", encoding="utf-8") as file:
         file.write(f'#!/bin/bash\n[ "$1 $2" != "ls -w" ] || exec "{PAWL}" "$@"\nIFS=" "; printf "[[%s]]\\n" "$*"\n')
     os.chmod(f"{directory}/bin/pawl", 0o755)
-    handles = []
     for subdirectory, names in {"locks": ("nightly", "order:42", "$(touch${IFS}injected)"), "other": ("elsewhere",)}.items():
         os.mkdir(f"{directory}/{subdirectory}", 0o700)
-        handles += [subprocess.check_output([PAWL, "hold", "-d", "-u", f"file:{directory}/{subdirectory}", one], text=True).strip() for one in names]
-    return handles
+        for name in names:
+            handle = subprocess.check_output([PAWL, "hold", "-d", "-u", f"file:{directory}/{subdirectory}", name], text=True)
+            defer(run, PAWL, "release", handle.strip())
 
 
-def main():
-    name = sys.argv[1]
-    if name != "bash" and not os.environ.get("PAWL_TEST_FULL"):
-        print("1..0 # SKIP needs ./check --full")
-        return 0
-    if not shutil.which(name):
-        print(f"1..0 # SKIP {name} is not installed")
-        return 0
-    with tempfile.TemporaryDirectory() as directory:
-        handles = prepare(directory)
-        try:
-            rows = list(cases(directory, name))
-            print(f"1..{len(rows) + 1}")
-            shell = (Fish if name == "fish" else Shell)(name, directory)
-            failures = 0
-            for number, (typed, expected) in enumerate(rows, 1):
-                got = shell.completed(f"pawl {typed}")
-                failures += got != [expected]
-                print(f"{'ok' if got == [expected] else 'not ok'} {number} - {name}: pawl {typed.replace(directory, '')}<TAB>", flush=True)
-                if got != [expected]:
-                    print(f"# expected {expected}, got {got}")
-            shell.end()
-            safe = not os.path.exists(f"{directory}/injected")
-            failures += not safe
-            print(f"{'ok' if safe else 'not ok'} {len(rows) + 1} - {name}: a lock name is never executed")
-            return 1 if failures else 0
-        finally:
-            for handle in handles:
-                subprocess.run([PAWL, "release", handle], check=False)
-
-
-sys.exit(main())
+@pytest.mark.parametrize("name", ["bash", *(pytest.param(name, marks=pytest.mark.full) for name in ["zsh", "fish"])])
+def test_tab_completes_and_never_executes_a_lock_name(name, directory, monkeypatch):
+    prepare(directory, monkeypatch)
+    shell = (Fish if name == "fish" else Shell)(name, directory)
+    defer(shell.end)
+    for typed, expected in cases(directory, name):
+        assert shell.completed(f"pawl {typed}") == [expected]
+    assert not (directory / "injected").exists()
