@@ -64,6 +64,9 @@ endif
 if with_lab
   subdir('lab')
 endif
+if is_linux and 'etcd' in backends and 'postgresql' in backends and 'redis' in backends and with_cli
+  subdir('bench/c')
+endif
 subdir('man')
 if with_tests
   subdir('tests')

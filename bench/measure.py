@@ -1,10 +1,10 @@
-"""The measurements. Each section here yields rows in the JSON format of `pawl-lab bench`."""
+"""The measurements. Each section here yields rows in the JSON format of pawl-bench."""
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack
 from statistics import median
 
 from libraries import LANGUAGES, MYSQL_LIBRARIES
-from processes import NODES, lab_bench, progress, start_worker
+from processes import BACKENDS, pawl_bench, progress, start_worker
 from targets import fence, targets
 
 # Pairs of callers and RTT in milliseconds. The table's points are measured repeatedly.
@@ -69,8 +69,8 @@ def peers(session):
     for callers, rtt_ms in PLOT_POINTS + TABLE_POINTS:
         tries = session.tries if (callers, rtt_ms) in TABLE_POINTS else 1
         for backend in session.backends():
-            yield lab_bench(backend, "threads", callers=callers, rtt=f"{rtt_ms}ms", tries=tries,
-                            seconds=session.seconds)
+            yield pawl_bench(backend, "threads", callers=callers, rtt=f"{rtt_ms}ms", tries=tries,
+                             seconds=session.seconds)
         yield from compare_libraries(session, session.libraries, callers, rtt_ms, tries)
 
 
@@ -80,28 +80,28 @@ def mysql(session):
 
 
 def scaling(session):
-    for backend in NODES:
+    for backend in BACKENDS:
         for scenario in ("threads", "async"):
-            yield lab_bench(backend, scenario, callers=256, rtt="2ms", tries=session.tries,
-                            seconds=session.seconds)
+            yield pawl_bench(backend, scenario, callers=256, rtt="2ms", tries=session.tries,
+                             seconds=session.seconds)
 
 
 def latency(session):
-    for backend in NODES:
-        yield lab_bench(backend, "threads", callers=1, rtt="5ms", tries=1,
-                        seconds=3 * session.seconds)
+    for backend in BACKENDS:
+        yield pawl_bench(backend, "threads", callers=1, rtt="5ms", tries=1,
+                         seconds=3 * session.seconds)
 
 
 def loopback(session):
-    for backend in ("file", *NODES):
-        yield lab_bench(backend, "cycle", "--raw", tries=session.tries, seconds=session.seconds)
+    for backend in ("file", *BACKENDS):
+        yield pawl_bench(backend, "cycle", "--raw", tries=session.tries, seconds=session.seconds)
 
 
 def contention(session):
     clients = 32
     seconds = 3 * session.seconds
-    for backend in ("file", *NODES):
-        yield lab_bench(backend, "relay", "--raw", clients=clients, tries=1, seconds=seconds)
+    for backend in ("file", *BACKENDS):
+        yield pawl_bench(backend, "relay", "--raw", clients=clients, tries=1, seconds=seconds)
 
     for library in session.libraries:
         worker = session.warm_worker(library)
@@ -121,8 +121,8 @@ def semaphore(session):
 
     for backend, slots, clients in SEMAPHORE_POINTS:
         callers = 2 * slots
-        row = lab_bench(backend, "slots", slots=slots, clients=clients, callers=callers // clients,
-                        hold=f"{hold_ms}ms", rtt="2ms", tries=1, seconds=seconds)
+        row = pawl_bench(backend, "slots", slots=slots, clients=clients, callers=callers // clients,
+                         hold=f"{hold_ms}ms", rtt="2ms", tries=1, seconds=seconds)
         yield row
 
         for library in peers if backend == "redis" else []:
@@ -138,7 +138,7 @@ def semaphore(session):
 
 
 def burst(session):
-    yield lab_bench("redis", "many", locks=1000, rtt="5ms", tries=session.tries)
+    yield pawl_bench("redis", "many", locks=1000, rtt="5ms", tries=session.tries)
 
     # The libraries of the other languages need a connection for each request in flight.
     for library in session.libraries:
@@ -153,7 +153,7 @@ def burst(session):
 def memory(session):
     callers = 10
     locks = 1000 if session.quick else 10000
-    yield lab_bench("redis", "many", locks=locks, tries=1)
+    yield pawl_bench("redis", "many", locks=locks, tries=1)
 
     for library in session.libraries:
         if library.backend != "redis":
@@ -171,11 +171,11 @@ def memory(session):
 def hold(session):
     def hold_on(backend):
         locks = 100000 if backend == "redis" else 10000
-        return lab_bench(backend, "hold", rtt="100ms", callers=64, tries=1,
-                         locks=20 if session.quick else locks, seconds=1 if session.quick else 120)
+        return pawl_bench(backend, "hold", rtt="100ms", callers=64, tries=1,
+                          locks=20 if session.quick else locks, seconds=1 if session.quick else 120)
 
-    with ThreadPoolExecutor(len(NODES)) as pool:
-        runs = [pool.submit(hold_on, backend) for backend in NODES]
+    with ThreadPoolExecutor(len(BACKENDS)) as pool:
+        runs = [pool.submit(hold_on, backend) for backend in BACKENDS]
         while wait(runs, timeout=15).not_done:
             progress("still holding")
     yield from (run.result() for run in runs)

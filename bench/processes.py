@@ -1,19 +1,20 @@
-"""Runs pawl-lab, the servers and the workers."""
+"""Runs pawl-bench, the servers and the workers."""
 import ctypes
 import json
 import os
 import subprocess
 import sys
 import time
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import psutil
 
-from libraries import BUILD, LANGUAGES
+from libraries import BUILD, LANGUAGES, ROOT
 
-LAB = Path(os.environ["PAWL_LAB"]).resolve()
-NODES = {"redis": 1, "redlock": 3, "postgresql": 1, "etcd": 1}
+PROGRAMS = Path(os.environ["PAWL_BUILD"]).resolve()
+PAWL_BENCH = PROGRAMS / "bench/c/pawl-bench"
+BACKENDS = "redis", "redlock", "postgresql", "etcd"
 STARTED = time.monotonic()
 
 
@@ -25,21 +26,23 @@ def progress(text):
     sys.stderr.write(f"[{time.monotonic() - STARTED:4.0f} s] {text}\n")
 
 
-def lab_bench(backend, scenario, *flags, **options):
-    """Returns the result of `pawl-lab bench`. If the measurement failed, it has the key "error"."""
-    if backend != "file" and "url" not in options:
-        options.update(backend=backend, nodes=NODES[backend])
-    arguments = ["bench", f"--scenario={scenario}", *flags]
+def pawl_bench(backend, scenario, *flags, **options):
+    """Returns the result of pawl-bench. If the measurement failed, it has the key "error"."""
+    arguments = [f"--scenario={scenario}", *flags]
     arguments += [f"--{name}={value}" for name, value in options.items()]
-    progress(" ".join(["pawl-lab", *arguments]))
+    progress(" ".join([f"{backend}: pawl-bench", *arguments]))
 
-    done = subprocess.run([LAB, *arguments], capture_output=True, text=True)
+    with ExitStack() as stack:
+        if backend != "file" and "url" not in options:
+            service = stack.enter_context(start_service(backend))
+            arguments += [f"--url={service['url']}", *(f"--server={pid}" for pid in service["pids"])]
+        done = subprocess.run([PAWL_BENCH, *arguments], capture_output=True, text=True)
     if not done.stdout:
         raise Failure(done.stderr)
 
     row = json.loads(done.stdout)
     if row.get("faults"):
-        row["error"] = f"the history checker found a violation: {row['example']}"
+        row["error"] = f"the lock was violated: {row['example']}"
     if "error" in row:
         progress(f"{backend} failed: {row['error']}")
     return row | {"library": "pawl"}
@@ -65,9 +68,12 @@ def read_line(process):
 @contextmanager
 def start_service(backend, rtt_ms=0):
     """Yields the "url" and the "pids" of new servers."""
-    with child([str(LAB), "up", backend, "--json", f"--rtt={rtt_ms}ms",
-                f"--nodes={NODES.get(backend, 1)}"]) as lab:
-        yield json.loads(read_line(lab))
+    with ExitStack() as stack:
+        service = json.loads(read_line(stack.enter_context(child([f"{ROOT}/bench/serve", backend]))))
+        if rtt_ms:
+            forward = [str(PAWL_BENCH), "--forward", f"--rtt={rtt_ms}ms", f"--url={service['url']}"]
+            service["url"] = read_line(stack.enter_context(child(forward))).strip()
+        yield service
 
 
 def cpu_seconds(pids):
@@ -100,7 +106,7 @@ class Worker:
             self.run("open", 0, service["url"])
 
     def run(self, command, count, argument):
-        """Executes a command and returns its metrics, named as in pawl-lab(1)."""
+        """Executes a command and returns its metrics, named as in README.md."""
         client_before = cpu_seconds([self.process.pid])
         server_before = cpu_seconds(self.servers)
         began = time.perf_counter()

@@ -1,5 +1,4 @@
 """The performance targets. Each function yields the measured values of the targets above it."""
-import json
 import operator
 import re
 import subprocess
@@ -14,10 +13,10 @@ from urllib.request import ProxyHandler, build_opener
 import redis
 
 from libraries import ROOT
-from processes import LAB, Failure, child, lab_bench, progress, read_line, start_service
+from processes import PROGRAMS, Failure, child, pawl_bench, progress, read_line, start_service
 
-PAWL = LAB.parent / "../cli/pawl"
-PROBE = LAB.parent / "probe"  # see lab/bench/probe.c
+PAWL = PROGRAMS / "cli/pawl"
+PROBE = PROGRAMS / "bench/c/probe"
 RELATIONS = {"<": operator.lt, "≤": operator.le, "≥": operator.ge}
 MEASUREMENTS = {"targets": [], "fence": []}  # by section
 
@@ -27,9 +26,9 @@ def target(*declared, section="targets"):
     return lambda function: MEASUREMENTS[section].append((function, declared))
 
 
-def output(*command, **options):
+def output(*command):
     done = subprocess.run([str(part) for part in command], stdin=subprocess.DEVNULL,
-                          capture_output=True, text=True, **options)
+                          capture_output=True, text=True)
     if done.returncode:
         raise Failure(f"{Path(command[0]).name} exited with {done.returncode}: {done.stderr}")
     return done.stdout
@@ -42,14 +41,14 @@ def seconds_of(*command):
 
 
 def bench(backend, scenario, *flags, **options):
-    row = lab_bench(backend, scenario, *flags, **options)
+    row = pawl_bench(backend, scenario, *flags, **options)
     if "error" in row:
         raise Failure(row["error"])
     return row
 
 
-def probe(*arguments, **options):
-    return float(output(PROBE, *arguments, **options))
+def probe(*arguments):
+    return float(output(PROBE, *arguments))
 
 
 @contextmanager
@@ -177,15 +176,6 @@ def listing(session):
     yield max(durations)
 
 
-@target(("`dir:` put time, ratio to unguarded", "≤", 1.3),
-        ("Redis put time, ratio to `SET`", "≤", 1.5))
-def guarded_writes(_):
-    with tempfile.TemporaryDirectory() as directory:
-        yield probe("dir-put", f"dir:{directory}/guarded", cwd=directory)
-    with start_service("redis") as service:
-        yield probe("redis-put", service["url"], urlsplit(service["url"]).port)
-
-
 @target(("1 row, throughput ratio", "≥", 0.55),
         ("the same with `fsync`", "≥", 0.55),
         ("100 rows, throughput ratio", "≥", 0.65), section="fence")
@@ -228,21 +218,10 @@ def protected_table(session):
 
 
 @target(("`./run` with nothing to build, ms", "<", 333),
-        ("`pawl demo`, s", "<", 5),
-        ("`pawl-lab run --quick`, s", "<", 60),
-        ("`pawl-lab check`, a million events, s", "≤", 30))
+        ("`pawl demo`, s", "<", 5))
 def commands(_):
     yield min(seconds_of(ROOT / "run", "version") for _ in range(5)) * 1e3
     yield seconds_of(PAWL, "demo")
-    yield seconds_of(LAB, "run", "--quick")
-
-    with tempfile.NamedTemporaryFile("w") as history:
-        for i in range(1000000):
-            hold = {"who": f"w{i % 50}", "what": "hold", "lock": f"l{i % 20}", "token": i + 1,
-                    "start": i * 1000, "end": i * 1000 + 15000, "outcome": "released"}
-            print(json.dumps(hold), file=history)
-        history.flush()
-        yield seconds_of(LAB, "check", history.name)
 
 
 @target(("Redis, share of 64 slots in use, %", "≥", 80),

@@ -1,7 +1,6 @@
 /* pawl-lab reproduces lock failures on real servers, checks histories and runs benchmarks. */
 #include "cli/common/secrets.h"
 #include "lab/lab.h"
-#include "lab/torture/bank.h"
 #include "pawl.h"
 #include <stdio.h>
 #include <string.h>
@@ -13,10 +12,6 @@ static const struct {
 } commands[] = {
     {"list", "list the failure scenarios", lab_list},
     {"run", "run scenarios with a naive lock, with pawl, and with pawl and a guard", lab_run},
-    {"up", "start a temporary lock service", lab_up},
-    {"torture", "check the guarantees under a random workload with random faults", lab_torture},
-    {"bench", "benchmark pawl against direct use of the service", lab_bench},
-    {"check", "check a history for overlaps, bad tokens, stale writes and starvation", lab_check},
 };
 
 static void usage(FILE *out) {
@@ -36,7 +31,6 @@ int main(int argc, char **argv) {
         printf("pawl-lab %s\n", pawl_version());
         return lab_finish_output(LAB_OK);
     }
-    if (argc > 1 && strcmp(argv[1], "bank-job") == 0) return bank_job_main(argc - 1, argv + 1);
 
     for (size_t i = 0; argc > 1 && i < sizeof commands / sizeof *commands; i++)
         if (strcmp(argv[1], commands[i].name) == 0)

@@ -1,4 +1,4 @@
-/* Functions that libpawl exports only for the pawl command and pawl-lab.
+/* Functions that libpawl exports only for the pawl command.
  *
  * This header is not installed. Its functions can change in any release, so they have the symbol
  * version LIBPAWL_PRIVATE (see libpawl.map). The conventions of pawl.h and pawl_guard.h apply. */

@@ -1,4 +1,4 @@
-/* pg_conninfo.h: converts a pawl URL to a libpq connection string. The lab uses it too. */
+/* pg_conninfo.h: converts a pawl URL to a libpq connection string. bench/c uses it too. */
 #ifndef PAWL_NET_PG_CONNINFO_H
 #define PAWL_NET_PG_CONNINFO_H
 

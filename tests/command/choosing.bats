@@ -106,14 +106,3 @@ cell() { awk -F ' *[|] *' -v n="$(($1 + 1))" '{ print $n }'; }
     pawl run -u "$PAWL_TEST_REDIS" cost true
     [ "$(redis-cli -p "$PAWL_TEST_REDIS_PORT" INFO commandstats | sed -n 's/^cmdstat_eval[a-z]*:calls=\([0-9]*\).*/\1/p' | paste -sd+)" = 2 ]
 }
-
-@test "the cycle benchmark and its baseline run on every service" {
-    lab=$(dirname "$PAWL_BIN")/../lab/pawl-lab
-    pawl init "$PAWL_TEST_POSTGRESQL"
-    start_redlock
-    for url in "$PAWL_TEST_REDIS" "$redlock" "$PAWL_TEST_ETCD" "$PAWL_TEST_POSTGRESQL"; do
-        run --separate-stderr -0 "$lab" bench --raw --tries 1 --scenario cycle --seconds 0.05 -u "$url"
-        jq -e --arg kind "${url%%:*}" '.backend == $kind and .n > 0 and .ops_s > 0 and .p99_us >= .p50_us
-            and .raw_p50_us > 0 and .ratio > 0' <<<"$output" || { echo "$url: $output $stderr" && return 1; }
-    done
-}

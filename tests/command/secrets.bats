@@ -5,7 +5,7 @@ load helper
 setup() {
     pawl_setup
     mkdir "$BATS_TEST_TMPDIR"/{bin,work,locks}
-    ln -s "$PAWL_BIN" "$PAWL_LAB" "$BATS_TEST_TMPDIR/bin"
+    ln -s "$PAWL_BIN" "$BATS_TEST_TMPDIR/bin"
     PATH=$BATS_TEST_TMPDIR/bin:$PATH
     cd "$BATS_TEST_TMPDIR/work"
 

@@ -1,6 +1,6 @@
 """Runs every spelling of a URL in every position, and searches all results for the password.
 
-Usage: secrets_matrix.py misplaced|used, in an empty directory, with pawl and pawl-lab in PATH.
+Usage: secrets_matrix.py misplaced|used, in an empty directory, with pawl in PATH.
 Nothing listens on port 1, so no command gets past connecting.
 """
 import os
@@ -67,7 +67,6 @@ COMMANDS = {
         "pawl guard seal dir:set NAME --lock URL --token 1",
         "env PAWL_URL=URL pawl guard exec dir:set NAME --lock n --token 1 --by URL -- env",
         "env PAWL_URL=URL pawl run -u file:. NAME env",
-        "pawl-lab URL",
     ],
     "used": [
         RUN + " --url=URL n env",
@@ -78,7 +77,6 @@ COMMANDS = {
         "pawl doctor --json -w 100ms URL",
         "pawl doctor --acl URL",
         "pawl guard get -v URL r",
-        "pawl-lab bench --raw --scenario cycle --tries 1 -u URL",
     ],
 }
 

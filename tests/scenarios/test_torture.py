@@ -62,8 +62,8 @@ def test_no_violation_in_a_short_run_on_redis():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name, isolation", [
-    ("postgresql", "read-committed"), ("postgresql", "repeatable-read"),
-    ("postgresql", "serializable"),
+    ("postgresql", "read-committed"), ("postgresql", "serializable"),
+    pytest.param("postgresql", "repeatable-read", marks=pytest.mark.full),
     *(pytest.param(name, "read-committed", marks=pytest.mark.full)
       for name in ["redis", "redlock", "etcd"]),
 ])

@@ -8,7 +8,6 @@ fuzz_targets = {
   'guard': [[], internal_dep],
   'file': [[], internal_dep],
   'config': [cli_output + files('../../../cli/common/config.c'), [internal_dep, jansson]],
-  'history': [[], history_json_dep],
   'lockfile': [fuzz_lockfile, base_dep], # includes token.c
   'url': [[], base_dep],
 }

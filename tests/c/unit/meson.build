@@ -43,11 +43,3 @@ foreach name, needs : unit_tests
                    dependencies: [needs.get('dependencies', base_dep), cmocka])
   test(name, exe, suite: 'unit', protocol: 'tap', env: unit_env, timeout: 90)
 endforeach
-if get_option('lab')
-  test('lab_history', executable('lab_history', 'lab_history.c',
-      dependencies: [history_json_dep, cmocka]),
-       suite: 'unit', protocol: 'tap', env: unit_env, timeout: 30)
-  test('lab_overlaps', executable('lab_overlaps', 'lab_overlaps.c', torture_overlaps,
-      dependencies: [base_dep, history_dep, threads, cmocka]),
-       suite: 'unit', protocol: 'tap', env: unit_env, timeout: 30)
-endif

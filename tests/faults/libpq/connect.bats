@@ -138,14 +138,3 @@ fails() { # STATUS TEXT
         run -125 pawl run job -- "$PAWL_BIN" run -w 60 job true
     done
 }
-
-@test "the lab passes the URL's TLS parameters to its own connections" {
-    PGSSLMODE=disable run -0 "$PAWL_LAB" bench --raw --scenario cycle --seconds 0.05 --tries 1 \
-        -u "postgresql://localhost?flush=off&sslmode=verify-full"
-    assert_output_contains ratio
-}
-
-@test "the lab's own servers ignore libpq's environment" {
-    command -v /usr/sbin/pgbouncer || skip "no PgBouncer"
-    PGHOSTADDR=127.0.0.2 "$PAWL_LAB" run pooler-leak
-}

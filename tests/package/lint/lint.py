@@ -16,7 +16,7 @@ EXCEPTIONS = {
     ("library_side_effects", "src/backends/file/token.c"): "poll(2) cannot wait for 50 microseconds",
     ("library_side_effects", "src/backends/mysql/library.c"): "restores the handler that libmariadb replaces",
     ("clocks", "tests/harness/skew.c"): "emulates a wrong clock for servers",
-    ("clocks", "lab/harness/measure.c"): "reads the CPU clocks of servers",
+    ("clocks", "bench/c/measure.c"): "reads the CPU clocks of servers",
     ("headers_stand_alone", "src/backends/etcd/identity.h"): "includes a generated header",
     ("headers_stand_alone", "src/backends/etcd/token.h"): "includes a generated header",
     ("headers_stand_alone", "src/backends/etcd/txn.h"): "includes a generated header",
@@ -26,7 +26,7 @@ EXCEPTIONS = {
     ("standard_terms", "tests/package/lint/lint.py"): "lists the terms",
     ("no_sleeps_in_tests", "tests/c/system/run/run_worker.c"): "paces a workload; no assertion depends on it",
 }
-CODE = ("include", "src", "cli", "lab")
+CODE = ("include", "src", "cli", "bench/c")
 ALL = CODE + ("tests",)
 FUNCTION_LINES = 120
 
@@ -43,8 +43,7 @@ LAYERS = {
     "cli/common": (),
     "cli/supervisor": ("cli/common/",),
     "cli/cmd": ("cli/common/", "cli/supervisor/"),
-    "lab": ("lab/", "net/", "cli/common/secrets.h", "backends/etcd/etcd.pb-c.h",
-            "backends/redis/slot.h"),
+    "bench/c": ("net/", "cli/common/secrets.h", "backends/etcd/etcd.pb-c.h", "tests/c/lib/grpc_blocking.h"),
 }
 
 # Headers, macros and functions that only some of Linux, glibc, musl and macOS have. Sockets and
@@ -388,9 +387,9 @@ VIOLATIONS = (  # rule, file, text
     (library_side_effects, "src/x/a.c", '    fprintf(stderr, "x");\n'),
     (library_side_effects, "src/a.c", 'const char *f(void) { return getenv("HOME"); }\n'),
     (library_side_effects, "src/a.c", "    signal(SIGPIPE, SIG_IGN);\n"),
-    (short_functions, "lab/a.c", "int f(void) {\n" + "    g();\n" * (FUNCTION_LINES - 1) + "}\n"),
-    (short_functions, "lab/a.c", "int f(void) {\nout:\n" + "    g();\n" * (FUNCTION_LINES - 2) + "}\n"),
-    (short_functions, "lab/a.c", "int f(int a,\n      int b) {\n" + "    g();\n" * (FUNCTION_LINES - 1) + "}\n"),
+    (short_functions, "cli/a.c", "int f(void) {\n" + "    g();\n" * (FUNCTION_LINES - 1) + "}\n"),
+    (short_functions, "cli/a.c", "int f(void) {\nout:\n" + "    g();\n" * (FUNCTION_LINES - 2) + "}\n"),
+    (short_functions, "cli/a.c", "int f(int a,\n      int b) {\n" + "    g();\n" * (FUNCTION_LINES - 1) + "}\n"),
     (no_sleeps_in_tests, "tests/a.c", "    usleep(1000);\n"),
     (no_sleeps_in_tests, "tests/a.bats", "    sleep 1\n"),
     (c_tests_do_not_return, "tests/a.c", "static void t(void **state) {\n    if (x) return;\n}\n"),

@@ -15,7 +15,8 @@ ERRORS = sqlite3.Error, psycopg.Error, pymysql.Error, redis.RedisError
 
 
 class Grant(ctypes.Structure):
-    _fields_ = [("size", ctypes.c_size_t), ("lock", ctypes.c_char_p), ("token", ctypes.c_int64)]
+    _fields_ = [("size", ctypes.c_size_t), ("lock", ctypes.c_char_p), ("token", ctypes.c_int64),
+                ("service", ctypes.c_char_p)]
 
 
 def _generate(function, text, *arguments):
