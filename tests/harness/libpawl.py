@@ -48,6 +48,7 @@ class Denied(Error, code=6): ...
 class Unsafe(Error, code=7): ...
 class Invalid(Error, code=8): ...
 class Unsupported(Error, code=9): ...
+class Internal(Error, code=10): ...
 
 
 class _Struct(ctypes.Structure):
@@ -118,10 +119,10 @@ def _collect(struct, function, *arguments):
 
 
 class Client:
-    def __init__(self, url, ttl=LONG_TTL, observe=None, margin=0):
+    def __init__(self, url, ttl=LONG_TTL, observe=None, margin=0, label=None):
         """`observe` is called with each event, in a thread of libpawl."""
         self.handle = c_void_p()
-        self._options = _Options(ttl_ms=_ms(ttl), margin_ms=_ms(margin))
+        self._options = _Options(ttl_ms=_ms(ttl), margin_ms=_ms(margin), label=label)
         if observe:
             self._options.observe = _Observer(lambda event, *_: observe(event.contents.copy()))
         call("open", url.encode(), byref(self._options), byref(self.handle))
@@ -185,13 +186,16 @@ class Client:
         return False
 
     def times_out(self, name, wait, **options):
-        """On a stalled machine, a short wait can end before the server has replied."""
+        """Return the message of the timeout, or False after a grant.
+
+        On a stalled machine, a short wait can end before the server has replied.
+        """
         for attempt in wait, wait + SLACK:
             try:
                 self.cycle(name, attempt, **options)
                 break
-            except Timeout:
-                return True
+            except Timeout as error:
+                return str(error)
             except Unreachable:
                 if attempt > wait:
                     raise

@@ -8,9 +8,45 @@ import socket
 
 import psycopg
 
-from ..process import run
+from ..process import defer, run
 from ..timing import wait_until
 from .base import Server, find_program
+
+
+class Connection(psycopg.Connection):
+    """A connection in autocommit mode."""
+
+    def __call__(self, sql):
+        """Run one or more statements, and return the first value of the last one, or None."""
+        cursor = self.execute(sql, prepare=False)
+        while cursor.nextset():
+            pass
+        row = cursor.pgresult.ntuples and cursor.fetchone()
+        return row[0] if row else None
+
+    @property
+    def pid(self):
+        return self.pgconn.backend_pid
+
+    def fails(self, sql, sqlstate, fragment=""):
+        """Assert that the SQLSTATE starts with `sqlstate` and the message contains `fragment`."""
+        try:
+            self(sql)
+        except psycopg.Error as error:
+            text = f"{error.sqlstate} {error}"
+            assert text.startswith(sqlstate) and fragment in text, f"{sql}: {text}"
+            return str(error)
+        raise AssertionError(f"no error: {sql}")
+
+    def send(self, sql):
+        """Start one statement that returns an integer."""
+        self.pgconn.send_query(sql.encode())
+
+    def receive(self):
+        """Wait for the statement of `send`. Return its integer, or the SQLSTATE of its error."""
+        [result] = iter(self.pgconn.get_result, None)
+        sqlstate = result.error_field(psycopg.pq.DiagnosticField.SQLSTATE)
+        return sqlstate.decode() if sqlstate else int(result.get_value(0, 0))
 
 
 class PostgreSQL(Server):
@@ -22,7 +58,10 @@ class PostgreSQL(Server):
     kill_signal = signal.SIGQUIT  # SIGKILL would leak shared memory.
 
     def __init__(self, *options, primary=None, skewed=False, **settings):
-        """An option is a setting such as "fsync=on". With `primary`, this is a standby."""
+        """An option is a setting such as "fsync=on".
+
+        With `primary`, this is a standby that has all the data that the primary has now.
+        """
         super().__init__(skewed)
         settings = {"port": self.port, "listen_addresses": "127.0.0.1", "fsync": "off",
                     "unix_socket_directories": self.directory, "shared_buffers": "16MB"} | settings
@@ -47,20 +86,14 @@ class PostgreSQL(Server):
             user=self.user, group=self.user)
 
     def __call__(self, sql):
-        with self.connect() as connection:
+        with Connection.connect(self.url, autocommit=True) as connection:
             return connection(sql)
 
-    def connect(self, database="postgres"):
-        """Return a connection in autocommit mode. Call it to run SQL and get the first value."""
-        class Connection(psycopg.Connection):
-            def __call__(self, sql):
-                cursor = self.execute(sql, prepare=False)
-                while cursor.nextset():
-                    pass
-                row = cursor.description and cursor.fetchone()
-                return row[0] if row else None
-
-        return Connection.connect(self.url, dbname=database, autocommit=True)
+    def connect(self, database="postgres", **options):
+        """Return a Connection that lasts until the test ends. `options` are keywords of libpq."""
+        connection = Connection.connect(self.url, dbname=database, autocommit=True, **options)
+        defer(connection.close)
+        return connection
 
     def url_at(self, ports):
         return f"postgresql://postgres@127.0.0.1:{ports[0]}/postgres"
@@ -89,6 +122,24 @@ class PostgreSQL(Server):
             rules.write_text("host all app 127.0.0.1/32 scram-sha-256\n" + rules.read_text())
             self.reload()
 
+    def enable_tls(self, certificate, key):
+        for source, name in (certificate, "server.crt"), (key, "server.key"):
+            run("install", "-m600", "-o", self.user or os.geteuid(), source, self.data / name)
+        self.set("ssl", "on")
+
+    def set(self, name, value):
+        self(f"ALTER SYSTEM SET {name} = '{value}'")
+        self.reload()
+
+    def stop_replication(self):
+        """Keep a standby from receiving further changes."""
+        self.set("primary_conninfo", "")
+        wait_until(lambda: not self("SELECT count(*) FROM pg_stat_wal_receiver"))
+
+    def promote(self):
+        self("SELECT pg_promote(false)")
+        wait_until(lambda: not self("SELECT pg_is_in_recovery()"))
+
     def reload(self):
         """Read the configuration files again, and wait until new connections use them."""
         loaded = self("SELECT pg_conf_load_time()")
@@ -97,16 +148,18 @@ class PostgreSQL(Server):
 
 
 class PgBouncer(Server):
-    """A pooler for all databases of `server`. Its URL does not declare the pooler."""
+    """A pooler for all databases of a server or proxy. Its URL does not declare the pooler."""
 
     user = PostgreSQL.user
 
-    def __init__(self, server, pool_mode="transaction", **settings):
+    def __init__(self, server, pool_mode="transaction", connect_query=None, **settings):
         super().__init__()
         settings = {"listen_addr": "127.0.0.1", "listen_port": self.port, "unix_socket_dir": "",
                     "auth_type": "any", "pool_mode": pool_mode} | settings
+        target = f"host=127.0.0.1 port={server.ports[0]} user=postgres"
+        target += f" connect_query='{connect_query}'" if connect_query else ""
         (self.directory / "ini").write_text(
-            f"[databases]\n* = host=127.0.0.1 port={server.port} user=postgres\n[pgbouncer]\n"
+            f"[databases]\n* = {target}\n[pgbouncer]\n"
             + "".join(f"{name} = {value}\n" for name, value in settings.items()))
         self.command = [find_program("pgbouncer"), "ini"]
         self.start()
