@@ -1,6 +1,5 @@
 subdir('etcd')
 subdir('guard')
-subdir('postgresql')
 subdir('redis')
 subdir('redlock')
 subdir('run')

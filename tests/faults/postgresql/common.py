@@ -1,0 +1,137 @@
+"""Helpers for the tests of PostgreSQL."""
+
+import itertools
+import re
+
+import pytest
+from harness.libpawl import Client
+from harness.process import defer, scope
+from harness.servers.base import Service
+from harness.timing import wait_until
+
+# With these settings, only the test's own commits write or flush the WAL.
+QUIET = {"autovacuum": "off", "wal_writer_delay": "10s"}
+ISSUE_100_TOKENS = "SELECT max(pawl.next_token()) FROM generate_series(1, 100)"
+LAST_TOKEN = "SELECT last_value FROM pawl.token"
+OWN_LOCKS = "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()"
+
+
+class Database(Service):
+    """A new database. Call it to run SQL on `admin`, a connection of the superuser."""
+
+    needs_init = True
+    _numbers = itertools.count()
+
+    def __init__(self, server, options=""):
+        self.server, self.ports, self.name = server, server.ports, f"test{next(self._numbers)}"
+        server(f"CREATE DATABASE {self.name} {options}")
+        defer(server, f"DROP DATABASE {self.name} WITH (FORCE)")
+        self.admin = self.connect(client_encoding="UTF8")
+        self._oid = self(f"SELECT oid FROM pg_database WHERE datname = '{self.name}'")
+
+    def __call__(self, sql):
+        return self.admin(sql)
+
+    def connect(self, **options):
+        return self.server.connect(self.name, **options)
+
+    def url_at(self, ports, user="postgres"):
+        hosts = ",".join(f"127.0.0.1:{port}" for port in ports)
+        return f"postgresql://{user}@{hosts}/{self.name}"
+
+    def url_as(self, user):
+        return self.url_at(self.ports, user)
+
+    def _advisory_locks(self, value, condition):
+        return self(f"SELECT {value} FROM pg_locks "
+                    f"WHERE locktype = 'advisory' AND database = {self._oid} AND {condition}")
+
+    def holders(self):
+        return self._advisory_locks("count(*)", "granted")
+
+    def waiters(self):
+        return self._advisory_locks("count(*)", "NOT granted")
+
+    def backend(self, granted=True):
+        """Return the server process that holds, or waits for, the only advisory lock."""
+        return self._advisory_locks("pid", f"granted = {granted}")
+
+    def await_holders(self, count):
+        wait_until(lambda: self.holders() == count)
+
+    def await_waiters(self, count):
+        wait_until(lambda: self.waiters() == count)
+
+    def start_blocked(self, connection, sql):
+        """Send a statement, and wait until another transaction blocks it."""
+        connection.send(sql)
+        wait_until(lambda: self.server(f"SELECT pg_blocking_pids({connection.pid})"))
+
+    def grant_fences(self, role):
+        self(f"SELECT pawl.grant_guard('{role}')")
+
+    def revoke_fences(self, role):
+        self(f"SELECT pawl.revoke_guard('{role}')")
+
+
+def raises(error, fragment):
+    return pytest.raises(error, match=re.escape(fragment))
+
+
+def next_token(url):
+    """Acquire and release a lock with a new client."""
+    with scope():
+        return Client(url).cycle()
+
+
+def connect_fails(url, error, fragment=""):
+    """Assert that a new client cannot connect, and return the message."""
+    with scope(), raises(error, fragment) as caught:
+        Client(url).connect(wait=5)
+    return str(caught.value)
+
+
+def replace_builtin(db, signature, result, body):
+    """Replace a function of pg_catalog with PL/pgSQL, which can call it as `original`."""
+    db(f"ALTER FUNCTION {signature} RENAME TO original; CREATE FUNCTION pg_catalog.{signature} "
+       f"RETURNS {result} LANGUAGE plpgsql AS $$BEGIN {body}; END$$")
+
+
+class Writer:
+    """A connection to a database with the table a, which the fence of the lock 'l' protects."""
+
+    def __init__(self, db, **options):
+        self.connection = db.connect(**options)
+        self("SET statement_timeout = '60s'")
+
+    @classmethod
+    def with_table(cls, db):
+        db("GRANT ALL ON SCHEMA public TO PUBLIC; CREATE TABLE a (id int PRIMARY KEY, v int);"
+           "INSERT INTO a VALUES (1, 0), (2, 0); SELECT pawl.protect('a', 'l');"
+           "GRANT SELECT, INSERT, UPDATE, DELETE, TRUNCATE ON a TO app")
+        return cls(db)
+
+    def __call__(self, sql):
+        return self.connection(sql)
+
+    def __getattr__(self, name):
+        return getattr(self.connection, name)
+
+    def begin(self, token):
+        self(f"BEGIN; SELECT pawl.fence('l', {token})")
+
+    def accepted(self, token, sql):
+        self.begin(token)
+        self(f"{sql}; COMMIT")
+
+    def refused(self, sql, sqlstate, fragment):
+        self("BEGIN")
+        message = self.fails(sql, sqlstate, fragment)
+        self("ROLLBACK")
+        return message
+
+    def unfenced(self, sql):
+        self.refused(sql, "PW003", "pawl: unfenced write to ")
+
+    def stale(self, token):
+        self.refused(f"SELECT pawl.fence('l', {token})", "PW001", "pawl: stale token ")

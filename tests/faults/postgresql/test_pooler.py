@@ -1,0 +1,189 @@
+"""Locks through PgBouncer, whose server connections pawl must leave unchanged."""
+
+import pytest
+from faults.postgresql.common import connect_fails, raises, replace_builtin
+from harness.command import pawl
+from harness.libpawl import Client, Internal, Unreachable, Unsafe
+from harness.process import scope
+from harness.servers import PgBouncer
+from harness.timing import PATIENCE
+
+MODES = ["session", "transaction", "statement"]
+
+
+def pooled_url(db, pooler=None):
+    return db.url_at((pooler or PgBouncer(db, default_pool_size=2)).ports) + "?pooler=transaction"
+
+
+# Guarantees: pg-19
+@pytest.mark.parametrize("mode", MODES)
+def test_only_a_declared_pooler_is_accepted(db, mode):
+    url = db.url_at(PgBouncer(db, mode, default_pool_size=1).ports)
+    message = connect_fails(url, Unsafe, "is a pooler")
+    for advice in "direct endpoint", "?pooler=transaction", "?pooler=session":
+        assert advice in message
+    with scope(), raises(Unsafe, "?pooler=transaction"):
+        Client(url).init()
+
+    if mode == "session":
+        with scope():
+            Client(f"{url}?pooler=session").acquire()
+            assert db.holders() == 1
+    else:
+        connect_fails(f"{url}?pooler=session", Unsafe, "the pooler shares sessions")
+
+    client = Client(f"{url}?pooler=transaction")
+    if mode == "statement":
+        with pytest.raises(Unsafe):
+            client.acquire()
+    else:
+        client.acquire()
+    client.close()
+    db.await_holders(0)
+
+
+# Guarantees: pg-24
+def test_pooled_and_direct_holders_exclude_each_other(db):
+    url = pooled_url(db)
+    for query, name in [("flush=off", "it's $1 \\'; COMMIT; -- é"), ("key=int4x2", "orders/-7"),
+                        ("key=int8", str(-2**63)), ("token=off&selftest=on", "tokenless")]:
+        pooled, direct = Client(f"{url}&{query}"), Client(f"{db.url}?{query}")
+        first = pooled.acquire(name)
+        assert direct.is_busy(name)
+        first.release()
+
+        second = direct.acquire(name, 0)
+        assert second.token == (first.token and first.token + 1)
+        assert pooled.is_busy(name)
+        second.release()
+        assert db.holders() == 0
+
+
+# Guarantees: pg-25
+def test_pooled_lock_has_no_snapshot_or_transaction_id(db):
+    client = Client(pooled_url(db))
+    for i in range(40):  # One token in 32 needs a transaction ID.
+        lock = client.acquire()
+        if i % 3 == 0:
+            lock.verify()
+        assert db("SELECT count(*) FROM pg_stat_activity WHERE application_name LIKE 'pawl %' "
+                  "AND xact_start IS NOT NULL AND backend_xid IS NULL AND backend_xmin IS NULL") == 1
+        lock.release()
+
+    lock = client.acquire()
+    db("SET statement_timeout = '60s'; CREATE TABLE migrated (id int)")
+    db("CREATE INDEX CONCURRENTLY ON migrated (id)")
+    db("SELECT pawl.advance()")
+    lock.release()
+
+
+# Guarantees: pg-25
+@pytest.mark.slow
+def test_full_pool_does_not_affect_held_locks(db):
+    client = Client(pooled_url(db), ttl=6)
+    first, second = client.acquire("first"), client.acquire("second")
+    with pytest.raises(Unreachable):
+        client.acquire("third", wait=6.5)
+    first.verify()
+    second.release()
+    client.cycle("third")
+    first.release()
+    db.await_holders(0)
+
+
+def test_killed_pooler_ends_its_locks(db):
+    pooler = PgBouncer(db)
+    lock = Client(pooled_url(db, pooler)).acquire()
+    pooler.kill()
+    assert lock.lost_within(PATIENCE)
+    db.await_holders(0)
+
+
+# Guarantees: pg-25
+def test_failed_acquisition_leaves_no_lock_in_the_pool(bare):
+    """It fails at the point where the lock belongs to the session."""
+    replace_builtin(bare, "pg_advisory_unlock(bigint)", "boolean", "RAISE 'injected'")
+    client = Client(f"{pooled_url(bare)}&token=off")
+    with raises(Internal, "injected"):
+        client.acquire()
+    bare.await_holders(0)
+
+
+# Guarantees: pg-26 pg-27
+def test_transaction_locks_work_through_a_transaction_pooler(db):
+    pooler = PgBouncer(db, default_pool_size=2)
+    holder, other = (db.connect(port=pooler.port) for _ in range(2))
+    last = 0
+    for i in range(20):
+        previous, last = last, holder("BEGIN; SELECT pawl.lock('n')")
+        assert last > previous
+        assert not other(f"BEGIN; SELECT pawl.try_lock('n', '{i % 2}ms')")
+        other("COMMIT")
+        holder("COMMIT" if i % 3 else "ROLLBACK")
+        holder, other = other, holder
+    assert db.holders() == 0
+
+    for connection in holder, db.connect(port=PgBouncer(db, "statement").port):
+        connection.fails("SELECT pawl.lock('n')", "PW007", "transaction mode")
+
+
+SESSION_STATE = """SELECT concat_ws(' | ', current_user, current_setting('application_name'),
+    (SELECT string_agg(name || '=' || setting, ' ' ORDER BY name) FROM pg_settings
+        WHERE source IN ('session', 'database') AND name <> 'application_name'),
+    (SELECT string_agg(nullif(current_setting('pawl.' || name, true), ''), ' ')
+        FROM unnest('{lock,token,writer,service,wait,path,session,issued}'::text[]) name),
+    (SELECT count(*) FROM pg_prepared_statements),
+    (SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()),
+    (SELECT count(*) FROM pg_listening_channels()),
+    pg_my_temp_schema(), now() = statement_timestamp())"""
+
+# A command, its exit status if the URL declares the right pool mode, and its status otherwise.
+COMMANDS = [
+    *((command, 0, 119) for command in [
+        "init", "run job true", "run --seal {url}#s job true", "run --once-per 1h {unique} true",
+        "hold job", "who busy", "ls", "token show", "token advance"]),
+    ("run -w 0.1 busy true", None, None),
+    ("run -u {direct} --seal {url}#s job true", 0, 0),
+    ("break job", 1, 119),
+    ("doctor", None, 119),
+]
+
+
+# Guarantees: pg-20 pg-25
+@pytest.mark.slow
+@pytest.mark.parametrize("mode", MODES)
+def test_connections_of_the_pool_are_unchanged(db, mode, monkeypatch):
+    def states():
+        """Occupy the whole pool, so that no server connection escapes the comparison."""
+        with scope():
+            clients = [db.connect(port=pooler.port) for _ in range(size)]
+            found = {client("BEGIN;" * (size > 1) + SESSION_STATE) for client in clients}
+            for client in clients:
+                client.commit()
+        return found
+
+    db(f"ALTER DATABASE {db.name} SET statement_timeout = '70s';"
+       f"ALTER DATABASE {db.name} SET default_transaction_isolation = serializable;"
+       "SELECT pg_advisory_lock_shared(hashtextextended('busy', 0))")
+
+    # No reset query hides what pawl leaves behind, and one setting exists only in the session.
+    size = 1 if mode == "statement" else 4
+    pooler = PgBouncer(db, mode, "SET lock_timeout = 60000", default_pool_size=size,
+                       server_reset_query="")
+    [before] = states()
+    assert "lock_timeout=60000" in before
+
+    for declared in ["", "session"] + ["transaction"] * (mode == "transaction"):
+        url = db.url_at(pooler.ports) + (declared and f"?pooler={declared}")
+        monkeypatch.setenv("PAWL_URL", url)
+        for command, if_right, otherwise in COMMANDS:
+            words = command.format(url=url, direct=db.url, unique=f"once-{declared}").split()
+            pawl(*words, status=if_right if declared == mode else otherwise, input="\n")
+            assert states() == {before}, words
+
+    if mode != "statement":
+        with db.connect(port=pooler.port) as connection:
+            connection("BEGIN ISOLATION LEVEL READ COMMITTED")
+            assert not connection("SELECT pawl.try_lock('busy', '1ms')")
+            connection("SELECT pawl.fence('account', pawl.lock('account'))")
+        assert states() == {before}
