@@ -1,6 +1,6 @@
 # What is special to the mysql: backend. See also tests/faults/mysql.
 # Servers: mysql,--log-bin=binlog,--sync-binlog=1
-# Marks: slow
+# Marks: slow early
 load helper
 
 port=$PAWL_TEST_MYSQL_PORT at=127.0.0.1:$PAWL_TEST_MYSQL_PORT

@@ -1,7 +1,5 @@
 """On every backend, a request whose reply is lost takes effect once or not at all."""
 
-import itertools
-
 import pytest
 from harness.libpawl import Client, Unreachable
 from harness.proxy import Proxy
@@ -15,25 +13,31 @@ def acquisitions_with_a_lost_reply(service):
     """
     proxy, direct = Proxy(service), Client(service.url)
     client = Client(proxy.url)
-    granted_unnoticed = False
+    n_replies, granted_unnoticed = 0, False
 
-    for n_replies in itertools.count():
+    for _ in range(100):
         client.cycle()
         proxy.replies.dropped, proxy.replies.drop_after = 0, n_replies
         lock = client.start()
         wait_until(lambda: proxy.replies.dropped or lock.token)
         if lock.token:
-            break
+            proxy.heal()
+            proxy.cut()
+            if granted_unnoticed:
+                return
+
+            # Replies can share a segment, so a pass can miss the one that matters most.
+            lock.await_grant().abandon(PATIENCE)
+            n_replies = 0
+            continue
 
         # The reply may belong to an earlier request, so the grant can still follow.
         granted_unnoticed |= any(entry.held for entry in direct.inspect())
         proxy.disconnect()
         yield proxy, lock
         direct.cycle()  # The lease is far longer than this wait.
-
-    proxy.heal()
-    proxy.cut()
-    assert granted_unnoticed
+        n_replies += 1
+    pytest.fail("the reply to a grant was never lost")
 
 
 # Guarantees: etcd-10

@@ -53,7 +53,7 @@ def test_holder_and_command_stop_in_time_if_the_server_hangs(service, backend, d
 @with_leases
 def test_partitioned_holder_stops_before_its_successor_starts(service):
     proxy = Proxy(service)
-    client = Client(proxy.url, ttl=6)
+    client = Client(proxy.url, TTL)
     old = client.acquire()
 
     proxy.disconnect()
@@ -70,7 +70,7 @@ def test_partitioned_holder_stops_before_its_successor_starts(service):
     # The loss does not keep the client from renewing its next grant.
     lock = client.acquire()
     assert lock.token > successor.token
-    assert lock.stays_held(6.5)
+    assert lock.stays_held(TTL + 0.5)
     lock.release()
 
 
@@ -129,10 +129,11 @@ def test_reconnect_respects_the_timeout(service):
 def test_outage_during_a_wait_is_not_reported_as_busy(service):
     proxy = Proxy(service)
     waiter = Client(proxy.url, observe=lambda event: event.type == WAITING and proxy.disconnect())
+    waiter.cycle()  # Connecting must not use up the wait.
     lock = Client(service.url).acquire()
 
-    with takes(at_least=1.4, at_most=4 + SLACK), pytest.raises(Unreachable, match="127.0.0.1"):
-        waiter.acquire(wait=1.5)
+    with takes(at_least=2.9, at_most=5 + SLACK), pytest.raises(Unreachable, match="127.0.0.1"):
+        waiter.acquire(wait=3)
     proxy.heal()
     lock.release()
 

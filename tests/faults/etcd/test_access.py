@@ -74,7 +74,9 @@ def test_tls_failover_verifies_the_name_of_each_member(certificates):
     """Each certificate is valid only for the host name that the URL uses for its member."""
     make_certificate("address", "subjectAltName=IP:127.0.0.1", authority="ca")
     make_certificate("name", "subjectAltName=DNS:localhost", authority="ca")
-    members = etcd_cluster([tls_member(name, start=False) for name in ["address", "name", "name"]])
+    members = etcd_cluster([
+        tls_member(name, "--heartbeat-interval=200", "--election-timeout=2000", start=False)
+        for name in ["address", "name", "name"]])
     endpoints = [f"{host}:{member.port}"
                  for host, member in zip(["127.0.0.1", "localhost", "localhost"], members)]
 

@@ -55,7 +55,6 @@ def test_cancel_during_the_creation_of_a_lease_leaves_no_lease(etcd, proxy):
     wait_until(lambda: not etcd.leases())
 
 
-@pytest.mark.slow
 def test_cancelled_acquire_is_cleaned_up_on_a_connection_that_lost_replies(etcd, proxy):
     client = Client(proxy.url)
     other = client.acquire("other")

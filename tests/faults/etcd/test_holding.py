@@ -15,7 +15,7 @@ from harness.timing import LONG_TTL, PATIENCE, TTL, let_pass, stays, wait_until
 
 def await_watches(etcd, lock, count=1):
     """A holder starts to watch its key at the first renewal."""
-    assert lock.stays_held(lock.remaining / 3)
+    assert lock.stays_held(lock.remaining / 3)  # Polling the metrics meanwhile would be costly.
     wait_until(lambda: etcd.watchers() == count)
 
 

@@ -7,7 +7,7 @@ import json
 import socket
 
 from ..process import reserve_port, run
-from ..timing import wait_until
+from ..timing import PATIENCE, wait_until
 from .base import Server, find_program, start_together
 
 
@@ -50,7 +50,8 @@ class Etcd(Server):
         return '"health":"true"' in self.http("/health")
 
     def http(self, path, body=None, headers={}):
-        with contextlib.closing(http.client.HTTPConnection(self.address, timeout=30)) as connection:
+        connection = http.client.HTTPConnection(self.address, timeout=2 * PATIENCE)
+        with contextlib.closing(connection):
             connection.request("POST" if body else "GET", path, body, headers)
             return connection.getresponse().read().decode()
 
