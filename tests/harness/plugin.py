@@ -31,7 +31,9 @@ def pytest_configure(config):
     os.environ["ETCDCTL_API"] = "3"
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(most, 65536), most))
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # Clean up after a timeout.
+    for number in signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT:  # Clean up as after Ctrl-C.
+        if signal.getsignal(number) != signal.SIG_IGN:
+            signal.signal(number, signal.default_int_handler)
 
 
 def pytest_collection(session):

@@ -2,6 +2,7 @@
 
 import contextlib
 import ctypes
+import functools
 import multiprocessing
 import os
 import random
@@ -44,9 +45,24 @@ def forget_libpq_variables():
         del os.environ[name]
 
 
+@functools.cache
+def _janitor():
+    """Start a process that removes the temporary directories if this one is killed.
+
+    It reads a pipe, which ends when this process and its forks have exited. A dying server can
+    still create a file, so the removal is repeated after a failure. Return the prefix of the
+    directories, and the process.
+    """
+    prefix = f"pawl-{os.urandom(4).hex()}"
+    script = 'read -r _; for _ in 1 2 3 4 5; do rm -rf -- "$0"* && break; sleep 1; done'
+    return prefix, subprocess.Popen(
+        ["sh", "-c", script, Path(tempfile.gettempdir(), prefix)], cwd="/", start_new_session=True,
+        stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+
+
 def temporary_directory():
     """Unlike pytest's tmp_path, it can belong to another user and is short enough for a socket."""
-    path = Path(tempfile.mkdtemp(prefix="pawl-"))
+    path = Path(tempfile.mkdtemp(prefix=_janitor()[0]))
     defer(shutil.rmtree, path)
     return path
 

@@ -34,6 +34,7 @@ class _End(asyncio.Protocol):
         self.proxy, self.direction = proxy, direction
         self.transport = self.peer = None
         self.source = ""
+        self.greeting = b""  # the first segment that this end received
         self.queue = collections.deque()  # of (due time, data); empty data closes the peer
 
     def connection_made(self, transport):
@@ -44,6 +45,7 @@ class _End(asyncio.Protocol):
     def data_received(self, data):
         direction = self.direction
         direction.received += len(data)
+        self.greeting = self.greeting or data
         direction.drop |= direction.drop_after <= 0
         direction.drop_after -= 1
         if direction is self.proxy.requests:
@@ -61,10 +63,15 @@ class _End(asyncio.Protocol):
         if len(self.queue) == 1:
             self.forward()
 
+    def is_frozen(self):
+        proxy = self.proxy
+        return (proxy.frozen or proxy.frozen_source == self.source
+                or proxy.frozen_greeting and proxy.frozen_greeting in self.greeting)
+
     def forward(self):
         while self.queue and self.peer:
             due, data = self.queue[0]
-            frozen = self.proxy.frozen or self.proxy.frozen_source in (self.source, self.peer.source)
+            frozen = self.is_frozen() or self.peer.is_frozen()
             if frozen or not self.peer.transport or due > time.monotonic():
                 asyncio.get_running_loop().call_later(0.005, self.forward)
                 return
@@ -89,6 +96,7 @@ class Proxy:
         self.requests, self.replies = Direction(), Direction()
         self.frozen = False  # accepts connections, and forwards their data only after the thaw
         self.frozen_source = None  # the same, but only for the clients with this address
+        self.frozen_greeting = None  # the same, but only if the first segment has these bytes
         self.refusing = False  # resets new connections
         self.connections = 0
         self.last_request = None
@@ -124,6 +132,7 @@ class Proxy:
         for direction in self.requests, self.replies:
             direction.delay, direction.drop_after, direction.drop = 0, math.inf, False
         self.frozen = self.refusing = False
+        self.frozen_greeting = None
 
     def replay(self):
         """Send the last request again on a new connection, and return the reply."""
@@ -176,3 +185,6 @@ class Proxy:
         for listener in self._listeners:
             listener.close()
         await self._reset(clients=True)
+        for task in asyncio.all_tasks() - {asyncio.current_task()}:  # accepted during the close
+            task.cancel()
+        await asyncio.sleep(0)
