@@ -1,5 +1,4 @@
 hiredis = dependency('hiredis')
-jansson = dependency('jansson')
 libpq = dependency('libpq')
 
 # The history checker. Tests link it too.
@@ -31,46 +30,3 @@ servers = static_library(
   dependencies: [base_dep, hiredis, libpq],
 )
 server_dep = declare_dependency(link_with: servers, dependencies: [base_dep, hiredis, libpq])
-
-lab_sources = files(
-  '../cli/common/secrets.c',
-  'main.c',
-  'harness/command.c',
-  'harness/measure.c',
-  'harness/sandbox.c',
-  'harness/worker.c',
-  'naive/etcd.c',
-  'naive/file.c',
-  'naive/naive.c',
-  'naive/postgresql.c',
-  'naive/redis.c',
-  'scenarios/etcd.c',
-  'scenarios/file.c',
-  'scenarios/fixture.c',
-  'scenarios/herd.c',
-  'scenarios/late_duplicate.c',
-  'scenarios/list.c',
-  'scenarios/lost_reply.c',
-  'scenarios/partition.c',
-  'scenarios/pooler_starve.c',
-  'scenarios/postgresql.c',
-  'scenarios/redis_clock.c',
-  'scenarios/redis_cluster.c',
-  'scenarios/redis_failover.c',
-  'scenarios/redlock.c',
-  'scenarios/run.c',
-  'scenarios/stale_release.c',
-  'scenarios/table.c',
-  'scenarios/trace.c',
-  'scenarios/trace_json.c',
-  'scenarios/wrapper_killed.c',
-  'scenarios/zombie.c',
-)
-lab_deps = [history_dep, libpawl_dep, server_dep, jansson, threads, cc.find_library('m')]
-
-pawl_lab = executable(
-  'pawl-lab',
-  lab_sources,
-  dependencies: lab_deps,
-  install: true,
-)

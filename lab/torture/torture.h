@@ -4,7 +4,6 @@
 #include "lab/harness/proxy.h"
 #include "lab/harness/redis_cluster.h"
 #include "lab/harness/server.h"
-#include "lab/naive/naive.h"
 #include "lab/torture/failover.h"
 #include <stdbool.h>
 #include <stdint.h>
@@ -66,7 +65,6 @@ struct torture_target {
     void (*erase_data)(struct server *server);
     /* Called before a pause. If it returns false, a restart ends the pause. May be NULL. */
     bool (*can_resume)(const struct server *server);
-    const struct naive *naive; /* replaces pawl in the lab's self-test */
 };
 
 extern const struct torture_target *const torture_targets[]; /* ends with NULL */

@@ -68,16 +68,6 @@ masked() {
     assert_stderr_contains "no demo 'vampire'"
 }
 
-@test "demos that need servers run through pawl-lab" {
-    [ -n "${PAWL_TEST_REDIS:-}" ] || skip "needs redis-server"
-    run --separate-stderr -0 pawl demo stale-release
-    assert_output_contains "Release in a finally block"
-    assert_output_contains "B acquires the lock"
-    [[ $output != *$'\e['* ]]
-    grep -qE "^stale-release +plain .* broke" <<<"$output"
-    grep -qE "^ +guarded .* held|^stale-release +guarded .* held" <<<"$output"
-}
-
 @test "the demo uses colors only on a terminal and respects NO_COLOR" {
     command -v script >/dev/null || skip "needs script(1)"
     run -0 env TERM=xterm script -qec "'$PAWL_BIN' demo" /dev/null
@@ -87,4 +77,18 @@ masked() {
     [[ $output != *$'\e['* ]]
     run -0 pawl demo
     [[ $output != *$'\e['* ]]
+}
+
+@test "pawl demo removes its temporary files after a signal" {
+    cd "$BATS_TEST_TMPDIR" && mkdir tmp
+    for signal in INT TERM QUIT; do
+        : >out
+        env --default-signal=INT,QUIT TMPDIR="$PWD/tmp" "$PAWL_BIN" demo >out 2>err 3>&- &
+        pid=$!
+        wait_until 20 grep -q "acquires the lock" out
+        kill -$signal $pid
+        wait $pid && status=0 || status=$?
+        [ "$status" -gt 128 ] || [ "$status" = 0 ] # the demo may finish before the signal
+        [ -z "$(ls -A tmp)" ]
+    done
 }

@@ -34,7 +34,7 @@ def run_tap(node, *command, env={}, servers=(), remote=None, cwd=BUILD):
     env = os.environ | start_for_program(*servers) | {
         "CMOCKA_MESSAGE_OUTPUT": "TAP", "PAWL_BIN": str(PAWL), "SKEW_LIBRARY": str(SKEW),
         "BUILD": str(BUILD), "SOURCE": str(SOURCE),
-        "WITH_SERVER": f"{BUILD}/tests/c/lib/with-server", "PAWL_LAB": f"{BUILD}/lab/pawl-lab",
+        "WITH_SERVER": f"{BUILD}/tests/c/lib/with-server",
     } | {name: str(value) for name, value in env.items()}
 
     ours, theirs = socket.socketpair()

@@ -13,7 +13,6 @@ setup_file() {
 
 @test "install: the commands, the library and only the public headers are installed" {
     [ -x "$PREFIX/bin/pawl" ]
-    [ -x "$PREFIX/bin/pawl-lab" ]
     [ -f "$PREFIX/include/pawl.h" ]
     [ -f "$PREFIX/include/pawl_guard.h" ]
     [ -f "$LIB/libpawl.so.1" ]
