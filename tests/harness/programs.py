@@ -25,8 +25,13 @@ LINES = 300  # of a failed program's output, shown from each end
 CASE = re.compile(r"^(not )?ok \d+ *(?:- )?(.*?)(?: *# *skip\w*:? *(.*))?$", re.I | re.M)
 
 
-def run_tap(node, *command, env={}, servers=(), remote=None, cwd=BUILD):
-    """Run a program as the test `node`. Fail if the program or any of its cases fails.
+def run_tap(node, *command, **options):
+    """Call run_program as the test `node`. Fail if the program or any of its cases fails."""
+    _judge(node, *run_program(*command, **options))
+
+
+def run_program(*command, env={}, servers=(), remote=None, cwd=BUILD):
+    """Run a program, and return its output and exit status.
 
     `servers` are specifications for start_for_program. The program can call the methods of the
     object `remote`; see tests/c/lib/harness.h.
@@ -55,7 +60,7 @@ def run_tap(node, *command, env={}, servers=(), remote=None, cwd=BUILD):
             if len(lines) > 2 * LINES:
                 lines[LINES:-LINES] = [f"... {len(lines) - 2 * LINES} lines omitted ..."]
             print("\n".join(lines))
-    _judge(node, text, status)
+    return text, status
 
 
 def _serve(program, channel, remote):

@@ -134,9 +134,9 @@ class Proxy:
         self.frozen = self.refusing = False
         self.frozen_greeting = None
 
-    def replay(self):
+    def replay(self, within=PATIENCE):
         """Send the last request again on a new connection, and return the reply."""
-        with socket.create_connection(("127.0.0.1", self._targets[0]), PATIENCE) as connection:
+        with socket.create_connection(("127.0.0.1", self._targets[0]), within) as connection:
             connection.sendall(self.last_request)
             return connection.recv(4096)
 

@@ -1,6 +1,6 @@
 # Builds and tests the programs in examples/.
 example_programs = []
-foreach name : ['payment', 'twice']
+foreach name : ['payment', 'redlock', 'twice']
   example_programs += executable('example_' + name, '../../../examples/' + name + '.c',
       dependencies: libpawl_dep)
 endforeach

@@ -1,39 +1,27 @@
-/* Several clients compete for one lock under random faults. Requests are delayed and duplicated,
- * connections break, and instances are stopped, restarted and emptied.
+/* Several clients compete for one lock, while test_redlock.py injects random faults.
  *
- * Usage: redlock_adversary MODE MODULE
+ * Usage: redlock_adversary MODULE TTL_MS tokens|leases
  *
- *   token_order       Locks are also deleted at random. Tokens must be unique, and an attempt must
- *                     get a higher token than every attempt that succeeded before it started.
- *   mutual_exclusion  Locks are not deleted. In addition, valid leases must never overlap.
- *   no_commit         Like token_order, with a broken commit.lua. A violation must be found.
- *   no_voting_delay   Like mutual_exclusion, with a broken recover.lua. A violation must be found.
- */
+ * Tokens must be unique, and an attempt must get a higher token than every attempt that succeeded
+ * before it started. With "leases", locks are also held and renewed, and valid leases must never
+ * overlap. The exit status is 1 after a violation. */
 #include "backend.h"
-#include "backends/redlock/layout.h"
-#include "lab/harness/proxy.h"
-#include "lab/harness/server.h"
 #include "module.h"
 #include "os/clock.h"
 #include "os/random.h"
 #include "tests/c/lib/blocking.h"
+#include "tests/c/lib/harness.h"
 #include "tests/c/lib/load_backend.h"
 #include <poll.h>
 #include <pthread.h>
-#include <signal.h>
 #include <stdatomic.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
-enum { INSTANCE_COUNT = 3, CLIENT_COUNT = 3, TOKEN_SLOTS = 1 << 20 };
+enum { CLIENT_COUNT = 3, TOKEN_SLOTS = 1 << 20 };
 
 static const struct backend_ops *backend;
-static struct server servers[INSTANCE_COUNT];
-static struct proxy *proxies[CLIENT_COUNT][INSTANCE_COUNT];
-static int goal;
-static bool expect_violation;
-static bool inject_data_loss;
 static bool check_exclusion;
 static int64_t ttl_ms;
 static struct holder {
@@ -45,13 +33,7 @@ static atomic_int duplicates;
 static atomic_int out_of_order;
 static atomic_int overlaps;
 static atomic_int renewed;
-static atomic_int refused;
 static atomic_int attempts;
-static atomic_int wiped;
-static atomic_int stopped;
-static atomic_int replayed;
-static atomic_int dropped;
-static atomic_int cut;
 static atomic_bool finished;
 static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER;
 static uint64_t *issued_tokens; /* a hash set of tokens */
@@ -77,10 +59,6 @@ static void update_holder(uint64_t token, int64_t deadline_ns) {
     pthread_mutex_unlock(&mutex);
 }
 
-static bool faults_injected(void) {
-    return replayed > 0 && cut > 0 && stopped > 0 && wiped > 1;
-}
-
 /* `previous_highest` is the highest token that was granted before this attempt started. */
 static void check_grant(uint64_t token, uint64_t previous_highest, int64_t deadline_ns) {
     pthread_mutex_lock(&mutex);
@@ -98,11 +76,7 @@ static void check_grant(uint64_t token, uint64_t previous_highest, int64_t deadl
     issued_tokens[slot] = token;
     if (token <= previous_highest) atomic_fetch_add(&out_of_order, 1);
     if (token > highest_token) highest_token = token;
-    bool mutant_caught =
-        expect_violation && duplicates + out_of_order + overlaps >= (check_exclusion ? 1 : 5);
-    bool done =
-        atomic_fetch_add(&acquired, 1) + 1 >= goal && (expect_violation || faults_injected());
-    if (done || mutant_caught) atomic_store(&finished, true);
+    atomic_fetch_add(&acquired, 1);
     pthread_mutex_unlock(&mutex);
 }
 
@@ -182,7 +156,6 @@ static void *run_worker(void *data) {
         if (!worker.conn && backend->conn->connect(worker.backend, request_deadline(), &worker.conn,
                                                    &error) != OP_OK) {
             worker.conn = NULL;
-            atomic_fetch_add(&refused, 1);
             pause_us(2000);
             continue;
         }
@@ -212,155 +185,44 @@ static void *run_worker(void *data) {
     return NULL;
 }
 
-static bool has_metadata(int i) {
-    char *meta = server_redis(servers[i].port, "GET adv:%%r");
-    bool valid = meta && strlen(meta) == META_LEN;
-    free(meta);
-    return valid;
-}
-
-/* Empties an instance only if all have metadata, because recovery needs an intact quorum. */
-static void wipe(int i, bool restart) {
-    for (int k = 0; k < INSTANCE_COUNT; k++)
-        if (!has_metadata(k)) return;
-    if (restart)
-        server_restart(&servers[i]);
-    else
-        free(server_redis(servers[i].port, "FLUSHALL"));
-    atomic_fetch_add(&wiped, 1);
-}
-
-static void *inject_faults(void *data) {
-    (void)data;
-    while (!atomic_load(&finished)) {
-        int i = (int)random_between(0, INSTANCE_COUNT - 1);
-        int client = (int)random_between(0, CLIENT_COUNT - 1);
-        struct proxy *proxy = proxies[client][i];
-        int64_t roll = random_between(0, 999);
-        if (roll < 500 && !check_exclusion) {
-            free(server_redis(servers[i].port, "DEL adv:a"));
-            atomic_fetch_add(&dropped, 1);
-        } else if (roll < 800) {
-            proxy_delay(proxy, random_between(0, 1) ? PROXY_TO_SERVER : PROXY_TO_CLIENT,
-                        random_between(0, 2) ? 0 : random_between(1, 4));
-        } else if (roll < 960) {
-            atomic_fetch_add(&replayed, proxy_replay(proxy));
-        } else if (roll < 970) {
-            proxy_cut(proxy, false);
-            atomic_fetch_add(&cut, 1);
-        } else if (roll < 976) {
-            server_kill(&servers[i], SIGSTOP);
-            pause_us(random_between(1000, 15000));
-            server_kill(&servers[i], SIGCONT);
-            atomic_fetch_add(&stopped, 1);
-        } else if (roll < (check_exclusion ? 1000 : 980) && inject_data_loss) {
-            wipe(i, roll % 4 == 0);
-            /* Sometimes pause until the voting delay has passed. */
-            if (check_exclusion)
-                pause_us(random_between(0, 2) ? random_between(0, 100000) : 3000 * ttl_ms);
-        }
-        pause_us(random_between(0, 800));
-    }
-
-    return NULL;
-}
-
-static void *enforce_time_limit(void *data) {
-    (void)data;
-    int ms_per_grant = check_exclusion ? 400 : 40;
-    int64_t end_ns =
-        clock_after_ms(clock_now_ns(), expect_violation ? 600000 : 900000 + ms_per_grant * goal);
-
-    while (!atomic_load(&finished) && clock_now_ns() < end_ns)
-        pause_us(20000);
-    atomic_store(&finished, true);
-    return NULL;
-}
-
-static struct backend *open_client(int client) {
-    char text[256];
+static struct backend *open_client(const char *text) {
     pawl_error error = PAWL_ERROR_INIT;
     struct url *url;
-    struct backend *instance;
-
-    for (int i = 0; i < INSTANCE_COUNT; i++)
-        proxies[client][i] = proxy_start(servers[i].port);
-    snprintf(text, sizeof text, "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d?prefix=adv:",
-             proxy_port(proxies[client][0]), proxy_port(proxies[client][1]),
-             proxy_port(proxies[client][2]));
-    if (url_parse(text, &url, &error) || blocking_open(backend, url, &instance, &error) != OP_OK) {
+    struct backend *client;
+    if (url_parse(text, &url, &error) || blocking_open(backend, url, &client, &error) != OP_OK) {
         fprintf(stderr, "%s\n", error.message);
         exit(1);
     }
 
     url_free(url);
-    return instance;
-}
-
-static void run(void) {
-    pthread_t workers[CLIENT_COUNT];
-    pthread_t watcher;
-    struct backend *clients[CLIENT_COUNT];
-
-    for (int i = 0; i < INSTANCE_COUNT; i++)
-        server_start_redis(&servers[i], NULL);
-    for (int client = 0; client < CLIENT_COUNT; client++)
-        clients[client] = open_client(client);
-
-    for (int client = 0; client < CLIENT_COUNT; client++)
-        pthread_create(&workers[client], NULL, run_worker, clients[client]);
-    pthread_create(&watcher, NULL, enforce_time_limit, NULL);
-
-    /* Run in this thread, because servers exit with the thread that started them. */
-    inject_faults(NULL);
-    for (int client = 0; client < CLIENT_COUNT; client++)
-        pthread_join(workers[client], NULL);
-    pthread_join(watcher, NULL);
-
-    for (int client = 0; client < CLIENT_COUNT; client++) {
-        backend->conn->close(clients[client], false);
-        for (int i = 0; i < INSTANCE_COUNT; i++)
-            proxy_stop(proxies[client][i]);
-    }
-
-    for (int i = 0; i < INSTANCE_COUNT; i++)
-        server_stop(&servers[i]);
-}
-
-static int choose_goal(void) {
-    bool full = getenv("PAWL_TEST_FULL");
-    if (expect_violation) return 100000;
-    if (check_exclusion) return full ? 2000 : 300;
-    if (getenv("PAWL_TEST_SOAK")) return 100000;
-    return full ? 25000 : 5000;
+    return client;
 }
 
 int main(int argc, char **argv) {
-    if (argc < 3) {
-        fputs("usage: redlock_adversary MODE MODULE\n", stderr);
-        return 2;
+    if (argc != 4) return 2;
+    backend = load_backend_file(argv[1]);
+    ttl_ms = atoi(argv[2]);
+    check_exclusion = strcmp(argv[3], "leases") == 0;
+    issued_tokens = calloc(TOKEN_SLOTS, sizeof *issued_tokens);
+
+    pthread_t workers[CLIENT_COUNT];
+    struct backend *clients[CLIENT_COUNT];
+    for (int i = 0; i < CLIENT_COUNT; i++) {
+        clients[i] = open_client(harness_call("new_url"));
+        pthread_create(&workers[i], NULL, run_worker, clients[i]);
     }
 
-    backend = load_backend_file(argv[2]);
-    check_exclusion =
-        /* Guarantees: redlock-3 */
-        strcmp(argv[1], "mutual_exclusion") == 0 || strcmp(argv[1], "no_voting_delay") == 0;
-    expect_violation = strcmp(argv[1], "no_commit") == 0 || strcmp(argv[1], "no_voting_delay") == 0;
-    inject_data_loss = check_exclusion || !expect_violation;
-    ttl_ms = check_exclusion ? 400 : 150;
-    goal = choose_goal();
-    issued_tokens = calloc(TOKEN_SLOTS, sizeof *issued_tokens);
-    run();
-    printf("# %d acquisitions of %d attempts; locks dropped %d, requests duplicated %d, "
-           "connections cut %d, instances stopped %d, emptied %d, renewals %d\n",
-           acquired, attempts, dropped, replayed, cut, stopped, wiped, renewed);
-    printf("# duplicate tokens %d, out-of-order tokens %d, overlapping leases %d\n", duplicates,
-           out_of_order, overlaps);
-    bool violated = duplicates + out_of_order + overlaps > 0;
-    bool exercised = acquired >= goal && faults_injected();
-    bool passed = expect_violation ? violated : exercised && !violated;
-    printf("%s 1 - %s\n", passed ? "ok" : "not ok", argv[1]);
-    puts("1..1");
+    while (atoi(harness_call("step %d %d", acquired, duplicates + out_of_order + overlaps)))
+        continue;
+    atomic_store(&finished, true);
+    for (int i = 0; i < CLIENT_COUNT; i++) {
+        pthread_join(workers[i], NULL);
+        backend->conn->close(clients[i], false);
+    }
     free(issued_tokens);
-    return !passed;
+
+    printf("# %d grants of %d attempts, %d renewals\n", acquired, attempts, renewed);
+    printf("# %d duplicate tokens, %d tokens out of order, %d overlapping leases\n", duplicates,
+           out_of_order, overlaps);
+    return duplicates + out_of_order + overlaps > 0;
 }

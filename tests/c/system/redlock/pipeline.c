@@ -1,12 +1,12 @@
-/* Drives the backend directly, with many calls in flight on one connection. */
+/* Drives the backend directly, with many calls in flight on one connection.
+ *
+ * Usage: redlock_pipeline MODULE. test_redlock.py provides the instances and their proxies. */
 #include "backends/redlock/grant.h"
 #include "os/random.h"
 #include "tests/c/lib/blocking.h"
+#include "tests/c/lib/harness.h"
 #include "tests/c/lib/load_backend.h"
-#include "tests/c/system/redlock/cluster.h"
-#include <poll.h>
 #include <setjmp.h>
-#include <signal.h>
 #include <stdarg.h>
 #include <stddef.h>
 #include <stdio.h>
@@ -16,12 +16,14 @@
 #include <cmocka.h>
 
 #define CALLS 200
+#define INSTANCE_COUNT 3
 #define PIPELINE_TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
 static const struct backend_ops *ops;
 static struct url *url;
 static struct backend *backend;
 static struct backend_conn *conn;
+static pawl_error error = PAWL_ERROR_INIT;
 
 static char names[CALLS][NAME_MAX_BYTES + 1];
 static struct lock_request requests[CALLS];
@@ -45,8 +47,8 @@ static void connect_all(void) {
 }
 
 static int setup(void **state) {
-    cluster_start(state);
-    assert_ok(url_parse(cluster_url, &url, &error));
+    (void)state;
+    assert_int_equal(url_parse(harness_call("start"), &url, &error), PAWL_OK);
     assert_int_equal(blocking_open(ops, url, &backend, &error), OP_OK);
     backend->ttl_ms = 600000; /* A busy machine must not look like a dead link. */
     assert_int_equal(ops->admin->init(backend, 0, within_ms(60000), &error), OP_OK);
@@ -64,6 +66,7 @@ static int setup(void **state) {
 }
 
 static int teardown(void **state) {
+    (void)state;
     blocking_disconnect(ops, &conn);
     for (int i = 0; i < CALLS; i++) {
         ops->lock->free_grant(&grants[i], false);
@@ -71,7 +74,7 @@ static int teardown(void **state) {
     }
     ops->conn->close(backend, false);
     url_free(url);
-    return cluster_stop(state);
+    return 0;
 }
 
 static void run_all(call_submit_fn *submit) {
@@ -81,18 +84,18 @@ static void run_all(call_submit_fn *submit) {
 }
 
 static int64_t count_locks(int i) {
-    return server_redis_int(servers[i].port, "EVAL return#redis.call('KEYS','pawl:0*') 0");
+    return atoll(harness_call("count_locks %d", i));
 }
 
 /* Guarantees: redlock-15 */
 static void test_concurrent_cycles_take_two_requests_each(void **state) {
     (void)state;
-    int64_t before = count_script_calls();
+    int64_t before = atoll(harness_call("calls"));
 
     run_all(ops->lock->acquire);
     run_all(ops->lock->release);
     read_remaining_replies();
-    assert_int_equal(count_script_calls() - before, 2 * CALLS * INSTANCE_COUNT);
+    assert_int_equal(atoll(harness_call("calls")) - before, 2 * CALLS * INSTANCE_COUNT);
 }
 
 /* Submits the call. In the middle of the pipeline, drops the replies and resets the links. */
@@ -101,13 +104,13 @@ static void acquire_and_reset_links(struct backend_conn *connection, struct call
     if (call != &calls[CALLS / 2]) return;
 
     for (int i = 0; i < INSTANCE_COUNT; i++)
-        proxy_drop(proxies[i], PROXY_TO_CLIENT, true);
+        harness_call("drop_replies %d 1", i);
     ops->conn->flush(connection, &error);
     for (int i = 0; i < INSTANCE_COUNT; i++) {
         while (count_locks(i) == 0)
             assert_true(clock_now_ns() < call->deadline.at_ns);
-        proxy_cut(proxies[i], false);
-        proxy_drop(proxies[i], PROXY_TO_CLIENT, false);
+        harness_call("cut %d", i);
+        harness_call("drop_replies %d 0", i);
     }
 }
 
@@ -129,7 +132,7 @@ static void test_closed_connection_leaves_no_grant_in_the_way(void **state) {
     struct call_list completed = {0};
     struct redlock_call call_state = {0};
     for (int i = 1; i < INSTANCE_COUNT; i++)
-        proxy_drop(proxies[i], PROXY_TO_CLIENT, true);
+        harness_call("drop_replies %d 1", i);
 
     calls[0].deadline = deadline;
     calls[0].completed = &completed;
@@ -146,7 +149,7 @@ static void test_closed_connection_leaves_no_grant_in_the_way(void **state) {
         assert_true(clock_now_ns() < deadline.at_ns);
 
     for (int i = 1; i < INSTANCE_COUNT; i++)
-        proxy_drop(proxies[i], PROXY_TO_CLIENT, false);
+        harness_call("drop_replies %d 0", i);
     connect_all();
     run_all(ops->lock->acquire);
 }
@@ -156,7 +159,7 @@ static void test_closed_connection_leaves_no_grant_in_the_way(void **state) {
 static void test_stalled_instance_has_a_bounded_backlog(void **state) {
     (void)state;
     const size_t limit = 8 << 20;
-    server_kill(&servers[2], SIGSTOP);
+    harness_call("pause 2");
 
     /* A cycle has seven keys that contain the name. */
     for (size_t sent = 0; sent < limit * 3 / 2; sent += CALLS * 7 * NAME_MAX_BYTES) {
@@ -166,13 +169,12 @@ static void test_stalled_instance_has_a_bounded_backlog(void **state) {
             ops->lock->free_grant(&grants[i], false);
         assert_true(conn->nodes[2].pending_bytes < limit + RESP_KEY_SIZE * 3);
     }
-    server_kill(&servers[2], SIGCONT);
 }
 
 static void test_grant_that_arrives_after_its_release_is_removed(void **state) {
     (void)state;
     struct backend_conn *first = conn;
-    proxy_freeze(proxies[2], true);
+    harness_call("freeze 2 1");
     run_all(ops->lock->acquire);
 
     /* This connection never gets as far as sending to the third instance. */
@@ -181,9 +183,9 @@ static void test_grant_that_arrives_after_its_release_is_removed(void **state) {
     blocking_disconnect(ops, &conn);
 
     conn = first;
-    proxy_freeze(proxies[2], false);
+    harness_call("freeze 2 0");
     read_remaining_replies();
-    assert_int_equal(server_redis_int(servers[2].port, "DBSIZE"), CALLS + 1); /* no locks */
+    assert_int_equal(atoi(harness_call("send 2 DBSIZE")), CALLS + 1); /* no locks */
 }
 
 /* The replies take longer than a silent link is normally kept. */
@@ -198,12 +200,12 @@ static void test_slow_renewal_counts(void **state) {
     read_remaining_replies();
 
     backend->ttl_ms = 1000;
-    server_kill(&servers[2], SIGKILL);
-    proxy_delay(proxies[1], PROXY_TO_CLIENT, 1300);
-    int connections = proxy_connections(proxies[1]);
+    harness_call("kill 2");
+    harness_call("delay_replies 1 1300");
+    int connections = atoi(harness_call("connections 1"));
     blocking_renew(ops, &conn, leases, 1, within_ms(60000), &result, &remaining_ms, &error);
     assert_int_equal(result, OP_OK);
-    assert_int_equal(proxy_connections(proxies[1]), connections);
+    assert_int_equal(atoi(harness_call("connections 1")), connections);
 }
 
 static void test_undecided_lease_does_not_hold_up_its_batch(void **state) {
@@ -218,8 +220,8 @@ static void test_undecided_lease_does_not_hold_up_its_batch(void **state) {
     run_all(ops->lock->acquire);
     read_remaining_replies();
 
-    free(server_redis(servers[1].port, "DEL pawl:undecided"));
-    proxy_freeze(proxies[2], true);
+    harness_call("send 1 DEL pawl:undecided");
+    harness_call("freeze 2 1");
     blocking_renew(ops, &conn, leases, 2, within_ms(60000), results, remaining_ms, &error);
     assert_int_equal(results[0], OP_OK);
     assert_int_equal(results[1], OP_INDETERMINATE);
@@ -243,12 +245,12 @@ static void renew_and_explain_timeout(struct backend_conn *connection, struct ca
     int64_t start_ns = clock_now_ns();
     ops->lease->renew(connection, call);
     ops->conn->explain_timeout(connection, call, &error);
-    assert_error_contains("0 of 3 instances replied, 2 are needed: 127.0.0.1:");
+    assert_non_null(strstr(error.message, "0 of 3 instances replied, 2 are needed: 127.0.0.1:"));
 
     /* After a second, the instances count as unresponsive rather than slow. */
-    if (ms_since(start_ns) >= 1000) return;
-    assert_error_contains(": timed out after ");
-    assert_error_contains("use a TTL longer than 600000 ms");
+    if (clock_now_ns() - start_ns >= NS_PER_S) return;
+    assert_non_null(strstr(error.message, ": timed out after "));
+    assert_non_null(strstr(error.message, "use a TTL longer than 600000 ms"));
 }
 
 static void test_slow_renewal_suggests_longer_ttl(void **state) {
@@ -261,26 +263,17 @@ static void test_slow_renewal_suggests_longer_ttl(void **state) {
     blocking_call(ops, &conn, renew_and_explain_timeout, &call, within_ms(60000), &error);
 }
 
-static pawl_client *open_direct_client(void) {
-    char direct_url[128];
-    sprintf(direct_url, "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d", servers[0].port,
-            servers[1].port, servers[2].port);
-    return open_client(direct_url, 60000);
-}
-
 /* Submits the call. The second instance confirms it, loses its data and is recovered before the
  * request reaches the first instance. */
 static void renew_across_recovery(struct backend_conn *connection, struct call *call) {
-    proxy_freeze(proxies[0], true);
+    harness_call("freeze 0 1");
     ops->lease->renew(connection, call);
     while (connection->nodes[1].link.n_pending)
         assert_int_equal(blocking_step(ops, connection, call->deadline, &error), PAWL_OK);
 
-    pawl_client *other_client = open_direct_client();
-    flush_instance(1);
-    recover_instance(1, other_client, "other");
-    pawl_close(other_client);
-    proxy_freeze(proxies[0], false);
+    harness_call("send 1 FLUSHALL");
+    harness_call("recover_by_another_client 1");
+    harness_call("freeze 0 0");
 }
 
 /* The recovery did not see the longer TTL, so the instance votes before the extension would end. */
@@ -294,7 +287,7 @@ static void test_extension_does_not_count_votes_across_a_recovery(void **state) 
     acquire_job();
     read_remaining_replies();
 
-    free(server_redis(servers[2].port, "DEL pawl:job"));
+    harness_call("send 2 DEL pawl:job");
     blocking_call(ops, &conn, renew_across_recovery, &call, within_ms(60000), &error);
     assert_int_not_equal(renewal.result, OP_OK);
 }
@@ -304,14 +297,13 @@ static void test_extension_does_not_count_votes_across_a_recovery(void **state) 
 static void test_late_grant_does_not_hide_a_loss_from_the_release(void **state) {
     (void)state;
     backend->timeout_ms = 60000;
-    proxy_freeze(proxies[2], true);
+    harness_call("freeze 2 1");
     acquire_job();
 
-    free(server_redis(servers[1].port, "DEL pawl:job"));
+    harness_call("send 1 DEL pawl:job");
     for (int i = 1; i < INSTANCE_COUNT; i++)
-        free(
-            server_redis(servers[i].port, "SET pawl:%%c:job %lld", (long long)grants[0].token + 1));
-    proxy_freeze(proxies[2], false);
+        harness_call("send %d SET pawl:%%c:job %lld", i, (long long)grants[0].token + 1);
+    harness_call("freeze 2 0");
     read_remaining_replies();
 
     backend->slow = 0;
@@ -322,27 +314,23 @@ static void test_late_grant_does_not_hide_a_loss_from_the_release(void **state) 
 /* Another client initializes the instances after the first two were marked. The third loses that
  * client's lock before it is marked. */
 static void acquire_across_first_start(struct backend_conn *connection, struct call *call) {
-    proxy_freeze(proxies[2], true);
+    harness_call("freeze 2 1");
     ops->lock->acquire(connection, call);
     while (connection->nodes[0].link.n_pending || connection->nodes[1].link.n_pending)
         assert_int_equal(blocking_step(ops, connection, call->deadline, &error), PAWL_OK);
 
-    pawl_client *other_client = open_direct_client();
-    pawl_lock *lock = must_acquire(other_client, "other");
-    await_key_everywhere("pawl:other");
-    flush_instance(2);
-    proxy_freeze(proxies[2], false);
+    harness_call("hold_by_another_client");
+    harness_call("send 2 FLUSHALL");
+    harness_call("freeze 2 0");
     while (connection->recovery)
         assert_int_equal(blocking_step(ops, connection, call->deadline, &error), PAWL_OK);
-
-    must_release(lock);
-    pawl_close(other_client);
 }
 
 static void test_first_start_does_not_count_votes_across_another_one(void **state) {
     (void)state;
     blocking_disconnect(ops, &conn);
-    flush_all_instances();
+    for (int i = 0; i < INSTANCE_COUNT; i++)
+        harness_call("send %d FLUSHALL", i);
     connect_all();
 
     blocking_call(ops, &conn, acquire_across_first_start, &calls[0], within_ms(60000), &error);
@@ -352,11 +340,11 @@ static void test_first_start_does_not_count_votes_across_another_one(void **stat
 }
 
 static void acquire_with_first_reply_ahead(struct backend_conn *connection, struct call *call) {
-    proxy_freeze(proxies[1], true);
+    harness_call("freeze 1 1");
     ops->lock->acquire(connection, call);
     while (connection->nodes[0].link.n_pending)
         assert_int_equal(blocking_step(ops, connection, call->deadline, &error), PAWL_OK);
-    proxy_freeze(proxies[1], false);
+    harness_call("freeze 1 0");
 }
 
 /* Guarantees: redlock-15 */
@@ -366,7 +354,7 @@ static void test_higher_proposal_of_a_minority_needs_no_commit(void **state) {
     backend->timeout_ms = 60000;
     backend->slow = 0;
     name_first_request("job");
-    free(server_redis(servers[0].port, "SET pawl:%%c:job %lld", counter));
+    harness_call("send 0 SET pawl:%%c:job %lld", counter);
 
     blocking_call(ops, &conn, acquire_with_first_reply_ahead, &calls[0], within_ms(60000), &error);
     assert_int_equal(calls[0].result, OP_OK);
@@ -378,7 +366,7 @@ static void test_higher_proposal_of_a_minority_needs_no_commit(void **state) {
         assert_int_equal(blocking_step(ops, conn, deadline, &error), PAWL_OK);
 }
 
-int main(void) {
+int main(int argc, char **argv) {
     const struct CMUnitTest tests[] = {
         PIPELINE_TEST(test_concurrent_cycles_take_two_requests_each),
         PIPELINE_TEST(test_calls_survive_reset_in_the_middle_of_a_pipeline),
@@ -393,6 +381,7 @@ int main(void) {
         PIPELINE_TEST(test_first_start_does_not_count_votes_across_another_one),
         PIPELINE_TEST(test_higher_proposal_of_a_minority_needs_no_commit),
     };
-    ops = load_backend_file(REDLOCK_MODULE);
+    if (argc != 2) return 2;
+    ops = load_backend_file(argv[1]);
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

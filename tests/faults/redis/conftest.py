@@ -1,0 +1,7 @@
+import pytest
+from harness.servers import Redis
+
+
+@pytest.fixture
+def server():
+    return Redis()

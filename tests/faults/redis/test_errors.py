@@ -1,0 +1,210 @@
+"""Provokes each error of Redis, and checks the result and message of the lock operations."""
+
+import contextlib
+import socket
+import threading
+
+import pytest
+import redis
+from faults.redis.common import fails
+from faults.redis.probe import OK, Probe
+from harness.libpawl import Denied, Error, Invalid, Unreachable, Unsafe, Unsupported
+from harness.process import defer, reserve_port
+from harness.servers.redis import Redis, start_sentinel
+from harness.timing import PATIENCE, wait_until
+
+
+@pytest.fixture
+def lock(server):
+    return Probe(server.url).hold()
+
+
+def assert_all_operations_fail(lock, reason):
+    for operation in lock.renew, lock.release, lock.probe.attempt("another").acquire:
+        with fails(Unreachable, reason, "127.0.0.1"):
+            operation()
+
+
+def assert_only_lock_is_held(server, lock):
+    assert server("EXISTS", "pawl:n") and not server("EXISTS", "pawl:another")
+    assert lock.renew() and lock.release()
+
+
+def test_demoted_server_fails_all_operations(server, lock):
+    server.demote()
+    assert_all_operations_fail(lock, "the server is a replica")
+    with fails(Unreachable, "is a replica of 127.0.0.1"):
+        lock.probe.connect()
+
+
+def test_replica_never_reports_busy_or_lost(server, lock):
+    """Its data may be stale."""
+    replica = Redis()
+    attempt = Probe(replica.url).attempt()
+    replica.follow(server)
+    for operation in (attempt.probe.connect, attempt.acquire, attempt.acquire_or_queue,
+                      attempt.renew, attempt.release, attempt.cancel, attempt.verify):
+        with fails(Error):
+            operation()
+
+
+@pytest.mark.parametrize("options", [[], ["--rename-command", "HELLO", "HIDDEN"]],
+                         ids=["with HELLO", "without HELLO, like Redis 5"])
+def test_demoted_server_lists_no_holders(options):
+    server = Redis(*options)
+    lock = Probe(server.url).hold()
+    server.demote()
+    with fails(Unreachable, "replica", "127.0.0.1"):
+        lock.probe.list("n")
+
+
+def test_writable_replica_confirms_nothing(server, lock):
+    reader = Probe(server.url).hold("shared", shared=True)
+    by_clock = Probe(f"{server.url}?token=clock").attempt("another")
+    server("CONFIG", "SET", "replica-read-only", "no")
+    server.demote()
+
+    for operation in lock.renew, by_clock.acquire:
+        with fails(Unreachable, "replica", "127.0.0.1"):
+            operation()
+    assert reader.probe.run("renew", [reader]) != [OK]
+    assert "replica" in reader.error.message
+
+
+def test_too_few_replicas_fail_without_effect(server, lock):
+    server("CONFIG", "SET", "min-replicas-to-write", 1)
+    assert_all_operations_fail(lock, "min-replicas-to-write")
+
+    server("CONFIG", "SET", "min-replicas-to-write", 0)
+    assert_only_lock_is_held(server, lock)
+
+
+def test_full_server_still_renews_and_releases(server, lock):
+    server("CONFIG", "SET", "maxmemory", 1)
+    with fails(Unreachable, "out of memory", "127.0.0.1"):
+        lock.probe.hold("another")
+    assert_only_lock_is_held(server, lock)
+
+
+def test_save_error_fails_without_effect(server, lock):
+    server("CONFIG", "SET", "save", "3600 1")
+    server.break_saving()
+    assert_all_operations_fail(lock, "cannot save")
+
+    server("CONFIG", "SET", "stop-writes-on-bgsave-error", "no")
+    assert_only_lock_is_held(server, lock)
+
+
+def test_busy_server_fails_without_effect(server, lock):
+    def is_idle():
+        with contextlib.suppress(redis.ResponseError):
+            return server("PING")
+
+    server("CONFIG", "SET", "busy-reply-threshold", 10)
+    with socket.create_connection(("127.0.0.1", server.port)) as connection:
+        connection.sendall(b'EVAL "while true do end" 0\r\n')
+        wait_until(lambda: not is_idle())
+        assert_all_operations_fail(lock, "busy running another script")
+        server("SCRIPT", "KILL")
+    wait_until(is_idle)
+    assert_only_lock_is_held(server, lock)
+
+
+def test_loading_server_is_unreachable(server, lock):
+    server.restart_loading()
+    lock.probe.connect()
+    assert_all_operations_fail(lock, "still loading")
+
+
+def test_flushed_scripts_are_reloaded(server, lock):
+    for operation in lock.renew, lock.acquire, lock.release:
+        server("SCRIPT", "FLUSH")
+        assert operation()
+
+
+def test_key_of_the_wrong_type_is_preserved(server, lock):
+    server("DEL", "pawl:n")
+    server("HSET", "pawl:n", "a", "b")
+    assert not lock.renew() and not lock.release()
+    with fails(Unsafe, "holds another application's data", "127.0.0.1"):
+        lock.acquire()
+    assert server("HGET", "pawl:n", "a") == "b"
+
+
+def test_foreign_identity_key_is_refused(server, lock):
+    server("FLUSHALL")
+    server("SET", "pawl:%n", 17)
+    with fails(Unsafe, "was not written by pawl", "127.0.0.1"):
+        lock.probe.hold("another")
+    assert server("DBSIZE") == 1
+
+
+def test_connection_limit_is_reported(server):
+    server("CONFIG", "SET", "maxclients", 1)
+    with fails(Unreachable, "too many connections", "127.0.0.1"):
+        Probe(server.url)
+
+
+@pytest.mark.parametrize("reply, error, reason", [
+    (b"-DENIED Redis is running in protected mode because protected mode is enabled\r\n",
+     Denied, "protected mode"),
+    (b"HTTP/1.1 400 Bad Request\r\n\r\n", Unreachable, "speaks HTTP, not the Redis protocol"),
+    (b"\x15\x03\x03 alert", Unreachable, "requires TLS; use rediss://"),
+    (b"", Unreachable, "closed the connection before the first reply (check that the server is "
+                       "Redis and does not require TLS)"),
+    (b"+OK\r\n+OK\r\n", Unreachable, "check that this is a Redis server"),
+    (b"$17\r\nredis_version:4\r\n\r\n$0\r\n\r\n", Unsupported, "5 or newer"),
+    (b"*99999999999\r\n", Unreachable, "does not speak"),
+], ids=["protected", "HTTP", "TLS", "nothing", "OK", "Redis 4", "huge array"])
+def test_unexpected_first_reply_is_explained(reply, error, reason):
+    listener = socket.create_server(("127.0.0.1", 0))
+    listener.settimeout(PATIENCE)
+    defer(listener.close)
+
+    def reply_once():
+        with listener.accept()[0] as connection, contextlib.suppress(OSError):
+            connection.sendall(reply)
+            connection.shutdown(socket.SHUT_WR)
+            while connection.recv(1024):
+                pass
+
+    threading.Thread(target=reply_once).start()
+    with fails(error, reason):
+        Probe(f"redis://127.0.0.1:{listener.getsockname()[1]}")
+
+
+def test_only_the_correct_password_connects(server, lock):
+    server("CONFIG", "SET", "requirepass", "p@:/#%+=_x")
+    with fails(Denied, "requires a password; use redis://:password@host, or"):
+        Probe(server.url)
+    with fails(Denied, "password is wrong") as error:
+        Probe(f"redis://:secret-but-wrong@127.0.0.1:{server.port}")
+    assert "secret" not in str(error.value)
+
+    for plus in "%2B", "+":  # It is not decoded as a space.
+        url = f"redis://default:p%40%3A%2F%23%25{plus}%3D_x@127.0.0.1:{server.port}"
+        assert not Probe(url).attempt().acquire()
+    assert lock.renew()  # An existing connection stays authenticated.
+
+
+def test_rejected_login_does_not_reveal_the_password(server):
+    with fails(Denied, "does not accept the password"):
+        Probe(f"redis://:x@127.0.0.1:{server.port}")
+
+    # Redis echoes the arguments of an unknown command.
+    address = f"127.0.0.1:{Redis('--rename-command', 'AUTH', '').port}"
+    for url in (f"redis://ana:hush-hush@{address}",
+                f"redis+sentinel://{address}/m?sentinel-password=hush-hush"):
+        with fails(Error, "unknown command 'AUTH'") as error:
+            Probe(url)
+        assert "hush" not in str(error.value)
+
+
+def test_cluster_without_slots_is_reported():
+    with fails(Unreachable, "Redis Cluster has no slots"):
+        Probe(Redis("--cluster-enabled", "yes", "--cluster-port", reserve_port()).url)
+
+
+def test_sentinel_is_refused_as_a_server(server):
+    with fails(Invalid, "is a sentinel"):
+        Probe(start_sentinel(server).url)

@@ -1,0 +1,7 @@
+import pytest
+from faults.redlock.common import Instances
+
+
+@pytest.fixture
+def redlock():
+    return Instances()
