@@ -1,26 +1,25 @@
-# Tests `pawl hold`, `who`, `ls` and `token` against a private Redis server.
+# Tests `pawl hold`, `who`, `ls` and `token` on a Redis server with a password and a Unix socket.
+# Servers: redis
 load helper
 load hold
 
+redis() { REDISCLI_AUTH=hush-hush redis-cli -p "$PAWL_TEST_REDIS_PORT" "$@"; }
+
+setup_file() { redis-cli -p "$PAWL_TEST_REDIS_PORT" CONFIG SET requirepass hush-hush; }
+
 setup() {
-    command -v redis-server >/dev/null || skip "no redis-server here"
-    pawl version | grep -qw redis || skip "this build has no redis module"
     pawl_setup
-    directory=$(mktemp -d) # A socket path must be short.
-    socket=$directory/r.sock
-    redis-server --port 0 --unixsocket "$socket" --dir "$directory" --save '' --requirepass hush-hush 3>&- >/dev/null 2>&1 &
-    server=$!
+    socket=$(redis CONFIG GET unixsocket | tail -1)
+    server=$(redis INFO server | sed -n 's/^process_id:\([0-9]*\).*/\1/p')
     export PAWL_URL=redis+unix://:hush-hush@$socket
-    wait_until 10 redis PING
 }
+
 teardown() {
+    kill -CONT "$server"
     [ -z "${handle:-}" ] || pawl release "$handle" 2>/dev/null || true
     [ -z "${HOLD_PID:-}" ] || kill "$HOLD_PID" 2>/dev/null || true
-    [ -z "${server:-}" ] || kill -CONT "$server" || true
-    [ -z "${server:-}" ] || kill "$server" || true
-    [ -z "${directory:-}" ] || rm -rf "$directory"
+    redis FLUSHALL
 }
-redis() { REDISCLI_AUTH=hush-hush redis-cli -s "$socket" "$@" | grep .; }
 
 @test "who and ls show the remaining lease until the lock is released" {
     handle=$(pawl hold -d -t 100s --label 'deep sea' n)
@@ -56,7 +55,7 @@ redis() { REDISCLI_AUTH=hush-hush redis-cli -s "$socket" "$@" | grep .; }
 }
 
 @test "hold reports doubt and then loss when the server hangs" {
-    start_hold -t 8s n
+    start_hold -t 9s n
     next_event held
     kill -STOP "$server"
     next_event doubt
@@ -79,9 +78,7 @@ redis() { REDISCLI_AUTH=hush-hush redis-cli -s "$socket" "$@" | grep .; }
 }
 
 @test "commands exit with 120 and name the server when it is down" {
-    kill "$server"
-    wait "$server" || true
-    server=
+    PAWL_URL+=.missing
     run --separate-stderr -120 pawl who n
     [ -z "$output" ]
     assert_stderr_contains "$socket"
@@ -125,7 +122,7 @@ redis() { REDISCLI_AUTH=hush-hush redis-cli -s "$socket" "$@" | grep .; }
 }
 
 @test "passwords appear in neither the output nor the environment" {
-    handle=$(pawl hold -d n)
+    handle=$(pawl hold -d -t 5m n)
     pid=${handle%-*}
     [[ $(tr '\0' ' ' <"/proc/$pid/environ") != *hush-hush* ]]
     run --separate-stderr -0 pawl who -v n

@@ -1,5 +1,5 @@
 # Tests that `pawl doctor` reports each injected fault under the right ID, and nothing for a healthy
-# setup.
+# setup. test_doctor_redis.py has the faults that need further servers.
 # Servers: redis
 load helper
 setup() {
@@ -13,8 +13,7 @@ teardown() {
     for pid in "${pids[@]}"; do kill "$pid" && wait "$pid" || true; done
     [ -z "${PAWL_TEST_REDIS:-}" ] || {
         redis ACL DELUSER limited
-        redis REPLICAOF NO ONE
-        redis CONFIG SET maxmemory 0 maxmemory-policy noeviction appendonly no min-replicas-to-write 0
+        redis CONFIG SET maxmemory 0 maxmemory-policy noeviction appendonly no
         redis FLUSHALL
     }
 }
@@ -103,7 +102,7 @@ EOF
     pawl release "$handle"
     need_redis
     redis CONFIG SET appendonly yes appendfsync always
-    handle=$(pawl hold -d pawl-doctor)
+    handle=$(pawl hold -d -t 5m pawl-doctor)
     assert_doctor_finds "redis: healthy, while the lock pawl-doctor is held" ""
     pawl release "$handle"
     [[ $(doctor_problems) != *C05* ]]
@@ -166,112 +165,6 @@ EOF
     run -1 pawl doctor
     redis CONFIG SET appendonly no
     assert_doctor_finds "redis: appendonly no" "R05 warning"
-}
-
-# OPTION...: starts another server in the directory `own`, and sets $port.
-start_redis() {
-    port=$(free_port)
-    mkdir -p own
-    redis-server --port "$port" --bind 127.0.0.1 --save '' --dir "$PWD/own" --appendonly yes --appendfsync always "$@" >/dev/null 2>&1 3>&- &
-    pids+=($!)
-    wait_until 30 redis-cli -p "$port" PING
-}
-
-@test "redis: unmonitored replicas, failed saves and an empty cluster are reported" {
-    need_redis
-    redis CONFIG SET appendonly yes appendfsync always
-    start_redis --replicaof 127.0.0.1 "$PAWL_TEST_REDIS_PORT"
-    wait_until 30 sh -c "redis-cli -p $PAWL_TEST_REDIS_PORT INFO replication | grep -q connected_slaves:1"
-    assert_doctor_finds "redis: a replica without sentinels" "R02 unsafe"
-    run -0 pawl doctor --for efficiency
-    [[ ${lines[1]} == "good for   efficiency: yes        correctness: NO" ]]
-    assert_doctor_fails 120 "redis: the address of a replica" "replica" "redis://127.0.0.1:$port"
-    redis CONFIG SET min-replicas-to-write 2
-    assert_doctor_finds "redis: min-replicas-to-write 2 with one replica" "C01 unsafe R02 unsafe" -w 4s
-    redis CONFIG SET min-replicas-to-write 0
-    rm -r own
-    start_redis
-    rm -r own
-    redis-cli -p "$port" BGSAVE
-    wait_until 30 sh -c "redis-cli -p $port INFO persistence | grep -q rdb_last_bgsave_status:err"
-    assert_doctor_finds "redis: saving fails because the directory was deleted" "R06 unsafe" "redis://127.0.0.1:$port"
-    start_redis --cluster-enabled yes --cluster-port "$(free_port)" # The default, port + 10000, may be unavailable.
-    assert_doctor_fails 120 "redis: a cluster without slots" "has no slots" "redis://127.0.0.1:$port"
-}
-
-@test "redis: a load balancer in front of independent servers is reported" {
-    need_redis
-    start_redis
-    balancer=$(free_port)
-    python3 -c '
-import itertools, select, socket, sys, threading
-def forward(client, server):
-    with client, server:
-        while True:
-            source = select.select([client, server], [], [])[0][0]
-            if not (data := source.recv(65536)): return
-            (server if source is client else client).sendall(data)
-listener = socket.create_server(("127.0.0.1", int(sys.argv[1])))
-for port in itertools.cycle(sys.argv[2:]):
-    ends = listener.accept()[0], socket.create_connection(("127.0.0.1", port))
-    threading.Thread(target=forward, args=ends).start()' "$balancer" "$port" "$PAWL_TEST_REDIS_PORT" 3>&- &
-    pids+=($!)
-    wait_until 30 redis-cli -p "$balancer" PING
-    assert_doctor_finds "redis: a load balancer with two primaries" "+R20 unsafe" "redis://127.0.0.1:$balancer"
-    run -2 pawl doctor --for efficiency "redis://127.0.0.1:$balancer"
-}
-
-@test "redis: a server that is still loading its data is reported" {
-    need_redis
-    start_redis --rdbcompression no --appendonly no
-    for i in {1..900}; do echo "SET $i $(printf "%02000d" "$i")"; done | redis-cli -p "$port" >stdout
-    redis-cli -p "$port" SAVE
-    kill "${pids[-1]}" && wait "${pids[-1]}" || true
-    redis-server --port "$port" --bind 127.0.0.1 --save '' --dir "$PWD/own" --key-load-delay 100000 \
-        --loading-process-events-interval-bytes 1024 >log 2>&1 3>&- &
-    pids+=($!)
-    wait_until 30 sh -c "redis-cli -p $port INFO persistence | grep -q '^loading:1'"
-    assert_doctor_finds "redis: the server is loading its data" "+C01 unsafe R07 warning R05 warning" -w 4s "redis://127.0.0.1:$port"
-}
-
-@test "redis: fragile sentinel setups and clock skew are reported" {
-    need_redis
-    redis CONFIG SET appendonly yes appendfsync always
-    sentinel=$(free_port)
-    printf 'port %s\nbind 127.0.0.1\nsentinel monitor m 127.0.0.1 %s 1\n' "$sentinel" "$PAWL_TEST_REDIS_PORT" >sentinel.conf
-    redis-server sentinel.conf --sentinel >/dev/null 2>&1 3>&- &
-    pids+=($!)
-    wait_until 30 sh -c "redis-cli -p $sentinel SENTINEL get-master-addr-by-name m | grep -q 127"
-    local_sentinel=$sentinel
-    assert_doctor_finds "redis: one sentinel" "R15 warning" "redis+sentinel://127.0.0.1:$sentinel/m"
-    addresses=() sentinel_pids=()
-    for i in 2 3 4; do # Each sentinel has its own IP address.
-        sentinel=$(free_port)
-        addresses+=("127.0.0.$i:$sentinel")
-        printf 'port %s\nbind 127.0.0.%s 127.0.1.%s 127.0.0.1\nsentinel monitor m 127.0.0.1 %s 2\n' "$sentinel" "$i" "$i" "$PAWL_TEST_REDIS_PORT" >"sentinel$i.conf"
-        redis-server "sentinel$i.conf" --sentinel >/dev/null 2>&1 3>&- &
-        sentinel_pids+=($!) pids+=($!)
-        wait_until 30 sh -c "redis-cli -h 127.0.0.$i -p $sentinel SENTINEL get-master-addr-by-name m | grep -q 127"
-    done
-    sentinels=redis+sentinel://${addresses[0]},${addresses[1]},${addresses[2]}/m
-    assert_doctor_finds "redis: healthy, with three sentinels" "" "$sentinels"
-    twice=redis+sentinel://${addresses[0]},${addresses[1]},${addresses[1]/127.0.0/127.0.1}/m
-    assert_doctor_finds "redis: two addresses of the URL lead to one sentinel" "R15 warning" "$twice"
-    run -1 pawl doctor "$twice"
-    assert_output_contains "R15  sentinels: the URL names 3, but only 2 distinct by ID"
-    one_host=${addresses[*]/#127.0.0.?/127.0.0.1}
-    assert_doctor_finds "redis: three sentinels on the host of the primary" "R15 warning" "redis+sentinel://${one_host// /,}/m"
-    kill "${sentinel_pids[2]}" && wait "${sentinel_pids[2]}" || true
-    assert_doctor_finds "redis: one of three sentinels is down" "R15 warning" "$sentinels"
-    run -1 pawl doctor "$sentinels"
-    assert_output_contains "R15  sentinels: the URL names 3; unreachable: ${addresses[2]}"
-    run -1 pawl doctor "redis+sentinel://127.0.0.1:$local_sentinel,127.0.0.1:$local_sentinel,127.0.0.1:$local_sentinel/m"
-    assert_output_contains "R15  sentinels: the URL names 3, but only 1 distinct by ID; all are on the primary's host"
-    skew=$(dirname "$PAWL")/../lab/skew.so
-    [ -e "$skew" ] || skip "the lab is not built"
-    perl -e 'print pack("q", 60000)' >offset
-    LD_PRELOAD=$skew PAWL_TEST_SKEW=$PWD/offset start_redis
-    assert_doctor_finds "any: the service's clock is a minute ahead" "C02 warning" "redis://127.0.0.1:$port"
 }
 
 @test "--acl quotes SQL identifiers" {
@@ -352,7 +245,7 @@ for port in itertools.cycle(sys.argv[2:]):
     need_redis
     pawl run warm true
     before=$(redis DBSIZE) connections=$(redis CLIENT LIST | wc -l)
-    "$PAWL" run costs sleep 100 3>&- &
+    "$PAWL" run -t 5m costs sleep 600 3>&- &
     pids+=($!)
     wait_until 10 pawl who -q costs
     [ $(($(redis DBSIZE) - before)) = 1 ]
@@ -369,9 +262,4 @@ for port in itertools.cycle(sys.argv[2:]):
         last=$(cat "$root"/src/api/doctor.c "$root"/src/{backends,net}/*/doctor*.c "$root"/cli/cmd/doctor.c | grep -oE "\"${letter}[0-9]{2}\"" | sort -u | tail -1 | tr -d '"')
         grep -q "^.It Li ${letter}01-$last" "$root/man/pawl-doctor.1" || { echo "not in the man page: $last" && return 1; }
     done
-}
-
-@test "the tests above injected at least 22 faults" {
-    need_redis
-    assert_doctor_case_count 22
 }

@@ -1,10 +1,10 @@
 # Tests how Redlock findings affect the summary, exit code and guarantees of `pawl doctor`.
-# tests/c/system/redlock/doctor.c tests the findings themselves.
-# Servers: redlock
+# tests/faults/redlock/test_doctor.py tests the findings themselves.
+# Servers: redlock redis
+# Marks: slow
 load helper
 
 setup() {
-    [ -n "${PAWL_TEST_REDLOCK:-}" ] || skip "no redis-server"
     pawl_setup
     cd "$BATS_TEST_TMPDIR" || return
     export PAWL_URL="$PAWL_TEST_REDLOCK?timeout=5000"
@@ -12,16 +12,12 @@ setup() {
     port=("${port[@]##*:}")
     redis_all FLUSHALL
     pawl init
-    pids=()
 }
 
 teardown() {
-    for pid in "${pids[@]}"; do { kill "$pid" && wait "$pid"; } || true; done
-    [ -z "${PAWL_TEST_REDLOCK:-}" ] || {
-        redis_all ACL DELUSER limited
-        redis_all REPLICAOF NO ONE
-        redis_all CONFIG SET maxmemory 0 maxmemory-policy noeviction appendonly no
-    }
+    redis-cli -p "$PAWL_TEST_REDIS_PORT" REPLICAOF NO ONE
+    redis_all ACL DELUSER limited
+    redis_all CONFIG SET maxmemory 0 maxmemory-policy noeviction appendonly no
 }
 
 # redis_at INSTANCE COMMAND...
@@ -84,10 +80,7 @@ assert_summary() {
 }
 
 @test "redlock: a replica causes a warning for correctness only" {
-    local replica_port
-    replica_port=$(free_port)
-    redis-server --port "$replica_port" --bind 127.0.0.1 --save '' --dir "$PWD" --replicaof 127.0.0.1 "${port[1]}" >/dev/null 3>&- &
-    pids+=($!)
+    redis-cli -p "$PAWL_TEST_REDIS_PORT" REPLICAOF 127.0.0.1 "${port[1]}"
     wait_until 60 sh -c "redis-cli -p ${port[1]} INFO replication | grep -q connected_slaves:1"
     assert_summary "an instance has a replica" 1 yes "$guarded" "L02 warning"
     usual=$latency_warning assert_summary "an instance has a replica, for efficiency" \
@@ -112,7 +105,6 @@ assert_summary() {
     run -2 pawl doctor -w 60s
     [ "${lines[1]}" = "good for   efficiency: NO        correctness: NO" ]
     assert_output_contains "UNSAFE  L07  quorum: 2 of 5 instances vote, 3 are needed"
-    record_doctor_case "redlock: a quorum lost its data" "C01 unsafe L01 warning L01 warning L01 warning L07 unsafe"
 }
 
 # This must be the last scenario, because it removes the instance's data directory.
@@ -121,9 +113,4 @@ assert_summary() {
     redis_at 1 BGSAVE
     wait_until 60 sh -c "redis-cli -p ${port[1]} INFO persistence | grep -q rdb_last_bgsave_status:err"
     assert_summary "an instance cannot save" 2 NO NO "R06 unsafe"
-}
-
-@test "redlock: the scenarios above were recorded" {
-    [ -n "${PAWL_TEST_REDLOCK:-}" ] || skip "no redis-server"
-    assert_doctor_case_count 12
 }

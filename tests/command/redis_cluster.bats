@@ -1,5 +1,6 @@
 # The commands on a Redis Cluster. Each test runs with the default prefix and with spread locks.
 # Servers: redis_cluster
+# Marks: slow
 load helper
 
 setup() {
@@ -48,7 +49,7 @@ finish_migration() {
         hold_six=(pawl run a pawl run b pawl run c pawl run d pawl run e pawl run 'f{x}')
         [ "$("${hold_six[@]}" pawl ls --json | grep -o '"token"' | wc -l)" = 6 ]
         pawl run --label mine a pawl who a | grep mine
-        run -122 pawl run -t 3s b sh -c 'pawl break b; sleep 60'
+        run -122 pawl run -t 9s b sh -c 'pawl break b; sleep 60'
     done
 }
 

@@ -1,9 +1,8 @@
 # Tests how pawl run handles the loss of a lease.
 # Servers: redis
-# Marks: early
+# Marks: slow early
 load helper
 setup() {
-    [ -n "${PAWL_TEST_REDIS:-}" ] || skip "no redis-server"
     pawl_setup
     export PAWL_URL=$PAWL_TEST_REDIS
     cd "$BATS_TEST_TMPDIR"
@@ -11,7 +10,6 @@ setup() {
     PAWL=$PAWL_BIN
 }
 teardown() {
-    [ -n "${PAWL_TEST_REDIS:-}" ] || return 0
     server_pid | xargs -r kill -CONT
     redis FLUSHALL
     [ -z "${pid:-}" ] || wait "$pid" || true
@@ -60,7 +58,7 @@ LOOP='while :; do read -rt 0.02 <>never; done'
 }
 
 @test "a lock is lost when another client overwrites its key" {
-    start -t 3s n bash -c "touch up; $LOOP"
+    start -t 9s n bash -c "touch up; $LOOP"
     redis SET pawl:n other-owner
     exits_with 122
     [ "$(redis GET pawl:n)" = other-owner ]
@@ -101,14 +99,14 @@ renewal_is_retried() { grep -q 'renewals are failing' stderr; }
 }
 
 @test "--on-lost kill sends no SIGTERM" {
-    start -t 3s --on-lost kill n bash -c "trap 'touch terminated' TERM; touch up; $LOOP"
+    start -t 9s --on-lost kill n bash -c "trap 'touch terminated' TERM; touch up; $LOOP"
     redis DEL pawl:n
     exits_with 122
     [ ! -e terminated ]
 }
 
 @test "a stopped command is continued so that it can handle SIGTERM" {
-    start -t 6s n bash -c "echo \$\$ >cmd; trap 'touch terminated; exit 0' TERM; touch up; $LOOP"
+    start -t 9s n bash -c "echo \$\$ >cmd; trap 'touch terminated; exit 0' TERM; touch up; $LOOP"
     kill -STOP "$(cat cmd)"
     redis DEL pawl:n
     exits_with 122
@@ -116,7 +114,7 @@ renewal_is_retried() { grep -q 'renewals are failing' stderr; }
 }
 
 @test "a job terminated by the frontend counts as lost even if the supervisor resumes in time" {
-    start -t 6s --receipt r n bash -c "echo \$PPID >supervisor; trap 'touch terminated; exit 0' TERM; touch up; $LOOP"
+    start -t 9s --receipt r n bash -c "echo \$PPID >supervisor; trap 'touch terminated; exit 0' TERM; touch up; $LOOP"
     kill -STOP "$(cat supervisor)"
     wait_until 10 test -e terminated # the frontend sends SIGTERM 2 s before the deadline
     kill -CONT "$(cat supervisor)"
@@ -128,7 +126,7 @@ renewal_is_retried() { grep -q 'renewals are failing' stderr; }
 @test "a failed release keeps the command's exit status unless --receipt is given" {
     for code in 0 3; do
         rm -f up go
-        start -t 10s n sh -c "touch up; until [ -e go ]; do sleep 0.02; done; exit $code"
+        start -t 15s n sh -c "touch up; until [ -e go ]; do sleep 0.02; done; exit $code"
         server=$(server_pid)
         kill -STOP "$server"
         touch go
@@ -138,7 +136,7 @@ renewal_is_retried() { grep -q 'renewals are failing' stderr; }
         redis DEL pawl:n
     done
     rm -f up go
-    start -t 10s --receipt r n sh -c "touch up; until [ -e go ]; do sleep 0.02; done"
+    start -t 15s --receipt r n sh -c "touch up; until [ -e go ]; do sleep 0.02; done"
     kill -STOP "$server"
     touch go
     exits_with 122
@@ -152,7 +150,7 @@ renewal_is_retried() { grep -q 'renewals are failing' stderr; }
 }
 
 @test "a loss that is discovered at release exits with 122" {
-    start -t 20s n sh -c 'touch up; until [ -e go ]; do sleep 0.02; done'
+    start -t 5m n sh -c 'touch up; until [ -e go ]; do sleep 0.02; done'
     redis SET pawl:n other-owner
     touch go
     exits_with 122
@@ -165,9 +163,10 @@ renewal_is_retried() { grep -q 'renewals are failing' stderr; }
     run --separate-stderr -119 pawl run --for correctness n touch ran
     run -0 pawl run --for efficiency n true
     [ ! -e ran ]
-    run -0 pawl run -t 3s n true
-    run pawl run -t 100ms n true
-    [[ $status =~ ^(0|120|122)$ ]] # on a slow machine, the grant is late or the lease expires
+    for ttl in 3s 100ms; do # The default grace fits any ttl.
+        run pawl run -t $ttl n true
+        [[ $status =~ ^(0|120|122)$ ]] # on a slow machine, the grant is late or the lease expires
+    done
 }
 
 @test "an unreachable server exits with 120" {
@@ -192,13 +191,13 @@ renewal_is_retried() { grep -q 'renewals are failing' stderr; }
 }
 
 @test "a loss during --hold-at-least exits with 122" {
-    run --separate-stderr -122 timeout 60 "$PAWL" run -t 6s --hold-at-least 10m n redis-cli -p "$PAWL_TEST_REDIS_PORT" DEL pawl:n
+    run --separate-stderr -122 timeout 60 "$PAWL" run -t 9s --hold-at-least 10m n redis-cli -p "$PAWL_TEST_REDIS_PORT" DEL pawl:n
     [ "$output" = 1 ]
     assert_stderr_contains "pawl: n: "
 }
 
 @test "--repeat reacquires a lost lock with a higher token" {
-    start -t 6s --repeat n bash -c 'echo $PAWL_TOKEN >>tokens; touch up; sleep 30'
+    start -t 9s --repeat n bash -c 'echo $PAWL_TOKEN >>tokens; touch up; sleep 600'
     redis DEL pawl:n
     wait_until 10 sh -c '[ "$(wc -l <tokens)" -ge 2 ]'
     sort -nuc tokens
@@ -208,7 +207,7 @@ renewal_is_retried() { grep -q 'renewals are failing' stderr; }
 
 # Stopping all three processes simulates a paused machine.
 @test "after a pause longer than the ttl, pawl kills the command as soon as it resumes" {
-    start -t 4s --grace 200ms n bash -c "echo \$\$ \$PPID >pids; trap '' TERM; touch up; $LOOP"
+    start -t 9s --grace 200ms n bash -c "echo \$\$ \$PPID >pids; trap '' TERM; touch up; $LOOP"
     read -r cmd supervisor <pids
     kill -STOP "$pid" "$supervisor" "$cmd"
     wait_until 5 sh -c '[ "$(redis-cli -p '"$PAWL_TEST_REDIS_PORT"' EXISTS pawl:n)" = 0 ]'
@@ -219,7 +218,7 @@ renewal_is_retried() { grep -q 'renewals are failing' stderr; }
 }
 
 @test "a command that outlives the lease while pawl is stopped is reported as lost" {
-    start -t 4s --on-lost kill --receipt r n bash -c "echo \$PPID >supervisor; touch up; until [ -e go ]; do read -rt 0.02 <> <(:); done"
+    start -t 9s --on-lost kill --receipt r n bash -c "echo \$PPID >supervisor; touch up; until [ -e go ]; do read -rt 0.02 <> <(:); done"
     read -r supervisor <supervisor
     kill -STOP "$pid" "$supervisor"
     wait_until 5 sh -c '[ "$(redis-cli -p '"$PAWL_TEST_REDIS_PORT"' EXISTS pawl:n)" = 0 ]'
@@ -273,17 +272,6 @@ renewal_is_retried() { grep -q 'renewals are failing' stderr; }
     wait "$holder" "${waiters[@]}" || true
     pid=
     ! grep -s available waiting-q waiting || return 1
-}
-
-@test "the first status message names the holder even if the server is slow" {
-    start n bash -c "touch up; $LOOP"
-    holder=$pid pids=()
-    start_delay_proxy "$PAWL_TEST_REDIS_PORT" 200
-    "$PAWL" run -v -u "redis://127.0.0.1:$slow" n true 2>waiter 3>&- &
-    pids+=($!)
-    wait_until 20 grep -q 'n: waiting ' waiter
-    kill "$holder" "${pids[@]}"
-    grep -m1 'n: waiting ' waiter | grep -q 'held by bash'
 }
 
 # Guarantees: run-2

@@ -125,10 +125,11 @@ class Redlock(Group):
         return f"redlock://{addresses(ports)}{self._query}"
 
 
-def start_sentinel(primary, *lines, quorum=2):
-    """Start one sentinel that monitors "mymaster". `lines` are added to its configuration."""
-    monitor = f"sentinel monitor mymaster 127.0.0.1 {primary.port} {quorum}"
-    return Redis("--sentinel", configuration="\n".join([monitor, *lines, ""]))
+def start_sentinel(primary, *lines, hosts=()):
+    """Start a sentinel for "mymaster" with further lines of configuration and IP addresses."""
+    monitor = f"sentinel monitor mymaster 127.0.0.1 {primary.port} 2"
+    return Redis("--bind", "127.0.0.1", *hosts, "--sentinel",
+                 configuration="\n".join([monitor, *lines, ""]))
 
 
 class Sentinel(Group):
