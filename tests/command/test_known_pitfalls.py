@@ -1,5 +1,6 @@
 """Failures that are known from other lock tools."""
 
+import os
 import struct
 import subprocess
 import time
@@ -79,11 +80,11 @@ def test_client_clocks_affect_neither_holders_nor_waiters(directory):
 
 def test_first_status_message_names_the_holder_even_if_the_server_is_slow():
     server = Redis()
-    Client(server.url, label="first").acquire()
+    Client(server.url).acquire()
     proxy = Proxy(server)
     proxy.requests.delay = 0.2
 
     waiter = background(PAWL, "run", "-v", "-w", "60s", "-u", proxy.url, "n", "true",
                         stderr=subprocess.PIPE, text=True)
     message = next(line for line in waiter.stderr if "n: waiting " in line)
-    assert "held by" in message and "first" in message
+    assert f"(pid {os.getpid()}," in message

@@ -110,7 +110,7 @@ def test_all_locks_are_listed(backend, directory):
     url = f"file:{directory}" if backend == "file" else {
         "redis": Redis, "redlock": Redlock, "etcd": Etcd,
         "postgresql": lambda: PostgreSQL(max_locks_per_transaction=256)}[backend]().init().url
-    acquire_all(Client(url, 2 * LONG_TTL, label="one of many"))
+    acquire_all(Client(url, 2 * LONG_TTL, label=b"one of many"))
 
     start = time.process_time()
     entries = Client(url).inspect(None, wait=2 * PATIENCE)

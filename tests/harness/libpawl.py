@@ -226,8 +226,8 @@ class Client:
     def doctor(self, wait=20):
         return {each.id: each.level for each in self.findings(wait)}
 
-    def break_lock(self, name="n", wait=PATIENCE):
-        call("break", self.handle, name.encode(), 0, _ms(wait), byref(result := _Broken()))
+    def break_lock(self, name="n", wait=PATIENCE, immediate=False):
+        call("break", self.handle, name.encode(), immediate, _ms(wait), byref(result := _Broken()))
         return result.copy()
 
     def tokens(self, wait=PATIENCE):

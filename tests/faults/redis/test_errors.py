@@ -2,6 +2,7 @@
 
 import contextlib
 import socket
+import socketserver
 import threading
 
 import pytest
@@ -9,9 +10,9 @@ import redis
 from faults.redis.common import fails
 from faults.redis.probe import OK, Probe
 from harness.libpawl import Denied, Error, Invalid, Unreachable, Unsafe, Unsupported
-from harness.process import defer, reserve_port
+from harness.process import reserve_port
 from harness.servers.redis import Redis, start_sentinel
-from harness.timing import PATIENCE, wait_until
+from harness.timing import wait_until
 
 
 @pytest.fixture
@@ -157,20 +158,19 @@ def test_connection_limit_is_reported(server):
     (b"*99999999999\r\n", Unreachable, "does not speak"),
 ], ids=["protected", "HTTP", "TLS", "nothing", "OK", "Redis 4", "huge array"])
 def test_unexpected_first_reply_is_explained(reply, error, reason):
-    listener = socket.create_server(("127.0.0.1", 0))
-    listener.settimeout(PATIENCE)
-    defer(listener.close)
+    class Handler(socketserver.StreamRequestHandler):
+        def handle(self):
+            with contextlib.suppress(OSError):
+                self.wfile.write(reply)
+                self.connection.shutdown(socket.SHUT_WR)
+                self.rfile.read()
 
-    def reply_once():
-        with listener.accept()[0] as connection, contextlib.suppress(OSError):
-            connection.sendall(reply)
-            connection.shutdown(socket.SHUT_WR)
-            while connection.recv(1024):
-                pass
-
-    threading.Thread(target=reply_once).start()
-    with fails(error, reason):
-        Probe(f"redis://127.0.0.1:{listener.getsockname()[1]}")
+    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Handler) as fake:
+        fake.daemon_threads = True
+        threading.Thread(target=fake.serve_forever, args=[0.01]).start()
+        with fails(error, reason), contextlib.ExitStack() as stack:
+            stack.callback(fake.shutdown)
+            Probe(f"redis://127.0.0.1:{fake.server_address[1]}")
 
 
 def test_only_the_correct_password_connects(server, lock):

@@ -98,7 +98,7 @@ class Instance(Redis):
         reply = self._run("recover", [METADATA, "pawl:%r:mark", LEASES], step, epoch,
                           now_us() // 1000, marker, FLOOR + floor, delay_ms)
         if reply[1]:
-            self.floor, self.delay_ms = int(reply[1]) - FLOOR, int(reply[5])
+            self.floor, self.delay_ms = int(reply[1].split()[0]) - FLOOR, int(reply[5])
         if reply[4]:
             self.marker = reply[4]
         return reply[0] == 1
