@@ -35,7 +35,7 @@ def pawl_bench(backend, scenario, *flags, **options):
     with ExitStack() as stack:
         if backend != "file" and "url" not in options:
             service = stack.enter_context(start_service(backend))
-            arguments += [f"--url={service['url']}", *(f"--server={pid}" for pid in service["pids"])]
+            arguments += ["-u", service["url"], *(f"--server={pid}" for pid in service["pids"])]
         done = subprocess.run([PAWL_BENCH, *arguments], capture_output=True, text=True)
     if not done.stdout:
         raise Failure(done.stderr)
@@ -69,7 +69,8 @@ def read_line(process):
 def start_service(backend, rtt_ms=0):
     """Yields the "url" and the "pids" of new servers."""
     with ExitStack() as stack:
-        service = json.loads(read_line(stack.enter_context(child([f"{ROOT}/bench/serve", backend]))))
+        server = stack.enter_context(child([f"{ROOT}/bench/serve", backend]))
+        service = json.loads(read_line(server))
         if rtt_ms:
             forward = [str(PAWL_BENCH), "--forward", f"--rtt={rtt_ms}ms", f"--url={service['url']}"]
             service["url"] = read_line(stack.enter_context(child(forward))).strip()

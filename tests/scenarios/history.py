@@ -136,7 +136,8 @@ def _check_overlaps(result, holds, can_have_lost):
                 forbidden.append(other)
         if forbidden:
             other = max(forbidden, key=attrgetter("end"))
-            result.report("shared_overlap" if hold.shared or other.shared else "overlap", hold, other)
+            kind = "shared_overlap" if hold.shared or other.shared else "overlap"
+            result.report(kind, hold, other)
 
 
 def _check_semaphore(result, holds):

@@ -169,10 +169,12 @@ EXCUSES = {
     "no later excess holder":
         ([slot("a", 9, 14), slot("a", 12, 14), slot("a", 20, 24), slot("a#2", 21, 24),
           slot("a#3", 22, 24)], 1, "over_limit"),
-    "overlap of a lost grant that arrives late": ([grant(1, 9, 14, 15), grant(2, 12, 13, 15)], 1, None),
+    "overlap of a lost grant that arrives late":
+        ([grant(1, 9, 14, 15), grant(2, 12, 13, 15)], 1, None),
     "no overlap once it would have expired":
         ([grant(1, 9, 20, 22), grant(2, 12, 13, 22)], 0, "overlap"),
-    "token of a lost grant that arrives late": ([grant(1, 9, 14, 15), grant(2, 11, 12, 13)], 0, None),
+    "token of a lost grant that arrives late":
+        ([grant(1, 9, 14, 15), grant(2, 11, 12, 13)], 0, None),
     "no lower token across it": ([grant(2, 7, 8, 9), grant(1, 7, 12, 13)], 0, "token_fell"),
     "no lower token after it": ([grant(2, 12, 13, 14), grant(1, 12, 15, 16)], 0, "token_fell"),
     "no lower token once it would have expired":
@@ -200,7 +202,12 @@ def test_no_migration_starts_while_a_failover_is_pending():
     deployment = deployments.RedisSpread()
     for node in deployment.servers:
         node("ACL", "SETUSER", "default", "-cluster|failover")
-    wait_until(lambda: next(steps := deployment.switch(Fault(0, "switch", 0, 1)), 0) and next(steps))
+
+    def is_past_its_duration():
+        steps = deployment.switch(Fault(0, "switch", 0, 1))
+        return next(steps, False) and next(steps)
+
+    wait_until(is_past_its_duration)
     assert list(deployment.migrate(Fault(0, "migrate", 0, 1))) == []
 
 

@@ -33,8 +33,8 @@ def parse_arguments(words=None):
     add = parser.add_argument
     add("backend", choices=DEPLOYMENTS, metavar="DEPLOYMENT", help="%(choices)s")
     add("--workload", default="locks", choices=["locks", "slots", "readers", "sets", "bank"],
-        help="plain locks (default), semaphores, shared and exclusive holds, several names at once, "
-             "or jobs under pawl run --seal")
+        help="plain locks (default), semaphores, shared and exclusive holds, "
+             "several names at once, or jobs under pawl run --seal")
     add("--minutes", type=number(float, 0.1, 10000), default=1, help="the duration (default: 1)")
     add("--seed", type=number(int, 0, 2**63 - 1), default=random.randrange(10**6),
         help="selects the faults (default: random)")

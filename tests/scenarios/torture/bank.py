@@ -120,7 +120,8 @@ class Bank:
         self.database = self.deployment.servers[0] if shares_server else servers.PostgreSQL()
         self.database(f"""
             CREATE TABLE account (id int PRIMARY KEY, balance bigint NOT NULL);
-            INSERT INTO account SELECT generate_series(0, {bank_job.ACCOUNTS - 1}), {OPENING_BALANCE};
+            INSERT INTO account
+                SELECT generate_series(0, {bank_job.ACCOUNTS - 1}), {OPENING_BALANCE};
             CREATE ROLE teller LOGIN;
             GRANT SELECT, UPDATE ON account TO teller""")
         pawl("init", self.database.url)
@@ -141,7 +142,7 @@ class Bank:
             holder.pawl.send_signal(signal.SIGTERM if fault == "terminate" else signal.SIGKILL)
         successor.await_turn()
 
-        # The stale job is the first writer after the restore. Only the restored fence can reject it.
+        # The stale job writes first after the restore. Only the restored fence can reject it.
         if fault == "restore":
             successor.stop()
             self.restore_into_new_cluster()

@@ -1,7 +1,7 @@
 """Usage: bank_job.py STATUS_FILE HOST DATABASE_URL ISOLATION [fenced]
 
-The job of bank.py, which `pawl run` starts. It is careless on purpose: it continues after a rejected
-write, and for a moment after SIGTERM.
+The job of bank.py, which `pawl run` starts. It is careless on purpose: it continues after a
+rejected write, and for a moment after SIGTERM.
 """
 
 import ctypes

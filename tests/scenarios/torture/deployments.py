@@ -233,8 +233,8 @@ class Etcd(Deployment):
         Restarting it instead means that no overlap has to be permitted.
         """
         with contextlib.suppress(OSError):
-            metrics = server.http("/metrics")
-            return "\netcd_server_has_leader 1" in metrics and "\netcd_server_is_leader 0" in metrics
+            metrics = set(server.http("/metrics").splitlines())
+            return {"etcd_server_has_leader 1", "etcd_server_is_leader 0"} <= metrics
 
 
 class Kubernetes(Deployment):
@@ -353,8 +353,8 @@ class RedisCluster(Deployment):
     def loses_grants(self, fault, lock):
         """A primary that hangs or is cut off loses no grants unless a replica replaces it."""
         slot = redis.crc.key_slot(f"{self.prefix}{lock}".encode())
-        failed = fault.kind == "crash" or fault.kind in ("hang", "isolate") and fault.caused_failover
-        return failed and any(slot in slots for slots in fault.hash_slots)
+        replaced = fault.kind in ("hang", "isolate") and fault.caused_failover
+        return (fault.kind == "crash" or replaced) and any(slot in r for r in fault.hash_slots)
 
     def migrate(self, fault):
         def steps(shard):

@@ -80,7 +80,8 @@ class Store:
             self._connection = pymysql.connect(host="127.0.0.1", port=self.address, user="pawl",
                                                password="secret", database="test", autocommit=True)
         else:  # The fault "forget" flushes only database 0.
-            self._connection = redis.Redis("127.0.0.1", self.address, 1, socket_timeout=self.timeout)
+            self._connection = redis.Redis("127.0.0.1", self.address, db=1,
+                                           socket_timeout=self.timeout)
         return self._connection
 
     def _close(self):
