@@ -8,10 +8,9 @@ endif
 is_linux = host_machine.system() == 'linux'
 portable = get_option('portable') or not is_linux
 with_cli = get_option('cli') and is_linux
-with_lab = get_option('lab') and is_linux
 with_tests = get_option('tests') != 'none' and is_linux
 if not is_linux
-  message('Building only the library: the pawl command, pawl-lab and the tests need Linux')
+  message('Building only the library: the pawl command and the tests need Linux')
 endif
 
 cc = meson.get_compiler('c')
@@ -61,7 +60,7 @@ if with_cli
   subdir('cli')
   subdir('completions')
 endif
-if with_lab
+if with_tests and get_option('tests') != 'unit'
   subdir('lab')
 endif
 if is_linux and 'etcd' in backends and 'postgresql' in backends and 'redis' in backends and with_cli

@@ -1,15 +1,6 @@
 hiredis = dependency('hiredis')
 libpq = dependency('libpq')
 
-# The history checker. Tests link it too.
-history = static_library(
-  'history',
-  'history/history.c',
-  'history/history_check.c',
-  include_directories: [include, source],
-)
-history_dep = declare_dependency(link_with: history, include_directories: source)
-
 # Starts real servers and injects network faults. Tests link it too.
 servers = static_library(
   'servers',

@@ -19,7 +19,3 @@ if with_cli
     'pawl.conf.5',
   )
 endif
-
-if with_lab
-  install_man('pawl-lab.1')
-endif

@@ -1,5 +1,5 @@
-if get_option('tests') == 'all' and not (get_option('cli') and get_option('lab'))
-  error('-Dtests=all needs -Dcli=true and -Dlab=true')
+if get_option('tests') == 'all' and not get_option('cli')
+  error('-Dtests=all needs -Dcli=true')
 endif
 if not load_modules
   error('-Dmodules=linked needs -Dtests=none')

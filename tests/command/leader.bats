@@ -88,11 +88,9 @@ LOOP='exec 8<>never; while :; do read -rt 0.02 <&8; done'
 
 @test "a candidate's clock offset neither steals a lock nor delays acquiring it" {
     needs_preload
-    skew=$(dirname "$PAWL")/../lab/skew.so
-    [ -e "$skew" ] || skip "the lab is not built"
     # skew.so maps the offset file, so it must be overwritten in place.
     set_offset_hours() { perl -e 'print pack("q", $ARGV[0] * 3600000)' -- "$1" | dd of=offset conv=notrunc status=none; }
-    skewed() { env LD_PRELOAD="$skew" PAWL_TEST_SKEW="$PWD/offset" "$@"; }
+    skewed() { env LD_PRELOAD="$SKEW_LIBRARY" PAWL_TEST_SKEW="$PWD/offset" "$@"; }
     for hours in 1 -1; do
         set_offset_hours $hours
         seen=$(skewed "$PAWL" hold probe < <(:) | jq -r 'select(.event == "held").time | sub("[.].*"; "Z") | fromdate')

@@ -46,7 +46,7 @@ c_args='-ffunction-sections -fdata-sections'
 
 options=(--cross-file "$out/cross.ini" --prefix "$out" --libdir lib -Dbuildtype=release
     -Doptimization=2 -Dc_args="$c_args" -Ddefault_library=static
-    -Dpkg_config_path="${PKG_CONFIG_LIBDIR//:/,}" -Dmodules=linked -Dlab=false -Dtests=none)
+    -Dpkg_config_path="${PKG_CONFIG_LIBDIR//:/,}" -Dmodules=linked -Dtests=none)
 case $target in
 *-musl) options+=(-Dc_link_args='-static -Wl,--gc-sections') ;;
 *-gnu) options+=(-Dc_link_args='-Wl,--gc-sections') ;;
