@@ -103,7 +103,7 @@ LOOP='exec 8<>never; while :; do read -rt 0.02 <&8; done'
         name=clock-${url%%:*}
         read -r "handle[$name]" "token[$name]" < <(pawl hold -d --json -t 10s -u "$url" "$name" | jq -r '"\(.handle) \(.token)"')
         handles+=("${handle[$name]}")
-        LD_PRELOAD=$skew PAWL_TEST_SKEW=$PWD/offset "$PAWL" run -q -t 10s -u "$url" "$name" bash -c "echo \$PAWL_TOKEN >$name; $LOOP" 3>&- &
+        LD_PRELOAD=$SKEW_LIBRARY PAWL_TEST_SKEW=$PWD/offset "$PAWL" run -q -t 10s -u "$url" "$name" bash -c "echo \$PAWL_TOKEN >$name; $LOOP" 3>&- &
         candidate=$! candidates[$name]=$!
         pids+=($!)
         wait_for_waiter "$url" "$name"
