@@ -37,7 +37,7 @@ if get_option('tests') == 'quick'
   subdir_done()
 endif
 subdir('c/system')
-subdir('faults/interop')
+subdir('faults/run')
 subdir('command')
 subdir('package/examples')
 subdir('faults/fencing')

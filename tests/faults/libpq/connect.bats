@@ -1,5 +1,6 @@
 # Passwords, TLS and libpq's environment, compared with psql.
 # Servers: postgresql,fsync=on
+# Marks: slow
 load ../../command/helper
 
 sql() { env -i PATH="$PATH" psql -qAtX "$PAWL_TEST_POSTGRESQL" -c "$1"; }
@@ -28,10 +29,7 @@ setup() {
     pawl_setup
     export PAWL_URL=postgresql:// PGHOST=localhost PGPORT=$PORT PGUSER=app PGDATABASE=jobs
     export PGPASSWORD=$PASSWORD PGSSLMODE=verify-full PGSSLROOTCERT=$CERTS/server.crt
-    pids=()
 }
-
-teardown() { for pid in "${pids[@]}"; do kill "$pid" || true; done; }
 
 connects() {
     psql -wX "$PAWL_URL" -c 'SELECT 1'
@@ -110,12 +108,6 @@ fails() { # STATUS TEXT
     PGHOST='' PGHOSTADDR=127.0.0.1 PGSSLMODE=verify-ca connects
     PGHOST=unresolved.invalid PGHOSTADDR=127.0.0.1 PGSSLMODE=verify-ca connects
     PGHOST=/nowhere,localhost,localhost PGPORT=1,1,$PORT PGLOADBALANCEHOSTS=random connects
-}
-
-@test "an unresponsive host is skipped after the connect timeout" {
-    start_delay_proxy "$PORT" 600000
-    # shellcheck disable=SC2154 # start_delay_proxy sets the port
-    PGHOST=localhost,localhost PGPORT=$slow,$PORT PGCONNECT_TIMEOUT=2 pawl run -w 60 job true
 }
 
 # Guarantees: pg-19

@@ -1,7 +1,11 @@
 """Helpers for the tests of PostgreSQL."""
 
+import ctypes
 import itertools
+import os
 import re
+import socket
+import struct
 
 import pytest
 from harness.libpawl import Client
@@ -14,6 +18,8 @@ QUIET = {"autovacuum": "off", "wal_writer_delay": "10s"}
 ISSUE_100_TOKENS = "SELECT max(pawl.next_token()) FROM generate_series(1, 100)"
 LAST_TOKEN = "SELECT last_value FROM pawl.token"
 OWN_LOCKS = "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()"
+SO_ATTACH_FILTER, BPF_RETURN, SYS_PIDFD_GETFD = 26, 6, 438
+libc = ctypes.CDLL(None)
 
 
 class Database(Service):
@@ -95,6 +101,25 @@ def replace_builtin(db, signature, result, body):
     """Replace a function of pg_catalog with PL/pgSQL, which can call it as `original`."""
     db(f"ALTER FUNCTION {signature} RENAME TO original; CREATE FUNCTION pg_catalog.{signature} "
        f"RETURNS {result} LANGUAGE plpgsql AS $$BEGIN {body}; END$$")
+
+
+def drop_incoming_packets(fd):
+    """Discard a socket's packets before TCP can acknowledge them. Return False for other files."""
+    instruction = ctypes.create_string_buffer(struct.pack("HBBI", BPF_RETURN, 0, 0, 0))
+    program = struct.pack("HP", 1, ctypes.addressof(instruction))
+    return libc.setsockopt(fd, socket.SOL_SOCKET, SO_ATTACH_FILTER, program, len(program)) == 0
+
+
+def isolate_backend(pid):
+    """Make a server process drop every packet that it receives."""
+    process, sockets = os.pidfd_open(pid), 0
+    defer(os.close, process)
+    for number in os.listdir(f"/proc/{pid}/fd"):
+        if int(number) > 2 and (fd := libc.syscall(SYS_PIDFD_GETFD, process, int(number), 0)) >= 0:
+            sockets += drop_incoming_packets(fd)
+            os.close(fd)
+    if not sockets:
+        pytest.skip("needs the permission to trace the server")
 
 
 class Writer:

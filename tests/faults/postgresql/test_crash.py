@@ -87,9 +87,11 @@ def test_tokens_increase_after_restoring_a_dump(db):
 # Guarantees: pg-3 pg-11 pg-19
 def test_failover_loses_locks_but_increases_tokens(primary):
     """Two standbys miss the primary's last tokens, and are promoted independently."""
+    primary("SELECT pawl.next_token(), pawl.seal('n', 7)")
     first, second = standbys = [PostgreSQL(primary=primary) for _ in range(2)]
     connect_fails(first.url, Unreachable, "standby")
-    first.connect().fails("BEGIN; SELECT pawl.lock('n')", "25006")
+    for call in "lock('n')", "try_lock_shared('n')", "next_token()", "fence('n', 7)", "seal('n', 7)":
+        first.connect().fails(f"BEGIN; SELECT pawl.{call}", "25006")
     for standby in standbys:
         standby.stop_replication()
 

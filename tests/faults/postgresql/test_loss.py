@@ -1,49 +1,22 @@
 """A holder detects a broken connection within the TTL. Pauses and clock jumps cause no loss."""
 
 import contextlib
-import ctypes
 import fcntl
 import multiprocessing
 import os
 import resource
 import signal
-import socket
-import struct
+import sys
 import termios
 import time
 
 import pytest
-from faults.postgresql.common import Database
+from faults.postgresql.common import Database, drop_incoming_packets, isolate_backend
 from harness.libpawl import Client, Error, Lost, Unreachable
 from harness.process import BUILD, Child, is_paused, pause, resume
 from harness.proxy import Proxy
 from harness.servers import PgBouncer, PostgreSQL
 from harness.timing import PATIENCE, Stopwatch, let_pass, readable, takes, wait_until
-
-SO_ATTACH_FILTER, BPF_RETURN, SYS_PIDFD_GETFD = 26, 6, 438
-
-
-def duplicate(fd):
-    return socket.socket(fileno=os.dup(fd))
-
-
-def drop_incoming_packets(end):
-    """The filter discards packets before TCP can acknowledge them."""
-    program = ctypes.create_string_buffer(struct.pack("HBBI", BPF_RETURN, 0, 0, 0))
-    end.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER,
-                   struct.pack("HP", 1, ctypes.addressof(program)))
-
-
-def server_end(pid, client_end):
-    """Duplicate the server process's end of a connection."""
-    with open(os.pidfd_open(pid)) as process:
-        for number in os.listdir(f"/proc/{pid}/fd"):
-            fd = ctypes.CDLL(None).syscall(SYS_PIDFD_GETFD, process.fileno(), int(number), 0)
-            if fd >= 0:
-                with open(fd), contextlib.suppress(OSError), duplicate(fd) as end:
-                    if end.getpeername() == client_end.getsockname():
-                        return end.dup()
-    pytest.skip("cannot access the server's socket")
 
 
 def pause_self():
@@ -62,11 +35,9 @@ def test_holder_detects_a_partition_before_the_lock_is_freed(db):
     """Both ends stop receiving packets, and neither gets a FIN or RST."""
     def loss_comes_first():
         lock, successor = Client(db.url, ttl=3).acquire(), Client(db.url).start()
-        [fd] = lock.holding_fds
         with Stopwatch() as watch:
-            with duplicate(fd) as ours, server_end(db.backend(), ours) as theirs:
-                drop_incoming_packets(ours)
-                drop_incoming_packets(theirs)
+            isolate_backend(db.backend())
+            assert drop_incoming_packets(*lock.holding_fds)
             first = readable([lock.lost_fd, successor.client], PATIENCE)
             assert lock.lost_within(PATIENCE)
             successor.await_grant()
@@ -86,8 +57,7 @@ def test_one_way_partition_frees_no_lock_early(db):
     """If the client's kernel gave up first, it would answer a retransmission with a reset."""
     lock = Client(db.url, ttl=3.9).acquire()
     assured_until = time.monotonic() + lock.assured
-    with duplicate(*lock.holding_fds) as end:
-        drop_incoming_packets(end)
+    assert drop_incoming_packets(*lock.holding_fds)
     with pytest.raises(Error):
         lock.verify(wait=0.1)
 
@@ -102,11 +72,11 @@ def test_resumed_holder_detects_a_partition_without_a_ping(db):
 
     def hold():
         def unacknowledged_bytes():
-            return struct.unpack("i", fcntl.ioctl(end, termios.TIOCOUTQ, bytes(4)))
+            return int.from_bytes(fcntl.ioctl(end, termios.TIOCOUTQ, bytes(4)), sys.byteorder)
 
         lock = Client(db.url, ttl=4).acquire()
-        end = duplicate(*lock.holding_fds)
-        drop_incoming_packets(end)
+        end = os.dup(*lock.holding_fds)
+        assert drop_incoming_packets(end)
         before = unacknowledged_bytes()
         pause_self()
         assert lock.lost_within(PATIENCE) and unacknowledged_bytes() <= before
@@ -249,6 +219,7 @@ def test_reconnecting_does_not_restore_a_lost_lock(db):
 
 
 # Guarantees: pg-7
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["hashtextextended", "int4x2"])
 def test_timed_out_request_does_not_affect_other_locks(db, mode):
     proxy = Proxy(db)

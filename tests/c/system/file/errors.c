@@ -1,11 +1,8 @@
-/* Tests that the file: backend refuses unsafe files, directories and mounts, and reports
- * exhausted resources. */
+/* Tests that the file: backend refuses unsafe directories and mounts, and reports exhausted
+ * resources. tests/faults/file has the tests that need no internals. */
 #include "backends/file/path.h"
-#include "os/clock.h"
 #include "os/linux/mountinfo.h"
-#include "tests/c/lib/blocking.h"
 #include "tests/c/system/file/contenders.h"
-#include <errno.h>
 #include <fcntl.h>
 #include <grp.h>
 #include <sched.h>
@@ -15,7 +12,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/file.h>
 #include <sys/mount.h>
 #include <sys/resource.h>
 #include <sys/stat.h>
@@ -38,128 +34,6 @@ static void assert_refused(const char *name, int code, const char *fragment) {
         if (contender.error.code != code || !strstr(contender.error.message, fragment))
             fail_msg("%s: code %d: %s", name, contender.error.code, contender.error.message);
     }
-    contender_close(&contender);
-}
-
-static void test_links_and_special_files_are_refused(void **state) {
-    (void)state;
-    write_file(in_dir("target"), "", 0);
-    assert_int_equal(symlink("target", in_dir("link")), 0);
-    assert_int_equal(symlink("nothing", in_dir("planted")), 0);
-    assert_int_equal(mkfifo(in_dir("pipe"), 0600), 0);
-    assert_int_equal(mkdir(in_dir("directory"), 0700), 0);
-    assert_int_equal(shell("ln %s/target %s/second", dir, dir), 0);
-    assert_refused("link", PAWL_EUNSAFE, "symbolic link");
-    assert_refused("planted", PAWL_EUNSAFE, "symbolic link");
-    assert_int_not_equal(access(in_dir("nothing"), F_OK), 0);
-    assert_refused("pipe", PAWL_EUNSAFE, "not a regular file");
-    assert_refused("directory", PAWL_EUNSAFE, "is a directory");
-    assert_refused("second", PAWL_EUNSAFE, "more than one link");
-    assert_int_equal(shell("rm -f %s/.pawl.tokens; ln -s target %s/.pawl.tokens", dir, dir), 0);
-    assert_refused("x", PAWL_EUNSAFE, "the token counter");
-    assert_int_equal(shell("rm %s/.pawl.tokens; mkdir %s/.pawl.tokens", dir, dir), 0);
-    assert_refused("x", PAWL_EUNSAFE, "it is a directory");
-    assert_int_equal(shell("rmdir %s/.pawl.tokens", dir), 0);
-}
-
-static void test_creator_killed_before_removing_the_temporary_name_blocks_nobody(void **state) {
-    (void)state;
-    for (int round = 0; round < 2; round++) {
-        struct contender contender;
-        contender_open(&contender, dir, "x");
-        assert_int_equal(contender_acquire(&contender, false), OP_OK);
-        contender_close(&contender);
-        assert_int_equal(shell("cd %s && ln x .pawl.new.1 && ln .pawl.tokens .pawl.new.2", dir), 0);
-    }
-
-    /* The temporary name does not excuse a further link. */
-    assert_int_equal(shell("cd %s && ln x other", dir), 0);
-    assert_refused("x", PAWL_EUNSAFE, "more than one link");
-}
-
-static void test_file_with_foreign_content_is_refused_unchanged(void **state) {
-    (void)state;
-    static const char script[] = "#!/bin/sh\necho important\n";
-    struct stat before, after;
-    size_t size;
-
-    write_file(in_dir("job.sh"), script, sizeof script - 1);
-    assert_int_equal(chmod(in_dir("job.sh"), 0755), 0);
-    assert_int_equal(stat(in_dir("job.sh"), &before), 0);
-    assert_refused("job.sh", PAWL_EUNSAFE, "job.sh");
-
-    int fd = open(in_dir("job.sh"), O_RDONLY | O_CLOEXEC);
-    /* The file is also refused while another program has locked it. */
-    assert_int_equal(flock(fd, LOCK_EX), 0);
-    assert_refused("job.sh", PAWL_EUNSAFE, "content that pawl did not write");
-
-    close(fd);
-    assert_int_equal(stat(in_dir("job.sh"), &after), 0);
-    char *text = read_file(in_dir("job.sh"), &size);
-    assert_int_equal(size, sizeof script - 1);
-    assert_string_equal(text, script);
-
-    free(text);
-    assert_int_equal(after.st_mode, before.st_mode);
-    assert_memory_equal(&after.st_mtim, &before.st_mtim, sizeof after.st_mtim);
-    assert_memory_equal(&after.st_ctim, &before.st_ctim, sizeof after.st_ctim);
-}
-
-static void test_content_written_during_wait_is_preserved(void **state) {
-    (void)state;
-    struct contender contender;
-    write_file(in_dir("pidfile"), "", 0);
-    int fd = open(in_dir("pidfile"), O_RDWR | O_CLOEXEC);
-    assert_int_equal(flock(fd, LOCK_EX), 0);
-
-    contender_open(&contender, dir, "pidfile");
-    assert_int_equal(contender_acquire(&contender, true), OP_REJECTED);
-    assert_string_equal(contender.busy.holder, "");
-    assert_int_equal(write(fd, "4711\n", 5), 5);
-
-    close(fd);
-    assert_false(contender_wait(&contender));
-    assert_int_equal(contender.error.code, PAWL_EUNSAFE);
-
-    contender_close(&contender);
-    size_t size;
-    char *text = read_file(in_dir("pidfile"), &size);
-    assert_string_equal(text, "4711\n");
-    free(text);
-}
-
-static void test_overwritten_lock_file_is_refused(void **state) {
-    (void)state;
-    struct contender contender;
-    contender_open(&contender, dir, "job");
-    assert_int_equal(contender_acquire(&contender, false), OP_OK);
-
-    contender_release(&contender);
-    /* This overwrites the inode that the connection has cached. */
-    write_file(in_dir("job"), "something else", 14);
-    assert_int_equal(contender_acquire(&contender, false), OP_FAILED);
-    assert_int_equal(contender.error.code, PAWL_EUNSAFE);
-
-    write_file(in_dir("job"), "", 0);
-    assert_int_equal(contender_acquire(&contender, false), OP_OK);
-    contender_release(&contender);
-    contender_close(&contender);
-}
-
-static void test_waiter_does_not_write_to_an_overwritten_lock_file(void **state) {
-    (void)state;
-    struct contender contender;
-    contender_open(&contender, dir, "job");
-    assert_int_equal(contender_acquire(&contender, false), OP_OK);
-    contender_release(&contender);
-
-    write_file(in_dir("job"), "4711\n", 5);
-    int fd = open(in_dir("job"), O_RDONLY | O_CLOEXEC);
-    assert_int_equal(flock(fd, LOCK_EX), 0);
-    assert_int_equal(contender_acquire(&contender, true), OP_FAILED);
-    assert_int_equal(lseek(fd, 0, SEEK_END), 5);
-
-    close(fd);
     contender_close(&contender);
 }
 
@@ -187,42 +61,6 @@ static void test_lock_file_stays_usable_if_truncated_before_a_write(void **state
     /* Other files can start with zeros too. */
     write_file(in_dir("image"), (char[4096]){[3584] = 'x'}, 4096);
     assert_refused("image", PAWL_EUNSAFE, "content that pawl did not write");
-}
-
-static void test_empty_file_keeps_its_inode_and_mode(void **state) {
-    (void)state;
-    struct contender contender;
-    struct stat before, after;
-
-    write_file(in_dir("report.lock"), "", 0);
-    assert_int_equal(chmod(in_dir("report.lock"), 0644), 0);
-    assert_int_equal(stat(in_dir("report.lock"), &before), 0);
-
-    contender_open(&contender, dir, "report.lock");
-    assert_int_equal(contender_acquire(&contender, false), OP_OK);
-    assert_int_equal(stat(in_dir("report.lock"), &after), 0);
-    assert_int_equal(after.st_ino, before.st_ino);
-    assert_int_equal(after.st_mode, before.st_mode);
-
-    contender_release(&contender);
-    contender_close(&contender);
-}
-
-static void test_other_users_file_in_public_directory_is_refused(void **state) {
-    (void)state;
-    if (geteuid() != 0) skip();
-    assert_int_equal(chmod(dir, 01777), 0);
-
-    write_file(in_dir("planted"), "", 0);
-    assert_int_equal(chown(in_dir("planted"), UNPRIVILEGED_ID, UNPRIVILEGED_ID), 0);
-    assert_refused("planted", PAWL_EUNSAFE, "was made by user 65534");
-
-    /* In a private directory, every file is trusted. */
-    assert_int_equal(chmod(dir, 0700), 0);
-    struct contender contender;
-    contender_open(&contender, dir, "planted");
-    assert_int_equal(contender_acquire(&contender, false), OP_OK);
-    contender_close(&contender);
 }
 
 /* Returns the result of directory_open. An error message must contain `fragment`. */
@@ -287,45 +125,6 @@ static int run_unprivileged(int (*function)(void)) {
                   : function());
     assert_int_equal(waitpid(pid, &status, 0), pid);
     return WIFEXITED(status) ? WEXITSTATUS(status) : 97;
-}
-
-static int acquire_new_lock(void) {
-    struct contender contender;
-    contender_open(&contender, dir, "new");
-    int result = contender_acquire(&contender, false);
-    contender_close(&contender);
-    return result;
-}
-
-/* The first user of the directory must not prevent other users from getting tokens. */
-static void test_public_directory_has_one_counter_per_user(void **state) {
-    (void)state;
-    if (geteuid() != 0) skip();
-    struct contender contender;
-    assert_int_equal(chmod(dir, 01777), 0);
-    assert_int_equal(run_unprivileged(acquire_new_lock), OP_OK);
-    assert_int_equal(access(in_dir(".pawl.tokens.65534"), F_OK), 0);
-
-    contender_open(&contender, dir, "old");
-    assert_int_equal(contender_acquire(&contender, false), OP_OK);
-    assert_int_equal(access(in_dir(".pawl.tokens.0"), F_OK), 0);
-
-    contender_close(&contender);
-    assert_refused("new", PAWL_EUNSAFE, "was made by user 65534");
-    assert_int_equal(run_unprivileged(acquire_new_lock), OP_OK);
-}
-
-static void test_no_lock_file_is_created_if_counter_is_unusable(void **state) {
-    (void)state;
-    if (geteuid() != 0) skip();
-    assert_int_equal(chmod(dir, 01777), 0);
-
-    write_file(in_dir(".pawl.tokens.65534"), "", 0);
-    assert_int_equal(chown(in_dir(".pawl.tokens.65534"), UNPRIVILEGED_ID, UNPRIVILEGED_ID), 0);
-    assert_int_equal(chmod(in_dir(".pawl.tokens.65534"), 0), 0);
-    assert_int_equal(run_unprivileged(acquire_new_lock), OP_FAILED);
-    assert_int_equal(access(in_dir("new"), F_OK), -1);
-    assert_int_equal(acquire_new_lock(), OP_OK);
 }
 
 static int check_acquire_is_denied(void) {
@@ -423,20 +222,6 @@ static void test_acquire_recovers_from_descriptor_exhaustion(void **state) {
     assert_int_equal(contender_acquire(&contender, false), OP_OK);
     contender_close(&contender);
     contender_close(&other);
-}
-
-static void test_low_file_size_limit_is_refused(void **state) {
-    (void)state;
-    struct rlimit before;
-    struct rlimit low = {4096, RLIM_INFINITY};
-
-    assert_int_equal(getrlimit(RLIMIT_FSIZE, &before), 0);
-    low.rlim_max = before.rlim_max;
-    assert_int_equal(setrlimit(RLIMIT_FSIZE, &low), 0);
-
-    int code = try_open_directory(dir, false, "ulimit -f");
-    assert_int_equal(setrlimit(RLIMIT_FSIZE, &before), 0);
-    assert_int_equal(code, PAWL_EDENIED);
 }
 
 /* A daemon may start with descriptors 0, 1 and 2 closed. Its output must not end up in a lock
@@ -564,61 +349,10 @@ static void test_unresponsive_mount_is_refused_without_hanging(void **state) {
     assert_int_equal(code_root, PAWL_EUNSAFE);
 }
 
-static void test_url_with_host_or_parameters_is_invalid(void **state) {
-    (void)state;
-    static const struct {
-        const char *text;
-        const char *fragment;
-    } bad[] = {{"file://host/dir", "no host"},
-               {"file:/x?nope=1", "nope"},
-               {"file:/x?ttl=1", "ttl"},
-               {"file://u@/x", "no host"}};
-
-    for (size_t i = 0; i < sizeof bad / sizeof *bad; i++) {
-        struct url *url;
-        struct backend *backend;
-        pawl_error error = PAWL_ERROR_INIT;
-        assert_int_equal(url_parse(bad[i].text, &url, &error), PAWL_OK);
-        assert_int_equal(blocking_open(&file_backend, url, &backend, &error), OP_FAILED);
-        assert_int_equal(error.code, PAWL_EINVALID);
-        if (!strstr(error.message, bad[i].fragment)) fail_msg("%s: %s", bad[i].text, error.message);
-        url_free(url);
-    }
-}
-
-static void test_relative_directory_is_resolved_at_open(void **state) {
-    (void)state;
-    char cwd[4096];
-    struct contender contender, other;
-
-    assert_non_null(getcwd(cwd, sizeof cwd));
-    assert_int_equal(mkdir(in_dir("sub dir"), 0700), 0);
-    assert_int_equal(chdir(dir), 0);
-
-    contender_open(&contender, "sub%20dir/", "x");
-    assert_int_equal(chdir(cwd), 0);
-    contender_open(&other, in_dir("sub%20dir"), "x");
-    assert_int_equal(contender_acquire(&contender, false), OP_OK);
-    assert_int_equal(contender_acquire(&other, false), OP_REJECTED);
-
-    contender_close(&contender);
-    contender_close(&other);
-}
-
 int main(void) {
 #define TEST(function) cmocka_unit_test_setup_teardown(function, dir_setup, dir_teardown)
     const struct CMUnitTest tests[] = {
-        TEST(test_links_and_special_files_are_refused),
-        TEST(test_creator_killed_before_removing_the_temporary_name_blocks_nobody),
-        TEST(test_file_with_foreign_content_is_refused_unchanged),
-        TEST(test_content_written_during_wait_is_preserved),
-        TEST(test_overwritten_lock_file_is_refused),
-        TEST(test_waiter_does_not_write_to_an_overwritten_lock_file),
         TEST(test_lock_file_stays_usable_if_truncated_before_a_write),
-        TEST(test_empty_file_keeps_its_inode_and_mode),
-        TEST(test_other_users_file_in_public_directory_is_refused),
-        TEST(test_public_directory_has_one_counter_per_user),
-        TEST(test_no_lock_file_is_created_if_counter_is_unusable),
         TEST(test_open_validates_or_creates_directory),
         TEST(test_default_directory_of_another_user_is_refused),
         TEST(test_only_default_directory_is_recreated),
@@ -626,13 +360,10 @@ int main(void) {
         TEST(test_default_directory_of_root_ignores_home),
         TEST(test_full_disk_fails_without_leaving_files),
         TEST(test_acquire_recovers_from_descriptor_exhaustion),
-        TEST(test_low_file_size_limit_is_refused),
         TEST(test_closed_standard_descriptors_are_not_reused),
         TEST(test_network_mounts_are_found_in_mountinfo),
         TEST(test_network_mount_is_refused),
         TEST(test_unresponsive_mount_is_refused_without_hanging),
-        TEST(test_url_with_host_or_parameters_is_invalid),
-        TEST(test_relative_directory_is_resolved_at_open),
     };
     return cmocka_run_group_tests_name("file_errors", tests, NULL, NULL);
 }

@@ -1,22 +1,32 @@
-/* Usage: run_worker LOG
+/* Usage: worker LOG
  *
- * A job that is hard to kill. Its processes (see run_worker.h) ignore SIGTERM, and each appends a
- * record to LOG at most once per millisecond. Appends are atomic, so the log shows the order of the
- * writes without relying on a clock. */
-#include "tests/c/system/run/run_worker.h"
-#include <errno.h>
+ * A job that is hard to kill. Its processes ignore SIGTERM, and each appends a record to LOG at
+ * most once per millisecond. Appends are atomic, so the log shows the order of the writes without
+ * relying on a clock. */
 #include <fcntl.h>
 #include <signal.h>
+#include <stdint.h>
 #include <stdlib.h>
-#include <string.h>
 #include <time.h>
 #include <unistd.h>
+
+enum {
+    WRITER_LEADER,  /* the command itself */
+    WRITER_SESSION, /* a child in its own session */
+    WRITER_ORPHAN,  /* a double-forked daemon without descriptors */
+    WRITER_FORKING  /* a process that keeps changing its pid by forking and exiting */
+};
+
+struct log_record {
+    int64_t token;
+    int64_t kind;
+};
 
 static const char *log_path;
 static int64_t token;
 
 static void append_record(int kind) {
-    struct log_record record = {.token = token, .pid = getpid(), .kind = kind};
+    struct log_record record = {.token = token, .kind = kind};
     int fd = open(log_path, O_WRONLY | O_APPEND | O_CLOEXEC);
     if (fd < 0 || write(fd, &record, sizeof record) != sizeof record) _exit(3);
     close(fd);

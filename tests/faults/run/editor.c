@@ -2,7 +2,7 @@
  * and reports window size changes. Ctrl-Z restores the terminal and stops the process group, q
  * quits, and other keys are printed.
  *
- * `run_editor count` instead prints the number of signals received after each line of input. */
+ * `editor count` instead prints the number of signals received after each line of input. */
 #include <poll.h>
 #include <signal.h>
 #include <stdio.h>
