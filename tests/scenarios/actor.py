@@ -208,9 +208,11 @@ class Actor:
         return not refusal
 
     def release(self):
+        """Return whether the service confirms the release."""
         self.end_hold(now())
         _, error, at = self.call("release")
         self.trace.log(f"{self.name} releases the lock" + f": {error}" * bool(error), at)
+        return not error
 
     def pause(self):
         """Emulate a long garbage collection, a suspended VM or heavy swapping."""

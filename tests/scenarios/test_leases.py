@@ -163,8 +163,7 @@ def test_lost_reply(stage):
     """
     proxy = Proxy(redis := Redis())
     a, b = stage.client("A", proxy.url, ttl=1.5), stage.client("B", redis.url)
-    a.acquire()  # connects and loads the scripts before the fault
-    a.release()
+    wait_until(lambda: a.acquires(PATIENCE) and a.release())  # connects and loads the scripts
     proxy.replies.drop = True
     stage.fault("network of A", "replies to A are dropped")
 
