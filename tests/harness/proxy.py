@@ -34,7 +34,7 @@ class _End(asyncio.Protocol):
         self.proxy, self.direction = proxy, direction
         self.transport = self.peer = None
         self.source = ""
-        self.greeting = b""  # the first segment that this end received
+        self.first_segment = b""
         self.queue = collections.deque()  # of (due time, data); empty data closes the peer
 
     def connection_made(self, transport):
@@ -45,7 +45,7 @@ class _End(asyncio.Protocol):
     def data_received(self, data):
         direction = self.direction
         direction.received += len(data)
-        self.greeting = self.greeting or data
+        self.first_segment = self.first_segment or data
         direction.drop |= direction.drop_after <= 0
         direction.drop_after -= 1
         if direction is self.proxy.requests:
@@ -66,7 +66,7 @@ class _End(asyncio.Protocol):
     def is_frozen(self):
         proxy = self.proxy
         return (proxy.frozen or proxy.frozen_source == self.source
-                or proxy.frozen_greeting and proxy.frozen_greeting in self.greeting)
+                or proxy.frozen_header and proxy.frozen_header in self.first_segment)
 
     def forward(self):
         while self.queue and self.peer:
@@ -96,7 +96,7 @@ class Proxy:
         self.requests, self.replies = Direction(), Direction()
         self.frozen = False  # accepts connections, and forwards their data only after the thaw
         self.frozen_source = None  # the same, but only for the clients with this address
-        self.frozen_greeting = None  # the same, but only if the first segment has these bytes
+        self.frozen_header = None  # the same, but only if the first segment has these bytes
         self.refusing = False  # resets new connections
         self.connections = 0
         self.last_request = None
@@ -132,7 +132,7 @@ class Proxy:
         for direction in self.requests, self.replies:
             direction.delay, direction.drop_after, direction.drop = 0, math.inf, False
         self.frozen = self.refusing = False
-        self.frozen_greeting = None
+        self.frozen_header = None
 
     def replay(self, within=PATIENCE):
         """Send the last request again on a new connection, and return the reply."""

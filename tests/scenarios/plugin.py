@@ -54,4 +54,5 @@ def pytest_terminal_summary(terminalreporter, config):
 
     path = BUILD / "report.html"
     path.write_text(report.page(results), "utf-8")
-    terminalreporter.line(f"report on {len(results)} of {len(report.catalogue())} scenarios: {path}")
+    total = len(report.catalogue())
+    terminalreporter.line(f"report on {len(results)} of {total} scenarios: {path}")

@@ -47,7 +47,7 @@ class Cluster:
         id = int(self.leader.call("maintenance/status")["header"]["member_id"])
         self._peer_proxies[self.leader].frozen = True
         for member in self.followers:
-            self._peer_proxies[member].frozen_greeting = b"X-Server-From: %x\r\n" % id
+            self._peer_proxies[member].frozen_header = b"X-Server-From: %x\r\n" % id
 
     def heal(self):
         for proxy in self._peer_proxies.values():

@@ -124,8 +124,9 @@ class Trace:
     @property
     def summary(self):
         return (f"holds: {self.holds}, overlaps: {self.overlaps}; stale writes: "
-                f"{self.stale_accepted} accepted, {self.stale_refused} rejected; token regressions: "
-                f"{self.token_regressions}; longest gap {1000 * self.longest_gap:.0f} ms")
+                f"{self.stale_accepted} accepted, {self.stale_refused} rejected; "
+                f"token regressions: {self.token_regressions}; "
+                f"longest gap {1000 * self.longest_gap:.0f} ms")
 
     def transcript(self):
         """Return the verdict and the steps as text."""
