@@ -26,7 +26,7 @@ static const struct command {
     {"doctor", cmd_doctor, "[URL]", "check whether a service is safe for locks"},
     {"init", cmd_init, "[URL] [--print]", "initialize a service (PostgreSQL, MySQL, Redlock)"},
     {"token", cmd_token, "show|advance [URL]", "show or advance the token counter"},
-    {"guard", cmd_guard, "put|get|seal|exec|...", "protect a resource from stale lock holders"},
+    {"fence", cmd_fence, "write|exec|show|...", "protect files from stale holders; manage fences"},
     {"demo", cmd_demo, "[zombie]", "show how a fencing token stops a stale write"},
     {"version", cmd_version, "", "print the version and the available backends"},
     {"help", cmd_help, "[SUBCOMMAND]", "show help for a subcommand"},

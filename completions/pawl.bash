@@ -34,9 +34,9 @@ _pawl_files() {
 # Succeeds if the option $1 takes a value.
 _pawl_takes_value() {
     case $1 in
-    -u | --url | --log | --for | --on-lost | --rule | --receipt | --metrics-dir | -t | --ttl | -w | --wait | --timeout | -E | \
+    -u | --url | --log | --for | --on-lost | --receipt | --metrics-dir | -t | --ttl | -w | --wait | --timeout | -E | \
         --conflict-exit-code | --label | --grace | --hold-at-least | --max-hold | --every | --seal | --to | --floor | --lock | \
-        --token | --by | --lock-expression | --grant | --revoke | --slots | --also | --once-per | --period-offset) return 0 ;;
+        --token | --by | --older-than | --grant | --revoke | --slots | --also | --once-per | --period-offset) return 0 ;;
     esac
     return 1
 }
@@ -68,7 +68,7 @@ _pawl_locks() { # [-u URL]
 
 _pawl() {
     local cur prefix words subcommand options operands=0 i url=()
-    local subcommands="run hold release who ls watch break doctor init token guard demo version help"
+    local subcommands="run hold release who ls watch break doctor init token fence demo version help"
     COMPREPLY=()
     _pawl_words
     local cword=$((${#words[@]} - 1))
@@ -110,26 +110,26 @@ _pawl() {
     local lock="-t --ttl --label --for" wait="-w --wait --timeout"
     local acquire="-n --nb --nonblock --nonblocking --nowait $wait -s --shared -x -e --exclusive -E --conflict-exit-code --max-hold --slots --also"
     case $subcommand in
-    run) options="$general $service $lock --json $acquire -o --close --grace --on-lost --hold-at-least --repeat --receipt --metrics-dir --seal --once-per --period-offset" ;;
+    run) options="$general $service $lock --json $acquire -o --close --grace --on-lost --hold-at-least --repeat --receipt --metrics-dir --seal --once-per --period-offset --rerun" ;;
     hold) options="$general $service $lock --json $acquire -d --detach --metrics-dir" ;;
     release | version) options="$general --json" ;;
     who | ls) options="$general $service --json $wait --slots" ;;
     doctor) options="$general $service $lock --json --acl --seal $wait" ;;
     watch) options="$general $service --json $wait --every --slots" ;;
     break) options="$general $service --json $wait --now --label" ;;
-    init) options="$general $service $wait --print --floor" ;;
+    init) options="$general $service $wait --print --floor --grant --revoke" ;;
     token)
         options="$general $service --json $wait --to"
         [ "$operands" = 0 ] && options="show advance $options"
         ;;
-    guard)
+    fence)
         if [ "$cword" = 2 ]; then
-            _pawl_offer "put get seal exec install reset --help"
+            _pawl_offer "write exec show reset prune --help"
             return
         fi
-        options="$general --json --lock --token --by --rule --accept-jump --grace --to --print --protect --lock-expression --log-only --grant --revoke"
+        options="$general $service $wait --json --lock --token --by --strict --grace --to --create --older-than --ignore-locks --dry-run"
         ;;
-    demo) options="zombie partition stale-release redis-failover pooler-leak $general $service" ;;
+    demo) options="zombie $general $service" ;;
     help) options=$subcommands ;;
     *) return ;;
     esac

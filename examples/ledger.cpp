@@ -1,55 +1,63 @@
-/* Transfers money between two accounts. The ledger is one guarded record, so a transfer is atomic.
+/* Transfers money between two accounts. The ledger is one file, so a transfer is atomic.
  *
- *   ledger LOCKS GUARD FROM TO CENTS        ledger file:/srv/locks dir:/srv/bank ana bob 250
- *   ledger LOCKS GUARD                      prints the balances */
+ *   ledger LOCKS DIRECTORY FROM TO CENTS        ledger file:/srv/locks /srv/bank ana bob 250
+ *
+ * Read the balances with `cat DIRECTORY/ledger`. */
+#include <cerrno>
 #include <cstdlib>
+#include <fstream>
 #include <iostream>
 #include <map>
 #include <pawl.hpp>
-#include <sstream>
 
-static std::map<std::string, long> read_accounts(pawl::guard &bank) {
+static std::map<std::string, long> read_accounts(const std::string &path) {
+    std::ifstream in(path);
+    if (!in && errno != ENOENT) throw pawl::error(PAWL_EDENIED, "cannot read the ledger");
+
     std::map<std::string, long> accounts;
-    std::string text, name;
-    long cents;
-    if (bank.get("ledger", text))
-        for (std::istringstream in(text); in >> name >> cents;)
-            accounts[name] = cents;
+    std::string name;
+    for (long cents; in >> name >> cents;)
+        accounts[name] = cents;
     return accounts;
 }
 
-static std::string format_accounts(const std::map<std::string, long> &accounts) {
-    std::ostringstream out;
+static void write_accounts(const std::map<std::string, long> &accounts, const std::string &path) {
+    std::ofstream out(path);
     for (const auto &account : accounts)
         out << account.first << ' ' << account.second << '\n';
-    return out.str();
+    if (!out.flush()) throw pawl::error(PAWL_EDENIED, "cannot write the draft");
 }
 
 int main(int argc, char **argv) try {
-    if (argc != 3 && argc != 6) {
-        std::cerr << "usage: ledger LOCKS GUARD [FROM TO CENTS]\n";
+    if (argc != 6) {
+        std::cerr << "usage: ledger LOCKS DIRECTORY FROM TO CENTS\n";
         return 2;
-    }
-    pawl::guard bank(argv[2]);
-    if (argc == 3) {
-        std::cout << format_accounts(read_accounts(bank));
-        return 0;
     }
     for (const std::string account : {argv[3], argv[4]}) {
         if (!account.empty() && account.find_first_of(" \t\n\v\f\r") == std::string::npos) continue;
-        std::cerr << "an account name must be one word\n"; // Records are split at whitespace.
+        std::cerr << "an account name must be one word\n"; // Lines are split at whitespace.
         return 2;
     }
 
     pawl::client client(argv[1]);
     pawl::lock lock(client, "ledger");
-    bank.seal("ledger", lock); // Seal first, so that no earlier holder can write after the read.
+    const pawl_grant grant = {sizeof grant, "ledger", lock.token(), nullptr};
+    pawl_error error = PAWL_ERROR_INIT;
 
-    auto accounts = read_accounts(bank);
+    // Seal first, so that no earlier holder can write after the read.
+    if (pawl_seal_directory(argv[2], &grant, nullptr, &error))
+        throw pawl::error(error.code, error.message);
+
+    const std::string ledger = argv[2] + std::string("/ledger");
+    auto accounts = read_accounts(ledger);
     const long cents = std::atol(argv[5]);
     accounts[argv[3]] -= cents;
     accounts[argv[4]] += cents;
-    bank.put("ledger", lock, format_accounts(accounts));
+
+    const std::string draft = ledger + "." + std::to_string(lock.token());
+    write_accounts(accounts, draft);
+    if (pawl_fenced_replace(draft.c_str(), ledger.c_str(), &grant, nullptr, &error))
+        throw pawl::error(error.code, error.message);
     return 0;
 } catch (const pawl::error &error) {
     std::cerr << error.what() << '\n';

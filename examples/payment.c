@@ -1,14 +1,14 @@
 /* Charges a payment once, even if the request is duplicated or a worker stalls.
  *
- *   payment LOCKS GUARD ID CENTS        payment file:/srv/locks dir:/srv/payments 4711 995
+ *   payment LOCKS DIRECTORY ID CENTS        payment file:/srv/locks /srv/payments 4711 995
  *
- * The lock serializes the workers. A guarded record stores whether the payment was charged, and a
- * stale worker cannot overwrite it. A lock cannot undo a request to the bank, so that request also
+ * The lock serializes the workers. The file DIRECTORY/ID records that the payment was charged, and
+ * its fence refuses a stale worker. A lock cannot undo a request to the bank, so that request also
  * carries the payment ID as an idempotency key. */
-#include <pawl_guard.h>
+#include <pawl_fence.h>
 #include <stdio.h>
 #include <stdlib.h>
-#include <string.h>
+#include <unistd.h>
 
 static void exit_on_error(int code, const pawl_error *error, const char *context) {
     if (code == PAWL_OK) return;
@@ -17,46 +17,52 @@ static void exit_on_error(int code, const pawl_error *error, const char *context
 }
 
 /* Simulates a request to a bank that uses `id` as an idempotency key. */
-static void charge(const char *id, long cents) {
-    printf("charging %ld.%02ld for payment %s\n", cents / 100, cents % 100, id);
+static void charge(long id, long cents) {
+    printf("charging %ld.%02ld for payment %ld\n", cents / 100, cents % 100, id);
+}
+
+static void record_charge(const char *path, const pawl_grant *grant) {
+    pawl_error error = PAWL_ERROR_INIT;
+    char draft[] = "/tmp/payment-XXXXXX";
+    int fd = mkstemp(draft);
+    if (fd < 0 || dprintf(fd, "charged\n") < 0 || close(fd) != 0) {
+        perror(draft);
+        exit(1);
+    }
+
+    int code = pawl_fenced_replace(draft, path, grant, NULL, &error);
+    if (code) unlink(draft);
+    exit_on_error(code, &error, path);
 }
 
 int main(int argc, char **argv) {
     pawl_error error = PAWL_ERROR_INIT;
     pawl_client *client;
     pawl_lock *lock;
-    pawl_guard *guard;
-    pawl_guard_record *record = NULL;
-    pawl_guard_write write = PAWL_GUARD_WRITE_INIT;
-    char name[128];
+    char name[64], path[4096];
 
     if (argc != 5) {
-        fputs("usage: payment LOCKS GUARD ID CENTS\n", stderr);
+        fputs("usage: payment LOCKS DIRECTORY ID CENTS\n", stderr);
         return 2;
     }
 
-    snprintf(name, sizeof name, "payment:%s", argv[3]);
+    long id = atol(argv[3]);
+    snprintf(name, sizeof name, "payment:%ld", id);
+    snprintf(path, sizeof path, "%s/%ld", argv[2], id);
     exit_on_error(pawl_open(argv[1], NULL, &client, &error), &error, "opening the lock service");
-    exit_on_error(pawl_guard_open(argv[2], NULL, &guard, &error), &error, "opening the guard");
     exit_on_error(pawl_acquire(client, name, NULL, &lock, &error), &error, name);
 
-    write.resource = name;
-    write.lock = name;
-    write.token = pawl_token(lock);
-
-    /* Seal first, so that no earlier holder can change the record after the read. */
-    exit_on_error(pawl_guard_seal(guard, &write, &error), &error, name);
-    exit_on_error(pawl_guard_get(guard, name, &record, &error), &error, name);
-    if (record->written && strcmp(record->data, "charged") == 0)
+    /* Seal first, so that no earlier holder can write the file after this one has looked. */
+    pawl_grant grant = {sizeof grant, name, pawl_token(lock), NULL};
+    exit_on_error(pawl_seal_directory(argv[2], &grant, NULL, &error), &error, name);
+    if (access(path, F_OK) == 0) {
         puts("already charged");
-    else {
-        charge(argv[3], atol(argv[4]));
-        exit_on_error(pawl_guard_put(guard, &write, "charged", 7, &error), &error, name);
+    } else {
+        charge(id, atol(argv[4]));
+        record_charge(path, &grant);
     }
 
-    pawl_guard_free(record);
-    pawl_guard_close(guard);
-    /* The guard has recorded the payment, so losing the lock is harmless now. */
+    /* The payment is recorded, so losing the lock is harmless now. */
     pawl_release(lock, 2000, NULL);
     pawl_close(client);
     return 0;

@@ -3,15 +3,15 @@
 #
 #   shared_file.sh LOCKS DIRECTORY LINE
 #
-# Readers run `pawl guard get dir:DIRECTORY list` without a lock and always get a complete version.
-# The guard rejects a stale writer, which would otherwise erase the lines that others have added.
+# Readers open DIRECTORY/list without a lock and always get a complete version. The fence rejects a
+# stale writer, which would otherwise erase the lines that others have added.
 set -eu
 : "${PAWL:=pawl}"
-export PAWL LINE="$3" GUARD="dir:$2"
-exec "$PAWL" run -u "$1" --seal "$GUARD#list" list -- sh -ec '
+export PAWL LINE="$3" LIST="$2/list"
+exec "$PAWL" run -u "$1" --seal "$2" list -- sh -ec '
     # A pipe would store the new line alone if the read failed.
     draft=$(mktemp)
     trap "rm -f \"\$draft\"" EXIT
-    "$PAWL" guard get "$GUARD" list >"$draft"
+    [ ! -e "$LIST" ] || cat "$LIST" >"$draft"
     printf "%s\n" "$LINE" >>"$draft"
-    "$PAWL" guard put "$GUARD" list <"$draft"'
+    "$PAWL" fence write "$LIST" <"$draft"'

@@ -40,7 +40,7 @@ int main(int argc, char **argv) {
     exit_on_error(pawl_acquire(first, name, NULL, &first_lock, &error), &error, name);
     printf("client 1 acquired '%s'\n", name);
 
-    /* The lock can be lost right after this check. To protect data, use pawl_guard.h. */
+    /* The lock can be lost right after this check. To protect data, use pawl_fence.h. */
     exit_on_error(pawl_verify(first_lock, 2000, &error), &error, "verify");
     puts("the service confirmed the lock");
 

@@ -2,7 +2,7 @@
  *
  * A lock is held until it is released or lost. Each grant carries a fencing token, which is higher
  * than all earlier tokens for that lock name. Send the token with every write, and make the
- * resource reject older tokens (see pawl_guard.h). A lock alone cannot stop a paused holder from
+ * resource reject older tokens (see pawl_fence.h). A lock alone cannot stop a paused holder from
  * writing after it has lost the lock.
  *
  * These conventions apply unless a function's comment states otherwise.
@@ -72,7 +72,13 @@ enum pawl_code {
     PAWL_ECLOSED,      /* the client has been shut down */
     PAWL_EPENDING,     /* not an error: the operation continues in the background */
     PAWL_ESKIPPED,     /* a start of a periodic job must not run, and no other host has run it */
-    PAWL_EDEADLOCK     /* the acquisition would wait for one of its enclosing locks */
+    PAWL_EDEADLOCK,    /* the acquisition would wait for one of its enclosing locks */
+
+    /* The refusals of a fence. See pawl_fence.h. */
+    PAWL_GSTALE = 101, /* a later holder has raised the fence */
+    PAWL_GWRONGLOCK,   /* the lock is local, but a server's lock has raised the fence */
+    PAWL_GBADTOKEN,    /* the token is out of range, or more than a day ahead of the clock */
+    PAWL_GNOTOKEN      /* the token is 0, or a protected table was written without its fence */
 };
 
 typedef struct {
@@ -135,7 +141,7 @@ typedef struct {
 typedef void pawl_observer(const pawl_event *event, const char *name, void *data);
 
 /* Supplies a password that can change, such as an access token. pawl calls it when it opens a
- * client or guard for a server, and for each login. Write a string of at most `size` bytes,
+ * client for a server, and for each login. Write a string of at most `size` bytes,
  * including the terminator, and return PAWL_OK. After any other result, pawl uses the password that
  * it had when it was opened. The callback can run in several threads at once, including the one
  * that renews locks, so it must not wait for the network or call pawl. If it would have to, use
@@ -144,9 +150,9 @@ typedef int pawl_password_fn(char *buffer, size_t size, void *data);
 
 /* Makes pawl_next_event return informational events too, such as PAWL_EVENT_DEGRADED. */
 #define PAWL_ALL_EVENTS 1u
-/* States that a guard checks the tokens. for_correctness then accepts every backend, but a Redis
+/* States that a fence checks the tokens. for_correctness then accepts every backend, but a Redis
  * acquire fails with PAWL_EUNSAFE if it needs the clock rule and the URL lacks token=clock. */
-#define PAWL_GUARDED 2u
+#define PAWL_FENCED 2u
 /* Makes pawl_next_event return the events that belong in a log too: DEGRADED, RECOVERED,
  * RENEWAL_LATE and WARNING. A lock reports DEGRADED once per outage, and RECOVERED only after that.
  * A client reports at most 10 events of each type but RECOVERED in 10 s, because an outage affects
@@ -167,7 +173,7 @@ typedef struct {
     /* Optional text that `pawl who` shows. More than 200 bytes (52 on PostgreSQL) are refused. A
      * byte other than ASCII letters, digits and -_.:/@ counts as three. */
     const char *label;
-    unsigned flags; /* any of PAWL_ALL_EVENTS, PAWL_GUARDED and PAWL_PROBLEM_EVENTS */
+    unsigned flags; /* any of PAWL_ALL_EVENTS, PAWL_FENCED and PAWL_PROBLEM_EVENTS */
     pawl_observer *observe;
     void *observe_data;
     int64_t pid; /* the pid that `pawl who` shows, or 0 for this process */
@@ -396,7 +402,7 @@ int64_t pawl_remaining_ms(const pawl_lock *lock);
 int pawl_lost_fd(pawl_lock *lock);
 
 /* Checks with the service, within `wait_ms`, that `lock` is still held. This does not replace a
- * guard, because the lock can be lost right after the reply. Thread-safe.
+ * fence, because the lock can be lost right after the reply. Thread-safe.
  *
  * Errors:
  *   PAWL_ELOST         The lock is not held. Once any call has reported the loss of a granted lock,
@@ -404,7 +410,7 @@ int pawl_lost_fd(pawl_lock *lock);
  *   PAWL_EUNREACHABLE  There was no reply. The lock may still be held. */
 int pawl_verify(pawl_lock *lock, int64_t wait_ms, pawl_error *error);
 
-/* Returns the name of `lock`, for use with fences and guards. After the grant of a path lock, this
+/* Returns the name of `lock`, for use with fences. After the grant of a path lock, this
  * is the absolute path with symbolic links resolved. The string is valid until the lock is freed.
  * Thread-safe. */
 const char *pawl_name(const pawl_lock *lock);
@@ -414,7 +420,7 @@ const char *pawl_name(const pawl_lock *lock);
  * With options->slots = N, up to N callers hold a name at once. Each gets one slot, which is a
  * pawl_lock like any other. The slots are the ordinary locks NAME, NAME#2, ... NAME#N, so a plain
  * lock on NAME occupies only the first. If callers disagree about N, the largest value is the
- * limit. A token fences only its own slot, so guard one resource per slot.
+ * limit. A token fences only its own slot, so give each slot its own data.
  *
  * Free slots are granted in parallel, usually after two round trips. If none is free, clients queue
  * for the lock NAME#0, and each serves its callers in order. The first client in the queue polls
@@ -493,10 +499,9 @@ int pawl_release_after(pawl_lock *lock, int64_t delay_ms, int64_t wait_ms, pawl_
  * pawl_once_commit if it succeeds. Then release the lock. A crash before the commit repeats the
  * job, so use the period's `id` as an idempotency key. pawl-run(1) explains how to choose a period.
  *
- * The record is the guarded resource "pawl-once:SECONDS:NAME" on the lock's service, or in the lock
- * file's directory. SECONDS is the length. A set uses its first name. A check or commit opens its
- * own connection, and retries for `wait_ms` if the service is unreachable. `wait_ms` also limits
- * each of up to four requests. */
+ * Each lock name has one record per length, on the lock's service or in the lock file's directory.
+ * A set uses its first name. A check or commit uses a connection that holds no locks, and retries
+ * for `wait_ms` if the service is unreachable. */
 
 /* One start of a job. The times are milliseconds since 1970, and start_ms <= now_ms < end_ms. */
 typedef struct {
@@ -531,7 +536,7 @@ int pawl_once_period(pawl_client *client, int64_t period_ms, int64_t offset_ms, 
  *                      less than 30 s apart, or on different hosts less than half a length.
  *   PAWL_ELOST         The lock is not held.
  *   PAWL_EUNREACHABLE  The record could not be read.
- *   PAWL_EDENIED       Access is denied. A PostgreSQL role needs `pawl guard install --grant`.
+ *   PAWL_EDENIED       Access is denied. A PostgreSQL role needs `pawl init --grant`.
  *   PAWL_EUNSAFE       The record is damaged, or is more than a period in the future.
  *   PAWL_EINVALID      The lock is shared or a slot, or `period` is invalid. */
 int pawl_once_check(pawl_lock *lock, const pawl_period *period, int64_t wait_ms, int *ret_done,
@@ -600,7 +605,7 @@ typedef struct {
  *
  * On Redis and mem:, the lock stays unavailable for the rest of its ttl, so that the old holder has
  * time to stop. The flag PAWL_BREAK_IMMEDIATE skips this delay. There is never a delay on etcd, or
- * on PostgreSQL, where the holder's session is terminated. Without the delay, only a guard can stop
+ * on PostgreSQL, where the holder's session is terminated. Without the delay, only a fence can stop
  * the old holder's writes.
  *
  * Errors:
@@ -619,7 +624,7 @@ enum pawl_fault {
 };
 
 /* Causes `fault` on the mem: service of `client`, for an application's tests. It affects all
- * clients and guards with that URL, so give each test its own "mem:NAME". Thread-safe.
+ * clients with that URL, so give each test its own "mem:NAME". Thread-safe.
  *
  * `name` is the lock or semaphore for PAWL_FAULT_LOSS, and otherwise NULL. When the call returns,
  * pawl_check reports a loss and its event is queued. During an outage, requests fail with
@@ -640,7 +645,7 @@ int pawl_simulate(pawl_client *client, int fault, const char *name, pawl_error *
  *   pawl_acquire_total{result}
  *   pawl_lost_total{reason}
  *   pawl_renewal_failures_total             times that renewals started to fail or were overdue
- *   pawl_stale_rejections_total             writes that a guard of this process refused
+ *   pawl_stale_rejections_total             requests that a directory's fence refused
  *   pawl_lock_waiters
  *   pawl_locks_held
  *   pawl_renewal_lag_seconds
@@ -653,7 +658,7 @@ size_t pawl_metrics(char *text, size_t size);
 typedef struct {
     size_t size;
     const char *scheme;     /* the backend's name; a static string */
-    int safe_without_guard; /* nonzero if a paused or partitioned holder keeps its lock */
+    int safe_without_fence; /* nonzero if a paused or partitioned holder keeps its lock */
     int shared;             /* nonzero if the backend supports shared locks */
     int fifo;               /* nonzero if waiters are served in order */
     int uses_lease;         /* nonzero if a dead holder's lock stays held until its TTL expires */

@@ -1,13 +1,15 @@
-/* pawl.hpp: pawl.h and pawl_guard.h for C++11. Locks are released when they go out of scope, and
- * errors are thrown as pawl::error. Header only; link with -lpawl.
+/* pawl.hpp: pawl.h for C++11. Locks are released when they go out of scope, and errors are thrown
+ * as pawl::error. Header only; link with -lpawl.
  *
  *     pawl::client client("file:/srv/locks");
- *     pawl::lock lock(client, "acct");                       // waits; throws pawl::error
- *     pawl::guard("dir:/srv/data").put("balance", lock, "2500");
- *     lock.check();                                          // throws if it was lost meanwhile */
+ *     pawl::lock lock(client, "acct");   // waits; throws pawl::error
+ *     lock.check();                      // throws if it was lost meanwhile
+ *
+ * Pass lock.name() and lock.token() to the functions of pawl_fence.h, as examples/ledger.cpp does.
+ */
 #ifndef PAWL_HPP
 #define PAWL_HPP
-#include "pawl_guard.h"
+#include "pawl_fence.h"
 #include <stdexcept>
 #include <string>
 #include <utility>
@@ -35,7 +37,7 @@ struct call_status : pawl_error {
     }
 };
 
-/* A truncated string would name another lock or resource. */
+/* A truncated string would name another lock. */
 inline const char *c_string(const std::string &text) {
     if (text.find('\0') != std::string::npos)
         throw error(PAWL_EINVALID, "a name or URL must not contain a NUL character");
@@ -198,67 +200,6 @@ class lock {
 
   private:
     pawl_lock *handle = nullptr;
-};
-
-/* Owns a pawl_guard, which rejects writes with stale tokens. Not thread-safe. Each method throws
- * the errors of the pawl_guard_* function with the same name. */
-class guard {
-  public:
-    /* Opens the store at `url`. */
-    explicit guard(const std::string &url) {
-        detail::call_status status;
-        status.throw_if_failed(pawl_guard_open(detail::c_string(url), nullptr, &handle, &status));
-    }
-    ~guard() {
-        pawl_guard_close(handle);
-    }
-    guard(const guard &) = delete;
-    guard &operator=(const guard &) = delete;
-
-    /* Writes `data` to `resource` with the token of `lock`, or of the first name of a set. */
-    void put(const std::string &resource, const lock &lock, const std::string &data) {
-        put(resource, lock.name(), lock.token(), data);
-    }
-    /* Writes `data` to `resource` with an explicit lock name and token. */
-    void put(const std::string &resource, const std::string &lock, int64_t token,
-             const std::string &data) {
-        detail::call_status status;
-        pawl_guard_write write = make_write(resource, lock, token);
-        status.throw_if_failed(pawl_guard_put(handle, &write, data.data(), data.size(), &status));
-    }
-    /* Makes `resource` reject tokens older than that of `lock`, without changing its data. */
-    void seal(const std::string &resource, const lock &lock) {
-        seal(resource, lock.name(), lock.token());
-    }
-    /* Seals `resource` with an explicit lock name and token, such as a further name of a set. */
-    void seal(const std::string &resource, const std::string &lock, int64_t token) {
-        detail::call_status status;
-        pawl_guard_write write = make_write(resource, lock, token);
-        status.throw_if_failed(pawl_guard_seal(handle, &write, &status));
-    }
-    /* Reads `resource` into `ret`. Returns false if it has never been written. */
-    bool get(const std::string &resource, std::string &ret) {
-        detail::call_status status;
-        pawl_guard_record *record = nullptr;
-        const int code = pawl_guard_get(handle, detail::c_string(resource), &record, &status);
-        if (code == PAWL_GNORECORD) return false;
-        status.throw_if_failed(code);
-        const bool written = record->written != 0;
-        if (written) ret.assign(static_cast<const char *>(record->data), record->length);
-        pawl_guard_free(record);
-        return written;
-    }
-
-  private:
-    static pawl_guard_write make_write(const std::string &resource, const std::string &lock,
-                                       int64_t token) {
-        pawl_guard_write write = PAWL_GUARD_WRITE_INIT;
-        write.resource = detail::c_string(resource);
-        write.lock = detail::c_string(lock);
-        write.token = token;
-        return write;
-    }
-    pawl_guard *handle = nullptr;
 };
 
 } // namespace pawl

@@ -1,19 +1,17 @@
-/* Fences for data in the application's own SQL database or Redis server.
+/* Fences for data in a directory, or in the application's own SQL database or Redis server.
  *
  * A fence is the highest token of one lock that a store has seen. It is stored beside the data, and
- * each transaction checks and raises it before its first read. Once that transaction has committed,
- * the store refuses all earlier holders. See docs/fencing.md.
+ * each write checks and raises it. From then on, the store refuses all earlier holders. See
+ * docs/fencing.md.
  *
- * These functions only produce text and interpret errors. The application runs the text with its
- * own client library, so they work with any driver or ORM. For libpq, see pawl_postgres.h.
+ * Results: On failure, a function fills *error, unless `error` is NULL.
  *
- * Results: On success, *ret is a NULL-terminated array of strings, which the caller must free with
- * pawl_fence_free. On failure, a function fills *error, unless `error` is NULL.
+ * Ownership: Arguments need only be valid during the call.
  *
- * Thread safety: All functions are thread-safe, and none performs I/O on a store. */
+ * Thread safety: All functions are thread-safe. */
 #ifndef PAWL_FENCE_H
 #define PAWL_FENCE_H
-#include "pawl_guard.h"
+#include "pawl.h"
 #ifdef __cplusplus
 extern "C" {
 #endif
@@ -30,6 +28,62 @@ typedef struct {
 } pawl_grant;
 #define PAWL_GRANT_INIT                                                                            \
     { sizeof(pawl_grant), NULL, 0, NULL }
+
+/* --- directories ---
+ *
+ * A directory keeps its fences in the subdirectory .pawl-fences. A call also checks and raises the
+ * fence that any directory above has for the same lock, so a seal covers the subdirectories.
+ *
+ * Errors: Both functions may return:
+ *
+ *   PAWL_GSTALE        a later holder has raised the fence; the message names it and both tokens
+ *   PAWL_GWRONGLOCK    the lock is local, but a server's lock has raised the fence
+ *   PAWL_GBADTOKEN     the token is out of range, or a day ahead of both the fence and the clock
+ *   PAWL_GNOTOKEN      the token is 0
+ *   PAWL_ETIMEOUT      other writers kept the fence locked for wait_ms
+ *   PAWL_EDENIED       a path is missing, permission is denied, or the disk is full
+ *   PAWL_EUNSAFE       the fence is damaged or was removed during the call, other users could have
+ *                      planted a file, or the file system's locks cannot be trusted
+ *   PAWL_EUNREACHABLE  an I/O error occurred
+ *   PAWL_EINVALID      an argument is invalid */
+
+/* Initialize with PAWL_FENCE_OPTIONS_INIT. NULL selects these defaults. */
+typedef struct {
+    size_t size;
+    int64_t wait_ms; /* how long to wait for other writers; 0 tries once */
+
+    /* One line of up to 255 bytes, which refusals show. NULL describes this process, as in
+     * "command (pid 4711, ana@web1)". */
+    const char *writer;
+
+    /* If nonzero, pawl_fenced_replace refuses a token that has already replaced a file. */
+    int strict;
+} pawl_fence_options;
+#define PAWL_FENCE_OPTIONS_INIT                                                                    \
+    { sizeof(pawl_fence_options), 10000, NULL, 0 }
+
+/* Replaces the file `path` with the content of the regular file `draft`, unless the token is stale.
+ * Readers and a crash see either the old content or the new. After PAWL_OK the new content is
+ * durable, and the draft has been removed. After a refusal, both files are unchanged.
+ *
+ * The draft is copied, so it can be on any file system. Two holders must not use the same draft.
+ * An existing file keeps its mode, ACL and group, and its owner if the caller is root. A new one
+ * gets the mode of the draft, less the umask. PAWL_EUNSAFE refuses a `path` that is a symbolic link
+ * or another kind of file. */
+int pawl_fenced_replace(const char *draft, const char *path, const pawl_grant *grant,
+                        const pawl_fence_options *options, pawl_error *error);
+
+/* Raises the fence of an existing directory, so that earlier holders are refused from now on. Call
+ * it before reading a file that you will replace. */
+int pawl_seal_directory(const char *directory, const pawl_grant *grant,
+                        const pawl_fence_options *options, pawl_error *error);
+
+/* --- SQL and Redis ---
+ *
+ * These functions only produce text and interpret errors. The application runs the text with its
+ * own client library, so they work with any driver or ORM. See examples/libpq.c.
+ *
+ * On success, *ret is a NULL-terminated array of strings. Free it with pawl_fence_free. */
 
 /* The end of a statement that only checks whether a transaction is open. A caller whose driver
  * shows that state can check it there, and skip such statements. */

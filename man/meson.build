@@ -5,7 +5,7 @@ if with_cli
     'pawl-break.1',
     'pawl-demo.1',
     'pawl-doctor.1',
-    'pawl-guard.1',
+    'pawl-fence.1',
     'pawl-hold.1',
     'pawl-init.1',
     'pawl-ls.1',

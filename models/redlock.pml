@@ -24,7 +24,7 @@
  *   RENEW=2     a renewal is a commit (used by pawl)
  *   RENEW=3     a renewal recreates a missing lock (broken)
  *   RENEW=4     as 3, but only if counter <= token
- *   RES=1       adds a guarded resource
+ *   RES=1       adds a fenceed resource
  *   M2=1        asserts that attempts finish in token order, which is false
  *   LOSE=f      up to f instances may lose their data repeatedly
  *   INC=1       a commit checks that the instance has lost no data since its reply
@@ -120,8 +120,8 @@ byte renew_votes[A];
 byte highest_at_renew[A];
 #endif
 #if RES
-byte guard_token;
-byte guard_writer;
+byte fence_token;
+byte fence_writer;
 byte superseded;
 #endif
 #if LOSE
@@ -274,11 +274,11 @@ byte t;             /* scratch, always reset */
 #define RENEWD(a) \
   :: d_step { renew_phase[a]==1 && CNT(renew_votes[a])>=QN -> assert(token[a]>=highest_at_renew[a]); renew_phase[a]=2; renew_votes[a]=0; highest_at_renew[a]=0 }
 
-/* A guarded resource rejects tokens below the highest one that it has seen. */
+/* A fenceed resource rejects tokens below the highest one that it has seen. */
 #define WRITE(a) \
-  :: d_step { phase[a]==3 && token[a]>=guard_token && guard_writer!=V(a) -> \
+  :: d_step { phase[a]==3 && token[a]>=fence_token && fence_writer!=V(a) -> \
        assert(!HAS(superseded,V(a)));  /* A superseded writer cannot write again. */ \
-       guard_token=token[a]; if :: guard_writer!=0 -> superseded=superseded|BIT(guard_writer) :: else fi; guard_writer=V(a) }
+       fence_token=token[a]; if :: fence_writer!=0 -> superseded=superseded|BIT(fence_writer) :: else fi; fence_writer=V(a) }
 
 #define LOST(k) \
   :: d_step { counter[k]>0 && CNT(lostset|BIT(k))<=LOSE && incarnation[k]<3 -> \

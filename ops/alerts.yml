@@ -53,7 +53,7 @@ groups:
           or sum by (class) (pawl_stale_rejections_total unless pawl_stale_rejections_total offset 1h and on (job, instance) (up offset 1h == 1)) > 0
         labels: {severity: critical}
         annotations:
-          summary: 'A guard rejected a write from a stale holder of {{ $labels.class }}'
+          summary: 'A fence rejected a write from a stale holder of {{ $labels.class }}'
           description: 'The data is unchanged, but a client kept working after losing its lock. Its log shows both tokens.'
       - alert: PawlHeldTooLong
         expr: >

@@ -60,7 +60,7 @@ tests:
         exp_alerts:
           - exp_labels: {class: c, severity: critical}
             exp_annotations:
-              summary: 'A guard rejected a write from a stale holder of c'
+              summary: 'A fence rejected a write from a stale holder of c'
               description: 'The data is unchanged, but a client kept working after losing its lock. Its log shows both tokens.'
     promql_expr_test:
       - expr: lock_waiters_total
@@ -134,7 +134,7 @@ tests:
         exp_alerts:
           - exp_labels: {class: c, severity: critical}
             exp_annotations:
-              summary: 'A guard rejected a write from a stale holder of c'
+              summary: 'A fence rejected a write from a stale holder of c'
               description: 'The data is unchanged, but a client kept working after losing its lock. Its log shows both tokens.'
   - name: alerts fire after 26 hours without a successful run
     interval: 1m

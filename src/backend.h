@@ -102,7 +102,7 @@ struct lock_identity {
     uint64_t key[2];
 };
 
-/* Where a backend without a server keeps the guard records that belong to a lock. */
+/* Where the record of once per period is kept. Only the file backend has a directory. */
 struct record_location {
     char directory[PATH_MAX];
     char name[513]; /* identifies the lock within the directory; initially the lock's name */
@@ -285,7 +285,7 @@ struct backend_caps {
     bool shared; /* supports shared locks */
     bool fifo;   /* serves waiters in order */
     /* A paused or partitioned holder never loses its lock to another client. */
-    bool safe_without_guard;
+    bool safe_without_fence;
     bool no_tokens; /* the URL has turned tokens off */
     /* The server ends a session that sends no request for the client's ttl. Waiters poll. */
     bool session_expires;
@@ -398,7 +398,7 @@ struct lock_ops {
     int (*check_slots)(struct backend *, const char *name, pawl_error *);
     /* Gets the canonical spelling of a granted name. Returns false if there is no other. */
     bool (*resolve_name)(const struct lock_grant *, char ret[PATH_MAX]);
-    /* Without this operation, records are in the guard store that has the client's URL. */
+    /* Changes the location of the record of once per period. */
     int (*locate_record)(const struct lock_grant *, struct record_location *, pawl_error *);
 };
 
@@ -438,6 +438,32 @@ struct session_ops {
     call_submit_fn *ping;
 };
 
+#define PERIOD_TEXT_SIZE 160
+
+/* A service may remove a record this long after its last change. That is enough for the longest
+ * period, of 25 hours, and a wait of a day. */
+#define PERIOD_KEEP_S 259200
+
+/* A change to the record of once per period (api/once.c). Each lock name has one record per length,
+ * which consists of a token and a text. A missing record has the token 0 and the text "". */
+struct period_update {
+    struct record_location location;
+    int64_t length_s;
+    int64_t token;
+    const char *text; /* one line, or NULL to keep the stored text */
+    bool force;       /* accepts a token below the stored one */
+
+    /* Receives the stored text if `text` is NULL, also after OP_REJECTED. */
+    char stored[PERIOD_TEXT_SIZE];
+};
+
+/* Stores the token and the text atomically and durably. Returns OP_REJECTED if a later holder has
+ * stored its token. */
+typedef enum op_result period_fn(struct backend_conn *, struct period_update *, struct deadline,
+                                 pawl_error *);
+
+struct fence_ops; /* fence/fence.h */
+
 /* Each operation is optional. It blocks the calling thread, on a connection without calls or
  * grants. After OP_INDETERMINATE, or OP_FAILED with PAWL_EUNREACHABLE, the core closes the
  * connection. */
@@ -465,6 +491,10 @@ struct admin_ops {
                     pawl_error *);
     /* The equivalent of init as a script for the service's own tools. */
     const char *init_script;
+    /* Without this operation, the backend refuses once per period. */
+    period_fn *update_period;
+    /* For a service that also stores the application's data. */
+    const struct fence_ops *fence;
 };
 
 /* `conn` and `lock` are required. Any other group is NULL if the backend does not support it. */

@@ -1,11 +1,11 @@
 /* Functions that libpawl exports only for the pawl command.
  *
  * This header is not installed. Its functions can change in any release, so they have the symbol
- * version LIBPAWL_PRIVATE (see libpawl.map). The conventions of pawl.h and pawl_guard.h apply. */
+ * version LIBPAWL_PRIVATE (see libpawl.map). The conventions of pawl.h and pawl_fence.h apply. */
 #ifndef PAWL_PRIVATE_H
 #define PAWL_PRIVATE_H
 #include "pawl.h"
-#include "pawl_guard.h"
+#include "pawl_fence.h"
 #include <stdbool.h>
 
 /* --- the supervisor of pawl run --- */
@@ -116,52 +116,90 @@ int pawl_init_above(pawl_client *client, int64_t floor, int64_t wait_ms, pawl_er
  * backend has none. The string is static. Thread-safe. */
 const char *pawl_init_script(pawl_client *client);
 
-/* --- pawl guard --- */
+/* --- pawl run --rerun --- */
 
-/* Installs the schema on PostgreSQL, as pawl_init does. Repeating the call is safe. Other stores
- * need no preparation, and the call does nothing. After a success, error->message may be a warning.
- */
-int pawl_guard_install(pawl_guard *guard, pawl_error *error);
+/* Clears the record of a period's lock and length, so that pawl_once_check finds no period done.
+ * Returns the errors of pawl_once_commit. */
+int pawl_once_clear(pawl_lock *lock, const pawl_period *period, int64_t wait_ms, pawl_error *error);
 
-/* Returns the SQL that pawl_guard_install runs on PostgreSQL, or NULL for other stores. The string
- * belongs to the library and is valid until the handle is closed. */
-const char *pawl_guard_install_script(pawl_guard *guard);
+/* --- pawl fence write and exec --- */
 
-/* The arguments of pawl.protect. Exactly one of `lock` and `expression` must be set. */
-typedef struct pawl_protection {
-    const char *table;      /* quoted as in SQL */
-    const char *lock;       /* the name of the lock for all rows */
-    const char *expression; /* SQL that computes that name from a row's columns */
-    bool log_only;          /* allows unfenced writes, with a warning */
-} pawl_protection;
+/* Like pawl_fenced_replace, with the rest of `fd` as the content. */
+int pawl_fenced_write(int fd, const char *path, const pawl_grant *grant,
+                      const pawl_fence_options *options, pawl_error *error);
 
-/* Makes a PostgreSQL table refuse the writes of transactions that have not called pawl.fence. The
- * store must be installed.
+typedef struct pawl_passage pawl_passage;
+
+/* Like pawl_seal_directory, but later holders and other calls of this function then wait until
+ * pawl_fence_leave. Child processes inherit the locks, so these outlast the caller's death. */
+int pawl_fence_enter(const char *directory, const pawl_grant *grant,
+                     const pawl_fence_options *options, pawl_passage **ret, pawl_error *error);
+
+/* Frees `passage`. Returns PAWL_EUNSAFE if the fence has been removed meanwhile. */
+int pawl_fence_leave(pawl_passage *passage, pawl_error *error);
+
+/* --- pawl fence show, reset and prune, --seal and --grant ---
  *
- * Errors: PAWL_EUNSUPPORTED for other stores, PAWL_EINVALID for a bad table or expression. */
-int pawl_guard_protect(pawl_guard *guard, const pawl_protection *protection, pawl_error *error);
+ * Only one thread at a time may use a store. Each call connects, and disconnects again. */
 
-/* Grants (allow != 0) or revokes a PostgreSQL role's access to all guarded resources of the
- * database. `role` is the unquoted name. Installs the schema first, as pawl_init does.
- *
- * Errors: PAWL_EUNSAFE if the caller does not own the schema, PAWL_EINVALID for an unknown role,
- * PAWL_EUNSUPPORTED for other stores. */
-int pawl_guard_set_access(pawl_guard *guard, const char *role, int allow, pawl_error *error);
+/* A directory, or a Redis, PostgreSQL or MySQL server. */
+typedef struct pawl_store pawl_store;
 
-/* Returns the descriptor that locks the entered resource. A process with a duplicate of it keeps
- * other writers blocked, even after the caller has died. The handle owns the descriptor, and
- * pawl_guard_leave closes it. Returns -1 if no resource is entered. */
-int pawl_guard_fd(pawl_guard *guard);
+/* Returns whether pawl_store_open takes `text` for a URL, and not for the path of a directory. */
+bool pawl_store_is_url(const char *text);
 
-/* Sets the stored token of `resource` to `to` (1 to 2^53-1), even if that is lower. Use it after a
- * lock service has permanently lost its token counter. The data, lock and rule do not change.
- *
- * `writer` (1 to 255 bytes, or NULL for the default) is recorded as the author of the change.
- *
- * Errors: PAWL_GNORECORD if the resource does not exist. */
-int pawl_guard_reset(pawl_guard *guard, const char *resource, int64_t to, const char *writer,
+/* Uses only the password callback of `options`, and does no I/O. `wait_ms` limits each request. */
+int pawl_store_open(const char *text, const pawl_options *options, int64_t wait_ms,
+                    pawl_store **ret, pawl_error *error);
+
+/* `store` may be NULL. */
+void pawl_store_close(pawl_store *store);
+
+/* Like pawl_seal_directory. A server waits for the open transactions of earlier holders. */
+int pawl_store_seal(pawl_store *store, const pawl_grant *grant, const char *writer,
+                    pawl_error *error);
+
+/* Sets or creates a fence, even with a lower token, and forgets its service. */
+int pawl_store_reset(pawl_store *store, const char *lock, int64_t token, const char *writer,
                      pawl_error *error);
 
-/* Returns the static string "ge" or "gt", or NULL for any other `rule`. Thread-safe. */
-const char *pawl_guard_rule_name(int rule);
+/* Unknown values are "" or 0. The strings are valid only during the callback. */
+typedef struct {
+    const char *lock;
+    int64_t token; /* 0 if the fence is damaged */
+    int64_t at_ms; /* Unix time of the last use */
+    const char *writer;
+    const char *service;
+} pawl_fence_entry;
+
+/* Returns nonzero to stop the listing. */
+typedef int pawl_fence_fn(const pawl_fence_entry *fence, void *data);
+
+/* Calls `fn` for the fence of `lock`, or for each fence if `lock` is NULL. */
+int pawl_store_list(pawl_store *store, const char *lock, pawl_fence_fn *fn, void *data,
+                    pawl_error *error);
+
+typedef struct pawl_prune {
+    int64_t older_than_ms;
+    bool dry_run;
+    pawl_client *locks; /* the fences of its held locks are kept; may be NULL */
+
+    /* Returns whether `locks` is the service that a fence has recorded, which may be "". */
+    bool (*is_on_service)(const char *service, void *data);
+    void (*progress)(const struct pawl_prune *prune); /* called after each batch */
+    void *data;
+
+    /* These count fences, also after a failure. The last three were kept. */
+    int64_t examined;
+    int64_t removed;
+    int64_t held;
+    int64_t elsewhere; /* old, but not on the service */
+    int64_t undated;
+} pawl_prune;
+
+/* Removes the fences that have not been used for prune->older_than_ms, by the store's clock. */
+int pawl_store_prune(pawl_store *store, pawl_prune *prune, pawl_error *error);
+
+/* Grants or revokes the use of all fences of a PostgreSQL database. `role` is not quoted. */
+int pawl_store_set_access(pawl_store *store, const char *role, bool allow, pawl_error *error);
 #endif

@@ -1,7 +1,7 @@
 #!/bin/bash
 # latest.sh BUILD_DIR [SERVICE...]: implements ./check --latest.
 #
-# Runs the contract, guard, permission and doctor tests against the newest version of each service:
+# Runs the contract, fence, permission and doctor tests against the newest version of each service:
 # redis, valkey, postgresql, mysql, etcd and kubernetes. The system's own servers are not replaced.
 set -eu
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -11,12 +11,12 @@ build_dir=$1
 shift
 [ $# -gt 0 ] || set -- redis valkey postgresql mysql etcd kubernetes
 
-redis_tests=({contract,calls}-{redis,redlock} guard-redis redis-{access,errors,shared,tokens}
+redis_tests=({contract,calls}-{redis,redlock} redis-{access,errors,shared,tokens}
     redlock-doctor cli_doctor cli_redis_restricted contract-redis-{cluster,spread}
     redis-cluster-{slot,spread} cli_redis_cluster)
-postgresql_tests=({contract,calls,guard}-postgresql postgresql_{connect,fence,install,protect}
+postgresql_tests=({contract,calls}-postgresql postgresql_{connect,fence,install,protect}
     postgresql_{pipeline,pooled} libpq-connect cli_doctor_postgresql cli_postgresql_schema)
-etcd_tests=({contract,calls,guard}-etcd etcd-access cli_etcd_auth cli_doctor_etcd)
+etcd_tests=({contract,calls}-etcd etcd-access cli_etcd_auth cli_doctor_etcd)
 
 # Each use_SERVICE function installs the service, links its programs into $bin and sets $tests.
 use_redis() {
@@ -54,7 +54,7 @@ use_mysql() {
     prefix=$(conda_packages mysql mysql-server=9)
     export PAWL_TEST_MYSQL_BINDIR=$prefix/bin
     "$prefix/bin/mysqld" --version | grep -F ' Ver 9.'
-    tests=({contract,guard}-mysql cli_mysql)
+    tests=(contract-mysql cli_mysql)
 }
 
 use_etcd() {

@@ -6,8 +6,8 @@ build_packages=(gcc libc6-dev meson ninja-build pkg-config libhiredis-dev libjan
     libnghttp2-dev libpq-dev libprotobuf-c-dev libssl-dev protobuf-c-compiler python3)
 quick_packages=("${build_packages[@]}" clang-format shellcheck g++ libcmocka-dev lua-check tzdata
     python3-jinja2 python3-psycopg python3-pymysql python3-pytest python3-pytest-xdist python3-redis)
-test_packages=("${quick_packages[@]}" bats curl iproute2 jq mandoc openssl procps python3-dev
-    python3-flask strace util-linux
+test_packages=("${quick_packages[@]}" acl bats curl iproute2 jq mandoc openssl procps python3-dev
+    python3-etcd3gw python3-flask strace util-linux
     etcd-client etcd-server mariadb-client-core mariadb-server-core nutcracker pgbouncer pgpool2
     postgresql redis-sentinel redis-server redis-tools)
 full_packages=("${test_packages[@]}" clang cmake fish maven musl-tools prometheus

@@ -14,7 +14,7 @@ static struct registration *first;
 bool exit_register(pawl_client *client) {
     pawl_backend_info backend = PAWL_BACKEND_INFO_INIT;
     pawl_guarantees(client, &backend);
-    if (backend.safe_without_guard) return true;
+    if (backend.safe_without_fence) return true;
 
     struct registration *added = malloc(sizeof *added);
     if (!added) return false;

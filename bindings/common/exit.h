@@ -3,7 +3,7 @@
  * An exit hook of the language would run too early: other hooks and threads can still be working
  * under their locks. Each binding calls this code after its runtime has stopped the application.
  *
- * A runtime cannot stop a thread that is in native code. File locks must be safe without a guard,
+ * A runtime cannot stop a thread that is in native code. File locks must be safe without a fence,
  * so they are left to the kernel, which releases them after the last thread has ended. */
 #ifndef PAWL_BINDINGS_EXIT_H
 #define PAWL_BINDINGS_EXIT_H

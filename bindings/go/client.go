@@ -68,8 +68,8 @@ func (config Config) Open(url string) (*Client, error) {
 	if config.TTL != 0 {
 		options.ttl_ms = milliseconds(config.TTL)
 	}
-	if config.Guarded {
-		options.flags |= C.PAWL_GUARDED
+	if config.Fenced {
+		options.flags |= C.PAWL_FENCED
 	}
 
 	var handle *C.pawl_client

@@ -7,11 +7,12 @@
 // the function's context and logs a warning with [log/slog].
 //
 // A lock alone cannot stop a paused holder from writing after it has lost the lock. Make the
-// resource check the token, with [DB.Fence] in a SQL database, [Redis.Eval] in Redis, or a [Guard].
+// resource check the token, with [DB.Fence] in a SQL database, [Redis.Eval] in Redis, or
+// [Files.Replace] in a directory.
 //
-// Locks and guards need cgo, on Linux or macOS. In any other build, [Open] and [OpenGuard] fail with
-// [ErrUnsupported], and a fence still works with a [Grant].
+// Locks and the fences of files need cgo, on Linux or macOS. In any other build, [Open] is undefined,
+// and the fence of a database still works with a [Grant].
 //
-// Test errors with [errors.Is] and the [Code] constants. Clients, locks and guards are safe for
+// Test errors with [errors.Is] and the [Code] constants. Clients and locks are safe for
 // concurrent use. Durations are rounded up to milliseconds.
 package pawl

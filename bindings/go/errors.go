@@ -9,7 +9,7 @@ import (
 // A Code classifies an error. Use it as the target of [errors.Is].
 type Code int
 
-// Errors of clients, locks and guards. The numbers are those of libpawl, which keeps them stable.
+// Errors of clients and locks. The numbers are those of libpawl, which keeps them stable.
 const (
 	ErrBusy        Code = 1  // another holder has the lock
 	ErrTimeout     Code = 2  // the lock stayed held until the deadline; also matches ErrBusy
@@ -22,18 +22,17 @@ const (
 	ErrUnsupported Code = 9  // the backend lacks the feature
 	ErrInternal    Code = 10 // out of memory or descriptors, or a bug in pawl
 	ErrOverload    Code = 11 // Config.MaxPending acquisitions are in progress
-	ErrClosed      Code = 12 // the client or guard is closed
+	ErrClosed      Code = 12 // the client is closed
 	ErrSkipped     Code = 14 // Once dropped a call that no other host has run
 	ErrReleased    Code = -1 // Unlock has been called
 )
 
-// Refusals of a fence or guard.
+// Refusals of a fence.
 const (
 	ErrStaleToken Code = 101 // a later holder has raised the fence
-	ErrWrongLock  Code = 102 // another lock, or a server's lock, owns the fence
+	ErrWrongLock  Code = 102 // the lock is local, but a server's lock has raised the fence
 	ErrBadToken   Code = 103 // the token is out of range or too far ahead
-	ErrNoRecord   Code = 104 // the resource has never been written or sealed
-	ErrNoToken    Code = 105 // the write has no token or no fence
+	ErrNoToken    Code = 104 // the write has no token or no fence
 )
 
 // errPending means that an event will deliver the result.
@@ -58,7 +57,6 @@ var codeTexts = map[Code]string{
 	ErrStaleToken:  "stale token",
 	ErrWrongLock:   "wrong lock",
 	ErrBadToken:    "damaged token",
-	ErrNoRecord:    "no such record",
 	ErrNoToken:     "no token",
 }
 

@@ -181,7 +181,7 @@ func (l *Lock) Remaining() time.Duration {
 }
 
 // Verify checks with the service that the lock is still held, and fails with [ErrLost] if it is
-// not. It does not replace a guard, because the lock can be lost right after the reply.
+// not. It does not replace a fence, because the lock can be lost right after the reply.
 func (l *Lock) Verify(ctx context.Context) error {
 	return l.request(ctx, func(handle *C.pawl_lock, waitMs C.int64_t, e *C.pawl_error) C.int {
 		return C.pawl_verify(handle, waitMs, e)

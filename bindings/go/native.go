@@ -91,7 +91,7 @@ func (a *arguments) call(function func(*C.pawl_error) C.int) error {
 	}()
 
 	if a.hasNUL {
-		return newError(ErrInvalid, "a name, label, URL or password must not contain a NUL byte")
+		return newError(ErrInvalid, "a name, label, path, URL or password must not contain a NUL byte")
 	}
 	return call(function)
 }
@@ -156,7 +156,7 @@ type threadLimit chan struct{}
 // still be running, so the caller must not read the variables that it writes.
 func (limit threadLimit) run(ctx context.Context, function func() error) error {
 	if limit == nil {
-		return newError(ErrInvalid, "use Open or OpenGuard to create a client or guard")
+		return newError(ErrInvalid, "use Open to create a client")
 	}
 	if ctx.Err() != nil {
 		return contextError(ctx)

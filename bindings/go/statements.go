@@ -29,12 +29,14 @@ var installSQL = templates{
   name VARBINARY(512) NOT NULL PRIMARY KEY,
   token BIGINT NOT NULL,
   service VARCHAR(31),
-  uses BIGINT NOT NULL DEFAULT 0
+  uses BIGINT NOT NULL DEFAULT 0,
+  used_at BIGINT
 ) ENGINE = InnoDB`},
 	SQLite: {`CREATE TABLE IF NOT EXISTS pawl_fence (
   name TEXT NOT NULL PRIMARY KEY,
   token BIGINT NOT NULL,
-  service TEXT
+  service TEXT,
+  used_at BIGINT
 )`},
 }
 
@@ -78,9 +80,10 @@ const (
 	probe        = " /* probe */"
 	postgresName = "pg_catalog.convert_from(pg_catalog.decode('{name}', 'hex'), 'UTF8')"
 	setService   = "service = COALESCE({service}, service)"
-	mysqlRow     = "(X'{name}', {token}, {service}, 0)"
+	mysqlRow     = "(X'{name}', {token}, {service}, 0, UNIX_TIMESTAMP())"
+	mysqlSetTime = "used_at = UNIX_TIMESTAMP()"
 	mysqlInsert  = "INSERT INTO pawl_fence (pawl_fence.name, pawl_fence.token, pawl_fence.service, " +
-		"pawl_fence.uses) VALUES " + mysqlRow
+		"pawl_fence.uses, pawl_fence.used_at) VALUES " + mysqlRow
 	sqliteProbe = "PRAGMA temp.synchronous = OFF" + probe
 )
 
@@ -108,9 +111,10 @@ func sqliteFail(marker string) string {
 	return "json_extract('0', coalesce('pawl_' || '" + marker + "', name))"
 }
 
-var sqliteUpsert = "INSERT INTO pawl_fence (name, token, service) " +
-	"VALUES (CAST(X'{name}' AS TEXT), {token}, {service}) ON CONFLICT (name) DO UPDATE " +
-	"SET token = " + check(sqliteFail, "typeof(token) = 'integer'", "{token}") + ", " + setService
+var sqliteUpsert = "INSERT INTO pawl_fence (name, token, service, used_at) " +
+	"VALUES (CAST(X'{name}' AS TEXT), {token}, {service}, unixepoch()) ON CONFLICT (name) DO UPDATE " +
+	"SET token = " + check(sqliteFail, "typeof(token) = 'integer'", "{token}") + ", " + setService +
+	", used_at = excluded.used_at"
 
 // templates has the statements for each dialect.
 type templates map[Dialect][]string
@@ -130,7 +134,7 @@ var fenceSQL = templates{
 			" WHEN COUNT(*) = 0 THEN " + mysqlFailOn("old_snapshot", "COUNT(*)") +
 			" ELSE MAX(uses) END INTO @pawl_uses FROM pawl_fence WHERE name = X'{name}'",
 		"/*M! SET STATEMENT sql_mode = 'STRICT_ALL_TABLES' FOR */ " +
-			"UPDATE pawl_fence SET token = GREATEST(token, {token}), " + setService +
+			"UPDATE pawl_fence SET token = GREATEST(token, {token}), " + setService + ", " + mysqlSetTime +
 			", uses = CASE WHEN token <> {token} THEN " + mysqlFail("wrong_table") +
 			" WHEN uses = @pawl_uses THEN uses + 1 ELSE " + mysqlFail("old_snapshot") +
 			" END WHERE name = X'{name}'",
@@ -144,7 +148,8 @@ var sealSQL = templates{
 		postgresCall("require_commit()") + probe,
 	},
 	MySQL: {
-		mysqlInsert + " ON DUPLICATE KEY UPDATE token = " + mysqlCheck("{token}") + ", " + setService,
+		mysqlInsert + " ON DUPLICATE KEY UPDATE token = " + mysqlCheck("{token}") + ", " + setService +
+			", " + mysqlSetTime,
 		"SET TRANSACTION READ WRITE" + probe,
 	},
 	SQLite: {sqliteUpsert, sqliteProbe},
@@ -186,7 +191,8 @@ const luaPrelude = "do " +
 	"and 'another lock service (' .. origin .. ')' or 'a later holder' " +
 	"return refuse('stale', raiser .. ' has raised the fence to ' .. current .. '; if the lock has " +
 	"moved to a new service, run pawl token advance URL --to ' .. current .. ' on that one') end " +
-	"redis.call('HSET', key, 'token', token) " +
+	"local has_time, time = pcall(redis.call, 'TIME') " +
+	"redis.call('HSET', key, 'token', token, 'at', has_time and time[1] or '') " +
 	"if service ~= '' then redis.call('HSET', key, 'service', service) end " +
 	"end "
 

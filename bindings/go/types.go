@@ -16,8 +16,8 @@ type Config struct {
 	Label string
 	// ForCorrectness makes Open refuse backends that can reassign the lock of a paused holder.
 	ForCorrectness bool
-	// Guarded states that a guard checks the tokens. ForCorrectness then accepts every backend.
-	Guarded bool
+	// Fenced states that a fence checks the tokens. ForCorrectness then accepts every backend.
+	Fenced bool
 	// MaxPending limits the acquisitions in progress. The default is 131072.
 	MaxPending int
 	// Password replaces the password of the URL. Open calls it, and then one of pawl's goroutines
@@ -31,17 +31,13 @@ type Config struct {
 	OnEvent func(Event)
 }
 
-// A GuardConfig holds the settings of a guard. Zero values select the defaults.
-type GuardConfig struct {
-	// Rule is the rule of each new resource. An existing resource must have the same rule.
-	Rule Rule
+// Files fences the files of directories. The zero value is ready to use. A call waits for other
+// writers until the deadline of its context, or for 10 s.
+type Files struct {
 	// Writer is shown in refusals, and has at most 255 bytes. The default describes this process.
 	Writer string
-	// Timeout is how long a call waits for other writers or for the store. The default is 10 s.
-	Timeout time.Duration
-	// Password replaces the password of the URL. It is called by Open, when concurrent calls need
-	// another connection, and after a denial.
-	Password func() string
+	// Strict refuses a token that has already replaced a file.
+	Strict bool
 }
 
 // A Grant is a lock name with its fencing token. It can be sent to another process, which then
@@ -62,7 +58,7 @@ type TokenSource interface {
 
 func (g Grant) grant() Grant { return g }
 
-// grantOf turns a missing lock into an empty grant, which every guard refuses.
+// grantOf turns a missing lock into an empty grant, which every fence refuses.
 func grantOf(source TokenSource) Grant {
 	if source == nil || source == (*Lock)(nil) {
 		return Grant{}
@@ -102,23 +98,4 @@ type BreakResult struct {
 	Holder  string        // such as "backup.sh (pid 4711, root@db1)"
 	Token   int64         // of the old holder, or 0 if unknown
 	FreeIn  time.Duration // until the lock can be acquired again
-}
-
-// A Rule decides which writes a resource accepts. Its first write or seal sets it permanently.
-type Rule int
-
-const (
-	RuleDefault Rule = iota // the existing rule, or RuleGE for a new resource
-	RuleGE                  // a holder may write many times
-	RuleGT                  // each token may write once
-)
-
-// A Record is the stored state of a resource.
-type Record struct {
-	Data    []byte
-	Written bool  // false if the resource has only been sealed
-	Grant   Grant // the lock, and the highest accepted token
-	Rule    Rule
-	Writer  string
-	Changed time.Time
 }

@@ -2,8 +2,8 @@
 
 package pawl
 
-// Locks and guards need libpawl. Without it, this file provides the same types, so that importing
-// packages still compile and can fence with a Grant. It omits Open and OpenGuard, so that a program
+// Locks and Files need libpawl. Without it, this file provides the same types, so that importing
+// packages still compile and can fence with a Grant. It omits Open, so that a program
 // that needs a lock fails to compile, and not after it has been deployed.
 
 import (
@@ -12,7 +12,7 @@ import (
 )
 
 func unsupported() error {
-	return newError(ErrUnsupported, "locks and guards need cgo, on Linux or macOS")
+	return newError(ErrUnsupported, "locks and the fences of files need cgo, on Linux or macOS")
 }
 
 // A Client needs cgo, on Linux or macOS. In this build, Open is undefined.
@@ -68,23 +68,10 @@ func (l *Lock) Context(parent context.Context) context.Context {
 	return ctx
 }
 
-// A Guard needs cgo, on Linux or macOS. In this build, OpenGuard is undefined.
-type Guard struct{}
-
-func (g *Guard) Close() error { return nil }
-
-func (g *Guard) Seal(ctx context.Context, resource string, lock TokenSource) error {
+func (f Files) Seal(ctx context.Context, lock TokenSource, directory string) error {
 	return unsupported()
 }
 
-func (g *Guard) Put(ctx context.Context, resource string, lock TokenSource, data []byte) error {
+func (f Files) Replace(ctx context.Context, lock TokenSource, draft, path string) error {
 	return unsupported()
-}
-
-func (g *Guard) Exec(ctx context.Context, resource string, lock TokenSource, change func() error) error {
-	return unsupported()
-}
-
-func (g *Guard) Get(ctx context.Context, resource string) (Record, error) {
-	return Record{}, unsupported()
 }

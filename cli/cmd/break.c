@@ -21,7 +21,7 @@ static const char usage[] =
     "  file:        not supported; stop the holder\n"
     "  redlock:     not supported; stop the holder, and the lock expires within its TTL\n"
     "\n"
-    "      --now         free the lock immediately; only a guard can then stop late writes\n"
+    "      --now         free the lock immediately; only a fence can then stop late writes\n"
     "      --label TEXT  the reason, shown by pawl who and to the old holder (Redis)\n"
     "      --json        print the result as JSON\n"
     "  -w, --wait 5s     how long to wait for the service to reply\n"
@@ -35,7 +35,7 @@ static const char *notification_hint(const char *url, const pawl_break_result *r
     if (!result->was_held || result->free_in_ms || strcmp(backend_of_url(url), "etcd") != 0)
         return NULL;
     return "the old holder is notified immediately, or at its next renewal if it is not "
-           "watching the lock. Until then, only a guard can stop its writes";
+           "watching the lock. Until then, only a fence can stop its writes";
 }
 
 static void print_json(const char *name, const char *url, const pawl_break_result *result,

@@ -6,7 +6,7 @@
 int cmd_break(int argc, char **argv);
 int cmd_demo(int argc, char **argv);
 int cmd_doctor(int argc, char **argv);
-int cmd_guard(int argc, char **argv);
+int cmd_fence(int argc, char **argv);
 int cmd_hold(int argc, char **argv);
 int cmd_init(int argc, char **argv);
 int cmd_ls(int argc, char **argv);

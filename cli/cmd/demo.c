@@ -1,4 +1,4 @@
-/* pawl demo: shows a write by a stale lock holder, once with a guard and once without.
+/* pawl demo: shows a write by a stale lock holder, once with a fence and once without.
  *
  * With -u, each worker is a process, and worker 1 is paused with SIGSTOP while it holds the lock.
  * Otherwise both workers are mem: clients in this process. max_hold_ms then ends the lock of
@@ -54,10 +54,10 @@ struct demo {
     const char *url;
     struct timing timing;
     bool use_processes;
-    bool guarded;
+    bool fenced;
     char directory[64];
-    char guard_url[128];
-    char unguarded_path[128];
+    char balance_path[128];
+    char draft_path[128];
     int64_t start_ns;
 };
 
@@ -98,27 +98,25 @@ static int acquire_lock(struct worker *worker, const struct task *task, struct r
     return PAWL_OK;
 }
 
-static int write_guarded(const struct worker *worker, const char *data, pawl_error *error) {
-    pawl_guard *guard;
-    pawl_guard_write write = PAWL_GUARD_WRITE_INIT;
-    int code = pawl_guard_open(worker->demo->guard_url, NULL, &guard, error);
-    if (code) return code;
-
-    write.resource = write.lock = ACCOUNT;
-    write.token = pawl_token(worker->lock);
-    write.writer = worker->name;
-    code = pawl_guard_put(guard, &write, data, strlen(data), error);
-    pawl_guard_close(guard);
-    return code;
-}
-
-static int write_unguarded(const struct worker *worker, const char *data, pawl_error *error) {
-    FILE *file = fopen(worker->demo->unguarded_path, "we");
+static int write_file(const char *path, const char *data, pawl_error *error) {
+    FILE *file = fopen(path, "we");
     if (file && fputs(data, file) >= 0 && fclose(file) == 0) return PAWL_OK;
 
-    snprintf(error->message, sizeof error->message, "cannot write %s: %s",
-             worker->demo->unguarded_path, strerror(errno));
+    snprintf(error->message, sizeof error->message, "cannot write %s: %s", path, strerror(errno));
     return PAWL_EINTERNAL;
+}
+
+static int write_balance(const struct worker *worker, const char *data, pawl_error *error) {
+    const struct demo *demo = worker->demo;
+    if (!demo->fenced) return write_file(demo->balance_path, data, error);
+
+    pawl_grant grant = {sizeof grant, ACCOUNT, pawl_token(worker->lock)};
+    pawl_fence_options options = PAWL_FENCE_OPTIONS_INIT;
+    options.writer = worker->name;
+    int code = write_file(demo->draft_path, data, error);
+    return code
+               ? code
+               : pawl_fenced_replace(demo->draft_path, demo->balance_path, &grant, &options, error);
 }
 
 static void perform_task(struct worker *worker, const struct task *task, struct result *ret) {
@@ -129,8 +127,7 @@ static void perform_task(struct worker *worker, const struct task *task, struct 
     if (task->kind == TASK_ACQUIRE)
         result.code = acquire_lock(worker, task, &result, &error);
     else
-        result.code = worker->demo->guarded ? write_guarded(worker, data, &error)
-                                            : write_unguarded(worker, data, &error);
+        result.code = write_balance(worker, data, &error);
     snprintf(result.text, sizeof result.text, "%s", error.message);
     *ret = result;
 }
@@ -210,35 +207,30 @@ static int report_failure(const struct result *result, const char *worker_name) 
                : 0;
 }
 
-/* Prints the final balance. Returns 0 or an exit code. */
-static int show_record(const struct demo *demo, int *ret_balance) {
-    pawl_error error = PAWL_ERROR_INIT;
-    char text[32] = "";
-    if (!demo->guarded) {
-        FILE *file = fopen(demo->unguarded_path, "re");
-        bool received = file && fgets(text, sizeof text, file);
-        if (file) fclose(file);
-        if (!received)
-            return log_error(EXIT_FAILED, "demo", "cannot read %s", demo->unguarded_path);
-        *ret_balance = atoi(text);
-        printf("           result    balance %s, writer unknown\n", text);
-        return 0;
-    }
-
-    pawl_guard *guard;
-    pawl_guard_record *record;
-    int code = pawl_guard_open(demo->guard_url, NULL, &guard, &error);
-    if (code) return log_pawl_error("demo", &error);
-
-    code = pawl_guard_get(guard, ACCOUNT, &record, &error);
-    pawl_guard_close(guard);
-    if (code) return log_pawl_error("demo", &error);
-
-    *ret_balance = atoi(record->data);
-    printf("           result    balance %s, token %" PRId64 ", written by %s\n",
-           (const char *)record->data, record->token, record->writer);
-    pawl_guard_free(record);
+static int print_writer(const pawl_fence_entry *fence, void *data) {
+    (void)data;
+    printf("token %" PRId64 ", written by %s\n", fence->token, fence->writer);
     return 0;
+}
+
+/* Prints the final balance. Returns 0 or an exit code. */
+static int show_balance(const struct demo *demo, int *ret_balance) {
+    FILE *file = fopen(demo->balance_path, "re");
+    bool received = file && fscanf(file, "%9d", ret_balance) == 1;
+    if (file) fclose(file);
+    if (!received) return log_error(EXIT_FAILED, "demo", "cannot read %s", demo->balance_path);
+
+    printf("           result    balance %d, %s", *ret_balance,
+           demo->fenced ? "" : "writer unknown\n");
+    if (!demo->fenced) return 0;
+
+    pawl_error error = PAWL_ERROR_INIT;
+    pawl_store *store = NULL;
+    int code = open_store(demo->directory, "demo", STORE_TIMEOUT_MS, &store);
+    if (!code && pawl_store_list(store, ACCOUNT, print_writer, NULL, &error))
+        code = log_pawl_error("demo", &error);
+    pawl_store_close(store);
+    return code;
 }
 
 struct outcome {
@@ -334,13 +326,13 @@ static int run_timeline(struct demo *demo, struct worker *first, struct worker *
                result_color(ret->refused), ret->refused ? "REFUSED" : "accepted",
                *result_color(true) ? "\033[0m" : "");
     if (ret->refused) print_wrapped("           ", result.text, " ");
-    return show_record(demo, &ret->balance);
+    return show_balance(demo, &ret->balance);
 }
 
-static int run_round(struct demo *demo, bool guarded, struct outcome *ret) {
+static int run_round(struct demo *demo, bool fenced, struct outcome *ret) {
     struct worker first, second;
-    demo->guarded = guarded;
-    puts(guarded ? "\nWith a guard:" : "\nWithout a guard:");
+    demo->fenced = fenced;
+    puts(fenced ? "\nWith a fence:" : "\nWithout a fence:");
     if (!worker_start(&first, demo, "worker 1"))
         return log_error(EXIT_FAILED, "demo", "cannot start a worker: %s", strerror(errno));
 
@@ -355,74 +347,40 @@ static int run_round(struct demo *demo, bool guarded, struct outcome *ret) {
 }
 
 static int run_zombie_demo(struct demo *demo) {
-    struct outcome guarded = {0}, unguarded = {0};
+    struct outcome fenced = {0}, unfenced = {0};
     char summary[240];
     int code = demo->use_processes ? probe_service(demo) : 0;
     if (code) return code;
 
     printf("A worker that lost its lock without knowing it writes to %s.\n", ACCOUNT);
-    code = run_round(demo, true, &guarded);
-    if (!code) code = run_round(demo, false, &unguarded);
+    code = run_round(demo, true, &fenced);
+    if (!code) code = run_round(demo, false, &unfenced);
     if (code) return code;
 
     snprintf(
         summary, sizeof summary,
-        "without a guard: balance %d (%s)    with a guard: balance %d, worker 1 %s (token %" PRId64
+        "without a fence: balance %d (%s)    with a fence: balance %d, worker 1 %s (token %" PRId64
         " < %" PRId64 ")",
-        unguarded.balance, unguarded.balance == CURRENT_BALANCE ? "right by luck" : "wrong",
-        guarded.balance, guarded.refused ? "refused" : "NOT refused", guarded.tokens[0],
-        guarded.tokens[1]);
+        unfenced.balance, unfenced.balance == CURRENT_BALANCE ? "right by luck" : "wrong",
+        fenced.balance, fenced.refused ? "refused" : "NOT refused", fenced.tokens[0],
+        fenced.tokens[1]);
     putchar('\n');
     print_wrapped("", summary, "    ");
-    return guarded.refused && guarded.balance == CURRENT_BALANCE &&
-                   unguarded.balance == STALE_BALANCE
+    return fenced.refused && fenced.balance == CURRENT_BALANCE && unfenced.balance == STALE_BALANCE
                ? 0
                : EXIT_FAILED;
-}
-
-/* --- Demos that need servers and run in pawl-lab --- */
-
-static const char *const lab_demos[] = {"partition", "stale-release", "redis-failover",
-                                        "pooler-leak", NULL};
-
-static bool is_lab_demo(const char *name) {
-    for (int i = 0; lab_demos[i]; i++)
-        if (strcmp(name, lab_demos[i]) == 0) return true;
-    return false;
-}
-
-/* Searches for pawl-lab in the directory of this program, in the build tree, then in PATH. */
-static int exec_lab(const char *name) {
-    static const char *const locations[] = {"pawl-lab", "../lab/pawl-lab"};
-    char self[512], path[600];
-    ssize_t n = readlink("/proc/self/exe", self, sizeof self - 1);
-    self[n > 0 ? n : 0] = 0;
-    char *slash = strrchr(self, '/');
-    for (int i = 0; i < 2 && slash; i++) {
-        snprintf(path, sizeof path, "%.*s/%s", (int)(slash - self), self, locations[i]);
-        execl(path, "pawl-lab", "run", "-v", name, (char *)NULL);
-    }
-
-    execlp("pawl-lab", "pawl-lab", "run", "-v", name, (char *)NULL);
-    return log_error(EXIT_FAILED, "demo", "cannot start pawl-lab, which the demo %s requires: %s",
-                     name, strerror(errno));
 }
 
 /* --- Command --- */
 
 static void choose_storage(struct demo *demo) {
-    snprintf(demo->unguarded_path, sizeof demo->unguarded_path, "%s/account", demo->directory);
-    snprintf(demo->guard_url, sizeof demo->guard_url, "dir:%s/accounts", demo->directory);
+    snprintf(demo->balance_path, sizeof demo->balance_path, "%s/balance", demo->directory);
+    snprintf(demo->draft_path, sizeof demo->draft_path, "%s/draft", demo->directory);
 }
 
 static void remove_storage(const struct demo *demo) {
-    static const char *const names[] = {
-        "account",
-        ("accounts/" ENCODED_ACCOUNT ".record"),
-        ("accounts/" ENCODED_ACCOUNT ".lock"),
-        ("accounts/.pawl.new." ENCODED_ACCOUNT),
-        "accounts",
-    };
+    static const char *const names[] = {"balance", "draft", ".pawl-draft.0",
+                                        (".pawl-fences/" ENCODED_ACCOUNT), ".pawl-fences"};
 
     for (size_t i = 0; i < sizeof names / sizeof *names; i++) {
         char path[192];
@@ -453,17 +411,16 @@ int cmd_demo(int argc, char **argv) {
     static const struct subcommand subcommand = {
         .name = "demo",
         .usage =
-            "pawl demo [zombie] [-u URL]\n"
-            "pawl demo partition|stale-release|redis-failover|pooler-leak\n\n"
+            "pawl demo [zombie] [-u URL]\n\n"
             "Shows why fencing tokens are needed. Worker 1 stalls until its lock has expired.\n"
             "Worker 2 acquires the lock and writes. Then worker 1 resumes and also writes.\n"
-            "The demo runs once with a guard and once without.\n"
+            "The demo runs once with a fence and once without.\n"
             "\n"
             "It runs in memory by default. With -u it uses that service and real processes.\n"
-            "The other demos need pawl-lab, which starts its own servers.\n"
+            "docs/failures.md shows other failures, such as partitions and failovers.\n"
             "\n"
-            "Exit: 0 the guard rejected the stale write; 119 unsupported service;\n"
-            "120 unreachable or denied; 125 failed. The other demos exit like pawl-lab run.\n",
+            "Exit: 0 the fence rejected the stale write; 119 unsupported service;\n"
+            "120 unreachable or denied; 125 failed.\n",
         .common = COMMON_URL,
         .interleaved = true,
         .max_operands = 1,
@@ -473,13 +430,9 @@ int cmd_demo(int argc, char **argv) {
     int n;
     int code = parse_options(&subcommand, argc, argv, &common, &n);
     if (code != PARSE_CONTINUE) return code;
-    if (n && is_lab_demo(argv[1]) && common.url_is_explicit)
-        return log_error(EXIT_FAILED, "demo", "%s starts its own servers; omit -u", argv[1]);
-    if (n && is_lab_demo(argv[1])) return exec_lab(argv[1]);
     if (n && strcmp(argv[1], "zombie") != 0)
         return log_error(EXIT_FAILED, NULL,
-                         "demo: there is no demo '%s'; choose zombie, partition, stale-release, "
-                         "redis-failover or pooler-leak, or see pawl-lab list",
+                         "demo: there is no demo '%s'; docs/failures.md shows the other failures",
                          argv[1]);
 
     struct demo demo = {.url = "mem:demo", .timing = fast_timing};

@@ -15,10 +15,10 @@ static const char usage[] =
     "Checks whether a service is safe for locks. It acquires and releases a test lock and\n"
     "inspects the service's settings. Each problem is printed with an ID, a reason and a fix.\n"
     "\n"
-    "      --for correctness  require a guard (--seal) if the service can grant a lock twice\n"
+    "      --for correctness  require a fence (--seal) if the service can grant a lock twice\n"
     "      --for efficiency   ignore problems that only cause occasional duplicate work\n"
-    "      --seal GUARD[#RESOURCE]  also check the guard that you will use with pawl run --seal;\n"
-    "                         this leaves a record named pawl-doctor in the guard\n"
+    "      --seal DIR|URL     also check the store that you will use with pawl run --seal;\n"
+    "                         this leaves a fence named pawl-doctor there\n"
     "      --acl              print the permissions that locks need, without connecting\n"
     "      --json             print one JSON object per finding or line\n"
     "  -t, --ttl 15s          the TTL that your locks will use\n"
@@ -29,7 +29,7 @@ static const char usage[] =
     "125 failed.\n";
 
 /* The command adds this check, and the note C07, to the findings of the library. */
-#define ID_GUARD "C05"
+#define ID_FENCE "C05"
 
 static const char *const text_levels[] = {"ok", "warn", "UNSAFE", "skipped"};
 static const char *const json_levels[] = {"ok", "warning", "unsafe", "unseen", "note"};
@@ -40,7 +40,7 @@ static bool is_problem(int level) {
 
 /* Returns false for findings whose only effect is an occasional double grant or a lower token. */
 static bool affects_efficiency(const char *id, int level) {
-    static const char *const correctness_only[] = {ID_GUARD, "R02", "R10", "R16", "L02", "L05",
+    static const char *const correctness_only[] = {ID_FENCE, "R02", "R10", "R16", "L02", "L05",
                                                    "E08",    "P05", "P11", "P12", "M03"};
     for (size_t i = 0; i < sizeof correctness_only / sizeof *correctness_only; i++)
         if (strcmp(id, correctness_only[i]) == 0) return false;
@@ -67,7 +67,7 @@ static int add_finding(const pawl_finding *finding, void *data) {
                                                           strdup(finding->fix)};
     if (!is_problem(level)) return 0;
     if (level > findings->worst) findings->worst = level;
-    if (level > findings->worst_of_service && strcmp(finding->id, ID_GUARD) != 0)
+    if (level > findings->worst_of_service && strcmp(finding->id, ID_FENCE) != 0)
         findings->worst_of_service = level;
     if (level > findings->worst_efficiency && affects_efficiency(finding->id, level))
         findings->worst_efficiency = level;
@@ -116,7 +116,7 @@ static void print_finding(const struct finding *finding) {
 }
 
 /* The mechanism that prevents writes by a stale holder. */
-enum fence { FENCE_NONE, FENCE_BACKEND, FENCE_GUARD };
+enum fence { FENCE_NONE, FENCE_BACKEND, FENCE_STORE };
 
 static void print_level(const struct findings *findings, int level) {
     for (int i = 0; i < findings->count; i++)
@@ -188,8 +188,8 @@ static const char *correctness_summary(const struct findings *findings, enum fen
     for (int i = 0; i < findings->count; i++)
         if (strcmp(findings->items[i].id, "F05") == 0) return "unknown (see F05)";
     if (fence == FENCE_BACKEND) return "yes";
-    if (fence == FENCE_GUARD) return "yes, with that guard";
-    return "with a guard only (a paused or partitioned holder may not notice a lost lock)";
+    if (fence == FENCE_STORE) return "yes, with that fence";
+    return "with a fence only (a paused or partitioned holder may not notice a lost lock)";
 }
 
 static void print_findings(const struct findings *findings, enum fence fence) {
@@ -225,28 +225,27 @@ static int print_permissions(const struct common_options *common) {
 }
 
 /* Returns whether mutual exclusion holds even if the holder is paused or partitioned. */
-static bool safe_without_guard(pawl_client *client) {
+static bool safe_without_fence(pawl_client *client) {
     pawl_backend_info info = PAWL_BACKEND_INFO_INIT;
     pawl_guarantees(client, &info);
-    return info.safe_without_guard;
+    return info.safe_without_fence;
 }
 
-static void add_guard_finding(struct findings *findings, enum fence fence,
-                              const char *guard_error) {
-    pawl_finding finding = {sizeof finding, PAWL_CHECK_UNSAFE, ID_GUARD, "correctness", "", "", ""};
-    if (fence == FENCE_GUARD) {
+static void add_fence_finding(struct findings *findings, enum fence fence,
+                              const char *store_error) {
+    pawl_finding finding = {sizeof finding, PAWL_CHECK_UNSAFE, ID_FENCE, "correctness", "", "", ""};
+    if (fence == FENCE_STORE) {
         finding.level = PAWL_CHECK_OK;
-        finding.observed = "the guard is writable, or the first write will create it";
-    } else if (*guard_error) {
-        finding.observed = guard_error;
-        finding.reason = "pawl run --seal will fail with this guard and will not start the command";
-        finding.fix = "use a guard that is reachable and writable from this host";
+        finding.observed = "the store accepts a seal";
+    } else if (*store_error) {
+        finding.observed = store_error;
+        finding.reason = "pawl run --seal will fail with this store and will not start the command";
+        finding.fix = "use a store that is reachable and writable from this host";
     } else {
-        finding.observed = "the service may grant a lock twice, and no guard is specified";
+        finding.observed = "the service may grant a lock twice, and no fence is specified";
         finding.reason = "a holder that is paused or partitioned for longer than the TTL may not "
                          "notice that it lost the lock";
-        finding.fix =
-            "pass --seal GUARD#RESOURCE to doctor and run, or use file: on a single machine";
+        finding.fix = "pass --seal DIR|URL to doctor and run, or use file: on a single machine";
     }
 
     add_finding(&finding, findings);
@@ -293,16 +292,16 @@ static void on_event(const pawl_event *event, const char *name, void *data) {
     if (event->type == PAWL_EVENT_WARNING) log_warning(NULL, "%s", event->message);
 }
 
-/* `seal` is NULL if no guard was specified. */
+/* `seal` is NULL if no store was specified. */
 static enum fence check_fencing(pawl_client *client, struct seal *seal, bool for_correctness,
                                 struct findings *findings) {
     pawl_error error = PAWL_ERROR_INIT;
-    bool guard_works = seal && seal_check(seal, &error) == PAWL_OK;
-    enum fence fence = guard_works ? FENCE_GUARD : FENCE_NONE;
-    if (safe_without_guard(client)) fence = FENCE_BACKEND;
+    bool store_works = seal && seal_check(seal, &error) == PAWL_OK;
+    enum fence fence = store_works ? FENCE_STORE : FENCE_NONE;
+    if (safe_without_fence(client)) fence = FENCE_BACKEND;
 
-    bool guard_matters = fence != FENCE_BACKEND && (for_correctness || seal);
-    if (guard_matters || (seal && !guard_works)) add_guard_finding(findings, fence, error.message);
+    bool store_matters = fence != FENCE_BACKEND && (for_correctness || seal);
+    if (store_matters || (seal && !store_works)) add_fence_finding(findings, fence, error.message);
     return fence;
 }
 
@@ -334,9 +333,9 @@ static int run_checks(const struct common_options *common, struct seal *seal) {
 
 int cmd_doctor(int argc, char **argv) {
     bool acl = false;
-    const char *guard = NULL;
+    const char *store = NULL;
     const struct option_spec options[] = {
-        {"acl", OPT_ON, &acl}, {"seal", OPT_ONCE, &guard}, {NULL}};
+        {"acl", OPT_ON, &acl}, {"seal", OPT_ONCE, &store}, {NULL}};
     const struct subcommand subcommand = {
         .name = "doctor",
         .usage = usage,
@@ -354,7 +353,7 @@ int cmd_doctor(int argc, char **argv) {
     if (acl) return print_permissions(&common);
 
     struct seal *seal = NULL;
-    code = guard ? seal_open(guard, "pawl-doctor", common.url, &seal) : 0;
+    code = store ? seal_open(store, "pawl-doctor", common.url, &seal) : 0;
     if (code) return code;
 
     code = run_checks(&common, seal);

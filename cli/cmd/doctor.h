@@ -23,7 +23,7 @@ struct findings {
     int count;
     bool for_correctness;
     int worst;            /* the highest level, ignoring skipped checks and notes */
-    int worst_of_service; /* like `worst`, but ignores the guard check */
+    int worst_of_service; /* like `worst`, but ignores the fence check */
     int worst_efficiency; /* like `worst`, but ignores findings that affect only correctness */
 };
 

@@ -143,7 +143,7 @@ static void postgresql_permissions(const struct url *url, const struct findings 
              "GRANT CONNECT ON DATABASE %s TO %s;\n"
              "REVOKE USAGE ON SCHEMA pawl FROM PUBLIC;\n"
              "GRANT USAGE ON SCHEMA pawl TO %s;\n"
-             "-- Only if the role uses guards: pawl guard install OWNER_URL --grant ROLE",
+             "-- Only if the role uses fences or --once-per: pawl init OWNER_URL --grant ROLE",
              role, database, role, role);
 }
 

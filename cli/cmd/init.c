@@ -7,17 +7,19 @@
 #include <string.h>
 
 static const char usage[] =
-    "pawl init [URL] [--print] [--floor N]\n"
+    "pawl init [URL] [--print] [--grant ROLE] [--revoke ROLE] [--floor N]\n"
     "\n"
     "Initializes a service for locks. It is safe to repeat. Only three backends need it:\n"
     "\n"
     "  postgresql:  installs the schema `pawl`, and sets its privileges\n"
-    "  mysql:       creates the tables for leases, guards and fences\n"
+    "  mysql:       creates the tables for leases, periods and fences\n"
     "  redlock:     admits new instances, and those that lost their data, to the quorum\n"
     "\n"
     "      --print       print the SQL instead of running it, for psql or a migration tool\n"
+    "      --grant ROLE  let a PostgreSQL role use fences and --once-per\n"
+    "      --revoke ROLE undo --grant; the role can still use locks\n"
     "      --floor N     recover Redlock after a majority lost its data. New tokens exceed N.\n"
-    "                    Pass the highest token that any resource has seen (pawl guard get),\n"
+    "                    Pass the highest token that any fence has seen (pawl fence show),\n"
     "                    and make sure that no older lock is still held.\n"
     "  -w, --wait 30s    how long to wait for the service to reply\n"
     "  -u, --url URL   -v   -q   --log text|json\n"
@@ -25,15 +27,61 @@ static const char usage[] =
     "Exit: 0 done, or nothing to do; 119 another role owns the schema, or a Redlock majority\n"
     "lost its data; 120 unreachable, denied, or no Redlock quorum yet; 125 failed.\n";
 
-static int print_script(pawl_client *client, int64_t floor) {
+#define SCRIPT_QUOTE "$pawl_grant$"
+
+/* The roles of --grant and --revoke, or NULL. */
+struct roles {
+    const char *grant;
+    const char *revoke;
+};
+
+/* Prints nothing if `role` is NULL. The E'' form does not depend on standard_conforming_strings.
+ * Dollar signs are escaped so that they cannot end SCRIPT_QUOTE. */
+static void print_access(const char *function, const char *role) {
+    if (!role) return;
+
+    printf("PERFORM pawl.%s(%s'", function, strpbrk(role, "\\$") ? "E" : "");
+    for (; *role; role++) {
+        if (*role == '\'' || *role == '\\') putchar(*role);
+        if (*role == '$')
+            fputs("\\044", stdout);
+        else
+            putchar(*role);
+    }
+    puts("');");
+}
+
+static int print_script(pawl_client *client, int64_t floor, const struct roles *roles) {
     if (floor) return log_error(EXIT_FAILED, NULL, "cannot combine --print and --floor");
 
     const char *script = pawl_init_script(client);
     if (!script)
         return log_error(EXIT_FAILED, NULL, "--print is for postgresql: and mysql: URLs only");
 
-    fputs(script, stdout);
+    if (!roles->grant && !roles->revoke) {
+        fputs(script, stdout);
+        return 0;
+    }
+
+    /* A single statement keeps psql from continuing after a refused installation. */
+    printf("DO " SCRIPT_QUOTE " BEGIN\n%s", script);
+    print_access("grant_fence", roles->grant);
+    print_access("revoke_fence", roles->revoke);
+    puts("END " SCRIPT_QUOTE ";");
     return 0;
+}
+
+static int set_access(const struct common_options *common, const struct roles *roles) {
+    pawl_error error = PAWL_ERROR_INIT;
+    pawl_options options;
+    pawl_store *store = NULL;
+    make_client_options(common, &options);
+
+    int code = pawl_store_open(common->url, &options, common->timeout_ms, &store, &error);
+    if (!code && roles->grant) code = pawl_store_set_access(store, roles->grant, true, &error);
+    if (!code && roles->revoke) code = pawl_store_set_access(store, roles->revoke, false, &error);
+    pawl_store_close(store);
+    return code ? log_pawl_error(NULL, &error) : 0;
 }
 
 static int initialize(pawl_client *client, const struct common_options *common, int64_t floor) {
@@ -63,8 +111,12 @@ static int initialize(pawl_client *client, const struct common_options *common, 
 int cmd_init(int argc, char **argv) {
     int64_t floor = 0;
     bool print = false;
-    const struct option_spec options[] = {
-        {"print", OPT_ON, &print}, {"floor", OPT_NUMBER, &floor, 1, TOKEN_MAX}, {NULL}};
+    struct roles roles = {0};
+    const struct option_spec options[] = {{"print", OPT_ON, &print},
+                                          {"grant", OPT_ONCE, &roles.grant},
+                                          {"revoke", OPT_ONCE, &roles.revoke},
+                                          {"floor", OPT_NUMBER, &floor, 1, TOKEN_MAX},
+                                          {NULL}};
     const struct subcommand subcommand = {
         .name = "init",
         .usage = usage,
@@ -79,11 +131,15 @@ int cmd_init(int argc, char **argv) {
     int code = parse_options(&subcommand, argc, argv, &common, NULL);
     if (code != PARSE_CONTINUE) return code;
 
+    bool has_roles = roles.grant || roles.revoke;
+    if (has_roles && strcmp(backend_of_url(common.url), "postgresql") != 0)
+        return log_error(EXIT_FAILED, NULL, "--grant and --revoke are for postgresql: URLs only");
+
     pawl_client *client;
     code = open_client(&common, NULL, &client);
     if (code) return code;
 
-    code = print ? print_script(client, floor) : initialize(client, &common, floor);
+    code = print ? print_script(client, floor, &roles) : initialize(client, &common, floor);
     pawl_close(client);
-    return code;
+    return code || print || !has_roles ? code : set_access(&common, &roles);
 }

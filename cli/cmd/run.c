@@ -27,6 +27,7 @@ static const char usage[] =
     "      --also NAME           hold this lock too; CMD gets PAWL_TOKEN_2 and so on; repeatable\n"
     "      --once-per DUR        run CMD on only one host in each period of the local clock\n"
     "      --period-offset DUR   allow for starts that are late (12h) or early (-1m)\n"
+    "      --rerun               with --once-per, forget that CMD has run in this period\n"
     "  -E, --conflict-exit-code N  exit with N instead of 118, 123 and 124\n"
     "  -o, --close               accepted as in flock; CMD never inherits the lock\n"
     "  -t, --ttl 15s             how long the lock outlives a dead holder (not for file:)\n"
@@ -35,7 +36,7 @@ static const char usage[] =
     "      --grace 2s            time between SIGTERM and SIGKILL when pawl ends the job\n"
     "      --on-lost term|kill   the first signal to send when the lock is lost (default: term)\n"
     "      --repeat              start again whenever CMD has ended or the lock was lost\n"
-    "      --seal GUARD#RESOURCE store the token in the guard before CMD starts; repeatable\n"
+    "      --seal DIR|URL        raise the fence there before CMD starts; repeatable\n"
     "      --for correctness     require --seal if the service may grant a lock twice, and a\n"
     "                            confirmed release\n"
     "      --receipt FILE        append each outcome as JSON, and require a confirmed release\n"
@@ -74,6 +75,8 @@ static int apply_raw_options(struct run_options *options, const struct raw_optio
     else if (raw->on_lost && strcmp(raw->on_lost, "term") != 0)
         return log_error(EXIT_FAILED, NULL, "run: --on-lost '%s': must be term or kill",
                          raw->on_lost);
+    if (options->rerun && !options->period_ms)
+        return log_error(EXIT_FAILED, NULL, "run: --rerun needs --once-per");
     if (raw->period_offset) {
         bool negative = *raw->period_offset == '-';
         if (!parse_duration(raw->period_offset + negative, &options->period_offset_ms))
@@ -133,6 +136,7 @@ static int parse_arguments(int argc, char **argv, struct run_options *options) {
         {"also", OPT_LIST, &options->also, 0, 0},
         {"once-per", OPT_DURATION, &options->period_ms, 1000, 0},
         {"period-offset", OPT_TEXT, &raw.period_offset, 0, 0},
+        {"rerun", OPT_ON, &options->rerun, 0, 0},
         {"o close", OPT_ON, &raw.close, 0, 0},
         {"F no-fork", OPT_ON, &raw.no_fork, 0, 0},
         {"unlock", OPT_ON, &raw.unlock, 0, 0},
@@ -170,24 +174,6 @@ static void log_url(const struct run *run) {
     free(url);
 }
 
-/* A seal binds its resource to a lock permanently, so that lock must not be guessed. */
-static int check_seal_resource(const struct run_options *options, const char *resource) {
-    if (resource && options->slots)
-        return log_error(EXIT_FAILED, options->name,
-                         "with --slots, each slot needs its own resource; omit #RESOURCE to seal "
-                         "the name of the slot, which the command gets as PAWL_NAME");
-    if (!resource || options->also.count == 0) return 0;
-
-    char buffer[PATH_MAX];
-    for (int i = 0; i < grant_count_names(options); i++)
-        if (strcmp(resource, grant_name(options, 0, i, buffer)) == 0) return 0;
-
-    return log_error(EXIT_FAILED, options->name,
-                     "with --also, the resource of --seal must be one of the lock names; omit "
-                     "#RESOURCE to seal all names, or start the command with "
-                     "pawl guard seal --lock NAME GUARD RESOURCE");
-}
-
 /* Records a run that failed validation. The error has already been logged. */
 static void record_refusal(const struct run *run, int exit_code) {
     struct run_result result = {.outcome = OUTCOME_NOT_ACQUIRED,
@@ -222,7 +208,6 @@ int cmd_run(int argc, char **argv) {
         char path[PATH_MAX];
         const char *name = lock_name_canonical(&run.options.common, run.options.name, path);
         code = seal_open(run.options.seals.values[i], name, run.options.common.url, &run.seals[i]);
-        if (!code) code = check_seal_resource(&run.options, seal_resource(run.seals[i]));
     }
 
     if (code)

@@ -6,7 +6,6 @@
 #include <pwd.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/stat.h>
 #include <unistd.h>
 
 const char *backend_of_url(const char *url) {
@@ -73,7 +72,7 @@ void describe_process(pid_t pid, const char *command, char *ret, size_t size) {
 
     snprintf(path, sizeof path, "/proc/%d/comm", (int)pid);
     FILE *file = command ? NULL : fopen(path, "re");
-    if (file && fgets(name, sizeof name, file)) name[strcspn(name, "\n")] = 0;
+    if (file && !fgets(name, sizeof name, file)) strcpy(name, "a program");
     if (file) fclose(file);
     if (command) {
         const char *slash = strrchr(command, '/');
@@ -82,11 +81,12 @@ void describe_process(pid_t pid, const char *command, char *ret, size_t size) {
 
     gethostname(host, sizeof host - 1);
     const struct passwd *user = getpwuid(geteuid());
+    name[strcspn(name, "\n")] = 0;
     snprintf(ret, size, "%s (pid %d, %s%s%s)", name, (int)pid, user ? user->pw_name : "",
              user ? "@" : "", host);
 }
 
-/* Entries live until the process exits, because a lock and its guards may name the same pipe. */
+/* Entries live until the process exits, because a lock and its stores may name the same pipe. */
 struct piped_url {
     LIST_LINK(piped_url) link;
     struct url *parsed;
@@ -94,17 +94,6 @@ struct piped_url {
 };
 
 static LIST_OF(piped_url) piped_urls;
-static bool password_on_stdin;
-
-bool stdin_holds_password(void) {
-    return password_on_stdin;
-}
-
-static bool is_stdin(const char *path) {
-    struct stat file, input;
-    return path && stat(path, &file) == 0 && fstat(STDIN_FILENO, &input) == 0 &&
-           file.st_dev == input.st_dev && file.st_ino == input.st_ino;
-}
 
 static const char *find_piped_password(const char *file) {
     list_for_each (entry, &piped_urls, link) {
@@ -120,7 +109,6 @@ int read_piped_password(const char **url) {
     struct url *parsed = NULL;
     if (url_parse(*url, &parsed, NULL)) return 0;
 
-    password_on_stdin |= is_stdin(url_param(parsed, "password-file"));
     if (parsed->password || !password_needs_embedding(parsed)) {
         url_free(parsed);
         return 0;
@@ -145,9 +133,12 @@ int read_piped_password(const char **url) {
     return entry->text ? 0 : log_error(EXIT_FAILED, NULL, "out of memory");
 }
 
-/* Resolves a URL or @profile argument. *ret may point into *config, which the caller frees. */
-static int resolve_guard_url(const char *argument, struct config *config, const char **ret) {
+/* Resolves a path, URL or @profile argument. *ret may point into *config, which the caller frees.
+ */
+static int resolve_store(const char *argument, struct config *config, const char **ret) {
     bool is_profile = *argument == '@';
+    if (is_profile && reject_secret("the profile", argument)) return EXIT_FAILED;
+
     int code = is_profile ? config_read(argument + 1, config) : reveal_url(argument, ret);
     if (code) return code;
 
@@ -157,24 +148,21 @@ static int resolve_guard_url(const char *argument, struct config *config, const 
     return code;
 }
 
-int open_guard(const char *url, const char *name, pawl_guard **ret) {
+int open_store(const char *argument, const char *name, int64_t wait_ms, pawl_store **ret) {
     pawl_error error = PAWL_ERROR_INIT;
-    pawl_guard_options options = PAWL_GUARD_OPTIONS_INIT;
+    pawl_options options = PAWL_OPTIONS_INIT;
     struct config config = CONFIG_INIT;
-    char writer[256];
-    int code = reject_secret("the resource", name);
-    if (!code) code = resolve_guard_url(url, &config, &url);
+    const char *text;
+    int code = reject_secret("the name", name);
+    if (!code) code = resolve_store(argument, &config, &text);
     if (code) return code;
 
-    describe_process(getppid(), NULL, writer, sizeof writer);
-    options.writer = writer;
     options.password = config.origin ? config_current_password : NULL;
     options.password_data = config.origin;
-    if (strcmp(backend_of_url(url), "mem") == 0)
-        code = log_error(EXIT_FAILED, name,
-                         "cannot use mem: as a guard, because its records end with this process; "
-                         "use dir: or a server");
-    else if (pawl_guard_open(url, &options, ret, &error))
+
+    /* An error would print the path of a directory, and this one has a password in it. */
+    if (!pawl_store_is_url(text)) code = reject_secret("the store", argument);
+    if (!code && pawl_store_open(text, &options, wait_ms, ret, &error))
         code = log_pawl_error(name, &error);
     config_free(&config);
     return code;

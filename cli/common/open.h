@@ -1,10 +1,10 @@
-/* Opens lock clients and guards from command-line arguments. The functions that return int return
- * 0, or log an error and return the exit code. `name` is the lock or resource, or NULL. */
+/* Opens lock clients and stores from command-line arguments. The functions that return int return
+ * 0, or log an error and return the exit code. `name` is the lock, or NULL. */
 #ifndef PAWL_CLI_COMMON_OPEN_H
 #define PAWL_CLI_COMMON_OPEN_H
 #include "cli/common/config.h"
 #include "cli/common/options.h"
-#include "pawl_guard.h"
+#include "pawl_private.h"
 #include <sys/types.h>
 
 /* Returns the backend of a URL, such as "redis" for rediss://HOST, or "" if it is unknown. */
@@ -25,14 +25,13 @@ int open_client_with(const struct common_options *common, const pawl_options *op
  * the name is read from /proc. */
 void describe_process(pid_t pid, const char *command, char *ret, size_t size);
 
-/* Opens a guard that records the parent process as the default writer. */
-int open_guard(const char *url, const char *name, pawl_guard **ret);
+enum { STORE_TIMEOUT_MS = 10000 };
+
+/* Opens a directory, a URL or an @profile, without any I/O on the store. */
+int open_store(const char *argument, const char *name, int64_t wait_ms, pawl_store **ret);
 
 /* If the password-file of *url can be read only once, reads it now and points *url at a URL that
  * contains the password. pawl closes inherited descriptors, and may open a URL repeatedly. Returns
  * 0, or logs an error and returns the exit code. */
 int read_piped_password(const char **url);
-
-/* Returns true if stdin was the password-file of a URL given to read_piped_password. */
-bool stdin_holds_password(void);
 #endif

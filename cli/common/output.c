@@ -1,7 +1,6 @@
 #include "cli/common/output.h"
 #include "base/utf8.h"
 #include "os/clock.h"
-#include "pawl_guard.h"
 #include <errno.h>
 #include <stdarg.h>
 #include <stdio.h>

@@ -14,7 +14,7 @@ enum {
     EXIT_SKIPPED = 118,     /* --once-per dropped a start that no other host has run */
     EXIT_REFUSED = 119,     /* the request is unsafe or unsupported in this setup */
     EXIT_UNREACHABLE = 120, /* the service is unreachable or denied access */
-    EXIT_STALE = 121,       /* a guard rejected a stale token */
+    EXIT_STALE = 121,       /* a fence rejected a stale token */
     EXIT_LOST = 122,        /* the lock was lost or could not be verified */
     EXIT_BUSY = 123,        /* the lock is held, and -n was given */
     EXIT_TIMEOUT = 124,     /* the -w timeout expired */
@@ -35,7 +35,7 @@ struct log_settings {
 extern struct log_settings log_settings;
 
 /* Logs an error, even with -q, and returns `code`. In all log functions, `name` is the lock or
- * resource and may be NULL. */
+ * path and may be NULL. */
 int log_error(int code, const char *name, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
 

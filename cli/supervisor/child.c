@@ -137,7 +137,7 @@ static _Noreturn void child_main(struct run *run, pid_t supervisor, int start_fd
     if (n != 1) _exit(0); /* the lock was not acquired */
 
     int error = readdress_environment(run->frontend);
-    if (!error && !run->guard_only) error = set_environment(run, supervisor);
+    if (!error && !run->fence_only) error = set_environment(run, supervisor);
     if (!error) {
         sigprocmask(SIG_SETMASK, &run->mask, NULL);
         secrets_execvp(run->options.command);

@@ -39,7 +39,7 @@ int deadlines_init(struct run *run) {
 
     /* The first half of the ttl is reserved for the renewal at ttl/3 and its retries. */
     int64_t max_grace_ms = ttl / 2 - margin - run->kill_ms;
-    bool expires = !run->guard_only && strncmp(options->common.url, "file:", 5) != 0;
+    bool expires = !run->fence_only && strncmp(options->common.url, "file:", 5) != 0;
     if (!expires)
         run->grace_ms = run->shutdown_ms;
     else if (options->grace_ms < 0)

@@ -399,7 +399,7 @@ static void take_over(struct frontend *frontend, const char *reason) {
     struct run_result *result = &frontend->shared->result;
     int last_phase = phase(frontend);
     bool holds_lock =
-        frontend->run->guard_only || (frontend->n_lock_fds > 0 && frontend->closed_ns == INT64_MAX);
+        frontend->run->fence_only || (frontend->n_lock_fds > 0 && frontend->closed_ns == INT64_MAX);
     assert(frontend->supervisor > 0); /* kill(2) would signal other processes */
     kill(frontend->supervisor, SIGKILL);
     kill_tree(frontend, holds_lock);
@@ -517,7 +517,7 @@ static int run_once(struct frontend *frontend, struct run_result *ret) {
     if (error)
         return log_error(EXIT_FAILED, run->options.name, "cannot start the supervisor: %s",
                          strerror(error));
-    if (!run->options.repeat && !run->guard_only) {
+    if (!run->options.repeat && !run->fence_only) {
         int kept[] = {frontend->sock, frontend->signal_fd, frontend->timer_fd, run->receipt_fd};
         detach_stdio();
         close_fds_except(kept, sizeof kept / sizeof *kept);

@@ -8,7 +8,6 @@
 #include "cli/supervisor/state.h"
 #include "os/clock.h"
 #include "os/fs.h"
-#include "pawl_guard.h"
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>

@@ -3,7 +3,6 @@
 #include "cli/supervisor/state.h"
 #include "os/clock.h"
 #include "os/fs.h"
-#include "pawl_guard.h"
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>

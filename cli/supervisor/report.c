@@ -224,7 +224,7 @@ void report_failed_run(const struct run *run, const struct run_result *result, i
 }
 
 int report_result(const struct run *run, const struct run_result *result) {
-    bool misplaced_option = !run->guard_only && *run->options.command[0] == '-';
+    bool misplaced_option = !run->fence_only && *run->options.command[0] == '-';
     switch (result->outcome) {
     case OUTCOME_RAN:
         return report_ran(run, result);

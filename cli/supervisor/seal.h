@@ -1,4 +1,4 @@
-/* Implements `pawl run --seal GUARD#RESOURCE`. The new token is stored in the guard before the
+/* Implements `pawl run --seal STORE`. The fence is raised to the new token before the
  * command starts, so earlier holders are rejected even before the command's first write. */
 #ifndef PAWL_CLI_SUPERVISOR_SEAL_H
 #define PAWL_CLI_SUPERVISOR_SEAL_H
@@ -9,14 +9,10 @@
 
 struct seal;
 
-/* Parses an argument such as "dir:bank#balance" without opening any file. The resource
- * defaults to the lock name. Returns 0, or logs an error and returns the exit code. */
+/* Parses the argument without any I/O. Returns 0, or logs an error and returns the exit code. */
 int seal_open(const char *text, const char *name, const char *lock_url, struct seal **ret);
 
-/* Returns the part after '#', or NULL. It may be the end of a password, so do not print it. */
-const char *seal_resource(const struct seal *seal);
-
-/* Durably stores the `token` of the lock `name` in the guard, and records `worker` and `command` as
+/* Durably stores the `token` of the lock `name` in the fence, and records `worker` and `command` as
  * the writer. On any result other than PAWL_OK, the caller must release the lock without starting
  * the command.
  *
@@ -25,9 +21,7 @@ const char *seal_resource(const struct seal *seal);
 int seal_apply(struct seal *seal, const char *name, int64_t token, pid_t worker,
                const char *command, int cancel_fd, pawl_error *error);
 
-/* Checks for `pawl doctor` that the resource can be read and that the guard accepts a write to
- * doctor's own record. A missing record is not an error. Neither is a missing directory
- * that the first write could create; this function does not create it. */
+/* Checks for `pawl doctor` that the store accepts a seal of the lock pawl-doctor. */
 int seal_check(struct seal *seal, pawl_error *error);
 void seal_close(struct seal *seal); /* NULL is allowed */
 #endif

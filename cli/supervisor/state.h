@@ -19,7 +19,7 @@
  * which the lock is certainly held, and moves it after renewals. The frontend ends the job if that
  * time comes near, so it needs no answer from the supervisor. deadlines.c has the schedule.
  *
- * `pawl guard exec` uses the same processes with a guard instead of a lock. */
+ * `pawl fence exec` uses the same processes with a fence instead of a lock. */
 #ifndef PAWL_CLI_SUPERVISOR_STATE_H
 #define PAWL_CLI_SUPERVISOR_STATE_H
 #include "cli/common/options.h"
@@ -55,6 +55,7 @@ struct run_options {
     int64_t slots;     /* 0 without --slots */
     int64_t period_ms; /* 0 without --once-per */
     int64_t period_offset_ms;
+    bool rerun;
 };
 
 enum run_phase {
@@ -142,7 +143,7 @@ struct run {
     int64_t grace_ms;    /* time between SIGTERM and SIGKILL after a loss */
     int64_t shutdown_ms; /* time between SIGTERM and SIGKILL while the lock is still held */
     int64_t kill_ms;     /* time reserved for killing the job */
-    bool guard_only;     /* for guard exec, which has entered a guard and holds no lock */
+    bool fence_only;     /* for fence exec, which has passed a fence and holds no lock */
     bool terminal; /* with a controlling terminal, the command stays in the frontend's group */
     bool stderr_terminal;
     sigset_t mask;    /* signals that were blocked at startup */
@@ -206,7 +207,7 @@ int grant_check_options(const struct run_options *options, const char *subcomman
 /* Sets the wait, mode, slots and further names. *acquire then points into *options. */
 void grant_set_acquire_options(const struct run_options *options, pawl_acquire_options *acquire);
 
-/* Index 0 is NAME or its slot, and the names of --also follow. A name has the spelling that guards
+/* Index 0 is NAME or its slot, and the names of --also follow. A name has the spelling that fences
  * use, and may be stored in `buffer`. */
 int grant_count_names(const struct run_options *options);
 const char *grant_name(const struct run_options *options, int slot, int index,

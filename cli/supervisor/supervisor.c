@@ -100,9 +100,9 @@ static void disarm_death_pipe(const struct supervisor *self) {
 
 /* --- the lock --- */
 
-/* A guard (guard exec) cannot be lost. */
+/* The fence of `fence exec` cannot be lost. */
 static bool still_held(const struct supervisor *self) {
-    return self->run->guard_only || pawl_check(self->lock) == PAWL_OK;
+    return self->run->fence_only || pawl_check(self->lock) == PAWL_OK;
 }
 
 /* Publishes the safe deadline and returns whether the lock is held. A lost lock keeps its last
@@ -187,7 +187,7 @@ static int confirm_session(const struct supervisor *self, pawl_error *error) {
     return pawl_verify(self->lock, 0, error);
 }
 
-/* The library's advice is to name a guard, which is impossible with a shared lock. */
+/* The library's advice is to use --seal, which is impossible with a shared lock. */
 static void explain_missing_seal(const struct run_options *options, pawl_error *error) {
     if (error->code != PAWL_EUNSAFE || !options->common.for_correctness || !options->shared) return;
 
@@ -217,8 +217,8 @@ static bool open_and_acquire(struct supervisor *self) {
 
     make_client_options(&self->run->options.common, &options);
 
-    /* A guard provides the safety that the service cannot guarantee. */
-    if (self->run->options.seals.count) options.flags |= PAWL_GUARDED;
+    /* A fence provides the safety that the service cannot guarantee. */
+    if (self->run->options.seals.count) options.flags |= PAWL_FENCED;
     if (self->run->options.hold_at_least_ms) options.flags |= PAWL_DELAYS_RELEASES;
     options.observe = events_observe;
 
@@ -254,31 +254,32 @@ static bool check_period(struct supervisor *self) {
 
     pawl_error error = PAWL_ERROR_INIT;
     int done = 0;
-    int code = pawl_once_check(self->lock, &result->period, PERIOD_CHECK_TIMEOUT_MS, &done, &error);
+    int code = self->run->options.rerun
+                   ? pawl_once_clear(self->lock, &result->period, PERIOD_CHECK_TIMEOUT_MS, &error)
+                   : PAWL_OK;
+    if (!code)
+        code = pawl_once_check(self->lock, &result->period, PERIOD_CHECK_TIMEOUT_MS, &done, &error);
     if (code) set_not_acquired(self, code, &error);
     if (done) result->outcome = OUTCOME_DONE;
     if (done || code == PAWL_ESKIPPED) grant_record(&self->run->options, self->lock, result);
     return code == PAWL_OK && !done;
 }
 
-/* In a set, a seal applies to the name that is its resource, or to each name if it has none. */
+/* In a set, a seal applies to each name. */
 static int apply_seal(struct supervisor *self, struct seal *seal, pawl_error *error) {
     const struct run_options *options = &self->run->options;
-    const char *resource = seal_resource(seal);
     int code = PAWL_OK;
 
     for (int i = 0; code == PAWL_OK && i < grant_count_names(options); i++) {
         const char *name = pawl_name_at(self->lock, (size_t)i);
-        if (options->also.count && resource && strcmp(resource, name) != 0) continue;
-
         code = seal_apply(seal, name, pawl_token_at(self->lock, (size_t)i), self->child.pid,
                           options->command[0], self->sock, error);
     }
     return code;
 }
 
-/* Stores the token in each --seal resource. Returns false at the first failure. */
-static bool seal_resources(struct supervisor *self) {
+/* Stores the token in each store of --seal. Returns false at the first failure. */
+static bool seal_stores(struct supervisor *self) {
     pawl_error error = PAWL_ERROR_INIT;
     const struct run_options *options = &self->run->options;
     int code = PAWL_OK;
@@ -698,7 +699,7 @@ static void release_lock(struct supervisor *self) {
     struct run_result *result = &self->shared->result;
     pawl_error error = PAWL_ERROR_INIT;
     int code = PAWL_OK;
-    if (self->lock || self->run->guard_only)
+    if (self->lock || self->run->fence_only)
         result->held_ms = (clock_now_ns() - self->granted_ns) / NS_PER_MS;
     if (self->lock) {
         int64_t timeout_ms =
@@ -781,7 +782,7 @@ static void set_up(struct supervisor *self) {
 
     detach_stdio();
     int kept[] = {self->sock, self->child.start_fd, self->child.exec_fd, self->run->receipt_fd};
-    if (!self->run->guard_only) close_fds_except(kept, sizeof kept / sizeof *kept);
+    if (!self->run->fence_only) close_fds_except(kept, sizeof kept / sizeof *kept);
 
     sigemptyset(&chld);
     sigaddset(&chld, SIGCHLD);
@@ -808,8 +809,8 @@ _Noreturn void supervisor_main(struct run *run, int sock) {
     self.shared->result.period = (pawl_period)PAWL_PERIOD_INIT;
     self.shared->result.min_remaining_ms = INT64_MAX;
     set_up(&self);
-    if (!run->guard_only &&
-        !(open_and_acquire(&self) && check_period(&self) && seal_resources(&self))) {
+    if (!run->fence_only &&
+        !(open_and_acquire(&self) && check_period(&self) && seal_stores(&self))) {
         discard_child(&self);
         finish(&self);
     }

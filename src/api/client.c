@@ -74,18 +74,18 @@ static int check_options(pawl_client *client, pawl_error *error) {
     if (options->max_pending < 0)
         return error_set(error, PAWL_EINVALID, NULL, "max_pending must not be negative");
     if (options->flags &
-        ~(PAWL_ALL_EVENTS | PAWL_GUARDED | PAWL_PROBLEM_EVENTS | PAWL_DELAYS_RELEASES))
+        ~(PAWL_ALL_EVENTS | PAWL_FENCED | PAWL_PROBLEM_EVENTS | PAWL_DELAYS_RELEASES))
         return error_set(error, PAWL_EINVALID, NULL, "unknown flags %#x in pawl_options",
                          options->flags);
     if (options->ttl_ms <= 0 || options->margin_ms < 0)
         return error_set(
             error, PAWL_EINVALID, NULL,
             "the ttl must be from 100 ms to 24 h, and the margin must not be negative");
-    if (options->for_correctness && !caps->safe_without_guard && !(options->flags & PAWL_GUARDED))
+    if (options->for_correctness && !caps->safe_without_fence && !(options->flags & PAWL_FENCED))
         return error_set(
             error, PAWL_EUNSAFE, NULL,
             "the %s backend can reassign a lock while its holder is paused or disconnected; for "
-            "correctness the resource must check tokens: name a guard, or use file:",
+            "correctness the resource must check tokens: use a fence (--seal), or use file:",
             caps->scheme);
     return client_check_ttl(client, options->ttl_ms, error);
 }

@@ -101,9 +101,9 @@ static void check_last_token(const pawl_tokens *tokens, struct report *report) {
              ahead_ms);
     report_problem(report, "C03", PAWL_CHECK_WARNING, "tokens", observed,
                    "a clock was set back or ran ahead, so tokens would decrease after a data loss; "
-                   "guards also reject tokens that are more than a day ahead",
+                   "fences also reject tokens that are more than a day ahead",
                    "correct the clock, and run pawl token advance URL --to N after any data loss; "
-                   "if guards reject the tokens, see RECOVERY in pawl-token(1)");
+                   "if fences reject the tokens, see RECOVERY in pawl-token(1)");
 }
 
 static void check_token_counter(pawl_client *client, int64_t wait_ms, struct report *report) {

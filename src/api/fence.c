@@ -5,14 +5,11 @@
  *
  * Every fence locks something until its transaction ends. A new holder therefore waits for an
  * earlier holder's open transaction, and then reads its writes. See postgresql/sql/fence.sql for
- * PostgreSQL, and guard/sql_fence.h for how the other databases refuse a token. */
+ * PostgreSQL, and fence/sql.h for how the other databases refuse a token. */
 #include "api/registry.h"
-#include "base/abi_struct.h"
 #include "base/export.h"
-#include "base/token.h"
-#include "base/utf8.h"
-#include "guard/redis_fence.h"
-#include "guard/sql_fence.h"
+#include "fence/redis.h"
+#include "fence/sql.h"
 #include "pawl_fence.h"
 #include <assert.h>
 #include <inttypes.h>
@@ -56,6 +53,7 @@
 #define MYSQL_RAISE                                                                                \
     "/*M! SET STATEMENT sql_mode = 'STRICT_ALL_TABLES' FOR */ "                                    \
     "UPDATE pawl_fence SET token = GREATEST(token, {token}), " SQL_FENCE_SET_SERVICE ","           \
+    " " MYSQL_SET_TIME ","                                                                         \
     " uses = CASE WHEN token <> {token} THEN " MYSQL_FAIL("wrong_table")                           \
     " WHEN uses = @pawl_uses THEN uses + 1 ELSE " MYSQL_FAIL("old_snapshot") " END"                \
     " WHERE name = X'{name}'"
@@ -63,10 +61,11 @@
 /* A malformed JSON path is an error. SQLite itself refuses ON CONFLICT if the name is not a key. */
 #define SQLITE_FAIL(marker) "json_extract('0', coalesce('pawl_' || '" marker "', name))"
 #define SQLITE_UPSERT                                                                              \
-    "INSERT INTO pawl_fence (name, token, service)"                                                \
-    " VALUES (CAST(X'{name}' AS TEXT), {token}, {service}) ON CONFLICT (name) DO UPDATE"           \
+    "INSERT INTO pawl_fence (name, token, service, used_at)"                                       \
+    " VALUES (CAST(X'{name}' AS TEXT), {token}, {service}, unixepoch())"                           \
+    " ON CONFLICT (name) DO UPDATE"                                                                \
     " SET token = " SQL_FENCE_CHECK(SQLITE_FAIL, "typeof(token) = 'integer'", "{token}")           \
-    ", " SQL_FENCE_SET_SERVICE
+    ", " SQL_FENCE_SET_SERVICE ", used_at = excluded.used_at"
 
 #define H2_FAIL(marker) "SIGNAL('PW001', 'pawl_' || '" marker "')"
 #define H2_MERGE                                                                                   \
@@ -80,7 +79,8 @@
     "CREATE TABLE IF NOT EXISTS pawl_fence (\n"                                                    \
     "  name " text " NOT NULL PRIMARY KEY,\n"                                                      \
     "  token BIGINT NOT NULL,\n"                                                                   \
-    "  service " text "\n"                                                                         \
+    "  service " text ",\n"                                                                        \
+    "  used_at BIGINT\n"                                                                           \
     ")"
 
 /* A fence's probes fail outside of a transaction: in autocommit mode, a savepoint ends with its
@@ -162,41 +162,20 @@ static const struct dialect *find_dialect(const char *name, pawl_error *error) {
     return NULL;
 }
 
-static int read_grant(const pawl_grant *given, pawl_grant *ret, pawl_error *error) {
-    *ret = (pawl_grant)PAWL_GRANT_INIT;
-    int code = abi_struct_read(ret, given, "grant", error);
-    if (code) return code;
-
-    size_t length = ret->lock ? strlen(ret->lock) : 0;
-    if (length == 0 || length > GUARD_NAME_MAX || !utf8_is_valid(ret->lock, length))
-        return error_set(error, PAWL_EINVALID, NULL, "a lock name must be 1 to %d bytes of UTF-8",
-                         GUARD_NAME_MAX);
-    if (ret->service && !sql_fence_is_scheme(ret->service))
-        return error_set(error, PAWL_EINVALID, NULL,
-                         "the service must be a URL scheme in lower case, such as redis");
-    if (ret->token == 0)
-        return error_set(error, PAWL_GNOTOKEN, NULL,
-                         "cannot fence with token 0; use a lock that has a fencing token");
-    if (ret->token < 0 || (uint64_t)ret->token > TOKEN_MAX)
-        return error_set(error, PAWL_GBADTOKEN, NULL,
-                         "bad token %" PRId64 ": a token is between 1 and 2^53-1", ret->token);
-    return PAWL_OK;
-}
-
 /* --- SQL --- */
 
-static int generate_sql(const char *dialect_name, const pawl_grant *given, bool is_seal,
+static int generate_sql(const char *dialect_name, const pawl_grant *grant, bool is_seal,
                         char ***ret, pawl_error *error) {
     const struct dialect *dialect = find_dialect(dialect_name, error);
     if (!dialect) return PAWL_EINVALID;
 
-    pawl_grant grant;
-    int code = read_grant(given, &grant, error);
+    struct fence claim;
+    int code = fence_claim(grant, "", &claim, error);
     if (code) return code;
 
     struct strings list = {0};
     for (const char *const *text = is_seal ? dialect->seal : dialect->fence; *text; text++) {
-        list.items[list.n] = sql_fence_expand(*text, grant.lock, grant.token, grant.service);
+        list.items[list.n] = sql_fence_expand(*text, &claim);
         if (!list.items[list.n++]) list.failed = true;
     }
     return finish(&list, ret, error);
@@ -245,14 +224,15 @@ static const char lua_prelude[] =
     "and 'another lock service (' .. origin .. ')' or 'a later holder' "
     "return refuse('stale', raiser .. ' has raised the fence to ' .. current .. '; if the lock has "
     "moved to a new service, run pawl token advance URL --to ' .. current .. ' on that one') end "
-    "redis.call('HSET', key, 'token', token) "
+    "local has_time, time = pcall(redis.call, 'TIME') "
+    "redis.call('HSET', key, 'token', token, 'at', has_time and time[1] or '') "
     "if service ~= '' then redis.call('HSET', key, 'service', service) end "
     "end ";
 
-PAWL_EXPORT int pawl_fence_lua(const char *script, const pawl_grant *given, char ***ret,
+PAWL_EXPORT int pawl_fence_lua(const char *script, const pawl_grant *grant, char ***ret,
                                pawl_error *error) {
-    pawl_grant grant;
-    int code = read_grant(given, &grant, error);
+    struct fence claim;
+    int code = fence_claim(grant, "", &claim, error);
     if (code) return code;
     if (!script) return error_set(error, PAWL_EINVALID, NULL, "the script is NULL");
 
@@ -263,9 +243,9 @@ PAWL_EXPORT int pawl_fence_lua(const char *script, const pawl_grant *given, char
         script + shebang_length + (shebang_length && script[shebang_length]));
 
     char key[REDIS_FENCE_KEY_SIZE];
-    redis_fence_key(grant.lock, key);
+    redis_fence_key(claim.lock, key);
     add(&list, "%s", key);
-    add(&list, "%" PRId64 " %s", grant.token, grant.service ? grant.service : "");
+    add(&list, "%" PRId64 " %s", claim.token, claim.service);
     return finish(&list, ret, error);
 }
 

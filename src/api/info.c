@@ -4,7 +4,6 @@
 #include "base/export.h"
 #include "base/metrics.h"
 #include "core/context.h"
-#include "pawl_guard.h"
 #include <stdlib.h>
 #include <string.h>
 
@@ -13,7 +12,7 @@ PAWL_EXPORT void pawl_guarantees(pawl_client *client, pawl_backend_info *ret) {
     const pawl_backend_info info = {
         .size = sizeof info,
         .scheme = caps->scheme,
-        .safe_without_guard = caps->safe_without_guard,
+        .safe_without_fence = caps->safe_without_fence,
         .shared = caps->shared,
         .fifo = caps->fifo,
         .uses_lease = caps->lease_scope != LEASE_SCOPE_NONE,
@@ -66,9 +65,12 @@ PAWL_EXPORT const char *pawl_strerror(int code) {
         "client closed",    "in progress",
         "skipped",          "deadlock",
     };
-    static const char *const guard_texts[] = {
-        "stale token", "wrong lock", "damaged token", "no such record", "no token",
+    static const char *const refusal_texts[] = {
+        "stale token",
+        "local token",
+        "damaged token",
+        "no token",
     };
-    if (code >= PAWL_GSTALE && code <= PAWL_GNOTOKEN) return guard_texts[code - PAWL_GSTALE];
+    if (code >= PAWL_GSTALE && code <= PAWL_GNOTOKEN) return refusal_texts[code - PAWL_GSTALE];
     return code >= 0 && code <= PAWL_EDEADLOCK ? texts[code] : "unknown code";
 }

@@ -1,51 +1,47 @@
-/* Once per period. base/period.h has the model. A guard record on the lock's own service stores a
- * struct period_record as "START END NOW HOST\n". An empty record means that there is none.
+/* Once per period. base/period.h has the model. The lock's own service keeps the record (period_fn
+ * in backend.h), whose text is a struct period_record as "START END NOW HOST", or is empty.
  *
  * Periods follow the caller's clock. Cron starts a job just after a boundary by that clock, which
  * can be just before the boundary by the service's clock. */
 #include "api/client.h"
-#include "api/registry.h"
+#include "api/queries.h"
 #include "base/abi_struct.h"
 #include "base/export.h"
-#include "base/password_pipe.h"
 #include "base/period.h"
-#include "base/sha256.h"
 #include "core/group.h"
 #include "core/report.h"
-#include "guard/store.h"
 #include "os/clock.h"
-#include "os/random.h"
+#include "pawl_private.h"
 #include <inttypes.h>
 #include <poll.h>
 #include <stdio.h>
-#include <stdlib.h>
+#include <string.h>
 #include <unistd.h>
 
 #define RETRY_INTERVAL_MS 100
-#define RECORD_TEXT_SIZE 160
 
-/* One check or commit. */
+enum once_action { CHECK, COMMIT, CLEAR };
+
+/* One call. */
 struct once {
     pawl_lock *lock;
     pawl_period period;
     struct period_record own; /* what a commit stores */
-    bool commit;
-    struct record_location location; /* the directory is "" if a server stores the record */
-    char resource[GUARD_NAME_MAX + 1];
+    enum once_action action;
+    struct period_update update;
+    int64_t deadline_ns;
     bool done;
 };
 
 static int check_service(const struct service *service, pawl_error *error) {
-    const struct guard_store_ops *ops;
     if (service->caps.no_tokens)
         return error_set(error, PAWL_EUNSUPPORTED, NULL,
                          "running once per period needs tokens; remove token=off from the URL");
-    if (service->ops->lock->locate_record) return PAWL_OK;
-    if (registry_find_guard(service->url->scheme, &ops, NULL) == PAWL_OK) return PAWL_OK;
+    if (service->ops->admin && service->ops->admin->update_period) return PAWL_OK;
 
     return error_set(error, PAWL_EUNSUPPORTED, NULL,
                      "the %s backend cannot record completed periods; use file:, redis:, "
-                     "postgresql:, mysql: or etcd:",
+                     "postgresql:, mysql:, etcd: or kubernetes:",
                      service->caps.scheme);
 }
 
@@ -64,18 +60,6 @@ static int check_arguments(const struct once *once, pawl_error *error) {
 
 /* --- finding the record --- */
 
-static void name_resource(struct once *once) {
-    const char *name = once->location.name;
-    size_t used = (size_t)sprintf(once->resource, GUARD_PERIOD_PREFIX "%" PRId64 ":",
-                                  once->period.length_ms / 1000);
-    size_t size = sizeof once->resource - used;
-    if ((size_t)snprintf(once->resource + used, size, "%s", name) < size) return;
-
-    unsigned char digest[32];
-    sha256(name, strlen(name), digest);
-    hex_encode(digest, sizeof digest, once->resource + used);
-}
-
 /* Fails unless the lock is held. */
 static int locate_record(struct once *once, pawl_error *error) {
     pawl_lock *lock = once->lock;
@@ -84,53 +68,15 @@ static int locate_record(struct once *once, pawl_error *error) {
     int code = client_enter(lock->client, error);
     if (code) return code;
 
-    snprintf(once->location.name, sizeof once->location.name, "%s", pawl_name(lock));
+    snprintf(once->update.location.name, sizeof once->update.location.name, "%s", pawl_name(lock));
     lock_check_loss(lock);
     if (lock->state != LOCK_HELD) {
         code = report_not_held(lock, error);
     } else if (ops->locate_record) {
         pawl_lock *first = group_part(lock, group_of(lock) ? group_of(lock)->names[0].part : 0);
-        code = ops->locate_record(&first->grant, &once->location, error);
+        code = ops->locate_record(&first->grant, &once->update.location, error);
     }
     client_leave(lock->client);
-
-    name_resource(once);
-    return code;
-}
-
-/* Returns NULL if memory is exhausted. The result may contain a password. */
-static char *guard_url(const struct url *url, const char *directory) {
-    if (password_needs_embedding(url)) return password_embed(url, url->password);
-
-    size_t size = sizeof "dir:" + 3 * strlen(directory) + strlen(url->scheme) + strlen(url->rest);
-    char *text = malloc(size);
-    if (!text) return NULL;
-
-    if (*directory) {
-        /* Two leading slashes would introduce a host. */
-        directory += strspn(directory, "/");
-        snprintf(text, size, "dir:/");
-        url_escape(text, size, directory, strlen(directory), "/._-");
-    } else {
-        snprintf(text, size, "%s:%s", url->scheme, url->rest);
-    }
-    return text;
-}
-
-static int open_guard(const struct once *once, int64_t deadline_ns, pawl_guard **ret,
-                      pawl_error *error) {
-    const struct url *url = once->lock->client->service.url;
-    char *text = guard_url(url, once->location.directory);
-    if (!text) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-
-    pawl_guard_options options = PAWL_GUARD_OPTIONS_INIT;
-    options.wait_ms = max_i64((deadline_ns - clock_now_ns()) / NS_PER_MS, 1);
-    options.password = url->password_source.callback;
-    options.password_data = url->password_source.data;
-    int code = pawl_guard_open(text, &options, ret, error);
-
-    explicit_bzero(text, strlen(text));
-    free(text);
     return code;
 }
 
@@ -146,24 +92,18 @@ static struct period_record describe_start(const pawl_period *period) {
     return record;
 }
 
-static bool parse_record(const pawl_guard_record *record, struct period_record *ret) {
-    char text[RECORD_TEXT_SIZE] = "";
+static bool parse_record(const char *text, struct period_record *ret) {
     int used = 0;
-    if (record->length >= sizeof text) return false;
-
-    memcpy(text, record->data, record->length);
-    int fields = sscanf(text, "%18" SCNd64 " %18" SCNd64 " %18" SCNd64 " %64s %n", &ret->start_ms,
+    int fields = sscanf(text, "%18" SCNd64 " %18" SCNd64 " %18" SCNd64 " %64s%n", &ret->start_ms,
                         &ret->end_ms, &ret->now_ms, ret->host, &used);
-    return fields == 4 && (size_t)used == record->length && ret->start_ms < ret->end_ms;
+    return fields == 4 && !text[used] && ret->start_ms < ret->end_ms;
 }
 
 static int refuse_record(const struct once *once, const char *problem, pawl_error *error) {
-    const char *directory = once->location.directory;
     return error_set(error, PAWL_EUNSAFE, NULL,
-                     "%s; to clear the record, run this under the lock: pawl guard put --lock '%s' "
-                     "--token $PAWL_TOKEN %s%s '%s' </dev/null",
-                     problem, once->location.name, *directory ? "dir:" : "URL", directory,
-                     once->resource);
+                     "%s; to clear the record, start the job once with pawl run --rerun --once-per "
+                     "%" PRId64 "s",
+                     problem, once->update.length_s);
 }
 
 /* Sets once->done, or fails if the job must not run. */
@@ -181,7 +121,7 @@ static int evaluate_record(struct once *once, const struct period_record *last, 
     }
 
     once->done = verdict != PERIOD_DUE && verdict != PERIOD_EXPIRED;
-    if (once->commit) return PAWL_OK;
+    if (once->action == COMMIT) return PAWL_OK;
 
     switch (verdict) {
     case PERIOD_EXPIRED:
@@ -204,56 +144,61 @@ static int evaluate_record(struct once *once, const struct period_record *last, 
     }
 }
 
-static int read_record(struct once *once, pawl_guard *guard, pawl_error *error) {
-    pawl_guard_record *record = NULL;
-    struct period_record last = {0};
-    int code = pawl_guard_get(guard, once->resource, &record, error);
-    if (code && code != PAWL_GNORECORD) return code;
+/* Returns PAWL_GSTALE if a later holder has stored its token. */
+static int send_update(struct once *once, pawl_error *error) {
+    pawl_client *client = once->lock->client;
+    struct admin_call call = {.client = client, .deadline = {once->deadline_ns, -1}};
+    enum op_result result;
+    do {
+        int code = queries_check_out(&call, error);
+        if (code) return code;
+        result = queries_admin_ops(client)->update_period(call.conn, &once->update, call.deadline,
+                                                          &call.error);
+    } while (queries_check_in(&call, result));
 
-    bool damaged = record && record->length > 0 && !parse_record(record, &last);
-    pawl_guard_free(record);
-    if (damaged) return refuse_record(once, "the record is damaged", error);
-    return evaluate_record(once, &last, error);
+    if (result == OP_REJECTED)
+        return error_set(error, PAWL_GSTALE, NULL,
+                         "the record has a higher token; if the token counter was lowered, start "
+                         "the job once with pawl run --rerun");
+    return result == OP_OK ? PAWL_OK : request_error(&call.error, error);
 }
 
-/* Every step is idempotent, so a failed attempt can be repeated. */
-static int update_record(struct once *once, pawl_guard *guard, pawl_error *error) {
-    pawl_guard_write write = PAWL_GUARD_WRITE_INIT;
-    write.resource = once->resource;
-    write.lock = once->location.name;
-    write.token = pawl_token(once->lock);
-    write.rule = PAWL_RULE_GE;
+/* An update is idempotent, so a failed one can be repeated. */
+static int store(struct once *once, const char *text, pawl_error *error) {
+    once->update.length_s = once->period.length_ms / 1000;
+    once->update.token = pawl_token(once->lock);
+    once->update.text = text;
+    once->update.force = once->action == CLEAR;
 
-    /* The record only advances, so "done" is final and needs no seal. The record then keeps the
-     * name of the writer that completed the period. */
-    int code = read_record(once, guard, error);
-    if (code || once->done) return code;
-
-    /* An earlier holder can still commit until the seal. */
-    code = pawl_guard_seal(guard, &write, error);
-    if (!code) code = read_record(once, guard, error);
-    if (code || once->done || !once->commit) return code;
-
-    char text[RECORD_TEXT_SIZE];
-    int length = snprintf(text, sizeof text, "%" PRId64 " %" PRId64 " %" PRId64 " %s\n",
-                          once->own.start_ms, once->own.end_ms, once->own.now_ms, once->own.host);
-    return pawl_guard_put(guard, &write, text, (size_t)length, error);
-}
-
-static int update_with_retries(struct once *once, int64_t deadline_ns, pawl_error *error) {
-    for (uint8_t logins = 0;;) {
-        pawl_guard *guard = NULL;
+    for (;; poll(NULL, 0, RETRY_INTERVAL_MS)) {
         int code = locate_record(once, error);
-        if (!code) code = open_guard(once, deadline_ns, &guard, error);
-        if (!code) code = update_record(once, guard, error);
-        pawl_guard_close(guard);
-        if (client_await_password(once->lock->client, code, &logins, deadline_ns)) continue;
+        if (!code) code = send_update(once, error);
 
-        bool has_time = clock_after_ms(clock_now_ns(), 2 * RETRY_INTERVAL_MS) < deadline_ns;
+        bool has_time = clock_after_ms(clock_now_ns(), 2 * RETRY_INTERVAL_MS) < once->deadline_ns;
         if (code != PAWL_EUNREACHABLE || !has_time || once->lock->client->service.caps.local)
             return code;
-        poll(NULL, 0, RETRY_INTERVAL_MS);
     }
+}
+
+static int update_record(struct once *once, pawl_error *error) {
+    if (once->action == CLEAR) return store(once, "", error);
+
+    /* Storing the token is a seal: afterwards, no earlier holder can commit. */
+    int seal_code = store(once, NULL, error);
+    if (seal_code && seal_code != PAWL_GSTALE) return seal_code;
+
+    /* The record only advances, so "done" is final even for a holder that has been replaced. */
+    struct period_record last = {0};
+    if (*once->update.stored && !parse_record(once->update.stored, &last))
+        return refuse_record(once, "the record is damaged", error);
+    int code = evaluate_record(once, &last, error);
+    if (code || once->done) return code;
+    if (seal_code || once->action == CHECK) return seal_code;
+
+    char text[PERIOD_TEXT_SIZE];
+    snprintf(text, sizeof text, "%" PRId64 " %" PRId64 " %" PRId64 " %s", once->own.start_ms,
+             once->own.end_ms, once->own.now_ms, once->own.host);
+    return store(once, text, error);
 }
 
 /* A newer token in the record counts as a loss, unless the service confirms the lock. */
@@ -266,25 +211,27 @@ static bool verify_or_mark_lost(pawl_lock *lock, int64_t wait_ms) {
     return false;
 }
 
-/* Translates the guard's results into those of a lock. */
+/* Translates the results of the record into those of a lock. */
 static int translate_code(pawl_lock *lock, int code, int64_t wait_ms) {
     if (code == PAWL_ETIMEOUT) return PAWL_EUNREACHABLE;
     if (code == PAWL_GSTALE && !verify_or_mark_lost(lock, wait_ms)) return PAWL_ELOST;
-    return code >= PAWL_GSTALE ? PAWL_EUNSAFE : code;
+    return code == PAWL_GSTALE ? PAWL_EUNSAFE : code;
 }
 
 static int run_once(struct once *once, const pawl_period *period, int64_t wait_ms,
                     pawl_error *error) {
+    static const char *const verbs[] = {"check", "record", "clear"};
     int code = abi_struct_read(&once->period, period, "period", error);
     if (!code) code = check_arguments(once, error);
     if (code) return code;
 
     pawl_error cause = PAWL_ERROR_INIT;
+    once->deadline_ns = client_deadline(wait_ms).at_ns;
     once->own = describe_start(&once->period);
-    code = update_with_retries(once, client_deadline(wait_ms).at_ns, &cause);
+    code = update_record(once, &cause);
 
     /* The job starts next, but reading the record can take longer than the lock lasts. */
-    if (!code && !once->commit && !once->done && pawl_check(once->lock) != PAWL_OK)
+    if (!code && once->action == CHECK && !once->done && pawl_check(once->lock) != PAWL_OK)
         code = PAWL_ELOST;
     if (code == PAWL_OK) return PAWL_OK;
     if (code == PAWL_ESKIPPED)
@@ -293,8 +240,8 @@ static int run_once(struct once *once, const pawl_period *period, int64_t wait_m
 
     code = translate_code(once->lock, code, wait_ms);
     if (code == PAWL_ELOST && pawl_explain(once->lock, error)) return code;
-    return error_set(error, code, cause.node, "cannot %s the period %.39s: %s",
-                     once->commit ? "record" : "check", once->period.id, cause.message);
+    return error_set(error, code, cause.node, "cannot %s the period %.39s: %s", verbs[once->action],
+                     once->period.id, cause.message);
 }
 
 /* --- public functions --- */
@@ -320,6 +267,12 @@ PAWL_EXPORT int pawl_once_check(pawl_lock *lock, const pawl_period *period, int6
 
 PAWL_EXPORT int pawl_once_commit(pawl_lock *lock, const pawl_period *period, int64_t wait_ms,
                                  pawl_error *error) {
-    struct once once = {.lock = lock, .period = PAWL_PERIOD_INIT, .commit = true};
+    struct once once = {.lock = lock, .period = PAWL_PERIOD_INIT, .action = COMMIT};
+    return run_once(&once, period, wait_ms, error);
+}
+
+PAWL_EXPORT int pawl_once_clear(pawl_lock *lock, const pawl_period *period, int64_t wait_ms,
+                                pawl_error *error) {
+    struct once once = {.lock = lock, .period = PAWL_PERIOD_INIT, .action = CLEAR};
     return run_once(&once, period, wait_ms, error);
 }

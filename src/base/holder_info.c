@@ -25,8 +25,7 @@ int holder_info_check_label(const char *label, pawl_error *error) {
     if (encode_label(label, encoded)) return PAWL_OK;
     return error_set(error, PAWL_EINVALID, NULL,
                      "the label is too long: the limit is %d bytes, and each byte other than "
-                     "A-Z, a-z, 0-9 and " LABEL_LITERALS
-                     " counts as three; shorten it, or store the value with pawl guard put",
+                     "A-Z, a-z, 0-9 and " LABEL_LITERALS " counts as three; shorten it",
                      ENCODED_LABEL_MAX);
 }
 

@@ -214,7 +214,7 @@ static void write_counters(struct metrics *metrics, FILE *file) {
     }
 
     write_header(file, "pawl_stale_rejections_total", "counter",
-                 "Writes that a guard rejected because of a stale token.");
+                 "Writes that a fence rejected because of a stale token.");
     FOR_EACH_CLASS(metrics, class) {
         metrics_label(file, "pawl_stale_rejections_total", "", "class", class->name);
         fprintf(file, "} %" PRIu64 "\n", (uint64_t) class->stale);

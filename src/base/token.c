@@ -34,7 +34,7 @@ int token_check_advance(int64_t to, int64_t now_us, pawl_error *error) {
     return error_set(
         error, PAWL_EINVALID, NULL,
         "%lld is more than ten years ahead of this clock, and tokens can never be lowered again; "
-        "use the highest token issued so far (see pawl token show and pawl guard get)",
+        "use the highest token issued so far (see pawl token show and pawl fence show)",
         (long long)to);
 }
 

@@ -2,7 +2,7 @@
  *
  * Every connection is a non-blocking state machine. It lists what it needs in a wait set, its
  * driver polls that set, and the connection then processes whatever is ready. For lock operations,
- * the driver is the core. A connect, a guard or an administrative operation instead owns its thread
+ * the driver is the core. A connect, a seal or an administrative operation instead owns its thread
  * and its connection. It starts a request on the same state machine, and calls this module to drive
  * the connection until the reply has arrived:
  *

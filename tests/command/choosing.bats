@@ -45,7 +45,7 @@ start_sentinels() {
 
 fill_placeholders() { # COMMAND [LOCK]: substitutes the addresses of the test servers
     sed "s#file:DIR#file:$PWD/locks#; s#redis://db1#$PAWL_TEST_REDIS#; s#postgresql://db1/app#$PAWL_TEST_POSTGRESQL#
-        s#etcd://e1,e2,e3#$PAWL_TEST_ETCD#; s#redis+sentinel://s1,s2,s3#redis+sentinel://${sentinels-}#; s#--seal GUARD#--seal dir:$PWD/data#
+        s#etcd://e1,e2,e3#$PAWL_TEST_ETCD#; s#redis+sentinel://s1,s2,s3#redis+sentinel://${sentinels-}#; s#--seal STORE#--seal $(mktemp -d -p "$PWD")#
         s#redlock://r1,r2,r3#${redlock-}#; s#NAME CMD#$2 echo ran#" <<<"$1"
 }
 
@@ -85,15 +85,15 @@ cell() { awk -F ' *[|] *' -v n="$(($1 + 1))" '{ print $n }'; }
     [ "$in_tree" = "A B C D E F G H " ]
 }
 
-@test "--for correctness requires a guard on every backend except file:" {
+@test "--for correctness requires a fence on every backend except file:" {
     pawl init "$PAWL_TEST_POSTGRESQL"
     start_redlock
     for url in "$PAWL_TEST_REDIS" "$redlock" "$PAWL_TEST_ETCD" "$PAWL_TEST_POSTGRESQL"; do
         run --separate-stderr -119 pawl run -u "$url" --for correctness strict -- touch ran
-        assert_stderr_contains "for correctness the resource must check tokens: name a guard"
+        assert_stderr_contains "for correctness the resource must check tokens: use a fence"
         [ ! -e ran ]
         run --separate-stderr -119 pawl hold -u "$url" --for correctness strict < <(:)
-        run -0 --separate-stderr pawl run -u "$url" --for correctness --seal "dir:data#${url%%:*}" strict -- echo sealed
+        run -0 --separate-stderr pawl run -u "$url" --for correctness --seal "$(mktemp -d -p .)" strict -- echo sealed
         [ "$output" = sealed ]
         run -0 pawl run -u "$url" --for efficiency strict -- echo quick
     done

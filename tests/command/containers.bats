@@ -47,11 +47,11 @@ needs_seccomp() { "$DENY_SYSCALL" close_range true || skip "needs seccomp filter
 }
 
 @test "the owner of a directory can still use it after root has" {
-    install -d -o 4003 -m 755 guard
-    pawl run --seal dir:guard n true
-    as-user 4003 pawl run --seal dir:guard n true
+    install -d -o 4003 -m 755 data
+    pawl run --seal data n true
+    as-user 4003 pawl run --seal data n true
     as-user 4003 pawl run other true
-    pawl run --seal dir:guard n true
+    pawl run --seal data n true
 }
 
 @test "a user can follow the advice for a world-writable volume" {
@@ -103,8 +103,8 @@ needs_seccomp() { "$DENY_SYSCALL" close_range true || skip "needs seccomp filter
     for call in statx renameat2; do
         install -d $call
         export PAWL_URL=file:$PWD/$call
-        "$DENY_SYSCALL" $call "$PAWL_BIN" run --once-per 24h --seal dir:$call first true
-        "$DENY_SYSCALL" $call "$PAWL_BIN" guard put dir:$call r --lock n --token 5 </dev/null
+        "$DENY_SYSCALL" $call "$PAWL_BIN" run --once-per 24h --seal $call first true
+        "$DENY_SYSCALL" $call "$PAWL_BIN" fence write $call/r --lock n --token 5 </dev/null
 
         # A client that cannot see the counter's creation time must not take it for a copy.
         "$PAWL_BIN" run n true
@@ -171,7 +171,7 @@ needs_seccomp() { "$DENY_SYSCALL" close_range true || skip "needs seccomp filter
     for type in fakeowner=0x6a656a63 vboxsf=0x786f4256 cifs=0xff534d42 fuse=0x65735546; do
         export FAKE_FS_TYPE=${type#*=}
         for command in 'run n touch ran' 'run -u file: ./path touch ran' \
-            'guard put dir:guard r --lock n --token 5'; do
+            'fence write r --lock n --token 5'; do
             # shellcheck disable=SC2086 # split the words
             run -119 pawl $command </dev/null
             assert_output_contains "on a ${type%=*} mount"
@@ -192,8 +192,8 @@ needs_seccomp() { "$DENY_SYSCALL" close_range true || skip "needs seccomp filter
     needs_seccomp
     install -d own
     for token in 5 6; do
-        "$DENY_SYSCALL" --kill fchown "$PAWL_BIN" run -u file:own --once-per 24h --seal dir:own n true
-        "$DENY_SYSCALL" --kill fchown "$PAWL_BIN" guard put dir:own r --lock n --token $token </dev/null
+        "$DENY_SYSCALL" --kill fchown "$PAWL_BIN" run -u file:own --once-per 24h --seal own n true
+        "$DENY_SYSCALL" --kill fchown "$PAWL_BIN" fence write own/r --lock n --token $token </dev/null
     done
 }
 

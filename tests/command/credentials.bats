@@ -49,20 +49,8 @@ finish_job() {
     wait_until 60 awk 'END { exit NR < 2 }' rounds
 }
 
-@test "guard put does not take both the password and the data from stdin" {
-    set_redis_password s3cret
-    url="redis://app@127.0.0.1:$PAWL_TEST_REDIS_PORT?password-file="
-    printf 's3cret\nnew\n' >input
-    echo old | pawl guard put "$url/dev/fd/7" kept --lock kept --token 1 7<input
-
-    run -125 pawl guard put "$url/dev/stdin" kept --lock kept --token 1 < <(cat input)
-    run -125 pawl guard put "$url/dev/fd/0" kept --lock kept --token 1 <input
-    assert_output_contains "both the password and the data"
-    [ "$(pawl guard get "$url/dev/stdin" kept <input)" = old ]
-}
-
 # Guarantees: run-12
-@test "a holder and its guard use the changed password of the configuration" {
+@test "a holder and its seal use the changed password of the configuration" {
     url=redis://app@127.0.0.1:$PAWL_TEST_REDIS_PORT
     set_redis_password old
     configure "$url" old

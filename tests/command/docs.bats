@@ -63,7 +63,7 @@ for path in [*glob.glob(sys.argv[1] + "/*.md"), sys.argv[1] + "/ops/README.md", 
             subcommand, *words = call.split()
             if not subcommand.isalpha() or call.startswith("lock 1"):
                 continue  # This is an application name or a lock file header.
-            if subcommand == "guard" and words and words[0].isalpha():
+            if subcommand == "fence" and words and words[0].isalpha():
                 subcommand += " " + words.pop(0)
             print(subcommand, "--help", path, sep="\t")
             for word in words:
@@ -133,8 +133,8 @@ codes_in() { grep -oE '\<1[12][0-9]\>(\+|\\)?' | grep -v '128' | sort -u | tr '\
             { echo "$subcommand: --help: $help, the page: $(codes_in <<<"$section")" && return 1; }
         [[ $help == *125* ]]
     done
-    help=$(for subcommand in put get seal exec install reset; do pawl guard $subcommand --help | sed -n '/^Exit/,$p'; done | codes_in)
-    [ "$(sed -n '/^\.Sh EXIT/,/^\.Sh [A-DF-Z]/p' "$top/man/pawl-guard.1" | codes_in)" = "$help" ]
+    help=$(for subcommand in write exec show reset prune; do pawl fence $subcommand --help | sed -n '/^Exit/,$p'; done | codes_in)
+    [ "$(sed -n '/^\.Sh EXIT/,/^\.Sh [A-DF-Z]/p' "$top/man/pawl-fence.1" | codes_in)" = "$help" ]
 }
 
 @test "pawl.conf(5) lists exactly the supported keys" {
@@ -272,13 +272,14 @@ assert_tested_version() { # BACKEND VERSION
 }
 
 @test "each field of the JSON that pawl prints is in a man page" {
-    local url=file:$BATS_TEST_TMPDIR seal="dir:$BATS_TEST_TMPDIR/data"
+    local url=file:$BATS_TEST_TMPDIR seal=$BATS_TEST_TMPDIR
     cd "$BATS_TEST_TMPDIR"
     {
-        pawl run -u "$url" --seal "$seal#x" --receipt receipts n -- sh -c "printf '\\377' | '$PAWL_BIN' guard put '$seal' x; '$PAWL_BIN' who -u '$url' --json n"
+        pawl run -u "$url" --seal "$seal" --receipt receipts n -- sh -c "'$PAWL_BIN' who -u '$url' --json n"
         pawl run -u "$url" --receipt receipts n -- sh -c 'kill -9 $$' || true
-        pawl guard reset "$seal" x --to 1 >&2
-        pawl guard get --json "$seal" x
+        pawl fence reset --json "$seal" n --to 1
+        pawl fence show --json "$seal"
+        pawl fence prune --json -u "$url" "$seal" --older-than 1d
         pawl run -u "$url" -v --log json n -- true 2>&1
         pawl hold -u "$url" n < <(:)
         for subcommand in "token show" version doctor; do PAWL_URL=$url pawl $subcommand --json || true; done

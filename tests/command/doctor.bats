@@ -87,7 +87,7 @@ EOF
     assert_doctor_finds "mem: no service to check" "C04 unseen" mem:
 }
 
-@test "common checks report failed locks, future tokens and unusable guards" {
+@test "common checks report failed locks, future tokens and unusable fences" {
     pawl token advance file:locks --to $(($(date +%s%6N) + 3600000000))
     assert_doctor_finds "any: tokens are an hour ahead of the clock" "+C03 warning" file:locks
     mkdir -m 555 others
@@ -106,33 +106,28 @@ EOF
     assert_doctor_finds "redis: healthy, while the lock pawl-doctor is held" ""
     pawl release "$handle"
     [[ $(doctor_problems) != *C05* ]]
-    assert_doctor_finds "any: --for correctness without a required guard" "C05 unsafe" --for correctness
+    assert_doctor_finds "any: --for correctness without a required fence" "C05 unsafe" --for correctness
     [[ $(doctor_problems file:locks --for correctness) != *C05* ]]
     run -2 pawl doctor --for correctness
-    [[ ${lines[1]} == "good for   efficiency: yes        correctness: with a guard only"* ]]
-    assert_output_contains "no guard is specified"
+    [[ ${lines[1]} == "good for   efficiency: yes        correctness: with a fence only"* ]]
+    assert_output_contains "no fence is specified"
     [[ $output != *postgresql:* ]]
     mkdir data
-    printf a | pawl guard put --lock n --token 2000000000000 dir:data a
-    for seal in dir:data dir:data#a dir:data#never; do
-        run -0 pawl doctor --for correctness --seal "$seal"
-        [[ ${lines[1]} == "good for   efficiency: yes        correctness: yes, with that guard" ]]
-    done
-    assert_doctor_finds "any: --for correctness with a working guard" "" --for correctness --seal dir:data
-    assert_doctor_finds "any: a guard that cannot be reached" "C05 unsafe" --for correctness --seal redis://127.0.0.1:1
-    assert_doctor_finds "any: a guard in a directory that cannot be created" "C05 unsafe" --for correctness --seal dir:gone/data
+    run -0 pawl doctor --for correctness --seal data
+    [[ ${lines[1]} == "good for   efficiency: yes        correctness: yes, with that fence" ]]
+    assert_doctor_finds "any: --for correctness with a working fence" "" --for correctness --seal data
+    assert_doctor_finds "any: a fence that cannot be reached" "C05 unsafe" --for correctness --seal redis://127.0.0.1:1
+    assert_doctor_finds "any: a fence in a directory that does not exist" "C05 unsafe" --for correctness --seal gone/data
     : >regular-file
-    assert_doctor_finds "any: a guard whose directory is a file" "C05 unsafe" --for correctness --seal dir:regular-file
-    assert_doctor_finds "any: a guard whose directory's parent is a file" "C05 unsafe" --for correctness --seal dir:regular-file/data
-    run -2 pawl doctor --for correctness --seal dir:gone/data
-    assert_output_contains "correctness: with a guard only"
-    assert_output_contains "cannot create the guard gone/data: No such file or directory"
-    assert_doctor_finds "any: a missing guard on a backend that needs no guard" "+C05 unsafe" --seal dir:gone/data file:locks
-    run pawl doctor --seal dir:data file:locks
+    assert_doctor_finds "any: a fence whose directory is a file" "C05 unsafe" --for correctness --seal regular-file
+    assert_doctor_finds "any: a fence whose directory's parent is a file" "C05 unsafe" --for correctness --seal regular-file/data
+    run -2 pawl doctor --for correctness --seal gone/data
+    assert_output_contains "correctness: with a fence only"
+    assert_output_contains "the directory gone/data does not exist"
+    assert_doctor_finds "any: a missing fence on a backend that needs no fence" "+C05 unsafe" --seal gone/data file:locks
+    run pawl doctor --seal data file:locks
     [[ ${lines[1]} == "good for   efficiency: yes        correctness: yes" ]]
-    # doctor must not create a guard's storage.
-    for seal in dir:later dir:later#r; do run -0 pawl doctor --for correctness --seal "$seal"; done
-    [ ! -e later ]
+    [ ! -e gone ]
 }
 
 @test "redis: a healthy server passes, and each bad setting is reported" {
@@ -140,7 +135,7 @@ EOF
     redis CONFIG SET appendonly yes appendfsync always
     run -0 pawl doctor
     [[ ${lines[0]} == redis://* ]]
-    [[ ${lines[1]} == "good for   efficiency: yes        correctness: with a guard only"* ]]
+    [[ ${lines[1]} == "good for   efficiency: yes        correctness: with a fence only"* ]]
     [[ ${lines[2]} == "ok      C01 test lock  C02 clock"*"R12 permissions"* ]]
     [[ ${lines[3]} == "acl     ACL SETUSER app on >PASSWORD ~pawl:* resetchannels &pawl:* +info"* ]]
     [ "${#lines[@]}" = 4 ]

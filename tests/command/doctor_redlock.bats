@@ -27,7 +27,7 @@ redis_all() {
     for i in "${!port[@]}"; do redis_at "$i" "$@"; done
 }
 
-guarded="with a guard only (a paused or partitioned holder may not notice a lost lock)"
+fenceed="with a fence only (a paused or partitioned holder may not notice a lost lock)"
 
 # On a busy machine, a reply that is delayed by a second appears as clock skew.
 latency_warning="C02 warning"
@@ -43,23 +43,23 @@ assert_summary() {
     [ "${lines[1]}" = "good for   efficiency: $3        correctness: $4" ] || { echo "$1: $output" && return 1; }
 }
 
-@test "redlock: healthy instances need a guard for correctness" {
-    assert_summary "healthy" 1 yes "$guarded" ""
-    assert_summary "healthy, with a guard" 1 yes "yes, with that guard" "" \
-        --seal "dir:$PWD/guard#r"
-    assert_summary "--for correctness without a guard" 2 yes "$guarded" \
+@test "redlock: healthy instances need a fence for correctness" {
+    assert_summary "healthy" 1 yes "$fenceed" ""
+    assert_summary "healthy, with a fence" 1 yes "yes, with that fence" "" \
+        --seal .
+    assert_summary "--for correctness without a fence" 2 yes "$fenceed" \
         "C05 unsafe" --for correctness
 }
 
 @test "redlock: eviction and missing lock permissions are unsafe" {
     redis_at 1 CONFIG SET maxmemory-policy allkeys-lru
-    assert_summary "eviction policy without maxmemory" 1 yes "$guarded" "R03 warning"
+    assert_summary "eviction policy without maxmemory" 1 yes "$fenceed" "R03 warning"
     redis_at 1 CONFIG SET maxmemory 100mb
     assert_summary "an instance evicts" 2 NO NO "R03 unsafe"
     redis_at 1 CONFIG SET maxmemory 0 maxmemory-policy noeviction
     redis_all ACL SETUSER limited on '>secret' '~pawl:*' '&pawl:*' +info +evalsha +eval +time +get +mget +getrange +set +setrange \
         +del +pexpire +pttl +zadd +zrem +zrange +zrank +publish +subscribe
-    assert_summary "no permission for SCAN" 1 yes "$guarded" \
+    assert_summary "no permission for SCAN" 1 yes "$fenceed" \
         "R12 warning R12 warning R12 warning R12 warning R12 warning" \
         "${PAWL_URL/:\/\//://limited:secret@}"
     redis_at 2 ACL SETUSER limited -pexpire
@@ -76,26 +76,26 @@ assert_summary() {
     assert_summary "durable=yes without AOF, for efficiency" 1 yes NO \
         "" "$PAWL_URL&durable=yes" --for efficiency
     redis_all CONFIG SET appendonly yes appendfsync always
-    assert_summary "healthy, with durable=yes" 1 yes "$guarded" "" "$PAWL_URL&durable=yes"
+    assert_summary "healthy, with durable=yes" 1 yes "$fenceed" "" "$PAWL_URL&durable=yes"
 }
 
 @test "redlock: a replica causes a warning for correctness only" {
     redis-cli -p "$PAWL_TEST_REDIS_PORT" REPLICAOF 127.0.0.1 "${port[1]}"
     wait_until 60 sh -c "redis-cli -p ${port[1]} INFO replication | grep -q connected_slaves:1"
-    assert_summary "an instance has a replica" 1 yes "$guarded" "L02 warning"
+    assert_summary "an instance has a replica" 1 yes "$fenceed" "L02 warning"
     usual=$latency_warning assert_summary "an instance has a replica, for efficiency" \
-        1 yes "$guarded" "L08 warning" --for efficiency
+        1 yes "$fenceed" "L08 warning" --for efficiency
 }
 
 @test "redlock: availability risks cause only warnings" {
     pawl run -t 20m long true
-    assert_summary "a released lock with a TTL of 20 minutes" 1 yes "$guarded" ""
+    assert_summary "a released lock with a TTL of 20 minutes" 1 yes "$fenceed" ""
     handle=$(pawl hold -d -t 20m long)
-    assert_summary "a TTL of 20 minutes" 1 yes "$guarded" "L10 warning"
+    assert_summary "a TTL of 20 minutes" 1 yes "$fenceed" "L10 warning"
     redis_at 3 FLUSHALL
-    assert_summary "an instance lost all data" 1 yes "$guarded" "L01 warning L10 warning"
+    assert_summary "an instance lost all data" 1 yes "$fenceed" "L01 warning L10 warning"
     redis_at 4 FLUSHALL
-    assert_summary "two of five lost all data" 1 yes "$guarded" \
+    assert_summary "two of five lost all data" 1 yes "$fenceed" \
         "L01 warning L01 warning L07 warning L10 warning"
     pawl release "$handle"
 }

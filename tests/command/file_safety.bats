@@ -9,7 +9,7 @@ setup() {
 }
 teardown() { users_teardown; }
 
-put() { as-user "$1" timeout 30 pawl guard put --lock job --token 7 "$2" r <<<data; }
+put() { as-user "$1" timeout 30 pawl fence write --lock job --token 7 "$2/r" <<<data; }
 
 # plant KIND PATH: creates a file or link as an attacker could in a shared directory.
 plant() {
@@ -22,71 +22,76 @@ plant() {
     esac
 }
 
-@test "a record keeps its mode and owner" {
-    put 0 dir:guard
-    chown 4001:4000 guard/r.record
-    chmod 640 guard/r.record
-    put 0 dir:guard
-    pawl guard seal --lock job --token 8 dir:guard r
-    [ "$(stat -c '%a %u %g' guard/r.record)" = "640 4001 4000" ]
-    [ "$(stat -c %a guard/r.lock)" = 600 ]
+# Guarantees: fence-16
+@test "a file keeps its mode, owner and ACL, and only writers can lock its fence" {
+    install -d -m 755 data
+    put 0 data
+    chown 4001:4000 data/r
+    chmod 640 data/r
+    setfacl -m u:4002:r data/r
+    before=$(getfacl -n data/r)
+    put 0 data
+    [ "$(getfacl -n data/r)" = "$before" ]
+    [ "$(stat -c %a data/.pawl-fences/job)" = 600 ]
 }
 
-@test "a guard never writes through a planted temporary file" {
+# Guarantees: fence-16
+@test "a planted temporary file is neither written nor in the way" {
     for dir in public group; do
         for kind in file fifo symlink hardlink; do
-            plant $kind $dir/.pawl.new.r
-            put 0 dir:$dir
-            [ "$(stat -c '%u %h' $dir/r.record)" = "0 1" ]
+            plant $kind $dir/.pawl-draft.0
+            put 4002 $dir
+            [ "$(stat -c '%u %h' $dir/r)" = "4002 1" ]
         done
     done
     [ "$(<protected)" = precious ]
 }
 
-@test "a guard keeps the job's own temporary file" {
-    echo report >r.new
-    pawl guard exec --lock job --token 7 dir:. r -- mv r.new r
-}
-
-@test "another user cannot block a guard by occupying its temporary file" {
-    plant file public/.pawl.new.r
-    put 4002 dir:public
-}
-
-@test "guards and receipts refuse files that another user planted" {
+# Guarantees: fence-16
+@test "fences and receipts refuse files that another user planted" {
     for kind in file fifo symlink hardlink; do
-        for target in r.lock=dir:public r.record=dir:public; do
-            plant $kind "public/${target%=*}"
-            run -119 put 0 "${target#*=}"
-            rm public/*
+        for target in r .pawl-fences; do
+            plant $kind public/$target
+            run -119 put 0 public
+            rm public/$target
         done
         plant $kind public/receipt
         run -119 as-user 0 timeout 30 pawl run --receipt public/receipt job true
     done
+
+    as-user 4001 mkdir public/.pawl-fences
+    run -119 put 0 public
+    put 0 group
+    for kind in fifo symlink hardlink; do
+        plant $kind group/.pawl-fences/job
+        run -119 put 0 group
+    done
     [ "$(<protected)" = precious ]
 }
 
-@test "guards refuse a directory in which anyone can remove files" {
+@test "fences refuse a directory in which anyone can remove files" {
     mkdir -m 777 open
-    run -119 put 0 dir:open
+    run -119 put 0 open
     [ -z "$(ls -A open)" ]
 }
 
-@test "a planted link is refused as a lock or guard directory" {
+@test "a planted link is refused as the directory of locks or data" {
     mkdir private
     as-user 4001 ln -s ../private public/link
     run -119 pawl run -u file:public/link job true
-    run -119 put 0 dir:public/link
+    run -119 put 0 public/link
     [ -z "$(ls -A private)" ]
 }
 
-@test "members of a group share guards and receipts, whatever the umask" {
+@test "members of a group or an ACL share fences and receipts, whatever the umask" {
+    install -d -m 700 acl
+    setfacl -m u:4001:rwx,u:4002:rwx,d:u:4001:rwx,d:u:4002:rwx acl
     umask 077
     for uid in 4001 4002 4001; do
-        for guard in dir:group dir:group/new; do put $uid $guard; done
+        for dir in group acl; do put $uid $dir; done
         as-user $uid pawl run --receipt group/receipt job true
     done
-    [ -z "$(find group -perm /007)" ]
+    [ -z "$(find group acl -perm /007)" ]
 }
 
 @test "a metrics file keeps its mode, and a planted one is not trusted" {

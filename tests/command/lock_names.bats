@@ -171,13 +171,13 @@ has_waiters() { pawl who --json ./job | jq -e ".waiting | length == $1"; }
     [ "$(xargs <order)" = "1 2 3" ]
 }
 
-@test "guards and the nesting check treat all spellings of a path as one lock" {
+@test "fences and the nesting check treat all spellings of a path as one lock" {
     mkdir locks
     ln -s locks alias
-    old=$(pawl run --seal dir:guard#r ./alias/job printenv PAWL_TOKEN)
-    pawl run "$PWD/locks/job" pawl guard put dir:guard r <<<one
-    pawl run ./alias/../locks/job pawl guard put --lock ./alias/job dir:guard r <<<two
-    run -121 pawl guard put --lock "$PWD/locks/job" --token "$old" dir:guard r <<<stale
+    old=$(pawl run --seal . ./alias/job printenv PAWL_TOKEN)
+    pawl run "$PWD/locks/job" pawl fence write r <<<one
+    pawl run ./alias/../locks/job pawl fence write --lock ./alias/job r <<<two
+    run -121 pawl fence write --lock "$PWD/locks/job" --token "$old" r <<<stale
 
     run -125 pawl run ./locks/job pawl run -n ./alias/job true
     assert_output_contains "already runs under this lock"

@@ -44,8 +44,8 @@ start_holder() {
 @test "a loss and a stale write are counted" {
     run -122 pawl run --metrics-dir metrics --max-hold 100ms slow sleep 10
     [ "$(metric pawl_lost_total slow 'reason="max_hold"')" = 1 ]
-    printf x | pawl guard put dir:g sealed --lock sealed --token 9007199254740000 --accept-jump
-    run -121 pawl run --metrics-dir metrics --seal dir:g sealed true
+    pawl fence reset . sealed --create --to 9007199254740000
+    run -121 pawl run --metrics-dir metrics --seal . sealed true
     [ "$(metric pawl_stale_rejections_total sealed)" = 1 ]
 }
 

@@ -122,12 +122,11 @@ fails() {
     }
     wait_until 120 is_swept
 
-    sql 'DELETE FROM pawl_guard'
+    sql 'DELETE FROM pawl_period'
     pawl run --once-per 24h old true
-    pawl guard put "$PAWL_URL" kept --lock kept --token 1 <<<data
-    sql 'UPDATE pawl_guard SET expires = expires - 4 * 86400000000'
+    sql 'UPDATE pawl_period SET expires = expires - 4 * 86400000000'
     pawl run --once-per 24h recent true
-    [ "$(sql 'SELECT resource FROM pawl_guard ORDER BY 1' | xargs)" = "kept pawl-once:86400:recent" ]
+    [ "$(sql 'SELECT name FROM pawl_period ORDER BY 1' | xargs)" = recent ]
 }
 
 # Guarantees: mysql-6
@@ -170,7 +169,7 @@ fails() {
     sql "CREATE DATABASE least; CREATE USER owner IDENTIFIED BY 'secret', app IDENTIFIED BY 'secret';
          GRANT CREATE, $rights ON least.* TO owner"
     pawl init "mysql://owner:secret@$at/least"
-    sql "$(printf "GRANT $rights ON least.pawl_%s TO app;" lease guard fence)"
+    sql "$(printf "GRANT $rights ON least.pawl_%s TO app;" lease period fence)"
 
     url=mysql://app:secret@$at/least
     pawl init "$url"
@@ -189,8 +188,9 @@ fails() {
     handle=$(pawl hold -d -t 10m -u "$url" job 3>&-)
     run -123 pawl run -n -u "$url" job true
     pawl release "$handle"
-    pawl guard put "$url" empty --lock job --token "$first" </dev/null
-    [ "$(pawl guard get "$url" empty | wc -c)" = 0 ]
+    pawl run -u "$url" --once-per 24h job true
+    pawl fence reset "$url" job --to 1
+    pawl fence prune "$url" --older-than 1d
 }
 
 @test "a Unix socket and a first login without TLS work" {
@@ -209,7 +209,7 @@ fails() {
 
     open_transaction "$(fence); INSERT INTO account VALUES (90)"
 
-    run -124 pawl guard seal "$PAWL_URL" bank --lock bank --token "$old"
+    run -124 pawl fence reset -w 1 "$PAWL_URL" bank --to "$old"
     assert_output_contains "end the open transaction"
 
     export -f sql
@@ -225,13 +225,14 @@ fails() {
     wait $job
     [ "$(<balance)" = 90 ]
 
-    run -121 pawl guard seal "$PAWL_URL" unused --lock bank --token "$old"
-    assert_output_contains "stale token $old; current is $(sql "SELECT token FROM pawl_fence WHERE name = 'bank'")"
+    sql "UPDATE pawl_fence SET token = token + 3600000000 WHERE name = 'bank'"
+    run -121 pawl run --seal "$PAWL_URL" bank true
+    assert_output_contains "; current is $(sql "SELECT token FROM pawl_fence WHERE name = 'bank'")"
     assert_output_contains "pawl token advance URL"
-    run ! pawl run -u "file:$PWD/locks" --seal "$PAWL_URL#unused" bank true
+    run ! pawl run -u "file:$PWD/locks" --seal "$PAWL_URL" bank true
     assert_output_contains "local token"
 
-    pawl guard reset "$PAWL_URL" bank --to "$old"
+    pawl fence reset "$PAWL_URL" bank --to "$old"
     [ "$(sql "SELECT token, service FROM pawl_fence WHERE name = 'bank'")" = "$old"$'\tNULL' ]
 }
 

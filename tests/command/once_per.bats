@@ -160,8 +160,11 @@ at() {
 }
 
 @test "the job does not start if pawl is killed while it reads the record" {
-    pawl guard exec --lock report --token 1 dir:locks pawl-once:86400:report -- \
-        timeout 60 sh -c 'touch entered; until [ -e go ]; do sleep 0.05; done' 3>&- &
+    run -1 daily report false
+    timeout 60 python3 -c 'import fcntl, os, time
+fcntl.lockf(record := open("locks/.pawl-once.86400.report", "r+"), fcntl.LOCK_EX, 1)
+open("entered", "w")
+while not os.path.exists("go"): time.sleep(0.05)' 3>&- &
     wait_until 30 test -e entered
     "$PAWL_BIN" run -v --once-per 24h --receipt receipt report true 2>log 3>&- &
     frontend=$!
@@ -251,16 +254,17 @@ EOF
     assert_stderr_contains "in the future"
     [ ! -e ran ]
 
-    pawl run future sh -c "${stderr##*under the lock: }"
+    assert_stderr_contains "pawl run --rerun --once-per 600s"
+    run -1 run_on right --rerun future false
     run_on right future touch ran
     [ -e ran ]
 }
 
 @test "no lock name occupies a record" {
-    for name in {,.}pawl-once:{,86400:}nightly.{record,lock}; do pawl run "$name" true; done
-    run -0 pawl run pawl-once:86400:nightly.lock pawl run --once-per 24h nightly echo ran
+    for name in {,.}pawl-once.86400.nightly; do pawl run "$name" true; done
+    run -0 pawl run .pawl-once.86400.nightly pawl run --once-per 24h nightly echo ran
     [ "$output" = ran ]
-    ls locks/.pawl-once%3A86400%3Anightly.{record,lock} # the names that a sweep looks for
+    ls locks/.pawl-once.86400.nightly # the name that a sweep looks for
 }
 
 @test "a record expires on Redis and etcd" {
@@ -269,7 +273,7 @@ EOF
 
     for command in false true; do
         daily -u "$PAWL_TEST_REDIS" expiring "$command" || true
-        ttl=$(redis-cli -p "$PAWL_TEST_REDIS_PORT" TTL pawl:%g:pawl-once:86400:expiring)
+        ttl=$(redis-cli -p "$PAWL_TEST_REDIS_PORT" TTL pawl:%o:86400:expiring)
         ((ttl > 49 * 3600))
 
         daily -u "$PAWL_TEST_ETCD" expiring "$command" || true
@@ -301,26 +305,14 @@ EOF
     sql() { psql -qXAt -v ON_ERROR_STOP=1 "$PAWL_TEST_POSTGRESQL" "$@"; }
     daily -u "$PAWL_TEST_POSTGRESQL" order:1 true
     daily -u "$PAWL_TEST_POSTGRESQL" order:2 true
-    sql -c "UPDATE pawl.guard_expiry SET at_us = at_us - 73 * 3600e6 WHERE resource ~ 'order:1'"
+    sql -c "UPDATE pawl.periods SET changed_at = now() - interval '73 h' WHERE lock = 'order:1'"
 
     sql -c BEGIN -c "SELECT pawl.fence('customer:' || n, 1) FROM generate_series(1, 100) n" \
         -c "\\! pawl run --once-per 24h -u '$PAWL_TEST_POSTGRESQL' order:3 true && touch ran"
     [ -e ran ]
 
-    for table in guarded guard_expiry; do
-        run -0 sql -c "SELECT string_agg(right(resource, 1), '' ORDER BY resource)
-            FROM pawl.$table WHERE resource ~ 'order'"
-        [ "$output" = 23 ]
-    done
-}
-
-# Guarantees: run-10
-@test "nothing runs if the record is damaged" {
-    for url in "${urls[@]}"; do
-        pawl run -u "$url" damaged pawl guard put "${url/#file:/dir:}" pawl-once:86400:damaged <<<yesterday
-        run -119 daily -u "$url" damaged touch ran
-        [ ! -e ran ]
-    done
+    run -0 sql -c "SELECT string_agg(right(lock, 1), '' ORDER BY lock) FROM pawl.periods WHERE lock ~ 'order'"
+    [ "$output" = 23 ]
 }
 
 # Guarantees: run-10
@@ -333,7 +325,7 @@ EOF
     assert_stderr_contains "--grant"
     [ ! -e ran ]
 
-    pawl guard install "$PAWL_TEST_POSTGRESQL" --grant cron
+    pawl init "$PAWL_TEST_POSTGRESQL" --grant cron
     daily -u "$url?pooler=transaction" denied touch ran
     [ -e ran ]
     daily -u "$url" denied false
@@ -351,15 +343,15 @@ EOF
     daily rotated sh -c "$set_user resetpass '>second'; sed -i s/first/second/ $PAWL_CONFIG"
     daily rotated false
 
-    run -120 --separate-stderr daily --receipt receipt unrecorded $set_user resetpass
+    run -120 --separate-stderr daily --receipt receipt unrecorded $set_user resetkeys '~pawl:[^%]*' '~pawl:%[^o]*'
     assert_stderr_contains "ran and succeeded, but may run again"
     jq -e '.outcome == "ran" and .status == 0 and .recorded == false' receipt
 }
 
 @test "a period that is done seals nothing and counts as a success in the metrics" {
     daily report true
-    daily --seal dir:state --metrics-dir . report false
-    [ ! -e state ]
+    daily --seal . --metrics-dir . report false
+    [ ! -e .pawl-fences ]
     grep '^pawl_run_last_success_timestamp_seconds.* [1-9]' pawl_report.prom
 }
 

@@ -75,39 +75,40 @@ refuses() { # TEXT ARGUMENT...
     message="database \"$database\" is not initialised for pawl"
     refuses "$message" run -u "$app" l true
     assert_stderr_contains "pawl init URL"
-    refuses "$message" guard get "$app" r
+    refuses "$message" fence show "$app"
 }
 
 # Guarantees: pg-22
-@test "guards need a grant, locks do not" {
-    pawl guard install "$owner"
-    echo secret | pawl guard put "$owner" r --lock l --token 7
+@test "fences need a grant, locks do not" {
+    pawl init "$owner"
+    sql "$owner" "SELECT pawl.seal('l', 7)"
     pawl run -u "$app" l true
 
-    for command in "get $app r" "put $app r --lock l --token 8" "seal $app r --lock l --token 8"; do
-        run --separate-stderr -120 pawl guard $command </dev/null
+    for command in "fence show $app" "run -u $app --seal $app l true" "run -u $app --once-per 1h l true"; do
+        run --separate-stderr -120 pawl $command </dev/null
         assert_stderr_contains "--grant ROLE"
     done
     fails_with "fence denied" "$app" "SELECT pawl.fence('l', 8)"
-    denied "$app" "SELECT pawl.grant_guard('app')"
+    denied "$app" "SELECT pawl.grant_fence('app')"
     [ "$(sql "$app" "SELECT relname FROM pg_class WHERE relnamespace = 'pawl'::regnamespace
         AND relkind IN ('r', 'v') AND has_table_privilege(oid, 'SELECT')")" = meta ]
     [ "$(sql "$app" "SELECT string_agg(proname, ' ' ORDER BY proname) FROM pg_proc
         WHERE pronamespace = 'pawl'::regnamespace AND prosecdef AND prorettype <> 'trigger'::regtype
         AND has_function_privilege(oid, 'EXECUTE')")" = "admit check_at_commit has_fence" ]
 
-    pawl guard install "$owner" --grant app
-    echo new | pawl guard put "$app" r --lock l --token 8
-    [ "$(pawl guard get "$app" r)" = new ]
+    pawl init "$owner" --grant app
+    pawl run -u "$app" --seal "$app" l true
+    pawl fence show "$app" l
     [ "$(finding P14 "$app")" = "ok: the schema's owner and app" ]
-    run -120 pawl guard reset "$app" r --to 1
-    run -120 pawl guard get "$stranger" r
+    run -120 pawl fence reset "$app" l --to 1
+    run -120 pawl fence prune "$app" --older-than 0 --ignore-locks
+    run -120 pawl fence show "$stranger"
 
-    run -125 pawl guard install "$owner" --grant missing
-    run -125 pawl guard install "$owner" --revoke owner
-    run -125 pawl guard install "$owner" --revoke app --revoke stranger
-    pawl guard install "$owner" --revoke app --print | psql -qX -v ON_ERROR_STOP=1 "$owner"
-    run -120 pawl guard get "$app" r
+    run -125 pawl init "$owner" --grant missing
+    run -125 pawl init "$owner" --revoke owner
+    run -125 pawl init "$owner" --revoke app --revoke stranger
+    pawl init "$owner" --revoke app --print | psql -qX -v ON_ERROR_STOP=1 "$owner"
+    run -120 pawl fence show "$app"
     pawl run -u "$app" l true
 }
 
@@ -120,7 +121,8 @@ refuses() { # TEXT ARGUMENT...
     set_unusual_defaults
     sql "$owner" "CREATE TABLE t (id int PRIMARY KEY);
         ALTER DEFAULT PRIVILEGES GRANT ALL ON SCHEMAS TO stranger, PUBLIC"
-    pawl guard install "$owner" --protect t --lock l
+    pawl init "$owner"
+    sql "$owner" "SELECT pawl.protect('t', 'l')"
     privileges | diff expected -
     pawl run -u "$app" l true
 }
@@ -133,7 +135,7 @@ refuses() { # TEXT ARGUMENT...
     assert_stderr_contains "default privileges of app do not apply"
     assert_stderr_contains "GRANT SELECT ON ALL TABLES IN SCHEMA pawl"
     pg_dump "$stranger" >dump.sql
-    denied "$app" "TABLE pawl.guarded"
+    denied "$app" "TABLE pawl.fences"
     fails_with "fence denied" "$stranger" "SELECT pawl.seal('l', 1)"
 
     run --separate-stderr -0 pawl init "$owner"
@@ -146,8 +148,9 @@ refuses() { # TEXT ARGUMENT...
     sql "$owner" "CREATE TABLE a (id int); CREATE TABLE p (id int) PARTITION BY LIST (id);
         CREATE TABLE p1 PARTITION OF p FOR VALUES IN (1)"
     protect() {
-        pawl guard install "$owner" --protect public.a --lock l --log-only
-        pawl guard install "$owner" --protect p --lock-expression "'p:' || id"
+        pawl init "$owner"
+        sql "$owner" "SELECT pawl.protect('public.a', 'l', log_only => true)"
+        sql "$owner" "SELECT pawl.protect('p', expression => '''p:'' || id')"
     }
     protect
     [ "$(finding P19 "$app")" = "ok: public.a (log only), public.p" ]
@@ -168,7 +171,7 @@ refuses() { # TEXT ARGUMENT...
 
 # Guarantees: pg-21
 @test "init keeps deliberate grants and revocations, and doctor lists dangerous ones" {
-    pawl guard install "$owner" --grant app
+    pawl init "$owner" --grant app
     sql "$owner" "REVOKE USAGE ON SCHEMA pawl FROM PUBLIC; GRANT UPDATE ON pawl.token TO stranger;
         REVOKE EXECUTE ON FUNCTION pawl.lock_shared FROM PUBLIC"
     privileges >expected
@@ -185,9 +188,10 @@ refuses() { # TEXT ARGUMENT...
 }
 
 # Guarantees: pg-22
-@test "a restore without privileges keeps guards closed, and init repairs it" {
+@test "a restore without privileges keeps fences closed, and init repairs it" {
     sql "$owner" "CREATE TABLE t (id int PRIMARY KEY)"
-    pawl guard install "$owner" --protect t --lock l
+    pawl init "$owner"
+    sql "$owner" "SELECT pawl.protect('t', 'l')"
     privileges >expected
     pg_dump --no-acl --no-owner "$owner" >dump.sql
 
@@ -208,7 +212,7 @@ refuses() { # TEXT ARGUMENT...
         FROM pg_proc WHERE pronamespace = 'pawl'::regnamespace AND prosecdef
         AND prorettype <> 'trigger'::regtype AND proname NOT IN ('admit', 'check_at_commit', 'has_fence')" >calls
     [ -s calls ]
-    while read -r call; do fails_with "guards are disabled" "$stranger" "$call"; done <calls
+    while read -r call; do fails_with "fences are disabled" "$stranger" "$call"; done <calls
 }
 
 # Guarantees: pg-23
@@ -217,8 +221,7 @@ refuses() { # TEXT ARGUMENT...
     message="schema pawl is owned by role owner"
     for url in "$super" "$admin"; do
         refuses "$message" init "$url"
-        refuses "$message" guard install "$url"
-        refuses "$message" guard get "$url" r
+        refuses "$message" fence show "$url"
         refuses "$message" run -u "$url" l true
         refuses "$message" who -u "$url" l
         refuses "$message" doctor "$url"
@@ -229,8 +232,8 @@ refuses() { # TEXT ARGUMENT...
 
     # Without options, psql continues after an error.
     pawl init "$super" --print >init.sql
-    pawl guard install "$super" --print >guard.sql
-    for script in init.sql guard.sql; do
+    pawl init "$super" --grant app --print >grant.sql
+    for script in init.sql grant.sql; do
         run psql -qX "$super" -f "$script"
         assert_output_contains "$message"
     done
@@ -244,8 +247,8 @@ refuses() { # TEXT ARGUMENT...
 @test "an administrator can choose to trust the owner" {
     pawl init "$owner"
     pawl run -u "$super?owner=owner" l true
-    pawl guard install "$admin?owner=owner&options=-crole%3Downer" --grant app
-    pawl guard seal "$app" r --lock l --token 1
+    pawl init "$admin?owner=owner&options=-crole%3Downer" --grant app
+    pawl run -u "$app" --seal "$app" l true
 }
 
 @test "any role that may fence can repeat the installation, at any isolation level" {
@@ -253,7 +256,7 @@ refuses() { # TEXT ARGUMENT...
     pawl init "$owner" --print >init.sql
     install() { psql -qX -v ON_ERROR_STOP=1 "$1" -f init.sql; }
     install "$owner"
-    sql "$owner" "SELECT pawl.grant_guard('app')"
+    sql "$owner" "SELECT pawl.grant_fence('app')"
 
     for url in "$owner" "$app" "$admin" "$super"; do
         install "$url"
@@ -319,8 +322,8 @@ refuses() { # TEXT ARGUMENT...
 @test "every table can be changed under a publication of all tables" {
     sql "$super" "CREATE PUBLICATION everything FOR ALL TABLES"
     pawl init "$owner"
-    pawl guard seal "$owner" r --lock l --token 2
-    run -121 pawl guard seal "$owner" r --lock l --token 1
+    pawl fence reset "$owner" l --create --to 9007199254740000
+    run -121 pawl run -u "$owner" --seal "$owner" l true
     tables=$(sql "$owner" "SELECT tablename FROM pg_tables WHERE schemaname = 'pawl'")
     [ -n "$tables" ]
     for table in $tables; do
@@ -360,13 +363,10 @@ refuses() { # TEXT ARGUMENT...
     fails_with "unfenced write" "$owner" "DELETE FROM $table"
 }
 
-@test "a crafted service or writer name is truncated in the record and the fence" {
+@test "a crafted service or writer name is truncated in the fence" {
     pawl init "$owner"
-    sql "$owner" "SELECT pawl.guard_step('seal', 'r', 'l', 1, '', repeat('w', 999), repeat('s', 999),
-        false, NULL, NULL)"
-    for table in guarded fences; do
-        [ "$(sql "$owner" "SELECT length(service), length(writer) FROM pawl.$table")" = "31|255" ]
-    done
+    sql "$owner" "SELECT pawl.fence_step('l', 1, repeat('s', 999), true, repeat('w', 999))"
+    [ "$(sql "$owner" "SELECT length(service), length(writer) FROM pawl.fences")" = "31|255" ]
 }
 
 @test "the printed script uses no type from the database's search path" {
@@ -377,15 +377,15 @@ refuses() { # TEXT ARGUMENT...
         ALTER DATABASE $database SET search_path = evil, pg_catalog"
 
     pawl init "$super" --print | psql -qX -v ON_ERROR_STOP=1 "$super"
-    pawl guard install "$super" --print | psql -qX -v ON_ERROR_STOP=1 "$super"
+    pawl init "$super" --grant app --print | psql -qX -v ON_ERROR_STOP=1 "$super"
     [ "$(sql "$owner" "SELECT count(*) FROM evil.calls")" = 0 ]
     next_token "$super"
 }
 
 @test "the printed script changes nothing if its last step fails" {
-    pawl guard install "$owner"
-    pawl guard install "$owner" --grant app --revoke owner --print >install.sql
+    pawl init "$owner"
+    pawl init "$owner" --grant app --revoke owner --print >install.sql
     run -3 psql -qX -v ON_ERROR_STOP=1 "$owner" -f install.sql
-    assert_output_contains "cannot revoke guard access from owner"
-    denied "$app" "TABLE pawl.guarded"
+    assert_output_contains "cannot revoke fence access from owner"
+    denied "$app" "TABLE pawl.fences"
 }

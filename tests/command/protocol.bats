@@ -156,49 +156,6 @@ assert_quorum_matches() {
     [ -s block ]
 }
 
-@test "guard.lua returns the documented replies" {
-    [ -n "${PAWL_TEST_REDIS-}" ] || skip "no Redis"
-    while IFS='|' read -r arguments expected; do
-        read -ra words <<<"$arguments"
-        for i in "${!words[@]}"; do [ "${words[i]}" != - ] || words[i]=; done
-        reply=$(redis-cli -p "$PAWL_TEST_REDIS_PORT" --eval "$BATS_TEST_DIRNAME/../../src/backends/redis/lua/guard.lua" pawl:%g:v , "${words[@]}" </dev/null | head -1)
-        [ "$reply" = "$expected" ] || { echo "$arguments: got $reply, expected $expected" && return 1; }
-    done < <(vectors guard.lua)
-    [ -s block ]
-}
-
-@test "guard.lua refuses an unknown operation" {
-    [ -n "${PAWL_TEST_REDIS-}" ] || skip "no Redis"
-    guarded_set() {
-        redis-cli -p "$PAWL_TEST_REDIS_PORT" --eval "$BATS_TEST_DIRNAME/../../src/backends/redis/lua/guard.lua" \
-            pawl:%g:ordered , "$1" acct 7 ge worker redis 0 "$2"
-    }
-    guarded_set put current
-    guarded_set PUT unknown
-    [ "$(redis-cli -p "$PAWL_TEST_REDIS_PORT" HGET pawl:%g:ordered data)" = current ]
-}
-
-@test "guard.lua refuses a reset with a malformed token" {
-    [ -n "${PAWL_TEST_REDIS-}" ] || skip "no Redis"
-    guard() {
-        redis-cli -p "$PAWL_TEST_REDIS_PORT" --eval "$BATS_TEST_DIRNAME/../../src/backends/redis/lua/guard.lua" \
-            pawl:%g:unreset , "$1" acct "$2" ge worker redis 0 "${@:3}"
-    }
-    guard put 7 data
-    before=$(redis-cli -p "$PAWL_TEST_REDIS_PORT" HGETALL pawl:%g:unreset)
-    guard reset 1.8e+15
-    [ "$(redis-cli -p "$PAWL_TEST_REDIS_PORT" HGETALL pawl:%g:unreset)" = "$before" ]
-}
-
-@test "guard.lua does not apply ge to a record with an unknown rule" {
-    [ -n "${PAWL_TEST_REDIS-}" ] || skip "no Redis"
-    pawl guard put "$PAWL_TEST_REDIS" unknown-rule --lock acct --token 7 <<<first
-    redis-cli -p "$PAWL_TEST_REDIS_PORT" HSET pawl:%g:unknown-rule rule seq
-    run --separate-stderr -119 pawl guard put "$PAWL_TEST_REDIS" unknown-rule --lock acct --token 7 <<<second
-    assert_stderr_contains "not a guard record"
-    [ "$(redis-cli -p "$PAWL_TEST_REDIS_PORT" HGET pawl:%g:unknown-rule data)" = first ]
-}
-
 @test "pawl.fence returns the documented results" {
     [ -n "${PAWL_TEST_POSTGRESQL-}" ] || skip "no PostgreSQL"
     pawl init -q "$PAWL_TEST_POSTGRESQL"
@@ -207,18 +164,4 @@ assert_quorum_matches() {
         [[ $reply == "$expected" || $reply == *" $expected" ]] || { echo "$arguments: got $reply, expected $expected" && return 1; }
     done < <(vectors pawl.fence)
     [ -s block ]
-}
-
-@test "dir and etcd guards store the documented record format" {
-    vectors record >want
-    write() {
-        printf 2500 | pawl guard put "$1" 'a b/c' --lock acct --token 1596043852633178
-        pawl guard reset "$1" 'a b/c' --to 7 --by ana
-    }
-    mask() { sed -E 's/^at [0-9]{16}/at TIME/'; }
-    write "dir:$PWD/set"
-    diff <(cat want) <(mask <"set/a%20b%2Fc.record"; echo)
-    [ -n "${PAWL_TEST_ETCD-}" ] || skip "no etcd"
-    write "$PAWL_TEST_ETCD"
-    diff want <(ETCDCTL_API=3 etcdctl --endpoints "127.0.0.1:$PAWL_TEST_ETCD_PORT" get --print-value-only '/pawl/%guard/a%20b%2Fc/' | mask)
 }

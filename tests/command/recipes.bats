@@ -1,4 +1,4 @@
-# Extracts the guard recipes from docs/recipes.md and runs them.
+# Extracts the recipes for files from docs/recipes.md and runs them.
 load helper
 
 setup() {
@@ -20,36 +20,31 @@ block() {
     cat "$BATS_TEST_TMPDIR/block"
 }
 
-# From now on, `pawl guard get` fails as if the service were unreachable.
-break_reads() {
-    rm bin/pawl
-    printf '#!/bin/sh\n[ "$2" != get ] || exit 120\nexec "%s" "$@"\n' "$bin" >bin/pawl
-    chmod +x bin/pawl
-}
-
 @test "the shared file recipe publishes only a complete report" {
     printf '#!/bin/sh\necho "report of today"\n' >bin/make-report
     chmod +x bin/make-report
-    mkdir srv
+    mkdir -p srv/reports
     block "A shared file" sh | sed "s|/srv/reports|$PWD/srv/reports|" >recipe
     run -0 sh -e recipe
     [ "$output" = "report of today" ]
 
     printf '#!/bin/sh\necho half; exit 7\n' >bin/make-report
     run -7 sh -e recipe
-    [ "$(pawl guard get dir:srv/reports daily)" = "report of today" ]
+    [ "$(cat srv/reports/daily)" = "report of today" ]
 }
 
 @test "the queue consumer applies each message once" {
     block "A queue consumer" sh >recipe
-    as_new_holder() { pawl run --seal dir:state partition-7 -- sh -ec ". ./recipe; $1"; }
+    mkdir state
+    as_new_holder() { pawl run --seal state partition-7 -- sh -ec ". ./recipe; $1"; }
     as_new_holder 'consume 0 first; consume 0 repeated'
     as_new_holder 'consume 0 redelivered'
-    [ "$(pawl guard get dir:state partition-7)" = "0 first" ]
+    [ "$(cat state/partition-7)" = "0 first" ]
 
     as_new_holder 'consume 1 second'
     run -121 as_new_holder 'PAWL_TOKEN=100; consume 2 stale'
-    break_reads
+    printf '#!/bin/sh\nexit 120\n' >bin/cat
+    chmod +x bin/cat
     run -120 as_new_holder 'consume 0 redelivered'
-    [ "$("$bin" guard get dir:state partition-7)" = "1 second" ]
+    [ "$(<state/partition-7)" = "1 second" ]
 }

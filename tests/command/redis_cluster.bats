@@ -65,17 +65,14 @@ finish_migration() {
     done
 }
 
-@test "a cluster guard rejects stale tokens in every phase of a migration" {
-    records=('{pawl}:%g:r' 'spread:%g:r')
-    for layout in 0 1; do
-        token=100
-        pawl guard put "${urls[layout]}" r --lock a --token $token <<<first
-        for step in "begin_migration ${records[layout]}" move_keys finish_migration; do
-            $step
-            run -121 pawl guard put "${urls[layout]}" r --lock a --token $((token - 1)) <<<stale
-            pawl guard put "${urls[layout]}" r --lock a --token $((token += 1)) <<<"$step"
-            [ "$(pawl guard get "${urls[layout]}" r)" = "$step" ]
-        done
+@test "a fence rejects stale tokens in every phase of a migration" {
+    pawl run -u "${urls[0]}" --seal "${urls[0]}" a true
+    for step in 'begin_migration pawl_fence:{a}' move_keys finish_migration; do
+        $step
+        pawl fence reset "${urls[0]}" a --to 9007199254740000
+        run -121 pawl run -u "${urls[0]}" --seal "${urls[0]}" a true
+        pawl fence reset "${urls[0]}" a --to 1
+        pawl run -u "${urls[0]}" --seal "${urls[0]}" a true
     done
 }
 

@@ -82,7 +82,7 @@ release_holder() { touch free; wait "$pid"; pid=; }
 }
 
 @test "an invalid argument is named in the error, and the command does not run" {
-    for options in --no-such -Z "--ttl=1 fortnight" "--on-lost never" "--seal dir:guard -s" "--grace -1" "-E 256" "--hold-at-least x" \
+    for options in --no-such -Z "--ttl=1 fortnight" "--on-lost never" "--seal . -s" "--grace -1" "-E 256" "--hold-at-least x" \
         "--max-hold 0" "--ttl 0" "--ttl -1" "--ttl inf" "--ttl 292y" "--ttl 9223372036854775807" "--ttl 1ms" "--ttl 25h" \
         "--hold-at-least 2s --max-hold 1s"; do
         if [[ $options == *=* ]]; then words=("$options"); else read -ra words <<<"$options"; fi
@@ -144,9 +144,9 @@ release_holder() { touch free; wait "$pid"; pid=; }
     run -0 pawl run -u file:locks n -- "$PAWL" run -u file:other n -- true
 }
 
-@test "run, hold and guard reject a mem: URL" {
-    run --separate-stderr -125 pawl guard seal --lock n --token 1 mem: r
-    assert_stderr_contains "cannot use mem: as a guard"
+@test "run, hold and fence reject a mem: URL" {
+    run --separate-stderr -125 pawl fence show mem:
+    assert_stderr_contains "no fences on 'mem:'"
     run -125 pawl hold -u mem: --max-hold 1s n
     run --separate-stderr -125 pawl run -u mem: n touch ran
     assert_stderr_contains "pawl: n: cannot use mem: (from -u), because its locks do not exclude other processes"
@@ -234,7 +234,7 @@ release_holder() { touch free; wait "$pid"; pid=; }
 
 @test "systemd's pid variables are changed to the pid of the command" {
     for name in LISTEN_PID WATCHDOG_PID SYSTEMD_EXEC_PID; do
-        for subcommand in "run n" "guard exec dir:guard r --lock n --token 1 --"; do
+        for subcommand in "run n" "fence exec . --lock n --token 1 --"; do
             run -0 sh -c "$name=\$\$ exec \"\$@\"" - "$PAWL" $subcommand sh -c "[ \$$name = \$\$ ]"
             run -0 env "$name=1" "$PAWL" $subcommand sh -c "[ \$$name = 1 ]"
         done

@@ -157,7 +157,7 @@ renewal_is_retried() { grep -q 'renewals are failing' stderr; }
     [ "$(redis GET pawl:n)" = other-owner ]
 }
 
-@test "run on Redis refuses an overlong grace and correctness without a guard" {
+@test "run on Redis refuses an overlong grace and correctness without a fence" {
     run --separate-stderr -119 pawl run -t 3s --grace 2s n touch ran
     assert_stderr_contains "a grace of 2s does not fit into a ttl of 3s"
     run --separate-stderr -119 pawl run --for correctness n touch ran
@@ -299,15 +299,16 @@ EOF
     done
 }
 
-@test "--repeat continues if a later holder seals the resource first" {
-    start -t 5m other "$PAWL" guard exec --lock n --token 1 dir:first n -- \
+@test "--repeat continues if a later holder seals the store first" {
+    mkdir first second
+    start -t 5m other "$PAWL" fence exec --lock n --token 1 first -- \
         timeout 60 sh -c 'touch up; until [ -e go ]; do sleep 0.05; done'
-    "$PAWL" run -t 5m --repeat --receipt r --seal dir:first --seal dir:second n touch ran 3>&- &
+    "$PAWL" run -t 5m --repeat --receipt r --seal first --seal second n touch ran 3>&- &
     candidate=$!
     wait_until 30 pawl who n
 
     redis DEL pawl:n
-    pawl run --seal dir:second n touch go
+    pawl run --seal second n touch go
     wait_until 20 test -e ran
     kill "$candidate"
     wait "$candidate" || true

@@ -39,17 +39,17 @@ teardown() {
 }
 
 @test "the service receives the password from every position" {
-    pawl run -u "$url" --seal "$url#r" n true
+    pawl run -u "$url" --seal "$url" n true
     pawl run "-u$url" "--seal=$url" n true
     PAWL_URL=$url pawl run n true
     pawl token show "$url"
-    pawl guard get "$url" r
-    pawl guard put "$url" written --lock n --token 1 <<<data
+    pawl fence show "$url" n
+    pawl fence prune "$url" --older-than 1d -u "$url"
 
     printf '[p]\nurl = %s\n' "$url" >"$PAWL_CONFIG"
     chmod 600 "$PAWL_CONFIG"
-    pawl guard put @p written --lock n --token 2 <<<data
-    pawl run --seal @p#ana@example.com local true
+    pawl fence reset @p n --to 2
+    pawl run --seal @p local true
 }
 
 @test "every child gets its arguments unchanged and a redacted environment" {
@@ -57,7 +57,7 @@ teardown() {
     printf '#!/bin/sh\necho "$1" >argument; env >seen; cat /proc/$PPID/cmdline >>seen\n' >child
     chmod +x child
 
-    for parent in "run n" "guard exec dir:set r --lock n --token 1 --"; do
+    for parent in "run n" "fence exec . --lock n --token 1 --"; do
         rm -f argument seen
         run pawl $parent ./child "$url"
         [ "$(cat argument)" = "$url" ]
@@ -98,7 +98,7 @@ teardown() {
 
 @test "names that only resemble a URL with a password are kept" {
     for name in user:ana@example.com redis:cache@prod https://example.com:8080/@ana reset-password=7; do
-        run -0 pawl run -u "$url" --seal "dir:set#$name" "$name" printenv PAWL_NAME
+        run -0 pawl run -u "$url" --seal . "$name" printenv PAWL_NAME
         [ "$output" = "$name" ]
     done
 }

@@ -62,10 +62,11 @@ COMMANDS = {
         RUN + " URL env",
         RUN + " NAME URL",
         RUN + " --label URL NAME pawl who NAME",
-        "pawl guard URL",
-        "pawl guard get dir:set URL",
-        "pawl guard seal dir:set NAME --lock URL --token 1",
-        "env PAWL_URL=URL pawl guard exec dir:set NAME --lock n --token 1 --by URL -- env",
+        "pawl fence URL",
+        "pawl fence show . URL",
+        "pawl fence write NAME --lock URL --token 1",
+        "pawl fence write URL --lock NAME --token 1",
+        "env PAWL_URL=URL pawl fence exec . --lock NAME --token 1 --by URL -- env",
         "env PAWL_URL=URL pawl run -u file:. NAME env",
     ],
     "used": [
@@ -76,7 +77,8 @@ COMMANDS = {
         "pawl ls --json -w 100ms -uURL",
         "pawl doctor --json -w 100ms URL",
         "pawl doctor --acl URL",
-        "pawl guard get -v URL r",
+        "pawl fence show -v URL r",
+        "pawl fence prune -v -w 100ms URL --older-than 1d",
     ],
 }
 

@@ -1,4 +1,4 @@
-# Tests that an interrupted job has ended completely before its lock or guard is released.
+# Tests that an interrupted job has ended completely before its lock or fence is released.
 # Servers: redis etcd postgresql redlock
 load helper
 
@@ -185,7 +185,7 @@ EOF
 }
 
 @test "a hangup reaches the command once when pawl is the controlling process" {
-    for subcommand in "run n" "guard exec dir:guard r --lock n --token 1 --"; do
+    for subcommand in "run n" "fence exec . --lock n --token 1 --"; do
         on_terminal hangup "$PAWL" $subcommand perl worker
         wait_until 20 test -s signals
         runs_after_worker $subcommand
@@ -228,7 +228,7 @@ EOF
     chmod 644 worker
 
     # A worker that cannot be killed makes the order observable.
-    for inner in "run n" "guard exec dir:locks/guard r --lock n --token 1 --"; do
+    for inner in "run n" "fence exec . --lock n --token 1 --"; do
         start "${without_kill[@]}" "$PAWL" run outer "$PAWL" $inner \
             sh -c 'setpriv --reuid 65534 perl worker; true'
         kill -KILL "$job"
@@ -237,38 +237,38 @@ EOF
 }
 
 # Guarantees: run-7
-@test "guard exec keeps writers out until the workers have finished" {
-    guard=(guard exec dir:guard r --lock n --token 1)
-    start "$PAWL" "${guard[@]}" --grace 60 -- sh -c 'setsid perl worker; true'
+@test "fence exec keeps writers out until the workers have finished" {
+    fence=(fence exec . --lock n --token 1)
+    start "$PAWL" "${fence[@]}" --grace 60 -- sh -c 'setsid perl worker; true'
     kill "$job"
     wait_until 20 test -s signals
-    runs_after_worker "${guard[@]}" --
+    runs_after_worker "${fence[@]}" --
     exits_with 143
 }
 
 # Guarantees: run-7
-@test "guard exec keeps writers out when either of its processes is killed" {
-    guard=(guard exec dir:guard r --lock n --token 1 --)
-    start "$PAWL" "${guard[@]}" sh -c 'setsid perl worker; true'
+@test "fence exec keeps writers out when either of its processes is killed" {
+    fence=(fence exec . --lock n --token 1 --)
+    start "$PAWL" "${fence[@]}" sh -c 'setsid perl worker; true'
     kill -KILL "$job"
-    run -0 pawl "${guard[@]}" test ! -e "/proc/$(cat ready)"
+    run -0 pawl "${fence[@]}" test ! -e "/proc/$(cat ready)"
 
-    # The stopped frontend cannot kill the worker, so it must keep the guard.
-    start "$PAWL" "${guard[@]}" sh -c 'setsid perl worker; true'
+    # The stopped frontend cannot kill the worker, so it must keep the fence.
+    start "$PAWL" "${fence[@]}" sh -c 'setsid perl worker; true'
     kill -STOP "$job"
     wait_until 20 grep -q '^State:.T' "/proc/$job/status"
     kill -KILL "$(pgrep -P "$job")"
-    run -124 timeout 0.3 "$PAWL" "${guard[@]}" true
+    run -124 timeout 0.3 "$PAWL" "${fence[@]}" true
     kill -CONT "$job"
-    run -0 pawl "${guard[@]}" test ! -e "/proc/$(cat ready)"
+    run -0 pawl "${fence[@]}" test ! -e "/proc/$(cat ready)"
     exits_with 122
 }
 
-@test "guard exec admits writers once the command has exited by itself" {
-    guard=(guard exec dir:guard r --lock n --token 1 --)
-    start "$PAWL" "${guard[@]}" sh -c 'perl worker &'
+@test "fence exec admits writers once the command has exited by itself" {
+    fence=(fence exec . --lock n --token 1 --)
+    start "$PAWL" "${fence[@]}" sh -c 'perl worker &'
     exits_with 0
-    pawl "${guard[@]}" sh -c 'kill -KILL $(cat ready)'
+    pawl "${fence[@]}" sh -c 'kill -KILL $(cat ready)'
 }
 
 @test "with few file descriptors, a job is either refused or can be ended" {

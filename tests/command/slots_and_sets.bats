@@ -125,17 +125,15 @@ stop_all() {
 
 @test "each name of a set is held, sealed and written with its own token" {
     for PAWL_URL in "${urls[@]}"; do
-        rm -rf state receipt
-        pawl run --receipt receipt --seal dir:state --also a --also b c sh -ec '
+        rm -rf state receipt && mkdir state
+        pawl run --receipt receipt --seal state --also a --also b c sh -ec '
             for name in a b c; do pawl who -q $name; done
-            echo 5 | pawl guard put --lock b dir:state balance
+            echo 5 | pawl fence write --lock b state/balance
             echo "$PAWL_NAME $PAWL_TOKEN $PAWL_NAME_2 $PAWL_TOKEN_2 $PAWL_NAME_3 $PAWL_TOKEN_3"' >seen
         jq -r '[., .also[] | .name, .token] | join(" ")' receipt | diff - seen
 
-        for last in b balance; do
-            for resource in c a $last; do pawl guard get --json dir:state "$resource"; done |
-                jq -rs 'map(.lock, .token) | join(" ")' | diff - seen
-        done
+        for name in c a b; do pawl fence show --json state $name; done |
+            jq -rs 'map(.lock, .token) | join(" ")' | diff - seen
     done
 }
 
@@ -225,10 +223,10 @@ stop_all() {
         run -125 --separate-stderr pawl run $options a touch ran
         assert_stderr_contains "$advice"
     done <<EOF
--s --seal dir:state|omit --shared or --seal
+-s --seal state|omit --shared or --seal
 --slots 2 -s|to limit readers
 --slots 2 --also b|pawl run --also
---slots 2 --seal dir:state#a|omit #RESOURCE
+--rerun|needs --once-per
 --slots 1025|from 1 to 1024
 --once-per 1h -s|omit --shared
 --once-per 1h --slots 2|omit --slots
@@ -239,7 +237,6 @@ stop_all() {
 --once-per 0|1s or more
 --also redis://host|write -u URL
 --also ./b|write -u file:
---also b --seal dir:state#balance|pawl guard seal --lock
 $(echo --also=n{1..256})|at most 255
 EOF
     run -125 pawl hold --slots 2 --also b a
@@ -250,12 +247,12 @@ EOF
 
 @test "a seal fences the earlier holders of its own slot" {
     for PAWL_URL in "${urls[@]}"; do
-        rm -rf state
+        rm -rf state && mkdir state
         old_token=$(pawl run 'gpu#2' printenv PAWL_TOKEN)
-        pawl run gpu pawl run --for correctness --slots 2 --seal dir:state gpu true
+        pawl run gpu pawl run --for correctness --slots 2 --seal state gpu true
 
-        run -121 pawl guard put --lock 'gpu#2' --token "$old_token" dir:state 'gpu#2' </dev/null
-        pawl guard put --lock gpu --token "$old_token" dir:state gpu </dev/null
+        run -121 pawl fence write --lock 'gpu#2' --token "$old_token" state/2 </dev/null
+        pawl fence write --lock gpu --token "$old_token" state/1 </dev/null
     done
 }
 

@@ -84,7 +84,7 @@ def cases(directory, name):
     yield "hold --for c", "hold --for correctness"
     yield "run --on-lost k", "run --on-lost kill"
     yield "token adv", "token advance"
-    yield "guard ins", "guard install"
+    yield "fence pr", "fence prune"
     yield "demo part", "demo partition"
     yield "help wat", "help watch"
     for subcommand in ("who", "watch", "break", "hold", "run"):

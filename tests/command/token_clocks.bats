@@ -51,10 +51,10 @@ age_etcd() {
     ctl put /pawl/%token "$((since - $1 * 1000000)) $((base - $1 * 1000000)) $identity"
 }
 
-# A correct client gets a token that is above $last, not ahead of the clock, and valid for a guard.
+# A correct client gets a token that is above $last, not ahead of the clock, and valid for a fence.
 assert_healthy() {
     local next
-    next=$(token "$1" --seal "dir:$(mktemp -d guard.XXXXXX)")
+    next=$(token "$1" --seal "$(mktemp -d data.XXXXXX)")
     echo "$1: $next after $last"
     [ "$next" -gt "$last" ]
     [ "$next" -le "$(now_us)" ]
@@ -113,15 +113,13 @@ succeeds_or_blames_clock() {
     done
 }
 
-@test "a guard's writer or doctor with a wrong clock does not block later holders" {
-    mkdir guard
+@test "a fence's writer or doctor with a wrong clock does not block later holders" {
+    mkdir data
     token "$PAWL_URL"
-    for guard in "dir:$PWD/guard" "$ETCD"; do
-        with_clock_offset $MONTH token "$PAWL_URL" --seal "$guard"
-        run with_clock_offset $MONTH pawl doctor --seal "$guard"
-        token "$PAWL_URL" --seal "$guard"
-        [ "$(pawl guard get --json "$guard" pawl-doctor | jq -r .token)" -le "$(now_us)" ]
-    done
+    with_clock_offset $MONTH token "$PAWL_URL" --seal data
+    run with_clock_offset $MONTH pawl doctor --seal data
+    token "$PAWL_URL" --seal data
+    [ "$(pawl fence show --json data pawl-doctor | jq -r .token)" -le "$(now_us)" ]
 }
 
 @test "etcd: a new counter starts at the member's start time if the client is behind" {
@@ -175,15 +173,15 @@ succeeds_or_blames_clock() {
 # Guarantees: file-8
 @test "both documented recoveries from a counter that is far ahead work" {
     for url in "${URLS[@]:0:2}"; do
-        guard=dir:$(mktemp -d guard.XXXXXX)
+        data=$(mktemp -d data.XXXXXX)
         pawl token advance "$url" --to $(($(now_us) + MONTH * 1000000))
-        run -119 token "$url" --seal "$guard"
+        run -119 token "$url" --seal "$data"
 
-        pawl run -u "$url" job "$PAWL_BIN" guard seal "$guard" job --accept-jump
-        token "$url" --seal "$guard"
+        pawl run -u "$url" job sh -c '"$0" fence reset "$1" job --create --to $PAWL_TOKEN' "$PAWL_BIN" "$data"
+        token "$url" --seal "$data"
 
         erase_counter "$url"
-        pawl guard reset "$guard" job --to 1
-        token "$url" --seal "$guard"
+        pawl fence reset "$data" job --to 1
+        token "$url" --seal "$data"
     done
 }

@@ -141,7 +141,7 @@ refused() {
     refused conflict "redis://:other@$redis?password=S3CRET" "given twice"
 }
 
-@test "guards, nested runs and doctor accept the same spellings" {
+@test "seals, nested runs and doctor accept the same spellings" {
     pawl run -u "valkey://$redis" --seal "valkey://$redis?protocol=3" sealed true
     run -0 pawl doctor --acl "jdbc:postgresql://$pg/postgres"
     assert_output_contains "CREATE ROLE"

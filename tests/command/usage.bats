@@ -48,7 +48,7 @@ setup() { pawl_setup; }
 }
 
 @test "an option before the subcommand is rejected with a hint" {
-    run --separate-stderr -125 pawl guard -v get dir:g r
+    run --separate-stderr -125 pawl fence -v show .
     assert_stderr_contains "put options after the subcommand"
     run --separate-stderr -125 pawl -u file: version
     assert_stderr_contains "unknown option '-u'; put options after the subcommand"
@@ -111,8 +111,8 @@ setup() { pawl_setup; }
 
 @test "a write error on stdout overrides the exit code with 125" {
     mkdir "$BATS_TEST_TMPDIR/locks"
-    pawl guard seal "dir:$BATS_TEST_TMPDIR/guard" r --lock n --token 7
-    for words in 'who free' 'who --json free' "doctor" 'doctor --json' 'token show' 'watch free' 'demo' "guard get dir:$BATS_TEST_TMPDIR/guard r --json"; do
+    pawl fence reset "$BATS_TEST_TMPDIR" n --create --to 7
+    for words in 'who free' 'who --json free' "doctor" 'doctor --json' 'token show' 'watch free' 'demo' "fence show $BATS_TEST_TMPDIR --json"; do
         run --separate-stderr -125 bash -c '"$@" >/dev/full' - "$PAWL_BIN" $words
         assert_stderr_contains "cannot write to stdout: No space left on device"
         run --separate-stderr -125 bash -c '"$@" >&-' - "$PAWL_BIN" $words
@@ -145,7 +145,7 @@ setup() { pawl_setup; }
     subcommands=$(pawl --help | sed -n 's/^  pawl \([a-z]*\).*/\1/p' | sort -u)
     [ -n "$subcommands" ]
     for subcommand in $subcommands; do
-        [ "$subcommand" != guard ] || { echo guard; continue; } # get accepts --json
+        [ "$subcommand" != fence ] || { echo fence; continue; } # show accepts --json
         pawl "$subcommand" --json --zebra 2>&1 | grep -q 'unknown option --json' || echo "$subcommand"
     done | grep -v '^help$' | sort -u >"$BATS_TEST_TMPDIR/have"
     diff <(echo "$named") "$BATS_TEST_TMPDIR/have"

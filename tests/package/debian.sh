@@ -60,16 +60,17 @@ create_root() {
     done
 }
 
-use_lock_and_guard() { # LOCK_URL GUARD_URL
-    echo data | in_root pawl run -u "$1" job -- pawl guard put "$2" resource
-    assert_fails_with "stale token" pawl guard put "$2" resource --lock job --token 1 </dev/null
-    [ "$(in_root pawl guard get "$2" resource)" = data ]
-    echo "ok: ${1%%:*} lock with ${2%%:*} guard"
+use_lock_and_fence() { # LOCK_URL DIRECTORY
+    in_root mkdir "$2"
+    echo data | in_root pawl run -u "$1" job -- pawl fence write "$2/file"
+    assert_fails_with "stale token" pawl fence write "$2/file" --lock job --token 1 </dev/null
+    [ "$(in_root cat "$2/file")" = data ]
+    echo "ok: ${1%%:*} lock with a fence"
 }
 
 test_command() {
     install_packages pawl.deb libpawl1.deb
-    use_lock_and_guard file: dir:/tmp/guard
+    use_lock_and_fence file: /tmp/fence
     assert_fails_with "no module 'redis'" pawl run -u redis://127.0.0.1:1 job -- true
     in_root ls /usr/share/{man/man1/pawl-run.1.gz,bash-completion/completions/pawl} \
         /usr/share/{zsh/vendor-completions/_pawl,fish/vendor_completions.d/pawl.fish} >/dev/null
@@ -80,7 +81,7 @@ test_module() { # PACKAGE SERVER_URL UNREACHABLE_URL
     install_packages "$1.deb"
     if [ -n "$2" ]; then
         in_root pawl init "$2"
-        use_lock_and_guard "$2" "dir:/tmp/${2%%:*}"
+        use_lock_and_fence "$2" "/tmp/${2%%:*}"
     else
         assert_fails_with refused pawl run -n -u "$3" job -- true
         echo "ok: the ${3%%:*} module loads (no server)"
@@ -89,14 +90,14 @@ test_module() { # PACKAGE SERVER_URL UNREACHABLE_URL
 }
 
 test_development_files() {
-    install_packages libpawl-dev.deb libpawl-postgres1.deb libpawl-postgres-dev.deb
+    install_packages libpawl-dev.deb
     apt_get install pkgconf
-    in_root pkg-config --cflags --libs libpawl libpawl-postgres
+    in_root pkg-config --cflags --libs libpawl
     in_root sh -c '! command -v cc && ! command -v gcc'
 }
 
 test_removal() {
-    apt_get purge --autoremove libpawl1 libpawl-postgres1
+    apt_get purge --autoremove libpawl11
     [ -z "$(find "$root/etc" "$root/usr" "$root/var/lib/dpkg" -name '*pawl*')" ]
 
     # Tokens must keep rising after a reinstallation.

@@ -14,7 +14,7 @@ setup_file() {
 @test "install: the commands, the library and only the public headers are installed" {
     [ -x "$PREFIX/bin/pawl" ]
     [ -f "$PREFIX/include/pawl.h" ]
-    [ -f "$PREFIX/include/pawl_guard.h" ]
+    [ -f "$PREFIX/include/pawl_fence.h" ]
     [ -f "$LIB/libpawl.so.1" ]
     [ -z "$(find "$ROOT" -name '*.a' -o -path '*internal*' -o -name '*private*')" ]
 }
@@ -58,7 +58,7 @@ EOF
     # shellcheck disable=SC2046,SC2086
     cc ${CFLAGS:-} -std=c11 -Wall -Wextra -Wpedantic -Werror a.c $(pkg-config --cflags --libs libpawl)
     ./a.out
-    [ "$("$PREFIX/bin/pawl" guard get dir:. balance)" = 2500 ]
+    [ "$(cat balance)" = 2500 ]
 }
 
 @test "CMake: the project in docs/installing.md builds a working program" {
@@ -93,31 +93,8 @@ assert_exports_match_headers() { # LIBRARY SYMBOL_VERSION HEADER...
 }
 
 @test "symbols: the libraries export exactly the functions in their headers" {
-    assert_exports_match_headers "$LIB/libpawl.so.1" LIBPAWL_1 "$PREFIX/include/pawl.h" "$PREFIX/include/pawl_fence.h" "$PREFIX/include/pawl_guard.h"
+    assert_exports_match_headers "$LIB/libpawl.so.1" LIBPAWL_1 "$PREFIX/include/pawl.h" "$PREFIX/include/pawl_fence.h"
     assert_exports_match_headers "$LIB/libpawl.so.1" LIBPAWL_PRIVATE "$SOURCE/src/pawl_private.h"
-    [ ! -e "$LIB/libpawl-postgres.so" ] || assert_exports_match_headers "$LIB/libpawl-postgres.so.1" LIBPAWL_POSTGRES_1 "$PREFIX/include/pawl_postgres.h"
-}
-
-@test "pkg-config: the flags for libpawl-postgres build working C and C++ programs" {
-    [ -e "$LIB/libpawl-postgres.so" ] || skip "not in this build"
-    cat >"$BATS_TEST_TMPDIR/p.c" <<'EOF'
-#include <pawl_postgres.h>
-#include <libpq-fe.h>
-int main(void) {
-    int64_t token = 0;
-    PGconn *none = NULL;
-    return pawl_postgres_lock(none, "n", NULL, &token, NULL) != PAWL_EINVALID;
-}
-EOF
-    # shellcheck disable=SC2046
-    cc ${CFLAGS:-} -std=c11 -Wall -Wextra -Wpedantic -Werror -o "$BATS_TEST_TMPDIR/p" "$BATS_TEST_TMPDIR/p.c" \
-        $(pkg-config --cflags --libs libpawl-postgres) $(env -u PKG_CONFIG_SYSROOT_DIR pkg-config --cflags --libs libpq)
-    "$BATS_TEST_TMPDIR/p"
-    command -v c++ || skip "the rest needs a C++ compiler"
-    # shellcheck disable=SC2046
-    c++ ${CFLAGS:-} -Wall -Wextra -Werror -x c++ -o "$BATS_TEST_TMPDIR/pp" "$BATS_TEST_TMPDIR/p.c" -x none \
-        $(pkg-config --cflags --libs libpawl-postgres) $(env -u PKG_CONFIG_SYSROOT_DIR pkg-config --cflags --libs libpq)
-    "$BATS_TEST_TMPDIR/pp"
 }
 
 @test "symbols: modules export only their descriptor" {

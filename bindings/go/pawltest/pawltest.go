@@ -12,7 +12,7 @@ import (
 
 var services atomic.Int64
 
-// URL returns the URL of a new, empty service inside the process. Clients and guards that open it
+// URL returns the URL of a new, empty service inside the process. Clients that open it
 // share that service. A fixed URL would keep its outage and its records for the next test.
 func URL() string {
 	return fmt.Sprint("mem:pawltest-", services.Add(1))

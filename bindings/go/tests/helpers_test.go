@@ -82,7 +82,7 @@ func within(t *testing.T, timeout time.Duration) context.Context {
 
 func serviceURL(t *testing.T, service string) string {
 	switch service {
-	case "file", "dir":
+	case "file":
 		return service + ":" + t.TempDir()
 	case "mem":
 		return pawltest.URL()

@@ -193,13 +193,11 @@ func TestRotatedPasswordIsUsedForTheNextLogin(t *testing.T) {
 	rotate("first")
 	locks := must(pawl.Config{Password: current}.Open(url))
 	defer locks.Close()
-	guard := must(pawl.GuardConfig{Password: current}.Open(url))
-	defer guard.Close()
 
-	seal := func(ctx context.Context, lock *pawl.Lock) error { return guard.Seal(ctx, "rotated", lock) }
-	expect(t, locks.Do(within(t, patience), "rotated", seal), nil)
+	verify := func(ctx context.Context, lock *pawl.Lock) error { return lock.Verify(ctx) }
+	expect(t, locks.Do(within(t, patience), "rotated", verify), nil)
 	rotate("second")
-	expect(t, locks.Do(within(t, patience), "rotated", seal), nil)
+	expect(t, locks.Do(within(t, patience), "rotated", verify), nil)
 
 	password.Store("wrong")
 	run(t, "redis-cli", "-u", server, "ACL", "SETUSER", "rotating", "resetpass", ">third")
@@ -262,13 +260,10 @@ func TestSilentServerIsNotATimeout(t *testing.T) {
 
 	const timeout = 50 * time.Millisecond
 	short := func() context.Context { return &startedContext{Context: within(t, timeout)} }
-	guard := must(pawl.OpenGuard("redis://" + listener.Addr().String()))
-	defer guard.Close()
 
 	for _, err := range []error{
 		locks.Connect(short()),
 		errorOf(locks.Inspect(short(), "a")),
-		errorOf(guard.Get(short(), "a")),
 		errorOf(locks.Lock(short(), "a")),
 	} {
 		expect(t, err, context.DeadlineExceeded)

@@ -69,13 +69,13 @@ class Channel {
   #passwordTimer;
 
   constructor(url, options) {
-    const { ttl, margin, label, maxPending, forCorrectness, guarded } = options;
+    const { ttl, margin, label, maxPending, forCorrectness, fenced } = options;
     const { logger = DEFAULT_LOGGER, onEvent, password } = options;
     this.#logger = logger;
     this.#onEvent = onEvent;
     this.inline = new InlinePolicy(url);
 
-    const settings = [ttl, margin, label, maxPending, forCorrectness, guarded];
+    const settings = [ttl, margin, label, maxPending, forCorrectness, fenced];
     const dispatch = this.#dispatch.bind(this);
     this.service = native.open(this, dispatch, url, ...settings, password && Password.PLACEHOLDER);
     if (!password) return;

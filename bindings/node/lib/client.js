@@ -12,7 +12,7 @@ const CLIENT_OPTIONS = {
   label: validate.text,
   maxPending: validate.count,
   forCorrectness: validate.flag,
-  guarded: validate.flag,
+  fenced: validate.flag,
   password: validate.callback,
   logger: validate.logger,
   onEvent: validate.callback,

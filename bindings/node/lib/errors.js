@@ -10,7 +10,7 @@ class PawlError extends Error {
 }
 PawlError.prototype.name = 'PawlError';
 
-// The result codes of pawl.h and pawl_guard.h.
+// The result codes of pawl.h.
 const CODES = {
   BusyError: ['PAWL_EBUSY', 1],
   TimeoutError: ['PAWL_ETIMEOUT', 2],
@@ -25,7 +25,7 @@ const CODES = {
   SkippedError: ['PAWL_ESKIPPED', 14],
   StaleTokenError: ['PAWL_GSTALE', 101],
   WrongLockError: ['PAWL_GWRONGLOCK', 102],
-  BadTokenError: ['PAWL_GBADTOKEN', 103, 105],
+  BadTokenError: ['PAWL_GBADTOKEN', 103, 104],
 };
 const LOST_REASONS = ['expired', 'revoked', 'session', 'max_hold', 'closed'];
 

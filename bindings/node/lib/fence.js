@@ -9,6 +9,7 @@
 // rejected promise would come too late for them. So the steps of each call are a generator, which
 // yields statements, and which stays synchronous until `run` returns a promise.
 'use strict';
+const { fileURLToPath } = require('node:url');
 const { isNativeError } = require('node:util').types;
 const { InvalidArgumentError, PawlError, aboutLock } = require('./errors.js');
 const { Lock } = require('./lock.js');
@@ -243,4 +244,60 @@ function fenceScript(lock, script, keys, args, run) {
   return script === '' ? requireAwait(pending) : pending;
 }
 
-module.exports = { fence, fenceScript, install, installSql, refusal, seal };
+const SEAL_OPTIONS = { timeout: validate.duration, writer: validate.text };
+const REPLACE_OPTIONS = { ...SEAL_OPTIONS, strict: validate.flag };
+const MAX_THREADS = 16;
+
+// Another thread uses the path, possibly after a chdir. path.resolve would misread `link/..`.
+function absolute(path, description) {
+  if (path instanceof URL) return fileURLToPath(path);
+  validate.text(path, description);
+  return path === '' || path.startsWith('/') ? path : `${process.cwd()}/${path}`;
+}
+
+// Each call occupies a thread, so further calls wait here.
+let threads = 0;
+const waiting = [];
+
+async function fenceDirectory(draft, path, grant, { timeout, writer, strict }) {
+  if (threads < MAX_THREADS) threads++;
+  else await new Promise((resolve) => waiting.push(resolve));
+
+  try {
+    await native.fenceDirectory({}, draft, path, ...grant, timeout, writer, strict);
+  } catch (error) {
+    throw aboutLock(error, grant[0]);
+  } finally {
+    if (waiting.length > 0) waiting.shift()();
+    else threads--;
+  }
+}
+
+async function fencedReplace(lock, draft, path, options = {}) {
+  validate.options(options, REPLACE_OPTIONS);
+  const [grant, ...others] = grantsOf(lock);
+  if (others.length > 0) {
+    throw new InvalidArgumentError('one lock name protects a file; pass one of `lock.grants`');
+  }
+  await fenceDirectory(absolute(draft, 'the draft'), absolute(path, 'the path'), grant, options);
+}
+
+function sealDirectory(lock, directory, options = {}) {
+  async function sealAll() {
+    validate.options(options, SEAL_OPTIONS);
+    const path = absolute(directory, 'the directory');
+    for (const grant of grantsOf(lock)) await fenceDirectory(undefined, path, grant, options);
+  }
+  return requireAwait(sealAll());
+}
+
+module.exports = {
+  fence,
+  fenceScript,
+  fencedReplace,
+  install,
+  installSql,
+  refusal,
+  seal,
+  sealDirectory,
+};

@@ -17,8 +17,8 @@ export type LockMode = 'exclusive' | 'shared';
 
 /**
  * Returns the current password, within 5 s. It replaces the password of the URL. A client calls
- * it when it is created, every minute and after a denial. A guard calls it before its first request
- * and after a denial. The denied request is then repeated. Until the first answer, an error of the
+ * it when it is created, every minute and after a denial. The denied request is then repeated.
+ * Until the first answer, an error of the
  * callback is the `cause` of an UnreachableError. A client logs later errors.
  */
 export type PasswordCallback = () => string | PromiseLike<string>;
@@ -52,10 +52,10 @@ export interface ClientOptions {
   label?: string | undefined;
   /** Limits acquisitions in progress, including waiting ones. The default is 131072. */
   maxPending?: number | undefined;
-  /** Refuses backends that can reassign the lock of a paused holder, unless `guarded` is set. */
+  /** Refuses backends that can reassign the lock of a paused holder, unless `fenced` is set. */
   forCorrectness?: boolean | undefined;
-  /** States that a guard checks the tokens. */
-  guarded?: boolean | undefined;
+  /** States that a fence checks the tokens. */
+  fenced?: boolean | undefined;
   password?: PasswordCallback | undefined;
   /** The default prints warnings with `console.warn`. null turns logging off. */
   logger?: Logger | null | undefined;
@@ -144,7 +144,7 @@ export interface Lock extends Grant, AsyncDisposable {
   /** Throws a LockLostError unless the lock is `held`. */
   check(): void;
 
-  /** Like `check`, but asks the service, one call at a time. This does not replace a guard. */
+  /** Like `check`, but asks the service, one call at a time. This does not replace a fence. */
   verify(options?: ReplyOptions): Promise<void>;
 
   /** Makes a `fixed` lease end `ttl` from now, unless it already ends later. */
@@ -285,68 +285,40 @@ export class Client implements AsyncDisposable {
   [Symbol.asyncDispose](): Promise<void>;
 }
 
-export interface GuardOptions {
-  /** How long a call waits for other writers or for the server. The default is 10 s. */
+export interface SealOptions {
+  /** How long to wait for other writers. The default is 10 s. */
   timeout?: number | undefined;
-  /** The name that records and refusals show. The default describes this process. */
+  /** The name that refusals show. The default describes this process. */
   writer?: string | undefined;
-  password?: PasswordCallback | undefined;
 }
 
-export interface WriteOptions {
-  /** The rule of a new resource. A token may write often (`ge`) or once (`gt`). */
-  rule?: 'ge' | 'gt' | undefined;
+export interface ReplaceOptions extends SealOptions {
+  /** Refuses a token that has already replaced a file. */
+  strict?: boolean | undefined;
 }
 
-/** Buffer, if the project has the types of Node.js. */
-type Bytes = typeof globalThis extends { Buffer: { alloc(n: number): infer B } } ? B : Uint8Array;
-
-export interface GuardRecord {
-  /** null if the resource has only been sealed. */
-  data: Bytes | null;
-  lock: string;
-  token: number;
-  writer: string;
-  modified: Date;
-}
+/** A path, or a `file:` URL. */
+type Path = string | { href: string; protocol: string };
 
 /**
- * A store that refuses older tokens with a StaleTokenError. Each guard runs one `get`, `put` or
- * `seal` at a time, in order.
+ * Replaces the file `path` with the content of the file `draft`, or rejects with a StaleTokenError.
+ * Readers and a crash see the old content or the new. An existing file keeps its mode and ACL.
+ *
+ * The fence belongs to the file's directory. The draft can be on any file system, and is removed
+ * after a success. No other holder may use it. For a set of names, pass one of `lock.grants`.
  */
-export class Guard implements AsyncDisposable {
-  /** `url` is `dir:PATH`, `mem:NAME`, or a Redis, PostgreSQL, MySQL or etcd URL (pawl-guard(1)). */
-  constructor(url: string, options?: GuardOptions);
+export function fencedReplace(
+  lock: Grant,
+  draft: Path,
+  path: Path,
+  options?: ReplaceOptions,
+): Promise<void>;
 
-  /** Reads a resource. Returns null if it has never been written or sealed. */
-  get(resource: string): Promise<GuardRecord | null>;
-
-  /** Atomically checks the token and replaces the data. Strings are stored as UTF-8. */
-  put(
-    resource: string,
-    lock: Grant,
-    data: string | Uint8Array,
-    options?: WriteOptions,
-  ): Promise<void>;
-
-  /** Refuses earlier holders from now on. Seal before reading data that you will write back. */
-  seal(resource: string, lock: Grant, options?: WriteOptions): Promise<void>;
-
-  /**
-   * Checks the token, and blocks all writers of the resource while `callback` changes data that is
-   * stored elsewhere. Only `dir:` supports this.
-   */
-  enter<T>(
-    resource: string,
-    lock: Grant,
-    callback: () => T,
-    options?: WriteOptions,
-  ): Promise<Awaited<T>>;
-
-  /** Closes the guard after its queued calls. */
-  close(): Promise<void>;
-  [Symbol.asyncDispose](): Promise<void>;
-}
+/**
+ * Raises the fence of an existing directory, so that earlier holders are refused from now on. Seal
+ * before reading a file that you will replace.
+ */
+export function sealDirectory(lock: Grant, directory: Path, options?: SealOptions): Promise<void>;
 
 export type Dialect = 'postgresql' | 'mysql' | 'mariadb' | 'sqlite';
 
@@ -441,7 +413,7 @@ export class BusyError extends PawlError {
   readonly code: 'PAWL_EBUSY' | 'PAWL_ETIMEOUT';
 }
 
-/** The lock or guarded resource stayed busy until the timeout. */
+/** The lock or fence stayed busy until the timeout. */
 export class TimeoutError extends BusyError {
   readonly code: 'PAWL_ETIMEOUT';
 }
@@ -486,7 +458,7 @@ export class SkippedError extends PawlError {
   readonly code: 'PAWL_ESKIPPED';
 }
 
-/** The client or guard has been closed. */
+/** The client has been closed. */
 export class ClosedError extends PawlError {
   readonly code: 'PAWL_ECLOSED';
 }

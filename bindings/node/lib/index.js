@@ -5,10 +5,11 @@ const errors = require('./errors.js');
 const fences = require('./fence.js');
 
 exports.Client = require('./client.js').Client;
-exports.Guard = require('./guard.js').Guard;
 exports.fence = fences.fence;
 exports.seal = fences.seal;
 exports.fenceScript = fences.fenceScript;
+exports.fencedReplace = fences.fencedReplace;
+exports.sealDirectory = fences.sealDirectory;
 exports.install = fences.install;
 exports.installSql = fences.installSql;
 exports.refusal = fences.refusal;

@@ -1,4 +1,4 @@
-// Passes the result of a password callback to a client or guard.
+// Passes the result of a password callback to a client.
 'use strict';
 const { clearTimeout, setTimeout } = require('node:timers');
 const { UnreachableError } = require('./errors.js');

@@ -1,6 +1,6 @@
 /**
  * Simulates faults on the `mem:` backend, for an application's tests. A fault affects all clients
- * and guards with the same URL. Other backends get an UnsupportedError.
+ * with the same URL. Other backends get an UnsupportedError.
  * @module
  */
 import type { Client } from './index.js';

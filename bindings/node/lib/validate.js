@@ -1,6 +1,6 @@
 // Checks that values reach C unchanged. libpawl checks their ranges.
 'use strict';
-const { isGeneratorObject, isUint8Array } = require('node:util').types;
+const { isGeneratorObject } = require('node:util').types;
 
 function rule(expected, accepts) {
   return (value, what) => {
@@ -36,10 +36,6 @@ const signal = rule('an AbortSignal', (value) => typeof value?.throwIfAborted ==
 const logger = rule(
   'null or an object with a warn method',
   (value) => value === null || typeof value.warn === 'function',
-);
-const data = rule(
-  'a string or a Uint8Array',
-  (value) => typeof value === 'string' || isUint8Array(value),
 );
 
 function oneOf(...choices) {
@@ -80,7 +76,6 @@ module.exports = {
   array,
   callback,
   count,
-  data,
   duration,
   finished,
   flag,
@@ -89,7 +84,6 @@ module.exports = {
   logger,
   mode,
   offset,
-  oneOf,
   options,
   positiveDuration,
   signal,

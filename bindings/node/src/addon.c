@@ -258,7 +258,6 @@ NAPI_MODULE_INIT() {
     export_methods(env, exports, module_methods);
     export_methods(env, exports, client_methods);
     export_methods(env, exports, lock_methods);
-    export_methods(env, exports, guard_methods);
     export_methods(env, exports, fence_methods);
     napi_set_named_property(env, exports, "version", new_string(env, pawl_version()));
     return exports;

@@ -5,7 +5,7 @@
 #define NAPI_VERSION 8
 #include <exit.h>
 #include <node_api.h>
-#include <pawl_guard.h>
+#include <pawl.h>
 #include <stdlib.h>
 #include <uv.h>
 
@@ -30,7 +30,7 @@ struct method {
     method_fn *fn;
     bool takes_handle; /* if so, the first argument must still wrap its pointer */
 };
-extern const struct method client_methods[], lock_methods[], guard_methods[], fence_methods[];
+extern const struct method client_methods[], lock_methods[], fence_methods[];
 
 /* A blocking call on a thread of its own. It is the first member of a larger, allocated struct.
  * libuv's pool has only four threads, so a silent server would stop the application's file I/O and

@@ -121,7 +121,7 @@ static int watch_client(struct call *call, pawl_client *pawl) {
     return PAWL_OK;
 }
 
-/* (client, onEvent, url, ttl, margin, label, maxPending, forCorrectness, guarded, password)
+/* (client, onEvent, url, ttl, margin, label, maxPending, forCorrectness, fenced, password)
  * Returns the name of the backend. */
 static int open_client(struct call *call) {
     pawl_options options = PAWL_OPTIONS_INIT;
@@ -131,7 +131,7 @@ static int open_client(struct call *call) {
     options.label = get_string(call, call->args[5]);
     options.max_pending = get_integer(call, call->args[6], 0);
     options.for_correctness = get_boolean(call, call->args[7]);
-    options.flags = PAWL_PROBLEM_EVENTS | (get_boolean(call, call->args[8]) ? PAWL_GUARDED : 0);
+    options.flags = PAWL_PROBLEM_EVENTS | (get_boolean(call, call->args[8]) ? PAWL_FENCED : 0);
     options.first_password = get_string(call, call->args[9]);
 
     pawl_client *pawl;

@@ -1,4 +1,4 @@
-/* The statements and scripts that fence the application's own data. ../lib/fence.js runs them. */
+/* Fences for directories, and the statements and scripts that ../lib/fence.js runs. */
 #include "addon.h"
 #include <pawl_fence.h>
 
@@ -51,8 +51,54 @@ static int classify(struct call *call) {
     return PAWL_OK;
 }
 
+struct directory_job {
+    struct job job;
+    const char *draft; /* NULL for a seal */
+    const char *path;
+    pawl_grant grant;
+    pawl_fence_options options;
+};
+
+static int run_directory_job(struct job *base) {
+    struct directory_job *job = (struct directory_job *)base;
+    pawl_error *error = &base->call.error;
+    return job->draft
+               ? pawl_fenced_replace(job->draft, job->path, &job->grant, &job->options, error)
+               : pawl_seal_directory(job->path, &job->grant, &job->options, error);
+}
+
+static napi_value finish_directory_job(napi_env env, struct job *job) {
+    (void)env;
+    (void)job;
+    return NULL;
+}
+
+/* (any object, draft, path, lock, token, service, timeout, writer, strict) */
+static int fence_directory(struct call *call) {
+    struct directory_job *job = check_allocation(calloc(1, sizeof *job));
+    job->job.run = run_directory_job;
+    job->job.finish = finish_directory_job;
+    job->draft = get_string(call, call->args[1]);
+    job->path = get_string(call, call->args[2]);
+
+    job->grant = (pawl_grant)PAWL_GRANT_INIT;
+    job->grant.lock = get_string(call, call->args[3]);
+    job->grant.token = get_integer(call, call->args[4], 0);
+    job->grant.service = get_string(call, call->args[5]);
+
+    job->options = (pawl_fence_options)PAWL_FENCE_OPTIONS_INIT;
+    job->options.wait_ms = get_integer(call, call->args[6], job->options.wait_ms);
+    job->options.writer = get_string(call, call->args[7]);
+    job->options.strict = get_boolean(call, call->args[8]);
+    return job_start(&job->job, call);
+}
+
 const struct method fence_methods[] = {
-    {"fenceSql", fence_sql, false}, {"sealSql", seal_sql, false},
-    {"fenceLua", fence_lua, false}, {"installSql", install_sql, false},
-    {"classify", classify, false},  {0},
+    {"fenceDirectory", fence_directory, false},
+    {"fenceSql", fence_sql, false},
+    {"sealSql", seal_sql, false},
+    {"fenceLua", fence_lua, false},
+    {"installSql", install_sql, false},
+    {"classify", classify, false},
+    {0},
 };

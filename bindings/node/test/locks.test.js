@@ -381,18 +381,16 @@ test('calls to a silent server leave the event loop and the thread pool free', a
   const proxy = await startProxy();
   const options = { timeout: HOUR };
   const client = open(t, proxy.url);
-  const guards = Array.from({ length: 8 }, () => new pawl.Guard(proxy.url, options));
-  t.after(() => Promise.all(guards.map((guard) => guard.close())));
 
   proxy.pause();
-  const calls = guards.map((guard) => guard.get('a'));
+  const calls = [];
   for (let i = 0; i < 40; i++) {
     calls.push(client.query('a', options), client.breakLock('a', options));
     calls.push(client.request(unique(), options, () => nextTurn()));
   }
   const settled = Promise.allSettled(calls);
   try {
-    await until(() => proxy.sockets.length > guards.length);
+    await until(() => proxy.sockets.length > 0);
     assert.ok(await Promise.race([stat('.'), Promise.any(calls).then(() => false)]));
   } finally {
     proxy.resume();
@@ -400,7 +398,7 @@ test('calls to a silent server leave the event loop and the thread pool free', a
   }
 });
 
-test('a client and a guard follow a password that changes', async (t) => {
+test('a client follows a password that changes', async (t) => {
   const admin = new Redis(urls.redis);
   t.after(() => admin.quit());
   let current;
@@ -415,12 +413,9 @@ test('a client and a guard follow a password that changes', async (t) => {
   const url = urls.redis.replace('//', '//rotating@');
   const password = async () => (await nextTurn(), current);
   const client = open(t, url, { password, ttl: HOUR });
-  const guard = new pawl.Guard(url, { password });
-  t.after(() => guard.close());
   const lock = await client.acquire(unique());
 
   const calls = [
-    () => guard.put(lock.name, lock, 'a'),
     () => client.query(lock.name),
     () => client.acquire(unique()),
     () => lock.verify(),

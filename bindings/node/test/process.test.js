@@ -46,24 +46,13 @@ test('exit listeners still hold their locks', async () => {
   assert.equal(await runProgram(program(unique(), code)), 'true\n');
 });
 
-test('a guard with a relative URL keeps its store after chdir', async () => {
-  const code = `
-    const guard = new pawl.Guard('dir:relative');
-    await guard.seal(lock.name, lock);
-    process.chdir(require('node:fs').mkdtempSync('elsewhere'));
-    const stale = { name: lock.name, token: lock.token - 1 };
-    await guard.enter(lock.name, stale, () => {}).catch((error) => console.log(error.name));`;
-  assert.equal(await runProgram(program(unique(), code)), 'StaleTokenError\n');
-});
-
 test('terminating a busy worker releases its locks', async (t) => {
   const client = open(t);
   const code = `
-    const guard = new pawl.Guard('${urls.redis}');
     const repeat = async (action) => { for (;;) await action(); };
     repeat(() => client.request(lock.name + 'b', (inner) => inner.verify()));
     repeat(() => client.query(lock.name));
-    repeat(() => guard.put(lock.name, lock, 'data'));
+    repeat(() => pawl.sealDirectory(lock, '.'));
     repeat(() => new pawl.Client('mem:').close());
     require('node:worker_threads').parentPort.postMessage('held');`;
 
@@ -92,7 +81,6 @@ test('garbage collection keeps held locks, and frees other handles in any order'
     for (let i = 0; i < 6; i++) {
       const other = new pawl.Client('mem:');
       survivors.push([other, await other.acquire('a'), null][i % 3]);
-      new pawl.Guard('dir:unused').get('a').catch(() => {});
       await other.close();
       gc();
     }

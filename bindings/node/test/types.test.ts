@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { Client, fence, fenceScript, type Guard, type Lock, type PawlError } from 'pawl-lock';
+import { Client, fence, fenceScript, type Lock, type PawlError } from 'pawl-lock';
 import type { PoolClient } from 'pg';
 
 test('await using releases the lock at the end of its scope', async () => {
@@ -14,9 +14,8 @@ test('await using releases the lock at the end of its scope', async () => {
 });
 
 // Only the compiler checks this function.
-async function inference(client: Client, tx: PoolClient, held: Lock, guard: Guard, e: PawlError) {
+async function inference(client: Client, tx: PoolClient, held: Lock, e: PawlError) {
   await client.acquire('a', { signal: undefined, timeout: undefined });
-  (await guard.get('a'))?.data?.toString('utf8');
   // @ts-expect-error: there is no such code
   e.code === 'PAWL_ELOSS';
   (await client.request('a', async (lock) => lock.token)) satisfies number;

@@ -18,13 +18,13 @@ static void drop_client(PyObject *capsule) {
 
 static PyObject *client_open(PyObject *module, PyObject *args) {
     const char *url;
-    int guarded;
+    int fenced;
     pawl_options options = PAWL_OPTIONS_INIT;
     if (!PyArg_ParseTuple(args, "(O&LLO&ppL)O&", to_text, &url, &options.ttl_ms, &options.margin_ms,
-                          to_optional_text, &options.label, &options.for_correctness, &guarded,
+                          to_optional_text, &options.label, &options.for_correctness, &fenced,
                           &options.max_pending, to_optional_text, &options.first_password))
         return NULL;
-    options.flags = PAWL_PROBLEM_EVENTS | (guarded ? PAWL_GUARDED : 0);
+    options.flags = PAWL_PROBLEM_EVENTS | (fenced ? PAWL_FENCED : 0);
 
     pawl_client *client;
     pawl_error error = PAWL_ERROR_INIT;

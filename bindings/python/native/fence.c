@@ -1,4 +1,4 @@
-/* The text of fences for the application's own stores. */
+/* Fences for directories, and the text of those for the application's own stores. */
 #include "native.h"
 #include <pawl_fence.h>
 
@@ -68,8 +68,32 @@ static PyObject *classify(PyObject *module, PyObject *bytes) {
     return code ? Py_BuildValue("iN", code, from_text(error.message)) : Py_NewRef(Py_None);
 }
 
+/* (draft or None for a seal, path, grant, wait_ms, writer, strict) */
+static PyObject *fence_directory(PyObject *module, PyObject *args) {
+    PyObject *draft_object;
+    const char *path;
+    pawl_grant grant;
+    pawl_fence_options options = PAWL_FENCE_OPTIONS_INIT;
+    if (!PyArg_ParseTuple(args, "OyO&LO&p", &draft_object, &path, to_grant, &grant,
+                          &options.wait_ms, to_optional_text, &options.writer, &options.strict))
+        return NULL;
+
+    const char *draft = NULL;
+    if (draft_object != Py_None && !PyArg_Parse(draft_object, "y", &draft)) return NULL;
+
+    int code;
+    pawl_error error = PAWL_ERROR_INIT;
+    WITHOUT_GIL(code = draft ? pawl_fenced_replace(draft, path, &grant, &options, &error)
+                             : pawl_seal_directory(path, &grant, &options, &error));
+    return none_or_raise(code, grant.lock, &error);
+}
+
 PyMethodDef fence_functions[] = {
-    {"fence_sql", fence_sql, METH_VARARGS, NULL}, {"seal_sql", seal_sql, METH_VARARGS, NULL},
-    {"fence_lua", fence_lua, METH_VARARGS, NULL}, {"install_sql", install_sql, METH_O, NULL},
-    {"classify", classify, METH_O, NULL},         {0},
+    {"fence_directory", fence_directory, METH_VARARGS, NULL},
+    {"fence_sql", fence_sql, METH_VARARGS, NULL},
+    {"seal_sql", seal_sql, METH_VARARGS, NULL},
+    {"fence_lua", fence_lua, METH_VARARGS, NULL},
+    {"install_sql", install_sql, METH_O, NULL},
+    {"classify", classify, METH_O, NULL},
+    {0},
 };

@@ -93,7 +93,6 @@ PyMODINIT_FUNC PyInit__native(void) {
 
     if (PyModule_AddFunctions(module, client_functions) ||
         PyModule_AddFunctions(module, lock_functions) ||
-        PyModule_AddFunctions(module, guard_functions) ||
         PyModule_AddFunctions(module, fence_functions) ||
         PyModule_AddStringConstant(module, "VERSION", pawl_version()))
         Py_CLEAR(module);

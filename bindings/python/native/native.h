@@ -8,7 +8,7 @@
 #define PY_SSIZE_T_CLEAN
 #include <Python.h>
 #include <exit.h>
-#include <pawl_guard.h>
+#include <pawl.h>
 
 #define DEFAULT_WAIT 0
 
@@ -21,7 +21,6 @@
 
 extern PyMethodDef client_functions[];
 extern PyMethodDef lock_functions[];
-extern PyMethodDef guard_functions[];
 extern PyMethodDef fence_functions[];
 
 /* Raises the exception for a PAWL_E* or PAWL_G* code, and returns NULL. `name` is the lock's name,

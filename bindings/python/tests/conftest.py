@@ -15,7 +15,7 @@ def name():
 
 @pytest.fixture(params=["file", "redis", "redlock", "postgresql", "mysql", "etcd"])
 def url(request, tmp_path):
-    if request.param in ("file", "dir"):
+    if request.param == "file":
         return f"{request.param}:{tmp_path}"
     if request.param == "mem":
         return f"mem:{uuid.uuid4()}"

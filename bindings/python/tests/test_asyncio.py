@@ -224,15 +224,15 @@ async def test_an_abandoned_generator_releases_its_lock(locks, name, shared):
 
 
 @in_event_loop
-async def test_no_call_needs_the_default_executor(locks, name, at_noon):
+async def test_no_call_needs_the_default_executor(locks, name, at_noon, tmp_path):
     async def job(lock, period):
         await lock.verify()
-        await store.put(name, lock, b"")
+        await pawl.seal_async(tmp_path, lock)
         return await locks.leader(name)
 
     with ThreadPoolExecutor(1) as closed:
         asyncio.get_running_loop().set_default_executor(closed)
-    async with pawl.AsyncGuard(REDIS, timeout=60) as store, locks:
+    async with locks:
         assert (await locks.once(name, 86400, job)).value.held
 
 

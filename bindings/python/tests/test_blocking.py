@@ -290,10 +290,10 @@ def test_an_unreachable_service_is_not_a_busy_lock(name):
         pawl.Client(f"redis://127.0.0.1:{unused.getsockname()[1]}").acquire(name, timeout=0)
 
 
-def test_correctness_on_a_lease_needs_a_guard():
+def test_correctness_on_a_lease_needs_a_fence():
     with pytest.raises(pawl.Unsafe):
         pawl.Client(REDIS, for_correctness=True)
-    pawl.Client(REDIS, for_correctness=True, guarded=True)
+    pawl.Client(REDIS, for_correctness=True, fenced=True)
 
 
 @pytest.mark.parametrize(

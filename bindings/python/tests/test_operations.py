@@ -189,13 +189,12 @@ def test_a_denied_call_is_repeated_with_the_new_password(user, name, caplog):
     url, rotate = user
     current = {"password": "first"}
     options = {"password": lambda: current["password"]}
-    with pawl.Client(url, ttl=3600, **options) as client, pawl.Guard(url, **options) as guard:
+    with pawl.Client(url, ttl=3600, **options) as client:
         lock = client.acquire(name)
         calls = [
             lock.verify,
             lambda: client.inspect(name),
             lambda: client.acquire(f"{name}:other"),
-            lambda: guard.get(name),
             lambda: asyncio.run(pawl.AsyncClient(url, **options).connect()),
             lock.release,
         ]
@@ -279,10 +278,9 @@ def test_a_refused_delay_still_releases_the_lock(mem, name, delay):
         assert client.inspect(name) == []
 
 
-@pytest.mark.parametrize("kind", [pawl.Client, pawl.Guard])
-def test_opening_asks_for_the_password_once(kind):
+def test_opening_asks_for_the_password_once():
     callers = []
-    with kind(POSTGRESQL, password=lambda: callers.append(threading.current_thread()) or "secret"):
+    with pawl.Client(POSTGRESQL, password=lambda: callers.append(threading.current_thread()) or "x"):
         assert callers == [threading.current_thread()]
 
 

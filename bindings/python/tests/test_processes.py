@@ -94,17 +94,17 @@ def test_a_file_lock_is_held_for_as_long_as_native_code_can_run(tmp_path):
 def test_relative_urls_keep_their_meaning_in_a_child_after_chdir(tmp_path):
     source = """
         os.chdir(directory)
-        locks, store = pawl.Client("file:."), pawl.Guard("dir:store")
-        store.seal("a", locks.acquire("a"))
+        locks = pawl.Client("file:.")
+        lock = locks.acquire("a")
         os.chdir("..")
         if os.fork() == 0:
-            print(bool(locks.inspect("a")), bool(store.get("a")))
+            print(bool(locks.inspect("a")))
         else:
             os.wait()
     """
     directory = tmp_path / "100%?"
     directory.mkdir()
-    assert run_python(source, directory=str(directory)) == "True True\n"
+    assert run_python(source, directory=str(directory)) == "True\n"
 
 
 @pytest.mark.parametrize("hooks", [True, False])  # uWSGI skips Python's fork hooks
@@ -215,7 +215,7 @@ def test_no_call_blocks_other_greenlets(name, patch, at_noon):
         import socket, urllib.parse
         listener = socket.create_server(("127.0.0.1", 0))
         url = "redis://127.0.0.1:%d" % listener.getsockname()[1]
-        locks, store = pawl.Client(url, ttl=3600), pawl.Guard(url, timeout=60)
+        locks = pawl.Client(url, ttl=3600)
         {patch}
         if "gevent" in sys.modules:
             sys.modules["gevent"].get_hub().threadpool.maxsize = 0  # as if DNS lookups filled it
@@ -234,8 +234,8 @@ def test_no_call_blocks_other_greenlets(name, patch, at_noon):
         @locks.lock(name, on_lost=print, fixed=True)
         def work():
             lock = pawl.current_lock()
-            lock.verify(), lock.extend(3600), store.put(name, lock, b"")
-            done.append(locks.leader(name).token == store.get(name).token)
+            lock.verify(), lock.extend(3600)
+            done.append(locks.leader(name).token == lock.token)
 
         spawn(proxy, socket.socket(fileno=listener.detach()))
         locks.connect()
@@ -253,33 +253,3 @@ def test_no_call_blocks_other_greenlets(name, patch, at_noon):
         locks.break_lock(name), locks.close()
     """
     run_python(source, server=REDIS, name=name)
-
-
-@pytest.mark.parametrize("patch", ["", PATCHES[0], PATCHES[2]])
-def test_waiting_writers_leave_threads_for_other_calls(tmp_path, patch):
-    """There are more writers than threads, and the block cannot end without a thread."""
-    greenlets = """
-        def write():
-            with store.enter("busy", grant):
-                done.append(1)
-
-        store, done = pawl.Guard(url, timeout=3600), []
-        with store.enter("busy", grant):
-            for _ in range(40):
-                spawn(write)
-            sleep(0.1)
-            store.put("free", grant, b""), pawl.Client("mem:").connect()
-        while len(done) < 40:
-            sleep(0.01)
-    """
-    tasks = """
-        async def main(store):
-            async with store.enter("busy", grant):
-                writes = asyncio.gather(*(store.seal("busy", grant) for _ in range(40)))
-                await asyncio.sleep(0)
-                await store.put("free", grant, b""), await pawl.AsyncClient("mem:").connect()
-            await writes
-
-        asyncio.run(main(pawl.AsyncGuard(url, timeout=3600)))
-    """
-    run_python(greenlets if patch else tasks, setup=patch, url=f"dir:{tmp_path}", grant=("a", 1))

@@ -11,7 +11,7 @@
 #define MAX_HISTORY_LOOKUPS 64
 
 /* The positions of the reads in this file's transactions. */
-enum { LOCK_KEYS, TOKEN_BASE, KEYS_AFTER_GUARDS };
+enum { LOCK_KEYS, TOKEN_BASE, KEYS_AFTER_RECORDS };
 
 struct listed_key {
     const Pb__KeyValue *kv;
@@ -101,17 +101,17 @@ static enum op_result read_keys(struct key_listing *listing, const char *name) {
     struct lock_keys keys;
     lock_keys_for_name(conn->backend, name, name ? strlen(name) : 0, &keys);
 
-    /* The records of guards lie between the locks, and can be large. */
-    char guards_start[INTERNAL_KEY_SIZE];
-    char guards_end[INTERNAL_KEY_SIZE];
-    snprintf(guards_start, sizeof guards_start, "%s%%guard/", conn->backend->config.prefix);
-    snprintf(guards_end, sizeof guards_end, "%s%%guard0", conn->backend->config.prefix);
+    /* The records of once per period lie between the locks, and can be many. */
+    char records_start[INTERNAL_KEY_SIZE];
+    char records_end[INTERNAL_KEY_SIZE];
+    snprintf(records_start, sizeof records_start, "%s%%once/", conn->backend->config.prefix);
+    snprintf(records_end, sizeof records_end, "%s%%once0", conn->backend->config.prefix);
 
     struct txn txn;
     txn_init(&txn);
-    txn_get(&txn, TXN_THEN, keys.start)->range_end = text_bytes(name ? keys.end : guards_start);
+    txn_get(&txn, TXN_THEN, keys.start)->range_end = text_bytes(name ? keys.end : records_start);
     txn_get(&txn, TXN_THEN, keys.token_base);
-    if (!name) txn_get(&txn, TXN_THEN, guards_end)->range_end = text_bytes(keys.end);
+    if (!name) txn_get(&txn, TXN_THEN, records_end)->range_end = text_bytes(keys.end);
     enum op_result result =
         txn_execute(conn, &txn, listing->deadline, &listing->response, listing->error);
     if (result != OP_OK) return result;
@@ -119,7 +119,7 @@ static enum op_result read_keys(struct key_listing *listing, const char *name) {
     const Pb__RangeResponse *range = txn_range_at(listing->response, LOCK_KEYS);
     if (!range) return etcd_protocol_error(conn->http, listing->error);
 
-    const Pb__RangeResponse *rest = txn_range_at(listing->response, KEYS_AFTER_GUARDS);
+    const Pb__RangeResponse *rest = txn_range_at(listing->response, KEYS_AFTER_RECORDS);
     size_t n_keys = range->n_kvs + (rest ? rest->n_kvs : 0);
     if (n_keys == 0) return OP_OK;
 

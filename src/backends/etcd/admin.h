@@ -8,4 +8,7 @@ enum op_result etcd_list(struct backend_conn *conn, const char *name, lock_recor
 enum op_result etcd_break(struct backend_conn *conn, const struct lock_request *request,
                           bool immediate, struct deadline deadline, struct break_result *ret,
                           pawl_error *error);
+
+/* period.c */
+period_fn etcd_update_period;
 #endif

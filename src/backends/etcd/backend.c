@@ -31,6 +31,7 @@ static const struct admin_ops admin_ops = {
     .break_lock = etcd_break,
     .doctor = etcd_doctor,
     .tokens = etcd_token_get_or_advance,
+    .update_period = etcd_update_period,
 };
 
 const struct backend_ops etcd_backend = {

@@ -142,7 +142,7 @@ bool etcd_name_from_key(const struct etcd_config *config, const unsigned char *k
     bool starts_with_escape = percent_decode_byte((const char *)key + prefix_length,
                                                   length - prefix_length, PERCENT_UPPER_CASE) >= 0;
 
-    /* Skip the internal keys %guard and %token. In a lock name, '%' is encoded as %25. */
+    /* Skip the internal keys %once and %token. In a lock name, '%' is encoded as %25. */
     if (key[prefix_length] == '%' && !starts_with_escape) return false;
 
     for (size_t i = prefix_length; i < length; i++) {

@@ -48,7 +48,7 @@ void etcd_lock_prefix(const struct etcd_config *config, const char *name, size_t
 /* Writes the name of the key that stores the token base. */
 void etcd_token_key(const struct etcd_config *config, char ret[INTERNAL_KEY_SIZE]);
 
-/* Decodes the lock name in `key`. Returns false for other keys, such as %token and %guard. */
+/* Decodes the lock name in `key`. Returns false for other keys, such as %token and %once. */
 bool etcd_name_from_key(const struct etcd_config *config, const unsigned char *key, size_t length,
                         char ret[NAME_BYTES + 1]);
 #endif

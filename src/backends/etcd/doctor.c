@@ -454,9 +454,9 @@ static void check_tokens(const struct doctor *doctor) {
     bool revision_tokens = doctor->conn->backend->config.revision_tokens;
     report(doctor, "E08", level_if(revision_tokens, PAWL_CHECK_WARNING), "tokens",
            revision_tokens ? "token=revision" : "create revision plus a stored base",
-           "after a restored snapshot, or in a new cluster, tokens fall below those that guards "
+           "after a restored snapshot, or in a new cluster, tokens fall below those that fences "
            "have seen",
-           "remove token=revision, or reset the guards after a restore");
+           "remove token=revision, or reset the fences after a restore");
 }
 
 static void on_lease_id(struct etcd_task *task, const void *reply) {

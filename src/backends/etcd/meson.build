@@ -30,6 +30,7 @@ etcd_lock_sources = files(
   'lease.c',
   'lock.c',
   'notify.c',
+  'period.c',
   'scan.c',
   'task.c',
   'token.c',
@@ -39,7 +40,6 @@ etcd_deps = [base_dep, etcd_codec_dep, http2_dep, protobuf_c]
 etcd_module = shared_module(
   'pawl-etcd',
   'module.c',
-  'guard.c',
   etcd_lock_sources,
   etcd_messages[0],
   grpc_sources,

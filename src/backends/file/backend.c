@@ -6,6 +6,7 @@
 #include "backends/file/admin.h"
 #include "backends/file/doctor.h"
 #include "backends/file/lock.h"
+#include "backends/file/period.h"
 #include "backends/file/token.h"
 #include <limits.h>
 #include <stdio.h>
@@ -130,6 +131,7 @@ static const struct admin_ops admin_ops = {
     .list = file_list,
     .doctor = file_doctor,
     .tokens = file_tokens,
+    .update_period = file_update_period,
 };
 
 const struct backend_ops file_backend = {
@@ -139,7 +141,7 @@ const struct backend_ops file_backend = {
              .shared = true,
              .fifo = true,
              .max_calls_per_conn = 8, /* There is no latency to hide, and each call uses memory. */
-             .safe_without_guard = true},
+             .safe_without_fence = true},
     .conn = &conn_ops,
     .lock = &file_lock_ops,
     .admin = &admin_ops,

@@ -98,9 +98,8 @@ int directory_create_file(struct file_directory *dir, const char *file, const vo
 int directory_errno(const struct file_directory *dir, const char *file, const char *action,
                     pawl_error *error);
 
-/* A guard holds its lock only for one write, and also works on NFSv4 if the server keeps the locks.
- */
-enum directory_use { USE_LOCKS, USE_GUARD };
+/* A fence is locked only for one write, so it also works on NFSv4 if the server keeps the locks. */
+enum directory_use { USE_LOCKS, USE_FENCES };
 
 /* Both functions refuse network and FUSE file systems. The first does not access the absolute
  * path, so it cannot hang. The second also detects a mount that is reached through a symbolic

@@ -1,11 +1,11 @@
 #include "backends/file/sweep.h"
-#include "guard/store.h"
+#include "backends/file/fence_file.h"
+#include "backends/file/period.h"
 #include "os/clock.h"
 #include "os/random.h"
 #include <dirent.h>
-#include <errno.h>
-#include <fcntl.h>
 #include <stdio.h>
+#include <string.h>
 #include <unistd.h>
 
 enum {
@@ -14,41 +14,21 @@ enum {
     VISITS_PER_SWEEP = 512,
 };
 
-/* How guard.c encodes GUARD_PERIOD_PREFIX. */
-#define PERIOD_FILE_PREFIX ".pawl-once%3A"
+void sweep_period_record(const struct file_directory *dir, const char *name) {
+    if (strncmp(name, PERIOD_FILE_PREFIX, strlen(PERIOD_FILE_PREFIX)) != 0) return;
 
-static bool is_old_or_missing(const struct file_directory *dir, const char *file) {
+    struct fence_directory directory = {.fd = dir->fd, .status = dir->status};
+    struct fence_file file = {.directory = &directory, .fd = -1};
+    snprintf(directory.path, sizeof directory.path, "%s", dir->path);
+    snprintf(file.name, sizeof file.name, "%s", name);
+
+    /* The time of the file spares most records the lock, and another user's the wait for access. */
     struct stat status;
-    if (fstatat(dir->fd, file, &status, AT_SYMLINK_NOFOLLOW) != 0) return errno == ENOENT;
-    return S_ISREG(status.st_mode) &&
-           status.st_mtime < clock_wall_us() / 1000000 - GUARD_PERIOD_KEEP_S;
-}
-
-void sweep_period_record(const struct file_directory *dir, const char *file) {
-    char lock[NAME_MAX + 1], record[NAME_MAX + 1];
-    if (strncmp(file, PERIOD_FILE_PREFIX, strlen(PERIOD_FILE_PREFIX)) != 0) return;
-
-    int stem_length = (int)(strrchr(file, '.') - file);
-    snprintf(lock, sizeof lock, "%.*s.lock", stem_length, file);
-    snprintf(record, sizeof record, "%.*s.record", stem_length, file);
-    if (!is_old_or_missing(dir, lock) || !is_old_or_missing(dir, record)) return;
-
-    int fd = openat(dir->fd, lock, O_RDWR | O_NOFOLLOW | O_NONBLOCK | O_CLOEXEC);
-    if (fd < 0) return;
-
-    /* Lock the record as a writer does. A writer that waits then finds its lock file removed, and
-     * creates a new one. The link count shows whether another sweep was first. */
-    struct flock first_byte = {.l_type = F_WRLCK, .l_len = 1};
-    struct stat status;
-    bool expired = fcntl(fd, F_OFD_SETLK, &first_byte) == 0 && fstat(fd, &status) == 0 &&
-                   status.st_nlink > 0 && is_old_or_missing(dir, record);
-    if (expired && (unlinkat(dir->fd, record, 0) == 0 || errno == ENOENT))
-        unlinkat(dir->fd, lock, 0);
-
-    /* Unlock explicitly, because a concurrent fork may have duplicated the descriptor. */
-    first_byte.l_type = F_UNLCK;
-    fcntl(fd, F_OFD_SETLK, &first_byte);
-    close(fd);
+    bool removed;
+    int64_t before_s = clock_wall_us() / 1000000 - PERIOD_KEEP_S;
+    if (fstatat(dir->fd, name, &status, AT_SYMLINK_NOFOLLOW) == 0 && status.st_mtime < before_s &&
+        faccessat(dir->fd, name, W_OK, AT_EACCESS) == 0)
+        fence_file_remove(&file, before_s * 1000, &removed, NULL);
 }
 
 void sweep_sometimes(const struct file_directory *dir,

@@ -9,8 +9,8 @@
 #define PAWL_BACKENDS_FILE_SWEEP_H
 #include "backends/file/directory.h"
 
-/* If `file` belongs to the record of a period that has expired, removes the record's two files. */
-void sweep_period_record(const struct file_directory *dir, const char *file);
+/* Removes the file if it is the record of a period (period.h) that has expired. */
+void sweep_period_record(const struct file_directory *dir, const char *name);
 
 /* Call this before creating a file. An error only leaves files for a later sweep. */
 void sweep_sometimes(const struct file_directory *dir,

@@ -5,6 +5,7 @@
 #include <fcntl.h>
 
 enum {
+    FIRST_BYTE = 8,   /* the bytes before it belong to the caller */
     TICKET_BITS = 43, /* milliseconds since 1970 */
     PERIODS = 1 << 19,
     PERIOD_US = 500000,
@@ -13,7 +14,7 @@ enum {
 };
 
 static int64_t range_start(int64_t period) {
-    return 1 + ((period & (PERIODS - 1)) << TICKET_BITS);
+    return FIRST_BYTE + ((period & (PERIODS - 1)) << TICKET_BITS);
 }
 
 static bool is_locked(int fd, int64_t start, int64_t length) {
@@ -26,9 +27,9 @@ static bool set_byte(int fd, int64_t offset, short type) {
     return fcntl(fd, F_OFD_SETLK, &byte) == 0;
 }
 
-struct waiter wait_queue_arrive(const struct guard_target *target) {
-    int64_t ticket = clock_wall_us() / 1000 + (target->is_seal ? 0 : SEAL_HEAD_START_MS);
-    return (struct waiter){.ticket = ticket, .deadline_ns = target->deadline_ns};
+struct waiter wait_queue_arrive(bool is_seal, int64_t deadline_ns) {
+    int64_t ticket = clock_wall_us() / 1000 + (is_seal ? 0 : SEAL_HEAD_START_MS);
+    return (struct waiter){.ticket = ticket, .deadline_ns = deadline_ns};
 }
 
 bool wait_queue_is_first(const struct waiter *waiter, int fd) {

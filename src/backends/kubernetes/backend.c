@@ -13,6 +13,7 @@
 #include "base/token.h"
 #include "os/clock.h"
 #include <pthread.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -50,8 +51,9 @@ static enum op_result write_free_lease(struct kube_op *op, const char *lock_name
     return write_lease(op, &(struct lease_record){.name = lock_name, .holder_info = ""}, 1);
 }
 
-static enum op_result write_waiter(struct kube_op *op, const char *owner) {
-    if (!kube_lease_set_waiter(op->object, owner)) return blocking_out_of_memory(op->error);
+static enum op_result annotate(struct kube_op *op, const char *key, const char *value) {
+    if (!kube_lease_set_annotation(op->object, key, value))
+        return blocking_out_of_memory(op->error);
     return kube_put(op, KUBE_WAITER);
 }
 
@@ -217,7 +219,7 @@ static enum op_result acquire(struct blocking_session *session, struct lease_rec
             result = kube_put(&op, KUBE_WAITER);
             return result == OP_OK ? OP_REJECTED : result;
         } else if (should_claim(&op, &lease, record->waited_ms)) {
-            result = write_waiter(&op, record->owner);
+            result = annotate(&op, "pawl/waiter", record->owner);
             busy->queued = result == OP_OK;
             if (result == OP_OK) return OP_REJECTED;
         } else {
@@ -284,7 +286,7 @@ static enum op_result release(struct blocking_session *session, const struct lea
         if (is_held && successor)
             result = write_lease(&op, successor, remaining_s(&lease, op.date_s));
         else if (!is_held && strcmp(lease.waiter, record->owner) == 0)
-            result = write_waiter(&op, "");
+            result = annotate(&op, "pawl/waiter", "");
         else if (is_held || (!*lease.owner && !record->token && !successor))
             result = write_free_lease(&op, record->name); /* a delayed acquire then conflicts */
         else
@@ -335,6 +337,30 @@ static enum op_result list(struct blocking_session *session, const char *name, b
     return result;
 }
 
+/* The Lease already has the token of the latest holder, so only a new text needs a write. */
+static enum op_result update_period(struct backend_conn *conn, struct period_update *update,
+                                    struct deadline deadline, pawl_error *error) {
+    AUTO_KUBE_OP op = {blocking_session_of(conn), deadline, error, .patience_ms = PATIENCE_MS};
+    struct kube_lease lease;
+    char key[32];
+    snprintf(key, sizeof key, "pawl/once-%d", (int)update->length_s);
+    *update->stored = 0;
+
+    for (int conflicts = 0; conflicts < MAX_CONFLICTS; conflicts++) {
+        enum op_result result = read_lease(&op, update->location.name, &lease);
+        if (result != OP_OK) return result;
+
+        const json_t *metadata = json_object_get(op.object, "metadata");
+        snprintf(update->stored, sizeof update->stored, "%s",
+                 kube_text(json_object_get(metadata, "annotations"), key));
+        if (lease.last_token != (uint64_t)update->token) return OP_REJECTED;
+
+        result = update->text ? annotate(&op, key, update->text) : OP_OK;
+        if (result != OP_REJECTED) return result;
+    }
+    return fail_conflicts(&op);
+}
+
 static const struct blocking_ops ops = {
     .open = kube_open,
     .close = kube_close,
@@ -346,4 +372,5 @@ static const struct blocking_ops ops = {
     .list = list,
 };
 
-BLOCKING_BACKEND_DEFINE(kubernetes_backend, "kubernetes", ops, 1000, .doctor = NULL);
+BLOCKING_BACKEND_DEFINE(kubernetes_backend, "kubernetes", ops, 1000,
+                        .update_period = update_period);

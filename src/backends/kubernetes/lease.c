@@ -180,9 +180,8 @@ bool kube_lease_set_duration(json_t *object, int64_t duration_s, int64_t now_s) 
                            "leaseDurationSeconds", (json_int_t)min_i64(duration_s, INT32_MAX)));
 }
 
-bool kube_lease_set_waiter(json_t *object, const char *owner) {
-    return merge(member(object, "metadata"), "annotations",
-                 json_pack("{ss}", "pawl/waiter", owner));
+bool kube_lease_set_annotation(json_t *object, const char *key, const char *value) {
+    return merge(member(object, "metadata"), "annotations", json_pack("{ss}", key, value));
 }
 
 bool kube_lease_set_record(json_t *object, int64_t now_s) {

@@ -6,7 +6,8 @@
  *     pawl/token    the last token; it outlives the holder
  *     pawl/owner    the end of holderIdentity; if that differs, another program holds the Lease
  *     pawl/holder   the holder info
- *     pawl/waiter   the owner that has claimed the next turn */
+ *     pawl/waiter   the owner that has claimed the next turn
+ *     pawl/once-N   the record of once per period, for a length of N seconds */
 #ifndef PAWL_BACKENDS_KUBERNETES_LEASE_H
 #define PAWL_BACKENDS_KUBERNETES_LEASE_H
 #include "base/holder_info.h"
@@ -59,7 +60,7 @@ bool kube_lease_set_holder(json_t *object, const struct lease_record *holder, in
 /* Starts the duration again. The object always changes, and so does its resourceVersion. */
 bool kube_lease_set_duration(json_t *object, int64_t duration_s, int64_t now_s);
 
-bool kube_lease_set_waiter(json_t *object, const char *owner);
+bool kube_lease_set_annotation(json_t *object, const char *key, const char *value);
 
 /* Records that the spec was written at `now_s`. The server then records all later writes. */
 bool kube_lease_set_record(json_t *object, int64_t now_s);

@@ -3,4 +3,4 @@
 
 extern const struct backend_ops kubernetes_backend;
 
-MODULE_DEFINE(kubernetes, &kubernetes_backend, NULL);
+MODULE_DEFINE(kubernetes, &kubernetes_backend);

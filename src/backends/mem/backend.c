@@ -340,6 +340,27 @@ static int mem_simulate(struct backend *backend, int fault, const char *name,
     return PAWL_OK;
 }
 
+static enum op_result mem_update_period(struct backend_conn *conn, struct period_update *update,
+                                        struct deadline deadline, pawl_error *error) {
+    (void)deadline;
+    LOCK_SERVICES;
+    if (service_check_outage(conn->backend->store, error)) return OP_FAILED;
+
+    char name[sizeof update->location.name + 24];
+    snprintf(name, sizeof name, "%d:%s", (int)update->length_s, update->location.name);
+    struct store_period *record = store_find_period(conn->backend->store, name);
+    if (!record) {
+        error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+        return OP_FAILED;
+    }
+
+    strcpy(update->stored, record->text);
+    if (!update->force && record->token > update->token) return OP_REJECTED;
+    record->token = update->token;
+    if (update->text) snprintf(record->text, sizeof record->text, "%s", update->text);
+    return OP_OK;
+}
+
 static const struct conn_ops conn_ops = {
     .open = mem_open,
     .close = mem_close,
@@ -368,6 +389,7 @@ static const struct admin_ops admin_ops = {
     .break_lock = mem_break,
     .tokens = mem_tokens,
     .simulate = mem_simulate,
+    .update_period = mem_update_period,
 };
 
 extern const struct backend_ops mem_backend;

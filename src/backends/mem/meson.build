@@ -1,5 +1,4 @@
 mem_sources = files(
   'backend.c',
-  'guard.c',
   'store.c',
 )

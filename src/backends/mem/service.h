@@ -1,4 +1,4 @@
-/* The mem: services of this process. Clients and guards that open the same "mem:NAME" share a
+/* The mem: services of this process. Clients that open the same "mem:NAME" share a
  * store, and one mutex protects all stores.
  *
  * Only tests free a store, so its tokens never decrease. A forked child starts with no stores. */

@@ -55,30 +55,29 @@ void store_free(struct store *store) {
         }
     }
 
-    for (struct map_node *node = map_iterate(&store->resources, NULL), *next; node; node = next) {
-        struct store_resource *resource = container_of(node, struct store_resource, node);
-        next = map_iterate(&store->resources, node);
-        free(resource->data);
-        free(resource);
+    for (struct map_node *node = map_iterate(&store->periods, NULL), *next; node; node = next) {
+        struct store_period *period = container_of(node, struct store_period, node);
+        next = map_iterate(&store->periods, node);
+        free(period);
     }
-    map_free(&store->resources);
+    map_free(&store->periods);
     free(store->name);
     free(store);
 }
 
-struct store_resource *store_find_resource(struct store *store, const char *name) {
+struct store_period *store_find_period(struct store *store, const char *name) {
     uint64_t hash = map_hash(name, strlen(name));
-    struct store_resource *resource;
-    for (struct map_node *node = map_find(&store->resources, hash); node; node = map_next(node)) {
-        resource = container_of(node, struct store_resource, node);
-        if (strcmp(resource->name, name) == 0) return resource;
+    struct store_period *period;
+    for (struct map_node *node = map_find(&store->periods, hash); node; node = map_next(node)) {
+        period = container_of(node, struct store_period, node);
+        if (strcmp(period->name, name) == 0) return period;
     }
 
-    if (!map_reserve(&store->resources)) return NULL;
-    if (!(resource = calloc(1, sizeof *resource + strlen(name) + 1))) return NULL;
-    strcpy(resource->name, name);
-    map_add(&store->resources, &resource->node, hash);
-    return resource;
+    if (!map_reserve(&store->periods)) return NULL;
+    if (!(period = calloc(1, sizeof *period + strlen(name) + 1))) return NULL;
+    strcpy(period->name, name);
+    map_add(&store->periods, &period->node, hash);
+    return period;
 }
 
 /* --- names --- */

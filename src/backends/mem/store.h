@@ -12,7 +12,6 @@
 #include "base/list.h"
 #include "base/map.h"
 #include "base/token.h"
-#include "guard/store.h"
 
 #define STORE_TURN_MS 500
 
@@ -21,14 +20,11 @@ struct store_lock;  /* a lock with at least one holder or waiter */
 
 typedef LIST_OF(store_lock) store_lock_list;
 
-/* A guarded resource. */
-struct store_resource {
+/* The record of once per period. */
+struct store_period {
     struct map_node node;
-    struct guard_mark mark;
-    void *data;
-    size_t length;
-    bool locked; /* by a writer */
-    int n_waiting_seals;
+    int64_t token;
+    char text[PERIOD_TEXT_SIZE];
     char name[];
 };
 
@@ -38,7 +34,7 @@ struct store {
     char *name;
     bool is_down; /* a simulated outage */
     struct token_state tokens;
-    struct map resources;
+    struct map periods;
     store_lock_list buckets[STORE_BUCKETS];
 };
 
@@ -76,8 +72,8 @@ bool store_revoke(struct store *, const char *name, store_wake *, int64_t now_ns
 /* Starts or ends an outage. All waiters retry, as when a server closes or accepts a connection. */
 void store_set_down(struct store *, bool is_down, store_wake *);
 
-/* Finds a resource, or creates it without a record. Returns NULL if memory is exhausted. */
-struct store_resource *store_find_resource(struct store *, const char *name);
+/* Finds a record, or creates an empty one. Returns NULL if memory is exhausted. */
+struct store_period *store_find_period(struct store *, const char *name);
 
 /* Stops notifications to `listener`. */
 void store_remove_listener(struct store *, const void *listener);

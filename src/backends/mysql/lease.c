@@ -7,7 +7,7 @@
  * The column `waiter` holds the claim to the next turn that blocking.h describes, or NULL. */
 #include "backends/mysql/sql.h"
 #include "base/token.h"
-#include "guard/sql_fence.h"
+#include "fence/sql.h"
 
 #define TTL_MIN_MS 100
 #define TURN_US "500000"
@@ -226,23 +226,19 @@ static enum op_result release(struct blocking_session *session, const struct lea
     "  INDEX (token)\n"                                                                            \
     ") ENGINE = InnoDB"
 
-#define GUARD_TABLE                                                                                \
-    "CREATE TABLE IF NOT EXISTS pawl_guard (\n"                                                    \
-    "  resource VARBINARY(512) PRIMARY KEY,\n"                                                     \
-    "  lock_name VARBINARY(512) NOT NULL,\n"                                                       \
+#define PERIOD_TABLE                                                                               \
+    "CREATE TABLE IF NOT EXISTS pawl_period (\n"                                                   \
+    "  name VARBINARY(512) NOT NULL,\n"                                                            \
+    "  seconds INT NOT NULL,\n"                                                                    \
     "  token BIGINT NOT NULL,\n"                                                                   \
-    "  rule VARBINARY(2) NOT NULL,\n"                                                              \
-    "  used BOOLEAN NOT NULL,\n"                                                                   \
-    "  service VARBINARY(31) NOT NULL,\n"                                                          \
-    "  writer VARBINARY(255) NOT NULL,\n"                                                          \
-    "  at_us BIGINT NOT NULL,\n"                                                                   \
-    "  expires BIGINT,\n"                                                                          \
-    "  data LONGBLOB,\n"                                                                           \
+    "  record VARBINARY(255) NOT NULL,\n"                                                          \
+    "  expires BIGINT NOT NULL,\n"                                                                 \
+    "  PRIMARY KEY (name, seconds),\n"                                                             \
     "  INDEX (expires)\n"                                                                          \
     ") ENGINE = InnoDB"
 
 #define INSTALL(STATEMENT)                                                                         \
-    STATEMENT(LEASE_TABLE) STATEMENT(GUARD_TABLE) STATEMENT(MYSQL_FENCE_TABLE)
+    STATEMENT(LEASE_TABLE) STATEMENT(PERIOD_TABLE) STATEMENT(MYSQL_FENCE_TABLE)
 #define IN_SCRIPT(sql) sql ";\n"
 #define IN_ARRAY(sql) (sql),
 
@@ -262,7 +258,7 @@ enum op_result sql_install(struct blocking_config *config, struct deadline deadl
     pawl_error ignored = PAWL_ERROR_INIT;
     if (result != OP_OK && error->code == PAWL_EDENIED &&
         sql_run(session, deadline, &ignored,
-                "SELECT 1 FROM pawl_lease, pawl_guard, pawl_fence LIMIT 0") == OP_OK) {
+                "SELECT 1 FROM pawl_lease, pawl_period, pawl_fence LIMIT 0") == OP_OK) {
         *error = ignored;
         result = OP_OK;
     }
@@ -306,4 +302,5 @@ static const struct blocking_ops ops = {
 };
 
 BLOCKING_BACKEND_DEFINE(mysql_backend, "mysql", ops, TTL_MIN_MS, .init = init,
-                        .init_script = sql_install_script, .doctor = sql_doctor);
+                        .init_script = sql_install_script, .doctor = sql_doctor,
+                        .update_period = sql_update_period, .fence = &sql_fence_ops);

@@ -4,7 +4,7 @@ mysql_module = shared_module(
   'pawl-mysql',
   'config.c',
   'doctor.c',
-  'guard.c',
+  'fence.c',
   'lease.c',
   'library.c',
   'module.c',

@@ -2,6 +2,5 @@
 #include "module.h"
 
 extern const struct backend_ops mysql_backend;
-extern const struct guard_store_ops guard_mysql;
 
-MODULE_DEFINE(mysql, &mysql_backend, &guard_mysql);
+MODULE_DEFINE(mysql, &mysql_backend);

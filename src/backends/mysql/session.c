@@ -63,7 +63,7 @@ static const struct known_error {
     {{1048}, /* a NULL token; see acquire in lease.c */
      PAWL_EUNSAFE,
      "the clocks of the server and of this machine differ by over 12 hours; correct the wrong one"},
-    {{1690}, /* the refusals of guard/sql_fence.h */
+    {{1690}, /* the refusals of fence/sql.h */
      PAWL_EUNSAFE,
      "check that the table pawl_fence is as pawl init --print shows it"},
     {{1153}, PAWL_EINVALID, "raise the server's max_allowed_packet"},

@@ -1,10 +1,9 @@
-/* The connection to MySQL or MariaDB, which the locks and the guard store share. Every statement is
+/* The connection to MySQL or MariaDB, which the locks and the fences share. Every statement is
  * a transaction of its own and leaves no state in the session. */
 #ifndef PAWL_BACKENDS_MYSQL_SQL_H
 #define PAWL_BACKENDS_MYSQL_SQL_H
 #include "backends/mysql/library.h"
 #include "blocking/blocking.h"
-#include "guard/store.h"
 #include "os/clock.h"
 #include "os/random.h"
 #include <inttypes.h>
@@ -84,6 +83,10 @@ MYSQL_ROW sql_next_row(struct blocking_session *, unsigned n_columns);
 /* Creates the tables over a new connection. */
 enum op_result sql_install(struct blocking_config *, struct deadline, pawl_error *);
 extern const char sql_install_script[];
+
+/* fence.c */
+extern const struct fence_ops sql_fence_ops;
+period_fn sql_update_period;
 
 enum op_result sql_doctor(struct backend_conn *, doctor_report_fn *, void *data, struct deadline,
                           pawl_error *);

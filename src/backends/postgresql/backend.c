@@ -134,6 +134,8 @@ static const struct admin_ops admin_ops = {
     .tokens = pg_admin_tokens,
     .init = pg_init,
     .init_script = pawl_sql,
+    .update_period = pg_update_period,
+    .fence = &pg_fence_ops,
 };
 
 const struct backend_ops postgresql_backend = {

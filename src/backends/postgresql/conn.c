@@ -239,8 +239,8 @@ static enum op_result handshake_for_locks(struct backend_conn *conn, struct dead
     return pg_schema_check(conn, true, deadline, error);
 }
 
-/* With a single host, records can also be read from a read-only server. */
-static enum op_result handshake_for_guards(struct backend_conn *conn, struct deadline deadline,
+/* With a single host, fences can also be read from a read-only server. */
+static enum op_result handshake_for_fences(struct backend_conn *conn, struct deadline deadline,
                                            pawl_error *error) {
     int pid;
     if (pg_host_count(conn->backend) > 1 && check_primary(conn, deadline, &pid, error) != OP_OK)
@@ -329,9 +329,9 @@ enum op_result pg_connect(struct backend *backend, struct deadline deadline,
     return result;
 }
 
-enum op_result pg_connect_for_guards(struct backend *backend, struct deadline deadline,
+enum op_result pg_connect_for_fences(struct backend *backend, struct deadline deadline,
                                      struct backend_conn **ret, pawl_error *error) {
-    return pg_connect_to_server(backend, handshake_for_guards, deadline, ret, error);
+    return pg_connect_to_server(backend, handshake_for_fences, deadline, ret, error);
 }
 
 /* Keeps a warning of the installation script in the pawl_error that `data` points to. */

@@ -4,9 +4,9 @@
 #define PAWL_BACKENDS_POSTGRESQL_CONSTANTS_H
 
 /* Stored in pawl.meta. Increment it whenever a table or the meaning of a function changes. */
-#define SCHEMA_LAYOUT 6
+#define SCHEMA_LAYOUT 7
 
-#define MAX_NAME_BYTES 512 /* for lock and resource names */
+#define MAX_NAME_BYTES 512
 
 /* Classes of the advisory locks that pawl uses internally. */
 #define INSTALL_LOCK_CLASS 1885435756 /* "pawl" in ASCII */
@@ -31,7 +31,7 @@
 
 #define MAX_LOCK_TIMEOUT_MS 2147483647
 #define MAX_ADVANCE_DAYS 3653 /* how far ahead of the clock pawl.advance may set the counter */
-#define PERIOD_KEEP_S 259200  /* GUARD_PERIOD_KEEP_S */
+#define PERIOD_KEEP_S 259200  /* as in backend.h */
 
 #define SQLSTATE_UNDO_BLOCK "PW000" /* rolls back a PL/pgSQL block; never reaches a client */
 #define SQLSTATE_STALE "PW001"

@@ -63,7 +63,7 @@ static void check_standbys(const struct doctor *doctor) {
     else
         report(doctor, "P02", level_if(count > 0, PAWL_CHECK_WARNING), "standbys", observed,
                "locks are not replicated, so a promoted standby grants locks that are still held",
-               "protect the resource with a guard or --seal");
+               "protect the resource with a fence");
 }
 
 static void check_durability(const struct doctor *doctor) {
@@ -72,7 +72,7 @@ static void check_durability(const struct doctor *doctor) {
     snprintf(observed, sizeof observed, "fsync %.10s, full_page_writes %.10s",
              fact(doctor, "fsync"), fact(doctor, "full_page_writes"));
     report(doctor, "P05", level_if(!durable, PAWL_CHECK_UNSAFE), "durability", observed,
-           "a crash may lose or corrupt committed data, including tokens and guarded data",
+           "a crash may lose or corrupt committed data, including tokens and fences",
            "turn on fsync and full_page_writes");
 }
 
@@ -89,7 +89,7 @@ static void check_session_defaults(const struct doctor *doctor) {
     const char *settings = fact(doctor, "risky_defaults");
     report(doctor, "P06", level_if(*settings, PAWL_CHECK_WARNING), "defaults",
            *settings ? settings : "none that affect locks",
-           "these settings can abort transactions that use pawl.lock() or a guard; pawl run and "
+           "these settings can abort transactions that use pawl.lock() or a fence; pawl run and "
            "pawl_acquire are not affected",
            "override them with ALTER ROLE ... SET; a timeout is harmless if your transactions are "
            "shorter");
@@ -106,7 +106,7 @@ static void check_url_parameters(const struct doctor *doctor) {
         "locks are unsafe if the pooler is not in session mode, and pawl cannot always detect that";
     const char *fix = "connect directly to the server";
     if (!backend->tokens) {
-        reason = "without tokens, a guard cannot detect a stale writer";
+        reason = "without tokens, a fence cannot detect a stale writer";
         fix = "remove token=off from the URL";
     } else if (!backend->flush) {
         reason = "a token may be issued twice after a server crash";
@@ -123,7 +123,7 @@ static void check_transaction_pooler(const struct doctor *doctor) {
         doctor, "P15", PAWL_CHECK_WARNING, "pooler", "pooler=transaction",
         "each held lock occupies one of the pool's connections, and a holder that pauses for the "
         "TTL loses its lock",
-        "use the server's direct endpoint; or use a guard, and give pawl a role with its own pool");
+        "use the server's direct endpoint; or use a fence, and give pawl a role with its own pool");
 }
 
 /* pawl cannot detect a TCP proxy, so this is a note and not a warning. */
@@ -153,14 +153,13 @@ static void check_privileges(const struct doctor *doctor) {
              strlen(excess) > 200 ? "..." : "");
     report(
         doctor, "P13", level_if(*excess, PAWL_CHECK_WARNING), "privileges", observed,
-        "these roles can read or change guarded data, or lower tokens",
+        "these roles can read or change fences, or lower tokens",
         "as the owner of schema pawl, run pawl init URL, then REVOKE any privileges that remain");
 
-    const char *roles = fact(doctor, "guard_roles");
+    const char *roles = fact(doctor, "fence_roles");
     snprintf(observed, sizeof observed, "the schema's owner%s%.200s",
-             *roles ? " and " : " only; add a role with pawl guard install URL --grant ROLE",
-             roles);
-    report(doctor, "P14", PAWL_CHECK_OK, "guard access", observed, "", "");
+             *roles ? " and " : " only; add a role with pawl init URL --grant ROLE", roles);
+    report(doctor, "P14", PAWL_CHECK_OK, "fence access", observed, "", "");
 }
 
 static void check_protected_tables(const struct doctor *doctor) {

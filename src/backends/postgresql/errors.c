@@ -1,6 +1,5 @@
 #include "backends/postgresql/errors.h"
 #include "backends/postgresql/constants.h"
-#include "pawl_guard.h"
 #include <stdbool.h>
 #include <stdio.h>
 #include <string.h>
@@ -25,7 +24,7 @@ static const struct {
     {SQLSTATE_LOCK_NOT_AVAILABLE, PAWL_EBUSY, NULL},
     {"2200H", PAWL_EUNSAFE,
      "the token counter is exhausted. While no lock is held, run setval('pawl.token', N) as the "
-     "schema's owner. N must exceed every token that a guard has seen"},
+     "schema's owner. N must exceed every token that a fence has seen"},
     {"53200", PAWL_EUNREACHABLE, "the lock table is full, so raise max_locks_per_transaction"},
     {"42501", PAWL_EDENIED, NULL},                 /* insufficient_privilege */
     {"42704", PAWL_EINVALID, NULL},                /* undefined_object, such as a role */
@@ -53,14 +52,14 @@ static bool mentions(const char *message, const char *names) {
 
 /* The server names the object only in its message, which may be translated. */
 static const char *permission_advice(const char *message) {
-    if (mentions(message, " advance grant_guard guard_reset revoke_guard "))
+    if (mentions(message, " advance grant_fence remove_fences reset_fence revoke_fence "))
         return "connect as the owner of schema pawl";
-    if (mentions(message, " guard_step guarded "))
-        return "guards need a grant; as the owner of schema pawl, run "
-               "pawl guard install URL --grant ROLE, or SELECT pawl.grant_guard('ROLE')";
+    if (mentions(message, " fence_step fences update_period "))
+        return "fences and periods need a grant; as the owner of schema pawl, run "
+               "pawl init URL --grant ROLE, or SELECT pawl.grant_fence('ROLE')";
     if (mentions(message, " admit meta pawl take token "))
-        return "locks need GRANT USAGE ON SCHEMA pawl (see pawl doctor --acl), and guards "
-               "pawl guard install URL --grant ROLE; after a restore, run pawl init URL";
+        return "locks need GRANT USAGE ON SCHEMA pawl (see pawl doctor --acl), and fences "
+               "pawl init URL --grant ROLE; after a restore, run pawl init URL";
     return NULL;
 }
 

@@ -21,7 +21,7 @@ pawl_sql = custom_target(
     'sql/session.sql',
     'sql/lock.sql',
     'sql/fence.sql',
-    'sql/guard.sql',
+    'sql/period.sql',
     'sql/protect.sql',
     'sql/privileges.sql',
     'sql/end.sql',
@@ -57,7 +57,7 @@ postgresql_module = shared_module(
   'disconnect.c',
   'doctor.c',
   'errors.c',
-  'guard.c',
+  'fence.c',
   'hash.c',
   'held.c',
   'holder.c',
@@ -75,30 +75,4 @@ postgresql_module = shared_module(
   pg_conninfo_sources,
   dependencies: postgresql_deps,
   kwargs: module_options,
-)
-
-# pawl_postgres.h is a separate library, because it works on the application's connection.
-libpawl_postgres = library(
-  'pawl-postgres',
-  'errors.c',
-  'xact_fence.c',
-  'xact_lock.c',
-  dependencies: [base_dep, libpq],
-  link_args: is_linux ? version_script + meson.current_source_dir() / 'libpawl-postgres.map' : [],
-  link_depends: 'libpawl-postgres.map',
-  soversion: abi_version,
-  install: true,
-)
-libpawl_postgres_dep = declare_dependency(
-  link_with: libpawl_postgres,
-  include_directories: include,
-  dependencies: libpq,
-)
-install_headers('../../../include/pawl_postgres.h')
-import('pkgconfig').generate(
-  libpawl_postgres,
-  name: 'libpawl-postgres',
-  filebase: 'libpawl-postgres',
-  requires: libpq,
-  description: 'locks with fencing tokens inside PostgreSQL transactions',
 )

@@ -124,7 +124,7 @@ enum op_result pg_init(struct backend *backend, uint64_t floor, struct deadline 
                        pawl_error *error);
 
 /* Connects and checks the schema. It changes no setting, so it works through any pooler. */
-enum op_result pg_connect_for_guards(struct backend *backend, struct deadline deadline,
+enum op_result pg_connect_for_fences(struct backend *backend, struct deadline deadline,
                                      struct backend_conn **ret, pawl_error *error);
 
 /* Opens a second connection and checks that the two cannot hold the same advisory lock. Fails with
@@ -175,6 +175,11 @@ enum op_result pg_admin_tokens(struct backend_conn *conn, bool advance, uint64_t
                                struct deadline deadline, struct token_info *ret, pawl_error *error);
 enum op_result pg_doctor(struct backend_conn *conn, doctor_report_fn *callback, void *data,
                          struct deadline deadline, pawl_error *error);
+
+/* --- fence.c --- */
+
+extern const struct fence_ops pg_fence_ops;
+period_fn pg_update_period;
 
 /* --- holder.c --- */
 

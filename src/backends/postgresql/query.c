@@ -1,4 +1,4 @@
-/* Blocking queries, for the handshake, administration and guards. */
+/* Blocking queries, for the handshake, administration and fences. */
 #include "backends/postgresql/errors.h"
 #include "backends/postgresql/pooled.h"
 #include "backends/postgresql/postgresql.h"

@@ -130,6 +130,8 @@ static const struct admin_ops admin_ops = {
     .break_lock = redis_break,
     .doctor = redis_doctor,
     .tokens = redis_tokens,
+    .update_period = redis_update_period,
+    .fence = &redis_fence_ops,
 };
 
 const struct backend_ops redis_backend = {

@@ -51,7 +51,7 @@ static void check_replicas(const struct doctor *doctor) {
         "replicas", observed,
         "replication is asynchronous, so a promoted replica may grant a lock that is still held",
         "use redis+sentinel:// so that pawl follows a failover, and protect the resource with a "
-        "guard or --seal");
+        "fence");
 }
 
 /* INFO has min_slaves_good_slaves only if min-replicas-to-write is set. */
@@ -76,7 +76,7 @@ static void check_persistence(const struct doctor *doctor) {
         aof ? "appendonly yes" : "appendonly no",
         "a restart loses all locks, so a lock can have two holders for up to one TTL (tokens "
         "still increase)",
-        "set appendonly yes, or protect the resource with a guard");
+        "set appendonly yes, or protect the resource with a fence");
 }
 
 static enum op_result run_on_node(const struct doctor *doctor, const char *name,
@@ -119,7 +119,7 @@ static enum op_result check_appendfsync(const struct doctor *doctor, struct dead
     resp_doctor_report(&doctor->server, "R10", ok ? PAWL_CHECK_OK : PAWL_CHECK_WARNING,
                        "appendfsync", observed,
                        "a host crash can lose the grants of the last second or more",
-                       "run CONFIG SET appendfsync always, or protect the resource with a guard");
+                       "run CONFIG SET appendfsync always, or protect the resource with a fence");
     return OP_OK;
 }
 

@@ -2,6 +2,5 @@
 #include "module.h"
 
 extern const struct backend_ops redis_backend;
-extern const struct guard_store_ops guard_redis;
 
-MODULE_DEFINE(redis, &redis_backend, &guard_redis);
+MODULE_DEFINE(redis, &redis_backend);

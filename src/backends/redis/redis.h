@@ -90,6 +90,7 @@ extern const struct resp_script script_acquire_shared;
 extern const struct resp_script script_delete;
 extern const struct resp_script script_fence;
 extern const struct resp_script script_list_readers;
+extern const struct resp_script script_period;
 extern const struct resp_script script_release_shared;
 extern const struct resp_script script_renew_by_key;
 extern const struct resp_script script_renew_shared;
@@ -129,6 +130,10 @@ enum op_result redis_break(struct backend_conn *conn, const struct lock_request 
 /* admin.c */
 enum op_result redis_list(struct backend_conn *conn, const char *name, lock_record_fn *callback,
                           void *data, struct deadline deadline, pawl_error *error);
+
+/* fence.c */
+extern const struct fence_ops redis_fence_ops;
+period_fn redis_update_period;
 
 /* tokens.c */
 enum op_result redis_tokens(struct backend_conn *conn, bool advance, uint64_t target,

@@ -193,4 +193,4 @@ const struct backend_ops redlock_backend = {
     .lease = &lease_ops,
     .admin = &admin_ops,
 };
-MODULE_DEFINE(redlock, &redlock_backend, NULL);
+MODULE_DEFINE(redlock, &redlock_backend);

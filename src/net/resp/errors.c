@@ -52,7 +52,6 @@ static const struct known_error {
     {"PAWLMETA", PAWL_EUNSAFE,
      "the key 'PREFIX%r' is damaged or was not written by pawl; delete it to start recovery of "
      "this node, or choose another prefix"},
-    {"PAWLRECORD", PAWL_EUNSAFE, "the key is not a guard record and was left unchanged"},
     {"PAWLCLOCK", PAWL_EUNSAFE,
      "the server and client clocks are over a day apart, and tokens are seeded from the time; "
      "correct the wrong clock"},

@@ -13,7 +13,6 @@ struct resp_script {
 
 extern const struct resp_script script_acquire;
 extern const struct resp_script script_break;
-extern const struct resp_script script_guard;
 extern const struct resp_script script_release;
 extern const struct resp_script script_renew;
 extern const struct resp_script script_tokens;

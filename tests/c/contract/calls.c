@@ -679,7 +679,7 @@ static void test_guarantees_describe_the_backend(void **state) {
 
     pawl_guarantees(client, &info);
     assert_string_equal(info.scheme, suite->fixture->scheme);
-    assert_int_equal(info.safe_without_guard, is_file);
+    assert_int_equal(info.safe_without_fence, is_file);
     assert_int_equal(info.uses_lease, !is_file && !is_postgresql);
     assert_int_equal(info.shared, suite->backend->caps.shared);
     assert_int_equal(info.fifo, suite->backend->caps.fifo);

@@ -1,5 +1,5 @@
 /* Once per period. */
-#include "api/registry.h"
+#include "pawl_private.h"
 #include "tests/c/contract/calls.h"
 #include <string.h>
 
@@ -14,9 +14,7 @@ static pawl_client *open_with_period(void **state, pawl_period *ret) {
 
     assert_int_equal(error.code, PAWL_EUNSUPPORTED);
     const struct suite *suite = *state;
-    const struct guard_store_ops *store;
-    assert_null(suite->backend->lock->locate_record);
-    assert_int_equal(registry_find_guard(suite->fixture->scheme, &store, NULL), PAWL_EINVALID);
+    assert_null(suite->backend->admin->update_period);
     pawl_close(client);
     skip();
     return NULL;
@@ -63,6 +61,8 @@ static void test_once_record_only_advances(void **state) {
 
     assert_int_equal(commit(lock, shift(period, 5)), PAWL_OK);
     assert_int_equal(pawl_once_check(lock, &period, AWAIT_MS, &done, NULL), PAWL_EUNSAFE);
+    assert_int_equal(pawl_once_clear(lock, &period, AWAIT_MS, NULL), PAWL_OK);
+    assert_false(is_done(lock, period));
     pawl_close(client);
 }
 

@@ -215,7 +215,7 @@ struct handover {
 static int hold_and_die(void *data) {
     struct handover *handover = data;
     pawl_client *client = call_open(handover->suite);
-    pawl_lock *lock = call_acquire(client, "guardian", 0);
+    pawl_lock *lock = call_acquire(client, "inherited", 0);
     int fds[8];
     int n = pawl_holding_fds(lock, fds, 8);
 
@@ -255,10 +255,10 @@ static void test_inherited_descriptors_keep_lock_after_holder_dies(void **state)
 
     kill(pid, SIGKILL);
     waitpid(pid, NULL, 0);
-    assert_int_equal(call_try(other, "guardian"), PAWL_EBUSY);
+    assert_int_equal(call_try(other, "inherited"), PAWL_EBUSY);
 
     close(handover.exit_pipe[1]);
-    call_release(call_acquire(other, "guardian", AWAIT_MS));
+    call_release(call_acquire(other, "inherited", AWAIT_MS));
 
     close(handover.ready_pipe[0]);
     close(handover.ready_pipe[1]);

@@ -1,5 +1,4 @@
 /* pawl_simulate. */
-#include "pawl_guard.h"
 #include "tests/c/contract/calls.h"
 
 static void simulate(pawl_client *client, int fault, const char *name) {
@@ -63,10 +62,7 @@ static void test_simulated_outage_fails_every_request(void **state) {
     pawl_lock *released = call_acquire(client, "released", 0);
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
     pawl_period period = PAWL_PERIOD_INIT;
-    pawl_guard_record *record;
-    pawl_guard *guard;
     int done;
-    assert_int_equal(pawl_guard_open(suite->fixture->url(), NULL, &guard, NULL), PAWL_OK);
     assert_int_equal(pawl_once_period(client, 3600000, 0, &period, NULL), PAWL_OK);
 
     /* A call that waited for its timeout would never return. */
@@ -78,14 +74,11 @@ static void test_simulated_outage_fails_every_request(void **state) {
     assert_int_equal(pawl_verify(held, PAWL_FOREVER, NULL), PAWL_EUNREACHABLE);
     assert_int_equal(pawl_inspect(client, NULL, PAWL_FOREVER, NULL, NULL, NULL), PAWL_EUNREACHABLE);
     assert_int_equal(pawl_once_check(held, &period, PAWL_FOREVER, &done, NULL), PAWL_EUNREACHABLE);
-    assert_int_equal(pawl_guard_get(guard, "r", &record, NULL), PAWL_EUNREACHABLE);
     assert_int_equal(pawl_release(released, PAWL_FOREVER, NULL), PAWL_EUNREACHABLE);
 
     simulate(client, PAWL_FAULT_RECOVERY, NULL);
     assert_int_equal(pawl_verify(held, AWAIT_MS, NULL), PAWL_OK);
-    assert_int_equal(pawl_guard_get(guard, "r", &record, NULL), PAWL_GNORECORD);
     call_acquire(client, "released", 3 * AWAIT_MS);
-    pawl_guard_close(guard);
     pawl_close(client);
 }
 

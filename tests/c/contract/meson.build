@@ -39,4 +39,3 @@ foreach name : ['malloc', 'calloc', 'realloc', 'strdup', 'strndup']
 endforeach
 test('oom', executable('oom', 'oom.c', dependencies: [internal_dep, cmocka], link_args: oom_wraps),
     suite: 'contract', protocol: 'tap', env: contract_env, timeout: 60)
-subdir('guard')

@@ -125,7 +125,7 @@ class MySQL(Fixture):
             "--character-set-server=latin1", "--innodb-flush-log-at-trx-commit=2", skewed=True).init()
 
     def url(self, case):
-        self.sql("DELETE FROM pawl_lease; DELETE FROM pawl_guard; DELETE FROM pawl_fence; COMMIT")
+        self.sql("DELETE FROM pawl_lease; DELETE FROM pawl_period; DELETE FROM pawl_fence; COMMIT")
         return self.sql.url
 
 

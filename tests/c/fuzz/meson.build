@@ -1,11 +1,12 @@
 # A target consists of fuzz_NAME.c and corpus/NAME. By default, driver.c runs the corpus and some
 # mutations of it. With -Dfuzz=true (clang only), each target is a libFuzzer program.
 fuzz_lockfile = files('../../../src/backends/file/token_clock.c', '../../../src/backends/file/lockfile.c',
-    '../../../src/backends/file/sweep.c',
+    '../../../src/backends/file/sweep.c', '../../../src/backends/file/fence_file.c',
+    '../../../src/backends/file/wait_queue.c',
     '../../../src/backends/file/name.c', '../../../src/backends/file/directory.c')
 fuzz_targets = {
   'holder_info': [[], base_dep],
-  'guard': [[], internal_dep],
+  'fence': [[], internal_dep],
   'file': [[], internal_dep],
   'config': [cli_output + files('../../../cli/common/config.c'), [internal_dep, jansson]],
   'lockfile': [fuzz_lockfile, base_dep], # includes token.c

@@ -20,8 +20,8 @@ enum invariant {
     INCREASING = 1,       /* The tokens of the current primary strictly increase. */
     ZOMBIE_FENCED = 2,    /* A zombie stays below the highest token accepted from its successors. */
     UNIQUE = 4,           /* No token is issued twice. */
-    BOUNDED = 8,          /* No token is so far ahead of the clock that a guard would reject it. */
-    HOLDER_ACCEPTED = 16, /* The guard never rejects the current holder as stale. */
+    BOUNDED = 8,          /* No token is so far ahead of the clock that a fence would reject it. */
+    HOLDER_ACCEPTED = 16, /* The fence never rejects the current holder as stale. */
 };
 
 enum kind {
@@ -366,7 +366,7 @@ struct node {
     } snapshots[EVENTS_MAX];
     int n_snapshots;
     int64_t zombie_until_us;
-    uint64_t accepted; /* The highest token that the guard accepted from this node's successors. */
+    uint64_t accepted; /* The highest token that the fence accepted from this node's successors. */
 };
 #define NODES_MAX 64
 #define RANGES 4096
@@ -385,7 +385,7 @@ static struct world {
     } ranges[RANGES];
     int64_t now_us;
     uint64_t highest;
-    uint64_t guard;
+    uint64_t fence;
     unsigned violated;
 } world;
 
@@ -446,10 +446,10 @@ static void primary_grant(int64_t count) {
     if (first <= world.highest) world.violated |= INCREASING;
     if (last > world.highest) world.highest = last;
     if (first > (uint64_t)(world.now_us + world.rule->bound_us)) world.violated |= BOUNDED;
-    if (first < world.guard) {
+    if (first < world.fence) {
         world.violated |= HOLDER_ACCEPTED;
     } else {
-        world.guard = last;
+        world.fence = last;
         for (int i = 0; i < world.n_zombies; i++)
             if (last > world.zombies[i]->accepted) world.zombies[i]->accepted = last;
     }
@@ -555,7 +555,7 @@ static unsigned replay(const struct history *history, const struct rule *rule) {
     world.rule = rule;
     world.n_nodes = world.n_zombies = world.last_id = world.n_ranges = 0;
     world.now_us = EPOCH;
-    world.highest = world.guard = 0;
+    world.highest = world.fence = 0;
     world.violated = 0;
     world.primary = NULL;
     world.primary = new_node(0);

@@ -1,5 +1,5 @@
 subdir('etcd')
-subdir('guard')
+subdir('fence')
 subdir('redis')
 subdir('redlock')
 subdir('file')

@@ -2,7 +2,6 @@
 # the core link internal_dep.
 unit_env = ['CMOCKA_MESSAGE_OUTPUT=TAP']
 subdir('pawl')
-subdir('guard')
 
 unit_tests = {
   'holder_info': {},

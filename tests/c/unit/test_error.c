@@ -1,6 +1,5 @@
 /* Tests of formatting, truncating and copying a pawl_error. */
 #include "base/error.h"
-#include "pawl_guard.h"
 #include <errno.h>
 #include <setjmp.h>
 #include <stdarg.h>

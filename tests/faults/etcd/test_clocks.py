@@ -53,7 +53,7 @@ def token(url, *arguments, **options):
 
 def healthy_token(url, last):
     """A correct client gets a token that has risen, is not ahead, and passes a new fence."""
-    result = token(url, "--seal", "dir:" + tempfile.mkdtemp(dir="."))
+    result = token(url, "--seal", tempfile.mkdtemp(dir="."))
     assert last < result <= now_us()
     return result
 

@@ -1,25 +1,11 @@
-# Runs the code of docs/fencing.md. Python cannot load a libpawl that was built with a sanitizer.
-if get_option('b_sanitize') != 'none' or not have_redis or 'postgresql' not in server_backends
-  subdir_done()
+# The native part of the Python binding, with which these tests run the code of docs/fencing.md.
+python_headers = dependency('python3', required: false)
+if python_headers.found()
+  binding = meson.project_source_root() / 'bindings'
+  shared_module('_native',
+      run_command('sh', '-c', 'ls "$0"/python/native/*.c "$0"/common/*.c', binding, check: true)
+          .stdout().strip().split('\n'),
+      name_prefix: '', include_directories: '../../../bindings/common',
+      override_options: ['warning_level=0', 'werror=false'], c_args: '-w',
+      dependencies: [libpawl_dep, python_headers, dependency('libcrypto', required: false)])
 endif
-
-fencing = find_program('run')
-fencing_options = {
-  'suite': 'system',
-  'protocol': 'tap',
-  'env': {'BUILD': meson.project_build_root(), 'PAWL_BIN': pawl.full_path()},
-  'depends': [pawl, postgresql_module, redis_module],
-  'timeout': 300,
-}
-
-fencing_command = []
-foreach service : ['postgresql', 'mysql', 'redis', 'redis_cluster']
-  fencing_command += [with_server, service, '--']
-endforeach
-fencing_command += [files('run'), 'postgresql', 'postgresql-serializable', 'postgresql-sql', 'http',
-  'mariadb', 'mariadb-sql', 'sqlite', 'redis', 'redis-cluster', 'redis-lua']
-test('fencing', find_program('env'), args: fencing_command, kwargs: fencing_options)
-
-foreach stores : [['mysql', 'mysql-sql'], ['mongodb'], ['cassandra'], ['dynamodb'], ['s3']]
-  test('fencing-' + stores[0], fencing, args: ['--start', stores], kwargs: fencing_options)
-endforeach

@@ -13,7 +13,7 @@ that read before the lock was acquired. After an error, it rolls back and goes o
 holder must be able to write by the rules.
 
 The steps run one at a time, so a seed reproduces a program. A step that would wait for the other
-holder fails at once. fencing.py covers the waits.
+holder fails at once. test_fencing.py covers the waits.
 """
 import collections
 import contextlib
@@ -21,7 +21,7 @@ import itertools
 import os
 import random
 
-import pawl
+from .binding import pawl
 
 PROGRAMS = 2000 if os.environ.get("PAWL_TEST_FULL") else 150  # for each isolation level
 

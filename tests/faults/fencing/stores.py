@@ -6,12 +6,12 @@ its place. `pause` is called as late as possible before the change takes effect.
 
 A naive instance differs in one detail, which lets a write that is in flight pass a seal.
 """
+import base64
 import contextlib
 import functools
 import http.client
 import json
 import logging
-import os
 import re
 import sqlite3
 import threading
@@ -19,7 +19,10 @@ import types
 import uuid
 from pathlib import Path
 
-import pawl
+from harness import process, servers
+
+from . import downloads
+from .binding import pawl
 
 PAGE = (Path(__file__).parents[3] / "docs/fencing.md").read_text(encoding="utf-8")
 ACCOUNTS = "CREATE TABLE IF NOT EXISTS accounts (id integer PRIMARY KEY, balance bigint)"
@@ -43,6 +46,7 @@ def holding(grant):
 
 class Store:
     heading = None
+    start = None  # starts the server, which becomes the attribute `server`
     mistake = None  # (OLD, NEW): the edit that makes the block naive
     accepts_any_token = True  # even one that is far ahead of the clock
 
@@ -102,13 +106,13 @@ class Sql(Store):
 class PostgreSQL(Sql):
     heading = "PostgreSQL"
     dialect = "postgresql"
-    url_variable = "PAWL_TEST_POSTGRESQL"
+    start = servers.PostgreSQL
     accepts_any_token = False
 
     def connect(self):
         import psycopg
 
-        self.db = psycopg.connect(os.environ["PAWL_TEST_POSTGRESQL"], autocommit=True)
+        self.db = psycopg.connect(self.server.url, autocommit=True)
 
 
 class Serializable(PostgreSQL):
@@ -129,32 +133,30 @@ class Serializable(PostgreSQL):
 class MariaDB(Sql):
     heading = "MySQL and MariaDB"
     dialect = "mariadb"
+    start = servers.MySQL
     upsert = "ON DUPLICATE KEY UPDATE"
 
     def connect(self):
         import pymysql
 
-        port = int(os.environ["PAWL_TEST_MYSQL_PORT"])
+        port = self.server.port
         self.db = pymysql.connect(host="127.0.0.1", port=port, user="pawl", password="secret",
                                   database="test", autocommit=True)
 
 
 class MySQL(MariaDB):
     dialect = "mysql"
-
-    def connect(self):
-        import pymysql
-
-        self.db = pymysql.connect(host="127.0.0.1", user="root", database="test", autocommit=True)
+    start = downloads.oracle_mysql
 
 
 class SQLite(Sql):
     heading = "SQLite"
     dialect = "sqlite"
+    start = process.temporary_directory
     mistake = ("pawl.fence(db, lock)", "pawl.fence(db, lock); db.commit()")
 
     def connect(self):
-        self.db = sqlite3.connect("bank.db", timeout=600, check_same_thread=False)
+        self.db = sqlite3.connect(self.server / "bank.db", timeout=600, check_same_thread=False)
         self.query("PRAGMA synchronous = off")
 
 
@@ -217,11 +219,11 @@ class Http(PostgreSQL):
         self.define(app=app, request=flask.request, pool=pool, handle=handle)
 
         logging.getLogger("werkzeug").setLevel(logging.ERROR)
-        self.server = make_server("127.0.0.1", 0, app)
-        threading.Thread(target=self.server.serve_forever, daemon=True).start()
+        self.web = make_server("127.0.0.1", 0, app)
+        threading.Thread(target=self.web.serve_forever, daemon=True).start()
 
     def request(self, grant, method, account, balance=None):
-        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", self.server.port)) as client:
+        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", self.web.port)) as client:
             client.request(method, f"/banks/{grant.name}/accounts/{account}", str(balance),
                            {"Fencing-Token": str(grant.token)})
             return client.getresponse().status
@@ -257,12 +259,12 @@ class OneRequest(Store):
 
 class Redis(OneRequest):
     heading = "Redis"
-    url_variable = "PAWL_TEST_REDIS"
+    start = servers.Redis
 
     def connect(self):
         import redis
 
-        self.redis = redis.Redis("127.0.0.1", int(os.environ["PAWL_TEST_REDIS_PORT"]))
+        self.redis = redis.Redis("127.0.0.1", self.server.port)
 
     @staticmethod
     def script(change):
@@ -290,13 +292,13 @@ class Redis(OneRequest):
 
 
 class RedisCluster(Redis):
-    url_variable = "PAWL_TEST_REDIS_CLUSTER"
+    start = servers.RedisCluster
 
     def connect(self):
         import redis
 
         logging.getLogger("redis.cluster").disabled = True  # It logs every refusal.
-        self.redis = redis.RedisCluster("127.0.0.1", int(os.environ["PAWL_TEST_REDIS_CLUSTER_PORT"]))
+        self.redis = redis.RedisCluster("127.0.0.1", self.server.ports[0])
 
 
 class PlainRedis(Redis):
@@ -314,21 +316,72 @@ class PlainRedis(Redis):
             raise
 
 
+class Files(OneRequest):
+    """Each account is a file, which contains null after a delete."""
+
+    heading = "Files"
+    start = process.temporary_directory
+    accepts_any_token = False
+
+    def fenced(self, grant, change):
+        if not change:
+            return pawl.seal(self.server, grant)
+        code = replace(self.code(), "daily.html", str(change[0]))
+        exec(code, {"pawl": pawl, "directory": self.server, "locks": holding(grant),
+                    "render": lambda: json.dumps(change[1])})
+
+    def unfenced(self, grant, change):
+        draft = self.server / f"draft.{grant.token}"
+        draft.write_text(json.dumps(change[1]))
+        draft.replace(self.server / str(change[0]))
+
+    def read(self, grant, account):
+        file = self.server / str(account)
+        return json.loads(file.read_text()) if file.exists() else None
+
+
+class Etcd(OneRequest):
+    heading = "etcd"
+    start = servers.Etcd
+
+    def connect(self):
+        import etcd3gw
+
+        self.etcd = etcd3gw.client("127.0.0.1", self.server.port, api_path="/v3/")
+        self.etcd.session.trust_env = False
+        self.function = self.define(etcd=self.etcd, b64encode=base64.b64encode)["fenced"]
+
+    @staticmethod
+    def write(change):
+        key, value = (base64.b64encode(json.dumps(part).encode()).decode() for part in change)
+        return {"request_put": {"key": key, "value": value}}
+
+    def fenced(self, grant, change):
+        self.function(grant, *([self.write(change)] if change else []))
+
+    def unfenced(self, grant, change):
+        self.etcd.transaction({"success": [self.write(change)]})
+
+    def read(self, grant, account):
+        return json.loads((self.etcd.get(str(account)) or ["null"])[0])
+
+
 class Cassandra(OneRequest):
     heading = "Cassandra"
+    start = downloads.Cassandra
 
     @staticmethod
     @functools.cache
-    def open_session():
+    def open_session(port):
         from cassandra import ConsistencyLevel
         from cassandra.cluster import EXEC_PROFILE_DEFAULT, Cluster, ExecutionProfile
 
         profile = ExecutionProfile(consistency_level=ConsistencyLevel.QUORUM, request_timeout=600)
-        return Cluster(["127.0.0.1"], execution_profiles={EXEC_PROFILE_DEFAULT: profile},
+        return Cluster(["127.0.0.1"], port, execution_profiles={EXEC_PROFILE_DEFAULT: profile},
                        connect_timeout=60, control_connection_timeout=60).connect()
 
     def connect(self):
-        self.session = self.open_session()
+        self.session = self.open_session(self.server.port)
         self.function = self.define(session=self.session)["fenced"]
 
     def install(self):
@@ -364,6 +417,7 @@ class DynamoDB(OneRequest):
     """moto runs in this process. Its transactions are not atomic, so calls take turns."""
 
     heading = "DynamoDB"
+    start = downloads.install_clients
     turn = threading.Lock()
 
     @staticmethod
@@ -372,7 +426,9 @@ class DynamoDB(OneRequest):
         import boto3
         import moto
 
-        moto.mock_aws().start()
+        emulator = moto.mock_aws()
+        emulator.start()
+        process.defer(emulator.stop)
         return boto3.client("dynamodb", region_name="us-east-1")
 
     def connect(self):
@@ -416,12 +472,13 @@ class DynamoDB(OneRequest):
 
 class MongoDB(Store):
     heading = "MongoDB"
+    start = downloads.MongoDB
     mistake = (', "$inc": {"uses": 1}', "")
 
     def connect(self):
         import pymongo
 
-        self.db = pymongo.MongoClient("127.0.0.1", directConnection=True).test
+        self.db = pymongo.MongoClient("127.0.0.1", self.server.port, directConnection=True).test
         names = self.define(db=self.db, ReturnDocument=pymongo.ReturnDocument, WriteConcern=pymongo.WriteConcern)
         self.fenced = names["fenced"]
 
@@ -442,13 +499,14 @@ class MongoDB(Store):
 
 class S3(Store):
     heading = "S3"
+    start = downloads.MinIO
     mistake = (", **condition", "")
 
     def connect(self):
         import boto3
 
-        self.s3 = boto3.client("s3", endpoint_url="http://127.0.0.1:9000", region_name="us-east-1",
-                               aws_access_key_id="test", aws_secret_access_key="testtest")
+        self.s3 = boto3.client("s3", endpoint_url=f"http://127.0.0.1:{self.server.port}",
+                               region_name="us-east-1", aws_access_key_id="test", aws_secret_access_key="testtest")
         self.fenced = self.define(s3=self.s3, json=json)["fenced"]
 
     def install(self):

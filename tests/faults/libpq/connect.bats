@@ -34,23 +34,22 @@ setup() {
 connects() {
     psql -wX "$PAWL_URL" -c 'SELECT 1'
     pawl run -w 60 job true
-    pawl guard seal "$PAWL_URL" resource --lock manual --token 1
+    pawl fence show "$PAWL_URL"
 }
 
 fails() { # STATUS TEXT
     run -2 psql -wX "$PAWL_URL" -c 'SELECT 1'
     run "-$1" pawl run -n job true
     assert_output_contains "$2"
-    run "-$1" pawl guard seal "$PAWL_URL" resource --lock manual --token 1
+    run "-$1" pawl fence show "$PAWL_URL"
     assert_output_contains "$2"
 }
 
 # Guarantees: pg-18
 @test "subcommands use the password and TLS settings of the environment" {
     local command
-    for command in init "run job true" "run --seal $PAWL_URL#s job true" "hold job" ls "token show" \
-        "guard install $PAWL_URL" "guard put $PAWL_URL r --lock manual --token 1" \
-        "guard get $PAWL_URL r"; do
+    for command in init "run job true" "run --seal $PAWL_URL job true" "hold job" ls "token show" \
+        "fence show $PAWL_URL" "fence reset $PAWL_URL job --to 1"; do
         pawl $command <<<""
         PGSSLROOTCERT=$CERTS/other.crt run -120 pawl $command <<<""
     done
@@ -118,7 +117,7 @@ fails() { # STATUS TEXT
     pawl init "$url"
     sql 'ALTER DATABASE retired SET default_transaction_read_only = on'
     for command in "run -n job true" "run -n -u $url?token=off job true" "hold -n job" init \
-        "token advance" "guard install $url" "guard seal $url r --lock manual --token 1"; do
+        "token advance" "fence reset $url manual --create --to 1"; do
         PAWL_URL=$url run -120 pawl $command <<<""
         assert_output_contains read-only
     done

@@ -74,10 +74,10 @@ class Database(Service):
         wait_until(lambda: self.server(f"SELECT pg_blocking_pids({connection.pid})"))
 
     def grant_fences(self, role):
-        self(f"SELECT pawl.grant_guard('{role}')")
+        self(f"SELECT pawl.grant_fence('{role}')")
 
     def revoke_fences(self, role):
-        self(f"SELECT pawl.revoke_guard('{role}')")
+        self(f"SELECT pawl.revoke_fence('{role}')")
 
 
 def raises(error, fragment):

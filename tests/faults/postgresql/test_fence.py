@@ -17,7 +17,7 @@ STALE, WRONG_LOCK, BAD_TOKEN = 101, 102, 103  # results of pawl_fence_classify
 
 
 def reset(lock, token):
-    return f"SELECT pawl.guard_reset('{lock}', {token})"
+    return f"SELECT pawl.reset_fence('{lock}', {token})"
 
 
 def test_each_refusal_has_its_own_error(db, writer):
@@ -54,7 +54,7 @@ def test_only_a_committed_call_raises_the_fence(writer):
 def test_fence_needs_a_grant_and_only_the_owner_lowers_it(db, writer):
     writer("SET SESSION AUTHORIZATION app")
     writer.refused("SELECT pawl.fence('l', 7)", "42501", "pawl: fence denied to role app")
-    writer.refused("SELECT pawl.seal('l', 7)", "42501", "pawl.grant_guard('app')")
+    writer.refused("SELECT pawl.seal('l', 7)", "42501", "pawl.grant_fence('app')")
 
     db.grant_fences("app")
     writer.accepted(7, "UPDATE a SET v = 7")
@@ -68,10 +68,9 @@ def test_fence_needs_a_grant_and_only_the_owner_lowers_it(db, writer):
 
 def test_reset_lowers_the_fence_and_forgets_its_service(db, writer):
     db("SELECT pawl.seal('l', 200, 'redis')")
-    assert db(reset("l", 100))
+    db(reset("l", 100))
     db("SELECT pawl.seal('l', 101, 'file')")
     writer.stale(100)
-    assert not db(reset("unknown", 1))
 
 
 # Guarantees: fence-8
@@ -247,7 +246,7 @@ def test_transaction_locks_add_no_rows_and_no_access(db, writer):
     db("SELECT pawl.seal('m', 7); SELECT pawl.lock('job:' || n) FROM generate_series(1, 100) n")
     writer("SET SESSION AUTHORIZATION app; SELECT pawl.lock('l'), pawl.lock_shared('m');"
            "SELECT pawl.require_fence('l')")
-    writer.refused("SELECT pawl.lock('l'); UPDATE a SET v = 1", "PW003", "grant_guard('app')")
+    writer.refused("SELECT pawl.lock('l'); UPDATE a SET v = 1", "PW003", "grant_fence('app')")
     for function in "lock", "try_lock":
         writer.refused(f"SELECT pawl.{function}('m')", "42501", "pawl: fence denied to role app")
     assert db(FENCES) == "m7"

@@ -168,8 +168,8 @@ def test_search_path_attacks_run_no_code_as_the_owner(db):
         "SELECT pawl.fence('l', 7), pawl.fence('l', 7), pawl.fence('l', 6)",
         "SELECT pawl.seal('l', 8, 'redis')",
         f"SELECT pawl.lock('l'); {insert}",
-        "SELECT pawl.guard_step('seal', 's', 'm', 8, '', 'w', '', false, NULL, 1000)",
-        "SELECT pawl.guard_step('put', 't', 'l', 8, '', 'w', '', false, '', 1000)",
+        "SELECT pawl.fence_step('m', 8, NULL, true, 'w')",
+        "SELECT pawl.update_period('l', 60, 8, 'text', false)",
         f"BEGIN; SELECT pawl.fence('l', 8); {insert}; UPDATE public.kept SET n = 2; COMMIT",
     ]
     db("CREATE SEQUENCE sprung; CREATE TABLE kept (id int PRIMARY KEY, n int);"

@@ -140,10 +140,10 @@ SESSION_STATE = """SELECT concat_ws(' | ', current_user, current_setting('applic
 # A command, its exit status if the URL declares the right pool mode, and its status otherwise.
 COMMANDS = [
     *((command, 0, 119) for command in [
-        "init", "run job true", "run --seal {url}#s job true", "run --once-per 1h {unique} true",
+        "init", "run job true", "run --seal {url} job true", "run --once-per 1h {unique} true",
         "hold job", "who busy", "ls", "token show", "token advance"]),
     ("run -w 0.1 busy true", None, None),
-    ("run -u {direct} --seal {url}#s job true", 0, 0),
+    ("run -u {direct} --seal {url} job true", 0, 0),
     ("break job", 1, 119),
     ("doctor", None, 119),
 ]

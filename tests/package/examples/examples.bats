@@ -10,31 +10,26 @@ setup() {
     export PAWL_CONFIG=/dev/null
 }
 
-# Runs an example while `pawl guard get` fails as if the service were unreachable.
-with_failing_reads() {
-    printf '#!/bin/sh\n[ "$2" != get ] || exit 120\nexec "%s" "$@"\n' "$PAWL" >failing-pawl
-    chmod +x failing-pawl
-    PAWL=$PWD/failing-pawl "$@"
-}
+# Makes the next holder of a lock stale.
+raise_fence() { "$PAWL" fence reset . "$1" --create --to $((EPOCHSECONDS * 1000000 + 3600000000)); }
 
 @test "c: errors do not repeat the password of a URL" {
     for example in payment twice; do
-        run "$EXAMPLES_BUILT/example_$example" 'redis://:S3CRET@127.0.0.1:1?typo=1' dir:set 1 1
+        run "$EXAMPLES_BUILT/example_$example" 'redis://:S3CRET@127.0.0.1:1?typo=1' . 1 1
         [ "$status" = 1 ]
         [[ $output != *S3CRET* ]]
     done
 }
 
 @test "c: a payment is charged once" {
-    payment() { "$EXAMPLES_BUILT/example_payment" "$LOCKS" "dir:$PWD/payments" "$@"; }
+    payment() { "$EXAMPLES_BUILT/example_payment" "$LOCKS" . "$@"; }
     for i in 1 2 3 4 5 6; do payment 4711 995 >"out$i" 3>&- & done
     wait
     [ "$(cat out? | grep -c '^charging 9.95 for payment 4711$')" = 1 ]
     [ "$(cat out? | grep -c '^already charged$')" = 5 ]
     [ "$(payment 4712 1)" = "charging 0.01 for payment 4712" ]
 
-    # A seal with a future token makes the next worker stale.
-    "$PAWL" guard seal "dir:$PWD/payments" payment:4713 --lock payment:4713 --token $(($(date +%s) * 1000000 + 3600000000)) 
+    raise_fence payment:4713
     run payment 4713 1
     [ "$status" = 121 ]
     [[ $output == *"stale token"* && $output != *charging* ]]
@@ -77,18 +72,34 @@ with_failing_reads() {
 
 @test "c++: the ledger applies concurrent transfers and rejects stale ones" {
     [ -x "$EXAMPLES_BUILT/example_ledger" ] || skip "no C++ compiler"
-    ledger() { "$EXAMPLES_BUILT/example_ledger" "$LOCKS" "dir:$PWD/bank" "$@"; }
+    ledger() { "$EXAMPLES_BUILT/example_ledger" "$LOCKS" . "$@"; }
     for i in 1 2 3 4 5 6 7 8; do ledger ana bob 25 3>&- & done
     wait
     run ledger "a b" bob 1
     [ "$status" = 2 ]
-    run ledger
+    run cat ledger
     [ "${lines[*]}" = "ana -200 bob 200" ]
-    "$PAWL" guard seal "dir:$PWD/bank" ledger --lock ledger --token $(($(date +%s) * 1000000 + 3600000000))
+    raise_fence ledger
     run ledger ana bob 1
     [ "$status" = 121 ]
-    run ledger
+    run cat ledger
     [ "${lines[*]}" = "ana -200 bob 200" ]
+}
+
+@test "c: a libpq transaction takes a lock, or fences with the token of another" {
+    [ -n "${PAWL_TEST_POSTGRESQL-}" ] || skip "no PostgreSQL"
+    psql -qX "$PAWL_TEST_POSTGRESQL" -c "CREATE DATABASE libpq"
+    db=${PAWL_TEST_POSTGRESQL%/*}/libpq
+    "$PAWL" init -q "$db"
+    psql -qX "$db" -c "CREATE TABLE accounts AS SELECT 7 AS id, 0 AS balance" \
+        -c "SELECT pawl.protect('accounts', 'account:7')"
+
+    "$EXAMPLES_BUILT/example_libpq" "$db"
+    "$EXAMPLES_BUILT/example_libpq" "$db" "$db"
+    "$PAWL" fence reset "$db" account:7 --to 9007199254740000
+    run "$EXAMPLES_BUILT/example_libpq" "$db" "$db"
+    [ "$status" = 121 ]
+    [ "$(psql -qAtX "$db" -c "SELECT balance FROM accounts")" = 2 ]
 }
 
 @test "sql: a transfer runs under a transaction's lock" {
@@ -101,9 +112,10 @@ with_failing_reads() {
 }
 
 @test "shell: concurrent appends to a shared file lose no lines" {
-    for i in 1 2 3 4 5 6; do "$examples/shared_file.sh" "$LOCKS" "$PWD/shared" "line $i" 3>&- & done
+    for i in 1 2 3 4 5 6; do "$examples/shared_file.sh" "$LOCKS" . "line $i" 3>&- & done
     wait
-    run with_failing_reads "$examples/shared_file.sh" "$LOCKS" "$PWD/shared" "line 7"
-    [ "$status" = 120 ]
-    [ "$("$PAWL" guard get "dir:$PWD/shared" list | sort | tr '\n' ,)" = "line 1,line 2,line 3,line 4,line 5,line 6," ]
+    mkdir bin && ln -s "$(type -P false)" bin/cat
+    PATH=$PWD/bin:$PATH run "$examples/shared_file.sh" "$LOCKS" . "line 7"
+    [ "$status" = 1 ]
+    [ "$(sort list | tr '\n' ,)" = "line 1,line 2,line 3,line 4,line 5,line 6," ]
 }

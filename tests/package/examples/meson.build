@@ -4,6 +4,10 @@ foreach name : ['payment', 'redlock', 'twice']
   example_programs += executable('example_' + name, '../../../examples/' + name + '.c',
       dependencies: libpawl_dep)
 endforeach
+if 'postgresql' in get_option('backends')
+  example_programs += executable('example_libpq', '../../../examples/libpq.c',
+      dependencies: [libpawl_dep, libpq])
+endif
 if add_languages('cpp', native: false, required: false)
   example_programs += executable('example_ledger', '../../../examples/ledger.cpp',
       dependencies: libpawl_dep)

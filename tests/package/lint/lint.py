@@ -35,11 +35,11 @@ LAYERS = {
     "src/os": (),
     "src/base": (),
     "src/net": ("net/",),
-    "src/guard": (),
+    "src/fence": (),
     "src/core": (),
-    "src/api": ("core/", "guard/"),
+    "src/api": ("core/", "fence/"),
     "src/blocking": (),
-    "src/backends": ("blocking/", "guard/", "net/"),
+    "src/backends": ("blocking/", "fence/", "net/"),
     "cli/common": (),
     "cli/supervisor": ("cli/common/",),
     "cli/cmd": ("cli/common/", "cli/supervisor/"),
@@ -62,7 +62,7 @@ SYSTEM_SPECIFIC = (
 
 RETIRED_TERMS = ("questions?", "keepers?", "hubs?", "life", "pokes?", "nonsense",
                  "greet(s|ing)?", "dial(?![-_]timeout)", "souls?", "rack", "folders?", "event[ _]form",
-                 "whoever", "somebody", "(?<!guard_row_)anew", "for[ _]ever", "give[sn]?[ _]back", "lets?[ _]go",
+                 "whoever", "somebody", "anew", "for[ _]ever", "give[sn]?[ _]back", "lets?[ _]go",
                  "(stands?|stood)[ _]still", "in[ _]vain")
 
 

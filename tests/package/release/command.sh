@@ -13,12 +13,12 @@ install_artifact() {
     grep -F /var/run/postgresql <<<"$error"
 }
 
-# The guard accepts only a write with a token, which it takes from the environment.
+# The fence accepts only a write with a token, which it takes from the environment.
 smoke() {
     local url pawl=/usr/local/bin/pawl
     for url; do
         # shellcheck disable=SC2046 # the emulator is one word or none
         echo data | in_root $pawl run -u "$url" -w 60s smoke -- \
-            $(emulator) $pawl guard put dir:/tmp/guard smoke || return
+            $(emulator) $pawl fence write /tmp/smoke || return
     done
 }

@@ -126,7 +126,7 @@ class Bank:
             GRANT SELECT, UPDATE ON account TO teller""")
         pawl("init", self.database.url)
         if self.fenced:
-            self.database("SELECT pawl.protect('account', 'bank'), pawl.grant_guard('teller')")
+            self.database("SELECT pawl.protect('account', 'bank'), pawl.grant_fence('teller')")
         self.hosts = [Host(self, index) for index in range(bank_job.HOSTS)]
 
     def play_round(self, fault, holder, successor):

@@ -3,7 +3,7 @@
     with pawl.Client("redis://cache").lock("report") as lock:
         print(lock.token)
 
-Start with `Client` or `AsyncClient`. `fence`, `fenced_eval` and `Guard` reject the writes of a
+Start with `Client` or `AsyncClient`. `fence`, `fenced_eval` and `fenced_replace` reject the writes of a
 holder that has lost its lock. All durations are seconds or `datetime.timedelta` values.
 """
 # A module that was built from source links OpenSSL by name, and the first library of that name
@@ -41,6 +41,8 @@ from ._fence import (
     fence_async,
     fenced_eval,
     fenced_eval_async,
+    fenced_replace,
+    fenced_replace_async,
     install,
     install_async,
     install_sql,
@@ -48,7 +50,6 @@ from ._fence import (
     seal,
     seal_async,
 )
-from ._guard import AsyncGuard, Guard, Record
 from ._libraries import Adapter, Store
 from ._types import (
     Broken,
@@ -63,14 +64,12 @@ from ._types import (
     OnLost,
     Outcome,
     Password,
-    Rule,
 )
 
 __version__ = _native.VERSION.split()[0]
 __all__ = [
     "Adapter",
     "AsyncClient",
-    "AsyncGuard",
     "AsyncLock",
     "AsyncLockContext",
     "BadToken",
@@ -87,7 +86,6 @@ __all__ = [
     "Event",
     "Fence",
     "Grant",
-    "Guard",
     "InvalidArgument",
     "Lock",
     "LockContext",
@@ -99,9 +97,7 @@ __all__ = [
     "Outcome",
     "Overloaded",
     "Password",
-    "Record",
     "Refused",
-    "Rule",
     "Skipped",
     "StaleToken",
     "Store",
@@ -116,6 +112,8 @@ __all__ = [
     "fence_async",
     "fenced_eval",
     "fenced_eval_async",
+    "fenced_replace",
+    "fenced_replace_async",
     "install",
     "install_async",
     "install_sql",

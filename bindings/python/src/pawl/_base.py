@@ -77,7 +77,7 @@ class BaseClient:
         margin: Duration | None = None,
         label: str | None = None,
         for_correctness: bool = False,
-        guarded: bool = False,
+        fenced: bool = False,
         max_pending: int = 131072,
         password: Password = None,
         on_event: Callable[[Event], object] | None = None,
@@ -93,7 +93,7 @@ class BaseClient:
             margin: A lock counts as lost this long before it expires. At most half of the TTL.
             label: Text that `inspect` and `pawl who` show.
             for_correctness: Refuses backends that can reassign the lock of a paused holder.
-            guarded: States that a guard checks the tokens, so `for_correctness` accepts leases.
+            fenced: States that a fence checks the tokens, so `for_correctness` accepts leases.
             max_pending: Limits the acquisitions in progress, including waiting ones.
             password: Returns the current password. It is called now, and then in a background
                 thread every minute and after a denial. If it fails there, its last result is kept.
@@ -109,7 +109,7 @@ class BaseClient:
         ttl_ms = to_positive_ms("ttl", ttl)
         margin_ms = 0 if margin is None else to_positive_ms("margin", margin)
         check_callback("on_event", on_event)
-        settings = (url, ttl_ms, margin_ms, label, for_correctness, guarded, max_pending)
+        settings = (url, ttl_ms, margin_ms, label, for_correctness, fenced, max_pending)
         self.__setstate__((settings, password, on_event))
 
     def __getstate__(self) -> object:

@@ -56,7 +56,7 @@ class Overloaded(Error):
 
 
 class ClientClosed(Error):
-    """The client or guard has been closed."""
+    """The client has been closed."""
 
 
 class Skipped(Error):
@@ -64,22 +64,22 @@ class Skipped(Error):
 
 
 class Refused(Error):
-    """A fence or guard refused a write."""
+    """A fence refused a write."""
 
 
 class StaleToken(Refused):
-    """A later holder has raised the fence, or the rule of a guarded resource forbids a repeat."""
+    """A later holder has raised the fence, or `strict` forbids a second write."""
 
 
 class WrongLock(Refused):
-    """The resource is bound to another lock, or a server's lock has raised a local lock's fence."""
+    """The lock is local, but a server's lock has raised its fence."""
 
 
 class BadToken(Refused):
     """The token is out of range or too far ahead, or a protected table was written unfenced."""
 
 
-# The stable codes of pawl.h and pawl_guard.h.
+# The stable codes of pawl.h.
 _BY_CODE: dict[int, type[Error]] = {
     1: Busy,
     2: Timeout,
@@ -96,7 +96,7 @@ _BY_CODE: dict[int, type[Error]] = {
     101: StaleToken,
     102: WrongLock,
     103: BadToken,
-    105: BadToken,
+    104: BadToken,
 }
 _REASONS = dict(enumerate(["expired", "revoked", "session", "max_hold", "closed"]))
 

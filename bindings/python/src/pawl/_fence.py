@@ -1,7 +1,8 @@
-"""Fences for data in the application's own SQL database or Redis server."""
+"""Fences for data in a directory, or in the application's own SQL database or Redis server."""
 import asyncio
 import functools
 import inspect
+import os
 import sys
 from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator
 from contextlib import contextmanager, suppress
@@ -11,10 +12,13 @@ from . import _native
 from ._base import grants_of
 from ._errors import Error, InvalidArgument, from_code
 from ._libraries import Link, Store, connect, connect_async, in_transaction, is_instance
-from ._types import Fence, Grant
+from ._scheduler import call, call_async
+from ._types import Duration, Fence, Grant, to_ms
 
 _PROBE = " /* probe */"  # PAWL_PROBE
+_SEAL_WAIT_MS = 10_000
 
+_Path = str | os.PathLike[str]
 _Function = TypeVar("_Function", bound=Callable[..., Coroutine[Any, Any, Any]])
 _Steps = Callable[..., Coroutine[Any, Any, Any]]
 
@@ -63,10 +67,10 @@ class _Call(Coroutine[Any, Any, Any]):
 
 def _needs_await(function: _Function) -> _Function:
     @functools.wraps(function)
-    def call(*args: Any, **kwargs: Any) -> _Call:
+    def start(*args: Any, **kwargs: Any) -> _Call:
         return _Call(function(*args, **kwargs), args[0] if args else kwargs.get("db"))
 
-    return cast(_Function, call)
+    return cast(_Function, start)
 
 
 def fence(db: Store, lock: Fence) -> None:
@@ -103,22 +107,96 @@ async def fence_async(db: Store, lock: Fence) -> None:
     await _asynchronous(_fence, "fence", db, lock)
 
 
-def seal(db: Store, lock: Fence) -> None:
+def seal(db: Store | _Path, lock: Fence) -> None:
     """Raise the lock's fence and commit, so that the store refuses all earlier holders from now on.
 
     Call this first if you use what you read in a later transaction. On PostgreSQL above READ
     COMMITTED, also call it before the first `fence`.
 
     `db` and the errors are as for `fence`, except that `InvalidArgument` refuses an open
-    transaction. `db` can also be a SQLAlchemy engine or a Redis client.
+    transaction. `db` can also be a SQLAlchemy engine, a Redis client, or the path of an existing
+    directory for `fenced_replace`.
     """
-    _blocking(_seal, "seal", db, lock)
+    if isinstance(db, (str, bytes, os.PathLike)):
+        call(_seal_directory, _absolute(db), lock)
+    else:
+        _blocking(_seal, "seal", db, lock)
 
 
 @_needs_await
-async def seal_async(db: Store, lock: Fence) -> None:
+async def seal_async(db: Store | _Path, lock: Fence) -> None:
     """Like `seal`, for asyncio."""
-    await _asynchronous(_seal, "seal", db, lock)
+    if isinstance(db, (str, bytes, os.PathLike)):
+        await call_async(_seal_directory, _absolute(db), lock)
+    else:
+        await _asynchronous(_seal, "seal", db, lock)
+
+
+def fenced_replace(
+    draft: _Path,
+    path: _Path,
+    lock: Fence,
+    *,
+    strict: bool = False,
+    timeout: Duration = 10,
+    writer: str | None = None,
+) -> None:
+    """Replace the file `path` with the content of the file `draft`, unless the token is stale.
+
+    Readers and a crash see the old content or the new. An existing file keeps its mode and ACL.
+    The fence belongs to the file's directory. If the content depends on what is there, call
+    `seal` on the directory before reading.
+
+    Args:
+        draft: A finished file on any file system, which no other holder uses. It is removed after
+            a success.
+        lock: A lock with one name, or a `Grant`.
+        strict: Refuse a token that has already replaced a file.
+        timeout: How long to wait for other writers.
+        writer: The name that refusals show. The default describes this process.
+
+    Raises:
+        StaleToken, WrongLock, BadToken: As for `fence`. Both files are unchanged.
+        Denied: A path is missing, or permission is denied.
+        Unsafe: The fence is damaged, or `path` is not a regular file.
+        Timeout: Other writers kept the fence locked.
+    """
+    call(_native.fence_directory, *_replacement(draft, path, lock, timeout), writer, strict)
+
+
+@_needs_await
+async def fenced_replace_async(
+    draft: _Path,
+    path: _Path,
+    lock: Fence,
+    *,
+    strict: bool = False,
+    timeout: Duration = 10,
+    writer: str | None = None,
+) -> None:
+    """Like `fenced_replace`, for asyncio. A cancelled call may still replace the file."""
+    arguments = _replacement(draft, path, lock, timeout)
+    await call_async(_native.fence_directory, *arguments, writer, strict)
+
+
+def _absolute(path: Any) -> bytes:
+    """Another thread makes the call, possibly after a chdir."""
+    encoded = os.fsencode(path)
+    if b"://" in encoded:
+        raise InvalidArgument("expected a path or a connection, not a URL")
+    return encoded if encoded[:1] in (b"", b"/") else os.path.join(os.getcwdb(), encoded)
+
+
+def _replacement(draft: _Path, path: _Path, lock: Fence, timeout: Duration) -> tuple[Any, ...]:
+    grant, *others = grants_of(lock)
+    if others:
+        raise InvalidArgument("one lock name protects a file; pass one of the lock's grants")
+    return _absolute(draft), _absolute(path), grant, to_ms("timeout", timeout)
+
+
+def _seal_directory(directory: bytes, lock: Fence) -> None:
+    for grant in _grants(lock):
+        _native.fence_directory(None, directory, grant, _SEAL_WAIT_MS, None, False)
 
 
 def install(db: Store) -> None:

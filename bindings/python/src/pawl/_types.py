@@ -17,7 +17,6 @@ Name = str | os.PathLike[str]
 Names = Name | Iterable[Name]
 OnLost = Callable[[], object] | None
 Password = Callable[[], str] | None
-Rule = Literal["ge", "gt"] | None
 EventType = Literal[
     "granted", "released", "lost", "degraded", "recovered", "renewal_late", "warning"
 ]
@@ -163,7 +162,7 @@ def absolute_url(url: object) -> str:
     """Resolve a relative path, so that handles opened after a chdir use the same files."""
     if not isinstance(url, str):
         raise TypeError(f'the URL must be a str such as "redis://host", not {type(url).__name__}')
-    if not re.match(r"(file|dir):(?![/:?]|%2[Ff]|$)", url):
+    if not re.match(r"file:(?![/:?]|%2[Ff]|$)", url):
         return url
 
     directory = quote(os.getcwdb()).rstrip("/")

@@ -1,6 +1,6 @@
 """Faults for an application's tests. They need a `Client` or `AsyncClient` with a mem: URL.
 
-All clients and guards of a process with the same URL share one service, so give each test its
+All clients of a process with the same URL share one service, so give each test its
 own, such as f"mem:{uuid.uuid4()}".
 """
 from . import _native

@@ -44,11 +44,11 @@ SELECT
 
   (SELECT string_agg(format('%s has %s on %s', role, privilege, object), ', ') FROM grants
    WHERE privilege IN ('CREATE', 'TRIGGER')
-     OR privilege IN ('INSERT', 'UPDATE', 'DELETE', 'TRUNCATE') AND object <> 'refusal'
-     OR role = 'PUBLIC' AND object IN ('fence_step', 'fences', 'guard_step', 'guarded', 'refusal')
+     OR privilege IN ('INSERT', 'UPDATE', 'DELETE', 'TRUNCATE')
+     OR role = 'PUBLIC' AND object IN ('fence_step', 'fences', 'periods', 'update_period')
   ) AS excess_privileges,
 
-  (SELECT string_agg(DISTINCT role, ', ') FROM grants WHERE object = 'guard_step') AS guard_roles,
+  (SELECT string_agg(DISTINCT role, ', ') FROM grants WHERE object = 'fence_step') AS fence_roles,
 
   (SELECT string_agg(id::regclass || CASE WHEN logs_only THEN ' (log only)' ELSE '' END, ', '
                      ORDER BY id::regclass::text)

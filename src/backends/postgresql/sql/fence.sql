@@ -26,7 +26,7 @@
 -- searches that list, so it is kept short: further entries go to pawl.fenced_XX, where XX is the
 -- end of the entry.
 --
--- Functions without a SET clause, here and in the next two files, are on the path of every write.
+-- Functions without a SET clause, here and in protect.sql, are on the path of every write.
 -- They qualify all names, unless their only callers have set search_path. They also assign unused
 -- results to a variable, which is much cheaper than PERFORM.
 CREATE TABLE IF NOT EXISTS pawl.fences (
@@ -93,7 +93,7 @@ END $$;
 -- Checks and raises a fence. Returns ok, damaged, local, stale or unsealed.
 -- Without enable_seqscan = off, a plan from when the table was small would scan it for each name.
 CREATE OR REPLACE FUNCTION pawl.fence_step(name text, claimed bigint, lock_service text,
-  is_seal boolean, accept_jump boolean, author text) RETURNS text
+  is_seal boolean, author text) RETURNS text
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off
 AS $$
 DECLARE
@@ -133,8 +133,8 @@ BEGIN
     END IF;
 
     SELECT * INTO fence FROM pawl.fences f WHERE f.lock = lock_name;
-    IF coalesce(claimed, 0) NOT BETWEEN 1 AND @TOKEN_MAX@ OR NOT accept_jump
-        AND claimed > coalesce(fence.token, 0) + @TOKEN_DAY_US@
+    IF coalesce(claimed, 0) NOT BETWEEN 1 AND @TOKEN_MAX@
+        OR claimed > coalesce(fence.token, 0) + @TOKEN_DAY_US@
         AND claimed > pawl.clock_us() + @TOKEN_DAY_US@ THEN
       RETURN 'damaged';
     ELSIF pawl.is_local_intruder(lock_service, fence.service) THEN
@@ -197,7 +197,7 @@ DECLARE
 BEGIN
   IF answer = 'denied' THEN
     RAISE insufficient_privilege USING MESSAGE = format('pawl: fence denied to role %I; as the '
-      'owner of schema pawl, run SELECT pawl.grant_guard(%1$L)', current_user);
+      'owner of schema pawl, run SELECT pawl.grant_fence(%1$L)', current_user);
   ELSIF answer = 'damaged' THEN
     RAISE EXCEPTION 'pawl: bad %: it must be 1 to 2^53-1, and at most a day ahead of the fence or '
       'the server''s clock', subject
@@ -236,7 +236,7 @@ DECLARE
   answer pg_catalog.text := 'denied';
 BEGIN
   IF pawl.may_fence() THEN
-    answer := pawl.fence_step(lock, token, service, false, false, NULL);
+    answer := pawl.fence_step(lock, token, service, false, NULL);
   END IF;
   IF answer OPERATOR(pg_catalog.<>) 'ok' THEN
     PERFORM pawl.fence_refuse(answer, lock, token, service);
@@ -251,7 +251,7 @@ DECLARE
   answer text := 'denied';
 BEGIN
   IF pawl.may_fence() THEN
-    answer := pawl.fence_step(lock, token, service, true, false, NULL);
+    answer := pawl.fence_step(lock, token, service, true, NULL);
   END IF;
   IF answer <> 'ok' THEN
     PERFORM pawl.fence_refuse(answer, lock, token, service);
@@ -310,3 +310,33 @@ BEGIN
     ignored := pawl.fence(name, token, 'postgresql');
   END IF;
 END $$;
+
+-- For the owner: sets a fence, even to a lower token, and forgets its service. Like a seal, it waits
+-- for the transactions that have passed the fence.
+CREATE OR REPLACE FUNCTION pawl.reset_fence(name text, to_token bigint, author text DEFAULT NULL)
+RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  IF coalesce(to_token, 0) NOT BETWEEN 1 AND @TOKEN_MAX@ THEN
+    RAISE invalid_parameter_value USING MESSAGE = 'pawl: a reset needs a token of 1 to 2^53-1';
+  END IF;
+  IF current_setting('synchronous_commit') = 'off' THEN
+    SET LOCAL synchronous_commit = on;
+  END IF;
+
+  PERFORM pawl.fence_wait(name, NULL);
+  INSERT INTO pawl.fences
+    VALUES (name, to_token, '', coalesce(author, session_user), clock_timestamp(), txid_current())
+    ON CONFLICT (lock) DO UPDATE SET token = excluded.token, service = '', writer = excluded.writer,
+      raised_at = excluded.raised_at, raised_in = excluded.raised_in;
+END $$;
+
+-- For the owner: removes those of the fences that were last raised before `before`, unless a
+-- transaction is using them. Returns their number.
+CREATE OR REPLACE FUNCTION pawl.remove_fences(names text[], before timestamptz) RETURNS bigint
+LANGUAGE sql SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
+  WITH removed AS (
+    DELETE FROM pawl.fences f WHERE f.lock = ANY (names)
+      AND CASE WHEN f.raised_at < before THEN pg_try_advisory_xact_lock(pawl.fence_key(f.lock)) END
+    RETURNING 1)
+  SELECT count(*) FROM removed
+$$;

@@ -5,7 +5,7 @@ IF installed_layout <> @SCHEMA_LAYOUT@ THEN
     installed_layout
     USING ERRCODE = @SQLSTATE_WRONG_LAYOUT@,
       HINT = 'To start again with rising tokens, stop all holders and note N from SELECT '
-        'last_value FROM pawl.token. Run DROP SCHEMA pawl CASCADE, which also deletes all guard '
-        'records and unprotects all tables. Then run pawl init URL and '
+        'last_value FROM pawl.token. Run DROP SCHEMA pawl CASCADE, which also deletes all fences '
+        'and unprotects all tables. Then run pawl init URL and '
         'pawl token advance URL --to N.';
 END IF;

@@ -1,6 +1,6 @@
 -- Privileges. Every object has one of three access levels:
 --   lock   every role that has USAGE on the schema
---   guard  the roles that were named in pawl.grant_guard()
+--   fence  the roles that were named in pawl.grant_fence()
 --   owner  only the schema's owner; this is the level of every object that is not listed here
 -- `privileges` is what the roles of that level get. `kind` is as in pg_default_acl.
 CREATE OR REPLACE FUNCTION pawl.objects()
@@ -18,8 +18,8 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
                        'take', 'timeline', 'triggers_of', 'try_lock', 'try_lock_shared',
                        'try_xact_lock', 'unprotect', 'wait', 'write_wal', 'xact_lock')
         THEN 'lock'
-      WHEN proname IN ('fence_step', 'guard_step')
-        THEN 'guard'
+      WHEN proname IN ('fence_step', 'update_period')
+        THEN 'fence'
       ELSE 'owner'
     END,
     ARRAY['EXECUTE']
@@ -30,50 +30,50 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     CASE
       WHEN relname IN ('meta', 'server', 'since', 'token')
         THEN 'lock'
-      WHEN relname IN ('fences', 'guarded', 'refusal')
-        THEN 'guard'
+      WHEN relname IN ('fences', 'periods')
+        THEN 'fence'
       ELSE 'owner'
     END,
     CASE relname WHEN 'token' THEN ARRAY['SELECT', 'USAGE'] ELSE ARRAY['SELECT'] END
   FROM pg_class WHERE relnamespace = 'pawl'::regnamespace AND relkind IN ('r', 'S', 'v')
 $$;
 
--- Lets a role and its members use every fence and every record of this database.
-CREATE OR REPLACE FUNCTION pawl.grant_guard(role name) RETURNS void
+-- Lets a role and its members use every fence and the records of once per period in this database.
+CREATE OR REPLACE FUNCTION pawl.grant_fence(role name) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
   item record;
 BEGIN
   EXECUTE format('GRANT USAGE ON SCHEMA pawl TO %I', role);
-  FOR item IN SELECT * FROM pawl.objects() WHERE level = 'guard' LOOP
+  FOR item IN SELECT * FROM pawl.objects() WHERE level = 'fence' LOOP
     EXECUTE format('GRANT %s ON %s TO %I',
       array_to_string(item.privileges, ', '), item.object, role);
   END LOOP;
 END $$;
 
--- Undoes pawl.grant_guard(). The role can still use locks.
-CREATE OR REPLACE FUNCTION pawl.revoke_guard(role name) RETURNS void
+-- Undoes pawl.grant_fence(). The role can still use locks.
+CREATE OR REPLACE FUNCTION pawl.revoke_fence(role name) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
   item record;
 BEGIN
-  FOR item IN SELECT * FROM pawl.objects() WHERE level = 'guard' LOOP
+  FOR item IN SELECT * FROM pawl.objects() WHERE level = 'fence' LOOP
     IF pg_get_userbyid(item.owner) = role THEN
-      RAISE EXCEPTION 'pawl: cannot revoke guard access from %, which owns schema pawl', role
+      RAISE EXCEPTION 'pawl: cannot revoke fence access from %, which owns schema pawl', role
         USING ERRCODE = 'invalid_parameter_value';
     END IF;
     EXECUTE format('REVOKE ALL ON %s FROM %I CASCADE', item.object, role);
   END LOOP;
 END $$;
 
--- A restore without privileges makes every function executable by PUBLIC. SECURITY DEFINER guard
+-- A restore without privileges makes every function executable by PUBLIC. SECURITY DEFINER
 -- functions call this first, so that they stay closed until `pawl init` has run again.
 CREATE OR REPLACE FUNCTION pawl.check_privileges() RETURNS void LANGUAGE plpgsql STABLE AS $$
 BEGIN
   IF pg_catalog.has_function_privilege('public'::pg_catalog.name,
        'pawl.check_privileges()'::pg_catalog.regprocedure::pg_catalog.oid, 'EXECUTE')
      AND NOT pg_catalog.pg_has_role(session_user, current_user, 'MEMBER') THEN
-    RAISE EXCEPTION 'pawl: guards are disabled because PUBLIC may execute internal functions'
+    RAISE EXCEPTION 'pawl: fences are disabled because PUBLIC may execute internal functions'
       USING ERRCODE = 'insufficient_privilege',
         HINT = 'This follows a restore without privileges. As the schema''s owner: pawl init URL';
   END IF;

@@ -46,7 +46,7 @@ BEGIN
   ignored := set_config('pawl.unfenced', CASE
     WHEN lock IS NULL THEN 'the row has no lock name'
     WHEN token <> '' THEN format('pawl.lock fences only for a role with a grant; as the owner of '
-      'schema pawl, run SELECT pawl.grant_guard(%L)', current_user)
+      'schema pawl, run SELECT pawl.grant_fence(%L)', current_user)
     ELSE format('first call pawl.fence for lock %L in the same transaction', lock) END, true);
   RETURN true;
 END $$;

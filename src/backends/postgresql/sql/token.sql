@@ -79,7 +79,7 @@ BEGIN
       RAISE EXCEPTION 'pawl: the token counter is exhausted (% of @TOKEN_MAX@)', counter
         USING ERRCODE = 'sequence_generator_limit_exceeded',
           HINT = 'While no lock is held, run setval(''pawl.token'', N) as the schema''s owner. '
-            'N must exceed every token that a guard has seen.';
+            'N must exceed every token that a fence has seen.';
     END IF;
 
     BEGIN

@@ -1,4 +1,4 @@
--- Constants for every script except guard.lua. embed.py substitutes them at build time.
+-- Constants for the scripts. embed.py substitutes them at build time.
 --@constants ../../../base/token.h
 --@constants ../../../net/resp/layout.h
 --@constants ../layout.h

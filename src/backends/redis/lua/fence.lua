@@ -1,25 +1,29 @@
 -- Changes the fence of the application's own keys. The scripts of pawl_fence_lua check it.
 --
--- KEYS[1]  the fence, a hash
--- ARGV[1]  operation: seal or reset
--- ARGV[2]  token
--- ARGV[3]  for seal, the URL scheme of the lock, or '' if unknown.
---          For reset, the highest token that may be replaced.
+-- KEYS[1]  the fence, a hash with the fields token, service and at, the Unix time of its last use
+-- ARGV[1]  operation: seal, reset or remove
+-- ARGV[2]  the token. For remove, the time that the last use must be below.
+-- ARGV[3]  for seal, the URL scheme of the lock, or '' if unknown
 --
--- Returns {answer, the fence's previous token}. The answer is ok, local, stale or missing.
-local fence_key, operation, token = KEYS[1], ARGV[1], ARGV[2]
-local stored_token, origin = unpack(redis.call('HMGET', fence_key, 'token', 'service'))
+-- Returns ok, local, stale or kept.
+local fence_key, operation, token, service = KEYS[1], ARGV[1], ARGV[2], ARGV[3]
+local stored_token, origin, at = unpack(redis.call('HMGET', fence_key, 'token', 'service', 'at'))
+
+if operation == 'remove' then
+  if not tonumber(at) or tonumber(at) >= tonumber(ARGV[2]) then return 'kept' end
+  redis.call('DEL', fence_key)
+  return 'ok'
+end
 
 if operation == 'reset' then
-  if not stored_token then return {'missing', ''} end
-  if tonumber(stored_token) > tonumber(ARGV[3]) then return {'stale', stored_token} end
-  redis.call('HDEL', fence_key, 'service')
+  redis.call('DEL', fence_key)
 else
-  local service, is_local = ARGV[3], {file = true, mem = true}
-  if is_local[service] and origin and not is_local[origin] then return {'local', stored_token} end
-  if tonumber(token) < tonumber(stored_token or 0) then return {'stale', stored_token} end
+  local is_local = {file = true, mem = true}
+  if is_local[service] and origin and not is_local[origin] then return 'local' end
+  if tonumber(token) < tonumber(stored_token or 0) then return 'stale' end
   if service ~= '' then redis.call('HSET', fence_key, 'service', service) end
 end
 
-redis.call('HSET', fence_key, 'token', token)
-return {'ok', stored_token or ''}
+local has_time, time = pcall(redis.call, 'TIME')
+redis.call('HSET', fence_key, 'token', token, 'at', has_time and time[1] or '')
+return 'ok'

@@ -9,7 +9,7 @@
 --
 --     time 1000   primary A seeds the counter, and then issues 1001 to 1005
 --     time 9000   replica B is promoted with the counter at 1003; it reseeds and issues 9001
---     time 9500   A is still running and issues 1006, which a guard that has seen 9001 rejects
+--     time 9500   A is still running and issues 1006, which a fence that has seen 9001 rejects
 --
 -- The clock rule issues max(last + 1, now) instead. It needs no identity, so it works where INFO is
 -- denied. It is weaker, because A would issue 9500 and overtake B.

@@ -302,8 +302,8 @@ static int lock_on_mount(const char *type) {
         "mkdir /proc/self; echo '1 1 0:1 / %s rw - %s x rw,local_lock=none' >/proc/self/mountinfo",
         dir, type);
 
-    bool guard_works = directory_check_mount(dir, USE_GUARD, NULL) == PAWL_OK;
-    if (guard_works != (strcmp(type, "nfs4") == 0)) return 3;
+    bool fence_works = directory_check_mount(dir, USE_FENCES, NULL) == PAWL_OK;
+    if (fence_works != (strcmp(type, "nfs4") == 0)) return 3;
 
     if (directory_open(dir, false, &directory, &error) != PAWL_EUNSAFE ||
         !strstr(error.message, type))

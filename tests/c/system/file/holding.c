@@ -1,9 +1,9 @@
 /* Tests of held locks: duplicated descriptors, dead holders, replaced files, shared directories
  * and listing. */
+#include "backends/file/fence_file.h"
 #include "backends/file/lockfile.h"
 #include "backends/file/sweep.h"
 #include "backends/file/token.h"
-#include "guard/store.h"
 #include "os/clock.h"
 #include "tests/c/lib/blocking.h"
 #include "tests/c/system/file/contenders.h"
@@ -372,23 +372,21 @@ static void test_sweep_removes_only_expired_period_records(void **state) {
         int age_hours;
         bool kept;
     } files[] = {
-        {".pawl-once%3A60%3Aold.lock", 99, false},
-        {".pawl-once%3A60%3Aold.record", 73, false},
-        {".pawl-once%3A60%3Aused.lock", 99, true},
-        {".pawl-once%3A60%3Aused.record", 49, true},
-        {".pawl-once%3A60%3Alocked.lock", 99, true},
-        {".pawl-once%3A60%3Alocked.record", 99, true},
-        {"data.lock", 99, true},
-        {"data.record", 99, true},
+        {".pawl-once.60.old", 73, false},
+        {".pawl-once.60.used", 49, true},
+        {".pawl-once.60.locked", 99, true},
+        {"data", 99, true},
     };
     for (size_t i = 0; i < sizeof files / sizeof *files; i++) {
         struct timespec at = {.tv_sec = clock_wall_us() / 1000000 - files[i].age_hours * 3600};
-        write_file(in_dir(files[i].file), "", 0);
+        char text[FENCE_FILE_SIZE];
+        struct fence record = {.token = 1, .at_ms = at.tv_sec * 1000, .lock = "job"};
+        write_file(in_dir(files[i].file), text, fence_format(&record, text));
         assert_int_equal(utimensat(AT_FDCWD, in_dir(files[i].file), (struct timespec[]){at, at}, 0),
                          0);
     }
 
-    int fd = open(in_dir(".pawl-once%3A60%3Alocked.lock"), O_RDWR | O_CLOEXEC);
+    int fd = open(in_dir(".pawl-once.60.locked"), O_RDWR | O_CLOEXEC);
     assert_int_equal(fcntl(fd, F_OFD_SETLK, &(struct flock){.l_type = F_WRLCK, .l_len = 1}), 0);
     sweep_all_period_records();
     close(fd);
@@ -672,26 +670,6 @@ static void test_unusual_names_are_distinct_and_listed(void **state) {
     contender_close(&holder_b);
 }
 
-/* A newer holder may have written in the meantime, through a new lock file. */
-static void test_dir_guard_does_not_commit_after_its_lock_file_is_removed(void **state) {
-    (void)state;
-    extern const struct guard_store_ops guard_dir;
-    struct guard_store *store;
-    struct guard_state before;
-    struct guard_target target = {.resource = "r", .deadline_ns = default_deadline().at_ns};
-    assert_int_equal(guard_dir.open(&(struct url){.path = dir}, &store, NULL), PAWL_OK);
-    assert_int_equal(guard_dir.begin(store, &target, &before, NULL), PAWL_OK);
-    assert_int_equal(unlink(in_dir("r.lock")), 0);
-
-    struct guard_mark mark = {.rule = PAWL_RULE_GE, .token = 7, .lock = "x"};
-    struct guard_change change = {.mark = &mark};
-    assert_int_equal(guard_dir.commit(store, &change, NULL), PAWL_EUNREACHABLE);
-    assert_int_equal(access(in_dir("r.record"), F_OK), -1);
-
-    guard_dir.end(store);
-    guard_dir.close(store);
-}
-
 int main(void) {
 #define TEST(f) cmocka_unit_test_setup_teardown(f, dir_setup, dir_teardown)
     const struct CMUnitTest tests[] = {
@@ -713,7 +691,6 @@ int main(void) {
         TEST(test_list_shows_readers_and_waiters_in_order),
         TEST(test_listing_never_makes_a_lock_busy),
         TEST(test_unusual_names_are_distinct_and_listed),
-        TEST(test_dir_guard_does_not_commit_after_its_lock_file_is_removed),
     };
     return cmocka_run_group_tests_name("file_holding", tests, NULL, NULL);
 }

@@ -4,5 +4,5 @@
 
 static const struct backend_ops backend = {.caps = {.scheme = "fake"}};
 
-MODULE_DEFINE(fake, &backend, NULL);
+MODULE_DEFINE(fake, &backend);
 __attribute__((visibility("default"))) const struct module MODULE_SYMBOL(old) = {MODULE_ABI - 1};

@@ -30,7 +30,7 @@ JNIEXPORT jint JNICALL JNI_OnLoad(JavaVM *vm, void *reserved) {
 }
 
 jlong NATIVE(open, jbyteArray url, jlong ttl_ms, jlong margin_ms, jint max_pending,
-             jbyteArray label, jboolean for_correctness, jboolean guarded, jbyteArray password) {
+             jbyteArray label, jboolean for_correctness, jboolean fenced, jbyteArray password) {
     name_buffer buffer;
     pawl_options options = PAWL_OPTIONS_INIT;
     if (ttl_ms) options.ttl_ms = ttl_ms;
@@ -38,7 +38,7 @@ jlong NATIVE(open, jbyteArray url, jlong ttl_ms, jlong margin_ms, jint max_pendi
     options.max_pending = max_pending;
     options.label = read_name(env, label, buffer);
     options.for_correctness = for_correctness;
-    options.flags = PAWL_PROBLEM_EVENTS | (guarded ? PAWL_GUARDED : 0);
+    options.flags = PAWL_PROBLEM_EVENTS | (fenced ? PAWL_FENCED : 0);
     options.first_password = take_text(env, password);
     const char *text = take_text(env, url);
 

@@ -66,3 +66,22 @@ void NATIVE(classify, jbyteArray messages, jbyteArray lock) {
     name_buffer buffer;
     check(env, code, read_name(env, lock, buffer), &error);
 }
+
+void NATIVE(fenceDirectory, jbyteArray draft, jbyteArray path, jbyteArray lock, jlong token,
+            jbyteArray service, jboolean strict) {
+    name_buffer lock_buffer, service_buffer;
+    pawl_grant grant = {sizeof grant, read_name(env, lock, lock_buffer), token,
+                        read_name(env, service, service_buffer)};
+    pawl_fence_options options = PAWL_FENCE_OPTIONS_INIT;
+    options.strict = strict;
+
+    const char *from = take_text(env, draft);
+    const char *to = take_text(env, path);
+    pawl_error error = PAWL_ERROR_INIT;
+    int code = !to    ? PAWL_OK /* an exception is pending */
+               : from ? pawl_fenced_replace(from, to, &grant, &options, &error)
+                      : pawl_seal_directory(to, &grant, &options, &error);
+    drop_text(env, draft, from);
+    drop_text(env, path, to);
+    check(env, code, grant.lock, &error);
+}

@@ -92,7 +92,7 @@ public final class Client implements AutoCloseable {
         byte[] first = Password.fetch(options.password);
         long pointer = Threads.Blocking.SHARED.call(Native.FOREVER,
                 () -> Native.open(Native.encode(url), options.ttlMs, options.marginMs,
-                        options.maxPending, options.label, options.forCorrectness, options.guarded,
+                        options.maxPending, options.label, options.forCorrectness, options.fenced,
                         first));
         handle = new Handle(pointer, new Threads.Blocking(), this::free, Client::closedError);
         service = Native.service(pointer);

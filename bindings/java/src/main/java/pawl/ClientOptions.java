@@ -12,7 +12,7 @@ public final class ClientOptions extends Options<ClientOptions> {
     int maxPending;
     byte[] label;
     boolean forCorrectness;
-    boolean guarded;
+    boolean fenced;
     Supplier<String> password;
     Consumer<LockEvent> listener;
 
@@ -62,8 +62,8 @@ public final class ClientOptions extends Options<ClientOptions> {
         return with(copy -> copy.forCorrectness = true);
     }
 
-    /** States that a guard checks the tokens, so {@link #forCorrectness} accepts leases. */
-    public ClientOptions guarded() {
-        return with(copy -> copy.guarded = true);
+    /** States that a fence checks the tokens, so {@link #forCorrectness} accepts leases. */
+    public ClientOptions fenced() {
+        return with(copy -> copy.fenced = true);
     }
 }

@@ -1,6 +1,6 @@
 package pawl;
 
-/** The client or guard is closed. */
+/** The client is closed. */
 public class ClosedException extends PawlException {
     private static final long serialVersionUID = 1;
 

@@ -2,6 +2,7 @@ package pawl;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
+import java.nio.file.Path;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.util.ArrayList;
@@ -14,7 +15,7 @@ import java.util.Set;
 import java.util.StringJoiner;
 
 /**
- * Fences for data in the application's own SQL database or Redis server.
+ * Fences for data in a directory, or in the application's own SQL database or Redis server.
  *
  * <p>A fence is the highest token of one lock that a store has seen. Each transaction checks and
  * raises it before its first read. A later holder waits until that transaction has ended, even if
@@ -99,6 +100,55 @@ public final class Fences {
     }
 
     /**
+     * Raises the fence of an existing directory for each name of the lock, so that earlier holders
+     * are refused from now on. Call it before reading a file that you will {@link #replace}.
+     */
+    public static void seal(Grant lock, Path directory) {
+        for (Grant grant : grants(lock)) fenceDirectory(grant, null, directory, false);
+    }
+
+    /**
+     * Replaces a file with the content of a draft, unless the token is stale. Readers and a crash
+     * see the old content or the new. An existing file keeps its mode and ACL.
+     *
+     * <p>The fence belongs to the file's directory. The draft can be on any file system, and is
+     * removed after a success. No other holder may use it.
+     *
+     * @throws StaleTokenException if a later holder has raised the fence
+     * @throws WrongLockException if the lock is local, but a server's lock has raised the fence
+     * @throws DeniedException if a path is missing, or permission is denied
+     * @throws UnsafeException if the fence is damaged, or the file is not a regular file
+     * @throws LockTimeoutException if other writers kept the fence locked for 10 s
+     * @throws IllegalArgumentException if the lock has several names; pass the grant of one
+     */
+    public static void replace(Grant lock, Path draft, Path file) {
+        replace(lock, draft, file, false);
+    }
+
+    /** Like {@link #replace(Grant, Path, Path)}. If {@code strict}, a token may write only once. */
+    public static void replace(Grant lock, Path draft, Path file, boolean strict) {
+        if (grants(lock).size() > 1) {
+            throw new IllegalArgumentException(Native.about(lock.name(),
+                    "one lock name protects a file; pass the grant of one name"));
+        }
+        fenceDirectory(lock, encode(draft), file, strict);
+    }
+
+    private static void fenceDirectory(Grant grant, byte[] draft, Path path, boolean strict) {
+        Native.load();
+        Threads.Blocking.SHARED.call(Native.FOREVER, () -> {
+            Native.fenceDirectory(draft, encode(path), Native.encodeName(grant.name()),
+                    grant.token(), Native.encodeService(grant), strict);
+            return null;
+        });
+    }
+
+    /** Only a path of the default file system has a File. */
+    private static byte[] encode(Path path) {
+        return Native.encode(path.toFile().getAbsolutePath());
+    }
+
+    /**
      * Creates what fences need. Any role that may fence can repeat it. On MySQL and H2, it commits
      * an open transaction.
      */
@@ -173,7 +223,7 @@ public final class Fences {
     static void throwIfRefused(Throwable error, Grant lock) {
         List<Throwable> causes = causes(error);
         for (Throwable cause : causes) {
-            if (cause instanceof GuardException refusal) throw refusal;
+            if (cause instanceof RefusedException refusal) throw refusal;
         }
 
         // A C string would end at a NUL.

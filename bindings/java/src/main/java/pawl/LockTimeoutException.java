@@ -1,6 +1,6 @@
 package pawl;
 
-/** The lock or guarded resource stayed busy until the timeout. */
+/** The lock or fence stayed busy until the timeout. */
 public class LockTimeoutException extends LockBusyException {
     private static final long serialVersionUID = 1;
 

@@ -30,14 +30,6 @@ final class Native {
     static final int FAULT_OUTAGE = 2;
     static final int FAULT_RECOVERY = 3;
 
-    static final int RULE_GE = 1;
-    static final int RULE_GT = 2;
-
-    // The kinds of write().
-    static final int PUT = 0;
-    static final int SEAL = 1;
-    static final int ENTER = 2;
-
     // The kinds of text that generate() returns.
     static final int FENCE_SQL = 0;
     static final int SEAL_SQL = 1;
@@ -121,7 +113,7 @@ final class Native {
             case 15 -> new DeadlockException(message);
             case 101 -> new StaleTokenException(message);
             case 102 -> new WrongLockException(message);
-            case 103, 105 -> new BadTokenException(message);
+            case 103, 104 -> new BadTokenException(message);
             default -> new PawlException(message);
         };
 
@@ -139,7 +131,7 @@ final class Native {
     }
 
     static native long open(byte[] url, long ttlMs, long marginMs, int maxPending, byte[] label,
-            boolean forCorrectness, boolean guarded, byte[] password);
+            boolean forCorrectness, boolean fenced, byte[] password);
     static native void setPassword(long client, byte[] password); // null keeps the last one
     static native void connect(long client);
     static native void shutdown(long client);
@@ -173,14 +165,8 @@ final class Native {
     static native boolean isPeriodDone(long lock, byte[] period);
     static native void commitPeriod(long lock, byte[] period);
 
-    static native long openGuard(byte[] url, long waitMs, byte[] writer, byte[] password);
-    static native void setGuardPassword(long guard, byte[] password);
-    static native void freeGuard(long guard);
-    static native void write(long guard, int kind, byte[] resource, byte[] lock, long token,
-            byte[] service, int rule, byte[] data);
-    static native void leave(long guard);
-    static native byte[] get(long guard, byte[] resource);
-
+    static native void fenceDirectory(byte[] draft, byte[] path, byte[] lock, long token,
+            byte[] service, boolean strict); // seals if the draft is null
     static native String[] generate(
             int kind, byte[] dialectOrScript, byte[] lock, long token, byte[] service);
     static native String[] installSql(byte[] dialect);

@@ -2,7 +2,7 @@ package pawl;
 
 /**
  * Faults for an application's tests. They need a client for mem:, and throw {@link
- * UnsupportedOperationException} otherwise. A fault affects all clients and guards with the same
+ * UnsupportedOperationException} otherwise. A fault affects all clients with the same
  * URL, so give each test its own "mem:NAME".
  */
 public final class Testing {

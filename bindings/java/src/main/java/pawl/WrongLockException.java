@@ -1,7 +1,7 @@
 package pawl;
 
-/** The resource belongs to another lock, or the fence refuses local locks. */
-public class WrongLockException extends GuardException {
+/** The lock is local, but a server's lock has raised its fence. */
+public class WrongLockException extends RefusedException {
     private static final long serialVersionUID = 1;
 
     public WrongLockException(String message) {

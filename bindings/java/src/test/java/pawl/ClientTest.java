@@ -203,7 +203,6 @@ class ClientTest {
     @Test
     void garbageCollectionKeepsLocks() throws Exception {
         open("redis").acquire(name);
-        new Guard(url("redis")).get(name);
         System.gc();
         assertTrue(client.tryAcquire(name).isEmpty());
     }
@@ -253,14 +252,12 @@ class ClientTest {
         var password = new AtomicReference<>("first");
         String url = url("redis").replace("//", "//rotated@");
         var options = new ClientOptions().withTtl(LONG).withPassword(password::get);
-        var guardOptions = new GuardOptions().withTimeout(LONG).withPassword(password::get);
         try (var admin = new Jedis(URI.create(url("redis")), (int) LONG.toMillis());
-             var user = new Client(url, options);
-             var guard = new Guard(url, guardOptions)) {
+             var user = new Client(url, options)) {
             password.set("second");
             admin.aclSetUser("rotated", "reset", "on", ">second", "~*", "&*", "+@all");
             try (Held lock = user.acquire(name, LONG)) {
-                guard.seal(name, lock);
+                lock.verify();
             }
         }
 
@@ -272,7 +269,7 @@ class ClientTest {
     void errorsAreTyped() throws Exception {
         var strict = new ClientOptions().forCorrectness();
         assertThrows(UnsafeException.class, () -> new Client(url("redis"), strict));
-        new Client(url("redis"), strict.guarded()).close();
+        new Client(url("redis"), strict.fenced()).close();
         assertThrows(IllegalArgumentException.class, () -> new Client("redis://host?typo=1"));
 
         try (var down = new Client("redis://127.0.0.1:1");

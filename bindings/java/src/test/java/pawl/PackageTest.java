@@ -183,7 +183,7 @@ class PackageTest {
         run(java.get() + "/bin/java", "-XX:TieredStopAtLevel=1", "-cp", CLASS_PATH,
                 "-Djdk.virtualThreadScheduler.parallelism=1",
                 "-Djdk.virtualThreadScheduler.maxPoolSize=1",
-                VirtualThreads.class.getName(), url("redis"), "dir:" + directory.resolve("store"));
+                VirtualThreads.class.getName(), url("redis"));
     }
 
     private static boolean hasVirtualThreads(Path home) {

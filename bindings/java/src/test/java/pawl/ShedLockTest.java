@@ -3,6 +3,7 @@ package pawl;
 import static org.junit.jupiter.api.Assertions.*;
 import static pawl.Services.*;
 
+import java.nio.file.Path;
 import java.time.Duration;
 import java.util.concurrent.CompletableFuture;
 import net.javacrumbs.shedlock.core.ClockProvider;
@@ -12,6 +13,7 @@ import net.javacrumbs.shedlock.core.LockExtender;
 import net.javacrumbs.shedlock.core.SimpleLock;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
+import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.MethodSource;
 import org.junit.jupiter.params.provider.ValueSource;
@@ -111,17 +113,17 @@ class ShedLockTest {
     }
 
     @Test
-    void taskFencesItsWritesWithItsLock() {
-        try (var client = open("mem"); var guard = new Guard(url("mem"))) {
+    void taskFencesItsWritesWithItsLock(@TempDir Path directory) {
+        try (var client = open("mem")) {
             Runnable task = () -> {
                 LockView lock = PawlLockProvider.currentLock();
-                guard.seal(name, lock);
+                Fences.seal(lock, directory);
                 Testing.lose(client, name);
-                guard.seal(name, client.tryAcquire(name).orElseThrow());
+                Fences.seal(client.tryAcquire(name).orElseThrow(), directory);
 
                 assertThrows(LockExtender.LockCanNotBeExtendedException.class,
                         () -> LockExtender.extendActiveLock(LONG, Duration.ZERO));
-                guard.seal(name, PawlLockProvider.currentLock());
+                Fences.seal(PawlLockProvider.currentLock(), directory);
             };
 
             var executor = new DefaultLockingTaskExecutor(new PawlLockProvider(client));

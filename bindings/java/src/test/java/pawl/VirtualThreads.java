@@ -15,7 +15,7 @@ import java.util.concurrent.Future;
 import java.util.concurrent.FutureTask;
 
 /**
- * Usage: VirtualThreads REDIS_URL GUARD_URL, on a JVM with a single carrier thread.
+ * Usage: VirtualThreads REDIS_URL, on a JVM with a single carrier thread.
  *
  * <p>Virtual threads also relay the traffic to Redis, so a call that keeps the carrier never gets
  * its reply.
@@ -34,32 +34,10 @@ final class VirtualThreads {
         });
         start(() -> callEverything("redis://127.0.0.1:" + relay.getLocalPort())).get();
 
-        start(() -> writeWhileOthersWait(args[1])).get();
         callDuringAnOutage();
 
         int peak = ManagementFactory.getThreadMXBean().getPeakThreadCount();
         if (peak > 500) throw new AssertionError(peak + " platform threads");
-    }
-
-    /** The holder needs the carrier and a platform thread, while more writers than threads wait. */
-    private static Void writeWhileOthersWait(String url) throws Exception {
-        var patient = new GuardOptions().withTimeout(Services.LONG);
-        var shared = new Guard(url, patient);
-        var grant = Grant.of("lock", 1);
-        var writers = new ArrayList<Future<?>>();
-        shared.run("busy", grant, () -> {
-            for (int i = 0; i < 80; i++) {
-                Guard guard = i == 0 ? shared : new Guard(url, patient);
-                writers.add(start(() -> {
-                    guard.run("busy", grant, () -> Thread.sleep(1));
-                    return null;
-                }));
-            }
-            Thread.sleep(20);
-            new Guard(url, patient).put("free", grant, new byte[1]);
-        });
-        for (var writer : writers) writer.get();
-        return null;
     }
 
     private static void callDuringAnOutage() throws Exception {
@@ -76,13 +54,10 @@ final class VirtualThreads {
 
     private static Void callEverything(String url) throws Exception {
         String name = Services.uniqueName();
-        try (var client = new Client(url); var guard = new Guard(url)) {
+        try (var client = new Client(url)) {
             client.connect();
             client.runOnce(name, Duration.ofDays(1), (lock, day) -> lock.verify());
             client.runWithLock(name, new LockOptions().withFixedLease(Services.LONG), lock -> {
-                guard.seal(name, lock);
-                guard.put(name, lock, new byte[1]);
-                guard.get(name).orElseThrow();
                 client.leader(name).orElseThrow();
                 lock.extend(Services.LONG);
                 lock.releaseAfter(Services.LONG);

@@ -1,0 +1,36 @@
+/* The fences of a directory. DIRECTORY/.pawl-fences has one file for each lock (fence_file.h).
+ *
+ * A request uses the fence of its own directory, and creates it if necessary. It also uses the
+ * fence that any directory above has for the same lock, so that a seal covers a whole tree. It
+ * locks all of them from the top down, checks them, and only then raises them. They stay locked
+ * until the caller has changed the data, so a later holder never reads before that change. */
+#ifndef PAWL_BACKENDS_FILE_FENCE_H
+#define PAWL_BACKENDS_FILE_FENCE_H
+#include "backends/file/fence_file.h"
+
+#define FENCES_NAME ".pawl-fences"
+
+/* Opens and checks a directory of the user's data. The caller closes ret->fd after PAWL_OK. */
+int fence_open_data(const char *path, struct fence_directory *ret, pawl_error *error);
+
+/* The fences that a request has passed. */
+struct pawl_passage;
+
+/* Checks and raises the fences of an open directory. After PAWL_OK they are durable, and other
+ * writers wait until fence_leave. */
+int fence_pass(const struct fence_directory *data, const struct fence *claim,
+               enum fence_intent intent, bool strict, int64_t deadline_ns,
+               struct pawl_passage **ret, pawl_error *error);
+
+/* Unlocks the fences and frees `passage`, which may be NULL. Fails if one of them has been removed.
+ */
+int fence_leave(struct pawl_passage *passage, pawl_error *error);
+
+extern const struct fence_ops directory_fence_ops;
+
+/* --- replace.c --- */
+
+/* Replaces the file `path` with the rest of `source_fd`. A new file gets `mode`, less the umask. */
+int fence_replace(int source_fd, mode_t mode, const char *path, const struct fence *claim,
+                  const pawl_fence_options *options, pawl_error *error);
+#endif

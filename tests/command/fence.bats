@@ -1,0 +1,230 @@
+# Tests pawl fence and pawl run --seal on a directory. See tests/faults/test_fences.py for servers.
+load helper
+
+setup() {
+    pawl_setup
+    PAWL_BIN=$(readlink -f "$PAWL_BIN")
+    export PAWL_NAME=acct
+    cd "$BATS_TEST_TMPDIR"
+    mkdir locks bank
+}
+
+# write TOKEN DATA [OPTION...]
+write() { printf %s "$2" | pawl fence write bank/balance --token "$1" "${@:3}"; }
+seal() { pawl fence exec "$1" --token "$2" "${@:3}" -- true; }
+token_of() { pawl fence show "$1" acct --json | jq -r .token; }
+
+# Guarantees: fence-13
+@test "a stale write exits 121, names the writer and both tokens, and changes nothing" {
+    printf 2500 | PAWL_TOKEN=1596043852633178 pawl fence write bank/balance
+    run --separate-stderr -121 write 1 1500
+    [[ $stderr =~ ^"pawl: bank/balance: stale token 1; current is 1596043852633178, written by "[^\ ]+" (pid "[0-9]+", "[^\ ]+") "[0-9]+" "m?s" ago. Nothing was changed."$ ]]
+    [ "$(<bank/balance)" = 2500 ]
+    [ "$(ls -A bank | xargs)" = ".pawl-fences balance" ]
+
+    seal bank 1596043852633179 --by "worker 2"
+    run -121 write 1596043852633178 1500
+    assert_output_contains "sealed by worker 2"
+}
+
+# Guarantees: fence-13
+@test "a damaged, local or missing token exits 119 with its own message" {
+    PAWL_TOKEN=7 PAWL_SERVICE=redis write 7 a
+    for token in 9007199254740991 1.5e3 9007199254740992; do
+        run -119 write $token x
+        assert_output_contains "damaged token"
+    done
+    PAWL_TOKEN=9 PAWL_SERVICE=file run -119 write 9 x
+    assert_output_contains "local token 9"
+
+    # PAWL_TOKEN belongs to the lock acct.
+    PAWL_TOKEN=9 run -119 pawl fence write bank/balance --lock other </dev/null
+    assert_output_contains "no token"
+    run -125 env -u PAWL_NAME "$PAWL_BIN" fence write bank/balance --token 9 </dev/null
+    assert_output_contains "no lock specified"
+
+    run -119 write 9007199254740991 x --lock new
+    [ "$(<bank/balance)" = a ]
+    [ "$(ls -A bank/.pawl-fences)" = acct ]
+}
+
+@test "--strict allows one write per token, also after a seal" {
+    seal bank 7
+    write 7 a --strict
+    seal bank 7
+    run -121 write 7 b --strict
+    assert_output_contains "one write per token"
+    write 8 c --strict
+    write 8 d
+}
+
+@test "each lock name has its own fence, which cannot escape the directory" {
+    names=(acct ../../escape . 'a b' "$(printf 'x%.0s' {1..511})"{1,2})
+    for i in "${!names[@]}"; do write $((100 - i)) x --lock "${names[i]}"; done
+    for i in "${!names[@]}"; do run -121 write $((99 - i)) x --lock "${names[i]}"; done
+    diff <(printf '%s\n' "${names[@]}" | sort) <(pawl fence show bank --json | jq -r .lock | sort)
+}
+
+# Guarantees: fence-17
+@test "a seal covers subdirectories and other paths to the directory" {
+    mkdir -p bank/eu/de
+    ln -s bank/eu link
+    pawl fence write bank/eu/de/balance --token 7 <<<old
+    seal bank 8
+    for file in bank/eu/de/balance bank/eu/new link/de/balance; do
+        run -121 pawl fence write $file --token 7 <<<stale
+        assert_output_contains "/bank/.pawl-fences: stale token 7"
+    done
+
+    pawl fence write link/de/balance --token 9 <<<new
+    [ "$(token_of bank)" = 9 ]
+}
+
+@test "a missing directory, a link or another kind of file is refused" {
+    run -120 pawl fence write nowhere/file --token 7 </dev/null
+    assert_output_contains "does not exist"
+    run -120 pawl run --seal nowhere acct touch ran
+
+    ln -s ../target bank/link
+    mkfifo bank/fifo
+    mkdir bank/sub
+    for file in link fifo sub; do run -119 pawl fence write bank/$file --token 7 </dev/null; done
+
+    seal bank 7
+    for file in bank/ bank/.pawl-fences{,/acct} redis://host/key; do
+        run -125 pawl fence write $file --token 7 </dev/null
+    done
+    for store in dir:bank etcd://127.0.0.1:1 ''; do run -125 pawl run --seal "$store" acct touch ran; done
+    [ -z "$(find nowhere target ran 2>/dev/null)" ]
+}
+
+@test "a damaged fence refuses every token until it is reset" {
+    write 70 a
+    sed -i 's/token 70/token 10/' bank/.pawl-fences/acct
+    run -119 write 80 b
+    assert_output_contains "is damaged"
+    run -119 pawl fence show bank
+    pawl fence prune bank --older-than 0 --json | jq -e '.removed == 0 and .undated == 1'
+
+    : >bank/.pawl-fences/acct
+    run -119 write 80 b
+    head -c 2000 /dev/zero >bank/.pawl-fences/acct
+    pawl fence reset bank acct --to 70
+    run -121 write 69 c
+    write 80 d
+}
+
+@test "exec runs its command while later holders wait, and returns its status" {
+    write 7 a
+    run -121 pawl fence exec bank --token 6 -- touch ran
+    run -3 pawl fence exec bank --token 8 -- sh -c 'exit 3'
+    run -127 --separate-stderr pawl fence exec bank --token 8 -- /nonesuch
+
+    mkfifo go
+    pawl fence exec bank --token 9 --by inner -- \
+        sh -c 'read x <go; echo inner | "$0" fence write bank/balance --token 9' "$PAWL_BIN" 3>&- &
+    command=$!
+    exec {go}>go
+    run -124 write 10 impatient -w 0
+    assert_output_contains "probably inner"
+    run -124 seal bank 9 -w 0
+    run -121 write 8 stale
+    write 1 other --lock other
+
+    write 10 later -w 60 3>&- {go}>&- &
+    wait_until 30 grep "OFDLCK.*READ.*:$(stat -c %i bank/.pawl-fences/acct) " /proc/locks
+    echo >&$go
+    wait $command
+    wait
+    [ "$(<bank/balance)" = later ]
+    [ ! -e ran ]
+}
+
+@test "exec reports a command that has removed the fence" {
+    run -119 pawl fence exec bank --token 7 -- rm -r bank/.pawl-fences
+    assert_output_contains "was removed"
+}
+
+@test "a writer that is still reading blocks nobody, and a killed one leaves nothing behind" {
+    mkfifo input
+    for ending in resume kill; do
+        "$PAWL_BIN" fence write bank/balance --token 7 <input 3>&- &
+        writer=$!
+        exec {input}>input
+        wait_until 30 test -e bank/.pawl-draft.0
+        write 8 new -w 0
+
+        [ $ending = resume ] || kill -KILL $writer
+        exec {input}>&-
+        wait $writer && return 1
+    done
+    write 8 new
+    [ "$(ls -A bank | xargs)" = ".pawl-fences balance" ]
+}
+
+@test "binary and empty input is stored, but a closed descriptor is not empty input" {
+    printf '\xff\x00\n' | pawl fence write bank/balance --token 1
+    run -125 bash -c '"$@" <&-' - "$PAWL_BIN" fence write bank/balance --token 6
+    [ "$(od -An -tx1 bank/balance | tr -d ' ')" = ff000a ]
+    write 1 ""
+    [ ! -s bank/balance ]
+
+    run -125 bash -c '"$@" >&-' - "$PAWL_BIN" fence show bank
+    run -125 bash -c '"$@" <&-' - env PAWL_CONFIG=/dev/stdin "$PAWL_BIN" ls
+    run bash -c '"$@" >&-' - "$PAWL_BIN" run --receipt /dev/stdout n true
+    assert_output_contains /dev/stdout
+}
+
+@test "fence reports usage errors" {
+    run -125 pawl fence
+    run -125 pawl fence prine bank
+    assert_output_contains "did you mean 'prune'?"
+    run -125 pawl fence reset bank acct
+    run -125 pawl fence prune bank
+}
+
+@test "run --seal seals every store, or releases the lock without running the command" {
+    mkdir second
+    pawl run --seal bank --seal second acct sh -c true
+    [[ $(pawl fence show second acct) == *" file "*"acct (sh (pid "* ]]
+    run -121 write 7 stale
+
+    pawl fence reset second acct --to 9007199254740000
+    run -121 pawl run --seal bank --seal second --receipt receipt acct touch ran
+    assert_output_contains "pawl: acct: cannot seal 'acct': stale token"
+    [ "$(jq -c '[.outcome, .exit]' receipt)" = '["refused",121]' ]
+    run -1 pawl who acct
+    [ ! -e ran ]
+}
+
+@test "run --seal names the command for a move, also after long names" {
+    token=$(($(date +%s%6N) + 3600000000)) long=$(printf 'w%.0s' {1..90})
+    PAWL_SERVICE=mem PAWL_TOKEN=$token seal bank $token --by "$long"
+    run -121 pawl run --seal bank acct true
+    assert_output_contains "moved from another service (mem: to file:)"
+    assert_output_contains "pawl token advance URL --to $token."
+}
+
+@test "a waiting seal handles signals, and a stopped one blocks nobody" {
+    mkfifo go
+    "$PAWL_BIN" fence exec bank --token 7 -- cat go 3>&- &
+    holder=$!
+    exec {go}>go
+    "$PAWL_BIN" run --seal bank acct touch ran 3>&- {go}>&- &
+    wait_until 30 pawl who -q acct
+    kill -TERM $!
+    wait $! || [ $? = 143 ]
+    [ ! -e ran ]
+
+    "$PAWL_BIN" fence exec bank --token 8 -w 60 -- true 3>&- {go}>&- &
+    waiter=$!
+    wait_until 30 sh -c "cat /proc/$waiter/fdinfo/* | grep 'OFDLCK.*READ'"
+    kill -STOP $waiter
+    wait_until 30 grep '^State:.T' "/proc/$waiter/status"
+    exec {go}>&-
+    wait $holder
+
+    run seal bank 9
+    kill -KILL $waiter
+    [ "$status" = 0 ]
+}
