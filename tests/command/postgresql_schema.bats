@@ -1,6 +1,7 @@
 # Ownership and privileges of the PostgreSQL schema. Each test has its own database, which
 # the ordinary role `owner` owns.
 # Servers: postgresql,wal_level=logical
+# Marks: slow
 load helper
 
 sql() { psql -qAtX -v ON_ERROR_STOP=1 "$1" -c "$2"; }

@@ -17,7 +17,8 @@ def write_private(path, text):
 def test_connect_distinguishes_its_failures(bare):
     connect_fails(bare.url, Unsafe, "pawl init")
     connect_fails("postgresql://127.0.0.1:1/x", Unreachable)
-    assert "s3cret" not in connect_fails(bare.url_as("postgres:s3cret") + "nowhere", Denied, "nowhere")
+    url = bare.url_as("postgres:s3cret") + "nowhere"
+    assert "s3cret" not in connect_fails(url, Denied, "nowhere")
 
 
 @pytest.mark.parametrize("value", ["5x", "1.5", "4294967301", "0", "1001", "-1"])
@@ -84,6 +85,7 @@ def test_files_are_read_for_each_connection(db, directory, monkeypatch, query, p
     lock.client.cycle()
 
 
+@pytest.mark.slow
 def test_server_certificate_is_verified(monkeypatch):
     server = PostgreSQL().init()
     (trusted, _), (other, _) = make_certificate("ca"), make_certificate("other")
@@ -103,6 +105,7 @@ def test_server_certificate_is_verified(monkeypatch):
 
 
 # Guarantees: pg-18
+@pytest.mark.slow
 def test_host_list_selects_the_primary(db):
     standby = PostgreSQL(primary=db.server)
     connect_fails(db.url_at(standby.ports), Unreachable, "is a standby")

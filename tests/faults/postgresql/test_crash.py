@@ -53,6 +53,7 @@ def test_tokens_increase_after_a_backend_crash(primary):
 
 
 # Guarantees: pg-10
+@pytest.mark.slow
 def test_tokens_increase_after_an_immediate_shutdown(primary):
     """This also loses unflushed WAL, but the restart reseeds the counter."""
     def token_is_durable(url):
@@ -85,12 +86,14 @@ def test_tokens_increase_after_restoring_a_dump(db):
 
 
 # Guarantees: pg-3 pg-11 pg-19
+@pytest.mark.slow
 def test_failover_loses_locks_but_increases_tokens(primary):
     """Two standbys miss the primary's last tokens, and are promoted independently."""
     primary("SELECT pawl.next_token(), pawl.seal('n', 7)")
     first, second = standbys = [PostgreSQL(primary=primary) for _ in range(2)]
     connect_fails(first.url, Unreachable, "standby")
-    for call in "lock('n')", "try_lock_shared('n')", "next_token()", "fence('n', 7)", "seal('n', 7)":
+    for call in ["lock('n')", "try_lock_shared('n')", "next_token()", "fence('n', 7)",
+                 "seal('n', 7)"]:
         first.connect().fails(f"BEGIN; SELECT pawl.{call}", "25006")
     for standby in standbys:
         standby.stop_replication()
@@ -139,6 +142,7 @@ def test_closed_session_is_detected_without_a_ping(primary):
 
 
 # Guarantees: pg-13
+@pytest.mark.slow
 def test_reseeding_in_an_open_transaction_blocks_no_session(primary):
     next_token(primary.url)
     primary.restart()
@@ -153,6 +157,7 @@ def test_reseeding_in_an_open_transaction_blocks_no_session(primary):
     assert reseeder("BEGIN; SELECT pawl.lock('n')") == first + 8
 
 
+@pytest.mark.slow
 def test_concurrent_sessions_reseed_only_once(primary):
     for _ in range(3):
         primary.restart()
@@ -164,6 +169,7 @@ def test_concurrent_sessions_reseed_only_once(primary):
         assert tokens == list(range(since + 1, since + 9))
 
 
+@pytest.mark.slow
 def test_reseeding_is_refused_if_clocks_are_a_day_apart(primary):
     """A wrong clock would raise the counter permanently."""
     primary.restart()

@@ -201,7 +201,7 @@ def race(connection, level):
 
 
 # Guarantees: fence-7
-@pytest.mark.parametrize("pooled", [False, True])
+@pytest.mark.parametrize("pooled", [False, pytest.param(True, marks=pytest.mark.slow)])
 def test_racing_holders_lose_no_update(db, pooled):
     """A missed write shows as a repeated number, and a stale one as a token that decreases."""
     port = PgBouncer(db, default_pool_size=3).port if pooled else db.ports[0]
@@ -213,7 +213,7 @@ def test_racing_holders_lose_no_update(db, pooled):
         with ThreadPoolExecutor(4) as pool:
             accepted = sum(pool.map(race, racers, 4 * [level]))
         assert db("SELECT count(DISTINCT n) FROM log") == accepted > 0
-        assert not db("SELECT count(*) FROM log a JOIN log b ON b.n = a.n + 1 AND b.token < a.token")
+        assert not db("SELECT true FROM log a JOIN log b ON b.n = a.n + 1 AND b.token < a.token")
 
     # The next client of a server session inherits no fence.
     db.connect(port=port).fails("DELETE FROM log", "PW003", "unfenced")

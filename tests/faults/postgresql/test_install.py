@@ -38,6 +38,7 @@ def test_repeated_init_changes_nothing(bare):
 
 
 # Guarantees: pg-21
+@pytest.mark.slow
 def test_concurrent_inits_succeed(server):
     for _ in range(3):
         db = Database(server)
@@ -147,7 +148,8 @@ def shadow_builtins(schema):
             END IF;
             RETURN true; END$$;
         CREATE FUNCTION {schema}.trap(a pg_catalog.text, b pg_catalog.text) RETURNS bool
-            LANGUAGE plpgsql AS $$BEGIN RETURN {schema}.trap() AND a OPERATOR(pg_catalog.=) b; END$$;
+            LANGUAGE plpgsql
+            AS $$BEGIN RETURN {schema}.trap() AND a OPERATOR(pg_catalog.=) b; END$$;
         CREATE OPERATOR {schema}.= (leftarg = pg_catalog.text, rightarg = pg_catalog.text,
             function = {schema}.trap);
         CREATE FUNCTION {schema}.nextval(pg_catalog.text) RETURNS bigint LANGUAGE sql

@@ -163,6 +163,7 @@ def test_half_open_connection_is_detected_within_the_ttl(db):
 
 
 # Guarantees: pg-4 pg-6
+@pytest.mark.slow
 def test_dropped_traffic_is_detected_within_the_ttl(db):
     """The proxy keeps both connections open, so the server still holds the lock."""
     proxy, contender = Proxy(db), Client(db.url)

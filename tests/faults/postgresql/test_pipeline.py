@@ -141,9 +141,10 @@ def test_blocked_caller_does_not_hold_back_pings(db):
 
 
 # Guarantees: pg-7
+@pytest.mark.slow
 def test_missing_synchronous_standby_does_not_cost_held_locks():
     def commit_was_cancelled():
-        """The setting takes effect asynchronously. The first token after a checkpoint writes WAL."""
+        """The setting applies asynchronously. The first token after a checkpoint writes WAL."""
         server("CHECKPOINT")
         with contextlib.suppress(Error):
             kept.client.cycle("blocked", 0)

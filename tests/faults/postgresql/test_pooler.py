@@ -67,7 +67,8 @@ def test_pooled_lock_has_no_snapshot_or_transaction_id(db):
         if i % 3 == 0:
             lock.verify()
         assert db("SELECT count(*) FROM pg_stat_activity WHERE application_name LIKE 'pawl %' "
-                  "AND xact_start IS NOT NULL AND backend_xid IS NULL AND backend_xmin IS NULL") == 1
+                  "AND xact_start IS NOT NULL "
+                  "AND backend_xid IS NULL AND backend_xmin IS NULL") == 1
         lock.release()
 
     lock = client.acquire()

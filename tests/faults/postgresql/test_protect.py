@@ -6,7 +6,8 @@ from harness.process import run
 
 BY_ROW = "expression => $$'a:' || id$$"
 ADD_PARENT = """CREATE TABLE parent (id int PRIMARY KEY); INSERT INTO parent VALUES (0);
-    GRANT DELETE ON parent TO app; ALTER TABLE a ADD p int DEFAULT 0 REFERENCES parent ON DELETE CASCADE"""
+    GRANT DELETE ON parent TO app;
+    ALTER TABLE a ADD p int DEFAULT 0 REFERENCES parent ON DELETE CASCADE"""
 
 pytestmark = pytest.mark.usefixtures("writer")
 
@@ -76,7 +77,8 @@ def test_lock_name_may_have_a_nondeterministic_collation(db, writer):
     if not db("SELECT count(*) FROM pg_collation WHERE collprovider = 'i'"):
         pytest.skip("the server was built without ICU")
     db("CREATE COLLATION ci (provider = icu, locale = 'und', deterministic = false);"
-       "ALTER TABLE a ADD k text COLLATE ci DEFAULT 'k'; SELECT pawl.protect('a', expression => 'k')")
+       "ALTER TABLE a ADD k text COLLATE ci DEFAULT 'k';"
+       "SELECT pawl.protect('a', expression => 'k')")
     writer("SELECT pawl.lock(k) FROM a; SELECT pawl.require_fence(k) FROM a; UPDATE a SET v = 1")
 
 
@@ -95,7 +97,8 @@ def test_check_of_a_row_does_not_grow_with_the_number_of_fences(db, writer):
 def test_cached_plan_does_not_remember_the_fence(writer):
     """The triggers of a constant name check the fence once per execution, not once per plan."""
     writer("SET plan_cache_mode = force_generic_plan; PREPARE prepared AS UPDATE a SET v = 1;"
-           "CREATE FUNCTION write() RETURNS void LANGUAGE plpgsql AS 'BEGIN UPDATE a SET v = 2; END'")
+           "CREATE FUNCTION write() RETURNS void LANGUAGE plpgsql "
+           "AS 'BEGIN UPDATE a SET v = 2; END'")
     for sql in "EXECUTE prepared", "SELECT write()":
         writer.accepted(7, sql)
         writer.unfenced(sql)
@@ -106,7 +109,8 @@ def test_forged_setting_cannot_lock_out_later_holders(db, writer):
     """A cascade runs as the table's owner, who may use fences."""
     db(ADD_PARENT)
     writer("SET SESSION AUTHORIZATION app; SELECT set_config('pawl.locked', "
-           "pawl.fence_tag('l') || '=' || pawl.next_token() + 80000000000, true); DELETE FROM parent")
+           "pawl.fence_tag('l') || '=' || pawl.next_token() + 80000000000, true);"
+           "DELETE FROM parent")
     db("SELECT pawl.seal('l', pawl.next_token())")
 
 

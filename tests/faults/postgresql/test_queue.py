@@ -20,6 +20,7 @@ def start_waiters(db, count):
 
 
 # Guarantees: pg-15
+@pytest.mark.slow
 def test_abandoned_wait_leaves_no_trace_in_the_queue_or_the_log(db):
     def unscheduled_log_lines():
         return [line for line in db.server.log.splitlines() if " checkpoint" not in line]
@@ -73,6 +74,7 @@ def test_held_lock_keeps_no_transaction_open(db):
     assert db(f"SELECT state FROM pg_stat_activity WHERE pid = {db.backend()}") == "idle"
 
 
+@pytest.mark.slow
 def test_paused_writer_blocks_readers_until_it_is_broken(db):
     reader = Client(db.url)
     lock = reader.acquire(shared=True)

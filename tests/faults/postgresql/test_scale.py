@@ -12,6 +12,7 @@ from harness.servers import PostgreSQL
 from harness.timing import FULL, PATIENCE, wait_until
 
 CONNECTIONS = "SELECT count(*) FROM pg_stat_activity WHERE application_name LIKE 'pawl%'"
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture

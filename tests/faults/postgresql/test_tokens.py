@@ -42,6 +42,7 @@ def try_statement(db, query="key=hashtextextended", name="7", shared=False):
 
 
 # Guarantees: pg-9
+@pytest.mark.slow
 def test_every_plan_locks_before_issuing_the_token(db):
     """The plan must be a single CASE expression that locks, issues a token and then flushes."""
     modes = "hashtextextended", "hashtext", "fnv1a63", "java31", "int8", "int4x2"
@@ -68,6 +69,7 @@ def test_every_plan_locks_before_issuing_the_token(db):
 
 
 # Guarantees: pg-9
+@pytest.mark.slow
 def test_grant_issues_one_token_and_a_busy_lock_none(db):
     statement = try_statement(db)
     db.connect()("SELECT pg_advisory_lock(hashtextextended('held', 0))")
@@ -101,7 +103,8 @@ def test_idle_server_uses_one_transaction_id_per_32_tokens(db):
     client = Client(db.url)
     client.connect()
     db("CHECKPOINT")
-    for grant in lambda: client.cycle("n", FOREVER), lambda: db("BEGIN; SELECT pawl.lock('n'); END"):
+    for grant in [lambda: client.cycle("n", FOREVER),
+                  lambda: db("BEGIN; SELECT pawl.lock('n'); COMMIT")]:
         before = db(next_id)
         for _ in range(320):
             grant()
@@ -131,7 +134,8 @@ def test_grant_flushes_only_if_there_is_unflushed_wal(db):
 
 # Guarantees: pg-21
 @pytest.mark.parametrize("mode, name", [
-    ("hashtextextended", "it's $$ bare"), ("hashtext", "it's $$ bare"), ("int4x2", "-7/2147483647")])
+    ("hashtextextended", "it's $$ bare"), ("hashtext", "it's $$ bare"),
+    ("int4x2", "-7/2147483647")])
 def test_token_off_needs_no_schema_and_writes_nothing(bare, mode, name):
     next_id = "SELECT txid_snapshot_xmax(txid_current_snapshot())"
     holder, contender = (Client(f"{bare.url}?token=off&key={mode}") for _ in range(2))
@@ -176,7 +180,8 @@ def test_tokenless_wait_reports_only_the_requested_lock(bare):
             bare(f"PREPARE held{shared:d} AS {logged_statement(bare, 'SELECT 0 FROM pg_locks')}")
 
         for shared in False, True:
-            bare("SELECT pg_advisory_lock_shared(4711), pg_advisory_lock(4712), pg_advisory_lock(0, 7)")
+            bare("SELECT pg_advisory_lock_shared(4711), pg_advisory_lock(4712), "
+                 "pg_advisory_lock(0, 7)")
             holder(f"SELECT pg_advisory_lock({key})")
             assert not is_granted(key, shared)
             holder("SELECT pg_advisory_unlock_all()")

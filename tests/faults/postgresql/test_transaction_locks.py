@@ -15,7 +15,8 @@ def test_lock_ends_with_its_transaction(db):
     assert not other("SELECT pawl.try_lock_shared('n')")
 
     db("COMMIT")
-    assert first < other("SELECT pawl.try_lock_shared('n')") < db("BEGIN; SELECT pawl.lock_shared('n')")
+    second = other("SELECT pawl.try_lock_shared('n')")
+    assert first < second < db("BEGIN; SELECT pawl.lock_shared('n')")
     assert not db("SELECT pawl.try_lock('n')")
     db("ROLLBACK")
     other("ROLLBACK")
@@ -50,8 +51,9 @@ def test_timed_out_wait_leaves_no_lock_or_setting(db):
     holder("BEGIN; SELECT pawl.lock('n')")
 
     # A timeout of try_lock does not abort the transaction.
+    waiter("BEGIN; SET LOCAL lock_timeout = '77s'")
     with takes(at_least=0.19, at_most=5 + SLACK):
-        assert not waiter("BEGIN; SET LOCAL lock_timeout = '77s'; SELECT pawl.try_lock('n', '200ms')")
+        assert not waiter("SELECT pawl.try_lock('n', '200ms')")
     assert waiter("SHOW lock_timeout") == "77s" and waiter(OWN_LOCKS) == 0
     waiter.fails("SELECT pawl.lock('n', '100ms')", "55P03", "payroll")
 

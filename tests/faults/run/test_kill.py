@@ -53,8 +53,9 @@ class Job:
 def start_next_holder(url, log):
     """Return a process that has begun to wait, and that writes to the log after its grant."""
     def hold():
+        client = Client(url, observe=lambda event: event.type == WAITING and waiting.set())
         with open(log, "ab", buffering=0) as file:
-            lock = Client(url, observe=lambda event: event.type == WAITING and waiting.set()).acquire()
+            lock = client.acquire()
             file.write(RECORD.pack(lock.token, NEXT_HOLDER))
         lock.release()
 

@@ -97,9 +97,9 @@ def read_pid(name):
 
 # Guarantees: run-8
 def test_keyboard_signals_arrive_once(terminal):
-    """The kernel may merge a duplicate signal with the original, so this repeats."""
+    """The kernel usually merges a duplicate signal with the original, so this repeats often."""
     terminal.run("$RUN $EDIT count", "READY")
-    for count, (key, echo) in enumerate(10 * [(CTRL_C, "^C"), (CTRL_BACKSLASH, "^\\")], 1):
+    for count, (key, echo) in enumerate(250 * [(CTRL_C, "^C"), (CTRL_BACKSLASH, "^\\")], 1):
         terminal.type(key, echo)
         assert terminal.type("how many\r", "COUNT ", "\r\n") == str(count)
     terminal.type("end\r")
@@ -185,7 +185,8 @@ def test_full_screen_program_works(terminal):
 # Guarantees: run-8
 def test_command_works_in_a_pipeline(terminal):
     terminal.run("echo abc | $RUN cat | tr a-c A-C", "ABC\r\n", PROMPT)
-    terminal.run("echo x | $RUN sh -c 'echo READY; read y </dev/tty; read z; echo T-$y-$z'", "READY")
+    terminal.run("echo x | $RUN sh -c 'echo READY; read y </dev/tty; read z; echo T-$y-$z'",
+                 "READY")
     terminal.type("typed\r", "T-typed-x\r\n")
     terminal.expect_status(0)
 

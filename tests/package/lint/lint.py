@@ -24,7 +24,7 @@ EXCEPTIONS = {
     ("library_side_effects", "src/backends/kubernetes/api.c"): "reads the API server's address in a pod",
     ("library_side_effects", "src/base/period.c"): "reads the variables of tzset",
     ("standard_terms", "tests/package/lint/lint.py"): "lists the terms",
-    ("no_sleeps_in_tests", "tests/c/system/run/run_worker.c"): "paces a workload; no assertion depends on it",
+    ("no_sleeps_in_tests", "tests/faults/run/worker.c"): "paces a workload; no assertion depends on it",
 }
 CODE = ("include", "src", "cli", "bench/c")
 ALL = CODE + ("tests",)
