@@ -9,6 +9,7 @@ from faults.postgresql.common import OWN_LOCKS, Writer
 from harness.command import pawl
 from harness.libpawl import library
 from harness.servers import PgBouncer
+from harness.timing import wait_until
 
 LEVELS = ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"]
 SET_LEVEL = "SET SESSION CHARACTERISTICS AS TRANSACTION ISOLATION LEVEL"
@@ -71,6 +72,17 @@ def test_reset_lowers_the_fence_and_forgets_its_service(db, writer):
     db(reset("l", 100))
     db("SELECT pawl.seal('l', 101, 'file')")
     writer.stale(100)
+
+
+def test_timed_out_reset_has_no_later_effect(db, writer):
+    db("SELECT pawl.seal('l', 7)")
+    writer.begin(7)
+    assert "pawl: " in pawl("fence", "reset", "-w", "1s", db.url, "l", "--to", 1, status=None)
+
+    # Only this test's two sessions remain.
+    wait_until(lambda: db("SELECT count(client_port) FROM pg_stat_activity") == 2)
+    writer("COMMIT")
+    writer.stale(6)
 
 
 # Guarantees: fence-8

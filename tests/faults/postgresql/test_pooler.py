@@ -145,6 +145,9 @@ COMMANDS = [
         "hold job", "who busy", "ls", "token show", "token advance"]),
     ("run -w 0.1 busy true", None, None),
     ("run -u {direct} --seal {url} job true", 0, 0),
+    ("fence show {url} job", 0, 0),
+    ("fence reset {url} job --to 1", 0, 0),
+    ("fence prune {url} --older-than 30d", 0, 119),
     ("break job", 1, 119),
     ("doctor", None, 119),
 ]
