@@ -265,7 +265,10 @@ static void ignore_correctness_findings(struct findings *findings) {
 static void print_report(const struct findings *findings, const struct common_options *common,
                          enum fence fence) {
     char acl[DOCTOR_TEXT_SIZE];
-    bool has_acl = doctor_format_permissions(common->url, findings, acl);
+
+    /* A lock directory needs no setup unless several users share it. */
+    bool has_acl = strcmp(backend_of_url(common->url), "file") != 0 &&
+                   doctor_format_permissions(common->url, findings, acl);
 
     if (common->json) {
         for (int i = 0; i < findings->count; i++)

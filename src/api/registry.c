@@ -1,5 +1,6 @@
 #include "api/registry.h"
 #include "api/loader.h"
+#include <dlfcn.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -76,6 +77,9 @@ void registry_list_schemes(char *ret, size_t size) {
     for (const struct scheme *scheme = schemes; scheme->name; scheme++) {
         bool is_variant = strcmp(scheme->name, scheme->module) != 0;
         if (is_variant) continue;
+
+        /* A static executable has no dynamic symbols, and cannot load libmariadb. */
+        if (strcmp(scheme->module, "mysql") == 0 && !dlsym(RTLD_DEFAULT, "malloc")) continue;
         if (scheme->builtin || loader_has_module(scheme->module))
             append_word(ret, size, scheme->name);
     }
