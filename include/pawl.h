@@ -443,12 +443,12 @@ int pawl_slot(const pawl_lock *lock);
  *
  * All clients acquire names in the same order, so sets cannot deadlock with each other (Havender
  * 1968). Earlier names stay held during the wait for a later one. Each name has its own token. If
- * one name is lost, the set is lost, and the other names stay held until the set is released or
- * max_hold_ms has passed. Names that refer to one lock, such as a repeated name or two paths of a
- * file, share a grant and a token.
+ * one name is lost, the set is lost. The other names protect the holder while it stops: they stay
+ * held until the set is released, but for at most one more ttl. Names that refer to one lock, such
+ * as a repeated name or two paths of a file, share a grant and a token.
  *
- * Names are acquired one after another. A large set is therefore slow on Kubernetes, where a name's
- * first use takes about a second. Behind a PostgreSQL pooler, each name needs a server connection.
+ * Names are acquired one after another. Behind a PostgreSQL pooler in transaction mode, each name
+ * needs a server connection.
  *
  * The result is PAWL_EINVALID if two different names collide in one of the PostgreSQL server's hash
  * functions. */

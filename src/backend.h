@@ -84,6 +84,10 @@ struct lock_grant {
     void *priv; /* backend state, freed by free_grant */
 };
 
+/* How long a lock must have been busy before a waiter that polls claims the next turn. Until then a
+ * busy holder may take it again, which is much faster than a handover to such a waiter. */
+#define STARVING_MS 500
+
 struct lock_busy_info {
     /* When to retry if no notification arrives. The core adds jitter. */
     int64_t retry_after_ms;
@@ -201,6 +205,9 @@ struct call {
     struct slot_scan *scan;
     bool queue;
     int64_t waited_ms; /* since the service first replied that the lock is busy, or 0 */
+    /* After the first tie of a name in a set: the names that the set acquires next, or NULL. Each
+     * ends with a null byte, and an empty one ends the list. The backend may prepare for them. */
+    const char *later_names;
     /* If this time is ahead, the core repeats the acquire then, to see whether the service still
      * replies. A request that waits on a connection must be able to get a reply at that time. */
     int64_t check_at_ns;

@@ -14,6 +14,10 @@
  * if the backend has leases. The client must not acquire the same name again. */
 #define PAWL_DELAYS_RELEASES 0x10000u
 
+/* A flag of pawl_options that keeps the other names of a lost set until its release. A job can take
+ * longer than a ttl to end, and the script behind a detached hold learns of a loss only then. */
+#define PAWL_KEEPS_LOST_SETS 0x20000u
+
 /* The message of pawl_explain has this prefix before the cause of a loss. */
 #define PAWL_LOST_PREFIX "the lock was lost: "
 

@@ -220,6 +220,7 @@ static bool open_and_acquire(struct supervisor *self) {
     /* A fence provides the safety that the service cannot guarantee. */
     if (self->run->options.seals.count) options.flags |= PAWL_FENCED;
     if (self->run->options.hold_at_least_ms) options.flags |= PAWL_DELAYS_RELEASES;
+    options.flags |= PAWL_KEEPS_LOST_SETS;
     options.observe = events_observe;
 
     /* Listings show the frontend's pid, because only the frontend forwards signals. */

@@ -73,8 +73,8 @@ static int check_options(pawl_client *client, pawl_error *error) {
     const pawl_options *options = &client->options;
     if (options->max_pending < 0)
         return error_set(error, PAWL_EINVALID, NULL, "max_pending must not be negative");
-    if (options->flags &
-        ~(PAWL_ALL_EVENTS | PAWL_FENCED | PAWL_PROBLEM_EVENTS | PAWL_DELAYS_RELEASES))
+    if (options->flags & ~(PAWL_ALL_EVENTS | PAWL_FENCED | PAWL_PROBLEM_EVENTS |
+                           PAWL_DELAYS_RELEASES | PAWL_KEEPS_LOST_SETS))
         return error_set(error, PAWL_EINVALID, NULL, "unknown flags %#x in pawl_options",
                          options->flags);
     if (options->ttl_ms <= 0 || options->margin_ms < 0)

@@ -26,13 +26,12 @@ static struct claim describe(const pawl_lock *lock, struct scope_name names[PAWL
 static bool get_chain(pawl_lock *lock, struct scope **ret) {
     struct scope_name names[PAWL_MAX_NAMES];
     struct claim claim = {0};
-    if (lock->was_held && (lock_remaining_ns(lock) > 0 || group_of(lock)))
-        claim = describe(lock, names);
+    if (lock->was_held && lock_remaining_ns(lock) > 0) claim = describe(lock, names);
 
     scheduler_lock(&lock->client->scheduler);
     struct lock_extra *extra = lock_extra(lock);
     bool ok = extra != NULL;
-    if (ok && !extra->scope && claim.names && lock_excludes_others(lock))
+    if (ok && !extra->scope && claim.names && lock->state == LOCK_HELD)
         ok = (extra->scope = scope_new(&claim, extra->enclosing)) != NULL;
 
     /* The scope takes over the chain, so that closed scopes can be freed. */

@@ -102,6 +102,7 @@ static enum op_result read_lease(struct backend_conn *conn, const char *name,
 static enum op_result run_acquire(struct backend_conn *conn, struct call *call,
                                   struct deadline deadline) {
     struct lease_record lease = describe(call->request, 0);
+    lease.later_names = call->later_names;
     lease.waited_ms = call->waited_ms;
     call->busy.retry_after_ms = POLL_INTERVAL_MS;
 

@@ -29,10 +29,6 @@
 struct blocking_config;  /* the parsed URL and other per-client state, defined by each backend */
 struct blocking_session; /* one connection, defined by each backend */
 
-/* How long a lock must have been busy before a waiter claims the next turn. Until then a busy
- * holder may take it again, which is much faster than a handover to a waiter that polls. */
-#define STARVING_MS 500
-
 /* The first member of whatever a backend remembers about a grant. */
 struct lease_memo {
     void (*free)(struct lease_memo *);
@@ -48,8 +44,9 @@ struct lease_record {
      * the lease certainly lasts, counted from the start of the operation. */
     int64_t ttl_ms;
 
-    /* These two are not stored. */
-    int64_t waited_ms; /* for acquire: how long this owner has found the lock busy */
+    /* These are not stored. */
+    const char *later_names; /* for acquire; see struct call */
+    int64_t waited_ms;       /* for acquire: how long this owner has found the lock busy */
     /* A successful acquire may set this. Renewals and the release then get it, also concurrently.
      */
     struct lease_memo *memo;

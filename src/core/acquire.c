@@ -4,6 +4,8 @@
 #include "core/renew.h"
 #include "core/report.h"
 #include "core/session.h"
+#include "core/set.h"
+#include "core/yield.h"
 #include "os/clock.h"
 #include "os/random.h"
 #include <assert.h>
@@ -257,7 +259,8 @@ static void handle_failure(pawl_lock *lock, const struct call *call) {
     }
 
     bool retry = attempt_retry_failure(attempt, classify_failure(call), now);
-    if (!retry && recently_busy) {
+    const pawl_lock *blocker = find_blocker(lock);
+    if (!retry && (recently_busy || (blocker && blocker->state == LOCK_HELD))) {
         fail_busy(lock, lock);
         return;
     }
@@ -426,6 +429,7 @@ static call_submit_fn *prepare_acquire(struct request *request, struct call *cal
     call->request = &lock->request;
     call->grant = &lock->grant;
     if (attempt->saw_busy) call->waited_ms = (call->sent_ns - attempt->first_busy_ns) / NS_PER_MS;
+    if (attempt->ties == 1) call->later_names = set_list_later_names(lock);
     call->queue = lock->state == LOCK_PENDING && should_queue(lock) && subscribe(lock);
     lock->subscriber.notified = false;
 
@@ -658,19 +662,27 @@ static void withdraw_if_lease_ended(pawl_lock *lock) {
 }
 
 /* Behind a holder of this client, the service has nothing to offer but a place in its queue. A
- * handover through that queue takes twice as long, so a short exclusive hold is simply awaited. */
-static bool can_queue_behind(pawl_lock *lock, const pawl_lock *holder, int64_t now_ns) {
-    if (!lock->client->service.caps.fifo) return false;
-    if (holder->request.shared) return true;
+ * handover through that queue takes twice as long, so a short exclusive hold is simply awaited.
+ * Without a queue, the holder is verified once instead, in case its lock has been broken. */
+static bool can_queue_behind(pawl_lock *lock, pawl_lock *holder, int64_t now_ns) {
+    bool has_queue = lock->client->service.caps.fifo;
+    if (has_queue && holder->request.shared) return true;
 
     lock->attempt.retry_at_ns = clock_after_ms(holder->stats.granted_ns, SHORT_HOLD_MS);
-    return now_ns >= lock->attempt.retry_at_ns;
+    if (now_ns < lock->attempt.retry_at_ns) return false;
+
+    if (!has_queue && !lock->verified_holder && holder->member.lease && !holder->degraded)
+        notifier_notify(&lock->client->notifier, &holder->subscriber);
+    lock->verified_holder = true;
+    return has_queue;
 }
 
-/* No renewal reveals that a fixed lease was broken, so only the service knows if the name is free.
- */
-static bool is_unwatched(const pawl_lock *holder) {
-    return holder->state == LOCK_HELD && holder->member.lease && holder->member.lease->fixed;
+/* A holder learns of a break from its next renewal. A fixed lease has none, and a try cannot wait
+ * for it, so only the service knows whether the name is free. */
+static bool must_ask_service(const pawl_lock *lock, const pawl_lock *holder) {
+    const struct lease *lease = holder->member.lease;
+    if (holder->state != LOCK_HELD || !lease) return false;
+    return lease->fixed || (lock->attempt.is_try && !holder->degraded);
 }
 
 static void check_admission(pawl_lock *lock, int64_t now_ns) {
@@ -679,11 +691,12 @@ static void check_admission(pawl_lock *lock, int64_t now_ns) {
 
     pawl_lock *blocker = find_blocker(lock);
     bool is_overdue = attempt_wait_is_over(&lock->attempt, now_ns);
+    bool must_ask = blocker && must_ask_service(lock, blocker);
     bool can_proceed = lock->local.state == LOCAL_ADMITTED;
 
     if (can_proceed && local_queue_is_behind(&client->local_queues, &lock->local))
-        can_proceed = blocker && (is_unwatched(blocker) ||
-                                  (!is_overdue && can_queue_behind(lock, blocker, now_ns)));
+        can_proceed =
+            must_ask || (blocker && !is_overdue && can_queue_behind(lock, blocker, now_ns));
 
     lock->attempt.was_blocked |= blocker != NULL;
     if (!can_proceed) {
@@ -695,7 +708,8 @@ static void check_admission(pawl_lock *lock, int64_t now_ns) {
     if (client->service.caps.lease_scope == LEASE_SCOPE_SHARED && !lock->request.fixed)
         local_queue_assign_slot(&client->local_queues, &lock->request);
     attempt_activate(&lock->attempt, rtt_timeout_ns(&client->pool.rtt, REQUEST_TIMEOUT_MS), now_ns);
-    if (!blocker || is_unwatched(blocker)) return;
+    lock->attempt.retry_at_ns = max_i64(now_ns, yield_ends_ns(lock));
+    if (!blocker || must_ask) return;
 
     /* Otherwise the threads of one client could end up with a session for each name they share. */
     lock->keeps_wait_slot = true;

@@ -185,6 +185,7 @@ void lock_free_memory(pawl_lock *lock) {
         scope_unref(lock->extra->scope);
         scope_unref(lock->extra->enclosing);
         free(lock->extra->error);
+        free(lock->extra->later_names);
         free(lock->extra->group);
         free(lock->extra);
     }
@@ -562,16 +563,6 @@ static void leave_held(pawl_lock *lock) {
     if (lease && !lease_is_shared(lease)) lease_end(&lock->client->leases, lease);
 }
 
-bool lock_excludes_others(const pawl_lock *lock) {
-    bool is_set = group_of(lock) && group_of(lock)->n_parts > 1;
-    return lock->state == LOCK_HELD ||
-           (is_set && lock->state == LOCK_LOST && lock->cleanup == CLEANUP_NOT_STARTED);
-}
-
-static void update_scope(pawl_lock *lock) {
-    if (lock->extra && lock->extra->scope) lock->extra->scope->is_open = lock_excludes_others(lock);
-}
-
 static void set_state(pawl_lock *lock, enum lock_state state) {
     assert(is_transition(lock->state, state));
     if (lock->state == LOCK_PENDING) leave_pending(lock);
@@ -579,7 +570,7 @@ static void set_state(pawl_lock *lock, enum lock_state state) {
     notifier_unsubscribe(&lock->client->notifier, &lock->subscriber);
 
     lock->state = state;
-    update_scope(lock);
+    if (lock->extra && lock->extra->scope) lock->extra->scope->is_open = state == LOCK_HELD;
     arm_timers(lock);
     lock_wake(lock);
 }
@@ -646,6 +637,12 @@ void lock_mark_lost(pawl_lock *lock, enum pawl_lost_reason reason, const char *c
 
     /* Otherwise the rest of the grant protects the holder while it stops, up to max_hold_ms. */
     if (reason == PAWL_LOST_CLOSED) lock_start_cleanup(lock);
+
+    /* An application may never release a lost set, so its other names end like an unrenewed lease.
+     */
+    bool is_set = group_of(lock) && group_of(lock)->n_parts > 1;
+    if (is_set && !lock->request.fixed && !(lock->client->options.flags & PAWL_KEEPS_LOST_SETS))
+        lock->extra->fixed_end_ns = clock_after_ms(clock_now_ns(), lock->request.ttl_ms);
 }
 
 void lock_mark_releasing(pawl_lock *lock, int64_t timeout_ms) {
@@ -683,7 +680,6 @@ void lock_start_cleanup(pawl_lock *lock) {
     if (lock->cleanup != CLEANUP_NOT_STARTED) return;
 
     lock->cleanup = CLEANUP_STARTED;
-    update_scope(lock);
     attempt_start_cleanup(&lock->attempt, clock_now_ns());
     lock_wake(lock);
 

@@ -64,7 +64,7 @@ struct lock_extra {
     char *texts[N_TEXTS];
     pawl_error *error;     /* the last error of the acquisition, or of the release after a grant */
     int64_t release_at_ns; /* when the service should free the released lock, or 0 for at once */
-    int64_t fixed_end_ns;  /* when a fixed lease ends on a backend without leases, or 0 */
+    int64_t fixed_end_ns;  /* when a lost set or an emulated fixed lease ends, or 0 */
 
     /* See scope.h. Both are references, or NULL. */
     struct scope *scope;
@@ -78,6 +78,7 @@ struct lock_extra {
     pawl_lock *parent;           /* the group, until it drops the part */
     struct lease *first_lease;   /* keeps request.lease valid after the part has left that lease */
     unsigned unforwarded_events; /* one bit per type */
+    char *later_names;           /* see set_list_later_names */
     bool replacing_lease;
 };
 
@@ -112,6 +113,7 @@ struct pawl_lock {
     bool outage_queued : 1;    /* likewise, among the events for PAWL_PROBLEM_EVENTS */
     bool is_nested_reader : 1; /* an enclosing lock holds this name in shared mode too */
     bool waited_long : 1;      /* lock_check_long_wait has made its check */
+    bool verified_holder : 1;  /* it has made a holder of this client verify its lock */
     atomic_bool was_held;      /* any thread may read grant.token */
     const char *lost_cause;    /* static or part of pin.conn; NULL unless the lock was lost */
 
@@ -196,10 +198,6 @@ void lock_start_cleanup(pawl_lock *lock);
 static inline bool lock_release_started(const pawl_lock *lock) {
     return lock->state == LOCK_RELEASING || lock->state == LOCK_RELEASED;
 }
-
-/* Returns whether others must wait until the application releases the lock. That includes a set
- * that has lost one of its names. */
-bool lock_excludes_others(const pawl_lock *lock);
 
 /* --- the deadline --- */
 

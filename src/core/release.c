@@ -2,6 +2,7 @@
 #include "core/fixed.h"
 #include "core/login.h"
 #include "core/report.h"
+#include "core/yield.h"
 #include "os/clock.h"
 #include <assert.h>
 
@@ -147,6 +148,7 @@ static void complete_cleanup(struct request *request, const struct call *call) {
     else if (!retry_in_time || !is_transient(lock, call->error.code))
         report_unconfirmed(lock, &call->error);
 
+    if (completed) yield_after_release(lock);
     lock->cleanup = completed ? CLEANUP_CONFIRMED : CLEANUP_RETRYING;
     lock_leave_local_queue(lock);
     if (retry || schedule_deletion(lock, call)) return;

@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from harness.libpawl import HANDOVER, WAITING, Cancelled, Client
+from harness.servers import PgBouncer
 from harness.timing import FULL, PATIENCE, let_pass, readable, wait_until
 
 
@@ -84,6 +85,35 @@ def test_later_readers_do_not_overtake_a_waiting_writer(service, backend):
         reader.acquire(shared=True)
         for client in clients:
             client.close_patiently()
+
+
+def url_for_polling(service, backend):
+    """Return a URL whose waiters can get no notification, and have no queue."""
+    if backend == "postgresql":
+        return f"{PgBouncer(service).url}?pooler=transaction"
+    for node in getattr(service, "nodes", [service]):
+        node("ACL", "SETUSER", "default", "-subscribe", "-publish")
+    return service.url
+
+
+# Guarantees: all-15
+@pytest.mark.backends("redis", "redlock", "postgresql")
+def test_busy_client_does_not_starve_a_waiter_that_polls(service, backend):
+    url = url_for_polling(service, backend)
+    busy, other = Client(url), Client(url)
+    lock = busy.acquire()
+    for _ in range(3):
+        waiter = other.start()
+        for _ in range(12):
+            # The successor is already waiting, so the lock is free for only one round trip.
+            successor = busy.start()
+            let_pass(0.6)
+            lock.release()
+            if other.fileno() in readable([busy, other], HANDOVER):
+                break
+            lock = successor.await_grant()
+        waiter.await_grant(0).release()
+        lock = successor.await_grant()
 
 
 # Guarantees: etcd-9

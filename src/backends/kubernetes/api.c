@@ -254,6 +254,24 @@ enum op_result kube_list(struct kube_op *op, const char *group) {
     return request(op, *group ? "?labelSelector=" KUBE_GROUP_LABEL "%3D" : "", group, NULL);
 }
 
+/* Most accounts may not read namespaces. Their Role exists only in the right one, however. */
+enum op_result kube_check_namespace(struct kube_op *op) {
+    struct blocking_config *config = op->session->config;
+    if (config->namespace_checked) return OP_OK;
+
+    char path[32 + sizeof config->namespace_name];
+    snprintf(path, sizeof path, "/api/v1/namespaces/%s", config->namespace_name);
+    if (exchange(op, path, NULL) != OP_OK) return OP_FAILED;
+
+    const char *message = kube_text(op->object, "message");
+    if (op->status == 404 && *message) {
+        explain_status(op, op->status, message, false);
+        return OP_FAILED;
+    }
+    config->namespace_checked = true;
+    return OP_OK;
+}
+
 enum op_result kube_put(struct kube_op *op, enum kube_writer writer) {
     char *body = json_dumps(op->object, JSON_COMPACT);
     if (!body) return blocking_out_of_memory(op->error);
@@ -264,5 +282,6 @@ enum op_result kube_put(struct kube_op *op, enum kube_writer writer) {
              writer == KUBE_HOLDER ? "pawl" : "pawl-waiter");
     enum op_result result = request(op, "/", target, body);
     free(body);
+    if (result == OP_OK) op->session->config->namespace_checked = true;
     return result;
 }

@@ -3,6 +3,7 @@
 #define PAWL_BACKENDS_KUBERNETES_API_H
 #include "backends/kubernetes/lease.h"
 #include "net/tls.h"
+#include <stdatomic.h>
 
 struct blocking_config {
     const struct url *url;
@@ -11,6 +12,7 @@ struct blocking_config {
     char namespace_name[64];
     struct tls_options tls;
     struct password_source token_source;
+    atomic_bool namespace_checked;
 };
 
 struct blocking_session {
@@ -53,6 +55,10 @@ enum op_result kube_get(struct kube_op *);
 
 /* Reads the list of a group's Leases into op->object, or of all Leases if `group` is "". */
 enum op_result kube_list(struct kube_op *, const char *group);
+
+/* Fails if the server says that the namespace does not exist, which a read of Leases does not show.
+ * Sends no request once this check or a write has succeeded. */
+enum op_result kube_check_namespace(struct kube_op *);
 
 /* The server records one time for each writer, so a waiter's write does not renew the Lease. */
 enum kube_writer { KUBE_HOLDER, KUBE_WAITER };

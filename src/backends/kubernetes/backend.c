@@ -19,6 +19,7 @@
 
 #define MAX_POLL_MS 2000 /* client-go's usual retry period */
 #define NEW_LEASE_POLL_MS 400
+#define CREATE_AHEAD_MS 1000
 #define TURN_S 3 /* after a Lease has ended; longer than MAX_POLL_MS and its jitter */
 #define MAX_CLAIM_RTT_MS 1000
 #define MAX_CONFLICTS 8 /* in one operation */
@@ -141,18 +142,38 @@ static bool recall(struct kube_op *op, const struct lease_record *record, struct
 
 /* --- acquiring --- */
 
+/* Returns OP_REJECTED if the Lease exists. */
+static enum op_result create_lease(struct kube_op *op, const char *lock_name) {
+    kube_lease_name(lock_name, op->name);
+    json_decref(op->object);
+    op->object = kube_lease_new(op->name);
+
+    /* A free Lease grants nothing, so it does not matter whether a failed write has arrived. */
+    enum op_result result = write_free_lease(op, lock_name);
+    return result == OP_INDETERMINATE ? OP_FAILED : result;
+}
+
+/* Creates the later Leases of a set, so that they do not each wait for a second. The caller then
+ * asks again, because this request has used up part of its ttl. */
+static enum op_result create_ahead(struct kube_op *op, const char *names,
+                                   struct lock_busy_info *busy) {
+    int64_t until_ns = clock_after_ms(clock_now_ns(), CREATE_AHEAD_MS);
+    for (; *names && clock_now_ns() < until_ns; names += strlen(names) + 1)
+        if (create_lease(op, names) == OP_FAILED) return OP_FAILED;
+
+    busy->tie = true;
+    busy->retry_after_ms = NEW_LEASE_POLL_MS;
+    return OP_REJECTED;
+}
+
 static enum op_result read_or_create(struct kube_op *op, const char *lock_name,
                                      struct kube_lease *ret) {
     enum op_result result = read_lease(op, lock_name, ret);
     if (result != OP_REJECTED) return result;
 
-    json_decref(op->object);
-    op->object = kube_lease_new(op->name);
-    result = write_free_lease(op, lock_name);
+    result = create_lease(op, lock_name);
     if (result == OP_OK) kube_lease_decode(op->object, ret);
-
-    /* A free Lease grants nothing, so it does not matter whether a failed write has arrived. */
-    return result == OP_INDETERMINATE ? OP_FAILED : result;
+    return result;
 }
 
 /* Returns whether `owner` may take the Lease that was just read. Otherwise fills `busy`. */
@@ -203,6 +224,7 @@ static enum op_result acquire(struct blocking_session *session, struct lease_rec
                               pawl_error *error) {
     AUTO_KUBE_OP op = {session, deadline, error, .patience_ms = PATIENCE_MS};
     struct kube_lease lease;
+    if (record->later_names) return create_ahead(&op, record->later_names, busy);
 
     for (int conflicts = 0; conflicts < MAX_CONFLICTS; conflicts++) {
         enum op_result result = read_or_create(&op, record->name, &lease);
@@ -320,7 +342,7 @@ static enum op_result list(struct blocking_session *session, const char *name, b
     if (!is_prefix) {
         enum op_result result = read_lease(&op, name, &lease);
         if (result == OP_OK) report_if_held(&lease, name, op.date_s, callback, data);
-        return result == OP_REJECTED ? OP_OK : result;
+        return result == OP_REJECTED ? kube_check_namespace(&op) : result;
     }
 
     /* The waiters of a semaphore list often, so they must not fetch the whole namespace. */
@@ -334,7 +356,7 @@ static enum op_result list(struct blocking_session *session, const char *name, b
         if (strncmp(lease.name, name, strlen(name)) == 0)
             report_if_held(&lease, lease.name, op.date_s, callback, data);
     }
-    return result;
+    return result == OP_OK && json_array_size(items) == 0 ? kube_check_namespace(&op) : result;
 }
 
 /* The Lease already has the token of the latest holder, so only a new text needs a write. */

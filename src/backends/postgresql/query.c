@@ -8,7 +8,8 @@ void pg_explain_timeout(struct backend_conn *conn, const struct call *call, pawl
     (void)call;
     const char *advice = "";
     if (conn->backend->pooler == POOLER_TRANSACTION && pg_held_is_empty(&conn->held))
-        advice = "; the pool may be full, because each held lock occupies one of its connections";
+        advice = "; the pool may be full, because each held lock occupies one of its connections: "
+                 "enlarge the pool, hold fewer names at once, or use the server's direct endpoint";
 
     error_set(error, PAWL_EUNREACHABLE, conn->node, "timed out waiting for a reply from %s%s",
               conn->node, advice);

@@ -28,6 +28,7 @@
 
 /* Options of the acquire scripts. */
 #define OPTION_JOIN "j"      /* join the queue if the lock is busy */
+#define OPTION_POLL "p"      /* with OPTION_JOIN: the caller gets no notifications */
 #define OPTION_COUNT "n"     /* fail rather than use the clock rule */
 #define OPTION_CLOCK "c"     /* use the clock rule */
 #define OPTION_KEEP_RULE "k" /* the token protects nothing, so do not switch to the clock rule */

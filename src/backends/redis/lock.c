@@ -25,7 +25,7 @@ struct lock_call {
     char grant[RESP_GRANT_LEN + 1];
     char ttl[UINT64_DIGITS];
     char time[RESP_TIME_LEN];
-    char options[sizeof OPTION_JOIN OPTION_KEEP_RULE OPTION_CLOCK];
+    char options[sizeof OPTION_JOIN OPTION_POLL OPTION_KEEP_RULE OPTION_CLOCK];
 };
 
 static void format_owner(const struct backend *backend, const struct lock_request *request,
@@ -143,11 +143,11 @@ static enum op_result parse_busy_reply(const struct redis_result *result, struct
 
     ret->wake_fd = -1;
     ret->queued = position >= 0;
-    ret->retry_after_ms = retry_delay_ms(remaining_ms, position, foreign);
+    ret->retry_after_ms = retry_delay_ms(remaining_ms, call->queue ? position : -1, foreign);
     snprintf(ret->holder, sizeof ret->holder, "%s",
              foreign ? "" : value->str + RESP_VALUE_INFO_OFFSET);
 
-    if (position == POSITION_DENIED)
+    if (position == POSITION_DENIED && call->queue)
         warn_missing_permission(result,
                                 "cannot join the queue without sorted set permissions, so waiters "
                                 "poll and are served in any order",
@@ -192,7 +192,10 @@ static bool is_doctor_lock(const struct lock_request *request) {
 static void add_options_arg(struct lock_call *script, const struct backend *backend,
                             const struct call *call) {
     char *end = script->options;
-    if (call->queue) end = stpcpy(end, OPTION_JOIN);
+    if (call->queue)
+        end = stpcpy(end, OPTION_JOIN);
+    else if (call->waited_ms > STARVING_MS)
+        end = stpcpy(end, OPTION_JOIN OPTION_POLL);
     if (is_doctor_lock(call->request)) end = stpcpy(end, OPTION_KEEP_RULE);
 
     if (backend->token_rule == TOKEN_RULE_CLOCK)

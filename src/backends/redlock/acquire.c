@@ -350,6 +350,8 @@ static void request_proposals(void *data) {
     fanout_add_number(&request, next_hint(conn), hint);
     fanout_add_epoch(&request, acquisition->epoch);
     add_queue_args(acquisition, &request, &queue_args);
+    if (!acquisition->call->queue && acquisition->call->waited_ms > STARVING_MS)
+        resp_arg_string(&request.args, CLAIM_TURN);
     fanout_start(&acquisition->fanout, &request, redlock_all_nodes(conn), conn->backend->quorum,
                  &handlers);
 }

@@ -74,4 +74,7 @@
 #define STEP_ADVANCE "A"
 #define STEP_TRUST "T"
 #define STEP_FORCE "F"
+
+/* Replaces the queue member in the request of a starving waiter that gets no notifications. */
+#define CLAIM_TURN "claim"
 #endif

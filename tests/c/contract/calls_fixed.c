@@ -159,21 +159,26 @@ static void test_refused_delay_still_releases_the_lock(void **state) {
 }
 
 /* Guarantees: set-5 */
-static void test_broken_fixed_lease_does_not_block_its_own_client(void **state) {
-    pawl_client *client = call_open(*state);
+static void test_broken_lock_does_not_block_its_own_client(void **state) {
     if (strcmp(((struct suite *)*state)->fixture->scheme, "file") == 0) skip();
+    pawl_options client_options = PAWL_OPTIONS_INIT;
+    client_options.ttl_ms = 600000; /* no renewal reveals the break */
+    pawl_client *client = call_open_with(*state, &client_options);
 
-    for (int waits = 0; waits < 2; waits++) {
-        pawl_lock *fixed = acquire_fixed(client, "a", 600000);
+    for (int i = 0; i < 4; i++) {
+        bool waits = i % 2;
+        pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+        options.fixed = i / 2;
+        pawl_lock *broken = call_expect_acquire(client, "a", options, PAWL_OK);
         assert_int_equal(call_try(client, "a"), PAWL_EBUSY);
-        assert_int_equal(pawl_check(fixed), PAWL_OK);
+        assert_int_equal(pawl_check(broken), PAWL_OK);
         call_revoke(*state, "a");
 
         int64_t deadline_ms = call_now_ms() + AWAIT_MS;
         while (!waits && call_try(client, "a") != PAWL_OK)
             assert_true(call_now_ms() < deadline_ms);
         call_release(call_acquire(client, "a", AWAIT_MS));
-        assert_int_equal(pawl_release(fixed, AWAIT_MS, NULL), PAWL_ELOST);
+        assert_int_equal(pawl_release(broken, AWAIT_MS, NULL), PAWL_ELOST);
     }
     pawl_close(client);
 }
@@ -316,7 +321,7 @@ const struct contract_case fixed_cases[] = {
          TTL | NOTIFIER | SHARED),
     CASE(test_fixed_lease_is_not_recreated_by_an_extension, ALWAYS),
     CASE(test_refused_delay_still_releases_the_lock, ALWAYS),
-    CASE(test_broken_fixed_lease_does_not_block_its_own_client, ALWAYS),
+    CASE(test_broken_lock_does_not_block_its_own_client, ALWAYS),
     CASE(test_fixed_lease_functions_check_their_arguments, ALWAYS),
     CASE(test_fixed_lease_accepts_any_duration, ALWAYS),
     CASE(test_fixed_lease_with_delayed_release_excludes_others, ALWAYS),

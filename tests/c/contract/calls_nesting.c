@@ -63,11 +63,30 @@ static void test_nesting_compares_the_names_of_sets(void **state) {
 
     expect_deadlock(client, "b", inside(set.enclosing), "'b'");
     expect_deadlock(client, "c", set, "'b'");
+    pawl_close(client);
+}
 
-    /* A lost set keeps its other names until it is released. */
-    call_revoke(*state, "a");
+/* Guarantees: set-3 */
+static void test_nesting_in_a_lost_set_gets_its_names_after_a_ttl(void **state) {
+    struct suite *suite = *state;
+    pawl_options options = PAWL_OPTIONS_INIT;
+    options.ttl_ms = 3000;
+    pawl_client *client = call_open_with(suite, &options);
+    int64_t started_ms = call_now_ms();
+    pawl_acquire_options set = inside(NULL);
+    set.also = also_b;
+    set.n_also = 1;
+    set.enclosing = call_expect_acquire(client, "a", set, PAWL_OK);
+
+    call_revoke(suite, "a");
     assert_int_equal(pawl_verify(set.enclosing, AWAIT_MS, NULL), PAWL_ELOST);
-    expect_deadlock(client, "b", inside(set.enclosing), "'b'");
+    set.wait_ms += options.ttl_ms;
+    call_release(call_expect_acquire(client, "a", set, PAWL_OK));
+
+    /* On Redlock and PostgreSQL, call_revoke has removed both names. */
+    const char *scheme = suite->fixture->scheme;
+    if (strcmp(scheme, "redlock") != 0 && strcmp(scheme, "postgresql") != 0)
+        assert_true(call_now_ms() - started_ms >= options.ttl_ms);
     pawl_close(client);
 }
 
@@ -150,6 +169,7 @@ static void test_nesting_recognizes_another_path_of_a_file(void **state) {
 const struct contract_case nesting_cases[] = {
     CASE(test_nesting_detects_a_deadlock_in_the_chain, ALWAYS),
     CASE(test_nesting_compares_the_names_of_sets, ALWAYS),
+    CASE(test_nesting_in_a_lost_set_gets_its_names_after_a_ttl, ALWAYS),
     CASE(test_nesting_counts_slots, ALWAYS),
     CASE(test_nesting_ignores_a_lost_lock, ALWAYS),
     CASE(test_nesting_of_shared_and_exclusive_locks, SHARED),

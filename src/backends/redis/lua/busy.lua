@@ -5,6 +5,10 @@ if not options:find(OPTION_JOIN) then
 end
 
 -- Join the queue, unless the caller is already in it. `position` may become an error reply.
+--
+-- A fractional score marks a waiter that polls. Nothing shows whether it is alive, so a dead one
+-- costs a handover. To limit that cost, one does not join directly behind another.
+local polls = options:find(OPTION_POLL)
 local position = redis.pcall('ZRANK', queue_key, caller)
 if not position then
   local last = redis.pcall('ZRANGE', queue_key, -1, -1, 'WITHSCORES')
@@ -13,8 +17,11 @@ if not position then
     position = last
   elseif type(removal) == 'table' then
     position = removal
+  elseif polls and last[2] and last[2] % 1 ~= 0 then
+    return {redis.call('PTTL', lock_key), POSITION_NONE, value}
   else
-    local added = redis.pcall('ZADD', queue_key, 'NX', (last[2] or 0) + 1, caller)
+    local score = math.floor(last[2] or 0) + (polls and 1.5 or 1)
+    local added = redis.pcall('ZADD', queue_key, 'NX', score, caller)
     position = type(added) == 'number' and redis.call('ZRANK', queue_key, caller) or added
   end
 end

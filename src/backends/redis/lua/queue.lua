@@ -4,12 +4,16 @@
 -- cluster slot also refuses commands on a queue that the script has just emptied.
 
 -- Publishes a message to the client of a queue member. Returns the number of receivers (0 if the
--- client has disconnected), or nil if PUBLISH is denied.
+-- client has disconnected), or nil if PUBLISH is denied. A waiter that polls counts as a receiver.
 local function notify(waiter, message)
   local channel_prefix = counter_key:match(PREFIX_PATTERN) .. RESP_CHANNEL_TAG
   local channel = channel_prefix .. waiter:sub(1, RESP_CLIENT_ID_LEN)
   local recipient = waiter:sub(1, RESP_OWNER_LEN)
   local receivers = redis.pcall('PUBLISH', channel, message .. ' ' .. recipient)
+  if receivers == 1 then return 1 end
+
+  local score = redis.pcall('ZSCORE', queue_key, waiter)
+  if type(score) == 'string' and score % 1 ~= 0 then return 1 end
   return type(receivers) == 'number' and receivers or nil
 end
 

@@ -4,13 +4,13 @@
 -- KEYS[2]  token counter of the lock
 -- KEYS[3]  metadata
 -- KEYS[4]  queue of waiters
--- KEYS[5]  turn, which reserves the lock for the waiter that release.lua notified
+-- KEYS[5]  turn, which reserves the lock for a waiter that was notified or has claimed it
 -- KEYS[6]  long leases
 -- ARGV[1]  lock value without the token: owner, time and holder info
 -- ARGV[2]  TTL in milliseconds
 -- ARGV[3]  hint, the lowest token to propose
 -- ARGV[4]  epoch
--- ARGV[5]  optional queue member, which is added if the lock is busy
+-- ARGV[5]  optional queue member, which is added if the lock is busy, or CLAIM_TURN
 -- ARGV[6]  score of the queue member
 --
 -- Returns one of:
@@ -38,10 +38,9 @@ if owned and tonumber(holder:sub(1, RESP_TOKEN_LEN))
 end
 
 -- A lock that is reserved for another waiter counts as held.
-if not holder and turn
-    and turn:sub(OWNER_START, OWNER_PREFIX_END) ~= value:sub(1, OWNER_PREFIX_LEN) then
-  holder, holder_key = turn, turn_key
-end
+local must_yield = turn
+  and turn:sub(OWNER_START, OWNER_PREFIX_END) ~= value:sub(1, OWNER_PREFIX_LEN)
+if must_yield and not holder then holder, holder_key = turn, turn_key end
 
 -- If the counter has expired, the floor is a safe replacement.
 counter = counter and math.max(tonumber(counter), base) or floor
@@ -53,7 +52,11 @@ if holder then
   end
 
   local position = -1
-  if member then
+  if member == CLAIM_TURN then
+    -- A client that releases and asks again is faster than a waiter that polls. Each poll renews
+    -- the claim, so that of a dead waiter ends soon.
+    if not must_yield then redis.call('SET', turn_key, ZERO_TOKEN .. ':' .. value, 'PX', TURN_MS) end
+  elseif member then
     redis.call('ZADD', queue_key, 'NX', ARGV[6], member)
     redis.call('PEXPIRE', queue_key, tostring(QUEUE_TTL_MS))
     position = redis.call('ZRANK', queue_key, member)

@@ -23,6 +23,9 @@
 -- The floor replaces an expired counter, at the cost of an occasional commit.
 --@define COUNTER_TTL_MS 60000
 
+-- How long a free lock is reserved for one waiter.
+--@define TURN_MS 500
+
 -- A queue must outlive the longest interval between two retries of a waiter.
 --@define QUEUE_TTL_MS 120000
 

@@ -20,7 +20,6 @@
 --   0             the caller did not own it
 --   -1            the instance lost data, or the lock came from an old snapshot
 --@include constants.lua
---@define TURN_MS 500
 --@define OWNER_PADDING '0' * (RESP_OWNER_LEN - OWNER_PREFIX_LEN)
 
 local lock_key, queue_key, turn_key, meta_key = KEYS[1], KEYS[2], KEYS[3], KEYS[4]
@@ -44,7 +43,7 @@ elseif member and not score then
   redis.call('ZREM', queue_key, member)
 end
 
--- A grant ends the reservation, so a holder has none.
+-- A grant ends the reservation, so a holder has none. A queued waiter takes precedence over a claim.
 local turn = not owned and redis.call('GET', turn_key)
 local had_turn = turn and turn:sub(OWNER_START, OWNER_PREFIX_END) == owner:sub(1, OWNER_PREFIX_LEN)
 if had_turn then redis.call('DEL', turn_key) end
