@@ -88,7 +88,8 @@ def test_old_and_mixed_versions():
     def claiming(version):
         return rewritten(etcd, real.encode(), version[: len(real)].encode())
 
-    for version, text in ("3.3.10", "has not been tested with this"), ("3.4.30", "may revoke valid"):
+    for version, text in [("3.3.10", "pawl has not been tested with this version"),
+                          ("3.4.30", "may revoke valid leases")]:
         url = f"etcd://{claiming(version)}"
         assert "E01 warning" in doctor_problems(url)
         assert text in report(url, status=1)
@@ -108,7 +109,8 @@ def test_grpc_proxy_and_silent_member():
     etcd, address = Etcd(), f"127.0.0.1:{reserve_port()}"
     background("etcd", "grpc-proxy", "start", f"--endpoints={etcd.address}",
                f"--listen-addr={address}", f"--advertise-client-url={address}")
-    run("etcdctl", "--dial-timeout=60s", "--command-timeout=60s", "--endpoints", address, "get", "x")
+    run("etcdctl", "--dial-timeout=60s", "--command-timeout=60s", "--endpoints", address,
+        "get", "x")
     assert "C01 unsafe" in doctor_problems(f"etcd://{address}", wait=3)
     assert "a grpc-proxy cannot renew" in pawl("run", "-n", "-u", f"etcd://{address}", "n", "true",
                                                status=120)

@@ -39,7 +39,8 @@ def test_tls_verifies_the_server(certificates, etcd):
     # Each endpoint is verified against its own host name.
     Client(f"etcds://127.0.0.1:{other},localhost:{port}?cacert=ca.crt").cycle()
 
-    run("openssl", "pkey", "-in", "other.key", "-aes128", "-passout", "pass:x1y2", "-out", "aes.key")
+    run("openssl", "pkey", "-in", "other.key", "-aes128", "-passout", "pass:x1y2",
+        "-out", "aes.key")
     for url, error, message in [
         (f"etcds://127.0.0.1:{other}?cacert=ca.crt", Denied, "not accepted for '127.0.0.1'"),
         (f"etcds://127.0.0.1:{port}", Denied, "not accepted"),
@@ -209,7 +210,8 @@ def test_login_errors_say_what_to_do():
     etcd, url = with_authentication()
     etcd.call("auth/user/add", name="no-role", password="x")
     for url, error, message in [
-        (etcd.login_url("wrong"), Denied, "cannot log in as 'app': etcdserver: authentication fail"),
+        (etcd.login_url("wrong"), Denied,
+         "cannot log in as 'app': etcdserver: authentication failed"),
         (etcd.url, Denied, "user name is empty.*add credentials to the URL: etcd://user:password@"),
         (etcd.url.replace("//", "//no-role:x@"), Denied, "readwrite on the prefix"),
         (url.replace("/locks/", "/elsewhere/"), Denied, "readwrite on the prefix /elsewhere/"),

@@ -67,7 +67,8 @@ def test_lock_survives_a_failed_member(role, fault):
 def test_lock_survives_a_partitioned_leader():
     """One member runs in a network namespace, with a link for peers and another for clients."""
     number = reserve_port() % 8192
-    name, hosts = f"pawl{number}", [f"10.213.{number // 32}.{number % 32 * 8 + i}" for i in range(8)]
+    name = f"pawl{number}"
+    hosts = [f"10.213.{number // 32}.{number % 32 * 8 + i}" for i in range(8)]
     if run("ip", "netns", "add", name, check=False):
         pytest.skip("cannot create a network namespace")
     defer(run, "ip", "netns", "del", name)

@@ -13,8 +13,9 @@ from harness.timing import FULL, PATIENCE
 def allocated_bytes():
     """The resident size would also count code and freed buffers. A sanitizer's heap is unseen."""
     class Mallinfo(ctypes.Structure):
-        _fields_ = [(name, ctypes.c_size_t) for name in
-                    "arena ordblks smblks hblks hblkhd usmblks fsmblks uordblks fordblks top".split()]
+        _fields_ = [(name, ctypes.c_size_t) for name in [
+            "arena", "ordblks", "smblks", "hblks", "hblkhd", "usmblks", "fsmblks", "uordblks",
+            "fordblks", "keepcost"]]
 
     mallinfo = ctypes.CDLL("libc.so.6").mallinfo2
     mallinfo.restype = Mallinfo
@@ -30,7 +31,8 @@ def count_sockets():
 @pytest.mark.slow
 @pytest.mark.parametrize("count, ttl, duration", [
     (10000 if FULL else 2000, 15, 16),
-    pytest.param(25000, 20, 300 if os.environ.get("PAWL_TEST_SOAK") else 60, marks=pytest.mark.full),
+    pytest.param(25000, 20, 300 if os.environ.get("PAWL_TEST_SOAK") else 60,
+                 marks=pytest.mark.full),
 ])
 def test_thousands_of_locks_share_one_lease(etcd, count, ttl, duration):
     client = Client(etcd.url, ttl)

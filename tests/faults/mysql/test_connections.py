@@ -61,7 +61,8 @@ def test_tls_verifies_the_server_unless_the_url_says_otherwise(mysql):
 def test_command_inherits_neither_a_socket_nor_an_ignored_sigpipe(mysql):
     ignored = "job", "grep", "SigIgn", "/proc/self/status"
     sealed = "run", "-u", mysql.url, "--seal", mysql.url
-    assert pawl(*sealed, *ignored, stderr=None) == pawl("run", "-u", "file:.", *ignored, stderr=None)
+    expected = pawl("run", "-u", "file:.", *ignored, stderr=None)
+    assert pawl(*sealed, *ignored, stderr=None) == expected
     assert not pawl(*sealed, "job", "find", "/proc/self/fd/", "-lname", "socket:*", stderr=None)
 
 

@@ -101,7 +101,8 @@ class Kubernetes(Server):
 
     def _write_tokens(self, token):
         self._token = token
-        (self.directory / "tokens.csv").write_text(f"secret,admin,1,system:masters\n{token},app,2\n")
+        (self.directory / "tokens.csv").write_text(
+            f"secret,admin,1,system:masters\n{token},app,2\n")
 
     def set_password(self, password):
         if password != self._token:
