@@ -280,7 +280,7 @@ def test_foreign_keys_are_listed_and_can_be_broken(etcd):
         return [(entry.name, entry.held) for entry in client.inspect(name)]
 
     etcd.put("/locks/")
-    pawl("run", "-u", etcd.url, "--seal", etcd.url, "sealed", "true")
+    pawl("run", "-u", etcd.url, "--once-per", "1h", "recorded", "true")  # Its record is no lock.
     for rest in "", "k" * 3000:  # The second is longer than pawl's buffers.
         etcd.put(f"/locks/nightly/{rest}")
         assert client.is_busy("nightly")
