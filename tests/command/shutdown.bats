@@ -142,11 +142,11 @@ EOF
         ${PAWL_TEST_REDLOCK:+"$PAWL_TEST_REDLOCK"})
     for url in "${urls[@]}"; do
         wait_until 60 pawl init "$url"
-        start "$PAWL" run -u "$url" -t 5 --on-lost kill --grace 100 n sh -c 'perl worker; true'
+        start "$PAWL" run -u "$url" -t 9 --on-lost kill --grace 100 n sh -c 'perl worker; true'
     done
 
     kill "${pids[@]}"
-    run -124 pawl run -w 6 n true
+    run -124 pawl run -w 10 n true
     for url in "${urls[@]}"; do run -123 pawl run -n -u "$url" n true; done
 
     touch finish
@@ -157,7 +157,7 @@ EOF
 @test "a loss during a shutdown cuts the grace short" {
     [ -n "${PAWL_TEST_REDIS-}" ] || skip "no Redis"
     export PAWL_URL=$PAWL_TEST_REDIS
-    start "$PAWL" run -t 5 --on-lost kill --grace 1h lost sh -c 'perl worker; true'
+    start "$PAWL" run -t 9 --on-lost kill --grace 1h lost sh -c 'perl worker; true'
     kill "$job"
     wait_until 20 test -s signals
     pawl break lost

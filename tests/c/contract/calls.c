@@ -439,7 +439,7 @@ static void test_waiting_does_not_shorten_ttl(void **state) {
     pawl_event event = PAWL_EVENT_INIT;
     pawl_lock *lock;
 
-    options.ttl_ms = 3000;
+    options.ttl_ms = SHORT_TTL_MS;
     assert_int_equal(pawl_acquire_async(rival, "late", &options, NULL, &lock, NULL), PAWL_OK);
     assert_false(call_readable(pawl_event_fd(rival), options.ttl_ms + 500));
 
@@ -695,7 +695,7 @@ static bool acquire_and_break(pawl_client *holder, pawl_client *breaker, unsigne
     pawl_backend_info backend = PAWL_BACKEND_INFO_INIT;
 
     pawl_guarantees(holder, &backend);
-    if (backend.uses_lease) options.ttl_ms = 2000;
+    if (backend.uses_lease) options.ttl_ms = SHORT_TTL_MS;
     if (pawl_acquire(holder, "stuck", &options, ret_lock, &error))
         fail_msg("pawl_acquire: %s", error.message);
     *ret_since_ms = call_now_ms();

@@ -7,6 +7,9 @@
 
 #define AWAIT_MS 10000 /* This timeout is long enough for a heavily loaded machine. */
 
+/* Only for tests of expiry and renewal. It tolerates a renewal that is almost four seconds late. */
+#define SHORT_TTL_MS 6000
+
 /* These functions fail the test on any error. */
 pawl_client *call_open(struct suite *);
 pawl_lock *call_acquire(pawl_client *, const char *name, int64_t wait_ms);

@@ -198,12 +198,12 @@ static void test_held_lock_is_renewed(void **state) {
 
     observed.observe = count_renewals;
     observed.observe_data = &renewals;
-    observed.ttl_ms = 3000;
+    observed.ttl_ms = SHORT_TTL_MS;
     options.ttl_ms = observed.ttl_ms;
     holder = call_open_with(suite, &observed);
     assert_int_equal(pawl_acquire(holder, "renewed", &options, &lock, NULL), PAWL_OK);
 
-    assert_false(call_readable(pawl_lost_fd(lock), 2 * options.ttl_ms));
+    assert_false(call_readable(pawl_lost_fd(lock), 3 * options.ttl_ms / 2));
     assert_int_equal(pawl_check(lock), PAWL_OK);
     assert_true(__atomic_load_n(&renewals, __ATOMIC_SEQ_CST) >= 2);
     assert_int_equal(call_try(rival, "renewed"), PAWL_EBUSY);

@@ -4,7 +4,6 @@
 #include <poll.h>
 #include <string.h>
 
-#define SHORT_TTL_MS 3000
 #define LONG_TTL_MS 600000
 #define YEAR_MS (INT64_C(366) * 24 * 3600 * 1000)
 

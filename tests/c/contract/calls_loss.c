@@ -154,7 +154,7 @@ static void test_every_call_reports_the_reason_for_a_loss(void **state) {
 /* The application makes no call that contacts the service. */
 static void check_idle_holder_notices_revocation(struct suite *suite, bool shared) {
     pawl_options options = PAWL_OPTIONS_INIT;
-    options.ttl_ms = 3000;
+    options.ttl_ms = SHORT_TTL_MS;
     pawl_client *client = call_open_with(suite, &options);
     pawl_acquire_options acquire = PAWL_ACQUIRE_INIT;
     acquire.shared = shared;

@@ -125,7 +125,7 @@ static void test_set_reacquires_a_name_that_it_lost_while_waiting(void **state) 
 
 static void test_set_stays_held_beyond_its_ttl(void **state) {
     pawl_options options = PAWL_OPTIONS_INIT;
-    options.ttl_ms = 4000;
+    options.ttl_ms = SHORT_TTL_MS;
     pawl_client *client = call_open_with(*state, &options);
     pawl_lock *set = call_expect_acquire(client, names[0], set_options(2, AWAIT_MS), PAWL_OK);
 

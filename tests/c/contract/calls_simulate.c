@@ -92,7 +92,7 @@ static pawl_event await_event(pawl_client *client, int type) {
 static void test_simulated_outage_expires_holders_and_delays_waiters(void **state) {
     pawl_options options = PAWL_OPTIONS_INIT;
     options.flags = PAWL_ALL_EVENTS;
-    options.ttl_ms = 6000;
+    options.ttl_ms = SHORT_TTL_MS;
     pawl_client *holder = call_open_with(*state, &options);
     pawl_client *waiter = call_open_with(*state, &options);
     call_acquire(holder, "job", 0);
