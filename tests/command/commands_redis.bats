@@ -1,5 +1,6 @@
 # Tests `pawl hold`, `who`, `ls` and `token` on a Redis server with a password and a Unix socket.
 # Servers: redis
+# Marks: slow
 load helper
 load hold
 

@@ -17,6 +17,10 @@ teardown() {
 redis() { redis-cli -p "$PAWL_TEST_REDIS_PORT" "$@"; }
 server_pid() { redis-cli -p "$PAWL_TEST_REDIS_PORT" INFO server 2>/dev/null | sed -n 's/^process_id:\([0-9]*\).*/\1/p'; }
 
+# await_lease OPERATOR MS waits until the remaining time of the lock n passes this test.
+lease_is() { test "$(redis PTTL pawl:n)" "$@" || read -rt 0.1 <>never; }
+await_lease() { wait_until 60 lease_is "$@"; }
+
 # start ARGUMENT... runs pawl in the background as $pid, and waits for the file `up`.
 start() {
     "$PAWL" run "$@" 2>stderr 3>&- &
@@ -33,7 +37,7 @@ exits_with() {
 }
 
 # The loop reads a FIFO because bash 5.2 can fail to parse a trap during a process substitution.
-LOOP='while :; do read -rt 0.02 <>never; done'
+LOOP='while :; do read -rt 0.1 <>never; done'
 
 @test "a deleted key terminates the command at the next renewal, with exit code 122" {
     start -t 24s --grace 4s --receipt r n bash -c "trap 'date +%s%N >terminated; exit 0' TERM; touch up; $LOOP"
@@ -68,7 +72,7 @@ LOOP='while :; do read -rt 0.02 <>never; done'
 @test "if the server stops responding, the command is killed before the lease expires" {
     server=$(server_pid)
     start -t 15s --grace 6s n bash -c "trap 'date +%s%N >terminated' TERM; touch up
-        while :; do date +%s%N >>last; sleep 0.02; done"
+        while :; do date +%s%N >>last; sleep 0.1; done"
     kill -STOP "$server"
     stopped=$(now_ms)
     exits_with 122 || { kill -CONT "$server" && return 1; }
@@ -86,7 +90,7 @@ LOOP='while :; do read -rt 0.02 <>never; done'
 renewal_is_retried() { grep -q 'renewals are failing' stderr; }
 
 @test "a renewal that fails and later succeeds gives one warning and is counted" {
-    start -v -t 9s --on-lost kill --metrics-dir . n sh -c 'touch up; until [ -e go ]; do sleep 0.05; done'
+    start -v -t 9s --on-lost kill --metrics-dir . n sh -c 'touch up; until [ -e go ]; do sleep 0.1; done'
     redis ACL SETUSER default -@scripting
     wait_until 10 renewal_is_retried || true
     redis ACL SETUSER default +@all
@@ -126,7 +130,7 @@ renewal_is_retried() { grep -q 'renewals are failing' stderr; }
 @test "a failed release keeps the command's exit status unless --receipt is given" {
     for code in 0 3; do
         rm -f up go
-        start -t 15s n sh -c "touch up; until [ -e go ]; do sleep 0.02; done; exit $code"
+        start -t 15s n sh -c "touch up; until [ -e go ]; do sleep 0.1; done; exit $code"
         server=$(server_pid)
         kill -STOP "$server"
         touch go
@@ -136,7 +140,7 @@ renewal_is_retried() { grep -q 'renewals are failing' stderr; }
         redis DEL pawl:n
     done
     rm -f up go
-    start -t 15s --receipt r n sh -c "touch up; until [ -e go ]; do sleep 0.02; done"
+    start -t 15s --receipt r n sh -c "touch up; until [ -e go ]; do sleep 0.1; done"
     kill -STOP "$server"
     touch go
     exits_with 122
@@ -150,7 +154,7 @@ renewal_is_retried() { grep -q 'renewals are failing' stderr; }
 }
 
 @test "a loss that is discovered at release exits with 122" {
-    start -t 5m n sh -c 'touch up; until [ -e go ]; do sleep 0.02; done'
+    start -t 5m n sh -c 'touch up; until [ -e go ]; do sleep 0.1; done'
     redis SET pawl:n other-owner
     touch go
     exits_with 122
@@ -210,7 +214,7 @@ renewal_is_retried() { grep -q 'renewals are failing' stderr; }
     start -t 9s --grace 200ms n bash -c "echo \$\$ \$PPID >pids; trap '' TERM; touch up; $LOOP"
     read -r cmd supervisor <pids
     kill -STOP "$pid" "$supervisor" "$cmd"
-    wait_until 5 sh -c '[ "$(redis-cli -p '"$PAWL_TEST_REDIS_PORT"' EXISTS pawl:n)" = 0 ]'
+    await_lease -lt 0
     kill -CONT "$pid" "$supervisor"
     wait_until 2 sh -c "! kill -0 $cmd"
     exits_with 122
@@ -218,10 +222,10 @@ renewal_is_retried() { grep -q 'renewals are failing' stderr; }
 }
 
 @test "a command that outlives the lease while pawl is stopped is reported as lost" {
-    start -t 9s --on-lost kill --receipt r n bash -c "echo \$PPID >supervisor; touch up; until [ -e go ]; do read -rt 0.02 <> <(:); done"
+    start -t 9s --on-lost kill --receipt r n bash -c "echo \$PPID >supervisor; touch up; until [ -e go ]; do read -rt 0.1 <>never; done"
     read -r supervisor <supervisor
     kill -STOP "$pid" "$supervisor"
-    wait_until 5 sh -c '[ "$(redis-cli -p '"$PAWL_TEST_REDIS_PORT"' EXISTS pawl:n)" = 0 ]'
+    await_lease -lt 0
     touch go
     wait_until 5 sh -c "ps -o stat= --ppid $supervisor | grep -q Z"
     kill -CONT "$pid" "$supervisor"
@@ -230,13 +234,13 @@ renewal_is_retried() { grep -q 'renewals are failing' stderr; }
 }
 
 @test "the delay warning distinguishes a stopped supervisor from late timers" {
-    start -t 12s --grace 0 n sh -c 'echo $PPID >supervisor; touch up; until [ -e go ]; do sleep 0.02; done'
+    start -t 12s --grace 0 n sh -c 'echo $PPID >supervisor; touch up; until [ -e go ]; do sleep 0.1; done'
     read -r supervisor <supervisor
     wait_until 20 grep -q '^State:.S' "/proc/$supervisor/status" # its timer is armed
     kill -STOP "$supervisor"
-    wait_until 8 sh -c '[ "$(redis-cli -p '"$PAWL_TEST_REDIS_PORT"' PTTL pawl:n)" -lt 6000 ]' # renewal was due at 8000
+    await_lease -lt 6000 # renewal was due at 8000
     kill -CONT "$supervisor"
-    wait_until 8 sh -c '[ "$(redis-cli -p '"$PAWL_TEST_REDIS_PORT"' PTTL pawl:n)" -gt 8000 ]'
+    await_lease -gt 8000
     touch go
     exits_with 0
     grep -q 'the supervisor process was stopped for .* ms, with a ttl of 12000 ms' stderr
@@ -244,10 +248,10 @@ renewal_is_retried() { grep -q 'renewals are failing' stderr; }
 }
 
 @test "late renewals cause a warning" {
-    start -t 20s --grace 0 n sh -c 'touch up; until [ -e go ]; do sleep 0.02; done'
+    start -t 20s --grace 0 n sh -c 'touch up; until [ -e go ]; do sleep 0.1; done'
     redis CLIENT PAUSE 16800
     redis PING
-    wait_until 8 sh -c '[ "$(redis-cli -p '"$PAWL_TEST_REDIS_PORT"' PTTL pawl:n)" -gt 10000 ]'
+    await_lease -gt 10000
     touch go
     exits_with 0
     grep -q 'renewals came late: only .* ms of the 20000 ms ttl remained' stderr
@@ -302,7 +306,7 @@ EOF
 @test "--repeat continues if a later holder seals the store first" {
     mkdir first second
     start -t 5m other "$PAWL" fence exec --lock n --token 1 first -- \
-        timeout 60 sh -c 'touch up; until [ -e go ]; do sleep 0.05; done'
+        timeout 60 sh -c 'touch up; until [ -e go ]; do sleep 0.1; done'
     "$PAWL" run -t 5m --repeat --receipt r --seal first --seal second n touch ran 3>&- &
     candidate=$!
     wait_until 30 pawl who n

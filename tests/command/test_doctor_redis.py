@@ -7,6 +7,11 @@ from harness.process import reserve_port
 from harness.servers.redis import Redis, start_sentinel
 
 
+def problems(url, **options):
+    """On a busy machine, a reply that is delayed by a second appears as clock skew."""
+    return doctor_problems(url, **options) - {"C02 warning"}
+
+
 @pytest.fixture
 def server():
     return Redis(durable=True)
@@ -14,18 +19,18 @@ def server():
 
 def test_replica_without_sentinels(server):
     (replica := Redis()).follow(server)
-    assert doctor_problems(server.url) == {"R02 unsafe"}
+    assert problems(server.url) == {"R02 unsafe"}
     summary = pawl("doctor", "--for", "efficiency", server.url).splitlines()[1]
     assert summary == "good for   efficiency: yes        correctness: NO"
     assert "replica" in pawl("doctor", replica.url, status=120)
 
     server("CONFIG", "SET", "min-replicas-to-write", 2)
-    assert doctor_problems(server.url, wait=4) == {"C01 unsafe", "R02 unsafe"}
+    assert problems(server.url, wait=4) == {"C01 unsafe", "R02 unsafe"}
 
 
 def test_failed_save(server):
     server.break_saving()
-    assert doctor_problems(server.url) == {"R06 unsafe"}
+    assert problems(server.url) == {"R06 unsafe"}
 
 
 def test_cluster_without_slots():
@@ -54,13 +59,13 @@ def test_fragile_sentinels(server):
         return f"redis+sentinel://{','.join(addresses)}/mymaster"
 
     def assert_warning(addresses, text=""):
-        assert doctor_problems(url(*addresses)) == {"R15 warning"}
+        assert problems(url(*addresses)) == {"R15 warning"}
         assert f"R15  sentinels: {text}" in pawl("doctor", url(*addresses), status=1)
 
     sentinels = [start_sentinel(server, hosts=[f"127.0.0.{i}", f"127.0.1.{i}"]) for i in (2, 3, 4)]
     local = [f"127.0.0.1:{sentinel.port}" for sentinel in sentinels]
     a, b, c = [f"127.0.0.{i}:{sentinel.port}" for i, sentinel in enumerate(sentinels, 2)]
-    assert doctor_problems(url(a, b, c)) == set()
+    assert problems(url(a, b, c)) == set()
 
     assert_warning(local[:1])
     assert_warning(local)

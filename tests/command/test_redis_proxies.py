@@ -38,7 +38,8 @@ def token(url):
     return int(pawl("run", "-u", url, "-w", "60s", "n", "printenv", "PAWL_TOKEN", stderr=None))
 
 
-@pytest.mark.parametrize("claims_cluster", [False, True], ids=["twemproxy", "Envoy"])
+@pytest.mark.parametrize("claims_cluster", [
+    pytest.param(False, id="twemproxy"), pytest.param(True, id="Envoy", marks=pytest.mark.slow)])
 def test_locks_and_fences_work(twemproxy, claims_cluster, directory, monkeypatch):
     url = Envoy(twemproxy.port).url if claims_cluster else twemproxy.url
     monkeypatch.setenv("PAWL_URL", url)

@@ -86,7 +86,6 @@ def test_lock_is_valid_on_an_instance_with_a_higher_counter(redlock):
 
 
 # Guarantees: redlock-17
-@pytest.mark.slow
 def test_failed_acquisition_releases_partial_grants(redlock):
     """They must be released even on an instance whose reply has not arrived."""
     client = redlock.warm_up(redlock.client())
@@ -188,6 +187,7 @@ def test_failed_minority_costs_one_timeout(redlock):
     lock.release()
 
 
+@pytest.mark.slow
 def test_requests_keep_reaching_all_instances(redlock):
     """Two replies decide each request, but the third instance must keep receiving requests."""
     def all_have(token):

@@ -4,7 +4,7 @@
  *
  * Tokens must be unique, and an attempt must get a higher token than every attempt that succeeded
  * before it started. With "leases", locks are also held and renewed, and valid leases must never
- * overlap. The exit status is 1 after a violation. */
+ * overlap. The exit status is 3 after a violation. */
 #include "backend.h"
 #include "module.h"
 #include "os/clock.h"
@@ -224,5 +224,5 @@ int main(int argc, char **argv) {
     printf("# %d grants of %d attempts, %d renewals\n", acquired, attempts, renewed);
     printf("# %d duplicate tokens, %d tokens out of order, %d overlapping leases\n", duplicates,
            out_of_order, overlaps);
-    return duplicates + out_of_order + overlaps > 0;
+    return duplicates + out_of_order + overlaps > 0 ? 3 : 0;
 }

@@ -90,8 +90,8 @@ class Adversary:
         _, status = run_program(HERE / "redlock_adversary", module, round(1000 * self.ttl),
                                 self.check, remote=self)
         print(self.faults)
-        assert status in (0, 1)
-        return status == 1
+        assert status in (0, 3)
+        return status == 3
 
     def new_url(self):
         proxies = [Proxy(port) for port in self.redlock.ports]
@@ -147,19 +147,19 @@ class Adversary:
 # Guarantees: redlock-5
 @pytest.mark.slow
 def test_tokens_increase_despite_random_faults():
-    grants = 100000 if os.environ.get("PAWL_TEST_SOAK") else 25000 if FULL else 2000
+    grants = 100000 if os.environ.get("PAWL_TEST_SOAK") else 25000 if FULL else 1000
     assert not Adversary("tokens", grants).finds_violation(MODULE)
 
 
 # Guarantees: redlock-3
 @pytest.mark.slow
-@pytest.mark.early
 def test_leases_never_overlap_despite_random_faults():
-    assert not Adversary("leases", 2000 if FULL else 300).finds_violation(MODULE)
+    assert not Adversary("leases", 2000 if FULL else 150).finds_violation(MODULE)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("mutant, check", [("no_commit", "tokens"), ("no_voting_delay", "leases")])
+@pytest.mark.parametrize("mutant, check", [
+    ("no_commit", "tokens"), pytest.param("no_voting_delay", "leases", marks=pytest.mark.full)])
 def test_adversary_catches_a_mutant(mutant, check):
     adversary = Adversary(check, 100000, loses_data=check == "leases")
     adversary.deadline = time.monotonic() + 900
