@@ -118,7 +118,8 @@ class Managed(_Emulator):
     def relay(self, client):
         with socket.create_connection(("127.0.0.1", next(self._servers).port)) as server:
             server.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            threading.Thread(target=self._relay_commands, args=[client, server], daemon=True).start()
+            threading.Thread(target=self._relay_commands, args=[client, server],
+                             daemon=True).start()
             for line in server.makefile("rb"):  # Renaming a field keeps the length of the reply.
                 client.sendall(b"_" + line[1:] if line.startswith(self._hidden) else line)
 

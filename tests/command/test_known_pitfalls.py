@@ -58,19 +58,20 @@ def test_client_clocks_affect_neither_holders_nor_waiters(directory):
     def start(url, *arguments):
         return background(PAWL, "run", "-u", url, *arguments, env=environment)
 
-    urls, script = [f"file:{directory}", Redis().url], "touch $0; until [ -e go ]; do sleep 0.1; done"
+    urls = [f"file:{directory}", Redis().url]
+    script = "touch $0; until [ -e go ]; do sleep 0.1; done"
     holders = [start(url, "-t", f"{TTL}s", "--on-lost", "kill", "n", "sh", "-c", script, f"up{i}")
                for i, url in enumerate(urls)]
     wait_until(lambda: len(list(directory.glob("up?"))) == 2)
 
-    began = time.monotonic()
+    wait_ends = time.monotonic() + 2 * TTL + 1
     waiters = [start(url, "-w", f"{2 * TTL + 1}s", "n", "touch", "ran") for url in urls]
     for offset, duration in (180, 0), (-3600, TTL), (3600, TTL), (0, TTL / 2):
         with open(environment["PAWL_TEST_SKEW"], "r+b") as file:
             file.write(struct.pack("q", 1000 * offset))
         let_pass(duration)
         assert all(Client(url).is_busy() for url in urls)
-        assert all(each.poll() is None for each in waiters) or time.monotonic() > began + 2 * TTL + 1
+        assert all(each.poll() is None for each in waiters) or time.monotonic() > wait_ends
 
     assert [waiter.wait(PATIENCE) for waiter in waiters] == [124, 124]
     assert not Path("ran").exists()

@@ -1,4 +1,4 @@
-"""Redis behind proxies that forward only commands with a key. twemproxy is real, Envoy is emulated."""
+"""Redis behind proxies that forward only commands with a key. Envoy is emulated."""
 
 import socket
 from concurrent.futures import ThreadPoolExecutor
@@ -17,7 +17,8 @@ class Twemproxy(Server):
         super().__init__()
         (self.directory / "pool.yml").write_text(
             f"pool:\n  listen: 127.0.0.1:{self.port}\n  redis: true\n  hash: murmur\n"
-            "  distribution: modula\n  servers:\n" + "".join(f"   - 127.0.0.1:{p}:1\n" for p in ports))
+            "  distribution: modula\n  servers:\n"
+            + "".join(f"   - 127.0.0.1:{port}:1\n" for port in ports))
         self.command = [find_program("nutcracker"), "-c", "pool.yml", "-a", "127.0.0.1",
                         "-s", reserve_port()]
         self.start()

@@ -31,8 +31,8 @@ def token(url, *options):
 
 
 def rule(url):
-    [about] = [each["about"] for each in pawl_json("doctor", url, status=None) if each["id"] == "R16"]
-    return about.split()[0]
+    [finding] = [each for each in pawl_json("doctor", url, status=None) if each["id"] == "R16"]
+    return finding["about"].split()[0]
 
 
 def store_old_counter(server):
@@ -48,7 +48,9 @@ def store_old_counter(server):
     ("INFO", "clock"), ("TIME", "count"), ("keys", "count"), ("master_replid2", "clock"),
     ("run_id", "clock"), ("INFO TIME keys run_id", "clock"), ("ACL", "clock")])
 def test_locks_and_fences_work(server, limited, restrictions, expected_rule, monkeypatch):
-    url = limited if restrictions == "ACL" else Managed(server, restrictions=restrictions.split()).url
+    url = limited
+    if restrictions != "ACL":
+        url = Managed(server, restrictions=restrictions.split()).url
     monkeypatch.setenv("PAWL_URL", url)
 
     first = token(url)

@@ -31,7 +31,8 @@ def acquire_all(client, pending=200, **options):
 
         event = next_result(client)
         name, lock = started.pop(event.lock)
-        if event.type == FAILED and event.code == Unreachable.code and (failures := failures + 1) < 100:
+        if event.type == FAILED and event.code == Unreachable.code and failures < 100:
+            failures += 1
             lock.abandon(PATIENCE)
             names.append(name)
         else:

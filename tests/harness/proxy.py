@@ -146,6 +146,9 @@ class Proxy:
             self._call(self._close())
             self._loop.call_soon_threadsafe(self._loop.stop)
             self._thread.join()
+            for task in asyncio.all_tasks(self._loop):  # A client connected at the last moment.
+                task.cancel()
+            self._loop.run_until_complete(asyncio.sleep(0))
             self._loop.close()
 
     def _call(self, coroutine):

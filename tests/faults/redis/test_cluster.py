@@ -84,7 +84,8 @@ class Cluster(RedisCluster):
 
 
 @pytest.fixture(scope="module", params=[
-    pytest.param(name, marks=pytest.mark.xdist_group(f"redis-{name}")) for name in ["slot", "spread"]])
+    pytest.param(name, marks=pytest.mark.xdist_group(f"redis-{name}"))
+    for name in ["slot", "spread"]])
 def shared_cluster(request):
     with process.scope():
         yield Cluster(spread=request.param == "spread")
@@ -132,7 +133,7 @@ def await_revocation(lock):
 
 
 def test_slots_match_the_server(cluster):
-    for key in b"a", b"123456789", b"{a}b", b"b{a}{c}", b"{}a", b"{}{a}", b"{{a}}", b"}{a", b"\xc3\xff":
+    for key in b"a 123456789 {a}b b{a}{c} {}a {}{a} {{a}} }{a \xc3\xa9\xff".split():
         assert library.key_slot(key) == cluster.nodes[0]("CLUSTER", "KEYSLOT", key)
     for slot in range(cluster.SLOTS):
         assert library.key_slot(b"{%d}" % library.slot_tag(slot)) == slot

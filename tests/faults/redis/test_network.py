@@ -36,7 +36,8 @@ def test_grant_whose_reply_is_lost_until_the_timeout_is_removed(server, proxy):
 
 def test_closed_socket_raises_no_sigpipe(server):
     signals = []
-    defer(signal.signal, signal.SIGPIPE, signal.signal(signal.SIGPIPE, lambda *_: signals.append(1)))
+    previous = signal.signal(signal.SIGPIPE, lambda *_: signals.append(1))  # Python ignores it.
+    defer(signal.signal, signal.SIGPIPE, previous)
     lock = Client(f"redis+unix://{server.socket}").acquire()
     for _ in range(50):
         server("CLIENT", "KILL", "TYPE", "normal")

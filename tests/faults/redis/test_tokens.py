@@ -126,7 +126,7 @@ def test_late_unchecked_grant_is_checked_again(server, probe, tokens):
         lock.release()
         return requests == 2
 
-    wait_until(is_repeated)  # A client that is preempted before the request does not skip the check.
+    wait_until(is_repeated)  # A preempted client checks in its first request.
 
 
 # Guarantees: redis-3

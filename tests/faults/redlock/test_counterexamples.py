@@ -362,8 +362,8 @@ def test_longest_ttl_is_kept_for_two_periods(i1, args):
     assert longest_ttls() == (35000, 50000)
 
     # A renewal also starts a new period. Setting the clock back keeps the previous TTL.
-    for period, args.ttl_ms, previous in [
-            (None, 40000, 50000), (0, 30000, 40000), (FAR_FUTURE_MS, 30000, 40000), (0, 30000, 30000)]:
+    for period, args.ttl_ms, previous in [(None, 40000, 50000), (0, 30000, 40000),
+                                          (FAR_FUTURE_MS, 30000, 40000), (0, 30000, 30000)]:
         if period is not None:
             i1.set_time("period", period)
         assert i1.renew("B", 1000000)

@@ -34,7 +34,8 @@ def initialized(redlock):
 @pytest.mark.parametrize("command, problems, text", [
     ("PING", [], "quorum: 3 of 3 instances vote, 2 are needed"),
     ("CONFIG SET maxmemory-policy allkeys-lru", ["R03 warning"], "policy allkeys-lru"),
-    ("CONFIG SET maxmemory 100mb maxmemory-policy allkeys-lru", ["R03 unsafe"], "maxmemory 104857600"),
+    ("CONFIG SET maxmemory 100mb maxmemory-policy allkeys-lru", ["R03 unsafe"],
+     "maxmemory 104857600"),
     ("SET pawl:%r junk", NO_VOTE, "the key 'pawl:%r' is damaged"),
 ], ids=["healthy", "eviction policy", "eviction", "damaged metadata"])
 def test_setting_of_one_instance(redlock, command, problems, text):
@@ -112,7 +113,8 @@ def test_each_missing_permission_is_reported(redlock):
 
     for revoked in *needed, "acl":
         for node in redlock.nodes:
-            node.allow("~pawl:* &pawl:* +info +get", *(f"+{name}" for name in needed), f"-{revoked}")
+            node.allow("~pawl:* &pawl:* +info +get", *(f"+{name}" for name in needed),
+                       f"-{revoked}")
         problems, texts = examine(client := Client(redlock.login_url("secret"), 60))
         client.close()
 

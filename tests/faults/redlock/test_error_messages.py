@@ -37,8 +37,9 @@ def test_different_reasons_never_overflow_the_message():
     redlock = Instances(5)
     client = redlock.warm_up(redlock.client("timeout=10000"))
     for node, command in zip(redlock.nodes, [
-            "SET pawl:%r damaged", "ACL SETUSER default -time", "ACL SETUSER default -eval -evalsha",
-            "CONFIG SET min-replicas-to-write 1", "CONFIG SET maxmemory 1"]):
+            "SET pawl:%r damaged", "ACL SETUSER default -time",
+            "ACL SETUSER default -eval -evalsha", "CONFIG SET min-replicas-to-write 1",
+            "CONFIG SET maxmemory 1"]):
         node(*command.split())
 
     for length in range(1, 121):  # Each length leaves a different space for the reasons.
@@ -155,7 +156,8 @@ def test_key_of_the_wrong_type_is_named(redlock):
     client.must_acquire("first")
     redlock.send(range(3), "LPUSH", "mine:n", "x")
 
-    with fails(Unsafe, "0 of 3 instances vote", "the key 'mine:n' or an internal key ('mine:%...')"):
+    with fails(Unsafe, "0 of 3 instances vote",
+               "the key 'mine:n' or an internal key ('mine:%...')"):
         client.acquire(wait=0)
     with fails(Unsafe, "the key 'mine:n'"):
         client.inspect()

@@ -49,7 +49,7 @@ def test_missing_quorum_is_distinct_from_busy(redlock):
 
     # A wait can end before the healthy instance has replied to the last attempt.
     redlock.nodes[1].kill()
-    for client, wait, reason in (redlock.client(), 0, "no quorum: 1 of 3"), (waiter, 1, "no quorum: "):
+    for client, wait, reason in (redlock.client(), 0, "quorum: 1 of 3"), (waiter, 1, "no quorum"):
         with takes(at_most=5 + wait + SLACK):
             with fails(Unreachable, reason, redlock.address(1), redlock.address(2)):
                 client.acquire(wait=wait)
@@ -125,7 +125,8 @@ def test_first_start_waits_for_a_slow_instance(redlock):
 
 
 @pytest.mark.parametrize("ttl, delay, wait", [
-    (1, 1.02, 0), pytest.param(0.3, 0.5, 4, marks=pytest.mark.slow, id="the release times out too")])
+    (1, 1.02, 0),
+    pytest.param(0.3, 0.5, 4, marks=pytest.mark.slow, id="the release times out too")])
 def test_grant_that_arrives_after_its_ttl_is_rejected(redlock, ttl, delay, wait):
     """It may already belong to another client."""
     client = redlock.client(ttl=ttl)

@@ -98,7 +98,7 @@ def test_lock_survives_the_death_of_all_connections(redlock):
 
 
 def test_close_delivers_releases_to_a_lagging_instance(redlock):
-    client = Client(redlock.url_at([redlock.nodes[0].port, redlock.nodes[1].port, redlock.ports[2]]))
+    client = Client(redlock.url_at([node.port for node in redlock.nodes[:2]] + redlock.ports[2:]))
     for name in (names := [f"{i:0150}" for i in range(500)]):
         client.must_acquire(name)
     redlock.await_key(names[-1])

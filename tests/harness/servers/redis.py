@@ -106,7 +106,8 @@ class Redis(Server):
         self.client.mset({f"filler:{i}": "x" * 2000 for i in range(2000)})
         self("SAVE")
         self.kill()
-        self.command += ["--key-load-delay", 100000, "--loading-process-events-interval-bytes", 1024]
+        self.command += ["--key-load-delay", 100000,
+                         "--loading-process-events-interval-bytes", 1024]
         self.spawn()
 
         def is_loading():
@@ -274,7 +275,8 @@ class RedisCluster(Group):
         """Return the first slot, last slot and nodes of each range. The primary comes first."""
         by_port = dict(zip(self.ports, self.nodes))
         ranges = sorted(witness("CLUSTER", "SLOTS"), key=lambda each: each[0])
-        return [(first, last, [by_port[each[1]] for each in nodes]) for first, last, *nodes in ranges]
+        return [(first, last, [by_port[each[1]] for each in nodes])
+                for first, last, *nodes in ranges]
 
     def is_healthy(self):
         """Return whether all nodes agree on the topology and all replicas are connected."""
