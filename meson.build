@@ -60,9 +60,6 @@ if with_cli
   subdir('cli')
   subdir('completions')
 endif
-if with_tests and get_option('tests') != 'unit'
-  subdir('lab')
-endif
 if is_linux and 'etcd' in backends and 'postgresql' in backends and 'redis' in backends and with_cli
   subdir('bench/c')
 endif

@@ -39,7 +39,6 @@ def run_program(*command, env={}, servers=(), remote=None, cwd=BUILD):
     env = os.environ | start_for_program(*servers) | {
         "CMOCKA_MESSAGE_OUTPUT": "TAP", "PAWL_BIN": str(PAWL), "SKEW_LIBRARY": str(SKEW),
         "BUILD": str(BUILD), "SOURCE": str(SOURCE),
-        "WITH_SERVER": f"{BUILD}/tests/c/lib/with-server",
     } | {name: str(value) for name, value in env.items()}
 
     ours, theirs = socket.socketpair()

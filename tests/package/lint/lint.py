@@ -37,7 +37,7 @@ LAYERS = {
     "src/net": ("net/",),
     "src/fence": (),
     "src/core": (),
-    "src/api": ("core/", "fence/"),
+    "src/api": ("core/", "fence/", "backends/file/fence.h", "backends/file/directory.h"),
     "src/blocking": (),
     "src/backends": ("blocking/", "fence/", "net/"),
     "cli/common": (),
