@@ -225,8 +225,7 @@ bool fs_copy_access(int from_fd, int to_fd) {
     /* A different group gets only the access that its members had before, as "others". */
     if (!same_group) mode = (mode_t)((mode & 0707) | (mode & S_IRWXO) << 3);
 
-    /* With an ACL the group bits are only a mask, so the mode alone could grant more access. */
-    return fs_copy_acl(from_fd, to_fd) && fchmod(to_fd, mode) == 0;
+    return fs_copy_acl(from_fd, to_fd, mode, same_group);
 }
 
 void fs_append_random(char *name, size_t size) {

@@ -107,8 +107,10 @@ int64_t fs_kernel_time_us(void);
 int fs_sync(int fd);
 int fs_sync_data(int fd);
 
-/* Sets errno on failure. */
-bool fs_copy_acl(int from_fd, int to_fd);
+/* Gives `to_fd` the ACL of `from_fd`, and the permissions `mode`. Unless `same_group` is set, the
+ * group bits of `mode` replace those that the ACL has for the file's group. Sets errno on failure.
+ */
+bool fs_copy_acl(int from_fd, int to_fd, mode_t mode, bool same_group);
 
 enum { BOOT_ID_LENGTH = 36 };
 /* Gets a UUID that changes at every boot. */

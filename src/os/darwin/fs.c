@@ -33,8 +33,10 @@ int fs_sync_data(int fd) {
     return fs_sync(fd);
 }
 
-bool fs_copy_acl(int from_fd, int to_fd) {
-    return fcopyfile(from_fd, to_fd, NULL, COPYFILE_ACL) == 0 || errno == ENOTSUP;
+bool fs_copy_acl(int from_fd, int to_fd, mode_t mode, bool same_group) {
+    (void)same_group; /* The ACL has no entry for the file's group. */
+    return (fcopyfile(from_fd, to_fd, NULL, COPYFILE_ACL) == 0 || errno == ENOTSUP) &&
+           fchmod(to_fd, mode) == 0;
 }
 
 int fs_boot_id(char ret[BOOT_ID_LENGTH + 1], pawl_error *error) {
