@@ -423,7 +423,7 @@ static int set_up(struct hold *hold) {
 static int open_hold_client(struct hold *hold) {
     pawl_options options;
     make_client_options(&hold->options.common, &options);
-    options.flags |= PAWL_ALL_EVENTS;
+    options.flags |= PAWL_ALL_EVENTS | PAWL_KEEPS_LOST_SETS;
     return open_client_with(&hold->options.common, &options, hold->name, &hold->client);
 }
 
