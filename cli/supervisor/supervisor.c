@@ -769,7 +769,7 @@ static void set_up(struct supervisor *self) {
     sigset_t chld;
     prctl(PR_SET_CHILD_SUBREAPER, 1);
 
-    /* A different name keeps `killall pawl` from killing both processes. */
+    /* The supervisor has its own name, so that `killall pawl` kills only the frontend. */
     prctl(PR_SET_NAME, SUPERVISOR_NAME);
     if (getppid() != self->run->frontend) _exit(0);
     int error = child_fork(self->run, &self->child);

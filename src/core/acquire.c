@@ -1,15 +1,16 @@
 #include "core/acquire.h"
 #include "core/login.h"
+#include "core/parts.h"
 #include "core/release.h"
 #include "core/renew.h"
 #include "core/report.h"
 #include "core/session.h"
-#include "core/set.h"
 #include "core/yield.h"
 #include "os/clock.h"
 #include "os/random.h"
 #include <assert.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 #define FALLBACK_POLL_MS 1000
@@ -417,6 +418,24 @@ static bool discount_backlog(pawl_lock *lock) {
     return lock->attempt.deadline_ns > old_deadline_ns;
 }
 
+/* Returns the value for call.later_names, or NULL if there is none or memory is exhausted. The lock
+ * owns this copy, because its request can outlive the set. */
+static const char *list_later_names(pawl_lock *lock) {
+    const struct group *group = group_of(lock_handle(lock));
+    if (!group || group->n_slots || lock->extra->later_names) return NULL;
+
+    int first = group->n_parts;
+    size_t size = 1;
+    while (first > 0 && !group->parts[first - 1].lock)
+        size += strlen(group->parts[--first].name) + 1;
+    if (size == 1) return NULL;
+
+    char *end = lock->extra->later_names = calloc(1, size);
+    for (int i = first; end && i < group->n_parts; i++)
+        end = stpcpy(end, group->parts[i].name) + 1;
+    return lock->extra->later_names;
+}
+
 static call_submit_fn *prepare_acquire(struct request *request, struct call *call) {
     pawl_lock *lock = lock_of(request);
     struct attempt *attempt = &lock->attempt;
@@ -429,7 +448,7 @@ static call_submit_fn *prepare_acquire(struct request *request, struct call *cal
     call->request = &lock->request;
     call->grant = &lock->grant;
     if (attempt->saw_busy) call->waited_ms = (call->sent_ns - attempt->first_busy_ns) / NS_PER_MS;
-    if (attempt->ties == 1) call->later_names = set_list_later_names(lock);
+    if (attempt->ties == 1) call->later_names = list_later_names(lock);
     call->queue = lock->state == LOCK_PENDING && should_queue(lock) && subscribe(lock);
     lock->subscriber.notified = false;
 

@@ -18,7 +18,7 @@ struct group_part {
     bool is_nested_reader;
 };
 
-/* The state of a caller that is looking for a slot. See slots.h. */
+/* The state of a caller that is looking for a free slot of a semaphore. See slots.h. */
 struct slot_search {
     pawl_lock *lock;
     struct slot_line *line; /* NULL once the search has ended */

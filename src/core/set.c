@@ -85,19 +85,3 @@ bool set_step(pawl_lock *lock) {
     }
     return true;
 }
-
-const char *set_list_later_names(pawl_lock *lock) {
-    const struct group *group = group_of(lock_handle(lock));
-    if (!group || group->n_slots || lock->extra->later_names) return NULL;
-
-    int first = group->n_parts;
-    size_t size = 1;
-    while (first > 0 && !group->parts[first - 1].lock)
-        size += strlen(group->parts[--first].name) + 1;
-    if (size == 1) return NULL;
-
-    char *end = lock->extra->later_names = calloc(1, size);
-    for (int i = first; end && i < group->n_parts; i++)
-        end = stpcpy(end, group->parts[i].name) + 1;
-    return lock->extra->later_names;
-}

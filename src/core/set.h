@@ -10,8 +10,4 @@ int set_order_parts(pawl_lock *lock, pawl_error *error);
 
 /* Takes the next step of a pending group. Returns whether all parts have been granted. */
 bool set_step(pawl_lock *lock);
-
-/* Returns the value for call.later_names, or NULL if there is none or memory is exhausted. The lock
- * owns this copy, because its request can outlive the set. */
-const char *set_list_later_names(pawl_lock *lock);
 #endif

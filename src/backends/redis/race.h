@@ -9,7 +9,10 @@ struct redis_race {
     const struct url_host *hosts; /* NULL for config->socket_path */
     size_t n_hosts;
     enum resp_role role;
-    size_t n_wanted; /* the race settles for fewer servers if the others fail or are slow */
+
+    /* The number of servers to connect to. The race ends with fewer if the others fail or are slow.
+     */
+    size_t n_wanted;
 
     /* Optional. Adds commands to a new link. Their handlers reject the server by setting the link's
      * error and closing it. */
