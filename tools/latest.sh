@@ -11,14 +11,12 @@ build_dir=$1
 shift
 [ $# -gt 0 ] || set -- redis valkey postgresql mysql etcd kubernetes
 
-redis_tests=({contract,calls}-{redis,redlock} redis-{access,errors,shared,tokens}
-    redlock-doctor cli_doctor cli_redis_restricted contract-redis-{cluster,spread}
-    redis-cluster-{slot,spread} cli_redis_cluster)
-postgresql_tests=({contract,calls}-postgresql postgresql_{connect,fence,install,protect}
-    postgresql_{pipeline,pooled} libpq-connect cli_doctor_postgresql cli_postgresql_schema)
-etcd_tests=({contract,calls}-etcd etcd-access cli_etcd_auth cli_doctor_etcd)
+redis_tests=(faults/redis/test_{access,errors,shared,tokens,cluster}.py faults/redlock/test_doctor.py
+    command/{doctor.bats,test_doctor_redis.py,test_redis_restricted.py,redis_cluster.bats}
+    --backend redis --backend redlock)
 
-# Each use_SERVICE function installs the service, links its programs into $bin and sets $tests.
+# Each use_SERVICE function installs the service, links its programs into $bin and sets $tests
+# to pytest's arguments. The contract tests always run.
 use_redis() {
     prefix=$(conda_packages redis8 redis-server=8)
     ln -s -t "$bin" "$prefix"/bin/redis-{server,cli}
@@ -47,14 +45,15 @@ use_postgresql() {
     export PAWL_TEST_PG_BINDIR=$prefix/bin LD_LIBRARY_PATH=$bin
     "$prefix/bin/postgres" --version | grep -F ' 18.'
     ldd "$build_dir/src/backends/postgresql/pawl-postgresql.so" | grep -qF "$bin/libpq.so.5"
-    tests=("${postgresql_tests[@]}")
+    tests=(faults/postgresql/test_{connect,listing,tokens,fence,install,protect,pipeline,pooler}.py
+        faults/libpq command/{doctor_postgresql,postgresql_schema}.bats --backend postgresql)
 }
 
 use_mysql() {
     prefix=$(conda_packages mysql mysql-server=9)
     export PAWL_TEST_MYSQL_BINDIR=$prefix/bin
     "$prefix/bin/mysqld" --version | grep -F ' Ver 9.'
-    tests=(contract-mysql cli_mysql)
+    tests=(faults/mysql command/mysql.bats --backend mysql)
 }
 
 use_etcd() {
@@ -66,28 +65,26 @@ use_etcd() {
     fi
     ln -s -t "$bin" "$prefix"/usr/bin/*
     etcd --version | grep -F 'etcd Version: 3.5.'
-    tests=("${etcd_tests[@]}")
+    tests=(faults/etcd/test_access.py command/{etcd_auth.bats,test_doctor_etcd.py} --backend etcd)
 }
 
 use_kubernetes() {
     prefix=$(conda_packages kubernetes kubernetes-{server,client}=1.34)
     ln -s -t "$bin" "$prefix"/bin/{kube-apiserver,kube-scheduler,kubectl}
     kube-apiserver --version | grep -F ' v1.34.'
-    tests=({contract,calls}-kubernetes cli_kubernetes)
+    tests=(faults/test_*.py faults/kubernetes command/kubernetes.bats --backend kubernetes)
 }
 
 test_service() {
-    local service=$1 status=0 bin=$PWD/build-latest/$1
-    local log=$build_dir/meson-logs/latest-$1.json
-    rm -rf "$bin" "$log"
+    local service=$1 bin=$PWD/build-latest/$1
+    rm -rf "$bin"
     mkdir -p "$bin"
     PATH=$bin:$PATH
     "use_$service"
 
-    timeout --foreground -k 60 "${CHECK_LIMIT:-3600}" \
-        meson test -C "$build_dir" --no-rebuild --logbase "latest-$service" --timeout-multiplier 4 \
-        --num-processes 2 "${tests[@]}" </dev/null || status=$?
-    python3 tools/summary.py "$log" "$status" "$bin/summary" "$service"
+    cd tests
+    PAWL_BUILD=../$build_dir timeout --foreground -k 60 "${CHECK_LIMIT:-3600}" \
+        harness/run -q -n 2 --slow --summary "$bin/summary" c/contract "${tests[@]}" </dev/null
 }
 
 if ! command -v micromamba >/dev/null; then

@@ -16,7 +16,7 @@ static const char usage[] =
     "  redlock:     admits new instances, and those that lost their data, to the quorum\n"
     "\n"
     "      --print       print the SQL instead of running it, for psql or a migration tool\n"
-    "      --grant ROLE  let a PostgreSQL role use fences and --once-per\n"
+    "      --grant ROLE  let a PostgreSQL role use fences and once per period\n"
     "      --revoke ROLE undo --grant; the role can still use locks\n"
     "      --floor N     recover Redlock after a majority lost its data. New tokens exceed N.\n"
     "                    Pass the highest token that any fence has seen (pawl fence show),\n"

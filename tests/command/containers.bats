@@ -193,7 +193,7 @@ needs_seccomp() { "$DENY_SYSCALL" close_range true || skip "needs seccomp filter
     install -d own
     for token in 5 6; do
         "$DENY_SYSCALL" --kill fchown "$PAWL_BIN" run -u file:own --once-per 24h --seal own n true
-        "$DENY_SYSCALL" --kill fchown "$PAWL_BIN" fence write own/r --lock n --token $token </dev/null
+        "$DENY_SYSCALL" --kill fchown "$PAWL_BIN" fence write own/r --lock m --token $token </dev/null
     done
 }
 

@@ -123,7 +123,7 @@ EOF
     assert_doctor_finds "any: a fence whose directory's parent is a file" "C05 unsafe" --for correctness --seal regular-file/data
     run -2 pawl doctor --for correctness --seal gone/data
     assert_output_contains "correctness: with a fence only"
-    assert_output_contains "the directory gone/data does not exist"
+    assert_output_contains "gone/data does not exist; create it"
     assert_doctor_finds "any: a missing fence on a backend that needs no fence" "+C05 unsafe" --seal gone/data file:locks
     run pawl doctor --seal data file:locks
     [[ ${lines[1]} == "good for   efficiency: yes        correctness: yes" ]]

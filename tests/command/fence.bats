@@ -211,9 +211,10 @@ token_of() { pawl fence show "$1" acct --json | jq -r .token; }
     holder=$!
     exec {go}>go
     "$PAWL_BIN" run --seal bank acct touch ran 3>&- {go}>&- &
+    sealer=$!
     wait_until 30 pawl who -q acct
-    kill -TERM $!
-    wait $! || [ $? = 143 ]
+    kill -TERM $sealer
+    wait $sealer || [ $? = 143 ]
     [ ! -e ran ]
 
     "$PAWL_BIN" fence exec bank --token 8 -w 60 -- true 3>&- {go}>&- &

@@ -85,7 +85,7 @@ def cases(directory, name):
     yield "run --on-lost k", "run --on-lost kill"
     yield "token adv", "token advance"
     yield "fence pr", "fence prune"
-    yield "demo part", "demo partition"
+    yield "demo zom", "demo zombie"
     yield "help wat", "help watch"
     for subcommand in ("who", "watch", "break", "hold", "run"):
         yield f"{subcommand} nig", f"{subcommand} nightly"

@@ -23,7 +23,7 @@ class Directory:
         os.mkdir(self.url)
 
     def add_old(self, names, service):
-        """Write the format of fence_file.h, whose checksum is FNV-1a."""
+        """Write the format of fence_file.h, whose checksum is a folded FNV-1a."""
         def digest(data, value=0xcbf29ce484222325):
             for byte in data:
                 value = (value ^ byte) * 0x100000001b3 % 2**64
@@ -36,7 +36,8 @@ class Directory:
         for name in names:
             with open(f"data/.pawl-fences/{name}", "wb") as file:
                 tail = name.encode() + b"\n"
-                file.write(head + b"%016x\n" % digest(tail, start) + tail)
+                checksum = digest(tail, start)
+                file.write(head + b"%016x\n" % (checksum ^ checksum >> 32) + tail)
 
 
 class PostgreSQLStore:

@@ -14,7 +14,7 @@ static pawl_client *open_with_period(void **state, pawl_period *ret) {
 
     assert_int_equal(error.code, PAWL_EUNSUPPORTED);
     const struct suite *suite = *state;
-    assert_null(suite->backend->admin->update_period);
+    assert_true(!suite->backend->admin || !suite->backend->admin->update_period);
     pawl_close(client);
     skip();
     return NULL;

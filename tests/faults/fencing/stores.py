@@ -64,6 +64,9 @@ class Store:
         exec(self.code(), names)
         return names
 
+    def connect(self):
+        pass
+
     def install(self):
         pass
 

@@ -292,7 +292,7 @@ def test_shares_its_fence_with_the_bindings(a, b):
 # Guarantees: fence-5
 @on(stores.PostgreSQL, *MYSQL, *REDIS)
 def test_shares_its_fence_with_the_command(a, b):
-    old, _, account = two_holders()
+    old, new, account = two_holders()
     url = a.server.url
     run = "run", "-u", "file:.", "--seal", url, old.name, "true"
     assert accepts(a, old, (account, 1))
@@ -302,7 +302,7 @@ def test_shares_its_fence_with_the_command(a, b):
     assert not accepts(a, old, (account, 2))
 
     command.pawl("fence", "reset", url, old.name, "--to", old.token)
-    assert accepts(a, old._replace(service="etcd"))
+    assert accepts(a, new._replace(service="etcd"))
     command.pawl(*run, status=119)
 
 

@@ -3,10 +3,10 @@
 #include <iostream>
 #include <pawl.hpp>
 
-static int failures = 0;
+static int cases = 0, failures = 0;
 
 static void expect(bool passed, const char *description) {
-    std::cout << (passed ? "ok" : "not ok") << " - " << description << std::endl;
+    std::cout << (passed ? "ok" : "not ok") << " " << ++cases << " - " << description << std::endl;
     failures += !passed;
 }
 
@@ -67,5 +67,6 @@ int main() {
     expect_not_held(second, "released");
     pawl::lock third(client, "n", 0);
     expect(third.held(), "the lock can be acquired again");
+    std::cout << "1.." << cases << std::endl;
     return failures != 0;
 }
