@@ -47,7 +47,8 @@ static int compare_keys(const void *a, const void *b) {
 
 /* Another program can attach its own keys to the lease. Those of pawl contain the lease's ID. */
 static bool is_lock_key(ProtobufCBinaryData key, const char *id) {
-    return key.data && memmem(key.data, key.len, id, strlen(id)) && !memchr(key.data, 0, key.len);
+    return key.len > 0 && memmem(key.data, key.len, id, strlen(id)) &&
+           !memchr(key.data, 0, key.len);
 }
 
 /* Returns NULL if memory is exhausted. */
