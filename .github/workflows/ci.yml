@@ -18,7 +18,7 @@ jobs:
       fail-fast: false
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
-        script: [./check, ./check --portable, ./check bindings, ./check release]
+        script: [./check, ./check --asan --slow, ./check --portable, ./check bindings, ./check release]
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 120
     container:
