@@ -168,6 +168,12 @@ static int cmd_exec(int argc, char **argv) {
 
     int status = frontend_run(&run);
     code = report(pawl_fence_leave(passage, &error), argv[1], &error);
+
+    /* A command such as rsync --delete must not leave the directory open to old holders. */
+    request.options.strict = false;
+    if (code)
+        report(pawl_seal_directory(argv[1], &request.grant, &request.options, &error), argv[1],
+               &error);
     return status ? status : code;
 }
 

@@ -140,9 +140,14 @@ token_of() { pawl fence show "$1" acct --json | jq -r .token; }
     [ ! -e ran ]
 }
 
-@test "exec reports a command that has removed the fence" {
-    run -119 pawl fence exec bank --token 7 -- rm -r bank/.pawl-fences
-    assert_output_contains "was removed"
+@test "exec reports a command that has removed or lowered the fence, and raises it again" {
+    write 5 old
+    cp -a bank backup
+    for command in "cp -a backup/. bank" "rm -r bank/.pawl-fences" "mv bank old; mv backup bank"; do
+        run -119 pawl fence exec bank --token 7 -- sh -c "$command"
+        assert_output_contains "while it was in use"
+        run -121 write 6 stale
+    done
 }
 
 @test "a writer that is still reading blocks nobody, and a killed one leaves nothing behind" {

@@ -230,6 +230,7 @@ int fence_leave(struct pawl_passage *passage, pawl_error *error) {
     for (struct pawl_passage *above; passage; passage = above) {
         above = passage->above;
         if (!code && passage->file.is_locked) code = fence_file_verify(&passage->file, error);
+        if (!code && passage->file.is_locked) code = fence_file_verify_token(&passage->file, error);
 
         fence_file_close(&passage->file);
         if (passage->fences.fd >= 0) close(passage->fences.fd);

@@ -22,8 +22,8 @@ int fence_pass(const struct fence_directory *data, const struct fence *claim,
                enum fence_intent intent, bool strict, int64_t deadline_ns,
                struct pawl_passage **ret, pawl_error *error);
 
-/* Unlocks the fences and frees `passage`, which may be NULL. Fails if one of them has been removed.
- */
+/* Unlocks the fences and frees `passage`, which may be NULL. Fails if one of them has been removed
+ * or lowered. */
 int fence_leave(struct pawl_passage *passage, pawl_error *error);
 
 extern const struct fence_ops directory_fence_ops;

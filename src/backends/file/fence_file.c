@@ -174,6 +174,18 @@ int fence_file_verify(const struct fence_file *file, pawl_error *error) {
                      path_of(file).text);
 }
 
+int fence_file_verify_token(const struct fence_file *file, pawl_error *error) {
+    struct fence_file now = *file;
+    int code = read_content(&now, error);
+
+    /* Damage refuses every token. It can also be an overlapping write with the same token. */
+    if (code || now.is_damaged || now.fence.token >= file->fence.token) return code;
+    return error_set(error, PAWL_EUNSAFE, file->directory->path,
+                     "%s was overwritten with an older token while it was in use; exclude it from "
+                     "copies",
+                     path_of(file).text);
+}
+
 /* --- locking --- */
 
 static bool set_byte(const struct fence_file *file, off_t byte, short type) {

@@ -77,6 +77,10 @@ int fence_file_lock(struct fence_file *file, const struct fence_lock_request *re
 /* Fails if the open file has been removed or renamed, because its locks then exclude nobody. */
 int fence_file_verify(const struct fence_file *file, pawl_error *error);
 
+/* Fails if another program has put an older fence into the locked file, as cp does from a backup.
+ */
+int fence_file_verify_token(const struct fence_file *file, pawl_error *error);
+
 /* Stores a fence durably in the locked file. */
 int fence_file_write(struct fence_file *file, const struct fence *fence, pawl_error *error);
 
