@@ -69,6 +69,19 @@ plant() {
     [ "$(<protected)" = precious ]
 }
 
+# Guarantees: fence-17
+@test "a write fails if it cannot look for a fence above, unless that directory is public" {
+    install -d -m 700 data
+    install -d -m 755 -o 4002 data/sub public/sub
+    put 0 data
+    chmod 755 data
+    run -120 put 4002 data/sub
+    assert_output_contains "/data/.pawl-fences/job: Permission denied"
+
+    put 0 public
+    put 4002 public/sub
+}
+
 @test "fences refuse a directory in which anyone can remove files" {
     mkdir -m 777 open
     run -119 put 0 open

@@ -132,16 +132,19 @@ static int lock_above(const char *data_path, size_t length, const char *lock,
                       const struct fence_lock_request *request, struct pawl_passage **passage,
                       pawl_error *error) {
     struct fence_directory fences;
-    struct stat above;
+    struct stat above, file;
     char path[PATH_MAX];
     locate_fences(data_path, length, &fences);
     if (lstat(fences.path, &fences.status) != 0 || !fs_parent(fences.path, path, &above) ||
         !is_trusted(&above, &fences.status))
         return PAWL_OK;
 
-    /* Fences that belong to other locks may be closed to this user. */
+    /* The fences of a public directory are private, and bind only the user who has made them. */
     stpcpy(stpcpy(stpcpy(path, fences.path), "/"), file_of(&fences, lock).name);
-    if (lstat(path, &above) != 0) return PAWL_OK;
+    if (lstat(path, &file) != 0)
+        return errno == ENOENT || fs_is_public(&above)
+                   ? PAWL_OK
+                   : directory_errno(NULL, path, "inspect", error);
 
     int code = push(passage, error);
     if (code) return code;
