@@ -45,7 +45,8 @@ token_of() { pawl fence show "$1" acct --json | jq -r .token; }
 
     run -119 write 9007199254740991 x --lock new
     [ "$(<bank/balance)" = a ]
-    [ "$(ls -A bank/.pawl-fences)" = acct ]
+    [ "$(ls -A bank/.pawl-fences | xargs)" = ".gitignore acct" ]
+    [ "$(<bank/.pawl-fences/.gitignore)" = '*' ]
 }
 
 @test "--strict allows one write per token, also after a seal" {

@@ -79,6 +79,17 @@ static bool copy_access(const struct fence_directory *data, int fences_fd) {
            fchmod(fences_fd, (status.st_mode & 0777) | (data->status.st_mode & S_ISGID)) == 0;
 }
 
+/* Otherwise Git would commit the fences with the data, and a checkout would lower them. The fences
+ * work without this file, so errors are ignored. */
+static void hide_from_git(const struct fence_directory *data, int fences_fd) {
+    int fd = openat(fences_fd, ".gitignore", O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+    if (fd < 0) return;
+
+    if (write(fd, "*\n", 2) == 2 && fs_copy_access(data->fd, fd))
+        fchmod(fd, data->status.st_mode & 0644);
+    close(fd);
+}
+
 /* Leaves ret->fd at -1 if there are no fences, unless `create` is set.
  *
  * A new directory is sticky until it has its final mode. If its creator is killed before that, the
@@ -105,6 +116,7 @@ static int open_fences(const struct fence_directory *data, bool create, struct f
     }
 
     bool is_new = create && (ret->status.st_mode & S_ISVTX) && ret->status.st_uid == geteuid();
+    if (ret->fd >= 0 && is_new) hide_from_git(data, ret->fd);
     if (ret->fd < 0 || (is_new && !copy_access(data, ret->fd)) || fstat(ret->fd, &ret->status) != 0)
         return directory_errno(NULL, ret->path, "open", error);
     return PAWL_OK;
