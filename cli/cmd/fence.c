@@ -26,7 +26,7 @@ static int report(int code, const char *name, const pawl_error *error) {
 #define WRITE_OPTIONS_HELP                                                                         \
     "      --lock NAME   the lock (default: PAWL_NAME, set by pawl run)\n"                         \
     "      --token N     its fencing token (default: PAWL_TOKEN)\n"                                \
-    "      --by WORKER   the writer to record (default: the program that runs pawl)\n"             \
+    "      --by WORKER   the writer to record (default: the program that writes)\n"                \
     "      --strict      refuse a token that has already written\n"                                \
     "  -w, --wait 10s    how long to wait for other writers\n"
 #define WRITE_EXIT_HELP                                                                            \
@@ -37,7 +37,7 @@ struct write_request {
     pawl_grant grant;
     pawl_fence_options options;
     int64_t grace_ms; /* for exec, where -1 selects the default */
-    char parent[256];
+    char writer[256];
 };
 
 /* Compares --lock with PAWL_NAME, which holds the canonical spelling if the lock is a path. */
@@ -99,8 +99,9 @@ static int parse_write(struct subcommand subcommand, int argc, char **argv,
     int code = parse_options(&subcommand, argc, argv, &common, NULL);
     if (code != PARSE_CONTINUE) return code;
 
-    describe_process(getppid(), NULL, ret->parent, sizeof ret->parent);
-    if (!ret->options.writer) ret->options.writer = ret->parent;
+    describe_process(has_command ? getpid() : getppid(), has_command ? argv[2] : NULL, ret->writer,
+                     sizeof ret->writer);
+    if (!ret->options.writer) ret->options.writer = ret->writer;
     ret->options.strict = strict;
     if (strstr(argv[1], "://"))
         return log_error(EXIT_FAILED, NULL,

@@ -119,6 +119,7 @@ token_of() { pawl fence show "$1" acct --json | jq -r .token; }
     write 7 a
     run -121 pawl fence exec bank --token 6 -- touch ran
     run -3 pawl fence exec bank --token 8 -- sh -c 'exit 3'
+    [[ $(pawl fence show bank acct) == *"acct (sh (pid "* ]]
     run -127 --separate-stderr pawl fence exec bank --token 8 -- /nonesuch
 
     mkfifo go
