@@ -16,7 +16,8 @@ if operation == 'remove' then
 end
 
 if operation == 'reset' then
-  redis.call('DEL', fence_key)
+  -- A migrating slot would not let the script create the key again after a DEL.
+  redis.call('HDEL', fence_key, 'service')
 else
   local is_local = {file = true, mem = true}
   if is_local[service] and origin and not is_local[origin] then return 'local' end
