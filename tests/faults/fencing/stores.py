@@ -350,7 +350,7 @@ class Etcd(OneRequest):
     def connect(self):
         import etcd3gw
 
-        self.etcd = etcd3gw.client("127.0.0.1", self.server.port, api_path="/v3/")
+        self.etcd = etcd3gw.Etcd3Client("127.0.0.1", self.server.port, api_path="/v3/")
         self.etcd.session.trust_env = False
         self.function = self.define(etcd=self.etcd, b64encode=base64.b64encode)["fenced"]
 
