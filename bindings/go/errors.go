@@ -55,7 +55,7 @@ var codeTexts = map[Code]string{
 	ErrSkipped:     "skipped",
 	ErrReleased:    "the lock has been released",
 	ErrStaleToken:  "stale token",
-	ErrWrongLock:   "wrong lock",
+	ErrWrongLock:   "local token",
 	ErrBadToken:    "damaged token",
 	ErrNoToken:     "no token",
 }

@@ -8,8 +8,6 @@ class Client: ...
 @type_check_only
 class Lock: ...
 
-@type_check_only
-
 _Details = tuple[int, str, str | None, str, int]  # the arguments of from_code
 _Event = tuple[int, int, int, _Details]  # type, lock id, token
 
