@@ -1,5 +1,6 @@
 # Checks the commands and tables of docs/choosing.md against real servers.
 # Servers: redis etcd postgresql
+# Marks: slow
 load helper
 
 setup() {

@@ -1,4 +1,5 @@
 # Checks that the man pages, guides and completions agree with the command.
+# Marks: slow early
 load helper
 
 setup() {

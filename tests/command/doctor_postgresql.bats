@@ -1,5 +1,6 @@
 # Tests `pawl doctor` on PostgreSQL.
 # Servers: postgresql,fsync=on
+# Marks: slow
 load helper
 
 setup() {

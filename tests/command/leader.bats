@@ -1,6 +1,7 @@
 # Tests leader election on every backend: handover, failover time and independence from client
 # clocks.
 # Servers: redis redlock etcd postgresql
+# Marks: slow early
 load helper
 
 setup() {

@@ -1,5 +1,6 @@
 # pawl run --once-per. A backend is omitted if its test server is not available.
 # Servers: redis etcd postgresql redis_cluster
+# Marks: slow early
 load helper
 
 setup_file() { [ -z "${PAWL_TEST_POSTGRESQL:-}" ] || pawl init "$PAWL_TEST_POSTGRESQL"; }

@@ -1,5 +1,6 @@
 # Checks the test vectors in docs/internals/protocol.md against real servers.
 # Servers: redis etcd postgresql redlock
+# Marks: slow
 load helper
 
 setup() {

@@ -1,5 +1,6 @@
 # Tests that passwords reach only the service and the arguments of the user's command.
 # Servers: redis
+# Marks: slow
 load helper
 
 setup() {

@@ -1,5 +1,6 @@
 # Tests that an interrupted job has ended completely before its lock or fence is released.
 # Servers: redis etcd postgresql redlock
+# Marks: slow early
 load helper
 
 setup() {

@@ -1,5 +1,6 @@
 # --slots and --also. A backend is omitted if its test server is not available.
 # Servers: redis etcd postgresql redlock
+# Marks: slow early
 load helper
 
 setup_file() {

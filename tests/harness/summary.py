@@ -19,6 +19,9 @@ OPTIONAL = re.compile(r"check --(full|latest)|PAWL_TEST_FULL|micromamba|clang-fo
 class Summary:
     def __init__(self, path):
         self._path = path and Path(path)
+        if self._path:  # A run that crashes must not leave the results of an earlier one.
+            self._path.unlink(missing_ok=True)
+            self._path.with_suffix(".passed").unlink(missing_ok=True)
         self._counts = collections.Counter()
         self._passed, self._messages = [], []
 

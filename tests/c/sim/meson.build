@@ -32,7 +32,7 @@ foreach path : run_command(python, broken_py, '--sources', check: true).stdout()
       capture: true, output: 'broken_@PLAINNAME@')
 endforeach
 test('broken', executable('sim-broken', 'broken.c', broken_sources, kwargs: sim_options),
-    suite: 'sim', protocol: 'tap', timeout: 900)
+    suite: ['sim', 'slow'], protocol: 'tap', timeout: 900)
 
 # This program checks the token rules against random failure histories.
 test('tokens', executable('sim-tokens', 'tokens.c', dependencies: [base_dep, cc.find_library('m')]),
