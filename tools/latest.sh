@@ -72,7 +72,8 @@ use_kubernetes() {
     prefix=$(conda_packages kubernetes kubernetes-{server,client}=1.34)
     ln -s -t "$bin" "$prefix"/bin/{kube-apiserver,kube-scheduler,kubectl}
     kube-apiserver --version | grep -F ' v1.34.'
-    tests=(faults/test_*.py faults/kubernetes command/kubernetes.bats --backend kubernetes)
+    tests=(faults/test_{fences,logins,lost_replies,many_locks,outages,sets,tokens,waiters}.py
+        faults/kubernetes command/kubernetes.bats --backend kubernetes)
 }
 
 test_service() {
