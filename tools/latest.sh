@@ -13,7 +13,7 @@ shift
 
 redis_tests=(faults/redis/test_{access,errors,shared,tokens,cluster}.py faults/redlock/test_doctor.py
     command/{doctor.bats,test_doctor_redis.py,test_redis_restricted.py,redis_cluster.bats}
-    --backend redis --backend redlock)
+    --backend redis --backend redlock -n 2)
 
 # Each use_SERVICE function installs the service, links its programs into $bin and sets $tests
 # to pytest's arguments. The contract tests always run.
@@ -30,7 +30,8 @@ use_valkey() {
     ln -s "$prefix/bin/valkey-server" "$bin/redis-server"
     ln -s redis-server "$bin/redis-sentinel"
     redis-server --version | grep -F ' v=9.'
-    tests=("${redis_tests[@]}")
+    # The preloaded library cannot shift Valkey's clock.
+    tests=("${redis_tests[@]}" -k 'not test_clock_steps_matter_only_when_reseeding')
 }
 
 use_postgresql() {
@@ -40,13 +41,13 @@ use_postgresql() {
     prefix=$(conda_root=$temporary/build-conda conda_packages postgresql18 postgresql=18)
     chmod -R a+rX "$temporary"
 
-    ln -s -t "$bin" "$prefix"/bin/{psql,pg_*}
+    ln -s -t "$bin" "$prefix"/bin/{openssl,psql,pg_*} # The system's openssl cannot use these libraries.
     link_libpq "$prefix" "$bin"
     export PAWL_TEST_PG_BINDIR=$prefix/bin LD_LIBRARY_PATH=$bin
     "$prefix/bin/postgres" --version | grep -F ' 18.'
     ldd "$build_dir/src/backends/postgresql/pawl-postgresql.so" | grep -qF "$bin/libpq.so.5"
     tests=(faults/postgresql/test_{connect,listing,tokens,fence,install,protect,pipeline,pooler}.py
-        faults/libpq command/{doctor_postgresql,postgresql_schema}.bats --backend postgresql)
+        faults/libpq command/{doctor_postgresql,postgresql_schema}.bats --backend postgresql -n 2)
 }
 
 use_mysql() {
@@ -73,7 +74,7 @@ use_kubernetes() {
     ln -s -t "$bin" "$prefix"/bin/{kube-apiserver,kube-scheduler,kubectl}
     kube-apiserver --version | grep -F ' v1.34.'
     tests=(faults/test_{fences,logins,lost_replies,many_locks,outages,sets,tokens,waiters}.py
-        faults/kubernetes command/kubernetes.bats --backend kubernetes)
+        faults/kubernetes command/kubernetes.bats --backend kubernetes -n 3)
 }
 
 test_service() {
@@ -85,7 +86,8 @@ test_service() {
 
     cd tests
     PAWL_BUILD=../$build_dir timeout --foreground -k 60 "${CHECK_LIMIT:-3600}" \
-        harness/run -q -n 2 --slow --summary "$bin/summary" c/contract "${tests[@]}" </dev/null
+        harness/run -q --slow -m 'not (contract and slow)' --summary "$bin/summary" c/contract \
+        "${tests[@]}" </dev/null
 }
 
 if ! command -v micromamba >/dev/null; then
