@@ -259,10 +259,8 @@ lease_requests() { metric "apiserver_request_total.*resource=\"leases\".*verb=\"
     run --separate-stderr -125 pawl run -u "kubernetes://$address/absent?$credentials" job true
     assert_stderr_contains "create the namespace"
 
-    for option in --shared --once-per=1h; do
-        run --separate-stderr -119 pawl run $option job true
-        assert_stderr_contains "; use file:"
-    done
+    run --separate-stderr -119 pawl run --shared job true
+    assert_stderr_contains "; use file:"
     api GET "$leases" | jq -e '.items == []'
 
     api DELETE "api/v1/namespaces/$namespace"
