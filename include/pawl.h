@@ -13,7 +13,8 @@
  *
  * Arguments: Durations are in milliseconds. Initialize each struct with its INIT macro. NULL
  * options select the defaults. The library copies the strings that it needs to keep. A `wait_ms`
- * parameter is the timeout for the reply, and 0 or less selects 5 seconds.
+ * parameter is the timeout for the reply, and 0 or less selects 5 seconds. A struct from an older
+ * header is shorter, and its missing fields have their defaults.
  *
  * Threads: Thread-safe functions may run concurrently on the same client or lock. Their requests
  * share a few pipelined connections.
@@ -44,6 +45,7 @@ extern "C" {
 #define PAWL_FOREVER INT64_MAX
 #define PAWL_MAX_SLOTS 1024
 #define PAWL_MAX_NAMES 256
+#define PAWL_TICKET_SIZE 64
 
 /* Owns the connections to one lock service and a background thread. One client per process and URL
  * is enough for any number of locks. */
@@ -73,6 +75,7 @@ enum pawl_code {
     PAWL_EPENDING,     /* not an error: the operation continues in the background */
     PAWL_ESKIPPED,     /* a start of a periodic job must not run, and no other host has run it */
     PAWL_EDEADLOCK,    /* the acquisition would wait for one of its enclosing locks */
+    PAWL_ETICKET,      /* the ticket has been used, has expired, or its lock was broken */
 
     /* The refusals of a fence. See pawl_fence.h. */
     PAWL_GSTALE = 101, /* a later holder has raised the fence */
@@ -221,9 +224,11 @@ typedef struct {
      * the same URL count. A shared lock inside a shared one fails only if a writer is waiting. A
      * try fails with PAWL_EBUSY instead. pawl does not keep the handle. */
     pawl_lock *enclosing;
+    /* A ticket from pawl_detach, or NULL. See "hand-over" below. */
+    const char *ticket;
 } pawl_acquire_options;
 #define PAWL_ACQUIRE_INIT                                                                          \
-    { sizeof(pawl_acquire_options), PAWL_FOREVER, 0, 0, 0, -1, NULL, 0, NULL, 0, 0, NULL }
+    { sizeof(pawl_acquire_options), PAWL_FOREVER, 0, 0, 0, -1, NULL, 0, NULL, 0, 0, NULL, NULL }
 
 /* --- client --- */
 
@@ -292,6 +297,7 @@ void pawl_client_unref(pawl_client *client);
  *   PAWL_ETIMEOUT      The lock did not become free within wait_ms.
  *   PAWL_ECANCELLED    cancel_fd became readable.
  *   PAWL_EDEADLOCK     The call would wait for an enclosing lock.
+ *   PAWL_ETICKET       options->ticket is no longer valid.
  *   PAWL_EOVERLOAD     The client has too many acquisitions in progress.
  *   PAWL_EINVALID      A name is NULL or invalid, or an option is out of range.
  *   PAWL_EUNSUPPORTED  The backend does not support an option, such as `shared`. */
@@ -492,6 +498,37 @@ int pawl_extend(pawl_lock *lock, int64_t ttl_ms, int64_t wait_ms, pawl_error *er
  *                      released without a delay. */
 int pawl_release_after(pawl_lock *lock, int64_t delay_ms, int64_t wait_ms, pawl_error *error);
 
+/* --- hand-over ---
+ *
+ * One process detaches a lock and passes the ticket to another, which adopts the lock by acquiring
+ * the same name with options->ticket. The lock is not free in between. This works on Redis, MySQL,
+ * etcd, Kubernetes and mem:, for an exclusive lock with one name.
+ *
+ * An adoption is one atomic step, which passes all waiters and issues a higher token. Its result is
+ * an ordinary lock that is renewed, so `fixed` is refused. It never waits for a holder, and wait_ms
+ * applies only to a service that is down. On etcd, both steps make the waiters queue again.
+ *
+ * A ticket works once. After that, or after its ttl or pawl_break, an adoption fails with
+ * PAWL_ETICKET and changes nothing. So does an adoption on another server. A ticket for another
+ * name or backend gives PAWL_EINVALID. An adoption that is cancelled, or that fails because no
+ * reply arrived, may have used the ticket, and then frees the lock. */
+
+/* Ends the hold of `lock`, keeps the lock reserved for `ttl_ms`, and writes its ticket to `ret` as
+ * a string. The ttl is from 1 ms to 366 days, and the service may round it up. The reservation
+ * outlives the client and is not renewed. The service stores only a hash of the ticket. Waits up to
+ * `wait_ms` for the reply. Keeps the reference, so call pawl_lock_unref afterwards. Thread-safe.
+ *
+ * Errors:
+ *   PAWL_EUNSUPPORTED  The backend has no tickets, or the lock is shared, a set or a slot.
+ *   PAWL_EINVALID      ttl_ms is out of range.
+ *   PAWL_ELOST         The lock is not held.
+ *   PAWL_EUNREACHABLE  There was no reply.
+ *
+ * After the first two, the lock is still held. After an error from the service, the client frees
+ * the lock in the background. If it cannot, the lock expires after its lease or after `ttl_ms`. */
+int pawl_detach(pawl_lock *lock, int64_t ttl_ms, int64_t wait_ms, char ret[PAWL_TICKET_SIZE],
+                pawl_error *error);
+
 /* --- once per period ---
  *
  * Call pawl_once_period when the job is started. Acquire an exclusive lock, waiting for at most
@@ -570,6 +607,9 @@ typedef struct {
     int position; /* queue position starting at 1, or 0 for a holder */
     /* How long ago the lease expired, if the service has failed to free the lock (etcd only). */
     int64_t overdue_ms;
+    /* Nonzero if the lock is held for a ticket. The entry describes the process that detached it.
+     */
+    int detached;
 } pawl_entry;
 
 /* Returns nonzero to stop the listing. `entry` and its strings are valid only during the call. */
@@ -604,9 +644,9 @@ typedef struct {
  * no longer renew the lock, and the next token is higher. Thread-safe.
  *
  * On Redis and mem:, the lock stays unavailable for the rest of its ttl, so that the old holder has
- * time to stop. The flag PAWL_BREAK_IMMEDIATE skips this delay. There is never a delay on etcd, or
- * on PostgreSQL, where the holder's session is terminated. Without the delay, only a fence can stop
- * the old holder's writes.
+ * time to stop. The flag PAWL_BREAK_IMMEDIATE skips this delay. There is never a delay for a
+ * detached lock, on etcd, or on PostgreSQL, where the holder's session is terminated. Without the
+ * delay, only a fence can stop the old holder's writes.
  *
  * Errors:
  *   PAWL_EINVALID      The name or the flags are invalid.

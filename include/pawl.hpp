@@ -109,11 +109,17 @@ class options {
         names.push_back(name);
         return *this;
     }
+    /* Adopts the lock that lock::detach has reserved. See "hand-over" in pawl.h. */
+    options &ticket(const std::string &value) {
+        tickets.assign(1, value);
+        return *this;
+    }
 
   private:
     friend class lock;
     pawl_acquire_options values = PAWL_ACQUIRE_INIT;
     std::vector<std::string> names;
+    std::vector<std::string> tickets; /* at most one */
 };
 
 /* Holds a lock from construction until release() or destruction. The const methods are
@@ -132,6 +138,7 @@ class lock {
         pawl_acquire_options values = settings.values;
         values.also = also.data();
         values.n_also = also.size();
+        if (!settings.tickets.empty()) values.ticket = detail::c_string(settings.tickets[0]);
 
         detail::call_status status;
         status.throw_if_failed(
@@ -183,6 +190,15 @@ class lock {
         check();
         status.throw_if_failed(pawl_release_after(handle, delay_ms, wait_ms, &status));
         release();
+    }
+    /* Ends the hold and returns a ticket for options::ticket. Throws the errors of pawl_detach. */
+    std::string detach(int64_t ttl_ms, int64_t wait_ms = 0) {
+        detail::call_status status;
+        char ticket[PAWL_TICKET_SIZE];
+        check();
+        status.throw_if_failed(pawl_detach(handle, ttl_ms, wait_ms, ticket, &status));
+        release();
+        return ticket;
     }
     /* Releases the lock, waiting up to `wait_ms`. Throws the errors of pawl_release. Further calls
      * do nothing. */

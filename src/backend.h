@@ -53,8 +53,10 @@ struct lock_request {
     bool fixed;     /* renewals can have different ttls; see lease_ops.renew */
     bool may_delay; /* the lease is not fixed, but the last renewal can be a delayed release */
     bool will_wait; /* the caller will wait, so holder info may be deferred */
+    bool adopts;    /* the attempt uses a ticket, so the core calls transfer instead of acquire */
+    bool reserves;  /* the owner is a ticket, so there is no `lease` and no renewal */
     /* With a shared lease, a small number that is unique among its attempts on this name, or 0. */
-    int key_slot;
+    int16_t key_slot;
     int64_t ttl_ms;
     /* Describes the caller for `pawl who`. See base/holder_info.h. */
     const char *holder_info;
@@ -193,12 +195,13 @@ typedef void call_submit_fn(struct backend_conn *, struct call *);
  * The core never withdraws a call. If the caller gives up, the core either handles the late result
  * or closes the connection. Calls may complete in any order.
  *
- * A request has at most one acquire, cancel or release in flight. Renew and verify calls can
- * overlap with a release and with each other, also in other threads. */
+ * A request has at most one acquire, transfer, cancel or release in flight. Renew and verify calls
+ * can overlap with a release and with each other, also in other threads. */
 struct call {
     /* Arguments. Each operation names the ones that it uses. */
     struct lock_request *request;
     struct lock_grant *grant;
+    const struct lock_grant *replaced;
     struct backend_lease *lease;
     struct lease_renewal *renewals;
     int n_renewals;
@@ -383,6 +386,11 @@ struct lock_ops {
     /* Adds those of the slots 0 to n_slots that are held to scan->held, without writing
      * to the service. It may omit a slot, at the cost of an acquire that is rejected. */
     call_submit_fn *scan;
+    /* Optional. Like acquire, but atomically takes the lock from the owner of `replaced`, with a
+     * new token and exactly the ttl of `request`. That owner may belong to another client, and the
+     * token of `replaced` is unknown. OP_REJECTED means that neither owner holds the lock, and that
+     * nothing has changed. See core/reservation.h. */
+    call_submit_fn *transfer;
 
     /* The remaining operations are optional. Any thread may call them, and they must not block. */
 
@@ -480,7 +488,8 @@ struct admin_ops {
                            struct deadline, pawl_error *);
     /* Revokes the current grant, so that its renewals fail and the next token is higher. Unless
      * `immediate` is set, request->holder_info is listed as the holder until the old lease would
-     * have expired. Returns OP_REJECTED if the lock was free. */
+     * have expired. A detached lock is always freed at once. Returns OP_REJECTED if the lock was
+     * free. */
     enum op_result (*break_lock)(struct backend_conn *, const struct lock_request *, bool immediate,
                                  struct deadline, struct break_result *ret, pawl_error *);
     /* Checks the configuration. A check that lacks permission reports PAWL_CHECK_SKIPPED. */

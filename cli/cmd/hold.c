@@ -31,6 +31,8 @@ static const char usage[] =
     "Prints each event as a line of JSON: waiting, held, doubt, lost, released, ...\n"
     "\n"
     "  -d, --detach           keep the lock in the background; print a handle for `pawl release`\n"
+    "      --hand-over DUR    print a ticket and exit; the service keeps the lock for this long\n"
+    "      --ticket TICKET    adopt the lock from --hand-over; also env:VARIABLE\n"
     "  -n, --nonblock         do not wait\n"
     "  -w, --wait DUR         wait at most this long; default: no limit\n"
     "  -s, --shared           acquire a shared lock\n"
@@ -43,11 +45,14 @@ static const char usage[] =
     "      --for correctness  refuse a service that may grant a lock twice\n"
     "      --metrics-dir DIR  write counters for the Prometheus textfile collector\n"
     "      --label TEXT       a description of this holder, shown by pawl who\n"
-    "      --json             with -d: print handle, name and token as JSON\n"
+    "      --json             with -d or --hand-over: print the result as JSON\n"
     "  -u, --url URL   -v   -q   --log text|json\n"
     "\n"
-    "Exit: 0 released; 119 refused; 120 unreachable or denied; 122 lost; 123 busy; 124 timed out;\n"
-    "125 failed; 128+N signal N arrived before the lock was acquired.\n";
+    "Exit: 0 released; 117 ticket no longer valid; 119 refused; 120 unreachable or denied;\n"
+    "122 lost; 123 busy; 124 timed out; 125 failed; 128+N signal N arrived before the lock was\n"
+    "acquired.\n";
+
+#define HAND_OVER_MAX_MS (INT64_C(366) * 24 * 3600 * 1000)
 
 enum { INPUT_DELAY_MS = 2000, MAX_RELEASE_TIMEOUT_MS = 5000, CANCEL_TIMEOUT_MS = 1000 };
 
@@ -57,6 +62,7 @@ struct hold {
     const char *name;
     pawl_client *client;
     pawl_lock *lock;
+    int64_t hand_over_ms; /* 0 without --hand-over */
     int64_t start_ns;
     int64_t held_since_ns;
     char last_error[512]; /* from the last PAWL_EVENT_DEGRADED */
@@ -87,6 +93,7 @@ static const char *code_name(int code) {
     static const char *const names[] = {"ok",      "busy",        "timeout", "cancelled",
                                         "lost",    "unreachable", "denied",  "unsafe",
                                         "invalid", "unsupported", "internal"};
+    if (code == PAWL_ETICKET) return "ticket";
     return code >= 0 && code <= PAWL_EINTERNAL ? names[code] : "unknown";
 }
 
@@ -134,13 +141,13 @@ static void print_event(struct hold *hold, const char *event, const char *line) 
     hold->output_failed = !flush_stdout(hold->name);
 }
 
-/* Saves an event for `pawl release`, and prints it unless the hold is detached. */
+/* Saves an event for `pawl release`, and prints it unless stdout is for a handle or a ticket. */
 static void emit_event(struct hold *hold, const char *event, int code, const char *text) {
     char *line = jsonl_encode(event_to_json(hold, event, code, text));
     if (!line) return;
 
     snprintf(hold->result.json, sizeof hold->result.json, "%s", line);
-    if (!hold->detach) print_event(hold, event, line);
+    if (!hold->detach && !hold->hand_over_ms) print_event(hold, event, line);
     free(line);
 }
 
@@ -181,6 +188,28 @@ static void handle_loss(struct hold *hold, int reason, const char *text) {
     finish(hold, EXIT_LOST, "LOST: %s", text);
 }
 
+/* Exchanges the lock for a ticket, and prints that. */
+static void hand_over(struct hold *hold) {
+    pawl_error error = PAWL_ERROR_INIT;
+    char ticket[PAWL_TICKET_SIZE];
+    int code = pawl_detach(hold->lock, hold->hand_over_ms, 0, ticket, &error);
+    if (code) {
+        finish(hold, log_pawl_error(hold->name, &error), "%s", error.message);
+        return;
+    }
+
+    if (hold->options.common.json)
+        print_json_line(
+            json_pack("{s:s, s:o}", "ticket", ticket, "name", jsonl_string(hold->name)));
+    else
+        puts(ticket);
+
+    /* Nobody could free the lock without the ticket. */
+    hold->output_failed = !flush_stdout(hold->name);
+    if (hold->output_failed) release_ticket(hold->client, hold->name, ticket);
+    finish(hold, 0, "%s", "handed over");
+}
+
 /* Reports the grant, and detaches with -d. Returns -1 if the handle cannot be delivered. */
 static int handle_grant(struct hold *hold) {
     hold->held_since_ns = clock_now_ns();
@@ -190,6 +219,7 @@ static int handle_grant(struct hold *hold) {
     hold->input_from_ns = 0;
 
     emit_event(hold, "held", 0, NULL);
+    if (hold->hand_over_ms) hand_over(hold);
     if (!hold->detach) return 0;
     if (hold->options.common.json) {
         json_t *object =
@@ -511,6 +541,8 @@ int cmd_hold(int argc, char **argv) {
         {"x e exclusive", OPT_OFF, &hold.options.shared},
         {"slots", OPT_NUMBER, &hold.options.slots, 1, PAWL_MAX_SLOTS},
         {"also", OPT_LIST, &hold.options.also},
+        {"hand-over", OPT_DURATION, &hold.hand_over_ms, 1, HAND_OVER_MAX_MS},
+        {"ticket", OPT_TICKET, &hold.options.ticket},
         {"max-hold", OPT_DURATION, &hold.acquire.max_hold_ms, 100},
         {"metrics-dir", OPT_TEXT, &hold.options.metrics_dir},
         {"E conflict-exit-code", OPT_EXIT_CODE, &hold.options.conflict_code},
@@ -528,8 +560,12 @@ int cmd_hold(int argc, char **argv) {
     if (code != PARSE_CONTINUE) return code;
 
     hold.name = argv[1];
-    hold.input_fd = caller_controls_input() ? STDIN_FILENO : -1;
+    hold.input_fd = !hold.hand_over_ms && caller_controls_input() ? STDIN_FILENO : -1;
     if (nonblock) hold.options.wait_ms = 0;
+
+    if (hold.hand_over_ms && (hold.detach || hold.acquire.max_hold_ms))
+        return log_error(EXIT_FAILED, NULL,
+                         "hold: --hand-over leaves no process for -d or --max-hold; omit them");
 
     hold.options.name = hold.name;
     code = reject_url_as_name(hold.name);

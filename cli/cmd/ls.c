@@ -73,7 +73,8 @@ static void format_holders(const pawl_entry *first, size_t holders, char cell[CE
     char others[FORMAT_SIZE] = "";
     if (first->pid) snprintf(pid, sizeof pid, "%" PRId64, first->pid);
     if (holders > 1) snprintf(others, sizeof others, "+%zu", holders - 1);
-    snprintf(cell, CELL_SIZE, "%s(%s,%s@%s)%s", command, pid, user, host, others);
+    snprintf(cell, CELL_SIZE, "%s%s(%s,%s@%s)%s", first->detached ? "detached:" : "", command, pid,
+             user, host, others);
 }
 
 static void format_seconds(int64_t ms, char cell[CELL_SIZE]) {

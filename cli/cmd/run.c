@@ -25,6 +25,7 @@ static const char usage[] =
     "  -x, -e, --exclusive       acquire an exclusive lock (default)\n"
     "      --slots N             allow N holders at once; CMD gets PAWL_SLOT, from 1 to N\n"
     "      --also NAME           hold this lock too; CMD gets PAWL_TOKEN_2 and so on; repeatable\n"
+    "      --ticket TICKET       adopt the lock from pawl hold --hand-over; also env:VARIABLE\n"
     "      --once-per DUR        run CMD on only one host in each period of the local clock\n"
     "      --period-offset DUR   allow for starts that are late (12h) or early (-1m)\n"
     "      --rerun               with --once-per, forget that CMD has run in this period\n"
@@ -45,9 +46,10 @@ static const char usage[] =
     "  -v, -q                    print more or fewer messages\n"
     "      --json, --log json    print messages as JSON\n"
     "\n"
-    "Exit: the status of CMD, or 128+n if signal n ended it. Otherwise: 118 skipped by\n"
-    "--once-per, 119 refused, 120 unreachable or denied, 121 refused by --seal, 122 lock lost,\n"
-    "123 busy, 124 timed out, 125 pawl failed, 126 CMD cannot be executed, 127 CMD not found.\n";
+    "Exit: the status of CMD, or 128+n if signal n ended it. Otherwise: 117 ticket no longer\n"
+    "valid, 118 skipped by --once-per, 119 refused, 120 unreachable or denied, 121 refused by\n"
+    "--seal, 122 lock lost, 123 busy, 124 timed out, 125 pawl failed, 126 CMD cannot be\n"
+    "executed, 127 CMD not found.\n";
 
 /* Options that are validated before they are applied to struct run_options. */
 struct raw_options {
@@ -134,6 +136,7 @@ static int parse_arguments(int argc, char **argv, struct run_options *options) {
         {"x e exclusive", OPT_OFF, &options->shared, 0, 0},
         {"slots", OPT_NUMBER, &options->slots, 1, PAWL_MAX_SLOTS},
         {"also", OPT_LIST, &options->also, 0, 0},
+        {"ticket", OPT_TICKET, &options->ticket, 0, 0},
         {"once-per", OPT_DURATION, &options->period_ms, 1000, 0},
         {"period-offset", OPT_TEXT, &raw.period_offset, 0, 0},
         {"rerun", OPT_ON, &options->rerun, 0, 0},

@@ -41,6 +41,7 @@ struct watch {
 
 static void describe_entry(FILE *out, const pawl_entry *entry) {
     const char *unnamed = entry->pid ? "a program" : "another program";
+    if (entry->detached) fputs("a ticket from ", out);
     print_escaped(out, entry->command ? entry->command : unnamed);
     if (entry->pid || entry->user || entry->host || entry->label) {
         fputs(" (", out);

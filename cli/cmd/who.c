@@ -41,18 +41,19 @@ static void print_program(const pawl_entry *entry, int width) {
 
 static void print_holder(const pawl_entry *entry, int64_t now_ms) {
     char when[FORMAT_SIZE], duration[FORMAT_SIZE];
-    fputs("  held by   ", stdout);
+    fputs(entry->detached ? "  detached  by " : "  held by   ", stdout);
     print_program(entry, HOLDER_WIDTH);
     fputc('\n', stdout);
+    const char *unless = entry->detached ? "unless adopted" : "unless renewed";
     bool expires = entry->remaining_ms > 0;
     if (entry->since_ms) {
         format_clock(entry->since_ms, when, sizeof when);
         format_duration(now_ms - entry->since_ms, duration, sizeof duration);
         printf("  since     %-14s %s ago", when, duration);
-        if (expires) printf(", %.1f s left unless renewed", (double)entry->remaining_ms / 1000);
+        if (expires) printf(", %.1f s left %s", (double)entry->remaining_ms / 1000, unless);
         fputc('\n', stdout);
     } else if (expires) {
-        printf("  left      %.1f s unless renewed\n", (double)entry->remaining_ms / 1000);
+        printf("  left      %.1f s %s\n", (double)entry->remaining_ms / 1000, unless);
     }
     if (entry->overdue_ms)
         printf("  lease     overdue by %" PRId64 " s; see pawl doctor\n", entry->overdue_ms / 1000);

@@ -248,6 +248,7 @@ static json_t *entry_to_json(const pawl_entry *entry) {
     json_object_set_new(object, "label", jsonl_string(entry->label));
     json_object_set_new(object, "token", jsonl_token(entry->token));
     json_object_set_new(object, "shared", json_boolean(entry->shared));
+    json_object_set_new(object, "detached", json_boolean(entry->detached));
     json_object_set_new(object, "since",
                         entry->since_ms ? jsonl_time(entry->since_ms) : json_null());
     json_object_set_new(object, "left_ms",

@@ -65,6 +65,17 @@ int open_client(const struct common_options *common, const char *name, pawl_clie
     return open_client_with(common, &options, name, ret);
 }
 
+int release_ticket(pawl_client *client, const char *name, const char *ticket) {
+    pawl_error error = PAWL_ERROR_INIT;
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    options.ticket = ticket;
+
+    pawl_lock *lock;
+    int code = pawl_acquire(client, name, &options, &lock, &error);
+    if (!code) code = pawl_release(lock, DEFAULT_TIMEOUT_MS, &error);
+    return code ? log_pawl_error(name, &error) : 0;
+}
+
 void describe_process(pid_t pid, const char *command, char *ret, size_t size) {
     char path[64];
     char name[64] = "a program";

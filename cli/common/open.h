@@ -21,6 +21,9 @@ void make_client_options(const struct common_options *common, pawl_options *ret)
 int open_client_with(const struct common_options *common, const pawl_options *options,
                      const char *name, pawl_client **ret);
 
+/* Frees a lock that is reserved for `ticket`. */
+int release_ticket(pawl_client *client, const char *name, const char *ticket);
+
 /* Describes a local process of this user, as in "sh (pid 4790, ana@web1)". If `command` is NULL,
  * the name is read from /proc. */
 void describe_process(pid_t pid, const char *command, char *ret, size_t size);

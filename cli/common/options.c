@@ -1,5 +1,6 @@
 #include "cli/common/options.h"
 #include "base/redact.h"
+#include "base/ticket.h"
 #include "base/url.h"
 #include "cli/common/config.h"
 #include "cli/common/open.h"
@@ -112,18 +113,24 @@ static int store_in_list(const struct subcommand *subcommand, struct option_list
     return 0;
 }
 
+/* Unlike an argument, a variable is never visible to other users. */
+static int store_ticket(const struct subcommand *subcommand, const char **ret, const char *value) {
+    bool is_variable = strncmp(value, "env:", strlen("env:")) == 0;
+    *ret = is_variable ? getenv(value + strlen("env:")) : secrets_reveal(value);
+    return *ret ? 0 : usage_error(subcommand, "--ticket: no variable has the name after env:");
+}
+
 int reject_secret(const char *description, const char *argument) {
     if (!secrets_hidden_in(argument)) return 0;
-    return log_error(EXIT_FAILED, NULL,
-                     "%s '%s' looks like a connection string; check the order of "
-                     "the arguments",
-                     description, argument);
+    return log_error(
+        EXIT_FAILED, NULL, "%s '%s' looks like a %s; check the order of the arguments", description,
+        argument, ticket_is_well_formed(secrets_reveal(argument)) ? "ticket" : "connection string");
 }
 
 /* A URL is restored before use, and free text can stay redacted. Any other value identifies a file,
  * lock or role, so its redacted form would select the wrong one. */
 static bool may_contain_secret(const char *name) {
-    static const char *const names[] = {"-u", "--url", "--seal", "--label", "--by"};
+    static const char *const names[] = {"-u", "--url", "--seal", "--label", "--by", "--ticket"};
     for (size_t i = 0; i < sizeof names / sizeof *names; i++)
         if (strcmp(name, names[i]) == 0) return true;
     return false;
@@ -145,6 +152,8 @@ static int store_option(const struct subcommand *subcommand, const struct option
                              name);
         *(const char **)spec->target = value;
         break;
+    case OPT_TICKET:
+        return store_ticket(subcommand, spec->target, value);
     case OPT_LIST:
         return store_in_list(subcommand, spec->target, name, value);
     case OPT_DURATION:

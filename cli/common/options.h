@@ -11,6 +11,7 @@ enum option_kind {
     OPT_OFF,      /* bool, set to false */
     OPT_TEXT,     /* const char *, points into argv */
     OPT_ONCE,     /* like OPT_TEXT, but starts as NULL and must not be repeated */
+    OPT_TICKET,   /* const char *, the original of a ticket, or the value of env:VARIABLE */
     OPT_LIST,     /* struct option_list, to which each occurrence adds a value */
     OPT_DURATION, /* int64_t milliseconds from min to max, where a max of 0 means 10 years */
     OPT_NUMBER,   /* int64_t from min to max */

@@ -25,6 +25,8 @@ int exit_code(int pawl_code) {
         return EXIT_TIMEOUT;
     case PAWL_ESKIPPED:
         return EXIT_SKIPPED;
+    case PAWL_ETICKET:
+        return EXIT_TICKET;
     case PAWL_ELOST:
         return EXIT_LOST;
     case PAWL_EUNREACHABLE:

@@ -11,6 +11,7 @@
 
 /* The exit codes of pawl itself, as documented in pawl(1). */
 enum {
+    EXIT_TICKET = 117,      /* the ticket is no longer valid */
     EXIT_SKIPPED = 118,     /* --once-per dropped a start that no other host has run */
     EXIT_REFUSED = 119,     /* the request is unsafe or unsupported in this setup */
     EXIT_UNREACHABLE = 120, /* the service is unreachable or denied access */

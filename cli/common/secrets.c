@@ -1,6 +1,7 @@
 #include "cli/common/secrets.h"
 #include "base/list.h"
 #include "base/redact.h"
+#include "base/ticket.h"
 #include "base/url.h"
 #include <stdint.h>
 #include <stdio.h>
@@ -59,9 +60,10 @@ static bool hide_argument(char **argument) {
     char *original = *argument;
     int length = option_length(original);
     const char *value = original + length;
-    if (!redact_is_connection_string(value)) return true;
+    bool is_ticket = ticket_is_well_formed(value);
+    if (!is_ticket && !redact_is_connection_string(value)) return true;
 
-    char *redacted = url_redact(value);
+    char *redacted = is_ticket ? strdup(REDACTED) : url_redact(value);
     bool ok = redacted != NULL;
     if (ok && strcmp(redacted, value) != 0)
         ok = asprintf(argument, "%.*s%s", length, original, redacted) >= 0 &&

@@ -1,9 +1,10 @@
 /* Removes secrets from the arguments and from PAWL_URL before anything else runs.
  *
  * An argument that is a connection string is replaced by its redacted form (redact.h), or by ***
- * if it is malformed. The rest of the program therefore cannot leak its password into a message, a
- * file, a server or a child's environment, wherever the user put it. A URL inside other text is not
- * searched for. Code that opens a connection or starts a command calls secrets_reveal. */
+ * if it is malformed. A ticket is replaced by *** too. The rest of the program therefore cannot
+ * leak a secret into a message, a file, a server or a child's environment, wherever the user put
+ * it. A secret inside other text is not searched for. Code that opens a connection or starts a
+ * command calls secrets_reveal. */
 #ifndef PAWL_CLI_COMMON_SECRETS_H
 #define PAWL_CLI_COMMON_SECRETS_H
 #include <stdbool.h>

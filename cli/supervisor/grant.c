@@ -17,6 +17,9 @@ static const char *find_conflict(const struct run_options *options) {
         return "--slots cannot be combined with --also; use "
                "pawl run --slots N NAME pawl run --also B A";
 
+    if (options->ticket && options->repeat)
+        return "--ticket cannot be combined with --repeat, because a ticket works only once";
+
     if (options->period_offset_ms && !options->period_ms) return "--period-offset needs --once-per";
     if (options->period_ms && options->shared)
         return "--once-per needs a single holder; omit --shared, or use "
@@ -55,6 +58,7 @@ int grant_check_options(const struct run_options *options, const char *subcomman
 void grant_set_acquire_options(const struct run_options *options, pawl_acquire_options *acquire) {
     acquire->wait_ms = options->wait_ms;
     acquire->shared = options->shared;
+    acquire->ticket = options->ticket;
     acquire->slots = (int)options->slots;
     acquire->also = options->also.values;
     acquire->n_also = (size_t)options->also.count;

@@ -276,6 +276,7 @@ static void limit_wait_of_reader(struct run_options *options) {
 
 int nested_check(struct run_options *options) {
     int64_t token;
+    if (options->ticket) return 0; /* an adoption does not wait */
     if (options->shared) limit_wait_of_reader(options);
     if (!nested_conflict(options, &token)) return 0;
 

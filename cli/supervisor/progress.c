@@ -62,7 +62,8 @@ static void collect_entry(struct progress *progress, const pawl_entry *entry) {
         snprintf(user_host, sizeof user_host, ", %.32s@%.64s", entry->user,
                  entry->host ? entry->host : "?");
     if (entry->command || entry->pid)
-        snprintf(progress->holder, sizeof progress->holder, "held by %.48s (pid %lld%s)%s",
+        snprintf(progress->holder, sizeof progress->holder, "held by %s%.48s (pid %lld%s)%s",
+                 entry->detached ? "a ticket from " : "",
                  entry->command ? entry->command : "a program", (long long)entry->pid, user_host,
                  since);
     else if (entry->remaining_ms > 0)

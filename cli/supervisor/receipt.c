@@ -80,6 +80,7 @@ static const char *outcome_name(const struct run_result *result) {
     case PAWL_EUNREACHABLE:
     case PAWL_EDENIED:
         return "unreachable";
+    case PAWL_ETICKET:
     case PAWL_EUNSAFE:
     case PAWL_EUNSUPPORTED:
     case PAWL_GSTALE:

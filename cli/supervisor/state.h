@@ -48,6 +48,7 @@ struct run_options {
     bool shared;
     bool kill_on_loss; /* --on-lost kill */
     bool repeat;
+    const char *ticket;      /* may be NULL */
     const char *receipt;     /* may be NULL */
     const char *metrics_dir; /* may be NULL */
     struct option_list seals;
@@ -204,7 +205,7 @@ void detach_stdio(void);
 /* Returns 0, or logs an error and returns the exit code if the options cannot be combined. */
 int grant_check_options(const struct run_options *options, const char *subcommand);
 
-/* Sets the wait, mode, slots and further names. *acquire then points into *options. */
+/* Sets the wait, mode, slots, names and ticket. *acquire then points into *options. */
 void grant_set_acquire_options(const struct run_options *options, pawl_acquire_options *acquire);
 
 /* Index 0 is NAME or its slot, and the names of --also follow. A name has the spelling that fences

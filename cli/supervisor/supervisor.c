@@ -160,14 +160,15 @@ static int64_t release_timeout_ms(const struct supervisor *self) {
 }
 
 /* Acquires the lock. If the user stopped pawl during the wait, the lock would be held with nothing
- * running. It is therefore released, and requested again when pawl continues. */
+ * running. It is therefore released, and requested again when pawl continues. A ticket would not
+ * work again. */
 static int acquire_lock(struct supervisor *self, pawl_acquire_options *acquire_options,
                         pawl_error *error) {
     int64_t deadline = clock_after_ms(clock_now_ns(), acquire_options->wait_ms);
     for (;;) {
         int code = pawl_acquire(self->client, self->run->options.name, acquire_options, &self->lock,
                                 error);
-        if (code || !frontend_is_stopped(self, 0)) return code;
+        if (code || acquire_options->ticket || !frontend_is_stopped(self, 0)) return code;
         pawl_release(self->lock, release_timeout_ms(self), NULL);
         self->lock = NULL;
 

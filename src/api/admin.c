@@ -53,7 +53,7 @@ PAWL_EXPORT int pawl_break(pawl_client *client, const char *name, unsigned flags
             error);
 
     char holder_info[HOLDER_INFO_SIZE];
-    holder_info_encode_broken(client->label, client->options.pid, holder_info);
+    holder_info_encode_marked(HOLDER_INFO_BROKEN, client->label, client->options.pid, holder_info);
     struct lock_request request = {
         .name = name,
         .name_len = strlen(name),

@@ -56,14 +56,23 @@ PAWL_EXPORT const char *pawl_version(void) {
 
 PAWL_EXPORT const char *pawl_strerror(int code) {
     static const char *const texts[] = {
-        "success",          "busy",
-        "timed out",        "cancelled",
-        "lock lost",        "service unreachable",
-        "denied",           "unsafe configuration",
-        "invalid argument", "not supported",
-        "internal error",   "overloaded",
-        "client closed",    "in progress",
-        "skipped",          "deadlock",
+        "success",
+        "busy",
+        "timed out",
+        "cancelled",
+        "lock lost",
+        "service unreachable",
+        "denied",
+        "unsafe configuration",
+        "invalid argument",
+        "not supported",
+        "internal error",
+        "overloaded",
+        "client closed",
+        "in progress",
+        "skipped",
+        "deadlock",
+        "ticket no longer valid",
     };
     static const char *const refusal_texts[] = {
         "stale token",
@@ -72,5 +81,5 @@ PAWL_EXPORT const char *pawl_strerror(int code) {
         "no token",
     };
     if (code >= PAWL_GSTALE && code <= PAWL_GNOTOKEN) return refusal_texts[code - PAWL_GSTALE];
-    return code >= 0 && code <= PAWL_EDEADLOCK ? texts[code] : "unknown code";
+    return code >= 0 && code <= PAWL_ETICKET ? texts[code] : "unknown code";
 }

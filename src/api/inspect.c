@@ -168,7 +168,7 @@ static bool deliver_lock(struct row *const rows[], size_t n, const pawl_entry *s
         int position = origin >= OWN_ADMITTED ? last_position + 1 : record->position;
         if (position > last_position) last_position = position;
 
-        bool broken = !strncmp(record->holder_info, HOLDER_INFO_BROKEN, strlen(HOLDER_INFO_BROKEN));
+        bool broken = holder_info_has_mark(record->holder_info, HOLDER_INFO_BROKEN);
         struct holder_info holder_info;
         pawl_entry entry = {.size = sizeof entry,
                             .name = name ? name : record->name,

@@ -5,6 +5,7 @@
 #include "api/nesting.h"
 #include "base/abi_struct.h"
 #include "base/export.h"
+#include "base/ticket.h"
 #include "core/group_lifecycle.h"
 #include "core/lifecycle.h"
 #include "core/report.h"
@@ -13,6 +14,7 @@
 #include "os/clock.h"
 #include "pawl_private.h"
 #include <fcntl.h>
+#include <stdlib.h>
 
 /* A failed pawl_acquire spends this long on cleanup before leaving it to the worker. */
 #define INLINE_CLEANUP_MS 50
@@ -80,11 +82,37 @@ static int check_ttl(const pawl_client *client, pawl_acquire_options *options, p
                      service->caps.scheme);
 }
 
+static int check_handover(const pawl_client *client, bool is_single, pawl_error *error) {
+    if (!client->service.ops->lock->transfer)
+        return error_set(error, PAWL_EUNSUPPORTED, NULL,
+                         "the %s backend cannot hand a lock to another process; use redis:, "
+                         "mysql:, etcd: or kubernetes:, or let that process acquire the lock",
+                         client->service.caps.scheme);
+    if (is_single) return PAWL_OK;
+    return error_set(error, PAWL_EUNSUPPORTED, NULL,
+                     "a shared lock, a set or a slot cannot be handed to another process; use an "
+                     "exclusive lock with one name, or let that process acquire the lock");
+}
+
+static int check_ticket(const pawl_client *client, const char *name,
+                        const pawl_acquire_options *options, pawl_error *error) {
+    bool is_single = !options->shared && options->slots <= 1 && options->n_also == 0;
+    int code = check_handover(client, is_single, error);
+    if (code) return code;
+
+    if (options->fixed)
+        return error_set(error, PAWL_EINVALID, NULL,
+                         "a ticket cannot be combined with a fixed lease, because an adopted lock "
+                         "is renewed; limit its maximum hold time instead");
+    return ticket_check(options->ticket, client->service.caps.scheme, name, error);
+}
+
 static int check_arguments(pawl_client *client, const char *name, pawl_acquire_options *options,
                            bool is_async, pawl_error *error) {
     const struct backend_caps *caps = &client->service.caps;
     int code = client_check_name(client, name, error);
     if (!code) code = holder_info_check_label(options->label, error);
+    if (!code && options->ticket) code = check_ticket(client, name, options, error);
     if (code) return code;
 
     if (options->wait_ms < 0 || options->max_hold_ms < 0)
@@ -271,6 +299,49 @@ PAWL_EXPORT int pawl_release_after(pawl_lock *lock, int64_t delay_ms, int64_t wa
         code = report_not_held(lock, error);
     }
     client_leave(client);
+    return code;
+}
+
+static int detach(pawl_lock *lock, const char *ticket, int64_t ttl_ms, int64_t wait_ms,
+                  pawl_error *error) {
+    lock_check_loss(lock);
+    if (lock->state != LOCK_HELD) return report_not_held(lock, error);
+
+    /* A fixed lease is a group with one part. */
+    pawl_lock *part = group_part(lock, 0);
+    struct reservation *reservation =
+        lock_extra(part) ? reservation_new(&part->request, ticket, ttl_ms) : NULL;
+    if (!reservation) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+
+    lock_mark_releasing(lock, wait_ms > 0 ? wait_ms : REQUEST_TIMEOUT_MS);
+    if (lock->lost_cause)
+        free(reservation);
+    else
+        part->extra->detached = reservation;
+
+    wait_for_lock(lock, is_release_done, PAWL_FOREVER, false);
+    return report_release_result(lock, error);
+}
+
+PAWL_EXPORT int pawl_detach(pawl_lock *lock, int64_t ttl_ms, int64_t wait_ms,
+                            char ret[PAWL_TICKET_SIZE], pawl_error *error) {
+    pawl_client *client = lock->client;
+    const struct group *group = group_of(lock);
+    bool is_single = !lock->request.shared && !(group && (group->n_slots || group->n_names > 1));
+
+    int code = check_handover(client, is_single, error);
+    if (!code && (ttl_ms < 1 || ttl_ms > FIXED_MAX_MS))
+        code = error_set(error, PAWL_EINVALID, NULL,
+                         "the ttl of a ticket must be from 1 ms to 366 days, not %lld ms",
+                         (long long)ttl_ms);
+    if (!code) code = client_enter(client, error);
+    if (code) return code;
+
+    char ticket[PAWL_TICKET_SIZE];
+    ticket_create(client->service.caps.scheme, lock->name, ticket);
+    code = detach(lock, ticket, max_i64(ttl_ms, client->service.caps.ttl_min_ms), wait_ms, error);
+    client_leave(client);
+    if (code == PAWL_OK) strcpy(ret, ticket);
     return code;
 }
 

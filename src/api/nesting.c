@@ -65,7 +65,7 @@ int nesting_enter(pawl_lock *lock, pawl_lock *enclosing, pawl_error *error) {
     int code = PAWL_OK;
     if (!lock_extra(lock) || !get_chain(enclosing, &lock->extra->enclosing))
         code = error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-    else if (!lock->attempt.is_try)
+    else if (!lock->attempt.is_try && !lock->request.adopts)
         code = check_deadlock(lock, error);
     if (!code) return PAWL_OK;
 

@@ -9,7 +9,7 @@ int abi_struct_read(void *ret, const void *given, const char *what, pawl_error *
     size_t library_size = abi_struct_size(ret);
     size_t size = abi_struct_size(given);
     const char *bytes = given;
-    if (size < library_size || size > MAX_STRUCT_SIZE)
+    if (size <= sizeof size || size % sizeof size != 0 || size > MAX_STRUCT_SIZE)
         return error_set(
             error, PAWL_EINVALID, NULL,
             "invalid %s: the size field is %zu; initialize the struct with its INIT macro", what,
@@ -20,7 +20,7 @@ int abi_struct_read(void *ret, const void *given, const char *what, pawl_error *
             return error_set(
                 error, PAWL_EINVALID, NULL,
                 "invalid %s: a field is set that this version of pawl does not support", what);
-    memcpy(ret, given, library_size);
+    memcpy(ret, given, size < library_size ? size : library_size);
     memcpy(ret, &library_size, sizeof library_size);
     return PAWL_OK;
 }

@@ -1,5 +1,6 @@
 /* Copies public structs across the ABI. Each one starts with its own size, so that a program can
- * run with a different version of the library. */
+ * run with a different version of the library. New fields go at the end, and must not lie in the
+ * padding at the end of an older version, which its programs leave uninitialized. */
 #ifndef PAWL_BASE_ABI_STRUCT_H
 #define PAWL_BASE_ABI_STRUCT_H
 #include <pawl.h>
@@ -12,8 +13,9 @@ static inline size_t abi_struct_size(const void *object) {
     return size;
 }
 
-/* Copies the caller's struct over the defaults in *ret, unless `given` is NULL. Returns
- * PAWL_EINVALID if its size is invalid or it sets unknown fields. `what` names it in the error. */
+/* Copies the caller's struct over the defaults in *ret, unless `given` is NULL. Fields that it
+ * lacks keep their defaults. Returns PAWL_EINVALID if its size is invalid or it sets unknown
+ * fields. `what` names it in the error. */
 int abi_struct_read(void *ret, const void *given, const char *what, pawl_error *error);
 
 /* Copies as much of *from as fits in the caller's struct. */

@@ -69,8 +69,9 @@ void holder_info_encode(const char *label, int64_t pid, char ret[HOLDER_INFO_SIZ
     encode(label, pid, ret, HOLDER_INFO_SIZE);
 }
 
-void holder_info_encode_broken(const char *label, int64_t pid, char ret[HOLDER_INFO_SIZE]) {
-    size_t n = strlen(strcpy(ret, HOLDER_INFO_BROKEN));
+void holder_info_encode_marked(const char *mark, const char *label, int64_t pid,
+                               char ret[HOLDER_INFO_SIZE]) {
+    size_t n = strlen(strcpy(ret, mark));
     encode(label, pid, ret + n, HOLDER_INFO_SIZE - n);
 }
 
@@ -90,6 +91,8 @@ void holder_info_parse(const char *text, struct holder_info *ret, pawl_entry *en
             entry->command = value;
         else if (strcmp(key, "label") == 0)
             entry->label = value;
+        else if (strcmp(key, "detached") == 0)
+            entry->detached = 1;
     }
 }
 
@@ -113,8 +116,9 @@ void holder_info_describe(const char *text, char *ret, size_t size) {
     if (!entry.command && !entry.pid)
         snprintf(ret, size, UNKNOWN_HOLDER);
     else
-        snprintf(ret, size, "%s (pid %lld, %s%s%s)", entry.command ? entry.command : "a program",
-                 (long long)entry.pid, entry.user ? entry.user : "", entry.user ? "@" : "",
+        snprintf(ret, size, "%s%s (pid %lld, %s%s%s)", entry.detached ? "a ticket from " : "",
+                 entry.command ? entry.command : "a program", (long long)entry.pid,
+                 entry.user ? entry.user : "", entry.user ? "@" : "",
                  entry.host ? entry.host : "?");
     replace_unprintable(ret);
     holder_info_free(&holder_info);

@@ -4,6 +4,8 @@
 #ifndef PAWL_BASE_HOLDER_INFO_H
 #define PAWL_BASE_HOLDER_INFO_H
 #include "pawl.h"
+#include <stdbool.h>
+#include <string.h>
 
 #define HOLDER_INFO_SIZE 256
 
@@ -17,15 +19,23 @@ void holder_info_encode(const char *label, int64_t pid, char ret[HOLDER_INFO_SIZ
 /* Starts the holder info of the grant with which pawl_break keeps a lock unavailable. */
 #define HOLDER_INFO_BROKEN "broken=1&"
 
-/* Like holder_info_encode, for such a grant. */
-void holder_info_encode_broken(const char *label, int64_t pid, char ret[HOLDER_INFO_SIZE]);
+/* Starts the holder info of a lock that is reserved for a ticket. */
+#define HOLDER_INFO_DETACHED "detached=1&"
+
+/* Like holder_info_encode, after one of these marks. */
+void holder_info_encode_marked(const char *mark, const char *label, int64_t pid,
+                               char ret[HOLDER_INFO_SIZE]);
+
+static inline bool holder_info_has_mark(const char *text, const char *mark) {
+    return strncmp(text, mark, strlen(mark)) == 0;
+}
 
 struct holder_info {
     struct url_param *params;
     size_t n;
 };
 
-/* Sets the strings and the pid of *entry from `text`. Missing fields and malformed text leave
+/* Sets the strings, the pid and `detached` from `text`. Missing fields and malformed text leave
  * *entry unchanged. The strings are valid until holder_info_free(ret). */
 void holder_info_parse(const char *text, struct holder_info *ret, pawl_entry *entry);
 void holder_info_free(struct holder_info *holder_info);

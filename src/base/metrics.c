@@ -10,7 +10,7 @@ static const int64_t limits_us[METRICS_BUCKETS] = {1000,      10000,      100000
                                                    300000000, 1800000000, 7200000000, 86400000000};
 static const char *const results[METRICS_RESULTS] = {
     "granted", "busy",    "timeout",     "cancelled", "lost",     "unreachable", "denied",
-    "unsafe",  "invalid", "unsupported", "internal",  "overload", "deadlock"};
+    "unsafe",  "invalid", "unsupported", "internal",  "overload", "deadlock",    "ticket"};
 static const char *const reasons[METRICS_REASONS] = {"expired", "revoked", "session", "max_hold",
                                                      "supervisor"};
 
@@ -96,7 +96,9 @@ void metrics_observe(struct metrics_histogram *histogram, int64_t us) {
 
 void metrics_acquired(struct metrics_class *class, int result) {
     int index = result >= 0 && result <= PAWL_EOVERLOAD ? result : PAWL_EINTERNAL;
-    counter_add(&class->acquire[result == PAWL_EDEADLOCK ? METRICS_DEADLOCK : index], 1);
+    if (result == PAWL_EDEADLOCK) index = METRICS_DEADLOCK;
+    if (result == PAWL_ETICKET) index = METRICS_TICKET;
+    counter_add(&class->acquire[index], 1);
 }
 
 void metrics_lost(struct metrics_class *class, int reason) {

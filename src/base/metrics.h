@@ -19,6 +19,7 @@
 
 enum {
     METRICS_DEADLOCK = PAWL_EOVERLOAD + 1, /* the lower results are PAWL_E* codes */
+    METRICS_TICKET,
     METRICS_RESULTS,
     /* a supervising process of `pawl run` died or hung */
     METRICS_LOST_SUPERVISOR = PAWL_LOST_MAX_HOLD + 1,

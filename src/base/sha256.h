@@ -1,4 +1,4 @@
-/* sha256.h: FIPS 180-4, to shorten names that are too long for a file. Not used for secrets. */
+/* sha256.h: FIPS 180-4, for tickets and for names that are too long. */
 #ifndef PAWL_BASE_SHA256_H
 #define PAWL_BASE_SHA256_H
 #include <stddef.h>

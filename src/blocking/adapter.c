@@ -106,8 +106,14 @@ static enum op_result run_acquire(struct backend_conn *conn, struct call *call,
     lease.waited_ms = call->waited_ms;
     call->busy.retry_after_ms = POLL_INTERVAL_MS;
 
-    enum op_result result =
-        conn->ops->acquire(conn->session, &lease, &call->busy, deadline, &call->error);
+    enum op_result result;
+    if (call->replaced) {
+        struct lease_record replaced = describe(call->replaced->request, 0);
+        result = conn->ops->transfer(conn->session, &lease, replaced.owner, deadline, &call->error);
+    } else {
+        result = conn->ops->acquire(conn->session, &lease, &call->busy, deadline, &call->error);
+    }
+
     if (result == OP_OK) {
         call->grant->token = lease.token;
         call->grant->remaining_ms = lease.ttl_ms;
@@ -276,6 +282,7 @@ const struct lock_ops adapter_lock_ops = {
     .release = submit_release,
     .verify = submit_verify,
     .scan = submit_scan,
+    .transfer = submit_acquire,
     .free_grant = free_grant,
 };
 
@@ -451,6 +458,7 @@ enum op_result adapter_break(struct backend_conn *conn, const struct lock_reques
                              pawl_error *error) {
     struct lease_record successor = describe(request, 0);
     struct stored_lease stored = {0};
+    bool at_once;
     enum op_result result;
 
     /* The lock can pass to another holder between the two operations. */
@@ -463,12 +471,13 @@ enum op_result adapter_break(struct backend_conn *conn, const struct lock_reques
                       "cannot break a lease that another program has written; stop that program");
             return OP_FAILED;
         }
-        result = conn->ops->release(conn->session, &stored.lease, immediate ? NULL : &successor,
+        at_once = immediate || holder_info_has_mark(stored.holder_info, HOLDER_INFO_DETACHED);
+        result = conn->ops->release(conn->session, &stored.lease, at_once ? NULL : &successor,
                                     deadline, error);
     } while (result == OP_REJECTED);
 
     *ret = (struct break_result){.token = stored.lease.token,
-                                 .free_in_ms = immediate ? 0 : stored.lease.ttl_ms};
+                                 .free_in_ms = at_once ? 0 : stored.lease.ttl_ms};
     snprintf(ret->holder, sizeof ret->holder, "%s", stored.holder_info);
     return result;
 }

@@ -47,8 +47,8 @@ struct lease_record {
     /* These are not stored. */
     const char *later_names; /* for acquire; see struct call */
     int64_t waited_ms;       /* for acquire: how long this owner has found the lock busy */
-    /* A successful acquire may set this. Renewals and the release then get it, also concurrently.
-     */
+    /* A successful acquire or transfer may set this. Renewals and the release then get it, also
+     * concurrently. */
     struct lease_memo *memo;
 };
 
@@ -78,6 +78,12 @@ struct blocking_ops {
      * after the lease has ended, only that owner can acquire it. Any grant clears the claim. */
     enum op_result (*acquire)(struct blocking_session *, struct lease_record *lease,
                               struct lock_busy_info *busy, struct deadline, pawl_error *);
+
+    /* Like acquire, but only if the name is held by the owner `replaced`, whose lease it replaces
+     * with a new token and exactly lease->ttl_ms. If `lease->owner` already holds it, behaves like
+     * acquire. Otherwise returns OP_REJECTED. It ignores the claim to the next turn. */
+    enum op_result (*transfer)(struct blocking_session *, struct lease_record *lease,
+                               const char *replaced, struct deadline, pawl_error *);
 
     /* Makes the lease last for at least lease->ttl_ms from now, or with `may_shorten` for exactly
      * that time. Sets lease->ttl_ms. Returns OP_REJECTED unless the name is held with this owner

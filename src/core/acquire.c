@@ -36,6 +36,14 @@ static void fail_cancelled(pawl_lock *lock) {
     lock_mark_failed(lock, &error);
 }
 
+static void fail_adoption(pawl_lock *lock) {
+    pawl_error error = PAWL_ERROR_INIT;
+    error_set(&error, PAWL_ETICKET, NULL,
+              "this service has no reservation for the ticket: it has been used, has expired, or "
+              "its lock was broken; if the work is not done, acquire the lock without a ticket");
+    lock_mark_failed(lock, &error);
+}
+
 /* `witness` is the lock itself, or the lock of this client that blocks it. */
 static void fail_busy(pawl_lock *lock, const pawl_lock *witness) {
     const struct attempt *attempt = &lock->attempt;
@@ -155,7 +163,7 @@ static void adopt_result(pawl_lock *lock, const pawl_lock *blocker, int64_t now_
 /* Passes a new result of `lock` to the overdue locks behind it. */
 static void share_result(pawl_lock *lock, int64_t now_ns) {
     struct local_node *first = local_queue_first(&lock->client->local_queues, &lock->local);
-    if (!first->has_overdue) return;
+    if (!first->has_overdue || (lock->request.adopts && first != &lock->local)) return;
 
     /* A writer that gives up says nothing about the chances of a reader. */
     bool spares_readers = !lock->request.shared && lock->state == LOCK_PENDING &&
@@ -286,7 +294,8 @@ static bool subscribe(pawl_lock *lock) {
 
 static bool should_queue(const pawl_lock *lock) {
     const pawl_client *client = lock->client;
-    if (lock->attempt.is_try || client->service.caps.session_expires) return false;
+    if (lock->attempt.is_try || lock->request.adopts || client->service.caps.session_expires)
+        return false;
 
     /* Waiting occupies a whole session, so the first request only tries the lock. */
     if (client->service.ops->session) return lock->attempt.saw_busy && !lock->attempt.must_poll;
@@ -347,7 +356,9 @@ static void handle_grant(pawl_lock *lock, int64_t sent_ns) {
     bool expired =
         lease ? lease_is_expired(lease, now) : now >= session_valid_until_ns(lock->pin.conn);
     if (expired) {
-        if (!attempt_retry_late_grant(&lock->attempt, now)) fail_late_grant(lock);
+        /* A ticket cannot be used for another attempt. */
+        if (!attempt_retry_late_grant(&lock->attempt, now) || lock->request.adopts)
+            fail_late_grant(lock);
     } else if (!resolve_name(lock)) {
         lock_mark_out_of_memory(lock);
     } else {
@@ -467,7 +478,11 @@ static call_submit_fn *prepare_acquire(struct request *request, struct call *cal
     else if (is_local)
         call->deadline.at_ns =
             min_i64(call->deadline.at_ns, clock_after_ms(call->sent_ns, WORKER_BLOCK_MS));
-    return lock->client->service.ops->lock->acquire;
+
+    const struct lock_ops *ops = lock->client->service.ops->lock;
+    if (!lock->request.adopts) return ops->acquire;
+    call->replaced = &lock->extra->adopted->grant;
+    return ops->transfer;
 }
 
 static void complete_acquire(struct request *request, const struct call *call) {
@@ -486,6 +501,8 @@ static void complete_acquire(struct request *request, const struct call *call) {
     lock_warn(lock, call->warning);
     if (call->result == OP_OK)
         handle_grant(lock, call->sent_ns);
+    else if (call->result == OP_REJECTED && lock->request.adopts)
+        fail_adoption(lock);
     else if (call->result == OP_REJECTED)
         handle_busy(lock, call);
     else if (request->class == CLASS_WAIT && should_queue(lock) && !call->conn &&
@@ -710,7 +727,7 @@ static void check_admission(pawl_lock *lock, int64_t now_ns) {
 
     pawl_lock *blocker = find_blocker(lock);
     bool is_overdue = attempt_wait_is_over(&lock->attempt, now_ns);
-    bool must_ask = blocker && must_ask_service(lock, blocker);
+    bool must_ask = lock->request.adopts || (blocker && must_ask_service(lock, blocker));
     bool can_proceed = lock->local.state == LOCAL_ADMITTED;
 
     if (can_proceed && local_queue_is_behind(&client->local_queues, &lock->local))
@@ -723,8 +740,10 @@ static void check_admission(pawl_lock *lock, int64_t now_ns) {
         return;
     }
 
-    /* The key of a fixed lease can outlive its lock, so it must not be reused. */
-    if (client->service.caps.lease_scope == LEASE_SCOPE_SHARED && !lock->request.fixed)
+    /* The key of a fixed lease can outlive its lock, so it must not be reused. An adoption must not
+     * take an earlier key for its own. */
+    if (client->service.caps.lease_scope == LEASE_SCOPE_SHARED && !lock->request.fixed &&
+        !lock->request.adopts)
         local_queue_assign_slot(&client->local_queues, &lock->request);
     attempt_activate(&lock->attempt, rtt_timeout_ns(&client->pool.rtt, REQUEST_TIMEOUT_MS), now_ns);
     lock->attempt.retry_at_ns = max_i64(now_ns, yield_ends_ns(lock));

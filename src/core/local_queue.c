@@ -37,7 +37,7 @@ static bool are_readers(const struct local_node *a, const struct local_node *b) 
 
 static bool can_admit(const struct local_node *node) {
     const struct local_node *ahead = node->previous;
-    return node->is_first || ahead->state == LOCAL_HOLDING ||
+    return node->is_first || node->adopts || ahead->state == LOCAL_HOLDING ||
            (are_readers(node, ahead) && ahead->state != LOCAL_WAITING);
 }
 
@@ -53,6 +53,7 @@ bool local_queue_enter(struct local_queues *queues, struct local_node *node,
         .next = node,
         .previous = node,
         .shared = request->shared,
+        .adopts = request->adopts,
         .is_first = !first,
     };
     if (first)
@@ -78,6 +79,7 @@ bool local_queue_is_behind(const struct local_queues *queues, struct local_node 
 }
 
 struct local_node *local_queue_blocker(const struct local_queues *queues, struct local_node *node) {
+    if (node->adopts) return NULL;
     if (node->state == LOCAL_ADMITTED && !local_queue_is_behind(queues, node)) return NULL;
 
     struct local_node *ahead = local_queue_first(queues, node);
@@ -145,7 +147,7 @@ void local_queue_assign_slot(struct local_queues *queues, struct lock_request *r
     uint64_t *used = slot_bitmap(queues, request);
     if (~*used == 0) return;
 
-    request->key_slot = 1 + __builtin_ctzll(~*used);
+    request->key_slot = (int16_t)(1 + __builtin_ctzll(~*used));
     *used |= UINT64_C(1) << (request->key_slot - 1);
 }
 

@@ -6,6 +6,8 @@
  *     reader   reader   writer    reader   writer
  *     HOLDING  HOLDING  ADMITTED  WAITING  WAITING
  *
+ * A lock with a ticket is always admitted and has no blocker, because the others wait for it.
+ *
  * A lock that is not admitted knows nothing about the service. If it has no time left to wait, it
  * is overdue, and takes its result from the lock that blocks it (see acquire.c). */
 #ifndef PAWL_CORE_LOCAL_QUEUE_H
@@ -32,6 +34,7 @@ struct local_node {
     struct local_node *previous;
     enum local_state state;
     bool shared;
+    bool adopts;
     bool is_first;
     bool has_overdue; /* in the first node: an overdue lock may be waiting in this queue */
 };

@@ -66,7 +66,15 @@ pawl_lock *lock_new(pawl_client *client, const char *name, const pawl_acquire_op
     lock->refs = 1;
     attempt_init(&lock->attempt, options->wait_ms, clock_now_ns());
     stats_init(&lock->stats, name);
-    return lock;
+    if (!options->ticket) return lock;
+
+    lock->request.adopts = true;
+    if (lock_extra(lock))
+        lock->extra->adopted = reservation_new(&lock->request, options->ticket, 0);
+    if (lock->extra && lock->extra->adopted) return lock;
+
+    lock_free_memory(lock);
+    return NULL;
 }
 
 pawl_lock *lock_new_part(pawl_lock *group, const char *name) {
@@ -184,6 +192,8 @@ void lock_free_memory(pawl_lock *lock) {
             free(lock->extra->texts[i]);
         scope_unref(lock->extra->scope);
         scope_unref(lock->extra->enclosing);
+        free(lock->extra->adopted);
+        free(lock->extra->detached);
         free(lock->extra->error);
         free(lock->extra->later_names);
         free(lock->extra->group);

@@ -23,6 +23,7 @@
 #define PAWL_CORE_LOCK_H
 #include "core/attempt.h"
 #include "core/context.h"
+#include "core/reservation.h"
 #include "core/stats.h"
 #include "os/clock.h"
 
@@ -65,6 +66,10 @@ struct lock_extra {
     pawl_error *error;     /* the last error of the acquisition, or of the release after a grant */
     int64_t release_at_ns; /* when the service should free the released lock, or 0 for at once */
     int64_t fixed_end_ns;  /* when a lost set or an emulated fixed lease ends, or 0 */
+
+    /* What the acquisition takes over, and what the release leaves. Each may be NULL. */
+    struct reservation *adopted;
+    struct reservation *detached;
 
     /* See scope.h. Both are references, or NULL. */
     struct scope *scope;

@@ -8,6 +8,15 @@
 
 /* --- one request --- */
 
+static bool is_detaching(const pawl_lock *lock) {
+    return lock->extra && lock->extra->detached && lock->state == LOCK_RELEASING &&
+           !lock->lost_cause;
+}
+
+static bool must_cancel_reservation(const pawl_lock *lock) {
+    return lock->extra && lock->extra->detached && lock->extra->detached->needs_cancel;
+}
+
 bool release_is_needed(const pawl_lock *lock) {
     /* The end of a session removes everything that it held. */
     if (lock->client->service.ops->session)
@@ -22,9 +31,32 @@ call_submit_fn *release_prepare(struct request *request, struct call *call) {
     if (at_ns && (lock->grant_state != GRANT_RELEASED || clock_now_ns() < at_ns))
         return fixed_prepare_release(lock, call);
 
+    if (is_detaching(lock) ||
+        (must_cancel_reservation(lock) && lock->grant_state != GRANT_ACTIVE)) {
+        call->request = &lock->extra->detached->request;
+        call->grant = &lock->extra->detached->grant;
+        if (!is_detaching(lock)) return ops->cancel;
+
+        call->replaced = &lock->grant;
+        return ops->transfer;
+    }
+
     call->request = &lock->request;
     call->grant = &lock->grant;
     return lock->grant_state == GRANT_ACTIVE ? ops->release : ops->cancel;
+}
+
+/* Records the result of a detach, or of the cancellation of its reservation. */
+static void record_reservation(pawl_lock *lock, const struct call *call) {
+    struct reservation *reservation = lock->extra->detached;
+    const struct lock_ops *ops = lock->client->service.ops->lock;
+    bool created = call->replaced && call->result == OP_OK;
+
+    if (created && ops->free_grant) ops->free_grant(&reservation->grant, false);
+    if (request_completed(call->result))
+        reservation->needs_cancel = created && !is_detaching(lock);
+    else if (call->result == OP_INDETERMINATE)
+        reservation->needs_cancel = true;
 }
 
 void release_record(pawl_lock *lock, const struct call *call) {
@@ -32,6 +64,7 @@ void release_record(pawl_lock *lock, const struct call *call) {
     enum op_result result = request_result(call);
     lock->attempt.indeterminate |= result == OP_INDETERMINATE;
     notifier_flush(&lock->client->notifier);
+    if (call->request && call->request->reserves) record_reservation(lock, call);
 
     if (request_completed(result)) {
         if (lock->grant_state == GRANT_ACTIVE) lock->grant_state = GRANT_RELEASED;
@@ -90,6 +123,9 @@ static void finish(pawl_lock *lock) {
 static bool has_expired(const pawl_lock *lock, int64_t now_ns) {
     const struct lease *lease = lock->member.lease;
     if (lock->pin.conn) return false;
+    if (must_cancel_reservation(lock) &&
+        now_ns < clock_after_ms(lock->attempt.last_sent_ns, lock->extra->detached->request.ttl_ms))
+        return false;
     if (lease && lease_is_shared(lease)) {
         if (lease->state == LEASE_ALIVE) return false;
 
@@ -132,8 +168,10 @@ static void complete_cleanup(struct request *request, const struct call *call) {
     release_record(lock, call);
     login_report(lock->client, call->error.code);
 
-    /* A session that has ended may have lost the lock long before this request. */
-    lock->maybe_released |= result == OP_INDETERMINATE && !conn_pin_is_broken(&lock->pin);
+    /* A session that has ended may have lost the lock long before this request. The retry of a
+     * detach finds the reservation if an earlier request has made it. */
+    lock->maybe_released |=
+        result == OP_INDETERMINATE && !conn_pin_is_broken(&lock->pin) && !call->replaced;
     if (lock->cleanup == CLEANUP_FINISHED) return;
     if (!completed && (call->stale_conn || !release_is_needed(lock))) return;
 
@@ -151,7 +189,8 @@ static void complete_cleanup(struct request *request, const struct call *call) {
     if (completed) yield_after_release(lock);
     lock->cleanup = completed ? CLEANUP_CONFIRMED : CLEANUP_RETRYING;
     lock_leave_local_queue(lock);
-    if (retry || schedule_deletion(lock, call)) return;
+    if (retry || schedule_deletion(lock, call) || (completed && must_cancel_reservation(lock)))
+        return;
 
     lock->attempt.indeterminate |= !completed; /* a shared lease must not keep the grant alive */
     finish(lock);

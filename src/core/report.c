@@ -33,6 +33,12 @@ int report_not_held(const pawl_lock *lock, pawl_error *error) {
 }
 
 int report_unconfirmed_release(const pawl_lock *lock, const pawl_error *cause, pawl_error *error) {
+    if (lock->extra && lock->extra->detached)
+        return error_set(
+            error, cause->code, cause->node,
+            "cannot detach the lock: %.300s; it is released instead, or expires within %lld ms",
+            cause->message,
+            (long long)max_i64(lock_ttl_ms(lock), lock->extra->detached->request.ttl_ms));
     return error_set(error, cause->code, cause->node,
                      "cannot confirm the release: %.300s; the lock expires within %lld ms",
                      cause->message, (long long)lock_ttl_ms(lock));

@@ -1,7 +1,9 @@
 """On every backend, a request whose reply is lost takes effect once or not at all."""
 
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
-from harness.libpawl import Client, Unreachable
+from harness.libpawl import Client, InvalidTicket, Unreachable
 from harness.proxy import Proxy
 from harness.timing import PATIENCE, SLACK, takes, wait_until
 
@@ -54,6 +56,70 @@ def test_retried_acquire_is_granted_once(service):
         lock.await_grant(PATIENCE).verify()
         assert [entry.held for entry in lock.client.inspect()] == [True]
         lock.release()
+
+
+with_tickets = pytest.mark.parametrize("backend", [
+    "redis", "mysql", "etcd", pytest.param("kubernetes", marks=pytest.mark.full)])
+
+
+def lose_each_reply(service, prepare, call):
+    """Yield a connected client, and the result of `call` after one of its replies was lost.
+
+    `prepare(client)` returns the argument of `call`. At least one reply is lost after the call has
+    taken effect.
+    """
+    proxy, direct = Proxy(service), Client(service.url)
+    client, n_replies, unnoticed = Client(proxy.url), 0, False
+
+    for _ in range(100):
+        client.cycle()
+        argument = prepare(client)
+        before = direct.inspect()[0].token
+        proxy.replies.dropped, proxy.replies.drop_after = 0, n_replies
+        with ThreadPoolExecutor() as pool:
+            result = pool.submit(call, client, argument)
+            wait_until(lambda: proxy.replies.dropped or result.done())
+            finished = result.done()
+            unnoticed |= not finished and direct.inspect()[0].token != before
+            proxy.heal()
+            proxy.cut()
+        yield direct, argument, result.result()
+        if unnoticed:
+            return
+        n_replies = 0 if finished else n_replies + 1
+    pytest.fail("the reply to a hand-over was never lost")
+
+
+# Guarantees: set-11
+@with_tickets
+def test_lost_reply_to_an_adoption_wastes_no_ticket(service):
+    for direct, ticket, lock in lose_each_reply(
+            service, lambda client: client.acquire().detach(),
+            lambda client, ticket: client.acquire(ticket=ticket)):
+        with pytest.raises(InvalidTicket):
+            direct.acquire(ticket=ticket)
+        lock.release()
+
+
+# Guarantees: set-11
+@with_tickets
+def test_lost_reply_to_a_detach_still_gives_the_ticket(service):
+    for direct, _, ticket in lose_each_reply(service, Client.acquire, lambda _, lock: lock.detach()):
+        direct.cycle(ticket=ticket)
+
+
+# Guarantees: set-11
+@with_tickets
+def test_unconfirmed_detach_frees_the_lock(service):
+    proxy = Proxy(service)
+    lock = Client(proxy.url).acquire()
+    proxy.replies.drop_after = 0
+    with pytest.raises(Unreachable, match="released instead"):
+        lock.detach(wait=0.3)
+
+    proxy.heal()
+    proxy.cut()
+    Client(service.url).cycle()  # The lease and the reservation are far longer than this wait.
 
 
 @pytest.mark.slow

@@ -49,6 +49,7 @@ class Unsafe(Error, code=7): ...
 class Invalid(Error, code=8): ...
 class Unsupported(Error, code=9): ...
 class Internal(Error, code=10): ...
+class InvalidTicket(Error, code=16): ...
 
 
 class _Struct(ctypes.Structure):
@@ -82,7 +83,7 @@ _Options = _struct(for_correctness=c_int, ttl_ms=c_int64, margin_ms=c_int64, lab
                    first_password=c_char_p)
 _Acquire = _struct(wait_ms=c_int64, ttl_ms=c_int64, max_hold_ms=c_int64, shared=c_int,
                    cancel_fd=c_int, label=c_char_p, slots=c_int, also=c_void_p, n_also=c_size_t,
-                   fixed=c_int, enclosing=c_void_p)
+                   fixed=c_int, enclosing=c_void_p, ticket=c_char_p)
 _Entry = _struct(name=c_char_p, label=c_char_p, host=c_char_p, user=c_char_p, command=c_char_p,
                  pid=c_int64, token=c_int64, since_ms=c_int64, remaining_ms=c_int64, held=c_int,
                  shared=c_int, position=c_int)
@@ -300,6 +301,11 @@ class Lock:
 
     def release_after(self, delay):
         call("release_after", self.handle, _ms(delay), _ms(PATIENCE))
+
+    def detach(self, ttl=LONG_TTL, wait=PATIENCE):
+        ticket = ctypes.create_string_buffer(64)
+        call("detach", self.handle, _ms(ttl), _ms(wait), ticket)
+        return ticket.value
 
     def release(self, wait=PATIENCE):
         handle, self._last_token, self._handle = self.handle, self.token, None

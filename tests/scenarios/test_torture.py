@@ -36,6 +36,7 @@ VARIANTS = {
     "slots": dict(seed=SEED + 4, workload="slots", callers=4),
     "readers": dict(seed=SEED + 5, workload="readers", callers=4),
     "sets": dict(seed=SEED + 6, workload="sets", callers=4),
+    "tickets": dict(seed=SEED + 7, workload="tickets", callers=4),
 }
 
 
@@ -44,11 +45,13 @@ VARIANTS = {
     (name, variant) for name, deployment in DEPLOYMENTS.items() for variant in VARIANTS
     if (variant != "fence on the service" or deployment.dialect)
     and (variant != "readers" or deployment.has_shared_mode)
+    and (variant != "tickets" or deployment.has_tickets)
 ])
 def test_no_violation(name, variant):
     result = torture(Options(name, seconds=SECONDS, **VARIANTS[variant]))
     assert not violations(result)
     assert result["accepted"] > 0
+    assert variant != "tickets" or result["adoptions"] > 0
     if variant == "locks" and issubclass(DEPLOYMENTS[name], deployments.Replicated):
         assert result["failovers"] > 0
 

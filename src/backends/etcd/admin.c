@@ -2,7 +2,6 @@
 #include "backends/etcd/lease.h"
 #include "backends/etcd/token.h"
 #include "backends/etcd/txn.h"
-#include "base/holder_info.h"
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -134,13 +133,6 @@ static enum op_result read_keys(struct key_listing *listing, const char *name) {
 
 /* --- tokens --- */
 
-/* pawl's holder info always has a pid field. */
-static bool is_foreign(const Pb__KeyValue *kv) {
-    if (kv->value.len < 4 || kv->value.len >= HOLDER_INFO_SIZE) return true;
-    return memcmp(kv->value.data, "pid=", 4) != 0 &&
-           !memmem(kv->value.data, kv->value.len, "&pid=", 5);
-}
-
 /* Reads the base at the revision that created the holder's key. Returns OP_REJECTED if the lock was
  * granted later than that, or if etcd has compacted the revision. */
 static enum op_result read_past_base(const struct key_listing *listing,
@@ -174,7 +166,7 @@ static enum op_result find_token(struct key_listing *listing, const struct liste
     bool uses_base = !listing->conn->backend->config.revision_tokens;
     struct token_base base = listing->base;
     *ret = 0;
-    if (uses_base && (base.mod_revision == 0 || is_foreign(holder->kv))) return OP_OK;
+    if (uses_base && (base.mod_revision == 0 || etcd_is_foreign(holder->kv))) return OP_OK;
 
     /* If the base is newer than the key, the token may come from an earlier base. */
     if (uses_base && base.mod_revision > holder->kv->create_revision) {
@@ -234,7 +226,7 @@ static enum op_result describe_holder(struct key_listing *listing, const struct 
 static char *copy_holder_info(const Pb__KeyValue *kv) {
     const char *value = (const char *)kv->value.data;
     if (kv->value.len == 0) return strdup("");
-    if (!is_foreign(kv)) return strndup(value, kv->value.len);
+    if (!etcd_is_foreign(kv)) return strndup(value, kv->value.len);
 
     size_t size = sizeof "label=" + 3 * kv->value.len;
     char *info = malloc(size);
@@ -325,7 +317,7 @@ enum op_result etcd_break(struct backend_conn *conn, const struct lock_request *
         if (result == OP_REJECTED) continue;
 
         const Pb__KeyValue *first = listing.keys[0].kv;
-        if (result == OP_OK && !is_foreign(first))
+        if (result == OP_OK && !etcd_is_foreign(first))
             memcpy(ret->holder, first->value.data, first->value.len);
         return result;
     }

@@ -15,14 +15,18 @@ static void on_revoked(struct etcd_task *task, const void *reply) {
     etcd_task_finish(task, OP_OK);
 }
 
-void etcd_revoke_and_finish(struct etcd_task *task, int64_t lease) {
+void etcd_revoke(struct etcd_task *task, int64_t lease, etcd_reply_fn *on_reply) {
     Pb__LeaseRevokeRequest request = PB__LEASE_REVOKE_REQUEST__INIT;
     request.id = lease;
 
     if (lease == NO_LEASE)
-        etcd_task_finish(task, OP_OK);
+        on_reply(task, NULL);
     else
-        etcd_task_send(task, &lease_revoke, &request.base, on_revoked);
+        etcd_task_send(task, &lease_revoke, &request.base, on_reply);
+}
+
+void etcd_revoke_and_finish(struct etcd_task *task, int64_t lease) {
+    etcd_revoke(task, lease, on_revoked);
 }
 
 static void on_moved(struct etcd_task *task, const void *reply) {

@@ -27,6 +27,7 @@ extern const struct etcd_method etcd_lease_grant;
 /* Implements lease_ops.renew for the lease of one grant. */
 void etcd_fixed_replace_lease(struct backend_conn *conn, struct call *call);
 
-/* Revokes the lease, unless it is NO_LEASE, and then finishes the task with OP_OK. */
+/* These revoke the lease, unless it is NO_LEASE. The second then finishes the task with OP_OK. */
+void etcd_revoke(struct etcd_task *task, int64_t lease, etcd_reply_fn *on_reply);
 void etcd_revoke_and_finish(struct etcd_task *task, int64_t lease);
 #endif

@@ -391,6 +391,129 @@ static void acquire(struct backend_conn *conn, struct call *call) {
         etcd_token_prepare(task, send_acquire);
 }
 
+/* --- transfer ---
+ *
+ * A higher token needs a new key, which the waiters' keys would precede. A transfer therefore
+ * deletes all other keys in the same transaction, and the waiters queue again. Other programs do
+ * not expect that: `etcdctl elect` would take it for its turn. So the transfer reads the queue
+ * first, and its transaction fails if a key has been added since.
+ *
+ * The key of a reservation has a lease of its own, but the lease ID 0 in its name, so that the
+ * ticket is enough to find it. */
+
+static etcd_reply_fn read_queue;
+
+static bool has_name(const Pb__KeyValue *kv, const char *key) {
+    return kv && kv->key.len == strlen(key) && memcmp(kv->key.data, key, kv->key.len) == 0;
+}
+
+/* The next read finds the new key, as a retry after a lost reply does. */
+static void on_replaced(struct etcd_task *task, const void *reply) {
+    const Pb__TxnResponse *response = txn_check_reply(task, reply);
+    if (!response) return;
+
+    const struct etcd_fixed_task *state = task->call->state;
+    task->had_effect |= response->succeeded;
+    etcd_revoke(task, response->succeeded ? state->old_lease : NO_LEASE, read_queue);
+}
+
+static void replace_keys(struct etcd_task *task, const struct lock_keys *keys,
+                         const Pb__KeyValue *holder, int64_t read_revision) {
+    struct etcd_fixed_task *state = task->call->state;
+    const struct lock_request *request = task->call->request;
+    const struct lock_request *replaced = task->call->replaced->request;
+    bool is_shared = !replaced->reserves && holder->lease == *(int64_t *)replaced->lease->priv;
+    state->old_lease = is_shared ? NO_LEASE : holder->lease;
+
+    struct txn txn;
+    txn_init(&txn);
+    txn_if_created_at(&txn, holder->key, holder->create_revision);
+    txn_if_no_key_is_newer(&txn, keys, read_revision);
+
+    /* etcd refuses a put inside a deleted range. */
+    txn_delete(&txn, text_bytes(keys->start))->range_end = text_bytes(keys->own);
+    txn_delete(&txn, binary_bytes(keys->own, strlen(keys->own) + 1))->range_end =
+        text_bytes(keys->end);
+    if (request->reserves)
+        txn_put(&txn, keys->own, text_bytes(request->holder_info), state->new_lease);
+    else
+        put_own_key(&txn, request, keys);
+    txn_send(task, &txn, on_replaced);
+}
+
+static bool has_foreign_waiter(const Pb__RangeResponse *queue) {
+    for (size_t i = 1; i < queue->n_kvs; i++)
+        if (etcd_is_foreign(queue->kvs[i])) return true;
+    return false;
+}
+
+static void on_queue_read(struct etcd_task *task, const void *reply) {
+    const Pb__TxnResponse *response = txn_check_reply(task, reply);
+    if (!response) return;
+
+    const struct lock_request *request = task->call->request;
+    struct lock_keys keys, replaced;
+    lock_keys_for_request(task->conn->backend, request, &keys);
+    lock_keys_for_request(task->conn->backend, task->call->replaced->request, &replaced);
+
+    const Pb__KeyValue *holder = key_at(response, 0);
+    task->had_effect |= has_name(holder, keys.own);
+    if (has_name(holder, keys.own) && request->reserves) {
+        etcd_task_finish(task, OP_OK);
+    } else if (has_name(holder, keys.own)) {
+        if (request->priv || create_entry(task, holder->create_revision))
+            grant_lock(task, response);
+    } else if (!has_name(holder, replaced.own)) {
+        etcd_task_finish(task, OP_REJECTED);
+    } else if (has_foreign_waiter(txn_range_at(response, 0))) {
+        etcd_task_fail(task, OP_FAILED, PAWL_EUNSAFE,
+                       "another program is waiting for it, and would not queue again; hand over "
+                       "only locks that pawl alone uses");
+    } else {
+        replace_keys(task, &keys, holder, response->header->revision);
+    }
+}
+
+static void read_queue(struct etcd_task *task, const void *unused) {
+    (void)unused;
+    struct lock_keys keys;
+    lock_keys_for_request(task->conn->backend, task->call->request, &keys);
+
+    struct txn txn;
+    txn_init(&txn);
+    txn_get_oldest(&txn, TXN_THEN, &keys)->limit = 0;
+    txn_get(&txn, TXN_THEN, keys.token_base);
+    txn_send(task, &txn, on_queue_read);
+}
+
+static void on_lease_created(struct etcd_task *task, const void *reply) {
+    const Pb__LeaseGrantResponse *response = reply;
+    if (!response || response->id == NO_LEASE) {
+        etcd_task_protocol_error(task);
+        return;
+    }
+
+    ((struct etcd_fixed_task *)task->call->state)->new_lease = response->id;
+    read_queue(task, NULL);
+}
+
+static void transfer(struct backend_conn *conn, struct call *call) {
+    const struct lock_request *request = call->request;
+    struct etcd_task *task =
+        etcd_task_for_call(conn, call, request->reserves ? "detach" : "adopt", request->name);
+    if (!request->reserves) {
+        etcd_token_prepare(task, read_queue);
+        return;
+    }
+
+    retire_key(conn->backend, call->replaced->request, call->replaced->priv);
+    stop_watching(conn->backend, call->replaced->priv);
+
+    Pb__LeaseGrantRequest lease = PB__LEASE_GRANT_REQUEST__INIT;
+    lease.ttl = (request->ttl_ms + 999) / 1000;
+    etcd_task_send(task, &etcd_lease_grant, &lease.base, on_lease_created);
+}
+
 /* --- cancel, release and verify --- */
 
 static void on_deleted(struct etcd_task *task, const void *reply) {
@@ -427,7 +550,7 @@ static void cancel(struct backend_conn *conn, struct call *call) {
     forget_entry(conn->backend, request);
 
     /* A request without a lease cannot have created a key. */
-    if (has_lease(request))
+    if (has_lease(request) || request->reserves)
         delete_own_key(task, request);
     else
         etcd_task_finish(task, OP_REJECTED);
@@ -514,6 +637,7 @@ const struct lock_ops etcd_lock_ops = {
     .release = release,
     .verify = verify,
     .scan = etcd_scan,
+    .transfer = transfer,
     .watch = watch,
     .free_grant = free_grant,
     .free_request = free_request,

@@ -1,4 +1,5 @@
 #include "backends/etcd/txn.h"
+#include "base/holder_info.h"
 #include "os/random.h"
 #include <assert.h>
 #include <inttypes.h>
@@ -35,7 +36,8 @@ void lock_keys_for_request(const struct backend *backend, const struct lock_requ
     lock_keys_for_name(backend, request->name, request->name_len, ret);
     if (request->shared) lock_keys_ignore_readers(ret);
     snprintf(ret->own, sizeof ret->own, "%s%s%" PRIx64 "-%s", ret->start,
-             request->shared ? READER_MARK : "", *(uint64_t *)request->lease->priv, suffix);
+             request->shared ? READER_MARK : "",
+             request->reserves ? NO_LEASE : *(uint64_t *)request->lease->priv, suffix);
 }
 
 void txn_init(struct txn *txn) {
@@ -85,6 +87,12 @@ void txn_if_attached_to(struct txn *txn, ProtobufCBinaryData key, int64_t lease)
 void txn_if_lock_is_free(struct txn *txn, const struct lock_keys *keys) {
     txn_if_created_at(txn, text_bytes(keys->start), 0);
     txn->conditions[txn->request.n_compare - 1].range_end = text_bytes(keys->blockers_end);
+}
+
+void txn_if_no_key_is_newer(struct txn *txn, const struct lock_keys *keys, int64_t revision) {
+    txn_if_created_at(txn, text_bytes(keys->start), revision + 1);
+    txn->conditions[txn->request.n_compare - 1].range_end = text_bytes(keys->end);
+    txn->conditions[txn->request.n_compare - 1].result = PB__COMPARE__RESULT__LESS;
 }
 
 static Pb__RequestOp *add_op(struct txn *txn, enum txn_branch branch) {
@@ -141,13 +149,15 @@ void txn_put(struct txn *txn, const char *key, ProtobufCBinaryData value, int64_
     op->request_put = &txn->put;
 }
 
-void txn_delete(struct txn *txn, ProtobufCBinaryData key) {
-    txn->deletion = (Pb__DeleteRangeRequest)PB__DELETE_RANGE_REQUEST__INIT;
-    txn->deletion.key = key;
-
+Pb__DeleteRangeRequest *txn_delete(struct txn *txn, ProtobufCBinaryData key) {
     Pb__RequestOp *op = add_op(txn, TXN_THEN);
+    Pb__DeleteRangeRequest *deletion = &txn->deletions[op - txn->ops];
+    *deletion = (Pb__DeleteRangeRequest)PB__DELETE_RANGE_REQUEST__INIT;
+    deletion->key = key;
+
     op->request_case = PB__REQUEST_OP__REQUEST_REQUEST_DELETE_RANGE;
-    op->request_delete_range = &txn->deletion;
+    op->request_delete_range = deletion;
+    return deletion;
 }
 
 void txn_send(struct etcd_task *task, const struct txn *txn, etcd_reply_fn *on_reply) {
@@ -218,4 +228,11 @@ const Pb__RangeResponse *txn_range_at(const Pb__TxnResponse *response, size_t i)
     const Pb__ResponseOp *op = response->responses[i];
     if (op->response_case != PB__RESPONSE_OP__RESPONSE_RESPONSE_RANGE) return NULL;
     return op->response_range;
+}
+
+/* pawl's holder info always has a pid field. */
+bool etcd_is_foreign(const Pb__KeyValue *kv) {
+    if (kv->value.len < 4 || kv->value.len >= HOLDER_INFO_SIZE) return true;
+    return memcmp(kv->value.data, "pid=", 4) != 0 &&
+           !memmem(kv->value.data, kv->value.len, "&pid=", 5);
 }

@@ -45,7 +45,7 @@ struct txn {
     Pb__RequestOp *else_list[TXN_MAX_OPS];
     Pb__RangeRequest ranges[TXN_MAX_OPS];
     Pb__PutRequest put;
-    Pb__DeleteRangeRequest deletion;
+    Pb__DeleteRangeRequest deletions[TXN_MAX_OPS];
 };
 
 void txn_init(struct txn *txn);
@@ -56,6 +56,7 @@ void txn_if_modified_at(struct txn *txn, ProtobufCBinaryData key, int64_t revisi
 void txn_if_modified_since(struct txn *txn, ProtobufCBinaryData key, int64_t revision);
 void txn_if_attached_to(struct txn *txn, ProtobufCBinaryData key, int64_t lease);
 void txn_if_lock_is_free(struct txn *txn, const struct lock_keys *keys);
+void txn_if_no_key_is_newer(struct txn *txn, const struct lock_keys *keys, int64_t revision);
 
 /* These add a read of one key. The caller may adjust the returned request. */
 Pb__RangeRequest *txn_get(struct txn *txn, enum txn_branch branch, const char *key);
@@ -66,9 +67,9 @@ Pb__RangeRequest *txn_get_oldest(struct txn *txn, enum txn_branch branch,
 Pb__RangeRequest *txn_get_blocker(struct txn *txn, enum txn_branch branch,
                                   const struct lock_keys *keys, int64_t revision);
 
-/* These add a write to the TXN_THEN branch. Each may be called once per transaction. */
+/* These add a write to the TXN_THEN branch. A transaction can have only one put. */
 void txn_put(struct txn *txn, const char *key, ProtobufCBinaryData value, int64_t lease);
-void txn_delete(struct txn *txn, ProtobufCBinaryData key);
+Pb__DeleteRangeRequest *txn_delete(struct txn *txn, ProtobufCBinaryData key);
 
 /* Sends the transaction as the next request of the task. */
 void txn_send(struct etcd_task *task, const struct txn *txn, etcd_reply_fn *on_reply);
@@ -95,6 +96,9 @@ const Pb__RangeResponse *txn_range_at(const Pb__TxnResponse *response, size_t i)
 static inline const Pb__KeyValue *range_first(const Pb__RangeResponse *range) {
     return range && range->n_kvs > 0 ? range->kvs[0] : NULL;
 }
+
+/* Returns whether another program, such as etcdctl, has written a key of a lock. */
+bool etcd_is_foreign(const Pb__KeyValue *kv);
 
 static inline ProtobufCBinaryData binary_bytes(const void *data, size_t length) {
     return (ProtobufCBinaryData){.data = (uint8_t *)(uintptr_t)data, .len = length};

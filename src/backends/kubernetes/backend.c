@@ -264,6 +264,30 @@ static enum op_result fail_conflicts(struct kube_op *op) {
     return OP_FAILED;
 }
 
+static enum op_result transfer(struct blocking_session *session, struct lease_record *record,
+                               const char *replaced, struct deadline deadline, pawl_error *error) {
+    AUTO_KUBE_OP op = {session, deadline, error, .patience_ms = PATIENCE_MS};
+    struct kube_lease lease;
+
+    for (int conflicts = 0; conflicts < MAX_CONFLICTS; conflicts++) {
+        enum op_result result = read_lease(&op, record->name, &lease);
+        if (result != OP_OK) return result;
+
+        if (strcmp(lease.owner, record->owner) == 0 && lease.last_token) {
+            record->token = lease.last_token;
+            result = extend(&op, &lease, record->ttl_ms, false);
+        } else if (strcmp(lease.owner, replaced) == 0 && remaining_s(&lease, op.date_s) > 0) {
+            result = take(&op, lease.last_token, record);
+        } else {
+            return OP_REJECTED;
+        }
+
+        if (result == OP_OK) remember(&op, record->memo = new_last_write());
+        if (result != OP_REJECTED) return result;
+    }
+    return fail_conflicts(&op);
+}
+
 /* A renewal never pauses, because only the core knows how much time the lock has left.
  *
  * The core repeats a slow renewal on another connection, and one of the two then conflicts. It must
@@ -389,6 +413,7 @@ static const struct blocking_ops ops = {
     .connect = kube_connect,
     .disconnect = kube_disconnect,
     .acquire = acquire,
+    .transfer = transfer,
     .renew = renew,
     .release = release,
     .list = list,

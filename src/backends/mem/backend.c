@@ -232,6 +232,13 @@ static void mem_acquire(struct backend_conn *conn, struct call *call) {
     call_complete(call, result);
 }
 
+static void mem_transfer(struct backend_conn *conn, struct call *call) {
+    LOCK_SERVICES;
+    if (fail_if_down(conn, call)) return;
+    call_complete(call, store_transfer(conn->backend->store, call->request, call->replaced,
+                                       queue_notification, mem_clock(), call->grant, &call->error));
+}
+
 static void mem_cancel(struct backend_conn *conn, struct call *call) {
     LOCK_SERVICES;
     if (fail_if_down(conn, call)) return;
@@ -378,6 +385,7 @@ static const struct lock_ops lock_ops = {
     .release = mem_release,
     .verify = mem_verify,
     .scan = mem_scan,
+    .transfer = mem_transfer,
 };
 
 static const struct lease_ops lease_ops = {

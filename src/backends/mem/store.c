@@ -262,17 +262,23 @@ static enum op_result reject_busy(struct store_lock *lock, const struct lock_req
     return OP_REJECTED;
 }
 
+/* Returns whether an earlier request has been granted. */
+static bool repeat_grant(const struct store_lock *lock, const struct lock_request *request,
+                         int64_t now, struct lock_grant *ret) {
+    const struct store_entry *holder = find_by_owner(&lock->holders, request->owner);
+    if (!holder) return false;
+
+    ret->token = holder->token;
+    ret->remaining_ms = (holder->expires_ns - now) / NS_PER_MS;
+    return true;
+}
+
 static enum op_result try_acquire(struct store *store, struct store_lock *lock,
                                   const struct lock_request *request, bool queue, void *listener,
                                   store_wake *wake, int64_t now, struct lock_grant *ret,
                                   struct lock_busy_info *ret_busy, pawl_error *error) {
     bool available = advance_queue(lock, request->owner, request->shared, wake, now);
-    const struct store_entry *holder = find_by_owner(&lock->holders, request->owner);
-    if (holder) {
-        ret->token = holder->token;
-        ret->remaining_ms = (holder->expires_ns - now) / NS_PER_MS;
-        return OP_OK;
-    }
+    if (repeat_grant(lock, request, now, ret)) return OP_OK;
 
     const struct store_entry *waiting = find_by_owner(&lock->waiters, request->owner);
     if (waiting ? waiting->expires_ns != 0 : available)
@@ -291,6 +297,31 @@ enum op_result store_acquire(struct store *store, const struct lock_request *req
     }
     enum op_result result =
         try_acquire(store, lock, request, queue, listener, wake, now_ns, ret, ret_busy, error);
+    drop_if_unused(store, lock);
+    return result;
+}
+
+/* The retry tells the first waiter when the lock now expires. */
+static void wake_first_waiter(const struct store_lock *lock, store_wake *wake) {
+    const struct store_entry *waiter = list_first(&lock->waiters);
+    if (waiter && waiter->listener) wake(waiter->listener, waiter->owner);
+}
+
+enum op_result store_transfer(struct store *store, const struct lock_request *request,
+                              const struct lock_grant *replaced, store_wake *wake, int64_t now_ns,
+                              struct lock_grant *ret, pawl_error *error) {
+    struct store_lock *lock = find_lock(store, request->name, request->name_len);
+    if (!lock) return OP_REJECTED;
+    advance_queue(lock, NULL, false, wake, now_ns);
+    if (repeat_grant(lock, request, now_ns, ret)) return OP_OK;
+
+    struct store_entry *holder = find_by_owner(&lock->holders, replaced->request->owner);
+    enum op_result result =
+        holder ? grant_lock(store, lock, request, now_ns, ret, error) : OP_REJECTED;
+    if (result == OP_OK) {
+        remove_entry(&lock->holders, holder);
+        wake_first_waiter(lock, wake);
+    }
     drop_if_unused(store, lock);
     return result;
 }
@@ -352,10 +383,7 @@ int64_t store_renew(struct store *store, const struct lock_grant *grant, int64_t
         remaining_ms = (held->expires_ns - now_ns) / NS_PER_MS;
     }
 
-    /* The retry gives the first waiter its new time. */
-    const struct store_entry *waiter = list_first(&lock->waiters);
-    if (held && may_shorten && waiter && waiter->listener) wake(waiter->listener, waiter->owner);
-
+    if (held && may_shorten) wake_first_waiter(lock, wake);
     drop_if_unused(store, lock);
     return remaining_ms;
 }
@@ -382,7 +410,8 @@ enum op_result store_break(struct store *store, const struct lock_request *reque
     list_for_each (entry, &lock->holders, link)
         if ((entry->expires_ns - now_ns) / NS_PER_MS > revoked.free_in_ms)
             revoked.free_in_ms = (entry->expires_ns - now_ns) / NS_PER_MS;
-    if (immediate) revoked.free_in_ms = 0;
+    if (immediate || holder_info_has_mark(holder->holder_info, HOLDER_INFO_DETACHED))
+        revoked.free_in_ms = 0;
     if (revoked.free_in_ms > 0) {
         struct lock_request placeholder = *request;
         placeholder.ttl_ms = revoked.free_in_ms;

@@ -50,6 +50,11 @@ enum op_result store_acquire(struct store *, const struct lock_request *, bool q
                              void *listener, store_wake *, int64_t now_ns, struct lock_grant *ret,
                              struct lock_busy_info *ret_busy, pawl_error *);
 
+/* Implements lock_ops.transfer. */
+enum op_result store_transfer(struct store *, const struct lock_request *,
+                              const struct lock_grant *replaced, store_wake *, int64_t now_ns,
+                              struct lock_grant *ret, pawl_error *);
+
 /* These return whether an entry was removed. */
 bool store_cancel(struct store *, const struct lock_request *, store_wake *, int64_t now_ns);
 bool store_release(struct store *, const struct lock_grant *, store_wake *, int64_t now_ns);

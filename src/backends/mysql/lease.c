@@ -144,6 +144,23 @@ static enum op_result acquire(struct blocking_session *session, struct lease_rec
     return lease->token ? OP_OK : examine_holder(session, lease, busy, deadline, error);
 }
 
+/* As in acquire, the client's clock limits the token. */
+static enum op_result transfer(struct blocking_session *session, struct lease_record *lease,
+                               const char *replaced, struct deadline deadline, pawl_error *error) {
+    enum op_result result =
+        sql_run(session, deadline, error,
+                "UPDATE pawl_lease SET token = LAST_INSERT_ID(GREATEST(token + 1, LEAST(" SQL_NOW
+                ", %" PRId64 "))), holder = X'%s', owner = X'%s', expires = " AFTER_US
+                " WHERE name = X'%s' AND owner = X'%s' AND " IS_HELD,
+                clock_wall_us() + TOKEN_SKEW_US, SQL_HEX(lease->holder_info), SQL_HEX(lease->owner),
+                lease->ttl_ms * 1000, SQL_HEX(lease->name), SQL_HEX(replaced));
+    if (result != OP_OK) return result;
+
+    struct lock_busy_info unused = {0};
+    lease->token = mariadb.mysql_insert_id(session->mysql);
+    return lease->token ? OP_OK : examine_holder(session, lease, &unused, deadline, error);
+}
+
 /* Finds out which of the leases are held, and for how long. */
 static enum op_result read_remaining(struct blocking_session *session, struct lease_record leases[],
                                      int n, const char *condition, struct deadline deadline,
@@ -296,6 +313,7 @@ static const struct blocking_ops ops = {
     .connect = sql_connect,
     .disconnect = sql_disconnect,
     .acquire = acquire,
+    .transfer = transfer,
     .renew_all = renew_all,
     .release = release,
     .list = list,

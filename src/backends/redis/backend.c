@@ -119,6 +119,7 @@ static const struct lock_ops lock_ops = {
     .verify = redis_verify,
     .check_name = resp_check_name,
     .scan = redis_scan,
+    .transfer = redis_acquire,
 };
 
 static const struct lease_ops lease_ops = {

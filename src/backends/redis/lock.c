@@ -60,10 +60,12 @@ struct operation {
     enum key_scope scope;
 };
 
-enum operation_id { ACQUIRE, BREAK, CANCEL, RELEASE, DELETE, VERIFY };
+enum operation_id { ACQUIRE, DETACH, ADOPT, BREAK, CANCEL, RELEASE, DELETE, VERIFY };
 
 static const struct operation operations[] = {
     [ACQUIRE] = {"acquire", &script_acquire, &script_acquire_shared, KEYS_GRANT},
+    [DETACH] = {"detach", &script_transfer, NULL, KEYS_GRANT},
+    [ADOPT] = {"adopt", &script_transfer, NULL, KEYS_GRANT},
     [BREAK] = {"break", &script_break, NULL, KEYS_GRANT},
     [CANCEL] = {"cancel the request for", &script_release, &script_release_shared, KEYS_HANDOVER},
     [RELEASE] = {"release", &script_release, &script_release_shared, KEYS_HANDOVER},
@@ -250,6 +252,8 @@ static void on_acquire(struct redis_result *result, void *data) {
         call_complete(call, state->granted ? OP_INDETERMINATE : result->status);
     else if (result->reply->type == REDIS_REPLY_STRING)
         on_granted(result, call);
+    else if (call->replaced && result->reply->type == REDIS_REPLY_INTEGER)
+        call_complete(call, OP_REJECTED);
     else
         call_complete(call, parse_busy_reply(result, call));
 }
@@ -257,17 +261,22 @@ static void on_acquire(struct redis_result *result, void *data) {
 void redis_acquire(struct backend_conn *conn, struct call *call) {
     const struct lock_request *request = call->request;
     struct lock_call script;
-    init_call(&script, conn, ACQUIRE, request);
+    init_call(&script, conn,
+              request->reserves ? DETACH
+              : request->adopts ? ADOPT
+                                : ACQUIRE,
+              request);
     add_request_arg(&script, conn->backend, request);
     resp_arg(&script.args, script.ttl, resp_format_decimal((uint64_t)request->ttl_ms, script.ttl));
 
     struct acquire_state *state = call->state;
     state->node = redis_route(conn, script.keys.lock, strlen(script.keys.lock));
     state->sent_ns = clock_now_ns();
-    bool trusted = !state->granted && !request->shared && !needs_full_check(conn) &&
-                   can_skip_check(state->node, state->sent_ns);
+    bool trusted = !state->granted && !request->shared && !call->replaced &&
+                   !needs_full_check(conn) && can_skip_check(state->node, state->sent_ns);
     state->trusted_until_ns = trusted ? state->node->trusted_until_ns : 0;
-    resp_arg_string(&script.args, identity_check(conn, trusted));
+    if (call->replaced) hex_encode(call->replaced->request->owner, REQUEST_ID_BYTES, script.grant);
+    resp_arg_string(&script.args, call->replaced ? script.grant : identity_check(conn, trusted));
     add_options_arg(&script, conn->backend, call);
 
     /* The lease counts from the submission, so the core must do any later retries. */

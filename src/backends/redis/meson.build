@@ -18,10 +18,12 @@ redis_scripts = custom_target(
     'lua/reschedule.lua',
     'lua/scan.lua',
     'lua/tokens.lua',
+    'lua/transfer.lua',
     'lua/verify.lua',
     'lua/verify_shared.lua',
   ),
   depend_files: files(
+    '../../base/holder_info.h',
     '../../base/token.h',
     '../../net/resp/layout.h',
     'layout.h',

@@ -96,6 +96,7 @@ extern const struct resp_script script_renew_by_key;
 extern const struct resp_script script_renew_shared;
 extern const struct resp_script script_reschedule;
 extern const struct resp_script script_scan;
+extern const struct resp_script script_transfer;
 extern const struct resp_script script_verify_shared;
 extern const struct resp_script script_verify;
 
@@ -119,7 +120,7 @@ enum op_result redis_connect(struct backend *backend, struct deadline deadline,
 call_submit_fn redis_renew;
 
 /* lock.c */
-call_submit_fn redis_acquire;
+call_submit_fn redis_acquire; /* also implements transfer */
 call_submit_fn redis_cancel;
 call_submit_fn redis_release;
 call_submit_fn redis_verify;

@@ -215,7 +215,7 @@ void contract_prepare(struct suite *suite, const char *module) {
 const struct contract_case *const contract_lists[] = {
     call_cases,   argument_cases,  async_cases,      process_cases, outage_cases, loss_cases,
     handle_cases, interrupt_cases, load_cases,       backlog_cases, slot_cases,   set_cases,
-    fixed_cases,  once_cases,      simulation_cases, nesting_cases, NULL};
+    fixed_cases,  once_cases,      simulation_cases, nesting_cases, ticket_cases, NULL};
 
 /* --- blocking API --- */
 

@@ -81,6 +81,23 @@ static void test_invalid_option_structs_are_refused(void **state) {
     pawl_close(valid_client);
 }
 
+static void test_options_of_an_older_header_get_defaults(void **state) {
+    pawl_options options = PAWL_OPTIONS_INIT;
+    options.size = offsetof(pawl_options, max_pending);
+    options.max_pending = -1;
+    pawl_client *client = call_open_with(*state, &options);
+
+    pawl_acquire_options older = PAWL_ACQUIRE_INIT;
+    older.ticket = "beyond the end";
+    older.size = offsetof(pawl_acquire_options, ticket);
+    call_expect_acquire(client, "older", older, PAWL_OK);
+    older.wait_ms = 0;
+    call_expect_acquire(client, "older", older, PAWL_EBUSY);
+    older.size--;
+    call_expect_acquire(client, "older", older, PAWL_EINVALID);
+    pawl_close(client);
+}
+
 static void test_ttl_of_a_lock_is_applied_or_refused(void **state) {
     struct suite *suite = *state;
     pawl_client *client = call_open(suite);
@@ -96,6 +113,7 @@ static void test_ttl_of_a_lock_is_applied_or_refused(void **state) {
 const struct contract_case argument_cases[] = {
     CASE(test_invalid_names_and_ranges_are_refused, ALWAYS),
     CASE(test_invalid_option_structs_are_refused, ALWAYS),
+    CASE(test_options_of_an_older_header_get_defaults, ALWAYS),
     CASE(test_ttl_of_a_lock_is_applied_or_refused, SERVERS),
     {0},
 };

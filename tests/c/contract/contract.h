@@ -124,7 +124,8 @@ enum {
     MANY_LOCKS = 2048, /* One connection can hold many locks. */
     SIMULATION = 4096, /* The backend supports pawl_simulate. */
     PIPELINING = 8192, /* One connection can carry many calls at once. */
-    POLLING = 16384    /* The service has leases, but neither a queue nor notifications. */
+    POLLING = 16384,   /* The service has leases, but neither a queue nor notifications. */
+    TICKETS = 32768    /* The backend supports pawl_detach. */
 };
 
 struct contract_case {
@@ -156,6 +157,7 @@ extern const struct contract_case backlog_cases[];
 extern const struct contract_case slot_cases[];
 extern const struct contract_case set_cases[];
 extern const struct contract_case fixed_cases[];
+extern const struct contract_case ticket_cases[];
 extern const struct contract_case once_cases[];
 extern const struct contract_case simulation_cases[];
 extern const struct contract_case nesting_cases[];

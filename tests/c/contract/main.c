@@ -36,6 +36,7 @@ static unsigned backend_features(const struct suite *suite) {
     if (caps->max_grants_per_conn != 1) features |= MANY_LOCKS;
     if (caps->max_calls_per_conn != 1) features |= PIPELINING;
     if (backend->conn->subscribe) features |= NOTIFIER;
+    if (backend->lock->transfer) features |= TICKETS;
     if (backend->admin) features |= ADMIN;
     if (backend->admin && backend->admin->break_lock) features |= BREAKABLE;
     if (backend->admin && backend->admin->simulate) features |= SIMULATION;

@@ -34,8 +34,9 @@ struct message {
 struct late_request {
     LIST_LINK(late_request) link;
     call_submit_fn *execute;
-    struct backend_conn *inner;  /* A separate connection, because the sender closes its own. */
-    struct lock_request request; /* This copy owns its strings. */
+    struct backend_conn *inner;   /* A separate connection, because the sender closes its own. */
+    struct lock_request request;  /* This copy owns its strings. */
+    struct lock_request replaced; /* Only its owner is used. */
     uint64_t token;
     bool queue;
 };
@@ -76,6 +77,7 @@ struct fault {
     pthread_mutex_t mutex;
     struct backend_ops ops;
     struct conn_ops conn_ops;
+    struct lock_ops lock_ops;
     struct lease_ops lease_ops;
     const struct backend_ops *inner;
     struct fault_options options;
@@ -217,6 +219,7 @@ static void add_late(struct backend_conn *conn, const struct message *message,
     late->queue = message->call->queue;
     late->token = token;
     late->request = *request;
+    if (message->call->replaced) late->replaced = *message->call->replaced->request;
     late->request.name = strdup(request->name);
     late->request.holder_info = strdup(request->holder_info ? request->holder_info : "");
     list_append(&fault->late_requests, late, link);
@@ -242,6 +245,7 @@ void fault_deliver_late(struct fault *fault) {
         struct lease_renewal renewal = {.lease = &lease};
         struct call call = {.request = &late->request,
                             .grant = &grant,
+                            .replaced = &(struct lock_grant){.request = &late->replaced},
                             .renewals = &renewal,
                             .n_renewals = 1,
                             .queue = late->queue};
@@ -283,6 +287,7 @@ static void execute(struct backend_conn *conn, struct message *message) {
     const struct call *call = message->call;
     struct call *reply = &message->reply;
     *reply = (struct call){.grant = call->grant,
+                           .replaced = call->replaced,
                            .lease = call->lease,
                            .renewals = call->renewals,
                            .scan = call->scan,
@@ -394,7 +399,7 @@ static const char *find_misuse(const struct backend_conn *conn, const struct mes
     const struct lock_request *request = request_of(message);
 
     if (conn->reported != CONN_OK) return "a call uses a broken or draining connection";
-    if (message->op == FAULT_ACQUIRE && caps->max_calls_per_conn &&
+    if (message->op == FAULT_ACQUIRE && !request->reserves && caps->max_calls_per_conn &&
         conn->n_messages >= caps->max_calls_per_conn)
         return "a connection has too many calls in flight";
     if (message->op == FAULT_RENEW && message->call->n_renewals > caps->renew_batch)
@@ -456,6 +461,10 @@ static void read_reply(struct backend_conn *conn, struct message *message) {
 
 static void fault_acquire(struct backend_conn *conn, struct call *call) {
     submit(conn, call, FAULT_ACQUIRE, conn->fault->inner->lock->acquire);
+}
+
+static void fault_transfer(struct backend_conn *conn, struct call *call) {
+    submit(conn, call, FAULT_ACQUIRE, conn->fault->inner->lock->transfer);
 }
 
 static void fault_cancel(struct backend_conn *conn, struct call *call) {
@@ -768,6 +777,9 @@ const struct backend_ops *fault_backend(struct fault *fault, const struct backen
     fault->conn_ops = conn_ops;
     if (inner->conn->subscribe) fault->conn_ops.subscribe = fault_subscribe;
 
+    fault->lock_ops = lock_ops;
+    if (inner->lock->transfer) fault->lock_ops.transfer = fault_transfer;
+
     fault->lease_ops = (struct lease_ops){.renew = fault_renew};
     if (inner->caps.lease_scope == LEASE_SCOPE_SHARED) {
         fault->lease_ops.create = fault_create;
@@ -781,7 +793,7 @@ const struct backend_ops *fault_backend(struct fault *fault, const struct backen
         .caps = inner->caps,
         .call_state_size = sizeof(struct message),
         .conn = &fault->conn_ops,
-        .lock = &lock_ops,
+        .lock = &fault->lock_ops,
         .lease = inner->lease ? &fault->lease_ops : NULL,
         .session = inner->session ? &session_ops : NULL,
         .admin = inner->admin ? &admin_ops : NULL,

@@ -126,8 +126,12 @@ static enum op_result acquire_locked(struct backend_conn *conn, struct call *cal
     struct lock_grant grant = {0};
     struct lock_request limited = *call->request;
     limited.ttl_ms = remaining_ms(lease);
-    enum op_result result = blocking_acquire(&mem_backend, &conn, &limited, call->queue,
-                                             no_deadline, &grant, &call->busy, &call->error);
+    struct call transfer = {.request = &limited, .grant = &grant, .replaced = call->replaced};
+    enum op_result result = call->replaced
+                                ? blocking_call(&mem_backend, &conn, mem_backend.lock->transfer,
+                                                &transfer, no_deadline, &call->error)
+                                : blocking_acquire(&mem_backend, &conn, &limited, call->queue,
+                                                   no_deadline, &grant, &call->busy, &call->error);
     if (result != OP_OK) return result;
 
     detach_grant(call->request);
@@ -140,6 +144,19 @@ static enum op_result acquire_locked(struct backend_conn *conn, struct call *cal
 static void acquire(struct backend_conn *conn, struct call *call) {
     pthread_mutex_lock(&mutex);
     call_complete(call, acquire_locked(conn, call));
+    pthread_mutex_unlock(&mutex);
+}
+
+/* A reservation expires on its own. */
+static void transfer(struct backend_conn *conn, struct call *call) {
+    if (!call->request->reserves) {
+        acquire(conn, call);
+        return;
+    }
+
+    pthread_mutex_lock(&mutex);
+    mem_backend.lock->transfer(conn, call);
+    if (call->result == OP_OK) detach_grant(call->replaced->request);
     pthread_mutex_unlock(&mutex);
 }
 
@@ -245,6 +262,7 @@ static const struct lock_ops lock_ops = {
     .release = release,
     .verify = verify,
     .scan = scan,
+    .transfer = transfer,
 };
 
 static const struct lease_ops lease_ops = {

@@ -47,6 +47,18 @@ static void choose_group(struct app_attempt *attempt) {
     }
 }
 
+/* Several attempts can get the same ticket, as when a job is delivered twice. */
+static bool choose_ticket(struct app_attempt *attempt) {
+    struct ticket *ticket = world.last_tickets[attempt->name];
+    if (!sched_chance(ticket->n_attempts ? 200 : 700)) return false;
+
+    ticket->n_attempts++;
+    attempt->adopted = ticket;
+    attempt->options.ticket = ticket->text;
+    attempt->options.shared = false;
+    return true;
+}
+
 static struct app_attempt *new_attempt(struct client *client, bool contended) {
     static const int64_t waits_ms[] = {0, 20, 300, 3000, 10000, PAWL_FOREVER};
     int number = world.n_attempts++;
@@ -68,6 +80,7 @@ static struct app_attempt *new_attempt(struct client *client, bool contended) {
     if (sched_chance(80)) options->max_hold_ms = sched_between(1, client->ttl_ms);
     expect_result(attempt, options->wait_ms);
     attempt->grace_ms = world.scenario == SCENARIO_HEALTHY ? HEALTHY_TRY_MS : TRY_LIMIT_MS;
+    if (contended && world.last_tickets[attempt->name] && choose_ticket(attempt)) return attempt;
     if (!contended || !world.groups) return attempt;
 
     choose_group(attempt);
@@ -208,11 +221,28 @@ static bool is_released(void *attempt) {
     return ((struct app_attempt *)attempt)->events[PAWL_EVENT_RELEASED] > 0;
 }
 
+static void detach_lock(struct app_attempt *attempt) {
+    struct ticket *ticket = &attempt->detached;
+    int64_t ttl_ms = sched_between(100, 3000);
+    int64_t wait_ms = sched_chance(300) ? sched_between(1, 20) : DEFAULT_TIMEOUT_MS;
+    ticket->valid_until_ns = clock_after_ms(virtual_true_ns(), ttl_ms);
+
+    trace(attempt->client, "detaches attempt %d for %lld ms", attempt->number, (long long)ttl_ms);
+    expect_result(attempt, wait_ms);
+    int code = pawl_detach(attempt->lock, ttl_ms, wait_ms, ticket->text, NULL);
+    if (code == PAWL_OK) world.last_tickets[attempt->name] = ticket;
+    if (code == PAWL_OK && (attempt->lost_ns || attempt->revoked_ns))
+        report_violation(INVARIANT_TICKETS, "the lost attempt %d has a ticket", attempt->number);
+}
+
 static void release_lock(struct app_attempt *attempt, enum style style, int64_t wait_ms) {
     if (!attempt->lock) return;
     trace(attempt->client, "releases attempt %d: style %d, wait %lld ms", attempt->number, style,
           (long long)wait_ms);
+    bool detaches =
+        world.tickets && attempt->holding && attempt->name < CONTENDED_NAMES && sched_chance(600);
     attempt->holding = attempt->pending = false;
+    if (detaches) detach_lock(attempt);
     attempt->released_later = attempt->options.fixed && sched_chance(300);
     if (attempt->released_later) {
         expect_result(attempt, DEFAULT_TIMEOUT_MS);

@@ -128,6 +128,20 @@ MUTANTS = {
         original="return `node->is_first` ||",
         replacement="true",
     ),
+    "adoption_queued": Mutant(
+        invariant="TICKETS",
+        bug="an adoption waits behind the waiters of its own client",
+        source="core/local_queue.c",
+        original="|| `node->adopts` ||",
+        replacement="false",
+    ),
+    "reservation_kept": Mutant(
+        invariant="NO_ORPHANS",
+        bug="a detach without a reply leaves its reservation",
+        source="core/release.c",
+        original="`lock->extra->detached->needs_cancel`",
+        replacement="false",
+    ),
     "no_local_wake": Mutant(
         invariant="CALLS_RETURN",
         bug="the next lock in the local queue is not woken",

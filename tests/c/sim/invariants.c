@@ -32,6 +32,7 @@ const char *const invariant_names[INVARIANTS] = {
     [INVARIANT_CALLS_RETURN] = "every call returns",
     [INVARIANT_NO_ORPHANS] = "no orphaned holder or waiter remains",
     [INVARIANT_CONTRACT] = "the core follows its API contracts",
+    [INVARIANT_TICKETS] = "a ticket works exactly once",
 };
 
 static bool excludes(const struct app_attempt *attempt, const struct app_attempt *other) {
@@ -83,8 +84,8 @@ static bool network_is_reliable(void) {
 
 static bool overtook(const struct app_attempt *later, const struct app_attempt *earlier) {
     if (world.groups) return false; /* A group joins each local queue at a different time. */
-    return later->client == earlier->client && later->number >= earlier->first_successor &&
-           later->token < earlier->token;
+    return !later->adopted && later->client == earlier->client &&
+           later->number >= earlier->first_successor && later->token < earlier->token;
 }
 
 static void check_token(const struct app_attempt *attempt, int lock) {
@@ -103,9 +104,33 @@ static void check_token(const struct app_attempt *attempt, int lock) {
     }
 }
 
+static void check_adoption(const struct app_attempt *attempt) {
+    if (attempt->adopted->n_grants++)
+        report_violation(INVARIANT_TICKETS, "attempt %d has a used ticket", attempt->number);
+
+    world.outcome->covered[COVERED_ADOPTION] = true;
+    for (const struct app_attempt *other = world.attempts; other < attempt; other++)
+        if (other->pending && other->client == attempt->client && other->name == attempt->name)
+            world.outcome->covered[COVERED_ADOPTION_PAST_OWN_WAITER] = true;
+}
+
 void check_grant(const struct app_attempt *attempt) {
+    if (attempt->adopted) check_adoption(attempt);
     for (int lock = 0; lock < CONTENDED_NAMES * SLOTS; lock++)
         if (attempt->tokens[lock]) check_token(attempt, lock);
+}
+
+/* A lost reply wastes the ticket only if the adopter's lease ends before its retry. */
+static void check_rejected_ticket(const struct app_attempt *attempt) {
+    const struct ticket *ticket = attempt->adopted;
+    bool lease_may_have_ended =
+        !network_is_reliable() &&
+        (virtual_true_ns() > clock_after_ms(attempt->began_ns, attempt->client->ttl_ms / 2) ||
+         (world.service == SERVICE_SHARED_LEASES && world.scenario == SCENARIO_CHAOS));
+
+    if (ticket->n_attempts == 1 && virtual_true_ns() < ticket->valid_until_ns &&
+        !lease_may_have_ended)
+        report_violation(INVARIANT_TICKETS, "attempt %d has a valid ticket", attempt->number);
 }
 
 static bool may_fail_with(const struct app_attempt *attempt, int code) {
@@ -119,6 +144,8 @@ static bool may_fail_with(const struct app_attempt *attempt, int code) {
         return may_be_busy && wait_ms == 0;
     case PAWL_ETIMEOUT:
         return may_be_busy && timed_out;
+    case PAWL_ETICKET:
+        return attempt->adopted;
     case PAWL_ECANCELLED:
         return system_fd_readable(attempt->options.cancel_fd);
     case PAWL_ECLOSED:
@@ -132,6 +159,9 @@ static bool may_fail_with(const struct app_attempt *attempt, int code) {
 
 void check_failure(const struct app_attempt *attempt, int code, const char *message) {
     if (world.scenario == SCENARIO_CHAOS && strstr(message, "granted too late")) return;
+    if (attempt->adopted && (code == PAWL_EBUSY || code == PAWL_ETIMEOUT))
+        report_violation(INVARIANT_TICKETS, "attempt %d has waited", attempt->number);
+    if (attempt->adopted && code == PAWL_ETICKET) check_rejected_ticket(attempt);
     if (!may_fail_with(attempt, code) || !*message)
         report_violation(INVARIANT_CONTRACT, "attempt %d failed with %d: %s", attempt->number, code,
                          message);
@@ -256,11 +286,16 @@ static void check_waiter(struct app_attempt *attempt) {
     if (attempt->lock && !group_of(attempt->lock) && attempt->lock->waiting)
         attempt->grace_ms = CONNECT_GRACE_MS;
 
-    if (attempt->name < CONTENDED_NAMES) {
+    if (attempt->adopted) {
+        if (world.scenario == SCENARIO_HEALTHY && has_run_for(client, attempt->began_ns, WOKEN_MS))
+            report_violation(INVARIANT_TICKETS, "attempt %d is waiting", attempt->number);
+    } else if (attempt->name < CONTENDED_NAMES) {
         int64_t free_since_ns = max_i64(attempt->began_ns, world.last_held_ns[attempt->name]);
         if (world.groups)
             free_since_ns = max_i64(free_since_ns, world.last_held_ns[1 - attempt->name]);
-        if (world.fixed_leases) return; /* They keep a lock busy after its hold has ended. */
+
+        /* These keep a lock busy after its hold has ended. */
+        if (world.fixed_leases || world.tickets) return;
         if (attempt->options.slots) check_slot_waiter(attempt);
         if (world.scenario == SCENARIO_HEALTHY && has_run_for(client, free_since_ns, WOKEN_MS))
             report_violation(INVARIANT_WOKEN, "attempt %d", attempt->number);
@@ -296,7 +331,7 @@ void check_progress(void) {
 
 static bool may_be_orphaned(const struct app_attempt *attempt) {
     const struct client *client = attempt->client;
-    if (world.late_requests || attempt->released_later) return true;
+    if (world.late_requests || attempt->released_later || *attempt->detached.text) return true;
     if (client->shutting_down && attempt->options.fixed && world.service != SERVICE_SESSIONS)
         return attempt->token || !network_is_reliable();
     if (client->shutting_down) return !network_is_reliable();
@@ -344,7 +379,7 @@ static bool check_record(const struct lock_record *record, void *data) {
 
     int64_t ended_ns = attempt->lost_ns ? attempt->lost_ns : attempt->ended_ns;
     if (world.scenario == SCENARIO_HEALTHY && ended_ns && !attempt->options.fixed &&
-        has_run_for(client, ended_ns, 2 * WOKEN_MS))
+        !*attempt->detached.text && has_run_for(client, ended_ns, 2 * WOKEN_MS))
         report_violation(INVARIANT_NO_ORPHANS, "attempt %d is not cleaned up", attempt->number);
     return true;
 }

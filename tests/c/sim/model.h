@@ -44,6 +44,13 @@ struct client {
     bool closed;
 };
 
+struct ticket {
+    char text[PAWL_TICKET_SIZE]; /* Empty unless pawl_detach has succeeded. */
+    int64_t valid_until_ns;      /* The reservation lasts at least this long. */
+    int n_attempts;
+    int n_grants;
+};
+
 /* One attempt to acquire a lock, as the application sees it. Its number is its label. */
 struct app_attempt {
     struct client *client;
@@ -60,6 +67,8 @@ struct app_attempt {
     int64_t token;
     int64_t tokens[CONTENDED_NAMES * SLOTS]; /* For each contended lock that was granted. */
     bool released_later;
+    struct ticket *adopted; /* NULL without options.ticket. */
+    struct ticket detached;
     int64_t began_ns;
     int64_t due_ns;              /* When the current call must have its result, or INT64_MAX. */
     int64_t grace_ms;            /* How much later than that the result may arrive. */
@@ -78,12 +87,14 @@ extern struct world {
     bool late_requests;
     bool groups;       /* Some attempts request a slot or a set. */
     bool fixed_leases; /* Some attempts request a fixed lease. */
+    bool tickets;      /* Some holders detach, and some attempts use their tickets. */
     struct backend_ops server;
     struct backend_conn *conn; /* Direct access to the service, without faults. */
     int64_t start_ns;
     struct client clients[CLIENTS];
     struct app_attempt attempts[ATTEMPTS_MAX];
     int n_attempts;
+    struct ticket *last_tickets[CONTENDED_NAMES];
     int64_t last_held_ns[CONTENDED_NAMES];
     int64_t second_slot_held_ns[CONTENDED_NAMES];
 } world;

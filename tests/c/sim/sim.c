@@ -22,6 +22,8 @@ static const char *const coverage_names[COVERAGES] = {
     [COVERED_SECOND_SLOT] = "seeds with a second slot",
     [COVERED_SET] = "seeds with a set",
     [COVERED_EXTENSION] = "seeds with an extended lease",
+    [COVERED_ADOPTION] = "seeds with an adoption",
+    [COVERED_ADOPTION_PAST_OWN_WAITER] = "seeds with an adoption ahead of its client's waiter",
 };
 
 static int test_number;

@@ -279,6 +279,7 @@ void world_run(uint64_t seed, struct outcome *ret) {
     sched_start(seed);
     system_start(sched_chance(500) ? 0 : 100);
     choose_world();
+    world.tickets = world.service != SERVICE_SESSIONS && seed % 4 == 3;
 
     struct url *url;
     struct backend *service;

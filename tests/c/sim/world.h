@@ -22,6 +22,7 @@ enum invariant {
     INVARIANT_CALLS_RETURN,
     INVARIANT_NO_ORPHANS, /* An attempt that has ended leaves nothing at the service. */
     INVARIANT_CONTRACT,   /* The core follows backend.h and returns only expected codes. */
+    INVARIANT_TICKETS,    /* A valid ticket is granted at once, and only once. */
     INVARIANTS
 };
 
@@ -38,6 +39,8 @@ enum coverage {
     COVERED_SECOND_SLOT,
     COVERED_SET,
     COVERED_EXTENSION,
+    COVERED_ADOPTION,
+    COVERED_ADOPTION_PAST_OWN_WAITER,
     COVERAGES
 };
 

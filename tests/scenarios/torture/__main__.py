@@ -32,9 +32,10 @@ def parse_arguments(words=None):
     parser = argparse.ArgumentParser("tests/scenarios/torture/run", description=__doc__)
     add = parser.add_argument
     add("backend", choices=DEPLOYMENTS, metavar="DEPLOYMENT", help="%(choices)s")
-    add("--workload", default="locks", choices=["locks", "slots", "readers", "sets", "bank"],
+    add("--workload", default="locks",
+        choices=["locks", "slots", "readers", "sets", "tickets", "bank"],
         help="plain locks (default), semaphores, shared and exclusive holds, "
-             "several names at once, or jobs under pawl run --seal")
+             "several names at once, hand-overs, or jobs under pawl run --seal")
     add("--minutes", type=number(float, 0.1, 10000), default=1, help="the duration (default: 1)")
     add("--seed", type=number(int, 0, 2**63 - 1), default=random.randrange(10**6),
         help="selects the faults (default: random)")
@@ -60,6 +61,8 @@ def parse_arguments(words=None):
         (given.rtt and not deployment.size, "--rtt needs a deployment with a network"),
         (given.workload == "readers" and not deployment.has_shared_mode,
          f"--workload readers needs shared locks, which {given.backend} lacks"),
+        (given.workload == "tickets" and not deployment.has_tickets,
+         f"--workload tickets needs hand-overs, which {given.backend} lacks"),
         (given.fence == "service" and not deployment.dialect,
          f"--fence service needs a store that keeps its fences, and {given.backend} is not one"),
         (is_bank and (given.callers or given.hold or given.schedule or given.fence == "service"),

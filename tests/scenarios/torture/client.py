@@ -4,6 +4,7 @@ The workers are careless on purpose: they keep writing after they have lost a lo
 they do as messages, each of which names a method of workload.Journal.
 """
 
+import contextlib
 import copy
 import ctypes
 import itertools
@@ -127,17 +128,26 @@ class Worker:
     def take_turn(self):
         """Return the time of the grant, or 0."""
         names, wait, mode = self.choose()
+        if self.options.workload == "tickets" and self.random.random() < 0.5:
+            for line in self.settings.tickets.read_bytes().split(b"\n")[-2:-1]:
+                name, mode["ticket"] = line.split()
+                names = [name.decode()]
         requested = time.monotonic()
         try:
             lock = self.acquire(names[0], wait, also=names[1:], **mode)
         except (libpawl.Busy, libpawl.Timeout):
             self.report("count", "busy")
             return 0
+        except libpawl.InvalidTicket:
+            self.report("count", "invalid_ticket")
+            return 0
         except libpawl.Error as error:
             self.report("count", "unreachable", str(error))
             return 0
 
         start = time.monotonic()
+        if ticket := mode.pop("ticket", None):
+            self.report("adopt", ticket)
         if mode["slots"]:
             mode["semaphore"], names = names[0], [slot_name(names[0], lock.slot)]
         holds = [Hold(self.name, lock.token_at(i), start, start, name, requested=requested, **mode)
@@ -152,8 +162,19 @@ class Worker:
             watch.wait_until(self.align(time.monotonic() + self.random.uniform(0, 0.02)))
 
         watch.suspend()
-        self.release(lock)
+        if self.options.workload == "tickets" and self.random.random() < 0.5:
+            self.detach(names, lock)
+        else:
+            self.release(lock)
         return start
+
+    def detach(self, names, lock):
+        """Offer the ticket to all workers, in a file."""
+        with contextlib.suppress(libpawl.Error):
+            ticket = lock.detach(self.random.uniform(0.1, 1), wait=2)
+            with open(self.settings.tickets, "ab") as file:
+                file.write(b"%s %s\n" % (names[0].encode(), ticket))
+        lock.abandon()
 
     def choose_duration(self, now):
         """Most holds are short. One in ten may last long enough to need renewals."""

@@ -36,6 +36,7 @@ class Deployment:
     restartable = None  # limits restarts and data loss to this many servers
     restart_gap = 0  # the least time between restarts, for servers that start slowly
     has_shared_mode = True
+    has_tickets = True
     needs_init = False
     dialect = None  # of a fence on the service; None if it has none, or a failover can lose it
 
@@ -183,6 +184,7 @@ class Redis(Deployment):
 
 class Redlock(Redis):
     size, ttl, permitted, has_shared_mode, needs_init = 5, 1.5, (), False, True
+    has_tickets = False
     restartable = 2  # Data loss on a majority would require pawl init --floor.
 
     def url_at(self, ports):
@@ -190,7 +192,7 @@ class Redlock(Redis):
 
 
 class PostgreSQL(Deployment):
-    needs_init, dialect = True, "postgresql"
+    needs_init, has_tickets, dialect = True, False, "postgresql"
     permitted = "cut", "silence", "restart", "stop"  # A lock ends with its session.
 
     def start(self):

@@ -20,7 +20,7 @@ from harness.timing import PATIENCE, wait_until
 from scenarios import history
 
 from . import client, schedule
-from .deployments import DEPLOYMENTS
+from .deployments import DEPLOYMENTS, Replicated
 from .schedule import CLIENTS, QUIET
 from .stores import Store
 
@@ -52,6 +52,7 @@ class Journal:
         self.clients = {}  # the name and pid of each running client, by index
         self.ends = {}  # when each client was killed, by name
         self.holds, self.writes, self.recovered = {}, [], set()
+        self.adoptions = collections.Counter()  # by ticket
         self.last_failure = ""
         self._channel = channel
         self._thread = threading.Thread(target=self._read, daemon=True)
@@ -84,6 +85,9 @@ class Journal:
 
     def write(self, write):
         self.writes.append(write)
+
+    def adopt(self, ticket):
+        self.adoptions[ticket] += 1
 
     def recover(self, worker):
         self.recovered.add(worker)
@@ -124,6 +128,8 @@ class Run:
             reliable = [proxy.ports[0] for proxy in deployment.make_proxies(options.rtt)]
 
         file, timeout = process.temporary_directory() / "data", 2 * deployment.ttl
+        tickets = file.with_name("tickets")
+        tickets.touch()
 
         def store_at(ports):
             if options.fence == "service":
@@ -136,7 +142,8 @@ class Run:
             ports = faulty if index >= CLIENTS // 2 else reliable
             channel.send(pickle.dumps(SimpleNamespace(
                 index=index, options=options, url=deployment.url_at(ports), ttl=deployment.ttl,
-                store=store_at(ports), quiet_from=self.began + options.seconds - QUIET)))
+                store=store_at(ports), tickets=tickets,
+                quiet_from=self.began + options.seconds - QUIET)))
 
     def stop_clients(self):
         for name, _ in list(self.journal.clients.values()):
@@ -241,7 +248,8 @@ def torture(options, faults=None):
     found = result.counts
     return {
         "grants": journal.counts["grants"],
-        **{name: journal.counts[name] for name in ["lost", "busy", "unreachable"]},
+        **{name: journal.counts[name] for name in ["lost", "busy", "unreachable", "invalid_ticket"]},
+        "adoptions": journal.adoptions.total(),
         "accepted": len(journal.writes),
         **{name: journal.counts[name] for name in ["stale_refused", "indeterminate"]},
         "faults": collections.Counter(fault.kind for fault in deployment.injected),
@@ -254,6 +262,9 @@ def torture(options, faults=None):
             "overlaps": found["overlap"] + found["shared_overlap"] + found["over_limit"],
             "token_regressions": found["token_fell"] + found["token_repeated"],
             "stale_accepted": found["stale_write"],
+            # An asynchronous failover can undo an adoption.
+            "tickets_reused": 0 if isinstance(deployment, Replicated)
+                              else journal.adoptions.total() - len(journal.adoptions),
             "stuck": stuck,
             "leaked": len(leaks),
             "crashes": journal.counts["crashes"],

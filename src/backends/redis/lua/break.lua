@@ -1,6 +1,6 @@
 -- Breaks a lock, so that its holder cannot renew it. The holder may keep working until its lease
 -- ends, so the caller holds the lock for that time, with a new token.
--- A key without a TTL is deleted. A shared lock ends for all of its readers.
+-- A detached lock or a key without a TTL is deleted. A shared lock ends for all of its readers.
 --
 -- KEYS[1]  lock
 -- KEYS[2]  queue
@@ -13,6 +13,7 @@
 --   {ms until the lock is free, old lock value}   if the lock was held
 --   0                                             if it was free
 --@include constants.lua
+--@constants ../../../base/holder_info.h
 local lock_key, queue_key, counter_key, identity_key = KEYS[1], KEYS[2], KEYS[3], KEYS[4]
 local request, immediate = ARGV[1], ARGV[2] == '1'
 local client_ms = request:sub(REQUEST_TIME_FIRST, REQUEST_TIME_LAST)
@@ -29,7 +30,8 @@ if not value then
   return 0
 end
 
-if immediate or remaining_ms < 0 then
+local detached = value:find(HOLDER_INFO_DETACHED, 1, true) == RESP_VALUE_INFO_OFFSET + 1
+if immediate or detached or remaining_ms < 0 then
   redis.call('DEL', lock_key)
   notify_next(0, MESSAGE_RETRY_NOW)
   return {0, value}
