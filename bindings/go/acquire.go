@@ -115,6 +115,10 @@ func (o lockOptions) native(ctx context.Context, args *arguments) C.pawl_acquire
 	if o.wait != forever {
 		waitMs = min(waitMs, milliseconds(o.wait))
 	}
+	var ticket *C.char
+	if o.ticket != nil {
+		ticket = args.string(*o.ticket)
+	}
 
 	return C.pawl_acquire_options{
 		size:        C.sizeof_pawl_acquire_options,
@@ -128,6 +132,7 @@ func (o lockOptions) native(ctx context.Context, args *arguments) C.pawl_acquire
 		also:        args.strings(o.also),
 		n_also:      C.size_t(len(o.also)),
 		fixed:       cBool(o.fixed),
+		ticket:      ticket,
 	}
 }
 

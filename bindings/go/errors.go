@@ -24,6 +24,7 @@ const (
 	ErrOverload    Code = 11 // Config.MaxPending acquisitions are in progress
 	ErrClosed      Code = 12 // the client is closed
 	ErrSkipped     Code = 14 // Once dropped a call that no other host has run
+	ErrTicket      Code = 16 // the ticket has been used, has expired, or its lock was broken
 	ErrReleased    Code = -1 // Unlock has been called
 )
 
@@ -53,6 +54,7 @@ var codeTexts = map[Code]string{
 	ErrClosed:      "client closed",
 	errPending:     "in progress",
 	ErrSkipped:     "skipped",
+	ErrTicket:      "ticket no longer valid",
 	ErrReleased:    "the lock has been released",
 	ErrStaleToken:  "stale token",
 	ErrWrongLock:   "local token",

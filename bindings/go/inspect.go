@@ -59,6 +59,7 @@ func pawlGoAppendEntry(native *C.pawl_entry, list C.uintptr_t) C.int {
 		Remaining: time.Duration(native.remaining_ms) * time.Millisecond,
 		Held:      native.held != 0,
 		Shared:    native.shared != 0,
+		Detached:  native.detached != 0,
 		Position:  int(native.position),
 	}
 	if native.since_ms != 0 {

@@ -211,6 +211,22 @@ func (l *Lock) UnlockAfter(delay time.Duration) error {
 	return err
 }
 
+// Detach ends this hold, keeps the lock reserved for ttl, and returns a ticket for one caller in any
+// process; see [Ticket]. Like [Lock.Unlock], it takes no context and cancels the lock's contexts.
+//
+// It fails with [ErrUnsupported] on files, PostgreSQL and Redlock, and for a shared lock, a set or a
+// slot. The lock is then still held, as it is after [ErrInvalid]. After other errors it is released.
+func (l *Lock) Detach(ttl time.Duration) (string, error) {
+	var ticket [C.PAWL_TICKET_SIZE]C.char
+	err := l.request(context.Background(), func(handle *C.pawl_lock, waitMs C.int64_t, e *C.pawl_error) C.int {
+		return C.pawl_detach(handle, milliseconds(ttl), waitMs, &ticket[0], e)
+	})
+	if l.Err() != nil {
+		l.Unlock()
+	}
+	return C.GoString(&ticket[0]), err
+}
+
 // Unlock releases the lock and waits up to 5 s for confirmation. It takes no context, because a
 // cancelled holder must release its lock too. A repeated call returns the first result. It fails with
 // [ErrLost] if the lock had been lost. A release that the service does not confirm is only logged,

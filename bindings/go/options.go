@@ -19,6 +19,7 @@ type lockOptions struct {
 	maxHold time.Duration
 	fixed   bool
 	label   string
+	ticket  *string
 	err     error
 
 	periodOffset time.Duration
@@ -92,6 +93,12 @@ func FixedLease() Option {
 // Label overrides the label of the client's [Config]. On PostgreSQL, that costs a connection.
 func Label(label string) Option {
 	return func(o *lockOptions) { o.label = label }
+}
+
+// Ticket adopts the lock that [Lock.Detach] has reserved, at once and with a higher token. A ticket
+// works once, and then fails with [ErrTicket].
+func Ticket(ticket string) Option {
+	return func(o *lockOptions) { o.ticket = &ticket }
 }
 
 // PeriodOffset lets the periods of [Client.Once] begin later. A negative offset instead makes the

@@ -89,7 +89,8 @@ type Entry struct {
 	Remaining time.Duration // until the lease expires
 	Held      bool
 	Shared    bool
-	Position  int // in the queue, starting at 1, or 0 for a holder or a delayed break
+	Detached  bool // the lock is held for a ticket, and the entry describes who detached it
+	Position  int  // in the queue, starting at 1, or 0 for a holder or a delayed break
 }
 
 // A BreakResult describes the effect of [Client.Break].

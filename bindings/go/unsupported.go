@@ -58,6 +58,7 @@ func (l *Lock) Remaining() time.Duration                            { return 0 }
 func (l *Lock) Verify(ctx context.Context) error                    { return unsupported() }
 func (l *Lock) Extend(ctx context.Context, ttl time.Duration) error { return unsupported() }
 func (l *Lock) UnlockAfter(delay time.Duration) error               { return unsupported() }
+func (l *Lock) Detach(ttl time.Duration) (string, error)            { return "", unsupported() }
 func (l *Lock) Unlock() error                                       { return unsupported() }
 
 func (l *Lock) Done() <-chan struct{} { return l.Context(context.Background()).Done() }

@@ -171,6 +171,27 @@ func TestFixedLeaseIsExtendedAndReleasedLater(t *testing.T) {
 	})
 }
 
+func TestTicketHandsTheLockOverOnce(t *testing.T) {
+	locks := open(t, serviceURL(t, "mem"))
+	first := must(locks.Lock(ctx, "job"))
+	expect(t, errorOf(first.Detach(0)), pawl.ErrInvalid)
+	ticket := must(first.Detach(time.Hour))
+	expect(t, first.Err(), pawl.ErrReleased)
+	expect(t, first.Unlock(), nil)
+	equal(t, must(locks.Leader(ctx, "job")).Detached, true)
+
+	expect(t, errorOf(locks.Lock(ctx, "job", pawl.Ticket(""))), pawl.ErrInvalid)
+	second := must(locks.Lock(ctx, "job", pawl.Ticket(ticket)))
+	equal(t, second.Token() > first.Token(), true)
+	expect(t, errorOf(locks.Lock(ctx, "job", pawl.Ticket(ticket))), pawl.ErrTicket)
+	expect(t, second.Unlock(), nil)
+
+	reader := must(locks.Lock(ctx, "job", pawl.Shared()))
+	expect(t, errorOf(reader.Detach(time.Hour)), pawl.ErrUnsupported)
+	expect(t, reader.Err(), nil)
+	expect(t, reader.Unlock(), nil)
+}
+
 func TestFixedLeaseOutlastsTheClient(t *testing.T) {
 	url := serviceURL(t, "redis")
 	locks := open(t, url)

@@ -25,7 +25,7 @@ const LEAD_OPTIONS = {
   label: validate.text,
   fixed: validate.flag,
 };
-const COMMON_OPTIONS = { ...LEAD_OPTIONS, ifAvailable: validate.flag };
+const COMMON_OPTIONS = { ...LEAD_OPTIONS, ifAvailable: validate.flag, ticket: validate.text };
 const LOCK_OPTIONS = {
   ...COMMON_OPTIONS,
   mode: validate.mode,
@@ -63,7 +63,8 @@ class Acquisition {
     validate.options(this.#options, LOCK_OPTIONS);
     for (const name of this.#names) validate.text(name, 'the lock name');
 
-    const { ifAvailable, timeout, steal, mode, slots } = this.#options;
+    const { ifAvailable, timeout, steal, mode, slots, ticket } = this.#options;
+    if (steal && ticket !== undefined) throw new TypeError('steal would end the ticket; omit it');
     if (ifAvailable && timeout !== undefined) {
       throw new TypeError('ifAvailable does not wait, so it cannot have a timeout');
     }
@@ -102,7 +103,7 @@ class Acquisition {
   #request() {
     const { signal, ifAvailable, timeout, ttl, maxHold, mode, label, slots, fixed } = this.#options;
     const wait = ifAvailable ? 0 : timeout;
-    const settings = [wait, ttl, maxHold, mode === 'shared', label, slots, fixed];
+    const settings = [wait, ttl, maxHold, mode === 'shared', label, slots, fixed, this.#options.ticket];
     const { target } = this;
     signal?.throwIfAborted();
 

@@ -23,6 +23,7 @@ const CODES = {
   OverloadedError: ['PAWL_EOVERLOAD', 11],
   ClosedError: ['PAWL_ECLOSED', 12],
   SkippedError: ['PAWL_ESKIPPED', 14],
+  InvalidTicketError: ['PAWL_ETICKET', 16],
   StaleTokenError: ['PAWL_GSTALE', 101],
   WrongLockError: ['PAWL_GWRONGLOCK', 102],
   BadTokenError: ['PAWL_GBADTOKEN', 103, 104],

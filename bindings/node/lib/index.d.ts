@@ -90,9 +90,14 @@ export interface LockOptions {
   fixed?: boolean | undefined;
   /** First calls {@link Client.breakLock} with `immediate`. Earlier waiters still go first. */
   steal?: boolean | undefined;
+  /**
+   * Adopts the lock that {@link Lock.detach} has reserved, at once and with a higher token. A ticket
+   * works once, and then fails with an InvalidTicketError.
+   */
+  ticket?: string | undefined;
 }
 
-export type LeadOptions = Omit<LockOptions, 'mode' | 'slots' | 'steal' | 'ifAvailable'>;
+export type LeadOptions = Omit<LockOptions, 'mode' | 'slots' | 'steal' | 'ifAvailable' | 'ticket'>;
 
 export interface OnceOptions extends Omit<LockOptions, 'mode' | 'slots' | 'steal'> {
   /** Whole seconds that divide 24 h. Periods follow the local clock; see pawl-run(1). */
@@ -164,6 +169,15 @@ export interface Lock extends Grant, AsyncDisposable {
    */
   releaseAfter(delay: number): Promise<void>;
 
+  /**
+   * Ends this hold, keeps the lock reserved for `ttl`, and returns a ticket for one caller in any
+   * process. See {@link LockOptions.ticket}. A later release does nothing.
+   * @throws {UnsupportedError} The backend is `file:`, PostgreSQL or Redlock, or the lock is shared,
+   *   a set or a slot. It is still held, as it is after an InvalidArgumentError.
+   * @throws {UnreachableError} There is no ticket, and the lock is released.
+   */
+  detach(ttl: number): Promise<string>;
+
   /** Like `release`, but reports a loss even if an earlier call has reported it. */
   [Symbol.asyncDispose](): Promise<void>;
 }
@@ -182,6 +196,8 @@ export interface LockInfo {
   remaining?: number;
   /** The position in the queue, starting at 1. A pending entry without one is a delayed break. */
   position?: number;
+  /** The lock is held for a ticket, and the entry describes who detached it. */
+  detached?: true;
 }
 
 /** The connections to one lock service. Create one per URL and thread, for any number of locks. */
@@ -399,6 +415,7 @@ export class PawlError extends Error {
   readonly code:
     | `PAWL_E${'BUSY' | 'TIMEOUT' | 'LOST' | 'UNREACHABLE' | 'DENIED' | 'UNSAFE'}`
     | `PAWL_E${'INVALID' | 'UNSUPPORTED' | 'INTERNAL' | 'OVERLOAD' | 'SKIPPED' | 'CLOSED'}`
+    | 'PAWL_ETICKET'
     | `PAWL_G${'STALE' | 'WRONGLOCK' | 'BADTOKEN'}`;
   /** The lock that the error is about, or the first name of a set. */
   readonly lockName?: string;
@@ -441,6 +458,11 @@ export class UnsafeError extends PawlError {
 /** A name, a URL or the value of an option is invalid, or no transaction is open. */
 export class InvalidArgumentError extends PawlError {
   readonly code: 'PAWL_EINVALID';
+}
+
+/** The ticket has been used, has expired, or its lock was broken. Nothing has changed. */
+export class InvalidTicketError extends PawlError {
+  readonly code: 'PAWL_ETICKET';
 }
 
 /** The backend lacks the feature. */

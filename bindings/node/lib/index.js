@@ -25,6 +25,7 @@ exports.UnreachableError = errors.UnreachableError;
 exports.DeniedError = errors.DeniedError;
 exports.UnsafeError = errors.UnsafeError;
 exports.InvalidArgumentError = errors.InvalidArgumentError;
+exports.InvalidTicketError = errors.InvalidTicketError;
 exports.UnsupportedError = errors.UnsupportedError;
 exports.OverloadedError = errors.OverloadedError;
 exports.SkippedError = errors.SkippedError;

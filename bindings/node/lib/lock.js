@@ -1,12 +1,13 @@
 'use strict';
 const { Event } = require('./channel.js');
-const { ClosedError, InvalidArgumentError, LockLostError } = require('./errors.js');
+const { ClosedError, InvalidArgumentError, LockLostError, UnsupportedError } = require('./errors.js');
 const native = require('./native.js');
 const validate = require('./validate.js');
 
 class Lock {
   #target;
   #released = null;
+  #detaching = null;
   #lastVerify = null;
 
   constructor(target, names, { mode = 'exclusive', slots = 1 }) {
@@ -65,6 +66,7 @@ class Lock {
   }
 
   release() {
+    if (this.#detaching) return this.#detaching.then(() => this.release());
     if (this.#released) return this.#released.catch(() => {}); // only the first call reports a loss
 
     const target = this.#target;
@@ -82,6 +84,21 @@ class Lock {
     }
     this.#released ??= this.#finish(this.#target.job(native.releaseAfter, delay));
     await this.#released;
+  }
+
+  async detach(ttl) {
+    validate.duration(ttl, 'ttl');
+    while (this.#detaching) await this.#detaching;
+    this.check();
+
+    const ticket = this.#target.job(native.detach, ttl);
+    this.#detaching = ticket.then(() => null, (error) => error);
+    const error = await this.#detaching;
+    this.#detaching = null;
+
+    const stillHeld = error instanceof UnsupportedError || error instanceof InvalidArgumentError;
+    if (!stillHeld) await (this.#released ??= this.#finish(ticket));
+    return ticket;
   }
 
   async [Symbol.asyncDispose]() {

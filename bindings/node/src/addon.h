@@ -9,7 +9,7 @@
 #include <stdlib.h>
 #include <uv.h>
 
-enum { MAX_ARGUMENTS = 12, MAX_STRINGS = PAWL_MAX_NAMES + 1 };
+enum { MAX_ARGUMENTS = 13, MAX_STRINGS = PAWL_MAX_NAMES + 2 };
 
 /* One call from JavaScript. It owns the strings that are read from its arguments. */
 struct call {

@@ -242,6 +242,7 @@ static napi_value move_entry(napi_env env, pawl_entry *entry) {
     move_string(env, info, "name", entry->name);
     napi_set_named_property(env, info, "mode", new_string(env, mode));
     napi_set_named_property(env, info, "held", new_boolean(env, entry->held));
+    if (entry->detached) napi_set_named_property(env, info, "detached", new_boolean(env, true));
     move_string(env, info, "label", entry->label);
     move_string(env, info, "host", entry->host);
     move_string(env, info, "user", entry->user);

@@ -26,7 +26,7 @@ static int get_names(struct call *call, napi_value array, const char *names[], u
     return PAWL_OK;
 }
 
-/* (client, lock, id, names, timeout, ttl, maxHold, shared, label, slots, fixed, budget) */
+/* (client, lock, id, names, timeout, ttl, maxHold, shared, label, slots, fixed, ticket, budget) */
 static int acquire(struct call *call) {
     void *id = (void *)(intptr_t)get_integer(call, call->args[2], 0);
     const char *names[PAWL_MAX_NAMES];
@@ -44,10 +44,11 @@ static int acquire(struct call *call) {
     options.label = get_string(call, call->args[8]);
     options.slots = get_integer(call, call->args[9], 0);
     options.fixed = get_boolean(call, call->args[10]);
+    options.ticket = get_string(call, call->args[11]);
 
     pawl_lock *lock;
     pawl_client *client = get_client(call);
-    int64_t budget_ms = get_integer(call, call->args[11], 0);
+    int64_t budget_ms = get_integer(call, call->args[12], 0);
     if (budget_ms > 0)
         code = pawl_acquire_begin(client, names[0], &options, id, budget_ms, &lock, &call->error);
     else
@@ -128,6 +129,7 @@ struct lock_job {
     int64_t duration_ms;
     pawl_period period;
     int done;
+    char ticket[PAWL_TICKET_SIZE];
 };
 
 static int run_extend(struct job *base) {
@@ -138,6 +140,11 @@ static int run_extend(struct job *base) {
 static int run_release_after(struct job *base) {
     struct lock_job *job = (struct lock_job *)base;
     return pawl_release_after(job->lock, job->duration_ms, 0, &base->call.error);
+}
+
+static int run_detach(struct job *base) {
+    struct lock_job *job = (struct lock_job *)base;
+    return pawl_detach(job->lock, job->duration_ms, 0, job->ticket, &base->call.error);
 }
 
 static int run_once_check(struct job *base) {
@@ -153,7 +160,7 @@ static int run_once_commit(struct job *base) {
 static napi_value finish_lock_job(napi_env env, struct job *base) {
     struct lock_job *job = (struct lock_job *)base;
     pawl_lock_unref(job->lock);
-    return new_boolean(env, job->done);
+    return *job->ticket ? new_string(env, job->ticket) : new_boolean(env, job->done);
 }
 
 /* (lock, duration or raw period) */
@@ -178,6 +185,10 @@ static int release_after(struct call *call) {
     return start_lock_job(call, run_release_after);
 }
 
+static int detach(struct call *call) {
+    return start_lock_job(call, run_detach);
+}
+
 static int once_check(struct call *call) {
     return start_lock_job(call, run_once_check);
 }
@@ -199,6 +210,7 @@ const struct method lock_methods[] = {
     {"remaining", remaining, true},
     {"extend", extend, true},
     {"releaseAfter", release_after, true},
+    {"detach", detach, true},
     {"onceCheck", once_check, true},
     {"onceCommit", once_commit, true},
     {0},

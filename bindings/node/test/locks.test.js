@@ -251,6 +251,23 @@ test('finished work succeeds without a confirmed release or record', async (t) =
   assert.equal(count('may not be recorded'), 1);
 });
 
+test('a ticket hands the lock over once', async (t) => {
+  const client = open(t, memory());
+  const ticket = await client.request('a', (lock) => lock.detach(HOUR));
+  assert.ok((await client.leader('a')).detached);
+
+  const lock = await client.acquire('a', { ticket });
+  await assert.rejects(client.acquire('a', { ticket }), pawl.InvalidTicketError);
+  await assert.rejects(lock.detach(0), pawl.InvalidArgumentError);
+  const [next] = await Promise.all([lock.detach(HOUR), lock.release()]);
+  assert.ok((await client.request('a', { ticket: next }, ({ token }) => token)) > lock.token);
+
+  const reader = await client.acquire('a', { mode: 'shared' });
+  await assert.rejects(reader.detach(HOUR), pawl.UnsupportedError);
+  await reader.release();
+  assert.ok(await isFree(client, 'a'));
+});
+
 test('a refused delay still releases the lock', async (t) => {
   const client = open(t, memory());
   for (const delay of [1, -1, Infinity]) {

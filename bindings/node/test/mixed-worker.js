@@ -44,6 +44,12 @@ async function serve(lock) {
   await increment(lock);
 }
 
+if (role === 'relay') {
+  const { value: ticket } = await lines.next();
+  console.log(await locks.request('relay', { ticket }, (lock) => lock.detach(600_000)));
+  process.exit();
+}
+
 await db.connect();
 if (role === 'lead') {
   await locks.lead('node', { label: 'candidate' }, serve);

@@ -96,11 +96,11 @@ static PyObject *events(PyObject *module, PyObject *handle) {
 static int append_entry(const pawl_entry *entry, void *list) {
     PyGILState_STATE gil = PyGILState_Ensure();
     PyObject *item =
-        Py_BuildValue("NNNiLNNNNLdd", from_text(entry->name), PyBool_FromLong(entry->held),
+        Py_BuildValue("NNNiLNNNNLddN", from_text(entry->name), PyBool_FromLong(entry->held),
                       PyBool_FromLong(entry->shared), entry->position, (long long)entry->token,
                       from_text(entry->label), from_text(entry->host), from_text(entry->user),
                       from_text(entry->command), (long long)entry->pid, entry->since_ms / 1000.0,
-                      entry->remaining_ms / 1000.0);
+                      entry->remaining_ms / 1000.0, PyBool_FromLong(entry->detached));
     int result = append_new(list, item);
     PyGILState_Release(gil);
     return result;

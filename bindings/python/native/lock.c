@@ -18,9 +18,10 @@ static int to_request(PyObject *object, struct request *ret) {
     PyObject *names;
     pawl_acquire_options *options = &ret->options;
     *options = (pawl_acquire_options)PAWL_ACQUIRE_INIT;
-    if (!PyArg_ParseTuple(object, "O!(LLLpipO&)", &PyTuple_Type, &names, &options->wait_ms,
+    if (!PyArg_ParseTuple(object, "O!(LLLpipO&O&)", &PyTuple_Type, &names, &options->wait_ms,
                           &options->ttl_ms, &options->max_hold_ms, &options->shared,
-                          &options->slots, &options->fixed, to_optional_text, &options->label))
+                          &options->slots, &options->fixed, to_optional_text, &options->label,
+                          to_optional_text, &options->ticket))
         return 0;
 
     Py_ssize_t count = PyTuple_Size(names);
@@ -131,6 +132,18 @@ static PyObject *release_after(PyObject *module, PyObject *args) {
     return call_blocking(release_after_with_default_wait, args);
 }
 
+static PyObject *detach(PyObject *module, PyObject *args) {
+    pawl_lock *lock;
+    long long ttl_ms;
+    if (!PyArg_ParseTuple(args, "O&L", to_lock, &lock, &ttl_ms)) return NULL;
+
+    int code;
+    char ticket[PAWL_TICKET_SIZE];
+    pawl_error error = PAWL_ERROR_INIT;
+    WITHOUT_GIL(code = pawl_detach(lock, ttl_ms, DEFAULT_WAIT, ticket, &error));
+    return code ? raise_error(code, pawl_name(lock), &error) : from_text(ticket);
+}
+
 static PyObject *check(PyObject *module, PyObject *handle) {
     pawl_lock *lock;
     if (!to_lock(handle, &lock)) return NULL;
@@ -195,6 +208,7 @@ PyMethodDef lock_functions[] = {
     {"verify", verify, METH_VARARGS, NULL},
     {"extend", extend, METH_VARARGS, NULL},
     {"release_after", release_after, METH_VARARGS, NULL},
+    {"detach", detach, METH_VARARGS, NULL},
     {"check", check, METH_O, NULL},
     {"remaining_ms", remaining_ms, METH_O, NULL},
     {"slot", slot, METH_O, NULL},

@@ -263,6 +263,43 @@ def test_a_try_returns_none_and_a_timeout_is_busy(mem, name):
             client.acquire(name, timeout=0.01)
 
 
+def test_a_ticket_hands_the_lock_over_once(mem, name):
+    async def pass_on(ticket):
+        async with pawl.AsyncClient(mem).lock(name, ticket=ticket) as lock:
+            return await lock.detach(600)
+
+    client = pawl.Client(mem)
+    with client.lock(name) as first:
+        with pytest.raises(pawl.InvalidArgument):
+            first.detach(0)
+        ticket = first.detach(600)
+    assert not first.held and client.inspect(name)[0].detached
+
+    with client.lock(name, ticket=asyncio.run(pass_on(ticket))) as last:
+        assert last.token > first.token
+        with pytest.raises(pawl.InvalidTicket):
+            client.acquire(name, ticket=ticket)
+
+    with client.lock(name, shared=True) as reader:
+        with pytest.raises(pawl.Unsupported):
+            reader.detach(600)
+        reader.check()
+
+
+def test_a_cancelled_detach_frees_the_lock(mem, name):
+    async def main():
+        locks = pawl.AsyncClient(mem)
+        lock = await locks.acquire(name)
+        detaching = asyncio.create_task(lock.detach(600))
+        await asyncio.sleep(0)
+        while lock.held:  # the event loop must not deliver the ticket
+            pass
+        if detaching.cancel():
+            await (await locks.acquire(name, timeout=60)).release()
+
+    asyncio.run(main())
+
+
 @pytest.mark.parametrize("delay", [1, -1])
 def test_a_refused_delay_still_releases_the_lock(mem, name, delay):
     async def release_async():

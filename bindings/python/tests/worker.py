@@ -35,6 +35,11 @@ def serve(lock, ended):
 
 role, lock_url, database_url = sys.argv[1:]
 locks = pawl.Client(lock_url, ttl=1 if role == "contend" else 45)
+if role == "relay":
+    with locks.lock("relay", ticket=input()) as lock:
+        print(lock.detach(600))
+    sys.exit()
+
 db = psycopg.connect(database_url)
 
 if role == "lead":

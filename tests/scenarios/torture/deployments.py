@@ -161,7 +161,7 @@ class Deployment:
 
 
 class File(Deployment):
-    size, faults = 0, CLIENT_FAULTS
+    size, faults, has_tickets = 0, CLIENT_FAULTS, False
 
     def start(self):
         self.directory = temporary_directory()
@@ -309,7 +309,7 @@ class RedisSentinel(Replicated):
 
 
 class PostgreSQLStandby(Replicated):
-    size, needs_init = 2, True
+    size, needs_init, has_tickets = 2, True, False
     faults = *CLIENT_FAULTS, "delay", "crash"  # Nothing but a failover ends a session.
 
     def start(self):

@@ -71,6 +71,11 @@ func main() {
 		ttl = time.Second
 	}
 	locks := must(pawl.Config{TTL: ttl}.Open(os.Args[2]))
+	if role == "relay" && stdin.Scan() {
+		lock := must(locks.Lock(ctx, "relay", pawl.Ticket(stdin.Text())))
+		fmt.Println(must(lock.Detach(10 * time.Minute)))
+		return
+	}
 	db := must(pgx.Connect(ctx, os.Args[3]))
 
 	switch role {

@@ -41,6 +41,7 @@ from ._types import (
     Ran,
     Request,
     to_ms,
+    to_options,
     without_wait,
 )
 
@@ -209,6 +210,29 @@ class AsyncLock(BaseLock):
             await asyncio.shield(call_async(self._release_after, delay_ms))
         finally:
             await self.release()
+
+    async def detach(self, ttl: Duration) -> str:
+        """Like `Lock.detach`. If this call is cancelled, it frees the lock instead."""
+        detaching = call_async(_native.detach, self._handle, to_ms("ttl", ttl))
+        try:
+            try:
+                return await asyncio.shield(detaching)
+            finally:
+                if not self.held:
+                    await self.release()
+        except asyncio.CancelledError:
+            self._abandon()
+            detaching.add_done_callback(self._discard_ticket)
+            raise
+
+    def _discard_ticket(self, detaching: asyncio.Future[str]) -> None:
+        def adopt_and_drop() -> None:
+            request = (self.name,), to_options(ticket=detaching.result())
+            with contextlib.suppress(Error):
+                _native.acquire(self._session.handle, request, None, 0, FOREVER)
+
+        if not detaching.cancelled() and not detaching.exception():
+            call_async(adopt_and_drop)
 
     async def _release(self) -> None:
         """Start the release unless another call has, and report its result."""

@@ -87,6 +87,7 @@ class Client(BaseClient):
             Busy: The lock did not become free in time.
             Deadlock: An open block of this thread holds the lock.
             InvalidArgument: A name or option is invalid.
+            InvalidTicket: The ticket has been used, has expired, or its lock was broken.
             Unsupported: The backend does not support an option.
         """
         return self._acquire(self._request(name, options), on_lost)
@@ -289,6 +290,24 @@ class Lock(BaseLock):
             call(self._release_after, delay_ms)
         finally:
             self.release()
+
+    def detach(self, ttl: Duration) -> str:
+        """End this hold, keep the lock reserved for `ttl`, and return a ticket.
+
+        One caller in any process can pass the ticket to `Client.lock` with the same name, and so
+        continue under the lock. Leaving this lock's block afterwards releases nothing.
+
+        Raises:
+            Unsupported: The backend is file:, PostgreSQL or Redlock, or the lock is shared, a set
+                or a slot. It is still held, as it is after `InvalidArgument`.
+            LockLost: The lock had already been lost.
+            Unreachable: There is no ticket, and the lock is released.
+        """
+        try:
+            return call(_native.detach, self._handle, to_ms("ttl", ttl))
+        finally:
+            if not self.held:
+                self.release()
 
     def _release(self) -> None:
         """Start the release unless another call has, and report its result."""

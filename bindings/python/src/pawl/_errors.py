@@ -27,6 +27,10 @@ class Deadlock(Error):
     """The thread or task would wait for a lock that one of its own open blocks holds."""
 
 
+class InvalidTicket(Error):
+    """The ticket has been used, has expired, or its lock was broken. Nothing has changed."""
+
+
 class LockLost(Error):
     """The lock is no longer held. Another process may have acquired it."""
 
@@ -93,6 +97,7 @@ _BY_CODE: dict[int, type[Error]] = {
     12: ClientClosed,
     14: Skipped,
     15: Deadlock,
+    16: InvalidTicket,
     101: StaleToken,
     102: WrongLock,
     103: BadToken,

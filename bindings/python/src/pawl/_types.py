@@ -20,7 +20,7 @@ Password = Callable[[], str] | None
 EventType = Literal[
     "granted", "released", "lost", "degraded", "recovered", "renewal_late", "warning"
 ]
-Options = tuple[int, int, int, bool, int, bool, str | None]
+Options = tuple[int, int, int, bool, int, bool, str | None, str | None]
 Request = tuple[tuple[str, ...], Options]
 
 FOREVER = 2**63 - 1
@@ -38,6 +38,7 @@ class LockOptions(TypedDict, total=False):
         slots: Makes the name a semaphore for 1 to 1024 holders. A token fences only its own slot.
         fixed: Turns renewal off. The lock is lost after its TTL, unless it is extended.
         label: Replaces the client's label.
+        ticket: Adopts the lock that `Lock.detach` has reserved, at once and with a higher token.
     """
 
     timeout: Duration | None
@@ -47,6 +48,7 @@ class LockOptions(TypedDict, total=False):
     slots: int
     fixed: bool
     label: str | None
+    ticket: str | None
 
 
 class Fence(Protocol):
@@ -79,6 +81,7 @@ class Entry(NamedTuple):
         position: The position in the queue, starting at 1, or 0 for a holder or a delayed break.
         since: Seconds since 1970.
         remaining: Seconds until the lease expires.
+        detached: The lock is held for a ticket, and the entry describes who detached it.
     """
 
     name: str | None
@@ -93,6 +96,7 @@ class Entry(NamedTuple):
     pid: int
     since: float
     remaining: float
+    detached: bool
 
 
 class Event(NamedTuple):
@@ -217,6 +221,7 @@ def to_options(
     slots: int = 1,
     fixed: bool = False,
     label: str | None = None,
+    ticket: str | None = None,
     **unknown: object,
 ) -> Options:
     if unknown:
@@ -233,4 +238,5 @@ def to_options(
         slots,
         fixed,
         label,
+        ticket,
     )

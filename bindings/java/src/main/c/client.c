@@ -126,12 +126,12 @@ static int add_entry(const pawl_entry *entry, void *data) {
     JNIEnv *env = listing->env;
     if ((*env)->PushLocalFrame(env, 16) != JNI_OK) return 1;
 
-    jobject object =
-        new_object(env, "pawl/Entry", "(" STRING STRING STRING STRING STRING "JJJJZZI)V",
-                   new_string(env, entry->name), new_string(env, entry->label),
-                   new_string(env, entry->host), new_string(env, entry->user),
-                   new_string(env, entry->command), entry->pid, entry->token, entry->since_ms,
-                   entry->remaining_ms, entry->held != 0, entry->shared != 0, entry->position);
+    jobject object = new_object(
+        env, "pawl/Entry", "(" STRING STRING STRING STRING STRING "JJJJZZIZ)V",
+        new_string(env, entry->name), new_string(env, entry->label), new_string(env, entry->host),
+        new_string(env, entry->user), new_string(env, entry->command), entry->pid, entry->token,
+        entry->since_ms, entry->remaining_ms, entry->held != 0, entry->shared != 0, entry->position,
+        entry->detached != 0);
     if (object) (*env)->CallBooleanMethod(env, listing->list, listing->add, object);
 
     bool failed = (*env)->ExceptionCheck(env);

@@ -11,7 +11,8 @@ static bool check_lock(JNIEnv *env, jlong lock, int code, const pawl_error *erro
 
 jboolean NATIVE(acquire, jlong client, jobjectArray encoded_names, jlong wait_ms, jlong ttl_ms,
                 jlong max_hold_ms, jboolean shared, jint slots, jboolean fixed, jbyteArray label,
-                jlong enclosing, jlong id, jlong budget_ms, jlongArray ret_lock) {
+                jbyteArray ticket, jlong enclosing, jlong id, jlong budget_ms,
+                jlongArray ret_lock) {
     const char *names[PAWL_MAX_NAMES];
     jsize count = (*env)->GetArrayLength(env, encoded_names);
     assert(count >= 1 && count <= PAWL_MAX_NAMES);
@@ -27,7 +28,7 @@ jboolean NATIVE(acquire, jlong client, jobjectArray encoded_names, jlong wait_ms
         (*env)->DeleteLocalRef(env, name);
     }
 
-    name_buffer label_buffer;
+    name_buffer label_buffer, ticket_buffer;
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
     options.wait_ms = wait_ms;
     options.ttl_ms = ttl_ms;
@@ -36,6 +37,7 @@ jboolean NATIVE(acquire, jlong client, jobjectArray encoded_names, jlong wait_ms
     options.slots = slots;
     options.fixed = fixed;
     options.label = read_name(env, label, label_buffer);
+    options.ticket = read_name(env, ticket, ticket_buffer);
     options.also = count > 1 ? names + 1 : NULL;
     options.n_also = (size_t)count - 1;
     options.enclosing = to_pointer(enclosing);
@@ -107,6 +109,13 @@ void NATIVE(releaseAfter, jlong lock, jlong delay_ms) {
     pawl_error error = PAWL_ERROR_INIT;
     check_lock(env, lock, pawl_release_after(to_pointer(lock), delay_ms, DEFAULT_WAIT, &error),
                &error);
+}
+
+jstring NATIVE(detach, jlong lock, jlong ttl_ms) {
+    char ticket[PAWL_TICKET_SIZE];
+    pawl_error error = PAWL_ERROR_INIT;
+    int code = pawl_detach(to_pointer(lock), ttl_ms, DEFAULT_WAIT, ticket, &error);
+    return check_lock(env, lock, code, &error) ? new_string(env, ticket) : NULL;
 }
 
 /* Java keeps a pawl_period as opaque bytes. */

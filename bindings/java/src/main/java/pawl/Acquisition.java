@@ -55,7 +55,7 @@ final class Acquisition {
             long[] lock = new long[1];
             boolean done = Native.acquire(pointer, encoded, options.timeoutMs, options.ttlMs,
                     options.maxHoldMs, options.shared, options.slots, options.fixed, options.label,
-                    enclosing, id, budgetMs, lock);
+                    options.ticket, enclosing, id, budgetMs, lock);
             handle = new Handle(lock[0], client.handle.blocking, Native::freeLock, this::notHeld);
             if (done) granted.complete(null);
         };

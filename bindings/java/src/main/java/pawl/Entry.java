@@ -6,6 +6,7 @@ package pawl;
  * @param sinceMillis when it acquired the lock or began to wait, in milliseconds since 1970
  * @param remainingMillis the rest of its lease
  * @param position its place in the queue, starting at 1, or 0 for a holder or a delayed break
+ * @param detached whether the lock is held for a ticket; the entry then describes who detached it
  */
 public record Entry(
         String name,
@@ -19,4 +20,5 @@ public record Entry(
         long remainingMillis,
         boolean held,
         boolean shared,
-        int position) {}
+        int position,
+        boolean detached) {}

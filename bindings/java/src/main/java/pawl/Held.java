@@ -43,6 +43,24 @@ public final class Held extends LockView implements AutoCloseable {
     }
 
     /**
+     * Ends this hold, keeps the lock reserved for ttl, and returns a ticket for one caller in any
+     * process. See {@link LockOptions#withTicket}. This closes the lock, unless it is refused.
+     *
+     * @throws UnsupportedOperationException on file:, PostgreSQL and Redlock, and for a shared lock,
+     *     a set or a slot; the lock is still held, as after an IllegalArgumentException
+     * @throws LockLostException if the lock was lost before
+     * @throws UnreachableException if there is no ticket, and the lock is released
+     */
+    public String detach(Duration ttl) {
+        try {
+            return handle.callBlocking(
+                    Native.FOREVER, lock -> Native.detach(lock, Native.millis(ttl)));
+        } finally {
+            if (!isHeld()) close();
+        }
+    }
+
+    /**
      * Releases the lock, even in an interrupted thread, and waits up to 5 seconds for the reply.
      * If another thread or {@link #closeAsync} has started the release, this reports its result.
      * Repeating the call in the same thread does nothing. A release that the service does not

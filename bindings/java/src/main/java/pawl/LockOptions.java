@@ -11,6 +11,7 @@ public final class LockOptions extends Options<LockOptions> {
     int slots;
     boolean fixed;
     byte[] label;
+    byte[] ticket;
 
     /** Creates the default options. */
     public LockOptions() {}
@@ -52,6 +53,14 @@ public final class LockOptions extends Options<LockOptions> {
     /** Overrides the client's label. */
     public LockOptions withLabel(String text) {
         return with(copy -> copy.label = Native.encodeName(text));
+    }
+
+    /**
+     * Adopts the lock that {@link Held#detach} has reserved, at once and with a higher token. A
+     * ticket works once, and then causes an {@link InvalidTicketException}.
+     */
+    public LockOptions withTicket(String text) {
+        return with(copy -> copy.ticket = Native.encodeName(text));
     }
 
     void requireExclusive(String method) {

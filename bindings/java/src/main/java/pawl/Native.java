@@ -66,7 +66,7 @@ final class Native {
         byte[] bytes = encode(name);
         if (name.isEmpty() || bytes.length - 1 > MAX_NAME_BYTES) {
             throw new IllegalArgumentException(
-                    "a name or label is empty or longer than " + MAX_NAME_BYTES + " bytes");
+                    "a name, label or ticket is empty or longer than " + MAX_NAME_BYTES + " bytes");
         }
         return bytes;
     }
@@ -111,6 +111,7 @@ final class Native {
             case 12 -> new ClosedException(message);
             case 14 -> new SkippedException(message);
             case 15 -> new DeadlockException(message);
+            case 16 -> new InvalidTicketException(message);
             case 101 -> new StaleTokenException(message);
             case 102 -> new WrongLockException(message);
             case 103, 104 -> new BadTokenException(message);
@@ -146,7 +147,7 @@ final class Native {
     // These two return false if the result will arrive as an event.
     static native boolean acquire(long client, byte[][] names, long waitMs, long ttlMs,
             long maxHoldMs, boolean shared, int slots, boolean fixed, byte[] label,
-            long enclosing, long id, long budgetMs, long[] lock);
+            byte[] ticket, long enclosing, long id, long budgetMs, long[] lock);
     static native boolean release(long lock, long budgetMs);
 
     static native void freeLock(long lock);
@@ -159,6 +160,7 @@ final class Native {
     static native void verify(long lock);
     static native void extend(long lock, long ttlMs);
     static native void releaseAfter(long lock, long delayMs);
+    static native String detach(long lock, long ttlMs);
 
     static native byte[] period(long client, byte[] name, long periodMs, long offsetMs);
     static native String periodId(byte[] period);

@@ -13,6 +13,12 @@ final class BalanceWorker {
         String role = args[0];
         var ttl = Duration.ofSeconds(role.equals("contend") ? 1 : 45);
         var locks = new Client(args[1], new ClientOptions().withTtl(ttl));
+        if (role.equals("relay")) {
+            Held lock = locks.acquire("relay", new LockOptions().withTicket(input.nextLine()));
+            System.out.println(lock.detach(Duration.ofMinutes(10)));
+            System.exit(0);
+        }
+
         var db = DriverManager.getConnection(Services.jdbcUrl(args[2]));
         db.setAutoCommit(false);
 

@@ -156,6 +156,19 @@ class ScopeTest {
     }
 
     @Test
+    void ticketHandsTheLockOverOnce() throws Exception {
+        var options = new LockOptions().withTicket(client.withLock(name, it -> it.detach(LONG)));
+        assertEquals(true, client.leader(name).orElseThrow().detached());
+
+        try (Held lock = client.acquire(name, options)) {
+            assertThrows(InvalidTicketException.class, () -> client.acquire(name, options));
+            assertThrows(IllegalArgumentException.class, () -> lock.detach(Duration.ZERO));
+            lock.check();
+        }
+        assertEquals(List.of(), client.inspect(name));
+    }
+
+    @Test
     void refusedDelayStillReleasesTheLock() throws Exception {
         for (Duration delay : List.of(LONG, LONG.negated())) {
             Held lock = client.acquire(name);
