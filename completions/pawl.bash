@@ -36,7 +36,8 @@ _pawl_takes_value() {
     case $1 in
     -u | --url | --log | --for | --on-lost | --receipt | --metrics-dir | -t | --ttl | -w | --wait | --timeout | -E | \
         --conflict-exit-code | --label | --grace | --hold-at-least | --max-hold | --every | --seal | --to | --floor | --lock | \
-        --token | --by | --older-than | --grant | --revoke | --slots | --also | --once-per | --period-offset) return 0 ;;
+        --token | --by | --older-than | --grant | --revoke | --slots | --also | --once-per | --period-offset | \
+        --ticket | --hand-over) return 0 ;;
     esac
     return 1
 }
@@ -108,11 +109,12 @@ _pawl() {
     fi
     local general="-v --verbose -q --quiet --log -h --help" service="-u --url"
     local lock="-t --ttl --label --for" wait="-w --wait --timeout"
-    local acquire="-n --nb --nonblock --nonblocking --nowait $wait -s --shared -x -e --exclusive -E --conflict-exit-code --max-hold --slots --also"
+    local acquire="-n --nb --nonblock --nonblocking --nowait $wait -s --shared -x -e --exclusive -E --conflict-exit-code --max-hold --slots --also --ticket"
     case $subcommand in
     run) options="$general $service $lock --json $acquire -o --close --grace --on-lost --hold-at-least --repeat --receipt --metrics-dir --seal --once-per --period-offset --rerun" ;;
-    hold) options="$general $service $lock --json $acquire -d --detach --metrics-dir" ;;
-    release | version) options="$general --json" ;;
+    hold) options="$general $service $lock --json $acquire -d --detach --hand-over --metrics-dir" ;;
+    release) options="$general $service --json --ticket" ;;
+    version) options="$general --json" ;;
     who | ls) options="$general $service --json $wait --slots" ;;
     doctor) options="$general $service $lock --json --acl --seal $wait" ;;
     watch) options="$general $service --json $wait --every --slots" ;;

@@ -19,7 +19,7 @@ set -l subcommands run hold release who ls watch break doctor init token fence d
 complete -c pawl -f
 complete -c pawl -n __fish_is_first_token -a run -d 'hold the lock while a command runs'
 complete -c pawl -n __fish_is_first_token -a hold -d 'hold a lock for a script and print events as JSON'
-complete -c pawl -n __fish_is_first_token -a release -d 'release a lock acquired with hold -d'
+complete -c pawl -n __fish_is_first_token -a release -d 'release a lock from hold -d or hold --hand-over'
 complete -c pawl -n __fish_is_first_token -a who -d 'show the holders and waiters of a lock'
 complete -c pawl -n __fish_is_first_token -a ls -d 'list all locks'
 complete -c pawl -n __fish_is_first_token -a watch -d 'show each change of holders and waiters'
@@ -37,7 +37,7 @@ complete -c pawl -s v -l verbose -d 'more messages'
 complete -c pawl -s q -l quiet -d 'fewer messages'
 complete -c pawl -l log -x -a 'text json' -d 'message format'
 complete -c pawl -s h -l help -d 'show help'
-complete -c pawl -n '__pawl_using run hold who ls watch break doctor init token fence demo' -s u -l url -x -a 'file: redis:// rediss:// redis+unix:// redis+sentinel:// redlock:// redlocks:// postgresql:// mysql:// etcd:// etcds:// kubernetes: mem:' -d 'URL of the lock service'
+complete -c pawl -n '__pawl_using run hold release who ls watch break doctor init token fence demo' -s u -l url -x -a 'file: redis:// rediss:// redis+unix:// redis+sentinel:// redlock:// redlocks:// postgresql:// mysql:// etcd:// etcds:// kubernetes: mem:' -d 'URL of the lock service'
 complete -c pawl -n '__pawl_using run hold release who ls watch break doctor token fence version' -l json -d 'print results as JSON'
 complete -c pawl -n '__pawl_using run hold who ls watch break doctor init token fence' -s w -l wait -l timeout -x -d 'how long to wait'
 
@@ -56,6 +56,8 @@ complete -c pawl -n '__pawl_using run hold' -l also -x -a '(__pawl_locks)' -d 'h
 complete -c pawl -n '__pawl_using run' -l once-per -x -d 'run only once in each period'
 complete -c pawl -n '__pawl_using run' -l period-offset -x -d 'allow for late or early starts'
 complete -c pawl -n '__pawl_using hold' -s d -l detach -d 'hold the lock in the background'
+complete -c pawl -n '__pawl_using hold' -l hand-over -x -d 'reserve the lock for this long and print a ticket'
+complete -c pawl -n '__pawl_using run hold release' -l ticket -x -d 'ticket of a lock that was handed over'
 complete -c pawl -n '__pawl_using run hold who watch break' -a '(__pawl_locks)' -d lock
 
 complete -c pawl -n '__pawl_using run' -l grace -x -d 'delay between SIGTERM and SIGKILL'

@@ -142,7 +142,7 @@ LOOP='exec 8<>never; while :; do read -rt 0.02 <&8; done'
 }
 
 @test "who, ls and watch print the same keys on every backend, and ls marks unknown values" {
-    entry_keys='["command","host","label","left_ms","overdue_ms","pid","shared","since","token","user"]'
+    entry_keys='["command","detached","host","label","left_ms","overdue_ms","pid","shared","since","token","user"]'
     assert_keys() {
         jq -es --argjson keys "$entry_keys" 'length == 1 and (.[0] | (keys - ["time"]) == ["held","holders","name","url","waiting"] and
             .held and (.holders | length) == 1 and ([.holders[], .waiting[] | keys] | unique) == [$keys])' <<<"$1"
