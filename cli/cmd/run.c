@@ -25,7 +25,7 @@ static const char usage[] =
     "  -x, -e, --exclusive       acquire an exclusive lock (default)\n"
     "      --slots N             allow N holders at once; CMD gets PAWL_SLOT, from 1 to N\n"
     "      --also NAME           hold this lock too; CMD gets PAWL_TOKEN_2 and so on; repeatable\n"
-    "      --ticket TICKET       adopt the lock from pawl hold --hand-over; also env:VARIABLE\n"
+    "      --ticket TICKET       adopt a lock that was handed over; also env:VARIABLE\n"
     "      --once-per DUR        run CMD on only one host in each period of the local clock\n"
     "      --period-offset DUR   allow for starts that are late (12h) or early (-1m)\n"
     "      --rerun               with --once-per, forget that CMD has run in this period\n"

@@ -3,7 +3,6 @@
 load helper
 setup() {
     pawl_setup
-    file_url=$PAWL_URL
     export PAWL_URL=$PAWL_TEST_REDIS
     cd "$BATS_TEST_TMPDIR"
 }
@@ -53,7 +52,7 @@ teardown() { redis-cli -p "$PAWL_TEST_REDIS_PORT" FLUSHALL; }
 }
 
 @test "a lock that cannot be handed over is refused and released" {
-    for options in -s "--slots 2" "--also m" "-u $file_url"; do
+    for options in -s "--slots 2" "--also m" "-u file:$PWD"; do
         run -119 pawl hold $options --hand-over 1h n
     done
     [ -z "$(pawl ls)" ]

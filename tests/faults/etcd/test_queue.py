@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from faults.test_waiters import serve
-from harness.libpawl import Busy, Client, Lost, shim_variable
+from harness.libpawl import Busy, Client, Lost, Unsafe, shim_variable
 from harness.process import background, defer
 from harness.timing import FULL, PATIENCE, SLACK, TTL, takes, wait_until
 
@@ -16,6 +16,16 @@ def start_etcdctl(etcd, file):
     script = "touch $0; while [ -e $0 ]; do sleep 0.05; done"
     return background("etcdctl", f"--endpoints={etcd.address}", "--dial-timeout=30s", "lock",
                       "--ttl=300", "--", "/locks/n", "sh", "-c", script, file)
+
+
+def test_adoption_is_refused_while_etcdctl_waits(etcd, directory):
+    client = Client(etcd.url)
+    ticket = client.acquire().detach()
+    start_etcdctl(etcd, directory / "granted")
+    etcd.await_keys(2)
+    with pytest.raises(Unsafe, match="another program"):
+        client.acquire(ticket=ticket)
+    assert client.inspect()[0].detached and not (directory / "granted").exists()
 
 
 # Guarantees: etcd-1
