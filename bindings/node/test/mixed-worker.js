@@ -45,6 +45,7 @@ async function serve(lock) {
 }
 
 if (role === 'relay') {
+  input.removeAllListeners('close');
   const { value: ticket } = await lines.next();
   console.log(await locks.request('relay', { ticket }, (lock) => lock.detach(600_000)));
   process.exit();
