@@ -96,7 +96,7 @@ static void test_copy_respects_both_struct_sizes(void **data) {
 
 static void test_every_code_has_a_distinct_description(void **data) {
     (void)data;
-    for (int code = PAWL_OK; code <= PAWL_EDEADLOCK; code++) {
+    for (int code = PAWL_OK; code <= PAWL_ETICKET; code++) {
         assert_string_not_equal(pawl_strerror(code), "unknown code");
         for (int other = PAWL_OK; other < code; other++)
             assert_string_not_equal(pawl_strerror(code), pawl_strerror(other));
@@ -106,7 +106,7 @@ static void test_every_code_has_a_distinct_description(void **data) {
     assert_string_equal(pawl_strerror(PAWL_GNOTOKEN), "no token");
     assert_string_equal(pawl_strerror(PAWL_GNOTOKEN + 1), "unknown code");
     assert_string_equal(pawl_strerror(-1), "unknown code");
-    assert_string_equal(pawl_strerror(PAWL_EDEADLOCK + 1), "unknown code");
+    assert_string_equal(pawl_strerror(PAWL_ETICKET + 1), "unknown code");
 }
 
 int main(void) {

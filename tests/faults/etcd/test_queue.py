@@ -25,7 +25,7 @@ def test_adoption_is_refused_while_etcdctl_waits(etcd, directory):
     etcd.await_keys(2)
     with pytest.raises(Unsafe, match="another program"):
         client.acquire(ticket=ticket)
-    assert client.inspect()[0].detached and not (directory / "granted").exists()
+    assert len(client.inspect()) == 2 and not (directory / "granted").exists()
 
 
 # Guarantees: etcd-1
