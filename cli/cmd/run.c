@@ -123,8 +123,14 @@ static int parse_command(struct run_options *options, int n, char **operands) {
             EXIT_FAILED, options->name,
             "a command is missing; use 'pawl run %s COMMAND', or 'pawl hold -d %s' in a script",
             options->name, options->name);
+
+    /* Without a misplaced --ticket, pawl would wait until its own reservation has expired. */
     options->command = operands + 1 + skip;
-    return 0;
+    if (!skip && *operands[1] == '-')
+        return log_error(EXIT_FAILED, options->name,
+                         "'%s' is not a command; options of pawl run must come before NAME",
+                         operands[1]);
+    return reject_secret("the command", options->command[0]);
 }
 
 static int parse_arguments(int argc, char **argv, struct run_options *options) {

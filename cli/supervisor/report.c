@@ -224,7 +224,6 @@ void report_failed_run(const struct run *run, const struct run_result *result, i
 }
 
 int report_result(const struct run *run, const struct run_result *result) {
-    bool misplaced_option = !run->fence_only && *run->options.command[0] == '-';
     switch (result->outcome) {
     case OUTCOME_RAN:
         return report_ran(run, result);
@@ -238,9 +237,8 @@ int report_result(const struct run *run, const struct run_result *result) {
         return report_not_acquired(run, result);
     case OUTCOME_CANNOT_EXEC:
         return log_error(result->exec_errno == ENOENT ? EXIT_NOT_FOUND : EXIT_CANNOT_EXEC,
-                         run->options.name, "cannot run %s: %s%s", run->options.command[0],
-                         strerror(result->exec_errno),
-                         misplaced_option ? " (options of pawl run must come before NAME)" : "");
+                         run->options.name, "cannot run %s: %s", run->options.command[0],
+                         strerror(result->exec_errno));
     case OUTCOME_CANCELLED:
         return 128 + result->status;
     case OUTCOME_NONE:

@@ -60,7 +60,7 @@ release_holder() { touch free; wait "$pid"; pid=; }
     [ "$output" = '$HOME' ]
     run --separate-stderr -127 pawl run n -- -- true
     assert_stderr_contains "cannot run --:"
-    run --separate-stderr -127 pawl run n -w 5 true
+    run --separate-stderr -125 pawl run n -w 5 true
     assert_stderr_contains "options of pawl run must come before NAME"
 }
 

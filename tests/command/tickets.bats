@@ -26,6 +26,13 @@ teardown() { redis-cli -p "$PAWL_TEST_REDIS_PORT" FLUSHALL; }
     run -1 pawl who -q n
 }
 
+@test "a ticket after the name is refused before pawl waits for its own reservation" {
+    ticket=$(pawl hold --hand-over 1h n)
+    run -125 pawl run -n n --ticket "$ticket" -- true
+    run -125 pawl run -n n "$ticket" -- true
+    pawl release --ticket "$ticket" n
+}
+
 @test "release and break free a detached lock, as does a ticket that cannot be printed" {
     ticket=$(pawl hold --hand-over 1h n)
     pawl release --json --ticket "$ticket" n | jq -e '.event == "released"'
