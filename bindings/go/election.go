@@ -117,7 +117,7 @@ func (e *Entry) identity() Entry {
 
 func isPermanent(err error) bool {
 	switch codeOf(err) {
-	case ErrInvalid, ErrUnsupported, ErrDenied, ErrUnsafe, ErrClosed, ErrCanceled:
+	case ErrInvalid, ErrUnsupported, ErrDenied, ErrUnsafe, ErrClosed, ErrCanceled, ErrTicket:
 		return true
 	}
 	return false

@@ -184,7 +184,15 @@ func TestTicketHandsTheLockOverOnce(t *testing.T) {
 	second := must(locks.Lock(ctx, "job", pawl.Ticket(ticket)))
 	equal(t, second.Token() > first.Token(), true)
 	expect(t, errorOf(locks.Lock(ctx, "job", pawl.Ticket(ticket))), pawl.ErrTicket)
+	expect(t, locks.Lead(ctx, "job", doNothing, pawl.Ticket(ticket)), pawl.ErrTicket)
 	expect(t, second.Unlock(), nil)
+
+	expect(t, locks.Do(ctx, "scoped", func(ctx context.Context, lock *pawl.Lock) error {
+		ticket = must(lock.Detach(time.Hour))
+		<-ctx.Done()
+		return nil
+	}), nil)
+	expect(t, locks.Do(ctx, "scoped", doNothing, pawl.Ticket(ticket)), nil)
 
 	reader := must(locks.Lock(ctx, "job", pawl.Shared()))
 	expect(t, errorOf(reader.Detach(time.Hour)), pawl.ErrUnsupported)
