@@ -75,6 +75,7 @@ class Lock {
   }
 
   async releaseAfter(delay) {
+    while (this.#detaching) await this.#detaching;
     try {
       validate.duration(delay, 'delay');
       this.check();

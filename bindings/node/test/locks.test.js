@@ -260,7 +260,14 @@ test('a ticket hands the lock over once', async (t) => {
   await assert.rejects(client.acquire('a', { ticket }), pawl.InvalidTicketError);
   await assert.rejects(lock.detach(0), pawl.InvalidArgumentError);
   const [next] = await Promise.all([lock.detach(HOUR), lock.release()]);
-  assert.ok((await client.request('a', { ticket: next }, ({ token }) => token)) > lock.token);
+
+  const last = await client.acquire('a', { ticket: next });
+  assert.ok(last.token > lock.token);
+  const [final] = await Promise.all([
+    last.detach(HOUR),
+    assert.rejects(last.releaseAfter(HOUR), pawl.LockLostError),
+  ]);
+  await client.request('a', { ticket: final }, () => {});
 
   const reader = await client.acquire('a', { mode: 'shared' });
   await assert.rejects(reader.detach(HOUR), pawl.UnsupportedError);
