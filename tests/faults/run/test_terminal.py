@@ -40,9 +40,10 @@ class Terminal:
         self.expect(PROMPT)
 
     def hang_up(self):
-        self.file.close()
+        """Only the kernel signals the job. A shell that noticed the hangup would do so too."""
         self.bash.kill()
         self.bash.wait()
+        self.file.close()
 
     def resize(self, columns, rows):
         ioctl(self.master, termios.TIOCSWINSZ, struct.pack("4H", rows, columns, 0, 0))
