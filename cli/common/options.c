@@ -122,9 +122,9 @@ static int store_ticket(const struct subcommand *subcommand, const char **ret, c
 
 int reject_secret(const char *description, const char *argument) {
     if (!secrets_hidden_in(argument)) return 0;
-    return log_error(
-        EXIT_FAILED, NULL, "%s '%s' looks like a %s; check the order of the arguments", description,
-        argument, ticket_is_well_formed(secrets_reveal(argument)) ? "ticket" : "connection string");
+    return log_error(EXIT_FAILED, NULL, "%s '%s' looks like a %s; check the order of the arguments",
+                     description, argument,
+                     ticket_starts(secrets_reveal(argument)) ? "ticket" : "connection string");
 }
 
 /* A URL is restored before use, and free text can stay redacted. Any other value identifies a file,

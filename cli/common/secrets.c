@@ -60,7 +60,7 @@ static bool hide_argument(char **argument) {
     char *original = *argument;
     int length = option_length(original);
     const char *value = original + length;
-    bool is_ticket = ticket_is_well_formed(value);
+    bool is_ticket = ticket_starts(value);
     if (!is_ticket && !redact_is_connection_string(value)) return true;
 
     char *redacted = is_ticket ? strdup(REDACTED) : url_redact(value);

@@ -30,14 +30,13 @@ void ticket_create(const char *scheme, const char *name, char ret[PAWL_TICKET_SI
     format_checksum(ret, scheme, name, ret + CHECKSUM_OFFSET);
 }
 
-bool ticket_is_well_formed(const char *text) {
+bool ticket_starts(const char *text) {
     return strncmp(text, PREFIX, SECRET_OFFSET) == 0 &&
-           SECRET_OFFSET + strspn(text + SECRET_OFFSET, "0123456789abcdef") == LENGTH &&
-           !text[LENGTH];
+           SECRET_OFFSET + strspn(text + SECRET_OFFSET, "0123456789abcdef") == LENGTH;
 }
 
 int ticket_check(const char *text, const char *scheme, const char *name, pawl_error *error) {
-    if (!ticket_is_well_formed(text))
+    if (!ticket_starts(text) || text[LENGTH])
         return error_set(error, PAWL_EINVALID, NULL,
                          "the ticket is %s; pass the %d characters that detaching returned",
                          *text ? "malformed" : "empty", LENGTH);

@@ -12,8 +12,8 @@
 
 void ticket_create(const char *scheme, const char *name, char ret[PAWL_TICKET_SIZE]);
 
-/* Returns whether `text` has the form of a ticket. */
-bool ticket_is_well_formed(const char *text);
+/* Returns whether `text` starts with a ticket. A pasted one is often followed by white space. */
+bool ticket_starts(const char *text);
 
 /* Returns PAWL_EINVALID unless `text` is a ticket for this lock. The error does not quote it. */
 int ticket_check(const char *text, const char *scheme, const char *name, pawl_error *error);

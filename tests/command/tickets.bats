@@ -48,6 +48,7 @@ teardown() { redis-cli -p "$PAWL_TEST_REDIS_PORT" FLUSHALL; }
     {
         redis-cli -p "$PAWL_TEST_REDIS_PORT" GET pawl:n
         pawl release "$ticket" || true
+        pawl release "$ticket " || true
         pawl run "$ticket" -- true || true
         pawl run --ticket "${ticket}0" n -- true || true
         pawl run -v --receipt receipt --ticket "$ticket" n -- sh -c 'cat /proc/$PPID/cmdline; env'
