@@ -590,7 +590,7 @@ def test_generated_programs_find_the_mistakes(a, b):
 
 
 def increment_forever(naive):
-    """Counts each increment in a log that follows it, so a kill can only hide an increment."""
+    """Logs each value after it was accepted. A value that is logged twice is a lost increment."""
     file_locks, counter = pawl.Client("file:."), Path("data/counter")
     with open("accepted", "ab", 0) as accepted, open("refused", "ab", 0) as refused:
         while True:
@@ -599,20 +599,23 @@ def increment_forever(naive):
             draft = Path(f"draft.{grant.token}")
             try:
                 pawl.seal("data", grant)
-                draft.write_text(str(int(counter.read_text()) + 1))
-                if naive:  # The check and the rename are two steps.
+                value = int(counter.read_text()) + 1
+                if naive:  # The check and the write are two steps.
                     pawl.seal("data", grant)
+                draft.write_text(str(value))
+                time.sleep(random.uniform(0, 0.002))
+                if naive:
                     draft.replace(counter)
                 else:
                     pawl.fenced_replace(draft, counter, grant)
-                accepted.write(b".")
+                accepted.write(b"%d\n" % value)
             except (pawl.StaleToken, pawl.Timeout):
-                refused.write(b".")
+                refused.write(b"\n")
             time.sleep(random.uniform(0, 0.02))
 
 
 def lost_increments(naive, faults):
-    """Pauses or kills one holder after another. Returns how many logged increments are missing."""
+    """Pauses or kills one holder after another. Returns the number of lost increments."""
     Path("data").mkdir()
     Path("data/counter").write_text("0")
     Path("accepted").touch()
@@ -620,7 +623,7 @@ def lost_increments(naive, faults):
     holders = [process.Child(increment_forever, naive) for _ in range(RACERS)]
 
     def count(log):
-        return Path(log).stat().st_size
+        return Path(log).read_bytes().count(b"\n")
 
     for fault in itertools.count(1):
         index = random.randrange(RACERS)
@@ -638,14 +641,14 @@ def lost_increments(naive, faults):
     assert all(holder.is_alive() for holder in holders)
     for holder in holders:
         holder.stop()
-    lost = count("accepted") - int(Path("data/counter").read_text())
+    lost = count("accepted") - len(set(Path("accepted").read_text().split()))
     print(f"{fault} faults: {count('accepted')} accepted, {count('refused')} refused, {lost} lost")
     return lost
 
 
 # Guarantees: fence-14
 def test_a_directory_loses_no_update_to_paused_and_killed_holders():
-    assert lost_increments(naive=False, faults=3000 if FULL else 100) <= 0
+    assert lost_increments(naive=False, faults=3000 if FULL else 100) == 0
 
 
 @pytest.mark.full
