@@ -10,7 +10,9 @@
 #define PAUSE_DIVISOR 16
 #define MIN_PAUSE_MS 2
 #define MAX_PAUSE_MS 100
-#define SLOTS_PER_PAUSE 256 /* each further 256 slots lengthen both limits, to bound the load */
+
+/* A large semaphore costs more to scan, so the pauses grow with each multiple of this size. */
+#define SLOTS_PER_PAUSE 256
 
 /* The other lines scan only in case the holder of the turnstile does not. */
 #define QUEUED_PAUSE_MS 1000

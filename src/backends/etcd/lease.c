@@ -45,7 +45,7 @@ static int compare_keys(const void *a, const void *b) {
     return strcmp(((const struct listed_key *)a)->name, ((const struct listed_key *)b)->name);
 }
 
-/* Another program can attach its own keys to the lease. Those of pawl contain the lease's ID. */
+/* Other programs can attach keys to the lease. The name of a pawl key contains the lease's ID. */
 static bool is_lock_key(ProtobufCBinaryData key, const char *id) {
     return key.len > 0 && memmem(key.data, key.len, id, strlen(id)) &&
            !memchr(key.data, 0, key.len);
