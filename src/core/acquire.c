@@ -269,7 +269,8 @@ static void handle_failure(pawl_lock *lock, const struct call *call) {
 
     bool retry = attempt_retry_failure(attempt, classify_failure(call), now);
     const pawl_lock *blocker = find_blocker(lock);
-    if (!retry && (recently_busy || (blocker && blocker->state == LOCK_HELD))) {
+    bool is_held = recently_busy || (blocker && blocker->state == LOCK_HELD);
+    if (!retry && is_held && attempt_wait_is_over(attempt, now)) {
         fail_busy(lock, lock);
         return;
     }

@@ -273,6 +273,23 @@ static void test_hangup_of_a_closed_connection_is_ignored(void **state) {
     pawl_close(client);
 }
 
+static void test_unlimited_wait_behind_a_fixed_lease_does_not_time_out(void **state) {
+    (void)state;
+    struct fault *fault = fault_new(1);
+    pawl_client *client = open_client(fault_backend(fault, &mem_backend), 60000);
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    pawl_lock *first, *second;
+    options.fixed = 1;
+    assert_int_equal(pawl_acquire(client, "fixed", &options, &first, &error), PAWL_OK);
+
+    fault_inject_once(fault, FAULT_ACQUIRE, FAULT_REFUSED);
+    assert_int_equal(pawl_acquire_async(client, "fixed", NULL, NULL, &second, &error), PAWL_OK);
+    assert_int_equal(pawl_wait(second, PAWL_FOREVER, &error), PAWL_EUNREACHABLE);
+
+    pawl_close(client);
+    fault_free(fault);
+}
+
 static void test_session_does_not_acquire_a_name_that_it_failed_to_release(void **state) {
     (void)state;
     struct fault *fault = fault_new(1);
@@ -366,6 +383,7 @@ int main(void) {
         cmocka_unit_test(test_acquire_timeout_resets_the_connection),
         cmocka_unit_test(test_renewal_is_repeated_on_a_new_connection),
         cmocka_unit_test(test_hangup_of_a_closed_connection_is_ignored),
+        cmocka_unit_test(test_unlimited_wait_behind_a_fixed_lease_does_not_time_out),
         cmocka_unit_test(test_session_does_not_acquire_a_name_that_it_failed_to_release),
         cmocka_unit_test(test_late_replies_leak_no_locks),
         cmocka_unit_test(test_disconnects_leak_no_locks),
