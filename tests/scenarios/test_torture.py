@@ -195,6 +195,14 @@ def test_crash_excuses(case):
     assert after_a_crash(holds) == (permitted, {violation: 1} if violation else {})
 
 
+def test_crash_excuses_the_grant_of_a_session_after_any_pause():
+    standby = object.__new__(deployments.PostgreSQLStandby)
+    standby.injected = [Fault(0, "crash", 0, 1, began=10, ended=10)]
+    for requested, counts in (9, {}), (10.5, {"token_fell": 1}):
+        holds = [grant(2, 11, 12, 13), grant(1, requested, 20, 21)]
+        assert history.check(holds, standby.can_have_lost).counts == counts
+
+
 def test_crash_excuses_all_locks_that_share_a_hash_slot():
     assert after_a_crash(EXCUSES["only the locks of its shard"][0], "{pawl}:") == (2, {})
 

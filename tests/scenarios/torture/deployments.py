@@ -37,6 +37,7 @@ class Deployment:
     restart_gap = 0  # the least time between restarts, for servers that start slowly
     has_shared_mode = True
     has_tickets = True
+    has_leases = True
     needs_init = False
     dialect = None  # of a fence on the service; None if it has none, or a failover can lose it
 
@@ -82,8 +83,9 @@ class Deployment:
 
     def can_have_lost(self, hold, before):
         """Return whether a fault can have destroyed the grant of `hold`; see history.check."""
-        # The lease was valid on arrival, so the service had the grant less than one TTL before.
-        granted = max(hold.requested, hold.start - self.ttl)
+        # A lease was valid on arrival, so the service had the grant less than one TTL before. A
+        # session's grant has no such limit, and a paused client can read it after any time.
+        granted = max(hold.requested, hold.start - self.ttl) if self.has_leases else hold.requested
 
         # A cluster replica starts its election up to a second after the primary is marked as
         # failed, even if that has returned. The primary acknowledges writes until it learns that.
@@ -192,7 +194,7 @@ class Redlock(Redis):
 
 
 class PostgreSQL(Deployment):
-    needs_init, has_tickets, dialect = True, False, "postgresql"
+    needs_init, has_tickets, has_leases, dialect = True, False, False, "postgresql"
     permitted = "cut", "silence", "restart", "stop"  # A lock ends with its session.
 
     def start(self):
@@ -200,7 +202,7 @@ class PostgreSQL(Deployment):
 
 
 class PgBouncer(PostgreSQL):
-    size, permitted = 2, ("cut", "restart")
+    size, has_leases, permitted = 2, True, ("cut", "restart")
 
     def start(self):
         [server] = super().start()
@@ -309,7 +311,7 @@ class RedisSentinel(Replicated):
 
 
 class PostgreSQLStandby(Replicated):
-    size, needs_init, has_tickets = 2, True, False
+    size, needs_init, has_tickets, has_leases = 2, True, False, False
     faults = *CLIENT_FAULTS, "delay", "crash"  # Nothing but a failover ends a session.
 
     def start(self):
