@@ -54,7 +54,7 @@ use_mysql() {
     prefix=$(conda_packages mysql mysql-server=9)
     export PAWL_TEST_MYSQL_BINDIR=$prefix/bin
     "$prefix/bin/mysqld" --version | grep -F ' Ver 9.'
-    tests=(faults/mysql command/mysql.bats --backend mysql)
+    tests=(faults/mysql command/mysql.bats --backend mysql -n 2)
 }
 
 use_etcd() {
@@ -66,7 +66,7 @@ use_etcd() {
     fi
     ln -s -t "$bin" "$prefix"/usr/bin/*
     etcd --version | grep -F 'etcd Version: 3.5.'
-    tests=(faults/etcd/test_access.py command/{etcd_auth.bats,test_doctor_etcd.py} --backend etcd)
+    tests=(faults/etcd/test_access.py command/{etcd_auth.bats,test_doctor_etcd.py} --backend etcd -n 2)
 }
 
 use_kubernetes() {
