@@ -37,16 +37,16 @@ def test_holder_detects_a_partition_before_the_lock_is_freed(db):
         lock, successor = Client(db.url, ttl=3).acquire(), Client(db.url).start()
         with Stopwatch() as watch:
             isolate_backend(db.backend())
-            assert drop_incoming_packets(*lock.holding_fds)
+            partitioned = any(map(drop_incoming_packets, lock.holding_fds))
             first = readable([lock.lost_fd, successor.client], PATIENCE)
             assert lock.lost_within(PATIENCE)
             successor.await_grant()
         assert watch.active <= 3 + 2
         successor.release()
 
-        # A stall of this process can hide the order.
+        # A stall can hide the order, or end the lock before the partition is complete.
         assert first == [lock.lost_fd] or watch.stalled >= 0.4
-        return first == [lock.lost_fd]
+        return partitioned and first == [lock.lost_fd]
 
     wait_until(loss_comes_first, 30)
 
