@@ -154,7 +154,7 @@ static bool deliver_lock(struct row *const rows[], size_t n, const pawl_entry *s
     int n_own_listed = 0;
     bool keep_going = true;
 
-    /* A key has the name of any own lock. Other rows keep the service's spelling. */
+    /* If the service stores only a key, use the name of a lock of this client with that key. */
     const char *name = NULL;
     for (size_t i = 0; i < n && rows[i]->record.identity.has_key; i++)
         if (rows[i]->origin != SERVICE_HOLDER && rows[i]->origin != SERVICE_WAITER)
