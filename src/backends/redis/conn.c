@@ -1,4 +1,5 @@
 #include "backends/redis/conn.h"
+#include "backends/redis/batch.h"
 #include "backends/redis/cluster.h"
 #include "backends/redis/sentinel.h"
 #include "net/drive.h"
@@ -48,6 +49,7 @@ static void abort_conn(struct backend_conn *conn, const pawl_error *cause) {
 }
 
 void redis_disconnect(struct backend_conn *conn, enum close_mode mode) {
+    if (mode != CLOSE_FORKED) redis_send_batches(conn); /* only buffers them, so they fail unsent */
     close_links(conn, mode, NULL);
     if (conn->watch) resp_link_close(&conn->watch->link, mode);
     if (conn->cluster) redis_cluster_free(conn->cluster);
@@ -60,6 +62,7 @@ int redis_conn_nodes(struct backend_conn *conn, struct redis_node ***ret) {
 }
 
 enum conn_status redis_flush(struct backend_conn *conn, pawl_error *error) {
+    redis_send_batches(conn);
     if (conn->watch) resp_link_flush(&conn->watch->link);
     if (conn->cluster)
         redis_cluster_flush(conn->cluster);

@@ -281,6 +281,7 @@ void redis_acquire(struct backend_conn *conn, struct call *call) {
 
     /* The lease counts from the submission, so the core must do any later retries. */
     script.command.retry_ms = request->ttl_ms / 4;
+    script.command.may_batch = script.command.script == &script_acquire && !state->granted;
     submit(conn, &script.command, on_acquire, call);
 }
 
@@ -363,6 +364,7 @@ void redis_release(struct backend_conn *conn, struct call *call) {
     resp_arg(&script.args, script.grant, RESP_GRANT_LEN);
     add_time_arg(&script);
     script.command.retry_ms = RELEASE_RETRY_MS;
+    script.command.may_batch = script.command.script == &script_release;
     submit(conn, &script.command, on_first_release, call);
 }
 

@@ -44,6 +44,7 @@ redis_scripts = custom_target(
 redis_files = files(
   'admin.c',
   'backend.c',
+  'batch.c',
   'cluster.c',
   'conn.c',
   'connect.c',

@@ -5,6 +5,7 @@
  *     lua/handover.lua     the queue, and how a lock passes to a waiter
  *     lua/next_token.lua   how tokens keep rising after a failover
  *     lua/group.lua        shared locks
+ *     batch.h              how concurrent calls share a script call
  *     cluster.h            routing in a Redis Cluster
  *     connect.c            proxies
  *     sentinel.h           following the primary through Redis Sentinel */
@@ -48,10 +49,13 @@ struct backend_conn {
     bool spread;                  /* the locks are in different slots of a cluster */
     struct sentinel_watch *watch; /* NULL without sentinels */
     LIST_OF(redis_request) requests; /* in flight, oldest first */
+    LIST_OF(redis_request) ready;    /* those that wait for the flush; see batch.h */
     int64_t timer_ns;                /* when to call redis_run_timers(), or INT64_MAX */
     enum conn_status status;
     pawl_error error;    /* why the status is not CONN_OK */
     bool saw_clock_rule; /* the latest token did not come from the count rule */
+    bool has_probed;     /* see "sharded servers" in batch.c */
+    int n_probes_agreed;
 
     struct resp_subscriber *subscriber; /* NULL unless this is the subscription */
     uint64_t subscribed_primaries;      /* see struct redis_topology */

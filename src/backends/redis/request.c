@@ -109,8 +109,6 @@ void redis_fail_postponed(struct backend_conn *conn) {
 
 /* --- retries --- */
 
-static void send_request(struct redis_request *request);
-
 static bool can_reroute(const struct redis_request *request) {
     return request->conn->cluster && request->conn->status != CONN_BROKEN && request->handler &&
            !request->command.node;
@@ -149,7 +147,7 @@ static bool follow_redirect(struct redis_request *request, const char *error) {
     request->node = node;
     request->asking = resp_error_has_code(error, "ASK");
     request->send_source = false;
-    send_request(request);
+    redis_send_request(request);
     return true;
 }
 
@@ -184,7 +182,7 @@ static bool learn_counter(struct redis_request *request, const char *error) {
     return true;
 }
 
-static void on_reply(struct resp_outcome *outcome, void *data) {
+void redis_on_reply(struct resp_outcome *outcome, void *data) {
     struct redis_request *request = data;
     if (request->conn->cluster) request->node->progress_ns = clock_now_ns();
 
@@ -194,9 +192,9 @@ static void on_reply(struct resp_outcome *outcome, void *data) {
         finish(request, OP_OK, &outcome->reply);
     } else if (resp_reply_has_code(outcome->reply, "NOSCRIPT") && !request->send_source) {
         request->send_source = true;
-        send_request(request);
+        redis_send_request(request);
     } else if (learn_counter(request, outcome->reply->str)) {
-        send_request(request);
+        redis_send_request(request);
     } else if (!can_reroute(request) || !retry_in_cluster(request, &outcome->reply)) {
         fail_with_reply(request, &outcome->reply);
     }
@@ -220,14 +218,17 @@ struct redis_node *redis_route(const struct backend_conn *conn, const char *key,
     return slot_owner(conn, slot_of(conn, key, length));
 }
 
-/* Selects a node if the request has none. */
-static void send_request(struct redis_request *request) {
+struct resp_link *redis_use_link(struct redis_request *request) {
     struct backend_conn *conn = request->conn;
     struct redis_cluster *cluster = conn->cluster;
     assert(!request->retry_at_ns); /* the timer would send it a second time */
-    if (!request->node) request->node = slot_owner(conn, request->slot);
     if (cluster && conn->status != CONN_BROKEN) redis_cluster_use_node(cluster, request->node);
+    return &request->node->link;
+}
 
+void redis_send_request(struct redis_request *request) {
+    struct backend_conn *conn = request->conn;
+    struct resp_link *link = redis_use_link(request);
     struct resp_command wire = request->wire;
     char counter_key[COUNTER_KEY_SIZE];
     if (*request->counter_run_id) {
@@ -236,10 +237,9 @@ static void send_request(struct redis_request *request) {
         wire.extra_key = counter_key;
     }
 
-    struct resp_link *link = &request->node->link;
     if (request->asking)
         resp_link_send_argv(link, (const char *const[]){"ASKING", NULL}, NULL, NULL);
-    if (!resp_link_send_command(link, &wire, request->send_source, on_reply, request))
+    if (!resp_link_send_command(link, &wire, request->send_source, redis_on_reply, request))
         on_link_failure(request, false);
 }
 
@@ -266,12 +266,18 @@ void redis_submit(struct backend_conn *conn, const struct redis_command *command
     request->wire = resp_command_encode(command->script, command->n_keys, args, request->bytes);
 
     int key = command->script ? 0 : 1;
-    if (!request->node) request->slot = slot_of(conn, args->value[key], args->length[key]);
+    if (!request->node) {
+        request->slot = slot_of(conn, args->value[key], args->length[key]);
+        request->node = slot_owner(conn, request->slot);
+    }
 
     if (list_is_empty(&conn->requests)) conn->timer_ns = request->submitted_ns + TIMER_INTERVAL_NS;
     list_append(&conn->requests, request, link);
     if (conn->watch) redis_sentinel_poll(conn->watch);
-    send_request(request);
+    if (command->may_batch)
+        list_append(&conn->ready, request, ready_link);
+    else
+        redis_send_request(request);
 }
 
 void redis_store_result(struct redis_result *result, void *data) {
@@ -309,11 +315,11 @@ static void retry(struct redis_request *request) {
     resp_free_reply(&request->refusal);
     request->refusal = NULL;
     request->retry_at_ns = 0;
-    request->node = NULL;
+    request->node = slot_owner(request->conn, request->slot);
     request->asking = false;
     request->send_source = false;
     request->n_redirects = 0;
-    send_request(request);
+    redis_send_request(request);
 }
 
 /* The request stays on its link, but no longer refers to the caller. */

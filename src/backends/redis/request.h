@@ -18,6 +18,7 @@ struct redis_command {
     int n_keys;
     struct redis_node *node; /* overrides the selection */
     struct deadline deadline;
+    bool may_batch; /* see batch.h; a flush must follow before the next reply is processed */
 
     /* These optional limits apply only in a cluster. */
     int64_t retry_ms;          /* how long to retry with delays, or NO_RETRY */
@@ -43,6 +44,7 @@ typedef void redis_handler_fn(struct redis_result *result, void *data);
 
 struct redis_request {
     LIST_LINK(redis_request) link; /* in backend_conn.requests */
+    LIST_LINK(redis_request) ready_link;
     struct backend_conn *conn;
     struct redis_node *node;
     struct redis_command command; /* without `args` */
@@ -63,6 +65,11 @@ struct redis_request {
 
 void redis_submit(struct backend_conn *conn, const struct redis_command *command,
                   redis_handler_fn *handler, void *data);
+
+/* For batch.c: prepares and returns the link of a request, sends it, and handles its reply. */
+struct resp_link *redis_use_link(struct redis_request *request);
+void redis_send_request(struct redis_request *request);
+resp_handler_fn redis_on_reply;
 
 /* A handler that copies the result to `data`, a struct redis_result. The caller frees the reply. */
 redis_handler_fn redis_store_result;

@@ -3,7 +3,8 @@
 -- KEYS[1..3]  lock, leases and readers; see group.lua
 -- KEYS[4..6]  queue, token counter and identity
 --
--- The arguments and results are those of acquire.lua. The identity is always checked in full.
+-- The arguments and results are those of acquire.lua for one lock. The identity is always
+-- checked in full.
 --@include constants.lua
 local lock_key, leases_key, readers_key = KEYS[1], KEYS[2], KEYS[3]
 local queue_key, counter_key, identity_key = KEYS[4], KEYS[5], KEYS[6]

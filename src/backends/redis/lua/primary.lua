@@ -1,7 +1,12 @@
--- Returns a section of INFO, or '' if the server or the user's ACL does not allow it.
+-- Returns a section of INFO, or '' if the server or the user's ACL does not allow it. INFO is
+-- expensive, and the server's identity cannot change during a script.
+local sections = {}
 local function read_info(section)
-  local allowed, info = pcall(redis.call, 'INFO', section)
-  return allowed and info or ''
+  if not sections[section] then
+    local allowed, info = pcall(redis.call, 'INFO', section)
+    sections[section] = allowed and info or ''
+  end
+  return sections[section]
 end
 
 -- Raises an error on a replica, whose data may be stale. Returns INFO replication, or ''.

@@ -3,7 +3,7 @@
 -- KEYS[1..3]  lock, leases and readers; see group.lua
 -- KEYS[4..5]  queue and token counter; omitted to release while the cluster slot is migrating
 --
--- The arguments and results are those of release.lua.
+-- The arguments and results are those of release.lua for one lock.
 --@include constants.lua
 local lock_key, leases_key, readers_key = KEYS[1], KEYS[2], KEYS[3]
 local queue_key, counter_key = KEYS[4], KEYS[5]

@@ -1,7 +1,7 @@
 -- Passes a lock to another owner, with a new token. Waiters keep their places. If the caller already
 -- owns the lock, as after a lost reply, its lease restarts.
 --
--- KEYS     as for acquire.lua
+-- KEYS     as for acquire.lua with one lock
 -- ARGV[1]  request: OWNER TIME HOLDER_INFO
 -- ARGV[2]  TTL in milliseconds
 -- ARGV[3]  the request ID of the owner to replace
