@@ -224,6 +224,9 @@ struct call {
     struct lock_busy_info busy;
     pawl_error error;  /* after OP_FAILED or OP_INDETERMINATE */
     char warning[384]; /* a problem that did not fail the call, or "" */
+    /* With OP_FAILED or OP_INDETERMINATE: the call's batch has ended without a result for it. This
+     * is no error, and the core repeats the call by itself. See backend_caps.lock_batch. */
+    bool unbatched;
 
     struct call_list *completed; /* where call_complete puts the call */
     LIST_LINK(call) link;        /* free for the backend's use while it owns the call */
@@ -299,10 +302,13 @@ struct backend_caps {
     bool no_tokens; /* the URL has turned tokens off */
     /* The server ends a session that sends no request for the client's ttl. Waiters poll. */
     bool session_expires;
-    /* Pipelined acquires share one connection, so that the server receives them in order. */
+    /* Pipelined acquires share one connection, so that the backend receives them in order. */
     bool single_pipeline;
-    int renew_batch;         /* maximum number of leases per renew call */
-    int max_calls_per_conn;  /* maximum number of calls in flight, or 0 for the core's default */
+    int renew_batch;        /* maximum number of leases per renew call */
+    int max_calls_per_conn; /* maximum number of calls in flight, or 0 for the core's default */
+    /* Up to this many acquires, or as many releases, may exceed that limit if they are submitted
+     * together, because they share a request. Each is the first request for its purpose. */
+    int lock_batch;
     int max_grants_per_conn; /* with session operations; includes acquires in flight */
     int max_waiters;         /* with session operations; further waiters poll; 0 means no limit */
     int64_t ttl_min_ms;      /* of a lease */

@@ -54,7 +54,7 @@ use_mysql() {
     prefix=$(conda_packages mysql mysql-server=9)
     export PAWL_TEST_MYSQL_BINDIR=$prefix/bin
     "$prefix/bin/mysqld" --version | grep -F ' Ver 9.'
-    tests=(faults/mysql command/mysql.bats --backend mysql -n 2)
+    tests=(faults/mysql faults/test_batches.py command/mysql.bats --backend mysql -n 2)
 }
 
 use_etcd() {

@@ -2,7 +2,8 @@
  *
  * The core expects calls that never block. Each connection therefore has a thread, which takes the
  * submitted calls in order and runs the backend's operations. A descriptor tells the core when a
- * call has finished. The core puts only one call on a connection, and opens more as it needs them.
+ * call has finished. The core puts only one call or one batch on a connection, and opens more
+ * connections as it needs them.
  *
  * An operation in that thread has no time limit, because a late reply can still save a lease. When
  * the core gives up, it closes the connection, and that cancels the operation's deadline. */
@@ -31,6 +32,7 @@ struct backend_conn {
     pthread_t thread;
     int finished_fd; /* readable while `finished` has calls */
     int stop_fd;
+    struct call_list buffered; /* until the flush, so that the thread sees a whole batch */
 
     pthread_mutex_t mutex; /* protects the remaining fields */
     pthread_cond_t changed;
@@ -99,13 +101,23 @@ static enum op_result read_lease(struct backend_conn *conn, const char *name,
 
 /* --- jobs --- */
 
-static enum op_result run_acquire(struct backend_conn *conn, struct call *call,
-                                  struct deadline deadline) {
+static struct lease_record start_acquire(struct call *call) {
     struct lease_record lease = describe(call->request, 0);
     lease.later_names = call->later_names;
     lease.waited_ms = call->waited_ms;
     call->busy.retry_after_ms = POLL_INTERVAL_MS;
+    return lease;
+}
 
+static void store_grant(struct call *call, const struct lease_record *lease) {
+    call->grant->token = lease->token;
+    call->grant->remaining_ms = lease->ttl_ms;
+    call->grant->priv = lease->memo;
+}
+
+static enum op_result run_acquire(struct backend_conn *conn, struct call *call,
+                                  struct deadline deadline) {
+    struct lease_record lease = start_acquire(call);
     enum op_result result;
     if (call->replaced) {
         struct lease_record replaced = describe(call->replaced->request, 0);
@@ -114,11 +126,7 @@ static enum op_result run_acquire(struct backend_conn *conn, struct call *call,
         result = conn->ops->acquire(conn->session, &lease, &call->busy, deadline, &call->error);
     }
 
-    if (result == OP_OK) {
-        call->grant->token = lease.token;
-        call->grant->remaining_ms = lease.ttl_ms;
-        call->grant->priv = lease.memo;
-    }
+    if (result == OP_OK) store_grant(call, &lease);
     return result;
 }
 
@@ -207,11 +215,62 @@ static enum op_result run_scan(struct backend_conn *conn, struct call *call,
                            &call->error);
 }
 
+/* --- batches --- */
+
+static job_fn *job_of(const struct call *call) {
+    return *(job_fn **)call->state;
+}
+
+static bool can_batch(const struct backend_conn *conn, const struct call *a, const struct call *b) {
+    return conn->ops->acquire_all && job_of(a) == job_of(b) && !a->replaced && !b->replaced &&
+           (job_of(a) == run_acquire || job_of(a) == run_release);
+}
+
+static const char *name_of(const struct call *call) {
+    return job_of(call) == run_acquire ? call->request->name : call->grant->request->name;
+}
+
+static int compare_names(const void *a, const void *b) {
+    return strcmp(name_of(*(struct call *const *)a), name_of(*(struct call *const *)b));
+}
+
+/* Batches cannot deadlock with each other, because they all take their locks in the same order. */
+static void run_batch(struct backend_conn *conn, struct call *calls[], int n,
+                      struct deadline deadline) {
+    struct lease_record leases[LOCK_BATCH_MAX];
+    struct lock_busy_info *busy[LOCK_BATCH_MAX];
+    pawl_error error = PAWL_ERROR_INIT;
+    bool acquires = job_of(calls[0]) == run_acquire;
+
+    qsort(calls, (size_t)n, sizeof *calls, compare_names);
+    for (int i = 0; i < n; i++) {
+        leases[i] = acquires ? start_acquire(calls[i]) : describe_grant(calls[i]->grant);
+        busy[i] = &calls[i]->busy;
+    }
+    enum op_result result =
+        acquires ? conn->ops->acquire_all(conn->session, leases, busy, n, deadline, &error)
+                 : conn->ops->release_all(conn->session, leases, n, deadline, &error);
+
+    for (int i = 0; i < n; i++) {
+        struct call *call = calls[i];
+        if (result == OP_OK) {
+            call->result = leases[i].ttl_ms > 0 ? OP_OK : OP_REJECTED;
+            if (acquires && call->result == OP_OK) store_grant(call, &leases[i]);
+        } else if (result == OP_REJECTED) {
+            call->result = acquires ? OP_INDETERMINATE : OP_FAILED;
+            call->unbatched = true;
+        } else {
+            call->result = result;
+            call->error = error;
+        }
+    }
+}
+
 /* --- the connection's thread --- */
 
 /* A reply may be unread after such a call, so its session cannot be used again. */
 static bool has_broken_session(const struct call *call) {
-    return call->result == OP_INDETERMINATE ||
+    return (call->result == OP_INDETERMINATE && !call->unbatched) ||
            (call->result == OP_FAILED && call->error.code == PAWL_EUNREACHABLE);
 }
 
@@ -221,20 +280,28 @@ static void *run_jobs(void *data) {
 
     pthread_mutex_lock(&conn->mutex);
     while (!conn->stopping) {
-        struct call *call = list_first(&conn->submitted.calls);
-        if (!call) {
+        struct call *calls[LOCK_BATCH_MAX];
+        int n = 0;
+        list_for_each_safe (call, &conn->submitted.calls, link) {
+            if (n == LOCK_BATCH_MAX || (n > 0 && !can_batch(conn, calls[0], call))) break;
+            list_remove(&conn->submitted.calls, call, link);
+            calls[n++] = call;
+        }
+        if (n == 0) {
             pthread_cond_wait(&conn->changed, &conn->mutex);
             continue;
         }
 
-        list_remove(&conn->submitted.calls, call, link);
         pthread_mutex_unlock(&conn->mutex);
-        job_fn *job = *(job_fn **)call->state;
-        call->result = job(conn, call, deadline);
+        if (n == 1)
+            calls[0]->result = job_of(calls[0])(conn, calls[0], deadline);
+        else
+            run_batch(conn, calls, n, deadline);
         pthread_mutex_lock(&conn->mutex);
 
-        conn->stopping |= has_broken_session(call);
-        list_append(&conn->finished.calls, call, link);
+        conn->stopping |= has_broken_session(calls[0]);
+        for (int i = 0; i < n; i++)
+            list_append(&conn->finished.calls, calls[i], link);
         poller_signal(conn->finished_fd);
     }
     pthread_mutex_unlock(&conn->mutex);
@@ -243,9 +310,7 @@ static void *run_jobs(void *data) {
 
 static void submit(struct backend_conn *conn, struct call *call, job_fn *job) {
     *(job_fn **)call->state = job;
-    pthread_mutex_lock(&conn->mutex);
-    list_append(&conn->submitted.calls, call, link);
-    pthread_mutex_unlock(&conn->mutex);
+    list_append(&conn->buffered.calls, call, link);
 }
 
 static void submit_acquire(struct backend_conn *conn, struct call *call) {
@@ -290,6 +355,12 @@ const struct lease_ops adapter_lease_ops = {.renew = submit_renew};
 
 enum conn_status adapter_flush(struct backend_conn *conn, pawl_error *error) {
     (void)error;
+    pthread_mutex_lock(&conn->mutex);
+    list_for_each_safe (call, &conn->buffered.calls, link)
+        list_append(&conn->submitted.calls, call, link);
+    pthread_mutex_unlock(&conn->mutex);
+
+    list_reset(&conn->buffered.calls);
     pthread_cond_signal(&conn->changed);
     return CONN_OK;
 }
@@ -415,6 +486,8 @@ void adapter_disconnect(struct backend_conn *conn, enum close_mode mode) {
             call_complete(call, call->result);
         }
         list_for_each_safe (call, &conn->submitted.calls, link)
+            call_complete(call, OP_FAILED);
+        list_for_each_safe (call, &conn->buffered.calls, link)
             call_complete(call, OP_FAILED);
     }
     free_conn(conn, mode);

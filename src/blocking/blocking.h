@@ -25,6 +25,7 @@
 
 #define LEASE_OWNER_SIZE 65
 #define RENEW_ALL_MAX 256
+#define LOCK_BATCH_MAX 64
 
 struct blocking_config;  /* the parsed URL and other per-client state, defined by each backend */
 struct blocking_session; /* one connection, defined by each backend */
@@ -101,6 +102,19 @@ struct blocking_ops {
     enum op_result (*release)(struct blocking_session *, const struct lease_record *lease,
                               const struct lease_record *successor, struct deadline, pawl_error *);
 
+    /* Optional, but only together. These do the work of acquire, or of release without a successor,
+     * for 2 to LOCK_BATCH_MAX leases in the byte order of their names. They set ttl_ms to 0 in the
+     * leases that those functions would reject. `busy[i]` belongs to `leases[i]`.
+     *
+     * One lease must not delay or fail the others. If it would, return OP_REJECTED, and the core
+     * sends each call by itself. acquire_all may have stored leases by then, but release_all must
+     * not have ended any. */
+    enum op_result (*acquire_all)(struct blocking_session *, struct lease_record leases[],
+                                  struct lock_busy_info *busy[], int n, struct deadline,
+                                  pawl_error *);
+    enum op_result (*release_all)(struct blocking_session *, struct lease_record leases[], int n,
+                                  struct deadline, pawl_error *);
+
     /* Reports the lease of `name` if it is held. With `is_prefix`, reports all held leases whose
      * names start with `name`, which can then be "". For any other prefix, `name` itself and the
      * names that continue with '#' are enough. Returns OP_OK even if there is none. */
@@ -117,6 +131,7 @@ struct blocking_ops {
     static enum op_result variable##_open(const struct url *url, struct backend_caps *caps,        \
                                           struct backend **ret, pawl_error *error) {               \
         if ((ops).renew_all) caps->renew_batch = RENEW_ALL_MAX;                                    \
+        if ((ops).acquire_all) caps->lock_batch = LOCK_BATCH_MAX;                                  \
         return adapter_open(&(ops), url, ret, error);                                              \
     }                                                                                              \
     static const struct conn_ops variable##_conn = {.open = variable##_open, ADAPTER_CONN_OPS};    \

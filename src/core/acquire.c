@@ -408,6 +408,8 @@ static void record_effects(pawl_lock *lock, const struct call *call) {
         attempt->needs_cleanup = true;
     } else if (call->result == OP_REJECTED) {
         attempt->needs_cleanup |= call->busy.queued || lock->request.priv;
+    } else if (call->unbatched) {
+        attempt->needs_cleanup |= call->result == OP_INDETERMINATE; /* nothing is still in flight */
     } else if (call->result == OP_INDETERMINATE) {
         attempt->needs_cleanup = true;
         attempt->indeterminate = true;
@@ -453,6 +455,7 @@ static call_submit_fn *prepare_acquire(struct request *request, struct call *cal
     struct attempt *attempt = &lock->attempt;
 
     attempt->last_sent_ns = call->sent_ns;
+    attempt->was_sent = true;
     lock->request.will_wait =
         !attempt->is_try && !attempt->saw_busy &&
         clock_after_ms(call->sent_ns, LONG_WAIT_MS) < attempt->wait_deadline_ns;
@@ -497,7 +500,7 @@ static void complete_acquire(struct request *request, const struct call *call) {
             renew_end_lease(lock->client, lease, PAWL_LOST_REVOKED, LEASE_GONE_MESSAGE);
         return;
     }
-    if (lock->state != LOCK_PENDING) return;
+    if (lock->state != LOCK_PENDING || call->unbatched) return;
 
     lock_warn(lock, call->warning);
     if (call->result == OP_OK)
@@ -627,6 +630,7 @@ static void submit(pawl_lock *lock, const struct request_ops *ops, enum request_
     lock->subscriber.notified = false;
     if (lock->extra)
         scheduler_set_watch(&lock->client->scheduler, &lock->extra->watch, WATCH_BACKEND, -1);
+    lock->io.may_batch = ops == &acquire_ops && !attempt->was_sent && !lock->request.adopts;
     lock_submit(lock, ops, class, attempt->deadline_ns);
 }
 

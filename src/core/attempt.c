@@ -125,6 +125,7 @@ bool attempt_retry_late_grant(struct attempt *attempt, int64_t now_ns) {
 
 void attempt_start_cleanup(struct attempt *attempt, int64_t now_ns) {
     reset_failures(attempt);
+    attempt->was_sent = false;
     attempt->retry_at_ns = now_ns;
     attempt->last_sent_ns = now_ns; /* no acquire or renewal starts after this time */
 }

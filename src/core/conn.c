@@ -151,7 +151,7 @@ struct call *conn_next_completed(struct conn *conn, int64_t now_ns) {
     conn->used = true;
     conn->had_indeterminate |= call->result == OP_INDETERMINATE;
 
-    if (!request_completed(call->result)) {
+    if (!request_completed(call->result) && !call->unbatched) {
         supply_error(conn, &call->error);
         call->stale_conn = call->reused_conn && conn->state != CONN_STATE_OPEN &&
                            call->error.code == PAWL_EUNREACHABLE;

@@ -28,6 +28,7 @@ call_submit_fn *release_prepare(struct request *request, struct call *call) {
     pawl_lock *lock = container_of(request, pawl_lock, io);
     const struct lock_ops *ops = lock->client->service.ops->lock;
     int64_t at_ns = lock->extra ? lock->extra->release_at_ns : 0;
+    lock->attempt.was_sent = true;
     if (at_ns && (lock->grant_state != GRANT_RELEASED || clock_now_ns() < at_ns))
         return fixed_prepare_release(lock, call);
 
@@ -164,6 +165,7 @@ static void complete_cleanup(struct request *request, const struct call *call) {
     enum op_result result = request_result(call);
     bool completed = request_completed(result);
     int64_t now = clock_now_ns();
+    if (call->unbatched) return;
 
     release_record(lock, call);
     login_report(lock->client, call->error.code);
@@ -210,6 +212,8 @@ static int64_t send_when_due(pawl_lock *lock, int64_t now_ns) {
     if (now_ns < lock->attempt.retry_at_ns && lock->client->state == CLIENT_OPEN)
         return lock->attempt.retry_at_ns;
 
+    bool is_plain = !lock->extra || (!lock->extra->release_at_ns && !lock->extra->detached);
+    lock->io.may_batch = lock->grant_state == GRANT_ACTIVE && is_plain && !lock->attempt.was_sent;
     lock_submit(lock, &cleanup_ops, CLASS_RELEASE,
                 lock->state == LOCK_RELEASING ? lock->attempt.deadline_ns : INT64_MAX);
     return INT64_MAX;

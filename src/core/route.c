@@ -137,6 +137,20 @@ static struct conn *find_acquire_pipeline(const struct routes *routes) {
     return NULL;
 }
 
+/* Returns a connection whose calls have not been submitted yet and can share their request with
+ * this one, or NULL. */
+static struct conn *find_batch(const struct routes *routes, const struct request *request) {
+    list_for_each (conn, &routes->conns, link) {
+        const struct call *first = list_first(&conn->calls);
+        if (first && first == list_first(&conn->outbox.calls) && first->origin->may_batch &&
+            first->origin->class == request->class &&
+            conn->n_calls < conn->service->caps.lock_batch &&
+            can_serve(routes, conn, request->class) && route_accepts_bound(conn))
+            return conn;
+    }
+    return NULL;
+}
+
 /* One new connection serves a whole queue, unless each request needs its own. */
 static int connects_needed(const struct request *request) {
     int n = 1;
@@ -170,6 +184,9 @@ struct route route_request(const struct routes *routes, const struct service *se
     if (survey.unused && has_room && (direct || !survey.pipeline))
         return (struct route){ROUTE_SEND, survey.unused};
     if (survey.pipeline) return (struct route){ROUTE_SEND, survey.pipeline};
+
+    struct conn *batch = request->may_batch ? find_batch(routes, request) : NULL;
+    if (batch) return (struct route){ROUTE_SEND, batch};
 
     /* The server may be at its connection limit. Sharing a connection is better than failing. */
     if (now_ns < routes->no_growth_until_ns && route_has_alternative(routes, request->class))

@@ -18,7 +18,9 @@
  * default size of HikariCP's pool.
  *
  * Within a lane, a request joins an existing pipeline, because one write then carries many
- * requests. Only a caller that can drive a connection by itself prefers an idle one. */
+ * requests. Only a caller that can drive a connection by itself prefers an idle one. Without
+ * pipelining, requests queue while all connections are busy. The next free connection then takes
+ * a batch of them. */
 #ifndef PAWL_CORE_ROUTE_H
 #define PAWL_CORE_ROUTE_H
 #include "core/conn.h"

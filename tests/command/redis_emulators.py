@@ -3,11 +3,13 @@
 import contextlib
 import hashlib
 import itertools
+import re
 import socket
 import socketserver
 import subprocess
 import threading
 import time
+import zlib
 
 from harness.command import pawl
 from harness.process import PAWL, defer
@@ -98,6 +100,21 @@ class Envoy(_Emulator):
         if reply.startswith(b"-MOVED"):
             return self._forward(request, int(reply.split(b":")[-1]))
         return reply
+
+
+class Sharding(Envoy):
+    """A proxy that chooses a server by a script's first key, and sends all else to the first."""
+
+    def __init__(self, *ports):
+        self._shards = ports
+        super().__init__()
+
+    def relay(self, client):
+        requests = client.makefile("rb")
+        while request := _read_message(requests):
+            key = re.match(rb"(?s)\*\d+\r\n\$\d\r\nEVAL.*?\r\n(pawl:.*?)\r\n", request)
+            shard = zlib.crc32(key[1]) % len(self._shards) if key else 0
+            client.sendall(self._forward(request, self._shards[shard]))
 
 
 class Managed(_Emulator):

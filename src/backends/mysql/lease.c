@@ -20,6 +20,7 @@
 #define IS_FREE_FOR                                                                                \
     "expires <= UTC_TIMESTAMP(6) - INTERVAL IF(waiter <> X'%s', " TURN_US ", 0) MICROSECOND"
 #define AFTER_US "UTC_TIMESTAMP(6) + INTERVAL %" PRId64 " MICROSECOND"
+#define END_LEASE "expires = IF(waiter IS NULL, '1970-01-01', UTC_TIMESTAMP(6))"
 #define IS_GRANT "name = X'%s' AND owner = X'%s' AND %" PRIu64 " IN (0, token)"
 #define GRANT_OF(lease) SQL_HEX((lease)->name), SQL_HEX((lease)->owner), (lease)->token
 
@@ -64,10 +65,13 @@ static enum op_result list(struct blocking_session *session, const char *name, b
 /* Deletes rows that have been free for a day, which is more than the clock can step back without
  * being refused. A failure does not affect the grant, and sql_run notices a broken connection. */
 static void sweep(struct blocking_session *session, struct deadline deadline) {
+    bool previous = session->must_not_wait;
+    session->must_not_wait = true;
     sql_run(session, deadline, NULL,
             "DELETE FROM pawl_lease WHERE token < " SQL_NOW " - %" PRId64 " AND " IS_FREE
             " ORDER BY token LIMIT %d",
             TOKEN_DAY_US, 4 * SWEEP_INTERVAL);
+    session->must_not_wait = previous;
 }
 
 /* Continues an acquire that has found the lock busy. */
@@ -210,7 +214,7 @@ static enum op_result renew_all(struct blocking_session *session, struct lease_r
 static enum op_result release(struct blocking_session *session, const struct lease_record *lease,
                               const struct lease_record *successor, struct deadline deadline,
                               pawl_error *error) {
-    char assignments[2100] = "expires = IF(waiter IS NULL, '1970-01-01', UTC_TIMESTAMP(6))";
+    char assignments[2100] = END_LEASE;
     if (successor)
         snprintf(assignments, sizeof assignments, "owner = X'%s', holder = X'%s'",
                  SQL_HEX(successor->owner), SQL_HEX(successor->holder_info));
@@ -228,6 +232,143 @@ static enum op_result release(struct blocking_session *session, const struct lea
                      GRANT_OF(lease));
     return result == OP_OK && mariadb.mysql_affected_rows(session->mysql) == 0 ? OP_REJECTED
                                                                                : result;
+}
+
+/* --- batches ---
+ *
+ * Parsing and committing a statement costs more than changing a row, so a batch is much cheaper
+ * than its single statements, although it needs a second statement for the results.
+ *
+ * A statement that waited for one row would keep the other rows locked, and block their renewals.
+ * So a batch is rejected instead, as after any other error that the server reports. MySQL's writes
+ * wait for at least a second, so a read with NOWAIT comes first. Such a write then waits only for a
+ * gap lock, or for a row that was locked between the two statements. */
+
+/* Returns whether the server has answered the last statement. libmariadb's own errors are 2xxx. */
+static bool has_reply(const struct blocking_session *session) {
+    return !sql_is_closed(session) && mariadb.mysql_errno(session->mysql) / 1000 != 2;
+}
+
+/* Returns "X'NAME',X'NAME'", which the caller frees, or NULL if memory is exhausted. */
+static char *format_names(const struct lease_record leases[], int n) {
+    char *names = malloc((size_t)n * GRANT_SIZE), *end = names;
+    for (int i = 0; names && i < n; i++)
+        end += sprintf(end, "%sX'%s'", i > 0 ? "," : "", SQL_HEX(leases[i].name));
+    return names;
+}
+
+/* Sets the token and the remaining time of the leases that their owners hold, and a ttl_ms of 0 in
+ * the others. `busy` may be NULL. */
+static enum op_result read_all(struct blocking_session *session, struct lease_record leases[],
+                               struct lock_busy_info *busy[], int n, const char *names,
+                               struct deadline deadline, pawl_error *error) {
+    enum op_result result =
+        sql_run(session, deadline, error, SELECT_HELD("name IN (%s)") " FOR UPDATE NOWAIT", names);
+    for (int i = 0; i < n; i++)
+        leases[i].ttl_ms = 0;
+
+    for (struct lease_record held; result == OP_OK && next_lease(session, &held);) {
+        for (int i = 0; i < n; i++) {
+            if (strcmp(leases[i].name, held.name) != 0) continue;
+
+            if (strcmp(leases[i].owner, held.owner) == 0 &&
+                (!leases[i].token || leases[i].token == held.token)) {
+                leases[i].token = held.token;
+                leases[i].ttl_ms = held.ttl_ms;
+            } else if (busy) {
+                snprintf(busy[i]->holder, sizeof busy[i]->holder, "%s", held.holder_info);
+                busy[i]->retry_after_ms = min_i64(busy[i]->retry_after_ms, held.ttl_ms + 1);
+            }
+        }
+    }
+    return result;
+}
+
+/* A server refuses NULL only in a statement with one row, so here a wrong clock causes an overflow.
+ * Each row gets its own microsecond, and the statement takes longer than those. */
+static char *format_rows(const struct lease_record leases[], int n) {
+    char *rows = malloc((size_t)n * 2 * GRANT_SIZE), *end = rows;
+    for (int i = 0; rows && i < n; i++) {
+        end += sprintf(end, "%s(X'%s', " SQL_NOW " + ", i > 0 ? "," : "", SQL_HEX(leases[i].name));
+        if (i > 0)
+            end += sprintf(end, "%d", i);
+        else
+            end += sprintf(end, "(~0 + (ABS(" SQL_NOW " - %" PRId64 ") > %" PRId64 ") = 0)",
+                           clock_wall_us(), TOKEN_SKEW_US);
+        end += sprintf(end, ", X'%s', X'%s', " AFTER_US ")", SQL_HEX(leases[i].holder_info),
+                       SQL_HEX(leases[i].owner), leases[i].ttl_ms * 1000);
+    }
+    return rows;
+}
+
+/* clang-format off */
+#define IF_FREE(column, value)                                                                     \
+    column " = IF(expires <= UTC_TIMESTAMP(6) - INTERVAL IF(waiter <> VALUES(owner), " TURN_US     \
+    ", 0) MICROSECOND, " value ", " column ")"
+
+#define TAKE_IF_FREE                                                                               \
+    IF_FREE("token", "GREATEST(token + 1, VALUES(token))") ", "                                    \
+    IF_FREE("holder", "VALUES(holder)") ", "                                                       \
+    IF_FREE("owner", "VALUES(owner)") ", "                                                         \
+    IF_FREE("waiter", "NULL") ", "                                                                 \
+    IF_FREE("expires", "VALUES(expires)")
+/* clang-format on */
+
+static enum op_result acquire_all(struct blocking_session *session, struct lease_record leases[],
+                                  struct lock_busy_info *busy[], int n, struct deadline deadline,
+                                  pawl_error *error) {
+    char *rows = format_rows(leases, n), *names = format_names(leases, n);
+    enum op_result result = rows && names ? OP_OK : OP_FAILED;
+    session->must_not_wait = true;
+
+    if (result == OP_OK && !session->is_mariadb)
+        result = sql_run(session, deadline, error,
+                         "SELECT 1 FROM " BY_NAME " WHERE name IN (%s) FOR UPDATE NOWAIT", names);
+    if (result == OP_OK)
+        result = sql_run(session, deadline, error,
+                         "INSERT INTO pawl_lease (name, token, holder, owner, expires) VALUES %s "
+                         "ON DUPLICATE KEY UPDATE " TAKE_IF_FREE,
+                         rows);
+    if (result == OP_OK) {
+        bool may_have_new_rows = mariadb.mysql_affected_rows(session->mysql) < 2 * (unsigned)n;
+        if (read_all(session, leases, busy, n, names, deadline, error) != OP_OK)
+            result = OP_INDETERMINATE;
+        for (int i = 0; result == OP_OK && may_have_new_rows && i < n; i++)
+            if (leases[i].token && leases[i].token % SWEEP_INTERVAL == 0) sweep(session, deadline);
+    }
+
+    session->must_not_wait = false;
+    free(rows);
+    free(names);
+    if (result == OP_INDETERMINATE && !has_reply(session)) return result;
+    return result == OP_OK ? OP_OK : OP_REJECTED;
+}
+
+/* The results are read first, because a released row can pass to another client at once. A lease
+ * that was held at that time has outlasted its hold. */
+static enum op_result release_all(struct blocking_session *session, struct lease_record leases[],
+                                  int n, struct deadline deadline, pawl_error *error) {
+    char *names = format_names(leases, n);
+    char owners[LOCK_BATCH_MAX * (2 * LEASE_OWNER_SIZE + 4)], *end = owners;
+    if (!names) return OP_REJECTED;
+
+    session->must_not_wait = true;
+    enum op_result result = read_all(session, leases, NULL, n, names, deadline, error);
+    if (result == OP_INDETERMINATE && has_reply(session)) result = OP_FAILED;
+    bool has_lost_read = result == OP_INDETERMINATE;
+
+    for (int i = 0; i < n; i++)
+        if (leases[i].ttl_ms > 0) end += sprintf(end, ",X'%s'", SQL_HEX(leases[i].owner));
+    if (end > owners)
+        result = sql_run(session, deadline, error,
+                         "UPDATE " BY_NAME " SET " END_LEASE " WHERE name IN (%s) AND owner IN (%s)"
+                         " AND " IS_HELD,
+                         names, owners + 1);
+
+    session->must_not_wait = false;
+    free(names);
+    if (has_lost_read) return OP_FAILED; /* a retry must not assume that it has released them */
+    return result == OP_FAILED ? OP_REJECTED : result;
 }
 
 /* --- installation --- */
@@ -316,6 +457,8 @@ static const struct blocking_ops ops = {
     .transfer = transfer,
     .renew_all = renew_all,
     .release = release,
+    .acquire_all = acquire_all,
+    .release_all = release_all,
     .list = list,
 };
 

@@ -188,36 +188,60 @@ static bool has_lost_conflict(MYSQL *mysql) {
     return number == ER_LOCK_DEADLOCK || number == ER_TRANSACTION_ROLLBACK_DURING_COMMIT;
 }
 
-enum op_result sql_run(struct blocking_session *session, struct deadline deadline,
-                       pawl_error *error, const char *format, ...) {
-    const char *node = session->config->node;
-    if (sql_is_closed(session))
-        return OP_FAIL(error, PAWL_EUNREACHABLE, node, "%s closed the connection", node);
-
-    char *sql;
-    va_list arguments;
-    va_start(arguments, format);
-    int length = vasprintf(&sql, format, arguments);
-    va_end(arguments);
-    if (length < 0) return blocking_out_of_memory(error);
-
+static enum op_result execute(struct blocking_session *session, const char *sql,
+                              struct deadline deadline, pawl_error *error) {
     SUPPRESS_SIGPIPE(session->config);
     int failed;
     mariadb.mysql_free_result(session->rows);
     session->rows = NULL;
     session->deadline = deadline;
     do {
-        AWAIT(session, mysql_real_query, &failed, session->mysql, sql, (unsigned long)length);
+        AWAIT(session, mysql_real_query, &failed, session->mysql, sql, strlen(sql));
         if (!failed && mariadb.mysql_field_count(session->mysql) > 0) {
             AWAIT(session, mysql_store_result, &session->rows, session->mysql);
             failed = !session->rows;
         }
     } while (failed && has_lost_conflict(session->mysql));
-    free(sql);
 
     return failed ? explain_failure(session, "run a statement on",
                                     "check the server and the network", error)
                   : OP_OK;
+}
+
+/* MySQL cannot set this variable for a single statement. */
+static bool set_lock_wait(struct blocking_session *session, struct deadline deadline,
+                          pawl_error *error) {
+    if (session->is_mariadb || session->has_short_waits == session->must_not_wait) return true;
+
+    const char *sql = session->must_not_wait ? "SET innodb_lock_wait_timeout = 1"
+                                             : "SET innodb_lock_wait_timeout = DEFAULT";
+    if (execute(session, sql, deadline, error) != OP_OK) return false;
+    session->has_short_waits = session->must_not_wait;
+    return true;
+}
+
+enum op_result sql_run(struct blocking_session *session, struct deadline deadline,
+                       pawl_error *error, const char *format, ...) {
+    const char *node = session->config->node;
+    if (sql_is_closed(session))
+        return OP_FAIL(error, PAWL_EUNREACHABLE, node, "%s closed the connection", node);
+    if (!set_lock_wait(session, deadline, error)) return OP_FAILED;
+
+    char *sql;
+    va_list arguments;
+    va_start(arguments, format);
+    int length = vasprintf(&sql, format, arguments);
+    va_end(arguments);
+    if (length >= 0 && session->is_mariadb && session->must_not_wait) {
+        char *plain = sql;
+        length = asprintf(&sql, "SET STATEMENT innodb_lock_wait_timeout = 0 FOR %s", plain);
+        free(plain);
+    }
+    if (length < 0) return blocking_out_of_memory(error);
+
+    enum op_result result = execute(session, sql, deadline, error);
+    free(sql);
+    return result;
 }
 
 MYSQL_ROW sql_next_row(struct blocking_session *session, unsigned n_columns) {
@@ -308,12 +332,14 @@ static enum op_result log_in(struct blocking_session *session, char host[NI_MAXH
 enum op_result sql_check_primary(struct blocking_session *session, struct deadline deadline,
                                  pawl_error *error) {
     const char *node = session->config->node;
-    if (sql_run(session, deadline, error, "SELECT @@read_only, @@autocommit FOR UPDATE") != OP_OK)
+    if (sql_run(session, deadline, error,
+                "SELECT @@read_only, @@autocommit, 0 /*M! + 1 */ FOR UPDATE") != OP_OK)
         return OP_FAILED;
 
-    MYSQL_ROW row = sql_next_row(session, 2);
+    MYSQL_ROW row = sql_next_row(session, 3);
     if (!row || !url_matches("0 OFF", row[0]))
         return OP_FAIL(error, PAWL_EUNREACHABLE, node, "%s is read-only; " PRIMARY_ADVICE, node);
+    session->is_mariadb = strcmp(row[2], "1") == 0; /* only MariaDB runs the comment */
     if (url_matches("1 ON", row[1])) return OP_OK;
     return sql_run(session, deadline, error, "SET autocommit = 1");
 }

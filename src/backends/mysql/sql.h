@@ -1,5 +1,5 @@
 /* The connection to MySQL or MariaDB, which the locks and the fences share. Every statement is
- * a transaction of its own and leaves no state in the session. */
+ * a transaction of its own, and no result depends on the state of the session. */
 #ifndef PAWL_BACKENDS_MYSQL_SQL_H
 #define PAWL_BACKENDS_MYSQL_SQL_H
 #include "backends/mysql/library.h"
@@ -54,6 +54,9 @@ struct blocking_session {
     struct deadline deadline; /* of the current operation */
     int interruption;         /* PAWL_ETIMEOUT or PAWL_ECANCELLED after an operation was given up */
     bool is_connected;
+    bool is_mariadb;
+    bool must_not_wait;   /* statements fail rather than wait for a row lock; see sql_run */
+    bool has_short_waits; /* MySQL only: the session's variable is set for that */
 };
 
 /* Returns PAWL_OK or PAWL_EINVALID. */
@@ -72,7 +75,10 @@ enum op_result sql_check_primary(struct blocking_session *, struct deadline, paw
 bool sql_is_closed(const struct blocking_session *);
 
 /* Formats and runs one statement. Never returns OP_REJECTED. Afterwards mysql_affected_rows counts
- * the rows that matched, whether or not they changed. */
+ * the rows that matched, whether or not they changed.
+ *
+ * With `must_not_wait`, a locked row fails the statement: on MariaDB at once, and on MySQL after
+ * its shortest timeout, which is one second. */
 enum op_result sql_run(struct blocking_session *, struct deadline, pawl_error *, const char *format,
                        ...) __attribute__((format(printf, 4, 5)));
 

@@ -23,6 +23,7 @@ struct message {
     call_submit_fn *execute;
     enum fault_op op;
     enum fault_kind kind;
+    bool is_unbatched; /* It gets no result, and takes effect only if it is an acquire. */
     enum stage stage;
     int64_t arrives_ns;
     struct call reply;
@@ -308,6 +309,7 @@ static void execute(struct backend_conn *conn, struct message *message) {
         memcpy(reply->renewals, call->renewals, size);
     }
 
+    if (message->is_unbatched && message->op == FAULT_RELEASE) return;
     if (is_refused(message->kind, &reply->error)) return;
     for (int i = 0; i < (message->kind == FAULT_DUPLICATE ? 2 : 1); i++)
         blocking_call(conn->fault->inner, &conn->inner, message->execute, reply, no_deadline, NULL);
@@ -400,7 +402,9 @@ static const char *find_misuse(const struct backend_conn *conn, const struct mes
 
     if (conn->reported != CONN_OK) return "a call uses a broken or draining connection";
     if (message->op == FAULT_ACQUIRE && !request->reserves && caps->max_calls_per_conn &&
-        conn->n_messages >= caps->max_calls_per_conn)
+        conn->n_messages >= caps->max_calls_per_conn &&
+        (conn->n_messages >= caps->lock_batch ||
+         list_first(&conn->messages)->stage != STAGE_BUFFERED))
         return "a connection has too many calls in flight";
     if (message->op == FAULT_RENEW && message->call->n_renewals > caps->renew_batch)
         return "a call renews too many leases";
@@ -420,6 +424,9 @@ static void submit(struct backend_conn *conn, struct call *call, enum fault_op o
     message->op = op;
     message->kind = choose_fault(fault, op);
     report_misuse(fault, find_misuse(conn, message));
+    message->is_unbatched = conn->backend->caps.lock_batch && conn->n_messages > 0 &&
+                            !call->replaced && (op == FAULT_ACQUIRE || op == FAULT_RELEASE) &&
+                            random_below(fault, 4) == 0;
 
     list_append(&conn->messages, message, link);
     conn->n_messages++;
@@ -455,6 +462,11 @@ static void read_reply(struct backend_conn *conn, struct message *message) {
         call->renewals[i] = reply->renewals[i];
     if (reply->request && conn->fault->inner->session)
         call->request->pinned_conn = reply->request->pinned_conn ? conn : NULL;
+    if (message->is_unbatched) {
+        call->unbatched = true;
+        complete(conn, message, message->op == FAULT_ACQUIRE ? OP_INDETERMINATE : OP_FAILED);
+        return;
+    }
     if (message->op == FAULT_ACQUIRE && reply->result == OP_OK) *call->grant = message->grant;
     complete(conn, message, reply->result);
 }

@@ -211,6 +211,12 @@ static void choose_world(void) {
     /* Small limits make calls wait inside the client. */
     if (world.scenario != SCENARIO_SLOW && sched_chance(200))
         world.server.caps.max_calls_per_conn = 4;
+    if (world.server.caps.max_calls_per_conn && world.service == SERVICE_LEASES &&
+        sched_chance(600)) {
+        world.server.caps.max_calls_per_conn = 1;
+        world.server.caps.lock_batch = 5;
+        world.server.caps.single_pipeline = false;
+    }
     if (sched_chance(300)) world.server.caps.renew_batch = 3;
 
     static struct conn_ops conn_ops;

@@ -1,0 +1,168 @@
+"""Acquires and releases that are ready together share a request, but keep their own results."""
+
+from concurrent.futures import ThreadPoolExecutor
+
+import pymysql
+import pytest
+from command.redis_emulators import Sharding
+from faults.redis.probe import OK, REJECTED, Probe
+from harness.libpawl import FAILED, GRANTED, Client
+from harness.process import defer
+from harness.proxy import Proxy
+from harness.servers import MySQL, Redis, RedisCluster
+from harness.timing import PATIENCE, wait_until
+
+NAMES = [f"n{i}" for i in range(300)]
+
+
+@pytest.fixture(params=["redis", "redis cluster", "clock rule", "mysql"])
+def server(request):
+    """A server with a connected `probe`. `requests()` counts what the server has run."""
+    if request.param == "mysql":
+        server = MySQL().init()
+        server.requests = lambda: int(server("SHOW GLOBAL STATUS LIKE 'Queries'").split()[1])
+        server.probe = Probe(server.url, backend="mysql")
+        server.other = server.url
+    else:
+        server = RedisCluster() if request.param == "redis cluster" else Redis()
+        nodes = getattr(server, "nodes", [server])
+        server.requests = lambda: sum(node.calls() for node in nodes)
+        server.other = server.url + "?token=clock" * (request.param == "clock rule")
+        server.probe = Probe(server.other)
+    cycle_all(server.probe)
+    return server
+
+
+def cycle_all(probe):
+    locks = [probe.attempt(name) for name in NAMES]
+    assert set(probe.run("acquire", locks) + probe.run("release", locks)) == {OK}
+    return [lock.token for lock in locks]
+
+
+def test_each_call_of_a_batch_has_its_own_result(server):
+    probe, other = server.probe, Client(server.other)
+    before = server.requests()
+    earlier = cycle_all(probe)
+    assert server.requests() - before < len(NAMES) / 5
+
+    other.acquire("n7")
+    locks = [probe.attempt(name) for name in ["n0", *NAMES]]
+    results = probe.run("acquire", locks)
+    assert sorted(results[:2]) == [OK, REJECTED]
+    assert results[2:] == [REJECTED if name == "n7" else OK for name in NAMES[1:]]
+
+    held = {lock.name.decode(): lock for lock, result in zip(locks, results) if result == OK}
+    assert all(held[name].token > token for name, token in zip(NAMES, earlier) if name in held)
+    assert len({lock.token for lock in held.values()}) == len(held)
+    stored = {entry.name: entry.token for entry in other.inspect(None) if entry.name != "n7"}
+    assert stored == {name: lock.token for name, lock in held.items()}
+
+    other.break_lock("n20", immediate=True)
+    other.break_lock("n21", immediate=True)
+    successor, waiter = other.acquire("n21"), other.start("n90")
+    wait_until(lambda: isinstance(server, MySQL) or len(other.inspect("n90")) == 2)
+    assert probe.run("release", list(held.values())) == [
+        REJECTED if name in ("n20", "n21") else OK for name in held]
+    successor.verify()
+    assert waiter.await_grant(PATIENCE).token > held["n90"].token
+    assert {entry.name for entry in other.inspect(None)} == {"n7", "n21", "n90"}
+
+
+def await_grants(client, count):
+    while count:
+        event = client.next_event(PATIENCE)
+        assert event and event.type != FAILED, f"{count} locks were not granted: {event}"
+        count -= event.type == GRANTED
+
+
+@pytest.mark.backends("redis", "mysql")
+def test_batch_with_a_lost_reply_grants_each_lock_once(service):
+    proxy, direct = Proxy(service), Client(service.url)
+    client = Client(proxy.url)
+    for _ in range(2):
+        locks = [client.start(name) for name in NAMES]
+        await_grants(client, len(locks))
+        for lock in locks:
+            lock.abandon()
+        wait_until(lambda: not direct.inspect(None))
+
+    proxy.replies.delay = 1
+    locks = [client.start(name) for name in NAMES]
+    wait_until(lambda: len(direct.inspect(None)) > 20)
+    proxy.heal()
+    proxy.cut()
+    await_grants(client, len(locks))
+    assert {entry.name: entry.token for entry in direct.inspect(None)} == {
+        name: lock.token for name, lock in zip(NAMES, locks)}
+
+
+def test_proxy_that_hides_its_shards_gets_no_batch():
+    shards = Redis(), Redis()
+    probe = Probe(Sharding(*(shard.port for shard in shards)).url)
+    cycle_all(probe)
+    locks = [probe.attempt(name) for name in NAMES]
+    assert set(probe.run("acquire", locks)) == {OK}
+    assert not any(probe.attempt(name).acquire() for name in NAMES)
+    assert all(shard("KEYS", "pawl:n*") for shard in shards)
+
+
+@pytest.mark.backends("mysql")
+def test_locked_row_delays_only_its_own_call(service):
+    def lock_row(name):
+        transaction.cursor().execute("SELECT 1 FROM pawl_lease WHERE name = %s FOR UPDATE", name)
+
+    transaction = pymysql.connect(host="127.0.0.1", port=service.port, user="pawl",
+                                  password="secret", database="test")
+    defer(transaction.close)
+    client, direct = Client(service.url), Client(service.url)
+    client.cycle("n150")
+    lock_row("n150")
+    locks = [client.start(name) for name in NAMES]
+    await_grants(client, len(locks) - 1)
+    assert [name for name, lock in zip(NAMES, locks) if not lock.token] == ["n150"]
+    transaction.commit()
+    await_grants(client, 1)
+
+    lock_row("n150")
+    for lock in locks:
+        lock.abandon()
+    wait_until(lambda: [entry.name for entry in direct.inspect(None)] == ["n150"])
+    transaction.commit()
+    wait_until(lambda: not direct.inspect(None))
+
+
+def test_batch_that_exceeds_the_packet_limit_of_mysql_is_sent_separately():
+    client = Client(MySQL("--max-allowed-packet=16384").init().url)
+    for name in NAMES:
+        client.start(name)
+    await_grants(client, len(NAMES))
+
+
+def test_batch_issues_no_token_if_the_clock_of_mysql_is_wrong():
+    server = MySQL("--sql-mode=", skewed=True).init()
+    client = Client(server.url)
+    client.connect()
+    server.shift_clock(3 * 86400)
+    for name in NAMES:
+        client.start(name)
+    for _ in NAMES:
+        event = client.next_event(PATIENCE)
+        assert event.type == FAILED and "differ by over 12 hours" in event.message
+    assert not server("SELECT name FROM pawl_lease")
+
+
+@pytest.mark.slow
+@pytest.mark.backends("mysql")
+def test_clients_that_batch_the_same_names_in_opposite_orders_all_finish(service):
+    def run(client, names):
+        for _ in range(3):
+            locks = {lock.handle.value: lock for lock in map(client.start, names)}
+            while locks:
+                event = client.next_event(PATIENCE)
+                assert event
+                if event.type == GRANTED:
+                    locks[event.lock].verify()
+                    locks.pop(event.lock).release()
+
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(run, [Client(service.url) for _ in range(4)], [NAMES, NAMES[::-1]] * 2))
