@@ -80,7 +80,7 @@ class Result:
         self.violations.append(Violation(kind, event, other))
 
 
-def check(events, can_have_lost=lambda hold, before: False):
+def check(events, can_have_lost=lambda hold, before: False, can_be_outdated=lambda hold: False):
     """Return the Result for a list of Hold, Act and Write.
 
     `can_have_lost(hold, before)` returns whether the service can have lost the grant of `hold`
@@ -89,6 +89,9 @@ def check(events, can_have_lost=lambda hold, before: False):
 
         service   grants 7 to A    loses its data    grants 8 to B
         callers                                          B holds 8    A holds 7
+
+    `can_be_outdated(hold)` returns whether a primary that was already replaced can have made the
+    grant. That permits a lower token, but no stale write.
     """
     result = Result()
     events = sorted(events, key=attrgetter("start", "end"))
@@ -97,7 +100,7 @@ def check(events, can_have_lost=lambda hold, before: False):
         holds, acts, writes = ([each for each in of_lock if isinstance(each, kind)]
                                for kind in (Hold, Act, Write))
         _check_overlaps(result, holds, can_have_lost)
-        _check_tokens(result, holds, can_have_lost)
+        _check_tokens(result, holds, can_have_lost, can_be_outdated)
         _check_acts(result, holds, acts)
         for write, higher in _ended_with_higher_token(writes):
             result.report("stale_write", write, next(higher))
@@ -167,7 +170,7 @@ def _ended_with_higher_token(events):
             yield event, (each for each in reversed(by_end[:ended]) if each.token > event.token)
 
 
-def _check_tokens(result, holds, can_have_lost):
+def _check_tokens(result, holds, can_have_lost, can_be_outdated):
     fell = {}
 
     # This rule depends on mutual exclusion. If a lock was already lost when the acquire returned,
@@ -191,7 +194,8 @@ def _check_tokens(result, holds, can_have_lost):
             fell.setdefault(hold, highest)
 
     for hold, other in fell.items():
-        result.report("token_fell", hold, other)
+        if not can_be_outdated(hold):
+            result.report("token_fell", hold, other)
     for token, (first, *repeats) in _group(holds, "token").items():
         for hold in repeats if token else ():
             result.report("token_repeated", hold, first)

@@ -139,13 +139,13 @@ def test_planted_bug_is_found(monkeypatch, plant, expected):
 
 # --- what a fault excuses ---
 
-def after_a_crash(holds, prefix="pawl:"):
+def after_a_crash(holds, prefix="pawl:", kind="crash", **options):
     """Check a history in which the primary of the lock "a" crashed from 10 s to 11 s."""
     cluster = object.__new__(deployments.RedisCluster)
     slot = deployments.redis.crc.key_slot(f"{prefix}a".encode())
     cluster.prefix, cluster.ttl = prefix, 8
-    cluster.injected = [Fault(0, "crash", 0, 1, began=10, ended=11, hash_slots=[[slot]])]
-    result = history.check(holds, cluster.can_have_lost)
+    cluster.injected = [Fault(0, kind, 0, 1, began=10, ended=11, hash_slots=[[slot]], **options)]
+    result = history.check(holds, cluster.can_have_lost, cluster.can_be_outdated)
     return result.permitted_overlaps, result.counts
 
 
@@ -193,6 +193,18 @@ EXCUSES = {
 def test_crash_excuses(case):
     holds, permitted, violation = EXCUSES[case]
     assert after_a_crash(holds) == (permitted, {violation: 1} if violation else {})
+
+
+@pytest.mark.parametrize("kind, caused_failover, requested, counts", [
+    ("hang", True, 12, {}),
+    ("hang", True, 15, {"token_fell": 1}),
+    ("hang", False, 12, {"token_fell": 1}),
+    ("crash", True, 12, {"token_fell": 1}),
+])
+def test_only_a_replaced_primary_that_still_runs_excuses_a_lower_token(kind, caused_failover,
+                                                                       requested, counts):
+    holds = [grant(2, 10, 10.5, 11), grant(1, requested, requested + 1, requested + 2)]
+    assert after_a_crash(holds, kind=kind, caused_failover=caused_failover) == (0, counts)
 
 
 def test_crash_excuses_the_grant_of_a_session_after_any_pause():

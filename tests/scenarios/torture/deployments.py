@@ -95,6 +95,12 @@ class Deployment:
     def loses_grants(self, fault, lock):
         return fault.kind in self.permitted
 
+    def can_be_outdated(self, hold):
+        """Return whether a replaced primary that still ran can have granted `hold`."""
+        return any(fault.kind in ("hang", "isolate") and self.loses_grants(fault, hold.lock)
+                   and fault.began < hold.start and hold.requested <= fault.ended + 3
+                   for fault in self.injected)
+
     # --- faults of the network; the run sets `proxies` ---
 
     def silence(self, fault):

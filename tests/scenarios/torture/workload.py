@@ -244,7 +244,7 @@ def torture(options, faults=None):
         run.journal.close()
 
     journal, deployment = run.journal, run.deployment
-    result = history.check(journal.events(), deployment.can_have_lost)
+    result = history.check(journal.events(), deployment.can_have_lost, deployment.can_be_outdated)
     found = result.counts
     return {
         "grants": journal.counts["grants"],
