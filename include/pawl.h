@@ -367,9 +367,9 @@ int pawl_connect_async(pawl_client *client, int64_t wait_ms, void *user, pawl_er
 /* Starts pawl_shutdown. PAWL_EVENT_CLOSED follows either function once. Thread-safe. */
 void pawl_shutdown_async(pawl_client *client);
 
-/* Returns a descriptor that is readable while any lock of `client` has a pending event. The client
- * owns it, so poll it but do not read or close it. Returns -1 after fork or if no descriptor can be
- * created. Thread-safe. */
+/* Returns a descriptor that is readable while any lock of `client` has a pending event. It can also
+ * be readable without one, until the next pawl_next_event. The client owns it, so poll it but do
+ * not read or close it. Returns -1 after fork or if no descriptor can be created. Thread-safe. */
 int pawl_event_fd(pawl_client *client);
 
 /* Moves the next event into *ret_event and returns 1, or returns 0 if there is none. Thread-safe.

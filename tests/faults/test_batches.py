@@ -159,10 +159,11 @@ def test_clients_that_batch_the_same_names_in_opposite_orders_all_finish(service
             locks = {lock.handle.value: lock for lock in map(client.start, names)}
             while locks:
                 event = client.next_event(PATIENCE)
-                assert event
+                assert event and event.type != FAILED, event
                 if event.type == GRANTED:
                     locks[event.lock].verify()
                     locks.pop(event.lock).release()
 
+    names = NAMES[:100]  # more than one batch; each busy name also polls ten times a second
     with ThreadPoolExecutor() as pool:
-        list(pool.map(run, [Client(service.url) for _ in range(4)], [NAMES, NAMES[::-1]] * 2))
+        list(pool.map(run, [Client(service.url) for _ in range(4)], [names, names[::-1]] * 2))

@@ -207,9 +207,13 @@ class Client:
 
     def next_event(self, within=0):
         """Return the next event, or None if there is none in time."""
-        event = _Event()
-        readable([self], within)
-        return event.copy() if library.pawl_next_event(self.handle, byref(event)) else None
+        event, deadline = _Event(), time.monotonic() + within
+        while True:  # The descriptor also becomes readable at the deadline of a released lock.
+            is_readable = readable([self], max(0, deadline - time.monotonic()))
+            if library.pawl_next_event(self.handle, byref(event)):
+                return event.copy()
+            if not is_readable or time.monotonic() >= deadline:
+                return None
 
     def await_grant(self, within=HANDOVER):
         """Assert that the next event is a grant, and return it."""
