@@ -175,21 +175,26 @@ class Run:
 
     def inject(self, faults):
         """Return when the time is up and all faults have ended."""
-        timers = sched.scheduler()
+        timers, faults = sched.scheduler(), iter(faults)
+
+        def schedule_next():
+            # On a slow machine, overdue faults must not delay the repair of the earlier ones.
+            if fault := next(faults, None):
+                timers.enterabs(max(self.began + fault.at, time.monotonic()), 0, begin, [fault])
 
         def begin(fault):
             fault.began = time.monotonic()
             target = self if fault.kind in schedule.CLIENT_FAULTS else self.deployment
             if advance(fault, getattr(target, fault.kind)(fault)):
                 self.deployment.injected.append(fault)
+            schedule_next()
 
         def advance(fault, steps):
             for delay in steps:
                 return timers.enter(delay, 0, advance, [fault, steps])
             fault.ended = min(fault.ended, time.monotonic())
 
-        for fault in faults:
-            timers.enterabs(self.began + fault.at, 0, begin, [fault])
+        schedule_next()
         for elapsed in range(10, math.ceil(self.options.seconds), 10):
             timers.enterabs(self.began + elapsed, 0, self.print_progress, [elapsed])
         timers.enterabs(self.began + self.options.seconds, 0, lambda: None)
