@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from harness.libpawl import LOST, Client
-from harness.timing import FULL, PATIENCE
+from harness.timing import FULL, PATIENCE, wait_until
 
 
 def allocated_bytes():
@@ -53,8 +53,9 @@ def test_thousands_of_locks_share_one_lease(etcd, count, ttl, duration):
         assert not client.next_event(within=1)
     assert watches <= 300 * (2 + time.monotonic() - start)
 
-    # With fewer locks, the fixed overhead of the client is a larger share.
-    assert (allocated_bytes() - memory) / count < (1400 if count < 10000 else 1024)
+    # With fewer locks, the fixed overhead of the client is a larger share. Checks of the keys that
+    # are still in flight also take memory, but only until their replies.
+    wait_until(lambda: (allocated_bytes() - memory) / count < (1400 if count < 10000 else 1024))
     connections = count_sockets() - sockets
     assert 1 <= connections <= 10
 
