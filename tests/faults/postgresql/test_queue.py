@@ -29,11 +29,16 @@ def test_abandoned_wait_leaves_no_trace_in_the_queue_or_the_log(db):
     waiter.connect()
     before = unscheduled_log_lines()
 
-    # The first two waiting statements time out, after 1 s and 2 s. The third is cancelled.
-    with takes(at_most=4.5 + SLACK), raises(Timeout, str(os.getpid())):
-        waiter.acquire(wait=4.5)
+    # The first two waiting statements time out. A later one is cancelled well before its end.
+    attempt = waiter.start()
+    wait_until(lambda: db(LONG_STATEMENT_HAS_BEGUN))
+    attempt.abandon()
     db.await_waiters(0)
     assert unscheduled_log_lines() == before
+
+    with takes(at_most=1.5 + SLACK), raises(Timeout, str(os.getpid())):
+        waiter.acquire(wait=1.5)
+    db.await_waiters(0)
 
     lock.release()
     waiter.cycle(wait=0)
