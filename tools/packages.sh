@@ -15,7 +15,7 @@ full_packages=("${test_packages[@]}" clang cmake fish maven musl-tools prometheu
 fuzz_packages=("${quick_packages[@]}" clang libclang-rt-dev)
 release_packages=(bison bzip2 curl flex gcc make ninja-build perl pkg-config protobuf-c-compiler
     python3-venv)
-release_test_packages=(bubblewrap llvm)
+release_test_packages=(bubblewrap llvm mmdebstrap)
 
 say() { printf '%s\n' "$*" >&2; }
 

@@ -2,7 +2,7 @@
   <modelVersion>4.0.0</modelVersion>
   <groupId>org.example.pawl</groupId>
   <artifactId>pawl</artifactId>
-  <version>0.3.0</version>
+  <version>0.4.0</version>
   <description>Distributed locks with fencing tokens</description>
 
   <licenses>

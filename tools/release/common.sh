@@ -19,7 +19,8 @@ is_one_of() { [[ " ${*:2} " == *" $1 "* ]]; }
 # TARGET: prints the name of the command's archive. The one for musl is static, and runs on any Linux.
 command_archive() { echo "pawl-$pawl_version-linux-${1%%-*}$([[ $1 == *-musl ]] || echo -glibc)"; }
 
-# WORD...: sorts the names of artifacts and targets into $artifacts and $targets. The default is all.
+# WORD...: sorts the names of artifacts and targets into $artifacts and $targets. The default is
+# every artifact, for this machine.
 parse_selection() {
     local word
     artifacts=() targets=()
@@ -28,17 +29,24 @@ parse_selection() {
             artifacts+=("$word")
         elif is_one_of "$word" "${all_targets[@]}"; then
             targets+=("$word")
+        elif [ "$word" = --all ]; then
+            targets=("${all_targets[@]}")
         else
             say "release: unknown argument '$word'; choose from ${all_artifacts[*]} ${all_targets[*]}"
             exit 125
         fi
     done
     [ "${#artifacts[@]}" -gt 0 ] || artifacts=("${all_artifacts[@]}")
-    [ "${#targets[@]}" -gt 0 ] || targets=("${all_targets[@]}")
+    [ "${#targets[@]}" -gt 0 ] && return
+
+    targets=("$(uname -m)-linux-$(getconf GNU_LIBC_VERSION &>/dev/null && echo gnu || echo musl)")
+    is_one_of "${targets[0]}" "${all_targets[@]}" && return
+    say "release: ${targets[0]} is not supported; choose from ${all_targets[*]}"
+    exit 125
 }
 
 # DIR LABEL COMMAND...: runs COMMAND in the empty directory DIR, unless it has succeeded there before.
-# Reports the time that it took, and shows its output only on failure.
+# Prints a dot every five seconds and then the time that it took. Shows its output only on failure.
 run_once() (
     dir=$1 label=$2
     shift 2
@@ -49,8 +57,10 @@ run_once() (
     rm -rf "$dir"
     mkdir "$dir"
     cd "$dir" || exit
-    printf 'release: %s ... ' "$label" >&2
-    TIMEFORMAT='%0R s (CPU: %0U s user, %0S s system)'
+    printf 'release: %s ...' "$label" >&2
+    # The reader ends with the pipe, also if this shell is killed.
+    exec 7> >(while read -rt 5 || [ $? -gt 128 ]; do printf . >&2; done 9>&-)
+    TIMEFORMAT=' %0R s (CPU: %0U s user, %0S s system)'
 
     # In a condition, bash would ignore set -e throughout the command.
     set +e
@@ -58,7 +68,7 @@ run_once() (
         (
             set -e
             "$@"
-        ) </dev/null >"$dir.log" 2>&1
+        ) </dev/null >"$dir.log" 2>&1 7>&-
     }
     # shellcheck disable=SC2181
     if [ $? != 0 ]; then

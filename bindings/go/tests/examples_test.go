@@ -9,34 +9,20 @@ import (
 	"testing"
 )
 
-// addOrderProgram precedes the README's function addOrder.
-const addOrderProgram = `package main
-
-import ("context"; "time"; "database/sql"; "os"; "example.com/pawl"; _ "github.com/mattn/go-sqlite3")
-
-func main() {
-	locks, _ := pawl.Open(os.Args[1])
-	db, _ := sql.Open("sqlite3", os.Args[2])
-	if err := addOrder(context.Background(), locks, db); err != nil {
-		panic(err)
-	}
-}
-`
-
 func readmeBlock(language string, index int) string {
 	blocks := regexp.MustCompile("(?s)```" + language + "\n(.*?)```")
 	return string(blocks.FindAllSubmatch(must(os.ReadFile("../README.md")), -1)[index][1])
 }
 
 func TestReadmeWorksInAnEmptyProject(t *testing.T) {
-	install := readmeBlock("sh", 1)
+	install := readmeBlock("sh", 0)
 	program := strings.Replace(readmeBlock("go", 1), "file:", serviceURL(t, "file"), 1)
 	t.Setenv("PAWL", must(filepath.Abs("../../..")))
 	t.Setenv("PKG_CONFIG_PATH", "")
 	t.Chdir(t.TempDir())
 
 	expect(t, os.WriteFile("main.go", []byte(program), 0o600), nil)
-	output := run(t, "bash", "-ec", "go mod init app\n"+install+"go mod tidy\ngo run .")
+	output := run(t, "bash", "-ec", install)
 	equal(t, strings.Contains(output, "holding report with token"), true)
 }
 
@@ -44,11 +30,11 @@ func TestReadmeFencesAWrite(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "shop.db")
 	db := must(sql.Open("sqlite3", path))
 	defer db.Close()
-	must(db.Exec("CREATE TABLE orders (item TEXT)"))
 
+	program := strings.NewReplacer(`"file:"`, `"`+serviceURL(t, "file")+`"`, "shop.db", path).Replace(readmeBlock("go", 0))
 	source := filepath.Join(t.TempDir(), "main.go")
-	expect(t, os.WriteFile(source, []byte(addOrderProgram+readmeBlock("go", 0)), 0o600), nil)
-	run(t, "go", "run", source, serviceURL(t, "file"), path)
+	expect(t, os.WriteFile(source, []byte(program), 0o600), nil)
+	run(t, "go", "run", source)
 
 	var item string
 	expect(t, db.QueryRow("SELECT item FROM orders").Scan(&item), nil)

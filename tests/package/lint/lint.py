@@ -331,7 +331,6 @@ def one_version(root):
         ("include/pawl.h", r"version of this header, (\S+)\.", version),
         ("CHANGELOG.md", r"\n## (\S+)", version),
         ("debian/changelog", r"pawl \((.+?)\)", version),
-        ("README.md", r"dist/pawl-([\d.]+)-", version),
         ("docs/installing.md", r"dist/pawl-([\d.]+)-", version),
         ("bindings/java/pom.xml", r"<version>(.+?)<", version),
         ("bindings/java/README.md", r"<version>(.+?)<", version),

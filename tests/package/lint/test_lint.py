@@ -52,7 +52,7 @@ def test_c_is_formatted():
 def test_scripts_pass_shellcheck():
     scripts = [path for path in sources(r"(/[^./]+|\.sh)$")
                if re.match(rb"#!.*sh\b", path.read_bytes()) or path.suffix]
-    check("shellcheck", "--external-sources", "--severity=warning", "check", "release", "run",
+    check("shellcheck", "--external-sources", "--severity=warning", "check", "release", "run", "setup",
           *scripts, *sources(r"\.bash$"))
 
 
