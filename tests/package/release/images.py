@@ -20,7 +20,7 @@ SOURCE = Path(__file__).resolve().parents[3]
 
 # For each base image, the packages that replace its contents, and a command that completes it.
 IMAGES = {
-    "debian:13-slim": ("", "true"),
+    "debian:13-slim": ("apt", "true"),
     "python:3.13-slim": ("python3-venv", "python3 -m venv /usr/local"),
     "node:24-slim": ("nodejs,npm", "true"),
     "eclipse-temurin:21-jre": ("openjdk-21-jre-headless", "true"),
