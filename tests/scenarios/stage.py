@@ -5,7 +5,8 @@
     fenced   pawl, whose holder never checks the lock, and a resource with a fence
 
 A scenario is a function that starts servers, creates clients with `stage.client`, and injects a
-fault. The four paragraphs of its docstring become part of the report and of docs/failures.md:
+fault. The four paragraphs of its docstring become part of the report. docs/failures.md has all but
+the third:
 
     @scenario(naive.SetNx, breaks=["plain"])
     def test_partition(stage):

@@ -68,8 +68,8 @@ def test_etcd_leader_killed(stage):
 
     etcd is highly available, so the lock is too.
 
-    Only the cluster is highly available. The client must switch to another endpoint, and must treat
-    the lock as lost if it cannot renew in time.
+    The cluster survives, but the client must switch to another endpoint. It must also treat the
+    lock as lost if it cannot renew in time.
     """
     a, b = (cluster := Cluster()).clients(stage)
     cluster.leader.kill()

@@ -93,8 +93,8 @@ def test_redis_failover_wait(stage):
 
     With WAIT, or min-replicas-to-write, replication is synchronous.
 
-    These settings make a loss less likely, but Sentinel can still promote a replica that does not
-    have the key.
+    WAIT and min-replicas-to-write make a loss less likely, but Sentinel can still promote a replica
+    that does not have the key.
     """
     redis = LaggingReplicas(stage)
     a, b = (stage.client(name, redis.service.url) for name in "AB")

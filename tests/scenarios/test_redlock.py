@@ -42,7 +42,7 @@ def test_redlock_clock(stage):
 
     Redlock's drift allowance covers clock errors.
 
-    The allowance covers slow drift, but not jumps. pawl renews after a third of the TTL, so it
+    Redlock allows for slow drift, but not for jumps. pawl renews after a third of the TTL, so it
     survives this jump. Only a fence protects against a jump that exceeds the remaining lease.
     """
     nodes = Nodes(stage, ttl=30, skewed=True)
