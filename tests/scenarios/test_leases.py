@@ -45,7 +45,7 @@ def test_zombie(stage):
 
     A write is safe if the client checks the lock just before it.
 
-    Any amount of time can pass between the check and the write. Only the resource can reject the
+    A pause can come between checking the lock and writing. Only the resource can reject the
     stale write, by checking its token.
     """
     pause_holder(stage, ttl=0.3, pause=0.5)
@@ -61,7 +61,7 @@ def test_zombie_long(stage):
 
     A write is safe if the client checks the lock just before it.
 
-    Any amount of time can pass between the check and the write. Only the resource can reject the
+    A pause can come between checking the lock and writing. Only the resource can reject the
     stale write, by checking its token.
     """
     pause_holder(stage, ttl=10, pause=15)
