@@ -17,8 +17,8 @@ man_page_for() { # SUBCOMMAND
 }
 
 man_options() { # PAGE: prints the documented options, one per line
-    sed -n 's/^\.It Fl //p; /^Those of$/,/^and:$/p; /^\.Fl /p' "$top/man/$1" | grep -v '^Those\|^\.Xr\|^and' |
-        sed 's/^\.Fl //; s/^\.Pq //' | tr ',' '\n' | sed -n 's/^ *\(Fl \)\{0,1\}\(-[a-z][a-z-]*\|[a-zA-Z]\)\( .*\)\{0,1\}$/-\2/p' | sort -u
+    sed -n 's/^\.It Fl //p; s/^\.Fl //p' "$top/man/$1" |
+        tr ',' '\n' | sed -n 's/^ *\(Fl \)\{0,1\}\(-[a-z][a-z-]*\|[a-zA-Z]\)\( .*\)\{0,1\}$/-\2/p' | sort -u
 }
 
 help_options() { # SUBCOMMAND: prints the options in its --help, one per line
@@ -168,16 +168,14 @@ codes_in() { grep -oE '\<1[12][0-9]\>(\+|\\)?' | grep -v '128' | sort -u | tr '\
 }
 
 example() { # LANGUAGE: prints that example from pawl-hold(1)
-    sed -n "/^In $1:\$/,/^\.Ed/p" "$top/man/pawl-hold.1" | grep -v '^\.\|^In \|^\\&'
+    sed -n "/^In $1:\$/,/^\.Ed/p" "$top/man/pawl-hold.1" | grep -v '^\.\|^In '
 }
 
 @test "the examples of pawl-hold(1) work" {
     mkdir "$BATS_TEST_TMPDIR/locks" "$BATS_TEST_TMPDIR/bin"
     ln -s "$PAWL_BIN" "$BATS_TEST_TMPDIR/bin/pawl"
     export PATH=$BATS_TEST_TMPDIR/bin:$PATH
-    run -0 python3 - <<<"import json, subprocess
-def work(token): print('token', token)
-$(example Python)
+    run -0 python3 - <<<"$(example Python)
 print('exit', p.wait())"
     [[ $output =~ ^token\ [0-9]+$'\n'exit\ 0$ ]]
     run -1 pawl who -q nightly
@@ -192,8 +190,7 @@ print('exit', p.wait())"
     chmod +x "$BATS_TEST_TMPDIR/pawl"
     PATH=$BATS_TEST_TMPDIR:$PATH
     run -122 sh -c "$(example 'a shell')"
-    run -122 python3 -c "import json, subprocess
-$(example Python)"
+    run -122 python3 -c "$(example Python)"
 }
 
 complete_bash() { # WORD...: prints the completions of the last word
