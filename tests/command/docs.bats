@@ -43,7 +43,7 @@ subcommands() { pawl --help | sed -n 's/^  pawl \([a-z]*\).*/\1/p'; }
         while IFS= read -r option; do
             case $option in -c | -V | --version | --) continue ;; esac
             run --separate-stderr pawl "${pair%:*}" "$option"
-            [[ $stderr != *"unknown option"* ]] || { echo "$pair: $stderr" && return 1; }
+            [[ $status != 127 && $stderr != *"unknown option"* ]] || { echo "$pair: $stderr" && return 1; }
             n=$((n + 1))
         done < <(man_options "${pair#*:}")
     done
