@@ -75,7 +75,7 @@ def test_the_readme_runs(tmp_path, monkeypatch):
     source = EXAMPLES.replace("redis://localhost", REDIS).replace('("file:")', '("file:.")')
     monkeypatch.chdir(tmp_path)
 
-    assert run_python(source).count("token") == 2
+    assert run_python(source).count("token") == 3
     assert sqlite3.connect("shop.db").execute("SELECT item FROM orders").fetchall() == [("tea",)]
     assert redis.from_url(REDIS).get("{stock}:tea") == b"9"
 
