@@ -19,6 +19,6 @@ smoke() {
     for url; do
         # shellcheck disable=SC2046 # the emulator is one word or none
         echo data | in_root $pawl run -u "$url" -w 60s smoke -- \
-            $(emulator) $pawl fence write /tmp/smoke || return
+            $(emulator) $pawl fence write /tmp/data || return
     done
 }
