@@ -144,7 +144,8 @@ static void stop_self(struct frontend *frontend, int sig) {
     atomic_store(&frontend->shared->frontend_stopping, 0);
 }
 
-/* Stops the frontend if the command is still stopped. The message may be stale after an fg. */
+/* Handles the supervisor's report that the command has stopped, by stopping this process too. The
+ * report can be outdated, because the shell's fg may have continued the command since. */
 static void command_stopped(struct frontend *frontend) {
     int sig = atomic_load(&frontend->shared->stop_signal);
     if (!frontend->run->terminal || !sig) return;

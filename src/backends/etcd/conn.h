@@ -23,7 +23,7 @@ void etcd_check_conn(struct backend_conn *conn, struct call *call);
 /* Accepts NULL. */
 void etcd_disconnect(struct backend_conn *conn, enum close_mode mode);
 
-/* Describes the following blocking requests in error messages. The strings are not copied. */
+/* Makes errors of later blocking requests start with "cannot ACTION 'NAME'". Copies no string. */
 void etcd_set_context(struct backend_conn *conn, const char *action, const char *name);
 
 /* Returns a task for etcd_wait. */
