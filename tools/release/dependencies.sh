@@ -94,7 +94,7 @@ build_libprotobuf-c() {
 
 build_jansson() {
     sed 's/@json_inline@/inline/; s/@json_have_[a-z_]*@/1/' src/jansson_config.h.in >src/jansson_config.h
-    touch src/jansson_private_config.h
+    rm src/dtoa.c # optional, and only used to print real numbers
     install_headers . src/jansson{,_config}.h
     flags+=(-Isrc -DUSE_URANDOM -DHAVE_ATOMIC_BUILTINS
         -DHAVE_{STDINT,UNISTD,FCNTL,SCHED,SYS_STAT,SYS_TIME,SYS_TYPES}_H)
@@ -117,10 +117,13 @@ install_archives() { # ARCHIVE..., in the order of linking
 }
 
 download() {
-    local mirror
-    if ! { mirror=$(debian_mirror) && curl -fsSL -o archive "${mirror%/}/pool/main/${pool//@/$version}"; }; then
-        curl -fsSL --retry 3 -o archive "${url//@/$version}"
+    local mirror location copies=()
+    if mirror=$(debian_mirror); then
+        copies=("${mirror%/}"{/pool,-security/pool/updates}"/main/$pool")
     fi
+    for location in "${copies[@]}" "$url"; do
+        if curl -fsSL --retry 3 -o archive "${location//@/$version}"; then break; fi
+    done
     echo "$sha256  archive" | sha256sum --check
     tar -xOf archive --wildcards --no-wildcards-match-slash "*/$license" >license
 }
