@@ -55,7 +55,10 @@ class Store:
         self.connect()
 
     def code(self):
+        """Returns the block, without the paragraphs that connect if it takes a lock."""
         code = blocks(self.heading, "python")[0]
+        if "locks.lock" in code:
+            code = code.split("\n\n")[-1]
         return replace(code, *self.mistake) if self.naive and self.mistake else code
 
     def define(self, **names):
@@ -63,6 +66,10 @@ class Store:
         names["pawl"] = pawl
         exec(self.code(), names)
         return names
+
+    def bind(self, client):
+        """Returns the block's function `fenced` for a client."""
+        return functools.partial(self.define()["fenced"], client)
 
     def connect(self):
         pass
@@ -330,8 +337,8 @@ class Files(OneRequest):
         if not change:
             return pawl.seal(self.server, grant)
         code = replace(self.code(), "daily.html", str(change[0]))
-        exec(code, {"pawl": pawl, "directory": self.server, "locks": holding(grant),
-                    "render": lambda: json.dumps(change[1])})
+        code = replace(code, "<h1>Report</h1>", json.dumps(change[1]))
+        exec(code, {"pawl": pawl, "directory": self.server, "locks": holding(grant)})
 
     def unfenced(self, grant, change):
         draft = self.server / f"draft.{grant.token}"
@@ -352,7 +359,7 @@ class Etcd(OneRequest):
 
         self.etcd = etcd3gw.Etcd3Client("127.0.0.1", self.server.port, api_path="/v3/")
         self.etcd.session.trust_env = False
-        self.function = self.define(etcd=self.etcd, b64encode=base64.b64encode)["fenced"]
+        self.function = self.bind(self.etcd)
 
     @staticmethod
     def write(change):
@@ -385,7 +392,7 @@ class Cassandra(OneRequest):
 
     def connect(self):
         self.session = self.open_session(self.server.port)
-        self.function = self.define(session=self.session)["fenced"]
+        self.function = self.bind(self.session)
 
     def install(self):
         self.session.execute("CREATE KEYSPACE test WITH replication = "
@@ -436,7 +443,7 @@ class DynamoDB(OneRequest):
 
     def connect(self):
         self.dynamodb = self.emulate()
-        self.function = self.define(dynamodb=self.dynamodb)["fenced"]
+        self.function = self.bind(self.dynamodb)
 
     def install(self):
         for table, key, kind in ("pawl_fence", "name", "S"), ("accounts", "id", "N"):
@@ -482,8 +489,7 @@ class MongoDB(Store):
         import pymongo
 
         self.db = pymongo.MongoClient("127.0.0.1", self.server.port, directConnection=True).test
-        names = self.define(db=self.db, ReturnDocument=pymongo.ReturnDocument, WriteConcern=pymongo.WriteConcern)
-        self.fenced = names["fenced"]
+        self.fenced = self.bind(self.db)
 
     def run(self, grant, change, pause):
         def work(session):
@@ -510,7 +516,7 @@ class S3(Store):
 
         self.s3 = boto3.client("s3", endpoint_url=f"http://127.0.0.1:{self.server.port}",
                                region_name="us-east-1", aws_access_key_id="test", aws_secret_access_key="testtest")
-        self.fenced = self.define(s3=self.s3, json=json)["fenced"]
+        self.fenced = self.bind(self.s3)
 
     def install(self):
         self.s3.create_bucket(Bucket="reports")

@@ -1,6 +1,7 @@
 """Runs the code of docs/fencing.md on each store. See stores.py."""
 import concurrent.futures
 import contextlib
+import functools
 import itertools
 import os
 import random
@@ -306,6 +307,29 @@ def test_shares_its_fence_with_the_command(a, b):
     command.pawl(*run, status=119)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("kind, address, test_address", [
+    (stores.SQLite, None, None),
+    (stores.Files, None, None),
+    (stores.PostgreSQL, "postgresql://localhost/app", "{0.url}"),
+    (stores.Redis, 'host="localhost"', 'host="127.0.0.1", port={0.port}'),
+    (stores.MariaDB, 'host="localhost", user="app", password="secret", database="app"',
+     'host="127.0.0.1", port={0.port}, user="pawl", password="secret", database="test"'),
+], ids=["SQLite", "Files", "PostgreSQL", "Redis", "MariaDB"])
+def test_an_example_creates_what_it_needs(kind, address, test_address, directory):
+    code = replace(blocks("Fence your data", "python")[0], '"file:"', f'"file:{directory}"')
+    code += blocks(kind.heading, "python")[0]
+    if address:
+        code = replace(code, address, test_address.format(kind.start()))
+
+    names = {}
+    exec(code, names)
+    names["locks"].close()
+    store = names.get("db") or names.get("redis") or names["directory"]
+    with raises(pawl.StaleToken):
+        pawl.seal(store, pawl.Grant("bank", 1))
+
+
 @on(stores.SQLite)
 def test_prunes_only_unused_fences(a, b):
     unused, used = two_holders()[1], two_holders()[1]
@@ -356,8 +380,6 @@ def test_protects_a_table_in_steps(a, b):
 
 @on(stores.PostgreSQL)
 def test_charges_a_payment_once(a, b):
-    a.query("CREATE TABLE payments (id int PRIMARY KEY, cents int, key uuid, paid boolean DEFAULT false)")
-
     def charges(code):
         """The old holder pauses just before its request, while the new holder pays."""
         old, new, order = two_holders()
@@ -368,9 +390,9 @@ def test_charges_a_payment_once(a, b):
                 before_request()
                 assert by_key.setdefault(idempotency_key, cents) == cents
 
-            names = {"pawl": pawl, "db": db, "provider": types.SimpleNamespace(charge=charge)}
+            names = {"pawl": pawl, "db": db}
             exec(code, names)
-            return names["pay"]
+            return functools.partial(names["pay"], types.SimpleNamespace(charge=charge))
 
         pay = define(b.db, lambda: None)
         with raises(pawl.StaleToken):
