@@ -1,10 +1,9 @@
 #!/bin/bash
-# Usage: debian.sh bookworm|trixie CHANGES [ROOT]
+# Usage: debian.sh bookworm|trixie CHANGES
 #
 # Checks the packages of a .changes file with lintian. Then installs, uses and removes them in a
-# clean Debian root without a compiler. Needs root, debootstrap and lintian.
+# clean Debian root without a compiler. Needs root, mmdebstrap and lintian.
 #
-# ROOT is an existing minimal system to copy instead of running debootstrap.
 # Under tests/harness/with-servers, the modules are used with real servers. Otherwise they only connect
 # to a closed port.
 set -Eeuo pipefail
@@ -14,7 +13,7 @@ if [ $# -lt 2 ]; then
     sed -n '2,/^set/s/^# \{0,1\}//p' "$0" >&2
     exit 125
 fi
-suite=$1 changes=$2 template=${3:-}
+suite=$1 changes=$2
 # shellcheck source=tools/packages.sh
 . "$(dirname "$0")/../../tools/packages.sh"
 
@@ -44,13 +43,9 @@ assert_fails_with() { # TEXT COMMAND...
 }
 
 create_root() {
-    if [ -n "$template" ]; then
-        cp -a "$template" "$root"
-    else
-        mirror=$(debian_mirror)
-        unshare --mount debootstrap --variant=minbase "$suite" "$root" "$mirror" >/dev/null
-    fi
-    in_root grep -qx "VERSION_CODENAME=$suite" /etc/os-release
+    mirror=$(debian_mirror)
+    unshare --mount mmdebstrap --quiet --variant=apt \
+        --aptopt="$(apt-config dump Acquire | grep -i 'proxy\|check-')" "$suite" "$root" "$mirror"
     mkdir "$root/tmp/home"
     apt_get update
 
@@ -97,7 +92,7 @@ test_development_files() {
 }
 
 test_removal() {
-    apt_get purge --autoremove libpawl11
+    apt_get purge --autoremove libpawl1
     [ -z "$(find "$root/etc" "$root/usr" "$root/var/lib/dpkg" -name '*pawl*')" ]
 
     # Tokens must keep rising after a reinstallation.
