@@ -10,7 +10,7 @@ test_packages=("${quick_packages[@]}" acl bats curl iproute2 jq mandoc openssl p
     python3-etcd3gw python3-flask strace util-linux
     etcd-client etcd-server mariadb-client-core mariadb-server-core nutcracker pgbouncer pgpool2
     postgresql redis-sentinel redis-server redis-tools)
-full_packages=("${test_packages[@]}" clang cmake fish maven musl-tools prometheus
+full_packages=("${test_packages[@]}" chromium clang cmake fish maven musl-tools prometheus
     prometheus-node-exporter python3-venv runsc spin xz-utils zsh)
 fuzz_packages=("${quick_packages[@]}" clang libclang-rt-dev)
 release_packages=(bison bzip2 curl flex gcc make ninja-build perl pkg-config protobuf-c-compiler
