@@ -21,9 +21,9 @@ unset CFLAGS
 @test "run: its build can be installed as the README describes" {
     "$SOURCE/run" version >"$BATS_TEST_TMPDIR/out"
     DESTDIR=$BATS_TEST_TMPDIR/root meson install -C "$SOURCE/build-run" --no-rebuild >"$BATS_TEST_TMPDIR/log"
-    library=$(find "$BATS_TEST_TMPDIR/root" -name libpawl.so.1)
-    LD_LIBRARY_PATH=${library%/*} "$BATS_TEST_TMPDIR/root/usr/local/bin/pawl" version | diff - "$BATS_TEST_TMPDIR/out"
-    [ -e "$BATS_TEST_TMPDIR/root/usr/local/share/man/man1/pawl.1" ]
+    prefix=$BATS_TEST_TMPDIR/root/usr/local
+    LD_LIBRARY_PATH=$prefix/lib "$prefix/bin/pawl" version | diff - "$BATS_TEST_TMPDIR/out"
+    ls "$prefix"/{lib/libpawl.so.1,lib/pkgconfig/libpawl.pc,share/man/man1/pawl.1}
 }
 
 @test "run: a second call builds nothing" {
