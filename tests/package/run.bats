@@ -84,6 +84,14 @@ install_stubs() { # UID
     [[ "$output" == *"As root: apt-get install alpha beta"* ]]
 }
 
+@test "setup: an old Go is refused with advice" {
+    mkdir "$BATS_TEST_TMPDIR/bin"
+    printf '#!/bin/sh\necho go1.19.8\n' >"$BATS_TEST_TMPDIR/bin/go"
+    chmod +x "$BATS_TEST_TMPDIR/bin/go"
+    PATH=$BATS_TEST_TMPDIR/bin:$PATH run -125 "$SOURCE/setup" go
+    [[ $output == *"needs Go 1.21 or newer, but this is go1.19.8"*bookworm-backports* ]]
+}
+
 @test "packages: a failed install is retried once after apt-get update" {
     install_stubs 0
     printf '#!/bin/sh\necho "$*" >>"%s/calls"\ncase "$*" in *update*) : >"%s/updated" ;; *) [ -e "%s/updated" ] ;; esac\n' \
