@@ -84,7 +84,7 @@ def test_the_readme_works_under_the_test_runner(tmp_path):
         (tmp_path / path).write_text(text)
 
     def manage(*arguments):
-        command = [sys.executable, "-m", "django", *arguments, "--settings=test_settings"]
+        command = [sys.executable, "-m", "django", *arguments, "--settings=mysite.test_settings"]
         result = subprocess.run(
             command, cwd=tmp_path, capture_output=True, text=True, timeout=DEADLINE
         )
@@ -93,8 +93,8 @@ def test_the_readme_works_under_the_test_runner(tmp_path):
 
     files = dict(re.findall(r"```python\n# (\S+)\n(.*?)```", README, re.DOTALL))
     database = Database("postgresql", tmp_path).django_settings() | {"ATOMIC_REQUESTS": True}
-    write("settings.py", f"{SETTINGS}DATABASES = {dict(default=database)}")
-    write("test_settings.py", files["test_settings.py"])
+    write("mysite/settings.py", f"{SETTINGS}DATABASES = {dict(default=database)}")
+    write("mysite/test_settings.py", files["mysite/test_settings.py"])
     write("urls.py", URLS)
     write("shop/__init__.py", "")
     write("shop/models.py", MODELS)
