@@ -22,6 +22,9 @@ static jobject first(JNIEnv *env, jobjectArray array, jsize index) {
     return *(jobject *)array;
 }
 
+static void delete_reference(JNIEnv *env, jobject object) {
+}
+
 static jbyte *bytes(JNIEnv *env, jbyteArray array, jboolean *is_copy) {
     return (jbyte *)array;
 }
@@ -64,6 +67,7 @@ int main(int argc, char **argv) {
     JNIEnv env = &(struct JNINativeInterface_){
         .GetArrayLength = length,
         .GetObjectArrayElement = first,
+        .DeleteLocalRef = delete_reference,
         .GetByteArrayElements = bytes,
         .ReleaseByteArrayElements = release_bytes,
         .GetByteArrayRegion = get_bytes,
@@ -77,8 +81,8 @@ int main(int argc, char **argv) {
     for (int i = 2; i < argc; i++) {
         jlong client = CALL(open, (jbyteArray)argv[i], 0, 0, 0, NULL, 0, 0, 0), lock;
         CALL(connect, client);
-        if (!CALL(acquire, client, (jobjectArray)names, WAIT_MS, 0, 0, 0, 0, 0, NULL, 0, 1, WAIT_MS,
-                  (jlongArray)&lock) ||
+        if (!CALL(acquire, client, (jobjectArray)names, WAIT_MS, 0, 0, 0, 0, 0, NULL, NULL, 0, 1,
+                  WAIT_MS, (jlongArray)&lock) ||
             CALL(token, lock, 0) <= 0 || !CALL(release, lock, WAIT_MS))
             errx(1, "cannot lock at %s", argv[i]);
     }
