@@ -1,14 +1,16 @@
 /* Fences for data in a directory, or in the application's own SQL database or Redis server.
  *
- * A fence is the highest token of one lock that a store has seen. It is stored beside the data, and
- * each write checks and raises it. From then on, the store refuses all earlier holders. See
+ * A fence is the highest token of one lock that has sealed a store. It is kept beside the data. A
+ * holder seals the store as soon as it has the lock, reads afterwards, and checks the fence with
+ * each write. Only a seal raises the fence, and a check passes only if the fence equals the token.
+ * So the store refuses both an earlier holder and a holder that forgot to seal. See
  * docs/fencing.md.
  *
  * Results: On failure, a function fills *error, unless `error` is NULL.
  *
  * Ownership: Arguments need only be valid during the call.
  *
- * Thread safety: All functions are thread-safe. */
+ * Thread safety: All functions are thread-safe, except that a draft serves one thread at a time. */
 #ifndef PAWL_FENCE_H
 #define PAWL_FENCE_H
 #include "pawl.h"
@@ -22,19 +24,35 @@ typedef struct {
     const char *lock; /* the lock's name: 1 to 512 bytes of UTF-8 */
     int64_t token;    /* from pawl_token: 1 to 2^53-1 */
 
-    /* The lock's URL scheme, such as "redis", or NULL if unknown. A fence that a server's lock has
-     * raised refuses the tokens of "file" and "mem". */
+    /* The lock's URL scheme, such as "redis", or PAWL_UNKNOWN_SERVICE. NULL is an error. A fence
+     * that a server's lock has raised refuses the tokens of "file" and "mem". */
     const char *service;
 } pawl_grant;
 #define PAWL_GRANT_INIT                                                                            \
     { sizeof(pawl_grant), NULL, 0, NULL }
 
+/* The service of a token that came from elsewhere, such as an HTTP header. */
+#define PAWL_UNKNOWN_SERVICE "unknown"
+
+/* What a seal does if the fence already equals its token. */
+typedef enum {
+    /* Fails with PAWL_GSTALE. Two primaries can issue the same token, and only one of those grants
+     * may pass. Use this once for each store, directly after the acquisition. If it fails, or its
+     * reply is lost, release the lock and acquire it again. */
+    PAWL_SEAL_STRICT,
+
+    /* Succeeds. This is for a service that gets a token with each request. It refuses earlier
+     * holders, but cannot tell two grants with one token apart. */
+    PAWL_SEAL_REPEATABLE
+} pawl_seal_mode;
+
 /* --- directories ---
  *
- * A directory keeps its fences in the subdirectory .pawl-fences. A call also checks and raises the
- * fence that any directory above has for the same lock, so a seal covers the subdirectories.
+ * A directory keeps its fences in the subdirectory .pawl-fences. A seal covers the subdirectories:
+ * a write passes if the fence of its own or an enclosing directory equals the token, and none is
+ * higher.
  *
- * Errors: Both functions may return:
+ * Errors: These functions may return:
  *
  *   PAWL_GSTALE        a later holder has raised the fence; the message names it and both tokens
  *   PAWL_GWRONGLOCK    the lock is local, but a server's lock has raised the fence
@@ -45,7 +63,7 @@ typedef struct {
  *   PAWL_EUNSAFE       the fence is damaged or was removed during the call, other users could have
  *                      planted a file, or the file system's locks cannot be trusted
  *   PAWL_EUNREACHABLE  an I/O error occurred
- *   PAWL_EINVALID      an argument is invalid */
+ *   PAWL_EINVALID      an argument is invalid, or a write's token has not sealed the directory */
 
 /* Initialize with PAWL_FENCE_OPTIONS_INIT. NULL selects these defaults. */
 typedef struct {
@@ -56,27 +74,48 @@ typedef struct {
      * "command (pid 4711, ana@web1)". */
     const char *writer;
 
-    /* If nonzero, pawl_fenced_replace refuses a token that has already replaced a file. */
+    /* If nonzero, a write refuses a token that has already replaced a file. */
     int strict;
+
+    /* A seal also raises the fences of enclosing directories, so two directories can share a fence.
+     * To seal both strictly, draw a random positive number for the acquisition, and pass it with
+     * each seal. A fence that was raised with this number then accepts its token again. */
+    int64_t seal_id;
 } pawl_fence_options;
 #define PAWL_FENCE_OPTIONS_INIT                                                                    \
-    { sizeof(pawl_fence_options), 10000, NULL, 0 }
+    { sizeof(pawl_fence_options), 10000, NULL, 0, 0 }
 
-/* Replaces the file `path` with the content of the regular file `draft`, unless the token is stale.
- * Readers and a crash see either the old content or the new. After PAWL_OK the new content is
- * durable, and the draft has been removed. After a refusal, both files are unchanged.
+/* Raises the fence of an existing directory durably, so that earlier holders are refused from now
+ * on. Waits for their writes in progress. Call it before you read the directory's files. */
+int pawl_seal_directory(const char *directory, const pawl_grant *grant, pawl_seal_mode mode,
+                        const pawl_fence_options *options, pawl_error *error);
+
+/* Replaces the file `path` with `size` bytes of `content`, if the token passes the fence. Readers
+ * and a crash see either the old content or the new. After PAWL_OK the new content is durable.
+ * After a refusal, the file is unchanged.
  *
- * The draft is copied, so it can be on any file system. Two holders must not use the same draft.
  * An existing file keeps its mode, ACL and group, and its owner if the caller is root. A new one
- * gets the mode of the draft, less the umask. PAWL_EUNSAFE refuses a `path` that is a symbolic link
- * or another kind of file. */
-int pawl_fenced_replace(const char *draft, const char *path, const pawl_grant *grant,
+ * gets the mode 0666, less the umask. PAWL_EUNSAFE refuses a `path` that is a symbolic link or
+ * another kind of file. */
+int pawl_fenced_replace(const void *content, size_t size, const char *path, const pawl_grant *grant,
                         const pawl_fence_options *options, pawl_error *error);
 
-/* Raises the fence of an existing directory, so that earlier holders are refused from now on. Call
- * it before reading a file that you will replace. */
-int pawl_seal_directory(const char *directory, const pawl_grant *grant,
-                        const pawl_fence_options *options, pawl_error *error);
+/* The steps of pawl_fenced_replace, for content that arrives in parts. A draft is a temporary file
+ * beside `path`. It blocks no other writer. */
+typedef struct pawl_draft pawl_draft;
+
+/* Creates an empty draft. After PAWL_OK, the caller must pass *ret to pawl_draft_close. */
+int pawl_draft_open(const char *path, const pawl_grant *grant, const pawl_fence_options *options,
+                    pawl_draft **ret, pawl_error *error);
+
+/* Appends `size` bytes. After a failure, the draft can only be closed. */
+int pawl_draft_write(pawl_draft *draft, const void *content, size_t size, pawl_error *error);
+
+/* Checks the fence and replaces the file. After any result, the draft can only be closed. */
+int pawl_draft_publish(pawl_draft *draft, pawl_error *error);
+
+/* Frees the draft, and discards its content unless that was published. `draft` may be NULL. */
+void pawl_draft_close(pawl_draft *draft);
 
 /* --- SQL and Redis ---
  *
@@ -89,23 +128,25 @@ int pawl_seal_directory(const char *directory, const pawl_grant *grant,
  * shows that state can check it there, and skip such statements. */
 #define PAWL_PROBE " /* probe */"
 
-/* Returns the statements that check and raise the fence in the current transaction. Run them in
- * order, before any other statement, and roll back if one fails. They have no placeholders, and
- * their results can be ignored. PostgreSQL and MySQL refuse them outside of a transaction. SQLite
- * cannot, so check sqlite3_get_autocommit.
+/* Returns the statements that check the fence in the current transaction. Run them in order, before
+ * any other statement, and roll back if one fails. They have no placeholders, and their results can
+ * be ignored. PostgreSQL and MySQL refuse them outside of a transaction. SQLite cannot, so check
+ * sqlite3_get_autocommit.
  *
- * The first statement waits for earlier holders, and a later one fixes MySQL's snapshot. So with
- * several locks, sort them by name, and run the first statement of each before the others.
+ * A later holder's seal waits until the transaction ends. With several locks, check and seal in the
+ * order of their names, so that two holders cannot deadlock.
  *
  * `dialect` is "postgresql", "mysql", "mariadb" or "sqlite". Java's tests can also use "h2".
  *
- * Errors: PAWL_EINVALID for a bad dialect or name, PAWL_GNOTOKEN or PAWL_GBADTOKEN for a token that
+ * Errors: PAWL_EINVALID for a bad dialect, name or service, PAWL_GNOTOKEN or PAWL_GBADTOKEN for a token that
  * is 0 or out of range, PAWL_EINTERNAL if memory is exhausted. */
 int pawl_fence_sql(const char *dialect, const pawl_grant *grant, char ***ret, pawl_error *error);
 
-/* Like pawl_fence_sql, but the statements only raise the fence. Run them in autocommit mode. They
- * fail in a transaction, whose rollback would undo the seal, and whose snapshot can be older. */
-int pawl_seal_sql(const char *dialect, const pawl_grant *grant, char ***ret, pawl_error *error);
+/* Like pawl_fence_sql, but the statements raise the fence. They wait for the open transactions of
+ * earlier holders. Run them in autocommit mode. They fail in a transaction, whose rollback would
+ * undo the seal. After SQLSTATE 40001 nothing was stored, so run them again. */
+int pawl_seal_sql(const char *dialect, const pawl_grant *grant, pawl_seal_mode mode, char ***ret,
+                  pawl_error *error);
 
 /* Returns the statements that create what a fence needs. Repeating them is safe. On PostgreSQL they
  * are the script of pawl-init(1). On MySQL they need the CREATE privilege, and commit the current
@@ -115,8 +156,8 @@ int pawl_seal_sql(const char *dialect, const pawl_grant *grant, char ***ret, paw
  * installed, PAWL_EINTERNAL if memory is exhausted. */
 int pawl_install_sql(const char *dialect, char ***ret, pawl_error *error);
 
-/* Wraps a Lua script for Redis, so that it runs only if the token is current. An empty script only
- * raises the fence. *ret has three strings: the script for EVAL, one key to append to the caller's
+/* Wraps a Lua script for Redis, so that it runs only if the fence equals the token.
+ * *ret has three strings: the script for EVAL, one key to append to the caller's
  * keys, and one argument to append to the caller's arguments. The caller's script sees neither.
  *
  * In a cluster, the fence is in the hash slot of the lock's name. So the lock "order:{7}" can fence
@@ -125,6 +166,10 @@ int pawl_install_sql(const char *dialect, char ***ret, pawl_error *error);
  * Errors: as for pawl_fence_sql. */
 int pawl_fence_lua(const char *script, const pawl_grant *grant, char ***ret, pawl_error *error);
 
+/* Like pawl_fence_lua, but returns a script that raises the fence, with its only key and argument.
+ * The script replies with the integer 1. */
+int pawl_seal_lua(const pawl_grant *grant, pawl_seal_mode mode, char ***ret, pawl_error *error);
+
 /* Frees a result of the functions above. `strings` may be NULL. */
 void pawl_fence_free(char **strings);
 
@@ -132,12 +177,13 @@ void pawl_fence_free(char **strings);
  * exception and its causes. Returns PAWL_OK if the error has another cause. Otherwise it fills
  * *error, unless `error` is NULL, and returns:
  *
- *   PAWL_GSTALE      a later holder, or the holder on another lock service, has raised the fence
+ *   PAWL_GSTALE      another holder has raised the fence above the token or, for a strict seal,
+ *                    to the token
  *   PAWL_GWRONGLOCK  the lock is local, but a server's lock has raised the fence
  *   PAWL_GBADTOKEN   the token is out of range or too far ahead of the clock
  *   PAWL_GNOTOKEN    a transaction wrote to a protected table without its fence
  *   PAWL_EINVALID    a fence has no transaction or a seal has one, the snapshot is too old, the
- *                    token must be sealed first, or a script's keys are in another hash slot
+ *                    token has not sealed the store, or a script's keys are in another hash slot
  *   PAWL_EUNSAFE     the table of pawl_install_sql is missing or has another shape
  *   PAWL_EDENIED     the role may not use fences */
 int pawl_fence_classify(const char *text, pawl_error *error);
