@@ -5,6 +5,7 @@ cli_commands = files(
   'cmd/doctor.c',
   'cmd/doctor_acl.c',
   'cmd/fence.c',
+  'cmd/fence_content.c',
   'cmd/hold.c',
   'cmd/init.c',
   'cmd/ls.c',

@@ -21,11 +21,11 @@ static std::map<std::string, long> read_accounts(const std::string &path) {
     return accounts;
 }
 
-static void write_accounts(const std::map<std::string, long> &accounts, const std::string &path) {
-    std::ofstream out(path);
+static std::string format_accounts(const std::map<std::string, long> &accounts) {
+    std::string text;
     for (const auto &account : accounts)
-        out << account.first << ' ' << account.second << '\n';
-    if (!out.flush()) throw pawl::error(PAWL_EDENIED, "cannot write the draft");
+        text += account.first + ' ' + std::to_string(account.second) + '\n';
+    return text;
 }
 
 int main(int argc, char **argv) try {
@@ -41,11 +41,13 @@ int main(int argc, char **argv) try {
 
     pawl::client client(argv[1]);
     pawl::lock lock(client, "ledger");
-    const pawl_grant grant = {sizeof grant, "ledger", lock.token(), nullptr};
+    pawl_backend_info backend = PAWL_BACKEND_INFO_INIT;
+    pawl_guarantees(client.get(), &backend);
+    const pawl_grant grant = {sizeof grant, "ledger", lock.token(), backend.scheme};
     pawl_error error = PAWL_ERROR_INIT;
 
     // Seal first, so that no earlier holder can write after the read.
-    if (pawl_seal_directory(argv[2], &grant, nullptr, &error))
+    if (pawl_seal_directory(argv[2], &grant, PAWL_SEAL_STRICT, nullptr, &error))
         throw pawl::error(error.code, error.message);
 
     const std::string ledger = argv[2] + std::string("/ledger");
@@ -54,9 +56,8 @@ int main(int argc, char **argv) try {
     accounts[argv[3]] -= cents;
     accounts[argv[4]] += cents;
 
-    const std::string draft = ledger + "." + std::to_string(lock.token());
-    write_accounts(accounts, draft);
-    if (pawl_fenced_replace(draft.c_str(), ledger.c_str(), &grant, nullptr, &error))
+    const std::string text = format_accounts(accounts);
+    if (pawl_fenced_replace(text.data(), text.size(), ledger.c_str(), &grant, nullptr, &error))
         throw pawl::error(error.code, error.message);
     return 0;
 } catch (const pawl::error &error) {

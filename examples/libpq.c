@@ -1,7 +1,7 @@
 /* Protects a transaction on the application's own libpq connection, in two ways.
  *
  *   libpq DATABASE            takes a transaction lock in SQL, which also fences the transaction
- *   libpq DATABASE LOCKS      takes a lock on any service, and fences with its token
+ *   libpq DATABASE LOCKS      takes a lock on any service, and seals and fences with its token
  *
  * Each adds 1 to the balance of account 7. Run `pawl init DATABASE` once. */
 #include <err.h>
@@ -21,18 +21,27 @@ static void run(PGconn *db, const char *statement, const char *parameter) {
     errx(code == PAWL_GSTALE ? 121 : 1, "%s", PQerrorMessage(db));
 }
 
-static void fence(PGconn *db, pawl_client *client, pawl_lock *lock) {
+/* Frees `statements`. */
+static void run_all(PGconn *db, char **statements) {
+    for (char **statement = statements; *statement; statement++)
+        run(db, *statement, NULL);
+    pawl_fence_free(statements);
+}
+
+static void seal_and_begin(PGconn *db, pawl_client *client, pawl_lock *lock) {
     pawl_backend_info backend = PAWL_BACKEND_INFO_INIT;
     pawl_guarantees(client, &backend);
 
     pawl_error error = PAWL_ERROR_INIT;
     pawl_grant grant = {sizeof grant, pawl_name(lock), pawl_token(lock), backend.scheme};
-    char **statements;
-    if (pawl_fence_sql("postgresql", &grant, &statements, &error)) errx(1, "%s", error.message);
+    char **seal, **check;
+    if (pawl_seal_sql("postgresql", &grant, PAWL_SEAL_STRICT, &seal, &error) ||
+        pawl_fence_sql("postgresql", &grant, &check, &error))
+        errx(1, "%s", error.message);
 
-    for (char **statement = statements; *statement; statement++)
-        run(db, *statement, NULL);
-    pawl_fence_free(statements);
+    run_all(db, seal); /* once for each acquisition */
+    run(db, "BEGIN", NULL);
+    run_all(db, check); /* first in each transaction that writes */
 }
 
 int main(int argc, char **argv) {
@@ -49,11 +58,12 @@ int main(int argc, char **argv) {
                       pawl_acquire(client, "account:7", NULL, &lock, &error)))
         errx(1, "%s", error.message);
 
-    run(db, "BEGIN", NULL);
-    if (lock)
-        fence(db, client, lock);
-    else
+    if (lock) {
+        seal_and_begin(db, client, lock);
+    } else {
+        run(db, "BEGIN", NULL);
         run(db, "SELECT pawl.lock($1)", "account:7");
+    }
     run(db, "UPDATE accounts SET balance = balance + 1 WHERE id = $1", "7");
     run(db, "COMMIT", NULL);
 

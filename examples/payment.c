@@ -8,6 +8,7 @@
 #include <pawl_fence.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <unistd.h>
 
 static void exit_on_error(int code, const pawl_error *error, const char *context) {
@@ -19,20 +20,6 @@ static void exit_on_error(int code, const pawl_error *error, const char *context
 /* Simulates a request to a bank that uses `id` as an idempotency key. */
 static void charge(long id, long cents) {
     printf("charging %ld.%02ld for payment %ld\n", cents / 100, cents % 100, id);
-}
-
-static void record_charge(const char *path, const pawl_grant *grant) {
-    pawl_error error = PAWL_ERROR_INIT;
-    char draft[] = "/tmp/payment-XXXXXX";
-    int fd = mkstemp(draft);
-    if (fd < 0 || dprintf(fd, "charged\n") < 0 || close(fd) != 0) {
-        perror(draft);
-        exit(1);
-    }
-
-    int code = pawl_fenced_replace(draft, path, grant, NULL, &error);
-    if (code) unlink(draft);
-    exit_on_error(code, &error, path);
 }
 
 int main(int argc, char **argv) {
@@ -52,14 +39,20 @@ int main(int argc, char **argv) {
     exit_on_error(pawl_open(argv[1], NULL, &client, &error), &error, "opening the lock service");
     exit_on_error(pawl_acquire(client, name, NULL, &lock, &error), &error, name);
 
+    pawl_backend_info backend = PAWL_BACKEND_INFO_INIT;
+    pawl_guarantees(client, &backend);
+
     /* Seal first, so that no earlier holder can write the file after this one has looked. */
-    pawl_grant grant = {sizeof grant, name, pawl_token(lock), NULL};
-    exit_on_error(pawl_seal_directory(argv[2], &grant, NULL, &error), &error, name);
+    pawl_grant grant = {sizeof grant, name, pawl_token(lock), backend.scheme};
+    exit_on_error(pawl_seal_directory(argv[2], &grant, PAWL_SEAL_STRICT, NULL, &error), &error,
+                  name);
     if (access(path, F_OK) == 0) {
         puts("already charged");
     } else {
         charge(id, atol(argv[4]));
-        record_charge(path, &grant);
+        const char *record = "charged\n";
+        exit_on_error(pawl_fenced_replace(record, strlen(record), path, &grant, NULL, &error),
+                      &error, path);
     }
 
     /* The payment is recorded, so losing the lock is harmless now. */

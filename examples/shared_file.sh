@@ -7,11 +7,7 @@
 # stale writer, which would otherwise erase the lines that others have added.
 set -eu
 : "${PAWL:=pawl}"
-export PAWL LINE="$3" LIST="$2/list"
-exec "$PAWL" run -u "$1" --seal "$2" list -- sh -ec '
-    # A pipe would store the new line alone if the read failed.
-    draft=$(mktemp)
-    trap "rm -f \"\$draft\"" EXIT
-    [ ! -e "$LIST" ] || cat "$LIST" >"$draft"
-    printf "%s\n" "$LINE" >>"$draft"
-    "$PAWL" fence write "$LIST" <"$draft"'
+export LINE="$3" LIST="$2/list"
+exec "$PAWL" run -u "$1" --seal "$2" list -- "$PAWL" fence write "$LIST" -- sh -ec '
+    [ ! -e "$LIST" ] || cat "$LIST"
+    printf "%s\n" "$LINE"'

@@ -138,8 +138,8 @@ void pawl_draft_close(pawl_draft *draft);
  *
  * `dialect` is "postgresql", "mysql", "mariadb" or "sqlite". Java's tests can also use "h2".
  *
- * Errors: PAWL_EINVALID for a bad dialect, name or service, PAWL_GNOTOKEN or PAWL_GBADTOKEN for a token that
- * is 0 or out of range, PAWL_EINTERNAL if memory is exhausted. */
+ * Errors: PAWL_EINVALID for a bad dialect, name or service, PAWL_GNOTOKEN or PAWL_GBADTOKEN for a
+ * token that is 0 or out of range, PAWL_EINTERNAL if memory is exhausted. */
 int pawl_fence_sql(const char *dialect, const pawl_grant *grant, char ***ret, pawl_error *error);
 
 /* Like pawl_fence_sql, but the statements raise the fence. They wait for the open transactions of

@@ -126,16 +126,13 @@ const char *pawl_init_script(pawl_client *client);
  * Returns the errors of pawl_once_commit. */
 int pawl_once_clear(pawl_lock *lock, const pawl_period *period, int64_t wait_ms, pawl_error *error);
 
-/* --- pawl fence write and exec --- */
-
-/* Like pawl_fenced_replace, with the rest of `fd` as the content. */
-int pawl_fenced_write(int fd, const char *path, const pawl_grant *grant,
-                      const pawl_fence_options *options, pawl_error *error);
+/* --- pawl fence exec --- */
 
 typedef struct pawl_passage pawl_passage;
 
-/* Like pawl_seal_directory, but later holders and other calls of this function then wait until
- * pawl_fence_leave. Child processes inherit the locks, so these outlast the caller's death. */
+/* Like a repeatable pawl_seal_directory, but later holders and other calls of this function then
+ * wait until pawl_fence_leave. Child processes inherit the locks, so these outlast the caller's
+ * death. */
 int pawl_fence_enter(const char *directory, const pawl_grant *grant,
                      const pawl_fence_options *options, pawl_passage **ret, pawl_error *error);
 
@@ -159,8 +156,9 @@ int pawl_store_open(const char *text, const pawl_options *options, int64_t wait_
 /* `store` may be NULL. */
 void pawl_store_close(pawl_store *store);
 
-/* Like pawl_seal_directory. A server waits for the open transactions of earlier holders. */
-int pawl_store_seal(pawl_store *store, const pawl_grant *grant, const char *writer,
+/* Like pawl_seal_directory. The seal is strict unless `seal_id` is 0. A server waits for the open
+ * transactions of earlier holders. */
+int pawl_store_seal(pawl_store *store, const pawl_grant *grant, int64_t seal_id, const char *writer,
                     pawl_error *error);
 
 /* Sets or creates a fence, even with a lower token, and forgets its service. */
@@ -171,7 +169,7 @@ int pawl_store_reset(pawl_store *store, const char *lock, int64_t token, const c
 typedef struct {
     const char *lock;
     int64_t token; /* 0 if the fence is damaged */
-    int64_t at_ms; /* Unix time of the last use */
+    int64_t at_ms; /* Unix time of the last seal or replaced file */
     const char *writer;
     const char *service;
 } pawl_fence_entry;

@@ -57,7 +57,6 @@ struct demo {
     bool fenced;
     char directory[64];
     char balance_path[128];
-    char draft_path[128];
     int64_t start_ns;
 };
 
@@ -106,17 +105,26 @@ static int write_file(const char *path, const char *data, pawl_error *error) {
     return PAWL_EINTERNAL;
 }
 
+static pawl_grant grant_of(const struct worker *worker) {
+    return (pawl_grant){sizeof(pawl_grant), ACCOUNT, pawl_token(worker->lock),
+                        PAWL_UNKNOWN_SERVICE};
+}
+
+static int seal_balance(const struct worker *worker, pawl_error *error) {
+    if (!worker->demo->fenced) return PAWL_OK;
+
+    pawl_grant grant = grant_of(worker);
+    return pawl_seal_directory(worker->demo->directory, &grant, PAWL_SEAL_STRICT, NULL, error);
+}
+
 static int write_balance(const struct worker *worker, const char *data, pawl_error *error) {
     const struct demo *demo = worker->demo;
     if (!demo->fenced) return write_file(demo->balance_path, data, error);
 
-    pawl_grant grant = {sizeof grant, ACCOUNT, pawl_token(worker->lock)};
+    pawl_grant grant = grant_of(worker);
     pawl_fence_options options = PAWL_FENCE_OPTIONS_INIT;
     options.writer = worker->name;
-    int code = write_file(demo->draft_path, data, error);
-    return code
-               ? code
-               : pawl_fenced_replace(demo->draft_path, demo->balance_path, &grant, &options, error);
+    return pawl_fenced_replace(data, strlen(data), demo->balance_path, &grant, &options, error);
 }
 
 static void perform_task(struct worker *worker, const struct task *task, struct result *ret) {
@@ -124,10 +132,12 @@ static void perform_task(struct worker *worker, const struct task *task, struct 
     char data[16];
     struct result result = {0};
     snprintf(data, sizeof data, "%d", task->balance);
-    if (task->kind == TASK_ACQUIRE)
+    if (task->kind == TASK_ACQUIRE) {
         result.code = acquire_lock(worker, task, &result, &error);
-    else
+        if (!result.code) result.code = seal_balance(worker, &error);
+    } else {
         result.code = write_balance(worker, data, &error);
+    }
     snprintf(result.text, sizeof result.text, "%s", error.message);
     *ret = result;
 }
@@ -375,16 +385,13 @@ static int run_zombie_demo(struct demo *demo) {
 
 static void choose_storage(struct demo *demo) {
     snprintf(demo->balance_path, sizeof demo->balance_path, "%s/balance", demo->directory);
-    snprintf(demo->draft_path, sizeof demo->draft_path, "%s/draft", demo->directory);
 }
 
 static void remove_storage(const struct demo *demo) {
     static const char *const names[] = {"balance",
-                                        "draft",
-                                        ".pawl-draft.0",
-                                        (".pawl-fences/" ENCODED_ACCOUNT),
-                                        ".pawl-fences/.gitignore",
-                                        ".pawl-fences"};
+
+                                        ".pawl-draft.0", (".pawl-fences/" ENCODED_ACCOUNT),
+                                        ".pawl-fences/.gitignore", ".pawl-fences"};
 
     for (size_t i = 0; i < sizeof names / sizeof *names; i++) {
         char path[192];

@@ -356,7 +356,8 @@ int cmd_doctor(int argc, char **argv) {
     if (acl) return print_permissions(&common);
 
     struct seal *seal = NULL;
-    code = store ? seal_open(store, "pawl-doctor", common.url, &seal) : 0;
+    const struct option_list stores = {{store}, store != NULL};
+    code = seal_open(&stores, "pawl-doctor", common.url, &seal);
     if (code) return code;
 
     code = run_checks(&common, seal);

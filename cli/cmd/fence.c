@@ -1,11 +1,13 @@
 /* pawl fence: writes files under a fence, and manages the fences of a store. */
 #include "base/token.h"
 #include "cli/cmd/commands.h"
+#include "cli/cmd/fence_content.h"
 #include "cli/common/lock_name.h"
 #include "cli/common/open.h"
 #include "cli/common/suggestion.h"
 #include "cli/supervisor/state.h"
 #include "os/clock.h"
+#include <ctype.h>
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
@@ -74,7 +76,8 @@ static int find_grant(const char *lock, const char *token, const char *path, paw
                          token, TOKEN_MAX);
 
     const char *service = held_token && !strcmp(token, held_token) ? getenv("PAWL_SERVICE") : NULL;
-    *ret = (pawl_grant){sizeof *ret, lock, (int64_t)number, service && *service ? service : NULL};
+    *ret = (pawl_grant){sizeof *ret, lock, (int64_t)number,
+                        service && *service ? service : PAWL_UNKNOWN_SERVICE};
     return 0;
 }
 
@@ -91,16 +94,16 @@ static int parse_write(struct subcommand subcommand, int argc, char **argv,
                                           {"strict", OPT_ON, &strict},
                                           {"w wait", OPT_DURATION, &ret->options.wait_ms},
                                           {0}};
-    bool has_command = subcommand.max_operands < 0;
-    subcommand.options = has_command ? options : options + 1;
+    bool is_exec = subcommand.min_operands > 1;
+    subcommand.options = is_exec ? options : options + 1;
     subcommand.interleaved = true;
+    subcommand.max_operands = -1;
 
     struct common_options common = COMMON_INIT;
     int code = parse_options(&subcommand, argc, argv, &common, NULL);
     if (code != PARSE_CONTINUE) return code;
 
-    describe_process(has_command ? getpid() : getppid(), has_command ? argv[2] : NULL, ret->writer,
-                     sizeof ret->writer);
+    describe_process(argv[2] ? getpid() : getppid(), argv[2], ret->writer, sizeof ret->writer);
     if (!ret->options.writer) ret->options.writer = ret->writer;
     ret->options.strict = strict;
     if (strstr(argv[1], "://"))
@@ -114,22 +117,50 @@ static int parse_write(struct subcommand subcommand, int argc, char **argv,
     return code ? code : PARSE_CONTINUE;
 }
 
+/* Returns the number of arguments after the first "--", or -1 if there is none. */
+static int count_after_dashes(int argc, char **argv) {
+    for (int i = 1; i < argc; i++)
+        if (strcmp(argv[i], "--") == 0) return argc - i - 1;
+    return -1;
+}
+
 static int cmd_write(int argc, char **argv) {
     const struct subcommand subcommand = {
         .name = "fence write",
-        .usage = "pawl fence write FILE [options] < CONTENT\n\n"
-                 "Replaces FILE with standard input, atomically and durably, unless the token is\n"
-                 "stale. The fence belongs to the directory of FILE.\n\n" WRITE_OPTIONS_HELP
-                 "\nExit: 0 written; " WRITE_EXIT_HELP,
-        SUBCOMMAND_OPERANDS(1, "FILE"),
+        .usage = "pawl fence write FILE [options] -- CMD [ARG...]\n"
+                 "pawl fence write FILE [options] < CONTENT\n\n"
+                 "Replaces FILE with the output of CMD, atomically and durably, if CMD exits with\n"
+                 "0 and the token is current. Without CMD, the content is standard input.\n"
+                 "The lock must have sealed the directory: pawl run --seal DIR NAME "
+                 "...\n\n" WRITE_OPTIONS_HELP "\nExit: 0 written; the status of CMD if it fails "
+                                              "(126, 127: it cannot be run);\n" WRITE_EXIT_HELP,
+        .min_operands = 1,
+        .operands = "FILE",
     };
+    int n_after_dashes = count_after_dashes(argc, argv);
     struct write_request request;
     int code = parse_write(subcommand, argc, argv, &request);
     if (code != PARSE_CONTINUE) return code;
 
+    /* `FILE -- $EMPTY` must not empty the file, and `FILE OTHER` must not run a program. */
+    const char *path = argv[1];
+    char **command = argv + 2;
+    if (n_after_dashes == 0)
+        return log_error(EXIT_FAILED, NULL, "fence write: CMD is missing after --");
+    if (n_after_dashes < 0 && *command)
+        return log_error(EXIT_FAILED, NULL,
+                         "fence write: extra operand '%.200s'; put -- before a command", *command);
+
     pawl_error error = PAWL_ERROR_INIT;
-    code = pawl_fenced_write(STDIN_FILENO, argv[1], &request.grant, &request.options, &error);
-    return report(code, argv[1], &error);
+    pawl_draft *draft;
+    code = pawl_draft_open(path, &request.grant, &request.options, &draft, &error);
+    if (code) return report(code, path, &error);
+
+    code = *command ? content_from_command(draft, path, command)
+                    : content_from_fd(draft, path, STDIN_FILENO);
+    if (!code) code = report(pawl_draft_publish(draft, &error), path, &error);
+    pawl_draft_close(draft);
+    return code;
 }
 
 /* The processes of `pawl run` supervise the command (state.h), so later holders wait until the job
@@ -138,12 +169,11 @@ static int cmd_exec(int argc, char **argv) {
     const struct subcommand subcommand = {
         .name = "fence exec",
         .usage = "pawl fence exec DIR [options] -- CMD [ARG...]\n\n"
-                 "Checks and raises the fence of DIR, then runs CMD while other writers wait.\n"
+                 "Seals DIR unless the token is stale, then runs CMD while other writers wait.\n"
                  "\n" WRITE_OPTIONS_HELP
                  "      --grace 2s    time between SIGTERM and SIGKILL when pawl ends the job\n"
                  "\nExit: the status of CMD (126, 127: it cannot be run), or\n" WRITE_EXIT_HELP,
         .min_operands = 2,
-        .max_operands = -1,
         .operands = "DIR -- CMD",
     };
     struct write_request request;
@@ -173,8 +203,9 @@ static int cmd_exec(int argc, char **argv) {
     /* A command such as rsync --delete must not leave the directory open to old holders. */
     request.options.strict = false;
     if (code)
-        report(pawl_seal_directory(argv[1], &request.grant, &request.options, &error), argv[1],
-               &error);
+        report(pawl_seal_directory(argv[1], &request.grant, PAWL_SEAL_REPEATABLE, &request.options,
+                                   &error),
+               argv[1], &error);
     return status ? status : code;
 }
 
@@ -319,14 +350,13 @@ static int cmd_reset(int argc, char **argv) {
 
 struct pruning {
     const char *backend; /* of the lock service */
-    bool is_chosen;      /* the user has named that service */
     int64_t reported_ns;
 };
 
-/* A fence that does not know its service can be attributed only to one that the user has named. */
+/* A fence that does not know its service is attributed to the one that the user has named. */
 static bool is_on_service(const char *service, void *data) {
     const struct pruning *pruning = data;
-    return *service ? strcmp(backend_of_url(service), pruning->backend) == 0 : pruning->is_chosen;
+    return !*service || strcmp(backend_of_url(service), pruning->backend) == 0;
 }
 
 static void report_progress_of_prune(const pawl_prune *prune) {
@@ -360,15 +390,13 @@ static void print_pruned(const pawl_prune *prune, const struct pruning *pruning,
                     prune->undated);
 }
 
-/* Without a configured lock service, the locks are probably on the store's own server. */
-static int open_lock_service(struct common_options *common, const char *store,
-                             struct pruning *pruning, pawl_client **ret) {
-    pruning->is_chosen = strcmp(common->url_source, "default") != 0;
-    if (!pruning->is_chosen && *store != '@' && pawl_store_is_url(store)) {
-        int code = reveal_url(store, &common->url);
-        if (!code) code = read_piped_password(&common->url);
-        if (code) return code;
-    }
+/* A service that does not have the locks would report them all as free, so there is no default. */
+static int open_lock_service(struct common_options *common, struct pruning *pruning,
+                             pawl_client **ret) {
+    if (strcmp(common->url_source, "default") == 0)
+        return log_error(EXIT_FAILED, NULL,
+                         "fence prune must ask the lock service which locks are held; name it with "
+                         "-u URL, such as -u file:, or pass --ignore-locks");
 
     common->for_correctness = false;
     pruning->backend = backend_of_url(common->url);
@@ -377,12 +405,11 @@ static int open_lock_service(struct common_options *common, const char *store,
 
 static int cmd_prune(int argc, char **argv) {
     struct pruning pruning = {.reported_ns = clock_now_ns()};
-    pawl_prune prune = {.older_than_ms = -1,
-                        .is_on_service = is_on_service,
-                        .progress = report_progress_of_prune,
-                        .data = &pruning};
+    pawl_prune prune = {
+        .is_on_service = is_on_service, .progress = report_progress_of_prune, .data = &pruning};
+    const char *age = NULL;
     bool ignore_locks = false;
-    const struct option_spec options[] = {{"older-than", OPT_DURATION, &prune.older_than_ms},
+    const struct option_spec options[] = {{"older-than", OPT_TEXT, &age},
                                           {"dry-run", OPT_ON, &prune.dry_run},
                                           {"ignore-locks", OPT_ON, &ignore_locks},
                                           {0}};
@@ -390,11 +417,10 @@ static int cmd_prune(int argc, char **argv) {
         .name = "fence prune",
         .usage =
             "pawl fence prune STORE --older-than DUR [options]\n\n"
-            "Removes the fences that have not been used for DUR, unless their lock is held.\n"
+            "Removes the fences that were last sealed over DUR ago, unless their lock is held.\n"
             "Choose a DUR, such as 30d, after which no paused holder can still resume.\n" STORE_HELP
             "\n"
-            "  -u, --url URL       the lock service (default: PAWL_URL, the configuration,\n"
-            "                      the URL of STORE, file:)\n"
+            "  -u, --url URL       the lock service (default: PAWL_URL or the configuration)\n"
             "      --ignore-locks  do not ask a lock service, and go by the age alone\n"
             "      --dry-run       only count the fences\n"
             "      --json          print the counts as JSON\n"
@@ -412,13 +438,17 @@ static int cmd_prune(int argc, char **argv) {
     int code = parse_options(&subcommand, argc, argv, &common, NULL);
     if (code != PARSE_CONTINUE) return code;
 
-    if (prune.older_than_ms < 0)
-        return log_error(EXIT_FAILED, NULL, "fence prune requires --older-than DUR, such as 30d");
+    /* Elsewhere a bare number means seconds, but here it is more likely meant as days. */
+    if (!age || !parse_duration(age, &prune.older_than_ms) ||
+        !isalpha((unsigned char)age[strlen(age) - 1]))
+        return log_error(EXIT_FAILED, NULL,
+                         "fence prune requires --older-than DUR with a unit, such as 30d, and of "
+                         "10 years at most");
     if (ignore_locks && common.url_is_explicit)
         return log_error(EXIT_FAILED, NULL, "cannot combine -u and --ignore-locks");
 
     code = open_store(argv[1], NULL, common.timeout_ms, &store);
-    if (!code && !ignore_locks) code = open_lock_service(&common, argv[1], &pruning, &prune.locks);
+    if (!code && !ignore_locks) code = open_lock_service(&common, &pruning, &prune.locks);
     if (!code) {
         pawl_error error = PAWL_ERROR_INIT;
         code = report(pawl_store_prune(store, &prune, &error), NULL, &error);
@@ -441,10 +471,10 @@ int cmd_fence(int argc, char **argv) {
     static const struct subcommand subcommand = {
         .name = "fence",
         .usage = "pawl fence write|exec|show|reset|prune ...\n\n"
-                 "A fence is the highest token of a lock that a store has seen. It refuses lower\n"
-                 "ones, so a holder that has lost its lock cannot overwrite newer data.\n"
+                 "A fence is the highest token of a lock that has sealed a store. Only that token\n"
+                 "can write, so a holder that has lost its lock cannot overwrite newer data.\n"
                  "\n"
-                 "  write FILE < CONTENT           replace FILE unless the token is stale\n"
+                 "  write FILE -- CMD              replace FILE with the output of CMD\n"
                  "  exec DIR -- CMD                run CMD while other writers wait\n"
                  "  show STORE [LOCK]              print fences\n"
                  "  reset STORE LOCK --to N        set a fence\n"

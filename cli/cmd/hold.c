@@ -42,15 +42,16 @@ static const char usage[] =
     "  -E N                   exit with N instead of 123 (busy) and 124 (timed out)\n"
     "  -t, --ttl 15s          how long the lock outlives a dead holder (not for file:)\n"
     "      --max-hold DUR     treat the lock as lost after this long\n"
-    "      --for correctness  refuse a service that may grant a lock twice\n"
+    "      --seal DIR|URL     raise the fence there before reporting the lock; repeatable\n"
+    "      --for correctness  require --seal if the service may grant a lock twice\n"
     "      --metrics-dir DIR  write counters for the Prometheus textfile collector\n"
     "      --label TEXT       a description of this holder, shown by pawl who\n"
     "      --json             with -d or --hand-over: print the result as JSON\n"
     "  -u, --url URL   -v   -q   --log text|json\n"
     "\n"
     "Exit: 0 released; 117 ticket no longer valid; 119 refused; 120 unreachable or denied;\n"
-    "122 lost; 123 busy; 124 timed out; 125 failed; 128+N signal N arrived before the lock was\n"
-    "acquired.\n";
+    "121 stale token for --seal; 122 lost; 123 busy; 124 timed out; 125 failed; 128+N signal N\n"
+    "arrived before the lock was acquired.\n";
 
 #define HAND_OVER_MAX_MS (INT64_C(366) * 24 * 3600 * 1000)
 
@@ -62,6 +63,8 @@ struct hold {
     const char *name;
     pawl_client *client;
     pawl_lock *lock;
+    struct seal *seal; /* NULL without --seal */
+    pid_t caller;
     int64_t hand_over_ms; /* 0 without --hand-over */
     int64_t start_ns;
     int64_t held_since_ns;
@@ -314,10 +317,22 @@ static void handle_progress(struct hold *hold, const pawl_event *event) {
     }
 }
 
+/* Returns false after a failure, or after a signal, which the event loop then reads. */
+static bool seal_stores(struct hold *hold) {
+    pawl_error error = PAWL_ERROR_INIT;
+    int code = seal_apply(hold->seal, hold->lock, hold->caller, NULL, hold->signal_fd, &error);
+    if (code && code != PAWL_ECANCELLED) {
+        release_lock(hold, NULL);
+        handle_failure(hold, code, error.message);
+    }
+    return code == PAWL_OK;
+}
+
 static void handle_events(struct hold *hold) {
     pawl_event event = PAWL_EVENT_INIT;
     while (!hold->done && pawl_next_event(hold->client, &event)) {
         if (event.type == PAWL_EVENT_GRANTED) {
+            if (!seal_stores(hold)) return;
             if (pawl_check(hold->lock) != PAWL_OK) continue; /* PAWL_EVENT_LOST follows */
             if (handle_grant(hold)) end_hold(hold, 0, "the handle could not be delivered");
         } else if (event.type == PAWL_EVENT_FAILED) {
@@ -454,6 +469,7 @@ static int open_hold_client(struct hold *hold) {
     pawl_options options;
     make_client_options(&hold->options.common, &options);
     options.flags |= PAWL_ALL_EVENTS | PAWL_KEEPS_LOST_SETS;
+    if (hold->seal) options.flags |= PAWL_FENCED;
     return open_client_with(&hold->options.common, &options, hold->name, &hold->client);
 }
 
@@ -529,6 +545,7 @@ int cmd_hold(int argc, char **argv) {
     struct hold hold = {
         .options = {.common = COMMON_INIT, .wait_ms = PAWL_FOREVER, .conflict_code = -1},
         .acquire = PAWL_ACQUIRE_INIT,
+        .caller = getppid(),
         .parent_fd = -1,
         .listen_fd = -1,
         .release_fd = -1};
@@ -541,6 +558,7 @@ int cmd_hold(int argc, char **argv) {
         {"x e exclusive", OPT_OFF, &hold.options.shared},
         {"slots", OPT_NUMBER, &hold.options.slots, 1, PAWL_MAX_SLOTS},
         {"also", OPT_LIST, &hold.options.also},
+        {"seal", OPT_LIST, &hold.options.seals},
         {"hand-over", OPT_DURATION, &hold.hand_over_ms, 1, HAND_OVER_MAX_MS},
         {"ticket", OPT_TICKET, &hold.options.ticket},
         {"max-hold", OPT_DURATION, &hold.acquire.max_hold_ms, 100},
@@ -566,11 +584,17 @@ int cmd_hold(int argc, char **argv) {
     if (hold.hand_over_ms && (hold.detach || hold.acquire.max_hold_ms))
         return log_error(EXIT_FAILED, NULL,
                          "hold: --hand-over leaves no process for -d or --max-hold; omit them");
+    if (hold.hand_over_ms && hold.options.seals.count)
+        return log_error(EXIT_FAILED, NULL,
+                         "hold: a ticket's adoption gets a new token; move --seal from --hand-over "
+                         "to the command with --ticket");
 
     hold.options.name = hold.name;
     code = reject_url_as_name(hold.name);
     if (!code) code = grant_check_options(&hold.options, "hold");
     if (!code) code = nested_check(&hold.options);
+    if (!code)
+        code = seal_open(&hold.options.seals, hold.name, hold.options.common.url, &hold.seal);
     if (code) return code;
 
     grant_set_acquire_options(&hold.options, &hold.acquire);
@@ -579,5 +603,7 @@ int cmd_hold(int argc, char **argv) {
     metrics_check_dir(&hold.options);
     if (hold.options.metrics_dir && !realpath(hold.options.metrics_dir, hold.metrics_dir))
         *hold.metrics_dir = 0;
-    return hold.detach ? run_detached(&hold) : run_hold(&hold);
+    code = hold.detach ? run_detached(&hold) : run_hold(&hold);
+    seal_close(hold.seal);
+    return code;
 }

@@ -213,10 +213,10 @@ int cmd_run(int argc, char **argv) {
     metrics_check_dir(&run.options);
     code = frontend_check_proc(&run.options);
     if (!code) code = deadlines_init(&run);
-    for (int i = 0; !code && i < run.options.seals.count; i++) {
+    if (!code) {
         char path[PATH_MAX];
         const char *name = lock_name_canonical(&run.options.common, run.options.name, path);
-        code = seal_open(run.options.seals.values[i], name, run.options.common.url, &run.seals[i]);
+        code = seal_open(&run.options.seals, name, run.options.common.url, &run.seal);
     }
 
     if (code)
@@ -224,7 +224,6 @@ int cmd_run(int argc, char **argv) {
     else
         code = frontend_run(&run);
 
-    for (int i = 0; i < run.options.seals.count; i++)
-        seal_close(run.seals[i]);
+    seal_close(run.seal);
     return code;
 }

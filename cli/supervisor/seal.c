@@ -3,6 +3,7 @@
 #include "cli/common/open.h"
 #include "os/clock.h"
 #include "os/poller.h"
+#include "os/random.h"
 #include <limits.h>
 #include <poll.h>
 #include <pthread.h>
@@ -10,12 +11,30 @@
 #include <stdlib.h>
 #include <string.h>
 
-struct seal {
+/* A call to a busy store cannot be cancelled, so it runs in a thread that can be abandoned. */
+struct seal_request {
     pawl_store *store;
-    char service[32]; /* scheme of the lock's service */
+    char name[PATH_MAX];
+    char writer[256];
+    int64_t token;
+    int64_t seal_id;
+    int done_fd; /* a wakeup */
+    int code;
+    pawl_error error;
 };
 
-int seal_open(const char *text, const char *name, const char *lock_url, struct seal **ret) {
+struct seal {
+    pawl_store *stores[OPTION_LIST_MAX];
+    int n_stores;
+    char service[32]; /* scheme of the lock's service */
+    struct seal_request request;
+    bool is_abandoned; /* a thread may still use the request */
+};
+
+int seal_open(const struct option_list *stores, const char *name, const char *lock_url,
+              struct seal **ret) {
+    if (stores->count == 0) return 0;
+
     struct seal *seal = calloc(1, sizeof *seal);
     if (!seal) return log_error(EXIT_FAILED, name, "out of memory");
 
@@ -23,18 +42,22 @@ int seal_open(const char *text, const char *name, const char *lock_url, struct s
     if (alias) lock_url = alias;
     snprintf(seal->service, sizeof seal->service, "%.*s", (int)strcspn(lock_url, ":"), lock_url);
 
-    int code = open_store(text, name, STORE_TIMEOUT_MS, &seal->store);
+    int code = 0;
+    seal->n_stores = stores->count;
+    for (int i = 0; !code && i < stores->count; i++)
+        code = open_store(stores->values[i], name, STORE_TIMEOUT_MS, &seal->stores[i]);
+
     if (code)
-        free(seal);
+        seal_close(seal);
     else
         *ret = seal;
     return code;
 }
 
 int seal_check(struct seal *seal, pawl_error *error) {
-    pawl_grant grant = {sizeof grant, "pawl-doctor", 1};
+    pawl_grant grant = {sizeof grant, "pawl-doctor", 1, PAWL_UNKNOWN_SERVICE};
     pawl_error cause = PAWL_ERROR_INIT;
-    int code = pawl_store_seal(seal->store, &grant, NULL, &cause);
+    int code = pawl_store_seal(seal->stores[0], &grant, 0, NULL, &cause);
 
     /* A refused token still shows that the fence works. */
     if (code == PAWL_OK || code >= PAWL_GSTALE) return PAWL_OK;
@@ -42,43 +65,30 @@ int seal_check(struct seal *seal, pawl_error *error) {
     return code;
 }
 
-/* A call to a busy store cannot be cancelled, so it runs in a thread that can be abandoned. */
-struct seal_request {
-    struct seal *seal;
-    char name[PATH_MAX];
-    char writer[256];
-    int64_t token;
-    int done_fd; /* a wakeup */
-    int code;
-    pawl_error error;
-};
-
 static void *seal_thread(void *data) {
-    struct seal_request *request = data;
-    const struct seal *seal = request->seal;
+    struct seal *seal = data;
+    struct seal_request *request = &seal->request;
     pawl_grant grant = {sizeof grant, request->name, request->token, seal->service};
-    request->code = pawl_store_seal(seal->store, &grant, request->writer, &request->error);
+    request->code =
+        pawl_store_seal(request->store, &grant, request->seal_id, request->writer, &request->error);
     poller_signal(request->done_fd);
     return NULL;
 }
 
-int seal_apply(struct seal *seal, const char *name, int64_t token, pid_t worker,
-               const char *command, int cancel_fd, pawl_error *error) {
+static int run_request(struct seal *seal, int cancel_fd, pawl_error *error) {
     pthread_t thread;
-    struct seal_request *request = calloc(1, sizeof *request);
-    if (!request) return PAWL_EINTERNAL;
-
-    *request = (struct seal_request){
-        .seal = seal, .token = token, .done_fd = poller_open_wakeup(), .error = PAWL_ERROR_INIT};
-    snprintf(request->name, sizeof request->name, "%s", name);
-    describe_process(worker, command, request->writer, sizeof request->writer);
-    if (request->done_fd < 0 || pthread_create(&thread, NULL, seal_thread, request)) {
+    struct seal_request *request = &seal->request;
+    request->error = (pawl_error)PAWL_ERROR_INIT;
+    request->done_fd = poller_open_wakeup();
+    if (request->done_fd < 0 || pthread_create(&thread, NULL, seal_thread, seal)) {
         poller_close(&request->done_fd);
-        free(request);
+        snprintf(error->message, sizeof error->message,
+                 "cannot seal: out of descriptors or threads");
         return PAWL_EINTERNAL;
     }
 
-    if (clock_wait_fd(request->done_fd, POLLIN, INT64_MAX, cancel_fd) != 1) return PAWL_ECANCELLED;
+    seal->is_abandoned = clock_wait_fd(request->done_fd, POLLIN, INT64_MAX, cancel_fd) != 1;
+    if (seal->is_abandoned) return PAWL_ECANCELLED;
 
     pthread_join(thread, NULL);
     int code = request->code;
@@ -91,13 +101,34 @@ int seal_apply(struct seal *seal, const char *name, int64_t token, pid_t worker,
     }
 
     poller_close(&request->done_fd);
-    free(request);
     return code == PAWL_ETIMEOUT ? PAWL_EUNREACHABLE : code; /* the lock itself was not busy */
 }
 
-void seal_close(struct seal *seal) {
-    if (!seal) return;
+int seal_apply(struct seal *seal, const pawl_lock *lock, pid_t worker, const char *command,
+               int cancel_fd, pawl_error *error) {
+    if (!seal) return PAWL_OK;
 
-    pawl_store_close(seal->store);
+    struct seal_request *request = &seal->request;
+    describe_process(worker, command, request->writer, sizeof request->writer);
+    random_bytes(&request->seal_id, sizeof request->seal_id);
+    request->seal_id = (request->seal_id & INT64_MAX) | 1;
+
+    for (int store = 0; store < seal->n_stores; store++) {
+        for (size_t i = 0; pawl_name_at(lock, i); i++) {
+            request->store = seal->stores[store];
+            request->token = pawl_token_at(lock, i);
+            snprintf(request->name, sizeof request->name, "%s", pawl_name_at(lock, i));
+            int code = run_request(seal, cancel_fd, error);
+            if (code) return code;
+        }
+    }
+    return PAWL_OK;
+}
+
+void seal_close(struct seal *seal) {
+    if (!seal || seal->is_abandoned) return;
+
+    for (int i = 0; i < seal->n_stores; i++)
+        pawl_store_close(seal->stores[i]);
     free(seal);
 }

@@ -150,8 +150,8 @@ struct run {
     sigset_t mask;    /* signals that were blocked at startup */
     sigset_t ignored; /* signals that were ignored at startup */
     pid_t frontend;
-    int receipt_fd;                      /* -1 without --receipt */
-    struct seal *seals[OPTION_LIST_MAX]; /* one for each of options.seals */
+    int receipt_fd;    /* -1 without --receipt */
+    struct seal *seal; /* NULL without --seal */
 };
 
 /* The first byte of a message between the frontend and the supervisor. */

@@ -267,27 +267,12 @@ static bool check_period(struct supervisor *self) {
     return code == PAWL_OK && !done;
 }
 
-/* In a set, a seal applies to each name. */
-static int apply_seal(struct supervisor *self, struct seal *seal, pawl_error *error) {
-    const struct run_options *options = &self->run->options;
-    int code = PAWL_OK;
-
-    for (int i = 0; code == PAWL_OK && i < grant_count_names(options); i++) {
-        const char *name = pawl_name_at(self->lock, (size_t)i);
-        code = seal_apply(seal, name, pawl_token_at(self->lock, (size_t)i), self->child.pid,
-                          options->command[0], self->sock, error);
-    }
-    return code;
-}
-
 /* Stores the token in each store of --seal. Returns false at the first failure. */
 static bool seal_stores(struct supervisor *self) {
     pawl_error error = PAWL_ERROR_INIT;
     const struct run_options *options = &self->run->options;
-    int code = PAWL_OK;
-
-    for (int i = 0; code == PAWL_OK && i < options->seals.count; i++)
-        code = apply_seal(self, self->run->seals[i], &error);
+    int code = seal_apply(self->run->seal, self->lock, self->child.pid, options->command[0],
+                          self->sock, &error);
 
     /* A stale token ends --repeat, unless it is stale because the lock has passed on. */
     if (code == PAWL_GSTALE && options->repeat && pawl_verify(self->lock, 0, NULL) != PAWL_OK)

@@ -21,55 +21,55 @@ static int read_request(const pawl_grant *grant, const pawl_fence_options *optio
     return code ? code : fence_claim(grant, ret->options.writer, &ret->claim, error);
 }
 
-static bool is_same_file(const char *path, const struct stat *file) {
-    struct stat found;
-    return stat(path, &found) == 0 && found.st_dev == file->st_dev && found.st_ino == file->st_ino;
-}
-
-PAWL_EXPORT int pawl_fenced_replace(const char *draft, const char *path, const pawl_grant *grant,
-                                    const pawl_fence_options *options, pawl_error *error) {
+PAWL_EXPORT int pawl_draft_open(const char *path, const pawl_grant *grant,
+                                const pawl_fence_options *options, pawl_draft **ret,
+                                pawl_error *error) {
     struct request request;
     int code = read_request(grant, options, &request, error);
     if (code) return code;
-    if (!draft || !path) return error_set(error, PAWL_EINVALID, NULL, "a path is NULL");
+    if (!path) return error_set(error, PAWL_EINVALID, NULL, "the path is NULL");
 
-    struct stat status;
-    int fd = open(draft, O_RDONLY | O_NOFOLLOW | O_NONBLOCK | O_NOCTTY | O_CLOEXEC);
-    if (fd < 0) return directory_errno(NULL, draft, "open the draft", error);
+    return draft_open(path, &request.claim, &request.options, ret, error);
+}
 
-    if (fstat(fd, &status) != 0 || !S_ISREG(status.st_mode))
-        code = error_set(error, PAWL_EINVALID, draft, "the draft %s is not a regular file", draft);
-    else if (is_same_file(path, &status))
-        code = error_set(error, PAWL_EINVALID, draft,
-                         "the draft is %s itself, so it was written without the fence; write it "
-                         "to another path",
-                         path);
-    else
-        code =
-            fence_replace(fd, status.st_mode & 0777, path, &request.claim, &request.options, error);
+PAWL_EXPORT int pawl_draft_write(pawl_draft *draft, const void *content, size_t size,
+                                 pawl_error *error) {
+    return draft_write(draft, content, size, error);
+}
 
-    if (!code && is_same_file(draft, &status)) unlink(draft);
-    close(fd);
+PAWL_EXPORT int pawl_draft_publish(pawl_draft *draft, pawl_error *error) {
+    return draft_publish(draft, error);
+}
+
+PAWL_EXPORT void pawl_draft_close(pawl_draft *draft) {
+    draft_close(draft);
+}
+
+PAWL_EXPORT int pawl_fenced_replace(const void *content, size_t size, const char *path,
+                                    const pawl_grant *grant, const pawl_fence_options *options,
+                                    pawl_error *error) {
+    pawl_draft *draft = NULL;
+    int code = pawl_draft_open(path, grant, options, &draft, error);
+    if (!code) code = draft_write(draft, content, size, error);
+    if (!code) code = draft_publish(draft, error);
+    draft_close(draft);
     return code;
 }
 
-PAWL_EXPORT int pawl_fenced_write(int fd, const char *path, const pawl_grant *grant,
-                                  const pawl_fence_options *options, pawl_error *error) {
-    struct request request;
-    int code = read_request(grant, options, &request, error);
-    return code ? code : fence_replace(fd, 0666, path, &request.claim, &request.options, error);
-}
-
-static int pass(const char *directory, enum fence_intent intent, const pawl_grant *grant,
-                const pawl_fence_options *options, pawl_passage **ret, pawl_error *error) {
+static int seal(const char *directory, enum fence_intent intent, const pawl_grant *grant,
+                pawl_seal_mode mode, const pawl_fence_options *options, pawl_passage **ret,
+                pawl_error *error) {
     struct request request;
     struct fence_directory data;
     int code = read_request(grant, options, &request, error);
     if (!code && intent == FENCE_SEAL && request.options.strict)
-        code = error_set(error, PAWL_EINVALID, NULL, "strict applies to writes, not to a seal");
+        code = error_set(error, PAWL_EINVALID, NULL,
+                         "the option strict applies to writes, not to a seal");
     if (!code) code = fence_open_data(directory, &data, error);
     if (code) return code;
 
+    request.claim.is_strict_seal = mode != PAWL_SEAL_REPEATABLE;
+    request.claim.seal_id = request.options.seal_id;
     code = fence_pass(&data, &request.claim, intent, request.options.strict,
                       clock_after_ms(clock_now_ns(), request.options.wait_ms), ret, error);
     close(data.fd);
@@ -77,16 +77,17 @@ static int pass(const char *directory, enum fence_intent intent, const pawl_gran
 }
 
 PAWL_EXPORT int pawl_seal_directory(const char *directory, const pawl_grant *grant,
-                                    const pawl_fence_options *options, pawl_error *error) {
+                                    pawl_seal_mode mode, const pawl_fence_options *options,
+                                    pawl_error *error) {
     pawl_passage *passage = NULL;
-    int code = pass(directory, FENCE_SEAL, grant, options, &passage, error);
+    int code = seal(directory, FENCE_SEAL, grant, mode, options, &passage, error);
     return code ? code : fence_leave(passage, error);
 }
 
 PAWL_EXPORT int pawl_fence_enter(const char *directory, const pawl_grant *grant,
                                  const pawl_fence_options *options, pawl_passage **ret,
                                  pawl_error *error) {
-    return pass(directory, FENCE_EXEC, grant, options, ret, error);
+    return seal(directory, FENCE_EXEC, grant, PAWL_SEAL_REPEATABLE, options, ret, error);
 }
 
 PAWL_EXPORT int pawl_fence_leave(pawl_passage *passage, pawl_error *error) {

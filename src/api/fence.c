@@ -3,9 +3,9 @@
  * Client libraries disagree about placeholders, result rows and error classes. All of them can run
  * a complete statement and report the server's message, so a fence needs nothing else.
  *
- * Every fence locks something until its transaction ends. A new holder therefore waits for an
- * earlier holder's open transaction, and then reads its writes. See postgresql/sql/fence.sql for
- * PostgreSQL, and fence/sql.h for how the other databases refuse a token. */
+ * Every check locks something until its transaction ends. A new holder's seal therefore waits for
+ * an earlier holder's open transaction, whose writes it can then read. See postgresql/sql/fence.sql
+ * for PostgreSQL, and fence/sql.h for how the other databases refuse a token. */
 #include "api/registry.h"
 #include "base/export.h"
 #include "fence/redis.h"
@@ -18,7 +18,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define MAX_STRINGS 5
+#define MAX_STRINGS 4
 
 /* --- statements --- */
 
@@ -28,52 +28,55 @@
 #define POSTGRESQL_CALL(call) "SELECT CAST(pawl." call " AS pg_catalog.text)"
 #define POSTGRESQL_NAME "pg_catalog.convert_from(pg_catalog.decode('{name}', 'hex'), 'UTF8')"
 
-/* In REPEATABLE READ, MySQL's default, a transaction's first read fixes its snapshot. If that read
- * came before the fence, later reads can miss the previous holder's writes. So the column `uses`
- * counts the transactions that have passed the fence, and the fence takes three steps:
+/* MySQL's check reads the fence twice. The aggregates give a row even if the fence is missing.
  *
- *   LOCK   waits for the row and checks the token. It changes nothing, because a transaction sees
- *          the latest version of a row that it has changed.
- *   READ   reads the count from the snapshot.
- *   RAISE  sees the latest count, fails if the two differ, and stores the token.
+ * The first read takes a shared lock, so it sees the latest token, and makes later seals wait. If
+ * the name is not a key, each seal adds a row, and this read refuses the table.
  *
- * The steps also refuse a table that could let a stale token pass. LOCK inserts the row twice, so
- * that READ finds two if the name is not a key. READ rules out the engines without row locks.
- * RAISE reads the token back, because outside of strict mode a narrow column would cap it. That
- * needs assignments from left to right, which one of MariaDB's modes turns off. */
-#define MYSQL_LOCK                                                                                 \
-    MYSQL_FENCE_INSERT MYSQL_FENCE_ROW ", " MYSQL_FENCE_ROW                                        \
-    " ON DUPLICATE KEY UPDATE uses = " MYSQL_FENCE_CHECK("uses")
-#define MYSQL_READ                                                                                 \
-    "SELECT CASE WHEN COUNT(*) > 1 OR (SELECT engine FROM information_schema.tables"               \
-    " WHERE table_schema = DATABASE() AND table_name = 'pawl_fence')"                              \
-    " IN ('MyISAM', 'Aria', 'MEMORY') THEN " MYSQL_FAIL_ON("wrong_table", "COUNT(*)")              \
-    " WHEN COUNT(*) = 0 THEN " MYSQL_FAIL_ON("old_snapshot", "COUNT(*)")                           \
-    " ELSE MAX(uses) END INTO @pawl_uses FROM pawl_fence WHERE name = X'{name}'"
-#define MYSQL_RAISE                                                                                \
-    "/*M! SET STATEMENT sql_mode = 'STRICT_ALL_TABLES' FOR */ "                                    \
-    "UPDATE pawl_fence SET token = GREATEST(token, {token}), " SQL_FENCE_SET_SERVICE ","           \
-    " " MYSQL_SET_TIME ","                                                                         \
-    " uses = CASE WHEN token <> {token} THEN " MYSQL_FAIL("wrong_table")                           \
-    " WHEN uses = @pawl_uses THEN uses + 1 ELSE " MYSQL_FAIL("old_snapshot") " END"                \
-    " WHERE name = X'{name}'"
+ * The second read uses the transaction's snapshot. In REPEATABLE READ, MySQL's default, an earlier
+ * read may have fixed that snapshot before the seal. It could then miss the previous holder's
+ * writes, but it also shows the previous token. This read also refuses engines without row locks. */
+#define MYSQL_READ_FAIL(marker) MYSQL_FAIL_ON(marker, "COUNT(*)")
+#define MYSQL_READ(value) "SELECT " value " INTO @pawl_token FROM pawl_fence WHERE name = X'{name}'"
+#define MYSQL_CHECK_LATEST                                                                         \
+    MYSQL_READ(SQL_CHECK(MYSQL_READ_FAIL, "COUNT(*) <= 1", "MAX(token)", "MAX(service)"))          \
+    " LOCK IN SHARE MODE"
+#define MYSQL_CHECK_SNAPSHOT                                                                       \
+    MYSQL_READ("CASE WHEN (SELECT engine FROM information_schema.tables"                           \
+               " WHERE table_schema = DATABASE() AND table_name = 'pawl_fence')"                   \
+               " IN ('MyISAM', 'Aria', 'MEMORY') THEN " MYSQL_READ_FAIL("wrong_table")             \
+               " WHEN MAX(token) = {token} THEN {token}"                                           \
+               " ELSE " MYSQL_READ_FAIL("old_snapshot") " END")
 
-/* A malformed JSON path is an error. SQLite itself refuses ON CONFLICT if the name is not a key. */
+/* A malformed JSON path is an error. SQLite itself refuses ON CONFLICT if the name is not a key.
+ *
+ * The check is a write, so that it takes the database's write lock, which an old snapshot cannot.
+ * It never inserts a row, because it fails if there is none. It renews the time, because SQLite's
+ * fences are pruned by their age alone. */
 #define SQLITE_FAIL(marker) "json_extract('0', coalesce('pawl_' || '" marker "', name))"
-#define SQLITE_UPSERT                                                                              \
+#define SQLITE_NAME "CAST(X'{name}' AS TEXT)"
+#define SQLITE_UPSERT(token)                                                                       \
     "INSERT INTO pawl_fence (name, token, service, used_at)"                                       \
-    " VALUES (CAST(X'{name}' AS TEXT), {token}, {service}, unixepoch())"                           \
-    " ON CONFLICT (name) DO UPDATE"                                                                \
-    " SET token = " SQL_FENCE_CHECK(SQLITE_FAIL, "typeof(token) = 'integer'", "{token}")           \
-    ", " SQL_FENCE_SET_SERVICE ", used_at = excluded.used_at"
+    " VALUES (" SQLITE_NAME ", " token ", {service}, unixepoch())"                                 \
+    " ON CONFLICT (name) DO UPDATE SET used_at = excluded.used_at"
+#define SQLITE_IS_INTACT "name IS NULL OR typeof(token) = 'integer'"
+#define SQLITE_SEAL                                                                                \
+    SQLITE_UPSERT("{token}")                                                                       \
+    ", token = " SQL_SEAL(SQLITE_FAIL, SQLITE_IS_INTACT) ", " SQL_FENCE_SET_SERVICE
+#define SQLITE_CHECK                                                                               \
+    SQLITE_UPSERT("(SELECT " SQL_CHECK(SQLITE_FAIL, SQLITE_IS_INTACT, "token", "service")          \
+                  " FROM (SELECT 1) LEFT JOIN pawl_fence ON name = " SQLITE_NAME ")")
 
 #define H2_FAIL(marker) "SIGNAL('PW001', 'pawl_' || '" marker "')"
-#define H2_MERGE                                                                                   \
+#define H2_MERGE(first_token, next_token)                                                          \
     "MERGE INTO pawl_fence USING (VALUES 1) one ON name = UTF8TOSTRING(X'{name}')"                 \
     " WHEN NOT MATCHED THEN INSERT (name, token, service)"                                         \
-    " VALUES (UTF8TOSTRING(X'{name}'), {token}, {service}) WHEN MATCHED THEN UPDATE"               \
-    " SET token = " SQL_FENCE_CHECK(H2_FAIL, "token IS NOT NULL", "{token}")                       \
-    ", " SQL_FENCE_SET_SERVICE
+    " VALUES (UTF8TOSTRING(X'{name}'), " first_token ", {service})"                                \
+    " WHEN MATCHED THEN UPDATE SET token = " next_token
+#define H2_SEAL                                                                                    \
+    H2_MERGE("{token}", SQL_SEAL(H2_FAIL, "token IS NOT NULL")) ", " SQL_FENCE_SET_SERVICE
+#define H2_CHECK                                                                                   \
+    H2_MERGE(H2_FAIL("unsealed_token"), SQL_CHECK(H2_FAIL, "token IS NOT NULL", "token", "service"))
 
 #define PLAIN_TABLE(text)                                                                          \
     "CREATE TABLE IF NOT EXISTS pawl_fence (\n"                                                    \
@@ -95,19 +98,18 @@ static const struct dialect {
     {"postgresql", "postgresql", NULL,
      {POSTGRESQL_CALL("fence(" POSTGRESQL_NAME ", {token}, {service})"),
       POSTGRESQL_CALL("require_fence(" POSTGRESQL_NAME ")") PAWL_PROBE},
-     {POSTGRESQL_CALL("seal(" POSTGRESQL_NAME ", {token}, {service})"),
+     {POSTGRESQL_CALL("seal(" POSTGRESQL_NAME ", {token}, {service}, {strict})"),
       POSTGRESQL_CALL("require_commit()") PAWL_PROBE}},
     {"mysql", "mariadb", MYSQL_FENCE_TABLE,
-     {(MYSQL_LOCK),
+     {(MYSQL_CHECK_LATEST),
       "SAVEPOINT pawl_transaction" PAWL_PROBE,
       "RELEASE SAVEPOINT pawl_transaction" PAWL_PROBE,
-      (MYSQL_READ),
-      (MYSQL_RAISE)},
+      (MYSQL_CHECK_SNAPSHOT)},
      {(MYSQL_SEAL), "SET TRANSACTION READ WRITE" PAWL_PROBE}},
     {"sqlite", "sqlite", PLAIN_TABLE("TEXT"),
-     {(SQLITE_UPSERT)},
-     {(SQLITE_UPSERT), "PRAGMA temp.synchronous = OFF" PAWL_PROBE}},
-    {"h2", "h2", PLAIN_TABLE("VARCHAR"), {(H2_MERGE)}, {(H2_MERGE)}},
+     {(SQLITE_CHECK)},
+     {(SQLITE_SEAL), "PRAGMA temp.synchronous = OFF" PAWL_PROBE}},
+    {"h2", "h2", PLAIN_TABLE("VARCHAR"), {(H2_CHECK)}, {(H2_SEAL)}},
 };
 
 /* clang-format on */
@@ -165,7 +167,7 @@ static const struct dialect *find_dialect(const char *name, pawl_error *error) {
 /* --- SQL --- */
 
 static int generate_sql(const char *dialect_name, const pawl_grant *grant, bool is_seal,
-                        char ***ret, pawl_error *error) {
+                        bool is_strict, char ***ret, pawl_error *error) {
     const struct dialect *dialect = find_dialect(dialect_name, error);
     if (!dialect) return PAWL_EINVALID;
 
@@ -173,6 +175,7 @@ static int generate_sql(const char *dialect_name, const pawl_grant *grant, bool 
     int code = fence_claim(grant, "", &claim, error);
     if (code) return code;
 
+    claim.is_strict_seal = is_strict;
     struct strings list = {0};
     for (const char *const *text = is_seal ? dialect->seal : dialect->fence; *text; text++) {
         list.items[list.n] = sql_fence_expand(*text, &claim);
@@ -183,12 +186,12 @@ static int generate_sql(const char *dialect_name, const pawl_grant *grant, bool 
 
 PAWL_EXPORT int pawl_fence_sql(const char *dialect, const pawl_grant *grant, char ***ret,
                                pawl_error *error) {
-    return generate_sql(dialect, grant, false, ret, error);
+    return generate_sql(dialect, grant, false, false, ret, error);
 }
 
-PAWL_EXPORT int pawl_seal_sql(const char *dialect, const pawl_grant *grant, char ***ret,
-                              pawl_error *error) {
-    return generate_sql(dialect, grant, true, ret, error);
+PAWL_EXPORT int pawl_seal_sql(const char *dialect, const pawl_grant *grant, pawl_seal_mode mode,
+                              char ***ret, pawl_error *error) {
+    return generate_sql(dialect, grant, true, mode != PAWL_SEAL_REPEATABLE, ret, error);
 }
 
 PAWL_EXPORT int pawl_install_sql(const char *dialect_name, char ***ret, pawl_error *error) {
@@ -206,10 +209,9 @@ PAWL_EXPORT int pawl_install_sql(const char *dialect_name, char ***ret, pawl_err
 
 /* --- Redis --- */
 
-/* The prelude is a single line, so that errors in the caller's script keep their line numbers. It
- * stores the token as text, because Lua formats a number with only 14 digits. */
-static const char lua_prelude[] =
-    "do "
+/* The refusals that a seal and a check have in common. A check is a single line, so that errors in
+ * the caller's script keep their line numbers. */
+static const char lua_refusals[] =
     "local key = table.remove(KEYS) "
     "local token, service = string.match(table.remove(ARGV), '^(%d+) (.*)$') "
     "local current, origin = unpack(redis.call('HMGET', key, 'token', 'service')) "
@@ -223,14 +225,22 @@ static const char lua_prelude[] =
     "local raiser = origin and service ~= '' and service ~= origin "
     "and 'another lock service (' .. origin .. ')' or 'a later holder' "
     "return refuse('stale', raiser .. ' has raised the fence to ' .. current .. '; if the lock has "
-    "moved to a new service, run pawl token advance URL --to ' .. current .. ' on that one') end "
-    "local has_time, time = pcall(redis.call, 'TIME') "
-    "redis.call('HSET', key, 'token', token, 'at', has_time and time[1] or '') "
-    "if service ~= '' then redis.call('HSET', key, 'service', service) end "
-    "end ";
+    "moved to a new service, run pawl token advance URL --to ' .. current .. ' on that one') end ";
 
-PAWL_EXPORT int pawl_fence_lua(const char *script, const pawl_grant *grant, char ***ret,
-                               pawl_error *error) {
+static const char lua_check[] =
+    "if token ~= current then return refuse('unsealed', '" FENCE_UNSEALED_ADVICE "') end ";
+
+/* The token is stored as text, because Lua formats a number with only 14 digits. */
+#define LUA_SEAL                                                                                   \
+    "local has_time, time = pcall(redis.call, 'TIME') "                                            \
+    "redis.call('HSET', key, 'token', token, 'at', has_time and time[1] or '') "                   \
+    "if service ~= '' then redis.call('HSET', key, 'service', service) end "
+#define LUA_STRICT_SEAL                                                                            \
+    "if token == current then return refuse('stale', '" FENCE_TIE_ADVICE "') end " LUA_SEAL
+
+/* Puts the refusals and `step` before `script`. */
+static int generate_lua(const char *step, const char *script, const pawl_grant *grant, char ***ret,
+                        pawl_error *error) {
     struct fence claim;
     int code = fence_claim(grant, "", &claim, error);
     if (code) return code;
@@ -239,8 +249,8 @@ PAWL_EXPORT int pawl_fence_lua(const char *script, const pawl_grant *grant, char
     /* A shebang line declares the script's flags, and must stay first. */
     struct strings list = {0};
     int shebang_length = strncmp(script, "#!", 2) ? 0 : (int)strcspn(script, "\n");
-    add(&list, "%.*s%s%s%s", shebang_length, script, shebang_length ? "\n" : "", lua_prelude,
-        script + shebang_length + (shebang_length && script[shebang_length]));
+    add(&list, "%.*s%sdo %s%send %s", shebang_length, script, shebang_length ? "\n" : "",
+        lua_refusals, step, script + shebang_length + (shebang_length && script[shebang_length]));
 
     char key[REDIS_FENCE_KEY_SIZE];
     redis_fence_key(claim.lock, key);
@@ -249,17 +259,28 @@ PAWL_EXPORT int pawl_fence_lua(const char *script, const pawl_grant *grant, char
     return finish(&list, ret, error);
 }
 
+PAWL_EXPORT int pawl_fence_lua(const char *script, const pawl_grant *grant, char ***ret,
+                               pawl_error *error) {
+    return generate_lua(lua_check, script, grant, ret, error);
+}
+
+PAWL_EXPORT int pawl_seal_lua(const pawl_grant *grant, pawl_seal_mode mode, char ***ret,
+                              pawl_error *error) {
+    const char *step = mode == PAWL_SEAL_REPEATABLE ? LUA_SEAL : LUA_STRICT_SEAL;
+    return generate_lua(step, "return 1", grant, ret, error);
+}
+
 /* --- errors --- */
 
 #define NO_TRANSACTION                                                                             \
     "no transaction is open, so the fence would protect nothing; begin one, and pass its "         \
     "connection instead of a pool"
 #define OPEN_TRANSACTION                                                                           \
-    "a transaction is open, so a rollback would undo the seal; roll back, and seal before you "    \
-    "begin, or in autocommit mode"
+    "a transaction is open, so a rollback would undo the seal; acquire the lock before you begin " \
+    "a transaction, and seal in autocommit mode"
 #define OLD_SNAPSHOT                                                                               \
-    "the transaction has read before this fence, so it cannot see a later write under the lock; "  \
-    "roll back and retry, and acquire all locks before you begin"
+    "the transaction has read before the seal, so it can miss the previous holder's writes; roll " \
+    "back, and acquire all locks before you begin"
 #define ADVANCE "if the lock has moved to a new service, run pawl token advance URL on that one"
 #define WRONG_TABLE                                                                                \
     "the table pawl_fence has the wrong columns, key or engine; create it with pawl's install "    \
@@ -288,6 +309,8 @@ static const struct refusal {
      "stale token: a later holder of the lock has raised the fence, so roll back; " ADVANCE},
     {"pawl_other_service", PAWL_GSTALE,
      "stale token: another lock service has raised the fence, so roll back; " ADVANCE},
+    {"pawl_equal_token", PAWL_GSTALE, "stale token: " FENCE_TIE_ADVICE},
+    {"pawl_unsealed_token", PAWL_EINVALID, "unsealed token: " FENCE_UNSEALED_ADVICE},
     {"pawl_local_token", PAWL_GWRONGLOCK,
      "local token: the lock of a server has raised the fence, but this lock is local; use the URL "
      "of that server or, in a development database, run DELETE FROM pawl_fence"},

@@ -136,8 +136,9 @@ static int next_page(pawl_store *store, struct fence_page *page) {
 PAWL_EXPORT int pawl_store_list(pawl_store *store, const char *lock, pawl_fence_fn *fn, void *data,
                                 pawl_error *error) {
     struct fence claim;
-    int code =
-        lock ? fence_claim(&(pawl_grant){sizeof(pawl_grant), lock, 1}, "", &claim, error) : 0;
+    int code = lock ? fence_claim(&(pawl_grant){sizeof(pawl_grant), lock, 1, PAWL_UNKNOWN_SERVICE},
+                                  "", &claim, error)
+                    : 0;
     if (code) return code;
 
     AUTO_PAGE page = {.lock = lock};
@@ -179,17 +180,22 @@ static int seal(pawl_store *store, const struct fence *claim) {
     return read_code ? read_code : fence_refuse(code, &stored, claim, NULL, &context->error);
 }
 
-PAWL_EXPORT int pawl_store_seal(pawl_store *store, const pawl_grant *grant, const char *writer,
-                                pawl_error *error) {
+PAWL_EXPORT int pawl_store_seal(pawl_store *store, const pawl_grant *grant, int64_t seal_id,
+                                const char *writer, pawl_error *error) {
     struct fence claim;
     int code = fence_claim(grant, writer, &claim, error);
-    return code ? code : finish(store, seal(store, &claim), error);
+    if (code) return code;
+
+    claim.is_strict_seal = seal_id != 0;
+    claim.seal_id = seal_id;
+    return finish(store, seal(store, &claim), error);
 }
 
 PAWL_EXPORT int pawl_store_reset(pawl_store *store, const char *lock, int64_t token,
                                  const char *writer, pawl_error *error) {
     struct fence claim;
-    int code = fence_claim(&(pawl_grant){sizeof(pawl_grant), lock, token}, writer, &claim, error);
+    int code = fence_claim(&(pawl_grant){sizeof(pawl_grant), lock, token, PAWL_UNKNOWN_SERVICE},
+                           writer, &claim, error);
     if (code) return code;
 
     code = begin(store);
@@ -209,7 +215,7 @@ PAWL_EXPORT int pawl_store_set_access(pawl_store *store, const char *role, bool 
  *
  * Age alone does not show that a fence is unused, because a leader can hold its lock for months.
  * So the locks are listed first, and their fences are kept. One listing is enough. A later holder
- * has a new token, so it renews the time of the fence with its first use, and a store checks that
+ * has a new token, so it renews the time of the fence with its seal, and a store checks that
  * time again as it removes the fence. */
 
 /* The locks that are held or wanted, as sorted hashes. A collision only keeps a fence. */

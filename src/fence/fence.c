@@ -21,9 +21,10 @@ static int check_grant(const pawl_grant *grant, pawl_error *error) {
     if (length == 0 || length > FENCE_NAME_MAX || !utf8_is_valid(grant->lock, length))
         return error_set(error, PAWL_EINVALID, NULL, "a lock name must be 1 to %d bytes of UTF-8",
                          FENCE_NAME_MAX);
-    if (grant->service && !is_scheme(grant->service))
+    if (!grant->service || !is_scheme(grant->service))
         return error_set(error, PAWL_EINVALID, NULL,
-                         "the service must be a URL scheme in lower case, such as redis");
+                         "a grant must name its lock service: a URL scheme in lower case, such as "
+                         "\"redis\", or \"" PAWL_UNKNOWN_SERVICE "\" for a token from elsewhere");
     if (grant->token == 0)
         return error_set(error, PAWL_GNOTOKEN, NULL,
                          "cannot fence with token 0; use a lock that has a fencing token");
@@ -44,7 +45,7 @@ int fence_claim(const pawl_grant *given, const char *writer, struct fence *ret, 
 
     *ret = (struct fence){.token = grant.token, .at_ms = clock_wall_us() / 1000};
     strcpy(ret->lock, grant.lock);
-    if (grant.service) strcpy(ret->service, grant.service);
+    if (strcmp(grant.service, PAWL_UNKNOWN_SERVICE) != 0) strcpy(ret->service, grant.service);
     if (writer) {
         strcpy(ret->writer, writer);
         return PAWL_OK;
@@ -71,8 +72,11 @@ int fence_check(const struct fence *stored, const struct fence *claim, bool stri
     if (is_local(claim->service) && *stored->service && !is_local(stored->service))
         return PAWL_GWRONGLOCK;
 
-    bool is_spent = strict && claim->token == stored->token && stored->has_written;
-    return claim->token < stored->token || is_spent ? PAWL_GSTALE : PAWL_OK;
+    if (claim->token != stored->token) return claim->token < stored->token ? PAWL_GSTALE : PAWL_OK;
+
+    bool is_own_seal = claim->seal_id && claim->seal_id == stored->seal_id;
+    if (claim->is_strict_seal && !is_own_seal) return PAWL_GSTALE;
+    return strict && stored->has_written ? PAWL_GSTALE : PAWL_OK;
 }
 
 /* --- refusals --- */
@@ -100,10 +104,10 @@ static int refuse_stale(const struct fence *stored, const struct fence *claim, c
         snprintf(origin, sizeof origin, ", %s by %.100s %s ago",
                  stored->has_written ? "written" : "sealed", stored->writer, age);
     if (claim->token == stored->token)
-        return error_set(error, PAWL_GSTALE, node,
-                         "stale token %" PRId64 "%s: strict allows one write per token. "
-                         "Nothing was changed.",
-                         claim->token, origin);
+        return error_set(
+            error, PAWL_GSTALE, node, "stale token %" PRId64 "%s: %s. Nothing was changed.",
+            claim->token, origin,
+            claim->is_strict_seal ? FENCE_TIE_ADVICE : "strict allows one write per token");
 
     /* Two servers of one kind have the same scheme, so a move can look like a later holder. */
     if (*claim->service && *stored->service && strcmp(claim->service, stored->service) != 0)

@@ -1,20 +1,25 @@
 /* Fences, and the interface of the stores that keep them.
  *
  * A lock cannot stop a holder that was paused beyond its lease from writing later. So the store
- * keeps a fence for each lock name, the highest token that it has accepted, and refuses lower ones.
+ * keeps a fence for each lock name: the highest token that has sealed it. A holder seals before it
+ * reads, and each of its writes checks that the fence equals its token:
+ *
+ *     if a write raised the fence        with a seal
+ *     B (token 8) reads                  B (token 8) seals, and then reads
+ *     A (token 7) writes: accepted       A (token 7) writes: refused
+ *     B writes, and A's update is lost   B writes
+ *
+ * The program on the left would work until it met a rival. A check therefore never raises the
+ * fence, so that a missing seal fails on the first run.
+ *
+ * Two primaries can issue the same token, and both holders would then pass every check. So the seal
+ * of an acquisition is strict: it needs a token above the fence. At most one grant then passes with
+ * each token, whether the lock service's tokens rise, repeat or fall.
  *
  * A local lock (file: or mem:) does not exclude the holders of a server's lock with the same name,
  * and its tokens follow the clock, so they are usually higher. One run with the wrong URL would
  * write beside the real holder and lock out all later ones. So the fence keeps the last known
  * service, and refuses local tokens if that is a server. Only a reset forgets the service.
- *
- * Checking writes is not enough for a holder that reads first, because the fence rises only with
- * its first write. A seal raises the fence without writing:
- *
- *     without a seal                     with a seal
- *     B (token 8) reads                  B (token 8) seals, and then reads
- *     A (token 7) writes: accepted       A (token 7) writes: refused
- *     B writes, and A's update is lost   B writes
  *
  * The servers apply these rules themselves: see sql.h, redis.h and postgresql/sql/fence.sql. */
 #ifndef PAWL_FENCE_FENCE_H
@@ -27,11 +32,21 @@
 #define FENCE_WRITER_MAX 255
 #define FENCE_SERVICE_MAX 31
 
+/* The ends of two refusals. They have no quotes, because they are also part of Lua scripts. */
+#define FENCE_UNSEALED_ADVICE                                                                      \
+    "name this store in the seal option of the lock (seal=, withSeal, pawl.Seal or --seal); if "   \
+    "the fence was removed, acquire the lock again"
+#define FENCE_TIE_ADVICE                                                                           \
+    "this token has already sealed the store, so two servers issued it, or the lock names the "    \
+    "store twice; acquire the lock again"
+
 /* A stored fence, or a claim: the fence that a request wants to store. */
 struct fence {
-    int64_t token;    /* 0 if there is no fence, or if a listing has found it damaged */
-    int64_t at_ms;    /* Unix time of the last use, or 0 if unknown */
-    bool has_written; /* this token has replaced a file, and not only sealed */
+    int64_t token;       /* 0 if there is no fence, or if a listing has found it damaged */
+    int64_t at_ms;       /* Unix time of the last seal or replaced file, or 0 if unknown */
+    int64_t seal_id;     /* see pawl_fence_options; only directories store it */
+    bool is_strict_seal; /* only in a claim */
+    bool has_written;    /* this token has replaced a file, and not only sealed */
     char lock[FENCE_NAME_MAX + 1];
     char writer[FENCE_WRITER_MAX + 1];   /* "" if the store does not keep it */
     char service[FENCE_SERVICE_MAX + 1]; /* the lock's last known URL scheme, or "" */
@@ -41,7 +56,7 @@ struct fence {
  * errors of pawl_fence_sql. */
 int fence_claim(const pawl_grant *grant, const char *writer, struct fence *ret, pawl_error *error);
 
-/* Returns PAWL_OK if `stored` accepts `claim` at claim->at_ms, and otherwise PAWL_GSTALE,
+/* Returns PAWL_OK if `claim` may seal `stored` at claim->at_ms, and otherwise PAWL_GSTALE,
  * PAWL_GWRONGLOCK or PAWL_GBADTOKEN. `strict` refuses a token that has already written. */
 int fence_check(const struct fence *stored, const struct fence *claim, bool strict);
 

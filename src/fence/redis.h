@@ -1,5 +1,5 @@
-/* The fence of the application's own Redis keys. The application's scripts (api/fence.c) and
- * backends/redis/lua/fence.lua both raise it. */
+/* The fence of the application's own Redis keys. The application seals and checks it with the
+ * scripts of api/fence.c, and the command changes it with backends/redis/lua/fence.lua. */
 #ifndef PAWL_FENCE_REDIS_H
 #define PAWL_FENCE_REDIS_H
 #include "fence/fence.h"

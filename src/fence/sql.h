@@ -1,6 +1,6 @@
 /* The fences of MySQL, SQLite and H2, for api/fence.c and backends/mysql/fence.c.
  *
- * A fence is one row. `used_at` is the Unix time of its last use, by which it is pruned.
+ * A fence is one row. `used_at` is the Unix time of its last seal, by which it is pruned.
  *
  * A statement refuses a token by evaluating an expression that always fails,
  * and whose error quotes a marker such as pawl_stale_token. So no check depends on a constraint or
@@ -18,15 +18,23 @@
 
 /* clang-format off */
 
-/* Evaluates to `value` if the token passes. `is_intact` is false if the table has changed the name
- * or the token while storing it. A NULL service is unknown, and neither local nor different. */
-#define SQL_FENCE_CHECK(FAIL, is_intact, value)                                                    \
+/* The start of a CASE, with the refusals that a seal and a check have in common. `token` and
+ * `service` are the stored values. `is_intact` is false if the table cannot keep a fence. A NULL
+ * service is unknown, and neither local nor different. */
+#define SQL_REFUSALS(FAIL, is_intact, token, service)                                              \
     "CASE WHEN (" is_intact ") IS NOT TRUE THEN " FAIL("wrong_table")                              \
-    " WHEN {service} IN ('file', 'mem') AND service NOT IN ('file', 'mem')"                        \
+    " WHEN {service} IN ('file', 'mem') AND " service " NOT IN ('file', 'mem')"                    \
     " THEN " FAIL("local_token")                                                                   \
-    " WHEN token <= {token} THEN " value                                                           \
-    " WHEN service <> {service} THEN " FAIL("other_service")                                       \
-    " ELSE " FAIL("stale_token") " END"
+    " WHEN " token " > {token} AND " service " <> {service} THEN " FAIL("other_service")           \
+    " WHEN " token " > {token} THEN " FAIL("stale_token")
+
+/* These two evaluate to the token if it passes. */
+#define SQL_SEAL(FAIL, is_intact)                                                                  \
+    SQL_REFUSALS(FAIL, is_intact, "token", "service")                                              \
+    " WHEN token = {token} AND {strict} THEN " FAIL("equal_token") " ELSE {token} END"
+#define SQL_CHECK(FAIL, is_intact, token, service)                                                 \
+    SQL_REFUSALS(FAIL, is_intact, token, service)                                                  \
+    " WHEN " token " = {token} THEN {token} ELSE " FAIL("unsealed_token") " END"
 
 #define SQL_FENCE_SET_SERVICE "service = COALESCE({service}, service)"
 
@@ -34,27 +42,24 @@
 #define MYSQL_FAIL_ON(marker, column) "~0 + LENGTH(COALESCE('pawl_' '" marker "', " column "))"
 #define MYSQL_FAIL(marker) MYSQL_FAIL_ON(marker, "name")
 
-#define MYSQL_FENCE_CHECK(value)                                                                   \
-    SQL_FENCE_CHECK(MYSQL_FAIL, "name = X'{name}' AND token IS NOT NULL", value)
-
-/* The error for a missing column names the table only if the statement does. */
-#define MYSQL_FENCE_INSERT                                                                         \
+/* The error for a missing column names the table only if the statement does. The last value reads
+ * the first two back, because outside of strict mode a narrow column would truncate them. */
+#define MYSQL_FENCE_UPSERT                                                                         \
     "INSERT INTO pawl_fence"                                                                       \
-    " (pawl_fence.name, pawl_fence.token, pawl_fence.service, pawl_fence.uses,"                    \
-    " pawl_fence.used_at) VALUES "
-#define MYSQL_FENCE_ROW "(X'{name}', {token}, {service}, 0, UNIX_TIMESTAMP())"
-#define MYSQL_SET_TIME "used_at = UNIX_TIMESTAMP()"
+    " (pawl_fence.name, pawl_fence.token, pawl_fence.service, pawl_fence.used_at)"                 \
+    " VALUES (X'{name}', {token}, {service}, CASE WHEN name = X'{name}' AND token = {token}"       \
+    " THEN UNIX_TIMESTAMP() ELSE " MYSQL_FAIL("wrong_table") " END)"                               \
+    " ON DUPLICATE KEY UPDATE used_at = UNIX_TIMESTAMP(), "
 
 #define MYSQL_SEAL                                                                                 \
-    MYSQL_FENCE_INSERT MYSQL_FENCE_ROW " ON DUPLICATE KEY UPDATE"                                  \
-    " token = " MYSQL_FENCE_CHECK("{token}") ", " SQL_FENCE_SET_SERVICE ", " MYSQL_SET_TIME
+    MYSQL_FENCE_UPSERT "token = " SQL_SEAL(MYSQL_FAIL, "name = X'{name}' AND token IS NOT NULL")   \
+    ", " SQL_FENCE_SET_SERVICE
 
 #define MYSQL_FENCE_TABLE                                                                          \
     "CREATE TABLE IF NOT EXISTS pawl_fence (\n"                                                    \
     "  name VARBINARY(512) NOT NULL PRIMARY KEY,\n"                                                \
     "  token BIGINT NOT NULL,\n"                                                                   \
     "  service VARCHAR(31),\n"                                                                     \
-    "  uses BIGINT NOT NULL DEFAULT 0,\n"                                                          \
     "  used_at BIGINT\n"                                                                           \
     ") ENGINE = InnoDB"
 
@@ -66,7 +71,7 @@ static inline bool sql_fence_skip(const char **text, const char *prefix) {
     return true;
 }
 
-/* Replaces {name}, {token} and {service} in `text`. The name is
+/* Replaces {name}, {token}, {service} and {strict} in `text`. The name is
  * written in hexadecimal, because no quoting is safe in every SQL mode, and because some libraries
  * look for placeholders inside string literals. Returns a string that the caller must free, or NULL
  * if memory is exhausted. */
@@ -82,6 +87,8 @@ static inline char *sql_fence_expand(const char *text, const struct fence *claim
             fputs(name, file);
         else if (sql_fence_skip(&text, "{token}"))
             fprintf(file, "%" PRId64, claim->token);
+        else if (sql_fence_skip(&text, "{strict}"))
+            fputs(claim->is_strict_seal ? "TRUE" : "FALSE", file);
         else if (!sql_fence_skip(&text, "{service}"))
             fputc(*text++, file);
         else if (*claim->service)

@@ -4,6 +4,7 @@
 #include "os/clock.h"
 #include "os/fd.h"
 #include <errno.h>
+#include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -176,11 +177,11 @@ static int lock_all(const struct fence_directory *data, const char *lock,
         code = lock_above(data->path, (size_t)max_i64(slash - data->path, 1), lock, &request,
                           passage, error);
 
+    if (request.intent != FENCE_WRITE) request.create = lock;
     if (!code) code = push(passage, error);
-    if (!code) code = open_fences(data, true, &(*passage)->fences, error);
-    if (code) return code;
+    if (!code) code = open_fences(data, request.create != NULL, &(*passage)->fences, error);
+    if (code || (*passage)->fences.fd < 0) return code;
 
-    request.create = lock;
     (*passage)->file = file_of(&(*passage)->fences, lock);
     return fence_file_lock(&(*passage)->file, &request, error);
 }
@@ -204,9 +205,23 @@ static int check(const struct fence_file *file, const struct fence *claim, bool 
                      refusal.message);
 }
 
+static int require_seal(const struct pawl_passage *passage, const struct fence *claim,
+                        const char *path, pawl_error *error) {
+    for (; passage; passage = passage->above)
+        if (passage->file.is_locked && passage->file.fence.token == claim->token) return PAWL_OK;
+
+    return error_set(error, PAWL_EINVALID, path,
+                     "unsealed token %" PRId64 " for the directory %.200s: " FENCE_UNSEALED_ADVICE
+                     ". Nothing was changed.",
+                     claim->token, path);
+}
+
 /* A repeated token is stored again, because its first writer may have died before the flush. */
-static int raise_fence(struct fence_file *file, struct fence claim, pawl_error *error) {
-    if (claim.token == file->fence.token) claim.has_written |= file->fence.has_written;
+static int store_fence(struct fence_file *file, struct fence claim, pawl_error *error) {
+    if (claim.token == file->fence.token) {
+        claim.has_written |= file->fence.has_written;
+        claim.seal_id = file->fence.seal_id;
+    }
     if (!*claim.service) strcpy(claim.service, file->fence.service);
     claim.at_ms = clock_wall_us() / 1000;
     return fence_file_write(file, &claim, error);
@@ -222,13 +237,15 @@ int fence_pass(const struct fence_directory *data, const struct fence *claim,
     for (struct pawl_passage *entry = passage; entry && !code; entry = entry->above)
         if (entry->file.is_locked)
             code = check(&entry->file, claim, strict, entry != passage, error);
+    if (!code && intent == FENCE_WRITE) code = require_seal(passage, claim, data->path, error);
 
-    struct fence raised = *claim;
-    raised.has_written = intent == FENCE_WRITE || strict;
+    struct fence stored = *claim;
+    stored.has_written = intent == FENCE_WRITE || strict;
     for (struct pawl_passage *entry = passage; entry && !code; entry = entry->above) {
         if (!entry->file.is_locked) continue;
+        if (intent == FENCE_WRITE && entry->file.fence.token != claim->token) continue;
 
-        code = raise_fence(&entry->file, raised, error);
+        code = store_fence(&entry->file, stored, error);
         if (!code) code = fence_file_verify(&entry->file, error);
         if (!code && intent == FENCE_EXEC) code = fence_file_begin_command(&entry->file, error);
     }

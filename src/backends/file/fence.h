@@ -1,9 +1,12 @@
 /* The fences of a directory. DIRECTORY/.pawl-fences has one file for each lock (fence_file.h).
  *
- * A request uses the fence of its own directory, and creates it if necessary. It also uses the
- * fence that any directory above has for the same lock, so that a seal covers a whole tree. It
- * locks all of them from the top down, checks them, and only then raises them. They stay locked
- * until the caller has changed the data, so a later holder never reads before that change. */
+ * A request uses the fence of its own directory, and the fence that any directory above has for the
+ * same lock, so that a seal covers a whole tree. It locks all of them from the top down, and is
+ * refused if one of them is higher than its token.
+ *
+ * A seal creates the fence of its own directory, and raises all of them. A write creates and raises
+ * none, and needs one that equals its token. They stay locked until the caller has changed the
+ * data, so a later holder's seal returns only after that change. */
 #ifndef PAWL_BACKENDS_FILE_FENCE_H
 #define PAWL_BACKENDS_FILE_FENCE_H
 #include "backends/file/fence_file.h"
@@ -16,8 +19,8 @@ int fence_open_data(const char *path, struct fence_directory *ret, pawl_error *e
 /* The fences that a request has passed. */
 struct pawl_passage;
 
-/* Checks and raises the fences of an open directory. After PAWL_OK they are durable, and other
- * writers wait until fence_leave. */
+/* Checks the fences of an open directory, and raises them unless the intent is FENCE_WRITE. After
+ * PAWL_OK they are durable, and other writers wait until fence_leave. */
 int fence_pass(const struct fence_directory *data, const struct fence *claim,
                enum fence_intent intent, bool strict, int64_t deadline_ns,
                struct pawl_passage **ret, pawl_error *error);
@@ -30,7 +33,10 @@ extern const struct fence_ops directory_fence_ops;
 
 /* --- replace.c --- */
 
-/* Replaces the file `path` with the rest of `source_fd`. A new file gets `mode`, less the umask. */
-int fence_replace(int source_fd, mode_t mode, const char *path, const struct fence *claim,
-                  const pawl_fence_options *options, pawl_error *error);
+/* These implement the functions pawl_draft_*. */
+int draft_open(const char *path, const struct fence *claim, const pawl_fence_options *options,
+               pawl_draft **ret, pawl_error *error);
+int draft_write(pawl_draft *draft, const void *content, size_t size, pawl_error *error);
+int draft_publish(pawl_draft *draft, pawl_error *error);
+void draft_close(pawl_draft *draft);
 #endif

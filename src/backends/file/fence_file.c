@@ -25,6 +25,7 @@ size_t fence_format(const struct fence *fence, char ret[FENCE_FILE_SIZE]) {
     int used = sprintf(
         ret, "pawl fence 1\ntoken %" PRId64 "\nwritten %d\nat %" PRId64 "\nservice %s\nwriter %s\n",
         fence->token, fence->has_written, fence->at_ms, fence->service, fence->writer);
+    if (fence->seal_id) used += sprintf(ret + used, "seal %" PRId64 "\n", fence->seal_id);
     memset(ret + used, ' ', (size_t)(FENCE_FILE_SECTOR - used));
     ret[CHECKSUM_OFFSET - 1] = ret[FENCE_FILE_SECTOR - 1] = '\n';
     size_t length =
@@ -48,13 +49,14 @@ static const char *read_field(const char *sector, const char *key, char *ret, si
 bool fence_parse(const char *text, size_t length, struct fence *ret) {
     if (length < FENCE_FILE_SECTOR + 2 || length >= FENCE_FILE_SIZE) return false;
 
-    char sector[FENCE_FILE_SECTOR + 1] = "", number[17], expected[FENCE_FILE_SIZE];
+    char sector[FENCE_FILE_SECTOR + 1] = "", number[17], id[21], expected[FENCE_FILE_SIZE];
     struct fence fence = {0};
     memcpy(sector, text, FENCE_FILE_SECTOR);
     memcpy(fence.lock, text + FENCE_FILE_SECTOR, length - FENCE_FILE_SECTOR - 1);
     fence.token = atoll(read_field(sector, "\ntoken ", number, sizeof number));
     fence.has_written = *read_field(sector, "\nwritten ", number, sizeof number) == '1';
     fence.at_ms = atoll(read_field(sector, "\nat ", number, sizeof number));
+    fence.seal_id = strtoll(read_field(sector, "\nseal ", id, sizeof id), NULL, 10);
     read_field(sector, "\nservice ", fence.service, sizeof fence.service);
     read_field(sector, "\nwriter ", fence.writer, sizeof fence.writer);
 

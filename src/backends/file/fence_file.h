@@ -6,6 +6,7 @@
  *     at 1796043852640               milliseconds since 1970
  *     service redis                  the lock's URL scheme; may be empty
  *     writer sh (pid 4790, ana@web1)
+ *     seal 4417029563018842          pawl_fence_options.seal_id; omitted if that is 0
  *     ...                            spaces, up to byte 495
  *     6f1ed002ab559585               a checksum of everything else, which ends the first sector
  *     NAME                           the lock's name

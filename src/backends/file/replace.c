@@ -1,14 +1,11 @@
 /* Replaces a file under its directory's fence:
  *
- *     1. Copy the new content to a temporary file in the directory, and flush it.
- *     2. Lock, check, raise and flush the fence.
+ *     1. Write the new content to a temporary file in the directory, and flush it.
+ *     2. Lock, check and flush the fence.
  *     3. Rename the temporary file, flush the directory, and unlock the fence.
  *
  * The slow step comes before the lock, so a writer that pauses there blocks nobody. The fence is
- * durable before the rename, so no crash leaves new content under an old fence.
- *
- * A draft is copied instead of renamed. It can then be on any file system, and a stale holder that
- * still has it open cannot change the published file. */
+ * durable before the rename, so no crash leaves new content under an old fence. */
 #include "backends/file/directory.h"
 #include "backends/file/fence.h"
 #include "os/clock.h"
@@ -23,153 +20,190 @@
 #define TEMPORARY_PREFIX ".pawl-draft."
 #define OPEN_EXISTING (O_RDONLY | O_NOFOLLOW | O_NONBLOCK | O_NOCTTY | O_CLOEXEC)
 
-enum { COPY_SIZE = 128 * 1024 };
-
-struct replacement {
-    const char *path;
+struct pawl_draft {
+    char *path;
     const char *name; /* its last component */
     struct fence_directory data;
     int old_fd;       /* the file to replace, or -1 */
     int temporary_fd; /* -1 until it is created */
     char temporary[32];
-    pawl_error *error;
+    struct fence claim;
+    int64_t wait_ms;
+    bool strict;
+    bool has_ended;    /* a write has failed, or draft_publish was called */
+    pawl_error *error; /* of the current call */
 };
 
-static int system_error(const struct replacement *job, const char *action) {
-    return directory_errno(NULL, job->path, action, job->error);
+static int system_error(const pawl_draft *draft, const char *action) {
+    return directory_errno(NULL, draft->path, action, draft->error);
 }
 
 /* A symbolic link is refused. Its target has the fences of another directory, and replacing the
  * link itself would leave that target unchanged. */
-static int open_old_file(struct replacement *job) {
+static int open_old_file(pawl_draft *draft) {
     struct stat status;
-    if (fstatat(job->data.fd, job->name, &status, AT_SYMLINK_NOFOLLOW) != 0)
-        return errno == ENOENT ? PAWL_OK : system_error(job, "inspect");
+    if (fstatat(draft->data.fd, draft->name, &status, AT_SYMLINK_NOFOLLOW) != 0)
+        return errno == ENOENT ? PAWL_OK : system_error(draft, "inspect");
 
-    int code =
-        fs_check_file("file", job->data.path, job->name, &job->data.status, &status, job->error);
+    int code = fs_check_file("file", draft->data.path, draft->name, &draft->data.status, &status,
+                             draft->error);
     if (code) return code;
 
-    job->old_fd = openat(job->data.fd, job->name, OPEN_EXISTING);
-    return job->old_fd >= 0 || errno == ENOENT ? PAWL_OK : system_error(job, "open");
+    draft->old_fd = fd_move_above_stdio(openat(draft->data.fd, draft->name, OPEN_EXISTING));
+    return draft->old_fd >= 0 || errno == ENOENT ? PAWL_OK : system_error(draft, "open");
 }
 
-static bool is_temporary(const struct replacement *job, int fd) {
+static bool is_temporary(const pawl_draft *draft, int fd) {
     struct fs_inode opened, named;
-    return fs_inode(fd, "", &opened) && fs_inode(job->data.fd, job->temporary, &named) &&
+    return fs_inode(fd, "", &opened) && fs_inode(draft->data.fd, draft->temporary, &named) &&
            opened.dev == named.dev && opened.ino == named.ino;
 }
 
 /* A writer locks its temporary file, so one without a lock was left by a crash. */
-static void remove_if_abandoned(const struct replacement *job) {
-    int fd = openat(job->data.fd, job->temporary, OPEN_EXISTING);
+static void remove_if_abandoned(const pawl_draft *draft) {
+    int fd = openat(draft->data.fd, draft->temporary, OPEN_EXISTING);
     if (fd < 0) return;
 
-    if (flock(fd, LOCK_EX | LOCK_NB) == 0 && is_temporary(job, fd))
-        unlinkat(job->data.fd, job->temporary, 0);
+    if (flock(fd, LOCK_EX | LOCK_NB) == 0 && is_temporary(draft, fd))
+        unlinkat(draft->data.fd, draft->temporary, 0);
     close(fd);
 }
 
 /* Takes the lowest free number, so that crashes do not accumulate files. */
-static int create_temporary(struct replacement *job, mode_t mode) {
+static int create_temporary(pawl_draft *draft, mode_t mode) {
     for (unsigned number = 0;; number++) {
-        snprintf(job->temporary, sizeof job->temporary, TEMPORARY_PREFIX "%u", number);
-        remove_if_abandoned(job);
+        snprintf(draft->temporary, sizeof draft->temporary, TEMPORARY_PREFIX "%u", number);
+        remove_if_abandoned(draft);
 
-        int fd = fd_move_above_stdio(
-            openat(job->data.fd, job->temporary, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, mode));
-        if (fd < 0 && errno != EEXIST) return system_error(job, "create a file beside");
+        int fd = fd_move_above_stdio(openat(draft->data.fd, draft->temporary,
+                                            O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, mode));
+        if (fd < 0 && errno != EEXIST) return system_error(draft, "create a file beside");
         if (fd < 0) continue;
 
         /* Another writer can take the file for an abandoned one before it is locked. */
-        if ((flock(fd, LOCK_EX | LOCK_NB) == 0 || errno != EWOULDBLOCK) && is_temporary(job, fd)) {
-            job->temporary_fd = fd;
+        if ((flock(fd, LOCK_EX | LOCK_NB) == 0 || errno != EWOULDBLOCK) &&
+            is_temporary(draft, fd)) {
+            draft->temporary_fd = fd;
             return PAWL_OK;
         }
         close(fd);
     }
 }
 
-static bool write_all(int fd, const char *data, ssize_t length) {
-    while (length > 0) {
-        ssize_t n = write(fd, data, (size_t)length);
-        if (n < 0 && errno != EINTR) return false;
-        data += max_i64(n, 0);
-        length -= max_i64(n, 0);
-    }
-    return true;
+static int prepare(pawl_draft *draft) {
+    int code = open_old_file(draft);
+    if (!code) code = create_temporary(draft, draft->old_fd < 0 ? 0666 : 0600);
+    if (code) return code;
+
+    int fd = draft->temporary_fd;
+    if (draft->old_fd >= 0 ? !fs_copy_access(draft->old_fd, fd)
+                           : !fs_share_with_group(fd, &draft->data.status))
+        return system_error(draft, "set the mode of");
+    if (draft->old_fd < 0) fs_give_to_directory_owner(fd, &draft->data.status);
+    return PAWL_OK;
 }
 
-static int copy_content(const struct replacement *job, int source_fd) {
-    char *buffer = malloc(COPY_SIZE);
-    int code = buffer ? PAWL_OK : error_set(job->error, PAWL_EINTERNAL, NULL, "out of memory");
+static int rename_temporary(pawl_draft *draft) {
+    if (!is_temporary(draft, draft->temporary_fd))
+        return error_set(draft->error, PAWL_EUNREACHABLE, draft->path,
+                         "cannot replace %s: another program has removed %s; try again",
+                         draft->path, draft->temporary);
+    if (renameat(draft->data.fd, draft->temporary, draft->data.fd, draft->name) != 0)
+        return system_error(draft, "replace");
+    return fs_sync(draft->data.fd) == 0 ? PAWL_OK : system_error(draft, "flush the directory of");
+}
 
-    for (ssize_t n; !code && (n = read(source_fd, buffer, COPY_SIZE)) != 0;) {
-        if (n < 0 && errno != EINTR)
-            code = error_errno(job->error, PAWL_EINVALID, NULL, "cannot read the new content of %s",
-                               job->path);
-        else if (!write_all(job->temporary_fd, buffer, n))
-            code = system_error(job, "write");
-    }
-    free(buffer);
+static int open_directory(pawl_draft *draft) {
+    const char *path = draft->path, *name = fs_last_component(path);
+    if (!*name || strcmp(name, FENCES_NAME) == 0 ||
+        strncmp(name, TEMPORARY_PREFIX, strlen(TEMPORARY_PREFIX)) == 0)
+        return error_set(draft->error, PAWL_EINVALID, path,
+                         "'%s' is not the name of a file to replace", path);
+
+    char *directory = name == path ? strdup(".") : strndup(path, (size_t)(name - path));
+    int code = directory ? fence_open_data(directory, &draft->data, draft->error)
+                         : error_set(draft->error, PAWL_EINTERNAL, NULL, "out of memory");
+    free(directory);
+    if (code) draft->data.fd = -1;
+    draft->name = name;
     return code;
 }
 
-static int prepare(struct replacement *job, int source_fd, mode_t mode) {
-    int code = open_old_file(job);
-    if (!code) code = create_temporary(job, job->old_fd < 0 ? mode : 0600);
-    if (code) return code;
+int draft_open(const char *path, const struct fence *claim, const pawl_fence_options *options,
+               pawl_draft **ret, pawl_error *error) {
+    pawl_draft *draft = malloc(sizeof *draft);
+    if (!draft) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
 
-    int fd = job->temporary_fd;
-    if (job->old_fd >= 0 ? !fs_copy_access(job->old_fd, fd)
-                         : (mode & S_IWGRP) && !fs_share_with_group(fd, &job->data.status))
-        return system_error(job, "set the mode of");
-    if (job->old_fd < 0) fs_give_to_directory_owner(fd, &job->data.status);
+    *draft = (pawl_draft){.path = strdup(path),
+                          .data.fd = -1,
+                          .old_fd = -1,
+                          .temporary_fd = -1,
+                          .claim = *claim,
+                          .wait_ms = options->wait_ms,
+                          .strict = options->strict,
+                          .error = error};
+    int code = draft->path ? open_directory(draft)
+                           : error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+    if (!code) code = prepare(draft);
 
-    code = copy_content(job, source_fd);
-    return code || fs_sync(fd) == 0 ? code : system_error(job, "write");
+    if (code)
+        draft_close(draft);
+    else
+        *ret = draft;
+    return code;
 }
 
-static int publish(struct replacement *job) {
-    if (!is_temporary(job, job->temporary_fd))
-        return error_set(job->error, PAWL_EUNREACHABLE, job->path,
-                         "cannot replace %s: another program has removed %s; try again", job->path,
-                         job->temporary);
-    if (renameat(job->data.fd, job->temporary, job->data.fd, job->name) != 0)
-        return system_error(job, "replace");
-    return fs_sync(job->data.fd) == 0 ? PAWL_OK : system_error(job, "flush the directory of");
+/* Marks the draft as ended. Only a complete write undoes that, so a caller that ignores an error
+ * cannot publish a part of its content. */
+static int begin_call(pawl_draft *draft, pawl_error *error) {
+    if (!draft || draft->has_ended)
+        return error_set(error, PAWL_EINVALID, NULL,
+                         "the draft has failed or was published; open a new one");
+
+    draft->has_ended = true;
+    draft->error = error;
+    return PAWL_OK;
 }
 
-int fence_replace(int source_fd, mode_t mode, const char *path, const struct fence *claim,
-                  const pawl_fence_options *options, pawl_error *error) {
-    struct replacement job = {path, fs_last_component(path), .old_fd = -1, .temporary_fd = -1,
-                              .error = error};
-    if (!*job.name || strcmp(job.name, FENCES_NAME) == 0 ||
-        strncmp(job.name, TEMPORARY_PREFIX, strlen(TEMPORARY_PREFIX)) == 0)
-        return error_set(error, PAWL_EINVALID, path, "'%s' is not the name of a file to replace",
-                         path);
-
-    char *directory = job.name == path ? strdup(".") : strndup(path, (size_t)(job.name - path));
-    int code = directory ? fence_open_data(directory, &job.data, error)
-                         : error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-    free(directory);
+int draft_write(pawl_draft *draft, const void *content, size_t size, pawl_error *error) {
+    int code = begin_call(draft, error);
     if (code) return code;
+    if (size && !content) return error_set(error, PAWL_EINVALID, NULL, "the content is NULL");
+
+    for (size_t done = 0; done < size;) {
+        /* macOS refuses a larger write. */
+        size_t part = size - done < INT_MAX ? size - done : INT_MAX;
+        ssize_t n = write(draft->temporary_fd, (const char *)content + done, part);
+        if (n < 0 && errno != EINTR) return system_error(draft, "write");
+        if (n > 0) done += (size_t)n;
+    }
+    draft->has_ended = false;
+    return PAWL_OK;
+}
+
+int draft_publish(pawl_draft *draft, pawl_error *error) {
+    int code = begin_call(draft, error);
+    if (code) return code;
+    if (fs_sync(draft->temporary_fd) != 0) return system_error(draft, "write");
 
     struct pawl_passage *passage = NULL;
-    code = prepare(&job, source_fd, mode);
-    if (!code)
-        code = fence_pass(&job.data, claim, FENCE_WRITE, options->strict,
-                          clock_after_ms(clock_now_ns(), options->wait_ms), &passage, error);
-    if (!code) code = publish(&job);
+    code = fence_pass(&draft->data, &draft->claim, FENCE_WRITE, draft->strict,
+                      clock_after_ms(clock_now_ns(), draft->wait_ms), &passage, error);
+    if (!code) code = rename_temporary(draft);
     int leave_code = fence_leave(passage, code ? NULL : error);
-
-    if (code && job.temporary_fd >= 0 && is_temporary(&job, job.temporary_fd))
-        unlinkat(job.data.fd, job.temporary, 0);
-    if (job.temporary_fd >= 0) {
-        flock(job.temporary_fd, LOCK_UN); /* a forked child may have the descriptor */
-        close(job.temporary_fd);
-    }
-    if (job.old_fd >= 0) close(job.old_fd);
-    close(job.data.fd);
     return code ? code : leave_code;
+}
+
+void draft_close(pawl_draft *draft) {
+    if (!draft) return;
+
+    if (draft->temporary_fd >= 0) {
+        if (is_temporary(draft, draft->temporary_fd)) unlinkat(draft->data.fd, draft->temporary, 0);
+        flock(draft->temporary_fd, LOCK_UN); /* a forked child may have the descriptor */
+        close(draft->temporary_fd);
+    }
+    if (draft->old_fd >= 0) close(draft->old_fd);
+    if (draft->data.fd >= 0) close(draft->data.fd);
+    free(draft->path);
+    free(draft);
 }

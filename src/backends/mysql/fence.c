@@ -10,7 +10,10 @@ static int to_code(struct fence_store *store, enum op_result result) {
     const struct blocking_session *session = blocking_session_of(store->conn);
     unsigned number = mariadb.mysql_errno(session->mysql);
     if (result == OP_OK) return PAWL_OK;
-    if (number != NO_SUCH_TABLE && number != NO_SUCH_COLUMN) return store->error.code;
+
+    bool has_wrong_shape =
+        number == NO_SUCH_COLUMN || strstr(mariadb.mysql_error(session->mysql), "pawl_wrong_table");
+    if (number != NO_SUCH_TABLE && !has_wrong_shape) return store->error.code;
 
     return error_set(&store->error, PAWL_EUNSAFE, session->config->node,
                      "%s: %.200s; create the table pawl_fence with pawl's install function, or "
@@ -45,9 +48,9 @@ static int change(struct fence_store *store, const char *text, const struct fenc
 
     const char *message = mariadb.mysql_error(session->mysql);
     if (strstr(message, "pawl_local_token")) return PAWL_GWRONGLOCK;
-    return strstr(message, "pawl_stale_token") || strstr(message, "pawl_other_service")
-               ? PAWL_GSTALE
-               : code;
+    bool is_stale = strstr(message, "pawl_stale_token") || strstr(message, "pawl_other_service") ||
+                    strstr(message, "pawl_equal_token");
+    return is_stale ? PAWL_GSTALE : code;
 }
 
 static int seal(struct fence_store *store, const struct fence *claim) {
@@ -55,10 +58,7 @@ static int seal(struct fence_store *store, const struct fence *claim) {
 }
 
 static int reset(struct fence_store *store, const struct fence *claim) {
-    return change(store,
-                  MYSQL_FENCE_INSERT MYSQL_FENCE_ROW " ON DUPLICATE KEY UPDATE token = {token}, "
-                                                     "service = NULL, " MYSQL_SET_TIME,
-                  claim);
+    return change(store, MYSQL_FENCE_UPSERT "token = {token}, service = NULL", claim);
 }
 
 /* The read takes no locks, so it waits for no transaction. */

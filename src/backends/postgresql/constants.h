@@ -4,7 +4,7 @@
 #define PAWL_BACKENDS_POSTGRESQL_CONSTANTS_H
 
 /* Stored in pawl.meta. Increment it whenever a table or the meaning of a function changes. */
-#define SCHEMA_LAYOUT 7
+#define SCHEMA_LAYOUT 8
 
 #define MAX_NAME_BYTES 512
 

@@ -47,9 +47,10 @@ static int run(struct fence_store *store, const char *sql, int n, const char *co
 
 static int seal(struct fence_store *store, const struct fence *claim) {
     const char *values[] = {claim->lock, NUMBER(claim->token),
-                            *claim->service ? claim->service : NULL, claim->writer};
+                            *claim->service ? claim->service : NULL, claim->writer,
+                            claim->is_strict_seal ? "t" : "f"};
     AUTO_RESULT result = NULL;
-    int code = run(store, "SELECT pawl.fence_step($1, $2, $3, true, $4)", 4, values, &result);
+    int code = run(store, "SELECT pawl.fence_step($1, $2, $3, true, $4, $5)", 5, values, &result);
     if (code) return code;
 
     const char *answer = PQntuples(result) == 1 ? PQgetvalue(result, 0, 0) : "";

@@ -69,7 +69,7 @@ static int change(struct fence_store *store, const char *operation, const struct
 }
 
 static int seal(struct fence_store *store, const struct fence *claim) {
-    return change(store, "seal", claim);
+    return change(store, claim->is_strict_seal ? "strictly seal" : "seal", claim);
 }
 
 static int reset(struct fence_store *store, const struct fence *claim) {

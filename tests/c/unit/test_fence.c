@@ -23,17 +23,24 @@ static void test_refuses_bad_arguments(void **state) {
         const char *service;
         int code;
     } cases[] = {
-        {NULL, 1, NULL, PAWL_EINVALID},   {"", 1, NULL, PAWL_EINVALID},
-        {"\xff", 1, NULL, PAWL_EINVALID}, {"a", 1, "x'); --", PAWL_EINVALID},
-        {"a", 1, "", PAWL_EINVALID},      {"a", 0, NULL, PAWL_GNOTOKEN},
-        {"a", -1, NULL, PAWL_GBADTOKEN},  {"a", INT64_C(1) << 53, NULL, PAWL_GBADTOKEN},
+        {NULL, 1, "file", PAWL_EINVALID},
+        {"", 1, "file", PAWL_EINVALID},
+        {"\xff", 1, "file", PAWL_EINVALID},
+        {"a", 1, "x'); --", PAWL_EINVALID},
+        {"a", 1, "", PAWL_EINVALID},
+        {"a", 1, NULL, PAWL_EINVALID},
+        {"a", 0, "file", PAWL_GNOTOKEN},
+        {"a", -1, "file", PAWL_GBADTOKEN},
+        {"a", INT64_C(1) << 53, "file", PAWL_GBADTOKEN},
     };
     char **strings;
 
     for (size_t i = 0; i < COUNT(cases); i++) {
         pawl_grant grant = make_grant(cases[i].lock, cases[i].token, cases[i].service);
         assert_int_equal(pawl_fence_sql("sqlite", &grant, &strings, NULL), cases[i].code);
-        assert_int_equal(pawl_seal_sql("mysql", &grant, &strings, NULL), cases[i].code);
+        assert_int_equal(pawl_seal_sql("mysql", &grant, PAWL_SEAL_STRICT, &strings, NULL),
+                         cases[i].code);
+        assert_int_equal(pawl_seal_lua(&grant, PAWL_SEAL_STRICT, &strings, NULL), cases[i].code);
         assert_int_equal(pawl_fence_lua("", &grant, &strings, NULL), cases[i].code);
     }
     assert_int_equal(pawl_install_sql("oracle", &strings, NULL), PAWL_EINVALID);
@@ -44,9 +51,11 @@ static void test_statements_look_like_no_placeholder_or_refusal(void **state) {
     (void)state;
     pawl_grant grant = make_grant("pawl: stale token ' :a ? $1 %s {x} \\", 7, "redis+unix");
 
-    for (size_t i = 0; i < COUNT(dialects); i++) {
+    for (size_t i = 0; i < 2 * COUNT(dialects); i++) {
         char **strings;
-        assert_int_equal(pawl_fence_sql(dialects[i], &grant, &strings, NULL), PAWL_OK);
+        int code = i % 2 ? pawl_fence_sql(dialects[i / 2], &grant, &strings, NULL)
+                         : pawl_seal_sql(dialects[i / 2], &grant, PAWL_SEAL_STRICT, &strings, NULL);
+        assert_int_equal(code, PAWL_OK);
         assert_non_null(*strings);
         for (char **statement = strings; *statement; statement++) {
             assert_null(strpbrk(*statement, ":?$%{\\;"));

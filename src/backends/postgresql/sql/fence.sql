@@ -1,25 +1,24 @@
--- Fences: the highest token of each lock. A transaction calls pawl.fence before its first read.
+-- Fences (see fence/fence.h). A holder commits pawl.seal once, and then calls pawl.fence in each
+-- transaction that writes.
 --
--- Each fence has an advisory lock, which a transaction keeps until it ends. A transaction whose
--- token is already in the fence shares that lock, so one holder's transactions run concurrently.
--- A transaction with a higher token acquires it exclusively, and then raises the fence:
+-- Each fence has an advisory lock, which a transaction keeps until it ends. A check shares that
+-- lock, so one holder's transactions run concurrently. A seal acquires it exclusively:
 --
 --   A (token 7)                   B (token 8)
 --   pawl.fence: shares the lock
---                                 pawl.fence: waits for A's transaction
---   UPDATE, COMMIT                raises the fence to 8, and reads A's update
---   pawl.fence: waits for B       UPDATE, COMMIT
---   refused
+--                                 pawl.seal: waits for A's transaction
+--   UPDATE, COMMIT                raises the fence to 8, and commits
+--   pawl.fence: refused           reads A's update
 --
 -- The server queues new shared requests behind a waiting exclusive one, so A cannot starve B.
 --
--- Above READ COMMITTED, B's snapshot is older than its wait, and would miss A's update. So there B
--- must first commit pawl.seal, which only raises the fence.
+-- Above READ COMMITTED, a snapshot from before B's seal could miss A's update. Such a snapshot also
+-- shows the old fence, so B's check refuses it.
 --
 -- A could pause inside its transaction forever. So unless the session has its own limits, the
 -- server ends a fenced transaction that stays idle, and B's wait ends with an error that names A.
--- The second limit is the shorter one. A holder whose second connection waits for its first then
--- gets that error, and keeps its first transaction.
+-- The second limit is the shorter one. A process whose seal waits for its own open transaction then
+-- gets that error, and keeps the transaction.
 --
 -- The setting pawl.fenced lists the locks whose fences the transaction has passed. A rollback to a
 -- savepoint undoes an entry together with its advisory lock. Every write to a protected table
@@ -50,22 +49,14 @@ CREATE OR REPLACE FUNCTION pawl.fence_tag(lock text) RETURNS text LANGUAGE sql I
   SELECT pg_catalog.to_hex(pg_catalog.hashtextextended(lock COLLATE pg_catalog."C", 0))
 $$;
 
--- A local lock does not exclude the holders of a server's lock, so its tokens must not displace
--- theirs. An empty service is unknown.
-CREATE OR REPLACE FUNCTION pawl.is_local_intruder(claimed_service text, stored_service text)
-RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
-  SELECT claimed_service IN ('file', 'mem') AND stored_service NOT IN ('file', 'mem', '')
-$$;
-
 CREATE OR REPLACE FUNCTION pawl.limit_idle_time() RETURNS text LANGUAGE sql AS $$
   SELECT CASE WHEN pg_catalog.current_setting('idle_in_transaction_session_timeout')
       OPERATOR(pg_catalog.=) '0'
     THEN pg_catalog.set_config('idle_in_transaction_session_timeout', @FENCE_IDLE_TIMEOUT@, true) END
 $$;
 
--- Waits for the exclusive lock of a fence. Returns false, without that lock, if the fence has
--- reached the token meanwhile. Keeping the lock would then block the holder's other transactions.
-CREATE OR REPLACE FUNCTION pawl.fence_wait(lock_name text, claimed bigint) RETURNS boolean
+-- Waits for the exclusive lock of a fence.
+CREATE OR REPLACE FUNCTION pawl.fence_wait(lock_name text) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
   caller_timeout text := current_setting('lock_timeout');
@@ -74,38 +65,112 @@ BEGIN
     true);
   PERFORM pg_advisory_xact_lock(pawl.fence_key(lock_name));
   PERFORM set_config('lock_timeout', caller_timeout, true);
-  IF EXISTS (SELECT FROM pawl.fences f WHERE f.lock = lock_name AND f.token >= claimed) THEN
-    RAISE SQLSTATE @SQLSTATE_UNDO_BLOCK@;
-  END IF;
-  RETURN true;
 EXCEPTION
-  WHEN SQLSTATE @SQLSTATE_UNDO_BLOCK@ THEN
-    RETURN false;
   WHEN lock_not_available THEN
     RAISE EXCEPTION 'pawl: the fence of lock % is in use by an open transaction: %',
       quote_literal(left(lock_name, 100)),
       coalesce(pawl.holders(pawl.fence_key(lock_name), NULL, NULL), 'it has just ended')
       USING ERRCODE = 'lock_not_available',
-        HINT = 'If it is your own, seal before you begin. Otherwise try again, or end it with '
+        HINT = 'If it is your own, end it before you lock. Otherwise try again, or end it with '
           'pg_terminate_backend or ROLLBACK PREPARED.';
 END $$;
 
--- Checks and raises a fence. Returns ok, damaged, local, stale or unsealed.
+-- Returns damaged, local or stale if neither a seal nor a check may pass, and otherwise NULL. The
+-- fields of a missing fence are NULL.
+CREATE OR REPLACE FUNCTION pawl.fence_refusal(fence pawl.fences, claimed bigint, lock_service text)
+RETURNS text LANGUAGE sql AS $$
+  SELECT CASE
+    WHEN coalesce(claimed, 0) NOT BETWEEN 1 AND @TOKEN_MAX@
+        OR claimed > coalesce(fence.token, 0) + @TOKEN_DAY_US@
+        AND claimed > pawl.clock_us() + @TOKEN_DAY_US@
+      THEN 'damaged'
+    -- A local lock does not exclude the holders of a server's lock. An empty service is unknown.
+    WHEN lock_service IN ('file', 'mem') AND fence.service NOT IN ('file', 'mem', '') THEN 'local'
+    WHEN claimed < fence.token THEN 'stale'
+  END
+$$;
+
+-- The seal. Returns ok, tie, or a result of fence_refusal.
+CREATE OR REPLACE FUNCTION pawl.fence_raise(lock_name text, claimed bigint, lock_service text,
+  author text, is_strict boolean) RETURNS text LANGUAGE plpgsql AS $$
+DECLARE
+  raiser text :=
+    coalesce(left(author, 255), concat(session_user, ' (process ', pg_backend_pid(), ')'));
+  fence pawl.fences;
+  refusal text;
+BEGIN
+  -- Only a seal that raises the fence waits. The loop repeats if the fence has changed meanwhile.
+  LOOP
+    SELECT * INTO fence FROM pawl.fences f WHERE f.lock = lock_name;
+    refusal := pawl.fence_refusal(fence, claimed, lock_service);
+    IF refusal IS NOT NULL THEN
+      RETURN refusal;
+    ELSIF claimed = fence.token THEN
+      RETURN CASE WHEN NOT is_strict THEN 'ok' ELSE 'tie' END;
+    END IF;
+
+    IF NOT pg_try_advisory_xact_lock(pawl.fence_key(lock_name)) THEN
+      PERFORM pawl.fence_wait(lock_name);
+    END IF;
+    INSERT INTO pawl.fences AS f
+      VALUES (lock_name, claimed, coalesce(nullif(left(lock_service, 31), ''), fence.service, ''),
+        raiser, clock_timestamp(), txid_current())
+      ON CONFLICT (lock) DO UPDATE
+      SET token = excluded.token, service = excluded.service, writer = excluded.writer,
+        raised_at = excluded.raised_at, raised_in = excluded.raised_in
+      WHERE f.token = fence.token;
+    IF FOUND THEN
+      RETURN 'ok';
+    END IF;
+  END LOOP;
+END $$;
+
+-- The check. Returns ok, unsealed, or a result of fence_refusal.
+CREATE OR REPLACE FUNCTION pawl.fence_check(lock_name text, claimed bigint, lock_service text)
+RETURNS text LANGUAGE plpgsql AS $$
+DECLARE
+  ignored text := pg_advisory_xact_lock_shared(pawl.fence_key(lock_name));
+  fence pawl.fences;
+  refusal text;
+BEGIN
+  SELECT * INTO fence FROM pawl.fences f WHERE f.lock = lock_name;
+  refusal := pawl.fence_refusal(fence, claimed, lock_service);
+  IF refusal IS NOT NULL THEN
+    RETURN refusal;
+  ELSIF NOT FOUND AND strpos(current_setting('pawl.locked', true) || ' ',
+      concat(' ', pawl.fence_tag(lock_name), '=', claimed, ' ')) > 0 THEN
+    -- This is the seal that pawl.lock has deferred. See pawl.fence_own_lock.
+    RETURN pawl.fence_raise(lock_name, claimed, 'postgresql', NULL, true);
+  ELSIF claimed IS DISTINCT FROM fence.token THEN
+    RETURN 'unsealed';
+  END IF;
+
+  IF current_setting('transaction_isolation') NOT LIKE 'read%' THEN
+    -- Fails with 40001 if the row has changed since the snapshot. FOR SHARE would too, but it
+    -- writes to the row and uses up MultiXact IDs. The row is inserted only if it has been removed,
+    -- and the caller's error then undoes that.
+    INSERT INTO pawl.fences VALUES (fence.*) ON CONFLICT DO NOTHING;
+
+    -- A transaction sees its own seal, although its snapshot is older.
+    IF FOUND OR fence.raised_in = txid_current() THEN
+      RETURN 'unsealed';
+    END IF;
+  END IF;
+  RETURN 'ok';
+END $$;
+
+-- Runs a seal or a check with the owner's privileges, and returns its result.
 -- Without enable_seqscan = off, a plan from when the table was small would scan it for each name.
 CREATE OR REPLACE FUNCTION pawl.fence_step(name text, claimed bigint, lock_service text,
-  is_seal boolean, author text) RETURNS text
+  is_seal boolean, author text, is_strict boolean DEFAULT false) RETURNS text
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off
 AS $$
 DECLARE
   lock_name text COLLATE "C" := name;
-  fence_key bigint := pawl.fence_key(lock_name);
-  raiser text :=
-    coalesce(left(author, 255), concat(session_user, ' (process ', pg_backend_pid(), ')'));
-  this_transaction bigint := txid_current(); -- fails on a standby, whose fences lag
-  has_snapshot boolean := current_setting('transaction_isolation') NOT LIKE 'read%';
-  fence pawl.fences;
+  known_service text := nullif(lock_service, 'unknown');
   list text := 'pawl.fenced';
-  ignored text;
+  answer text;
+  ignored text := txid_current(); -- fails on a standby, whose fences lag
 BEGIN
   ignored := pawl.check_privileges();
   IF coalesce(octet_length(lock_name), 0) NOT BETWEEN 1 AND @MAX_NAME_BYTES@ THEN
@@ -117,69 +182,19 @@ BEGIN
   END IF;
   ignored := pawl.limit_idle_time();
 
-  -- Repeats if another transaction changes the fence before this one has the advisory lock.
-  LOOP
-    -- The usual case needs only this statement: a new token that none of the checks below could
-    -- refuse, and a fence that is not in use.
-    IF NOT has_snapshot THEN
-      UPDATE pawl.fences f
-        SET token = claimed, writer = raiser, raised_at = clock_timestamp(),
-          raised_in = this_transaction
-        WHERE f.lock = lock_name AND CASE
-          WHEN claimed BETWEEN f.token + 1 AND least(f.token + @TOKEN_DAY_US@, @TOKEN_MAX@)
-            AND f.service = coalesce(lock_service, f.service)
-          THEN pg_try_advisory_xact_lock(fence_key) END;
-      EXIT WHEN FOUND;
-    END IF;
+  IF is_seal THEN
+    RETURN pawl.fence_raise(lock_name, claimed, known_service, author, is_strict);
+  END IF;
 
-    SELECT * INTO fence FROM pawl.fences f WHERE f.lock = lock_name;
-    IF coalesce(claimed, 0) NOT BETWEEN 1 AND @TOKEN_MAX@
-        OR claimed > coalesce(fence.token, 0) + @TOKEN_DAY_US@
-        AND claimed > pawl.clock_us() + @TOKEN_DAY_US@ THEN
-      RETURN 'damaged';
-    ELSIF pawl.is_local_intruder(lock_service, fence.service) THEN
-      RETURN 'local';
-    ELSIF claimed < fence.token THEN
-      RETURN 'stale';
-    ELSIF claimed = fence.token AND is_seal THEN
-      RETURN 'ok';
-    ELSIF has_snapshot AND NOT is_seal
-        AND (claimed = fence.token AND fence.raised_in <> this_transaction) IS NOT TRUE THEN
-      RETURN 'unsealed';
-    END IF;
-
-    IF claimed = fence.token THEN
-      ignored := pg_advisory_xact_lock_shared(fence_key);
-      IF has_snapshot THEN
-        -- Fails with 40001 if the row has changed since the snapshot. FOR SHARE would too, but it
-        -- writes to the row and uses up MultiXact IDs.
-        INSERT INTO pawl.fences VALUES (fence.*) ON CONFLICT DO NOTHING;
-        EXIT;
-      END IF;
-      PERFORM FROM pawl.fences f WHERE f.lock = lock_name AND f.token = claimed;
-    ELSE
-      IF NOT pg_try_advisory_xact_lock(fence_key) THEN
-        CONTINUE WHEN NOT pawl.fence_wait(lock_name, claimed);
-      END IF;
-      INSERT INTO pawl.fences AS f
-        VALUES (lock_name, claimed, coalesce(nullif(left(lock_service, 31), ''), fence.service, ''),
-          raiser, clock_timestamp(), this_transaction)
-        ON CONFLICT (lock) DO UPDATE
-        SET token = excluded.token, service = excluded.service, writer = excluded.writer,
-          raised_at = excluded.raised_at, raised_in = excluded.raised_in
-        WHERE f.token = fence.token;
-    END IF;
-    EXIT WHEN FOUND;
-  END LOOP;
-
-  IF NOT is_seal THEN
+  answer := pawl.fence_check(lock_name, claimed, known_service);
+  IF answer = 'ok' THEN
     IF octet_length(current_setting(list, true)) > 256 THEN
       list := 'pawl.fenced_' || right(pawl.fence_tag(lock_name), 2);
     END IF;
     ignored := set_config(list,
       concat(current_setting(list, true), ' ', pawl.fence_tag(lock_name)), true);
   END IF;
-  RETURN 'ok';
+  RETURN answer;
 END $$;
 
 CREATE OR REPLACE FUNCTION pawl.may_fence() RETURNS boolean LANGUAGE sql STABLE AS $$
@@ -204,10 +219,13 @@ BEGIN
       USING ERRCODE = @SQLSTATE_BAD_TOKEN@,
         HINT = 'If the token came with the lock, a clock is wrong. See pawl token show.';
   ELSIF answer = 'unsealed' THEN
-    RAISE EXCEPTION 'pawl: unsealed %: in %, first commit a seal in a transaction of its own',
-      subject, upper(current_setting('transaction_isolation'))
-      USING ERRCODE = @SQLSTATE_UNSEALED@,
-        HINT = 'Call pawl.seal once after you acquire the lock, or use READ COMMITTED.';
+    RAISE EXCEPTION 'pawl: unsealed %: name this store in the seal option of the lock (seal=, '
+      'withSeal, pawl.Seal or --seal), and lock before the transaction begins; if the fence was '
+      'removed, acquire the lock again', subject USING ERRCODE = @SQLSTATE_UNSEALED@;
+  ELSIF answer = 'tie' THEN
+    RAISE EXCEPTION 'pawl: stale %: this token has already sealed the store, so two servers issued '
+      'it, or the lock names the store twice; acquire the lock again', subject
+      USING ERRCODE = @SQLSTATE_STALE@;
   END IF;
 
   SELECT * INTO fence FROM pawl.fences f WHERE f.lock = name COLLATE "C";
@@ -223,13 +241,14 @@ BEGIN
     'service, run pawl token advance URL --to % on that one', subject, fence.token,
     left(fence.writer, 100),
     round(extract(epoch FROM clock_timestamp() - fence.raised_at)::numeric, 1),
-    CASE WHEN nullif(lock_service, '') <> nullif(fence.service, '')
+    CASE WHEN lock_service NOT IN ('', 'unknown', nullif(fence.service, ''))
       THEN format(' with another lock service (%s)', fence.service) ELSE '' END,
     fence.token USING ERRCODE = @SQLSTATE_STALE@;
 END $$;
 
--- Call this in each transaction, before its first read. Returns the token, or raises an error.
--- A later holder waits until the transaction ends. `service` is the scheme of the lock's URL.
+-- Call this first in each transaction that writes. Returns the token if the fence equals it, and
+-- otherwise raises an error. A later holder's seal waits until the transaction ends. `service` is
+-- the scheme of the lock's URL.
 CREATE OR REPLACE FUNCTION pawl.fence(lock text, token bigint, service text DEFAULT NULL)
 RETURNS bigint LANGUAGE plpgsql AS $$
 DECLARE
@@ -244,14 +263,16 @@ BEGIN
   RETURN token;
 END $$;
 
--- Like pawl.fence, but only raises the fence. It works at every isolation level.
-CREATE OR REPLACE FUNCTION pawl.seal(lock text, token bigint, service text DEFAULT NULL)
+-- Raises the fence. Commit it before you read. The seal of a new grant must set `is_strict`, which
+-- refuses a token that already equals the fence.
+CREATE OR REPLACE FUNCTION pawl.seal(lock text, token bigint, service text DEFAULT NULL,
+  is_strict boolean DEFAULT false)
 RETURNS bigint LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
   answer text := 'denied';
 BEGIN
   IF pawl.may_fence() THEN
-    answer := pawl.fence_step(lock, token, service, true, NULL);
+    answer := pawl.fence_step(lock, token, service, true, NULL, is_strict);
   END IF;
   IF answer <> 'ok' THEN
     PERFORM pawl.fence_refuse(answer, lock, token, service);
@@ -296,9 +317,12 @@ BEGIN
   RETURN FOUND;
 END $$;
 
--- Fences the transaction of pawl.lock, which has the fence's advisory lock. Most of its names are
--- never used with a fence, and must not fill the table. So a missing fence is created only by a
--- write to a protected table, which finds the token in the setting pawl.locked.
+-- Seals and fences the transaction of pawl.lock. That seal needs no commit of its own, because the
+-- transaction keeps the fence's advisory lock exclusively, and the token ends with it.
+--
+-- Most of its names are never used with a fence, and must not fill the table. So a missing fence is
+-- created only by a later check, such as that of a protected table. The check finds the token in
+-- the setting pawl.locked.
 CREATE OR REPLACE FUNCTION pawl.fence_own_lock(name text, token bigint) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -307,6 +331,7 @@ DECLARE
 BEGIN
   ignored := pawl.limit_idle_time();
   IF pawl.has_fence(name) THEN
+    ignored := pawl.seal(name, token, 'postgresql', true);
     ignored := pawl.fence(name, token, 'postgresql');
   END IF;
 END $$;
@@ -323,7 +348,7 @@ BEGIN
     SET LOCAL synchronous_commit = on;
   END IF;
 
-  PERFORM pawl.fence_wait(name, NULL);
+  PERFORM pawl.fence_wait(name);
   INSERT INTO pawl.fences
     VALUES (name, to_token, '', coalesce(author, session_user), clock_timestamp(), txid_current())
     ON CONFLICT (lock) DO UPDATE SET token = excluded.token, service = '', writer = excluded.writer,

@@ -1,9 +1,9 @@
 -- Changes the fence of the application's own keys. The scripts of pawl_fence_lua check it.
 --
--- KEYS[1]  the fence, a hash with the fields token, service and at, the Unix time of its last use
--- ARGV[1]  operation: seal, reset or remove
--- ARGV[2]  the token. For remove, the time that the last use must be below.
--- ARGV[3]  for seal, the URL scheme of the lock, or '' if unknown
+-- KEYS[1]  the fence, a hash with the fields token, service and at, the Unix time of its last seal
+-- ARGV[1]  operation: seal, strictly seal, reset or remove
+-- ARGV[2]  the token. For remove, the time that the last seal must be below.
+-- ARGV[3]  for a seal, the URL scheme of the lock, or '' if unknown
 --
 -- Returns ok, local, stale or kept.
 local fence_key, operation, token, service = KEYS[1], ARGV[1], ARGV[2], ARGV[3]
@@ -22,6 +22,7 @@ else
   local is_local = {file = true, mem = true}
   if is_local[service] and origin and not is_local[origin] then return 'local' end
   if tonumber(token) < tonumber(stored_token or 0) then return 'stale' end
+  if operation == 'strictly seal' and token == stored_token then return 'stale' end
   if service ~= '' then redis.call('HSET', fence_key, 'service', service) end
 end
 

@@ -53,20 +53,19 @@ static void report_violation(int64_t token, const char *text) {
         snprintf(shared->failure, sizeof shared->failure, "token %" PRId64 ": %s", token, text);
 }
 
-/* Writes the token into root/data, or only seals. */
+/* Seals, and unless `is_seal` is set, writes the token into root/data. */
 static void request(int64_t token, bool is_seal) {
     pawl_error error = PAWL_ERROR_INIT;
     pawl_fence_options options = {sizeof options, 60000, "writer"};
-    pawl_grant grant = {sizeof grant, LOCK, token};
+    pawl_grant grant = {sizeof grant, LOCK, token, "file"};
     int64_t before = shared->accepted;
-    int content[2];
-    if (pipe(content) || dprintf(content[1], "%" PRId64 ".", token) < 0) _exit(1);
-    close(content[1]);
+    char content[24];
+    snprintf(content, sizeof content, "%" PRId64 ".", token);
 
     raise_to(&shared->tried, token);
-    int code = is_seal ? pawl_seal_directory("root", &grant, &options, &error)
-                       : pawl_fenced_write(content[0], "root/data", &grant, &options, &error);
-    close(content[0]);
+    int code = pawl_seal_directory("root", &grant, PAWL_SEAL_REPEATABLE, &options, &error);
+    if (!code && !is_seal)
+        code = pawl_fenced_replace(content, strlen(content), "root/data", &grant, &options, &error);
 
     if (code == PAWL_OK) {
         if (token < before) report_violation(token, "it was accepted after a higher one");
@@ -115,8 +114,10 @@ static const char *find_loss(const char *directory) {
     if (data < shared->written) return "an accepted write is lost";
     if (data > fence) return "the file is newer than its fence";
 
-    pawl_grant next = {sizeof next, LOCK, shared->tried + 1};
-    return pawl_seal_directory(directory, &next, NULL, NULL) ? "the next holder is refused" : NULL;
+    pawl_grant next = {sizeof next, LOCK, shared->tried + 1, "file"};
+    return pawl_seal_directory(directory, &next, PAWL_SEAL_STRICT, NULL, NULL)
+               ? "the next holder is refused"
+               : NULL;
 }
 
 /* The first power cut loses everything that was not flushed, and the others a random part. */
