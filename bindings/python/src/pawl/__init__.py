@@ -3,8 +3,9 @@
     with pawl.Client("redis://cache").lock("report") as lock:
         print(lock.token)
 
-Start with `Client` or `AsyncClient`. `fence`, `fenced_eval` and `fenced_replace` reject the writes of a
-holder that has lost its lock. All durations are seconds or `datetime.timedelta` values.
+Start with `Client` or `AsyncClient`. Name a store in the lock option `seal`. Then `transaction`,
+`fence`, `fenced_eval` and `fenced_replace` reject the writes of a holder that has been replaced.
+All durations are seconds or `datetime.timedelta` values.
 """
 # A module that was built from source links OpenSSL by name, and the first library of that name
 # serves the whole process. asyncio loads the interpreter's own, which may be newer.
@@ -42,17 +43,17 @@ from ._fence import (
     fence_async,
     fenced_eval,
     fenced_eval_async,
-    fenced_replace,
-    fenced_replace_async,
     install,
     install_async,
     install_sql,
     refusals,
-    seal,
-    seal_async,
+    transaction,
 )
+from ._files import fenced_replace, fenced_replace_async
 from ._libraries import Adapter, Store
+from ._seal import seal, seal_async
 from ._types import (
+    UNKNOWN_SERVICE,
     Broken,
     Duration,
     Entry,
@@ -104,6 +105,7 @@ __all__ = [
     "StaleToken",
     "Store",
     "Timeout",
+    "UNKNOWN_SERVICE",
     "Unreachable",
     "Unsafe",
     "Unsupported",
@@ -123,6 +125,7 @@ __all__ = [
     "refusals",
     "seal",
     "seal_async",
+    "transaction",
 ]
 
 

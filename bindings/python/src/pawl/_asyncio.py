@@ -27,6 +27,7 @@ from ._base import (
 from ._compat import Cancellation, Self, Unpack
 from ._errors import Busy, Error, LockLost
 from ._scheduler import call_async, running_loop, scheduler
+from ._seal import Seals
 from ._types import (
     FOREVER,
     Broken,
@@ -77,16 +78,22 @@ class AsyncClient(BaseClient):
         Cancellation leaves the queue, and releases a lock that was granted at the same moment.
         """
         self._session().read_in_background(scheduler())  # the lock may outlive the event loop
-        return await self._acquire(self._request(name, options), on_lost)
+        seals = Seals(options)
+        return await self._acquire(self._request(name, options), on_lost, seals)
 
     async def try_acquire(
         self, name: Names, *, on_lost: OnLost = None, **options: Unpack[LockOptions]
     ) -> AsyncLock | None:
         """Like `Client.try_acquire`."""
+        seals = Seals(options)
+        await seals.check_async()
         try:
-            return await self.acquire(name, on_lost=on_lost, **without_wait(options))
+            lock = await self.acquire(name, on_lost=on_lost, **without_wait(options))
         except Busy:
             return None
+
+        await lock._seal(seals)  # its Timeout does not mean that the lock is busy
+        return lock
 
     async def once(
         self,
@@ -99,6 +106,8 @@ class AsyncClient(BaseClient):
         **options: Unpack[LockOptions],
     ) -> Ran[T] | NotRun[T]:
         """Like `Client.once`. Losing the lock cancels the job."""
+        seals = Seals(options)
+        await seals.check_async()
         period_id, current, connect = self._begin_period(period, offset, skip_if_busy, options)
         if connect:
             await self.connect()
@@ -108,6 +117,7 @@ class AsyncClient(BaseClient):
                 if await call_async(_native.once_check, lock._handle, current):
                     return NotRun(False)
 
+                await seals.apply_async(lock)
                 lock.check()  # the event loop may have been blocked
                 value = refuse_deferred(await job(lock, period_id))
                 await call_async(lock._commit_period, current)
@@ -122,11 +132,16 @@ class AsyncClient(BaseClient):
     ) -> T:
         """Like `Client.lead`, but a loss cancels `job(lock)`. To stop, cancel this call."""
         campaign = Campaign(self._name(name), options)
+        seals = Seals(options, must_reconnect=True)
         while True:
             with campaign:
+                await seals.check_async()
                 async with self.lock(name, **options) as lock:
                     campaign.lock = lock
+                    await seals.apply_async(lock)
+                    campaign.leads = True
                     return refuse_deferred(await job(lock))
+            await seals.reset_async()
             await asyncio.sleep(campaign.delay)
 
     async def leader(self, name: Name) -> Entry | None:
@@ -170,8 +185,10 @@ class AsyncClient(BaseClient):
     async def __aexit__(self, *_: object) -> None:
         await self.close()
 
-    async def _acquire(self, request: Request, on_lost: OnLost) -> AsyncLock:
+    async def _acquire(self, request: Request, on_lost: OnLost, seals: Seals) -> AsyncLock:
         loop = running_loop()
+        if seals:
+            await seals.check_async()
         check_callback("on_lost", on_lost)
         lock = AsyncLock(self, on_lost and functools.partial(_call_in, loop, on_lost))
         session = lock._session
@@ -185,6 +202,8 @@ class AsyncClient(BaseClient):
             elif error := await result:
                 raise error
             lock._finish_acquire()
+            if seals:
+                await lock._seal(seals)
             return lock
         except BaseException:
             lock._abandon()
@@ -233,6 +252,14 @@ class AsyncLock(BaseLock):
 
         if not detaching.cancelled() and not detaching.exception():
             call_async(adopt_and_drop)
+
+    async def _seal(self, seals: Seals) -> None:
+        try:
+            await seals.apply_async(self)
+        except BaseException:
+            with contextlib.suppress(LockLost):
+                await self.release()
+            raise
 
     async def _release(self) -> None:
         """Start the release unless another call has, and report its result."""
@@ -300,12 +327,13 @@ class AsyncLockContext(BaseContext):
         on_lost: OnLost,
         options: LockOptions,
     ) -> None:
+        self._seals = Seals(options)
         super().__init__(client, name, on_lost, options)
         self._client = client
         self._blocks: OpenBlocks[AsyncLock] = OpenBlocks()
 
     async def __aenter__(self) -> AsyncLock:
-        lock = await self._client._acquire(self._request(), self._on_lost)
+        lock = await self._client._acquire(self._request(), self._on_lost, self._seals)
         self._blocks.push(id(asyncio.current_task()), await lock.__aenter__())
         return lock
 
@@ -319,7 +347,8 @@ class AsyncLockContext(BaseContext):
 
         @functools.wraps(function)
         async def locked(*args: P.args, **kwargs: P.kwargs) -> T:
-            async with await self._client._acquire(request(*args, **kwargs), self._on_lost):
+            lock = await self._client._acquire(request(*args, **kwargs), self._on_lost, self._seals)
+            async with lock:
                 return refuse_deferred(await function(*args, **kwargs))
 
         return locked

@@ -26,8 +26,10 @@ from ._errors import (
     InvalidArgument,
     LockLost,
     Overloaded,
+    StaleToken,
     Unreachable,
 )
+from ._libraries import is_driver_failure
 from ._scheduler import call
 from ._session import Session, logger, run_callback
 from ._types import (
@@ -58,6 +60,13 @@ if TYPE_CHECKING:
     from ._blocking import Lock
 
 T = TypeVar("T")
+
+SHARED_REFUSAL = (
+    "a shared lock cannot use a fence, because its holders would refuse each other; "
+    "remove shared=True, or read without a fence"
+)
+_MAX_STALE_SEALS = 3
+_PASSING = (Busy, Unreachable, Overloaded, LockLost)
 
 _lock_ids = itertools.count(1)
 _sessions: weakref.WeakValueDictionary[int, Session] = weakref.WeakValueDictionary()
@@ -186,6 +195,7 @@ class BaseLock:
         self._handle: _native.Lock = None  # type: ignore[assignment]
         self._on_lost = on_lost
         self._owner: tuple[int, object] | None = None  # the thread and task of an open block
+        self._shared = False
         self._lost = False
         self._released = False
         self._abandoned = False  # no caller waits for the release
@@ -205,10 +215,14 @@ class BaseLock:
         return self.grants[0].token
 
     @property
+    def service(self) -> str:
+        """The scheme of the lock's URL, such as "redis"."""
+        return self._session.service
+
+    @property
     def grants(self) -> list[Grant]:
         """Each name with its token, in the order of the request."""
-        service = self._session.service
-        return [Grant(name, token, service) for name, token in _native.grants(self._handle)]
+        return [Grant(name, token, self.service) for name, token in _native.grants(self._handle)]
 
     @property
     def slot(self) -> int:
@@ -234,6 +248,7 @@ class BaseLock:
 
     def _begin(self, request: Request, budget_ms: int, blocks_thread: bool) -> bool:
         """Start to acquire. Returns False if the result is pending. A budget of -1 does no I/O."""
+        _, (_, _, _, self._shared, *_) = request
         enclosing = _enclosing(blocks_thread) if _blocks.get() or _blocks_in_tasks else None
         self._handle, granted = _native.acquire(
             self._session.handle, request, enclosing, self._id, budget_ms
@@ -454,24 +469,37 @@ class Campaign:
         _require_exclusive("lead", options)
         self._name = name
         self._limit = 0.1
-        self.lock: BaseLock | None = None  # set by the caller once it leads
+        self._stale_seals = 0
         self.delay = 0.0
 
     def __enter__(self) -> None:
-        self.lock = None
+        self.lock: BaseLock | None = None  # set by the caller at the grant
+        self.leads = False  # set by the caller after the seal
+
+    def _can_heal(self, error: Exception) -> bool:
+        """Whether another attempt may avoid an error of the acquisition or of its seal."""
+        if isinstance(error, StaleToken):
+            # The next token ends a tie. It does not help if the fence is far ahead.
+            self._stale_seals += 1
+            return self._stale_seals < _MAX_STALE_SEALS
+        return isinstance(error, _PASSING) or is_driver_failure(error)
 
     def __exit__(self, _type: object, error: BaseException | None, _traceback: object) -> bool:
-        passing = isinstance(error, (Busy, Unreachable, Overloaded, LockLost))
-        if not (isinstance(error, Exception) and (self.lock._lost if self.lock else passing)):
+        if not isinstance(error, Exception):
+            return False
+        was_lost = self.lock and self.lock._lost
+        if not was_lost and (self.leads or not self._can_heal(error)):
             return False
 
-        self._limit = 0.2 if self.lock else min(self._limit * 2, 5)
+        if self.leads:
+            self._stale_seals = 0
+        self._limit = 0.2 if self.leads else min(self._limit * 2, 5)
         self.delay = random.SystemRandom().uniform(self._limit / 2, self._limit)
         logger.log(
             logging.WARNING if self.lock or not isinstance(error, Busy) else logging.INFO,
             'lock "%s": campaigning again in %.1f s after %r',
             *(self._name, self.delay, error),
-            exc_info=not passing,
+            exc_info=not isinstance(error, _PASSING),
         )
         return True
 
@@ -535,11 +563,14 @@ class OpenBlocks(Generic[T]):
 
 
 def grants_of(lock: Fence) -> list[Grant]:
+    """Return the grants for a fence. They are sorted, so that two holders cannot deadlock."""
     if isinstance(lock, BaseLock):
-        return lock.grants
+        if lock._shared:
+            raise InvalidArgument(SHARED_REFUSAL)
+        return sorted(lock.grants)
     if isinstance(lock, (list, tuple)):  # JSON turns a Grant into a list
         return [Grant(*lock)]
-    return [Grant(lock.name, lock.token)]
+    return [Grant(lock.name, lock.token, lock.service)]
 
 
 def check_callback(option: str, callback: object) -> None:

@@ -1,6 +1,7 @@
 """The blocking interface."""
 from __future__ import annotations
 
+import contextlib
 import functools
 import inspect
 import threading
@@ -21,6 +22,7 @@ from ._base import (
 from ._compat import Self, Unpack
 from ._errors import Busy, Error, LockLost
 from ._scheduler import call, scheduler
+from ._seal import Seals
 from ._types import (
     FOREVER,
     Broken,
@@ -90,16 +92,22 @@ class Client(BaseClient):
             InvalidTicket: The ticket has been used, has expired, or its lock was broken.
             Unsupported: The backend does not support an option.
         """
-        return self._acquire(self._request(name, options), on_lost)
+        seals = Seals(options)
+        return self._acquire(self._request(name, options), on_lost, seals)
 
     def try_acquire(
         self, name: Names, *, on_lost: OnLost = None, **options: Unpack[LockOptions]
     ) -> Lock | None:
         """Like `acquire`, but return None if the lock is busy. The default timeout is 0."""
+        seals = Seals(options)
+        seals.check()
         try:
-            return self.acquire(name, on_lost=on_lost, **without_wait(options))
+            lock = self.acquire(name, on_lost=on_lost, **without_wait(options))
         except Busy:
             return None
+
+        lock._seal(seals)  # its Timeout does not mean that the lock is busy
+        return lock
 
     def once(
         self,
@@ -119,6 +127,7 @@ class Client(BaseClient):
         If the job succeeds but its period cannot be recorded, that is only logged.
 
         With `skip_if_busy`, a lock that stays busy for `timeout` (default 0) skips the job.
+        The stores in `seal` are sealed only if the job is due.
 
         Raises:
             Busy: The lock stayed busy for `timeout` or for one period.
@@ -127,6 +136,8 @@ class Client(BaseClient):
             Unsupported: The backend is Redlock, or has no tokens.
         """
         _refuse_generator(job)
+        seals = Seals(options)
+        seals.check()
         period_id, current, connect = self._begin_period(period, offset, skip_if_busy, options)
         if connect:
             self.connect()
@@ -136,6 +147,7 @@ class Client(BaseClient):
                 if call(_native.once_check, lock._handle, current):
                     return NotRun(False)
 
+                seals.apply(lock)
                 value = refuse_deferred(job(lock, period_id))
                 call(lock._commit_period, current)
                 return Ran(True, value)
@@ -159,10 +171,15 @@ class Client(BaseClient):
 
         The call ends if the job returns or raises while leading, or after any other error, such as
         `ClientClosed`. Setting `stop` sets `ended` and ends the call, with None if no job runs.
+
+        Each term seals the stores in `seal`, which must be able to reconnect. The call campaigns
+        again after a driver's error there, but ends if three seals in a row are stale although the
+        lock is held. It rolls back a transaction that a lost term has left open.
         """
         _refuse_generator(job)
         tasks = scheduler()
         campaign = Campaign(self._name(name), options)
+        seals = Seals(options, must_reconnect=True)
         request = self._request(name, options)
         stopped = stop or tasks.event()
 
@@ -174,11 +191,17 @@ class Client(BaseClient):
         while not stopped.wait(campaign.delay):
             ended = tasks.event()
             try:
-                with campaign, self._acquire(request, ended.set, stop) as lock:
-                    campaign.lock = lock
-                    if stop:
-                        tasks.spawn(functools.partial(relay_stop, ended))
-                    return refuse_deferred(job(lock, ended))
+                with campaign:
+                    seals.check()
+                    with self._acquire(request, ended.set, stop=stop) as lock:
+                        campaign.lock = lock
+                        seals.apply(lock)
+                        _check_stop(stop)
+                        campaign.leads = True
+                        if stop:
+                            tasks.spawn(functools.partial(relay_stop, ended))
+                        return refuse_deferred(job(lock, ended))
+                seals.reset()
             except _Stopped:
                 break
             finally:
@@ -232,8 +255,14 @@ class Client(BaseClient):
         self.close()
 
     def _acquire(
-        self, request: Request, on_lost: OnLost, stop: threading.Event | None = None
+        self,
+        request: Request,
+        on_lost: OnLost,
+        seals: Seals | None = None,
+        stop: threading.Event | None = None,
     ) -> Lock:
+        if seals:
+            seals.check()
         tasks = scheduler()
         lock = Lock(self, on_lost)
         lock._session.read_in_background(tasks)
@@ -249,13 +278,15 @@ class Client(BaseClient):
                 while not _native.wait(lock._handle, WAIT_BUDGET_MS):
                     _check_stop(stop)
             lock._finish_acquire()
+            if seals:
+                lock._seal(seals)
             return lock
         except BaseException:
             lock._abandon()
             raise
 
 
-class _Stopped(Exception):
+class _Stopped(BaseException):
     """The `stop` event of `lead` has ended a wait."""
 
 
@@ -308,6 +339,14 @@ class Lock(BaseLock):
         finally:
             if not self.held:
                 self.release()
+
+    def _seal(self, seals: Seals) -> None:
+        try:
+            seals.apply(self)
+        except BaseException:
+            with contextlib.suppress(LockLost):
+                self.release()
+            raise
 
     def _release(self) -> None:
         """Start the release unless another call has, and report its result."""
@@ -370,12 +409,13 @@ class LockContext(BaseContext):
         on_lost: OnLost,
         options: LockOptions,
     ) -> None:
+        self._seals = Seals(options)
         super().__init__(client, name, on_lost, options)
         self._client = client
         self._blocks: OpenBlocks[Lock] = OpenBlocks()
 
     def __enter__(self) -> Lock:
-        lock = self._client._acquire(self._request(), self._on_lost)
+        lock = self._client._acquire(self._request(), self._on_lost, self._seals)
         try:
             self._blocks.push(threading.get_ident(), lock.__enter__())
         except BaseException:  # KeyboardInterrupt
@@ -396,7 +436,7 @@ class LockContext(BaseContext):
 
         @functools.wraps(function)
         def locked(*args: P.args, **kwargs: P.kwargs) -> T:
-            lock = self._client._acquire(request(*args, **kwargs), self._on_lost)
+            lock = self._client._acquire(request(*args, **kwargs), self._on_lost, self._seals)
             try:
                 with lock:
                     return refuse_deferred(function(*args, **kwargs))

@@ -48,7 +48,7 @@ class Unsafe(Error):
 
 
 class InvalidArgument(Error, ValueError):
-    """A name, URL, option or connection is invalid."""
+    """A name, URL, option or connection is invalid, or the token has not sealed the store."""
 
 
 class Unsupported(Error):
@@ -72,7 +72,7 @@ class Refused(Error):
 
 
 class StaleToken(Refused):
-    """A later holder has raised the fence, or `strict` forbids a second write."""
+    """Another holder has sealed the store, or `strict` forbids a second write."""
 
 
 class WrongLock(Refused):

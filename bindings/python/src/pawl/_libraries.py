@@ -5,14 +5,14 @@ connection may be a pool, whose statements would run outside of the caller's tra
 that the application has not imported cannot have created the object, so pawl imports none.
 """
 import sys
-from collections.abc import Callable
-from contextlib import closing, suppress
-from dataclasses import dataclass, replace
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, closing, contextmanager, suppress
+from functools import partial
 from typing import Any, NamedTuple, Protocol
 
-from ._errors import InvalidArgument
+from ._errors import Error, InvalidArgument
 
-_IDLE = 0  # libpq's PQTRANS_IDLE
+_NO_TRANSACTION = (0, 4)  # libpq's PQTRANS_IDLE, and PQTRANS_UNKNOWN for a closed connection
 _IN_TRANSACTION = 1  # MySQL's SERVER_STATUS_IN_TRANS
 
 _PSYCOPG = ("psycopg.Connection", "psycopg2.extensions.connection")
@@ -36,32 +36,13 @@ class Adapter(NamedTuple):
             it receives the arguments of EVAL and returns the reply. For the functions that end in
             `_async`, it returns an awaitable. Its result must be None, a cursor or plain data.
             Any other object may be a query that has not run, and raises TypeError.
-        commit: Called at the end of `install` and `seal`, and awaited like `run`. Without it,
-            `seal` needs autocommit mode.
+        commit: Called at the end of `install` and of a seal, and awaited like `run`. Without it,
+            a seal needs autocommit mode.
     """
 
     dialect: str
     run: Callable[..., Any]
     commit: Callable[[], Any] | None = None
-
-
-@dataclass
-class Link:
-    """What a fence needs from a library. In an asynchronous link, the first three are awaited."""
-
-    run: Callable[..., Any]
-    commit: Callable[[], Any] | None = None
-    rollback: Callable[[], Any] | None = None
-    dialect: str = ""
-    is_async: bool = False
-    driver: Any = None  # the driver's connection, which may show its transaction state
-
-    # Whether no transaction was open before pawl's first statement, or None if that is unknown.
-    was_idle: bool | None = None
-
-    # Makes an ORM's session load its objects again. If it `loads` at once, it begins a transaction.
-    reload: Callable[[], None] = lambda: None
-    loads: bool = False
 
 
 class _HasCursor(Protocol):
@@ -84,8 +65,13 @@ class _HasEval(Protocol):
     def eval(self) -> object: ...
 
 
+class _HasGetconn(Protocol):
+    @property
+    def getconn(self) -> object: ...
+
+
 # For type checkers: what the supported libraries have, and a URL or a path has not.
-Store = _HasCursor | _HasBegin | _HasExecute | _HasEval | Adapter
+Store = _HasCursor | _HasBegin | _HasExecute | _HasEval | _HasGetconn | Adapter
 
 
 def is_instance(db: Any, *classes: str) -> bool:
@@ -99,7 +85,7 @@ def is_instance(db: Any, *classes: str) -> bool:
 def in_transaction(driver: Any) -> bool | None:
     """Return the state that the driver saw in its last reply, or None if it does not show it."""
     if is_instance(driver, *_PSYCOPG, "psycopg.AsyncConnection"):
-        return bool(driver.info.transaction_status != _IDLE)
+        return driver.info.transaction_status not in _NO_TRANSACTION
     if is_instance(driver, "asyncpg.Connection"):
         return bool(driver.is_in_transaction())
     if is_instance(driver, _PYMYSQL):
@@ -111,160 +97,452 @@ def in_transaction(driver: Any) -> bool | None:
     return None
 
 
-def _is_idle(driver: Any) -> bool:
-    """Whether no transaction is open. Where the driver cannot tell, a harmless statement does."""
-    if is_instance(driver, _PYMYSQL):
-        driver.ping(reconnect=False)  # a SELECT does not update the status
-    elif is_instance(driver, _MYSQLCLIENT):
-        return _succeeds(driver, "SET TRANSACTION READ WRITE")
-    elif is_instance(driver, "sqlite3.Connection") and getattr(driver, "autocommit", 1) is False:
-        return _succeeds(driver, "PRAGMA main.wal_checkpoint(PASSIVE)")  # BEGIN has always run
-    return in_transaction(driver) is False
+def is_driver_failure(error: Exception) -> bool:
+    """Whether an error comes from a client library or the network, and not from a mistake."""
+    if isinstance(error, Error):
+        return False
+    if type(error).__module__ == "builtins":
+        return isinstance(error, OSError)
+    return all(kind.__name__ != "ProgrammingError" for kind in type(error).__mro__)  # PEP 249
 
 
-def _succeeds(driver: Any, statement: str) -> bool:
-    with suppress(driver.OperationalError), closing(driver.cursor()) as cursor:
-        cursor.execute(statement)
-        return True
-    return False
-
-
-def connect(db: Any, purpose: str, *, reloads_now: bool = False) -> Link:
-    """Return the link to a blocking library. `purpose` is the name of the public function."""
-
-    def run(statement: str) -> None:
-        with closing(db.cursor()) as cursor:
-            cursor.execute(statement)
-
+def connect(db: Any) -> "Link":
+    """Return the link to a blocking library. This does no I/O."""
     if isinstance(db, Adapter):
-        return Link(db.run, db.commit, dialect=db.dialect)
+        return _Adapter(db, db.dialect)
     if is_instance(db, "sqlalchemy.orm.scoped_session"):
         db = db()
-    if is_instance(db, "sqlalchemy.engine.Connection"):
-        return _sqlalchemy(db, not db.in_transaction(), db, purpose)
     if is_instance(db, "sqlalchemy.orm.Session"):
-        link = _sqlalchemy(db, _begins_its_own(db), _connection_of(db), purpose)
-        return replace(link, reload=lambda: _reload(db, purpose, reloads_now), loads=reloads_now)
-    if is_instance(db, "redis.Redis", "redis.RedisCluster"):
-        return _redis(db)
-
+        return _Session(db)
+    if is_instance(db, "sqlalchemy.engine.Connection"):
+        return _SQLAlchemy(db, db.dialect.name)
     if is_instance(db, *_DJANGO):
-        # Like Django's durable blocks, a seal ignores the transaction that a TestCase has opened.
-        blocks = [block._from_testcase for block in db.atomic_blocks]
-        was_idle = all(blocks) if blocks else db.get_autocommit()
-        return Link(run, dialect=db.vendor, driver=db.connection, was_idle=was_idle)
+        return _Django(db)
 
-    for dialect, *classes in (
-        ("postgresql", *_PSYCOPG),
-        ("mysql", _PYMYSQL, _MYSQLCLIENT, _MYSQL_CONNECTOR),
-        ("sqlite", "sqlite3.Connection"),
+    for link, dialect, *classes in (
+        (_Psycopg, "postgresql", "psycopg.Connection"),
+        (_PsycopgPool, "postgresql", "psycopg_pool.ConnectionPool"),
+        (_Connection, "postgresql", "psycopg2.extensions.connection"),
+        (_Connection, "mysql", _MYSQL_CONNECTOR),
+        (_MySQLdb, "mysql", _PYMYSQL, _MYSQLCLIENT),
+        (_SQLite, "sqlite", "sqlite3.Connection"),
+        (_Redis, "redis", "redis.Redis", "redis.RedisCluster"),
     ):
         if is_instance(db, *classes):
-            was_idle = None if purpose == "fence" else _is_idle(db)
-            return Link(run, db.commit, db.rollback, dialect, driver=db, was_idle=was_idle)
-    raise _unknown(db, "a blocking", "with asyncio, use the function that ends in _async")
+            return link(db, dialect)
+    raise _unknown(db, "a blocking", "with asyncio, use AsyncClient, async with and *_async")
 
 
-def connect_async(db: Any) -> Link:
+def connect_async(db: Any) -> "Link":
     """Like `connect`, for asyncio. SQLAlchemy's classes use `connect` through `run_sync`."""
     if isinstance(db, Adapter):
-        link = Link(db.run, db.commit, dialect=db.dialect)
-    elif is_instance(db, "psycopg.AsyncConnection"):
-        link = Link(db.execute, db.commit, db.rollback, "postgresql", was_idle=_is_idle(db))
-    elif is_instance(db, "asyncpg.Connection"):
-        link = Link(db.execute, dialect="postgresql", was_idle=_is_idle(db))
-    elif is_instance(db, "asyncpg.Pool"):
-        link = Link(db.execute, dialect="postgresql", was_idle=True)
-    elif is_instance(db, "redis.asyncio.Redis", "redis.asyncio.RedisCluster"):
-        link = _redis(db)
-    else:
-        raise _unknown(db, "an asynchronous", "without asyncio, use the function without _async")
-    return replace(link, is_async=True, driver=db)
+        return _Adapter(db, db.dialect, is_async=True)
 
-
-def _redis(client: Any) -> Link:
-    pipelines = ("client.Pipeline", "cluster.ClusterPipeline", "asyncio.client.Pipeline")
-    if is_instance(client, *(f"redis.{name}" for name in pipelines)):
-        raise TypeError("a pipeline's other commands would run despite a refusal; pass the client")
-    return Link(client.eval, dialect="redis")
+    for link, dialect, *classes in (
+        (_AsyncPsycopg, "postgresql", "psycopg.AsyncConnection"),
+        (_AsyncPsycopgPool, "postgresql", "psycopg_pool.AsyncConnectionPool"),
+        (_Asyncpg, "postgresql", "asyncpg.Connection"),
+        (Link, "postgresql", "asyncpg.Pool"),
+        (_Redis, "redis", "redis.asyncio.Redis", "redis.asyncio.RedisCluster"),
+    ):
+        if is_instance(db, *classes):
+            return link(db, dialect, is_async=True)
+    raise _unknown(db, "an asynchronous", "without asyncio, use Client and the blocking functions")
 
 
 def _unknown(db: Any, kind: str, advice: str) -> TypeError:
+    if is_instance(db, "sqlalchemy.engine.Engine", "sqlalchemy.ext.asyncio.AsyncEngine"):
+        return TypeError(
+            "an engine would use another connection, and leave old objects in your session; pass "
+            "the session or connection that reads and writes, as in lock(name, seal=session)"
+        )
     return TypeError(
         f"{type(db).__module__}.{type(db).__name__} is not {kind} connection or session that pawl "
         f"knows; {advice}; for another library, pass pawl.Adapter(dialect, function)"
     )
 
 
-# SQLAlchemy
+class Link:
+    """What a fence needs from a library. The defaults suit a pool, which commits each statement.
+
+    If the link `is_async`, `run`, `commit` and `rollback` are awaited, and `atomic` is entered with
+    `async with`.
+    """
+
+    commit: Callable[[], Any] | None = None
+    rollback: Callable[[], Any] | None = None
+    reconnects = True
+    advice = "compute the lock's name, call commit(), and then lock"  # for an open transaction
+
+    def __init__(self, db: Any, dialect: str, is_async: bool = False) -> None:
+        self.db, self.dialect, self.is_async = db, dialect, is_async
+
+    def run(self, statement: str) -> Any:
+        return self.db.execute(statement)
+
+    def driver(self) -> Any:
+        """Return the driver's connection, for `in_transaction`."""
+        return self.db
+
+    def is_idle(self) -> bool | None:
+        """Whether no transaction is open, or None if unknown. Takes no connection from a pool."""
+        return True
+
+    def is_in_block(self) -> bool:
+        """Whether the application has begun a transaction explicitly, and expects to end it."""
+        return False
+
+    def atomic(self) -> Any:
+        """Return a context manager that begins or adopts a transaction, and always ends it."""
+        raise TypeError(
+            "pawl.transaction needs a connection or session; with an Adapter, call pawl.fence in "
+            "the library's transaction, and with Redis, use fenced_eval"
+        )
+
+    def flush(self) -> None:
+        """Send an ORM's pending changes."""
+
+    def refresh(self) -> None:
+        """Make an ORM load its objects again."""
 
 
-def _sqlalchemy(db: Any, was_idle: bool, connection: Any, purpose: str) -> Link:
-    def run(statement: str) -> None:
+class _Adapter(Link):
+    def __init__(self, db: Adapter, dialect: str, is_async: bool = False) -> None:
+        super().__init__(db, dialect, is_async)
+        self.commit = db.commit
+
+    def run(self, *arguments: Any) -> Any:
+        return self.db.run(*arguments)
+
+    def is_idle(self) -> bool | None:
+        return True if self.dialect == "redis" else None
+
+
+class _Redis(Link):
+    def __init__(self, db: Any, dialect: str, is_async: bool = False) -> None:
+        pipelines = ("client.Pipeline", "cluster.ClusterPipeline", "asyncio.client.Pipeline")
+        if is_instance(db, *(f"redis.{name}" for name in pipelines)):
+            raise TypeError(
+                "a pipeline's other commands would run despite a refusal; pass the client"
+            )
+        super().__init__(db, dialect, is_async)
+
+    def run(self, *arguments: Any) -> Any:
+        return self.db.eval(*arguments)
+
+
+# Drivers
+
+
+@contextmanager
+def _committing(db: Any, afterwards: Callable[[], object] = lambda: None) -> Iterator[None]:
+    """Commit or roll back. `afterwards` runs only if the transaction has ended."""
+    try:
+        yield
+        db.commit()
+    except BaseException:
+        with suppress(Exception):  # on a broken connection, report the first error
+            db.rollback()
+            afterwards()
+        raise
+    afterwards()
+
+
+class _Connection(Link):
+    """A connection of PEP 249."""
+
+    reconnects = False
+
+    def __init__(self, db: Any, dialect: str, is_async: bool = False) -> None:
+        super().__init__(db, dialect, is_async)
+        self.commit, self.rollback = db.commit, db.rollback
+
+    def run(self, statement: str) -> Any:
+        with closing(self.db.cursor()) as cursor:
+            cursor.execute(statement)
+
+    def is_idle(self) -> bool:
+        return not in_transaction(self.db)
+
+    def is_in_block(self) -> bool:
+        return self._autocommits() and not self.is_idle()
+
+    def atomic(self) -> Any:
+        if not self._autocommits():
+            return _committing(self.db)
+
+        # After BEGIN instead, the writes that follow an inner commit could not be rolled back.
+        self._set_autocommit(False)
+        return _committing(self.db, partial(self._set_autocommit, True))
+
+    def _autocommits(self) -> bool:
+        return bool(self.db.autocommit)
+
+    def _set_autocommit(self, is_on: bool) -> None:
+        self.db.autocommit = is_on
+
+    def _succeeds(self, statement: str) -> bool:
+        with suppress(self.db.OperationalError):
+            self.run(statement)
+            return True
+        return False
+
+
+class _MySQLdb(_Connection):
+    """mysqlclient, and PyMySQL, which has its interface."""
+
+    def is_idle(self) -> bool:
+        if not is_instance(self.db, _PYMYSQL):
+            return self._succeeds("SET TRANSACTION READ WRITE")
+        self.db.ping(reconnect=False)  # a SELECT does not update the status
+        return super().is_idle()
+
+    def _autocommits(self) -> bool:
+        return bool(self.db.get_autocommit())
+
+    def _set_autocommit(self, is_on: bool) -> None:
+        self.db.autocommit(is_on)
+
+
+class _SQLite(_Connection):
+    reconnects = True  # it has no connection to lose
+
+    def _mode(self) -> bool | None:
+        """Return Python 3.12's `autocommit`, or None if `isolation_level` is in control."""
+        mode = getattr(self.db, "autocommit", None)
+        return mode if isinstance(mode, bool) else None
+
+    def is_idle(self) -> bool:
+        if self._mode() is False:  # BEGIN has always run
+            return self._succeeds("PRAGMA main.wal_checkpoint(PASSIVE)")
+        return super().is_idle()
+
+    def _autocommits(self) -> bool:
+        mode = self._mode()
+        return self.db.isolation_level is None if mode is None else mode
+
+    def _set_autocommit(self, is_on: bool) -> None:
+        if self._mode() is None:
+            self.db.isolation_level = None if is_on else ""
+        else:
+            self.db.autocommit = is_on
+
+
+class _Psycopg(_Connection):
+    def is_in_block(self) -> bool:
+        return bool(getattr(self.db, "_num_transactions", 0)) or super().is_in_block()
+
+    @contextmanager
+    def atomic(self) -> Any:
+        # psycopg's block forbids commit(). After a read, it is only a savepoint.
+        with _committing(self.db):
+            with self.db.transaction():
+                yield
+                return
+            self.db.rollback()  # the block has caught psycopg.Rollback
+
+
+class _AsyncPsycopg(_Psycopg):
+    def run(self, statement: str) -> Any:
+        return self.db.execute(statement)
+
+    @asynccontextmanager
+    async def atomic(self) -> AsyncIterator[None]:  # type: ignore[override]
+        is_complete = False
+        try:
+            async with self.db.transaction():
+                yield
+                is_complete = True
+            if is_complete:
+                await self.db.commit()
+        finally:
+            with suppress(Exception):
+                await self.db.rollback()  # does nothing after a commit
+
+
+class _PsycopgPool(Link):
+    def run(self, statement: str) -> None:
+        with self.db.connection() as connection:
+            connection.execute(statement)
+
+
+class _AsyncPsycopgPool(Link):
+    async def run(self, statement: str) -> None:
+        async with self.db.connection() as connection:
+            await connection.execute(statement)
+
+
+class _Asyncpg(Link):
+    reconnects = False
+    advice = "lock outside of the connection's transaction()"
+
+    def is_idle(self) -> bool:
+        return not self.is_in_block()
+
+    def is_in_block(self) -> bool:
+        return bool(in_transaction(self.db))
+
+    def atomic(self) -> Any:
+        return self.db.transaction()
+
+
+# ORMs
+
+
+class _Django(_Connection):
+    reconnects = True
+    advice = (
+        "lock outside of atomic(), and with ATOMIC_REQUESTS, add @transaction.non_atomic_requests "
+        "to the view"
+    )
+
+    def __init__(self, db: Any) -> None:
+        if is_instance(db, _DJANGO[0]):  # all threads share the proxy
+            db = sys.modules["django.db"].connections[db.alias]
+        super().__init__(db, db.vendor)
+        self.commit, self.rollback = None, self._close_if_broken
+
+    def _close_if_broken(self) -> None:
+        """Django itself does this only between requests."""
+        if self.db.connection and not self.db.in_atomic_block and not self.db.is_usable():
+            self.db.close()
+
+    def driver(self) -> Any:
+        return self.db.connection
+
+    def is_idle(self) -> bool:
+        # Like Django's durable blocks, this ignores the transaction that a TestCase has opened.
+        db = self.db
+        if db.atomic_blocks:
+            return all(block._from_testcase for block in db.atomic_blocks)
+        return bool(db.autocommit if db.connection else db.settings_dict["AUTOCOMMIT"])
+
+    def is_in_block(self) -> bool:
+        return not self.is_idle()
+
+    def atomic(self) -> Any:
+        return sys.modules["django.db.transaction"].atomic(self.db.alias)
+
+
+class _SQLAlchemy(_Connection):
+    reconnects = True
+
+    def _connection(self) -> Any:
+        return self.db
+
+    def run(self, statement: str) -> None:
         options = {"no_parameters": True}  # or the driver would interpret percent signs
-        connection.exec_driver_sql(statement, execution_options=options).close()
+        self._connection().exec_driver_sql(statement, execution_options=options).close()
 
-    # SQLAlchemy's transaction begins before the driver's. Until then, the driver can commit a seal,
-    # which leaves the caller's transaction open and flushes nothing.
-    driver = connection.connection.driver_connection
-    if purpose == "seal" and not was_idle and _is_idle(driver):
-        db, was_idle = connection.connection, True
-    return Link(run, db.commit, db.rollback, connection.dialect.name, False, driver, was_idle)
+    def driver(self) -> Any:
+        return self._connection().connection.driver_connection
+
+    def is_idle(self) -> bool:
+        return not self.db.in_transaction()
+
+    def is_in_block(self) -> bool:
+        block = getattr(self.db, "_trans_context_manager", None)
+        return bool(block or self.db.in_nested_transaction())
+
+    def atomic(self) -> Any:
+        return _committing(self.db)
 
 
-def _begins_its_own(session: Any) -> bool:
-    """Whether the session's next commit is a real one, or that of SQLAlchemy's recipe for tests."""
-    if is_instance(session.bind, "sqlalchemy.engine.Connection") and session.bind.in_transaction():
-        if getattr(session, "join_transaction_mode", None) != "create_savepoint":
+class _Session(_SQLAlchemy):
+    def __init__(self, session: Any) -> None:
+        self._bind = bind = _only_bind(session)
+        super().__init__(session, bind.dialect.name)
+
+    def _connection(self) -> Any:
+        """Unlike Session.execute, this flushes no pending write ahead of the fence."""
+        if not self.db.in_transaction():
+            self.db.begin()  # autobegin may be off
+        return self.db.connection(bind_arguments={"bind": self._bind})
+
+    def _joins(self) -> bool:
+        """Whether the session's commit would be left to a transaction of its connection.
+
+        SQLAlchemy's recipe for tests is exempt. There, a later rollback does not undo a commit.
+        """
+        if not is_instance(self._bind, "sqlalchemy.engine.Connection"):
             return False
-    return not session.in_transaction()
+        if getattr(self.db, "join_transaction_mode", None) == "create_savepoint":
+            return False
+
+        joined = getattr(self.db.get_transaction(), "_connections", {}).get(self._bind)
+        if joined:
+            _, _, should_commit, _ = joined
+            return not should_commit
+        return bool(self._bind.in_transaction())
+
+    @property
+    def advice(self) -> str:  # type: ignore[override]
+        if self._joins():
+            return 'in a test, use Session(connection, join_transaction_mode="create_savepoint")'
+        return super().advice
+
+    def is_idle(self) -> bool:
+        # The seal's commit would write pending changes without a fence.
+        has_changes = self.db.new or self.db.dirty or self.db.deleted
+        return super().is_idle() and not has_changes and not self._joins()
+
+    def is_in_block(self) -> bool:
+        return super().is_in_block() or self._joins()
+
+    @contextmanager
+    def atomic(self) -> Iterator[None]:
+        def refuse(session: Any) -> None:
+            if not session.in_nested_transaction():
+                raise InvalidArgument("pawl.transaction commits at its end; inside it, use flush()")
+
+        events = sys.modules["sqlalchemy.event"]
+        with _committing(self.db):
+            events.listen(self.db, "before_commit", refuse)
+            try:
+                yield
+            finally:
+                events.remove(self.db, "before_commit", refuse)
+
+    def flush(self) -> None:
+        self.db.flush()
+
+    def refresh(self) -> None:
+        if not self._bind.dialect.is_async:
+            self.db.expire_all()
+            return
+
+        # With asyncio, an expired attribute cannot load itself.
+        sqlalchemy = sys.modules["sqlalchemy"]
+        loaded = []
+        for instance in self.db.identity_map.values():
+            state = sqlalchemy.inspect(instance)
+            if names := state.unmodified - state.unloaded:
+                loaded.append((instance, list(names)))
+
+        self.db.expire_all()
+        with self.db.begin():
+            for instance, names in loaded:
+                with suppress(sqlalchemy.exc.InvalidRequestError):  # its row has been deleted
+                    self.db.refresh(instance, names)
 
 
-def _connection_of(session: Any) -> Any:
-    """Unlike Session.execute, this flushes no pending write ahead of the fence."""
+def _only_bind(session: Any) -> Any:
     by_mapper = getattr(session, "_Session__binds", None)  # private before SQLAlchemy 2.1
     if by_mapper is None:
         by_mapper = session.binds
 
     binds = {session.bind, *by_mapper.values()} - {None}
+    if is_instance(session, "flask_sqlalchemy.session.Session"):
+        binds = set(session._db.engines.values())
     if len(binds) > 1:
         raise InvalidArgument(
-            "the session has several databases; pass the connection of the one to fence, "
-            "session.connection(bind_arguments={'mapper': Model}), and then call expire_all"
+            "the session has several databases, but a fence covers one; use a session of that "
+            "database: Session(engine), or with Flask-SQLAlchemy, Session(db.engines[bind_key])"
         )
-    if binds and not session.bind:
-        return session.connection(bind_arguments={"bind": binds.pop()})
-    return session.connection()
 
-
-def _reload(session: Any, purpose: str, now: bool) -> None:
-    """Expire what the session has loaded, except for pending changes.
-
-    A fence flushes those first, so that a changed collection is loaded again too. A seal cannot,
-    because no fence would cover the writes. With asyncio, an attribute cannot load itself. So `now`
-    loads the expired ones at once.
-    """
-    if purpose == "fence":
-        session.flush()
-
-    sqlalchemy = sys.modules["sqlalchemy"]
-    loaded, deleted = [], session.deleted
-    for instance in session.identity_map.values():
-        state = sqlalchemy.inspect(instance)
-        names = state.unmodified - state.unloaded
-
-        # The flush must compare the version on which a pending change is based.
-        if state.modified and state.mapper.version_id_col is not None:
-            names.discard(state.mapper.get_property_by_column(state.mapper.version_id_col).key)
-        if names and instance not in deleted:
-            loaded.append((instance, list(names)))
-
-    # Only a complete expiry makes `get` notice a deleted row, but it drops pending changes.
-    if not (session.dirty or deleted):
-        session.expire_all()
-    for instance, names in loaded:
-        session.expire(instance, names)
-
-    for instance, names in loaded if now else ():
-        with session.no_autoflush, suppress(sqlalchemy.exc.InvalidRequestError):  # if deleted
-            session.refresh(instance, names)
+    try:
+        return session.get_bind()  # a subclass may override it
+    except sys.modules["sqlalchemy.exc"].UnboundExecutionError:
+        if not binds:
+            raise
+        return binds.pop()

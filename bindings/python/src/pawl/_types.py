@@ -2,17 +2,19 @@
 import math
 import os
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import TYPE_CHECKING, Generic, Literal, NamedTuple, Protocol, TypedDict, TypeVar
 from urllib.parse import quote
 
 from ._errors import InvalidArgument
+from ._libraries import Store
 
 T = TypeVar("T")
 
 Duration = float | timedelta
+Path = str | os.PathLike[str]
 Name = str | os.PathLike[str]
 Names = Name | Iterable[Name]
 OnLost = Callable[[], object] | None
@@ -24,12 +26,18 @@ Options = tuple[int, int, int, bool, int, bool, str | None, str | None]
 Request = tuple[tuple[str, ...], Options]
 
 FOREVER = 2**63 - 1
+UNKNOWN_SERVICE = "unknown"  # PAWL_UNKNOWN_SERVICE
 
 
 class LockOptions(TypedDict, total=False):
     """The keyword arguments of `lock`, `acquire`, `once` and `lead`.
 
     Attributes:
+        seal: The store that the lock protects, or a list of stores: a connection or session as for
+            `fence`, a pool of psycopg or asyncpg, a Redis client, or an existing directory. Before
+            your code runs, pawl raises the store's fence and commits. Of two grants with one token,
+            only the first passes. A failure releases the lock, and raises as `pawl.seal` does.
+            The seal waits for an earlier holder's open transaction, regardless of `timeout`.
         timeout: How long to wait for a holder, or for a service that is down. 0 tries once. By
             default there is no limit, but a service that has never replied raises `Unreachable`.
         ttl: Replaces the client's TTL. PostgreSQL refuses that, except with `fixed`.
@@ -41,6 +49,7 @@ class LockOptions(TypedDict, total=False):
         ticket: Adopts the lock that `Lock.detach` has reserved, at once and with a higher token.
     """
 
+    seal: Store | Path | Sequence[Store | Path] | None
     timeout: Duration | None
     ttl: Duration | None
     max_hold: Duration | None
@@ -60,18 +69,44 @@ class Fence(Protocol):
     @property
     def token(self) -> int: ...
 
+    @property
+    def service(self) -> str: ...
+
 
 class Grant(NamedTuple):
     """A lock name and its fencing token. Unlike a lock, it can be sent to another process.
 
     Attributes:
-        service: The scheme of the lock's URL, if known. A fence that a server's lock has raised
-            refuses the tokens of "file" and "mem".
+        service: The scheme of the lock's URL, or `UNKNOWN_SERVICE` for a token from elsewhere. A
+            fence that a server's lock has raised refuses the tokens of "file" and "mem".
     """
 
     name: str
     token: int
-    service: str | None = None
+    service: str
+
+    @classmethod
+    def from_env(cls, name: str | None = None) -> "Grant":
+        """Return the grant of the enclosing `pawl run`. `name` selects a lock of its `--also`.
+
+        Raises:
+            InvalidArgument: The environment has no such lock, or no token for it.
+        """
+        number, suffix = 1, ""
+        while (held := os.environ.get("PAWL_NAME" + suffix)) and name not in (None, held):
+            number += 1
+            suffix = f"_{number}"
+
+        token = os.environ.get("PAWL_TOKEN" + suffix, "")
+        service = os.environ.get("PAWL_SERVICE")
+        if held and token.isdecimal() and service:
+            return cls(held, int(token), service)
+
+        wanted = "a lock" if name is None else f'the lock "{name}"'
+        raise InvalidArgument(
+            f"PAWL_NAME, PAWL_TOKEN and PAWL_SERVICE do not describe {wanted}; "
+            "start this program with pawl run --seal STORE NAME -- COMMAND"
+        )
 
 
 class Entry(NamedTuple):
@@ -171,6 +206,14 @@ def absolute_url(url: object) -> str:
 
     directory = quote(os.getcwdb()).rstrip("/")
     return url.replace(":", f":{directory}/", 1)
+
+
+def absolute_path(path: Path | bytes) -> bytes:
+    """Another thread uses the path, possibly after a chdir."""
+    encoded = os.fsencode(path)
+    if b"://" in encoded:
+        raise InvalidArgument("expected a path or a connection, not a URL")
+    return encoded if encoded[:1] in (b"", b"/") else os.path.join(os.getcwdb(), encoded)
 
 
 def to_ms(option: str, duration: Duration) -> int:

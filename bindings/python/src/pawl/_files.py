@@ -1,0 +1,161 @@
+"""Fenced writes of files."""
+import asyncio
+import inspect
+import os
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Iterable, Iterator
+from typing import Any, Protocol
+
+from . import _native
+from ._base import grants_of
+from ._errors import InvalidArgument
+from ._scheduler import call, call_async
+from ._steps import needs_await
+from ._types import Duration, Fence, Path, absolute_path, to_ms
+
+_PART_SIZE = 256 * 1024
+
+
+class _Reader(Protocol):
+    def read(self, size: int, /) -> bytes: ...
+
+
+class _AsyncReader(Protocol):
+    def read(self, size: int, /) -> Awaitable[bytes]: ...
+
+
+_Bytes = bytes | bytearray | memoryview
+_Content = _Bytes | _Reader | Iterable[_Bytes]
+
+
+def fenced_replace(
+    content: _Content,
+    path: Path,
+    lock: Fence,
+    *,
+    strict: bool = False,
+    timeout: Duration = 10,
+    writer: str | None = None,
+) -> None:
+    """Replace the file `path` with `content`, unless the token is stale.
+
+    Readers and a crash see the old content or the new. An existing file keeps its mode and ACL.
+
+    Args:
+        content: Bytes, an iterable of bytes, or a binary file, which is read from its position and
+            stays open. If reading raises, `path` is unchanged.
+        lock: A lock with one name, or a `Grant`. It must have sealed the file's directory, or an
+            enclosing one.
+        strict: Refuse a token that has already replaced a file.
+        timeout: How long to wait for other writers.
+        writer: The name that refusals show. The default describes this process.
+
+    Raises:
+        StaleToken, WrongLock, BadToken: As for `fence`. The file is unchanged.
+        InvalidArgument: The token has not sealed the directory.
+        Denied: A path is missing, or permission is denied.
+        Unsafe: The fence is damaged, or `path` is not a regular file.
+        Timeout: Other writers kept the fence locked.
+    """
+    _refuse_path(content)
+    draft = _Draft(path, lock)
+    try:
+        call(draft.open, timeout, writer, strict)
+        for part in _parts(content):
+            call(draft.write, part)
+        call(draft.publish)
+    finally:
+        call(draft.close)
+
+
+@needs_await
+async def fenced_replace_async(
+    content: _Content | _AsyncReader | AsyncIterable[_Bytes],
+    path: Path,
+    lock: Fence,
+    *,
+    strict: bool = False,
+    timeout: Duration = 10,
+    writer: str | None = None,
+) -> None:
+    """Like `fenced_replace`, for asyncio. `content` can also be an asynchronous file or iterable.
+
+    Other content is read in a thread. A call that is cancelled after the end of the content may
+    still replace the file.
+    """
+    _refuse_path(content)
+    draft = _Draft(path, lock)
+    try:
+        await call_async(draft.open, timeout, writer, strict)
+        async for part in _parts_async(content):
+            await call_async(draft.write, part)
+        await call_async(draft.publish)
+    finally:
+        await asyncio.shield(call_async(draft.close))
+
+
+class _Draft:
+    """Has the only lasting reference to a native draft.
+
+    After a cancellation, `close` can run while another thread is still in a call. The draft is then
+    discarded when that call returns.
+    """
+
+    def __init__(self, path: Path, lock: Fence) -> None:
+        self._grant, *others = grants_of(lock)
+        if others:
+            raise InvalidArgument("one lock name protects a file; pass one of the lock's grants")
+        self._path = absolute_path(path)
+        self._handle: Any = None
+        self._closed = False
+
+    def open(self, timeout: Duration, writer: str | None, strict: bool) -> None:
+        wait_ms = to_ms("timeout", timeout)
+        self._handle = _native.draft_open(self._path, self._grant, wait_ms, writer, strict)
+        if self._closed:
+            self.close()
+
+    def write(self, part: object) -> None:
+        if not isinstance(part, _Bytes):
+            raise TypeError(f"the content must consist of bytes, not {type(part).__name__}")
+        for start in range(0, len(part), _PART_SIZE):
+            piece = bytes(part[start : start + _PART_SIZE])
+            _native.draft_write(self._handle, self._grant.name, piece)
+
+    def publish(self) -> None:
+        _native.draft_publish(self._handle, self._grant.name)
+
+    def close(self) -> None:
+        self._closed = True
+        self._handle = None
+
+
+def _refuse_path(content: object) -> None:
+    if isinstance(content, (str, os.PathLike)):
+        raise TypeError('pass the content as text.encode(), or a file as open(path, "rb")')
+
+
+def _parts(content: Any) -> Iterator[object]:
+    if isinstance(content, _Bytes):
+        yield content
+    elif not hasattr(content, "read"):
+        yield from content
+    elif (first := content.read(_PART_SIZE)) != b"":
+        yield first
+        yield from iter(lambda: content.read(_PART_SIZE), b"")
+    elif hasattr(content, "seekable") and content.seekable() and content.tell() > 0:
+        raise InvalidArgument("the stream is at its end, so the file would be empty; call seek(0)")
+
+
+async def _parts_async(content: Any) -> AsyncIterator[object]:
+    if isinstance(content, _Bytes):
+        yield content
+    elif inspect.iscoroutinefunction(getattr(content, "read", None)):
+        while (part := await content.read(_PART_SIZE)) != b"":
+            yield part
+    elif isinstance(content, AsyncIterable):
+        async for part in content:
+            yield part
+    else:
+        parts, end = _parts(content), object()
+        while (part := await asyncio.to_thread(next, parts, end)) is not end:
+            yield part

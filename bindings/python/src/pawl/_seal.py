@@ -1,0 +1,167 @@
+"""Seals, which raise a store's fence: the lock option, and the manual call."""
+import os
+import random
+from collections.abc import Sequence
+from typing import Any
+
+from . import _native
+from ._base import SHARED_REFUSAL, BaseLock, grants_of
+from ._errors import InvalidArgument
+from ._fence import refusals, refusals_of, root_cause
+from ._libraries import Adapter, Link, Store
+from ._scheduler import call, call_async
+from ._steps import invoke, needs_await, roll_back, run_and_commit, run_steps, run_steps_async
+from ._types import FOREVER, UNKNOWN_SERVICE, Fence, Grant, LockOptions, Path, absolute_path
+
+_PATHS = (str, bytes, os.PathLike)
+_REPEATABLE = 0  # in place of an acquisition's seal ID
+_MAX_ATTEMPTS = 10
+_MYSQL_DEADLOCK = 1213  # has SQLSTATE 40001, which not every driver shows
+
+
+def seal(db: Store | Path, lock: Fence) -> None:
+    """Raise the fence to a token from elsewhere, and commit. For your own lock, use its option.
+
+    The store then refuses all earlier holders. Read only afterwards. A SQLAlchemy session loads its
+    objects again. Unlike the option, this call can be repeated, so it cannot tell two grants with
+    one token apart.
+
+    `db` is one store, as for `seal` in `LockOptions`. The errors are those of `fence` and
+    `fenced_replace`, except that `InvalidArgument` refuses an open transaction.
+    """
+    _seal_store(db, lock, _REPEATABLE)
+
+
+@needs_await
+async def seal_async(db: Store | Path, lock: Fence) -> None:
+    """Like `seal`, for asyncio."""
+    await _seal_store_async(db, lock, _REPEATABLE)
+
+
+class Seals:
+    """The stores of the lock option `seal`, which the constructor removes from `options`."""
+
+    def __init__(self, options: LockOptions, must_reconnect: bool = False) -> None:
+        stores: Any = options.pop("seal", None)
+        if stores is None:
+            stores = ()
+        elif isinstance(stores, (Adapter, *_PATHS)) or not isinstance(stores, Sequence):
+            stores = (stores,)
+        if stores and options.get("shared"):
+            raise InvalidArgument(SHARED_REFUSAL)
+
+        self._stores = tuple(stores)
+        self._databases = [store for store in stores if not isinstance(store, _PATHS)]
+        self._must_reconnect = must_reconnect
+
+    def __bool__(self) -> bool:
+        return bool(self._stores)
+
+    def check(self) -> None:
+        """Refuse a mistake before the wait, in which a transaction would occupy its connection."""
+        for db in self._databases:
+            run_steps(self._check, db)
+
+    async def check_async(self) -> None:
+        for db in self._databases:
+            await run_steps_async(self._check, db)
+
+    async def _check(self, link: Link) -> None:
+        if self._must_reconnect and not link.reconnects:
+            raise InvalidArgument(
+                "lead() cannot seal on a single connection, which stays broken after an outage; "
+                "pass a pool, a session, or an Adapter that connects for each statement"
+            )
+        await _require_idle(link)
+
+    def apply(self, lock: BaseLock) -> None:
+        """Seal strictly. After a failure, the caller must release the lock."""
+        seal_id = _new_seal_id()
+        for store in self._stores:
+            _seal_store(store, lock, seal_id)
+            lock.check()
+
+    async def apply_async(self, lock: BaseLock) -> None:
+        seal_id = _new_seal_id()
+        for store in self._stores:
+            await _seal_store_async(store, lock, seal_id)
+            lock.check()
+
+    def reset(self) -> None:
+        """End what a leader's term has left open, which the next `check` would refuse."""
+        for db in self._databases:
+            run_steps(roll_back, db)
+
+    async def reset_async(self) -> None:
+        for db in self._databases:
+            await run_steps_async(roll_back, db)
+
+
+def _new_seal_id() -> int:
+    return random.SystemRandom().randint(1, FOREVER)  # has no state that a fork could copy
+
+
+def _seal_store(store: Any, lock: Fence, seal_id: int) -> None:
+    if isinstance(store, _PATHS):
+        call(_seal_directory, absolute_path(store), grants_of(lock), seal_id)
+    else:
+        run_steps(_seal_database, store, grants_of(lock), seal_id)
+
+
+async def _seal_store_async(store: Any, lock: Fence, seal_id: int) -> None:
+    if isinstance(store, _PATHS):
+        await call_async(_seal_directory, absolute_path(store), grants_of(lock), seal_id)
+    else:
+        await run_steps_async(_seal_database, store, grants_of(lock), seal_id)
+
+
+def _seal_directory(directory: bytes, grants: list[Grant], seal_id: int) -> None:
+    for grant in grants:
+        _native.seal_directory(directory, grant, seal_id)
+
+
+async def _seal_database(link: Link, grants: list[Grant], seal_id: int) -> None:
+    is_adapter = await _require_idle(link) is None
+    if is_adapter:
+        # An adapter has no rollback. But the transaction holds only a failed seal, so a commit will do.
+        link.rollback = link.commit
+
+    for grant in grants:
+        with refusals_of(grant.name):
+            if link.dialect == "redis":
+                script, key, argument = _native.seal_lua(grant, seal_id)
+                await invoke(link, link.run, script, 1, key, argument)
+                continue
+
+            statement, probe = _native.seal_sql(link.dialect, grant, seal_id)
+            await _commit_despite_conflicts(link, statement)
+            if is_adapter and not link.commit:  # the seal itself may have begun a transaction
+                await invoke(link, link.run, probe)
+    link.refresh()
+
+
+async def _require_idle(link: Link) -> bool | None:
+    """Refuse an open transaction, and return `link.is_idle()`."""
+    is_idle = link.is_idle()
+    if is_idle is False:
+        raise InvalidArgument(
+            f"a transaction is open, so a rollback would undo the seal; {link.advice}"
+        )
+    if is_idle is None:
+        _, probe = _native.seal_sql(link.dialect, Grant("any", 1, UNKNOWN_SERVICE), _REPEATABLE)
+        with refusals():
+            await run_and_commit(link, probe)
+    return is_idle
+
+
+async def _commit_despite_conflicts(link: Link, statement: str) -> None:
+    """After SQLSTATE 40001, nothing was stored. So even a strict seal can run again."""
+    for attempt in range(1, _MAX_ATTEMPTS + 1):
+        try:
+            return await run_and_commit(link, statement)
+        except Exception as error:
+            cause = root_cause(error)
+            state = getattr(cause, "sqlstate", None) or getattr(cause, "pgcode", None)
+            is_conflict = state == "40001" or cause.args[:1] == (_MYSQL_DEADLOCK,)
+            if not is_conflict or attempt == _MAX_ATTEMPTS:
+                raise
