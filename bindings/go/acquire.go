@@ -87,10 +87,13 @@ func (c *Client) acquire(ctx context.Context, name string, options lockOptions) 
 		return nil, noteDeadline(ctx, err)
 	}
 
-	lock.readGrants(1 + len(options.also))
+	lock.readGrants(1+len(options.also), options.shared)
 	c.report(Event{Type: EventGranted, Name: lock.Name(), Token: lock.Token()})
 	lock.granted.Store(true)
 	lock.Err() // reports a loss whose event came too early
+	if err := lock.seal(ctx, options.stores); err != nil {
+		return nil, err
+	}
 	return lock, nil
 }
 
@@ -157,7 +160,7 @@ func (l *Lock) awaitGrant(ctx context.Context) error {
 }
 
 // readGrants copies the values that remain available after Unlock.
-func (l *Lock) readGrants(count int) {
+func (l *Lock) readGrants(count int, shared bool) {
 	l.slot = int(C.pawl_slot(l.handle))
 	l.grants = make([]Grant, count)
 	for i := range l.grants {
@@ -165,6 +168,7 @@ func (l *Lock) readGrants(count int) {
 			Name:    C.GoString(C.pawl_name_at(l.handle, C.size_t(i))),
 			Token:   int64(C.pawl_token_at(l.handle, C.size_t(i))),
 			Service: l.client.service,
+			shared:  shared,
 		}
 	}
 }

@@ -5,53 +5,110 @@ package pawl
 // #include <pawl_fence.h>
 import "C"
 
-import "context"
+import (
+	"context"
+	"io"
+	"sync/atomic"
+	"unsafe"
+)
 
 var directoryThreads = make(threadLimit, 16)
 
-// Replace replaces the file at path with the content of the file draft, unless the token is stale.
-// Readers and a crash see the old content or the new. The draft can be on any file system, and is
-// removed after a success. An existing file keeps its mode and ACL.
+// Replace replaces the file at path with content, if the lock has sealed its directory and the token
+// is not stale. Readers and a crash see the old content or the new. An existing file keeps its mode
+// and ACL. For a set of names, pass one of [Lock.Grants].
 //
-// The fence belongs to the file's directory. For a set of names, pass one of [Lock.Grants]. If ctx
-// ends first, the file may still be replaced.
-func (f Files) Replace(ctx context.Context, lock TokenSource, draft, path string) error {
-	grants := sortedGrants(lock)
-	if len(grants) > 1 {
+// Replace reads content in parts, until io.EOF. If a read fails or ctx ends before that, the file is
+// unchanged. If ctx ends later, the file may still be replaced. The context cannot interrupt a read.
+func (f Files) Replace(ctx context.Context, lock TokenSource, content io.Reader, path string) error {
+	if len(grantsOf(lock)) > 1 {
 		return newError(ErrInvalid, "one lock name protects a file; pass one of the lock's Grants")
 	}
+	if content == nil {
+		return newError(ErrInvalid, "the content is nil; pass a reader, such as bytes.NewReader(data)")
+	}
+	return forEachGrant(lock, func(grant Grant) error { return f.replace(ctx, grant, content, path) })
+}
 
-	return f.call(ctx, grants[0], func(a *arguments, g *C.pawl_grant, o *C.pawl_fence_options) error {
-		from, to := a.string(draft), a.string(path)
-		o.strict = cBool(f.Strict)
-		return a.call(func(e *C.pawl_error) C.int { return C.pawl_fenced_replace(from, to, g, o, e) })
+func (f Files) replace(ctx context.Context, grant Grant, content io.Reader, path string) error {
+	var args arguments
+	var draft *C.pawl_draft
+	cPath := args.string(path)
+	cGrant, options := f.native(ctx, grant, &args)
+	options.strict = cBool(f.Strict)
+	err := args.call(func(e *C.pawl_error) C.int { return C.pawl_draft_open(cPath, cGrant, options, &draft, e) })
+	if err != nil {
+		return err
+	}
+
+	// The publishing goroutine can outlive this call, or never start. Whichever takes the draft closes it.
+	var taken atomic.Bool
+	defer func() {
+		if !taken.Swap(true) {
+			C.pawl_draft_close(draft)
+		}
+	}()
+	if err := fillDraft(ctx, draft, content); err != nil {
+		return err
+	}
+
+	return directoryThreads.run(ctx, func() error {
+		if taken.Swap(true) {
+			return contextError(ctx)
+		}
+		defer C.pawl_draft_close(draft)
+		return call(func(e *C.pawl_error) C.int { return C.pawl_draft_publish(draft, e) })
 	})
 }
 
-// Seal raises the fence of an existing directory for each name of the lock, so that earlier holders
-// are refused from now on. Call it before reading a file that will be replaced.
-func (f Files) Seal(ctx context.Context, lock TokenSource, directory string) error {
-	for _, grant := range sortedGrants(lock) {
-		err := f.call(ctx, grant, func(a *arguments, g *C.pawl_grant, o *C.pawl_fence_options) error {
-			path := a.string(directory)
-			return a.call(func(e *C.pawl_error) C.int { return C.pawl_seal_directory(path, g, o, e) })
+func fillDraft(ctx context.Context, draft *C.pawl_draft, content io.Reader) error {
+	buffer := make([]byte, 64<<10)
+	for ctx.Err() == nil {
+		size, readErr := content.Read(buffer)
+		if readErr != nil && readErr != io.EOF {
+			return readErr
+		}
+
+		part := buffer[:size]
+		err := call(func(e *C.pawl_error) C.int {
+			return C.pawl_draft_write(draft, unsafe.Pointer(&buffer[0]), C.size_t(len(part)), e)
 		})
-		if err != nil {
+		if err != nil || readErr == io.EOF {
 			return err
 		}
 	}
-	return nil
+	return contextError(ctx)
 }
 
-func (f Files) call(
-	ctx context.Context, grant Grant, run func(*arguments, *C.pawl_grant, *C.pawl_fence_options) error,
-) error {
-	return named(grant.Name, directoryThreads.run(ctx, func() error {
-		var args arguments
-		native := C.pawl_grant{size: C.sizeof_pawl_grant, lock: args.string(grant.Name),
-			token: C.int64_t(grant.Token), service: args.optionalString(grant.Service)}
-		options := C.pawl_fence_options{size: C.sizeof_pawl_fence_options,
-			wait_ms: timeLeft(ctx, 10000), writer: args.optionalString(f.Writer)}
-		return run(&args, &native, &options)
-	}))
+func (d directory) Seal(ctx context.Context, lock TokenSource) error {
+	return forEachGrant(lock, func(grant Grant) error {
+		var mode C.pawl_seal_mode = C.PAWL_SEAL_REPEATABLE
+		if grant.sealID != 0 {
+			mode = C.PAWL_SEAL_STRICT
+		}
+
+		return directoryThreads.run(ctx, func() error {
+			var args arguments
+			path := args.string(d.path)
+			cGrant, options := d.files.native(ctx, grant, &args)
+			return args.call(func(e *C.pawl_error) C.int {
+				return C.pawl_seal_directory(path, cGrant, mode, options, e)
+			})
+		})
+	})
+}
+
+func (f Files) native(ctx context.Context, grant Grant, args *arguments) (*C.pawl_grant, *C.pawl_fence_options) {
+	cGrant := C.pawl_grant{
+		size:    C.sizeof_pawl_grant,
+		lock:    args.string(grant.Name),
+		token:   C.int64_t(grant.Token),
+		service: args.string(grant.Service),
+	}
+	return &cGrant, &C.pawl_fence_options{
+		size:    C.sizeof_pawl_fence_options,
+		wait_ms: timeLeft(ctx, 10000),
+		writer:  args.optionalString(f.Writer),
+		seal_id: C.int64_t(grant.sealID),
+	}
 }

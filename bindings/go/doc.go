@@ -6,9 +6,9 @@
 // [Client.Do]. The client renews the lock in the background. If the lock is lost, the client cancels
 // the function's context and logs a warning with [log/slog].
 //
-// A lock alone cannot stop a paused holder from writing after it has lost the lock. Make the
-// resource check the token, with [DB.Fence] in a SQL database, [Redis.Eval] in Redis, or
-// [Files.Replace] in a directory.
+// A lock alone cannot stop a paused holder from writing after it has lost the lock. Name the
+// store with the option [Seal], and read afterwards. Then fence each write, with [DB.Fence] in a SQL
+// database, [Redis.Eval] in Redis, or [Files.Replace] in a directory.
 //
 // Locks and the fences of files need cgo, on Linux or macOS. In any other build, [Open] is undefined,
 // and the fence of a database still works with a [Grant].

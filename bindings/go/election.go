@@ -20,10 +20,18 @@ const (
 // If work returns while it still leads, Lead releases the lock and returns its result. Lead also
 // ends when ctx is done, when the client closes, and after an error that a retry cannot fix, such
 // as [ErrDenied].
+//
+// With [Seal], each term seals first. After a driver's error or a stale token, Lead campaigns again.
+// It refuses a single SQL connection, which would never recover.
 func (c *Client) Lead(ctx context.Context, name string, work Work, options ...Option) error {
 	collected := collectOptions(options)
 	if collected.shared || collected.slots > 1 {
 		collected.err = newError(ErrInvalid, "a leader needs an exclusive lock; remove Shared and Slots")
+	}
+	for _, store := range collected.stores {
+		if db, _ := store.(DB); db.isConnection {
+			collected.err = newError(ErrInvalid, "a leader outlives a single connection; pass a pool to Seal")
+		}
 	}
 
 	for backoff := minBackoff; ; backoff = min(2*backoff, maxBackoff) {
@@ -116,8 +124,14 @@ func (e *Entry) identity() Entry {
 }
 
 func isPermanent(err error) bool {
-	switch codeOf(err) {
-	case ErrInvalid, ErrUnsupported, ErrDenied, ErrUnsafe, ErrClosed, ErrCanceled, ErrTicket:
+	var failure *Error
+	if !errors.As(err, &failure) {
+		return false
+	}
+
+	switch failure.Code {
+	case ErrInvalid, ErrUnsupported, ErrDenied, ErrUnsafe, ErrClosed, ErrCanceled, ErrTicket,
+		ErrWrongLock, ErrBadToken, ErrNoToken:
 		return true
 	}
 	return false

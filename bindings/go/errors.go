@@ -30,7 +30,7 @@ const (
 
 // Refusals of a fence.
 const (
-	ErrStaleToken Code = 101 // a later holder has raised the fence
+	ErrStaleToken Code = 101 // another holder has raised the fence
 	ErrWrongLock  Code = 102 // the lock is local, but a server's lock has raised the fence
 	ErrBadToken   Code = 103 // the token is out of range or too far ahead
 	ErrNoToken    Code = 104 // the write has no token or no fence

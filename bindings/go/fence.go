@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -23,42 +24,66 @@ type DB struct {
 	dialect       Dialect
 	exec          func(ctx context.Context, statement string) error
 	isTransaction bool // by the type of the handle
+	isConnection  bool // likewise
 }
 
-// Fence checks and raises the fence of each of the lock's names. Call it first in each transaction,
-// before any read. Once the transaction has committed, the database refuses all earlier holders.
-// The lock can be on any backend. After an error, roll back: MySQL and SQLite would let the
-// transaction continue.
+// Fence checks that the fence of each of the lock's names equals its token. Call it first in each
+// transaction that writes. A later holder's seal then waits until the transaction ends. The lock can
+// be on any backend. After an error, roll back: MySQL and SQLite would let the transaction continue.
 //
 // Fence fails with [ErrStaleToken] if a later holder has raised the fence, and with [ErrWrongLock]
-// if the lock is local but a server's lock has raised it. It fails with [ErrInvalid] if no
-// transaction is open, its snapshot is too old, or the isolation level needs [DB.Seal] first. It
-// fails with [ErrUnsafe] before [DB.Install] or if the table has another shape, and with
-// [ErrDenied] if the role may not use fences. Other errors are the library's.
+// if the lock is local but a server's lock has raised it. It fails with [ErrInvalid] if the option
+// [Seal] is missing, no transaction is open, or its snapshot is older than the seal. It fails with
+// [ErrUnsafe] before [DB.Install] or if the table has another shape, and with [ErrDenied] if the
+// role may not use fences. Other errors are the library's.
 func (db DB) Fence(ctx context.Context, lock TokenSource) error {
-	err := db.runForEach(ctx, lock, fenceSQL, !db.isTransaction)
+	err := fenceSQL.run(db.dialect, lock, func(statement string) error {
+		if db.isTransaction && strings.HasSuffix(statement, probe) {
+			return nil
+		}
+		return db.exec(ctx, statement)
+	})
 	if err != nil || db.isTransaction || db.dialect != SQLite {
 		return err
 	}
 
 	// SQLite has no statement that fails only in autocommit mode, but a seal's probe does the opposite.
 	if err = db.exec(ctx, sqliteProbe); err == nil {
-		return named(grantOf(lock).Name, newError(ErrInvalid, noTransaction))
+		return named(grantsOf(lock)[0].Name, newError(ErrInvalid, noTransaction))
 	} else if errors.Is(Classify(err), ErrInvalid) {
 		return nil
 	}
 	return err
 }
 
-// Seal raises the lock's fence, so that the database refuses all earlier holders from now on. Call
-// it first if you use what you read in a later transaction. On PostgreSQL above READ COMMITTED,
-// also call it before the first [DB.Fence]. The errors are those of Fence, except that Seal needs
-// a pool or connection, and refuses a transaction.
+// Seal implements [Store]. The errors are those of [DB.Fence], except that Seal needs a pool or
+// connection, and refuses a transaction.
 func (db DB) Seal(ctx context.Context, lock TokenSource) error {
 	if db.isTransaction {
-		return named(grantOf(lock).Name, newError(ErrInvalid, openTransaction))
+		return named(grantsOf(lock)[0].Name, newError(ErrInvalid, openTransaction))
 	}
-	return db.runForEach(ctx, lock, sealSQL, true)
+
+	// Only the failed statement is repeated, because a strict seal that has committed would refuse itself.
+	return sealSQL.run(db.dialect, lock, func(statement string) error {
+		err := db.exec(ctx, statement)
+		for attempt := 1; attempt < maxSealAttempts && isSerializationFailure(err); attempt++ {
+			err = db.exec(ctx, statement)
+		}
+		return err
+	})
+}
+
+const maxSealAttempts = 10
+
+// The errors of go-sql-driver/mysql and bun's pgdriver have no method SQLState.
+var serializationFailure = regexp.MustCompile(`\((SQLSTATE=)?40001\)`)
+
+func isSerializationFailure(err error) bool {
+	var failure interface{ SQLState() string }
+	if errors.As(err, &failure) {
+		return failure.SQLState() == "40001"
+	}
+	return err != nil && serializationFailure.MatchString(err.Error())
 }
 
 // Install creates what [DB.Fence] needs. Any role that may fence can repeat it. On MySQL it commits
@@ -71,45 +96,19 @@ func (db DB) Install(ctx context.Context) error {
 
 	// MySQL needs the privilege even if the table exists.
 	if err != nil && strings.Contains(err.Error(), "CREATE command denied") &&
-		db.exec(ctx, "DO (SELECT uses FROM pawl_fence LIMIT 0)") == nil {
+		db.exec(ctx, "DO (SELECT token FROM pawl_fence LIMIT 0)") == nil {
 		return nil
 	}
 	return err
-}
-
-// runForEach runs the statements for all names, in the order that pawl_fence.h prescribes.
-func (db DB) runForEach(ctx context.Context, lock TokenSource, sql templates, probes bool) error {
-	type step struct{ name, statement string }
-	var first, rest []step
-	for _, grant := range sortedGrants(lock) {
-		statements, err := sql.generate(db.dialect, grant)
-		if err != nil {
-			return named(grant.Name, err)
-		}
-
-		first = append(first, step{grant.Name, statements[0]})
-		for _, statement := range statements[1:] {
-			if probes || !strings.HasSuffix(statement, probe) {
-				rest = append(rest, step{grant.Name, statement})
-			}
-		}
-	}
-
-	for _, step := range append(first, rest...) {
-		if err := db.exec(ctx, step.statement); err != nil {
-			return named(step.name, Classify(err))
-		}
-	}
-	return nil
 }
 
 // A Redis fences the application's own Redis keys. Create it with [GoRedis], or convert a function
 // that runs EVAL with any other library.
 type Redis func(ctx context.Context, script string, keys []string, args ...any) (any, error)
 
-// Eval checks and raises the lock's fence, runs a Lua script in the same step, and returns its
-// reply. If it fails with [ErrStaleToken] or [ErrWrongLock], the script has not run. Other errors,
-// including redis.Nil, are the library's.
+// Eval checks the lock's fence, runs a Lua script in the same step, and returns its
+// reply. After a refusal, the script has not run. The refusals are [ErrStaleToken], [ErrWrongLock],
+// and [ErrInvalid] if the option [Seal] is missing. Other errors, including redis.Nil, are the library's.
 //
 // In a cluster, the keys must be in the hash slot of the lock's name, or Eval fails with
 // [ErrInvalid]. For example, the lock "order:{7}" can fence "items:{7}", and the lock "orders" can
@@ -118,32 +117,28 @@ func (r Redis) Eval(
 	ctx context.Context, lock TokenSource, script string, keys []string, args ...any,
 ) (any, error) {
 	keys, args = slices.Clone(keys), slices.Clone(args)
-	for _, grant := range sortedGrants(lock) {
-		if err := grant.validate(); err != nil {
-			return nil, named(grant.Name, err)
-		}
+	err := forEachGrant(lock, func(grant Grant) error {
 		script = withPrelude(script)
 		keys, args = append(keys, grant.fenceKey()), append(args, grant.fenceArgument())
+		return nil
+	})
+	if err != nil {
+		return nil, err
 	}
 
 	reply, err := r(ctx, script, keys, args...)
-	return reply, named(grantOf(lock).Name, Classify(err))
+	return reply, named(grantsOf(lock)[0].Name, Classify(err))
 }
 
-// Seal raises the lock's fence, so that [Redis.Eval] refuses all earlier holders from now on. Call
-// it before reading keys that a later script updates.
+// Seal implements [Store].
 func (r Redis) Seal(ctx context.Context, lock TokenSource) error {
-	for _, grant := range sortedGrants(lock) {
-		reply, err := r.Eval(ctx, grant, "return 1", nil)
-		if err != nil {
-			return err
+	return forEachGrant(lock, func(grant Grant) error {
+		reply, err := r(ctx, grant.sealScript(), []string{grant.fenceKey()}, grant.fenceArgument())
+		if err == nil && fmt.Sprint(reply) != "1" {
+			return newError(ErrInvalid, "the seal has no reply; use a client instead of a pipeline")
 		}
-		if fmt.Sprint(reply) != "1" {
-			return named(grant.Name,
-				newError(ErrInvalid, "the seal has no reply; use a client instead of a pipeline"))
-		}
-	}
-	return nil
+		return Classify(err)
+	})
 }
 
 // Classify converts a refusal that any library has reported to an [*Error], whose cause is err. For
@@ -178,16 +173,4 @@ func classifyCauses(err error) error {
 		}
 	}
 	return nil
-}
-
-// sortedGrants uses one order, so that two holders of several names cannot deadlock.
-func sortedGrants(source TokenSource) []Grant {
-	lock, ok := source.(*Lock)
-	if !ok || lock == nil {
-		return []Grant{grantOf(source)}
-	}
-
-	grants := lock.Grants()
-	slices.SortFunc(grants, func(a, b Grant) int { return strings.Compare(a.Name, b.Name) })
-	return grants
 }

@@ -32,11 +32,12 @@ type GoRedisCommand interface {
 func SQL(dialect Dialect, handle SQLHandle) DB {
 	_, isTransaction := handle.(driver.Tx)
 	handle = withoutStatementCache(handle)
+	_, isConnection := handle.(interface{ Raw(func(any) error) error })
 	exec := func(ctx context.Context, statement string) error {
 		_, err := handle.ExecContext(ctx, statement)
 		return err
 	}
-	return DB{dialect, exec, isTransaction}
+	return DB{dialect, exec, isTransaction, isConnection}
 }
 
 // withoutStatementCache bypasses GORM's PrepareStmt mode. That mode caches every statement, and
@@ -63,7 +64,9 @@ func Pgx[Tag any](handle PgxHandle[Tag]) DB {
 		return err
 	}
 	_, isTransaction := handle.(interface{ Rollback(context.Context) error })
-	return DB{PostgreSQL, exec, isTransaction}
+	_, isConnection := handle.(interface{ IsClosed() bool })
+	_, isPooledConnection := handle.(interface{ Release() })
+	return DB{PostgreSQL, exec, isTransaction, isConnection || isPooledConnection}
 }
 
 // GoRedis adapts a client of go-redis. Do not pass a pipeline, which has no reply yet, and whose

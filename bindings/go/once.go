@@ -51,24 +51,29 @@ func (c *Client) Once(
 		return false, named(name, err)
 	}
 
+	stores := collected.stores
+	collected.stores = nil // runOnce seals them if the job is due
 	collected.wait, collected.periodOffset = min(collected.wait, length), 0
 	lock, err := c.acquire(ctx, name, collected)
 	if err != nil {
 		return false, err
 	}
 	err = lock.run(ctx, func(ctx context.Context, lock *Lock) (err error) {
-		ran, err = lock.runOnce(ctx, &period, job)
+		ran, err = lock.runOnce(ctx, &period, stores, job)
 		return err
 	})
 	return ran, err
 }
 
-func (l *Lock) runOnce(ctx context.Context, period *C.pawl_period, job Job) (ran bool, err error) {
+func (l *Lock) runOnce(ctx context.Context, period *C.pawl_period, stores []Store, job Job) (ran bool, err error) {
 	var done C.int
 	check := func(handle *C.pawl_lock, waitMs C.int64_t, e *C.pawl_error) C.int {
 		return C.pawl_once_check(handle, period, waitMs, &done, e)
 	}
 	if err := l.request(ctx, check); err != nil || done != 0 {
+		return false, err
+	}
+	if err := l.seal(ctx, stores); err != nil {
 		return false, err
 	}
 

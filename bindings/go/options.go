@@ -20,6 +20,7 @@ type lockOptions struct {
 	fixed   bool
 	label   string
 	ticket  *string
+	stores  []Store
 	err     error
 
 	periodOffset time.Duration
@@ -29,6 +30,9 @@ func collectOptions(options []Option) lockOptions {
 	collected := lockOptions{wait: forever}
 	for _, apply := range options {
 		apply(&collected)
+	}
+	if collected.shared && len(collected.stores) > 0 {
+		collected.err = errShared
 	}
 	return collected
 }
@@ -46,7 +50,7 @@ func Wait(limit time.Duration) Option {
 	return func(o *lockOptions) { o.wait = max(limit, 0) }
 }
 
-// Shared allows other shared holders to hold the lock at the same time.
+// Shared allows other shared holders to hold the lock at the same time. Such a lock cannot seal or fence.
 func Shared() Option {
 	return func(o *lockOptions) { o.shared = true }
 }

@@ -7,8 +7,9 @@ import (
 )
 
 // Lock acquires the lock name (1 to 512 bytes of UTF-8), and waits until it is free or ctx is done.
-// The context limits only the wait. The caller must call [Lock.Unlock], even after a loss, so prefer
-// [Client.Do]. Locks are not reentrant. A wait for a lock of the same client logs a warning after 10 s.
+// The context limits only the wait and the [Seal]. The caller must call [Lock.Unlock], even after a
+// loss, so prefer [Client.Do]. Locks are not reentrant. A wait for a lock of the same client logs a
+// warning after 10 s.
 //
 // If ctx ends the wait, the error matches ctx.Err(). If a deadline or [Wait] limits the wait, a
 // failed connection is retried until then. Otherwise it can end the call with [ErrUnreachable].
@@ -40,8 +41,8 @@ type Work func(ctx context.Context, lock *Lock) error
 // Do acquires the lock name like [Client.Lock], calls work, and releases the lock, even after a
 // panic. The context applies to both the wait and the work. Use [Wait] to limit only the wait.
 //
-// Do returns the error of work. If the lock was lost, the result also matches [ErrLost]. Any other
-// error of pawl means that work has not run.
+// Do returns the error of work. If the lock was lost, the result also matches [ErrLost], even if
+// work has committed. Any other error that work did not return means that work has not run.
 func (c *Client) Do(ctx context.Context, name string, work Work, options ...Option) error {
 	lock, err := c.Lock(ctx, name, options...)
 	if err != nil {
@@ -65,6 +66,6 @@ func (l *Lock) run(ctx context.Context, work Work) (err error) {
 
 // String returns the name and the token.
 func (l *Lock) String() string {
-	grant := grantOf(l)
+	grant := grantsOf(l)[0]
 	return fmt.Sprintf("lock %q with token %d", grant.Name, grant.Token)
 }

@@ -29,7 +29,6 @@ var installSQL = templates{
   name VARBINARY(512) NOT NULL PRIMARY KEY,
   token BIGINT NOT NULL,
   service VARCHAR(31),
-  uses BIGINT NOT NULL DEFAULT 0,
   used_at BIGINT
 ) ENGINE = InnoDB`},
 	SQLite: {`CREATE TABLE IF NOT EXISTS pawl_fence (
@@ -56,17 +55,20 @@ func InstallSQL(dialect Dialect) ([]string, error) {
 	return slices.Clone(installSQL[dialect]), err
 }
 
-var scheme = regexp.MustCompile(`^[a-z0-9+.-]{0,31}$`)
+var scheme = regexp.MustCompile(`^[a-z0-9+.-]{1,31}$`)
 
 func (g Grant) validate() error {
 	switch {
+	case g.shared:
+		return errShared
 	case strings.ContainsRune(g.Name, 0):
 		return newError(ErrInvalid, "a lock name must not contain a NUL byte")
 	case g.Name == "" || len(g.Name) > maxNameBytes || !utf8.ValidString(g.Name):
 		return newError(ErrInvalid,
 			fmt.Sprintf("a lock name must be 1 to %d bytes of UTF-8", maxNameBytes))
 	case !scheme.MatchString(g.Service):
-		return newError(ErrInvalid, "the service must be a URL scheme in lower case, such as redis")
+		return newError(ErrInvalid, "a grant must name its lock service: a URL scheme in lower case, "+
+			`such as "redis", or "unknown" for a token from elsewhere`)
 	case g.Token == 0:
 		return newError(ErrNoToken, "cannot fence with token 0; use a lock that has a fencing token")
 	case g.Token < 0 || g.Token > maxToken:
@@ -77,22 +79,29 @@ func (g Grant) validate() error {
 }
 
 const (
-	probe        = " /* probe */"
-	postgresName = "pg_catalog.convert_from(pg_catalog.decode('{name}', 'hex'), 'UTF8')"
-	setService   = "service = COALESCE({service}, service)"
-	mysqlRow     = "(X'{name}', {token}, {service}, 0, UNIX_TIMESTAMP())"
-	mysqlSetTime = "used_at = UNIX_TIMESTAMP()"
-	mysqlInsert  = "INSERT INTO pawl_fence (pawl_fence.name, pawl_fence.token, pawl_fence.service, " +
-		"pawl_fence.uses, pawl_fence.used_at) VALUES " + mysqlRow
-	sqliteProbe = "PRAGMA temp.synchronous = OFF" + probe
+	probe          = " /* probe */"
+	postgresName   = "pg_catalog.convert_from(pg_catalog.decode('{name}', 'hex'), 'UTF8')"
+	setService     = "service = COALESCE({service}, service)"
+	sqliteName     = "CAST(X'{name}' AS TEXT)"
+	sqliteIsIntact = "name IS NULL OR typeof(token) = 'integer'"
+	sqliteProbe    = "PRAGMA temp.synchronous = OFF" + probe
 )
 
-func check(fail func(marker string) string, isIntact, value string) string {
+func sqlRefusals(fail func(marker string) string, isIntact, token, service string) string {
 	return "CASE WHEN (" + isIntact + ") IS NOT TRUE THEN " + fail("wrong_table") +
-		" WHEN {service} IN ('file', 'mem') AND service NOT IN ('file', 'mem') THEN " + fail("local_token") +
-		" WHEN token <= {token} THEN " + value +
-		" WHEN service <> {service} THEN " + fail("other_service") +
-		" ELSE " + fail("stale_token") + " END"
+		" WHEN {service} IN ('file', 'mem') AND " + service + " NOT IN ('file', 'mem') THEN " + fail("local_token") +
+		" WHEN " + token + " > {token} AND " + service + " <> {service} THEN " + fail("other_service") +
+		" WHEN " + token + " > {token} THEN " + fail("stale_token")
+}
+
+func sqlSeal(fail func(marker string) string, isIntact string) string {
+	return sqlRefusals(fail, isIntact, "token", "service") +
+		" WHEN token = {token} AND {strict} THEN " + fail("equal_token") + " ELSE {token} END"
+}
+
+func sqlCheck(fail func(marker string) string, isIntact, token, service string) string {
+	return sqlRefusals(fail, isIntact, token, service) +
+		" WHEN " + token + " = {token} THEN {token} ELSE " + fail("unsealed_token") + " END"
 }
 
 func postgresCall(call string) string { return "SELECT CAST(pawl." + call + " AS pg_catalog.text)" }
@@ -103,18 +112,20 @@ func mysqlFailOn(marker, column string) string {
 
 func mysqlFail(marker string) string { return mysqlFailOn(marker, "name") }
 
-func mysqlCheck(value string) string {
-	return check(mysqlFail, "name = X'{name}' AND token IS NOT NULL", value)
+func mysqlReadFail(marker string) string { return mysqlFailOn(marker, "COUNT(*)") }
+
+func mysqlRead(value string) string {
+	return "SELECT " + value + " INTO @pawl_token FROM pawl_fence WHERE name = X'{name}'"
 }
 
 func sqliteFail(marker string) string {
 	return "json_extract('0', coalesce('pawl_' || '" + marker + "', name))"
 }
 
-var sqliteUpsert = "INSERT INTO pawl_fence (name, token, service, used_at) " +
-	"VALUES (CAST(X'{name}' AS TEXT), {token}, {service}, unixepoch()) ON CONFLICT (name) DO UPDATE " +
-	"SET token = " + check(sqliteFail, "typeof(token) = 'integer'", "{token}") + ", " + setService +
-	", used_at = excluded.used_at"
+func sqliteUpsert(token string) string {
+	return "INSERT INTO pawl_fence (name, token, service, used_at) VALUES (" + sqliteName + ", " + token +
+		", {service}, unixepoch()) ON CONFLICT (name) DO UPDATE SET used_at = excluded.used_at"
+}
 
 // templates has the statements for each dialect.
 type templates map[Dialect][]string
@@ -125,59 +136,70 @@ var fenceSQL = templates{
 		postgresCall("require_fence("+postgresName+")") + probe,
 	},
 	MySQL: {
-		mysqlInsert + ", " + mysqlRow + " ON DUPLICATE KEY UPDATE uses = " + mysqlCheck("uses"),
+		mysqlRead(sqlCheck(mysqlReadFail, "COUNT(*) <= 1", "MAX(token)", "MAX(service)")) + " LOCK IN SHARE MODE",
 		"SAVEPOINT pawl_transaction" + probe,
 		"RELEASE SAVEPOINT pawl_transaction" + probe,
-		"SELECT CASE WHEN COUNT(*) > 1 OR (SELECT engine FROM information_schema.tables " +
+		mysqlRead("CASE WHEN (SELECT engine FROM information_schema.tables " +
 			"WHERE table_schema = DATABASE() AND table_name = 'pawl_fence') " +
-			"IN ('MyISAM', 'Aria', 'MEMORY') THEN " + mysqlFailOn("wrong_table", "COUNT(*)") +
-			" WHEN COUNT(*) = 0 THEN " + mysqlFailOn("old_snapshot", "COUNT(*)") +
-			" ELSE MAX(uses) END INTO @pawl_uses FROM pawl_fence WHERE name = X'{name}'",
-		"/*M! SET STATEMENT sql_mode = 'STRICT_ALL_TABLES' FOR */ " +
-			"UPDATE pawl_fence SET token = GREATEST(token, {token}), " + setService + ", " + mysqlSetTime +
-			", uses = CASE WHEN token <> {token} THEN " + mysqlFail("wrong_table") +
-			" WHEN uses = @pawl_uses THEN uses + 1 ELSE " + mysqlFail("old_snapshot") +
-			" END WHERE name = X'{name}'",
+			"IN ('MyISAM', 'Aria', 'MEMORY') THEN " + mysqlReadFail("wrong_table") +
+			" WHEN MAX(token) = {token} THEN {token} ELSE " + mysqlReadFail("old_snapshot") + " END"),
 	},
-	SQLite: {sqliteUpsert},
+	SQLite: {
+		sqliteUpsert("(SELECT " + sqlCheck(sqliteFail, sqliteIsIntact, "token", "service") +
+			" FROM (SELECT 1) LEFT JOIN pawl_fence ON name = " + sqliteName + ")"),
+	},
 }
 
 var sealSQL = templates{
 	PostgreSQL: {
-		postgresCall("seal(" + postgresName + ", {token}, {service})"),
+		postgresCall("seal(" + postgresName + ", {token}, {service}, {strict})"),
 		postgresCall("require_commit()") + probe,
 	},
 	MySQL: {
-		mysqlInsert + " ON DUPLICATE KEY UPDATE token = " + mysqlCheck("{token}") + ", " + setService +
-			", " + mysqlSetTime,
+		"INSERT INTO pawl_fence (pawl_fence.name, pawl_fence.token, pawl_fence.service, pawl_fence.used_at) " +
+			"VALUES (X'{name}', {token}, {service}, CASE WHEN name = X'{name}' AND token = {token} " +
+			"THEN UNIX_TIMESTAMP() ELSE " + mysqlFail("wrong_table") + " END) " +
+			"ON DUPLICATE KEY UPDATE used_at = UNIX_TIMESTAMP(), " +
+			"token = " + sqlSeal(mysqlFail, "name = X'{name}' AND token IS NOT NULL") + ", " + setService,
 		"SET TRANSACTION READ WRITE" + probe,
 	},
-	SQLite: {sqliteUpsert, sqliteProbe},
+	SQLite: {
+		sqliteUpsert("{token}") + ", token = " + sqlSeal(sqliteFail, sqliteIsIntact) + ", " + setService,
+		sqliteProbe,
+	},
 }
 
-func (t templates) generate(dialect Dialect, grant Grant) (statements []string, err error) {
-	if dialect, err = dialect.canonical(); err != nil {
-		return nil, err
-	}
-	if err := grant.validate(); err != nil {
-		return nil, err
-	}
-
-	service := "'" + grant.Service + "'"
-	if grant.Service == "" {
-		service = "NULL"
+// run passes the statements for each of the lock's names to exec, until one fails.
+func (t templates) run(dialect Dialect, lock TokenSource, exec func(statement string) error) error {
+	dialect, err := dialect.canonical()
+	if err != nil {
+		return err
 	}
 
-	values := strings.NewReplacer("{name}", fmt.Sprintf("%x", grant.Name),
-		"{token}", fmt.Sprint(grant.Token), "{service}", service)
-	for _, template := range t[dialect] {
-		statements = append(statements, values.Replace(template))
-	}
-	return statements, nil
+	return forEachGrant(lock, func(grant Grant) error {
+		values := grant.sqlValues()
+		for _, template := range t[dialect] {
+			if err := exec(values.Replace(template)); err != nil {
+				return Classify(err)
+			}
+		}
+		return nil
+	})
 }
 
-const luaPrelude = "do " +
-	"local key = table.remove(KEYS) " +
+func (g Grant) sqlValues() *strings.Replacer {
+	service, strict := "NULL", "FALSE"
+	if g.Service != UnknownService {
+		service = "'" + g.Service + "'"
+	}
+	if g.sealID != 0 {
+		strict = "TRUE"
+	}
+	return strings.NewReplacer("{name}", fmt.Sprintf("%x", g.Name), "{token}", fmt.Sprint(g.Token),
+		"{service}", service, "{strict}", strict)
+}
+
+const luaRefusals = "local key = table.remove(KEYS) " +
 	"local token, service = string.match(table.remove(ARGV), '^(%d+) (.*)$') " +
 	"local current, origin = unpack(redis.call('HMGET', key, 'token', 'service')) " +
 	"local is_local = {file = true, mem = true} " +
@@ -190,11 +212,21 @@ const luaPrelude = "do " +
 	"local raiser = origin and service ~= '' and service ~= origin " +
 	"and 'another lock service (' .. origin .. ')' or 'a later holder' " +
 	"return refuse('stale', raiser .. ' has raised the fence to ' .. current .. '; if the lock has " +
-	"moved to a new service, run pawl token advance URL --to ' .. current .. ' on that one') end " +
-	"local has_time, time = pcall(redis.call, 'TIME') " +
-	"redis.call('HSET', key, 'token', token, 'at', has_time and time[1] or '') " +
-	"if service ~= '' then redis.call('HSET', key, 'service', service) end " +
-	"end "
+	"moved to a new service, run pawl token advance URL --to ' .. current .. ' on that one') end "
+
+const luaPrelude = "do " + luaRefusals +
+	"if token ~= current then return refuse('unsealed', '" + unsealedAdvice + "') end end "
+
+func (g Grant) sealScript() string {
+	script := "do " + luaRefusals
+	if g.sealID != 0 {
+		script += "if token == current then return refuse('stale', '" + tieAdvice + "') end "
+	}
+	return script + "local has_time, time = pcall(redis.call, 'TIME') " +
+		"redis.call('HSET', key, 'token', token, 'at', has_time and time[1] or '') " +
+		"if service ~= '' then redis.call('HSET', key, 'service', service) end " +
+		"end return 1"
+}
 
 // withPrelude keeps a shebang line first.
 func withPrelude(script string) string {
@@ -214,16 +246,23 @@ func (g Grant) fenceKey() string {
 }
 
 func (g Grant) fenceArgument() string {
+	if g.Service == UnknownService {
+		g.Service = ""
+	}
 	return fmt.Sprintf("%d %s", g.Token, g.Service)
 }
 
 const (
 	noTransaction = "no transaction is open, so the fence would protect nothing; begin one, and " +
 		"pass its connection instead of a pool"
-	openTransaction = "a transaction is open, so a rollback would undo the seal; roll back, and " +
-		"seal before you begin, or in autocommit mode"
-	oldSnapshot = "the transaction has read before this fence, so it cannot see a later write " +
-		"under the lock; roll back and retry, and acquire all locks before you begin"
+	openTransaction = "a transaction is open, so a rollback would undo the seal; acquire the lock " +
+		"before you begin a transaction, and seal in autocommit mode"
+	oldSnapshot = "the transaction has read before the seal, so it can miss the previous holder's " +
+		"writes; roll back, and acquire all locks before you begin"
+	unsealedAdvice = "name this store in the seal option of the lock (seal=, withSeal, pawl.Seal or " +
+		"--seal); if the fence was removed, acquire the lock again"
+	tieAdvice = "this token has already sealed the store, so two servers issued it, or the lock " +
+		"names the store twice; acquire the lock again"
 	advance    = "if the lock has moved to a new service, run pawl token advance URL on that one"
 	wrongTable = "the table pawl_fence has the wrong columns, key or engine; create it with pawl's " +
 		"install function, and keep schema tools away from it"
@@ -249,6 +288,8 @@ var refusals = []struct {
 		"stale token: a later holder of the lock has raised the fence, so roll back; " + advance},
 	{"pawl_other_service", ErrStaleToken,
 		"stale token: another lock service has raised the fence, so roll back; " + advance},
+	{"pawl_equal_token", ErrStaleToken, "stale token: " + tieAdvice},
+	{"pawl_unsealed_token", ErrInvalid, "unsealed token: " + unsealedAdvice},
 	{"pawl_local_token", ErrWrongLock,
 		"local token: the lock of a server has raised the fence, but this lock is local; use the URL " +
 			"of that server or, in a development database, run DELETE FROM pawl_fence"},

@@ -40,32 +40,6 @@ type Files struct {
 	Strict bool
 }
 
-// A Grant is a lock name with its fencing token. It can be sent to another process, which then
-// writes on behalf of the holder.
-type Grant struct {
-	Name  string
-	Token int64
-
-	// Service is the scheme of the lock's URL, if known. A fence that a server's lock has raised
-	// refuses the tokens of "file" and "mem".
-	Service string
-}
-
-// A TokenSource is a [*Lock] or a [Grant].
-type TokenSource interface {
-	grant() Grant
-}
-
-func (g Grant) grant() Grant { return g }
-
-// grantOf turns a missing lock into an empty grant, which every fence refuses.
-func grantOf(source TokenSource) Grant {
-	if source == nil || source == (*Lock)(nil) {
-		return Grant{}
-	}
-	return source.grant()
-}
-
 // A Period is the interval for which [Client.Once] runs a job.
 type Period struct {
 	ID    string // the start in RFC 3339 format

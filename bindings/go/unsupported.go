@@ -8,6 +8,7 @@ package pawl
 
 import (
 	"context"
+	"io"
 	"time"
 )
 
@@ -48,10 +49,9 @@ func (c *Client) Once(
 // A Lock needs cgo, on Linux or macOS. In this build, it is never held.
 type Lock struct{}
 
-func (l *Lock) grant() Grant                                        { return Grant{} }
 func (l *Lock) Name() string                                        { return "" }
 func (l *Lock) Token() int64                                        { return 0 }
-func (l *Lock) Grants() []Grant                                     { return []Grant{{}} }
+func (l *Lock) Grants() []Grant                                     { return nil }
 func (l *Lock) Slot() int                                           { return 0 }
 func (l *Lock) Err() error                                          { return unsupported() }
 func (l *Lock) Remaining() time.Duration                            { return 0 }
@@ -69,10 +69,10 @@ func (l *Lock) Context(parent context.Context) context.Context {
 	return ctx
 }
 
-func (f Files) Seal(ctx context.Context, lock TokenSource, directory string) error {
+func (d directory) Seal(ctx context.Context, lock TokenSource) error {
 	return unsupported()
 }
 
-func (f Files) Replace(ctx context.Context, lock TokenSource, draft, path string) error {
+func (f Files) Replace(ctx context.Context, lock TokenSource, content io.Reader, path string) error {
 	return unsupported()
 }

@@ -38,10 +38,7 @@ func askBank() (amount int64, err error) {
 }
 
 func collect(ctx context.Context, db *pgxpool.Pool, lock *pawl.Lock, id int) error {
-	// A later transaction uses this read. After the seal, no earlier holder can write in between.
-	if err := pawl.Pgx(db).Seal(ctx, lock); err != nil {
-		return err
-	}
+	// The lock has sealed the database, so no earlier holder can write after this read.
 	var balance int64
 	if err := db.QueryRow(ctx, "SELECT balance FROM accounts WHERE id = $1", id).Scan(&balance); err != nil {
 		return err
@@ -92,7 +89,7 @@ func main() {
 			err := collect(ctx, db, lock, id)
 			committed = err == nil
 			return err
-		}, pawl.Wait(30*time.Second))
+		}, pawl.Seal(pawl.Pgx(db)), pawl.Wait(30*time.Second))
 
 		// A write that the fence has accepted is valid, even if Do reports a loss.
 		if !committed {

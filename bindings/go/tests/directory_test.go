@@ -1,32 +1,76 @@
 package tests
 
 import (
+	"bytes"
+	"context"
+	"io"
 	"os"
+	"runtime"
+	"strings"
 	"testing"
+	"testing/iotest"
 
 	"example.com/pawl"
 )
 
-func twoHolders(t *testing.T) (stale, current *pawl.Lock) {
-	locks := open(t, serviceURL(t, "file"))
-	stale = must(locks.Lock(ctx, t.Name()))
-	expect(t, stale.Unlock(), nil)
-	return stale, must(locks.Lock(ctx, t.Name()))
+func TestSealOnADirectory(t *testing.T) {
+	directory := t.TempDir()
+	testStore(t, pawl.Files{Strict: true}.Directory(directory), func(lock pawl.TokenSource) error {
+		return pawl.Files{}.Replace(ctx, lock, strings.NewReader("new"), directory+"/file")
+	})
 }
 
-func TestADirectoryRefusesAStaleToken(t *testing.T) {
-	stale, current := twoHolders(t)
+func TestOneAcquisitionSealsNestedDirectories(t *testing.T) {
+	locks, parent := open(t, serviceURL(t, "mem")), t.TempDir()
+	expect(t, os.Mkdir(parent+"/child", 0o755), nil)
+	seal := pawl.Seal(pawl.Files{}.Directory(parent+"/child"), pawl.Files{}.Directory(parent))
+
+	expect(t, locks.Do(ctx, "a", doNothing, seal), nil)
+	expect(t, locks.Do(ctx, "a", doNothing, seal), nil)
+}
+
+type readerFunc func([]byte) (int, error)
+
+func (f readerFunc) Read(buffer []byte) (int, error) { return f(buffer) }
+
+func TestOnlyACompleteStreamReplacesAFile(t *testing.T) {
 	directory := t.TempDir()
-	draft, file := t.TempDir()+"/draft", directory+"/file"
-	files := pawl.Files{Writer: "ana", Strict: true}
+	files, file := pawl.Files{Writer: "ana"}, directory+"/file"
+	lock := must(open(t, serviceURL(t, "mem")).Lock(ctx, "a", pawl.Seal(files.Directory(directory))))
+	old := bytes.Repeat([]byte("old\x00."), 50000)
+	expect(t, files.Replace(ctx, lock, iotest.DataErrReader(bytes.NewReader(old)), file), nil)
+	descriptors := len(must(os.ReadDir("/dev/fd")))
 
-	expect(t, os.WriteFile(draft, []byte("new"), 0o644), nil)
-	expect(t, files.Seal(ctx, current, directory), nil)
-	expect(t, files.Replace(ctx, stale, draft, file), pawl.ErrStaleToken)
-	expect(t, files.Replace(ctx, nil, draft, file), pawl.ErrInvalid)
-	expect(t, files.Replace(ctx, current, draft, file), nil)
+	failing := io.MultiReader(strings.NewReader("half"), iotest.ErrReader(io.ErrUnexpectedEOF))
+	expect(t, files.Replace(ctx, lock, failing, file), io.ErrUnexpectedEOF)
+	for _, result := range []error{nil, io.EOF} {
+		limited, cancel := context.WithCancel(ctx)
+		cancelling := readerFunc(func([]byte) (int, error) {
+			cancel()
+			return 1, result
+		})
+		expect(t, files.Replace(limited, lock, cancelling, file), context.Canceled)
+	}
+	expect(t, files.Replace(ctx, lock, nil, file), pawl.ErrInvalid)
+	expect(t, pawl.Files{Strict: true}.Replace(ctx, lock, strings.NewReader("again"), file), pawl.ErrStaleToken)
 
-	expect(t, os.WriteFile(draft, []byte("again"), 0o644), nil)
-	expect(t, files.Replace(ctx, current, draft, file), pawl.ErrStaleToken)
-	equal(t, string(must(os.ReadFile(file))), "new")
+	equal(t, bytes.Equal(must(os.ReadFile(file)), old), true)
+	equal(t, len(must(os.ReadDir(directory))), 2) // with .pawl-fences
+	equal(t, len(must(os.ReadDir("/dev/fd"))) <= descriptors, true)
+}
+
+func TestMemoryDoesNotGrowWithAFile(t *testing.T) {
+	directory := t.TempDir()
+	lock := must(open(t, serviceURL(t, "mem")).Lock(ctx, "a", pawl.Seal(pawl.Files{}.Directory(directory))))
+	endless := readerFunc(func(buffer []byte) (int, error) { return len(buffer), nil })
+
+	for _, size := range []int64{32 << 20, 0} {
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
+		expect(t, pawl.Files{}.Replace(ctx, lock, io.LimitReader(endless, size), directory+"/file"), nil)
+		runtime.ReadMemStats(&after)
+
+		equal(t, must(os.Stat(directory+"/file")).Size(), size)
+		equal(t, after.TotalAlloc-before.TotalAlloc < 8<<20, true)
+	}
 }

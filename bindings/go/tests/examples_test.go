@@ -42,7 +42,7 @@ func TestReadmeFencesAWrite(t *testing.T) {
 }
 
 func TestReadmeLinesAreThoseOfTheFenceTests(t *testing.T) {
-	calls := regexp.MustCompile("`(pawl[.].*[.](?:Fence|Eval)[(].*)`")
+	calls := regexp.MustCompile("`(pawl[.][^`]*[.](?:Fence|Eval)[(].*)`")
 	lines := calls.FindAllSubmatch(must(os.ReadFile("../README.md")), -1)
 	equal(t, len(lines), 5)
 
@@ -55,10 +55,12 @@ func TestReadmeLinesAreThoseOfTheFenceTests(t *testing.T) {
 }
 
 func TestReadmeTestPasses(t *testing.T) {
-	const header = `package app; import ("context"; "errors"; "testing"; "example.com/pawl"; "example.com/pawl/pawltest");`
+	const header = `package app; import ("context"; "errors"; "testing"; "example.com/pawl"; "example.com/pawl/pawltest";
+		"gorm.io/driver/sqlite"; "gorm.io/gorm"); type Account struct{ ID string; Balance int };`
 	source := filepath.Join(t.TempDir(), "app_test.go")
-	expect(t, os.WriteFile(source, []byte(header+readmeBlock("go", 2)), 0o600), nil)
+	expect(t, os.WriteFile(source, []byte(header+readmeBlock("go", 2)+readmeBlock("go", 3)+readmeBlock("go", 4)), 0o600), nil)
 	output := run(t, "go", "test", "-v", "-count=2", "-vet=off", source)
 	equal(t, strings.Contains(output, "--- PASS: TestFailures"), true)
+	equal(t, strings.Contains(output, "--- PASS: TestDeposit"), true)
 	equal(t, strings.Contains(output, "WARN pawl: lock lost logger=pawl name=orders"), true)
 }

@@ -198,14 +198,27 @@ func TestFenceWithEachLibrary(t *testing.T) {
 	}
 }
 
+func twoHolders(t *testing.T) (stale, current *pawl.Lock) {
+	locks := open(t, serviceURL(t, "file"))
+	stale = must(locks.Lock(ctx, t.Name()))
+	expect(t, stale.Unlock(), nil)
+	return stale, must(locks.Lock(ctx, t.Name()))
+}
+
 func testLibrary(t *testing.T, d database, l library) {
 	const nothing = "DELETE FROM items WHERE n < 0"
 	stale, current := twoHolders(t)
 	must(d.pool.Exec("CREATE TABLE items (n int PRIMARY KEY)"))
 	expect(t, l.transact(stale, nothing), pawl.ErrUnsafe)
 	expect(t, l.autocommit.Install(ctx), nil)
+	testStore(t, l.autocommit, func(lock pawl.TokenSource) error { return l.transact(lock, nothing) })
+	if d.dialect != pawl.SQLite { // its writers would race against a busy timeout
+		testRequests(t, d, l)
+	}
 
+	expect(t, l.autocommit.Seal(ctx, stale), nil)
 	expect(t, l.transact(stale, "INSERT INTO items VALUES (1)"), nil)
+	expect(t, l.autocommit.Seal(ctx, current), nil)
 	expect(t, l.transact(current, "INSERT INTO items VALUES (2)"), nil)
 	expect(t, l.autocommit.Install(ctx), nil)
 	expect(t, l.transact(stale, "DELETE FROM items"), pawl.ErrStaleToken)
@@ -214,8 +227,8 @@ func testLibrary(t *testing.T, d database, l library) {
 
 	// A name that shared a fence with an earlier one would be stale.
 	for i, name := range oddNames {
-		expect(t, l.autocommit.Seal(ctx, pawl.Grant{Name: name, Token: int64(100 - i)}), nil)
-		expect(t, l.transact(pawl.Grant{Name: name, Token: 1}, nothing), pawl.ErrStaleToken)
+		expect(t, l.autocommit.Seal(ctx, foreignGrant(name, int64(100-i))), nil)
+		expect(t, l.transact(foreignGrant(name, 1), nothing), pawl.ErrStaleToken)
 	}
 
 	duplicate := l.transact(current, "INSERT INTO items VALUES (1)")
@@ -226,7 +239,7 @@ func testLibrary(t *testing.T, d database, l library) {
 
 	must(d.pool.Exec("SELECT pawl.protect('items', $1)", current.Name()))
 	expect(t, l.transact(current, "INSERT INTO items VALUES (3)"), nil)
-	refusal := l.transact(pawl.Grant{Name: "other", Token: 1}, "DELETE FROM items")
+	refusal := l.transact(foreignGrant(oddNames[0], 100), "DELETE FROM items")
 	expect(t, pawl.Classify(refusal), pawl.ErrNoToken)
 	expect(t, pawl.Classify(refusal), refusal)
 	equal(t, d.number("SELECT sum(n) FROM items"), 6)
@@ -237,17 +250,22 @@ func TestFenceCoversEachNameAndRefusesALocalLock(t *testing.T) {
 		t.Run(string(dialect), func(t *testing.T) {
 			l := withSQL(t, newDatabase(t, dialect))
 			expect(t, l.autocommit.Install(ctx), nil)
-			lock := must(open(t, serviceURL(t, "redis")).Lock(ctx, "fence:b", pawl.Also("fence:a")))
+			lock := must(open(t, serviceURL(t, "redis")).Lock(ctx, "fence:b", pawl.Also("fence:a"), pawl.Seal(l.autocommit)))
 			expect(t, l.transact(lock, "SELECT 1"), nil)
 
 			for _, grant := range lock.Grants() {
 				grant.Token--
 				expect(t, l.transact(grant, "SELECT 1"), pawl.ErrStaleToken)
 			}
+			expect(t, l.autocommit.Seal(ctx, foreignGrant("fence:b", lock.Token()+1)), nil)
+			expect(t, l.transact(lock, "SELECT 1"), pawl.ErrStaleToken)
+
+			twice := pawl.Seal(l.autocommit, l.autocommit)
+			expect(t, open(t, serviceURL(t, "mem")).Do(ctx, "c", doNothing, twice), pawl.ErrStaleToken)
 			local := must(open(t, serviceURL(t, "file")).Lock(ctx, "fence:a"))
 			expect(t, l.transact(local, "SELECT 1"), pawl.ErrWrongLock)
-			expect(t, l.transact(nil, "SELECT 1"), pawl.ErrInvalid)
-			expect(t, l.transact(pawl.Grant{Name: "a\x00b", Token: 1}, "SELECT 1"), pawl.ErrInvalid)
+			expect(t, l.autocommit.Seal(ctx, local), pawl.ErrWrongLock)
+			expect(t, l.transact(foreignGrant("a\x00b", 1), "SELECT 1"), pawl.ErrInvalid)
 		})
 	}
 }
@@ -262,7 +280,7 @@ func TestGooseInstallsTheFenceAndASealRefusesATransaction(t *testing.T) {
 			files := fstest.MapFS{"1_fence.sql": {Data: []byte(script)}}
 			must(must(goose.NewProvider(names[dialect], d.pool, files)).Up(ctx))
 
-			grant := pawl.Grant{Name: "a", Token: 1}
+			grant := foreignGrant("a", 1)
 			expect(t, pawl.SQL(dialect, d.pool).Seal(ctx, grant), nil)
 			tx := must(d.pool.Begin())
 			defer tx.Rollback()
@@ -278,7 +296,7 @@ func TestGORMDoesNotKeepAStatementForEachToken(t *testing.T) {
 	dialector := gormmysql.New(gormmysql.Config{Conn: d.pool})
 	db := must(gorm.Open(dialector, &gorm.Config{PrepareStmt: true}))
 
-	grant := pawl.Grant{Name: "a", Token: 1}
+	grant := foreignGrant("a", 1)
 	expect(t, pawl.SQL(d.dialect, db.Statement.ConnPool).Seal(ctx, grant), nil)
 	expect(t, db.Transaction(func(tx *gorm.DB) error {
 		return pawl.SQL(d.dialect, tx.Statement.ConnPool).Fence(ctx, grant)
@@ -348,9 +366,12 @@ func TestFenceOnRedis(t *testing.T) {
 		"function": {withFunction, eval},
 	} {
 		t.Run(name, func(t *testing.T) {
+			testStore(t, entry.store, func(lock pawl.TokenSource) error { return errorOf(entry.eval(lock, "return 1", nil)) })
+
 			const set = "redis.call('SET', KEYS[1], ARGV[1]) return #KEYS + #ARGV"
 			stale, current := twoHolders(t)
 			keys := []string{"{" + t.Name() + "}:data"}
+			expect(t, entry.store.Seal(ctx, stale), nil)
 			equal(t, must(entry.eval(stale, set, keys, "first")), any(int64(2)))
 
 			expect(t, entry.store.Seal(ctx, current), nil)
@@ -359,7 +380,7 @@ func TestFenceOnRedis(t *testing.T) {
 			equal(t, errorOf(entry.eval(current, "return nil", nil)), error(redis.Nil))
 
 			tag := "{" + t.Name() + "}"
-			both := must(open(t, serviceURL(t, "file")).Lock(ctx, tag+"b", pawl.Also(tag+"a")))
+			both := must(open(t, serviceURL(t, "file")).Lock(ctx, tag+"b", pawl.Also(tag+"a"), pawl.Seal(entry.store)))
 			equal(t, must(entry.eval(both, set, keys, "both")), any(int64(2)))
 			for _, grant := range both.Grants() {
 				grant.Token--
@@ -368,6 +389,7 @@ func TestFenceOnRedis(t *testing.T) {
 		})
 	}
 
-	elsewhere := errorOf(withGoRedis(cluster)(pawl.Grant{Name: "a", Token: 1}, "", []string{"b"}))
+	expect(t, pawl.GoRedis(single.Pipeline()).Seal(ctx, foreignGrant("a", 1)), pawl.ErrInvalid)
+	elsewhere := errorOf(withGoRedis(cluster)(foreignGrant("a", 1), "", []string{"b"}))
 	expect(t, elsewhere, pawl.ErrInvalid)
 }

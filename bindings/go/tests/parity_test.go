@@ -33,7 +33,7 @@ func variousGrants() (grants []pawl.Grant) {
 	}) {
 		for _, token := range []int64{-1, 0, 1, 1<<53 - 1, 1 << 53} {
 			for _, service := range []string{
-				"", "file", "mem", "redis", "a+b-c.1", "Redis", "'", "a\n",
+				"", pawl.UnknownService, "file", "mem", "redis", "a+b-c.1", "Redis", "'", "a\n",
 				strings.Repeat("s", 31), strings.Repeat("s", 32),
 			} {
 				grants = append(grants, pawl.Grant{Name: name, Token: token, Service: service})
@@ -47,6 +47,13 @@ type execFunc func(statement string) error
 
 func (f execFunc) ExecContext(_ context.Context, statement string, _ ...any) (sql.Result, error) {
 	return nil, f(statement)
+}
+
+func strictSeal(t *testing.T, store pawl.Store) storeFunc {
+	locks := open(t, serviceURL(t, "mem"))
+	return func(ctx context.Context, lock pawl.TokenSource) error {
+		return locks.Do(ctx, "a", doNothing, sealAs(lock.Grants()[0], store))
+	}
 }
 
 func TestStatementsAreThoseOfLibpawl(t *testing.T) {
@@ -63,7 +70,7 @@ func TestStatementsAreThoseOfLibpawl(t *testing.T) {
 	for _, dialect := range append([]pawl.Dialect{"mariadb", "oracle", ""}, allDialects...) {
 		db := pawl.SQL(dialect, record)
 		methods := map[string]func(context.Context, pawl.TokenSource) error{
-			"fence": db.Fence, "seal": db.Seal,
+			"fence": db.Fence, "seal": db.Seal, "strict seal": strictSeal(t, db),
 		}
 		for _, grant := range variousGrants() {
 			for function = range methods {
@@ -79,8 +86,15 @@ func TestScriptsAreThoseOfLibpawl(t *testing.T) {
 	var sent []string
 	record := pawl.Redis(func(_ context.Context, script string, keys []string, args ...any) (any, error) {
 		sent = []string{script, keys[0], args[0].(string)}
-		return nil, nil
+		return 1, nil
 	})
+
+	for function, seal := range map[string]storeFunc{"lua seal": record.Seal, "strict lua seal": strictSeal(t, record)} {
+		for _, grant := range variousGrants() {
+			err := seal(ctx, grant)
+			equal(t, outcome(sent, err), outcome(libpawl.Call(function, "", grant)))
+		}
+	}
 
 	for _, script := range []string{"", "return 1\n", "#!lua", "#!lua name=a\n\nreturn '%s'", " #!"} {
 		for _, grant := range variousGrants() {

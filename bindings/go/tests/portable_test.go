@@ -46,7 +46,8 @@ func TestOnlyOpenIsMissingWithoutCgo(t *testing.T) {
 func TestWithoutCgoTheFenceWorks(t *testing.T) {
 	t.Setenv("GOFLAGS", "-buildvcs=false")
 	t.Setenv("CGO_ENABLED", "0")
-	output := run(t, "go", "run", "./nocgo", newDatabase(t, "postgresql").source)
+	output := run(t, os.Getenv("PAWL_BIN"), "run", "-u", serviceURL(t, "file"), "a", "--",
+		"go", "run", "./nocgo", newDatabase(t, "postgresql").source)
 
-	equal(t, strings.Contains(output, "token 2: <nil>\ntoken 1: pawl: lock \"a\": stale token"), true)
+	equal(t, strings.Contains(output, "current: <nil>\nearlier: pawl: lock \"a\": stale token"), true)
 }

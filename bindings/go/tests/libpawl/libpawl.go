@@ -11,15 +11,12 @@ import (
 	"example.com/pawl"
 )
 
-// Call runs pawl_fence_sql, pawl_seal_sql, pawl_install_sql, pawl_fence_lua or pawl_fence_classify.
-// It does not free C's memory.
+// Call runs a function of pawl_fence.h. It does not free C's memory.
 func Call(function, text string, grant pawl.Grant) (texts []string, err error) {
 	cText := C.CString(text)
 	cGrant := C.pawl_grant{
 		size: C.sizeof_pawl_grant, lock: C.CString(grant.Name), token: C.int64_t(grant.Token),
-	}
-	if grant.Service != "" {
-		cGrant.service = C.CString(grant.Service)
+		service: C.CString(grant.Service),
 	}
 
 	var code C.int
@@ -29,7 +26,13 @@ func Call(function, text string, grant pawl.Grant) (texts []string, err error) {
 	case "fence":
 		code = C.pawl_fence_sql(cText, &cGrant, &result, &failure)
 	case "seal":
-		code = C.pawl_seal_sql(cText, &cGrant, &result, &failure)
+		code = C.pawl_seal_sql(cText, &cGrant, C.PAWL_SEAL_REPEATABLE, &result, &failure)
+	case "strict seal":
+		code = C.pawl_seal_sql(cText, &cGrant, C.PAWL_SEAL_STRICT, &result, &failure)
+	case "lua seal":
+		code = C.pawl_seal_lua(&cGrant, C.PAWL_SEAL_REPEATABLE, &result, &failure)
+	case "strict lua seal":
+		code = C.pawl_seal_lua(&cGrant, C.PAWL_SEAL_STRICT, &result, &failure)
 	case "install":
 		code = C.pawl_install_sql(cText, &result, &failure)
 	case "lua":

@@ -1,4 +1,4 @@
-// Fences a PostgreSQL database with two tokens. The tests build it without cgo.
+// Fences a PostgreSQL database with the token of `pawl run` and an earlier one. The tests build it without cgo.
 package main
 
 import (
@@ -21,10 +21,17 @@ func main() {
 		log.Fatal(err)
 	}
 
-	for _, token := range []int64{2, 1} {
-		err := pgx.BeginFunc(ctx, db, func(tx pgx.Tx) error {
-			return pawl.Pgx(tx).Fence(ctx, pawl.Grant{Name: "a", Token: token})
-		})
-		fmt.Printf("token %d: %v\n", token, err)
+	grant, err := pawl.GrantFromEnv()
+	if err == nil {
+		err = pawl.Pgx(db).Seal(ctx, grant)
+	}
+	if err != nil {
+		log.Fatal(err)
+	}
+
+	for _, age := range []string{"current", "earlier"} {
+		err := pgx.BeginFunc(ctx, db, func(tx pgx.Tx) error { return pawl.Pgx(tx).Fence(ctx, grant) })
+		fmt.Printf("%s: %v\n", age, err)
+		grant.Token--
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
 
 	"example.com/pawl"
 )
@@ -20,7 +21,7 @@ var (
 	stdin = bufio.NewScanner(os.Stdin)
 )
 
-func fencedQuery(db *pgx.Conn, lock *pawl.Lock, query string, args ...any) (result int, err error) {
+func fencedQuery(db *pgxpool.Pool, lock *pawl.Lock, query string, args ...any) (result int, err error) {
 	err = pgx.BeginFunc(ctx, db, func(tx pgx.Tx) error {
 		if err := pawl.Pgx(tx).Fence(ctx, lock); err != nil {
 			return err
@@ -30,7 +31,7 @@ func fencedQuery(db *pgx.Conn, lock *pawl.Lock, query string, args ...any) (resu
 	return result, err
 }
 
-func readAndWrite(db *pgx.Conn, lock *pawl.Lock) error {
+func readAndWrite(db *pgxpool.Pool, lock *pawl.Lock) error {
 	amount, err := fencedQuery(db, lock, "SELECT amount FROM balance")
 	if err != nil {
 		return err
@@ -47,7 +48,7 @@ func readAndWrite(db *pgx.Conn, lock *pawl.Lock) error {
 	return err
 }
 
-func increment(db *pgx.Conn, lock *pawl.Lock) {
+func increment(db *pgxpool.Pool, lock *pawl.Lock) {
 	switch err := readAndWrite(db, lock); {
 	case err == nil:
 		fmt.Println("ok", lock.Token())
@@ -76,7 +77,8 @@ func main() {
 		fmt.Println(must(lock.Detach(10 * time.Minute)))
 		return
 	}
-	db := must(pgx.Connect(ctx, os.Args[3]))
+	db := must(pgxpool.New(ctx, os.Args[3]))
+	seal := pawl.Seal(pawl.Pgx(db))
 
 	switch role {
 	case "lead":
@@ -86,7 +88,7 @@ func main() {
 			fmt.Println("cancelled", lock.Token())
 			increment(db, lock)
 			return nil
-		}, pawl.Label("candidate")))
+		}, seal, pawl.Label("candidate")))
 	case "follow":
 		log.Fatal(locks.WatchLeader(ctx, "go", 100*time.Millisecond, func(leader *pawl.Entry) {
 			if leader != nil {
@@ -96,8 +98,8 @@ func main() {
 	}
 
 	for {
-		lock, err := locks.Lock(ctx, "balance")
-		if errors.Is(err, pawl.ErrUnreachable) {
+		lock, err := locks.Lock(ctx, "balance", seal)
+		if errors.Is(err, pawl.ErrUnreachable) || errors.Is(err, pawl.ErrLost) || errors.Is(err, pawl.ErrStaleToken) {
 			continue // the machine can be too slow for the TTL
 		}
 		increment(db, must(lock, err))

@@ -1,0 +1,94 @@
+package pawl
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"math"
+	"math/big"
+)
+
+// A Store keeps fences beside its data. It is a [DB], a [Redis], the result of [Files.Directory], or
+// a type of your own. One that delegates must pass on the lock that it was given, or its Grants. A new
+// [Grant] would make the seal repeatable.
+type Store interface {
+	// Seal raises the fence of each of the lock's names, so that the store refuses all earlier holders
+	// from now on. Prefer the option [Seal]. A direct call is for a token from elsewhere. It can be
+	// repeated, and therefore cannot tell two grants with one token apart.
+	Seal(ctx context.Context, lock TokenSource) error
+}
+
+var errShared = newError(ErrInvalid,
+	"a shared lock cannot seal or fence, because its holders would refuse each other; remove Shared")
+
+// Seal raises the lock's fence in each store before the caller gets the lock. Read afterwards, and
+// fence each write. Of two grants with one token, only one passes, so name each database once.
+// [Client.Once] seals only if its job is due. A [Shared] lock and a transaction are refused.
+//
+// A seal waits for the open transactions of earlier holders. The context limits that, but [Wait] does
+// not. If a seal fails, the lock is released, a [Ticket] is spent, and the result matches the store's
+// error, such as [ErrStaleToken].
+func Seal(stores ...Store) Option {
+	return func(o *lockOptions) {
+		for _, store := range stores {
+			if store == nil {
+				o.err = newError(ErrInvalid, "a store of Seal is nil")
+			} else if db, _ := store.(DB); db.isTransaction {
+				o.err = newError(ErrInvalid, "a rollback would undo the seal; "+
+					"pass the pool to Seal, and begin the transaction under the lock")
+			}
+		}
+		o.stores = append(o.stores, stores...)
+	}
+}
+
+// seal implements the option Seal. It releases the lock unless it succeeds, even after a panic.
+func (l *Lock) seal(ctx context.Context, stores []Store) error {
+	if len(stores) == 0 {
+		return nil
+	}
+
+	sealed := false
+	defer func() {
+		if !sealed {
+			l.Unlock()
+		}
+	}()
+	err := sealStrictly(l.Context(ctx), l, stores)
+
+	// An interrupted driver need not say why it stopped, and a store can also succeed too late.
+	switch {
+	case l.Err() != nil:
+		return errors.Join(l.Err(), err)
+	case ctx.Err() != nil:
+		return errors.Join(named(l.Name(), contextError(ctx)), err)
+	}
+	sealed = err == nil
+	return err
+}
+
+func sealStrictly(ctx context.Context, lock *Lock, stores []Store) error {
+	// An application can seed math/rand, and two processes would then draw the same number.
+	random, err := rand.Int(rand.Reader, big.NewInt(math.MaxInt64))
+	for i := 0; err == nil && i < len(stores); i++ {
+		err = forEachGrant(lock, func(grant Grant) error {
+			grant.sealID = random.Int64() + 1
+			return stores[i].Seal(ctx, grant)
+		})
+	}
+
+	if err != nil && codeOf(err) == 0 {
+		return fmt.Errorf("pawl: lock %q: cannot seal: %w", lock.Name(), err)
+	}
+	return err
+}
+
+type directory struct {
+	files Files
+	path  string
+}
+
+// Directory returns the store for an existing directory and its subdirectories. All holders of a
+// lock must seal the same directory.
+func (f Files) Directory(path string) Store { return directory{f, path} }
