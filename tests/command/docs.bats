@@ -89,7 +89,7 @@ code_of() { # LANGUAGE PAGE: prints the code blocks without indentation and blan
 
 @test "the README's code is copied from the Python guide, whose code is tested" {
     excerpt=$(code_of python README.md)
-    [[ $excerpt == *pawl.fence* ]]
+    [[ $excerpt == *pawl.transaction* ]]
     [[ $(code_of python bindings/python/README.md) == *"$excerpt"* ]]
 }
 

@@ -4,6 +4,9 @@ An instance is one client with its own connection. A change is None for a seal, 
 a write, or (ACCOUNT, None) for a delete. Blocks that contain an example of a write get the change in
 its place. `pause` is called as late as possible before the change takes effect.
 
+A client seals before its first write with a grant, and not again. So it is the check that must refuse
+an old holder's later write. Tests reuse grants, so these seals are repeatable. programs.py tests strict ones.
+
 A naive instance differs in one detail, which lets a write that is in flight pass a seal.
 """
 import base64
@@ -39,11 +42,6 @@ def replace(text, old, new):
     return text.replace(old, new)
 
 
-def holding(grant):
-    """Returns a client whose lock is `grant`, which may have been released long ago."""
-    return types.SimpleNamespace(lock=lambda name, timeout: contextlib.nullcontext(grant))
-
-
 class Store:
     heading = None
     start = None  # starts the server, which becomes the attribute `server`
@@ -52,7 +50,22 @@ class Store:
 
     def __init__(self, naive=False):
         self.naive = naive
+        self.sealed = set()
         self.connect()
+
+    def must_seal(self, grant, change):
+        is_first = (grant.name, grant.token) not in self.sealed
+        self.sealed.add((grant.name, grant.token))
+        return is_first or not change
+
+    def holding(self, grant, change):
+        """Returns a client whose lock is `grant`, which may have been released long ago."""
+        def lock(name, seal, timeout):
+            if self.must_seal(grant, change):
+                pawl.seal(seal, grant)
+            return contextlib.nullcontext(grant)
+
+        return types.SimpleNamespace(lock=lock)
 
     def code(self):
         """Returns the block, without the paragraphs that connect if it takes a lock."""
@@ -81,8 +94,16 @@ class Store:
 # --- SQL ---
 
 
+@contextlib.contextmanager
+def check_in_advance(db, lock):
+    with pawl.transaction(db, lock):
+        pass
+    yield
+    db.commit()
+
+
 class Sql(Store):
-    mistake = ("pawl.fence(db, lock)", "pawl.fence(db, lock); db.cursor().execute('COMMIT AND CHAIN')")
+    mistake = ("pawl.transaction", "check_in_advance")
     upsert = "ON CONFLICT (id) DO UPDATE SET"
 
     def query(self, statement):
@@ -106,7 +127,8 @@ class Sql(Store):
 
     def run(self, grant, change, pause):
         code = replace(self.code(), EXAMPLE, "; apply()")
-        exec(code, {"pawl": pawl, "db": self.db, "locks": holding(grant), "apply": lambda: self.apply(change, pause)})
+        exec(code, {"pawl": pawl, "db": self.db, "locks": self.holding(grant, change),
+                    "check_in_advance": check_in_advance, "apply": lambda: self.apply(change, pause)})
 
     def read(self, grant, account):
         rows = self.query(f"SELECT balance FROM accounts WHERE id = {account}")
@@ -126,8 +148,6 @@ class PostgreSQL(Sql):
 
 
 class Serializable(PostgreSQL):
-    heading = "REPEATABLE READ and SERIALIZABLE"
-
     def connect(self):
         super().connect()
         self.query("SET default_transaction_isolation = serializable")
@@ -162,22 +182,30 @@ class MySQL(MariaDB):
 class SQLite(Sql):
     heading = "SQLite"
     dialect = "sqlite"
+    file = "bank.db"
+    journal_mode = "DELETE"
     start = process.temporary_directory
-    mistake = ("pawl.fence(db, lock)", "pawl.fence(db, lock); db.commit()")
 
     def connect(self):
-        self.db = sqlite3.connect(self.server / "bank.db", timeout=600, check_same_thread=False)
+        self.db = sqlite3.connect(self.server / self.file, timeout=600, check_same_thread=False)
         self.query("PRAGMA synchronous = off")
+        self.query(f"PRAGMA journal_mode = {self.journal_mode}")
+
+
+class SQLiteWal(SQLite):
+    """Has its own database, because one cannot leave this mode while it has other connections."""
+
+    file = "wal.db"
+    journal_mode = "WAL"
 
 
 class PlainSql:
-    """Runs the section's last block in place of pawl.fence."""
+    """Runs the section's last two blocks in place of the binding."""
 
-    def run(self, grant, change, pause):
-        check = blocks(self.heading, "sql")[-1].replace(":lock", f"'{grant.name}'")
-        self.query("BEGIN")
+    def run_block(self, index, grant):
+        text = blocks(self.heading, "sql")[index].replace(":lock", f"'{grant.name}'")
         try:
-            for statement in check.replace(":token", str(grant.token)).split(";"):
+            for statement in text.replace(":token", str(grant.token)).split(";"):
                 self.query(statement)
         except self.db.Error as error:
             self.query("ROLLBACK")
@@ -185,6 +213,11 @@ class PlainSql:
                 raise pawl.StaleToken from error
             raise
 
+    def run(self, grant, change, pause):
+        if self.must_seal(grant, change):
+            self.run_block(-2, grant)
+        self.query("BEGIN")
+        self.run_block(-1, grant)
         if self.naive:
             self.query("COMMIT AND CHAIN")
         self.apply(change, pause)
@@ -226,7 +259,7 @@ class Http(PostgreSQL):
         super().connect()
         app = flask.Flask("bank")
         pool = types.SimpleNamespace(connection=lambda: contextlib.nullcontext(self.db))
-        self.define(app=app, request=flask.request, pool=pool, handle=handle)
+        self.define(app=app, request=flask.request, pool=pool, handle=handle, check_in_advance=check_in_advance)
 
         logging.getLogger("werkzeug").setLevel(logging.ERROR)
         self.web = make_server("127.0.0.1", 0, app)
@@ -257,9 +290,12 @@ class Http(PostgreSQL):
 class OneRequest(Store):
     """A write cannot pause after its check. The naive variant checks in a request of its own."""
 
+    def check(self, grant):
+        self.fenced(grant, None)
+
     def run(self, grant, change, pause):
         if self.naive and change:
-            self.fenced(grant, None)
+            self.check(grant)
             pause()
             self.unfenced(grant, change)
         else:
@@ -287,11 +323,9 @@ class Redis(OneRequest):
         return f"redis.call('HSET', KEYS[#KEYS], {account}, {balance})"
 
     def fenced(self, grant, change):
-        if not change:
-            return pawl.seal(self.redis, grant)
         code = replace(self.code(), "lock, script,", "lock, change,")
         code = replace(code, "{bank}:log", f"{{{grant.name}}}:balances")
-        exec(code, {"pawl": pawl, "redis": self.redis, "locks": holding(grant), "change": self.script(change)})
+        exec(code, {"pawl": pawl, "redis": self.redis, "locks": self.holding(grant, change), "change": self.script(change)})
 
     def unfenced(self, grant, change):
         self.redis.eval(self.script(change), 1, f"{{{grant.name}}}:balances")
@@ -314,12 +348,18 @@ class RedisCluster(Redis):
 class PlainRedis(Redis):
     heading = "Redis in Lua"
 
+    def check(self, grant):
+        self.fenced(grant, (0, None))  # its seal cannot be repeated
+
     def fenced(self, grant, change):
         from redis import ResponseError
 
+        seal, check = blocks(self.heading, "lua")
         keys = [f"pawl_fence:{{{grant.name}}}", f"{{{grant.name}}}:balances"]
         try:
-            self.redis.eval(blocks(self.heading, "lua")[0] + self.script(change), 2, *keys, grant.token)
+            if self.must_seal(grant, change):
+                self.redis.eval(seal, 1, keys[0], grant.token)
+            self.redis.eval(check + self.script(change), 2, *keys, grant.token)
         except ResponseError as error:
             if "stale token" in str(error):
                 raise pawl.StaleToken from error
@@ -335,10 +375,10 @@ class Files(OneRequest):
 
     def fenced(self, grant, change):
         if not change:
-            return pawl.seal(self.server, grant)
+            return self.holding(grant, None).lock(grant.name, self.server, None)
         code = replace(self.code(), "daily.html", str(change[0]))
         code = replace(code, "<h1>Report</h1>", json.dumps(change[1]))
-        exec(code, {"pawl": pawl, "directory": self.server, "locks": holding(grant)})
+        exec(code, {"pawl": pawl, "directory": self.server, "locks": self.holding(grant, change)})
 
     def unfenced(self, grant, change):
         draft = self.server / f"draft.{grant.token}"

@@ -1,12 +1,9 @@
 """Runs the code of docs/fencing.md on each store. See stores.py."""
 import concurrent.futures
 import contextlib
-import functools
 import itertools
-import os
 import random
 import re
-import tempfile
 import threading
 import time
 import types
@@ -28,6 +25,7 @@ HANG_S = 120
 MYSQL = stores.MariaDB, stores.MySQL
 STATEMENTS = *MYSQL, stores.SQLite
 SQL = *STATEMENTS, stores.PostgreSQL
+PLAIN = stores.PlainPostgreSQL, stores.PlainMariaDB, stores.PlainMySQL, stores.PlainRedis
 REDIS = stores.Redis, stores.RedisCluster
 DOWNLOADED = (stores.MySQL, stores.PlainMySQL, stores.MongoDB, stores.Cassandra, stores.DynamoDB,
               stores.S3)
@@ -95,9 +93,13 @@ def threads():
     return executor
 
 
+def grant_of(name, token):
+    return pawl.Grant(name, token, pawl.UNKNOWN_SERVICE)
+
+
 def acquire_and_release(name):
     with locks.lock(name) as lock:
-        return pawl.Grant(name, lock.token)
+        return grant_of(name, lock.token)
 
 
 def two_holders():
@@ -189,6 +191,7 @@ def test_refuses_a_write_after_a_delete(a, b):
 @on(*ALL)
 def test_refuses_an_insert_after_a_seal(a, b):
     old, new, account = two_holders()
+    assert accepts(a, old)
     assert accepts(b, new)
     assert not accepts(a, old, (account, 1))
     assert b.read(new, account) is None
@@ -278,7 +281,26 @@ def test_runs_the_example_unchanged(a, b):
         assert b.read(None, 7) == 90
 
 
-@on(stores.PlainPostgreSQL, stores.PlainMariaDB, stores.PlainMySQL, stores.PlainRedis)
+# Guarantees: fence-19
+@on(*SQL, *REDIS, *PLAIN, stores.Serializable, stores.Files)
+def test_refuses_a_token_that_has_not_sealed(a, b):
+    old, new, account = two_holders()
+    b.sealed.add((new.name, new.token))  # so that the client omits the seal
+    for balance in 1, 2:  # first without a fence, and then with a lower one
+        with raises(Exception, "unsealed"):
+            accepts(b, new, (account, 9))
+        assert accepts(a, old, (account, balance))
+    assert b.read(new, account) == 2
+
+
+@on(*PLAIN)
+def test_the_printed_seal_is_strict(a, b):
+    grant = two_holders()[0]
+    assert accepts(a, grant)
+    assert not accepts(b, grant)
+
+
+@on(*PLAIN)
 def test_shares_its_fence_with_the_bindings(a, b):
     old, new, account = two_holders()
     connection = a.redis if isinstance(a, stores.Redis) else a.db
@@ -327,7 +349,7 @@ def test_an_example_creates_what_it_needs(kind, address, test_address, directory
     names["locks"].close()
     store = names.get("db") or names.get("redis") or names["directory"]
     with raises(pawl.StaleToken):
-        pawl.seal(store, pawl.Grant("bank", 1))
+        pawl.seal(store, grant_of("bank", 1))
 
 
 @on(stores.SQLite)
@@ -392,7 +414,12 @@ def test_charges_a_payment_once(a, b):
 
             names = {"pawl": pawl, "db": db}
             exec(code, names)
-            return functools.partial(names["pay"], types.SimpleNamespace(charge=charge))
+
+            def pay(grant, *payment):
+                pawl.seal(db, grant)
+                names["pay"](types.SimpleNamespace(charge=charge), grant, *payment)
+
+            return pay
 
         pay = define(b.db, lambda: None)
         with raises(pawl.StaleToken):
@@ -403,6 +430,19 @@ def test_charges_a_payment_once(a, b):
     code = blocks("Payment APIs", "python")[0]
     assert charges(code) == [995]
     assert charges(replace(code, "str(key)", "f'{key}-{lock.token}'")) == [995, 995]
+
+
+@on(stores.PostgreSQL)
+def test_a_retry_with_an_idempotency_key_has_no_effect(a, b):
+    names = {"pawl": pawl}
+    exec(blocks("A retry after `LockLost`", "python")[0], names)
+    a.query("CREATE TABLE requests (id text PRIMARY KEY)")
+    assert accepts(a, acquire_and_release("bank"), (7, 100))
+
+    for request_id in "first", "first", "second":
+        with locks.lock("bank", seal=a.db) as lock:
+            names["deposit"](a.db, lock, request_id)
+    assert b.read(None, 7) == 120
 
 
 @on(stores.Http)
@@ -421,8 +461,10 @@ def test_refuses_autocommit(a, b):
     db = type(a)().db
     if a.dialect == "sqlite":
         db.isolation_level = None
+    grant = two_holders()[0]
+    pawl.seal(db, grant)
     with raises(pawl.InvalidArgument, "no transaction"):
-        pawl.fence(db, two_holders()[0])
+        pawl.fence(db, grant)
 
 
 # Guarantees: fence-6
@@ -440,31 +482,38 @@ def test_refuses_a_local_token_after_a_server_token(a, b):
 
 
 # Guarantees: fence-6
-@on(*MYSQL)
-def test_refuses_a_snapshot_from_before_the_last_write(a, b):
-    for level in "REPEATABLE READ", "READ COMMITTED":
-        for earlier_writes in 0, 1:
-            old, new, account = two_holders()
-            for _ in range(earlier_writes):
-                assert accepts(a, old, (account, 1))
-            b.query(f"SET TRANSACTION ISOLATION LEVEL {level}")
-            b.db.begin()
-            b.read(new, account)
-            assert accepts(a, old, (account, 2))
+@on(*MYSQL, stores.PostgreSQL, stores.SQLiteWal)
+@pytest.mark.parametrize("has_fence", [False, True])
+def test_refuses_a_snapshot_from_before_the_seal(a, b, has_fence):
+    old, new, account = two_holders()
+    if has_fence:
+        assert accepts(a, old, (account, 1))
 
-            with raises(pawl.StaleToken):
-                pawl.fence(b.db, old._replace(token=old.token - 1))
-            if level == "REPEATABLE READ":
-                with raises(pawl.InvalidArgument, "read before"):
-                    pawl.fence(b.db, new)
-                with raises(pawl.InvalidArgument, "transaction is open"):
-                    pawl.seal(b.db, new)
-                b.db.rollback()
-                b.db.begin()
-            pawl.fence(b.db, new)
-            pawl.fence(b.db, new)
-            assert b.read(new, account) == 2
-            b.db.commit()
+    late = type(a)()
+    process.defer(late.db.close)
+    if a.dialect != "sqlite":
+        late.query(programs.levels(a)["REPEATABLE READ"][0])
+    late.query("BEGIN")
+    late.read(new, account)
+    assert accepts(a, old, (account, 2))
+    pawl.seal(b.db, new)  # as on another connection of a pool
+
+    refusal = (a.db.OperationalError, "locked") if a.dialect == "sqlite" else (pawl.InvalidArgument, "before")
+    with raises(*refusal):
+        pawl.fence(late.db, new)
+    late.db.rollback()
+    with pawl.transaction(late.db, new):
+        assert late.read(new, account) == 2
+
+
+@on(*MYSQL, stores.PostgreSQL)
+def test_runs_the_transactions_of_one_holder_concurrently(a, b):
+    _, grant, account = two_holders()
+    pawl.seal(a.db, grant)
+    with pawl.transaction(a.db, grant):
+        with pawl.transaction(b.db, grant):
+            b.apply((account, 1), lambda: None)
+        assert b.read(grant, account) == 1
 
 
 @on(*STATEMENTS)
@@ -476,7 +525,7 @@ def test_keeps_odd_names_apart(a, b):
         client.query("SET sql_mode = 'ANSI,NO_BACKSLASH_ESCAPES'")
 
     # With falling tokens, a name that shares an earlier name's fence is refused.
-    grants = [pawl.Grant(name, 100 - i) for i, name in enumerate(names)]
+    grants = [grant_of(name, 100 - i) for i, name in enumerate(names)]
     for grant in grants:
         assert accepts(client, grant), grant
     for grant in grants:
@@ -530,8 +579,7 @@ def settings_of(store):
 def test_needs_no_constraint_or_setting(a, b):
     """The table has only columns and a key, as schema tools copy it."""
     name = "TEXT" if a.dialect == "sqlite" else "VARCHAR(191)"
-    with replaced_table(a, f"(name {name} PRIMARY KEY, token BIGINT, service TEXT, uses BIGINT,"
-                           " used_at BIGINT)"):
+    with replaced_table(a, f"(name {name} PRIMARY KEY, token BIGINT, service TEXT, used_at BIGINT)"):
         for setting in settings_of(a):
             client = type(a)()
             client.query(setting)
@@ -549,7 +597,7 @@ def test_refuses_a_table_of_the_wrong_shape(a, b):
                   "(name TEXT PRIMARY KEY, token REAL, service TEXT, used_at BIGINT)",
                   "(name TEXT PRIMARY KEY, token BIGINT)"]
     else:
-        rest = "service TEXT, uses BIGINT, used_at BIGINT"
+        rest = "service TEXT, used_at BIGINT"
         shapes = [f"(name VARBINARY(512), token BIGINT, {rest})",
                   f"(name VARBINARY(512), token BIGINT, {rest}, id SERIAL PRIMARY KEY)",
                   f"(name VARBINARY(4) PRIMARY KEY, token BIGINT, {rest})",
@@ -576,10 +624,12 @@ def test_takes_few_requests(a, b):
             return super().execute(statement)
 
     client, statements = type(a)(), []
+    grant = two_holders()[0]
+    pawl.seal(client.db, grant)
     client.query("BEGIN")
     client.db.cursor_factory = client.db.cursorclass = Counting
-    pawl.fence(client.db, two_holders()[0])
-    assert len(statements) == (1 if a.dialect == "postgresql" else 3), statements
+    pawl.fence(client.db, grant)
+    assert len(statements) == (1 if a.dialect == "postgresql" else 2), statements
     client.db.close()
 
 
@@ -596,14 +646,14 @@ def test_names_the_command_after_a_move(a, b):
         pawl.seal(connection, new._replace(service="file"))
 
 
-# Guarantees: fence-2
-@on(*SQL, slow=True)
+# Guarantees: fence-2 fence-19
+@on(*SQL, stores.SQLiteWal, stores.Redis, stores.Files, slow=True)
 def test_loses_no_update_in_generated_programs(a, b):
     programs.check(type(a))
 
 
 # Guarantees: fence-2
-@on(stores.MariaDB, stores.SQLite, slow=True)
+@on(stores.PostgreSQL, stores.MariaDB, stores.SQLite, stores.Redis, stores.Files, slow=True)
 def test_generated_programs_find_the_mistakes(a, b):
     programs.check_mistakes(type(a))
 
@@ -617,19 +667,19 @@ def increment_forever(naive):
     with open("accepted", "ab", 0) as accepted, open("refused", "ab", 0) as refused:
         while True:
             with file_locks.lock("counter") as lock:
-                grant = pawl.Grant("counter", lock.token)  # As after an expiry, the lock is free.
+                grant = grant_of("counter", lock.token)  # As after an expiry, the lock is free.
             draft = Path(f"draft.{grant.token}")
             try:
                 pawl.seal("data", grant)
                 value = int(counter.read_text()) + 1
                 if naive:  # The check and the write are two steps.
                     pawl.seal("data", grant)
-                draft.write_text(str(value))
+                    draft.write_text(str(value))
                 time.sleep(random.uniform(0, 0.002))
                 if naive:
                     draft.replace(counter)
                 else:
-                    pawl.fenced_replace(draft, counter, grant)
+                    pawl.fenced_replace(b"%d" % value, counter, grant)
                 accepted.write(b"%d\n" % value)
             except (pawl.StaleToken, pawl.Timeout):
                 refused.write(b"\n")
@@ -683,22 +733,10 @@ def test_a_busy_old_holder_cannot_starve_a_seal():
     def write_until_refused():
         with raises(pawl.StaleToken):
             while True:
-                draft = Path(f"draft.{os.getpid()}")
-                draft.touch()
-                pawl.fenced_replace(draft, "file", pawl.Grant("job", 7), timeout=HANG_S)
+                pawl.fenced_replace(b"", "file", grant_of("job", 7), timeout=HANG_S)
 
+    pawl.seal(".", grant_of("job", 7))
     writers = [process.Child(write_until_refused) for _ in range(RACERS)]
     wait_until(Path("file").exists)
-    pawl.seal(".", pawl.Grant("job", 8))
+    pawl.seal(".", grant_of("job", 8))
     assert all(writer.succeeds() for writer in writers)
-
-
-def test_a_draft_can_be_on_another_file_system_and_stay_open():
-    with tempfile.TemporaryDirectory(dir="/dev/shm") as other, open(f"{other}/draft", "w") as draft:
-        print("finished", file=draft, flush=True)
-        with raises(pawl.InvalidArgument, "itself"):
-            pawl.fenced_replace(draft.name, draft.name, pawl.Grant("job", 7))
-        pawl.fenced_replace(draft.name, "file", pawl.Grant("job", 7))
-        print("late", file=draft, flush=True)
-        assert not os.listdir(other)
-    assert Path("file").read_text() == "finished\n"
