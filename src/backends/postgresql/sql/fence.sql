@@ -55,15 +55,19 @@ CREATE OR REPLACE FUNCTION pawl.limit_idle_time() RETURNS text LANGUAGE sql AS $
     THEN pg_catalog.set_config('idle_in_transaction_session_timeout', @FENCE_IDLE_TIMEOUT@, true) END
 $$;
 
--- Waits for the exclusive lock of a fence.
-CREATE OR REPLACE FUNCTION pawl.fence_wait(lock_name text) RETURNS void
-LANGUAGE plpgsql AS $$
+-- Waits for the advisory lock of a fence.
+CREATE OR REPLACE FUNCTION pawl.fence_wait(lock_name text, shared boolean DEFAULT false)
+RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
   caller_timeout text := current_setting('lock_timeout');
 BEGIN
   PERFORM set_config('lock_timeout', coalesce(nullif(caller_timeout, '0'), @FENCE_LOCK_TIMEOUT@),
     true);
-  PERFORM pg_advisory_xact_lock(pawl.fence_key(lock_name));
+  IF shared THEN
+    PERFORM pg_advisory_xact_lock_shared(pawl.fence_key(lock_name));
+  ELSE
+    PERFORM pg_advisory_xact_lock(pawl.fence_key(lock_name));
+  END IF;
   PERFORM set_config('lock_timeout', caller_timeout, true);
 EXCEPTION
   WHEN lock_not_available THEN
@@ -129,10 +133,12 @@ END $$;
 CREATE OR REPLACE FUNCTION pawl.fence_check(lock_name text, claimed bigint, lock_service text)
 RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
-  ignored text := pg_advisory_xact_lock_shared(pawl.fence_key(lock_name));
   fence pawl.fences;
   refusal text;
 BEGIN
+  IF NOT pg_try_advisory_xact_lock_shared(pawl.fence_key(lock_name)) THEN
+    PERFORM pawl.fence_wait(lock_name, shared => true);
+  END IF;
   SELECT * INTO fence FROM pawl.fences f WHERE f.lock = lock_name;
   refusal := pawl.fence_refusal(fence, claimed, lock_service);
   IF refusal IS NOT NULL THEN
