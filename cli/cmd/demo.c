@@ -388,9 +388,8 @@ static void choose_storage(struct demo *demo) {
 }
 
 static void remove_storage(const struct demo *demo) {
-    static const char *const names[] = {"balance",
-
-                                        ".pawl-draft.0", (".pawl-fences/" ENCODED_ACCOUNT),
+    static const char *const names[] = {"balance", ".pawl-draft.0",
+                                        (".pawl-fences/" ENCODED_ACCOUNT),
                                         ".pawl-fences/.gitignore", ".pawl-fences"};
 
     for (size_t i = 0; i < sizeof names / sizeof *names; i++) {

@@ -124,6 +124,23 @@ static int count_after_dashes(int argc, char **argv) {
     return -1;
 }
 
+/* The operands after FILE must be exactly the arguments after "--". Otherwise an empty variable or
+ * an unquoted space could empty the file, or run the wrong program. Returns 0 or an exit code. */
+static int check_command(char **command, int n_after_dashes) {
+    int n = 0;
+    while (command[n])
+        n++;
+
+    if (n_after_dashes == 0)
+        return log_error(EXIT_FAILED, NULL, "fence write: CMD is missing after --");
+    if (n < n_after_dashes)
+        return log_error(EXIT_FAILED, NULL, "fence write: FILE is missing before --");
+    if (n > 0 && n != n_after_dashes)
+        return log_error(EXIT_FAILED, NULL,
+                         "fence write: extra operand '%.200s'; put -- before a command", *command);
+    return 0;
+}
+
 static int cmd_write(int argc, char **argv) {
     const struct subcommand subcommand = {
         .name = "fence write",
@@ -131,9 +148,10 @@ static int cmd_write(int argc, char **argv) {
                  "pawl fence write FILE [options] < CONTENT\n\n"
                  "Replaces FILE with the output of CMD, atomically and durably, if CMD exits with\n"
                  "0 and the token is current. Without CMD, the content is standard input.\n"
-                 "The lock must have sealed the directory: pawl run --seal DIR NAME "
-                 "...\n\n" WRITE_OPTIONS_HELP "\nExit: 0 written; the status of CMD if it fails "
-                                              "(126, 127: it cannot be run);\n" WRITE_EXIT_HELP,
+                 "The token must have sealed the directory, with pawl run --seal DIR or, if it\n"
+                 "came from elsewhere, with pawl fence exec DIR.\n"
+                 "\n" WRITE_OPTIONS_HELP
+                 "\nExit: the status of CMD (126, 127: it cannot be run), or\n" WRITE_EXIT_HELP,
         .min_operands = 1,
         .operands = "FILE",
     };
@@ -142,14 +160,10 @@ static int cmd_write(int argc, char **argv) {
     int code = parse_write(subcommand, argc, argv, &request);
     if (code != PARSE_CONTINUE) return code;
 
-    /* `FILE -- $EMPTY` must not empty the file, and `FILE OTHER` must not run a program. */
     const char *path = argv[1];
     char **command = argv + 2;
-    if (n_after_dashes == 0)
-        return log_error(EXIT_FAILED, NULL, "fence write: CMD is missing after --");
-    if (n_after_dashes < 0 && *command)
-        return log_error(EXIT_FAILED, NULL,
-                         "fence write: extra operand '%.200s'; put -- before a command", *command);
+    code = check_command(command, n_after_dashes);
+    if (code) return code;
 
     pawl_error error = PAWL_ERROR_INIT;
     pawl_draft *draft;

@@ -42,7 +42,7 @@ static const char usage[] =
     "  -E N                   exit with N instead of 123 (busy) and 124 (timed out)\n"
     "  -t, --ttl 15s          how long the lock outlives a dead holder (not for file:)\n"
     "      --max-hold DUR     treat the lock as lost after this long\n"
-    "      --seal DIR|URL     raise the fence there before reporting the lock; repeatable\n"
+    "      --seal DIR|URL     raise the fence there before reporting the lock; once per store\n"
     "      --for correctness  require --seal if the service may grant a lock twice\n"
     "      --metrics-dir DIR  write counters for the Prometheus textfile collector\n"
     "      --label TEXT       a description of this holder, shown by pawl who\n"
@@ -97,6 +97,7 @@ static const char *code_name(int code) {
                                         "lost",    "unreachable", "denied",  "unsafe",
                                         "invalid", "unsupported", "internal"};
     if (code == PAWL_ETICKET) return "ticket";
+    if (code >= PAWL_GSTALE) return code == PAWL_GSTALE ? "stale" : "unsafe";
     return code >= 0 && code <= PAWL_EINTERNAL ? names[code] : "unknown";
 }
 

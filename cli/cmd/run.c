@@ -37,7 +37,7 @@ static const char usage[] =
     "      --grace 2s            time between SIGTERM and SIGKILL when pawl ends the job\n"
     "      --on-lost term|kill   the first signal to send when the lock is lost (default: term)\n"
     "      --repeat              start again whenever CMD has ended or the lock was lost\n"
-    "      --seal DIR|URL        raise the fence there before CMD starts; repeatable\n"
+    "      --seal DIR|URL        raise the fence there before CMD starts; once per store\n"
     "      --for correctness     require --seal if the service may grant a lock twice, and a\n"
     "                            confirmed release\n"
     "      --receipt FILE        append each outcome as JSON, and require a confirmed release\n"

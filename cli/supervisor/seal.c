@@ -104,6 +104,13 @@ static int run_request(struct seal *seal, int cancel_fd, pawl_error *error) {
     return code == PAWL_ETIMEOUT ? PAWL_EUNREACHABLE : code; /* the lock itself was not busy */
 }
 
+/* A set can repeat a name, whose second seal would be refused. */
+static bool is_repeated(const pawl_lock *lock, size_t index) {
+    for (size_t i = 0; i < index; i++)
+        if (strcmp(pawl_name_at(lock, i), pawl_name_at(lock, index)) == 0) return true;
+    return false;
+}
+
 int seal_apply(struct seal *seal, const pawl_lock *lock, pid_t worker, const char *command,
                int cancel_fd, pawl_error *error) {
     if (!seal) return PAWL_OK;
@@ -115,6 +122,8 @@ int seal_apply(struct seal *seal, const pawl_lock *lock, pid_t worker, const cha
 
     for (int store = 0; store < seal->n_stores; store++) {
         for (size_t i = 0; pawl_name_at(lock, i); i++) {
+            if (is_repeated(lock, i)) continue;
+
             request->store = seal->stores[store];
             request->token = pawl_token_at(lock, i);
             snprintf(request->name, sizeof request->name, "%s", pawl_name_at(lock, i));
