@@ -112,7 +112,7 @@ _pawl() {
     local acquire="-n --nb --nonblock --nonblocking --nowait $wait -s --shared -x -e --exclusive -E --conflict-exit-code --max-hold --slots --also --ticket"
     case $subcommand in
     run) options="$general $service $lock --json $acquire -o --close --grace --on-lost --hold-at-least --repeat --receipt --metrics-dir --seal --once-per --period-offset --rerun" ;;
-    hold) options="$general $service $lock --json $acquire -d --detach --hand-over --metrics-dir" ;;
+    hold) options="$general $service $lock --json $acquire -d --detach --hand-over --metrics-dir --seal" ;;
     release) options="$general $service --json --ticket" ;;
     version) options="$general --json" ;;
     who | ls) options="$general $service --json $wait --slots" ;;

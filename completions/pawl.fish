@@ -67,7 +67,7 @@ complete -c pawl -n '__pawl_using run' -s o -l close -d 'accepted for compatibil
 complete -c pawl -n '__pawl_using run' -l repeat -d 'restart the command when it ends'
 complete -c pawl -n '__pawl_using run' -l receipt -r -F -d 'append a line of JSON'
 complete -c pawl -n '__pawl_using run hold' -l metrics-dir -x -a '(__fish_complete_directories)' -d 'directory for Prometheus metrics'
-complete -c pawl -n '__pawl_using run' -l seal -x -d 'raise a fence before the command starts'
+complete -c pawl -n '__pawl_using run hold' -l seal -x -d 'raise a fence before the work starts'
 
 complete -c pawl -n '__pawl_using watch' -l every -x -d 'polling interval'
 complete -c pawl -n '__pawl_using break' -l now -d 'free the lock immediately'
