@@ -3,9 +3,10 @@ from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack
 from statistics import median
 
+from fence import fence
 from libraries import LANGUAGES, MYSQL_LIBRARIES
 from processes import BACKENDS, pawl_bench, progress, start_worker
-from targets import fence, targets
+from targets import targets
 
 # Pairs of callers and RTT in milliseconds. The table's points are measured repeatedly.
 TABLE_POINTS = [(1, 0), (100, 1)]

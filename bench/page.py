@@ -35,6 +35,10 @@ COLUMNS = {
     "wait_max_us": ("longest wait, µs", ",.0f"),
     "acquire_ms": ("time to acquire, ms", ",.0f"),
     "bytes_per_lock": ("bytes per lock", ",.0f"),
+    "transaction": ("transaction", ""),
+    "unfenced_ops_s": ("unfenced cycles/s", ",.0f"),
+    "sealed_ratio": ("seal and fence, ratio", ".2f"),
+    "transaction_lock_ratio": ("`pawl.lock`, ratio", ".2f"),
 }
 
 TABLES = {
@@ -48,6 +52,7 @@ TABLES = {
     "burst": "library acquire_ms versus",
     "memory": "library bytes_per_lock",
     "hold": "backend locks lost bytes_per_lock acquire_ms ops_s server_cpu_percent connections",
+    "fence": "transaction unfenced_ops_s sealed_ratio transaction_lock_ratio",
 }
 
 # The keys that "Where pawl loses" compares. Lower is better, except for throughput.
@@ -125,7 +130,7 @@ def targets_text(rows):
 
 
 def section_text(section, rows):
-    if section in ("fence", "targets"):
+    if section == "targets":
         return targets_text(rows)
 
     parts = [f"**Failed on {row['backend']}:** {row['error']}" for row in rows if "error" in row]

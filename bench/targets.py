@@ -18,12 +18,12 @@ from processes import PROGRAMS, Failure, child, pawl_bench, progress, read_line,
 PAWL = PROGRAMS / "cli/pawl"
 PROBE = PROGRAMS / "bench/c/probe"
 RELATIONS = {"<": operator.lt, "≤": operator.le, "≥": operator.ge}
-MEASUREMENTS = {"targets": [], "fence": []}  # by section
+MEASUREMENTS = []
 
 
-def target(*declared, section="targets"):
+def target(*declared):
     """Declares the targets of a function, each as (description, relation, limit)."""
-    return lambda function: MEASUREMENTS[section].append((function, declared))
+    return lambda function: MEASUREMENTS.append((function, declared))
 
 
 def output(*command):
@@ -176,47 +176,6 @@ def listing(session):
     yield max(durations)
 
 
-@target(("1 row, throughput ratio", "≥", 0.55),
-        ("the same with `fsync`", "≥", 0.55),
-        ("100 rows, throughput ratio", "≥", 0.65), section="fence")
-def protected_table(session):
-    clients = 8
-    pairs, seconds = (1, 1) if session.quick else (5, 2)
-
-    with start_service("postgresql") as service, tempfile.NamedTemporaryFile("w") as script:
-        def sql(*statements):
-            output("psql", "-X", "-vON_ERROR_STOP=1", service["url"],
-                   *(f"--command={one}" for one in statements))
-
-        def rate(table, rows):
-            fence = r"\; SELECT pawl.fence('lock_:client_id', :token)" if table == "fenced" else ""
-            Path(script.name).write_text(
-                f"\\set token :token + 1\nBEGIN{fence};\n"
-                f"UPDATE {table}_:client_id SET n = n + 1 WHERE id BETWEEN 1 AND {rows};\n"
-                "COMMIT;\n")
-            report = output("pgbench", "-n", f"-c{clients}", f"-j{clients}", f"-T{seconds}",
-                            f"-Dtoken={time.time_ns() // 1000}", "-f", script.name, service["url"])
-            return float(re.search(r"tps = (\S+)", report)[1])
-
-        def paired_ratio(pair, rows):
-            order = ("plain", "fenced") if pair % 2 else ("fenced", "plain")
-            rates = {table: rate(table, rows) for table in order}
-            return rates["fenced"] / rates["plain"]
-
-        # A lock has one holder at a time, so each client has its own lock and its own tables.
-        output(PAWL, "init", service["url"])
-        for client in range(clients):
-            for table in (f"plain_{client}", f"fenced_{client}"):
-                sql(f"CREATE TABLE {table} (id int PRIMARY KEY, n int) WITH (fillfactor = 50)",
-                    f"INSERT INTO {table} SELECT generate_series(1, 10000), 0",
-                    f"VACUUM ANALYZE {table}")
-            sql(f"SELECT pawl.protect('fenced_{client}', 'lock_{client}')")
-
-        for rows, fsync in (1, "off"), (1, "on"), (100, "off"):
-            sql(f"ALTER SYSTEM SET fsync = {fsync}", "SELECT pg_reload_conf()")
-            yield median(paired_ratio(pair, rows) for pair in range(pairs))
-
-
 @target(("`./run` with nothing to build, ms", "<", 333),
         ("`pawl demo`, s", "<", 5))
 def commands(_):
@@ -234,9 +193,9 @@ def semaphores(session):
                     rtt="2ms", tries=1, seconds=4 * session.seconds)["busy_percent"]
 
 
-def check_targets(section, session):
-    for function, declared in MEASUREMENTS[section]:
-        progress(f"{section}: {function.__name__}")
+def targets(session):
+    for function, declared in MEASUREMENTS:
+        progress(f"targets: {function.__name__}")
         rows = [{"target": name, "limit": f"{relation} {limit:,}", "met": False}
                 for name, relation, limit in declared]
         try:
@@ -247,11 +206,3 @@ def check_targets(section, session):
             for row in rows:
                 row.update(error=str(failure))
         yield from rows
-
-
-def targets(session):
-    return check_targets("targets", session)
-
-
-def fence(session):
-    return check_targets("fence", session)
