@@ -5,7 +5,7 @@ Workers contend for one lock and increment one fenced balance. Each is paused an
 its read and its write. No update may be lost, and the write after each pause must be rejected.
 
 A worker receives the word "contend" and the two URLs, and repeats these steps:
-1. Acquire the lock "balance" with a TTL of 1 s.
+1. Acquire the lock "balance" with a TTL of 1 s, and seal the database. Start again if that fails.
 2. Read the amount in a transaction that starts with the lock's fence, and commit.
 3. Print "read TOKEN" and wait for a line on standard input.
 4. In a new fenced transaction, store the amount plus one and add a row to the ledger.

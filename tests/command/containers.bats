@@ -104,7 +104,8 @@ needs_seccomp() { "$DENY_SYSCALL" close_range true || skip "needs seccomp filter
         install -d $call
         export PAWL_URL=file:$PWD/$call
         "$DENY_SYSCALL" $call "$PAWL_BIN" run --once-per 24h --seal $call first true
-        "$DENY_SYSCALL" $call "$PAWL_BIN" fence write $call/r --lock n --token 5 </dev/null
+        PAWL_NAME=n PAWL_TOKEN=5 "$DENY_SYSCALL" $call "$PAWL_BIN" fence exec $call -- \
+            "$PAWL_BIN" fence write $call/r </dev/null
 
         # A client that cannot see the counter's creation time must not take it for a copy.
         "$PAWL_BIN" run n true
@@ -193,7 +194,8 @@ needs_seccomp() { "$DENY_SYSCALL" close_range true || skip "needs seccomp filter
     install -d own
     for token in 5 6; do
         "$DENY_SYSCALL" --kill fchown "$PAWL_BIN" run -u file:own --once-per 24h --seal own n true
-        "$DENY_SYSCALL" --kill fchown "$PAWL_BIN" fence write own/r --lock m --token $token </dev/null
+        PAWL_NAME=m PAWL_TOKEN=$token "$DENY_SYSCALL" --kill fchown "$PAWL_BIN" fence exec own -- \
+            "$PAWL_BIN" fence write own/r </dev/null
     done
 }
 

@@ -9,7 +9,15 @@ setup() {
 }
 teardown() { users_teardown; }
 
-put() { as-user "$1" timeout 30 pawl fence write --lock job --token 7 "$2/r" <<<data; }
+# These take a user ID and a directory.
+seal() { as-user "$1" timeout 30 pawl fence exec --lock job --token 7 "$2" -- true; }
+write() { as-user "$1" timeout 30 pawl fence write --lock job --token 7 "$2/r" <<<data; }
+put() { seal "$@" && write "$@"; }
+
+both_fail() { # STATUS UID DIRECTORY
+    run "-$1" seal "$2" "$3"
+    run "-$1" write "$2" "$3"
+}
 
 # plant KIND PATH: creates a file or link as an attacker could in a shared directory.
 plant() {
@@ -50,21 +58,22 @@ plant() {
 # Guarantees: fence-16
 @test "fences and receipts refuse files that another user planted" {
     for kind in file fifo symlink hardlink; do
-        for target in r .pawl-fences; do
-            plant $kind public/$target
-            run -119 put 0 public
-            rm public/$target
-        done
+        plant $kind public/r
+        run -119 write 0 public
+        rm public/r
+        plant $kind public/.pawl-fences
+        both_fail 119 0 public
+        rm public/.pawl-fences
         plant $kind public/receipt
         run -119 as-user 0 timeout 30 pawl run --receipt public/receipt job true
     done
 
     as-user 4001 mkdir public/.pawl-fences
-    run -119 put 0 public
+    both_fail 119 0 public
     put 0 group
     for kind in fifo symlink hardlink; do
         plant $kind group/.pawl-fences/job
-        run -119 put 0 group
+        both_fail 119 0 group
     done
     [ "$(<protected)" = precious ]
 }
@@ -75,7 +84,7 @@ plant() {
     install -d -m 755 -o 4002 data/sub public/sub
     put 0 data
     chmod 755 data
-    run -120 put 4002 data/sub
+    both_fail 120 4002 data/sub
     assert_output_contains "/data/.pawl-fences/job: Permission denied"
 
     put 0 public
@@ -84,7 +93,7 @@ plant() {
 
 @test "fences refuse a directory in which anyone can remove files" {
     mkdir -m 777 open
-    run -119 put 0 open
+    both_fail 119 0 open
     [ -z "$(ls -A open)" ]
 }
 
@@ -92,7 +101,7 @@ plant() {
     mkdir private
     as-user 4001 ln -s ../private public/link
     run -119 pawl run -u file:public/link job true
-    run -119 put 0 public/link
+    both_fail 119 0 public/link
     [ -z "$(ls -A private)" ]
 }
 

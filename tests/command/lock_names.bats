@@ -175,8 +175,8 @@ has_waiters() { pawl who --json ./job | jq -e ".waiting | length == $1"; }
     mkdir locks
     ln -s locks alias
     old=$(pawl run --seal . ./alias/job printenv PAWL_TOKEN)
-    pawl run "$PWD/locks/job" pawl fence write r <<<one
-    pawl run ./alias/../locks/job pawl fence write --lock ./alias/job r <<<two
+    pawl run --seal . "$PWD/locks/job" pawl fence write r <<<one
+    pawl run --seal . ./alias/../locks/job pawl fence write --lock ./alias/job r <<<two
     run -121 pawl fence write --lock "$PWD/locks/job" --token "$old" r <<<stale
 
     run -125 pawl run ./locks/job pawl run -n ./alias/job true

@@ -190,7 +190,7 @@ fails() {
     pawl release "$handle"
     pawl run -u "$url" --once-per 24h job true
     pawl fence reset "$url" job --to 1
-    pawl fence prune "$url" --older-than 1d
+    pawl fence prune "$url" -u "$url" --older-than 1d
 }
 
 @test "a Unix socket and a first login without TLS work" {
@@ -203,7 +203,7 @@ fails() {
 
 # Guarantees: mysql-5
 @test "a seal raises the SQL fence, waits for a fenced transaction, and reports a stale token" {
-    fence() { echo "UPDATE pawl_fence SET uses = uses + 1 WHERE name = 'bank'"; }
+    fence() { echo "SELECT token INTO @token FROM pawl_fence WHERE name = 'bank' LOCK IN SHARE MODE"; }
     old=$(token --seal "$PAWL_URL" bank)
     sql 'CREATE TABLE account (balance INT)'
 

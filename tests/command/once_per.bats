@@ -308,6 +308,7 @@ EOF
     daily -u "$PAWL_TEST_POSTGRESQL" order:2 true
     sql -c "UPDATE pawl.periods SET changed_at = now() - interval '73 h' WHERE lock = 'order:1'"
 
+    sql -c "SELECT pawl.seal('customer:' || n, 1) FROM generate_series(1, 100) n"
     sql -c BEGIN -c "SELECT pawl.fence('customer:' || n, 1) FROM generate_series(1, 100) n" \
         -c "\\! pawl run --once-per 24h -u '$PAWL_TEST_POSTGRESQL' order:3 true && touch ran"
     [ -e ran ]

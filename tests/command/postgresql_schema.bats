@@ -102,7 +102,7 @@ refuses() { # TEXT ARGUMENT...
     pawl fence show "$app" l
     [ "$(finding P14 "$app")" = "ok: the schema's owner and app" ]
     run -120 pawl fence reset "$app" l --to 1
-    run -120 pawl fence prune "$app" --older-than 0 --ignore-locks
+    run -120 pawl fence prune "$app" --older-than 0s --ignore-locks
     run -120 pawl fence show "$stranger"
 
     run -125 pawl init "$owner" --grant missing
@@ -360,7 +360,7 @@ refuses() { # TEXT ARGUMENT...
     pawl init "$owner"
     sql "$owner" "CREATE TABLE $table (id int);
         SELECT pawl.protect('$table', expression => '''all'' -- note');
-        SELECT pawl.fence('all', 200); INSERT INTO $table VALUES (1)"
+        SELECT pawl.seal('all', 200), pawl.fence('all', 200); INSERT INTO $table VALUES (1)"
     fails_with "unfenced write" "$owner" "DELETE FROM $table"
 }
 

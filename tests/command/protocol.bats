@@ -160,6 +160,7 @@ assert_quorum_matches() {
 @test "pawl.fence returns the documented results" {
     [ -n "${PAWL_TEST_POSTGRESQL-}" ] || skip "no PostgreSQL"
     pawl init -q "$PAWL_TEST_POSTGRESQL"
+    psql -qX "$PAWL_TEST_POSTGRESQL" -c "SELECT pawl.seal('acct', 1596043852633178, 'redis')"
     while IFS='|' read -r arguments expected; do
         reply=$(psql -qAtX -v VERBOSITY=sqlstate "$PAWL_TEST_POSTGRESQL" -c "SELECT pawl.fence($arguments)" 2>&1) || true
         [[ $reply == "$expected" || $reply == *" $expected" ]] || { echo "$arguments: got $reply, expected $expected" && return 1; }

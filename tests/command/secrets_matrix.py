@@ -66,6 +66,7 @@ COMMANDS = {
         "pawl fence show . URL",
         "pawl fence write NAME --lock URL --token 1",
         "pawl fence write URL --lock NAME --token 1",
+        "env PAWL_URL=URL pawl fence write NAME --lock NAME --token 1 -- URL",
         "env PAWL_URL=URL pawl fence exec . --lock NAME --token 1 --by URL -- env",
         "env PAWL_URL=URL pawl run -u file:. NAME env",
     ],
@@ -78,7 +79,7 @@ COMMANDS = {
         "pawl doctor --json -w 100ms URL",
         "pawl doctor --acl URL",
         "pawl fence show -v URL r",
-        "pawl fence prune -v -w 100ms URL --older-than 1d",
+        "pawl fence prune -v -w 100ms URL -u URL --older-than 1d",
     ],
 }
 

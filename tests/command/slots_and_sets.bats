@@ -253,6 +253,7 @@ EOF
         pawl run gpu pawl run --for correctness --slots 2 --seal state gpu true
 
         run -121 pawl fence write --lock 'gpu#2' --token "$old_token" state/2 </dev/null
+        pawl fence exec --lock gpu --token "$old_token" state -- true
         pawl fence write --lock gpu --token "$old_token" state/1 </dev/null
     done
 }

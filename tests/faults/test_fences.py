@@ -60,7 +60,7 @@ class MySQLStore:
         self.url = self.server.url
 
     def add_old(self, names, service):
-        rows = [f"('{name}', 7, NULLIF('{service}', ''), 0, 1)" for name in names]
+        rows = [f"('{name}', 7, NULLIF('{service}', ''), 1)" for name in names]
         self.server("".join(f"INSERT INTO pawl_fence VALUES {','.join(rows[i:i + 10000])};"
                             for i in range(0, len(rows), 10000)))
 
@@ -131,7 +131,48 @@ def test_a_seal_refuses_stale_local_and_damaged_tokens_until_a_reset(store):
     assert "damaged token" in seal(locks, 119)
     assert show(store)[name]["token"] == token
 
-    wait_until(lambda: prune(store, "--older-than", "0", "--ignore-locks")["removed"] == 1)
+    wait_until(lambda: prune(store, "--older-than", "0s", "--ignore-locks")["removed"] == 1)
+
+
+def twin_services():
+    """Return the URLs of two lock services that issue the same tokens."""
+    urls, token = [Redis().url, Redis().url], int(time.time() + 3600) * 10**6
+    for url in urls:
+        pawl("token", "advance", url, "--to", token)
+    return urls
+
+
+# Guarantees: fence-13
+def test_only_one_of_two_grants_with_the_same_token_can_seal(store):
+    first, second = twin_services()
+    for subcommand, *command in ["run", "touch", "ran"], ["hold", "-d"]:
+        pawl("run", "-u", first, "--seal", store.url, "job", "true")
+        output = pawl(subcommand, "-u", second, "--seal", store.url, "job", *command, status=121)
+        assert "has already sealed" in output
+        pawl("who", "-u", second, "job", status=1)
+    assert not os.path.exists("ran")
+
+    [held] = pawl_json("hold", "-d", "--for", "correctness", "-u", second, "--seal", store.url, "job")
+    pawl("release", held["handle"])
+    assert show(store)["job"]["token"] == held["token"]
+
+
+# Guarantees: fence-17
+def test_an_enclosing_fence_refuses_the_second_grant_with_a_token():
+    first, second = twin_services()
+    os.makedirs("data/a")
+    os.makedirs("data/b")
+    for winner, loser in ("data", "data/a"), ("data/a", "data"), ("data/a", "data/b"):
+        pawl("run", "-u", first, "--seal", winner, "job", "true")
+        output = pawl("run", "-u", second, "--seal", loser, "job", "true", status=121)
+        assert "has already sealed" in output
+
+
+def test_a_lock_may_be_named_twice_but_a_database_may_not(store):
+    run = "run", "-u", "file:.", "--seal", store.url
+    pawl(*run, "--also", "job", "job", "true")
+    if not isinstance(store, Directory):
+        assert "names the store twice" in pawl(*run, "--seal", store.url, "job", "true", status=121)
 
 
 # Guarantees: fence-18
@@ -171,13 +212,12 @@ def test_prune_does_not_wait_for_a_transaction(kind):
     if kind is PostgreSQLStore:
         db = store.server.connect()
         db("BEGIN; SELECT pawl.fence('busy', 7)")
-        assert prune(store)["elsewhere"] == 3  # nobody has named the lock service
     else:
         import pymysql
 
         db = pymysql.connect(host="127.0.0.1", port=store.server.port, user="pawl",
                              password="secret", database="test")
-        db.query("UPDATE pawl_fence SET uses = 1 WHERE name = 'busy'")
+        db.query("SELECT token FROM pawl_fence WHERE name = 'busy' LOCK IN SHARE MODE")
 
     assert prune(store, "--ignore-locks")["removed"] == 2
     assert set(show(store)) == {"busy"}

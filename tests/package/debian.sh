@@ -57,7 +57,7 @@ create_root() {
 
 use_lock_and_fence() { # LOCK_URL DIRECTORY
     in_root mkdir "$2"
-    echo data | in_root pawl run -u "$1" job -- pawl fence write "$2/file"
+    in_root pawl run -u "$1" --seal "$2" job -- pawl fence write "$2/file" -- echo data
     assert_fails_with "stale token" pawl fence write "$2/file" --lock job --token 1 </dev/null
     [ "$(in_root cat "$2/file")" = data ]
     echo "ok: ${1%%:*} lock with a fence"

@@ -1,10 +1,15 @@
 /* The arguments and errors of pawl_fence.h. The statements run on real servers in other tests. */
 #include "pawl_fence.h"
 #include <setjmp.h>
+#include <signal.h>
 #include <stdarg.h>
 #include <stddef.h>
 #include <stdint.h>
+#include <stdlib.h>
 #include <string.h>
+#include <sys/resource.h>
+#include <sys/stat.h>
+#include <unistd.h>
 #include <cmocka.h>
 
 #define COUNT(array) (sizeof(array) / sizeof *(array))
@@ -99,12 +104,52 @@ static void test_classifies_wrapped_errors(void **state) {
     assert_int_equal(pawl_fence_classify(NULL, &error), PAWL_OK);
 }
 
+static void test_a_failed_or_published_draft_can_only_be_closed(void **state) {
+    (void)state;
+    char directory[] = "/tmp/pawl-draft-XXXXXX";
+    pawl_grant grant = make_grant("a", 7, "file");
+    pawl_draft *drafts[3];
+    assert_non_null(mkdtemp(directory));
+    assert_int_equal(chdir(directory), 0);
+    for (size_t i = 0; i < COUNT(drafts); i++) {
+        assert_int_equal(pawl_draft_open("file", &grant, NULL, &drafts[i], NULL), PAWL_OK);
+        assert_int_equal(pawl_draft_write(drafts[i], "abc", i + 1, NULL), PAWL_OK);
+    }
+
+    /* The first draft is refused, the second is published, and the third runs out of space. */
+    assert_int_equal(pawl_draft_publish(drafts[0], NULL), PAWL_EINVALID);
+    assert_int_equal(pawl_seal_directory(".", &grant, PAWL_SEAL_STRICT, NULL, NULL), PAWL_OK);
+    assert_int_equal(pawl_draft_publish(drafts[1], NULL), PAWL_OK);
+
+    struct rlimit limit;
+    signal(SIGXFSZ, SIG_IGN);
+    getrlimit(RLIMIT_FSIZE, &limit);
+    setrlimit(RLIMIT_FSIZE, &(struct rlimit){4, limit.rlim_max});
+    int code = pawl_draft_write(drafts[2], "def", 3, NULL);
+    setrlimit(RLIMIT_FSIZE, &limit);
+    assert_int_equal(code, PAWL_EUNREACHABLE);
+
+    for (size_t i = 0; i < COUNT(drafts); i++) {
+        assert_int_equal(pawl_draft_write(drafts[i], "x", 1, NULL), PAWL_EINVALID);
+        assert_int_equal(pawl_draft_publish(drafts[i], NULL), PAWL_EINVALID);
+        pawl_draft_close(drafts[i]);
+    }
+
+    struct stat file;
+    assert_int_equal(stat("file", &file), 0);
+    assert_int_equal(file.st_size, 2);
+    assert_int_equal(system("rm -r file .pawl-fences"), 0);
+    assert_int_equal(chdir("/"), 0);
+    assert_int_equal(rmdir(directory), 0); /* no draft is left */
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_refuses_bad_arguments),
         cmocka_unit_test(test_statements_look_like_no_placeholder_or_refusal),
         cmocka_unit_test(test_lua_keeps_the_shebang_and_the_hash_slot),
         cmocka_unit_test(test_classifies_wrapped_errors),
+        cmocka_unit_test(test_a_failed_or_published_draft_can_only_be_closed),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

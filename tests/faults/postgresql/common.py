@@ -142,10 +142,16 @@ class Writer:
     def __getattr__(self, name):
         return getattr(self.connection, name)
 
+    def seal(self, token, *locks):
+        for lock in locks or ["l"]:
+            self(f"SELECT pawl.seal($${lock}$$, {token})")
+
     def begin(self, token):
+        """Begin a fenced transaction. The token must have sealed."""
         self(f"BEGIN; SELECT pawl.fence('l', {token})")
 
     def accepted(self, token, sql):
+        self.seal(token)
         self.begin(token)
         self(f"{sql}; COMMIT")
 
@@ -160,3 +166,6 @@ class Writer:
 
     def stale(self, token):
         self.refused(f"SELECT pawl.fence('l', {token})", "PW001", "pawl: stale token ")
+
+    def unsealed(self, token):
+        self.refused(f"SELECT pawl.fence('l', {token})", "PW010", "pawl: unsealed token ")

@@ -40,8 +40,48 @@ def test_each_refusal_has_its_own_error(db, writer):
     assert db(FENCES) == "l8"
 
 
-def test_only_a_committed_call_raises_the_fence(writer):
-    writer("BEGIN; SELECT pawl.fence('l', 9); ROLLBACK")
+def test_check_neither_creates_nor_raises_the_fence(db, writer):
+    for level in LEVELS:
+        writer(f"{SET_LEVEL} {level}; DELETE FROM pawl.fences")
+        writer.fails("SELECT pawl.fence('l', 7)", "PW010", "the seal option")
+        writer.seal(6)
+        writer.unsealed(7)
+        assert db(FENCES) == "l6"
+
+
+# Guarantees: fence-7
+def test_check_does_not_restore_a_fence_that_was_removed_after_its_snapshot(db, writer):
+    for level in LEVELS:
+        writer.seal(7)
+        writer(f"BEGIN ISOLATION LEVEL {level}; TABLE a")
+        db("DELETE FROM pawl.fences")
+        writer.fails("SELECT pawl.fence('l', 7)", "PW010", "pawl: unsealed token ")
+        writer("COMMIT")
+        assert not db(FENCES)
+
+
+# Guarantees: fence-7
+def test_strict_seal_refuses_an_equal_token_also_after_a_wait(db, writer):
+    for token in 7, 8:  # The first creates the fence, and the second raises it.
+        seal = f"SELECT pawl.seal('l', {token}, is_strict => true)"
+        db(f"BEGIN; {seal}")
+        db.start_blocked(writer, seal)
+        db("COMMIT")
+        assert writer.receive() == "PW001"
+        writer.fails(seal, "PW001", "has already sealed")
+
+
+# Guarantees: fence-10
+def test_seal_alone_permits_no_write(writer):
+    writer.unfenced("SELECT pawl.seal('l', 7); UPDATE a SET v = 1")
+    writer.seal(7)
+    writer.unfenced("UPDATE a SET v = 1")
+
+
+def test_only_a_committed_seal_raises_the_fence(writer):
+    writer("BEGIN; SELECT pawl.seal('l', 9); ROLLBACK")
+    writer.unsealed(9)
+    writer.seal(1, "other")
     writer.accepted(8, "SELECT pawl.require_fence('l'), pawl.fence('other', 1)")
     writer.stale(7)
 
@@ -89,7 +129,7 @@ def test_timed_out_reset_has_no_later_effect(db, writer):
 def test_later_holder_waits_and_cannot_be_starved(db, writer):
     latecomer = db.connect()
     db("SELECT pawl.seal('l', 1)")
-    for token, call in enumerate(["fence('l', 2)", "seal('l', 3)", "lock('l')"], 1):
+    for token, call in enumerate(["seal('l', 2)", "seal('l', 3, NULL, true)", "lock('l')"], 1):
         fence = f"SELECT pawl.fence('l', {token})"
         writer.begin(token)
         db("BEGIN")
@@ -105,12 +145,13 @@ def test_later_holder_waits_and_cannot_be_starved(db, writer):
 
 # Guarantees: fence-8
 def test_seal_names_the_transaction_that_blocks_it(db, writer):
+    writer.seal(7)
     writer.begin(7)
     db("SET lock_timeout = 20")
     db.admin.fails("SELECT pawl.seal('l', 8)", "55P03", f"process {writer.pid},")
 
     writer("PREPARE TRANSACTION 'old'")
-    db.admin.fails("SELECT pawl.fence('l', 9)", "55P03", "prepared transaction 'old'")
+    db.admin.fails("SELECT pawl.seal('l', 9)", "55P03", "prepared transaction 'old'")
     writer("ROLLBACK PREPARED 'old'")
     db("SELECT pawl.seal('l', 9)")
 
@@ -119,19 +160,23 @@ def test_seal_names_the_transaction_that_blocks_it(db, writer):
 @pytest.mark.slow
 def test_fence_limits_idle_time_and_waits(db, writer):
     show_idle = "SHOW idle_in_transaction_session_timeout"
+    writer.seal(7)
     for call in "fence('l', 7)", "lock('unused')":
         assert writer(f"BEGIN; SELECT pawl.{call}; {show_idle}") == "1min"
         assert writer(f"COMMIT; {show_idle}") == "0"
 
     writer("SET idle_in_transaction_session_timeout = '1h'")
-    writer.begin(8)
+    writer("BEGIN; SELECT pawl.seal('l', 8), pawl.fence('l', 8)")
     assert writer(show_idle) == "1h"
 
-    # This is a holder that waits for its own first transaction.
-    db.admin.fails("SELECT pawl.fence('l', 8)", "55P03", "in use by an open transaction")
+    # This is a holder whose other connections wait for its own first transaction.
+    checker = Writer(db)
+    db.start_blocked(checker, "SELECT pawl.fence('l', 8)")
+    db.admin.fails("SELECT pawl.seal('l', 8)", "55P03", "in use by an open transaction")
+    assert checker.receive() == "55P03"
 
     db("BEGIN")
-    db.start_blocked(db.admin, "SELECT pawl.fence('l', 9)")
+    db.start_blocked(db.admin, "SELECT pawl.seal('l', 9)")
     writer("COMMIT")
     assert db.admin.receive() == 9
     assert db("SHOW lock_timeout") == "0"
@@ -153,7 +198,7 @@ def test_transactions_of_one_holder_do_not_disturb_each_other(db, writer):
 
 
 def test_transaction_that_waited_for_its_own_seal_blocks_no_other(db, writer):
-    writer.begin(7)
+    writer("BEGIN; SELECT pawl.seal('l', 7)")
     db("BEGIN")
     db.start_blocked(db.admin, "SELECT pawl.fence('l', 7)")
     writer("COMMIT")
@@ -162,6 +207,7 @@ def test_transaction_that_waited_for_its_own_seal_blocks_no_other(db, writer):
 
 
 def test_fenced_transactions_block_no_periodic_job_and_are_not_listed(db, writer):
+    writer.seal(7, "l", *(f"customer:{n}" for n in range(1, 501)))
     writer.begin(7)
     writer("SELECT pawl.fence('customer:' || n, 7) FROM generate_series(1, 500) n")
     pawl("run", "-u", db.url, "--once-per", "24h", "l", "true")
@@ -199,8 +245,7 @@ def race(connection, level):
     for _ in range(25):
         begin, token = f"BEGIN ISOLATION LEVEL {level}", connection("SELECT nextval('tokens')")
         try:
-            if level != "READ COMMITTED":
-                connection(f"{begin}; SELECT pawl.seal('l', {token}); COMMIT")
+            connection(f"{begin}; SELECT pawl.seal('l', {token}, NULL, true); COMMIT")
             for _ in range(3):
                 count = connection(f"{begin}; SELECT pawl.fence('l', {token});"
                                    "SELECT count(*) FROM log")
@@ -246,7 +291,38 @@ def test_transaction_lock_fences_its_transaction(db, writer):
     writer.unfenced("SAVEPOINT s; SELECT pawl.lock('l'); ROLLBACK TO s; UPDATE a SET v = 2")
 
 
+# Guarantees: fence-7
+def test_transaction_lock_seals_strictly(db, writer):
+    db("SELECT pawl.seal('l', pawl.next_token() + 1)")
+    writer.refused("SELECT pawl.lock('l')", "PW001", "has already sealed")
+
+
+def test_transaction_lock_can_be_repeated(db, writer):
+    for between in "SELECT", "UPDATE a SET v = 1":
+        db("DELETE FROM pawl.fences")
+        for _ in "without a fence", "with a fence":
+            token = writer(f"BEGIN; SELECT pawl.lock('l'); {between}; SELECT pawl.lock('l')")
+            writer("UPDATE a SET v = 2; COMMIT")
+            assert db(FENCES) == f"l{token}"
+
+
+def test_transaction_lock_creates_a_fence_only_for_a_check_of_its_own_token(db, writer):
+    token = writer("BEGIN; SELECT pawl.lock('l')")
+    writer("COMMIT")
+    writer.unsealed(token)
+    for other in "pawl.lock('l') + 1", "pawl.lock('l') / 10", "pawl.lock('m')":
+        writer.unsealed(other)
+    assert not db(FENCES)
+
+    for check in "UPDATE a SET v = 1", "SELECT pawl.fence('l', {0}), pawl.fence('l', {0})":
+        db("DELETE FROM pawl.fences")
+        token = writer("BEGIN; SELECT pawl.lock('l')")
+        writer(f"{check.format(token)}; COMMIT")
+        assert db(FENCES) == f"l{token}"
+
+
 def test_transaction_lock_is_busy_while_a_fenced_transaction_is_open(db, writer):
+    writer.seal(7)
     db("BEGIN; SELECT pawl.fence('l', 7)")
     writer.refused("SELECT pawl.lock('l', '10 ms')", "55P03", "is busy")
     assert not writer("BEGIN; SELECT pawl.try_lock('l')")
@@ -267,7 +343,7 @@ def test_transaction_locks_add_no_rows_and_no_access(db, writer):
 # Guarantees: fence-9
 def test_every_fenced_write_commits_synchronously(db, writer):
     writer("SET synchronous_commit = off")
-    for sql in ["fence('l', 8)", "fence('l', 8); UPDATE a SET v = 1", "seal('l', 9)",
+    for sql in ["seal('l', 8)", "fence('l', 8); UPDATE a SET v = 1", "seal('l', 9)",
                 "lock('l'); UPDATE a SET v = 2"]:
         position = writer(f"BEGIN; SELECT pawl.{sql}; SELECT pg_current_wal_insert_lsn()")
         writer("COMMIT")

@@ -167,11 +167,12 @@ def test_search_path_attacks_run_no_code_as_the_owner(db):
         "SELECT pawl.admit()",
         "BEGIN; SELECT pawl.lock('n'); COMMIT",
         "BEGIN; SELECT pawl.try_lock('n', '1s'); COMMIT",
-        "SELECT pawl.fence('l', 7), pawl.fence('l', 7), pawl.fence('l', 6)",
+        "SELECT pawl.seal('l', 7), pawl.fence('l', 7), pawl.fence('l', 6)",
         "SELECT pawl.seal('l', 8, 'redis')",
         f"SELECT pawl.lock('l'); {insert}",
         "SELECT pawl.fence_step('m', 8, NULL, true, 'w')",
         "SELECT pawl.update_period('l', 60, 8, 'text', false)",
+        "SELECT pawl.seal('l', 8); COMMIT;"
         f"BEGIN; SELECT pawl.fence('l', 8); {insert}; UPDATE public.kept SET n = 2; COMMIT",
     ]
     db("CREATE SEQUENCE sprung; CREATE TABLE kept (id int PRIMARY KEY, n int);"

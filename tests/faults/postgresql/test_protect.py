@@ -20,6 +20,7 @@ def version(db):
 def test_protected_table_refuses_every_write_without_its_fence(db, writer):
     db(f"{ADD_PARENT}; ALTER TABLE a ALTER p DROP DEFAULT")
     db("SET pawl.bypass = on; UPDATE a SET p = NULL WHERE id = 1")
+    writer.seal(1, "manual")
     merge = "MERGE INTO a USING (SELECT) s ON true WHEN NOT MATCHED THEN INSERT VALUES (1)"
     for sql in [
         "INSERT INTO a VALUES (3)", "INSERT INTO a VALUES (1) ON CONFLICT (id) DO UPDATE SET v = 1",
@@ -32,12 +33,14 @@ def test_protected_table_refuses_every_write_without_its_fence(db, writer):
 
 
 def test_lock_can_depend_on_the_old_and_the_new_row(db, writer):
+    writer.seal(7, "a:1", "a:3", "a:11")
+    writer.seal(5, "a:2")
     db(f"SELECT pawl.protect('a', {BY_ROW})")
     writer.refused("SELECT pawl.fence('a:1', 7); UPDATE a SET v = 1", "PW003", "lock 'a:2'")
     writer.unfenced("SELECT pawl.fence('a:1', 7); UPDATE a SET id = 3 WHERE id = 1")
     writer.unfenced("SELECT pawl.fence('a:3', 7); UPDATE a SET id = 3 WHERE id = 1")
     writer.unfenced("SELECT pawl.fence('a:11', 7); DELETE FROM a WHERE id = 1")
-    writer.unfenced("SELECT pawl.fence('a:1', 7), pawl.fence('a:2', 7); TRUNCATE a")
+    writer.unfenced("SELECT pawl.fence('a:1', 7), pawl.fence('a:2', 5); TRUNCATE a")
 
     writer("SELECT pawl.fence('a:1', 7), pawl.fence('a:2', 5), pawl.lock('a:3');"
            "UPDATE a SET v = 1; UPDATE a SET id = 3 WHERE id = 1")
@@ -65,6 +68,7 @@ def test_expression_may_use_any_column_name(db, writer):
         ("extract(year FROM date '2000-01-01') + year", "2002"),
     ]:
         db(f"""SELECT pawl.protect('"T %s"', expression => $${expression}$$)""")
+        writer.seal(7, lock)
         writer.unfenced(insert)
         writer(f"SELECT pawl.fence($${lock}$$, 7); {insert}")
 
@@ -84,6 +88,7 @@ def test_lock_name_may_have_a_nondeterministic_collation(db, writer):
 
 def test_check_of_a_row_does_not_grow_with_the_number_of_fences(db, writer):
     db(f"SELECT pawl.protect('a', {BY_ROW})")
+    db("SELECT pawl.seal('a:' || n, 7) FROM generate_series(1, 1000) n")
     writer("BEGIN; SELECT pawl.fence('a:' || n, 7) FROM generate_series(3, 1000) n;"
            "SELECT pawl.require_fence('a:' || n) FROM generate_series(3, 1000) n;"
            "INSERT INTO a SELECT generate_series(3, 1000)")
@@ -108,9 +113,9 @@ def test_cached_plan_does_not_remember_the_fence(writer):
 def test_forged_setting_cannot_lock_out_later_holders(db, writer):
     """A cascade runs as the table's owner, who may use fences."""
     db(ADD_PARENT)
-    writer("SET SESSION AUTHORIZATION app; SELECT set_config('pawl.locked', "
-           "pawl.fence_tag('l') || '=' || pawl.next_token() + 80000000000, true);"
-           "DELETE FROM parent")
+    writer.refused("SET SESSION AUTHORIZATION app; SELECT set_config('pawl.locked', "
+                   "' ' || pawl.fence_tag('l') || '=' || pawl.next_token() + 80000000000, true);"
+                   "DELETE FROM parent", "PW010", "pawl: unsealed token ")
     db("SELECT pawl.seal('l', pawl.next_token())")
 
 
@@ -135,6 +140,7 @@ def test_partitions_and_children_are_protected(db, writer):
        "CREATE TABLE p2 PARTITION OF p FOR VALUES IN (2); CREATE TABLE child () INHERITS (a)")
     writer.unfenced("INSERT INTO p2 VALUES (2)")
     writer.unfenced("TRUNCATE p1")
+    writer.seal(7, "a:1")
     writer.unfenced("SELECT pawl.fence('a:1', 7); INSERT INTO p VALUES (1); UPDATE p SET id = 2")
 
     assert db(f"SELECT {protect} AND pawl.protect('a', 'l')")
@@ -150,6 +156,7 @@ def test_partitions_and_children_are_protected(db, writer):
 
 def test_protecting_again_blocks_nobody(db, writer):
     db("SET lock_timeout = 1000")
+    writer.seal(7)
     writer("BEGIN; SELECT pawl.fence('l', 7); UPDATE a SET v = 7")
     assert db("SELECT pawl.protect('a', 'l')") is False
 
@@ -186,6 +193,7 @@ def test_bypass_needs_no_privilege_and_leaves_nothing_behind(db):
 
 def test_rows_cost_no_storage_and_no_reads(db, writer):
     db("CREATE TABLE wide (k text PRIMARY KEY); SELECT pawl.protect('wide', 'l')")
+    db("SELECT pawl.seal('l', 7)")
     writer.begin(7)
     writer("INSERT INTO wide SELECT repeat('x', 600) || generate_series(1, 5000); DELETE FROM wide")
     assert 1 <= writer("SELECT sum(seq_scan + coalesce(idx_scan, 0) + n_tup_ins) "

@@ -18,7 +18,7 @@ smoke() {
     local url pawl=/usr/local/bin/pawl
     for url; do
         # shellcheck disable=SC2046 # the emulator is one word or none
-        echo data | in_root $pawl run -u "$url" -w 60s smoke -- \
+        echo data | in_root $pawl run -u "$url" -w 60s --seal /tmp smoke -- \
             $(emulator) $pawl fence write /tmp/data || return
     done
 }

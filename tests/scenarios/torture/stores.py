@@ -11,6 +11,7 @@ import redis
 from harness.libpawl import call, library
 
 PAWL_GSTALE = 101
+PAWL_SEAL_REPEATABLE = 1
 ERRORS = sqlite3.Error, psycopg.Error, pymysql.Error, redis.RedisError
 
 
@@ -19,9 +20,9 @@ class Grant(ctypes.Structure):
                 ("service", ctypes.c_char_p)]
 
 
-def _generate(function, text, *arguments):
+def _generate(function, *arguments):
     array = ctypes.POINTER(ctypes.c_char_p)()
-    call(function, text.encode(), *arguments, ctypes.byref(array))
+    call(function, *arguments, ctypes.byref(array))
     strings = [each.decode() for each in itertools.takewhile(bool, array)]
     library.pawl_fence_free(array)
     return strings
@@ -41,23 +42,30 @@ class Store:
     def create(self):
         """On PostgreSQL and MySQL, pawl_init has already created the table of the fences."""
         if self.dialect == "sqlite":
-            self._execute("PRAGMA journal_mode = WAL", *_generate("install_sql", self.dialect))
+            self._execute("PRAGMA journal_mode = WAL", *_generate("install_sql", b"sqlite"))
         if self.dialect != "redis":
             self._execute("CREATE TABLE writes (name text, token bigint)")
         self._close()
 
     def write(self, lock, token):
-        """Raise one of ERRORS if the write was rejected, or if its outcome is unknown."""
-        grant = ctypes.byref(Grant(ctypes.sizeof(Grant), lock.encode(), token))
+        """Seal and write, like a storage service that gets a token with each request.
+
+        Raise one of ERRORS if the write was rejected, or if its outcome is unknown.
+        """
+        grant = ctypes.byref(Grant(ctypes.sizeof(Grant), lock.encode(), token, b"unknown"))
+        dialect, insert = self.dialect.encode(), f"INSERT INTO writes VALUES ('{lock}', {token})"
         try:
             if self.dialect == "redis":
+                script, key, argument = _generate("seal_lua", grant, PAWL_SEAL_REPEATABLE)
+                self._connect().eval(script, 1, key, argument)
                 script, key, argument = _generate(
-                    "fence_lua", "return redis.call('SET', KEYS[1], ARGV[1])", grant)
+                    "fence_lua", b"return redis.call('SET', KEYS[1], ARGV[1])", grant)
                 self._connect().eval(script, 2, lock, key, token, argument)
+            elif self.fenced:
+                self._execute(*_generate("seal_sql", dialect, grant, PAWL_SEAL_REPEATABLE))
+                self._execute("BEGIN", *_generate("fence_sql", dialect, grant), insert, "COMMIT")
             else:
-                fence = _generate("fence_sql", self.dialect, grant) if self.fenced else []
-                self._execute("BEGIN", *fence, f"INSERT INTO writes VALUES ('{lock}', {token})",
-                              "COMMIT")
+                self._execute(insert)
         except ERRORS:
             self._close()
             raise
