@@ -1,8 +1,10 @@
+import functools
 import os
 import time
 import uuid
 
 import pytest
+from libraries import COMBINATIONS, Database, Library
 from support import REDIS
 
 import pawl
@@ -33,6 +35,25 @@ def stale_and_current(client, name):
     with client.lock(name) as stale:
         pass
     return stale, client.acquire(name)
+
+
+@pytest.fixture(scope="session")
+def installed(tmp_path_factory):
+    """Return a function that gives the shared database of a dialect."""
+
+    @functools.cache
+    def create(dialect):
+        database = Database(dialect, tmp_path_factory.mktemp(dialect))
+        pawl.install(database.engine())
+        return database
+
+    return create
+
+
+@pytest.fixture(params=COMBINATIONS, ids="-".join)
+def library(request, installed):
+    name, dialect = request.param
+    return Library(name, installed(dialect))
 
 
 @pytest.fixture

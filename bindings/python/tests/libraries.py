@@ -1,8 +1,6 @@
-"""Opens each SQL library on each dialect, and runs its line from the README."""
-import ast
+"""Opens each SQL library on each dialect."""
 import asyncio
 import inspect
-import re
 import sqlite3
 import uuid
 from contextlib import ExitStack, closing, contextmanager
@@ -19,7 +17,7 @@ import pymysql
 import sqlalchemy
 from sqlalchemy import orm
 from sqlalchemy.ext import asyncio as aio
-from support import MYSQL, POSTGRESQL, README
+from support import MYSQL, POSTGRESQL, REDIS
 
 import pawl
 
@@ -55,6 +53,15 @@ class Database:
             result = connection.execute(sqlalchemy.text(sql))
             return result.scalars().all() if result.returns_rows else None
 
+    def create_table(self):
+        table = f"t{uuid.uuid4().hex}"
+        self.query(f"CREATE TABLE {table} (n int PRIMARY KEY)")
+        return table
+
+    def seal(self, lock):
+        with self.engine().connect() as connection:
+            pawl.seal(connection, lock)
+
     def django_settings(self):
         url = self.url
         return {
@@ -76,6 +83,18 @@ _loop = asyncio.new_event_loop()
 def finish(result):
     """Return the result of a blocking or asynchronous call."""
     return _loop.run_until_complete(result) if inspect.isawaitable(result) else result
+
+
+@contextmanager
+def enter(manager, is_async):
+    """Enter a blocking or asynchronous context manager."""
+    with ExitStack() as stack:
+        if is_async:
+            value = finish(manager.__aenter__())
+            stack.push(lambda *error: finish(manager.__aexit__(*error)))
+        else:
+            value = stack.enter_context(manager)
+        yield value
 
 
 # Each of these functions returns a connection, and registers its clean-up with `stack`.
@@ -165,7 +184,7 @@ def closed_by(stack, db):
 PG = ("postgresql",)
 ASYNC_SQLALCHEMY = "SQLAlchemy with asyncio"
 
-# name: (row of the README, dialects, function)
+# name: (family, dialects, function)
 LIBRARIES = {
     "psycopg": ("psycopg", PG, open_psycopg),
     "psycopg-async": ("psycopg with asyncio", PG, open_async_psycopg),
@@ -185,21 +204,16 @@ LIBRARIES = {
     "scoped-async": (ASYNC_SQLALCHEMY, ("sqlite",), partial(open_async_scoped, driver="aiosqlite")),
 }
 
-README_LINES = {
-    library: line
-    for libraries, line in re.findall(r"^\| (.+) \| `(.*pawl\.fence.*)` \|$", README, re.MULTILINE)
-    for library in libraries.split(", ")
-}
+COMBINATIONS = [(name, dialect) for name, entry in LIBRARIES.items() for dialect in entry[1]]
 
 
 class Library:
-    """One library on one database. Each method uses a new connection."""
+    """One library on one database. A method without `db` uses a new connection."""
 
     def __init__(self, name, database):
         self.database = database
-        self.row, _, self._open = LIBRARIES[name]
-        self._line = README_LINES[self.row]
-        self.is_async = "await" in self._line
+        self.family, _, self._open = LIBRARIES[name]
+        self.is_async = "async" in name
 
     @contextmanager
     def connect(self, autocommit=False):
@@ -213,19 +227,27 @@ class Library:
     def call_on(self, db, function, *arguments):
         finish(getattr(pawl, function + "_async" * self.is_async)(db, *arguments))
 
+    def acquire(self, name, **options):
+        """Return a lock that has been acquired and released with the matching client."""
+        with enter(self.client(), self.is_async) as locks:
+            lock = finish(locks.acquire(name, **options))
+            finish(lock.release())
+            return lock
+
+    def client(self):
+        return (pawl.AsyncClient if self.is_async else pawl.Client)(REDIS, ttl=3600)
+
+    def transaction(self, db, lock):
+        return enter(pawl.transaction(db, lock), self.is_async)
+
     def transact(self, lock, sql):
-        """Run the README's line, with `sql` in place of its dots."""
-        line = self._line.replace("...", "await " * self.is_async + "execute()")
-        code = compile(line, "README.md", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
-        with self.connect() as db:
-            names = {"db": db, "connection": db, "lock": lock, "pawl": pawl}
-            names.update(transaction=django.db.transaction, execute=lambda: self.execute(db, sql))
-            finish(eval(code, names))
+        with self.connect() as db, self.transaction(db, lock):
+            self.execute(db, sql)
 
     def execute(self, db, sql):
-        if self.row.startswith("SQLAlchemy"):
-            return db.execute(sqlalchemy.text(sql))
+        if self.family.startswith("SQLAlchemy"):
+            return finish(db.execute(sqlalchemy.text(sql)))
         if self.is_async:
-            return db.execute(sql)
+            return finish(db.execute(sql))
         with closing(db.cursor()) as cursor:
             return cursor.execute(sql)

@@ -8,12 +8,18 @@ import time
 from contextlib import contextmanager
 from pathlib import Path
 
+import pawl
+
 DEADLINE = 60
 REDIS = os.environ["PAWL_TEST_REDIS"]
 POSTGRESQL = os.environ["PAWL_TEST_POSTGRESQL"]
 MYSQL = os.environ["PAWL_TEST_MYSQL"]
 ROOT = Path(__file__).resolve().parents[3]
 README = (ROOT / "bindings/python/README.md").read_text()
+
+
+def grant(name, token):
+    return pawl.Grant(name, token, pawl.UNKNOWN_SERVICE)
 
 
 def wait_until(condition):

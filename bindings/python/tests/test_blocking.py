@@ -344,7 +344,7 @@ def test_a_url_is_a_string(url):
 
 
 def test_an_unknown_option_is_named(client, name):
-    with pytest.raises(TypeError, match="'blocking'; the options are timeout"):
+    with pytest.raises(TypeError, match="'blocking'; the options are seal, timeout"):
         client.lock(name, blocking=False)
 
 

@@ -17,7 +17,7 @@ URLS = """
 from django.urls import path
 from shop import views
 
-urlpatterns = [path("", views.order)]
+urlpatterns = [path("", views.order), path("atomic", lambda request: views.order(request))]
 """
 
 MODELS = """
@@ -40,12 +40,16 @@ class Cases:
         self.assertEqual(self.client.post("/", {"item": "tea"}).status_code, 201)
         self.assertEqual(Order.objects.count(), 1)
 
+    def test_an_atomic_request_is_refused(self):
+        with self.assertRaisesRegex(pawl.InvalidArgument, "non_atomic_requests"):
+            self.client.post("/atomic", {"item": "tea"})
+
     def test_an_unfenced_write_is_refused(self):
         with self.assertRaises(pawl.BadToken), pawl.refusals(), transaction.atomic():
             Order.objects.create(item="tea")
 
     def test_a_stale_holder_is_refused(self):
-        with views.locks.lock("orders") as stale:
+        with views.locks.lock("orders", seal=connection) as stale:
             pass
         self.client.post("/", {"item": "tea"})
         with self.assertRaises(pawl.StaleToken), transaction.atomic():
@@ -103,4 +107,4 @@ def test_the_readme_works_under_the_test_runner(tmp_path):
     manage("makemigrations", "shop")
 
     write("shop/migrations/0002_fence.py", files["shop/migrations/0002_fence.py"])
-    assert "Ran 10 tests" in manage("test", "shop")
+    assert "Ran 12 tests" in manage("test", "shop")

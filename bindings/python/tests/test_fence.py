@@ -1,10 +1,9 @@
 import asyncio
-import functools
 import os
 import re
 import sqlite3
 import uuid
-from contextlib import closing, nullcontext
+from contextlib import closing, nullcontext, suppress
 from pathlib import Path
 
 import alembic.autogenerate
@@ -12,87 +11,184 @@ import alembic.migration
 import alembic.operations
 import django.db.migrations
 import django.test
+import flask
+import flask_sqlalchemy
 import libraries
+import psycopg
 import pytest
 import redis.asyncio
 import sqlalchemy
-from libraries import LIBRARIES, Database, Library, finish
+from libraries import COMBINATIONS, LIBRARIES, Database, Library, finish
 from sqlalchemy import orm
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
-from support import REDIS
+from support import README, REDIS, grant
 
 import pawl
 
 CLUSTER = os.environ["PAWL_TEST_REDIS_CLUSTER"]
 ODD_NAMES = ["it's", 'a"`', "b\\", "%s %(a)s", ":a ? $1 @b", "--;/*", "É é 锁🔒", "x" * 400]
 
-COMBINATIONS = [(name, dialect) for name, entry in LIBRARIES.items() for dialect in entry[1]]
 ON_POSTGRESQL = [combination for combination in COMBINATIONS if combination[1] == "postgresql"]
-
-
-@pytest.fixture(scope="module")
-def installed(tmp_path_factory):
-    """Return a function that gives the shared database of a dialect."""
-
-    @functools.cache
-    def create(dialect):
-        database = Database(dialect, tmp_path_factory.mktemp(dialect))
-        pawl.install(database.engine())
-        return database
-
-    return create
-
-
-@pytest.fixture(params=COMBINATIONS, ids="-".join)
-def library(request, installed):
-    name, dialect = request.param
-    return Library(name, installed(dialect))
-
-
-def create_table(database):
-    table = f"t{uuid.uuid4().hex}"
-    database.query(f"CREATE TABLE {table} (n int PRIMARY KEY)")
-    return table
+WITH_COMMIT = [each for each in COMBINATIONS if not each[0].startswith("asyncpg")]
 
 
 # SQL
 
 
-def test_every_line_of_the_readme_is_tested():
-    assert set(libraries.README_LINES) == {entry[0] for entry in LIBRARIES.values()}
+@pytest.mark.parametrize("autocommit", [False, True])
+def test_only_the_latest_holder_can_write(library, name, autocommit):
+    table = library.database.create_table()
+    with library.connect(autocommit) as db:
+        stale = library.acquire(name, seal=db)
+        library.transact(stale, f"INSERT INTO {table} VALUES (1)")
+        current = library.acquire(name, seal=db)
 
-
-def test_only_the_latest_holder_can_write(library, stale_and_current):
-    stale, current = stale_and_current
-    table = create_table(library.database)
-    library.transact(stale, f"INSERT INTO {table} VALUES (1)")
-    library.transact(current, f"INSERT INTO {table} VALUES (2)")
     with pytest.raises(pawl.StaleToken):
         library.transact(stale, f"DELETE FROM {table}")
-
-    library.transact(pawl.Grant(current.name, current.token), f"INSERT INTO {table} VALUES (3)")
+    library.transact(current, f"INSERT INTO {table} VALUES (2)")
+    library.transact(grant(current.name, current.token), f"INSERT INTO {table} VALUES (3)")
     assert library.database.query(f"SELECT n FROM {table} ORDER BY n") == [1, 2, 3]
 
 
+def test_a_forgotten_seal_is_refused(library, stale_and_current):
+    for lock in stale_and_current:  # first without a fence, then with a lower one
+        with pytest.raises(pawl.InvalidArgument, match="^unsealed token.*seal="):
+            library.transact(lock, "SELECT 1")
+        library.call("seal", lock)
+
+
+@pytest.mark.parametrize("dialect", ["postgresql", "mysql"])
+def test_a_snapshot_from_before_the_seal_is_refused(dialect, installed, client, name):
+    database = installed(dialect)
+    table = database.create_table()
+    engine = database.engine().execution_options(isolation_level="REPEATABLE READ")
+    with engine.connect() as db, engine.connect() as other:
+        client.acquire(name, seal=other).release()
+        db.exec_driver_sql(f"SELECT n FROM {table}")
+        lock = client.acquire(name, seal=other)
+        with pytest.raises(pawl.InvalidArgument), pawl.transaction(db, lock):
+            pytest.fail("the block ran")
+
+        with pawl.transaction(db, lock):
+            db.exec_driver_sql(f"INSERT INTO {table} VALUES (1)")
+
+
+@pytest.fixture
+def sealed(library, name):
+    library.database.seal(grant(name, 1))
+    return grant(name, 1)
+
+
 @pytest.mark.parametrize("autocommit", [False, True])
-def test_a_seal_needs_no_commit(library, stale_and_current, autocommit):
+def test_a_block_commits_or_rolls_back_after_a_read(library, sealed, autocommit):
+    table = library.database.create_table()
+    with library.connect(autocommit) as db:
+        if autocommit and library.family.startswith("SQLAlchemy"):
+            with pytest.raises(pawl.InvalidArgument, match="no transaction"):
+                with library.transaction(db, sealed):
+                    pytest.fail("the block ran")
+            return
+
+        library.execute(db, f"SELECT n FROM {table}")
+        with pytest.raises(KeyError), library.transaction(db, sealed):
+            library.execute(db, f"INSERT INTO {table} VALUES (1)")
+            raise KeyError
+
+        library.execute(db, f"SELECT n FROM {table}")
+        with library.transaction(db, sealed):
+            library.execute(db, f"INSERT INTO {table} VALUES (2)")
+        assert library.database.query(f"SELECT n FROM {table}") == [2]
+
+        if autocommit:
+            library.execute(db, f"DELETE FROM {table}")
+            assert library.database.query(f"SELECT n FROM {table}") == []
+
+
+@pytest.mark.parametrize("statement", ["COMMIT", "ROLLBACK"])
+def test_a_block_notices_that_its_transaction_has_ended(library, sealed, statement):
+    with pytest.raises(pawl.InvalidArgument, match="ended inside"):
+        library.transact(sealed, statement)
+
+
+@pytest.mark.parametrize("autocommit", [False, True])
+@pytest.mark.parametrize("library", WITH_COMMIT, ids="-".join, indirect=True)
+def test_a_write_after_an_inner_commit_is_not_stored(library, sealed, autocommit):
+    table = library.database.create_table()
+    errors = pawl.InvalidArgument, psycopg.ProgrammingError, django.db.ProgrammingError
+    with library.connect(autocommit) as db, pytest.raises(errors):
+        with library.transaction(db, sealed):
+            finish(db.commit())
+            library.execute(db, f"INSERT INTO {table} VALUES (1)")
+    assert library.database.query(f"SELECT n FROM {table}") == []
+
+
+@pytest.mark.parametrize("library", ON_POSTGRESQL, ids="-".join, indirect=True)
+def test_a_block_that_ignores_an_error_does_not_appear_to_commit(library, sealed):
+    with library.connect() as db, pytest.raises(Exception, match="transaction is aborted"):
+        with library.transaction(db, sealed), suppress(Exception):
+            library.execute(db, "SELECT 1 / 0")
+
+
+@pytest.mark.parametrize(
+    "library", [("psycopg", "postgresql"), ("psycopg-async", "postgresql")], indirect=True
+)
+def test_psycopgs_rollback_also_undoes_what_a_block_has_adopted(library, sealed):
+    table = library.database.create_table()
+    with library.connect() as db:
+        library.execute(db, f"INSERT INTO {table} VALUES (1)")
+        with library.transaction(db, sealed):
+            raise psycopg.Rollback
+        finish(db.commit())
+    assert library.database.query(f"SELECT n FROM {table}") == []
+
+
+def test_a_block_cannot_be_nested(library, sealed):
+    with library.connect() as db, library.transaction(db, sealed):
+        with pytest.raises(pawl.InvalidArgument, match="inside another"):
+            with library.transaction(db, sealed):
+                pytest.fail("the block ran")
+
+
+@pytest.mark.parametrize(
+    "library, begin",
+    [
+        (("psycopg", "postgresql"), lambda db: db.transaction()),
+        (("asyncpg", "postgresql"), lambda db: db.transaction()),
+        (("django", "mysql"), lambda db: django.db.transaction.atomic()),
+        (("core", "mysql"), lambda db: db.begin()),
+        (("session-asyncpg", "postgresql"), lambda db: db.begin()),
+    ],
+    indirect=["library"],
+)
+def test_a_library_block_takes_a_fence_but_no_block(library, begin, sealed):
+    with library.connect() as db, libraries.enter(begin(db), library.is_async):
+        with pytest.raises(pawl.InvalidArgument, match="inside another"):
+            with library.transaction(db, sealed):
+                pytest.fail("the block ran")
+        library.call_on(db, "fence", sealed)
+
+
+@pytest.mark.parametrize("autocommit", [False, True])
+def test_a_manual_seal_commits_and_can_be_repeated(library, stale_and_current, autocommit):
     stale, current = stale_and_current
+    library.call("seal", current, autocommit=autocommit)
     library.call("seal", current, autocommit=autocommit)
     with pytest.raises(pawl.StaleToken):
         library.call("seal", stale, autocommit=autocommit)
 
 
-def test_a_fence_needs_a_transaction(library, stale_and_current):
+def test_a_fence_needs_a_transaction(library, sealed):
     with pytest.raises(pawl.InvalidArgument, match="no transaction"):
-        library.call("fence", stale_and_current[1], autocommit=True)
+        library.call("fence", sealed, autocommit=True)
 
 
 def test_any_name_has_its_own_fence(library, name):
     # A name that shared a fence with an earlier one would be stale.
     for index, odd in enumerate(ODD_NAMES):
-        library.transact(pawl.Grant(name + odd, 100 - index), "SELECT 1")
+        library.call("seal", grant(name + odd, 100 - index))
+        library.transact(grant(name + odd, 100 - index), "SELECT 1")
     with pytest.raises(pawl.StaleToken):
-        library.transact(pawl.Grant(name + ODD_NAMES[3], 1), "SELECT 1")
+        library.transact(grant(name + ODD_NAMES[3], 1), "SELECT 1")
 
 
 @pytest.mark.parametrize("combination", COMBINATIONS, ids="-".join)
@@ -102,6 +198,7 @@ def test_a_fence_works_once_it_is_installed(combination, tmp_path, stale_and_cur
         library.transact(stale_and_current[1], "SELECT 1")
 
     library.call("install")
+    library.call("seal", stale_and_current[1])
     library.transact(stale_and_current[1], "SELECT 1")
     library.call("install")
     with pytest.raises(pawl.StaleToken):
@@ -110,12 +207,14 @@ def test_a_fence_works_once_it_is_installed(combination, tmp_path, stale_and_cur
 
 @pytest.mark.parametrize("library", ON_POSTGRESQL, ids="-".join, indirect=True)
 def test_the_refusal_of_a_protected_table_is_typed(library, name, stale_and_current):
-    table = create_table(library.database)
+    table = library.database.create_table()
     library.database.query(f"SELECT pawl.protect('{table}', '{name}')")
+    library.call("seal", stale_and_current[1])
+    library.call("seal", grant(name + "other", 1))
     library.transact(stale_and_current[1], f"INSERT INTO {table} VALUES (1)")
 
     with pytest.raises(pawl.BadToken, match="unfenced write"), pawl.refusals():
-        library.transact(pawl.Grant(name + "other", 1), f"DELETE FROM {table}")
+        library.transact(grant(name + "other", 1), f"DELETE FROM {table}")
     assert library.database.query(f"SELECT n FROM {table}") == [1]
 
     with pytest.raises(Exception, match="duplicate key") as caught, pawl.refusals():
@@ -124,50 +223,61 @@ def test_the_refusal_of_a_protected_table_is_typed(library, name, stale_and_curr
 
 
 def test_a_seal_refuses_an_open_transaction_and_does_not_commit_it(library, stale_and_current):
-    table = create_table(library.database)
+    table = library.database.create_table()
 
-    def insert_and_seal(db):
-        finish(library.execute(db, f"INSERT INTO {table} VALUES (1)"))
-        library.call_on(db, "seal", stale_and_current[1])
-
-    with library.connect() as db, pytest.raises(pawl.InvalidArgument, match="transaction is open"):
-        if library.row == "asyncpg":
-            finish(db.execute("BEGIN"))
-        with django.db.transaction.atomic() if library.row == "Django" else nullcontext():
-            insert_and_seal(db)
+    current = stale_and_current[1]
+    with library.connect() as db:
+        if library.family == "asyncpg":
+            library.execute(db, "BEGIN")
+        with suppress(KeyError):
+            with django.db.transaction.atomic() if library.family == "Django" else nullcontext():
+                library.execute(db, f"INSERT INTO {table} VALUES (1)")
+                with pytest.raises(pawl.InvalidArgument, match="transaction is open"):
+                    library.call_on(db, "seal", current)
+                with pytest.raises(pawl.InvalidArgument, match="transaction is open"):
+                    library.acquire(current.name, seal=db, timeout=0)  # Busy would come later
+                raise KeyError
     assert library.database.query(f"SELECT n FROM {table}") == []
 
 
 @pytest.mark.parametrize("driver", ["psycopg", "pymysql", "mysql-connector", "session"])
 def test_a_seal_refuses_a_transaction_that_has_only_read(driver, installed, stale_and_current):
     library = Library(driver, installed(LIBRARIES[driver][1][0]))
-    table = create_table(library.database)
+    table = library.database.create_table()
     with library.connect() as db, pytest.raises(pawl.InvalidArgument, match="transaction is open"):
         library.execute(db, f"SELECT n FROM {table}")
         pawl.seal(db, stale_and_current[1])
 
 
 @pytest.mark.parametrize("dialect", libraries.ALL)
-def test_a_seal_outlasts_a_block_that_it_begins(dialect, installed, stale_and_current):
-    stale, current = stale_and_current
-    with orm.Session(installed(dialect).engine()) as session, session.begin() as transaction:
-        pawl.seal(session, current)
-        transaction.rollback()
-    with pytest.raises(pawl.StaleToken):
-        pawl.seal(installed(dialect).engine(), stale)
-
-
-def test_a_seal_works_in_the_transaction_of_a_test(installed, stale_and_current):
-    database = installed("postgresql")
-    with Library("django", database).connect() as db:
+def test_a_fence_works_in_the_transaction_of_a_django_test(dialect, installed, client, name):
+    library = Library("django", installed(dialect))
+    table = library.database.create_table()
+    with library.connect() as db:
         atomics = django.test.TestCase._enter_atomics()
-        pawl.seal(db, stale_and_current[1])
+        library.execute(db, f"SELECT n FROM {table}")
+        for n in 1, 2:
+            with client.lock(name, seal=db) as lock, pawl.transaction(db, lock):
+                library.execute(db, f"INSERT INTO {table} VALUES ({n})")
         django.test.TestCase._rollback_atomics(atomics)
+    assert library.database.query(f"SELECT n FROM {table}") == []
 
-    with database.engine().connect() as outer, outer.begin():
-        pawl.seal(orm.Session(outer, join_transaction_mode="create_savepoint"), stale_and_current[1])
-        with pytest.raises(pawl.InvalidArgument, match="transaction is open"):
-            pawl.seal(orm.Session(outer), stale_and_current[1])
+
+@pytest.mark.parametrize("dialect", libraries.ALL)
+def test_a_fence_works_in_the_transaction_of_a_sqlalchemy_test(dialect, installed, client, name):
+    database = installed(dialect)
+    model = create_model(database)
+    with database.engine().connect() as outer:
+        outer.execute(sqlalchemy.insert(model).values(n=0))
+        with pytest.raises(pawl.InvalidArgument, match="create_savepoint"):
+            client.acquire(name, seal=orm.Session(outer))
+
+        session = orm.Session(outer, join_transaction_mode="create_savepoint")
+        with client.lock(name, seal=session) as lock:
+            session.rollback()
+            with pawl.transaction(session, lock):
+                session.add(model(n=1))
+    assert database.query(f"SELECT n FROM {model.__tablename__}") == []
 
 
 def test_a_role_without_create_can_repeat_the_installation(tmp_path):
@@ -181,17 +291,18 @@ def test_a_role_without_create_can_repeat_the_installation(tmp_path):
         pawl.install(application)
     pawl.install(database.engine())
     pawl.install(application)
-    pawl.seal(application, pawl.Grant("a", 1))
+    with application.connect() as db:
+        pawl.seal(db, grant("a", 1))
 
 
 @pytest.mark.parametrize("dialect", libraries.ALL)
 def test_each_name_of_a_lock_is_fenced(dialect, installed, client, name):
     library = Library("core", installed(dialect))
-    with client.lock([name + "b", name + "a"]) as lock:
+    with library.connect() as db, client.lock([name + "b", name + "a"], seal=db) as lock:
         library.transact(lock, "SELECT 1")
-    for grant in lock.grants:
+    for each in lock.grants:
         with pytest.raises(pawl.StaleToken):
-            library.transact(grant._replace(token=grant.token - 1), "SELECT 1")
+            library.transact(each._replace(token=each.token - 1), "SELECT 1")
 
 
 @pytest.mark.parametrize("dialect", libraries.ALL)
@@ -199,33 +310,34 @@ def test_a_local_lock_cannot_pass_the_fence_of_a_server(dialect, installed, clie
     library = Library("core", installed(dialect))
     library.call("seal", client.acquire(name))
     with pawl.Client("mem:") as local, local.lock(name) as lock, pytest.raises(pawl.WrongLock):
-        library.transact(lock, "SELECT 1")
+        library.call("seal", lock)
 
 
 @pytest.mark.parametrize("token", [0, -1, 2**53, 2**64 + 1])
 def test_a_token_out_of_range_is_refused(token):
     with pytest.raises(pawl.BadToken):
-        pawl.fence(pawl.Adapter("sqlite", pytest.fail), pawl.Grant("a", token))
+        pawl.fence(pawl.Adapter("sqlite", pytest.fail), grant("a", token))
 
 
 def test_an_adapter_connects_any_library():
     with closing(sqlite3.connect(":memory:", isolation_level=None)) as db:
         adapter = pawl.Adapter("sqlite", db.execute)
         pawl.install(adapter)
+        pawl.seal(adapter, grant("a", 2))
         with pytest.raises(pawl.InvalidArgument, match="no transaction"):
-            pawl.fence(adapter, pawl.Grant("a", 2))
+            pawl.fence(adapter, grant("a", 2))
 
         db.execute("BEGIN")
-        pawl.fence(adapter, pawl.Grant("a", 2))
+        pawl.fence(adapter, grant("a", 2))
         with pytest.raises(pawl.StaleToken):
-            pawl.fence(adapter, pawl.Grant("a", 1))
+            pawl.fence(adapter, grant("a", 1))
 
 
 def test_an_adapter_commits_a_seal_or_refuses_it():
     with closing(sqlite3.connect(":memory:")) as db:
         pawl.install(db)
         with pytest.raises(pawl.InvalidArgument, match="transaction is open"):
-            pawl.seal(pawl.Adapter("sqlite", db.execute), pawl.Grant("d", 2))
+            pawl.seal(pawl.Adapter("sqlite", db.execute), grant("d", 2))
         db.rollback()
 
         async def run(statement):
@@ -234,29 +346,40 @@ def test_an_adapter_commits_a_seal_or_refuses_it():
         async def commit():
             db.commit()
 
-        pawl.seal(pawl.Adapter("sqlite", db.execute, db.commit), pawl.Grant("a", 2))
+        pawl.seal(pawl.Adapter("sqlite", db.execute, db.commit), grant("a", 2))
         db.rollback()
-        finish(pawl.seal_async(pawl.Adapter("sqlite", run, commit), pawl.Grant("b", 2)))
+        finish(pawl.seal_async(pawl.Adapter("sqlite", run, commit), grant("b", 2)))
         db.rollback()
-        pawl.fence(pawl.Adapter("sqlite", db.execute, db.commit), pawl.Grant("c", 2))
+        db.execute("DELETE FROM pawl_fence")
+        with pytest.raises(pawl.InvalidArgument, match="transaction is open"):
+            pawl.seal(pawl.Adapter("sqlite", db.execute, db.commit), grant("c", 2))
         db.rollback()
         assert db.execute("SELECT name FROM pawl_fence ORDER BY 1").fetchall() == [("a",), ("b",)]
+
+
+@pytest.mark.parametrize("library", [("psycopg2", "postgresql"), ("pymysql", "mysql")], indirect=True)
+def test_an_adapter_is_usable_after_a_refused_seal(library, name):
+    with library.connect() as db:
+        adapter = pawl.Adapter(library.database.dialect, db.cursor().execute, db.commit)
+        with pytest.raises(pawl.StaleToken):
+            library.acquire(name, seal=[adapter, adapter])
+        library.transact(library.acquire(name, seal=adapter), "SELECT 1")
 
 
 def test_what_would_not_fence_is_refused(installed):
     async def never_awaited(statement):
         pass
 
-    database, grant = installed("postgresql"), pawl.Grant("a", 1)
+    database, lock = installed("postgresql"), grant("a", 1)
     with Library("psycopg-async", database).connect() as asynchronous:
         for db in (asynchronous, database.engine(), pawl.Adapter("mysql", never_awaited), "url"):
             with pytest.raises(TypeError):
-                pawl.fence(db, grant)
+                pawl.fence(db, lock)
 
     with Library("psycopg", database).connect() as blocking:
         for db in (blocking, database.engine(create=create_async_engine)):
             with pytest.raises(TypeError):
-                finish(pawl.fence_async(db, grant))
+                finish(pawl.fence_async(db, lock))
 
 
 @pytest.mark.parametrize("dialect", [*libraries.ALL, "redis"])
@@ -267,29 +390,29 @@ def test_an_adapter_that_only_builds_a_query_is_refused(dialect):
     async def builder(statement, *arguments):
         return sqlalchemy.text(statement)
 
-    grant = pawl.Grant("a", 1)
+    lock = grant("a", 1)
     for function in ["seal"] + ["fence"] * (dialect != "redis"):
         for lazy in generator, lambda statement, *_: sqlalchemy.text(statement):
             with pytest.raises(TypeError, match="may not have run"):
-                getattr(pawl, function)(pawl.Adapter(dialect, lazy), grant)
+                getattr(pawl, function)(pawl.Adapter(dialect, lazy), lock)
         with pytest.raises(TypeError, match="may not have run"):
-            finish(getattr(pawl, function + "_async")(pawl.Adapter(dialect, builder), grant))
+            finish(getattr(pawl, function + "_async")(pawl.Adapter(dialect, builder), lock))
 
 
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 @pytest.mark.parametrize("function", [pawl.fence_async, pawl.seal_async])
 def test_a_task_that_forgets_await_does_not_commit(function, installed):
     database = installed("postgresql")
-    table = create_table(database)
+    table = database.create_table()
 
     async def write(db):
         async with db.transaction():
-            function(db, pawl.Grant(table, 1))
+            function(db, grant(table, 1))
             await db.execute(f"INSERT INTO {table} VALUES (1)")
 
     async def call_as_task(db):
-        await asyncio.create_task(pawl.seal_async(db, pawl.Grant(table, 1)))
-        asyncio.create_task(function(db, pawl.Grant(table, 1))).cancel()
+        await asyncio.create_task(pawl.seal_async(db, grant(table, 1)))
+        asyncio.create_task(function(db, grant(table, 1))).cancel()
         await asyncio.sleep(0.01)
 
     with Library("asyncpg", database).connect() as db:
@@ -307,7 +430,7 @@ def test_quoted_data_is_not_a_refusal(installed):
 
 def test_a_transaction_lock_fences_its_transaction(installed, name):
     database = installed("postgresql")
-    table = create_table(database)
+    table = database.create_table()
     database.query(f"SELECT pawl.protect('{table}', '{name}')")
     with Library("psycopg", database).connect() as db, db.transaction():
         db.execute("SELECT pawl.lock(%s)", [name])
@@ -323,7 +446,7 @@ def create_model(database):
         pass
 
     class Model(Base):
-        __tablename__ = create_table(database)
+        __tablename__ = database.create_table()
         n: orm.Mapped[int] = orm.mapped_column(primary_key=True)
 
     return Model
@@ -333,6 +456,7 @@ def test_the_fence_precedes_pending_writes_on_the_only_bind(installed, name, sta
     database = installed("postgresql")
     model = create_model(database)
     database.query(f"SELECT pawl.protect('{model.__tablename__}', '{name}')")
+    database.seal(stale_and_current[1])
 
     with orm.Session(binds={model: database.engine()}) as session, session.begin():
         session.add(model(n=1))
@@ -340,14 +464,12 @@ def test_the_fence_precedes_pending_writes_on_the_only_bind(installed, name, sta
     assert database.query(f"SELECT n FROM {model.__tablename__}") == [1]
 
 
-@pytest.mark.parametrize("function", ["fence", "seal"])
-@pytest.mark.parametrize("has_changes", [False, True])
-@pytest.mark.parametrize("is_async", [False, True])
-def test_a_session_loads_its_objects_again(function, has_changes, is_async, installed, name):
-    database = installed("sqlite")
-    table = f"t{uuid.uuid4().hex}"
-    database.query(f"CREATE TABLE {table} (id int PRIMARY KEY, n int, note text, parent_id int)")
-    database.query(f"INSERT INTO {table} VALUES (1, 0, '', NULL), (2, 0, '', 1), (3, 0, '', NULL)")
+@pytest.fixture
+def Row(installed):
+    """A model in SQLite. Row 1 is the parent of rows 2 and 3."""
+    database, table = installed("sqlite"), f"t{uuid.uuid4().hex}"
+    database.query(f"CREATE TABLE {table} (id int PRIMARY KEY, balance int, parent_id int)")
+    database.query(f"INSERT INTO {table} VALUES (1, 0, NULL), (2, 0, 1), (3, 0, 1)")
 
     class Base(orm.DeclarativeBase):
         pass
@@ -355,50 +477,97 @@ def test_a_session_loads_its_objects_again(function, has_changes, is_async, inst
     class Row(Base):
         __tablename__ = table
         id: orm.Mapped[int] = orm.mapped_column(primary_key=True)
-        n: orm.Mapped[int]
-        note: orm.Mapped[str]
+        balance: orm.Mapped[int]
         parent_id: orm.Mapped[int | None] = orm.mapped_column(sqlalchemy.ForeignKey(f"{table}.id"))
         children: orm.Mapped[list["Row"]] = orm.relationship(cascade="all", lazy="immediate")
 
-    library = Library("scoped-async" if is_async else "session", database)
+    return Row
+
+
+ON_SESSIONS = pytest.mark.parametrize(
+    "library", [("scoped", "sqlite"), ("scoped-async", "sqlite")], ids="-".join, indirect=True
+)
+
+
+@ON_SESSIONS
+def test_a_seal_loads_the_objects_of_a_session_again(library, Row, name):
     with library.connect() as session:
-        parent, child, deleted = (finish(session.get(Row, id)) for id in (1, 2, 3))
-        if has_changes:
-            child.note = "changed"
-            session.add(Row(id=4, n=0, note="new"))
-        database.query(f"UPDATE {table} SET n = 5")
-        database.query(f"DELETE FROM {table} WHERE id = 3")
-
-        library.call_on(session, function, pawl.Grant(name, 1))
-        assert (parent.n, child.n, parent.children) == (5, 5, [child])
-        if function == "fence" or not has_changes:
-            assert finish(session.get(Row, 3)) is None
+        getattr(session(), "sync_session", session()).expire_on_commit = False
+        parent, child, _deleted = (finish(session.get(Row, id)) for id in (1, 2, 3))
         finish(session.commit())
+        library.database.query(f"UPDATE {Row.__tablename__} SET balance = 5")
+        library.database.query(f"DELETE FROM {Row.__tablename__} WHERE id = 3")
 
-    notes = database.query(f"SELECT note FROM {table} ORDER BY id")
-    assert notes == (["", "changed", "new"] if has_changes else ["", ""])
+        library.acquire(name, seal=session)
+        assert not session().in_transaction()
+        assert (parent.balance, child.balance, parent.children) == (5, 5, [child])
+        assert finish(session.get(Row, 3)) is None
 
 
-def test_a_fence_reloads_a_collection_with_a_pending_member(installed, name):
-    database, table = installed("sqlite"), f"t{uuid.uuid4().hex}"
-    database.query(f"CREATE TABLE {table} (id int PRIMARY KEY, parent_id int)")
-    database.query(f"INSERT INTO {table} VALUES (1, NULL)")
+@ON_SESSIONS
+def test_a_session_keeps_its_changes_and_filters(library, Row, name):
+    with library.connect() as session:
+        lock = library.acquire(name, seal=session)
+        only_one = orm.selectinload(Row.children.and_(Row.id == 2))
+        parent = finish(session.get(Row, 1, options=[only_one]))
+        parent.balance = 10
+        with pytest.raises(pawl.InvalidArgument, match="transaction is open"):
+            library.acquire(name, seal=session)
 
-    class Base(orm.DeclarativeBase):
-        pass
+        with library.transaction(session, lock):
+            with libraries.enter(session.begin_nested(), library.is_async):
+                parent.balance += len(parent.children)
+            with pytest.raises(pawl.InvalidArgument, match="flush"):
+                finish(session.commit())
+    assert library.database.query(f"SELECT balance FROM {Row.__tablename__} WHERE id = 1") == [11]
 
-    class Row(Base):
-        __tablename__ = table
-        id: orm.Mapped[int] = orm.mapped_column(primary_key=True)
-        parent_id: orm.Mapped[int | None] = orm.mapped_column(sqlalchemy.ForeignKey(f"{table}.id"))
-        children: orm.Mapped[list["Row"]] = orm.relationship()
 
-    with orm.Session(database.engine()) as session:
-        parent = session.get(Row, 1)
-        parent.children.append(Row(id=2))
-        database.query(f"INSERT INTO {table} VALUES (3, 1)")
-        pawl.fence(session, pawl.Grant(name, 1))
-        assert sorted(child.id for child in parent.children) == [2, 3]
+def test_a_session_on_a_connection_must_own_the_transaction(installed, Row, client, name):
+    with installed("sqlite").engine().connect() as db, orm.Session(db) as session:
+        lock = client.acquire(name, seal=session)
+        row = session.get(Row, 1)
+        with pawl.transaction(session, lock):
+            row.balance = 7
+
+        db.begin()
+        assert row.balance == 7
+        with pytest.raises(pawl.InvalidArgument, match="inside another"):
+            with pawl.transaction(session, lock):
+                pytest.fail("the block ran")
+
+
+def test_the_session_in_the_readme_loses_no_update(installed, Row, client):
+    (source,) = re.findall(r"```python\n# deposits.py\n(.*?)```", README, re.DOTALL)
+    module = {"pawl": pawl, "locks": client}
+    exec(source, module)
+
+    sessions = orm.sessionmaker(installed("sqlite").engine(), expire_on_commit=False)
+    with sessions() as first, sessions() as second:
+        user = first.get(Row, 1)
+        module["deposit"](second, second.get(Row, 1), 100)
+        module["deposit"](first, user, 1)
+        assert user.balance == 101
+
+
+@pytest.mark.parametrize("has_binds", [False, True])
+def test_a_flask_session_must_have_one_database(has_binds, installed, Row, client, name):
+    app, database = flask.Flask("test"), installed("sqlite")
+    app.config["SQLALCHEMY_DATABASE_URI"] = "sqlite://" if has_binds else str(database)
+    app.config["SQLALCHEMY_BINDS"] = {"bank": str(database)} if has_binds else {}
+    db = flask_sqlalchemy.SQLAlchemy(app)
+    session = orm.scoped_session(lambda: orm.Session(db.engines["bank"])) if has_binds else db.session
+
+    @client.lock(name, seal=session)
+    def view():
+        with pawl.transaction(session, pawl.current_lock()):
+            session.get(Row, 1).balance = 7
+
+    with app.app_context():
+        if has_binds:
+            with pytest.raises(pawl.InvalidArgument, match="several databases"):
+                client.acquire(name, seal=db.session)
+        view()
+    assert database.query(f"SELECT balance FROM {Row.__tablename__} WHERE id = 1") == [7]
 
 
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
@@ -409,7 +578,7 @@ def test_a_shielded_commit_fails_if_await_is_forgotten(installed, name):
 
     async def write():
         async with sessions.begin() as session:
-            pawl.fence_async(session, pawl.Grant(name, 1))
+            pawl.fence_async(session, grant(name, 1))
             session.add(model(n=1))
 
     async def write_and_finish():
@@ -426,7 +595,7 @@ def test_a_session_with_several_databases_must_choose_one(installed, stale_and_c
     stale, current = stale_and_current
     model = create_model(installed("mysql"))
     engine = installed("mysql").engine()
-    pawl.seal(engine, current)
+    installed("mysql").seal(current)
 
     with orm.Session(installed("sqlite").engine(), binds={model: engine}) as session:
         with pytest.raises(pawl.InvalidArgument, match="several databases"):
@@ -435,12 +604,16 @@ def test_a_session_with_several_databases_must_choose_one(installed, stale_and_c
             pawl.fence(session.connection(bind_arguments={"mapper": model}), stale)
 
 
-def test_an_asynchronous_engine_installs_and_seals(tmp_path):
-    engine = Database("postgresql", tmp_path).engine("asyncpg", create=create_async_engine)
+def test_an_engine_installs_but_does_not_seal(tmp_path, client, name):
+    database = Database("postgresql", tmp_path)
+    engine = database.engine("asyncpg", create=create_async_engine)
     finish(pawl.install_async(engine))
-    finish(pawl.seal_async(engine, pawl.Grant("a", 2)))
-    with pytest.raises(pawl.StaleToken):
-        finish(pawl.seal_async(engine, pawl.Grant("a", 1)))
+    assert_installed(database)
+
+    with pytest.raises(TypeError, match="seal=session"):
+        finish(pawl.seal_async(engine, grant("a", 2)))
+    with client.lock(name), pytest.raises(TypeError, match="seal=session"):
+        client.acquire(name, seal=database.engine())
 
 
 def guide_for(tool):
@@ -450,9 +623,9 @@ def guide_for(tool):
 
 
 def assert_installed(database):
-    pawl.seal(database.engine(), pawl.Grant("a", 2))
+    database.seal(grant("a", 2))
     with pytest.raises(pawl.StaleToken):
-        Library("core", database).transact(pawl.Grant("a", 1), "SELECT 1")
+        Library("core", database).transact(grant("a", 1), "SELECT 1")
 
 
 @pytest.mark.parametrize("dialect", libraries.ALL)
@@ -504,6 +677,10 @@ def cache(request):
 def test_only_the_latest_holder_can_run_a_script(cache, name, stale_and_current):
     stale, current = stale_and_current
     key = f"{{{name}}}:data"
+    with pytest.raises(pawl.InvalidArgument, match="^unsealed token"):
+        cache.call("fenced_eval", stale, SET, [key], ["unsealed"])
+
+    cache.call("seal", stale)
     assert cache.call("fenced_eval", stale, SET, [key], ["first"]) == [1, 1]
     cache.call("seal", current)
     with pytest.raises(pawl.StaleToken):
@@ -516,23 +693,24 @@ def test_only_the_latest_holder_can_run_a_script(cache, name, stale_and_current)
 
 def test_a_script_is_fenced_by_each_name_of_a_lock(cache, client, name):
     with client.lock([f"{{{name}}}{odd}" for odd in ODD_NAMES]) as lock:
+        cache.call("seal", lock)
         assert cache.call("fenced_eval", lock, SET, [f"{{{name}}}:data"], [1]) == [1, 1]
-    for grant in lock.grants:
+    for each in lock.grants:
         with pytest.raises(pawl.StaleToken):
-            cache.call("seal", grant._replace(token=grant.token - 1))
+            cache.call("seal", each._replace(token=each.token - 1))
 
 
 @pytest.mark.parametrize("cache", [redis.RedisCluster, redis.asyncio.RedisCluster], indirect=True)
 def test_a_key_in_another_slot_is_explained(cache):
     with pytest.raises(pawl.InvalidArgument, match="hash tag"):
-        cache.call("fenced_eval", pawl.Grant("a", 1), SET, ["b"], [1])
+        cache.call("fenced_eval", grant("a", 1), SET, ["b"], [1])
 
 
 def test_what_would_not_fence_redis_is_refused(cache):
-    grant = pawl.Grant("a", 1)
+    lock = grant("a", 1)
     with pytest.raises(TypeError, match="fenced_eval"):
-        cache.call("fence", grant)
+        cache.call("fence", lock)
     with pytest.raises(TypeError, match="lists"):
-        cache.call("fenced_eval", grant, SET, "key", [1])
+        cache.call("fenced_eval", lock, SET, "key", [1])
     with pytest.raises(TypeError):
-        finish(getattr(pawl, "fenced_eval" + cache.suffix)(cache.client.pipeline(), grant, ""))
+        finish(getattr(pawl, "fenced_eval" + cache.suffix)(cache.client.pipeline(), lock, ""))

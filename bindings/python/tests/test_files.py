@@ -1,7 +1,15 @@
+import asyncio
+import io
+import os
+import threading
+import tracemalloc
+
 import pytest
-from support import in_event_loop
+from support import grant, in_event_loop, wait_until
 
 import pawl
+
+CURRENT = grant("report", 8)
 
 
 def test_a_path_lock_reports_its_real_path(tmp_path):
@@ -10,31 +18,127 @@ def test_a_path_lock_reports_its_real_path(tmp_path):
         assert lock.name == str(tmp_path.resolve() / "real")
 
 
-def test_a_directory_refuses_a_stale_token(tmp_path):
-    stale, current = pawl.Grant("report", 7), pawl.Grant("report", 8)
-    draft, report = tmp_path / "draft", tmp_path / "report"
-    draft.write_bytes(b"\0\xff")
-    pawl.seal(str(tmp_path), current)
-    with pytest.raises(pawl.StaleToken, match="stale token 7; current is 8, sealed by"):
-        pawl.fenced_replace(draft, report, stale)
-    assert not report.exists()
+@pytest.fixture
+def report(tmp_path):
+    pawl.seal(str(tmp_path), CURRENT)
+    (tmp_path / "report").write_bytes(b"old")
+    return tmp_path / "report"
 
-    pawl.fenced_replace(draft, report, current, writer="tester")
-    assert report.read_bytes() == b"\0\xff" and not draft.exists()
-    draft.touch()
+
+@pytest.fixture(params=["blocking", "asyncio"])
+def replace(request):
+    async def replace(*args, **options):
+        await pawl.fenced_replace_async(*args, **options)
+
+    if request.param == "blocking":
+        return pawl.fenced_replace
+    return lambda *args, **options: asyncio.run(replace(*args, **options))
+
+
+def state(report):
+    """Return all names in the directory, the file's content, and the open files there."""
+    opened = [os.path.realpath(f"/dev/fd/{fd}") for fd in os.listdir("/dev/fd")]
+    opened = [path for path in opened if path.startswith(str(report.parent))]
+    return sorted(report.parent.rglob("*")), report.read_bytes(), opened
+
+
+def test_a_directory_accepts_only_the_sealed_token(report, replace):
+    with pytest.raises(pawl.StaleToken, match="stale token 7; current is 8, sealed by"):
+        replace(b"new", report, grant("report", 7))
+    with pytest.raises(pawl.InvalidArgument, match="unsealed token"):
+        replace(b"new", report, grant("report", 9))
+    assert report.read_bytes() == b"old"
+
+    replace(b"", report, CURRENT, writer="tester")
+    assert report.read_bytes() == b""
     with pytest.raises(pawl.StaleToken, match="written by tester"):
-        pawl.fenced_replace(draft, report, current, strict=True)
+        replace(b"new", report, CURRENT, strict=True)
+
+
+@pytest.mark.parametrize(
+    "wrap", [bytes, bytearray, memoryview, io.BytesIO, lambda data: [data[:1], b"", data[1:]]]
+)
+def test_the_content_is_bytes_or_a_stream(report, replace, wrap):
+    data = os.urandom(600_000)
+    replace(wrap(data), report, CURRENT)
+    assert report.read_bytes() == data
+
+
+def test_memory_does_not_grow_with_the_content(report, replace):
+    size = 32 << 20
+    os.truncate(report, size)
+    tracemalloc.start()
+    with report.open("rb") as source:
+        replace(source, report.with_name("copy"), CURRENT)
+    _, peak = tracemalloc.get_traced_memory()
+    tracemalloc.stop()
+    assert report.with_name("copy").stat().st_size == size
+    assert peak < size / 4
+
+
+def test_bad_content_changes_nothing(report, replace):
+    def failing():
+        yield b"half"
+        raise KeyError
+
+    not_rewound = io.BytesIO()
+    not_rewound.write(b"new")
+    before = state(report)
+    for content, error in [
+        (failing(), KeyError),
+        (not_rewound, pawl.InvalidArgument),
+        *((each, TypeError) for each in ("", report, io.StringIO(), [b"half", None], [7], None)),
+    ]:
+        with pytest.raises(error) as _keeps_the_traceback:
+            replace(content, report, CURRENT)
+        assert state(report) == before
 
 
 @in_event_loop
-async def test_a_set_seals_each_name_but_writes_with_one(tmp_path):
-    draft, report = tmp_path / "draft", tmp_path / "report"
-    draft.touch()
-    async with pawl.AsyncClient("mem:") as locks, locks.lock(["a", "b"]) as lock:
-        await pawl.seal_async(tmp_path, lock)
+async def test_the_content_can_be_asynchronous(report):
+    async def parts():
+        yield b"ite"
+        yield b"rable"
+
+    await pawl.fenced_replace_async(parts(), report, CURRENT)
+    assert report.read_bytes() == b"iterable"
+
+    reader = asyncio.StreamReader()
+    reader.feed_data(b"reader")
+    reader.feed_eof()
+    await pawl.fenced_replace_async(reader, report, CURRENT)
+    assert report.read_bytes() == b"reader"
+
+
+@pytest.mark.parametrize("step", ["draft_open", "draft_write"])
+@in_event_loop
+async def test_a_cancelled_write_changes_nothing(report, step, monkeypatch):
+    function = getattr(pawl._native, step)
+    reached, resume = threading.Event(), threading.Event()
+
+    def slow(*arguments):
+        result = function(*arguments)
+        reached.set()
+        resume.wait()
+        return result
+
+    monkeypatch.setattr(pawl._native, step, slow)
+    before = state(report)
+    task = asyncio.create_task(pawl.fenced_replace_async(b"new", report, CURRENT))
+    await asyncio.to_thread(reached.wait)
+    task.cancel()
+    with pytest.raises(asyncio.CancelledError) as _keeps_the_traceback:
+        await task
+    resume.set()
+    wait_until(lambda: state(report) == before)
+
+
+@in_event_loop
+async def test_a_set_seals_each_name_but_writes_with_one(report):
+    async with pawl.AsyncClient("mem:") as locks, locks.lock(["a", "b"], seal=report.parent) as lock:
         with pytest.raises(pawl.StaleToken):
-            await pawl.fenced_replace_async(draft, report, pawl.Grant("b", 1))
+            await pawl.fenced_replace_async(b"new", report, grant("b", 1))
         with pytest.raises(pawl.InvalidArgument, match="one lock name"):
-            await pawl.fenced_replace_async(draft, report, lock)
-        await pawl.fenced_replace_async(draft, report, lock.grants[1])
-    assert report.exists()
+            await pawl.fenced_replace_async(b"new", report, lock)
+        await pawl.fenced_replace_async(b"new", report, lock.grants[1])
+    assert report.read_bytes() == b"new"

@@ -76,7 +76,9 @@ def test_the_readme_runs(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
     assert run_python(source).count("token") == 3
-    assert sqlite3.connect("shop.db").execute("SELECT item FROM orders").fetchall() == [("tea",)]
+    orders = sqlite3.connect("shop.db").execute("SELECT * FROM orders, receipts").fetchall()
+    assert orders == [("tea", 1)]
+    assert (tmp_path / "counter").read_text() == "1"
     assert redis.from_url(REDIS).get("{stock}:tea") == b"9"
 
 

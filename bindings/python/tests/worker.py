@@ -3,22 +3,21 @@ import sys
 from contextlib import suppress
 
 import psycopg
+import psycopg_pool
 
 import pawl
 
 
 def increment(lock):
     try:
-        with db.transaction():
-            pawl.fence(db, lock)
+        with pawl.transaction(db, lock):
             (amount,) = db.execute("SELECT amount FROM balance").fetchone()
 
         print("read", lock.token, flush=True)
         if not sys.stdin.readline():
             sys.exit()
 
-        with db.transaction():
-            pawl.fence(db, lock)
+        with pawl.transaction(db, lock):
             db.execute("UPDATE balance SET amount = %s", [amount + 1])
             db.execute("INSERT INTO ledger (token, language) VALUES (%s, 'python')", [lock.token])
         print("ok", lock.token, flush=True)
@@ -43,11 +42,13 @@ if role == "relay":
 db = psycopg.connect(database_url)
 
 if role == "lead":
-    locks.lead("python", serve, label="candidate")
+    with psycopg_pool.ConnectionPool(database_url, min_size=1) as pool:
+        locks.lead("python", serve, seal=pool, label="candidate")
 elif role == "follow":
     for leader in filter(None, locks.watch_leader("python", 0.1)):
         print(leader.label, leader.token, flush=True)
 else:
     while True:
-        with suppress(pawl.LockLost, pawl.Unreachable), locks.lock("balance") as lock:
-            increment(lock)
+        with suppress(pawl.LockLost, pawl.StaleToken, pawl.Unreachable):
+            with locks.lock("balance", seal=db) as lock:
+                increment(lock)

@@ -2,7 +2,7 @@ import os
 from urllib.request import urlopen
 
 import pawl
-from django.db import connection, transaction
+from django.db import connection
 
 from . import app
 from .models import Account
@@ -12,12 +12,9 @@ locks = pawl.Client(os.environ["LOCK_URL"], ttl=2)
 
 
 @app.task(throws=(pawl.LockLost,))
-@locks.lock(lambda account: f"account:{account}", timeout=60)
+@locks.lock(lambda account: f"account:{account}", seal=connection, timeout=60)
 def collect(account):
-    lock = pawl.current_lock()
-
-    # A later transaction uses this read. After the seal, no earlier holder can write in between.
-    pawl.seal(connection, lock)
+    # After the seal, no earlier holder can change what this reads.
     balance = Account.objects.get(id=account).balance
 
     # No transaction is open during the slow part.
@@ -25,8 +22,7 @@ def collect(account):
         amount = int(reply.read())
 
     try:
-        with transaction.atomic():
-            pawl.fence(connection, lock)
+        with pawl.transaction(connection, pawl.current_lock()):
             Account.objects.filter(id=account).update(balance=balance + amount)
     except pawl.StaleToken as error:
         print(f"refused {amount}: {error}")  # a real application would queue the amount again

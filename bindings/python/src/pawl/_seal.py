@@ -121,9 +121,10 @@ def _seal_directory(directory: bytes, grants: list[Grant], seal_id: int) -> None
 
 
 async def _seal_database(link: Link, grants: list[Grant], seal_id: int) -> None:
-    is_adapter = await _require_idle(link) is None
+    await _require_idle(link)
+    is_adapter = isinstance(link.db, Adapter)
     if is_adapter:
-        # An adapter has no rollback. But the transaction holds only a failed seal, so a commit will do.
+        # An adapter has no rollback. A commit also ends a transaction that holds only a failed seal.
         link.rollback = link.commit
 
     for grant in grants:
@@ -140,8 +141,7 @@ async def _seal_database(link: Link, grants: list[Grant], seal_id: int) -> None:
     link.refresh()
 
 
-async def _require_idle(link: Link) -> bool | None:
-    """Refuse an open transaction, and return `link.is_idle()`."""
+async def _require_idle(link: Link) -> None:
     is_idle = link.is_idle()
     if is_idle is False:
         raise InvalidArgument(
@@ -151,7 +151,6 @@ async def _require_idle(link: Link) -> bool | None:
         _, probe = _native.seal_sql(link.dialect, Grant("any", 1, UNKNOWN_SERVICE), _REPEATABLE)
         with refusals():
             await run_and_commit(link, probe)
-    return is_idle
 
 
 async def _commit_despite_conflicts(link: Link, statement: str) -> None:
