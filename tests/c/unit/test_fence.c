@@ -127,7 +127,7 @@ static void test_a_failed_or_published_draft_can_only_be_closed(void **state) {
     setrlimit(RLIMIT_FSIZE, &(struct rlimit){4, limit.rlim_max});
     int code = pawl_draft_write(drafts[2], "def", 3, NULL);
     setrlimit(RLIMIT_FSIZE, &limit);
-    assert_int_equal(code, PAWL_EUNREACHABLE);
+    assert_int_equal(code, PAWL_EDENIED);
 
     for (size_t i = 0; i < COUNT(drafts); i++) {
         assert_int_equal(pawl_draft_write(drafts[i], "x", 1, NULL), PAWL_EINVALID);
