@@ -21,7 +21,12 @@ const accounts = pgTable('accounts', {
 });
 
 const db = drizzle(process.env.DATABASE_URL);
-db.$client.on('error', (error) => console.warn(`an idle connection ended: ${error.message}`));
+const store = pawl.sqlStore('postgresql', (statement) => db.execute(statement));
+
+// PostgreSQL ends the session of a paused holder. Without listeners, that would end this process.
+db.$client.on('connect', (client) => client.on('error', (error) => console.warn(error.message)));
+db.$client.on('error', () => {}); // the client's listener has logged it
+
 const locks = new pawl.Client(process.env.LOCK_URL, { ttl: 2000 });
 pawl.registerMetrics(register);
 
@@ -32,8 +37,6 @@ async function askBank() {
 }
 
 async function collect(lock, id) {
-  // A later transaction uses this read. After the seal, no earlier holder can write in between.
-  await pawl.seal(lock, 'postgresql', (statement) => db.execute(statement));
   const row = eq(accounts.id, id);
   const [account] = await db.select().from(accounts).where(row);
   if (!account) return null;
@@ -61,7 +64,8 @@ app.post('/accounts/:id/collect', async (request, response) => {
   const id = Number(request.params.id);
   if (!Number.isSafeInteger(id)) return response.sendStatus(404);
 
-  const options = { timeout: 10_000 };
+  // After the seal, no earlier holder can change what `collect` reads.
+  const options = { seal: store, timeout: 10_000 };
   const account = await locks.request(`account:${id}`, options, (lock) => collect(lock, id));
   if (account) response.json(account);
   else response.sendStatus(404);

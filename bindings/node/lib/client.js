@@ -1,7 +1,9 @@
 'use strict';
+const { randomInt } = require('node:crypto');
 const { Channel, Event, Target, abortable } = require('./channel.js');
 const { lead, watchLeader } = require('./election.js');
 const { BusyError, LockLostError, PawlError, aboutLock } = require('./errors.js');
+const { grantsOf, refuseShared, sealStrictly } = require('./grant.js');
 const { Lock } = require('./lock.js');
 const native = require('./native.js');
 const validate = require('./validate.js');
@@ -24,6 +26,7 @@ const LEAD_OPTIONS = {
   maxHold: validate.positiveDuration,
   label: validate.text,
   fixed: validate.flag,
+  seal: validate.stores,
 };
 const COMMON_OPTIONS = { ...LEAD_OPTIONS, ifAvailable: validate.flag, ticket: validate.text };
 const LOCK_OPTIONS = {
@@ -46,6 +49,18 @@ async function breakLock(channel, name, { timeout, immediate }) {
   return result;
 }
 
+// Applies the option `seal`. After an error, the caller must release the lock.
+async function sealStores(lock, { seal, signal }) {
+  const sealId = randomInt(1, 2 ** 48);
+  for (const store of [seal].flat()) {
+    for (const grant of grantsOf(lock)) {
+      signal?.throwIfAborted();
+      await abortable(sealStrictly(store, grant, sealId), signal);
+      lock.check(); // a seal can wait for longer than the lock lasts
+    }
+  }
+}
+
 // One call of acquire, request or once, or one campaign of lead.
 class Acquisition {
   #channel;
@@ -63,7 +78,8 @@ class Acquisition {
     validate.options(this.#options, LOCK_OPTIONS);
     for (const name of this.#names) validate.text(name, 'the lock name');
 
-    const { ifAvailable, timeout, steal, mode, slots, ticket } = this.#options;
+    const { ifAvailable, timeout, steal, mode, slots, ticket, seal } = this.#options;
+    if (seal) refuseShared(this.#names[0], mode);
     if (steal && ticket !== undefined) throw new TypeError('steal would end the ticket; omit it');
     if (ifAvailable && timeout !== undefined) {
       throw new TypeError('ifAvailable does not wait, so it cannot have a timeout');
@@ -75,6 +91,17 @@ class Acquisition {
 
   async acquire() {
     this.#validate();
+    const lock = await this.#grant();
+    try {
+      if (lock && this.#options.seal) await sealStores(lock, this.#options);
+      return lock;
+    } catch (error) {
+      await lock.release().catch(() => {});
+      throw error;
+    }
+  }
+
+  async #grant() {
     const { signal, ifAvailable, steal, mode, slots } = this.#options;
     signal?.throwIfAborted();
 
@@ -166,7 +193,7 @@ class Client {
     validate.duration(options.period, 'period');
     validate.callback(callback, 'the callback');
 
-    const { period: duration, offset, ...lockOptions } = options;
+    const { period: duration, offset, seal, ...lockOptions } = options;
     const { raw, ...period } = native.oncePeriod(this.#channel, duration, offset);
 
     if (!options.ifAvailable) {
@@ -183,6 +210,7 @@ class Client {
       if (!lock || (await target.job(native.onceCheck, raw))) return { ran: false };
 
       lock.check(); // the event loop may have been blocked
+      if (seal) await sealStores(lock, options);
       const value = validate.finished(await callback(lock, period));
       lock.check();
 

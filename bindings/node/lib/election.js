@@ -1,19 +1,29 @@
 // Leader election. The leader is the holder of an ordinary lock.
 'use strict';
 const { performance } = require('node:perf_hooks');
-const { describeLock } = require('./errors.js');
+const { PawlError, StaleTokenError, describeLock } = require('./errors.js');
 
 const MIN_BACKOFF_MS = 100;
 const MAX_BACKOFF_MS = 5000;
 const TRANSIENT = /^PAWL_E(BUSY|TIMEOUT|LOST|UNREACHABLE|OVERLOAD|INTERNAL)$/;
 
+// Tells whether another campaign can succeed after one has failed before its callback.
+function canHeal(error, previous) {
+  // A tie ends with the next token. A store that is named twice refuses that one too.
+  if (error instanceof StaleTokenError) return !(previous instanceof StaleTokenError);
+  if (error instanceof PawlError) return TRANSIENT.test(error.code);
+
+  // A store has failed, in its driver or through a bug. The TypeError of fetch() has a cause.
+  return !(error instanceof ReferenceError || (error instanceof TypeError && !error.cause));
+}
+
 // newAcquisition() returns an Acquisition of client.js.
 async function lead(newAcquisition, signal, callback) {
+  let failure;
   for (let backoff = MIN_BACKOFF_MS; ; backoff = Math.min(2 * backoff, MAX_BACKOFF_MS)) {
     const campaign = newAcquisition();
     const resign = () => campaign.target.abort(signal.reason);
     let electedAt = null;
-    let failure;
 
     try {
       return await campaign.run((lock) => {
@@ -24,7 +34,7 @@ async function lead(newAcquisition, signal, callback) {
       });
     } catch (error) {
       if (error?.name === 'AbortError' && error.cause === signal?.reason) signal?.throwIfAborted();
-      const retries = electedAt === null ? TRANSIENT.test(error?.code) : campaign.target.loss;
+      const retries = campaign.target.loss || (electedAt === null && canHeal(error, failure));
       if (!retries) throw error;
       failure = error;
     } finally {

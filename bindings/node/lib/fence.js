@@ -9,10 +9,9 @@
 // rejected promise would come too late for them. So the steps of each call are a generator, which
 // yields statements, and which stays synchronous until `run` returns a promise.
 'use strict';
-const { fileURLToPath } = require('node:url');
 const { isNativeError } = require('node:util').types;
 const { InvalidArgumentError, PawlError, aboutLock } = require('./errors.js');
-const { Lock } = require('./lock.js');
+const { grantsOf, sealIdOf } = require('./grant.js');
 const native = require('./native.js');
 const validate = require('./validate.js');
 
@@ -44,15 +43,9 @@ function refusal(error) {
   return typed;
 }
 
-// Returns the arguments for libpawl for each name of the lock. They are sorted, so that two
-// transactions cannot deadlock on the fences of one set.
-function grantsOf(lock) {
-  const grants = lock instanceof Lock ? lock.grants : [lock];
-  return grants.map(validate.grant).sort(([a], [b]) => (a < b ? -1 : 1));
-}
-
 const PROBE = ' /* probe */'; // PAWL_PROBE
 const IN_TRANSACTION = 1; // MySQL's SERVER_STATUS_IN_TRANS
+const MAX_SEAL_ATTEMPTS = 10;
 
 const isThenable = (value) => typeof value?.then === 'function';
 
@@ -114,7 +107,7 @@ function requireAwait(pending) {
 
 function execute(dialect, run, steps) {
   function start() {
-    validate.text(dialect, 'the dialect');
+    validate.dialect(dialect, 'the dialect');
     validate.callback(run, 'run');
     return drive(steps, run, dialect === 'sqlite');
   }
@@ -159,40 +152,67 @@ function* isInMysqlTransaction(result) {
   return yield* failsWith('SET TRANSACTION READ WRITE', 'transaction is in progress');
 }
 
-// Yields the statements for all names, in the order that pawl_fence.h prescribes. `isOpen` receives
-// the last result, and tells whether the probes can be skipped.
-function* raise(generate, lock, dialect, isOpen) {
-  const scripts = grantsOf(lock).map((grant) => [grant[0], generate(dialect, ...grant)]);
-  const first = scripts.map(([name, statements]) => [name, statements[0]]);
-  const rest = scripts.flatMap(([name, statements]) => statements.slice(1).map((s) => [name, s]));
-
-  let result, skipsProbes;
-  for (const [name, statement] of [...first, ...rest]) {
+// Runs steps(grant) for each name of the lock, and gives a refusal its type.
+function* forEachGrant(lock, steps) {
+  for (const grant of grantsOf(lock)) {
     try {
-      if (isOpen && statement.endsWith(PROBE) && (skipsProbes ??= yield* isOpen(result))) continue;
-      result = yield statement;
+      yield* steps(grant);
     } catch (error) {
-      throw aboutLock(refusal(error) ?? error, name);
+      throw aboutLock(refusal(error) ?? error, grant[0]);
     }
   }
 }
 
-const isMysql = (dialect) => dialect === 'mysql' || dialect === 'mariadb';
-
 function fence(lock, dialect, run) {
+  const isMysql = dialect === 'mysql' || dialect === 'mariadb';
+  let result, isOpen;
+
+  function* check(grant) {
+    for (const statement of native.fenceSql(dialect, ...grant)) {
+      const isOptional = isMysql && statement.endsWith(PROBE);
+      if (isOptional && (isOpen ??= yield* isInMysqlTransaction(result))) continue;
+      result = yield statement;
+    }
+  }
+
   function* steps() {
-    yield* raise(native.fenceSql, lock, dialect, isMysql(dialect) && isInMysqlTransaction);
+    yield* forEachGrant(lock, check);
     if (dialect === 'sqlite') yield* requireSqliteTransaction();
   }
   return requireAwait(execute(dialect, run, steps()));
 }
 
-function seal(lock, dialect, run) {
-  function* steps() {
-    yield* raise(native.sealSql, lock, dialect);
+// Prisma has codes of its own, and quotes the SQLSTATE in its message.
+const isSerializationFailure = ({ code, message }) => code === '40001' || message.includes('`40001`');
+
+// Repeats only the statement that failed, because a strict seal that has committed refuses itself.
+function* retrySerialization(statement) {
+  for (let attempt = 1; ; attempt++) {
+    try {
+      return yield statement;
+    } catch (error) {
+      if (attempt === MAX_SEAL_ATTEMPTS || !unwrap(error).some(isSerializationFailure)) throw error;
+    }
+  }
+}
+
+function sqlStore(dialect, run) {
+  validate.dialect(dialect, 'the dialect');
+  validate.callback(run, 'run');
+
+  function* raise(grant, sealId) {
+    for (const statement of native.sealSql(dialect, ...grant, sealId)) {
+      // MySQL's 40001 ends an open transaction. A retry would pass the probe, and hide that rollback.
+      if (dialect === 'postgresql') yield* retrySerialization(statement);
+      else yield statement;
+    }
+  }
+
+  function* steps(lock) {
+    yield* forEachGrant(lock, (grant) => raise(grant, sealIdOf(lock)));
     if (dialect === 'sqlite') yield* requireSqliteErrors();
   }
-  return requireAwait(execute(dialect, run, steps()));
+  return { seal: (lock) => requireAwait(execute(dialect, run, steps(lock))) };
 }
 
 // These errors are not classified. They can quote the script, which contains the refusals' texts.
@@ -203,101 +223,64 @@ function install(dialect, run) {
     } catch (error) {
       // MySQL needs the privilege even if the table exists.
       if (!messages(unwrap(error)).includes('CREATE command denied')) throw error;
-      if (yield* failsWith('DO (SELECT uses FROM pawl_fence LIMIT 0)', '')) throw error;
+      if (yield* failsWith('DO (SELECT token FROM pawl_fence LIMIT 0)', '')) throw error;
     }
   }
   return execute(dialect, run, steps());
 }
 
 function installSql(dialect) {
-  validate.text(dialect, 'the dialect');
+  validate.dialect(dialect, 'the dialect');
   const terminate = (statement) => `${statement.trimEnd().replace(/;$/, '')};\n`;
   return native.installSql(dialect).map(terminate).join('');
 }
 
-async function evaluate(lock, script, keys, args, run) {
+async function evaluate(name, script, keys, args, run) {
+  try {
+    const pending = run(script, keys, args);
+    const reply = isThenable(pending) ? await pending : undefined;
+    if (reply === undefined) throw missingResult();
+    return reply;
+  } catch (error) {
+    throw aboutLock(refusal(error) ?? error, name);
+  }
+}
+
+async function fenceScript(lock, script, keys, args, run) {
   validate.text(script, 'the script');
   validate.array(keys, 'the keys');
   validate.array(args, 'the arguments');
   validate.callback(run, 'run');
 
-  // A script cannot write without its fence, but only a known reply shows that a seal has run.
-  const isSeal = script === '';
-  if (isSeal) script = 'return 1';
   for (const grant of grantsOf(lock)) {
     const [wrapped, key, argument] = native.fenceLua(script, ...grant);
     [script, keys, args] = [wrapped, [...keys, key], [...args, argument]];
   }
+  return await evaluate(lock.name, script, keys, args, run);
+}
 
-  try {
-    const pending = run(script, keys, args);
-    const reply = isThenable(pending) ? await pending : undefined;
-    if (reply === undefined || (isSeal && String(reply) !== '1')) throw missingResult();
-    return reply;
-  } catch (error) {
-    throw aboutLock(refusal(error) ?? error, lock.name);
+function redisStore(run) {
+  validate.callback(run, 'run');
+
+  async function seal(lock) {
+    for (const grant of grantsOf(lock)) {
+      const [script, key, argument] = native.sealLua(...grant, sealIdOf(lock));
+      const reply = await evaluate(grant[0], script, [key], [argument], run);
+
+      // Only the known reply shows that the script has run, and is not queued.
+      if (String(reply) !== '1') throw aboutLock(missingResult(), grant[0]);
+    }
   }
-}
-
-function fenceScript(lock, script, keys, args, run) {
-  const pending = evaluate(lock, script, keys, args, run);
-  return script === '' ? requireAwait(pending) : pending;
-}
-
-const SEAL_OPTIONS = { timeout: validate.duration, writer: validate.text };
-const REPLACE_OPTIONS = { ...SEAL_OPTIONS, strict: validate.flag };
-const MAX_THREADS = 16;
-
-// Another thread uses the path, possibly after a chdir. path.resolve would misread `link/..`.
-function absolute(path, description) {
-  if (path instanceof URL) return fileURLToPath(path);
-  validate.text(path, description);
-  return path === '' || path.startsWith('/') ? path : `${process.cwd()}/${path}`;
-}
-
-// Each call occupies a thread, so further calls wait here.
-let threads = 0;
-const waiting = [];
-
-async function fenceDirectory(draft, path, grant, { timeout, writer, strict }) {
-  if (threads < MAX_THREADS) threads++;
-  else await new Promise((resolve) => waiting.push(resolve));
-
-  try {
-    await native.fenceDirectory({}, draft, path, ...grant, timeout, writer, strict);
-  } catch (error) {
-    throw aboutLock(error, grant[0]);
-  } finally {
-    if (waiting.length > 0) waiting.shift()();
-    else threads--;
-  }
-}
-
-async function fencedReplace(lock, draft, path, options = {}) {
-  validate.options(options, REPLACE_OPTIONS);
-  const [grant, ...others] = grantsOf(lock);
-  if (others.length > 0) {
-    throw new InvalidArgumentError('one lock name protects a file; pass one of `lock.grants`');
-  }
-  await fenceDirectory(absolute(draft, 'the draft'), absolute(path, 'the path'), grant, options);
-}
-
-function sealDirectory(lock, directory, options = {}) {
-  async function sealAll() {
-    validate.options(options, SEAL_OPTIONS);
-    const path = absolute(directory, 'the directory');
-    for (const grant of grantsOf(lock)) await fenceDirectory(undefined, path, grant, options);
-  }
-  return requireAwait(sealAll());
+  return { seal: (lock) => requireAwait(seal(lock)) };
 }
 
 module.exports = {
   fence,
   fenceScript,
-  fencedReplace,
   install,
   installSql,
+  redisStore,
   refusal,
-  seal,
-  sealDirectory,
+  requireAwait,
+  sqlStore,
 };

@@ -67,6 +67,16 @@ export interface ClientOptions {
 }
 
 export interface LockOptions {
+  /**
+   * The stores that the holder writes to. They are sealed in this order before the caller gets the
+   * lock, and then refuse earlier holders. Of two grants with one token only one passes, so name a
+   * database only once. A shared lock cannot seal.
+   *
+   * A seal waits for the open transactions of earlier holders. `signal` limits that wait, but
+   * `timeout` does not. If a seal fails, the lock is released, which spends a `ticket`, and the call
+   * rejects with the error of {@link Store.seal}.
+   */
+  seal?: Store | readonly Store[] | undefined;
   /** Shared holders exclude only exclusive ones. The default is `exclusive`. */
   mode?: LockMode | undefined;
   /** Yields null instead of waiting if the lock is busy. */
@@ -76,7 +86,10 @@ export interface LockOptions {
    * still has 5 s to reply. For a strict limit, pass `AbortSignal.timeout()` as `signal`.
    */
   timeout?: number | undefined;
-  /** Cancels the wait, which then fails with `signal.reason`. It has no effect after the grant. */
+  /**
+   * Cancels the wait for the lock and its seals, which then fails with `signal.reason`. A store may
+   * still finish a seal that it has begun. The signal has no effect once the caller has the lock.
+   */
   signal?: AbortSignal | undefined;
   /** Replaces the client's TTL. PostgreSQL accepts that only with `fixed`. */
   ttl?: number | undefined;
@@ -124,21 +137,29 @@ export interface Grant {
   /** From 1 to 2^53-1, and higher than all earlier tokens of this name. */
   readonly token: number | bigint | string;
   /**
-   * The lock's backend, such as `redis`. A fence that a server's lock has raised refuses the tokens
-   * of `file` and `mem`.
+   * The lock's backend, such as `redis`, or {@link UNKNOWN_SERVICE}. A fence that a server's lock has
+   * raised refuses the tokens of `file` and `mem`.
    */
-  readonly service?: string | undefined;
+  readonly service: string;
 }
+
+/** The service of a token that came from elsewhere, such as an HTTP header. */
+export const UNKNOWN_SERVICE: 'unknown';
+
+/**
+ * Returns the grant of the `pawl run` that started this program. `name` selects a lock of `--also`.
+ * @throws {InvalidArgumentError} The environment has no such lock.
+ */
+export function grantFromEnv(name?: string): Grant & { readonly token: number };
 
 /** A granted lock. Garbage collection does not release a lock that is held. */
 export interface Lock extends Grant, AsyncDisposable {
   readonly token: number;
-  readonly service: string;
   readonly mode: LockMode;
   /** The semaphore slot, starting at 1, or 0 for a plain lock. Each slot has its own `name`. */
   readonly slot: number;
   /** All names with their tokens, in the order given. `name` and `token` are those of the first. */
-  readonly grants: readonly Pick<Lock, 'name' | 'token' | 'service'>[];
+  readonly grants: readonly Pick<Lock, 'name' | 'token' | 'service' | 'mode'>[];
   /** Aborts with a LockLostError when the lock is lost. A successful release does not abort it. */
   readonly signal: AbortSignal;
   /** Whether the lock is held. Does no I/O, and is current even while the event loop is blocked. */
@@ -236,7 +257,8 @@ export class Client implements AsyncDisposable {
   /**
    * Like `request`, but skips `callback` if a holder has completed it in this period, or if
    * `ifAvailable` finds the lock busy. If `callback` fails or crashes, the next caller repeats it.
-   * If `callback` succeeds but its period cannot be recorded, that is only logged.
+   * If `callback` succeeds but its period cannot be recorded, that is only logged. A call that
+   * skips `callback` seals nothing.
    * @throws {TimeoutError} The lock stayed busy for `timeout` or for one period.
    * @throws {SkippedError} A later period is done, or another start of the schedule has used this
    *   one; see pawl-run(1).
@@ -256,6 +278,9 @@ export class Client implements AsyncDisposable {
    *
    * Settles like `request` when `callback` ends while it still leads. Rejects after a permanent
    * error such as a DeniedError, and with a ClosedError when the client closes.
+   *
+   * Each term seals anew. After an error of a store's driver, the client campaigns again, so give the
+   * store a pool, which reconnects. A second StaleTokenError in a row for a held lock is permanent.
    */
   lead<T>(name: string, callback: (lock: Lock) => T): Promise<Awaited<T>>;
   lead<T>(name: string, options: LeadOptions, callback: (lock: Lock) => T): Promise<Awaited<T>>;
@@ -301,6 +326,25 @@ export class Client implements AsyncDisposable {
   [Symbol.asyncDispose](): Promise<void>;
 }
 
+/** Data with a fence. Pass it as {@link LockOptions.seal}. One store serves any number of locks. */
+export interface Store<Result = unknown> {
+  /**
+   * Raises the fence of each name of `lock`, so that earlier holders are refused from now on.
+   *
+   * Call it yourself only for a token from elsewhere, or for a store that you choose under the lock.
+   * Read afterwards. Such a call can be repeated, so it cannot tell two grants with one token apart.
+   * Its promise is rejected if nothing awaits it.
+   *
+   * The lock option calls and awaits it for each name, in sorted order. Your own store can pass
+   * `lock` on to a built-in one. Errors other than refusals are those of the store's library.
+   * @throws {StaleTokenError} Another holder has raised the fence.
+   * @throws {WrongLockError} The lock is local, but a server's lock has raised the fence.
+   * @throws {InvalidArgumentError} The lock is shared, or the store's `run` is in a transaction.
+   * @throws {UnsafeError} {@link install} has not run.
+   */
+  seal(lock: Grant): Result;
+}
+
 export interface SealOptions {
   /** How long to wait for other writers. The default is 10 s. */
   timeout?: number | undefined;
@@ -316,25 +360,24 @@ export interface ReplaceOptions extends SealOptions {
 /** A path, or a `file:` URL. */
 type Path = string | { href: string; protocol: string };
 
+/** Returns the store for an existing directory and its subdirectories. */
+export function directoryStore(directory: Path, options?: SealOptions): Store<Promise<void>>;
+
 /**
- * Replaces the file `path` with the content of the file `draft`, or rejects with a StaleTokenError.
- * Readers and a crash see the old content or the new. An existing file keeps its mode and ACL.
+ * Replaces the file `path` with `content`. Readers and a crash see the old content or the new. An
+ * existing file keeps its mode and ACL. For a set of names, pass one of `lock.grants`.
  *
- * The fence belongs to the file's directory. The draft can be on any file system, and is removed
- * after a success. No other holder may use it. For a set of names, pass one of `lock.grants`.
+ * A stream can have any size, and its strings are written as UTF-8. If it fails or is destroyed, the
+ * call rejects, and the file is unchanged.
+ * @throws {StaleTokenError} A later holder has raised the fence.
+ * @throws {InvalidArgumentError} The lock has not sealed the file's directory or an enclosing one.
  */
 export function fencedReplace(
   lock: Grant,
-  draft: Path,
+  content: Uint8Array | AsyncIterable<Uint8Array | string>,
   path: Path,
   options?: ReplaceOptions,
 ): Promise<void>;
-
-/**
- * Raises the fence of an existing directory, so that earlier holders are refused from now on. Seal
- * before reading a file that you will replace.
- */
-export function sealDirectory(lock: Grant, directory: Path, options?: SealOptions): Promise<void>;
 
 export type Dialect = 'postgresql' | 'mysql' | 'mariadb' | 'sqlite';
 
@@ -349,25 +392,21 @@ export type Run = (statement: string) => PromiseLike<unknown>;
 export type Done<T> = T extends PromiseLike<unknown> ? Promise<void> : void;
 
 /**
- * Checks and raises the fence of each name of `lock`. Call it first in each transaction, and roll
+ * Checks the fence of each name of `lock`. Call it first in each transaction that writes, and roll
  * back if it fails. A later holder waits until the transaction ends. Errors other than refusals are
  * those of the library. The promise is rejected if nothing awaits it.
  * @throws {StaleTokenError} A later holder has raised the fence.
  * @throws {WrongLockError} The lock is local, but a server's lock has raised the fence.
- * @throws {InvalidArgumentError} `run` is outside of a transaction, for example on a pool. Or the
- *   snapshot is too old, or PostgreSQL's isolation level needs {@link seal} first.
+ * @throws {InvalidArgumentError} The lock has not sealed the database, the transaction's snapshot
+ *   is older than the seal, or `run` is outside of a transaction, for example on a pool.
  * @throws {UnsafeError} {@link install} has not run, or the table has another shape.
  */
 export function fence<T>(lock: Grant, dialect: 'sqlite', run: (statement: string) => T): Done<T>;
 export function fence(lock: Grant, dialect: Dialect, run: Run): Promise<void>;
 
-/**
- * Raises the fence, so that earlier holders are refused from now on. Call it first if you use what
- * you read in a later transaction. The errors are those of {@link fence}, except that `run` must
- * be outside of a transaction.
- */
-export function seal<T>(lock: Grant, dialect: 'sqlite', run: (statement: string) => T): Done<T>;
-export function seal(lock: Grant, dialect: Dialect, run: Run): Promise<void>;
+/** Returns the store for a database. `run` must be outside of a transaction, as on a pool. */
+export function sqlStore<T>(dialect: 'sqlite', run: (statement: string) => T): Store<Done<T>>;
+export function sqlStore(dialect: Dialect, run: Run): Store<Promise<void>>;
 
 /**
  * Creates what fences need. Any role that may fence can repeat it. On MySQL, it commits an open
@@ -379,11 +418,21 @@ export function install(dialect: Dialect, run: Run): Promise<void>;
 /** Returns the statements of {@link install} as a script for a migration tool. */
 export function installSql(dialect: Dialect): string;
 
+/** Sends EVAL to the application's Redis, and returns its reply. */
+export type Eval<T = unknown, Argument = string> = (
+  script: string,
+  keys: string[],
+  args: (Argument | string)[],
+) => PromiseLike<T>;
+
+/** Returns the store for a Redis server or cluster. */
+export function redisStore(run: Eval): Store<Promise<void>>;
+
 /**
- * Runs a Lua script on the application's Redis, unless a later holder has raised the fence there.
- * `run` sends EVAL and returns its reply. An empty script seals, and returns 1. In a cluster,
+ * Runs a Lua script on the application's Redis if the fence there equals the token. In a cluster,
  * `keys` must be in the hash slot of the lock's name, as `items:{7}` is for the lock `order:{7}`.
  * @throws {StaleTokenError} A later holder has raised the fence. The script did not run.
+ * @throws {InvalidArgumentError} The lock has not sealed this Redis, or Redis has lost the fence.
  * @throws {WrongLockError} The lock is local, but a server's lock has raised the fence.
  */
 export function fenceScript<T, Argument = string>(
@@ -391,7 +440,7 @@ export function fenceScript<T, Argument = string>(
   script: string,
   keys: readonly string[],
   args: readonly Argument[],
-  run: (script: string, keys: string[], args: (Argument | string)[]) => PromiseLike<T>,
+  run: Eval<T, Argument>,
 ): Promise<T>;
 
 /**
@@ -455,7 +504,7 @@ export class UnsafeError extends PawlError {
   readonly code: 'PAWL_EUNSAFE';
 }
 
-/** A name, a URL or the value of an option is invalid, or no transaction is open. */
+/** A name, a URL or the value of an option is invalid, or a fence lacks its seal or transaction. */
 export class InvalidArgumentError extends PawlError {
   readonly code: 'PAWL_EINVALID';
 }
@@ -485,7 +534,7 @@ export class ClosedError extends PawlError {
   readonly code: 'PAWL_ECLOSED';
 }
 
-/** A later holder has raised the fence or used the resource, or a rule forbids a repeat. */
+/** Another holder has raised the fence, or `strict` forbids a repeat. */
 export class StaleTokenError extends PawlError {
   readonly code: 'PAWL_GSTALE';
 }

@@ -3,13 +3,18 @@
 const native = require('./native.js'); // first, because it explains why pawl cannot load
 const errors = require('./errors.js');
 const fences = require('./fence.js');
+const files = require('./files.js');
+const grants = require('./grant.js');
 
 exports.Client = require('./client.js').Client;
+exports.sqlStore = fences.sqlStore;
+exports.redisStore = fences.redisStore;
+exports.directoryStore = files.directoryStore;
 exports.fence = fences.fence;
-exports.seal = fences.seal;
 exports.fenceScript = fences.fenceScript;
-exports.fencedReplace = fences.fencedReplace;
-exports.sealDirectory = fences.sealDirectory;
+exports.fencedReplace = files.fencedReplace;
+exports.grantFromEnv = grants.grantFromEnv;
+exports.UNKNOWN_SERVICE = grants.UNKNOWN_SERVICE;
 exports.install = fences.install;
 exports.installSql = fences.installSql;
 exports.refusal = fences.refusal;

@@ -16,6 +16,7 @@ class Lock {
       name: native.name(target, i),
       token: native.token(target, i),
       service,
+      mode,
     }));
 
     this.#target = target;

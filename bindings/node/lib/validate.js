@@ -1,6 +1,6 @@
 // Checks that values reach C unchanged. libpawl checks their ranges.
 'use strict';
-const { isGeneratorObject } = require('node:util').types;
+const { isGeneratorObject, isUint8Array } = require('node:util').types;
 
 function rule(expected, accepts) {
   return (value, what) => {
@@ -37,12 +37,26 @@ const logger = rule(
   'null or an object with a warn method',
   (value) => value === null || typeof value.warn === 'function',
 );
+const stores = rule(
+  'a store, such as sqlStore(dialect, run), redisStore(run) or directoryStore(path), or an array of them',
+  (value) => [value].flat().every((store) => typeof store?.seal === 'function'),
+);
+const service = rule(
+  'the scheme of the lock\'s URL, such as "redis", or UNKNOWN_SERVICE; in `pawl run`, use grantFromEnv()',
+  (value) => typeof value === 'string' && value !== '',
+);
+// A string could be meant as a path, and a stream that has ended would empty the file.
+const content = rule(
+  'bytes or an unread stream, such as Buffer.from(text) or fs.createReadStream(path)',
+  (value) => isUint8Array(value) || (!!value?.[Symbol.asyncIterator] && !value.readableEnded),
+);
 
 function oneOf(...choices) {
   return rule(`one of ${choices.join(', ')}`, (value) => choices.includes(value));
 }
 
 const mode = oneOf('exclusive', 'shared');
+const dialect = oneOf('postgresql', 'mysql', 'mariadb', 'sqlite');
 
 function options(given, rules) {
   object(given, 'options');
@@ -62,7 +76,8 @@ function grant(lock) {
   text(lock?.name, 'lock.name');
   const token = /^\d+$/.test(lock.token) ? Number(lock.token) : lock.token;
   integer(token, 'lock.token');
-  if (lock.service !== undefined) text(lock.service, 'lock.service');
+  service(lock.service, 'lock.service');
+  text(lock.service, 'lock.service');
   return [lock.name, token, lock.service];
 }
 
@@ -75,7 +90,9 @@ function finished(result) {
 module.exports = {
   array,
   callback,
+  content,
   count,
+  dialect,
   duration,
   finished,
   flag,
@@ -87,5 +104,6 @@ module.exports = {
   options,
   positiveDuration,
   signal,
+  stores,
   text,
 };

@@ -7,13 +7,15 @@ import mysql from 'mysql2/promise';
 import * as pawl from 'pawl-lock';
 import pg from 'pg';
 import { open, twoHolders, unique, urls } from './helpers.js';
+import { testStore } from './stores.js';
 
 const README = readFileSync(new URL('node_modules/pawl-lock/README.md', import.meta.url), 'utf8');
 const ODD_NAMES = ["'\\", '"`;--', '? $1 :a @a %s $$', 'é🔒\n', 'A', 'a', 'a ', 'x'.repeat(512)];
 
-// Evaluates the README's line for a library. `scope` has the variables that the line uses.
-export function readmeLine(library, scope) {
-  const [, code] = README.match(new RegExp(`^\\| ${library} \\| \`(.*)\` \\|$`, 'm'));
+// Evaluates a cell of the README's line for a library. `scope` has the variables that it uses.
+export function readmeLine(library, scope, column = 0) {
+  const [, cells] = README.match(new RegExp(`^\\| ${library} \\| \`(.*)\` \\|$`, 'm'));
+  const code = cells.split('` | `')[column];
   return new Function(...Object.keys(scope), `return ${code}`)(...Object.values(scope));
 }
 
@@ -47,8 +49,7 @@ export const databases = {
 };
 
 // `connect` receives the database's URL, and returns:
-//   pool          what the README's line uses as `tx` outside of a transaction
-//   scope         other variables of that line
+//   pool          what the README's line uses as `db`
 //   transaction   runs a callback with `tx`, and commits unless it fails
 //   increment     adds 1 to counter.n in `tx`, with the library's own query builder if it has one
 //   close
@@ -60,9 +61,12 @@ export function testLibrary(library, dialect, connect, options = {}) {
     await database.query('CREATE TABLE counter (id int PRIMARY KEY, n int NOT NULL)');
     await database.query('INSERT INTO counter VALUES (1, 0)');
 
-    const [older, newer] = await twoHolders(open(t));
+    const client = open(t);
+    const [older, newer] = await twoHolders(client);
     const count = async () => (await database.query('SELECT n FROM counter'))[0].n;
-    const run = (tx) => readmeLine(library, { tx, ...db.scope });
+    const run = (tx) => readmeLine(library, { tx, db: db.pool }, 1);
+    const runOnPool = readmeLine(library, { db: db.pool });
+    const store = pawl.sqlStore(dialect, runOnPool);
 
     // With a synchronous driver, the transaction must be synchronous too.
     const write = async (lock) =>
@@ -73,31 +77,29 @@ export function testLibrary(library, dialect, connect, options = {}) {
 
     await t.test('a database without the fence is reported', async () => {
       await assert.rejects(write(older), pawl.UnsafeError);
+      await assert.rejects(client.lead(unique(), { seal: store }, assert.fail), pawl.UnsafeError);
     });
 
     await t.test('install can be repeated, and current tokens write', async () => {
-      await pawl.install(dialect, run(db.pool));
+      await pawl.install(dialect, runOnPool);
+      await store.seal(older);
       await write(older);
-      await pawl.install(dialect, run(db.pool));
+      await pawl.install(dialect, runOnPool);
+      await store.seal(newer);
       await write(newer);
-      await write({ name: newer.name, token: String(newer.token) });
-      assert.equal(await count(), 3);
+      await assert.rejects(write(older), (e) => e instanceof pawl.StaleTokenError && !!e.cause);
+      assert.equal(await count(), 2);
     });
 
-    await t.test('stale and local tokens change nothing', async () => {
-      const local = await open(t, urls.mem).acquire(newer.name);
-      await assert.rejects(write(older), (e) => e instanceof pawl.StaleTokenError && !!e.cause);
-      await assert.rejects(write(local), pawl.WrongLockError);
-      assert.equal(await count(), 3);
-    });
+    await testStore(t, store, write, count);
 
     await t.test('a pool is refused', async () => {
-      const fence = async () => pawl.fence(newer, dialect, run(db.pool));
+      const fence = async () => pawl.fence(newer, dialect, runOnPool);
       await assert.rejects(fence, { name: 'InvalidArgumentError', message: /no transaction/ });
     });
 
     await t.test('a seal refuses a transaction', async () => {
-      const seal = async () => db.transaction((tx) => pawl.seal(newer, dialect, run(tx)));
+      const seal = async () => db.transaction((tx) => pawl.sqlStore(dialect, run(tx)).seal(newer));
       await assert.rejects(seal, { name: 'InvalidArgumentError', message: /transaction is open/ });
     });
 
@@ -105,21 +107,65 @@ export function testLibrary(library, dialect, connect, options = {}) {
       for (const [index, name] of ODD_NAMES.entries()) {
         // The tokens fall, so two names that shared a fence would be refused.
         const token = newer.token - index;
-        await pawl.seal({ name, token }, dialect, run(db.pool));
-        await assert.rejects(write({ name, token: token - 1 }), pawl.StaleTokenError);
+        await store.seal({ ...newer, name, token });
+        await assert.rejects(write({ ...newer, name, token: token - 1 }), pawl.StaleTokenError);
+      }
+    });
+
+    if (dialect === 'sqlite') return;
+
+    await t.test('more requests than the pool has connections lose no update', async () => {
+      const name = unique();
+      const before = await count();
+      async function deposit(lock) {
+        const n = await count();
+        await db.transaction(async (tx) => {
+          await pawl.fence(lock, dialect, run(tx));
+          await run(tx)(`UPDATE counter SET n = ${n + 1}`);
+        });
+      }
+
+      await Promise.all(Array.from({ length: 20 }, () => client.request(name, { seal: store }, deposit)));
+      await Promise.all(Array.from({ length: 20 }, () => client.request(unique(), { seal: store }, write)));
+      assert.equal(await count(), before + 40);
+    });
+
+    await t.test('a snapshot from before the seal of another connection is refused', async () => {
+      const name = unique();
+      async function lockAfterReading(tx) {
+        if (dialect === 'postgresql') await run(tx)('SET TRANSACTION ISOLATION LEVEL REPEATABLE READ');
+        await run(tx)('SELECT n FROM counter');
+        await client.request(name, { seal: store }, (lock) => pawl.fence(lock, dialect, run(tx)));
+      }
+
+      for (const snapshot of ['without a fence', 'with a lower fence']) {
+        await assert.rejects(db.transaction(lockAfterReading), pawl.InvalidArgumentError, snapshot);
       }
     });
 
     if (dialect !== 'postgresql') return;
 
+    await t.test('a seal repeats only the statement that could not be serialized', async () => {
+      const fail = () => runOnPool("DO 'BEGIN RAISE serialization_failure; END'");
+      let calls = 0;
+      const flaky = pawl.sqlStore(dialect, (s) => (calls++ % 2 === 0 ? fail() : runOnPool(s)));
+      await client.request(unique(), { seal: flaky }, write);
+      assert.equal(calls, 4);
+
+      const failing = t.mock.fn(fail);
+      await assert.rejects(pawl.sqlStore(dialect, failing).seal(newer));
+      assert.equal(failing.mock.callCount(), 10);
+    });
+
     await t.test("a protected table's refusal is typed", async () => {
+      const before = await count();
       await database.query(`SELECT pawl.protect('counter', '${newer.name}')`);
       await write(newer);
       await assert.rejects(
         db.transaction(db.increment),
         (error) => pawl.refusal(error) instanceof pawl.BadTokenError,
       );
-      assert.equal(await count(), 4);
+      assert.equal(await count(), before + 1);
     });
   });
 }

@@ -19,7 +19,9 @@ import { createClient, createCluster } from 'redis';
 import { DataTypes, Sequelize, UniqueConstraintError } from 'sequelize';
 import { databases, readmeLine, testLibrary } from './fences.js';
 import { open, run, twoHolders, unique, urls } from './helpers.js';
+import { testStore } from './stores.js';
 
+const GRANT = { name: 'a', token: 1, service: 'redis' };
 const INCREMENT = 'UPDATE counter SET n = n + 1';
 
 function driver(pool, checkOut) {
@@ -116,8 +118,7 @@ for (const dialect of ['postgresql', 'mariadb']) {
     const options = { tableName: 'counter', timestamps: false };
     const counter = sequelize.define('counter', { n: DataTypes.INTEGER }, options);
     return {
-      pool: undefined,
-      scope: { sequelize },
+      pool: sequelize,
       transaction: (callback) => sequelize.transaction(callback),
       increment: (transaction) => counter.increment('n', { where: {}, transaction }),
       close: () => sequelize.close(),
@@ -138,6 +139,7 @@ for (const [library, server, connect] of redisClients) {
     const redis = await connect();
     t.after(() => (library === 'ioredis' ? redis.quit() : redis.close()));
     const send = readmeLine(library, { redis });
+    const store = pawl.redisStore(send);
     const script = 'assert(#KEYS + #ARGV == 2) return redis.call("INCRBY", KEYS[1], ARGV[1])';
 
     // Several names reach several nodes.
@@ -146,21 +148,26 @@ for (const [library, server, connect] of redisClients) {
       const key = `{${newer.name}}:n`;
       const add = (lock) => pawl.fenceScript(lock, script, [key], ['5'], send);
 
+      await store.seal(older);
       assert.equal(await add(older), 5);
-      assert.equal(await pawl.fenceScript(newer, '', [], [], send), 1);
+      await store.seal(newer);
       await assert.rejects(add(older), pawl.StaleTokenError);
-      await assert.rejects(add({ ...newer, service: 'file' }), pawl.WrongLockError);
       assert.equal(await add(newer), 10);
     }
 
-    if (server !== 'a cluster') return;
-    const elsewhere = pawl.fenceScript({ name: 'a', token: 1 }, script, ['b'], ['5'], send);
+    if (server !== 'a cluster') {
+      const key = unique();
+      const write = (lock) => pawl.fenceScript(lock, script, [key], ['1'], send);
+      return testStore(t, store, write, async () => Number(await redis.get(key)));
+    }
+
+    const elsewhere = pawl.fenceScript(GRANT, script, ['b'], ['5'], send);
     await assert.rejects(elsewhere, { name: 'InvalidArgumentError', message: /hash tag/ });
   });
 }
 
 test('a run function that hides its result or only builds a query is refused', async () => {
-  const lock = { name: 'a', token: 1 };
+  const lock = GRANT;
   const refused = { name: 'InvalidArgumentError', message: /must execute/ };
 
   // Callback APIs and Redis pipelines also return an object before the server has replied.
@@ -168,22 +175,23 @@ test('a run function that hides its result or only builds a query is refused', a
   for (const lazy of [() => {}, async () => {}, build, async (statement) => build(statement)]) {
     for (const dialect of Object.keys(databases)) {
       await assert.rejects(async () => pawl.fence(lock, dialect, lazy), refused);
-      await assert.rejects(async () => pawl.seal(lock, dialect, lazy), refused);
+      await assert.rejects(async () => pawl.sqlStore(dialect, lazy).seal(lock), refused);
     }
     await assert.rejects(pawl.install('mysql', lazy), refused);
-    await assert.rejects(pawl.fenceScript(lock, '', [], [], lazy), refused);
+    await assert.rejects(pawl.redisStore(lazy).seal(lock), refused);
   }
 
   const db = new Database(':memory:');
   pawl.install('sqlite', (s) => db.exec(s));
-  assert.throws(() => pawl.seal(lock, 'sqlite', (s) => db.prepare(s)), refused);
+  assert.throws(() => pawl.sqlStore('sqlite', (s) => db.prepare(s)).seal(lock), refused);
+  pawl.sqlStore('sqlite', (s) => void db.exec(s)).seal(lock);
   db.transaction(() => pawl.fence(lock, 'sqlite', (s) => void db.exec(s)))();
 });
 
 test('a fence without await ends the process before the write', async () => {
-  for (const call of ["fence(lock, 'postgresql', run)", "fenceScript(lock, '', [], [], run)"]) {
+  for (const call of ["fence(lock, 'postgresql', run)", 'redisStore(run).seal(lock)']) {
     const program = `
-      const [lock, run] = [{ name: 'a', token: 1 }, async () => 1];
+      const [lock, run] = [${JSON.stringify(GRANT)}, async () => 1];
       process.on('unhandledRejection', (error) => {
         console.log(error.message);
         process.exit(0);
@@ -195,47 +203,33 @@ test('a fence without await ends the process before the write', async () => {
   }
 });
 
-test('MySQL takes three requests, or four if the library hides its state', async (t) => {
+test('MySQL takes two requests, or three if the library hides its state', async (t) => {
   const database = await databases.mariadb();
   const db = await mysql.createConnection(database.url);
   t.after(() => Promise.all([db.end(), database.close()]));
   await pawl.install('mysql', (s) => db.query(s));
+  await pawl.sqlStore('mysql', (s) => db.query(s)).seal(GRANT);
   await db.beginTransaction();
 
-  for (const [convert, expected] of [[(result) => result, 3], [() => 1, 4]]) {
+  for (const [convert, expected] of [[(result) => result, 2], [() => 1, 3]]) {
     const execute = t.mock.fn((s) => db.query(s).then(convert));
-    await pawl.fence({ name: 'a', token: 1 }, 'mysql', execute);
+    await pawl.fence(GRANT, 'mysql', execute);
     assert.equal(execute.mock.callCount(), expected);
-  }
-});
-
-test('a set of locks raises the fence of each name', async (t) => {
-  const both = await open(t).acquire([unique(), unique()]);
-  const redis = new Redis(urls.redis);
-  t.after(() => redis.quit());
-  const db = new Database(':memory:');
-  const send = readmeLine('ioredis', { redis });
-  const execute = (statement) => db.prepare(statement).run();
-
-  db.exec(pawl.installSql('sqlite'));
-  db.transaction(() => pawl.fence(both, 'sqlite', execute))();
-  assert.deepEqual(await pawl.fenceScript(both, 'return KEYS', ['a'], [], send), ['a']);
-
-  for (const { name, token } of both.grants) {
-    const stale = { name, token: token - 1 };
-    assert.throws(() => pawl.seal(stale, 'sqlite', execute), pawl.StaleTokenError);
-    await assert.rejects(pawl.fenceScript(stale, '', [], [], send), pawl.StaleTokenError);
   }
 });
 
 test('invalid grants and dialects are refused before any statement', async () => {
   const fence = (token, dialect = 'mysql') =>
-    pawl.fence({ name: 'a', token }, dialect, assert.fail);
+    pawl.fence({ ...GRANT, token }, dialect, assert.fail);
   for (const token of [undefined, '', '1e3', '1; --', 1.5, 2 ** 53, '9007199254740993']) {
     await assert.rejects(fence(token), TypeError);
   }
   await assert.rejects(fence('0'), pawl.BadTokenError);
-  await assert.rejects(fence(1, 'oracle'), pawl.InvalidArgumentError);
+  await assert.rejects(fence(1, 'oracle'), TypeError);
+  assert.throws(() => pawl.sqlStore('oracle', assert.fail), TypeError);
+  for (const service of [undefined, null, '']) {
+    await assert.rejects(pawl.fence({ ...GRANT, service }, 'mysql', assert.fail), /UNKNOWN_SERVICE/);
+  }
 });
 
 test('refusal finds a refusal in any wrapper, and nothing in other errors', () => {
@@ -268,7 +262,7 @@ test('the install scripts run as they are', async (t) => {
     t.after(() => Promise.all([db.end(), database.close()]));
 
     await db.query(pawl.installSql(dialect));
-    const seal = (lock) => pawl.seal(lock, dialect, (statement) => db.query(statement));
+    const { seal } = pawl.sqlStore(dialect, (statement) => db.query(statement));
     await seal(newer);
     await assert.rejects(seal(older), pawl.StaleTokenError);
   }
@@ -276,19 +270,16 @@ test('the install scripts run as they are', async (t) => {
 
 test("a helper's nested transaction does not end the fence", async (t) => {
   const [older, newer] = await twoHolders(open(t));
-  const db = drizzlePg(urls.postgresql);
+  const connection = { connectionString: urls.postgresql, lock_timeout: 50 };
+  const db = drizzlePg({ connection });
   t.after(() => db.$client.end());
-  const fence = (lock, tx) => pawl.fence(lock, 'postgresql', (s) => tx.execute(s));
+  const store = pawl.sqlStore('postgresql', (s) => db.execute(s));
+  await store.seal(older);
 
   await db.transaction(async (tx) => {
-    await fence(older, tx);
+    await pawl.fence(older, 'postgresql', (s) => tx.execute(s));
     await tx.transaction((nested) => nested.execute('SELECT 1'));
-
-    const overtake = db.transaction(async (other) => {
-      await other.execute("SET LOCAL lock_timeout = '50ms'");
-      await fence(newer, other);
-    });
-    await assert.rejects(overtake, (error) => error.cause.code === '55P03');
+    await assert.rejects(store.seal(newer), (error) => error.cause.code === '55P03');
   });
 });
 

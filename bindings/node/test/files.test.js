@@ -1,9 +1,35 @@
 import assert from 'node:assert/strict';
-import { mkdtemp, readFile, realpath, writeFile } from 'node:fs/promises';
+import { randomBytes } from 'node:crypto';
+import { once } from 'node:events';
+import { createReadStream } from 'node:fs';
+import { mkdir, mkdtemp, readdir, readFile, realpath, rm, stat, writeFile } from 'node:fs/promises';
+import { Readable } from 'node:stream';
 import { test } from 'node:test';
 import { pathToFileURL } from 'node:url';
+import { Worker } from 'node:worker_threads';
 import * as pawl from 'pawl-lock';
-import { open, twoHolders, unique } from './helpers.js';
+import { open, unique } from './helpers.js';
+import { testStore } from './stores.js';
+
+const MIB = randomBytes(2 ** 20);
+
+// Returns a sealed directory, whose file contains "0".
+async function sealed(t) {
+  const directory = await mkdtemp('files');
+  t.after(() => rm(directory, { recursive: true }));
+  const file = `${directory}/file`;
+  await writeFile(file, '0');
+  const store = pawl.directoryStore(directory);
+  const lock = await open(t).acquire(unique(), { seal: store });
+
+  const list = () => readdir(directory, { recursive: true });
+  const before = await list();
+  async function assertUnchanged() {
+    assert.equal(await readFile(file, 'utf8'), '0');
+    assert.deepEqual(await list(), before);
+  }
+  return { directory, file, store, lock, assertUnchanged };
+}
 
 test('a path lock reports its real path', async (t) => {
   const name = `./${unique()}`;
@@ -12,19 +38,112 @@ test('a path lock reports its real path', async (t) => {
   assert.deepEqual(lock.grants.map((grant) => grant.name), expected);
 });
 
-test('a directory refuses a stale token', async (t) => {
-  const [older, newer] = await twoHolders(open(t));
-  const directory = await mkdtemp('files');
-  const [draft, file] = [`${directory}/draft`, `${directory}/file`];
-  await writeFile(draft, 'new');
+test('a directory is a store', async (t) => {
+  const { file, store } = await sealed(t);
+  const count = async () => Number(await readFile(file, 'utf8'));
+  const write = async (lock) => pawl.fencedReplace(lock, Buffer.from(`${(await count()) + 1}`), file);
+  await testStore(t, store, write, count, { writesWithSets: false });
+});
 
-  await Promise.all(Array.from({ length: 40 }, () => pawl.sealDirectory(newer, directory)));
-  await assert.rejects(pawl.fencedReplace(older, draft, file), pawl.StaleTokenError);
-  await pawl.fencedReplace(newer, draft, pathToFileURL(file), { writer: 'ana' });
-  assert.equal(await readFile(file, 'utf8'), 'new');
+test('one acquisition seals directories that share a fence', async (t) => {
+  const { directory } = await sealed(t);
+  await mkdir(`${directory}/a`);
+  const seal = [pawl.directoryStore(`${directory}/a`), pawl.directoryStore(directory)];
+  const name = unique();
+  for (const text of ['first', 'second']) {
+    const write = (lock) => pawl.fencedReplace(lock, Buffer.from(text), `${directory}/a/file`);
+    await open(t).request(name, { seal }, write);
+    assert.equal(await readFile(`${directory}/a/file`, 'utf8'), text);
+  }
+});
 
-  await writeFile(draft, 'again');
-  await assert.rejects(pawl.fencedReplace(newer, draft, file, { strict: true }), /written by ana/);
-  const set = await open(t).acquire([unique(), unique()]);
-  await assert.rejects(pawl.fencedReplace(set, draft, file), pawl.InvalidArgumentError);
+test('a write applies its options, and needs one name', async (t) => {
+  const { file, store, lock } = await sealed(t);
+  await Promise.all(Array.from({ length: 40 }, () => store.seal(lock)));
+  await pawl.fencedReplace(lock, MIB, pathToFileURL(file), { writer: 'ana' });
+  await assert.rejects(pawl.fencedReplace(lock, MIB, file, { strict: true }), /written by ana/);
+
+  const set = await open(t).acquire([unique(), unique()], { seal: store });
+  await assert.rejects(pawl.fencedReplace(set, MIB, file), /lock.grants/);
+});
+
+test('a file is written from bytes or a stream', async (t) => {
+  const { file, lock } = await sealed(t);
+  const cases = [
+    [MIB, MIB],
+    [new Uint8Array(), Buffer.alloc(0)],
+    [Readable.from(['é', '', MIB, 'z']), Buffer.concat([Buffer.from('é'), MIB, Buffer.from('z')])],
+    [new Blob([MIB]).stream(), MIB],
+  ];
+  for (const [content, expected] of cases) {
+    await pawl.fencedReplace(lock, content, file);
+    assert.ok(expected.equals(await readFile(file)));
+  }
+});
+
+test('bad content leaves the old file and no other', async (t) => {
+  const { file, lock, assertUnchanged } = await sealed(t);
+  async function* failing() {
+    yield MIB;
+    throw new RangeError();
+  }
+  function destroyed() {
+    const stream = new Readable({ read: () => setImmediate(() => stream.destroy()) });
+    stream.push(MIB);
+    return stream;
+  }
+  const ended = Readable.from(['a']);
+  await ended.toArray();
+
+  const cases = [
+    [failing, RangeError],
+    [destroyed, { code: 'ERR_STREAM_PREMATURE_CLOSE' }],
+    [() => createReadStream('missing'), { code: 'ENOENT' }],
+    [() => Readable.from([MIB, 7]), TypeError],
+    [() => ended, TypeError],
+    [() => file, TypeError],
+    [() => pathToFileURL(file), TypeError],
+  ];
+  for (const [content, expected] of cases) {
+    await assert.rejects(pawl.fencedReplace(lock, content(), file), expected);
+    await assertUnchanged();
+  }
+});
+
+test('a holder that is overtaken during its stream is refused', async (t) => {
+  const { file, store, lock, assertUnchanged } = await sealed(t);
+  async function* content() {
+    yield MIB;
+    await store.seal({ ...lock, token: lock.token + 1 });
+  }
+  await assert.rejects(pawl.fencedReplace(lock, content(), file), pawl.StaleTokenError);
+  await assertUnchanged();
+});
+
+test('a terminated worker discards its unfinished file', async (t) => {
+  const { file, lock, assertUnchanged } = await sealed(t);
+  for (const step of ['yield block', 'await new Promise((resolve) => setTimeout(resolve, 1000))']) {
+    const code = `
+      async function* content(block = Buffer.alloc(2 ** 20)) {
+        yield block;
+        require('node:worker_threads').parentPort.postMessage('writing');
+        for (;;) ${step};
+      }
+      require('pawl-lock').fencedReplace(${JSON.stringify(lock)}, content(), '${file}');`;
+    const worker = new Worker(code, { eval: true });
+    await once(worker, 'message');
+    await worker.terminate();
+    await assertUnchanged();
+  }
+});
+
+test('memory does not grow with the size of a stream', async (t) => {
+  const { file, lock } = await sealed(t);
+  const before = process.memoryUsage.rss();
+  async function* content() {
+    for (let i = 0; i < 128; i++) yield MIB;
+    assert.ok(process.memoryUsage.rss() - before < 64 * MIB.length);
+  }
+  await pawl.fencedReplace(lock, content(), file);
+  assert.equal((await stat(file)).size, 128 * MIB.length);
 });

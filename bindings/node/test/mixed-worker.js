@@ -1,26 +1,26 @@
 // The Node.js worker of the cross-language tests. bindings/mixed describes the protocols.
 import { once } from 'node:events';
 import { createInterface } from 'node:readline';
-import { Client, fence, LockLostError, StaleTokenError, UnreachableError } from 'pawl-lock';
+import { Client, fence, LockLostError, sqlStore, StaleTokenError, UnreachableError } from 'pawl-lock';
 import pg from 'pg';
 
 const [role, lockUrl, connectionString] = process.argv.slice(2);
 const locks = new Client(lockUrl, { ttl: role === 'contend' ? 1000 : 45000 });
 const db = new pg.Client({ connectionString });
+const seal = sqlStore('postgresql', (statement) => db.query(statement));
 const input = createInterface({ input: process.stdin }).on('close', () => process.exit());
 const lines = input[Symbol.asyncIterator]();
 
 async function fenced(lock, work) {
   await db.query('BEGIN');
   await fence(lock, 'postgresql', (statement) => db.query(statement));
-  const result = await work();
+  await work();
   await db.query('COMMIT');
-  return result;
 }
 
 async function increment(lock) {
   try {
-    const { rows } = await fenced(lock, () => db.query('SELECT amount FROM balance'));
+    const { rows } = await db.query('SELECT amount FROM balance');
     console.log(`read ${lock.token}`);
     await lines.next();
 
@@ -53,16 +53,16 @@ if (role === 'relay') {
 
 await db.connect();
 if (role === 'lead') {
-  await locks.lead('node', { label: 'candidate' }, serve);
+  await locks.lead('node', { seal, label: 'candidate' }, serve);
 } else if (role === 'follow') {
   for await (const leader of locks.watchLeader('node', { interval: 100 })) {
     if (leader) console.log(`${leader.label} ${leader.token}`);
   }
 } else {
-  const errorsAfterPause = [LockLostError, UnreachableError];
+  const errorsAfterPause = [LockLostError, StaleTokenError, UnreachableError];
   for (;;) {
     try {
-      await locks.request('balance', increment);
+      await locks.request('balance', { seal }, increment);
     } catch (error) {
       if (!errorsAfterPause.includes(error.constructor)) throw error;
     }

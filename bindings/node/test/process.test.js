@@ -52,7 +52,7 @@ test('terminating a busy worker releases its locks', async (t) => {
     const repeat = async (action) => { for (;;) await action(); };
     repeat(() => client.request(lock.name + 'b', (inner) => inner.verify()));
     repeat(() => client.query(lock.name));
-    repeat(() => pawl.sealDirectory(lock, '.'));
+    repeat(() => pawl.directoryStore('.').seal(lock));
     repeat(() => new pawl.Client('mem:').close());
     require('node:worker_threads').parentPort.postMessage('held');`;
 

@@ -1,0 +1,69 @@
+// Converts locks and grants into the arguments of pawl_fence.h, and tells which seals are strict.
+//
+// Store.seal serves both the lock option, which is strict, and manual calls, which are repeatable.
+// The option marks its grants with the acquisition's seal ID. An application's store may rebuild a
+// grant from its fields before it calls a built-in store. So while the option seals a name and token,
+// an unmarked seal of them is strict too.
+'use strict';
+const { InvalidArgumentError, aboutLock } = require('./errors.js');
+const { Lock } = require('./lock.js');
+const validate = require('./validate.js');
+
+const UNKNOWN_SERVICE = 'unknown'; // PAWL_UNKNOWN_SERVICE
+const SEAL_ID = Symbol.for('pawl.sealId'); // a store may come from another copy of this package
+const sealing = new Set();
+
+function refuseShared(name, mode) {
+  if (mode !== 'shared') return;
+  const message =
+    'a shared lock cannot seal or fence, because its holders would refuse each other; ' +
+    "to write, omit `mode: 'shared'`";
+  throw aboutLock(new InvalidArgumentError(message), name);
+}
+
+// Returns [name, token, service] for each name of the lock. They are sorted, so that two holders
+// cannot deadlock on the fences of one set.
+function grantsOf(lock) {
+  refuseShared(lock?.name, lock?.mode);
+  const grants = lock instanceof Lock ? lock.grants : [lock];
+  return grants.map(validate.grant).sort(([a], [b]) => (a < b ? -1 : 1));
+}
+
+async function sealStrictly(store, [name, token, service], sealId) {
+  const grant = { name, token, service, [SEAL_ID]: sealId };
+  sealing.add(grant);
+  try {
+    await store.seal(grant);
+  } finally {
+    sealing.delete(grant);
+  }
+}
+
+// Returns undefined for a repeatable seal, and 0 for a strict one without an ID.
+function sealIdOf(lock) {
+  const isSame = ({ name, token }) => name === lock.name && token === Number(lock.token);
+  return lock[SEAL_ID] ?? ([...sealing].some(isSame) ? 0 : undefined);
+}
+
+function grantFromEnv(name) {
+  if (name !== undefined) validate.text(name, 'the lock name');
+
+  function read(variable) {
+    if (process.env[variable]) return process.env[variable];
+    const command = name === undefined ? '`pawl run`' : 'a `pawl run` that holds this lock';
+    const message = `${variable} is not set; start this program with ${command}`;
+    throw aboutLock(new InvalidArgumentError(message), name);
+  }
+
+  for (let position = 1; ; position++) {
+    const suffix = position === 1 ? '' : `_${position}`;
+    const held = read(`PAWL_NAME${suffix}`);
+    if (name !== undefined && name !== held) continue;
+
+    const grant = { name: held, token: read(`PAWL_TOKEN${suffix}`), service: read('PAWL_SERVICE') };
+    const [, token] = validate.grant(grant);
+    return { ...grant, token };
+  }
+}
+
+module.exports = { UNKNOWN_SERVICE, grantFromEnv, grantsOf, refuseShared, sealIdOf, sealStrictly };
