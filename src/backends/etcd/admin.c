@@ -226,7 +226,10 @@ static enum op_result describe_holder(struct key_listing *listing, const struct 
 static char *copy_holder_info(const Pb__KeyValue *kv) {
     const char *value = (const char *)kv->value.data;
     if (kv->value.len == 0) return strdup("");
-    if (!etcd_is_foreign(kv)) return strndup(value, kv->value.len);
+
+    char holder[HOLDER_INFO_SIZE];
+    etcd_read_holder(kv, holder);
+    if (*holder) return strdup(holder);
 
     size_t size = sizeof "label=" + 3 * kv->value.len;
     char *info = malloc(size);
@@ -317,8 +320,7 @@ enum op_result etcd_break(struct backend_conn *conn, const struct lock_request *
         if (result == OP_REJECTED) continue;
 
         const Pb__KeyValue *first = listing.keys[0].kv;
-        if (result == OP_OK && !etcd_is_foreign(first))
-            memcpy(ret->holder, first->value.data, first->value.len);
+        if (result == OP_OK) etcd_read_holder(first, ret->holder);
         return result;
     }
 }

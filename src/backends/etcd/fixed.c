@@ -70,7 +70,7 @@ static void move_key(struct etcd_task *task) {
     txn_if_modified_at(&txn, text_bytes(keys.own), state->expected_revision);
     txn_get_blocker(&txn, TXN_THEN, &keys, entry->revision); /* A restore can bring one back. */
     assert(state->new_lease != NO_LEASE);                    /* the key would never expire */
-    txn_put(&txn, keys.own, text_bytes(request->holder_info), state->new_lease);
+    txn_put_holder(&txn, keys.own, request->holder_info, state->new_lease);
     txn_get(&txn, TXN_ELSE, keys.own);
     task->lock_unchanged = false;
     txn_send(task, &txn, on_moved);

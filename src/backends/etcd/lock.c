@@ -132,9 +132,7 @@ static void report_busy(struct etcd_task *task, const Pb__KeyValue *holder,
         .queued = task->call->request->priv != NULL,
     };
 
-    size_t length = holder ? holder->value.len : 0;
-    if (length > 0 && length < sizeof busy->holder)
-        memcpy(busy->holder, holder->value.data, length);
+    if (holder) etcd_read_holder(holder, busy->holder);
     etcd_task_finish(task, OP_REJECTED);
 }
 
@@ -205,11 +203,10 @@ static etcd_reply_fn send_acquire;
 
 static void put_own_key(struct txn *txn, const struct lock_request *request,
                         const struct lock_keys *keys) {
-    const char *value = request->holder_info ? request->holder_info : "";
     int64_t lease = *(int64_t *)request->lease->priv;
 
     assert(lease != NO_LEASE); /* the key would never expire */
-    txn_put(txn, keys->own, text_bytes(value), lease);
+    txn_put_holder(txn, keys->own, request->holder_info, lease);
 }
 
 /* An earlier attempt has usually created the key, and its reply was lost. But a restore can also
@@ -395,8 +392,8 @@ static void acquire(struct backend_conn *conn, struct call *call) {
  *
  * A higher token needs a new key, which the waiters' keys would precede. A transfer therefore
  * deletes all other keys in the same transaction, and the waiters queue again. Other programs do
- * not expect that: `etcdctl elect` would take it for its turn. So the transfer reads the queue
- * first, and its transaction fails if a key has been added since.
+ * not expect that: `etcdctl elect` would take it for its turn. So the transaction requires that
+ * every key is pawl's. It does not depend on their number, so arriving waiters cannot starve it.
  *
  * The key of a reservation has a lease of its own, but the lease ID 0 in its name, so that the
  * ticket is enough to find it. */
@@ -418,7 +415,7 @@ static void on_replaced(struct etcd_task *task, const void *reply) {
 }
 
 static void replace_keys(struct etcd_task *task, const struct lock_keys *keys,
-                         const Pb__KeyValue *holder, int64_t read_revision) {
+                         const Pb__KeyValue *holder) {
     struct etcd_fixed_task *state = task->call->state;
     const struct lock_request *request = task->call->request;
     const struct lock_request *replaced = task->call->replaced->request;
@@ -428,21 +425,21 @@ static void replace_keys(struct etcd_task *task, const struct lock_keys *keys,
     struct txn txn;
     txn_init(&txn);
     txn_if_created_at(&txn, holder->key, holder->create_revision);
-    txn_if_no_key_is_newer(&txn, keys, read_revision);
+    txn_if_no_key_is_foreign(&txn, keys);
 
     /* etcd refuses a put inside a deleted range. */
     txn_delete(&txn, text_bytes(keys->start))->range_end = text_bytes(keys->own);
     txn_delete(&txn, binary_bytes(keys->own, strlen(keys->own) + 1))->range_end =
         text_bytes(keys->end);
     if (request->reserves)
-        txn_put(&txn, keys->own, text_bytes(request->holder_info), state->new_lease);
+        txn_put_holder(&txn, keys->own, request->holder_info, state->new_lease);
     else
         put_own_key(&txn, request, keys);
     txn_send(task, &txn, on_replaced);
 }
 
-static bool has_foreign_waiter(const Pb__RangeResponse *queue) {
-    for (size_t i = 1; i < queue->n_kvs; i++)
+static bool has_foreign_key(const Pb__RangeResponse *queue) {
+    for (size_t i = 0; i < queue->n_kvs; i++)
         if (etcd_is_foreign(queue->kvs[i])) return true;
     return false;
 }
@@ -465,12 +462,12 @@ static void on_queue_read(struct etcd_task *task, const void *reply) {
             grant_lock(task, response);
     } else if (!has_name(holder, replaced.own)) {
         etcd_task_finish(task, OP_REJECTED);
-    } else if (has_foreign_waiter(txn_range_at(response, 0))) {
+    } else if (has_foreign_key(txn_range_at(response, 0))) {
         etcd_task_fail(task, OP_FAILED, PAWL_EUNSAFE,
                        "another program is waiting for it, and would not queue again; hand over "
                        "only locks that pawl alone uses");
     } else {
-        replace_keys(task, &keys, holder, response->header->revision);
+        replace_keys(task, &keys, holder);
     }
 }
 

@@ -1,5 +1,4 @@
 #include "backends/etcd/txn.h"
-#include "base/holder_info.h"
 #include "os/random.h"
 #include <assert.h>
 #include <inttypes.h>
@@ -89,10 +88,19 @@ void txn_if_lock_is_free(struct txn *txn, const struct lock_keys *keys) {
     txn->conditions[txn->request.n_compare - 1].range_end = text_bytes(keys->blockers_end);
 }
 
-void txn_if_no_key_is_newer(struct txn *txn, const struct lock_keys *keys, int64_t revision) {
-    txn_if_created_at(txn, text_bytes(keys->start), revision + 1);
-    txn->conditions[txn->request.n_compare - 1].range_end = text_bytes(keys->end);
-    txn->conditions[txn->request.n_compare - 1].result = PB__COMPARE__RESULT__LESS;
+static void compare_all_values(struct txn *txn, const struct lock_keys *keys,
+                               Pb__Compare__Result result, const char *value) {
+    Pb__Compare *condition = add_condition(txn, text_bytes(keys->start));
+    condition->range_end = text_bytes(keys->end);
+    condition->target = PB__COMPARE__TARGET__VALUE;
+    condition->target_union_case = PB__COMPARE__TARGET_UNION_VALUE;
+    condition->result = result;
+    condition->value = text_bytes(value);
+}
+
+void txn_if_no_key_is_foreign(struct txn *txn, const struct lock_keys *keys) {
+    compare_all_values(txn, keys, PB__COMPARE__RESULT__GREATER, VALUE_MARK);
+    compare_all_values(txn, keys, PB__COMPARE__RESULT__LESS, VALUE_MARK_END);
 }
 
 static Pb__RequestOp *add_op(struct txn *txn, enum txn_branch branch) {
@@ -147,6 +155,12 @@ void txn_put(struct txn *txn, const char *key, ProtobufCBinaryData value, int64_
     Pb__RequestOp *op = add_op(txn, TXN_THEN);
     op->request_case = PB__REQUEST_OP__REQUEST_REQUEST_PUT;
     op->request_put = &txn->put;
+}
+
+void txn_put_holder(struct txn *txn, const char *key, const char *holder_info, int64_t lease) {
+    snprintf(txn->marked_value, sizeof txn->marked_value, VALUE_MARK "%s",
+             holder_info ? holder_info : "");
+    txn_put(txn, key, text_bytes(txn->marked_value), lease);
 }
 
 Pb__DeleteRangeRequest *txn_delete(struct txn *txn, ProtobufCBinaryData key) {
@@ -232,7 +246,14 @@ const Pb__RangeResponse *txn_range_at(const Pb__TxnResponse *response, size_t i)
 
 /* pawl's holder info always has a pid field. */
 bool etcd_is_foreign(const Pb__KeyValue *kv) {
-    if (kv->value.len < 4 || kv->value.len >= HOLDER_INFO_SIZE) return true;
-    return memcmp(kv->value.data, "pid=", 4) != 0 &&
-           !memmem(kv->value.data, kv->value.len, "&pid=", 5);
+    size_t length = strlen(VALUE_MARK);
+    return kv->value.len <= length || memcmp(kv->value.data, VALUE_MARK, length) != 0;
+}
+
+void etcd_read_holder(const Pb__KeyValue *kv, char ret[HOLDER_INFO_SIZE]) {
+    size_t skipped = strlen(VALUE_MARK);
+    *ret = 0;
+    if (!etcd_is_foreign(kv))
+        snprintf(ret, HOLDER_INFO_SIZE, "%.*s", (int)(kv->value.len - skipped),
+                 (const char *)kv->value.data + skipped);
 }

@@ -10,11 +10,18 @@
 #define PAWL_BACKENDS_ETCD_TXN_H
 #include "backends/etcd/conn.h"
 #include "backends/etcd/etcd.pb-c.h"
+#include "base/holder_info.h"
 #include <string.h>
 
 #define TXN_MAX_CONDITIONS 3
 #define TXN_MAX_OPS 6
 #define NO_LEASE 0
+
+/* The value of a lock's key is this mark and the holder info. A condition can compare values only
+ * by their order, so a common start is what lets the server tell pawl's keys from other programs'.
+ */
+#define VALUE_MARK "pawl=1&"
+#define VALUE_MARK_END "pawl=1'" /* sorts directly after all values with the mark */
 
 struct lock_keys {
     char start[LOCK_PREFIX_SIZE]; /* The lock's keys are in the range [start, end). */
@@ -45,6 +52,7 @@ struct txn {
     Pb__RequestOp *else_list[TXN_MAX_OPS];
     Pb__RangeRequest ranges[TXN_MAX_OPS];
     Pb__PutRequest put;
+    char marked_value[sizeof VALUE_MARK + HOLDER_INFO_SIZE];
     Pb__DeleteRangeRequest deletions[TXN_MAX_OPS];
 };
 
@@ -56,7 +64,9 @@ void txn_if_modified_at(struct txn *txn, ProtobufCBinaryData key, int64_t revisi
 void txn_if_modified_since(struct txn *txn, ProtobufCBinaryData key, int64_t revision);
 void txn_if_attached_to(struct txn *txn, ProtobufCBinaryData key, int64_t lease);
 void txn_if_lock_is_free(struct txn *txn, const struct lock_keys *keys);
-void txn_if_no_key_is_newer(struct txn *txn, const struct lock_keys *keys, int64_t revision);
+
+/* Adds two conditions, which are also false if the lock has no key. */
+void txn_if_no_key_is_foreign(struct txn *txn, const struct lock_keys *keys);
 
 /* These add a read of one key. The caller may adjust the returned request. */
 Pb__RangeRequest *txn_get(struct txn *txn, enum txn_branch branch, const char *key);
@@ -69,6 +79,7 @@ Pb__RangeRequest *txn_get_blocker(struct txn *txn, enum txn_branch branch,
 
 /* These add a write to the TXN_THEN branch. A transaction can have only one put. */
 void txn_put(struct txn *txn, const char *key, ProtobufCBinaryData value, int64_t lease);
+void txn_put_holder(struct txn *txn, const char *key, const char *holder_info, int64_t lease);
 Pb__DeleteRangeRequest *txn_delete(struct txn *txn, ProtobufCBinaryData key);
 
 /* Sends the transaction as the next request of the task. */
@@ -99,6 +110,9 @@ static inline const Pb__KeyValue *range_first(const Pb__RangeResponse *range) {
 
 /* Returns whether another program, such as etcdctl, has written a key of a lock. */
 bool etcd_is_foreign(const Pb__KeyValue *kv);
+
+/* Copies the holder info of a lock's key, which is "" for a foreign key. */
+void etcd_read_holder(const Pb__KeyValue *kv, char ret[HOLDER_INFO_SIZE]);
 
 static inline ProtobufCBinaryData binary_bytes(const void *data, size_t length) {
     return (ProtobufCBinaryData){.data = (uint8_t *)(uintptr_t)data, .len = length};

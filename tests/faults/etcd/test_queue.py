@@ -2,12 +2,14 @@
 
 import base64
 import ctypes
+import itertools
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from faults.test_waiters import serve
 from harness.libpawl import Busy, Client, Lost, Unsafe, shim_variable
 from harness.process import background, defer
+from harness.proxy import Proxy
 from harness.timing import FULL, PATIENCE, SLACK, TTL, takes, wait_until
 
 
@@ -26,6 +28,39 @@ def test_adoption_is_refused_while_etcdctl_waits(etcd, directory):
     with pytest.raises(Unsafe, match="another program"):
         client.acquire(ticket=ticket)
     assert len(client.inspect()) == 2 and not (directory / "granted").exists()
+
+
+def test_arriving_waiters_do_not_starve_a_hand_over(etcd):
+    proxy, numbers = Proxy(etcd), itertools.count()
+    client = Client(proxy.url)
+    lock = client.acquire()
+    token = lock.token
+
+    def add_waiter(request):
+        etcd.put(f"/locks/n/1-{next(numbers)}", "pawl=1&pid=1")
+        return request
+
+    proxy.requests.rewrite = add_waiter
+    ticket = lock.detach()
+    assert client.acquire(ticket=ticket).token > token
+    proxy.requests.rewrite = bytes
+
+
+@pytest.mark.parametrize("value", ["", "candidate", "pawl=1&", "web1"])
+def test_adoption_keeps_a_foreign_key_that_arrives_after_its_read(etcd, value):
+    proxy = Proxy(etcd)
+    client = Client(proxy.url)
+    ticket = client.acquire().detach()
+
+    def add_waiter_before_the_write(request):
+        if b"pid=" in request:
+            etcd.put("/locks/n/foreign", value)
+        return request
+
+    proxy.requests.rewrite = add_waiter_before_the_write
+    with pytest.raises(Unsafe, match="another program"):
+        client.acquire(ticket=ticket)
+    assert len(etcd.keys()) == 2
 
 
 # Guarantees: etcd-1
