@@ -66,12 +66,29 @@ static pawl_lock *start_part(pawl_lock *lock, const char *name) {
     return group_start_part(lock, name, &attempt);
 }
 
+/* Each name takes a round trip even if it is free, so a large set can use up its time without any
+ * wait. Like a single name, the set has at least the time of a first reply. */
+static bool check_time_left(pawl_lock *lock, int n_acquired) {
+    const struct attempt *attempt = &lock->attempt;
+    int64_t earliest_ns = clock_after_ms(attempt->started_ns, REQUEST_TIMEOUT_MS);
+    if (n_acquired == 0 || clock_now_ns() < max_i64(attempt->wait_deadline_ns, earliest_ns))
+        return true;
+
+    pawl_error error = PAWL_ERROR_INIT;
+    error_set(&error, PAWL_ETIMEOUT, NULL,
+              "timed out after acquiring %d of %d names, which take one round trip each; allow "
+              "more time, or use fewer names",
+              n_acquired, group_of(lock)->n_parts);
+    lock_mark_failed(lock, &error);
+    return false;
+}
+
 bool set_step(pawl_lock *lock) {
     struct group *group = group_of(lock);
 
     for (int i = 0; i < group->n_parts; i++) {
         struct group_part *part = &group->parts[i];
-        if (!part->lock) part->lock = start_part(lock, part->name);
+        if (!part->lock && check_time_left(lock, i)) part->lock = start_part(lock, part->name);
         if (!part->lock) return false;
         part->lock->is_nested_reader = part->is_nested_reader;
 

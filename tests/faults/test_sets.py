@@ -1,8 +1,20 @@
 """Sets of names where a service makes them costly."""
 
 import pytest
-from harness.libpawl import Client, Unreachable
-from harness.servers import Kubernetes, PgBouncer, PostgreSQL
+from harness.libpawl import Client, Timeout, Unreachable
+from harness.proxy import Proxy
+from harness.servers import Kubernetes, PgBouncer, PostgreSQL, Redis
+
+
+@pytest.mark.slow
+def test_timeout_covers_the_round_trips_of_free_names():
+    server = Redis()
+    proxy = Proxy(server)
+    proxy.replies.delay = 0.1
+    first, *others = (f"n{i}" for i in range(256))
+    with pytest.raises(Timeout, match=r"after acquiring \d+ of 256 names"):
+        Client(proxy.url).acquire(first, 1, also=others)
+    Client(server.url).cycle(first, also=others)
 
 
 @pytest.mark.slow
