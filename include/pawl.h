@@ -445,7 +445,8 @@ int pawl_slot(const pawl_lock *lock);
 /* --- sets ---
  *
  * With options->also, every acquire function acquires up to PAWL_MAX_NAMES names in all, or none of
- * them. The set is one pawl_lock, and wait_ms limits the whole acquisition.
+ * them. The set is one pawl_lock, and wait_ms limits the whole acquisition. As for one name, a
+ * short wait still leaves the service 5 s to grant free names. A wait of 0 tries each name once.
  *
  * All clients acquire names in the same order, so sets cannot deadlock with each other (Havender
  * 1968). Earlier names stay held during the wait for a later one. Each name has its own token. If
@@ -568,9 +569,7 @@ int pawl_once_period(pawl_client *client, int64_t period_ms, int64_t offset_ms, 
  * can no longer commit. Do not run the job after an error. Thread-safe.
  *
  * Errors:
- *   PAWL_ESKIPPED      The start is more than a length ago, a later period has been committed, or
- *                      another start has committed this one. Starts count as the same if they are
- *                      less than 30 s apart, or on different hosts less than half a length.
+ *   PAWL_ESKIPPED      The start is more than a length ago, or a later period has been committed.
  *   PAWL_ELOST         The lock is not held.
  *   PAWL_EUNREACHABLE  The record could not be read.
  *   PAWL_EDENIED       Access is denied. A PostgreSQL role needs `pawl init --grant`.

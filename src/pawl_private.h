@@ -120,7 +120,13 @@ int pawl_init_above(pawl_client *client, int64_t floor, int64_t wait_ms, pawl_er
  * backend has none. The string is static. Thread-safe. */
 const char *pawl_init_script(pawl_client *client);
 
-/* --- pawl run --rerun --- */
+/* --- pawl run --once-per --- */
+
+/* Like pawl_once_check, but returns PAWL_ESKIPPED if another start of the schedule has committed
+ * the period. The schedule then does not fit the period, and loses runs. Starts count as the same
+ * if they are less than 30 s apart, or on different hosts less than half a length. */
+int pawl_once_check_schedule(pawl_lock *lock, const pawl_period *period, int64_t wait_ms,
+                             int *ret_done, pawl_error *error);
 
 /* Clears the record of a period's lock and length, so that pawl_once_check finds no period done.
  * Returns the errors of pawl_once_commit. */

@@ -260,7 +260,8 @@ static bool check_period(struct supervisor *self) {
                    ? pawl_once_clear(self->lock, &result->period, PERIOD_CHECK_TIMEOUT_MS, &error)
                    : PAWL_OK;
     if (!code)
-        code = pawl_once_check(self->lock, &result->period, PERIOD_CHECK_TIMEOUT_MS, &done, &error);
+        code = pawl_once_check_schedule(self->lock, &result->period, PERIOD_CHECK_TIMEOUT_MS, &done,
+                                        &error);
     if (code) set_not_acquired(self, code, &error);
     if (done) result->outcome = OUTCOME_DONE;
     if (done || code == PAWL_ESKIPPED) grant_record(&self->run->options, self->lock, result);

@@ -30,6 +30,7 @@ struct once {
     enum once_action action;
     struct period_update update;
     int64_t deadline_ns;
+    bool checks_schedule; /* see pawl_once_check_schedule */
     bool done;
 };
 
@@ -129,6 +130,7 @@ static int evaluate_record(struct once *once, const struct period_record *last, 
                          "the start was %" PRId64 " s ago, which is longer than a period",
                          (clock_ms - period->now_ms) / 1000);
     case PERIOD_REPEATED:
+        if (!once->checks_schedule) return PAWL_OK;
         return error_set(error, PAWL_ESKIPPED, NULL,
                          "%s has already run the job in this period, for a start %" PRId64
                          " s apart; if both should run, shorten the period, or give it an offset "
@@ -260,6 +262,14 @@ PAWL_EXPORT int pawl_once_period(pawl_client *client, int64_t period_ms, int64_t
 PAWL_EXPORT int pawl_once_check(pawl_lock *lock, const pawl_period *period, int64_t wait_ms,
                                 int *ret_done, pawl_error *error) {
     struct once once = {.lock = lock, .period = PAWL_PERIOD_INIT};
+    int code = run_once(&once, period, wait_ms, error);
+    if (code == PAWL_OK) *ret_done = once.done;
+    return code;
+}
+
+PAWL_EXPORT int pawl_once_check_schedule(pawl_lock *lock, const pawl_period *period,
+                                         int64_t wait_ms, int *ret_done, pawl_error *error) {
+    struct once once = {.lock = lock, .period = PAWL_PERIOD_INIT, .checks_schedule = true};
     int code = run_once(&once, period, wait_ms, error);
     if (code == PAWL_OK) *ret_done = once.done;
     return code;

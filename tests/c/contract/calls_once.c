@@ -55,7 +55,14 @@ static void test_once_record_only_advances(void **state) {
     assert_true(is_done(lock, period));
     assert_false(is_done(lock, shift(period, 1)));
 
+    /* Only the command objects to a second start in a finished period. */
     int done;
+    pawl_period again = period;
+    again.now_ms =
+        period.now_ms - period.start_ms < HOUR_MS / 2 ? period.end_ms - 1 : period.start_ms;
+    assert_true(is_done(lock, again));
+    assert_int_equal(pawl_once_check_schedule(lock, &again, AWAIT_MS, &done, NULL), PAWL_ESKIPPED);
+
     pawl_period earlier = shift(period, -5);
     assert_int_equal(pawl_once_check(lock, &earlier, AWAIT_MS, &done, NULL), PAWL_ESKIPPED);
 
