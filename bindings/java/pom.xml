@@ -43,6 +43,24 @@
       <version>3.8.0</version>
       <optional>true</optional>
     </dependency>
+    <dependency>
+      <groupId>org.springframework</groupId>
+      <artifactId>spring-orm</artifactId>
+      <version>7.0.9</version>
+      <optional>true</optional>
+    </dependency>
+    <dependency>
+      <groupId>org.springframework</groupId>
+      <artifactId>spring-test</artifactId>
+      <version>7.0.9</version>
+      <optional>true</optional>
+    </dependency>
+    <dependency>
+      <groupId>org.hibernate.orm</groupId>
+      <artifactId>hibernate-core</artifactId>
+      <version>7.2.12.Final</version>
+      <optional>true</optional>
+    </dependency>
   </dependencies>
 
   <profiles>
@@ -144,12 +162,6 @@
           <scope>test</scope>
         </dependency>
         <dependency>
-          <groupId>org.springframework</groupId>
-          <artifactId>spring-orm</artifactId>
-          <version>7.0.9</version>
-          <scope>test</scope>
-        </dependency>
-        <dependency>
           <groupId>org.springframework.integration</groupId>
           <artifactId>spring-integration-core</artifactId>
           <version>7.0.6</version>
@@ -159,12 +171,6 @@
           <groupId>net.javacrumbs.shedlock</groupId>
           <artifactId>shedlock-test-support</artifactId>
           <version>6.6.1</version>
-          <scope>test</scope>
-        </dependency>
-        <dependency>
-          <groupId>org.hibernate.orm</groupId>
-          <artifactId>hibernate-core</artifactId>
-          <version>7.2.12.Final</version>
           <scope>test</scope>
         </dependency>
         <dependency>

@@ -2,7 +2,9 @@
 #include "convert.h"
 #include <pawl_fence.h>
 
-typedef int generate_fn(const char *text, const pawl_grant *grant, char ***ret, pawl_error *error);
+static pawl_seal_mode seal_mode(jlong seal_id) {
+    return seal_id ? PAWL_SEAL_STRICT : PAWL_SEAL_REPEATABLE;
+}
 
 /* Frees `strings`. */
 static jobjectArray to_array(JNIEnv *env, char **strings) {
@@ -24,26 +26,25 @@ static jobjectArray to_array(JNIEnv *env, char **strings) {
 }
 
 jobjectArray NATIVE(generate, jint kind, jbyteArray dialect_or_script, jbyteArray lock, jlong token,
-                    jbyteArray service) {
-    static generate_fn *const functions[] = {
-        [pawl_Native_FENCE_SQL] = pawl_fence_sql,
-        [pawl_Native_SEAL_SQL] = pawl_seal_sql,
-        [pawl_Native_FENCE_LUA] = pawl_fence_lua,
-    };
-
+                    jbyteArray service, jlong seal_id) {
     name_buffer lock_buffer, service_buffer;
-    pawl_grant grant = PAWL_GRANT_INIT;
-    grant.lock = read_name(env, lock, lock_buffer);
-    grant.token = token;
-    grant.service = read_name(env, service, service_buffer);
-
-    jbyte *text = (*env)->GetByteArrayElements(env, dialect_or_script, NULL);
+    pawl_grant grant = {sizeof grant, read_name(env, lock, lock_buffer), token,
+                        read_name(env, service, service_buffer)};
+    const char *text = take_text(env, dialect_or_script);
     if (!text) return NULL;
 
     char **strings;
     pawl_error error = PAWL_ERROR_INIT;
-    int code = functions[kind]((const char *)text, &grant, &strings, &error);
-    (*env)->ReleaseByteArrayElements(env, dialect_or_script, text, JNI_ABORT);
+    int code;
+    if (kind == pawl_Native_FENCE_SQL)
+        code = pawl_fence_sql(text, &grant, &strings, &error);
+    else if (kind == pawl_Native_SEAL_SQL)
+        code = pawl_seal_sql(text, &grant, seal_mode(seal_id), &strings, &error);
+    else if (kind == pawl_Native_FENCE_LUA)
+        code = pawl_fence_lua(text, &grant, &strings, &error);
+    else
+        code = pawl_seal_lua(&grant, seal_mode(seal_id), &strings, &error);
+    drop_text(env, dialect_or_script, text);
     return check(env, code, grant.lock, &error) ? to_array(env, strings) : NULL;
 }
 
@@ -67,21 +68,62 @@ void NATIVE(classify, jbyteArray messages, jbyteArray lock) {
     check(env, code, read_name(env, lock, buffer), &error);
 }
 
-void NATIVE(fenceDirectory, jbyteArray draft, jbyteArray path, jbyteArray lock, jlong token,
-            jbyteArray service, jboolean strict) {
+void NATIVE(sealDirectory, jbyteArray path, jbyteArray lock, jlong token, jbyteArray service,
+            jlong seal_id) {
+    name_buffer lock_buffer, service_buffer;
+    pawl_grant grant = {sizeof grant, read_name(env, lock, lock_buffer), token,
+                        read_name(env, service, service_buffer)};
+    pawl_fence_options options = PAWL_FENCE_OPTIONS_INIT;
+    options.seal_id = seal_id;
+
+    const char *directory = take_text(env, path);
+    if (!directory) return;
+
+    pawl_error error = PAWL_ERROR_INIT;
+    int code = pawl_seal_directory(directory, &grant, seal_mode(seal_id), &options, &error);
+    drop_text(env, path, directory);
+    check(env, code, grant.lock, &error);
+}
+
+jlong NATIVE(openDraft, jbyteArray path, jbyteArray lock, jlong token, jbyteArray service,
+             jboolean strict) {
     name_buffer lock_buffer, service_buffer;
     pawl_grant grant = {sizeof grant, read_name(env, lock, lock_buffer), token,
                         read_name(env, service, service_buffer)};
     pawl_fence_options options = PAWL_FENCE_OPTIONS_INIT;
     options.strict = strict;
 
-    const char *from = take_text(env, draft);
-    const char *to = take_text(env, path);
+    const char *file = take_text(env, path);
+    if (!file) return 0;
+
+    pawl_draft *draft = NULL;
     pawl_error error = PAWL_ERROR_INIT;
-    int code = !to    ? PAWL_OK /* an exception is pending */
-               : from ? pawl_fenced_replace(from, to, &grant, &options, &error)
-                      : pawl_seal_directory(to, &grant, &options, &error);
-    drop_text(env, draft, from);
-    drop_text(env, path, to);
+    int code = pawl_draft_open(file, &grant, &options, &draft, &error);
+    drop_text(env, path, file);
     check(env, code, grant.lock, &error);
+    return to_handle(draft);
+}
+
+void NATIVE(writeDraft, jlong draft, jbyteArray lock, jbyteArray content) {
+    jsize size = (*env)->GetArrayLength(env, content);
+    jbyte *bytes = (*env)->GetByteArrayElements(env, content, NULL);
+    if (!bytes) return;
+
+    pawl_error error = PAWL_ERROR_INIT;
+    int code = pawl_draft_write(to_pointer(draft), bytes, (size_t)size, &error);
+    (*env)->ReleaseByteArrayElements(env, content, bytes, JNI_ABORT);
+
+    name_buffer buffer;
+    check(env, code, read_name(env, lock, buffer), &error);
+}
+
+void NATIVE(publishDraft, jlong draft, jbyteArray lock) {
+    name_buffer buffer;
+    pawl_error error = PAWL_ERROR_INIT;
+    int code = pawl_draft_publish(to_pointer(draft), &error);
+    check(env, code, read_name(env, lock, buffer), &error);
+}
+
+void NATIVE(closeDraft, jlong draft) {
+    pawl_draft_close(to_pointer(draft));
 }

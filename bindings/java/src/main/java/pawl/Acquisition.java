@@ -28,6 +28,7 @@ final class Acquisition {
     final CompletableFuture<Void> granted = new CompletableFuture<>();
     final CompletableFuture<LockLostException> lost = new CompletableFuture<>();
     final List<String> names;
+    final LockOptions options;
     final Client client;
     volatile Handle handle;
 
@@ -40,16 +41,24 @@ final class Acquisition {
     private volatile Cleaner.Cleanable leakCheck;
     private volatile CompletableFuture<?> lossLogged;
 
-    Acquisition(List<String> names, Client client) {
+    Acquisition(List<String> names, LockOptions options, Client client) {
         this.names = List.copyOf(names.size() > 1 ? new LinkedHashSet<>(names) : names);
+        this.options = options;
         this.client = client;
     }
 
     /** If the thread is going to block for the result, its scopes enclose this acquisition. */
-    void start(long pointer, LockOptions options, long budgetMs, boolean blocks) {
+    void start(long pointer, long budgetMs, boolean blocks) {
         if (names.isEmpty() || names.size() > Native.MAX_NAMES) {
             throw new IllegalArgumentException("a set needs 1 to " + Native.MAX_NAMES + " names");
         }
+        if (!options.stores.isEmpty() && options.shared) throw Claim.sharedError(names.get(0));
+        if (!options.stores.isEmpty() && !blocks) {
+            throw new IllegalArgumentException(Native.about(names.get(0), "withSeal needs the "
+                    + "caller's thread; use a blocking method, or call Store.seal or "
+                    + "R2dbcFences.seal before the first read"));
+        }
+
         byte[][] encoded = names.stream().map(Native::encodeName).toArray(byte[][]::new);
         LongConsumer request = enclosing -> {
             long[] lock = new long[1];

@@ -116,8 +116,8 @@ public final class Client implements AutoCloseable {
      * thread, and releases the lock. If the body throws, a loss is added to its exception as
      * suppressed. A loss does not interrupt the body; see {@link Held#lost}.
      *
-     * @throws LockLostException if the body returned, but the lock had been lost; any other
-     *     exception of pawl means that the body has not run
+     * @throws LockLostException if the lock was lost during the seal or the body; any other
+     *     exception of this method means that the body has not run
      */
     public <T, E extends Exception> T withLock(String name, LockOptions options, Body<T, E> body)
             throws E, InterruptedException {
@@ -128,8 +128,9 @@ public final class Client implements AutoCloseable {
     public <T, E extends Exception> T withLocks(
             List<String> names, LockOptions options, Body<T, E> body)
             throws E, InterruptedException {
-        try (Held lock = await(names, options)) {
+        try (Held lock = awaitUnsealed(names, options)) {
             lock.acquisition.enterScope();
+            Stores.sealInterruptibly(lock, options.stores);
             return body.call(lock);
         }
     }
@@ -207,7 +208,14 @@ public final class Client implements AutoCloseable {
 
     /** Acquires all of the names or none, and fails like {@link #acquire(String, LockOptions)}. */
     public Held acquireAll(List<String> names, LockOptions options) throws InterruptedException {
-        Held lock = await(names, options);
+        Held lock = awaitUnsealed(names, options);
+        try {
+            Stores.sealInterruptibly(lock, options.stores);
+        } catch (Throwable error) {
+            try (lock) {
+                throw error;
+            }
+        }
         return lock.acquisition.watchForLeak(lock);
     }
 
@@ -286,7 +294,8 @@ public final class Client implements AutoCloseable {
     /**
      * Runs a job under an exclusive lock, unless it has already succeeded in the current period.
      * If the job throws or crashes, the next call runs it again. If the job succeeds but its period
-     * cannot be recorded, that is only logged. Redlock is not supported.
+     * cannot be recorded, that is only logged. Only a job that is due seals its stores. Redlock is
+     * not supported.
      *
      * <p>The timeout of the options limits only the wait for the lock, which is at most one period.
      * To skip a job that is running elsewhere, pass zero and catch {@link LockBusyException}.
@@ -327,14 +336,17 @@ public final class Client implements AutoCloseable {
         if (options.timeoutMs == Native.FOREVER) connect();
 
         LockOptions limited = options.timeoutMs > periodMs ? options.withTimeout(period) : options;
-        return withLock(name, limited, held -> {
+        try (Held held = awaitUnsealed(List.of(name), limited)) {
+            held.acquisition.enterScope();
             if (held.handle.callBlocking(lock -> Native.isPeriodDone(lock, current))) {
                 return new Outcome<>(false, null);
             }
+
+            Stores.sealInterruptibly(held, options.stores);
             T value = job.call(held, Native.periodId(current));
             commitPeriod(held, current);
             return new Outcome<>(true, value);
-        });
+        }
     }
 
     /** Like {@link #lead(String, LockOptions, Action)} with the default options. */
@@ -350,6 +362,10 @@ public final class Client implements AutoCloseable {
      * <p>After a loss, this interrupts the action, waits for it to end, and campaigns again. It
      * pauses for 100 ms to 5 s after a loss, an outage or a timeout. If the action returns or
      * throws while it still leads, so does this call. Any other error of pawl also ends the call.
+     *
+     * <p>Each term seals the stores of the options. If a store fails or the token is stale, this
+     * campaigns again. It gives up if a SQL database denies the login or the statement, or if three
+     * tokens in a row are stale while the lock is held. A store of one connection is refused.
      *
      * @throws InterruptedException if this thread is interrupted; the action is interrupted too,
      *     and the lock is released after it has ended
@@ -439,6 +455,18 @@ public final class Client implements AutoCloseable {
 
     Held acquireUninterruptibly(String name, LockOptions options) {
         Held lock = start(List.of(name), options, Threads.budgetMs(), true).awaitUninterruptibly();
+
+        // A pool would refuse to wait for a connection in an interrupted thread.
+        boolean interrupted = Thread.interrupted();
+        try {
+            Stores.seal(lock, options.stores);
+        } catch (Throwable error) {
+            try (lock) {
+                throw error;
+            }
+        } finally {
+            if (interrupted) Thread.currentThread().interrupt();
+        }
         return lock.acquisition.watchForLeak(lock);
     }
 
@@ -462,15 +490,15 @@ public final class Client implements AutoCloseable {
         }
     }
 
-    private Held await(List<String> names, LockOptions options) throws InterruptedException {
+    Held awaitUnsealed(List<String> names, LockOptions options) throws InterruptedException {
         if (Thread.interrupted()) throw new InterruptedException();
         return start(names, options, Threads.budgetMs(), true).await();
     }
 
     private Acquisition start(
             List<String> names, LockOptions options, long budgetMs, boolean blocks) {
-        var acquisition = new Acquisition(names, this);
-        handle.run(client -> acquisition.start(client, options, budgetMs, blocks));
+        var acquisition = new Acquisition(names, options, this);
+        handle.run(client -> acquisition.start(client, budgetMs, blocks));
         return acquisition;
     }
 

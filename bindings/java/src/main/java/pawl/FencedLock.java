@@ -9,6 +9,7 @@ import java.util.concurrent.locks.Lock;
 
 /**
  * A re-entrant distributed lock that a thread owns. Nested acquisitions share one token.
+ * Only the outermost one seals, so a nested one is refused if it names another {@link Store}.
  *
  * <p>After a loss, the last {@link #unlock} throws {@link LockLostException}. In a {@code finally}
  * block, that exception replaces the body's own. {@link Client#withLock} keeps both.
@@ -150,6 +151,10 @@ public final class FencedLock implements Lock {
         if (!hold.lock.isHeld()) {
             hold.lock.acquisition.release(0);
             return false;
+        }
+        if (!hold.lock.acquisition.options.stores.containsAll(options.stores)) {
+            throw new IllegalArgumentException(Native.about(name, "this thread holds it, but has "
+                    + "not sealed this store; pass the same Store to the outermost acquisition"));
         }
 
         holds.put(owner(), new Hold(hold.lock, hold.depth + 1, hold.lost));

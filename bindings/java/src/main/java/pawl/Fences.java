@@ -2,12 +2,14 @@ package pawl;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
+import java.io.ByteArrayInputStream;
+import java.io.IOException;
+import java.io.InputStream;
 import java.nio.file.Path;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.util.ArrayList;
 import java.util.Collections;
-import java.util.Comparator;
 import java.util.IdentityHashMap;
 import java.util.List;
 import java.util.Locale;
@@ -17,12 +19,12 @@ import java.util.StringJoiner;
 /**
  * Fences for data in a directory, or in the application's own SQL database or Redis server.
  *
- * <p>A fence is the highest token of one lock that a store has seen. Each transaction checks and
- * raises it before its first read. A later holder waits until that transaction has ended, even if
- * the lock was released before the commit.
+ * <p>Name the store when you lock, read afterwards, and fence each transaction that writes. A fence
+ * is the highest token of one lock that has sealed a store, and only that token passes it. A later
+ * holder's seal waits until a fenced transaction has ended.
  *
  * <pre>{@code
- * locks.runWithLock("account:7", lock -> {
+ * locks.runWithLock("account:7", new LockOptions().withSeal(Store.of(db)), lock -> {
  *     Fences.fence(lock, db);
  *     ...
  *     db.commit();
@@ -36,6 +38,7 @@ import java.util.StringJoiner;
  */
 public final class Fences {
     private static final String PROBE = " /* probe */"; // PAWL_PROBE
+    private static final int CHUNK_BYTES = 64 * 1024;
 
     /** Sends EVAL to Redis, and waits for the reply. */
     @FunctionalInterface
@@ -46,13 +49,13 @@ public final class Fences {
     private Fences() {}
 
     /**
-     * Checks and raises the fence of each name of the lock. Call it first in each transaction, and
+     * Checks the fence of each name of the lock. Call it first in each transaction that writes, and
      * roll back if it throws.
      *
      * @throws StaleTokenException if a later holder has raised the fence
      * @throws WrongLockException if the lock is local, but a server's lock has raised the fence
-     * @throws IllegalArgumentException if no transaction is open, if its snapshot is too old, or if
-     *     PostgreSQL's isolation level is above READ COMMITTED and {@link #seal} has not run
+     * @throws IllegalArgumentException if the lock is shared or has not sealed the database, if no
+     *     transaction is open, or if its snapshot is older than the seal
      * @throws UnsafeException if {@link #install} has not run, or the table has another shape
      */
     public static void fence(Grant lock, Connection db) throws SQLException {
@@ -70,82 +73,61 @@ public final class Fences {
     }
 
     /**
-     * Raises the fence and commits, so that earlier holders are refused from now on. Call it first
-     * if you use what you read in a later transaction. The exceptions are those of {@link #fence},
-     * except that a transaction must not have begun. On H2, a seal joins the test's transaction.
-     */
-    public static void seal(Grant lock, Connection db) throws SQLException {
-        String dialect = dialect(db);
-        List<String> statements = statements(Native.SEAL_SQL, lock, dialect, db.getAutoCommit());
-        if (db.getAutoCommit() || dialect.equals("h2")) {
-            run(statements, lock, db);
-            return;
-        }
-
-        if (hasBegun(db)) {
-            throw new IllegalArgumentException(Native.about(lock.name(), "a transaction is open, so "
-                    + "a rollback would undo the seal; seal before the transaction begins"));
-        }
-        try {
-            run(statements, lock, db);
-        } catch (SQLException | RuntimeException error) {
-            try {
-                db.rollback();
-            } catch (SQLException failure) {
-                error.addSuppressed(failure);
-            }
-            throw error;
-        }
-        db.commit();
-    }
-
-    /**
-     * Raises the fence of an existing directory for each name of the lock, so that earlier holders
-     * are refused from now on. Call it before reading a file that you will {@link #replace}.
-     */
-    public static void seal(Grant lock, Path directory) {
-        for (Grant grant : grants(lock)) fenceDirectory(grant, null, directory, false);
-    }
-
-    /**
-     * Replaces a file with the content of a draft, unless the token is stale. Readers and a crash
-     * see the old content or the new. An existing file keeps its mode and ACL.
-     *
-     * <p>The fence belongs to the file's directory. The draft can be on any file system, and is
-     * removed after a success. No other holder may use it.
+     * Replaces a file in a directory that the lock has sealed. Readers and a crash see the old
+     * content or the new. An existing file keeps its mode and ACL.
      *
      * @throws StaleTokenException if a later holder has raised the fence
      * @throws WrongLockException if the lock is local, but a server's lock has raised the fence
      * @throws DeniedException if a path is missing, or permission is denied
      * @throws UnsafeException if the fence is damaged, or the file is not a regular file
      * @throws LockTimeoutException if other writers kept the fence locked for 10 s
-     * @throws IllegalArgumentException if the lock has several names; pass the grant of one
+     * @throws IllegalArgumentException if the lock is shared, has not sealed the directory, or has
+     *     several names; of a set, pass the grant of one
      */
-    public static void replace(Grant lock, Path draft, Path file) {
-        replace(lock, draft, file, false);
+    public static void replace(Grant lock, byte[] content, Path file) {
+        replace(lock, content, file, false);
     }
 
-    /** Like {@link #replace(Grant, Path, Path)}. If {@code strict}, a token may write only once. */
-    public static void replace(Grant lock, Path draft, Path file, boolean strict) {
-        if (grants(lock).size() > 1) {
+    /** Like {@link #replace(Grant, byte[], Path)}. If {@code strict}, a token writes only once. */
+    public static void replace(Grant lock, byte[] content, Path file, boolean strict) {
+        try {
+            replace(lock, new ByteArrayInputStream(content), file, strict);
+        } catch (IOException impossible) {
+            throw new AssertionError(impossible);
+        }
+    }
+
+    /**
+     * Like {@link #replace(Grant, byte[], Path)}, in constant memory. It reads the stream to its
+     * end, and does not close it. If the stream throws, the file is unchanged.
+     */
+    public static void replace(Grant lock, InputStream content, Path file) throws IOException {
+        replace(lock, content, file, false);
+    }
+
+    /** Like {@link #replace(Grant, byte[], Path, boolean)} for a stream. */
+    public static void replace(Grant lock, InputStream content, Path file, boolean strict)
+            throws IOException {
+        if (Claim.all(lock).size() > 1) {
             throw new IllegalArgumentException(Native.about(lock.name(),
                     "one lock name protects a file; pass the grant of one name"));
         }
-        fenceDirectory(lock, encode(draft), file, strict);
-    }
 
-    private static void fenceDirectory(Grant grant, byte[] draft, Path path, boolean strict) {
         Native.load();
-        Threads.Blocking.SHARED.call(Native.FOREVER, () -> {
-            Native.fenceDirectory(draft, encode(path), Native.encodeName(grant.name()),
-                    grant.token(), Native.encodeService(grant), strict);
-            return null;
-        });
-    }
-
-    /** Only a path of the default file system has a File. */
-    private static byte[] encode(Path path) {
-        return Native.encode(path.toFile().getAbsolutePath());
+        var blocking = Threads.Blocking.SHARED;
+        byte[] name = Native.encodeName(lock.name());
+        long draft = blocking.call(Native.FOREVER, () -> Native.openDraft(
+                Native.encode(file), name, lock.token(), Native.encodeName(lock.service()), strict));
+        try {
+            while (true) {
+                byte[] chunk = content.readNBytes(CHUNK_BYTES);
+                if (chunk.length == 0) break;
+                blocking.run(() -> Native.writeDraft(draft, name, chunk));
+            }
+            blocking.run(() -> Native.publishDraft(draft, name));
+        } finally {
+            blocking.run(() -> Native.closeDraft(draft));
+        }
     }
 
     /**
@@ -159,7 +141,7 @@ public final class Fences {
         } catch (SQLException error) {
             // MySQL needs the privilege even if the table exists.
             boolean isDenied = messages(causes(error)).contains("CREATE command denied");
-            if (!isDenied || fails("DO (SELECT uses FROM pawl_fence LIMIT 0)", db)) throw error;
+            if (!isDenied || fails("DO (SELECT token FROM pawl_fence LIMIT 0)", db)) throw error;
         }
     }
 
@@ -178,38 +160,34 @@ public final class Fences {
 
     /**
      * Runs a Lua script on the application's Redis if the token is current, and returns its reply.
-     * An empty script seals, and returns 1. In a cluster, the keys must be in the hash slot of the
-     * lock's name, as "items:{7}" is for the lock "order:{7}".
+     * In a cluster, the keys must be in the hash slot of the lock's name, as "items:{7}" is for the
+     * lock "order:{7}".
      *
      * @throws StaleTokenException if a later holder has raised the fence
      * @throws WrongLockException if the lock is local, but a server's lock has raised the fence
+     * @throws IllegalArgumentException if the lock is shared, or has not sealed this Redis
      */
     public static <T> T fenceScript(Grant lock, String script, List<String> keys,
             List<String> arguments, Evaluator<T> evaluator) {
-        // A script cannot write without its fence, but only a known reply shows that a seal has run.
-        boolean isSeal = script.isEmpty();
-        if (isSeal) script = "return 1";
-
         var allKeys = new ArrayList<>(keys);
         var allArguments = new ArrayList<>(arguments);
-        for (Grant grant : grants(lock)) {
-            String[] wrapped = generate(Native.FENCE_LUA, script, grant);
+        for (Claim claim : Claim.all(lock)) {
+            String[] wrapped = generate(Native.FENCE_LUA, script, claim);
             script = wrapped[0];
             allKeys.add(wrapped[1]);
             allArguments.add(wrapped[2]);
         }
+        return eval(lock, script, allKeys, allArguments, evaluator);
+    }
 
-        T reply;
+    static <T> T eval(Grant lock, String script, List<String> keys, List<String> arguments,
+            Evaluator<T> evaluator) {
         try {
-            reply = evaluator.eval(script, allKeys, allArguments);
+            return evaluator.eval(script, keys, arguments);
         } catch (RuntimeException error) {
             throwIfRefused(error, lock);
             throw error;
         }
-
-        if (!isSeal || String.valueOf(reply).equals("1")) return reply;
-        throw new IllegalArgumentException(Native.about(lock.name(),
-                "the seal may not have run; the evaluator must wait for its reply, an integer"));
     }
 
     /**
@@ -240,20 +218,14 @@ public final class Fences {
     /** Returns the statements for all names, in the order that pawl_fence.h prescribes. */
     static List<String> statements(int kind, Grant lock, String dialect, boolean withProbes) {
         var statements = new ArrayList<String>();
-        var later = new ArrayList<String>();
-        for (Grant grant : grants(lock)) {
-            List<String> script = List.of(generate(kind, dialect, grant));
-            statements.add(script.get(0));
-            later.addAll(script.subList(1, script.size()));
+        for (Claim claim : Claim.all(lock)) {
+            statements.addAll(List.of(generate(kind, dialect, claim)));
         }
-
-        statements.addAll(later);
         if (!withProbes) statements.removeIf(statement -> statement.endsWith(PROBE));
         return statements;
     }
 
-    private static void run(List<String> statements, Grant lock, Connection db)
-            throws SQLException {
+    static void run(List<String> statements, Grant lock, Connection db) throws SQLException {
         try {
             for (String statement : statements) execute(statement, db);
         } catch (SQLException error) {
@@ -262,17 +234,10 @@ public final class Fences {
         }
     }
 
-    /** Sorts the names of a set, so that two transactions cannot deadlock on its fences. */
-    private static List<Grant> grants(Grant lock) {
-        if (!(lock instanceof LockView held)) return List.of(lock);
-        return held.acquisition.names.stream().map(held::grant)
-                .sorted(Comparator.comparing(Grant::name)).toList();
-    }
-
-    private static String[] generate(int kind, String text, Grant grant) {
+    static String[] generate(int kind, String text, Claim claim) {
         Native.load();
-        return Native.generate(kind, Native.encode(text), Native.encodeName(grant.name()),
-                grant.token(), Native.encodeService(grant));
+        return Native.generate(kind, Native.encode(text), Native.encodeName(claim.name()),
+                claim.token(), Native.encodeName(claim.service()), claim.sealId());
     }
 
     private static String[] installStatements(String dialect) {
@@ -280,25 +245,30 @@ public final class Fences {
         return Native.installSql(Native.encodeName(dialect));
     }
 
-    private static String dialect(Connection db) throws SQLException {
+    static String dialect(Connection db) throws SQLException {
         return db.getMetaData().getDatabaseProductName().toLowerCase(Locale.ROOT);
     }
 
     /** JDBC cannot tell, so this tries something harmless that fails during a transaction. */
-    private static boolean hasBegun(Connection db) throws SQLException {
-        String dialect = dialect(db);
-        if (dialect.equals("sqlite")) {
-            // Without autocommit, the driver has always run BEGIN, so only a read or write counts.
-            return fails(db.getAutoCommit() ? "PRAGMA temp.synchronous = OFF"
-                                            : "PRAGMA main.wal_checkpoint(PASSIVE)", db);
-        }
-        if (!dialect.equals("postgresql")) return fails("SET TRANSACTION READ WRITE", db);
-
+    static boolean hasBegun(Connection db) throws SQLException {
         try {
-            db.setReadOnly(db.isReadOnly());
+            switch (dialect(db)) {
+                // Without autocommit, the driver has always run BEGIN. Only a read or write counts.
+                case "sqlite" -> execute(db.getAutoCommit() ? "PRAGMA temp.synchronous = OFF"
+                        : "PRAGMA main.wal_checkpoint(PASSIVE)", db);
+                case "postgresql" -> db.setReadOnly(db.isReadOnly());
+                case "h2" -> execute("SELECT SIGNAL('25001', '') FROM INFORMATION_SCHEMA.SESSIONS"
+                        + " WHERE SESSION_ID = SESSION_ID() AND CONTAINS_UNCOMMITTED", db);
+                default -> execute("SET TRANSACTION READ WRITE", db);
+            }
             return false;
-        } catch (SQLException refused) {
-            return true;
+        } catch (SQLException error) {
+            if ("25001".equals(error.getSQLState())) return true; // active SQL transaction
+
+            // SQLite has no SQLSTATE. It reports SQLITE_ERROR or SQLITE_LOCKED.
+            int code = error.getErrorCode();
+            if (error.getSQLState() == null && (code == 1 || code == 6)) return true;
+            throw error;
         }
     }
 
@@ -318,7 +288,7 @@ public final class Fences {
     }
 
     /** Returns the error and its causes, innermost first. A failed batch has "next" exceptions. */
-    private static List<Throwable> causes(Throwable error) {
+    static List<Throwable> causes(Throwable error) {
         Set<Throwable> seen = Collections.newSetFromMap(new IdentityHashMap<>());
         var causes = new ArrayList<Throwable>();
         while (error != null && seen.add(error)) {

@@ -1,9 +1,10 @@
 package pawl;
 
-import java.util.Optional;
-
 /** A lock name and its fencing token. Every {@link Held} lock is a grant. */
 public interface Grant {
+    /** The service of a token that came from elsewhere, such as an HTTP header. */
+    String UNKNOWN_SERVICE = "unknown";
+
     /** Returns the name of the lock. */
     String name();
 
@@ -11,19 +12,46 @@ public interface Grant {
     long token();
 
     /**
-     * Returns the lock's backend, such as "redis", if it is known. A fence that a server's lock has
-     * raised refuses the tokens of "file" and "mem".
+     * Returns the lock's backend, such as "redis", or {@link #UNKNOWN_SERVICE}. A fence that a
+     * server's lock has raised refuses the tokens of "file" and "mem".
      */
-    Optional<String> service();
+    String service();
 
-    /** Creates a grant, for example from PAWL_NAME and PAWL_TOKEN, or from a request's headers. */
-    static Grant of(String name, long token) {
-        return of(name, token, null);
+    /** Creates a grant, for example from a request's headers. The service must not be empty. */
+    static Grant of(String name, long token, String service) {
+        return new Claim(name, token, service, false, 0);
     }
 
-    /** Like {@link #of(String, long)} with a {@link #service}, which may be null. */
-    static Grant of(String name, long token, String service) {
-        record Token(String name, long token, Optional<String> service) implements Grant {}
-        return new Token(name, token, Optional.ofNullable(service));
+    /**
+     * Returns the lock of the "pawl run" that started this program.
+     *
+     * @throws IllegalStateException if PAWL_NAME, PAWL_TOKEN or PAWL_SERVICE is missing or invalid
+     */
+    static Grant fromEnv() {
+        return fromEnv(variable("PAWL_NAME"));
+    }
+
+    /** Like {@link #fromEnv()}, but selects one of the locks of "pawl run --also". */
+    static Grant fromEnv(String name) {
+        String suffix = "";
+        for (int next = 2; !variable("PAWL_NAME" + suffix).equals(name); next++) {
+            suffix = "_" + next;
+            if (System.getenv("PAWL_NAME" + suffix) == null) {
+                throw new IllegalStateException(
+                        Native.about(name, "pawl run does not hold it; add it with --also"));
+            }
+        }
+
+        String token = variable("PAWL_TOKEN" + suffix);
+        if (!token.matches("[0-9]{1,16}")) {
+            throw new IllegalStateException("PAWL_TOKEN" + suffix + " is not a token: " + token);
+        }
+        return of(name, Long.parseLong(token), variable("PAWL_SERVICE"));
+    }
+
+    private static String variable(String name) {
+        String value = System.getenv(name);
+        if (value != null && !value.isEmpty()) return value;
+        throw new IllegalStateException(name + " is not set; start this program with pawl run");
     }
 }

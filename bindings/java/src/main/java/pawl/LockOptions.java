@@ -1,6 +1,8 @@
 package pawl;
 
 import java.time.Duration;
+import java.util.List;
+import java.util.stream.Stream;
 
 /** Settings of one acquisition. Immutable: each method returns a changed copy. */
 public final class LockOptions extends Options<LockOptions> {
@@ -12,6 +14,7 @@ public final class LockOptions extends Options<LockOptions> {
     boolean fixed;
     byte[] label;
     byte[] ticket;
+    List<Store> stores = List.of();
 
     /** Creates the default options. */
     public LockOptions() {}
@@ -19,6 +22,20 @@ public final class LockOptions extends Options<LockOptions> {
     /** Limits the wait for a busy lock. Zero tries once. The default is no limit. */
     public LockOptions withTimeout(Duration timeout) {
         return with(copy -> copy.timeoutMs = Native.millis(timeout));
+    }
+
+    /**
+     * Adds stores that the acquisition {@linkplain Store#seal seals} in the calling thread, before
+     * your code runs. Of two grants with one token, only one passes, so name each database once.
+     * Shared locks and the asynchronous methods refuse this option.
+     *
+     * <p>A seal waits for the open transactions of earlier holders, and the lock's timeout does not
+     * limit that wait. If it fails, the acquisition releases the lock. It then throws the refusal,
+     * a {@link SealException} for a driver's error, or {@link LockLostException} after a loss.
+     */
+    public LockOptions withSeal(Store... added) {
+        List<Store> all = Stream.concat(stores.stream(), List.of(added).stream()).toList();
+        return with(copy -> copy.stores = all);
     }
 
     /** Overrides {@link ClientOptions#withTtl}. PostgreSQL refuses that. */

@@ -2,7 +2,6 @@ package pawl;
 
 import java.time.Duration;
 import java.util.List;
-import java.util.Optional;
 import java.util.concurrent.CompletionStage;
 
 /** An acquired lock, slot or set of names, without the methods that release it. */
@@ -43,8 +42,8 @@ public sealed class LockView implements Grant permits Held {
     }
 
     @Override
-    public Optional<String> service() {
-        return Optional.of(acquisition.client.service);
+    public String service() {
+        return acquisition.client.service;
     }
 
     /** Returns the grant for one name of a set. */
@@ -52,7 +51,7 @@ public sealed class LockView implements Grant permits Held {
         int index = acquisition.names.indexOf(member);
         if (index < 0) index = List.of(names).indexOf(member);
         if (index < 0) throw new IllegalArgumentException(member + " is not part of this lock");
-        return Grant.of(names[index], tokens[index], acquisition.client.service);
+        return new Claim(names[index], tokens[index], service(), acquisition.options.shared, 0);
     }
 
     /** Returns the slot of a semaphore, starting at 1, or 0 for a plain lock. */

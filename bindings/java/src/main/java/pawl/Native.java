@@ -2,6 +2,7 @@ package pawl;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
+import java.nio.file.Path;
 import java.time.Duration;
 import java.util.Arrays;
 import java.util.List;
@@ -34,6 +35,7 @@ final class Native {
     static final int FENCE_SQL = 0;
     static final int SEAL_SQL = 1;
     static final int FENCE_LUA = 2;
+    static final int SEAL_LUA = 3;
 
     private static boolean loaded;
 
@@ -71,9 +73,9 @@ final class Native {
         return bytes;
     }
 
-    /** Returns null if the service is unknown. */
-    static byte[] encodeService(Grant grant) {
-        return grant.service().map(Native::encodeName).orElse(null);
+    /** Only a path of the default file system has a File. */
+    static byte[] encode(Path path) {
+        return encode(path.toFile().getAbsolutePath());
     }
 
     static long millis(Duration duration) {
@@ -167,10 +169,17 @@ final class Native {
     static native boolean isPeriodDone(long lock, byte[] period);
     static native void commitPeriod(long lock, byte[] period);
 
-    static native void fenceDirectory(byte[] draft, byte[] path, byte[] lock, long token,
-            byte[] service, boolean strict); // seals if the draft is null
+    static native long openDraft(
+            byte[] path, byte[] lock, long token, byte[] service, boolean strict);
+    static native void writeDraft(long draft, byte[] lock, byte[] content);
+    static native void publishDraft(long draft, byte[] lock);
+    static native void closeDraft(long draft);
+
+    // A seal is strict unless its id is 0.
+    static native void sealDirectory(
+            byte[] path, byte[] lock, long token, byte[] service, long sealId);
     static native String[] generate(
-            int kind, byte[] dialectOrScript, byte[] lock, long token, byte[] service);
+            int kind, byte[] dialectOrScript, byte[] lock, long token, byte[] service, long sealId);
     static native String[] installSql(byte[] dialect);
     static native void classify(byte[] messages, byte[] lock); // throws the refusal, if any
 }

@@ -1,6 +1,6 @@
 package pawl;
 
-/** A later holder has raised the fence or used the resource. */
+/** A later holder, or another one with the same token, has raised the fence. */
 public class StaleTokenException extends RefusedException {
     private static final long serialVersionUID = 1;
 

@@ -65,6 +65,14 @@ final class Threads {
             }
         }
 
+        /** Like {@link #call} without a time limit or a result. */
+        void run(Runnable task) {
+            call(Native.FOREVER, () -> {
+                task.run();
+                return null;
+            });
+        }
+
         private void acquire(long limitNs) {
             boolean interrupted = false;
             try {

@@ -1,10 +1,10 @@
 package pawl;
 
 import java.sql.Connection;
-import java.sql.DriverManager;
 import java.sql.SQLException;
 import java.time.Duration;
 import java.util.Scanner;
+import org.postgresql.ds.PGSimpleDataSource;
 
 /** The Java worker of the cross-language tests. bindings/mixed describes the protocols. */
 final class BalanceWorker {
@@ -19,11 +19,14 @@ final class BalanceWorker {
             System.exit(0);
         }
 
-        var db = DriverManager.getConnection(Services.jdbcUrl(args[2]));
+        var source = new PGSimpleDataSource();
+        source.setUrl(Services.jdbcUrl(args[2]));
+        var db = source.getConnection();
         db.setAutoCommit(false);
 
         if (role.equals("lead")) {
-            locks.lead("java", new LockOptions().withLabel("candidate"), lock -> {
+            var options = new LockOptions().withLabel("candidate").withSeal(Store.of(source));
+            locks.lead("java", options, lock -> {
                 increment(db, lock, input);
                 try {
                     Thread.sleep(Long.MAX_VALUE);
@@ -38,9 +41,9 @@ final class BalanceWorker {
         }
 
         while (role.equals("contend")) {
-            try (Held lock = locks.acquire("balance")) {
+            try (Held lock = locks.acquire("balance", new LockOptions().withSeal(Store.of(db)))) {
                 increment(db, lock, input);
-            } catch (LockLostException | UnreachableException expected) {
+            } catch (LockLostException | StaleTokenException | UnreachableException expected) {
                 // The test pauses this process for longer than the TTL.
             }
         }

@@ -24,7 +24,7 @@ final class Database implements AutoCloseable {
     interface Library {
         void install() throws Exception;
 
-        void seal(Grant lock) throws Exception;
+        void seal(Grant lock) throws SQLException;
 
         void fence(Grant lock) throws Exception;
 
@@ -87,14 +87,22 @@ final class Database implements AutoCloseable {
 
         assertThrows(UnsafeException.class, () -> library.increment(List.of(older)));
         library.install();
+        assertInvalid("withSeal", () -> library.increment(List.of(older)));
+        library.seal(older);
         library.increment(List.of(older));
         library.install();
+        assertInvalid("unsealed token", () -> library.increment(List.of(newer)));
+        library.seal(newer);
         library.increment(List.of(newer));
-        library.increment(List.of(Grant.of(name, newer.token())));
+        library.increment(List.of(grant(name, newer.token())));
         assertEquals(3, total());
 
         assertThrows(StaleTokenException.class, () -> library.increment(List.of(older)));
         assertThrows(WrongLockException.class, () -> library.increment(List.of(local)));
+        assertThrows(StaleTokenException.class, () -> library.seal(older));
+        assertThrows(WrongLockException.class, () -> library.seal(local));
+        checkTies(library::seal);
+
         var autocommit = assertThrows(IllegalArgumentException.class, () -> library.fence(newer));
         String expected = "lock \"" + name + "\": no transaction";
         assertTrue(autocommit.getMessage().startsWith(expected), autocommit.getMessage());
@@ -102,8 +110,8 @@ final class Database implements AutoCloseable {
         // The tokens fall, so two names that shared a fence would be refused.
         long token = newer.token();
         for (String odd : ODD_NAMES) {
-            library.seal(Grant.of(odd, token));
-            Grant stale = Grant.of(odd, --token);
+            library.seal(grant(odd, token));
+            Grant stale = grant(odd, --token);
             assertThrows(StaleTokenException.class, () -> library.increment(List.of(newer, stale)));
         }
         assertEquals(3, total());
@@ -115,6 +123,23 @@ final class Database implements AutoCloseable {
         var unfenced = assertThrows(Exception.class, () -> library.increment(List.of()));
         assertThrows(BadTokenException.class, () -> Fences.throwIfRefused(unfenced));
         assertEquals(4, total());
+        checkRetries(library);
+    }
+
+    /** The first seal uses up its retries, and the second succeeds on its third attempt. */
+    private void checkRetries(Library library) throws SQLException {
+        execute("""
+                CREATE SEQUENCE attempts;
+                CREATE FUNCTION conflict() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+                    IF nextval('public.attempts') <= %d THEN RAISE serialization_failure; END IF;
+                    RETURN NEW;
+                END $$;
+                CREATE TRIGGER conflict BEFORE INSERT ON pawl.fences
+                    FOR EACH ROW EXECUTE FUNCTION conflict()""".formatted(Stores.MAX_RETRIES + 3));
+        Grant lock = grant(uniqueName(), 1);
+        var error = assertThrows(Exception.class, () -> library.seal(lock));
+        assertTrue(error.getMessage().contains("serialization_failure"), error.getMessage());
+        library.seal(lock);
     }
 
     private static Grant formerHolder(String service, String name) throws InterruptedException {

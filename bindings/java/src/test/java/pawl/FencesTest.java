@@ -16,6 +16,7 @@ import java.sql.Connection;
 import java.sql.SQLException;
 import java.util.List;
 import java.util.Set;
+import java.util.concurrent.FutureTask;
 import javax.sql.DataSource;
 import liquibase.Liquibase;
 import liquibase.database.jvm.JdbcConnection;
@@ -56,7 +57,7 @@ class FencesTest {
                 }
 
                 public void seal(Grant lock) throws SQLException {
-                    Fences.seal(lock, db);
+                    Store.of(db).seal(lock);
                 }
 
                 public void fence(Grant lock) throws SQLException {
@@ -90,9 +91,7 @@ class FencesTest {
                 }
 
                 public void seal(Grant lock) throws SQLException {
-                    try (var db = database.pool.getConnection()) {
-                        Fences.seal(lock, db);
-                    }
+                    Store.of(database.pool).seal(lock);
                 }
 
                 public void fence(Grant lock) {
@@ -171,8 +170,8 @@ class FencesTest {
         for (var tool : tools) {
             try (var database = new Database(dialect); var db = database.pool.getConnection()) {
                 tool.accept(database.pool);
-                Fences.seal(Grant.of(name, 2), db);
-                assertThrows(StaleTokenException.class, () -> Fences.seal(Grant.of(name, 1), db));
+                Store.of(db).seal(grant(name, 2));
+                assertThrows(StaleTokenException.class, () -> Store.of(db).seal(grant(name, 1)));
             }
         }
     }
@@ -185,36 +184,94 @@ class FencesTest {
              var client = open("redis");
              Held both = client.acquireAll(List.of(name + "b", name + "a"))) {
             db.createStatement().executeUpdate(Fences.installSql(dialect));
-            Fences.seal(both, db);
+            Store.of(db).seal(both);
 
             for (String member : List.of(name + "a", name + "b")) {
-                Grant stale = Grant.of(member, both.grant(member).token() - 1);
-                assertThrows(StaleTokenException.class, () -> Fences.seal(stale, db));
+                Grant stale = grant(member, both.grant(member).token() - 1);
+                assertThrows(StaleTokenException.class, () -> Store.of(db).seal(stale));
             }
         }
     }
 
     @ParameterizedTest
-    @ValueSource(strings = {"postgresql", "mariadb", "sqlite"})
+    @ValueSource(strings = {"postgresql", "mariadb", "sqlite", "h2"})
     void sealCommitsItselfAndRefusesAnOpenTransaction(String dialect) throws Exception {
         try (var database = new Database(dialect); var db = database.pool.getConnection()) {
             Fences.install(db);
             db.setAutoCommit(false);
-            Fences.seal(Grant.of(name, 2), db);
+            Store.of(db).seal(grant(name, 2));
             db.rollback();
-            assertThrows(StaleTokenException.class, () -> Fences.seal(Grant.of(name, 1), db));
-            Fences.seal(Grant.of(name, 3), db);
+            assertThrows(StaleTokenException.class, () -> Store.of(db).seal(grant(name, 1)));
+            Store.of(db).seal(grant(name, 3));
             db.rollback();
 
-            for (String earlier : List.of(Database.INCREMENT, "SELECT n FROM counter")) {
+            // H2 only shows a transaction that has written or locked a row.
+            String read = "SELECT n FROM counter" + (dialect.equals("h2") ? " FOR UPDATE" : "");
+            for (String earlier : List.of(Database.INCREMENT, read)) {
                 try (var statement = db.createStatement()) {
                     statement.execute(earlier);
                 }
-                assertThrows(IllegalArgumentException.class, () -> Fences.seal(Grant.of(name, 4), db));
+                assertInvalid("a transaction is open", () -> Store.of(db).seal(grant(name, 4)));
                 db.rollback();
             }
             assertEquals(0, database.total());
-            assertThrows(StaleTokenException.class, () -> Fences.seal(Grant.of(name, 2), db));
+            assertThrows(StaleTokenException.class, () -> Store.of(db).seal(grant(name, 2)));
+        }
+    }
+
+    @ParameterizedTest
+    @ValueSource(strings = {"postgresql", "mariadb", "sqlite", "h2"})
+    void snapshotFromBeforeTheSealIsRefused(String dialect) throws Exception {
+        try (var database = new Database(dialect); var db = database.pool.getConnection()) {
+            if (dialect.equals("sqlite")) database.execute("PRAGMA journal_mode = WAL");
+            Fences.install(db);
+            Store.of(db).seal(grant(name, 1));
+
+            // In H2's REPEATABLE READ, each table has its own snapshot.
+            db.setTransactionIsolation(dialect.equals("h2")
+                    ? Connection.TRANSACTION_SERIALIZABLE : Connection.TRANSACTION_REPEATABLE_READ);
+            db.setAutoCommit(false);
+            db.createStatement().executeQuery("SELECT n FROM counter").close();
+            Store.of(database.pool).seal(grant(name, 2));
+            assertThrows(Exception.class, () -> Fences.fence(grant(name, 2), db));
+
+            db.rollback();
+            Fences.fence(grant(name, 2), db);
+        }
+    }
+
+    @Test
+    void h2SealWaitsForAFencedTransaction() throws Exception {
+        try (var database = new Database("h2"); var db = database.pool.getConnection()) {
+            database.execute("SET DEFAULT_LOCK_TIMEOUT 60000");
+            database.pool.getHikariPoolMXBean().softEvictConnections();
+            Fences.install(db);
+            Store.of(db).seal(grant(name, 1));
+            db.setAutoCommit(false);
+            Fences.fence(grant(name, 1), db);
+
+            var successor = new FutureTask<>(() -> {
+                Store.of(database.pool).seal(grant(name, 2));
+                return database.total();
+            });
+            new Thread(successor).start();
+            var jdbc = new JdbcTemplate(database.pool);
+            String blocked = "SELECT 1 FROM INFORMATION_SCHEMA.SESSIONS WHERE BLOCKER_ID IS NOT NULL";
+            waitUntil(() -> successor.isDone() || !jdbc.queryForList(blocked).isEmpty());
+            db.createStatement().execute(Database.INCREMENT);
+            db.commit();
+            assertEquals(1, successor.get());
+        }
+    }
+
+    @ParameterizedTest
+    @ValueSource(strings = {"postgresql", "mariadb", "sqlite"})
+    void brokenConnectionIsADriversError(String dialect) throws Exception {
+        try (var database = new Database(dialect);
+             var db = database.pool.getConnection();
+             var client = open("mem")) {
+            db.unwrap(Connection.class).close();
+            assertThrows(SealException.class, () -> client.acquire(name, sealing(Store.of(db))));
         }
     }
 
@@ -226,10 +283,10 @@ class FencesTest {
              var client = new Client("file:");
              Held both = client.acquireAll(List.of(path + "a", path + "b"))) {
             Fences.install(db);
-            Fences.seal(both, db);
+            Store.of(db).seal(both);
             for (String member : List.of(path + "a", path + "b")) {
-                Grant stale = Grant.of(Path.of(member).toRealPath().toString(), 1);
-                assertThrows(StaleTokenException.class, () -> Fences.seal(stale, db));
+                Grant stale = grant(Path.of(member).toRealPath().toString(), 1);
+                assertThrows(StaleTokenException.class, () -> Store.of(db).seal(stale));
             }
         }
     }
@@ -243,7 +300,7 @@ class FencesTest {
              Held first = client.acquire(name, options);
              Held second = client.acquire(name, options)) {
             Fences.install(db);
-            for (Held slot : List.of(first, second, first)) Fences.seal(slot, db);
+            for (Held slot : List.of(first, second, first)) Store.of(db).seal(slot);
         }
     }
 
@@ -279,17 +336,21 @@ class FencesTest {
         String script = "assert(#KEYS == 1 and #ARGV == 1) "
                 + "return redis.call('INCRBY', KEYS[1], ARGV[1])";
 
+        checkTies(Store.of(eval));
+
         // Several names reach several nodes.
         for (int i = 0; i < 8; i++) {
             String lock = uniqueName() + "é🔒";
             List<String> keys = List.of("{" + lock + "}:n");
             List<String> five = List.of("5");
             Grant older = Grant.of(lock, 1, "redis");
-            Grant newer = Grant.of(lock, 2);
+            Grant newer = grant(lock, 2);
             Grant local = Grant.of(lock, 3, "file");
 
+            assertInvalid("withSeal", () -> Fences.fenceScript(older, script, keys, five, eval));
+            Store.of(eval).seal(older);
             assertEquals(5L, Fences.fenceScript(older, script, keys, five, eval));
-            assertEquals(1L, Fences.fenceScript(newer, "", List.of(), List.of(), eval));
+            Store.of(eval).seal(newer);
             assertThrows(StaleTokenException.class,
                     () -> Fences.fenceScript(older, script, keys, five, eval));
             assertThrows(WrongLockException.class,
@@ -317,7 +378,7 @@ class FencesTest {
 
     @Test
     void sealThatIsOnlyBuiltIsRefused() {
-        assertThrows(IllegalArgumentException.class, () -> Fences.fenceScript(Grant.of(name, 1), "",
-                List.of(), List.of(), (script, keys, arguments) -> Flux.just(1L)));
+        Store lazy = Store.of((script, keys, arguments) -> Flux.just(1L));
+        assertInvalid("may not have run", () -> lazy.seal(grant(name, 1)));
     }
 }

@@ -3,8 +3,14 @@ package pawl;
 import static org.junit.jupiter.api.Assertions.*;
 import static pawl.Services.*;
 
+import java.io.ByteArrayInputStream;
+import java.io.IOException;
+import java.io.InputStream;
+import java.io.SequenceInputStream;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.util.Random;
+import java.util.Set;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.io.TempDir;
@@ -12,28 +18,56 @@ import org.junit.jupiter.api.io.TempDir;
 @Timeout(120)
 class FilesTest {
     private final String name = uniqueName();
-    private final Grant earlier = Grant.of(name, 1);
-    private final Grant later = Grant.of(name, 2);
+    private final Grant earlier = grant(name, 1);
+    private final Grant later = grant(name, 2);
 
     @TempDir Path directory;
 
     @Test
     void refusesEarlierHolders() throws Exception {
-        Path draft = Files.writeString(directory.resolve("draft"), "new");
         Path file = directory.resolve("file");
-        Fences.seal(later, directory);
-        assertThrows(StaleTokenException.class, () -> Fences.replace(earlier, draft, file));
+        byte[] other = "other".getBytes();
+        assertInvalid("withSeal", () -> Fences.replace(later, other, file));
+        Store.of(directory).seal(later);
+        assertThrows(StaleTokenException.class, () -> Fences.replace(earlier, other, file));
 
-        Fences.replace(later, draft, file);
-        Files.writeString(draft, "again");
-        assertThrows(StaleTokenException.class, () -> Fences.replace(later, draft, file, true));
+        Fences.replace(later, "new".getBytes(), file);
+        assertThrows(StaleTokenException.class, () -> Fences.replace(later, other, file, true));
         assertEquals("new", Files.readString(file));
     }
 
     @Test
-    void refusesLocalTokensAfterThoseOfAServer() {
-        Fences.seal(Grant.of(name, 1, "redis"), directory);
+    void failedStreamLeavesOnlyTheOldFile() throws Exception {
+        Path file = directory.resolve("file");
+        byte[] content = new byte[200_000];
+        new Random(1).nextBytes(content);
+        Store.of(directory).seal(later);
+        Fences.replace(later, new ByteArrayInputStream(content), file);
+
+        var closed = InputStream.nullInputStream();
+        closed.close();
+        var half = new SequenceInputStream(new ByteArrayInputStream(new byte[100_000]), closed);
+        assertThrows(IOException.class, () -> Fences.replace(later, half, file));
+        assertArrayEquals(content, Files.readAllBytes(file));
+        assertEquals(Set.of("file", ".pawl-fences"), Set.of(directory.toFile().list()));
+    }
+
+    @Test
+    void oneAcquisitionSealsDirectoriesThatShareAFence() throws Exception {
+        Path child = Files.createDirectory(directory.resolve("child"));
+        try (var client = open("mem")) {
+            for (int i = 0; i < 2; i++) {
+                client.runWithLock(name, sealing(Store.of(child), Store.of(directory)),
+                        lock -> Fences.replace(lock, new byte[0], child.resolve("file")));
+            }
+        }
+        assertEquals(0, Files.size(child.resolve("file")));
+    }
+
+    @Test
+    void refusesLocalTokensAfterThoseOfAServer() throws Exception {
+        Store.of(directory).seal(Grant.of(name, 1, "redis"));
         assertThrows(WrongLockException.class,
-                () -> Fences.seal(Grant.of(name, 2, "file"), directory));
+                () -> Store.of(directory).seal(Grant.of(name, 2, "file")));
     }
 }

@@ -16,14 +16,15 @@ import org.springframework.integration.support.locks.LockRegistry;
 class LockRegistryTest {
     private final String name = uniqueName();
 
-    private static LockRegistry<FencedLock> registry(Client locks) {
-        return key -> locks.reentrantLock(key.toString());
+    private static LockRegistry<FencedLock> registry(Client locks, Store... stores) {
+        return key -> locks.reentrantLock(key.toString(), sealing(stores));
     }
 
     @Test
     void isReentrantAndExcludesOthers() throws Exception {
-        try (var client = open("redis"); var other = open("redis")) {
-            var registry = registry(client);
+        try (var client = open("redis"); var other = open("redis"); var database = new Database("h2")) {
+            database.install();
+            var registry = registry(client, Store.of(database.pool));
             registry.executeLocked(name, () -> {
                 long token = registry.obtain(name).held().token();
                 assertEquals(token,

@@ -75,12 +75,40 @@ class PackageTest {
 
     static final class Loading {
         public static void main(String[] args) {
-            Grant.of("needs no native code", 1);
+            Grant.of("needs no native code", 1, "redis");
             try {
                 new Client("mem:").close();
             } catch (RuntimeException error) {
                 System.out.println(error.getMessage());
             }
+        }
+    }
+
+    @Test
+    void childOfPawlRunNeedsNoFrameworkAndLittleMemory() throws Exception {
+        assertThrows(IllegalStateException.class, Grant::fromEnv);
+
+        String[] needed = Stream.of(CLASS_PATH.split(":"))
+                .filter(entry -> entry.matches(".*/(test-classes|(pawl|h2)-[^/]*jar)"))
+                .toArray(String[]::new);
+        String output = run(System.getenv("PAWL_BIN"), "run", "-u", url("redis"), "--also", "second",
+                "--seal", directory.toString(), "first", "--",
+                System.getProperty("java.home") + "/bin/java", "-Xmx16m",
+                "-cp", String.join(":", needed), Child.class.getName(), directory + "/file");
+        assertTrue(output.contains("first redis"), output);
+        assertEquals(40_000_000, Files.size(directory.resolve("file")));
+    }
+
+    static final class Child {
+        public static void main(String[] args) throws Exception {
+            var source = new org.h2.jdbcx.JdbcDataSource();
+            source.setUrl("jdbc:h2:mem:child;DB_CLOSE_DELAY=-1");
+            Fences.install(source.getConnection());
+            Store.of(source).seal(Grant.fromEnv());
+
+            Process producer = new ProcessBuilder("head", "-c", "40000000", "/dev/zero").start();
+            Fences.replace(Grant.fromEnv("second"), producer.getInputStream(), Path.of(args[0]));
+            System.out.println(Grant.fromEnv().name() + " " + Grant.fromEnv().service());
         }
     }
 
@@ -95,7 +123,7 @@ class PackageTest {
     void readmeCodeRuns() throws Exception {
         var imports = new StringBuilder();
         var body = new StringBuilder();
-        readme("(?s)```java\n(?!@)(.*?)```")
+        readme("(?s)```java\n(?!public)(.*?)```")
                 .flatMap(String::lines)
                 .forEach(line -> (line.startsWith("import ") ? imports : body).append(line + "\n"));
         String sqlite = "jdbc:sqlite:" + directory.resolve("shop.db");
@@ -107,6 +135,7 @@ class PackageTest {
                     }
                 }""".formatted(imports, body)
                 .replace("\"file:\"", '"' + url("file") + '"')
+                .replace("\"reports\"", "\"" + directory.resolve("reports") + "\"")
                 .replace("jdbc:sqlite:shop.db", sqlite)
                 .replace("jdbc:postgresql:shop", JDBC_URL)
                 .replace("redis://localhost", url("redis"));
@@ -128,7 +157,7 @@ class PackageTest {
                 .replaceAll("\\s+", " ");
 
         List<String> snippets = Stream.concat(
-                readme("(?s)```java\n(@Transactional.*?)```"), readme("\\| `(.*)` \\|")).toList();
+                readme("(?s)```java\n(public.*?)```"), readme("\\| `(.*)` \\|")).toList();
         assertEquals(7, snippets.size());
         for (String code : snippets) assertTrue(tests.contains(code.replaceAll("\\s+", " ")), code);
     }

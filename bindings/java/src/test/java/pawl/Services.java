@@ -14,6 +14,7 @@ import java.util.UUID;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Future;
 import java.util.function.BooleanSupplier;
+import org.junit.jupiter.api.function.Executable;
 
 /** The servers that tools/bindings.sh starts. */
 final class Services {
@@ -54,6 +55,33 @@ final class Services {
 
     static Throwable failureOf(Future<?> future) {
         return assertThrows(ExecutionException.class, future::get).getCause();
+    }
+
+    static void assertInvalid(String text, Executable call) {
+        String message = assertThrows(IllegalArgumentException.class, call).getMessage();
+        assertTrue(message.contains(text), message);
+    }
+
+    static Grant grant(String name, long token) {
+        return Grant.of(name, token, Grant.UNKNOWN_SERVICE);
+    }
+
+    static LockOptions sealing(Store... stores) {
+        return new LockOptions().withSeal(stores);
+    }
+
+    /** Acts as another holder that has received the same token, and seals first. */
+    static Store twin(Store store) {
+        return lock -> store.seal(grant(lock.name(), lock.token()));
+    }
+
+    static void checkTies(Store store) throws InterruptedException {
+        String name = uniqueName();
+        try (var client = open("redis")) {
+            client.acquire(name, sealing(store, twin(store))).close();
+            assertThrows(StaleTokenException.class,
+                    () -> client.acquire(name, sealing(twin(store), store)));
+        }
     }
 
     static String uniqueName() {

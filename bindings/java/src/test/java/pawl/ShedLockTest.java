@@ -5,6 +5,7 @@ import static pawl.Services.*;
 
 import java.nio.file.Path;
 import java.time.Duration;
+import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import net.javacrumbs.shedlock.core.ClockProvider;
 import net.javacrumbs.shedlock.core.DefaultLockingTaskExecutor;
@@ -115,18 +116,21 @@ class ShedLockTest {
     @Test
     void taskFencesItsWritesWithItsLock(@TempDir Path directory) {
         try (var client = open("mem")) {
+            Store store = Store.of(directory);
+            Path file = directory.resolve("file");
             Runnable task = () -> {
                 LockView lock = PawlLockProvider.currentLock();
-                Fences.seal(lock, directory);
+                Fences.replace(lock, new byte[1], file);
                 Testing.lose(client, name);
-                Fences.seal(client.tryAcquire(name).orElseThrow(), directory);
+                client.tryAcquire(name, sealing(store)).orElseThrow().close();
 
                 assertThrows(LockExtender.LockCanNotBeExtendedException.class,
                         () -> LockExtender.extendActiveLock(LONG, Duration.ZERO));
-                Fences.seal(PawlLockProvider.currentLock(), directory);
+                Fences.replace(PawlLockProvider.currentLock(), new byte[2], file);
             };
 
-            var executor = new DefaultLockingTaskExecutor(new PawlLockProvider(client));
+            var provider = new PawlLockProvider(client, taskName -> List.of(store));
+            var executor = new DefaultLockingTaskExecutor(provider);
             assertThrows(StaleTokenException.class,
                     () -> executor.executeWithLock(task, limits(LONG, LONG)));
             assertThrows(IllegalStateException.class, PawlLockProvider::currentLock);

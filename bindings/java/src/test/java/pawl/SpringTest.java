@@ -3,12 +3,15 @@ package pawl;
 import static org.junit.jupiter.api.Assertions.*;
 import static pawl.Services.*;
 
+import com.zaxxer.hikari.HikariDataSource;
 import jakarta.persistence.Entity;
 import jakarta.persistence.EntityManager;
 import jakarta.persistence.EntityManagerFactory;
 import jakarta.persistence.Id;
 import jakarta.persistence.PersistenceContext;
+import jakarta.persistence.PersistenceUnit;
 import jakarta.persistence.Table;
+import java.sql.SQLException;
 import java.time.Duration;
 import java.util.Collections;
 import java.util.List;
@@ -20,6 +23,7 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.condition.EnabledIfEnvironmentVariable;
 import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
 import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.context.annotation.AnnotationConfigApplicationContext;
 import org.springframework.context.annotation.Bean;
@@ -28,11 +32,14 @@ import org.springframework.orm.jpa.JpaTransactionManager;
 import org.springframework.orm.jpa.LocalContainerEntityManagerFactoryBean;
 import org.springframework.orm.jpa.persistenceunit.PersistenceManagedTypes;
 import org.springframework.orm.jpa.vendor.HibernateJpaVendorAdapter;
+import org.springframework.test.annotation.DirtiesContext;
+import org.springframework.test.context.ContextConfiguration;
+import org.springframework.test.context.TestContextManager;
 import org.springframework.transaction.annotation.EnableTransactionManagement;
-import org.springframework.transaction.annotation.Propagation;
 import org.springframework.transaction.annotation.Transactional;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.transaction.support.TransactionTemplate;
+import pawl.spring.JpaStore;
 
 /** {@code transfer} is the README's method. */
 @EnabledIfEnvironmentVariable(named = "PAWL_TEST_FULL", matches = ".+")
@@ -51,6 +58,7 @@ class SpringTest {
 
     static class Bank {
         @PersistenceContext EntityManager entities;
+        @PersistenceUnit EntityManagerFactory factory;
 
         private final Client locks;
         private final TransactionTemplate transactions;
@@ -60,15 +68,11 @@ class SpringTest {
             this.transactions = new TransactionTemplate(manager);
         }
 
-        @Transactional(propagation = Propagation.NEVER)
         public void transfer(int from, int to, int cents) throws InterruptedException {
-            var patiently = new LockOptions().withTimeout(Duration.ofSeconds(30));
-            try (Held lock = locks.acquireAll(List.of("account:" + from, "account:" + to), patiently)) {
+            var options = new LockOptions().withSeal(JpaStore.of(factory)).withTimeout(Duration.ofSeconds(30));
+            try (Held lock = locks.acquireAll(List.of("account:" + from, "account:" + to), options)) {
                 transactions.executeWithoutResult(status -> {
                     entities.unwrap(Session.class).doWork(db -> Fences.fence(lock, db));
-                    entities.flush();
-                    entities.clear();
-
                     entities.find(Account.class, from).add(-cents);
                     entities.find(Account.class, to).add(cents);
                 });
@@ -106,9 +110,9 @@ class SpringTest {
         }
     }
 
-    private static AnnotationConfigApplicationContext start(Database database) {
+    private static AnnotationConfigApplicationContext start(DataSource pool) {
         var context = new AnnotationConfigApplicationContext();
-        context.registerBean(DataSource.class, () -> database.pool);
+        context.registerBean(DataSource.class, () -> pool);
         context.registerBean(Client.class, () -> open("redis"));
         context.register(Application.class, Bank.class);
         context.refresh();
@@ -119,7 +123,7 @@ class SpringTest {
     @ValueSource(strings = {"postgresql", "mariadb"})
     void jpa(String dialect) throws Exception {
         try (var database = new Database(dialect);
-             var context = start(database);
+             var context = start(database.pool);
              var session = context.getBean(EntityManagerFactory.class).createEntityManager()
                      .unwrap(Session.class)) {
             database.check(new Database.Library() {
@@ -127,8 +131,8 @@ class SpringTest {
                     session.doWork(Fences::install);
                 }
 
-                public void seal(Grant lock) {
-                    session.doWork(db -> Fences.seal(lock, db));
+                public void seal(Grant lock) throws SQLException {
+                    JpaStore.of(context.getBean(EntityManagerFactory.class)).seal(lock);
                 }
 
                 public void fence(Grant lock) {
@@ -142,37 +146,135 @@ class SpringTest {
         }
     }
 
+    /** One session for a whole web request, as with Spring Boot's open-in-view. */
+    private static final class Request implements AutoCloseable {
+        final EntityManagerFactory factory;
+        final EntityManager session;
+
+        Request(AnnotationConfigApplicationContext context) {
+            factory = context.getBean(EntityManagerFactory.class);
+            session = factory.createEntityManager();
+            TransactionSynchronizationManager.bindResource(factory, new EntityManagerHolder(session));
+        }
+
+        @Override
+        public void close() {
+            TransactionSynchronizationManager.unbindResource(factory);
+            session.close();
+        }
+    }
+
     @ParameterizedTest
-    @ValueSource(strings = {"postgresql", "mariadb"})
-    void sessionFromBeforeTheLockLosesNoUpdate(String dialect) throws Exception {
-        var threads = Executors.newFixedThreadPool(4);
-        try (var database = new Database(dialect); var context = start(database)) {
+    @CsvSource({"postgresql, true", "postgresql, false", "mariadb, true", "mariadb, false", "h2, true"})
+    void requestsThatReadBeforeTheLockAndFillThePoolLoseNoUpdate(String dialect, boolean autoCommit)
+            throws Exception {
+        var threads = Executors.newFixedThreadPool(20);
+        try (var database = new Database(dialect); var pool = new HikariDataSource()) {
             database.install();
-            Bank bank = context.getBean(Bank.class);
-            var factory = context.getBean(EntityManagerFactory.class);
+            pool.setJdbcUrl(database.pool.getJdbcUrl());
+            pool.setAutoCommit(autoCommit);
+            try (var context = start(pool)) {
+                Bank bank = context.getBean(Bank.class);
+                Callable<Void> transfer = () -> {
+                    try (var request = new Request(context)) {
+                        Account early = request.session.find(Account.class, 1);
+                        bank.transfer(1, 2, 1);
+                        assertTrue(request.session.contains(early));
+                    }
+                    return null;
+                };
 
-            // As in a web request of Spring Boot, one session covers the check and the transfer.
-            Callable<Void> transfer = () -> {
-                try (var session = factory.createEntityManager()) {
-                    TransactionSynchronizationManager.bindResource(factory, new EntityManagerHolder(session));
-                    assertNotNull(session.find(Account.class, 1));
-                    bank.transfer(1, 2, 1);
-                } finally {
-                    TransactionSynchronizationManager.unbindResource(factory);
-                }
-                return null;
-            };
-
-            for (var result : threads.invokeAll(Collections.nCopies(200, transfer))) result.get();
-            assertEquals(List.of(-200, 200), List.of(bank.balance(1), bank.balance(2)));
+                for (var result : threads.invokeAll(Collections.nCopies(60, transfer))) result.get();
+                assertEquals(List.of(-60, 60), List.of(bank.balance(1), bank.balance(2)));
+            }
         } finally {
             threads.shutdown();
         }
     }
 
     @Test
+    void sealDetachesDeletedEntitiesAndRefusesMistakes() throws Exception {
+        try (var database = new Database("h2");
+             var context = start(database.pool);
+             var request = new Request(context)) {
+            database.install();
+            Grant lock = grant(uniqueName(), 1);
+            Store jpa = JpaStore.of(request.factory);
+            Store pool = Store.of(database.pool);
+            assertInvalid("JpaStore", () -> pool.seal(lock));
+
+            var transactions = new TransactionTemplate(context.getBean(JpaTransactionManager.class));
+            transactions.executeWithoutResult(status -> {
+                assertInvalid("@Transactional", () -> jpa.seal(lock));
+                assertInvalid("@Transactional", () -> pool.seal(lock));
+            });
+
+            Account deleted = request.session.find(Account.class, 2);
+            database.execute("DELETE FROM counter WHERE id = 2");
+            jpa.seal(lock);
+            assertFalse(request.session.contains(deleted));
+
+            Account changed = request.session.find(Account.class, 1);
+            changed.add(5);
+            assertInvalid("unsaved changes", () -> jpa.seal(lock));
+            assertEquals(5, changed.n);
+        }
+    }
+
+    /** An application's test, which Spring rolls back. */
+    @ContextConfiguration(classes = {RolledBack.Beans.class, Application.class, Bank.class})
+    @DirtiesContext
+    @Transactional
+    static class RolledBack {
+        static DataSource pool;
+
+        static class Beans {
+            @Bean
+            DataSource pool() {
+                return pool;
+            }
+
+            @Bean
+            Client locks() {
+                return open("mem");
+            }
+        }
+
+        public void run(Bank bank) throws Exception {
+            bank.increment(List.of());
+            bank.transfer(1, 2, 5);
+            bank.transfer(1, 2, 5);
+
+            Grant lock = grant(uniqueName(), 1);
+            Store.of(pool).seal(lock);
+            bank.increment(List.of(lock));
+            assertEquals(-8, bank.balance(1));
+            assertInvalid("unsealed token", () -> bank.increment(List.of(grant(lock.name(), 2))));
+        }
+    }
+
+    @ParameterizedTest
+    @ValueSource(strings = {"postgresql", "mariadb", "h2"})
+    void sealJoinsTheTransactionOfATest(String dialect) throws Exception {
+        try (var database = new Database(dialect)) {
+            database.install();
+            RolledBack.pool = database.pool;
+            var test = new RolledBack();
+            var method = RolledBack.class.getMethod("run", Bank.class);
+            var manager = new TestContextManager(RolledBack.class);
+            try (AutoCloseable context = manager::afterTestClass) {
+                manager.beforeTestMethod(test, method);
+                try (AutoCloseable rollback = () -> manager.afterTestMethod(test, method, null)) {
+                    test.run(manager.getTestContext().getApplicationContext().getBean(Bank.class));
+                }
+                assertEquals(0, database.total());
+            }
+        }
+    }
+
+    @Test
     void oneFlushWritesTheRowsOfTwoLocks() throws Exception {
-        try (var database = new Database("postgresql"); var context = start(database)) {
+        try (var database = new Database("postgresql"); var context = start(database.pool)) {
             database.install();
             database.execute("SELECT pawl.protect('counter', expression => $$'account:' || id$$)");
 

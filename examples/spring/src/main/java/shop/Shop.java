@@ -2,12 +2,12 @@ package shop;
 
 import jakarta.persistence.Entity;
 import jakarta.persistence.EntityManager;
+import jakarta.persistence.EntityManagerFactory;
 import jakarta.persistence.Id;
 import jakarta.persistence.Table;
 import java.io.IOException;
 import java.net.URL;
-import java.sql.SQLException;
-import javax.sql.DataSource;
+import java.util.List;
 import net.javacrumbs.shedlock.core.LockProvider;
 import net.javacrumbs.shedlock.spring.annotation.EnableSchedulerLock;
 import net.javacrumbs.shedlock.spring.annotation.SchedulerLock;
@@ -25,6 +25,7 @@ import pawl.Fences;
 import pawl.Grant;
 import pawl.StaleTokenException;
 import pawl.shedlock.PawlLockProvider;
+import pawl.spring.JpaStore;
 
 /**
  * Collects money from a bank into an account on a schedule. Run any number of instances.
@@ -49,8 +50,8 @@ public class Shop {
     }
 
     @Bean
-    LockProvider lockProvider(Client locks) {
-        return new PawlLockProvider(locks);
+    LockProvider lockProvider(Client locks, EntityManagerFactory factory) {
+        return new PawlLockProvider(locks, task -> List.of(JpaStore.of(factory)));
     }
 }
 
@@ -63,14 +64,12 @@ class Account {
 
 @Component
 class Collector {
-    private final DataSource pool;
     private final EntityManager entities;
     private final TransactionTemplate transactions;
     private final URL bank;
 
-    Collector(DataSource pool, EntityManager entities, TransactionTemplate transactions,
+    Collector(EntityManager entities, TransactionTemplate transactions,
             @Value("${BANK_URL}") URL bank) {
-        this.pool = pool;
         this.entities = entities;
         this.transactions = transactions;
         this.bank = bank;
@@ -78,12 +77,9 @@ class Collector {
 
     @Scheduled(fixedDelay = 50)
     @SchedulerLock(name = "account:1", lockAtMostFor = "2s")
-    public void collect() throws IOException, SQLException {
-        // A later transaction uses this read. After the seal, no earlier holder can write in between.
+    public void collect() throws IOException {
+        // The provider has sealed the database, so no earlier holder can write after this read.
         Grant lock = PawlLockProvider.currentLock();
-        try (var db = pool.getConnection()) {
-            Fences.seal(lock, db);
-        }
         long balance = entities.find(Account.class, 1L).balance;
 
         // No transaction stays open during this slow call.

@@ -4,9 +4,11 @@ import java.lang.System.Logger.Level;
 import java.time.Duration;
 import java.time.Instant;
 import java.util.Deque;
+import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.ConcurrentLinkedDeque;
 import java.util.concurrent.locks.LockSupport;
+import java.util.function.Function;
 import net.javacrumbs.shedlock.core.ClockProvider;
 import net.javacrumbs.shedlock.core.ExtensibleLockProvider;
 import net.javacrumbs.shedlock.core.LockConfiguration;
@@ -16,7 +18,7 @@ import pawl.Held;
 import pawl.LockLostException;
 import pawl.LockOptions;
 import pawl.LockView;
-import pawl.PawlException;
+import pawl.Store;
 import pawl.UnreachableException;
 
 /**
@@ -37,10 +39,20 @@ public final class PawlLockProvider implements ExtensibleLockProvider {
             ThreadLocal.withInitial(ConcurrentLinkedDeque::new);
 
     private final Client client;
+    private final Function<String, List<Store>> storesOfTask;
 
-    /** Creates a provider. The caller still has to close the client. */
+    /** Creates a provider for tasks without fences. The caller still has to close the client. */
     public PawlLockProvider(Client client) {
+        this(client, task -> List.of());
+    }
+
+    /**
+     * Creates a provider that {@linkplain LockOptions#withSeal seals} the stores for a task's name
+     * before the task runs. A failed seal throws, and releases the lock despite lockAtLeastFor.
+     */
+    public PawlLockProvider(Client client, Function<String, List<Store>> storesOfTask) {
         this.client = client;
+        this.storesOfTask = storesOfTask;
     }
 
     /**
@@ -60,7 +72,8 @@ public final class PawlLockProvider implements ExtensibleLockProvider {
 
     @Override
     public Optional<SimpleLock> lock(LockConfiguration limits) {
-        var options = new LockOptions().withFixedLease(lease(limits));
+        Store[] stores = storesOfTask.apply(limits.getName()).toArray(Store[]::new);
+        var options = new LockOptions().withFixedLease(lease(limits)).withSeal(stores);
         boolean extensible = lease(limits).compareTo(SHORT) >= 0;
         if (!extensible) options = options.withMaxHold(lease(limits));
 

@@ -1,0 +1,54 @@
+package pawl;
+
+import java.sql.Connection;
+import java.sql.SQLException;
+import javax.sql.DataSource;
+import org.springframework.jdbc.datasource.DataSourceUtils;
+import org.springframework.orm.jpa.EntityManagerFactoryInfo;
+import org.springframework.test.context.transaction.TestTransaction;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
+
+/** What Spring has bound to the current thread. Every method also works without Spring. */
+final class Spring {
+    private static final boolean HAS_JDBC = has("jdbc.datasource.DataSourceUtils");
+    private static final boolean HAS_JPA = has("orm.jpa.EntityManagerFactoryInfo");
+    private static final boolean HAS_TEST = has("test.context.transaction.TestTransaction");
+
+    private Spring() {}
+
+    static boolean isInTransaction() {
+        return HAS_JDBC && TransactionSynchronizationManager.isActualTransactionActive();
+    }
+
+    static boolean isInTestTransaction() {
+        return HAS_TEST && isInTransaction() && TestTransaction.isActive();
+    }
+
+    static boolean hasJpaSession(DataSource pool) {
+        if (!HAS_JPA) return false;
+        return TransactionSynchronizationManager.getResourceMap().keySet().stream().anyMatch(key ->
+                key instanceof EntityManagerFactoryInfo factory && factory.getDataSource() == pool);
+    }
+
+    /** Prefers the thread's connection, because requests that need two can exhaust the pool. */
+    static Connection getConnection(DataSource pool) throws SQLException {
+        return HAS_JDBC ? DataSourceUtils.doGetConnection(pool) : pool.getConnection();
+    }
+
+    static void releaseConnection(Connection db, DataSource pool) throws SQLException {
+        if (HAS_JDBC) {
+            DataSourceUtils.doReleaseConnection(db, pool);
+        } else {
+            db.close();
+        }
+    }
+
+    private static boolean has(String name) {
+        try {
+            Class.forName("org.springframework." + name, false, Spring.class.getClassLoader());
+            return true;
+        } catch (ClassNotFoundException absent) {
+            return false;
+        }
+    }
+}

@@ -1,0 +1,79 @@
+package pawl.spring;
+
+import jakarta.persistence.EntityManager;
+import jakarta.persistence.EntityManagerFactory;
+import jakarta.persistence.EntityNotFoundException;
+import java.sql.Connection;
+import java.sql.SQLException;
+import java.util.Objects;
+import org.hibernate.Session;
+import org.hibernate.UnresolvableObjectException;
+import org.hibernate.engine.spi.SessionImplementor;
+import org.springframework.orm.jpa.EntityManagerFactoryUtils;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
+import pawl.Grant;
+import pawl.Store;
+
+/**
+ * The {@link Store} of a Spring application that uses JPA with Hibernate.
+ *
+ * <p>By default, Spring Boot keeps one session and its connection for a whole web request. This
+ * store seals on that connection, because requests that need a second one can exhaust the pool. It
+ * then refreshes the session's entities, and detaches those whose rows have been deleted. A session
+ * with unsaved changes causes an {@link IllegalArgumentException}, and keeps them.
+ */
+public final class JpaStore {
+    private JpaStore() {}
+
+    /** Returns a store that all threads can share. */
+    public static Store of(EntityManagerFactory factory) {
+        return new Sessions(Objects.requireNonNull(factory));
+    }
+
+    private record Sessions(EntityManagerFactory factory) implements Store {
+        @Override
+        public void seal(Grant lock) {
+            EntityManager bound = EntityManagerFactoryUtils.getTransactionalEntityManager(factory);
+            try (EntityManager own = bound == null ? factory.createEntityManager() : null) {
+                sealSession(lock, (bound == null ? own : bound).unwrap(Session.class));
+            }
+        }
+    }
+
+    private static void sealSession(Grant lock, Session session) {
+        if (TransactionSynchronizationManager.isActualTransactionActive()) {
+            // Only a test's transaction passes, and its entities have no other writer.
+            session.doWork(db -> Store.of(db).seal(lock));
+            return;
+        }
+        if (session.isJoinedToTransaction() || session.isDirty()) {
+            throw new IllegalArgumentException("lock \"" + lock.name() + "\": the JPA session has "
+                    + "unsaved changes or a transaction; commit first, or change entities after "
+                    + "you lock");
+        }
+
+        session.doWork(JpaStore::endReads);
+        session.doWork(db -> Store.of(db).seal(lock));
+        refresh(session);
+        session.doWork(JpaStore::endReads);
+    }
+
+    /** If the pool disables autocommit, a read begins a transaction that nobody manages. */
+    private static void endReads(Connection db) throws SQLException {
+        if (!db.getAutoCommit()) db.commit();
+    }
+
+    /** After clear(), Hibernate would ignore changes to the entities that the caller still has. */
+    private static void refresh(EntityManager session) {
+        // Hibernate 6 lacks Session.getManagedEntities.
+        var context = session.unwrap(SessionImplementor.class).getPersistenceContext();
+        for (var entry : context.reentrantSafeEntityEntries()) {
+            Object entity = entry.getKey();
+            try {
+                if (session.contains(entity)) session.refresh(entity);
+            } catch (EntityNotFoundException | UnresolvableObjectException deleted) {
+                session.detach(entity);
+            }
+        }
+    }
+}
