@@ -4,10 +4,13 @@ import static org.junit.jupiter.api.Assertions.*;
 import static pawl.Services.*;
 
 import com.zaxxer.hikari.HikariDataSource;
+import jakarta.persistence.CascadeType;
 import jakarta.persistence.Entity;
 import jakarta.persistence.EntityManager;
 import jakarta.persistence.EntityManagerFactory;
 import jakarta.persistence.Id;
+import jakarta.persistence.ManyToOne;
+import jakarta.persistence.OneToMany;
 import jakarta.persistence.PersistenceContext;
 import jakarta.persistence.PersistenceUnit;
 import jakarta.persistence.Table;
@@ -56,6 +59,15 @@ class SpringTest {
         }
     }
 
+    @Entity
+    @Table(name = "tree")
+    static class Node {
+        @Id int id;
+        int n;
+        @ManyToOne(cascade = CascadeType.ALL) Node parent;
+        @OneToMany(mappedBy = "parent", cascade = CascadeType.ALL, orphanRemoval = true) List<Node> children;
+    }
+
     static class Bank {
         @PersistenceContext EntityManager entities;
         @PersistenceUnit EntityManagerFactory factory;
@@ -99,7 +111,7 @@ class SpringTest {
         LocalContainerEntityManagerFactoryBean entityManagerFactory(DataSource pool) {
             var factory = new LocalContainerEntityManagerFactoryBean();
             factory.setDataSource(pool);
-            factory.setManagedTypes(PersistenceManagedTypes.of(Account.class.getName()));
+            factory.setManagedTypes(PersistenceManagedTypes.of(Account.class.getName(), Node.class.getName()));
             factory.setJpaVendorAdapter(new HibernateJpaVendorAdapter());
             return factory;
         }
@@ -192,8 +204,37 @@ class SpringTest {
         }
     }
 
+    @ParameterizedTest
+    @ValueSource(ints = {1, 2, 3})
+    void sealDetachesOnlyDeletedEntitiesDespiteCascades(int loadedFirst) throws Exception {
+        try (var database = new Database("h2");
+             var context = start(database.pool);
+             var request = new Request(context)) {
+            database.install();
+            database.execute("CREATE TABLE tree (id int PRIMARY KEY, n int, parent_id int)");
+            database.execute("INSERT INTO tree VALUES (1, 0, NULL), (2, 0, 1), (3, 0, 1)");
+            request.session.find(Node.class, loadedFirst);
+            Node root = request.session.find(Node.class, 1);
+            Node survivor = request.session.find(Node.class, 3);
+            assertEquals(2, root.children.size());
+
+            database.execute("DELETE FROM tree WHERE id = 2");
+            database.execute("UPDATE tree SET n = 10");
+            JpaStore.of(request.factory).seal(grant(uniqueName(), 1));
+            assertNull(request.session.find(Node.class, 2));
+            assertEquals(List.of(survivor), List.copyOf(root.children));
+
+            request.session.getTransaction().begin();
+            root.n++;
+            survivor.n++;
+            request.session.getTransaction().commit();
+            assertEquals(List.of(11, 11),
+                    request.session.createNativeQuery("SELECT n FROM tree").getResultList());
+        }
+    }
+
     @Test
-    void sealDetachesDeletedEntitiesAndRefusesMistakes() throws Exception {
+    void transactionUnsavedChangesAndABarePoolAreRefused() throws Exception {
         try (var database = new Database("h2");
              var context = start(database.pool);
              var request = new Request(context)) {
@@ -208,11 +249,6 @@ class SpringTest {
                 assertInvalid("@Transactional", () -> jpa.seal(lock));
                 assertInvalid("@Transactional", () -> pool.seal(lock));
             });
-
-            Account deleted = request.session.find(Account.class, 2);
-            database.execute("DELETE FROM counter WHERE id = 2");
-            jpa.seal(lock);
-            assertFalse(request.session.contains(deleted));
 
             Account changed = request.session.find(Account.class, 1);
             changed.add(5);

@@ -5,10 +5,13 @@ import jakarta.persistence.EntityManagerFactory;
 import jakarta.persistence.EntityNotFoundException;
 import java.sql.Connection;
 import java.sql.SQLException;
+import java.util.ArrayList;
 import java.util.Objects;
+import java.util.concurrent.atomic.AtomicBoolean;
 import org.hibernate.Session;
 import org.hibernate.UnresolvableObjectException;
 import org.hibernate.engine.spi.SessionImplementor;
+import org.hibernate.event.spi.EventSource;
 import org.springframework.orm.jpa.EntityManagerFactoryUtils;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import pawl.Grant;
@@ -63,17 +66,24 @@ public final class JpaStore {
         if (!db.getAutoCommit()) db.commit();
     }
 
-    /** After clear(), Hibernate would ignore changes to the entities that the caller still has. */
-    private static void refresh(EntityManager session) {
-        // Hibernate 6 lacks Session.getManagedEntities.
-        var context = session.unwrap(SessionImplementor.class).getPersistenceContext();
+    /**
+     * Hibernate ignores changes to a detached entity, so each one whose row exists must stay in the
+     * session. That rules out clear(). JPA's refresh and detach follow the mapping's cascades, so a
+     * deleted child would take its parent with it. Hibernate's SPI can handle one entity at a time.
+     */
+    private static void refresh(EntityManager entities) {
+        var session = (EventSource) entities.unwrap(SessionImplementor.class);
+        var context = session.getPersistenceContext();
+        var deleted = new ArrayList<Object>();
         for (var entry : context.reentrantSafeEntityEntries()) {
-            Object entity = entry.getKey();
+            // Hibernate asks whether to refresh the entity, and then each target of a cascade.
+            var isFirst = new AtomicBoolean(true);
             try {
-                if (session.contains(entity)) session.refresh(entity);
-            } catch (EntityNotFoundException | UnresolvableObjectException deleted) {
-                session.detach(entity);
+                session.refresh(null, entry.getKey(), entity -> isFirst.getAndSet(false));
+            } catch (EntityNotFoundException | UnresolvableObjectException missing) {
+                deleted.add(entry.getKey());
             }
         }
+        deleted.forEach(context::removeEntry);
     }
 }
