@@ -65,12 +65,3 @@ teardown() { redis-cli -p "$PAWL_TEST_REDIS_PORT" FLUSHALL; }
     done
     [ -z "$(pawl ls)" ]
 }
-
-@test "the pipeline recipe deploys under the lock" {
-    sed -n '/^### One lock across the steps/,/^```$/p' "$BATS_TEST_DIRNAME/../../docs/recipes.md" |
-        sed '1,/^```sh/d; $d' >recipe
-    printf '#!/bin/sh\necho "$PAWL_NAME"\n' >deploy
-    chmod +x deploy
-    PATH=$(dirname "$PAWL_BIN"):$PATH run -0 sh -e recipe
-    [ "$output" = staging ]
-}

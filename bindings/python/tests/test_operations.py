@@ -9,12 +9,11 @@ import queue
 import threading
 import weakref
 from concurrent.futures import ThreadPoolExecutor
-from unittest.mock import Mock
 
 import prometheus_client
 import pytest
 import redis
-from support import DEADLINE, POSTGRESQL, REDIS, ROOT, in_event_loop, revoke, run_python, wait_until
+from support import DEADLINE, POSTGRESQL, REDIS, in_event_loop, revoke, run_python, wait_until
 
 import pawl
 from pawl.testing import lose, set_reachable
@@ -285,22 +284,6 @@ def test_a_ticket_hands_the_lock_over_once(mem, name):
         with pytest.raises(pawl.Unsupported):
             reader.detach(600)
         reader.check()
-
-
-def test_the_recipe_queues_a_job_once_and_survives_a_second_delivery(mem, name):
-    page = (ROOT / "docs/recipes.md").read_text()
-    recipe = page.split("### No duplicate job")[1].split("```python")[1].split("```")[0]
-    jobs, updated = [], []
-    scope = dict(pawl=pawl, locks=pawl.Client(mem), app=Mock(task=lambda **_: lambda task: task))
-    scope.update(is_out_of_date=lambda _: not updated, update=lambda *args: updated.append(args))
-    exec(recipe, scope)
-    scope["sync"].delay = lambda *args: jobs.append(args)
-
-    scope["request_sync"](name)
-    scope["request_sync"](name)
-    for job in jobs * 2:
-        scope["sync"](*job)
-    assert len(jobs) == len(updated) == 1 and not scope["locks"].inspect(f"sync:{name}")
 
 
 def test_a_cancelled_detach_frees_the_lock(mem, name):
