@@ -43,9 +43,10 @@ static void handle_stop_signals(void (*handler)(int)) {
 }
 
 static _Noreturn void exec_producer(const char *path, char **command, int output_fd) {
+    const char *name = command[0]; /* before secrets_execvp restores a password in it */
     if (dup2(output_fd, STDOUT_FILENO) >= 0) secrets_execvp(command);
     int status = errno == ENOENT ? EXIT_NOT_FOUND : EXIT_CANNOT_EXEC;
-    _exit(log_error(status, path, "cannot run %s: %s", command[0], strerror(errno)));
+    _exit(log_error(status, path, "cannot run %s: %s", name, strerror(errno)));
 }
 
 int content_from_command(pawl_draft *draft, const char *path, char **command) {
