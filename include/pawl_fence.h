@@ -144,7 +144,7 @@ int pawl_fence_sql(const char *dialect, const pawl_grant *grant, char ***ret, pa
 
 /* Like pawl_fence_sql, but the statements raise the fence. They wait for the open transactions of
  * earlier holders. Run them in autocommit mode. They fail in a transaction, whose rollback would
- * undo the seal. After SQLSTATE 40001 nothing was stored, so run them again. */
+ * undo the seal. After PostgreSQL's SQLSTATE 40001, nothing was stored, so run them again. */
 int pawl_seal_sql(const char *dialect, const pawl_grant *grant, pawl_seal_mode mode, char ***ret,
                   pawl_error *error);
 
