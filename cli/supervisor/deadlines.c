@@ -63,9 +63,29 @@ int deadlines_init(struct run *run) {
     return 0;
 }
 
+static int64_t shutdown_duration_ms(const struct run *run) {
+    return run->kill_ms + (run->options.kill_on_loss ? 0 : run->grace_ms);
+}
+
 int64_t deadlines_shutdown_ns(const struct run *run, int64_t safe_ns) {
-    int64_t before_ms = run->kill_ms + (run->options.kill_on_loss ? 0 : run->grace_ms);
-    return safe_ns == INT64_MAX ? safe_ns : safe_ns - before_ms * NS_PER_MS;
+    return safe_ns == INT64_MAX ? safe_ns : safe_ns - shutdown_duration_ms(run) * NS_PER_MS;
+}
+
+int64_t deadlines_kill_ns(const struct run *run, int64_t safe_ns, int64_t kill_duration_ns) {
+    return safe_ns - run->kill_ms * NS_PER_MS - kill_duration_ns;
+}
+
+int64_t deadlines_frontend_term_ns(const struct run *run, int64_t safe_ns) {
+    return deadlines_shutdown_ns(run, safe_ns) + min_i64(run->grace_ms / 4, 50) * NS_PER_MS;
+}
+
+int64_t deadlines_frontend_kill_ns(const struct run *run, int64_t safe_ns,
+                                   int64_t kill_duration_ns) {
+    return deadlines_kill_ns(run, safe_ns, kill_duration_ns) + run->kill_ms * NS_PER_MS / 2;
+}
+
+int64_t deadlines_safe_ns(const struct run *run, int64_t shutdown_ns) {
+    return clock_after_ms(shutdown_ns, shutdown_duration_ms(run));
 }
 
 int64_t deadlines_poll_ms(const struct run *run, int64_t remaining_ns) {

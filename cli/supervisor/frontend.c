@@ -286,15 +286,8 @@ static bool read_message(struct frontend *frontend) {
 
 /* --- deadlines --- */
 
-/* The frontend's deadlines are slightly later than the supervisor's, so it acts only if the
- * supervisor has failed to. */
 static int64_t sigkill_time(const struct frontend *frontend, int64_t safe_ns) {
-    return safe_ns - frontend->run->kill_ms * NS_PER_MS / 2 - frontend->kill_duration_ns;
-}
-
-static int64_t sigterm_time(const struct frontend *frontend, int64_t safe_ns) {
-    int64_t delay_ms = min_i64(frontend->run->grace_ms / 4, 50);
-    return safe_ns - (frontend->run->kill_ms + frontend->run->grace_ms - delay_ms) * NS_PER_MS;
+    return deadlines_frontend_kill_ns(frontend->run, safe_ns, frontend->kill_duration_ns);
 }
 
 /* Returns whether the job has a deadline. A closed connection leaves it only the grace. */
@@ -303,10 +296,8 @@ static bool get_deadline(const struct frontend *frontend, int64_t *ret_safe_ns) 
 
     *ret_safe_ns = atomic_load(&frontend->shared->safe_ns);
     if (frontend->closed_ns != INT64_MAX) {
-        int64_t grace_ms = frontend->run->options.kill_on_loss ? 0 : frontend->run->grace_ms;
-        int64_t limit =
-            clock_after_ms(frontend->closed_ns, REACTION_MS + grace_ms + frontend->run->kill_ms);
-        *ret_safe_ns = min_i64(*ret_safe_ns, limit);
+        int64_t shutdown_ns = clock_after_ms(frontend->closed_ns, REACTION_MS);
+        *ret_safe_ns = min_i64(*ret_safe_ns, deadlines_safe_ns(frontend->run, shutdown_ns));
     }
     return *ret_safe_ns != INT64_MAX;
 }
@@ -321,7 +312,7 @@ static void arm_timer(struct frontend *frontend) {
     if (get_deadline(frontend, &safe_ns)) {
         wakeup_ns = min_i64(wakeup_ns, sigkill_time(frontend, safe_ns));
         if (needs_sigterm(frontend))
-            wakeup_ns = min_i64(wakeup_ns, sigterm_time(frontend, safe_ns));
+            wakeup_ns = min_i64(wakeup_ns, deadlines_frontend_term_ns(frontend->run, safe_ns));
     }
     poller_arm_timer(frontend->timer_fd, wakeup_ns);
 }
@@ -361,7 +352,7 @@ static bool handle_timer(struct frontend *frontend) {
 
     if (!get_deadline(frontend, &safe_ns)) return false;
     if (now >= sigkill_time(frontend, safe_ns)) return true;
-    if (needs_sigterm(frontend) && now >= sigterm_time(frontend, safe_ns) &&
+    if (needs_sigterm(frontend) && now >= deadlines_frontend_term_ns(frontend->run, safe_ns) &&
         !atomic_exchange(&frontend->shared->terminated, 1)) {
         frontend->shared->result.sigterm_wall_ms = clock_wall_us() / 1000;
         frontend->kill_duration_ns =

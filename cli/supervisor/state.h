@@ -246,6 +246,19 @@ int deadlines_init(struct run *run);
 /* Returns when the shutdown must begin for the job to be dead by `safe_ns`. */
 int64_t deadlines_shutdown_ns(const struct run *run, int64_t safe_ns);
 
+/* The inverse: returns when the job is dead if its shutdown begins at `shutdown_ns`. */
+int64_t deadlines_safe_ns(const struct run *run, int64_t shutdown_ns);
+
+/* Returns the latest time for the supervisor's SIGKILL. `kill_duration_ns` is the additional time
+ * that a job with many processes needs. */
+int64_t deadlines_kill_ns(const struct run *run, int64_t safe_ns, int64_t kill_duration_ns);
+
+/* The frontend's times are slightly later than the supervisor's, so it acts only if the supervisor
+ * has failed to. `safe_ns` must not be INT64_MAX. */
+int64_t deadlines_frontend_term_ns(const struct run *run, int64_t safe_ns);
+int64_t deadlines_frontend_kill_ns(const struct run *run, int64_t safe_ns,
+                                   int64_t kill_duration_ns);
+
 /* Returns the interval between lease checks, which is shorter once a renewal is overdue. */
 int64_t deadlines_poll_ms(const struct run *run, int64_t remaining_ns);
 

@@ -386,9 +386,8 @@ static void kill_within(struct supervisor *self, int64_t ms) {
     self->kill_ns = min_i64(self->kill_ns, clock_after_ms(clock_now_ns(), ms));
 }
 
-/* The latest time for the SIGKILL of a small job. */
-static int64_t kill_deadline(const struct supervisor *self) {
-    return atomic_load(&self->shared->safe_ns) - self->run->kill_ms * NS_PER_MS;
+static int64_t kill_deadline(const struct supervisor *self, int64_t kill_duration_ns) {
+    return deadlines_kill_ns(self->run, atomic_load(&self->shared->safe_ns), kill_duration_ns);
 }
 
 /* Sends SIGTERM to the tree, at most once. Returns the result of tree_terminate, or 0. */
@@ -396,7 +395,7 @@ static int64_t terminate_tree(struct supervisor *self) {
     if (atomic_exchange(&self->shared->terminated, 1)) return 0;
 
     self->shared->result.sigterm_wall_ms = clock_wall_us() / 1000;
-    return tree_terminate(getpid(), kill_deadline(self));
+    return tree_terminate(getpid(), kill_deadline(self, 0));
 }
 
 /* Shuts the job down so that it is dead by the safe deadline. */
@@ -410,7 +409,7 @@ static void handle_loss(struct supervisor *self, int reason, const char *text) {
 
     kill_within(self, self->run->grace_ms);
     int64_t kill_duration_ns = terminate_tree(self);
-    self->kill_ns = min_i64(self->kill_ns, kill_deadline(self) - kill_duration_ns);
+    self->kill_ns = min_i64(self->kill_ns, kill_deadline(self, kill_duration_ns));
 }
 
 /* Tries once to kill the job. The main loop retries, so that it can keep publishing the safe
@@ -481,7 +480,7 @@ static bool handle_descendants(struct supervisor *self) {
         .delivered = atomic_load(&self->shared->group_signalled),
     };
     kill_within(self, self->run->shutdown_ms);
-    tree_pass_signal(getpid(), job, kill_deadline(self));
+    tree_pass_signal(getpid(), job, kill_deadline(self, 0));
     return false;
 }
 

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 from faults.postgresql.common import isolate_backend
 from harness.libpawl import WAITING, Client
-from harness.process import BUILD, PAWL, Child, background, children, pause, scope
+from harness.process import BUILD, PAWL, Child, background, children, pause, resume, scope
 from harness.servers import BACKENDS
-from harness.timing import FULL, LONG_TTL, PATIENCE, Stopwatch, wait_until
+from harness.timing import FULL, LONG_TTL, PATIENCE, Stopwatch, takes, wait_until
 
 RECORD = struct.Struct("qq")  # a token and the kind of its writer; see worker.c
 WRITERS, NEXT_HOLDER = {0, 1, 2, 3}, 4
@@ -124,6 +124,24 @@ def test_no_overlap_during_a_partition(service):
         isolate_backend(service("SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND granted"))
 
     assert_no_overlap(service.url, partition, LOST, SHORT_TTL, "--on-lost=term", races_expiry=True)
+
+
+# Guarantees: run-3
+@pytest.mark.slow
+@pytest.mark.backends("redis")
+@pytest.mark.parametrize("resumed", ["supervisor", "frontend"])
+def test_each_process_alone_gives_no_grace_after_the_expiry(service, resumed):
+    """The other process stays stopped, so that it cannot kill the job instead."""
+    job = Job(service.url, 20, "--grace=9s")
+    pause(job.pids["frontend"])
+    pause(job.pids["supervisor"])
+    Client(service.url).acquire()
+
+    with takes(at_most=6):
+        resume(job.pids[resumed])
+        wait_until(lambda: not Path(f"/proc/{job.pids['command']}").exists())
+    resume(job.pids["frontend"])
+    assert job.frontend.wait(PATIENCE) == LOST
 
 
 # Guarantees: run-6
