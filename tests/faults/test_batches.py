@@ -1,5 +1,8 @@
 """Acquires and releases that are ready together share a request, but keep their own results."""
 
+import os
+import random
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pymysql
@@ -66,6 +69,73 @@ def test_each_call_of_a_batch_has_its_own_result(server):
     successor.verify()
     assert waiter.await_grant(PATIENCE).token > held["n90"].token
     assert {entry.name for entry in other.inspect(None)} == {"n7", "n21", "n90"}
+
+
+def prepare_state(server, rival, name, state):
+    """Bring a name into a state, and return a token that its next grant must exceed."""
+    if state == "new":
+        return 0
+
+    lock = rival.acquire(name, ttl=5000, shared=state == "shared", fixed=state == "delayed")
+    token = lock.token
+    if state == "detached":
+        lock.detach(6000)
+    elif state == "delayed":
+        lock.release_after(7000)
+    elif state == "broken":
+        rival.break_lock(name)
+    elif state in ("released", "ahead"):
+        lock.release()
+
+    if state == "ahead":
+        token = round((time.time() + 3600) * 1e6)
+        server(f"UPDATE pawl_lease SET token = {token} WHERE name = '{name}'")
+    return token
+
+
+def stored_locks(rival, attempt):
+    """Return what the server has for a name, without the parts that depend on the time."""
+    return sorted((entry.pid, entry.held, entry.shared, entry.token == attempt.token,
+                   round(entry.remaining_ms, -6) if entry.held else 0)
+                  for entry in rival.inspect(attempt.name.decode()))
+
+
+def test_batch_equals_its_requests_sent_one_by_one(server):
+    choice = random.Random(int(os.environ.get("PAWL_TEST_SEED", 0)))
+    probe, rival = server.probe, Client(server.other)
+    has_readers = not isinstance(server, MySQL)
+    states = ["new", "released", "held", "detached", "delayed", "broken"]
+    states += ["shared"] if has_readers else ["ahead"]
+
+    batch, singles, floors = [], [], {}
+    for number in range(80):
+        state = choice.choice(states)
+        options = {"ttl": choice.choice([1000, 1000, 2000]), "fixed": choice.random() < 0.2,
+                   "shared": has_readers and choice.random() < 0.2, "holder_info": f"pid={number}"}
+        for attempts, name in (batch, f"batch{number}"), (singles, f"single{number}"):
+            attempts.append(probe.attempt(name, **options))
+            floors[attempts[-1]] = prepare_state(server, rival, name, state)
+
+    def run_both(operation, pairs):
+        """Return the pairs for which the operation has succeeded."""
+        results = probe.run(operation, [batched for batched, _ in pairs])
+        for (batched, single), result in zip(pairs, results):
+            assert [result] == probe.run(operation, [single]), batched.name
+            assert stored_locks(rival, batched) == stored_locks(rival, single), batched.name
+        return [pair for pair, result in zip(pairs, results) if result == OK]
+
+    granted = run_both("acquire", list(zip(batch, singles)))
+    assert 0 < len(granted) < len(batch)
+    for pair in granted:
+        assert all(attempt.token > floors[attempt] for attempt in pair)
+
+    for pair in granted[::3]:
+        for attempt in pair:
+            rival.break_lock(attempt.name.decode(), immediate=True)
+            rival.acquire(attempt.name.decode(), ttl=5000)
+    kept = [pair for pair in granted if pair not in granted[::3]]
+    assert run_both("renew", granted) == kept
+    assert run_both("release", granted) == kept
 
 
 def await_grants(client, count):

@@ -24,6 +24,11 @@
 #define IS_GRANT "name = X'%s' AND owner = X'%s' AND %" PRIu64 " IN (0, token)"
 #define GRANT_OF(lease) SQL_HEX((lease)->name), SQL_HEX((lease)->owner), (lease)->token
 
+/* A token follows the clock, but it rises even if the clock has stepped back. */
+#define NEXT_TOKEN(clock) "GREATEST(token + 1, " clock ")"
+#define ACQUIRED_TOKEN NEXT_TOKEN(SQL_NOW)
+#define ADOPTED_TOKEN NEXT_TOKEN("LEAST(" SQL_NOW ", %" PRId64 ")")
+
 /* Without the index hint, the server may prefer a table scan, which would lock every row. */
 #define BY_NAME "pawl_lease FORCE INDEX (PRIMARY)"
 
@@ -135,7 +140,7 @@ static enum op_result acquire(struct blocking_session *session, struct lease_rec
         "INSERT INTO pawl_lease (name, token, holder, owner, expires) VALUES (X'%s', "
         "IF(ABS(" SQL_NOW " - %" PRId64 ") > %" PRId64 ", NULL, LAST_INSERT_ID(" SQL_NOW ")), "
         "X'%s', X'%s', " AFTER_US ") ON DUPLICATE KEY UPDATE "
-        "token = IF(%s, LAST_INSERT_ID(GREATEST(token + 1, " SQL_NOW ")), "
+        "token = IF(%s, LAST_INSERT_ID(" ACQUIRED_TOKEN "), "
         "token + LAST_INSERT_ID(0)), holder = IF(%s, X'%s', holder), owner = IF(%s, X'%s', owner), "
         "waiter = IF(%s, NULL, waiter), expires = IF(%s, " AFTER_US ", expires)",
         SQL_HEX(lease->name), clock_wall_us(), TOKEN_SKEW_US, holder, owner, ttl_us, is_free,
@@ -153,8 +158,8 @@ static enum op_result transfer(struct blocking_session *session, struct lease_re
                                const char *replaced, struct deadline deadline, pawl_error *error) {
     enum op_result result =
         sql_run(session, deadline, error,
-                "UPDATE pawl_lease SET token = LAST_INSERT_ID(GREATEST(token + 1, LEAST(" SQL_NOW
-                ", %" PRId64 "))), holder = X'%s', owner = X'%s', expires = " AFTER_US
+                "UPDATE pawl_lease SET token = LAST_INSERT_ID(" ADOPTED_TOKEN
+                "), holder = X'%s', owner = X'%s', expires = " AFTER_US
                 " WHERE name = X'%s' AND owner = X'%s' AND " IS_HELD,
                 clock_wall_us() + TOKEN_SKEW_US, SQL_HEX(lease->holder_info), SQL_HEX(lease->owner),
                 lease->ttl_ms * 1000, SQL_HEX(lease->name), SQL_HEX(replaced));
@@ -307,7 +312,7 @@ static char *format_rows(const struct lease_record leases[], int n) {
     ", 0) MICROSECOND, " value ", " column ")"
 
 #define TAKE_IF_FREE                                                                               \
-    IF_FREE("token", "GREATEST(token + 1, VALUES(token))") ", "                                    \
+    IF_FREE("token", NEXT_TOKEN("VALUES(token)")) ", "                                             \
     IF_FREE("holder", "VALUES(holder)") ", "                                                       \
     IF_FREE("owner", "VALUES(owner)") ", "                                                         \
     IF_FREE("waiter", "NULL") ", "                                                                 \

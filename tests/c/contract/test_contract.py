@@ -158,8 +158,8 @@ SERVERS = {
     ("etcd", "etcd"): Etcd,
     ("kubernetes", "kubernetes"): Kubernetes,
 }
-TIERS = {"redis-cluster": pytest.mark.full, "kubernetes": pytest.mark.full,
-         "redis-spread": pytest.mark.slow, "pgbouncer": pytest.mark.slow}
+TIERS = {"redis-cluster": pytest.mark.full, "redis-spread": pytest.mark.slow,
+         "pgbouncer": pytest.mark.slow}
 pytestmark = pytest.mark.contract
 
 

@@ -1,13 +1,14 @@
 """Faults of the API server that tests/command/kubernetes.bats cannot cause."""
 
 import itertools
+import time
 
 import pytest
 from faults.test_waiters import start_waiter
 from harness.command import pawl
 from harness.libpawl import Client
 from harness.proxy import Proxy
-from harness.timing import PATIENCE
+from harness.timing import PATIENCE, let_pass
 
 pytestmark = pytest.mark.backends("kubernetes")
 
@@ -19,6 +20,16 @@ def test_connection_is_retried_behind_a_load_balancer(service):
     proxy.requests.rewrite = lambda data: b"" if data[:2] == b"\x16\x03" and next(is_down) else data
     pawl("run", "-u", proxy.url, "job", "true")
     assert proxy.connections > 1
+
+
+def test_first_token_of_a_lease_is_above_the_second_of_its_creation(service):
+    """A deleted Lease of the same name may have issued tokens in that second."""
+    client = Client(service.url)
+    client.connect()
+    for name in "abcd":
+        let_pass(1.01 - time.time() % 1)
+        second = int(time.time())
+        assert client.cycle(name) // 10**6 > second
 
 
 # Guarantees: k8s-2 k8s-4
