@@ -8,19 +8,13 @@ endif
 test_inc = source
 cmocka = declare_dependency(dependencies: dependency('cmocka'), include_directories: test_inc)
 add_test_setup('default', exe_wrapper: find_program('../tools/tap.sh'), is_default: true)
-# The backends whose contract tests run against a server.
-server_backends = get_option('tests') == 'all' ? get_option('backends') : []
 with_redis = 'redis' in get_option('backends')
-have_redis = with_redis and find_program('redis-server', required: false).found()
 
 # Build only the fuzz targets, so that other programs need not link with the fuzzer's runtime.
 if get_option('fuzz')
   subdir('c/fuzz')
   subdir_done()
 endif
-
-# For tests that measure time or hold thousands of file locks, which slows down other programs.
-run_alone = {'is_parallel': false, 'priority': -1}
 
 subdir('c/unit')
 if get_option('tests') == 'unit'

@@ -53,9 +53,11 @@ class Scenario:
         self.name = self.function.__name__.removeprefix("test_").replace("_", "-")
         self.naive_lock = self.recipe.__doc__
         paragraphs = inspect.getdoc(self.function).split("\n\n")
-        title, self.summary, self.assumption, self.explanation = (
+        title, self.summary, myth, fact = (
             " ".join(paragraph.split()) for paragraph in paragraphs)
         self.title = title.removesuffix(".")
+        self.assumption = myth.removeprefix("Myth: ")
+        self.explanation = fact.removeprefix("Fact: ")
 
     def play(self, trace):
         """Run one variant, and complete its trace even if the scenario raises an exception."""

@@ -66,10 +66,10 @@ def test_etcd_leader_killed(stage):
     A renews its lease through one endpoint, which crashes. The cluster elects a new leader. A
     ignores its keep-alive errors, its lease expires, and B acquires the lock.
 
-    etcd is highly available, so the lock is too.
+    Myth: etcd is highly available, so the lock is too.
 
-    The cluster survives, but the client must switch to another endpoint. It must also treat the
-    lock as lost if it cannot renew in time.
+    Fact: The cluster survives, but the client must switch to another endpoint. It must also treat
+    the lock as lost if it cannot renew in time.
     """
     a, b = (cluster := Cluster()).clients(stage)
     cluster.leader.kill()
@@ -85,10 +85,10 @@ def test_etcd_leader_frozen(stage):
     A renews its lease through the leader, which freezes. The connection stays open, but no reply
     arrives. A's lease expires, and B acquires the lock.
 
-    A failed server causes a connection error.
+    Myth: A failed server causes a connection error.
 
-    A frozen server causes no error. Each request needs a timeout that is much shorter than the
-    lease.
+    Fact: A frozen server causes no error. Each request needs a timeout that is much shorter than
+    the lease.
     """
     a, b = (cluster := Cluster()).clients(stage)
     cluster.leader.pause()
@@ -109,10 +109,10 @@ def test_etcd_leader_cut(stage):
     new leader. The old leader still replies but cannot renew leases. A ignores the errors, its
     lease expires, and B acquires the lock.
 
-    The lock is safe as long as the endpoint replies.
+    Myth: The lock is safe as long as the endpoint replies.
 
-    A member without a quorum cannot renew leases. The client must switch to another endpoint well
-    before its lease expires.
+    Fact: A member without a quorum cannot renew leases. The client must switch to another endpoint
+    well before its lease expires.
     """
     a, b = (cluster := Cluster(partitionable=True)).clients(stage)
     cluster.isolate_leader()
@@ -131,10 +131,10 @@ def test_etcd_partition(stage):
     A loses its connection to etcd but can still reach the resource. Its lease expires. B acquires
     the lock and writes, and then A writes.
 
-    etcd is linearizable, so two holders are impossible.
+    Myth: etcd is linearizable, so two holders are impossible.
 
-    etcd records only one holder, but it cannot notify A. pawl keeps a local deadline that expires
-    before the lease does.
+    Fact: etcd records only one holder, but it cannot notify A. pawl keeps a local deadline that
+    expires before the lease does.
     """
     proxy = Proxy(cluster := Cluster())
     a, b = cluster.clients(stage, url_of_a=proxy.url)
@@ -153,10 +153,10 @@ def test_etcd_quorum_lost(stage):
     Two of three members crash, so renewals fail for longer than the TTL. The members restart, and B
     requests the lock.
 
-    A holder that cannot renew for a whole TTL has lost the lock.
+    Myth: A holder that cannot renew for a whole TTL has lost the lock.
 
-    Leases cannot expire without a quorum, and a new leader resets each lease to its full TTL. The
-    naive holder therefore happens to keep its lock. pawl cannot distinguish this outage from a
+    Fact: Leases cannot expire without a quorum, and a new leader resets each lease to its full TTL.
+    The naive holder therefore happens to keep its lock. pawl cannot distinguish this outage from a
     partition and gives up at its deadline. B acquires the lock one TTL later.
     """
     a, b = (cluster := Cluster()).clients(stage, TTL)
@@ -179,10 +179,10 @@ def test_etcd_late_token(stage):
     between these steps, and its lease expires. B acquires the lock and writes. A resumes and reads
     a revision that is at least as high as B's, so the fence accepts A's write.
 
-    Any revision of etcd is a fencing token.
+    Myth: Any revision of etcd is a fencing token.
 
-    The token must belong to the grant. pawl uses the key's create revision, from the transaction
-    that confirms the grant.
+    Fact: The token must belong to the grant. pawl uses the key's create revision, from the
+    transaction that confirms the grant.
     """
     etcd = Etcd()
     a = stage.client("A", etcd.url, ttl=2, recipe=naive.EtcdLeaseWithPause)

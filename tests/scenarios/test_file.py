@@ -30,11 +30,11 @@ def test_file_removed(stage):
     A locks a file. A cleanup job or another script removes it. B creates a new file with the same
     name and locks that file.
 
-    Old lock files can safely be removed.
+    Myth: Old lock files can safely be removed.
 
-    The kernel locks the file, not its name. pawl notifies A within about 50 ms, but a write may
-    already be in progress. The token counter is in a separate file and keeps increasing, so a fence
-    rejects A's write.
+    Fact: The kernel locks the file, not its name. pawl notifies A within about 50 ms, but a write
+    may already be in progress. The token counter is in a separate file and keeps increasing, so a
+    fence rejects A's write.
     """
     directory, a, b = file_clients(stage)
     a.acquire()
@@ -78,9 +78,9 @@ def test_stale_pid(stage):
     A writes its pid to a file and is killed. Another program gets the same pid. B sees that the pid
     is running and waits forever.
 
-    kill -0 shows whether the holder is alive.
+    Myth: kill -0 shows whether the holder is alive.
 
-    kill -0 only shows that some process in this pid namespace has that pid. A kernel lock is
+    Fact: kill -0 only shows that some process in this pid namespace has that pid. A kernel lock is
     released when its holder dies, regardless of pid reuse.
     """
     _, a, b = file_clients(stage)
@@ -118,10 +118,10 @@ def test_full_disk(stage):
     The naive lock writes its counter to a new file and renames it over the old one. The disk is
     full, so the new file is empty. Tokens restart at 1.
 
-    A rename is atomic, so the counter has either its old or its new value.
+    Myth: A rename is atomic, so the counter has either its old or its new value.
 
-    The rename succeeds even if the write failed. pawl overwrites its counter, protects it with a
-    checksum, and grants no lock if the write fails.
+    Fact: The rename succeeds even if the write failed. pawl overwrites its counter, protects it
+    with a checksum, and grants no lock if the write fails.
     """
     directory, a, b = file_clients(stage)
     log = mount_small_disk(directory, a, b) / "log"

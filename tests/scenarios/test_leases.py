@@ -43,9 +43,9 @@ def test_zombie(stage):
     A holds the lock and is about to write. Garbage collection, swapping or a suspended VM pauses it
     for longer than its lease. B acquires the lock and writes. A resumes and overwrites B's data.
 
-    A write is safe if the client checks the lock just before it.
+    Myth: A write is safe if the client checks the lock just before it.
 
-    A pause can come between checking the lock and writing. Only the resource can reject the
+    Fact: A pause can come between checking the lock and writing. Only the resource can reject the
     stale write, by checking its token.
     """
     pause_holder(stage, ttl=0.3, pause=0.5)
@@ -59,9 +59,9 @@ def test_zombie_long(stage):
     A holds the lock and is about to write. Garbage collection, swapping or a suspended VM pauses it
     for longer than its lease. B acquires the lock and writes. A resumes and overwrites B's data.
 
-    A write is safe if the client checks the lock just before it.
+    Myth: A write is safe if the client checks the lock just before it.
 
-    A pause can come between checking the lock and writing. Only the resource can reject the
+    Fact: A pause can come between checking the lock and writing. Only the resource can reject the
     stale write, by checking its token.
     """
     pause_holder(stage, ttl=10, pause=15)
@@ -74,10 +74,10 @@ def test_partition(stage):
     A holds the lock and loses its connection to Redis. Its lease expires. B acquires the lock and
     writes, while A keeps writing.
 
-    Leases expire, so a partition only causes a delay.
+    Myth: Leases expire, so a partition only causes a delay.
 
-    Redis cannot notify A that the lease has expired. pawl keeps a local deadline and reports the
-    loss in time. A write that is already in flight still needs a fence.
+    Fact: Redis cannot notify A that the lease has expired. pawl keeps a local deadline and reports
+    the loss in time. A write that is already in flight still needs a fence.
     """
     proxy = Proxy(redis := Redis())
     a, b = stage.client("A", proxy.url, ttl=1.5), stage.client("B", redis.url)
@@ -102,10 +102,10 @@ def test_late_duplicate(stage):
     A writes, retries because the reply is slow, and releases the lock. B acquires the lock and
     writes. The duplicate of A's write arrives last.
 
-    It is safe to release the lock once the write is acknowledged.
+    Myth: It is safe to release the lock once the write is acknowledged.
 
-    Networks and clients can duplicate requests, and a lock cannot recall them. Only the resource
-    can reject the duplicate, by checking its token.
+    Fact: Networks and clients can duplicate requests, and a lock cannot recall them. Only the
+    resource can reject the duplicate, by checking its token.
     """
     redis = Redis()
     a, b = stage.client("A", redis.url), stage.client("B", redis.url)
@@ -129,10 +129,10 @@ def test_stale_release(stage):
     A is paused until its lease expires, and B acquires the lock. A resumes and releases, which
     deletes B's key. C then acquires the lock while B is still using it.
 
-    Release in a finally block, and nothing can go wrong.
+    Myth: Release in a finally block, and nothing can go wrong.
 
-    A release must identify its grant. pawl sends the owner ID and the token, so a release never
-    affects another holder.
+    Fact: A release must identify its grant. pawl sends the owner ID and the token, so a release
+    never affects another holder.
     """
     redis = Redis()
     a = stage.client("A", redis.url, ttl=1.5)
@@ -156,10 +156,10 @@ def test_lost_reply(stage):
     A requests the lock, and Redis grants it. A is killed before it receives the reply or sets the
     expiry. B waits.
 
-    SETNX followed by EXPIRE always gives the key a TTL.
+    Myth: SETNX followed by EXPIRE always gives the key a TTL.
 
-    A client can crash between two requests. The grant and its TTL must be set atomically, so that a
-    crash blocks the lock for at most one TTL.
+    Fact: A client can crash between two requests. The grant and its TTL must be set atomically, so
+    that a crash blocks the lock for at most one TTL.
     """
     proxy = Proxy(redis := Redis())
     a, b = stage.client("A", proxy.url, ttl=1.5), stage.client("B", redis.url)
@@ -238,11 +238,11 @@ def test_wrapper_killed(stage):
     the OOM killer. Its lease expires, and another host starts the same command while the first is
     still running.
 
-    The command runs only while the lock is held.
+    Myth: The command runs only while the lock is held.
 
-    The command is a separate process and can outlive the wrapper. pawl run uses two supervising
-    processes. If either dies, the other kills the command's process tree before the lock is
-    released.
+    Fact: The command is a separate process and can outlive the wrapper. pawl run uses two
+    supervising processes. If either dies, the other kills the command's process tree before the
+    lock is released.
     """
     etcd, jobs = Etcd(), Jobs(stage)
 
@@ -332,10 +332,10 @@ def test_herd(stage):
     A thousand clients compete for a lock that is held for 5 ms at a time. Each naive client polls
     20 times per second, and the first request after a release wins.
 
-    Polling every 50 ms is cheap.
+    Myth: Polling every 50 ms is cheap.
 
-    Every polling client adds constant load, and grants have no order. pawl queues its waiters, and
-    a release notifies only the next one.
+    Fact: Every polling client adds constant load, and grants have no order. pawl queues its
+    waiters, and a release notifies only the next one.
     """
     herd = Herd(stage, redis := Redis())
     let_pass(0.5)  # The initial requests are not part of the measurement.

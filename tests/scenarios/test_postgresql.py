@@ -23,11 +23,11 @@ def test_pooler_leak(stage):
     A acquires a session lock through the pooler. The pooler then assigns the same server connection
     to B. B's request succeeds, because that session already holds the lock.
 
-    A session lock belongs to the client that acquired it.
+    Myth: A session lock belongs to the client that acquired it.
 
-    The lock belongs to the server session, which the pooler shares between clients. pawl detects
-    the pooler and refuses session locks. Transaction-scoped locks and ?pooler=transaction work
-    through a pooler.
+    Fact: The lock belongs to the server session, which the pooler shares between clients. pawl
+    detects the pooler and refuses session locks. Transaction-scoped locks and ?pooler=transaction
+    work through a pooler.
     """
     server = start_postgresql(stage)
     pooler = PgBouncer(server, "transaction", default_pool_size=1)
@@ -50,10 +50,10 @@ def test_pooler_starve(stage):
     A holds the lock on one of four pooled connections. Three waiters occupy the others. A needs
     another connection for its query, so A and the waiters deadlock.
 
-    Waiting for a lock costs nothing.
+    Myth: Waiting for a lock costs nothing.
 
-    In a session pool, each waiter occupies a connection. pawl refuses poolers by default. It uses a
-    few direct connections per process, regardless of the number of locks held.
+    Fact: In a session pool, each waiter occupies a connection. pawl refuses poolers by default. It
+    uses a few direct connections per process, regardless of the number of locks held.
     """
     server = start_postgresql(stage)
     pooler = PgBouncer(server, "session", default_pool_size=4, query_wait_timeout=stage.limit(3))
@@ -95,10 +95,10 @@ def test_pg_promotion(stage):
     A holds a session lock. The cluster manager promotes the standby, which has no locks. B acquires
     the lock there, while A still holds it on the old primary.
 
-    PostgreSQL is consistent, so its locks are too.
+    Myth: PostgreSQL is consistent, so its locks are too.
 
-    Advisory locks exist only on one server and are not replicated. pawl detects the promotion and
-    issues higher tokens on the new primary, so a fence rejects A's write.
+    Fact: Advisory locks exist only on one server and are not replicated. pawl detects the promotion
+    and issues higher tokens on the new primary, so a fence rejects A's write.
     """
     standby = PostgreSQL(primary=(primary := start_postgresql(stage)))
     a, b = stage.client("A", primary.url), stage.client("B", standby.url)
@@ -119,10 +119,10 @@ def test_host_vanishes(stage):
 
     A's host loses power. The server receives no FIN, so it keeps the session and the lock. B waits.
 
-    If the connection dies, the lock is freed.
+    Myth: If the connection dies, the lock is freed.
 
-    The server must first detect the dead connection, which needs two hours by default. pawl derives
-    keepalives and timeouts from the TTL and sets them on both ends.
+    Fact: The server must first detect the dead connection, which needs two hours by default. pawl
+    derives keepalives and timeouts from the TTL and sets them on both ends.
     """
     server = start_postgresql(stage)
     a, b = stage.client("A", server.url, ttl=3), stage.client("B", server.url)

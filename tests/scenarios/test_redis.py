@@ -15,10 +15,10 @@ def test_redis_clock(stage):
     A acquires the lock for 5 minutes. An administrator, a hypervisor or NTP moves the server's
     clock forward by 6 minutes. The key expires immediately, and B acquires the lock.
 
-    A TTL measures elapsed time.
+    Myth: A TTL measures elapsed time.
 
-    Redis stores the expiry as a wall-clock time. A cannot detect the loss before its next renewal,
-    but a fence rejects its stale write.
+    Fact: Redis stores the expiry as a wall-clock time. A cannot detect the loss before its next
+    renewal, but a fence rejects its stale write.
     """
     redis = Redis(skewed=True)
     a, b = (stage.client(name, redis.url, ttl=300) for name in "AB")
@@ -68,10 +68,10 @@ def test_redis_failover(stage):
     A acquires the lock on the primary, which crashes before it replicates the key. Sentinel
     promotes a replica. B finds no key there and also acquires the lock.
 
-    With Sentinel the lock is highly available.
+    Myth: With Sentinel the lock is highly available.
 
-    Replication is asynchronous, so a failover can lose a grant without the holder noticing. The new
-    primary still issues higher tokens, so a fence rejects A's write.
+    Fact: Replication is asynchronous, so a failover can lose a grant without the holder noticing.
+    The new primary still issues higher tokens, so a fence rejects A's write.
     """
     redis = LaggingReplicas(stage)
     a, b = (stage.client(name, redis.service.url) for name in "AB")
@@ -91,10 +91,10 @@ def test_redis_failover_wait(stage):
     A treats the lock as held only after WAIT confirms that a replica has it. The primary and that
     replica then crash. Sentinel promotes the other replica, which does not have the lock.
 
-    With WAIT, or min-replicas-to-write, replication is synchronous.
+    Myth: With WAIT, or min-replicas-to-write, replication is synchronous.
 
-    WAIT and min-replicas-to-write make a loss less likely, but Sentinel can still promote a replica
-    that does not have the key.
+    Fact: WAIT and min-replicas-to-write make a loss less likely, but Sentinel can still promote a
+    replica that does not have the key.
     """
     redis = LaggingReplicas(stage)
     a, b = (stage.client(name, redis.service.url) for name in "AB")
@@ -129,9 +129,9 @@ def test_cluster_partition(stage):
     A primary is cut off from the other nodes, but A can still reach it and acquires the lock. The
     majority promotes its replica, where B also acquires the lock.
 
-    A Redis Cluster needs a majority, so only one side of a partition grants locks.
+    Myth: A Redis Cluster needs a majority, so only one side of a partition grants locks.
 
-    The majority only decides failovers. An isolated primary accepts writes until
+    Fact: The majority only decides failovers. An isolated primary accepts writes until
     cluster-node-timeout has passed, and they are then lost. The new primary issues higher tokens,
     so a fence rejects A's write.
     """
@@ -156,10 +156,10 @@ def test_cluster_reshard(stage):
     A holds the lock while its slot is migrated. A then releases it on the old node, which replies
     MOVED. The lock stays held until its TTL expires.
 
-    A lock is a single key, so a client for a single server is enough.
+    Myth: A lock is a single key, so a client for a single server is enough.
 
-    Resharding can move any key at any time. pawl follows the redirection, and the token counter
-    moves with the lock because it is in the same slot.
+    Fact: Resharding can move any key at any time. pawl follows the redirection, and the token
+    counter moves with the lock because it is in the same slot.
     """
     cluster, key = RedisCluster(), key_of_lock(stage)
     shard = cluster.locate(key)

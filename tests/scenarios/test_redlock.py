@@ -40,10 +40,10 @@ def test_redlock_clock(stage):
     A holds the lock on nodes 1, 2 and 3. The clock of node 3 jumps forward, and its key expires 15
     s early. B acquires nodes 3, 4 and 5, so both clients have counted a majority.
 
-    Redlock's drift allowance covers clock errors.
+    Myth: Redlock's drift allowance covers clock errors.
 
-    Redlock allows for slow drift, but not for jumps. pawl renews after a third of the TTL, so it
-    survives this jump. Only a fence protects against a jump that exceeds the remaining lease.
+    Fact: Redlock allows for slow drift, but not for jumps. pawl renews after a third of the TTL, so
+    it survives this jump. Only a fence protects against a jump that exceeds the remaining lease.
     """
     nodes = Nodes(stage, ttl=30, skewed=True)
     nodes.servers[2].shift_clock(15)
@@ -59,9 +59,9 @@ def test_redlock_partition(stage):
     A holds the lock on nodes 1, 2 and 3. Nodes 1 and 2 become unreachable, and their keys expire.
     After the partition heals, B acquires a majority.
 
-    A client that has acquired a majority keeps it.
+    Myth: A client that has acquired a majority keeps it.
 
-    The holder must keep renewing its majority. If fewer than three nodes renew the lock, pawl
+    Fact: The holder must keep renewing its majority. If fewer than three nodes renew the lock, pawl
     reports the loss before B can acquire it.
     """
     nodes = Nodes(stage, ttl=2)
@@ -89,11 +89,11 @@ def test_redlock_restart(stage):
     A holds the lock on nodes 1, 2 and 3. Node 3 crashes and restarts without its data. B acquires
     nodes 3, 4 and 5.
 
-    Redlock survives the loss of a minority of nodes.
+    Myth: Redlock survives the loss of a minority of nodes.
 
-    Redlock tolerates unreachable nodes, but not nodes that lose data. pawl detects the data loss
-    and restores the node's token counter. The node may vote again only after the longest TTL, when
-    each lost lock has either expired or been renewed on other nodes.
+    Fact: Redlock tolerates unreachable nodes, but not nodes that lose data. pawl detects the data
+    loss and restores the node's token counter. The node may vote again only after the longest TTL,
+    when each lost lock has either expired or been renewed on other nodes.
     """
     nodes = Nodes(stage, ttl=LONG_TTL)
     crash = stage.fault("redis 3", "node 3 dies")

@@ -12,27 +12,6 @@ executable('calls', 'calls.c', 'calls_arguments.c', 'calls_async.c', 'calls_proc
     include_directories: test_inc, link_whole: contract_common, dependencies: contract_deps)
 contract_env = ['CMOCKA_MESSAGE_OUTPUT=TAP']
 
-contract_modules = {'file': [], 'mem': [], 'fault': [], 'leased': [], 'minimal': []}
-if 'redis' in server_backends
-  foreach name : ['redis', 'redis-cluster', 'redis-spread']
-    contract_modules += {name: [redis_module]}
-  endforeach
-endif
-if 'redlock' in server_backends
-  contract_modules += {'redlock': [redlock_module]}
-endif
-if 'postgresql' in server_backends
-  contract_modules += {'postgresql': [postgresql_module], 'pgbouncer': [postgresql_module]}
-endif
-if 'mysql' in server_backends
-  contract_modules += {'mysql': [mysql_module]}
-endif
-if 'etcd' in server_backends
-  contract_modules += {'etcd': [etcd_module]}
-endif
-if 'kubernetes' in server_backends
-  contract_modules += {'kubernetes': [kubernetes_module]}
-endif
 oom_wraps = []
 foreach name : ['malloc', 'calloc', 'realloc', 'strdup', 'strndup']
   oom_wraps += '-Wl,--wrap=' + name
