@@ -97,16 +97,13 @@ def run_overhead(_):
 
 
 @target(("PostgreSQL cycles/s, ratio to baseline", "≥", 0.75),
-        ("the same with `flush=off`", "≥", 0.85),
         ("the same with 32 contenders", "≥", 0.85),
         ("their most / fewest grants", "<", 1.5),
         ("PostgreSQL acquire time, 10,000th / first lock", "≤", 4))
 def postgresql_locks(session):
     with start_service("postgresql") as service:
         url = service["url"]
-        for parameters in ("", "?flush=off"):
-            yield bench("postgresql", "cycle", "--raw", url=url + parameters, tries=5,
-                        seconds=session.seconds)["ratio"]
+        yield bench("postgresql", "cycle", "--raw", url=url, tries=5, seconds=session.seconds)["ratio"]
 
         row = bench("postgresql", "relay", "--raw", url=url, clients=32, tries=session.tries,
                     seconds=4 * session.seconds)

@@ -112,7 +112,6 @@ set_server_setting() { # SETTING VALUE
     assert_doctor_finds "postgresql: every role may use fences" "P13 warning"
     sql "SELECT pawl.revoke_fence('public')"
     assert_doctor_finds "postgresql: token=off" "+P08 warning" "$PAWL_URL?token=off"
-    assert_doctor_finds "postgresql: flush=off" "P08 warning" "$PAWL_URL?flush=off"
     assert_doctor_finds "postgresql: pooler=session" "P08 warning" "$PAWL_URL?pooler=session"
     assert_doctor_finds "postgresql: pooler=transaction" "P15 warning" "$PAWL_URL?pooler=transaction"
     assert_doctor_finds "any: correctness without a fence" "C05 unsafe" --for correctness

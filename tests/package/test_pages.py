@@ -1,8 +1,9 @@
 """Runs the examples of the README and the guides.
 
 All console blocks of a page run in one shell on a terminal. Their output must match the page, apart
-from values that vary between runs. Each complete C program must compile and print a token.
+from values that vary between runs. Each complete C program must compile, also as C++, and print a token.
 """
+import itertools
 import os
 import pty
 import re
@@ -15,6 +16,7 @@ from harness.process import BUILD, PAWL, SOURCE
 from harness.servers import Redis, Redlock
 
 OUTPUT_TIMEOUT_S = 20.0
+COMPILERS = ["cc", "-std=c11"], ["g++", "-std=c++11", "-xc++"]
 
 
 def mask(line):
@@ -108,12 +110,12 @@ class Shell:
         os.waitpid(self.pid, 0)
 
 
-def run_c_program(program, directory):
+def run_c_program(compiler, program, directory):
     source = os.path.join(directory, "a.c")
     library = f"{BUILD}/src"
     with open(source, "w", encoding="utf-8") as file:
         file.write("\n".join(program).replace('"file:"', f'"file:{directory}/default"') + "\n")
-    subprocess.run(["cc", *os.environ.get("CFLAGS", "").split(), "-std=c11", "-Wall", "-Wextra", "-Wpedantic", "-Werror", "-o", source[:-2], source,
+    subprocess.run([*compiler, *os.environ.get("CFLAGS", "").split(), "-Wall", "-Wextra", "-Wpedantic", "-Werror", "-o", source[:-2], source,
                     f"-I{SOURCE}/include", "-L" + library, "-lpawl"], check=True)
     return subprocess.run([source[:-2]], env={"LD_LIBRARY_PATH": library}, capture_output=True, text=True, check=False)
 
@@ -134,7 +136,7 @@ def test_examples_match_the_page(page, directory, monkeypatch):
             assert shell.run(command, expected) == expected, command
     shell.end()
 
-    for program in blocks(text, "c"):
+    for compiler, program in itertools.product(COMPILERS, blocks(text, "c")):
         if program[0].startswith("#include"):
-            result = run_c_program(program, str(directory))
+            result = run_c_program(compiler, program, str(directory))
             assert result.returncode == 0 and re.fullmatch(r"token \d{10,}\n", result.stdout), result

@@ -4,8 +4,6 @@
  *   owner=ROLE      requires that this role owns the schema, and trusts its functions
  *   pooler=MODE     accepts a pooler in session mode, or in transaction mode (pooled.h)
  *   token=off       issues no tokens, writes nothing and needs no schema
- *   flush=off       issues tokens before they are on disk, so a crash may repeat one
- *   selftest=on     checks before the first use that the server enforces advisory locks
  *   max_waiters=N   limits the connections that wait for locks; further waiters poll
  */
 #include "backends/postgresql/errors.h"
@@ -93,15 +91,11 @@ static bool parse_parameters(const struct url *url, struct backend *backend, paw
     if (!parse_max_waiters(url, &backend->max_waiters, error)) return false;
 
     bool no_token;
-    bool no_flush;
     if (!parse_pooler(url, &backend->pooler, error) ||
-        !parse_switch(url, "token", "off", &no_token, error) ||
-        !parse_switch(url, "flush", "off", &no_flush, error) ||
-        !parse_switch(url, "selftest", "on", &backend->selftest, error))
+        !parse_switch(url, "token", "off", &no_token, error))
         return false;
 
     backend->tokens = !no_token;
-    backend->flush = !no_flush;
     return true;
 }
 

@@ -313,20 +313,7 @@ enum op_result pg_check_exclusion(struct backend_conn *conn, struct deadline dea
 
 enum op_result pg_connect(struct backend *backend, struct deadline deadline,
                           struct backend_conn **ret, pawl_error *error) {
-    struct backend_conn *conn;
-    enum op_result result =
-        pg_connect_to_server(backend, handshake_for_locks, deadline, &conn, error);
-    if (result != OP_OK) return result;
-
-    if (backend->selftest && !atomic_load(&backend->selftest_passed))
-        result = pg_check_exclusion(conn, deadline, error);
-    if (result == OP_OK) {
-        atomic_store(&backend->selftest_passed, true);
-        *ret = conn;
-    } else {
-        pg_disconnect(conn, CLOSE_NORMAL);
-    }
-    return result;
+    return pg_connect_to_server(backend, handshake_for_locks, deadline, ret, error);
 }
 
 enum op_result pg_connect_for_fences(struct backend *backend, struct deadline deadline,

@@ -98,8 +98,7 @@ static void check_session_defaults(const struct doctor *doctor) {
 static void check_url_parameters(const struct doctor *doctor) {
     const struct backend *backend = doctor->backend;
     char observed[OBSERVED_SIZE];
-    snprintf(observed, sizeof observed, "%s%s%s", backend->tokens ? "" : "token=off ",
-             backend->flush ? "" : "flush=off ",
+    snprintf(observed, sizeof observed, "%s%s", backend->tokens ? "" : "token=off ",
              backend->pooler == POOLER_SESSION ? "pooler=session" : "");
 
     const char *reason =
@@ -108,9 +107,6 @@ static void check_url_parameters(const struct doctor *doctor) {
     if (!backend->tokens) {
         reason = "without tokens, a fence cannot detect a stale writer";
         fix = "remove token=off from the URL";
-    } else if (!backend->flush) {
-        reason = "a token may be issued twice after a server crash";
-        fix = "remove flush=off from the URL";
     }
     report(doctor, "P08", level_if(*observed, PAWL_CHECK_WARNING), "parameters",
            *observed ? observed : "none that weaken the guarantees", reason, fix);

@@ -169,7 +169,7 @@ static void handle_acquired_lock(struct backend_conn *conn, struct pg_call *stat
         unlock_then(conn, state, report_busy);
     else if (!pg_call_check_token(conn, state, row))
         unlock_then(conn, state, finish_failed);
-    else if (state->query.rolled_back && conn->backend->tokens && conn->backend->flush)
+    else if (state->query.rolled_back && conn->backend->tokens)
         pg_call_send(conn, state, STATEMENT_COMMIT_TOKEN, on_token_commit);
     else
         pg_call_grant(conn, state);

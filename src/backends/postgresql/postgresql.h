@@ -33,13 +33,10 @@ struct backend {
     char owner[PG_NAME_SIZE];
     enum pooler_mode pooler;
     bool tokens;
-    bool flush;
-    bool selftest;
     int max_waiters;
 
     atomic_int last_host; /* indexes of the last successful connection */
     atomic_int last_address;
-    atomic_bool selftest_passed;
     atomic_bool pool_mode_checked;
 };
 

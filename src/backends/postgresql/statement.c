@@ -56,7 +56,6 @@ static void build_fragments(enum key_mode mode, struct fragments *ret) {
  * pawl.next_token does. */
 static const char *token_steps(const struct backend *backend, bool restricted) {
     if (!backend->tokens) return "";
-    if (!backend->flush) return "WHEN nextval('pawl.token') IS NULL THEN NULL";
     if (restricted)
         return "WHEN nextval('pawl.token') IS NULL THEN NULL "
                "WHEN pawl.write_wal() IS NULL THEN NULL";
@@ -89,9 +88,9 @@ static char *build_wait(const struct backend *backend, const struct fragments *l
             timeout_index, lock->arguments);
 
     bool is_pair = backend->key_mode == KEY_INT4X2;
-    return format_select("SELECT pawl.wait(%s%s%s, %s, $%d, %s), %s", is_pair ? "NULL, " : "",
+    return format_select("SELECT pawl.wait(%s%s%s, %s, $%d), %s", is_pair ? "NULL, " : "",
                          lock->arguments, is_pair ? "" : ", NULL, NULL", shared ? "true" : "false",
-                         timeout_index, backend->flush ? "true" : "false", lock->packed_key);
+                         timeout_index, lock->packed_key);
 }
 
 static char *build_held(const struct fragments *lock, const char *mode) {

@@ -28,11 +28,11 @@ def test_malformed_max_waiters_is_refused(value):
 
 
 # Guarantees: pg-19
-def test_selftest_detects_unenforced_locks(bare):
-    url = f"{bare.url}?token=off&selftest=on"
+def test_doctor_detects_unenforced_locks(bare):
+    url = f"{bare.url}?token=off"
     next_token(url)
     replace_builtin(bare, "pg_try_advisory_lock(bigint)", "boolean", "RETURN true")
-    connect_fails(url, Unsafe, "does not enforce advisory locks")
+    assert any("does not enforce advisory locks" in each.observed for each in Client(url).findings())
 
 
 def test_release_reports_a_loss_if_unlock_returns_false(bare):

@@ -4,6 +4,7 @@ import os
 import signal
 from pathlib import Path
 
+import psycopg
 import pytest
 from faults.postgresql.common import (ISSUE_100_TOKENS, LAST_TOKEN, OWN_LOCKS, QUIET, Database,
                                       connect_fails, next_token)
@@ -20,51 +21,56 @@ def primary():
     return PostgreSQL(**QUIET).init()
 
 
-def token_from_unflushed_wal(primary, url):
+def token_from_unflushed_wal(primary, issue):
     """Return a token whose WAL record an open transaction has written, and that connection.
 
     A sequence writes one record for its next 32 values.
     """
-    next_token(url)  # reseeds the counter
+    next_token(primary.url)  # reseeds the counter
     connection = primary.connect()
     while connection("SELECT log_cnt FROM pawl.token"):
         connection("SELECT pawl.next_token()")
     connection("BEGIN; SELECT nextval('pawl.token')")
-    return next_token(url), connection
+    return issue(primary.url), connection
+
+
+def plain_nextval(url):
+    with psycopg.connect(url, autocommit=True) as connection:
+        return connection.execute("SELECT nextval('pawl.token')").fetchone()[0]
 
 
 # Guarantees: pg-10
 def test_tokens_increase_after_a_backend_crash(primary):
     """The server keeps its identity and does not reseed, so only the flush prevents a duplicate."""
-    def token_increases(url):
+    def token_increases(issue):
         identity = primary("SELECT pawl.identity()")
-        issued, connection = token_from_unflushed_wal(primary, url)
+        issued, connection = token_from_unflushed_wal(primary, issue)
         process = Path(f"/proc/{connection.pid}")
         os.kill(connection.pid, signal.SIGKILL)
         wait_until(lambda: not process.exists())  # Crash recovery has begun.
         primary.await_ready()
         assert primary("SELECT pawl.identity()") == identity
-        return next_token(url) > issued
+        return next_token(primary.url) > issued
 
-    assert token_increases(primary.url) and token_increases(primary.url)
+    assert token_increases(next_token) and token_increases(next_token)
 
     # This shows that the test can detect the fault.
-    assert not all(token_increases(f"{primary.url}?flush=off") for _ in range(10))
+    assert not all(token_increases(plain_nextval) for _ in range(10))
 
 
 # Guarantees: pg-10
 @pytest.mark.slow
 def test_tokens_increase_after_an_immediate_shutdown(primary):
     """This also loses unflushed WAL, but the restart reseeds the counter."""
-    def token_is_durable(url):
-        issued, _ = token_from_unflushed_wal(primary, url)
+    def token_is_durable(issue):
+        issued, _ = token_from_unflushed_wal(primary, issue)
         primary.restart()
         recovered = primary("SELECT last_value + log_cnt FROM pawl.token")
-        assert next_token(url) > issued
+        assert next_token(primary.url) > issued
         return recovered >= issued
 
-    assert not all(token_is_durable(f"{primary.url}?flush=off") for _ in range(6))
-    assert token_is_durable(primary.url)
+    assert not all(token_is_durable(plain_nextval) for _ in range(6))
+    assert token_is_durable(next_token)
 
 
 # Guarantees: pg-11

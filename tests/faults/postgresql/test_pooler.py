@@ -45,8 +45,8 @@ def test_only_a_declared_pooler_is_accepted(db, mode):
 # Guarantees: pg-24
 def test_pooled_and_direct_holders_exclude_each_other(db):
     url = pooled_url(db)
-    for query, name in [("flush=off", "it's $1 \\'; COMMIT; -- é"), ("key=int4x2", "orders/-7"),
-                        ("key=int8", str(-2**63)), ("token=off&selftest=on", "tokenless")]:
+    for query, name in [("key=hashtext", "it's $1 \\'; COMMIT; -- é"), ("key=int4x2", "orders/-7"),
+                        ("key=int8", str(-2**63)), ("token=off", "tokenless")]:
         pooled, direct = Client(f"{url}&{query}"), Client(f"{db.url}?{query}")
         first = pooled.acquire(name)
         assert direct.is_busy(name)

@@ -46,13 +46,12 @@ def try_statement(db, query="key=hashtextextended", name="7", shared=False):
 def test_every_plan_locks_before_issuing_the_token(db):
     """The plan must be a single CASE expression that locks, issues a token and then flushes."""
     modes = "hashtextextended", "hashtext", "fnv1a63", "java31", "int8", "int4x2"
-    for mode, no_flush, shared in itertools.product(modes, ["", "&flush=off"], [False, True]):
+    for mode, shared in itertools.product(modes, [False, True]):
         name, arguments = ("7/8", "'7', '8'") if mode == "int4x2" else ("7", "'7'")
-        statement = try_statement(db, f"key={mode}{no_flush}", name, shared)
-        steps = ["pg_try_advisory_xact_lock", "nextval('pawl.token'"]
-        if no_flush == "":
-            steps += ["(pg_current_wal_flush_lsn() < pg_current_wal_insert_lsn())",
-                      "pg_logical_emit_message(true, 'pawl'"]
+        statement = try_statement(db, f"key={mode}", name, shared)
+        steps = ["pg_try_advisory_xact_lock", "nextval('pawl.token'",
+                 "(pg_current_wal_flush_lsn() < pg_current_wal_insert_lsn())",
+                 "pg_logical_emit_message(true, 'pawl'"]
 
         for settings in PLANNER_SETTINGS:
             db(f"RESET ALL; DEALLOCATE ALL; {settings}; PREPARE p AS {statement}")

@@ -70,22 +70,6 @@ raise_fence() { "$PAWL" fence reset . "$1" --create --to $((EPOCHSECONDS * 10000
     "$EXAMPLES_BUILT/example_twice" "$PAWL_TEST_REDLOCK" n 2000
 }
 
-@test "c++: the ledger applies concurrent transfers and rejects stale ones" {
-    [ -x "$EXAMPLES_BUILT/example_ledger" ] || skip "no C++ compiler"
-    ledger() { "$EXAMPLES_BUILT/example_ledger" "$LOCKS" . "$@"; }
-    for i in 1 2 3 4 5 6 7 8; do ledger ana bob 25 3>&- & done
-    wait
-    run ledger "a b" bob 1
-    [ "$status" = 2 ]
-    run cat ledger
-    [ "${lines[*]}" = "ana -200 bob 200" ]
-    raise_fence ledger
-    run ledger ana bob 1
-    [ "$status" = 121 ]
-    run cat ledger
-    [ "${lines[*]}" = "ana -200 bob 200" ]
-}
-
 @test "c: a libpq transaction takes a lock, or fences with the token of another" {
     [ -n "${PAWL_TEST_POSTGRESQL-}" ] || skip "no PostgreSQL"
     psql -qX "$PAWL_TEST_POSTGRESQL" -c "CREATE DATABASE libpq"

@@ -8,9 +8,3 @@ if 'postgresql' in get_option('backends')
   example_programs += executable('example_libpq', '../../../examples/libpq.c',
       dependencies: [libpawl_dep, libpq])
 endif
-if add_languages('cpp', native: false, required: false)
-  example_programs += executable('example_ledger', '../../../examples/ledger.cpp',
-      dependencies: libpawl_dep)
-  test('after-release', executable('after_release', 'after_release.cpp', dependencies: libpawl_dep),
-      suite: 'command')
-endif

@@ -312,7 +312,7 @@ def layers(root):
 
 def standard_terms(root):
     """no file uses a retired term"""
-    suffixes = (".c", ".h", ".hpp", ".md", ".bats", ".bash", ".sh", ".py", ".lua", ".sql", ".pml",
+    suffixes = (".c", ".h", ".md", ".bats", ".bash", ".sh", ".py", ".lua", ".sql", ".pml",
                 ".build", ".yml", ".svg", ".1", ".3", ".5", ".7")
     directories = ALL + ("completions", "docs", "examples", "man", "models", "ops", "tools")
     pattern = rf"(?i)(?<![a-z])({'|'.join(RETIRED_TERMS)})(?![a-z])"

@@ -1,7 +1,7 @@
 -- Waits up to slice_ms for a session-level lock. Returns the token, or NULL if the lock is still
 -- busy. Timeouts and cancellations are caught to keep them out of the server's log.
 CREATE OR REPLACE FUNCTION pawl.wait(key bigint, class integer, obj integer, shared boolean,
-  slice_ms integer, flush boolean) RETURNS bigint
+  slice_ms integer) RETURNS bigint
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
   PERFORM set_config('lock_timeout', slice_ms::text, true);
@@ -16,5 +16,5 @@ BEGIN
     END IF;
   END;
 
-  RETURN pawl.next_token(flush);
+  RETURN pawl.next_token();
 END $$;

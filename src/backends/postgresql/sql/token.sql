@@ -2,7 +2,7 @@
 --
 -- A sequence alone can repeat values. A promoted standby or a restored backup may lack the latest
 -- ones, and a crash loses those whose WAL was not flushed. So pawl.admit reseeds the counter from
--- the clock when the server's identity has changed, and by default a token is flushed before it is
+-- the clock when the server's identity has changed, and a token is flushed before it is
 -- used. A grant only adds 1 and reads no clock, so an old primary that keeps running stays below
 -- the tokens of the new one.
 --
@@ -131,7 +131,7 @@ EXCEPTION
 END;
 
 -- Returns the next token. The caller must already hold the lock.
-CREATE OR REPLACE FUNCTION pawl.next_token(flush boolean DEFAULT true) RETURNS bigint
+CREATE OR REPLACE FUNCTION pawl.next_token() RETURNS bigint
 LANGUAGE plpgsql VOLATILE AS $$
 DECLARE
   token bigint;
@@ -144,9 +144,7 @@ BEGIN
 
   -- One WAL record covers 32 sequence values, and another session may not have flushed it yet.
   -- A commit waits for the disk only if its transaction wrote WAL, so write an empty message.
-  IF NOT flush THEN
-    NULL;
-  ELSIF pg_catalog.to_regclass('pawl.wal_marker') IS NOT NULL THEN
+  IF pg_catalog.to_regclass('pawl.wal_marker') IS NOT NULL THEN
     PERFORM pawl.write_wal();
   ELSIF pg_catalog.pg_current_wal_flush_lsn()
       OPERATOR(pg_catalog.<) pg_catalog.pg_current_wal_insert_lsn() THEN
