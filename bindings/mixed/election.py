@@ -58,6 +58,7 @@ async def elect(name, path, database, ready):
     follower = Worker(f"{name} follower", [path, "follow", LOCK_URL, DATABASE_URL], history)
     rival = Worker(f"{name} rival", [
         os.environ["PAWL_BIN"], "run", "--repeat", "-u", LOCK_URL, "-t", "45s", "--label", "rival",
+        "--seal", os.environ["PAWL_TEST_POSTGRESQL"],
         name, "--", "sh", "-c", RIVAL_JOB, name], history)
     tokens = []
 
