@@ -4,7 +4,9 @@ import os
 import threading
 import tracemalloc
 
+import anyio
 import pytest
+from starlette.datastructures import UploadFile
 from support import grant, in_event_loop, wait_until
 
 import pawl
@@ -108,6 +110,23 @@ async def test_the_content_can_be_asynchronous(report):
     reader.feed_eof()
     await pawl.fenced_replace_async(reader, report, CURRENT)
     assert report.read_bytes() == b"reader"
+
+
+@pytest.mark.parametrize("wrap", [anyio.wrap_file, UploadFile])
+@in_event_loop
+async def test_an_asynchronous_file_must_be_rewound(report, wrap):
+    file = wrap(io.BytesIO(b"new"))
+    await file.read()
+    with pytest.raises(pawl.InvalidArgument, match="seek"):
+        await pawl.fenced_replace_async(file, report, CURRENT)
+    assert report.read_bytes() == b"old"
+
+    await file.seek(0)
+    await pawl.fenced_replace_async(file, report, CURRENT)
+    assert report.read_bytes() == b"new"
+
+    await pawl.fenced_replace_async(wrap(io.BytesIO()), report, CURRENT)
+    assert report.read_bytes() == b""
 
 
 @pytest.mark.parametrize("step", ["draft_open", "draft_write"])

@@ -3,16 +3,19 @@ import asyncio
 import inspect
 import os
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Iterable, Iterator
+from contextlib import suppress
 from typing import Any, Protocol
 
 from . import _native
 from ._base import grants_of
 from ._errors import InvalidArgument
+from ._libraries import is_instance
 from ._scheduler import call, call_async
 from ._steps import needs_await
 from ._types import Duration, Fence, Path, absolute_path, to_ms
 
 _PART_SIZE = 256 * 1024
+_NOT_REWOUND = "the stream is at its end, so the file would be empty; call seek(0)"
 
 
 class _Reader(Protocol):
@@ -143,15 +146,22 @@ def _parts(content: Any) -> Iterator[object]:
         yield first
         yield from iter(lambda: content.read(_PART_SIZE), b"")
     elif hasattr(content, "seekable") and content.seekable() and content.tell() > 0:
-        raise InvalidArgument("the stream is at its end, so the file would be empty; call seek(0)")
+        raise InvalidArgument(_NOT_REWOUND)
 
 
 async def _parts_async(content: Any) -> AsyncIterator[object]:
+    if is_instance(content, "starlette.datastructures.UploadFile"):  # FastAPI's; it has no tell()
+        content = content.file
+
     if isinstance(content, _Bytes):
         yield content
     elif inspect.iscoroutinefunction(getattr(content, "read", None)):
-        while (part := await content.read(_PART_SIZE)) != b"":
+        part = await content.read(_PART_SIZE)
+        if part == b"" and await _position(content) > 0:
+            raise InvalidArgument(_NOT_REWOUND)
+        while part != b"":
             yield part
+            part = await content.read(_PART_SIZE)
     elif isinstance(content, AsyncIterable):
         async for part in content:
             yield part
@@ -159,3 +169,11 @@ async def _parts_async(content: Any) -> AsyncIterator[object]:
         parts, end = _parts(content), object()
         while (part := await asyncio.to_thread(next, parts, end)) is not end:
             yield part
+
+
+async def _position(file: Any) -> int:
+    """Return the position of an asynchronous file, or 0 if it has none, like a pipe."""
+    if inspect.iscoroutinefunction(getattr(file, "tell", None)):
+        with suppress(OSError):
+            return int(await file.tell())
+    return 0
