@@ -490,9 +490,11 @@ ON_SESSIONS = pytest.mark.parametrize(
 
 
 @ON_SESSIONS
-def test_a_seal_loads_the_objects_of_a_session_again(library, Row, name):
+@pytest.mark.parametrize("expires", [False, True])
+def test_a_seal_loads_the_objects_of_a_session_again(library, Row, name, expires):
     with library.connect() as session:
-        getattr(session(), "sync_session", session()).expire_on_commit = False
+        settings = getattr(session(), "sync_session", session())
+        settings.expire_on_commit = expires
         parent, child, _deleted = (finish(session.get(Row, id)) for id in (1, 2, 3))
         finish(session.commit())
         library.database.query(f"UPDATE {Row.__tablename__} SET balance = 5")
@@ -502,6 +504,7 @@ def test_a_seal_loads_the_objects_of_a_session_again(library, Row, name):
         assert not session().in_transaction()
         assert (parent.balance, child.balance, parent.children) == (5, 5, [child])
         assert finish(session.get(Row, 3)) is None
+        assert settings.expire_on_commit == expires
 
 
 @ON_SESSIONS

@@ -393,7 +393,7 @@ class _Django(_Connection):
     reconnects = True
     advice = (
         "lock outside of atomic(), and with ATOMIC_REQUESTS, add @transaction.non_atomic_requests "
-        "to the view"
+        "to the view, or to a class's dispatch() with method_decorator"
     )
 
     def __init__(self, db: Any) -> None:
@@ -516,14 +516,17 @@ class _Session(_SQLAlchemy):
         loaded = []
         for instance in self.db.identity_map.values():
             state = sqlalchemy.inspect(instance)
-            if names := state.unmodified - state.unloaded:
-                loaded.append((instance, list(names)))
+            loaded.append((instance, list(state.unmodified - state.unloaded)))
 
         self.db.expire_all()
-        with self.db.begin():
-            for instance, names in loaded:
-                with suppress(sqlalchemy.exc.InvalidRequestError):  # its row has been deleted
-                    self.db.refresh(instance, names)
+        expires, self.db.expire_on_commit = self.db.expire_on_commit, False
+        try:
+            with self.db.begin():
+                for instance, names in loaded:
+                    with suppress(sqlalchemy.exc.InvalidRequestError):  # its row has been deleted
+                        self.db.refresh(instance, names or None)  # an expired object has no names
+        finally:
+            self.db.expire_on_commit = expires
 
 
 def _only_bind(session: Any) -> Any:
