@@ -83,7 +83,7 @@ func fillDraft(ctx context.Context, draft *C.pawl_draft, content io.Reader) erro
 func (d directory) Seal(ctx context.Context, lock TokenSource) error {
 	return forEachGrant(lock, func(grant Grant) error {
 		var mode C.pawl_seal_mode = C.PAWL_SEAL_REPEATABLE
-		if grant.sealID != 0 {
+		if grant.isStrict() {
 			mode = C.PAWL_SEAL_STRICT
 		}
 

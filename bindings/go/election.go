@@ -11,6 +11,9 @@ import (
 const (
 	minBackoff = 100 * time.Millisecond
 	maxBackoff = 5 * time.Second
+
+	// The next token ends a tie. It does not help if the fence is far ahead.
+	maxStaleSeals = 3
 )
 
 // Lead calls work whenever this process holds the lock name. After a loss, it cancels the context
@@ -22,6 +25,7 @@ const (
 // as [ErrDenied].
 //
 // With [Seal], each term seals first. After a driver's error or a stale token, Lead campaigns again.
+// It ends with [ErrStaleToken] if three seals in a row are stale although the lock is held.
 // It refuses a single SQL connection, which would never recover.
 func (c *Client) Lead(ctx context.Context, name string, work Work, options ...Option) error {
 	collected := collectOptions(options)
@@ -34,9 +38,11 @@ func (c *Client) Lead(ctx context.Context, name string, work Work, options ...Op
 		}
 	}
 
+	staleSeals := 0
 	for backoff := minBackoff; ; backoff = min(2*backoff, maxBackoff) {
 		lock, err := c.acquire(ctx, name, collected)
 		if err == nil {
+			staleSeals = 0
 			elected := time.Now()
 			err = lock.run(ctx, work)
 			switch loss, _ := lock.Unlock().(*Error); {
@@ -50,6 +56,11 @@ func (c *Client) Lead(ctx context.Context, name string, work Work, options ...Op
 			}
 		} else if isPermanent(err) {
 			return err
+		} else if errors.Is(err, ErrStaleToken) && !errors.Is(err, ErrLost) {
+			staleSeals++
+			if staleSeals == maxStaleSeals {
+				return err
+			}
 		}
 
 		if ctx.Err() != nil {

@@ -206,7 +206,7 @@ func (l *Lock) UnlockAfter(delay time.Duration) error {
 		return l.Unlock()
 	}
 
-	l.warn(err, "") // a scheduler such as gocron discards the result
+	l.warn(err.(*Error).Message) // a scheduler such as gocron discards the result
 	l.Unlock()
 	return err
 }
@@ -248,15 +248,14 @@ func (l *Lock) Unlock() error {
 		case codeOf(err) == ErrLost:
 			l.unlockErr = err
 		default:
-			l.warn(err, "")
+			l.warn(err.(*Error).Message)
 		}
 	})
 	return l.unlockErr
 }
 
-// warn reports an error of pawl, followed by the text.
-func (l *Lock) warn(err error, text string) {
-	l.client.report(Event{Type: EventWarning, Name: l.Name(), Token: l.Token(), Message: err.(*Error).Message + text})
+func (l *Lock) warn(message string) {
+	l.client.report(Event{Type: EventWarning, Name: l.Name(), Token: l.Token(), Message: message})
 }
 
 func (l *Lock) release() error {

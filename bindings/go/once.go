@@ -93,6 +93,8 @@ func (l *Lock) runOnce(ctx context.Context, period *C.pawl_period, stores []Stor
 	if err = l.request(context.WithoutCancel(ctx), commit); err == nil || codeOf(err) == ErrLost {
 		return true, err
 	}
-	l.warn(err, "; the job succeeded, but its period may not be recorded") // an error would invite a retry
+
+	// An error would invite a retry.
+	l.warn(err.(*Error).Message + "; the job succeeded, but its period may not be recorded")
 	return true, nil
 }

@@ -7,11 +7,12 @@ import (
 	"fmt"
 	"math"
 	"math/big"
+	"sync"
+	"time"
 )
 
 // A Store keeps fences beside its data. It is a [DB], a [Redis], the result of [Files.Directory], or
-// a type of your own. One that delegates must pass on the lock that it was given, or its Grants. A new
-// [Grant] would make the seal repeatable.
+// a type of your own. One that passes the token on to a built-in store is as strict as that store.
 type Store interface {
 	// Seal raises the fence of each of the lock's names, so that the store refuses all earlier holders
 	// from now on. Prefer the option [Seal]. A direct call is for a token from elsewhere. It can be
@@ -43,6 +44,9 @@ func Seal(stores ...Store) Option {
 	}
 }
 
+const slowSeal = "the seal has waited for 10 s; an earlier holder's transaction may be open, or the " +
+	"pool may have no free connection; acquire the lock before you begin a transaction"
+
 // seal implements the option Seal. It releases the lock unless it succeeds, even after a panic.
 func (l *Lock) seal(ctx context.Context, stores []Store) error {
 	if len(stores) == 0 {
@@ -55,6 +59,10 @@ func (l *Lock) seal(ctx context.Context, stores []Store) error {
 			l.Unlock()
 		}
 	}()
+
+	// A pool waits without a limit, even if all its connections belong to callers that are sealing.
+	warning := time.AfterFunc(10*time.Second, func() { l.warn(slowSeal) })
+	defer warning.Stop()
 	err := sealStrictly(l.Context(ctx), l, stores)
 
 	// An interrupted driver need not say why it stopped, and a store can also succeed too late.
@@ -68,12 +76,29 @@ func (l *Lock) seal(ctx context.Context, stores []Store) error {
 	return err
 }
 
+// sealing is the set of each *Grant that the option Seal is passing to a store.
+var sealing sync.Map
+
+// isStrict reports whether the option Seal has caused this seal. An application's store may build a
+// new grant, even with another name, so the token identifies it too. Tokens start from a clock in
+// microseconds, which makes a chance match unlikely. Such a match could only refuse a repeated seal.
+func (g Grant) isStrict() bool {
+	found := g.sealID != 0
+	sealing.Range(func(other, _ any) bool {
+		found = found || other.(*Grant).Token == g.Token
+		return !found
+	})
+	return found
+}
+
 func sealStrictly(ctx context.Context, lock *Lock, stores []Store) error {
 	// An application can seed math/rand, and two processes would then draw the same number.
 	random, err := rand.Int(rand.Reader, big.NewInt(math.MaxInt64))
 	for i := 0; err == nil && i < len(stores); i++ {
 		err = forEachGrant(lock, func(grant Grant) error {
 			grant.sealID = random.Int64() + 1
+			sealing.Store(&grant, nil)
+			defer sealing.Delete(&grant)
 			return stores[i].Seal(ctx, grant)
 		})
 	}

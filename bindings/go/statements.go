@@ -192,7 +192,7 @@ func (g Grant) sqlValues() *strings.Replacer {
 	if g.Service != UnknownService {
 		service = "'" + g.Service + "'"
 	}
-	if g.sealID != 0 {
+	if g.isStrict() {
 		strict = "TRUE"
 	}
 	return strings.NewReplacer("{name}", fmt.Sprintf("%x", g.Name), "{token}", fmt.Sprint(g.Token),
@@ -219,7 +219,7 @@ const luaPrelude = "do " + luaRefusals +
 
 func (g Grant) sealScript() string {
 	script := "do " + luaRefusals
-	if g.sealID != 0 {
+	if g.isStrict() {
 		script += "if token == current then return refuse('stale', '" + tieAdvice + "') end "
 	}
 	return script + "local has_time, time = pcall(redis.call, 'TIME') " +

@@ -61,6 +61,8 @@ func (l *Lock) UnlockAfter(delay time.Duration) error               { return uns
 func (l *Lock) Detach(ttl time.Duration) (string, error)            { return "", unsupported() }
 func (l *Lock) Unlock() error                                       { return unsupported() }
 
+func (l *Lock) warn(string) {}
+
 func (l *Lock) Done() <-chan struct{} { return l.Context(context.Background()).Done() }
 
 func (l *Lock) Context(parent context.Context) context.Context {

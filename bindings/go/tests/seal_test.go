@@ -64,6 +64,13 @@ func testStore(t *testing.T, store pawl.Store, write func(pawl.TokenSource) erro
 	expect(t, write(first), pawl.ErrStaleToken)
 	expect(t, store.Seal(ctx, first), pawl.ErrStaleToken)
 
+	// A tie is also refused through a store that passes on nothing but the token.
+	wrapper := storeFunc(func(_ context.Context, lock pawl.TokenSource) error {
+		return store.Seal(context.Background(), foreignGrant("tenant:"+name, lock.Grants()[0].Token))
+	})
+	expect(t, locks.Do(ctx, name, doNothing, pawl.Seal(wrapper)), nil)
+	expect(t, locks.Do(ctx, name, doNothing, pawl.Seal(wrapper, wrapper)), pawl.ErrStaleToken)
+
 	shared := must(locks.Lock(ctx, name, pawl.Shared()))
 	for text, lock := range map[string]pawl.TokenSource{
 		"remove Shared": shared,
@@ -197,6 +204,44 @@ func TestLeadCampaignsAgainIfASealCanHeal(t *testing.T) {
 		equal(t, locks.Lead(ctx, "a", doNothing, pawl.Seal(store)) == nil, heals)
 		equal(t, log.count("WARN .*campaign again") == 1, heals)
 	}
+}
+
+func TestLeadEndsAfterThreeStaleSealsOfAHeldLock(t *testing.T) {
+	// "s" is a stale seal, "l" a stale seal after a loss, and "t" a term.
+	for _, steps := range []string{"sss", "slss", "stsss"} {
+		locks, _ := openLogged(t, serviceURL(t, "mem"), nil)
+		lose := func(context.Context, *pawl.Lock) error { return pawltest.Lose(locks, "a") }
+		store := storeFunc(func(context.Context, pawl.TokenSource) error {
+			if steps == "" {
+				t.Fatal("Lead has campaigned again")
+			}
+			step := steps[0]
+			steps = steps[1:]
+			switch step {
+			case 't':
+				return nil
+			case 'l':
+				expect(t, pawltest.Lose(locks, "a"), nil)
+			}
+			return &pawl.Error{Code: pawl.ErrStaleToken}
+		})
+		expect(t, locks.Lead(ctx, "a", lose, pawl.Seal(store)), pawl.ErrStaleToken)
+		equal(t, steps, "")
+	}
+}
+
+func TestASealWarnsWhileTheCallerHoldsTheLastConnection(t *testing.T) {
+	locks, log := openLogged(t, serviceURL(t, "mem"), nil)
+	d := newDatabase(t, pawl.SQLite)
+	store := pawl.SQL(d.dialect, d.pool)
+	expect(t, store.Install(ctx), nil)
+	d.pool.SetMaxOpenConns(1)
+	tx := must(d.pool.BeginTx(t.Context(), nil))
+
+	result := inBackground(func() error { return locks.Do(ctx, "a", doNothing, pawl.Seal(store)) })
+	eventually(t, func() bool { return log.count("WARN .*before you begin a transaction") == 1 })
+	expect(t, tx.Rollback(), nil)
+	expect(t, receive(t, result), nil)
 }
 
 func TestASealRepeatsOnlyAStatementThatDidNotCommit(t *testing.T) {
