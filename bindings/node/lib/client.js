@@ -1,8 +1,9 @@
 'use strict';
 const { randomInt } = require('node:crypto');
+const { clearTimeout, setTimeout } = require('node:timers');
 const { Channel, Event, Target, abortable } = require('./channel.js');
 const { lead, watchLeader } = require('./election.js');
-const { BusyError, LockLostError, PawlError, aboutLock } = require('./errors.js');
+const { BusyError, LockLostError, PawlError, aboutLock, describeLock } = require('./errors.js');
 const { grantsOf, refuseShared, sealStrictly } = require('./grant.js');
 const { Lock } = require('./lock.js');
 const native = require('./native.js');
@@ -49,15 +50,27 @@ async function breakLock(channel, name, { timeout, immediate }) {
   return result;
 }
 
+const SLOW_SEAL =
+  "the seal has waited for 10 s; an earlier holder's transaction may be open, or the pool may have " +
+  'no free connection; acquire the lock before you begin a transaction';
+
 // Applies the option `seal`. After an error, the caller must release the lock.
-async function sealStores(lock, { seal, signal }) {
+async function sealStores(target, lock, { seal, signal }) {
   const sealId = randomInt(1, 2 ** 48);
-  for (const store of [seal].flat()) {
-    for (const grant of grantsOf(lock)) {
-      signal?.throwIfAborted();
-      await abortable(sealStrictly(store, grant, sealId), signal);
-      lock.check(); // a seal can wait for longer than the lock lasts
+
+  // Some pools wait without a limit, even if all their connections belong to callers that are sealing.
+  const warn = () => target.report('warning', `${describeLock(lock.name)}: ${SLOW_SEAL}`);
+  const timer = setTimeout(warn, 10_000).unref();
+  try {
+    for (const store of [seal].flat()) {
+      for (const grant of grantsOf(lock)) {
+        signal?.throwIfAborted();
+        await abortable(sealStrictly(store, grant, sealId), signal);
+        lock.check(); // a seal can wait for longer than the lock lasts
+      }
     }
+  } finally {
+    clearTimeout(timer);
   }
 }
 
@@ -93,7 +106,7 @@ class Acquisition {
     this.#validate();
     const lock = await this.#grant();
     try {
-      if (lock && this.#options.seal) await sealStores(lock, this.#options);
+      if (lock && this.#options.seal) await sealStores(this.target, lock, this.#options);
       return lock;
     } catch (error) {
       await lock.release().catch(() => {});
@@ -210,7 +223,7 @@ class Client {
       if (!lock || (await target.job(native.onceCheck, raw))) return { ran: false };
 
       lock.check(); // the event loop may have been blocked
-      if (seal) await sealStores(lock, options);
+      if (seal) await sealStores(target, lock, options);
       const value = validate.finished(await callback(lock, period));
       lock.check();
 

@@ -5,12 +5,13 @@ const { PawlError, StaleTokenError, describeLock } = require('./errors.js');
 
 const MIN_BACKOFF_MS = 100;
 const MAX_BACKOFF_MS = 5000;
+const MAX_STALE_SEALS = 3;
 const TRANSIENT = /^PAWL_E(BUSY|TIMEOUT|LOST|UNREACHABLE|OVERLOAD|INTERNAL)$/;
 
 // Tells whether another campaign can succeed after one has failed before its callback.
-function canHeal(error, previous) {
-  // A tie ends with the next token. A store that is named twice refuses that one too.
-  if (error instanceof StaleTokenError) return !(previous instanceof StaleTokenError);
+function canHeal(error, staleSeals) {
+  // A tie ends with the next token. That does not help if the fence is far ahead.
+  if (error instanceof StaleTokenError) return staleSeals < MAX_STALE_SEALS;
   if (error instanceof PawlError) return TRANSIENT.test(error.code);
 
   // A store has failed, in its driver or through a bug. The TypeError of fetch() has a cause.
@@ -20,6 +21,7 @@ function canHeal(error, previous) {
 // newAcquisition() returns an Acquisition of client.js.
 async function lead(newAcquisition, signal, callback) {
   let failure;
+  let staleSeals = 0;
   for (let backoff = MIN_BACKOFF_MS; ; backoff = Math.min(2 * backoff, MAX_BACKOFF_MS)) {
     const campaign = newAcquisition();
     const resign = () => campaign.target.abort(signal.reason);
@@ -28,13 +30,15 @@ async function lead(newAcquisition, signal, callback) {
     try {
       return await campaign.run((lock) => {
         electedAt = performance.now();
+        staleSeals = 0;
         signal?.throwIfAborted();
         signal?.addEventListener('abort', resign);
         return callback(lock);
       });
     } catch (error) {
       if (error?.name === 'AbortError' && error.cause === signal?.reason) signal?.throwIfAborted();
-      const retries = campaign.target.loss || (electedAt === null && canHeal(error, failure));
+      if (error instanceof StaleTokenError && !campaign.target.loss) staleSeals++;
+      const retries = campaign.target.loss || (electedAt === null && canHeal(error, staleSeals));
       if (!retries) throw error;
       failure = error;
     } finally {

@@ -9,6 +9,7 @@
 // rejected promise would come too late for them. So the steps of each call are a generator, which
 // yields statements, and which stays synchronous until `run` returns a promise.
 'use strict';
+const { setImmediate } = require('node:timers'); // an application's tests may replace the global
 const { isNativeError } = require('node:util').types;
 const { InvalidArgumentError, PawlError, aboutLock } = require('./errors.js');
 const { grantsOf, sealIdOf } = require('./grant.js');

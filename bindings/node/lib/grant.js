@@ -2,8 +2,9 @@
 //
 // Store.seal serves both the lock option, which is strict, and manual calls, which are repeatable.
 // The option marks its grants with the acquisition's seal ID. An application's store may rebuild a
-// grant from its fields before it calls a built-in store. So while the option seals a name and token,
-// an unmarked seal of them is strict too.
+// grant, even with another name, before it calls a built-in store. So while the option seals a token,
+// an unmarked seal of that token is strict too. Tokens start from a clock in microseconds, which makes
+// a chance match unlikely. Such a match could only refuse a repeated seal.
 'use strict';
 const { InvalidArgumentError, aboutLock } = require('./errors.js');
 const { Lock } = require('./lock.js');
@@ -41,7 +42,7 @@ async function sealStrictly(store, [name, token, service], sealId) {
 
 // Returns undefined for a repeatable seal, and 0 for a strict one without an ID.
 function sealIdOf(lock) {
-  const isSame = ({ name, token }) => name === lock.name && token === Number(lock.token);
+  const isSame = ({ token }) => token === Number(lock.token);
   return lock[SEAL_ID] ?? ([...sealing].some(isSame) ? 0 : undefined);
 }
 

@@ -280,7 +280,7 @@ export class Client implements AsyncDisposable {
    * error such as a DeniedError, and with a ClosedError when the client closes.
    *
    * Each term seals anew. After an error of a store's driver, the client campaigns again, so give the
-   * store a pool, which reconnects. A second StaleTokenError in a row for a held lock is permanent.
+   * store a pool, which reconnects. A third StaleTokenError in a row for a held lock is permanent.
    */
   lead<T>(name: string, callback: (lock: Lock) => T): Promise<Awaited<T>>;
   lead<T>(name: string, options: LeadOptions, callback: (lock: Lock) => T): Promise<Awaited<T>>;

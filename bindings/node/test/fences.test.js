@@ -196,6 +196,8 @@ test('a fence without await ends the process before the write', async () => {
         console.log(error.message);
         process.exit(0);
       });
+      const { setImmediate } = globalThis;
+      globalThis.setImmediate = () => {}; // like the fake timers of Jest and Vitest
       require('pawl-lock').${call};
       setImmediate(setImmediate, () => console.log('written'));`;
     const output = await run(process.execPath, ['--input-type=commonjs', '--eval', program]);

@@ -4,7 +4,7 @@ import { test } from 'node:test';
 import { setImmediate as turn } from 'node:timers/promises';
 import * as pawl from 'pawl-lock';
 import { lose } from 'pawl-lock/testing';
-import { HOUR, isFree, memory, open, record, run, urls } from './helpers.js';
+import { HOUR, isFree, memory, open, record, run, until, urls } from './helpers.js';
 
 const period = 24 * HOUR;
 const failing = (error) => ({ seal: () => Promise.reject(error) });
@@ -99,6 +99,29 @@ test('lead ends after a seal that cannot heal', async (t) => {
     const options = { seal: failing(new Class()), signal: AbortSignal.timeout(60_000) };
     await assert.rejects(open(t, memory()).lead('a', options, assert.fail), Class);
   }
+});
+
+test('lead ends after three stale seals of a held lock', async (t) => {
+  // `s` is a stale seal, `l` a stale seal after a loss, and `t` a term.
+  for (const [...steps] of ['sss', 'slss', 'stsss']) {
+    const { client } = record(t, memory());
+    function seal() {
+      const step = steps.shift();
+      if (!step) throw new TypeError('lead has campaigned again');
+      if (step === 'l') lose(client, 'a');
+      if (step !== 't') throw new pawl.StaleTokenError();
+    }
+    await assert.rejects(client.lead('a', { seal: { seal } }, () => lose(client, 'a')), pawl.StaleTokenError);
+    assert.deepEqual(steps, []);
+  }
+});
+
+test('a seal that keeps waiting logs a warning', async (t) => {
+  const { client, lines } = record(t, memory());
+  const warnings = () => lines.filter((line) => line.startsWith('warn'));
+  await client.acquire('fast', { seal: { seal() {} } });
+  await client.acquire('slow', { seal: { seal: () => until(() => warnings().length > 0) } });
+  assert.match(warnings()[0], /slow.*before you begin a transaction/);
 });
 
 test('grantFromEnv returns the grants of pawl run', async () => {
