@@ -57,6 +57,12 @@ function missingResult() {
   );
 }
 
+function missingTransaction() {
+  return new InvalidArgumentError(
+    'no transaction is open, so the fence would protect nothing; begin one, and use it in `run`',
+  );
+}
+
 // Anything else may be a query that has only been built.
 const isResult = (value) =>
   typeof value === 'number' || Array.isArray(value) || !!value?.rows || value?.affectedRows >= 0;
@@ -141,9 +147,7 @@ function* requireSqliteTransaction() {
   } catch {
     // A pool may have ended the transaction already.
   }
-  throw new InvalidArgumentError(
-    'no transaction is open, so the fence would protect nothing; begin one, and use it in `run`',
-  );
+  throw missingTransaction();
 }
 
 // MySQL reports its state with each result, but some libraries drop that. The next best test also
@@ -172,7 +176,9 @@ function fence(lock, dialect, run) {
     for (const statement of native.fenceSql(dialect, ...grant)) {
       const isOptional = isMysql && statement.endsWith(PROBE);
       if (isOptional && (isOpen ??= yield* isInMysqlTransaction(result))) continue;
-      result = yield statement;
+
+      if (!isOptional) result = yield statement;
+      else if (yield* failsWith(statement, 'prepared statement protocol')) throw missingTransaction();
     }
   }
 

@@ -205,6 +205,14 @@ test('a fence without await ends the process before the write', async () => {
   }
 });
 
+test('a missing transaction is named although MySQL cannot prepare a savepoint', async () => {
+  async function prepare(statement) {
+    if (!statement.includes('SAVEPOINT')) return 1;
+    throw new Error('This command is not supported in the prepared statement protocol yet');
+  }
+  await assert.rejects(pawl.fence(GRANT, 'mysql', prepare), /no transaction is open/);
+});
+
 test('MySQL takes two requests, or three if the library hides its state', async (t) => {
   const database = await databases.mariadb();
   const db = await mysql.createConnection(database.url);
