@@ -196,10 +196,10 @@ test('a fence without await ends the process before the write', async () => {
         console.log(error.message);
         process.exit(0);
       });
-      const { setImmediate } = globalThis;
+      const later = setImmediate;
       globalThis.setImmediate = () => {}; // like the fake timers of Jest and Vitest
       require('pawl-lock').${call};
-      setImmediate(setImmediate, () => console.log('written'));`;
+      later(later, () => console.log('written'));`;
     const output = await run(process.execPath, ['--input-type=commonjs', '--eval', program]);
     assert.match(output, /^a fence was called without `await`\s*$/);
   }
