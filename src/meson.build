@@ -17,6 +17,7 @@ base = static_library(
   'base/percent.c',
   'base/period.c',
   'base/redact.c',
+  'base/server_version.c',
   'base/sha256.c',
   'base/ticket.c',
   'base/token.c',

@@ -104,7 +104,8 @@ int pawl_doctor(pawl_client *client, int64_t wait_ms, pawl_finding_fn *fn, void 
  * safe. On success, error->message may contain a warning, such as a list of nodes that cannot vote
  * yet. Thread-safe.
  *
- * Errors: PAWL_EUNSUPPORTED if the backend needs no initialization. */
+ * Errors: PAWL_EUNSUPPORTED if the backend needs no initialization, and PAWL_EUNSAFE if its
+ * server is unsupported. */
 int pawl_init(pawl_client *client, int64_t wait_ms, pawl_error *error);
 
 /* Like pawl_init, but recovers Redlock after a majority of its nodes lost their data. New tokens

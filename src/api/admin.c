@@ -174,8 +174,11 @@ static int initialize(pawl_client *client, uint64_t floor, int64_t wait_ms, pawl
 
     pawl_error cause = PAWL_ERROR_INIT;
     const struct admin_ops *ops = queries_admin_ops(client);
-    if (ops->init(client->service.backend, floor, client_deadline(wait_ms), &cause) != OP_OK)
+    if (ops->init(client->service.backend, floor, client_deadline(wait_ms), &cause) != OP_OK) {
+        /* The caller would take an unsupported server for one that needs no initialization. */
+        if (cause.code == PAWL_EUNSUPPORTED && !floor) cause.code = PAWL_EUNSAFE;
         return request_error(&cause, error);
+    }
 
     bool has_warning = !cause.code && *cause.message;
     if (has_warning) error_copy(error, &cause);

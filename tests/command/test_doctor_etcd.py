@@ -88,11 +88,9 @@ def test_old_and_mixed_versions():
     def claiming(version):
         return rewritten(etcd, real.encode(), version[: len(real)].encode())
 
-    for version, text in [("3.3.10", "pawl has not been tested with this version"),
-                          ("3.4.30", "may revoke valid leases")]:
-        url = f"etcd://{claiming(version)}"
-        assert "E01 warning" in doctor_problems(url)
-        assert text in report(url, status=1)
+    url = f"etcd://{claiming('3.4.30')}"
+    assert "E01 warning" in doctor_problems(url)
+    assert "may revoke valid leases" in report(url, status=1)
     assert "E01 warning" in doctor_problems(f"{etcd.url},{claiming('3.9.10')}")
 
 

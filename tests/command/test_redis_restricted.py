@@ -116,7 +116,7 @@ def test_wrong_client_clock_does_not_reach_the_tokens_of_a_server_without_time(s
 
 def test_doctor_warns_that_redis_6_ignores_min_replicas_to_write_in_scripts(server):
     proxy = Proxy(server)
-    proxy.replies.rewrite = lambda data: re.sub(rb"redis_version:\d", b"redis_version:6", data)
+    proxy.replies.rewrite = lambda data: re.sub(rb"redis_version:\d\.\d", b"redis_version:6.2", data)
     server("CONFIG", "SET", "min-replicas-to-write", 1)
     assert "R18 warning" in doctor_problems(proxy.url, wait=4)
 

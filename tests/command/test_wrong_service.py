@@ -19,8 +19,8 @@ NOT_POSTGRESQL = "check that this is a PostgreSQL server"
 
 # Each URL is followed by the parts of its error message.
 CASES = [
-    ("etcd://{redis}", "{redis}: cannot create a lease: " + IS_REDIS),
-    ("etcd://{pg}", "{pg}: cannot create a lease: " + SILENT + "; check that it is etcd"),
+    ("etcd://{redis}", "{redis}: cannot connect: " + IS_REDIS),
+    ("etcd://{pg}", "{pg}: cannot connect: " + SILENT + "; check that it is etcd"),
     ("etcd://{http}", "does not use HTTP/2; check the port"),
     ("etcd://{etcds}", SILENT, "use etcds:// if it requires TLS"),
     ("etcds://{etcd}?cacert=ca.crt", f"{CLOSED} etcd", "or use etcd://"),

@@ -2,10 +2,82 @@
 #include "backends/etcd/cluster.h"
 #include "backends/etcd/etcd.pb-c.h"
 #include "backends/etcd/notify.h"
+#include "base/server_version.h"
 #include "net/drive.h"
 #include "net/resolve.h"
 #include "os/clock.h"
 #include <stdlib.h>
+#include <string.h>
+
+/* --- the version check --- */
+
+const struct etcd_method etcd_status = {"/etcdserverpb.Maintenance/Status",
+                                        &pb__status_response__descriptor, GRPC_OK};
+static const struct etcd_method health_check = {"/grpc.health.v1.Health/Check",
+                                                &pb__empty__descriptor, GRPC_UNIMPLEMENTED};
+
+static void on_status(struct etcd_task *task, const void *reply) {
+    const char *version = ((const Pb__StatusResponse *)reply)->version;
+    const char *node = http2_node(task->conn->http);
+
+    if (!server_version_is_known(version))
+        etcd_task_fail(task, OP_FAILED, PAWL_EUNSUPPORTED, "the status contains no version");
+    else if (server_version_check(node, "etcd", version, MIN_ETCD, task->error))
+        etcd_task_finish(task, OP_REJECTED);
+    else
+        etcd_task_finish(task, OP_OK);
+}
+
+static void on_health(struct etcd_task *task, const void *reply) {
+    if (reply)
+        etcd_task_finish(task, OP_OK);
+    else
+        etcd_task_fail(task, OP_FAILED, PAWL_EUNSUPPORTED,
+                       "the server hides its version and lacks the health service");
+}
+
+enum verdict { SUPPORTED, HIDDEN, FAILED };
+
+static enum verdict ask(struct backend_conn *conn, const struct etcd_method *method,
+                        etcd_reply_fn *on_reply, struct deadline deadline, pawl_error *error) {
+    Pb__Empty request = PB__EMPTY__INIT;
+    struct etcd_task task = etcd_blocking_task(conn, error);
+    task.no_login = true;
+    etcd_task_send(&task, method, &request.base, on_reply);
+    enum op_result result = etcd_wait(&task, deadline);
+    if (result != OP_FAILED) return result == OP_OK ? SUPPORTED : FAILED;
+
+    /* A proxy can refuse a method with either an HTTP status or a gRPC status. */
+    int status = task.http_status;
+    if (status == 403 || status == 404) return HIDDEN;
+    bool is_refused = error->code == PAWL_EDENIED || error->code == PAWL_EUNSUPPORTED;
+    return status == 200 && is_refused ? HIDDEN : FAILED;
+}
+
+/* Each connection checks its own member, because the members of a cluster can run different
+ * versions. The check needs neither a login nor a quorum. `error` must not be NULL. */
+static enum op_result check_version(struct backend_conn *conn, struct deadline deadline,
+                                    pawl_error *error) {
+    const struct etcd_method *method = &etcd_status;
+    enum verdict verdict = ask(conn, method, on_status, deadline, error);
+
+    /* etcd itself denies the status only before 3.2, and in recent releases such as 3.5.28. Only
+     * the recent ones have the health service. A proxy's denial shows nothing about the version. */
+    if (verdict == HIDDEN && strstr(error->message, "etcdserver:")) {
+        method = &health_check;
+        verdict = ask(conn, method, on_health, deadline, error);
+    }
+
+    if (verdict == HIDDEN) {
+        pawl_error cause = *error;
+        error_set(error, PAWL_EUNSUPPORTED, cause.node,
+                  "%.*s; pawl needs etcd " MIN_ETCD " or later, and access to %s to check that",
+                  (int)strcspn(cause.message, ";"), cause.message, method->path);
+    }
+    return verdict == SUPPORTED ? OP_OK : OP_FAILED;
+}
+
+/* --- connections --- */
 
 /* Returns the deadline for the first of `n` alternatives. The last one gets all remaining time. */
 static struct deadline share_of(struct backend *backend, struct deadline deadline, int n) {
@@ -16,46 +88,68 @@ static struct deadline share_of(struct backend *backend, struct deadline deadlin
     return deadline;
 }
 
-static enum op_result open_http2(struct backend *backend, const struct url_host *host,
-                                 struct address_cursor *address, struct deadline deadline,
-                                 struct http2 **ret, pawl_error *error) {
+/* Takes the ownership of `fd`. Returns NULL after an error. */
+static struct backend_conn *open_conn(struct backend *backend, size_t i, int fd,
+                                      struct address_cursor address, struct deadline deadline,
+                                      pawl_error *error) {
     const struct tls_options *tls = backend->config.tls ? &backend->config.tls_options : NULL;
+    const struct url_host *host = &backend->config.hosts[i];
+    struct http2 *http;
+    if (http2_connect(fd, host->host, host->port, tls, deadline, &http, error) != OP_OK)
+        return NULL;
+
+    struct backend_conn *conn = calloc(1, sizeof *conn);
+    if (!conn) {
+        http2_close(http, CLOSE_NORMAL);
+        etcd_out_of_memory(error);
+        return NULL;
+    }
+
+    conn->backend = backend;
+    conn->http = http;
+    conn->endpoint = i;
+    conn->address = address;
+    conn->pinned = true;
+    conn->connected_ns = clock_now_ns();
+    etcd_set_context(conn, "connect", NULL);
+    if (check_version(conn, deadline, error) == OP_OK) return conn;
+
+    etcd_disconnect(conn, CLOSE_NORMAL);
+    return NULL;
+}
+
+/* Tries each address of endpoint `i`. Returns NULL after an error. */
+static struct backend_conn *open_endpoint(struct backend *backend, size_t i,
+                                          struct deadline deadline, pawl_error *error) {
+    const struct url_host *host = &backend->config.hosts[i];
+    atomic_ullong *avoided_address = &backend->endpoints[i].avoided_address;
+    struct address_cursor address = {.id = atomic_load(avoided_address)};
+    pawl_error cause = PAWL_ERROR_INIT;
     int fd;
 
     for (int tried = 1;; tried++) {
-        if (resolve_connect_next(host->host, host->port, address, deadline, &fd, error) != OP_OK)
-            return OP_FAILED;
+        if (resolve_connect_next(host->host, host->port, &address, deadline, &fd, &cause) != OP_OK)
+            break;
 
-        struct deadline share = share_of(backend, deadline, address->n_addresses - tried + 1);
+        struct deadline share = share_of(backend, deadline, address.n_addresses - tried + 1);
         int64_t started_ns = clock_now_ns();
-        if (http2_connect(fd, host->host, host->port, tls, share, ret, error) == OP_OK)
-            return OP_OK;
+        struct backend_conn *conn = open_conn(backend, i, fd, address, share, &cause);
+        if (conn) return conn;
 
-        if (tried >= address->n_addresses) return OP_FAILED;
+        if (tried >= address.n_addresses || cause.code == PAWL_EUNSUPPORTED) break;
         etcd_record_latency(backend, started_ns, clock_now_ns());
     }
+
+    atomic_store(avoided_address, address.id);
+    error_copy(error, &cause);
+    return NULL;
 }
 
 enum op_result etcd_connect_member(struct backend *backend, size_t i, bool log_in,
                                    struct deadline deadline, struct backend_conn **ret,
                                    pawl_error *error) {
-    struct backend_conn *conn = calloc(1, sizeof *conn);
-    if (!conn) return etcd_out_of_memory(error);
-
-    atomic_ullong *avoided_address = &backend->endpoints[i].avoided_address;
-    conn->address.id = atomic_load(avoided_address);
-    if (open_http2(backend, &backend->config.hosts[i], &conn->address, deadline, &conn->http,
-                   error) != OP_OK) {
-        atomic_store(avoided_address, conn->address.id);
-        free(conn);
-        return OP_FAILED;
-    }
-
-    conn->backend = backend;
-    conn->endpoint = i;
-    conn->pinned = true;
-    conn->connected_ns = clock_now_ns();
-    etcd_set_context(conn, "connect", NULL);
+    struct backend_conn *conn = open_endpoint(backend, i, deadline, error);
+    if (!conn) return OP_FAILED;
 
     if (log_in && backend->config.user) {
         etcd_start_login(conn);
@@ -91,6 +185,7 @@ enum op_result etcd_connect_any(struct backend *backend, bool log_in, struct dea
         if (member_error.code == PAWL_ECANCELLED) break;
         if (i + 1 < n) etcd_record_latency(backend, now, clock_now_ns());
         etcd_skip_endpoint(backend, endpoint, 0);
+        if (member_error.code == PAWL_EUNSUPPORTED) break;
     }
 
     return OP_FAILED;
@@ -117,13 +212,11 @@ static void on_checked(struct etcd_task *task, const void *reply) {
 
 /* gRPC's health check needs neither a permission nor a quorum. */
 void etcd_check_conn(struct backend_conn *conn, struct call *call) {
-    static const struct etcd_method method = {"/grpc.health.v1.Health/Check",
-                                              &pb__empty__descriptor, GRPC_UNIMPLEMENTED};
     struct etcd_task *task = etcd_task_for_call(conn, call, "connect", NULL);
     task->requires_login = true;
 
     Pb__Empty request = PB__EMPTY__INIT;
-    etcd_task_send(task, &method, &request.base, on_checked);
+    etcd_task_send(task, &health_check, &request.base, on_checked);
 }
 
 void etcd_disconnect(struct backend_conn *conn, enum close_mode mode) {

@@ -3,6 +3,8 @@
 #define PAWL_BACKENDS_ETCD_CONN_H
 #include "backends/etcd/task.h"
 
+extern const struct etcd_method etcd_status;
+
 /* Connects to the first reachable endpoint. Without log_in, the connection logs in only when the
  * server requires it. A login costs the server about 0.1 s of CPU, and etcd before 3.5.28 renews
  * leases without one. */

@@ -94,7 +94,7 @@ static bool has_stale_leader_bug(const char *version) {
     int minor = 0;
     int patch = 0;
     sscanf(version, "%d.%d.%d", &major, &minor, &patch);
-    return major == 3 && (minor < 4 || (minor == 4 && patch < 31) || (minor == 5 && patch < 13));
+    return major == 3 && ((minor == 4 && patch < 31) || (minor == 5 && patch < 13));
 }
 
 static void record_status(struct health *health, const Pb__StatusResponse *status,
@@ -142,13 +142,11 @@ static enum op_result infer_status(struct backend_conn *conn, struct deadline de
 static enum op_result query_status(struct backend_conn *conn, struct deadline deadline,
                                    struct health *health, uint64_t *ret_member_id,
                                    pawl_error *error) {
-    static const struct etcd_method method = {"/etcdserverpb.Maintenance/Status",
-                                              &pb__status_response__descriptor, GRPC_OK};
     Pb__StatusRequest request = PB__STATUS_REQUEST__INIT;
     ProtobufCMessage *reply;
 
     etcd_set_context(conn, "read the member's status", NULL);
-    enum op_result result = etcd_call(conn, &method, &request.base, deadline, &reply, error);
+    enum op_result result = etcd_call(conn, &etcd_status, &request.base, deadline, &reply, error);
     if (result == OP_FAILED && error->code == PAWL_EDENIED && conn->replied_ns)
         return infer_status(conn, deadline, health, ret_member_id, error);
     if (result != OP_OK) return result;
@@ -208,6 +206,7 @@ static void query_endpoints(const struct doctor *doctor, struct deadline deadlin
             health->conn = conn;
         else
             etcd_disconnect(conn, CLOSE_NORMAL);
+        if (error.code == PAWL_EUNSUPPORTED) return;
     }
 }
 
@@ -238,26 +237,18 @@ static void check_version(const struct doctor *doctor, const struct health *heal
     }
 
     char observed[TEXT_SIZE];
-    int major = 0;
-    int minor = 0;
-    sscanf(health->version, "%d.%d", &major, &minor);
-
-    bool too_old = major < 3 || (major == 3 && minor < 4);
     const char *reason = "an upgrade is incomplete";
-    if (too_old)
-        reason = "pawl has not been tested with this version";
-    else if (health->stale_leader_bug)
+    if (health->stale_leader_bug)
         reason = "a leader that resumes after a pause or a disk stall may revoke valid leases, so "
                  "holders lose their locks (pawl notifies them)";
 
     snprintf(observed, sizeof observed, "etcd %s%s", health->version,
              health->mixed_versions ? ", but some endpoints run another version" : "");
-    report(
-        doctor, "E01",
-        level_if(too_old || health->stale_leader_bug || health->mixed_versions, PAWL_CHECK_WARNING),
-        "version", observed, reason,
-        health->stale_leader_bug ? "upgrade to etcd 3.4.31, 3.5.13 or newer"
-                                 : "finish the upgrade");
+    report(doctor, "E01",
+           level_if(health->stale_leader_bug || health->mixed_versions, PAWL_CHECK_WARNING),
+           "version", observed, reason,
+           health->stale_leader_bug ? "upgrade to etcd 3.4.31, 3.5.13 or newer"
+                                    : "finish the upgrade");
 }
 
 static void check_single_cluster(const struct doctor *doctor, const struct health *health) {
@@ -567,6 +558,11 @@ enum op_result etcd_doctor(struct backend_conn *conn, doctor_report_fn *callback
 
     etcd_set_context(conn, "check the cluster", NULL);
     query_endpoints(&doctor, deadline, &health);
+    if (health.last_error.code == PAWL_EUNSUPPORTED) {
+        etcd_disconnect(health.conn, CLOSE_NORMAL);
+        error_copy(error, &health.last_error);
+        return OP_FAILED;
+    }
     if (health.n_members == 0 && health.status_denied && health.last_error.code == PAWL_EDENIED) {
         report_skipped(&doctor, "E03", "quorum", &health.last_error);
         check_login(&doctor, deadline);

@@ -193,6 +193,7 @@ void etcd_start_login(struct backend_conn *conn) {
         .context = {"log in as", config->user},
         .error = &login->error,
         .on_finish = on_login_finished,
+        .no_login = true,
         /* Password hashing is slow, and a retry would only add load to a live cluster. */
         .no_failover = true,
     };
@@ -205,7 +206,7 @@ void etcd_start_login(struct backend_conn *conn) {
 }
 
 static bool should_log_in(const struct etcd_task *task, const struct grpc_reply *reply) {
-    if (!task->conn->backend->config.user || task->method == &authenticate) return false;
+    if (!task->conn->backend->config.user || task->no_login) return false;
     if (task->requires_login && task->login_generation == 0) return true;
     return task->login_retries < MAX_LOGIN_RETRIES && etcd_needs_login(reply, task->sent_token);
 }
@@ -261,6 +262,7 @@ static void handle_message(struct etcd_task *task, const struct grpc_reply *repl
 static void handle_closed_stream(struct etcd_task *task) {
     struct grpc_reply reply;
     enum op_result result = grpc_read_reply(http_for(task), &task->stream, &reply, task->error);
+    task->http_status = task->stream.status;
     remove_in_flight(task);
     if (result != OP_OK) {
         leave_endpoint(task->conn);

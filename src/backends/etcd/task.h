@@ -48,6 +48,7 @@ struct etcd_task {
     void (*on_finish)(struct etcd_task *task); /* optional */
     void *item;                                /* see etcd_for_each */
     bool requires_login;                       /* Log in even if the server does not demand it. */
+    bool no_login;                             /* Fail instead if the server demands a login. */
     bool no_failover; /* Wait for a slow reply even if there are other endpoints. */
 
     bool had_effect;     /* An earlier request changed a lock, so the result cannot be OP_FAILED. */
@@ -62,6 +63,7 @@ struct etcd_task {
     size_t packed_size;
     int64_t sent_ns;
     struct etcd_progress progress_at_send;
+    int http_status; /* of the last reply, or 0 */
     bool sent_token;
     unsigned login_generation;
     int login_retries;

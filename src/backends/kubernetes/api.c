@@ -1,4 +1,5 @@
 #include "backends/kubernetes/api.h"
+#include "base/server_version.h"
 #include "net/http2.h"
 #include "net/resolve.h"
 #include "os/clock.h"
@@ -210,24 +211,67 @@ static bool pause_op(struct kube_op *op) {
 
 /* Two refusals are temporary. An overloaded server replies 429. A server that is starting replies
  * 403 until it has loaded the Roles, so a denial counts only if the server was ready before it. */
-static enum op_result request(struct kube_op *op, const char *separator, const char *suffix,
-                              const char *body) {
-    char path[160 + KUBE_NAME_SIZE];
-    snprintf(path, sizeof path, "/apis/coordination.k8s.io/v1/namespaces/%s/leases%s%s",
-             op->session->config->namespace_name, separator, suffix);
-
+static enum op_result exchange_patiently(struct kube_op *op, const char *path, const char *body) {
     const char *message;
-    bool is_temporary, is_ready = false;
+    bool is_ready = false;
     do {
         enum op_result result = exchange(op, path, body);
         if (result != OP_OK) return result;
 
         message = kube_text(op->object, "message");
         bool is_doubtful = op->status == 403 && !is_ready && !strstr(message, "system:anonymous");
-        is_temporary = is_doubtful || op->status == 429;
+        if (!is_doubtful && op->status != 429) return OP_OK;
         is_ready = is_doubtful && is_server_ready(op);
-    } while (is_temporary && (is_ready || pause_op(op)));
+    } while (is_ready || pause_op(op));
 
+    explain_status(op, op->status, message, true);
+    return OP_FAILED;
+}
+
+/* An old server would let a renewed Lease expire, so an unknown version is refused too. */
+static enum op_result check_version(struct kube_op *op) {
+    if (op->session->config->version_checked) return OP_OK;
+    if (exchange_patiently(op, "/version", NULL) != OP_OK) return OP_FAILED;
+    if (op->status == 401 || op->status >= 500) {
+        explain_status(op, op->status, kube_text(op->object, "message"), false);
+        return OP_FAILED;
+    }
+
+    const char *node = http2_node(op->session->http);
+    const char *version = kube_text(op->object, "gitVersion");
+    if (!server_version_is_known(version)) {
+        error_set(
+            op->error, PAWL_EUNSUPPORTED, node,
+            "%s does not report its version (HTTP %d), and pawl needs Kubernetes " MIN_KUBERNETES
+            " or later; check that this is a Kubernetes API server, and allow "
+            "get on /version, as the ClusterRole system:public-info-viewer does",
+            node, op->status);
+        return OP_FAILED;
+    }
+    if (server_version_check(node, "Kubernetes", version, MIN_KUBERNETES, op->error))
+        return OP_FAILED;
+
+    op->session->config->version_checked = true;
+    return OP_OK;
+}
+
+static enum op_result request(struct kube_op *op, const char *separator, const char *suffix,
+                              const char *body) {
+    char path[160 + KUBE_NAME_SIZE];
+    snprintf(path, sizeof path, "/apis/coordination.k8s.io/v1/namespaces/%s/leases%s%s",
+             op->session->config->namespace_name, separator, suffix);
+
+    /* A read precedes the check, because the server closes an anonymous connection after one
+     * request, and the reply to the read says which permission is missing. */
+    AUTO_KUBE_OP probe = {op->session, op->deadline, op->error, .patience_ms = op->patience_ms};
+    if (body && check_version(&probe) != OP_OK) return OP_FAILED;
+
+    enum op_result result = exchange_patiently(op, path, body);
+    if (result != OP_OK) return result;
+    if ((op->status == 200 || op->status == 404) && check_version(&probe) != OP_OK)
+        return OP_FAILED;
+
+    const char *message = kube_text(op->object, "message");
     int status = op->status;
     if (status / 100 == 2 && json_object_get(op->object, "metadata") && op->date_s > 0)
         return OP_OK;
@@ -240,7 +284,7 @@ static enum op_result request(struct kube_op *op, const char *separator, const c
     bool exists = status == 422 && strstr(message, "metadata.resourceVersion");
     if (body && (exists || status == 409)) return OP_REJECTED;
 
-    explain_status(op, status, message, is_temporary);
+    explain_status(op, status, message, false);
     return body && !http2_is_rejection(status) ? OP_INDETERMINATE : OP_FAILED;
 }
 

@@ -12,6 +12,7 @@ struct blocking_config {
     char namespace_name[64];
     struct tls_options tls;
     struct password_source token_source;
+    atomic_bool version_checked;
     atomic_bool namespace_checked;
 };
 

@@ -10,6 +10,7 @@
  * socket non-blocking again. */
 #include "backends/mysql/sql.h"
 #include "base/redact.h"
+#include "base/server_version.h"
 #include "base/url_alias.h"
 #include "net/drive.h"
 #include "net/resolve.h"
@@ -328,15 +329,23 @@ static enum op_result log_in(struct blocking_session *session, char host[NI_MAXH
                    config->node);
 }
 
+/* Takes @@version, because a proxy puts a version of its own into the handshake. */
+static int check_version(const char *node, const char *version, pawl_error *error) {
+    if (strstr(version, "MariaDB"))
+        return server_version_check(node, "MariaDB", version, MIN_MARIADB, error);
+    return server_version_check(node, "MySQL", version, MIN_MYSQL, error);
+}
+
 /* FOR UPDATE makes a proxy send the statement where it sends writes. */
 enum op_result sql_check_primary(struct blocking_session *session, struct deadline deadline,
                                  pawl_error *error) {
     const char *node = session->config->node;
     if (sql_run(session, deadline, error,
-                "SELECT @@read_only, @@autocommit, 0 /*M! + 1 */ FOR UPDATE") != OP_OK)
+                "SELECT @@read_only, @@autocommit, 0 /*M! + 1 */, @@version FOR UPDATE") != OP_OK)
         return OP_FAILED;
 
-    MYSQL_ROW row = sql_next_row(session, 3);
+    MYSQL_ROW row = sql_next_row(session, 4);
+    if (row && check_version(node, row[3], error)) return OP_FAILED;
     if (!row || !url_matches("0 OFF", row[0]))
         return OP_FAIL(error, PAWL_EUNREACHABLE, node, "%s is read-only; " PRIMARY_ADVICE, node);
     session->is_mariadb = strcmp(row[2], "1") == 0; /* only MariaDB runs the comment */

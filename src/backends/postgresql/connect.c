@@ -4,6 +4,7 @@
  * file walks the host list and gives libpq one address at a time. */
 #include "backends/postgresql/errors.h"
 #include "backends/postgresql/postgresql.h"
+#include "base/server_version.h"
 #include "net/drive.h"
 #include "net/resolve.h"
 #include "os/random.h"
@@ -182,8 +183,14 @@ static enum attempt log_in(struct backend_conn *conn, const struct target *targe
     PQsetErrorVerbosity(conn->pq, PQERRORS_VERBOSE);
     enum attempt result = wait_connected(conn, deadline, error);
     PQsetErrorVerbosity(conn->pq, PQERRORS_DEFAULT);
-    if (result == CONNECTED) PQsetnonblocking(conn->pq, 1);
-    return result;
+    if (result != CONNECTED) return result;
+    PQsetnonblocking(conn->pq, 1);
+
+    /* A pooler passes this parameter on from its server. */
+    const char *version = PQparameterStatus(conn->pq, "server_version");
+    if (server_version_check(conn->node, "PostgreSQL", version, MIN_POSTGRESQL, error))
+        return GIVE_UP;
+    return CONNECTED;
 }
 
 static enum attempt try_address(struct search *search, const struct target *target,

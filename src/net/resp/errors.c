@@ -1,4 +1,5 @@
 #include "net/resp/errors.h"
+#include "base/server_version.h"
 #include <stdio.h>
 #include <string.h>
 
@@ -61,7 +62,8 @@ static const struct known_error {
     {"PAWLEXHAUSTED", PAWL_EUNSAFE, "the token range is used up"},
     {"not allowed from script", PAWL_EUNSUPPORTED,
      "the server restricts scripts; redlock:// needs INFO and TIME in them, but redis:// does not"},
-    {"unknown command", PAWL_EUNSUPPORTED, "a required command is missing; use Redis 5 or newer"},
+    {"unknown command", PAWL_EUNSUPPORTED,
+     "a required command is missing; use Redis " MIN_REDIS " or later"},
 };
 
 static bool starts_with(const char *text, const char *start) {

@@ -1,11 +1,10 @@
 #include "net/resp/handshake.h"
 #include "base/redact.h"
+#include "base/server_version.h"
 #include "net/resp/errors.h"
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
-#define MIN_REDIS_VERSION 5
 #define ROUTING_PROBES 16 /* a random choice between two servers passes once in 65,536 times */
 
 static const char *current_password(const struct resp_config *config,
@@ -97,15 +96,12 @@ static enum op_result check_server(const struct resp_config *config, const struc
     resp_info_field(info, "run_id", handshake->run_id, sizeof handshake->run_id);
     if (strspn(handshake->run_id, "0123456789abcdef") != RESP_SERVER_ID_LEN) *handshake->run_id = 0;
 
-    if (*version && atoi(version) < MIN_REDIS_VERSION)
-        error_set(error, PAWL_EUNSUPPORTED, conn->node,
-                  "%s runs Redis '%s'; pawl requires version 5 or newer", conn->node, version);
-    else if (config->requires_identity && !*handshake->run_id)
-        error_set(error, PAWL_EUNSUPPORTED, conn->node,
-                  "%s does not report run_id in INFO server, which Redlock needs; use redis://",
-                  conn->node);
-    else
-        return OP_REJECTED;
+    if (server_version_check(conn->node, "Redis", version, MIN_REDIS, error)) return OP_FAILED;
+    if (!config->requires_identity || *handshake->run_id) return OP_REJECTED;
+
+    error_set(error, PAWL_EUNSUPPORTED, conn->node,
+              "%s does not report run_id in INFO server, which Redlock needs; use redis://",
+              conn->node);
     return OP_FAILED;
 }
 
@@ -173,6 +169,11 @@ static enum op_result check_hello(const struct resp_conn *conn, const redisReply
                                   struct resp_handshake *handshake, pawl_error *error) {
     if (!handshake->knows_mode &&
         check_mode(conn, hello_field(reply, "mode"), handshake, error) == OP_FAILED)
+        return OP_FAILED;
+
+    /* A proxy that answers under its own name does not report the server's version. */
+    if (strcmp(hello_field(reply, "server"), "redis") == 0 &&
+        server_version_check(conn->node, "Redis", hello_field(reply, "version"), MIN_REDIS, error))
         return OP_FAILED;
 
     handshake->has_hello = *hello_field(reply, "role") != '\0';

@@ -1,5 +1,5 @@
 /* The handshake authenticates, selects the database and checks that the server is a supported
- * primary. Where INFO is restricted, HELLO provides the mode and the role. */
+ * primary. Where INFO is restricted, HELLO provides the version, the mode and the role. */
 #ifndef PAWL_NET_RESP_HANDSHAKE_H
 #define PAWL_NET_RESP_HANDSHAKE_H
 #include "net/resp/config.h"
@@ -29,7 +29,7 @@ struct resp_handshake {
     enum resp_role role;
     bool cluster;
     bool knows_mode;
-    bool has_hello;                           /* Redis 5 has no HELLO. */
+    bool has_hello;                           /* A proxy or a setting can hide HELLO. */
     char run_id[RESP_SERVER_ID_SIZE];         /* Changes on restart. Empty if it is hidden. */
     char replication_id[RESP_SERVER_ID_SIZE]; /* Changes on restart and on promotion. */
     bool promoted; /* The server still has the replication ID of its former primary. */

@@ -249,6 +249,6 @@ def test_timeout_errors_name_the_operation(etcd):
 
     wait_until(lambda: messages)
     assert ": cannot renew the lease: the server did not reply in time (" in messages[0]
-    with pytest.raises(Unreachable, match=r": cannot release 'n': the server did not reply in ti"):
+    with pytest.raises(Unreachable, match=r"cannot confirm the release: .* did not reply in time"):
         lock.release(wait=0.9)
     etcd.resume()

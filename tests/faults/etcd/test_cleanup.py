@@ -45,6 +45,7 @@ def test_delayed_release_does_not_end_the_next_grant(etcd, proxy, release_wait):
 # Guarantees: etcd-10
 def test_cancel_during_the_creation_of_a_lease_leaves_no_lease(etcd, proxy):
     client = Client(proxy.url)
+    client.connect()
     proxy.replies.drop = True
     lock = client.start()
     wait_until(etcd.leases)

@@ -9,7 +9,7 @@ import pytest
 import redis
 from faults.redis.common import fails
 from faults.redis.probe import OK, Probe
-from harness.libpawl import Denied, Error, Invalid, Unreachable, Unsafe, Unsupported
+from harness.libpawl import Denied, Error, Invalid, Unreachable, Unsafe
 from harness.process import reserve_port
 from harness.servers.redis import Redis, start_sentinel
 from harness.timing import wait_until
@@ -50,7 +50,7 @@ def test_replica_never_reports_busy_or_lost(server, lock):
 
 
 @pytest.mark.parametrize("options", [[], ["--rename-command", "HELLO", "HIDDEN"]],
-                         ids=["with HELLO", "without HELLO, like Redis 5"])
+                         ids=["with HELLO", "without HELLO"])
 def test_demoted_server_lists_no_holders(options):
     server = Redis(*options)
     lock = Probe(server.url).hold()
@@ -154,9 +154,8 @@ def test_connection_limit_is_reported(server):
     (b"", Unreachable, "closed the connection before the first reply (check that the server is "
                        "Redis and does not require TLS)"),
     (b"+OK\r\n+OK\r\n", Unreachable, "check that this is a Redis server"),
-    (b"$17\r\nredis_version:4\r\n\r\n$0\r\n\r\n", Unsupported, "5 or newer"),
     (b"*99999999999\r\n", Unreachable, "does not speak"),
-], ids=["protected", "HTTP", "TLS", "nothing", "OK", "Redis 4", "huge array"])
+], ids=["protected", "HTTP", "TLS", "nothing", "OK", "huge array"])
 def test_unexpected_first_reply_is_explained(reply, error, reason):
     class Handler(socketserver.StreamRequestHandler):
         def handle(self):

@@ -47,7 +47,7 @@ class Etcd(Server):
         if self._tls:
             socket.create_connection((self.host, self.port), 2).close()
             return True
-        return '"health":"true"' in self.http("/health")
+        return '"health":"true"' in self.http("/health").replace(" ", "")
 
     def http(self, path, body=None, headers={}):
         connection = http.client.HTTPConnection(self.address, timeout=2 * PATIENCE)

@@ -7,6 +7,9 @@ from pathlib import Path
 from ..process import run
 from .base import Server, find_program
 
+# The server that was chosen for the whole run overrides the choice of a test.
+_CHOSEN = os.environ.get("PAWL_TEST_MYSQL_BINDIR")
+
 
 class MySQL(Server):
     """MariaDB, or the MySQL in $PAWL_TEST_MYSQL_BINDIR. Call the object to run SQL."""
@@ -17,10 +20,10 @@ class MySQL(Server):
         super().__init__(skewed)
         common = ["--no-defaults", f"--datadir={self.data}", f"--tmpdir={self.directory}"]
         common += ["--user=root"] if os.geteuid() == 0 else []
-        directory = os.environ.get("PAWL_TEST_MYSQL_BINDIR")
+        directory = _CHOSEN or os.environ.get("PAWL_TEST_MYSQL_BINDIR")
         if directory and not Path(directory, "mariadbd").exists():
-            server = [find_program("mysqld", directory), *common, "--innodb-redo-log-capacity=8M",
-                      "--skip-performance-schema", "--loose-mysqlx=OFF"]
+            server = [find_program("mysqld", directory), *common, "--skip-performance-schema",
+                      "--loose-innodb-redo-log-capacity=8M", "--loose-mysqlx=OFF"]
             self._install = [*server, "--initialize-insecure"]
         else:
             common += ["--innodb-log-file-size=8M"]

@@ -7,6 +7,7 @@
 #include "backends/etcd/txn.h"
 #include "base/url.h"
 #include "os/clock.h"
+#include <fcntl.h>
 #include <netinet/in.h>
 #include <nghttp2/nghttp2.h>
 #include <poll.h>
@@ -354,7 +355,7 @@ static void *serve(void *data) {
     return NULL;
 }
 
-/* Opens a subscription that is pending on *ret_listener. */
+/* Opens a subscription that is pending on *ret_listener, so it skips the version check. */
 static struct backend_conn *open_subscription(int *ret_listener) {
     struct sockaddr_in address = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
     socklen_t size = sizeof address;
@@ -364,13 +365,14 @@ static struct backend_conn *open_subscription(int *ret_listener) {
     assert_int_equal(listen(listener, 1), 0);
     assert_int_equal(getsockname(listener, (struct sockaddr *)&address, &size), 0);
 
-    char text[64];
-    snprintf(text, sizeof text, "etcd://127.0.0.1:%d", ntohs(address.sin_port));
-    struct backend *backend = open_backend(text);
+    int fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
+    assert_int_equal(connect(fd, (struct sockaddr *)&address, size), 0);
+    assert_int_equal(fcntl(fd, F_SETFL, O_NONBLOCK), 0);
 
-    struct deadline deadline = {clock_after_ms(clock_now_ns(), 60000), -1};
-    struct backend_conn *conn;
-    assert_int_equal(etcd_subscribe(backend, NULL, deadline, &conn, NULL), OP_OK);
+    struct backend_conn *conn = calloc(1, sizeof *conn);
+    conn->backend = open_backend("etcd://localhost");
+    conn->http = http2_open(fd, NULL, "server:2379", false, "server:2379");
+    assert_int_equal(etcd_notify_start(conn, NULL, NULL), OP_OK);
     *ret_listener = listener;
     return conn;
 }
