@@ -7,6 +7,7 @@ base = static_library(
   'base',
   'base/abi_struct.c',
   'base/backoff.c',
+  'base/duration.c',
   'base/error.c',
   'base/heap.c',
   'base/holder_info.c',

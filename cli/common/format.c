@@ -1,64 +1,19 @@
 #include "cli/common/format.h"
+#include "base/duration.h"
 #include "os/clock.h"
-#include <ctype.h>
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>
 
-#define SECOND_MS INT64_C(1000)
-#define MINUTE_MS (60 * SECOND_MS)
-#define HOUR_MS (60 * MINUTE_MS)
-#define DAY_MS (24 * HOUR_MS)
-#define TEN_YEARS_MS (10 * 366 * DAY_MS)
-
-/* Decimal places after the ninth are ignored. */
-#define FRACTION_SCALE_MAX 1000000000
-
 struct unit {
     const char *name;
     int64_t ms;
 };
 
-/* Returns the length of a unit in milliseconds, or 0 if the unit is unknown. */
-static int64_t parse_unit(const char *text) {
-    static const struct unit units[] = {
-        {"ms", 1},        {"s", SECOND_MS}, {"", SECOND_MS},
-        {"m", MINUTE_MS}, {"h", HOUR_MS},   {"d", DAY_MS},
-    };
-    for (size_t i = 0; i < sizeof units / sizeof *units; i++)
-        if (strcmp(text, units[i].name) == 0) return units[i].ms;
-    return 0;
-}
-
 bool parse_duration(const char *text, int64_t *ret_ms) {
-    const char *cursor = text;
-    int64_t whole = 0;
-    for (; isdigit((unsigned char)*cursor); cursor++) {
-        whole = whole * 10 + (*cursor - '0');
-        if (whole > TEN_YEARS_MS) return false;
-    }
-
-    int64_t fraction = 0;
-    int64_t scale = 1;
-    if (*cursor == '.') {
-        cursor++;
-        if (!isdigit((unsigned char)*cursor)) return false;
-        for (; isdigit((unsigned char)*cursor); cursor++) {
-            if (scale >= FRACTION_SCALE_MAX) continue;
-            fraction = fraction * 10 + (*cursor - '0');
-            scale *= 10;
-        }
-    }
-
-    int64_t unit_ms = parse_unit(cursor);
-    if (cursor == text || !unit_ms || whole > TEN_YEARS_MS / unit_ms) return false;
-
-    int64_t ms = whole * unit_ms + (fraction * unit_ms + scale - 1) / scale;
-    if (ms > TEN_YEARS_MS) return false;
-    *ret_ms = ms;
-    return true;
+    return duration_parse(text, SECOND_MS, ret_ms);
 }
 
 bool parse_exit_code(const char *text, int *ret) {

@@ -8,8 +8,7 @@
 /* A buffer of this size holds the result of any format function. */
 enum { FORMAT_SIZE = 40 };
 
-/* Parses "250ms", "15s", "2m", "1h", "1d" or a number of seconds such as "1.5", and rounds up to
- * milliseconds. Returns false if the text is malformed, negative or longer than 10 years. */
+/* Like duration_parse, with seconds as the default unit. */
 bool parse_duration(const char *text, int64_t *ret_ms);
 
 /* Parses a number from 0 to 255. */

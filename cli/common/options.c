@@ -74,7 +74,7 @@ static int store_duration(const struct subcommand *subcommand, const struct opti
     int64_t ms;
     if (!parse_duration(value, &ms)) {
         snprintf(expected, sizeof expected,
-                 "a duration of %s at most, as in 250ms, 15s, 2m, 1h, 1d, or seconds",
+                 "a duration of %s at most, as in 250ms, 15s, 1h30m, 1d, or seconds",
                  spec->max ? max : "10 years");
         return value_error(subcommand, name, value, expected);
     }

@@ -10,6 +10,7 @@
 #include "backends/redlock/renew.h"
 #include "backends/redlock/scan.h"
 #include "backends/redlock/tokens.h"
+#include "base/duration.h"
 #include "module.h"
 #include "os/random.h"
 #include <stdlib.h>
@@ -47,10 +48,11 @@ static enum op_result parse_url(const struct url *url, struct backend *backend, 
     const char *quorum = url_param(url, "quorum");
     const char *timeout = url_param(url, "timeout");
     const char *durable = url_param(url, "durable");
-    int timeout_ms = 0;
+    int64_t timeout_ms = 0;
 
-    if (timeout && !parse_int(timeout, 1, URL_TIMEOUT_MAX_MS, &timeout_ms))
-        return reject_url(url, PAWL_EINVALID, "timeout must be 1 to 10000 milliseconds", error);
+    if (timeout && (!duration_parse(timeout, 1, &timeout_ms) || timeout_ms < 1 ||
+                    timeout_ms > URL_TIMEOUT_MAX_MS))
+        return reject_url(url, PAWL_EINVALID, "timeout must be from 1ms to 10s", error);
     if (durable && strcmp(durable, "yes") != 0 && strcmp(durable, "no") != 0)
         return reject_url(url, PAWL_EINVALID, "durable must be yes or no", error);
     if (resp_config_parse(url, &backend->config, error) != OP_OK) return OP_FAILED;
