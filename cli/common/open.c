@@ -150,10 +150,10 @@ static int resolve_store(const char *argument, struct config *config, const char
     bool is_profile = *argument == '@';
     if (is_profile && reject_secret("the profile", argument)) return EXIT_FAILED;
 
-    int code = is_profile ? config_read(argument + 1, config) : reveal_url(argument, ret);
+    int code = is_profile ? config_read(argument + 1, config) : 0;
     if (code) return code;
 
-    if (is_profile) *ret = config->url;
+    *ret = is_profile ? config->url : reveal_url(argument);
     code = read_piped_password(ret);
     if (code) config_free(config);
     return code;

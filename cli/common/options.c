@@ -271,24 +271,13 @@ char *display_url(const char *url) {
     return asprintf(&expanded, "file:%s", directory) < 0 ? NULL : expanded;
 }
 
-int reveal_url(const char *url, const char **ret) {
-    *ret = secrets_reveal(url);
-
-    /* A job under `pawl run` inherits PAWL_URL with its password masked. */
-    char *redacted = url_redact(*ret);
-    bool already_redacted = redacted && strcmp(redacted, *ret) == 0 && strstr(*ret, REDACTED);
-    free(redacted);
-    if (already_redacted)
-        return log_error(
-            EXIT_FAILED, NULL,
-            "cannot use the URL: its password was redacted; use a profile instead, see "
-            "pawl.conf(5)");
-
-    if (*ret != url && url != getenv("PAWL_URL") && strpbrk(*ret, "@="))
+const char *reveal_url(const char *url) {
+    const char *original = secrets_reveal(url);
+    if (original != url && url != getenv("PAWL_URL") && strpbrk(original, "@="))
         log_verbose(NULL,
                     "a password in an argument is briefly visible in ps: put it into a profile "
                     "of pawl.conf(5), and use -u @profile");
-    return 0;
+    return original;
 }
 
 /* Selects the URL from -u, PAWL_URL, the configuration or the default, in that order. */
@@ -303,8 +292,8 @@ static int select_url(const struct subcommand *subcommand, struct common_options
     common->url_is_explicit = option != NULL;
     if (url && *url != '@') {
         common->url_source = option ? "-u" : "PAWL_URL";
-        int code = reveal_url(url, &common->url);
-        return code ? code : config_read_defaults(config);
+        common->url = reveal_url(url);
+        return config_read_defaults(config);
     }
 
     const char *profile = url ? url + 1 : NULL;

@@ -91,9 +91,8 @@ int parse_options(const struct subcommand *subcommand, int argc, char **argv,
  * frees the result, which is NULL if memory is exhausted. */
 char *display_url(const char *url);
 
-/* Sets *ret to the original of a URL from the arguments or PAWL_URL (see secrets.h). Returns 0,
- * or logs an error and returns the exit code. */
-int reveal_url(const char *url, const char **ret);
+/* Returns the original of a URL from the arguments or PAWL_URL (see secrets.h). */
+const char *reveal_url(const char *url);
 
 /* Returns 0, or logs an error and returns the exit code if the argument contained a secret. */
 int reject_secret(const char *description, const char *argument);

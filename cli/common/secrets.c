@@ -40,7 +40,6 @@ static bool hide_environment(void) {
     char *redacted = url_redact(url);
     bool ok = redacted != NULL;
 
-    /* The variable stays set. Otherwise a nested pawl would silently use another service. */
     if (ok && strcmp(redacted, url) != 0)
         ok = setenv("PAWL_URL", redacted, 1) == 0 && save_and_overwrite(url, getenv("PAWL_URL"));
     free(redacted);
@@ -96,5 +95,8 @@ bool secrets_hidden_in(const char *text) {
 void secrets_execvp(char **command) {
     for (char **word = command; *word; word++)
         *word = (char *)secrets_reveal(*word);
+
+    const char *url = getenv("PAWL_URL");
+    if (url && setenv("PAWL_URL", secrets_reveal(url), 1) != 0) return;
     execvp(command[0], command);
 }

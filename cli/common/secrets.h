@@ -2,7 +2,7 @@
  *
  * An argument that is a connection string is replaced by its redacted form (redact.h), or by ***
  * if it is malformed. A ticket is replaced by *** too. The rest of the program therefore cannot
- * leak a secret into a message, a file, a server or a child's environment, wherever the user put
+ * leak a secret into a message, a file or a server, wherever the user put
  * it. A secret inside other text is not searched for. Code that opens a connection or starts a
  * command calls secrets_reveal. */
 #ifndef PAWL_CLI_COMMON_SECRETS_H
@@ -20,6 +20,7 @@ const char *secrets_reveal(const char *text);
 /* Returns true if secrets_hide removed something from this text. */
 bool secrets_hidden_in(const char *text);
 
-/* Calls execvp with the original arguments. It modifies `command`, so call it after fork. */
+/* Calls execvp with the original arguments and PAWL_URL. It modifies both, so call it after fork.
+ */
 void secrets_execvp(char **command);
 #endif

@@ -189,21 +189,11 @@ assert_no_secret() {
     assert_no_secret
 }
 
-@test "PAWL_URL is redacted for the command even when -u overrides it" {
-    export PAWL_URL=redis://app:hush-hush@127.0.0.1:1
+@test "the command gets PAWL_URL as it was exported, even when -u overrides it" {
     mkdir "$BATS_TEST_TMPDIR/other"
-    run -0 pawl run -u "file:$BATS_TEST_TMPDIR/other" n printenv PAWL_URL
-    [ "$output" = "redis://app:***@127.0.0.1:1" ]
-    PAWL_URL="postgresql:host=h password = 'hush-hush x'" run -0 pawl run -u "file:$BATS_TEST_TMPDIR/other" n printenv PAWL_URL
-    [ "$output" = "postgresql:host=h password = ***" ]
-    PAWL_URL=@profile run -0 pawl run -u "file:$BATS_TEST_TMPDIR/other" n printenv PAWL_URL
-    [ "$output" = "@profile" ]
-}
-
-@test "a redacted URL is an error and does not fall back to another service" {
-    for url in 'redis://app:***@h' 'redis://h?password=***' 'postgresql:host=h password = ***'; do
-        PAWL_URL=$url run --separate-stderr -125 pawl who n
-        assert_stderr_contains "its password was redacted; use a profile"
+    for url in redis://app:hush@127.0.0.1:1 "postgresql:host=h password = 'hush x'" redis:/a:hush@h @profile; do
+        PAWL_URL=$url run -0 pawl run -u "file:$BATS_TEST_TMPDIR/other" n printenv PAWL_URL
+        [ "$output" = "$url" ]
     done
 }
 

@@ -53,20 +53,36 @@ teardown() {
     pawl run --seal @p local true
 }
 
-@test "every child gets its arguments unchanged and a redacted environment" {
+@test "every child gets its arguments and PAWL_URL unchanged" {
     export PAWL_URL=$url
-    printf '#!/bin/sh\necho "$1" >argument; env >seen; cat /proc/$PPID/cmdline >>seen\n' >child
+    printf '#!/bin/sh\necho "$1" >argument; env >environment; cat /proc/$PPID/cmdline /proc/$PPID/environ >seen\n' >child
     chmod +x child
 
     for parent in "run n" "fence exec . --lock n --token 1 --"; do
-        rm -f argument seen
+        rm -f argument environment seen
         run pawl $parent ./child "$url"
         [ "$(cat argument)" = "$url" ]
-        grep -aFx "PAWL_URL=$redacted_url" seen
+        grep -aFx "PAWL_URL=$url" environment
         run -1 grep -a S3CRET seen
     done
     run -0 pawl run n -c "echo $url"
     [ "$output" = "$url" ]
+}
+
+@test "a nested pawl can log in with PAWL_URL" {
+    PAWL_URL=$url run -0 pawl run outer "$PAWL_BIN" run inner true
+}
+
+# Guarantees: run-15
+@test "a password from an argument or a profile is not added to the environment" {
+    printf '[p]\nurl = %s\n' "$url" >profiles
+    chmod 600 profiles
+    for source in "$url" @p; do
+        PAWL_CONFIG=$PWD/profiles run -0 pawl run -u "$source" n env
+        [[ $output != *S3CRET* ]]
+    done
+    PAWL_CONFIG=$PWD/profiles PAWL_URL=@p run -0 pawl run n env
+    [[ $output != *S3CRET* ]]
 }
 
 @test "a label is redacted before the server stores it" {
