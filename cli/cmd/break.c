@@ -79,9 +79,7 @@ static void log_holders(pawl_client *client, const struct common_options *common
     for (size_t i = 0; code == PAWL_OK && i < lock.count; i++) {
         const pawl_entry *entry = &lock.entries[i];
         if (!entry->held || !entry->pid) continue;
-        log_error(0, name, "held by %s: kill %" PRId64 "%s%s",
-                  entry->command ? entry->command : "a program", entry->pid,
-                  entry->host ? " on " : "", entry->host ? entry->host : "");
+        log_error(0, name, "held by %s; kill that process", listing_describe(entry, true).text);
     }
 
     listing_free(&lock);

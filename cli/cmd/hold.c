@@ -175,12 +175,17 @@ static void handle_failure(struct hold *hold, int code, const char *text) {
     bool conflict = code == PAWL_EBUSY || code == PAWL_ETIMEOUT;
     int exit_status = conflict && hold->options.conflict_code >= 0 ? hold->options.conflict_code
                                                                    : exit_code(code);
-    hold->run_result.outcome = OUTCOME_NOT_ACQUIRED;
-    hold->run_result.code = code;
-    emit_event(hold, "failed", code, text);
-    if (!conflict || log_settings.verbose || (isatty(2) && !log_settings.quiet))
-        log_error(exit_status, hold->name, "%s", text);
-    finish(hold, exit_status, "%s", text);
+    struct run_result *result = &hold->run_result;
+    result->outcome = OUTCOME_NOT_ACQUIRED;
+    result->code = code;
+    result->waited_ms = (clock_now_ns() - hold->start_ns) / NS_PER_MS;
+    snprintf(result->text, sizeof result->text, "%s", text);
+    if (conflict) progress_describe_holder(hold->client, &hold->options, result);
+
+    emit_event(hold, "failed", code, result->text);
+    if (!conflict || log_settings.verbose || !log_settings.quiet)
+        log_error(exit_status, hold->name, "%s", result->text);
+    finish(hold, exit_status, "%s", result->text);
 }
 
 static void handle_loss(struct hold *hold, int reason, const char *text) {

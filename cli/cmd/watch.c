@@ -36,24 +36,17 @@ struct watch {
     const char *url;
     bool reachable;
     struct listing lock;
-    char *description; /* the state that was printed last */
+    char *description; /* the last state, without ages, to detect changes */
 };
 
-static void describe_entry(FILE *out, const pawl_entry *entry) {
-    const char *unnamed = entry->pid ? "a program" : "another program";
-    if (entry->detached) fputs("a ticket from ", out);
-    print_escaped(out, entry->command ? entry->command : unnamed);
-    if (entry->pid || entry->user || entry->host || entry->label) {
-        fputs(" (", out);
-        listing_print_process(out, entry);
-        fputc(')', out);
-    }
+static void describe_entry(FILE *out, const pawl_entry *entry, bool with_age) {
+    print_escaped(out, listing_describe(entry, with_age).text);
     if (entry->held && entry->position) fprintf(out, ", slot %d", entry->position);
     if (entry->token) fprintf(out, ", token %" PRId64, entry->token);
 }
 
-/* Returns the state as text, which is also used to detect changes. The caller frees it. */
-static char *describe_lock(const struct watch *watch) {
+/* Returns the state as text. The caller frees it. */
+static char *describe_lock(const struct watch *watch, bool with_age) {
     if (!watch->reachable) return strdup("unknown: the service is unreachable");
 
     char *text = NULL;
@@ -73,7 +66,7 @@ static char *describe_lock(const struct watch *watch) {
             fputs("; waiting: ", out);
         else if (i > 0)
             fputs(", ", out);
-        describe_entry(out, &watch->lock.entries[i]);
+        describe_entry(out, &watch->lock.entries[i], with_age);
     }
     if (summarize) fprintf(out, "; %zu waiting", waiters);
 
@@ -93,7 +86,10 @@ static void print_state(const struct watch *watch) {
     format_clock(now_ms, when, sizeof when);
     printf("%s  ", when);
     print_escaped(stdout, watch->name);
-    printf(" %s\n", watch->description);
+
+    char *with_ages = describe_lock(watch, true);
+    printf(" %s\n", with_ages ? with_ages : watch->description);
+    free(with_ages);
 }
 
 static int poll_lock(struct watch *watch, pawl_client *client, int64_t interval_ms) {
@@ -105,7 +101,7 @@ static int poll_lock(struct watch *watch, pawl_client *client, int64_t interval_
         if (code && watch->reachable) log_pawl_error(watch->name, &error);
         watch->reachable = code == PAWL_OK;
 
-        char *description = describe_lock(watch);
+        char *description = describe_lock(watch, false);
         if (!description) return log_error(EXIT_FAILED, watch->name, "out of memory");
         bool changed = !watch->description || strcmp(description, watch->description) != 0;
         free(watch->description);

@@ -21,28 +21,22 @@ static const char usage[] =
     "Exit: 0 held; 1 no holder found; 119 unsafe or unsupported; 120 unreachable or denied;\n"
     "125 failed.\n";
 
-enum { NAME_WIDTH = 26, HOLDER_WIDTH = 14, WAITER_WIDTH = 11 };
+enum { NAME_WIDTH = 26 };
 
 static void print_padding(const char *text, int width) {
     int padding = width - (int)strlen(text);
     printf("%*s ", padding > 0 ? padding : 0, "");
 }
 
-static void print_program(const pawl_entry *entry, int width) {
-    bool identified = entry->pid || entry->user || entry->host;
-    const char *command = entry->command;
-    if (!command) command = identified || !entry->held ? "a program" : "another program";
-
-    print_escaped(stdout, command);
-    if (identified || entry->label) print_padding(command, width);
-    listing_print_process(stdout, entry);
+static void print_program(const pawl_entry *entry, bool with_age) {
+    print_escaped(stdout, listing_describe(entry, with_age).text);
     if (entry->shared) fputs(" (shared)", stdout);
 }
 
 static void print_holder(const pawl_entry *entry, int64_t now_ms) {
     char when[FORMAT_SIZE], duration[FORMAT_SIZE];
-    fputs(entry->detached ? "  detached  by " : "  held by   ", stdout);
-    print_program(entry, HOLDER_WIDTH);
+    fputs("  held by   ", stdout);
+    print_program(entry, false);
     fputc('\n', stdout);
     const char *unless = entry->detached ? "unless adopted" : "unless renewed";
     bool expires = entry->remaining_ms > 0;
@@ -60,14 +54,9 @@ static void print_holder(const pawl_entry *entry, int64_t now_ms) {
     if (entry->token) printf("  token     %" PRId64 "\n", entry->token);
 }
 
-static void print_waiter(const pawl_entry *entry, bool first, int position_width, int64_t now_ms) {
-    char duration[FORMAT_SIZE];
+static void print_waiter(const pawl_entry *entry, bool first, int position_width) {
     printf("  %-8s  %-*d  ", first ? "waiting" : "", position_width, entry->position);
-    print_program(entry, WAITER_WIDTH);
-    if (entry->since_ms) {
-        format_duration(now_ms - entry->since_ms, duration, sizeof duration);
-        printf("  %s", duration);
-    }
+    print_program(entry, true);
     fputc('\n', stdout);
 }
 
@@ -97,7 +86,7 @@ static void print_lock(const struct listing *lock, const char *name, const char 
         if (lock->entries[i].held)
             print_holder(&lock->entries[i], now_ms);
         else
-            print_waiter(&lock->entries[i], i == holders, position_width, now_ms);
+            print_waiter(&lock->entries[i], i == holders, position_width);
     }
 }
 

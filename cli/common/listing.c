@@ -1,7 +1,8 @@
 #include "cli/common/listing.h"
+#include "base/holder_info.h"
 #include "cli/common/lock_name.h"
+#include "os/clock.h"
 #include "pawl_private.h"
-#include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -217,26 +218,16 @@ bool listing_is_complete(const char *url) {
     return strcmp(backend_of_url(url), "file") != 0;
 }
 
-void listing_print_process(FILE *file, const pawl_entry *entry) {
-    const char *separator = "";
-    if (entry->pid) {
-        fprintf(file, "pid %" PRId64, entry->pid);
-        separator = ", ";
-    }
+struct description listing_describe(const pawl_entry *entry, bool with_age) {
+    struct description description;
+    holder_info_format(entry, description.text, sizeof description.text);
+    if (!with_age || !entry->since_ms) return description;
 
-    if (entry->user || entry->host) {
-        fputs(separator, file);
-        if (entry->user) print_escaped(file, entry->user);
-        if (entry->user && entry->host) fputc('@', file);
-        if (entry->host) print_escaped(file, entry->host);
-        separator = ", ";
-    }
-
-    if (entry->label) {
-        fprintf(file, "%s\"", separator);
-        print_escaped(file, entry->label);
-        fputc('"', file);
-    }
+    char age[FORMAT_SIZE];
+    size_t used = strlen(description.text);
+    format_duration(clock_wall_us() / 1000 - entry->since_ms, age, sizeof age);
+    snprintf(description.text + used, sizeof description.text - used, " for %s", age);
+    return description;
 }
 
 static json_t *entry_to_json(const pawl_entry *entry) {

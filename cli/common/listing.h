@@ -43,8 +43,13 @@ size_t listing_count_holders(const struct listing *lock);
  * the other users of a path. */
 bool listing_is_complete(const char *url);
 
-/* Prints the known parts of `pid 4711, ana@web1, "label"`. */
-void listing_print_process(FILE *file, const pawl_entry *entry);
+struct description {
+    char text[400];
+};
+
+/* Describes a holder or waiter, as in `backup (pid 4711, ana@web1, "label") for 12 s`. The age
+ * needs `with_age`, and a service that knows it. The text is not escaped. */
+struct description listing_describe(const pawl_entry *entry, bool with_age);
 
 /* Prints one lock as a line of JSON. `lock` is NULL if its state is unknown. The time is omitted if
  * `time_ms` is 0. */

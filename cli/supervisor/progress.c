@@ -22,12 +22,13 @@ enum {
 
 struct progress {
     pawl_client *client;
-    struct run *run;
+    const struct run_options *options;
+    struct run *run; /* only for the thread */
     int stop_fd;
     pthread_t thread;
-    int64_t own_pid;
+    int64_t own_pid;  /* -1 after the wait */
     int64_t position; /* position in the queue, or 0 if unknown */
-    char holder[256]; /* describes the first holder */
+    char holder[500]; /* describes the first holder */
     int holders;
     int64_t start_ns;
     int64_t outage_logged_ns; /* when the last outage was logged */
@@ -43,34 +44,18 @@ static const char *ordinal_suffix(int64_t n) {
 }
 
 static void collect_entry(struct progress *progress, const pawl_entry *entry) {
-    char since[40] = "", user_host[104] = "";
     if (!entry->held && entry->pid == progress->own_pid && entry->position)
         progress->position = entry->position;
 
     /* A set holds its earlier names while it waits. */
-    if (progress->run->options.also.count && entry->pid == progress->own_pid) return;
+    if (progress->options->also.count && entry->pid == progress->own_pid) return;
     if (entry->position || progress->holders++) return;
 
-    if (entry->since_ms) {
-        char duration[32];
-        int64_t ms = clock_wall_us() / 1000 - entry->since_ms;
-        format_duration(ms < 1000 ? max_i64(ms, 0) : ms / 1000 * 1000, duration, sizeof duration);
-        snprintf(since, sizeof since, " for %s", duration);
-    }
-
-    if (entry->user)
-        snprintf(user_host, sizeof user_host, ", %.32s@%.64s", entry->user,
-                 entry->host ? entry->host : "?");
-    if (entry->command || entry->pid)
-        snprintf(progress->holder, sizeof progress->holder, "held by %s%.48s (pid %lld%s)%s",
-                 entry->detached ? "a ticket from " : "",
-                 entry->command ? entry->command : "a program", (long long)entry->pid, user_host,
-                 since);
-    else if (entry->remaining_ms > 0)
-        snprintf(progress->holder, sizeof progress->holder, "held by another program (%lld s left)",
-                 (long long)entry->remaining_ms / 1000);
-    else
-        snprintf(progress->holder, sizeof progress->holder, "held by another program");
+    char left[FORMAT_SIZE] = "";
+    if (!entry->pid && entry->remaining_ms > 0)
+        snprintf(left, sizeof left, " (%lld s left)", (long long)entry->remaining_ms / 1000);
+    snprintf(progress->holder, sizeof progress->holder, "held by %s%s",
+             listing_describe(entry, true).text, left);
 }
 
 static int find_turn(const pawl_entry *entry, void *data) {
@@ -81,7 +66,7 @@ static int find_turn(const pawl_entry *entry, void *data) {
 
 /* Reads only the queue, because listing each holder would take one request per slot. */
 static int inspect_semaphore(struct progress *progress, pawl_error *error) {
-    const struct run_options *options = &progress->run->options;
+    const struct run_options *options = progress->options;
     char buffer[PATH_MAX];
 
     snprintf(progress->holder, sizeof progress->holder, "all %d slots are held",
@@ -90,24 +75,28 @@ static int inspect_semaphore(struct progress *progress, pawl_error *error) {
                         INSPECT_TIMEOUT_MS, find_turn, progress, error);
 }
 
+static int inspect_name(struct progress *progress, const char *name, pawl_error *error) {
+    struct listing lock = {0};
+    int code = listing_fetch(progress->client, name, INSPECT_TIMEOUT_MS, &lock, error);
+    for (size_t i = 0; i < lock.count; i++)
+        collect_entry(progress, &lock.entries[i]);
+    listing_free(&lock);
+
+    size_t used = strlen(progress->holder);
+    if (used && progress->options->also.count)
+        snprintf(progress->holder + used, sizeof progress->holder - used, " ('%.60s')", name);
+    return code;
+}
+
 /* Inspects the names until it finds one that another process holds. */
 static int inspect_holders(struct progress *progress, pawl_error *error) {
-    const struct run_options *options = &progress->run->options;
+    const struct run_options *options = progress->options;
     int code = PAWL_OK;
     if (options->slots > 1) return inspect_semaphore(progress, error);
 
     for (int i = 0; !code && !progress->holders && i < grant_count_names(options); i++) {
         char buffer[PATH_MAX];
-        const char *name = grant_name(options, 0, i, buffer);
-        struct listing lock = {0};
-        code = listing_fetch(progress->client, name, INSPECT_TIMEOUT_MS, &lock, error);
-        for (size_t j = 0; j < lock.count; j++)
-            collect_entry(progress, &lock.entries[j]);
-        listing_free(&lock);
-
-        size_t used = strlen(progress->holder);
-        if (used && options->also.count)
-            snprintf(progress->holder + used, sizeof progress->holder - used, " ('%.60s')", name);
+        code = inspect_name(progress, grant_name(options, 0, i, buffer), error);
     }
     return code;
 }
@@ -121,7 +110,7 @@ static void publish_status(struct run_shared *shared, const char *text) {
 /* Updates the status text and returns the delay until the next update. Without a terminal, an
  * unreachable service is reported by log_outage instead. */
 static int update_status(struct progress *progress) {
-    char text[320], position[32] = "", more[32] = "";
+    char text[sizeof progress->run->shared->status_text], position[32] = "", more[32] = "";
     pawl_error error = PAWL_ERROR_INIT;
     progress->position = progress->holders = 0;
     *progress->holder = 0;
@@ -143,16 +132,33 @@ static int update_status(struct progress *progress) {
     return report_status_interval_ms(progress->run);
 }
 
-void progress_describe_holder(pawl_client *client, struct run *run, int code) {
-    char waited[32];
-    struct run_result *result = &run->shared->result;
-    struct progress progress = {.client = client, .run = run, .own_pid = run->frontend};
-    if (!report_prints_conflicts(run) && run->receipt_fd < 0) return;
+/* Returns the name that was busy, or NULL if no single name was. The error of a set starts with
+ * that name. A set can also time out on free names, and must not blame the holder of a later one.
+ */
+static const char *find_busy_name(const struct run_options *options, const char *message,
+                                  char buffer[PATH_MAX]) {
+    if (options->slots > 1) return NULL;
+    if (!options->also.count) return options->name;
 
+    for (int i = 0; i < grant_count_names(options); i++) {
+        char prefix[PATH_MAX + 8];
+        const char *name = grant_name(options, 0, i, buffer);
+        snprintf(prefix, sizeof prefix, "'%s': ", name);
+        if (strncmp(message, prefix, strlen(prefix)) == 0) return name;
+    }
+    return NULL;
+}
+
+void progress_describe_holder(pawl_client *client, const struct run_options *options,
+                              struct run_result *result) {
+    char waited[FORMAT_SIZE], buffer[PATH_MAX];
+    struct progress progress = {.client = client, .options = options, .own_pid = -1};
     pawl_error error = PAWL_ERROR_INIT;
-    if (inspect_holders(&progress, &error) || !*progress.holder) return;
+    const char *name = find_busy_name(options, result->text, buffer);
+    if (!name || inspect_name(&progress, name, &error) || !*progress.holder) return;
+
     format_duration(result->waited_ms, waited, sizeof waited);
-    if (code == PAWL_EBUSY)
+    if (result->code == PAWL_EBUSY)
         snprintf(result->text, sizeof result->text, "busy, %s", progress.holder);
     else
         snprintf(result->text, sizeof result->text, "waited %s, %s", waited, progress.holder);
@@ -162,16 +168,9 @@ static int append_successor(const pawl_entry *entry, void *data) {
     struct run_result *result = data;
     size_t used = strlen(result->text);
     if (entry->position || entry->token == result->token) return 0;
-    if (!entry->command && !entry->pid) {
-        snprintf(result->text + used, sizeof result->text - used, "; now held by another program");
-        return 1;
-    }
 
-    snprintf(
-        result->text + used, sizeof result->text - used, "; now held by %s (pid %lld, %s@%s%s%s%s)",
-        entry->command ? entry->command : "a program", (long long)entry->pid,
-        entry->user ? entry->user : "?", entry->host ? entry->host : "?",
-        entry->label ? ", \"" : "", entry->label ? entry->label : "", entry->label ? "\"" : "");
+    snprintf(result->text + used, sizeof result->text - used, "; now held by %s",
+             listing_describe(entry, true).text);
     return 1;
 }
 
@@ -223,8 +222,11 @@ struct progress *progress_start(pawl_client *client, struct run *run) {
     struct progress *progress = calloc(1, sizeof *progress);
     if (!progress) return NULL;
 
-    *progress = (struct progress){
-        .client = client, .run = run, .own_pid = run->frontend, .start_ns = clock_now_ns()};
+    *progress = (struct progress){.client = client,
+                                  .options = &run->options,
+                                  .run = run,
+                                  .own_pid = run->frontend,
+                                  .start_ns = clock_now_ns()};
     progress->stop_fd = poller_open_wakeup();
     if (progress->stop_fd >= 0 &&
         pthread_create(&progress->thread, NULL, progress_thread, progress) == 0)

@@ -120,10 +120,12 @@ static const char *command_name(const struct run *run) {
     return slash && slash[1] ? slash + 1 : run->options.command[0];
 }
 
-/* Cron would mail every message. With --once-per, a conflict can mean that nobody runs the job. */
-bool report_prints_conflicts(const struct run *run) {
+/* Cron would mail every run that -n skips. With --once-per, a conflict can mean that nobody runs
+ * the job. */
+bool report_prints_conflict(const struct run *run, int code) {
     if (log_settings.verbose) return true;
-    return !log_settings.quiet && (run->stderr_terminal || run->options.period_ms);
+    if (log_settings.quiet) return false;
+    return code != PAWL_EBUSY || run->stderr_terminal || run->options.period_ms;
 }
 
 static int report_not_acquired(const struct run *run, const struct run_result *result) {
@@ -131,7 +133,7 @@ static int report_not_acquired(const struct run *run, const struct run_result *r
     bool is_conflict = code == EXIT_BUSY || code == EXIT_TIMEOUT || code == EXIT_SKIPPED;
     if (!is_conflict) return log_error(code, run->options.name, "%s", result->text);
 
-    if (report_prints_conflicts(run)) {
+    if (report_prints_conflict(run, result->code)) {
         if (*result->period.id && code != EXIT_SKIPPED)
             log_error(code, run->options.name, "skipped in the period %s: %s", result->period.id,
                       result->text);

@@ -132,7 +132,7 @@ struct run_shared {
 
     _Atomic int status_shown;        /* the status line is visible on the terminal */
     _Atomic unsigned status_version; /* odd while status_text is being written */
-    char status_text[320];           /* the queue position and the current holder */
+    char status_text[576];           /* the queue position and the current holder */
 
     struct run_result result; /* complete in PHASE_DONE */
 };
@@ -270,8 +270,8 @@ int report_result(const struct run *run, const struct run_result *result);
 /* For --repeat, whose exit status does not show that a run has failed. */
 void report_failed_run(const struct run *, const struct run_result *, int pause_ms);
 
-/* Returns whether a busy lock, a timeout and a skipped start are logged. */
-bool report_prints_conflicts(const struct run *run);
+/* Returns whether PAWL_EBUSY, PAWL_ETIMEOUT or PAWL_ESKIPPED is logged. */
+bool report_prints_conflict(const struct run *run, int code);
 
 /* Warns that pawl is waiting for a process that it cannot kill. */
 void report_survivor(const struct run *run, pid_t pid);
@@ -312,8 +312,9 @@ struct progress *progress_start(pawl_client *client, struct run *run);
 void progress_stop(struct progress *progress); /* accepts NULL */
 
 /* Sets the result text to, for example, "busy, held by backup.sh (pid 4711, root@db1) for 12 s".
- * Sends no request if the text would be neither printed nor recorded. */
-void progress_describe_holder(pawl_client *client, struct run *run, int code);
+ * Keeps the library's message if it finds no holder. */
+void progress_describe_holder(pawl_client *client, const struct run_options *options,
+                              struct run_result *result);
 
 /* Appends the new holder to the result text if the lock was revoked. */
 void progress_describe_successor(pawl_client *client, const struct run *run);

@@ -142,8 +142,10 @@ static void set_not_acquired(struct supervisor *self, int code, const pawl_error
     result->code = code;
     snprintf(result->text, sizeof result->text, "%s",
              *error->message ? error->message : pawl_strerror(code));
-    if (code == PAWL_EBUSY || code == PAWL_ETIMEOUT)
-        progress_describe_holder(self->client, self->run, code);
+
+    bool text_is_used = report_prints_conflict(self->run, code) || self->run->receipt_fd >= 0;
+    if ((code == PAWL_EBUSY || code == PAWL_ETIMEOUT) && text_is_used)
+        progress_describe_holder(self->client, &self->run->options, result);
     if (code == PAWL_ECANCELLED) set_cancelled(self, read_frontend(self));
 }
 

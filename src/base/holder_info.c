@@ -109,17 +109,34 @@ static void replace_unprintable(char *text) {
     }
 }
 
+void holder_info_format(const pawl_entry *entry, char *ret, size_t size) {
+    /* Each known detail starts with a separator, and the first separator is skipped. */
+    char pid[32] = "", origin[HOLDER_INFO_SIZE] = "", label[HOLDER_INFO_SIZE] = "";
+    if (entry->pid) snprintf(pid, sizeof pid, ", pid %lld", (long long)entry->pid);
+    if (entry->user && entry->host)
+        snprintf(origin, sizeof origin, ", %s@%s", entry->user, entry->host);
+    else if (entry->user || entry->host)
+        snprintf(origin, sizeof origin, ", %s", entry->user ? entry->user : entry->host);
+    if (entry->label) snprintf(label, sizeof label, ", \"%s\"", entry->label);
+
+    char details[sizeof pid + sizeof origin + sizeof label];
+    snprintf(details, sizeof details, "%s%s%s", pid, origin, label);
+
+    const char *ticket = entry->detached ? "a ticket from " : "";
+    const char *unnamed = entry->pid ? "a program" : UNKNOWN_HOLDER;
+    const char *command = entry->command ? entry->command : unnamed;
+    if (*details)
+        snprintf(ret, size, "%s%s (%s)", ticket, command, details + strlen(", "));
+    else
+        snprintf(ret, size, "%s%s", ticket, command);
+}
+
 void holder_info_describe(const char *text, char *ret, size_t size) {
     struct holder_info holder_info;
     pawl_entry entry = {.size = sizeof entry};
     holder_info_parse(text, &holder_info, &entry);
-    if (!entry.command && !entry.pid)
-        snprintf(ret, size, UNKNOWN_HOLDER);
-    else
-        snprintf(ret, size, "%s%s (pid %lld, %s%s%s)", entry.detached ? "a ticket from " : "",
-                 entry.command ? entry.command : "a program", (long long)entry.pid,
-                 entry.user ? entry.user : "", entry.user ? "@" : "",
-                 entry.host ? entry.host : "?");
+    entry.label = NULL; /* errors and fences have no room for it */
+    holder_info_format(&entry, ret, size);
     replace_unprintable(ret);
     holder_info_free(&holder_info);
 }

@@ -40,8 +40,11 @@ struct holder_info {
 void holder_info_parse(const char *text, struct holder_info *ret, pawl_entry *entry);
 void holder_info_free(struct holder_info *holder_info);
 
-/* Formats holder info as "backup (pid 4711, ana@web1)", or as "another program" if it is
- * unknown. */
+/* Formats the known parts of `backup (pid 4711, ana@web1, "label")`, or "another program". The
+ * result can contain control characters. */
+void holder_info_format(const pawl_entry *entry, char *ret, size_t size);
+
+/* Formats holder info in the same way, without the label and with '?' for unprintable bytes. */
 void holder_info_describe(const char *text, char *ret, size_t size);
 
 /* Sets error->holder to the same description, or to "" if the holder is unknown. */

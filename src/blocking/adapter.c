@@ -514,6 +514,7 @@ static void list_lease(const struct lease_record *lease, void *data) {
         .name = lease->name,
         .holder_info = lease->holder_info,
         .token = lease->token,
+        .since_ms = lease->since_ms,
         .remaining_ms = lease->ttl_ms,
     };
     if (listing->callback && !listing->callback(&record, listing->data)) listing->callback = NULL;

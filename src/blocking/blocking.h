@@ -44,6 +44,7 @@ struct lease_record {
     /* In a request, the duration that is wanted: 1 to FIXED_MAX_MS. In a result, a time for which
      * the lease certainly lasts, counted from the start of the operation. */
     int64_t ttl_ms;
+    int64_t since_ms; /* in a listing: the Unix time of the grant, or 0 if unknown */
 
     /* These are not stored. */
     const char *later_names; /* for acquire; see struct call */

@@ -41,7 +41,7 @@ watch() {
     code=0
     wait "$pid" || code=$?
     [ "$code" = 122 ]
-    grep -qE 'this client as the holder; now held by pawl \(pid [0-9]+, .*@.*, "since noon"\); sh \(pid' stderr
+    grep -qE 'this client as the holder; now held by pawl \(pid [0-9]+, .*@.*, "since noon"\) for [^;]+; sh \(pid' stderr
 }
 
 @test "break sets a default label that explains why the lock is still held" {
@@ -73,7 +73,7 @@ watch() {
     start -u file:locks n sh -c 'touch up; exec sleep 600'
     run --separate-stderr -119 pawl break -u file:locks n
     assert_stderr_contains "pawl: n: the file backend cannot break locks"
-    assert_stderr_contains "pawl: n: held by sh: kill $pid on $(hostname)"
+    assert_stderr_contains "pawl: n: held by sh (pid $pid, $(id -un)@$(hostname)) for "
     run -0 pawl who -q -u file:locks n
     run --separate-stderr -125 pawl break
     assert_stderr_contains "NAME is missing"

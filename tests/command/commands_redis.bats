@@ -26,7 +26,7 @@ teardown() {
     handle=$(pawl hold -d -t 100s --label 'deep sea' n)
     run -0 pawl who n
     [[ ${lines[0]} =~ ^"n "\ +"redis+unix://:***@$socket"$ ]]
-    [[ ${lines[1]} == "  held by   pawl "*"pid ${handle%-*}, "*'"deep sea"' ]]
+    [[ ${lines[1]} == "  held by   pawl "*"pid ${handle%-*}, "*'"deep sea")' ]]
     [[ ${lines[2]} =~ ^"  since     ".*" ago, "[0-9]+\.[0-9]" s left unless renewed"$ ]]
     run -0 pawl who --json n
     jq -e '.holders[0].left_ms | . > 50000 and . <= 100000' <<<"$output"

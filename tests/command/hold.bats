@@ -66,10 +66,10 @@ EOF
 @test "hold exits with 123, 124 or the code of -E if the lock is busy" {
     start_hold n --label 'deep sea'
     next_event held
-    run --separate-stderr -123 pawl hold -n n < <(:)
+    run --separate-stderr -123 pawl hold -q -n n < <(:)
     jq -e '.event == "failed" and .code == "busy" and (.text | test("held by pawl \\(pid [0-9]+, "))' <<<"$output"
     [ -z "$stderr" ]
-    run --separate-stderr -123 pawl hold --nb -v n < <(:)
+    run --separate-stderr -123 pawl hold --nb n < <(:)
     assert_stderr_contains "pawl: n: busy, held by pawl (pid $pid"
     run -123 pawl hold -w 0 n < <(:)
     run -7 pawl hold -n -E 7 n < <(:)

@@ -406,3 +406,10 @@ hold_until_finish() {
     touch finish
     wait "${pids[1]}"
 }
+
+@test "who shows when the lock was acquired" {
+    before=$(date +%s)
+    run --separate-stderr -0 pawl run aged "$PAWL_BIN" who --json aged
+    since=$(date +%s -d "$(jq -r '.holders[0].since' <<<"$output")")
+    ((before <= since && since <= $(date +%s)))
+}

@@ -248,3 +248,10 @@ fails() {
     sql 'SET GLOBAL innodb_flush_log_at_trx_commit = 1, sync_binlog = 0'
     assert_doctor_finds "the binary log is not flushed" "M02 warning"
 }
+
+@test "who shows when the lock was acquired" {
+    before=$(date +%s)
+    run --separate-stderr -0 pawl run aged "$PAWL_BIN" who --json aged
+    since=$(date +%s -d "$(jq -r '.holders[0].since' <<<"$output")")
+    ((before <= since && since <= $(date +%s)))
+}

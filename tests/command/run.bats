@@ -163,7 +163,7 @@ release_holder() { touch free; wait "$pid"; pid=; }
 }
 
 # Guarantees: run-1
-@test "a busy lock exits quietly with 123, 124 or the code of -E" {
+@test "a busy lock exits with 123, 124 or the code of -E, and a timeout names the holder" {
     start_holder n
     for flag in -n --nb --nonblock --nonblocking --nowait; do
         run --separate-stderr -123 pawl run $flag n touch ran
@@ -171,6 +171,9 @@ release_holder() { touch free; wait "$pid"; pid=; }
     done
     for flag in "-w 0.1" "--wait 50ms" "--timeout=0.1s"; do
         run --separate-stderr -124 pawl run $flag n touch ran
+        [ "${#stderr_lines[@]}" = 1 ]
+        assert_stderr_contains "held by sh (pid "
+        run --separate-stderr -124 pawl run -q $flag n touch ran
         [ -z "$stderr" ]
     done
     run -9 pawl run -n -E 9 n touch ran
@@ -184,6 +187,15 @@ release_holder() { touch free; wait "$pid"; pid=; }
     release_holder
     run -0 pawl run -n -E 9 n true
     run -5 pawl run -E 9 n sh -c 'exit 5'
+}
+
+@test "a timeout shows the holder's host, label and age, also for a uid without a name" {
+    mkdir nameless
+    export PAWL_URL=file:$PWD/nameless
+    for waiter in "run -w 0.1 n true" "run -w 0.1 --also n a true" "hold -w 0.1 n" "hold -d -w 0.1 --also n a"; do
+        run --separate-stderr -124 unshare --map-user=54321 "$PAWL" run --label why n "$PATIENT_PAWL" $waiter </dev/null
+        [[ $stderr == *"waited "*", held by "*" (pid "*", $(hostname), \"why\") for "* ]]
+    done
 }
 
 @test "on a terminal, a busy lock prints one line that names the holder" {

@@ -89,3 +89,18 @@ def test_first_status_message_names_the_holder_even_if_the_server_is_slow():
                         stderr=subprocess.PIPE, text=True)
     message = next(line for line in waiter.stderr if "n: waiting " in line)
     assert f"(pid {os.getpid()}," in message
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("subcommand, job", [("run", ["true"]), ("hold", [])])
+def test_set_that_runs_out_of_time_blames_no_holder(subcommand, job):
+    server = Redis()
+    proxy = Proxy(server)
+    proxy.replies.delay = 0.1
+    server("SET", "pawl:z", "the set never gets as far as this name")
+    also = [f"--also=item{i}" for i in range(100)]
+
+    output = pawl(subcommand, "-u", proxy.url, "-w", "1s", *also, "z", *job, status=124,
+                  input=None, stdin=subprocess.DEVNULL)
+    assert "pawl: z: timed out after acquiring" in output
+    assert "held by" not in output

@@ -12,7 +12,7 @@ teardown() { redis-cli -p "$PAWL_TEST_REDIS_PORT" FLUSHALL; }
     ticket=$(pawl hold --hand-over 1h n)
     run -123 pawl run -n n -- true
     run -0 pawl who n
-    [[ $output == *"detached  by"*"left unless adopted"* ]]
+    [[ $output == *"held by   a ticket from"*"left unless adopted"* ]]
     reserved=$(pawl who --json n | jq -er '.holders[0] | select(.detached) | .token')
 
     run -125 pawl run --ticket "$ticket" other -- true

@@ -57,7 +57,7 @@ has_waiters() { pawl who --json "$1" | jq -e ".waiting | length == $2"; }
     run -0 pawl who n
     pid=${handles[0]%-*} token=$(pawl who --json n | jq -r '.holders[0].token')
     [[ ${lines[0]} =~ ^"n "\ +"file:$BATS_TEST_TMPDIR/locks"$ ]]
-    [[ ${lines[1]} =~ ^"  held by   pawl "\ +"pid $pid, $(id -un)@$(hostname), \"nightly backup\""$ ]]
+    [[ ${lines[1]} =~ ^"  held by   pawl (pid $pid, $(id -un)@$(hostname), \"nightly backup\")"$ ]]
     [[ ${lines[2]} =~ ^"  since     "[0-9]{2}:[0-9]{2}:[0-9]{2}\ +[0-9]+" "(ms|s)" ago"$ ]]
     [ "${lines[3]}" = "  token     $token" ]
     [ "${#lines[@]}" = 4 ]

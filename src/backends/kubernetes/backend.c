@@ -352,6 +352,7 @@ static void report_if_held(const struct kube_lease *lease, const char *name, int
         .holder_info = lease->holder_info,
         .token = lease->is_foreign ? 0 : lease->last_token,
         .ttl_ms = max_i64((left_s - 1) * 1000, 1),
+        .since_ms = lease->acquired_s * 1000,
     };
     strcpy(record.owner, lease->owner);
     callback(&record, data);

@@ -49,6 +49,7 @@ static bool next_lease(struct blocking_session *session, struct lease_record *re
                                  .holder_info = row[1],
                                  .token = strtoull(row[3], NULL, 10),
                                  .ttl_ms = atoll(row[4])};
+    ret->since_ms = (int64_t)(ret->token / 1000); /* a token is the time of its grant */
     snprintf(ret->owner, sizeof ret->owner, "%s", row[2]);
     return true;
 }

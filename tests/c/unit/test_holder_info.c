@@ -85,7 +85,7 @@ static void test_description_shows_the_known_fields(void **data) {
     holder_info_describe("host=web1&pid=4711&command=backup", description, sizeof description);
     assert_string_equal(description, "backup (pid 4711, web1)");
     holder_info_describe("pid=4711", description, sizeof description);
-    assert_string_equal(description, "a program (pid 4711, ?)");
+    assert_string_equal(description, "a program (pid 4711)");
 
     holder_info_describe("host=web1&pid=4711&user=ana&command=backup", description, 10);
     assert_string_equal(description, "backup (p");
