@@ -211,8 +211,8 @@ const luaRefusals = "local key = table.remove(KEYS) " +
 	"if tonumber(token) < tonumber(current or 0) then " +
 	"local raiser = origin and service ~= '' and service ~= origin " +
 	"and 'another lock service (' .. origin .. ')' or 'a later holder' " +
-	"return refuse('stale', raiser .. ' has raised the fence to ' .. current .. '; if the lock has " +
-	"moved to a new service, run pawl token advance URL --to ' .. current .. ' on that one') end "
+	"return refuse('stale', raiser .. ' has raised the fence to ' .. current .. '; " +
+	advance + " --to ' .. current) end "
 
 const luaPrelude = "do " + luaRefusals +
 	"if token ~= current then return refuse('unsealed', '" + unsealedAdvice + "') end end "
@@ -263,7 +263,8 @@ const (
 		"--seal); if the fence was removed, acquire the lock again"
 	tieAdvice = "this token has already sealed the store, so two servers issued it, or the lock " +
 		"names the store twice; acquire the lock again"
-	advance    = "if the lock has moved to a new service, run pawl token advance URL on that one"
+	advance = "if new holders are refused too, as after a failover or a move to a new service, " +
+		"run pawl token advance URL"
 	wrongTable = "the table pawl_fence has the wrong columns, key or engine; create it with pawl's " +
 		"install function, and keep schema tools away from it"
 	notInstalled = "the database has no pawl fence; call pawl's install function once"

@@ -316,7 +316,7 @@ static int cmd_reset(int argc, char **argv) {
         .name = "fence reset",
         .usage = "pawl fence reset STORE LOCK --to N [options]\n\n"
                  "Sets the fence of LOCK to N, even if that is lower, and accepts local locks\n"
-                 "again. Stop the old holders first. If the lock has moved to a new service,\n"
+                 "again. Stop the old holders first. After a failover or a move to a new service,\n"
                  "prefer pawl token advance.\n" STORE_HELP "\n"
                  "      --create      create the fence if LOCK has none\n"
                  "      --by AUTHOR   the writer to record (default: the program that runs pawl)\n"

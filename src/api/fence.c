@@ -224,8 +224,8 @@ static const char lua_refusals[] =
     "if tonumber(token) < tonumber(current or 0) then "
     "local raiser = origin and service ~= '' and service ~= origin "
     "and 'another lock service (' .. origin .. ')' or 'a later holder' "
-    "return refuse('stale', raiser .. ' has raised the fence to ' .. current .. '; if the lock has "
-    "moved to a new service, run pawl token advance URL --to ' .. current .. ' on that one') end ";
+    "return refuse('stale', raiser .. ' has raised the fence to ' .. current .. "
+    "'; " FENCE_ADVANCE_ADVICE " --to ' .. current) end ";
 
 static const char lua_check[] =
     "if token ~= current then return refuse('unsealed', '" FENCE_UNSEALED_ADVICE "') end ";
@@ -281,7 +281,6 @@ PAWL_EXPORT int pawl_seal_lua(const pawl_grant *grant, pawl_seal_mode mode, char
 #define OLD_SNAPSHOT                                                                               \
     "the transaction has read before the seal, so it can miss the previous holder's writes; roll " \
     "back, and acquire all locks before you begin"
-#define ADVANCE "if the lock has moved to a new service, run pawl token advance URL on that one"
 #define WRONG_TABLE                                                                                \
     "the table pawl_fence has the wrong columns, key or engine; create it with pawl's install "    \
     "function, and keep schema tools away from it"
@@ -306,9 +305,10 @@ static const struct refusal {
     {"pawl: fence denied ", PAWL_EDENIED, NULL},
     {"pawl: open transaction", PAWL_EINVALID, OPEN_TRANSACTION},
     {"pawl_stale_token", PAWL_GSTALE,
-     "stale token: a later holder of the lock has raised the fence, so roll back; " ADVANCE},
+     "stale token: a later holder of the lock has raised the fence, so roll "
+     "back; " FENCE_ADVANCE_ADVICE},
     {"pawl_other_service", PAWL_GSTALE,
-     "stale token: another lock service has raised the fence, so roll back; " ADVANCE},
+     "stale token: another lock service has raised the fence, so roll back; " FENCE_ADVANCE_ADVICE},
     {"pawl_equal_token", PAWL_GSTALE, "stale token: " FENCE_TIE_ADVICE},
     {"pawl_unsealed_token", PAWL_EINVALID, "unsealed token: " FENCE_UNSEALED_ADVICE},
     {"pawl_local_token", PAWL_GWRONGLOCK,

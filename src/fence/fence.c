@@ -109,7 +109,7 @@ static int refuse_stale(const struct fence *stored, const struct fence *claim, c
             claim->token, origin,
             claim->is_strict_seal ? FENCE_TIE_ADVICE : "strict allows one write per token");
 
-    /* Two servers of one kind have the same scheme, so a move can look like a later holder. */
+    /* An old primary, or another server of the same kind, looks like a later holder. */
     if (*claim->service && *stored->service && strcmp(claim->service, stored->service) != 0)
         snprintf(advice, sizeof advice,
                  " The lock moved from another service (%s: to %s:). On the new service, run "
@@ -117,8 +117,8 @@ static int refuse_stale(const struct fence *stored, const struct fence *claim, c
                  stored->service, claim->service, stored->token);
     else if (*claim->service && !is_local(claim->service))
         snprintf(advice, sizeof advice,
-                 " If the lock has moved to a new service, run pawl token advance URL --to %" PRId64
-                 ".",
+                 " If new holders are refused too, as after a failover or a move to a new service, "
+                 "run pawl token advance URL --to %" PRId64 ".",
                  stored->token);
     return error_set(error, PAWL_GSTALE, node,
                      "stale token %" PRId64 "; current is %" PRId64 "%s. Nothing was changed.%s",

@@ -39,6 +39,9 @@
 #define FENCE_TIE_ADVICE                                                                           \
     "this token has already sealed the store, so two servers issued it, or the lock names the "    \
     "store twice; acquire the lock again"
+#define FENCE_ADVANCE_ADVICE                                                                       \
+    "if new holders are refused too, as after a failover or a move to a new service, run pawl "    \
+    "token advance URL"
 
 /* A stored fence, or a claim: the fence that a request wants to store. */
 struct fence {

@@ -68,6 +68,7 @@ def test_fragile_sentinels(server):
     assert problems(url(a, b, c)) == set()
 
     assert_warning(local[:1])
+    assert "can name the old primary" in pawl("doctor", url(a), status=1)
     assert_warning(local)
     assert_warning([a, b, b.replace("127.0.0", "127.0.1")],
                    "the URL names 3, but only 2 distinct by ID")

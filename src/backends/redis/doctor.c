@@ -220,7 +220,10 @@ static void check_sentinels(const struct doctor *doctor, struct deadline deadlin
 
     const char *reason = NULL;
     const char *fix = "run three sentinels on different hosts and list all of them in the URL";
-    if (too_few) {
+    if (n - survey.n_duplicates == 1) {
+        reason = "after a failover, a single sentinel can name the old primary, whose tokens can "
+                 "make a fence refuse every later holder";
+    } else if (too_few) {
         reason = "with fewer than three sentinels, losing one can prevent a failover";
     } else if (survey.n_duplicates) {
         reason = "a sentinel is listed twice, or two sentinels share an ID and count as one";

@@ -634,11 +634,11 @@ def test_takes_few_requests(a, b):
 
 
 @on(*SQL, *REDIS)
-def test_names_the_command_after_a_move(a, b):
+def test_names_the_command_after_a_failover_or_move(a, b):
     connection = a.redis if isinstance(a, stores.Redis) else a.db
     old, new, _ = two_holders()
     pawl.seal(connection, new._replace(service="redis"))
-    for service, cause in ("etcd", "another lock service"), ("redis", "if the lock has moved"):
+    for service, cause in ("etcd", "another lock service"), ("redis", "after a failover"):
         for text in cause, "pawl token advance URL":
             with raises(pawl.StaleToken, text):
                 pawl.seal(connection, old._replace(service=service))

@@ -241,11 +241,11 @@ BEGIN
       subject, lock_service, fence.service USING ERRCODE = @SQLSTATE_WRONG_LOCK@;
   END IF;
 
-  -- The advice is not a HINT, which many libraries omit. Two servers of one kind have the same
-  -- scheme, so a move can look like a later holder.
-  RAISE EXCEPTION 'pawl: stale %; current is %, set by % % s ago%; if the lock has moved to a new '
-    'service, run pawl token advance URL --to % on that one', subject, fence.token,
-    left(fence.writer, 100),
+  -- The advice is not a HINT, which many libraries omit. An old primary, or another server of the
+  -- same kind, looks like a later holder.
+  RAISE EXCEPTION 'pawl: stale %; current is %, set by % % s ago%; if new holders are refused too, '
+    'as after a failover or a move to a new service, run pawl token advance URL --to %',
+    subject, fence.token, left(fence.writer, 100),
     round(extract(epoch FROM clock_timestamp() - fence.raised_at)::numeric, 1),
     CASE WHEN lock_service NOT IN ('', 'unknown', nullif(fence.service, ''))
       THEN format(' with another lock service (%s)', fence.service) ELSE '' END,
