@@ -27,7 +27,7 @@ static const char usage[] =
     "  -w, --wait 5s     how long to wait for the service to reply\n"
     "  -u, --url URL   -v   -q   --log text|json\n"
     "\n"
-    "Exit: 0 revoked; 1 already free; 119 unsupported; 120 unreachable or denied; 123 or 124\n"
+    "Exit: 0 revoked; 1 already free; 119 unsupported; 120 unreachable; 123 or 124\n"
     "still held by a prepared transaction or a surviving session (PostgreSQL); 125 failed.\n";
 
 /* etcd frees the lock before the old holder notices. Returns a warning about that, or NULL. */

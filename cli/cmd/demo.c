@@ -430,7 +430,7 @@ int cmd_demo(int argc, char **argv) {
             "docs/failures.md shows other failures, such as partitions and failovers.\n"
             "\n"
             "Exit: 0 the fence rejected the stale write; 119 unsupported service;\n"
-            "120 unreachable or denied; 125 failed.\n",
+            "120 unreachable; 125 failed.\n",
         .common = COMMON_URL,
         .interleaved = true,
         .max_operands = 1,

@@ -25,7 +25,7 @@ static const char usage[] =
     "  -w, --wait 10s         how long to wait for the service to reply\n"
     "  -u, --url URL   -v   -q   --label TEXT   --log text|json\n"
     "\n"
-    "Exit: 0 no problems; 1 warnings; 2 unsafe; 119 refused; 120 unreachable or denied;\n"
+    "Exit: 0 no problems; 1 warnings; 2 unsafe; 119 refused; 120 unreachable;\n"
     "125 failed.\n";
 
 /* The command adds this check, and the note C07, to the findings of the library. */

@@ -32,7 +32,7 @@ static int report(int code, const char *name, const pawl_error *error) {
     "      --strict      refuse a token that has already written\n"                                \
     "  -w, --wait 10s    how long to wait for other writers\n"
 #define WRITE_EXIT_HELP                                                                            \
-    "119 the token is missing, damaged or local; 120 denied;\n"                                    \
+    "119 the token is missing, damaged or local; 120 I/O error;\n"                                 \
     "121 the token is stale; 124 other writers kept the fence busy; 125 failed.\n"
 
 struct write_request {
@@ -271,7 +271,7 @@ static int cmd_show(int argc, char **argv) {
                  "      --json        print one JSON object per fence\n"
                  "  -w, --wait 10s    how long to wait for each reply\n\n"
                  "Exit: 0 done; 1 LOCK has no fence; 119 a fence is damaged;\n"
-                 "120 unreachable or denied; 125 failed.\n",
+                 "120 unreachable; 125 failed.\n",
         .common = COMMON_JSON,
         .default_timeout_ms = STORE_TIMEOUT_MS,
         .interleaved = true,
@@ -322,7 +322,7 @@ static int cmd_reset(int argc, char **argv) {
                  "      --by AUTHOR   the writer to record (default: the program that runs pawl)\n"
                  "      --json        print the old and the new token as JSON\n"
                  "  -w, --wait 10s    how long to wait for writers, and for each reply\n\n"
-                 "Exit: 0 done; 1 LOCK has no fence; 120 unreachable or denied;\n"
+                 "Exit: 0 done; 1 LOCK has no fence; 120 unreachable;\n"
                  "124 writers kept the fence busy; 125 failed.\n",
         .options = options,
         .common = COMMON_JSON,
@@ -439,7 +439,7 @@ static int cmd_prune(int argc, char **argv) {
             "      --dry-run       only count the fences\n"
             "      --json          print the counts as JSON\n"
             "  -w, --wait 60s      how long to wait for the list of locks, and each reply\n\n"
-            "Exit: 0 done; 119 the locks cannot be listed; 120 unreachable or denied;\n"
+            "Exit: 0 done; 119 the locks cannot be listed; 120 unreachable;\n"
             "125 failed.\n",
         .options = options,
         .common = COMMON_URL | COMMON_JSON,

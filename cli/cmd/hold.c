@@ -49,7 +49,7 @@ static const char usage[] =
     "      --json             with -d or --hand-over: print the result as JSON\n"
     "  -u, --url URL   -v   -q   --log text|json\n"
     "\n"
-    "Exit: 0 released; 117 ticket no longer valid; 119 refused; 120 unreachable or denied;\n"
+    "Exit: 0 released; 117 ticket no longer valid; 119 refused; 120 unreachable;\n"
     "121 stale token for --seal; 122 lost; 123 busy; 124 timed out; 125 failed; 128+N signal N\n"
     "arrived before the lock was acquired.\n";
 

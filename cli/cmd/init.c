@@ -25,7 +25,7 @@ static const char usage[] =
     "  -u, --url URL   -v   -q   --log text|json\n"
     "\n"
     "Exit: 0 done, or nothing to do; 119 another role owns the schema, or a Redlock majority\n"
-    "lost its data; 120 unreachable, denied, or no Redlock quorum yet; 125 failed.\n";
+    "lost its data; 120 unreachable, or no Redlock quorum yet; 125 failed.\n";
 
 #define SCRIPT_QUOTE "$pawl_grant$"
 

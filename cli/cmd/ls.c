@@ -20,7 +20,7 @@ static const char usage[] =
     "  -w, --wait 5s     how long to wait for the service to reply\n"
     "  -u, --url URL   -v   -q   --log text|json\n"
     "\n"
-    "Exit: 0 done; 119 unsafe or unsupported; 120 unreachable or denied; 125 failed.\n";
+    "Exit: 0 done; 119 unsafe or unsupported; 120 unreachable; 125 failed.\n";
 
 enum {
     COLUMN_NAME,

@@ -16,7 +16,7 @@ static const char usage[] =
     "  -u, --url URL        with --ticket: the lock service\n"
     "      --json           print the event that ended the hold\n"
     "\n"
-    "Exit: 0 released; 117 ticket no longer valid; 119 refused; 120 unreachable or denied;\n"
+    "Exit: 0 released; 117 ticket no longer valid; 119 refused; 120 unreachable;\n"
     "122 the lock was already lost or its holder died; 125 no such hold.\n";
 
 static int release_by_ticket(int argc, char **argv) {

@@ -47,7 +47,7 @@ static const char usage[] =
     "      --json, --log json    print messages as JSON\n"
     "\n"
     "Exit: the status of CMD, or 128+n if signal n ended it. Otherwise: 117 ticket no longer\n"
-    "valid, 118 skipped by --once-per, 119 refused, 120 unreachable or denied, 121 refused by\n"
+    "valid, 118 skipped by --once-per, 119 refused, 120 unreachable, 121 refused by\n"
     "--seal, 122 lock lost, 123 busy, 124 timed out, 125 pawl failed, 126 CMD cannot be\n"
     "executed, 127 CMD not found.\n";
 

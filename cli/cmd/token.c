@@ -20,7 +20,7 @@ static const char usage[] =
     "  -w, --wait 5s     how long to wait for the service to reply\n"
     "  -u, --url URL   -v   -q   --log text|json\n"
     "\n"
-    "Exit: 0 done; 119 unsupported, or a clock is wrong; 120 unreachable or denied;\n"
+    "Exit: 0 done; 119 unsupported, or a clock is wrong; 120 unreachable;\n"
     "123 an open PostgreSQL transaction is using the counter (try again); 125 failed.\n";
 
 static void print_json(const char *url, const pawl_tokens *tokens) {

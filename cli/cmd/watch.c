@@ -25,7 +25,7 @@ static const char usage[] =
     "  -w, --wait 5s     how long to wait for each reply\n"
     "  -u, --url URL   -v   -q   --log text|json\n"
     "\n"
-    "Exit: 119 unsafe or unsupported; 120 access denied; 125 failed; 128+N ended by signal N.\n";
+    "Exit: 119 unsafe or unsupported; 125 failed; 128+N ended by signal N.\n";
 
 /* Text output shows only the number of waiters if there are more than this. */
 enum { LISTED_WAITERS_MAX = 3 };

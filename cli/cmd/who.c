@@ -18,7 +18,7 @@ static const char usage[] =
     "  -q                print nothing and only set the exit status\n"
     "  -u, --url URL   -v   --log text|json\n"
     "\n"
-    "Exit: 0 held; 1 no holder found; 119 unsafe or unsupported; 120 unreachable or denied;\n"
+    "Exit: 0 held; 1 no holder found; 119 unsafe or unsupported; 120 unreachable;\n"
     "125 failed.\n";
 
 enum { NAME_WIDTH = 26 };

@@ -30,7 +30,6 @@ int exit_code(int pawl_code) {
     case PAWL_ELOST:
         return EXIT_LOST;
     case PAWL_EUNREACHABLE:
-    case PAWL_EDENIED:
         return EXIT_UNREACHABLE;
     case PAWL_EUNSAFE:
     case PAWL_EUNSUPPORTED:

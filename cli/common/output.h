@@ -14,12 +14,12 @@ enum {
     EXIT_TICKET = 117,      /* the ticket is no longer valid */
     EXIT_SKIPPED = 118,     /* --once-per dropped a start that no other host has run */
     EXIT_REFUSED = 119,     /* the request is unsafe or unsupported in this setup */
-    EXIT_UNREACHABLE = 120, /* the service is unreachable or denied access */
+    EXIT_UNREACHABLE = 120, /* an outage, after which a script may run its job unlocked */
     EXIT_STALE = 121,       /* a fence rejected a stale token */
     EXIT_LOST = 122,        /* the lock was lost or could not be verified */
     EXIT_BUSY = 123,        /* the lock is held, and -n was given */
     EXIT_TIMEOUT = 124,     /* the -w timeout expired */
-    EXIT_FAILED = 125,      /* any other failure, including usage errors */
+    EXIT_FAILED = 125,      /* any other failure, including usage errors and denied access */
     EXIT_CANNOT_EXEC = 126,
     EXIT_NOT_FOUND = 127
 };

@@ -78,7 +78,6 @@ static const char *outcome_name(const struct run_result *result) {
     case PAWL_ELOST:
         return "lost";
     case PAWL_EUNREACHABLE:
-    case PAWL_EDENIED:
         return "unreachable";
     case PAWL_ETICKET:
     case PAWL_EUNSAFE:

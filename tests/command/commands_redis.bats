@@ -128,14 +128,14 @@ teardown() {
     [[ $(tr '\0' ' ' <"/proc/$pid/environ") != *hush-hush* ]]
     run --separate-stderr -0 pawl who -v n
     [[ $output$stderr != *hush-hush* ]]
-    run --separate-stderr -120 pawl who -v -u "redis+unix://:wrong-one@$socket" n
+    run --separate-stderr -125 pawl who -v -u "redis+unix://:wrong-one@$socket" n
     [[ $output$stderr != *wrong-one* ]]
 }
 
 @test "the password may come from the configuration" {
     unset PAWL_URL
     printf '[p]\nurl = redis+unix://%s\n' "$socket" >"$PAWL_CONFIG"
-    run --separate-stderr -120 pawl who -u @p n
+    run --separate-stderr -125 pawl who -u @p n
     printf '[p]\nurl = redis+unix://:hush-hush@%s\n' "$socket" >"$PAWL_CONFIG"
     chmod 600 "$PAWL_CONFIG"
     run -1 pawl who -u @p n

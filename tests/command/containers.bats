@@ -146,7 +146,7 @@ needs_seccomp() { "$DENY_SYSCALL" close_range true || skip "needs seccomp filter
 
     # Docker sets HOME=/ for such a user.
     for home in --unset=HOME HOME=/; do
-        run -120 as-user 4003 env $home pawl run n touch tmp/ran
+        run -125 as-user 4003 env $home pawl run n touch tmp/ran
         assert_output_contains file:DIR
         as-user 4003 env $home pawl run ./tmp/path true
     done
@@ -154,7 +154,7 @@ needs_seccomp() { "$DENY_SYSCALL" close_range true || skip "needs seccomp filter
 }
 
 @test "a read-only root asks for a writable directory" {
-    run -120 as-user 0 sh -c 'mount -n -o remount,bind,ro /var/lib && exec pawl run -u file: n touch ran'
+    run -125 as-user 0 sh -c 'mount -n -o remount,bind,ro /var/lib && exec pawl run -u file: n touch ran'
     assert_output_contains "file:DIR selects another"
     assert_output_contains "Read-only file system; use a writable volume or tmpfs"
     [ ! -e ran ]
@@ -208,7 +208,7 @@ needs_seccomp() { "$DENY_SYSCALL" close_range true || skip "needs seccomp filter
 }
 
 @test "errors name the setting of a hardened unit" {
-    run -120 unshare -m sh -c 'mount -n --bind -o ro locks locks && exec pawl run n true'
+    run -125 unshare -m sh -c 'mount -n --bind -o ro locks locks && exec pawl run n true'
     assert_output_contains ReadWritePaths=
 
     unshare -m mount -n -t proc -o subset=pid proc /proc || skip "needs Linux 5.8"

@@ -96,7 +96,7 @@ EOF
         jq -es 'map(select(.id == "C01"))[0] | .level == "unsafe" and (.seen | contains("Permission denied"))' <<<"$output"
         record_doctor_case "file: the directory is not writable" "C01 unsafe"
     fi
-    assert_doctor_fails 120 "file: no such directory" "nowhere" file:nowhere
+    assert_doctor_fails 125 "file: no such directory" "nowhere" file:nowhere
     handle=$(pawl hold -d -u file:locks pawl-doctor)
     assert_doctor_finds "any: another client holds the lock pawl-doctor" "+C01 unseen" -w 3s file:locks
     pawl release "$handle"

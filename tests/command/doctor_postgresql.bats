@@ -25,16 +25,16 @@ set_server_setting() { # SETTING VALUE
 @test "doctor reports a missing schema or privilege, and --acl grants what locks need" {
     sql "CREATE ROLE app LOGIN"
     run --separate-stderr pawl doctor
-    [ "$status" = 119 ] || [ "$status" = 120 ]
+    [ "$status" = 119 ] || [ "$status" = 125 ]
     assert_stderr_contains "is not initialised for pawl"
     record_doctor_case "postgresql: no schema" "exit $status: is not initialised for pawl"
 
     pawl init "$PAWL_TEST_POSTGRESQL"
     sql "REVOKE CONNECT ON DATABASE postgres FROM PUBLIC"
-    assert_doctor_fails 120 "postgresql: no CONNECT privilege" "42501"
+    assert_doctor_fails 125 "postgresql: no CONNECT privilege" "42501"
     sql "$(pawl doctor --acl | sed -n 2p)"
     sql "REVOKE USAGE ON SCHEMA pawl FROM PUBLIC"
-    assert_doctor_fails 120 "postgresql: no USAGE privilege on the schema" "pawl"
+    assert_doctor_fails 125 "postgresql: no USAGE privilege on the schema" "pawl"
     sql "GRANT USAGE ON SCHEMA pawl TO PUBLIC" # the default after pawl init
     sql "DROP OWNED BY app"
     sql "DROP ROLE app"
@@ -44,7 +44,7 @@ set_server_setting() { # SETTING VALUE
     pawl run -u "${PAWL_TEST_POSTGRESQL/postgres@/other@}" job true
     psql -qX -v ON_ERROR_STOP=1 "$PAWL_TEST_POSTGRESQL" <<<"$(pawl doctor --acl)"
     pawl run job true
-    run --separate-stderr -120 pawl run -u "${PAWL_TEST_POSTGRESQL/postgres@/other@}" job true
+    run --separate-stderr -125 pawl run -u "${PAWL_TEST_POSTGRESQL/postgres@/other@}" job true
     assert_stderr_contains "pawl"
     sql "DROP OWNED BY other" && sql "DROP ROLE other"
 }

@@ -72,9 +72,9 @@ has_matches() { [ "$(count "$1" "$2")" -ge "$3" ]; } # TEXT FILE TIMES
 }
 
 @test "a permission error names the operation and the required prefix" {
-    run -120 --separate-stderr pawl who -u "${PAWL_URL/locks/elsewhere}" n
+    run -125 --separate-stderr pawl who -u "${PAWL_URL/locks/elsewhere}" n
     assert_stderr_contains "cannot inspect 'n': etcdserver: permission denied"
     assert_stderr_contains "the role needs readwrite on the prefix /elsewhere/"
-    run -120 --separate-stderr pawl ls -u "${PAWL_URL/locks/elsewhere}"
+    run -125 --separate-stderr pawl ls -u "${PAWL_URL/locks/elsewhere}"
     assert_stderr_contains "cannot list locks: etcdserver: permission denied"
 }

@@ -144,9 +144,9 @@ assert_only_balance() { # CONTENT
 }
 
 @test "a missing directory, a link or another kind of file is refused" {
-    run -120 pawl fence write nowhere/file --token 7 </dev/null
+    run -125 pawl fence write nowhere/file --token 7 </dev/null
     assert_output_contains "does not exist"
-    run -120 pawl run --seal nowhere acct touch ran
+    run -125 pawl run --seal nowhere acct touch ran
 
     ln -s ../target bank/link
     mkfifo bank/fifo
@@ -290,7 +290,7 @@ EOF
 @test "write fails when no space is left, even if the command succeeds" {
     seal_and_write 7 old
     for command in 'head -c 20000 /dev/zero' yes; do
-        run -120 bash -c 'trap "" XFSZ; ulimit -f 8; exec "$@"' - \
+        run -125 bash -c 'trap "" XFSZ; ulimit -f 8; exec "$@"' - \
             "$PAWL_BIN" fence write bank/balance --token 7 -- $command
         assert_output_contains "File too large"
         assert_only_balance old

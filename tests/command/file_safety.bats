@@ -84,7 +84,7 @@ plant() {
     install -d -m 755 -o 4002 data/sub public/sub
     put 0 data
     chmod 755 data
-    both_fail 120 4002 data/sub
+    both_fail 125 4002 data/sub
     assert_output_contains "/data/.pawl-fences/job: Permission denied"
 
     put 0 public

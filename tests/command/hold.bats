@@ -275,8 +275,8 @@ EOF
     [ "$(stat -c '%i %s %Y %a' "$BATS_TEST_TMPDIR/locks/report.txt")" = "$before" ]
 }
 
-@test "a missing lock directory exits with 120" {
-    run --separate-stderr -120 pawl hold -u "file:$BATS_TEST_TMPDIR/nowhere" n < <(:)
+@test "a missing lock directory exits with 125" {
+    run --separate-stderr -125 pawl hold -u "file:$BATS_TEST_TMPDIR/nowhere" n < <(:)
     assert_stderr_contains "$BATS_TEST_TMPDIR/nowhere"
     jq -e '.code == "denied"' <<<"$output"
 }

@@ -252,9 +252,9 @@ lease_requests() { metric "apiserver_request_total.*resource=\"leases\".*verb=\"
 
 @test "errors say what to do, and unsupported modes take no lock" {
     printf wrong >wrong
-    run --separate-stderr -120 pawl run -u "kubernetes://$address?cacert=$ca&token-file=wrong" job true
+    run --separate-stderr -125 pawl run -u "kubernetes://$address?cacert=$ca&token-file=wrong" job true
     assert_stderr_contains "HTTP 401"
-    run --separate-stderr -120 pawl run -u "kubernetes://$address?cacert=$ca" job true
+    run --separate-stderr -125 pawl run -u "kubernetes://$address?cacert=$ca" job true
     assert_stderr_contains "the Role pawl"
     run --separate-stderr -125 pawl run -u "kubernetes://$address/absent?$credentials" job true
     assert_stderr_contains "create the namespace"
@@ -364,7 +364,7 @@ hold_until_finish() {
     wait_until 60 metric_is "$executing" 1
 
     started=$(now_ms)
-    run -120 pawl run -u "$url" job true
+    run -125 pawl run -u "$url" job true
     [ $(($(now_ms) - started)) -ge 1000 ]
     is_throttled() { pawl ls -u "$url" 2>&1 | grep 'HTTP 429.*FlowSchema'; }
     wait_until 60 is_throttled

@@ -35,7 +35,7 @@ EOF
     run -0 env PAWL="$PAWL" unshare -m bash same-lock
 }
 
-@test "a full disk or an unwritable directory exits 120 and leaves no files" {
+@test "a full disk or an unwritable directory exits 125 and leaves no files" {
     mkdir full
     cat >full-disk <<'EOF'
 mount -t tmpfs -o size=8k,mode=700 tmpfs full || exit 77
@@ -45,11 +45,11 @@ code=0
 [ "$(ls -A full)" = .fill ] || code=1
 exit $code
 EOF
-    run --separate-stderr -120 env PAWL="$PAWL" unshare -m bash full-disk
+    run --separate-stderr -125 env PAWL="$PAWL" unshare -m bash full-disk
     assert_stderr_contains "/full/"
     assert_stderr_contains "No space left on device"
     mkdir -m 555 others
-    run --separate-stderr -120 setpriv --bounding-set=-dac_override "$PAWL" run -u file:others n touch ran
+    run --separate-stderr -125 setpriv --bounding-set=-dac_override "$PAWL" run -u file:others n touch ran
     assert_stderr_contains "/others/n: Permission denied"
     [ ! -e ran ]
     [ -z "$(ls -A others)" ]
@@ -104,4 +104,35 @@ EOF
         assert_stderr_contains "character 13 is an unescaped '$raw' in the user or password; write it as %"
         [[ $stderr != *SEC* && $stderr != *RET* ]]
     done
+}
+
+@test "no local permission error exits as an outage" {
+    mkdir -m 0 closed
+    while read -r arguments; do
+        echo "pawl $arguments"
+        run -125 setpriv --bounding-set=-dac_override,-dac_read_search "$PAWL" $arguments </dev/null
+        assert_output_contains "Permission denied"
+    done <<EOF
+run -u file:closed n true
+run -u file: ./closed/n true
+run --seal closed n true
+run --receipt closed/receipt n true
+hold -u file:closed n
+who -u file:closed n
+ls -u file:closed
+watch -u file:closed n
+init file:closed
+doctor file:closed
+token advance file:closed
+fence show closed
+fence write closed/file --lock n --token 1
+run -u redis+unix://$PWD/closed/s n true
+run -u postgresql:///db?host=$PWD/closed n true
+run -u mysql://app@localhost/db?socket=$PWD/closed/s n true
+run -u redis://127.0.0.1:1?password-file=closed/password n true
+run -u rediss://127.0.0.1:1?cacert=closed/ca n true
+run -u etcds://127.0.0.1:1?cacert=closed/ca n true
+run -u kubernetes://127.0.0.1:1/default?token-file=closed/token n true
+run -u mysql://app@127.0.0.1:1/db?ssl-ca=closed/ca n true
+EOF
 }

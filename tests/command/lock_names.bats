@@ -189,7 +189,7 @@ has_waiters() { pawl who --json ./job | jq -e ".waiting | length == $1"; }
 @test "a path lock refuses a FIFO, a missing directory and a planted link" {
     mkfifo fifo
     run -119 pawl run ./fifo true
-    run -120 pawl run ./missing/job true
+    run -125 pawl run ./missing/job true
     assert_output_contains "does not start with /"
 
     mkdir -m 1777 public

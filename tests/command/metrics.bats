@@ -93,7 +93,7 @@ start_holder() {
     for result in busy timeout cancelled lost unreachable denied unsafe invalid unsupported internal; do
         [ "$(metric pawl_acquire_total job "result=\"$result\"")" = 0 ]
     done
-    run -120 pawl run -u file:gone/locks --metrics-dir metrics job true
+    run -125 pawl run -u file:gone/locks --metrics-dir metrics job true
     [ "$(metric pawl_acquire_total job 'result="denied"')$(metric pawl_acquire_total job 'result="unreachable"')" != 00 ]
 }
 

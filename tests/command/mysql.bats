@@ -133,9 +133,9 @@ fails() {
 @test "each failure has its own message" {
     sql "CREATE DATABASE bare; CREATE USER reader IDENTIFIED BY 'secret'; GRANT SELECT ON test.* TO reader"
     fails 120 "check that a MySQL or MariaDB server listens" mysql://pawl:secret@127.0.0.1:1/test
-    fails 120 "check the user and the password" "mysql://pawl:wrong@$at/test"
-    fails 120 "grant SELECT, INSERT" "mysql://reader:secret@$at/test"
-    fails 120 "create the database" "mysql://pawl:secret@$at/missing"
+    fails 125 "check the user and the password" "mysql://pawl:wrong@$at/test"
+    fails 125 "grant SELECT, INSERT" "mysql://reader:secret@$at/test"
+    fails 125 "create the database" "mysql://pawl:secret@$at/missing"
     fails 119 "run pawl init" "mysql://pawl:secret@$at/bare"
     fails 125 "name a database" "mysql://pawl:secret@$at"
 

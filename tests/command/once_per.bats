@@ -323,7 +323,7 @@ EOF
     psql -qX "$PAWL_TEST_POSTGRESQL" -c "CREATE ROLE cron LOGIN"
     url=postgresql://cron@${PAWL_TEST_POSTGRESQL#*@}
 
-    run -120 --separate-stderr daily -u "$url" denied touch ran
+    run -125 --separate-stderr daily -u "$url" denied touch ran
     assert_stderr_contains "--grant"
     [ ! -e ran ]
 
@@ -345,7 +345,7 @@ EOF
     daily rotated sh -c "$set_user resetpass '>second'; sed -i s/first/second/ $PAWL_CONFIG"
     daily rotated false
 
-    run -120 --separate-stderr daily --receipt receipt unrecorded $set_user resetkeys '~pawl:[^%]*' '~pawl:%[^o]*'
+    run -125 --separate-stderr daily --receipt receipt unrecorded $set_user resetkeys '~pawl:[^%]*' '~pawl:%[^o]*'
     assert_stderr_contains "ran and succeeded, but may run again"
     jq -e '.outcome == "ran" and .status == 0 and .recorded == false' receipt
 }

@@ -86,7 +86,7 @@ refuses() { # TEXT ARGUMENT...
     pawl run -u "$app" l true
 
     for command in "fence show $app" "run -u $app --seal $app l true" "run -u $app --once-per 1h l true"; do
-        run --separate-stderr -120 pawl $command </dev/null
+        run --separate-stderr -125 pawl $command </dev/null
         assert_stderr_contains "--grant ROLE"
     done
     fails_with "fence denied" "$app" "SELECT pawl.fence('l', 8)"
@@ -101,15 +101,15 @@ refuses() { # TEXT ARGUMENT...
     pawl run -u "$app" --seal "$app" l true
     pawl fence show "$app" l
     [ "$(finding P14 "$app")" = "ok: the schema's owner and app" ]
-    run -120 pawl fence reset "$app" l --to 1
-    run -120 pawl fence prune "$app" --older-than 0s --ignore-locks
-    run -120 pawl fence show "$stranger"
+    run -125 pawl fence reset "$app" l --to 1
+    run -125 pawl fence prune "$app" --older-than 0s --ignore-locks
+    run -125 pawl fence show "$stranger"
 
     run -125 pawl init "$owner" --grant missing
     run -125 pawl init "$owner" --revoke owner
     run -125 pawl init "$owner" --revoke app --revoke stranger
     pawl init "$owner" --revoke app --print | psql -qX -v ON_ERROR_STOP=1 "$owner"
-    run -120 pawl fence show "$app"
+    run -125 pawl fence show "$app"
     pawl run -u "$app" l true
 }
 
@@ -198,7 +198,7 @@ refuses() { # TEXT ARGUMENT...
 
     use_new_database restored
     psql -qX -v ON_ERROR_STOP=1 "$owner" -f dump.sql
-    run --separate-stderr -120 pawl run -u "$app" l true
+    run --separate-stderr -125 pawl run -u "$app" l true
     assert_stderr_contains "GRANT USAGE"
     [[ $(finding P13 "$owner") == "warning: PUBLIC has EXECUTE"* ]]
     pawl init "$owner"

@@ -490,7 +490,7 @@ os.execv(sys.argv[1], ["pawl", "run", "n", "sh", "-c", "sh -c \"exit 3\"; exit $
     run -123 pawl run --receipt r -n n true
     run -9 pawl run --receipt r -E 9 -w 0.1 n true
     release_holder
-    run -120 pawl run --receipt r -u "file:$PWD/nowhere" n true
+    run -120 pawl run --receipt r -u redis://127.0.0.1:1 n true
     run -122 pawl run --receipt r --max-hold 0.1 n sleep 9
     [ "$(jq -r .outcome r | tr '\n' ' ')" = "ran ran error busy timeout unreachable lost " ]
     [ "$(jq -r .exit r | tr '\n' ' ')" = "3 137 127 123 9 120 122 " ]

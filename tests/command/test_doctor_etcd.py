@@ -179,6 +179,6 @@ def test_permissions_from_acl_are_sufficient_and_missing_ones_are_reported():
     app = url.replace("//", "//app:secret@")
     assert doctor_problems(app) == ({"E01 unseen", "E05 unseen"} if etcd.version >= (3, 5, 28)
                                     else usual(etcd))
-    assert "authentication failed" in pawl("doctor", app.replace("secret", "wrong"), status=120)
+    assert "authentication failed" in pawl("doctor", app.replace("secret", "wrong"), status=125)
     assert {"C01 unsafe", "E10 unsafe"} <= doctor_problems(url, wait=20)
     assert "C01 unsafe" in doctor_problems(f"{app}/other/", wait=20)

@@ -31,8 +31,10 @@ def test_error_is_reported_and_the_command_does_not_run(fault, directory):
             server("CONFIG", "SET", "min-replicas-to-write", 1)
         case "missing permission":
             url = server.allow("~pawl:* &pawl:* +info +evalsha +eval +time +get")
+            status = 125
         case "no such user":
             url = server.login_url("secret")
+            status = 125
         case "another type":
             server("HSET", "pawl:n", "a", "b")
             status, wait = 119, "60s"

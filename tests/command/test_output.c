@@ -89,7 +89,7 @@ static void test_exit_codes_are_parsed_and_mapped(void **state) {
     assert_int_equal(exit_code(PAWL_ECANCELLED), 125);
     assert_int_equal(exit_code(PAWL_ELOST), 122);
     assert_int_equal(exit_code(PAWL_EUNREACHABLE), 120);
-    assert_int_equal(exit_code(PAWL_EDENIED), 120);
+    assert_int_equal(exit_code(PAWL_EDENIED), 125);
     assert_int_equal(exit_code(PAWL_EUNSAFE), 119);
     assert_int_equal(exit_code(PAWL_EINVALID), 125);
     assert_int_equal(exit_code(PAWL_EUNSUPPORTED), 119);

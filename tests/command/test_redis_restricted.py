@@ -143,4 +143,4 @@ def test_redlock_tells_a_user_without_info_which_permission_is_missing():
     redlock = Redlock()
     for node in redlock.nodes:
         node.allow(NOT_DANGEROUS)
-    assert "'info'" in pawl("run", "-u", redlock.login_url("secret"), "n", "true", status=120)
+    assert "'info'" in pawl("run", "-u", redlock.login_url("secret"), "n", "true", status=125)

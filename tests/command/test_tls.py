@@ -23,7 +23,7 @@ def test_redis_urls_with_tls_or_a_socket_work(directory):
     redis("CONFIG", "SET", "tls-auth-clients", "optional", "requirepass", "S3CRET")
     Client(f"rediss://:S3CRET@{at}?cacert=server.crt").acquire()
     assert "certificate was not accepted" in pawl("run", "-u", f"valkeys://:S3CRET@{at}", "other",
-                                                  "true", status=120)
+                                                  "true", status=125)
 
     files = "ssl_ca_certs=server.crt&ssl_certfile=server.crt&ssl_keyfile=server.key"
     trusting = os.environ | {"SSL_CERT_FILE": "server.crt"}

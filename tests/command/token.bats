@@ -55,7 +55,7 @@ grant() { pawl hold n < <(:) | jq -r 'select(.event == "held").token'; }
         run --separate-stderr -125 pawl token advance "--to=$bad"
         assert_stderr_contains "--to '$bad': must be a number from 1 to 9007199254740991"
     done
-    run --separate-stderr -120 pawl token show "file:$BATS_TEST_TMPDIR/nowhere"
+    run --separate-stderr -125 pawl token show "file:$BATS_TEST_TMPDIR/nowhere"
 }
 
 @test "init reports that file: needs no initialization" {
@@ -63,7 +63,7 @@ grant() { pawl hold n < <(:) | jq -r 'select(.event == "held").token'; }
     [ -z "$output" ]
     assert_stderr_contains "needs no initialization"
     # The directory must still exist.
-    run --separate-stderr -120 pawl init "file:$BATS_TEST_TMPDIR/nowhere"
+    run --separate-stderr -125 pawl init "file:$BATS_TEST_TMPDIR/nowhere"
     assert_stderr_contains "does not exist"
     run --separate-stderr -0 pawl init -q file:
     [ -z "$output$stderr" ]

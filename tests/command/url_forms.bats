@@ -48,7 +48,7 @@ refused() {
     works go-redis "redis://$redis/2?dial_timeout=3&read_timeout=6s&max_retries=2"
     works Predis "redis://$redis?database=2&username=app&password=S3CRET"
     works "an empty variable" "redis://:@$redis/2"
-    run -120 pawl run -u "redis://$redis?username=app&password=wrong" other true
+    run -125 pawl run -u "redis://$redis?username=app&password=wrong" other true
     run -120 pawl run -n -u "redis+sentinel://$redis/m?sentinel_username=a&sentinel_password=b" n true
 }
 

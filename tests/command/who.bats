@@ -21,16 +21,16 @@ start_waiter() {
 
 has_waiters() { pawl who --json "$1" | jq -e ".waiting | length == $2"; }
 
-@test "who exits 0 if the lock is held, 1 if it finds no holder and 120 if that is unknown" {
+@test "who exits 0 if the lock is held, 1 if it finds no holder and 125 if that is unknown" {
     run --separate-stderr -1 pawl who n
     [ "$output" = "n has no pawl holder (file:$BATS_TEST_TMPDIR/locks); see lslocks(8) for other programs" ]
     hold n
     run --separate-stderr -0 pawl who n
     [ -z "$stderr" ]
-    run --separate-stderr -120 pawl who -u "file:$BATS_TEST_TMPDIR/nowhere" n
+    run --separate-stderr -125 pawl who -u "file:$BATS_TEST_TMPDIR/nowhere" n
     [ -z "$output" ]
     assert_stderr_contains "pawl: n: "
-    run --separate-stderr -120 pawl ls -u "file:$BATS_TEST_TMPDIR/nowhere"
+    run --separate-stderr -125 pawl ls -u "file:$BATS_TEST_TMPDIR/nowhere"
     [ -z "$output" ]
     assert_stderr_contains "nowhere"
 }

@@ -15,6 +15,7 @@
 #include "net/drive.h"
 #include "net/resolve.h"
 #include "os/certificates.h"
+#include <errno.h>
 #include <fcntl.h>
 #include <netdb.h>
 #include <pthread.h>
@@ -381,6 +382,13 @@ enum op_result sql_connect(struct blocking_config *config, struct deadline deadl
     for (size_t i = 0; i < sizeof files / sizeof *files; i++) {
         if (!files[i] || access(files[i], R_OK) == 0) continue;
         error_errno(error, PAWL_EINVALID, NULL, "cannot read %s", files[i]);
+        return OP_FAILED;
+    }
+
+    /* libmariadb reports this like a server that is down. */
+    if (config->socket && faccessat(AT_FDCWD, config->socket, W_OK, AT_EACCESS) != 0 &&
+        errno == EACCES) {
+        error_errno(error, PAWL_EDENIED, config->node, "cannot connect to %s", config->socket);
         return OP_FAILED;
     }
 

@@ -65,13 +65,15 @@ static bool starts_with(const char *text, const char *prefix) {
 static bool is_denied(const char *state, const char *text) {
     static const char *const phrases[] = {
         "authentication failed", "authentication method", "channel binding", "password",
-        "certificate",           "does not exist",        "no such"};
+        "certificate",           "does not exist",        "no such",         "private key"};
 
     if (*state && !starts_with(state, "08"))
         return starts_with(state, "28") || starts_with(state, "3D") || starts_with(state, "42");
     for (size_t i = 0; i < sizeof phrases / sizeof *phrases; i++)
         if (strstr(text, phrases[i])) return true;
-    return false;
+
+    /* Over TCP, a router can cause the same error. */
+    return strstr(text, "socket \"") && strstr(text, "Permission denied");
 }
 
 static void truncate_at(char *text, const char *marker) {

@@ -51,26 +51,26 @@ fails() { # STATUS TEXT
     for command in init "run job true" "run --seal $PAWL_URL job true" "hold job" ls "token show" \
         "fence show $PAWL_URL" "fence reset $PAWL_URL job --to 1"; do
         pawl $command <<<""
-        PGSSLROOTCERT=$CERTS/other.crt run -120 pawl $command <<<""
+        PGSSLROOTCERT=$CERTS/other.crt run -125 pawl $command <<<""
     done
     run -1 pawl who job
     run -1 pawl break job
     run pawl doctor --json
     [ "$status" -le 2 ] # a verdict; the server admits this role only with TLS
-    PGSSLROOTCERT=$CERTS/other.crt run -120 pawl doctor
+    PGSSLROOTCERT=$CERTS/other.crt run -125 pawl doctor
     pawl run job -- psql -wX -c 'SELECT 1'
 }
 
 # Guarantees: pg-18
 @test "pawl refuses the connections that psql refuses" {
-    PGHOST=127.0.0.1 fails 120 "does not match host name"
-    PGSSLMODE=disable fails 120 "pg_hba.conf"
+    PGHOST=127.0.0.1 fails 125 "does not match host name"
+    PGSSLMODE=disable fails 125 "pg_hba.conf"
     PGSSLMODE=strict fails 125 "sslmode"
-    PGPASSWORD=wrong fails 120 "password authentication failed"
-    PGUSER=postgres PGCHANNELBINDING=require fails 120 "channel binding"
+    PGPASSWORD=wrong fails 125 "password authentication failed"
+    PGUSER=postgres PGCHANNELBINDING=require fails 125 "channel binding"
     PGGSSENCMODE=require fails 120 "GSSAPI"
     PGTARGETSESSIONATTRS=standby fails 120 "standby"
-    PGOPTIONS="-c unknown=1" fails 120 "unknown"
+    PGOPTIONS="-c unknown=1" fails 125 "unknown"
     PGCONNECT_TIMEOUT=soon fails 125 "PGCONNECT_TIMEOUT"
     PGSERVICE=missing fails 125 "missing"
     PGPORT=1,2 fails 125 "port"
@@ -78,7 +78,7 @@ fails() { # STATUS TEXT
 
 @test "variables that are newer than pawl's libpq headers take effect" {
     export PGREQUIREAUTH=md5 # libpq 15 ignores it
-    if psql -wX -c 'SELECT 1'; then connects; else fails 120 "authentication method"; fi
+    if psql -wX -c 'SELECT 1'; then connects; else fails 125 "authentication method"; fi
     PGREQUIREAUTH=scram-sha-256 PGCHANNELBINDING=require PGMAXPROTOCOLVERSION=latest connects
 }
 
@@ -91,13 +91,13 @@ fails() { # STATUS TEXT
     PGSERVICE=bad PAWL_URL="postgresql://?service=good" connects
     PGSERVICE=gss fails 120 "GSSAPI"
     PAWL_URL="postgresql://?service=gss" fails 120 "GSSAPI"
-    PAWL_URL="postgresql://?password=" fails 120 "no password supplied"
+    PAWL_URL="postgresql://?password=" fails 125 "no password supplied"
 }
 
 # Guarantees: pg-18
 @test "the password file is matched by host name" {
     unset PGPASSWORD
-    fails 120 "no password supplied"
+    fails 125 "no password supplied"
     (umask 077 && echo "localhost:$PORT:jobs:app:${PASSWORD//\\/\\\\}" >"$HOME/.pgpass")
     connects
 }

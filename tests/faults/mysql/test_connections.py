@@ -40,17 +40,17 @@ def test_tls_verifies_the_server_unless_the_url_says_otherwise(mysql):
 
     for query in ["ssl=true", "useSSL=true", "sslaccept=strict", "ssl-ca=other.crt",
                   'ssl={"rejectUnauthorized":true}', "sslMode=VERIFY_CA&ssl-ca=other.crt"]:
-        fails(120, "write ssl-ca=FILE", f"{url}?{query}")
-    fails(120, "requires TLS", f"{url}?ssl-mode=disabled")
+        fails(125, "write ssl-ca=FILE", f"{url}?{query}")
+    fails(125, "requires TLS", f"{url}?ssl-mode=disabled")
     fails(125, "cannot read missing.crt", f"{url}?ssl-ca=missing.crt")
 
     # The certificate names only the address.
     by_name = url.replace("127.0.0.1", "localhost") + "?ssl-ca=server.crt"
-    fails(120, "certificate for this host", by_name)
+    fails(125, "certificate for this host", by_name)
     works(f"{by_name}&ssl-mode=verify-ca")
 
     url = mysql.url.replace("//pawl", "//certified") + "?ssl-ca=server.crt"
-    fails(120, "Access denied", url)
+    fails(125, "Access denied", url)
     works(f"{url}&ssl-cert=server.crt&ssl-key=server.key")
 
     # OpenSSL would read the passphrase from the standard input.
@@ -73,7 +73,7 @@ def test_failed_handshakes_are_explained(mysql):
 
     # After the header of the first packet, these bytes mean error 1130.
     refusing.replies.rewrite = lambda data: data[:4] + b"\xff\x6a\x04" + data[7:]
-    fails(120, "create an account for this host", refusing.url)
+    fails(125, "create an account for this host", refusing.url)
 
 
 # Guarantees: mysql-3
