@@ -7,7 +7,7 @@ load helper
 setup() {
     pawl_setup
     cd "$BATS_TEST_TMPDIR" || return
-    export PAWL_URL="$PAWL_TEST_REDLOCK?timeout=5000"
+    export PAWL_URL="$PAWL_TEST_REDLOCK?timeout=5s"
     IFS=, read -ra port <<<"${PAWL_TEST_REDLOCK//*:\/\//}"
     port=("${port[@]##*:}")
     redis_all FLUSHALL
