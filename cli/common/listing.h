@@ -44,7 +44,7 @@ size_t listing_count_holders(const struct listing *lock);
 bool listing_is_complete(const char *url);
 
 struct description {
-    char text[400];
+    char text[768];
 };
 
 /* Describes a holder or waiter, as in `backup (pid 4711, ana@web1, "label") for 12 s`. The age

@@ -54,7 +54,7 @@ static void collect_entry(struct progress *progress, const pawl_entry *entry) {
     char left[FORMAT_SIZE] = "";
     if (!entry->pid && entry->remaining_ms > 0)
         snprintf(left, sizeof left, " (%lld s left)", (long long)entry->remaining_ms / 1000);
-    snprintf(progress->holder, sizeof progress->holder, "held by %s%s",
+    snprintf(progress->holder, sizeof progress->holder, "held by %.450s%s",
              listing_describe(entry, true).text, left);
 }
 

@@ -10,6 +10,7 @@
 #include <unistd.h>
 
 #define ENCODED_LABEL_MAX 200
+#define SHOWN_LABEL_MAX 400 /* on etcd, the label of another program can have any length */
 #define UNKNOWN_HOLDER "another program"
 
 /* These characters are not percent-encoded, so that addresses stay short and readable. */
@@ -111,13 +112,15 @@ static void replace_unprintable(char *text) {
 
 void holder_info_format(const pawl_entry *entry, char *ret, size_t size) {
     /* Each known detail starts with a separator, and the first separator is skipped. */
-    char pid[32] = "", origin[HOLDER_INFO_SIZE] = "", label[HOLDER_INFO_SIZE] = "";
+    char pid[32] = "", origin[HOLDER_INFO_SIZE] = "", label[SHOWN_LABEL_MAX + 8] = "";
     if (entry->pid) snprintf(pid, sizeof pid, ", pid %lld", (long long)entry->pid);
     if (entry->user && entry->host)
         snprintf(origin, sizeof origin, ", %s@%s", entry->user, entry->host);
     else if (entry->user || entry->host)
         snprintf(origin, sizeof origin, ", %s", entry->user ? entry->user : entry->host);
-    if (entry->label) snprintf(label, sizeof label, ", \"%s\"", entry->label);
+    if (entry->label)
+        snprintf(label, sizeof label, ", \"%.*s\"%s", SHOWN_LABEL_MAX, entry->label,
+                 strlen(entry->label) > SHOWN_LABEL_MAX ? "..." : "");
 
     char details[sizeof pid + sizeof origin + sizeof label];
     snprintf(details, sizeof details, "%s%s%s", pid, origin, label);

@@ -104,7 +104,7 @@ watch() {
     start -u "$PAWL_TEST_REDLOCK" stuck sh -c 'touch up; until [ -e go ]; do sleep 0.02; done'
     run --separate-stderr -119 pawl break -u "$PAWL_TEST_REDLOCK" stuck
     assert_stderr_contains "the redlock backend cannot break locks"
-    assert_stderr_contains "kill $pid on $(hostname)"
+    assert_stderr_contains "(pid $pid, $(id -un)@$(hostname))"
     touch go
     wait "$pid"
 }

@@ -166,7 +166,7 @@ has_waiters() { pawl who --json ./job | jq -e ".waiting | length == $1"; }
     run -0 pawl ls --json
     assert_output_contains "\"$PWD/job\""
     run -119 pawl break ./job
-    assert_output_contains "kill $holder"
+    assert_output_contains "held by sh (pid $holder, "
     finish_holder
     [ "$(xargs <order)" = "1 2 3" ]
 }

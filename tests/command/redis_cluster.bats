@@ -96,7 +96,7 @@ finish_migration() {
         export PAWL_URL=${url/\/\////app:secret@}
         read -ra acl < <(pawl doctor --acl | sed 's/.*PASSWORD //')
         everywhere ACL SETUSER app reset on '>secret' "${acl[@]}"
-        run -120 pawl run a true
+        run -125 pawl run a true
 
         read -ra acl < <(sed -n 's/.*also needs \(.*\) on every node.*/\1/p' <<<"$output")
         everywhere ACL SETUSER app "${acl[@]}"

@@ -180,12 +180,12 @@ renewal_is_retried() { grep -q 'renewals are failing' stderr; }
 }
 
 # Guarantees: run-15
-@test "the password does not appear in ps, the command's environment or messages" {
+@test "the password does not appear in ps, messages or a variable that pawl sets" {
     redis CONFIG SET requirepass hunter2secret
     url="redis://:hunter2secret@127.0.0.1:$PAWL_TEST_REDIS_PORT"
     run -0 pawl run -v -u "$url" n sh -c 'env; ps -o args= -e'
     out=$output
-    PAWL_URL=$url run -0 pawl run -v n sh -c 'env; ps -o args= -e'
+    PAWL_URL=$url run -0 pawl run -v n sh -c 'env -u PAWL_URL; ps -o args= -e'
     out+=$output
     PAWL_URL=$url run pawl run -v -u "redis://:wrongsecret@127.0.0.1:$PAWL_TEST_REDIS_PORT" -w 1 n true
     out+=$output

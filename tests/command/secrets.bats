@@ -93,7 +93,7 @@ teardown() {
 
 @test "a password in a server's reply is redacted" {
     start_delay_proxy "$PAWL_TEST_REDIS_PORT" 0 "invalid username" "S3CRET is a wrong username"
-    run -120 pawl who -u "redis://app:S3CRET@127.0.0.1:$slow" n
+    run -125 pawl who -u "redis://app:S3CRET@127.0.0.1:$slow" n
     assert_output_contains "*** is a wrong username"
 }
 

@@ -2,11 +2,12 @@
 
 import os
 import shutil
+import subprocess
 
 from harness.command import make_certificate, pawl
 from harness.libpawl import Client
 from harness.process import PAWL, background
-from harness.servers import Etcd, Redis
+from harness.servers import Etcd, PostgreSQL, Redis
 from harness.timing import PATIENCE, wait_until
 
 
@@ -37,6 +38,32 @@ def test_redis_urls_with_tls_or_a_socket_work(directory):
     ]:
         assert "S3CRET" not in pawl("run", "-v", "-u", url, "other", "true", env=environment)
         pawl("run", "-n", "-u", url, "n", "true", status=123, env=environment)
+
+
+def test_unreadable_certificate_or_key_is_not_an_outage():
+    certificate, key = make_certificate("server")
+    server = PostgreSQL()
+    server.enable_tls(certificate, key)
+    os.chmod(shutil.copy(key, "closed"), 0)
+    unprivileged = ["setpriv", "--bounding-set=-dac_override,-dac_read_search"]
+    if os.geteuid() != 0:
+        unprivileged = []
+
+    # The files are read once a connection exists, so any listener serves for the other schemes.
+    at = f"127.0.0.1:{server.port}"
+    for url in [
+        f"{server.url}?sslmode=verify-ca&sslrootcert=closed",
+        f"{server.url}?sslmode=require&sslcert=closed&sslkey={key}",
+        f"{server.url}?sslmode=require&sslcert={certificate}&sslkey=closed",
+        f"rediss://{at}?cacert=closed",
+        f"rediss://{at}?cert={certificate}&key=closed",
+        f"etcds://{at}?cacert=closed",
+        f"kubernetes://{at}/default?cacert=closed",
+    ]:
+        result = subprocess.run([*unprivileged, PAWL, "run", "-u", url, "n", "true"],
+                                capture_output=True, text=True, timeout=PATIENCE)
+        assert result.returncode == 125, result
+        assert "Permission denied" in result.stderr
 
 
 def test_etcd_url_of_tooz_works():

@@ -49,7 +49,7 @@ refused() {
     works Predis "redis://$redis?database=2&username=app&password=S3CRET"
     works "an empty variable" "redis://:@$redis/2"
     run -125 pawl run -u "redis://$redis?username=app&password=wrong" other true
-    run -120 pawl run -n -u "redis+sentinel://$redis/m?sentinel_username=a&sentinel_password=b" n true
+    run -125 pawl run -n -u "redis+sentinel://$redis/m?sentinel_username=a&sentinel_password=b" n true
 }
 
 # Guarantees: run-11
@@ -108,7 +108,7 @@ refused() {
 
     # This server has no TLS, and the other one is not MySQL.
     for query in ssl-mode=REQUIRED ssl=true; do
-        run -120 pawl run -n -u "mysql://$db?$query" other true
+        run -125 pawl run -n -u "mysql://$db?$query" other true
         assert_output_contains "does not support"
     done
     run -120 pawl run -n -u "mysql://app:S3CRET@$redis/test" other true
