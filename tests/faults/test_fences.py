@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import time
 
 import pytest
@@ -256,3 +257,23 @@ def test_nothing_runs_if_the_record_is_damaged(is_file):
         assert "the record is damaged" in pawl(*run, "report", "touch", "ran", status=119)
     assert not os.path.exists("ran")
     pawl(*run, "--rerun", "report", "true")
+
+
+@pytest.mark.backends("redis", "postgresql")
+def test_advice_of_the_refusal_repairs_a_restart_of_the_old_primary(service, backend):
+    def job(server, status=0):
+        return pawl("run", "-u", server.url, "--seal", ".", "job", "true", status=status)
+
+    job(service)
+    if backend == "redis":
+        (new := Redis()).follow(service)
+    else:
+        new = PostgreSQL(primary=service)
+    new.promote()
+    job(new)
+    service.restart()
+    job(service)
+
+    advice = re.search(r"after a failover.* pawl token advance URL --to (\d+)", job(new, 121))
+    pawl("token", "advance", new.url, "--to", advice[1])
+    job(new)

@@ -40,6 +40,16 @@ def test_each_refusal_has_its_own_error(db, writer):
     assert db(FENCES) == "l8"
 
 
+def test_advice_fits_into_an_error_after_long_names(db, writer):
+    token = db("SELECT pawl.clock_us()")
+    for name in "n" * 512, "🔒" * 128:
+        db(f"SELECT pawl.seal('{name}', {token}, 'kubernetes')")
+        db("UPDATE pawl.fences SET writer = repeat('w', 100), raised_at = '2000-01-01'")
+        message = writer.refused(f"SELECT pawl.seal('{name}', {token} - 1, 'redis')", "PW001",
+                                 "after a failover")
+        assert f"pawl token advance URL --to {token}".encode() in message.encode()[:511]
+
+
 def test_check_neither_creates_nor_raises_the_fence(db, writer):
     for level in LEVELS:
         writer(f"{SET_LEVEL} {level}; DELETE FROM pawl.fences")

@@ -213,7 +213,9 @@ $$;
 CREATE OR REPLACE FUNCTION pawl.fence_refuse(answer text, name text, claimed bigint,
   lock_service text) RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-  subject text := format('token %s for lock %L', coalesce(claimed::text, 'NULL'), left(name, 100));
+  -- The name gets 100 bytes, so that the advice fits into the message of a pawl_error.
+  subject text := format('token %s for lock %L', coalesce(claimed::text, 'NULL'),
+    left(name, CASE WHEN octet_length(name) = length(name) THEN 100 ELSE 25 END));
   fence pawl.fences;
 BEGIN
   IF answer = 'denied' THEN
