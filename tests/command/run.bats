@@ -193,7 +193,8 @@ release_holder() { touch free; wait "$pid"; pid=; }
     mkdir nameless
     export PAWL_URL=file:$PWD/nameless
     for waiter in "run -w 0.1 n true" "run -w 0.1 --also n a true" "hold -w 0.1 n" "hold -d -w 0.1 --also n a"; do
-        run --separate-stderr -124 unshare --map-user=54321 "$PAWL" run --label why n "$PATIENT_PAWL" $waiter </dev/null
+        run --separate-stderr -124 unshare --map-user=54321 "$PAWL" run --label why n \
+            env -u PAWL_LOCK "$PATIENT_PAWL" $waiter </dev/null
         [[ $stderr == *"waited "*", held by "*" (pid "*", $(hostname), \"why\") for "* ]]
     done
 }

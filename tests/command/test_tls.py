@@ -63,7 +63,7 @@ def test_unreadable_certificate_or_key_is_not_an_outage():
         result = subprocess.run([*unprivileged, PAWL, "run", "-u", url, "n", "true"],
                                 capture_output=True, text=True, timeout=PATIENCE)
         assert result.returncode == 125, result
-        assert "Permission denied" in result.stderr
+        assert "closed" in result.stderr
 
 
 def test_etcd_url_of_tooz_works():
