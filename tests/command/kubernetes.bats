@@ -364,7 +364,7 @@ hold_until_finish() {
     wait_until 60 metric_is "$executing" 1
 
     started=$(now_ms)
-    run -125 pawl run -u "$url" job true
+    run -120 pawl run -u "$url" job true
     [ $(($(now_ms) - started)) -ge 1000 ]
     is_throttled() { pawl ls -u "$url" 2>&1 | grep 'HTTP 429.*FlowSchema'; }
     wait_until 60 is_throttled
