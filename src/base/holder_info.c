@@ -138,6 +138,7 @@ void holder_info_describe(const char *text, char *ret, size_t size) {
     struct holder_info holder_info;
     pawl_entry entry = {.size = sizeof entry};
     holder_info_parse(text, &holder_info, &entry);
+    if (!entry.command && !entry.pid) entry = (pawl_entry){0}; /* not written by pawl */
     entry.label = NULL; /* errors and fences have no room for it */
     holder_info_format(&entry, ret, size);
     replace_unprintable(ret);
