@@ -203,13 +203,14 @@ lease_requests() { metric "apiserver_request_total.*resource=\"leases\".*verb=\"
     wait_until 60 lease_is job '.metadata.annotations["pawl/waiter"] == ""'
 }
 
-@test "the guide's command deletes only Leases that have been free for a day" {
+@test "the guide's command deletes only Leases that have been free or expired for a day" {
     write_kubeconfig
     sed -n '/^## Deleting unused/,$p' "$BATS_TEST_DIRNAME/../../docs/backends/kubernetes.md" |
         sed -n '/^```sh$/,/^```$/{/^```/!p}' >recipe
     for name in old recent raced; do pawl run $name true; done
-    pawl run --hold-at-least 1h held true
-    for name in old held raced; do edit_lease $name '.spec.renewTime = "2020-01-01T00:00:00.000000Z"'; done
+    for name in held expired; do pawl run --hold-at-least 1h $name true; done
+    for name in old held expired raced; do edit_lease $name '.spec.renewTime = "2020-01-01T00:00:00.000000Z"'; done
+    edit_lease held '.spec.leaseDurationSeconds = 1000000000'
 
     # One lock is acquired between the listing and the deletion.
     kubectl() {
