@@ -123,6 +123,19 @@ static void remove_entry(entry_list *list, struct store_entry *entry) {
     free(entry);
 }
 
+static void expire_holders(struct store_lock *lock, int64_t now) {
+    list_for_each_safe (holder, &lock->holders, link)
+        if (holder->expires_ns <= now) remove_entry(&lock->holders, holder);
+}
+
+/* Nobody releases an unused ticket or a delay, and its name may never be requested again. */
+static void drop_expired(struct store *store, store_lock_list *locks, int64_t now) {
+    list_for_each_safe (lock, locks, link) {
+        expire_holders(lock, now);
+        drop_if_unused(store, lock);
+    }
+}
+
 /* Returns the holder with the grant's owner ID and token, or NULL. */
 static struct store_entry *find_by_grant(struct store_lock *lock, const struct lock_grant *grant) {
     if (!lock) return NULL;
@@ -142,8 +155,7 @@ static bool is_compatible(const struct store_lock *lock, bool ahead, bool ahead_
  * Returns whether a new request in the given mode could be granted. */
 static bool advance_queue(struct store_lock *lock, const unsigned char *requester, bool shared,
                           store_wake *wake, int64_t now) {
-    list_for_each_safe (holder, &lock->holders, link)
-        if (holder->expires_ns <= now) remove_entry(&lock->holders, holder);
+    expire_holders(lock, now);
     bool ahead = false;
     bool ahead_shared = false;
 
@@ -290,6 +302,7 @@ enum op_result store_acquire(struct store *store, const struct lock_request *req
                              void *listener, store_wake *wake, int64_t now_ns,
                              struct lock_grant *ret, struct lock_busy_info *ret_busy,
                              pawl_error *error) {
+    drop_expired(store, bucket(store, request->name, request->name_len), now_ns);
     struct store_lock *lock = find_or_add(store, request->name, request->name_len);
     if (!lock) {
         error_set(error, PAWL_EINTERNAL, "mem", "out of memory");

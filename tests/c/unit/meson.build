@@ -17,6 +17,7 @@ unit_tests = {
   'validity': {'dependencies': internal_dep},
   'list': {},
   'loss': {'dependencies': internal_dep, 'link_args': '-Wl,--wrap=clock_now_ns'},
+  'mem_store': {'dependencies': internal_dep},
   'metrics': {'dependencies': internal_dep},
   'registry': {'dependencies': internal_dep},
   'os': {},
