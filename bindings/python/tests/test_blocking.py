@@ -328,15 +328,6 @@ def test_a_path_locks_its_file_and_an_ambiguous_name_is_refused(tmp_path, monkey
                 fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
 
-def test_a_name_function_receives_the_arguments_that_it_names(client, name):
-    def settle(amount, account=7, *, note=""):
-        return pawl.current_lock().name
-
-    assert client.lock(lambda account: f"{name}{account}")(settle)(5, note="a") == f"{name}7"
-    assert client.lock(lambda a, b: f"{name}{a}{b}")(settle)(5, 8) == f"{name}58"
-    assert client.lock(f"{name}{{}}".format)(settle)(5) == f"{name}5"
-
-
 @pytest.mark.parametrize("url", [None, object()])
 def test_a_url_is_a_string(url):
     with pytest.raises(TypeError, match="the URL must be a str"):

@@ -2,6 +2,7 @@ import asyncio
 import os
 import re
 import sqlite3
+import sys
 import uuid
 from contextlib import closing, nullcontext, suppress
 from pathlib import Path
@@ -417,7 +418,8 @@ def test_a_task_that_forgets_await_does_not_commit(function, installed):
 
     with Library("asyncpg", database).connect() as db:
         finish(call_as_task(db))
-        with pytest.raises(asyncio.CancelledError, match="was not awaited"):
+        message = "was not awaited" if sys.version_info >= (3, 11) else None  # 3.10 drops it
+        with pytest.raises(asyncio.CancelledError, match=message):
             finish(write(db))
     assert database.query(f"SELECT n FROM {table}") == []
 

@@ -61,7 +61,12 @@ def test_the_readme_has_correct_types_and_a_url_is_not_a_connection(tmp_path):
 
 def test_the_current_lock_and_an_outcome_are_typed(tmp_path):
     source = """import pawl
-pawl.current_lock().tokn  # type: ignore[union-attr]
+pawl.current_lock().tokn  # type: ignore[attr-defined]
+ticket: str = pawl.current_lock().detach(60)
+blocking: pawl.Lock = pawl.current_lock()
+async def work() -> pawl.AsyncLock:
+    await pawl.current_lock().verify()
+    return pawl.current_lock()
 outcome = pawl.Client("mem:").once("a", 60, lambda lock, period: 1)
 outcome.value + 1  # type: ignore[operator]
 if outcome:

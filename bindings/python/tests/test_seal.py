@@ -260,3 +260,10 @@ for name in None, "b", "c":
     result = subprocess.run([*run, sys.executable, "-c", job], cwd=tmp_path, capture_output=True)
     assert b'do not describe the lock "c"' in result.stderr
     assert [(tmp_path / file).read_text() for file in ("a.txt", "b.txt")] == ["redis", "redis"]
+
+
+def test_a_set_seals_a_repeated_name_once(tmp_path):
+    names = [f"{tmp_path}/a", f"{tmp_path}/a", f"{tmp_path}/./a"]
+    with pawl.Client("file:") as locks, locks.lock(names, seal=tmp_path) as lock:
+        pawl.fenced_replace(b"new", tmp_path / "file", lock)
+    assert (tmp_path / "file").read_bytes() == b"new"

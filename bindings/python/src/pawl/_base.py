@@ -8,12 +8,14 @@ import logging
 import math
 import os
 import random
+import re
 import sys
 import threading
 import weakref
 from collections.abc import Callable
 from contextvars import ContextVar
 from datetime import timedelta
+from inspect import Parameter
 from types import FrameType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
@@ -58,6 +60,19 @@ from ._types import (
 if TYPE_CHECKING:
     from ._asyncio import AsyncLock
     from ._blocking import Lock
+
+    class CurrentLock(Lock, AsyncLock):
+        """Either kind of lock. With a union, type checkers would reject correct calls of both."""
+
+        def release(self) -> Any: ...
+        def release_after(self, delay: Duration) -> Any: ...
+        def detach(self, ttl: Duration) -> Any: ...
+        def verify(self) -> Any: ...
+        def extend(self, ttl: Duration) -> Any: ...
+
+        _release: Any
+        _seal: Any
+
 
 T = TypeVar("T")
 
@@ -376,14 +391,14 @@ class BaseLock:
         _blocks_in_tasks.discard(self)
 
 
-def current_lock() -> Lock | AsyncLock:
+def current_lock() -> CurrentLock:
     """Return the `Lock` or `AsyncLock` of the innermost open block or decorated call.
 
     Tasks and `asyncio.to_thread` inherit it. Raises RuntimeError if there is none.
     """
     for lock in reversed(_blocks.get()):
         if lock._owner:
-            return cast("Lock | AsyncLock", lock)
+            return cast("CurrentLock", lock)
     raise RuntimeError("current_lock() was called outside of a locked block or function")
 
 
@@ -431,6 +446,7 @@ class BaseContext:
     def _requests_for(self, function: Callable[..., object]) -> Callable[..., Request]:
         """Return a function that makes the request for the arguments of a call of `function`."""
         if not callable(self._name):
+            _refuse_template(self._name, function)
             return lambda *_, **__: self._request()
 
         get_name = _select_arguments(self._name, function)
@@ -440,24 +456,54 @@ class BaseContext:
         )
 
 
+def _refuse_template(names: list[str], function: Callable[..., object]) -> None:
+    """Other braces are legitimate, as in the hash tags of Redis Cluster."""
+    for name in names:
+        for field in re.findall(r"\{(\w+)", name):
+            if field in inspect.signature(function).parameters:
+                raise TypeError(
+                    f"the lock name {name!r} is not a format string; "
+                    f"pass a function, such as lambda {field}: f{name!r}"
+                )
+
+
 def _select_arguments(
     get_name: Callable[..., Names], function: Callable[..., object]
 ) -> Callable[..., Names]:
-    """Pass only the arguments that `get_name` names, if `function` has all of those names."""
+    """Return a function that takes the arguments of `function`, and passes them on by name."""
+    advice = 'name the arguments that it needs, as in lambda account: f"account:{account}"'
     try:
-        wanted, offered = inspect.signature(get_name).parameters, inspect.signature(function)
+        wanted = inspect.signature(get_name).parameters
     except ValueError:  # a builtin such as str.format
-        return get_name
-    if any(
-        name not in offered.parameters or parameter.kind != parameter.POSITIONAL_OR_KEYWORD
-        for name, parameter in wanted.items()
-    ):
-        return get_name
+        raise TypeError(f"the lock's name function has no signature; {advice}") from None
+
+    offered = inspect.signature(function)
+    name_of_kind = {each.kind: each.name for each in offered.parameters.values()}
+    keywords = name_of_kind.get(Parameter.VAR_KEYWORD)
+    wants_all = any(each.kind == Parameter.VAR_KEYWORD for each in wanted.values())
+
+    def can_supply(parameter: Parameter) -> bool:
+        if parameter.kind in (Parameter.POSITIONAL_ONLY, Parameter.VAR_POSITIONAL):
+            return False
+        if parameter.kind == Parameter.VAR_KEYWORD or parameter.name in offered.parameters:
+            return True
+        if parameter.default is Parameter.empty:
+            return keywords is not None  # a call without it raises TypeError
+        # A wrapper's *args could hold the value, which the default would silently replace.
+        return not (keywords and Parameter.VAR_POSITIONAL in name_of_kind)
+
+    for parameter in wanted.values():
+        if not can_supply(parameter):
+            raise TypeError(
+                f"the lock's name function cannot get '{parameter}' by name "
+                f"from a function with the parameters {offered}; {advice}"
+            )
 
     def select(*args: object, **kwargs: object) -> Names:
         bound = offered.bind(*args, **kwargs)
         bound.apply_defaults()
-        return get_name(*(bound.arguments[name] for name in wanted))
+        named = kwargs | bound.arguments
+        return get_name(**{name: named[name] for name in named if wants_all or name in wanted})
 
     return select
 
@@ -567,7 +613,7 @@ def grants_of(lock: Fence) -> list[Grant]:
     if isinstance(lock, BaseLock):
         if lock._shared:
             raise InvalidArgument(SHARED_REFUSAL)
-        return sorted(lock.grants)
+        return sorted(set(lock.grants))  # two paths of one file have the same grant
     if isinstance(lock, (list, tuple)):  # JSON turns a Grant into a list
         return [Grant(*lock)]
     return [Grant(lock.name, lock.token, lock.service)]

@@ -66,9 +66,9 @@ class Client(BaseClient):
         Leaving the block raises `LockLost` after a loss, unless the block itself raised. Any other
         error of pawl means that the block has not run.
 
-        For a decorator, `name` can be a function. If its parameters are named like some of the
-        decorated function's, it receives those arguments, and otherwise all of them. The decorated
-        function gets its lock from `current_lock`.
+        For a decorator, `name` can be a function. It receives the call's arguments by name, and
+        only those that it asks for. A parameter that cannot be supplied raises TypeError. The
+        decorated function gets its lock from `current_lock`.
         """
         return LockContext(self, name, on_lost, options)
 
@@ -131,8 +131,7 @@ class Client(BaseClient):
 
         Raises:
             Busy: The lock stayed busy for `timeout` or for one period.
-            Skipped: A later period is done, or another start of the schedule has used this one;
-                see pawl-run(1).
+            Skipped: This call began more than a period ago, or a later period is done.
             Unsupported: The backend is Redlock, or has no tokens.
         """
         _refuse_generator(job)

@@ -64,7 +64,7 @@ class ClientClosed(Error):
 
 
 class Skipped(Error):
-    """`once` dropped a call that no other host has run."""
+    """`once` was too late: it began more than a period ago, or a later period is done."""
 
 
 class Refused(Error):
