@@ -192,7 +192,8 @@ class Client {
     this.#channel = new Channel(url, options);
   }
 
-  acquire(name, options = {}) {
+  acquire(name, options = {}, callback) {
+    if (callback) return Promise.reject(new TypeError('acquire takes no callback; use request'));
     return new Acquisition(this.#channel, name, options).acquire();
   }
 

@@ -27,7 +27,9 @@ function refuseShared(name, mode) {
 function grantsOf(lock) {
   refuseShared(lock?.name, lock?.mode);
   const grants = lock instanceof Lock ? lock.grants : [lock];
-  return grants.map(validate.grant).sort(([a], [b]) => (a < b ? -1 : 1));
+  // Two paths of one file have the same grant.
+  const byName = new Map(grants.map((grant) => [grant?.name, validate.grant(grant)]));
+  return [...byName.values()].sort(([a], [b]) => (a < b ? -1 : 1));
 }
 
 async function sealStrictly(store, [name, token, service], sealId) {

@@ -260,8 +260,7 @@ export class Client implements AsyncDisposable {
    * If `callback` succeeds but its period cannot be recorded, that is only logged. A call that
    * skips `callback` seals nothing.
    * @throws {TimeoutError} The lock stayed busy for `timeout` or for one period.
-   * @throws {SkippedError} A later period is done, or another start of the schedule has used this
-   *   one; see pawl-run(1).
+   * @throws {SkippedError} This call began more than a period ago, or a later period is done.
    * @throws {UnsupportedError} The backend is Redlock.
    */
   once<T>(
@@ -524,7 +523,7 @@ export class OverloadedError extends PawlError {
   readonly code: 'PAWL_EOVERLOAD';
 }
 
-/** `once` dropped a call that no other host has run. */
+/** `once` was too late: it began more than a period ago, or a later period is done. */
 export class SkippedError extends PawlError {
   readonly code: 'PAWL_ESKIPPED';
 }

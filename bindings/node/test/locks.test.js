@@ -480,3 +480,7 @@ test('a loop that retries a refused request lets the event loop run', async (t) 
   await assert.rejects(client.acquire(name), pawl.OverloadedError);
   assert.ok(turned);
 });
+
+test('acquire refuses a callback, which it would never call', async (t) => {
+  await assert.rejects(open(t).acquire(unique(), {}, assert.fail), /use request/);
+});

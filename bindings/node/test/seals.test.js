@@ -137,3 +137,10 @@ test('grantFromEnv returns the grants of pawl run', async () => {
   const command = [process.execPath, '--input-type=commonjs', '--eval', program];
   assert.equal(await run(process.env.PAWL_BIN, ['run', ...options, 'job', '--', ...command]), 'job redis\n');
 });
+
+test('a set seals a repeated name once', async (t) => {
+  const seal = t.mock.fn();
+  const names = ['./locks/same', './locks/same', './locks/./same'];
+  await open(t, 'file:').request(names, { seal: { seal } }, () => {});
+  assert.equal(seal.mock.callCount(), 1);
+});
