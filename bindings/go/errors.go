@@ -23,7 +23,7 @@ const (
 	ErrInternal    Code = 10 // out of memory or descriptors, or a bug in pawl
 	ErrOverload    Code = 11 // Config.MaxPending acquisitions are in progress
 	ErrClosed      Code = 12 // the client is closed
-	ErrSkipped     Code = 14 // Once dropped a call that no other host has run
+	ErrSkipped     Code = 14 // Once began more than a period ago, or a later period is done
 	ErrTicket      Code = 16 // the ticket has been used, has expired, or its lock was broken
 	ErrReleased    Code = -1 // Unlock has been called
 )

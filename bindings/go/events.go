@@ -25,6 +25,7 @@ import "C"
 
 import (
 	"os"
+	"runtime"
 	"syscall"
 )
 
@@ -135,6 +136,27 @@ func (c *Client) unregister(lock *Lock) {
 	c.locksMutex.Lock()
 	defer c.locksMutex.Unlock()
 	delete(c.locks, lock.id)
+}
+
+// forget leaves a lost lock to the garbage collector, because it may never be unlocked. It is not
+// freed at once, since the rest of its grant protects the holder while that stops.
+func (c *Client) forget(lock *Lock) {
+	c.locksMutex.Lock()
+	defer c.locksMutex.Unlock()
+
+	if !lock.releasing {
+		delete(c.locks, lock.id)
+		runtime.SetFinalizer(lock, (*Lock).free)
+	}
+}
+
+// expectRelease lets the lock receive the result of its release, even after a loss.
+func (c *Client) expectRelease(lock *Lock) {
+	c.locksMutex.Lock()
+	defer c.locksMutex.Unlock()
+
+	lock.releasing = true
+	c.locks[lock.id] = lock
 }
 
 func (c *Client) grantedLocks() (locks []*Lock) {

@@ -78,7 +78,8 @@ func forEachGrant(source TokenSource, visit func(Grant) error) error {
 	grants := slices.Clone(grantsOf(source))
 	slices.SortFunc(grants, func(a, b Grant) int { return strings.Compare(a.Name, b.Name) })
 
-	for _, grant := range grants {
+	// Two paths of one file have the same grant.
+	for _, grant := range slices.Compact(grants) {
 		err := grant.validate()
 		if err == nil {
 			err = visit(grant)

@@ -14,11 +14,13 @@ import (
 )
 
 // A Lock is the result of [Client.Lock]. It is held until it is unlocked or lost. The garbage
-// collector never releases it.
+// collector frees it only after that.
 type Lock struct {
 	client  *Client
 	id      uintptr
 	results chan error // receives the result of the acquisition, and then that of the release
+
+	releasing bool // protected by the client's locksMutex
 
 	granted atomic.Bool
 	grants  []Grant
@@ -113,6 +115,7 @@ func (l *Lock) notice(err error) error {
 		l.lossErr = loss
 		l.end(loss)
 		l.client.report(Event{EventLost, l.Name(), l.Token(), loss.Reason, loss.Message})
+		l.client.forget(l)
 	})
 	return l.lossErr
 }
@@ -259,6 +262,7 @@ func (l *Lock) warn(message string) {
 }
 
 func (l *Lock) release() error {
+	l.client.expectRelease(l)
 	budgetMs := l.client.beginOperation()
 	defer l.client.endOperation()
 

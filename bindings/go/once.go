@@ -22,8 +22,8 @@ import (
 // time zone, which the variable TZ selects, and not [time.Local]. See pawl-run(1) and [PeriodOffset].
 //
 // Once waits for at most one length, and then fails with [ErrTimeout].
-// It fails with [ErrSkipped] if a later period is done, or if another start of the
-// schedule has used this one. Redlock fails with [ErrUnsupported].
+// It fails with [ErrSkipped] if it began more than one length ago, or if a later period is done.
+// Redlock fails with [ErrUnsupported].
 func (c *Client) Once(
 	ctx context.Context, name string, length time.Duration, job Job, options ...Option,
 ) (ran bool, err error) {

@@ -7,9 +7,8 @@ import (
 )
 
 // Lock acquires the lock name (1 to 512 bytes of UTF-8), and waits until it is free or ctx is done.
-// The context limits only the wait and the [Seal]. The caller must call [Lock.Unlock], even after a
-// loss, so prefer [Client.Do]. Locks are not reentrant. A wait for a lock of the same client logs a
-// warning after 10 s.
+// The context limits only the wait and the [Seal]. The caller must call [Lock.Unlock], so prefer
+// [Client.Do]. Locks are not reentrant. A wait for a lock of the same client logs a warning after 10 s.
 //
 // If ctx ends the wait, the error matches ctx.Err(). If a deadline or [Wait] limits the wait, a
 // failed connection is retried until then. Otherwise it can end the call with [ErrUnreachable].

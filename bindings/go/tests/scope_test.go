@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"testing"
 	"time"
+	"weak"
 
 	"example.com/pawl"
 	"example.com/pawl/pawltest"
@@ -102,4 +103,20 @@ func TestSetCountsARepeatedNameOnce(t *testing.T) {
 		names = append(names, strconv.Itoa(i%256))
 	}
 	equal(t, len(must(open(t, serviceURL(t, "mem")).Lock(ctx, "7", pawl.Also(names...))).Grants()), 256)
+}
+
+func TestLostLockIsFreedWithoutUnlock(t *testing.T) {
+	locks := open(t, pawltest.URL())
+	kept := must(locks.Lock(ctx, "kept"))
+	dropped := weak.Make(must(locks.Lock(ctx, "dropped", pawl.Also("rest"), pawl.TTL(time.Hour))))
+	expect(t, pawltest.Lose(locks, "kept"), nil)
+	expect(t, pawltest.Lose(locks, "dropped"), nil)
+
+	// The rest of the set is held for as long as the native lock exists.
+	eventually(t, func() bool {
+		runtime.GC()
+		return dropped.Value() == nil && must(locks.Leader(ctx, "rest")) == nil
+	})
+	locks.Close()
+	expect(t, kept.Unlock(), pawl.ErrLost)
 }

@@ -331,3 +331,14 @@ func TestGrantFromEnv(t *testing.T) {
 	expectText(t, errorOf(pawl.GrantFromEnv("d")), pawl.ErrInvalid, "--also")
 	expect(t, errorOf(pawl.GrantFromEnv("a", "b")), pawl.ErrInvalid)
 }
+
+func TestSetSealsARepeatedNameOnce(t *testing.T) {
+	directory, seals := t.TempDir(), 0
+	count := pawl.Seal(storeFunc(func(context.Context, pawl.TokenSource) error {
+		seals++
+		return nil
+	}))
+	repeated := pawl.Also(directory+"/a", directory+"/./a")
+	expect(t, open(t, "file:").Do(ctx, directory+"/a", doNothing, repeated, count), nil)
+	equal(t, seals, 1)
+}
