@@ -1,14 +1,14 @@
 package pawl;
 
 import java.lang.ref.Cleaner;
-import java.util.Deque;
 import java.util.LinkedHashSet;
 import java.util.List;
+import java.util.NavigableMap;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.CompletionStage;
-import java.util.concurrent.ConcurrentLinkedDeque;
+import java.util.concurrent.ConcurrentSkipListMap;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicLong;
@@ -22,8 +22,8 @@ import pawl.LockEvent.Type;
 final class Acquisition {
     private static final AtomicLong LAST_ID = new AtomicLong();
 
-    /** The locks that each thread must release itself, with the innermost last. */
-    private static final ThreadLocal<Deque<Acquisition>> SCOPES = new ThreadLocal<>();
+    /** The locks that each thread must release itself, by ID. The innermost is last. */
+    private static final ThreadLocal<NavigableMap<Long, Acquisition>> SCOPES = new ThreadLocal<>();
 
     final CompletableFuture<Void> granted = new CompletableFuture<>();
     final CompletableFuture<LockLostException> lost = new CompletableFuture<>();
@@ -35,7 +35,7 @@ final class Acquisition {
     private final CompletableFuture<Void> released = new CompletableFuture<>();
     private final AtomicBoolean releasing = new AtomicBoolean();
     private final long id = LAST_ID.incrementAndGet();
-    private volatile Deque<Acquisition> scopes;
+    private volatile NavigableMap<Long, Acquisition> scopes;
     private volatile String grantedName;
     private volatile long token;
     private volatile Cleaner.Cleanable leakCheck;
@@ -69,8 +69,8 @@ final class Acquisition {
             if (done) granted.complete(null);
         };
 
-        Deque<Acquisition> open = blocks ? SCOPES.get() : null;
-        Acquisition outer = open == null ? null : open.peekLast();
+        NavigableMap<Long, Acquisition> open = blocks ? SCOPES.get() : null;
+        var outer = open == null ? null : open.lastEntry();
 
         // An event can arrive before the call returns.
         client.acquisitions.put(id, this);
@@ -78,7 +78,7 @@ final class Acquisition {
             if (outer == null) {
                 request.accept(0);
             } else {
-                outer.handle.runNullable(request);
+                outer.getValue().handle.runNullable(request);
             }
         } finally {
             if (handle == null) client.acquisitions.remove(id);
@@ -87,9 +87,9 @@ final class Acquisition {
 
     /** Makes this the innermost scope of the current thread, until its release starts. */
     void enterScope() {
-        if (SCOPES.get() == null) SCOPES.set(new ConcurrentLinkedDeque<>());
+        if (SCOPES.get() == null) SCOPES.set(new ConcurrentSkipListMap<>());
         scopes = SCOPES.get();
-        scopes.addLast(this);
+        scopes.put(id, this);
     }
 
     Held await() throws InterruptedException {
@@ -223,7 +223,7 @@ final class Acquisition {
     }
 
     private void leaveScope() {
-        if (scopes != null) scopes.removeLastOccurrence(this);
+        if (scopes != null) scopes.remove(id);
     }
 
     private <T> void settle(CompletableFuture<T> result, T value, Throwable failure) {

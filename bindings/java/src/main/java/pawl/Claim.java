@@ -21,6 +21,7 @@ record Claim(String name, long token, String service, boolean shared, long sealI
     static List<Claim> all(Grant lock) {
         if (!(lock instanceof LockView held)) return List.of(exclusive(lock));
         return held.acquisition.names.stream().map(held::grant).map(Claim::exclusive)
+                .distinct() // two paths of one file have the same grant
                 .sorted(Comparator.comparing(Claim::name)).toList();
     }
 

@@ -40,7 +40,7 @@ public final class Client implements AutoCloseable {
     final Map<Long, Acquisition> acquisitions = new ConcurrentHashMap<>();
 
     private final Password password = new Password();
-    private final Map<FencedLock.Owner, FencedLock.Hold> holds = new ConcurrentHashMap<>();
+    private final FencedLock.Table holds = new FencedLock.Table();
     private final CountDownLatch closing = new CountDownLatch(1);
     private final CompletableFuture<Void> closed = new CompletableFuture<>();
 
@@ -282,7 +282,7 @@ public final class Client implements AutoCloseable {
         if (options.timeoutMs != Native.FOREVER) {
             throw new IllegalArgumentException("pass the timeout to tryLock, not to reentrantLock");
         }
-        return new FencedLock(this, name, options, holds);
+        return new FencedLock(this, name, options, holds.of(name));
     }
 
     /** Like {@link #runOnce(String, Duration, Duration, LockOptions, Job)} with the defaults. */
@@ -305,8 +305,7 @@ public final class Client implements AutoCloseable {
      * @param offset whole seconds by which the periods begin later; if it is negative, this call
      *     counts as that much later instead
      * @return whether the job ran
-     * @throws SkippedException if a later period is done, or if another start of the schedule has
-     *     used this one; see pawl-run(1)
+     * @throws SkippedException if this call began more than a period ago, or a later period is done
      */
     public <E extends Exception> boolean runOnce(
             String name, Duration period, Duration offset, LockOptions options, Job<E> job)

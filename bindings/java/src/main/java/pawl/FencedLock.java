@@ -1,34 +1,66 @@
 package pawl;
 
+import java.lang.ref.Reference;
+import java.lang.ref.WeakReference;
 import java.time.Duration;
+import java.util.Arrays;
+import java.util.Collections;
+import java.util.HashMap;
 import java.util.Map;
 import java.util.Optional;
+import java.util.WeakHashMap;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.locks.Condition;
 import java.util.concurrent.locks.Lock;
 
 /**
  * A re-entrant distributed lock that a thread owns. Nested acquisitions share one token.
- * Only the outermost one seals, so a nested one is refused if it names another {@link Store}.
+ *
+ * <p>A nested acquisition with a fixed lease {@linkplain Held#extend extends} that lease. Both
+ * acquisitions must have a fixed lease, or neither. Any other option of a nested acquisition must
+ * repeat that of the outermost one. Otherwise it throws {@link IllegalArgumentException}.
  *
  * <p>After a loss, the last {@link #unlock} throws {@link LockLostException}. In a {@code finally}
  * block, that exception replaces the body's own. {@link Client#withLock} keeps both.
  *
  * <p>A lost lock need not be unlocked. The thread's next acquisition is then a new one, with a new
- * token, even if it is nested. Read the token once, before the work that depends on it.
+ * token, even if it is nested. Read the token once, before the work that depends on it. Once no
+ * FencedLock of that name is reachable, the client forgets the loss, as if it had been unlocked.
  */
 public final class FencedLock implements Lock {
-    record Owner(String name, Thread thread) {}
-
     /** {@code lost} is an earlier hold that the thread has not unlocked, or null. */
     record Hold(Held lock, long depth, Hold lost) {}
+
+    /**
+     * A client's holds, by name. A name's entry lasts while the name is held or the application has
+     * a FencedLock for it. A lost lock is not dropped sooner, because the rest of its grant protects
+     * the thread while it stops, and because unlock must report the loss.
+     */
+    static final class Table {
+        private final Map<String, Reference<Map<Thread, Hold>>> entries = new HashMap<>();
+
+        synchronized Map<Thread, Hold> of(String name) {
+            Map<Thread, Hold> holds = entries.containsKey(name) ? entries.get(name).get() : null;
+            if (holds != null) return holds;
+
+            holds = Collections.synchronizedMap(new WeakHashMap<>());
+            var entry = new WeakReference<>(holds);
+            entries.put(name, entry);
+            Threads.CLEANER.register(holds, () -> remove(name, entry));
+            return holds;
+        }
+
+        private synchronized void remove(String name, Reference<?> entry) {
+            entries.remove(name, entry);
+        }
+    }
 
     private final Client client;
     private final String name;
     private final LockOptions options;
-    private final Map<Owner, Hold> holds;
+    private final Map<Thread, Hold> holds;
 
-    FencedLock(Client client, String name, LockOptions options, Map<Owner, Hold> holds) {
+    FencedLock(Client client, String name, LockOptions options, Map<Thread, Hold> holds) {
         this.client = client;
         this.name = name;
         this.options = options;
@@ -122,20 +154,22 @@ public final class FencedLock implements Lock {
         return "FencedLock[name=" + name + "]";
     }
 
-    private Owner owner() {
-        return new Owner(name, Thread.currentThread());
+    private static Thread owner() {
+        return Thread.currentThread();
     }
 
     private Hold currentHold() {
         Hold hold = holds.get(owner());
         if (hold == null) {
-            throw new IllegalMonitorStateException("this thread does not hold the lock " + name);
+            throw new IllegalMonitorStateException(
+                    Native.about(name, "this thread has not acquired it, or has lost it"));
         }
         return hold;
     }
 
     private void enter(Held lock) {
         lock.acquisition.enterScope();
+        lock.acquisition.lost.thenRun(() -> Reference.reachabilityFence(holds)); // see Table
 
         // Lost holds are merged, because the thread may never unlock them.
         Hold lost = holds.get(owner());
@@ -148,16 +182,31 @@ public final class FencedLock implements Lock {
     private boolean reenter() {
         Hold hold = holds.get(owner());
         if (hold == null) return false;
-        if (!hold.lock.isHeld()) {
+        try {
+            hold.lock.check();
+            requireOptionsOf(hold.lock.acquisition.options);
+            if (options.fixed) hold.lock.extend(Duration.ofMillis(options.ttlMs));
+        } catch (LockLostException lost) {
             hold.lock.acquisition.release(0);
             return false;
-        }
-        if (!hold.lock.acquisition.options.stores.containsAll(options.stores)) {
-            throw new IllegalArgumentException(Native.about(name, "this thread holds it, but has "
-                    + "not sealed this store; pass the same Store to the outermost acquisition"));
         }
 
         holds.put(owner(), new Hold(hold.lock, hold.depth + 1, hold.lost));
         return true;
+    }
+
+    private void requireOptionsOf(LockOptions outer) {
+        require("withFixedLease", options.fixed == outer.fixed);
+        require("withTtl", options.fixed || options.ttlMs == 0 || options.ttlMs == outer.ttlMs);
+        require("withMaxHold", options.maxHoldMs == 0 || options.maxHoldMs == outer.maxHoldMs);
+        require("withLabel", options.label == null || Arrays.equals(options.label, outer.label));
+        require("withTicket", options.ticket == null || Arrays.equals(options.ticket, outer.ticket));
+        require("withSeal", outer.stores.containsAll(options.stores));
+    }
+
+    private void require(String option, boolean isInEffect) {
+        if (isInEffect) return;
+        throw new IllegalArgumentException(Native.about(name, "this thread holds it, and a nested "
+                + "acquisition cannot change " + option + "; give both the same option"));
     }
 }

@@ -1,6 +1,6 @@
 package pawl;
 
-/** {@link Client#runOnce} dropped a call that no other host has run. */
+/** {@link Client#runOnce} began more than a period ago, or a later period is done. */
 public class SkippedException extends PawlException {
     private static final long serialVersionUID = 1;
 

@@ -8,6 +8,7 @@ import static pawl.Services.*;
 import io.micrometer.core.instrument.simple.SimpleMeterRegistry;
 import java.io.IOException;
 import java.time.Duration;
+import java.time.Instant;
 import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.Callable;
@@ -16,11 +17,14 @@ import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.TimeUnit;
 import java.util.function.Consumer;
 import java.util.stream.IntStream;
+import net.javacrumbs.shedlock.core.LockConfiguration;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
+import org.junit.jupiter.api.function.ThrowingConsumer;
 import pawl.LockEvent.Type;
 import pawl.micrometer.PawlMetrics;
+import pawl.shedlock.PawlLockProvider;
 
 /** The forms in which the library owns the lock, and what an operator sees. */
 @Timeout(120)
@@ -193,6 +197,61 @@ class ScopeTest {
         lock.unlock();
         assertThrows(LockLostException.class, lock::unlock);
         assertThrows(IllegalMonitorStateException.class, lock::unlock);
+    }
+
+    @Test
+    void reentryExtendsAFixedLease() throws Exception {
+        List<ThrowingConsumer<FencedLock>> forms = List.of(FencedLock::lock, FencedLock::tryLock,
+                FencedLock::lockInterruptibly, lock -> lock.tryLock(1, TimeUnit.SECONDS));
+        FencedLock outer = client.reentrantLock(name, new LockOptions().withFixedLease(LONG));
+        outer.lock();
+
+        for (var form : forms) {
+            Duration lease = outer.held().remaining().multipliedBy(4);
+            FencedLock inner = client.reentrantLock(name, new LockOptions().withFixedLease(lease));
+            assertDoesNotThrow(() -> form.accept(inner));
+            outer.lock(); // does not shorten it
+            assertTrue(outer.held().remaining().compareTo(lease.dividedBy(2)) > 0);
+        }
+        assertInvalid("withFixedLease", client.reentrantLock(name)::lock);
+    }
+
+    @Test
+    void reentryRepeatsAnOptionOrIsRefused() throws Exception {
+        var none = new LockOptions();
+        String ticket = client.acquire(name).detach(LONG);
+        FencedLock outer = client.reentrantLock(
+                name, none.withTtl(LONG).withMaxHold(LONG).withLabel("a").withTicket(ticket));
+        outer.lock();
+        outer.lock();
+
+        Duration other = LONG.multipliedBy(2);
+        assertInvalid("withFixedLease", client.reentrantLock(name, none.withFixedLease(LONG))::lock);
+        assertInvalid("withTtl", client.reentrantLock(name, none.withTtl(other))::lock);
+        assertInvalid("withMaxHold", client.reentrantLock(name, none.withMaxHold(other))::lock);
+        assertInvalid("withLabel", client.reentrantLock(name, none.withLabel("b"))::lock);
+        assertInvalid("withTicket", client.reentrantLock(name, none.withTicket("b"))::lock);
+        outer.unlock();
+        outer.unlock();
+        assertEquals(List.of(), client.inspect(name));
+    }
+
+    @Test
+    void lockIsForgottenOnceItIsLostAndUnreachable() throws Exception {
+        FencedLock kept = client.reentrantLock("kept");
+        kept.lock();
+        client.reentrantLock(name).lock();
+        new PawlLockProvider(client).lock(new LockConfiguration(Instant.now(), "task", LONG, LONG));
+        System.gc();
+        assertTrue(client.reentrantLock(name).isHeldByCurrentThread());
+        assertEquals("task", PawlLockProvider.currentLock().name());
+
+        for (String each : List.of("kept", name, "task")) Testing.lose(client, each);
+        waitUntil(() -> {
+            System.gc();
+            return client.acquisitions.size() == 1;
+        });
+        assertThrows(LockLostException.class, kept::unlock);
     }
 
     @Test

@@ -120,6 +120,15 @@ class SealTest {
     }
 
     @Test
+    void setSealsARepeatedNameOnce() throws Exception {
+        var names = List.of(directory + "/a", directory + "/a", directory + "/./a");
+        try (var files = new Client("file:")) {
+            files.acquireAll(names, sealing(recorder)).close();
+        }
+        assertEquals(List.of("seal"), steps);
+    }
+
+    @Test
     void jobThatIsNotDueDoesNotSeal() throws Exception {
         while (client.runOnce(name, DAY, Duration.ZERO, sealing(recorder), (lock, day) -> {})) {
             steps.clear();

@@ -1,12 +1,15 @@
 package pawl.shedlock;
 
 import java.lang.System.Logger.Level;
+import java.lang.ref.Reference;
 import java.time.Duration;
 import java.time.Instant;
-import java.util.Deque;
+import java.util.Collections;
 import java.util.List;
+import java.util.Map;
 import java.util.Optional;
-import java.util.concurrent.ConcurrentLinkedDeque;
+import java.util.WeakHashMap;
+import java.util.concurrent.atomic.AtomicLong;
 import java.util.concurrent.locks.LockSupport;
 import java.util.function.Function;
 import net.javacrumbs.shedlock.core.ClockProvider;
@@ -33,10 +36,14 @@ public final class PawlLockProvider implements ExtensibleLockProvider {
     private static final System.Logger LOG = System.getLogger("pawl");
     private static final Duration SHORT = Duration.ofMillis(100);
     private static final Duration RETRY_LIMIT = Duration.ofMinutes(1);
+    private static final AtomicLong LAST_TASK = new AtomicLong();
 
-    /** The locks of each thread's tasks, with the innermost last. Any thread may unlock one. */
-    private static final ThreadLocal<Deque<Held>> TASKS =
-            ThreadLocal.withInitial(ConcurrentLinkedDeque::new);
+    /**
+     * The locks of each thread's tasks, numbered in order. Any thread may unlock one. The keys are
+     * weak, because a caller may drop its SimpleLock and let the lease expire.
+     */
+    private static final ThreadLocal<Map<Held, Long>> TASKS =
+            ThreadLocal.withInitial(() -> Collections.synchronizedMap(new WeakHashMap<>()));
 
     private final Client client;
     private final Function<String, List<Store>> storesOfTask;
@@ -62,7 +69,12 @@ public final class PawlLockProvider implements ExtensibleLockProvider {
      * @throws IllegalStateException if this thread is not running a task
      */
     public static LockView currentLock() {
-        Held lock = TASKS.get().peekLast();
+        Map<Held, Long> tasks = TASKS.get();
+        Held lock;
+        synchronized (tasks) {
+            var innermost = tasks.entrySet().stream().max(Map.Entry.comparingByValue());
+            lock = innermost.map(Map.Entry::getKey).orElse(null);
+        }
         if (lock == null) {
             throw new IllegalStateException("this thread is not running a task of ShedLock;"
                     + " check @EnableSchedulerLock, and call the method through its Spring bean");
@@ -78,7 +90,8 @@ public final class PawlLockProvider implements ExtensibleLockProvider {
         if (!extensible) options = options.withMaxHold(lease(limits));
 
         return client.tryAcquire(limits.getName(), options).map(lock -> {
-            TASKS.get().addLast(lock);
+            TASKS.get().put(lock, LAST_TASK.incrementAndGet());
+            lock.lost().thenRun(() -> Reference.reachabilityFence(lock)); // stays while it is held
             return new TaskLock(lock, limits, extensible, TASKS.get());
         });
     }
@@ -96,10 +109,10 @@ public final class PawlLockProvider implements ExtensibleLockProvider {
         private final Held lock;
         private final LockConfiguration limits;
         private final boolean extensible;
-        private final Deque<Held> tasks;
+        private final Map<Held, Long> tasks;
         private volatile boolean valid = true;
 
-        TaskLock(Held lock, LockConfiguration limits, boolean extensible, Deque<Held> tasks) {
+        TaskLock(Held lock, LockConfiguration limits, boolean extensible, Map<Held, Long> tasks) {
             this.lock = lock;
             this.limits = limits;
             this.extensible = extensible;
@@ -110,7 +123,7 @@ public final class PawlLockProvider implements ExtensibleLockProvider {
         public void unlock() {
             checkValid();
             valid = false;
-            tasks.removeLastOccurrence(lock);
+            tasks.remove(lock);
             release(Duration.between(ClockProvider.now(), limits.getLockAtLeastUntil()));
         }
 
