@@ -78,11 +78,19 @@ for (const backend of ['mem', 'file', 'redis', 'postgresql', 'etcd']) {
   });
 }
 
-test('once reports a start that it skips', async (t) => {
+test('a finished period is no error for once, but an overtaken one is', async (t) => {
+  // The calls count as 31 s later, now, and tomorrow. That does not hold around midnight.
+  const clock = () => new Date().toTimeString();
+  await until(() => clock() > '00:00:02' && clock() < '23:59:15');
+
   const client = open(t);
   const name = unique();
-  await client.once(name, { period: HOUR, offset: -600_000 }, () => {});
-  await assert.rejects(client.once(name, { period: HOUR }, assert.fail), pawl.SkippedError);
+  const period = 24 * HOUR;
+  await client.once(name, { period, offset: -31_000 }, () => {});
+  assert.deepEqual(await client.once(name, { period }, assert.fail), { ran: false });
+
+  await client.once(name, { period, offset: 1000 - period }, () => {});
+  await assert.rejects(client.once(name, { period }, assert.fail), pawl.SkippedError);
 });
 
 test('slots and sets', async (t) => {

@@ -5,6 +5,7 @@ import static pawl.Services.*;
 
 import java.io.IOException;
 import java.time.Duration;
+import java.time.LocalTime;
 import java.util.HashSet;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.params.ParameterizedTest;
@@ -41,13 +42,19 @@ class BackendTest {
 
     @ParameterizedTest
     @ValueSource(strings = {"file", "redis"})
-    void skippedStartIsReported(String service) throws Exception {
+    void finishedPeriodIsNoErrorButAnOvertakenOneIs(String service) throws Exception {
+        // The calls count as 31 s later, now, and tomorrow. That does not hold around midnight.
+        while ((LocalTime.now().toSecondOfDay() + 45) % 86400 < 47) Thread.sleep(100);
+
         try (var client = open(service)) {
-            var hour = Duration.ofHours(1);
-            var early = Duration.ofMinutes(-10);
-            client.runOnce(name, hour, early, new LockOptions(), (lock, id) -> {});
+            var day = Duration.ofDays(1);
+            var none = new LockOptions();
+            client.runOnce(name, day, Duration.ofSeconds(-31), none, (lock, id) -> {});
+            assertFalse(client.runOnce(name, day, (lock, id) -> fail(id)));
+
+            client.runOnce(name, day, day.minusSeconds(1).negated(), none, (lock, id) -> {});
             assertThrows(SkippedException.class,
-                    () -> client.runOnce(name, hour, (lock, id) -> fail(id)));
+                    () -> client.runOnce(name, day, (lock, id) -> fail(id)));
         }
     }
 
