@@ -524,6 +524,8 @@ def test_a_session_keeps_its_changes_and_filters(library, Row, name):
                 parent.balance += len(parent.children)
             with pytest.raises(pawl.InvalidArgument, match="flush"):
                 finish(session.commit())
+            with pytest.raises(pawl.InvalidArgument, match="acquire all locks before"):
+                library.acquire(name + ":inner", seal=session)
     assert library.database.query(f"SELECT balance FROM {Row.__tablename__} WHERE id = 1") == [11]
 
 

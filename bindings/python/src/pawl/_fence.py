@@ -13,7 +13,7 @@ from ._types import Fence
 _PROBE = " /* probe */"  # PAWL_PROBE
 _SAVEPOINT = "pawl_block"
 
-_in_block: set[int] = set()  # the IDs of the connections and sessions with an open `transaction`
+open_blocks: set[int] = set()  # the IDs of the connections and sessions with an open `transaction`
 
 
 class transaction:
@@ -47,7 +47,7 @@ class transaction:
     async def _begin(self, link: Link) -> None:
         if self._cleanup:
             raise InvalidArgument("call pawl.transaction anew for each block")
-        if id(link.db) in _in_block or link.is_in_block():
+        if id(link.db) in open_blocks or link.is_in_block():
             raise InvalidArgument(
                 "pawl.transaction cannot commit inside another transaction block; "
                 "remove the outer block, or call pawl.fence in it instead"
@@ -64,8 +64,8 @@ class transaction:
                 await cleanup.enter_async_context(link.atomic())
             else:
                 cleanup.enter_context(link.atomic())
-            cleanup.callback(_in_block.discard, id(link.db))
-            _in_block.add(id(link.db))
+            cleanup.callback(open_blocks.discard, id(link.db))
+            open_blocks.add(id(link.db))
 
             await _fence(link, self._lock)
             probe = await _mark_transaction(link, self._lock)

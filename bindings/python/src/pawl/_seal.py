@@ -7,7 +7,7 @@ from typing import Any
 from . import _native
 from ._base import SHARED_REFUSAL, BaseLock, grants_of
 from ._errors import InvalidArgument
-from ._fence import refusals, refusals_of, root_cause
+from ._fence import open_blocks, refusals, refusals_of, root_cause
 from ._libraries import Adapter, Link, Store
 from ._scheduler import call, call_async
 from ._steps import invoke, needs_await, roll_back, run_and_commit, run_steps, run_steps_async
@@ -142,6 +142,12 @@ async def _seal_database(link: Link, grants: list[Grant], seal_id: int) -> None:
 
 
 async def _require_idle(link: Link) -> None:
+    if id(link.db) in open_blocks:
+        raise InvalidArgument(
+            "a transaction is open, so a rollback would undo the seal; acquire all locks before "
+            "pawl.transaction, as in lock([first, second], seal=db)"
+        )
+
     is_idle = link.is_idle()
     if is_idle is False:
         raise InvalidArgument(
