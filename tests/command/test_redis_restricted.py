@@ -56,7 +56,10 @@ def test_locks_and_fences_work(server, limited, restrictions, expected_rule, mon
     first = token(url)
     server("FLUSHALL")
     assert first < token(url)
-    assert store_old_counter(server) < token(url) < (last := token(server.url))
+    old = store_old_counter(server)
+    restricted = token(url)
+    last = token(server.url)
+    assert old < restricted < last
     pawl("token", "advance", "--to", last + HOUR_US)
     assert token(url, "-s") > last + HOUR_US
     assert rule(url) == expected_rule

@@ -58,7 +58,8 @@ def test_partitioned_holder_stops_before_its_successor_starts(service):
 
     proxy.disconnect()
     successor = Client(service.url).acquire()
-    assert not old.held and old.lost_within(PATIENCE)
+    assert not old.held
+    assert old.lost_within(PATIENCE)
     assert successor.token > old.token
 
     proxy.heal()

@@ -163,7 +163,13 @@ def test_lost_reply(stage):
     """
     proxy = Proxy(redis := Redis())
     a, b = stage.client("A", proxy.url, ttl=1.5), stage.client("B", redis.url)
-    wait_until(lambda: a.acquires(PATIENCE) and a.release())  # connects and loads the scripts
+
+    def cycle():
+        if not a.acquires(PATIENCE):
+            return False
+        return a.release()
+
+    wait_until(cycle)  # connects and loads the scripts
     proxy.replies.drop = True
     stage.fault("network of A", "replies to A are dropped")
 

@@ -49,7 +49,11 @@ test('a signal or close ends the leader, the candidates and the watchers', async
     const { signal } = controller;
     let elected = false;
 
-    const calls = [client.lead('a', { signal }, (lock) => ((elected = true), untilAborted(lock)))];
+    const lead = (lock) => {
+      elected = true;
+      return untilAborted(lock);
+    };
+    const calls = [client.lead('a', { signal }, lead)];
     await until(() => elected);
     const watcher = client.watchLeader('a', { signal, interval: HOUR });
     await watcher.next();

@@ -152,8 +152,14 @@ async function startProxy() {
   return {
     url: `redis://127.0.0.1:${proxy.address().port}`,
     sockets,
-    pause: () => ((paused = true), sockets.forEach((socket) => socket.cork())),
-    resume: () => ((paused = false), sockets.forEach((socket) => socket.uncork())),
+    pause: () => {
+      paused = true;
+      sockets.forEach((socket) => socket.cork());
+    },
+    resume: () => {
+      paused = false;
+      sockets.forEach((socket) => socket.uncork());
+    },
   };
 }
 
@@ -239,7 +245,10 @@ test('work that a callback starts waits for its turn', async (t) => {
 
 test('finished work succeeds without a confirmed release or record', async (t) => {
   const { client, lines } = record(t, memory());
-  const work = () => (setReachable(client, false), 'done');
+  const work = () => {
+    setReachable(client, false);
+    return 'done';
+  };
   const forms = [
     () => client.request('a', work),
     () => client.lead('b', work),
@@ -443,7 +452,10 @@ test('a client follows a password that changes', async (t) => {
 
   await rotate();
   const url = urls.redis.replace('//', '//rotating@');
-  const password = async () => (await nextTurn(), current);
+  const password = async () => {
+    await nextTurn();
+    return current;
+  };
   const client = open(t, url, { password, ttl: HOUR });
   const lock = await client.acquire(unique());
 

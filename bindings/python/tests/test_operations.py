@@ -32,7 +32,12 @@ def logged(caplog, name):
 def test_the_log_and_the_hook_receive_each_event_once(mem, name, caplog):
     caplog.set_level(logging.DEBUG, "pawl")
     events = []
-    with pawl.Client(mem, ttl=3600, on_event=lambda event: events.append(event) or 1 / 0) as client:
+
+    def failing_hook(event):
+        events.append(event)
+        raise ZeroDivisionError("division by zero")
+
+    with pawl.Client(mem, ttl=3600, on_event=failing_hook) as client:
         client.acquire(name).release()
         with pytest.raises(pawl.LockLost), client.lock(name) as lock:
             lose(client, name)
@@ -202,7 +207,12 @@ def test_a_denied_call_is_repeated_with_the_new_password(user, name, caplog):
             current["password"] = str(number)
             rotate(number)
             call()
-        assert client.once(name, 86400, lambda *_: (current.update(password="x"), rotate("x")))
+
+        def change_password(*_):
+            current["password"] = "x"
+            rotate("x")
+
+        assert client.once(name, 86400, change_password)
         assert not client.leader(name) and "cannot confirm" not in caplog.text
         assert "may not be recorded" not in caplog.text
 
@@ -216,7 +226,12 @@ def test_a_denied_call_is_repeated_with_the_new_password(user, name, caplog):
 def test_the_password_is_also_fetched_without_a_denial(mem, monkeypatch):
     monkeypatch.setattr(pawl._session, "_PASSWORD_INTERVAL", 0.01)
     calls = []
-    with pawl.Client(mem, password=lambda: calls.append(1) or "secret"):
+
+    def password():
+        calls.append(1)
+        return "secret"
+
+    with pawl.Client(mem, password=password):
         wait_until(lambda: len(calls) > 2)
 
 
@@ -254,7 +269,8 @@ def test_a_try_returns_none_and_a_timeout_is_busy(mem, name):
 
     with pawl.Client(mem, ttl=3600) as client:
         with client.try_acquire(name):
-            assert client.try_acquire(name) is None and not asyncio.run(try_async())
+            assert client.try_acquire(name) is None
+            assert not asyncio.run(try_async())
         assert asyncio.run(try_async())
 
         client.acquire(name)
@@ -317,7 +333,12 @@ def test_a_refused_delay_still_releases_the_lock(mem, name, delay):
 
 def test_opening_asks_for_the_password_once():
     callers = []
-    with pawl.Client(POSTGRESQL, password=lambda: callers.append(threading.current_thread()) or "x"):
+
+    def password():
+        callers.append(threading.current_thread())
+        return "x"
+
+    with pawl.Client(POSTGRESQL, password=password):
         assert callers == [threading.current_thread()]
 
 

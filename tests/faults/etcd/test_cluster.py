@@ -134,7 +134,8 @@ def test_loss_of_the_quorum_is_reported_before_the_lease_expires():
     for member in members[:2]:
         member.kill()
     lock.lost_within(TTL)
-    assert not lock.held and lock.lost_within(PATIENCE)
+    assert not lock.held
+    assert lock.lost_within(PATIENCE)
     lock.abandon()
     with pytest.raises(Unreachable):
         client.acquire(wait=0)

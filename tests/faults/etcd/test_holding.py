@@ -176,8 +176,10 @@ def test_holder_notices_a_break_without_a_watch(etcd, proxy, fault):
     assert all(lock.stays_held(0) for lock in locks)  # This opens their descriptors.
 
     with fault(proxy):
-        assert admin.break_lock("writer").was_held and admin.break_lock("reader").was_held
-        assert writer.lost_within(TTL) and reader.lost_within(TTL)
+        assert admin.break_lock("writer").was_held
+        assert admin.break_lock("reader").was_held
+        assert writer.lost_within(TTL)
+        assert reader.lost_within(TTL)
     assert kept.held
 
 

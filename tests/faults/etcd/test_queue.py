@@ -277,7 +277,8 @@ def test_waiter_polls_while_its_watch_stream_is_down(etcd, proxy):
 @pytest.mark.slow
 def test_waiter_for_a_semaphore_writes_nothing(etcd):
     holder = Client(etcd.url)
-    holder.acquire("n"), holder.acquire("n#2")
+    holder.acquire("n")
+    holder.acquire("n#2")
     Client(etcd.url).start(slots=2)
     etcd.await_keys(1, "/locks/n#0/")  # the turnstile
 

@@ -107,10 +107,12 @@ def test_restore_ends_only_the_locks_that_the_snapshot_lacks(etcd, proxy, option
         contender.cycle("other")
     proxy.heal()
 
-    assert later.lost_within(ttl) and gone.lost_within(ttl)
+    assert later.lost_within(ttl)
+    assert gone.lost_within(ttl)
     later.abandon(PATIENCE)
     gone.abandon(PATIENCE)
-    assert kept.stays_held(0.1) and contender.is_busy("kept")
+    assert kept.stays_held(0.1)
+    assert contender.is_busy("kept")
     assert contender.cycle("later", wait=0) > gone.token
     kept.release()
 

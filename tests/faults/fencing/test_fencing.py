@@ -355,7 +355,8 @@ def test_an_example_creates_what_it_needs(kind, address, test_address, directory
 @on(stores.SQLite)
 def test_prunes_only_unused_fences(a, b):
     unused, used = two_holders()[1], two_holders()[1]
-    assert accepts(a, unused) and accepts(a, used)
+    assert accepts(a, unused)
+    assert accepts(a, used)
     with a.db:
         a.query("UPDATE pawl_fence SET used_at = used_at - 31 * 86400")
     assert accepts(a, used)
@@ -584,7 +585,9 @@ def test_needs_no_constraint_or_setting(a, b):
             client = type(a)()
             client.query(setting)
             old, new, _ = two_holders()
-            assert accepts(client, old) and accepts(client, new) and accepts(client, new), setting
+            assert accepts(client, old), setting
+            assert accepts(client, new), setting
+            assert accepts(client, new), setting
             assert not accepts(client, old), setting
 
 

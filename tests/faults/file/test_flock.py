@@ -39,21 +39,24 @@ def test_pawl_and_flock_exclude_each_other_unless_both_read(shared, option):
     assert flock_succeeds(option) == compatible
     lock.release()
 
-    assert acquires(other := start_flock(option))
+    other = start_flock(option)
+    assert acquires(other)
     assert client.is_busy(shared=shared) != compatible
     stop(other)
     assert not client.is_busy()
 
 
 def test_pawl_and_flock_wait_for_each_other():
-    assert acquires(other := start_flock("-x"))
+    other = start_flock("-x")
+    assert acquires(other)
     events = []
     lock = Client("file:.", observe=events.append).start()
     assert wait_until(lambda: events)[0].type == WAITING
     stop(other)
     lock.await_grant()
 
-    assert not acquires(other := start_flock("-x"), 0.2)
+    other = start_flock("-x")
+    assert not acquires(other, 0.2)
     lock.release()
     assert acquires(other)
     stop(other)

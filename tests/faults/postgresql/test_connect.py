@@ -167,5 +167,6 @@ def test_tokens_are_flushed_without_wal_functions(bare):
     Client(url).init()
     for issue in 2 * [lambda: next_token(url), lambda: bare("SELECT pawl.next_token()")]:
         position, previous = bare("SELECT pg_current_wal_insert_lsn()"), last
-        assert (last := issue()) > previous
+        last = issue()
+        assert last > previous
         assert bare(f"SELECT flushed() > '{position}'")

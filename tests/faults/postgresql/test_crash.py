@@ -52,7 +52,8 @@ def test_tokens_increase_after_a_backend_crash(primary):
         assert primary("SELECT pawl.identity()") == identity
         return next_token(primary.url) > issued
 
-    assert token_increases(next_token) and token_increases(next_token)
+    assert token_increases(next_token)
+    assert token_increases(next_token)
 
     # This shows that the test can detect the fault.
     assert not all(token_increases(plain_nextval) for _ in range(10))

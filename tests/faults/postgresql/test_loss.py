@@ -79,7 +79,8 @@ def test_resumed_holder_detects_a_partition_without_a_ping(db):
         assert drop_incoming_packets(end)
         before = unacknowledged_bytes()
         pause_self()
-        assert lock.lost_within(PATIENCE) and unacknowledged_bytes() <= before
+        assert lock.lost_within(PATIENCE)
+        assert unacknowledged_bytes() <= before
 
     holder = paused_child(hold)
     let_pass(3)
@@ -118,7 +119,11 @@ def test_paused_pooled_holder_loses_its_lock_and_knows_it(db):
 
 # Guarantees: pg-6
 def test_killing_the_holder_frees_the_lock(db):
-    holder = paused_child(lambda: Client(db.url).acquire() and pause_self())
+    def hold():
+        assert Client(db.url).acquire()
+        pause_self()
+
+    holder = paused_child(hold)
     contender = Client(db.url)
     assert contender.is_busy()
     holder.stop()
@@ -147,7 +152,8 @@ def test_unread_grant_of_a_terminated_session_is_discarded(db):
     wait_until(lambda: db(f"SELECT state = 'idle' FROM pg_stat_activity WHERE pid = {backend}"))
     db(f"SELECT pg_terminate_backend({backend})")
     later = lock.client.cycle()
-    assert waiter.succeeds() and token.value > later
+    assert waiter.succeeds()
+    assert token.value > later
 
 
 # Guarantees: pg-4

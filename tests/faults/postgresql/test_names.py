@@ -37,11 +37,13 @@ def test_each_key_mode_excludes_other_programs(db):
 
         lock = client.acquire(name, 0)
         assert [entry.name for entry in client.inspect(None)] == [name]
-        assert not raw(try_raw) and not transaction(try_transaction), name
+        assert not raw(try_raw), name
+        assert not transaction(try_transaction), name
         lock.release()
 
         assert raw(f"BEGIN; {try_raw}")
-        assert client.is_busy(name) and not transaction(try_transaction), name
+        assert client.is_busy(name), name
+        assert not transaction(try_transaction), name
         raw("COMMIT")
 
         assert transaction(try_transaction)

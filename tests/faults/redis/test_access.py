@@ -16,7 +16,8 @@ PERMISSIONS = ("+info +evalsha +eval +time +exists +get +getrange +set +incr +de
 
 def assert_lock_works(url):
     lock = Probe(url).hold()
-    assert lock.renew() and lock.release()
+    assert lock.renew()
+    assert lock.release()
 
 
 @pytest.mark.parametrize("url, reason", [
@@ -130,7 +131,8 @@ def run_all_operations(url):
 
     for shared in False, True:
         lock = second.probe.hold(shared=shared)
-        assert lock.renew() and lock.release()
+        assert lock.renew()
+        assert lock.release()
     return len(records)
 
 
@@ -176,7 +178,8 @@ def test_waiting_works_with_one_warning_without(server, permission, warning):
         lock, waiter = client.acquire(), other.attempt()
         assert not waiter.acquire_or_queue()
         lock.release()
-        assert waiter.acquire_or_queue() and waiter.release()
+        assert waiter.acquire_or_queue()
+        assert waiter.release()
 
     [message] = wait_until(lambda: warnings(events))
     assert warning in message

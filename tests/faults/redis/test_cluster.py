@@ -218,11 +218,13 @@ def test_stalled_migration_allows_a_release_but_no_acquire(cluster, client, othe
 def test_readers_keep_their_lock_across_a_migration(cluster, other):
     leaving, staying = [Probe(cluster.url).hold(shared=True) for _ in range(2)]
     cluster.shard.begin_migration()
-    assert leaving.release() and staying.renew()
+    assert leaving.release()
+    assert staying.renew()
 
     cluster.shard.move_key(cluster.key)  # The three keys are now on different nodes.
     staying.set_ttl(3 * LONG_TTL)
-    assert staying.renew() and not leaving.renew()
+    assert staying.renew()
+    assert not leaving.renew()
     cluster.finish_migration()
 
     [record], node = staying.probe.list("n"), cluster.shard.primary

@@ -28,7 +28,8 @@ def assert_all_operations_fail(lock, reason):
 
 def assert_only_lock_is_held(server, lock):
     assert server("EXISTS", "pawl:n") and not server("EXISTS", "pawl:another")
-    assert lock.renew() and lock.release()
+    assert lock.renew()
+    assert lock.release()
 
 
 def test_demoted_server_fails_all_operations(server, lock):
@@ -126,7 +127,8 @@ def test_flushed_scripts_are_reloaded(server, lock):
 def test_key_of_the_wrong_type_is_preserved(server, lock):
     server("DEL", "pawl:n")
     server("HSET", "pawl:n", "a", "b")
-    assert not lock.renew() and not lock.release()
+    assert not lock.renew()
+    assert not lock.release()
     with fails(Unsafe, "holds another application's data", "127.0.0.1"):
         lock.acquire()
     assert server("HGET", "pawl:n", "a") == "b"

@@ -76,7 +76,8 @@ def test_duplicate_release_spares_the_next_holder(server, proxy):
     lock = Client(server.url).acquire()
 
     before = server.calls()
-    assert proxy.replay() and server.calls() > before
+    assert proxy.replay()
+    assert server.calls() > before
     lock.verify()
     lock.release()
 

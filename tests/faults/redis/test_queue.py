@@ -113,7 +113,11 @@ def test_queue_advances_past_two_paused_waiters(server, holder):
 # Guarantees: redis-7
 @pytest.mark.slow
 def test_waiters_proceed_after_the_holder_dies(server):
-    holder = Child(lambda: Client(server.url, TTL).acquire() and signal.pause())
+    def hold():
+        assert Client(server.url, TTL).acquire()
+        signal.pause()
+
+    holder = Child(hold)
     wait_until(lambda: server("EXISTS", "pawl:n"))
     waiters = enqueue(server, 100 if FULL else 25)
 
@@ -130,7 +134,10 @@ def test_waiters_proceed_after_the_holder_dies(server):
 def test_waiters_survive_data_loss(server, fault):
     holder = Client(server.url, ttl=30).acquire()
     waiters = enqueue(server, 4)
-    server("FLUSHALL") if fault == "flush" else server.restart()
+    if fault == "flush":
+        server("FLUSHALL")
+    else:
+        server.restart()
 
     assert serve(waiters, within=9 + SLACK)[0].token > holder.token
     assert holder.lost_within(10 + SLACK)  # The next renewal detects the loss, not the expiry.

@@ -36,7 +36,8 @@ def test_each_reader_has_its_own_lease(server, readers, writer):
     acquire(lasting, expiring)
 
     wait_until(lambda: not expiring.verify())
-    assert not expiring.renew() and not expiring.release()
+    assert not expiring.renew()
+    assert not expiring.release()
     assert not writer.acquire()
 
     assert lasting.renew()
@@ -93,9 +94,11 @@ def test_readers_do_not_overtake_a_waiting_writer(readers, writer):
     first, late, _ = readers
     acquire(first)
     assert not writer.acquire_or_queue()
-    assert not late.acquire() and not late.acquire_or_queue()
+    assert not late.acquire()
+    assert not late.acquire_or_queue()
 
-    assert first.renew() and first.release()
+    assert first.renew()
+    assert first.release()
     wait_until(writer.probe.is_woken)
     wait_until(writer.acquire_or_queue)
 
@@ -125,21 +128,25 @@ def test_repeated_acquire_keeps_the_grant(readers, writer):
     assert not writer.acquire_or_queue()
 
     assert acquire(first) == token
-    assert first.release() and not first.release()
+    assert first.release()
+    assert not first.release()
     assert second.verify()
 
 
 def test_cancel_removes_a_waiter_a_handover_and_a_grant(server, readers, writer):
     first, second, _ = readers
     acquire(writer)
-    assert not first.acquire_or_queue() and not second.acquire_or_queue()
+    assert not first.acquire_or_queue()
+    assert not second.acquire_or_queue()
     second.cancel()
     assert writer.release()
     first.cancel()
     assert not has_keys(server)
 
     acquire(first, second)
-    assert second.cancel() and first.verify() and first.cancel()
+    assert second.cancel()
+    assert first.verify()
+    assert first.cancel()
     assert not has_keys(server)
 
 
@@ -157,12 +164,14 @@ def test_break_ends_every_reader(server, readers):
     first, second, third = readers
     acquire(first, second)
     assert Client(server.url).break_lock().was_held
-    assert not first.renew() and not third.acquire()
+    assert not first.renew()
+    assert not third.acquire()
 
     # A new group must not revive the readers of the broken one.
     assert Client(server.url).break_lock(immediate=True).was_held
     acquire(third)
-    assert not second.renew() and not second.release()
+    assert not second.renew()
+    assert not second.release()
     assert third.verify()
 
 
@@ -178,21 +187,24 @@ def test_readers_renew_and_release_on_a_full_server(server, readers):
     acquire(*readers)
     server("CONFIG", "SET", "maxmemory", 1)
     for reader in readers:
-        assert reader.renew() and reader.release()
+        assert reader.renew()
+        assert reader.release()
 
 
 def test_evicted_readers_still_exclude_a_writer(server, readers, writer):
     acquire(readers[0])
     server("DEL", "pawl:%s:n")
     assert not readers[0].renew()
-    assert not readers[1].acquire() and not writer.acquire()
+    assert not readers[1].acquire()
+    assert not writer.acquire()
 
 
 def test_listing_shows_each_reader_and_waiter(readers, writer):
     first, second, third = readers
     second.set_ttl(2 * LONG_TTL)
     acquire(first, second)
-    assert not writer.acquire_or_queue() and not third.acquire_or_queue()
+    assert not writer.acquire_or_queue()
+    assert not third.acquire_or_queue()
 
     fields = "name", "holder_info", "token", "shared", "position"
     assert [[record[field] for field in fields] for record in writer.probe.list()] == [

@@ -121,7 +121,8 @@ def test_late_unchecked_grant_is_checked_again(server, probe, tokens):
         tokens.take(probe, 2)
         lock = probe.attempt()
         probe.trust_server()
-        assert lock.acquire(after_submit=promote) and lock.token > tokens.last
+        assert lock.acquire(after_submit=promote)
+        assert lock.token > tokens.last
         requests = server.calls()
         lock.release()
         return requests == 2
@@ -137,11 +138,13 @@ def test_handover_after_a_promotion_reseeds(server, probe, tokens):
     server.demote()
     server.promote()
     promoted_us = now_us()
-    assert holder.release() and waiter.acquire_or_queue()
+    assert holder.release()
+    assert waiter.acquire_or_queue()
     tokens.last = waiter.token
     assert tokens.last > promoted_us
 
-    assert waiter.acquire_or_queue() and waiter.token == tokens.last
+    assert waiter.acquire_or_queue()
+    assert waiter.token == tokens.last
     assert waiter.release()
     tokens.assert_consecutive(probe)
 

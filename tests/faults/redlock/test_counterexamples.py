@@ -48,7 +48,8 @@ def recover(lost, *others):
 
 def test_commit_raises_counter_to_token(i1, i2):
     """Model b1."""
-    assert i1.acquire("A") == i2.acquire("B") == 1
+    assert i1.acquire("A") == 1
+    assert i2.acquire("B") == 1
 
     i1.expire()
     assert i1.acquire("B") == 2
@@ -64,7 +65,8 @@ def test_commit_raises_counter_to_token(i1, i2):
 # Guarantees: redlock-10
 def test_repair_excludes_tokens_up_to_the_ceiling(i1, i2, i3):
     """Model p1."""
-    assert i1.acquire("A") == i2.acquire("A") == 1
+    assert i1.acquire("A") == 1
+    assert i2.acquire("A") == 1
     assert i3.acquire("B", 2) == 2
     assert i3.repair("A", 1) == BUSY
 
@@ -88,7 +90,8 @@ def test_repair_excludes_tokens_up_to_the_ceiling(i1, i2, i3):
 
 def test_commit_requires_ownership(i1, i2, i3):
     """Model b2."""
-    assert i1.acquire("A") == i2.acquire("B") == 1
+    assert i1.acquire("A") == 1
+    assert i2.acquire("B") == 1
 
     i1.expire()
     assert i1.acquire("B") == 2
@@ -99,7 +102,8 @@ def test_commit_requires_ownership(i1, i2, i3):
 
 def test_commit_rejects_grant_from_delayed_request(i1, i2, i3):
     """Model b3."""
-    assert i1.acquire("A") == i2.acquire("A") == 1
+    assert i1.acquire("A") == 1
+    assert i2.acquire("A") == 1
     assert i3.acquire("B") == 1
 
     i1.expire()
@@ -164,7 +168,8 @@ def test_overlapping_attempts_may_finish_out_of_token_order(i1, i2, i3):
 
 def test_renewal_rejects_grant_with_higher_token(i1, i2, i3):
     """Model b7."""
-    assert i1.acquire("A") == i2.acquire("A") == 1
+    assert i1.acquire("A") == 1
+    assert i2.acquire("A") == 1
 
     i1.expire()
     assert i1.acquire("B") == 2
@@ -187,7 +192,8 @@ def test_commit_does_not_recreate_expired_lock(i1):
 # Guarantees: redlock-6
 def test_emptied_instance_does_not_vote(i1, i2):
     """Model b9."""
-    assert i1.acquire("A") == i2.acquire("A") == 1
+    assert i1.acquire("A") == 1
+    assert i2.acquire("A") == 1
 
     i1.flush()
     assert i1.acquire("B") == EMPTY
@@ -225,7 +231,8 @@ def test_acquire_in_old_epoch_is_rejected(i1, i2, i3):
 
 def test_commit_in_old_epoch_is_rejected(i1, i2, i3):
     """Model s1b."""
-    assert i1.acquire("A") == i2.acquire("A") == 1
+    assert i1.acquire("A") == 1
+    assert i2.acquire("A") == 1
     assert i1.commit("A", 1)
 
     i1.flush()
@@ -236,7 +243,8 @@ def test_commit_in_old_epoch_is_rejected(i1, i2, i3):
 def test_recovered_instance_issues_higher_tokens(i1, i2, i3, args):
     """Model s2."""
     args.ttl_ms = 50
-    assert i1.acquire("A") == i2.acquire("A") == 1  # A has token 1.
+    assert i1.acquire("A") == 1
+    assert i2.acquire("A") == 1  # A has token 1.
 
     i1.flush()
     recover(i1, i2, i3)
@@ -248,7 +256,8 @@ def test_recovered_instance_issues_higher_tokens(i1, i2, i3, args):
 def test_recovered_instance_waits_for_lost_locks_to_expire(i1, i2, i3, args):
     """Model h1. If I1 voted right after losing its data, B could form a second quorum with I3."""
     args.ttl_ms, expiry = 1500, time.monotonic() + 1.5
-    assert i1.acquire("A") == i2.acquire("A") == 1
+    assert i1.acquire("A") == 1
+    assert i2.acquire("A") == 1
 
     i1.flush()
     recover(i1, i2, i3)
@@ -264,7 +273,8 @@ def test_recovered_instance_waits_for_lost_locks_to_expire(i1, i2, i3, args):
 # Guarantees: redlock-6
 def test_longest_ttl_survives_consecutive_recoveries(i1, i2, i3, args):
     """Model h2. Both instances that saw the long TTL lose their data, one after the other."""
-    assert i1.acquire("A") == i2.acquire("A") == 1
+    assert i1.acquire("A") == 1
+    assert i2.acquire("A") == 1
     args.ttl_ms = 100
     assert i3.acquire("B") == 1  # I3 has seen only the short TTL.
 
@@ -284,7 +294,8 @@ def test_longest_ttl_survives_consecutive_recoveries(i1, i2, i3, args):
 
 def test_long_lease_delays_voting_only_until_it_ends(i1, i2, i3, args):
     args.ttl_ms = 3600000
-    assert i1.acquire("A") == i2.acquire("A") == 1
+    assert i1.acquire("A") == 1
+    assert i2.acquire("A") == 1
     args.ttl_ms = FIXED_MAX_MS
     assert i2.commit("A", 1)
     assert i2("PTTL", LEASES) > FIXED_MAX_MS - 200000
@@ -309,7 +320,9 @@ def test_long_lease_delays_voting_only_until_it_ends(i1, i2, i3, args):
 
 def test_renewal_is_valid_in_any_epoch(i1, i2, i3):
     """Model h3."""
-    assert i1.acquire("A") == i2.acquire("A") == i3.acquire("A") == 1
+    assert i1.acquire("A") == 1
+    assert i2.acquire("A") == 1
+    assert i3.acquire("A") == 1
 
     i1.flush()
     recover(i1, i2, i3)
@@ -322,12 +335,15 @@ def test_renewal_is_valid_in_any_epoch(i1, i2, i3):
 # Guarantees: redlock-4
 def test_lock_from_old_snapshot_is_not_renewed(i1, i2, i3, args):
     """Model h4."""
-    assert i1.acquire("A") == i2.acquire("A") == i3.acquire("A") == 1
+    assert i1.acquire("A") == 1
+    assert i2.acquire("A") == 1
+    assert i3.acquire("A") == 1
 
     i1("SAVE")
     i1.expire()
     i2.expire()
-    assert i1.acquire("B") == i2.acquire("B") == 2  # B has token 2.
+    assert i1.acquire("B") == 2
+    assert i2.acquire("B") == 2  # B has token 2.
 
     i1.restart()  # The snapshot restores A's lock, which I3 also still has.
     assert i1.owner() == "A"

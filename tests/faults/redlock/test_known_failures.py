@@ -14,7 +14,10 @@ A, B, C, D, E = range(5)
 
 def reach_only(redlock, *indexes):
     for index, proxy in enumerate(redlock.proxies):
-        proxy.heal() if index in indexes else proxy.disconnect()
+        if index in indexes:
+            proxy.heal()
+        else:
+            proxy.disconnect()
 
 
 def probe(url):
@@ -44,11 +47,19 @@ def test_later_holder_has_the_higher_token_after_a_clock_jump():
     renewed.extend(LONG_TTL)
     reach_only(redlock, C, D, E)
     later = probe(redlock.url)
-    assert not later.attempt().acquire() and not naive_acquire(C, D, E)
+    assert not later.attempt().acquire()
+    assert not naive_acquire(C, D, E)
 
     redlock.nodes[C].shift_clock(LONG_TTL + 10)
     assert naive_acquire(C, D, E)
-    token = wait_until(lambda: (attempt := later.attempt()).acquire() and attempt.token)
+
+    def try_for_token():
+        attempt = later.attempt()
+        if not attempt.acquire():
+            return None
+        return attempt.token
+
+    token = wait_until(try_for_token)
     assert token > earlier.token
 
     reach_only(redlock, A, B, C, D, E)
@@ -81,5 +92,6 @@ def test_later_holder_has_the_higher_token_after_a_pause(redlock):
 
     later = probe(redlock.url).hold()
     assert later.token > earlier.token
-    assert not earlier.renew() and not earlier.release()
+    assert not earlier.renew()
+    assert not earlier.release()
     assert later.release()

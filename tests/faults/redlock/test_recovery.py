@@ -141,7 +141,13 @@ def test_recovery_works_while_another_instance_hangs():
     client = redlock.warm_up(redlock.client())
     redlock.nodes[3].pause()
     redlock.flush(1)
-    wait_until(lambda: client.cycle(wait=0) and metadata(redlock.nodes[1]))
+
+    def metadata_after_cycle():
+        if not client.cycle(wait=0):
+            return None
+        return metadata(redlock.nodes[1])
+
+    wait_until(metadata_after_cycle)
 
 
 def test_slow_instance_is_recovered(redlock):

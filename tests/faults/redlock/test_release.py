@@ -47,7 +47,11 @@ def test_lock_from_a_snapshot_is_lost(redlock, recovered):
     restored.restart()
 
     if recovered:
-        wait_until(lambda: lock.client.must_cycle("other") and int(metadata(restored)["votes_at"]))
+        def votes_at_after_cycle():
+            lock.client.must_cycle("other")
+            return int(metadata(restored)["votes_at"])
+
+        wait_until(votes_at_after_cycle)
     with fails(Lost):
         lock.release()
     redlock.await_key("n", [1], exists=False)

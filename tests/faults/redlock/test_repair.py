@@ -18,7 +18,12 @@ def initialized(redlock):
 def await_renewal(node):
     """Only a renewal that the instance confirms can increase the remaining time of a key."""
     samples = [-1]
-    wait_until(lambda: samples.append(node("PTTL", "pawl:n")) or 0 < samples[-2] < samples[-1])
+
+    def has_increased():
+        samples.append(node("PTTL", "pawl:n"))
+        return 0 < samples[-2] < samples[-1]
+
+    wait_until(has_increased)
 
 
 def await_ceiling(redlock):

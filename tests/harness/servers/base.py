@@ -2,7 +2,6 @@
 
 import contextlib
 import fcntl
-import functools
 import http.client
 import os
 import shutil
@@ -154,9 +153,11 @@ class Server(Service):
     def kill(self, signal_number=None):
         self.resume()
         if self._process:
-            # PostgreSQL can miss a signal during its startup.
-            stop = functools.partial(self._process.send_signal, signal_number or self.kill_signal)
-            wait_until(lambda: stop() or self._process.poll() is not None)
+            def stop():
+                self._process.send_signal(signal_number or self.kill_signal)
+                return self._process.poll() is not None
+
+            wait_until(stop)  # PostgreSQL can miss a signal during its startup.
             self._process = None
 
     def pause(self):

@@ -139,7 +139,10 @@ class Adversary:
     def wipe(self, node, _):
         if not all(map(metadata, self.redlock.nodes)):
             return False  # A recovery needs an intact quorum.
-        node.restart() if random.random() < 0.25 else node("FLUSHALL")
+        if random.random() < 0.25:
+            node.restart()
+        else:
+            node("FLUSHALL")
         if self.check == "leases":  # Sometimes wait until the voting delay has passed.
             let_pass(3 * self.ttl if random.random() < 1 / 3 else random.uniform(0, 0.1))
 
