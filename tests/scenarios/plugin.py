@@ -15,7 +15,7 @@ def pytest_addoption(parser):
     parser.addoption("--scenario", action="append", default=[], metavar="NAME",
                      help="run only this failure scenario, and print its steps")
     parser.addoption("--update-docs", action="store_true",
-                     help="write docs/failures.md, and the images of the scenarios that ran")
+                     help="write docs/failures.md, and the images of the scenarios that changed")
 
 
 def pytest_sessionstart(session):

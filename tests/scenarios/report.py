@@ -2,8 +2,10 @@
 
 import functools
 import importlib
+import re
 import time
 from pathlib import Path
+from xml.etree import ElementTree
 
 import jinja2
 
@@ -54,11 +56,29 @@ def markdown():
     return render("failures.md.in", scenarios=list(catalogue().values()))
 
 
+def story(image):
+    """Return the verdict and the distinct events of each variant in a scenario's image.
+
+    Times, tokens, ports and the number of repetitions differ in every run, so they are left out.
+    So are the holds, because races decide which waiter wins and whether two holds overlap.
+    """
+    root = ElementTree.fromstring(image)
+    verdicts = [verdict.text for verdict in root.findall("{*}text/{*}tspan")]
+    paths = ".//{*}svg/{*}title", ".//*[@class='fault']/*", ".//*[@class='pause']/*"
+    events = [
+        {re.sub(r"\d+", "N", title.text) for path in paths for title in timeline.findall(path)}
+        for timeline in root.findall("{*}svg")
+    ]
+    return verdicts, events
+
+
 def write_docs(results, docs):
-    """Keep the old image of a scenario unless all its variants had their expected verdicts."""
+    """Replace an image only if its story has changed, and all verdicts were as expected."""
     (docs / "failures.md").write_text(markdown(), "utf-8")
     (docs / "failures/legend.svg").write_text(render("legend.svg"), "utf-8")
     for scenario, traces in results:
         if sum(trace.expected and trace.verdict != "skipped" for trace in traces) == len(VARIANTS):
             image = render("scenario.svg", timelines=timelines(traces))
-            (docs / f"failures/{scenario.name}.svg").write_text(image, "utf-8")
+            path = docs / f"failures/{scenario.name}.svg"
+            if not path.exists() or story(path.read_text("utf-8")) != story(image):
+                path.write_text(image, "utf-8")

@@ -68,6 +68,24 @@ def test_documentation_is_current(results, directory):
         xml.dom.minidom.parse(str(image))
 
 
+def test_only_a_changed_scenario_gets_a_new_image(results, directory):
+    image = directory / "failures/file-removed.svg"
+    image.parent.mkdir()
+    report.write_docs(results, directory)
+    first = image.read_text()
+
+    [(_, traces)] = results
+    traces[0].ended += 1
+    [refusal] = traces[-1].points_of("refused")
+    refusal.text = re.sub(r"\d+", "7", refusal.text)
+    report.write_docs(results, directory)
+    assert image.read_text() == first
+
+    traces[0].spans_of("fault")[0].text = "another fault"
+    report.write_docs(results, directory)
+    assert "another fault" in image.read_text()
+
+
 @pytest.mark.full
 def test_report_fits_a_narrow_window_and_prints(results, directory):
     script = "<script>document.title = document.documentElement.scrollWidth + '/' + innerWidth"
