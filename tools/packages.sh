@@ -4,14 +4,15 @@
 
 build_packages=(gcc libc6-dev meson ninja-build pkg-config libhiredis-dev libjansson-dev
     libnghttp2-dev libpq-dev libprotobuf-c-dev libssl-dev protobuf-c-compiler python3)
-quick_packages=("${build_packages[@]}" clang-format shellcheck g++ libcmocka-dev lua-check tzdata
-    python3-jinja2 python3-psycopg python3-pymysql python3-pytest python3-pytest-xdist python3-redis)
+quick_packages=("${build_packages[@]}" clang-format-19 shellcheck g++ libcmocka-dev lua-check tzdata
+    python3-jinja2 python3-psycopg python3-pymysql python3-pytest python3-pytest-xdist python3-redis
+    python3-venv)
 test_packages=("${quick_packages[@]}" acl bats curl iproute2 jq mandoc openssl procps python3-dev
     python3-etcd3gw python3-flask strace util-linux
-    etcd-client etcd-server mariadb-client-core mariadb-server-core nutcracker pgbouncer pgpool2
-    postgresql redis-sentinel redis-server redis-tools)
+    clang-tidy-19 etcd-client etcd-server mariadb-client-core mariadb-server-core nutcracker
+    pgbouncer pgpool2 postgresql redis-sentinel redis-server redis-tools)
 full_packages=("${test_packages[@]}" chromium clang cmake fish maven musl-tools prometheus
-    prometheus-node-exporter python3-venv runsc spin xz-utils zsh)
+    prometheus-node-exporter runsc spin xz-utils zsh)
 fuzz_packages=("${quick_packages[@]}" clang libclang-rt-dev)
 release_packages=(bison bzip2 curl flex gcc make ninja-build perl pkg-config protobuf-c-compiler
     python3-venv)
@@ -84,6 +85,16 @@ need_packages() {
     fi
     apt_install "${missing[@]}"
 }
+
+# Installs build-lint/bin/ruff from PyPI, because Debian 12 has no package of it.
+need_ruff() (
+    version=0.14.0
+    exec 9>build-lint.lock && flock 9
+    [ "$(build-lint/bin/ruff --version 2>/dev/null)" != "ruff $version" ] || exit 0
+
+    need_packages python3-venv && python3 -m venv build-lint &&
+        build-lint/bin/pip install --quiet --disable-pip-version-check "ruff==$version" >&2
+)
 
 # Names everything that the build lacks, independently of the package manager.
 check_build_dependencies() {

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 # CI accepts a skipped test if it belongs to another tier or needs an optional download.
-OPTIONAL = re.compile(r"check --(full|latest)|PAWL_TEST_FULL|micromamba|clang-format 14|sanitizer")
+OPTIONAL = re.compile(r"check --(full|latest)|PAWL_TEST_FULL|micromamba|sanitizer")
 
 
 class Summary:

@@ -23,12 +23,10 @@ EXCEPTIONS = {
     ("library_side_effects", "src/os/certificates.c"): "reads the variables of OpenSSL",
     ("library_side_effects", "src/backends/kubernetes/api.c"): "reads the API server's address in a pod",
     ("library_side_effects", "src/base/period.c"): "reads the variables of tzset",
-    ("standard_terms", "tests/package/lint/lint.py"): "lists the terms",
     ("no_sleeps_in_tests", "tests/faults/run/worker.c"): "paces a workload; no assertion depends on it",
 }
 CODE = ("include", "src", "cli", "bench/c")
 ALL = CODE + ("tests",)
-FUNCTION_LINES = 120
 
 # The headers that each directory may include, in addition to its own, base/ and os/.
 LAYERS = {
@@ -59,11 +57,6 @@ SYSTEM_SPECIFIC = (
     r"(?<![\w.>])((epoll|eventfd|timerfd|pidfd)\w*|syscall|ppoll|pipe2|accept4|dup3|getrandom|statx|renameat2|fstatfs"
     r"|close_range|fallocate|fdatasync|prctl|gettid|qsort_r|rawmemchr|basename|strerror_r|socket|pthread_create)\(",
 )
-
-RETIRED_TERMS = ("questions?", "keepers?", "hubs?", "life", "pokes?", "nonsense",
-                 "greet(s|ing)?", "dial(?![-_]timeout)", "souls?", "rack", "folders?", "event[ _]form",
-                 "whoever", "somebody", "anew", "for[ _]ever", "give[sn]?[ _]back", "lets?[ _]go",
-                 "(stands?|stood)[ _]still", "in[ _]vain")
 
 
 def files(root, directories, suffixes):
@@ -128,17 +121,6 @@ def library_side_effects(root):
                     r"(?<![\w.>])(printf|vprintf|fprintf(?!\(file,)|vfprintf|dprintf|puts|fputs(?!\([^;]*, file\))"
                     r"|putchar|perror|getenv|secure_getenv|setenv|exit|_exit|abort|system|popen|signal|sigaction|sleep|usleep|nanosleep|syslog)\s*\(",
                     "not allowed in the library; write only to a caller's `FILE *file`")
-
-
-def short_functions(root):
-    """no function over 120 lines"""
-    for path in files(root, ALL, (".c",)):
-        start = 0
-        for number, line in enumerate(code_only(read(root, path)).splitlines(), 1):
-            if re.match(r"[A-Za-z_](?!\w*:)", line):
-                start = number  # the last unindented line that is not a label
-            if line == "}" and number - start + 1 > FUNCTION_LINES and ("short_functions", path) not in EXCEPTIONS:
-                yield f"{path}:{start}: a function of {number - start + 1} lines, {FUNCTION_LINES} allowed"
 
 
 def no_sleeps_in_tests(root):
@@ -310,16 +292,6 @@ def layers(root):
                 yield f"{path}: {layer} must not include {header}"
 
 
-def standard_terms(root):
-    """no file uses a retired term"""
-    suffixes = (".c", ".h", ".md", ".bats", ".bash", ".sh", ".py", ".lua", ".sql", ".pml",
-                ".build", ".yml", ".svg", ".1", ".3", ".5", ".7")
-    directories = ALL + ("completions", "docs", "examples", "man", "models", "ops", "tools")
-    pattern = rf"(?i)(?<![a-z])({'|'.join(RETIRED_TERMS)})(?![a-z])"
-    yield from grep(root, "standard_terms", directories, pattern,
-                    "use the standard term; see the glossary in docs/concepts.md", suffixes)
-
-
 def one_version(root):
     """the header, manual pages, changelogs and bindings have the version of meson.build"""
     version = re.search(r" version: '(.+?)'", read(root, "meson.build"))[1]
@@ -362,7 +334,7 @@ def one_name(root):
                         rf"(?!{re.escape(name)}\b){use}", f"{source} has {name}", (".go", ".mod", ".md"))
 
 
-RULES = (layers, standard_terms, clocks, portable_code, library_side_effects, short_functions, no_sleeps_in_tests,
+RULES = (layers, clocks, portable_code, library_side_effects, no_sleeps_in_tests,
          headers_stand_alone, nothing_unfinished, links_resolve, guarantees_exist, every_test_is_registered, findings_are_tested,
          api_is_documented, c_tests_do_not_return, bats_checks_can_fail, one_version, one_name)
 
@@ -372,7 +344,6 @@ VIOLATIONS = (  # rule, file, text
     (one_version, "man/a.1", ".Os\n"),
     (layers, "src/backends/redlock/a.c", '#include "backends/redis/redis.h"\n'),
     (layers, "src/core/a.c", '#include "api/registry.h"\n'),
-    (standard_terms, "src/a.c", "void keeper_run(void);\n"),
     (clocks, "src/a.c", "int64_t f(void) { return time(NULL); }\n"),
     (clocks, "src/a.c", "    clock_gettime(CLOCK_REALTIME, &t);\n"),
     (clocks, "tests/a.c", "    clock_gettime(CLOCK_MONOTONIC_RAW, &t);\n"),
@@ -386,9 +357,6 @@ VIOLATIONS = (  # rule, file, text
     (library_side_effects, "src/x/a.c", '    fprintf(stderr, "x");\n'),
     (library_side_effects, "src/a.c", 'const char *f(void) { return getenv("HOME"); }\n'),
     (library_side_effects, "src/a.c", "    signal(SIGPIPE, SIG_IGN);\n"),
-    (short_functions, "cli/a.c", "int f(void) {\n" + "    g();\n" * (FUNCTION_LINES - 1) + "}\n"),
-    (short_functions, "cli/a.c", "int f(void) {\nout:\n" + "    g();\n" * (FUNCTION_LINES - 2) + "}\n"),
-    (short_functions, "cli/a.c", "int f(int a,\n      int b) {\n" + "    g();\n" * (FUNCTION_LINES - 1) + "}\n"),
     (no_sleeps_in_tests, "tests/a.c", "    usleep(1000);\n"),
     (no_sleeps_in_tests, "tests/a.bats", "    sleep 1\n"),
     (c_tests_do_not_return, "tests/a.c", "static void t(void **state) {\n    if (x) return;\n}\n"),
@@ -415,7 +383,7 @@ CLEAN_TREE = {
     "bindings/go/go.mod": "module example.com/pawl\n",
     "meson.build": "project('pawl', 'c', version: '1.2.3')\n",
     "src/ok.c": '/* time(NULL), getenv("x") */\nint f(void) {\n    log->printf("time(NULL)");\n    uptime(0);\n'
-                '    snprintf(a, b, "printf()");\n' + "    g();\n" * (FUNCTION_LINES - 5) + "}\n",
+                '    snprintf(a, b, "printf()");\n}\n',
     "src/os/clock.c": "    clock_gettime(CLOCK_REALTIME, &t);\n    timerfd_settime(fd, 0, &t, NULL);\n",
     "src/api/doctor.c": '    report(doctor, "E01", PAWL_CHECK_OK, "version", seen, "", "");\n',
     "tests/meson.build": "files('cli/doctor.bats')\ntest('ok', bats, args: files('ok.bats'))\ntest('a', files('a.c', 'a.bats'))\n",

@@ -1,10 +1,11 @@
 """Static checks of the source tree: the project's rules, and external checkers."""
 
+import json
 import re
 import subprocess
 
 import pytest
-from harness.process import SOURCE, run
+from harness.process import BUILD, SOURCE, run
 from harness.servers.base import find_program
 from package.lint.lint import CLEAN_TREE, RULES, VIOLATIONS, headers_stand_alone
 
@@ -42,17 +43,31 @@ def check(*command, **options):
 
 
 def test_c_is_formatted():
-    if "version 14." not in run(find_program("clang-format"), "--version"):
-        pytest.skip("clang-format 14 defines the layout, and other versions differ")
-    paths = [path for path in sources(r"\.[ch](pp)?$") if not re.search("bindings/(go|java)", str(path))]
-    check("clang-format", "--dry-run", "--Werror", *paths)
+    find_program("clang-format-19")
+    check(SOURCE / "format", "--check", "c")
+
+
+@pytest.mark.parametrize("arguments", ["format --diff", "check"])
+def test_python_passes_ruff(arguments):
+    check(SOURCE / "build-lint/bin/ruff", *arguments.split())
+
+
+@pytest.mark.slow
+def test_c_passes_clang_tidy(directory):
+    """The build compiles some files several times. One command for each is enough."""
+    commands = json.loads((BUILD / "compile_commands.json").read_text())
+    by_path = {(BUILD / command["file"]).resolve(): command for command in commands}
+    (directory / "compile_commands.json").write_text(json.dumps(list(by_path.values())))
+
+    paths = [path for path in sources(r"\.c$") if path in by_path]
+    check("clang-tidy-19", "--quiet", "--extra-arg=-w", "-p", directory, *paths)
 
 
 @pytest.mark.slow
 def test_scripts_pass_shellcheck():
     scripts = [path for path in sources(r"(/[^./]+|\.sh)$")
                if re.match(rb"#!.*sh\b", path.read_bytes()) or path.suffix]
-    check("shellcheck", "--external-sources", "--severity=warning", "check", "release", "run", "setup",
+    check("shellcheck", "--external-sources", "--severity=warning", "check", "format", "release", "run", "setup",
           *scripts, *sources(r"\.bash$"))
 
 
