@@ -146,7 +146,8 @@ def describe_event(statements):
         if recreated:
             owners[instance] = attempt_name(attempt)
         return (
-            f"{instance_name(instance)}: {('renew' if renewal else 'commit')}({attempt_name(attempt)},{tokens[attempt]}) ok, C={counters[instance]}"
+            f"{instance_name(instance)}: {('renew' if renewal else 'commit')}"
+            f"({attempt_name(attempt)},{tokens[attempt]}) ok, C={counters[instance]}"
             + (" (lock re-created)" if recreated else "")
         )
     if match := find("^renew_votes\\[(\\d)\\] = \\(1<<7\\)"):
@@ -156,7 +157,8 @@ def describe_event(statements):
     if (match := find("^epoch\\[(\\d)\\] = (?:rec_epoch\\[(\\d)|op_epoch)")) and (
         not find("rec_floor")
     ):
-        return f"{instance_name(match[1])} moves to the epoch of {('R' + match[2] if match[2] else 'OP')}"
+        return (f"{instance_name(match[1])} moves to the epoch of "
+                f"{('R' + match[2] if match[2] else 'OP')}")
     if (match := find("^losses = ")) or find("^lostset = "):
         instance = int(find("^owner\\[(\\d)\\] = 0")[1])
         counters[instance] = 0

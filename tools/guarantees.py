@@ -17,7 +17,8 @@ BACKENDS = {"file": "file", "redis": "redis", "redlock": "redlock", "pg": "postg
             "mysql": "mysql", "etcd": "etcd", "k8s": "kubernetes"}
 
 # The comment, and the name of the next function, bats test or row of a table.
-TAG = re.compile(r'(?:#|/\*) Guarantees:([^\n]*).*?^\s*(?:(?:def|static void|void) (\w+)|(?:@test |\{)?"([^"]+)"(?: \{|,))',
+TAG = re.compile(r'(?:#|/\*) Guarantees:([^\n]*).*?'
+                 r'^\s*(?:(?:def|static void|void) (\w+)|(?:@test |\{)?"([^"]+)"(?: \{|,))',
                  re.M | re.S)
 PYTHON_TAG = re.compile(r"# Guarantees:([^\n]*).*?def (test_\w+)()", re.S)
 
@@ -42,7 +43,8 @@ for id in ids:
     wanted = BACKENDS.get(id.partition("-")[0])
     if not any(name in tests.get(id, ()) and (not wanted or backend in (wanted, None))
                for name, backend in passed):
-        print(f"no test of guarantee {id} has passed; its tests: {', '.join(tests.get(id, ['none']))}",
+        print(f"no test of guarantee {id} has passed; "
+              f"its tests: {', '.join(tests.get(id, ['none']))}",
               file=sys.stderr)
         failed += 1
 print(f"{len(ids) - failed} passed, {failed} failed")

@@ -23,8 +23,10 @@ DATABASE_URL = os.environ["PAWL_TEST_POSTGRESQL"]
 SENTINEL_PORT = os.environ["PAWL_TEST_SENTINEL_PORT"]
 
 # The rival writes, and then leads until it reads a line.
-RIVAL_JOB = """psql -Xq "$PAWL_TEST_POSTGRESQL" -o /dev/null -c "SELECT pawl.fence('$0', $PAWL_TOKEN);
-    INSERT INTO ledger(token, language) VALUES ($PAWL_TOKEN, '$0')" && echo ok $PAWL_TOKEN && read _"""
+RIVAL_JOB = """psql -Xq "$PAWL_TEST_POSTGRESQL" -o /dev/null -c "
+    SELECT pawl.fence('$0', $PAWL_TOKEN);
+    INSERT INTO ledger(token, language) VALUES ($PAWL_TOKEN, '$0')" &&
+    echo ok $PAWL_TOKEN && read _"""
 
 
 def redis(port, command):

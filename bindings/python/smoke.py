@@ -1,4 +1,7 @@
-"""smoke.py URL...: takes a lock twice on each service. ./check release runs it in a minimal root."""
+"""smoke.py URL...: takes a lock twice on each service.
+
+./check release runs it in a minimal root.
+"""
 import asyncio
 import sys
 

@@ -26,7 +26,8 @@ class Shell:
             os.chdir(directory)
             os.execvp(name, {"bash": ["bash", "--norc", "--noprofile"], "zsh": ["zsh", "-f"]}[name])
         begin = {"bash": f"source {COMPLETIONS}/pawl.bash",
-                 "zsh": f"fpath=({COMPLETIONS} $fpath); autoload -U compinit; compinit -u -D; zle_highlight=(paste:none)"}[name]
+                 "zsh": f"fpath=({COMPLETIONS} $fpath); autoload -U compinit; compinit -u -D; "
+                        f"zle_highlight=(paste:none)"}[name]
         self.run("PS1= PS2= PROMPT= RPROMPT=; unsetopt prompt_sp 2>/dev/null; " + begin)
 
     def read(self, until):
@@ -108,7 +109,8 @@ def prepare(directory, monkeypatch):
     monkeypatch.setenv("PATH", f"{directory}/bin", prepend=":")
     os.mkdir(f"{directory}/bin")
     with open(f"{directory}/bin/pawl", "w", encoding="utf-8") as file:
-        file.write(f'#!/bin/bash\n[ "$1 $2" != "ls -w" ] || exec "{PAWL}" "$@"\nIFS=" "; printf "[[%s]]\\n" "$*"\n')
+        file.write(f'#!/bin/bash\n[ "$1 $2" != "ls -w" ] || exec "{PAWL}" "$@"\n'
+                   f'IFS=" "; printf "[[%s]]\\n" "$*"\n')
     os.chmod(f"{directory}/bin/pawl", 0o755)
     for subdirectory, names in {"locks": ("nightly", "order:42", "$(touch${IFS}injected)"), "other": ("elsewhere",)}.items():
         os.mkdir(f"{directory}/{subdirectory}", 0o700)

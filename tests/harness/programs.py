@@ -10,7 +10,6 @@ import re
 import shlex
 import signal
 import socket
-import subprocess
 import tempfile
 
 import pytest
@@ -30,7 +29,7 @@ def run_tap(node, *command, **options):
     _judge(node, *run_program(*command, **options))
 
 
-def run_program(*command, env={}, servers=(), remote=None, cwd=BUILD):
+def run_program(*command, env=None, servers=(), remote=None, cwd=BUILD):
     """Run a program, and return its output and exit status.
 
     `servers` are specifications for start_for_program. The program can call the methods of the
@@ -39,7 +38,7 @@ def run_program(*command, env={}, servers=(), remote=None, cwd=BUILD):
     env = os.environ | start_for_program(*servers) | {
         "CMOCKA_MESSAGE_OUTPUT": "TAP", "PAWL_BIN": str(PAWL), "SKEW_LIBRARY": str(SKEW),
         "BUILD": str(BUILD), "SOURCE": str(SOURCE),
-    } | {name: str(value) for name, value in env.items()}
+    } | {name: str(value) for name, value in (env or {}).items()}
 
     ours, theirs = socket.socketpair()
     with ours, theirs, tempfile.TemporaryFile("w+", errors="replace") as output:

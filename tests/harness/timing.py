@@ -41,7 +41,10 @@ def stays(condition, duration):
 
 
 def let_pass(duration):
-    """Let a fault or a measurement last this long, or shift a race. Never use it to await an event."""
+    """Let a fault or a measurement last this long, or shift a race.
+
+    Never use it to await an event.
+    """
     time.sleep(max(0, duration))
 
 

@@ -1,7 +1,8 @@
 """Runs the examples of the README and the guides.
 
 All console blocks of a page run in one shell on a terminal. Their output must match the page, apart
-from values that vary between runs. Each complete C program must compile, also as C++, and print a token.
+from values that vary between runs. Each complete C program must compile, also as C++, and print a
+token.
 """
 import itertools
 import os

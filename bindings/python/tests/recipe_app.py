@@ -14,7 +14,7 @@ data = redis.Redis.from_url(REDIS)
 
 def change(account):
     data.hincrby(account, "source")
-    request_sync(account)
+    request_sync(account)  # noqa: F821 (the recipe defines it)
 
 
 def is_out_of_date(account):
@@ -23,7 +23,7 @@ def is_out_of_date(account):
 
 
 def update(account, token):
-    """Copies the source. If the test asks for a pause, it reports its process and awaits an order."""
+    """Copies the source. If asked to pause, it reports its process and awaits an order."""
     source = data.hget(account, "source")
     if data.hdel(account, "pause"):
         data.hset(account, "paused", os.getpid())

@@ -136,7 +136,7 @@ def test_an_interrupt_at_any_call_of_the_decorator_releases_the_lock(tmp_path, n
 
     locked = pawl.Client(f"file:{tmp_path}").lock(name, timeout=DEADLINE)(int)
     gc.collect()  # a finalizer would swallow the exception
-    for step in range(200):
+    for step in range(200):  # noqa: B007 (the trace function reads it)
         calls = itertools.count()
         with contextlib.suppress(KeyboardInterrupt):
             sys.setprofile(interrupt)

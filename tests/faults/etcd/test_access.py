@@ -209,7 +209,7 @@ def test_holder_whose_user_is_deleted_notices_a_break():
 def test_login_errors_say_what_to_do():
     etcd, url = with_authentication()
     etcd.call("auth/user/add", name="no-role", password="x")
-    for url, error, message in [
+    for bad_url, error, message in [
         (etcd.login_url("wrong"), Denied,
          "cannot log in as 'app': etcdserver: authentication failed"),
         (etcd.url, Denied, "user name is empty.*add credentials to the URL: etcd://user:password@"),
@@ -217,7 +217,7 @@ def test_login_errors_say_what_to_do():
         (url.replace("/locks/", "/elsewhere/"), Denied, "readwrite on the prefix /elsewhere/"),
         (etcd.url.replace("//", "//app@"), Invalid, "must be given together"),
     ]:
-        assert_refused(url, error, message)
+        assert_refused(bad_url, error, message)
 
 
 def test_permission_errors_name_the_operation():

@@ -2,15 +2,16 @@
 
 A program interleaves the steps of two holders, each on its own connection. Their tokens rise, are
 equal or fall, as if two primaries had issued them. A write adds 1 to the value that its holder read
-last, so the counter must equal the number of committed writes. A holder leaves out what no fence can see:
+last, so the counter must equal the number of committed writes. A holder leaves out what no fence
+can see:
 
   - a write outside of a fenced transaction
   - a write that uses a read from before the lock, or from another transaction that began before it
   - a forgotten seal, if the other holder seals the same token
 
-It still makes the mistakes that pawl must refuse: it forgets the seal, locks inside a transaction, or
-seals on another connection while its own has an old snapshot. After an error, it rolls back and goes
-on. At the end, a third holder must be able to write.
+It still makes the mistakes that pawl must refuse: it forgets the seal, locks inside a transaction,
+or seals on another connection while its own has an old snapshot. After an error, it rolls back and
+goes on. At the end, a third holder must be able to write.
 
 The steps run one at a time, so a seed reproduces a program. A step that would wait for the other
 holder fails at once. test_fencing.py covers the waits.
@@ -92,7 +93,7 @@ def target_of(store):
 
 
 class Holder:
-    """A step that is not possible returns False. Redis and files check and commit within a write."""
+    """An impossible step returns False. Redis and files check and commit within a write."""
 
     def __init__(self, store, pool, account, tokens):
         self.store, self.pool, self.account, self.tokens = store, pool, account, tokens
@@ -104,7 +105,10 @@ class Holder:
         self.committed = 0
 
     def seal(self, store, grant):
-        """Acquires a real lock that reports the chosen token. The holder goes on after its release."""
+        """Acquires a real lock that reports the chosen token.
+
+        The holder goes on after its release.
+        """
         with mock.patch.object(pawl.Lock, "grants", [grant]):
             locks.acquire(grant.name, seal=target_of(store)).release()
 
@@ -187,7 +191,7 @@ class CheckRaisesTheFence(Holder):
 
 
 def run(program, holders, last, counts):
-    """Returns the steps that ran, if they have lost an update. `last` may wait, as for autovacuum."""
+    """Returns the steps that ran, if they lost an update. `last` may wait, as for autovacuum."""
     trace = []
     refusals = pawl.StaleToken, pawl.InvalidArgument
     if last.is_sql:

@@ -1,11 +1,12 @@
 """Drives the code blocks of docs/fencing.md, with one class per store.
 
-An instance is one client with its own connection. A change is None for a seal, (ACCOUNT, BALANCE) for
-a write, or (ACCOUNT, None) for a delete. Blocks that contain an example of a write get the change in
-its place. `pause` is called as late as possible before the change takes effect.
+An instance is one client with its own connection. A change is None for a seal, (ACCOUNT, BALANCE)
+for a write, or (ACCOUNT, None) for a delete. Blocks that contain an example of a write get the
+change in its place. `pause` is called as late as possible before the change takes effect.
 
-A client seals before its first write with a grant, and not again. So it is the check that must refuse
-an old holder's later write. Tests reuse grants, so these seals are repeatable. programs.py tests strict ones.
+A client seals before its first write with a grant, and not again. So it is the check that must
+refuse an old holder's later write. Tests reuse grants, so these seals are repeatable. programs.py
+tests strict ones.
 
 A naive instance differs in one detail, which lets a write that is in flight pass a seal.
 """
@@ -123,7 +124,8 @@ class Sql(Store):
         if balance is None:
             self.query(f"DELETE FROM accounts WHERE id = {account}")
         else:
-            self.query(f"INSERT INTO accounts VALUES ({account}, {balance}) {self.upsert} balance = {balance}")
+            self.query(f"INSERT INTO accounts VALUES ({account}, {balance}) "
+                       f"{self.upsert} balance = {balance}")
 
     def run(self, grant, change, pause):
         code = replace(self.code(), EXAMPLE, "; apply()")

@@ -38,7 +38,7 @@ numbers = itertools.count(100)
 
 
 def on(*kinds, slow=False):
-    """Run a test on these stores. The tests of one server run in one worker, which starts it once."""
+    """Run a test on these stores. The tests of one server share a worker, which starts it once."""
     def marks(kind):
         yield pytest.mark.xdist_group(f"fencing-{kind.start.__name__}")
         if kind in DOWNLOADED:

@@ -4,7 +4,6 @@ None of them releases another's lock.
 """
 
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest

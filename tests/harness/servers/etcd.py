@@ -49,10 +49,10 @@ class Etcd(Server):
             return True
         return '"health":"true"' in self.http("/health").replace(" ", "")
 
-    def http(self, path, body=None, headers={}):
+    def http(self, path, body=None, headers=None):
         connection = http.client.HTTPConnection(self.address, timeout=2 * PATIENCE)
         with contextlib.closing(connection):
-            connection.request("POST" if body else "GET", path, body, headers)
+            connection.request("POST" if body else "GET", path, body, headers or {})
             return connection.getresponse().read().decode()
 
     def call(self, method, prefix=None, **fields):

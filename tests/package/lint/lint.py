@@ -116,10 +116,12 @@ def portable_code(root):
 
 
 def library_side_effects(root):
-    """the library prints nothing, reads no environment, installs no handler, never exits or sleeps"""
+    """the library never prints, reads the environment, installs a handler, exits or sleeps"""
     yield from grep(root, "library_side_effects", ("src", "include"),
-                    r"(?<![\w.>])(printf|vprintf|fprintf(?!\(file,)|vfprintf|dprintf|puts|fputs(?!\([^;]*, file\))"
-                    r"|putchar|perror|getenv|secure_getenv|setenv|exit|_exit|abort|system|popen|signal|sigaction|sleep|usleep|nanosleep|syslog)\s*\(",
+                    r"(?<![\w.>])(printf|vprintf|fprintf(?!\(file,)|vfprintf|dprintf|puts"
+                    r"|fputs(?!\([^;]*, file\))"
+                    r"|putchar|perror|getenv|secure_getenv|setenv|exit|_exit|abort|system|popen"
+                    r"|signal|sigaction|sleep|usleep|nanosleep|syslog)\s*\(",
                     "not allowed in the library; write only to a caller's `FILE *file`")
 
 
@@ -145,7 +147,8 @@ def headers_stand_alone(root):
                                    "-Wno-unused-function", "-fsyntax-only", *include, "-include", os.path.join(root, path), "/dev/null"],
                                   capture_output=True, text=True)
             if done.returncode:
-                yield f"{path}: does not compile alone as {language}: {(done.stderr.strip() or '?').splitlines()[0]}"
+                yield (f"{path}: does not compile alone as {language}: "
+                       f"{(done.stderr.strip() or '?').splitlines()[0]}")
 
 
 def api_is_documented(root):
@@ -204,7 +207,8 @@ def every_test_is_registered(root):
             continue
         build = read(root, f"{directory}/meson.build") if os.path.exists(os.path.join(root, directory, "meson.build")) else ""
         stem = name.rsplit(".", 1)[0]
-        if not re.search(rf"'([^']*/)?({re.escape(name)}|{re.escape(stem)}|{re.escape(re.sub('^(test|fuzz)_', '', stem))})'", build):
+        if not re.search(rf"'([^']*/)?({re.escape(name)}|{re.escape(stem)}"
+                         rf"|{re.escape(re.sub('^(test|fuzz)_', '', stem))})'", build):
             other = os.path.dirname(directory)
             above = read(root, f"{other}/meson.build") if os.path.exists(os.path.join(root, other, "meson.build")) else ""
             if f"{os.path.basename(directory)}/{name}" not in above:
@@ -382,14 +386,18 @@ VIOLATIONS = (  # rule, file, text
 CLEAN_TREE = {
     "bindings/go/go.mod": "module example.com/pawl\n",
     "meson.build": "project('pawl', 'c', version: '1.2.3')\n",
-    "src/ok.c": '/* time(NULL), getenv("x") */\nint f(void) {\n    log->printf("time(NULL)");\n    uptime(0);\n'
+    "src/ok.c": '/* time(NULL), getenv("x") */\nint f(void) {\n'
+                '    log->printf("time(NULL)");\n    uptime(0);\n'
                 '    snprintf(a, b, "printf()");\n}\n',
-    "src/os/clock.c": "    clock_gettime(CLOCK_REALTIME, &t);\n    timerfd_settime(fd, 0, &t, NULL);\n",
+    "src/os/clock.c": "    clock_gettime(CLOCK_REALTIME, &t);\n"
+                      "    timerfd_settime(fd, 0, &t, NULL);\n",
     "src/api/doctor.c": '    report(doctor, "E01", PAWL_CHECK_OK, "version", seen, "", "");\n',
-    "tests/meson.build": "files('cli/doctor.bats')\ntest('ok', bats, args: files('ok.bats'))\ntest('a', files('a.c', 'a.bats'))\n",
+    "tests/meson.build": "files('cli/doctor.bats')\ntest('ok', bats, args: files('ok.bats'))\n"
+                         "test('a', files('a.c', 'a.bats'))\n",
     "docs/guarantees.md": "| all-1 | Locks exclude. |\n",
     "tests/ok.bats": '    pawl run n -- sleep 60 &\n',
-    "docs/ok.md": "# A heading: with `code`\n[x](#a-heading-with-code) [y](ok.md) [z](https://example.org/#q) [`sleep`](../tests/ok.bats)\n",
+    "docs/ok.md": "# A heading: with `code`\n[x](#a-heading-with-code) [y](ok.md) "
+                  "[z](https://example.org/#q) [`sleep`](../tests/ok.bats)\n",
 }
 
 

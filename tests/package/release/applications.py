@@ -54,13 +54,15 @@ APPLICATIONS = {
     ),
     "node": Application(
         directory="express",
-        install='npm install --no-audit --no-fund --prefer-offline "$PAWL/dist/pawl-lock-$VERSION.tgz"',
+        install='npm install --no-audit --no-fund --prefer-offline '
+                '"$PAWL/dist/pawl-lock-$VERSION.tgz"',
         start="node server.js",
         loss=r'^pawl: lock "account:1": .*was lost',
     ),
     "go": Application(
         directory="go",
-        install="""tar -xf "$PAWL/dist/pawl-go-$VERSION.tar.gz" --one-top-level=pawl --strip-components=1
+        install="""tar -xf "$PAWL/dist/pawl-go-$VERSION.tar.gz" \
+                       --one-top-level=pawl --strip-components=1
                    go mod tidy
                    go build -buildvcs=false -o app""",
         start="./app",
@@ -69,7 +71,8 @@ APPLICATIONS = {
     "java": Application(
         directory="spring",
         install="""maven() { mvn -B -q -Dmaven.repo.local="$PWD/repository" "$@"; }
-                   maven install:install-file -Dfile="$PAWL/dist/pawl-$VERSION.jar" -DpomFile="$PAWL/dist/pawl-$VERSION.pom"
+                   maven install:install-file -Dfile="$PAWL/dist/pawl-$VERSION.jar" \
+                       -DpomFile="$PAWL/dist/pawl-$VERSION.pom"
                    maven package""",
         start="java -XX:TieredStopAtLevel=1 -jar target/shop-1.jar",
         loss=r'WARN .* pawl +: lock "account:1": the lock was lost',

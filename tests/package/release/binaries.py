@@ -12,7 +12,8 @@ import tarfile
 import tempfile
 import zipfile
 
-OWN_SYMBOL = r"pawl(module)?_\w+|PyInit__native|napi_register_module_v1|node_api_module_get_api_version_v1|Java_\w+|JNI_On\w+"
+OWN_SYMBOL = (r"pawl(module)?_\w+|PyInit__native|napi_register_module_v1"
+              r"|node_api_module_get_api_version_v1|Java_\w+|JNI_On\w+")
 HOST_SYMBOL = r"_?Py\w+|napi_\w+|node_api_\w+|uv_\w+"
 C_LIBRARY = r"lib(c|m|dl|pthread|rt|resolv)\.so(\.\d)?|libc\.musl-\w+\.so\.1|ld-linux-[\w-]+\.so\.\d"
 OLDEST_GLIBC = (2, 28)
@@ -62,7 +63,7 @@ def elf_problems(path):
 
 
 def signature_matches(code, load_commands):
-    """Verifies the page hashes of the ad-hoc signature, without which macOS on arm64 loads nothing."""
+    """Verifies the page hashes of the ad-hoc signature, which macOS on arm64 requires."""
     found = re.search(r"LC_CODE_SIGNATURE\n.*\n\s*dataoff (\d+)", load_commands)
     if not found:
         return False

@@ -4,8 +4,8 @@
 Carries out the Dockerfile in the guide of ARTIFACT, and takes a lock at each URL with the result.
 
 This emulates a container engine. ROOT_DIR/NAME.tar is a minimal Debian system that stands in for a
-base image; this program creates it once. Bubblewrap runs the steps, and only the instructions that the
-guides use are known. No step has the network.
+base image; this program creates it once. Bubblewrap runs the steps, and only the instructions that
+the guides use are known. No step has the network.
 """
 import json
 import re

@@ -69,7 +69,8 @@ def main(path, host, url, isolation, fenced=False):
     status.token_regressions += token <= max(each.token for each in statuses)
     status.token, status.supervisor_pid, status.pid = token, os.getppid(), os.getpid()
 
-    balances, remaining = None, TRANSFERS_AFTER_SIGTERM
+    connection = balances = None
+    remaining = TRANSFERS_AFTER_SIGTERM
     while remaining:
         try:
             if balances:

@@ -259,7 +259,8 @@ async def _require_same_transaction(link: Link, probe: str) -> None:
             raise
         raise InvalidArgument(
             "the transaction ended inside pawl.transaction, so later statements had no fence; "
-            "move what commits or rolls back, such as pandas' to_sql or MySQL's DDL, out of the block"
+            "move what commits or rolls back, such as pandas' to_sql or MySQL's DDL, "
+            "out of the block"
         ) from error
 
 

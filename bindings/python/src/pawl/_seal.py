@@ -124,7 +124,7 @@ async def _seal_database(link: Link, grants: list[Grant], seal_id: int) -> None:
     await _require_idle(link)
     is_adapter = isinstance(link.db, Adapter)
     if is_adapter:
-        # An adapter has no rollback. A commit also ends a transaction that holds only a failed seal.
+        # An adapter has no rollback. A commit also ends a transaction with only a failed seal.
         link.rollback = link.commit
 
     for grant in grants:

@@ -1,6 +1,7 @@
 """Runs the steps of a call on a blocking or an asynchronous library.
 
-The steps are written once, as a coroutine that takes a `Link`. On a blocking link it never suspends.
+The steps are written once, as a coroutine that takes a `Link`. On a blocking link it never
+suspends.
 """
 import asyncio
 import functools
