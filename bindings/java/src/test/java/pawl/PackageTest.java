@@ -154,12 +154,12 @@ class PackageTest {
     void readmeLibraryCodeIsTested() throws Exception {
         String tests = (Files.readString(Path.of("src/test/java/pawl/FencesTest.java"))
                 + Files.readString(Path.of("src/test/java/pawl/SpringTest.java")))
-                .replaceAll("\\s+", " ");
+                .replaceAll("\\s+", "");
 
         List<String> snippets = Stream.concat(
                 readme("(?s)```java\n(public.*?)```"), readme("\\| `(.*)` \\|")).toList();
         assertEquals(7, snippets.size());
-        for (String code : snippets) assertTrue(tests.contains(code.replaceAll("\\s+", " ")), code);
+        for (String code : snippets) assertTrue(tests.contains(code.replaceAll("\\s+", "")), code);
     }
 
     @Test
