@@ -91,10 +91,10 @@ oldest_redis() {
 }
 
 oldest_postgresql() {
-    use_postgresql 13
+    use_postgresql 12
     test_contract faults/postgresql/test_{fence,install,protect}.py
     test_batches_and_fences 'postgresql or serializable'
-    test_refusal 12
+    test_refusal 11
 }
 
 oldest_mysql() {
@@ -164,7 +164,7 @@ latest_etcd() {
 
 latest_kubernetes() {
     use_kubernetes 1.34
-    test_contract faults/test_{fences,logins,lost_replies,many_locks,outages,sets,tokens,waiters}.py \
+    test_contract faults/test_{fences,logins,lost_replies,many_locks,outages,races,sets,tokens,waiters}.py \
         faults/kubernetes command/kubernetes.bats -n 3
 }
 

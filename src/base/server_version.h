@@ -6,7 +6,7 @@
 #include <stdbool.h>
 
 #define MIN_REDIS "6.2"       /* Valkey reports itself as Redis 7.2. */
-#define MIN_POSTGRESQL "13"   /* gen_random_uuid, in docs/fencing.md; also in sql/begin.sql */
+#define MIN_POSTGRESQL "12"   /* plan_cache_mode; also in sql/begin.sql */
 #define MIN_MYSQL "8.0"       /* NOWAIT and SKIP LOCKED */
 #define MIN_MARIADB "10.6"    /* SKIP LOCKED */
 #define MIN_ETCD "3.4"        /* comparisons of key ranges (3.3), and watch IDs set by the client */

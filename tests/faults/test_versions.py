@@ -23,14 +23,14 @@ from harness.servers import (BACKENDS, Etcd, MySQL, PgBouncer, PostgreSQL, Redis
 
 TOO_OLD = os.environ.get("PAWL_TEST_TOO_OLD")
 REFUSED, UNREACHABLE = 119, 120
-MINIMUMS = {"redis": "6.2", "redlock": "6.2", "postgresql": "13", "mysql": "8.0", "etcd": "3.4",
+MINIMUMS = {"redis": "6.2", "redlock": "6.2", "postgresql": "12", "mysql": "8.0", "etcd": "3.4",
             "kubernetes": "1.25"}
 
 # What precedes the version in a reply, and the text that overwrites its start.
 FAKES = {
     "redis": (rb"redis_version:|version\r\n\$\d\r\n", "6.0"),
     "redlock": (rb"redis_version:", "6.0"),
-    "postgresql": (rb"server_version\0", "12"),
+    "postgresql": (rb"server_version\0", "11"),
     "etcd": (rb"\x12[\5\6](?=3\.\d\.)", "3.3"),
 }
 

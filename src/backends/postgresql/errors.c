@@ -79,10 +79,11 @@ static bool session_was_switched(const PGresult *result) {
     return statement_error && strstr(pg_error_field(result, PG_DIAG_MESSAGE_PRIMARY, ""), "\"pawl");
 }
 
-/* Recognizes the error of ON_PRIMARY_SQL, in which txid_current has its newer name. */
+/* Recognizes the error of ON_PRIMARY_SQL. The function has another name since PostgreSQL 13. */
 static bool reached_standby(const PGresult *result) {
     return pg_error_has_state(result, "25006") &&
-           strstr(pg_error_field(result, PG_DIAG_MESSAGE_PRIMARY, ""), "pg_current_xact_id");
+           mentions(pg_error_field(result, PG_DIAG_MESSAGE_PRIMARY, ""),
+                    " txid_current pg_current_xact_id ");
 }
 
 int pg_error_from_result(const PGresult *result, const char *node, pawl_error *error) {

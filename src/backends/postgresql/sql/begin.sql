@@ -1,4 +1,4 @@
--- Installs the schema pawl (PostgreSQL 13 or newer, no extensions).
+-- Installs the schema pawl (PostgreSQL 12 or newer, no extensions).
 -- Run it as the role that owns the schema, or is to own it. The owner can repeat it to repair the
 -- schema. For another role that may use fences, it does nothing if the schema is current.
 --
@@ -13,8 +13,8 @@ BEGIN
 -- until the search path is safe.
 PERFORM pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true);
 
-IF current_setting('server_version_num')::integer < 130000 THEN
-  RAISE EXCEPTION 'pawl: this is PostgreSQL %, but pawl needs 13 or later; upgrade the server',
+IF current_setting('server_version_num')::integer < 120000 THEN
+  RAISE EXCEPTION 'pawl: this is PostgreSQL %, but pawl needs 12 or later; upgrade the server',
     current_setting('server_version') USING ERRCODE = 'feature_not_supported';
 END IF;
 
