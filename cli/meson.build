@@ -49,12 +49,15 @@ cli_common = cli_output + files(
 
 jansson = dependency('jansson', version: '>=2.11')
 
+coverage_args = ['-include', meson.project_source_root() / 'tests/harness/coverage.h']
+
 pawl = executable(
   'pawl',
   'main.c',
   cli_commands,
   cli_supervisor,
   cli_common,
+  c_args: get_option('b_coverage') ? coverage_args : [],
   dependencies: [base_dep, libpawl_dep, jansson],
   install: true,
   install_rpath: install_rpath,

@@ -87,13 +87,15 @@ need_packages() {
 }
 
 # Installs build-lint/bin/ruff from PyPI, because Debian 12 has no package of it.
-need_ruff() (
-    version=0.14.0
-    exec 9>build-lint.lock && flock 9
-    [ "$(build-lint/bin/ruff --version 2>/dev/null)" != "ruff $version" ] || exit 0
+need_ruff() { need_python_package build-lint ruff 0.14.0; }
 
-    need_packages python3-venv && python3 -m venv build-lint &&
-        build-lint/bin/pip install --quiet --disable-pip-version-check "ruff==$version" >&2
+# DIR PACKAGE VERSION: installs a package from PyPI into the virtual environment DIR.
+need_python_package() (
+    exec 9>"$1.lock" && flock 9
+    ! compgen -G "$1/lib/*/site-packages/$2-$3.dist-info" >/dev/null || exit 0
+
+    need_packages python3-venv && python3 -m venv "$1" &&
+        "$1/bin/pip" install --quiet --disable-pip-version-check "$2==$3" >&2
 )
 
 # Names everything that the build lacks, independently of the package manager.
