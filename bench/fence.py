@@ -3,6 +3,7 @@
 pgbench sends each statement as a request. It takes the lock in SQL, as an advisory lock with a
 token, so the figures include no client library.
 """
+
 import re
 import tempfile
 from statistics import median
@@ -48,17 +49,29 @@ def create_tables(url):
     output(PAWL, "init", url)
     for client in range(CLIENTS):
         for table in f"plain_{client}", f"protected_{client}":
-            sql(url, f"CREATE TABLE {table} (id int PRIMARY KEY, n int) WITH (fillfactor = 50)",
+            sql(
+                url,
+                f"CREATE TABLE {table} (id int PRIMARY KEY, n int) WITH (fillfactor = 50)",
                 f"INSERT INTO {table} SELECT generate_series(1, 10000), 0",
-                f"VACUUM ANALYZE {table}")
+                f"VACUUM ANALYZE {table}",
+            )
         sql(url, f"SELECT pawl.protect('protected_{client}', 'lock_{client}')")
 
 
 def rate(url, form, rows, seconds):
     with tempfile.NamedTemporaryFile("w") as script:
         print(SCRIPTS[form], file=script, flush=True)
-        report = output("pgbench", "-n", f"-c{CLIENTS}", f"-j{CLIENTS}", f"-T{seconds}",
-                        f"-Drows={rows}", "-f", script.name, url)
+        report = output(
+            "pgbench",
+            "-n",
+            f"-c{CLIENTS}",
+            f"-j{CLIENTS}",
+            f"-T{seconds}",
+            f"-Drows={rows}",
+            "-f",
+            script.name,
+            url,
+        )
     return float(re.search(r"tps = (\S+)", report)[1])
 
 

@@ -1,4 +1,5 @@
 """The libraries to compare, and how to build and start their workers."""
+
 import shlex
 import shutil
 import subprocess
@@ -26,21 +27,39 @@ class Library:
 
 
 LANGUAGES = {
-    "python": Language(f"{shlex.quote(sys.executable)} -m pip install -q ../../bindings/python",
-                       [sys.executable, "worker.py"], 0.2),
-    "node": Language("npm install --silent --no-audit --no-fund",
-                     ["node", "--expose-gc", "worker.js"], 1),
+    "python": Language(
+        f"{shlex.quote(sys.executable)} -m pip install -q ../../bindings/python",
+        [sys.executable, "worker.py"],
+        0.2,
+    ),
+    "node": Language(
+        "npm install --silent --no-audit --no-fund", ["node", "--expose-gc", "worker.js"], 1
+    ),
     # Go does not relink an existing program when only a C library has changed.
-    "go": Language("rm -f worker && ../../bindings/go/generate"
-                   " && PKG_CONFIG_PATH=$(../../bindings/build-libpawl)"
-                   " go build -buildvcs=false -o worker .", ["./worker"], 0.2),
+    "go": Language(
+        "rm -f worker && ../../bindings/go/generate"
+        " && PKG_CONFIG_PATH=$(../../bindings/build-libpawl)"
+        " go build -buildvcs=false -o worker .",
+        ["./worker"],
+        0.2,
+    ),
     # A small young generation keeps garbage out of the memory measurement.
-    "java": Language("rm -rf target && mvn -q -B dependency:copy-dependencies"
-                     " && mvn -q -B -f ../../bindings/java package"
-                     " && cp ../../bindings/java/target/pawl-*.jar target/dependency"
-                     " && javac -cp 'target/dependency/*' Worker.java",
-                     ["java", "-XX:+UseParallelGC", "-Xmn32m", "-Dslf4j.internal.verbosity=ERROR",
-                      "-cp", ".:target/dependency/*", "Worker"], 12),
+    "java": Language(
+        "rm -rf target && mvn -q -B dependency:copy-dependencies"
+        " && mvn -q -B -f ../../bindings/java package"
+        " && cp ../../bindings/java/target/pawl-*.jar target/dependency"
+        " && javac -cp 'target/dependency/*' Worker.java",
+        [
+            "java",
+            "-XX:+UseParallelGC",
+            "-Xmn32m",
+            "-Dslf4j.internal.verbosity=ERROR",
+            "-cp",
+            ".:target/dependency/*",
+            "Worker",
+        ],
+        12,
+    ),
 }
 
 LIBRARIES = [

@@ -1,4 +1,5 @@
 """Measures pawl and other lock libraries. A complete run rewrites docs/benchmarks.md."""
+
 import argparse
 import datetime
 import json
@@ -18,14 +19,20 @@ RESULTS = BUILD / "results.json"
 
 def parse_arguments():
     parser = argparse.ArgumentParser(prog="bench/run", description=__doc__)
-    parser.add_argument("sections", nargs="*", metavar="SECTION",
-                        help=f"{', '.join(SECTIONS)} (default: all)")
-    parser.add_argument("--only", action="append", metavar="LIBRARY",
-                        choices=[library.name for library in LIBRARIES],
-                        help="%(choices)s; repeatable (default: all)")
+    parser.add_argument(
+        "sections", nargs="*", metavar="SECTION", help=f"{', '.join(SECTIONS)} (default: all)"
+    )
+    parser.add_argument(
+        "--only",
+        action="append",
+        metavar="LIBRARY",
+        choices=[library.name for library in LIBRARIES],
+        help="%(choices)s; repeatable (default: all)",
+    )
     parser.add_argument("--quick", action="store_true", help="take short, imprecise measurements")
-    parser.add_argument("--render", action="store_true",
-                        help="write the page from the previous run's results")
+    parser.add_argument(
+        "--render", action="store_true", help="write the page from the previous run's results"
+    )
 
     arguments = parser.parse_intermixed_args()
     for section in arguments.sections:

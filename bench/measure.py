@@ -1,4 +1,5 @@
 """The measurements. Each section here yields rows in the JSON format of pawl-bench."""
+
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack
 from statistics import median
@@ -14,8 +15,14 @@ PLOT_POINTS = [(1, 1), (10, 1), (256, 1), (100, 0), (100, 5), (100, 20)]
 MYSQL_POINTS = [(1, 0), (1, 1), (10, 0), (10, 1), (100, 1)]
 
 # Triples of backend, slots and clients.
-SEMAPHORE_POINTS = [("redis", 64, 4), ("redis", 256, 4), ("redis", 64, 128), ("redlock", 64, 4),
-                    ("postgresql", 64, 4), ("etcd", 16, 4)]
+SEMAPHORE_POINTS = [
+    ("redis", 64, 4),
+    ("redis", 256, 4),
+    ("redis", 64, 128),
+    ("redlock", 64, 4),
+    ("postgresql", 64, 4),
+    ("etcd", 16, 4),
+]
 
 
 class Session(ExitStack):
@@ -70,8 +77,14 @@ def peers(session):
     for callers, rtt_ms in PLOT_POINTS + TABLE_POINTS:
         tries = session.tries if (callers, rtt_ms) in TABLE_POINTS else 1
         for backend in session.backends():
-            yield pawl_bench(backend, "threads", callers=callers, rtt=f"{rtt_ms}ms", tries=tries,
-                             seconds=session.seconds)
+            yield pawl_bench(
+                backend,
+                "threads",
+                callers=callers,
+                rtt=f"{rtt_ms}ms",
+                tries=tries,
+                seconds=session.seconds,
+            )
         yield from compare_libraries(session, session.libraries, callers, rtt_ms, tries)
 
 
@@ -83,14 +96,21 @@ def mysql(session):
 def scaling(session):
     for backend in BACKENDS:
         for scenario in ("threads", "async"):
-            yield pawl_bench(backend, scenario, callers=256, rtt="2ms", tries=session.tries,
-                             seconds=session.seconds)
+            yield pawl_bench(
+                backend,
+                scenario,
+                callers=256,
+                rtt="2ms",
+                tries=session.tries,
+                seconds=session.seconds,
+            )
 
 
 def latency(session):
     for backend in BACKENDS:
-        yield pawl_bench(backend, "threads", callers=1, rtt="5ms", tries=1,
-                         seconds=3 * session.seconds)
+        yield pawl_bench(
+            backend, "threads", callers=1, rtt="5ms", tries=1, seconds=3 * session.seconds
+        )
 
 
 def loopback(session):
@@ -122,8 +142,17 @@ def semaphore(session):
 
     for backend, slots, clients in SEMAPHORE_POINTS:
         callers = 2 * slots
-        row = pawl_bench(backend, "slots", slots=slots, clients=clients, callers=callers // clients,
-                         hold=f"{hold_ms}ms", rtt="2ms", tries=1, seconds=seconds)
+        row = pawl_bench(
+            backend,
+            "slots",
+            slots=slots,
+            clients=clients,
+            callers=callers // clients,
+            hold=f"{hold_ms}ms",
+            rtt="2ms",
+            tries=1,
+            seconds=seconds,
+        )
         yield row
 
         for library in peers if backend == "redis" else []:
@@ -134,8 +163,14 @@ def semaphore(session):
 
             # The callers that are still waiting at the end release their slots at once.
             ops_s = (trial["n"] - (callers - slots)) / seconds
-            yield summarize(library, [trial], slots=slots, clients=clients, ops_s=ops_s,
-                            busy_percent=min(100, 100 * ops_s * hold_ms / 1000 / slots))
+            yield summarize(
+                library,
+                [trial],
+                slots=slots,
+                clients=clients,
+                ops_s=ops_s,
+                busy_percent=min(100, 100 * ops_s * hold_ms / 1000 / slots),
+            )
 
 
 def burst(session):
@@ -172,8 +207,15 @@ def memory(session):
 def hold(session):
     def hold_on(backend):
         locks = 100000 if backend == "redis" else 10000
-        return pawl_bench(backend, "hold", rtt="100ms", callers=64, tries=1,
-                          locks=20 if session.quick else locks, seconds=1 if session.quick else 120)
+        return pawl_bench(
+            backend,
+            "hold",
+            rtt="100ms",
+            callers=64,
+            tries=1,
+            locks=20 if session.quick else locks,
+            seconds=1 if session.quick else 120,
+        )
 
     with ThreadPoolExecutor(len(BACKENDS)) as pool:
         runs = [pool.submit(hold_on, backend) for backend in BACKENDS]
@@ -182,7 +224,21 @@ def hold(session):
     yield from (run.result() for run in runs)
 
 
-SECTIONS = {section.__name__: section
-            for section in (loopback, latency, scaling, peers, mysql, contention, semaphore,
-                            burst, memory, hold, fence, targets)}
+SECTIONS = {
+    section.__name__: section
+    for section in (
+        loopback,
+        latency,
+        scaling,
+        peers,
+        mysql,
+        contention,
+        semaphore,
+        burst,
+        memory,
+        hold,
+        fence,
+        targets,
+    )
+}
 SECTIONS_WITH_WORKERS = {"peers", "mysql", "contention", "semaphore", "burst", "memory"}

@@ -1,4 +1,5 @@
 """Fills the marked parts of docs/benchmarks.md with the results of a run."""
+
 import re
 from statistics import median
 
@@ -115,8 +116,10 @@ def results_table(section, rows):
     keys = TABLES[section].split()
     backends = plots.distinct(rows, "backend")
     ordered = sorted(rows, key=lambda row: backends.index(row["backend"]))
-    return markdown_table([COLUMNS[key][0] for key in keys],
-                          [[cell(with_ratios(row, rows), key) for key in keys] for row in ordered])
+    return markdown_table(
+        [COLUMNS[key][0] for key in keys],
+        [[cell(with_ratios(row, rows), key) for key in keys] for row in ordered],
+    )
 
 
 def targets_text(rows):

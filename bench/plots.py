@@ -1,16 +1,19 @@
 """Draws the rows of the peers section."""
+
 from math import nan
 
 import matplotlib
 from matplotlib.figure import Figure
 from matplotlib.ticker import LogLocator, NullFormatter, StrMethodFormatter
 
-matplotlib.rcParams.update({
-    "axes.spines.right": False,
-    "axes.spines.top": False,
-    "font.size": 9,
-    "savefig.dpi": 120,
-})
+matplotlib.rcParams.update(
+    {
+        "axes.spines.right": False,
+        "axes.spines.top": False,
+        "font.size": 9,
+        "savefig.dpi": 120,
+    }
+)
 TITLES = {"redis": "Redis", "etcd": "etcd"}
 
 
@@ -36,9 +39,13 @@ def draw_throughput(rows, x_key, x_label):
         shown = sorted((row for row in rows if row["backend"] == backend), key=lambda r: r[x_key])
         for library in distinct(shown, "library"):
             points = [row for row in shown if row["library"] == library]
-            lines[library], = axes.plot([row[x_key] for row in points],
-                                        [row.get("ops_s", nan) for row in points],
-                                        marker="o", markersize=3, **line_style(points[0], peers))
+            (lines[library],) = axes.plot(
+                [row[x_key] for row in points],
+                [row.get("ops_s", nan) for row in points],
+                marker="o",
+                markersize=3,
+                **line_style(points[0], peers),
+            )
 
         ticks = distinct(shown, x_key)
         axes.set_xscale("symlog", linthresh=1, linscale=0.5)
@@ -59,9 +66,11 @@ def draw_server_cpu(rows):
     axes = figure.subplots()
     rows = sorted(rows, key=lambda row: (row["backend"], -row.get("server_cpu_us", 0)))
 
-    bars = axes.barh([f"{TITLES[row['backend']]}: {row['library']}" for row in rows],
-                     [row.get("server_cpu_us", nan) for row in rows],
-                     color=["C0" if row["library"].startswith("pawl") else "0.7" for row in rows])
+    bars = axes.barh(
+        [f"{TITLES[row['backend']]}: {row['library']}" for row in rows],
+        [row.get("server_cpu_us", nan) for row in rows],
+        color=["C0" if row["library"].startswith("pawl") else "0.7" for row in rows],
+    )
     axes.bar_label(bars, fmt="%.0f", padding=3)
     axes.set_xlabel("server CPU per cycle in µs (100 callers, 1 ms RTT; lower is better)")
     return figure

@@ -1,4 +1,5 @@
 """Runs pawl-bench, the servers and the workers."""
+
 import ctypes
 import json
 import os
@@ -50,8 +51,9 @@ def pawl_bench(backend, scenario, *flags, **options):
 
 @contextmanager
 def child(command, **options):
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
-                          **options) as process:
+    with subprocess.Popen(
+        command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, **options
+    ) as process:
         try:
             yield process
         finally:

@@ -1,4 +1,5 @@
 """The performance targets. Each function yields the measured values of the targets above it."""
+
 import operator
 import re
 import subprocess
@@ -27,8 +28,9 @@ def target(*declared):
 
 
 def output(*command):
-    done = subprocess.run([str(part) for part in command], stdin=subprocess.DEVNULL,
-                          capture_output=True, text=True)
+    done = subprocess.run(
+        [str(part) for part in command], stdin=subprocess.DEVNULL, capture_output=True, text=True
+    )
     if done.returncode:
         raise Failure(f"{Path(command[0]).name} exited with {done.returncode}: {done.stderr}")
     return done.stdout
@@ -55,6 +57,7 @@ def probe(*arguments):
 def paused_probe(*arguments):
     """Waits until the probe pauses. Yields a function that resumes it and returns its result."""
     with child([str(part) for part in (PROBE, *arguments)]) as process:
+
         def resume():
             print(file=process.stdin, flush=True)
             return float(read_line(process))
@@ -71,9 +74,11 @@ def holding_10000_locks(url, ttl_ms):
             raise Failure("a held lock was lost")
 
 
-@target(("`file:` cycles/s, ratio to baseline", "≥", 0.25),
-        ("`file:` median handover, µs", "<", 100),
-        ("`file:` bytes per lock", "<", 1024))
+@target(
+    ("`file:` cycles/s, ratio to baseline", "≥", 0.25),
+    ("`file:` median handover, µs", "<", 100),
+    ("`file:` bytes per lock", "<", 1024),
+)
 def file_locks(session):
     yield bench("file", "cycle", "--raw", tries=5, seconds=session.seconds)["ratio"]
     yield bench("file", "handoff", tries=5, seconds=session.seconds)["p50_us"]
@@ -90,32 +95,52 @@ def file_crowd(session):
 @target(("`pawl run` minus `flock`, ms", "≤", 1.5))
 def run_overhead(_):
     with tempfile.TemporaryDirectory() as directory:
-        pawl, flock = zip(*((seconds_of(PAWL, "run", "-u", f"file:{directory}", "n", "--", "true"),
-                             seconds_of("flock", f"{directory}/flock", "true"))
-                            for _ in range(300)))
+        pawl, flock = zip(
+            *(
+                (
+                    seconds_of(PAWL, "run", "-u", f"file:{directory}", "n", "--", "true"),
+                    seconds_of("flock", f"{directory}/flock", "true"),
+                )
+                for _ in range(300)
+            )
+        )
     yield (median(pawl) - median(flock)) * 1e3
 
 
-@target(("PostgreSQL cycles/s, ratio to baseline", "≥", 0.75),
-        ("the same with 32 contenders", "≥", 0.85),
-        ("their most / fewest grants", "<", 1.5),
-        ("PostgreSQL acquire time, 10,000th / first lock", "≤", 4))
+@target(
+    ("PostgreSQL cycles/s, ratio to baseline", "≥", 0.75),
+    ("the same with 32 contenders", "≥", 0.85),
+    ("their most / fewest grants", "<", 1.5),
+    ("PostgreSQL acquire time, 10,000th / first lock", "≤", 4),
+)
 def postgresql_locks(session):
     with start_service("postgresql") as service:
         url = service["url"]
-        yield bench("postgresql", "cycle", "--raw", url=url, tries=5, seconds=session.seconds)["ratio"]
+        yield bench("postgresql", "cycle", "--raw", url=url, tries=5, seconds=session.seconds)[
+            "ratio"
+        ]
 
-        row = bench("postgresql", "relay", "--raw", url=url, clients=32, tries=session.tries,
-                    seconds=4 * session.seconds)
+        row = bench(
+            "postgresql",
+            "relay",
+            "--raw",
+            url=url,
+            clients=32,
+            tries=session.tries,
+            seconds=4 * session.seconds,
+        )
         yield row["ratio"]
         yield row["grants_max"] / row["grants_min"]
         yield probe("slowdown", url)
 
 
-@target(("etcd requests per handover, 1,000 waiters", "<", 2.2),
-        ("their slowest handover, ms", "≤", 5000))
+@target(
+    ("etcd requests per handover, 1,000 waiters", "<", 2.2),
+    ("their slowest handover, ms", "≤", 5000),
+)
 def etcd_queue(_):
     with start_service("etcd") as service, paused_probe("queue", service["url"]) as resume:
+
         def metric(pattern):
             address = f"http://{urlsplit(service['url']).netloc}/metrics"
             text = build_opener(ProxyHandler({})).open(address).read().decode()
@@ -144,8 +169,9 @@ def renewals(_):
     yield sum(stats["calls"] for name, stats in commands.items() if "_eval" in name) / 7
 
 
-@target(("longest async call, 10,000 locks expire, ms", "≤", 5),
-        ("the same when Redis crashes", "≤", 5))
+@target(
+    ("longest async call, 10,000 locks expire, ms", "≤", 5), ("the same when Redis crashes", "≤", 5)
+)
 def longest_call(session):
     def after_crash():
         with start_service("redis") as service:
@@ -173,28 +199,40 @@ def listing(session):
     yield max(durations)
 
 
-@target(("`./run` with nothing to build, ms", "<", 333),
-        ("`pawl demo`, s", "<", 5))
+@target(("`./run` with nothing to build, ms", "<", 333), ("`pawl demo`, s", "<", 5))
 def commands(_):
     yield min(seconds_of(ROOT / "run", "version") for _ in range(5)) * 1e3
     yield seconds_of(PAWL, "demo")
 
 
-@target(("Redis, share of 64 slots in use, %", "≥", 80),
-        ("Redis, share of 256 slots in use, %", "≥", 60),
-        ("PostgreSQL, share of 64 slots in use, %", "≥", 60),
-        ("etcd, share of 16 slots in use, %", "≥", 60))
+@target(
+    ("Redis, share of 64 slots in use, %", "≥", 80),
+    ("Redis, share of 256 slots in use, %", "≥", 60),
+    ("PostgreSQL, share of 64 slots in use, %", "≥", 60),
+    ("etcd, share of 16 slots in use, %", "≥", 60),
+)
 def semaphores(session):
     for backend, slots in ("redis", 64), ("redis", 256), ("postgresql", 64), ("etcd", 16):
-        yield bench(backend, "slots", slots=slots, clients=4, callers=slots // 2, hold="50ms",
-                    rtt="2ms", tries=1, seconds=4 * session.seconds)["busy_percent"]
+        yield bench(
+            backend,
+            "slots",
+            slots=slots,
+            clients=4,
+            callers=slots // 2,
+            hold="50ms",
+            rtt="2ms",
+            tries=1,
+            seconds=4 * session.seconds,
+        )["busy_percent"]
 
 
 def targets(session):
     for function, declared in MEASUREMENTS:
         progress(f"targets: {function.__name__}")
-        rows = [{"target": name, "limit": f"{relation} {limit:,}", "met": False}
-                for name, relation, limit in declared]
+        rows = [
+            {"target": name, "limit": f"{relation} {limit:,}", "met": False}
+            for name, relation, limit in declared
+        ]
         try:
             for value, row, (_, relation, limit) in zip(function(session), rows, declared):
                 row.update(value=value, met=RELATIONS[relation](value, limit))

@@ -93,8 +93,7 @@ typedef struct {
     char holder[256];  /* for PAWL_EBUSY and PAWL_ETIMEOUT: who holds the lock, or "" if unknown */
     int reason;        /* for PAWL_ELOST: PAWL_LOST_..., or -1 if released or never granted */
 } pawl_error;
-#define PAWL_ERROR_INIT                                                                            \
-    { sizeof(pawl_error), 0, 0, "", "", "", 0 }
+#define PAWL_ERROR_INIT {sizeof(pawl_error), 0, 0, "", "", "", 0}
 
 /* Event types. See pawl_next_event and pawl_observer. */
 enum pawl_event_type {
@@ -133,8 +132,7 @@ typedef struct {
     char holder[256]; /* as in pawl_error */
     int reason;       /* as in pawl_error */
 } pawl_event;
-#define PAWL_EVENT_INIT                                                                            \
-    { sizeof(pawl_event), 0, 0, NULL, NULL, 0, "", "", 0 }
+#define PAWL_EVENT_INIT {sizeof(pawl_event), 0, 0, NULL, NULL, 0, "", "", 0}
 
 /* Receives the events of each lock in order, for logging and metrics. `name` is the lock name, and
  * `data` is pawl_options.observe_data. The callback can run in several threads at once, and must
@@ -190,7 +188,7 @@ typedef struct {
     const char *first_password;
 } pawl_options;
 #define PAWL_OPTIONS_INIT                                                                          \
-    { sizeof(pawl_options), 0, 15000, 0, NULL, 0, NULL, NULL, 0, 0, NULL, NULL, NULL }
+    {sizeof(pawl_options), 0, 15000, 0, NULL, 0, NULL, NULL, 0, 0, NULL, NULL, NULL}
 
 typedef struct {
     size_t size;
@@ -228,7 +226,7 @@ typedef struct {
     const char *ticket;
 } pawl_acquire_options;
 #define PAWL_ACQUIRE_INIT                                                                          \
-    { sizeof(pawl_acquire_options), PAWL_FOREVER, 0, 0, 0, -1, NULL, 0, NULL, 0, 0, NULL, NULL }
+    {sizeof(pawl_acquire_options), PAWL_FOREVER, 0, 0, 0, -1, NULL, 0, NULL, 0, 0, NULL, NULL}
 
 /* --- client --- */
 
@@ -550,8 +548,7 @@ typedef struct {
     int64_t length_ms; /* as requested; differs from end_ms - start_ms if the clock changes */
     char id[40];       /* start_ms in RFC 3339 format */
 } pawl_period;
-#define PAWL_PERIOD_INIT                                                                           \
-    { sizeof(pawl_period), 0, 0, 0, 0, "" }
+#define PAWL_PERIOD_INIT {sizeof(pawl_period), 0, 0, 0, 0, ""}
 
 /* Gets the current period by this host's clock. Periods begin when the local time of day (see
  * tzset(3)) is `offset_ms` after a multiple of `period_ms`. A negative offset instead makes this
@@ -636,8 +633,7 @@ typedef struct {
     int64_t token;      /* the old holder's token, or 0 if unknown */
     int64_t free_in_ms; /* time until the lock can be acquired again */
 } pawl_break_result;
-#define PAWL_BREAK_RESULT_INIT                                                                     \
-    { sizeof(pawl_break_result), 0, "", 0, 0 }
+#define PAWL_BREAK_RESULT_INIT {sizeof(pawl_break_result), 0, "", 0, 0}
 
 /* Revokes the lock `name` and describes its old holder in *ret (see pawl-break(1)). That holder can
  * no longer renew the lock, and the next token is higher. Thread-safe.
@@ -702,8 +698,7 @@ typedef struct {
     int fifo;               /* nonzero if waiters are served in order */
     int uses_lease;         /* nonzero if a dead holder's lock stays held until its TTL expires */
 } pawl_backend_info;
-#define PAWL_BACKEND_INFO_INIT                                                                     \
-    { sizeof(pawl_backend_info), NULL, 0, 0, 0, 0 }
+#define PAWL_BACKEND_INFO_INIT {sizeof(pawl_backend_info), NULL, 0, 0, 0, 0}
 
 /* Stores the guarantees of the client's backend in *ret, which the caller initializes with
  * PAWL_BACKEND_INFO_INIT. It does not inspect the service's configuration, as `pawl doctor` does.

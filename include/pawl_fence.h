@@ -28,8 +28,7 @@ typedef struct {
      * that a server's lock has raised refuses the tokens of "file" and "mem". */
     const char *service;
 } pawl_grant;
-#define PAWL_GRANT_INIT                                                                            \
-    { sizeof(pawl_grant), NULL, 0, NULL }
+#define PAWL_GRANT_INIT {sizeof(pawl_grant), NULL, 0, NULL}
 
 /* The service of a token that came from elsewhere, such as an HTTP header. */
 #define PAWL_UNKNOWN_SERVICE "unknown"
@@ -82,8 +81,7 @@ typedef struct {
      * each seal. A fence that was raised with this number then accepts its token again. */
     int64_t seal_id;
 } pawl_fence_options;
-#define PAWL_FENCE_OPTIONS_INIT                                                                    \
-    { sizeof(pawl_fence_options), 10000, NULL, 0, 0 }
+#define PAWL_FENCE_OPTIONS_INIT {sizeof(pawl_fence_options), 10000, NULL, 0, 0}
 
 /* Raises the fence of an existing directory durably, so that earlier holders are refused from now
  * on. Waits for their writes in progress. Call it before you read the directory's files. */

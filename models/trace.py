@@ -157,8 +157,10 @@ def describe_event(statements):
     if (match := find("^epoch\\[(\\d)\\] = (?:rec_epoch\\[(\\d)|op_epoch)")) and (
         not find("rec_floor")
     ):
-        return (f"{instance_name(match[1])} moves to the epoch of "
-                f"{('R' + match[2] if match[2] else 'OP')}")
+        return (
+            f"{instance_name(match[1])} moves to the epoch of "
+            f"{('R' + match[2] if match[2] else 'OP')}"
+        )
     if (match := find("^losses = ")) or find("^lostset = "):
         instance = int(find("^owner\\[(\\d)\\] = 0")[1])
         counters[instance] = 0

@@ -270,8 +270,7 @@ struct wait_set {
      * notification is expected. */
     bool backlog;
 };
-#define WAIT_SET_INIT                                                                              \
-    { .wake_at_ns = INT64_MAX }
+#define WAIT_SET_INIT {.wake_at_ns = INT64_MAX}
 
 enum conn_status {
     CONN_OK,

@@ -51,8 +51,7 @@ typedef struct {
     char stored_id[96]; /* the server identity stored with the counter, or "" */
     char server_id[96]; /* the identity of the server that replied, or "" */
 } pawl_tokens;
-#define PAWL_TOKENS_INIT                                                                           \
-    { sizeof(pawl_tokens), 0, 0, 0, "", "" }
+#define PAWL_TOKENS_INIT {sizeof(pawl_tokens), 0, 0, 0, "", ""}
 
 /* Reads the token counter into *ret within `wait_ms`, without changing it. Returns PAWL_OK or one
  * of the common errors. Thread-safe. */

@@ -4,6 +4,7 @@
 Counts the cases in the JUnit reports DIR/*.xml. STATUS is the exit status of the test runner. A
 runner that failed, or that passed no test, counts as at least one failure.
 """
+
 import pathlib
 import sys
 from xml.etree import ElementTree

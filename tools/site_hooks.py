@@ -29,7 +29,7 @@ def site_path(path):
 
 def render_man_page(path):
     html = subprocess.check_output(["mandoc", "-Thtml", "-Ofragment", path], encoding="utf-8")
-    html = html[html.index("<section"):html.rindex("</section>")]
+    html = html[html.index("<section") : html.rindex("</section>")]
     html = re.sub(r'</?section.*?>|<a class="permalink".*?>(.*?)</a>', r"\1", html, flags=re.S)
     targets = {man_title(page): f"{page.name}.html" for page in MAN_PAGES}
 

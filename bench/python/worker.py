@@ -1,4 +1,5 @@
 """The benchmark worker for Python libraries. ../README.md describes its commands."""
+
 import asyncio
 import itertools
 import json

@@ -11,6 +11,7 @@ A worker receives the word "contend" and the two URLs, and repeats these steps:
 4. In a new fenced transaction, store the amount plus one and add a row to the ledger.
 5. Print "ok TOKEN", or "stale TOKEN" if the fence refused a transaction. Release the lock.
 """
+
 import asyncio
 import contextlib
 import os
@@ -55,7 +56,8 @@ class Worker:
     async def running(self):
         """Starts the process, and kills it at the end of the block."""
         self.process = await asyncio.create_subprocess_exec(
-            *self.command, stdin=PIPE, stdout=PIPE, process_group=0)
+            *self.command, stdin=PIPE, stdout=PIPE, process_group=0
+        )
         try:
             yield
         finally:
@@ -130,7 +132,8 @@ async def contend(workers):
 
 def verify(database, history):
     amount, ledger = database.execute(
-        "SELECT amount, ARRAY(SELECT token FROM ledger ORDER BY position) FROM balance").fetchone()
+        "SELECT amount, ARRAY(SELECT token FROM ledger ORDER BY position) FROM balance"
+    ).fetchone()
     print(f"balance {amount}, {len(ledger)} commits, {len(history.rejected)} stale writes rejected")
 
     assert amount == len(ledger), "an update was lost"

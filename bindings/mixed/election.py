@@ -9,6 +9,7 @@ A worker receives a role and the two URLs, and uses a TTL of 45 s, which outlast
   balance.py, waits until it is cancelled, prints "cancelled TOKEN", and increments again.
 - "follow" prints "LABEL TOKEN" for each leader that it sees.
 """
+
 import asyncio
 import os
 import signal
@@ -58,10 +59,29 @@ async def elect(name, path, database, ready):
     history = History()
     candidate = Worker(f"{name} candidate", [path, "lead", LOCK_URL, DATABASE_URL], history)
     follower = Worker(f"{name} follower", [path, "follow", LOCK_URL, DATABASE_URL], history)
-    rival = Worker(f"{name} rival", [
-        os.environ["PAWL_BIN"], "run", "--repeat", "-u", LOCK_URL, "-t", "45s", "--label", "rival",
-        "--seal", os.environ["PAWL_TEST_POSTGRESQL"],
-        name, "--", "sh", "-c", RIVAL_JOB, name], history)
+    rival = Worker(
+        f"{name} rival",
+        [
+            os.environ["PAWL_BIN"],
+            "run",
+            "--repeat",
+            "-u",
+            LOCK_URL,
+            "-t",
+            "45s",
+            "--label",
+            "rival",
+            "--seal",
+            os.environ["PAWL_TEST_POSTGRESQL"],
+            name,
+            "--",
+            "sh",
+            "-c",
+            RIVAL_JOB,
+            name,
+        ],
+        history,
+    )
     tokens = []
 
     async def begin_term(label, token):
@@ -105,7 +125,9 @@ async def elect(name, path, database, ready):
             assert word == "stale" or not await candidate.write(), f"{candidate.name} wrote late"
             await candidate_leads()
 
-    rows = database.execute("SELECT token FROM ledger WHERE language = %s ORDER BY position", [name])
+    rows = database.execute(
+        "SELECT token FROM ledger WHERE language = %s ORDER BY position", [name]
+    )
     ledger = [token for (token,) in rows]
     assert ledger == tokens == sorted(set(tokens)), f"{name}: terms {tokens}, but writes {ledger}"
 

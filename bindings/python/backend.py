@@ -3,6 +3,7 @@
 pip turns to the source distribution if no wheel fits. The check comes before the installation of
 setuptools, so that its message also appears with `pip install --no-index`.
 """
+
 import sys
 import sysconfig
 from importlib import import_module

@@ -1,4 +1,5 @@
 """Builds libpawl and links it into the extension module."""
+
 import os
 import re
 import shlex
@@ -14,8 +15,10 @@ from setuptools.command.sdist import sdist
 
 # A source distribution has a copy of these parts of the clone in the directory libpawl.
 ROOT = Path("libpawl" if os.path.isdir("libpawl") else "../..").resolve()
-LIBPAWL = ("meson.build meson_options.txt include src man ops tools/packages.sh"
-           " bindings/build-libpawl bindings/common").split()
+LIBPAWL = (
+    "meson.build meson_options.txt include src man ops tools/packages.sh"
+    " bindings/build-libpawl bindings/common"
+).split()
 
 
 class SourceWithLibpawl(sdist):

@@ -2,6 +2,7 @@
 
 ./check release runs it in a minimal root.
 """
+
 import asyncio
 import sys
 

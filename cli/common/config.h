@@ -20,8 +20,7 @@ struct config {
     int for_correctness;          /* -1 if unset */
     int log_json;                 /* -1 if unset */
 };
-#define CONFIG_INIT                                                                                \
-    { .for_correctness = -1, .log_json = -1 }
+#define CONFIG_INIT {.for_correctness = -1, .log_json = -1}
 
 /* Reads the defaults above the first section, then applies `profile` unless it is NULL. The profile
  * must exist and have a URL. Returns 0, or logs an error and returns the exit code. */

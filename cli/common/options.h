@@ -54,8 +54,7 @@ struct common_options {
     bool for_correctness;
     bool for_efficiency;
 };
-#define COMMON_INIT                                                                                \
-    { .ttl_ms = 15000 }
+#define COMMON_INIT {.ttl_ms = 15000}
 
 struct subcommand {
     const char *name;

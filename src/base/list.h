@@ -8,7 +8,7 @@
 
 /* Returns the struct that contains `member`, given a pointer to that member. */
 #define container_of(pointer, type, member)                                                        \
-    ((type *)(void *)((char *)(pointer)-offsetof(type, member)))
+    ((type *)(void *)((char *)(pointer) - offsetof(type, member)))
 
 /* `tag` is the struct tag of the items. */
 #define LIST_OF(tag)                                                                               \

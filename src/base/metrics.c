@@ -195,8 +195,7 @@ static void write_counters(struct metrics *metrics, FILE *file) {
         /* Write zero counters too, or Prometheus's increase() would miss the first event. */
         for (int i = 0; i < METRICS_RESULTS; i++) {
             metrics_label(file, "pawl_acquire_total", "", "class", class->name);
-            fprintf(file, ",result=\"%s\"} %" PRIu64 "\n", results[i],
-                    (uint64_t) class->acquire[i]);
+            fprintf(file, ",result=\"%s\"} %" PRIu64 "\n", results[i], (uint64_t)class->acquire[i]);
         }
     }
 
@@ -204,7 +203,7 @@ static void write_counters(struct metrics *metrics, FILE *file) {
     FOR_EACH_CLASS(metrics, class) {
         for (int i = 0; i < METRICS_REASONS; i++) {
             metrics_label(file, "pawl_lost_total", "", "class", class->name);
-            fprintf(file, ",reason=\"%s\"} %" PRIu64 "\n", reasons[i], (uint64_t) class->lost[i]);
+            fprintf(file, ",reason=\"%s\"} %" PRIu64 "\n", reasons[i], (uint64_t)class->lost[i]);
         }
     }
 
@@ -212,14 +211,14 @@ static void write_counters(struct metrics *metrics, FILE *file) {
                  "Times that the renewals of a held lock started to fail or were overdue.");
     FOR_EACH_CLASS(metrics, class) {
         metrics_label(file, "pawl_renewal_failures_total", "", "class", class->name);
-        fprintf(file, "} %" PRIu64 "\n", (uint64_t) class->renewal_failures);
+        fprintf(file, "} %" PRIu64 "\n", (uint64_t)class->renewal_failures);
     }
 
     write_header(file, "pawl_stale_rejections_total", "counter",
                  "Writes that a fence rejected because of a stale token.");
     FOR_EACH_CLASS(metrics, class) {
         metrics_label(file, "pawl_stale_rejections_total", "", "class", class->name);
-        fprintf(file, "} %" PRIu64 "\n", (uint64_t) class->stale);
+        fprintf(file, "} %" PRIu64 "\n", (uint64_t)class->stale);
     }
 }
 
@@ -227,13 +226,13 @@ static void write_gauges(struct metrics *metrics, FILE *file) {
     write_header(file, "pawl_lock_waiters", "gauge", "Locks that this process is waiting for.");
     FOR_EACH_CLASS(metrics, class) {
         metrics_label(file, "pawl_lock_waiters", "", "class", class->name);
-        fprintf(file, "} %" PRId64 "\n", (int64_t) class->waiters);
+        fprintf(file, "} %" PRId64 "\n", (int64_t)class->waiters);
     }
 
     write_header(file, "pawl_locks_held", "gauge", "Locks that this process holds now.");
     FOR_EACH_CLASS(metrics, class) {
         metrics_label(file, "pawl_locks_held", "", "class", class->name);
-        fprintf(file, "} %" PRId64 "\n", (int64_t) class->locks_held);
+        fprintf(file, "} %" PRId64 "\n", (int64_t)class->locks_held);
     }
 
     write_header(file, "pawl_renewal_lag_seconds", "gauge",

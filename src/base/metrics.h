@@ -54,8 +54,7 @@ struct metrics {
     struct metrics_class classes[METRICS_CLASSES + 1];
 };
 extern struct metrics process_metrics; /* defined in core/stats.c */
-#define METRICS_INIT                                                                               \
-    { .mutex = PTHREAD_MUTEX_INITIALIZER }
+#define METRICS_INIT {.mutex = PTHREAD_MUTEX_INITIALIZER}
 
 /* Extracts the class, such as "order" from "order:42". Truncates at a character boundary. */
 void metrics_class_name(const char *lock, char ret[METRICS_CLASS_NAME]);

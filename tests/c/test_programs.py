@@ -13,7 +13,9 @@ def programs():
     for test in json.loads((BUILD / "meson-info/intro-tests.json").read_text()):
         marks = [suite.removeprefix("pawl:") for suite in test["suite"]]
         marks += ["early"] * (test["priority"] > 1) + ["quick"] * (marks[0] != "system")
-        yield pytest.param(test, id=test["name"], marks=[getattr(pytest.mark, mark) for mark in marks])
+        yield pytest.param(
+            test, id=test["name"], marks=[getattr(pytest.mark, mark) for mark in marks]
+        )
 
 
 @pytest.mark.parametrize("test", programs())

@@ -120,9 +120,9 @@ class Sharding(Envoy):
 class Managed(_Emulator):
     """A managed service. It passes each connection to the next of `servers`. The restrictions are:
 
-        INFO, TIME               scripts may not call the command
-        keys                     scripts may not access undeclared keys
-        run_id, master_replid2   INFO does not have the field
+    INFO, TIME               scripts may not call the command
+    keys                     scripts may not access undeclared keys
+    run_id, master_replid2   INFO does not have the field
     """
 
     def __init__(self, *servers, restrictions=()):
@@ -135,16 +135,18 @@ class Managed(_Emulator):
     def relay(self, client):
         with socket.create_connection(("127.0.0.1", next(self._servers).port)) as server:
             server.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            threading.Thread(target=self._relay_commands, args=[client, server],
-                             daemon=True).start()
+            threading.Thread(
+                target=self._relay_commands, args=[client, server], daemon=True
+            ).start()
             for line in server.makefile("rb"):  # Renaming a field keeps the length of the reply.
                 client.sendall(b"_" + line[1:] if line.startswith(self._hidden) else line)
 
     def _relay_commands(self, client, server):
         with contextlib.suppress(OSError), client.makefile("rb") as stream:
             while header := stream.readline():
-                words = [stream.read(int(stream.readline()[1:]) + 2)[:-2]
-                         for _ in range(int(header[1:]))]
+                words = [
+                    stream.read(int(stream.readline()[1:]) + 2)[:-2] for _ in range(int(header[1:]))
+                ]
                 if words[0] == b"EVALSHA" and words[1] in self._scripts:
                     words[:2] = b"EVAL", self._scripts[words[1]]
                 if words[0] == b"EVAL":

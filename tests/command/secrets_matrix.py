@@ -3,6 +3,7 @@
 Usage: secrets_matrix.py misplaced|used, in an empty directory, with pawl in PATH.
 Nothing listens on port 1, so no command gets past connecting.
 """
+
 import os
 import pathlib
 import subprocess

@@ -4,6 +4,7 @@ bash and zsh run interactively on a pseudo-terminal, without user settings or th
 package. The completed line runs a stub that prints its arguments. fish is queried with
 `complete -C`, which needs no terminal.
 """
+
 import os
 import pty
 import re
@@ -25,9 +26,11 @@ class Shell:
         if self.pid == 0:
             os.chdir(directory)
             os.execvp(name, {"bash": ["bash", "--norc", "--noprofile"], "zsh": ["zsh", "-f"]}[name])
-        begin = {"bash": f"source {COMPLETIONS}/pawl.bash",
-                 "zsh": f"fpath=({COMPLETIONS} $fpath); autoload -U compinit; compinit -u -D; "
-                        f"zle_highlight=(paste:none)"}[name]
+        begin = {
+            "bash": f"source {COMPLETIONS}/pawl.bash",
+            "zsh": f"fpath=({COMPLETIONS} $fpath); autoload -U compinit; compinit -u -D; "
+            f"zle_highlight=(paste:none)",
+        }[name]
         self.run("PS1= PS2= PROMPT= RPROMPT=; unsetopt prompt_sp 2>/dev/null; " + begin)
 
     def read(self, until):
@@ -45,7 +48,9 @@ class Shell:
 
     def completed(self, line):
         """Types `line` and a tab, and returns the arguments that pawl receives."""
-        return [words.rstrip("/") for words in re.findall(r"\[\[(.*?)\]\]", self.run(line + "\t"))[-1:]]
+        return [
+            words.rstrip("/") for words in re.findall(r"\[\[(.*?)\]\]", self.run(line + "\t"))[-1:]
+        ]
 
     def end(self):
         os.write(self.terminal, b"\x03\n exit\n")
@@ -60,10 +65,26 @@ class Fish:
         self.directory = directory
 
     def completed(self, line):
-        done = subprocess.run(["fish", "--no-config", "-c", f"source {COMPLETIONS}/pawl.fish; complete -C \"$argv[1]\"", line],
-                              cwd=self.directory, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
+        done = subprocess.run(
+            [
+                "fish",
+                "--no-config",
+                "-c",
+                f'source {COMPLETIONS}/pawl.fish; complete -C "$argv[1]"',
+                line,
+            ],
+            cwd=self.directory,
+            capture_output=True,
+            text=True,
+            timeout=TIMEOUT_S,
+            check=False,
+        )
         words = line.split(" ")[1:]
-        offered = [one.split("\t")[0] for one in done.stdout.splitlines() if one.split("\t")[0].startswith(words[-1])]
+        offered = [
+            one.split("\t")[0]
+            for one in done.stdout.splitlines()
+            if one.split("\t")[0].startswith(words[-1])
+        ]
         if len(offered) == 1:
             words[-1] = offered[0]
         return [" ".join(words).rstrip("/")]
@@ -73,11 +94,19 @@ class Fish:
 
 
 def unique_prefix(word, words):
-    return next(word[:n] for n in range(1, len(word) + 1) if n == len(word) or [w for w in words if w.startswith(word[:n])] == [word])
+    return next(
+        word[:n]
+        for n in range(1, len(word) + 1)
+        if n == len(word) or [w for w in words if w.startswith(word[:n])] == [word]
+    )
 
 
 def cases(directory, name):
-    subcommands = re.findall(r"^  pawl ([a-z]+)", subprocess.run([PAWL, "--help"], capture_output=True, text=True, check=True).stdout, flags=re.M)
+    subcommands = re.findall(
+        r"^  pawl ([a-z]+)",
+        subprocess.run([PAWL, "--help"], capture_output=True, text=True, check=True).stdout,
+        flags=re.M,
+    )
     yield from ((unique_prefix(subcommand, subcommands), subcommand) for subcommand in subcommands)
     yield "who --js", "who --json"
     yield "run --hold-at-l", "run --hold-at-least"
@@ -104,22 +133,33 @@ def cases(directory, name):
 
 def prepare(directory, monkeypatch):
     """Installs the stub, and acquires locks in two directories."""
-    for name, value in dict(PAWL_URL=f"file:{directory}/locks", TERM="dumb", HOME=str(directory)).items():
+    for name, value in dict(
+        PAWL_URL=f"file:{directory}/locks", TERM="dumb", HOME=str(directory)
+    ).items():
         monkeypatch.setenv(name, value)
     monkeypatch.setenv("PATH", f"{directory}/bin", prepend=":")
     os.mkdir(f"{directory}/bin")
     with open(f"{directory}/bin/pawl", "w", encoding="utf-8") as file:
-        file.write(f'#!/bin/bash\n[ "$1 $2" != "ls -w" ] || exec "{PAWL}" "$@"\n'
-                   f'IFS=" "; printf "[[%s]]\\n" "$*"\n')
+        file.write(
+            f'#!/bin/bash\n[ "$1 $2" != "ls -w" ] || exec "{PAWL}" "$@"\n'
+            f'IFS=" "; printf "[[%s]]\\n" "$*"\n'
+        )
     os.chmod(f"{directory}/bin/pawl", 0o755)
-    for subdirectory, names in {"locks": ("nightly", "order:42", "$(touch${IFS}injected)"), "other": ("elsewhere",)}.items():
+    for subdirectory, names in {
+        "locks": ("nightly", "order:42", "$(touch${IFS}injected)"),
+        "other": ("elsewhere",),
+    }.items():
         os.mkdir(f"{directory}/{subdirectory}", 0o700)
         for name in names:
-            handle = subprocess.check_output([PAWL, "hold", "-d", "-u", f"file:{directory}/{subdirectory}", name], text=True)
+            handle = subprocess.check_output(
+                [PAWL, "hold", "-d", "-u", f"file:{directory}/{subdirectory}", name], text=True
+            )
             defer(run, PAWL, "release", handle.strip())
 
 
-@pytest.mark.parametrize("name", ["bash", *(pytest.param(name, marks=pytest.mark.full) for name in ["zsh", "fish"])])
+@pytest.mark.parametrize(
+    "name", ["bash", *(pytest.param(name, marks=pytest.mark.full) for name in ["zsh", "fish"])]
+)
 def test_tab_completes_and_never_executes_a_lock_name(name, directory, monkeypatch):
     prepare(directory, monkeypatch)
     shell = (Fish if name == "fish" else Shell)(name, directory)

@@ -13,8 +13,9 @@ SLOW_ELECTIONS = "--heartbeat-interval=300", "--election-timeout=3000"
 
 def start_cluster(count, *options):
     """Each member has its own address."""
-    return etcd_cluster([Etcd(*options, host=f"127.0.0.{i + 1}", prefix="", start=False)
-                         for i in range(count)])
+    return etcd_cluster(
+        [Etcd(*options, host=f"127.0.0.{i + 1}", prefix="", start=False) for i in range(count)]
+    )
 
 
 def usual(etcd):
@@ -40,8 +41,9 @@ def test_healthy_cluster_risky_urls_and_failed_members():
     first, second, third = members = start_cluster(3, *SLOW_ELECTIONS)
     url, known = etcd_url(members), usual(first)
     assert doctor_problems(url) == known
-    assert ("        etcdctl role grant-permission locks readwrite --prefix=true /pawl/"
-            in report(url, status=len(known)))
+    assert "        etcdctl role grant-permission locks readwrite --prefix=true /pawl/" in report(
+        url, status=len(known)
+    )
 
     assert doctor_problems(first.url) == known | {"E04 warning"}
     duplicate = f"{first.url},127.0.0.1:{Proxy(first).ports[0]},{second.address}"
@@ -98,20 +100,29 @@ def test_old_and_mixed_versions():
 def test_two_clusters_in_one_url():
     members = [Etcd(), Etcd()]
     assert "E13 unsafe" in doctor_problems(etcd_url(members))
-    assert (f"E13  cluster: found a different cluster at {members[1].address}"
-            in report(etcd_url(members), status=2))
+    assert f"E13  cluster: found a different cluster at {members[1].address}" in report(
+        etcd_url(members), status=2
+    )
 
 
 @pytest.mark.slow
 def test_grpc_proxy_and_silent_member():
     etcd, address = Etcd(), f"127.0.0.1:{reserve_port()}"
-    background("etcd", "grpc-proxy", "start", f"--endpoints={etcd.address}",
-               f"--listen-addr={address}", f"--advertise-client-url={address}")
-    run("etcdctl", "--dial-timeout=60s", "--command-timeout=60s", "--endpoints", address,
-        "get", "x")
+    background(
+        "etcd",
+        "grpc-proxy",
+        "start",
+        f"--endpoints={etcd.address}",
+        f"--listen-addr={address}",
+        f"--advertise-client-url={address}",
+    )
+    run(
+        "etcdctl", "--dial-timeout=60s", "--command-timeout=60s", "--endpoints", address, "get", "x"
+    )
     assert "C01 unsafe" in doctor_problems(f"etcd://{address}", wait=3)
-    assert "a grpc-proxy cannot renew" in pawl("run", "-n", "-u", f"etcd://{address}", "n", "true",
-                                               status=120)
+    assert "a grpc-proxy cannot renew" in pawl(
+        "run", "-n", "-u", f"etcd://{address}", "n", "true", status=120
+    )
 
     etcd.pause()
     assert "not reply" in pawl("doctor", "-w", "4s", etcd.url, status=120)
@@ -146,8 +157,16 @@ def test_history_that_is_never_compacted():
         return [finding["level"] for finding in findings if finding["id"] == "E17"]
 
     assert level() == ["note"]
-    run("curl", "-sf", "--noproxy", "*", "--parallel", "-d", '{"key": "eA=="}',
-        f"http://{etcd.address}/v3/kv/put?[1-10001]")
+    run(
+        "curl",
+        "-sf",
+        "--noproxy",
+        "*",
+        "--parallel",
+        "-d",
+        '{"key": "eA=="}',
+        f"http://{etcd.address}/v3/kv/put?[1-10001]",
+    )
     assert "E17 warning" in doctor_problems(etcd.url)
     etcd.call("kv/compaction", revision=10000)
     assert level() == ["ok"]
@@ -156,8 +175,11 @@ def test_history_that_is_never_compacted():
 def test_learner_in_the_url():
     etcd, learner = Etcd(), Etcd(host="127.0.0.2", start=False)
     etcd.call("cluster/member/add", peerURLs=[learner.peer_url], isLearner=True)
-    learner.command += ["--name=new", "--initial-cluster-state=existing",
-                        f"--initial-cluster=default={etcd.peer_url},new={learner.peer_url}"]
+    learner.command += [
+        "--name=new",
+        "--initial-cluster-state=existing",
+        f"--initial-cluster=default={etcd.peer_url},new={learner.peer_url}",
+    ]
     learner.spawn()
     learner.ctl("endpoint", "status")  # This waits for the connection.
     assert "E04 warning" in doctor_problems(etcd_url([etcd, learner]))
@@ -177,8 +199,9 @@ def test_permissions_from_acl_are_sufficient_and_missing_ones_are_reported():
 
     # Since 3.5.28, only root may read the status of a member.
     app = url.replace("//", "//app:secret@")
-    assert doctor_problems(app) == ({"E01 unseen", "E05 unseen"} if etcd.version >= (3, 5, 28)
-                                    else usual(etcd))
+    assert doctor_problems(app) == (
+        {"E01 unseen", "E05 unseen"} if etcd.version >= (3, 5, 28) else usual(etcd)
+    )
     assert "authentication failed" in pawl("doctor", app.replace("secret", "wrong"), status=125)
     assert {"C01 unsafe", "E10 unsafe"} <= doctor_problems(url, wait=20)
     assert "C01 unsafe" in doctor_problems(f"{app}/other/", wait=20)

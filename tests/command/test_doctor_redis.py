@@ -70,9 +70,11 @@ def test_fragile_sentinels(server):
     assert_warning(local[:1])
     assert "can name the old primary" in pawl("doctor", url(a), status=1)
     assert_warning(local)
-    assert_warning([a, b, b.replace("127.0.0", "127.0.1")],
-                   "the URL names 3, but only 2 distinct by ID")
-    assert_warning(local[:1] * 3,
-                   "the URL names 3, but only 1 distinct by ID; all are on the primary's host")
+    assert_warning(
+        [a, b, b.replace("127.0.0", "127.0.1")], "the URL names 3, but only 2 distinct by ID"
+    )
+    assert_warning(
+        local[:1] * 3, "the URL names 3, but only 1 distinct by ID; all are on the primary's host"
+    )
     sentinels[2].kill()
     assert_warning([a, b, c], f"the URL names 3; unreachable: {c}")

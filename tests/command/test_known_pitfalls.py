@@ -16,9 +16,19 @@ from harness.timing import PATIENCE, TTL, let_pass, wait_until
 
 
 # Guarantees: run-1
-@pytest.mark.parametrize("fault", [
-    "no memory", "no replica", "missing permission", "no such user", "another type", "slow replies",
-    "paused server", "connection refused"])
+@pytest.mark.parametrize(
+    "fault",
+    [
+        "no memory",
+        "no replica",
+        "missing permission",
+        "no such user",
+        "another type",
+        "slow replies",
+        "paused server",
+        "connection refused",
+    ],
+)
 def test_error_is_reported_and_the_command_does_not_run(fault, directory):
     """Treating an error of the server as success would run the command without the lock."""
     server = Redis()
@@ -62,8 +72,10 @@ def test_client_clocks_affect_neither_holders_nor_waiters(directory):
 
     urls = [f"file:{directory}", Redis().url]
     script = "touch $0; until [ -e go ]; do sleep 0.1; done"
-    holders = [start(url, "-t", f"{TTL}s", "--on-lost", "kill", "n", "sh", "-c", script, f"up{i}")
-               for i, url in enumerate(urls)]
+    holders = [
+        start(url, "-t", f"{TTL}s", "--on-lost", "kill", "n", "sh", "-c", script, f"up{i}")
+        for i, url in enumerate(urls)
+    ]
     wait_until(lambda: len(list(directory.glob("up?"))) == 2)
 
     wait_ends = time.monotonic() + 2 * TTL + 1
@@ -87,8 +99,19 @@ def test_first_status_message_names_the_holder_even_if_the_server_is_slow():
     proxy = Proxy(server)
     proxy.requests.delay = 0.2
 
-    waiter = background(PAWL, "run", "-v", "-w", "60s", "-u", proxy.url, "n", "true",
-                        stderr=subprocess.PIPE, text=True)
+    waiter = background(
+        PAWL,
+        "run",
+        "-v",
+        "-w",
+        "60s",
+        "-u",
+        proxy.url,
+        "n",
+        "true",
+        stderr=subprocess.PIPE,
+        text=True,
+    )
     message = next(line for line in waiter.stderr if "n: waiting " in line)
     assert f"(pid {os.getpid()}," in message
 
@@ -102,7 +125,18 @@ def test_set_that_runs_out_of_time_blames_no_holder(subcommand, job):
     server("SET", "pawl:z", "the set never gets as far as this name")
     also = [f"--also=item{i}" for i in range(100)]
 
-    output = pawl(subcommand, "-u", proxy.url, "-w", "1s", *also, "z", *job, status=124,
-                  input=None, stdin=subprocess.DEVNULL)
+    output = pawl(
+        subcommand,
+        "-u",
+        proxy.url,
+        "-w",
+        "1s",
+        *also,
+        "z",
+        *job,
+        status=124,
+        input=None,
+        stdin=subprocess.DEVNULL,
+    )
     assert "pawl: z: timed out after acquiring" in output
     assert "held by" not in output

@@ -18,9 +18,17 @@ class Twemproxy(Server):
         (self.directory / "pool.yml").write_text(
             f"pool:\n  listen: 127.0.0.1:{self.port}\n  redis: true\n  hash: murmur\n"
             "  distribution: modula\n  servers:\n"
-            + "".join(f"   - 127.0.0.1:{port}:1\n" for port in ports))
-        self.command = [find_program("nutcracker"), "-c", "pool.yml", "-a", "127.0.0.1",
-                        "-s", reserve_port()]
+            + "".join(f"   - 127.0.0.1:{port}:1\n" for port in ports)
+        )
+        self.command = [
+            find_program("nutcracker"),
+            "-c",
+            "pool.yml",
+            "-a",
+            "127.0.0.1",
+            "-s",
+            reserve_port(),
+        ]
         self.start()
 
     url_at = Redis.url_at
@@ -39,8 +47,10 @@ def token(url):
     return int(pawl("run", "-u", url, "-w", "60s", "n", "printenv", "PAWL_TOKEN", stderr=None))
 
 
-@pytest.mark.parametrize("claims_cluster", [
-    pytest.param(False, id="twemproxy"), pytest.param(True, id="Envoy", marks=pytest.mark.slow)])
+@pytest.mark.parametrize(
+    "claims_cluster",
+    [pytest.param(False, id="twemproxy"), pytest.param(True, id="Envoy", marks=pytest.mark.slow)],
+)
 def test_locks_and_fences_work(twemproxy, claims_cluster, directory, monkeypatch):
     url = Envoy(twemproxy.port).url if claims_cluster else twemproxy.url
     monkeypatch.setenv("PAWL_URL", url)
@@ -104,7 +114,9 @@ def test_what_a_proxy_cannot_do_is_refused_with_the_reason(twemproxy, monkeypatc
     assert "R19 warning" in doctor_problems()
 
     redlock = f"redlock://127.0.0.1:{twemproxy.port},127.0.0.1:1,127.0.0.1:{Redis().port}"
-    for url, reason in [(f"{twemproxy.url}/1", "a proxy may not support SELECT"),
-                        (redlock, "a proxy may not support INFO"),
-                        (Twemproxy(1).url, "the proxy cannot run a script on its server")]:
+    for url, reason in [
+        (f"{twemproxy.url}/1", "a proxy may not support SELECT"),
+        (redlock, "a proxy may not support INFO"),
+        (Twemproxy(1).url, "the proxy cannot run a script on its server"),
+    ]:
         assert reason in pawl("run", "-u", url, "n", "true", status=120)

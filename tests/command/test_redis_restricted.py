@@ -26,8 +26,9 @@ def limited(server):
 
 
 def token(url, *options):
-    return int(pawl("run", "-u", url, "-w", "60s", *options, "n", "printenv", "PAWL_TOKEN",
-                    stderr=None))
+    return int(
+        pawl("run", "-u", url, "-w", "60s", *options, "n", "printenv", "PAWL_TOKEN", stderr=None)
+    )
 
 
 def rule(url):
@@ -44,9 +45,18 @@ def store_old_counter(server):
     return last
 
 
-@pytest.mark.parametrize("restrictions, expected_rule", [
-    ("INFO", "clock"), ("TIME", "count"), ("keys", "count"), ("master_replid2", "clock"),
-    ("run_id", "clock"), ("INFO TIME keys run_id", "clock"), ("ACL", "clock")])
+@pytest.mark.parametrize(
+    "restrictions, expected_rule",
+    [
+        ("INFO", "clock"),
+        ("TIME", "count"),
+        ("keys", "count"),
+        ("master_replid2", "clock"),
+        ("run_id", "clock"),
+        ("INFO TIME keys run_id", "clock"),
+        ("ACL", "clock"),
+    ],
+)
 def test_locks_and_fences_work(server, limited, restrictions, expected_rule, monkeypatch):
     url = limited
     if restrictions != "ACL":
@@ -119,7 +129,9 @@ def test_wrong_client_clock_does_not_reach_the_tokens_of_a_server_without_time(s
 
 def test_doctor_warns_that_redis_6_ignores_min_replicas_to_write_in_scripts(server):
     proxy = Proxy(server)
-    proxy.replies.rewrite = lambda data: re.sub(rb"redis_version:\d\.\d", b"redis_version:6.2", data)
+    proxy.replies.rewrite = lambda data: re.sub(
+        rb"redis_version:\d\.\d", b"redis_version:6.2", data
+    )
     server("CONFIG", "SET", "min-replicas-to-write", 1)
     assert "R18 warning" in doctor_problems(proxy.url, wait=4)
 

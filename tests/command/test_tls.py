@@ -23,8 +23,9 @@ def test_redis_urls_with_tls_or_a_socket_work(directory):
     at = f"127.0.0.1:{redis.listen_with_tls(directory)}"
     redis("CONFIG", "SET", "tls-auth-clients", "optional", "requirepass", "S3CRET")
     Client(f"rediss://:S3CRET@{at}?cacert=server.crt").acquire()
-    assert "certificate was not accepted" in pawl("run", "-u", f"valkeys://:S3CRET@{at}", "other",
-                                                  "true", status=125)
+    assert "certificate was not accepted" in pawl(
+        "run", "-u", f"valkeys://:S3CRET@{at}", "other", "true", status=125
+    )
 
     files = "ssl_ca_certs=server.crt&ssl_certfile=server.crt&ssl_keyfile=server.key"
     trusting = os.environ | {"SSL_CERT_FILE": "server.crt"}
@@ -60,16 +61,24 @@ def test_unreadable_certificate_or_key_is_not_an_outage():
         f"etcds://{at}?cacert=closed",
         f"kubernetes://{at}/default?cacert=closed",
     ]:
-        result = subprocess.run([*unprivileged, PAWL, "run", "-u", url, "n", "true"],
-                                capture_output=True, text=True, timeout=PATIENCE)
+        result = subprocess.run(
+            [*unprivileged, PAWL, "run", "-u", url, "n", "true"],
+            capture_output=True,
+            text=True,
+            timeout=PATIENCE,
+        )
         assert result.returncode == 125, result
         assert "closed" in result.stderr
 
 
 def test_etcd_url_of_tooz_works():
     certificate, key = make_certificate("server")
-    etcd = Etcd(f"--cert-file={certificate}", f"--key-file={key}",
-                f"--trusted-ca-file={certificate}", "--client-cert-auth")
+    etcd = Etcd(
+        f"--cert-file={certificate}",
+        f"--key-file={key}",
+        f"--trusted-ca-file={certificate}",
+        "--client-cert-auth",
+    )
     files = "ca_cert=server.crt&cert_cert=server.crt&cert_key=server.key"
     pawl("run", "-w", "60s", "-u", f"etcd3+https://{etcd.address}?{files}", "n", "true")
 
@@ -78,10 +87,22 @@ def test_etcd_url_of_tooz_works():
 def test_rotated_certificates_are_read_again(directory):
     issue_certificate()
     redis = Redis()
-    url = (f"rediss://127.0.0.1:{redis.listen_with_tls(directory)}"
-           "?cacert=server.crt&cert=server.crt&key=server.key")
-    job = background(PAWL, "run", "-t", "10m", "-u", url, "n", "sh", "-c",
-                     "touch held; while [ -e held ]; do sleep 0.05; done")
+    url = (
+        f"rediss://127.0.0.1:{redis.listen_with_tls(directory)}"
+        "?cacert=server.crt&cert=server.crt&key=server.key"
+    )
+    job = background(
+        PAWL,
+        "run",
+        "-t",
+        "10m",
+        "-u",
+        url,
+        "n",
+        "sh",
+        "-c",
+        "touch held; while [ -e held ]; do sleep 0.05; done",
+    )
     wait_until((directory / "held").exists)
 
     issue_certificate()

@@ -58,9 +58,14 @@ def test_error_explains_the_mistake(directory):
     threading.Thread(target=http.serve_forever, daemon=True).start()
     defer(http.server_close)
     defer(http.shutdown)
-    ports = {"redis": redis.port, "rediss": redis.listen_with_tls(directory), "etcd": Etcd().port,
-             "etcds": Etcd(f"--cert-file={certificate}", f"--key-file={key}").port,
-             "pg": PostgreSQL().port, "http": http.server_address[1]}
+    ports = {
+        "redis": redis.port,
+        "rediss": redis.listen_with_tls(directory),
+        "etcd": Etcd().port,
+        "etcds": Etcd(f"--cert-file={certificate}", f"--key-file={key}").port,
+        "pg": PostgreSQL().port,
+        "http": http.server_address[1],
+    }
     redis("CONFIG", "SET", "tls-auth-clients", "no")
     addresses = {name: f"127.0.0.1:{port}" for name, port in ports.items()}
 

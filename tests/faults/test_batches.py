@@ -65,7 +65,8 @@ def test_each_call_of_a_batch_has_its_own_result(server):
     successor, waiter = other.acquire("n21"), other.start("n90")
     wait_until(lambda: isinstance(server, MySQL) or len(other.inspect("n90")) == 2)
     assert probe.run("release", list(held.values())) == [
-        REJECTED if name in ("n20", "n21") else OK for name in held]
+        REJECTED if name in ("n20", "n21") else OK for name in held
+    ]
     successor.verify()
     assert waiter.await_grant(PATIENCE).token > held["n90"].token
     assert {entry.name for entry in other.inspect(None)} == {"n7", "n21", "n90"}
@@ -95,9 +96,16 @@ def prepare_state(server, rival, name, state):
 
 def stored_locks(rival, attempt):
     """Return what the server has for a name, without the parts that depend on the time."""
-    return sorted((entry.pid, entry.held, entry.shared, entry.token == attempt.token,
-                   round(entry.remaining_ms, -6) if entry.held else 0)
-                  for entry in rival.inspect(attempt.name.decode()))
+    return sorted(
+        (
+            entry.pid,
+            entry.held,
+            entry.shared,
+            entry.token == attempt.token,
+            round(entry.remaining_ms, -6) if entry.held else 0,
+        )
+        for entry in rival.inspect(attempt.name.decode())
+    )
 
 
 def test_batch_equals_its_requests_sent_one_by_one(server):
@@ -110,8 +118,12 @@ def test_batch_equals_its_requests_sent_one_by_one(server):
     batch, singles, floors = [], [], {}
     for number in range(80):
         state = choice.choice(states)
-        options = {"ttl": choice.choice([1000, 1000, 2000]), "fixed": choice.random() < 0.2,
-                   "shared": has_readers and choice.random() < 0.2, "holder_info": f"pid={number}"}
+        options = {
+            "ttl": choice.choice([1000, 1000, 2000]),
+            "fixed": choice.random() < 0.2,
+            "shared": has_readers and choice.random() < 0.2,
+            "holder_info": f"pid={number}",
+        }
         for attempts, name in (batch, f"batch{number}"), (singles, f"single{number}"):
             attempts.append(probe.attempt(name, **options))
             floors[attempts[-1]] = prepare_state(server, rival, name, state)
@@ -163,7 +175,8 @@ def test_batch_with_a_lost_reply_grants_each_lock_once(service):
     proxy.cut()
     await_grants(client, len(locks))
     assert {entry.name: entry.token for entry in direct.inspect(None)} == {
-        name: lock.token for name, lock in zip(NAMES, locks)}
+        name: lock.token for name, lock in zip(NAMES, locks)
+    }
 
 
 def test_proxy_that_hides_its_shards_gets_no_batch():
@@ -181,8 +194,9 @@ def test_locked_row_delays_only_its_own_call(service):
     def lock_row(name):
         transaction.cursor().execute("SELECT 1 FROM pawl_lease WHERE name = %s FOR UPDATE", name)
 
-    transaction = pymysql.connect(host="127.0.0.1", port=service.port, user="pawl",
-                                  password="secret", database="test")
+    transaction = pymysql.connect(
+        host="127.0.0.1", port=service.port, user="pawl", password="secret", database="test"
+    )
     defer(transaction.close)
     client, direct = Client(service.url), Client(service.url)
     client.cycle("n150")

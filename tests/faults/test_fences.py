@@ -25,9 +25,10 @@ class Directory:
 
     def add_old(self, names, service):
         """Write the format of fence_file.h, whose checksum is a folded FNV-1a."""
-        def digest(data, value=0xcbf29ce484222325):
+
+        def digest(data, value=0xCBF29CE484222325):
             for byte in data:
-                value = (value ^ byte) * 0x100000001b3 % 2**64
+                value = (value ^ byte) * 0x100000001B3 % 2**64
             return value
 
         os.makedirs("data/.pawl-fences", exist_ok=True)
@@ -49,7 +50,8 @@ class PostgreSQLStore:
     def add_old(self, names, service):
         self.server.connect().execute(
             "INSERT INTO pawl.fences SELECT unnest(%s::text[]), 7, %s, 'w', '2001-01-01', 1",
-            [list(names), service])
+            [list(names), service],
+        )
 
 
 class MySQLStore:
@@ -62,8 +64,12 @@ class MySQLStore:
 
     def add_old(self, names, service):
         rows = [f"('{name}', 7, NULLIF('{service}', ''), 1)" for name in names]
-        self.server("".join(f"INSERT INTO pawl_fence VALUES {','.join(rows[i:i + 10000])};"
-                            for i in range(0, len(rows), 10000)))
+        self.server(
+            "".join(
+                f"INSERT INTO pawl_fence VALUES {','.join(rows[i : i + 10000])};"
+                for i in range(0, len(rows), 10000)
+            )
+        )
 
 
 class RedisStore:
@@ -90,9 +96,15 @@ class ClusterStore(RedisStore):
         self.url = self.server.url
 
 
-@pytest.fixture(params=[Directory, PostgreSQLStore, RedisStore,
-                        pytest.param(MySQLStore, marks=pytest.mark.slow),
-                        pytest.param(ClusterStore, marks=pytest.mark.slow)])
+@pytest.fixture(
+    params=[
+        Directory,
+        PostgreSQLStore,
+        RedisStore,
+        pytest.param(MySQLStore, marks=pytest.mark.slow),
+        pytest.param(ClusterStore, marks=pytest.mark.slow),
+    ]
+)
 def store(request):
     return request.param()
 
@@ -103,8 +115,17 @@ def show(store, *lock):
 
 
 def prune(store, *options):
-    output = pawl("fence", "prune", "--json", store.url, "--older-than", "30d", *options,
-                  stderr=None, timeout=3600)
+    output = pawl(
+        "fence",
+        "prune",
+        "--json",
+        store.url,
+        "--older-than",
+        "30d",
+        *options,
+        stderr=None,
+        timeout=3600,
+    )
     return json.loads(output)
 
 
@@ -113,8 +134,9 @@ def test_a_seal_refuses_stale_local_and_damaged_tokens_until_a_reset(store):
     locks, name = Redis().url, "order:{7} 'é\"\\"
 
     def seal(url, status):
-        return pawl("run", "-u", url, "--seal", store.url, name, "printenv", "PAWL_TOKEN",
-                    status=status)
+        return pawl(
+            "run", "-u", url, "--seal", store.url, name, "printenv", "PAWL_TOKEN", status=status
+        )
 
     pawl("fence", "show", store.url, name, status=1)
     pawl("fence", "reset", store.url, name, "--to", 1, status=1)
@@ -153,7 +175,9 @@ def test_only_one_of_two_grants_with_the_same_token_can_seal(store):
         pawl("who", "-u", second, "job", status=1)
     assert not os.path.exists("ran")
 
-    [held] = pawl_json("hold", "-d", "--for", "correctness", "-u", second, "--seal", store.url, "job")
+    [held] = pawl_json(
+        "hold", "-d", "--for", "correctness", "-u", second, "--seal", store.url, "job"
+    )
     pawl("release", held["handle"])
     assert show(store)["job"]["token"] == held["token"]
 
@@ -206,7 +230,9 @@ def test_prune_recognizes_the_held_locks_of_each_service(service):
 
 
 # Guarantees: fence-18
-@pytest.mark.parametrize("kind", [PostgreSQLStore, pytest.param(MySQLStore, marks=pytest.mark.slow)])
+@pytest.mark.parametrize(
+    "kind", [PostgreSQLStore, pytest.param(MySQLStore, marks=pytest.mark.slow)]
+)
 def test_prune_does_not_wait_for_a_transaction(kind):
     store = kind()
     store.add_old(["a", "busy", "c"], "")
@@ -216,8 +242,13 @@ def test_prune_does_not_wait_for_a_transaction(kind):
     else:
         import pymysql
 
-        db = pymysql.connect(host="127.0.0.1", port=store.server.port, user="pawl",
-                             password="secret", database="test")
+        db = pymysql.connect(
+            host="127.0.0.1",
+            port=store.server.port,
+            user="pawl",
+            password="secret",
+            database="test",
+        )
         db.query("SELECT token FROM pawl_fence WHERE name = 'busy' LOCK IN SHARE MODE")
 
     assert prune(store, "--ignore-locks")["removed"] == 2
@@ -235,8 +266,18 @@ def test_doctor_finds_a_store_that_can_be_read_but_not_sealed():
 @pytest.mark.backends("redis", "postgresql", "mysql", "etcd", "kubernetes")
 def test_a_job_runs_once_per_period_unless_it_is_rerun(service):
     def job(*options):
-        return pawl("run", "-u", service.url, "--once-per", "24h", *options, "report", "echo", "ran",
-                    env=os.environ | {"TZ": f"NOON{time.gmtime().tm_hour - 12:+}"})
+        return pawl(
+            "run",
+            "-u",
+            service.url,
+            "--once-per",
+            "24h",
+            *options,
+            "report",
+            "echo",
+            "ran",
+            env=os.environ | {"TZ": f"NOON{time.gmtime().tm_hour - 12:+}"},
+        )
 
     assert [job(), job(), job("--rerun"), job()] == ["ran\n", "", "ran\n", ""]
     assert pawl("ls", "-u", service.url) == ""

@@ -93,8 +93,10 @@ def lose_each_reply(service, prepare, call):
 @with_tickets
 def test_lost_reply_to_an_adoption_wastes_no_ticket(service):
     for direct, ticket, lock in lose_each_reply(
-            service, lambda client: client.acquire().detach(),
-            lambda client, ticket: client.acquire(ticket=ticket)):
+        service,
+        lambda client: client.acquire().detach(),
+        lambda client, ticket: client.acquire(ticket=ticket),
+    ):
         with pytest.raises(InvalidTicket):
             direct.acquire(ticket=ticket)
         lock.release()
@@ -103,7 +105,9 @@ def test_lost_reply_to_an_adoption_wastes_no_ticket(service):
 # Guarantees: set-11
 @with_tickets
 def test_lost_reply_to_a_detach_still_gives_the_ticket(service):
-    for direct, _, ticket in lose_each_reply(service, Client.acquire, lambda _, lock: lock.detach()):
+    for direct, _, ticket in lose_each_reply(
+        service, Client.acquire, lambda _, lock: lock.detach()
+    ):
         direct.cycle(ticket=ticket)
 
 

@@ -108,15 +108,25 @@ def test_redis_renews_in_batches_on_few_connections(few_descriptors):
 def test_all_locks_are_listed(backend, directory):
     if backend == "file" and resource.getrlimit(resource.RLIMIT_NOFILE)[0] < LOCKS + 1000:
         pytest.skip("needs more descriptors")
-    url = f"file:{directory}" if backend == "file" else {
-        "redis": Redis, "redlock": Redlock, "etcd": Etcd,
-        "postgresql": lambda: PostgreSQL(max_locks_per_transaction=256)}[backend]().init().url
+    url = (
+        f"file:{directory}"
+        if backend == "file"
+        else {
+            "redis": Redis,
+            "redlock": Redlock,
+            "etcd": Etcd,
+            "postgresql": lambda: PostgreSQL(max_locks_per_transaction=256),
+        }[backend]()
+        .init()
+        .url
+    )
     acquire_all(Client(url, 2 * LONG_TTL, label=b"one of many"))
 
     start = time.process_time()
     entries = Client(url).inspect(None, wait=2 * PATIENCE)
     assert time.process_time() - start <= 2 + SLACK
     assert [(entry.held, entry.pid, entry.label) for entry in entries] == [
-        (True, os.getpid(), "one of many")] * LOCKS
+        (True, os.getpid(), "one of many")
+    ] * LOCKS
     if backend != "postgresql":  # It identifies locks by numbers.
         assert {entry.name for entry in entries} == set(NAMES)

@@ -20,8 +20,21 @@ def test_holder_and_command_stop_in_time_if_the_server_hangs(service, backend, d
     """The command ignores SIGTERM, so pawl must use SIGKILL before the lease can expire."""
     log = directory / "times"
     script = f"trap '' TERM; while :; do date +%s.%N >>{log}; sleep 0.1; done"
-    command = background(PAWL, "run", "-t", f"{TTL}s", "-w", "60s", "-u", service.url,
-                         "command", "--", "sh", "-c", script)
+    command = background(
+        PAWL,
+        "run",
+        "-t",
+        f"{TTL}s",
+        "-w",
+        "60s",
+        "-u",
+        service.url,
+        "command",
+        "--",
+        "sh",
+        "-c",
+        script,
+    )
     wait_until(log.exists)
     lock = Client(service.url, TTL).acquire()
     assert lock.stays_held(1)  # Pause the server between two renewals.

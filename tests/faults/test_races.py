@@ -91,9 +91,16 @@ def adopt(client, locks):
 
 
 OPERATIONS = {
-    try_lock: BACKENDS, try_shared: WITH_READERS, wait: BACKENDS, verify: BACKENDS,
-    renew: WITH_LEASES, extend: WITH_LEASES, release: BACKENDS, release_after: WITH_LEASES,
-    detach: WITH_TICKETS, adopt: WITH_TICKETS,
+    try_lock: BACKENDS,
+    try_shared: WITH_READERS,
+    wait: BACKENDS,
+    verify: BACKENDS,
+    renew: WITH_LEASES,
+    extend: WITH_LEASES,
+    release: BACKENDS,
+    release_after: WITH_LEASES,
+    detach: WITH_TICKETS,
+    adopt: WITH_TICKETS,
 }
 
 
@@ -163,8 +170,10 @@ def assert_server_agrees(observer, lock, label):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("operation, backend", [
-    (operation, backend) for operation, backends in OPERATIONS.items() for backend in backends])
+@pytest.mark.parametrize(
+    "operation, backend",
+    [(operation, backend) for operation, backends in OPERATIONS.items() for backend in backends],
+)
 def test_operation_leaves_one_holder_whenever_the_lock_changes(service, operation):
     for change in compete, revoke, take_over:
         for step in itertools.count():

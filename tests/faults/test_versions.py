@@ -18,13 +18,28 @@ from harness.command import make_certificate, pawl
 from harness.libpawl import Client, Timeout, Unsupported
 from harness.process import defer
 from harness.proxy import Proxy
-from harness.servers import (BACKENDS, Etcd, MySQL, PgBouncer, PostgreSQL, Redis, RedisCluster,
-                             Redlock, Sentinel)
+from harness.servers import (
+    BACKENDS,
+    Etcd,
+    MySQL,
+    PgBouncer,
+    PostgreSQL,
+    Redis,
+    RedisCluster,
+    Redlock,
+    Sentinel,
+)
 
 TOO_OLD = os.environ.get("PAWL_TEST_TOO_OLD")
 REFUSED, UNREACHABLE = 119, 120
-MINIMUMS = {"redis": "6.2", "redlock": "6.2", "postgresql": "12", "mysql": "8.0", "etcd": "3.4",
-            "kubernetes": "1.25"}
+MINIMUMS = {
+    "redis": "6.2",
+    "redlock": "6.2",
+    "postgresql": "12",
+    "mysql": "8.0",
+    "etcd": "3.4",
+    "kubernetes": "1.25",
+}
 
 # What precedes the version in a reply, and the text that overwrites its start.
 FAKES = {
@@ -41,7 +56,8 @@ HAS_DATA = {
     "mysql": lambda server: server("SHOW TABLES"),
     "etcd": lambda server: server.requests("LeaseGrant") + server.requests("Txn"),
     "kubernetes": lambda server: server.request(
-        "/apis/coordination.k8s.io/v1/namespaces/default/leases/n"),
+        "/apis/coordination.k8s.io/v1/namespaces/default/leases/n"
+    ),
 }
 
 
@@ -81,8 +97,13 @@ def test_too_old_server_is_refused_by_every_command(backend):
         server = BACKENDS[backend]()
     url = server.url if found else aged(server, backend).url
 
-    commands = [run_job(url), ("hold", "-u", url, "n"), ("who", "-u", url, "n"), ("ls", "-u", url),
-                ("doctor", url)]
+    commands = [
+        run_job(url),
+        ("hold", "-u", url, "n"),
+        ("who", "-u", url, "n"),
+        ("ls", "-u", url),
+        ("doctor", url),
+    ]
     if backend != "redlock":
         commands += [run_job(url, "--once-per", "1h"), ("break", "-u", url, "n")]
     if backend in ("redlock", "postgresql", "mysql"):
@@ -173,10 +194,13 @@ def serve_http2(replies, tls=None):
             file.read(length_and_kind >> 8)
             if length_and_kind & 255 == HEADERS:
                 headers, body = replies[min(stream // 2, len(replies) - 1)]
-                block = "".join(f"\0{len(name):c}{name}{len(value):c}{value}"
-                                for name, value in headers.items())
-                connection.sendall(frame(HEADERS, END_HEADERS, stream, block.encode())
-                                   + frame(DATA, END_STREAM, stream, body))
+                block = "".join(
+                    f"\0{len(name):c}{name}{len(value):c}{value}" for name, value in headers.items()
+                )
+                connection.sendall(
+                    frame(HEADERS, END_HEADERS, stream, block.encode())
+                    + frame(DATA, END_STREAM, stream, body)
+                )
 
     class Handler(socketserver.BaseRequestHandler):
         def handle(self):
@@ -202,28 +226,42 @@ NO_STATUS = "needs etcd 3.4 or later, and access to /etcdserverpb.Maintenance/St
 NO_USER = grpc(3, "etcdserver: user name is empty")
 
 
-@pytest.mark.parametrize("replies, status, text", [
-    pytest.param([grpc(7, "RBAC: access denied")], REFUSED, NO_STATUS, id="proxy denies"),
-    pytest.param([http(403)], REFUSED, NO_STATUS, id="HTTP proxy denies"),
-    pytest.param([grpc(12)], REFUSED, NO_STATUS, id="proxy has no route"),
-    pytest.param([grpc(0)], REFUSED, NO_STATUS, id="empty version"),
-    pytest.param([NO_USER, grpc(12)], REFUSED, "needs etcd 3.4", id="old etcd denies"),
-    pytest.param([NO_USER, grpc(0)], UNREACHABLE, "next request", id="new etcd denies"),
-])
+@pytest.mark.parametrize(
+    "replies, status, text",
+    [
+        pytest.param([grpc(7, "RBAC: access denied")], REFUSED, NO_STATUS, id="proxy denies"),
+        pytest.param([http(403)], REFUSED, NO_STATUS, id="HTTP proxy denies"),
+        pytest.param([grpc(12)], REFUSED, NO_STATUS, id="proxy has no route"),
+        pytest.param([grpc(0)], REFUSED, NO_STATUS, id="empty version"),
+        pytest.param([NO_USER, grpc(12)], REFUSED, "needs etcd 3.4", id="old etcd denies"),
+        pytest.param([NO_USER, grpc(0)], UNREACHABLE, "next request", id="new etcd denies"),
+    ],
+)
 def test_etcd_that_hides_its_version(replies, status, text):
     address = serve_http2([*replies, grpc(7, "next request")])
     assert text in pawl(*run_job(f"etcd://{address}"), status=status)
 
 
-@pytest.mark.parametrize("reply, status, text", [
-    *((http(200, gitVersion=old), REFUSED, f"runs Kubernetes {old}, but pawl needs 1.25 or later")
-      for old in ["v1.24.17-eks-4f4795d", "v1.24.3+k3s1", "v1.9.11-gke.1300"]),
-    *((http(200, gitVersion=new), UNREACHABLE, "next request")
-      for new in ["v1.25.0+rke2r1", "v1.100.2-gke.1", "v2.0.0"]),
-    (http(403, message="system:anonymous"), REFUSED, "allow get on /version"),
-    (http(404), REFUSED, "allow get on /version"),
-    (http(200), REFUSED, "allow get on /version"),
-])
+@pytest.mark.parametrize(
+    "reply, status, text",
+    [
+        *(
+            (
+                http(200, gitVersion=old),
+                REFUSED,
+                f"runs Kubernetes {old}, but pawl needs 1.25 or later",
+            )
+            for old in ["v1.24.17-eks-4f4795d", "v1.24.3+k3s1", "v1.9.11-gke.1300"]
+        ),
+        *(
+            (http(200, gitVersion=new), UNREACHABLE, "next request")
+            for new in ["v1.25.0+rke2r1", "v1.100.2-gke.1", "v2.0.0"]
+        ),
+        (http(403, message="system:anonymous"), REFUSED, "allow get on /version"),
+        (http(404), REFUSED, "allow get on /version"),
+        (http(200), REFUSED, "allow get on /version"),
+    ],
+)
 def test_kubernetes_version_is_checked_before_the_first_write(reply, status, text):
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     tls.load_cert_chain(*make_certificate("ca"))

@@ -57,8 +57,11 @@ def test_waiters_are_served_in_order(service, backend, count, hold):
     missed_turns = service.expired_keys if backend == "redis" else lambda: 0
     before = missed_turns()
     served = serve(holder, waiters, hold)
-    overtaken = [lock for i, lock in enumerate(waiters)
-                 if any(served.index(later) < served.index(lock) for later in waiters[i:])]
+    overtaken = [
+        lock
+        for i, lock in enumerate(waiters)
+        if any(served.index(later) < served.index(lock) for later in waiters[i:])
+    ]
     assert len(overtaken) <= missed_turns() - before
     wait_until(lambda: not service.records("n"))
 

@@ -16,8 +16,9 @@ def pawl(*arguments, status=0, **options):
     `status` is the expected exit status, or None to accept any.
     """
     options = {"input": "", "stderr": subprocess.STDOUT, "timeout": 3 * PATIENCE} | options
-    result = subprocess.run([PAWL, *map(str, arguments)], stdout=subprocess.PIPE, text=True,
-                            **options)
+    result = subprocess.run(
+        [PAWL, *map(str, arguments)], stdout=subprocess.PIPE, text=True, **options
+    )
     assert status in (None, result.returncode), f"exit status {result.returncode}: {result.stdout}"
     return result.stdout
 
@@ -35,8 +36,9 @@ def doctor_problems(*arguments, wait=PATIENCE):
     for finding in findings:
         if finding["level"] in ("warning", "unsafe"):
             assert finding["seen"] and finding["why"] and finding["fix"], finding
-    return {f"{each['id']} {each['level']}" for each in findings
-            if each["level"] not in ("ok", "note")}
+    return {
+        f"{each['id']} {each['level']}" for each in findings if each["level"] not in ("ok", "note")
+    }
 
 
 def skewed_environment(offset):
@@ -52,9 +54,37 @@ def make_certificate(name, extension="subjectAltName=IP:127.0.0.1", authority=No
 
     `authority` is the name of the certificate that signs it. By default it is self-signed.
     """
-    signer = ["-CA", f"{authority}.crt", "-CAkey", f"{authority}.key",
-              "-addext", "basicConstraints=CA:FALSE"] if authority else []
-    run("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes",
-        "-days", 2, "-subj", f"/CN={name}", "-addext", extension, *signer,
-        "-keyout", f"{name}.key", "-out", f"{name}.crt")
+    signer = (
+        [
+            "-CA",
+            f"{authority}.crt",
+            "-CAkey",
+            f"{authority}.key",
+            "-addext",
+            "basicConstraints=CA:FALSE",
+        ]
+        if authority
+        else []
+    )
+    run(
+        "openssl",
+        "req",
+        "-x509",
+        "-newkey",
+        "ec",
+        "-pkeyopt",
+        "ec_paramgen_curve:P-256",
+        "-nodes",
+        "-days",
+        2,
+        "-subj",
+        f"/CN={name}",
+        "-addext",
+        extension,
+        *signer,
+        "-keyout",
+        f"{name}.key",
+        "-out",
+        f"{name}.crt",
+    )
     return Path(f"{name}.crt").resolve(), Path(f"{name}.key").resolve()

@@ -40,15 +40,35 @@ class Error(Exception):
 
 
 class Busy(Error, code=1): ...
+
+
 class Timeout(Error, code=2): ...
+
+
 class Cancelled(Error, code=3): ...
+
+
 class Lost(Error, code=4): ...
+
+
 class Unreachable(Error, code=5): ...
+
+
 class Denied(Error, code=6): ...
+
+
 class Unsafe(Error, code=7): ...
+
+
 class Invalid(Error, code=8): ...
+
+
 class Unsupported(Error, code=9): ...
+
+
 class Internal(Error, code=10): ...
+
+
 class InvalidTicket(Error, code=16): ...
 
 
@@ -62,36 +82,86 @@ class _Struct(ctypes.Structure):
 
     def copy(self):
         values = {name: getattr(self, name) for name, _ in self._fields_}
-        return SimpleNamespace(**{
-            name: value.decode(errors="replace") if isinstance(value, bytes) else value
-            for name, value in values.items()
-        })
+        return SimpleNamespace(
+            **{
+                name: value.decode(errors="replace") if isinstance(value, bytes) else value
+                for name, value in values.items()
+            }
+        )
 
 
 def _struct(**fields):
     return type("Struct", (_Struct,), {"_fields_": list(fields.items())})
 
 
-_Error = _struct(code=c_int, sys_errno=c_int, node=c_char * 128, message=c_char * 512,
-                 holder=c_char * 256, reason=c_int)
-_Event = _struct(type=c_int, code=c_int, lock=c_void_p, user=c_void_p, token=c_int64,
-                 message=c_char * 512, holder=c_char * 256, reason=c_int)
+_Error = _struct(
+    code=c_int,
+    sys_errno=c_int,
+    node=c_char * 128,
+    message=c_char * 512,
+    holder=c_char * 256,
+    reason=c_int,
+)
+_Event = _struct(
+    type=c_int,
+    code=c_int,
+    lock=c_void_p,
+    user=c_void_p,
+    token=c_int64,
+    message=c_char * 512,
+    holder=c_char * 256,
+    reason=c_int,
+)
 _Observer = ctypes.CFUNCTYPE(None, POINTER(_Event), c_char_p, c_void_p)
-_Options = _struct(for_correctness=c_int, ttl_ms=c_int64, margin_ms=c_int64, label=c_char_p,
-                   flags=ctypes.c_uint, observe=_Observer, observe_data=c_void_p, pid=c_int64,
-                   max_pending=c_int64, password=c_void_p, password_data=c_void_p,
-                   first_password=c_char_p)
-_Acquire = _struct(wait_ms=c_int64, ttl_ms=c_int64, max_hold_ms=c_int64, shared=c_int,
-                   cancel_fd=c_int, label=c_char_p, slots=c_int, also=c_void_p, n_also=c_size_t,
-                   fixed=c_int, enclosing=c_void_p, ticket=c_char_p)
-_Entry = _struct(name=c_char_p, label=c_char_p, host=c_char_p, user=c_char_p, command=c_char_p,
-                 pid=c_int64, token=c_int64, since_ms=c_int64, remaining_ms=c_int64, held=c_int,
-                 shared=c_int, position=c_int)
+_Options = _struct(
+    for_correctness=c_int,
+    ttl_ms=c_int64,
+    margin_ms=c_int64,
+    label=c_char_p,
+    flags=ctypes.c_uint,
+    observe=_Observer,
+    observe_data=c_void_p,
+    pid=c_int64,
+    max_pending=c_int64,
+    password=c_void_p,
+    password_data=c_void_p,
+    first_password=c_char_p,
+)
+_Acquire = _struct(
+    wait_ms=c_int64,
+    ttl_ms=c_int64,
+    max_hold_ms=c_int64,
+    shared=c_int,
+    cancel_fd=c_int,
+    label=c_char_p,
+    slots=c_int,
+    also=c_void_p,
+    n_also=c_size_t,
+    fixed=c_int,
+    enclosing=c_void_p,
+    ticket=c_char_p,
+)
+_Entry = _struct(
+    name=c_char_p,
+    label=c_char_p,
+    host=c_char_p,
+    user=c_char_p,
+    command=c_char_p,
+    pid=c_int64,
+    token=c_int64,
+    since_ms=c_int64,
+    remaining_ms=c_int64,
+    held=c_int,
+    shared=c_int,
+    position=c_int,
+)
 _Broken = _struct(was_held=c_int, holder=c_char * 256, token=c_int64, free_in_ms=c_int64)
-_Tokens = _struct(last=c_int64, since=c_int64, clock_us=c_int64, stored_id=c_char * 96,
-                  server_id=c_char * 96)
-_Finding = _struct(level=c_int, id=c_char_p, subject=c_char_p, observed=c_char_p, reason=c_char_p,
-                   fix=c_char_p)
+_Tokens = _struct(
+    last=c_int64, since=c_int64, clock_us=c_int64, stored_id=c_char * 96, server_id=c_char * 96
+)
+_Finding = _struct(
+    level=c_int, id=c_char_p, subject=c_char_p, observed=c_char_p, reason=c_char_p, fix=c_char_p
+)
 
 
 def _ms(seconds):

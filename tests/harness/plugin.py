@@ -6,8 +6,9 @@ import signal
 
 import pytest
 
-pytest.register_assert_rewrite(*(f"harness.{name}" for name in
-                                 ["command", "libpawl", "process", "timing"]))
+pytest.register_assert_rewrite(
+    *(f"harness.{name}" for name in ["command", "libpawl", "process", "timing"])
+)
 from . import process, timing
 from .programs import BatsFile
 from .servers import BACKENDS, Kubernetes
@@ -71,7 +72,9 @@ def pytest_collection_modifyitems(config, items):
             return timing.FULL
         return timing.FULL or config.option.slow or not item.get_closest_marker("slow")
 
-    items[:] = sorted(filter(is_selected, items), key=lambda item: not item.get_closest_marker("early"))
+    items[:] = sorted(
+        filter(is_selected, items), key=lambda item: not item.get_closest_marker("early")
+    )
 
 
 @pytest.fixture(scope="session")

@@ -56,8 +56,13 @@ def _janitor():
     prefix = f"pawl-{os.urandom(4).hex()}"
     script = 'read -r _; for _ in 1 2 3 4 5; do rm -rf -- "$0"* && break; sleep 1; done'
     return prefix, subprocess.Popen(
-        ["sh", "-c", script, Path(tempfile.gettempdir(), prefix)], cwd="/", start_new_session=True,
-        stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        ["sh", "-c", script, Path(tempfile.gettempdir(), prefix)],
+        cwd="/",
+        start_new_session=True,
+        stdin=subprocess.PIPE,
+        stdout=subprocess.DEVNULL,
+        stderr=subprocess.DEVNULL,
+    )
 
 
 def temporary_directory():

@@ -35,17 +35,31 @@ def run_program(*command, env=None, servers=(), remote=None, cwd=BUILD):
     `servers` are specifications for start_for_program. The program can call the methods of the
     object `remote`; see tests/c/lib/harness.h.
     """
-    env = os.environ | start_for_program(*servers) | {
-        "CMOCKA_MESSAGE_OUTPUT": "TAP", "PAWL_BIN": str(PAWL), "SKEW_LIBRARY": str(SKEW),
-        "BUILD": str(BUILD), "SOURCE": str(SOURCE),
-    } | {name: str(value) for name, value in (env or {}).items()}
+    env = (
+        os.environ
+        | start_for_program(*servers)
+        | {
+            "CMOCKA_MESSAGE_OUTPUT": "TAP",
+            "PAWL_BIN": str(PAWL),
+            "SKEW_LIBRARY": str(SKEW),
+            "BUILD": str(BUILD),
+            "SOURCE": str(SOURCE),
+        }
+        | {name: str(value) for name, value in (env or {}).items()}
+    )
 
     ours, theirs = socket.socketpair()
     with ours, theirs, tempfile.TemporaryFile("w+", errors="replace") as output:
         if remote:
             env["PAWL_HARNESS_FD"] = str(theirs.fileno())
-        program = process.background(*command, env=env, cwd=cwd, stdout=output, stderr=output,
-                                     pass_fds=[theirs.fileno()] if remote else [])
+        program = process.background(
+            *command,
+            env=env,
+            cwd=cwd,
+            stdout=output,
+            stderr=output,
+            pass_fds=[theirs.fileno()] if remote else [],
+        )
         try:
             _serve(program, ours, remote)
         finally:
@@ -96,15 +110,17 @@ def _judge(node, text, status):
 class BatsFile(pytest.File):
     """Two optional comments in the file say what it needs and when it runs:
 
-        # Servers: redis postgresql,fsync=on
-        # Marks: slow early
+    # Servers: redis postgresql,fsync=on
+    # Marks: slow early
     """
 
     def collect(self):
         header = dict(re.findall(r"^# (Servers|Marks): (.*)", self.path.read_text(), re.M))
 
         def test(request):
-            run_tap(request.node, "bats", "--tap", self.path, servers=header.get("Servers", "").split())
+            run_tap(
+                request.node, "bats", "--tap", self.path, servers=header.get("Servers", "").split()
+            )
 
         item = pytest.Function.from_parent(self, name=self.path.stem, callobj=test)
         for mark in header.get("Marks", "").split():

@@ -65,8 +65,12 @@ class _End(asyncio.Protocol):
 
     def is_frozen(self):
         proxy = self.proxy
-        return (proxy.frozen or proxy.frozen_source == self.source
-                or proxy.frozen_header and proxy.frozen_header in self.first_segment)
+        return (
+            proxy.frozen
+            or proxy.frozen_source == self.source
+            or proxy.frozen_header
+            and proxy.frozen_header in self.first_segment
+        )
 
     def forward(self):
         while self.queue and self.peer:

@@ -37,8 +37,9 @@ class Summary:
         outcomes = [outcome for _, outcome, _ in cases]
         self._counts.update(outcomes)
         self._counts["failed"] += report.failed and "failed" not in outcomes
-        self._passed += [(name, properties.get("backend")) for name, outcome, _ in cases
-                         if outcome == "passed"]
+        self._passed += [
+            (name, properties.get("backend")) for name, outcome, _ in cases if outcome == "passed"
+        ]
 
         if report.skipped and os.environ.get("CI") == "true":
             if not OPTIONAL.search(reason := report.longrepr[2]):

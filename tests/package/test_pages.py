@@ -4,6 +4,7 @@ All console blocks of a page run in one shell on a terminal. Their output must m
 from values that vary between runs. Each complete C program must compile, also as C++, and print a
 token.
 """
+
 import itertools
 import os
 import pty
@@ -34,7 +35,10 @@ def mask(line):
 
 
 def blocks(text, language):
-    return [found.split("\n") for found in re.findall(rf"^```{language}\n(.*?)\n```$", text, flags=re.M | re.S)]
+    return [
+        found.split("\n")
+        for found in re.findall(rf"^```{language}\n(.*?)\n```$", text, flags=re.M | re.S)
+    ]
 
 
 def steps(block):
@@ -58,7 +62,12 @@ class Shell:
             os.dup2(commands, 0)
             os.chdir(directory)
             os.mkdir("default")
-            os.environ.update(PAWL_URL=f"file:{directory}/default", PAWL_CONFIG="/dev/null", TERM="dumb", LC_ALL="C.UTF-8")
+            os.environ.update(
+                PAWL_URL=f"file:{directory}/default",
+                PAWL_CONFIG="/dev/null",
+                TERM="dumb",
+                LC_ALL="C.UTF-8",
+            )
             os.execvp("bash", ["bash", "--norc", "--noprofile", "-m"])
         os.close(commands)
         self.count = 0
@@ -95,9 +104,17 @@ class Shell:
 
         def lines(text):
             actual = [line for line in text.replace("\r", "").split("\n") if line != end_marker]
-            actual = [line for line in actual if not re.match(r"\[\d+\]|.*line \d+: +\d+ (Killed|Terminated)", line)]
+            actual = [
+                line
+                for line in actual
+                if not re.match(r"\[\d+\]|.*line \d+: +\d+ (Killed|Terminated)", line)
+            ]
             # Ignore the warnings that a stalled machine causes.
-            actual = [line for line in actual if not re.match(r"pawl: .*: (timers fired|renewals came) .*late", line)]
+            actual = [
+                line
+                for line in actual
+                if not re.match(r"pawl: .*: (timers fired|renewals came) .*late", line)
+            ]
             return [mask(line) for line in actual if line.strip()]
 
         text = self.read(lambda text: end_marker in text and lines(text) == expected)
@@ -116,13 +133,31 @@ def run_c_program(compiler, program, directory):
     library = f"{BUILD}/src"
     with open(source, "w", encoding="utf-8") as file:
         file.write("\n".join(program).replace('"file:"', f'"file:{directory}/default"') + "\n")
-    subprocess.run([*compiler, *os.environ.get("CFLAGS", "").split(), "-Wall", "-Wextra", "-Wpedantic", "-Werror", "-o", source[:-2], source,
-                    f"-I{SOURCE}/include", "-L" + library, "-lpawl"], check=True)
-    return subprocess.run([source[:-2]], env={"LD_LIBRARY_PATH": library}, capture_output=True, text=True, check=False)
+    subprocess.run(
+        [
+            *compiler,
+            *os.environ.get("CFLAGS", "").split(),
+            "-Wall",
+            "-Wextra",
+            "-Wpedantic",
+            "-Werror",
+            "-o",
+            source[:-2],
+            source,
+            f"-I{SOURCE}/include",
+            "-L" + library,
+            "-lpawl",
+        ],
+        check=True,
+    )
+    return subprocess.run(
+        [source[:-2]], env={"LD_LIBRARY_PATH": library}, capture_output=True, text=True, check=False
+    )
 
 
-@pytest.mark.parametrize("page", ["README", "docs/tutorial", "docs/recipes", "docs/migrating",
-                                  "docs/backends/redlock"])
+@pytest.mark.parametrize(
+    "page", ["README", "docs/tutorial", "docs/recipes", "docs/migrating", "docs/backends/redlock"]
+)
 def test_examples_match_the_page(page, directory, monkeypatch):
     monkeypatch.setenv("PATH", str(PAWL.parent), prepend=":")
     text = (SOURCE / f"{page}.md").read_text().replace("redis://localhost", Redis().url)
@@ -140,4 +175,6 @@ def test_examples_match_the_page(page, directory, monkeypatch):
     for compiler, program in itertools.product(COMPILERS, blocks(text, "c")):
         if program[0].startswith("#include"):
             result = run_c_program(compiler, program, str(directory))
-            assert result.returncode == 0 and re.fullmatch(r"token \d{10,}\n", result.stdout), result
+            assert result.returncode == 0 and re.fullmatch(r"token \d{10,}\n", result.stdout), (
+                result
+            )

@@ -115,9 +115,13 @@ class Worker:
 
     def silence_sockets(self):
         """A socket in repair mode sends no FIN or RST when it is closed. Return False if denied."""
-        connections = [each for each in (socket.socket(fileno=os.dup(descriptor))
-                                         for descriptor in list(open_sockets()))
-                       if each.family == socket.AF_INET]
+        connections = [
+            each
+            for each in (
+                socket.socket(fileno=os.dup(descriptor)) for descriptor in list(open_sockets())
+            )
+            if each.family == socket.AF_INET
+        ]
         assert connections
         with contextlib.suppress(PermissionError):
             for connection in connections:

@@ -26,8 +26,10 @@ class Event:
     shared: bool = False
 
     def __str__(self):
-        return (f"{'shared ' * self.shared}{type(self).__name__.lower()} by {self.worker} with "
-                f"token {self.token} from {self.start:.6f} to {self.end:.6f}")
+        return (
+            f"{'shared ' * self.shared}{type(self).__name__.lower()} by {self.worker} with "
+            f"token {self.token} from {self.start:.6f} to {self.end:.6f}"
+        )
 
 
 @dataclass(slots=True, eq=False)
@@ -97,8 +99,9 @@ def check(events, can_have_lost=lambda hold, before: False, can_be_outdated=lamb
     events = sorted(events, key=attrgetter("start", "end"))
 
     for of_lock in _group(events, "lock").values():
-        holds, acts, writes = ([each for each in of_lock if isinstance(each, kind)]
-                               for kind in (Hold, Act, Write))
+        holds, acts, writes = (
+            [each for each in of_lock if isinstance(each, kind)] for kind in (Hold, Act, Write)
+        )
         _check_overlaps(result, holds, can_have_lost)
         _check_tokens(result, holds, can_have_lost, can_be_outdated)
         _check_acts(result, holds, acts)
@@ -215,9 +218,13 @@ def _check_acts(result, holds, acts):
     shared = {each for each in holds + acts if each.shared or own.get(each) and own[each].shared}
 
     for act, hold in own.items():
-        newer = [each for each in holds + acts
-                 if 0 < act.token < each.token and each.start < act.end
-                 and not (act in shared and each in shared)]
+        newer = [
+            each
+            for each in holds + acts
+            if 0 < act.token < each.token
+            and each.start < act.end
+            and not (act in shared and each in shared)
+        ]
         if hold and act.end > hold.end:
             result.report("late_act", act, hold)
         elif newer:

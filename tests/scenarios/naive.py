@@ -163,8 +163,11 @@ class EtcdLease(Recipe):
             return False
 
         self.lease = self.post("lease/grant", TTL=self.ttl)["ID"]
-        reply = self.post("kv/txn", compare=[{"key": self.KEY, "target": "VERSION", "version": 0}],
-                          success=[{"requestPut": {"key": self.KEY, "lease": self.lease}}])
+        reply = self.post(
+            "kv/txn",
+            compare=[{"key": self.KEY, "target": "VERSION", "version": 0}],
+            success=[{"requestPut": {"key": self.KEY, "lease": self.lease}}],
+        )
         if not reply.get("succeeded"):
             return self.release()
 
@@ -199,8 +202,15 @@ class EtcdctlLock:
 
     @staticmethod
     def command(etcd, ttl):
-        return ["etcdctl", f"--endpoints={etcd.address}", "--dial-timeout=60s", "lock",
-                f"--ttl={ttl}", NAME, "--"]
+        return [
+            "etcdctl",
+            f"--endpoints={etcd.address}",
+            "--dial-timeout=60s",
+            "lock",
+            f"--ttl={ttl}",
+            NAME,
+            "--",
+        ]
 
 
 class FileRecipe(Recipe):

@@ -12,10 +12,18 @@ _traces = []
 
 
 def pytest_addoption(parser):
-    parser.addoption("--scenario", action="append", default=[], metavar="NAME",
-                     help="run only this failure scenario, and print its steps")
-    parser.addoption("--update-docs", action="store_true",
-                     help="write docs/failures.md, and the images of the scenarios that changed")
+    parser.addoption(
+        "--scenario",
+        action="append",
+        default=[],
+        metavar="NAME",
+        help="run only this failure scenario, and print its steps",
+    )
+    parser.addoption(
+        "--update-docs",
+        action="store_true",
+        help="write docs/failures.md, and the images of the scenarios that changed",
+    )
 
 
 def pytest_sessionstart(session):
@@ -23,20 +31,25 @@ def pytest_sessionstart(session):
         from .report import catalogue
 
         if unknown := set(names) - catalogue().keys():
-            raise pytest.UsageError(f"unknown scenario {', '.join(unknown)}; "
-                                    f"choose from {', '.join(catalogue())}")
+            raise pytest.UsageError(
+                f"unknown scenario {', '.join(unknown)}; choose from {', '.join(catalogue())}"
+            )
 
 
 def pytest_collection_modifyitems(config, items):
     if names := config.option.scenario:
-        items[:] = [item for item in items
-                    if any(marker.args[0] in names for marker in item.iter_markers("scenario"))]
+        items[:] = [
+            item
+            for item in items
+            if any(marker.args[0] in names for marker in item.iter_markers("scenario"))
+        ]
 
 
 def pytest_runtest_logreport(report):
     if report.when == "call":
-        _traces.extend(pickle.loads(value) for name, value in report.user_properties
-                       if name == "trace")
+        _traces.extend(
+            pickle.loads(value) for name, value in report.user_properties if name == "trace"
+        )
 
 
 def pytest_terminal_summary(terminalreporter, config):

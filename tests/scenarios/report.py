@@ -16,8 +16,12 @@ MODULES = "leases", "redis", "redlock", "postgresql", "etcd", "file"  # in the o
 
 _templates = jinja2.Environment(
     loader=jinja2.FileSystemLoader(Path(__file__).parent / "templates"),
-    autoescape=jinja2.select_autoescape(["html", "svg"]), undefined=jinja2.StrictUndefined,
-    trim_blocks=True, lstrip_blocks=True, keep_trailing_newline=True)
+    autoescape=jinja2.select_autoescape(["html", "svg"]),
+    undefined=jinja2.StrictUndefined,
+    trim_blocks=True,
+    lstrip_blocks=True,
+    keep_trailing_newline=True,
+)
 
 
 def render(template, **values):
@@ -28,15 +32,21 @@ def render(template, **values):
 def catalogue():
     """Return all scenarios by name."""
     modules = [importlib.import_module(f"scenarios.test_{name}") for name in MODULES]
-    return {test.scenario.name: test.scenario for module in modules
-            for name, test in vars(module).items() if name.startswith("test_")}
+    return {
+        test.scenario.name: test.scenario
+        for module in modules
+        for name, test in vars(module).items()
+        if name.startswith("test_")
+    }
 
 
 def group(traces):
     """Return each scenario that has traces, and those traces."""
     traces = sorted(traces, key=lambda trace: VARIANTS.index(trace.variant))
-    groups = [(scenario, [trace for trace in traces if trace.scenario == name])
-              for name, scenario in catalogue().items()]
+    groups = [
+        (scenario, [trace for trace in traces if trace.scenario == name])
+        for name, scenario in catalogue().items()
+    ]
     return [(scenario, traces) for scenario, traces in groups if traces]
 
 
@@ -47,9 +57,12 @@ def timelines(traces):
 
 
 def page(results):
-    return render("page.html", date=time.strftime("%e %B %Y, %H:%M UTC", time.gmtime()),
-                  results=[(scenario, timelines(traces)) for scenario, traces in results],
-                  total=len(catalogue()))
+    return render(
+        "page.html",
+        date=time.strftime("%e %B %Y, %H:%M UTC", time.gmtime()),
+        results=[(scenario, timelines(traces)) for scenario, traces in results],
+        total=len(catalogue()),
+    )
 
 
 def markdown():

@@ -53,8 +53,7 @@ class Scenario:
         self.name = self.function.__name__.removeprefix("test_").replace("_", "-")
         self.naive_lock = self.recipe.__doc__
         paragraphs = inspect.getdoc(self.function).split("\n\n")
-        title, self.summary, myth, fact = (
-            " ".join(paragraph.split()) for paragraph in paragraphs)
+        title, self.summary, myth, fact = (" ".join(paragraph.split()) for paragraph in paragraphs)
         self.title = title.removesuffix(".")
         self.assumption = myth.removeprefix("Myth: ")
         self.explanation = fact.removeprefix("Fact: ")

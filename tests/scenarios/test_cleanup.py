@@ -44,16 +44,28 @@ def descendants(pid):
         yield from descendants(int(child))
 
 
-@pytest.mark.parametrize("name", [
-    *(pytest.param(name, marks=pytest.mark.slow) for name in ["INT", "TERM", "HUP", "KILL"]),
-    pytest.param("QUIT", marks=pytest.mark.full)])
+@pytest.mark.parametrize(
+    "name",
+    [
+        *(pytest.param(name, marks=pytest.mark.slow) for name in ["INT", "TERM", "HUP", "KILL"]),
+        pytest.param("QUIT", marks=pytest.mark.full),
+    ],
+)
 def test_signal_ends_all_processes_and_removes_all_files(name, directory):
     temporary, ready = process.temporary_directory(), directory / "ready"
     temporary.chmod(0o711)  # PostgreSQL runs as another user.
     run = process.background(
-        "env", "--default-signal", f"TMPDIR={temporary}", f"READY={ready}",
-        process.SOURCE / "tests/harness/run", "-o", "python_functions=start_everything", __file__,
-        env=os.environ | {"PAWL_BUILD": str(process.BUILD)}, stderr=subprocess.STDOUT)
+        "env",
+        "--default-signal",
+        f"TMPDIR={temporary}",
+        f"READY={ready}",
+        process.SOURCE / "tests/harness/run",
+        "-o",
+        "python_functions=start_everything",
+        __file__,
+        env=os.environ | {"PAWL_BUILD": str(process.BUILD)},
+        stderr=subprocess.STDOUT,
+    )
     wait_until(lambda: ready.exists() or run.poll() is not None, 3 * PATIENCE)
     assert ready.exists()
 

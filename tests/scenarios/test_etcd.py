@@ -117,7 +117,8 @@ def test_etcd_leader_cut(stage):
     a, b = (cluster := Cluster(partitionable=True)).clients(stage)
     cluster.isolate_leader()
     partition = stage.fault(
-        "etcd leader", "the leader is partitioned from the other members, but not from the clients")
+        "etcd leader", "the leader is partitioned from the other members, but not from the clients"
+    )
 
     stage.take_over(b, a, patience_of_b(stage))
     cluster.heal()

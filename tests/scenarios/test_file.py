@@ -99,8 +99,16 @@ def test_stale_pid(stage):
 def mount_small_disk(directory, *clients):
     """Mount a tmpfs in a namespace that the clients enter. Return its path for this process."""
     script = 'mount -t tmpfs -o size=256k,mode=0700 tmpfs "$0" && echo && exec sleep infinity'
-    owner = process.background("unshare", "-rm" if os.geteuid() else "-m", "sh", "-c", script,
-                               directory, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+    owner = process.background(
+        "unshare",
+        "-rm" if os.geteuid() else "-m",
+        "sh",
+        "-c",
+        script,
+        directory,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+    )
     with owner.stdout:
         if error := owner.stdout.readline().decode().strip():
             pytest.skip(f"cannot mount a tmpfs: {error}")

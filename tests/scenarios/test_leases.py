@@ -313,8 +313,9 @@ class Herd:
     def poll(self, redis):
         """The waiters share one connection, which favors the naive lock."""
         client = redis_py.Redis("127.0.0.1", redis.port)
-        due = collections.deque(sorted(now() + random.uniform(0, naive.POLL_INTERVAL)
-                                       for _ in range(self.WAITERS)))
+        due = collections.deque(
+            sorted(now() + random.uniform(0, naive.POLL_INTERVAL) for _ in range(self.WAITERS))
+        )
         self.started.wait()
         while True:
             let_pass(due[0] - now())

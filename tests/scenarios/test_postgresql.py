@@ -57,10 +57,14 @@ def test_pooler_starve(stage):
     """
     server = start_postgresql(stage)
     pooler = PgBouncer(server, "session", default_pool_size=4, query_wait_timeout=stage.limit(3))
-    stage.log("locks use direct connections, and queries use a pool of four" if stage.has_pawl else
-              "locks and queries share a pool of four connections, pool_mode = session")
-    a, *waiters = (stage.client(name, (server if stage.has_pawl else pooler).url)
-                   for name in "ABCD")
+    stage.log(
+        "locks use direct connections, and queries use a pool of four"
+        if stage.has_pawl
+        else "locks and queries share a pool of four connections, pool_mode = session"
+    )
+    a, *waiters = (
+        stage.client(name, (server if stage.has_pawl else pooler).url) for name in "ABCD"
+    )
 
     def requests():
         if stage.has_pawl:
@@ -77,7 +81,8 @@ def test_pooler_starve(stage):
     except psycopg.OperationalError as error:
         assert "query_wait_timeout" in str(error)
         stage.violation(
-            "the holder's query gets no connection, because the waiters have exhausted the pool")
+            "the holder's query gets no connection, because the waiters have exhausted the pool"
+        )
     else:
         stage.log("A's query runs")
         a.write()
@@ -104,8 +109,10 @@ def test_pg_promotion(stage):
     a, b = stage.client("A", primary.url), stage.client("B", standby.url)
     a.acquire()
     a.write()
-    stage.fault("old primary",
-                "the primary is partitioned from the cluster manager, but A is still connected")
+    stage.fault(
+        "old primary",
+        "the primary is partitioned from the cluster manager, but A is still connected",
+    )
 
     assert standby("SELECT pg_promote()")
     stage.log("the standby is promoted; its lock table is empty")
@@ -133,4 +140,5 @@ def test_host_vanishes(stage):
         b.write()
     else:
         stage.violation(
-            "the dead host still holds the lock after 12 s (the default timeout is over 2 hours)")
+            "the dead host still holds the lock after 12 s (the default timeout is over 2 hours)"
+        )

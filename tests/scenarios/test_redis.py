@@ -55,8 +55,10 @@ class LaggingReplicas:
         stage.end(self.lag, "the surviving replicas resume")
 
         self.service.detect_failures(after=1)
-        wait_until(lambda: all(state["port"] != self.primary.port for state in self._states()),
-                   Sentinel.FAILOVER)
+        wait_until(
+            lambda: all(state["port"] != self.primary.port for state in self._states()),
+            Sentinel.FAILOVER,
+        )
         stage.end(crash, "Sentinel has promoted a replica that does not have the lock")
 
 

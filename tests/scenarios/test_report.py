@@ -91,8 +91,15 @@ def test_report_fits_a_narrow_window_and_prints(results, directory):
     script = "<script>document.title = document.documentElement.scrollWidth + '/' + innerWidth"
     page = directory / "page.html"
     page.write_text(report.page(results).replace("</body>", f"{script}</script></body>"))
-    browser = [find_program("chromium"), "--headless", "--no-sandbox", "--disable-gpu",
-               "--hide-scrollbars", "--user-data-dir=profile", page.as_uri()]
+    browser = [
+        find_program("chromium"),
+        "--headless",
+        "--no-sandbox",
+        "--disable-gpu",
+        "--hide-scrollbars",
+        "--user-data-dir=profile",
+        page.as_uri(),
+    ]
 
     for width in 500, 1000:
         document = run(*browser, f"--window-size={width},900", "--dump-dom")

@@ -41,12 +41,17 @@ VARIANTS = {
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("name, variant", [
-    (name, variant) for name, deployment in DEPLOYMENTS.items() for variant in VARIANTS
-    if (variant != "fence on the service" or deployment.dialect)
-    and (variant != "readers" or deployment.has_shared_mode)
-    and (variant != "tickets" or deployment.has_tickets)
-])
+@pytest.mark.parametrize(
+    "name, variant",
+    [
+        (name, variant)
+        for name, deployment in DEPLOYMENTS.items()
+        for variant in VARIANTS
+        if (variant != "fence on the service" or deployment.dialect)
+        and (variant != "readers" or deployment.has_shared_mode)
+        and (variant != "tickets" or deployment.has_tickets)
+    ],
+)
 def test_no_violation(name, variant):
     result = torture(Options(name, seconds=SECONDS, **VARIANTS[variant]))
     assert not violations(result)
@@ -64,12 +69,18 @@ def test_no_violation_in_a_short_run_on_redis():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name, isolation", [
-    ("postgresql", "read-committed"), ("postgresql", "serializable"),
-    pytest.param("postgresql", "repeatable-read", marks=pytest.mark.full),
-    *(pytest.param(name, "read-committed", marks=pytest.mark.full)
-      for name in ["redis", "redlock", "etcd"]),
-])
+@pytest.mark.parametrize(
+    "name, isolation",
+    [
+        ("postgresql", "read-committed"),
+        ("postgresql", "serializable"),
+        pytest.param("postgresql", "repeatable-read", marks=pytest.mark.full),
+        *(
+            pytest.param(name, "read-committed", marks=pytest.mark.full)
+            for name in ["redis", "redlock", "etcd"]
+        ),
+    ],
+)
 def test_protected_table_keeps_its_total(name, isolation):
     result = bank.torture(Options(name, seconds=0, isolation=isolation))
     assert not violations(result)
@@ -78,6 +89,7 @@ def test_protected_table_keeps_its_total(name, isolation):
 
 
 # --- broken locks and unprotected data fail ---
+
 
 @pytest.mark.slow
 def test_unprotected_table_loses_money():
@@ -110,8 +122,11 @@ def repeat_tokens(patch):
 
 def grant_every_request(patch):
     acquire = libpawl.Client.acquire
-    patch(libpawl.Client, "acquire",
-          lambda client, name, wait, **options: acquire(client, f"{name}-{os.getpid()}", wait))
+    patch(
+        libpawl.Client,
+        "acquire",
+        lambda client, name, wait, **options: acquire(client, f"{name}-{os.getpid()}", wait),
+    )
 
 
 def never_release(patch):
@@ -124,13 +139,16 @@ def crash_in_release(patch):
     patch(libpawl.Lock, "abandon", lambda lock, wait=0: wait and os._exit(1))
 
 
-@pytest.mark.parametrize("plant, expected", [
-    (lower_tokens, {"token_regressions", "stale_accepted"}),
-    (repeat_tokens, {"token_regressions"}),
-    (grant_every_request, {"overlaps"}),
-    (never_release, {"stuck", "leaked"}),
-    (crash_in_release, {"crashes"}),
-])
+@pytest.mark.parametrize(
+    "plant, expected",
+    [
+        (lower_tokens, {"token_regressions", "stale_accepted"}),
+        (repeat_tokens, {"token_regressions"}),
+        (grant_every_request, {"overlaps"}),
+        (never_release, {"stuck", "leaked"}),
+        (crash_in_release, {"crashes"}),
+    ],
+)
 def test_planted_bug_is_found(monkeypatch, plant, expected):
     """The clients inherit the bug when they are forked. A stalled run may miss it."""
     plant(monkeypatch.setattr)
@@ -138,6 +156,7 @@ def test_planted_bug_is_found(monkeypatch, plant, expected):
 
 
 # --- what a fault excuses ---
+
 
 def after_a_crash(holds, prefix="pawl:", kind="crash", **options):
     """Check a history in which the primary of the lock "a" crashed from 10 s to 11 s."""
@@ -162,30 +181,61 @@ def grant(token, requested, start, end):
 
 
 EXCUSES = {
-    "only the locks of its shard":
-        ([hold("a", 9, 13), hold("a", 12, 14), hold("b", 9, 13), hold("b", 12, 14)], 1, "overlap"),
+    "only the locks of its shard": (
+        [hold("a", 9, 13), hold("a", 12, 14), hold("b", 9, 13), hold("b", 12, 14)],
+        1,
+        "overlap",
+    ),
     "no later overlap": ([hold("a", 20, 23), hold("a", 22, 24)], 0, "overlap"),
     "one excess holder": ([slot("a", 9, 14), slot("a#2", 9, 14), slot("a", 12, 14)], 1, None),
-    "no second excess holder":
-        ([slot("a", 9, 14), slot("a#2", 9, 14), slot("a", 12, 14), slot("a#3", 13, 14)],
-         1, "over_limit"),
-    "no later excess holder":
-        ([slot("a", 9, 14), slot("a", 12, 14), slot("a", 20, 24), slot("a#2", 21, 24),
-          slot("a#3", 22, 24)], 1, "over_limit"),
-    "overlap of a lost grant that arrives late":
-        ([grant(1, 9, 14, 15), grant(2, 12, 13, 15)], 1, None),
-    "no overlap once it would have expired":
-        ([grant(1, 9, 20, 22), grant(2, 12, 13, 22)], 0, "overlap"),
-    "token of a lost grant that arrives late":
-        ([grant(1, 9, 14, 15), grant(2, 11, 12, 13)], 0, None),
+    "no second excess holder": (
+        [slot("a", 9, 14), slot("a#2", 9, 14), slot("a", 12, 14), slot("a#3", 13, 14)],
+        1,
+        "over_limit",
+    ),
+    "no later excess holder": (
+        [
+            slot("a", 9, 14),
+            slot("a", 12, 14),
+            slot("a", 20, 24),
+            slot("a#2", 21, 24),
+            slot("a#3", 22, 24),
+        ],
+        1,
+        "over_limit",
+    ),
+    "overlap of a lost grant that arrives late": (
+        [grant(1, 9, 14, 15), grant(2, 12, 13, 15)],
+        1,
+        None,
+    ),
+    "no overlap once it would have expired": (
+        [grant(1, 9, 20, 22), grant(2, 12, 13, 22)],
+        0,
+        "overlap",
+    ),
+    "token of a lost grant that arrives late": (
+        [grant(1, 9, 14, 15), grant(2, 11, 12, 13)],
+        0,
+        None,
+    ),
     "no lower token across it": ([grant(2, 7, 8, 9), grant(1, 7, 12, 13)], 0, "token_fell"),
     "no lower token after it": ([grant(2, 12, 13, 14), grant(1, 12, 15, 16)], 0, "token_fell"),
-    "no lower token once it would have expired":
-        ([grant(2, 11, 12, 13), grant(1, 9, 20, 21)], 0, "token_fell"),
-    "no lower token for a later request":
-        ([grant(2, 10, 10.2, 10.4), grant(1, 10.6, 12, 13)], 0, "token_fell"),
-    "no lower token behind an excused one":
-        ([grant(2, 7, 8, 9), grant(3, 11, 12, 13), grant(1, 7, 14, 15)], 0, "token_fell"),
+    "no lower token once it would have expired": (
+        [grant(2, 11, 12, 13), grant(1, 9, 20, 21)],
+        0,
+        "token_fell",
+    ),
+    "no lower token for a later request": (
+        [grant(2, 10, 10.2, 10.4), grant(1, 10.6, 12, 13)],
+        0,
+        "token_fell",
+    ),
+    "no lower token behind an excused one": (
+        [grant(2, 7, 8, 9), grant(3, 11, 12, 13), grant(1, 7, 14, 15)],
+        0,
+        "token_fell",
+    ),
 }
 
 
@@ -195,14 +245,18 @@ def test_crash_excuses(case):
     assert after_a_crash(holds) == (permitted, {violation: 1} if violation else {})
 
 
-@pytest.mark.parametrize("kind, caused_failover, requested, counts", [
-    ("hang", True, 12, {}),
-    ("hang", True, 15, {"token_fell": 1}),
-    ("hang", False, 12, {"token_fell": 1}),
-    ("crash", True, 12, {"token_fell": 1}),
-])
-def test_only_a_replaced_primary_that_still_runs_excuses_a_lower_token(kind, caused_failover,
-                                                                       requested, counts):
+@pytest.mark.parametrize(
+    "kind, caused_failover, requested, counts",
+    [
+        ("hang", True, 12, {}),
+        ("hang", True, 15, {"token_fell": 1}),
+        ("hang", False, 12, {"token_fell": 1}),
+        ("crash", True, 12, {"token_fell": 1}),
+    ],
+)
+def test_only_a_replaced_primary_that_still_runs_excuses_a_lower_token(
+    kind, caused_failover, requested, counts
+):
     holds = [grant(2, 10, 10.5, 11), grant(1, requested, requested + 1, requested + 2)]
     assert after_a_crash(holds, kind=kind, caused_failover=caused_failover) == (0, counts)
 
@@ -236,27 +290,31 @@ def test_no_migration_starts_while_a_failover_is_pending():
 
 # --- the command ---
 
+
 def test_seed_selects_the_schedule():
     one, two, other = (list(schedule.draw(deployments.Etcd, seed, 300)) for seed in (4, 4, 5))
     assert len(one) > 100 and one == two != other
 
 
-@pytest.mark.parametrize("words, message", {
-    "oracle": "oracle",
-    "file --minutes 0.01": "from 0.1 to 10000",
-    "file --seed -1": "from 0 to 9223372036854775807",
-    "file --rtt 0.005": "--rtt needs",
-    "redis --workload shop": "shop",
-    "redis --fence dog": "dog",
-    "redis --slots 2": "--slots needs",
-    "redis --isolation serializable": "--isolation needs",
-    "redlock --workload readers": "shared locks",
-    "redis-sentinel --fence service": "--fence service needs",
-    "file --workload bank": "cannot expire",
-    "postgresql-standby --workload bank": "no failovers",
-    "redis --workload bank --schedule": "do not apply",
-    "redis --workload bank --isolation snapshot": "snapshot",
-}.items())
+@pytest.mark.parametrize(
+    "words, message",
+    {
+        "oracle": "oracle",
+        "file --minutes 0.01": "from 0.1 to 10000",
+        "file --seed -1": "from 0 to 9223372036854775807",
+        "file --rtt 0.005": "--rtt needs",
+        "redis --workload shop": "shop",
+        "redis --fence dog": "dog",
+        "redis --slots 2": "--slots needs",
+        "redis --isolation serializable": "--isolation needs",
+        "redlock --workload readers": "shared locks",
+        "redis-sentinel --fence service": "--fence service needs",
+        "file --workload bank": "cannot expire",
+        "postgresql-standby --workload bank": "no failovers",
+        "redis --workload bank --schedule": "do not apply",
+        "redis --workload bank --isolation snapshot": "snapshot",
+    }.items(),
+)
 def test_bad_arguments_are_refused(capsys, words, message):
     with pytest.raises(SystemExit):
         parse_arguments(words.split())
@@ -267,10 +325,20 @@ def start_command(*arguments, **options):
     """The command has no sanitizer runtime of its own, so it gets the one of this process."""
     libraries = [line.split()[-1] for line in Path("/proc/self/maps").read_text().splitlines()]
     runtime = next((each for each in libraries if "libasan" in each), "")
-    environment = os.environ | {"PAWL_BUILD": str(process.BUILD), "TMPDIR": os.getcwd(),
-                                "LD_PRELOAD": runtime, "LSAN_OPTIONS": "detect_leaks=0"}
-    return process.background(Path(__file__).with_name("torture") / "run", *arguments,
-                              env=environment, stdout=subprocess.PIPE, text=True, **options)
+    environment = os.environ | {
+        "PAWL_BUILD": str(process.BUILD),
+        "TMPDIR": os.getcwd(),
+        "LD_PRELOAD": runtime,
+        "LSAN_OPTIONS": "detect_leaks=0",
+    }
+    return process.background(
+        Path(__file__).with_name("torture") / "run",
+        *arguments,
+        env=environment,
+        stdout=subprocess.PIPE,
+        text=True,
+        **options,
+    )
 
 
 @pytest.mark.slow

@@ -8,7 +8,7 @@ from itertools import count, permutations, takewhile
 
 LABEL_HEIGHT, LANE_HEIGHT, AXIS_HEIGHT = 17, 42, 24  # in pixels
 MIN_WIDTH = 0.25  # of a bar, in percent
-TICK_SECONDS = (.001, .002, .005, .01, .02, .05, .1, .2, .5, 1, 2, 5, 10, 20, 60, 300)
+TICK_SECONDS = (0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1, 2, 5, 10, 20, 60, 300)
 
 
 class Timeline:
@@ -18,7 +18,7 @@ class Timeline:
 
         faults = dict.fromkeys(span.who for span in trace.spans_of("fault"))
         self.lanes = list(faults | dict.fromkeys(span.who for span in trace.spans))
-        self.clients = self.lanes[len(faults):]
+        self.clients = self.lanes[len(faults) :]
         self.has_writes = bool(trace.points_of("accepted", "stale", "refused"))
         self.resource_y = len(self.lanes) * LANE_HEIGHT + LABEL_HEIGHT
         self.axis_y = (len(self.lanes) + self.has_writes) * LANE_HEIGHT

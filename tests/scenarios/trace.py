@@ -95,13 +95,30 @@ class Trace:
 
         # Naive tokens are missing or unreliable, so the start of a hold orders its writes instead.
         holds = sorted(self.spans_of("hold"), key=lambda span: span.start)
-        order = {hold: rank if self.variant == "plain" else hold.token
-                 for rank, hold in enumerate(holds, 1)}
-        writes = {history.Write(point.who, order[point.hold], point.at, point.at, "resource"): point
-                  for point in self.points_of("accepted")}
-        result = history.check([*writes, *(
-            history.Hold(hold.who, hold.token, hold.start, hold.end, requested=hold.requested,
-                         lost=hold.lost) for hold in holds)])
+        order = {
+            hold: rank if self.variant == "plain" else hold.token
+            for rank, hold in enumerate(holds, 1)
+        }
+        writes = {
+            history.Write(point.who, order[point.hold], point.at, point.at, "resource"): point
+            for point in self.points_of("accepted")
+        }
+        result = history.check(
+            [
+                *writes,
+                *(
+                    history.Hold(
+                        hold.who,
+                        hold.token,
+                        hold.start,
+                        hold.end,
+                        requested=hold.requested,
+                        lost=hold.lost,
+                    )
+                    for hold in holds
+                ),
+            ]
+        )
         for violation in result.violations:
             if violation.kind == "stale_write":
                 writes[violation.event].kind = "stale"
@@ -123,17 +140,25 @@ class Trace:
 
     @property
     def summary(self):
-        return (f"holds: {self.holds}, overlaps: {self.overlaps}; stale writes: "
-                f"{self.stale_accepted} accepted, {self.stale_refused} rejected; "
-                f"token regressions: {self.token_regressions}; "
-                f"longest gap {1000 * self.longest_gap:.0f} ms")
+        return (
+            f"holds: {self.holds}, overlaps: {self.overlaps}; stale writes: "
+            f"{self.stale_accepted} accepted, {self.stale_refused} rejected; "
+            f"token regressions: {self.token_regressions}; "
+            f"longest gap {1000 * self.longest_gap:.0f} ms"
+        )
 
     def transcript(self):
         """Return the verdict and the steps as text."""
         why = f" ({'; '.join(self.problems)})" * bool(self.problems)
         steps = [f"{at - self.began:9.3f} s  {text}" for at, text in self.steps]
-        return "\n".join([f"{self.scenario}, {self.variant}: {self.verdict}{why}",
-                          f"  {self.summary}", *steps, ""])
+        return "\n".join(
+            [
+                f"{self.scenario}, {self.variant}: {self.verdict}{why}",
+                f"  {self.summary}",
+                *steps,
+                "",
+            ]
+        )
 
 
 def _gap(span, holds):

@@ -121,7 +121,10 @@ class Acquisition {
     const channel = this.#channel;
     try {
       if (steal) await abortable(breakLock(channel, this.#names[0], { immediate: true }), signal);
-      await abortable(channel.withPassword(() => this.#request()), signal);
+      await abortable(
+        channel.withPassword(() => this.#request()),
+        signal,
+      );
       signal?.throwIfAborted();
 
       // The lock may have been lost while the event loop was busy.
@@ -143,7 +146,16 @@ class Acquisition {
   #request() {
     const { signal, ifAvailable, timeout, ttl, maxHold, mode, label, slots, fixed } = this.#options;
     const wait = ifAvailable ? 0 : timeout;
-    const settings = [wait, ttl, maxHold, mode === 'shared', label, slots, fixed, this.#options.ticket];
+    const settings = [
+      wait,
+      ttl,
+      maxHold,
+      mode === 'shared',
+      label,
+      slots,
+      fixed,
+      this.#options.ticket,
+    ];
     const { target } = this;
     signal?.throwIfAborted();
 

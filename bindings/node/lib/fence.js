@@ -178,7 +178,8 @@ function fence(lock, dialect, run) {
       if (isOptional && (isOpen ??= yield* isInMysqlTransaction(result))) continue;
 
       if (!isOptional) result = yield statement;
-      else if (yield* failsWith(statement, 'prepared statement protocol')) throw missingTransaction();
+      else if (yield* failsWith(statement, 'prepared statement protocol'))
+        throw missingTransaction();
     }
   }
 
@@ -190,7 +191,8 @@ function fence(lock, dialect, run) {
 }
 
 // Prisma has codes of its own, and quotes the SQLSTATE in its message.
-const isSerializationFailure = ({ code, message }) => code === '40001' || message.includes('`40001`');
+const isSerializationFailure = ({ code, message }) =>
+  code === '40001' || message.includes('`40001`');
 
 // Repeats only the statement that failed, because a strict seal that has committed refuses itself.
 function* retrySerialization(statement) {

@@ -1,6 +1,11 @@
 'use strict';
 const { Event } = require('./channel.js');
-const { ClosedError, InvalidArgumentError, LockLostError, UnsupportedError } = require('./errors.js');
+const {
+  ClosedError,
+  InvalidArgumentError,
+  LockLostError,
+  UnsupportedError,
+} = require('./errors.js');
 const native = require('./native.js');
 const validate = require('./validate.js');
 
@@ -94,7 +99,10 @@ class Lock {
     this.check();
 
     const ticket = this.#target.job(native.detach, ttl);
-    this.#detaching = ticket.then(() => null, (error) => error);
+    this.#detaching = ticket.then(
+      () => null,
+      (error) => error,
+    );
     const error = await this.#detaching;
     this.#detaching = null;
 

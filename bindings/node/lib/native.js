@@ -4,7 +4,9 @@
 const { errorFromCode } = require('./errors.js');
 
 if (process.platform === 'win32') {
-  throw new Error('pawl does not run on Windows. Use WSL: https://learn.microsoft.com/windows/wsl/');
+  throw new Error(
+    'pawl does not run on Windows. Use WSL: https://learn.microsoft.com/windows/wsl/',
+  );
 }
 
 // The addon watches a descriptor with libuv. Node-API alone would need another thread switch for

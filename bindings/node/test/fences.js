@@ -125,15 +125,20 @@ export function testLibrary(library, dialect, connect, options = {}) {
         });
       }
 
-      await Promise.all(Array.from({ length: 20 }, () => client.request(name, { seal: store }, deposit)));
-      await Promise.all(Array.from({ length: 20 }, () => client.request(unique(), { seal: store }, write)));
+      await Promise.all(
+        Array.from({ length: 20 }, () => client.request(name, { seal: store }, deposit)),
+      );
+      await Promise.all(
+        Array.from({ length: 20 }, () => client.request(unique(), { seal: store }, write)),
+      );
       assert.equal(await count(), before + 40);
     });
 
     await t.test('a snapshot from before the seal of another connection is refused', async () => {
       const name = unique();
       async function lockAfterReading(tx) {
-        if (dialect === 'postgresql') await run(tx)('SET TRANSACTION ISOLATION LEVEL REPEATABLE READ');
+        if (dialect === 'postgresql')
+          await run(tx)('SET TRANSACTION ISOLATION LEVEL REPEATABLE READ');
         await run(tx)('SELECT n FROM counter');
         await client.request(name, { seal: store }, (lock) => pawl.fence(lock, dialect, run(tx)));
       }

@@ -221,7 +221,10 @@ test('MySQL takes two requests, or three if the library hides its state', async 
   await pawl.sqlStore('mysql', (s) => db.query(s)).seal(GRANT);
   await db.beginTransaction();
 
-  for (const [convert, expected] of [[(result) => result, 2], [() => 1, 3]]) {
+  for (const [convert, expected] of [
+    [(result) => result, 2],
+    [() => 1, 3],
+  ]) {
     const execute = t.mock.fn((s) => db.query(s).then(convert));
     await pawl.fence(GRANT, 'mysql', execute);
     assert.equal(execute.mock.callCount(), expected);
@@ -229,8 +232,7 @@ test('MySQL takes two requests, or three if the library hides its state', async 
 });
 
 test('invalid grants and dialects are refused before any statement', async () => {
-  const fence = (token, dialect = 'mysql') =>
-    pawl.fence({ ...GRANT, token }, dialect, assert.fail);
+  const fence = (token, dialect = 'mysql') => pawl.fence({ ...GRANT, token }, dialect, assert.fail);
   for (const token of [undefined, '', '1e3', '1; --', 1.5, 2 ** 53, '9007199254740993']) {
     await assert.rejects(fence(token), TypeError);
   }
@@ -238,7 +240,10 @@ test('invalid grants and dialects are refused before any statement', async () =>
   await assert.rejects(fence(1, 'oracle'), TypeError);
   assert.throws(() => pawl.sqlStore('oracle', assert.fail), TypeError);
   for (const service of [undefined, null, '']) {
-    await assert.rejects(pawl.fence({ ...GRANT, service }, 'mysql', assert.fail), /UNKNOWN_SERVICE/);
+    await assert.rejects(
+      pawl.fence({ ...GRANT, service }, 'mysql', assert.fail),
+      /UNKNOWN_SERVICE/,
+    );
   }
 });
 

@@ -35,13 +35,17 @@ test('a path lock reports its real path', async (t) => {
   const name = `./${unique()}`;
   const lock = await open(t, 'file:').acquire([name, `${name}2`]);
   const expected = [await realpath(name), await realpath(`${name}2`)];
-  assert.deepEqual(lock.grants.map((grant) => grant.name), expected);
+  assert.deepEqual(
+    lock.grants.map((grant) => grant.name),
+    expected,
+  );
 });
 
 test('a directory is a store', async (t) => {
   const { file, store } = await sealed(t);
   const count = async () => Number(await readFile(file, 'utf8'));
-  const write = async (lock) => pawl.fencedReplace(lock, Buffer.from(`${(await count()) + 1}`), file);
+  const write = async (lock) =>
+    pawl.fencedReplace(lock, Buffer.from(`${(await count()) + 1}`), file);
   await testStore(t, store, write, count, { writesWithSets: false });
 });
 

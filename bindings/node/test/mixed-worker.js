@@ -1,7 +1,14 @@
 // The Node.js worker of the cross-language tests. bindings/mixed describes the protocols.
 import { once } from 'node:events';
 import { createInterface } from 'node:readline';
-import { Client, fence, LockLostError, sqlStore, StaleTokenError, UnreachableError } from 'pawl-lock';
+import {
+  Client,
+  fence,
+  LockLostError,
+  sqlStore,
+  StaleTokenError,
+  UnreachableError,
+} from 'pawl-lock';
 import pg from 'pg';
 
 const [role, lockUrl, connectionString] = process.argv.slice(2);

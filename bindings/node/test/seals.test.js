@@ -8,7 +8,8 @@ import { HOUR, isFree, memory, open, record, run, until, urls } from './helpers.
 
 const period = 24 * HOUR;
 const failing = (error) => ({ seal: () => Promise.reject(error) });
-const request = (extra) => (client, options, work) => client.request('a', { ...options, ...extra }, work);
+const request = (extra) => (client, options, work) =>
+  client.request('a', { ...options, ...extra }, work);
 
 const forms = {
   request: request({}),
@@ -45,8 +46,12 @@ for (const [form, withLock] of Object.entries(forms)) {
     }
 
     const steps = [];
-    const store = { seal: ({ name, token }) => turn().then(() => steps.push(`seal ${name} ${token}`)) };
-    await withLock(client, { seal: store }, ({ name, token }) => steps.push(`work ${name} ${token}`));
+    const store = {
+      seal: ({ name, token }) => turn().then(() => steps.push(`seal ${name} ${token}`)),
+    };
+    await withLock(client, { seal: store }, ({ name, token }) =>
+      steps.push(`work ${name} ${token}`),
+    );
     assert.deepEqual(steps, [steps[1].replace('work', 'seal'), steps[0].replace('seal', 'work')]);
   });
 }
@@ -95,7 +100,12 @@ test('lead campaigns again after a seal that can heal', async (t) => {
 });
 
 test('lead ends after a seal that cannot heal', async (t) => {
-  for (const Class of [TypeError, ReferenceError, pawl.InvalidArgumentError, pawl.StaleTokenError]) {
+  for (const Class of [
+    TypeError,
+    ReferenceError,
+    pawl.InvalidArgumentError,
+    pawl.StaleTokenError,
+  ]) {
     const options = { seal: failing(new Class()), signal: AbortSignal.timeout(60_000) };
     await assert.rejects(open(t, memory()).lead('a', options, assert.fail), Class);
   }
@@ -111,7 +121,10 @@ test('lead ends after three stale seals of a held lock', async (t) => {
       if (step === 'l') lose(client, 'a');
       if (step !== 't') throw new pawl.StaleTokenError();
     }
-    await assert.rejects(client.lead('a', { seal: { seal } }, () => lose(client, 'a')), pawl.StaleTokenError);
+    await assert.rejects(
+      client.lead('a', { seal: { seal } }, () => lose(client, 'a')),
+      pawl.StaleTokenError,
+    );
     assert.deepEqual(steps, []);
   }
 });
@@ -135,7 +148,10 @@ test('grantFromEnv returns the grants of pawl run', async () => {
     pawl.fencedReplace(grant, Buffer.from('1'), 'job').then(() => console.log(grant.name, grant.service));`;
   const options = ['-u', urls.redis, '--seal', '.', '--also', 'b'];
   const command = [process.execPath, '--input-type=commonjs', '--eval', program];
-  assert.equal(await run(process.env.PAWL_BIN, ['run', ...options, 'job', '--', ...command]), 'job redis\n');
+  assert.equal(
+    await run(process.env.PAWL_BIN, ['run', ...options, 'job', '--', ...command]),
+    'job redis\n',
+  );
 });
 
 test('a set seals a repeated name once', async (t) => {

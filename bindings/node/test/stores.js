@@ -42,13 +42,21 @@ export async function testStore(t, store, write, count, { writesWithSets = true 
     const rebuilding = { seal: ({ token, service }) => store.seal({ name, token, service }) };
     const rival = rebuilding; // gets there first with the same token
     for (const own of [store, copying, rebuilding]) {
-      await assert.rejects(client.request(name, { seal: [rival, own] }, write), pawl.StaleTokenError);
+      await assert.rejects(
+        client.request(name, { seal: [rival, own] }, write),
+        pawl.StaleTokenError,
+      );
       assert.ok(await isFree(client, name));
     }
 
-    const renaming = { seal: ({ token, service }) => store.seal({ name: `tenant:${name}`, token, service }) };
+    const renaming = {
+      seal: ({ token, service }) => store.seal({ name: `tenant:${name}`, token, service }),
+    };
     await client.request(name, { seal: renaming }, () => {});
-    await assert.rejects(client.acquire(name, { seal: [renaming, renaming] }), pawl.StaleTokenError);
+    await assert.rejects(
+      client.acquire(name, { seal: [renaming, renaming] }),
+      pawl.StaleTokenError,
+    );
   });
 
   await test('a manual seal can be repeated', 3, async (name) => {

@@ -1,6 +1,14 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { Client, fence, fencedReplace, fenceScript, sqlStore, type Lock, type PawlError } from 'pawl-lock';
+import {
+  Client,
+  fence,
+  fencedReplace,
+  fenceScript,
+  sqlStore,
+  type Lock,
+  type PawlError,
+} from 'pawl-lock';
 import type { PoolClient } from 'pg';
 
 test('await using releases the lock at the end of its scope', async () => {
@@ -20,11 +28,17 @@ async function inference(client: Client, tx: PoolClient, held: Lock, e: PawlErro
   e.code === 'PAWL_ELOSS';
   (await client.request('a', async (lock) => lock.token)) satisfies number;
   fence(held, 'postgresql', (s) => tx.query(s)) satisfies Promise<void>;
-  fence({ name: 'a', token: '7', service: 'redis' }, 'sqlite', () => ({ changes: 1 })) satisfies void;
+  fence({ name: 'a', token: '7', service: 'redis' }, 'sqlite', () => ({
+    changes: 1,
+  })) satisfies void;
   fence(held, 'sqlite', async () => ({ rows: [] })) satisfies Promise<void>;
   (await fenceScript(held, '', [], [], async () => 7)) satisfies number;
   sqlStore('sqlite', () => ({ changes: 1 })).seal(held) satisfies void;
-  await client.lead('a', { seal: [sqlStore('postgresql', (s) => tx.query(s)), { seal() {} }] }, () => {});
+  await client.lead(
+    'a',
+    { seal: [sqlStore('postgresql', (s) => tx.query(s)), { seal() {} }] },
+    () => {},
+  );
   await fencedReplace(held, process.stdin, 'file');
   // @ts-expect-error: a string could be a path
   await fencedReplace(held, 'draft', 'file');

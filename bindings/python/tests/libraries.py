@@ -1,4 +1,5 @@
 """Opens each SQL library on each dialect."""
+
 import asyncio
 import inspect
 import sqlite3
@@ -134,7 +135,9 @@ def open_pymysql(stack, database, autocommit):
 
 def open_mysql_connector(stack, database, autocommit):
     address = database.url.translate_connect_args(username="user")
-    return closed_by(stack, mysql.connector.connect(**address, autocommit=autocommit, buffered=True))
+    return closed_by(
+        stack, mysql.connector.connect(**address, autocommit=autocommit, buffered=True)
+    )
 
 
 def open_sqlite3(stack, database, autocommit):

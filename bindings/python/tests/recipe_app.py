@@ -1,4 +1,5 @@
 """The recipe for job queues in docs/recipes.md, as a Celery application. See test_recipe.py."""
+
 import os
 
 import redis

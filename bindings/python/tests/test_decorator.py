@@ -1,4 +1,5 @@
 """How the decorator of each client derives the name of its lock."""
+
 import functools
 
 import pytest

@@ -1,4 +1,5 @@
 """Runs the README's Django files in a project, under Django's own test runner."""
+
 import re
 import subprocess
 import sys

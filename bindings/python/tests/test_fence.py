@@ -284,7 +284,9 @@ def test_a_fence_works_in_the_transaction_of_a_sqlalchemy_test(dialect, installe
 def test_a_role_without_create_can_repeat_the_installation(tmp_path):
     database, user = Database("mysql", tmp_path), uuid.uuid4().hex
     database.query(f"CREATE USER '{user}'@'127.0.0.1'")
-    database.query(f"GRANT SELECT, INSERT, UPDATE ON {database.url.database}.* TO '{user}'@'127.0.0.1'")
+    database.query(
+        f"GRANT SELECT, INSERT, UPDATE ON {database.url.database}.* TO '{user}'@'127.0.0.1'"
+    )
     url = database.url._replace(drivername="mysql+pymysql", username=user, password=None)
     application = sqlalchemy.create_engine(url, poolclass=sqlalchemy.NullPool)
 
@@ -358,7 +360,9 @@ def test_an_adapter_commits_a_seal_or_refuses_it():
         assert db.execute("SELECT name FROM pawl_fence ORDER BY 1").fetchall() == [("a",), ("b",)]
 
 
-@pytest.mark.parametrize("library", [("psycopg2", "postgresql"), ("pymysql", "mysql")], indirect=True)
+@pytest.mark.parametrize(
+    "library", [("psycopg2", "postgresql"), ("pymysql", "mysql")], indirect=True
+)
 def test_an_adapter_is_usable_after_a_refused_seal(library, name):
     with library.connect() as db:
         adapter = pawl.Adapter(library.database.dialect, db.cursor().execute, db.commit)
@@ -562,7 +566,9 @@ def test_a_flask_session_must_have_one_database(has_binds, installed, Row, clien
     app.config["SQLALCHEMY_DATABASE_URI"] = "sqlite://" if has_binds else str(database)
     app.config["SQLALCHEMY_BINDS"] = {"bank": str(database)} if has_binds else {}
     db = flask_sqlalchemy.SQLAlchemy(app)
-    session = orm.scoped_session(lambda: orm.Session(db.engines["bank"])) if has_binds else db.session
+    session = (
+        orm.scoped_session(lambda: orm.Session(db.engines["bank"])) if has_binds else db.session
+    )
 
     @client.lock(name, seal=session)
     def view():
@@ -640,7 +646,9 @@ def test_alembic_installs_the_fence_and_leaves_it_alone(dialect, tmp_path):
     database = Database(dialect, tmp_path)
     install, setting, _ = guide_for("Alembic")
     with database.engine().begin() as connection:
-        context = alembic.migration.MigrationContext.configure(connection, opts=eval(f"dict({setting})"))
+        context = alembic.migration.MigrationContext.configure(
+            connection, opts=eval(f"dict({setting})")
+        )
         eval(install, {"pawl": pawl, "op": alembic.operations.Operations(context)})
         assert alembic.autogenerate.compare_metadata(context, sqlalchemy.MetaData()) == []
     assert_installed(database)

@@ -154,7 +154,10 @@ async def test_a_cancelled_write_changes_nothing(report, step, monkeypatch):
 
 @in_event_loop
 async def test_a_set_seals_each_name_but_writes_with_one(report):
-    async with pawl.AsyncClient("mem:") as locks, locks.lock(["a", "b"], seal=report.parent) as lock:
+    async with (
+        pawl.AsyncClient("mem:") as locks,
+        locks.lock(["a", "b"], seal=report.parent) as lock,
+    ):
         with pytest.raises(pawl.StaleToken):
             await pawl.fenced_replace_async(b"new", report, grant("b", 1))
         with pytest.raises(pawl.InvalidArgument, match="one lock name"):

@@ -1,4 +1,5 @@
 """Logs, errors, metrics, passwords and elections, for both clients."""
+
 import asyncio
 import contextvars
 import gc

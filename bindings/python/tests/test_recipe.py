@@ -1,4 +1,5 @@
 """Checks the promise of the recipe for job queues on Celery: some job starts after each request."""
+
 import os
 import signal
 import subprocess

@@ -1,4 +1,5 @@
 """The lock option `seal` on each form of locking, and grants."""
+
 import asyncio
 import os
 import subprocess

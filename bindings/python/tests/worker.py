@@ -1,4 +1,5 @@
 """The Python worker of the cross-language tests. bindings/mixed describes the protocols."""
+
 import sys
 from contextlib import suppress
 

@@ -5,6 +5,7 @@ A line "-- include FILE" is replaced by that file, at the same indentation.
 Text between two $pawl_script$ becomes an ordinary string literal. Schema tools that do not know
 dollar quoting would split it at each semicolon, and would remove its line breaks.
 """
+
 import re
 import sys
 import textwrap

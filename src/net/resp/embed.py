@@ -12,6 +12,7 @@ Comments and indentation are removed. Scripts can use these directives:
 A VALUE is a string or an integer expression, and may use earlier constants. NAME and tostring(NAME)
 are replaced by literals, because Redis would initialize Lua variables again on every call.
 """
+
 import hashlib
 import json
 import re

@@ -135,8 +135,7 @@ struct contract_case {
 };
 
 /* Each file exports a list of tests that ends with {0}. A test's state is the `struct suite`. */
-#define CASE(function, needs)                                                                      \
-    { #function, function, needs }
+#define CASE(function, needs) {#function, function, needs}
 extern int contract_case_number;
 int case_setup(void **state);
 int case_teardown(void **state);

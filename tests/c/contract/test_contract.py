@@ -121,8 +121,13 @@ class MySQL(Fixture):
     def __init__(self):
         """The backend must not depend on the server's defaults."""
         self.skewed_server = self.sql = servers.MySQL(
-            "--autocommit=0", "--default-time-zone=+05:30", "--sql-mode=ANSI,NO_BACKSLASH_ESCAPES",
-            "--character-set-server=latin1", "--innodb-flush-log-at-trx-commit=2", skewed=True).init()
+            "--autocommit=0",
+            "--default-time-zone=+05:30",
+            "--sql-mode=ANSI,NO_BACKSLASH_ESCAPES",
+            "--character-set-server=latin1",
+            "--innodb-flush-log-at-trx-commit=2",
+            skewed=True,
+        ).init()
 
     def url(self, case):
         self.sql("DELETE FROM pawl_lease; DELETE FROM pawl_period; DELETE FROM pawl_fence; COMMIT")
@@ -158,8 +163,11 @@ SERVERS = {
     ("etcd", "etcd"): Etcd,
     ("kubernetes", "kubernetes"): Kubernetes,
 }
-TIERS = {"redis-cluster": pytest.mark.full, "redis-spread": pytest.mark.slow,
-         "pgbouncer": pytest.mark.slow}
+TIERS = {
+    "redis-cluster": pytest.mark.full,
+    "redis-spread": pytest.mark.slow,
+    "pgbouncer": pytest.mark.slow,
+}
 pytestmark = pytest.mark.contract
 
 
@@ -173,8 +181,9 @@ def on_servers(request, program, name, backend):
 
 
 @pytest.mark.early
-@pytest.mark.parametrize("name, backend", [
-    pytest.param(*key, id=key[0], marks=TIERS.get(key[0], ())) for key in SERVERS])
+@pytest.mark.parametrize(
+    "name, backend", [pytest.param(*key, id=key[0], marks=TIERS.get(key[0], ())) for key in SERVERS]
+)
 def test_calls(request, name, backend):
     on_servers(request, "calls", name, backend)
 
@@ -186,14 +195,20 @@ def test_contract(request, name, backend):
 
 # The simulation runs the core on the variants "fault" and "leased" of mem.
 @pytest.mark.quick
-@pytest.mark.parametrize("program, backend", [
-    *(("contract", name) for name in ["file", "mem", "fault", "leased", "minimal"]),
-    *(("calls", name) for name in ["file", "mem", "minimal"])])
+@pytest.mark.parametrize(
+    "program, backend",
+    [
+        *(("contract", name) for name in ["file", "mem", "fault", "leased", "minimal"]),
+        *(("calls", name) for name in ["file", "mem", "minimal"]),
+    ],
+)
 def test_without_a_server(request, program, backend):
     run_program(request, program, backend)
 
 
 @pytest.mark.quick
-@pytest.mark.parametrize("program", ["contract", "calls"] if BUILD.name.endswith("portable") else ["contract"])
+@pytest.mark.parametrize(
+    "program", ["contract", "calls"] if BUILD.name.endswith("portable") else ["contract"]
+)
 def test_with_the_files_of_macos(request, program):
     run_program(request, program, "file", env={"PAWL_TEST_MACOS_FILES": 1})

@@ -7,6 +7,7 @@ Usage: broken.py SOURCE      prints SOURCE with all its mutations
 
 A mutation replaces the expression between backquotes. The text around it only selects the place.
 A pattern matches regardless of whitespace. The build fails unless it matches exactly once."""
+
 import re
 import sys
 from collections import namedtuple
@@ -214,8 +215,7 @@ MUTANTS = {
         bug="the reply to an overdue renewal is ignored",
         source="core/renew.c",
         original="`apply_result(batch, &batch->entries[i], call)`",
-        replacement="batch->superseded ? (void)0 : apply_result(batch, &batch->entries[i], "
-        "call)",
+        replacement="batch->superseded ? (void)0 : apply_result(batch, &batch->entries[i], call)",
     ),
     "dead_connection_reused": Mutant(
         invariant="LOCK_SURVIVES",

@@ -39,8 +39,9 @@ def test_tls_verifies_the_server(certificates, etcd):
     # Each endpoint is verified against its own host name.
     Client(f"etcds://127.0.0.1:{other},localhost:{port}?cacert=ca.crt").cycle()
 
-    run("openssl", "pkey", "-in", "other.key", "-aes128", "-passout", "pass:x1y2",
-        "-out", "aes.key")
+    run(
+        "openssl", "pkey", "-in", "other.key", "-aes128", "-passout", "pass:x1y2", "-out", "aes.key"
+    )
     for url, error, message in [
         (f"etcds://127.0.0.1:{other}?cacert=ca.crt", Denied, "not accepted for '127.0.0.1'"),
         (f"etcds://127.0.0.1:{port}", Denied, "not accepted"),
@@ -75,18 +76,24 @@ def test_tls_failover_verifies_the_name_of_each_member(certificates):
     """Each certificate is valid only for the host name that the URL uses for its member."""
     make_certificate("address", "subjectAltName=IP:127.0.0.1", authority="ca")
     make_certificate("name", "subjectAltName=DNS:localhost", authority="ca")
-    members = etcd_cluster([
-        tls_member(name, "--heartbeat-interval=200", "--election-timeout=2000", start=False)
-        for name in ["address", "name", "name"]])
-    endpoints = [f"{host}:{member.port}"
-                 for host, member in zip(["127.0.0.1", "localhost", "localhost"], members)]
+    members = etcd_cluster(
+        [
+            tls_member(name, "--heartbeat-interval=200", "--election-timeout=2000", start=False)
+            for name in ["address", "name", "name"]
+        ]
+    )
+    endpoints = [
+        f"{host}:{member.port}"
+        for host, member in zip(["127.0.0.1", "localhost", "localhost"], members)
+    ]
 
     # A member that is killed before it has joined the cluster may never rejoin it.
     for endpoint in endpoints:
         Client(f"etcds://{endpoint}?cacert=ca.crt").cycle()
     for host, member in zip(["localhost", "127.0.0.1"], members):
-        assert_refused(f"etcds://{host}:{member.port}?cacert=ca.crt", Denied,
-                       f"not accepted for '{host}'")
+        assert_refused(
+            f"etcds://{host}:{member.port}?cacert=ca.crt", Denied, f"not accepted for '{host}'"
+        )
 
     url = f"etcds://{','.join(endpoints)}/locks/?cacert=ca.crt"
     for i, member in enumerate(members):
@@ -210,8 +217,11 @@ def test_login_errors_say_what_to_do():
     etcd, url = with_authentication()
     etcd.call("auth/user/add", name="no-role", password="x")
     for bad_url, error, message in [
-        (etcd.login_url("wrong"), Denied,
-         "cannot log in as 'app': etcdserver: authentication failed"),
+        (
+            etcd.login_url("wrong"),
+            Denied,
+            "cannot log in as 'app': etcdserver: authentication failed",
+        ),
         (etcd.url, Denied, "user name is empty.*add credentials to the URL: etcd://user:password@"),
         (etcd.url.replace("//", "//no-role:x@"), Denied, "readwrite on the prefix"),
         (url.replace("/locks/", "/elsewhere/"), Denied, "readwrite on the prefix /elsewhere/"),
@@ -243,8 +253,9 @@ def test_permission_errors_name_the_operation():
 @pytest.mark.slow
 def test_timeout_errors_name_the_operation(etcd):
     messages = []
-    lock = Client(etcd.url, 18, lambda event: event.type == DEGRADED
-                  and messages.append(event.message)).acquire()
+    lock = Client(
+        etcd.url, 18, lambda event: event.type == DEGRADED and messages.append(event.message)
+    ).acquire()
     etcd.pause()
 
     wait_until(lambda: messages)

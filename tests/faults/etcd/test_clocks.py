@@ -28,6 +28,7 @@ def relay(etcd, start_error_ms=0, date_error=0):
     The clock of etcd itself cannot be shifted, because Go programs do not read it through libc.
     Like an Envoy sidecar, the proxy refuses HTTP/1.0, with a Date that is `date_error` ahead.
     """
+
     def shift(match):
         length = len(match[0])
         lease = sum((byte & 0x7F) << 7 * i for i, byte in enumerate(match[0]))
@@ -47,8 +48,22 @@ def relay(etcd, start_error_ms=0, date_error=0):
 
 
 def token(url, *arguments, **options):
-    return int(pawl("run", "-q", "-w", "60s", "-u", url, *arguments, "job", "printenv",
-                    "PAWL_TOKEN", stderr=None, **options))
+    return int(
+        pawl(
+            "run",
+            "-q",
+            "-w",
+            "60s",
+            "-u",
+            url,
+            *arguments,
+            "job",
+            "printenv",
+            "PAWL_TOKEN",
+            stderr=None,
+            **options,
+        )
+    )
 
 
 def healthy_token(url, last):
@@ -102,8 +117,19 @@ def test_doctor_reports_a_start_in_the_future_and_lease_ids_of_another_layout(et
 @pytest.mark.slow
 def test_holder_keeps_its_lock_while_the_clocks_of_clients_jump(etcd, directory):
     environment = skewed_environment(0)
-    holder = background(PAWL, "run", "-t", f"{TTL}s", "-u", etcd.url, "job", "sh", "-c",
-                        "touch held; while [ -e held ]; do sleep 0.1; done", env=environment)
+    holder = background(
+        PAWL,
+        "run",
+        "-t",
+        f"{TTL}s",
+        "-u",
+        etcd.url,
+        "job",
+        "sh",
+        "-c",
+        "touch held; while [ -e held ]; do sleep 0.1; done",
+        env=environment,
+    )
     wait_until((directory / "held").exists)
 
     for offset in DAY, -DAY:  # The two waits together exceed the TTL.

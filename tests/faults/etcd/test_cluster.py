@@ -74,11 +74,22 @@ def test_lock_survives_a_partitioned_leader():
     defer(run, "ip", "netns", "del", name)
     run("ip", "-n", name, "link", "set", "lo", "up")
     for link, outer, inner in ("p", hosts[1], hosts[2]), ("c", hosts[5], hosts[6]):
-        run("ip", "-batch", "-", input=f"link add {name}{link} type veth peer name {link} netns "
-            f"{name}\naddr add {outer}/30 dev {name}{link}\nlink set {name}{link} up\n")
+        run(
+            "ip",
+            "-batch",
+            "-",
+            input=f"link add {name}{link} type veth peer name {link} netns "
+            f"{name}\naddr add {outer}/30 dev {name}{link}\nlink set {name}{link} up\n",
+        )
         defer(run, "ip", "link", "del", name + link)
-        run("ip", "-n", name, "-batch", "-",
-            input=f"addr add {inner}/30 dev {link}\nlink set {link} up\n")
+        run(
+            "ip",
+            "-n",
+            name,
+            "-batch",
+            "-",
+            input=f"addr add {inner}/30 dev {link}\nlink set {link} up\n",
+        )
 
     isolated = Etcd(host=hosts[6], peer_host=hosts[2], start=False)
     isolated.command[:0] = "ip", "netns", "exec", name
@@ -171,8 +182,20 @@ def test_order_of_waiters_survives_an_outage_longer_than_their_ttl():
 @pytest.mark.full
 def test_election_during_a_renewal_prints_at_most_one_warning():
     members = start_cluster("--heartbeat-interval=100", "--election-timeout=1000")  # the defaults
-    command = background(PAWL, "run", "--ttl", "15s", "-u", etcd_url(members), "n", "sleep", 12,
-                         stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+    command = background(
+        PAWL,
+        "run",
+        "--ttl",
+        "15s",
+        "-u",
+        etcd_url(members),
+        "n",
+        "sleep",
+        12,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+    )
     members[0].await_keys(1)
     let_pass(4.8)  # The first renewal is due after 5 s.
     members[0].kill()

@@ -16,8 +16,19 @@ from harness.timing import FULL, PATIENCE, SLACK, TTL, takes, wait_until
 def start_etcdctl(etcd, file):
     """Start `etcdctl lock`. Once it has the lock, it creates the file and waits for its removal."""
     script = "touch $0; while [ -e $0 ]; do sleep 0.05; done"
-    return background("etcdctl", f"--endpoints={etcd.address}", "--dial-timeout=30s", "lock",
-                      "--ttl=300", "--", "/locks/n", "sh", "-c", script, file)
+    return background(
+        "etcdctl",
+        f"--endpoints={etcd.address}",
+        "--dial-timeout=30s",
+        "lock",
+        "--ttl=300",
+        "--",
+        "/locks/n",
+        "sh",
+        "-c",
+        script,
+        file,
+    )
 
 
 def test_adoption_is_refused_while_etcdctl_waits(etcd, directory):

@@ -12,10 +12,23 @@ from harness.timing import FULL, PATIENCE, wait_until
 
 def allocated_bytes():
     """The resident size would also count code and freed buffers. A sanitizer's heap is unseen."""
+
     class Mallinfo(ctypes.Structure):
-        _fields_ = [(name, ctypes.c_size_t) for name in [
-            "arena", "ordblks", "smblks", "hblks", "hblkhd", "usmblks", "fsmblks", "uordblks",
-            "fordblks", "keepcost"]]
+        _fields_ = [
+            (name, ctypes.c_size_t)
+            for name in [
+                "arena",
+                "ordblks",
+                "smblks",
+                "hblks",
+                "hblkhd",
+                "usmblks",
+                "fsmblks",
+                "uordblks",
+                "fordblks",
+                "keepcost",
+            ]
+        ]
 
     mallinfo = ctypes.CDLL("libc.so.6").mallinfo2
     mallinfo.restype = Mallinfo
@@ -29,11 +42,15 @@ def count_sockets():
 
 # Guarantees: etcd-6 etcd-21
 @pytest.mark.slow
-@pytest.mark.parametrize("count, ttl, duration", [
-    (10000 if FULL else 2000, 15, 16),
-    pytest.param(25000, 20, 300 if os.environ.get("PAWL_TEST_SOAK") else 60,
-                 marks=pytest.mark.full),
-])
+@pytest.mark.parametrize(
+    "count, ttl, duration",
+    [
+        (10000 if FULL else 2000, 15, 16),
+        pytest.param(
+            25000, 20, 300 if os.environ.get("PAWL_TEST_SOAK") else 60, marks=pytest.mark.full
+        ),
+    ],
+)
 def test_thousands_of_locks_share_one_lease(etcd, count, ttl, duration):
     client = Client(etcd.url, ttl)
     sockets = count_sockets()

@@ -14,6 +14,7 @@ if not (_built / "_native.so").exists():
     pytest.skip("the build has no Python binding; install python3-dev", allow_module_level=True)
 
 _spec = importlib.util.spec_from_file_location(
-    "pawl", _source / "__init__.py", submodule_search_locations=[str(_source), str(_built)])
+    "pawl", _source / "__init__.py", submodule_search_locations=[str(_source), str(_built)]
+)
 pawl = sys.modules["pawl"] = importlib.util.module_from_spec(_spec)
 _spec.loader.exec_module(pawl)

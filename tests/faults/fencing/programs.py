@@ -16,6 +16,7 @@ goes on. At the end, a third holder must be able to write.
 The steps run one at a time, so a seed reproduces a program. A step that would wait for the other
 holder fails at once. test_fencing.py covers the waits.
 """
+
 import collections
 import contextlib
 import itertools
@@ -43,13 +44,22 @@ def levels(kind):
 
     names = ["READ UNCOMMITTED", "READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"]
     if dialect == "postgresql":
-        return {name: [f"SET default_transaction_isolation = '{name}'", "SET lock_timeout = 1"] for name in names[1:]}
-    return {name: [f"SET SESSION TRANSACTION ISOLATION LEVEL {name}", "SET innodb_lock_wait_timeout = 0"]
-            for name in names}
+        return {
+            name: [f"SET default_transaction_isolation = '{name}'", "SET lock_timeout = 1"]
+            for name in names[1:]
+        }
+    return {
+        name: [
+            f"SET SESSION TRANSACTION ISOLATION LEVEL {name}",
+            "SET innodb_lock_wait_timeout = 0",
+        ]
+        for name in names
+    }
 
 
 def generate_script(choice, may_forget):
     """Returns the steps of one holder. Any order is possible, but useful ones are likely."""
+
     def maybe(probability, *steps):
         return steps if choice.random() < probability else ()
 
@@ -153,7 +163,9 @@ class Holder:
 
         change = self.account, self.value + 1
         if self.is_sql:
-            self.store.query(f"UPDATE accounts SET balance = {self.value + 1} WHERE id = {self.account}")
+            self.store.query(
+                f"UPDATE accounts SET balance = {self.value + 1} WHERE id = {self.account}"
+            )
         else:
             self.store.sealed.add((self.grant.name, self.grant.token))
             self.store.fenced(self.grant, change)
@@ -228,7 +240,7 @@ def violations(kind, holder, level, seeds, counts):
     clients = patient, pool, *impatient = [kind() for _ in range(4)]
     with contextlib.ExitStack() as stack:
         for client in clients:
-            for statement in levels(kind)[level][:1 if client is patient else 2]:
+            for statement in levels(kind)[level][: 1 if client is patient else 2]:
                 client.query(statement)
             if isinstance(client, stores.Sql):
                 stack.callback(client.db.close)
@@ -256,5 +268,7 @@ def check(kind):
 def check_mistakes(kind):
     level = next(iter(levels(kind)))
     for holder in SealIsNotStrict, CheckRaisesTheFence:
-        with contextlib.closing(violations(kind, holder, level, range(3000), collections.Counter())) as found:
+        with contextlib.closing(
+            violations(kind, holder, level, range(3000), collections.Counter())
+        ) as found:
             print(f"# {kind.__name__}, {holder.__name__}: {next(found)}")

@@ -10,6 +10,7 @@ tests strict ones.
 
 A naive instance differs in one detail, which lets a write that is in flight pass a seal.
 """
+
 import base64
 import contextlib
 import functools
@@ -61,6 +62,7 @@ class Store:
 
     def holding(self, grant, change):
         """Returns a client whose lock is `grant`, which may have been released long ago."""
+
         def lock(name, seal, timeout):
             if self.must_seal(grant, change):
                 pawl.seal(seal, grant)
@@ -124,13 +126,23 @@ class Sql(Store):
         if balance is None:
             self.query(f"DELETE FROM accounts WHERE id = {account}")
         else:
-            self.query(f"INSERT INTO accounts VALUES ({account}, {balance}) "
-                       f"{self.upsert} balance = {balance}")
+            self.query(
+                f"INSERT INTO accounts VALUES ({account}, {balance}) "
+                f"{self.upsert} balance = {balance}"
+            )
 
     def run(self, grant, change, pause):
         code = replace(self.code(), EXAMPLE, "; apply()")
-        exec(code, {"pawl": pawl, "db": self.db, "locks": self.holding(grant, change),
-                    "check_in_advance": check_in_advance, "apply": lambda: self.apply(change, pause)})
+        exec(
+            code,
+            {
+                "pawl": pawl,
+                "db": self.db,
+                "locks": self.holding(grant, change),
+                "check_in_advance": check_in_advance,
+                "apply": lambda: self.apply(change, pause),
+            },
+        )
 
     def read(self, grant, account):
         rows = self.query(f"SELECT balance FROM accounts WHERE id = {account}")
@@ -172,8 +184,14 @@ class MariaDB(Sql):
         import pymysql
 
         port = self.server.port
-        self.db = pymysql.connect(host="127.0.0.1", port=port, user="pawl", password="secret",
-                                  database="test", autocommit=True)
+        self.db = pymysql.connect(
+            host="127.0.0.1",
+            port=port,
+            user="pawl",
+            password="secret",
+            database="test",
+            autocommit=True,
+        )
 
 
 class MySQL(MariaDB):
@@ -261,7 +279,13 @@ class Http(PostgreSQL):
         super().connect()
         app = flask.Flask("bank")
         pool = types.SimpleNamespace(connection=lambda: contextlib.nullcontext(self.db))
-        self.define(app=app, request=flask.request, pool=pool, handle=handle, check_in_advance=check_in_advance)
+        self.define(
+            app=app,
+            request=flask.request,
+            pool=pool,
+            handle=handle,
+            check_in_advance=check_in_advance,
+        )
 
         logging.getLogger("werkzeug").setLevel(logging.ERROR)
         self.web = make_server("127.0.0.1", 0, app)
@@ -269,8 +293,12 @@ class Http(PostgreSQL):
 
     def request(self, grant, method, account, balance=None):
         with contextlib.closing(http.client.HTTPConnection("127.0.0.1", self.web.port)) as client:
-            client.request(method, f"/banks/{grant.name}/accounts/{account}", str(balance),
-                           {"Fencing-Token": str(grant.token)})
+            client.request(
+                method,
+                f"/banks/{grant.name}/accounts/{account}",
+                str(balance),
+                {"Fencing-Token": str(grant.token)},
+            )
             return client.getresponse().status
 
     def run(self, grant, change, pause):
@@ -327,7 +355,15 @@ class Redis(OneRequest):
     def fenced(self, grant, change):
         code = replace(self.code(), "lock, script,", "lock, change,")
         code = replace(code, "{bank}:log", f"{{{grant.name}}}:balances")
-        exec(code, {"pawl": pawl, "redis": self.redis, "locks": self.holding(grant, change), "change": self.script(change)})
+        exec(
+            code,
+            {
+                "pawl": pawl,
+                "redis": self.redis,
+                "locks": self.holding(grant, change),
+                "change": self.script(change),
+            },
+        )
 
     def unfenced(self, grant, change):
         self.redis.eval(self.script(change), 1, f"{{{grant.name}}}:balances")
@@ -429,16 +465,23 @@ class Cassandra(OneRequest):
         from cassandra.cluster import EXEC_PROFILE_DEFAULT, Cluster, ExecutionProfile
 
         profile = ExecutionProfile(consistency_level=ConsistencyLevel.QUORUM, request_timeout=600)
-        return Cluster(["127.0.0.1"], port, execution_profiles={EXEC_PROFILE_DEFAULT: profile},
-                       connect_timeout=60, control_connection_timeout=60).connect()
+        return Cluster(
+            ["127.0.0.1"],
+            port,
+            execution_profiles={EXEC_PROFILE_DEFAULT: profile},
+            connect_timeout=60,
+            control_connection_timeout=60,
+        ).connect()
 
     def connect(self):
         self.session = self.open_session(self.server.port)
         self.function = self.bind(self.session)
 
     def install(self):
-        self.session.execute("CREATE KEYSPACE test WITH replication = "
-                             "{'class': 'SimpleStrategy', 'replication_factor': 1}")
+        self.session.execute(
+            "CREATE KEYSPACE test WITH replication = "
+            "{'class': 'SimpleStrategy', 'replication_factor': 1}"
+        )
         self.session.set_keyspace("test")
         self.session.execute(blocks(self.heading, "sql")[0])
 
@@ -447,7 +490,10 @@ class Cassandra(OneRequest):
         account, balance = change
         if balance is None:
             return "DELETE FROM accounts WHERE bank = %s AND id = %s;", [grant.name, account]
-        return "INSERT INTO accounts (bank, id, balance) VALUES (%s, %s, %s);", [grant.name, *change]
+        return "INSERT INTO accounts (bank, id, balance) VALUES (%s, %s, %s);", [
+            grant.name,
+            *change,
+        ]
 
     def fenced(self, grant, change):
         self.function(grant, *(self.statement(grant, change) if change else ()))
@@ -459,8 +505,10 @@ class Cassandra(OneRequest):
         from cassandra import ConsistencyLevel
         from cassandra.query import SimpleStatement
 
-        select = SimpleStatement("SELECT balance FROM accounts WHERE bank = %s AND id = %s",
-                                 consistency_level=ConsistencyLevel.SERIAL)
+        select = SimpleStatement(
+            "SELECT balance FROM accounts WHERE bank = %s AND id = %s",
+            consistency_level=ConsistencyLevel.SERIAL,
+        )
         row = self.session.execute(select, [grant.name, account]).one()
         return row and row.balance
 
@@ -490,9 +538,11 @@ class DynamoDB(OneRequest):
     def install(self):
         for table, key, kind in ("pawl_fence", "name", "S"), ("accounts", "id", "N"):
             self.dynamodb.create_table(
-                TableName=table, BillingMode="PAY_PER_REQUEST",
+                TableName=table,
+                BillingMode="PAY_PER_REQUEST",
                 KeySchema=[{"AttributeName": key, "KeyType": "HASH"}],
-                AttributeDefinitions=[{"AttributeName": key, "AttributeType": kind}])
+                AttributeDefinitions=[{"AttributeName": key, "AttributeType": kind}],
+            )
 
     @staticmethod
     def writes(change):
@@ -514,8 +564,9 @@ class DynamoDB(OneRequest):
 
     def read(self, grant, account):
         with self.turn:
-            reply = self.dynamodb.get_item(TableName="accounts", Key={"id": {"N": str(account)}},
-                                           ConsistentRead=True)
+            reply = self.dynamodb.get_item(
+                TableName="accounts", Key={"id": {"N": str(account)}}, ConsistentRead=True
+            )
         return int(reply["Item"]["balance"]["N"]) if "Item" in reply else None
 
 
@@ -540,7 +591,9 @@ class MongoDB(Store):
             if balance is None:
                 self.db.accounts.delete_one({"_id": account}, session=session)
             else:
-                self.db.accounts.replace_one({"_id": account}, {"balance": balance}, upsert=True, session=session)
+                self.db.accounts.replace_one(
+                    {"_id": account}, {"balance": balance}, upsert=True, session=session
+                )
 
         self.fenced(grant, *([work] if change else []))
 
@@ -556,8 +609,13 @@ class S3(Store):
     def connect(self):
         import boto3
 
-        self.s3 = boto3.client("s3", endpoint_url=f"http://127.0.0.1:{self.server.port}",
-                               region_name="us-east-1", aws_access_key_id="test", aws_secret_access_key="testtest")
+        self.s3 = boto3.client(
+            "s3",
+            endpoint_url=f"http://127.0.0.1:{self.server.port}",
+            region_name="us-east-1",
+            aws_access_key_id="test",
+            aws_secret_access_key="testtest",
+        )
         self.fenced = self.bind(self.s3)
 
     def install(self):
@@ -572,7 +630,9 @@ class S3(Store):
                 self.s3.put_object(Bucket="reports", Key=key, Body=str(balance))
             changes = {str(account): key}
 
-        self.s3.meta.events.register("before-call.s3.PutObject", lambda **_: pause() and None, "pause")
+        self.s3.meta.events.register(
+            "before-call.s3.PutObject", lambda **_: pause() and None, "pause"
+        )
         try:
             self.fenced(grant, changes)
         finally:

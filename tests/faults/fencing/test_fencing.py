@@ -1,4 +1,5 @@
 """Runs the code of docs/fencing.md on each store. See stores.py."""
+
 import concurrent.futures
 import contextlib
 import itertools
@@ -27,11 +28,26 @@ STATEMENTS = *MYSQL, stores.SQLite
 SQL = *STATEMENTS, stores.PostgreSQL
 PLAIN = stores.PlainPostgreSQL, stores.PlainMariaDB, stores.PlainMySQL, stores.PlainRedis
 REDIS = stores.Redis, stores.RedisCluster
-DOWNLOADED = (stores.MySQL, stores.PlainMySQL, stores.MongoDB, stores.Cassandra, stores.DynamoDB,
-              stores.S3)
+DOWNLOADED = (
+    stores.MySQL,
+    stores.PlainMySQL,
+    stores.MongoDB,
+    stores.Cassandra,
+    stores.DynamoDB,
+    stores.S3,
+)
 SLOW = stores.MariaDB, stores.PlainMariaDB, stores.RedisCluster, stores.Etcd, stores.Http
-ALL = (stores.Files, stores.SQLite, stores.PostgreSQL, stores.Serializable, stores.PlainPostgreSQL,
-       stores.Redis, stores.PlainRedis, *SLOW, *DOWNLOADED)
+ALL = (
+    stores.Files,
+    stores.SQLite,
+    stores.PostgreSQL,
+    stores.Serializable,
+    stores.PlainPostgreSQL,
+    stores.Redis,
+    stores.PlainRedis,
+    *SLOW,
+    *DOWNLOADED,
+)
 
 locks = pawl.Client("mem:fencing")
 numbers = itertools.count(100)
@@ -39,6 +55,7 @@ numbers = itertools.count(100)
 
 def on(*kinds, slow=False):
     """Run a test on these stores. The tests of one server share a worker, which starts it once."""
+
     def marks(kind):
         yield pytest.mark.xdist_group(f"fencing-{kind.start.__name__}")
         if kind in DOWNLOADED:
@@ -46,8 +63,11 @@ def on(*kinds, slow=False):
         elif slow or kind in SLOW:
             yield pytest.mark.slow
 
-    return pytest.mark.parametrize("clients", indirect=True, argvalues=[
-        pytest.param(kind, id=kind.__name__, marks=list(marks(kind))) for kind in kinds])
+    return pytest.mark.parametrize(
+        "clients",
+        indirect=True,
+        argvalues=[pytest.param(kind, id=kind.__name__, marks=list(marks(kind))) for kind in kinds],
+    )
 
 
 @pytest.fixture(scope="module")
@@ -255,7 +275,9 @@ def race(kind, naive):
     list(threads().map(racer, clients))
     accepted, refused = outcomes.count(True), outcomes.count(False)
     lost = accepted - clients[0].read(first, account)
-    print(f"# {kind.__name__}{', naive' * naive}: {accepted} accepted, {refused} refused, {lost} lost")
+    print(
+        f"# {kind.__name__}{', naive' * naive}: {accepted} accepted, {refused} refused, {lost} lost"
+    )
     return lost
 
 
@@ -330,14 +352,21 @@ def test_shares_its_fence_with_the_command(a, b):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind, address, test_address", [
-    (stores.SQLite, None, None),
-    (stores.Files, None, None),
-    (stores.PostgreSQL, "postgresql://localhost/app", "{0.url}"),
-    (stores.Redis, 'host="localhost"', 'host="127.0.0.1", port={0.port}'),
-    (stores.MariaDB, 'host="localhost", user="app", password="secret", database="app"',
-     'host="127.0.0.1", port={0.port}, user="pawl", password="secret", database="test"'),
-], ids=["SQLite", "Files", "PostgreSQL", "Redis", "MariaDB"])
+@pytest.mark.parametrize(
+    "kind, address, test_address",
+    [
+        (stores.SQLite, None, None),
+        (stores.Files, None, None),
+        (stores.PostgreSQL, "postgresql://localhost/app", "{0.url}"),
+        (stores.Redis, 'host="localhost"', 'host="127.0.0.1", port={0.port}'),
+        (
+            stores.MariaDB,
+            'host="localhost", user="app", password="secret", database="app"',
+            'host="127.0.0.1", port={0.port}, user="pawl", password="secret", database="test"',
+        ),
+    ],
+    ids=["SQLite", "Files", "PostgreSQL", "Redis", "MariaDB"],
+)
 def test_an_example_creates_what_it_needs(kind, address, test_address, directory):
     code = replace(blocks("Fence your data", "python")[0], '"file:"', f'"file:{directory}"')
     code += blocks(kind.heading, "python")[0]
@@ -499,7 +528,11 @@ def test_refuses_a_snapshot_from_before_the_seal(a, b, has_fence):
     assert accepts(a, old, (account, 2))
     pawl.seal(b.db, new)  # as on another connection of a pool
 
-    refusal = (a.db.OperationalError, "locked") if a.dialect == "sqlite" else (pawl.InvalidArgument, "before")
+    refusal = (
+        (a.db.OperationalError, "locked")
+        if a.dialect == "sqlite"
+        else (pawl.InvalidArgument, "before")
+    )
     with raises(*refusal):
         pawl.fence(late.db, new)
     late.db.rollback()
@@ -519,8 +552,24 @@ def test_runs_the_transactions_of_one_holder_concurrently(a, b):
 
 @on(*STATEMENTS)
 def test_keeps_odd_names_apart(a, b):
-    names = ["a", "A", "a ", "á", "a\u0301", "1", "01", "1.0", "'; --", "\\", "%s ? :x $1", "a\nb",
-             "🔒", "🔑", "x" * 511 + "a", "x" * 511 + "b"]
+    names = [
+        "a",
+        "A",
+        "a ",
+        "á",
+        "a\u0301",
+        "1",
+        "01",
+        "1.0",
+        "'; --",
+        "\\",
+        "%s ? :x $1",
+        "a\nb",
+        "🔒",
+        "🔑",
+        "x" * 511 + "a",
+        "x" * 511 + "b",
+    ]
     client = type(a)()
     if a.dialect != "sqlite":
         client.query("SET sql_mode = 'ANSI,NO_BACKSLASH_ESCAPES'")
@@ -571,7 +620,10 @@ def settings_of(store):
         return ["PRAGMA ignore_check_constraints = on"]
     modes = ["", "TRADITIONAL,ANSI,NO_UNSIGNED_SUBTRACTION"]
     if store.dialect == "mariadb":
-        modes += ["SIMULTANEOUS_ASSIGNMENT,EMPTY_STRING_IS_NULL", "', check_constraint_checks = 'off"]
+        modes += [
+            "SIMULTANEOUS_ASSIGNMENT,EMPTY_STRING_IS_NULL",
+            "', check_constraint_checks = 'off",
+        ]
     return [f"SET sql_mode = '{mode}'" for mode in modes]
 
 
@@ -580,7 +632,9 @@ def settings_of(store):
 def test_needs_no_constraint_or_setting(a, b):
     """The table has only columns and a key, as schema tools copy it."""
     name = "TEXT" if a.dialect == "sqlite" else "VARCHAR(191)"
-    with replaced_table(a, f"(name {name} PRIMARY KEY, token BIGINT, service TEXT, used_at BIGINT)"):
+    with replaced_table(
+        a, f"(name {name} PRIMARY KEY, token BIGINT, service TEXT, used_at BIGINT)"
+    ):
         for setting in settings_of(a):
             client = type(a)()
             client.query(setting)
@@ -595,25 +649,32 @@ def test_needs_no_constraint_or_setting(a, b):
 @on(*STATEMENTS)
 def test_refuses_a_table_of_the_wrong_shape(a, b):
     if a.dialect == "sqlite":
-        shapes = ["(name TEXT, token BIGINT, service TEXT, used_at BIGINT)",
-                  "(name TEXT PRIMARY KEY, token TEXT, service TEXT, used_at BIGINT)",
-                  "(name TEXT PRIMARY KEY, token REAL, service TEXT, used_at BIGINT)",
-                  "(name TEXT PRIMARY KEY, token BIGINT)"]
+        shapes = [
+            "(name TEXT, token BIGINT, service TEXT, used_at BIGINT)",
+            "(name TEXT PRIMARY KEY, token TEXT, service TEXT, used_at BIGINT)",
+            "(name TEXT PRIMARY KEY, token REAL, service TEXT, used_at BIGINT)",
+            "(name TEXT PRIMARY KEY, token BIGINT)",
+        ]
     else:
         rest = "service TEXT, used_at BIGINT"
-        shapes = [f"(name VARBINARY(512), token BIGINT, {rest})",
-                  f"(name VARBINARY(512), token BIGINT, {rest}, id SERIAL PRIMARY KEY)",
-                  f"(name VARBINARY(4) PRIMARY KEY, token BIGINT, {rest})",
-                  f"(name VARBINARY(4), token BIGINT, {rest})",
-                  f"(name VARBINARY(512) PRIMARY KEY, token INT, {rest})",
-                  f"(name VARBINARY(512) PRIMARY KEY, token FLOAT, {rest})",
-                  f"(name VARBINARY(512) PRIMARY KEY, token BIGINT, {rest}) ENGINE = MyISAM",
-                  "(name VARBINARY(512) PRIMARY KEY, token BIGINT, service TEXT)"]
+        shapes = [
+            f"(name VARBINARY(512), token BIGINT, {rest})",
+            f"(name VARBINARY(512), token BIGINT, {rest}, id SERIAL PRIMARY KEY)",
+            f"(name VARBINARY(4) PRIMARY KEY, token BIGINT, {rest})",
+            f"(name VARBINARY(4), token BIGINT, {rest})",
+            f"(name VARBINARY(512) PRIMARY KEY, token INT, {rest})",
+            f"(name VARBINARY(512) PRIMARY KEY, token FLOAT, {rest})",
+            f"(name VARBINARY(512) PRIMARY KEY, token BIGINT, {rest}) ENGINE = MyISAM",
+            "(name VARBINARY(512) PRIMARY KEY, token BIGINT, service TEXT)",
+        ]
 
     for shape, setting in itertools.product(shapes, settings_of(a)):
         client, grant = type(a)(), two_holders()[0]
         client.query(setting)
-        with replaced_table(a, shape), contextlib.suppress(pawl.Unsafe, pawl.InvalidArgument, a.db.Error):
+        with (
+            replaced_table(a, shape),
+            contextlib.suppress(pawl.Unsafe, pawl.InvalidArgument, a.db.Error),
+        ):
             # A first token is never stale, so the error can come with the second call.
             assert not (accepts(client, grant) and accepts(client, grant)), (shape, setting)
 
@@ -621,6 +682,7 @@ def test_refuses_a_table_of_the_wrong_shape(a, b):
 @on(*MYSQL, stores.PostgreSQL)
 def test_takes_few_requests(a, b):
     """The driver's own state replaces the probes."""
+
     class Counting(type(a.db.cursor())):
         def execute(self, statement):
             statements.append(statement)

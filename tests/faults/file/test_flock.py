@@ -15,8 +15,11 @@ def flock_succeeds(option):
 
 def start_flock(option):
     """The process prints a line once it has the lock, and keeps the lock until `stop`."""
-    process = subprocess.Popen(["flock", option, "n", "sh", "-c", "echo; exec cat"],
-                               stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+    process = subprocess.Popen(
+        ["flock", option, "n", "sh", "-c", "echo; exec cat"],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+    )
     defer(process.stdin.close)
     return process
 
@@ -77,6 +80,7 @@ def test_file_that_flock_created_keeps_its_inode_and_mode():
 # Guarantees: file-4
 def test_pawl_and_flock_never_overlap_under_contention():
     """mkdir fails if two holders overlap."""
+
     def with_flock():
         run("sh", "-ec", "for i in $(seq 60); do flock n sh -c 'mkdir in && rmdir in'; done")
 

@@ -20,9 +20,17 @@ def client(directory, monkeypatch):
 
 
 # Guarantees: file-1
-@pytest.mark.parametrize("change", [
-    "rm locks/n", "mv locks/n locks/old", "touch new && mv new locks/n", "rm -r locks",
-    "mv locks old && mkdir locks", "mv ../parent ../old"])
+@pytest.mark.parametrize(
+    "change",
+    [
+        "rm locks/n",
+        "mv locks/n locks/old",
+        "touch new && mv new locks/n",
+        "rm -r locks",
+        "mv locks old && mkdir locks",
+        "mv ../parent ../old",
+    ],
+)
 def test_every_interface_reports_a_missing_lock_file(client, change):
     lock = client.start().await_grant()
     run("sh", "-c", change)

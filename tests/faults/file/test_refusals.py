@@ -35,11 +35,18 @@ def succeeds_as_nobody(function):
     return Child(call).succeeds()
 
 
-@pytest.mark.parametrize("script, fragment", [
-    ("ln -s target n", "symbolic link"), ("ln -s nothing n", "symbolic link"),
-    ("mkfifo n", "not a regular file"), ("mkdir n", "is a directory"),
-    ("ln target n", "more than one link"), ("ln -s target .pawl.tokens", "the token counter"),
-    ("mkdir .pawl.tokens", "it is a directory")])
+@pytest.mark.parametrize(
+    "script, fragment",
+    [
+        ("ln -s target n", "symbolic link"),
+        ("ln -s nothing n", "symbolic link"),
+        ("mkfifo n", "not a regular file"),
+        ("mkdir n", "is a directory"),
+        ("ln target n", "more than one link"),
+        ("ln -s target .pawl.tokens", "the token counter"),
+        ("mkdir .pawl.tokens", "it is a directory"),
+    ],
+)
 def test_links_and_special_files_are_refused(script, fragment):
     run("sh", "-c", f"touch target; {script}")
     assert_refused(fragment)
@@ -140,9 +147,15 @@ def test_low_file_size_limit_is_refused():
     assert Child(limited).succeeds()
 
 
-@pytest.mark.parametrize("url, fragment", [
-    ("file://host/dir", "no host"), ("file://u@/x", "no host"), ("file:/x?nope=1", "nope"),
-    ("file:/x?ttl=1", "ttl")])
+@pytest.mark.parametrize(
+    "url, fragment",
+    [
+        ("file://host/dir", "no host"),
+        ("file://u@/x", "no host"),
+        ("file:/x?nope=1", "nope"),
+        ("file:/x?ttl=1", "ttl"),
+    ],
+)
 def test_url_with_a_host_or_parameters_is_invalid(url, fragment):
     with pytest.raises(Invalid, match=fragment):
         Client(url)

@@ -94,8 +94,21 @@ def test_critical_sections_do_not_overlap(server, url):
 def test_every_name_is_the_key_of_the_other_client_or_is_refused(server, url):
     for prefix in "", "lock:":
         client = Client(url + prefix)
-        for name in ["{user:1}:sync", "a{}b", "}{", "100%", "a%2Fb", "a%q:b", "a#2", "a/b", "a b",
-                     "a\tb\n", "*[a]?", "zażółć 😀", "x" * 512]:
+        for name in [
+            "{user:1}:sync",
+            "a{}b",
+            "}{",
+            "100%",
+            "a%2Fb",
+            "a%q:b",
+            "a#2",
+            "a/b",
+            "a b",
+            "a\tb\n",
+            "*[a]?",
+            "zażółć 😀",
+            "x" * 512,
+        ]:
             with server.client.lock(prefix + name, timeout=LONG_TTL):
                 assert client.is_busy(name)
 

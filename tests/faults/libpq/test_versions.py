@@ -20,8 +20,10 @@ def environment(version, directory):
     """The variables with which a program loads this version from conda-forge."""
     if version == "system":
         return {}
-    script = ('. tools/packages.sh; '
-              'prefix=$(conda_packages "libpq$0" "libpq=$0") && link_libpq "$prefix" "$1"')
+    script = (
+        ". tools/packages.sh; "
+        'prefix=$(conda_packages "libpq$0" "libpq=$0") && link_libpq "$prefix" "$1"'
+    )
     if subprocess.run(["bash", "-c", script, version, directory], cwd=SOURCE).returncode:
         pytest.skip(f"needs micromamba to install libpq {version}")
 
@@ -32,14 +34,26 @@ def environment(version, directory):
 
 @pytest.mark.parametrize("version", VERSIONS)
 def test_connect(request, environment):
-    run_tap(request.node, "bats", "--tap", request.path.with_name("connect.bats"), env=environment,
-            servers=["postgresql,fsync=on"])
+    run_tap(
+        request.node,
+        "bats",
+        "--tap",
+        request.path.with_name("connect.bats"),
+        env=environment,
+        servers=["postgresql,fsync=on"],
+    )
 
 
 @pytest.mark.parametrize("version", VERSIONS)
 def test_contract(request, environment):
-    run_tap(request.node, BUILD / "tests/c/contract/contract", "postgresql", MODULE,
-            env=environment, remote=ContractFixture())
+    run_tap(
+        request.node,
+        BUILD / "tests/c/contract/contract",
+        "postgresql",
+        MODULE,
+        env=environment,
+        remote=ContractFixture(),
+    )
 
 
 @pytest.mark.parametrize("version", ["system", *VERSIONS])
@@ -47,8 +61,21 @@ def test_unresponsive_host_is_skipped_after_the_connect_timeout(environment):
     server = PostgreSQL()
     proxy = Proxy(server)
     proxy.frozen = True
-    pawl("run", "-u", "postgresql://?token=off", "-w", "60s", "job", "true",
-         env=os.environ | environment | {
-             "PGHOST": "localhost,localhost", "PGPORT": f"{proxy.ports[0]},{server.port}",
-             "PGUSER": "postgres", "PGCONNECT_TIMEOUT": "2"})
+    pawl(
+        "run",
+        "-u",
+        "postgresql://?token=off",
+        "-w",
+        "60s",
+        "job",
+        "true",
+        env=os.environ
+        | environment
+        | {
+            "PGHOST": "localhost,localhost",
+            "PGPORT": f"{proxy.ports[0]},{server.port}",
+            "PGUSER": "postgres",
+            "PGCONNECT_TIMEOUT": "2",
+        },
+    )
     assert proxy.connections

@@ -28,18 +28,31 @@ def fails(status, message, url, **options):
 def test_tls_verifies_the_server_unless_the_url_says_otherwise(mysql):
     make_certificate("other")
     for user, requirement in ("secure", "SSL"), ("certified", "X509"):
-        mysql(f"CREATE USER {user} IDENTIFIED BY 'secret' REQUIRE {requirement};"
-              f"GRANT ALL ON test.* TO {user}")
+        mysql(
+            f"CREATE USER {user} IDENTIFIED BY 'secret' REQUIRE {requirement};"
+            f"GRANT ALL ON test.* TO {user}"
+        )
 
     url = mysql.url.replace("//pawl", "//secure")
-    for query in ["", "?ssl-mode=REQUIRED", "?ssl-ca=server.crt", "?sslaccept=accept_invalid_certs",
-                  "?sslcert=server.crt&sslaccept=strict",
-                  "?useSSL=true&requireSSL=true&verifyServerCertificate=false"]:
+    for query in [
+        "",
+        "?ssl-mode=REQUIRED",
+        "?ssl-ca=server.crt",
+        "?sslaccept=accept_invalid_certs",
+        "?sslcert=server.crt&sslaccept=strict",
+        "?useSSL=true&requireSSL=true&verifyServerCertificate=false",
+    ]:
         works(url + query)
     works(f"{url}?ssl=true", env=os.environ | {"SSL_CERT_FILE": "server.crt"})
 
-    for query in ["ssl=true", "useSSL=true", "sslaccept=strict", "ssl-ca=other.crt",
-                  'ssl={"rejectUnauthorized":true}', "sslMode=VERIFY_CA&ssl-ca=other.crt"]:
+    for query in [
+        "ssl=true",
+        "useSSL=true",
+        "sslaccept=strict",
+        "ssl-ca=other.crt",
+        'ssl={"rejectUnauthorized":true}',
+        "sslMode=VERIFY_CA&ssl-ca=other.crt",
+    ]:
         fails(125, "write ssl-ca=FILE", f"{url}?{query}")
     fails(125, "requires TLS", f"{url}?ssl-mode=disabled")
     fails(125, "cannot read missing.crt", f"{url}?ssl-ca=missing.crt")

@@ -49,8 +49,10 @@ class Database(Service):
         return self.url_at(self.ports, user)
 
     def _advisory_locks(self, value, condition):
-        return self(f"SELECT {value} FROM pg_locks "
-                    f"WHERE locktype = 'advisory' AND database = {self._oid} AND {condition}")
+        return self(
+            f"SELECT {value} FROM pg_locks "
+            f"WHERE locktype = 'advisory' AND database = {self._oid} AND {condition}"
+        )
 
     def holders(self):
         return self._advisory_locks("count(*)", "granted")
@@ -99,8 +101,10 @@ def connect_fails(url, error, fragment=""):
 
 def replace_builtin(db, signature, result, body):
     """Replace a function of pg_catalog with PL/pgSQL, which can call it as `original`."""
-    db(f"ALTER FUNCTION {signature} RENAME TO original; CREATE FUNCTION pg_catalog.{signature} "
-       f"RETURNS {result} LANGUAGE plpgsql AS $$BEGIN {body}; END$$")
+    db(
+        f"ALTER FUNCTION {signature} RENAME TO original; CREATE FUNCTION pg_catalog.{signature} "
+        f"RETURNS {result} LANGUAGE plpgsql AS $$BEGIN {body}; END$$"
+    )
 
 
 def drop_incoming_packets(fd):
@@ -131,9 +135,11 @@ class Writer:
 
     @classmethod
     def with_table(cls, db):
-        db("GRANT ALL ON SCHEMA public TO PUBLIC; CREATE TABLE a (id int PRIMARY KEY, v int);"
-           "INSERT INTO a VALUES (1, 0), (2, 0); SELECT pawl.protect('a', 'l');"
-           "GRANT SELECT, INSERT, UPDATE, DELETE, TRUNCATE ON a TO app")
+        db(
+            "GRANT ALL ON SCHEMA public TO PUBLIC; CREATE TABLE a (id int PRIMARY KEY, v int);"
+            "INSERT INTO a VALUES (1, 0), (2, 0); SELECT pawl.protect('a', 'l');"
+            "GRANT SELECT, INSERT, UPDATE, DELETE, TRUNCATE ON a TO app"
+        )
         return cls(db)
 
     def __call__(self, sql):

@@ -32,7 +32,9 @@ def test_doctor_detects_unenforced_locks(bare):
     url = f"{bare.url}?token=off"
     next_token(url)
     replace_builtin(bare, "pg_try_advisory_lock(bigint)", "boolean", "RETURN true")
-    assert any("does not enforce advisory locks" in each.observed for each in Client(url).findings())
+    assert any(
+        "does not enforce advisory locks" in each.observed for each in Client(url).findings()
+    )
 
 
 def test_release_reports_a_loss_if_unlock_returns_false(bare):
@@ -56,8 +58,10 @@ def test_password_comes_from_the_url_or_a_password_file(db, directory, monkeypat
 
 
 def test_service_file_supplies_connection_options(db, directory, monkeypatch):
-    write_private(directory / "services",
-                  f"[mine]\nhost=127.0.0.1\nport={db.ports[0]}\nuser=postgres\ndbname={db.name}")
+    write_private(
+        directory / "services",
+        f"[mine]\nhost=127.0.0.1\nport={db.ports[0]}\nuser=postgres\ndbname={db.name}",
+    )
     monkeypatch.setenv("PGSERVICEFILE", f"{directory}/services")
     next_token("postgresql:service=mine")
 
@@ -67,8 +71,9 @@ def test_service_file_supplies_connection_options(db, directory, monkeypatch):
         Client("postgresql:///?service=other")
 
 
-@pytest.mark.parametrize("query, prefix", [("passfile=file", "*:*:*:*:"),
-                                           ("service=app", "[app]\npassword=")])
+@pytest.mark.parametrize(
+    "query, prefix", [("passfile=file", "*:*:*:*:"), ("service=app", "[app]\npassword=")]
+)
 def test_files_are_read_for_each_connection(db, directory, monkeypatch, query, prefix):
     def set_password(password):
         db(f"ALTER ROLE locked PASSWORD '{password}'")
@@ -134,11 +139,14 @@ def test_unresponsive_hosts_do_not_hide_a_healthy_one(db):
 def test_defaults_of_the_role_or_database_do_not_affect_locks(db, target):
     """These would end a lock early, or change the meaning of pawl's statements."""
     for setting in [
-        "statement_timeout = '300ms'", "lock_timeout = '300ms'",
+        "statement_timeout = '300ms'",
+        "lock_timeout = '300ms'",
         "idle_session_timeout = '1s'",  # longer, because it applies until pawl overrides it
         "idle_in_transaction_session_timeout = '300ms'",
-        "default_transaction_isolation = serializable", "search_path = nowhere",
-        "synchronous_commit = off", "client_min_messages = debug1",
+        "default_transaction_isolation = serializable",
+        "search_path = nowhere",
+        "synchronous_commit = off",
+        "client_min_messages = debug1",
     ]:
         db(f"ALTER {target} {db.name} SET {setting}")
 
@@ -159,8 +167,10 @@ def test_tokens_are_flushed_without_wal_functions(bare):
     replace_builtin(bare, "pg_current_wal_lsn()", "pg_lsn", "RAISE SQLSTATE '55000'")
     assert next_token(url) > last
 
-    bare("ALTER FUNCTION pg_current_wal_flush_lsn RENAME TO flushed;"
-         "REVOKE EXECUTE ON FUNCTION pg_control_system FROM PUBLIC")
+    bare(
+        "ALTER FUNCTION pg_current_wal_flush_lsn RENAME TO flushed;"
+        "REVOKE EXECUTE ON FUNCTION pg_control_system FROM PUBLIC"
+    )
     with raises(Error, "pawl init URL again, or add ?token=off"):
         next_token(url)
 

@@ -6,8 +6,15 @@ from pathlib import Path
 
 import psycopg
 import pytest
-from faults.postgresql.common import (ISSUE_100_TOKENS, LAST_TOKEN, OWN_LOCKS, QUIET, Database,
-                                      connect_fails, next_token)
+from faults.postgresql.common import (
+    ISSUE_100_TOKENS,
+    LAST_TOKEN,
+    OWN_LOCKS,
+    QUIET,
+    Database,
+    connect_fails,
+    next_token,
+)
 from harness.libpawl import Client, Lost, Unreachable
 from harness.process import run
 from harness.servers import PostgreSQL
@@ -42,6 +49,7 @@ def plain_nextval(url):
 # Guarantees: pg-10
 def test_tokens_increase_after_a_backend_crash(primary):
     """The server keeps its identity and does not reseed, so only the flush prevents a duplicate."""
+
     def token_increases(issue):
         identity = primary("SELECT pawl.identity()")
         issued, connection = token_from_unflushed_wal(primary, issue)
@@ -63,6 +71,7 @@ def test_tokens_increase_after_a_backend_crash(primary):
 @pytest.mark.slow
 def test_tokens_increase_after_an_immediate_shutdown(primary):
     """This also loses unflushed WAL, but the restart reseeds the counter."""
+
     def token_is_durable(issue):
         issued, _ = token_from_unflushed_wal(primary, issue)
         primary.restart()
@@ -77,6 +86,7 @@ def test_tokens_increase_after_an_immediate_shutdown(primary):
 # Guarantees: pg-11
 def test_tokens_increase_after_restoring_a_dump(db):
     """The server keeps running. The dump first replaces the schema, and then the whole database."""
+
     def restore(target):
         run(db.server.program("psql"), "-Xq", "-v", "ON_ERROR_STOP=1", target.url, "-f", "dump")
         assert target(LAST_TOKEN) < last
@@ -99,14 +109,21 @@ def test_failover_loses_locks_but_increases_tokens(primary):
     primary("SELECT pawl.next_token(), pawl.seal('n', 7)")
     first, second = standbys = [PostgreSQL(primary=primary) for _ in range(2)]
     connect_fails(first.url, Unreachable, "standby")
-    for call in ["lock('n')", "try_lock_shared('n')", "next_token()", "fence('n', 7)",
-                 "seal('n', 7)"]:
+    for call in [
+        "lock('n')",
+        "try_lock_shared('n')",
+        "next_token()",
+        "fence('n', 7)",
+        "seal('n', 7)",
+    ]:
         first.connect().fails(f"BEGIN; SELECT pawl.{call}", "25006")
     for standby in standbys:
         standby.stop_replication()
 
-    client = Client(f"postgresql://postgres@127.0.0.1:{primary.port},127.0.0.1:{first.port}"
-                    "/postgres?target_session_attrs=read-write")
+    client = Client(
+        f"postgresql://postgres@127.0.0.1:{primary.port},127.0.0.1:{first.port}"
+        "/postgres?target_session_attrs=read-write"
+    )
     old = client.acquire("held")
     last = primary(ISSUE_100_TOKENS)
     assert first(LAST_TOKEN) < last
@@ -183,7 +200,10 @@ def test_reseeding_is_refused_if_clocks_are_a_day_apart(primary):
     connection = primary.connect()
     before = connection(LAST_TOKEN)
     for sign in "-+":
-        connection.fails(f"SELECT pawl.admit(pawl.clock_us() {sign} 86500000000)", "PW006",
-                         "more than a day apart")
+        connection.fails(
+            f"SELECT pawl.admit(pawl.clock_us() {sign} 86500000000)",
+            "PW006",
+            "more than a day apart",
+        )
     assert connection(LAST_TOKEN) == before
     assert connection(f"SELECT pawl.admit(pawl.clock_us() - 80000000000); {LAST_TOKEN}") > before

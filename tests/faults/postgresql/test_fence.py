@@ -24,17 +24,20 @@ def reset(lock, token):
 def test_each_refusal_has_its_own_error(db, writer):
     # A token without a service must not make the fence forget the server.
     db("SELECT pawl.seal('l', 1, 'file'), pawl.seal('l', 2, 'redis'), pawl.seal('l', 8)")
-    for function, (arguments, sqlstate, fragment, code) in itertools.product(["fence", "seal"], [
-        ("'l', 7", "PW001", "stale token 7 for lock 'l'; current is 8", STALE),
-        ("'l', 9, 'file'", "PW002", "local token 9", WRONG_LOCK),
-        ("'l', 7, 'mem'", "PW002", "local token 7", WRONG_LOCK),
-        ("'l', 0", "PW004", "bad token 0", BAD_TOKEN),
-        ("'l', NULL", "PW004", "bad token NULL", BAD_TOKEN),
-        (f"'l', {2**53}", "PW004", "bad token", BAD_TOKEN),
-        ("'new', pawl.clock_us() + 90000000000", "PW004", "a day ahead", BAD_TOKEN),
-        ("NULL, 9", "22023", "1 to 512 bytes", 0),
-        ("repeat('x', 513), 9", "22023", "1 to 512 bytes", 0),
-    ]):
+    for function, (arguments, sqlstate, fragment, code) in itertools.product(
+        ["fence", "seal"],
+        [
+            ("'l', 7", "PW001", "stale token 7 for lock 'l'; current is 8", STALE),
+            ("'l', 9, 'file'", "PW002", "local token 9", WRONG_LOCK),
+            ("'l', 7, 'mem'", "PW002", "local token 7", WRONG_LOCK),
+            ("'l', 0", "PW004", "bad token 0", BAD_TOKEN),
+            ("'l', NULL", "PW004", "bad token NULL", BAD_TOKEN),
+            (f"'l', {2**53}", "PW004", "bad token", BAD_TOKEN),
+            ("'new', pawl.clock_us() + 90000000000", "PW004", "a day ahead", BAD_TOKEN),
+            ("NULL, 9", "22023", "1 to 512 bytes", 0),
+            ("repeat('x', 513), 9", "22023", "1 to 512 bytes", 0),
+        ],
+    ):
         message = writer.refused(f"SELECT pawl.{function}({arguments})", sqlstate, fragment)
         assert library.pawl_fence_classify(message.encode(), None) == code, message
     assert db(FENCES) == "l8"
@@ -45,8 +48,9 @@ def test_advice_fits_into_an_error_after_long_names(db, writer):
     for name in "n" * 512, "🔒" * 128:
         db(f"SELECT pawl.seal('{name}', {token}, 'kubernetes')")
         db("UPDATE pawl.fences SET writer = repeat('w', 100), raised_at = '2000-01-01'")
-        message = writer.refused(f"SELECT pawl.seal('{name}', {token} - 1, 'redis')", "PW001",
-                                 "after a failover")
+        message = writer.refused(
+            f"SELECT pawl.seal('{name}', {token} - 1, 'redis')", "PW001", "after a failover"
+        )
         assert f"pawl token advance URL --to {token}".encode() in message.encode()[:511]
 
 
@@ -257,8 +261,9 @@ def race(connection, level):
         try:
             connection(f"{begin}; SELECT pawl.seal('l', {token}, NULL, true); COMMIT")
             for _ in range(3):
-                count = connection(f"{begin}; SELECT pawl.fence('l', {token});"
-                                   "SELECT count(*) FROM log")
+                count = connection(
+                    f"{begin}; SELECT pawl.fence('l', {token});SELECT count(*) FROM log"
+                )
                 connection(f"INSERT INTO log VALUES ({count + 1}, {token}); COMMIT")
                 accepted += 1
         except psycopg.Error as error:
@@ -275,8 +280,10 @@ def test_racing_holders_lose_no_update(db, pooled):
     racers = [db.connect(port=port) for _ in range(4)]
     db("CREATE SEQUENCE tokens")
     for level in LEVELS:
-        db("DROP TABLE IF EXISTS log; CREATE TABLE log (n int, token int);"
-           "SELECT pawl.protect('log', 'l')")
+        db(
+            "DROP TABLE IF EXISTS log; CREATE TABLE log (n int, token int);"
+            "SELECT pawl.protect('log', 'l')"
+        )
         with ThreadPoolExecutor(4) as pool:
             accepted = sum(pool.map(race, racers, 4 * [level]))
         assert db("SELECT count(DISTINCT n) FROM log") == accepted > 0
@@ -342,8 +349,10 @@ def test_transaction_lock_is_busy_while_a_fenced_transaction_is_open(db, writer)
 # Guarantees: fence-11
 def test_transaction_locks_add_no_rows_and_no_access(db, writer):
     db("SELECT pawl.seal('m', 7); SELECT pawl.lock('job:' || n) FROM generate_series(1, 100) n")
-    writer("SET SESSION AUTHORIZATION app; SELECT pawl.lock('l'), pawl.lock_shared('m');"
-           "SELECT pawl.require_fence('l')")
+    writer(
+        "SET SESSION AUTHORIZATION app; SELECT pawl.lock('l'), pawl.lock_shared('m');"
+        "SELECT pawl.require_fence('l')"
+    )
     writer.refused("SELECT pawl.lock('l'); UPDATE a SET v = 1", "PW003", "grant_fence('app')")
     for function in "lock", "try_lock":
         writer.refused(f"SELECT pawl.{function}('m')", "42501", "pawl: fence denied to role app")
@@ -353,8 +362,12 @@ def test_transaction_locks_add_no_rows_and_no_access(db, writer):
 # Guarantees: fence-9
 def test_every_fenced_write_commits_synchronously(db, writer):
     writer("SET synchronous_commit = off")
-    for sql in ["seal('l', 8)", "fence('l', 8); UPDATE a SET v = 1", "seal('l', 9)",
-                "lock('l'); UPDATE a SET v = 2"]:
+    for sql in [
+        "seal('l', 8)",
+        "fence('l', 8); UPDATE a SET v = 1",
+        "seal('l', 9)",
+        "lock('l'); UPDATE a SET v = 2",
+    ]:
         position = writer(f"BEGIN; SELECT pawl.{sql}; SELECT pg_current_wal_insert_lsn()")
         writer("COMMIT")
         assert db(f"SELECT pg_current_wal_flush_lsn() > '{position}'"), sql

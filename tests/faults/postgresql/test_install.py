@@ -89,9 +89,13 @@ def test_lock_users_cannot_alter_the_counter_or_schema(bare):
     use_locks(url)
 
     for sql in [
-        "SELECT pawl.advance()", "SELECT setval('pawl.token', 1)",
-        "SELECT setval('pawl.server', 0)", "ALTER SEQUENCE pawl.token RESTART",
-        "UPDATE pawl.meta SET layout = 1", "DROP SCHEMA pawl CASCADE", "CREATE TABLE pawl.mine ()",
+        "SELECT pawl.advance()",
+        "SELECT setval('pawl.token', 1)",
+        "SELECT setval('pawl.server', 0)",
+        "ALTER SEQUENCE pawl.token RESTART",
+        "UPDATE pawl.meta SET layout = 1",
+        "DROP SCHEMA pawl CASCADE",
+        "CREATE TABLE pawl.mine ()",
         "CREATE OR REPLACE FUNCTION pawl.clock_us() RETURNS int8 LANGUAGE sql AS 'SELECT 1::int8'",
     ]:
         app.fails(sql, "42501")
@@ -175,9 +179,11 @@ def test_search_path_attacks_run_no_code_as_the_owner(db):
         "SELECT pawl.seal('l', 8); COMMIT;"
         f"BEGIN; SELECT pawl.fence('l', 8); {insert}; UPDATE public.kept SET n = 2; COMMIT",
     ]
-    db("CREATE SEQUENCE sprung; CREATE TABLE kept (id int PRIMARY KEY, n int);"
-       "SELECT pawl.protect('kept', 'l'); GRANT ALL ON kept TO app;"
-       "CREATE SCHEMA evil AUTHORIZATION app")
+    db(
+        "CREATE SEQUENCE sprung; CREATE TABLE kept (id int PRIMARY KEY, n int);"
+        "SELECT pawl.protect('kept', 'l'); GRANT ALL ON kept TO app;"
+        "CREATE SCHEMA evil AUTHORIZATION app"
+    )
     db.grant_fences("app")
     db.connect(user="app")(shadow_builtins("evil"))
 
@@ -196,13 +202,18 @@ def test_search_path_attacks_run_no_code_as_the_owner(db):
 def test_functions_do_not_depend_on_the_search_path(db, writer):
     """A callable function sets search_path with pg_temp last, or qualifies every name."""
     names = "SELECT string_agg(proname, ' ' ORDER BY proname) FROM pg_proc p"
-    assert not db(f"{names} WHERE pronamespace = 'pawl'::regnamespace "
-                  "AND 'search_path=pg_catalog, pg_temp' <> ALL (proconfig)")
+    assert not db(
+        f"{names} WHERE pronamespace = 'pawl'::regnamespace "
+        "AND 'search_path=pg_catalog, pg_temp' <> ALL (proconfig)"
+    )
     assert not db(f"{names} WHERE prosecdef AND proconfig IS NULL")
 
     # A function of the owner may rely on the search path of the function that calls it.
-    assert db(f"{names} JOIN pawl.objects() o ON o.id = p.oid "
-              "WHERE proconfig IS NULL AND o.level <> 'owner'") == (
+    assert db(
+        f"{names} JOIN pawl.objects() o ON o.id = p.oid "
+        "WHERE proconfig IS NULL AND o.level <> 'owner'"
+    ) == (
         "clock_us fence fence_key fence_own_lock fence_tag is_fenced_once limit_idle_time lock "
         "lock_shared may_fence next_token require_commit require_fence take try_lock "
-        "try_lock_shared try_xact_lock xact_lock")
+        "try_lock_shared try_xact_lock xact_lock"
+    )

@@ -57,8 +57,11 @@ def test_label_is_listed_whole_or_refused(db):
 def test_listed_keys_can_be_inspected_and_broken(db):
     """A key is listed with the prefix "key:", unless the key mode uses it as the lock's name."""
     db.connect()("SELECT pg_advisory_lock(7), pg_advisory_lock(-5, 9)")
-    for query, expected in [("?key=int8", ["key:-5/9", "7"]), ("?key=int4x2", ["key:7", "-5/9"]),
-                            ("", ["key:-5/9", "key:7"])]:
+    for query, expected in [
+        ("?key=int8", ["key:-5/9", "7"]),
+        ("?key=int4x2", ["key:7", "-5/9"]),
+        ("", ["key:-5/9", "key:7"]),
+    ]:
         client = Client(db.url + query)
         assert names(client, None) == expected
         assert [names(client, name) for name in expected] == [[name] for name in expected]
@@ -98,7 +101,8 @@ def test_break_frees_the_lock_or_names_the_remaining_holder(db):
         operator.break_lock(wait=5)
     with raises(Busy, "a prepared transaction"):
         operator.acquire(wait=0)
-    db.connect().fails("BEGIN; SELECT pawl.lock('n', '1ms')", "55P03",
-                       "Held by the prepared transaction 'it''s'.")
+    db.connect().fails(
+        "BEGIN; SELECT pawl.lock('n', '1ms')", "55P03", "Held by the prepared transaction 'it''s'."
+    )
     db("ROLLBACK PREPARED 'it''s'")
     assert not operator.is_busy()

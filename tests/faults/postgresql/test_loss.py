@@ -33,6 +33,7 @@ def paused_child(function):
 # Guarantees: pg-6
 def test_holder_detects_a_partition_before_the_lock_is_freed(db):
     """Both ends stop receiving packets, and neither gets a FIN or RST."""
+
     def loss_comes_first():
         lock, successor = Client(db.url, ttl=3).acquire(), Client(db.url).start()
         with Stopwatch() as watch:
@@ -132,6 +133,7 @@ def test_killing_the_holder_frees_the_lock(db):
 
 def test_unread_grant_of_a_terminated_session_is_discarded(db):
     """A paused waiter is granted the lock and loses it. It must not trust the old reply later."""
+
     def wait():
         lock = Client(db.url).acquire()
         lock.verify()
@@ -186,6 +188,7 @@ def test_dropped_traffic_is_detected_within_the_ttl(db):
 
 def test_holder_at_the_descriptor_limit_frees_no_lock_early(db):
     """After giving up on a connection, the client must leave its session open until the release."""
+
     def hold():
         lock = Client(proxy.url, ttl=3).acquire()
         assert lock.lost_fd >= 0

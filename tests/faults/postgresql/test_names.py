@@ -7,11 +7,15 @@ from harness.process import scope
 
 # A key mode, a name, and the equivalent arguments of pg_advisory_lock.
 KEYS = [
-    *(("hashtextextended", name, f"hashtextextended('{name}', 0)")
-      for name in ["payment:order_123", "zażółć 😀", "{a} 100% #2/b", "key:7"]),
-    *(("hashtext", name, f"hashtext('{name}')")
-      for name in ["payment:order_123", "{a} 100% #2/é", "42", "x"]),
-    *(("int8", name, f"'{name}'::bigint") for name in ["8472948291048", str(-2**63), "0"]),
+    *(
+        ("hashtextextended", name, f"hashtextextended('{name}', 0)")
+        for name in ["payment:order_123", "zażółć 😀", "{a} 100% #2/b", "key:7"]
+    ),
+    *(
+        ("hashtext", name, f"hashtext('{name}')")
+        for name in ["payment:order_123", "{a} 100% #2/é", "42", "x"]
+    ),
+    *(("int8", name, f"'{name}'::bigint") for name in ["8472948291048", str(-(2**63)), "0"]),
     ("int4x2", "1001/45892", "1001, 45892"),
     ("int4x2", "-2147483648/2147483647", "-2147483648, 2147483647"),
     ("int4x2", "orders/order_123", "hashtext('orders'), hashtext('order_123')"),
@@ -83,8 +87,10 @@ def test_names_with_the_same_key_exclude_each_other(db, mode, query):
 
 
 def test_malformed_numeric_names_are_rejected(db):
-    for mode, names in [("int8", ["12a", "007", "+5", "-0", " 5", str(2**63)]),
-                        ("int4x2", ["1001", "/1", "1/", "01/1", "1/+1", f"{2**31}/1"])]:
+    for mode, names in [
+        ("int8", ["12a", "007", "+5", "-0", " 5", str(2**63)]),
+        ("int4x2", ["1001", "/1", "1/", "01/1", "1/+1", f"{2**31}/1"]),
+    ]:
         for name in names:
             with scope(), pytest.raises(Invalid):
                 Client(f"{db.url}?key={mode}").acquire(name, 0)
@@ -93,10 +99,12 @@ def test_malformed_numeric_names_are_rejected(db):
 
 def test_keys_ignore_collation_and_search_path(db):
     Client(db.url).acquire("Name")
-    db("CREATE COLLATION ci (provider = icu, locale = 'und-u-ks-level2', deterministic = false);"
-       "CREATE TABLE job (name text COLLATE ci); INSERT INTO job VALUES ('Name');"
-       "CREATE SCHEMA trap; CREATE FUNCTION trap.hashtextextended(text, bigint) RETURNS bigint "
-       "LANGUAGE sql AS 'SELECT 7::bigint'; SET search_path = trap, public, pg_catalog")
+    db(
+        "CREATE COLLATION ci (provider = icu, locale = 'und-u-ks-level2', deterministic = false);"
+        "CREATE TABLE job (name text COLLATE ci); INSERT INTO job VALUES ('Name');"
+        "CREATE SCHEMA trap; CREATE FUNCTION trap.hashtextextended(text, bigint) RETURNS bigint "
+        "LANGUAGE sql AS 'SELECT 7::bigint'; SET search_path = trap, public, pg_catalog"
+    )
     assert db("SELECT count(*) FROM job WHERE name = 'nAME'") == 1
 
     assert not db("BEGIN; SELECT pawl.try_lock(name) FROM job")
@@ -105,9 +113,14 @@ def test_keys_ignore_collation_and_search_path(db):
 
 
 # Guarantees: pg-1
-@pytest.mark.parametrize("encoding, name, fnv1a63", [
-    ("LATIN1", "é", 775207407765167617), ("SQL_ASCII", "é", 775207407765167617),
-    ("EUC_JP", "錠", 9094534681461733768)])
+@pytest.mark.parametrize(
+    "encoding, name, fnv1a63",
+    [
+        ("LATIN1", "é", 775207407765167617),
+        ("SQL_ASCII", "é", 775207407765167617),
+        ("EUC_JP", "錠", 9094534681461733768),
+    ],
+)
 def test_keys_match_in_databases_with_other_encodings(server, encoding, name, fnv1a63):
     """The server converts the name, except with SQL_ASCII."""
     db = Database(server, f"ENCODING '{encoding}' LOCALE 'C' TEMPLATE template0").init()
@@ -136,9 +149,15 @@ def test_client_settings_do_not_override_the_url_or_change_keys(db, monkeypatch)
 
     with monkeypatch.context() as patch:
         for name, value in {
-            "PGHOST": "/nowhere", "PGPORT": "1", "PGDATABASE": "nowhere", "PGUSER": "unknown",
-            "PGOPTIONS": "-c search_path=nowhere", "PGAPPNAME": "other",
-            "PGCLIENTENCODING": "LATIN1", "PGDATESTYLE": "German", "PGTZ": "Asia/Kathmandu",
+            "PGHOST": "/nowhere",
+            "PGPORT": "1",
+            "PGDATABASE": "nowhere",
+            "PGUSER": "unknown",
+            "PGOPTIONS": "-c search_path=nowhere",
+            "PGAPPNAME": "other",
+            "PGCLIENTENCODING": "LATIN1",
+            "PGDATESTYLE": "German",
+            "PGTZ": "Asia/Kathmandu",
         }.items():
             patch.setenv(name, value)
         client = Client(db.url)

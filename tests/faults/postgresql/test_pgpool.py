@@ -21,23 +21,42 @@ class Pgpool(Server):
 
     def __init__(self, primary):
         super().__init__()
-        self.command = [find_program("pgpool"), "-n", "-f", self.directory / "pgpool.conf",
-                        "-F", self.directory / "pcp.conf"]
+        self.command = [
+            find_program("pgpool"),
+            "-n",
+            "-f",
+            self.directory / "pgpool.conf",
+            "-F",
+            self.directory / "pcp.conf",
+        ]
         settings = {
-            "backend_clustering_mode": "streaming_replication", "sr_check_user": "postgres",
-            "listen_addresses": "127.0.0.1", "port": self.port, "pcp_listen_addresses": "",
-            "socket_dir": self.directory, "pcp_socket_dir": self.directory,
-            "logdir": self.directory, "pid_file_name": self.directory / "pid",
-            "num_init_children": 12, "load_balance_mode": "on",
-            "statement_level_load_balance": "on", "disable_load_balance_on_write": "off",
+            "backend_clustering_mode": "streaming_replication",
+            "sr_check_user": "postgres",
+            "listen_addresses": "127.0.0.1",
+            "port": self.port,
+            "pcp_listen_addresses": "",
+            "socket_dir": self.directory,
+            "pcp_socket_dir": self.directory,
+            "logdir": self.directory,
+            "pid_file_name": self.directory / "pid",
+            "num_init_children": 12,
+            "load_balance_mode": "on",
+            "statement_level_load_balance": "on",
+            "disable_load_balance_on_write": "off",
             "write_function_list": "nextval,setval,.*pg_backend_pid",
         }
         for i, server in enumerate([primary, PostgreSQL(primary=primary)]):
-            settings |= {f"backend_hostname{i}": "127.0.0.1", f"backend_port{i}": server.port,
-                         f"backend_weight{i}": i}
+            settings |= {
+                f"backend_hostname{i}": "127.0.0.1",
+                f"backend_port{i}": server.port,
+                f"backend_weight{i}": i,
+            }
         (self.directory / "pgpool.conf").write_text(
-            "".join(f"{name} = {value!r}\n" if isinstance(value, int) else f"{name} = '{value}'\n"
-                    for name, value in settings.items()))
+            "".join(
+                f"{name} = {value!r}\n" if isinstance(value, int) else f"{name} = '{value}'\n"
+                for name, value in settings.items()
+            )
+        )
         (self.directory / "pcp.conf").touch()
         self.start()
 
@@ -62,8 +81,9 @@ def test_locks_work_through_a_load_balancer(lock):
         if "token=off" not in query:
             pawl("run", "-u", url, "--once-per", "24h", f"once-{query}", "true")
 
-    waiter = background(PAWL, "run", "-u", f"{pool.url}?pooler=session&token=off",
-                        "n", "test", "-e", "released")
+    waiter = background(
+        PAWL, "run", "-u", f"{pool.url}?pooler=session&token=off", "n", "test", "-e", "released"
+    )
     wait_until(lambda: any(not entry.held for entry in lock.client.inspect()))
     open("released", "w").close()
     lock.release()

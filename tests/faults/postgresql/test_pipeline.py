@@ -101,9 +101,12 @@ def test_cancelled_reader_does_not_cost_another_reader_its_lock(db):
 
 def test_cancelled_unlocks_of_readers_leave_no_lock(bare):
     bare("CREATE SEQUENCE calls")
-    replace_builtin(bare, "pg_advisory_unlock_shared(key bigint)", "boolean",
-                    "IF nextval('public.calls') <= 2 THEN RAISE query_canceled; END IF;"
-                    "RETURN original(key)")
+    replace_builtin(
+        bare,
+        "pg_advisory_unlock_shared(key bigint)",
+        "boolean",
+        "IF nextval('public.calls') <= 2 THEN RAISE query_canceled; END IF;RETURN original(key)",
+    )
     client = Client(f"{bare.url}?token=off")
     for lock in [client.acquire(shared=True) for _ in range(3)]:
         assert bare.holders() > 0

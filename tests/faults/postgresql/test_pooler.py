@@ -45,8 +45,12 @@ def test_only_a_declared_pooler_is_accepted(db, mode):
 # Guarantees: pg-24
 def test_pooled_and_direct_holders_exclude_each_other(db):
     url = pooled_url(db)
-    for query, name in [("key=hashtext", "it's $1 \\'; COMMIT; -- é"), ("key=int4x2", "orders/-7"),
-                        ("key=int8", str(-2**63)), ("token=off", "tokenless")]:
+    for query, name in [
+        ("key=hashtext", "it's $1 \\'; COMMIT; -- é"),
+        ("key=int4x2", "orders/-7"),
+        ("key=int8", str(-(2**63))),
+        ("token=off", "tokenless"),
+    ]:
         pooled, direct = Client(f"{url}&{query}"), Client(f"{db.url}?{query}")
         first = pooled.acquire(name)
         assert direct.is_busy(name)
@@ -66,9 +70,14 @@ def test_pooled_lock_has_no_snapshot_or_transaction_id(db):
         lock = client.acquire()
         if i % 3 == 0:
             lock.verify()
-        assert db("SELECT count(*) FROM pg_stat_activity WHERE application_name LIKE 'pawl %' "
-                  "AND xact_start IS NOT NULL "
-                  "AND backend_xid IS NULL AND backend_xmin IS NULL") == 1
+        assert (
+            db(
+                "SELECT count(*) FROM pg_stat_activity WHERE application_name LIKE 'pawl %' "
+                "AND xact_start IS NOT NULL "
+                "AND backend_xid IS NULL AND backend_xmin IS NULL"
+            )
+            == 1
+        )
         lock.release()
 
     lock = client.acquire()
@@ -140,9 +149,20 @@ SESSION_STATE = """SELECT concat_ws(' | ', current_user, current_setting('applic
 
 # A command, its exit status if the URL declares the right pool mode, and its status otherwise.
 COMMANDS = [
-    *((command, 0, 119) for command in [
-        "init", "run job true", "run --seal {url} job true", "run --once-per 1h {unique} true",
-        "hold job", "who busy", "ls", "token show", "token advance"]),
+    *(
+        (command, 0, 119)
+        for command in [
+            "init",
+            "run job true",
+            "run --seal {url} job true",
+            "run --once-per 1h {unique} true",
+            "hold job",
+            "who busy",
+            "ls",
+            "token show",
+            "token advance",
+        ]
+    ),
     ("run -w 0.1 busy true", None, None),
     ("run -u {direct} --seal {url} job true", 0, 0),
     ("fence show {url} job", 0, 0),
@@ -166,14 +186,17 @@ def test_connections_of_the_pool_are_unchanged(db, mode, monkeypatch):
                 client.commit()
         return found
 
-    db(f"ALTER DATABASE {db.name} SET statement_timeout = '70s';"
-       f"ALTER DATABASE {db.name} SET default_transaction_isolation = serializable;"
-       "SELECT pg_advisory_lock_shared(hashtextextended('busy', 0))")
+    db(
+        f"ALTER DATABASE {db.name} SET statement_timeout = '70s';"
+        f"ALTER DATABASE {db.name} SET default_transaction_isolation = serializable;"
+        "SELECT pg_advisory_lock_shared(hashtextextended('busy', 0))"
+    )
 
     # No reset query hides what pawl leaves behind, and one setting exists only in the session.
     size = 1 if mode == "statement" else 4
-    pooler = PgBouncer(db, mode, "SET lock_timeout = 60000", default_pool_size=size,
-                       server_reset_query="")
+    pooler = PgBouncer(
+        db, mode, "SET lock_timeout = 60000", default_pool_size=size, server_reset_query=""
+    )
     [before] = states()
     assert "lock_timeout=60000" in before
 

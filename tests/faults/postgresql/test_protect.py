@@ -23,9 +23,14 @@ def test_protected_table_refuses_every_write_without_its_fence(db, writer):
     writer.seal(1, "manual")
     merge = "MERGE INTO a USING (SELECT) s ON true WHEN NOT MATCHED THEN INSERT VALUES (1)"
     for sql in [
-        "INSERT INTO a VALUES (3)", "INSERT INTO a VALUES (1) ON CONFLICT (id) DO UPDATE SET v = 1",
-        "COPY a (id, v) FROM PROGRAM 'echo 4,4' (FORMAT csv)", "UPDATE a SET v = 2",
-        "DELETE FROM parent", "DELETE FROM a", "TRUNCATE a", *[merge] * (version(db) >= 15),
+        "INSERT INTO a VALUES (3)",
+        "INSERT INTO a VALUES (1) ON CONFLICT (id) DO UPDATE SET v = 1",
+        "COPY a (id, v) FROM PROGRAM 'echo 4,4' (FORMAT csv)",
+        "UPDATE a SET v = 2",
+        "DELETE FROM parent",
+        "DELETE FROM a",
+        "TRUNCATE a",
+        *[merge] * (version(db) >= 15),
     ]:
         writer.unfenced(sql)
         writer.unfenced(f"SELECT pawl.fence('manual', 1); {sql}")
@@ -42,15 +47,17 @@ def test_lock_can_depend_on_the_old_and_the_new_row(db, writer):
     writer.unfenced("SELECT pawl.fence('a:11', 7); DELETE FROM a WHERE id = 1")
     writer.unfenced("SELECT pawl.fence('a:1', 7), pawl.fence('a:2', 5); TRUNCATE a")
 
-    writer("SELECT pawl.fence('a:1', 7), pawl.fence('a:2', 5), pawl.lock('a:3');"
-           "UPDATE a SET v = 1; UPDATE a SET id = 3 WHERE id = 1")
+    writer(
+        "SELECT pawl.fence('a:1', 7), pawl.fence('a:2', 5), pawl.lock('a:3');"
+        "UPDATE a SET v = 1; UPDATE a SET id = 3 WHERE id = 1"
+    )
     db("SELECT pawl.protect('a', expression => 'nullif(v, 1)')")
     writer.refused("DELETE FROM a", "PW003", "the row has no lock name")
 
 
 def test_expression_may_use_any_column_name(db, writer):
-    db('''CREATE TABLE "T %s" (id int, "Odd ""%name" text, lower text, text text, doc jsonb,
-        ci text COLLATE "POSIX", "end" int DEFAULT 1, year int DEFAULT 2, date date)''')
+    db("""CREATE TABLE "T %s" (id int, "Odd ""%name" text, lower text, text text, doc jsonb,
+        ci text COLLATE "POSIX", "end" int DEFAULT 1, year int DEFAULT 2, date date)""")
     insert = """INSERT INTO "T %s" VALUES (5, 'X', 'Y', 'z', '{"id": 9}', 'Z')"""
     for expression, lock in [
         ("'id:' || ID || 'it''s id'", "id:5it's id"),
@@ -80,30 +87,39 @@ def test_expression_may_use_any_column_name(db, writer):
 def test_lock_name_may_have_a_nondeterministic_collation(db, writer):
     if not db("SELECT count(*) FROM pg_collation WHERE collprovider = 'i'"):
         pytest.skip("the server was built without ICU")
-    db("CREATE COLLATION ci (provider = icu, locale = 'und', deterministic = false);"
-       "ALTER TABLE a ADD k text COLLATE ci DEFAULT 'k';"
-       "SELECT pawl.protect('a', expression => 'k')")
+    db(
+        "CREATE COLLATION ci (provider = icu, locale = 'und', deterministic = false);"
+        "ALTER TABLE a ADD k text COLLATE ci DEFAULT 'k';"
+        "SELECT pawl.protect('a', expression => 'k')"
+    )
     writer("SELECT pawl.lock(k) FROM a; SELECT pawl.require_fence(k) FROM a; UPDATE a SET v = 1")
 
 
 def test_check_of_a_row_does_not_grow_with_the_number_of_fences(db, writer):
     db(f"SELECT pawl.protect('a', {BY_ROW})")
     db("SELECT pawl.seal('a:' || n, 7) FROM generate_series(1, 1000) n")
-    writer("BEGIN; SELECT pawl.fence('a:' || n, 7) FROM generate_series(3, 1000) n;"
-           "SELECT pawl.require_fence('a:' || n) FROM generate_series(3, 1000) n;"
-           "INSERT INTO a SELECT generate_series(3, 1000)")
+    writer(
+        "BEGIN; SELECT pawl.fence('a:' || n, 7) FROM generate_series(3, 1000) n;"
+        "SELECT pawl.require_fence('a:' || n) FROM generate_series(3, 1000) n;"
+        "INSERT INTO a SELECT generate_series(3, 1000)"
+    )
     assert 1 <= len(writer("SHOW pawl.fenced")) <= 500
-    writer.fails("SAVEPOINT s; SELECT pawl.fence('a:1', 7); ROLLBACK TO s;"
-                 "DELETE FROM a WHERE id = 1", "PW003", "lock 'a:1'")
+    writer.fails(
+        "SAVEPOINT s; SELECT pawl.fence('a:1', 7); ROLLBACK TO s;DELETE FROM a WHERE id = 1",
+        "PW003",
+        "lock 'a:1'",
+    )
     writer("ROLLBACK TO s; COMMIT")
     writer.unfenced("DELETE FROM a WHERE id = 1000")
 
 
 def test_cached_plan_does_not_remember_the_fence(writer):
     """The triggers of a constant name check the fence once per execution, not once per plan."""
-    writer("SET plan_cache_mode = force_generic_plan; PREPARE prepared AS UPDATE a SET v = 1;"
-           "CREATE FUNCTION write() RETURNS void LANGUAGE plpgsql "
-           "AS 'BEGIN UPDATE a SET v = 2; END'")
+    writer(
+        "SET plan_cache_mode = force_generic_plan; PREPARE prepared AS UPDATE a SET v = 1;"
+        "CREATE FUNCTION write() RETURNS void LANGUAGE plpgsql "
+        "AS 'BEGIN UPDATE a SET v = 2; END'"
+    )
     for sql in "EXECUTE prepared", "SELECT write()":
         writer.accepted(7, sql)
         writer.unfenced(sql)
@@ -113,17 +129,23 @@ def test_cached_plan_does_not_remember_the_fence(writer):
 def test_forged_setting_cannot_lock_out_later_holders(db, writer):
     """A cascade runs as the table's owner, who may use fences."""
     db(ADD_PARENT)
-    writer.refused("SET SESSION AUTHORIZATION app; SELECT set_config('pawl.locked', "
-                   "' ' || pawl.fence_tag('l') || '=' || pawl.next_token() + 80000000000, true);"
-                   "DELETE FROM parent", "PW010", "pawl: unsealed token ")
+    writer.refused(
+        "SET SESSION AUTHORIZATION app; SELECT set_config('pawl.locked', "
+        "' ' || pawl.fence_tag('l') || '=' || pawl.next_token() + 80000000000, true);"
+        "DELETE FROM parent",
+        "PW010",
+        "pawl: unsealed token ",
+    )
     db("SELECT pawl.seal('l', pawl.next_token())")
 
 
 # Guarantees: fence-10
 def test_protection_follows_schema_changes(db, writer):
-    db(f"SELECT pawl.protect('a', {BY_ROW}); CREATE SCHEMA moved; ALTER TABLE a RENAME id TO k;"
-       "ALTER TABLE a DROP CONSTRAINT a_pkey; ALTER TABLE a RENAME TO b;"
-       "ALTER TABLE b SET SCHEMA moved")
+    db(
+        f"SELECT pawl.protect('a', {BY_ROW}); CREATE SCHEMA moved; ALTER TABLE a RENAME id TO k;"
+        "ALTER TABLE a DROP CONSTRAINT a_pkey; ALTER TABLE a RENAME TO b;"
+        "ALTER TABLE b SET SCHEMA moved"
+    )
     writer.refused("DELETE FROM moved.b WHERE k = 1", "PW003", "moved.b: first call pawl.fence")
     writer("SELECT pawl.lock('a:1'); DELETE FROM moved.b WHERE k = 1")
 
@@ -135,9 +157,11 @@ def test_protection_follows_schema_changes(db, writer):
 # Guarantees: fence-10
 def test_partitions_and_children_are_protected(db, writer):
     protect = f"pawl.protect('p', {BY_ROW})"
-    db("CREATE TABLE p (id int) PARTITION BY LIST (id);"
-       f"CREATE TABLE p1 PARTITION OF p FOR VALUES IN (1); SELECT {protect};"
-       "CREATE TABLE p2 PARTITION OF p FOR VALUES IN (2); CREATE TABLE child () INHERITS (a)")
+    db(
+        "CREATE TABLE p (id int) PARTITION BY LIST (id);"
+        f"CREATE TABLE p1 PARTITION OF p FOR VALUES IN (1); SELECT {protect};"
+        "CREATE TABLE p2 PARTITION OF p FOR VALUES IN (2); CREATE TABLE child () INHERITS (a)"
+    )
     writer.unfenced("INSERT INTO p2 VALUES (2)")
     writer.unfenced("TRUNCATE p1")
     writer.seal(7, "a:1")
@@ -196,8 +220,14 @@ def test_rows_cost_no_storage_and_no_reads(db, writer):
     db("SELECT pawl.seal('l', 7)")
     writer.begin(7)
     writer("INSERT INTO wide SELECT repeat('x', 600) || generate_series(1, 5000); DELETE FROM wide")
-    assert 1 <= writer("SELECT sum(seq_scan + coalesce(idx_scan, 0) + n_tup_ins) "
-                       "FROM pg_stat_xact_all_tables WHERE schemaname = 'pawl'") <= 5
+    assert (
+        1
+        <= writer(
+            "SELECT sum(seq_scan + coalesce(idx_scan, 0) + n_tup_ins) "
+            "FROM pg_stat_xact_all_tables WHERE schemaname = 'pawl'"
+        )
+        <= 5
+    )
 
 
 # Guarantees: fence-12
@@ -216,8 +246,11 @@ def test_table_owner_can_protect_it_and_gains_nothing(db, writer):
     writer.accepted(7, "INSERT INTO own VALUES (1); SELECT pawl.require_fence('l')")
     writer.stale(6)
     writer.refused("SELECT pawl.unprotect('a')", "42501", "must be owner")
-    writer.refused("SELECT pawl.protect('a', 'l', log_only => true)", "42501",
-                   "permission denied" if version(db) >= 14 else "must be owner")
+    writer.refused(
+        "SELECT pawl.protect('a', 'l', log_only => true)",
+        "42501",
+        "permission denied" if version(db) >= 14 else "must be owner",
+    )
 
 
 # Guarantees: fence-12

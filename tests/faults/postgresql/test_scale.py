@@ -45,8 +45,9 @@ def test_waiting_threads_use_a_bounded_number_of_connections(db):
     clients = [Client(f"{db.url}?max_waiters=5") for _ in range(4)]
 
     with ThreadPoolExecutor(count) as pool:
-        results = pool.map(lambda i: clients[i % 4].cycle(f"n{i // 4 % 50}", 2 * PATIENCE),
-                           range(count))
+        results = pool.map(
+            lambda i: clients[i % 4].cycle(f"n{i // 4 % 50}", 2 * PATIENCE), range(count)
+        )
         db.await_waiters(4 * 5)
 
         # Each client has up to 9 connections for other requests, and the blocker has one. The

@@ -49,15 +49,19 @@ def test_every_plan_locks_before_issuing_the_token(db):
     for mode, shared in itertools.product(modes, [False, True]):
         name, arguments = ("7/8", "'7', '8'") if mode == "int4x2" else ("7", "'7'")
         statement = try_statement(db, f"key={mode}", name, shared)
-        steps = ["pg_try_advisory_xact_lock", "nextval('pawl.token'",
-                 "(pg_current_wal_flush_lsn() < pg_current_wal_insert_lsn())",
-                 "pg_logical_emit_message(true, 'pawl'"]
+        steps = [
+            "pg_try_advisory_xact_lock",
+            "nextval('pawl.token'",
+            "(pg_current_wal_flush_lsn() < pg_current_wal_insert_lsn())",
+            "pg_logical_emit_message(true, 'pawl'",
+        ]
 
         for settings in PLANNER_SETTINGS:
             db(f"RESET ALL; DEALLOCATE ALL; {settings}; PREPARE p AS {statement}")
-            rows = db.admin.execute(f"EXPLAIN (VERBOSE, COSTS OFF) EXECUTE p({arguments})",
-                                    prepare=False)
-            plan = "\n".join(line for line, in rows)
+            rows = db.admin.execute(
+                f"EXPLAIN (VERBOSE, COSTS OFF) EXECUTE p({arguments})", prepare=False
+            )
+            plan = "\n".join(line for (line,) in rows)
             in_order = ".*".join(map(re.escape, [*steps, "WHEN pg_try_advisory_lock"]))
             assert re.match(rf"Result\n *Output: CASE WHEN .*{in_order}", plan), plan
             assert all(plan.count(step) == 1 for step in steps), plan
@@ -102,8 +106,10 @@ def test_idle_server_uses_one_transaction_id_per_32_tokens(db):
     client = Client(db.url)
     client.connect()
     db("CHECKPOINT")
-    for grant in [lambda: client.cycle("n", FOREVER),
-                  lambda: db("BEGIN; SELECT pawl.lock('n'); COMMIT")]:
+    for grant in [
+        lambda: client.cycle("n", FOREVER),
+        lambda: db("BEGIN; SELECT pawl.lock('n'); COMMIT"),
+    ]:
         before = db(next_id)
         for _ in range(320):
             grant()
@@ -132,9 +138,14 @@ def test_grant_flushes_only_if_there_is_unflushed_wal(db):
 
 
 # Guarantees: pg-21
-@pytest.mark.parametrize("mode, name", [
-    ("hashtextextended", "it's $$ bare"), ("hashtext", "it's $$ bare"),
-    ("int4x2", "-7/2147483647")])
+@pytest.mark.parametrize(
+    "mode, name",
+    [
+        ("hashtextextended", "it's $$ bare"),
+        ("hashtext", "it's $$ bare"),
+        ("int4x2", "-7/2147483647"),
+    ],
+)
 def test_token_off_needs_no_schema_and_writes_nothing(bare, mode, name):
     next_id = "SELECT txid_snapshot_xmax(txid_current_snapshot())"
     holder, contender = (Client(f"{bare.url}?token=off&key={mode}") for _ in range(2))
@@ -179,8 +190,10 @@ def test_tokenless_wait_reports_only_the_requested_lock(bare):
             bare(f"PREPARE held{shared:d} AS {logged_statement(bare, 'SELECT 0 FROM pg_locks')}")
 
         for shared in False, True:
-            bare("SELECT pg_advisory_lock_shared(4711), pg_advisory_lock(4712), "
-                 "pg_advisory_lock(0, 7)")
+            bare(
+                "SELECT pg_advisory_lock_shared(4711), pg_advisory_lock(4712), "
+                "pg_advisory_lock(0, 7)"
+            )
             holder(f"SELECT pg_advisory_lock({key})")
             assert not is_granted(key, shared)
             holder("SELECT pg_advisory_unlock_all()")

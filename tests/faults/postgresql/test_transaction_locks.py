@@ -25,8 +25,10 @@ def test_lock_ends_with_its_transaction(db):
 
 def test_rolling_back_a_subtransaction_releases_its_lock(db):
     client = Client(db.url)
-    for sql in ["SAVEPOINT s; SELECT pawl.lock('n'); ROLLBACK TO s",
-                "DO $$BEGIN PERFORM pawl.lock('n'); RAISE 'x'; EXCEPTION WHEN OTHERS THEN END$$"]:
+    for sql in [
+        "SAVEPOINT s; SELECT pawl.lock('n'); ROLLBACK TO s",
+        "DO $$BEGIN PERFORM pawl.lock('n'); RAISE 'x'; EXCEPTION WHEN OTHERS THEN END$$",
+    ]:
         client.connect()
         db(f"BEGIN; {sql}")
         assert not client.is_busy()
@@ -138,5 +140,8 @@ def test_pipelined_begin_is_not_mistaken_for_autocommit(db):
         libpq.pipeline_sync()
         results = [libpq.get_result() for _ in range(7)]  # None follows each statement's result.
         assert [result.status for result in results[::2]] == [
-            ExecStatus.COMMAND_OK, ExecStatus.TUPLES_OK, ExecStatus.COMMAND_OK,
-            ExecStatus.PIPELINE_SYNC]
+            ExecStatus.COMMAND_OK,
+            ExecStatus.TUPLES_OK,
+            ExecStatus.COMMAND_OK,
+            ExecStatus.PIPELINE_SYNC,
+        ]

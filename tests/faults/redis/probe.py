@@ -24,9 +24,16 @@ class Indeterminate(Exception):
 
 
 class _Record(ctypes.Structure):
-    _fields_ = [("name", c_char_p), ("holder_info", c_char_p), ("token", c_int64),
-                ("since_ms", c_int64), ("remaining_ms", c_int64), ("overdue_ms", c_int64),
-                ("shared", c_bool), ("position", c_int)]
+    _fields_ = [
+        ("name", c_char_p),
+        ("holder_info", c_char_p),
+        ("token", c_int64),
+        ("since_ms", c_int64),
+        ("remaining_ms", c_int64),
+        ("overdue_ms", c_int64),
+        ("shared", c_bool),
+        ("position", c_int),
+    ]
 
 
 class _Handle:
@@ -103,8 +110,15 @@ class Probe(_Handle):
         if operation == "renew":
             library.probe_renew(self.handle, handles, len(handles), 1000 * wait)
         else:
-            library.probe_run(self.handle, operation.encode(), handles, len(handles), queue,
-                              1000 * wait, after_submit and notify)
+            library.probe_run(
+                self.handle,
+                operation.encode(),
+                handles,
+                len(handles),
+                queue,
+                1000 * wait,
+                after_submit and notify,
+            )
         if errors:
             raise errors[0]
         return [library.attempt_result(attempt.handle) for attempt in attempts]

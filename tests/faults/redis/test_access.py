@@ -10,8 +10,10 @@ from harness.process import defer, reserve_port
 from harness.servers import Redis
 from harness.timing import wait_until
 
-PERMISSIONS = ("+info +evalsha +eval +time +exists +get +getrange +set +incr +del +pexpire +pttl "
-               "+zadd +zrem +zrange +zrank +zscore +hget +hset +hdel +publish +subscribe +scan")
+PERMISSIONS = (
+    "+info +evalsha +eval +time +exists +get +getrange +set +incr +del +pexpire +pttl "
+    "+zadd +zrem +zrange +zrank +zscore +hget +hset +hdel +publish +subscribe +scan"
+)
 
 
 def assert_lock_works(url):
@@ -20,25 +22,29 @@ def assert_lock_works(url):
     assert lock.release()
 
 
-@pytest.mark.parametrize("url, reason", [
-    ("redis://h?frobnicate=1", "'frobnicate'"),
-    ("redis://h?token=x", "token must be count or clock"),
-    ("redis://h/x", "the database must be a number"),
-    ("redis://h/1?db=2", "twice"),
-    ("redis://h?cacert=/x", "need TLS"),
-    ("redis:h", "redis://HOST"),
-    ("rediss://h?key=/x", "key= requires cert="),
-    ("redis://ana@h", "without a password"),
-    ("redis+sentinel://h", "the master name is missing"),
-    ("redis+sentinel://h/m?tls=maybe", "tls must be yes or no"),
-    ("redis+sentinel://h/m?sentinel-user=u", "sentinel-password"),
-    ("redis+sentinel://h/m?map=a:1", "HOST:PORT>HOST:PORT"),
-    ("redis+sentinel://h/m?map=a:1>b:2,c>d:3", "HOST:PORT>HOST:PORT"),
-    ("redis+sentinel://h/m?map=a:1>b:4294967298", "HOST:PORT>HOST:PORT"),
-    ("redis+unix://host/x", "expected a socket path"),
-    ("redis+unix:", "expected a socket path"),
-    ("redis://h?prefix=" + "x" * 129, "longer than 128"),
-], ids=lambda text: text[:45])
+@pytest.mark.parametrize(
+    "url, reason",
+    [
+        ("redis://h?frobnicate=1", "'frobnicate'"),
+        ("redis://h?token=x", "token must be count or clock"),
+        ("redis://h/x", "the database must be a number"),
+        ("redis://h/1?db=2", "twice"),
+        ("redis://h?cacert=/x", "need TLS"),
+        ("redis:h", "redis://HOST"),
+        ("rediss://h?key=/x", "key= requires cert="),
+        ("redis://ana@h", "without a password"),
+        ("redis+sentinel://h", "the master name is missing"),
+        ("redis+sentinel://h/m?tls=maybe", "tls must be yes or no"),
+        ("redis+sentinel://h/m?sentinel-user=u", "sentinel-password"),
+        ("redis+sentinel://h/m?map=a:1", "HOST:PORT>HOST:PORT"),
+        ("redis+sentinel://h/m?map=a:1>b:2,c>d:3", "HOST:PORT>HOST:PORT"),
+        ("redis+sentinel://h/m?map=a:1>b:4294967298", "HOST:PORT>HOST:PORT"),
+        ("redis+unix://host/x", "expected a socket path"),
+        ("redis+unix:", "expected a socket path"),
+        ("redis://h?prefix=" + "x" * 129, "longer than 128"),
+    ],
+    ids=lambda text: text[:45],
+)
 def test_invalid_url_is_rejected(url, reason):
     with fails(Invalid, reason):
         Probe(url, connect=False)
@@ -155,17 +161,24 @@ def test_documented_acl_is_sufficient_and_minimal(server):
             assert records == 2 or permission == "+zrank"
 
 
-@pytest.mark.parametrize("patterns, reason", [
-    ("~pawl:*", "cannot subscribe"), ("~other:* &pawl:*", "cannot acquire 'n'")])
+@pytest.mark.parametrize(
+    "patterns, reason",
+    [("~pawl:*", "cannot subscribe"), ("~other:* &pawl:*", "cannot acquire 'n'")],
+)
 def test_missing_key_or_channel_pattern_is_denied(server, patterns, reason):
     with fails(Denied, reason):
         run_all_operations(server.allow(patterns, PERMISSIONS))
 
 
 # Guarantees: redis-9
-@pytest.mark.parametrize("permission, warning", [
-    ("+subscribe", "subscribe to notifications"), ("+publish", "cannot notify the next waiter"),
-    *((name, "cannot join the queue") for name in ["+zadd", "+zrem", "+zrange", "+zrank"])])
+@pytest.mark.parametrize(
+    "permission, warning",
+    [
+        ("+subscribe", "subscribe to notifications"),
+        ("+publish", "cannot notify the next waiter"),
+        *((name, "cannot join the queue") for name in ["+zadd", "+zrem", "+zrange", "+zrank"]),
+    ],
+)
 def test_waiting_works_with_one_warning_without(server, permission, warning):
     events, other = [], Probe(server.url).subscribe()
     client = Client(allow_all_except(server, permission), observe=events.append)

@@ -83,9 +83,13 @@ class Cluster(RedisCluster):
         self.settle()
 
 
-@pytest.fixture(scope="module", params=[
-    pytest.param(name, marks=pytest.mark.xdist_group(f"redis-{name}"))
-    for name in ["slot", "spread"]])
+@pytest.fixture(
+    scope="module",
+    params=[
+        pytest.param(name, marks=pytest.mark.xdist_group(f"redis-{name}"))
+        for name in ["slot", "spread"]
+    ],
+)
 def shared_cluster(request):
     with process.scope():
         yield Cluster(spread=request.param == "spread")
@@ -174,8 +178,11 @@ def test_link_that_was_closed_as_idle_reopens_at_once(cluster):
 
 
 def test_settings_that_cannot_apply_are_refused(cluster):
-    for suffix, reason in [("?prefix={}a", "hash tag"), ("?prefix={a", "hash tag"),
-                           ("/1", "no such database")]:
+    for suffix, reason in [
+        ("?prefix={}a", "hash tag"),
+        ("?prefix={a", "hash tag"),
+        ("/1", "no such database"),
+    ]:
         with fails(Invalid, reason):
             Probe(cluster.nodes[0].url + suffix)
 
@@ -188,8 +195,11 @@ def test_node_without_slots_does_not_hide_the_cluster(cluster):
 # Guarantees: redis-13
 def test_locks_stay_held_in_every_phase_of_a_migration(cluster, other):
     locks = hold_batch(cluster)
-    for step in (cluster.shard.begin_migration, lambda: cluster.shard.move_key(cluster.key),
-                 cluster.finish_migration):
+    for step in (
+        cluster.shard.begin_migration,
+        lambda: cluster.shard.move_key(cluster.key),
+        cluster.finish_migration,
+    ):
         step()
         cluster.everywhere("SCRIPT", "FLUSH")
         assert renew_batch(locks) == len(locks[0].probe.list()) == len(locks)

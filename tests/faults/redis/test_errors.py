@@ -44,14 +44,22 @@ def test_replica_never_reports_busy_or_lost(server, lock):
     replica = Redis()
     attempt = Probe(replica.url).attempt()
     replica.follow(server)
-    for operation in (attempt.probe.connect, attempt.acquire, attempt.acquire_or_queue,
-                      attempt.renew, attempt.release, attempt.cancel, attempt.verify):
+    for operation in (
+        attempt.probe.connect,
+        attempt.acquire,
+        attempt.acquire_or_queue,
+        attempt.renew,
+        attempt.release,
+        attempt.cancel,
+        attempt.verify,
+    ):
         with fails(Error):
             operation()
 
 
-@pytest.mark.parametrize("options", [[], ["--rename-command", "HELLO", "HIDDEN"]],
-                         ids=["with HELLO", "without HELLO"])
+@pytest.mark.parametrize(
+    "options", [[], ["--rename-command", "HELLO", "HIDDEN"]], ids=["with HELLO", "without HELLO"]
+)
 def test_demoted_server_lists_no_holders(options):
     server = Redis(*options)
     lock = Probe(server.url).hold()
@@ -148,16 +156,27 @@ def test_connection_limit_is_reported(server):
         Probe(server.url)
 
 
-@pytest.mark.parametrize("reply, error, reason", [
-    (b"-DENIED Redis is running in protected mode because protected mode is enabled\r\n",
-     Denied, "protected mode"),
-    (b"HTTP/1.1 400 Bad Request\r\n\r\n", Unreachable, "speaks HTTP, not the Redis protocol"),
-    (b"\x15\x03\x03 alert", Unreachable, "requires TLS; use rediss://"),
-    (b"", Unreachable, "closed the connection before the first reply (check that the server is "
-                       "Redis and does not require TLS)"),
-    (b"+OK\r\n+OK\r\n", Unreachable, "check that this is a Redis server"),
-    (b"*99999999999\r\n", Unreachable, "does not speak"),
-], ids=["protected", "HTTP", "TLS", "nothing", "OK", "huge array"])
+@pytest.mark.parametrize(
+    "reply, error, reason",
+    [
+        (
+            b"-DENIED Redis is running in protected mode because protected mode is enabled\r\n",
+            Denied,
+            "protected mode",
+        ),
+        (b"HTTP/1.1 400 Bad Request\r\n\r\n", Unreachable, "speaks HTTP, not the Redis protocol"),
+        (b"\x15\x03\x03 alert", Unreachable, "requires TLS; use rediss://"),
+        (
+            b"",
+            Unreachable,
+            "closed the connection before the first reply (check that the server is "
+            "Redis and does not require TLS)",
+        ),
+        (b"+OK\r\n+OK\r\n", Unreachable, "check that this is a Redis server"),
+        (b"*99999999999\r\n", Unreachable, "does not speak"),
+    ],
+    ids=["protected", "HTTP", "TLS", "nothing", "OK", "huge array"],
+)
 def test_unexpected_first_reply_is_explained(reply, error, reason):
     class Handler(socketserver.StreamRequestHandler):
         def handle(self):
@@ -194,8 +213,10 @@ def test_rejected_login_does_not_reveal_the_password(server):
 
     # Redis echoes the arguments of an unknown command.
     address = f"127.0.0.1:{Redis('--rename-command', 'AUTH', '').port}"
-    for url in (f"redis://ana:hush-hush@{address}",
-                f"redis+sentinel://{address}/m?sentinel-password=hush-hush"):
+    for url in (
+        f"redis://ana:hush-hush@{address}",
+        f"redis+sentinel://{address}/m?sentinel-password=hush-hush",
+    ):
         with fails(Error, "unknown command 'AUTH'") as error:
             Probe(url)
         assert "hush" not in str(error.value)

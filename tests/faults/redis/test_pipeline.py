@@ -20,6 +20,7 @@ def batch(url):
 
 def acquire_with_fault(server, probe, locks, inject):
     """Call `inject` when the server has run the first half of the pipeline."""
+
     def is_granted():
         assert probe.flush() == 0
         return server("EXISTS", f"pawl:n{HALF - 1}")

@@ -11,8 +11,10 @@ from harness.libpawl import Client, Lost
 from harness.process import Child, defer, pause
 from harness.timing import FULL, PATIENCE, SLACK, TTL, let_pass, takes, wait_until
 
-WITHOUT_CHANNELS = ("~pawl:* +info +evalsha +eval +time +exists +get +getrange +set +incr +del "
-                    "+pexpire +pttl +zadd +zrem +zrange +zrank")
+WITHOUT_CHANNELS = (
+    "~pawl:* +info +evalsha +eval +time +exists +get +getrange +set +incr +del "
+    "+pexpire +pttl +zadd +zrem +zrange +zrank"
+)
 
 
 @pytest.fixture
@@ -28,8 +30,11 @@ def serve_in_order(server, waiters, expiries=0):
     """The test itself lets the lock expire this often. Any other expiry is a handover that a waiter
     missed on a stalled machine, which costs that waiter its position."""
     served = serve(waiters)
-    overtaken = [lock for i, lock in enumerate(waiters)
-                 if any(served.index(later) < served.index(lock) for later in waiters[i:])]
+    overtaken = [
+        lock
+        for i, lock in enumerate(waiters)
+        if any(served.index(later) < served.index(lock) for later in waiters[i:])
+    ]
     assert not overtaken or len(overtaken) <= server.expired_keys() - expiries
 
 

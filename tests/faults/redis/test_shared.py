@@ -9,8 +9,9 @@ from harness.timing import LONG_TTL, wait_until
 
 @pytest.fixture
 def readers(server):
-    return [Probe(server.url).subscribe().attempt(shared=True, holder_info=f"pid={i}")
-            for i in range(3)]
+    return [
+        Probe(server.url).subscribe().attempt(shared=True, holder_info=f"pid={i}") for i in range(3)
+    ]
 
 
 @pytest.fixture
@@ -75,8 +76,11 @@ def test_extending_a_fixed_lease_never_shortens_it(server):
 
 
 # Guarantees: redis-11
-@pytest.mark.parametrize("shared, query", [(True, ""), (False, ""), (False, "?token=clock")],
-                         ids=["reader", "writer", "writer with the clock rule"])
+@pytest.mark.parametrize(
+    "shared, query",
+    [(True, ""), (False, ""), (False, "?token=clock")],
+    ids=["reader", "writer", "writer with the clock rule"],
+)
 def test_late_acquire_does_not_shorten_a_lease(server, shared, query):
     """An acquire on an abandoned connection can arrive after its retry and after an extension."""
     holder = Probe(server.url + query).subscribe().hold(shared=shared, fixed=True)
@@ -209,4 +213,5 @@ def test_listing_shows_each_reader_and_waiter(readers, writer):
     fields = "name", "holder_info", "token", "shared", "position"
     assert [[record[field] for field in fields] for record in writer.probe.list()] == [
         [b"n", each.holder_info, each.token, each is not writer, position]
-        for each, position in [(first, 0), (second, 0), (writer, 1), (third, 2)]]
+        for each, position in [(first, 0), (second, 0), (writer, 1), (third, 2)]
+    ]

@@ -110,6 +110,7 @@ def test_demotion_and_promotion_reseed(server, probe, tokens):
 # Guarantees: redis-3
 def test_late_unchecked_grant_is_checked_again(server, probe, tokens):
     """The request is buffered before the promotion, and sent more than 10 ms later."""
+
     def promote(_):
         server.demote()
         server.promote()
@@ -157,6 +158,7 @@ def test_adding_a_replica_does_not_reseed(server, probe, tokens):
 
 def test_backlog_expiry_does_not_reseed(server, probe, tokens):
     """A promoted primary clears replid2 after repl-backlog-ttl without replicas."""
+
     def has_replid2():
         return str(promoted.info("master_replid2")).strip("0")
 

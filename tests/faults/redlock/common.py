@@ -14,8 +14,18 @@ FIRST_START = "tokens start from the current time"
 PATIENT = "timeout=2000"
 
 # The positions of the fields in an instance's metadata. See src/backends/redlock/layout.h.
-METADATA = ["floor", "base", "epoch", "run_id", "repl_id", "cutoff", "ttl", "previous_ttl",
-            "period", "votes_at"]
+METADATA = [
+    "floor",
+    "base",
+    "epoch",
+    "run_id",
+    "repl_id",
+    "cutoff",
+    "ttl",
+    "previous_ttl",
+    "period",
+    "votes_at",
+]
 
 
 def metadata(node):
@@ -26,6 +36,7 @@ def metadata(node):
 class Client(libpawl.Client):
     def must_acquire(self, name="n", **options):
         """Unlike `acquire`, this tries again if a quorum did not reply in time."""
+
         def attempt():
             with contextlib.suppress(Unreachable):
                 return self.acquire(name, **options)

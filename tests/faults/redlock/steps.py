@@ -61,8 +61,14 @@ class Instance(Redis):
 
     def acquire(self, owner, hint=0):
         """Return the proposed token, BUSY or an Abstention."""
-        reply = self._run("acquire", [LOCK, COUNTER, METADATA, *QUEUE, LEASES], _value(owner),
-                          self.args.ttl_ms, hint and FLOOR + hint, self.args.epoch)
+        reply = self._run(
+            "acquire",
+            [LOCK, COUNTER, METADATA, *QUEUE, LEASES],
+            _value(owner),
+            self.args.ttl_ms,
+            hint and FLOOR + hint,
+            self.args.epoch,
+        )
         if isinstance(reply, list):
             return BUSY
         return int(reply[1:17]) - FLOOR if reply[0] == "G" else Abstention(reply[0])
@@ -72,9 +78,15 @@ class Instance(Redis):
 
     def commit(self, owner, token, epoch=None, new_ceiling=""):
         """Return True, False or an Abstention."""
-        reply = self._run("commit", [METADATA, LOCK, COUNTER, LEASES],
-                          self.args.epoch if epoch is None else epoch, owner * OWNER_LENGTH,
-                          self.args.ttl_ms, FLOOR + token, new_ceiling)
+        reply = self._run(
+            "commit",
+            [METADATA, LOCK, COUNTER, LEASES],
+            self.args.epoch if epoch is None else epoch,
+            owner * OWNER_LENGTH,
+            self.args.ttl_ms,
+            FLOOR + token,
+            new_ceiling,
+        )
         return reply == "S1" if reply[0] == "S" else Abstention(reply[0])
 
     def renew(self, owner, token):
@@ -82,21 +94,31 @@ class Instance(Redis):
 
     def repair(self, owner, token):
         """The first step of a repair. Return the proposed ceiling or BUSY."""
-        proposal = self._run("repair", [METADATA, LOCK, COUNTER], _value(owner), 60000,
-                             FLOOR + token)[0]
+        proposal = self._run(
+            "repair", [METADATA, LOCK, COUNTER], _value(owner), 60000, FLOOR + token
+        )[0]
         return proposal and proposal - FLOOR
 
     def raise_ceiling(self, owner, ceiling, new_ceiling):
         return self.commit(owner, ceiling, new_ceiling=FLOOR + new_ceiling)
 
     def release(self, owner):
-        self._run("release", [LOCK, *QUEUE, METADATA, LEASES], "pawl:%w:", "no",
-                  owner * OWNER_LENGTH)
+        self._run(
+            "release", [LOCK, *QUEUE, METADATA, LEASES], "pawl:%w:", "no", owner * OWNER_LENGTH
+        )
 
     def recover(self, step, epoch, marker="", floor=0, delay_ms=0):
         """Return whether the step was applied. Set `floor`, `delay_ms` and `marker` if reported."""
-        reply = self._run("recover", [METADATA, "pawl:%r:mark", LEASES], step, epoch,
-                          now_us() // 1000, marker, FLOOR + floor, delay_ms)
+        reply = self._run(
+            "recover",
+            [METADATA, "pawl:%r:mark", LEASES],
+            step,
+            epoch,
+            now_us() // 1000,
+            marker,
+            FLOOR + floor,
+            delay_ms,
+        )
         if reply[1]:
             self.floor, self.delay_ms = int(reply[1].split()[0]) - FLOOR, int(reply[5])
         if reply[4]:

@@ -9,8 +9,22 @@ from types import SimpleNamespace
 
 import pytest
 from faults.redlock.common import metadata
-from faults.redlock.steps import (ADVANCE, BUMP_EPOCH, BUSY, COUNTER, EMPTY, FORCE, LEASES, PREPARE,
-                                  RESTARTED, RESTORE, TRUST, WAITING, WRONG_EPOCH, Instance)
+from faults.redlock.steps import (
+    ADVANCE,
+    BUMP_EPOCH,
+    BUSY,
+    COUNTER,
+    EMPTY,
+    FORCE,
+    LEASES,
+    PREPARE,
+    RESTARTED,
+    RESTORE,
+    TRUST,
+    WAITING,
+    WRONG_EPOCH,
+    Instance,
+)
 
 FAR_FUTURE_MS = 9 * 10**12
 FIXED_MAX_MS = 366 * 86400 * 1000
@@ -42,8 +56,13 @@ def i3(args):
 def recover(lost, *others):
     assert lost.recover(PREPARE, EPOCH2)
     assert all(other.recover(BUMP_EPOCH, EPOCH2) for other in others)
-    assert lost.recover(RESTORE, EPOCH2, lost.marker, max(other.floor for other in others),
-                        max(other.delay_ms for other in others))
+    assert lost.recover(
+        RESTORE,
+        EPOCH2,
+        lost.marker,
+        max(other.floor for other in others),
+        max(other.delay_ms for other in others),
+    )
 
 
 def test_commit_raises_counter_to_token(i1, i2):
@@ -378,8 +397,12 @@ def test_longest_ttl_is_kept_for_two_periods(i1, args):
     assert longest_ttls() == (35000, 50000)
 
     # A renewal also starts a new period. Setting the clock back keeps the previous TTL.
-    for period, args.ttl_ms, previous in [(None, 40000, 50000), (0, 30000, 40000),
-                                          (FAR_FUTURE_MS, 30000, 40000), (0, 30000, 30000)]:
+    for period, args.ttl_ms, previous in [
+        (None, 40000, 50000),
+        (0, 30000, 40000),
+        (FAR_FUTURE_MS, 30000, 40000),
+        (0, 30000, 30000),
+    ]:
         if period is not None:
             i1.set_time("period", period)
         assert i1.renew("B", 1000000)

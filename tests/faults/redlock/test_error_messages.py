@@ -20,9 +20,14 @@ def count_omitted(message):
 
 
 @pytest.mark.parametrize("count", [5, 15])
-@pytest.mark.parametrize("suffix", [  # The empty label avoids DNS queries.
-    "", "an-instance-with-a-name-that-goes-on-and-on..in.a.domain.that.does.so.localhost"],
-    ids=["short", "long"])
+@pytest.mark.parametrize(
+    "suffix",
+    [  # The empty label avoids DNS queries.
+        "",
+        "an-instance-with-a-name-that-goes-on-and-on..in.a.domain.that.does.so.localhost",
+    ],
+    ids=["short", "long"],
+)
 def test_every_failed_instance_is_named_or_counted(count, suffix):
     ports = range(225, 225 + count)  # They are unassigned.
     url = "redlock://" + ",".join(f"127.0.0.{port - 224}{suffix}:{port}" for port in ports)
@@ -36,10 +41,16 @@ def test_every_failed_instance_is_named_or_counted(count, suffix):
 def test_different_reasons_never_overflow_the_message():
     redlock = Instances(5)
     client = redlock.warm_up(redlock.client("timeout=10000"))
-    for node, command in zip(redlock.nodes, [
-            "SET pawl:%r damaged", "ACL SETUSER default -time",
-            "ACL SETUSER default -eval -evalsha", "CONFIG SET min-replicas-to-write 1",
-            "CONFIG SET maxmemory 1"]):
+    for node, command in zip(
+        redlock.nodes,
+        [
+            "SET pawl:%r damaged",
+            "ACL SETUSER default -time",
+            "ACL SETUSER default -eval -evalsha",
+            "CONFIG SET min-replicas-to-write 1",
+            "CONFIG SET maxmemory 1",
+        ],
+    ):
         node(*command.split())
 
     for length in range(1, 121):  # Each length leaves a different space for the reasons.
@@ -50,8 +61,10 @@ def test_different_reasons_never_overflow_the_message():
 def test_shared_reason_is_reported_once(redlock):
     client = Client(redlock.url_at([redlock.ports[0], 1, 2]))
     message = error_of(client.acquire, "job", 0, kind=Unreachable)
-    assert ("1 of 3 instances replied, 2 are needed: 127.0.0.1:1, 127.0.0.1:2: Connection refused"
-            in message)
+    assert (
+        "1 of 3 instances replied, 2 are needed: 127.0.0.1:1, 127.0.0.1:2: Connection refused"
+        in message
+    )
     assert message.count("Connection refused") == 1
 
 
@@ -77,8 +90,11 @@ def test_verify_reports_instances_without_the_lock(redlock):
     lock = client.must_acquire()
 
     redlock.proxies[0].disconnect()
-    with fails(Unreachable, "no quorum: 1 of 3 instances have the lock, 2 are needed: ",
-               ": does not have the lock"):
+    with fails(
+        Unreachable,
+        "no quorum: 1 of 3 instances have the lock, 2 are needed: ",
+        ": does not have the lock",
+    ):
         lock.verify(wait=3)
 
 
@@ -118,6 +134,7 @@ def test_reasons_are_correct_after_a_recovery_by_another_client():
 
 def test_data_loss_is_not_reported_as_a_timeout(redlock):
     """The client first waits for a possible concurrent first start, for longer than this call."""
+
     def is_reported():
         with fails(Error) as error:
             redlock.client(ttl=10).acquire(wait=0.5)
@@ -133,8 +150,11 @@ def test_data_loss_is_not_reported_as_a_timeout(redlock):
 def test_all_operations_report_the_same_reasons(redlock):
     def is_explained(message):
         parts = "1 of 3 instances vote, 2 are needed: ", "timed out", "is empty and does not vote"
-        return (all(part in message for part in parts)
-                and redlock.address(2) not in message and "ttl" not in message.lower())
+        return (
+            all(part in message for part in parts)
+            and redlock.address(2) not in message
+            and "ttl" not in message.lower()
+        )
 
     events = []
     lock = redlock.hold(redlock.client(ttl=10, observe=events.append))
@@ -144,8 +164,9 @@ def test_all_operations_report_the_same_reasons(redlock):
 
     for call in [Client.inspect, "n"], [Client.inspect, None], [Client.tokens], [Client.init]:
         for client in connected, new:  # While the machine stalls, the healthy one times out too.
-            wait_until(lambda: is_explained(
-                error_of(call[0], client, *call[1:], wait=2, kind=Unreachable)))
+            wait_until(
+                lambda: is_explained(error_of(call[0], client, *call[1:], wait=2, kind=Unreachable))
+            )
 
     assert lock.lost_within(PATIENCE)
     assert any(event.type == DEGRADED and is_explained(event.message) for event in events)
@@ -156,8 +177,9 @@ def test_key_of_the_wrong_type_is_named(redlock):
     client.must_acquire("first")
     redlock.send(range(3), "LPUSH", "mine:n", "x")
 
-    with fails(Unsafe, "0 of 3 instances vote",
-               "the key 'mine:n' or an internal key ('mine:%...')"):
+    with fails(
+        Unsafe, "0 of 3 instances vote", "the key 'mine:n' or an internal key ('mine:%...')"
+    ):
         client.acquire(wait=0)
     with fails(Unsafe, "the key 'mine:n'"):
         client.inspect()

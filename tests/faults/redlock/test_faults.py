@@ -124,9 +124,13 @@ def test_first_start_waits_for_a_slow_instance(redlock):
     client.must_cycle()
 
 
-@pytest.mark.parametrize("ttl, delay, wait", [
-    (1, 1.02, 0),
-    pytest.param(0.3, 0.5, 4, marks=pytest.mark.slow, id="the release times out too")])
+@pytest.mark.parametrize(
+    "ttl, delay, wait",
+    [
+        (1, 1.02, 0),
+        pytest.param(0.3, 0.5, 4, marks=pytest.mark.slow, id="the release times out too"),
+    ],
+)
 def test_grant_that_arrives_after_its_ttl_is_rejected(redlock, ttl, delay, wait):
     """It may already belong to another client."""
     client = redlock.client(ttl=ttl)
@@ -191,6 +195,7 @@ def test_failed_minority_costs_one_timeout(redlock):
 @pytest.mark.slow
 def test_requests_keep_reaching_all_instances(redlock):
     """Two replies decide each request, but the third instance must keep receiving requests."""
+
     def all_have(token):
         return all(node("GET", "pawl:%c:n") == str(token) for node in redlock.nodes)
 
@@ -279,6 +284,7 @@ def test_release_succeeds_when_its_replies_are_lost(redlock):
 
 def test_documented_permissions_are_sufficient(redlock):
     """They must allow a first start, a listing, a handover and a recovery."""
+
     def allow(node):
         node.allow(pawl("doctor", "--acl", redlock.url).partition(">PASSWORD")[2])
 

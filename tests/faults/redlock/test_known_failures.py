@@ -28,6 +28,7 @@ def probe(url):
 # Guarantees: redlock-2
 def test_later_holder_has_the_higher_token_after_a_clock_jump():
     """One client locks A, B and C. The clock of C jumps ahead, and another locks C, D and E."""
+
     def naive_acquire(*indexes):
         """This is Redlock without tokens."""
         nodes = [redlock.nodes[index] for index in indexes]

@@ -50,7 +50,8 @@ def test_emptied_instance_votes_after_the_longest_ttl_of_any_client(redlock, eve
         assert time.monotonic() >= votes_at
     except Unreachable as error:
         assert time.monotonic() >= votes_at or (
-            "no quorum: 1 of 3" in str(error) and "lost its data and votes again in " in str(error))
+            "no quorum: 1 of 3" in str(error) and "lost its data and votes again in " in str(error)
+        )
     assert client.must_cycle() > token
     assert time.monotonic() >= votes_at
 
@@ -59,6 +60,7 @@ def test_emptied_instance_votes_after_the_longest_ttl_of_any_client(redlock, eve
 @pytest.mark.slow
 def test_held_lock_survives_a_recovery(redlock, events):
     """No other client may acquire it, before or after the recovered instance starts to vote."""
+
     def votes_again():
         assert not contender.attempt()
         contender.must_cycle("another")
@@ -115,8 +117,13 @@ def test_late_instance_decides_between_unsafe_and_success(redlock):
 
     redlock.flush(1, 2)
     redlock.proxies[2].replies.delay = 0.2
-    for operation in (lambda client: client.advance_tokens(1), Client.tokens, Client.init,
-                      lambda client: client.inspect(None), try_once):
+    for operation in (
+        lambda client: client.advance_tokens(1),
+        Client.tokens,
+        Client.init,
+        lambda client: client.inspect(None),
+        try_once,
+    ):
         with fails(Unsafe):
             operation(redlock.client())
 
@@ -224,8 +231,12 @@ def test_floor_is_refused_while_an_intact_quorum_may_exist(redlock):
     lock, other = redlock.hold(redlock.client()), redlock.client()
     redlock.proxies[1].disconnect()
     redlock.nodes[2].restart()
-    for operation in (lambda: other.advance_tokens(1, 5), lambda: other.init_above(lock.token, 5),
-                      lambda: try_once(other), lambda: lock.verify(5)):
+    for operation in (
+        lambda: other.advance_tokens(1, 5),
+        lambda: other.init_above(lock.token, 5),
+        lambda: try_once(other),
+        lambda: lock.verify(5),
+    ):
         with fails(Unreachable):
             operation()
 
@@ -284,8 +295,10 @@ def test_held_lock_is_never_listed_as_free(redlock):
     def assert_state_is_unknown():
         with ThreadPoolExecutor(4) as pool:
             calls = [pool.submit(observer.inspect, name, 5) for name in ("n", None)]
-            commands = [pool.submit(pawl, *words, "-u", redlock.url, status=120)
-                        for words in (["who", "n"], ["ls"])]
+            commands = [
+                pool.submit(pawl, *words, "-u", redlock.url, status=120)
+                for words in (["who", "n"], ["ls"])
+            ]
         assert all(isinstance(call.exception(), Unreachable) for call in calls)
         assert all(command.result() for command in commands)
 
@@ -382,6 +395,7 @@ def test_held_lock_survives_a_durable_restart_of_a_majority(redlock):
 def test_interrupted_recoveries_advance_at_most_one_epoch(redlock):
     """An instance that is two epochs ahead could vote, lose its data and be restored in a lower
     epoch. Its forgotten vote would count when the others reach the higher one."""
+
     def lead():
         first, second = (int(metadata(node)["epoch"][:16]) for node in redlock.nodes[:2])
         return first - second

@@ -47,6 +47,7 @@ def test_lock_from_a_snapshot_is_lost(redlock, recovered):
     restored.restart()
 
     if recovered:
+
         def votes_at_after_cycle():
             lock.client.must_cycle("other")
             return int(metadata(restored)["votes_at"])

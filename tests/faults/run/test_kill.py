@@ -31,12 +31,26 @@ class Job:
     def __init__(self, url, ttl, option="--grace=50ms"):
         self.log = Path("log")
         self.log.write_bytes(b"")
-        self.frontend = background(PAWL, "run", "-u", url, "-t", f"{ttl}s", option, "n", "--",
-                                   BUILD / "tests/faults/run/worker", self.log)
+        self.frontend = background(
+            PAWL,
+            "run",
+            "-u",
+            url,
+            "-t",
+            f"{ttl}s",
+            option,
+            "n",
+            "--",
+            BUILD / "tests/faults/run/worker",
+            self.log,
+        )
         wait_until(lambda: {kind for _, kind in self.records()} == WRITERS)
         supervisor = children(self.frontend.pid)[0]
-        self.pids = {"frontend": self.frontend.pid, "supervisor": supervisor,
-                     "command": children(supervisor)[0]}
+        self.pids = {
+            "frontend": self.frontend.pid,
+            "supervisor": supervisor,
+            "command": children(supervisor)[0],
+        }
 
     def records(self):
         return list(RECORD.iter_unpack(self.log.read_bytes()))
@@ -52,6 +66,7 @@ class Job:
 
 def start_next_holder(url, log):
     """Return a process that has begun to wait, and that writes to the log after its grant."""
+
     def hold():
         client = Client(url, observe=lambda event: event.type == WAITING and waiting.set())
         with open(log, "ab", buffering=0) as file:
@@ -85,7 +100,7 @@ def assert_no_overlap(url, fault, status, ttl, *options, races_expiry=False):
         tokens, kinds = zip(*job.records())
         position = kinds.index(NEXT_HOLDER)
         assert 0 < tokens[position - 1] < tokens[position]
-        late = collections.Counter(kinds[position + 1:])  # at most one record per millisecond
+        late = collections.Counter(kinds[position + 1 :])  # at most one record per millisecond
         assert max(late.values(), default=0) <= races_expiry * 1000 * (watch.stalled + delay)
 
 
@@ -111,8 +126,9 @@ def test_no_overlap_when_a_process_is_killed(request, backend, directory):
 # Guarantees: run-3
 @pytest.mark.slow
 def test_no_overlap_when_the_supervisor_hangs(service):
-    assert_no_overlap(service.url, lambda pids: pause(pids["supervisor"]), LOST, SHORT_TTL,
-                      races_expiry=True)
+    assert_no_overlap(
+        service.url, lambda pids: pause(pids["supervisor"]), LOST, SHORT_TTL, races_expiry=True
+    )
 
 
 # Guarantees: run-3
@@ -120,6 +136,7 @@ def test_no_overlap_when_the_supervisor_hangs(service):
 @pytest.mark.backends("postgresql")
 def test_no_overlap_during_a_partition(service):
     """The job has the default grace period, which pawl must fit into the TTL."""
+
     def partition(_):
         isolate_backend(service("SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND granted"))
 
@@ -151,7 +168,9 @@ def test_closed_session_ends_the_job_even_if_the_supervisor_is_stopped(service):
         job = Job(service.url, ttl=3600)
         if stopped:
             pause(job.pids["supervisor"])
-        service("SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity "
-                "WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()")
+        service(
+            "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity "
+            "WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()"
+        )
         assert job.frontend.wait(PATIENCE) == LOST
         assert not Path(f"/proc/{job.pids['command']}").exists()

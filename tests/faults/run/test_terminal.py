@@ -30,11 +30,20 @@ class Terminal:
         self.output, self.cursor = "", 0
         self.bash = subprocess.Popen(
             "setpriv --pdeathsig=KILL setsid --ctty env --default-signal -u PROMPT_COMMAND "
-            "bash --norc --noprofile --noediting -i".split(), stdin=slave, stdout=slave,
-            stderr=slave, env=os.environ | {
-                "PS1": PROMPT, "TERM": "dumb", "LC_ALL": "C", "HISTFILE": "",
+            "bash --norc --noprofile --noediting -i".split(),
+            stdin=slave,
+            stdout=slave,
+            stderr=slave,
+            env=os.environ
+            | {
+                "PS1": PROMPT,
+                "TERM": "dumb",
+                "LC_ALL": "C",
+                "HISTFILE": "",
                 "EDIT": BUILD / "tests/faults/run/editor",
-                "RUN": f"{PAWL} run {options} n" if options else ""})
+                "RUN": f"{PAWL} run {options} n" if options else "",
+            },
+        )
         os.close(slave)
         defer(self.hang_up)
         self.expect(PROMPT)
@@ -54,7 +63,7 @@ class Terminal:
             while (position := self.output.find(text, self.cursor)) < 0:
                 assert readable([self.master], PATIENCE), f"no {text!r} in:\n{self.output}"
                 self.output += self.file.read(4096).decode(errors="replace")
-            skipped, self.cursor = self.output[self.cursor:position], position + len(text)
+            skipped, self.cursor = self.output[self.cursor : position], position + len(text)
         return skipped
 
     def type(self, keys, *expected):
@@ -79,6 +88,7 @@ class Terminal:
 
     def await_idle(self):
         """Wait until no process of the shell is running or stopped."""
+
         def is_asleep(pid):
             state = Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0]
             return state == "S" and all(map(is_asleep, children(pid)))
@@ -109,8 +119,9 @@ def test_keyboard_signals_arrive_once(terminal):
 
 def test_ctrl_c_aborts_a_shell_loop(terminal):
     """A shell aborts a loop only if the command died of SIGINT."""
-    terminal.run("for i in 1 2 3; do $RUN sh -c 'echo READY$0; exec cat' $i; done; echo not''here",
-                 "READY1")
+    terminal.run(
+        "for i in 1 2 3; do $RUN sh -c 'echo READY$0; exec cat' $i; done; echo not''here", "READY1"
+    )
     terminal.type(CTRL_C)
     terminal.expect_status(130)
     assert not re.search("READY2|nothere", terminal.output)
@@ -130,8 +141,9 @@ def test_signals_sent_to_the_pid_arrive_once(terminal):
 # Guarantees: run-8
 def test_fg_and_bg_resume_a_stopped_job(terminal):
     """Several cycles expose a wrapper that stops twice or misses a stop."""
-    terminal.run("$RUN sh -c 'echo READY; while read x && [ $x != end ]; do echo GOT-$x; done'",
-                 "READY")
+    terminal.run(
+        "$RUN sh -c 'echo READY; while read x && [ $x != end ]; do echo GOT-$x; done'", "READY"
+    )
     for i in range(4):
         terminal.suspend()
         terminal.run("jobs", "Stopped", PROMPT)
@@ -186,8 +198,9 @@ def test_full_screen_program_works(terminal):
 # Guarantees: run-8
 def test_command_works_in_a_pipeline(terminal):
     terminal.run("echo abc | $RUN cat | tr a-c A-C", "ABC\r\n", PROMPT)
-    terminal.run("echo x | $RUN sh -c 'echo READY; read y </dev/tty; read z; echo T-$y-$z'",
-                 "READY")
+    terminal.run(
+        "echo x | $RUN sh -c 'echo READY; read y </dev/tty; read z; echo T-$y-$z'", "READY"
+    )
     terminal.type("typed\r", "T-typed-x\r\n")
     terminal.expect_status(0)
 
@@ -206,8 +219,11 @@ def test_ignored_signals_stay_ignored(terminal):
 # Guarantees: run-8
 def test_hangup_arrives_once_and_frees_the_lock():
     terminal = Terminal(f"-u {URL}")
-    terminal.run("""$RUN sh -c 'trap "echo hup >>hup; exit 0" HUP; echo READY; """
-                 "while :; do sleep 0.05; done'", "READY")
+    terminal.run(
+        """$RUN sh -c 'trap "echo hup >>hup; exit 0" HUP; echo READY; """
+        "while :; do sleep 0.05; done'",
+        "READY",
+    )
     terminal.hang_up()
     Client(URL).cycle()
     assert Path("hup").read_text() == "hup\n"
@@ -225,8 +241,12 @@ def test_terminal_is_restored_after_the_frontend_is_killed():
 def test_wait_shows_its_status_and_obeys_job_control():
     terminal = Terminal(f"-u {URL}")
     terminal.run("mkfifo gate; $RUN sh -c 'exec <>gate; echo HELD; read x' &", "HELD")
-    terminal.run("$RUN echo ne''ver", "pawl: n: waiting ", " s, 1st in line, held by sh (pid ",
-                 "\rpawl: n: waiting ")  # The line is redrawn.
+    terminal.run(
+        "$RUN echo ne''ver",
+        "pawl: n: waiting ",
+        " s, 1st in line, held by sh (pid ",
+        "\rpawl: n: waiting ",
+    )  # The line is redrawn.
     terminal.type(CTRL_C)
     terminal.expect_status(130)
 

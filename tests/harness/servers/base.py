@@ -132,8 +132,14 @@ class Server(Service):
 
     def spawn(self):
         with open(self.directory / "log", "a") as log:
-            self._process = process.spawn(*self.command, user=self.user, cwd=self.directory,
-                                          env=os.environ | self._environment, stdout=log, stderr=log)
+            self._process = process.spawn(
+                *self.command,
+                user=self.user,
+                cwd=self.directory,
+                env=os.environ | self._environment,
+                stdout=log,
+                stderr=log,
+            )
 
     def await_ready(self):
         def has_started():
@@ -153,6 +159,7 @@ class Server(Service):
     def kill(self, signal_number=None):
         self.resume()
         if self._process:
+
             def stop():
                 self._process.send_signal(signal_number or self.kill_signal)
                 return self._process.poll() is not None
@@ -215,7 +222,8 @@ class Group(Service):
         return call
 
     start, kill, pause, resume, erase, set_password = map(
-        _on_every_node, ["start", "kill", "pause", "resume", "erase", "set_password"])
+        _on_every_node, ["start", "kill", "pause", "resume", "erase", "set_password"]
+    )
 
 
 def start_together(servers):

@@ -20,8 +20,15 @@ class Etcd(Server):
 
     FAST_ELECTIONS = "--heartbeat-interval=50", "--election-timeout=500"
 
-    def __init__(self, *options, host="127.0.0.1", peer_host="127.0.0.1", start=True,
-                 prefix="/locks/", skewed=False):
+    def __init__(
+        self,
+        *options,
+        host="127.0.0.1",
+        peer_host="127.0.0.1",
+        start=True,
+        prefix="/locks/",
+        skewed=False,
+    ):
         """Later options override earlier ones, including FAST_ELECTIONS."""
         super().__init__(skewed)
         self.host, self.prefix = host, prefix
@@ -31,10 +38,16 @@ class Etcd(Server):
         self._needs_login = False
         client_url = f"{'https' if self._tls else 'http'}://{self.address}"
         self.command = [
-            find_program("etcd"), f"--data-dir={self.data}", f"--listen-client-urls={client_url}",
-            f"--advertise-client-urls={client_url}", f"--listen-peer-urls={self.peer_url}",
-            f"--initial-advertise-peer-urls={self.peer_url}", "--bcrypt-cost=4",
-            f"--initial-cluster=default={self.peer_url}", *self.FAST_ELECTIONS, *options,
+            find_program("etcd"),
+            f"--data-dir={self.data}",
+            f"--listen-client-urls={client_url}",
+            f"--advertise-client-urls={client_url}",
+            f"--listen-peer-urls={self.peer_url}",
+            f"--initial-advertise-peer-urls={self.peer_url}",
+            "--bcrypt-cost=4",
+            f"--initial-cluster=default={self.peer_url}",
+            *self.FAST_ELECTIONS,
+            *options,
         ]
         if start:
             self.start()
@@ -72,8 +85,15 @@ class Etcd(Server):
 
     def ctl(self, *arguments, **options):
         login = ["--user=root:rootpw"] if self._needs_login else []
-        return run("etcdctl", "--command-timeout=30s", "--dial-timeout=30s",
-                   f"--endpoints={self.address}", *login, *arguments, **options)
+        return run(
+            "etcdctl",
+            "--command-timeout=30s",
+            "--dial-timeout=30s",
+            f"--endpoints={self.address}",
+            *login,
+            *arguments,
+            **options,
+        )
 
     @property
     def version(self):
@@ -89,9 +109,15 @@ class Etcd(Server):
     def restore_snapshot(self, *options):
         self.kill()
         self.erase()
-        self.ctl("snapshot", "restore", self.directory / "snapshot", f"--data-dir={self.data}",
-                 f"--initial-cluster=default={self.peer_url}",
-                 f"--initial-advertise-peer-urls={self.peer_url}", *options)
+        self.ctl(
+            "snapshot",
+            "restore",
+            self.directory / "snapshot",
+            f"--data-dir={self.data}",
+            f"--initial-cluster=default={self.peer_url}",
+            f"--initial-advertise-peer-urls={self.peer_url}",
+            *options,
+        )
         self.start()
 
     def put(self, key, value="value", **fields):
@@ -99,6 +125,7 @@ class Etcd(Server):
 
     def fill(self):
         """Write until the member has exceeded its --quota-backend-bytes."""
+
         def raises_alarm():
             self.http("/v3/kv/put", json.dumps({"key": _encode("big"), "value": "x" * 100000}))
             return "NOSPACE" in str(self.call("maintenance/alarm"))
@@ -132,8 +159,9 @@ class Etcd(Server):
         """Omits the leases with the least TTL, from which connections read the start time."""
         self.put("barrier")  # The list of leases is not linearizable.
         ids = [lease["ID"] for lease in self.call("lease/leases").get("leases", [])]
-        return [id for id in ids
-                if int(self.call("lease/timetolive", ID=id).get("grantedTTL", 0)) > 2]
+        return [
+            id for id in ids if int(self.call("lease/timetolive", ID=id).get("grantedTTL", 0)) > 2
+        ]
 
     def revoke_only_lease(self):
         [lease] = self.leases()
@@ -160,8 +188,11 @@ class Etcd(Server):
         for name, password in ("root", "rootpw"), ("app", self.password):
             self.call("auth/user/add", name=name, password=password)
         self.call("auth/role/add", name="locks")
-        permission = {"permType": "READWRITE", "key": _encode("/locks/"),
-                      "range_end": _encode("/locks0")}
+        permission = {
+            "permType": "READWRITE",
+            "key": _encode("/locks/"),
+            "range_end": _encode("/locks0"),
+        }
         self.call("auth/role/grant", name="locks", perm=permission)
         self.call("auth/user/grant", user="app", role="locks")
         self.call("auth/user/grant", user="root", role="root")

@@ -26,26 +26,57 @@ class Kubernetes(Server):
         self.storage = Etcd()
         super().__init__()
         self._certificate = self.directory / "ca.crt"
-        run("openssl", "ecparam", "-name", "prime256v1", "-genkey", "-noout", "-out", "key",
-            cwd=self.directory)
-        run("openssl", "req", "-x509", "-key", "key", "-out", "ca.crt", "-subj", "/CN=test",
-            "-addext", "subjectAltName=IP:127.0.0.1,IP:::1", cwd=self.directory)
+        run(
+            "openssl",
+            "ecparam",
+            "-name",
+            "prime256v1",
+            "-genkey",
+            "-noout",
+            "-out",
+            "key",
+            cwd=self.directory,
+        )
+        run(
+            "openssl",
+            "req",
+            "-x509",
+            "-key",
+            "key",
+            "-out",
+            "ca.crt",
+            "-subj",
+            "/CN=test",
+            "-addext",
+            "subjectAltName=IP:127.0.0.1,IP:::1",
+            cwd=self.directory,
+        )
         (self.directory / "token").touch(0o600)
         (self.directory / "token").write_text("secret")
         self._write_tokens(self.password)
         self.command = [
-            program, "--bind-address=127.0.0.1", "--advertise-address=127.0.0.1",
-            f"--secure-port={self.port}", f"--etcd-servers=http://{self.storage.address}",
-            "--endpoint-reconciler-type=none", "--service-cluster-ip-range=10.0.0.0/24",
-            "--tls-cert-file=ca.crt", "--tls-private-key-file=key", "--token-auth-file=tokens.csv",
-            "--authorization-mode=RBAC", "--service-account-issuer=https://127.0.0.1",
-            "--service-account-key-file=key", "--service-account-signing-key-file=key",
+            program,
+            "--bind-address=127.0.0.1",
+            "--advertise-address=127.0.0.1",
+            f"--secure-port={self.port}",
+            f"--etcd-servers=http://{self.storage.address}",
+            "--endpoint-reconciler-type=none",
+            "--service-cluster-ip-range=10.0.0.0/24",
+            "--tls-cert-file=ca.crt",
+            "--tls-private-key-file=key",
+            "--token-auth-file=tokens.csv",
+            "--authorization-mode=RBAC",
+            "--service-account-issuer=https://127.0.0.1",
+            "--service-account-key-file=key",
+            "--service-account-signing-key-file=key",
         ]
         self.start()
 
     def url_at(self, ports):
-        return (f"kubernetes://127.0.0.1:{ports[0]}/{self.namespace}"
-                f"?token-file={self.directory}/token&cacert={self._certificate}")
+        return (
+            f"kubernetes://127.0.0.1:{ports[0]}/{self.namespace}"
+            f"?token-file={self.directory}/token&cacert={self._certificate}"
+        )
 
     def login_url(self, password, url=None):
         url = (url or self.url).replace(f"token-file={self.directory}/token&", "")
@@ -54,8 +85,9 @@ class Kubernetes(Server):
     def request(self, path, body=None, token="secret"):
         """Send a GET, or POST the body as JSON. Return whether the request succeeded."""
         context = ssl.create_default_context(cafile=self._certificate)
-        connection = http.client.HTTPSConnection("127.0.0.1", self.port, timeout=30,
-                                                 context=context)
+        connection = http.client.HTTPSConnection(
+            "127.0.0.1", self.port, timeout=30, context=context
+        )
         headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
         with contextlib.closing(connection):
             connection.request("POST" if body else "GET", path, body and json.dumps(body), headers)
@@ -71,12 +103,19 @@ class Kubernetes(Server):
         return self.init()
 
     def init(self):
-        rbac, leases = (f"/apis/{group}.k8s.io/v1/namespaces/{self.namespace}"
-                        for group in ["rbac.authorization", "coordination"])
+        rbac, leases = (
+            f"/apis/{group}.k8s.io/v1/namespaces/{self.namespace}"
+            for group in ["rbac.authorization", "coordination"]
+        )
         self.request("/api/v1/namespaces", {"metadata": {"name": self.namespace}})
-        assert self.request(f"{rbac}/rolebindings", {
-            "metadata": {"name": "app"}, "subjects": [{"kind": "User", "name": "app"}],
-            "roleRef": {"kind": "ClusterRole", "name": "cluster-admin"}})
+        assert self.request(
+            f"{rbac}/rolebindings",
+            {
+                "metadata": {"name": "app"},
+                "subjects": [{"kind": "User", "name": "app"}],
+                "roleRef": {"kind": "ClusterRole", "name": "cluster-admin"},
+            },
+        )
         wait_until(lambda: self.request(f"{leases}/leases", token=self._token))
         return self
 
@@ -102,7 +141,8 @@ class Kubernetes(Server):
     def _write_tokens(self, token):
         self._token = token
         (self.directory / "tokens.csv").write_text(
-            f"secret,admin,1,system:masters\n{token},app,2\n")
+            f"secret,admin,1,system:masters\n{token},app,2\n"
+        )
 
     def set_password(self, password):
         if password != self._token:

@@ -22,30 +22,55 @@ class MySQL(Server):
         common += ["--user=root"] if os.geteuid() == 0 else []
         directory = _CHOSEN or os.environ.get("PAWL_TEST_MYSQL_BINDIR")
         if directory and not Path(directory, "mariadbd").exists():
-            server = [find_program("mysqld", directory), *common, "--skip-performance-schema",
-                      "--loose-innodb-redo-log-capacity=8M", "--loose-mysqlx=OFF"]
+            server = [
+                find_program("mysqld", directory),
+                *common,
+                "--skip-performance-schema",
+                "--loose-innodb-redo-log-capacity=8M",
+                "--loose-mysqlx=OFF",
+            ]
             self._install = [*server, "--initialize-insecure"]
         else:
             common += ["--innodb-log-file-size=8M"]
             server = [find_program("mariadbd", directory), *common]
-            self._install = [find_program("mariadb-install-db", directory), *common,
-                             "--skip-test-db", "--skip-name-resolve"]
+            self._install = [
+                find_program("mariadb-install-db", directory),
+                *common,
+                "--skip-test-db",
+                "--skip-name-resolve",
+            ]
 
         (self.directory / "init.sql").write_text(
             "CREATE DATABASE IF NOT EXISTS test;\n"
             "CREATE USER IF NOT EXISTS pawl IDENTIFIED BY 'secret';\n"
-            "GRANT ALL ON *.* TO pawl WITH GRANT OPTION;\n")
+            "GRANT ALL ON *.* TO pawl WITH GRANT OPTION;\n"
+        )
         self.command = [
-            *server, f"--init-file={self.directory}/init.sql", f"--socket={self.directory}/socket",
-            "--bind-address=127.0.0.1", f"--port={self.port}", "--skip-name-resolve",
-            "--character-set-server=utf8mb4", "--max-connect-errors=100000",
-            "--max-connections=500", *options,
+            *server,
+            f"--init-file={self.directory}/init.sql",
+            f"--socket={self.directory}/socket",
+            "--bind-address=127.0.0.1",
+            f"--port={self.port}",
+            "--skip-name-resolve",
+            "--character-set-server=utf8mb4",
+            "--max-connect-errors=100000",
+            "--max-connections=500",
+            *options,
         ]
         self.start()
 
     def __call__(self, sql):
-        return run("mariadb", "--no-defaults", "--default-character-set=utf8mb4", "-Nupawl",
-                   "-psecret", "-S", self.directory / "socket", "test", input=sql)
+        return run(
+            "mariadb",
+            "--no-defaults",
+            "--default-character-set=utf8mb4",
+            "-Nupawl",
+            "-psecret",
+            "-S",
+            self.directory / "socket",
+            "test",
+            input=sql,
+        )
 
     def url_at(self, ports):
         return f"mysql://pawl:secret@127.0.0.1:{ports[0]}/test"
@@ -67,5 +92,7 @@ class MySQL(Server):
         self.init()
 
     def set_password(self, password):
-        self(f"CREATE USER IF NOT EXISTS app; ALTER USER app IDENTIFIED BY '{password}'; "
-             "GRANT SELECT, INSERT, UPDATE, DELETE ON test.* TO app")
+        self(
+            f"CREATE USER IF NOT EXISTS app; ALTER USER app IDENTIFIED BY '{password}'; "
+            "GRANT SELECT, INSERT, UPDATE, DELETE ON test.* TO app"
+        )

@@ -63,8 +63,13 @@ class PostgreSQL(Server):
         With `primary`, this is a standby that has all the data that the primary has now.
         """
         super().__init__(skewed)
-        settings = {"port": self.port, "listen_addresses": "127.0.0.1", "fsync": "off",
-                    "unix_socket_directories": self.directory, "shared_buffers": "16MB"} | settings
+        settings = {
+            "port": self.port,
+            "listen_addresses": "127.0.0.1",
+            "fsync": "off",
+            "unix_socket_directories": self.directory,
+            "shared_buffers": "16MB",
+        } | settings
         self.command = [self.program("postgres"), "-D", self.data]
         self._settings = settings | dict(option.split("=", 1) for option in options)
         if primary:
@@ -82,8 +87,16 @@ class PostgreSQL(Server):
         return find_program(name, os.environ.get("PAWL_TEST_PG_BINDIR") or ":".join(versions))
 
     def _set_up(self, program, *arguments):
-        run(self.program(program), "-D", self.data, "--no-sync", *arguments, cwd=self.directory,
-            user=self.user, group=self.user)
+        run(
+            self.program(program),
+            "-D",
+            self.data,
+            "--no-sync",
+            *arguments,
+            cwd=self.directory,
+            user=self.user,
+            group=self.user,
+        )
 
     def __call__(self, sql):
         with Connection.connect(self.url, autocommit=True) as connection:
@@ -100,8 +113,11 @@ class PostgreSQL(Server):
 
     def spawn(self):
         if not self.data.exists():
-            self.create_data(lambda: self._set_up(
-                "initdb", "-U", "postgres", "-A", "trust", "-E", "UTF8", "--locale=C"))
+            self.create_data(
+                lambda: self._set_up(
+                    "initdb", "-U", "postgres", "-A", "trust", "-E", "UTF8", "--locale=C"
+                )
+            )
             self._configure()
         super().spawn()
 
@@ -154,13 +170,19 @@ class PgBouncer(Server):
 
     def __init__(self, server, pool_mode="transaction", connect_query=None, **settings):
         super().__init__()
-        settings = {"listen_addr": "127.0.0.1", "listen_port": self.port, "unix_socket_dir": "",
-                    "auth_type": "any", "pool_mode": pool_mode} | settings
+        settings = {
+            "listen_addr": "127.0.0.1",
+            "listen_port": self.port,
+            "unix_socket_dir": "",
+            "auth_type": "any",
+            "pool_mode": pool_mode,
+        } | settings
         target = f"host=127.0.0.1 port={server.ports[0]} user=postgres"
         target += f" connect_query='{connect_query}'" if connect_query else ""
         (self.directory / "ini").write_text(
             f"[databases]\n* = {target}\n[pgbouncer]\n"
-            + "".join(f"{name} = {value}\n" for name, value in settings.items()))
+            + "".join(f"{name} = {value}\n" for name, value in settings.items())
+        )
         self.command = [find_program("pgbouncer"), "ini"]
         self.start()
 

@@ -20,9 +20,24 @@ class Redis(Server):
         super().__init__(skewed)
         self.socket = self.directory / "socket"
         self.command = [
-            find_program("redis-server"), "--bind", "127.0.0.1", "--port", self.port, "--save", "",
-            "--unixsocket", self.socket, "--dir", self.data, "--appendfsync", "always",
-            "--appendonly", "yes" if durable else "no", "--repl-diskless-sync-delay", 0, *options,
+            find_program("redis-server"),
+            "--bind",
+            "127.0.0.1",
+            "--port",
+            self.port,
+            "--save",
+            "",
+            "--unixsocket",
+            self.socket,
+            "--dir",
+            self.data,
+            "--appendfsync",
+            "always",
+            "--appendonly",
+            "yes" if durable else "no",
+            "--repl-diskless-sync-delay",
+            0,
+            *options,
         ]
         if configuration is not None:
             (self.directory / "redis.conf").write_text(configuration)
@@ -72,9 +87,18 @@ class Redis(Server):
 
     def listen_with_tls(self, directory):
         """Use server.crt, require a client certificate from ca.crt, and return the new port."""
-        self("CONFIG", "SET", "tls-cert-file", f"{directory}/server.crt",
-             "tls-key-file", f"{directory}/server.key", "tls-ca-cert-file", f"{directory}/ca.crt",
-             "tls-port", port := reserve_port())
+        self(
+            "CONFIG",
+            "SET",
+            "tls-cert-file",
+            f"{directory}/server.crt",
+            "tls-key-file",
+            f"{directory}/server.key",
+            "tls-ca-cert-file",
+            f"{directory}/ca.crt",
+            "tls-port",
+            port := reserve_port(),
+        )
         return port
 
     def follow(self, primary):
@@ -106,8 +130,12 @@ class Redis(Server):
         self.client.mset({f"filler:{i}": "x" * 2000 for i in range(2000)})
         self("SAVE")
         self.kill()
-        self.command += ["--key-load-delay", 100000,
-                         "--loading-process-events-interval-bytes", 1024]
+        self.command += [
+            "--key-load-delay",
+            100000,
+            "--loading-process-events-interval-bytes",
+            1024,
+        ]
         self.spawn()
 
         def is_loading():
@@ -129,8 +157,9 @@ class Redlock(Group):
 def start_sentinel(primary, *lines, hosts=()):
     """Start a sentinel for "mymaster" with further lines of configuration and IP addresses."""
     monitor = f"sentinel monitor mymaster 127.0.0.1 {primary.port} 2"
-    return Redis("--bind", "127.0.0.1", *hosts, "--sentinel",
-                 configuration="\n".join([monitor, *lines, ""]))
+    return Redis(
+        "--bind", "127.0.0.1", *hosts, "--sentinel", configuration="\n".join([monitor, *lines, ""])
+    )
 
 
 class Sentinel(Group):
@@ -147,9 +176,15 @@ class Sentinel(Group):
         self.primary = Redis(*options, **settings)
         self.replica = Redis(*options, "--replicaof", "127.0.0.1", self.primary.port, **settings)
         wait_until(lambda: self.replica.info("master_link_status") == "up")
-        self.sentinels = [start_sentinel(
-            self.primary, f"sentinel down-after-milliseconds mymaster {round(1000 * down_after)}",
-            "sentinel failover-timeout mymaster 4000", configuration) for _ in range(count)]
+        self.sentinels = [
+            start_sentinel(
+                self.primary,
+                f"sentinel down-after-milliseconds mymaster {round(1000 * down_after)}",
+                "sentinel failover-timeout mymaster 4000",
+                configuration,
+            )
+            for _ in range(count)
+        ]
         self.nodes = [self.primary, self.replica, *self.sentinels]
 
     @property
@@ -161,6 +196,7 @@ class Sentinel(Group):
 
     def await_discovery(self):
         """Wait until each sentinel knows the replica and its peers, as a failover requires."""
+
         def knows_all(sentinel):
             state = sentinel.client.sentinel_master("mymaster")
             return state["num-slaves"] and state["num-other-sentinels"] == len(self.sentinels) - 1
@@ -175,6 +211,7 @@ class Sentinel(Group):
 
     def fail_over(self):
         """Promote the replica while the primary still accepts writes."""
+
         def has_started():
             with contextlib.suppress(redis.ResponseError):  # It knows no suitable replica yet.
                 return self.sentinels[0]("SENTINEL", "FAILOVER", "mymaster")
@@ -232,13 +269,30 @@ class RedisCluster(Group):
             if partitionable:
                 self._buses.append(Proxy(bus))
                 announced[i] = self._buses[i].ports[0]
-            self.nodes.append(node := Redis(
-                "--cluster-enabled", "yes", "--cluster-port", bus,
-                "--cluster-announce-bus-port", announced[i], "--cluster-announce-ip", "127.0.0.1",
-                "--cluster-allow-replica-migration", "no", "--cluster-replica-validity-factor", 0,
-                "--bind-source-addr", self._source(i), "--protected-mode", "no",
-                "--repl-ping-replica-period", 1,  # CLUSTER SLOTS omits a replica without data.
-                *options, **settings))
+            self.nodes.append(
+                node := Redis(
+                    "--cluster-enabled",
+                    "yes",
+                    "--cluster-port",
+                    bus,
+                    "--cluster-announce-bus-port",
+                    announced[i],
+                    "--cluster-announce-ip",
+                    "127.0.0.1",
+                    "--cluster-allow-replica-migration",
+                    "no",
+                    "--cluster-replica-validity-factor",
+                    0,
+                    "--bind-source-addr",
+                    self._source(i),
+                    "--protected-mode",
+                    "no",
+                    "--repl-ping-replica-period",
+                    1,  # CLUSTER SLOTS omits a replica without data.
+                    *options,
+                    **settings,
+                )
+            )
             node("CLUSTER", "SET-CONFIG-EPOCH", i + 1)
 
         self.configure_failover(600)
@@ -268,25 +322,35 @@ class RedisCluster(Group):
     def configure_failover(self, timeout, automatic=False):
         for node in self.nodes:
             with contextlib.suppress(redis.ConnectionError):
-                node("CONFIG", "SET", "cluster-node-timeout", round(1000 * timeout),
-                     "cluster-replica-no-failover", "no" if automatic else "yes")
+                node(
+                    "CONFIG",
+                    "SET",
+                    "cluster-node-timeout",
+                    round(1000 * timeout),
+                    "cluster-replica-no-failover",
+                    "no" if automatic else "yes",
+                )
 
     def layout(self, witness):
         """Return the first slot, last slot and nodes of each range. The primary comes first."""
         by_port = dict(zip(self.ports, self.nodes))
         ranges = sorted(witness("CLUSTER", "SLOTS"), key=lambda each: each[0])
-        return [(first, last, [by_port[each[1]] for each in nodes])
-                for first, last, *nodes in ranges]
+        return [
+            (first, last, [by_port[each[1]] for each in nodes]) for first, last, *nodes in ranges
+        ]
 
     def is_healthy(self):
         """Return whether all nodes agree on the topology and all replicas are connected."""
         with contextlib.suppress(redis.RedisError):
             layout = self.layout(self.nodes[0])
             return all(
-                any(node in nodes for _, _, nodes in layout) and self.layout(node) == layout
-                and "state:ok" in (info := node("CLUSTER", "INFO")) and "slots_ok:16384" in info
+                any(node in nodes for _, _, nodes in layout)
+                and self.layout(node) == layout
+                and "state:ok" in (info := node("CLUSTER", "INFO"))
+                and "slots_ok:16384" in info
                 and node("INFO", "replication").get("master_link_status") != "down"
-                for node in self.nodes)
+                for node in self.nodes
+            )
 
     def settle(self):
         """Turn automatic failover off, and wait until the cluster is healthy.
@@ -294,6 +358,7 @@ class RedisCluster(Group):
         Nodes ping each other twice per node timeout, so a short one spreads changes faster. A node
         that is marked as failed stays so for two timeouts, which is why the check is repeated.
         """
+
         def has_settled():
             if self.is_healthy():
                 self.configure_failover(600)

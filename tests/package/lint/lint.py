@@ -3,6 +3,7 @@
 
 A rule is a generator of "file:line: problem" strings. test_lint.py runs each rule as a test.
 """
+
 import os
 import re
 import subprocess
@@ -13,17 +14,29 @@ EXCEPTIONS = {
     ("clocks", "src/os/clock.c"): "implements the clock functions",
     ("clocks", "src/os/portable/thread.c"): "POSIX has no other wait for a semaphore",
     ("library_side_effects", "src/os/fs.c"): "reads HOME for a user without a passwd entry",
-    ("library_side_effects", "src/backends/file/token.c"): "poll(2) cannot wait for 50 microseconds",
-    ("library_side_effects", "src/backends/mysql/library.c"): "restores the handler that libmariadb replaces",
+    (
+        "library_side_effects",
+        "src/backends/file/token.c",
+    ): "poll(2) cannot wait for 50 microseconds",
+    (
+        "library_side_effects",
+        "src/backends/mysql/library.c",
+    ): "restores the handler that libmariadb replaces",
     ("clocks", "tests/harness/skew.c"): "emulates a wrong clock for servers",
     ("clocks", "bench/c/measure.c"): "reads the CPU clocks of servers",
     ("headers_stand_alone", "src/backends/etcd/identity.h"): "includes a generated header",
     ("headers_stand_alone", "src/backends/etcd/token.h"): "includes a generated header",
     ("headers_stand_alone", "src/backends/etcd/txn.h"): "includes a generated header",
     ("library_side_effects", "src/os/certificates.c"): "reads the variables of OpenSSL",
-    ("library_side_effects", "src/backends/kubernetes/api.c"): "reads the API server's address in a pod",
+    (
+        "library_side_effects",
+        "src/backends/kubernetes/api.c",
+    ): "reads the API server's address in a pod",
     ("library_side_effects", "src/base/period.c"): "reads the variables of tzset",
-    ("no_sleeps_in_tests", "tests/faults/run/worker.c"): "paces a workload; no assertion depends on it",
+    (
+        "no_sleeps_in_tests",
+        "tests/faults/run/worker.c",
+    ): "paces a workload; no assertion depends on it",
 }
 CODE = ("include", "src", "cli", "bench/c")
 ALL = CODE + ("tests",)
@@ -41,7 +54,12 @@ LAYERS = {
     "cli/common": (),
     "cli/supervisor": ("cli/common/",),
     "cli/cmd": ("cli/common/", "cli/supervisor/"),
-    "bench/c": ("net/", "cli/common/secrets.h", "backends/etcd/etcd.pb-c.h", "tests/c/lib/grpc_blocking.h"),
+    "bench/c": (
+        "net/",
+        "cli/common/secrets.h",
+        "backends/etcd/etcd.pb-c.h",
+        "tests/c/lib/grpc_blocking.h",
+    ),
 }
 
 # Headers, macros and functions that only some of Linux, glibc, musl and macOS have. Sockets and
@@ -75,12 +93,16 @@ def read(root, path):
 
 def code_only(text):
     """Blanks comments and string contents, and keeps the line numbers."""
+
     def blank(match):
         found = match.group(0)
         if found[0] in "\"'":
             return found[0] + " " * (len(found) - 2) + found[0]
         return re.sub(r"[^\n]", " ", found)
-    return re.sub(r'/\*.*?\*/|//[^\n]*|"(?:\\.|[^"\\\n])*"|\'(?:\\.|[^\'\\\n])*\'', blank, text, flags=re.S)
+
+    return re.sub(
+        r'/\*.*?\*/|//[^\n]*|"(?:\\.|[^"\\\n])*"|\'(?:\\.|[^\'\\\n])*\'', blank, text, flags=re.S
+    )
 
 
 def grep(root, rule, directories, pattern, why, suffixes=(".c", ".h")):
@@ -97,17 +119,28 @@ def grep(root, rule, directories, pattern, why, suffixes=(".c", ".h")):
 
 def clocks(root):
     """only src/os/clock.c reads a clock"""
-    yield from grep(root, "clocks", CODE,
-                    r"\b(CLOCK_REALTIME\w*|gettimeofday|clock_gettime|pthread_cond_(timed|clock)wait|sem_timedwait|ftime"
-                    r"|(?<![\w.>])time\s*\(\s*(NULL|0|&))",
-                    "use clock_now_ns, or clock_wall_us for timestamps and tokens")
-    yield from grep(root, "clocks", ALL, r"\bCLOCK_MONOTONIC\w*", "excludes suspended time; use CLOCK_BOOTTIME")
+    yield from grep(
+        root,
+        "clocks",
+        CODE,
+        r"\b(CLOCK_REALTIME\w*|gettimeofday|clock_gettime|pthread_cond_(timed|clock)wait|sem_timedwait|ftime"
+        r"|(?<![\w.>])time\s*\(\s*(NULL|0|&))",
+        "use clock_now_ns, or clock_wall_us for timestamps and tokens",
+    )
+    yield from grep(
+        root, "clocks", ALL, r"\bCLOCK_MONOTONIC\w*", "excludes suspended time; use CLOCK_BOOTTIME"
+    )
 
 
 def portable_code(root):
     """outside src/os, the library uses nothing that is specific to a system"""
-    found = grep(root, "portable_code", ("src", "include", "bindings/common"), "|".join(SYSTEM_SPECIFIC),
-                 "is specific to a system; use or extend src/os")
+    found = grep(
+        root,
+        "portable_code",
+        ("src", "include", "bindings/common"),
+        "|".join(SYSTEM_SPECIFIC),
+        "is specific to a system; use or extend src/os",
+    )
     yield from (problem for problem in found if not problem.startswith("src/os/"))
 
     for path in files(root, ("src", "include"), (".c", ".h")):
@@ -117,20 +150,35 @@ def portable_code(root):
 
 def library_side_effects(root):
     """the library never prints, reads the environment, installs a handler, exits or sleeps"""
-    yield from grep(root, "library_side_effects", ("src", "include"),
-                    r"(?<![\w.>])(printf|vprintf|fprintf(?!\(file,)|vfprintf|dprintf|puts"
-                    r"|fputs(?!\([^;]*, file\))"
-                    r"|putchar|perror|getenv|secure_getenv|setenv|exit|_exit|abort|system|popen"
-                    r"|signal|sigaction|sleep|usleep|nanosleep|syslog)\s*\(",
-                    "not allowed in the library; write only to a caller's `FILE *file`")
+    yield from grep(
+        root,
+        "library_side_effects",
+        ("src", "include"),
+        r"(?<![\w.>])(printf|vprintf|fprintf(?!\(file,)|vfprintf|dprintf|puts"
+        r"|fputs(?!\([^;]*, file\))"
+        r"|putchar|perror|getenv|secure_getenv|setenv|exit|_exit|abort|system|popen"
+        r"|signal|sigaction|sleep|usleep|nanosleep|syslog)\s*\(",
+        "not allowed in the library; write only to a caller's `FILE *file`",
+    )
 
 
 def no_sleeps_in_tests(root):
     """tests wait for an event or poll a condition instead of sleeping"""
-    yield from grep(root, "no_sleeps_in_tests", ("tests",), r"(?<![\w.>])(sleep|usleep|nanosleep|clock_nanosleep)\s*\(",
-                    "wait for an event")
-    yield from grep(root, "no_sleeps_in_tests", ("tests",), r"^\s*sleep\s+([1-9]|0?\.[1-9])", "wait for an event",
-                    (".bats", ".bash"))
+    yield from grep(
+        root,
+        "no_sleeps_in_tests",
+        ("tests",),
+        r"(?<![\w.>])(sleep|usleep|nanosleep|clock_nanosleep)\s*\(",
+        "wait for an event",
+    )
+    yield from grep(
+        root,
+        "no_sleeps_in_tests",
+        ("tests",),
+        r"^\s*sleep\s+([1-9]|0?\.[1-9])",
+        "wait for an event",
+        (".bats", ".bash"),
+    )
 
 
 def headers_stand_alone(root):
@@ -143,12 +191,31 @@ def headers_stand_alone(root):
         for path in files(root, directories, (".h",)):
             if ("headers_stand_alone", path) in EXCEPTIONS:
                 continue
-            done = subprocess.run([compiler, "-x", language, standard, "-D_GNU_SOURCE", "-Wall", "-Wextra", "-Werror",
-                                   "-Wno-unused-function", "-fsyntax-only", *include, "-include", os.path.join(root, path), "/dev/null"],
-                                  capture_output=True, text=True)
+            done = subprocess.run(
+                [
+                    compiler,
+                    "-x",
+                    language,
+                    standard,
+                    "-D_GNU_SOURCE",
+                    "-Wall",
+                    "-Wextra",
+                    "-Werror",
+                    "-Wno-unused-function",
+                    "-fsyntax-only",
+                    *include,
+                    "-include",
+                    os.path.join(root, path),
+                    "/dev/null",
+                ],
+                capture_output=True,
+                text=True,
+            )
             if done.returncode:
-                yield (f"{path}: does not compile alone as {language}: "
-                       f"{(done.stderr.strip() or '?').splitlines()[0]}")
+                yield (
+                    f"{path}: does not compile alone as {language}: "
+                    f"{(done.stderr.strip() or '?').splitlines()[0]}"
+                )
 
 
 def api_is_documented(root):
@@ -168,8 +235,14 @@ def api_is_documented(root):
 
 def nothing_unfinished(root):
     """no file has a marker of unfinished work"""
-    yield from grep(root, "nothing_unfinished", ALL + ("docs", "man", "tools", "examples"), r"\b(TODO|FIXME|XXX|HACK)\b", "finish it, or say so in the docs",
-                    (".c", ".h", ".sh", ".md", ".bats", ".lua", ".sql", ".build", ".1", ".3", ".7"))
+    yield from grep(
+        root,
+        "nothing_unfinished",
+        ALL + ("docs", "man", "tools", "examples"),
+        r"\b(TODO|FIXME|XXX|HACK)\b",
+        "finish it, or say so in the docs",
+        (".c", ".h", ".sh", ".md", ".bats", ".lua", ".sql", ".build", ".1", ".3", ".7"),
+    )
 
 
 def links_resolve(root):
@@ -182,12 +255,19 @@ def links_resolve(root):
             if re.match(r"[a-z]+:", target):
                 continue
             name, _, anchor = target.partition("#")
-            full = os.path.normpath(os.path.join(root, os.path.dirname(path), name)) if name else os.path.join(root, path)
+            full = (
+                os.path.normpath(os.path.join(root, os.path.dirname(path), name))
+                if name
+                else os.path.join(root, path)
+            )
             if not os.path.exists(full):
                 yield f"{path}: link to {target}: no such file"
             elif anchor and full.endswith(".md"):
                 headings = re.findall(r"^#+ (.*)$", read("", full), flags=re.M)
-                made = {re.sub(r"[^\w\- ]", "", heading.lower()).strip().replace(" ", "-") for heading in headings}
+                made = {
+                    re.sub(r"[^\w\- ]", "", heading.lower()).strip().replace(" ", "-")
+                    for heading in headings
+                }
                 if anchor not in made:
                     yield f"{path}: link to {target}: no such heading"
 
@@ -195,8 +275,14 @@ def links_resolve(root):
 def guarantees_exist(root):
     """each guarantee that a test names is in docs/guarantees.md"""
     ids = "|".join(re.findall(r"^\| (\w+-\d+) ", read(root, "docs/guarantees.md"), re.M))
-    yield from grep(root, "guarantees_exist", ("tests",), rf"(#|/\*) Guarantees:.*? (?!({ids})\b)\w+-\d+",
-                    "not in docs/guarantees.md", (".c", ".bats", ".py"))
+    yield from grep(
+        root,
+        "guarantees_exist",
+        ("tests",),
+        rf"(#|/\*) Guarantees:.*? (?!({ids})\b)\w+-\d+",
+        "not in docs/guarantees.md",
+        (".c", ".bats", ".py"),
+    )
 
 
 def every_test_is_registered(root):
@@ -205,32 +291,56 @@ def every_test_is_registered(root):
         directory, name = os.path.split(path)
         if directory == "tests/c/lib":
             continue
-        build = read(root, f"{directory}/meson.build") if os.path.exists(os.path.join(root, directory, "meson.build")) else ""
+        build = (
+            read(root, f"{directory}/meson.build")
+            if os.path.exists(os.path.join(root, directory, "meson.build"))
+            else ""
+        )
         stem = name.rsplit(".", 1)[0]
-        if not re.search(rf"'([^']*/)?({re.escape(name)}|{re.escape(stem)}"
-                         rf"|{re.escape(re.sub('^(test|fuzz)_', '', stem))})'", build):
+        if not re.search(
+            rf"'([^']*/)?({re.escape(name)}|{re.escape(stem)}"
+            rf"|{re.escape(re.sub('^(test|fuzz)_', '', stem))})'",
+            build,
+        ):
             other = os.path.dirname(directory)
-            above = read(root, f"{other}/meson.build") if os.path.exists(os.path.join(root, other, "meson.build")) else ""
+            above = (
+                read(root, f"{other}/meson.build")
+                if os.path.exists(os.path.join(root, other, "meson.build"))
+                else ""
+            )
             if f"{os.path.basename(directory)}/{name}" not in above:
                 yield f"{path}: not in {directory}/meson.build"
 
 
 def reporting_statements(text, name):
     """Returns the C statements that report the finding with this ID."""
-    return [text[text.rfind(";", 0, at.start()) + 1:text.find(";", at.start())] for at in re.finditer(f'"{name}"[,;]', text)]
+    return [
+        text[text.rfind(";", 0, at.start()) + 1 : text.find(";", at.start())]
+        for at in re.finditer(f'"{name}"[,;]', text)
+    ]
 
 
 def findings_are_tested(root):
     """a test triggers every doctor finding that can be a warning or unsafe"""
-    code = {path: read(root, path) for path in files(root, ("src", "cli"), ("doctor.c", "doctor_cluster.c"))}
-    tests = "".join(read(root, path) for path in files(root, ("tests/command", "tests/faults", "tests/c/system"), (".bats", ".c", ".py")))
+    code = {
+        path: read(root, path)
+        for path in files(root, ("src", "cli"), ("doctor.c", "doctor_cluster.c"))
+    }
+    tests = "".join(
+        read(root, path)
+        for path in files(
+            root, ("tests/command", "tests/faults", "tests/c/system"), (".bats", ".c", ".py")
+        )
+    )
     tested = set(re.findall(r"\b([A-Z]\d\d) (?:warning|unsafe)\b", tests))
     known = set()
     for path, text in code.items():
         for name in sorted(set(re.findall(r'"([A-Z]\d\d)"', text))):
             known.add(name)
             statements = reporting_statements(text, name)
-            informational = statements and not any(re.search(r"WARNING|UNSAFE|level", one) for one in statements)
+            informational = statements and not any(
+                re.search(r"WARNING|UNSAFE|level", one) for one in statements
+            )
             if name not in tested and not informational:
                 yield f"{path}: no test triggers {name}"
     for name in sorted(tested - known):
@@ -251,12 +361,18 @@ def c_tests_do_not_return(root):
 
 def bats_statements(text):
     """Yields (line number, statement) for the @test blocks, without quoted text and comments."""
-    opaque = (r"(?<!<)<<-?'?(\w+)'?.*?^\s*\1$|(?<!\S)#[^\n]*|\\.|'[^']*'|\[\[ .*? \]\]"
-              r'|"(?:\\.|\$\([^()]*\)|[^"\\])*"')
+    opaque = (
+        r"(?<!<)<<-?'?(\w+)'?.*?^\s*\1$|(?<!\S)#[^\n]*|\\.|'[^']*'|\[\[ .*? \]\]"
+        r'|"(?:\\.|\$\([^()]*\)|[^"\\])*"'
+    )
     for test in re.finditer(r"^@test [^\n]*[^}\n]\n(.*?)^\}$", text, flags=re.M | re.S):
         # A carriage return stands for a line break inside a statement.
-        body = re.sub(opaque, lambda found: "_" + "\r" * found.group(0).count("\n"), test.group(1),
-                      flags=re.M | re.S)
+        body = re.sub(
+            opaque,
+            lambda found: "_" + "\r" * found.group(0).count("\n"),
+            test.group(1),
+            flags=re.M | re.S,
+        )
         body = re.sub(r"(&&|\|)( _)?\n(?=        )", "\\1\r", body)
         number = text.count("\n", 0, test.start(1)) + 1
         for line in body.split("\n"):
@@ -269,8 +385,10 @@ def bats_checks_can_fail(root):
     """every check in a bats test can fail the test"""
     mistakes = (
         (r"! (?!.*\|\|)", "bash ignores the status of `! cmd`: add `|| return 1`"),
-        (r"(\[|_|test|grep|jq|cmp|diff) (?!.*\|\|).*&& (?!return|break|continue|skip)",
-         "bash ignores a failure before &&: write one check per line"),
+        (
+            r"(\[|_|test|grep|jq|cmp|diff) (?!.*\|\|).*&& (?!return|break|continue|skip)",
+            "bash ignores a failure before &&: write one check per line",
+        ),
         (r".*\breturn 0", "an early return reports success: use skip"),
         (r"for \w+ in \$\((?!seq)", "the list may be empty: assign it and check it first"),
         (r"(\w+) \|\| \1\b", "a failed check must not be retried"),
@@ -329,18 +447,44 @@ def one_version(root):
 def one_name(root):
     """the Go module and the Maven group have the names of go.mod and pom.xml everywhere"""
     for source, declaration, use in (
-            ("bindings/go/go.mod", r"module (\S+)", r"\b\w+\.[a-z]+/(?:[\w-]+/)?pawl(?=[\"@= ]|/tests|$)"),
-            ("bindings/java/pom.xml", r"<groupId>(.+?)<", r"(?<=<groupId>)[\w.]*pawl[\w.]*")):
+        (
+            "bindings/go/go.mod",
+            r"module (\S+)",
+            r"\b\w+\.[a-z]+/(?:[\w-]+/)?pawl(?=[\"@= ]|/tests|$)",
+        ),
+        ("bindings/java/pom.xml", r"<groupId>(.+?)<", r"(?<=<groupId>)[\w.]*pawl[\w.]*"),
+    ):
         if not os.path.exists(os.path.join(root, source)):
             continue
         name = re.search(declaration, read(root, source))[1]
-        yield from grep(root, "one_name", ("bench/go", "bindings/go", "bindings/java", "examples"),
-                        rf"(?!{re.escape(name)}\b){use}", f"{source} has {name}", (".go", ".mod", ".md"))
+        yield from grep(
+            root,
+            "one_name",
+            ("bench/go", "bindings/go", "bindings/java", "examples"),
+            rf"(?!{re.escape(name)}\b){use}",
+            f"{source} has {name}",
+            (".go", ".mod", ".md"),
+        )
 
 
-RULES = (layers, clocks, portable_code, library_side_effects, no_sleeps_in_tests,
-         headers_stand_alone, nothing_unfinished, links_resolve, guarantees_exist, every_test_is_registered, findings_are_tested,
-         api_is_documented, c_tests_do_not_return, bats_checks_can_fail, one_version, one_name)
+RULES = (
+    layers,
+    clocks,
+    portable_code,
+    library_side_effects,
+    no_sleeps_in_tests,
+    headers_stand_alone,
+    nothing_unfinished,
+    links_resolve,
+    guarantees_exist,
+    every_test_is_registered,
+    findings_are_tested,
+    api_is_documented,
+    c_tests_do_not_return,
+    bats_checks_can_fail,
+    one_version,
+    one_name,
+)
 
 VIOLATIONS = (  # rule, file, text
     (one_name, "examples/a.go", 'import "example.org/pawl"\n'),
@@ -377,27 +521,39 @@ VIOLATIONS = (  # rule, file, text
     (nothing_unfinished, "src/a.c", "/* TODO: the rest */\n"),
     (links_resolve, "docs/a.md", "see [b](b.md)\n"),
     (links_resolve, "docs/a.md", "# one\nsee [b](#two)\n"),
-    (guarantees_exist, "tests/a.py", "# Guarantees" ": all-1 all-10\n"),
+    (guarantees_exist, "tests/a.py", "# Guarantees: all-1 all-10\n"),
     (every_test_is_registered, "tests/c/a.c", "\n"),
-    (findings_are_tested, "src/x/doctor.c", '    report(doctor, "E99", bad(old, PAWL_CHECK_WARNING), "version", seen, "", "");\n'),
-    (findings_are_tested, "src/api/doctor.c", '    pawl_finding f = {sizeof f, PAWL_CHECK_UNSAFE, "C99", "a", seen, "", ""};\n'),
-    (findings_are_tested, "tests/command/doctor.bats", '    assert_doctor_finds "a fault" "E99 warning"\n'),
+    (
+        findings_are_tested,
+        "src/x/doctor.c",
+        '    report(doctor, "E99", bad(old, PAWL_CHECK_WARNING), "version", seen, "", "");\n',
+    ),
+    (
+        findings_are_tested,
+        "src/api/doctor.c",
+        '    pawl_finding f = {sizeof f, PAWL_CHECK_UNSAFE, "C99", "a", seen, "", ""};\n',
+    ),
+    (
+        findings_are_tested,
+        "tests/command/doctor.bats",
+        '    assert_doctor_finds "a fault" "E99 warning"\n',
+    ),
 )
 CLEAN_TREE = {
     "bindings/go/go.mod": "module example.com/pawl\n",
     "meson.build": "project('pawl', 'c', version: '1.2.3')\n",
     "src/ok.c": '/* time(NULL), getenv("x") */\nint f(void) {\n'
-                '    log->printf("time(NULL)");\n    uptime(0);\n'
-                '    snprintf(a, b, "printf()");\n}\n',
+    '    log->printf("time(NULL)");\n    uptime(0);\n'
+    '    snprintf(a, b, "printf()");\n}\n',
     "src/os/clock.c": "    clock_gettime(CLOCK_REALTIME, &t);\n"
-                      "    timerfd_settime(fd, 0, &t, NULL);\n",
+    "    timerfd_settime(fd, 0, &t, NULL);\n",
     "src/api/doctor.c": '    report(doctor, "E01", PAWL_CHECK_OK, "version", seen, "", "");\n',
     "tests/meson.build": "files('cli/doctor.bats')\ntest('ok', bats, args: files('ok.bats'))\n"
-                         "test('a', files('a.c', 'a.bats'))\n",
+    "test('a', files('a.c', 'a.bats'))\n",
     "docs/guarantees.md": "| all-1 | Locks exclude. |\n",
-    "tests/ok.bats": '    pawl run n -- sleep 60 &\n',
+    "tests/ok.bats": "    pawl run n -- sleep 60 &\n",
     "docs/ok.md": "# A heading: with `code`\n[x](#a-heading-with-code) [y](ok.md) "
-                  "[z](https://example.org/#q) [`sleep`](../tests/ok.bats)\n",
+    "[z](https://example.org/#q) [`sleep`](../tests/ok.bats)\n",
 }
 
 

@@ -49,8 +49,13 @@ def test_a_cycle_is_found():
     assert find_cycle({"a": {"b"}, "b": {"a"}})
 
 
-@pytest.mark.parametrize("objects", [
-    pytest.param(objects, id=target.stem) for target, objects in objects_by_target(BUILD).items()
-    if all(path.exists() for path in objects)])
+@pytest.mark.parametrize(
+    "objects",
+    [
+        pytest.param(objects, id=target.stem)
+        for target, objects in objects_by_target(BUILD).items()
+        if all(path.exists() for path in objects)
+    ],
+)
 def test_objects_form_no_cycle(objects):
     assert not find_cycle(dependency_graph(objects))

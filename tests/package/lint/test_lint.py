@@ -13,14 +13,22 @@ pytestmark = [pytest.mark.lint, pytest.mark.quick]
 DIRECTORIES = ".ci bench bindings cli completions examples include models src tests tools".split()
 
 
-@pytest.mark.parametrize("rule", [
-    pytest.param(rule, marks=[pytest.mark.slow] * (rule is headers_stand_alone)) for rule in RULES])
+@pytest.mark.parametrize(
+    "rule",
+    [
+        pytest.param(rule, marks=[pytest.mark.slow] * (rule is headers_stand_alone))
+        for rule in RULES
+    ],
+)
 def test_tree_follows_the_rule(rule):
     assert not list(rule(SOURCE)), rule.__doc__
 
 
-@pytest.mark.parametrize("rule, path, text", [*VIOLATIONS, (None, "src/ok.h", "int f(void);\n")],
-                         ids=lambda value: getattr(value, "__name__", ""))
+@pytest.mark.parametrize(
+    "rule, path, text",
+    [*VIOLATIONS, (None, "src/ok.h", "int f(void);\n")],
+    ids=lambda value: getattr(value, "__name__", ""),
+)
 def test_only_the_right_rule_detects_a_violation(directory, rule, path, text):
     for name, content in (CLEAN_TREE | {path: text}).items():
         (directory / name).parent.mkdir(parents=True, exist_ok=True)
@@ -32,8 +40,13 @@ def sources(pattern):
     """Return the files whose path matches, apart from fuzz inputs and build products."""
     paths = [path for directory in DIRECTORIES for path in (SOURCE / directory).rglob("*")]
     ignored = re.compile(r"/(corpus|node_modules|target|build[^/]*|\.venv)/")
-    return [path for path in paths if re.search(pattern, str(path)) and path.is_file()
-            and not ignored.search(f"/{path.relative_to(SOURCE)}")]
+    return [
+        path
+        for path in paths
+        if re.search(pattern, str(path))
+        and path.is_file()
+        and not ignored.search(f"/{path.relative_to(SOURCE)}")
+    ]
 
 
 def check(*command, **options):
@@ -65,10 +78,23 @@ def test_c_passes_clang_tidy(directory):
 
 @pytest.mark.slow
 def test_scripts_pass_shellcheck():
-    scripts = [path for path in sources(r"(/[^./]+|\.sh)$")
-               if re.match(rb"#!.*sh\b", path.read_bytes()) or path.suffix]
-    check("shellcheck", "--external-sources", "--severity=warning", "check", "format", "release", "run", "setup",
-          *scripts, *sources(r"\.bash$"))
+    scripts = [
+        path
+        for path in sources(r"(/[^./]+|\.sh)$")
+        if re.match(rb"#!.*sh\b", path.read_bytes()) or path.suffix
+    ]
+    check(
+        "shellcheck",
+        "--external-sources",
+        "--severity=warning",
+        "check",
+        "format",
+        "release",
+        "run",
+        "setup",
+        *scripts,
+        *sources(r"\.bash$"),
+    )
 
 
 @pytest.mark.slow
@@ -83,8 +109,23 @@ def test_lua_passes_luacheck(directory):
         # An included file is checked as part of the scripts that include it.
         siblings = [each for each in scripts if each.parent == script.parent]
         if not any(f"--@include {script.name}" in each.read_text() for each in siblings):
-            text = run("/usr/bin/python3", "-S", SOURCE / "src/net/resp/embed.py", "--print", script)
+            text = run(
+                "/usr/bin/python3", "-S", SOURCE / "src/net/resp/embed.py", "--print", script
+            )
             (directory / f"{script.parts[-3]}-{script.name}").write_text(text)
 
-    check("luacheck", *directory.glob("*.lua"), "--no-config", "--formatter", "plain", "--codes",
-          "--std", "lua51", "--no-max-line-length", "--read-globals", "redis", "KEYS", "ARGV")
+    check(
+        "luacheck",
+        *directory.glob("*.lua"),
+        "--no-config",
+        "--formatter",
+        "plain",
+        "--codes",
+        "--std",
+        "lua51",
+        "--no-max-line-length",
+        "--read-globals",
+        "redis",
+        "KEYS",
+        "ARGV",
+    )

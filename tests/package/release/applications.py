@@ -14,6 +14,7 @@ It runs this job for each POST to /accounts/1/collect, or on a schedule:
 4. In another transaction, fence and write the sum, even if the lock is known to be lost.
 5. Print "credited AMOUNT", or "refused AMOUNT: ERROR" if the token is stale.
 """
+
 import contextlib
 import http.client
 import http.server
@@ -54,8 +55,8 @@ APPLICATIONS = {
     ),
     "node": Application(
         directory="express",
-        install='npm install --no-audit --no-fund --prefer-offline '
-                '"$PAWL/dist/pawl-lock-$VERSION.tgz"',
+        install="npm install --no-audit --no-fund --prefer-offline "
+        '"$PAWL/dist/pawl-lock-$VERSION.tgz"',
         start="node server.js",
         loss=r'^pawl: lock "account:1": .*was lost',
     ),
@@ -124,9 +125,15 @@ class Worker:
             self.port = unused.getsockname()[1]
         self.lines, self.credited, self.refused, self.ended = [], [], {}, False
         self.process = subprocess.Popen(
-            ["bash", "-ec", command], cwd=directory, start_new_session=True,
+            ["bash", "-ec", command],
+            cwd=directory,
+            start_new_session=True,
             env=dict(os.environ, BANK_URL=bank_url, PORT=str(self.port)),
-            stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, errors="replace")
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            errors="replace",
+        )
         for task in [self.read_output] + 4 * [self.send_load]:
             in_background(task)
 
@@ -146,7 +153,10 @@ class Worker:
     def send_load(self):
         while not self.ended:
             connection = http.client.HTTPConnection("127.0.0.1", self.port)
-            with contextlib.closing(connection), contextlib.suppress(OSError, http.client.HTTPException):
+            with (
+                contextlib.closing(connection),
+                contextlib.suppress(OSError, http.client.HTTPException),
+            ):
                 connection.request("POST", "/accounts/1/collect")
                 connection.getresponse().read()
             time.sleep(0.05)  # limits the rate
@@ -182,7 +192,9 @@ def pause_a_worker(application, bank, workers):
 
     wait_until("the paused worker attempts its write", lambda: stale in outcomes())
     assert "stale token" in paused.refused.get(stale, ""), f"the write of {stale} was not refused"
-    wait_until("the loss is logged", lambda: any(re.search(application.loss, x) for x in paused.lines))
+    wait_until(
+        "the loss is logged", lambda: any(re.search(application.loss, x) for x in paused.lines)
+    )
     wait_until("the paused worker credits again", lambda: max(paused.credited) > stale)
 
     # Without further replies, the balance stops changing.
@@ -205,8 +217,10 @@ def sql(statements):
 def test(application, directory):
     shutil.copytree(ROOT / "examples" / application.directory, directory, dirs_exist_ok=True)
     subprocess.run(["bash", "-ec", application.install], cwd=directory, check=True)
-    sql("CREATE TABLE accounts (id bigint PRIMARY KEY, balance bigint NOT NULL);"
-        "INSERT INTO accounts VALUES (1, 0)")
+    sql(
+        "CREATE TABLE accounts (id bigint PRIMARY KEY, balance bigint NOT NULL);"
+        "INSERT INTO accounts VALUES (1, 0)"
+    )
 
     bank, workers = Bank(), []
     try:
@@ -228,18 +242,37 @@ def test(application, directory):
 def main(build_dir, *artifacts):
     if artifacts[:1] != ("--with-servers",):
         for artifact in artifacts or APPLICATIONS:
-            if status := subprocess.call([ROOT / "tests/harness/with-servers", "redis", "postgresql", "--",
-                                          sys.executable, __file__, build_dir, "--with-servers", artifact]):
+            if status := subprocess.call(
+                [
+                    ROOT / "tests/harness/with-servers",
+                    "redis",
+                    "postgresql",
+                    "--",
+                    sys.executable,
+                    __file__,
+                    build_dir,
+                    "--with-servers",
+                    artifact,
+                ]
+            ):
                 sys.exit(status)
         return
 
     database = os.environ["PAWL_TEST_POSTGRESQL"] + "?sslmode=disable"
-    subprocess.run([f"{build_dir}/cli/pawl", "init", database], check=True, stdout=subprocess.DEVNULL)
+    subprocess.run(
+        [f"{build_dir}/cli/pawl", "init", database], check=True, stdout=subprocess.DEVNULL
+    )
     parts = urlsplit(database)
     os.environ.update(
-        PAWL=str(ROOT), VERSION=re.search(r"version: '(.+?)'", (ROOT / "meson.build").read_text())[1],
-        LOCK_URL=os.environ["PAWL_TEST_REDIS"], DATABASE_URL=database, PGHOST=parts.hostname,
-        PGPORT=str(parts.port), PGUSER=parts.username, PGDATABASE=parts.path[1:])
+        PAWL=str(ROOT),
+        VERSION=re.search(r"version: '(.+?)'", (ROOT / "meson.build").read_text())[1],
+        LOCK_URL=os.environ["PAWL_TEST_REDIS"],
+        DATABASE_URL=database,
+        PGHOST=parts.hostname,
+        PGPORT=str(parts.port),
+        PGUSER=parts.username,
+        PGDATABASE=parts.path[1:],
+    )
 
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that the workers are killed
     with tempfile.TemporaryDirectory() as directory:

@@ -1,8 +1,9 @@
 #!/usr/bin/python3
 """Checks the executables and shared objects in one release archive, without running them.
 
-    binaries.py ARCHIVE
+binaries.py ARCHIVE
 """
+
 import hashlib
 import re
 import struct
@@ -12,10 +13,14 @@ import tarfile
 import tempfile
 import zipfile
 
-OWN_SYMBOL = (r"pawl(module)?_\w+|PyInit__native|napi_register_module_v1"
-              r"|node_api_module_get_api_version_v1|Java_\w+|JNI_On\w+")
+OWN_SYMBOL = (
+    r"pawl(module)?_\w+|PyInit__native|napi_register_module_v1"
+    r"|node_api_module_get_api_version_v1|Java_\w+|JNI_On\w+"
+)
 HOST_SYMBOL = r"_?Py\w+|napi_\w+|node_api_\w+|uv_\w+"
-C_LIBRARY = r"lib(c|m|dl|pthread|rt|resolv)\.so(\.\d)?|libc\.musl-\w+\.so\.1|ld-linux-[\w-]+\.so\.\d"
+C_LIBRARY = (
+    r"lib(c|m|dl|pthread|rt|resolv)\.so(\.\d)?|libc\.musl-\w+\.so\.1|ld-linux-[\w-]+\.so\.\d"
+)
 OLDEST_GLIBC = (2, 28)
 
 
@@ -23,7 +28,11 @@ def members(path):
     """Yields the name and the contents of each file in an archive."""
     if tarfile.is_tarfile(path):
         with tarfile.open(path) as archive:
-            yield from ((entry.name, archive.extractfile(entry).read()) for entry in archive if entry.isfile())
+            yield from (
+                (entry.name, archive.extractfile(entry).read())
+                for entry in archive
+                if entry.isfile()
+            )
     else:
         with zipfile.ZipFile(path) as archive:
             yield from ((name, archive.read(name)) for name in archive.namelist())
@@ -40,11 +49,21 @@ def unexpected(what, names, allowed):
 
 
 def elf_problems(path):
-    headers = output("llvm-readelf", "--file-header", "--segments", "--sections", "--dynamic", "--version-info", path)
-    for pattern, problem in ((r"Type:\s+DYN", "is not position-independent"),
-                             (r"GNU_RELRO", "has no RELRO segment"),
-                             (r"FLAGS.*NOW", "binds lazily"),
-                             (r"GNU_STACK.* RW +0x", "has an executable stack")):
+    headers = output(
+        "llvm-readelf",
+        "--file-header",
+        "--segments",
+        "--sections",
+        "--dynamic",
+        "--version-info",
+        path,
+    )
+    for pattern, problem in (
+        (r"Type:\s+DYN", "is not position-independent"),
+        (r"GNU_RELRO", "has no RELRO segment"),
+        (r"FLAGS.*NOW", "binds lazily"),
+        (r"GNU_STACK.* RW +0x", "has an executable stack"),
+    ):
         if not re.search(pattern, headers):
             yield problem
     for word in (".symtab", ".debug_info", "TEXTREL", "RUNPATH", "RPATH"):
@@ -58,7 +77,9 @@ def elf_problems(path):
     imports = output("llvm-nm", "--dynamic", "--undefined-only", "--just-symbol-name", path).split()
     if "GLIBC_" not in headers and "statx" in imports:
         yield "needs musl 1.2.5 for statx"
-    exports = output("llvm-nm", "--dynamic", "--quiet", "--defined-only", "--just-symbol-name", path).split()
+    exports = output(
+        "llvm-nm", "--dynamic", "--quiet", "--defined-only", "--just-symbol-name", path
+    ).split()
     yield from unexpected("exports", exports, OWN_SYMBOL)
 
 
@@ -67,12 +88,14 @@ def signature_matches(code, load_commands):
     found = re.search(r"LC_CODE_SIGNATURE\n.*\n\s*dataoff (\d+)", load_commands)
     if not found:
         return False
-    blobs = code[int(found[1]):]
-    directory = blobs[struct.unpack_from(">I", blobs, 16)[0]:]
+    blobs = code[int(found[1]) :]
+    directory = blobs[struct.unpack_from(">I", blobs, 16)[0] :]
     hashes, _, _, pages, size, _, _, _, page_bits = struct.unpack_from(">5I4B", directory, 16)
     page = 1 << page_bits
-    expected = b"".join(hashlib.sha256(code[at:min(at + page, size)]).digest() for at in range(0, size, page))
-    return size == int(found[1]) and directory[hashes:hashes + 32 * pages] == expected
+    expected = b"".join(
+        hashlib.sha256(code[at : min(at + page, size)]).digest() for at in range(0, size, page)
+    )
+    return size == int(found[1]) and directory[hashes : hashes + 32 * pages] == expected
 
 
 def macho_problems(path, code):
@@ -84,7 +107,9 @@ def macho_problems(path, code):
     if "ARM64" in commands and not signature_matches(code, commands):
         yield "has no valid signature"
 
-    exports = re.findall(r"^0x\w+ +_(\S+)", output("llvm-objdump", "--macho", "--exports-trie", path), re.M)
+    exports = re.findall(
+        r"^0x\w+ +_(\S+)", output("llvm-objdump", "--macho", "--exports-trie", path), re.M
+    )
     yield from unexpected("exports", exports, OWN_SYMBOL + "|_mh_dylib_header|__dso_handle")
     if not exports:
         yield "exports nothing"
@@ -95,7 +120,9 @@ def macho_problems(path, code):
 
 def problems(archive):
     files = dict(members(archive))
-    binaries = {name: code for name, code in files.items() if code[:4] in (b"\x7fELF", b"\xcf\xfa\xed\xfe")}
+    binaries = {
+        name: code for name, code in files.items() if code[:4] in (b"\x7fELF", b"\xcf\xfa\xed\xfe")
+    }
     if binaries or any(name.endswith(".a") for name in files):
         for required in ("LICENSE", "VERSIONS.txt", "openssl.txt"):
             if not any(required in name for name in files):
@@ -105,7 +132,9 @@ def problems(archive):
         with tempfile.NamedTemporaryFile() as file:
             file.write(code)
             file.flush()
-            found = elf_problems(file.name) if code[1:4] == b"ELF" else macho_problems(file.name, code)
+            found = (
+                elf_problems(file.name) if code[1:4] == b"ELF" else macho_problems(file.name, code)
+            )
             yield from (f"{name} {problem}" for problem in found)
 
 

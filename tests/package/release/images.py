@@ -7,6 +7,7 @@ This emulates a container engine. ROOT_DIR/NAME.tar is a minimal Debian system t
 base image; this program creates it once. Bubblewrap runs the steps, and only the instructions that
 the guides use are known. No step has the network.
 """
+
 import json
 import re
 import shlex
@@ -30,27 +31,43 @@ IMAGES = {
 # The guide, and the commands that make the user's project. $PAWL is the clone.
 PROJECTS = {
     "command": ("docs/installing.md", 'cp "$PAWL"/dist/pawl-*-linux-$(uname -m)-glibc.tar.gz .'),
-    "python": ("bindings/python/README.md", """
+    "python": (
+        "bindings/python/README.md",
+        """
         cp "$PAWL"/dist/pawl_lock-*.whl .
-        cp "$PAWL/bindings/python/smoke.py" app.py"""),
-    "node": ("bindings/node/README.md", """
+        cp "$PAWL/bindings/python/smoke.py" app.py""",
+    ),
+    "node": (
+        "bindings/node/README.md",
+        """
         cp "$PAWL"/dist/pawl-lock-*.tgz .
         npm install --prefix . --offline ./pawl-lock-*.tgz && rm -r node_modules
-        cp "$PAWL/bindings/node/smoke.js" app.js"""),
-    "java": ("bindings/java/README.md", """
+        cp "$PAWL/bindings/node/smoke.js" app.js""",
+    ),
+    "java": (
+        "bindings/java/README.md",
+        """
         cp "$PAWL"/dist/pawl-*[0-9].jar .
         sed 's/class Smoke/class Main/' "$PAWL/bindings/java/Smoke.java" >Main.java
-        javac --release 17 -cp pawl-*.jar Main.java && jar -cf app.jar Main.class"""),
-    "go": ("bindings/go/README.md", r"""
+        javac --release 17 -cp pawl-*.jar Main.java && jar -cf app.jar Main.class""",
+    ),
+    "go": (
+        "bindings/go/README.md",
+        r"""
         cp "$PAWL/bindings/go/tests/smoke/main.go" .
         printf 'module app\ngo 1.21\n' >go.mod
-        eval "$(sed -n '/^tar /,/^go mod /p' "$PAWL/bindings/go/README.md")" """),
+        eval "$(sed -n '/^tar /,/^go mod /p' "$PAWL/bindings/go/README.md")" """,
+    ),
 }
 
 
 def shell(script, directory, **options):
-    return subprocess.run(["bash", "-ec", f"PAWL={shlex.quote(str(SOURCE))}\n{script}"],
-                          cwd=directory, check=True, **options)
+    return subprocess.run(
+        ["bash", "-ec", f"PAWL={shlex.quote(str(SOURCE))}\n{script}"],
+        cwd=directory,
+        check=True,
+        **options,
+    )
 
 
 class Stage:
@@ -60,13 +77,18 @@ class Stage:
         base = bases / f"{image.partition(':')[0]}.tar"
         if not base.exists():
             bases.mkdir(parents=True, exist_ok=True)
-            shell(f""". "$PAWL/tools/packages.sh"
+            shell(
+                f""". "$PAWL/tools/packages.sh"
                 mmdebstrap --variant=essential --include='{packages}' --format=tar \\
                     --aptopt="$(apt-config dump Acquire | grep -i 'proxy\\|check-')" \\
                     trixie "$$.part" "$(debian_mirror)"
-                mv "$$.part" {base.name}""", bases)
+                mv "$$.part" {base.name}""",
+                bases,
+            )
         root.mkdir()
-        subprocess.run(["tar", "-xf", base, "--no-same-owner", "--exclude=./dev/*"], cwd=root, check=True)
+        subprocess.run(
+            ["tar", "-xf", base, "--no-same-owner", "--exclude=./dev/*"], cwd=root, check=True
+        )
         self.run("sh", "-c", completion)
 
     def path(self, name):
@@ -74,12 +96,38 @@ class Stage:
 
     def run(self, *command, as_application=False):
         """The application has the network, but a read-only root and no entry in /etc/passwd."""
-        access = (["--ro-bind", self.root, "/", "--uid", "54321", "--gid", "54321"] if as_application
-                  else ["--bind", self.root, "/", "--unshare-net"])
-        subprocess.run(["bwrap", "--unshare-user", "--unshare-pid", "--die-with-parent", *access,
-                        "--proc", "/proc", "--dev", "/dev", "--tmpfs", "/tmp", "--chdir", self.directory,
-                        "--clearenv", "--setenv", "PATH", "/usr/local/bin:/usr/sbin:/usr/bin",
-                        "--setenv", "HOME", "/tmp", *command], check=True, timeout=900)
+        access = (
+            ["--ro-bind", self.root, "/", "--uid", "54321", "--gid", "54321"]
+            if as_application
+            else ["--bind", self.root, "/", "--unshare-net"]
+        )
+        subprocess.run(
+            [
+                "bwrap",
+                "--unshare-user",
+                "--unshare-pid",
+                "--die-with-parent",
+                *access,
+                "--proc",
+                "/proc",
+                "--dev",
+                "/dev",
+                "--tmpfs",
+                "/tmp",
+                "--chdir",
+                self.directory,
+                "--clearenv",
+                "--setenv",
+                "PATH",
+                "/usr/local/bin:/usr/sbin:/usr/bin",
+                "--setenv",
+                "HOME",
+                "/tmp",
+                *command,
+            ],
+            check=True,
+            timeout=900,
+        )
 
     def copy(self, origin, patterns, target):
         for pattern in patterns:
@@ -90,7 +138,9 @@ class Stage:
                 if match.is_dir():
                     shutil.copytree(match, path, dirs_exist_ok=True)
                 else:
-                    (path if target.endswith("/") else path.parent).mkdir(parents=True, exist_ok=True)
+                    (path if target.endswith("/") else path.parent).mkdir(
+                        parents=True, exist_ok=True
+                    )
                     shutil.copy(match, path)
 
 
@@ -120,7 +170,9 @@ def build(dockerfile, project, work, bases):
 
 def main(bases, artifact, *urls):
     guide, commands = PROJECTS[artifact]
-    [dockerfile] = re.findall(r"^```dockerfile\n(.*?)^```", (SOURCE / guide).read_text(), re.M | re.S)
+    [dockerfile] = re.findall(
+        r"^```dockerfile\n(.*?)^```", (SOURCE / guide).read_text(), re.M | re.S
+    )
     assert urls
 
     with tempfile.TemporaryDirectory() as work:
@@ -128,7 +180,9 @@ def main(bases, artifact, *urls):
         shell(commands, project)
         image = build(dockerfile, project, Path(work), Path(bases).resolve())
         for url in urls:
-            arguments = ["run", "-u", url, "smoke", "--", "true"] if artifact == "command" else [url]
+            arguments = (
+                ["run", "-u", url, "smoke", "--", "true"] if artifact == "command" else [url]
+            )
             image.run(*image.entry_point, *arguments, as_application=True)
             print("locked at", url)
 

@@ -32,24 +32,45 @@ def parse_arguments(words=None):
     parser = argparse.ArgumentParser("tests/scenarios/torture/run", description=__doc__)
     add = parser.add_argument
     add("backend", choices=DEPLOYMENTS, metavar="DEPLOYMENT", help="%(choices)s")
-    add("--workload", default="locks",
+    add(
+        "--workload",
+        default="locks",
         choices=["locks", "slots", "readers", "sets", "tickets", "bank"],
         help="plain locks (default), semaphores, shared and exclusive holds, "
-             "several names at once, hand-overs, or jobs under pawl run --seal")
+        "several names at once, hand-overs, or jobs under pawl run --seal",
+    )
     add("--minutes", type=number(float, 0.1, 10000), default=1, help="the duration (default: 1)")
-    add("--seed", type=number(int, 0, 2**63 - 1), default=random.randrange(10**6),
-        help="selects the faults (default: random)")
-    add("--callers", type=number(int, 1, 128), metavar="N",
-        help="workers in each of the six clients, half of them asynchronous (default: 1)")
+    add(
+        "--seed",
+        type=number(int, 0, 2**63 - 1),
+        default=random.randrange(10**6),
+        help="selects the faults (default: random)",
+    )
+    add(
+        "--callers",
+        type=number(int, 1, 128),
+        metavar="N",
+        help="workers in each of the six clients, half of them asynchronous (default: 1)",
+    )
     add("--slots", type=number(int, 1, 1024), metavar="N", help="of each semaphore (default: 3)")
-    add("--hold", type=number(float, 0, 3600), metavar="SECONDS",
-        help="add this to each hold; short holds can hide an overlap if waiters poll")
+    add(
+        "--hold",
+        type=number(float, 0, 3600),
+        metavar="SECONDS",
+        help="add this to each hold; short holds can hide an overlap if waiters poll",
+    )
     add("--rtt", type=number(float, 0, 10), metavar="SECONDS", help="add this round-trip time")
-    add("--fence", choices=["local", "service", "none"],
+    add(
+        "--fence",
+        choices=["local", "service", "none"],
         help="fence the data in a SQLite file (default) or on the lock service, or not at all; "
-             "the bank has a protected table unless this is none")
-    add("--isolation", choices=["read-committed", "repeatable-read", "serializable"],
-        help="of the bank's transactions (default: read-committed)")
+        "the bank has a protected table unless this is none",
+    )
+    add(
+        "--isolation",
+        choices=["read-committed", "repeatable-read", "serializable"],
+        help="of the bank's transactions (default: read-committed)",
+    )
     add("--schedule", action="store_true", help="print the faults instead of running")
     add("--json", action="store_true", help="print the result as JSON")
 
@@ -59,22 +80,33 @@ def parse_arguments(words=None):
         (given.slots and given.workload != "slots", "--slots needs --workload slots"),
         (given.isolation and not is_bank, "--isolation needs --workload bank"),
         (given.rtt and not deployment.size, "--rtt needs a deployment with a network"),
-        (given.workload == "readers" and not deployment.has_shared_mode,
-         f"--workload readers needs shared locks, which {given.backend} lacks"),
-        (given.workload == "tickets" and not deployment.has_tickets,
-         f"--workload tickets needs hand-overs, which {given.backend} lacks"),
-        (given.fence == "service" and not deployment.dialect,
-         f"--fence service needs a store that keeps its fences, and {given.backend} is not one"),
-        (is_bank and (given.callers or given.hold or given.schedule or given.fence == "service"),
-         "--callers, --hold, --schedule and --fence service do not apply to the bank"),
+        (
+            given.workload == "readers" and not deployment.has_shared_mode,
+            f"--workload readers needs shared locks, which {given.backend} lacks",
+        ),
+        (
+            given.workload == "tickets" and not deployment.has_tickets,
+            f"--workload tickets needs hand-overs, which {given.backend} lacks",
+        ),
+        (
+            given.fence == "service" and not deployment.dialect,
+            f"--fence service needs a store that keeps its fences, and {given.backend} is not one",
+        ),
+        (
+            is_bank and (given.callers or given.hold or given.schedule or given.fence == "service"),
+            "--callers, --hold, --schedule and --fence service do not apply to the bank",
+        ),
         (is_bank and not deployment.size, "the bank needs a network: a file lock cannot expire"),
         (is_bank and issubclass(deployment, Replicated), "the bank has no failovers"),
     ]:
         if refused:
             parser.error(message)
 
-    fields = {name: value for name, value in vars(given).items()
-              if value is not None and name not in ("minutes", "schedule", "json")}
+    fields = {
+        name: value
+        for name, value in vars(given).items()
+        if value is not None and name not in ("minutes", "schedule", "json")
+    }
     return workload.Options(seconds=60 * given.minutes, **fields), given
 
 

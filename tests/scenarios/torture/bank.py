@@ -49,11 +49,26 @@ class Host:
         self.proxies = bank.deployment.make_proxies(options.rtt)
         url = bank.deployment.url_at([proxy.ports[0] for proxy in self.proxies])
         self.pawl = process.background(
-            process.PAWL, "run", "--url", url, "--ttl", f"{1000 * bank.deployment.ttl:.0f}ms",
-            *["--seal", bank.database.url] * bank.fenced, "bank", "--",
-            sys.executable, "-I", bank_job.__file__, bank.directory / "statuses", self.index,
-            bank.database.url.replace("postgres@", "teller@"), options.isolation,
-            *["fenced"] * bank.fenced, stdout=bank.log, stderr=bank.log)
+            process.PAWL,
+            "run",
+            "--url",
+            url,
+            "--ttl",
+            f"{1000 * bank.deployment.ttl:.0f}ms",
+            *["--seal", bank.database.url] * bank.fenced,
+            "bank",
+            "--",
+            sys.executable,
+            "-I",
+            bank_job.__file__,
+            bank.directory / "statuses",
+            self.index,
+            bank.database.url.replace("postgres@", "teller@"),
+            options.isolation,
+            *["fenced"] * bank.fenced,
+            stdout=bank.log,
+            stderr=bank.log,
+        )
 
     @property
     def pids(self):
@@ -83,6 +98,7 @@ class Host:
         Restart `pawl run` if it exits, as a service manager would. On a slow machine, a short lease
         can expire without an injected fault.
         """
+
         def has_worked():
             if not self.pawl or self.pawl.poll() is not None:
                 self.stop()
@@ -174,8 +190,11 @@ class Bank:
                 return collections.Counter(faults)
             if elapsed > next_progress:
                 next_progress = elapsed + 10
-                print(f"{elapsed:.0f} s of {self.options.seconds:.0f}: {len(faults)} faults, "
-                      f"{self.total('accepted')} transfers", file=sys.stderr)
+                print(
+                    f"{elapsed:.0f} s of {self.options.seconds:.0f}: {len(faults)} faults, "
+                    f"{self.total('accepted')} transfers",
+                    file=sys.stderr,
+                )
 
     def total(self, counter):
         return sum(getattr(status, counter) for status in self.statuses)

@@ -23,9 +23,19 @@ TRANSFERS_AFTER_SIGTERM = 20
 class Status(ctypes.Structure):
     """Only the job of one host writes it, so the counters need no lock."""
 
-    _fields_ = [(name, ctypes.c_int64) for name in [
-        "pid", "supervisor_pid", "token", "attempts",  # of the current job
-        "accepted", "stale_refused", "stale_accepted", "token_regressions"]]
+    _fields_ = [
+        (name, ctypes.c_int64)
+        for name in [
+            "pid",
+            "supervisor_pid",
+            "token",
+            "attempts",  # of the current job
+            "accepted",
+            "stale_refused",
+            "stale_accepted",
+            "token_regressions",
+        ]
+    ]
 
 
 def map_statuses(path):
@@ -41,7 +51,8 @@ def transfer(connection, prologue, balances, status, is_stale):
         # One query string is one transaction, so a paused job leaves none open to block the seal.
         connection.execute(
             f"{prologue} UPDATE account SET balance = balance - {amount} WHERE id = {customer};"
-            f"UPDATE account SET balance = {balances[merchant] + amount} WHERE id = {merchant}")
+            f"UPDATE account SET balance = {balances[merchant] + amount} WHERE id = {merchant}"
+        )
     except psycopg.errors.SerializationFailure:
         return
     except psycopg.Error as error:

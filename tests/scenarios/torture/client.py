@@ -72,8 +72,10 @@ def _crash():
 
 def _run_client(name, settings, report, recovery):
     client = libpawl.Client(settings.url, settings.ttl)
-    workers = [(AsyncWorker if i % 2 else Worker)(f"{name}/{i}", i, client, settings, report)
-               for i in range(settings.options.callers)]
+    workers = [
+        (AsyncWorker if i % 2 else Worker)(f"{name}/{i}", i, client, settings, report)
+        for i in range(settings.options.callers)
+    ]
     for worker in workers:
         threading.Thread(target=worker.run, args=[recovery]).start()
 
@@ -120,10 +122,14 @@ class Worker:
             for _ in range(draw.randint(1, SET_SIZE - 1)):
                 positions.append((positions[-1] + direction * draw.randint(1, 2)) % len(names))
 
-        return [names[position] for position in positions], wait, {
-            "shared": self.options.workload == "readers" and draw.random() < 2 / 3,
-            "slots": self.options.slots if self.options.workload == "slots" else 0,
-        }
+        return (
+            [names[position] for position in positions],
+            wait,
+            {
+                "shared": self.options.workload == "readers" and draw.random() < 2 / 3,
+                "slots": self.options.slots if self.options.workload == "slots" else 0,
+            },
+        )
 
     def take_turn(self):
         """Return the time of the grant, or 0."""
@@ -150,8 +156,10 @@ class Worker:
             self.report("adopt", ticket)
         if mode["slots"]:
             mode["semaphore"], names = names[0], [slot_name(names[0], lock.slot)]
-        holds = [Hold(self.name, lock.token_at(i), start, start, name, requested=requested, **mode)
-                 for i, name in enumerate(names)]
+        holds = [
+            Hold(self.name, lock.token_at(i), start, start, name, requested=requested, **mode)
+            for i, name in enumerate(names)
+        ]
         watch = Watch(lock, holds, self.report)
         watch.wait_until(self.align(start + self.choose_duration(start)))
 

@@ -89,17 +89,25 @@ class Deployment:
 
         # A cluster replica starts its election up to a second after the primary is marked as
         # failed, even if that has returned. The primary acknowledges writes until it learns that.
-        return any(fault.began < before and granted <= fault.ended + 3 * fault.caused_failover
-                   and self.loses_grants(fault, hold.lock) for fault in self.injected)
+        return any(
+            fault.began < before
+            and granted <= fault.ended + 3 * fault.caused_failover
+            and self.loses_grants(fault, hold.lock)
+            for fault in self.injected
+        )
 
     def loses_grants(self, fault, lock):
         return fault.kind in self.permitted
 
     def can_be_outdated(self, hold):
         """Return whether a replaced primary that still ran can have granted `hold`."""
-        return any(fault.kind in ("hang", "isolate") and self.loses_grants(fault, hold.lock)
-                   and fault.began < hold.start and hold.requested <= fault.ended + 3
-                   for fault in self.injected)
+        return any(
+            fault.kind in ("hang", "isolate")
+            and self.loses_grants(fault, hold.lock)
+            and fault.began < hold.start
+            and hold.requested <= fault.ended + 3
+            for fault in self.injected
+        )
 
     # --- faults of the network; the run sets `proxies` ---
 
@@ -111,10 +119,11 @@ class Deployment:
 
     def delay(self, fault):
         return self._disturb(
-            fault, lambda proxy, on: setattr(proxy.replies, "delay", on * fault.duration))
+            fault, lambda proxy, on: setattr(proxy.replies, "delay", on * fault.duration)
+        )
 
     def _disturb(self, fault, switch):
-        proxies = self.proxies[fault.index:fault.index + 1] or self.proxies
+        proxies = self.proxies[fault.index : fault.index + 1] or self.proxies
         for proxy in proxies:
             self._network_faults[proxy, fault.kind] += 1
             switch(proxy, True)
@@ -212,8 +221,12 @@ class PgBouncer(PostgreSQL):
 
     def start(self):
         [server] = super().start()
-        return [servers.PgBouncer(server, default_pool_size=150, max_client_conn=800,
-                                  server_login_retry=1), server]
+        return [
+            servers.PgBouncer(
+                server, default_pool_size=150, max_client_conn=800, server_login_retry=1
+            ),
+            server,
+        ]
 
     def url_at(self, ports):
         return super().url_at(ports) + "?pooler=transaction"
@@ -292,8 +305,11 @@ class RedisSentinel(Replicated):
         wait_until(lambda: replica.info("master_link_status") == "up")
 
         # One sentinel has no quorum, so a slow machine cannot cause an unscheduled failover.
-        self.sentinel = start_sentinel(primary, "sentinel down-after-milliseconds mymaster 60000",
-                                       "sentinel failover-timeout mymaster 120000")
+        self.sentinel = start_sentinel(
+            primary,
+            "sentinel down-after-milliseconds mymaster 60000",
+            "sentinel failover-timeout mymaster 120000",
+        )
         wait_until(lambda: self.can_promote(replica))
         return [primary, replica, self.sentinel]
 
@@ -303,8 +319,10 @@ class RedisSentinel(Replicated):
         return f"redis+sentinel://127.0.0.1:{ports[2]}/mymaster{query}"
 
     def can_promote(self, replica):
-        return any(each.get("master-link-status") == "ok"
-                   for each in self.sentinel.client.sentinel_slaves("mymaster"))
+        return any(
+            each.get("master-link-status") == "ok"
+            for each in self.sentinel.client.sentinel_slaves("mymaster")
+        )
 
     def try_to_promote(self, replica):
         if self.sentinel.client.sentinel_master("mymaster")["port"] == replica.port:
@@ -461,8 +479,11 @@ class RedisCluster(Deployment):
         return primaries, epoch
 
     def _add_hash_slots(self, primary):
-        self._latest.hash_slots += [range(first, last + 1) for first, last, nodes
-                                    in self.cluster.layout(primary) if nodes[0] is primary]
+        self._latest.hash_slots += [
+            range(first, last + 1)
+            for first, last, nodes in self.cluster.layout(primary)
+            if nodes[0] is primary
+        ]
 
 
 class RedisSpread(RedisCluster):
@@ -470,8 +491,16 @@ class RedisSpread(RedisCluster):
 
 
 DEPLOYMENTS = {
-    "file": File, "redis": Redis, "redis-sentinel": RedisSentinel, "redis-cluster": RedisCluster,
-    "redis-spread": RedisSpread, "redlock": Redlock, "postgresql": PostgreSQL,
-    "postgresql-standby": PostgreSQLStandby, "pgbouncer": PgBouncer, "mysql": MySQL, "etcd": Etcd,
+    "file": File,
+    "redis": Redis,
+    "redis-sentinel": RedisSentinel,
+    "redis-cluster": RedisCluster,
+    "redis-spread": RedisSpread,
+    "redlock": Redlock,
+    "postgresql": PostgreSQL,
+    "postgresql-standby": PostgreSQLStandby,
+    "pgbouncer": PgBouncer,
+    "mysql": MySQL,
+    "etcd": Etcd,
     "kubernetes": Kubernetes,
 }

@@ -16,8 +16,12 @@ ERRORS = sqlite3.Error, psycopg.Error, pymysql.Error, redis.RedisError
 
 
 class Grant(ctypes.Structure):
-    _fields_ = [("size", ctypes.c_size_t), ("lock", ctypes.c_char_p), ("token", ctypes.c_int64),
-                ("service", ctypes.c_char_p)]
+    _fields_ = [
+        ("size", ctypes.c_size_t),
+        ("lock", ctypes.c_char_p),
+        ("token", ctypes.c_int64),
+        ("service", ctypes.c_char_p),
+    ]
 
 
 def _generate(function, *arguments):
@@ -59,7 +63,8 @@ class Store:
                 script, key, argument = _generate("seal_lua", grant, PAWL_SEAL_REPEATABLE)
                 self._connect().eval(script, 1, key, argument)
                 script, key, argument = _generate(
-                    "fence_lua", b"return redis.call('SET', KEYS[1], ARGV[1])", grant)
+                    "fence_lua", b"return redis.call('SET', KEYS[1], ARGV[1])", grant
+                )
                 self._connect().eval(script, 2, lock, key, token, argument)
             elif self.fenced:
                 self._execute(*_generate("seal_sql", dialect, grant, PAWL_SEAL_REPEATABLE))
@@ -82,14 +87,24 @@ class Store:
             self._connection = sqlite3.connect(self.address, self.timeout, isolation_level=None)
             self._connection.execute("PRAGMA synchronous = OFF")
         elif self.dialect == "postgresql":
-            self._connection = psycopg.connect(f"postgresql://postgres@127.0.0.1:{self.address}",
-                                               autocommit=True, prepare_threshold=None)
+            self._connection = psycopg.connect(
+                f"postgresql://postgres@127.0.0.1:{self.address}",
+                autocommit=True,
+                prepare_threshold=None,
+            )
         elif self.dialect == "mysql":
-            self._connection = pymysql.connect(host="127.0.0.1", port=self.address, user="pawl",
-                                               password="secret", database="test", autocommit=True)
+            self._connection = pymysql.connect(
+                host="127.0.0.1",
+                port=self.address,
+                user="pawl",
+                password="secret",
+                database="test",
+                autocommit=True,
+            )
         else:  # The fault "forget" flushes only database 0.
-            self._connection = redis.Redis("127.0.0.1", self.address, db=1,
-                                           socket_timeout=self.timeout)
+            self._connection = redis.Redis(
+                "127.0.0.1", self.address, db=1, socket_timeout=self.timeout
+            )
         return self._connection
 
     def _close(self):

@@ -140,10 +140,19 @@ class Run:
         self.began = time.monotonic()
         for index in range(CLIENTS):
             ports = faulty if index >= CLIENTS // 2 else reliable
-            channel.send(pickle.dumps(SimpleNamespace(
-                index=index, options=options, url=deployment.url_at(ports), ttl=deployment.ttl,
-                store=store_at(ports), tickets=tickets,
-                quiet_from=self.began + options.seconds - QUIET)))
+            channel.send(
+                pickle.dumps(
+                    SimpleNamespace(
+                        index=index,
+                        options=options,
+                        url=deployment.url_at(ports),
+                        ttl=deployment.ttl,
+                        store=store_at(ports),
+                        tickets=tickets,
+                        quiet_from=self.began + options.seconds - QUIET,
+                    )
+                )
+            )
 
     def stop_clients(self):
         for name, _ in list(self.journal.clients.values()):
@@ -205,13 +214,17 @@ class Run:
 
     def print_progress(self, elapsed):
         counts = self.journal.counts
-        print(f"{elapsed} s of {self.options.seconds:.0f}: {counts['grants']} grants, "
-              f"{counts['lost']} lost, {len(self.journal.writes)} writes, "
-              f"{counts['stale_refused']} rejected, {len(self.deployment.injected)} faults "
-              f"(seed {self.options.seed})", file=sys.stderr)
+        print(
+            f"{elapsed} s of {self.options.seconds:.0f}: {counts['grants']} grants, "
+            f"{counts['lost']} lost, {len(self.journal.writes)} writes, "
+            f"{counts['stale_refused']} rejected, {len(self.deployment.injected)} faults "
+            f"(seed {self.options.seed})",
+            file=sys.stderr,
+        )
 
     def count_stuck_workers(self):
         """Each worker must now acquire and release a lock once more."""
+
         def stuck():
             return CLIENTS * self.options.callers - len(self.journal.recovered)
 
@@ -253,7 +266,9 @@ def torture(options, faults=None):
     found = result.counts
     return {
         "grants": journal.counts["grants"],
-        **{name: journal.counts[name] for name in ["lost", "busy", "unreachable", "invalid_ticket"]},
+        **{
+            name: journal.counts[name] for name in ["lost", "busy", "unreachable", "invalid_ticket"]
+        },
         "adoptions": journal.adoptions.total(),
         "accepted": len(journal.writes),
         **{name: journal.counts[name] for name in ["stale_refused", "indeterminate"]},
@@ -268,8 +283,9 @@ def torture(options, faults=None):
             "token_regressions": found["token_fell"] + found["token_repeated"],
             "stale_accepted": found["stale_write"],
             # An asynchronous failover can undo an adoption.
-            "tickets_reused": 0 if isinstance(deployment, Replicated)
-                              else journal.adoptions.total() - len(journal.adoptions),
+            "tickets_reused": 0
+            if isinstance(deployment, Replicated)
+            else journal.adoptions.total() - len(journal.adoptions),
             "stuck": stuck,
             "leaked": len(leaks),
             "crashes": journal.counts["crashes"],

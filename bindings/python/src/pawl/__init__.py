@@ -7,6 +7,7 @@ Start with `Client` or `AsyncClient`. Name a store in the lock option `seal`. Th
 `fence`, `fenced_eval` and `fenced_replace` reject the writes of a holder that has been replaced.
 All durations are seconds or `datetime.timedelta` values.
 """
+
 # A module that was built from source links OpenSSL by name, and the first library of that name
 # serves the whole process. asyncio loads the interpreter's own, which may be newer.
 import asyncio as _  # noqa: F401

@@ -1,4 +1,5 @@
 """The asyncio interface. The event loop reads results from libpawl's event descriptor."""
+
 from __future__ import annotations
 
 import asyncio
@@ -148,9 +149,7 @@ class AsyncClient(BaseClient):
         """Like `Client.leader`."""
         return next((entry for entry in await self.inspect(name) if entry.held), None)
 
-    async def watch_leader(
-        self, name: Name, interval: Duration = 1
-    ) -> AsyncIterator[Entry | None]:
+    async def watch_leader(self, name: Name, interval: Duration = 1) -> AsyncIterator[Entry | None]:
         """Like `Client.watch_leader`."""
         watch = LeaderWatch(interval)
         while True:

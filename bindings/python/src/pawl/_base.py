@@ -1,4 +1,5 @@
 """What the blocking and asyncio interfaces share: everything except how to wait."""
+
 from __future__ import annotations
 
 import asyncio

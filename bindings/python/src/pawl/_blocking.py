@@ -1,4 +1,5 @@
 """The blocking interface."""
+
 from __future__ import annotations
 
 import contextlib

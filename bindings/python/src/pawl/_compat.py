@@ -1,4 +1,5 @@
 """What Python 3.10 lacks."""
+
 from __future__ import annotations
 
 import asyncio

@@ -1,4 +1,5 @@
 """Checks of the fence in the application's own SQL database or Redis server."""
+
 from collections.abc import Iterable, Iterator
 from contextlib import AsyncExitStack, contextmanager, suppress
 from typing import Any

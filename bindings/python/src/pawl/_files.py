@@ -1,4 +1,5 @@
 """Fenced writes of files."""
+
 import asyncio
 import inspect
 import os

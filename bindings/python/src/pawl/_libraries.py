@@ -4,6 +4,7 @@ A library is recognized by its classes, and never by attributes: an object that 
 connection may be a pool, whose statements would run outside of the caller's transaction. A library
 that the application has not imported cannot have created the object, so pawl imports none.
 """
+
 import sys
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, closing, contextmanager, suppress

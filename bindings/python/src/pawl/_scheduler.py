@@ -3,6 +3,7 @@
 Each call asks again, because a server such as gunicorn patches the process after it has imported
 the application.
 """
+
 from __future__ import annotations
 
 import asyncio

@@ -1,4 +1,5 @@
 """Seals, which raise a store's fence: the lock option, and the manual call."""
+
 import os
 import random
 from collections.abc import Sequence

@@ -1,4 +1,5 @@
 """A client's state in one process, and the delivery of its events and passwords."""
+
 from __future__ import annotations
 
 import asyncio

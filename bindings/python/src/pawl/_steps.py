@@ -3,6 +3,7 @@
 The steps are written once, as a coroutine that takes a `Link`. On a blocking link it never
 suspends.
 """
+
 import asyncio
 import functools
 import inspect

@@ -1,4 +1,5 @@
 """Options and results, and their conversion for libpawl."""
+
 import math
 import os
 import re

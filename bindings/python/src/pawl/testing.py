@@ -3,6 +3,7 @@
 All clients of a process with the same URL share one service, so give each test its
 own, such as f"mem:{uuid.uuid4()}".
 """
+
 from . import _native
 from ._base import BaseClient
 from ._errors import LockLost

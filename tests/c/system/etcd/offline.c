@@ -315,8 +315,8 @@ static int on_path(nghttp2_session *conn, const nghttp2_frame *frame, const uint
                    size_t name_length, const uint8_t *value, size_t length, uint8_t flags,
                    void *data) {
     nghttp2_nv response[] = {
-        {(uint8_t *)(uintptr_t) ":status", (uint8_t *)(uintptr_t) "200", 7, 3, 0},
-        {(uint8_t *)(uintptr_t) "grpc-status", (uint8_t *)(uintptr_t) "0", 11, 1, 0}};
+        {(uint8_t *)(uintptr_t)":status", (uint8_t *)(uintptr_t)"200", 7, 3, 0},
+        {(uint8_t *)(uintptr_t)"grpc-status", (uint8_t *)(uintptr_t)"0", 11, 1, 0}};
     (void)flags;
     (void)data;
     if (name_length == 5 && memcmp(name, ":path", 5) == 0 && !memmem(value, length, "/Watch", 6))

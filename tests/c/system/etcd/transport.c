@@ -70,7 +70,7 @@ static ssize_t read_reply_body(nghttp2_session *session, int32_t id, uint8_t *bu
     }
     if (*sent == total) {
         nghttp2_nv trailer[] = {
-            {(uint8_t *)(uintptr_t) "grpc-status", (uint8_t *)(uintptr_t) "0", 11, 1, 0}};
+            {(uint8_t *)(uintptr_t)"grpc-status", (uint8_t *)(uintptr_t)"0", 11, 1, 0}};
         *flags |= NGHTTP2_DATA_FLAG_EOF | NGHTTP2_DATA_FLAG_NO_END_STREAM;
         nghttp2_submit_trailer(session, id, trailer, 1);
     }
@@ -79,7 +79,7 @@ static ssize_t read_reply_body(nghttp2_session *session, int32_t id, uint8_t *bu
 
 static void send_reply(struct fake_server *server, int32_t id) {
     nghttp2_nv headers[] = {
-        {(uint8_t *)(uintptr_t) ":status", (uint8_t *)(uintptr_t) "200", 7, 3, 0}};
+        {(uint8_t *)(uintptr_t)":status", (uint8_t *)(uintptr_t)"200", 7, 3, 0}};
     nghttp2_data_provider provider = {.source.ptr = NULL, .read_callback = read_reply_body};
     if (server->behavior == NOT_GRPC) headers[0].value = (uint8_t *)(uintptr_t)server->http_status;
     nghttp2_submit_response(server->session, id, headers, 1,

@@ -40,7 +40,7 @@ static struct shared {
     _Atomic long stale;
     _Atomic int failed;
     char failure[800];
-} * shared;
+} *shared;
 
 static void raise_to(_Atomic int64_t *maximum, int64_t value) {
     int64_t current = *maximum;

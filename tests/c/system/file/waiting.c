@@ -47,7 +47,7 @@ static struct shared_stats {
     _Atomic uint64_t token;
     int last_holder; /* the index of the previous holder */
     int grants[PROCESSES];
-} * stats;
+} *stats;
 
 static void critical_section(int self, uint64_t token) {
     int64_t now = clock_now_ns();

@@ -87,8 +87,9 @@ class Adversary:
         self.deadline = time.monotonic() + 900 + grants * self.ttl / 4
 
     def finds_violation(self, module):
-        _, status = run_program(HERE / "redlock_adversary", module, round(1000 * self.ttl),
-                                self.check, remote=self)
+        _, status = run_program(
+            HERE / "redlock_adversary", module, round(1000 * self.ttl), self.check, remote=self
+        )
         print(self.faults)
         assert status in (0, 3)
         return status == 3
@@ -109,8 +110,14 @@ class Adversary:
         return int(not violations and not (grants >= self.grants and injected))
 
     def inject(self, node, proxy):
-        weights = {"delete": 500, "delay": 300, "replay": 160, "cut": 10, "pause": 6,
-                   "wipe": 4 * self.loses_data}
+        weights = {
+            "delete": 500,
+            "delay": 300,
+            "replay": 160,
+            "cut": 10,
+            "pause": 6,
+            "wipe": 4 * self.loses_data,
+        }
         if self.check == "leases":
             weights |= {"delete": 0, "delay": 800, "wipe": 24}
         [kind] = random.choices(list(weights), weights.values())
@@ -161,8 +168,10 @@ def test_leases_never_overlap_despite_random_faults():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("mutant, check", [
-    ("no_commit", "tokens"), pytest.param("no_voting_delay", "leases", marks=pytest.mark.full)])
+@pytest.mark.parametrize(
+    "mutant, check",
+    [("no_commit", "tokens"), pytest.param("no_voting_delay", "leases", marks=pytest.mark.full)],
+)
 def test_adversary_catches_a_mutant(mutant, check):
     adversary = Adversary(check, 100000, loses_data=check == "leases")
     adversary.deadline = time.monotonic() + 900
