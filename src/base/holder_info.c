@@ -127,7 +127,7 @@ void holder_info_format(const pawl_entry *entry, char *ret, size_t size) {
 
     const char *ticket = entry->detached ? "a ticket from " : "";
     const char *unnamed = entry->pid ? "a program" : UNKNOWN_HOLDER;
-    const char *command = entry->command ? entry->command : unnamed;
+    const char *command = entry->command && *entry->command ? entry->command : unnamed;
     if (*details)
         snprintf(ret, size, "%s%s (%s)", ticket, command, details + strlen(", "));
     else
