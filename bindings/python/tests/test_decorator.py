@@ -3,6 +3,7 @@
 import functools
 
 import pytest
+from django.utils.decorators import method_decorator
 from libraries import finish
 
 import pawl
@@ -59,6 +60,15 @@ def test_a_method_offers_self(decorate):
         pay = decorate(lambda to, self, sep=":": self.code + sep + to, lambda self, to, *sums: None)
 
     assert finish(Bank().pay("a", 1, 2)) == "b:a"
+
+
+def test_djangos_method_decorator_does_not_shift_the_arguments(decorate):
+    class Bank:
+        @method_decorator(functools.partial(decorate, lambda account: f"account:{account}"))
+        def pay(self, account, amount=0): ...
+
+    assert finish(Bank().pay(7, 100)) == "account:7"
+    assert finish(Bank().pay(account=7)) == "account:7"
 
 
 @pytest.mark.parametrize(

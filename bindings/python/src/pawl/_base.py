@@ -16,8 +16,9 @@ import weakref
 from collections.abc import Callable
 from contextvars import ContextVar
 from datetime import timedelta
+from functools import partial
 from inspect import Parameter
-from types import FrameType
+from types import FrameType, MethodType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from . import _native
@@ -468,6 +469,18 @@ def _refuse_template(names: list[str], function: Callable[..., object]) -> None:
                 )
 
 
+def _signature(function: Callable[..., object]) -> inspect.Signature:
+    """Return the parameters that a call fills.
+
+    After `functools.wraps`, a partial also claims those that it has bound, which would shift each
+    argument to the wrong name. Django's `method_decorator` binds `self` in this way.
+    """
+    inner = inspect.unwrap(function, stop=lambda layer: isinstance(layer, (partial, MethodType)))
+    if isinstance(inner, partial):
+        function = partial(inner.func, *inner.args, **inner.keywords)
+    return inspect.signature(function)
+
+
 def _select_arguments(
     get_name: Callable[..., Names], function: Callable[..., object]
 ) -> Callable[..., Names]:
@@ -478,7 +491,7 @@ def _select_arguments(
     except ValueError:  # a builtin such as str.format
         raise TypeError(f"the lock's name function has no signature; {advice}") from None
 
-    offered = inspect.signature(function)
+    offered = _signature(function)
     name_of_kind = {each.kind: each.name for each in offered.parameters.values()}
     keywords = name_of_kind.get(Parameter.VAR_KEYWORD)
     wants_all = any(each.kind == Parameter.VAR_KEYWORD for each in wanted.values())
