@@ -143,6 +143,36 @@ def test_psycopgs_rollback_also_undoes_what_a_block_has_adopted(library, sealed)
     assert library.database.query(f"SELECT n FROM {table}") == []
 
 
+@pytest.mark.parametrize("library", [("django", each) for each in libraries.ALL], indirect=True)
+def test_djangos_set_rollback_needs_an_inner_block(library, sealed):
+    def write_and_undo():
+        library.execute(db, f"INSERT INTO {table} VALUES (1)")
+        django.db.transaction.set_rollback(True)
+
+    table = library.database.create_table()
+    with library.connect() as db:
+        with pytest.raises(pawl.InvalidArgument, match="inner atomic"):
+            with pawl.transaction(db, sealed):
+                write_and_undo()
+        with pawl.transaction(db, sealed), django.db.transaction.atomic():
+            write_and_undo()
+    assert library.database.query(f"SELECT n FROM {table}") == []
+
+
+def test_a_block_that_is_never_entered_warns():
+    with closing(sqlite3.connect(":memory:")) as db:
+        with pytest.warns(RuntimeWarning, match="never entered") as caught:
+            pawl.transaction(db, grant("a", 1))
+    assert caught.pop(RuntimeWarning).filename == __file__
+
+
+def test_a_lock_that_is_never_entered_is_refused(client, name):
+    with closing(sqlite3.connect(":memory:")) as db:
+        with pytest.raises(TypeError, match="acquired lock"):
+            with pawl.transaction(db, client.lock(name)):
+                pytest.fail("the block ran")
+
+
 def test_a_block_cannot_be_nested(library, sealed):
     with library.connect() as db, library.transaction(db, sealed):
         with pytest.raises(pawl.InvalidArgument, match="inside another"):
@@ -511,6 +541,22 @@ def test_a_seal_loads_the_objects_of_a_session_again(library, Row, name, expires
         assert (parent.balance, child.balance, parent.children) == (5, 5, [child])
         assert finish(session.get(Row, 3)) is None
         assert settings.expire_on_commit == expires
+
+
+@pytest.mark.parametrize("library", [("session-asyncpg", "postgresql")], indirect=True)
+@pytest.mark.parametrize("expires", [False, True])
+def test_a_seal_loads_many_objects_with_few_queries(library, name, expires):
+    model, queries = create_model(library.database), []
+    library.database.query(f"INSERT INTO {model.__tablename__} SELECT generate_series(1, 600)")
+    with library.connect() as session:
+        session.sync_session.expire_on_commit = expires
+        rows = finish(session.scalars(sqlalchemy.select(model))).all()
+        finish(session.commit())
+
+        sqlalchemy.event.listen(session.sync_session, "do_orm_execute", queries.append)
+        library.acquire(name, seal=session)
+        assert {row.n for row in rows} == set(range(1, 601))
+        assert len(queries) == 2
 
 
 @ON_SESSIONS

@@ -630,6 +630,11 @@ def grants_of(lock: Fence) -> list[Grant]:
         return sorted(set(lock.grants))  # two paths of one file have the same grant
     if isinstance(lock, (list, tuple)):  # JSON turns a Grant into a list
         return [Grant(*lock)]
+    if not hasattr(lock, "token"):
+        raise TypeError(
+            f"a fence needs an acquired lock or a Grant, not {type(lock).__name__}; "
+            "pass the variable of `with locks.lock(name, seal=db) as lock`"
+        )
     return [Grant(lock.name, lock.token, lock.service)]
 
 

@@ -1,5 +1,6 @@
 """Checks of the fence in the application's own SQL database or Redis server."""
 
+import warnings
 from collections.abc import Iterable, Iterator
 from contextlib import AsyncExitStack, contextmanager, suppress
 from typing import Any
@@ -29,17 +30,27 @@ class transaction:
             early. psycopg and Django refuse an inner commit with their own exceptions.
     """
 
+    _is_unused = False  # __del__ also runs after a call with wrong arguments
+
     def __init__(self, db: Store, lock: Fence) -> None:
         self._db, self._lock = db, lock
         self._cleanup: AsyncExitStack | None = None
+        self._is_unused = True
+
+    def __del__(self) -> None:
+        if self._is_unused:
+            message = "pawl.transaction was never entered, so it fenced nothing; use it in `with`"
+            warnings.warn(message, RuntimeWarning, stacklevel=2)
 
     def __enter__(self) -> None:
+        self._is_unused = False
         run_steps(self._begin, self._db)
 
     def __exit__(self, *error: Any) -> Any:
         return run_steps(self._end, self._db, *error)
 
     async def __aenter__(self) -> None:
+        self._is_unused = False
         await run_steps_async(self._begin, self._db)
 
     async def __aexit__(self, *error: Any) -> Any:

@@ -15,6 +15,7 @@ from ._errors import Error, InvalidArgument
 
 _NO_TRANSACTION = (0, 4)  # libpq's PQTRANS_IDLE, and PQTRANS_UNKNOWN for a closed connection
 _IN_TRANSACTION = 1  # MySQL's SERVER_STATUS_IN_TRANS
+_KEYS_PER_QUERY = 500  # drivers limit the number of parameters
 
 _PSYCOPG = ("psycopg.Connection", "psycopg2.extensions.connection")
 _PYMYSQL = "pymysql.connections.Connection"
@@ -201,7 +202,7 @@ class Link:
         )
 
     def flush(self) -> None:
-        """Send an ORM's pending changes."""
+        """Send an ORM's pending changes, or raise if it cannot commit."""
 
     def refresh(self) -> None:
         """Make an ORM load its objects again."""
@@ -424,6 +425,14 @@ class _Django(_Connection):
     def atomic(self) -> Any:
         return sys.modules["django.db.transaction"].atomic(self.db.alias)
 
+    def flush(self) -> None:
+        # Django has one flag for both causes, and an ignored error must not look like a commit.
+        if self.db.needs_rollback:
+            raise InvalidArgument(
+                "pawl.transaction rolled back, because its block caught a query's error or called "
+                "set_rollback(True); put that query, or the work to undo, in an inner atomic()"
+            )
+
 
 class _SQLAlchemy(_Connection):
     reconnects = True
@@ -517,17 +526,31 @@ class _Session(_SQLAlchemy):
         loaded = []
         for instance in self.db.identity_map.values():
             state = sqlalchemy.inspect(instance)
-            loaded.append((instance, list(state.unmodified - state.unloaded)))
+            loaded.append((instance, state, list(state.unmodified - state.unloaded)))
 
         self.db.expire_all()
         expires, self.db.expire_on_commit = self.db.expire_on_commit, False
         try:
             with self.db.begin():
-                for instance, names in loaded:
+                self._load_by_class([state for _, state, _ in loaded if not state.load_options])
+                for instance, state, names in loaded:
+                    # Only refresh() repeats a query's options, such as a relationship's filter.
+                    if not (state.load_options or state.expired or state.unloaded & set(names)):
+                        continue
                     with suppress(sqlalchemy.exc.InvalidRequestError):  # its row has been deleted
                         self.db.refresh(instance, names or None)  # an expired object has no names
         finally:
             self.db.expire_on_commit = expires
+
+    def _load_by_class(self, states: list[Any]) -> None:
+        """A query fills in the expired objects whose rows it returns."""
+        sqlalchemy = sys.modules["sqlalchemy"]
+        for mapper in {state.mapper for state in states}:
+            columns = sqlalchemy.tuple_(*mapper.primary_key)
+            keys = [state.identity for state in states if state.mapper is mapper]
+            for start in range(0, len(keys), _KEYS_PER_QUERY):
+                batch = keys[start : start + _KEYS_PER_QUERY]
+                self.db.query(mapper).filter(columns.in_(batch)).all()
 
 
 def _only_bind(session: Any) -> Any:
