@@ -388,6 +388,9 @@ hold_until_finish() {
             "https://$address/readyz" | grep Forbidden
     }
     wait_until 60 hides_readiness
+    run -119 pawl run -u "$url" other true
+    [[ $output == *"allow get on /version"* ]]
+
     api DELETE "$rbac/namespaces/$namespace/rolebindings/pawl"
     wait_until 60 grep 'service unavailable' waiter.log
     fails_as() { timeout 60 "$PAWL_BIN" hold -n -u "$url" job </dev/null | grep "\"$1\""; }

@@ -213,7 +213,7 @@ static bool pause_op(struct kube_op *op) {
  * 403 until it has loaded the Roles, so a denial counts only if the server was ready before it. */
 static enum op_result exchange_patiently(struct kube_op *op, const char *path, const char *body) {
     const char *message;
-    bool is_ready = false;
+    bool is_ready = op->roles_loaded;
     do {
         enum op_result result = exchange(op, path, body);
         if (result != OP_OK) return result;
@@ -268,8 +268,10 @@ static enum op_result request(struct kube_op *op, const char *separator, const c
 
     enum op_result result = exchange_patiently(op, path, body);
     if (result != OP_OK) return result;
-    if ((op->status == 200 || op->status == 404) && check_version(&probe) != OP_OK)
-        return OP_FAILED;
+
+    /* A cluster that hides /version usually hides /readyz too, and would never seem ready. */
+    probe.roles_loaded = op->status == 200 || op->status == 404;
+    if (probe.roles_loaded && check_version(&probe) != OP_OK) return OP_FAILED;
 
     const char *message = kube_text(op->object, "message");
     int status = op->status;

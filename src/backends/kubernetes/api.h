@@ -27,6 +27,7 @@ struct kube_op {
     struct deadline deadline;
     pawl_error *error;
     int64_t patience_ms; /* how much longer it may pause for an overloaded or starting server */
+    bool roles_loaded;   /* the server has just authorized a request, so a denial is final */
     char name[KUBE_NAME_SIZE]; /* of the Lease */
 
     /* The last request and its reply. */
