@@ -132,12 +132,10 @@ static int update_status(struct progress *progress) {
     return report_status_interval_ms(progress->run);
 }
 
-/* Returns the name that was busy, or NULL if no single name was. The error of a set starts with
- * that name. A set can also time out on free names, and must not blame the holder of a later one.
- */
+/* Returns the name that was busy, or the first slot. The error of a set starts with that name.
+ * Returns NULL if a set timed out on free names, so as not to blame the holder of a later one. */
 static const char *find_busy_name(const struct run_options *options, const char *message,
                                   char buffer[PATH_MAX]) {
-    if (options->slots > 1) return NULL;
     if (!options->also.count) return options->name;
 
     for (int i = 0; i < grant_count_names(options); i++) {
@@ -158,7 +156,11 @@ void progress_describe_holder(pawl_client *client, const struct run_options *opt
     if (!name || inspect_name(&progress, name, &error) || !*progress.holder) return;
 
     format_duration(result->waited_ms, waited, sizeof waited);
-    if (result->code == PAWL_EBUSY)
+    size_t used = strlen(result->text);
+    if (options->slots > 1)
+        snprintf(result->text + used, sizeof result->text - used, "; slot 1 is %s",
+                 progress.holder);
+    else if (result->code == PAWL_EBUSY)
         snprintf(result->text, sizeof result->text, "busy, %s", progress.holder);
     else
         snprintf(result->text, sizeof result->text, "waited %s, %s", waited, progress.holder);

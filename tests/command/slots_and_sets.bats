@@ -40,6 +40,8 @@ stop_all() {
         wait_until 30 test -s slot-1 -a -s slot-2
         [ "$(cat slot-1) $(cat slot-2)" = "encode encode#2" ]
         run -123 pawl run -n --slots 2 encode true
+        run -124 pawl run -w 1s --slots 2 encode true
+        [[ $output == *"all 2 slots are held"*"; slot 1 is held by sh (pid "* ]]
 
         start run --slots 2 --receipt receipt encode true
         wait_until 30 has_waiter --slots 2 encode
