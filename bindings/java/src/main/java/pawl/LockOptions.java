@@ -34,7 +34,7 @@ public final class LockOptions extends Options<LockOptions> {
      * a {@link SealException} for a driver's error, or {@link LockLostException} after a loss.
      */
     public LockOptions withSeal(Store... added) {
-        List<Store> all = Stream.concat(stores.stream(), List.of(added).stream()).toList();
+        List<Store> all = Stream.concat(stores.stream(), List.of(added).stream()).distinct().toList();
         return with(copy -> copy.stores = all);
     }
 

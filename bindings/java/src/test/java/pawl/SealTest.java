@@ -120,10 +120,10 @@ class SealTest {
     }
 
     @Test
-    void setSealsARepeatedNameOnce() throws Exception {
+    void repeatedNameOrStoreIsSealedOnce() throws Exception {
         var names = List.of(directory + "/a", directory + "/a", directory + "/./a");
         try (var files = new Client("file:")) {
-            files.acquireAll(names, sealing(recorder)).close();
+            files.acquireAll(names, sealing(recorder).withSeal(recorder)).close();
         }
         assertEquals(List.of("seal"), steps);
     }
@@ -166,6 +166,14 @@ class SealTest {
             assertEquals(1, log.count("WARNING the seal failed"));
         }
         assertEquals(List.of("seal", "work"), steps);
+    }
+
+    @Test
+    void leaderEndsAfterThreeStaleSeals() {
+        Store store = Store.of(directory);
+        assertThrows(StaleTokenException.class,
+                () -> lockAndWork(Form.LEAD, recorder, twin(store), store));
+        assertEquals(List.of("seal", "seal", "seal"), steps);
     }
 
     @Test
