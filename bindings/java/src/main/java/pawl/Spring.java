@@ -2,6 +2,7 @@ package pawl;
 
 import java.sql.Connection;
 import java.sql.SQLException;
+import java.util.List;
 import javax.sql.DataSource;
 import org.springframework.jdbc.datasource.DataSourceUtils;
 import org.springframework.orm.jpa.EntityManagerFactoryInfo;
@@ -24,10 +25,13 @@ final class Spring {
         return HAS_TEST && isInTransaction() && TestTransaction.isActive();
     }
 
-    static boolean hasJpaSession(DataSource pool) {
-        if (!HAS_JPA) return false;
-        return TransactionSynchronizationManager.getResourceMap().keySet().stream().anyMatch(key ->
-                key instanceof EntityManagerFactoryInfo factory && factory.getDataSource() == pool);
+    /** Returns the pools of the JPA sessions that are open outside of a transaction. */
+    static List<DataSource> poolsOfJpaSessions() {
+        if (!HAS_JPA || isInTransaction()) return List.of();
+        return TransactionSynchronizationManager.getResourceMap().keySet().stream()
+                .filter(key -> key instanceof EntityManagerFactoryInfo)
+                .map(factory -> ((EntityManagerFactoryInfo) factory).getDataSource())
+                .toList();
     }
 
     /** Prefers the thread's connection, because requests that need two can exhaust the pool. */

@@ -20,6 +20,10 @@ final class Stores {
     static void seal(Held lock, List<Store> stores) {
         if (stores.isEmpty()) return;
 
+        // A connection does not name its pool, so it may lead to the database of any session.
+        boolean hasConnection = stores.stream().anyMatch(Jdbc.class::isInstance);
+        if (hasConnection && !Spring.poolsOfJpaSessions().isEmpty()) throw jpaSessionError(lock);
+
         // ThreadLocalRandom is seeded from the clock, so two hosts could draw the same number.
         long sealId = UUID.randomUUID().getMostSignificantBits() >>> 1;
         try {
@@ -50,6 +54,13 @@ final class Stores {
             if (!Thread.currentThread().isInterrupted()) throw error;
         }
         if (Thread.interrupted()) throw new InterruptedException();
+    }
+
+    private static IllegalArgumentException jpaSessionError(Grant lock) {
+        return new IllegalArgumentException(Native.about(lock.name(),
+                "the request's JPA session would keep entities from before the lock; use "
+                + "JpaStore.of(entityManagerFactory) for its database and Store.of(dataSource) "
+                + "for any other, or set spring.jpa.open-in-view=false"));
     }
 
     /** Lets try-with-resources clean up, so that a failure there does not hide the first one. */
@@ -96,11 +107,7 @@ final class Stores {
     record Pool(DataSource pool) implements Store {
         @Override
         public void seal(Grant lock) throws SQLException {
-            if (!Spring.isInTransaction() && Spring.hasJpaSession(pool)) {
-                throw new IllegalArgumentException(Native.about(lock.name(),
-                        "the request's JPA session would keep entities from before the lock; use "
-                        + "JpaStore.of(entityManagerFactory), or set spring.jpa.open-in-view=false"));
-            }
+            if (Spring.poolsOfJpaSessions().contains(pool)) throw jpaSessionError(lock);
 
             Connection db = Spring.getConnection(pool);
             try (Cleanup release = () -> Spring.releaseConnection(db, pool)) {

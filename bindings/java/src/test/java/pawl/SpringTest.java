@@ -234,7 +234,7 @@ class SpringTest {
     }
 
     @Test
-    void transactionUnsavedChangesAndABarePoolAreRefused() throws Exception {
+    void transactionUnsavedChangesAndJdbcStoresAreRefused() throws Exception {
         try (var database = new Database("h2");
              var context = start(database.pool);
              var request = new Request(context)) {
@@ -243,6 +243,10 @@ class SpringTest {
             Store jpa = JpaStore.of(request.factory);
             Store pool = Store.of(database.pool);
             assertInvalid("JpaStore", () -> pool.seal(lock));
+            try (var db = database.pool.getConnection()) {
+                Client locks = context.getBean(Client.class);
+                assertInvalid("JpaStore", () -> locks.acquire(uniqueName(), sealing(Store.of(db))));
+            }
 
             var transactions = new TransactionTemplate(context.getBean(JpaTransactionManager.class));
             transactions.executeWithoutResult(status -> {
