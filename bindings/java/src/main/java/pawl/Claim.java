@@ -9,41 +9,50 @@ import java.util.List;
  * @param sealId the positive number of the acquisition that seals strictly, or 0
  */
 record Claim(String name, long token, String service, boolean shared, long sealId)
-        implements Grant {
-    Claim {
-        if (service == null || service.isEmpty()) {
-            throw new IllegalArgumentException(Native.about(name, "a grant needs the lock's "
-                    + "service, such as \"redis\", or Grant.UNKNOWN_SERVICE"));
-        }
+    implements Grant {
+  Claim {
+    if (service == null || service.isEmpty()) {
+      throw new IllegalArgumentException(
+          Native.about(
+              name,
+              "a grant needs the lock's "
+                  + "service, such as \"redis\", or Grant.UNKNOWN_SERVICE"));
     }
+  }
 
-    /** Sorts the names of a set, so that two holders cannot deadlock on its fences. */
-    static List<Claim> all(Grant lock) {
-        if (!(lock instanceof LockView held)) return List.of(exclusive(lock));
-        return held.acquisition.names.stream().map(held::grant).map(Claim::exclusive)
-                .distinct() // two paths of one file have the same grant
-                .sorted(Comparator.comparing(Claim::name)).toList();
-    }
+  /** Sorts the names of a set, so that two holders cannot deadlock on its fences. */
+  static List<Claim> all(Grant lock) {
+    if (!(lock instanceof LockView held)) return List.of(exclusive(lock));
+    return held.acquisition.names.stream()
+        .map(held::grant)
+        .map(Claim::exclusive)
+        .distinct() // two paths of one file have the same grant
+        .sorted(Comparator.comparing(Claim::name))
+        .toList();
+  }
 
-    Claim strict(long id) {
-        return new Claim(name, token, service, shared, id);
-    }
+  Claim strict(long id) {
+    return new Claim(name, token, service, shared, id);
+  }
 
-    static IllegalArgumentException sharedError(String name) {
-        return new IllegalArgumentException(Native.about(name, "a shared lock cannot seal or fence, "
+  static IllegalArgumentException sharedError(String name) {
+    return new IllegalArgumentException(
+        Native.about(
+            name,
+            "a shared lock cannot seal or fence, "
                 + "because its holders would refuse each other; to write, omit withSharedMode"));
-    }
+  }
 
-    @Override
-    public String toString() {
-        return "Grant[name=" + name + ", token=" + token + ", service=" + service + "]";
-    }
+  @Override
+  public String toString() {
+    return "Grant[name=" + name + ", token=" + token + ", service=" + service + "]";
+  }
 
-    private static Claim exclusive(Grant grant) {
-        if (!(grant instanceof Claim claim)) {
-            return new Claim(grant.name(), grant.token(), grant.service(), false, 0);
-        }
-        if (claim.shared) throw sharedError(claim.name);
-        return claim;
+  private static Claim exclusive(Grant grant) {
+    if (!(grant instanceof Claim claim)) {
+      return new Claim(grant.name(), grant.token(), grant.service(), false, 0);
     }
+    if (claim.shared) throw sharedError(claim.name);
+    return claim;
+  }
 }

@@ -2,9 +2,9 @@ package pawl;
 
 /** The service or the file system denied access. */
 public class DeniedException extends PawlException {
-    private static final long serialVersionUID = 1;
+  private static final long serialVersionUID = 1;
 
-    public DeniedException(String message) {
-        super(message);
-    }
+  public DeniedException(String message) {
+    super(message);
+  }
 }

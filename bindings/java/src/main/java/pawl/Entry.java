@@ -9,16 +9,16 @@ package pawl;
  * @param detached whether the lock is held for a ticket; the entry then describes who detached it
  */
 public record Entry(
-        String name,
-        String label,
-        String host,
-        String user,
-        String command,
-        long pid,
-        long token,
-        long sinceMillis,
-        long remainingMillis,
-        boolean held,
-        boolean shared,
-        int position,
-        boolean detached) {}
+    String name,
+    String label,
+    String host,
+    String user,
+    String command,
+    long pid,
+    long token,
+    long sinceMillis,
+    long remainingMillis,
+    boolean held,
+    boolean shared,
+    int position,
+    boolean detached) {}

@@ -37,274 +37,304 @@ import java.util.StringJoiner;
  * the application's library.
  */
 public final class Fences {
-    private static final String PROBE = " /* probe */"; // PAWL_PROBE
-    private static final int CHUNK_BYTES = 64 * 1024;
+  private static final String PROBE = " /* probe */"; // PAWL_PROBE
+  private static final int CHUNK_BYTES = 64 * 1024;
 
-    /** Sends EVAL to Redis, and waits for the reply. */
-    @FunctionalInterface
-    public interface Evaluator<T> {
-        T eval(String script, List<String> keys, List<String> arguments);
+  /** Sends EVAL to Redis, and waits for the reply. */
+  @FunctionalInterface
+  public interface Evaluator<T> {
+    T eval(String script, List<String> keys, List<String> arguments);
+  }
+
+  private Fences() {}
+
+  /**
+   * Checks the fence of each name of the lock. Call it first in each transaction that writes, and
+   * roll back if it throws.
+   *
+   * @throws StaleTokenException if a later holder has raised the fence
+   * @throws WrongLockException if the lock is local, but a server's lock has raised the fence
+   * @throws IllegalArgumentException if the lock is shared or has not sealed the database, if no
+   *     transaction is open, or if its snapshot is older than the seal
+   * @throws UnsafeException if {@link #install} has not run, or the table has another shape
+   */
+  public static void fence(Grant lock, Connection db) throws SQLException {
+    String dialect = dialect(db);
+
+    // In autocommit mode, BEGIN or a transaction manager may still have opened a transaction.
+    boolean isUncertain = db.getAutoCommit();
+    run(statements(Native.FENCE_SQL, lock, dialect, isUncertain), lock, db);
+    if (!isUncertain || !Set.of("sqlite", "h2").contains(dialect)) return;
+
+    if (dialect.equals("h2") || !hasBegun(db)) {
+      throw new IllegalArgumentException(
+          Native.about(
+              lock.name(),
+              "no transaction is open, so the fence would protect nothing; begin one first"));
+    }
+  }
+
+  /**
+   * Replaces a file in a directory that the lock has sealed. Readers and a crash see the old
+   * content or the new. An existing file keeps its mode and ACL.
+   *
+   * @throws StaleTokenException if a later holder has raised the fence
+   * @throws WrongLockException if the lock is local, but a server's lock has raised the fence
+   * @throws DeniedException if a path is missing, or permission is denied
+   * @throws UnsafeException if the fence is damaged, or the file is not a regular file
+   * @throws LockTimeoutException if other writers kept the fence locked for 10 s
+   * @throws IllegalArgumentException if the lock is shared, has not sealed the directory, or has
+   *     several names; of a set, pass the grant of one
+   */
+  public static void replace(Grant lock, byte[] content, Path file) {
+    replace(lock, content, file, false);
+  }
+
+  /** Like {@link #replace(Grant, byte[], Path)}. If {@code strict}, a token writes only once. */
+  public static void replace(Grant lock, byte[] content, Path file, boolean strict) {
+    try {
+      replace(lock, new ByteArrayInputStream(content), file, strict);
+    } catch (IOException impossible) {
+      throw new AssertionError(impossible);
+    }
+  }
+
+  /**
+   * Like {@link #replace(Grant, byte[], Path)}, in constant memory. It reads the stream to its end,
+   * and does not close it. If the stream throws, the file is unchanged.
+   */
+  public static void replace(Grant lock, InputStream content, Path file) throws IOException {
+    replace(lock, content, file, false);
+  }
+
+  /** Like {@link #replace(Grant, byte[], Path, boolean)} for a stream. */
+  public static void replace(Grant lock, InputStream content, Path file, boolean strict)
+      throws IOException {
+    if (Claim.all(lock).size() > 1) {
+      throw new IllegalArgumentException(
+          Native.about(lock.name(), "one lock name protects a file; pass the grant of one name"));
     }
 
-    private Fences() {}
+    Native.load();
+    var blocking = Threads.Blocking.SHARED;
+    byte[] name = Native.encodeName(lock.name());
+    long draft =
+        blocking.call(
+            Native.FOREVER,
+            () ->
+                Native.openDraft(
+                    Native.encode(file),
+                    name,
+                    lock.token(),
+                    Native.encodeName(lock.service()),
+                    strict));
+    try {
+      while (true) {
+        byte[] chunk = content.readNBytes(CHUNK_BYTES);
+        if (chunk.length == 0) break;
+        blocking.run(() -> Native.writeDraft(draft, name, chunk));
+      }
+      blocking.run(() -> Native.publishDraft(draft, name));
+    } finally {
+      blocking.run(() -> Native.closeDraft(draft));
+    }
+  }
 
-    /**
-     * Checks the fence of each name of the lock. Call it first in each transaction that writes, and
-     * roll back if it throws.
-     *
-     * @throws StaleTokenException if a later holder has raised the fence
-     * @throws WrongLockException if the lock is local, but a server's lock has raised the fence
-     * @throws IllegalArgumentException if the lock is shared or has not sealed the database, if no
-     *     transaction is open, or if its snapshot is older than the seal
-     * @throws UnsafeException if {@link #install} has not run, or the table has another shape
-     */
-    public static void fence(Grant lock, Connection db) throws SQLException {
-        String dialect = dialect(db);
+  /**
+   * Creates what fences need. Any role that may fence can repeat it. On MySQL and H2, it commits an
+   * open transaction.
+   */
+  public static void install(Connection db) throws SQLException {
+    // Errors are not classified. They can quote the script, which contains the refusals' texts.
+    try {
+      for (String statement : installStatements(dialect(db))) execute(statement, db);
+    } catch (SQLException error) {
+      // MySQL needs the privilege even if the table exists.
+      boolean isDenied = messages(causes(error)).contains("CREATE command denied");
+      if (!isDenied || fails("DO (SELECT token FROM pawl_fence LIMIT 0)", db)) throw error;
+    }
+  }
 
-        // In autocommit mode, BEGIN or a transaction manager may still have opened a transaction.
-        boolean isUncertain = db.getAutoCommit();
-        run(statements(Native.FENCE_SQL, lock, dialect, isUncertain), lock, db);
-        if (!isUncertain || !Set.of("sqlite", "h2").contains(dialect)) return;
+  /**
+   * Returns the statement of {@link #install} as a script for a migration tool. The dialect is
+   * "postgresql", "mysql", "mariadb", "sqlite" or "h2".
+   */
+  public static String installSql(String dialect) {
+    var script = new StringBuilder();
+    for (String statement : installStatements(dialect)) {
+      String text = statement.stripTrailing();
+      script.append(text).append(text.endsWith(";") ? "\n" : ";\n");
+    }
+    return script.toString();
+  }
 
-        if (dialect.equals("h2") || !hasBegun(db)) {
-            throw new IllegalArgumentException(Native.about(lock.name(),
-                    "no transaction is open, so the fence would protect nothing; begin one first"));
-        }
+  /**
+   * Runs a Lua script on the application's Redis if the token is current, and returns its reply. In
+   * a cluster, the keys must be in the hash slot of the lock's name, as "items:{7}" is for the lock
+   * "order:{7}".
+   *
+   * @throws StaleTokenException if a later holder has raised the fence
+   * @throws WrongLockException if the lock is local, but a server's lock has raised the fence
+   * @throws IllegalArgumentException if the lock is shared, or has not sealed this Redis
+   */
+  public static <T> T fenceScript(
+      Grant lock,
+      String script,
+      List<String> keys,
+      List<String> arguments,
+      Evaluator<T> evaluator) {
+    var allKeys = new ArrayList<>(keys);
+    var allArguments = new ArrayList<>(arguments);
+    for (Claim claim : Claim.all(lock)) {
+      String[] wrapped = generate(Native.FENCE_LUA, script, claim);
+      script = wrapped[0];
+      allKeys.add(wrapped[1]);
+      allArguments.add(wrapped[2]);
+    }
+    return eval(lock, script, allKeys, allArguments, evaluator);
+  }
+
+  static <T> T eval(
+      Grant lock,
+      String script,
+      List<String> keys,
+      List<String> arguments,
+      Evaluator<T> evaluator) {
+    try {
+      return evaluator.eval(script, keys, arguments);
+    } catch (RuntimeException error) {
+      throwIfRefused(error, lock);
+      throw error;
+    }
+  }
+
+  /**
+   * Throws the typed exception if the error or one of its causes is a refusal. Use it on the errors
+   * of your own statements and commits, which a protected table can refuse.
+   */
+  public static void throwIfRefused(Throwable error) {
+    throwIfRefused(error, null);
+  }
+
+  static void throwIfRefused(Throwable error, Grant lock) {
+    List<Throwable> causes = causes(error);
+    for (Throwable cause : causes) {
+      if (cause instanceof RefusedException refusal) throw refusal;
     }
 
-    /**
-     * Replaces a file in a directory that the lock has sealed. Readers and a crash see the old
-     * content or the new. An existing file keeps its mode and ACL.
-     *
-     * @throws StaleTokenException if a later holder has raised the fence
-     * @throws WrongLockException if the lock is local, but a server's lock has raised the fence
-     * @throws DeniedException if a path is missing, or permission is denied
-     * @throws UnsafeException if the fence is damaged, or the file is not a regular file
-     * @throws LockTimeoutException if other writers kept the fence locked for 10 s
-     * @throws IllegalArgumentException if the lock is shared, has not sealed the directory, or has
-     *     several names; of a set, pass the grant of one
-     */
-    public static void replace(Grant lock, byte[] content, Path file) {
-        replace(lock, content, file, false);
+    // A C string would end at a NUL.
+    byte[] text = (messages(causes).replace('\0', ' ') + '\0').getBytes(UTF_8);
+    Native.load();
+    try {
+      Native.classify(text, lock == null ? null : Native.encodeName(lock.name()));
+    } catch (RuntimeException refusal) {
+      refusal.initCause(error);
+      throw refusal;
     }
+  }
 
-    /** Like {@link #replace(Grant, byte[], Path)}. If {@code strict}, a token writes only once. */
-    public static void replace(Grant lock, byte[] content, Path file, boolean strict) {
-        try {
-            replace(lock, new ByteArrayInputStream(content), file, strict);
-        } catch (IOException impossible) {
-            throw new AssertionError(impossible);
-        }
+  /** Returns the statements for all names, in the order that pawl_fence.h prescribes. */
+  static List<String> statements(int kind, Grant lock, String dialect, boolean withProbes) {
+    var statements = new ArrayList<String>();
+    for (Claim claim : Claim.all(lock)) {
+      statements.addAll(List.of(generate(kind, dialect, claim)));
     }
+    if (!withProbes) statements.removeIf(statement -> statement.endsWith(PROBE));
+    return statements;
+  }
 
-    /**
-     * Like {@link #replace(Grant, byte[], Path)}, in constant memory. It reads the stream to its
-     * end, and does not close it. If the stream throws, the file is unchanged.
-     */
-    public static void replace(Grant lock, InputStream content, Path file) throws IOException {
-        replace(lock, content, file, false);
+  static void run(List<String> statements, Grant lock, Connection db) throws SQLException {
+    try {
+      for (String statement : statements) execute(statement, db);
+    } catch (SQLException error) {
+      throwIfRefused(error, lock);
+      throw error;
     }
+  }
 
-    /** Like {@link #replace(Grant, byte[], Path, boolean)} for a stream. */
-    public static void replace(Grant lock, InputStream content, Path file, boolean strict)
-            throws IOException {
-        if (Claim.all(lock).size() > 1) {
-            throw new IllegalArgumentException(Native.about(lock.name(),
-                    "one lock name protects a file; pass the grant of one name"));
-        }
+  static String[] generate(int kind, String text, Claim claim) {
+    Native.load();
+    return Native.generate(
+        kind,
+        Native.encode(text),
+        Native.encodeName(claim.name()),
+        claim.token(),
+        Native.encodeName(claim.service()),
+        claim.sealId());
+  }
 
-        Native.load();
-        var blocking = Threads.Blocking.SHARED;
-        byte[] name = Native.encodeName(lock.name());
-        long draft = blocking.call(Native.FOREVER, () -> Native.openDraft(
-                Native.encode(file), name, lock.token(), Native.encodeName(lock.service()), strict));
-        try {
-            while (true) {
-                byte[] chunk = content.readNBytes(CHUNK_BYTES);
-                if (chunk.length == 0) break;
-                blocking.run(() -> Native.writeDraft(draft, name, chunk));
-            }
-            blocking.run(() -> Native.publishDraft(draft, name));
-        } finally {
-            blocking.run(() -> Native.closeDraft(draft));
-        }
+  private static String[] installStatements(String dialect) {
+    Native.load();
+    return Native.installSql(Native.encodeName(dialect));
+  }
+
+  static String dialect(Connection db) throws SQLException {
+    return db.getMetaData().getDatabaseProductName().toLowerCase(Locale.ROOT);
+  }
+
+  /** JDBC cannot tell, so this tries something harmless that fails during a transaction. */
+  static boolean hasBegun(Connection db) throws SQLException {
+    try {
+      switch (dialect(db)) {
+        // Without autocommit, the driver has always run BEGIN. Only a read or write counts.
+        case "sqlite" ->
+            execute(
+                db.getAutoCommit()
+                    ? "PRAGMA temp.synchronous = OFF"
+                    : "PRAGMA main.wal_checkpoint(PASSIVE)",
+                db);
+        case "postgresql" -> db.setReadOnly(db.isReadOnly());
+        case "h2" ->
+            execute(
+                "SELECT SIGNAL('25001', '') FROM INFORMATION_SCHEMA.SESSIONS"
+                    + " WHERE SESSION_ID = SESSION_ID() AND CONTAINS_UNCOMMITTED",
+                db);
+        default -> execute("SET TRANSACTION READ WRITE", db);
+      }
+      return false;
+    } catch (SQLException error) {
+      if ("25001".equals(error.getSQLState())) return true; // active SQL transaction
+
+      // SQLite has no SQLSTATE. It reports SQLITE_ERROR or SQLITE_LOCKED.
+      int code = error.getErrorCode();
+      if (error.getSQLState() == null && (code == 1 || code == 6)) return true;
+      throw error;
     }
+  }
 
-    /**
-     * Creates what fences need. Any role that may fence can repeat it. On MySQL and H2, it commits
-     * an open transaction.
-     */
-    public static void install(Connection db) throws SQLException {
-        // Errors are not classified. They can quote the script, which contains the refusals' texts.
-        try {
-            for (String statement : installStatements(dialect(db))) execute(statement, db);
-        } catch (SQLException error) {
-            // MySQL needs the privilege even if the table exists.
-            boolean isDenied = messages(causes(error)).contains("CREATE command denied");
-            if (!isDenied || fails("DO (SELECT token FROM pawl_fence LIMIT 0)", db)) throw error;
-        }
+  private static boolean fails(String sql, Connection db) {
+    try {
+      execute(sql, db);
+      return false;
+    } catch (SQLException refused) {
+      return true;
     }
+  }
 
-    /**
-     * Returns the statement of {@link #install} as a script for a migration tool. The dialect is
-     * "postgresql", "mysql", "mariadb", "sqlite" or "h2".
-     */
-    public static String installSql(String dialect) {
-        var script = new StringBuilder();
-        for (String statement : installStatements(dialect)) {
-            String text = statement.stripTrailing();
-            script.append(text).append(text.endsWith(";") ? "\n" : ";\n");
-        }
-        return script.toString();
+  private static void execute(String sql, Connection db) throws SQLException {
+    try (var statement = db.createStatement()) {
+      statement.execute(sql);
     }
+  }
 
-    /**
-     * Runs a Lua script on the application's Redis if the token is current, and returns its reply.
-     * In a cluster, the keys must be in the hash slot of the lock's name, as "items:{7}" is for the
-     * lock "order:{7}".
-     *
-     * @throws StaleTokenException if a later holder has raised the fence
-     * @throws WrongLockException if the lock is local, but a server's lock has raised the fence
-     * @throws IllegalArgumentException if the lock is shared, or has not sealed this Redis
-     */
-    public static <T> T fenceScript(Grant lock, String script, List<String> keys,
-            List<String> arguments, Evaluator<T> evaluator) {
-        var allKeys = new ArrayList<>(keys);
-        var allArguments = new ArrayList<>(arguments);
-        for (Claim claim : Claim.all(lock)) {
-            String[] wrapped = generate(Native.FENCE_LUA, script, claim);
-            script = wrapped[0];
-            allKeys.add(wrapped[1]);
-            allArguments.add(wrapped[2]);
-        }
-        return eval(lock, script, allKeys, allArguments, evaluator);
+  /** Returns the error and its causes, innermost first. A failed batch has "next" exceptions. */
+  static List<Throwable> causes(Throwable error) {
+    Set<Throwable> seen = Collections.newSetFromMap(new IdentityHashMap<>());
+    var causes = new ArrayList<Throwable>();
+    while (error != null && seen.add(error)) {
+      causes.add(0, error);
+      if (error.getCause() == null && error instanceof SQLException batch) {
+        error = batch.getNextException();
+      } else {
+        error = error.getCause();
+      }
     }
+    return causes;
+  }
 
-    static <T> T eval(Grant lock, String script, List<String> keys, List<String> arguments,
-            Evaluator<T> evaluator) {
-        try {
-            return evaluator.eval(script, keys, arguments);
-        } catch (RuntimeException error) {
-            throwIfRefused(error, lock);
-            throw error;
-        }
-    }
-
-    /**
-     * Throws the typed exception if the error or one of its causes is a refusal. Use it on the
-     * errors of your own statements and commits, which a protected table can refuse.
-     */
-    public static void throwIfRefused(Throwable error) {
-        throwIfRefused(error, null);
-    }
-
-    static void throwIfRefused(Throwable error, Grant lock) {
-        List<Throwable> causes = causes(error);
-        for (Throwable cause : causes) {
-            if (cause instanceof RefusedException refusal) throw refusal;
-        }
-
-        // A C string would end at a NUL.
-        byte[] text = (messages(causes).replace('\0', ' ') + '\0').getBytes(UTF_8);
-        Native.load();
-        try {
-            Native.classify(text, lock == null ? null : Native.encodeName(lock.name()));
-        } catch (RuntimeException refusal) {
-            refusal.initCause(error);
-            throw refusal;
-        }
-    }
-
-    /** Returns the statements for all names, in the order that pawl_fence.h prescribes. */
-    static List<String> statements(int kind, Grant lock, String dialect, boolean withProbes) {
-        var statements = new ArrayList<String>();
-        for (Claim claim : Claim.all(lock)) {
-            statements.addAll(List.of(generate(kind, dialect, claim)));
-        }
-        if (!withProbes) statements.removeIf(statement -> statement.endsWith(PROBE));
-        return statements;
-    }
-
-    static void run(List<String> statements, Grant lock, Connection db) throws SQLException {
-        try {
-            for (String statement : statements) execute(statement, db);
-        } catch (SQLException error) {
-            throwIfRefused(error, lock);
-            throw error;
-        }
-    }
-
-    static String[] generate(int kind, String text, Claim claim) {
-        Native.load();
-        return Native.generate(kind, Native.encode(text), Native.encodeName(claim.name()),
-                claim.token(), Native.encodeName(claim.service()), claim.sealId());
-    }
-
-    private static String[] installStatements(String dialect) {
-        Native.load();
-        return Native.installSql(Native.encodeName(dialect));
-    }
-
-    static String dialect(Connection db) throws SQLException {
-        return db.getMetaData().getDatabaseProductName().toLowerCase(Locale.ROOT);
-    }
-
-    /** JDBC cannot tell, so this tries something harmless that fails during a transaction. */
-    static boolean hasBegun(Connection db) throws SQLException {
-        try {
-            switch (dialect(db)) {
-                // Without autocommit, the driver has always run BEGIN. Only a read or write counts.
-                case "sqlite" -> execute(db.getAutoCommit() ? "PRAGMA temp.synchronous = OFF"
-                        : "PRAGMA main.wal_checkpoint(PASSIVE)", db);
-                case "postgresql" -> db.setReadOnly(db.isReadOnly());
-                case "h2" -> execute("SELECT SIGNAL('25001', '') FROM INFORMATION_SCHEMA.SESSIONS"
-                        + " WHERE SESSION_ID = SESSION_ID() AND CONTAINS_UNCOMMITTED", db);
-                default -> execute("SET TRANSACTION READ WRITE", db);
-            }
-            return false;
-        } catch (SQLException error) {
-            if ("25001".equals(error.getSQLState())) return true; // active SQL transaction
-
-            // SQLite has no SQLSTATE. It reports SQLITE_ERROR or SQLITE_LOCKED.
-            int code = error.getErrorCode();
-            if (error.getSQLState() == null && (code == 1 || code == 6)) return true;
-            throw error;
-        }
-    }
-
-    private static boolean fails(String sql, Connection db) {
-        try {
-            execute(sql, db);
-            return false;
-        } catch (SQLException refused) {
-            return true;
-        }
-    }
-
-    private static void execute(String sql, Connection db) throws SQLException {
-        try (var statement = db.createStatement()) {
-            statement.execute(sql);
-        }
-    }
-
-    /** Returns the error and its causes, innermost first. A failed batch has "next" exceptions. */
-    static List<Throwable> causes(Throwable error) {
-        Set<Throwable> seen = Collections.newSetFromMap(new IdentityHashMap<>());
-        var causes = new ArrayList<Throwable>();
-        while (error != null && seen.add(error)) {
-            causes.add(0, error);
-            if (error.getCause() == null && error instanceof SQLException batch) {
-                error = batch.getNextException();
-            } else {
-                error = error.getCause();
-            }
-        }
-        return causes;
-    }
-
-    private static String messages(List<Throwable> errors) {
-        var text = new StringJoiner("\n");
-        for (Throwable error : errors) text.add(error.getMessage());
-        return text.toString();
-    }
+  private static String messages(List<Throwable> errors) {
+    var text = new StringJoiner("\n");
+    for (Throwable error : errors) text.add(error.getMessage());
+    return text.toString();
+  }
 }

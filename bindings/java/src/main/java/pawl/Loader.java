@@ -9,60 +9,68 @@ import java.util.regex.Pattern;
 
 /** Loads the jar's native library for this system, CPU and C library. */
 final class Loader {
-    // Alpine and Debian name musl's file differently. glibc's file has a version number.
-    private static final Pattern MUSL = Pattern.compile("/(ld-musl-|libc[.]so\\s)");
+  // Alpine and Debian name musl's file differently. glibc's file has a version number.
+  private static final Pattern MUSL = Pattern.compile("/(ld-musl-|libc[.]so\\s)");
 
-    private Loader() {}
+  private Loader() {}
 
-    @SuppressWarnings("restricted")
-    static void load() {
-        // A tool that relocates classes also rewrites strings that begin with the package's name.
-        if (!("in " + Loader.class.getPackageName()).equals("in pawl")) {
-            throw new UnsupportedOperationException("the native library cannot find relocated"
-                    + " classes; exclude the package pawl from the relocations of your shaded jar");
-        }
-
-        String target =
-                target(System.getProperty("os.name"), System.getProperty("os.arch"), mappedFiles());
-        String directory = System.getProperty("pawl.tmpdir", System.getProperty("java.io.tmpdir"));
-        try (var library = Loader.class.getResourceAsStream("libpawl-" + target + ".so")) {
-            if (library == null) {
-                throw new UnsupportedOperationException("pawl's jar has no native library for "
-                        + target + "; use the released jar, or build one on this platform");
-            }
-
-            Path file = Files.createTempFile(Path.of(directory), "libpawl", ".so");
-            try {
-                try (var output = Files.newOutputStream(file)) {
-                    library.transferTo(output);
-                }
-                System.load(file.toAbsolutePath().toString());
-            } finally {
-                Files.delete(file);
-            }
-        } catch (IOException | UnsatisfiedLinkError error) {
-            throw new PawlException("cannot load libpawl: " + error + "; install any missing"
-                    + " library, or set -Dpawl.tmpdir to a writable directory without noexec");
-        }
+  @SuppressWarnings("restricted")
+  static void load() {
+    // A tool that relocates classes also rewrites strings that begin with the package's name.
+    if (!("in " + Loader.class.getPackageName()).equals("in pawl")) {
+      throw new UnsupportedOperationException(
+          "the native library cannot find relocated"
+              + " classes; exclude the package pawl from the relocations of your shaded jar");
     }
 
-    /** Returns a name such as x86_64-linux-gnu. */
-    static String target(String system, String architecture, String mappedFiles) {
-        String cpu = architecture.equals("amd64") ? "x86_64" : architecture;
-        if (system.startsWith("Mac")) return cpu + "-macos";
-        if (system.equals("Linux")) {
-            return cpu + (MUSL.matcher(mappedFiles).find() ? "-linux-musl" : "-linux-gnu");
-        }
-        throw new UnsupportedOperationException("pawl needs Linux or macOS, but this is " + system
-                + "; on Windows, run the application in WSL");
-    }
+    String target =
+        target(System.getProperty("os.name"), System.getProperty("os.arch"), mappedFiles());
+    String directory = System.getProperty("pawl.tmpdir", System.getProperty("java.io.tmpdir"));
+    try (var library = Loader.class.getResourceAsStream("libpawl-" + target + ".so")) {
+      if (library == null) {
+        throw new UnsupportedOperationException(
+            "pawl's jar has no native library for "
+                + target
+                + "; use the released jar, or build one on this platform");
+      }
 
-    /** A system can have both C libraries or no ldd, so only the process shows which is in use. */
-    private static String mappedFiles() {
-        try {
-            return Files.readString(Path.of("/proc/self/maps"), ISO_8859_1);
-        } catch (IOException noProc) {
-            return "";
+      Path file = Files.createTempFile(Path.of(directory), "libpawl", ".so");
+      try {
+        try (var output = Files.newOutputStream(file)) {
+          library.transferTo(output);
         }
+        System.load(file.toAbsolutePath().toString());
+      } finally {
+        Files.delete(file);
+      }
+    } catch (IOException | UnsatisfiedLinkError error) {
+      throw new PawlException(
+          "cannot load libpawl: "
+              + error
+              + "; install any missing"
+              + " library, or set -Dpawl.tmpdir to a writable directory without noexec");
     }
+  }
+
+  /** Returns a name such as x86_64-linux-gnu. */
+  static String target(String system, String architecture, String mappedFiles) {
+    String cpu = architecture.equals("amd64") ? "x86_64" : architecture;
+    if (system.startsWith("Mac")) return cpu + "-macos";
+    if (system.equals("Linux")) {
+      return cpu + (MUSL.matcher(mappedFiles).find() ? "-linux-musl" : "-linux-gnu");
+    }
+    throw new UnsupportedOperationException(
+        "pawl needs Linux or macOS, but this is "
+            + system
+            + "; on Windows, run the application in WSL");
+  }
+
+  /** A system can have both C libraries or no ldd, so only the process shows which is in use. */
+  private static String mappedFiles() {
+    try {
+      return Files.readString(Path.of("/proc/self/maps"), ISO_8859_1);
+    } catch (IOException noProc) {
+      return "";
+    }
+  }
 }

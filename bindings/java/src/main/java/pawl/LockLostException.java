@@ -2,9 +2,9 @@ package pawl;
 
 /** The lock is no longer held, so another holder may have acquired it. */
 public class LockLostException extends PawlException {
-    private static final long serialVersionUID = 1;
+  private static final long serialVersionUID = 1;
 
-    public LockLostException(String message) {
-        super(message);
-    }
+  public LockLostException(String message) {
+    super(message);
+  }
 }

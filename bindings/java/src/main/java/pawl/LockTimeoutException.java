@@ -2,9 +2,9 @@ package pawl;
 
 /** The lock or fence stayed busy until the timeout. */
 public class LockTimeoutException extends LockBusyException {
-    private static final long serialVersionUID = 1;
+  private static final long serialVersionUID = 1;
 
-    public LockTimeoutException(String message) {
-        super(message);
-    }
+  public LockTimeoutException(String message) {
+    super(message);
+  }
 }

@@ -2,9 +2,9 @@ package pawl;
 
 /** A later holder, or another one with the same token, has raised the fence. */
 public class StaleTokenException extends RefusedException {
-    private static final long serialVersionUID = 1;
+  private static final long serialVersionUID = 1;
 
-    public StaleTokenException(String message) {
-        super(message);
-    }
+  public StaleTokenException(String message) {
+    super(message);
+  }
 }

@@ -15,38 +15,38 @@ import javax.sql.DataSource;
  */
 @FunctionalInterface
 public interface Store {
-    /**
-     * Raises the fence and commits, so that earlier holders are refused from now on. It waits for
-     * their open transactions. In a transactional test of Spring, it joins the test's transaction.
-     *
-     * <p>Call this yourself only if {@link LockOptions#withSeal} cannot, as for a token from
-     * elsewhere, and call it before you read. Such a call is repeatable, so it cannot tell two
-     * grants with one token apart. Its failure does not release the lock.
-     *
-     * @throws StaleTokenException if another holder has raised the fence
-     * @throws WrongLockException if the lock is local, but a server's lock has raised the fence
-     * @throws IllegalArgumentException if the lock is shared, or a transaction is open
-     * @throws UnsafeException if {@link Fences#install} has not run
-     */
-    void seal(Grant lock) throws SQLException;
+  /**
+   * Raises the fence and commits, so that earlier holders are refused from now on. It waits for
+   * their open transactions. In a transactional test of Spring, it joins the test's transaction.
+   *
+   * <p>Call this yourself only if {@link LockOptions#withSeal} cannot, as for a token from
+   * elsewhere, and call it before you read. Such a call is repeatable, so it cannot tell two grants
+   * with one token apart. Its failure does not release the lock.
+   *
+   * @throws StaleTokenException if another holder has raised the fence
+   * @throws WrongLockException if the lock is local, but a server's lock has raised the fence
+   * @throws IllegalArgumentException if the lock is shared, or a transaction is open
+   * @throws UnsafeException if {@link Fences#install} has not run
+   */
+  void seal(Grant lock) throws SQLException;
 
-    /** Seals on this connection, which no other thread may use meanwhile. */
-    static Store of(Connection db) {
-        return new Stores.Jdbc(Objects.requireNonNull(db));
-    }
+  /** Seals on this connection, which no other thread may use meanwhile. */
+  static Store of(Connection db) {
+    return new Stores.Jdbc(Objects.requireNonNull(db));
+  }
 
-    /** Borrows a connection for each seal. With JPA, use {@link pawl.spring.JpaStore} instead. */
-    static Store of(DataSource pool) {
-        return new Stores.Pool(Objects.requireNonNull(pool));
-    }
+  /** Borrows a connection for each seal. With JPA, use {@link pawl.spring.JpaStore} instead. */
+  static Store of(DataSource pool) {
+    return new Stores.Pool(Objects.requireNonNull(pool));
+  }
 
-    /** Seals an existing directory and its subdirectories, for {@link Fences#replace}. */
-    static Store of(Path directory) {
-        return new Stores.Directory(Objects.requireNonNull(directory));
-    }
+  /** Seals an existing directory and its subdirectories, for {@link Fences#replace}. */
+  static Store of(Path directory) {
+    return new Stores.Directory(Objects.requireNonNull(directory));
+  }
 
-    /** Seals Redis, for {@link Fences#fenceScript}. The evaluator must accept an integer reply. */
-    static Store of(Fences.Evaluator<?> redis) {
-        return new Stores.Redis(Objects.requireNonNull(redis));
-    }
+  /** Seals Redis, for {@link Fences#fenceScript}. The evaluator must accept an integer reply. */
+  static Store of(Fences.Evaluator<?> redis) {
+    return new Stores.Redis(Objects.requireNonNull(redis));
+  }
 }

@@ -45,340 +45,373 @@ import redis.clients.jedis.UnifiedJedis;
 
 @Timeout(120)
 class FencesTest {
-    private final String name = uniqueName();
+  private final String name = uniqueName();
 
-    @ParameterizedTest
-    @ValueSource(strings = {"postgresql", "mariadb", "sqlite", "h2"})
-    void jdbc(String dialect) throws Exception {
-        try (var database = new Database(dialect); var db = database.pool.getConnection()) {
-            database.check(new Database.Library() {
-                public void install() throws SQLException {
-                    Fences.install(db);
-                }
-
-                public void seal(Grant lock) throws SQLException {
-                    Store.of(db).seal(lock);
-                }
-
-                public void fence(Grant lock) throws SQLException {
-                    Fences.fence(lock, db);
-                }
-
-                public void increment(List<Grant> locks) throws SQLException {
-                    db.setAutoCommit(false);
-                    try (var statement = db.createStatement()) {
-                        for (Grant lock : locks) fence(lock);
-                        statement.execute(Database.INCREMENT);
-                        db.commit();
-                    } finally {
-                        db.rollback();
-                        db.setAutoCommit(true);
-                    }
-                }
-            });
-        }
-    }
-
-    @ParameterizedTest
-    @ValueSource(strings = {"postgresql", "mariadb", "sqlite"})
-    void jdbcTemplate(String dialect) throws Exception {
-        try (var database = new Database(dialect)) {
-            var jdbc = new JdbcTemplate(database.pool);
-            var transaction = new TransactionTemplate(new JdbcTransactionManager(database.pool));
-            database.check(new Database.Library() {
-                public void install() throws SQLException {
-                    database.install();
-                }
-
-                public void seal(Grant lock) throws SQLException {
-                    Store.of(database.pool).seal(lock);
-                }
-
-                public void fence(Grant lock) {
-                    jdbc.execute((Connection db) -> {
-                        Fences.fence(lock, db);
-                        return null;
-                    });
-                }
-
-                public void increment(List<Grant> locks) {
-                    transaction.executeWithoutResult(status -> {
-                        locks.forEach(this::fence);
-                        jdbc.update(Database.INCREMENT);
-                    });
-                }
-            });
-        }
-    }
-
-    @ParameterizedTest
-    @ValueSource(strings = {"postgresql", "mariadb"})
-    void r2dbc(String dialect) throws Exception {
-        try (var database = new Database(dialect); var db = database.pool.getConnection()) {
-            URI server = URI.create(url(dialect.replace("mariadb", "mysql")));
-            var factory = ConnectionFactories.get("r2dbc:" + server.resolve("/" + db.getCatalog()));
-            var client = DatabaseClient.create(factory);
-            var transaction = TransactionalOperator.create(new R2dbcTransactionManager(factory));
-
-            database.check(new Database.Library() {
-                public void install() throws SQLException {
-                    database.install();
-                }
-
-                public void seal(Grant lock) {
-                    client.inConnectionMany(connection ->
-                            R2dbcFences.seal(lock, connection, Flux.empty())).blockLast();
-                }
-
-                public void fence(Grant lock) {
-                    fenced(lock, Flux.empty()).blockLast();
-                }
-
-                public void increment(List<Grant> locks) {
-                    Flux<Void> work = client.sql(Database.INCREMENT).then().flux();
-                    for (Grant lock : locks) work = fenced(lock, work);
-                    transaction.transactional(work).blockLast();
-                }
-
-                Flux<Void> fenced(Grant lock, Flux<Void> work) {
-                    return client.inConnectionMany(connection -> R2dbcFences.fence(lock, connection, work));
-                }
-            });
-        }
-    }
-
-    @EnabledIfEnvironmentVariable(named = "PAWL_TEST_FULL", matches = ".+")
-    @ParameterizedTest
-    @ValueSource(strings = {"postgresql", "mariadb", "sqlite"})
-    void schemaToolsInstallTheFence(String dialect, @TempDir Path directory) throws Throwable {
-        String script = Fences.installSql(dialect);
-        Path plain = Files.writeString(directory.resolve("V1__fence.sql"), script);
-        Files.writeString(directory.resolve("changes.sql"),
-                "--liquibase formatted sql\n--changeset pawl:fence\n" + script);
-
-        List<ThrowingConsumer<DataSource>> tools = List.of(
-                pool -> Flyway.configure().dataSource(pool).locations("filesystem:" + directory)
-                        .baselineOnMigrate(true).baselineVersion("0").load().migrate(), // has tables
-                pool -> {
-                    try (var liquibase = new Liquibase("changes.sql", new DirectoryResourceAccessor(directory),
-                            new JdbcConnection(pool.getConnection()))) {
-                        liquibase.update("");
-                    }
-                },
-                new ResourceDatabasePopulator(new FileSystemResource(plain))::execute);
-
-        for (var tool : tools) {
-            try (var database = new Database(dialect); var db = database.pool.getConnection()) {
-                tool.accept(database.pool);
-                Store.of(db).seal(grant(name, 2));
-                assertThrows(StaleTokenException.class, () -> Store.of(db).seal(grant(name, 1)));
+  @ParameterizedTest
+  @ValueSource(strings = {"postgresql", "mariadb", "sqlite", "h2"})
+  void jdbc(String dialect) throws Exception {
+    try (var database = new Database(dialect);
+        var db = database.pool.getConnection()) {
+      database.check(
+          new Database.Library() {
+            public void install() throws SQLException {
+              Fences.install(db);
             }
-        }
-    }
 
-    @ParameterizedTest
-    @ValueSource(strings = {"postgresql", "mariadb", "sqlite"})
-    void installScriptRunsAndSetRaisesEachFence(String dialect) throws Exception {
-        try (var database = new Database(dialect);
-             var db = database.pool.getConnection();
-             var client = open("redis");
-             Held both = client.acquireAll(List.of(name + "b", name + "a"))) {
-            db.createStatement().executeUpdate(Fences.installSql(dialect));
-            Store.of(db).seal(both);
-
-            for (String member : List.of(name + "a", name + "b")) {
-                Grant stale = grant(member, both.grant(member).token() - 1);
-                assertThrows(StaleTokenException.class, () -> Store.of(db).seal(stale));
+            public void seal(Grant lock) throws SQLException {
+              Store.of(db).seal(lock);
             }
-        }
-    }
 
-    @ParameterizedTest
-    @ValueSource(strings = {"postgresql", "mariadb", "sqlite", "h2"})
-    void sealCommitsItselfAndRefusesAnOpenTransaction(String dialect) throws Exception {
-        try (var database = new Database(dialect); var db = database.pool.getConnection()) {
-            Fences.install(db);
-            db.setAutoCommit(false);
-            Store.of(db).seal(grant(name, 2));
-            db.rollback();
-            assertThrows(StaleTokenException.class, () -> Store.of(db).seal(grant(name, 1)));
-            Store.of(db).seal(grant(name, 3));
-            db.rollback();
+            public void fence(Grant lock) throws SQLException {
+              Fences.fence(lock, db);
+            }
 
-            // H2 only shows a transaction that has written or locked a row.
-            String read = "SELECT n FROM counter" + (dialect.equals("h2") ? " FOR UPDATE" : "");
-            for (String earlier : List.of(Database.INCREMENT, read)) {
-                try (var statement = db.createStatement()) {
-                    statement.execute(earlier);
-                }
-                assertInvalid("a transaction is open", () -> Store.of(db).seal(grant(name, 4)));
+            public void increment(List<Grant> locks) throws SQLException {
+              db.setAutoCommit(false);
+              try (var statement = db.createStatement()) {
+                for (Grant lock : locks) fence(lock);
+                statement.execute(Database.INCREMENT);
+                db.commit();
+              } finally {
                 db.rollback();
+                db.setAutoCommit(true);
+              }
             }
-            assertEquals(0, database.total());
-            assertThrows(StaleTokenException.class, () -> Store.of(db).seal(grant(name, 2)));
-        }
+          });
     }
+  }
 
-    @ParameterizedTest
-    @ValueSource(strings = {"postgresql", "mariadb", "sqlite", "h2"})
-    void snapshotFromBeforeTheSealIsRefused(String dialect) throws Exception {
-        try (var database = new Database(dialect); var db = database.pool.getConnection()) {
-            if (dialect.equals("sqlite")) database.execute("PRAGMA journal_mode = WAL");
-            Fences.install(db);
-            Store.of(db).seal(grant(name, 1));
+  @ParameterizedTest
+  @ValueSource(strings = {"postgresql", "mariadb", "sqlite"})
+  void jdbcTemplate(String dialect) throws Exception {
+    try (var database = new Database(dialect)) {
+      var jdbc = new JdbcTemplate(database.pool);
+      var transaction = new TransactionTemplate(new JdbcTransactionManager(database.pool));
+      database.check(
+          new Database.Library() {
+            public void install() throws SQLException {
+              database.install();
+            }
 
-            // In H2's REPEATABLE READ, each table has its own snapshot.
-            db.setTransactionIsolation(dialect.equals("h2")
-                    ? Connection.TRANSACTION_SERIALIZABLE : Connection.TRANSACTION_REPEATABLE_READ);
-            db.setAutoCommit(false);
-            db.createStatement().executeQuery("SELECT n FROM counter").close();
-            Store.of(database.pool).seal(grant(name, 2));
-            assertThrows(Exception.class, () -> Fences.fence(grant(name, 2), db));
+            public void seal(Grant lock) throws SQLException {
+              Store.of(database.pool).seal(lock);
+            }
 
-            db.rollback();
-            Fences.fence(grant(name, 2), db);
-        }
+            public void fence(Grant lock) {
+              jdbc.execute(
+                  (Connection db) -> {
+                    Fences.fence(lock, db);
+                    return null;
+                  });
+            }
+
+            public void increment(List<Grant> locks) {
+              transaction.executeWithoutResult(
+                  status -> {
+                    locks.forEach(this::fence);
+                    jdbc.update(Database.INCREMENT);
+                  });
+            }
+          });
     }
+  }
 
-    @Test
-    void h2SealWaitsForAFencedTransaction() throws Exception {
-        try (var database = new Database("h2"); var db = database.pool.getConnection()) {
-            database.execute("SET DEFAULT_LOCK_TIMEOUT 60000");
-            database.pool.getHikariPoolMXBean().softEvictConnections();
-            Fences.install(db);
-            Store.of(db).seal(grant(name, 1));
-            db.setAutoCommit(false);
-            Fences.fence(grant(name, 1), db);
+  @ParameterizedTest
+  @ValueSource(strings = {"postgresql", "mariadb"})
+  void r2dbc(String dialect) throws Exception {
+    try (var database = new Database(dialect);
+        var db = database.pool.getConnection()) {
+      URI server = URI.create(url(dialect.replace("mariadb", "mysql")));
+      var factory = ConnectionFactories.get("r2dbc:" + server.resolve("/" + db.getCatalog()));
+      var client = DatabaseClient.create(factory);
+      var transaction = TransactionalOperator.create(new R2dbcTransactionManager(factory));
 
-            var successor = new FutureTask<>(() -> {
+      database.check(
+          new Database.Library() {
+            public void install() throws SQLException {
+              database.install();
+            }
+
+            public void seal(Grant lock) {
+              client
+                  .inConnectionMany(connection -> R2dbcFences.seal(lock, connection, Flux.empty()))
+                  .blockLast();
+            }
+
+            public void fence(Grant lock) {
+              fenced(lock, Flux.empty()).blockLast();
+            }
+
+            public void increment(List<Grant> locks) {
+              Flux<Void> work = client.sql(Database.INCREMENT).then().flux();
+              for (Grant lock : locks) work = fenced(lock, work);
+              transaction.transactional(work).blockLast();
+            }
+
+            Flux<Void> fenced(Grant lock, Flux<Void> work) {
+              return client.inConnectionMany(
+                  connection -> R2dbcFences.fence(lock, connection, work));
+            }
+          });
+    }
+  }
+
+  @EnabledIfEnvironmentVariable(named = "PAWL_TEST_FULL", matches = ".+")
+  @ParameterizedTest
+  @ValueSource(strings = {"postgresql", "mariadb", "sqlite"})
+  void schemaToolsInstallTheFence(String dialect, @TempDir Path directory) throws Throwable {
+    String script = Fences.installSql(dialect);
+    Path plain = Files.writeString(directory.resolve("V1__fence.sql"), script);
+    Files.writeString(
+        directory.resolve("changes.sql"),
+        "--liquibase formatted sql\n--changeset pawl:fence\n" + script);
+
+    List<ThrowingConsumer<DataSource>> tools =
+        List.of(
+            pool ->
+                Flyway.configure()
+                    .dataSource(pool)
+                    .locations("filesystem:" + directory)
+                    .baselineOnMigrate(true)
+                    .baselineVersion("0")
+                    .load()
+                    .migrate(), // has tables
+            pool -> {
+              try (var liquibase =
+                  new Liquibase(
+                      "changes.sql",
+                      new DirectoryResourceAccessor(directory),
+                      new JdbcConnection(pool.getConnection()))) {
+                liquibase.update("");
+              }
+            },
+            new ResourceDatabasePopulator(new FileSystemResource(plain))::execute);
+
+    for (var tool : tools) {
+      try (var database = new Database(dialect);
+          var db = database.pool.getConnection()) {
+        tool.accept(database.pool);
+        Store.of(db).seal(grant(name, 2));
+        assertThrows(StaleTokenException.class, () -> Store.of(db).seal(grant(name, 1)));
+      }
+    }
+  }
+
+  @ParameterizedTest
+  @ValueSource(strings = {"postgresql", "mariadb", "sqlite"})
+  void installScriptRunsAndSetRaisesEachFence(String dialect) throws Exception {
+    try (var database = new Database(dialect);
+        var db = database.pool.getConnection();
+        var client = open("redis");
+        Held both = client.acquireAll(List.of(name + "b", name + "a"))) {
+      db.createStatement().executeUpdate(Fences.installSql(dialect));
+      Store.of(db).seal(both);
+
+      for (String member : List.of(name + "a", name + "b")) {
+        Grant stale = grant(member, both.grant(member).token() - 1);
+        assertThrows(StaleTokenException.class, () -> Store.of(db).seal(stale));
+      }
+    }
+  }
+
+  @ParameterizedTest
+  @ValueSource(strings = {"postgresql", "mariadb", "sqlite", "h2"})
+  void sealCommitsItselfAndRefusesAnOpenTransaction(String dialect) throws Exception {
+    try (var database = new Database(dialect);
+        var db = database.pool.getConnection()) {
+      Fences.install(db);
+      db.setAutoCommit(false);
+      Store.of(db).seal(grant(name, 2));
+      db.rollback();
+      assertThrows(StaleTokenException.class, () -> Store.of(db).seal(grant(name, 1)));
+      Store.of(db).seal(grant(name, 3));
+      db.rollback();
+
+      // H2 only shows a transaction that has written or locked a row.
+      String read = "SELECT n FROM counter" + (dialect.equals("h2") ? " FOR UPDATE" : "");
+      for (String earlier : List.of(Database.INCREMENT, read)) {
+        try (var statement = db.createStatement()) {
+          statement.execute(earlier);
+        }
+        assertInvalid("a transaction is open", () -> Store.of(db).seal(grant(name, 4)));
+        db.rollback();
+      }
+      assertEquals(0, database.total());
+      assertThrows(StaleTokenException.class, () -> Store.of(db).seal(grant(name, 2)));
+    }
+  }
+
+  @ParameterizedTest
+  @ValueSource(strings = {"postgresql", "mariadb", "sqlite", "h2"})
+  void snapshotFromBeforeTheSealIsRefused(String dialect) throws Exception {
+    try (var database = new Database(dialect);
+        var db = database.pool.getConnection()) {
+      if (dialect.equals("sqlite")) database.execute("PRAGMA journal_mode = WAL");
+      Fences.install(db);
+      Store.of(db).seal(grant(name, 1));
+
+      // In H2's REPEATABLE READ, each table has its own snapshot.
+      db.setTransactionIsolation(
+          dialect.equals("h2")
+              ? Connection.TRANSACTION_SERIALIZABLE
+              : Connection.TRANSACTION_REPEATABLE_READ);
+      db.setAutoCommit(false);
+      db.createStatement().executeQuery("SELECT n FROM counter").close();
+      Store.of(database.pool).seal(grant(name, 2));
+      assertThrows(Exception.class, () -> Fences.fence(grant(name, 2), db));
+
+      db.rollback();
+      Fences.fence(grant(name, 2), db);
+    }
+  }
+
+  @Test
+  void h2SealWaitsForAFencedTransaction() throws Exception {
+    try (var database = new Database("h2");
+        var db = database.pool.getConnection()) {
+      database.execute("SET DEFAULT_LOCK_TIMEOUT 60000");
+      database.pool.getHikariPoolMXBean().softEvictConnections();
+      Fences.install(db);
+      Store.of(db).seal(grant(name, 1));
+      db.setAutoCommit(false);
+      Fences.fence(grant(name, 1), db);
+
+      var successor =
+          new FutureTask<>(
+              () -> {
                 Store.of(database.pool).seal(grant(name, 2));
                 return database.total();
-            });
-            new Thread(successor).start();
-            var jdbc = new JdbcTemplate(database.pool);
-            String blocked = "SELECT 1 FROM INFORMATION_SCHEMA.SESSIONS WHERE BLOCKER_ID IS NOT NULL";
-            waitUntil(() -> successor.isDone() || !jdbc.queryForList(blocked).isEmpty());
-            db.createStatement().execute(Database.INCREMENT);
-            db.commit();
-            assertEquals(1, successor.get());
-        }
+              });
+      new Thread(successor).start();
+      var jdbc = new JdbcTemplate(database.pool);
+      String blocked = "SELECT 1 FROM INFORMATION_SCHEMA.SESSIONS WHERE BLOCKER_ID IS NOT NULL";
+      waitUntil(() -> successor.isDone() || !jdbc.queryForList(blocked).isEmpty());
+      db.createStatement().execute(Database.INCREMENT);
+      db.commit();
+      assertEquals(1, successor.get());
     }
+  }
 
-    @ParameterizedTest
-    @ValueSource(strings = {"postgresql", "mariadb", "sqlite"})
-    void brokenConnectionIsADriversError(String dialect) throws Exception {
-        try (var database = new Database(dialect);
-             var db = database.pool.getConnection();
-             var client = open("mem")) {
-            db.unwrap(Connection.class).close();
-            assertThrows(SealException.class, () -> client.acquire(name, sealing(Store.of(db))));
-        }
+  @ParameterizedTest
+  @ValueSource(strings = {"postgresql", "mariadb", "sqlite"})
+  void brokenConnectionIsADriversError(String dialect) throws Exception {
+    try (var database = new Database(dialect);
+        var db = database.pool.getConnection();
+        var client = open("mem")) {
+      db.unwrap(Connection.class).close();
+      assertThrows(SealException.class, () -> client.acquire(name, sealing(Store.of(db))));
     }
+  }
 
-    @Test
-    void pathHasOneFenceForAllSpellings() throws Exception {
-        String path = "./target/" + name;
-        try (var database = new Database("sqlite");
-             var db = database.pool.getConnection();
-             var client = new Client("file:");
-             Held both = client.acquireAll(List.of(path + "a", path + "b"))) {
-            Fences.install(db);
-            Store.of(db).seal(both);
-            for (String member : List.of(path + "a", path + "b")) {
-                Grant stale = grant(Path.of(member).toRealPath().toString(), 1);
-                assertThrows(StaleTokenException.class, () -> Store.of(db).seal(stale));
-            }
-        }
+  @Test
+  void pathHasOneFenceForAllSpellings() throws Exception {
+    String path = "./target/" + name;
+    try (var database = new Database("sqlite");
+        var db = database.pool.getConnection();
+        var client = new Client("file:");
+        Held both = client.acquireAll(List.of(path + "a", path + "b"))) {
+      Fences.install(db);
+      Store.of(db).seal(both);
+      for (String member : List.of(path + "a", path + "b")) {
+        Grant stale = grant(Path.of(member).toRealPath().toString(), 1);
+        assertThrows(StaleTokenException.class, () -> Store.of(db).seal(stale));
+      }
     }
+  }
 
-    @Test
-    void slotHasItsOwnFence() throws Exception {
-        var options = new LockOptions().withSlots(2);
-        try (var database = new Database("sqlite");
-             var db = database.pool.getConnection();
-             var client = open("redis");
-             Held first = client.acquire(name, options);
-             Held second = client.acquire(name, options)) {
-            Fences.install(db);
-            for (Held slot : List.of(first, second, first)) Store.of(db).seal(slot);
-        }
+  @Test
+  void slotHasItsOwnFence() throws Exception {
+    var options = new LockOptions().withSlots(2);
+    try (var database = new Database("sqlite");
+        var db = database.pool.getConnection();
+        var client = open("redis");
+        Held first = client.acquire(name, options);
+        Held second = client.acquire(name, options)) {
+      Fences.install(db);
+      for (Held slot : List.of(first, second, first)) Store.of(db).seal(slot);
     }
+  }
 
-    @ParameterizedTest
-    @ValueSource(strings = {"redis", "redis_cluster"})
-    void jedis(String service) throws Exception {
-        URI uri = URI.create(url(service));
-        var address = new HostAndPort(uri.getHost(), uri.getPort());
-        var config = DefaultJedisClientConfig.builder().timeoutMillis(60_000).build();
-        try (var jedis = service.equals("redis") ? new UnifiedJedis(address, config)
-                                                 : new JedisCluster(Set.of(address), config)) {
-            checkScripts(jedis::eval);
-        }
+  @ParameterizedTest
+  @ValueSource(strings = {"redis", "redis_cluster"})
+  void jedis(String service) throws Exception {
+    URI uri = URI.create(url(service));
+    var address = new HostAndPort(uri.getHost(), uri.getPort());
+    var config = DefaultJedisClientConfig.builder().timeoutMillis(60_000).build();
+    try (var jedis =
+        service.equals("redis")
+            ? new UnifiedJedis(address, config)
+            : new JedisCluster(Set.of(address), config)) {
+      checkScripts(jedis::eval);
     }
+  }
 
-    @Test
-    void lettuce() throws Exception {
-        try (var client = RedisClient.create(url("redis"))) {
-            checkLettuce(client.connect().sync());
-        }
-        try (var client = RedisClusterClient.create(url("redis_cluster"))) {
-            checkLettuce(client.connect().sync());
-        }
+  @Test
+  void lettuce() throws Exception {
+    try (var client = RedisClient.create(url("redis"))) {
+      checkLettuce(client.connect().sync());
     }
-
-    private void checkLettuce(RedisScriptingCommands<String, String> redis) throws Exception {
-        var type = ScriptOutputType.INTEGER;
-        checkScripts((s, keys, args) ->
-                redis.eval(s, type, keys.toArray(String[]::new), args.toArray(String[]::new)));
+    try (var client = RedisClusterClient.create(url("redis_cluster"))) {
+      checkLettuce(client.connect().sync());
     }
+  }
 
-    private void checkScripts(Fences.Evaluator<Object> eval) throws Exception {
-        String script = "assert(#KEYS == 1 and #ARGV == 1) "
-                + "return redis.call('INCRBY', KEYS[1], ARGV[1])";
+  private void checkLettuce(RedisScriptingCommands<String, String> redis) throws Exception {
+    var type = ScriptOutputType.INTEGER;
+    checkScripts(
+        (s, keys, args) ->
+            redis.eval(s, type, keys.toArray(String[]::new), args.toArray(String[]::new)));
+  }
 
-        checkTies(Store.of(eval));
+  private void checkScripts(Fences.Evaluator<Object> eval) throws Exception {
+    String script =
+        "assert(#KEYS == 1 and #ARGV == 1) " + "return redis.call('INCRBY', KEYS[1], ARGV[1])";
 
-        // Several names reach several nodes.
-        for (int i = 0; i < 8; i++) {
-            String lock = uniqueName() + "é🔒";
-            List<String> keys = List.of("{" + lock + "}:n");
-            List<String> five = List.of("5");
-            Grant older = Grant.of(lock, 1, "redis");
-            Grant newer = grant(lock, 2);
-            Grant local = Grant.of(lock, 3, "file");
+    checkTies(Store.of(eval));
 
-            assertInvalid("withSeal", () -> Fences.fenceScript(older, script, keys, five, eval));
-            Store.of(eval).seal(older);
-            assertEquals(5L, Fences.fenceScript(older, script, keys, five, eval));
-            Store.of(eval).seal(newer);
-            assertThrows(StaleTokenException.class,
-                    () -> Fences.fenceScript(older, script, keys, five, eval));
-            assertThrows(WrongLockException.class,
-                    () -> Fences.fenceScript(local, script, keys, five, eval));
-            assertEquals(10L, Fences.fenceScript(newer, script, keys, five, eval));
-        }
+    // Several names reach several nodes.
+    for (int i = 0; i < 8; i++) {
+      String lock = uniqueName() + "é🔒";
+      List<String> keys = List.of("{" + lock + "}:n");
+      List<String> five = List.of("5");
+      Grant older = Grant.of(lock, 1, "redis");
+      Grant newer = grant(lock, 2);
+      Grant local = Grant.of(lock, 3, "file");
+
+      assertInvalid("withSeal", () -> Fences.fenceScript(older, script, keys, five, eval));
+      Store.of(eval).seal(older);
+      assertEquals(5L, Fences.fenceScript(older, script, keys, five, eval));
+      Store.of(eval).seal(newer);
+      assertThrows(
+          StaleTokenException.class, () -> Fences.fenceScript(older, script, keys, five, eval));
+      assertThrows(
+          WrongLockException.class, () -> Fences.fenceScript(local, script, keys, five, eval));
+      assertEquals(10L, Fences.fenceScript(newer, script, keys, five, eval));
     }
+  }
 
-    @Test
-    void refusalIsFoundInAnyThrowable() {
-        var refusal = new SQLException("ERROR: pawl: stale token 1");
-        var batch = new BatchUpdateException();
-        batch.setNextException(refusal);
-        var wrapped = new Error("\0\ud800", batch);
+  @Test
+  void refusalIsFoundInAnyThrowable() {
+    var refusal = new SQLException("ERROR: pawl: stale token 1");
+    var batch = new BatchUpdateException();
+    batch.setNextException(refusal);
+    var wrapped = new Error("\0\ud800", batch);
 
-        var typed = assertThrows(StaleTokenException.class, () -> Fences.throwIfRefused(wrapped));
-        assertSame(wrapped, typed.getCause());
-        assertSame(typed, assertThrows(StaleTokenException.class,
-                () -> Fences.throwIfRefused(new RuntimeException(typed))));
+    var typed = assertThrows(StaleTokenException.class, () -> Fences.throwIfRefused(wrapped));
+    assertSame(wrapped, typed.getCause());
+    assertSame(
+        typed,
+        assertThrows(
+            StaleTokenException.class, () -> Fences.throwIfRefused(new RuntimeException(typed))));
 
-        var cycle = new SQLException("deadlock detected");
-        cycle.initCause(new RuntimeException(cycle));
-        assertDoesNotThrow(() -> Fences.throwIfRefused(cycle));
-    }
+    var cycle = new SQLException("deadlock detected");
+    cycle.initCause(new RuntimeException(cycle));
+    assertDoesNotThrow(() -> Fences.throwIfRefused(cycle));
+  }
 
-    @Test
-    void sealThatIsOnlyBuiltIsRefused() {
-        Store lazy = Store.of((script, keys, arguments) -> Flux.just(1L));
-        assertInvalid("may not have run", () -> lazy.seal(grant(name, 1)));
-    }
+  @Test
+  void sealThatIsOnlyBuiltIsRefused() {
+    Store lazy = Store.of((script, keys, arguments) -> Flux.just(1L));
+    assertInvalid("may not have run", () -> lazy.seal(grant(name, 1)));
+  }
 }

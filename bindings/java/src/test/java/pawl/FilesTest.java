@@ -17,57 +17,59 @@ import org.junit.jupiter.api.io.TempDir;
 
 @Timeout(120)
 class FilesTest {
-    private final String name = uniqueName();
-    private final Grant earlier = grant(name, 1);
-    private final Grant later = grant(name, 2);
+  private final String name = uniqueName();
+  private final Grant earlier = grant(name, 1);
+  private final Grant later = grant(name, 2);
 
-    @TempDir Path directory;
+  @TempDir Path directory;
 
-    @Test
-    void refusesEarlierHolders() throws Exception {
-        Path file = directory.resolve("file");
-        byte[] other = "other".getBytes();
-        assertInvalid("withSeal", () -> Fences.replace(later, other, file));
-        Store.of(directory).seal(later);
-        assertThrows(StaleTokenException.class, () -> Fences.replace(earlier, other, file));
+  @Test
+  void refusesEarlierHolders() throws Exception {
+    Path file = directory.resolve("file");
+    byte[] other = "other".getBytes();
+    assertInvalid("withSeal", () -> Fences.replace(later, other, file));
+    Store.of(directory).seal(later);
+    assertThrows(StaleTokenException.class, () -> Fences.replace(earlier, other, file));
 
-        Fences.replace(later, "new".getBytes(), file);
-        assertThrows(StaleTokenException.class, () -> Fences.replace(later, other, file, true));
-        assertEquals("new", Files.readString(file));
+    Fences.replace(later, "new".getBytes(), file);
+    assertThrows(StaleTokenException.class, () -> Fences.replace(later, other, file, true));
+    assertEquals("new", Files.readString(file));
+  }
+
+  @Test
+  void failedStreamLeavesOnlyTheOldFile() throws Exception {
+    Path file = directory.resolve("file");
+    byte[] content = new byte[200_000];
+    new Random(1).nextBytes(content);
+    Store.of(directory).seal(later);
+    Fences.replace(later, new ByteArrayInputStream(content), file);
+
+    var closed = InputStream.nullInputStream();
+    closed.close();
+    var half = new SequenceInputStream(new ByteArrayInputStream(new byte[100_000]), closed);
+    assertThrows(IOException.class, () -> Fences.replace(later, half, file));
+    assertArrayEquals(content, Files.readAllBytes(file));
+    assertEquals(Set.of("file", ".pawl-fences"), Set.of(directory.toFile().list()));
+  }
+
+  @Test
+  void oneAcquisitionSealsDirectoriesThatShareAFence() throws Exception {
+    Path child = Files.createDirectory(directory.resolve("child"));
+    try (var client = open("mem")) {
+      for (int i = 0; i < 2; i++) {
+        client.runWithLock(
+            name,
+            sealing(Store.of(child), Store.of(directory)),
+            lock -> Fences.replace(lock, new byte[0], child.resolve("file")));
+      }
     }
+    assertEquals(0, Files.size(child.resolve("file")));
+  }
 
-    @Test
-    void failedStreamLeavesOnlyTheOldFile() throws Exception {
-        Path file = directory.resolve("file");
-        byte[] content = new byte[200_000];
-        new Random(1).nextBytes(content);
-        Store.of(directory).seal(later);
-        Fences.replace(later, new ByteArrayInputStream(content), file);
-
-        var closed = InputStream.nullInputStream();
-        closed.close();
-        var half = new SequenceInputStream(new ByteArrayInputStream(new byte[100_000]), closed);
-        assertThrows(IOException.class, () -> Fences.replace(later, half, file));
-        assertArrayEquals(content, Files.readAllBytes(file));
-        assertEquals(Set.of("file", ".pawl-fences"), Set.of(directory.toFile().list()));
-    }
-
-    @Test
-    void oneAcquisitionSealsDirectoriesThatShareAFence() throws Exception {
-        Path child = Files.createDirectory(directory.resolve("child"));
-        try (var client = open("mem")) {
-            for (int i = 0; i < 2; i++) {
-                client.runWithLock(name, sealing(Store.of(child), Store.of(directory)),
-                        lock -> Fences.replace(lock, new byte[0], child.resolve("file")));
-            }
-        }
-        assertEquals(0, Files.size(child.resolve("file")));
-    }
-
-    @Test
-    void refusesLocalTokensAfterThoseOfAServer() throws Exception {
-        Store.of(directory).seal(Grant.of(name, 1, "redis"));
-        assertThrows(WrongLockException.class,
-                () -> Store.of(directory).seal(Grant.of(name, 2, "file")));
-    }
+  @Test
+  void refusesLocalTokensAfterThoseOfAServer() throws Exception {
+    Store.of(directory).seal(Grant.of(name, 1, "redis"));
+    assertThrows(
+        WrongLockException.class, () -> Store.of(directory).seal(Grant.of(name, 2, "file")));
+  }
 }

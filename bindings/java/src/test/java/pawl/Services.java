@@ -18,86 +18,86 @@ import org.junit.jupiter.api.function.Executable;
 
 /** The servers that tools/bindings.sh starts. */
 final class Services {
-    static final Duration LONG = Duration.ofMinutes(5);
+  static final Duration LONG = Duration.ofMinutes(5);
 
-    private Services() {}
+  private Services() {}
 
-    static List<String> all() {
-        return List.of("file", "redis", "redlock", "postgresql", "mysql", "etcd");
+  static List<String> all() {
+    return List.of("file", "redis", "redlock", "postgresql", "mysql", "etcd");
+  }
+
+  static String url(String service) {
+    if (service.equals("file")) return "file:" + Path.of("target").toAbsolutePath();
+    if (service.startsWith("mem")) return "mem:" + service;
+    return System.getenv("PAWL_TEST_" + service.toUpperCase(Locale.ROOT));
+  }
+
+  static Client open(String service) {
+    return new Client(url(service), new ClientOptions().withTtl(LONG).withLabel("junit"));
+  }
+
+  static String jdbcUrl(String url) {
+    URI uri = URI.create(url);
+    return "jdbc:postgresql://%s:%d%s?user=%s"
+        .formatted(uri.getHost(), uri.getPort(), uri.getPath(), uri.getUserInfo());
+  }
+
+  static void execute(String sql) throws SQLException {
+    try (var db = DriverManager.getConnection(jdbcUrl(url("postgresql")))) {
+      db.createStatement().execute(sql);
     }
+  }
 
-    static String url(String service) {
-        if (service.equals("file")) return "file:" + Path.of("target").toAbsolutePath();
-        if (service.startsWith("mem")) return "mem:" + service;
-        return System.getenv("PAWL_TEST_" + service.toUpperCase(Locale.ROOT));
-    }
+  /** Returns a service for a test that causes an outage. */
+  static String privateService() {
+    return "mem" + UUID.randomUUID();
+  }
 
-    static Client open(String service) {
-        return new Client(url(service), new ClientOptions().withTtl(LONG).withLabel("junit"));
-    }
+  static Throwable failureOf(Future<?> future) {
+    return assertThrows(ExecutionException.class, future::get).getCause();
+  }
 
-    static String jdbcUrl(String url) {
-        URI uri = URI.create(url);
-        return "jdbc:postgresql://%s:%d%s?user=%s"
-                .formatted(uri.getHost(), uri.getPort(), uri.getPath(), uri.getUserInfo());
-    }
+  static void assertInvalid(String text, Executable call) {
+    String message = assertThrows(IllegalArgumentException.class, call).getMessage();
+    assertTrue(message.contains(text), message);
+  }
 
-    static void execute(String sql) throws SQLException {
-        try (var db = DriverManager.getConnection(jdbcUrl(url("postgresql")))) {
-            db.createStatement().execute(sql);
-        }
-    }
+  static Grant grant(String name, long token) {
+    return Grant.of(name, token, Grant.UNKNOWN_SERVICE);
+  }
 
-    /** Returns a service for a test that causes an outage. */
-    static String privateService() {
-        return "mem" + UUID.randomUUID();
-    }
+  static LockOptions sealing(Store... stores) {
+    return new LockOptions().withSeal(stores);
+  }
 
-    static Throwable failureOf(Future<?> future) {
-        return assertThrows(ExecutionException.class, future::get).getCause();
-    }
+  /** Acts as another holder that has received the same token, and seals first. */
+  static Store twin(Store store) {
+    return lock -> store.seal(grant(lock.name(), lock.token()));
+  }
 
-    static void assertInvalid(String text, Executable call) {
-        String message = assertThrows(IllegalArgumentException.class, call).getMessage();
-        assertTrue(message.contains(text), message);
+  static void checkTies(Store store) throws InterruptedException {
+    String name = uniqueName();
+    try (var client = open("redis")) {
+      client.acquire(name, sealing(store, twin(store))).close();
+      assertThrows(
+          StaleTokenException.class, () -> client.acquire(name, sealing(twin(store), store)));
     }
+  }
 
-    static Grant grant(String name, long token) {
-        return Grant.of(name, token, Grant.UNKNOWN_SERVICE);
-    }
+  static String uniqueName() {
+    return "java:" + UUID.randomUUID();
+  }
 
-    static LockOptions sealing(Store... stores) {
-        return new LockOptions().withSeal(stores);
-    }
+  /** The test's timeout limits the wait. */
+  static void waitUntil(BooleanSupplier condition) throws InterruptedException {
+    while (!condition.getAsBoolean()) Thread.sleep(10);
+  }
 
-    /** Acts as another holder that has received the same token, and seals first. */
-    static Store twin(Store store) {
-        return lock -> store.seal(grant(lock.name(), lock.token()));
-    }
-
-    static void checkTies(Store store) throws InterruptedException {
-        String name = uniqueName();
-        try (var client = open("redis")) {
-            client.acquire(name, sealing(store, twin(store))).close();
-            assertThrows(StaleTokenException.class,
-                    () -> client.acquire(name, sealing(twin(store), store)));
-        }
-    }
-
-    static String uniqueName() {
-        return "java:" + UUID.randomUUID();
-    }
-
-    /** The test's timeout limits the wait. */
-    static void waitUntil(BooleanSupplier condition) throws InterruptedException {
-        while (!condition.getAsBoolean()) Thread.sleep(10);
-    }
-
-    /** Runs a program that must succeed, and returns its output. */
-    static String run(String... command) throws Exception {
-        Process process = new ProcessBuilder(command).redirectErrorStream(true).start();
-        String output = new String(process.getInputStream().readAllBytes(), UTF_8);
-        assertEquals(0, process.waitFor(), output);
-        return output;
-    }
+  /** Runs a program that must succeed, and returns its output. */
+  static String run(String... command) throws Exception {
+    Process process = new ProcessBuilder(command).redirectErrorStream(true).start();
+    String output = new String(process.getInputStream().readAllBytes(), UTF_8);
+    assertEquals(0, process.waitFor(), output);
+    return output;
+  }
 }

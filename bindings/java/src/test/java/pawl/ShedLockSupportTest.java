@@ -17,57 +17,57 @@ import pawl.shedlock.PawlLockProvider;
 @EnabledIfEnvironmentVariable(named = "PAWL_TEST_FULL", matches = ".+")
 @Timeout(300)
 class ShedLockSupportTest {
-    abstract static class Suite extends AbstractExtensibleLockProviderIntegrationTest {
-        private final Client client = open(getClass().getSimpleName().toLowerCase(Locale.ROOT));
-        private final Client other = open(getClass().getSimpleName().toLowerCase(Locale.ROOT));
+  abstract static class Suite extends AbstractExtensibleLockProviderIntegrationTest {
+    private final Client client = open(getClass().getSimpleName().toLowerCase(Locale.ROOT));
+    private final Client other = open(getClass().getSimpleName().toLowerCase(Locale.ROOT));
 
-        Suite() {
-            client.connect();
-            other.connect();
-        }
-
-        @AfterEach
-        void close() {
-            client.close();
-            other.close();
-        }
-
-        @Override
-        protected ExtensibleLockProvider getLockProvider() {
-            return new PawlLockProvider(client);
-        }
-
-        @Override
-        protected void assertLocked(String name) {
-            assertTrue(other.tryAcquire(name).isEmpty());
-        }
-
-        /** The limit is below the lease of every lock that a test unlocks. */
-        @Override
-        protected void assertUnlocked(String name) {
-            var limit = new LockOptions().withTimeout(Duration.ofSeconds(5));
-            other.tryAcquire(name, limit).orElseThrow().close();
-        }
+    Suite() {
+      client.connect();
+      other.connect();
     }
 
-    @Nested
-    class Mem extends Suite {}
+    @AfterEach
+    void close() {
+      client.close();
+      other.close();
+    }
 
-    @Nested
-    class File extends Suite {}
+    @Override
+    protected ExtensibleLockProvider getLockProvider() {
+      return new PawlLockProvider(client);
+    }
 
-    @Nested
-    class Redis extends Suite {}
+    @Override
+    protected void assertLocked(String name) {
+      assertTrue(other.tryAcquire(name).isEmpty());
+    }
 
-    @Nested
-    class Redlock extends Suite {}
+    /** The limit is below the lease of every lock that a test unlocks. */
+    @Override
+    protected void assertUnlocked(String name) {
+      var limit = new LockOptions().withTimeout(Duration.ofSeconds(5));
+      other.tryAcquire(name, limit).orElseThrow().close();
+    }
+  }
 
-    @Nested
-    class Postgresql extends Suite {}
+  @Nested
+  class Mem extends Suite {}
 
-    @Nested
-    class Mysql extends Suite {}
+  @Nested
+  class File extends Suite {}
 
-    @Nested
-    class Etcd extends Suite {}
+  @Nested
+  class Redis extends Suite {}
+
+  @Nested
+  class Redlock extends Suite {}
+
+  @Nested
+  class Postgresql extends Suite {}
+
+  @Nested
+  class Mysql extends Suite {}
+
+  @Nested
+  class Etcd extends Suite {}
 }

@@ -21,63 +21,66 @@ import java.util.concurrent.FutureTask;
  * its reply.
  */
 final class VirtualThreads {
-    public static void main(String[] args) throws Exception {
-        URI redis = URI.create(args[0]);
-        var relay = new ServerSocket(0, 50, InetAddress.getByName("127.0.0.1"));
-        start(() -> {
-            while (true) {
-                Socket client = relay.accept();
-                Socket server = new Socket(redis.getHost(), redis.getPort());
-                start(() -> copy(client, server));
-                start(() -> copy(server, client));
-            }
+  public static void main(String[] args) throws Exception {
+    URI redis = URI.create(args[0]);
+    var relay = new ServerSocket(0, 50, InetAddress.getByName("127.0.0.1"));
+    start(
+        () -> {
+          while (true) {
+            Socket client = relay.accept();
+            Socket server = new Socket(redis.getHost(), redis.getPort());
+            start(() -> copy(client, server));
+            start(() -> copy(server, client));
+          }
         });
-        start(() -> callEverything("redis://127.0.0.1:" + relay.getLocalPort())).get();
+    start(() -> callEverything("redis://127.0.0.1:" + relay.getLocalPort())).get();
 
-        callDuringAnOutage();
+    callDuringAnOutage();
 
-        int peak = ManagementFactory.getThreadMXBean().getPeakThreadCount();
-        if (peak > 500) throw new AssertionError(peak + " platform threads");
+    int peak = ManagementFactory.getThreadMXBean().getPeakThreadCount();
+    if (peak > 500) throw new AssertionError(peak + " platform threads");
+  }
+
+  private static void callDuringAnOutage() throws Exception {
+    try (var silent = new ServerSocket(0, 50, InetAddress.getByName("127.0.0.1"));
+        var client = new Client("redis://127.0.0.1:" + silent.getLocalPort())) {
+      var calls = new ArrayList<Future<?>>();
+      for (int i = 0; i < 2000; i++) {
+        calls.add(start(() -> assertThrows(UnreachableException.class, () -> client.leader("a"))));
+      }
+      for (var call : calls) call.get();
     }
+  }
 
-    private static void callDuringAnOutage() throws Exception {
-        try (var silent = new ServerSocket(0, 50, InetAddress.getByName("127.0.0.1"));
-                var client = new Client("redis://127.0.0.1:" + silent.getLocalPort())) {
-            var calls = new ArrayList<Future<?>>();
-            for (int i = 0; i < 2000; i++) {
-                calls.add(start(
-                        () -> assertThrows(UnreachableException.class, () -> client.leader("a"))));
-            }
-            for (var call : calls) call.get();
-        }
+  private static Void callEverything(String url) throws Exception {
+    String name = Services.uniqueName();
+    try (var client = new Client(url)) {
+      client.connect();
+      client.runOnce(name, Duration.ofDays(1), (lock, day) -> lock.verify());
+      client.runWithLock(
+          name,
+          new LockOptions().withFixedLease(Services.LONG),
+          lock -> {
+            client.leader(name).orElseThrow();
+            lock.extend(Services.LONG);
+            lock.releaseAfter(Services.LONG);
+          });
+      client.breakLock(name, true).orElseThrow();
     }
+    return null;
+  }
 
-    private static Void callEverything(String url) throws Exception {
-        String name = Services.uniqueName();
-        try (var client = new Client(url)) {
-            client.connect();
-            client.runOnce(name, Duration.ofDays(1), (lock, day) -> lock.verify());
-            client.runWithLock(name, new LockOptions().withFixedLease(Services.LONG), lock -> {
-                client.leader(name).orElseThrow();
-                lock.extend(Services.LONG);
-                lock.releaseAfter(Services.LONG);
-            });
-            client.breakLock(name, true).orElseThrow();
-        }
-        return null;
+  private static long copy(Socket from, Socket to) throws IOException {
+    try (to) {
+      to.setTcpNoDelay(true);
+      return from.getInputStream().transferTo(to.getOutputStream());
     }
+  }
 
-    private static long copy(Socket from, Socket to) throws IOException {
-        try (to) {
-            to.setTcpNoDelay(true);
-            return from.getInputStream().transferTo(to.getOutputStream());
-        }
-    }
-
-    /** The tests are compiled for Java 17. */
-    private static Future<?> start(Callable<?> work) throws Exception {
-        var task = new FutureTask<>(work);
-        Thread.class.getMethod("startVirtualThread", Runnable.class).invoke(null, task);
-        return task;
-    }
+  /** The tests are compiled for Java 17. */
+  private static Future<?> start(Callable<?> work) throws Exception {
+    var task = new FutureTask<>(work);
+    Thread.class.getMethod("startVirtualThread", Runnable.class).invoke(null, task);
+    return task;
+  }
 }

@@ -40,62 +40,63 @@ import pawl.spring.JpaStore;
 @EnableScheduling
 @EnableSchedulerLock(defaultLockAtMostFor = "10m")
 public class Shop {
-    public static void main(String[] args) {
-        SpringApplication.run(Shop.class, args);
-    }
+  public static void main(String[] args) {
+    SpringApplication.run(Shop.class, args);
+  }
 
-    @Bean
-    Client locks(@Value("${LOCK_URL}") String url) {
-        return new Client(url);
-    }
+  @Bean
+  Client locks(@Value("${LOCK_URL}") String url) {
+    return new Client(url);
+  }
 
-    @Bean
-    LockProvider lockProvider(Client locks, EntityManagerFactory factory) {
-        return new PawlLockProvider(locks, task -> List.of(JpaStore.of(factory)));
-    }
+  @Bean
+  LockProvider lockProvider(Client locks, EntityManagerFactory factory) {
+    return new PawlLockProvider(locks, task -> List.of(JpaStore.of(factory)));
+  }
 }
 
 @Entity
 @Table(name = "accounts")
 class Account {
-    @Id long id;
-    long balance;
+  @Id long id;
+  long balance;
 }
 
 @Component
 class Collector {
-    private final EntityManager entities;
-    private final TransactionTemplate transactions;
-    private final URL bank;
+  private final EntityManager entities;
+  private final TransactionTemplate transactions;
+  private final URL bank;
 
-    Collector(EntityManager entities, TransactionTemplate transactions,
-            @Value("${BANK_URL}") URL bank) {
-        this.entities = entities;
-        this.transactions = transactions;
-        this.bank = bank;
+  Collector(
+      EntityManager entities, TransactionTemplate transactions, @Value("${BANK_URL}") URL bank) {
+    this.entities = entities;
+    this.transactions = transactions;
+    this.bank = bank;
+  }
+
+  @Scheduled(fixedDelay = 50)
+  @SchedulerLock(name = "account:1", lockAtMostFor = "2s")
+  public void collect() throws IOException {
+    // The provider has sealed the database, so no earlier holder can write after this read.
+    Grant lock = PawlLockProvider.currentLock();
+    long balance = entities.find(Account.class, 1L).balance;
+
+    // No transaction stays open during this slow call.
+    long amount;
+    try (var reply = bank.openStream()) {
+      amount = Long.parseLong(new String(reply.readAllBytes()));
     }
 
-    @Scheduled(fixedDelay = 50)
-    @SchedulerLock(name = "account:1", lockAtMostFor = "2s")
-    public void collect() throws IOException {
-        // The provider has sealed the database, so no earlier holder can write after this read.
-        Grant lock = PawlLockProvider.currentLock();
-        long balance = entities.find(Account.class, 1L).balance;
-
-        // No transaction stays open during this slow call.
-        long amount;
-        try (var reply = bank.openStream()) {
-            amount = Long.parseLong(new String(reply.readAllBytes()));
-        }
-
-        try {
-            transactions.executeWithoutResult(status -> {
-                entities.unwrap(Session.class).doWork(db -> Fences.fence(lock, db));
-                entities.find(Account.class, 1L).balance = balance + amount;
-            });
-            System.out.println("credited " + amount);
-        } catch (StaleTokenException stale) {
-            System.out.println("refused " + amount + ": " + stale.getMessage());
-        }
+    try {
+      transactions.executeWithoutResult(
+          status -> {
+            entities.unwrap(Session.class).doWork(db -> Fences.fence(lock, db));
+            entities.find(Account.class, 1L).balance = balance + amount;
+          });
+      System.out.println("credited " + amount);
+    } catch (StaleTokenException stale) {
+      System.out.println("refused " + amount + ": " + stale.getMessage());
     }
+  }
 }

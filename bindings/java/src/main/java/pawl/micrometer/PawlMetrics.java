@@ -22,54 +22,58 @@ import pawl.Client;
  * counter "pawl.lost". Each histogram becomes a timer with a count and a total, but no buckets.
  */
 public final class PawlMetrics implements MeterBinder {
-    private static final Pattern SAMPLE = Pattern.compile("(?md)^(\\w+)(\\{[^\n]*\\}) (\\S+)$");
-    private static final Pattern LABEL = Pattern.compile("(?s)(\\w+)=\"((?:[^\"\\\\]|\\\\.)*+)\"");
+  private static final Pattern SAMPLE = Pattern.compile("(?md)^(\\w+)(\\{[^\n]*\\}) (\\S+)$");
+  private static final Pattern LABEL = Pattern.compile("(?s)(\\w+)=\"((?:[^\"\\\\]|\\\\.)*+)\"");
 
-    /** Creates a binder for all clients of this process. */
-    public PawlMetrics() {}
+  /** Creates a binder for all clients of this process. */
+  public PawlMetrics() {}
 
-    @Override
-    public void bindTo(MeterRegistry registry) {
-        var values = new ConcurrentHashMap<String, Double>();
-        update(registry, values);
+  @Override
+  public void bindTo(MeterRegistry registry) {
+    var values = new ConcurrentHashMap<String, Double>();
+    update(registry, values);
 
-        var thread = new Thread(() -> {
-            while (!registry.isClosed()) {
+    var thread =
+        new Thread(
+            () -> {
+              while (!registry.isClosed()) {
                 LockSupport.parkNanos(TimeUnit.SECONDS.toNanos(1));
                 update(registry, values);
-            }
-        }, "pawl-metrics");
-        thread.setDaemon(true);
-        thread.start();
+              }
+            },
+            "pawl-metrics");
+    thread.setDaemon(true);
+    thread.start();
+  }
+
+  private static void update(MeterRegistry registry, Map<String, Double> values) {
+    for (Matcher sample = SAMPLE.matcher(Client.metrics()); sample.find(); ) {
+      String metric = sample.group(1), labels = sample.group(2);
+      if (values.put(metric + labels, Double.valueOf(sample.group(3))) == null) {
+        register(registry, values, metric, labels);
+      }
+    }
+  }
+
+  private static void register(
+      MeterRegistry registry, Map<String, Double> values, String metric, String labels) {
+    Tags tags = Tags.empty();
+    for (Matcher label = LABEL.matcher(labels); label.find(); ) {
+      tags = tags.and(label.group(1), label.group(2).translateEscapes());
     }
 
-    private static void update(MeterRegistry registry, Map<String, Double> values) {
-        for (Matcher sample = SAMPLE.matcher(Client.metrics()); sample.find(); ) {
-            String metric = sample.group(1), labels = sample.group(2);
-            if (values.put(metric + labels, Double.valueOf(sample.group(3))) == null) {
-                register(registry, values, metric, labels);
-            }
-        }
+    String key = metric + labels;
+    String name = metric.replaceFirst("_(total|seconds_count)$", "").replace('_', '.');
+    if (metric.endsWith("_total")) {
+      FunctionCounter.builder(name, values, all -> all.get(key)).tags(tags).register(registry);
+    } else if (metric.endsWith("_count")) {
+      String sum = metric.replace("_count", "_sum") + labels;
+      FunctionTimer.builder(
+              name, values, all -> all.get(key).longValue(), all -> all.get(sum), TimeUnit.SECONDS)
+          .tags(tags)
+          .register(registry);
+    } else if (!metric.endsWith("_bucket") && !metric.endsWith("_sum")) {
+      Gauge.builder(name, values, all -> all.get(key)).tags(tags).register(registry);
     }
-
-    private static void register(
-            MeterRegistry registry, Map<String, Double> values, String metric, String labels) {
-        Tags tags = Tags.empty();
-        for (Matcher label = LABEL.matcher(labels); label.find(); ) {
-            tags = tags.and(label.group(1), label.group(2).translateEscapes());
-        }
-
-        String key = metric + labels;
-        String name = metric.replaceFirst("_(total|seconds_count)$", "").replace('_', '.');
-        if (metric.endsWith("_total")) {
-            FunctionCounter.builder(name, values, all -> all.get(key))
-                    .tags(tags).register(registry);
-        } else if (metric.endsWith("_count")) {
-            String sum = metric.replace("_count", "_sum") + labels;
-            FunctionTimer.builder(name, values, all -> all.get(key).longValue(),
-                    all -> all.get(sum), TimeUnit.SECONDS).tags(tags).register(registry);
-        } else if (!metric.endsWith("_bucket") && !metric.endsWith("_sum")) {
-            Gauge.builder(name, values, all -> all.get(key)).tags(tags).register(registry);
-        }
-    }
+  }
 }

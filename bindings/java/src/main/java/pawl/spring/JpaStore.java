@@ -26,64 +26,67 @@ import pawl.Store;
  * with unsaved changes causes an {@link IllegalArgumentException}, and keeps them.
  */
 public final class JpaStore {
-    private JpaStore() {}
+  private JpaStore() {}
 
-    /** Returns a store that all threads can share. */
-    public static Store of(EntityManagerFactory factory) {
-        return new Sessions(Objects.requireNonNull(factory));
+  /** Returns a store that all threads can share. */
+  public static Store of(EntityManagerFactory factory) {
+    return new Sessions(Objects.requireNonNull(factory));
+  }
+
+  private record Sessions(EntityManagerFactory factory) implements Store {
+    @Override
+    public void seal(Grant lock) {
+      EntityManager bound = EntityManagerFactoryUtils.getTransactionalEntityManager(factory);
+      try (EntityManager own = bound == null ? factory.createEntityManager() : null) {
+        sealSession(lock, (bound == null ? own : bound).unwrap(Session.class));
+      }
+    }
+  }
+
+  private static void sealSession(Grant lock, Session session) {
+    if (TransactionSynchronizationManager.isActualTransactionActive()) {
+      // Only a test's transaction passes, and its entities have no other writer.
+      session.doWork(db -> Store.of(db).seal(lock));
+      return;
+    }
+    if (session.isJoinedToTransaction() || session.isDirty()) {
+      throw new IllegalArgumentException(
+          "lock \""
+              + lock.name()
+              + "\": the JPA session has "
+              + "unsaved changes or a transaction; commit first, or change entities after "
+              + "you lock");
     }
 
-    private record Sessions(EntityManagerFactory factory) implements Store {
-        @Override
-        public void seal(Grant lock) {
-            EntityManager bound = EntityManagerFactoryUtils.getTransactionalEntityManager(factory);
-            try (EntityManager own = bound == null ? factory.createEntityManager() : null) {
-                sealSession(lock, (bound == null ? own : bound).unwrap(Session.class));
-            }
-        }
-    }
+    session.doWork(JpaStore::endReads);
+    session.doWork(db -> Store.of(db).seal(lock));
+    refresh(session);
+    session.doWork(JpaStore::endReads);
+  }
 
-    private static void sealSession(Grant lock, Session session) {
-        if (TransactionSynchronizationManager.isActualTransactionActive()) {
-            // Only a test's transaction passes, and its entities have no other writer.
-            session.doWork(db -> Store.of(db).seal(lock));
-            return;
-        }
-        if (session.isJoinedToTransaction() || session.isDirty()) {
-            throw new IllegalArgumentException("lock \"" + lock.name() + "\": the JPA session has "
-                    + "unsaved changes or a transaction; commit first, or change entities after "
-                    + "you lock");
-        }
+  /** If the pool disables autocommit, a read begins a transaction that nobody manages. */
+  private static void endReads(Connection db) throws SQLException {
+    if (!db.getAutoCommit()) db.commit();
+  }
 
-        session.doWork(JpaStore::endReads);
-        session.doWork(db -> Store.of(db).seal(lock));
-        refresh(session);
-        session.doWork(JpaStore::endReads);
+  /**
+   * Hibernate ignores changes to a detached entity, so each one whose row exists must stay in the
+   * session. That rules out clear(). JPA's refresh and detach follow the mapping's cascades, so a
+   * deleted child would take its parent with it. Hibernate's SPI can handle one entity at a time.
+   */
+  private static void refresh(EntityManager entities) {
+    var session = (EventSource) entities.unwrap(SessionImplementor.class);
+    var context = session.getPersistenceContext();
+    var deleted = new ArrayList<Object>();
+    for (var entry : context.reentrantSafeEntityEntries()) {
+      // Hibernate asks whether to refresh the entity, and then each target of a cascade.
+      var isFirst = new AtomicBoolean(true);
+      try {
+        session.refresh(null, entry.getKey(), entity -> isFirst.getAndSet(false));
+      } catch (EntityNotFoundException | UnresolvableObjectException missing) {
+        deleted.add(entry.getKey());
+      }
     }
-
-    /** If the pool disables autocommit, a read begins a transaction that nobody manages. */
-    private static void endReads(Connection db) throws SQLException {
-        if (!db.getAutoCommit()) db.commit();
-    }
-
-    /**
-     * Hibernate ignores changes to a detached entity, so each one whose row exists must stay in the
-     * session. That rules out clear(). JPA's refresh and detach follow the mapping's cascades, so a
-     * deleted child would take its parent with it. Hibernate's SPI can handle one entity at a time.
-     */
-    private static void refresh(EntityManager entities) {
-        var session = (EventSource) entities.unwrap(SessionImplementor.class);
-        var context = session.getPersistenceContext();
-        var deleted = new ArrayList<Object>();
-        for (var entry : context.reentrantSafeEntityEntries()) {
-            // Hibernate asks whether to refresh the entity, and then each target of a cascade.
-            var isFirst = new AtomicBoolean(true);
-            try {
-                session.refresh(null, entry.getKey(), entity -> isFirst.getAndSet(false));
-            } catch (EntityNotFoundException | UnresolvableObjectException missing) {
-                deleted.add(entry.getKey());
-            }
-        }
-        deleted.forEach(context::removeEntry);
-    }
+    deleted.forEach(context::removeEntry);
+  }
 }
