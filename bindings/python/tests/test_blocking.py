@@ -391,3 +391,9 @@ def test_handles_can_be_finalized_in_any_order(name):
         del client
         for index in order:
             handles[index] = None
+
+
+@pytest.mark.parametrize("descriptor", [staticmethod, classmethod])
+def test_the_decorator_refuses_a_descriptor(client, descriptor):
+    with pytest.raises(TypeError, match="above the lock's decorator"):
+        client.lock(lambda account: account)(descriptor(lambda account, amount=0: None))

@@ -447,6 +447,8 @@ class BaseContext:
 
     def _requests_for(self, function: Callable[..., object]) -> Callable[..., Request]:
         """Return a function that makes the request for the arguments of a call of `function`."""
+        if isinstance(function, (staticmethod, classmethod)):  # the arguments would shift by one
+            raise TypeError(f"put @{type(function).__name__} above the lock's decorator")
         if not callable(self._name):
             _refuse_template(self._name, function)
             return lambda *_, **__: self._request()
