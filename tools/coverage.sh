@@ -5,7 +5,9 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 report=$1/coverage
 mkdir -p "$report"
 
-gcovr -j "$(nproc)" --filter src/ --filter cli/ --exclude-branches-by-pattern '\s*assert\(.*' \
+# A fork can make a count negative, which gcovr takes for a parse error.
+gcovr --gcov-ignore-parse-errors -j "$(nproc)" --filter src/ --filter cli/ \
+    --exclude-branches-by-pattern '\s*assert\(.*' \
     --csv "$report/files.csv" --html-details "$report/index.html" "$1"
 
 printf '%-28s %8s %9s\n' DIRECTORY LINES BRANCHES

@@ -25,9 +25,13 @@ users_setup() {
         echo "user$uid:x:$uid:$uid::$PWD/home-$uid:/bin/sh" >>passwd
     done
 
+    # Under ./check --coverage, other users need a place for their counters.
+    install -d -m 1777 "$BATS_RUN_TMPDIR/gcov"
+
     # as-user UID COMMAND...
     cat >bin/as-user <<END
 #!/bin/sh
+[ "\$1" = 0 ] || export GCOV_PREFIX="$BATS_RUN_TMPDIR/gcov/\$1"
 exec unshare -m sh -c 'mount -n --bind "$PWD/var-lib" /var/lib &&
     mount -n --bind "$PWD/passwd" /etc/passwd &&
     exec setpriv --reuid \$0 --regid \$0 --groups 4000 "\$@"' "\$@"

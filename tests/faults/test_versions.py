@@ -31,7 +31,7 @@ from harness.servers import (
 )
 
 TOO_OLD = os.environ.get("PAWL_TEST_TOO_OLD")
-REFUSED, UNREACHABLE = 119, 120
+REFUSED, DENIED = 119, 125
 MINIMUMS = {
     "redis": "6.2",
     "redlock": "6.2",
@@ -127,7 +127,7 @@ def test_too_old_server_is_refused_by_the_install_script(backend):
     server = PostgreSQL()
     script = pawl("init", "--print", server.url, stderr=None)
     if not TOO_OLD:
-        script = script.replace("current_setting(''server_version_num'')", "120022")
+        script = script.replace("current_setting(''server_version_num'')", "110022")
     server.connect().fails(script, "0A000", f"needs {MINIMUMS[backend]} or later")
     assert not HAS_DATA[backend](server)
 
@@ -234,7 +234,7 @@ NO_USER = grpc(3, "etcdserver: user name is empty")
         pytest.param([grpc(12)], REFUSED, NO_STATUS, id="proxy has no route"),
         pytest.param([grpc(0)], REFUSED, NO_STATUS, id="empty version"),
         pytest.param([NO_USER, grpc(12)], REFUSED, "needs etcd 3.4", id="old etcd denies"),
-        pytest.param([NO_USER, grpc(0)], UNREACHABLE, "next request", id="new etcd denies"),
+        pytest.param([NO_USER, grpc(0)], DENIED, "next request", id="new etcd denies"),
     ],
 )
 def test_etcd_that_hides_its_version(replies, status, text):
@@ -254,7 +254,7 @@ def test_etcd_that_hides_its_version(replies, status, text):
             for old in ["v1.24.17-eks-4f4795d", "v1.24.3+k3s1", "v1.9.11-gke.1300"]
         ),
         *(
-            (http(200, gitVersion=new), UNREACHABLE, "next request")
+            (http(200, gitVersion=new), DENIED, "next request")
             for new in ["v1.25.0+rke2r1", "v1.100.2-gke.1", "v2.0.0"]
         ),
         (http(403, message="system:anonymous"), REFUSED, "allow get on /version"),

@@ -120,7 +120,7 @@ class Server(Service):
         program = Path(self.command[0])
         version = zlib.crc32(f"{program} {program.stat().st_size} {self.user}".encode())
         template = BUILD / f"tests/{program.name}-{version:x}"
-        template.parent.mkdir(exist_ok=True)
+        template.parent.mkdir(parents=True, exist_ok=True)
         with open(f"{template}.lock", "w") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
             if not template.exists():

@@ -192,6 +192,11 @@ static void stop_writer(pid_t pid) {
     waitpid(pid, NULL, 0);
 }
 
+/* Whether a write gets past the other writers' seals depends on chance. */
+static bool has_both_outcomes(void) {
+    return shared->stale > 0 && shared->written > FIRST_TOKEN;
+}
+
 /* Starts the writers, kills and replaces them one at a time, and finally kills them all. */
 static void run_writers(void) {
     pid_t pids[WRITERS];
@@ -200,7 +205,9 @@ static void run_writers(void) {
     for (int i = 0; i < WRITERS; i++)
         pids[i] = start_writer();
 
-    for (int step = 1; step <= KILLS * STEPS_PER_KILL && has_progress; step++) {
+    for (int step = 1; step <= 100 * KILLS * STEPS_PER_KILL && has_progress; step++) {
+        if (step > KILLS * STEPS_PER_KILL && has_both_outcomes()) break;
+
         char byte;
         has_progress = poll(&(struct pollfd){step_pipe[0], POLLIN, 0}, 1, 60000) == 1 &&
                        read(step_pipe[0], &byte, 1) == 1;
@@ -215,7 +222,7 @@ static void run_writers(void) {
         stop_writer(pids[i]);
     close(step_pipe[0]);
     close(step_pipe[1]);
-    assert_true(has_progress && shared->stale > 0 && shared->written > FIRST_TOKEN);
+    assert_true(has_progress && has_both_outcomes());
 }
 
 /* Guarantees: fence-15 */
