@@ -1,5 +1,6 @@
 package pawl;
 
+import java.sql.SQLException;
 import java.util.Comparator;
 import java.util.List;
 
@@ -10,6 +11,9 @@ import java.util.List;
  */
 record Claim(String name, long token, String service, boolean shared, long sealId)
     implements Grant {
+  /** What this thread's acquisition is sealing. An application's store may pass on a copy of it. */
+  private static final ThreadLocal<Claim> SEALING = new ThreadLocal<>();
+
   Claim {
     if (service == null || service.isEmpty()) {
       throw new IllegalArgumentException(
@@ -22,13 +26,29 @@ record Claim(String name, long token, String service, boolean shared, long sealI
 
   /** Sorts the names of a set, so that two holders cannot deadlock on its fences. */
   static List<Claim> all(Grant lock) {
-    if (!(lock instanceof LockView held)) return List.of(exclusive(lock));
+    if (!(lock instanceof LockView held)) return List.of(exclusive(lock).restoreSealId());
     return held.acquisition.names.stream()
         .map(held::grant)
         .map(Claim::exclusive)
         .distinct() // two paths of one file have the same grant
         .sorted(Comparator.comparing(Claim::name))
         .toList();
+  }
+
+  void sealStrictly(Store store, long id) throws SQLException {
+    Claim outer = SEALING.get();
+    SEALING.set(strict(id));
+    try {
+      store.seal(SEALING.get());
+    } finally {
+      SEALING.set(outer);
+    }
+  }
+
+  private Claim restoreSealId() {
+    Claim original = SEALING.get();
+    boolean isCopy = sealId == 0 && original != null && original.token == token;
+    return isCopy ? strict(original.sealId) : this;
   }
 
   Claim strict(long id) {

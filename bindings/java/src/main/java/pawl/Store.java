@@ -11,7 +11,7 @@ import javax.sql.DataSource;
  * LockOptions#withSeal}. Two results of {@code of} are equal if their arguments are equal.
  *
  * <p>An acquisition calls your own implementation once for each name of the lock. If it delegates
- * to one of pawl's stores, it must pass on the grant itself, because a copy seals repeatably.
+ * to one of pawl's stores in the same thread, that seal is strict too.
  */
 @FunctionalInterface
 public interface Store {

@@ -28,7 +28,7 @@ final class Stores {
     long sealId = UUID.randomUUID().getMostSignificantBits() >>> 1;
     try {
       for (Store store : stores) {
-        for (Claim claim : Claim.all(lock)) store.seal(claim.strict(sealId));
+        for (Claim claim : Claim.all(lock)) claim.sealStrictly(store, sealId);
       }
     } catch (RefusedException
         | UnsafeException

@@ -90,7 +90,7 @@ class SealTest {
   @EnumSource
   void tieReleasesTheLockAndTheNextGrantSealsBeforeItsWork(Form form) throws Exception {
     Store store = Store.of(directory);
-    Store delegate = lock -> store.seal(lock);
+    Store delegate = lock -> store.seal(Grant.of(lock.name(), lock.token(), lock.service()));
     assertThrows(StaleTokenException.class, () -> lockAndWork(form, twin(store), delegate));
     assertEquals(List.of(), client.inspect());
 

@@ -72,13 +72,15 @@ final class Services {
 
   /** Acts as another holder that has received the same token, and seals first. */
   static Store twin(Store store) {
-    return lock -> store.seal(grant(lock.name(), lock.token()));
+    return lock -> store.seal(((Claim) lock).strict(1));
   }
 
-  static void checkTies(Store store) throws InterruptedException {
+  static void checkTies(Store store) throws Exception {
     String name = uniqueName();
     try (var client = open("redis")) {
-      client.acquire(name, sealing(store, twin(store))).close();
+      try (Held lock = client.acquire(name, sealing(store))) {
+        store.seal(lock); // a manual seal is repeatable
+      }
       assertThrows(
           StaleTokenException.class, () -> client.acquire(name, sealing(twin(store), store)));
     }
