@@ -22,6 +22,13 @@ SO_ATTACH_FILTER, BPF_RETURN, SYS_PIDFD_GETFD = 26, 6, 438
 libc = ctypes.CDLL(None)
 
 
+def drop_database(server, name):
+    """PostgreSQL 12 has no DROP DATABASE WITH (FORCE)."""
+    server(f"ALTER DATABASE {name} ALLOW_CONNECTIONS false")
+    server(f"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = '{name}'")
+    server(f"DROP DATABASE {name}")
+
+
 class Database(Service):
     """A new database. Call it to run SQL on `admin`, a connection of the superuser."""
 
@@ -31,7 +38,7 @@ class Database(Service):
     def __init__(self, server, options=""):
         self.server, self.ports, self.name = server, server.ports, f"test{next(self._numbers)}"
         server(f"CREATE DATABASE {self.name} {options}")
-        defer(server, f"DROP DATABASE {self.name} WITH (FORCE)")
+        defer(drop_database, server, self.name)
         self.admin = self.connect(client_encoding="UTF8")
         self._oid = self(f"SELECT oid FROM pg_database WHERE datname = '{self.name}'")
 
