@@ -53,7 +53,7 @@ static void report_violation(int64_t token, const char *text) {
         snprintf(shared->failure, sizeof shared->failure, "token %" PRId64 ": %s", token, text);
 }
 
-/* Seals, and unless `is_seal` is set, writes the token into root/data. */
+/* Writes the token into root/data, or only seals. A new token seals before it writes. */
 static void request(int64_t token, bool is_seal) {
     pawl_error error = PAWL_ERROR_INIT;
     pawl_fence_options options = {sizeof options, 60000, "writer"};
@@ -63,7 +63,9 @@ static void request(int64_t token, bool is_seal) {
     snprintf(content, sizeof content, "%" PRId64 ".", token);
 
     raise_to(&shared->tried, token);
-    int code = pawl_seal_directory("root", &grant, PAWL_SEAL_REPEATABLE, &options, &error);
+    int code = PAWL_OK;
+    if (is_seal || token > before)
+        code = pawl_seal_directory("root", &grant, PAWL_SEAL_REPEATABLE, &options, &error);
     if (!code && !is_seal)
         code = pawl_fenced_replace(content, strlen(content), "root/data", &grant, &options, &error);
 
@@ -178,10 +180,12 @@ static void test_a_write_survives_a_crash_at_each_step(void **state) {
     expect(loss);
 }
 
+/* Tokens follow the last write. If they followed the last seal, new seals would refuse every write.
+ */
 static pid_t start_writer(void) {
     pid_t pid = fork();
     for (unsigned own_seed = (unsigned)getpid(); pid == 0;) {
-        request(shared->accepted + rand_r(&own_seed) % 41 - 20, rand_r(&own_seed) % 8 == 0);
+        request(shared->written + rand_r(&own_seed) % 3 - 1, rand_r(&own_seed) % 8 == 0);
         if (write(step_pipe[1], "", 1) < 0) _exit(1);
     }
     return pid;
@@ -192,11 +196,6 @@ static void stop_writer(pid_t pid) {
     waitpid(pid, NULL, 0);
 }
 
-/* Whether a write gets past the other writers' seals depends on chance. */
-static bool has_both_outcomes(void) {
-    return shared->stale > 0 && shared->written > FIRST_TOKEN;
-}
-
 /* Starts the writers, kills and replaces them one at a time, and finally kills them all. */
 static void run_writers(void) {
     pid_t pids[WRITERS];
@@ -205,9 +204,7 @@ static void run_writers(void) {
     for (int i = 0; i < WRITERS; i++)
         pids[i] = start_writer();
 
-    for (int step = 1; step <= 100 * KILLS * STEPS_PER_KILL && has_progress; step++) {
-        if (step > KILLS * STEPS_PER_KILL && has_both_outcomes()) break;
-
+    for (int step = 1; step <= KILLS * STEPS_PER_KILL && has_progress; step++) {
         char byte;
         has_progress = poll(&(struct pollfd){step_pipe[0], POLLIN, 0}, 1, 60000) == 1 &&
                        read(step_pipe[0], &byte, 1) == 1;
@@ -222,7 +219,7 @@ static void run_writers(void) {
         stop_writer(pids[i]);
     close(step_pipe[0]);
     close(step_pipe[1]);
-    assert_true(has_progress && has_both_outcomes());
+    assert_true(has_progress && shared->stale > 0 && shared->written > FIRST_TOKEN);
 }
 
 /* Guarantees: fence-15 */
