@@ -23,6 +23,7 @@ SOURCE = Path(__file__).resolve().parents[1]
 TREE = SOURCE / "build-mutants/tree"
 LOG = SOURCE / "build-mutants/log"
 TIMED_OUT = 124, 137  # the exit statuses of timeout(1)
+NO_TESTS = 5  # that of pytest; a local backend has no tests for its second stage
 
 
 def run(*command):
@@ -63,7 +64,8 @@ def stages_of(path):
 
 def test(stage, limit_s):
     pytest = "tests/harness/run", "-q", "-x", "-n", str(min(16, 4 * os.cpu_count()))
-    return run("timeout", "-k", "30", str(limit_s), *pytest, *stage)
+    status = run("timeout", "-k", "30", str(limit_s), *pytest, *stage)
+    return 0 if status == NO_TESTS else status
 
 
 def measure_limit(stage):
