@@ -6,7 +6,8 @@ Prints each guarantee of docs/guarantees.md for which no test has passed, and "N
 A test names its guarantees in a comment above it. Each PASSED file lists the tests of one run that
 passed; tests/harness/summary.py writes it. A test that runs on several backends counts for the
 guarantee of one backend only if it has passed there. A guarantee all-N or set-N needs a pass on
-every backend, unless the tables below say why it does not.
+every backend that makes it. That is all of them, unless its text starts with a list such as
+"On Redis and etcd," or with "With a server,".
 """
 
 import json
@@ -25,21 +26,7 @@ BACKENDS = {
     "k8s": "kubernetes",
 }
 
-# The backends to which a shared guarantee does not apply.
-EXEMPT = {
-    "all-2": {"file"},  # has no outages
-    "all-4": {"redlock", "mysql", "kubernetes"},  # have no queue
-    "all-7": {"file"},  # has no connection
-    "all-15": {"file", "etcd", "mysql", "kubernetes"},  # have their own guarantees about turns
-    "set-6": {"file", "postgresql", "mysql", "kubernetes"},  # send no retry time
-    "set-9": {"file", "postgresql", "redlock"},  # have no tickets
-    "set-11": {"file", "postgresql", "redlock"},
-}
-
-# One pass is enough for these. The first are rules of the core, which the simulation tests in
-# virtual time. The tests of the others go through several servers, but report no backend.
-SIMULATED = {"all-3", "all-5", "all-8", "set-2"}
-UNATTRIBUTED = {"all-13", "all-14"}
+BACKEND_LIST = re.compile(r"On (.+? and \S+),")
 
 # The comment, and the name of the next function, bats test or row of a table.
 TAG = re.compile(
@@ -61,11 +48,21 @@ def tests_by_guarantee():
     return tests
 
 
-def missing_backends(id, passed_on):
+def backends_that_promise(text):
+    backends = set(BACKENDS.values())
+    if text.startswith("With a server,"):
+        return backends - {"file"}
+    if listed := BACKEND_LIST.match(text):
+        # A word that is not a backend has no passed test, so it cannot shorten the list unnoticed.
+        return set(re.findall(r"\w+", listed[1].lower())) - {"and"}
+    return backends
+
+
+def missing_backends(id, text, passed_on):
     """`passed_on` contains None for a test that names no backend."""
     kind = id.partition("-")[0]
-    if kind in ("all", "set") and id not in SIMULATED | UNATTRIBUTED:
-        return set(BACKENDS.values()) - EXEMPT.get(id, set()) - passed_on
+    if kind in ("all", "set"):
+        return backends_that_promise(text) - passed_on
     if kind in BACKENDS and None not in passed_on:
         return {BACKENDS[kind]} - passed_on
     return set() if passed_on else {"any backend"}
@@ -78,16 +75,16 @@ passed = {
     for test in json.loads(path.read_text())
 }
 tests = tests_by_guarantee()
-ids = re.findall(r"^\| (\w+-\d+) ", (SOURCE / "docs/guarantees.md").read_text(), re.M)
+rows = re.findall(r"^\| (\w+-\d+) +\| (.*)", (SOURCE / "docs/guarantees.md").read_text(), re.M)
 failed = 0
-for id in ids:
+for id, text in rows:
     passed_on = {backend for name, backend in passed if name in tests.get(id, ())}
-    if missing := missing_backends(id, passed_on):
+    if missing := missing_backends(id, text, passed_on):
         print(
             f"no test of guarantee {id} has passed on {', '.join(sorted(missing))}; "
             f"its tests: {', '.join(tests.get(id, ['none']))}",
             file=sys.stderr,
         )
         failed += 1
-print(f"{len(ids) - failed} passed, {failed} failed")
-sys.exit(1 if failed or not ids else 0)
+print(f"{len(rows) - failed} passed, {failed} failed")
+sys.exit(1 if failed or not rows else 0)

@@ -172,22 +172,6 @@ LOOP='exec 8<>never; while :; do read -rt 0.02 <&8; done'
     done
 }
 
-# Guarantees: all-13
-@test "a label is shown in full or refused" {
-    for url in "${urls[@]}"; do
-        length=200
-        [[ $url != postgres* ]] || length=52
-        label=$(printf 'https://%0*d:8080' $((length - 13)) 0)
-        run -0 --separate-stderr pawl run -w 60s -u "$url" --label "$label" labelled \
-            "$PAWL" who --json -u "$url" labelled
-        [ "$(jq -r '.holders[0].label' <<<"$output")" = "$label" ]
-
-        run ! --separate-stderr pawl run -u "$url" --label "${label}0" labelled touch ran
-        assert_stderr_contains label
-        [ ! -e ran ]
-    done
-}
-
 follower_sees() { [ "$(tail -1 addresses)" = "$1" ]; }
 
 # Guarantees: all-13

@@ -101,19 +101,6 @@ succeeds_or_blames_clock() {
     done
 }
 
-# Guarantees: all-14
-@test "a new counter starts at the server's clock, not the client's" {
-    for url in "${URLS[@]:2}"; do
-        for offset in $HOUR -$HOUR; do
-            erase_counter "$url"
-            last=$(now_us)
-            first=$(with_clock_offset "$offset" token "$url")
-            [ "$first" -gt "$last" ]
-            assert_healthy "$url"
-        done
-    done
-}
-
 @test "a fence's writer or doctor with a wrong clock does not block later holders" {
     mkdir data
     token "$PAWL_URL"

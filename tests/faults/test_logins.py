@@ -1,14 +1,16 @@
 """Passwords, on every backend."""
 
 import os
+import re
+import shutil
 from pathlib import Path
 
 import pytest
 from faults.test_waiters import start_waiter
 from harness.command import pawl
-from harness.libpawl import Client, Denied
+from harness.libpawl import DEGRADED, WAITING, Client, Denied
 from harness.proxy import Proxy
-from harness.timing import PATIENCE
+from harness.timing import PATIENCE, wait_until
 
 
 def test_only_the_right_password_is_accepted(service):
@@ -61,4 +63,28 @@ def test_clients_follow_a_rotated_password_file(service, directory):
         lock.release()
     assert client.cycle() > lock.token
     blocker.release()
+    waiter.await_grant(PATIENCE)
+
+
+# Guarantees: all-3
+@pytest.mark.slow
+def test_wait_outlasts_denied_access(service, directory):
+    file = directory / "password"
+    file.touch(0o600)
+    file.write_text(service.password)
+    service.set_password(service.password)
+    holders_file = Path(shutil.copy(file, directory / "holder"))
+    holder = Client(service.login_url(holders_file)).acquire()
+    proxy, events = Proxy(service), []
+    waiter = Client(service.login_url(file, proxy.url), observe=events.append).start()
+    wait_until(lambda: any(event.type == WAITING for event in events))
+
+    holders_file.write_text("changed")
+    service.set_password("changed")
+    proxy.cut()
+    denial = re.compile("password|denied|unauthorized", re.I)
+    wait_until(lambda: any(e.type == DEGRADED and denial.search(e.message) for e in events))
+
+    file.write_text("changed")
+    holder.release()
     waiter.await_grant(PATIENCE)

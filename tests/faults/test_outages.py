@@ -123,6 +123,19 @@ def test_lock_survives_short_outages(service):
         lock.release()
 
 
+# Guarantees: all-8
+@pytest.mark.slow
+def test_slow_reply_is_awaited(service):
+    proxy = Proxy(service)
+    client = Client(proxy.url)
+    client.cycle()
+
+    proxy.replies.delay = 3.5  # longer than the silence that makes a connection suspect
+    lock = client.acquire()
+    proxy.heal()
+    lock.verify()
+
+
 @with_leases
 def test_reconnect_respects_the_timeout(service):
     proxy = Proxy(service)

@@ -1,6 +1,9 @@
 """On every backend, tokens increase whatever happens to the service's data."""
 
+import time
+
 import pytest
+from harness.command import pawl, skewed_environment
 from harness.libpawl import Client
 
 
@@ -36,3 +39,17 @@ def test_tokens_increase_after_a_restore(service, backend):
     if backend == "postgresql":
         assert service("SELECT last_value FROM pawl.token") < last
     assert last < Client(service.url).cycle() < client.cycle()
+
+
+# Guarantees: all-14
+@pytest.mark.slow
+@pytest.mark.backends("redis", "redlock", "postgresql")
+@pytest.mark.parametrize("offset", [3600, -3600])
+def test_tokens_follow_the_clock_of_the_server_and_not_of_a_client(request, backend, offset):
+    start_us = time.time_ns() // 1000
+    url = request.getfixturevalue("service").url
+    command = "run", "-q", "-w", "60s", "-u", url, "n", "printenv", "PAWL_TOKEN"
+
+    first = int(pawl(*command, env=skewed_environment(offset), stderr=None))
+    second = Client(url).cycle()
+    assert start_us < first < second <= time.time_ns() // 1000

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from harness.libpawl import HANDOVER, WAITING, Cancelled, Client
-from harness.servers import PgBouncer
+from harness.servers import BACKENDS, PgBouncer
 from harness.timing import FULL, PATIENCE, let_pass, readable, wait_until
 
 
@@ -91,25 +91,28 @@ def test_later_readers_do_not_overtake_a_waiting_writer(service, backend):
 
 
 def url_for_polling(service, backend):
-    """Return a URL whose waiters can get no notification, and have no queue."""
+    """Return a URL whose waiters can get no notification, if the backend has such a mode."""
     if backend == "postgresql":
         return f"{PgBouncer(service).url}?pooler=transaction"
-    for node in getattr(service, "nodes", [service]):
-        node("ACL", "SETUSER", "default", "-subscribe", "-publish")
+    if backend in ("redis", "redlock"):
+        for node in getattr(service, "nodes", [service]):
+            node("ACL", "SETUSER", "default", "-subscribe", "-publish")
     return service.url
 
 
-# Guarantees: all-15
-@pytest.mark.backends("redis", "redlock", "postgresql")
-def test_busy_client_does_not_starve_a_waiter_that_polls(service, backend):
+# Guarantees: all-15 set-2
+@pytest.mark.slow
+@pytest.mark.backends("file", *BACKENDS)
+def test_busy_client_does_not_starve_a_waiter(service, backend):
     url = url_for_polling(service, backend)
     busy, other = Client(url), Client(url)
     lock = busy.acquire()
-    for _ in range(3):
-        waiter = other.start()
+    busy.acquire("n#2")  # Only the first slot of the semaphore changes hands.
+    for slots in 1, 1, 1, 2, 2:
+        waiter = other.start(slots=slots)
         for _ in range(12):
             # The successor is already waiting, so the lock is free for only one round trip.
-            successor = busy.start()
+            successor = busy.start(slots=slots)
             let_pass(0.6)
             lock.release()
             if other.fileno() in readable([busy, other], HANDOVER):

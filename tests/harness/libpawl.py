@@ -156,6 +156,9 @@ _Entry = _struct(
     position=c_int,
 )
 _Broken = _struct(was_held=c_int, holder=c_char * 256, token=c_int64, free_in_ms=c_int64)
+_Period = _struct(
+    now_ms=c_int64, start_ms=c_int64, end_ms=c_int64, length_ms=c_int64, id=c_char * 40
+)
 _Tokens = _struct(
     last=c_int64, since=c_int64, clock_us=c_int64, stored_id=c_char * 96, server_id=c_char * 96
 )
@@ -305,6 +308,10 @@ class Client:
         call("break", self.handle, name.encode(), immediate, _ms(wait), byref(result := _Broken()))
         return result.copy()
 
+    def period(self, length):
+        call("once_period", self.handle, _ms(length), _ms(0), byref(period := _Period()))
+        return period
+
     def tokens(self, wait=PATIENCE):
         call("tokens_get", self.handle, _ms(wait), byref(result := _Tokens()))
         return result.copy()
@@ -375,6 +382,13 @@ class Lock:
 
     def release_after(self, delay):
         call("release_after", self.handle, _ms(delay), _ms(PATIENCE))
+
+    def is_done(self, period):
+        call("once_check", self.handle, byref(period), _ms(PATIENCE), byref(done := c_int()))
+        return bool(done)
+
+    def commit(self, period):
+        call("once_commit", self.handle, byref(period), _ms(PATIENCE))
 
     def detach(self, ttl=LONG_TTL, wait=PATIENCE):
         ticket = ctypes.create_string_buffer(64)

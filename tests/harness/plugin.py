@@ -3,6 +3,7 @@
 import os
 import resource
 import signal
+from types import SimpleNamespace
 
 import pytest
 
@@ -90,6 +91,8 @@ def _api_server():
 @pytest.fixture
 def service(request, backend):
     """An empty service of each backend in turn, which is ready for locks."""
+    if backend == "file":  # only for the tests that name it
+        return SimpleNamespace(url=f"file:{process.temporary_directory()}")
     if backend == "kubernetes":
         return request.getfixturevalue("_api_server").use_new_namespace()
     return BACKENDS[backend]().init()

@@ -1,6 +1,7 @@
 /* Tests the validation of lock names and option structs. */
 #include "pawl_private.h"
 #include "tests/c/contract/calls.h"
+#include <stdio.h>
 #include <string.h>
 
 static void test_invalid_names_and_ranges_are_refused(void **state) {
@@ -110,10 +111,46 @@ static void test_ttl_of_a_lock_is_applied_or_refused(void **state) {
     pawl_close(client);
 }
 
+enum { LABEL_SIZE = 256 };
+
+static int copy_label(const pawl_entry *entry, void *ret) {
+    snprintf(ret, LABEL_SIZE, "%s", entry->label);
+    return 0;
+}
+
+/* Guarantees: all-13 */
+static void test_label_is_shown_in_full_or_refused(void **state) {
+    static const int lengths[] = {52, 53, 200, 201}; /* around the limits in pawl.h */
+    const struct suite *suite = *state;
+    pawl_client *client = call_open(*state);
+    int lowest_limit = strcmp(suite->fixture->scheme, "postgresql") == 0 ? 52 : 200;
+
+    for (size_t i = 0; i < sizeof lengths / sizeof *lengths; i++) {
+        char label[LABEL_SIZE] = "";
+        char shown[LABEL_SIZE] = "";
+        pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+        pawl_error error = PAWL_ERROR_INIT;
+        pawl_lock *lock;
+        options.label = memset(label, 'x', (size_t)lengths[i]);
+
+        if (pawl_acquire(client, "labelled", &options, &lock, &error) != PAWL_OK) {
+            assert_true(lengths[i] > lowest_limit);
+            assert_non_null(strstr(error.message, "label"));
+            continue;
+        }
+        int code = pawl_inspect(client, "labelled", AWAIT_MS, copy_label, shown, NULL);
+        assert_int_equal(code, PAWL_OK);
+        assert_string_equal(shown, label);
+        call_release(lock);
+    }
+    pawl_close(client);
+}
+
 const struct contract_case argument_cases[] = {
     CASE(test_invalid_names_and_ranges_are_refused, ALWAYS),
     CASE(test_invalid_option_structs_are_refused, ALWAYS),
     CASE(test_options_of_an_older_header_get_defaults, ALWAYS),
     CASE(test_ttl_of_a_lock_is_applied_or_refused, SERVERS),
+    CASE(test_label_is_shown_in_full_or_refused, ADMIN),
     {0},
 };

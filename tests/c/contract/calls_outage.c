@@ -72,6 +72,7 @@ static void test_acquire_waits_for_service_to_come_up(void **state) {
 }
 
 /* With a timeout, the call fails when it expires. Otherwise it fails immediately. */
+/* Guarantees: all-5 */
 static void test_unreachable_error_names_every_server(void **state) {
     struct suite *suite = *state;
     static const int64_t waits_ms[] = {0, PAWL_FOREVER, 700, 700};
@@ -186,6 +187,18 @@ static void test_problem_events_are_limited(void **state) {
     network_close(client);
 }
 
+/* Guarantees: all-5 */
+static void test_short_wait_suffices_for_the_first_use(void **state) {
+    pawl_client *client = call_open(*state);
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    options.wait_ms = 1;
+    options.also = (const char *[]){"other"};
+    options.n_also = 1;
+    call_expect_acquire(client, "first", options, PAWL_OK);
+    pawl_close(client);
+}
+
+/* Guarantees: all-5 */
 static void test_short_wait_acquires_a_free_lock(void **state) {
     initialize_service(*state);
     pawl_client *proxied = open_proxied(*state);
@@ -319,6 +332,7 @@ const struct contract_case outage_cases[] = {
     CASE(test_problem_events_of_a_waiter_outlive_the_lock, SERVERS),
     CASE(test_problem_events_of_a_holder, SERVERS),
     CASE(test_problem_events_are_limited, SERVERS),
+    CASE(test_short_wait_suffices_for_the_first_use, ALWAYS),
     CASE(test_short_wait_acquires_a_free_lock, SERVERS),
     CASE(test_timeout_with_request_in_flight_reports_busy, SERVERS),
     CASE(test_waiter_reports_a_service_that_freezes, SERVERS),

@@ -60,6 +60,7 @@ static void test_slots_admit_exactly_their_number_of_holders(void **state) {
     pawl_close(other);
 }
 
+/* Guarantees: set-2 */
 static void test_slots_go_to_waiters_in_order(void **state) {
     pawl_client *holder = call_open(*state);
     pawl_client *client = call_open(*state);
