@@ -55,7 +55,7 @@ struct attempt {
     bool must_poll : 1;     /* no connection is available for waiting */
     bool needs_cleanup : 1; /* the service may have a grant or queue entry for this attempt */
     bool indeterminate : 1; /* the outcome of some request is unknown */
-    bool was_sent : 1;      /* a request to acquire, or later to release, has been sent */
+    bool was_sent : 1;      /* the current acquire, poll or release has been sent before */
     /* The caller does not need to know who holds a busy lock. */
     bool ignores_holder : 1;
 };

@@ -178,6 +178,8 @@ static void apply_result(struct batch *batch, struct lease_renewal *entry,
 
     if (result == OP_REJECTED)
         renew_end_lease(client, lease, PAWL_LOST_REVOKED, LOST_REVOKED_MESSAGE);
+    else if (entry->skipped && is_responsible(batch, lease))
+        lease_schedule(&client->leases, lease, clock_now_ns());
     else if (result != OP_OK)
         handle_failure(batch, lease, call);
     else if (lease_is_expired(lease, clock_now_ns()))

@@ -31,12 +31,15 @@ static int change(struct fence_store *store, const char *text, const struct fenc
     char *sql = sql_fence_expand(text, claim);
     if (!sql) return error_set(&store->error, PAWL_EINTERNAL, NULL, "out of memory");
 
-    const struct blocking_session *session = blocking_session_of(store->conn);
+    /* Each timeout lets further transactions pass the fence. */
+    struct blocking_session *session = blocking_session_of(store->conn);
+    session->row_wait = ROW_WAIT_DEFAULT;
     int code;
     do
         code = RUN(store, "%s", sql);
     while (code && mariadb.mysql_errno(session->mysql) == ER_LOCK_WAIT_TIMEOUT &&
            !sql_is_closed(session));
+    session->row_wait = ROW_WAIT_SHORT;
     free(sql);
 
     if (code == PAWL_OK) return code;

@@ -1,0 +1,203 @@
+"""The rules of src/blocking/blocking.h, on the databases that keep leases as rows."""
+
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pymysql
+import pytest
+from faults.test_batches import NAMES, await_grants
+from harness.libpawl import WAITING, Client
+from harness.process import defer
+from harness.proxy import Proxy
+from harness.servers import MySQL
+from harness.timing import PATIENCE, let_pass, wait_until
+
+
+class MySQLRows:
+    def __init__(self, binlog_format="MIXED"):
+        options = "--log-bin=log", "--server-id=1", "--sync-binlog=0"
+        self.service = MySQL(*options, f"--binlog-format={binlog_format}").init()
+        self.url = self.service.url
+
+    def lock_rows(self, names):
+        """Lock rows in a transaction, and return a function that ends it."""
+        connection = pymysql.connect(
+            host="127.0.0.1",
+            port=self.service.port,
+            user="pawl",
+            password="secret",
+            database="test",
+        )
+        defer(connection.close)
+        for name in names:
+            connection.cursor().execute("SELECT 1 FROM pawl_lease WHERE name = %s FOR UPDATE", name)
+        return connection.commit
+
+    def log_position(self):
+        return self.service("SHOW BINARY LOGS")
+
+    def count_claims(self):
+        return int(self.service("SELECT COUNT(waiter) FROM pawl_lease"))
+
+
+DATABASES = {"mysql": MySQLRows}
+LOG_FORMATS = {
+    "mysql statement": lambda: MySQLRows("STATEMENT"),
+    "mysql row": lambda: MySQLRows("ROW"),
+}
+
+
+@pytest.fixture(params=DATABASES)
+def database(request):
+    return (DATABASES | LOG_FORMATS)[request.param]()
+
+
+def record_requests(proxy):
+    requests = []
+    proxy.requests.rewrite = lambda data: requests.append(data) or data
+    return requests
+
+
+def start_waiters(url, names, **options):
+    """Return the pending locks of a new client, once it has found them all busy."""
+    events = []
+    client = Client(url, observe=lambda event: events.append(event.type))
+    locks = [client.start(name, **options) for name in names]
+    wait_until(lambda: events.count(WAITING) >= len(names))
+    return locks
+
+
+def overtake(lock):
+    """Give the lock a new grant, without a moment in which a waiter could take it."""
+    return lock.client.acquire(ticket=lock.detach())
+
+
+# Guarantees: mysql-4 mysql-7
+@pytest.mark.slow
+def test_standby_polls_rarely_and_keeps_its_turn(database):
+    proxy, client = Proxy(database.service), Client(database.url)
+    holder = client.acquire()
+    [standby] = start_waiters(proxy.url, ["n"])
+    holder = overtake(holder)
+    wait_until(database.count_claims)
+    let_pass(8)
+
+    requests = record_requests(proxy)
+    started = time.monotonic()
+    wait_until(lambda: len(requests) >= 3)
+    assert time.monotonic() - started >= 4
+
+    # The next poll is 2 s away. The rival may win only if the machine stalls for the whole turn.
+    released = time.monotonic()
+    holder.release()
+    let_pass(1)
+    assert client.is_busy() or time.monotonic() - released >= 3
+    standby.await_grant()
+
+
+@pytest.mark.slow
+def test_short_wait_behind_a_long_hold_sees_the_release(database):
+    holder = Client(database.url).acquire()
+    let_pass(8)
+    [waiter] = start_waiters(database.url, ["n"], wait=1.9)
+    let_pass(0.9)
+    holder.release()
+    waiter.await_grant()
+
+
+# Guarantees: mysql-7
+@pytest.mark.slow
+@pytest.mark.parametrize("database", DATABASES | LOG_FORMATS, indirect=True)
+def test_polls_write_no_log(database):
+    proxy, client = Proxy(database.service), Client(database.url, ttl=3600)
+    names = ["n", *NAMES[:30]]
+    holders = [client.acquire(name) for name in names]
+    start_waiters(proxy.url, names)
+    overtake(holders[0])
+    wait_until(database.count_claims)
+
+    before = database.log_position()
+    requests = record_requests(proxy)
+    let_pass(1.5)
+    wait_until(lambda: len(requests) > 60)
+    assert database.log_position() == before
+
+
+# Guarantees: mysql-7
+@pytest.mark.slow
+def test_waiters_form_no_backlog_in_front_of_a_free_name(database):
+    proxy, active = Proxy(database.service), Client(database.url)
+    for name in NAMES:
+        active.start(name)
+    await_grants(active, len(NAMES))
+    standby = start_waiters(proxy.url, NAMES)[0].client
+    held = standby.acquire("held", ttl=12)
+
+    # One at a time, the polls would need 15 s for each round.
+    proxy.replies.delay = 0.5
+    let_pass(3)
+    requests = record_requests(proxy)
+    standby.acquire("free")
+    assert len(requests) < len(NAMES) / 2
+    wait_until(lambda: held.remaining < 9)
+    wait_until(lambda: held.remaining > 9)
+
+
+# A client has fewer than 12 connections for acquires and releases.
+# Guarantees: mysql-8
+@pytest.mark.parametrize("count", [1, pytest.param(12, marks=pytest.mark.slow)])
+def test_locked_rows_stop_only_their_own_calls(database, count):
+    client, direct = Client(database.url), Client(database.url)
+    stuck = NAMES[150 : 150 + count]
+    for name in stuck:
+        client.cycle(name)
+    unlock = database.lock_rows(stuck)
+    locks = [client.start(name) for name in NAMES]
+    await_grants(client, len(locks) - count)
+    assert [name for name, lock in zip(NAMES, locks) if not lock.token] == stuck
+    client.cycle("free", wait=12)
+    unlock()
+    await_grants(client, count)
+
+    unlock = database.lock_rows(stuck)
+    for lock in locks:
+        lock.abandon()
+    wait_until(lambda: [entry.name for entry in direct.inspect(None)] == stuck)
+    unlock()
+    wait_until(lambda: not direct.inspect(None))
+
+
+# Guarantees: mysql-8
+@pytest.mark.slow
+@pytest.mark.parametrize("count", [1, 12])
+def test_locked_rows_end_only_their_own_locks(database, count):
+    client = Client(database.url, ttl=6)
+    locks = []
+    for name in NAMES[:24]:
+        locks.append(client.acquire(name))
+        let_pass(0.1)  # The renewals fall into several batches.
+
+    stuck = NAMES[: 2 * count : 2]
+    database.lock_rows(stuck)
+    assert locks[0].lost_within(PATIENCE)
+    let_pass(3)
+    assert [name for name, lock in zip(NAMES, locks) if not lock.held] == stuck
+
+
+@pytest.mark.slow
+def test_renewal_queues_for_a_row_that_is_always_locked(database):
+    def keep_locking():
+        while not done.is_set():
+            unlock = database.lock_rows(["n"])
+            let_pass(0.2)
+            unlock()
+
+    client, done = Client(database.url, ttl=6), threading.Event()
+    lock, neighbour = client.acquire(), client.acquire("neighbour")
+    with ThreadPoolExecutor() as pool:
+        rivals = [pool.submit(keep_locking) for _ in range(2)]
+        is_lost = lock.lost_within(7)
+        done.set()
+    assert not any(rival.exception() for rival in rivals)
+    assert not is_lost and neighbour.held
