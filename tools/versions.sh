@@ -147,7 +147,7 @@ latest_postgresql() {
 
 latest_mysql() {
     use_mysql 9
-    test_contract faults/mysql faults/test_batches.py command/mysql.bats
+    test_contract faults/mysql faults/test_{batches,lease_rows}.py command/mysql.bats
 }
 
 latest_etcd() {

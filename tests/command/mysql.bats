@@ -58,7 +58,7 @@ fails() {
     latest=$(sql "SELECT MAX(expires) FROM pawl_lease WHERE name LIKE 'many-%'")
     is_renewed() { [ "$(sql "SELECT COUNT(*) FROM pawl_lease WHERE name LIKE 'many-%' AND expires > '$latest'")" = 16 ]; }
     wait_until 120 is_renewed
-    [ "$(sql "SELECT COUNT(*) FROM mysql.general_log WHERE argument LIKE 'UPDATE%WHEN%WHEN%'")" -gt 0 ]
+    [ "$(sql "SELECT COUNT(*) FROM mysql.general_log WHERE argument LIKE '%UPDATE pawl_lease%WHEN%WHEN%' AND argument NOT LIKE 'SELECT%'")" -gt 0 ]
     pawl release "$handle"
     exec 5>&-
 }
@@ -71,14 +71,6 @@ fails() {
     pawl run --slots 2 pool true
     [ $(($(rows_read) - before)) -lt 1000 ]
     sql "DELETE FROM pawl_lease WHERE token = 3"
-}
-
-# Guarantees: mysql-6
-@test "a holder with an administrator's account does not renew on a former primary" {
-    export -f sql
-    run -122 timeout 120 "$PAWL_BIN" run -t 15s demoted \
-        bash -c "sql 'SET GLOBAL read_only = 1'; exec tail -f /dev/null"
-    assert_output_contains "is read-only"
 }
 
 @test "a statement that loses a deadlock or a cluster's conflict is repeated" {

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pymysql
 import pytest
 from faults.test_batches import NAMES, await_grants
-from harness.libpawl import WAITING, Client
+from harness.libpawl import DEGRADED, WAITING, Client
 from harness.process import defer
 from harness.proxy import Proxy
 from harness.servers import MySQL
@@ -142,6 +142,17 @@ def test_waiters_form_no_backlog_in_front_of_a_free_name(database):
     assert len(requests) < len(NAMES) / 2
     wait_until(lambda: held.remaining < 9)
     wait_until(lambda: held.remaining > 9)
+
+
+@pytest.mark.slow
+def test_poll_does_not_wait_for_a_locked_row(database):
+    events = []
+    Client(database.url).acquire()
+    Client(database.url, observe=lambda event: events.append(event.type)).start()
+    wait_until(lambda: WAITING in events)
+    database.lock_rows(["n"])
+    let_pass(6)
+    assert DEGRADED not in events
 
 
 # A client has fewer than 12 connections for acquires and releases.

@@ -119,9 +119,9 @@ enum op_result sql_update_period(struct backend_conn *conn, struct period_update
     const char *text = SQL_HEX(update->text ? update->text : "");
     int64_t highest = update->force ? INT64_MAX : update->token;
 
-    enum op_result result =
-        sql_run(session, deadline, error,
-                "DELETE FROM pawl_period WHERE expires < " SQL_NOW " ORDER BY expires LIMIT 100");
+    enum op_result result = sql_run(session, deadline, error,
+                                    "DELETE FROM pawl_period WHERE " SQL_ON_PRIMARY
+                                    " AND expires < " SQL_NOW " ORDER BY expires LIMIT 100");
     if (result == OP_OK)
         result = sql_run(
             session, deadline, error,
