@@ -250,6 +250,7 @@ def assert_server_agrees(observer, lock, label):
     before = lock.remaining
     [entry] = [entry for entry in observer.inspect() if entry.held]
     assert entry.label == label
+    assert entry.token in (lock.token, 0)  # 0 means unknown
     if entry.remaining_ms > 0:
         assert min(before, lock.remaining) <= entry.remaining_ms / 1000 + 1  # etcd rounds down
 

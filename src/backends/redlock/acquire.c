@@ -255,6 +255,7 @@ static void commit(struct acquisition *acquisition) {
     resp_arg(&request.args, owner, RESP_OWNER_LEN);
     fanout_add_number(&request, (uint64_t)acquisition->fanout.ttl_ms, ttl);
     fanout_add_number(&request, grant->token, token);
+    resp_arg_string(&request.args, "acquire");
 
     node_set supporters = votes_supporters(&acquisition->votes, grant->token);
     assert(node_set_count(acquisition->votes.granted) >= backend->quorum);

@@ -30,7 +30,7 @@ struct listing {
 struct candidate {
     int votes;
     int node_index; /* one of the instances that store this owner */
-    uint64_t token; /* the highest token that is stored with this owner */
+    uint64_t token; /* the token that a quorum stores with this owner, or 0 */
 };
 
 /* The state of one lock on all instances. */
@@ -67,27 +67,29 @@ static bool is_same_owner(const redisReply *left, const redisReply *right) {
                   RESP_OWNER_LEN) == 0;
 }
 
-/* A repaired lock starts with a higher proposal, and ends with a NUL byte and the token. */
+/* A lock that starts with another proposal ends with a NUL byte and the token. */
 static uint64_t stored_token(const redisReply *value) {
     size_t suffix_offset = strlen(value->str) + 1;
-    bool repaired = value->len == suffix_offset + RESP_TOKEN_LEN;
-    return resp_parse_digits(value->str + (repaired ? suffix_offset : 0), RESP_TOKEN_LEN);
+    bool has_suffix = value->len == suffix_offset + RESP_TOKEN_LEN;
+    return resp_parse_digits(value->str + (has_suffix ? suffix_offset : 0), RESP_TOKEN_LEN);
 }
 
+/* A holder's token is one that a quorum has proposed or committed. An instance that replied late
+ * can store any other number. */
 static struct candidate find_leader(const struct backend *backend, redisReply *values[]) {
     struct candidate leader = {0};
 
-    for (int i = 0; i < backend->node_count; i++) {
+    for (int i = 0; i < backend->node_count && !leader.token; i++) {
         struct candidate candidate = {.node_index = i};
+        int token_votes = 0;
         for (int j = 0; j < backend->node_count; j++) {
             if (!is_same_owner(values[i], values[j])) continue;
             candidate.votes++;
-            if (!is_pawl_lock(values[j])) continue;
-
-            uint64_t token = stored_token(values[j]);
-            if (token > candidate.token) candidate.token = token;
+            if (is_pawl_lock(values[i]) && is_pawl_lock(values[j]))
+                token_votes += stored_token(values[i]) == stored_token(values[j]);
         }
-        if (candidate.votes > leader.votes) leader = candidate;
+        if (token_votes >= backend->quorum) candidate.token = stored_token(values[i]);
+        if (candidate.token || candidate.votes > leader.votes) leader = candidate;
     }
     return leader;
 }
@@ -173,6 +175,11 @@ static bool is_conclusive(const struct backend *backend, const struct lock_view 
            redlock_blocks_quorum(backend, view->voters - view->leader.votes);
 }
 
+static bool lacks_token(const struct backend *backend, const struct lock_view *view) {
+    return view->leader.votes >= backend->quorum && !view->leader.token &&
+           is_pawl_lock(view->values[view->leader.node_index]);
+}
+
 static void emit_holder(struct listing *listing, const char *name, const struct lock_view *view) {
     const redisReply *value = view->values[view->leader.node_index];
     const redisReply *remaining = view->remaining_ms[view->leader.node_index];
@@ -226,7 +233,7 @@ static enum op_result emit_lock(struct listing *listing, const char *name, struc
     const struct backend *backend = conn->backend;
 
     /* An acquisition may be in progress, or an instance may be slow. Read the lock once more. */
-    if (!is_conclusive(backend, view)) {
+    if (!is_conclusive(backend, view) || lacks_token(backend, view)) {
         free_view(view);
         read_locks(conn, &name, 1, true, view,
                    redlock_limit_deadline(conn, listing->deadline, REREAD_TIMEOUT_MS));

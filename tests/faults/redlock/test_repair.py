@@ -7,6 +7,7 @@ import pytest
 from faults.redis.common import now_us
 from faults.redlock.common import PATIENT, Client
 from harness.libpawl import Unreachable
+from harness.proxy import Proxy
 from harness.timing import FULL, TTL, wait_until
 
 
@@ -113,6 +114,25 @@ def test_close_delivers_releases_to_a_lagging_instance(redlock):
     client.close()
     gave_up = time.monotonic() - start >= 1  # It may on a busy machine, but not within a second.
     assert gave_up or not redlock.nodes[2]("KEYS", "pawl:0*")
+
+
+# Guarantees: redlock-14
+@pytest.mark.parametrize("lead", [0, 10**8], ids=["proposed", "committed"])
+def test_listing_ignores_the_proposal_of_a_late_instance(redlock, lead):
+    """The holder never gets the third reply, so it cannot repair that instance."""
+    client = redlock.warm_up(redlock.client(PATIENT))
+    counter = now_us() + 10**8
+    for node, value in zip(redlock.nodes, [counter, counter + lead, counter + 10**9]):
+        node("SET", "pawl:%c:n", value)
+    redlock.proxies[2].replies.drop = True
+    lock = redlock.hold(client)
+
+    proxies = [Proxy(node.port) for node in redlock.nodes]
+    proxies[1].replies.delay = 0.02  # The first quorum of replies includes the late instance.
+    url = redlock.url_at([proxy.ports[0] for proxy in proxies])
+    observer = Client(f"{url}?{PATIENT}")
+    [entry] = wait_until(lambda: [entry for entry in observer.inspect() if entry.token])
+    assert entry.token == lock.token
 
 
 def test_holder_is_not_listed_as_a_waiter(redlock):

@@ -30,24 +30,21 @@ local holder, holder_key = redis.call('GET', lock_key), lock_key
 local stored = redis.call('MGET', counter_key, turn_key)
 local counter, turn = stored[1], stored[2]
 
--- As in commit.lua, a proposal up to the cutoff comes from an old snapshot. Replace it.
-local owned = holder and holder:sub(OWNER_START, RESP_GRANT_LEN) == value:sub(1, RESP_OWNER_LEN)
-if owned and tonumber(holder:sub(1, RESP_TOKEN_LEN))
-    <= tonumber(meta:sub(META_CUTOFF_OFFSET + 1, META_CUTOFF_END)) then
-  holder, owned = nil, false
-end
+local grant = holder
+local owned = grant and grant:sub(OWNER_START, RESP_GRANT_LEN) == value:sub(1, RESP_OWNER_LEN)
+--@include parse_proposal.lua
+if owned and not proposal then holder = nil end -- An invalid proposal is replaced.
 
 -- A lock that is reserved for another waiter counts as held.
 local must_yield = turn
   and turn:sub(OWNER_START, OWNER_PREFIX_END) ~= value:sub(1, OWNER_PREFIX_LEN)
 if must_yield and not holder then holder, holder_key = turn, turn_key end
 
--- If the counter has expired, the floor is a safe replacement.
-counter = counter and math.max(tonumber(counter), base) or floor
+--@include parse_counter.lua
 
 if holder then
   local remaining_ms = redis.call('PTTL', holder_key)
-  if owned then
+  if proposal then
     return REPLY_GRANTED .. string.sub(holder, 1, RESP_TOKEN_LEN) .. ' ' .. remaining_ms
   end
 
@@ -68,18 +65,10 @@ end
 local hint = tonumber(ARGV[3])
 if hint > floor + HINT_TOLERANCE and hint > (now_ms + DAY_MS) * 1000 then hint = 0 end
 
--- The token must exceed the counter even if the hint equals it (model b5-badhint).
-local token = math.max(counter + 1, hint)
-if token >= TOKEN_LIMIT then error('PAWLEXHAUSTED') end
-
-local token_text = string.format(TOKEN_FORMAT, token)
-if token > floor then redis.call('SETRANGE', meta_key, tostring(META_FLOOR_OFFSET), token_text) end
-
-redis.call('SET', counter_key, token_text, 'PX', tostring(COUNTER_TTL_MS))
-redis.call('SET', lock_key, token_text .. ':' .. value, 'PX', ttl)
+--@include propose.lua
 if turn then redis.call('DEL', turn_key) end
 if member then redis.call('ZREM', queue_key, member) end
 
 local longest_ttl = tonumber(string.sub(meta, META_TTL_OFFSET + 1, META_TTL_END))
 --@include record_lease.lua
-return REPLY_GRANTED .. token_text
+return REPLY_GRANTED .. proposed_text

@@ -11,6 +11,7 @@
 -- ARGV[3i+1]  its token, or its ceiling after a repair
 -- ARGV[3n+2]  for a repair, the new ceiling to raise all counters to; no lease is then restarted.
 --             For a delayed release, 'shorten'. Nothing else shortens a lease.
+--             For an acquisition, 'acquire'. The lock value then records the token.
 --
 -- Returns one of:
 --   REPLY_STATUS followed by STATUS_HELD or STATUS_NOT_HELD for each lock
@@ -20,27 +21,29 @@
 local meta_key, leases_key, epoch = KEYS[1], KEYS[#KEYS], ARGV[1]
 --@include check_voter.lua
 
-local cutoff = tonumber(string.sub(meta, META_CUTOFF_OFFSET + 1, META_CUTOFF_END))
 local longest_ttl = tonumber(string.sub(meta, META_TTL_OFFSET + 1, META_TTL_END))
 local lock_count = (#KEYS - 2) / 2
 local new_ceiling = tonumber(ARGV[3 * lock_count + 2])
 local may_shorten = ARGV[3 * lock_count + 2] == 'shorten'
+local is_acquisition = ARGV[3 * lock_count + 2] == 'acquire'
 local statuses = {}
 
 for i = 1, lock_count do
   local lock_key, counter_key = KEYS[2 * i], KEYS[2 * i + 1]
   local owner, ttl, token = ARGV[3 * i - 1], ARGV[3 * i], tonumber(ARGV[3 * i + 1])
   --@include read_grant.lua
-  local proposal = string.sub(grant, OWNER_START) == owner
-    and tonumber(string.sub(grant, 1, RESP_TOKEN_LEN))
+  --@include parse_proposal.lua
 
   -- Checking the owner is not enough. A proposal above the token can come from a delayed request
-  -- that ran after another client's grant (models b3 and b4). A proposal up to the cutoff comes
-  -- from an old snapshot (model h4).
-  if proposal and proposal > cutoff and proposal <= token then
+  -- that ran after another client's grant (models b3 and b4).
+  if proposal and proposal <= token then
+    if is_acquisition then
+      --@include record_token.lua
+    end
+
     token = math.max(token, new_ceiling or 0)
     local counter = redis.call('GET', counter_key)
-    counter = counter and math.max(tonumber(counter), base) or floor
+    --@include parse_counter.lua
     if counter < token then
       redis.call('SET', counter_key, string.format(TOKEN_FORMAT, token), 'PX', COUNTER_TTL_MS)
     end

@@ -85,6 +85,5 @@ if not replication:find('master_replid:' .. repl_id, 1, true) then
 end
 if not owned then return 0 end
 
-local proposal = tonumber(grant:sub(1, RESP_TOKEN_LEN))
-local cutoff = tonumber(meta:sub(META_CUTOFF_OFFSET + 1, META_CUTOFF_END))
-return proposal > cutoff and proposal or -1
+--@include parse_proposal.lua
+return proposal or -1

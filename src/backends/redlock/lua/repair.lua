@@ -19,38 +19,26 @@
 local meta_key, epoch = KEYS[1], ''
 --@include check_voter.lua
 
-local cutoff = tonumber(string.sub(meta, META_CUTOFF_OFFSET + 1, META_CUTOFF_END))
 local proposals = {}
 
 for i = 1, (#KEYS - 1) / 2 do
   local lock_key, counter_key = KEYS[2 * i], KEYS[2 * i + 1]
   local value, ttl, token = ARGV[3 * i - 2], tonumber(ARGV[3 * i - 1]), tonumber(ARGV[3 * i])
+  local owner = string.sub(value, 1, RESP_OWNER_LEN)
   --@include read_grant.lua
-  local owned = string.sub(grant, OWNER_START) == string.sub(value, 1, RESP_OWNER_LEN)
-  local proposal = owned and tonumber(string.sub(grant, 1, RESP_TOKEN_LEN)) or 0
+  --@include parse_proposal.lua
   local free = redis.call('PTTL', lock_key) == KEY_MISSING
 
-  -- A proposal up to the cutoff comes from an old snapshot, and can never be confirmed.
-  if free or (owned and proposal <= cutoff) then
-    local counter = redis.call('GET', counter_key)
-    counter = counter and math.max(tonumber(counter), base) or floor
-    proposal = math.max(counter + 1, token)
-    if proposal >= TOKEN_LIMIT then error('PAWLEXHAUSTED') end
-
-    local proposal_text = string.format(TOKEN_FORMAT, proposal)
-    if proposal > floor then
-      floor = proposal
-      redis.call('SETRANGE', meta_key, META_FLOOR_OFFSET, proposal_text)
-    end
-    redis.call('SET', counter_key, proposal_text, 'PX', COUNTER_TTL_MS)
-    redis.call('SET', lock_key, proposal_text .. ':' .. value, 'PX', ttl)
+  if free or (owned and not proposal) then
+    local counter, hint = redis.call('GET', counter_key), token
+    --@include parse_counter.lua
+    --@include propose.lua
+    proposal = proposed
   end
 
-  -- pawl who must report the token, and not this higher proposal.
-  if proposal > token then
-    redis.call('SETRANGE', lock_key, RESP_VALUE_OWNER_OFFSET + #value,
-      string.char(0) .. string.format(TOKEN_FORMAT, token))
+  if proposal then
+    --@include record_token.lua
   end
-  proposals[i] = proposal
+  proposals[i] = proposal or 0
 end
 return proposals

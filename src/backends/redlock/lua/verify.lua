@@ -14,9 +14,7 @@ local meta_key, lock_key = KEYS[1], KEYS[2]
 local owner, token, epoch = ARGV[1], tonumber(ARGV[2]), ''
 --@include check_voter.lua
 --@include read_grant.lua
+--@include parse_proposal.lua
 
-local cutoff = tonumber(string.sub(meta, META_CUTOFF_OFFSET + 1, META_CUTOFF_END))
-local proposal = string.sub(grant, OWNER_START) == owner
-  and tonumber(string.sub(grant, 1, RESP_TOKEN_LEN))
-local held = proposal and proposal > cutoff and proposal <= token
+local held = proposal and proposal <= token
 return REPLY_STATUS .. (held and STATUS_HELD or STATUS_NOT_HELD)
