@@ -19,7 +19,8 @@ def test_tokens_increase_after_a_crash(service):
 # Guarantees: redis-3 pg-11 mysql-3 etcd-12 k8s-4
 def test_tokens_increase_after_data_loss(service):
     client = Client(service.url)
-    first, second = client.cycle(), client.cycle()
+    first = client.cycle()
+    second = client.cycle()
     assert first < second
 
     service.lose_data()

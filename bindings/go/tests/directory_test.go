@@ -36,7 +36,8 @@ func (f readerFunc) Read(buffer []byte) (int, error) { return f(buffer) }
 func TestOnlyACompleteStreamReplacesAFile(t *testing.T) {
 	directory := t.TempDir()
 	files, file := pawl.Files{Writer: "ana"}, directory+"/file"
-	lock := must(open(t, serviceURL(t, "mem")).Lock(ctx, "a", pawl.Seal(files.Directory(directory))))
+	memClient := open(t, serviceURL(t, "mem"))
+	lock := must(memClient.Lock(ctx, "a", pawl.Seal(files.Directory(directory))))
 	old := bytes.Repeat([]byte("old\x00."), 50000)
 	expect(t, files.Replace(ctx, lock, iotest.DataErrReader(bytes.NewReader(old)), file), nil)
 	descriptors := len(must(os.ReadDir("/dev/fd")))
@@ -61,7 +62,8 @@ func TestOnlyACompleteStreamReplacesAFile(t *testing.T) {
 
 func TestMemoryDoesNotGrowWithAFile(t *testing.T) {
 	directory := t.TempDir()
-	lock := must(open(t, serviceURL(t, "mem")).Lock(ctx, "a", pawl.Seal(pawl.Files{}.Directory(directory))))
+	memClient := open(t, serviceURL(t, "mem"))
+	lock := must(memClient.Lock(ctx, "a", pawl.Seal(pawl.Files{}.Directory(directory))))
 	endless := readerFunc(func(buffer []byte) (int, error) { return len(buffer), nil })
 
 	for _, size := range []int64{32 << 20, 0} {

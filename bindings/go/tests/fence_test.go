@@ -250,7 +250,8 @@ func TestFenceCoversEachNameAndRefusesALocalLock(t *testing.T) {
 		t.Run(string(dialect), func(t *testing.T) {
 			l := withSQL(t, newDatabase(t, dialect))
 			expect(t, l.autocommit.Install(ctx), nil)
-			lock := must(open(t, serviceURL(t, "redis")).Lock(ctx, "fence:b", pawl.Also("fence:a"), pawl.Seal(l.autocommit)))
+			redisClient := open(t, serviceURL(t, "redis"))
+			lock := must(redisClient.Lock(ctx, "fence:b", pawl.Also("fence:a"), pawl.Seal(l.autocommit)))
 			expect(t, l.transact(lock, "SELECT 1"), nil)
 
 			for _, grant := range lock.Grants() {
@@ -262,7 +263,8 @@ func TestFenceCoversEachNameAndRefusesALocalLock(t *testing.T) {
 
 			twice := pawl.Seal(l.autocommit, l.autocommit)
 			expect(t, open(t, serviceURL(t, "mem")).Do(ctx, "c", doNothing, twice), pawl.ErrStaleToken)
-			local := must(open(t, serviceURL(t, "file")).Lock(ctx, "fence:a"))
+			fileClient := open(t, serviceURL(t, "file"))
+			local := must(fileClient.Lock(ctx, "fence:a"))
 			expect(t, l.transact(local, "SELECT 1"), pawl.ErrWrongLock)
 			expect(t, l.autocommit.Seal(ctx, local), pawl.ErrWrongLock)
 			expect(t, l.transact(foreignGrant("a\x00b", 1), "SELECT 1"), pawl.ErrInvalid)
@@ -278,7 +280,8 @@ func TestGooseInstallsTheFenceAndASealRefusesATransaction(t *testing.T) {
 				"\n-- +goose StatementEnd\n"
 			names := map[pawl.Dialect]goose.Dialect{"postgresql": "postgres", "mysql": "mysql", "sqlite": "sqlite3"}
 			files := fstest.MapFS{"1_fence.sql": {Data: []byte(script)}}
-			must(must(goose.NewProvider(names[dialect], d.pool, files)).Up(ctx))
+			provider := must(goose.NewProvider(names[dialect], d.pool, files))
+			must(provider.Up(ctx))
 
 			grant := foreignGrant("a", 1)
 			expect(t, pawl.SQL(dialect, d.pool).Seal(ctx, grant), nil)
@@ -311,8 +314,10 @@ func TestDeadlockRemainsTheErrorOfTheDriver(t *testing.T) {
 		return errorOf(tx.ExecContext(ctx, "SELECT pawl.lock($1)", name))
 	}
 
-	first, second := must(d.pool.BeginTx(t.Context(), nil)), must(d.pool.BeginTx(t.Context(), nil))
-	expect(t, errors.Join(lock(first, "a"), lock(second, "b")), nil)
+	first := must(d.pool.BeginTx(t.Context(), nil))
+	second := must(d.pool.BeginTx(t.Context(), nil))
+	expect(t, lock(first, "a"), nil)
+	expect(t, lock(second, "b"), nil)
 	results := make(chan error)
 	go func() { results <- lock(first, "b") }()
 	go func() { results <- lock(second, "a") }()
@@ -380,7 +385,8 @@ func TestFenceOnRedis(t *testing.T) {
 			equal(t, errorOf(entry.eval(current, "return nil", nil)), error(redis.Nil))
 
 			tag := "{" + t.Name() + "}"
-			both := must(open(t, serviceURL(t, "file")).Lock(ctx, tag+"b", pawl.Also(tag+"a"), pawl.Seal(entry.store)))
+			fileClient := open(t, serviceURL(t, "file"))
+			both := must(fileClient.Lock(ctx, tag+"b", pawl.Also(tag+"a"), pawl.Seal(entry.store)))
 			equal(t, must(entry.eval(both, set, keys, "both")), any(int64(2)))
 			for _, grant := range both.Grants() {
 				grant.Token--

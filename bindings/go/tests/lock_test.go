@@ -95,7 +95,8 @@ func TestWaitDoesNotLimitTheJob(t *testing.T) {
 		<-within(t, 50*time.Millisecond).Done()
 		return ctx.Err()
 	}
-	equal(t, must(open(t, serviceURL(t, "mem")).Once(ctx, "slow", time.Hour, job, pawl.Wait(1))), true)
+	memClient := open(t, serviceURL(t, "mem"))
+	equal(t, must(memClient.Once(ctx, "slow", time.Hour, job, pawl.Wait(1))), true)
 }
 
 func TestOnceSkipsAPeriodAfterALaterOne(t *testing.T) {

@@ -206,8 +206,12 @@ func TestMetricsReachClientGolang(t *testing.T) {
 	equal(t, found["pawl_locks_held"], 1)
 	equal(t, found["pawl_lock_acquisition_duration_seconds"], 2)
 	equal(t, found["pawl_lock_held_duration_seconds"], 1)
-	equal(t, found["COUNTER"] > 0 && found["GAUGE"] > 0 && found["buckets"] > 2, true)
+	equal(t, found["COUNTER"] > 0, true)
+	equal(t, found["GAUGE"] > 0, true)
+	equal(t, found["buckets"] > 2, true)
 
 	line := regexp.MustCompile(`prometheus\.MustRegister\(pawl.*\)`)
-	equal(t, string(line.Find(must(os.ReadFile("../README.md")))), string(line.Find(must(os.ReadFile("report_test.go")))))
+	readme := must(os.ReadFile("../README.md"))
+	source := must(os.ReadFile("report_test.go"))
+	equal(t, string(line.Find(readme)), string(line.Find(source)))
 }

@@ -102,7 +102,9 @@ func TestSetCountsARepeatedNameOnce(t *testing.T) {
 	for i := range 512 {
 		names = append(names, strconv.Itoa(i%256))
 	}
-	equal(t, len(must(open(t, serviceURL(t, "mem")).Lock(ctx, "7", pawl.Also(names...))).Grants()), 256)
+	memClient := open(t, serviceURL(t, "mem"))
+	largest := must(memClient.Lock(ctx, "7", pawl.Also(names...)))
+	equal(t, len(largest.Grants()), 256)
 }
 
 func TestLostLockIsFreedWithoutUnlock(t *testing.T) {

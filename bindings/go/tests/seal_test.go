@@ -99,7 +99,8 @@ var forms = map[string]func(context.Context, *pawl.Client, pawl.Work, pawl.Optio
 		return locks.Do(ctx, "a", work, seal, pawl.Slots(2))
 	},
 	"Ticket": func(ctx context.Context, locks *pawl.Client, work pawl.Work, seal pawl.Option) error {
-		ticket := must(must(locks.Lock(ctx, "a")).Detach(time.Hour))
+		detached := must(locks.Lock(ctx, "a"))
+		ticket := must(detached.Detach(time.Hour))
 		return locks.Do(ctx, "a", work, seal, pawl.Ticket(ticket))
 	},
 	"Once": func(ctx context.Context, locks *pawl.Client, work pawl.Work, seal pawl.Option) error {

@@ -226,7 +226,8 @@ for (const backend of ['mem', 'redis', 'postgresql', 'etcd']) {
     assert.ok(thief.token > old.token);
     await until(() => old.signal.aborted);
 
-    assert.match((await client.breakLock(old.name)).holder, new RegExp(`pid ${process.pid}`));
+    const broken = await client.breakLock(old.name);
+    assert.match(broken.holder, new RegExp(`pid ${process.pid}`));
     await assert.rejects(thief.release(), pawl.LockLostError);
     assert.equal(await client.breakLock(unique()), null);
   });

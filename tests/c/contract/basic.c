@@ -188,8 +188,9 @@ static void test_batch_renew_reports_each_result(void **state) {
     struct contender *released = contender_new_sibling(suite, first, "each-b");
     struct contender *last = contender_new_sibling(suite, first, "each-c");
 
-    assert_true(contender_acquire(suite, first, false) &&
-                contender_acquire(suite, released, false) && contender_acquire(suite, last, false));
+    assert_true(contender_acquire(suite, first, false));
+    assert_true(contender_acquire(suite, released, false));
+    assert_true(contender_acquire(suite, last, false));
     assert_true(contender_release(suite, released));
 
     struct backend_lease *leases[] = {&first->lease, &released->lease, &last->lease};
@@ -217,8 +218,9 @@ static void test_batch_release_reports_each_result(void **state) {
     struct contender *released = contender_new_sibling(suite, first, "many-b");
     struct contender *last = contender_new_sibling(suite, first, "many-c");
 
-    assert_true(contender_acquire(suite, first, false) &&
-                contender_acquire(suite, released, false) && contender_acquire(suite, last, false));
+    assert_true(contender_acquire(suite, first, false));
+    assert_true(contender_acquire(suite, released, false));
+    assert_true(contender_acquire(suite, last, false));
     assert_true(contender_release(suite, released));
 
     struct call calls[] = {

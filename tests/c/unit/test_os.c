@@ -268,7 +268,8 @@ static void test_hangup_is_reported_behind_unread_data(void **state) {
     assert_int_equal(getsockname(listener, (struct sockaddr *)&address, &size), 0);
 
     int fd = socket_open(AF_INET);
-    assert_true((fcntl(fd, F_GETFD) & FD_CLOEXEC) && (fcntl(fd, F_GETFL) & O_NONBLOCK));
+    assert_true(fcntl(fd, F_GETFD) & FD_CLOEXEC);
+    assert_true(fcntl(fd, F_GETFL) & O_NONBLOCK);
     assert_true(connect(fd, (struct sockaddr *)&address, size) == 0 || errno == EINPROGRESS);
     assert_true(becomes_readable(listener));
     int peer = accept(listener, NULL, NULL);

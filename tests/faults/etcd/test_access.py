@@ -233,7 +233,8 @@ def test_login_errors_say_what_to_do():
 def test_permission_errors_name_the_operation():
     etcd, url = with_authentication()
     client = Client(url)
-    lock, other = client.acquire(), client.acquire("k")
+    lock = client.acquire()
+    other = client.acquire("k")
     etcd.call("auth/role/revoke", "/locks/", role="locks")
 
     for operation, call in {

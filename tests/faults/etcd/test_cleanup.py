@@ -117,8 +117,10 @@ def test_key_of_a_wait_that_ended_in_an_outage_is_deleted(etcd):
     """
     ttl = 4
     holder, standby = Client(etcd.url), Client(etcd.url, ttl)
-    job, _ = holder.acquire("job"), holder.acquire("n")
-    cancelled, _ = standby.start("job"), standby.start("n")
+    job = holder.acquire("job")
+    _ = holder.acquire("n")
+    cancelled = standby.start("job")
+    _ = standby.start("n")
     etcd.await_keys(4, "/locks/")
 
     etcd.kill()
@@ -137,7 +139,8 @@ def test_key_of_a_wait_that_ended_in_an_outage_is_deleted(etcd):
 def test_key_that_appears_after_its_release_is_deleted(etcd):
     """An acquire can arrive at any time after its release. A restore has the same effect."""
     client = Client(etcd.url, TTL)
-    leader, lock = client.acquire("leader"), client.acquire()
+    leader = client.acquire("leader")
+    lock = client.acquire()
     [key], [lease] = etcd.keys(), etcd.leases()
     lock.release()
 

@@ -38,7 +38,8 @@ def assert_new_clients_fail_over(url):
 def hand_over_despite(fault, members):
     """The first member fails, which a holder and a waiter use. Return the waiter's lock."""
     url = etcd_url(members)
-    lock, waiter = Client(url, TTL).acquire(), Client(url, TTL).start()
+    lock = Client(url, TTL).acquire()
+    waiter = Client(url, TTL).start()
     members[1].await_keys(2)
 
     fault()
@@ -138,7 +139,8 @@ def test_holder_notices_if_a_resumed_leader_revokes_its_lease():
 def test_loss_of_the_quorum_is_reported_before_the_lease_expires():
     members = start_cluster()
     client = Client(etcd_url(members), TTL)
-    lock, waiter = client.acquire(), Client(etcd_url(members), TTL).start()
+    lock = client.acquire()
+    waiter = Client(etcd_url(members), TTL).start()
     members[0].await_keys(2)
 
     # The leader must be among them. It would renew leases until it notices that it is alone.
@@ -162,7 +164,8 @@ def test_order_of_waiters_survives_an_outage_longer_than_their_ttl():
     """etcd expires no lease while it has no quorum."""
     members = start_cluster()
     url = etcd_url(members)
-    lock, second = Client(url).acquire(), Client(url, TTL).start()
+    lock = Client(url).acquire()
+    second = Client(url, TTL).start()
     members[0].await_keys(2)
     third = Client(url).start()
     members[0].await_keys(3)

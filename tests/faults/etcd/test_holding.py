@@ -89,7 +89,8 @@ def test_ttl_is_raised_to_the_minimum_of_the_server():
 @pytest.mark.slow
 def test_holder_notices_a_deleted_key(etcd):
     client = Client(etcd.url, TTL)
-    lock, other = client.acquire(), client.acquire("other")
+    lock = client.acquire()
+    other = client.acquire("other")
     await_watches(etcd, lock, 2)
 
     etcd.delete()

@@ -150,7 +150,8 @@ def test_token_derives_from_the_create_revision(etcd):
 
 def test_inspection_shows_the_granted_token_or_none_after_an_advance(etcd):
     client = Client(etcd.url)
-    lock, waiter = client.acquire(), Client(etcd.url).start()
+    lock = client.acquire()
+    waiter = Client(etcd.url).start()
     etcd.await_keys(2)
     for name in "n", None:
         assert [entry.token for entry in waiter.client.inspect(name)] == [lock.token, 0]
@@ -170,7 +171,8 @@ def test_waiter_whose_reply_is_lost_queues_only_once(etcd, proxy):
         return b""
 
     proxy.replies.rewrite = close_once_queued
-    lock, waiter = Client(etcd.url).acquire(), Client(proxy.url).start()
+    lock = Client(etcd.url).acquire()
+    waiter = Client(proxy.url).start()
     wait_until(etcd.watchers)
     etcd.await_keys(2)
     lock.release()
@@ -179,7 +181,8 @@ def test_waiter_whose_reply_is_lost_queues_only_once(etcd, proxy):
 
 
 def test_waiter_queues_again_after_its_key_is_deleted(etcd):
-    lock, waiter = Client(etcd.url).acquire(), Client(etcd.url).start()
+    lock = Client(etcd.url).acquire()
+    waiter = Client(etcd.url).start()
     etcd.await_keys(2)
     etcd.call("kv/deleterange", key=etcd.keys()[1])
     lock.release()
@@ -189,7 +192,8 @@ def test_waiter_queues_again_after_its_key_is_deleted(etcd):
 @pytest.mark.slow
 def test_waiter_queues_again_after_its_lease_expires(etcd, proxy):
     client = Client(etcd.url)
-    lock, waiter = client.acquire(), Client(proxy.url, TTL).start()
+    lock = client.acquire()
+    waiter = Client(proxy.url, TTL).start()
     etcd.await_keys(2)
     proxy.frozen = True
     etcd.await_keys(1)
@@ -245,7 +249,8 @@ def test_waiter_never_misses_a_release_just_before_its_watch_starts(etcd):
 
 def test_reconnected_waiter_raises_the_token_base_only_for_its_grant(etcd, proxy):
     """An overloaded member makes all waiters reconnect, so that must not add much load."""
-    lock, waiter = Client(etcd.url).acquire(), Client(proxy.url).start()
+    lock = Client(etcd.url).acquire()
+    waiter = Client(proxy.url).start()
     wait_until(etcd.watchers)
     reads, requests = etcd.requests("Range"), lock_requests(etcd)  # Range reads only the base.
 
@@ -272,7 +277,8 @@ def test_half_open_watch_stream_is_detected(etcd, proxy):
 # Guarantees: etcd-19
 @pytest.mark.slow
 def test_waiter_polls_while_its_watch_stream_is_down(etcd, proxy):
-    lock, waiter = Client(etcd.url).acquire(), Client(proxy.url).start()
+    lock = Client(etcd.url).acquire()
+    waiter = Client(proxy.url).start()
     etcd.await_keys(2)
 
     stream_fails = shim_variable(ctypes.c_bool, "periodic_timers_fail")
@@ -307,7 +313,8 @@ def queue(client):
 # Guarantees: etcd-20
 def test_etcdctl_waits_for_readers_and_blocks_later_ones(etcd, directory):
     client, held = Client(etcd.url), directory / "held"
-    first, second = client.acquire(shared=True), client.acquire(shared=True)
+    first = client.acquire(shared=True)
+    second = client.acquire(shared=True)
     writer = start_etcdctl(etcd, held)
     etcd.await_keys(3)
     late = client.start(shared=True)
@@ -345,7 +352,8 @@ def test_reader_joins_when_the_writer_ahead_gives_up(etcd):
 def test_expired_reader_does_not_affect_other_readers(etcd):
     expired = Client(etcd.url).acquire(shared=True)
     [lease] = etcd.leases()
-    kept, writer = Client(etcd.url).acquire(shared=True), Client(etcd.url).start()
+    kept = Client(etcd.url).acquire(shared=True)
+    writer = Client(etcd.url).start()
     etcd.await_keys(3)
 
     etcd.call("lease/revoke", ID=lease)

@@ -97,7 +97,8 @@ def test_restore_ends_only_the_locks_that_the_snapshot_lacks(etcd, proxy, option
     etcd.save_snapshot()
     for _ in range(3):
         holder.advance_tokens()
-    later, gone = holder.acquire("later"), contender.acquire("gone")
+    later = holder.acquire("later")
+    gone = contender.acquire("gone")
     assert gone.token > kept.token
 
     # The revision passes its old value, so it does not reveal the restore to the holder.
@@ -124,7 +125,8 @@ def test_restored_key_does_not_grant_a_later_request(etcd, proxy):
     Its key survives, so it would never learn that the first client has had the lock again.
     """
     first = Client(etcd.url)
-    lock, second = first.acquire(), Client(proxy.url).start()
+    lock = first.acquire()
+    second = Client(proxy.url).start()
     etcd.await_keys(2)
     etcd.save_snapshot()
     lock.release()
@@ -152,7 +154,8 @@ def test_restored_key_without_its_extension_is_lost(etcd):
 
 
 def test_advance_applies_to_a_queued_waiter(etcd):
-    lock, waiter = Client(etcd.url).acquire(), Client(etcd.url).start()
+    lock = Client(etcd.url).acquire()
+    waiter = Client(etcd.url).start()
     etcd.await_keys(2)
     etcd.put("elsewhere")
     lock.client.advance_tokens(to := lock.token + 3600 * 10**6)

@@ -291,7 +291,8 @@ def test_documented_permissions_are_sufficient(redlock):
     for node in redlock.nodes:
         allow(node)
     holder, waiter = [Client(redlock.login_url("secret")) for _ in range(2)]
-    lock, pending = holder.must_acquire(), waiter.start()
+    lock = holder.must_acquire()
+    pending = waiter.start()
     wait_until(lambda: len(holder.inspect(None)) == 2)
     lock.verify()
     lock.release()

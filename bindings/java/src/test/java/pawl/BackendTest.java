@@ -35,7 +35,8 @@ class BackendTest {
       var waiting = other.acquireAsync(name);
       first.close();
       assertTrue(waiting.get().token() > first.token());
-      waiting.get().closeAsync().get();
+      var granted = waiting.get();
+      granted.closeAsync().get();
       assertFalse(waiting.get().isHeld());
     }
   }
@@ -95,7 +96,8 @@ class BackendTest {
         var operator = open(service)) {
       assertTrue(operator.breakLock(name).isEmpty());
       Held lock = client.acquire(name);
-      assertTrue(operator.breakLock(name, true).orElseThrow().holder().contains(PID));
+      var revoked = operator.breakLock(name, true).orElseThrow();
+      assertTrue(revoked.holder().contains(PID));
       assertTrue(operator.withLock(name, Held::token) > lock.token());
       assertThrows(LockLostException.class, lock::close);
     }

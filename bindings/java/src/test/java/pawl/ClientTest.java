@@ -43,7 +43,8 @@ class ClientTest {
   @Test
   void reportsLoss() throws Exception {
     Held lock = client.acquire(name, new LockOptions().withMaxHold(Duration.ofMillis(100)));
-    assertFalse(lock.lost().toCompletableFuture().get().getMessage().isEmpty());
+    var reportedLoss = lock.lost().toCompletableFuture().get();
+    assertFalse(reportedLoss.getMessage().isEmpty());
     assertThrows(LockLostException.class, lock::check);
     assertThrows(LockLostException.class, lock::close);
     lock.close();

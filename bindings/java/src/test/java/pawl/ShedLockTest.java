@@ -91,7 +91,9 @@ class ShedLockTest {
     try (var client = open(service)) {
       var provider = new PawlLockProvider(client);
       var brief = new LockConfiguration(ClockProvider.now(), finished, LONG, Duration.ZERO);
-      provider.lock(brief).orElseThrow().extend(LONG, LONG).orElseThrow().unlock();
+      var original = provider.lock(brief).orElseThrow();
+      var extended = original.extend(LONG, LONG).orElseThrow();
+      extended.unlock();
 
       var running = provider.lock(limits(LONG, Duration.ZERO)).orElseThrow();
       client.close();
