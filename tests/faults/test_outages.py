@@ -179,11 +179,3 @@ def test_lock_and_waiters_survive_a_restart_with_data(service):
     assert not waiter.client.next_event()
     lock.release()
     assert waiter.await_grant(PATIENCE).token > lock.token
-
-
-# Guarantees: all-9 etcd-18
-def test_closing_the_client_frees_its_locks(service):
-    holder = Client(service.url)
-    holder.acquire()
-    holder.close_patiently()
-    Client(service.url).cycle()

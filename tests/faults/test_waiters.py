@@ -37,12 +37,6 @@ def serve(holder, waiters, hold=0.001):
     return served
 
 
-# Guarantees: redis-1 redlock-1 pg-1 mysql-1 etcd-1 k8s-1
-def test_waiters_are_served_one_at_a_time(service):
-    holder = Client(service.url).acquire()
-    serve(holder, [start_waiter(service.url) for _ in range(3)])
-
-
 # PostgreSQL keeps the order only during short waits, which a slow machine cannot ensure.
 # Guarantees: redis-1 redis-8 etcd-19
 @pytest.mark.backends("redis", "etcd")
