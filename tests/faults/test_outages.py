@@ -153,6 +153,7 @@ def test_reconnect_respects_the_timeout(service):
 
 
 # Guarantees: all-2
+@pytest.mark.slow
 def test_outage_during_a_wait_is_not_reported_as_busy(service):
     proxy = Proxy(service)
     waiter = Client(proxy.url, observe=lambda event: event.type == WAITING and proxy.disconnect())

@@ -78,6 +78,7 @@ def test_file_that_flock_created_keeps_its_inode_and_mode():
 
 
 # Guarantees: file-4
+@pytest.mark.slow
 def test_pawl_and_flock_never_overlap_under_contention():
     """mkdir fails if two holders overlap."""
 

@@ -68,6 +68,7 @@ def test_data_loss_on_a_majority_is_unsafe(redlock):
     )
 
 
+@pytest.mark.slow
 def test_incomplete_first_start_is_explained(redlock):
     redlock.flush(0, 1, 2)
     redlock.nodes[1].kill()

@@ -98,6 +98,7 @@ def test_verify_reports_instances_without_the_lock(redlock):
         lock.verify(wait=3)
 
 
+@pytest.mark.slow
 def test_healthy_instance_is_not_named(redlock):
     client = redlock.hold(redlock.client(), "long").client
     redlock.flush(1)

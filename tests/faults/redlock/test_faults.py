@@ -60,6 +60,7 @@ def test_missing_quorum_is_distinct_from_busy(redlock):
 
 
 # Guarantees: redlock-13
+@pytest.mark.slow
 def test_no_quorum_gives_a_reason_for_each_instance(redlock):
     redlock.nodes[1].pause()
     with fails(Unreachable, f"{redlock.address(1)}: timed out", "127.0.0.1:1: ", "refused"):
@@ -108,6 +109,7 @@ def test_error_reply_does_not_end_the_wait_for_a_quorum(redlock):
     redlock.client("timeout=1").cycle()
 
 
+@pytest.mark.slow
 def test_first_start_waits_for_a_slow_instance(redlock):
     redlock.proxies[1].replies.delay = 0.2
     redlock.initialize()

@@ -80,6 +80,7 @@ def test_held_lock_survives_a_recovery(redlock, events):
 
 
 # Guarantees: redlock-7 redlock-9
+@pytest.mark.slow
 def test_restart_of_a_majority_requires_a_floor_or_durable_data(redlock):
     floor = redlock.client().must_cycle() + 1000
     for node in redlock.nodes[:2]:
@@ -109,6 +110,7 @@ def test_restart_of_a_majority_requires_a_floor_or_durable_data(redlock):
     assert durable.must_cycle() > token
 
 
+@pytest.mark.slow
 def test_late_instance_decides_between_unsafe_and_success(redlock):
     """The first two replies are a quorum of replies, but only the third one decides the result."""
     admin = redlock.client(PATIENT)

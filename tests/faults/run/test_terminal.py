@@ -238,6 +238,7 @@ def test_terminal_is_restored_after_the_frontend_is_killed():
     terminal.run("stty | cmp - modes && echo sa''me", "same\r\n")
 
 
+@pytest.mark.slow
 def test_wait_shows_its_status_and_obeys_job_control():
     terminal = Terminal(f"-u {URL}")
     terminal.run("mkfifo gate; $RUN sh -c 'exec <>gate; echo HELD; read x' &", "HELD")
