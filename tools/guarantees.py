@@ -21,6 +21,7 @@ BACKENDS = {
     "redis": "redis",
     "redlock": "redlock",
     "pg": "postgresql",
+    "pglease": "postgresql-leases",
     "mysql": "mysql",
     "etcd": "etcd",
     "k8s": "kubernetes",
@@ -54,7 +55,8 @@ def backends_that_promise(text):
         return backends - {"file"}
     if listed := BACKEND_LIST.match(text):
         # A word that is not a backend has no passed test, so it cannot shorten the list unnoticed.
-        return set(re.findall(r"\w+", listed[1].lower())) - {"and"}
+        names = listed[1].lower().replace("'s leases", "-leases")
+        return set(re.findall(r"[\w-]+", names)) - {"and"}
     return backends
 
 

@@ -32,6 +32,7 @@ use_valkey() {
 }
 
 use_postgresql() {
+    backends+=(--backend postgresql-leases)
     # Under root the server runs as the user postgres, which may be unable to enter the source tree.
     prefix=$(conda_root=$temporary/build-conda conda_packages "postgresql-$1" "postgresql=$1")
     chmod -R a+rX "$temporary"
@@ -92,7 +93,7 @@ oldest_redis() {
 
 oldest_postgresql() {
     use_postgresql 12
-    test_contract faults/postgresql/test_{fence,install,protect}.py
+    test_contract faults/postgresql/test_{fence,install,protect,leases,lease_races}.py
     test_batches_and_fences 'postgresql or serializable'
     test_refusal 11
 }
@@ -142,6 +143,7 @@ latest_postgresql() {
     export LD_LIBRARY_PATH=$bin
     ldd "$build_dir/src/backends/postgresql/pawl-postgresql.so" | grep -qF "$bin/libpq.so.5"
     test_contract faults/postgresql/test_{connect,listing,tokens,fence,install,protect,pipeline,pooler}.py \
+        faults/postgresql/test_lease{s,_races}.py \
         faults/libpq command/{doctor_postgresql,postgresql_schema}.bats
 }
 

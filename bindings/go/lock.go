@@ -217,7 +217,8 @@ func (l *Lock) UnlockAfter(delay time.Duration) error {
 // Detach ends this hold, keeps the lock reserved for ttl, and returns a ticket for one caller in any
 // process; see [Ticket]. Like [Lock.Unlock], it takes no context and cancels the lock's contexts.
 //
-// It fails with [ErrUnsupported] on files, PostgreSQL and Redlock, and for a shared lock, a set or a
+// It fails with [ErrUnsupported] on files, Redlock and PostgreSQL without lease=on. It also does
+// for a shared lock, a set or a
 // slot. The lock is then still held, as it is after [ErrInvalid]. After other errors it is released.
 func (l *Lock) Detach(ttl time.Duration) (string, error) {
 	var ticket [C.PAWL_TICKET_SIZE]C.char

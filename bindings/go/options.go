@@ -71,7 +71,8 @@ func Also(names ...string) Option {
 	return func(o *lockOptions) { o.also = append(o.also, names...) }
 }
 
-// TTL overrides the TTL of the client's [Config]. PostgreSQL refuses that, except for a [FixedLease].
+// TTL overrides the TTL of the client's [Config]. PostgreSQL without lease=on refuses that,
+// except for a [FixedLease].
 func TTL(ttl time.Duration) Option {
 	return func(o *lockOptions) {
 		o.refuseZero("TTL", int64(ttl))
@@ -89,12 +90,13 @@ func MaxHold(limit time.Duration) Option {
 }
 
 // FixedLease disables renewal, so the lock is lost after its TTL unless [Lock.Extend] is called.
-// The TTL can be from 1 ms to 366 days. The lease outlasts the client, except on files and PostgreSQL.
+// The TTL can be from 1 ms to 366 days. The lease outlasts the client, except on files and on
+// PostgreSQL without lease=on.
 func FixedLease() Option {
 	return func(o *lockOptions) { o.fixed = true }
 }
 
-// Label overrides the label of the client's [Config]. On PostgreSQL, that costs a connection.
+// Label overrides the label of the client's [Config]. For an advisory lock, that costs a connection.
 func Label(label string) Option {
 	return func(o *lockOptions) { o.label = label }
 }

@@ -27,7 +27,6 @@
 #include "core/stats.h"
 #include "os/clock.h"
 
-#define LOST_EXPIRED_MESSAGE "no renewal was confirmed before the deadline"
 #define LOST_FIXED_MESSAGE "the fixed lease has expired"
 #define LOST_REVOKED_MESSAGE "the service no longer lists this client as the holder"
 

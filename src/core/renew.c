@@ -406,7 +406,8 @@ void renew_run(pawl_client *client) {
         if (!lease || (lease->timer.at_ns > now && (n == 0 || !can_renew_early(lease, now)))) break;
 
         if (lease_is_expired(lease, now)) {
-            expire(client, lease, lease->fixed ? LOST_FIXED_MESSAGE : LOST_EXPIRED_MESSAGE);
+            expire(client, lease,
+                   lease->fixed ? LOST_FIXED_MESSAGE : client->service.caps.expired_message);
         } else if (list_is_empty(&lease->members)) {
             renew_revoke(client, lease);
         } else {

@@ -359,7 +359,7 @@ EOF
 
 @test "a service without records is refused before it is contacted" {
     [ -n "${PAWL_TEST_POSTGRESQL:-}" ] && pawl version | grep -qw redlock || skip "needs both backends"
-    run -119 daily -u 'postgresql://127.0.0.1:1/db?token=off' report true
+    run -119 daily -u 'postgresql://127.0.0.1:1/db?token=off&key=hashtext' report true
     assert_output_contains "remove token=off"
     run -119 daily -u redlock://127.0.0.1:1,127.0.0.1:2,127.0.0.1:3 report true
 }

@@ -91,11 +91,12 @@ refuses() { # TEXT ARGUMENT...
     done
     fails_with "fence denied" "$app" "SELECT pawl.fence('l', 8)"
     denied "$app" "SELECT pawl.grant_fence('app')"
-    [ "$(sql "$app" "SELECT relname FROM pg_class WHERE relnamespace = 'pawl'::regnamespace
-        AND relkind IN ('r', 'v') AND has_table_privilege(oid, 'SELECT')")" = meta ]
+    [ "$(sql "$app" "SELECT string_agg(relname, ' ' ORDER BY relname) FROM pg_class
+        WHERE relnamespace = 'pawl'::regnamespace
+        AND relkind IN ('r', 'v') AND has_table_privilege(oid, 'SELECT')")" = "held_leases meta" ]
     [ "$(sql "$app" "SELECT string_agg(proname, ' ' ORDER BY proname) FROM pg_proc
         WHERE pronamespace = 'pawl'::regnamespace AND prosecdef AND prorettype <> 'trigger'::regtype
-        AND has_function_privilege(oid, 'EXECUTE')")" = "admit check_at_commit has_fence" ]
+        AND has_function_privilege(oid, 'EXECUTE')")" = "admit check_at_commit find_lease has_fence" ]
 
     pawl init "$owner" --grant app
     pawl run -u "$app" --seal "$app" l true
@@ -211,9 +212,9 @@ refuses() { # TEXT ARGUMENT...
     sql "$owner" "SELECT format('SELECT pawl.%I(%s)', proname,
             (SELECT string_agg('NULL::' || t::regtype, ', ') FROM unnest(proargtypes) t))
         FROM pg_proc WHERE pronamespace = 'pawl'::regnamespace AND prosecdef
-        AND prorettype <> 'trigger'::regtype AND proname NOT IN ('admit', 'check_at_commit', 'has_fence')" >calls
+        AND prorettype <> 'trigger'::regtype AND proname NOT IN ('admit', 'check_at_commit', 'find_lease', 'has_fence')" >calls
     [ -s calls ]
-    while read -r call; do fails_with "fences are disabled" "$stranger" "$call"; done <calls
+    while read -r call; do fails_with "leases are disabled" "$stranger" "$call"; done <calls
 }
 
 # Guarantees: pg-23
@@ -227,7 +228,7 @@ refuses() { # TEXT ARGUMENT...
         refuses "$message" who -u "$url" l
         refuses "$message" doctor "$url"
         refuses "$message" token show "$url"
-        run ! pawl token advance "$url?token=off"
+        run ! pawl token advance "$url?token=off&key=hashtext"
     done
     refuses "$message" run -u "$app?owner=postgres" l true
 

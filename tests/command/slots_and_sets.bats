@@ -185,7 +185,7 @@ stop_all() {
 
 # Guarantees: set-3
 @test "no name of a set is free before the job is gone, if the supervisor is killed" {
-    for PAWL_URL in "$PAWL_URL" ${PAWL_TEST_POSTGRESQL:-} ${PAWL_TEST_POSTGRESQL:+"$PAWL_TEST_POSTGRESQL?pooler=transaction"}; do
+    for PAWL_URL in "$PAWL_URL" ${PAWL_TEST_POSTGRESQL:-}; do
         rm -f job
         [[ $PAWL_URL == file:* ]] && last=256 || last=16
         start run -t 5m $(seq --format=--also=n%g 2 $last) n1 sh -c 'sleep 600 & echo $PPID $! >job; wait'
@@ -268,10 +268,10 @@ EOF
 
 @test "a grant without a token counts as a grant" {
     [ -n "${PAWL_TEST_POSTGRESQL:-}" ] || skip "no PostgreSQL"
-    handle=$(pawl hold -d -u "$PAWL_TEST_POSTGRESQL?token=off" --also b a)
+    handle=$(pawl hold -d -u "$PAWL_TEST_POSTGRESQL?token=off&key=hashtext" --also b a)
     pawl release --json "$handle" | jq -e '.event == "released"'
 
-    pawl run -u "$PAWL_TEST_POSTGRESQL?token=off" --metrics-dir . --receipt receipt a true
+    pawl run -u "$PAWL_TEST_POSTGRESQL?token=off&key=hashtext" --metrics-dir . --receipt receipt a true
     grep '^pawl_run_last_success_timestamp_seconds.* [1-9]' pawl_a.prom
     jq -e 'has("held_ms")' receipt
 }

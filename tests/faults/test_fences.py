@@ -263,7 +263,7 @@ def test_doctor_finds_a_store_that_can_be_read_but_not_sealed():
 
 
 # Guarantees: run-10
-@pytest.mark.backends("redis", "postgresql", "mysql", "etcd", "kubernetes")
+@pytest.mark.backends("redis", "postgresql", "postgresql-leases", "mysql", "etcd", "kubernetes")
 def test_a_job_runs_once_per_period_unless_it_is_rerun(service):
     def job(*options):
         return pawl(

@@ -10,7 +10,7 @@ from faults.test_batches import NAMES, await_grants
 from harness.libpawl import DEGRADED, WAITING, Client
 from harness.process import defer
 from harness.proxy import Proxy
-from harness.servers import MySQL
+from harness.servers import MySQL, PostgreSQLLeases
 from harness.timing import PATIENCE, let_pass, wait_until
 
 
@@ -41,7 +41,29 @@ class MySQLRows:
         return int(self.service("SELECT COUNT(waiter) FROM pawl_lease"))
 
 
-DATABASES = {"mysql": MySQLRows}
+class PostgreSQLRows:
+    def __init__(self):
+        # At this level, an idle server writes no WAL of its own.
+        settings = {"wal_level": "minimal", "max_wal_senders": 0, "autovacuum": "off"}
+        self.service = PostgreSQLLeases(**settings).init()
+        self.url = self.service.url
+
+    def lock_rows(self, names):
+        connection = self.service.connect()
+        connection("BEGIN")
+        connection.execute(
+            "SELECT FROM pawl.leases WHERE name = ANY (%s) FOR UPDATE", [list(names)]
+        )
+        return connection.commit
+
+    def log_position(self):
+        return self.service("SELECT pg_current_wal_insert_lsn()")
+
+    def count_claims(self):
+        return self.service("SELECT count(waiter) FROM pawl.leases")
+
+
+DATABASES = {"mysql": MySQLRows, "postgresql-leases": PostgreSQLRows}
 LOG_FORMATS = {
     "mysql statement": lambda: MySQLRows("STATEMENT"),
     "mysql row": lambda: MySQLRows("ROW"),
@@ -73,7 +95,7 @@ def overtake(lock):
     return lock.client.acquire(ticket=lock.detach())
 
 
-# Guarantees: mysql-4 mysql-7
+# Guarantees: mysql-4 mysql-7 pglease-5
 @pytest.mark.slow
 def test_standby_polls_rarely_and_keeps_its_turn(database):
     proxy, client = Proxy(database.service), Client(database.url)
@@ -106,7 +128,7 @@ def test_short_wait_behind_a_long_hold_sees_the_release(database):
     waiter.await_grant()
 
 
-# Guarantees: mysql-7
+# Guarantees: mysql-7 pglease-5
 @pytest.mark.slow
 @pytest.mark.parametrize("database", DATABASES | LOG_FORMATS, indirect=True)
 def test_polls_write_no_log(database):
@@ -124,7 +146,7 @@ def test_polls_write_no_log(database):
     assert database.log_position() == before
 
 
-# Guarantees: mysql-7
+# Guarantees: mysql-7 pglease-5
 @pytest.mark.slow
 def test_waiters_form_no_backlog_in_front_of_a_free_name(database):
     proxy, active = Proxy(database.service), Client(database.url)
@@ -174,7 +196,7 @@ def test_locked_rows_stop_only_their_own_calls(database, count):
     unlock = database.lock_rows(stuck)
     for lock in locks:
         lock.abandon()
-    wait_until(lambda: [entry.name for entry in direct.inspect(None)] == stuck)
+    wait_until(lambda: sorted(entry.name for entry in direct.inspect(None)) == stuck)
     unlock()
     wait_until(lambda: not direct.inspect(None))
 

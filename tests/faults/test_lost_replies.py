@@ -58,7 +58,7 @@ def test_retried_acquire_is_granted_once(service):
         lock.release()
 
 
-with_tickets = pytest.mark.backends("redis", "mysql", "etcd", "kubernetes")
+with_tickets = pytest.mark.backends("redis", "postgresql-leases", "mysql", "etcd", "kubernetes")
 
 
 def lose_each_reply(service, prepare, call):

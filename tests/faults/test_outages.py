@@ -11,7 +11,9 @@ from harness.process import PAWL, background
 from harness.proxy import Proxy
 from harness.timing import PATIENCE, SLACK, TTL, Stopwatch, let_pass, takes, wait_until
 
-with_leases = pytest.mark.backends("redis", "redlock", "mysql", "etcd", "kubernetes")
+with_leases = pytest.mark.backends(
+    "redis", "redlock", "postgresql-leases", "mysql", "etcd", "kubernetes"
+)
 
 
 # Guarantees: redis-2 redlock-13 pg-4 mysql-2 etcd-3 k8s-3

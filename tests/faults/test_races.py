@@ -15,8 +15,8 @@ from harness.servers import BACKENDS, Redlock
 from harness.timing import LONG_TTL, PATIENCE, TTL, readable, wait_until
 
 REFUSALS = Busy, Timeout, Lost, InvalidTicket, Unreachable
-WITH_TICKETS = "redis", "mysql", "etcd", "kubernetes"
-WITH_READERS = "redis", "postgresql", "etcd"
+WITH_TICKETS = "redis", "postgresql-leases", "mysql", "etcd", "kubernetes"
+WITH_READERS = "redis", "postgresql", "postgresql-leases", "etcd"
 WITH_LEASES = *WITH_TICKETS, "redlock"
 WITH_BREAK = WITH_PERIODS = [backend for backend in BACKENDS if backend != "redlock"]
 

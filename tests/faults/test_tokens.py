@@ -29,22 +29,22 @@ def test_tokens_increase_after_data_loss(service):
 
 # Redlock grants no lock after a majority was restored, until `pawl init --floor`.
 # Guarantees: redis-3 pg-11 mysql-3 etcd-12 k8s-4
-@pytest.mark.backends("redis", "postgresql", "mysql", "etcd", "kubernetes")
+@pytest.mark.backends("redis", "postgresql", "postgresql-leases", "mysql", "etcd", "kubernetes")
 def test_tokens_increase_after_a_restore(service, backend):
     client = Client(service.url)
     client.cycle()
     service.back_up()
-    last = max(client.cycle() for _ in range(100 if backend == "postgresql" else 5))
+    last = max(client.cycle() for _ in range(100 if backend.startswith("postgresql") else 5))
 
     service.restore()
-    if backend == "postgresql":
+    if backend.startswith("postgresql"):
         assert service("SELECT last_value FROM pawl.token") < last
     assert last < Client(service.url).cycle() < client.cycle()
 
 
 # Guarantees: all-14
 @pytest.mark.slow
-@pytest.mark.backends("redis", "redlock", "postgresql")
+@pytest.mark.backends("redis", "redlock", "postgresql", "postgresql-leases")
 @pytest.mark.parametrize("offset", [3600, -3600])
 def test_tokens_follow_the_clock_of_the_server_and_not_of_a_client(request, backend, offset):
     start_us = time.time_ns() // 1000

@@ -83,7 +83,7 @@ def assert_refused(command, backend, found=None):
     assert not os.path.exists("ran")
 
 
-@pytest.mark.backends(*(BACKENDS if TOO_OLD else [*FAKES, "mysql"]))
+@pytest.mark.backends(*(MINIMUMS if TOO_OLD else [*FAKES, "mysql"]))
 def test_too_old_server_is_refused_by_every_command(backend):
     found = None
     if backend == "etcd":

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from harness.libpawl import HANDOVER, WAITING, Cancelled, Client
-from harness.servers import BACKENDS, PgBouncer
+from harness.servers import BACKENDS
 from harness.timing import FULL, PATIENCE, let_pass, readable, wait_until
 
 
@@ -63,7 +63,9 @@ def test_waiters_are_served_in_order(service, backend, count, hold):
 # Guarantees: redis-10 pg-14 etcd-20
 @pytest.mark.backends("redis", "postgresql", "etcd")
 def test_later_readers_do_not_overtake_a_waiting_writer(service, backend):
-    for url in [service.url] + [f"{service.url}?token=off"] * (backend == "postgresql"):
+    for url in [service.url] + [f"{service.url}?token=off&key=hashtext"] * (
+        backend == "postgresql"
+    ):
         reader, writer, late_reader = clients = [Client(url) for _ in range(3)]
         reading = reader.acquire(shared=True)
         writing = writer.start()
@@ -86,8 +88,6 @@ def test_later_readers_do_not_overtake_a_waiting_writer(service, backend):
 
 def url_for_polling(service, backend):
     """Return a URL whose waiters can get no notification, if the backend has such a mode."""
-    if backend == "postgresql":
-        return f"{PgBouncer(service).url}?pooler=transaction"
     if backend in ("redis", "redlock"):
         for node in getattr(service, "nodes", [service]):
             node("ACL", "SETUSER", "default", "-subscribe", "-publish")

@@ -26,7 +26,7 @@ def test_pooler_leak(stage):
     Myth: A session lock belongs to the client that acquired it.
 
     Fact: The lock belongs to the server session, which the pooler shares between clients. pawl
-    detects the pooler and refuses session locks. Transaction-scoped locks and ?pooler=transaction
+    detects the pooler and refuses session locks. Transaction-scoped locks and leases (?lease=on)
     work through a pooler.
     """
     server = start_postgresql(stage)

@@ -91,7 +91,7 @@ export interface LockOptions {
    * still finish a seal that it has begun. The signal has no effect once the caller has the lock.
    */
   signal?: AbortSignal | undefined;
-  /** Replaces the client's TTL. PostgreSQL accepts that only with `fixed`. */
+  /** Replaces the client's TTL. PostgreSQL without lease=on accepts that only with `fixed`. */
   ttl?: number | undefined;
   /** After this time the lock is reported lost and released, even if the event loop hangs. */
   maxHold?: number | undefined;
@@ -184,7 +184,8 @@ export interface Lock extends Grant, AsyncDisposable {
   release(): Promise<void>;
 
   /**
-   * Gives up a `fixed` lease, but keeps others out for `delay`. On `file:` and PostgreSQL, a
+   * Gives up a `fixed` lease, but keeps others out for `delay`. On `file:` and
+   * PostgreSQL without lease=on, a
    * fixed lease and this delay end early if the client closes. Other services outlast the client.
    * If the delay is refused, the lock is released without one, and the call rejects.
    */
@@ -193,7 +194,8 @@ export interface Lock extends Grant, AsyncDisposable {
   /**
    * Ends this hold, keeps the lock reserved for `ttl`, and returns a ticket for one caller in any
    * process. See {@link LockOptions.ticket}. A later release does nothing.
-   * @throws {UnsupportedError} The backend is `file:`, PostgreSQL or Redlock, or the lock is shared,
+   * @throws {UnsupportedError} The backend is `file:`, Redlock or PostgreSQL without lease=on,
+   * or the lock is shared,
    *   a set or a slot. It is still held, as it is after an InvalidArgumentError.
    * @throws {UnreachableError} There is no ticket, and the lock is released.
    */

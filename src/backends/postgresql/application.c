@@ -67,7 +67,7 @@ bool pg_application_format(const char *holder_info, char ret[PG_NAME_SIZE], pawl
 
     error_set(error, PAWL_EUNSUPPORTED, NULL,
               "the label is too long: PostgreSQL can show at most %zu bytes (non-ASCII bytes and "
-              "%%&'\\ count as 3); shorten it",
+              "%%&'\\ count as 3); shorten it, or add lease=on to the URL",
               MAX_LABEL_BYTES);
     return false;
 }

@@ -1,7 +1,7 @@
 """embed.py SYMBOL OUT.sql OUT.c PART.sql...: concatenates the parts, as SQL and as a C string.
 
 A line "-- include FILE" is replaced by that file, at the same indentation.
-@NAME@ is replaced by the value of that macro in constants.h or base/token.h.
+@NAME@ is replaced by the value of that macro in one of the HEADERS.
 Text between two $pawl_script$ becomes an ordinary string literal. Schema tools that do not know
 dollar quoting would split it at each semicolon, and would remove its line breaks.
 """
@@ -12,8 +12,10 @@ import textwrap
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
-HEADERS = (HERE / "constants.h").read_text() + (HERE / "../../base/token.h").read_text()
-MACROS = dict(re.findall(r"^#define (\w+) +(.+?) *(?:/\*.*)?$", HEADERS, flags=re.M))
+SHARED = "backend.h", "base/holder_info.h", "base/token.h", "blocking/blocking.h"
+HEADERS = [HERE / "constants.h", *(HERE.parents[1] / name for name in SHARED)]
+SOURCE = "".join(header.read_text() for header in HEADERS)
+MACROS = dict(re.findall(r"^#define (\w+) +(.+?) *(?:/\*.*)?$", SOURCE, flags=re.M))
 
 
 def sql_literal(name):

@@ -14,8 +14,10 @@
 #define MESSAGE_PREFIX "pawl: " /* starts the messages of pawl's SQL */
 #define NOT_INSTALLED_ADVICE "schema pawl is missing or outdated, so run pawl init URL"
 #define SHARED_SESSION_MESSAGE                                                                     \
-    "the pooler shares sessions, and their locks, between clients; use the server's direct "       \
-    "endpoint, or ?pooler=transaction"
+    "the pooler shares sessions, and their locks, between clients; add lease=on to the "           \
+    "URL, or use the server's direct endpoint"
+#define STALLED_LEASE_ADVICE                                                                       \
+    "; possible causes include a full pool and a missing synchronous standby"
 
 /* Returns the PAWL_E* code for a failed result. Also fills `error` unless it is NULL. */
 int pg_error_from_result(const PGresult *result, const char *node, pawl_error *error);

@@ -21,19 +21,22 @@ enum op_result pg_schema_check(struct backend_conn *conn, bool for_tokens, struc
                  "SELECT to_regclass('pawl.wal_marker') IS NOT NULL, pawl.admit(%lld)",
                  (long long)clock_wall_us());
 
-    /* One implicit transaction: it stops at the first error, and the search path ends with it. */
+    /* One implicit transaction: it stops at the first error, and the search path ends with it. The
+     * outer DO hides set_config from proxies that would stop pooling the connection. The inner one
+     * delays the lookup of types until the search path is safe. */
     char *script;
     if (asprintf(&script,
-                 "SELECT pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true);"
+                 "DO $outer$ BEGIN "
+                 "PERFORM pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true);"
                  "DO $$ DECLARE expected_owner text := convert_from(decode('%s', 'hex'), 'UTF8');"
-                 "BEGIN\n%sEND $$; %s",
+                 "BEGIN\n%sEND $$; END $outer$; %s",
                  owner_hex, pawl_connect_sql, reseed_sql) < 0) {
         error_set(error, PAWL_EINTERNAL, conn->node, "out of memory");
         return OP_FAILED;
     }
 
     AUTO_RESULT result = NULL;
-    enum op_result status = pg_query_script(conn, script, deadline, &result, error);
+    enum op_result status = pg_query_simple(conn, script, 0, NULL, deadline, &result, error);
     free(script);
     if (!for_tokens) return status;
 

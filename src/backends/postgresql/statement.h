@@ -56,12 +56,16 @@ enum { HOLDER_IS_READER = HOLDER_COLUMN_COUNT };
 /* Fragments of queries on `pg_locks l` and `pg_stat_activity a`. */
 #define JOIN_ACTIVITY_SQL "LEFT JOIN pg_stat_activity a ON a.pid = l.pid"
 #define HOLDER_COLUMNS_SQL "a.application_name, a.pid, a.usename, host(a.client_addr)"
+#define PACKED_KEY_SQL "(l.classid::int8 << 32 | l.objid::int8)"
 #define IS_ADVISORY_SQL                                                                            \
     "l.locktype = 'advisory' AND " ON_PRIMARY_SQL " "                                              \
     "AND l.database = (SELECT oid FROM pg_database WHERE datname = current_database())"
 
+/* Describes a row of `pawl.held_leases h` as if it were a session of pawl. */
+#define LEASE_HOLDER_COLUMNS_SQL "'" APPLICATION_PREFIX "' || h.holder, 0, NULL::name, NULL::text"
+
 /* A printf format. Its arguments are an objsubid and the SQL of a packed key. */
-#define HAS_KEY_FORMAT "l.objsubid = %d AND (l.classid::int8 << 32 | l.objid::int8) = %s"
+#define HAS_KEY_FORMAT "l.objsubid = %d AND " PACKED_KEY_SQL " = %s"
 
 /* A printf format for the second half of a gate's key. Its arguments are the SQL of the lock's
  * packed key and its objsubid. hashint8 would map the pairs 1/2 and 2/1 to the same gate. */

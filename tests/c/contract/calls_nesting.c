@@ -83,9 +83,9 @@ static void test_nesting_in_a_lost_set_gets_its_names_after_a_ttl(void **state) 
     set.wait_ms += options.ttl_ms;
     call_release(call_expect_acquire(client, "a", set, PAWL_OK));
 
-    /* On Redlock and PostgreSQL, call_revoke has removed both names. */
+    /* On Redlock and in a session, call_revoke has removed both names. */
     const char *scheme = suite->fixture->scheme;
-    if (strcmp(scheme, "redlock") != 0 && strcmp(scheme, "postgresql") != 0)
+    if (strcmp(scheme, "redlock") != 0 && !suite->backend->session)
         assert_true(call_now_ms() - started_ms >= options.ttl_ms);
     pawl_close(client);
 }

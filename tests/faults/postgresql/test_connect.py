@@ -29,7 +29,7 @@ def test_malformed_max_waiters_is_refused(value):
 
 # Guarantees: pg-19
 def test_doctor_detects_unenforced_locks(bare):
-    url = f"{bare.url}?token=off"
+    url = f"{bare.url}?token=off&key=hashtext"
     next_token(url)
     replace_builtin(bare, "pg_try_advisory_lock(bigint)", "boolean", "RETURN true")
     assert any(
@@ -38,7 +38,7 @@ def test_doctor_detects_unenforced_locks(bare):
 
 
 def test_release_reports_a_loss_if_unlock_returns_false(bare):
-    lock = Client(f"{bare.url}?token=off").acquire()
+    lock = Client(f"{bare.url}?token=off&key=hashtext").acquire()
     replace_builtin(bare, "pg_advisory_unlock(bigint)", "boolean", "RETURN false")
     with pytest.raises(Lost, match="."):
         lock.release()

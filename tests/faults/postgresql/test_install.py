@@ -213,7 +213,7 @@ def test_functions_do_not_depend_on_the_search_path(db, writer):
         f"{names} JOIN pawl.objects() o ON o.id = p.oid "
         "WHERE proconfig IS NULL AND o.level <> 'owner'"
     ) == (
-        "clock_us fence fence_key fence_own_lock fence_tag is_fenced_once limit_idle_time lock "
-        "lock_shared may_fence next_token require_commit require_fence take try_lock "
-        "try_lock_shared try_xact_lock xact_lock"
+        "clock_us fence fence_key fence_own_lock fence_tag is_fenced_once is_leased "
+        "limit_idle_time lock lock_shared may_fence next_token require_commit require_fence take "
+        "try_lock try_lock_shared try_xact_lock xact_lock"
     )

@@ -15,7 +15,7 @@ from faults.postgresql.common import Database, drop_incoming_packets, isolate_ba
 from harness.libpawl import Client, Error, Lost, Unreachable
 from harness.process import BUILD, Child, is_paused, pause, resume
 from harness.proxy import Proxy
-from harness.servers import PgBouncer, PostgreSQL
+from harness.servers import PostgreSQL
 from harness.timing import PATIENCE, Stopwatch, let_pass, readable, takes, wait_until
 
 
@@ -102,20 +102,6 @@ def test_paused_holder_keeps_its_lock(db):
     assert contender.times_out("n", 6)  # longer than TTL + 2 s
     assert holder.succeeds()
     contender.cycle()
-
-
-# Guarantees: pg-24
-def test_paused_pooled_holder_loses_its_lock_and_knows_it(db):
-    def hold():
-        lock = Client(f"{db.url_at(pooler.ports)}?pooler=transaction", ttl=2).acquire()
-        pause_self()
-        assert not lock.held
-
-    pooler = PgBouncer(db)
-    holder = paused_child(hold)
-    pause(pooler.pid)  # It cannot tell the holder that its session has ended.
-    Client(db.url).cycle()
-    assert holder.succeeds()
 
 
 # Guarantees: pg-6

@@ -18,6 +18,7 @@ pytestmark = pytest.mark.slow
 class Pgpool(Server):
     kill_signal = signal.SIGINT
     url_at, is_ready, __call__ = PostgreSQL.url_at, PostgreSQL.is_ready, PostgreSQL.__call__
+    sql_url = PostgreSQL.sql_url
 
     def __init__(self, primary):
         super().__init__()
@@ -67,12 +68,13 @@ def lock():
     primary = PostgreSQL().init()
     lock = Client(primary.url).acquire()
     lock.primary = primary
+    lock.twin = Client(f"{primary.url}?key=hashtext").acquire()  # for the clients without tokens
     return lock
 
 
 def test_locks_work_through_a_load_balancer(lock):
     pool = Pgpool(lock.primary)
-    for query in "session", "session&token=off", "transaction", "transaction&token=off":
+    for query in "session", "session&token=off&key=hashtext", "transaction":
         url = f"{pool.url}?pooler={query}"
         pawl("run", "-u", url, "-n", "n", "true", status=123)
         pawl("run", "-u", url, "-n", "-s", "n", "true", status=123)
@@ -82,11 +84,18 @@ def test_locks_work_through_a_load_balancer(lock):
             pawl("run", "-u", url, "--once-per", "24h", f"once-{query}", "true")
 
     waiter = background(
-        PAWL, "run", "-u", f"{pool.url}?pooler=session&token=off", "n", "test", "-e", "released"
+        PAWL,
+        "run",
+        "-u",
+        f"{pool.url}?pooler=session&token=off&key=hashtext",
+        "n",
+        "test",
+        "-e",
+        "released",
     )
-    wait_until(lambda: any(not entry.held for entry in lock.client.inspect()))
+    wait_until(lambda: any(not entry.held for entry in lock.twin.client.inspect()))
     open("released", "w").close()
-    lock.release()
+    lock.twin.release()
     assert waiter.wait(PATIENCE) == 0
 
 
@@ -94,7 +103,7 @@ def test_lock_statement_that_reaches_a_standby_grants_nothing(lock, directory):
     """The proxy hides pawl's hint from the pooler. The handshake still goes to the primary."""
     proxy = Proxy(Pgpool(lock.primary))
     proxy.requests.rewrite = lambda data: data.replace(HINT, b" " * len(HINT))
-    url = f"{proxy.url}?sslmode=disable&pooler=session&token=off"
+    url = f"{proxy.url}?sslmode=disable&pooler=session&token=off&key=hashtext"
     for options in "-n", "-n -s", "-w 1s", "-n --also other":
         output = pawl("run", "-u", url, *options.split(), "n", "touch", "ran", status=120)
         assert "sent a statement to a standby" in output

@@ -107,7 +107,7 @@ def test_cancelled_unlocks_of_readers_leave_no_lock(bare):
         "boolean",
         "IF nextval('public.calls') <= 2 THEN RAISE query_canceled; END IF;RETURN original(key)",
     )
-    client = Client(f"{bare.url}?token=off")
+    client = Client(f"{bare.url}?token=off&key=hashtext")
     for lock in [client.acquire(shared=True) for _ in range(3)]:
         assert bare.holders() > 0
         lock.release()

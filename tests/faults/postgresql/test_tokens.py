@@ -141,7 +141,7 @@ def test_grant_flushes_only_if_there_is_unflushed_wal(db):
 @pytest.mark.parametrize(
     "mode, name",
     [
-        ("hashtextextended", "it's $$ bare"),
+        ("fnv1a63", "it's $$ bare"),
         ("hashtext", "it's $$ bare"),
         ("int4x2", "-7/2147483647"),
     ],

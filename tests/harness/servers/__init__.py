@@ -5,7 +5,7 @@ import functools
 from .etcd import Etcd, etcd_cluster, etcd_url
 from .kubernetes import Kubernetes
 from .mysql import MySQL
-from .postgresql import PgBouncer, PostgreSQL
+from .postgresql import PgBouncer, PostgreSQL, PostgreSQLLeases
 from .redis import Redis, RedisCluster, Redlock, Sentinel
 
 # The services of the fixture `service`. They keep their data across a restart.
@@ -13,6 +13,7 @@ BACKENDS = {
     "redis": functools.partial(Redis, durable=True),
     "redlock": functools.partial(Redlock, durable=True, query="?durable=yes&timeout=2000"),
     "postgresql": PostgreSQL,
+    "postgresql-leases": PostgreSQLLeases,
     "mysql": MySQL,
     "etcd": Etcd,
     "kubernetes": Kubernetes,

@@ -78,7 +78,7 @@ class PostgreSQL(Server):
 
     def copy_from(self, primary):
         """Create the data directory of a standby."""
-        self._set_up("pg_basebackup", "-d", primary.url, "-R", "-X", "stream", "-c", "fast")
+        self._set_up("pg_basebackup", "-d", primary.sql_url, "-R", "-X", "stream", "-c", "fast")
         self._configure()
 
     @staticmethod
@@ -99,17 +99,22 @@ class PostgreSQL(Server):
         )
 
     def __call__(self, sql):
-        with Connection.connect(self.url, autocommit=True) as connection:
+        with Connection.connect(self.sql_url, autocommit=True) as connection:
             return connection(sql)
 
     def connect(self, database="postgres", **options):
         """Return a Connection that lasts until the test ends. `options` are keywords of libpq."""
-        connection = Connection.connect(self.url, dbname=database, autocommit=True, **options)
+        connection = Connection.connect(self.sql_url, dbname=database, autocommit=True, **options)
         defer(connection.close)
         return connection
 
     def url_at(self, ports):
         return f"postgresql://postgres@127.0.0.1:{ports[0]}/postgres"
+
+    @property
+    def sql_url(self):
+        """The URL of this process, for clients other than pawl."""
+        return PostgreSQL.url_at(self, [self.port])
 
     def spawn(self):
         if not self.data.exists():
@@ -187,7 +192,39 @@ class PgBouncer(Server):
         self.start()
 
     url_at, connect, __call__ = PostgreSQL.url_at, PostgreSQL.connect, PostgreSQL.__call__
+    sql_url = PostgreSQL.sql_url
 
     def is_ready(self):
         socket.create_connection(("127.0.0.1", self.port), 2).close()
         return True
+
+
+class PostgreSQLLeases(PostgreSQL):
+    """Its URL selects leases, and leads through PgBouncer with the default pool.
+
+    Faults affect the server. Passwords and TLS are also the server's, so they bypass the pooler.
+    """
+
+    has_leases = True
+    pooler = None
+
+    def __init__(self, *options, **settings):
+        super().__init__(*options, **settings)
+        self.pooler = PgBouncer(self, server_login_retry=0)  # The default adds 15 s to an outage.
+        self.ports = self.pooler.ports
+
+    def url_at(self, ports):
+        return super().url_at(ports) + "?lease=on"
+
+    def is_ready(self):
+        with contextlib.suppress(psycopg.OperationalError):
+            return self("SELECT true") and (not self.pooler or self.pooler("SELECT true"))
+
+    def set_password(self, password):
+        super().set_password(password)
+        self("SELECT pawl.grant_fence('app')")
+        self.ports = [self.port]
+
+    def enable_tls(self, certificate, key):
+        super().enable_tls(certificate, key)
+        self.ports = [self.port]

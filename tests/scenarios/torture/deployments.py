@@ -60,6 +60,9 @@ class Deployment:
     def url_at(self, ports):
         return self.servers[0].url_at(ports)
 
+    def url_for_client(self, index, ports):
+        return self.url_at(ports)
+
     def fence_port(self, ports):
         return ports[0]
 
@@ -216,20 +219,26 @@ class PostgreSQL(Deployment):
         return [servers.PostgreSQL(max_connections=1000)]
 
 
-class PgBouncer(PostgreSQL):
-    size, has_leases, permitted = 2, True, ("cut", "restart")
+class PostgreSQLLeases(Deployment):
+    """Through PgBouncer with its default pool. No fault permits an overlap."""
+
+    size, needs_init, dialect = 2, True, "postgresql"
 
     def start(self):
-        [server] = super().start()
-        return [
-            servers.PgBouncer(
-                server, default_pool_size=150, max_client_conn=800, server_login_retry=1
-            ),
-            server,
-        ]
+        server = servers.PostgreSQL(max_connections=1000)
+        return [servers.PgBouncer(server, max_client_conn=800, server_login_retry=1), server]
 
     def url_at(self, ports):
-        return super().url_at(ports) + "?pooler=transaction"
+        return super().url_at(ports) + "?lease=on"
+
+
+class PostgreSQLMixed(PostgreSQLLeases):
+    """Every other client takes advisory locks on the same names. No fault ends their sessions."""
+
+    faults, has_tickets = (*CLIENT_FAULTS, "delay"), False
+
+    def url_for_client(self, index, ports):
+        return self.url_at(ports) if index % 2 else self.servers[1].url_at(ports[1:])
 
 
 class MySQL(Deployment):
@@ -499,7 +508,8 @@ DEPLOYMENTS = {
     "redlock": Redlock,
     "postgresql": PostgreSQL,
     "postgresql-standby": PostgreSQLStandby,
-    "pgbouncer": PgBouncer,
+    "postgresql-leases": PostgreSQLLeases,
+    "postgresql-mixed": PostgreSQLMixed,
     "mysql": MySQL,
     "etcd": Etcd,
     "kubernetes": Kubernetes,

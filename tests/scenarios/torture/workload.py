@@ -145,7 +145,7 @@ class Run:
                     SimpleNamespace(
                         index=index,
                         options=options,
-                        url=deployment.url_at(ports),
+                        url=deployment.url_for_client(index, ports),
                         ttl=deployment.ttl,
                         store=store_at(ports),
                         tickets=tickets,

@@ -329,7 +329,8 @@ class Lock(BaseLock):
         continue under the lock. Leaving this lock's block afterwards releases nothing.
 
         Raises:
-            Unsupported: The backend is file:, PostgreSQL or Redlock, or the lock is shared, a set
+            Unsupported: The backend is file:, Redlock or PostgreSQL without lease=on,
+                or the lock is shared, a set
                 or a slot. It is still held, as it is after `InvalidArgument`.
             LockLost: The lock had already been lost.
             Unreachable: There is no ticket, and the lock is released.

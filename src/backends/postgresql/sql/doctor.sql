@@ -45,7 +45,8 @@ SELECT
   (SELECT string_agg(format('%s has %s on %s', role, privilege, object), ', ') FROM grants
    WHERE privilege IN ('CREATE', 'TRIGGER')
      OR privilege IN ('INSERT', 'UPDATE', 'DELETE', 'TRUNCATE')
-     OR role = 'PUBLIC' AND object IN ('fence_step', 'fences', 'periods', 'update_period')
+     OR role = 'PUBLIC' AND object IN (
+       'fence_step', 'fences', 'lease', 'leases', 'periods', 'readers', 'update_period')
   ) AS excess_privileges,
 
   (SELECT string_agg(DISTINCT role, ', ') FROM grants WHERE object = 'fence_step') AS fence_roles,

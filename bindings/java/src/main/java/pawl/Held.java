@@ -24,8 +24,8 @@ public final class Held extends LockView implements AutoCloseable {
   }
 
   /**
-   * Gives up a fixed lease, but keeps it unavailable for the delay. Except on PostgreSQL and file:,
-   * the delay outlives the client. This closes the lock, even if it throws.
+   * Gives up a fixed lease, but keeps it unavailable for the delay. Except on file: and PostgreSQL
+   * without lease=on, the delay outlives the client. This closes the lock, even if it throws.
    *
    * @throws LockLostException if the lease has already ended
    * @throws IllegalArgumentException if the delay is refused; the lock is released without one
@@ -47,8 +47,9 @@ public final class Held extends LockView implements AutoCloseable {
    * Ends this hold, keeps the lock reserved for ttl, and returns a ticket for one caller in any
    * process. See {@link LockOptions#withTicket}. This closes the lock, unless it is refused.
    *
-   * @throws UnsupportedOperationException on file:, PostgreSQL and Redlock, and for a shared lock,
-   *     a set or a slot; the lock is still held, as after an IllegalArgumentException
+   * @throws UnsupportedOperationException on file:, Redlock and PostgreSQL without lease=on, and
+   *     for a shared lock, a set or a slot; the lock is still held, as after an
+   *     IllegalArgumentException
    * @throws LockLostException if the lock was lost before
    * @throws UnreachableException if there is no ticket, and the lock is released
    */

@@ -38,7 +38,7 @@ public final class LockOptions extends Options<LockOptions> {
     return with(copy -> copy.stores = all);
   }
 
-  /** Overrides {@link ClientOptions#withTtl}. PostgreSQL refuses that. */
+  /** Overrides {@link ClientOptions#withTtl}. PostgreSQL without lease=on refuses that. */
   public LockOptions withTtl(Duration ttl) {
     return with(copy -> copy.ttlMs = Native.positiveMillis(ttl));
   }
@@ -60,8 +60,8 @@ public final class LockOptions extends Options<LockOptions> {
   }
 
   /**
-   * Selects a lease of up to 366 days that is not renewed. On PostgreSQL and file:, it ends with
-   * the client. Elsewhere it lasts at least 100 ms and outlives the client.
+   * Selects a lease of up to 366 days that is not renewed. On file: and PostgreSQL without
+   * lease=on, it ends with the client. Elsewhere it lasts at least 100 ms and outlives the client.
    */
   public LockOptions withFixedLease(Duration ttl) {
     return withTtl(ttl).with(copy -> copy.fixed = true);
