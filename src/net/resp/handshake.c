@@ -243,7 +243,8 @@ enum op_result resp_handshake_step(const struct resp_config *config, const struc
 
     if (step == RESP_STEP_AUTH || step == RESP_STEP_SELECT) return OP_REJECTED;
 
-    if (reply->type != REDIS_REPLY_STRING) {
+    /* A section can be empty, but it is never a single word, such as OK. */
+    if (reply->type != REDIS_REPLY_STRING || (*reply->str && !strpbrk(reply->str, ":\n"))) {
         error_set(error, PAWL_EUNREACHABLE, conn->node,
                   "%s: unexpected reply to INFO; check that this is a Redis server", conn->node);
         return OP_FAILED;
