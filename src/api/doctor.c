@@ -122,6 +122,18 @@ static void check_token_counter(pawl_client *client, int64_t wait_ms, struct rep
     }
 }
 
+static void check_tls(const struct url *url, struct report *report) {
+    bool accepts_any = url_param(url, "verify");
+    if (!accepts_any && !url_param(url, "verify-name")) return;
+
+    report_problem(report, "C08", PAWL_CHECK_WARNING, "TLS",
+                   accepts_any ? "the server's certificate is not verified"
+                               : "the name in the server's certificate is not verified",
+                   "another host can pose as the server, read the password and grant locks",
+                   "verify the server with cacert=FILE, which may be its own certificate, and with "
+                   "server-name=NAME if that has another name");
+}
+
 static int check_backend(pawl_client *client, int64_t wait_ms, struct report *report,
                          pawl_error *error) {
     const struct admin_ops *ops = queries_admin_ops(client);
@@ -146,6 +158,8 @@ PAWL_EXPORT int pawl_doctor(pawl_client *client, int64_t wait_ms, pawl_finding_f
     struct report report = {.fn = fn, .data = data};
     int code = pawl_connect(client, wait_ms, error);
     if (code) return code;
+
+    check_tls(client->service.url, &report);
 
     /* If the test lock fails, the backend's checks may explain why. */
     if (check_test_lock(client, wait_ms, &report)) check_token_counter(client, wait_ms, &report);

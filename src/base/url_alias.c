@@ -97,12 +97,13 @@ int url_reject_foreign_form(const char *text, pawl_error *error) {
 
 enum action {
     DROP,
-    RENAME,       /* `text` is the new key */
-    RENAME_ENUM,  /* likewise, and a value such as VERIFY_CA becomes verify-ca */
-    IMPLY,        /* `text` is "key=value", which applies unless the URL has that key */
-    REFUSE,       /* `text` is the advice */
-    REQUIRE_TLS,  /* the parameter is dropped, and the connection uses TLS */
-    REQUIRE_PLAIN /* the parameter is dropped, unless the URL asks for TLS */
+    RENAME,         /* `text` is the new key */
+    RENAME_ENUM,    /* likewise, and a value such as VERIFY_CA becomes verify-ca */
+    IMPLY,          /* `text` is "key=value", which applies unless the URL has that key */
+    REFUSE,         /* `text` is the advice */
+    REQUIRE_TLS,    /* the parameter is dropped, and the connection uses TLS */
+    REQUIRE_VERIFY, /* likewise, and verify=off is refused */
+    REQUIRE_PLAIN   /* the parameter is dropped, unless the URL asks for TLS */
 };
 
 /* The first rule that matches the key and the value applies. */
@@ -113,18 +114,29 @@ struct rule {
     const char *text;
 };
 
+/* The switches of Lettuce, the Node.js clients and Symfony. */
+#define VERIFY_KEYS "verifyPeer *rejectUnauthorized *rejectUnauthorized] ssl?verify_peer]"
+
+/* Those of the Go clients and of command-line tools. */
+#define SKIP_VERIFY_KEYS "skip_verify insecure insecure*skip*verify tls*insecure*skip*verify"
+
 static const struct rule redis_rules[] = {
     {"ssl tls", TRUE_VALUES, REQUIRE_TLS, NULL},
     {"ssl tls", FALSE_VALUES, REQUIRE_PLAIN, NULL},
     {"ssl_ca_certs", "*", RENAME, "cacert"},
     {"ssl_certfile", "*", RENAME, "cert"},
     {"ssl_keyfile", "*", RENAME, "key"},
-    {"ssl_cert_reqs", "required cert_required optional cert_optional", REQUIRE_TLS, NULL},
-    {"ssl_check_hostname verifyPeer", "full " TRUE_VALUES, REQUIRE_TLS, NULL},
-    {"skip_verify", FALSE_VALUES, DROP, NULL},
-    {"ssl_cert_reqs ssl_check_hostname verifyPeer skip_verify", "*", REFUSE,
-     "pawl always verifies the server; write cacert=FILE to trust its certificate, and "
-     "server-name=NAME if that has another name"},
+    {"ssl_cert_reqs", "required cert_required optional cert_optional", REQUIRE_VERIFY, NULL},
+    {"ssl_cert_reqs", "none cert_none ssl.cert_none 0", IMPLY, "verify=off"},
+    {"ssl_check_hostname " VERIFY_KEYS, "full " TRUE_VALUES, REQUIRE_VERIFY, NULL},
+    {VERIFY_KEYS, "none " FALSE_VALUES, IMPLY, "verify=off"},
+    {"ssl_check_hostname ssl?verify_peer_name] verifyPeer", "ca " FALSE_VALUES, IMPLY,
+     "verify-name=off"},
+    {SKIP_VERIFY_KEYS, TRUE_VALUES, IMPLY, "verify=off"},
+    {SKIP_VERIFY_KEYS, FALSE_VALUES, DROP, NULL},
+    {"ssl_cert_reqs ssl_check_hostname " VERIFY_KEYS " " SKIP_VERIFY_KEYS, "*", REFUSE,
+     "its value is unknown; remove it to verify the server, or write verify=off to accept any "
+     "server"},
     {"database virtual_host dbindex", "*", RENAME, "db"},
     {"sentinel_username", "*", RENAME, "sentinel-user"},
     {"sentinel_password", "*", RENAME, "sentinel-password"},
@@ -227,6 +239,7 @@ struct translation {
     char *end;
     bool changed;
     bool tls;
+    bool verify;
     bool plain;
 };
 
@@ -280,6 +293,7 @@ static int translate_query(struct translation *translation, const struct rule *r
 
         translation->changed = true;
         translation->tls |= rule->action == REQUIRE_TLS;
+        translation->verify |= rule->action == REQUIRE_VERIFY;
         translation->plain |= rule->action == REQUIRE_PLAIN;
         if (rule->action == RENAME || rule->action == RENAME_ENUM)
             append_renamed(translation, rule, raw);
@@ -294,12 +308,17 @@ static int translate_query(struct translation *translation, const struct rule *r
 }
 
 static int apply_tls(struct translation *translation, const char **scheme, pawl_error *error) {
-    bool tls = translation->tls || url_matches("rediss redlocks", *scheme);
+    bool tls = translation->tls || translation->verify || url_matches("rediss redlocks", *scheme);
     if (!tls) return PAWL_OK;
     if (translation->plain || strcmp(*scheme, "redis+unix") == 0)
         return error_set(error, PAWL_EINVALID, NULL,
                          "url %s: one setting requires TLS and another excludes it; remove one",
                          translation->url->redacted);
+    if (translation->verify && url_matches("*[?&]verify=off*", translation->query))
+        return error_set(
+            error, PAWL_EINVALID, NULL,
+            "url %s: one setting requires verification and another turns it off; remove one",
+            translation->url->redacted);
 
     if (strcmp(*scheme, "redis") == 0) *scheme = "rediss";
     if (strcmp(*scheme, "redlock") == 0) *scheme = "redlocks";

@@ -1,5 +1,5 @@
-/* TLS over a non-blocking socket. The server's certificate chain and name are always verified. A
- * custom BIO is used because OpenSSL's socket BIO can raise SIGPIPE in the application. */
+/* TLS over a non-blocking socket. The server's certificate chain and name are verified by default.
+ * A custom BIO is used because OpenSSL's socket BIO can raise SIGPIPE in the application. */
 #ifndef PAWL_NET_TLS_H
 #define PAWL_NET_TLS_H
 #include "backend.h"
@@ -11,12 +11,21 @@ struct tls_options {
     char *key;         /* If NULL, the key is read from the certificate file. */
     char *server_name; /* the name to verify, or NULL for the host name */
     const char *alpn;  /* a protocol to offer, such as "h2", or NULL; a TLS tunnel may ignore it */
+    bool skips_verification; /* verify=off */
+    bool skips_name;         /* verify-name=off: any trusted certificate is accepted */
 
     /* Error messages name the expected service and its URL scheme without TLS. */
     const char *service;
     const char *plaintext_hint;
 };
 struct tls;
+
+/* Completes `options` from the URL's parameters verify and verify-name, and checks that all options
+ * fit together. Returns the reason if they do not, or NULL. */
+const char *tls_options_finish(struct tls_options *options, const struct url *url);
+
+/* Returns whether the URL has set an option, which a connection without TLS could not apply. */
+bool tls_options_are_set(const struct tls_options *options);
 
 /* Opens a TLS connection and waits for the handshake. The caller keeps ownership of `fd`. */
 enum op_result tls_connect(int fd, const struct tls_options *options, const char *host,

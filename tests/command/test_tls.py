@@ -4,10 +4,11 @@ import os
 import shutil
 import subprocess
 
-from harness.command import make_certificate, pawl
-from harness.libpawl import Client
+import pytest
+from harness.command import doctor_problems, make_certificate, pawl
+from harness.libpawl import Client, Denied
 from harness.process import PAWL, background
-from harness.servers import Etcd, PostgreSQL, Redis
+from harness.servers import Etcd, Kubernetes, PostgreSQL, Redis
 from harness.timing import PATIENCE, wait_until
 
 
@@ -39,6 +40,53 @@ def test_redis_urls_with_tls_or_a_socket_work(directory):
     ]:
         assert "S3CRET" not in pawl("run", "-v", "-u", url, "other", "true", env=environment)
         pawl("run", "-n", "-u", url, "n", "true", status=123, env=environment)
+
+
+def test_redis_is_verified_as_far_as_the_url_asks(directory):
+    make_certificate("ca")
+    make_certificate("stranger")
+    make_certificate("server", "subjectAltName=DNS:lock.test", authority="ca")
+    redis = Redis()
+    url = f"rediss://127.0.0.1:{redis.listen_with_tls(directory)}"
+    redis("CONFIG", "SET", "tls-auth-clients", "optional")
+
+    pinned = f"{url}?cacert=server.crt&server-name=lock.test"
+    assert "C08" not in str(doctor_problems(pinned))
+    for query in [
+        "verify=off",
+        "ssl_cert_reqs=none&ssl_check_hostname=False",  # redis-py
+        "ssl_cert_reqs=CERT_NONE",  # Celery
+        "skip_verify=true",  # go-redis
+        "verifyPeer=NONE",  # Lettuce
+        "tls.rejectUnauthorized=false",  # the option of ioredis
+        "ssl[verify_peer]=0&ssl[verify_peer_name]=0",  # Symfony
+        "insecure=true",  # the option of redis-cli
+        "ssl_cert_reqs=required&ssl_check_hostname=false&ssl_ca_certs=ca.crt",
+        "verifyPeer=CA&cacert=server.crt",
+    ]:
+        Client(f"{url}?{query}").cycle()
+        assert "C08" in str(doctor_problems(f"{url}?{query}"))
+
+    for query in [
+        "skip_verify=false",
+        "cacert=server.crt",
+        "ssl_check_hostname=false",
+        "verify-name=off&cacert=stranger.crt",
+    ]:
+        with pytest.raises(Denied, match="certificate was not accepted"):
+            Client(f"{url}?{query}").acquire(wait=0)
+
+
+@pytest.mark.full
+def test_kubernetes_is_verified_as_far_as_the_url_asks():
+    make_certificate("ca")
+    certificate, key = make_certificate("server", "subjectAltName=DNS:lock.test", authority="ca")
+    server = Kubernetes(f"--tls-sni-cert-key={certificate},{key}")
+    url = server.url.partition("&cacert")[0] + "&server-name=lock.test"
+    Client(f"{url}&cacert={certificate}").cycle()
+    Client(f"{url}&verify=off").cycle()
+    with pytest.raises(Denied, match="certificate was not accepted"):
+        Client(url).acquire(wait=0)
 
 
 def test_unreadable_certificate_or_key_is_not_an_outage():

@@ -122,7 +122,7 @@ refused() {
     refused "etcdctl without a scheme" "$etcd" "etcd://HOST:PORT"
     refused StackExchange.Redis "localhost:6380,password=S3CRET,ssl=True" "redis://:PASSWORD@HOST"
     refused redis-cli "redis://S3CRET@$redis" ":password@"
-    refused "Heroku with Celery" "rediss://:S3CRET@$redis?ssl_cert_reqs=none" "cacert=FILE"
+    refused "Celery without TLS" "redis://:S3CRET@$redis?ssl_cert_reqs=none" "use rediss://"
     refused Laravel "tls://app:S3CRET@$redis?database=1" "write rediss://HOST:PORT"
     refused go-redis "redis://$redis/3?dial_timeout=3&db=1" "the database is given twice"
     refused "tooz Sentinel" "redis://$redis?sentinel=main" "redis+sentinel://HOST"

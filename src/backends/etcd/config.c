@@ -79,10 +79,11 @@ enum op_result etcd_config_parse(const struct url *url, struct etcd_config *conf
     tls->alpn = "h2";
     tls->service = "etcd";
     tls->plaintext_hint = "etcd://";
-    if (!config->tls && (tls->cacert || tls->cert || tls->key || tls->server_name))
-        return reject_url(url, error, "cacert, cert, key and server-name need TLS: write etcds://");
-    if (tls->key && !tls->cert)
-        return reject_url(url, error, "the key parameter requires the cert parameter");
+    const char *tls_problem = tls_options_finish(tls, url);
+    if (!config->tls && tls_options_are_set(tls))
+        return reject_url(url, error,
+                          "cacert, cert, key, server-name and verify need TLS: write etcds://");
+    if (tls_problem) return reject_url(url, error, tls_problem);
     if (!config->user != !config->password)
         return reject_url(url, error, "a user name and a password must be given together");
 

@@ -162,17 +162,17 @@ static bool map_is_valid(const char *map) {
     return valid;
 }
 
-static enum op_result validate(const struct url *url, const struct resp_config *config,
+static enum op_result validate(const struct url *url, struct resp_config *config,
                                pawl_error *error) {
-    const struct tls_options *tls = &config->tls_options;
+    const char *tls_problem = tls_options_finish(&config->tls_options, url);
     if (!config->socket_path && (url->n_hosts == 0 || !*url->hosts[0].host))
         return invalid_url(url, "the host is empty; write localhost for this machine", error);
-    if (!config->tls && (tls->cacert || tls->cert || tls->key || tls->server_name))
-        return invalid_url(
-            url,
-            "cacert, cert, key and server-name need TLS; use rediss://, or tls=yes for sentinels",
-            error);
-    if (tls->key && !tls->cert) return invalid_url(url, "key= requires cert=", error);
+    if (!config->tls && tls_options_are_set(&config->tls_options))
+        return invalid_url(url,
+                           "cacert, cert, key, server-name and verify need TLS; use rediss://, or "
+                           "tls=yes for sentinels",
+                           error);
+    if (tls_problem) return invalid_url(url, tls_problem, error);
     if (contradicts(url, "username", config->user) ||
         contradicts(url, "password", config->password))
         return invalid_url(url, "the user or the password is given twice", error);

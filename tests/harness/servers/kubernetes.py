@@ -21,7 +21,7 @@ class Kubernetes(Server):
     password = "first-token"
     namespace = "default"
 
-    def __init__(self):
+    def __init__(self, *options):
         program = find_program("kube-apiserver", hint="; run ./check --latest")
         self.storage = Etcd()
         super().__init__()
@@ -69,6 +69,7 @@ class Kubernetes(Server):
             "--service-account-issuer=https://127.0.0.1",
             "--service-account-key-file=key",
             "--service-account-signing-key-file=key",
+            *options,
         ]
         self.start()
 
