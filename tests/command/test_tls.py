@@ -51,7 +51,7 @@ def test_redis_is_verified_as_far_as_the_url_asks(directory):
     redis("CONFIG", "SET", "tls-auth-clients", "optional")
 
     pinned = f"{url}?cacert=server.crt&server-name=lock.test"
-    assert "C08" not in str(doctor_problems(pinned))
+    assert "C08 warning" not in doctor_problems(pinned)
     for query in [
         "verify=off",
         "ssl_cert_reqs=none&ssl_check_hostname=False",  # redis-py
@@ -65,7 +65,7 @@ def test_redis_is_verified_as_far_as_the_url_asks(directory):
         "verifyPeer=CA&cacert=server.crt",
     ]:
         Client(f"{url}?{query}").cycle()
-        assert "C08" in str(doctor_problems(f"{url}?{query}"))
+        assert "C08 warning" in doctor_problems(f"{url}?{query}")
 
     for query in [
         "skip_verify=false",
