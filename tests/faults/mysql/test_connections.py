@@ -1,10 +1,12 @@
-"""TLS, handshakes that fail, and clocks. tests/command/mysql.bats has the other cases."""
+"""TLS, failed handshakes, clocks and prepared statements. See also tests/command/mysql.bats."""
 
 import os
 from pathlib import Path
 
 import pytest
+from faults.redis.probe import Probe
 from harness.command import make_certificate, pawl, skewed_environment
+from harness.libpawl import Client
 from harness.process import run
 from harness.proxy import Proxy
 from harness.servers import MySQL
@@ -92,3 +94,58 @@ def test_failed_handshakes_are_explained(mysql):
 # Guarantees: mysql-3
 def test_clock_that_is_wrong_by_days_issues_no_token(mysql):
     fails(119, "differ by over 12 hours", mysql.url, env=skewed_environment(3 * 86400))
+
+
+def count_prepared_runs(server):
+    return int(server("SHOW GLOBAL STATUS LIKE 'Com_stmt_execute'").split()[1])
+
+
+def cycle_three_times(probe):
+    """A probe hides no failure behind a retry."""
+    tokens = []
+    for holder_info in "pid=1", "", "label=" + "x" * 249:
+        attempt = probe.hold("it's ? \\ é", holder_info=holder_info)
+        [record] = probe.list("it's ? \\ é")
+        assert (record["token"], record["holder_info"]) == (attempt.token, attempt.holder_info)
+        assert attempt.release()
+        tokens.append(attempt.token)
+    assert tokens == sorted(set(tokens))
+
+
+def test_each_connection_prepares_the_statements_that_it_repeats(mysql):
+    mysql("DO 0; /*M! SET GLOBAL sql_mode = 'ORACLE,EMPTY_STRING_IS_NULL' */")
+    cycle_three_times(Probe(mysql.url, backend="mysql"))
+    assert count_prepared_runs(mysql) == 4
+
+    client = Client(mysql.url)
+    for _ in range(2):
+        mysql.restart()
+        for _ in range(4):
+            client.cycle()
+        assert count_prepared_runs(mysql) > 0
+
+
+def test_locks_work_if_the_server_refuses_to_prepare(mysql):
+    mysql("SET GLOBAL max_prepared_stmt_count = 0")
+    cycle_three_times(Probe(mysql.url, backend="mysql"))
+    assert count_prepared_runs(mysql) == 0
+
+
+# After a packet's header, 0x16 prepares a statement, and 0x17 runs the one whose number follows.
+@pytest.mark.parametrize(
+    "command, replacement",
+    [(b"\x16", b"\x7f"), (b"\x17", b"\x17\xee\xee")],
+    ids=["unknown command", "unknown statement"],
+)
+def test_locks_work_if_a_proxy_breaks_prepared_statements(mysql, command, replacement):
+    def rewrite(data):
+        if data[4:5] != command:
+            return data
+        broken.append(data)
+        return data[:4] + replacement + data[4 + len(replacement) :]
+
+    proxy, broken = Proxy(mysql), []
+    probe = Probe(f"{proxy.url}?ssl-mode=disabled", backend="mysql")
+    proxy.requests.rewrite = rewrite
+    cycle_three_times(probe)
+    assert len(broken) == 2
