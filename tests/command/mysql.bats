@@ -107,12 +107,16 @@ fails() {
 @test "old rows of free locks and of periods are deleted" {
     sql "INSERT INTO pawl_lease (name, token, holder, owner, expires) VALUES ('free', 1, 'x', 'x', '2001-01-01'),
                                        ('held', 1, 'x', 'x', '2999-01-01')"
+    # The sweep must pass several pages of rows that it keeps.
+    sql "INSERT INTO pawl_lease (name, token, holder, owner, expires) VALUES $(printf "('a%d', 4, '', '', '2999-01-01')," {1..600})
+         ('a', 4, '', '', '2999-01-01')"
     is_swept() {
         # shellcheck disable=SC2046 # one word per argument
         pawl run $(printf -- "--also $EPOCHREALTIME-%d " {1..15}) new true
         [ "$(sql 'SELECT name FROM pawl_lease WHERE token = 1')" = held ]
     }
     wait_until 120 is_swept
+    sql 'DELETE FROM pawl_lease WHERE token = 4'
 
     sql 'DELETE FROM pawl_period'
     pawl run --once-per 24h old true
