@@ -234,3 +234,19 @@ def test_renewal_queues_for_a_row_that_is_always_locked(database):
         done.set()
     assert not any(rival.exception() for rival in rivals)
     assert not is_lost and neighbour.held
+
+
+@pytest.mark.slow
+def test_one_renewal_at_a_time_waits_for_a_locked_row():
+    database = MySQLRows()
+    client = Client(database.url, ttl=4)
+    for name in NAMES[:12]:
+        last = client.acquire(name)
+        let_pass(0.1)
+
+    database.lock_rows(NAMES[:12])
+    counts = []
+    while last.remaining > 1.5:
+        counts.append(database.service("SHOW PROCESSLIST").count("UPDATE pawl_lease"))
+        let_pass(0.1)
+    assert max(counts) == 1

@@ -9,7 +9,7 @@ import pytest
 from faults.redis.probe import OK, Probe
 from faults.test_lease_rows import start_waiters
 from harness.command import pawl
-from harness.libpawl import Client, Unreachable
+from harness.libpawl import DEGRADED, WAITING, Client, Unreachable
 from harness.process import reserve_port
 from harness.servers import MySQL
 from harness.timing import PATIENCE, let_pass, wait_until
@@ -58,6 +58,15 @@ def test_connected_clients_get_nothing_from_a_former_primary():
     server("SET GLOBAL read_only = 0")
     waiter.await_grant()
     adopter.acquire("reserved", ticket=ticket)
+
+
+def test_standby_leaves_a_former_primary_while_the_lock_is_busy():
+    server, events = MySQL().init(), []
+    Client(server.url).acquire(ttl=3600)
+    Client(server.url, observe=lambda event: events.append(event.type)).start()
+    wait_until(lambda: WAITING in events)
+    server("SET GLOBAL read_only = 1")
+    wait_until(lambda: DEGRADED in events)
 
 
 @pytest.mark.slow
