@@ -1,87 +1,75 @@
-"""Usage: mutants.py N [PATH...]
+"""Implements ./check --mutants.
 
-Implements ./check --mutants. Plants N random one-line changes, one at a time, in a copy of the
-tree, and lists those that the tests do not notice. PAWL_TEST_SEED repeats a sample.
+Plants random one-line changes, each alone in a copy of the tree, and lists those that the tests do
+not notice. PAWL_TEST_SEED repeats a sample.
 
 The whole suite takes too long for each change, so a change meets only the tests of its component.
 A survivor may therefore be caught elsewhere, or may not change the behaviour. Read each one.
+
+A busy machine can fail a test too. A change counts as caught only if one test fails twice with it,
+and passes without it. Any other failure is reported as unclear.
 """
 
+import argparse
 import contextlib
 import io
 import os
 import random
+import re
+import shlex
 import shutil
+import signal
 import subprocess
 import sys
-import time
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from universalmutator import mutator
 
 SOURCE = Path(__file__).resolve().parents[1]
-TREE = SOURCE / "build-mutants/tree"
-LOG = SOURCE / "build-mutants/log"
-TIMED_OUT = 124, 137  # the exit statuses of timeout(1)
-NO_TESTS = 5  # that of pytest; a local backend has no tests for its second stage
+NO_TESTS = 5  # an exit status of pytest; a stage can be empty for a backend
 
-
-def run(*command):
-    with LOG.open("w") as log:
-        return subprocess.call(command, cwd=TREE, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-
-
-def require_success(status, problem):
-    if status != 0:
-        sys.exit(f"check: {problem}; see {LOG}")
-
-
-def copy_and_build():
-    shutil.rmtree(TREE, ignore_errors=True)
-    listing = ["git", "ls-files", "--cached", "--others", "--exclude-standard"]
-    for name in subprocess.check_output(listing, cwd=SOURCE, text=True).splitlines():
-        if (SOURCE / name).exists():
-            (TREE / name).parent.mkdir(parents=True, exist_ok=True)
-            shutil.copy2(SOURCE / name, TREE / name)
-
-    # CI builds with -Werror too, so a change that causes a warning does not count.
-    options = "-Doptimization=2", "-Ddebug=false", "-Dwerror=true", "-Dtests=all"
-    require_success(run("meson", "setup", "build-check", *options) or build(), "the build fails")
-
-
-def build():
-    return run("ninja", "-C", "build-check")
+# Each stage has a time limit in seconds, and arguments for pytest. The cheapest come first.
+CORE_STAGES = [
+    (120, "tests/c/test_programs.py -m 'sim and not slow'"),
+    (120, "tests/c/test_programs.py -m 'not (sim or fuzz or system)'"),
+    (600, "tests/c/contract -k 'calls-mem or calls-file'"),
+    (900, "tests/c/contract tests/faults -k 'calls[redis] or waiters or outages' --backend redis"),
+]
+BACKEND_STAGES = [
+    (300, "tests/c/contract -k '{0} and not (calls or cluster or spread or macos)'"),
+    (600, "tests/faults/test_batches.py tests/faults/test_races.py -k {0}"),
+    (900, "tests/c tests/faults -k '{0} and not (test_contract or test_batches or test_races)'"),
+    (900, "tests/c/contract tests/command -k '{0} and not (test_contract[ or spread)'"),
+]
+SUPERVISOR_STAGES = [
+    (120, "tests/c/test_programs.py -m command"),
+    (600, "tests/faults/run"),
+    (900, "tests/command -k 'run.bats or run_redis or shutdown or leader'"),
+]
 
 
 def stages_of(path):
-    """Return the arguments for each run of pytest, with the fastest first."""
+    if path.is_relative_to("cli/supervisor"):
+        return SUPERVISOR_STAGES
     if path.is_relative_to("cli"):
-        return [("-m", "quick and command"), ("--slow", "tests/faults/run"), ("-m", "command")]
+        return [(3600, "-m 'command and not slow'")]
     if path.is_relative_to("src/backends"):
-        return [("--slow", "-k", path.parts[2], "-m", tier) for tier in ("not early", "early")]
-    return [("-m", "unit or sim"), ("-m", "contract or faults")]
+        return [(limit_s, stage.format(path.parts[2])) for limit_s, stage in BACKEND_STAGES]
+    return CORE_STAGES
 
 
-def test(stage, limit_s):
-    pytest = "tests/harness/run", "-q", "-x", "-n", str(min(16, 4 * os.cpu_count()))
-    status = run("timeout", "-k", "30", str(limit_s), *pytest, *stage)
-    return 0 if status == NO_TESTS else status
-
-
-def measure_limit(stage):
-    """Run the tests without a change, and return the time after which they count as hanging."""
-    print("testing without a change:", *stage, flush=True)
-    start = time.monotonic()
-    require_success(test(stage, 3600), "the tests fail without a change")
-    return round(2 * (time.monotonic() - start)) + 60
+def list_files(*arguments):
+    listing = subprocess.check_output(["git", "ls-files", *arguments], cwd=SOURCE, text=True)
+    return [Path(name) for name in listing.splitlines() if (SOURCE / name).exists()]
 
 
 def list_changes(path):
     """Return a list of replacements for each line number."""
-    lines = (TREE / path).read_text().splitlines(keepends=True)
     with contextlib.redirect_stdout(io.StringIO()):
         mutants = mutator.mutants_regexp(
-            lines,
+            (SOURCE / path).read_text().splitlines(keepends=True),
             ["universal.rules", "c_like.rules"],
             ignorePatterns=[r"^\s*assert\("],
             ignoreStringOnly=True,
@@ -92,54 +80,126 @@ def list_changes(path):
     return changes
 
 
-@contextlib.contextmanager
-def planted(path, number, replacement):
-    """Yield a description of the change."""
-    original = (TREE / path).read_text()
-    lines = original.splitlines(keepends=True)
-    old, lines[number - 1] = lines[number - 1], replacement
-    (TREE / path).write_text("".join(lines))
-    yield f"{path}:{number}\n  - {old.strip()}\n  + {' '.join(replacement.split())}"
-    (TREE / path).write_text(original)
+class Tree:
+    """A built copy of the source, with at most one change."""
+
+    passing = set()  # the tests that have passed without a change, in any copy
+
+    def __init__(self, number):
+        self.root = SOURCE / f"build-mutants/tree{number}"
+        self.log = self.root / "log"
+        shutil.rmtree(self.root, ignore_errors=True)
+        for path in list_files("--cached", "--others", "--exclude-standard"):
+            (self.root / path).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy2(SOURCE / path, self.root / path)
+
+        # CI builds with -Werror too, so a change that causes a warning does not count.
+        options = "-Doptimization=2", "-Ddebug=false", "-Dwerror=true", "-Dtests=all"
+        self.run("meson", "setup", "build-check", *options)
+        if not self.builds():
+            sys.exit(f"check: the build fails; see {self.log}")
+
+    def run(self, *command):
+        with self.log.open("a") as log:
+            options = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log}
+            return subprocess.call(command, cwd=self.root, **options)
+
+    def builds(self, *targets):
+        return self.run("ninja", "--quiet", "-C", "build-check", *targets) == 0
+
+    def compile(self, path):
+        """Return the machine code of a file, or None after an error."""
+        if self.builds(f"../{path}^"):
+            return {file: file.read_bytes() for file in self.root.rglob(f"*{path.name}.o")}
+
+    def plant(self, path, number, replacement):
+        """Return a description of the change, or None if it does not build different code."""
+        code = self.compile(path)
+        self.path, self.original = path, (self.root / path).read_text()
+        lines = self.original.splitlines(keepends=True)
+        old, lines[number - 1] = lines[number - 1], replacement
+        (self.root / path).write_text("".join(lines))
+        if self.compile(path) not in (None, code) and self.builds():
+            return f"{path}:{number}\n  - {old.strip()}\n  + {' '.join(replacement.split())}"
+        self.restore()
+
+    def restore(self):
+        (self.root / self.path).write_text(self.original)
+
+    def find_failure(self, limit_s, *arguments):
+        """Return the first test that fails or hangs, if any."""
+        start = self.log.stat().st_size
+        timeout = "timeout", "--foreground", "-k", "30", str(limit_s)
+        if self.run(*timeout, "tests/harness/run", "-vx", "--slow", *arguments) in (0, NO_TESTS):
+            return None
+        output = self.log.read_bytes()[start:].decode(errors="replace")
+        started = re.findall(r"^tests/\S+::\w+(?:\[.*?\](?= ))?", output, re.M)
+        return started[-1] if started else "pytest"
+
+    def confirms(self, limit_s, test):
+        if self.find_failure(limit_s, test) != test:
+            return False
+        if test not in self.passing:
+            self.restore()
+            if self.builds() and not self.find_failure(limit_s, test):
+                self.passing.add(test)
+        return test in self.passing
+
+    def judge(self):
+        for limit_s, stage in stages_of(self.path):
+            if test := self.find_failure(limit_s, *shlex.split(stage)):
+                return f"caught by {test}" if self.confirms(limit_s, test) else f"unclear in {test}"
+        return "survived"
 
 
-def judge(path, limits):
-    for stage in stages_of(path):
-        if status := test(stage, limits[stage]):
-            failures = [line for line in LOG.open(errors="replace") if line.startswith("FAILED ")]
-            if failures:
-                return f"caught by {failures[0].split()[1]}"
-            return "caught by a hang" if status in TIMED_OUT else "caught by an error"
-    return "survived"
+class Sample:
+    def __init__(self, paths, size, seed):
+        self.random = random.Random(seed)
+        self.sites = [(path, *change) for path in paths for change in list_changes(path).items()]
+        self.random.shuffle(self.sites)
+        self.size, self.drawn = size, 0
+        self.missed = []
+        self.mutex = threading.Lock()  # With it, the sample does not depend on the number of jobs.
+
+    def plant_next(self, tree):
+        with self.mutex:
+            while self.sites and self.drawn < self.size:
+                path, number, replacements = self.sites.pop()
+                if description := tree.plant(path, number, self.random.choice(replacements)):
+                    self.drawn += 1
+                    return f"{self.drawn}/{self.size} {description}"
+
+    def work(self, tree):
+        while description := self.plant_next(tree):
+            verdict = tree.judge()
+            tree.restore()
+            print(f"{description}\n  {verdict}", flush=True)
+            if not verdict.startswith("caught"):
+                self.missed.append(f"{description}\n  {verdict}")
 
 
-def main(count, names):
-    listing = subprocess.check_output(["git", "ls-files", *names], cwd=SOURCE, text=True)
-    paths = [Path(name) for name in listing.splitlines() if name.endswith(".c")]
+def main():
+    parser = argparse.ArgumentParser(prog="./check --mutants")
+    parser.add_argument("size", type=int, metavar="N")
+    parser.add_argument("paths", nargs="*", default=["src", "cli"], metavar="PATH")
+    parser.add_argument("--jobs", type=int, default=4, help="the changes to test at a time")
+    options = parser.parse_intermixed_args()
+    paths = [path for path in list_files(*options.paths) if path.suffix == ".c"]
     if not paths:
-        sys.exit(f"check: Git has no C file in {' '.join(names)}")
+        sys.exit(f"check: Git has no C file in {' '.join(options.paths)}")
 
-    seed = int(os.environ.get("PAWL_TEST_SEED") or random.randrange(10**6))
-    print(f"PAWL_TEST_SEED={seed}; building in {TREE}", flush=True)
-    choice = random.Random(seed)
-    copy_and_build()
-    stages = sorted({stage for path in paths for stage in stages_of(path)})
-    limits = {stage: measure_limit(stage) for stage in stages}
+    seed = int(os.environ.pop("PAWL_TEST_SEED", "") or random.randrange(10**6))
+    print(f"PAWL_TEST_SEED={seed}; the logs are build-mutants/tree*/log", flush=True)
+    signal.signal(signal.SIGINT, signal.SIG_DFL)  # Python would wait for the threads.
+    os.environ["CMOCKA_TEST_ABORT"] = "1"  # A program stops at its first failed case.
+    sample = Sample(paths, options.size, seed)
+    trees = [Tree(number) for number in range(options.jobs)]
+    with ThreadPoolExecutor(options.jobs) as pool:
+        list(pool.map(sample.work, trees))
 
-    sites = [(path, *change) for path in paths for change in list_changes(path).items()]
-    choice.shuffle(sites)
-    tried, survivors = 0, []
-    while sites and tried < count:
-        path, number, replacements = sites.pop()
-        with planted(path, number, choice.choice(replacements)) as description:
-            if build() == 0:
-                tried += 1
-                verdict = judge(path, limits)
-                print(f"{tried}/{count} {verdict}: {description}", flush=True)
-                if verdict == "survived":
-                    survivors.append(description)
-
-    print(f"\n{tried - len(survivors)} caught, {len(survivors)} survived", *survivors, sep="\n")
+    print(
+        f"\n{sample.drawn - len(sample.missed)} of {sample.drawn} caught", *sample.missed, sep="\n"
+    )
 
 
-main(int(sys.argv[1]), sys.argv[2:] or ["src", "cli"])
+main()
