@@ -32,21 +32,21 @@ NO_TESTS = 5  # an exit status of pytest; a stage can be empty for a backend
 
 # Each stage has a time limit in seconds, and arguments for pytest. The cheapest come first.
 CORE_STAGES = [
-    (120, "tests/c/test_programs.py -m 'sim and not slow'"),
-    (120, "tests/c/test_programs.py -m 'not (sim or fuzz or system)'"),
-    (600, "tests/c/contract -k 'calls-mem or calls-file'"),
-    (900, "tests/c/contract tests/faults -k 'calls[redis] or waiters or outages' --backend redis"),
+    (90, "tests/c/test_programs.py -m 'sim and not slow'"),
+    (120, "tests/c/test_programs.py -m 'unit or contract'"),
+    (400, "tests/c/contract -k 'calls-file or calls[redis]'"),
 ]
 BACKEND_STAGES = [
-    (300, "tests/c/contract -k '{0} and not (calls or cluster or spread or macos)'"),
-    (600, "tests/faults/test_batches.py tests/faults/test_races.py -k {0}"),
-    (900, "tests/c tests/faults -k '{0} and not (test_contract or test_batches or test_races)'"),
-    (900, "tests/c/contract tests/command -k '{0} and not (test_contract[ or spread)'"),
+    (200, "tests/c/test_programs.py -m system -k [{0}"),
+    (300, "tests/c/contract -k 'contract[{0}] or contract-{0}'"),
+    (400, "tests/faults/test_batches.py tests/faults/test_races.py -k {0}"),
+    (600, "tests/faults -m 'not slow' -k '{0}/ or lost_replies' --backend {0}"),
+    (600, "tests/c/contract -k 'calls[{0}] or calls-{0}'"),
 ]
 SUPERVISOR_STAGES = [
-    (120, "tests/c/test_programs.py -m command"),
-    (600, "tests/faults/run"),
-    (900, "tests/command -k 'run.bats or run_redis or shutdown or leader'"),
+    (90, "tests/c/test_programs.py -m command"),
+    (300, "tests/faults/run -m 'not slow'"),
+    (600, "tests/command/run.bats tests/command/run_redis.bats"),
 ]
 
 
@@ -93,6 +93,7 @@ class Tree:
             (self.root / path).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy2(SOURCE / path, self.root / path)
 
+    def set_up(self):
         # CI builds with -Werror too, so a change that causes a warning does not count.
         options = "-Doptimization=2", "-Ddebug=false", "-Dwerror=true", "-Dtests=all"
         self.run("meson", "setup", "build-check", *options)
@@ -188,12 +189,19 @@ def main():
     if not paths:
         sys.exit(f"check: Git has no C file in {' '.join(options.paths)}")
 
+    if any("kubernetes" in path.parts for path in paths) and not shutil.which("kube-apiserver"):
+        sys.exit(
+            "check: the tests of Kubernetes need kube-apiserver; add it to PATH, or name paths"
+        )
+
     seed = int(os.environ.pop("PAWL_TEST_SEED", "") or random.randrange(10**6))
     print(f"PAWL_TEST_SEED={seed}; the logs are build-mutants/tree*/log", flush=True)
     signal.signal(signal.SIGINT, signal.SIG_DFL)  # Python would wait for the threads.
     os.environ["CMOCKA_TEST_ABORT"] = "1"  # A program stops at its first failed case.
     sample = Sample(paths, options.size, seed)
     trees = [Tree(number) for number in range(options.jobs)]
+    for tree in trees:  # in turn, so that ccache serves all but the first
+        tree.set_up()
     with ThreadPoolExecutor(options.jobs) as pool:
         list(pool.map(sample.work, trees))
 
