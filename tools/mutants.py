@@ -34,7 +34,7 @@ NO_TESTS = 5  # an exit status of pytest; a stage can be empty for a backend
 CORE_STAGES = [
     (90, "tests/c/test_programs.py -m 'sim and not slow'"),
     (120, "tests/c/test_programs.py -m 'unit or contract'"),
-    (400, "tests/c/contract -k 'calls-file or calls[redis]'"),
+    (400, "tests/c/contract -k calls[redis]"),
 ]
 BACKEND_STAGES = [
     (200, "tests/c/test_programs.py -m system -k [{0}"),
@@ -46,7 +46,8 @@ BACKEND_STAGES = [
 SUPERVISOR_STAGES = [
     (90, "tests/c/test_programs.py -m command"),
     (300, "tests/faults/run -m 'not slow'"),
-    (600, "tests/command/run.bats tests/command/run_redis.bats"),
+    (300, "tests/command/run.bats"),
+    (400, "tests/command/run_redis.bats"),
 ]
 
 

@@ -9,6 +9,7 @@
 static struct run run;
 
 static void set_ttl(int64_t ttl_ms) {
+    run = (struct run){0};
     run.options.common.url = "redis://h";
     run.options.common.ttl_ms = ttl_ms;
     run.options.grace_ms = -1;
@@ -63,11 +64,62 @@ static void test_each_signal_comes_in_order_before_the_expiry(void **state) {
     }
 }
 
+static void test_times_are_those_of_the_documented_example(void **state) {
+    (void)state;
+    set_ttl(15000);
+    int64_t safe_ns = (15000 - run.margin_ms) * NS_PER_MS;
+    assert_int_equal(deadlines_shutdown_ns(&run, safe_ns), 12748 * NS_PER_MS);
+    assert_int_equal(deadlines_frontend_term_ns(&run, safe_ns), 12798 * NS_PER_MS);
+    assert_int_equal(deadlines_kill_ns(&run, safe_ns, 0), 14748 * NS_PER_MS);
+    assert_int_equal(deadlines_frontend_kill_ns(&run, safe_ns, 0), 14798 * NS_PER_MS);
+    assert_int_equal(safe_ns, 14848 * NS_PER_MS);
+    assert_int_equal(deadlines_shutdown_ns(&run, INT64_MAX), INT64_MAX);
+}
+
+static void test_polling_speeds_up_when_a_renewal_is_late(void **state) {
+    (void)state;
+    set_ttl(12000);
+    assert_int_equal(deadlines_poll_ms(&run, 6001 * NS_PER_MS), 2000);
+    assert_int_equal(deadlines_poll_ms(&run, 6000 * NS_PER_MS), 500);
+}
+
+static void test_grace_is_applied_or_refused(void **state) {
+    (void)state;
+    const struct {
+        const char *url;
+        int64_t grace_ms;
+        bool kill_on_loss;
+        int status;
+    } cases[] = {
+        {"redis://h", 0, false, 0},
+        {"redis://h", 7248, false, 0},
+        {"redis://h", 7249, false, EXIT_REFUSED},
+        {"redis://h", 60000, true, 0},
+        {"file:dir", 60000, false, 0},
+    };
+
+    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+        set_ttl(15000);
+        run.options.common.url = cases[i].url;
+        run.options.grace_ms = cases[i].grace_ms;
+        run.options.kill_on_loss = cases[i].kill_on_loss;
+        assert_int_equal(deadlines_init(&run), cases[i].status);
+        if (cases[i].status) continue;
+
+        int64_t grace_ns = deadlines_kill_ns(&run, 0, 0) - deadlines_shutdown_ns(&run, 0);
+        assert_int_equal(grace_ns, cases[i].kill_on_loss ? 0 : cases[i].grace_ms * NS_PER_MS);
+        assert_int_equal(run.shutdown_ms, cases[i].grace_ms);
+    }
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_short_ttl_leaves_time_for_slow_renewals),
         cmocka_unit_test(test_default_grace_grows_with_the_ttl),
         cmocka_unit_test(test_each_signal_comes_in_order_before_the_expiry),
+        cmocka_unit_test(test_times_are_those_of_the_documented_example),
+        cmocka_unit_test(test_polling_speeds_up_when_a_renewal_is_late),
+        cmocka_unit_test(test_grace_is_applied_or_refused),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

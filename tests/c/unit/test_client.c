@@ -242,6 +242,36 @@ static void test_renewal_is_repeated_on_a_new_connection(void **state) {
     fault_free(fault);
 }
 
+static size_t idle_tasks;
+
+static bool has_only_idle_tasks(void *data) {
+    pawl_client *client = data;
+    scheduler_lock(&client->scheduler);
+    bool is_idle = client->scheduler.n_tasks == idle_tasks;
+    scheduler_unlock(&client->scheduler);
+    return is_idle;
+}
+
+/* The scheduler reserves memory for each task until the client is closed. */
+static void test_finished_operations_leave_no_task(void **state) {
+    (void)state;
+    pawl_options options = PAWL_OPTIONS_INIT;
+    pawl_client *client;
+    options.ttl_ms = 6000;
+    options.flags = PAWL_ALL_EVENTS;
+    assert_int_equal(client_open(&mem_backend, "mem:client", &options, &client, NULL), PAWL_OK);
+    idle_tasks = client->scheduler.n_tasks;
+
+    pawl_lock *lock = acquire(client, "tasks");
+    assert_int_equal(next_event_type(client), PAWL_EVENT_RENEWED);
+    assert_int_equal(pawl_verify(lock, 0, NULL), PAWL_OK);
+    assert_int_equal(pawl_release(lock, 20000, NULL), PAWL_OK);
+    while (pawl_next_event(client, &(pawl_event)PAWL_EVENT_INIT))
+        continue; /* An event keeps its lock until the next call. */
+    assert_true(await(has_only_idle_tasks, client));
+    pawl_close(client);
+}
+
 /* --- session-scoped locks --- */
 
 static bool has_no_connections(void *data) {
@@ -375,6 +405,43 @@ static void test_disconnects_leak_no_locks(void **state) {
     run_contention(10, 20);
 }
 
+/* --- ties --- */
+
+static int ties_left;
+static int announcements;
+
+static void acquire_after_ties(struct backend_conn *conn, struct call *call) {
+    if (call->later_names) announcements += memcmp(call->later_names, "bb\0c\0", 6) == 0;
+    if (ties_left-- <= 0) {
+        mem_backend.lock->acquire(conn, call);
+        return;
+    }
+
+    call->busy = (struct lock_busy_info){.tie = true, .wake_fd = -1};
+    call_complete(call, OP_REJECTED);
+}
+
+static void test_try_outlasts_four_ties_and_announces_its_later_names_once(void **state) {
+    (void)state;
+    copy_backend(&mem_backend);
+    patched_lock.acquire = acquire_after_ties;
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    options.wait_ms = 0;
+    options.also = (const char *[]){"bb", "c"};
+    options.n_also = 2;
+
+    for (int ties = 0; ties <= 5; ties++) {
+        pawl_client *client = open_client(&patched, 60000);
+        pawl_lock *lock;
+        ties_left = ties;
+        announcements = 0;
+        int code = pawl_acquire(client, "a", &options, &lock, &error);
+        assert_int_equal(code, ties <= 4 ? PAWL_OK : PAWL_EBUSY);
+        assert_int_equal(announcements, ties > 0);
+        pawl_close(client);
+    }
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_expired_grant_is_never_exposed),
@@ -382,11 +449,13 @@ int main(void) {
         cmocka_unit_test(test_lease_is_retired_after_a_lost_reply),
         cmocka_unit_test(test_acquire_timeout_resets_the_connection),
         cmocka_unit_test(test_renewal_is_repeated_on_a_new_connection),
+        cmocka_unit_test(test_finished_operations_leave_no_task),
         cmocka_unit_test(test_hangup_of_a_closed_connection_is_ignored),
         cmocka_unit_test(test_unlimited_wait_behind_a_fixed_lease_does_not_time_out),
         cmocka_unit_test(test_session_does_not_acquire_a_name_that_it_failed_to_release),
         cmocka_unit_test(test_late_replies_leak_no_locks),
         cmocka_unit_test(test_disconnects_leak_no_locks),
+        cmocka_unit_test(test_try_outlasts_four_ties_and_announces_its_later_names_once),
     };
     return cmocka_run_group_tests_name("client", tests, NULL, NULL);
 }

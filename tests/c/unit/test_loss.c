@@ -1,6 +1,7 @@
 /* Once one call has learned that a lock is lost, every call and descriptor reports the loss.
  * The tests control the clock. */
 #include "api/client.h"
+#include "core/renew.h"
 #include "os/clock.h"
 #include "pawl_private.h"
 #include <ftw.h>
@@ -357,6 +358,25 @@ static void test_long_wait_for_the_same_client_warns_once(void **state) {
 #define TEST(function) cmocka_unit_test_setup_teardown(function, open_client, close_client)
 #define FILE_TEST(test) cmocka_unit_test_setup_teardown(test, open_file_client, close_file_client)
 
+static void test_renewal_includes_only_the_leases_that_are_due_soon(void **state) {
+    (void)state;
+    pawl_lock *soon, *later;
+    acquire();
+    offset_ms += TTL_MS / 10;
+    assert_int_equal(pawl_acquire(client, "soon", NULL, &soon, NULL), PAWL_OK);
+    offset_ms += TTL_MS / 10;
+    assert_int_equal(pawl_acquire(client, "later", NULL, &later, NULL), PAWL_OK);
+
+    scheduler_lock(&client->scheduler);
+    offset_ms += TTL_MS / 3 - TTL_MS / 5 + 1;
+    renew_run(client);
+    bool later_is_next = lease_next(&client->leases) == later->member.lease;
+    int64_t due_in_ms = (renew_next_ns(client) - clock_now_ns()) / NS_PER_MS;
+    scheduler_unlock(&client->scheduler);
+    assert_true(later_is_next);
+    assert_in_range(due_in_ms, 1, TTL_MS / 5);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         TEST(test_verify_reports_expiry_when_the_server_is_unreachable),
@@ -370,6 +390,8 @@ int main(void) {
         TEST(test_denied_release_waits_only_for_a_password_that_can_change),
         TEST(test_denied_acquisition_is_repeated_with_the_new_password),
         TEST(test_long_wait_for_the_same_client_warns_once),
+        cmocka_unit_test_setup_teardown(test_renewal_includes_only_the_leases_that_are_due_soon,
+                                        open_client, close_client),
     };
     return cmocka_run_group_tests_name("loss", tests, NULL, NULL);
 }

@@ -156,6 +156,10 @@ class Attempt(_Handle):
     def token(self):
         return library.attempt_token(self.handle)
 
+    @property
+    def retry_after_ms(self):
+        return library.attempt_retry_after_ms(self.handle)
+
     def _run(self, operation, **options):
         return self._outcome(*self.probe.run(operation, [self], **options))
 

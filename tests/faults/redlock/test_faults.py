@@ -5,6 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from faults.redis.common import fails, serve
+from faults.redis.probe import OK, Probe
 from faults.redlock.common import PATIENT, Client
 from harness.command import pawl
 from harness.libpawl import Busy, Invalid, Unreachable, Unsafe
@@ -303,3 +304,22 @@ def test_documented_permissions_are_sufficient(redlock):
     redlock.nodes[2].restart()
     allow(redlock.nodes[2])
     redlock.recover(2, holder)
+
+
+@pytest.mark.parametrize("status", [b"S1", b"S0", b"XX"], ids=["held", "not held", "malformed"])
+def test_different_proposals_are_granted_only_after_a_commit(redlock, status):
+    """The core would hide a failed commit, because its next attempt starts with a higher hint."""
+    redlock.initialize()
+    probe = Probe(f"{redlock.url}?timeout=10000", backend="redlock")
+    token = probe.cycle("other")
+    for number, (node, proxy) in enumerate(zip(redlock.nodes, redlock.proxies), 1):
+        node("SET", "pawl:%c:n", token + 1000 * number)
+        proxy.replies.rewrite = lambda data: data.replace(b"\nS1\r", b"\n%s\r" % status)
+
+    lock = probe.attempt()
+    assert (probe.run("acquire", [lock]) == [OK]) == (status == b"S1")
+    if status == b"S1":
+        assert lock.token > token + 2000
+        assert sum(int(node("GET", "pawl:%c:n")) >= lock.token for node in redlock.nodes) >= 2
+    else:
+        redlock.await_key("n", exists=False)

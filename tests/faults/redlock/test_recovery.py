@@ -1,11 +1,13 @@
 """The first start, and the recovery of instances that lost their data."""
 
 import contextlib
+import re
 import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from faults.redis.common import fails, now_us, warnings
+from faults.redis.probe import OK, Probe
 from faults.redlock.common import FIRST_START, PATIENT, Client, Instances, metadata
 from harness.command import pawl
 from harness.libpawl import LOST, Error, Invalid, Unreachable, Unsafe
@@ -365,6 +367,27 @@ def test_extension_follows_a_new_epoch(redlock, events):
 
     lock.extend(8000)
     await_warning(events, "cannot vote until this lease of 8000 s ends")
+
+
+@pytest.mark.parametrize("operation", ["acquire", "renew", "verify"])
+def test_request_is_sent_four_times_if_the_epoch_keeps_changing(redlock, operation):
+    def replace_vote(vote):
+        votes.append(vote)
+        if len(votes) > 100:  # A client without a limit would hang the test.
+            return vote[0]
+        return f"${1 + len(epoch)}\r\nE{epoch}\r\n".encode()
+
+    redlock.initialize()
+    probe = Probe(f"{redlock.url}?timeout=10000", backend="redlock")
+    lock = probe.hold(fixed=True)
+    redlock.await_key("n")
+    votes, epoch = [], metadata(redlock.nodes[0])["epoch"]
+    for proxy in redlock.proxies:
+        proxy.replies.rewrite = lambda data: re.sub(rb"\$\d+\r\n[SG]\d.*\r\n", replace_vote, data)
+
+    assert probe.run(operation, [lock]) != [OK]
+    wait_until(lambda: len(votes) >= 4 * 3)
+    assert len(votes) < 5 * 3  # One vote of the first acquire may have been late.
 
 
 def test_long_leases_that_have_ended_do_not_delay_voting(redlock):

@@ -2,9 +2,11 @@
 #include "backends/etcd/cluster.h"
 #include "backends/etcd/conn.h"
 #include "backends/etcd/fixed.h"
+#include "backends/etcd/lease.h"
 #include "backends/etcd/lock.h"
 #include "backends/etcd/notify.h"
 #include "backends/etcd/txn.h"
+#include "base/token.h"
 #include "base/url.h"
 #include "os/clock.h"
 #include <fcntl.h>
@@ -108,6 +110,31 @@ static void send_reply(int server, const struct etcd_task *task, const ProtobufC
     int stream = task->stream.id;
     send_frame(server, NGHTTP2_HEADERS, NGHTTP2_FLAG_END_HEADERS, stream, ok, sizeof ok - 1);
     send_frame(server, NGHTTP2_DATA, NGHTTP2_FLAG_END_STREAM, stream, message, message[4] + 5U);
+}
+
+/* Answers a transaction at revision 5 with up to three ranges. A NULL key is an empty range. */
+static void reply_with_keys(int server, struct etcd_task *task, bool succeeded,
+                            Pb__KeyValue *keys[], size_t n) {
+    Pb__RangeResponse ranges[3];
+    Pb__ResponseOp results[3];
+    for (size_t i = 0; i < n; i++) {
+        pb__range_response__init(&ranges[i]);
+        ranges[i].n_kvs = keys[i] != NULL;
+        ranges[i].kvs = &keys[i];
+        pb__response_op__init(&results[i]);
+        results[i].response_case = PB__RESPONSE_OP__RESPONSE_RESPONSE_RANGE;
+        results[i].response_range = &ranges[i];
+    }
+
+    Pb__Header header = PB__HEADER__INIT;
+    header.revision = 5;
+    Pb__TxnResponse response = PB__TXN_RESPONSE__INIT;
+    response.header = &header;
+    response.succeeded = succeeded;
+    response.n_responses = n;
+    response.responses = (Pb__ResponseOp *[]){&results[0], &results[1], &results[2]};
+    send_reply(server, task, &response.base);
+    etcd_process(task->conn, NULL, NULL);
 }
 
 static void ignore_reply(struct etcd_task *task, const void *reply) {
@@ -224,10 +251,8 @@ static void test_refused_revocation_does_not_hide_the_release(void **state) {
     etcd_close(backend, false);
 }
 
-/* A restore can bring back the key of the previous holder. */
-/* Guarantees: etcd-8 */
-static void test_extension_is_rejected_behind_an_older_key(void **state) {
-    (void)state;
+/* Extends a key of revision 5 by 6 s. `found` is its blocker if it was moved, else the key. */
+static enum op_result extend_key(int64_t granted_s, bool was_moved, Pb__KeyValue *found) {
     struct backend *backend = open_backend("etcd://localhost");
     int server;
     struct backend_conn *conn = open_conn(backend, &server);
@@ -239,7 +264,7 @@ static void test_extension_is_rejected_behind_an_older_key(void **state) {
     struct queue_entry entry = {.revision = 5};
     struct lock_grant grant = {.request = &request, .priv = &entry};
     struct backend_lease lease = {.ttl_ms = 6000, .grant = &grant};
-    struct lease_renewal renewal = {.lease = &lease};
+    struct lease_renewal renewal = {.lease = &lease, .result = OP_INDETERMINATE};
     struct call_list completed = {0};
     struct etcd_fixed_task fixed = {0};
     struct call call = {
@@ -249,31 +274,40 @@ static void test_extension_is_rejected_behind_an_older_key(void **state) {
 
     Pb__LeaseGrantResponse created = PB__LEASE_GRANT_RESPONSE__INIT;
     created.id = 78;
-    created.ttl = 6;
+    created.ttl = granted_s;
     send_reply(server, &fixed.task, &created.base);
-    assert_int_equal(etcd_process(conn, NULL, NULL), CONN_OK);
-
-    Pb__KeyValue older = PB__KEY_VALUE__INIT;
-    Pb__RangeResponse blockers = PB__RANGE_RESPONSE__INIT;
-    blockers.n_kvs = 1;
-    blockers.kvs = (Pb__KeyValue *[]){&older};
-    Pb__ResponseOp result = PB__RESPONSE_OP__INIT;
-    result.response_case = PB__RESPONSE_OP__RESPONSE_RESPONSE_RANGE;
-    result.response_range = &blockers;
-
-    Pb__Header header = PB__HEADER__INIT;
-    Pb__TxnResponse moved = PB__TXN_RESPONSE__INIT;
-    moved.header = &header;
-    moved.succeeded = true;
-    moved.n_responses = 1;
-    moved.responses = (Pb__ResponseOp *[]){&result};
-    send_reply(server, &fixed.task, &moved.base);
-    assert_int_equal(etcd_process(conn, NULL, NULL), CONN_OK);
-    assert_int_equal(renewal.result, OP_REJECTED);
+    etcd_process(conn, NULL, NULL);
+    if (!fixed.task.finished) reply_with_keys(server, &fixed.task, was_moved, &found, 1);
+    enum op_result result = call.result == OP_OK ? renewal.result : call.result;
 
     etcd_disconnect(conn, CLOSE_ABORT);
     close(server);
     etcd_close(backend, false);
+    return result;
+}
+
+/* A restore can bring back the key of the previous holder. */
+/* Guarantees: etcd-8 */
+static void test_extension_is_rejected_behind_an_older_key(void **state) {
+    (void)state;
+    Pb__KeyValue older = PB__KEY_VALUE__INIT;
+    assert_int_equal(extend_key(6, true, NULL), OP_OK);
+    assert_int_equal(extend_key(6, true, &older), OP_REJECTED);
+}
+
+static void test_extension_fails_if_the_new_lease_is_too_short(void **state) {
+    (void)state;
+    assert_int_equal(extend_key(5, true, NULL), OP_FAILED);
+}
+
+static void test_late_extension_of_the_same_key_is_no_loss(void **state) {
+    (void)state;
+    Pb__KeyValue own = PB__KEY_VALUE__INIT;
+    own.mod_revision = 6;
+    for (own.create_revision = 4; own.create_revision <= 6; own.create_revision++)
+        assert_int_equal(extend_key(6, false, &own),
+                         own.create_revision == 5 ? OP_FAILED : OP_REJECTED);
+    assert_int_equal(extend_key(6, false, NULL), OP_REJECTED);
 }
 
 /* The thread that extends can be paused after the core has checked that the lock is held. */
@@ -450,6 +484,119 @@ static void test_write_that_exceeds_the_quota_is_indeterminate(void **state) {
     http2_close(http, CLOSE_NORMAL);
 }
 
+/* The client's first lease is renewed once before it is used. */
+static void test_new_lease_has_the_ttl_that_the_server_confirms(void **state) {
+    (void)state;
+    const struct {
+        int64_t requested_ms, id, created_s, renewed_s;
+        enum op_result result;
+        int64_t remaining_ms;
+        const char *warning;
+    } cases[] = {
+        {60000, 77, 60, 59, OP_OK, 59000, ""},
+        {59001, 77, 60, 60, OP_OK, 60000, ""},
+        {59000, 77, 60, 60, OP_OK, 60000, "minimum of 60 s"},
+        {60000, 77, 60, INT64_MAX, OP_OK, 1000000000000, "minimum of"},
+        {1000, 77, 1, 1, OP_OK, 1000, "1000 ms may expire during a leader election"},
+        {60000, 77, 60, 0, OP_INDETERMINATE, 0, ""},
+        {60000, 77, 0, 60, OP_INDETERMINATE, 0, ""},
+        {60000, 78, 60, 60, OP_INDETERMINATE, 0, ""},
+    };
+
+    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+        struct backend *backend = open_backend("etcd://localhost");
+        int server;
+        struct backend_conn *conn = open_conn(backend, &server);
+        send_frame(server, NGHTTP2_SETTINGS, 0, 0, "", 0);
+
+        struct backend_lease lease = {.ttl_ms = cases[i].requested_ms, .priv = &(int64_t){77}};
+        struct call_list completed = {0};
+        struct etcd_task task = {0};
+        struct call call = {
+            .lease = &lease, .error = PAWL_ERROR_INIT, .completed = &completed, .state = &task};
+        etcd_lease_ops.create(conn, &call);
+        assert_int_equal(etcd_flush(conn, NULL), CONN_OK);
+
+        Pb__LeaseGrantResponse created = PB__LEASE_GRANT_RESPONSE__INIT;
+        created.id = cases[i].id;
+        created.ttl = cases[i].created_s;
+        send_reply(server, &task, &created.base);
+        etcd_process(conn, NULL, NULL);
+        if (!task.finished) {
+            Pb__LeaseKeepAliveResponse renewed = PB__LEASE_KEEP_ALIVE_RESPONSE__INIT;
+            renewed.ttl = cases[i].renewed_s;
+            send_reply(server, &task, &renewed.base);
+            etcd_process(conn, NULL, NULL);
+        }
+
+        assert_true(task.finished);
+        assert_int_equal(call.result, cases[i].result);
+        assert_int_equal(call.remaining_ms, cases[i].remaining_ms);
+        assert_int_equal(!*call.warning, !*cases[i].warning);
+        assert_non_null(strstr(call.warning, cases[i].warning));
+
+        etcd_disconnect(conn, CLOSE_ABORT);
+        close(server);
+        etcd_close(backend, false);
+    }
+}
+
+/* The three results of the transaction are the own key, the token base and the blockers. */
+static void test_grant_needs_a_complete_reply_and_a_valid_token(void **state) {
+    (void)state;
+    const struct {
+        bool succeeded;
+        size_t n_results;
+        const char *base;
+        uint64_t token;
+        const char *message;
+    } cases[] = {
+        {true, 3, "0 100 1 1", 105, ""},
+        {true, 3, "0 9007199254740986 1 1", TOKEN_MAX, ""},
+        {true, 3, "0 9007199254740987 1 1", 0, "reached its limit"},
+        {true, 3, "other", 0, "deleted or overwritten"},
+        {true, 2, "0 100 1 1", 0, "unexpected reply"},
+        {false, 1, "", 0, "unexpected reply"},
+    };
+
+    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+        struct backend *backend = open_backend("etcd://localhost");
+        int server;
+        struct backend_conn *conn = open_conn(backend, &server);
+        send_frame(server, NGHTTP2_SETTINGS, 0, 0, "", 0);
+        conn->ready_to_grant = true;
+
+        struct backend_lease lease = {.priv = &(int64_t){77}};
+        struct lock_request request = {
+            .name = "n", .name_len = 1, .holder_info = "", .lease = &lease};
+        struct lock_grant grant = {0};
+        struct call_list completed = {0};
+        struct etcd_task task = {0};
+        struct call call = {.request = &request,
+                            .grant = &grant,
+                            .queue = true,
+                            .error = PAWL_ERROR_INIT,
+                            .completed = &completed,
+                            .state = &task};
+        etcd_lock_ops.acquire(conn, &call);
+        assert_int_equal(etcd_flush(conn, NULL), CONN_OK);
+
+        Pb__KeyValue base = PB__KEY_VALUE__INIT;
+        base.value = text_bytes(cases[i].base);
+        Pb__KeyValue *keys[] = {NULL, &base, NULL};
+        reply_with_keys(server, &task, cases[i].succeeded, keys, cases[i].n_results);
+        assert_int_equal(call.result, cases[i].token ? OP_OK : OP_INDETERMINATE);
+        assert_int_equal(grant.token, cases[i].token);
+        assert_non_null(strstr(call.error.message, cases[i].message));
+
+        etcd_lock_ops.free_grant(&grant, false);
+        etcd_lock_ops.free_request(&request, false);
+        etcd_disconnect(conn, CLOSE_ABORT);
+        close(server);
+        etcd_close(backend, false);
+    }
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_failover_timeout_follows_recent_latency),
@@ -458,10 +605,14 @@ int main(void) {
         cmocka_unit_test(test_negative_revision_is_a_protocol_error),
         cmocka_unit_test(test_refused_revocation_does_not_hide_the_release),
         cmocka_unit_test(test_extension_is_rejected_behind_an_older_key),
+        cmocka_unit_test(test_extension_fails_if_the_new_lease_is_too_short),
+        cmocka_unit_test(test_late_extension_of_the_same_key_is_no_loss),
         cmocka_unit_test(test_extension_is_refused_after_a_delayed_release),
         cmocka_unit_test(test_idle_watch_stream_stays_open),
         cmocka_unit_test(test_notifier_resumes_a_blocked_write),
         cmocka_unit_test(test_write_that_exceeds_the_quota_is_indeterminate),
+        cmocka_unit_test(test_new_lease_has_the_ttl_that_the_server_confirms),
+        cmocka_unit_test(test_grant_needs_a_complete_reply_and_a_valid_token),
     };
     return cmocka_run_group_tests_name("etcd: offline", tests, NULL, NULL);
 }

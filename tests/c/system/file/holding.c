@@ -21,6 +21,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/file.h>
+#include <sys/inotify.h>
 #include <sys/mman.h>
 #include <sys/stat.h>
 #include <sys/wait.h>
@@ -137,6 +138,28 @@ static void test_killed_holder_frees_lock_unless_child_inherited_it(void **state
     assert_true(is_free_after_kill(DURING_EARLIER_GRANT));
 }
 
+static void test_file_is_opened_again_only_after_a_fork(void **state) {
+    (void)state;
+    struct contender contender;
+    struct inotify_event event;
+    contender_open(&contender, dir, "x");
+    assert_int_equal(contender_acquire(&contender, false), OP_OK);
+    int watch = inotify_init1(IN_NONBLOCK | IN_CLOEXEC);
+    assert_true(inotify_add_watch(watch, in_dir("x"), IN_OPEN) >= 0);
+
+    if (fork() == 0) _exit(0);
+    assert_child_status(0);
+    for (int round = 0; round < 3; round++) {
+        contender_release(&contender);
+        assert_int_equal(contender_acquire(&contender, false), OP_OK);
+        bool was_opened = read(watch, &event, sizeof event) > 0;
+        assert_int_equal(was_opened, round == 0);
+    }
+
+    close(watch);
+    contender_close(&contender);
+}
+
 static void test_exported_descriptor_affects_only_its_own_grant(void **state) {
     (void)state;
     struct contender contender, other;
@@ -215,6 +238,26 @@ static void test_waiter_reopens_lock_file_after_rename(void **state) {
     assert_int_equal(contender_acquire(&other, true), OP_OK);
     contender_close(&contender);
     contender_close(&other);
+}
+
+/* The kernel grants the old file to the waiter, while a rival holds the new one. */
+static void test_waiter_does_not_accept_a_replaced_file(void **state) {
+    (void)state;
+    struct contender holder, waiter, rival;
+    contender_open(&holder, dir, "x");
+    contender_open(&waiter, dir, "x");
+    contender_open(&rival, dir, "x");
+    assert_int_equal(contender_acquire(&holder, false), OP_OK);
+    assert_int_equal(contender_acquire(&waiter, true), OP_REJECTED);
+    contender_release(&holder);
+    assert_int_equal(poll(&(struct pollfd){waiter.busy.wake_fd, POLLIN}, 1, 60000), 1);
+
+    assert_int_equal(shell("mv %s/x %s/old", dir, dir), 0);
+    assert_int_equal(contender_acquire(&rival, false), OP_OK);
+    assert_int_equal(contender_acquire(&waiter, true), OP_REJECTED);
+    contender_close(&holder);
+    contender_close(&waiter);
+    contender_close(&rival);
 }
 
 static void test_replaced_directory_is_reopened(void **state) {
@@ -676,9 +719,11 @@ int main(void) {
         TEST(test_release_frees_lock_despite_forked_child),
         TEST(test_close_in_forked_child_keeps_parent_lock),
         TEST(test_killed_holder_frees_lock_unless_child_inherited_it),
+        TEST(test_file_is_opened_again_only_after_a_fork),
         TEST(test_exported_descriptor_affects_only_its_own_grant),
         TEST(test_lock_is_lost_when_its_file_is_removed),
         TEST(test_waiter_reopens_lock_file_after_rename),
+        TEST(test_waiter_does_not_accept_a_replaced_file),
         TEST(test_replaced_directory_is_reopened),
         TEST(test_removing_unused_files_preserves_mutual_exclusion),
         TEST(test_one_off_names_do_not_fill_the_directory),

@@ -27,7 +27,7 @@ static void forget_copy(struct lease_record *record) {
 
 static enum op_result try_acquire(struct lease_record *record) {
     forget_copy(record);
-    busy = (struct lock_busy_info){.retry_after_ms = 100};
+    busy = (struct lock_busy_info){0};
     return acquire(NULL, record, &busy, deadline, &error);
 }
 
@@ -162,7 +162,7 @@ static void test_foreign_lease_lasts_a_second_longer(void **state) {
     rival.waited_ms = 60000;
     assert_int_equal(try_acquire(&rival), OP_REJECTED);
     assert_string_equal(busy.holder, "label=other%20pod_1");
-    assert_int_equal(busy.retry_after_ms, 2000);
+    assert_int_equal(rival.held_ms, INT64_MAX);
     assert_int_equal(api.writes, 0);
     assert_free_after(&rival, DURATION_MS + 1000);
 
@@ -253,12 +253,12 @@ static void test_cancel_rewrites_a_free_lease_to_stop_a_delayed_acquire(void **s
 
 /* --- waiters --- */
 
-static void test_polling_slows_down_but_does_not_miss_the_expiry(void **state) {
+static void test_waiter_learns_the_age_and_the_end_of_the_lease(void **state) {
     (void)state;
-    const int64_t poll_ms[] = {100, 250, 500, 750, 1000, 1250, 1500, 1750, 2000, 2000, 1000};
-    for (size_t i = 0; i < sizeof poll_ms / sizeof *poll_ms; i++) {
+    for (int age_ms = 0; age_ms < DURATION_MS; age_ms += 1000) {
         assert_int_equal(try_acquire(&rival), OP_REJECTED);
-        assert_int_equal(busy.retry_after_ms, poll_ms[i]);
+        assert_int_equal(rival.held_ms, age_ms ? age_ms : MIN_HELD_MS);
+        assert_int_equal(rival.left_ms, DURATION_MS - age_ms);
         assert_string_equal(busy.holder, holder.holder_info);
         api.now_ms += 1000;
     }
@@ -432,7 +432,7 @@ int main(void) {
         TEST(test_lease_with_the_highest_token_is_refused),
         TEST(test_other_token_of_the_same_owner_changes_nothing),
         TEST(test_cancel_rewrites_a_free_lease_to_stop_a_delayed_acquire),
-        TEST(test_polling_slows_down_but_does_not_miss_the_expiry),
+        TEST(test_waiter_learns_the_age_and_the_end_of_the_lease),
         TEST(test_only_an_overtaken_waiter_of_a_fast_server_claims),
         TEST(test_claim_ends_by_grant_cancel_or_time),
         TEST(test_holder_does_not_read_before_it_writes),

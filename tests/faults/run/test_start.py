@@ -1,0 +1,59 @@
+"""`pawl run` starts no command that it could not stop in time."""
+
+import subprocess
+from pathlib import Path
+
+from harness.command import pawl
+from harness.process import BUILD, PAWL, run
+from harness.proxy import Proxy
+from harness.servers import Redis
+from harness.timing import PATIENCE
+
+
+def test_every_descriptor_limit_runs_the_command_or_gives_an_error():
+    url = Redis().url
+    errors = ""
+    for limit in range(5, 40):
+        name = f"job{limit}"
+        command = [
+            "prlimit",
+            f"--nofile={limit}",
+            PAWL,
+            "run",
+            "-n",
+            "-u",
+            url,
+            name,
+            "touch",
+            name,
+        ]
+        result = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE)
+        assert Path(name).exists() == (result.returncode == 0), result
+        if result.returncode == 0:
+            break
+        assert result.stderr, result
+        errors += result.stderr
+
+    assert result.returncode == 0
+    assert "too few file descriptors remain to supervise" in errors
+
+
+def test_grant_that_leaves_no_time_for_the_grace_period_is_refused():
+    def delay_grant(reply):
+        proxy.replies.delay = 1.5 if reply.startswith(b"$16") else 0
+        return reply
+
+    proxy = Proxy(Redis())
+    proxy.replies.rewrite = delay_grant
+    output = pawl("run", "-u", proxy.url, "-t2s", "--grace=850ms", "n", "touch", "ran", status=120)
+    assert "granted too late" in output
+    assert not Path("ran").exists()
+
+
+def test_failed_flock_is_not_taken_for_a_grant_or_a_busy_lock():
+    Path("path").touch()
+    deny = BUILD / "tests/command/deny_syscall", "flock"
+    output = run(*deny, PAWL, "run", "./path", "touch", "ran", check=False)
+    assert "cannot lock" in output
+    assert "Operation not permitted" in output
+    assert not Path("ran").exists()
