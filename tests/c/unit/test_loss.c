@@ -1,6 +1,7 @@
 /* Once one call has learned that a lock is lost, every call and descriptor reports the loss.
  * The tests control the clock. */
 #include "api/client.h"
+#include "core/release.h"
 #include "core/renew.h"
 #include "os/clock.h"
 #include "pawl_private.h"
@@ -377,6 +378,22 @@ static void test_renewal_includes_only_the_leases_that_are_due_soon(void **state
     assert_in_range(due_in_ms, 1, TTL_MS / 5);
 }
 
+/* A shutdown that revokes a lease must not also send the release of each of its locks. */
+static void test_aborted_release_leaves_the_queue(void **state) {
+    (void)state;
+    assert_int_equal(pawl_acquire(client, "aborted", NULL, &lock, NULL), PAWL_OK);
+
+    scheduler_lock(&client->scheduler);
+    lock_mark_releasing(lock, WAIT_MS);
+    release_step(lock);
+    bool was_queued = lock->io.state == REQUEST_QUEUED;
+    release_abort(lock);
+    bool is_queued = lock->io.state == REQUEST_QUEUED;
+    scheduler_unlock(&client->scheduler);
+    assert_true(was_queued);
+    assert_false(is_queued);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         TEST(test_verify_reports_expiry_when_the_server_is_unreachable),
@@ -392,6 +409,8 @@ int main(void) {
         TEST(test_long_wait_for_the_same_client_warns_once),
         cmocka_unit_test_setup_teardown(test_renewal_includes_only_the_leases_that_are_due_soon,
                                         open_client, close_client),
+        cmocka_unit_test_setup_teardown(test_aborted_release_leaves_the_queue, open_client,
+                                        close_client),
     };
     return cmocka_run_group_tests_name("loss", tests, NULL, NULL);
 }
