@@ -1,5 +1,6 @@
 /* Tests of the core with backends that are patched to fail at a specific moment. */
 #include "api/client.h"
+#include "core/renew.h"
 #include "os/clock.h"
 #include "os/random.h"
 #include "tests/c/lib/fault.h"
@@ -405,7 +406,7 @@ static void test_disconnects_leak_no_locks(void **state) {
     run_contention(10, 20);
 }
 
-/* --- ties --- */
+/* --- retries --- */
 
 static int ties_left;
 static int announcements;
@@ -442,6 +443,63 @@ static void test_try_outlasts_four_ties_and_announces_its_later_names_once(void 
     }
 }
 
+static atomic_int requests;
+
+static void acquire_busy_for_an_hour(struct backend_conn *conn, struct call *call) {
+    (void)conn;
+    requests++;
+    call->busy = (struct lock_busy_info){.retry_after_ms = 3600000, .wake_fd = -1};
+    call_complete(call, OP_REJECTED);
+}
+
+/* Joining the queue and the last check before the timeout can each add a request. */
+static void test_waiter_does_not_poll_shortly_before_its_timeout(void **state) {
+    (void)state;
+    copy_backend(&mem_backend);
+    patched_lock.acquire = acquire_busy_for_an_hour;
+    pawl_client *client = open_client(&patched, 60000);
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    pawl_lock *lock;
+    options.wait_ms = 300;
+
+    requests = 0;
+    assert_int_equal(pawl_acquire(client, "n", &options, &lock, &error), PAWL_ETIMEOUT);
+    assert_in_range(requests, 1, 4);
+    pawl_close(client);
+}
+
+static bool has_no_cleanup(void *data) {
+    pawl_client *client = data;
+    scheduler_lock(&client->scheduler);
+    bool none = client->n_active == 0;
+    scheduler_unlock(&client->scheduler);
+    return none;
+}
+
+/* Every release gets three attempts. A fixed lock gets more, because an extension without a reply
+ * may have moved it to a lease of its own. */
+static void test_release_is_retried_after_the_shared_lease_only_for_a_fixed_lock(void **state) {
+    (void)state;
+    for (int fixed = 0; fixed <= 1; fixed++) {
+        struct fault *fault = fault_new(1);
+        pawl_client *client = open_client(fault_backend(fault, lease_backend()), 600000);
+        pawl_lock *lock = acquire(client, fixed ? "moved" : "not moved");
+        for (int i = 0; i < 5; i++)
+            fault_inject_once(fault, FAULT_RELEASE, FAULT_REFUSED);
+
+        scheduler_lock(&client->scheduler);
+        lock->request.fixed = fixed;
+        renew_end_lease(client, lock->member.lease, PAWL_LOST_EXPIRED, "test");
+        scheduler_unlock(&client->scheduler);
+        assert_int_equal(pawl_release(lock, 0, NULL), PAWL_ELOST);
+        assert_true(await(has_no_cleanup, client));
+        assert_int_equal(fault_count(fault, FAULT_RELEASE, FAULT_REFUSED), fixed ? 5 : 3);
+
+        pawl_close(client);
+        fault_free(fault);
+    }
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_expired_grant_is_never_exposed),
@@ -456,6 +514,8 @@ int main(void) {
         cmocka_unit_test(test_late_replies_leak_no_locks),
         cmocka_unit_test(test_disconnects_leak_no_locks),
         cmocka_unit_test(test_try_outlasts_four_ties_and_announces_its_later_names_once),
+        cmocka_unit_test(test_waiter_does_not_poll_shortly_before_its_timeout),
+        cmocka_unit_test(test_release_is_retried_after_the_shared_lease_only_for_a_fixed_lock),
     };
     return cmocka_run_group_tests_name("client", tests, NULL, NULL);
 }
