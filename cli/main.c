@@ -3,6 +3,7 @@
 #include "cli/common/output.h"
 #include "cli/common/secrets.h"
 #include "cli/common/suggestion.h"
+#include "os/compat.h"
 #include <fcntl.h>
 #include <stdio.h>
 #include <string.h>
@@ -10,14 +11,24 @@
 
 static int cmd_help(int argc, char **argv);
 
+#ifdef PORTABLE_LAYER
+static int cmd_unavailable(int argc, char **argv) {
+    (void)argc;
+    return log_needs_linux(argv[0]);
+}
+#define ON_LINUX(function) cmd_unavailable
+#else
+#define ON_LINUX(function) function
+#endif
+
 static const struct command {
     const char *name;
     int (*run)(int argc, char **argv);
     const char *operands;
     const char *summary;
 } commands[] = {
-    {"run", cmd_run, "[options] NAME CMD...", "hold a lock while CMD runs"},
-    {"hold", cmd_hold, "[-d] NAME", "hold a lock for a script and print events as JSON"},
+    {"run", ON_LINUX(cmd_run), "[options] NAME CMD...", "hold a lock while CMD runs"},
+    {"hold", ON_LINUX(cmd_hold), "[-d] NAME", "hold a lock for a script and print events as JSON"},
     {"release", cmd_release, "HANDLE", "release a lock from hold -d or hold --hand-over"},
     {"who", cmd_who, "NAME", "show the holders and waiters of a lock"},
     {"ls", cmd_ls, "", "list all locks"},
@@ -27,7 +38,7 @@ static const struct command {
     {"init", cmd_init, "[URL] [--print]", "initialize a service (PostgreSQL, MySQL, Redlock)"},
     {"token", cmd_token, "show|advance [URL]", "show or advance the token counter"},
     {"fence", cmd_fence, "write|exec|show|...", "protect files from stale holders; manage fences"},
-    {"demo", cmd_demo, "[zombie]", "show how a fencing token stops a stale write"},
+    {"demo", ON_LINUX(cmd_demo), "[zombie]", "show how a fencing token stops a stale write"},
     {"version", cmd_version, "", "print the version and the available backends"},
     {"help", cmd_help, "[SUBCOMMAND]", "show help for a subcommand"},
 };
@@ -94,7 +105,7 @@ static int cmd_help(int argc, char **argv) {
  * descriptors as closed. */
 static void reserve_standard_descriptors(void) {
     for (int fd = STDIN_FILENO; fd <= STDERR_FILENO; fd++)
-        if (fcntl(fd, F_GETFD) < 0) open("/", O_PATH | O_CLOEXEC);
+        if (fcntl(fd, F_GETFD) < 0) open("/", COMPAT_O_PATH | O_CLOEXEC);
 }
 
 int main(int argc, char **argv) {

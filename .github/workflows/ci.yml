@@ -69,8 +69,9 @@ jobs:
           for port in 2379 5432 6379; do
             until nc -z 127.0.0.1 "$port"; do sleep 1; done
           done
-          echo "URLS=file:$RUNNER_TEMP redis://127.0.0.1 etcd://127.0.0.1" >>"$GITHUB_ENV"
-      - name: Build the library from source
+          echo "URLS=file:$RUNNER_TEMP redis://127.0.0.1 etcd://127.0.0.1" \
+            postgresql://127.0.0.1/postgres >>"$GITHUB_ENV"
+      - name: Build the library and the command from source
         run: |
           brew install flock hiredis jansson libnghttp2 libpq meson openssl pkgconf protobuf-c
           PKG_CONFIG_PATH=$(brew --prefix libpq)/lib/pkgconfig
@@ -78,11 +79,6 @@ jobs:
           export PKG_CONFIG_PATH
           meson setup build -Dwerror=true
           meson compile -C build
-      - name: Initialize PostgreSQL
-        run: |
-          "$(brew --prefix libpq)/bin/psql" -h 127.0.0.1 -v ON_ERROR_STOP=1 -d postgres \
-            -f build/src/backends/postgresql/pawl.sql
-          echo "URLS=$URLS postgresql://127.0.0.1/postgres" >>"$GITHUB_ENV"
       - name: Use the released artifacts
         run: echo "$URLS" | xargs tests/package/release/use-here
       - name: Use the Python binding, built from source

@@ -177,6 +177,13 @@ static int cmd_write(int argc, char **argv) {
     return code;
 }
 
+#ifdef PORTABLE_LAYER
+static int cmd_exec(int argc, char **argv) {
+    (void)argc;
+    (void)argv;
+    return log_needs_linux("fence exec");
+}
+#else
 /* The processes of `pawl run` supervise the command (state.h), so later holders wait until the job
  * is gone, however it ends. */
 static int cmd_exec(int argc, char **argv) {
@@ -222,6 +229,7 @@ static int cmd_exec(int argc, char **argv) {
                argv[1], &error);
     return status ? status : code;
 }
+#endif
 
 /* --- show and reset --- */
 

@@ -6,7 +6,6 @@
 #include "cli/common/secrets.h"
 #include "os/compat.h"
 #include <errno.h>
-#include <fcntl.h>
 #include <signal.h>
 #include <string.h>
 #include <sys/wait.h>
@@ -42,9 +41,10 @@ static void handle_stop_signals(void (*handler)(int)) {
     }
 }
 
-static _Noreturn void exec_producer(const char *path, char **command, int output_fd) {
+static _Noreturn void exec_producer(const char *path, char **command, const int output[2]) {
     const char *name = command[0]; /* before secrets_execvp restores a password in it */
-    if (dup2(output_fd, STDOUT_FILENO) >= 0) secrets_execvp(command);
+    close(output[0]);
+    if (dup2(output[1], STDOUT_FILENO) >= 0 && close(output[1]) == 0) secrets_execvp(command);
     int status = errno == ENOENT ? EXIT_NOT_FOUND : EXIT_CANNOT_EXEC;
     _exit(log_error(status, path, "cannot run %s: %s", name, strerror(errno)));
 }
@@ -52,10 +52,10 @@ static _Noreturn void exec_producer(const char *path, char **command, int output
 int content_from_command(pawl_draft *draft, const char *path, char **command) {
     int output[2], status;
     signal(SIGCHLD, SIG_DFL); /* SIG_IGN would discard the exit status */
-    producer = pipe2(output, O_CLOEXEC) ? -1 : fork();
+    producer = pipe(output) ? -1 : fork();
     if (producer < 0)
         return log_error(EXIT_FAILED, path, "cannot start a process: %s", strerror(errno));
-    if (producer == 0) exec_producer(path, command, output[1]);
+    if (producer == 0) exec_producer(path, command, output);
 
     handle_stop_signals(forward_signal);
     close(output[1]);

@@ -62,11 +62,13 @@ int cmd_release(int argc, char **argv) {
                                                  .max_operands = 1,
                                                  .operands = "HANDLE"};
     struct common_options common = COMMON_INIT;
-    struct hold_result result;
-
     int code = parse_options(&subcommand, argc, argv, &common, NULL);
     if (code != PARSE_CONTINUE) return code;
 
+#ifdef PORTABLE_LAYER
+    return log_needs_linux("release HANDLE");
+#else
+    struct hold_result result;
     const char *handle = argv[1];
     if (!hold_handle_is_valid(handle))
         return log_error(EXIT_FAILED, NULL,
@@ -97,4 +99,5 @@ int cmd_release(int argc, char **argv) {
     else
         log_verbose(NULL, "%s", result.text);
     return 0;
+#endif
 }

@@ -1,10 +1,10 @@
 #include "cli/common/output.h"
 #include "base/utf8.h"
 #include "os/clock.h"
+#include "os/compat.h"
 #include <errno.h>
 #include <stdarg.h>
 #include <stdio.h>
-#include <stdio_ext.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/ioctl.h>
@@ -189,7 +189,7 @@ bool flush_stdout(const char *name) {
     output_lost = true;
 
     /* Reset the stream, so that the next call does not log the same error. */
-    __fpurge(stdout);
+    compat_fpurge(stdout);
     clearerr(stdout);
     return false;
 }
@@ -198,4 +198,11 @@ bool use_color(int fd) {
     const char *no_color = getenv("NO_COLOR");
     const char *term = getenv("TERM");
     return isatty(fd) && !(no_color && *no_color) && term && *term && strcmp(term, "dumb") != 0;
+}
+
+int log_needs_linux(const char *subcommand) {
+    return log_error(
+        EXIT_FAILED, NULL,
+        "%s needs Linux to supervise processes; run it in a container, or use a binding",
+        subcommand);
 }

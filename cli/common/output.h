@@ -65,4 +65,7 @@ bool flush_stdout(const char *name);
 
 /* Returns whether `fd` is a terminal and neither NO_COLOR nor TERM disables colors. */
 bool use_color(int fd);
+
+/* Logs that the portable build lacks a subcommand, and returns the exit code. */
+int log_needs_linux(const char *subcommand);
 #endif

@@ -23,7 +23,7 @@
 #ifndef PAWL_CLI_SUPERVISOR_STATE_H
 #define PAWL_CLI_SUPERVISOR_STATE_H
 #include "cli/common/options.h"
-#include "cli/supervisor/seal.h"
+#include "cli/common/seal.h"
 #include <limits.h>
 #include <signal.h>
 #include <stdatomic.h>

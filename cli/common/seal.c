@@ -1,4 +1,4 @@
-#include "cli/supervisor/seal.h"
+#include "cli/common/seal.h"
 #include "base/url_alias.h"
 #include "cli/common/open.h"
 #include "os/clock.h"

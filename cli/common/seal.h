@@ -1,7 +1,7 @@
 /* Implements --seal STORE. The fences are raised to the new token before the job starts, so the job
  * reads only after earlier holders have been shut out. */
-#ifndef PAWL_CLI_SUPERVISOR_SEAL_H
-#define PAWL_CLI_SUPERVISOR_SEAL_H
+#ifndef PAWL_CLI_COMMON_SEAL_H
+#define PAWL_CLI_COMMON_SEAL_H
 #include "cli/common/options.h"
 #include "pawl.h"
 #include <sys/types.h>
