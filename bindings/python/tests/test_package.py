@@ -4,6 +4,7 @@ import re
 import sqlite3
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 import redis
@@ -23,6 +24,13 @@ def test_the_package_has_its_version_and_type_hints():
 
 def test_the_package_has_its_licence():
     assert "LICENSE" in [file.name for file in importlib.metadata.files("pawl-lock")]
+
+
+@pytest.mark.parametrize(
+    "command", [[Path(sys.executable).with_name("pawl")], [sys.executable, "-m", "pawl"]]
+)
+def test_the_package_has_the_command(command):
+    subprocess.run([ROOT / "tests/package/entry-point", *command], check=True)
 
 
 def test_the_extension_contains_libpawl_and_exports_only_its_entry_point():
