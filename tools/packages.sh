@@ -16,7 +16,7 @@ full_packages=("${test_packages[@]}" chromium clang cmake fish galera-4 maven mu
 fuzz_packages=("${quick_packages[@]}" clang libclang-rt-dev)
 release_packages=(bison bzip2 curl flex gcc make ninja-build perl pkg-config protobuf-c-compiler
     python3-venv)
-release_test_packages=(bubblewrap llvm mmdebstrap)
+release_test_packages=(bubblewrap git gpg gpg-agent llvm mmdebstrap)
 
 say() { printf '%s\n' "$*" >&2; }
 

@@ -3,13 +3,29 @@
   <groupId>org.example.pawl</groupId>
   <artifactId>pawl</artifactId>
   <version>0.4.0</version>
+  <name>pawl</name>
   <description>Distributed locks with fencing tokens</description>
+  <url>https://example.org/pawl-source</url>
 
   <licenses>
     <license>
       <name>Apache-2.0</name>
+      <url>https://www.apache.org/licenses/LICENSE-2.0.txt</url>
     </license>
   </licenses>
+
+  <developers>
+    <developer>
+      <name>pawl maintainers</name>
+      <url>https://example.org/pawl-source</url>
+    </developer>
+  </developers>
+
+  <scm>
+    <connection>scm:git:https://example.org/pawl-source.git</connection>
+    <developerConnection>scm:git:https://example.org/pawl-source.git</developerConnection>
+    <url>https://example.org/pawl-source</url>
+  </scm>
 
   <properties>
     <maven.compiler.release>17</maven.compiler.release>
@@ -192,6 +208,52 @@
           <scope>test</scope>
         </dependency>
       </dependencies>
+    </profile>
+
+    <!-- See tools/release/upload. -->
+    <profile>
+      <id>publish</id>
+      <build>
+        <plugins>
+          <plugin>
+            <groupId>org.kordamp.maven</groupId>
+            <artifactId>pomchecker-maven-plugin</artifactId>
+            <version>1.4.0</version> <!-- runs on Debian 12's Maven 3.8 -->
+          </plugin>
+          <plugin>
+            <groupId>org.codehaus.mojo</groupId>
+            <artifactId>build-helper-maven-plugin</artifactId>
+            <version>3.6.0</version>
+            <configuration>
+              <artifacts>
+                <artifact>
+                  <file>pawl-${project.version}-sources.jar</file>
+                  <classifier>sources</classifier>
+                </artifact>
+                <artifact>
+                  <file>pawl-${project.version}-javadoc.jar</file>
+                  <classifier>javadoc</classifier>
+                </artifact>
+              </artifacts>
+            </configuration>
+          </plugin>
+          <plugin>
+            <artifactId>maven-gpg-plugin</artifactId>
+            <version>3.2.8</version>
+            <configuration>
+              <signer>bc</signer>
+            </configuration>
+          </plugin>
+          <plugin>
+            <groupId>org.sonatype.central</groupId>
+            <artifactId>central-publishing-maven-plugin</artifactId>
+            <version>0.9.0</version>
+            <configuration>
+              <autoPublish>true</autoPublish>
+            </configuration>
+          </plugin>
+        </plugins>
+      </build>
     </profile>
   </profiles>
 

@@ -23,7 +23,7 @@ install_artifact() {
     go mod vendor
 
     # Another copy of OpenSSL or libpq in the program must not conflict with pawl's.
-    llvm-nm --extern-only --defined-only --portability --quiet vendor/*/*/*.a |
+    llvm-nm --extern-only --defined-only --portability --quiet vendor/example.com/pawl/*.a |
         awk 'NF > 1 && !/^_?pawl_/ { print "foreign symbol: " $1; found = 1 } END { exit found }'
 
     [ "$CC" != gcc ] || go run -buildvcs=false . mem:smoke

@@ -3,9 +3,9 @@
 
 Carries out the Dockerfile in the guide of ARTIFACT, and takes a lock at each URL with the result.
 
-This emulates a container engine. ROOT_DIR/NAME.tar is a minimal Debian system that stands in for a
-base image; this program creates it once. Bubblewrap runs the steps, and only the instructions that
-the guides use are known. No step has the network.
+This emulates a container engine. ROOT_DIR/*.tar are minimal Debian systems that stand in for the
+base images; this program creates each once. Bubblewrap runs the steps, and only the instructions
+that the guides use are known. No step has the network.
 """
 
 import json
@@ -25,7 +25,8 @@ IMAGES = {
     "python:3.13-slim": ("python3-venv", "python3 -m venv /usr/local"),
     "node:24-slim": ("nodejs,npm", "true"),
     "eclipse-temurin:21-jre": ("openjdk-21-jre-headless", "true"),
-    "golang:1.26-trixie": ("golang-go,gcc,libc6-dev,ca-certificates", "true"),
+    "golang:1.26-trixie": ("golang-go,gcc,libc6-dev,ca-certificates,git", "true"),
+    "maven:3-eclipse-temurin-21": ("openjdk-21-jdk-headless,maven", "true"),
 }
 
 # The guide, and the commands that make the user's project. $PAWL is the clone.
@@ -74,7 +75,7 @@ class Stage:
     def __init__(self, image, root, bases):
         self.root, self.directory, self.entry_point = root, Path("/"), []
         packages, completion = IMAGES[image]
-        base = bases / f"{image.partition(':')[0]}.tar"
+        base = bases / f"{packages}.tar"
         if not base.exists():
             bases.mkdir(parents=True, exist_ok=True)
             shell(
@@ -94,12 +95,12 @@ class Stage:
     def path(self, name):
         return self.root / (self.directory / name).relative_to("/")
 
-    def run(self, *command, as_application=False):
+    def run(self, *command, as_application=False, online=False):
         """The application has the network, but a read-only root and no entry in /etc/passwd."""
         access = (
             ["--ro-bind", self.root, "/", "--uid", "54321", "--gid", "54321"]
             if as_application
-            else ["--bind", self.root, "/", "--unshare-net"]
+            else ["--bind", self.root, "/", *([] if online else ["--unshare-net"])]
         )
         subprocess.run(
             [
@@ -187,4 +188,5 @@ def main(bases, artifact, *urls):
             print("locked at", url)
 
 
-main(*sys.argv[1:])
+if __name__ == "__main__":
+    main(*sys.argv[1:])
