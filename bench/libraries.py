@@ -37,8 +37,7 @@ LANGUAGES = {
     ),
     # Go does not relink an existing program when only a C library has changed.
     "go": Language(
-        "rm -f worker && ../../bindings/go/generate"
-        " && PKG_CONFIG_PATH=$(../../bindings/build-libpawl)"
+        "rm -f worker && PKG_CONFIG_PATH=$(../../bindings/build-libpawl)"
         " go build -buildvcs=false -o worker .",
         ["./worker"],
         0.2,

@@ -86,17 +86,17 @@ func isSerializationFailure(err error) bool {
 	return err != nil && serializationFailure.MatchString(err.Error())
 }
 
-// Install creates what [DB.Fence] needs. Any role that may fence can repeat it. On MySQL it commits
-// the current transaction.
+// Install creates what fences and locks need. Any role that may use both can repeat it. On MySQL it
+// commits the current transaction.
 func (db DB) Install(ctx context.Context) error {
 	statements, err := InstallSQL(db.dialect)
 	for i := 0; err == nil && i < len(statements); i++ {
 		err = db.exec(ctx, statements[i])
 	}
 
-	// MySQL needs the privilege even if the table exists.
+	// MySQL needs the privilege even if the tables exist.
 	if err != nil && strings.Contains(err.Error(), "CREATE command denied") &&
-		db.exec(ctx, "DO (SELECT token FROM pawl_fence LIMIT 0)") == nil {
+		db.exec(ctx, "DO (SELECT 1 FROM pawl_lease, pawl_period, pawl_fence LIMIT 0)") == nil {
 		return nil
 	}
 	return err

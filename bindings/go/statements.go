@@ -18,19 +18,17 @@ const (
 	maxToken     = 1<<53 - 1
 )
 
-// In a clone, run the script "generate" to create this file.
-//
-//go:embed postgresql.sql
-var postgresSchema string
+// The script "generate" writes these files.
+var (
+	//go:embed postgresql.sql
+	postgresSchema string
+	//go:embed mysql.sql
+	mysqlSchema string
+)
 
 var installSQL = templates{
 	PostgreSQL: {postgresSchema},
-	MySQL: {`CREATE TABLE IF NOT EXISTS pawl_fence (
-  name VARBINARY(512) NOT NULL PRIMARY KEY,
-  token BIGINT NOT NULL,
-  service VARCHAR(31),
-  used_at BIGINT
-) ENGINE = InnoDB`},
+	MySQL:      strings.Split(strings.TrimSuffix(mysqlSchema, ";\n"), ";\n"),
 	SQLite: {`CREATE TABLE IF NOT EXISTS pawl_fence (
   name TEXT NOT NULL PRIMARY KEY,
   token BIGINT NOT NULL,

@@ -276,8 +276,10 @@ func TestGooseInstallsTheFenceAndASealRefusesATransaction(t *testing.T) {
 	for _, dialect := range allDialects {
 		t.Run(string(dialect), func(t *testing.T) {
 			d := newDatabase(t, dialect)
-			script := "-- +goose Up\n-- +goose StatementBegin\n" + must(pawl.InstallSQL(dialect))[0] +
-				"\n-- +goose StatementEnd\n"
+			script := "-- +goose Up\n"
+			for _, statement := range must(pawl.InstallSQL(dialect)) {
+				script += "-- +goose StatementBegin\n" + statement + "\n-- +goose StatementEnd\n"
+			}
 			names := map[pawl.Dialect]goose.Dialect{"postgresql": "postgres", "mysql": "mysql", "sqlite": "sqlite3"}
 			files := fstest.MapFS{"1_fence.sql": {Data: []byte(script)}}
 			provider := must(goose.NewProvider(names[dialect], d.pool, files))

@@ -230,9 +230,10 @@ function install(dialect, run) {
     try {
       for (const statement of native.installSql(dialect)) yield statement;
     } catch (error) {
-      // MySQL needs the privilege even if the table exists.
+      // MySQL needs the privilege even if the tables exist.
       if (!messages(unwrap(error)).includes('CREATE command denied')) throw error;
-      if (yield* failsWith('DO (SELECT token FROM pawl_fence LIMIT 0)', '')) throw error;
+      const probe = 'DO (SELECT 1 FROM pawl_lease, pawl_period, pawl_fence LIMIT 0)';
+      if (yield* failsWith(probe, '')) throw error;
     }
   }
   return execute(dialect, run, steps());

@@ -327,6 +327,10 @@ def test_a_role_without_create_can_repeat_the_installation(tmp_path):
     with application.connect() as db:
         pawl.seal(db, grant("a", 1))
 
+    database.query("DROP TABLE pawl_lease")
+    with pytest.raises(sqlalchemy.exc.OperationalError, match="CREATE command denied"):
+        pawl.install(application)
+
 
 @pytest.mark.parametrize("dialect", libraries.ALL)
 def test_each_name_of_a_lock_is_fenced(dialect, installed, client, name):
@@ -682,6 +686,10 @@ def guide_for(tool):
 
 
 def assert_installed(database):
+    if database.dialect != "sqlite":
+        with pawl.Client(str(database)) as locks:
+            assert locks.once("a", 3600, lambda lock, period: None)
+
     database.seal(grant("a", 2))
     with pytest.raises(pawl.StaleToken):
         Library("core", database).transact(grant("a", 1), "SELECT 1")
@@ -693,7 +701,7 @@ def test_alembic_installs_the_fence_and_leaves_it_alone(dialect, tmp_path):
     install, setting, _ = guide_for("Alembic")
     with database.engine().begin() as connection:
         context = alembic.migration.MigrationContext.configure(
-            connection, opts=eval(f"dict({setting})")
+            connection, opts=eval(f"dict({setting}, include_schemas={dialect == 'postgresql'})")
         )
         eval(install, {"pawl": pawl, "op": alembic.operations.Operations(context)})
         assert alembic.autogenerate.compare_metadata(context, sqlalchemy.MetaData()) == []

@@ -396,7 +396,7 @@ def test_prunes_only_unused_fences(a, b):
 
 @on(stores.PlainMariaDB)
 def test_shows_the_installed_tables(a, b):
-    assert blocks(a.heading, "sql")[0].strip() == pawl.install_sql(a.dialect)[0]
+    assert blocks(a.heading, "sql")[0].strip() in pawl.install_sql(a.dialect)
 
 
 @on(stores.PostgreSQL)

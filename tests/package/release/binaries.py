@@ -110,7 +110,9 @@ def macho_problems(path, code):
     exports = re.findall(
         r"^0x\w+ +_(\S+)", output("llvm-objdump", "--macho", "--exports-trie", path), re.M
     )
-    yield from unexpected("exports", exports, OWN_SYMBOL + "|_mh_(dylib|execute)_header|__dso_handle")
+    yield from unexpected(
+        "exports", exports, OWN_SYMBOL + "|_mh_(dylib|execute)_header|__dso_handle"
+    )
     if not exports:
         yield "exports nothing"
     imports = output("llvm-nm", "-m", "--undefined-only", path)

@@ -238,7 +238,10 @@ def go():
 
     project.run("go", "mod", "init", "app")
     driver = "github.com/mattn/go-sqlite3@v1.14.32"
-    shell(f"GOMODCACHE='{project.root}/root/go/pkg/mod' go get -modcacherw {driver}", project.path("."))
+    shell(
+        f"GOMODCACHE='{project.root}/root/go/pkg/mod' go get -modcacherw {driver}",
+        project.path("."),
+    )
     host = serve(Host)
     project.install(
         install_command(),

@@ -123,7 +123,7 @@ async def fence_async(db: Store, lock: Fence) -> None:
 
 
 def install(db: Store) -> None:
-    """Create what `fence` needs in a SQL database. Any role that may fence can repeat this.
+    """Create what fences and locks need in a database. Any role that may use both can repeat this.
 
     `db` is as for `fence`, or a SQLAlchemy engine. This call commits, unless a transaction is
     already open. MySQL commits that transaction too.
@@ -287,11 +287,11 @@ async def _install(link: Link) -> None:
         for statement in install_sql(link.dialect):
             await run(statement)
     except Exception as error:
-        # MySQL needs the privilege even if the table exists.
+        # MySQL needs the privilege even if the tables exist.
         if "CREATE command denied" not in str(error):
             raise
         with suppress(Exception):
-            return await run("DO (SELECT token FROM pawl_fence LIMIT 0)")
+            return await run("DO (SELECT 1 FROM pawl_lease, pawl_period, pawl_fence LIMIT 0)")
         raise
 
 

@@ -141,17 +141,18 @@ public final class Fences {
   }
 
   /**
-   * Creates what fences need. Any role that may fence can repeat it. On MySQL and H2, it commits an
-   * open transaction.
+   * Creates what fences and locks need. Any role that may use both can repeat it. On MySQL and H2,
+   * it commits an open transaction.
    */
   public static void install(Connection db) throws SQLException {
     // Errors are not classified. They can quote the script, which contains the refusals' texts.
     try {
       for (String statement : installStatements(dialect(db))) execute(statement, db);
     } catch (SQLException error) {
-      // MySQL needs the privilege even if the table exists.
+      // MySQL needs the privilege even if the tables exist.
       boolean isDenied = messages(causes(error)).contains("CREATE command denied");
-      if (!isDenied || fails("DO (SELECT token FROM pawl_fence LIMIT 0)", db)) throw error;
+      String probe = "DO (SELECT 1 FROM pawl_lease, pawl_period, pawl_fence LIMIT 0)";
+      if (!isDenied || fails(probe, db)) throw error;
     }
   }
 

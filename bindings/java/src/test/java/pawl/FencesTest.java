@@ -29,6 +29,7 @@ import org.junit.jupiter.api.function.ThrowingConsumer;
 import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
+import org.springframework.core.io.ByteArrayResource;
 import org.springframework.core.io.FileSystemResource;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.init.ResourceDatabasePopulator;
@@ -204,7 +205,8 @@ class FencesTest {
         var db = database.pool.getConnection();
         var client = open("redis");
         Held both = client.acquireAll(List.of(name + "b", name + "a"))) {
-      db.createStatement().executeUpdate(Fences.installSql(dialect));
+      var script = new ByteArrayResource(Fences.installSql(dialect).getBytes());
+      new ResourceDatabasePopulator(script).populate(db);
       Store.of(db).seal(both);
 
       for (String member : List.of(name + "a", name + "b")) {
