@@ -415,6 +415,22 @@ static int check_repeated_keys(const struct url *url, pawl_error *error) {
     return PAWL_OK;
 }
 
+/* In "?a=1?b=2", the setting b would be lost in the value of a. A password can be any text. */
+static int check_separators(const struct url *url, pawl_error *error) {
+    const char *from = strchr(url->rest, '?');
+    for (size_t i = 0; i < url->n_params; i++) {
+        const char *to = strchrnul(from + 1, '&');
+        const char *question_mark = find_or_end(from + 1, to, '?');
+        bool hides_pair = find_or_end(question_mark, to, '=') < to;
+        if (hides_pair && !redact_is_secret_key(url->params[i].key))
+            return error_set(error, PAWL_EINVALID, NULL,
+                             "invalid URL: it has a second '?'; join parameters with '&', and "
+                             "write a '?' in a value as %%3F");
+        from = to;
+    }
+    return PAWL_OK;
+}
+
 static int parse_components(struct url *url, const char *text, pawl_error *error) {
     const char *end = text + strlen(text);
     const char *colon = text;
@@ -464,6 +480,7 @@ static int parse_literally(const char *text, struct url **ret, pawl_error *error
     int code = url_reject_foreign_form(text, error);
     if (code == PAWL_OK) code = parse_components(url, text, error);
     if (code == PAWL_OK) code = build_redacted(url, error);
+    if (code == PAWL_OK) code = check_separators(url, error);
     if (code == PAWL_OK) code = check_repeated_keys(url, error);
     if (code) {
         url_free(url);

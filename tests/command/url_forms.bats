@@ -136,6 +136,10 @@ refused() {
 @test "unknown and contradictory parameters stay errors" {
     refused typo "valkey://$redis?prefx=a" "no parameter 'prefx'"
     refused typo "postgresql+psycopg://$pg/postgres?schema=a&sslmod=require" "sslmod"
+    refused appended "postgresql://app:S3CRET@$pg/postgres?schema=public?lease=on" "with '&'"
+    refused appended "mysql://app:S3CRET@$pg/test?charset=utf8?ssl=true" "with '&'"
+    refused appended "redis://$redis?db=0&prefix=a?tls=yes" "with '&'"
+    run -0 pawl run -u "redis://$redis?prefix=a%3Ftls=yes" other true
     refused conflict "rediss://$redis?ssl=false" "requires TLS"
     refused conflict "redis://$redis?db=1&database=2" "given twice"
     refused conflict "redis://:other@$redis?password=S3CRET" "given twice"
