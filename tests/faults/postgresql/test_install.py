@@ -217,3 +217,8 @@ def test_functions_do_not_depend_on_the_search_path(db, writer):
         "limit_idle_time lock lock_shared may_fence next_token require_commit require_fence take "
         "try_lock try_lock_shared try_xact_lock xact_lock"
     )
+
+
+def test_init_without_the_privilege_says_who_can_run_it(bare):
+    with raises(Denied, "owner of the database"):
+        Client(bare.url_as("app")).init()
