@@ -16,8 +16,8 @@
 #define SHARED_SESSION_MESSAGE                                                                     \
     "the pooler shares sessions, and their locks, between clients; add lease=on to the "           \
     "URL, or use the server's direct endpoint"
-#define STALLED_LEASE_ADVICE                                                                       \
-    "; possible causes include a full pool and a missing synchronous standby"
+#define STALLED_LEASE_CAUSES "a full pool and a missing synchronous standby"
+#define STALLED_LEASE_ADVICE "; possible causes include " STALLED_LEASE_CAUSES
 
 /* Returns the PAWL_E* code for a failed result. Also fills `error` unless it is NULL. */
 int pg_error_from_result(const PGresult *result, const char *node, pawl_error *error);

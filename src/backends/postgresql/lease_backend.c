@@ -67,7 +67,8 @@ const struct backend_ops pg_lease_backend = {
              .lock_batch = LOCK_BATCH_MAX,
              .max_calls_per_conn = 1,
              .ttl_min_ms = TTL_MIN_MS,
-             .expired_message = LOST_EXPIRED_MESSAGE STALLED_LEASE_ADVICE},
+             .expired_message = LOST_EXPIRED_MESSAGE
+             "; possible causes include a pause of this process, " STALLED_LEASE_CAUSES},
     .call_state_size = sizeof(void (*)(void)),
     .conn = &conn_ops,
     .lock = &adapter_lock_ops,

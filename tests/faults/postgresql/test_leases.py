@@ -121,6 +121,15 @@ def test_one_break_revokes_readers_of_both_kinds(db, leases, direct, query):
     breaker.cycle(wait=0)
 
 
+def test_lease_can_be_broken_by_its_listed_key(db, leases, direct):
+    lock = leases.acquire()
+    [entry] = Client(db.url_as("app")).inspect(None)
+    assert entry.name.startswith("key:")
+    assert direct.break_lock(entry.name).was_held
+    with pytest.raises(Lost):
+        lock.verify()
+
+
 def test_abandoned_wait_for_a_lease_leaves_no_lock_and_logs_no_error(db, leases, direct):
     leases.acquire()
     log_length = len(db.server.log)
@@ -241,7 +250,7 @@ def test_full_pool_ends_a_lease_and_is_named_as_a_cause(db, pooler, url):
     for _ in range(20):
         db.connect(port=pooler.port)("BEGIN")
     assert lock.lost_within(PATIENCE)
-    with raises(Lost, "full pool"):
+    with raises(Lost, "a pause of this process, a full pool"):
         lock.verify()
     _, messages = job.communicate(timeout=PATIENCE)
     assert job.returncode == 122 and re.search("LOST.*full pool", messages)
