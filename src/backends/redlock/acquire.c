@@ -195,6 +195,7 @@ static void fail(void *data) {
         acquisition->failure = OP_REJECTED;
         state->unsettled = 0;
         votes_fill_busy_info(&acquisition->votes, state->attempt, &call->busy);
+        if (call->busy.tie) state->tied |= (uint16_t)possible_grants;
     } else {
         redlock_explain_failure(&acquisition->fanout, &call->error);
     }

@@ -39,6 +39,9 @@ struct redlock_request {
     uint16_t release_reached; /* a release may have run on these instances */
     uint16_t release_denied;  /* these instances had lost the lock */
 
+    /* These instances may have voted in a tie, and no cancellation has reached them. */
+    uint16_t tied;
+
     uint64_t queued_at_ms;       /* the Unix time at which the request first queued, or 0 */
     struct redlock_grant *grant; /* the latest successful attempt, or NULL */
 };

@@ -89,12 +89,18 @@ static void finish(struct release *release, enum op_result result) {
     free(release);
 }
 
+/* After a tie, a quorum of replies is not enough. One forgotten vote could block the lock together
+ * with the other side's, which may be a key that a release has left on a minority. */
 static void finish_cancellation(void *data) {
     struct release *release = data;
-    int yes = release->released ? node_set_count(release->released | release->denied) : 0;
+    struct redlock_request *state = release->state;
+    node_set replied = release->released | release->denied;
+    int yes = release->released ? node_set_count(replied) : 0;
+    enum op_result result =
+        redlock_tally(release->fanout.conn->backend, yes, node_set_count(release->denied));
 
-    finish(release,
-           redlock_tally(release->fanout.conn->backend, yes, node_set_count(release->denied)));
+    if (state) state->tied &= (uint16_t)~replied;
+    finish(release, state && state->tied ? OP_INDETERMINATE : result);
 }
 
 /* A cancellation waits for every responsive instance. */

@@ -5,6 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from faults.redis.common import fails
+from faults.redis.probe import OK, REJECTED, Indeterminate, Probe
 from faults.redlock.common import PATIENT, metadata
 from harness.libpawl import Busy, Lost, Unreachable
 from harness.timing import wait_until
@@ -36,6 +37,30 @@ def test_try_succeeds_when_a_competitor_releases_its_vote(redlock):
         redlock.await_key("n", [1])
         redlock.nodes[0]("DEL", "pawl:n")
     assert attempt.result().held
+
+
+def test_cancel_after_a_tie_must_reach_the_instances_that_may_have_voted(redlock):
+    """Together with the abandoned key, a forgotten vote would block the lock until it expires."""
+    redlock.initialize()
+    probe = Probe(f"{redlock.url}?{PATIENT}", backend="redlock")
+    probe.hold("other")
+    redlock.await_key("other")
+    redlock.nodes[0]("SET", "pawl:n", "abandoned", "PX", 600000)
+    redlock.proxies[1].replies.drop = True
+
+    attempt = probe.attempt()
+    with ThreadPoolExecutor() as pool:
+        granted = pool.submit(attempt.acquire)
+        redlock.await_key("n", [1])
+        redlock.proxies[1].requests.drop = True
+    assert not granted.result()
+    redlock.proxies[1].disconnect()
+    with pytest.raises(Indeterminate):
+        attempt.cancel()
+
+    redlock.proxies[1].heal()
+    wait_until(lambda: probe.run("cancel", [attempt])[0] in (OK, REJECTED))
+    assert not redlock.nodes[1]("EXISTS", "pawl:n")
 
 
 # Guarantees: redlock-16
