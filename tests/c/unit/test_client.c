@@ -500,6 +500,29 @@ static void test_release_is_retried_after_the_shared_lease_only_for_a_fixed_lock
     }
 }
 
+static void acquire_and_count_queued(struct backend_conn *conn, struct call *call) {
+    requests += call->queue;
+    mem_backend.lock->acquire(conn, call);
+}
+
+static void test_try_does_not_join_the_queue(void **state) {
+    (void)state;
+    copy_backend(&mem_backend);
+    patched_lock.acquire = acquire_and_count_queued;
+    patched_conn.subscribe = NULL; /* Otherwise no request queues before the subscription. */
+    pawl_client *client = open_client(&patched, 60000);
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    pawl_lock *lock;
+    options.wait_ms = 0;
+
+    requests = 0;
+    assert_int_equal(pawl_acquire(client, "tried", &options, &lock, &error), PAWL_OK);
+    assert_int_equal(requests, 0);
+    acquire(client, "awaited");
+    assert_int_equal(requests, 1);
+    pawl_close(client);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_expired_grant_is_never_exposed),
@@ -516,6 +539,7 @@ int main(void) {
         cmocka_unit_test(test_try_outlasts_four_ties_and_announces_its_later_names_once),
         cmocka_unit_test(test_waiter_does_not_poll_shortly_before_its_timeout),
         cmocka_unit_test(test_release_is_retried_after_the_shared_lease_only_for_a_fixed_lock),
+        cmocka_unit_test(test_try_does_not_join_the_queue),
     };
     return cmocka_run_group_tests_name("client", tests, NULL, NULL);
 }

@@ -1,13 +1,15 @@
 """`pawl run` starts no command that it could not stop in time."""
 
+import signal
 import subprocess
 from pathlib import Path
 
 from harness.command import pawl
-from harness.process import BUILD, PAWL, run
+from harness.libpawl import Client
+from harness.process import BUILD, PAWL, background, run
 from harness.proxy import Proxy
 from harness.servers import Redis
-from harness.timing import PATIENCE
+from harness.timing import PATIENCE, wait_until
 
 
 def test_every_descriptor_limit_runs_the_command_or_gives_an_error():
@@ -47,6 +49,33 @@ def test_grant_that_leaves_no_time_for_the_grace_period_is_refused():
     proxy.replies.rewrite = delay_grant
     output = pawl("run", "-u", proxy.url, "-t2s", "--grace=850ms", "n", "touch", "ran", status=120)
     assert "granted too late" in output
+    assert not Path("ran").exists()
+
+
+def test_waiter_that_is_killed_just_after_its_grant_frees_the_lock():
+    """The supervisor waits for the frontend to clear its status, which a dead one never does."""
+
+    def kill_after_grant(reply):
+        if any(earlier.startswith(b"$16") for earlier in replies):
+            frontend.kill()
+            frontend.wait()
+        replies.append(reply)
+        return reply
+
+    server = Redis()
+    proxy, client, replies = Proxy(server), Client(server.url), []
+    lock = client.acquire()
+    with open("log", "w") as log:
+        options = "-v", "-t5m", "--once-per=1h"  # The read of the record follows the grant.
+        frontend = background(
+            PAWL, "run", "-u", proxy.url, *options, "n", "touch", "ran", stderr=log
+        )
+    wait_until(lambda: "held by" in Path("log").read_text())
+
+    proxy.replies.rewrite = kill_after_grant
+    lock.release()
+    assert frontend.wait(PATIENCE) == -signal.SIGKILL
+    client.cycle()
     assert not Path("ran").exists()
 
 
