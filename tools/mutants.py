@@ -5,6 +5,7 @@ not notice. PAWL_TEST_SEED repeats a sample.
 
 The whole suite takes too long for each change, so a change meets only the tests of its component.
 A survivor may therefore be caught elsewhere, or may not change the behaviour. Read each one.
+A leak needs ./check --asan.
 
 A busy machine can fail a test too. A change counts as caught only if one test fails twice with it,
 and passes without it. Any other failure is reported as unclear.

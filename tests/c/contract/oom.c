@@ -1,9 +1,11 @@
 /* Runs the public API on mem: and fails the n-th allocation, for every n. Each call must succeed or
  * report that it is out of memory. The linker redirects the library's allocations to this file with
  * --wrap. */
+#include "api/client.h"
 #include "core/rtt.h"
 #include "os/clock.h"
 #include "pawl.h"
+#include "tests/c/lib/lease_backend.h"
 #include <errno.h>
 #include <poll.h>
 #include <setjmp.h>
@@ -213,10 +215,42 @@ static void test_persistent_allocation_failure_is_reported(void **state) {
     assert_in_range(fail_each_allocation(1), 30, 2000);
 }
 
+static atomic_int explained_restarts;
+
+static void count_restart(const pawl_event *event, const char *name, void *data) {
+    (void)name;
+    (void)data;
+    explained_restarts += strstr(event->message, "'oom/group': out of memory") != NULL;
+}
+
+/* With shared leases, as on etcd, a fixed lock moves to a lease of its own after its grant. */
+static void test_allocation_failure_with_shared_leases_is_reported(void **state) {
+    (void)state;
+    pawl_options options = PAWL_OPTIONS_INIT;
+    options.observe = count_restart;
+    long n = 0;
+    long attempted;
+
+    do {
+        char url[32];
+        pawl_client *client;
+        snprintf(url, sizeof url, "mem:leased%ld", ++n);
+        assert_int_equal(client_open(lease_backend(), url, &options, &client, NULL), PAWL_OK);
+
+        set_failure(n, 0);
+        acquire_group_and_release(client, 1, 1);
+        attempted = __atomic_load_n(&allocations, __ATOMIC_SEQ_CST);
+        __atomic_store_n(&fail_at, 0, __ATOMIC_SEQ_CST);
+        pawl_close(client);
+    } while (attempted >= n);
+    assert_true(explained_restarts > 0);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_single_allocation_failure_leaves_no_locks),
         cmocka_unit_test(test_persistent_allocation_failure_is_reported),
+        cmocka_unit_test(test_allocation_failure_with_shared_leases_is_reported),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -5,7 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from faults.redis.common import fails, serve
-from faults.redis.probe import OK, Probe
+from faults.redis.probe import INDETERMINATE, OK, REJECTED, Probe
 from faults.redlock.common import PATIENT, Client
 from harness.command import pawl
 from harness.libpawl import Busy, Invalid, Unreachable, Unsafe
@@ -306,8 +306,12 @@ def test_documented_permissions_are_sufficient(redlock):
     redlock.recover(2, holder)
 
 
-@pytest.mark.parametrize("status", [b"S1", b"S0", b"XX"], ids=["held", "not held", "malformed"])
-def test_different_proposals_are_granted_only_after_a_commit(redlock, status):
+@pytest.mark.parametrize(
+    "status, result",
+    [(b"S1", OK), (b"S0", REJECTED), (b"XX", INDETERMINATE)],
+    ids=["held", "not held", "malformed"],
+)
+def test_different_proposals_are_granted_only_after_a_commit(redlock, status, result):
     """The core would hide a failed commit, because its next attempt starts with a higher hint."""
     redlock.initialize()
     probe = Probe(f"{redlock.url}?timeout=10000", backend="redlock")
@@ -317,8 +321,8 @@ def test_different_proposals_are_granted_only_after_a_commit(redlock, status):
         proxy.replies.rewrite = lambda data: data.replace(b"\nS1\r", b"\n%s\r" % status)
 
     lock = probe.attempt()
-    assert (probe.run("acquire", [lock]) == [OK]) == (status == b"S1")
-    if status == b"S1":
+    assert probe.run("acquire", [lock]) == [result]
+    if result == OK:
         assert lock.token > token + 2000
         assert sum(int(node("GET", "pawl:%c:n")) >= lock.token for node in redlock.nodes) >= 2
     else:
