@@ -11,6 +11,8 @@
 #define MAX_PARALLEL_CONNECTS 8
 
 static int lane_limit(const struct service *service, enum lane lane) {
+    if (lane == LANE_LOCKS && service->caps.max_lock_conns) return service->caps.max_lock_conns;
+
     const int limits[N_LANES] = {
         [LANE_RENEW] = 3,
         [LANE_LOCKS] = service->caps.max_calls_per_conn == 1 ? 10 : 4,

@@ -15,7 +15,7 @@
  * with one lock thus acquires, renews and releases it on a single connection. The limits and the
  * subscription add up to 10 connections per server. Sessions that wait for a lock or are full of
  * grants do not count. A service without pipelining gets 10 connections for locks, which is the
- * default size of HikariCP's pool.
+ * default size of HikariCP's pool, unless it asks for fewer.
  *
  * Within a lane, a request joins an existing pipeline, because one write then carries many
  * requests. Only a caller that can drive a connection by itself prefers an idle one. Without

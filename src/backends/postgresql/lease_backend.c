@@ -6,6 +6,10 @@
 
 #define TTL_MIN_MS 100
 
+/* All processes of an application share a few connections: PostgreSQL and PgBouncer each admit 100
+ * by default. Batches make up for the low limit. */
+#define MAX_LOCK_CONNS 4
+
 static enum op_result open_backend(const struct url *url, struct backend_caps *caps,
                                    struct backend **ret, pawl_error *error) {
     (void)caps;
@@ -65,6 +69,7 @@ const struct backend_ops pg_lease_backend = {
              .shared = true,
              .renew_batch = RENEW_ALL_MAX,
              .lock_batch = LOCK_BATCH_MAX,
+             .max_lock_conns = MAX_LOCK_CONNS,
              .max_calls_per_conn = 1,
              .ttl_min_ms = TTL_MIN_MS,
              .expired_message = LOST_EXPIRED_MESSAGE

@@ -3,6 +3,7 @@
 import itertools
 import re
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -224,6 +225,13 @@ def test_thousand_leases_leave_the_whole_pool_to_the_application(db, pooler, lea
     for connection in application:
         assert connection("BEGIN; SELECT count(*) FROM pawl.held_leases") == 1000
     assert db.holders() == 0
+
+
+def test_busy_client_leaves_most_connections_to_the_application(db):
+    client = Client(f"{db.url}?lease=on&application_name=busy")
+    with ThreadPoolExecutor(32) as pool:
+        list(pool.map(client.cycle, map(str, range(3000))))
+    assert db("SELECT count(*) FROM pg_stat_activity WHERE application_name = 'busy'") <= 5
 
 
 def test_requests_for_leases_contain_no_set_command(db):
