@@ -4,7 +4,8 @@ CREATE TABLE IF NOT EXISTS pawl_lease (
   holder VARBINARY(512) NOT NULL,
   owner VARBINARY(64) NOT NULL,
   expires DATETIME(6) NOT NULL,
-  waiter VARBINARY(64)
+  waiter VARBINARY(64),
+  waiter_since BIGINT
 ) ENGINE = InnoDB;
 CREATE TABLE IF NOT EXISTS pawl_period (
   name VARBINARY(512) NOT NULL,

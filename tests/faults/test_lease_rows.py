@@ -37,8 +37,8 @@ class MySQLRows:
     def log_position(self):
         return self.service("SHOW BINARY LOGS")
 
-    def count_claims(self):
-        return int(self.service("SELECT COUNT(waiter) FROM pawl_lease"))
+    def claim(self):
+        return self.service("SELECT waiter FROM pawl_lease WHERE waiter IS NOT NULL")
 
 
 class PostgreSQLRows:
@@ -59,8 +59,8 @@ class PostgreSQLRows:
     def log_position(self):
         return self.service("SELECT pg_current_wal_insert_lsn()")
 
-    def count_claims(self):
-        return self.service("SELECT count(waiter) FROM pawl.leases")
+    def claim(self):
+        return self.service("SELECT max(waiter) FROM pawl.leases")
 
 
 DATABASES = {"mysql": MySQLRows, "postgresql-leases": PostgreSQLRows}
@@ -102,7 +102,7 @@ def test_standby_polls_rarely_and_keeps_its_turn(database):
     holder = client.acquire()
     [standby] = start_waiters(proxy.url, ["n"])
     holder = overtake(holder)
-    wait_until(database.count_claims)
+    wait_until(database.claim)
     let_pass(8)
 
     requests = record_requests(proxy)
@@ -116,6 +116,24 @@ def test_standby_polls_rarely_and_keeps_its_turn(database):
     let_pass(1)
     assert client.is_busy() or time.monotonic() - released >= 3
     standby.await_grant()
+
+
+# Guarantees: mysql-4 pglease-5
+@pytest.mark.slow
+def test_older_waiter_takes_over_the_next_turn(database):
+    proxy, holder = Proxy(database.service), Client(database.url).acquire()
+    [older] = start_waiters(proxy.url, ["n"])
+    proxy.frozen = True
+    let_pass(2)
+    start_waiters(database.url, ["n"])
+    holder = overtake(holder)
+    first_claim = wait_until(database.claim)
+
+    proxy.frozen = False
+    holder = overtake(holder)
+    wait_until(lambda: database.claim() != first_claim)
+    holder.release()
+    older.await_grant()
 
 
 @pytest.mark.slow
@@ -137,7 +155,7 @@ def test_polls_write_no_log(database):
     holders = [client.acquire(name) for name in names]
     start_waiters(proxy.url, names)
     overtake(holders[0])
-    wait_until(database.count_claims)
+    wait_until(database.claim)
 
     before = database.log_position()
     requests = record_requests(proxy)

@@ -16,6 +16,7 @@ CREATE TABLE IF NOT EXISTS pawl.leases (
   owner text, -- identifies the holder's attempt; '' stands for the rows in pawl.readers
   holder text, -- see base/holder_info.h
   waiter text, -- the owner that has claimed the next turn
+  waiter_since timestamptz, -- when that owner began to wait
   turn_ends timestamptz, -- see pawl.lease_admits
   UNIQUE (key, name)
 ) WITH (fillfactor = 50, vacuum_truncate = false);
