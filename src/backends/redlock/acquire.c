@@ -200,6 +200,11 @@ static void fail(void *data) {
         redlock_explain_failure(&acquisition->fanout, &call->error);
     }
 
+    for (int i = 0; i < acquisition->votes.backend->node_count; i++) {
+        const char *owner = votes_busy_owner(&acquisition->votes, i);
+        if (owner) redlock_release_if_own(acquisition->fanout.conn, call->request, owner, i);
+    }
+
     /* The next attempt needs a new owner value. Otherwise a delayed release could delete its lock,
      * or a delayed grant of this attempt could be counted in another epoch. */
     if (possible_grants || acquisition->wrong_epoch) {

@@ -3,6 +3,7 @@
 #include "os/clock.h"
 #include <assert.h>
 #include <stdlib.h>
+#include <string.h>
 
 /* A release waits for a deciding vote for a third of the TTL, within these limits. */
 #define DECIDING_VOTE_MIN_MS 1000
@@ -79,6 +80,17 @@ void redlock_release_unsettled(struct backend_conn *conn, const struct lock_requ
         resp_arg_string(&script.request.args, script.owner);
         send_without_waiting(conn, &script, redlock_all_nodes(conn));
     }
+}
+
+void redlock_release_if_own(struct backend_conn *conn, const struct lock_request *request,
+                            const char *owner, int node) {
+    struct release_request script;
+    keys_format_owner(conn->backend, request->owner, script.owner);
+    if (memcmp(owner, script.owner, OWNER_PREFIX_LEN) != 0) return;
+
+    prepare_request(conn->backend, request->name, request->name_len, &script);
+    resp_arg(&script.request.args, owner, RESP_OWNER_LEN);
+    send_without_waiting(conn, &script, node_set_of(node));
 }
 
 static void finish(struct release *release, enum op_result result) {

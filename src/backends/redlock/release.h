@@ -36,6 +36,11 @@ void redlock_release_late_grant(struct backend_conn *conn, const struct redlock_
 /* Repeats the rollback of earlier attempts, whose grants would otherwise block the next one. */
 void redlock_release_unsettled(struct backend_conn *conn, const struct lock_request *request);
 
+/* Releases the key that made an instance busy, if an earlier attempt of the request has left it.
+ * Each attempt has its own owner value, so this cannot affect a later grant. */
+void redlock_release_if_own(struct backend_conn *conn, const struct lock_request *request,
+                            const char *owner, int node);
+
 /* Tells the first waiter when the lock expires after a delayed release. Does not wait. */
 void redlock_reschedule_waiter(struct backend_conn *conn, const struct redlock_grant *grant);
 #endif

@@ -104,6 +104,13 @@ static bool is_same_holder(const redisReply *left, const redisReply *right) {
                   OWNER_PREFIX_LEN) == 0;
 }
 
+const char *votes_busy_owner(const struct votes *votes, int node) {
+    if (!votes->busy_replies[node]) return NULL;
+
+    const redisReply *value = votes->busy_replies[node]->element[BUSY_VALUE];
+    return value->len < RESP_GRANT_LEN ? NULL : value->str + RESP_VALUE_OWNER_OFFSET;
+}
+
 struct busy_summary {
     const redisReply *holder; /* the most frequent lock value, or NULL */
     int holder_votes;

@@ -30,6 +30,9 @@ node_set votes_confirming(const struct votes *votes, uint64_t token);
 /* Returns the longest time for which a quorum still has the lock with this token. */
 int64_t votes_remaining_ms(const struct votes *votes, uint64_t token);
 
+/* Returns the RESP_OWNER_LEN characters of the owner that made an instance busy, or NULL. */
+const char *votes_busy_owner(const struct votes *votes, int node);
+
 /* Describes the holder, and chooses the time of the next attempt. */
 void votes_fill_busy_info(const struct votes *votes, unsigned attempt, struct lock_busy_info *ret);
 #endif

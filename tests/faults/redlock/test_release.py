@@ -39,8 +39,11 @@ def test_try_succeeds_when_a_competitor_releases_its_vote(redlock):
     assert attempt.result().held
 
 
-def test_cancel_after_a_tie_must_reach_the_instances_that_may_have_voted(redlock):
-    """Together with the abandoned key, a forgotten vote would block the lock until it expires."""
+def tie_without_a_rollback(redlock):
+    """Return an attempt whose vote stays on instance 1, which is then disconnected.
+
+    Together with an abandoned key on instance 0, that vote blocks the lock.
+    """
     redlock.initialize()
     probe = Probe(f"{redlock.url}?{PATIENT}", backend="redlock")
     probe.hold("other")
@@ -55,11 +58,28 @@ def test_cancel_after_a_tie_must_reach_the_instances_that_may_have_voted(redlock
         redlock.proxies[1].requests.drop = True
     assert not granted.result()
     redlock.proxies[1].disconnect()
+    return attempt
+
+
+def test_waiter_removes_its_own_vote_of_an_earlier_tie(redlock):
+    attempt = tie_without_a_rollback(redlock)
+    for _ in range(10):
+        assert not attempt.acquire()
+
+    redlock.proxies[1].heal()
+    wait_until(attempt.acquire)
+    assert attempt.verify()
+    assert not attempt.probe.attempt().acquire()
+    assert attempt.verify()
+
+
+def test_cancel_after_a_tie_must_reach_the_instances_that_may_have_voted(redlock):
+    attempt = tie_without_a_rollback(redlock)
     with pytest.raises(Indeterminate):
         attempt.cancel()
 
     redlock.proxies[1].heal()
-    wait_until(lambda: probe.run("cancel", [attempt])[0] in (OK, REJECTED))
+    wait_until(lambda: attempt.probe.run("cancel", [attempt])[0] in (OK, REJECTED))
     assert not redlock.nodes[1]("EXISTS", "pawl:n")
 
 
