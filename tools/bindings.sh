@@ -1,11 +1,12 @@
 #!/bin/bash
-# bindings.sh BUILD_DIR NAME...: implements ./check bindings.
+# bindings.sh BUILD_DIR NAME[-RUNTIME]...: implements ./check bindings.
 #
 # Runs each bindings/NAME/check in its directory, with its own servers and this environment:
 #   PAWL_TEST_REDIS, PAWL_TEST_REDLOCK, PAWL_TEST_POSTGRESQL, PAWL_TEST_ETCD   initialized services
 #   PAWL_TEST_REDIS_CLUSTER      redis://HOST:PORT, one node of a cluster
 #   PAWL_TEST_MYSQL              mysql://USER:PASSWORD@HOST:PORT/DATABASE, an initialized MariaDB database
 #   PAWL_TEST_FULL               set by --full, which also tests the heavy frameworks
+#   PAWL_TEST_RUNTIME            bun, deno, or a version that is first in PATH; empty by default
 #   PAWL_BIN, PAWL_WITH_SERVERS  the command, and tests/harness/with-servers
 #   PAWL_TEST_OUT                build-bindings/NAME, for build products and JUnit reports (*.xml)
 set -eu
@@ -20,6 +21,24 @@ with_servers=("$PAWL_WITH_SERVERS" redis redis_cluster redlock postgresql etcd m
 initialize='"$PAWL_BIN" init "$PAWL_TEST_POSTGRESQL" && "$PAWL_BIN" init "$PAWL_TEST_REDLOCK" &&
     "$PAWL_BIN" init "$PAWL_TEST_MYSQL"'
 
+# NAME[-RUNTIME]: a version of a runtime comes from conda-forge.
+check_binding() (
+    language=${1%%-*}
+    export PAWL_TEST_RUNTIME=${1:${#language}+1}
+    if [[ $PAWL_TEST_RUNTIME == [0-9]* ]]; then
+        declare -A package=([python]=python [node]=nodejs [java]=openjdk [go]=go)
+        if ! prefix=$(conda_packages "$1" "${package[$language]}=$PAWL_TEST_RUNTIME"); then
+            say "check: cannot install $1 from conda-forge; check that micromamba is in PATH"
+            exit 1
+        fi
+        PATH=$prefix/bin:$PATH
+        [ "$language" != java ] || export JAVA_HOME=$prefix/lib/jvm
+    fi
+
+    env -C "bindings/$language" timeout --foreground -k 60 "${CHECK_LIMIT:-3600}" \
+        "${with_servers[@]}" sh -c "$initialize && ./check" </dev/null
+)
+
 bindings/build-libpawl >/dev/null
 summaries=()
 for name; do
@@ -30,8 +49,7 @@ for name; do
 
     say "check: testing bindings/$name"
     status=0
-    env -C "bindings/$name" timeout --foreground -k 60 "${CHECK_LIMIT:-3600}" "${with_servers[@]}" \
-        sh -c "$initialize && ./check" </dev/null || status=$?
+    check_binding "$name" || status=$?
     python3 tools/junit_summary.py "$PAWL_TEST_OUT" "$status" >"$PAWL_TEST_OUT/summary"
     say "check: bindings/$name: $(cat "$PAWL_TEST_OUT/summary")"
 done

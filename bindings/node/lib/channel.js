@@ -13,6 +13,7 @@ const { clearInterval, clearTimeout, setImmediate, setInterval, setTimeout } = t
 
 // The values of pawl_event_type.
 const Event = {
+  DEADLINE: -1, // added by the addon: a lock expires before #deadlineTimer fires
   GRANTED: 1,
   FAILED: 2,
   LOST: 3,
@@ -67,6 +68,7 @@ class Channel {
   #onEvent;
   #password;
   #passwordTimer;
+  #deadlineTimer;
 
   constructor(url, options) {
     const { ttl, margin, label, maxPending, forCorrectness, fenced } = options;
@@ -193,13 +195,23 @@ class Channel {
     return this.#closed;
   }
 
+  // libpawl's thread reports an expiry. This timer does so too, in case that thread hangs.
+  #checkDeadlines() {
+    clearTimeout(this.#deadlineTimer);
+    const delay = native.checkDeadlines(this);
+    if (delay >= 0) this.#deadlineTimer = setTimeout(() => this.#checkDeadlines(), delay).unref();
+  }
+
   #dispatch(type, id, detail) {
     if (type === Event.CLOSED) {
       this.#freed = true;
       clearInterval(this.#passwordTimer);
+      clearTimeout(this.#deadlineTimer);
       native.freeClient(this);
       this.#resolveClosed?.();
       this.targets.forEach((target) => target.rejectAll(ClosedError, 'the client is closed'));
+    } else if (type === Event.DEADLINE) {
+      this.#checkDeadlines();
     } else if (type === Event.DENIED) {
       this.#refreshPassword();
     } else if (type in PROBLEMS) {

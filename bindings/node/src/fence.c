@@ -116,10 +116,17 @@ static int run_write(struct job *base) {
     return code;
 }
 
-static void finalize_draft(napi_env env, void *draft, void *hint) {
-    (void)env;
-    (void)hint;
+/* Runs when a worker exits between two blocks. Deno would not run a finalizer then. */
+static void abandon_draft(void *draft) {
     pawl_draft_close(draft);
+}
+
+/* Moves the draft from its handle to call->handle. Returns false if the handle has none. */
+static bool take_draft(struct call *call) {
+    if (!detach_handle(call)) return false;
+
+    napi_remove_env_cleanup_hook(call->env, abandon_draft, call->handle);
+    return true;
 }
 
 static napi_value finish_directory_job(napi_env env, struct job *base) {
@@ -128,7 +135,9 @@ static napi_value finish_directory_job(napi_env env, struct job *base) {
 
     napi_value handle = NULL;
     napi_get_reference_value(env, base->handle, &handle);
-    if (napi_wrap(env, handle, job->draft, finalize_draft, NULL, NULL) != napi_ok) {
+    if (napi_wrap(env, handle, job->draft, NULL, NULL, NULL) == napi_ok) {
+        napi_add_env_cleanup_hook(env, abandon_draft, job->draft);
+    } else {
         pawl_draft_close(job->draft);
         base->code = PAWL_EINTERNAL;
     }
@@ -161,7 +170,7 @@ static int seal_directory(struct call *call) {
 static int write_draft(struct call *call) {
     /* A worker that is being terminated cannot get its draft. A new one would lack the start. */
     bool is_first = get_boolean(call, call->args[9]);
-    if (!is_first && !detach_handle(call)) return PAWL_ECLOSED;
+    if (!is_first && !take_draft(call)) return PAWL_ECLOSED;
 
     struct directory_job *job = new_directory_job(call, run_write);
     job->draft = call->handle;
@@ -173,7 +182,7 @@ static int write_draft(struct call *call) {
 
 /* (handle) */
 static int discard_draft(struct call *call) {
-    if (!detach_handle(call)) return PAWL_OK;
+    if (!take_draft(call)) return PAWL_OK;
 
     struct directory_job *job = new_directory_job(call, run_close);
     job->draft = call->handle;

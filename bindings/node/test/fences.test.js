@@ -18,7 +18,7 @@ import pg from 'pg';
 import { createClient, createCluster } from 'redis';
 import { DataTypes, Sequelize, UniqueConstraintError } from 'sequelize';
 import { databases, readmeLine, testLibrary } from './fences.js';
-import { open, run, twoHolders, unique, urls } from './helpers.js';
+import { open, run, runProgram, twoHolders, unique, urls } from './helpers.js';
 import { testStore } from './stores.js';
 
 const GRANT = { name: 'a', token: 1, service: 'redis' };
@@ -196,11 +196,11 @@ test('a fence without await ends the process before the write', async () => {
         console.log(error.message);
         process.exit(0);
       });
-      const later = setImmediate;
+      const later = require('node:timers').setImmediate;
       globalThis.setImmediate = () => {}; // like the fake timers of Jest and Vitest
       require('pawl-lock').${call};
       later(later, () => console.log('written'));`;
-    const output = await run(process.execPath, ['--input-type=commonjs', '--eval', program]);
+    const output = await runProgram(program);
     assert.match(output, /^a fence was called without `await`\s*$/);
   }
 });
@@ -305,7 +305,10 @@ test("the README's code runs", async (t) => {
 
   const env = { DATABASE_URL: database.url, REDIS_URL: urls.redis, PAWL_URL: urls.file };
   env.NODE_TEST_CONTEXT = undefined; // the README's own test must report as text
-  assert.match(await run(process.execPath, ['readme.js'], env), /pass 1$/m);
+  const { bun, deno } = process.versions;
+  const runner = bun ? 'test' : deno ? 'test --allow-all' : '';
+  const output = await run('sh', ['-c', `"$0" ${runner} ./readme.js 2>&1`, process.execPath], env);
+  assert.match(output, /pass 1$| 1 pass/m);
 
   const rows = [
     { id: 7, cents: 5 },

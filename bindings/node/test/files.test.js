@@ -8,7 +8,7 @@ import { test } from 'node:test';
 import { pathToFileURL } from 'node:url';
 import { Worker } from 'node:worker_threads';
 import * as pawl from 'pawl-lock';
-import { open, unique } from './helpers.js';
+import { open, unique, until } from './helpers.js';
 import { testStore } from './stores.js';
 
 const MIB = randomBytes(2 ** 20);
@@ -22,7 +22,7 @@ async function sealed(t) {
   const store = pawl.directoryStore(directory);
   const lock = await open(t).acquire(unique(), { seal: store });
 
-  const list = () => readdir(directory, { recursive: true });
+  const list = async () => (await readdir(directory, { recursive: true })).sort();
   const before = await list();
   async function assertUnchanged() {
     assert.equal(await readFile(file, 'utf8'), '0');
@@ -125,7 +125,7 @@ test('a holder that is overtaken during its stream is refused', async (t) => {
 });
 
 test('a terminated worker discards its unfinished file', async (t) => {
-  const { file, lock, assertUnchanged } = await sealed(t);
+  const { directory, file, lock, assertUnchanged } = await sealed(t);
   for (const step of ['yield block', 'await new Promise((resolve) => setTimeout(resolve, 1000))']) {
     const code = `
       async function* content(block = Buffer.alloc(2 ** 20)) {
@@ -137,6 +137,8 @@ test('a terminated worker discards its unfinished file', async (t) => {
     const worker = new Worker(code, { eval: true });
     await once(worker, 'message');
     await worker.terminate();
+    // Deno does not wait for the worker's cleanup.
+    await until(async () => !(await readdir(directory)).some((name) => name.includes('draft')));
     await assertUnchanged();
   }
 });

@@ -1,6 +1,7 @@
 import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';
 import { randomUUID } from 'node:crypto';
+import { writeFileSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
 import { Client } from 'pawl-lock';
@@ -57,3 +58,16 @@ export async function run(command, args, env = {}) {
   const options = { env: { ...process.env, ...env }, timeout: 120_000 };
   return (await promisify(execFile)(command, args, options)).stdout;
 }
+
+const FLAGS = process.versions.deno ? ['run', '-A', '--v8-flags=--expose-gc'] : ['--expose-gc'];
+
+function writeProgram(source) {
+  const path = `program-${randomUUID()}.cjs`;
+  writeFileSync(path, source);
+  return path;
+}
+
+// These use the runtime that runs the test. A source is CommonJS.
+export const commandFor = (source) => [process.execPath, ...FLAGS, writeProgram(source)];
+export const runFile = (path, env) => run(process.execPath, [...FLAGS, path], env);
+export const runProgram = (source, env) => runFile(writeProgram(source), env);

@@ -7,7 +7,18 @@ import { test } from 'node:test';
 import { Worker } from 'node:worker_threads';
 import { build } from 'esbuild';
 import * as pawl from 'pawl-lock';
-import { HOUR, isFree, open, run, unique, until, urls } from './helpers.js';
+import {
+  HOUR,
+  commandFor,
+  isFree,
+  open,
+  run,
+  runFile,
+  runProgram,
+  unique,
+  until,
+  urls,
+} from './helpers.js';
 
 const require = createRequire(import.meta.url);
 
@@ -16,7 +27,6 @@ const program = (name, code) => `
   const pawl = require('pawl-lock');
   const client = new pawl.Client('${urls.redis}', { ttl: ${HOUR} });
   client.acquire('${name}').then(async (lock) => { ${code} });`;
-const runProgram = (source) => run(process.execPath, ['--expose-gc', '--eval', source]);
 
 const exits = {
   'an empty event loop': ['', 0],
@@ -102,13 +112,19 @@ test('the package has the version of libpawl, and embeds it privately', async ()
 
   const symbols = await run('nm', ['--dynamic', '--defined-only', addon]);
   for (const symbol of symbols.trim().split('\n')) assert.match(symbol, / (napi|node_api)_/);
+  assert.doesNotMatch(await run('nm', ['--dynamic', addon]), / uv_/);
 });
 
-test('Deno and Bun get an error instead of a crash', async () => {
-  for (const runtime of ['deno', 'bun']) {
-    const source = `process.versions.${runtime} = '2'; require('pawl-lock')`;
-    await assert.rejects(runProgram(source), { stderr: /^Error: pawl needs Node.js/m });
-  }
+test("a holder learns of an expiry while libpawl's thread hangs", async () => {
+  const source = `
+    const client = new (require('pawl-lock').Client)('${urls.redis}', { ttl: ${HOUR} });
+    setInterval(() => {}, 1000);
+    client.acquire('${unique()}').then(async (first) => {
+      const lock = await client.acquire(first.name + 'b', { ttl: 3000 });
+      lock.signal.onabort = () => console.log(lock.signal.reason.reason);
+      console.log('held');
+    });`;
+  assert.equal(await run('python3', ['stop_threads.py', ...commandFor(source)]), 'expired\n');
 });
 
 test('Windows can install the package, and is then told to use WSL', async () => {
@@ -122,9 +138,9 @@ for (const [format, outfile] of Object.entries({ cjs: 'out/app.cjs', esm: 'out/a
     const contents = 'import { Client } from "pawl-lock"; new Client("mem:").acquire("a")';
     const options = { stdin: { contents, resolveDir: '.' }, bundle: true, platform: 'node' };
     await build({ ...options, format, outfile });
-    await assert.rejects(run(process.execPath, [outfile]), { stderr: /^Error: .*--external:/m });
+    await assert.rejects(runFile(outfile), { stderr: /^error.*: .*--external:/im });
 
     await build({ ...options, format, outfile, external: ['pawl-lock'] });
-    await run(process.execPath, [outfile]);
+    await runFile(outfile);
   });
 }

@@ -4,7 +4,7 @@ import { test } from 'node:test';
 import { setImmediate as turn } from 'node:timers/promises';
 import * as pawl from 'pawl-lock';
 import { lose } from 'pawl-lock/testing';
-import { HOUR, isFree, memory, open, record, run, until, urls } from './helpers.js';
+import { HOUR, commandFor, isFree, memory, open, record, run, until, urls } from './helpers.js';
 
 const period = 24 * HOUR;
 const failing = (error) => ({ seal: () => Promise.reject(error) });
@@ -141,13 +141,14 @@ test('grantFromEnv returns the grants of pawl run', async () => {
   assert.throws(() => pawl.grantFromEnv(), /PAWL_NAME is not set.*pawl run/);
 
   const program = `
+    const assert = require('node:assert');
     const pawl = require('pawl-lock');
     assert.throws(() => pawl.grantFromEnv('c'), pawl.InvalidArgumentError);
     assert.equal(pawl.grantFromEnv('b').token, process.env.PAWL_TOKEN_2);
     const grant = pawl.grantFromEnv();
     pawl.fencedReplace(grant, Buffer.from('1'), 'job').then(() => console.log(grant.name, grant.service));`;
   const options = ['-u', urls.redis, '--seal', '.', '--also', 'b'];
-  const command = [process.execPath, '--input-type=commonjs', '--eval', program];
+  const command = commandFor(program);
   assert.equal(
     await run(process.env.PAWL_BIN, ['run', ...options, 'job', '--', ...command]),
     'job redis\n',

@@ -6,7 +6,7 @@ import net from 'node:net';
 import { pipeline } from 'node:stream';
 import { test } from 'node:test';
 import tls from 'node:tls';
-import { isFree, open, run, unique, urls } from './helpers.js';
+import { isFree, open, run, runProgram, unique, urls } from './helpers.js';
 
 for (const name of ['server', 'other']) {
   const args = `req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=${name}
@@ -52,6 +52,6 @@ for (const backend of ['redis', 'etcd', 'postgresql']) {
 
     // With LD_PRELOAD, the addon uses the libraries that Node.js exports.
     const code = `new (require('pawl-lock').Client)('${url}server.crt').acquire('${unique()}')`;
-    await run(process.execPath, ['--eval', code], { LD_PRELOAD: 'libm.so.6' });
+    await runProgram(code, { LD_PRELOAD: 'libm.so.6' });
   });
 }
