@@ -4,12 +4,13 @@ import threading
 
 import pawl
 import pytest
-from fakeredis import TcpFakeServer
+
+fakeredis = pytest.importorskip("fakeredis")
 
 
 @pytest.fixture
 def fake_url():
-    with TcpFakeServer(("127.0.0.1", 0)) as server:
+    with fakeredis.TcpFakeServer(("127.0.0.1", 0)) as server:
         threading.Thread(target=server.serve_forever).start()
         yield f"redis://127.0.0.1:{server.server_address[1]}"
         server.shutdown()

@@ -37,6 +37,11 @@ func waitInVain(url string) error {
 	}
 	defer rival.Close()
 
+	// The login must not use up the wait.
+	if _, err := rival.TryLock(context.Background(), "smoke"); !errors.Is(err, pawl.ErrBusy) {
+		return fmt.Errorf("a second client did not find the lock busy: %v", err)
+	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), 200*time.Millisecond)
 	defer cancel()
 	if _, err := rival.Lock(ctx, "smoke"); !errors.Is(err, pawl.ErrTimeout) {
