@@ -114,8 +114,11 @@ struct rule {
     const char *text;
 };
 
-/* The switches of Lettuce, the Node.js clients and Symfony. */
-#define VERIFY_KEYS "verifyPeer *rejectUnauthorized *rejectUnauthorized] ssl?verify_peer]"
+/* The switches of Lettuce, the Node.js clients and Symfony. The one in ioredis's sentinelTLS must
+ * not match, because it leaves the primary verified. */
+#define VERIFY_KEYS                                                                                \
+    "verifyPeer rejectUnauthorized tls?rejectUnauthorized* socket?rejectUnauthorized* "            \
+    "ssl?verify_peer]"
 
 /* Those of the Go clients and of command-line tools. */
 #define SKIP_VERIFY_KEYS "skip_verify insecure insecure*skip*verify tls*insecure*skip*verify"

@@ -136,7 +136,8 @@ teardown() {
     done
 
     for secure in rediss://$host:1? "redis+sentinel://$host:1/m?tls=yes&" redlocks://$host:1,$host:2,$host:3? etcds://$host:1?; do
-        for setting in key=f verify=no ssl_cert_reqs=maybe "verify=off&cacert=f" "ssl_cert_reqs=required&skip_verify=true"; do
+        for setting in key=f verify=no ssl_cert_reqs=maybe "verify=off&cacert=f" "ssl_cert_reqs=required&skip_verify=true" \
+            sentinelTLS.rejectUnauthorized=false; do
             run -125 pawl who -u "$secure$setting" n
         done
     done
