@@ -33,6 +33,7 @@ EXCEPTIONS = {
         "src/backends/kubernetes/api.c",
     ): "reads the API server's address in a pod",
     ("library_side_effects", "src/base/period.c"): "reads the variables of tzset",
+    ("portable_code", "bindings/common/exit.c"): "needs at_quick_exit, and cannot call src/os",
     (
         "no_sleeps_in_tests",
         "tests/faults/run/worker.c",
