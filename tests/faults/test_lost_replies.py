@@ -19,6 +19,7 @@ def acquisitions_with_a_lost_reply(service):
 
     for _ in range(100):
         client.cycle()
+        client.cycle()  # MySQL prepares a statement at its second use, which adds a reply.
         proxy.replies.dropped, proxy.replies.drop_after = 0, n_replies
         lock = client.start()
         wait_until(lambda: proxy.replies.dropped or lock.token)
