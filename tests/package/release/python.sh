@@ -48,7 +48,7 @@ install_artifact() {
         --platform "$platform" --python-version 3.13 --only-binary :all:
     cp bindings/python/smoke.py "$root/app"
     smoke mem: # while the root is writable, this caches the bytecode
-    in_root /app/pawl/bin/pawl version
+    check_packaged_command /app/pawl/bin/pawl
 }
 
 smoke() { in_root /usr/bin/python3.13 /app/smoke.py "$@"; }

@@ -67,3 +67,12 @@ in_root() {
     timeout 900 bwrap --unshare-user --unshare-pid --die-with-parent "${options[@]}" --chdir / \
         --proc /proc --dev /dev --ro-bind "$dist" /dist $(emulator) "$@"
 }
+
+# PATH: the command in a binding's package must run, and must look for libmariadb as the binding does.
+check_packaged_command() {
+    local error
+    in_root "$1" version
+    error=$(in_root "$1" who -u mysql://app@127.0.0.1:1/db name 2>&1) || true
+    echo "$error"
+    [[ $error == *'install libmariadb3'* ]]
+}
