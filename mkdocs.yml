@@ -63,6 +63,7 @@ nav:
       - docs/internals/backend.md
       - docs/internals/protocol.md
       - docs/internals/testing.md
+      - docs/internals/guarantee-index.md
       - docs/internals/publishing.md
       - tests/c/sim/README.md
       - models/README.md

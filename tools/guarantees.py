@@ -1,7 +1,8 @@
 #!/usr/bin/python3
 """Usage: guarantees.py PASSED...
 
-Prints each guarantee of docs/guarantees.md for which no test has passed, and "N passed, N failed".
+Prints each guarantee of docs/internals/guarantee-index.md for which no test has passed,
+and "N passed, N failed".
 
 A test names its guarantees in a comment above it. Each PASSED file lists the tests of one run that
 passed; tests/harness/summary.py writes it. A test that runs on several backends counts for the
@@ -16,6 +17,7 @@ import sys
 from pathlib import Path
 
 SOURCE = Path(__file__).resolve().parents[1]
+INDEX = SOURCE / "docs/internals/guarantee-index.md"
 BACKENDS = {
     "file": "file",
     "redis": "redis",
@@ -77,7 +79,7 @@ passed = {
     for test in json.loads(path.read_text())
 }
 tests = tests_by_guarantee()
-rows = re.findall(r"^\| (\w+-\d+) +\| (.*)", (SOURCE / "docs/guarantees.md").read_text(), re.M)
+rows = re.findall(r"^\| (\w+-\d+) +\| (.*)", INDEX.read_text(), re.M)
 failed = 0
 for id, text in rows:
     passed_on = {backend for name, backend in passed if name in tests.get(id, ())}

@@ -274,14 +274,15 @@ def links_resolve(root):
 
 
 def guarantees_exist(root):
-    """each guarantee that a test names is in docs/guarantees.md"""
-    ids = "|".join(re.findall(r"^\| (\w+-\d+) ", read(root, "docs/guarantees.md"), re.M))
+    """each guarantee that a test names is in docs/internals/guarantee-index.md"""
+    index = read(root, "docs/internals/guarantee-index.md")
+    ids = "|".join(re.findall(r"^\| (\w+-\d+) ", index, re.M))
     yield from grep(
         root,
         "guarantees_exist",
         ("tests",),
         rf"(#|/\*) Guarantees:.*? (?!({ids})\b)\w+-\d+",
-        "not in docs/guarantees.md",
+        "not in docs/internals/guarantee-index.md",
         (".c", ".bats", ".py"),
     )
 
@@ -551,7 +552,7 @@ CLEAN_TREE = {
     "src/api/doctor.c": '    report(doctor, "E01", PAWL_CHECK_OK, "version", seen, "", "");\n',
     "tests/meson.build": "files('cli/doctor.bats')\ntest('ok', bats, args: files('ok.bats'))\n"
     "test('a', files('a.c', 'a.bats'))\n",
-    "docs/guarantees.md": "| all-1 | Locks exclude. |\n",
+    "docs/internals/guarantee-index.md": "| all-1 | Locks exclude. |\n",
     "tests/ok.bats": "    pawl run n -- sleep 60 &\n",
     "docs/ok.md": "# A heading: with `code`\n[x](#a-heading-with-code) [y](ok.md) "
     "[z](https://example.org/#q) [`sleep`](../tests/ok.bats)\n",
