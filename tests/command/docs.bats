@@ -83,14 +83,15 @@ EOF
     [ "$n" -gt 40 ]
 }
 
-code_of() { # LANGUAGE PAGE: prints the code blocks without indentation and blank lines
-    sed -n "/^\`\`\`$1\$/,/^\`\`\`\$/s/^\s*//p" "$top/$2" | grep -v '^```\|^$'
-}
-
 @test "the README's code is copied from the Python guide, whose code is tested" {
-    excerpt=$(code_of python README.md)
-    [[ $excerpt == *pawl.transaction* ]]
-    [[ $(code_of python bindings/python/README.md) == *"$excerpt"* ]]
+    python3 - "$top/README.md" "$top/bindings/python/README.md" <<'EOF'
+import re, sys
+readme, guide = (open(path, encoding="utf-8").read() for path in sys.argv[1:])
+examples = re.findall(r"```python\n.*?```", readme, flags=re.S)
+assert examples
+for example in examples:
+    assert example in guide, example
+EOF
 }
 
 @test "the site builds without broken links, and its search covers bindings and man pages" {
