@@ -37,6 +37,7 @@ nav:
       - docs/fencing.md
       - docs/recipes.md
       - docs/migrating.md
+      - docs/troubleshooting.md
       - ops/README.md
   - Languages:
       - Compared: docs/bindings.md

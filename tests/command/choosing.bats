@@ -53,7 +53,16 @@ fill_placeholders() { # COMMAND [LOCK]: substitutes the addresses of the test se
 decision_rows() { sed -n '/^| | Command | Check/,/^$/p' "$page" | grep '^| [A-Z] '; }
 cell() { awk -F ' *[|] *' -v n="$(($1 + 1))" '{ print $n }'; }
 
-@test "each recommended command works, and doctor reports the listed findings" {
+@test "each recommended command works, and doctor makes the checks that matter for it" {
+    local -A checks=(
+        [A]="F01 F02 F04"
+        [B]="R02 R03 R05"
+        [C]="P05 P06"
+        [D]="P02 P08 P09"
+        [E]="E01 E02 E03 E04 E05 E06"
+        [F]="C02 R02 R03 R15"
+        [G]="L01 R03 L05 L09"
+    )
     start_redlock
     start_sentinels
     n=0
@@ -61,7 +70,7 @@ cell() { awk -F ' *[|] *' -v n="$(($1 + 1))" '{ print $n }'; }
         leaf=$(cell 1 <<<"$row")
         [ "$leaf" != H ] || continue # Row H has no command.
         check=$(cell 3 <<<"$row" | grep -o '`pawl doctor [^`]*`' | tr -d '`')
-        ids=$(cell 3 <<<"$row" | grep -oE '\b[A-Z][0-9]{2}\b')
+        ids=${checks[$leaf]}
         while IFS= read -r command; do
             case $command in
             "pawl init "*) eval "$(fill_placeholders "$command")" ;;

@@ -118,6 +118,16 @@ EOF
     for code in $codes 126 127; do grep -qE "^\.It .*\<$code\>" "$top/man/pawl.1" || { echo "$code" && return 1; }; done
 }
 
+@test "every exit code and error code is on the troubleshooting page" {
+    statuses=$(sed -n 's/^    EXIT_[A-Z_]* = \(1[0-9][0-9]\).*/\1/p' "$top/cli/common/output.h")
+    errors=$(sed -n '/^enum pawl_code/,/^}/p' "$top/include/pawl.h" | grep -v 'not an error' | grep -oE 'PAWL_[EG][A-Z]+')
+    [ -n "$statuses" ]
+    [ -n "$errors" ]
+    for code in $statuses $errors; do
+        grep -qE "^\|[^|]*\<$code\>" "$top/docs/troubleshooting.md" || { echo "$code" && return 1; }
+    done
+}
+
 # Prints the distinct exit codes from 110 to 129 that occur in stdin, except 128.
 codes_in() { grep -oE '\<1[12][0-9]\>(\+|\\)?' | grep -v '128' | sort -u | tr '\n' ' '; }
 
