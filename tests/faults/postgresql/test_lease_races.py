@@ -186,7 +186,8 @@ def test_promoted_standby_has_every_reported_grant():
         workers = [pool.submit(acquire_until_stopped) for _ in range(8)]
         try:
             wait_until(lambda: len(locks) > 200)
-            standby.stop_replication()  # The primary goes on, so it gets ahead if it does not wait.
+            standby.set("primary_conninfo", "")
+            standby.restart()  # The primary goes on, so it gets ahead if it does not wait.
             wait_until(lambda: primary(AWAITS_STANDBY) or len(locks) > 2000)
             primary.kill()
             standby.promote()

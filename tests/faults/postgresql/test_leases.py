@@ -201,7 +201,7 @@ def test_leases_ignore_the_defaults_of_their_database(db, url):
     for setting in [
         "default_transaction_isolation = serializable",
         "IntervalStyle = sql_standard",
-        "TimeZone = 'Pacific/Chatham'",
+        "TimeZone = 12.75",
         "standard_conforming_strings = off",
         "search_path = ''",
     ]:
