@@ -104,6 +104,7 @@ bool conn_add_request(struct conn *conn, struct request *request, int64_t deadli
     call->conn = conn;
     call->sent_ns = now_ns;
     call->reused_conn = conn->used;
+    call->may_batch = request->may_batch;
     call->deadline = (struct deadline){.at_ns = deadline_ns, .cancel_fd = -1};
     call->busy.wake_fd = -1;
     call->error.size = sizeof call->error;

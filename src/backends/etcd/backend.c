@@ -1,5 +1,6 @@
 /* The operation tables of the etcd backend. */
 #include "backends/etcd/admin.h"
+#include "backends/etcd/batch.h"
 #include "backends/etcd/cluster.h"
 #include "backends/etcd/doctor.h"
 #include "backends/etcd/fixed.h"
@@ -20,7 +21,7 @@ static const struct conn_ops conn_ops = {
     .subscribe = etcd_subscribe,
     .check = etcd_check_conn,
     .disconnect = etcd_disconnect,
-    .flush = etcd_flush,
+    .flush = etcd_batch_flush,
     .wait_set = etcd_wait_set,
     .process = etcd_process,
     .explain_timeout = etcd_explain_timeout,

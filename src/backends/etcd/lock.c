@@ -1,4 +1,5 @@
 #include "backends/etcd/lock.h"
+#include "backends/etcd/batch.h"
 #include "backends/etcd/fixed.h"
 #include "backends/etcd/notify.h"
 #include "backends/etcd/scan.h"
@@ -246,17 +247,16 @@ static void on_tried(struct etcd_task *task, const void *reply) {
 }
 
 /* Acquires a free lock. If the lock is busy, this writes nothing. */
-static void try_acquire(struct etcd_task *task, const struct lock_keys *keys) {
-    struct txn txn;
-    txn_init(&txn);
-    txn_if_lock_is_free(&txn, keys);
-    if (task->call->request->shared) txn_if_created_at(&txn, text_bytes(keys->own), 0);
-    put_own_key(&txn, task->call->request, keys);
-    txn_get(&txn, TXN_THEN, keys->token_base);
+static etcd_reply_fn *try_acquire(const struct etcd_task *task, const struct lock_keys *keys,
+                                  struct txn *txn) {
+    txn_if_lock_is_free(txn, keys);
+    if (task->call->request->shared) txn_if_created_at(txn, text_bytes(keys->own), 0);
+    put_own_key(txn, task->call->request, keys);
+    txn_get(txn, TXN_THEN, keys->token_base);
 
-    txn_get(&txn, TXN_ELSE, keys->own);
-    txn_get_oldest(&txn, TXN_ELSE, keys);
-    txn_send(task, &txn, on_tried);
+    txn_get(txn, TXN_ELSE, keys->own);
+    txn_get_oldest(txn, TXN_ELSE, keys);
+    return on_tried;
 }
 
 static void on_joined(struct etcd_task *task, const void *reply) {
@@ -276,17 +276,22 @@ static void on_joined(struct etcd_task *task, const void *reply) {
 }
 
 /* Appends the request to the queue, and grants the lock if nothing blocks it. */
-static void join_queue(struct etcd_task *task, const struct lock_keys *keys) {
-    struct txn txn;
-    txn_init(&txn);
-    txn_if_created_at(&txn, text_bytes(keys->own), 0);
-    put_own_key(&txn, task->call->request, keys);
-    txn_get(&txn, TXN_THEN, keys->token_base);
-    txn_get_blocker(&txn, TXN_THEN, keys, INT64_MAX)->limit = 2; /* One may be the new key. */
-    txn_get_oldest(&txn, TXN_THEN, keys);
+static etcd_reply_fn *join_queue(const struct etcd_task *task, const struct lock_keys *keys,
+                                 struct txn *txn) {
+    txn_if_created_at(txn, text_bytes(keys->own), 0);
+    put_own_key(txn, task->call->request, keys);
+    txn_get(txn, TXN_THEN, keys->token_base);
+    txn_get_blocker(txn, TXN_THEN, keys, INT64_MAX)->limit = 2; /* One may be the new key. */
+    txn_get_oldest(txn, TXN_THEN, keys);
 
-    txn_get(&txn, TXN_ELSE, keys->own);
-    txn_send(task, &txn, on_joined);
+    txn_get(txn, TXN_ELSE, keys->own);
+    return on_joined;
+}
+
+/* Builds the transaction of a request that has no key yet. */
+static etcd_reply_fn *create_key(const struct etcd_task *task, const struct lock_keys *keys,
+                                 struct txn *txn) {
+    return task->call->queue ? join_queue(task, keys, txn) : try_acquire(task, keys, txn);
 }
 
 static void on_checked(struct etcd_task *task, const void *reply) {
@@ -338,12 +343,14 @@ static void send_acquire(struct etcd_task *task, const void *unused) {
     struct lock_keys keys;
     lock_keys_for_request(task->conn->backend, task->call->request, &keys);
 
-    if (task->call->request->priv)
+    if (task->call->request->priv) {
         check_queue(task, &keys);
-    else if (task->call->queue)
-        join_queue(task, &keys);
-    else
-        try_acquire(task, &keys);
+        return;
+    }
+
+    struct txn txn;
+    txn_init(&txn);
+    txn_send(task, &txn, create_key(task, &keys, &txn));
 }
 
 static void on_position_checked(struct etcd_task *task, const void *reply) {
@@ -376,6 +383,7 @@ static bool has_lease(const struct lock_request *request) {
 }
 
 static void acquire(struct backend_conn *conn, struct call *call) {
+    static const struct batch_kind kind = {create_key, send_acquire};
     const struct lock_request *request = call->request;
     struct etcd_task *task = etcd_task_for_call(conn, call, "acquire", request->name);
     const struct queue_entry *entry = request->priv;
@@ -384,6 +392,8 @@ static void acquire(struct backend_conn *conn, struct call *call) {
         etcd_task_fail(task, OP_FAILED, PAWL_EINTERNAL, "the request has no lease");
     else if (!conn->ready_to_grant && entry && entry->predecessor)
         check_position(task);
+    else if (conn->ready_to_grant && !entry)
+        etcd_batch_add(task, &kind);
     else
         etcd_token_prepare(task, send_acquire);
 }
@@ -558,7 +568,28 @@ static bool has_granted_token(const struct lock_grant *grant) {
     return entry && entry->token == grant->token;
 }
 
+static void on_deleted_in_batch(struct etcd_task *task, const void *reply) {
+    const Pb__ResponseOp *op = ((const Pb__TxnResponse *)reply)->responses[0];
+    if (op->response_case == PB__RESPONSE_OP__RESPONSE_RESPONSE_DELETE_RANGE)
+        on_deleted(task, op->response_delete_range);
+    else
+        etcd_task_protocol_error(task);
+}
+
+static etcd_reply_fn *build_release(const struct etcd_task *task, const struct lock_keys *keys,
+                                    struct txn *txn) {
+    (void)task;
+    txn_delete(txn, text_bytes(keys->own));
+    return on_deleted_in_batch;
+}
+
+static void send_release(struct etcd_task *task, const void *unused) {
+    (void)unused;
+    delete_own_key(task, task->call->grant->request);
+}
+
 static void release(struct backend_conn *conn, struct call *call) {
+    static const struct batch_kind kind = {build_release, send_release};
     const struct lock_request *request = call->grant->request;
     struct etcd_task *task = etcd_task_for_call(conn, call, "release", request->name);
     if (!has_granted_token(call->grant)) {
@@ -568,7 +599,7 @@ static void release(struct backend_conn *conn, struct call *call) {
 
     retire_key(conn->backend, request, call->grant->priv);
     stop_watching(conn->backend, call->grant->priv);
-    delete_own_key(task, request);
+    etcd_batch_add(task, &kind);
 }
 
 static void on_verified(struct etcd_task *task, const void *reply) {

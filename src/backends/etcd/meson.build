@@ -20,6 +20,7 @@ etcd_codec_dep = declare_dependency(link_with: etcd_codec)
 etcd_lock_sources = files(
   'admin.c',
   'backend.c',
+  'batch.c',
   'cluster.c',
   'config.c',
   'conn.c',

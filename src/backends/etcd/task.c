@@ -67,6 +67,20 @@ void etcd_task_fail(struct etcd_task *task, enum op_result result, int code, con
     etcd_task_finish(task, result);
 }
 
+void etcd_task_fail_like(struct etcd_task *task, enum op_result result,
+                         const struct etcd_task *cause) {
+    const char *prefix = http2_error_prefix(http_for(cause));
+    const char *message = cause->error->message;
+    size_t length = strlen(prefix);
+
+    if (strncmp(message, prefix, length) == 0 && strncmp(message + length, ": ", 2) == 0) {
+        etcd_task_fail(task, result, cause->error->code, "%s", message + length + 2);
+    } else {
+        error_copy(task->error, cause->error);
+        etcd_task_finish(task, result);
+    }
+}
+
 /* The member may be down or partitioned, so later requests should use another one. */
 static void leave_endpoint(struct backend_conn *conn) {
     if (conn->draining) return;
@@ -233,6 +247,7 @@ static void handle_error_status(struct etcd_task *task, struct grpc_reply *reply
                     password_read(&config->password_source, config->password, &buffer));
     }
 
+    task->grpc_status = reply->status;
     enum op_result result = etcd_map_error(config, http_for(task), reply, task->error);
     bool timed_out = result == OP_INDETERMINATE && reply->status != GRPC_EXHAUSTED;
     if (timed_out || reply->status == GRPC_UNAVAILABLE) leave_endpoint(task->conn);

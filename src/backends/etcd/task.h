@@ -53,6 +53,7 @@ struct etcd_task {
 
     bool had_effect;     /* An earlier request changed a lock, so the result cannot be OP_FAILED. */
     bool lock_unchanged; /* No request can have changed a lock, so an error is OP_FAILED. */
+    const struct batch_kind *batch_kind; /* see batch.h */
     bool finished;
     enum op_result result;
 
@@ -64,11 +65,16 @@ struct etcd_task {
     int64_t sent_ns;
     struct etcd_progress progress_at_send;
     int http_status; /* of the last reply, or 0 */
+    int grpc_status; /* of the reply that failed the task, or 0 */
     bool sent_token;
     unsigned login_generation;
     int login_retries;
     ProtobufCMessage **ret_reply; /* If set, it receives the ownership of the reply. */
     LIST_LINK(etcd_task) link;
+};
+
+struct etcd_task_list {
+    LIST_OF(etcd_task) tasks;
 };
 
 struct etcd_login {
@@ -96,6 +102,10 @@ struct backend_conn {
     int64_t connected_ns;
     int64_t replied_ns; /* 0 until the first reply */
 
+    /* See batch.h. */
+    struct etcd_task_list ready; /* has tasks only between their submission and the flush */
+    int reduced_batch_size;      /* 0 until the server refuses a batch as too large */
+
     /* See token.h. */
     struct etcd_progress progress;
     bool store_replaced;
@@ -118,6 +128,11 @@ void etcd_task_finish(struct etcd_task *task, enum op_result result);
 /* Finishes the task with the error "NODE: cannot ACTION 'NAME': REASON". */
 void etcd_task_fail(struct etcd_task *task, enum op_result result, int code, const char *format,
                     ...) __attribute__((format(printf, 4, 5)));
+
+/* Finishes the task with the error of `cause`, which did some work for it. The message names the
+ * task's own lock. An empty error stays empty. */
+void etcd_task_fail_like(struct etcd_task *task, enum op_result result,
+                         const struct etcd_task *cause);
 void etcd_task_protocol_error(struct etcd_task *task);
 
 /* Starts conn->login.task. */

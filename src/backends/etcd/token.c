@@ -245,22 +245,6 @@ static void on_base_read(struct etcd_task *task, const void *reply) {
 
 /* --- preparing a connection --- */
 
-/* The update's error names the lock of the first waiter. Each waiter's error must name its own. */
-static void fail_waiter(struct etcd_task *waiter, const struct token_update *update) {
-    struct http2 *http = waiter->conn->http;
-    http2_set_context(http, update->task.context.action, update->task.context.name);
-    const char *prefix = http2_error_prefix(http);
-    const char *message = update->error.message;
-    size_t length = strlen(prefix);
-
-    if (strncmp(message, prefix, length) == 0 && strncmp(message + length, ": ", 2) == 0) {
-        etcd_task_fail(waiter, OP_FAILED, update->error.code, "%s", message + length + 2);
-    } else {
-        error_copy(waiter->error, &update->error);
-        etcd_task_finish(waiter, OP_FAILED);
-    }
-}
-
 static void on_prepared(struct etcd_task *task) {
     struct token_update *update = update_of(task);
     task->conn->token_update = NULL;
@@ -271,7 +255,7 @@ static void on_prepared(struct etcd_task *task) {
         if (task->result == OP_OK)
             waiter->on_reply(waiter, NULL);
         else
-            fail_waiter(waiter, update);
+            etcd_task_fail_like(waiter, OP_FAILED, task);
     }
     free(update);
 }

@@ -5,6 +5,9 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+const struct etcd_method etcd_txn = {"/etcdserverpb.KV/Txn", &pb__txn_response__descriptor,
+                                     GRPC_OK};
+
 void lock_keys_for_name(const struct backend *backend, const char *name, size_t length,
                         struct lock_keys *ret) {
     if (name)
@@ -175,9 +178,7 @@ Pb__DeleteRangeRequest *txn_delete(struct txn *txn, ProtobufCBinaryData key) {
 }
 
 void txn_send(struct etcd_task *task, const struct txn *txn, etcd_reply_fn *on_reply) {
-    static const struct etcd_method method = {"/etcdserverpb.KV/Txn", &pb__txn_response__descriptor,
-                                              GRPC_OK};
-    etcd_task_send(task, &method, &txn->request.base, on_reply);
+    etcd_task_send(task, &etcd_txn, &txn->request.base, on_reply);
 }
 
 bool etcd_check_header(struct etcd_task *task, const Pb__Header *header) {

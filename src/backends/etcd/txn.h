@@ -82,6 +82,8 @@ void txn_put(struct txn *txn, const char *key, ProtobufCBinaryData value, int64_
 void txn_put_holder(struct txn *txn, const char *key, const char *holder_info, int64_t lease);
 Pb__DeleteRangeRequest *txn_delete(struct txn *txn, ProtobufCBinaryData key);
 
+extern const struct etcd_method etcd_txn;
+
 /* Sends the transaction as the next request of the task. */
 void txn_send(struct etcd_task *task, const struct txn *txn, etcd_reply_fn *on_reply);
 

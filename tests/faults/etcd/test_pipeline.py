@@ -27,12 +27,11 @@ def cycle_all(client):
     release_all(await_all(start_all(client)))
 
 
-def test_concurrent_cycles_take_two_requests_each(etcd):
+def test_concurrent_cycles_take_at_most_two_requests_each(etcd):
     cycle_all(Client(etcd.url, 10 * LONG_TTL))  # A renewal would verify the locks.
 
     # A connection may also raise the token base, and conflict with another one in doing so.
-    assert LOCKS <= etcd.requests("Txn") <= LOCKS + 2 * MAX_CONNECTIONS
-    assert etcd.requests("DeleteRange") == LOCKS
+    assert etcd.requests("Txn") + etcd.requests("DeleteRange") <= 2 * LOCKS + 2 * MAX_CONNECTIONS
 
 
 def test_close_frees_many_locks_by_revoking_their_lease(etcd):

@@ -79,6 +79,7 @@ class Probe(_Handle):
 
     def attempt(self, name="n", **options):
         self._attempts.append(Attempt(self, name, **options))
+        self._outcome(self.create_lease(self._attempts[-1].handle, WAIT_MS))
         return self._attempts[-1]
 
     def hold(self, name="n", **options):
