@@ -30,8 +30,7 @@ static void back_off(struct attempt *attempt, int64_t initial_ms, int64_t now_ns
 }
 
 static void reset_failures(struct attempt *attempt) {
-    attempt->last_failed = false;
-    attempt->is_down = false;
+    attempt->health = SERVICE_UP;
     attempt->failures = 0;
     attempt->logins = 0;
     attempt->backoff_ms = 0;
@@ -72,7 +71,7 @@ bool attempt_note_error(struct attempt *attempt, int code, int64_t now_ns) {
 }
 
 void attempt_extend(struct attempt *attempt, int64_t deadline_ns) {
-    if (!attempt->saw_busy && !attempt->last_failed)
+    if (!attempt->saw_busy && attempt->health == SERVICE_UP)
         attempt->deadline_ns = max_i64(attempt->deadline_ns, deadline_ns);
 }
 
@@ -96,13 +95,14 @@ bool attempt_retry_tie(struct attempt *attempt, int64_t delay_ms, int64_t now_ns
 }
 
 bool attempt_retry_failure(struct attempt *attempt, enum attempt_failure failure, int64_t now_ns) {
-    attempt->last_failed = true;
     attempt->retry_at_ns = now_ns;
     if (failure != FAILURE_STALE_CONN && attempt->failures < MAX_ATTEMPTS) attempt->failures++;
-    attempt->is_down = failure == FAILURE_REFUSED || attempt->failures == MAX_ATTEMPTS;
+
+    bool is_down = failure == FAILURE_REFUSED || attempt->failures == MAX_ATTEMPTS;
+    attempt->health = is_down ? SERVICE_DOWN : SERVICE_FAILING;
 
     /* Where a try would end, only the caller's wait remains. */
-    if (attempt->saw_busy || attempt->is_down) {
+    if (attempt->saw_busy || is_down) {
         if (needs_first_reply(attempt)) return false;
         attempt->deadline_ns = attempt->wait_deadline_ns;
     }
@@ -116,8 +116,7 @@ bool attempt_retry_failure(struct attempt *attempt, enum attempt_failure failure
 bool attempt_retry_late_grant(struct attempt *attempt, int64_t now_ns) {
     attempt->late_ms = (int)min_i64((now_ns - attempt->last_sent_ns) / NS_PER_MS, INT_MAX);
     attempt->late_grants++;
-    attempt->last_failed = false;
-    attempt->is_down = false;
+    attempt->health = SERVICE_UP;
     attempt->phase = ATTEMPT_RESTARTING;
     attempt->retry_at_ns = now_ns;
     return attempt->late_grants < MAX_LATE_GRANTS && !attempt_wait_is_over(attempt, now_ns);

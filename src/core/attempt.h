@@ -30,6 +30,13 @@ enum attempt_phase {
     ATTEMPT_RESTARTING /* cleans up, and then continues with a new owner ID */
 };
 
+/* What the most recent requests have shown about the service. */
+enum __attribute__((packed)) service_health {
+    SERVICE_UP,      /* the last request got its reply, or none has ended yet */
+    SERVICE_FAILING, /* the last request failed, but even a try would repeat it */
+    SERVICE_DOWN     /* a try would have given up after these failures */
+};
+
 struct attempt {
     int64_t started_ns;
     int64_t wait_deadline_ns; /* INT64_MAX for a try and for an unlimited wait */
@@ -47,17 +54,19 @@ struct attempt {
     uint8_t ties;        /* replies that nobody has won the lock */
     uint8_t failures;    /* consecutive failed requests, up to MAX_ATTEMPTS */
     uint8_t logins;      /* consecutive retries for a new password; see login.h */
+    enum service_health health;
+
+    /* What the caller has asked for. */
     bool is_try : 1;
+    bool ignores_holder : 1; /* it does not need to know who holds a busy lock */
+
+    /* What has happened so far. Each of these can be set without the others. */
     bool was_blocked : 1;   /* another lock of this client was ahead */
     bool saw_busy : 1;      /* the service has replied "busy" at least once */
-    bool last_failed : 1;   /* the most recent request failed */
-    bool is_down : 1;       /* a try would have given up after these failures */
     bool must_poll : 1;     /* no connection is available for waiting */
     bool needs_cleanup : 1; /* the service may have a grant or queue entry for this attempt */
     bool indeterminate : 1; /* the outcome of some request is unknown */
     bool was_sent : 1;      /* the current acquire, poll or release has been sent before */
-    /* The caller does not need to know who holds a busy lock. */
-    bool ignores_holder : 1;
 };
 
 enum attempt_failure {

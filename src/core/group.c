@@ -95,7 +95,7 @@ static bool has_degraded_part(const struct group *group) {
         if (!part || part->state != LOCK_HELD) continue;
 
         const struct lease *lease = part->member.lease;
-        if (part->session_degraded || (lease && lease->validity.backoff_ns > 0)) return true;
+        if (lease ? lease->validity.backoff_ns > 0 : part->outage != OUTAGE_NONE) return true;
     }
     return false;
 }

@@ -53,6 +53,21 @@ enum __attribute__((packed)) grant_state {
     GRANT_RELEASED /* not yet freed, because a renewal or verification may still read it */
 };
 
+/* How the application has received the handle. */
+enum __attribute__((packed)) handle_state {
+    HANDLE_NOT_RETURNED, /* or pawl_close has taken it back */
+    HANDLE_RETURNED_WITH_RESULT,
+    HANDLE_RETURNED_PENDING /* the result of the acquisition goes to the event queue */
+};
+
+/* An outage lasts from PAWL_EVENT_DEGRADED to PAWL_EVENT_RECOVERED. With PAWL_PROBLEM_EVENTS, only
+ * a few locks may report an outage, and exactly those report its end. */
+enum __attribute__((packed)) outage_state {
+    OUTAGE_NONE,
+    OUTAGE_STARTED,
+    OUTAGE_REPORTED /* its start was within the quota of PAWL_PROBLEM_EVENTS */
+};
+
 enum lock_text { TEXT_HOLDER, TEXT_DEGRADED, TEXT_WARNING, TEXT_LOSS, N_TEXTS };
 
 /* See group.h. Groups and parts always have `extra`. */
@@ -104,17 +119,14 @@ struct pawl_lock {
     uint8_t acquire_code;
     uint8_t release_code;
     uint8_t lost_reason;
-    bool returned : 1;         /* the application has received the handle */
-    bool acquire_is_async : 1; /* the result goes to the event queue */
-    bool release_is_async : 1; /* likewise */
+    enum handle_state handle;
+    enum outage_state outage;
+    bool release_is_async : 1; /* the result of the release goes to the event queue */
     bool waiting : 1;          /* PAWL_EVENT_WAITING has been reported */
     bool maybe_released : 1;   /* a release request was indeterminate */
-    bool session_degraded : 1; /* PAWL_EVENT_DEGRADED has reported an overdue ping */
     bool has_wait_slot : 1;    /* counts towards caps.max_waiters */
     bool keeps_wait_slot : 1;  /* also while it is held */
     bool key_is_listed : 1;    /* by the latest renewal of its shared lease */
-    bool degraded : 1;         /* PAWL_EVENT_RECOVERED has not yet followed PAWL_EVENT_DEGRADED */
-    bool outage_queued : 1;    /* likewise, among the events for PAWL_PROBLEM_EVENTS */
     bool is_nested_reader : 1; /* an enclosing lock holds this name in shared mode too */
     bool waited_long : 1;      /* lock_check_long_wait has made its check */
     bool verified_holder : 1;  /* it has made a holder of this client verify its lock */

@@ -363,9 +363,10 @@ static void fail_at_deadline(pawl_lock *lock, int64_t now_ns) {
     const struct request *silent = find_silent_request(lock, now_ns);
     pawl_error error = PAWL_ERROR_INIT;
 
-    if (lock->attempt.last_failed)
+    if (lock->attempt.health != SERVICE_UP)
         report_stored_error(lock, PAWL_EUNREACHABLE, &error);
-    else if (turnstile && turnstile->state == LOCK_PENDING && turnstile->attempt.last_failed)
+    else if (turnstile && turnstile->state == LOCK_PENDING &&
+             turnstile->attempt.health != SERVICE_UP)
         report_stored_error(turnstile, PAWL_EUNREACHABLE, &error);
     else if (silent)
         pool_explain_timeout(&lock->client->pool, silent, &error);
@@ -406,7 +407,7 @@ bool slots_step(pawl_lock *lock) {
 
     /* The timeout limits the wait for a holder, so it does not cut the first search short. */
     int64_t next_ns =
-        attempt->saw_busy || attempt->last_failed ? attempt->wait_deadline_ns : INT64_MAX;
+        attempt->saw_busy || attempt->health != SERVICE_UP ? attempt->wait_deadline_ns : INT64_MAX;
     if (now >= next_ns) {
         fail_at_deadline(lock, now);
         return false;
