@@ -28,7 +28,7 @@ struct slot_search {
     int64_t turn_since_ns;    /* when the turnstile was granted, or 0 */
     int slot;                 /* the slot that is being tried */
     int awaited_slot;         /* a reserved slot that the caller gets if it stays unused, or 0 */
-    struct slot_set rejected; /* slots that a scan showed as free, but that were busy */
+    struct slot_set rejected; /* slots that were busy during this search, and are not tried again */
     bool needs_scan;          /* the caller cannot rely on the line's last scan */
 };
 

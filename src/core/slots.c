@@ -113,8 +113,9 @@ static int64_t patience_ns(const pawl_lock *lock) {
     return QUEUED_PAUSE_MS * NS_PER_MS + reservation_ns(lock);
 }
 
-static bool ends_before(const pawl_lock *lock, int64_t at_ns) {
-    return lock->attempt.is_try || lock->attempt.wait_deadline_ns < at_ns;
+/* Returns whether the caller may give up before a reservation has lapsed. */
+static bool gives_up_soon(const pawl_lock *lock, int64_t now_ns) {
+    return lock->attempt.is_try || lock->attempt.wait_deadline_ns < now_ns + 2 * patience_ns(lock);
 }
 
 /* Returns when the first caller of a line scans again, after a scan without a slot for it. */
@@ -198,6 +199,30 @@ static int choose_slot(int n_slots, const struct slot_set *taken, const struct s
     return free_slots[lowest ? 0 : random_between(0, n - 1)];
 }
 
+/* Returns the slot that a caller should try, or 0. */
+static int choose_slot_for(const pawl_lock *lock, const struct slot_set *taken) {
+    const struct slot_search *search = search_of(lock);
+    int n_slots = group_of(lock)->n_slots;
+    int last = lock->client->last_slot;
+
+    if (search->turn_since_ns) return choose_slot(n_slots, taken, &search->rejected, true);
+    if (last && last <= n_slots && !slot_set_has(taken, last) &&
+        !slot_set_has(&search->rejected, last))
+        return last;
+    return choose_slot(n_slots, taken, &search->rejected, false);
+}
+
+static void try_slot(pawl_lock *lock, int slot, const struct slot_set *held, int64_t now_ns) {
+    struct slot_search *search = search_of(lock);
+    search->slot = slot;
+    group_of(lock)->parts[0].lock = start_part(lock, slot);
+
+    /* The holder of the turnstile is already first, and a short wait has no time for the queue. */
+    if (search->turn_since_ns || gives_up_soon(lock, now_ns)) return;
+    for (int other = 1; other <= group_of(lock)->n_slots; other++)
+        if (slot_set_has(held, other)) slot_set_add(&search->rejected, other);
+}
+
 /* Returns the slot that must be left to the holder of the turnstile, or 0. */
 static int update_reservation(struct slot_line *line, const struct slot_set *held) {
     const pawl_lock *first = first_in_line(line);
@@ -222,7 +247,7 @@ static void handle_no_slot(pawl_lock *lock, int reserved_slot, int64_t now_ns) {
     struct slot_search *search = search_of(lock);
     if (search->joined_ns > search->line->scan_started_ns) return;
 
-    bool is_leaving = !lock->attempt.saw_busy && ends_before(lock, now_ns + 2 * patience_ns(lock));
+    bool is_leaving = !lock->attempt.saw_busy && gives_up_soon(lock, now_ns);
     bool was_taken = search->awaited_slot && search->awaited_slot != reserved_slot;
     if (reserved_slot && is_leaving && !was_taken)
         search->awaited_slot = reserved_slot;
@@ -234,9 +259,10 @@ static bool is_searching(const pawl_lock *lock) {
     return lock->state == LOCK_PENDING && !group_of(lock)->parts[0].lock;
 }
 
-static void assign_slots(struct slot_line *line, struct slot_set taken, int64_t now_ns) {
+static void assign_slots(struct slot_line *line, const struct slot_set *held, int64_t now_ns) {
     int n_slots = group_of(first_in_line(line))->n_slots;
-    int reserved_slot = update_reservation(line, &taken);
+    int reserved_slot = update_reservation(line, held);
+    struct slot_set taken = *held;
     if (reserved_slot) slot_set_add(&taken, reserved_slot);
 
     list_for_each (search, &line->callers, link)
@@ -247,14 +273,12 @@ static void assign_slots(struct slot_line *line, struct slot_set taken, int64_t 
         pawl_lock *lock = search->lock;
         if (!is_searching(lock)) continue;
 
-        int slot = 0;
-        if (any_left) slot = choose_slot(n_slots, &taken, &search->rejected, search->turn_since_ns);
+        int slot = any_left ? choose_slot_for(lock, &taken) : 0;
         if (any_left && !slot) any_left = choose_slot(n_slots, &taken, &taken, true);
 
         if (slot) {
             slot_set_add(&taken, slot);
-            search->slot = slot;
-            group_of(lock)->parts[0].lock = start_part(lock, slot);
+            try_slot(lock, slot, held, now_ns);
         } else if (search->needs_scan || lock == first_in_line(line)) {
             handle_no_slot(lock, reserved_slot, now_ns);
         } else {
@@ -273,7 +297,7 @@ static void on_scan_finished(struct query *query) {
     query_dispose(query);
 
     if (!query->error.code) {
-        assign_slots(line, query->scan->held, line->scan_ended_ns);
+        assign_slots(line, &query->scan->held, line->scan_ended_ns);
         return;
     }
 
@@ -389,6 +413,7 @@ bool slots_step(pawl_lock *lock) {
     int64_t now = clock_now_ns();
 
     if (part && part->was_held) {
+        lock->client->last_slot = search->slot;
         strcpy(group->names[0].text, part->name);
         group_drop_part(&search->turnstile);
         slots_leave_line(lock);

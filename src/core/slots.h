@@ -3,8 +3,14 @@
  *
  * A scan is one read-only request that shows which slots are held. A client's callers for one
  * semaphore form a line and share their scans. Each caller in the line is assigned a different free
- * slot, and all of them then try their slots at once. The slots are chosen at random, so clients
- * rarely collide. A caller that loses its slot to another client needs a new scan.
+ * slot, and all of them then try their slots at once.
+ *
+ * Clients collide if they try the same slot, and the loser needs a new scan. Under load, a scan
+ * shows only the few slots that are changing hands, so two rules keep the clients apart. A client
+ * prefers the slot that it had last, which differs from those of the others, and otherwise chooses
+ * at random. And a waiter that has lost tries only slots that it has never seen held. In a burst,
+ * those are all the free slots. If callers outnumber the slots, they soon run out, and the waiter
+ * queues instead of chasing each slot that is released.
  *
  * If the slots run out, the first caller of the line queues for the turnstile lock NAME#0. Its
  * holder scans often, and the other lines scan about once per second. While the turnstile is held,

@@ -13,7 +13,7 @@
 #define NAME "pool"
 #define HOUR_MS 3600000
 #define JOB_MS 50
-#define MAX_CLIENTS 24
+#define MAX_CLIENTS 64
 #define MAX_CALLERS 512
 
 extern const struct backend_ops mem_backend;
@@ -101,11 +101,17 @@ struct job {
     int64_t granted_ms; /* 0 while it waits */
 };
 
-/* Each caller runs one job after another. Limits the idle share of the slots, in percent. */
-static void run_jobs(const struct test *test) {
+struct workload {
+    int n_grants;
+    int64_t idle_percent; /* the idle share of the slots */
+};
+
+/* Each caller runs one job after another. */
+static struct workload run_jobs(const struct test *test) {
     enum { DURATION_MS = 3000 };
     struct job jobs[MAX_CALLERS] = {0};
     int64_t n_samples = 0, n_busy = 0;
+    int n_grants = 0;
 
     for (int64_t end_ms = now_ms() + DURATION_MS; now_ms() < end_ms; poll(NULL, 0, 1)) {
         n_samples++;
@@ -115,6 +121,7 @@ static void run_jobs(const struct test *test) {
                 EXPECT(now_ms() - job->requested_ms, <=, 20 * JOB_MS);
                 if (!pawl_token(job->lock)) continue;
                 job->granted_ms = now_ms();
+                n_grants++;
             }
             if (now_ms() < job->granted_ms + JOB_MS) {
                 n_busy++;
@@ -127,8 +134,23 @@ static void run_jobs(const struct test *test) {
         }
     }
 
-    int64_t idle_percent = 100 - 100 * n_busy / test->n_slots / n_samples;
-    EXPECT(idle_percent, <=, test->limit);
+    return (struct workload){n_grants, 100 - 100 * n_busy / test->n_slots / n_samples};
+}
+
+/* Limits the idle share of the slots, in percent. */
+static void stay_busy(const struct test *test) {
+    struct workload workload = run_jobs(test);
+    EXPECT(workload.idle_percent, <=, test->limit);
+}
+
+/* Limits the scans and acquires for 100 grants. Without collisions and waiting, there are 200. */
+static void avoid_collisions(const struct test *test) {
+    struct workload workload = run_jobs(test);
+    int n_requests = 0;
+    for (int i = 0; i < test->n_clients; i++)
+        n_requests += count_calls(i, FAULT_VERIFY) + count_calls(i, FAULT_ACQUIRE);
+
+    EXPECT(100 * n_requests / workload.n_grants, <=, test->limit);
 }
 
 /* Slots that become free one at a time go to the waiters in order, despite a stream of tries. */
@@ -261,10 +283,11 @@ static const struct test tests[] = {
     {"callers of four clients enter together", enter_together, 4, 32, 16, 200, 8},
     {"separate clients enter together", enter_together, 16, 32, 16, 200, 10},
     {"one client fills the largest semaphore", enter_together, 1, PAWL_MAX_SLOTS, 512, 200, 6},
-    {"short jobs keep 64 slots busy", run_jobs, 4, 64, 128, 2, 25},
+    {"short jobs keep 64 slots busy", stay_busy, 4, 64, 128, 2, 25},
     /* Guarantees: set-2 */
-    {"short jobs keep 256 slots busy", run_jobs, 4, 256, 512, 2, 25},
-    {"short jobs of separate clients keep the slots busy", run_jobs, 24, 12, 24, 2, 25},
+    {"short jobs keep 256 slots busy", stay_busy, 4, 256, 512, 2, 25},
+    {"short jobs of separate clients keep the slots busy", stay_busy, 24, 12, 24, 2, 25},
+    {"many clients rarely collide", avoid_collisions, 64, 32, 64, 2, 320},
     /* Guarantees: set-2 */
     {"tries do not overtake waiters", serve_in_order, 5, 4, 0, 2, 0},
     {"a waiter with a lower limit does not block free slots", raise_limit, 3, 10, 0, 2, 1700},

@@ -7,8 +7,9 @@
 --@include primary.lua
 
 require_primary()
-local held = {}
-for i, key in ipairs(KEYS) do
-  held[i] = redis.call('EXISTS', key) == 1 and '1' or '0'
+local keys, call, zero = KEYS, redis.call, string.byte('0')
+local digits = {}
+for i = 1, #keys do
+  digits[i] = zero + call('EXISTS', keys[i])
 end
-return table.concat(held)
+return string.char(unpack(digits))
