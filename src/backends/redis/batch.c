@@ -86,11 +86,12 @@ static void on_batch(struct resp_outcome *outcome, void *data) {
 
 /* --- sending --- */
 
-/* Returns the end of "$LENGTH\r\nBYTES\r\n". */
+/* Returns the end of "$LENGTH\r\nBYTES\r\n". strtoul would cost over 100 instructions more. */
 static const char *skip_arg(const char *arg) {
-    char *end;
-    size_t length = strtoul(arg + 1, &end, 10);
-    return end + 2 + length + 2;
+    size_t length = 0;
+    for (arg++; *arg != '\r'; arg++)
+        length = 10 * length + (size_t)(*arg - '0');
+    return arg + 2 + length + 2;
 }
 
 static struct member describe(struct redis_request *request) {
@@ -147,6 +148,13 @@ static bool send_batch(const struct member members[], int n) {
 }
 
 void redis_send_batches(struct backend_conn *conn) {
+    /* A lone request is the common case, and need not be split into its parts. */
+    struct redis_request *first = list_first(&conn->ready);
+    if (first && !list_next(first, ready_link)) {
+        list_remove(&conn->ready, first, ready_link);
+        redis_send_request(first);
+    }
+
     while (!list_is_empty(&conn->ready)) {
         struct member members[MAX_REQUESTS];
         int n = 0, n_skipped = 0;
