@@ -85,7 +85,9 @@ bool attempt_retry_busy(struct attempt *attempt, int64_t delay_ms, int64_t now_n
     return !attempt_wait_is_over(attempt, now_ns);
 }
 
-/* A tie that persists is the trace of a holder whose other votes are out of reach. */
+/* In a tie, no client has a quorum, so even a try repeats its request. The votes of a real holder
+ * look the same if some of its instances are unreachable. A tie that persists therefore counts as
+ * busy. */
 bool attempt_retry_tie(struct attempt *attempt, int64_t delay_ms, int64_t now_ns) {
     if (attempt->saw_busy || attempt->ties == MAX_TIES) return false;
 

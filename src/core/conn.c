@@ -174,7 +174,9 @@ static bool has_ready_fd(const struct wait_set *set) {
     return false;
 }
 
-/* A call can take several round trips. With several servers, input from one proves nothing. */
+/* Returns whether input shows that the server is working on a call. A call can take several round
+ * trips, so it can make progress without completing. With several servers, input does not count,
+ * because the call may be waiting for another one. */
 static bool has_partial_reply(const struct conn *conn, int64_t now_ns) {
     return conn->n_calls > 0 && conn->wait_set.n_fds == 1 &&
            conn->wait_set.fds[0].revents == POLLIN && now_ns - conn->progress_ns < MAX_CALL_NS;
@@ -245,7 +247,8 @@ void conn_exchange(struct conn *conn, int64_t now_ns) {
     end_io(conn);
     conn->has_backlog = conn->wait_set.backlog;
 
-    /* A pause of this process before the write is not the server's delay. */
+    /* The stall timeout counts from the write. If this process was paused before it, that time says
+     * nothing about the server. */
     if (sends_oldest && conn->wait_set.n_fds > 0) conn->progress_ns = clock_now_ns();
     if (had_input && status == CONN_OK && list_is_empty(&conn->completed.calls))
         conn->input_ns = now_ns;
@@ -267,7 +270,8 @@ void conn_disconnect(struct conn *conn) {
     list_for_each (pin, &conn->pins, link)
         scheduler_wake(conn->scheduler, pin->task);
 
-    /* A socket stays open for as long as the worker polls it. */
+    /* The kernel keeps a closed socket open while another thread polls it, so the server would keep
+     * the session and its locks. Waking the worker ends that poll. */
     if (conn->session_slot >= 0) scheduler_wake_worker(conn->scheduler);
 
     begin_io(conn);
@@ -307,7 +311,8 @@ static void list_hosts(const struct url *url, char *ret, size_t size) {
 
 void conn_explain_timeout(const struct service *service, const struct call *call,
                           pawl_error *error) {
-    /* The driver cannot enter the backend while this thread holds the mutex. */
+    /* Only one thread may use the backend's connection. If the driver is not inside the backend
+     * now, it cannot enter while this thread holds the mutex. */
     const struct conn_ops *ops = service->ops->conn;
     if (call && !call->conn->in_io && call->exchange && ops->explain_timeout) {
         ops->explain_timeout(call->conn->handle, call, error);

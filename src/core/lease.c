@@ -67,7 +67,9 @@ void lease_detach(struct leases *leases, struct lease_member *member) {
     list_remove(&lease->members, member, link);
     if (lease_is_shared(lease)) lease_as_shared(lease)->left_ns = clock_now_ns();
 
-    /* No timer and no future member would end such a lease. */
+    /* An unused shared lease normally ends when its renewal is due, or after a new member has found
+     * it gone. One that is not alive has no timer, and a retired one gets no new member, so it must
+     * end here. */
     bool orphaned = lease->retired && lease->state != LEASE_ALIVE && list_is_empty(&lease->members);
     if (!lease_is_shared(lease) || orphaned) lease_end(leases, lease);
     lease_unref(leases, lease);

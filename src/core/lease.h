@@ -46,7 +46,8 @@ struct lease {
     bool retired;   /* accepts no new members, so that it eventually ends */
 };
 
-/* Only shared leases are in a list. The others are far more numerous. */
+/* A new lock looks for a shared lease to join, so those are kept in a list. A lease of one lock
+ * needs none of these fields. They are separate because a client can have very many such leases. */
 struct shared_lease {
     struct lease lease; /* must be first */
     int64_t left_ns;    /* when a member last left */

@@ -41,7 +41,8 @@ bool notifier_subscribe(struct notifier *notifier, struct subscriber *subscriber
     set_state(notifier, subscriber, state);
     watch_grant(notifier, subscriber);
 
-    /* The backend may have a new watch to send. As a task, it sends many of them together. */
+    /* The backend may have a new watch to send. The task does that after the other ready tasks have
+     * added theirs, so that one write carries them all. */
     if (is_expecting(subscriber)) scheduler_wake(notifier->scheduler, &notifier->task);
     scheduler_set_alarm(notifier->scheduler, notifier_next_ns(notifier));
     return true;
@@ -117,7 +118,8 @@ static bool has_same_fds(const struct wait_set *a, const struct wait_set *b) {
     return a->n_fds == b->n_fds;
 }
 
-/* Follows each change to the connection. Its timers do not run while it is idle. */
+/* Call this after each change to the connection. While no notification is expected and nothing is
+ * left to send, the connection's timer is ignored, so that it does not wake an idle client. */
 static void refresh_wait_set(struct notifier *notifier) {
     struct scheduler *scheduler = notifier->scheduler;
     struct wait_set set = WAIT_SET_INIT;

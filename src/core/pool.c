@@ -194,7 +194,9 @@ static void open_conn(struct pool *pool, struct request *request, int64_t now_ns
     int64_t timeout_ns = rtt_connect_timeout_ns(&pool->rtt);
     int64_t deadline_ns = limit_deadline(request, timeout_ns, now_ns);
 
-    /* If each lock needs a connection, requests queue for connects and extend their deadlines. */
+    /* If each lock needs a connection, a burst of requests queues for connects. Their deadlines
+     * move while the service makes progress (discount_backlog in acquire.c), so the current
+     * deadline must not cut this connect short. */
     if (pool->service->caps.max_grants_per_conn == 1 && pool->progress_ns > 0)
         deadline_ns = now_ns + timeout_ns;
     conn->short_connect = deadline_ns < now_ns + timeout_ns;
@@ -262,7 +264,8 @@ int64_t pool_give_up_ns(const struct pool *pool, const struct request *request, 
     int64_t extended_ns = clock_after_ms(deadline_ns, ERROR_GRACE_MS);
     if (now_ns < deadline_ns || request->state == REQUEST_IDLE) return deadline_ns;
 
-    /* While its driver is inside the backend, a call cannot tell which servers are silent. */
+    /* Only the backend can name the silent servers in the error, and it cannot be asked while the
+     * driver is inside it. A local backend reports its own timeout. Both get a moment for that. */
     if (request->state == REQUEST_IN_FLIGHT)
         return pool->service->caps.local || request->call->conn->in_io ? extended_ns : deadline_ns;
 
@@ -346,7 +349,8 @@ static void complete_probe(struct request *request, const struct call *call) {
     struct pool *pool = container_of(request, struct pool, probe);
     request->conn = NULL;
 
-    /* A prompt refusal is a reply too. After a timeout, the drivers start another probe. */
+    /* A prompt refusal shows, like a reply, that a new request gets through while the stalled one
+     * does not. After a timeout, the drivers start another probe. */
     bool prompt = clock_now_ns() < clock_after_ms(pool->probe_started_ns, OVERTAKE_MS);
     if (call->result == OP_OK || prompt)
         pool->answered_ns = max_i64(pool->answered_ns, pool->probe_started_ns);
@@ -385,7 +389,9 @@ static void close_stalled(struct pool *pool, struct conn *conn) {
     conn_explain_timeout(pool->service, list_first(&conn->calls), &conn->error);
     conn->state = CONN_STATE_CLOSED;
 
-    /* A probe can succeed although all real requests are slow. */
+    /* Lengthen the timeouts if the service may only be slow, or each retry would be cut off too. A
+     * probe does not rule that out, because it is cheaper than a real request. A reply to another
+     * request of the same class does. */
     bool others_reply = pool->reply_ns[list_first(&conn->calls)->origin->class] > conn->progress_ns;
     if (conn->n_abandoned < conn->n_calls && !others_reply) rtt_record_timeout(&pool->rtt);
     discard_spares(pool, conn->progress_ns);

@@ -162,7 +162,9 @@ static void match_keys(pawl_client *client, struct lease *lease, struct lease_re
     }
     if (n_orphans == 0) return;
 
-    /* A lock that was released during the renewal is no reason to give up the lease. */
+    /* The key of a lock that left during the renewal may be listed although it has been deleted
+     * since. Such a key is no reason to retire the lease. If it is an orphan, the next renewal
+     * lists it again. */
     if (lease_as_shared(lease)->left_ns < sent_ns) lease->retired = true;
     if (lease->retired) start_sweep(client, lease, entry, n_orphans);
 }

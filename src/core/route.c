@@ -70,7 +70,8 @@ static bool can_serve(const struct routes *routes, const struct conn *conn,
 }
 
 bool route_accepts_bound(const struct conn *conn) {
-    /* A caller has its connection to itself until a ping is due, which cannot wait for it. */
+    /* A caller that drives a connection waits only for its own call, so other requests stay queued
+     * until it is done. A ping is sent anyway, because the session's deadline depends on it. */
     bool is_private = conn->driver == DRIVER_CALLER && conn->ping.state == REQUEST_IDLE;
     return conn->state == CONN_STATE_OPEN && !is_private && conn->n_calls < WINDOW;
 }
@@ -197,7 +198,8 @@ struct route route_request(const struct routes *routes, const struct service *se
     if (has_room && survey.n_connecting < connects_needed(request))
         return (struct route){ROUTE_CONNECT, NULL};
 
-    /* Keep the older connections, because a slow service replies there first. */
+    /* All connections for renewals are silent, so one must make room. Replace the newest: if the
+     * service is only slow, it replies first on the older ones. */
     if (lane == LANE_RENEW && survey.n_silent == survey.n_in_lane)
         return (struct route){ROUTE_REPLACE, survey.newest};
     return (struct route){ROUTE_WAIT, NULL};

@@ -27,7 +27,8 @@ static void enter_state(pawl_client *client, enum client_state state) {
     scheduler_wake(&client->scheduler, &client->shutdown.task);
 }
 
-/* A fixed lock has a lease of its own, or may be moving to one. */
+/* Returns whether revoking a shared lease frees the lock. It does not free a fixed lock, which has
+ * a lease of its own or may be moving to one. */
 static bool is_revocable(const pawl_lock *lock) {
     const struct lease *lease = lock->member.lease;
     return lease && lease_is_shared(lease) && lease->state == LEASE_ALIVE && !lock->request.fixed;
@@ -75,7 +76,8 @@ void shutdown_start(pawl_client *client) {
 static bool keep_waiting(pawl_client *client, size_t remaining, int64_t limit_ms) {
     int64_t started_ns = client->shutdown.phase_started_ns;
 
-    /* The revocation of many locks is a single slow request. */
+    /* The revocation of many locks is a single slow request, which looks like silence. It may
+     * therefore also use the time that the releases have left. */
     int64_t silence_ms = SILENCE_LIMIT_MS + client->shutdown.spare_ms;
     int64_t silent_ns = max_i64(started_ns, client->pool.progress_ns) +
                         rtt_timeout_ns(&client->pool.rtt, silence_ms);

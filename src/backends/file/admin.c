@@ -126,7 +126,8 @@ static enum op_result list_directory(struct file_directory *dir, lock_record_fn 
             break;
         }
 
-        /* All users can read the lock files of a public directory, so others there are foreign. */
+        /* In a public directory, pawl makes its lock files readable for all users. An unreadable
+         * file there belongs to another program, and is skipped. */
         int more = list_file(dir, entry->d_name, NULL, callback, data);
         if (more < 0 && errno == EACCES && fs_is_public(&dir->status)) continue;
         if (more < 0) {

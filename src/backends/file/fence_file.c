@@ -180,7 +180,8 @@ int fence_file_verify_token(const struct fence_file *file, pawl_error *error) {
     struct fence_file now = *file;
     int code = read_content(&now, error);
 
-    /* Damage refuses every token. It can also be an overlapping write with the same token. */
+    /* A damaged file is no error here. It refuses every token, so it admits no stale writer. It can
+     * also be a read that overlapped a write with the same token. */
     if (code || now.is_damaged || now.fence.token >= file->fence.token) return code;
     return error_set(error, PAWL_EUNSAFE, file->directory->path,
                      "%s was overwritten with an older token while it was in use; exclude it from "
@@ -287,14 +288,16 @@ static bool sync_entries(const struct fence_directory *directory) {
 }
 
 int fence_file_write(struct fence_file *file, const struct fence *fence, pawl_error *error) {
-    /* A file that is not a fence could be a planted link to another one. */
+    /* A damaged file could be a hard link to another file, planted so that this write destroys
+     * it. */
     struct stat status;
     if (file->is_damaged && (fstat(file->fd, &status) != 0 || status.st_nlink > 1))
         return error_set(error, PAWL_EUNSAFE, file->name,
                          "cannot repair %s: it has more than one link; remove it",
                          path_of(file).text);
 
-    /* The entries come first, so that a later writer can rely on them if it finds a fence. */
+    /* The directory entries are flushed before the first token is written. A later writer that
+     * finds a token thus knows that they are durable, and need not flush them. */
     if (!file->fence.token && !sync_entries(file->directory))
         return system_error(file, "flush the directory of", error);
 

@@ -378,7 +378,8 @@ static int file_check_name(struct backend *backend, const char *name, pawl_error
                      name);
 }
 
-/* Each alias of a path would have its own slots. */
+/* A slot is named by a suffix. Two paths of one file would thus get separate slots, and admit too
+ * many holders together. */
 static int file_check_slots(struct backend *backend, const char *name, pawl_error *error) {
     if (backend->path || !fs_is_path(name)) return PAWL_OK;
 

@@ -22,7 +22,9 @@ void sweep_period_record(const struct file_directory *dir, const char *name) {
     snprintf(directory.path, sizeof directory.path, "%s", dir->path);
     snprintf(file.name, sizeof file.name, "%s", name);
 
-    /* The time of the file spares most records the lock, and another user's the wait for access. */
+    /* The removal has to lock the file, so two cheap checks come first. A recently changed file
+     * cannot have expired. A file that this user cannot write would only cause a wait for
+     * access. */
     struct stat status;
     bool removed;
     int64_t before_s = clock_wall_us() / 1000000 - PERIOD_KEEP_S;

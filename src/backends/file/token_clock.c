@@ -25,7 +25,8 @@ int64_t counter_corrected_us(void) {
     int64_t latest_us = clock_wall_us() + UNCHECKED_STEP_US;
     if (stamp_us == 0 || (stamp_us >= earliest_us && stamp_us <= latest_us)) return 0;
 
-    /* The result must not be below a token that another user has just been given. */
+    /* Another user may just have been given a token from the exact time, and a file timestamp lags
+     * behind that. Waiting out the lag keeps the result above that token. */
     clock_wait_fd(-1, 0, clock_after_ms(clock_now_ns(), STAMP_LAG_MS), -1);
     return fs_kernel_time_us();
 }

@@ -148,7 +148,8 @@ static bool send_prepared(struct backend_conn *conn, struct pg_query *query, int
     const char *sql = conn->sql[query->statement];
     unsigned bit = 1u << query->statement;
 
-    /* A preparation in flight can still fail. */
+    /* A preparation in flight can still fail, and would take this query with it. So the query
+     * carries its own text. */
     if (pipeline->preparing & bit)
         return PQsendQueryParams(conn->pq, sql, n, NULL, values, NULL, NULL, 0);
 
@@ -299,7 +300,8 @@ static bool must_read_again(const struct backend_conn *conn) {
     /* TLS can buffer input that poll does not report. */
     if (first_query(&conn->pipeline.sent) && PQsslInUse(conn->pq)) return true;
 
-    /* The session can end while a grant waits in the socket, if this process is paused. */
+    /* If this process was paused, the session may have ended since the server sent this reply.
+     * Another read finds that out before a grant is reported. */
     const struct pg_query *oldest = first_query(&conn->pipeline.answered);
     return oldest && clock_now_ns() - oldest->sent_ns > FRESH_REPLY_MS * NS_PER_MS;
 }

@@ -181,7 +181,9 @@ void pg_wait_start(struct backend_conn *conn, struct pg_call *state) {
     conn->wait.caller = state;
     state->call->request->pinned_conn = conn;
 
-    /* Send the slice now, because the core does not drive the connection between calls. */
+    /* send_slice completes the call, and the core does not drive a connection without calls. The
+     * slice would stay in the buffer, so it is flushed here. A cancellation in progress must not
+     * hold it back. */
     pg_pipeline_detach_cancel(conn);
     send_slice(conn, false);
     pg_pipeline_flush(conn, NULL);

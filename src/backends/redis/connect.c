@@ -169,7 +169,8 @@ static enum op_result load_slots(struct backend_conn *conn, struct deadline dead
     const char *node = conn->node->link.name;
     enum op_result result = redis_run_argv(conn, command, argv, &reply);
 
-    /* Any other refusal is a condition of a real node, such as BUSY or NOPERM. */
+    /* A server that reports cluster mode but does not know CLUSTER SLOTS is a proxy. Any other
+     * refusal, such as BUSY or NOPERM, can come from a real node. */
     bool is_unsupported = result == OP_INDETERMINATE || error->code == PAWL_EUNSUPPORTED;
     if (result != OP_OK && reply && is_unsupported && conn->backend->topology.primaries == 0)
         conn->backend->proxied = true;

@@ -12,8 +12,9 @@ static char *append_slot_tag(const struct backend_conn *conn, int slot, char *en
     return stpcpy(end, "}");
 }
 
-/* A restarted server has no counter under its new run ID, which spares the scripts a check. In a
- * cluster, a request can be redirected, so its keys must not depend on the node. */
+/* A restarted server may have loaded an old counter. Its run ID is new, so with that in the key,
+ * the scripts find no counter and reseed it without a check for restarts. In a cluster, a request
+ * can be redirected, so its keys must not depend on the node. */
 static const char *counter_suffix(const struct backend_conn *conn) {
     if (conn->spread) return "";
     return conn->clustered ? CLUSTER_COUNTER : conn->node->link.handshake.run_id;

@@ -279,7 +279,8 @@ void redis_acquire(struct backend_conn *conn, struct call *call) {
     resp_arg_string(&script.args, call->replaced ? script.grant : identity_check(conn, trusted));
     add_options_arg(&script, conn->backend, call);
 
-    /* The lease counts from the submission, so the core must do any later retries. */
+    /* The lease counts from the submission, so each retry inside this call shortens it. After a
+     * quarter of the TTL the call fails, and the core's retry starts a new count. */
     script.command.retry_ms = request->ttl_ms / 4;
     script.command.may_batch = script.command.script == &script_acquire && !state->granted;
     submit(conn, &script.command, on_acquire, call);

@@ -158,7 +158,8 @@ static void submit_next_step(struct backend_conn *conn, struct single_renewal *s
     redis_submit(conn, &command, on_single_renewal, single);
 }
 
-/* A reader whose keys are on different nodes renews them one at a time. */
+/* A reader has several keys. If a migration has separated them, the cluster refuses its script with
+ * TRYAGAIN, and the reader renews one key at a time. */
 static bool needs_next_step(const struct single_renewal *single, const redisReply *reply) {
     if (!reply || !request_of(single->renewal)->shared || single->renewal->may_shorten)
         return false;

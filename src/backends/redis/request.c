@@ -331,8 +331,9 @@ static void give_up(struct redis_request *request) {
     request->command = (struct redis_command){.deadline = request->command.deadline};
 }
 
-/* A silent node that has lost its slots was replaced. Any other link is closed only after the
- * deadline, because the core does not know about requests that were given up. */
+/* A silent node that has lost its slots was replaced, so its link is useless. Any other link may
+ * still reply until the request's deadline. It must be closed here after that, because the core
+ * cannot see a stall behind a request that was given up. */
 static bool is_link_dead(const struct redis_request *request, int64_t now_ns) {
     const struct redis_node *node = request->node;
     if (!node->owns_slots && !request->command.node) return true;

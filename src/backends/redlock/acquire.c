@@ -69,7 +69,8 @@ static void add_queue_args(const struct acquisition *acquisition, struct fanout_
 /* --- hints --- */
 
 static void remember_token(struct backend *backend, uint64_t token) {
-    /* As a hint, a value far ahead of the clock would waste the token range. */
+    /* The next hint is above this token and raises every instance to it. A value far ahead of the
+     * clock would waste the token range for good, so it is ignored. */
     if (token > backend->highest_token && token <= (uint64_t)(clock_wall_us() + TOKEN_DAY_US))
         redlock_raise(&backend->highest_token, token);
 }

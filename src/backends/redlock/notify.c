@@ -26,7 +26,8 @@ static int send_subscribe(struct backend_conn *conn, struct deadline deadline) {
             confirmed++;
     }
 
-    /* Without a quorum, the error must show that these instances are reachable. */
+    /* Without a quorum, the links stay open. The error would otherwise count these instances as
+     * unreachable, although they have replied. */
     for (int i = 0; i < backend->node_count && confirmed >= backend->quorum; i++)
         if (replies[i] && replies[i]->type == REDIS_REPLY_ERROR)
             resp_link_close(&conn->nodes[i].link, CLOSE_NORMAL);

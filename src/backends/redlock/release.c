@@ -147,7 +147,9 @@ static void finish_release(void *data) {
     const struct fanout *fanout = &release->fanout;
     enum op_result result = release_result(release);
 
-    /* After an undecided call, the core takes OP_REJECTED to mean that it had succeeded. */
+    /* If a retry returns OP_REJECTED, the core assumes that the undecided call had released the
+     * lock, and reports success. Here the instances show that the lock was already lost, so the
+     * call must fail with PAWL_ELOST instead. */
     if (state->release_undecided && is_lost(release)) {
         error_set(&release->call->error, PAWL_ELOST, NULL, "no quorum had the lock");
         result = OP_FAILED;
@@ -160,8 +162,9 @@ static void finish_release(void *data) {
     finish(release, result);
 }
 
-/* An instance has not confirmed the lock, so it may be lost. A retry cannot find that out, which
- * makes the slow replies to this request necessary. */
+/* An instance has not confirmed the lock, so the remaining ones decide whether it was lost. A retry
+ * could not tell: this request will have deleted the key wherever it existed. So the call waits for
+ * the slow replies. */
 static void await_deciding_votes(struct fanout *fanout) {
     int64_t wait_ms =
         max_i64(DECIDING_VOTE_MIN_MS, min_i64(fanout->ttl_ms / 3, DECIDING_VOTE_MAX_MS));
@@ -213,7 +216,8 @@ static void start(struct backend_conn *conn, struct call *call, const struct loc
         return;
     }
 
-    /* A release can be repeated much later, so its owner value must never be used again. */
+    /* A copy of this release can arrive much later, and would delete a new grant with the same
+     * owner value. The next attempt therefore gets another one. */
     struct redlock_request *state = request->priv;
     if (state) state->attempt++;
 

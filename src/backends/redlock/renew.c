@@ -119,7 +119,9 @@ static void on_renewal_reply(void *data, int node, redisReply **reply) {
     struct batch *batch = data;
     record_vote(batch, node, *reply);
 
-    /* A confirmed lease must not expire while another one waits for a stalled instance. */
+    /* The core learns the results of a batch together. Once one lease is confirmed, the batch stops
+     * waiting for a stalled instance, or that lease could expire before the core hears of its
+     * renewal. */
     for (int i = 0; i < batch->n; i++)
         if (batch_result(batch, i) == OP_OK) batch->fanout.required_replies = 0;
     if (batch_is_decided(batch)) finish_renewal(batch);
