@@ -55,6 +55,7 @@ nav:
       - Kubernetes: docs/backends/kubernetes.md
   - Reference:
       - docs/guarantees.md
+      - docs/glossary.md
       - docs/benchmarks.md
       - SECURITY.md
       - CHANGELOG.md

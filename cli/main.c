@@ -29,7 +29,7 @@ static const struct command {
 } commands[] = {
     {"run", ON_LINUX(cmd_run), "[options] NAME CMD...", "hold a lock while CMD runs"},
     {"hold", ON_LINUX(cmd_hold), "[-d] NAME", "hold a lock for a script and print events as JSON"},
-    {"release", cmd_release, "HANDLE", "release a lock from hold -d or hold --hand-over"},
+    {"release", cmd_release, "HANDLE", "release a lock from hold -d or hold --detach"},
     {"who", cmd_who, "NAME", "show the holders and waiters of a lock"},
     {"ls", cmd_ls, "", "list all locks"},
     {"watch", cmd_watch, "NAME", "show each change of holders and waiters"},

@@ -35,9 +35,9 @@ _pawl_files() {
 _pawl_takes_value() {
     case $1 in
     -u | --url | --log | --for | --on-lost | --receipt | --metrics-dir | -t | --ttl | -w | --wait | --timeout | -E | \
-        --conflict-exit-code | --label | --grace | --hold-at-least | --max-hold | --every | --seal | --to | --floor | --lock | \
-        --token | --by | --older-than | --grant | --revoke | --slots | --also | --once-per | --period-offset | \
-        --ticket | --hand-over) return 0 ;;
+        --conflict-exit-code | --label | --grace | --hold-at-least | --max-hold | --interval | --seal | --to | --floor | --lock | \
+        --token | --writer | --older-than | --grant | --revoke | --slots | --also | --once-per | --period-offset | \
+        --ticket | --detach) return 0 ;;
     esac
     return 1
 }
@@ -109,16 +109,16 @@ _pawl() {
     fi
     local general="-v --verbose -q --quiet --log -h --help" service="-u --url"
     local lock="-t --ttl --label --for" wait="-w --wait --timeout"
-    local acquire="-n --nb --nonblock --nonblocking --nowait $wait -s --shared -x -e --exclusive -E --conflict-exit-code --max-hold --slots --also --ticket"
+    local acquire="-n --nb --nonblock --nonblocking $wait -s --shared -x -e --exclusive -E --conflict-exit-code --max-hold --slots --also --ticket"
     case $subcommand in
     run) options="$general $service $lock --json $acquire -o --close --grace --on-lost --hold-at-least --repeat --receipt --metrics-dir --seal --once-per --period-offset --rerun" ;;
-    hold) options="$general $service $lock --json $acquire -d --detach --hand-over --metrics-dir --seal" ;;
+    hold) options="$general $service $lock --json $acquire -d --daemon --detach --metrics-dir --seal" ;;
     release) options="$general $service --json --ticket" ;;
     version) options="$general --json" ;;
     who | ls) options="$general $service --json $wait --slots" ;;
     doctor) options="$general $service $lock --json --acl --seal $wait" ;;
-    watch) options="$general $service --json $wait --every --slots" ;;
-    break) options="$general $service --json $wait --now --label" ;;
+    watch) options="$general $service --json $wait --interval --slots" ;;
+    break) options="$general $service --json $wait --immediate --label" ;;
     init) options="$general $service $wait --print --floor --grant --revoke" ;;
     token)
         options="$general $service --json $wait --to"
@@ -129,7 +129,7 @@ _pawl() {
             _pawl_offer "write exec show reset prune --help"
             return
         fi
-        options="$general $service $wait --json --lock --token --by --strict --grace --to --create --older-than --ignore-locks --dry-run"
+        options="$general $service $wait --json --lock --token --writer --single-use --grace --to --create --older-than --ignore-locks --dry-run"
         ;;
     demo) options="zombie $general $service" ;;
     help) options=$subcommands ;;

@@ -5,7 +5,7 @@
  *
  *   twice etcd://127.0.0.1:2379
  *   twice redlock://127.0.0.1:6379,127.0.0.1:6380,127.0.0.1:6381
- *   twice postgresql://postgres@127.0.0.1/postgres?key=int8 12345 */
+ *   twice postgresql://postgres@127.0.0.1/postgres?advisory-key=int8 12345 */
 #include <pawl.h>
 #include <poll.h>
 #include <stdio.h>

@@ -167,7 +167,7 @@ void pawl_store_close(pawl_store *store);
 int pawl_store_seal(pawl_store *store, const pawl_grant *grant, int64_t seal_id, const char *writer,
                     pawl_error *error);
 
-/* Sets or creates a fence, even with a lower token, and forgets its service. */
+/* Sets or creates a fence, even with a lower token, and forgets its backend. */
 int pawl_store_reset(pawl_store *store, const char *lock, int64_t token, const char *writer,
                      pawl_error *error);
 
@@ -177,7 +177,7 @@ typedef struct {
     int64_t token; /* 0 if the fence is damaged */
     int64_t at_ms; /* Unix time of the last seal or replaced file */
     const char *writer;
-    const char *service;
+    const char *backend;
 } pawl_fence_entry;
 
 /* Returns nonzero to stop the listing. */
@@ -193,7 +193,7 @@ typedef struct pawl_prune {
     pawl_client *locks; /* the fences of its held locks are kept; may be NULL */
 
     /* Returns whether `locks` is the service that a fence has recorded, which may be "". */
-    bool (*is_on_service)(const char *service, void *data);
+    bool (*is_on_backend)(const char *backend, void *data);
     void (*progress)(const struct pawl_prune *prune); /* called after each batch */
     void *data;
 

@@ -167,7 +167,7 @@ func (l *Lock) readGrants(count int, shared bool) {
 		l.grants[i] = Grant{
 			Name:    C.GoString(C.pawl_name_at(l.handle, C.size_t(i))),
 			Token:   int64(C.pawl_token_at(l.handle, C.size_t(i))),
-			Service: l.client.service,
+			Backend: l.client.backend,
 			shared:  shared,
 		}
 	}

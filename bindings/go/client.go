@@ -26,7 +26,7 @@ const maxRequestThreads = 32
 // A Client owns the connections to one lock service. One client serves any number of locks.
 type Client struct {
 	reporter
-	service    string
+	backend    string
 	threads    threadLimit
 	operations atomic.Int64  // acquisitions and releases in progress
 	stopped    chan struct{} // closed after the last event
@@ -79,13 +79,13 @@ func (config Config) Open(url string) (*Client, error) {
 		return nil, err
 	}
 
-	backend := C.pawl_backend_info{size: C.sizeof_pawl_backend_info}
-	C.pawl_guarantees(handle, &backend)
+	info := C.pawl_backend_info{size: C.sizeof_pawl_backend_info}
+	C.pawl_guarantees(handle, &info)
 
 	client := &Client{
 		reporter: reporter{logger: config.Logger, onEvent: config.OnEvent},
 		denied:   make(chan struct{}, 1),
-		service:  C.GoString(backend.scheme),
+		backend:  C.GoString(info.scheme),
 		threads:  make(threadLimit, maxRequestThreads),
 		stopped:  make(chan struct{}),
 		handle:   handle,

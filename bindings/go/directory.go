@@ -20,7 +20,7 @@ var directoryThreads = make(threadLimit, 16)
 //
 // Replace reads content in parts, until io.EOF. If a read fails or ctx ends before that, the file is
 // unchanged. If ctx ends later, the file may still be replaced. The context cannot interrupt a read.
-func (f Files) Replace(ctx context.Context, lock TokenSource, content io.Reader, path string) error {
+func (f Files) Replace(ctx context.Context, lock GrantSource, content io.Reader, path string) error {
 	if len(grantsOf(lock)) > 1 {
 		return newError(ErrInvalid, "one lock name protects a file; pass one of the lock's Grants")
 	}
@@ -35,7 +35,7 @@ func (f Files) replace(ctx context.Context, grant Grant, content io.Reader, path
 	var draft *C.pawl_draft
 	cPath := args.string(path)
 	cGrant, options := f.native(ctx, grant, &args)
-	options.strict = cBool(f.Strict)
+	options.single_use = cBool(f.SingleUse)
 	err := args.call(func(e *C.pawl_error) C.int { return C.pawl_draft_open(cPath, cGrant, options, &draft, e) })
 	if err != nil {
 		return err
@@ -80,7 +80,7 @@ func fillDraft(ctx context.Context, draft *C.pawl_draft, content io.Reader) erro
 	return contextError(ctx)
 }
 
-func (d directory) Seal(ctx context.Context, lock TokenSource) error {
+func (d directory) Seal(ctx context.Context, lock GrantSource) error {
 	return forEachGrant(lock, func(grant Grant) error {
 		var mode C.pawl_seal_mode = C.PAWL_SEAL_REPEATABLE
 		if grant.isStrict() {
@@ -103,7 +103,7 @@ func (f Files) native(ctx context.Context, grant Grant, args *arguments) (*C.paw
 		size:    C.sizeof_pawl_grant,
 		lock:    args.string(grant.Name),
 		token:   C.int64_t(grant.Token),
-		service: args.string(grant.Service),
+		backend: args.string(grant.Backend),
 	}
 	return &cGrant, &C.pawl_fence_options{
 		size:    C.sizeof_pawl_fence_options,

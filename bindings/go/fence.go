@@ -36,7 +36,7 @@ type DB struct {
 // [Seal] is missing, no transaction is open, or its snapshot is older than the seal. It fails with
 // [ErrUnsafe] before [DB.Install] or if the table has another shape, and with [ErrDenied] if the
 // role may not use fences. Other errors are the library's.
-func (db DB) Fence(ctx context.Context, lock TokenSource) error {
+func (db DB) Fence(ctx context.Context, lock GrantSource) error {
 	err := fenceSQL.run(db.dialect, lock, func(statement string) error {
 		if db.isTransaction && strings.HasSuffix(statement, probe) {
 			return nil
@@ -58,7 +58,7 @@ func (db DB) Fence(ctx context.Context, lock TokenSource) error {
 
 // Seal implements [Store]. The errors are those of [DB.Fence], except that Seal needs a pool or
 // connection, and refuses a transaction.
-func (db DB) Seal(ctx context.Context, lock TokenSource) error {
+func (db DB) Seal(ctx context.Context, lock GrantSource) error {
 	if db.isTransaction {
 		return named(grantsOf(lock)[0].Name, newError(ErrInvalid, openTransaction))
 	}
@@ -114,7 +114,7 @@ type Redis func(ctx context.Context, script string, keys []string, args ...any) 
 // [ErrInvalid]. For example, the lock "order:{7}" can fence "items:{7}", and the lock "orders" can
 // fence "{orders}:count".
 func (r Redis) Eval(
-	ctx context.Context, lock TokenSource, script string, keys []string, args ...any,
+	ctx context.Context, lock GrantSource, script string, keys []string, args ...any,
 ) (any, error) {
 	keys, args = slices.Clone(keys), slices.Clone(args)
 	err := forEachGrant(lock, func(grant Grant) error {
@@ -131,7 +131,7 @@ func (r Redis) Eval(
 }
 
 // Seal implements [Store].
-func (r Redis) Seal(ctx context.Context, lock TokenSource) error {
+func (r Redis) Seal(ctx context.Context, lock GrantSource) error {
 	return forEachGrant(lock, func(grant Grant) error {
 		reply, err := r(ctx, grant.sealScript(), []string{grant.fenceKey()}, grant.fenceArgument())
 		if err == nil && fmt.Sprint(reply) != "1" {

@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// UnknownService is the service of a token that came from elsewhere, such as an HTTP header.
-const UnknownService = "unknown"
+// UnknownBackend is the backend of a token that came from elsewhere, such as an HTTP header.
+const UnknownBackend = "unknown"
 
 // A Grant is a lock name with its fencing token. It can be sent to another process, which then
 // writes on behalf of the holder.
@@ -17,16 +17,16 @@ type Grant struct {
 	Name  string
 	Token int64
 
-	// Service is the scheme of the lock's URL, or [UnknownService]. It is required. A fence that a
+	// Backend is the scheme of the lock's URL, or [UnknownBackend]. It is required. A fence that a
 	// server's lock has raised refuses the tokens of "file" and "mem".
-	Service string
+	Backend string
 
 	shared bool
 	sealID int64 // positive in the grants that the option Seal passes, which makes their seals strict
 }
 
-// A TokenSource is a [*Lock] or a [Grant].
-type TokenSource interface {
+// A GrantSource is a [*Lock] or a [Grant].
+type GrantSource interface {
 	Grants() []Grant
 }
 
@@ -40,9 +40,9 @@ func GrantFromEnv(name ...string) (Grant, error) {
 	if len(name) > 1 {
 		return Grant{}, newError(ErrInvalid, "GrantFromEnv takes at most one name")
 	}
-	if os.Getenv("PAWL_NAME") == "" || os.Getenv("PAWL_SERVICE") == "" {
+	if os.Getenv("PAWL_NAME") == "" || os.Getenv("PAWL_BACKEND") == "" {
 		return Grant{}, newError(ErrInvalid,
-			"PAWL_NAME or PAWL_SERVICE is not set; start this program with pawl run")
+			"PAWL_NAME or PAWL_BACKEND is not set; start this program with pawl run")
 	}
 
 	suffix := ""
@@ -58,12 +58,12 @@ func GrantFromEnv(name ...string) (Grant, error) {
 		return Grant{}, newError(ErrNoToken,
 			"PAWL_TOKEN"+suffix+" is not a number; use a lock that has a fencing token")
 	}
-	grant := Grant{Name: os.Getenv("PAWL_NAME" + suffix), Token: token, Service: os.Getenv("PAWL_SERVICE")}
+	grant := Grant{Name: os.Getenv("PAWL_NAME" + suffix), Token: token, Backend: os.Getenv("PAWL_BACKEND")}
 	return grant, named(grant.Name, grant.validate())
 }
 
 // grantsOf turns a missing lock into one empty grant, which every fence refuses.
-func grantsOf(source TokenSource) []Grant {
+func grantsOf(source GrantSource) []Grant {
 	if source != nil && source != (*Lock)(nil) {
 		if grants := source.Grants(); len(grants) > 0 {
 			return grants
@@ -74,7 +74,7 @@ func grantsOf(source TokenSource) []Grant {
 
 // forEachGrant validates and visits the grants until one fails. It uses the order of their names,
 // so that two holders of several names cannot deadlock.
-func forEachGrant(source TokenSource, visit func(Grant) error) error {
+func forEachGrant(source GrantSource, visit func(Grant) error) error {
 	grants := slices.Clone(grantsOf(source))
 	slices.SortFunc(grants, func(a, b Grant) int { return strings.Compare(a.Name, b.Name) })
 

@@ -19,6 +19,6 @@ CREATE TABLE IF NOT EXISTS pawl_period (
 CREATE TABLE IF NOT EXISTS pawl_fence (
   name VARBINARY(512) NOT NULL PRIMARY KEY,
   token BIGINT NOT NULL,
-  service VARCHAR(31),
+  backend VARCHAR(31),
   used_at BIGINT
 ) ENGINE = InnoDB;

@@ -17,7 +17,7 @@ type Store interface {
 	// Seal raises the fence of each of the lock's names, so that the store refuses all earlier holders
 	// from now on. Prefer the option [Seal]. A direct call is for a token from elsewhere. It can be
 	// repeated, and therefore cannot tell two grants with one token apart.
-	Seal(ctx context.Context, lock TokenSource) error
+	Seal(ctx context.Context, lock GrantSource) error
 }
 
 var errShared = newError(ErrInvalid,

@@ -32,7 +32,7 @@ var installSQL = templates{
 	SQLite: {`CREATE TABLE IF NOT EXISTS pawl_fence (
   name TEXT NOT NULL PRIMARY KEY,
   token BIGINT NOT NULL,
-  service TEXT,
+  backend TEXT,
   used_at BIGINT
 )`},
 }
@@ -64,8 +64,8 @@ func (g Grant) validate() error {
 	case g.Name == "" || len(g.Name) > maxNameBytes || !utf8.ValidString(g.Name):
 		return newError(ErrInvalid,
 			fmt.Sprintf("a lock name must be 1 to %d bytes of UTF-8", maxNameBytes))
-	case !scheme.MatchString(g.Service):
-		return newError(ErrInvalid, "a grant must name its lock service: a URL scheme in lower case, "+
+	case !scheme.MatchString(g.Backend):
+		return newError(ErrInvalid, "a grant must name its lock's backend: a URL scheme in lower case, "+
 			`such as "redis", or "unknown" for a token from elsewhere`)
 	case g.Token == 0:
 		return newError(ErrNoToken, "cannot fence with token 0; use a lock that has a fencing token")
@@ -79,26 +79,26 @@ func (g Grant) validate() error {
 const (
 	probe          = " /* probe */"
 	postgresName   = "pg_catalog.convert_from(pg_catalog.decode('{name}', 'hex'), 'UTF8')"
-	setService     = "service = COALESCE({service}, service)"
+	setBackend     = "backend = COALESCE({backend}, backend)"
 	sqliteName     = "CAST(X'{name}' AS TEXT)"
 	sqliteIsIntact = "name IS NULL OR typeof(token) = 'integer'"
 	sqliteProbe    = "PRAGMA temp.synchronous = OFF" + probe
 )
 
-func sqlRefusals(fail func(marker string) string, isIntact, token, service string) string {
+func sqlRefusals(fail func(marker string) string, isIntact, token, backend string) string {
 	return "CASE WHEN (" + isIntact + ") IS NOT TRUE THEN " + fail("wrong_table") +
-		" WHEN {service} IN ('file', 'mem') AND " + service + " NOT IN ('file', 'mem') THEN " + fail("local_token") +
-		" WHEN " + token + " > {token} AND " + service + " <> {service} THEN " + fail("other_service") +
+		" WHEN {backend} IN ('file', 'mem') AND " + backend + " NOT IN ('file', 'mem') THEN " + fail("local_token") +
+		" WHEN " + token + " > {token} AND " + backend + " <> {backend} THEN " + fail("other_backend") +
 		" WHEN " + token + " > {token} THEN " + fail("stale_token")
 }
 
 func sqlSeal(fail func(marker string) string, isIntact string) string {
-	return sqlRefusals(fail, isIntact, "token", "service") +
+	return sqlRefusals(fail, isIntact, "token", "backend") +
 		" WHEN token = {token} AND {strict} THEN " + fail("equal_token") + " ELSE {token} END"
 }
 
-func sqlCheck(fail func(marker string) string, isIntact, token, service string) string {
-	return sqlRefusals(fail, isIntact, token, service) +
+func sqlCheck(fail func(marker string) string, isIntact, token, backend string) string {
+	return sqlRefusals(fail, isIntact, token, backend) +
 		" WHEN " + token + " = {token} THEN {token} ELSE " + fail("unsealed_token") + " END"
 }
 
@@ -121,8 +121,8 @@ func sqliteFail(marker string) string {
 }
 
 func sqliteUpsert(token string) string {
-	return "INSERT INTO pawl_fence (name, token, service, used_at) VALUES (" + sqliteName + ", " + token +
-		", {service}, unixepoch()) ON CONFLICT (name) DO UPDATE SET used_at = excluded.used_at"
+	return "INSERT INTO pawl_fence (name, token, backend, used_at) VALUES (" + sqliteName + ", " + token +
+		", {backend}, unixepoch()) ON CONFLICT (name) DO UPDATE SET used_at = excluded.used_at"
 }
 
 // templates has the statements for each dialect.
@@ -130,11 +130,11 @@ type templates map[Dialect][]string
 
 var fenceSQL = templates{
 	PostgreSQL: {
-		postgresCall("fence(" + postgresName + ", {token}, {service})"),
+		postgresCall("fence(" + postgresName + ", {token}, {backend})"),
 		postgresCall("require_fence("+postgresName+")") + probe,
 	},
 	MySQL: {
-		mysqlRead(sqlCheck(mysqlReadFail, "COUNT(*) <= 1", "MAX(token)", "MAX(service)")) + " LOCK IN SHARE MODE",
+		mysqlRead(sqlCheck(mysqlReadFail, "COUNT(*) <= 1", "MAX(token)", "MAX(backend)")) + " LOCK IN SHARE MODE",
 		"SAVEPOINT pawl_transaction" + probe,
 		"RELEASE SAVEPOINT pawl_transaction" + probe,
 		mysqlRead("CASE WHEN (SELECT engine FROM information_schema.tables " +
@@ -143,32 +143,32 @@ var fenceSQL = templates{
 			" WHEN MAX(token) = {token} THEN {token} ELSE " + mysqlReadFail("old_snapshot") + " END"),
 	},
 	SQLite: {
-		sqliteUpsert("(SELECT " + sqlCheck(sqliteFail, sqliteIsIntact, "token", "service") +
+		sqliteUpsert("(SELECT " + sqlCheck(sqliteFail, sqliteIsIntact, "token", "backend") +
 			" FROM (SELECT 1) LEFT JOIN pawl_fence ON name = " + sqliteName + ")"),
 	},
 }
 
 var sealSQL = templates{
 	PostgreSQL: {
-		postgresCall("seal(" + postgresName + ", {token}, {service}, {strict})"),
+		postgresCall("seal(" + postgresName + ", {token}, {backend}, {strict})"),
 		postgresCall("require_commit()") + probe,
 	},
 	MySQL: {
-		"INSERT INTO pawl_fence (pawl_fence.name, pawl_fence.token, pawl_fence.service, pawl_fence.used_at) " +
-			"VALUES (X'{name}', {token}, {service}, CASE WHEN name = X'{name}' AND token = {token} " +
+		"INSERT INTO pawl_fence (pawl_fence.name, pawl_fence.token, pawl_fence.backend, pawl_fence.used_at) " +
+			"VALUES (X'{name}', {token}, {backend}, CASE WHEN name = X'{name}' AND token = {token} " +
 			"THEN UNIX_TIMESTAMP() ELSE " + mysqlFail("wrong_table") + " END) " +
 			"ON DUPLICATE KEY UPDATE used_at = UNIX_TIMESTAMP(), " +
-			"token = " + sqlSeal(mysqlFail, "name = X'{name}' AND token IS NOT NULL") + ", " + setService,
+			"token = " + sqlSeal(mysqlFail, "name = X'{name}' AND token IS NOT NULL") + ", " + setBackend,
 		"SET TRANSACTION READ WRITE" + probe,
 	},
 	SQLite: {
-		sqliteUpsert("{token}") + ", token = " + sqlSeal(sqliteFail, sqliteIsIntact) + ", " + setService,
+		sqliteUpsert("{token}") + ", token = " + sqlSeal(sqliteFail, sqliteIsIntact) + ", " + setBackend,
 		sqliteProbe,
 	},
 }
 
 // run passes the statements for each of the lock's names to exec, until one fails.
-func (t templates) run(dialect Dialect, lock TokenSource, exec func(statement string) error) error {
+func (t templates) run(dialect Dialect, lock GrantSource, exec func(statement string) error) error {
 	dialect, err := dialect.canonical()
 	if err != nil {
 		return err
@@ -186,28 +186,28 @@ func (t templates) run(dialect Dialect, lock TokenSource, exec func(statement st
 }
 
 func (g Grant) sqlValues() *strings.Replacer {
-	service, strict := "NULL", "FALSE"
-	if g.Service != UnknownService {
-		service = "'" + g.Service + "'"
+	backend, strict := "NULL", "FALSE"
+	if g.Backend != UnknownBackend {
+		backend = "'" + g.Backend + "'"
 	}
 	if g.isStrict() {
 		strict = "TRUE"
 	}
 	return strings.NewReplacer("{name}", fmt.Sprintf("%x", g.Name), "{token}", fmt.Sprint(g.Token),
-		"{service}", service, "{strict}", strict)
+		"{backend}", backend, "{strict}", strict)
 }
 
 const luaRefusals = "local key = table.remove(KEYS) " +
-	"local token, service = string.match(table.remove(ARGV), '^(%d+) (.*)$') " +
-	"local current, origin = unpack(redis.call('HMGET', key, 'token', 'service')) " +
+	"local token, backend = string.match(table.remove(ARGV), '^(%d+) (.*)$') " +
+	"local current, origin = unpack(redis.call('HMGET', key, 'token', 'backend')) " +
 	"local is_local = {file = true, mem = true} " +
 	"local function refuse(kind, reason) return redis.error_reply(" +
 	"'ERR pawl: ' .. kind .. ' token ' .. token .. ': ' .. reason) end " +
-	"if is_local[service] and origin and not is_local[origin] then " +
+	"if is_local[backend] and origin and not is_local[origin] then " +
 	"return refuse('local', 'a ' .. origin .. ' lock has raised the fence; use the URL of that " +
 	"service or, in a development database, delete the key ' .. key) end " +
 	"if tonumber(token) < tonumber(current or 0) then " +
-	"local raiser = origin and service ~= '' and service ~= origin " +
+	"local raiser = origin and backend ~= '' and backend ~= origin " +
 	"and 'another lock service (' .. origin .. ')' or 'a later holder' " +
 	"return refuse('stale', raiser .. ' has raised the fence to ' .. current .. '; " +
 	advance + " --to ' .. current) end "
@@ -222,7 +222,7 @@ func (g Grant) sealScript() string {
 	}
 	return script + "local has_time, time = pcall(redis.call, 'TIME') " +
 		"redis.call('HSET', key, 'token', token, 'at', has_time and time[1] or '') " +
-		"if service ~= '' then redis.call('HSET', key, 'service', service) end " +
+		"if backend ~= '' then redis.call('HSET', key, 'backend', backend) end " +
 		"end return 1"
 }
 
@@ -244,10 +244,10 @@ func (g Grant) fenceKey() string {
 }
 
 func (g Grant) fenceArgument() string {
-	if g.Service == UnknownService {
-		g.Service = ""
+	if g.Backend == UnknownBackend {
+		g.Backend = ""
 	}
-	return fmt.Sprintf("%d %s", g.Token, g.Service)
+	return fmt.Sprintf("%d %s", g.Token, g.Backend)
 }
 
 const (
@@ -285,7 +285,7 @@ var refusals = []struct {
 	{"pawl: open transaction", ErrInvalid, openTransaction},
 	{"pawl_stale_token", ErrStaleToken,
 		"stale token: a later holder of the lock has raised the fence, so roll back; " + advance},
-	{"pawl_other_service", ErrStaleToken,
+	{"pawl_other_backend", ErrStaleToken,
 		"stale token: another lock service has raised the fence, so roll back; " + advance},
 	{"pawl_equal_token", ErrStaleToken, "stale token: " + tieAdvice},
 	{"pawl_unsealed_token", ErrInvalid, "unsealed token: " + unsealedAdvice},

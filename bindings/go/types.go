@@ -36,8 +36,8 @@ type Config struct {
 type Files struct {
 	// Writer is shown in refusals, and has at most 255 bytes. The default describes this process.
 	Writer string
-	// Strict refuses a token that has already replaced a file.
-	Strict bool
+	// SingleUse refuses a token that has already replaced a file.
+	SingleUse bool
 }
 
 // A Period is the interval for which [Client.Once] runs a job.

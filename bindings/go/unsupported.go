@@ -71,10 +71,10 @@ func (l *Lock) Context(parent context.Context) context.Context {
 	return ctx
 }
 
-func (d directory) Seal(ctx context.Context, lock TokenSource) error {
+func (d directory) Seal(ctx context.Context, lock GrantSource) error {
 	return unsupported()
 }
 
-func (f Files) Replace(ctx context.Context, lock TokenSource, content io.Reader, path string) error {
+func (f Files) Replace(ctx context.Context, lock GrantSource, content io.Reader, path string) error {
 	return unsupported()
 }

@@ -21,7 +21,7 @@ static const char usage[] =
     "  file:        not supported; stop the holder\n"
     "  redlock:     not supported; stop the holder, and the lock expires within its TTL\n"
     "\n"
-    "      --now         free the lock immediately; only a fence can then stop late writes\n"
+    "      --immediate   free the lock immediately; only a fence can then stop late writes\n"
     "      --label TEXT  the reason, shown by pawl who and to the old holder (Redis)\n"
     "      --json        print the result as JSON\n"
     "  -w, --wait 5s     how long to wait for the service to reply\n"
@@ -130,7 +130,7 @@ int cmd_break(int argc, char **argv) {
     const char *label = "reserved by pawl break";
     bool immediate = false;
     const struct option_spec options[] = {
-        {"now", OPT_ON, &immediate}, {"label", OPT_TEXT, &label}, {NULL}};
+        {"immediate", OPT_ON, &immediate}, {"label", OPT_TEXT, &label}, {NULL}};
     const struct subcommand subcommand = {
         .name = "break",
         .usage = usage,

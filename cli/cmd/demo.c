@@ -107,7 +107,7 @@ static int write_file(const char *path, const char *data, pawl_error *error) {
 
 static pawl_grant grant_of(const struct worker *worker) {
     return (pawl_grant){sizeof(pawl_grant), ACCOUNT, pawl_token(worker->lock),
-                        PAWL_UNKNOWN_SERVICE};
+                        PAWL_UNKNOWN_BACKEND};
 }
 
 static int seal_balance(const struct worker *worker, pawl_error *error) {

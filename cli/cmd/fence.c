@@ -28,8 +28,8 @@ static int report(int code, const char *name, const pawl_error *error) {
 #define WRITE_OPTIONS_HELP                                                                         \
     "      --lock NAME   the lock (default: PAWL_NAME, set by pawl run)\n"                         \
     "      --token N     its fencing token (default: PAWL_TOKEN)\n"                                \
-    "      --by WORKER   the writer to record (default: the program that writes)\n"                \
-    "      --strict      refuse a token that has already written\n"                                \
+    "      --writer TEXT the writer to record (default: the program that writes)\n"                \
+    "      --single-use  refuse a token that has already written\n"                                \
     "  -w, --wait 10s    how long to wait for other writers\n"
 #define WRITE_EXIT_HELP                                                                            \
     "119 the token is missing, damaged or local; 120 I/O error;\n"                                 \
@@ -75,9 +75,9 @@ static int find_grant(const char *lock, const char *token, const char *path, paw
                          ". Nothing was changed.",
                          token, TOKEN_MAX);
 
-    const char *service = held_token && !strcmp(token, held_token) ? getenv("PAWL_SERVICE") : NULL;
+    const char *backend = held_token && !strcmp(token, held_token) ? getenv("PAWL_BACKEND") : NULL;
     *ret = (pawl_grant){sizeof *ret, lock, (int64_t)number,
-                        service && *service ? service : PAWL_UNKNOWN_SERVICE};
+                        backend && *backend ? backend : PAWL_UNKNOWN_BACKEND};
     return 0;
 }
 
@@ -85,13 +85,13 @@ static int find_grant(const char *lock, const char *token, const char *path, paw
 static int parse_write(struct subcommand subcommand, int argc, char **argv,
                        struct write_request *ret) {
     const char *lock = NULL, *token = NULL;
-    bool strict = false;
+    bool single_use = false;
     *ret = (struct write_request){.options = PAWL_FENCE_OPTIONS_INIT, .grace_ms = -1};
     const struct option_spec options[] = {{"grace", OPT_DURATION, &ret->grace_ms},
                                           {"lock", OPT_ONCE, &lock},
                                           {"token", OPT_ONCE, &token},
-                                          {"by", OPT_TEXT, &ret->options.writer},
-                                          {"strict", OPT_ON, &strict},
+                                          {"writer", OPT_TEXT, &ret->options.writer},
+                                          {"single-use", OPT_ON, &single_use},
                                           {"w wait", OPT_DURATION, &ret->options.wait_ms},
                                           {0}};
     bool is_exec = subcommand.min_operands > 1;
@@ -105,7 +105,7 @@ static int parse_write(struct subcommand subcommand, int argc, char **argv,
 
     describe_process(argv[2] ? getpid() : getppid(), argv[2], ret->writer, sizeof ret->writer);
     if (!ret->options.writer) ret->options.writer = ret->writer;
-    ret->options.strict = strict;
+    ret->options.single_use = single_use;
     if (strstr(argv[1], "://"))
         return log_error(EXIT_FAILED, NULL,
                          "%s needs a path; on a server, write with its own client and a fence "
@@ -222,7 +222,7 @@ static int cmd_exec(int argc, char **argv) {
     code = report(pawl_fence_leave(passage, &error), argv[1], &error);
 
     /* A command such as rsync --delete must not leave the directory open to old holders. */
-    request.options.strict = false;
+    request.options.single_use = false;
     if (code)
         report(pawl_seal_directory(argv[1], &request.grant, PAWL_SEAL_REPEATABLE, &request.options,
                                    &error),
@@ -243,12 +243,12 @@ static int print_fence(const pawl_fence_entry *fence, void *data) {
     struct shown *shown = data;
     shown->damaged += !fence->token;
     if (shown->count++ == 0 && !shown->json)
-        printf("%-16s  %-24s  %-10s  %s\n", "TOKEN", "USED", "SERVICE", "LOCK (WRITER)");
+        printf("%-16s  %-24s  %-10s  %s\n", "TOKEN", "USED", "BACKEND", "LOCK (WRITER)");
 
     if (shown->json) {
         print_json_line(json_pack("{so so so so so}", "lock", jsonl_string(fence->lock), "token",
-                                  jsonl_token(fence->token), "service",
-                                  jsonl_nonempty(fence->service), "by",
+                                  jsonl_token(fence->token), "backend",
+                                  jsonl_nonempty(fence->backend), "writer",
                                   jsonl_nonempty(fence->writer), "at",
                                   fence->at_ms ? jsonl_time(fence->at_ms) : json_null()));
         return ferror(stdout);
@@ -258,9 +258,9 @@ static int print_fence(const pawl_fence_entry *fence, void *data) {
     if (fence->token) snprintf(token, sizeof token, "%" PRId64, fence->token);
     if (fence->at_ms) format_time(fence->at_ms, time, sizeof time);
     printf("%-16s  %-24s  ", token, time);
-    print_escaped(stdout, fence->service);
-    printf("%-*s  ", (int)max_i64(10 - (int64_t)strlen(fence->service), 0),
-           *fence->service ? "" : "-");
+    print_escaped(stdout, fence->backend);
+    printf("%-*s  ", (int)max_i64(10 - (int64_t)strlen(fence->backend), 0),
+           *fence->backend ? "" : "-");
     print_escaped(stdout, fence->lock);
     if (*fence->writer) {
         fputs(" (", stdout);
@@ -318,7 +318,7 @@ static int cmd_reset(int argc, char **argv) {
     const char *writer = NULL;
     const struct option_spec options[] = {{"to", OPT_NUMBER, &to, 1, TOKEN_MAX},
                                           {"create", OPT_ON, &create},
-                                          {"by", OPT_TEXT, &writer},
+                                          {"writer", OPT_TEXT, &writer},
                                           {0}};
     const struct subcommand subcommand = {
         .name = "fence reset",
@@ -327,7 +327,7 @@ static int cmd_reset(int argc, char **argv) {
                  "again. Stop the old holders first. After a failover or a move to a new service,\n"
                  "prefer pawl token advance.\n" STORE_HELP "\n"
                  "      --create      create the fence if LOCK has none\n"
-                 "      --by AUTHOR   the writer to record (default: the program that runs pawl)\n"
+                 "      --writer TEXT the writer to record (default: the program that runs pawl)\n"
                  "      --json        print the old and the new token as JSON\n"
                  "  -w, --wait 10s    how long to wait for writers, and for each reply\n\n"
                  "Exit: 0 done; 1 LOCK has no fence; 120 unreachable;\n"
@@ -375,10 +375,10 @@ struct pruning {
     int64_t reported_ns;
 };
 
-/* A fence that does not know its service is attributed to the one that the user has named. */
-static bool is_on_service(const char *service, void *data) {
+/* A fence that does not know its backend is attributed to the one that the user has named. */
+static bool is_on_backend(const char *backend, void *data) {
     const struct pruning *pruning = data;
-    return !*service || strcmp(backend_of_url(service), pruning->backend) == 0;
+    return !*backend || strcmp(backend_of_url(backend), pruning->backend) == 0;
 }
 
 static void report_progress_of_prune(const pawl_prune *prune) {
@@ -428,7 +428,7 @@ static int open_lock_service(struct common_options *common, struct pruning *prun
 static int cmd_prune(int argc, char **argv) {
     struct pruning pruning = {.reported_ns = clock_now_ns()};
     pawl_prune prune = {
-        .is_on_service = is_on_service, .progress = report_progress_of_prune, .data = &pruning};
+        .is_on_backend = is_on_backend, .progress = report_progress_of_prune, .data = &pruning};
     const char *age = NULL;
     bool ignore_locks = false;
     const struct option_spec options[] = {{"older-than", OPT_TEXT, &age},

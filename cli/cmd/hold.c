@@ -28,11 +28,11 @@ static const char usage[] =
     "\n"
     "Acquires the lock NAME and keeps it until stdin ends, or SIGINT or SIGTERM arrives.\n"
     "If stdin is /dev/null or a file, as in a background job, only a signal releases the lock.\n"
-    "Prints each event as a line of JSON: waiting, held, doubt, lost, released, ...\n"
+    "Prints each event as a line of JSON: waiting, granted, degraded, lost, released, ...\n"
     "\n"
-    "  -d, --detach           keep the lock in the background; print a handle for `pawl release`\n"
-    "      --hand-over DUR    print a ticket and exit; the service keeps the lock for this long\n"
-    "      --ticket TICKET    adopt the lock from --hand-over; also env:VARIABLE\n"
+    "  -d, --daemon           keep the lock in the background; print a handle for `pawl release`\n"
+    "      --detach DUR       print a ticket and exit; the service keeps the lock for this long\n"
+    "      --ticket TICKET    adopt the lock from --detach; also env:VARIABLE\n"
     "  -n, --nonblock         do not wait\n"
     "  -w, --wait DUR         wait at most this long; default: no limit\n"
     "  -s, --shared           acquire a shared lock\n"
@@ -46,14 +46,14 @@ static const char usage[] =
     "      --for correctness  require --seal if the service may grant a lock twice\n"
     "      --metrics-dir DIR  write counters for the Prometheus textfile collector\n"
     "      --label TEXT       a description of this holder, shown by pawl who\n"
-    "      --json             with -d or --hand-over: print the result as JSON\n"
+    "      --json             with -d or --detach: print the result as JSON\n"
     "  -u, --url URL   -v   -q   --log text|json\n"
     "\n"
     "Exit: 0 released; 117 ticket no longer valid; 119 refused; 120 unreachable;\n"
     "121 stale token for --seal; 122 lost; 123 busy; 124 timed out; 125 failed; 128+N signal N\n"
     "arrived before the lock was acquired.\n";
 
-#define HAND_OVER_MAX_MS (INT64_C(366) * 24 * 3600 * 1000)
+#define DETACH_MAX_MS (INT64_C(366) * 24 * 3600 * 1000)
 
 enum { INPUT_DELAY_MS = 2000, MAX_RELEASE_TIMEOUT_MS = 5000, CANCEL_TIMEOUT_MS = 1000 };
 
@@ -65,7 +65,7 @@ struct hold {
     pawl_lock *lock;
     struct seal *seal; /* NULL without --seal */
     pid_t caller;
-    int64_t hand_over_ms; /* 0 without --hand-over */
+    int64_t detach_ms; /* 0 without --detach */
     int64_t start_ns;
     int64_t held_since_ns;
     char last_error[512]; /* from the last PAWL_EVENT_DEGRADED */
@@ -83,7 +83,7 @@ struct hold {
     char metrics_dir[PATH_MAX];   /* empty without --metrics-dir */
 
     /* State of -d. The descriptors are -1 while they are not open. */
-    bool detach;
+    bool is_daemon;
     int parent_fd; /* pipe to the foreground process */
     int listen_fd;
     int release_fd; /* connection from `pawl release` */
@@ -113,7 +113,7 @@ static json_t *event_to_json(struct hold *hold, const char *event, int code, con
     if (hold->run_result.token)
         json_object_set_new(object, "token", jsonl_token(hold->run_result.token));
 
-    if (strcmp(event, "held") == 0) {
+    if (strcmp(event, "granted") == 0) {
         int64_t remaining_ms = pawl_remaining_ms(hold->lock);
         json_object_set_new(object, "remaining_ms",
                             remaining_ms == PAWL_FOREVER ? json_null()
@@ -125,16 +125,16 @@ static json_t *event_to_json(struct hold *hold, const char *event, int code, con
     bool released = strcmp(event, "released") == 0;
     if (released || strcmp(event, "lost") == 0)
         json_object_set_new(object, "held_ms", json_integer(held_ms(hold)));
-    if (released) json_object_set_new(object, "proven", json_boolean(code == PAWL_OK));
+    if (released) json_object_set_new(object, "confirmed", json_boolean(code == PAWL_OK));
     if (code) json_object_set_new(object, "code", json_string(code_name(code)));
-    if (text && *text) json_object_set_new(object, "text", jsonl_string(text));
+    if (text && *text) json_object_set_new(object, "message", jsonl_string(text));
     return object;
 }
 
 static void print_event(struct hold *hold, const char *event, const char *line) {
-    /* After "held" the caller is doing its work and may have stopped reading. A failed write must
-     * not release the lock then; the exit status still reports a loss. */
-    if (hold->held_since_ns && strcmp(event, "held") != 0) {
+    /* After "granted" the caller is doing its work and may have stopped reading. A failed write
+     * must not release the lock then; the exit status still reports a loss. */
+    if (hold->held_since_ns && strcmp(event, "granted") != 0) {
         if (dprintf(STDOUT_FILENO, "%s\n", line) < 0 && errno != EPIPE)
             log_warning(hold->name, "cannot write the event '%s' to stdout: %s", event,
                         strerror(errno));
@@ -151,7 +151,7 @@ static void emit_event(struct hold *hold, const char *event, int code, const cha
     if (!line) return;
 
     snprintf(hold->result.json, sizeof hold->result.json, "%s", line);
-    if (!hold->detach && !hold->hand_over_ms) print_event(hold, event, line);
+    if (!hold->is_daemon && !hold->detach_ms) print_event(hold, event, line);
     free(line);
 }
 
@@ -198,10 +198,10 @@ static void handle_loss(struct hold *hold, int reason, const char *text) {
 }
 
 /* Exchanges the lock for a ticket, and prints that. */
-static void hand_over(struct hold *hold) {
+static void detach(struct hold *hold) {
     pawl_error error = PAWL_ERROR_INIT;
     char ticket[PAWL_TICKET_SIZE];
-    int code = pawl_detach(hold->lock, hold->hand_over_ms, 0, ticket, &error);
+    int code = pawl_detach(hold->lock, hold->detach_ms, 0, ticket, &error);
     if (code) {
         finish(hold, log_pawl_error(hold->name, &error), "%s", error.message);
         return;
@@ -216,10 +216,10 @@ static void hand_over(struct hold *hold) {
     /* Nobody could free the lock without the ticket. */
     hold->output_failed = !flush_stdout(hold->name);
     if (hold->output_failed) release_ticket(hold->client, hold->name, ticket);
-    finish(hold, 0, "%s", "handed over");
+    finish(hold, 0, "%s", "detached");
 }
 
-/* Reports the grant, and detaches with -d. Returns -1 if the handle cannot be delivered. */
+/* Reports the grant, and becomes a daemon with -d. Returns -1 if the handle cannot be delivered. */
 static int handle_grant(struct hold *hold) {
     hold->held_since_ns = clock_now_ns();
     hold->run_result.outcome = OUTCOME_RAN;
@@ -227,9 +227,9 @@ static int handle_grant(struct hold *hold) {
     hold->run_result.waited_ms = (hold->held_since_ns - hold->start_ns) / NS_PER_MS;
     hold->input_from_ns = 0;
 
-    emit_event(hold, "held", 0, NULL);
-    if (hold->hand_over_ms) hand_over(hold);
-    if (!hold->detach) return 0;
+    emit_event(hold, "granted", 0, NULL);
+    if (hold->detach_ms) detach(hold);
+    if (!hold->is_daemon) return 0;
     if (hold->options.common.json) {
         json_t *object =
             json_pack("{s:s, s:o, s:o}", "handle", hold->handle, "name", jsonl_string(hold->name),
@@ -307,15 +307,15 @@ static void handle_progress(struct hold *hold, const pawl_event *event) {
     case PAWL_EVENT_DEGRADED:
         hold->run_result.renewal_failures += hold->held_since_ns != 0;
         snprintf(hold->last_error, sizeof hold->last_error, "%s", event->message);
-        report_progress_event(hold, "doubt", event->code, event->message);
+        report_progress_event(hold, "degraded", event->code, event->message);
         break;
     case PAWL_EVENT_RECOVERED:
         if (hold->run_result.renewal_failures == 1)
             log_warning(hold->name, RENEWAL_RECOVERED_FORMAT, hold->last_error);
-        report_progress_event(hold, "doubt_over", PAWL_OK, "");
+        report_progress_event(hold, "recovered", PAWL_OK, "");
         break;
     case PAWL_EVENT_WARNING:
-        emit_event(hold, "remark", PAWL_OK, event->message);
+        emit_event(hold, "warning", PAWL_OK, event->message);
         log_warning(hold->name, "%s", event->message);
         break;
     default:
@@ -371,7 +371,7 @@ static void read_input(struct hold *hold) {
 /* A caller relies on the lock until it runs `pawl release` or closes its pipe. It knows of a signal
  * only if it has sent that signal, or has received it from the terminal too. */
 static bool caller_is_unaware(const struct hold *hold, const struct signalfd_siginfo *info) {
-    if (hold->detach) return true;
+    if (hold->is_daemon) return true;
     if (hold->input_fd < 0 || isatty(hold->input_fd) || is_disconnected(hold->input_fd))
         return false;
     return info->ssi_code != SI_KERNEL && (pid_t)info->ssi_pid != getppid();
@@ -500,7 +500,7 @@ static int run_hold(struct hold *hold) {
         run_event_loop(hold);
 
     bool lost = hold->lock && hold->held_since_ns;
-    if (lost && hold->detach && hold->options.also.count) keep_remaining_names(hold);
+    if (lost && hold->is_daemon && hold->options.also.count) keep_remaining_names(hold);
 
     pawl_release(hold->lock, 0, NULL);
     pawl_close(hold->client);
@@ -525,7 +525,7 @@ static int run_background(struct hold *hold) {
     return code;
 }
 
-static int run_detached(struct hold *hold) {
+static int run_daemon(struct hold *hold) {
     int pipe_fds[2], status;
     char byte;
     signal(SIGCHLD, SIG_DFL); /* SIG_IGN would discard the exit status */
@@ -557,15 +557,15 @@ int cmd_hold(int argc, char **argv) {
         .release_fd = -1};
     bool nonblock = false;
     const struct option_spec specs[] = {
-        {"d detach", OPT_ON, &hold.detach},
-        {"n nb nonblock nonblocking nowait", OPT_ON, &nonblock},
+        {"d daemon", OPT_ON, &hold.is_daemon},
+        {"n nb nonblock nonblocking", OPT_ON, &nonblock},
         {"w wait timeout", OPT_DURATION, &hold.options.wait_ms},
         {"s shared", OPT_ON, &hold.options.shared},
         {"x e exclusive", OPT_OFF, &hold.options.shared},
         {"slots", OPT_NUMBER, &hold.options.slots, 1, PAWL_MAX_SLOTS},
         {"also", OPT_LIST, &hold.options.also},
         {"seal", OPT_LIST, &hold.options.seals},
-        {"hand-over", OPT_DURATION, &hold.hand_over_ms, 1, HAND_OVER_MAX_MS},
+        {"detach", OPT_DURATION, &hold.detach_ms, 1, DETACH_MAX_MS},
         {"ticket", OPT_TICKET, &hold.options.ticket},
         {"max-hold", OPT_DURATION, &hold.acquire.max_hold_ms, 100},
         {"metrics-dir", OPT_TEXT, &hold.options.metrics_dir},
@@ -584,15 +584,15 @@ int cmd_hold(int argc, char **argv) {
     if (code != PARSE_CONTINUE) return code;
 
     hold.name = argv[1];
-    hold.input_fd = !hold.hand_over_ms && caller_controls_input() ? STDIN_FILENO : -1;
+    hold.input_fd = !hold.detach_ms && caller_controls_input() ? STDIN_FILENO : -1;
     if (nonblock) hold.options.wait_ms = 0;
 
-    if (hold.hand_over_ms && (hold.detach || hold.acquire.max_hold_ms))
+    if (hold.detach_ms && (hold.is_daemon || hold.acquire.max_hold_ms))
         return log_error(EXIT_FAILED, NULL,
-                         "hold: --hand-over leaves no process for -d or --max-hold; omit them");
-    if (hold.hand_over_ms && hold.options.seals.count)
+                         "hold: --detach leaves no process for -d or --max-hold; omit them");
+    if (hold.detach_ms && hold.options.seals.count)
         return log_error(EXIT_FAILED, NULL,
-                         "hold: a ticket's adoption gets a new token; move --seal from --hand-over "
+                         "hold: a ticket's adoption gets a new token; move --seal from --detach "
                          "to the command with --ticket");
 
     hold.options.name = hold.name;
@@ -605,11 +605,11 @@ int cmd_hold(int argc, char **argv) {
 
     grant_set_acquire_options(&hold.options, &hold.acquire);
 
-    /* The path must be absolute, because a detached hold may change its directory. */
+    /* The path must be absolute, because a daemon hold may change its directory. */
     metrics_check_dir(&hold.options);
     if (hold.options.metrics_dir && !realpath(hold.options.metrics_dir, hold.metrics_dir))
         *hold.metrics_dir = 0;
-    code = hold.detach ? run_detached(&hold) : run_hold(&hold);
+    code = hold.is_daemon ? run_daemon(&hold) : run_hold(&hold);
     seal_close(hold.seal);
     return code;
 }

@@ -10,7 +10,7 @@ static const char usage[] =
     "pawl release [options] --ticket TICKET NAME\n"
     "\n"
     "Ends the `pawl hold -d` that printed HANDLE, and waits until the lock is released.\n"
-    "With --ticket, releases the lock that `pawl hold --hand-over` has reserved, from any host.\n"
+    "With --ticket, releases the lock that `pawl hold --detach` has reserved, from any host.\n"
     "\n"
     "      --ticket TICKET  the ticket for NAME, or env:VARIABLE\n"
     "  -u, --url URL        with --ticket: the lock service\n"
@@ -43,7 +43,7 @@ static int release_by_ticket(int argc, char **argv) {
     pawl_close(client);
     if (!code && common.json)
         print_json_line(json_pack("{s:s, s:o, s:b}", "event", "released", "name",
-                                  jsonl_string(name), "proven", true));
+                                  jsonl_string(name), "confirmed", true));
     return code;
 }
 
@@ -94,7 +94,7 @@ int cmd_release(int argc, char **argv) {
     if (common.json) puts(result.json);
     if (result.code) return log_error(result.code, NULL, "%s", result.text);
 
-    if (strstr(result.json, "\"proven\":false"))
+    if (strstr(result.json, "\"confirmed\":false"))
         log_warning(NULL, "%s", result.text);
     else
         log_verbose(NULL, "%s", result.text);

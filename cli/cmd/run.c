@@ -19,13 +19,13 @@ static const char usage[] =
     "With the default URL, a NAME that starts with /, ./ or ../ is that file, as in flock(1).\n"
     "\n"
     "  -u, --url URL             the lock service (default: PAWL_URL, the configuration, file:)\n"
-    "  -n, --nb                  do not wait, even with -w (also --nonblock, --nowait)\n"
+    "  -n, --nb                  do not wait, even with -w (also --nonblock)\n"
     "  -w, --wait DUR            wait at most this long (also --timeout); default: no limit\n"
     "  -s, --shared              acquire a shared lock\n"
     "  -x, -e, --exclusive       acquire an exclusive lock (default)\n"
     "      --slots N             allow N holders at once; CMD gets PAWL_SLOT, from 1 to N\n"
     "      --also NAME           hold this lock too; CMD gets PAWL_TOKEN_2 and so on; repeatable\n"
-    "      --ticket TICKET       adopt a lock that was handed over; also env:VARIABLE\n"
+    "      --ticket TICKET       adopt a detached lock; also env:VARIABLE\n"
     "      --once-per DUR        run CMD on only one host in each period of the local clock\n"
     "      --period-offset DUR   allow for starts that are late (12h) or early (-1m)\n"
     "      --rerun               with --once-per, forget that CMD has run in this period\n"
@@ -137,7 +137,7 @@ static int parse_arguments(int argc, char **argv, struct run_options *options) {
     struct raw_options raw = {0};
     const struct option_spec specs[] = {
         {"w wait timeout", OPT_DURATION, &options->wait_ms, 0, 0},
-        {"n nb nonblock nonblocking nowait", OPT_ON, &raw.no_wait, 0, 0},
+        {"n nb nonblock nonblocking", OPT_ON, &raw.no_wait, 0, 0},
         {"s shared", OPT_ON, &options->shared, 0, 0},
         {"x e exclusive", OPT_OFF, &options->shared, 0, 0},
         {"slots", OPT_NUMBER, &options->slots, 1, PAWL_MAX_SLOTS},

@@ -25,7 +25,7 @@ static void print_json(const char *version) {
     const char *layout = strstr(version, LAYOUT_PREFIX);
     json_t *object = json_object();
     json_object_set_new(object, "version", json_stringn(version, number_length));
-    json_object_set_new(object, "services", backends);
+    json_object_set_new(object, "backends", backends);
     json_object_set_new(object, "layout",
                         layout ? json_integer(atoi(layout + strlen(LAYOUT_PREFIX))) : json_null());
     print_json_line(object);

@@ -19,7 +19,8 @@ static const char usage[] =
     "Prints the holders and waiters of a lock whenever they change, until it is interrupted.\n"
     "If the service is unreachable, watch reports the state as unknown and continues.\n"
     "\n"
-    "      --every 500ms polling interval\n"
+    "      --interval 500ms\n"
+    "                    the time between two polls\n"
     "      --slots N     examine exactly N slots; by default a semaphore is detected\n"
     "      --json        like pawl who --json, plus the time; held is null if it is unknown\n"
     "  -w, --wait 5s     how long to wait for each reply\n"
@@ -124,7 +125,7 @@ static int poll_lock(struct watch *watch, pawl_client *client, int64_t interval_
 int cmd_watch(int argc, char **argv) {
     int64_t interval_ms = 500;
     int64_t slots = 0;
-    const struct option_spec options[] = {{"every", OPT_DURATION, &interval_ms, 10, 3600000},
+    const struct option_spec options[] = {{"interval", OPT_DURATION, &interval_ms, 10, 3600000},
                                           {"slots", OPT_NUMBER, &slots, 1, PAWL_MAX_SLOTS},
                                           {NULL}};
     const struct subcommand subcommand = {

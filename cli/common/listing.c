@@ -242,7 +242,7 @@ static json_t *entry_to_json(const pawl_entry *entry) {
     json_object_set_new(object, "detached", json_boolean(entry->detached));
     json_object_set_new(object, "since",
                         entry->since_ms ? jsonl_time(entry->since_ms) : json_null());
-    json_object_set_new(object, "left_ms",
+    json_object_set_new(object, "remaining_ms",
                         entry->remaining_ms > 0 ? json_integer(entry->remaining_ms) : json_null());
     json_object_set_new(object, "overdue_ms",
                         entry->overdue_ms ? json_integer(entry->overdue_ms) : json_null());
@@ -271,6 +271,6 @@ void listing_print_json(const struct listing *lock, const char *name, const char
     if (lock && lock->slots && !lock->detect_slots)
         json_object_set_new(object, "slots", json_integer(lock->slots));
     json_object_set_new(object, "holders", holders);
-    json_object_set_new(object, "waiting", waiters);
+    json_object_set_new(object, "waiters", waiters);
     print_json_line(object);
 }

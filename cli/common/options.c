@@ -130,7 +130,7 @@ int reject_secret(const char *description, const char *argument) {
 /* A URL is restored before use, and free text can stay redacted. Any other value identifies a file,
  * lock or role, so its redacted form would select the wrong one. */
 static bool may_contain_secret(const char *name) {
-    static const char *const names[] = {"-u", "--url", "--seal", "--label", "--by", "--ticket"};
+    static const char *const names[] = {"-u", "--url", "--seal", "--label", "--writer", "--ticket"};
     for (size_t i = 0; i < sizeof names / sizeof *names; i++)
         if (strcmp(name, names[i]) == 0) return true;
     return false;

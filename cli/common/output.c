@@ -125,7 +125,7 @@ static void print_message(const char *level, const char *name, const char *forma
         json_object_set_new(object, "time", jsonl_time(clock_wall_us() / 1000));
         json_object_set_new(object, "level", json_string(level));
         json_object_set_new(object, "name", jsonl_string(name));
-        json_object_set_new(object, "text", jsonl_string(text));
+        json_object_set_new(object, "message", jsonl_string(text));
         write_json_line(out, object);
     } else {
         fputs("pawl: ", out);

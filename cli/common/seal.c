@@ -26,7 +26,7 @@ struct seal_request {
 struct seal {
     pawl_store *stores[OPTION_LIST_MAX];
     int n_stores;
-    char service[32]; /* scheme of the lock's service */
+    char backend[32]; /* scheme of the lock's backend */
     struct seal_request request;
     bool is_abandoned; /* a thread may still use the request */
 };
@@ -40,7 +40,7 @@ int seal_open(const struct option_list *stores, const char *name, const char *lo
 
     const char *alias = url_scheme_alias(lock_url);
     if (alias) lock_url = alias;
-    snprintf(seal->service, sizeof seal->service, "%.*s", (int)strcspn(lock_url, ":"), lock_url);
+    snprintf(seal->backend, sizeof seal->backend, "%.*s", (int)strcspn(lock_url, ":"), lock_url);
 
     int code = 0;
     seal->n_stores = stores->count;
@@ -55,7 +55,7 @@ int seal_open(const struct option_list *stores, const char *name, const char *lo
 }
 
 int seal_check(struct seal *seal, pawl_error *error) {
-    pawl_grant grant = {sizeof grant, "pawl-doctor", 1, PAWL_UNKNOWN_SERVICE};
+    pawl_grant grant = {sizeof grant, "pawl-doctor", 1, PAWL_UNKNOWN_BACKEND};
     pawl_error cause = PAWL_ERROR_INIT;
     int code = pawl_store_seal(seal->stores[0], &grant, 0, NULL, &cause);
 
@@ -68,7 +68,7 @@ int seal_check(struct seal *seal, pawl_error *error) {
 static void *seal_thread(void *data) {
     struct seal *seal = data;
     struct seal_request *request = &seal->request;
-    pawl_grant grant = {sizeof grant, request->name, request->token, seal->service};
+    pawl_grant grant = {sizeof grant, request->name, request->token, seal->backend};
     request->code =
         pawl_store_seal(request->store, &grant, request->seal_id, request->writer, &request->error);
     poller_signal(request->done_fd);

@@ -46,7 +46,7 @@ void close_fds_except(int *keep, size_t n) {
     close_fd_range((unsigned)next, ~0U);
 }
 
-void detach_stdio(void) {
+void silence_stdio(void) {
     int null = open("/dev/null", O_RDWR | O_CLOEXEC);
     if (null < 0) return;
 
@@ -115,12 +115,12 @@ static int set_environment(const struct run *run, pid_t supervisor) {
     if (result->slot && !set_number("PAWL_SLOT", result->slot)) return ENOMEM;
     if (*result->period.id && setenv("PAWL_PERIOD", result->period.id, 1)) return ENOMEM;
 
-    char service[32];
+    char backend[32];
     const char *url = run->options.common.url;
-    snprintf(service, sizeof service, "%.*s", (int)strcspn(url, ":"), url);
+    snprintf(backend, sizeof backend, "%.*s", (int)strcspn(url, ":"), url);
 
     char *chain = nested_chain(&run->options, supervisor, result);
-    int failed = !chain || setenv("PAWL_SERVICE", service, 1) || setenv("PAWL_LOCK", chain, 1);
+    int failed = !chain || setenv("PAWL_BACKEND", backend, 1) || setenv("PAWL_ENCLOSING", chain, 1);
     free(chain);
     return failed ? ENOMEM : 0;
 }

@@ -511,7 +511,7 @@ static int run_once(struct frontend *frontend, struct run_result *ret) {
                          strerror(error));
     if (!run->options.repeat && !run->fence_only) {
         int kept[] = {frontend->sock, frontend->signal_fd, frontend->timer_fd, run->receipt_fd};
-        detach_stdio();
+        silence_stdio();
         close_fds_except(kept, sizeof kept / sizeof *kept);
     }
 

@@ -5,7 +5,7 @@
  * run passes its grants down in the environment. URLs are compared in a canonical form, because two
  * spellings can name the same service.
  *
- * PAWL_LOCK lists the enclosing grants, outermost first and separated by spaces:
+ * PAWL_ENCLOSING lists the enclosing grants, outermost first and separated by spaces:
  *
  *     TOKEN,MODE,PID,START,URL,NAME
  *
@@ -47,8 +47,8 @@ static const struct scheme_defaults {
     {"redis+sentinel", "sentinel", "26379", "0", "prefix", "pawl:", true},
     {"redlock", "redlock", "6379", "0", "prefix", "pawl:", true},
     {"redlocks", "redlock", "6379", "0", "prefix", "pawl:", true},
-    {"postgresql", "postgresql", "5432", "", "key", "hashtextextended", false},
-    {"postgres", "postgresql", "5432", "", "key", "hashtextextended", false},
+    {"postgresql", "postgresql", "5432", "", "advisory-key", "hashtextextended", false},
+    {"postgres", "postgresql", "5432", "", "advisory-key", "hashtextextended", false},
     {"mysql", "mysql", "3306", "", "socket", "", false},
     {"etcd", "etcd", "2379", "", "prefix", "/pawl/", true},
     {"etcds", "etcd", "2379", "", "prefix", "/pawl/", true},
@@ -241,7 +241,7 @@ static bool entry_conflicts(const char *entry, size_t length, const char *identi
 static bool ancestor_holds(const struct run_options *options, int slot, int index,
                            int64_t *ret_token) {
     char identity[IDENTITY_SIZE];
-    const char *chain = getenv("PAWL_LOCK");
+    const char *chain = getenv("PAWL_ENCLOSING");
     if (!chain || !*chain || !lock_identity(options, slot, index, identity, sizeof identity))
         return false;
 
@@ -283,7 +283,7 @@ int nested_check(struct run_options *options) {
     const char *what = options->also.count ? "one of these locks" : "this lock";
     if (options->slots > 1) what = "every slot of this lock";
     return log_error(EXIT_FAILED, options->name,
-                     "this process already runs under %s (token %lld, see PAWL_LOCK), so "
+                     "this process already runs under %s (token %lld, see PAWL_ENCLOSING), so "
                      "waiting for it would deadlock",
                      what, (long long)token);
 }
@@ -295,7 +295,7 @@ char *nested_chain(const struct run_options *options, pid_t supervisor,
     FILE *out = open_memstream(&chain, &length);
     if (!out) return NULL;
 
-    const char *outer = getenv("PAWL_LOCK");
+    const char *outer = getenv("PAWL_ENCLOSING");
     if (outer && *outer) fprintf(out, "%s ", outer);
 
     uint64_t start = process_inspect(supervisor).start_ticks;

@@ -198,7 +198,7 @@ int child_exec_errno(struct child *child);
 void close_fds_except(int *keep, size_t n);
 
 /* Redirects stdin and stdout to /dev/null, so that only the command holds them open. */
-void detach_stdio(void);
+void silence_stdio(void);
 
 /* --- grant.c --- */
 
@@ -233,8 +233,8 @@ bool nested_conflict(const struct run_options *options, int64_t *ret_token);
  * Limits the wait for a shared lock that an ancestor holds too. */
 int nested_check(struct run_options *options);
 
-/* Returns the value of PAWL_LOCK with this grant appended. The caller frees the result, which is
- * NULL if memory is exhausted. */
+/* Returns the value of PAWL_ENCLOSING with this grant appended. The caller frees the result, which
+ * is NULL if memory is exhausted. */
 char *nested_chain(const struct run_options *options, pid_t supervisor,
                    const struct run_result *result);
 

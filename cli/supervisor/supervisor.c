@@ -769,7 +769,7 @@ static void set_up(struct supervisor *self) {
         _exit(0);
     }
 
-    detach_stdio();
+    silence_stdio();
     int kept[] = {self->sock, self->child.start_fd, self->child.exec_fd, self->run->receipt_fd};
     if (!self->run->fence_only) close_fds_except(kept, sizeof kept / sizeof *kept);
 

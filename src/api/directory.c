@@ -62,15 +62,15 @@ static int seal(const char *directory, enum fence_intent intent, const pawl_gran
     struct request request;
     struct fence_directory data;
     int code = read_request(grant, options, &request, error);
-    if (!code && intent == FENCE_SEAL && request.options.strict)
+    if (!code && intent == FENCE_SEAL && request.options.single_use)
         code = error_set(error, PAWL_EINVALID, NULL,
-                         "the option strict applies to writes, not to a seal");
+                         "the option single_use applies to writes, not to a seal");
     if (!code) code = fence_open_data(directory, &data, error);
     if (code) return code;
 
     request.claim.is_strict_seal = mode != PAWL_SEAL_REPEATABLE;
     request.claim.seal_id = request.options.seal_id;
-    code = fence_pass(&data, &request.claim, intent, request.options.strict,
+    code = fence_pass(&data, &request.claim, intent, request.options.single_use,
                       clock_after_ms(clock_now_ns(), request.options.wait_ms), ret, error);
     close(data.fd);
     return code;

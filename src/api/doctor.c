@@ -123,8 +123,8 @@ static void check_token_counter(pawl_client *client, int64_t wait_ms, struct rep
 }
 
 static void check_tls(const struct url *url, struct report *report) {
-    bool accepts_any = url_param(url, "verify");
-    if (!accepts_any && !url_param(url, "verify-name")) return;
+    bool accepts_any = url_param(url, "tls-verify");
+    if (!accepts_any && !url_param(url, "tls-verify-name")) return;
 
     report_problem(report, "C08", PAWL_CHECK_WARNING, "TLS",
                    accepts_any ? "the server's certificate is not verified"

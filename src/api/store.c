@@ -136,7 +136,7 @@ static int next_page(pawl_store *store, struct fence_page *page) {
 PAWL_EXPORT int pawl_store_list(pawl_store *store, const char *lock, pawl_fence_fn *fn, void *data,
                                 pawl_error *error) {
     struct fence claim;
-    int code = lock ? fence_claim(&(pawl_grant){sizeof(pawl_grant), lock, 1, PAWL_UNKNOWN_SERVICE},
+    int code = lock ? fence_claim(&(pawl_grant){sizeof(pawl_grant), lock, 1, PAWL_UNKNOWN_BACKEND},
                                   "", &claim, error)
                     : 0;
     if (code) return code;
@@ -147,7 +147,7 @@ PAWL_EXPORT int pawl_store_list(pawl_store *store, const char *lock, pawl_fence_
         for (int i = 0; i < page.n; i++) {
             const struct fence *fence = &page.fences[i];
             pawl_fence_entry entry = {fence->lock, fence->token, fence->at_ms, fence->writer,
-                                      fence->service};
+                                      fence->backend};
             if (fn(&entry, data)) return finish(store, code, error);
         }
     }
@@ -194,7 +194,7 @@ PAWL_EXPORT int pawl_store_seal(pawl_store *store, const pawl_grant *grant, int6
 PAWL_EXPORT int pawl_store_reset(pawl_store *store, const char *lock, int64_t token,
                                  const char *writer, pawl_error *error) {
     struct fence claim;
-    int code = fence_claim(&(pawl_grant){sizeof(pawl_grant), lock, token, PAWL_UNKNOWN_SERVICE},
+    int code = fence_claim(&(pawl_grant){sizeof(pawl_grant), lock, token, PAWL_UNKNOWN_BACKEND},
                            writer, &claim, error);
     if (code) return code;
 
@@ -289,7 +289,7 @@ static void select_old(struct fence_page *page, int64_t before_ms, const struct 
             continue;
         } else if (is_live(live, fence->lock)) {
             prune->held++;
-        } else if (prune->locks && !prune->is_on_service(fence->service, prune->data)) {
+        } else if (prune->locks && !prune->is_on_backend(fence->backend, prune->data)) {
             prune->elsewhere++;
         } else {
             page->fences[n++] = *fence;

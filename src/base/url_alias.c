@@ -72,7 +72,7 @@ int url_reject_foreign_form(const char *text, pawl_error *error) {
         {"tcp://*", "for Redis, write redis://HOST:PORT"},
         {"tls://*", "for Redis, write rediss://HOST:PORT"},
         {"sentinel://* redis-sentinel://*", "write redis+sentinel://HOST,HOST/MASTER/DB"},
-        {"rediss[+-]sentinel://*", "write redis+sentinel://HOST,HOST/MASTER/DB?tls=yes"},
+        {"rediss[+-]sentinel://*", "write redis+sentinel://HOST,HOST/MASTER/DB?tls=on"},
         {"jdbc:mysql:[!/]* jdbc:mariadb:[!/]* *@tcp(*)/* *@unix(*)/* mysql:host=* mysqlx://*",
          "for MySQL, write mysql://USER:PASSWORD@HOST:PORT/DATABASE"},
         {"ecto://* pgsql:[!/]* host=*;* server=*;* user?id=*;* jdbc:postgresql:[!/]*",
@@ -102,7 +102,7 @@ enum action {
     IMPLY,          /* `text` is "key=value", which applies unless the URL has that key */
     REFUSE,         /* `text` is the advice */
     REQUIRE_TLS,    /* the parameter is dropped, and the connection uses TLS */
-    REQUIRE_VERIFY, /* likewise, and verify=off is refused */
+    REQUIRE_VERIFY, /* likewise, and tls-verify=off is refused */
     REQUIRE_PLAIN   /* the parameter is dropped, unless the URL asks for TLS */
 };
 
@@ -130,15 +130,15 @@ static const struct rule redis_rules[] = {
     {"ssl_certfile", "*", RENAME, "cert"},
     {"ssl_keyfile", "*", RENAME, "key"},
     {"ssl_cert_reqs", "required cert_required optional cert_optional", REQUIRE_VERIFY, NULL},
-    {"ssl_cert_reqs", "none cert_none ssl.cert_none 0", IMPLY, "verify=off"},
+    {"ssl_cert_reqs", "none cert_none ssl.cert_none 0", IMPLY, "tls-verify=off"},
     {"ssl_check_hostname " VERIFY_KEYS, "full " TRUE_VALUES, REQUIRE_VERIFY, NULL},
-    {VERIFY_KEYS, "none " FALSE_VALUES, IMPLY, "verify=off"},
+    {VERIFY_KEYS, "none " FALSE_VALUES, IMPLY, "tls-verify=off"},
     {"ssl_check_hostname ssl?verify_peer_name] verifyPeer", "ca " FALSE_VALUES, IMPLY,
-     "verify-name=off"},
-    {SKIP_VERIFY_KEYS, TRUE_VALUES, IMPLY, "verify=off"},
+     "tls-verify-name=off"},
+    {SKIP_VERIFY_KEYS, TRUE_VALUES, IMPLY, "tls-verify=off"},
     {SKIP_VERIFY_KEYS, FALSE_VALUES, DROP, NULL},
     {"ssl_cert_reqs ssl_check_hostname " VERIFY_KEYS " " SKIP_VERIFY_KEYS, "*", REFUSE,
-     "its value is unknown; remove it to verify the server, or write verify=off to accept any "
+     "its value is unknown; remove it to verify the server, or write tls-verify=off to accept any "
      "server"},
     {"database virtual_host dbindex", "*", RENAME, "db"},
     {"sentinel_username", "*", RENAME, "sentinel-user"},
@@ -231,11 +231,6 @@ static const struct rule etcd_rules[] = {
     {0},
 };
 
-static const struct rule kubernetes_rules[] = {
-    {"token-file", "*", RENAME, "password-file"},
-    {0},
-};
-
 struct translation {
     const struct url *url;
     char *query;
@@ -317,7 +312,7 @@ static int apply_tls(struct translation *translation, const char **scheme, pawl_
         return error_set(error, PAWL_EINVALID, NULL,
                          "url %s: one setting requires TLS and another excludes it; remove one",
                          translation->url->redacted);
-    if (translation->verify && url_matches("*[?&]verify=off*", translation->query))
+    if (translation->verify && url_matches("*[?&]tls-verify=off*", translation->query))
         return error_set(
             error, PAWL_EINVALID, NULL,
             "url %s: one setting requires verification and another turns it off; remove one",
@@ -325,7 +320,7 @@ static int apply_tls(struct translation *translation, const char **scheme, pawl_
 
     if (strcmp(*scheme, "redis") == 0) *scheme = "rediss";
     if (strcmp(*scheme, "redlock") == 0) *scheme = "redlocks";
-    if (strcmp(*scheme, "redis+sentinel") == 0) append(translation, "tls=yes", "");
+    if (strcmp(*scheme, "redis+sentinel") == 0) append(translation, "tls=on", "");
     return PAWL_OK;
 }
 
@@ -338,7 +333,6 @@ int url_translate(const struct url *url, char **ret, pawl_error *error) {
     if (url_matches("postgres*", scheme)) rules = postgresql_rules;
     if (url_matches("mysql", scheme)) rules = mysql_rules;
     if (url_matches("etcd*", scheme)) rules = etcd_rules;
-    if (url_matches("kubernetes", scheme)) rules = kubernetes_rules;
 
     size_t size = strlen(url->rest) + (url->n_params + 1) * REPLACEMENT_MAX;
     char *query = calloc(1, size);

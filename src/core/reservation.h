@@ -1,7 +1,7 @@
 /* A reservation is the grant that holds a detached lock. Its owner is the hash of a ticket, and no
  * client renews it.
  *
- * Both steps of a hand-over are the same backend operation, `transfer`:
+ * Detaching and adopting are the same backend operation, `transfer`:
  *
  *     detach   holder's owner  ->  hash of the ticket    in place of the release
  *     adopt    hash of the ticket  ->  adopter's owner   in place of the acquire

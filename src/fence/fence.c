@@ -13,7 +13,7 @@
 
 static bool is_scheme(const char *text) {
     size_t length = strspn(text, "abcdefghijklmnopqrstuvwxyz0123456789+-.");
-    return length > 0 && length <= FENCE_SERVICE_MAX && !text[length];
+    return length > 0 && length <= FENCE_BACKEND_MAX && !text[length];
 }
 
 static int check_grant(const pawl_grant *grant, pawl_error *error) {
@@ -21,10 +21,11 @@ static int check_grant(const pawl_grant *grant, pawl_error *error) {
     if (length == 0 || length > FENCE_NAME_MAX || !utf8_is_valid(grant->lock, length))
         return error_set(error, PAWL_EINVALID, NULL, "a lock name must be 1 to %d bytes of UTF-8",
                          FENCE_NAME_MAX);
-    if (!grant->service || !is_scheme(grant->service))
-        return error_set(error, PAWL_EINVALID, NULL,
-                         "a grant must name its lock service: a URL scheme in lower case, such as "
-                         "\"redis\", or \"" PAWL_UNKNOWN_SERVICE "\" for a token from elsewhere");
+    if (!grant->backend || !is_scheme(grant->backend))
+        return error_set(
+            error, PAWL_EINVALID, NULL,
+            "a grant must name its lock's backend: a URL scheme in lower case, such as "
+            "\"redis\", or \"" PAWL_UNKNOWN_BACKEND "\" for a token from elsewhere");
     if (grant->token == 0)
         return error_set(error, PAWL_GNOTOKEN, NULL,
                          "cannot fence with token 0; use a lock that has a fencing token");
@@ -45,7 +46,7 @@ int fence_claim(const pawl_grant *given, const char *writer, struct fence *ret, 
 
     *ret = (struct fence){.token = grant.token, .at_ms = clock_wall_us() / 1000};
     strcpy(ret->lock, grant.lock);
-    if (strcmp(grant.service, PAWL_UNKNOWN_SERVICE) != 0) strcpy(ret->service, grant.service);
+    if (strcmp(grant.backend, PAWL_UNKNOWN_BACKEND) != 0) strcpy(ret->backend, grant.backend);
     if (writer) {
         strcpy(ret->writer, writer);
         return PAWL_OK;
@@ -60,23 +61,23 @@ int fence_claim(const pawl_grant *given, const char *writer, struct fence *ret, 
 
 /* --- the rule --- */
 
-static bool is_local(const char *service) {
-    return strcmp(service, "file") == 0 || strcmp(service, "mem") == 0;
+static bool is_local(const char *backend) {
+    return strcmp(backend, "file") == 0 || strcmp(backend, "mem") == 0;
 }
 
-int fence_check(const struct fence *stored, const struct fence *claim, bool strict) {
+int fence_check(const struct fence *stored, const struct fence *claim, bool single_use) {
     /* Tokens never run ahead of the clock, so a token far above both the fence and the clock is
      * probably corrupt. Accepting it would lock out every later holder. */
     if (claim->token > max_i64(stored->token, claim->at_ms * 1000) + TOKEN_DAY_US)
         return PAWL_GBADTOKEN;
-    if (is_local(claim->service) && *stored->service && !is_local(stored->service))
+    if (is_local(claim->backend) && *stored->backend && !is_local(stored->backend))
         return PAWL_GWRONGLOCK;
 
     if (claim->token != stored->token) return claim->token < stored->token ? PAWL_GSTALE : PAWL_OK;
 
     bool is_own_seal = claim->seal_id && claim->seal_id == stored->seal_id;
     if (claim->is_strict_seal && !is_own_seal) return PAWL_GSTALE;
-    return strict && stored->has_written ? PAWL_GSTALE : PAWL_OK;
+    return single_use && stored->has_written ? PAWL_GSTALE : PAWL_OK;
 }
 
 /* --- refusals --- */
@@ -107,15 +108,15 @@ static int refuse_stale(const struct fence *stored, const struct fence *claim, c
         return error_set(
             error, PAWL_GSTALE, node, "stale token %" PRId64 "%s: %s. Nothing was changed.",
             claim->token, origin,
-            claim->is_strict_seal ? FENCE_TIE_ADVICE : "strict allows one write per token");
+            claim->is_strict_seal ? FENCE_TIE_ADVICE : "a single-use token writes only once");
 
     /* An old primary, or another server of the same kind, looks like a later holder. */
-    if (*claim->service && *stored->service && strcmp(claim->service, stored->service) != 0)
+    if (*claim->backend && *stored->backend && strcmp(claim->backend, stored->backend) != 0)
         snprintf(advice, sizeof advice,
                  " The lock moved from another service (%s: to %s:). On the new service, run "
                  "pawl token advance URL --to %" PRId64 ".",
-                 stored->service, claim->service, stored->token);
-    else if (*claim->service && !is_local(claim->service))
+                 stored->backend, claim->backend, stored->token);
+    else if (*claim->backend && !is_local(claim->backend))
         snprintf(advice, sizeof advice,
                  " If new holders are refused too, as after a failover or a move to a new service, "
                  "run pawl token advance URL --to %" PRId64 ".",
@@ -134,7 +135,7 @@ int fence_refuse(int code, const struct fence *stored, const struct fence *claim
                          "exclude the holders of the %s: lock that was used here before. Nothing "
                          "was changed. Use the URL of that lock service (-u). To leave it for "
                          "good, run pawl fence reset STORE LOCK --to %" PRId64 ".",
-                         claim->token, claim->service, stored->service, stored->token);
+                         claim->token, claim->backend, stored->backend, stored->token);
     return error_set(error, code, node,
                      "damaged token %" PRId64 ": more than a day ahead of both the fence (%" PRId64
                      ") and the clock (%" PRId64 "). Nothing was changed. If the token is correct, "
@@ -145,7 +146,7 @@ int fence_refuse(int code, const struct fence *stored, const struct fence *claim
 /* --- listings --- */
 
 struct fence *fence_page_add(struct fence_page *page, const char *lock, int64_t token,
-                             int64_t at_ms, const char *writer, const char *service) {
+                             int64_t at_ms, const char *writer, const char *backend) {
     if (page->n == page->capacity) {
         int capacity = 2 * page->capacity + 1;
         struct fence *fences = realloc(page->fences, (size_t)capacity * sizeof *fences);
@@ -158,6 +159,6 @@ struct fence *fence_page_add(struct fence_page *page, const char *lock, int64_t 
     *fence = (struct fence){.token = token, .at_ms = at_ms};
     snprintf(fence->lock, sizeof fence->lock, "%s", lock);
     snprintf(fence->writer, sizeof fence->writer, "%s", writer ? writer : "");
-    snprintf(fence->service, sizeof fence->service, "%s", service ? service : "");
+    snprintf(fence->backend, sizeof fence->backend, "%s", backend ? backend : "");
     return fence;
 }

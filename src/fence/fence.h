@@ -19,7 +19,7 @@
  * A local lock (file: or mem:) does not exclude the holders of a server's lock with the same name,
  * and its tokens follow the clock, so they are usually higher. One run with the wrong URL would
  * write beside the real holder and lock out all later ones. So the fence keeps the last known
- * service, and refuses local tokens if that is a server. Only a reset forgets the service.
+ * backend, and refuses local tokens if that is a server. Only a reset forgets the backend.
  *
  * The servers apply these rules themselves: see sql.h, redis.h and postgresql/sql/fence.sql. */
 #ifndef PAWL_FENCE_FENCE_H
@@ -30,7 +30,7 @@
 
 #define FENCE_NAME_MAX 512
 #define FENCE_WRITER_MAX 255
-#define FENCE_SERVICE_MAX 31
+#define FENCE_BACKEND_MAX 31
 
 /* The ends of two refusals. They have no quotes, because they are also part of Lua scripts. */
 #define FENCE_UNSEALED_ADVICE                                                                      \
@@ -52,7 +52,7 @@ struct fence {
     bool has_written;    /* this token has replaced a file, and not only sealed */
     char lock[FENCE_NAME_MAX + 1];
     char writer[FENCE_WRITER_MAX + 1];   /* "" if the store does not keep it */
-    char service[FENCE_SERVICE_MAX + 1]; /* the lock's last known URL scheme, or "" */
+    char backend[FENCE_BACKEND_MAX + 1]; /* the lock's last known URL scheme, or "" */
 };
 
 /* Validates a grant and makes a claim of it. `writer` NULL describes this process. Returns the
@@ -60,8 +60,8 @@ struct fence {
 int fence_claim(const pawl_grant *grant, const char *writer, struct fence *ret, pawl_error *error);
 
 /* Returns PAWL_OK if `claim` may seal `stored` at claim->at_ms, and otherwise PAWL_GSTALE,
- * PAWL_GWRONGLOCK or PAWL_GBADTOKEN. `strict` refuses a token that has already written. */
-int fence_check(const struct fence *stored, const struct fence *claim, bool strict);
+ * PAWL_GWRONGLOCK or PAWL_GBADTOKEN. `single_use` refuses a token that has already written. */
+int fence_check(const struct fence *stored, const struct fence *claim, bool single_use);
 
 /* Describes such a refusal, and returns `code`. `node` names the store. */
 int fence_refuse(int code, const struct fence *stored, const struct fence *claim, const char *node,
@@ -89,7 +89,7 @@ struct fence_page {
 /* Appends a fence and returns it, or returns NULL if memory is exhausted. The strings may be NULL.
  */
 struct fence *fence_page_add(struct fence_page *page, const char *lock, int64_t token,
-                             int64_t at_ms, const char *writer, const char *service);
+                             int64_t at_ms, const char *writer, const char *backend);
 
 /* The context of one request. */
 struct fence_store {
@@ -110,7 +110,7 @@ struct fence_ops {
      * fence_check, or PAWL_ETIMEOUT if the wait lasts until the deadline. */
     int (*seal)(struct fence_store *, const struct fence *claim);
 
-    /* Stores `claim` without any check, and forgets the service. */
+    /* Stores `claim` without any check, and forgets the backend. */
     int (*reset)(struct fence_store *, const struct fence *claim);
 
     /* Adds the next fences to the empty page. There may be none, even if more pages follow. */

@@ -5,8 +5,8 @@
 #include <string.h>
 
 static bool is_pawl_parameter(const char *parameter) {
-    static const char *const names[] = {"key",   "pooler", "token",        "max_waiters",
-                                        "owner", "lease",  "password-file"};
+    static const char *const names[] = {"advisory-key", "pooler", "token",        "max-waiters",
+                                        "schema-owner", "lease",  "password-file"};
     size_t length = strcspn(parameter, "=&");
     for (size_t i = 0; i < sizeof names / sizeof *names; i++)
         if (strlen(names[i]) == length && strncmp(names[i], parameter, length) == 0) return true;

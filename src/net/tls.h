@@ -11,8 +11,8 @@ struct tls_options {
     char *key;         /* If NULL, the key is read from the certificate file. */
     char *server_name; /* the name to verify, or NULL for the host name */
     const char *alpn;  /* a protocol to offer, such as "h2", or NULL; a TLS tunnel may ignore it */
-    bool skips_verification; /* verify=off */
-    bool skips_name;         /* verify-name=off: any trusted certificate is accepted */
+    bool skips_verification; /* tls-verify=off */
+    bool skips_name;         /* tls-verify-name=off: any trusted certificate is accepted */
 
     /* Error messages name the expected service and its URL scheme without TLS. */
     const char *service;
@@ -20,8 +20,8 @@ struct tls_options {
 };
 struct tls;
 
-/* Completes `options` from the URL's parameters verify and verify-name, and checks that all options
- * fit together. Returns the reason if they do not, or NULL. */
+/* Completes `options` from the URL's parameters tls-verify and tls-verify-name, and checks that all
+ * options fit together. Returns the reason if they do not, or NULL. */
 const char *tls_options_finish(struct tls_options *options, const struct url *url);
 
 /* Returns whether the URL has set an option, which a connection without TLS could not apply. */

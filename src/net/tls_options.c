@@ -8,9 +8,9 @@ static bool parse_off(const struct url *url, const char *key, bool *ret) {
 }
 
 const char *tls_options_finish(struct tls_options *options, const struct url *url) {
-    if (!parse_off(url, "verify", &options->skips_verification) ||
-        !parse_off(url, "verify-name", &options->skips_name))
-        return "verify and verify-name can only be 'off'";
+    if (!parse_off(url, "tls-verify", &options->skips_verification) ||
+        !parse_off(url, "tls-verify-name", &options->skips_name))
+        return "tls-verify and tls-verify-name can only be 'off'";
     if (options->skips_verification && options->cacert)
         return "cacert has no effect if verification is turned off; remove one of the two";
     if (options->key && !options->cert) return "the key parameter requires the cert parameter";

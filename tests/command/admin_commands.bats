@@ -15,10 +15,10 @@ teardown() {
     [ -z "$holder" ] || pawl release "$holder" 2>/dev/null || true
 }
 
-has_one_waiter() { pawl who --json n | jq -e '.held and (.waiting | length == 1)'; }
+has_one_waiter() { pawl who --json n | jq -e '.held and (.waiters | length == 1)'; }
 
 # A PostgreSQL waiter briefly leaves the queue between two slices of its wait.
-lists_one_waiter() { pawl ls --json | jq -es 'any(.[]; .waiting | length == 1)'; }
+lists_one_waiter() { pawl ls --json | jq -es 'any(.[]; .waiters | length == 1)'; }
 
 # check_admin_commands BACKEND URL [supports_break]
 check_admin_commands() {
@@ -85,7 +85,7 @@ check_admin_commands() {
 
 @test "redlock: all admin subcommands work" {
     # The long timeout tolerates a busy machine.
-    check_admin_commands redlock "${PAWL_TEST_REDLOCK:+$PAWL_TEST_REDLOCK?timeout=10000}"
+    check_admin_commands redlock "${PAWL_TEST_REDLOCK:+$PAWL_TEST_REDLOCK?instance-timeout=10000}"
 }
 
 @test "etcd: with prefix=, every name excludes etcdctl lock or is refused" {

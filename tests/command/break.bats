@@ -24,7 +24,7 @@ start() {
 
 # Starts `pawl watch` in the background and waits for its first line in ./seen.
 watch() {
-    "$PAWL_BIN" watch --every 20ms "$@" >seen 2>watch-stderr 3>&- &
+    "$PAWL_BIN" watch --interval 20ms "$@" >seen 2>watch-stderr 3>&- &
     pids+=($!)
     wait_until 10 test -s seen
 }
@@ -51,12 +51,12 @@ watch() {
     grep -q 'held by   pawl .*"reserved by pawl break"' <<<"$output"
 }
 
-@test "break --now passes the lock to the first waiter immediately" {
+@test "break --immediate passes the lock to the first waiter immediately" {
     start -t 60s stuck sh -c 'touch up; exec sleep 600'
     "$PAWL_BIN" run stuck touch next 3>&- &
     waiter=$!
-    wait_until 10 sh -c '[ "$("$0" who --json stuck | jq ".waiting | length")" = 1 ]' "$PAWL_BIN"
-    run -0 pawl break --json --now stuck
+    wait_until 10 sh -c '[ "$("$0" who --json stuck | jq ".waiters | length")" = 1 ]' "$PAWL_BIN"
+    run -0 pawl break --json --immediate stuck
     jq -e '.broken == true and .free_in_ms == 0 and .name == "stuck" and has("hint") and .hint == null and (.token | test("^[0-9]+$"))' <<<"$output"
     wait "$waiter" # it need not wait for the 60 s TTL
     [ -e next ]
@@ -132,7 +132,7 @@ watch() {
     for i in {1..10}; do
         "$PAWL_BIN" run --label "w$i" n true 3>&- 2>/dev/null &
         pids+=($!)
-        wait_until 10 sh -c '[ "$("$0" who --json n | jq ".waiting | length")" = "$1" ]' "$PAWL_BIN" "$i"
+        wait_until 10 sh -c '[ "$("$0" who --json n | jq ".waiters | length")" = "$1" ]' "$PAWL_BIN" "$i"
         [ "$i" != 2 ] || { watch n && grep -q '; waiting: true (.*"w1"), true (.*"w2")$' seen; }
     done
     wait_until 10 grep -q 'n held by sh ([^;]*; 10 waiting$' seen
@@ -145,7 +145,7 @@ watch() {
     watch --json -w 300ms n
     "$PAWL_BIN" run n true 3>&- &
     pids+=($!)
-    wait_until 10 sh -c 'jq -es "last | .held and (.waiting | length) == 1" seen'
+    wait_until 10 sh -c 'jq -es "last | .held and (.waiters | length) == 1" seen'
     jq -es 'map(.time | test("^20..-..-..T")) | all' seen
     diff <(jq -s 'map(select(.held))[0] | keys_unsorted - ["time"]' seen) <(pawl who --json n | jq keys_unsorted)
     server=$(redis-cli -p "$PAWL_TEST_REDIS_PORT" INFO server | sed -n 's/^process_id:\([0-9]*\).*/\1/p')

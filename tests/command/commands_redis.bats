@@ -29,7 +29,7 @@ teardown() {
     [[ ${lines[1]} == "  held by   pawl "*"pid ${handle%-*}, "*'"deep sea")' ]]
     [[ ${lines[2]} =~ ^"  since     ".*" ago, "[0-9]+\.[0-9]" s left unless renewed"$ ]]
     run -0 pawl who --json n
-    jq -e '.holders[0].left_ms | . > 50000 and . <= 100000' <<<"$output"
+    jq -e '.holders[0].remaining_ms | . > 50000 and . <= 100000' <<<"$output"
     [[ $(pawl ls) =~ ^"n  "[0-9]+"  pawl("[^\ ]*")  "[0-9.]+"s  "[0-9.]+"s  0"$ ]]
     run -0 pawl release "$handle"
     run -1 pawl who n
@@ -42,12 +42,12 @@ teardown() {
     ! grep -n ' $' <<<"$output" || return 1
     [[ $(pawl ls) =~ ^"n  -  -  -  "[0-9.]+"s  0"$ ]]
     run --separate-stderr -123 pawl hold -n n < <(:)
-    [[ $(jq -r .text <<<"$output") == *"another program"* ]]
+    [[ $(jq -r .message <<<"$output") == *"another program"* ]]
 }
 
 @test "hold exits with 122 when its key is deleted" {
     start_hold -t 15s n
-    next_event held
+    next_event granted
     redis DEL pawl:n
     next_event lost
     jq -e '.code == "lost" and .held_ms < 14000' <<<"$line"
@@ -55,11 +55,11 @@ teardown() {
     grep -q '^pawl: n: LOST: ' "$BATS_TEST_TMPDIR/stderr"
 }
 
-@test "hold reports doubt and then loss when the server hangs" {
+@test "hold reports degraded and then lost when the server hangs" {
     start_hold -t 9s n
-    next_event held
+    next_event granted
     kill -STOP "$server"
-    next_event doubt
+    next_event degraded
     next_event lost
     kill -CONT "$server"
     jq -e '.held_ms >= 500 and .code == "lost"' <<<"$line"
@@ -68,11 +68,11 @@ teardown() {
 
 @test "hold recovers from a short server pause" {
     start_hold -t 12s n
-    next_event held
+    next_event granted
     kill -STOP "$server"
-    next_event doubt
+    next_event degraded
     kill -CONT "$server"
-    next_event doubt_over
+    next_event recovered
     close_stdin
     next_event released
     exits_with 0
@@ -108,11 +108,11 @@ teardown() {
 
 @test "hold warns about an unconfirmed release and exits with 0" {
     start_hold -t 5m n
-    next_event held
+    next_event granted
     kill -STOP "$server"
     kill -TERM "$pid"
     next_event released
-    jq -e '.proven == false and .code == "unreachable"' <<<"$line"
+    jq -e '.confirmed == false and .code == "unreachable"' <<<"$line"
     exits_with 0
     grep -q 'cannot release the lock, which will expire within its ttl' "$BATS_TEST_TMPDIR/stderr"
 }
@@ -145,8 +145,8 @@ teardown() {
     mkdir "$BATS_TEST_TMPDIR/locks"
     files=file:$BATS_TEST_TMPDIR/locks
     pawl token advance --to "$(date -d tomorrow +%s)000000" "$files"
-    old=$(pawl hold -u "$files" n < <(:) | jq -r 'select(.event == "held").token')
+    old=$(pawl hold -u "$files" n < <(:) | jq -r 'select(.event == "granted").token')
     run -0 pawl token advance --to "$(pawl token show --json "$files" | jq -r .last)"
-    new=$(pawl hold n < <(:) | jq -r 'select(.event == "held").token')
+    new=$(pawl hold n < <(:) | jq -r 'select(.event == "granted").token')
     [ "$new" -gt "$old" ]
 }

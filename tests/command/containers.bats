@@ -27,7 +27,7 @@ needs_seccomp() { "$DENY_SYSCALL" close_range true || skip "needs seccomp filter
 }
 
 # Guarantees: run-14
-@test "a detached hold needs no writable home directory" {
+@test "a daemon hold needs no writable home directory" {
     export TMPDIR=$PWD/tmp PAWL_URL=file:$PWD/tmp
     chown 0 home-4001
     for uid in 4001 4003; do
@@ -40,7 +40,7 @@ needs_seccomp() { "$DENY_SYSCALL" close_range true || skip "needs seccomp filter
     done
 }
 
-@test "a detached hold refuses a socket directory of another user" {
+@test "a daemon hold refuses a socket directory of another user" {
     install -d -o 4001 -m 777 tmp/pawl-hold-4003
     TMPDIR=$PWD/tmp run -125 as-user 4003 pawl hold -d n
     assert_output_contains "must belong to this user"

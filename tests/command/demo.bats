@@ -26,7 +26,7 @@ masked() {
 
 @test "the demo pauses a real process on Redis and Redlock" {
     [ -n "${PAWL_TEST_REDIS:-}" ] || skip "needs redis-server"
-    for url in "$PAWL_TEST_REDIS" ${PAWL_TEST_REDLOCK:+"$PAWL_TEST_REDLOCK?timeout=100"}; do
+    for url in "$PAWL_TEST_REDIS" ${PAWL_TEST_REDLOCK:+"$PAWL_TEST_REDLOCK?instance-timeout=100"}; do
         run --separate-stderr pawl demo zombie -u "$url"
         [ "$status" = 0 ] || { echo "$output$stderr" && return 1; }
         [ -z "$stderr" ]

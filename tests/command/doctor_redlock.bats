@@ -7,7 +7,7 @@ load helper
 setup() {
     pawl_setup
     cd "$BATS_TEST_TMPDIR" || return
-    export PAWL_URL="$PAWL_TEST_REDLOCK?timeout=5s"
+    export PAWL_URL="$PAWL_TEST_REDLOCK?instance-timeout=5s"
     IFS=, read -ra port <<<"${PAWL_TEST_REDLOCK//*:\/\//}"
     port=("${port[@]##*:}")
     redis_all FLUSHALL
@@ -68,15 +68,15 @@ assert_summary() {
     assert_output_contains "UNSAFE  R12  permissions at 127.0.0.1:${port[2]}: +pexpire +scan"
 }
 
-@test "redlock: durable=yes without persistence is unsafe for correctness only" {
-    assert_summary "durable=yes without AOF" 2 yes NO \
-        "L05 unsafe L05 unsafe L05 unsafe L05 unsafe L05 unsafe" "$PAWL_URL&durable=yes"
+@test "redlock: durable=on without persistence is unsafe for correctness only" {
+    assert_summary "durable=on without AOF" 2 yes NO \
+        "L05 unsafe L05 unsafe L05 unsafe L05 unsafe L05 unsafe" "$PAWL_URL&durable=on"
     # L05 must not be listed as passed.
     assert_output_contains "  L02 on 5 instances  R03 on 5 instances  "
-    assert_summary "durable=yes without AOF, for efficiency" 1 yes NO \
-        "" "$PAWL_URL&durable=yes" --for efficiency
+    assert_summary "durable=on without AOF, for efficiency" 1 yes NO \
+        "" "$PAWL_URL&durable=on" --for efficiency
     redis_all CONFIG SET appendonly yes appendfsync always
-    assert_summary "healthy, with durable=yes" 1 yes "$fenceed" "" "$PAWL_URL&durable=yes"
+    assert_summary "healthy, with durable=on" 1 yes "$fenceed" "" "$PAWL_URL&durable=on"
 }
 
 @test "redlock: a replica causes a warning for correctness only" {

@@ -58,7 +58,7 @@ has_matches() { [ "$(count "$1" "$2")" -ge "$3" ]; } # TEXT FILE TIMES
 }
 
 @test "watch reports changes although its login expires between polls" {
-    "$PAWL" watch --every 3s seen >changes 2>&1 3>&- &
+    "$PAWL" watch --interval 3s seen >changes 2>&1 3>&- &
     pids+=($!)
     wait_until 60 test -s changes
     for i in 1 2; do

@@ -28,7 +28,7 @@ assert_only_balance() { # CONTENT
     [[ $stderr =~ ^"pawl: bank/balance: stale token 1; current is 1596043852633178, written by "[^\ ]+" (pid "[0-9]+", "[^\ ]+") "[0-9]+" "m?s" ago. Nothing was changed."$ ]]
     assert_only_balance 2500
 
-    seal bank 1596043852633179 --by "worker 2"
+    seal bank 1596043852633179 --writer "worker 2"
     run -121 write 1596043852633178 1500
     assert_output_contains "sealed by worker 2"
 }
@@ -52,15 +52,15 @@ assert_only_balance() { # CONTENT
 
 # Guarantees: fence-13
 @test "a damaged, local or missing token exits 119 with its own message" {
-    PAWL_TOKEN=7 PAWL_SERVICE=redis seal_and_write 7 a
+    PAWL_TOKEN=7 PAWL_BACKEND=redis seal_and_write 7 a
     for token in 9007199254740991 1.5e3 9007199254740992; do
         run -119 write $token x
         assert_output_contains "damaged token"
         run -119 seal bank $token
     done
-    PAWL_TOKEN=9 PAWL_SERVICE=file run -119 write 9 x
+    PAWL_TOKEN=9 PAWL_BACKEND=file run -119 write 9 x
     assert_output_contains "local token 9"
-    PAWL_TOKEN=9 PAWL_SERVICE=file run -119 seal bank 9
+    PAWL_TOKEN=9 PAWL_BACKEND=file run -119 seal bank 9
 
     # PAWL_TOKEN belongs to the lock acct.
     PAWL_TOKEN=9 run -119 pawl fence write bank/balance --lock other </dev/null
@@ -74,14 +74,14 @@ assert_only_balance() { # CONTENT
     [ "$(<bank/.pawl-fences/.gitignore)" = '*' ]
 }
 
-@test "--strict allows one write per token, also after a seal" {
+@test "--single-use allows one write per token, also after a seal" {
     seal bank 7
-    write 7 a --strict
+    write 7 a --single-use
     seal bank 7
-    run -121 write 7 b --strict
+    run -121 write 7 b --single-use
     assert_output_contains "one write per token"
     seal bank 8
-    write 8 c --strict
+    write 8 c --single-use
     write 8 d
 }
 
@@ -187,7 +187,7 @@ assert_only_balance() { # CONTENT
     run -127 --separate-stderr pawl fence exec bank --token 8 -- /nonesuch
 
     mkfifo go
-    pawl fence exec bank --token 9 --by inner -- \
+    pawl fence exec bank --token 9 --writer inner -- \
         sh -c 'read x <go; echo inner | "$0" fence write bank/balance --token 9' "$PAWL_BIN" 3>&- &
     command=$!
     exec {go}>go
@@ -363,11 +363,11 @@ EOF
     [ "$(jq -c '[.event, .code]' <<<"$output")" = '["failed","stale"]' ]
     grep '^pawl_stale_rejections_total.* 1$' pawl_acct.prom
 
-    PAWL_NAME=other PAWL_TOKEN=7 PAWL_SERVICE=redis seal bank 7
+    PAWL_NAME=other PAWL_TOKEN=7 PAWL_BACKEND=redis seal bank 7
     run --separate-stderr -119 pawl hold --seal bank other </dev/null
     [ "$(jq -r .code <<<"$output")" = unsafe ]
 
-    for option in --shared --hand-over=1h; do
+    for option in --shared --detach=1h; do
         run -125 pawl hold --seal bank $option acct </dev/null
         assert_output_contains "--seal"
     done
@@ -375,7 +375,7 @@ EOF
 
 @test "run --seal names the command for a move, also after long names" {
     token=$(($(date +%s%6N) + 3600000000)) long=$(printf 'w%.0s' {1..90})
-    PAWL_SERVICE=mem PAWL_TOKEN=$token seal bank $token --by "$long"
+    PAWL_BACKEND=mem PAWL_TOKEN=$token seal bank $token --writer "$long"
     run -121 pawl run --seal bank acct true
     assert_output_contains "moved from another service (mem: to file:)"
     assert_output_contains "pawl token advance URL --to $token."

@@ -13,7 +13,7 @@ pawl() { "$PAWL_BIN" "$@"; }
 pawl_setup() {
     export HOME=$BATS_TEST_TMPDIR/home
     mkdir -p "$HOME"
-    unset XDG_CONFIG_HOME PAWL_NAME PAWL_TOKEN PAWL_LOCK NO_COLOR
+    unset XDG_CONFIG_HOME PAWL_NAME PAWL_TOKEN PAWL_ENCLOSING NO_COLOR
     export PAWL_CONFIG=$BATS_TEST_TMPDIR/no-config PAWL_URL=file:$BATS_TEST_TMPDIR/locks
     : >"$PAWL_CONFIG"
 }
@@ -45,7 +45,7 @@ wait_until() {
 
 now_ms() { date +%s%3N; }
 has_exited() { [ ! -e "/proc/$1" ]; }
-has_waiter() { pawl who --json "$@" | jq -e '.waiting | length == 1'; }
+has_waiter() { pawl who --json "$@" | jq -e '.waiters | length == 1'; }
 
 # Requires a preceding `run --separate-stderr`.
 assert_stderr_contains() {

@@ -6,14 +6,14 @@ teardown() { [ -z "${HOLD_PID:-}" ] || kill "$HOLD_PID" 2>/dev/null || true; }
 
 @test "hold releases the lock when stdin ends" {
     start_hold nightly
-    next_event held
+    next_event granted
     jq -e '.name == "nightly" and (.token | type == "string" and test("^[0-9]+$")) and .remaining_ms == null and
            .shared == false and (.time | endswith("Z"))' <<<"$line"
     token=$(jq -r .token <<<"$line")
     run -0 pawl who -q nightly
     close_stdin
     next_event released
-    jq -e --arg token "$token" '.token == $token and .proven == true and .held_ms >= 0' <<<"$line"
+    jq -e --arg token "$token" '.token == $token and .confirmed == true and .held_ms >= 0' <<<"$line"
     exits_with 0
     run -1 pawl who -q nightly
 }
@@ -36,7 +36,7 @@ teardown() { [ -z "${HOLD_PID:-}" ] || kill "$HOLD_PID" 2>/dev/null || true; }
         run -124 pawl run -w 0.3 n true
         kill "$pid"
         exits_with 0
-        jq -e 'select(.event == "released").text == "SIGTERM"' events
+        jq -e 'select(.event == "released").message == "SIGTERM"' events
     done
 }
 
@@ -56,7 +56,7 @@ EOF
 
 @test "data on stdin is ignored" {
     start_hold n
-    next_event held
+    next_event granted
     printf 'some\nlines\n' >&"$in"
     run -0 pawl who -q n
     kill -TERM "$pid"
@@ -65,9 +65,9 @@ EOF
 
 @test "hold exits with 123, 124 or the code of -E if the lock is busy" {
     start_hold n --label 'deep sea'
-    next_event held
+    next_event granted
     run --separate-stderr -123 pawl hold -q -n n < <(:)
-    jq -e '.event == "failed" and .code == "busy" and (.text | test("held by pawl \\(pid [0-9]+, "))' <<<"$output"
+    jq -e '.event == "failed" and .code == "busy" and (.message | test("held by pawl \\(pid [0-9]+, "))' <<<"$output"
     [ -z "$stderr" ]
     run --separate-stderr -123 pawl hold --nb n < <(:)
     assert_stderr_contains "pawl: n: busy, held by pawl (pid $pid"
@@ -82,17 +82,17 @@ EOF
 
 @test "a waiter reports the holder and acquires the lock after its release" {
     start_hold n
-    next_event held
+    next_event granted
     mkfifo "$BATS_TEST_TMPDIR/fifo"
     "$PAWL_BIN" hold n <"$BATS_TEST_TMPDIR/fifo" >"$BATS_TEST_TMPDIR/second" 3>&- &
     second=$!
     exec {hold_open}>"$BATS_TEST_TMPDIR/fifo"
     wait_until 10 grep -q waiting "$BATS_TEST_TMPDIR/second"
-    jq -e --arg pid "$pid" '.event == "waiting" and (.text | contains("held by pawl (pid " + $pid))' "$BATS_TEST_TMPDIR/second"
-    [ "$(pawl who --json n | jq -c '[.waiting[].pid]')" = "[$second]" ]
+    jq -e --arg pid "$pid" '.event == "waiting" and (.message | contains("held by pawl (pid " + $pid))' "$BATS_TEST_TMPDIR/second"
+    [ "$(pawl who --json n | jq -c '[.waiters[].pid]')" = "[$second]" ]
     close_stdin
     exits_with 0
-    wait_until 10 grep -q '"held"' "$BATS_TEST_TMPDIR/second"
+    wait_until 10 grep -q '"granted"' "$BATS_TEST_TMPDIR/second"
     exec {hold_open}>&-
     wait "$second"
 }
@@ -100,10 +100,10 @@ EOF
 @test "SIGINT, SIGTERM and SIGHUP release the lock" {
     for signal in INT TERM HUP; do
         start_hold n
-        next_event held
+        next_event granted
         kill -$signal "$pid"
         next_event released
-        jq -e --arg text "SIG$signal" '.text == $text' <<<"$line"
+        jq -e --arg text "SIG$signal" '.message == $text' <<<"$line"
         exits_with 0
         run -1 pawl who -q n
     done
@@ -111,7 +111,7 @@ EOF
 
 @test "a signal from another process is a loss while the caller keeps stdin open" {
     start_hold n
-    next_event held
+    next_event granted
     sh -c "kill $pid"
     next_event lost
     exits_with 122
@@ -120,7 +120,7 @@ EOF
 
 @test "SIGINT and SIGTERM cancel a wait with exit codes 130 and 143" {
     start_hold n
-    next_event held
+    next_event granted
     for pair in INT:130 TERM:143; do
         mkfifo "$BATS_TEST_TMPDIR/fifo"
         env --default-signal=INT "$PAWL_BIN" hold n <"$BATS_TEST_TMPDIR/fifo" >"$BATS_TEST_TMPDIR/second" 3>&- &
@@ -132,7 +132,7 @@ EOF
         wait "$second" || code=$?
         [ "$code" = "${pair#*:}" ]
         jq -es '.[1].event == "cancelled"' "$BATS_TEST_TMPDIR/second"
-        [ "$(pawl who --json n | jq -c .waiting)" = "[]" ]
+        [ "$(pawl who --json n | jq -c .waiters)" = "[]" ]
         exec {hold_open}>&-
         rm "$BATS_TEST_TMPDIR"/{fifo,second}
     done
@@ -142,7 +142,7 @@ EOF
 
 @test "EOF on stdin cancels a wait with exit code 125" {
     start_hold n
-    next_event held
+    next_event granted
     run --separate-stderr -125 pawl hold n < <(:)
     [ "$(jq -r .event <<<"$output" | tr '\n' ' ')" = "waiting cancelled " ]
     kill -TERM "$pid"
@@ -152,20 +152,20 @@ EOF
 # Guarantees: file-2
 @test "a stopped holder keeps a file lock beyond the ttl" {
     start_hold -t 500ms n
-    next_event held
+    next_event granted
     kill -STOP "$pid"
     run -124 pawl run -w 2s n true # four times the ttl
     kill -CONT "$pid"
     run -123 pawl run -n n true
     close_stdin
     next_event released
-    jq -e '.proven == true' <<<"$line"
+    jq -e '.confirmed == true' <<<"$line"
     exits_with 0
 }
 
 @test "SIGKILL frees a file lock" {
     start_hold n
-    next_event held
+    next_event granted
     kill -KILL "$pid"
     exits_with 137
     run -0 pawl hold -n n < <(:)
@@ -190,7 +190,7 @@ EOF
 @test "exceeding --max-hold reports a loss and exits with 122" {
     began=$(date +%s%3N)
     start_hold --max-hold 2s n
-    next_event held
+    next_event granted
     next_event lost
     jq -e '.code == "lost" and .held_ms > 0' <<<"$line"
     [ $(($(date +%s%3N) - began)) -ge 1990 ]
@@ -202,7 +202,7 @@ EOF
 @test "a lock that is already lost is not announced as held" {
     cd "$BATS_TEST_TMPDIR"
     start_hold n
-    next_event held
+    next_event granted
 
     # A full pipe blocks the waiter at its first event, while its lock is granted and lost.
     mkfifo events
@@ -225,7 +225,7 @@ EOF
 
 @test "a shared hold admits other shared holds and blocks an exclusive one" {
     start_hold -s n
-    next_event held
+    next_event granted
     jq -e '.shared == true' <<<"$line"
     run -0 pawl hold -n -s n < <(:)
     run -123 pawl hold -n n < <(:)

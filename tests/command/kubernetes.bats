@@ -107,7 +107,7 @@ start_scheduler() {
     lease_is job '.spec.holderIdentity != "other" and .spec.leaseDurationSeconds >= 3600'
     run -123 pawl run -n job true
 
-    pawl break --now job
+    pawl break --immediate job
     token
     lease_is job '.spec.holderIdentity == ""'
     lease_is job '.metadata | .labels.team + .annotations.note + .ownerReferences[0].name == "abc"'
@@ -235,7 +235,7 @@ lease_requests() { metric "apiserver_request_total.*resource=\"leases\".*verb=\"
 }
 
 @test "a token can come from a pipe" {
-    printf secret | pawl run -u "kubernetes://$address/$namespace?cacert=$ca&token-file=/dev/stdin" job true
+    printf secret | pawl run -u "kubernetes://$address/$namespace?cacert=$ca&password-file=/dev/stdin" job true
 }
 
 # Guarantees: k8s-4
@@ -253,7 +253,7 @@ lease_requests() { metric "apiserver_request_total.*resource=\"leases\".*verb=\"
 
 @test "errors say what to do, and unsupported modes take no lock" {
     printf wrong >wrong
-    run --separate-stderr -125 pawl run -u "kubernetes://$address?cacert=$ca&token-file=wrong" job true
+    run --separate-stderr -125 pawl run -u "kubernetes://$address?cacert=$ca&password-file=wrong" job true
     assert_stderr_contains "HTTP 401"
     run --separate-stderr -125 pawl run -u "kubernetes://$address?cacert=$ca" job true
     assert_stderr_contains "the Role pawl"
@@ -316,7 +316,7 @@ issue_token() {
     cp account/token revoked
     issue_token new
     api DELETE "api/v1/namespaces/$namespace/secrets/old"
-    is_revoked() { pawl ls -u "kubernetes://$address?cacert=$ca&token-file=revoked" 2>&1 | grep 401; }
+    is_revoked() { pawl ls -u "kubernetes://$address?cacert=$ca&password-file=revoked" 2>&1 | grep 401; }
     wait_until 60 is_revoked
     await_renewals leader 1
     [ ! -e new-pod ]
@@ -334,7 +334,7 @@ issue_token() {
 use_account() {
     apply_manifest serviceaccounts roles rolebindings
     issue_token account
-    url="kubernetes://$address/$namespace?cacert=$ca&token-file=account/token"
+    url="kubernetes://$address/$namespace?cacert=$ca&password-file=account/token"
     wait_until 60 pawl ls -u "$url"
 }
 

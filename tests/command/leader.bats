@@ -30,7 +30,7 @@ start_candidate() {
     candidate=$!
     pids+=($!)
 }
-has_waiter() { pawl who --json -u "$1" "$2" | jq -e '.waiting | length > 0'; }
+has_waiter() { pawl who --json -u "$1" "$2" | jq -e '.waiters | length > 0'; }
 wait_for_waiter() { wait_until 60 has_waiter "$@"; }
 
 # wait_for_leader FILE waits until the elected command has written FILE.
@@ -69,7 +69,7 @@ LOOP='exec 8<>never; while :; do read -rt 0.02 <&8; done'
             start_candidate "$url" "$name" bash -c "date +%s%N >$name"
             wait_for_waiter "$url" "$name"
             began=$(now_ms)
-            read -r pid remaining < <(pawl who --json -u "$url" "$name" | jq -r '.holders[0] | "\(.pid) \(.left_ms)"')
+            read -r pid remaining < <(pawl who --json -u "$url" "$name" | jq -r '.holders[0] | "\(.pid) \(.remaining_ms)"')
             kill -KILL "${handle%-*}"
             [ "$pid" = "${handle%-*}" ] || continue # the lease already expired during a stall
             echo "$name ${url%%:*} $ttl $began $remaining $(now_ms)" >>killed
@@ -94,7 +94,7 @@ LOOP='exec 8<>never; while :; do read -rt 0.02 <&8; done'
     skewed() { env LD_PRELOAD="$SKEW_LIBRARY" PAWL_TEST_SKEW="$PWD/offset" "$@"; }
     for hours in 1 -1; do
         set_offset_hours $hours
-        seen=$(skewed "$PAWL" hold probe < <(:) | jq -r 'select(.event == "held").time | sub("[.].*"; "Z") | fromdate')
+        seen=$(skewed "$PAWL" hold probe < <(:) | jq -r 'select(.event == "granted").time | sub("[.].*"; "Z") | fromdate')
         ahead=$(((seen - $(date +%s)) * hours))
         [ "$ahead" -gt 3500 ] # confirms that the offset is applied
     done
@@ -142,10 +142,10 @@ LOOP='exec 8<>never; while :; do read -rt 0.02 <&8; done'
 }
 
 @test "who, ls and watch print the same keys on every backend, and ls marks unknown values" {
-    entry_keys='["command","detached","host","label","left_ms","overdue_ms","pid","shared","since","token","user"]'
+    entry_keys='["command","detached","host","label","overdue_ms","pid","remaining_ms","shared","since","token","user"]'
     assert_keys() {
-        jq -es --argjson keys "$entry_keys" 'length == 1 and (.[0] | (keys - ["time"]) == ["held","holders","name","url","waiting"] and
-            .held and (.holders | length) == 1 and ([.holders[], .waiting[] | keys] | unique) == [$keys])' <<<"$1"
+        jq -es --argjson keys "$entry_keys" 'length == 1 and (.[0] | (keys - ["time"]) == ["held","holders","name","url","waiters"] and
+            .held and (.holders | length) == 1 and ([.holders[], .waiters[] | keys] | unique) == [$keys])' <<<"$1"
     }
     for url in "${urls[@]}"; do
         name=who-${url%%:*}
@@ -155,7 +155,7 @@ LOOP='exec 8<>never; while :; do read -rt 0.02 <&8; done'
         wait_for_waiter "$url" "$name"
         run -0 pawl who --json -u "$url" "$name"
         assert_keys "$output"
-        entry=$(jq '.holders[0]' <<<"$output") waiting=$(jq '.waiting | length' <<<"$output")
+        entry=$(jq '.holders[0]' <<<"$output") waiting=$(jq '.waiters | length' <<<"$output")
         jq -e --arg user "$(id -un)" '.command == "bash" and .label == "first" and .user == $user and .pid > 0' <<<"$entry"
         pid=$(jq .pid <<<"$entry") # PostgreSQL lists numeric keys, so match by pid
         assert_keys "$(pawl ls --json -u "$url" | jq --argjson pid "$pid" 'select(.holders[0].pid == $pid)')"
@@ -163,7 +163,7 @@ LOOP='exec 8<>never; while :; do read -rt 0.02 <&8; done'
         assert_keys "$(cat watched)"
         read -r listed_name token holder age remaining queued < <(pawl ls -u "$url" | grep -F "($pid,")
         echo "# $listed_name $token $holder $age $remaining $queued" >&3
-        for pair in "$token token" "$age since" "$remaining left_ms"; do
+        for pair in "$token token" "$age since" "$remaining remaining_ms"; do
             known=$(jq --arg key "${pair#* }" '.[$key] != null' <<<"$entry")
             case ${pair% *} in -) [ "$known" = false ] ;; *) [ "$known" = true ] ;; esac
         done

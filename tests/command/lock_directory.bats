@@ -130,7 +130,7 @@ run -u redis+unix://$PWD/closed/s n true
 run -u postgresql:///db?host=$PWD/closed n true
 run -u mysql://app@localhost/db?socket=$PWD/closed/s n true
 run -u redis://127.0.0.1:1?password-file=closed/password n true
-run -u kubernetes://127.0.0.1:1/default?token-file=closed/token n true
+run -u kubernetes://127.0.0.1:1/default?password-file=closed/token n true
 run -u mysql://app@127.0.0.1:1/db?ssl-ca=closed/ca n true
 EOF
 }

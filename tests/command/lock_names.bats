@@ -148,7 +148,7 @@ teardown() { users_teardown; }
     done
 }
 
-has_waiters() { pawl who --json ./job | jq -e ".waiting | length == $1"; }
+has_waiters() { pawl who --json ./job | jq -e ".waiters | length == $1"; }
 
 # Guarantees: file-10
 @test "who and ls show a path lock, and its waiters run in order" {
@@ -255,7 +255,7 @@ has_waiters() { pawl who --json ./job | jq -e ".waiting | length == $1"; }
     mkfifo input
     as-user 0 pawl hold ./locks/job <>input >events 3>&- &
     pids=($!)
-    wait_until 30 grep '"held"' events
+    wait_until 30 grep '"granted"' events
     mv locks moved
     wait_until 30 grep '"lost"' events
 }

@@ -109,14 +109,14 @@ at() {
 # Guarantees: run-9
 @test "a start behind a hung job gives up after one period, and says so" {
     for url in "${urls[@]}"; do
-        pawl run -u "$url" hung env -u PAWL_LOCK timeout 30 \
+        pawl run -u "$url" hung env -u PAWL_ENCLOSING timeout 30 \
             sh -c 'pawl run -u "$0" --once-per 1s hung touch ran; echo $?' "$url" >status 2>log
         [ "$(cat status)" = 124 ]
         grep 'skipped in the period' log
         [ ! -e ran ]
     done
 
-    run -123 pawl run hung env -u PAWL_LOCK pawl run -n --once-per 24h hung touch ran
+    run -123 pawl run hung env -u PAWL_ENCLOSING pawl run -n --once-per 24h hung touch ran
     assert_output_contains "skipped in the period"
 }
 
@@ -359,7 +359,7 @@ EOF
 
 @test "a service without records is refused before it is contacted" {
     [ -n "${PAWL_TEST_POSTGRESQL:-}" ] && pawl version | grep -qw redlock || skip "needs both backends"
-    run -119 daily -u 'postgresql://127.0.0.1:1/db?token=off&key=hashtext' report true
+    run -119 daily -u 'postgresql://127.0.0.1:1/db?token=off&advisory-key=hashtext' report true
     assert_output_contains "remove token=off"
     run -119 daily -u redlock://127.0.0.1:1,127.0.0.1:2,127.0.0.1:3 report true
 }

@@ -228,9 +228,9 @@ refuses() { # TEXT ARGUMENT...
         refuses "$message" who -u "$url" l
         refuses "$message" doctor "$url"
         refuses "$message" token show "$url"
-        run ! pawl token advance "$url?token=off&key=hashtext"
+        run ! pawl token advance "$url?token=off&advisory-key=hashtext"
     done
-    refuses "$message" run -u "$app?owner=postgres" l true
+    refuses "$message" run -u "$app?schema-owner=postgres" l true
 
     # Without options, psql continues after an error.
     pawl init "$super" --print >init.sql
@@ -248,8 +248,8 @@ refuses() { # TEXT ARGUMENT...
 
 @test "an administrator can choose to trust the owner" {
     pawl init "$owner"
-    pawl run -u "$super?owner=owner" l true
-    pawl init "$admin?owner=owner&options=-crole%3Downer" --grant app
+    pawl run -u "$super?schema-owner=owner" l true
+    pawl init "$admin?schema-owner=owner&options=-crole%3Downer" --grant app
     pawl run -u "$app" --seal "$app" l true
 }
 

@@ -57,7 +57,7 @@ assert_quorum_matches() {
 
 @test "redlock: keys, values and notifications have the documented format" {
     [ -n "${PAWL_TEST_REDLOCK-}" ] || skip "no Redlock"
-    export PAWL_URL=$PAWL_TEST_REDLOCK?timeout=10000 # Allow for a busy machine.
+    export PAWL_URL=$PAWL_TEST_REDLOCK?instance-timeout=10000 # Allow for a busy machine.
     wait_until 60 pawl init
     while IFS='|' read -r name _ key _; do
         handle=$(pawl hold -d "$name")
@@ -101,7 +101,7 @@ assert_quorum_matches() {
 
 @test "redlock: the scripts return the documented replies" {
     [ -n "${PAWL_TEST_REDLOCK-}" ] || skip "no Redlock"
-    wait_until 60 pawl run -u "$PAWL_TEST_REDLOCK?prefix=v:&timeout=10000" other -- true
+    wait_until 60 pawl run -u "$PAWL_TEST_REDLOCK?prefix=v:&instance-timeout=10000" other -- true
     lua=$BATS_TEST_DIRNAME/../../src/backends/redlock/lua port=$PAWL_TEST_REDLOCK_PORT
     for script in acquire commit verify release list; do
         python3 "$BATS_TEST_DIRNAME/../../src/net/resp/embed.py" --print "$lua/$script.lua" >"$script.lua"

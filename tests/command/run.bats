@@ -102,8 +102,8 @@ release_holder() { touch free; wait "$pid"; pid=; }
     [ ! -e ran ]
 }
 
-@test "PAWL_NAME, PAWL_TOKEN and PAWL_LOCK describe the new grant" {
-    PAWL_NAME=old PAWL_TOKEN=1 run -0 pawl run nightly sh -c 'echo "$PAWL_NAME $PAWL_TOKEN"; echo "$PAWL_LOCK"'
+@test "PAWL_NAME, PAWL_TOKEN and PAWL_ENCLOSING describe the new grant" {
+    PAWL_NAME=old PAWL_TOKEN=1 run -0 pawl run nightly sh -c 'echo "$PAWL_NAME $PAWL_TOKEN"; echo "$PAWL_ENCLOSING"'
     [[ ${lines[0]} =~ ^nightly\ [0-9]{10,16}$ ]]
     [[ ${lines[1]} == ${lines[0]#nightly }",x,"*",nightly" ]]
     first=${lines[0]#nightly }
@@ -119,10 +119,10 @@ release_holder() { touch free; wait "$pid"; pid=; }
     [ "$output" = both ]
     run -125 timeout 20 "$PAWL" run -s n "$PAWL" run n touch ran
     run -0 timeout 20 "$PAWL" run a "$PAWL" run b echo inner
-    # Stale and malformed entries in PAWL_LOCK are ignored.
-    chain=$(pawl run n sh -c 'echo "$PAWL_LOCK"')
-    PAWL_LOCK=$chain run -0 timeout 20 "$PAWL" run n echo free
-    PAWL_LOCK="not a, valid,entry" run -0 timeout 20 "$PAWL" run n echo free
+    # Stale and malformed entries in PAWL_ENCLOSING are ignored.
+    chain=$(pawl run n sh -c 'echo "$PAWL_ENCLOSING"')
+    PAWL_ENCLOSING=$chain run -0 timeout 20 "$PAWL" run n echo free
+    PAWL_ENCLOSING="not a, valid,entry" run -0 timeout 20 "$PAWL" run n echo free
 }
 
 @test "hold fails instead of deadlocking when an ancestor holds the lock" {
@@ -165,7 +165,7 @@ release_holder() { touch free; wait "$pid"; pid=; }
 # Guarantees: run-1
 @test "a busy lock exits with 123, 124 or the code of -E, and a timeout names the holder" {
     start_holder n
-    for flag in -n --nb --nonblock --nonblocking --nowait; do
+    for flag in -n --nb --nonblock --nonblocking; do
         run --separate-stderr -123 pawl run $flag n touch ran
         [ -z "$stderr" ]
     done
@@ -194,7 +194,7 @@ release_holder() { touch free; wait "$pid"; pid=; }
     export PAWL_URL=file:$PWD/nameless
     for waiter in "run -w 0.1 n true" "run -w 0.1 --also n a true" "hold -w 0.1 n" "hold -d -w 0.1 --also n a"; do
         run --separate-stderr -124 unshare --map-user=54321 "$PAWL" run --label why n \
-            env -u PAWL_LOCK "$PATIENT_PAWL" $waiter </dev/null
+            env -u PAWL_ENCLOSING "$PATIENT_PAWL" $waiter </dev/null
         [[ $stderr == *"waited "*", held by "*" (pid "*", $(hostname), \"why\") for "* ]]
     done
 }

@@ -264,7 +264,7 @@ renewal_is_retried() { grep -q 'renewals are failing' stderr; }
         "$PAWL" run $option n true 2>"waiting$option" 3>&- &
         waiters+=($!)
     done
-    wait_until 20 sh -c '[ "$("$0" who --json n | jq ".waiting | length")" = 3 ]' "$PAWL"
+    wait_until 20 sh -c '[ "$("$0" who --json n | jq ".waiters | length")" = 3 ]' "$PAWL"
     server=$(server_pid)
     kill -STOP "$server"
     wait_until 60 grep -qE "waiting [0-9]+ s, service unavailable: .*127.0.0.1:$PAWL_TEST_REDIS_PORT" waiting-v

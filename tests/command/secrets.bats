@@ -123,7 +123,7 @@ teardown() {
 @test "TLS settings that cannot be applied are refused" {
     local host=127.0.0.1
     for unencrypted in redis://$host:1 redis+unix:///s redis+sentinel://$host:1/m redlock://$host:1,$host:2,$host:3 etcd://$host:1; do
-        for setting in cacert=f cert=f key=f server-name=n verify=off verify-name=off sslmode=require; do
+        for setting in cacert=f cert=f key=f server-name=n tls-verify=off tls-verify-name=off sslmode=require; do
             run -125 pawl who -u "$unencrypted?$setting" n
             assert_output_contains "url $unencrypted?$setting: "
         done
@@ -135,8 +135,8 @@ teardown() {
         run -125 pawl who -u "etcd://$host:1?$setting" n
     done
 
-    for secure in rediss://$host:1? "redis+sentinel://$host:1/m?tls=yes&" redlocks://$host:1,$host:2,$host:3? etcds://$host:1?; do
-        for setting in key=f verify=no ssl_cert_reqs=maybe "verify=off&cacert=f" "ssl_cert_reqs=required&skip_verify=true" \
+    for secure in rediss://$host:1? "redis+sentinel://$host:1/m?tls=on&" redlocks://$host:1,$host:2,$host:3? etcds://$host:1?; do
+        for setting in key=f tls-verify=no ssl_cert_reqs=maybe "tls-verify=off&cacert=f" "ssl_cert_reqs=required&skip_verify=true" \
             sentinelTLS.rejectUnauthorized=false; do
             run -125 pawl who -u "$secure$setting" n
         done

@@ -68,7 +68,7 @@ COMMANDS = {
         "pawl fence write NAME --lock URL --token 1",
         "pawl fence write URL --lock NAME --token 1",
         "env PAWL_URL=URL pawl fence write NAME --lock NAME --token 1 -- URL",
-        "env PAWL_URL=URL pawl fence exec . --lock NAME --token 1 --by URL -- env -u PAWL_URL",
+        "env PAWL_URL=URL pawl fence exec . --lock NAME --token 1 --writer URL -- env -u PAWL_URL",
         "env PAWL_URL=URL pawl run -u file:. NAME env -u PAWL_URL",
     ],
     "used": [

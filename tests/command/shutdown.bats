@@ -107,12 +107,12 @@ EOF
         </dev/null >events 2>stderr 3>&- &
     job=$!
     pids+=("$job")
-    grep -q '"held"' events
+    grep -q '"granted"' events
 
     "${redis[@]}" acl setuser unread -@scripting
-    wait_until 20 grep -q doubt: stderr
+    wait_until 20 grep -q degraded: stderr
     "${redis[@]}" acl setuser unread +@scripting
-    wait_until 20 grep -q doubt_over: stderr
+    wait_until 20 grep -q recovered: stderr
 
     run -123 pawl run -n -u "$PAWL_TEST_REDIS" unread true
     kill "$job"
@@ -295,7 +295,7 @@ EOF
         for name in plain first second ended; do
             run -123 pawl run -n -u "$url" "$name" true
         done
-        pawl who -u "$url" --json ended | jq -e '.holders[0].left_ms > 600000'
+        pawl who -u "$url" --json ended | jq -e '.holders[0].remaining_ms > 600000'
 
         hold 300ms brief true
         pawl run -w 60 -u "$url" brief true

@@ -13,7 +13,7 @@ setup() {
     mkdir -m 700 locks
     PATH=$(dirname "$PAWL_BIN"):$PATH
     urls=("$PAWL_URL" ${PAWL_TEST_REDIS:-} ${PAWL_TEST_ETCD:-} ${PAWL_TEST_POSTGRESQL:-})
-    [ -z "${PAWL_TEST_REDLOCK:-}" ] || urls+=("$PAWL_TEST_REDLOCK?timeout=1000")
+    [ -z "${PAWL_TEST_REDLOCK:-}" ] || urls+=("$PAWL_TEST_REDLOCK?instance-timeout=1000")
     pids=()
 }
 
@@ -172,7 +172,7 @@ stop_all() {
     done
 }
 
-@test "a detached hold that loses one name keeps the others until its release" {
+@test "a daemon hold that loses one name keeps the others until its release" {
     handle=$(pawl hold -d -t 300ms --also lost kept)
     pids+=("${handle%-*}")
     rm locks/lost
@@ -268,10 +268,10 @@ EOF
 
 @test "a grant without a token counts as a grant" {
     [ -n "${PAWL_TEST_POSTGRESQL:-}" ] || skip "no PostgreSQL"
-    handle=$(pawl hold -d -u "$PAWL_TEST_POSTGRESQL?token=off&key=hashtext" --also b a)
+    handle=$(pawl hold -d -u "$PAWL_TEST_POSTGRESQL?token=off&advisory-key=hashtext" --also b a)
     pawl release --json "$handle" | jq -e '.event == "released"'
 
-    pawl run -u "$PAWL_TEST_POSTGRESQL?token=off&key=hashtext" --metrics-dir . --receipt receipt a true
+    pawl run -u "$PAWL_TEST_POSTGRESQL?token=off&advisory-key=hashtext" --metrics-dir . --receipt receipt a true
     grep '^pawl_run_last_success_timestamp_seconds.* [1-9]' pawl_a.prom
     jq -e 'has("held_ms")' receipt
 }

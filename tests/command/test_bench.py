@@ -99,7 +99,7 @@ def test_baseline_uses_the_tls_parameters_of_the_url(monkeypatch):
     monkeypatch.setenv("PGSSLMODE", "disable")
     [row], _ = bench(
         f"{BRIEF} --raw --scenario cycle -u",
-        f"{server.url}?key=hashtext&sslmode=verify-full&sslrootcert={files[0]}",
+        f"{server.url}?advisory-key=hashtext&sslmode=verify-full&sslrootcert={files[0]}",
     )
     assert row["ratio"] > 0
 

@@ -110,7 +110,7 @@ def cases(directory, name):
     yield from ((unique_prefix(subcommand, subcommands), subcommand) for subcommand in subcommands)
     yield "who --js", "who --json"
     yield "run --hold-at-l", "run --hold-at-least"
-    yield "break --no", "break --now"
+    yield "break --im", "break --immediate"
     yield "hold --for c", "hold --for correctness"
     yield "run --on-lost k", "run --on-lost kill"
     yield "token adv", "token advance"

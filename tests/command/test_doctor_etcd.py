@@ -136,12 +136,12 @@ def test_overdue_lease_in_who_ls_and_doctor():
     def holder(url):
         return pawl_json("who", "-u", url, "stuck")[0]["holders"][0]
 
-    assert holder(etcd.url).get("overdue_ms") is None and holder(etcd.url)["left_ms"] > 0
+    assert holder(etcd.url).get("overdue_ms") is None and holder(etcd.url)["remaining_ms"] > 0
 
     # The proxy emulates the fault. It swaps the protobuf tags of the lease's ID and its TTL.
     minus_42 = b"\xd6" + b"\xff" * 8 + b"\x01"
     url = "etcd://" + rewritten(etcd, b"\x10" + minus_42 + b"\x18", b"\x18" + minus_42 + b"\x10")
-    assert holder(url)["overdue_ms"] == 42000 and holder(url).get("left_ms") is None
+    assert holder(url)["overdue_ms"] == 42000 and holder(url).get("remaining_ms") is None
     assert "overdue by 42 s" in pawl("who", "-w", "60s", "-u", url, "stuck")
     assert "overdue-by-42s" in pawl("ls", "-w", "60s", "-u", url)
     assert "E15 warning" in doctor_problems(url)

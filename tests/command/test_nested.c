@@ -15,12 +15,12 @@ static void check_nesting(const char *outer, const char *inner, bool same) {
 
     char *chain = nested_chain(&held, getpid(), &(struct run_result){.token = 7});
     assert_non_null(chain);
-    setenv("PAWL_LOCK", chain, 1);
+    setenv("PAWL_ENCLOSING", chain, 1);
     if (nested_conflict(&requested, &token) != same)
         fail_msg("%s inside %s: expected %s", inner, outer, same ? "a conflict" : "no conflict");
     assert_int_equal(token, same ? 7 : 0);
 
-    unsetenv("PAWL_LOCK");
+    unsetenv("PAWL_ENCLOSING");
     free(chain);
 }
 
@@ -33,9 +33,10 @@ static void test_equivalent_urls_conflict(void **state) {
         {"rediss://h", "rediss://h:6379?prefix=pawl:&cacert=/x"},
         {"redis+sentinel://a,b/m", "redis+sentinel://b:26379,a/m/0"},
         {"redis+sentinel://a,b/m/2", "redis+sentinel://b,a/m?db=2"},
-        {"redlock://a,b,c", "redlock://c:6379,B,a/0?timeout=20ms"},
+        {"redlock://a,b,c", "redlock://c:6379,B,a/0?instance-timeout=20ms"},
         {"redlocks://a,b,c", "redlocks://c,b,a"},
-        {"postgresql://h/d", "postgres://u:pw@h:5432/d?key=hashtextextended&sslmode=require"},
+        {"postgresql://h/d",
+         "postgres://u:pw@h:5432/d?advisory-key=hashtextextended&sslmode=require"},
         {"etcd://a,b", "etcd://b:2379,a?prefix=/pawl/"},
         {"etcds://a/jobs", "etcds://a?prefix=/jobs/"},
         {"file:/", "file:/../"},
@@ -57,7 +58,7 @@ static void test_different_namespaces_do_not_conflict(void **state) {
         {"redis+sentinel://a,b/m", "redis://a,b/m"},
         {"redlock://a,b,c", "redlock://a,b,d"},
         {"postgresql://h/d", "postgresql://h/e"},
-        {"postgresql://h/d", "postgresql://h/d?key=int8"},
+        {"postgresql://h/d", "postgresql://h/d?advisory-key=int8"},
         {"etcd://a", "etcd://a?prefix=/jobs/"},
         {"file:/", "file:/tmp"},
     };
@@ -75,14 +76,14 @@ static void test_conflict_requires_same_name_and_exclusive_mode(void **state) {
     struct run_options requested = {.common.url = "redis://h", .name = "m"};
 
     char *chain = nested_chain(&held, getpid(), &(struct run_result){.token = 7});
-    setenv("PAWL_LOCK", chain, 1);
+    setenv("PAWL_ENCLOSING", chain, 1);
     assert_false(nested_conflict(&requested, &token));
     requested.name = "n";
     assert_true(nested_conflict(&requested, &token));
     requested.shared = true;
     assert_false(nested_conflict(&requested, &token));
 
-    unsetenv("PAWL_LOCK");
+    unsetenv("PAWL_ENCLOSING");
     free(chain);
 }
 

@@ -51,7 +51,7 @@ def test_a_lock_is_freed(service):
     pawl("release", "-u", service.url, "--ticket", ticket, "n")
 
     client.acquire("n")
-    pawl("break", "-u", service.url, "--now", "n")
+    pawl("break", "-u", service.url, "--immediate", "n")
     assert not Client(service.url).is_busy("n")
 
 

@@ -53,7 +53,7 @@ def test_redis_is_verified_as_far_as_the_url_asks(directory):
     pinned = f"{url}?cacert=server.crt&server-name=lock.test"
     assert "C08 warning" not in doctor_problems(pinned)
     for query in [
-        "verify=off",
+        "tls-verify=off",
         "ssl_cert_reqs=none&ssl_check_hostname=False",  # redis-py
         "ssl_cert_reqs=CERT_NONE",  # Celery
         "skip_verify=true",  # go-redis
@@ -71,7 +71,7 @@ def test_redis_is_verified_as_far_as_the_url_asks(directory):
         "skip_verify=false",
         "cacert=server.crt",
         "ssl_check_hostname=false",
-        "verify-name=off&cacert=stranger.crt",
+        "tls-verify-name=off&cacert=stranger.crt",
     ]:
         with pytest.raises(Denied, match="certificate was not accepted"):
             Client(f"{url}?{query}").acquire(wait=0)
@@ -84,7 +84,7 @@ def test_kubernetes_is_verified_as_far_as_the_url_asks():
     server = Kubernetes(f"--tls-sni-cert-key={certificate},{key}")
     url = server.url.partition("&cacert")[0] + "&server-name=lock.test"
     Client(f"{url}&cacert={certificate}").cycle()
-    Client(f"{url}&verify=off").cycle()
+    Client(f"{url}&tls-verify=off").cycle()
     with pytest.raises(Denied, match="certificate was not accepted"):
         Client(url).acquire(wait=0)
 

@@ -1,4 +1,4 @@
-# Tests pawl hold --hand-over, and --ticket of run, hold and release.
+# Tests pawl hold --detach, and --ticket of run, hold and release.
 # Servers: redis
 load helper
 setup() {
@@ -9,14 +9,14 @@ setup() {
 teardown() { redis-cli -p "$PAWL_TEST_REDIS_PORT" FLUSHALL; }
 
 @test "a ticket works once, and only for its name" {
-    ticket=$(pawl hold --hand-over 1h n)
+    ticket=$(pawl hold --detach 1h n)
     run -123 pawl run -n n -- true
     run -0 pawl who n
     [[ $output == *"held by   a ticket from"*"left unless adopted"* ]]
     reserved=$(pawl who --json n | jq -er '.holders[0] | select(.detached) | .token')
 
     run -125 pawl run --ticket "$ticket" other -- true
-    next=$(pawl hold --json --ticket "$ticket" --hand-over 1h n | jq -er .ticket)
+    next=$(pawl hold --json --ticket "$ticket" --detach 1h n | jq -er .ticket)
     run -117 pawl run --ticket "$ticket" n -- true
     run -117 pawl release --ticket "$ticket" n
     run -117 pawl hold --ticket "$ticket" n </dev/null
@@ -27,24 +27,24 @@ teardown() { redis-cli -p "$PAWL_TEST_REDIS_PORT" FLUSHALL; }
 }
 
 @test "a ticket after the name is refused before pawl waits for its own reservation" {
-    ticket=$(pawl hold --hand-over 1h n)
+    ticket=$(pawl hold --detach 1h n)
     run -125 pawl run -n n --ticket "$ticket" -- true
     run -125 pawl run -n n "$ticket" -- true
     pawl release --ticket "$ticket" n
 }
 
 @test "release and break free a detached lock, as does a ticket that cannot be printed" {
-    ticket=$(pawl hold --hand-over 1h n)
+    ticket=$(pawl hold --detach 1h n)
     pawl release --json --ticket "$ticket" n | jq -e '.event == "released"'
-    ticket=$(pawl hold -n --hand-over 1h n)
+    ticket=$(pawl hold -n --detach 1h n)
     pawl break n
     run -117 pawl release --ticket "$ticket" n
-    run -125 sh -c '"$0" hold -n --hand-over 1h n >/dev/full' "$PAWL_BIN"
+    run -125 sh -c '"$0" hold -n --detach 1h n >/dev/full' "$PAWL_BIN"
     run -1 pawl who -q n
 }
 
 @test "a ticket is not in messages, in the process list or on the server" {
-    ticket=$(pawl hold --hand-over 1h n)
+    ticket=$(pawl hold --detach 1h n)
     {
         redis-cli -p "$PAWL_TEST_REDIS_PORT" GET pawl:n
         pawl release "$ticket" || true
@@ -61,7 +61,7 @@ teardown() { redis-cli -p "$PAWL_TEST_REDIS_PORT" FLUSHALL; }
 
 @test "a lock that cannot be handed over is refused and released" {
     for options in -s "--slots 2" "--also m" "-u file:$PWD"; do
-        run -119 pawl hold $options --hand-over 1h n
+        run -119 pawl hold $options --detach 1h n
     done
     [ -z "$(pawl ls)" ]
 }

@@ -6,7 +6,7 @@ setup() {
     mkdir "$BATS_TEST_TMPDIR/locks"
 }
 
-grant() { pawl hold n < <(:) | jq -r 'select(.event == "held").token'; }
+grant() { pawl hold n < <(:) | jq -r 'select(.event == "granted").token'; }
 
 @test "token show prints the last token as text and as JSON" {
     token=$(grant)
@@ -68,7 +68,7 @@ grant() { pawl hold n < <(:) | jq -r 'select(.event == "held").token'; }
     run --separate-stderr -0 pawl init -q file:
     [ -z "$output$stderr" ]
     run --separate-stderr -0 pawl init --log json file:
-    jq -e '.level == "info" and (.text | endswith("needs no initialization"))' <<<"$stderr"
+    jq -e '.level == "info" and (.message | endswith("needs no initialization"))' <<<"$stderr"
 }
 
 @test "init rejects unsupported uses of --print and --floor" {

@@ -138,8 +138,8 @@ refused() {
     refused typo "postgresql+psycopg://$pg/postgres?schema=a&sslmod=require" "sslmod"
     refused appended "postgresql://app:S3CRET@$pg/postgres?schema=public?lease=on" "with '&'"
     refused appended "mysql://app:S3CRET@$pg/test?charset=utf8?ssl=true" "with '&'"
-    refused appended "redis://$redis?db=0&prefix=a?tls=yes" "with '&'"
-    run -0 pawl run -u "redis://$redis?prefix=a%3Ftls=yes" other true
+    refused appended "redis://$redis?db=0&prefix=a?tls=on" "with '&'"
+    run -0 pawl run -u "redis://$redis?prefix=a%3Ftls=on" other true
     refused conflict "rediss://$redis?ssl=false" "requires TLS"
     refused conflict "redis://$redis?db=1&database=2" "given twice"
     refused conflict "redis://:other@$redis?password=S3CRET" "given twice"

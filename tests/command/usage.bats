@@ -95,12 +95,12 @@ setup() { pawl_setup; }
     [ "$(pawl --version)" = "$output" ]
     [ "$(pawl -V)" = "$output" ]
     run -0 pawl version --json
-    jq -e '.version and (.services | index("file")) and .layout == 1' <<<"$output"
+    jq -e '.version and (.backends | index("file")) and .layout == 1' <<<"$output"
 }
 
 @test "--log json makes each message an object" {
     run --separate-stderr -125 pawl version --log json now
-    jq -e '.level == "error" and .name == null and (.text | startswith("version: extra operand")) and
+    jq -e '.level == "error" and .name == null and (.message | startswith("version: extra operand")) and
            (.time | test("^[0-9-]{10}T[0-9:]{8}[.][0-9]{3}Z$"))' <<<"$stderr"
 }
 

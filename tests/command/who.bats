@@ -9,7 +9,7 @@ setup() {
 
 # Stop the waiters first, so that none of them acquires a released lock.
 teardown() {
-    for pid in $(pawl ls --json | jq '.waiting[].pid // empty'); do kill -TERM "$pid" || true; done
+    for pid in $(pawl ls --json | jq '.waiters[].pid // empty'); do kill -TERM "$pid" || true; done
     for handle in "${handles[@]}"; do pawl release "$handle" 2>/dev/null || true; done
 }
 
@@ -19,7 +19,7 @@ start_waiter() {
     "$PAWL_BIN" hold -d "$@" 3>&- >/dev/null 2>&1 &
 }
 
-has_waiters() { pawl who --json "$1" | jq -e ".waiting | length == $2"; }
+has_waiters() { pawl who --json "$1" | jq -e ".waiters | length == $2"; }
 
 @test "who exits 0 if the lock is held, 1 if it finds no holder and 125 if that is unknown" {
     run --separate-stderr -1 pawl who n
@@ -39,7 +39,7 @@ has_waiters() { pawl who --json "$1" | jq -e ".waiting | length == $2"; }
     hold n
     start_waiter --label paused n
     wait_until 30 has_waiters n 1
-    waiter=$(pawl who --json n | jq '.waiting[0].pid')
+    waiter=$(pawl who --json n | jq '.waiters[0].pid')
     kill -STOP "$waiter"
     wait_until 30 grep -q '^State:.T' "/proc/$waiter/status"
     pawl release "${handles[0]}"
@@ -72,7 +72,7 @@ has_waiters() { pawl who --json "$1" | jq -e ".waiting | length == $2"; }
     run -0 pawl who n
     [[ ${lines[4]} == "  waiting   1  pawl "*'"one"'* ]]
     [[ ${lines[5]} == "            2  pawl "*'"two"'* ]]
-    [ "$(pawl who --json n | jq -c '[.waiting[].label]')" = '["one","two"]' ]
+    [ "$(pawl who --json n | jq -c '[.waiters[].label]')" = '["one","two"]' ]
     [ "$(pawl ls | awk '{print $1, $6}')" = "n 2" ]
 }
 
@@ -81,9 +81,9 @@ has_waiters() { pawl who --json "$1" | jq -e ".waiting | length == $2"; }
     run -0 pawl who --json n
     [ "${#lines[@]}" = 1 ]
     jq -e --arg url "file:$BATS_TEST_TMPDIR/locks" --arg user "$(id -un)" --arg host "$(hostname)" '
-        .name == "n" and .url == $url and .held == true and .waiting == [] and (.holders | length) == 1 and
+        .name == "n" and .url == $url and .held == true and .waiters == [] and (.holders | length) == 1 and
         (.holders[0] | .command == "pawl" and .user == $user and .host == $host and .label == null and .shared == false and
-                       (.token | type) == "string" and .left_ms == null and (.since | test("^20..-..-..T..:..:..[.]...Z$")))
+                       (.token | type) == "string" and .remaining_ms == null and (.since | test("^20..-..-..T..:..:..[.]...Z$")))
         ' <<<"$output"
     run -1 pawl who --json free
     jq -e '.held == null and .holders == []' <<<"$output"

@@ -23,7 +23,7 @@ class Directory:
     def __init__(self):
         os.mkdir(self.url)
 
-    def add_old(self, names, service):
+    def add_old(self, names, backend):
         """Write the format of fence_file.h, whose checksum is a folded FNV-1a."""
 
         def digest(data, value=0xCBF29CE484222325):
@@ -32,7 +32,7 @@ class Directory:
             return value
 
         os.makedirs("data/.pawl-fences", exist_ok=True)
-        head = f"pawl fence 1\ntoken 7\nwritten 0\nat 1000\nservice {service}\nwriter w\n"
+        head = f"pawl fence 1\ntoken 7\nwritten 0\nat 1000\nbackend {backend}\nwriter w\n"
         head = head.ljust(494).encode() + b"\n"
         start = digest(head + b" " * 16 + b"\n")
         for name in names:
@@ -47,10 +47,10 @@ class PostgreSQLStore:
         self.server = PostgreSQL().init()
         self.url = self.server.url
 
-    def add_old(self, names, service):
+    def add_old(self, names, backend):
         self.server.connect().execute(
             "INSERT INTO pawl.fences SELECT unnest(%s::text[]), 7, %s, 'w', '2001-01-01', 1",
-            [list(names), service],
+            [list(names), backend],
         )
 
 
@@ -62,8 +62,8 @@ class MySQLStore:
         self.server("DROP TABLE pawl_lease, pawl_period")
         self.url = self.server.url
 
-    def add_old(self, names, service):
-        rows = [f"('{name}', 7, NULLIF('{service}', ''), 1)" for name in names]
+    def add_old(self, names, backend):
+        rows = [f"('{name}', 7, NULLIF('{backend}', ''), 1)" for name in names]
         self.server(
             "".join(
                 f"INSERT INTO pawl_fence VALUES {','.join(rows[i : i + 10000])};"
@@ -77,12 +77,12 @@ class RedisStore:
         self.server = Redis()
         self.url = self.server.url
 
-    def add_old(self, names, service):
+    def add_old(self, names, backend):
         import redis
 
         kind = redis.RedisCluster if isinstance(self.server, RedisCluster) else redis.Redis
         pipeline = kind("127.0.0.1", self.server.ports[0]).pipeline(transaction=False)
-        fields = {"token": 7, "at": 1} | ({"service": service} if service else {})
+        fields = {"token": 7, "at": 1} | ({"backend": backend} if backend else {})
         for name in names:
             pipeline.hset(f"pawl_fence:{{{name}}}", mapping=fields)
             if len(pipeline) == 10000:
@@ -143,7 +143,7 @@ def test_a_seal_refuses_stale_local_and_damaged_tokens_until_a_reset(store):
     token = seal(locks, 0).strip()
     assert "local token" in seal("file:.", 119)
     assert show(store, name) == show(store)
-    assert (show(store)[name]["token"], show(store)[name]["service"]) == (token, "redis")
+    assert (show(store)[name]["token"], show(store)[name]["backend"]) == (token, "redis")
 
     assert f"was {token}" in pawl("fence", "reset", store.url, name, "--to", HIGHEST)
     assert f"current is {HIGHEST}" in seal(locks, 121)

@@ -63,7 +63,7 @@ def test_waiters_are_served_in_order(service, backend, count, hold):
 # Guarantees: redis-10 pg-14 etcd-20
 @pytest.mark.backends("redis", "postgresql", "etcd")
 def test_later_readers_do_not_overtake_a_waiting_writer(service, backend):
-    for url in [service.url] + [f"{service.url}?token=off&key=hashtext"] * (
+    for url in [service.url] + [f"{service.url}?token=off&advisory-key=hashtext"] * (
         backend == "postgresql"
     ):
         reader, writer, late_reader = clients = [Client(url) for _ in range(3)]

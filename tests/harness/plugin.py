@@ -90,7 +90,7 @@ def _api_server():
 
 @pytest.fixture
 def service(request, backend):
-    """An empty service of each backend in turn, which is ready for locks."""
+    """An empty backend of each backend in turn, which is ready for locks."""
     if backend == "file":  # only for the tests that name it
         return SimpleNamespace(url=f"file:{process.temporary_directory()}")
     if backend == "kubernetes":

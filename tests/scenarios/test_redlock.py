@@ -16,9 +16,9 @@ class Nodes:
     """Five nodes, of which A holds the first three. Each client has a proxy for each node."""
 
     def __init__(self, stage, ttl, **settings):
-        service = Redlock(count=5, query="?timeout=500", **settings)
+        service = Redlock(count=5, query="?instance-timeout=500", **settings)
         if stage.has_pawl:
-            pawl("init", service.url.partition("?")[0] + "?timeout=10000")
+            pawl("init", service.url.partition("?")[0] + "?instance-timeout=10000")
         self.servers = service.nodes
         self.from_a, self.from_b = ([Proxy(port) for port in service.ports] for _ in "AB")
 

@@ -15,7 +15,7 @@ import (
 
 func TestSealOnADirectory(t *testing.T) {
 	directory := t.TempDir()
-	testStore(t, pawl.Files{Strict: true}.Directory(directory), func(lock pawl.TokenSource) error {
+	testStore(t, pawl.Files{SingleUse: true}.Directory(directory), func(lock pawl.GrantSource) error {
 		return pawl.Files{}.Replace(ctx, lock, strings.NewReader("new"), directory+"/file")
 	})
 }
@@ -53,7 +53,7 @@ func TestOnlyACompleteStreamReplacesAFile(t *testing.T) {
 		expect(t, files.Replace(limited, lock, cancelling, file), context.Canceled)
 	}
 	expect(t, files.Replace(ctx, lock, nil, file), pawl.ErrInvalid)
-	expect(t, pawl.Files{Strict: true}.Replace(ctx, lock, strings.NewReader("again"), file), pawl.ErrStaleToken)
+	expect(t, pawl.Files{SingleUse: true}.Replace(ctx, lock, strings.NewReader("again"), file), pawl.ErrStaleToken)
 
 	equal(t, bytes.Equal(must(os.ReadFile(file)), old), true)
 	equal(t, len(must(os.ReadDir(directory))), 2) // with .pawl-fences

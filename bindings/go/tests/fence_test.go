@@ -80,7 +80,7 @@ func (d database) number(query string) (result int) {
 // A library has a handle in autocommit mode, and runs one statement in a fenced transaction.
 type library struct {
 	autocommit pawl.DB
-	transact   func(lock pawl.TokenSource, statement string) error
+	transact   func(lock pawl.GrantSource, statement string) error
 }
 
 // fenced runs the steps of a transaction, and commits it if both succeed.
@@ -97,7 +97,7 @@ func fenced(tx *sql.Tx, fence func() error, statement string) error {
 
 func withSQL(_ *testing.T, d database) library {
 	dialect := d.dialect
-	return library{pawl.SQL(dialect, d.pool), func(lock pawl.TokenSource, statement string) error {
+	return library{pawl.SQL(dialect, d.pool), func(lock pawl.GrantSource, statement string) error {
 		tx := must(d.pool.Begin())
 		return fenced(tx, func() error { return pawl.SQL(dialect, tx).Fence(ctx, lock) }, statement)
 	}}
@@ -112,7 +112,7 @@ func withLibpq(t *testing.T, d database) library {
 type anonymous struct{ pawl.SQLHandle }
 
 func withAnonymous(_ *testing.T, d database) library {
-	return library{pawl.SQL(d.dialect, anonymous{d.pool}), func(lock pawl.TokenSource, statement string) error {
+	return library{pawl.SQL(d.dialect, anonymous{d.pool}), func(lock pawl.GrantSource, statement string) error {
 		tx := must(d.pool.Begin())
 		return fenced(tx, func() error { return pawl.SQL(d.dialect, anonymous{tx}).Fence(ctx, lock) }, statement)
 	}}
@@ -126,7 +126,7 @@ func withBun(_ *testing.T, d database) library {
 		pawl.SQLite:     sqlitedialect.New(),
 	}[dialect])
 
-	return library{pawl.SQL(dialect, db), func(lock pawl.TokenSource, statement string) error {
+	return library{pawl.SQL(dialect, db), func(lock pawl.GrantSource, statement string) error {
 		return db.RunInTx(ctx, nil, func(ctx context.Context, tx bun.Tx) error {
 			if err := pawl.SQL(dialect, tx).Fence(ctx, lock); err != nil {
 				return err
@@ -139,9 +139,9 @@ func withBun(_ *testing.T, d database) library {
 func withPgx(t *testing.T, d database) library {
 	pool := must(pgxpool.New(ctx, d.source))
 	t.Cleanup(pool.Close)
-	fence := func(tx pgx.Tx, lock pawl.TokenSource) error { return pawl.Pgx(tx).Fence(ctx, lock) }
+	fence := func(tx pgx.Tx, lock pawl.GrantSource) error { return pawl.Pgx(tx).Fence(ctx, lock) }
 
-	return library{pawl.Pgx(pool), func(lock pawl.TokenSource, statement string) error {
+	return library{pawl.Pgx(pool), func(lock pawl.GrantSource, statement string) error {
 		return pgx.BeginFunc(ctx, pool, func(tx pgx.Tx) error {
 			if err := fence(tx, lock); err != nil {
 				return err
@@ -159,12 +159,12 @@ func withGORM(prepare bool) func(*testing.T, database) library {
 			pawl.MySQL:      gormmysql.New(gormmysql.Config{Conn: d.pool}),
 			pawl.SQLite:     gormsqlite.New(gormsqlite.Config{Conn: d.pool}),
 		}[dialect], &gorm.Config{PrepareStmt: prepare, TranslateError: true, Logger: logger.Discard}))
-		fence := func(tx *gorm.DB, lock pawl.TokenSource) error {
+		fence := func(tx *gorm.DB, lock pawl.GrantSource) error {
 			return pawl.SQL(dialect, tx.Statement.ConnPool).Fence(ctx, lock)
 		}
 
 		autocommit := pawl.SQL(dialect, db.Statement.ConnPool)
-		return library{autocommit, func(lock pawl.TokenSource, statement string) error {
+		return library{autocommit, func(lock pawl.GrantSource, statement string) error {
 			return db.Transaction(func(tx *gorm.DB) error {
 				if err := fence(tx, lock); err != nil {
 					return err
@@ -211,7 +211,7 @@ func testLibrary(t *testing.T, d database, l library) {
 	must(d.pool.Exec("CREATE TABLE items (n int PRIMARY KEY)"))
 	expect(t, l.transact(stale, nothing), pawl.ErrUnsafe)
 	expect(t, l.autocommit.Install(ctx), nil)
-	testStore(t, l.autocommit, func(lock pawl.TokenSource) error { return l.transact(lock, nothing) })
+	testStore(t, l.autocommit, func(lock pawl.GrantSource) error { return l.transact(lock, nothing) })
 	if d.dialect != pawl.SQLite { // its writers would race against a busy timeout
 		testRequests(t, d, l)
 	}
@@ -345,9 +345,9 @@ func TestClassifyReadsOnlyTheInnermostErrors(t *testing.T) {
 }
 
 func TestFenceOnRedis(t *testing.T) {
-	type evalFunc func(lock pawl.TokenSource, script string, keys []string, args ...any) (any, error)
+	type evalFunc func(lock pawl.GrantSource, script string, keys []string, args ...any) (any, error)
 	withGoRedis := func(client redis.UniversalClient) evalFunc {
-		return func(lock pawl.TokenSource, script string, keys []string, args ...any) (any, error) {
+		return func(lock pawl.GrantSource, script string, keys []string, args ...any) (any, error) {
 			return pawl.GoRedis(client).Eval(ctx, lock, script, keys, args...)
 		}
 	}
@@ -360,7 +360,7 @@ func TestFenceOnRedis(t *testing.T) {
 	eval := func(ctx context.Context, script string, keys []string, args ...any) (any, error) {
 		return single.Eval(ctx, script, keys, args...).Result()
 	}
-	withFunction := func(lock pawl.TokenSource, script string, keys []string, args ...any) (any, error) {
+	withFunction := func(lock pawl.GrantSource, script string, keys []string, args ...any) (any, error) {
 		return pawl.Redis(eval).Eval(ctx, lock, script, keys, args...)
 	}
 
@@ -373,7 +373,7 @@ func TestFenceOnRedis(t *testing.T) {
 		"function": {withFunction, eval},
 	} {
 		t.Run(name, func(t *testing.T) {
-			testStore(t, entry.store, func(lock pawl.TokenSource) error { return errorOf(entry.eval(lock, "return 1", nil)) })
+			testStore(t, entry.store, func(lock pawl.GrantSource) error { return errorOf(entry.eval(lock, "return 1", nil)) })
 
 			const set = "redis.call('SET', KEYS[1], ARGV[1]) return #KEYS + #ARGV"
 			stale, current := twoHolders(t)

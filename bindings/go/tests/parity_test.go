@@ -32,11 +32,11 @@ func variousGrants() (grants []pawl.Grant) {
 		"{token}", "a{b}c", "{}", "{}{a}", "}{a}", "a{", "a}", "{{}}",
 	}) {
 		for _, token := range []int64{-1, 0, 1, 1<<53 - 1, 1 << 53} {
-			for _, service := range []string{
-				"", pawl.UnknownService, "file", "mem", "redis", "a+b-c.1", "Redis", "'", "a\n",
+			for _, backend := range []string{
+				"", pawl.UnknownBackend, "file", "mem", "redis", "a+b-c.1", "Redis", "'", "a\n",
 				strings.Repeat("s", 31), strings.Repeat("s", 32),
 			} {
-				grants = append(grants, pawl.Grant{Name: name, Token: token, Service: service})
+				grants = append(grants, pawl.Grant{Name: name, Token: token, Backend: backend})
 			}
 		}
 	}
@@ -51,7 +51,7 @@ func (f execFunc) ExecContext(_ context.Context, statement string, _ ...any) (sq
 
 func strictSeal(t *testing.T, store pawl.Store) storeFunc {
 	locks := open(t, serviceURL(t, "mem"))
-	return func(ctx context.Context, lock pawl.TokenSource) error {
+	return func(ctx context.Context, lock pawl.GrantSource) error {
 		return locks.Do(ctx, "a", doNothing, sealAs(lock.Grants()[0], store))
 	}
 }
@@ -69,7 +69,7 @@ func TestStatementsAreThoseOfLibpawl(t *testing.T) {
 
 	for _, dialect := range append([]pawl.Dialect{"mariadb", "oracle", ""}, allDialects...) {
 		db := pawl.SQL(dialect, record)
-		methods := map[string]func(context.Context, pawl.TokenSource) error{
+		methods := map[string]func(context.Context, pawl.GrantSource) error{
 			"fence": db.Fence, "seal": db.Seal, "strict seal": strictSeal(t, db),
 		}
 		for _, grant := range variousGrants() {

@@ -19,19 +19,19 @@ import (
 	"example.com/pawl/pawltest"
 )
 
-type storeFunc func(context.Context, pawl.TokenSource) error
+type storeFunc func(context.Context, pawl.GrantSource) error
 
-func (f storeFunc) Seal(ctx context.Context, lock pawl.TokenSource) error { return f(ctx, lock) }
+func (f storeFunc) Seal(ctx context.Context, lock pawl.GrantSource) error { return f(ctx, lock) }
 
 func foreignGrant(name string, token int64) pawl.Grant {
-	return pawl.Grant{Name: name, Token: token, Service: pawl.UnknownService}
+	return pawl.Grant{Name: name, Token: token, Backend: pawl.UnknownBackend}
 }
 
 // sealAs seals as if the service had issued another grant.
 func sealAs(other pawl.Grant, store pawl.Store) pawl.Option {
-	return pawl.Seal(storeFunc(func(ctx context.Context, lock pawl.TokenSource) error {
+	return pawl.Seal(storeFunc(func(ctx context.Context, lock pawl.GrantSource) error {
 		grant := lock.Grants()[0]
-		grant.Name, grant.Token, grant.Service = other.Name, other.Token, other.Service
+		grant.Name, grant.Token, grant.Backend = other.Name, other.Token, other.Backend
 		return store.Seal(ctx, grant)
 	}))
 }
@@ -45,7 +45,7 @@ func expectText(t *testing.T, err, target error, text string) {
 }
 
 // testStore checks the rules that all stores share.
-func testStore(t *testing.T, store pawl.Store, write func(pawl.TokenSource) error) {
+func testStore(t *testing.T, store pawl.Store, write func(pawl.GrantSource) error) {
 	locks, name := open(t, serviceURL(t, "mem")), "rules:"+t.Name()
 	work := func(_ context.Context, lock *pawl.Lock) error { return write(lock) }
 
@@ -65,14 +65,14 @@ func testStore(t *testing.T, store pawl.Store, write func(pawl.TokenSource) erro
 	expect(t, store.Seal(ctx, first), pawl.ErrStaleToken)
 
 	// A tie is also refused through a store that passes on nothing but the token.
-	wrapper := storeFunc(func(_ context.Context, lock pawl.TokenSource) error {
+	wrapper := storeFunc(func(_ context.Context, lock pawl.GrantSource) error {
 		return store.Seal(context.Background(), foreignGrant("tenant:"+name, lock.Grants()[0].Token))
 	})
 	expect(t, locks.Do(ctx, name, doNothing, pawl.Seal(wrapper)), nil)
 	expect(t, locks.Do(ctx, name, doNothing, pawl.Seal(wrapper, wrapper)), pawl.ErrStaleToken)
 
 	shared := must(locks.Lock(ctx, name, pawl.Shared()))
-	for text, lock := range map[string]pawl.TokenSource{
+	for text, lock := range map[string]pawl.GrantSource{
 		"remove Shared": shared,
 		"shared lock":   shared.Grants()[0],
 		"service":       pawl.Grant{Name: name, Token: shared.Token()},
@@ -123,7 +123,7 @@ func TestWorkStartsOnlyAfterASuccessfulSeal(t *testing.T) {
 			for _, outcome := range []error{io.EOF, context.Canceled, pawl.ErrLost, nil} {
 				limited, cancel := context.WithCancel(ctx)
 				defer cancel()
-				store := storeFunc(func(ctx context.Context, lock pawl.TokenSource) error {
+				store := storeFunc(func(ctx context.Context, lock pawl.GrantSource) error {
 					sealed = lock.Grants()[0].Token
 					switch outcome {
 					case context.Canceled:
@@ -151,12 +151,12 @@ func TestAPanickingStoreReleasesTheLock(t *testing.T) {
 		equal(t, recover(), "a faulty store")
 		expect(t, errorOf(locks.TryLock(ctx, "a")), nil)
 	}()
-	locks.Lock(ctx, "a", pawl.Seal(storeFunc(func(context.Context, pawl.TokenSource) error { panic("a faulty store") })))
+	locks.Lock(ctx, "a", pawl.Seal(storeFunc(func(context.Context, pawl.GrantSource) error { panic("a faulty store") })))
 }
 
 func TestNamesAreSealedInOrderAndOnlyIfTheJobIsDue(t *testing.T) {
 	locks, sealed, want := open(t, serviceURL(t, "mem")), "", ""
-	store := storeFunc(func(_ context.Context, lock pawl.TokenSource) error {
+	store := storeFunc(func(_ context.Context, lock pawl.GrantSource) error {
 		sealed += lock.Grants()[0].Name
 		return nil
 	})
@@ -198,7 +198,7 @@ func TestLeadCampaignsAgainIfASealCanHeal(t *testing.T) {
 		opaque{&pawl.Error{Code: pawl.ErrUnsafe}}: false,
 	} {
 		locks, log := openLogged(t, serviceURL(t, "mem"), nil)
-		store := storeFunc(func(context.Context, pawl.TokenSource) (err error) {
+		store := storeFunc(func(context.Context, pawl.GrantSource) (err error) {
 			err, failure = failure, nil
 			return err
 		})
@@ -212,7 +212,7 @@ func TestLeadEndsAfterThreeStaleSealsOfAHeldLock(t *testing.T) {
 	for _, steps := range []string{"sss", "slss", "stsss"} {
 		locks, _ := openLogged(t, serviceURL(t, "mem"), nil)
 		lose := func(context.Context, *pawl.Lock) error { return pawltest.Lose(locks, "a") }
-		store := storeFunc(func(context.Context, pawl.TokenSource) error {
+		store := storeFunc(func(context.Context, pawl.GrantSource) error {
 			if steps == "" {
 				t.Fatal("Lead has campaigned again")
 			}
@@ -325,9 +325,9 @@ func TestGrantFromEnv(t *testing.T) {
 	} {
 		t.Setenv("PAWL_"+name, value)
 	}
-	equal(t, must(pawl.GrantFromEnv()), pawl.Grant{Name: "a", Token: 7, Service: "redis"})
+	equal(t, must(pawl.GrantFromEnv()), pawl.Grant{Name: "a", Token: 7, Backend: "redis"})
 	equal(t, must(pawl.GrantFromEnv("a")).Token, 7)
-	equal(t, must(pawl.GrantFromEnv("b")), pawl.Grant{Name: "b", Token: 8, Service: "redis"})
+	equal(t, must(pawl.GrantFromEnv("b")), pawl.Grant{Name: "b", Token: 8, Backend: "redis"})
 	expect(t, errorOf(pawl.GrantFromEnv("c")), pawl.ErrNoToken)
 	expectText(t, errorOf(pawl.GrantFromEnv("d")), pawl.ErrInvalid, "--also")
 	expect(t, errorOf(pawl.GrantFromEnv("a", "b")), pawl.ErrInvalid)
@@ -335,7 +335,7 @@ func TestGrantFromEnv(t *testing.T) {
 
 func TestSetSealsARepeatedNameOnce(t *testing.T) {
 	directory, seals := t.TempDir(), 0
-	count := pawl.Seal(storeFunc(func(context.Context, pawl.TokenSource) error {
+	count := pawl.Seal(storeFunc(func(context.Context, pawl.GrantSource) error {
 		seals++
 		return nil
 	}))

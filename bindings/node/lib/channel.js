@@ -79,7 +79,7 @@ class Channel {
 
     const settings = [ttl, margin, label, maxPending, forCorrectness, fenced];
     const dispatch = this.#dispatch.bind(this);
-    this.service = native.open(this, dispatch, url, ...settings, password && Password.PLACEHOLDER);
+    this.backend = native.open(this, dispatch, url, ...settings, password && Password.PLACEHOLDER);
     if (!password) return;
 
     this.#password = new Password(password, (text) => this.#setPassword(text));

@@ -33,7 +33,7 @@ function messages(errors) {
   return errors.map((error) => error.message).join('\n');
 }
 
-function refusal(error) {
+function classify(error) {
   const errors = unwrap(error);
   const known = errors.findLast((inner) => inner instanceof PawlError);
   if (known) return known;
@@ -163,7 +163,7 @@ function* forEachGrant(lock, steps) {
     try {
       yield* steps(grant);
     } catch (error) {
-      throw aboutLock(refusal(error) ?? error, grant[0]);
+      throw aboutLock(classify(error) ?? error, grant[0]);
     }
   }
 }
@@ -252,11 +252,11 @@ async function evaluate(name, script, keys, args, run) {
     if (reply === undefined) throw missingResult();
     return reply;
   } catch (error) {
-    throw aboutLock(refusal(error) ?? error, name);
+    throw aboutLock(classify(error) ?? error, name);
   }
 }
 
-async function fenceScript(lock, script, keys, args, run) {
+async function fencedEval(lock, script, keys, args, run) {
   validate.text(script, 'the script');
   validate.array(keys, 'the keys');
   validate.array(args, 'the arguments');
@@ -286,11 +286,11 @@ function redisStore(run) {
 
 module.exports = {
   fence,
-  fenceScript,
+  fencedEval,
   install,
   installSql,
   redisStore,
-  refusal,
+  classify,
   requireAwait,
   sqlStore,
 };

@@ -9,7 +9,7 @@ const native = require('./native.js');
 const validate = require('./validate.js');
 
 const SEAL_OPTIONS = { timeout: validate.duration, writer: validate.text };
-const REPLACE_OPTIONS = { ...SEAL_OPTIONS, strict: validate.flag };
+const REPLACE_OPTIONS = { ...SEAL_OPTIONS, singleUse: validate.flag };
 const MAX_THREADS = 16;
 const BLOCK_SIZE = 256 * 1024;
 
@@ -81,8 +81,8 @@ async function fencedReplace(lock, content, path, options = {}) {
     throw new InvalidArgumentError('one lock name protects a file; pass one of `lock.grants`');
   }
 
-  const { timeout, writer, strict } = options;
-  const settings = [absolute(path, 'the path'), ...grant, timeout, writer, strict];
+  const { timeout, writer, singleUse } = options;
+  const settings = [absolute(path, 'the path'), ...grant, timeout, writer, singleUse];
   const draft = {};
   let isFirst = true;
   try {

@@ -10,7 +10,7 @@ const { InvalidArgumentError, aboutLock } = require('./errors.js');
 const { Lock } = require('./lock.js');
 const validate = require('./validate.js');
 
-const UNKNOWN_SERVICE = 'unknown'; // PAWL_UNKNOWN_SERVICE
+const UNKNOWN_BACKEND = 'unknown'; // PAWL_UNKNOWN_BACKEND
 const SEAL_ID = Symbol.for('pawl.sealId'); // a store may come from another copy of this package
 const sealing = new Set();
 
@@ -22,7 +22,7 @@ function refuseShared(name, mode) {
   throw aboutLock(new InvalidArgumentError(message), name);
 }
 
-// Returns [name, token, service] for each name of the lock. They are sorted, so that two holders
+// Returns [name, token, backend] for each name of the lock. They are sorted, so that two holders
 // cannot deadlock on the fences of one set.
 function grantsOf(lock) {
   refuseShared(lock?.name, lock?.mode);
@@ -32,8 +32,8 @@ function grantsOf(lock) {
   return [...byName.values()].sort(([a], [b]) => (a < b ? -1 : 1));
 }
 
-async function sealStrictly(store, [name, token, service], sealId) {
-  const grant = { name, token, service, [SEAL_ID]: sealId };
+async function sealStrictly(store, [name, token, backend], sealId) {
+  const grant = { name, token, backend, [SEAL_ID]: sealId };
   sealing.add(grant);
   try {
     await store.seal(grant);
@@ -63,10 +63,10 @@ function grantFromEnv(name) {
     const held = read(`PAWL_NAME${suffix}`);
     if (name !== undefined && name !== held) continue;
 
-    const grant = { name: held, token: read(`PAWL_TOKEN${suffix}`), service: read('PAWL_SERVICE') };
+    const grant = { name: held, token: read(`PAWL_TOKEN${suffix}`), backend: read('PAWL_BACKEND') };
     const [, token] = validate.grant(grant);
     return { ...grant, token };
   }
 }
 
-module.exports = { UNKNOWN_SERVICE, grantFromEnv, grantsOf, refuseShared, sealIdOf, sealStrictly };
+module.exports = { UNKNOWN_BACKEND, grantFromEnv, grantsOf, refuseShared, sealIdOf, sealStrictly };

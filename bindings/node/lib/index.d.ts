@@ -137,14 +137,14 @@ export interface Grant {
   /** From 1 to 2^53-1, and higher than all earlier tokens of this name. */
   readonly token: number | bigint | string;
   /**
-   * The lock's backend, such as `redis`, or {@link UNKNOWN_SERVICE}. A fence that a server's lock has
+   * The lock's backend, such as `redis`, or {@link UNKNOWN_BACKEND}. A fence that a server's lock has
    * raised refuses the tokens of `file` and `mem`.
    */
-  readonly service: string;
+  readonly backend: string;
 }
 
-/** The service of a token that came from elsewhere, such as an HTTP header. */
-export const UNKNOWN_SERVICE: 'unknown';
+/** The backend of a token that came from elsewhere, such as an HTTP header. */
+export const UNKNOWN_BACKEND: 'unknown';
 
 /**
  * Returns the grant of the `pawl run` that started this program. `name` selects a lock of `--also`.
@@ -159,7 +159,7 @@ export interface Lock extends Grant, AsyncDisposable {
   /** The semaphore slot, starting at 1, or 0 for a plain lock. Each slot has its own `name`. */
   readonly slot: number;
   /** All names with their tokens, in the order given. `name` and `token` are those of the first. */
-  readonly grants: readonly Pick<Lock, 'name' | 'token' | 'service' | 'mode'>[];
+  readonly grants: readonly Pick<Lock, 'name' | 'token' | 'backend' | 'mode'>[];
   /** Aborts with a LockLostError when the lock is lost. A successful release does not abort it. */
   readonly signal: AbortSignal;
   /** Whether the lock is held. Does no I/O, and is current even while the event loop is blocked. */
@@ -355,7 +355,7 @@ export interface SealOptions {
 
 export interface ReplaceOptions extends SealOptions {
   /** Refuses a token that has already replaced a file. */
-  strict?: boolean | undefined;
+  singleUse?: boolean | undefined;
 }
 
 /** A path, or a `file:` URL. */
@@ -436,7 +436,7 @@ export function redisStore(run: Eval): Store<Promise<void>>;
  * @throws {InvalidArgumentError} The lock has not sealed this Redis, or Redis has lost the fence.
  * @throws {WrongLockError} The lock is local, but a server's lock has raised the fence.
  */
-export function fenceScript<T, Argument = string>(
+export function fencedEval<T, Argument = string>(
   lock: Grant,
   script: string,
   keys: readonly string[],
@@ -448,7 +448,7 @@ export function fenceScript<T, Argument = string>(
  * Returns the PawlError that `error` is, wraps or describes, or else null. Use it on the errors of
  * your own statements, which a protected table can refuse.
  */
-export function refusal(error: unknown): PawlError | null;
+export function classify(error: unknown): PawlError | null;
 
 /** Returns the metrics of all clients in this process, in Prometheus text format. */
 export function metrics(): string;
@@ -535,7 +535,7 @@ export class ClosedError extends PawlError {
   readonly code: 'PAWL_ECLOSED';
 }
 
-/** Another holder has raised the fence, or `strict` forbids a repeat. */
+/** Another holder has raised the fence, or `singleUse` forbids a repeat. */
 export class StaleTokenError extends PawlError {
   readonly code: 'PAWL_GSTALE';
 }

@@ -16,11 +16,11 @@ class Lock {
   #lastVerify = null;
 
   constructor(target, names, { mode = 'exclusive', slots = 1 }) {
-    const { service } = target.channel;
+    const { backend } = target.channel;
     const grants = names.map((_, i) => ({
       name: native.name(target, i),
       token: native.token(target, i),
-      service,
+      backend,
       mode,
     }));
 
@@ -29,7 +29,7 @@ class Lock {
     target.name = grants[0].name;
     this.name = grants[0].name;
     this.token = grants[0].token;
-    this.service = service;
+    this.backend = backend;
     this.mode = mode;
     this.slot = slots > 1 ? native.slot(target) : 0;
     this.grants = grants;

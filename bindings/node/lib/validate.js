@@ -41,8 +41,8 @@ const stores = rule(
   'a store, such as sqlStore(dialect, run), redisStore(run) or directoryStore(path), or an array of them',
   (value) => [value].flat().every((store) => typeof store?.seal === 'function'),
 );
-const service = rule(
-  'the scheme of the lock\'s URL, such as "redis", or UNKNOWN_SERVICE; in `pawl run`, use grantFromEnv()',
+const backend = rule(
+  'the scheme of the lock\'s URL, such as "redis", or UNKNOWN_BACKEND; in `pawl run`, use grantFromEnv()',
   (value) => typeof value === 'string' && value !== '',
 );
 // A string could be meant as a path, and a stream that has ended would empty the file.
@@ -71,14 +71,14 @@ function options(given, rules) {
   }
 }
 
-// Returns the name, token and service. A token from the environment or a header is a string.
+// Returns the name, token and backend. A token from the environment or a header is a string.
 function grant(lock) {
   text(lock?.name, 'lock.name');
   const token = /^\d+$/.test(lock.token) ? Number(lock.token) : lock.token;
   integer(token, 'lock.token');
-  service(lock.service, 'lock.service');
-  text(lock.service, 'lock.service');
-  return [lock.name, token, lock.service];
+  backend(lock.backend, 'lock.backend');
+  text(lock.backend, 'lock.backend');
+  return [lock.name, token, lock.backend];
 }
 
 // Returns the result of a callback, unless the callback's body has not run yet.

@@ -7,7 +7,7 @@ static pawl_grant get_grant(struct call *call, const napi_value *args) {
     pawl_grant grant = PAWL_GRANT_INIT;
     grant.lock = get_string(call, args[0]);
     grant.token = get_integer(call, args[1], 0);
-    grant.service = get_string(call, args[2]);
+    grant.backend = get_string(call, args[2]);
     return grant;
 }
 
@@ -23,7 +23,7 @@ static void return_strings(struct call *call, char **strings) {
     pawl_fence_free(strings);
 }
 
-/* (dialect, lock, token, service) */
+/* (dialect, lock, token, backend) */
 static int fence_sql(struct call *call) {
     pawl_grant grant = get_grant(call, call->args + 1);
     char **strings;
@@ -32,7 +32,7 @@ static int fence_sql(struct call *call) {
     return code;
 }
 
-/* (dialect, lock, token, service, seal ID) */
+/* (dialect, lock, token, backend, seal ID) */
 static int seal_sql(struct call *call) {
     pawl_grant grant = get_grant(call, call->args + 1);
     pawl_seal_mode mode = get_mode(call, call->args[4]);
@@ -42,7 +42,7 @@ static int seal_sql(struct call *call) {
     return code;
 }
 
-/* (script, lock, token, service) */
+/* (script, lock, token, backend) */
 static int fence_lua(struct call *call) {
     pawl_grant grant = get_grant(call, call->args + 1);
     char **strings;
@@ -51,7 +51,7 @@ static int fence_lua(struct call *call) {
     return code;
 }
 
-/* (lock, token, service, seal ID) */
+/* (lock, token, backend, seal ID) */
 static int seal_lua(struct call *call) {
     pawl_grant grant = get_grant(call, call->args);
     char **strings;
@@ -144,7 +144,7 @@ static napi_value finish_directory_job(napi_env env, struct job *base) {
     return NULL;
 }
 
-/* (handle, path, lock, token, service, timeout, writer) */
+/* (handle, path, lock, token, backend, timeout, writer) */
 static struct directory_job *new_directory_job(struct call *call, int (*run)(struct job *)) {
     struct directory_job *job = check_allocation(calloc(1, sizeof *job));
     job->job.run = run;
@@ -165,7 +165,7 @@ static int seal_directory(struct call *call) {
     return job_start(&job->job, call);
 }
 
-/* (the arguments of new_directory_job, strict, block, is first, is last)
+/* (the arguments of new_directory_job, singleUse, block, is first, is last)
  * The first block opens the draft, and the last one publishes it. */
 static int write_draft(struct call *call) {
     /* A worker that is being terminated cannot get its draft. A new one would lack the start. */
@@ -174,7 +174,7 @@ static int write_draft(struct call *call) {
 
     struct directory_job *job = new_directory_job(call, run_write);
     job->draft = call->handle;
-    job->options.strict = get_boolean(call, call->args[7]);
+    job->options.single_use = get_boolean(call, call->args[7]);
     job->block = get_bytes(call, call->args[8], &job->block_size);
     job->is_last = get_boolean(call, call->args[10]);
     return job_start(&job->job, call);

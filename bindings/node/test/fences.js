@@ -168,7 +168,7 @@ export function testLibrary(library, dialect, connect, options = {}) {
       await write(newer);
       await assert.rejects(
         db.transaction(db.increment),
-        (error) => pawl.refusal(error) instanceof pawl.BadTokenError,
+        (error) => pawl.classify(error) instanceof pawl.BadTokenError,
       );
       assert.equal(await count(), before + 1);
     });

@@ -21,7 +21,7 @@ import { databases, readmeLine, testLibrary } from './fences.js';
 import { open, run, runProgram, twoHolders, unique, urls } from './helpers.js';
 import { testStore } from './stores.js';
 
-const GRANT = { name: 'a', token: 1, service: 'redis' };
+const GRANT = { name: 'a', token: 1, backend: 'redis' };
 const INCREMENT = 'UPDATE counter SET n = n + 1';
 
 function driver(pool, checkOut) {
@@ -146,7 +146,7 @@ for (const [library, server, connect] of redisClients) {
     for (let i = 0; i < 8; i++) {
       const [older, newer] = await twoHolders(open(t));
       const key = `{${newer.name}}:n`;
-      const add = (lock) => pawl.fenceScript(lock, script, [key], ['5'], send);
+      const add = (lock) => pawl.fencedEval(lock, script, [key], ['5'], send);
 
       await store.seal(older);
       assert.equal(await add(older), 5);
@@ -157,11 +157,11 @@ for (const [library, server, connect] of redisClients) {
 
     if (server !== 'a cluster') {
       const key = unique();
-      const write = (lock) => pawl.fenceScript(lock, script, [key], ['1'], send);
+      const write = (lock) => pawl.fencedEval(lock, script, [key], ['1'], send);
       return testStore(t, store, write, async () => Number(await redis.get(key)));
     }
 
-    const elsewhere = pawl.fenceScript(GRANT, script, ['b'], ['5'], send);
+    const elsewhere = pawl.fencedEval(GRANT, script, ['b'], ['5'], send);
     await assert.rejects(elsewhere, { name: 'InvalidArgumentError', message: /hash tag/ });
   });
 }
@@ -239,29 +239,29 @@ test('invalid grants and dialects are refused before any statement', async () =>
   await assert.rejects(fence('0'), pawl.BadTokenError);
   await assert.rejects(fence(1, 'oracle'), TypeError);
   assert.throws(() => pawl.sqlStore('oracle', assert.fail), TypeError);
-  for (const service of [undefined, null, '']) {
+  for (const backend of [undefined, null, '']) {
     await assert.rejects(
-      pawl.fence({ ...GRANT, service }, 'mysql', assert.fail),
-      /UNKNOWN_SERVICE/,
+      pawl.fence({ ...GRANT, backend }, 'mysql', assert.fail),
+      /UNKNOWN_BACKEND/,
     );
   }
 });
 
-test('refusal finds a refusal in any wrapper, and nothing in other errors', () => {
+test('classify finds a refusal in any wrapper, and nothing in other errors', () => {
   const inner = new Error('pawl: stale token 1');
   const wrappers = [
     new Error('a', { cause: inner }),
     new AggregateError([new Error('b'), inner]),
     new UniqueConstraintError({ message: 'Validation error', parent: inner }), // as on SQLite
   ];
-  for (const error of wrappers) assert.ok(pawl.refusal(error) instanceof pawl.StaleTokenError);
+  for (const error of wrappers) assert.ok(pawl.classify(error) instanceof pawl.StaleTokenError);
 
-  const typed = pawl.refusal(inner);
-  assert.equal(pawl.refusal(new Error('a', { cause: typed })), typed);
+  const typed = pawl.classify(inner);
+  assert.equal(pawl.classify(new Error('a', { cause: typed })), typed);
 
   const cycle = new Error('deadlock detected');
   cycle.cause = cycle;
-  for (const error of [cycle, undefined, null, 7]) assert.equal(pawl.refusal(error), null);
+  for (const error of [cycle, undefined, null, 7]) assert.equal(pawl.classify(error), null);
 });
 
 test('the install scripts run as they are', async (t) => {

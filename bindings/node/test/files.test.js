@@ -65,7 +65,7 @@ test('a write applies its options, and needs one name', async (t) => {
   const { file, store, lock } = await sealed(t);
   await Promise.all(Array.from({ length: 40 }, () => store.seal(lock)));
   await pawl.fencedReplace(lock, MIB, pathToFileURL(file), { writer: 'ana' });
-  await assert.rejects(pawl.fencedReplace(lock, MIB, file, { strict: true }), /written by ana/);
+  await assert.rejects(pawl.fencedReplace(lock, MIB, file, { singleUse: true }), /written by ana/);
 
   const set = await open(t).acquire([unique(), unique()], { seal: store });
   await assert.rejects(pawl.fencedReplace(set, MIB, file), /lock.grants/);

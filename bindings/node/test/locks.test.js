@@ -269,7 +269,7 @@ test('finished work succeeds without a confirmed release or record', async (t) =
   assert.equal(count('may not be recorded'), 1);
 });
 
-test('a ticket hands the lock over once', async (t) => {
+test('a ticket works once', async (t) => {
   const client = open(t, memory());
   const ticket = await client.request('a', (lock) => lock.detach(HOUR));
   assert.ok((await client.leader('a')).detached);
@@ -375,14 +375,14 @@ test('a loss interrupts the callback, and fails request even if it is ignored', 
 
 test('release reports a revoked lock once', async (t) => {
   const lock = await open(t).acquire(unique());
-  await run(process.env.PAWL_BIN, ['break', '--now', '-u', urls.redis, lock.name]);
+  await run(process.env.PAWL_BIN, ['break', '--immediate', '-u', urls.redis, lock.name]);
   await assert.rejects(lock.release(), pawl.LockLostError);
   await lock.release();
 });
 
 test('an earlier release does not hide a loss from `await using`', async (t) => {
   const lock = await open(t).acquire(unique());
-  await run(process.env.PAWL_BIN, ['break', '--now', '-u', urls.redis, lock.name]);
+  await run(process.env.PAWL_BIN, ['break', '--immediate', '-u', urls.redis, lock.name]);
   lock.release().catch(() => {});
   await assert.rejects(lock[Symbol.asyncDispose](), pawl.LockLostError);
 });

@@ -146,7 +146,7 @@ test('grantFromEnv returns the grants of pawl run', async () => {
     assert.throws(() => pawl.grantFromEnv('c'), pawl.InvalidArgumentError);
     assert.equal(pawl.grantFromEnv('b').token, process.env.PAWL_TOKEN_2);
     const grant = pawl.grantFromEnv();
-    pawl.fencedReplace(grant, Buffer.from('1'), 'job').then(() => console.log(grant.name, grant.service));`;
+    pawl.fencedReplace(grant, Buffer.from('1'), 'job').then(() => console.log(grant.name, grant.backend));`;
   const options = ['-u', urls.redis, '--seal', '.', '--also', 'b'];
   const command = commandFor(program);
   assert.equal(

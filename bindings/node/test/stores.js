@@ -39,7 +39,7 @@ export async function testStore(t, store, write, count, { writesWithSets = true 
 
   await test("a tie is refused, also through an application's store", 0, async (name) => {
     const copying = { seal: (grant) => store.seal({ ...grant }) };
-    const rebuilding = { seal: ({ token, service }) => store.seal({ name, token, service }) };
+    const rebuilding = { seal: ({ token, backend }) => store.seal({ name, token, backend }) };
     const rival = rebuilding; // gets there first with the same token
     for (const own of [store, copying, rebuilding]) {
       await assert.rejects(
@@ -50,7 +50,7 @@ export async function testStore(t, store, write, count, { writesWithSets = true 
     }
 
     const renaming = {
-      seal: ({ token, service }) => store.seal({ name: `tenant:${name}`, token, service }),
+      seal: ({ token, backend }) => store.seal({ name: `tenant:${name}`, token, backend }),
     };
     await client.request(name, { seal: renaming }, () => {});
     await assert.rejects(
@@ -61,7 +61,7 @@ export async function testStore(t, store, write, count, { writesWithSets = true 
 
   await test('a manual seal can be repeated', 3, async (name) => {
     async function serve(token) {
-      const grant = { name, token, service: pawl.UNKNOWN_SERVICE };
+      const grant = { name, token, backend: pawl.UNKNOWN_BACKEND };
       await store.seal(grant);
       await write(grant);
     }

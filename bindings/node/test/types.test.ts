@@ -4,7 +4,7 @@ import {
   Client,
   fence,
   fencedReplace,
-  fenceScript,
+  fencedEval,
   sqlStore,
   type Lock,
   type PawlError,
@@ -28,11 +28,11 @@ async function inference(client: Client, tx: PoolClient, held: Lock, e: PawlErro
   e.code === 'PAWL_ELOSS';
   (await client.request('a', async (lock) => lock.token)) satisfies number;
   fence(held, 'postgresql', (s) => tx.query(s)) satisfies Promise<void>;
-  fence({ name: 'a', token: '7', service: 'redis' }, 'sqlite', () => ({
+  fence({ name: 'a', token: '7', backend: 'redis' }, 'sqlite', () => ({
     changes: 1,
   })) satisfies void;
   fence(held, 'sqlite', async () => ({ rows: [] })) satisfies Promise<void>;
-  (await fenceScript(held, '', [], [], async () => 7)) satisfies number;
+  (await fencedEval(held, '', [], [], async () => 7)) satisfies number;
   sqlStore('sqlite', () => ({ changes: 1 })).seal(held) satisfies void;
   await client.lead(
     'a',

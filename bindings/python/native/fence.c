@@ -9,7 +9,7 @@ static int to_grant(PyObject *object, pawl_grant *ret) {
     PyObject *token;
     *ret = (pawl_grant)PAWL_GRANT_INIT;
     if (!PyArg_ParseTuple(object, "O&OO&", to_text, &ret->lock, &token, to_optional_text,
-                          &ret->service))
+                          &ret->backend))
         return 0;
 
     /* A token from a request can have any size. An overflow gives -1, which libpawl refuses. */
@@ -127,7 +127,7 @@ static PyObject *draft_open(PyObject *module, PyObject *args) {
     pawl_grant grant;
     pawl_fence_options options = PAWL_FENCE_OPTIONS_INIT;
     if (!PyArg_ParseTuple(args, "yO&LO&p", &path, to_grant, &grant, &options.wait_ms,
-                          to_optional_text, &options.writer, &options.strict))
+                          to_optional_text, &options.writer, &options.single_use))
         return NULL;
 
     int code;

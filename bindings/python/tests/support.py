@@ -19,7 +19,7 @@ README = (ROOT / "bindings/python/README.md").read_text()
 
 
 def grant(name, token):
-    return pawl.Grant(name, token, pawl.UNKNOWN_SERVICE)
+    return pawl.Grant(name, token, pawl.UNKNOWN_BACKEND)
 
 
 def wait_until(condition):

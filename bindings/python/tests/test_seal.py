@@ -255,7 +255,7 @@ def test_a_job_of_the_command_finds_its_grants(tmp_path):
     job = """import pawl
 for name in None, "b", "c":
     grant = pawl.Grant.from_env(name)
-    pawl.fenced_replace(grant.service.encode(), grant.name + ".txt", grant)
+    pawl.fenced_replace(grant.backend.encode(), grant.name + ".txt", grant)
 """
     run = [os.environ["PAWL_BIN"], "run", "-u", REDIS, "--seal", ".", "--also", "b", "a", "--"]
     result = subprocess.run([*run, sys.executable, "-c", job], cwd=tmp_path, capture_output=True)

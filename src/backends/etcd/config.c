@@ -82,7 +82,7 @@ enum op_result etcd_config_parse(const struct url *url, struct etcd_config *conf
     const char *tls_problem = tls_options_finish(tls, url);
     if (!config->tls && tls_options_are_set(tls))
         return reject_url(url, error,
-                          "cacert, cert, key, server-name and verify need TLS: write etcds://");
+                          "cacert, cert, key, server-name and tls-verify need TLS: write etcds://");
     if (tls_problem) return reject_url(url, error, tls_problem);
     if (!config->user != !config->password)
         return reject_url(url, error, "a user name and a password must be given together");

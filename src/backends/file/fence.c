@@ -186,7 +186,7 @@ static int lock_all(const struct fence_directory *data, const char *lock,
     return fence_file_lock(&(*passage)->file, &request, error);
 }
 
-static int check(const struct fence_file *file, const struct fence *claim, bool strict,
+static int check(const struct fence_file *file, const struct fence *claim, bool single_use,
                  bool is_above, pawl_error *error) {
     const char *path = file->directory->path;
     if (file->is_damaged || (file->fence.token && strcmp(file->fence.lock, claim->lock) != 0))
@@ -195,7 +195,7 @@ static int check(const struct fence_file *file, const struct fence *claim, bool 
                          "lock's current token",
                          path, file->name);
 
-    int code = fence_check(&file->fence, claim, strict);
+    int code = fence_check(&file->fence, claim, single_use);
     if (code == PAWL_OK) return code;
     if (code == PAWL_GSTALE) metrics_class(&process_metrics, claim->lock)->stale++;
 
@@ -222,13 +222,13 @@ static int store_fence(struct fence_file *file, struct fence claim, pawl_error *
         claim.has_written |= file->fence.has_written;
         claim.seal_id = file->fence.seal_id;
     }
-    if (!*claim.service) strcpy(claim.service, file->fence.service);
+    if (!*claim.backend) strcpy(claim.backend, file->fence.backend);
     claim.at_ms = clock_wall_us() / 1000;
     return fence_file_write(file, &claim, error);
 }
 
 int fence_pass(const struct fence_directory *data, const struct fence *claim,
-               enum fence_intent intent, bool strict, int64_t deadline_ns,
+               enum fence_intent intent, bool single_use, int64_t deadline_ns,
                struct pawl_passage **ret, pawl_error *error) {
     struct pawl_passage *passage = NULL;
     struct fence_lock_request request = {intent, claim->token, deadline_ns};
@@ -236,11 +236,11 @@ int fence_pass(const struct fence_directory *data, const struct fence *claim,
 
     for (struct pawl_passage *entry = passage; entry && !code; entry = entry->above)
         if (entry->file.is_locked)
-            code = check(&entry->file, claim, strict, entry != passage, error);
+            code = check(&entry->file, claim, single_use, entry != passage, error);
     if (!code && intent == FENCE_WRITE) code = require_seal(passage, claim, data->path, error);
 
     struct fence stored = *claim;
-    stored.has_written = intent == FENCE_WRITE || strict;
+    stored.has_written = intent == FENCE_WRITE || single_use;
     for (struct pawl_passage *entry = passage; entry && !code; entry = entry->above) {
         if (!entry->file.is_locked) continue;
         if (intent == FENCE_WRITE && entry->file.fence.token != claim->token) continue;

@@ -22,7 +22,7 @@ struct pawl_passage;
 /* Checks the fences of an open directory, and raises them unless the intent is FENCE_WRITE. After
  * PAWL_OK they are durable, and other writers wait until fence_leave. */
 int fence_pass(const struct fence_directory *data, const struct fence *claim,
-               enum fence_intent intent, bool strict, int64_t deadline_ns,
+               enum fence_intent intent, bool single_use, int64_t deadline_ns,
                struct pawl_passage **ret, pawl_error *error);
 
 /* Unlocks the fences and frees `passage`, which may be NULL. Fails if one of them has been removed

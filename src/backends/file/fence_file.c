@@ -23,8 +23,8 @@ enum {
 
 size_t fence_format(const struct fence *fence, char ret[FENCE_FILE_SIZE]) {
     int used = sprintf(
-        ret, "pawl fence 1\ntoken %" PRId64 "\nwritten %d\nat %" PRId64 "\nservice %s\nwriter %s\n",
-        fence->token, fence->has_written, fence->at_ms, fence->service, fence->writer);
+        ret, "pawl fence 1\ntoken %" PRId64 "\nwritten %d\nat %" PRId64 "\nbackend %s\nwriter %s\n",
+        fence->token, fence->has_written, fence->at_ms, fence->backend, fence->writer);
     if (fence->seal_id) used += sprintf(ret + used, "seal %" PRId64 "\n", fence->seal_id);
     memset(ret + used, ' ', (size_t)(FENCE_FILE_SECTOR - used));
     ret[CHECKSUM_OFFSET - 1] = ret[FENCE_FILE_SECTOR - 1] = '\n';
@@ -57,7 +57,7 @@ bool fence_parse(const char *text, size_t length, struct fence *ret) {
     fence.has_written = *read_field(sector, "\nwritten ", number, sizeof number) == '1';
     fence.at_ms = atoll(read_field(sector, "\nat ", number, sizeof number));
     fence.seal_id = strtoll(read_field(sector, "\nseal ", id, sizeof id), NULL, 10);
-    read_field(sector, "\nservice ", fence.service, sizeof fence.service);
+    read_field(sector, "\nbackend ", fence.backend, sizeof fence.backend);
     read_field(sector, "\nwriter ", fence.writer, sizeof fence.writer);
 
     if ((uint64_t)fence.token > TOKEN_MAX) return false;

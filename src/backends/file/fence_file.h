@@ -4,7 +4,7 @@
  *     token 1796043852633178
  *     written 1                      0 if this token has only sealed
  *     at 1796043852640               milliseconds since 1970
- *     service redis                  the lock's URL scheme; may be empty
+ *     backend redis                  the lock's URL scheme; may be empty
  *     writer sh (pid 4790, ana@web1)
  *     seal 4417029563018842          pawl_fence_options.seal_id; omitted if that is 0
  *     ...                            spaces, up to byte 495

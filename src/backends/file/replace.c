@@ -29,7 +29,7 @@ struct pawl_draft {
     char temporary[32];
     struct fence claim;
     int64_t wait_ms;
-    bool strict;
+    bool single_use;
     bool has_ended;    /* a write has failed, or draft_publish was called */
     pawl_error *error; /* of the current call */
 };
@@ -140,7 +140,7 @@ int draft_open(const char *path, const struct fence *claim, const pawl_fence_opt
                           .temporary_fd = -1,
                           .claim = *claim,
                           .wait_ms = options->wait_ms,
-                          .strict = options->strict,
+                          .single_use = options->single_use,
                           .error = error};
     int code = draft->path ? open_directory(draft)
                            : error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
@@ -187,7 +187,7 @@ int draft_publish(pawl_draft *draft, pawl_error *error) {
     if (fs_sync(draft->temporary_fd) != 0) return system_error(draft, "write");
 
     struct pawl_passage *passage = NULL;
-    code = fence_pass(&draft->data, &draft->claim, FENCE_WRITE, draft->strict,
+    code = fence_pass(&draft->data, &draft->claim, FENCE_WRITE, draft->single_use,
                       clock_after_ms(clock_now_ns(), draft->wait_ms), &passage, error);
     if (!code) code = rename_temporary(draft);
     int leave_code = fence_leave(passage, code ? NULL : error);

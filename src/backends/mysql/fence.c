@@ -51,7 +51,7 @@ static int change(struct fence_store *store, const char *text, const struct fenc
 
     const char *message = mariadb.mysql_error(session->mysql);
     if (strstr(message, "pawl_local_token")) return PAWL_GWRONGLOCK;
-    bool is_stale = strstr(message, "pawl_stale_token") || strstr(message, "pawl_other_service") ||
+    bool is_stale = strstr(message, "pawl_stale_token") || strstr(message, "pawl_other_backend") ||
                     strstr(message, "pawl_equal_token");
     return is_stale ? PAWL_GSTALE : code;
 }
@@ -61,13 +61,13 @@ static int seal(struct fence_store *store, const struct fence *claim) {
 }
 
 static int reset(struct fence_store *store, const struct fence *claim) {
-    return change(store, MYSQL_FENCE_UPSERT "token = {token}, service = NULL", claim);
+    return change(store, MYSQL_FENCE_UPSERT "token = {token}, backend = NULL", claim);
 }
 
 /* The read takes no locks, so it waits for no transaction. */
 static int list(struct fence_store *store, struct fence_page *page) {
     int code = RUN(store,
-                   "SELECT name, token, IFNULL(used_at, 0), IFNULL(service, X''), HEX(name), "
+                   "SELECT name, token, IFNULL(used_at, 0), IFNULL(backend, X''), HEX(name), "
                    "UNIX_TIMESTAMP() FROM pawl_fence WHERE name %s X'%s' ORDER BY name LIMIT %d",
                    page->lock ? "=" : ">", page->lock ? SQL_HEX(page->lock) : page->cursor,
                    FENCE_PAGE_SIZE);

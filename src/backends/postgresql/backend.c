@@ -36,8 +36,9 @@ static int check_slots(struct backend *backend, const char *name, pawl_error *er
     (void)name;
     if (backend->key_mode != KEY_INT8 && backend->key_mode != KEY_INT4X2) return PAWL_OK;
 
-    return error_set(error, PAWL_EUNSUPPORTED, NULL,
-                     "key=int8 and key=int4x2 have no slots; use a URL without the key parameter");
+    return error_set(
+        error, PAWL_EUNSUPPORTED, NULL,
+        "advisory-key=int8 and advisory-key=int4x2 have no slots; use a URL without advisory-key");
 }
 
 static const struct lock_ops lock_ops = {

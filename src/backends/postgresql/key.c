@@ -147,13 +147,14 @@ bool pg_key_from_name(enum key_mode mode, const char *name, size_t length, struc
     case KEY_INT8:
         if (parse_int64(name, length, &number)) break;
         error_set(error, PAWL_EINVALID, NULL,
-                  "key=int8 requires a 64-bit integer as the lock name");
+                  "advisory-key=int8 requires a 64-bit integer as the lock name");
         return false;
     case KEY_INT4X2:
         if (split_pair(name, length, ret)) return true;
-        error_set(error, PAWL_EINVALID, NULL,
-                  "key=int4x2 requires a lock name of the form CLASS/ID, such as orders/45892; "
-                  "each part is a 32-bit integer or a word");
+        error_set(
+            error, PAWL_EINVALID, NULL,
+            "advisory-key=int4x2 requires a lock name of the form CLASS/ID, such as orders/45892; "
+            "each part is a 32-bit integer or a word");
         return false;
     }
 

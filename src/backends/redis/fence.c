@@ -53,7 +53,7 @@ static void submit_change(struct fence_store *store, struct pipelined *request,
     snprintf(text, sizeof text, "%" PRId64, number);
     redis_fence_key(fence->lock, request->key);
     submit(store, request, operation, &script_fence,
-           (const char *const[]){request->key, operation, text, fence->service, NULL});
+           (const char *const[]){request->key, operation, text, fence->backend, NULL});
 }
 
 static int change(struct fence_store *store, const char *operation, const struct fence *claim) {
@@ -116,7 +116,7 @@ static int read_fences(struct fence_store *store, struct pipelined requests[], s
                        struct fence_page *page) {
     for (size_t i = 0; i < n; i++)
         submit(store, &requests[i], "read", NULL,
-               (const char *const[]){"HMGET", requests[i].key, "token", "at", "service", NULL});
+               (const char *const[]){"HMGET", requests[i].key, "token", "at", "backend", NULL});
     redis_wait(store->conn, store->deadline);
 
     int code = PAWL_OK;

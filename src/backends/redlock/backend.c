@@ -46,19 +46,19 @@ static bool has_duplicate_host(const struct resp_config *config) {
 
 static enum op_result parse_url(const struct url *url, struct backend *backend, pawl_error *error) {
     const char *quorum = url_param(url, "quorum");
-    const char *timeout = url_param(url, "timeout");
+    const char *timeout = url_param(url, "instance-timeout");
     const char *durable = url_param(url, "durable");
     int64_t timeout_ms = 0;
 
     if (timeout && (!duration_parse(timeout, 1, &timeout_ms) || timeout_ms < 1 ||
                     timeout_ms > URL_TIMEOUT_MAX_MS))
-        return reject_url(url, PAWL_EINVALID, "timeout must be from 1ms to 10s", error);
-    if (durable && strcmp(durable, "yes") != 0 && strcmp(durable, "no") != 0)
-        return reject_url(url, PAWL_EINVALID, "durable must be yes or no", error);
+        return reject_url(url, PAWL_EINVALID, "instance-timeout must be from 1ms to 10s", error);
+    if (durable && strcmp(durable, "on") != 0 && strcmp(durable, "off") != 0)
+        return reject_url(url, PAWL_EINVALID, "durable must be on or off", error);
     if (resp_config_parse(url, &backend->config, error) != OP_OK) return OP_FAILED;
 
     backend->timeout_ms = timeout_ms;
-    backend->durable = durable && strcmp(durable, "yes") == 0;
+    backend->durable = durable && strcmp(durable, "on") == 0;
     backend->node_count = (int)backend->config.n_hosts;
     backend->quorum = backend->node_count / 2 + 1;
 

@@ -89,7 +89,7 @@ static void check_voting(const struct doctor *doctor, int i) {
         reason = "the instance lost its data, and a client may hold one of the lost locks until "
                  "its lease ends";
         fix = "wait. To avoid this delay after restarts, use appendonly yes, appendfsync always "
-              "and durable=yes";
+              "and durable=on";
     }
 
     char version[RESP_INFO_VALUE_SIZE];
@@ -128,12 +128,12 @@ static void check_persistence(const struct doctor *doctor, int i) {
     char observed[TEXT_SIZE];
     snprintf(observed, sizeof observed, "appendonly %s, appendfsync %.20s, durable=%s",
              appendonly ? "yes" : "no", appendfsync ? appendfsync : "unknown",
-             durable ? "yes" : "no");
+             durable ? "on" : "off");
     resp_doctor_report(
         &doctor->instance[i], "L05", level, "persistence", observed,
-        "the URL has durable=yes, but this instance can lose writes in a restart, so "
+        "the URL has durable=on, but this instance can lose writes in a restart, so "
         "tokens may repeat",
-        "set appendonly yes and appendfsync always, or remove durable=yes from the URL");
+        "set appendonly yes and appendfsync always, or remove durable=on from the URL");
 }
 
 static bool has_connected(const void *node) {

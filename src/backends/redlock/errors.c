@@ -313,7 +313,7 @@ void redlock_warn_of_long_lease(struct backend *backend, int64_t ttl_ms, struct 
 
     snprintf(call->warning, sizeof call->warning,
              "an instance that restarts while the lock is held cannot vote until this lease of "
-             "%lld s ends; use a shorter TTL, or durable=yes",
+             "%lld s ends; use a shorter TTL, or durable=on",
              (long long)ttl_ms / 1000);
 }
 

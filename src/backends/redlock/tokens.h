@@ -11,7 +11,7 @@ struct instance_status {
     int64_t received_us; /* the local wall clock after the reply */
 };
 
-/* With durable=yes, lets instances vote that restarted with their data. This is the only recovery
+/* With durable=on, lets instances vote that restarted with their data. This is the only recovery
  * step that read-only operations perform. */
 void redlock_trust_restarted(struct backend_conn *conn, struct deadline deadline);
 

@@ -168,10 +168,11 @@ static enum op_result validate(const struct url *url, struct resp_config *config
     if (!config->socket_path && (url->n_hosts == 0 || !*url->hosts[0].host))
         return invalid_url(url, "the host is empty; write localhost for this machine", error);
     if (!config->tls && tls_options_are_set(&config->tls_options))
-        return invalid_url(url,
-                           "cacert, cert, key, server-name and verify need TLS; use rediss://, or "
-                           "tls=yes for sentinels",
-                           error);
+        return invalid_url(
+            url,
+            "cacert, cert, key, server-name and tls-verify need TLS; use rediss://, or "
+            "tls=on for sentinels",
+            error);
     if (tls_problem) return invalid_url(url, tls_problem, error);
     if (contradicts(url, "username", config->user) ||
         contradicts(url, "password", config->password))
@@ -198,11 +199,11 @@ static enum op_result parse_tls(const struct url *url, bool sentinel, bool redlo
     }
 
     const char *tls = url_param(url, "tls");
-    config->tls = tls && strcmp(tls, "yes") == 0;
+    config->tls = tls && strcmp(tls, "on") == 0;
     config->tls_options.service = "a sentinel";
-    config->tls_options.plaintext_hint = "tls=no";
-    if (tls && !config->tls && strcmp(tls, "no") != 0)
-        return invalid_url(url, "tls must be yes or no", error);
+    config->tls_options.plaintext_hint = "tls=off";
+    if (tls && !config->tls && strcmp(tls, "off") != 0)
+        return invalid_url(url, "tls must be on or off", error);
     return OP_OK;
 }
 

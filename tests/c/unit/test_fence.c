@@ -16,8 +16,8 @@
 
 static const char *const dialects[] = {"postgresql", "mysql", "mariadb", "sqlite", "h2"};
 
-static pawl_grant make_grant(const char *lock, int64_t token, const char *service) {
-    return (pawl_grant){sizeof(pawl_grant), lock, token, service};
+static pawl_grant make_grant(const char *lock, int64_t token, const char *backend) {
+    return (pawl_grant){sizeof(pawl_grant), lock, token, backend};
 }
 
 static void test_refuses_bad_arguments(void **state) {
@@ -25,7 +25,7 @@ static void test_refuses_bad_arguments(void **state) {
     static const struct {
         const char *lock;
         int64_t token;
-        const char *service;
+        const char *backend;
         int code;
     } cases[] = {
         {NULL, 1, "file", PAWL_EINVALID},
@@ -41,7 +41,7 @@ static void test_refuses_bad_arguments(void **state) {
     char **strings;
 
     for (size_t i = 0; i < COUNT(cases); i++) {
-        pawl_grant grant = make_grant(cases[i].lock, cases[i].token, cases[i].service);
+        pawl_grant grant = make_grant(cases[i].lock, cases[i].token, cases[i].backend);
         assert_int_equal(pawl_fence_sql("sqlite", &grant, &strings, NULL), cases[i].code);
         assert_int_equal(pawl_seal_sql("mysql", &grant, PAWL_SEAL_STRICT, &strings, NULL),
                          cases[i].code);

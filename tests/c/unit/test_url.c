@@ -420,8 +420,8 @@ static void test_tls_parameters_select_tls_for_every_redis_scheme(void **state) 
     static const char *const cases[][2] = {
         {"redis://h?ssl=true", "rediss://h"},
         {"valkey://h?ssl_cert_reqs=required&ssl_ca_certs=a%26b", "rediss://h?cacert=a%26b"},
-        {"redlock://a,b,c?tls=true&timeout=9", "redlocks://a,b,c?timeout=9"},
-        {"redis+sentinel://h/m?ssl=1", "redis+sentinel://h/m?tls=yes"},
+        {"redlock://a,b,c?tls=true&instance-timeout=9", "redlocks://a,b,c?instance-timeout=9"},
+        {"redis+sentinel://h/m?ssl=1", "redis+sentinel://h/m?tls=on"},
     };
 
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {

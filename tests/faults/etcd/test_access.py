@@ -36,7 +36,7 @@ def test_tls_verifies_the_server(certificates, etcd):
     Client(f"etcds://localhost:{port}?cacert=ca.crt").cycle()
     Client(f"etcds://127.0.0.1:{other}?cacert=ca.crt&server-name=lock.test").cycle()
     Client(f"etcds://127.0.0.1:{port}?cacert=server.crt").cycle()
-    Client(f"etcds://127.0.0.1:{other}?verify=off").cycle()
+    Client(f"etcds://127.0.0.1:{other}?tls-verify=off").cycle()
 
     # Each endpoint is verified against its own host name.
     Client(f"etcds://127.0.0.1:{other},localhost:{port}?cacert=ca.crt").cycle()

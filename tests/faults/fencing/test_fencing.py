@@ -114,7 +114,7 @@ def threads():
 
 
 def grant_of(name, token):
-    return pawl.Grant(name, token, pawl.UNKNOWN_SERVICE)
+    return pawl.Grant(name, token, pawl.UNKNOWN_BACKEND)
 
 
 def acquire_and_release(name):
@@ -347,7 +347,7 @@ def test_shares_its_fence_with_the_command(a, b):
     assert not accepts(a, old, (account, 2))
 
     command.pawl("fence", "reset", url, old.name, "--to", old.token)
-    assert accepts(a, new._replace(service="etcd"))
+    assert accepts(a, new._replace(backend="etcd"))
     command.pawl(*run, status=119)
 
 
@@ -501,13 +501,13 @@ def test_refuses_autocommit(a, b):
 @on(*STATEMENTS)
 def test_refuses_a_local_token_after_a_server_token(a, b):
     old, new, account = two_holders()
-    assert accepts(a, old._replace(service="file"), (account, 1))
-    assert accepts(a, new._replace(service="redis"), (account, 2))
+    assert accepts(a, old._replace(backend="file"), (account, 1))
+    assert accepts(a, new._replace(backend="redis"), (account, 2))
     assert accepts(a, new, (account, 3))
-    for service in "file", "mem":
+    for backend in "file", "mem":
         with raises(pawl.WrongLock):
-            accepts(a, pawl.Grant(new.name, new.token + 1, service), (account, 4))
-    assert accepts(a, new._replace(service="redis"))
+            accepts(a, pawl.Grant(new.name, new.token + 1, backend), (account, 4))
+    assert accepts(a, new._replace(backend="redis"))
     assert b.read(new, account) == 3
 
 
@@ -633,7 +633,7 @@ def test_needs_no_constraint_or_setting(a, b):
     """The table has only columns and a key, as schema tools copy it."""
     name = "TEXT" if a.dialect == "sqlite" else "VARCHAR(191)"
     with replaced_table(
-        a, f"(name {name} PRIMARY KEY, token BIGINT, service TEXT, used_at BIGINT)"
+        a, f"(name {name} PRIMARY KEY, token BIGINT, backend TEXT, used_at BIGINT)"
     ):
         for setting in settings_of(a):
             client = type(a)()
@@ -650,13 +650,13 @@ def test_needs_no_constraint_or_setting(a, b):
 def test_refuses_a_table_of_the_wrong_shape(a, b):
     if a.dialect == "sqlite":
         shapes = [
-            "(name TEXT, token BIGINT, service TEXT, used_at BIGINT)",
-            "(name TEXT PRIMARY KEY, token TEXT, service TEXT, used_at BIGINT)",
-            "(name TEXT PRIMARY KEY, token REAL, service TEXT, used_at BIGINT)",
+            "(name TEXT, token BIGINT, backend TEXT, used_at BIGINT)",
+            "(name TEXT PRIMARY KEY, token TEXT, backend TEXT, used_at BIGINT)",
+            "(name TEXT PRIMARY KEY, token REAL, backend TEXT, used_at BIGINT)",
             "(name TEXT PRIMARY KEY, token BIGINT)",
         ]
     else:
-        rest = "service TEXT, used_at BIGINT"
+        rest = "backend TEXT, used_at BIGINT"
         shapes = [
             f"(name VARBINARY(512), token BIGINT, {rest})",
             f"(name VARBINARY(512), token BIGINT, {rest}, id SERIAL PRIMARY KEY)",
@@ -665,7 +665,7 @@ def test_refuses_a_table_of_the_wrong_shape(a, b):
             f"(name VARBINARY(512) PRIMARY KEY, token INT, {rest})",
             f"(name VARBINARY(512) PRIMARY KEY, token FLOAT, {rest})",
             f"(name VARBINARY(512) PRIMARY KEY, token BIGINT, {rest}) ENGINE = MyISAM",
-            "(name VARBINARY(512) PRIMARY KEY, token BIGINT, service TEXT)",
+            "(name VARBINARY(512) PRIMARY KEY, token BIGINT, backend TEXT)",
         ]
 
     for shape, setting in itertools.product(shapes, settings_of(a)):
@@ -702,13 +702,13 @@ def test_takes_few_requests(a, b):
 def test_names_the_command_after_a_failover_or_move(a, b):
     connection = a.redis if isinstance(a, stores.Redis) else a.db
     old, new, _ = two_holders()
-    pawl.seal(connection, new._replace(service="redis"))
-    for service, cause in ("etcd", "another lock service"), ("redis", "after a failover"):
+    pawl.seal(connection, new._replace(backend="redis"))
+    for backend, cause in ("etcd", "another lock service"), ("redis", "after a failover"):
         for text in cause, "pawl token advance URL":
             with raises(pawl.StaleToken, text):
-                pawl.seal(connection, old._replace(service=service))
+                pawl.seal(connection, old._replace(backend=backend))
     with raises(pawl.WrongLock, "in a development database"):
-        pawl.seal(connection, new._replace(service="file"))
+        pawl.seal(connection, new._replace(backend="file"))
 
 
 # Guarantees: fence-2 fence-19

@@ -116,7 +116,7 @@ fails() { # STATUS TEXT
     sql 'CREATE DATABASE retired'
     pawl init "$url"
     sql 'ALTER DATABASE retired SET default_transaction_read_only = on'
-    for command in "run -n job true" "run -n -u $url?token=off&key=hashtext job true" "hold -n job" init \
+    for command in "run -n job true" "run -n -u $url?token=off&advisory-key=hashtext job true" "hold -n job" init \
         "token advance" "fence reset $url manual --create --to 1"; do
         PAWL_URL=$url run -120 pawl $command <<<""
         assert_output_contains read-only
@@ -124,7 +124,7 @@ fails() { # STATUS TEXT
 }
 
 @test "a nested run may lock the same name in another PGDATABASE" {
-    for PAWL_URL in "postgresql://?token=off&key=hashtext" "postgresql://localhost?token=off&key=hashtext"; do
+    for PAWL_URL in "postgresql://?token=off&advisory-key=hashtext" "postgresql://localhost?token=off&advisory-key=hashtext"; do
         pawl run job -- env PGDATABASE=postgres "$PAWL_BIN" run -w 60 job true
         run -125 pawl run job -- "$PAWL_BIN" run -w 60 job true
     done

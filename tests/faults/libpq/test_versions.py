@@ -64,7 +64,7 @@ def test_unresponsive_host_is_skipped_after_the_connect_timeout(environment):
     pawl(
         "run",
         "-u",
-        "postgresql://?token=off&key=hashtext",
+        "postgresql://?token=off&advisory-key=hashtext",
         "-w",
         "60s",
         "job",

@@ -23,13 +23,13 @@ def test_connect_distinguishes_its_failures(bare):
 
 @pytest.mark.parametrize("value", ["5x", "1.5", "4294967301", "0", "1001", "-1"])
 def test_malformed_max_waiters_is_refused(value):
-    with raises(Invalid, "max_waiters must be"):
-        Client(f"postgresql://127.0.0.1/x?max_waiters={value}")
+    with raises(Invalid, "max-waiters must be"):
+        Client(f"postgresql://127.0.0.1/x?max-waiters={value}")
 
 
 # Guarantees: pg-19
 def test_doctor_detects_unenforced_locks(bare):
-    url = f"{bare.url}?token=off&key=hashtext"
+    url = f"{bare.url}?token=off&advisory-key=hashtext"
     next_token(url)
     replace_builtin(bare, "pg_try_advisory_lock(bigint)", "boolean", "RETURN true")
     assert any(
@@ -38,7 +38,7 @@ def test_doctor_detects_unenforced_locks(bare):
 
 
 def test_release_reports_a_loss_if_unlock_returns_false(bare):
-    lock = Client(f"{bare.url}?token=off&key=hashtext").acquire()
+    lock = Client(f"{bare.url}?token=off&advisory-key=hashtext").acquire()
     replace_builtin(bare, "pg_advisory_unlock(bigint)", "boolean", "RETURN false")
     with pytest.raises(Lost, match="."):
         lock.release()

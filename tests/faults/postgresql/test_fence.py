@@ -22,7 +22,7 @@ def reset(lock, token):
 
 
 def test_each_refusal_has_its_own_error(db, writer):
-    # A token without a service must not make the fence forget the server.
+    # A token without a backend must not make the fence forget the server.
     db("SELECT pawl.seal('l', 1, 'file'), pawl.seal('l', 2, 'redis'), pawl.seal('l', 8)")
     for function, (arguments, sqlstate, fragment, code) in itertools.product(
         ["fence", "seal"],
@@ -121,7 +121,7 @@ def test_fence_needs_a_grant_and_only_the_owner_lowers_it(db, writer):
     writer.refused("SELECT pawl.fence('l', 7)", "42501", "pawl: fence denied ")
 
 
-def test_reset_lowers_the_fence_and_forgets_its_service(db, writer):
+def test_reset_lowers_the_fence_and_forgets_its_backend(db, writer):
     db("SELECT pawl.seal('l', 200, 'redis')")
     db(reset("l", 100))
     db("SELECT pawl.seal('l', 101, 'file')")

@@ -157,12 +157,12 @@ def test_prune_keeps_the_fences_of_both_kinds(db, url, leases, direct):
 @pytest.mark.parametrize(
     "query, advice",
     [
-        ("lease=on&key=hashtext", "direct endpoint"),
+        ("lease=on&advisory-key=hashtext", "direct endpoint"),
         ("pgbouncer=true&token=off", "direct endpoint"),
-        ("pooler=transaction&max_waiters=2", "direct endpoint"),
+        ("pooler=transaction&max-waiters=2", "direct endpoint"),
         ("lease=yes", "can only be 'on'"),
         ("token=off", "every client of the lock must change"),
-        ("token=off&key=hashtextextended", "every client of the lock must change"),
+        ("token=off&advisory-key=hashtextextended", "every client of the lock must change"),
     ],
 )
 def test_parameter_that_does_not_fit_leases_is_refused(query, advice):

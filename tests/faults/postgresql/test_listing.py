@@ -58,8 +58,8 @@ def test_listed_keys_can_be_inspected_and_broken(db):
     """A key is listed with the prefix "key:", unless the key mode uses it as the lock's name."""
     db.connect()("SELECT pg_advisory_lock(7), pg_advisory_lock(-5, 9)")
     for query, expected in [
-        ("?key=int8", ["key:-5/9", "7"]),
-        ("?key=int4x2", ["key:7", "-5/9"]),
+        ("?advisory-key=int8", ["key:-5/9", "7"]),
+        ("?advisory-key=int4x2", ["key:7", "-5/9"]),
         ("", ["key:-5/9", "key:7"]),
     ]:
         client = Client(db.url + query)

@@ -219,7 +219,10 @@ def test_reconnecting_does_not_restore_a_lost_lock(db):
 @pytest.mark.parametrize("mode", ["hashtextextended", "int4x2"])
 def test_timed_out_request_does_not_affect_other_locks(db, mode):
     proxy = Proxy(db)
-    holder, contender = Client(f"{proxy.url}?key={mode}"), Client(f"{db.url}?key={mode}")
+    holder, contender = (
+        Client(f"{proxy.url}?advisory-key={mode}"),
+        Client(f"{db.url}?advisory-key={mode}"),
+    )
     spared = holder.acquire("1/spared")
 
     proxy.frozen = True

@@ -32,7 +32,9 @@ KEYS = [
 # Guarantees: pg-1
 def test_each_key_mode_excludes_other_programs(db):
     raw, transaction = db.connect(), db.connect()
-    clients = {mode: Client(f"{db.url}?key={mode}") for mode in {mode for mode, *_ in KEYS}}
+    clients = {
+        mode: Client(f"{db.url}?advisory-key={mode}") for mode in {mode for mode, *_ in KEYS}
+    }
     for mode, name, arguments in KEYS:
         client = clients[mode]
         try_raw = f"SELECT pg_try_advisory_xact_lock({arguments})"
@@ -61,7 +63,7 @@ def test_names_with_the_same_key_exclude_each_other(db, mode, query):
     """One client may request both names in the same session, where advisory locks are reentrant."""
     number = db("SELECT hashtext('orders')")
     first, second = ("Aa", "BB") if mode == "java31" else ("orders/7", f"{number}/7")
-    client = Client(f"{db.url}?key={mode}{query}")
+    client = Client(f"{db.url}?advisory-key={mode}{query}")
 
     for shared in False, True:
         lock = client.acquire(first, shared=shared)
@@ -93,7 +95,7 @@ def test_malformed_numeric_names_are_rejected(db):
     ]:
         for name in names:
             with scope(), pytest.raises(Invalid):
-                Client(f"{db.url}?key={mode}").acquire(name, 0)
+                Client(f"{db.url}?advisory-key={mode}").acquire(name, 0)
             db.admin.fails(f"SELECT pawl.key('{name}', '{mode}')", "22")
 
 

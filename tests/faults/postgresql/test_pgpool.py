@@ -68,13 +68,15 @@ def lock():
     primary = PostgreSQL().init()
     lock = Client(primary.url).acquire()
     lock.primary = primary
-    lock.twin = Client(f"{primary.url}?key=hashtext").acquire()  # for the clients without tokens
+    lock.twin = Client(
+        f"{primary.url}?advisory-key=hashtext"
+    ).acquire()  # for the clients without tokens
     return lock
 
 
 def test_locks_work_through_a_load_balancer(lock):
     pool = Pgpool(lock.primary)
-    for query in "session", "session&token=off&key=hashtext", "transaction":
+    for query in "session", "session&token=off&advisory-key=hashtext", "transaction":
         url = f"{pool.url}?pooler={query}"
         pawl("run", "-u", url, "-n", "n", "true", status=123)
         pawl("run", "-u", url, "-n", "-s", "n", "true", status=123)
@@ -87,7 +89,7 @@ def test_locks_work_through_a_load_balancer(lock):
         PAWL,
         "run",
         "-u",
-        f"{pool.url}?pooler=session&token=off&key=hashtext",
+        f"{pool.url}?pooler=session&token=off&advisory-key=hashtext",
         "n",
         "test",
         "-e",
@@ -103,7 +105,7 @@ def test_lock_statement_that_reaches_a_standby_grants_nothing(lock, directory):
     """The proxy hides pawl's hint from the pooler. The handshake still goes to the primary."""
     proxy = Proxy(Pgpool(lock.primary))
     proxy.requests.rewrite = lambda data: data.replace(HINT, b" " * len(HINT))
-    url = f"{proxy.url}?sslmode=disable&pooler=session&token=off&key=hashtext"
+    url = f"{proxy.url}?sslmode=disable&pooler=session&token=off&advisory-key=hashtext"
     for options in "-n", "-n -s", "-w 1s", "-n --also other":
         output = pawl("run", "-u", url, *options.split(), "n", "touch", "ran", status=120)
         assert "sent a statement to a standby" in output

@@ -59,7 +59,7 @@ def test_failed_statement_does_not_affect_its_batch(server):
 def test_concurrent_names_with_one_key_get_one_grant(db):
     """Aa and BB have the same Java hash, and so has every sequence of six of them."""
     names = map("".join, itertools.product(["Aa", "BB"], repeat=6))
-    locks = start_batch(*through_proxy(db, "?key=java31"), names, wait=0)
+    locks = start_batch(*through_proxy(db, "?advisory-key=java31"), names, wait=0)
 
     codes = await_codes(locks)
     assert codes.count(0) == db.holders() == 1
@@ -107,7 +107,7 @@ def test_cancelled_unlocks_of_readers_leave_no_lock(bare):
         "boolean",
         "IF nextval('public.calls') <= 2 THEN RAISE query_canceled; END IF;RETURN original(key)",
     )
-    client = Client(f"{bare.url}?token=off&key=hashtext")
+    client = Client(f"{bare.url}?token=off&advisory-key=hashtext")
     for lock in [client.acquire(shared=True) for _ in range(3)]:
         assert bare.holders() > 0
         lock.release()

@@ -42,7 +42,7 @@ def test_thousands_of_locks_share_few_connections(db):
 def test_waiting_threads_use_a_bounded_number_of_connections(db):
     blocker, count = Client(db.url), 1000 if FULL else 400
     locks = [blocker.acquire(f"n{i}") for i in range(50)]
-    clients = [Client(f"{db.url}?max_waiters=5") for _ in range(4)]
+    clients = [Client(f"{db.url}?max-waiters=5") for _ in range(4)]
 
     with ThreadPoolExecutor(count) as pool:
         results = pool.map(

@@ -35,7 +35,7 @@ def logging_client(db, query):
     return Client(f"{db.url}?options=-clog_statement%3Dall&{query}")
 
 
-def try_statement(db, query="key=hashtextextended", name="7", shared=False):
+def try_statement(db, query="advisory-key=hashtextextended", name="7", shared=False):
     with scope():
         logging_client(db, query).cycle(name, 0, shared=shared)
     return logged_statement(db, "pg_try_advisory_xact_lock")
@@ -48,7 +48,7 @@ def test_every_plan_locks_before_issuing_the_token(db):
     modes = "hashtextextended", "hashtext", "fnv1a63", "java31", "int8", "int4x2"
     for mode, shared in itertools.product(modes, [False, True]):
         name, arguments = ("7/8", "'7', '8'") if mode == "int4x2" else ("7", "'7'")
-        statement = try_statement(db, f"key={mode}", name, shared)
+        statement = try_statement(db, f"advisory-key={mode}", name, shared)
         steps = [
             "pg_try_advisory_xact_lock",
             "nextval('pawl.token'",
@@ -148,7 +148,7 @@ def test_grant_flushes_only_if_there_is_unflushed_wal(db):
 )
 def test_token_off_needs_no_schema_and_writes_nothing(bare, mode, name):
     next_id = "SELECT txid_snapshot_xmax(txid_current_snapshot())"
-    holder, contender = (Client(f"{bare.url}?token=off&key={mode}") for _ in range(2))
+    holder, contender = (Client(f"{bare.url}?token=off&advisory-key={mode}") for _ in range(2))
     lock = holder.acquire(name)
     before, errors = bare(next_id), bare.server.log.count("ERROR:")
     assert lock.token == 0
@@ -179,7 +179,9 @@ def test_tokenless_wait_reports_only_the_requested_lock(bare):
         return token == 0
 
     for key in "7", "-5000000007", "-7,2147483647":
-        client = logging_client(bare, f"token=off&key={'int4x2' if ',' in key else 'int8'}")
+        client = logging_client(
+            bare, f"token=off&advisory-key={'int4x2' if ',' in key else 'int8'}"
+        )
         bare("DEALLOCATE ALL")
         for shared in False, True:
             holder(f"SELECT pg_advisory_lock({key})")

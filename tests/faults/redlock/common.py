@@ -11,7 +11,7 @@ from harness.timing import LONG_TTL, wait_until
 FIRST_START = "tokens start from the current time"
 
 # With this option, a client's locks reach all instances even on a busy machine.
-PATIENT = "timeout=2000"
+PATIENT = "instance-timeout=2000"
 
 # The positions of the fields in an instance's metadata. See src/backends/redlock/layout.h.
 METADATA = [

@@ -99,8 +99,8 @@ def test_durable_without_appendfsync_always_is_unsafe(redlock):
     assert_finds(
         redlock,
         ["L05 unsafe"] * 3,
-        "appendonly yes, appendfsync everysec, durable=yes",
-        "durable=yes",
+        "appendonly yes, appendfsync everysec, durable=on",
+        "durable=on",
     )
 
 

@@ -40,7 +40,7 @@ def test_every_failed_instance_is_named_or_counted(count, suffix):
 
 def test_different_reasons_never_overflow_the_message():
     redlock = Instances(5)
-    client = redlock.warm_up(redlock.client("timeout=10000"))
+    client = redlock.warm_up(redlock.client("instance-timeout=10000"))
     for node, command in zip(
         redlock.nodes,
         [
@@ -174,7 +174,7 @@ def test_all_operations_report_the_same_reasons(redlock):
 
 
 def test_key_of_the_wrong_type_is_named(redlock):
-    client = redlock.client("prefix=mine:&timeout=10000")
+    client = redlock.client("prefix=mine:&instance-timeout=10000")
     client.must_acquire("first")
     redlock.send(range(3), "LPUSH", "mine:n", "x")
 

@@ -21,8 +21,12 @@ def test_invalid_configurations_are_rejected(redlock):
         (f"//{a},{b},{c},127.0.0.1:1", Unsafe, "even number"),
         (f"//{a},{b},{c}?quorum=1", Unsafe, "more than half"),
         (f"//{a},{b},{a}", Unsafe, "named twice"),
-        (f"//{a},{b},localhost:{redlock.ports[0]}?timeout=10000", Unsafe, "same Redis instance"),
-        (f"//{a},{b},{c}?timeout=0", Invalid, "timeout"),
+        (
+            f"//{a},{b},localhost:{redlock.ports[0]}?instance-timeout=10000",
+            Unsafe,
+            "same Redis instance",
+        ),
+        (f"//{a},{b},{c}?instance-timeout=0", Invalid, "timeout"),
         ("a,b,c", Invalid, "expected redlock://HOST,HOST,HOST"),
         (f"redlock://{a}", Invalid, "another URL"),
         (f"//{a},{b},{c}?bogus=1", Invalid, "bogus"),
@@ -33,7 +37,7 @@ def test_invalid_configurations_are_rejected(redlock):
 
     redlock.nodes[2].demote()
     with fails(Unsafe, "is a replica"):
-        redlock.client("timeout=10000").connect()
+        redlock.client("instance-timeout=10000").connect()
 
 
 # Guarantees: redlock-13
@@ -80,7 +84,7 @@ def test_lock_is_valid_on_an_instance_with_a_higher_counter(redlock):
         proxy.heal()
 
     redlock.proxies[2].replies.delay = 0.03  # The other two reply first.
-    lock = redlock.hold(redlock.client("timeout=10000"))
+    lock = redlock.hold(redlock.client("instance-timeout=10000"))
     redlock.proxies[0].disconnect()
     lock.verify()
     lock.release()
@@ -107,7 +111,7 @@ def test_error_reply_does_not_end_the_wait_for_a_quorum(redlock):
     redlock.initialize()
     redlock.nodes[1]("CONFIG", "SET", "maxmemory", 1)
     redlock.proxies[2].replies.delay = 0.1
-    redlock.client("timeout=1").cycle()
+    redlock.client("instance-timeout=1").cycle()
 
 
 @pytest.mark.slow
@@ -314,7 +318,7 @@ def test_documented_permissions_are_sufficient(redlock):
 def test_different_proposals_are_granted_only_after_a_commit(redlock, status, result):
     """The core would hide a failed commit, because its next attempt starts with a higher hint."""
     redlock.initialize()
-    probe = Probe(f"{redlock.url}?timeout=10000", backend="redlock")
+    probe = Probe(f"{redlock.url}?instance-timeout=10000", backend="redlock")
     token = probe.cycle("other")
     for number, (node, proxy) in enumerate(zip(redlock.nodes, redlock.proxies), 1):
         node("SET", "pawl:%c:n", token + 1000 * number)

@@ -107,7 +107,7 @@ def test_restart_of_a_majority_requires_a_floor_or_durable_data(redlock):
     restart_with_data(*redlock.nodes)
     with fails(Unsafe, "was restarted"):
         try_once(redlock.client(PATIENT))
-    durable = redlock.client(f"durable=yes&{PATIENT}")
+    durable = redlock.client(f"durable=on&{PATIENT}")
     durable.cycle("restarted", wait=0)  # There is no voting delay.
     assert durable.must_cycle() > token
 
@@ -196,7 +196,7 @@ def test_durable_does_not_trust_a_promoted_replica(redlock):
 
     url = redlock.url_at([redlock.nodes[0].port, redlock.nodes[1].port, replica.port])
     with fails(Error):
-        Client(f"{url}?durable=yes").acquire(wait=3)
+        Client(f"{url}?durable=on").acquire(wait=3)
     assert lock.held
 
 
@@ -214,7 +214,7 @@ def test_total_data_loss_restarts_tokens_from_the_clock(redlock, events):
 
 
 def test_init_reports_a_voting_delay(redlock):
-    client = redlock.client("timeout=10000")
+    client = redlock.client("instance-timeout=10000")
     assert FIRST_START in client.init()
     redlock.hold(client)
     redlock.nodes[1].restart()
@@ -306,7 +306,7 @@ def test_held_lock_is_never_listed_as_free(redlock):
         assert all(isinstance(call.exception(), Unreachable) for call in calls)
         assert all(command.result() for command in commands)
 
-    observer = redlock.client("timeout=10000")
+    observer = redlock.client("instance-timeout=10000")
     redlock.hold(redlock.client())
     redlock.nodes[2]("SET", "pawl:n", "foreign")  # This prevents a repair.
     assert len(observer.inspect()) == 1 and not observer.inspect("free")
@@ -318,7 +318,7 @@ def test_held_lock_is_never_listed_as_free(redlock):
 
 
 def test_read_only_operations_neither_initialize_nor_recover(redlock, events):
-    client = redlock.client("timeout=10000", observe=events.append)
+    client = redlock.client("instance-timeout=10000", observe=events.append)
     assert client.inspect() == client.inspect(None) == []
     assert client.tokens().last == 0 < client.tokens().clock_us
     assert not any(node("DBSIZE") for node in redlock.nodes)
@@ -331,7 +331,7 @@ def test_read_only_operations_neither_initialize_nor_recover(redlock, events):
     client.close_patiently()
 
     redlock.flush(1)
-    other = redlock.client("timeout=10000")
+    other = redlock.client("instance-timeout=10000")
     other.inspect()
     assert other.tokens().last > 0
     assert not redlock.nodes[1]("DBSIZE")
@@ -378,7 +378,7 @@ def test_request_is_sent_four_times_if_the_epoch_keeps_changing(redlock, operati
         return f"${1 + len(epoch)}\r\nE{epoch}\r\n".encode()
 
     redlock.initialize()
-    probe = Probe(f"{redlock.url}?timeout=10000", backend="redlock")
+    probe = Probe(f"{redlock.url}?instance-timeout=10000", backend="redlock")
     lock = probe.hold(fixed=True)
     redlock.await_key("n")
     votes, epoch = [], metadata(redlock.nodes[0])["epoch"]
@@ -408,7 +408,7 @@ def test_long_leases_that_have_ended_do_not_delay_voting(redlock):
 
 # Guarantees: redlock-9
 def test_held_lock_survives_a_durable_restart_of_a_majority(redlock):
-    lock = redlock.hold(redlock.client("durable=yes"), fixed=True)
+    lock = redlock.hold(redlock.client("durable=on"), fixed=True)
     restart_with_data(*redlock.nodes[:2])
     lock.extend(600)
     restart_with_data(*redlock.nodes[1:])

@@ -104,7 +104,7 @@ def test_lock_from_a_snapshot_is_lost(redlock, recovered):
 
 
 def test_lock_on_a_promoted_instance_is_lost(redlock):
-    lock = hold(redlock, "durable=yes", expired_on=[2])
+    lock = hold(redlock, "durable=on", expired_on=[2])
     redlock.nodes[1].demote()
     redlock.nodes[1].promote()
     with fails(Lost):
@@ -113,7 +113,7 @@ def test_lock_on_a_promoted_instance_is_lost(redlock):
 
 @pytest.mark.parametrize("durable", [False, True], ids=["empty", "durable"])
 def test_restart_of_a_majority_loses_the_lock_only_without_data(redlock, durable):
-    lock = hold(redlock, "durable=yes" * durable)
+    lock = hold(redlock, "durable=on" * durable)
     for node in redlock.nodes[1:]:
         if durable:
             node("SAVE")
@@ -132,7 +132,7 @@ def test_unreachable_instance_does_not_hide_a_loss(redlock):
 
 # Guarantees: redlock-16
 def test_slow_instance_does_not_hide_a_loss(redlock):
-    lock = hold(redlock, "timeout=1", expired_on=[1, 2])
+    lock = hold(redlock, "instance-timeout=1", expired_on=[1, 2])
     redlock.proxies[2].replies.delay = 0.2
     with fails(Lost):
         lock.release()

@@ -24,7 +24,7 @@ def ports(nodes, directory):
 
 def client_at(ports, query=TRUSTED, host="127.0.0.1"):
     addresses = ",".join(f"{host}:{port}" for port in ports)
-    return Client(f"redlocks://{addresses}?timeout=300&{query}")
+    return Client(f"redlocks://{addresses}?instance-timeout=300&{query}")
 
 
 def test_certificates_are_verified(ports):

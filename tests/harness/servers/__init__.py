@@ -11,7 +11,7 @@ from .redis import Redis, RedisCluster, Redlock, Sentinel
 # The services of the fixture `service`. They keep their data across a restart.
 BACKENDS = {
     "redis": functools.partial(Redis, durable=True),
-    "redlock": functools.partial(Redlock, durable=True, query="?durable=yes&timeout=2000"),
+    "redlock": functools.partial(Redlock, durable=True, query="?durable=on&instance-timeout=2000"),
     "postgresql": PostgreSQL,
     "postgresql-leases": PostgreSQLLeases,
     "mysql": MySQL,

@@ -76,11 +76,11 @@ class Kubernetes(Server):
     def url_at(self, ports):
         return (
             f"kubernetes://127.0.0.1:{ports[0]}/{self.namespace}"
-            f"?token-file={self.directory}/token&cacert={self._certificate}"
+            f"?password-file={self.directory}/token&cacert={self._certificate}"
         )
 
     def login_url(self, password, url=None):
-        url = (url or self.url).replace(f"token-file={self.directory}/token&", "")
+        url = (url or self.url).replace(f"password-file={self.directory}/token&", "")
         return super().login_url(password, url).replace("//app@", "//").replace("//app:", "//:")
 
     def request(self, path, body=None, token="secret"):

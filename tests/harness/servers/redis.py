@@ -146,7 +146,7 @@ class Redis(Server):
 
 
 class Redlock(Group):
-    def __init__(self, *options, count=3, query="?timeout=2000", **settings):
+    def __init__(self, *options, count=3, query="?instance-timeout=2000", **settings):
         self.nodes = [Redis(*options, **settings) for _ in range(count)]
         self._query = query
 

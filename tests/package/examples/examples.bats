@@ -44,10 +44,10 @@ raise_fence() { "$PAWL" fence reset . "$1" --create --to $((EPOCHSECONDS * 10000
 @test "c: two clients acquire a numbered PostgreSQL advisory lock in turn" {
     [ -n "${PAWL_TEST_POSTGRESQL-}" ] || skip "no PostgreSQL"
     "$PAWL" init -q "$PAWL_TEST_POSTGRESQL"
-    "$EXAMPLES_BUILT/example_twice" "$PAWL_TEST_POSTGRESQL?key=int8" 12345 10
+    "$EXAMPLES_BUILT/example_twice" "$PAWL_TEST_POSTGRESQL?advisory-key=int8" 12345 10
 
     # Other sessions see the lock under the same number.
-    "$EXAMPLES_BUILT/example_twice" "$PAWL_TEST_POSTGRESQL?key=int8" 12345 600000 3>&- &
+    "$EXAMPLES_BUILT/example_twice" "$PAWL_TEST_POSTGRESQL?advisory-key=int8" 12345 600000 3>&- &
     twice=$! held=
     for _ in {1..1500}; do
         held=$(psql -qAtX "$PAWL_TEST_POSTGRESQL" -c "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND granted

@@ -44,7 +44,7 @@ start_servers() {
     local verified="postgresql://app:secret@server.test:$port/postgres?sslmode=verify-full"
     urls=(file:/tmp "redis://127.0.0.1:$redis" "redlock://$redlock" "$postgresql" "etcd://127.0.0.1:$etcd"
         {"$rediss","$redlocks","$etcds"}"?cacert=/ca.crt"
-        "kubernetes://127.0.0.1:$kubernetes/default?token-file=/kubernetes/token&cacert=/kubernetes/ca.crt"
+        "kubernetes://127.0.0.1:$kubernetes/default?password-file=/kubernetes/token&cacert=/kubernetes/ca.crt"
         "$verified&channel_binding=require&sslrootcert=/ca.crt")
     system_ca_urls=("$rediss" "$etcds" "$verified&sslrootcert=system")
 }

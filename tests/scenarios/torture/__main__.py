@@ -37,7 +37,7 @@ def parse_arguments(words=None):
         default="locks",
         choices=["locks", "slots", "readers", "sets", "tickets", "bank"],
         help="plain locks (default), semaphores, shared and exclusive holds, "
-        "several names at once, hand-overs, or jobs under pawl run --seal",
+        "several names at once, tickets, or jobs under pawl run --seal",
     )
     add("--minutes", type=number(float, 0.1, 10000), default=1, help="the duration (default: 1)")
     add(
@@ -86,7 +86,7 @@ def parse_arguments(words=None):
         ),
         (
             given.workload == "tickets" and not deployment.has_tickets,
-            f"--workload tickets needs hand-overs, which {given.backend} lacks",
+            f"--workload tickets needs tickets, which {given.backend} lacks",
         ),
         (
             given.fence == "service" and not deployment.dialect,

@@ -20,7 +20,7 @@ class Grant(ctypes.Structure):
         ("size", ctypes.c_size_t),
         ("lock", ctypes.c_char_p),
         ("token", ctypes.c_int64),
-        ("service", ctypes.c_char_p),
+        ("backend", ctypes.c_char_p),
     ]
 
 

@@ -16,7 +16,7 @@ func Call(function, text string, grant pawl.Grant) (texts []string, err error) {
 	cText := C.CString(text)
 	cGrant := C.pawl_grant{
 		size: C.sizeof_pawl_grant, lock: C.CString(grant.Name), token: C.int64_t(grant.Token),
-		service: C.CString(grant.Service),
+		backend: C.CString(grant.Backend),
 	}
 
 	var code C.int

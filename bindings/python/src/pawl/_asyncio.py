@@ -31,7 +31,7 @@ from ._scheduler import call_async, running_loop, scheduler
 from ._seal import Seals
 from ._types import (
     FOREVER,
-    Broken,
+    BreakResult,
     Duration,
     Entry,
     LockOptions,
@@ -158,11 +158,11 @@ class AsyncClient(BaseClient):
                     yield leader
             await asyncio.sleep(watch.interval)
 
-    async def break_lock(self, name: Name, *, immediate: bool = False) -> Broken | None:
+    async def break_lock(self, name: Name, *, immediate: bool = False) -> BreakResult | None:
         """Like `Client.break_lock`."""
         handle = self._session().handle
         fields = await call_async(_native.break_lock, handle, self._name(name), immediate)
-        return Broken(*fields) if fields else None
+        return BreakResult(*fields) if fields else None
 
     async def inspect(self, name: Name | None = None) -> list[Entry]:
         """Like `Client.inspect`."""

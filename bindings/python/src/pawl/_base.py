@@ -42,7 +42,7 @@ from ._types import (
     Entry,
     Event,
     EventType,
-    Fence,
+    GrantLike,
     Grant,
     LockOptions,
     Name,
@@ -232,14 +232,14 @@ class BaseLock:
         return self.grants[0].token
 
     @property
-    def service(self) -> str:
+    def backend(self) -> str:
         """The scheme of the lock's URL, such as "redis"."""
-        return self._session.service
+        return self._session.backend
 
     @property
     def grants(self) -> list[Grant]:
         """Each name with its token, in the order of the request."""
-        return [Grant(name, token, self.service) for name, token in _native.grants(self._handle)]
+        return [Grant(name, token, self.backend) for name, token in _native.grants(self._handle)]
 
     @property
     def slot(self) -> int:
@@ -624,7 +624,7 @@ class OpenBlocks(Generic[T]):
         raise RuntimeError("this thread or task has not entered the lock")
 
 
-def grants_of(lock: Fence) -> list[Grant]:
+def grants_of(lock: GrantLike) -> list[Grant]:
     """Return the grants for a fence. They are sorted, so that two holders cannot deadlock."""
     if isinstance(lock, BaseLock):
         if lock._shared:
@@ -637,7 +637,7 @@ def grants_of(lock: Fence) -> list[Grant]:
             f"a fence needs an acquired lock or a Grant, not {type(lock).__name__}; "
             "pass the variable of `with locks.lock(name, seal=db) as lock`"
         )
-    return [Grant(lock.name, lock.token, lock.service)]
+    return [Grant(lock.name, lock.token, lock.backend)]
 
 
 def check_callback(option: str, callback: object) -> None:

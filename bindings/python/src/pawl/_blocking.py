@@ -26,7 +26,7 @@ from ._scheduler import call, scheduler
 from ._seal import Seals
 from ._types import (
     FOREVER,
-    Broken,
+    BreakResult,
     Duration,
     Entry,
     LockOptions,
@@ -221,7 +221,7 @@ class Client(BaseClient):
                     yield leader
             scheduler().event().wait(watch.interval)
 
-    def break_lock(self, name: Name, *, immediate: bool = False) -> Broken | None:
+    def break_lock(self, name: Name, *, immediate: bool = False) -> BreakResult | None:
         """Revoke a lock, or return None if it is free. See pawl-break(1).
 
         On Redis, the lock stays unavailable for the rest of its TTL, unless `immediate` is set.
@@ -230,7 +230,7 @@ class Client(BaseClient):
             Unsupported: The backend is file: or Redlock.
         """
         fields = call(_native.break_lock, self._session().handle, self._name(name), immediate)
-        return Broken(*fields) if fields else None
+        return BreakResult(*fields) if fields else None
 
     def inspect(self, name: Name | None = None) -> list[Entry]:
         """Return the holders and waiters of one lock, or of all locks.

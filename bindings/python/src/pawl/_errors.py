@@ -72,7 +72,7 @@ class Refused(Error):
 
 
 class StaleToken(Refused):
-    """Another holder has sealed the store, or `strict` forbids a second write."""
+    """Another holder has sealed the store, or `single_use` forbids a second write."""
 
 
 class WrongLock(Refused):

@@ -10,7 +10,7 @@ from ._base import grants_of
 from ._errors import Error, InvalidArgument, from_code
 from ._libraries import Link, Store, in_transaction, is_instance
 from ._steps import invoke, needs_await, run_and_commit, run_steps, run_steps_async
-from ._types import Fence
+from ._types import GrantLike
 
 _PROBE = " /* probe */"  # PAWL_PROBE
 _SAVEPOINT = "pawl_block"
@@ -32,7 +32,7 @@ class transaction:
 
     _is_unused = False  # __del__ also runs after a call with wrong arguments
 
-    def __init__(self, db: Store, lock: Fence) -> None:
+    def __init__(self, db: Store, lock: GrantLike) -> None:
         self._db, self._lock = db, lock
         self._cleanup: AsyncExitStack | None = None
         self._is_unused = True
@@ -89,7 +89,7 @@ class transaction:
         return await self._cleanup.__aexit__(*error)
 
 
-def fence(db: Store, lock: Fence) -> None:
+def fence(db: Store, lock: GrantLike) -> None:
     """Check the lock's fence in a transaction that you begin and end. Prefer `transaction`.
 
     Call this first in the transaction. A later holder's seal then waits until it ends. If this call
@@ -114,7 +114,7 @@ def fence(db: Store, lock: Fence) -> None:
 
 
 @needs_await
-async def fence_async(db: Store, lock: Fence) -> None:
+async def fence_async(db: Store, lock: GrantLike) -> None:
     """Like `fence`, for asyncpg and the asyncio classes of psycopg and SQLAlchemy.
 
     A task that calls this function without `await` is cancelled.
@@ -148,7 +148,7 @@ def install_sql(dialect: str) -> list[str]:
 
 
 def fenced_eval(
-    redis: Store, lock: Fence, script: str, keys: Iterable[Any] = (), args: Iterable[Any] = ()
+    redis: Store, lock: GrantLike, script: str, keys: Iterable[Any] = (), args: Iterable[Any] = ()
 ) -> Any:
     """Check the lock's fence, run a Lua script in the same step, and return its reply.
 
@@ -170,7 +170,7 @@ def fenced_eval(
 
 @needs_await
 async def fenced_eval_async(
-    redis: Store, lock: Fence, script: str, keys: Iterable[Any] = (), args: Iterable[Any] = ()
+    redis: Store, lock: GrantLike, script: str, keys: Iterable[Any] = (), args: Iterable[Any] = ()
 ) -> Any:
     """Like `fenced_eval`, for redis.asyncio."""
     return await run_steps_async(_eval, redis, lock, script, keys, args)
@@ -222,7 +222,7 @@ def refusals_of(name: str) -> Iterator[None]:
         raise
 
 
-async def _fence(link: Link, lock: Fence) -> None:
+async def _fence(link: Link, lock: GrantLike) -> None:
     if link.dialect == "redis":
         raise TypeError("Redis cannot fence a transaction; use fenced_eval")
 
@@ -254,7 +254,7 @@ async def _require_sqlite_transaction(link: Link) -> None:
     )
 
 
-async def _mark_transaction(link: Link, lock: Fence) -> str:
+async def _mark_transaction(link: Link, lock: GrantLike) -> str:
     """Return a statement that succeeds only in the current, fenced transaction."""
     if link.dialect == "postgresql":  # the fence's probe saves a request and a subtransaction
         return _native.fence_sql(link.dialect, grants_of(lock)[0])[-1]
@@ -296,7 +296,7 @@ async def _install(link: Link) -> None:
 
 
 async def _eval(
-    link: Link, lock: Fence, script: str, keys: Iterable[Any], args: Iterable[Any]
+    link: Link, lock: GrantLike, script: str, keys: Iterable[Any], args: Iterable[Any]
 ) -> Any:
     if link.dialect != "redis":
         raise TypeError("fenced_eval needs a Redis client; for SQL, use fence")

@@ -13,7 +13,7 @@ from ._errors import InvalidArgument
 from ._libraries import is_instance
 from ._scheduler import call, call_async
 from ._steps import needs_await
-from ._types import Duration, Fence, Path, absolute_path, to_ms
+from ._types import Duration, GrantLike, Path, absolute_path, to_ms
 
 _PART_SIZE = 256 * 1024
 _NOT_REWOUND = "the stream is at its end, so the file would be empty; call seek(0)"
@@ -34,9 +34,9 @@ _Content = _Bytes | _Reader | Iterable[_Bytes]
 def fenced_replace(
     content: _Content,
     path: Path,
-    lock: Fence,
+    lock: GrantLike,
     *,
-    strict: bool = False,
+    single_use: bool = False,
     timeout: Duration = 10,
     writer: str | None = None,
 ) -> None:
@@ -49,7 +49,7 @@ def fenced_replace(
             stays open. If reading raises, `path` is unchanged.
         lock: A lock with one name, or a `Grant`. It must have sealed the file's directory, or an
             enclosing one.
-        strict: Refuse a token that has already replaced a file.
+        single_use: Refuse a token that has already replaced a file.
         timeout: How long to wait for other writers.
         writer: The name that refusals show. The default describes this process.
 
@@ -63,7 +63,7 @@ def fenced_replace(
     _refuse_path(content)
     draft = _Draft(path, lock)
     try:
-        call(draft.open, timeout, writer, strict)
+        call(draft.open, timeout, writer, single_use)
         for part in _parts(content):
             call(draft.write, part)
         call(draft.publish)
@@ -75,9 +75,9 @@ def fenced_replace(
 async def fenced_replace_async(
     content: _Content | _AsyncReader | AsyncIterable[_Bytes],
     path: Path,
-    lock: Fence,
+    lock: GrantLike,
     *,
-    strict: bool = False,
+    single_use: bool = False,
     timeout: Duration = 10,
     writer: str | None = None,
 ) -> None:
@@ -89,7 +89,7 @@ async def fenced_replace_async(
     _refuse_path(content)
     draft = _Draft(path, lock)
     try:
-        await call_async(draft.open, timeout, writer, strict)
+        await call_async(draft.open, timeout, writer, single_use)
         async for part in _parts_async(content):
             await call_async(draft.write, part)
         await call_async(draft.publish)
@@ -104,7 +104,7 @@ class _Draft:
     discarded when that call returns.
     """
 
-    def __init__(self, path: Path, lock: Fence) -> None:
+    def __init__(self, path: Path, lock: GrantLike) -> None:
         self._grant, *others = grants_of(lock)
         if others:
             raise InvalidArgument("one lock name protects a file; pass one of the lock's grants")
@@ -112,9 +112,9 @@ class _Draft:
         self._handle: Any = None
         self._closed = False
 
-    def open(self, timeout: Duration, writer: str | None, strict: bool) -> None:
+    def open(self, timeout: Duration, writer: str | None, single_use: bool) -> None:
         wait_ms = to_ms("timeout", timeout)
-        self._handle = _native.draft_open(self._path, self._grant, wait_ms, writer, strict)
+        self._handle = _native.draft_open(self._path, self._grant, wait_ms, writer, single_use)
         if self._closed:
             self.close()
 

@@ -12,7 +12,7 @@ from ._fence import open_blocks, refusals, refusals_of, root_cause
 from ._libraries import Adapter, Link, Store
 from ._scheduler import call, call_async
 from ._steps import invoke, needs_await, roll_back, run_and_commit, run_steps, run_steps_async
-from ._types import FOREVER, UNKNOWN_SERVICE, Fence, Grant, LockOptions, Path, absolute_path
+from ._types import FOREVER, UNKNOWN_BACKEND, GrantLike, Grant, LockOptions, Path, absolute_path
 
 _PATHS = (str, bytes, os.PathLike)
 _REPEATABLE = 0  # in place of an acquisition's seal ID
@@ -20,7 +20,7 @@ _MAX_ATTEMPTS = 10
 _MYSQL_DEADLOCK = 1213  # has SQLSTATE 40001, which not every driver shows
 
 
-def seal(db: Store | Path, lock: Fence) -> None:
+def seal(db: Store | Path, lock: GrantLike) -> None:
     """Raise the fence to a token from elsewhere, and commit. For your own lock, use its option.
 
     The store then refuses all earlier holders. Read only afterwards. A SQLAlchemy session loads its
@@ -34,7 +34,7 @@ def seal(db: Store | Path, lock: Fence) -> None:
 
 
 @needs_await
-async def seal_async(db: Store | Path, lock: Fence) -> None:
+async def seal_async(db: Store | Path, lock: GrantLike) -> None:
     """Like `seal`, for asyncio."""
     await _seal_store_async(db, lock, _REPEATABLE)
 
@@ -102,14 +102,14 @@ def _new_seal_id() -> int:
     return random.SystemRandom().randint(1, FOREVER)  # has no state that a fork could copy
 
 
-def _seal_store(store: Any, lock: Fence, seal_id: int) -> None:
+def _seal_store(store: Any, lock: GrantLike, seal_id: int) -> None:
     if isinstance(store, _PATHS):
         call(_seal_directory, absolute_path(store), grants_of(lock), seal_id)
     else:
         run_steps(_seal_database, store, grants_of(lock), seal_id)
 
 
-async def _seal_store_async(store: Any, lock: Fence, seal_id: int) -> None:
+async def _seal_store_async(store: Any, lock: GrantLike, seal_id: int) -> None:
     if isinstance(store, _PATHS):
         await call_async(_seal_directory, absolute_path(store), grants_of(lock), seal_id)
     else:
@@ -155,7 +155,7 @@ async def _require_idle(link: Link) -> None:
             f"a transaction is open, so a rollback would undo the seal; {link.advice}"
         )
     if is_idle is None:
-        _, probe = _native.seal_sql(link.dialect, Grant("any", 1, UNKNOWN_SERVICE), _REPEATABLE)
+        _, probe = _native.seal_sql(link.dialect, Grant("any", 1, UNKNOWN_BACKEND), _REPEATABLE)
         with refusals():
             await run_and_commit(link, probe)
 

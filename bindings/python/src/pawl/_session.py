@@ -42,9 +42,9 @@ class Session:
     ) -> None:
         self.pid = os.getpid()
         self.handle = _native.open(settings, fetch_password(password) if password else None)
-        self.service = _native.scheme(self.handle)
+        self.backend = _native.scheme(self.handle)
         self.on_event = on_event
-        self._may_block = self.service in ("file", "mem")
+        self._may_block = self.backend in ("file", "mem")
         # Both by lock ID. A waiter receives the result of an acquisition or release.
         self.held: dict[int, BaseLock] = {}
         self.waiters: dict[int, Callable[[Error | None], object]] = {}

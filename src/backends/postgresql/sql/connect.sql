@@ -29,7 +29,7 @@ BEGIN
         'pawl: schema pawl is owned by role %, whose code would run as administrator %',
         schema_owner, session_user
         USING ERRCODE = @SQLSTATE_UNTRUSTED_SCHEMA@, HINT = format(
-          'Connect as an ordinary role or, if you trust the owner, add ?owner=%s to the URL.',
+          'Connect as an ordinary role or, if you trust the owner, add ?schema-owner=%s to the URL.',
           pg_get_userbyid(schema_owner));
     END IF;
 

@@ -1,13 +1,13 @@
 -- Changes the fence of the application's own keys. The scripts of pawl_fence_lua check it.
 --
--- KEYS[1]  the fence, a hash with the fields token, service and at, the Unix time of its last seal
+-- KEYS[1]  the fence, a hash with the fields token, backend and at, the Unix time of its last seal
 -- ARGV[1]  operation: seal, strictly seal, reset or remove
 -- ARGV[2]  the token. For remove, the time that the last seal must be below.
 -- ARGV[3]  for a seal, the URL scheme of the lock, or '' if unknown
 --
 -- Returns ok, local, stale or kept.
-local fence_key, operation, token, service = KEYS[1], ARGV[1], ARGV[2], ARGV[3]
-local stored_token, origin, at = unpack(redis.call('HMGET', fence_key, 'token', 'service', 'at'))
+local fence_key, operation, token, backend = KEYS[1], ARGV[1], ARGV[2], ARGV[3]
+local stored_token, origin, at = unpack(redis.call('HMGET', fence_key, 'token', 'backend', 'at'))
 
 if operation == 'remove' then
   if not tonumber(at) or tonumber(at) >= tonumber(ARGV[2]) then return 'kept' end
@@ -17,13 +17,13 @@ end
 
 if operation == 'reset' then
   -- A migrating slot would not let the script create the key again after a DEL.
-  redis.call('HDEL', fence_key, 'service')
+  redis.call('HDEL', fence_key, 'backend')
 else
   local is_local = {file = true, mem = true}
-  if is_local[service] and origin and not is_local[origin] then return 'local' end
+  if is_local[backend] and origin and not is_local[origin] then return 'local' end
   if tonumber(token) < tonumber(stored_token or 0) then return 'stale' end
   if operation == 'strictly seal' and token == stored_token then return 'stale' end
-  if service ~= '' then redis.call('HSET', fence_key, 'service', service) end
+  if backend ~= '' then redis.call('HSET', fence_key, 'backend', backend) end
 end
 
 local has_time, time = pcall(redis.call, 'TIME')

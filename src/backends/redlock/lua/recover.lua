@@ -8,7 +8,7 @@
 -- a second loss (model s2c). The other steps are:
 --
 --   STEP_READ        returns the current state
---   STEP_TRUST       lets a restarted instance vote with its existing data (durable=yes)
+--   STEP_TRUST       lets a restarted instance vote with its existing data (durable=on)
 --   STEP_ADVANCE     raises the floor and the base
 --   STEP_FORCE       does the same and ends the voting delay (pawl init --floor)
 --

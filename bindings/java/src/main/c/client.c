@@ -109,7 +109,7 @@ jobject NATIVE(nextEvent, jlong client, jboolean repeat) {
                       event.reason);
 }
 
-jstring NATIVE(service, jlong client) {
+jstring NATIVE(backend, jlong client) {
     pawl_backend_info info = PAWL_BACKEND_INFO_INIT;
     pawl_guarantees(to_pointer(client), &info);
     return new_string(env, info.scheme);
@@ -161,8 +161,8 @@ jobject NATIVE(breakLock, jlong client, jbyteArray name, jboolean immediate) {
                           DEFAULT_WAIT, &result, &error);
     if (!check(env, code, lock, &error) || !result.was_held) return NULL;
 
-    return new_object(env, "pawl/Client$Broken", "(" STRING "JJ)V", new_string(env, result.holder),
-                      result.token, result.free_in_ms);
+    return new_object(env, "pawl/Client$BreakResult", "(" STRING "JJ)V",
+                      new_string(env, result.holder), result.token, result.free_in_ms);
 }
 
 void NATIVE(simulate, jlong client, jint fault, jbyteArray name) {

@@ -26,10 +26,10 @@ static jobjectArray to_array(JNIEnv *env, char **strings) {
 }
 
 jobjectArray NATIVE(generate, jint kind, jbyteArray dialect_or_script, jbyteArray lock, jlong token,
-                    jbyteArray service, jlong seal_id) {
-    name_buffer lock_buffer, service_buffer;
+                    jbyteArray backend, jlong seal_id) {
+    name_buffer lock_buffer, backend_buffer;
     pawl_grant grant = {sizeof grant, read_name(env, lock, lock_buffer), token,
-                        read_name(env, service, service_buffer)};
+                        read_name(env, backend, backend_buffer)};
     const char *text = take_text(env, dialect_or_script);
     if (!text) return NULL;
 
@@ -68,11 +68,11 @@ void NATIVE(classify, jbyteArray messages, jbyteArray lock) {
     check(env, code, read_name(env, lock, buffer), &error);
 }
 
-void NATIVE(sealDirectory, jbyteArray path, jbyteArray lock, jlong token, jbyteArray service,
+void NATIVE(sealDirectory, jbyteArray path, jbyteArray lock, jlong token, jbyteArray backend,
             jlong seal_id) {
-    name_buffer lock_buffer, service_buffer;
+    name_buffer lock_buffer, backend_buffer;
     pawl_grant grant = {sizeof grant, read_name(env, lock, lock_buffer), token,
-                        read_name(env, service, service_buffer)};
+                        read_name(env, backend, backend_buffer)};
     pawl_fence_options options = PAWL_FENCE_OPTIONS_INIT;
     options.seal_id = seal_id;
 
@@ -85,13 +85,13 @@ void NATIVE(sealDirectory, jbyteArray path, jbyteArray lock, jlong token, jbyteA
     check(env, code, grant.lock, &error);
 }
 
-jlong NATIVE(openDraft, jbyteArray path, jbyteArray lock, jlong token, jbyteArray service,
-             jboolean strict) {
-    name_buffer lock_buffer, service_buffer;
+jlong NATIVE(openDraft, jbyteArray path, jbyteArray lock, jlong token, jbyteArray backend,
+             jboolean single_use) {
+    name_buffer lock_buffer, backend_buffer;
     pawl_grant grant = {sizeof grant, read_name(env, lock, lock_buffer), token,
-                        read_name(env, service, service_buffer)};
+                        read_name(env, backend, backend_buffer)};
     pawl_fence_options options = PAWL_FENCE_OPTIONS_INIT;
-    options.strict = strict;
+    options.single_use = single_use;
 
     const char *file = take_text(env, path);
     if (!file) return 0;

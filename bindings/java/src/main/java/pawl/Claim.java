@@ -9,18 +9,18 @@ import java.util.List;
  *
  * @param sealId the positive number of the acquisition that seals strictly, or 0
  */
-record Claim(String name, long token, String service, boolean shared, long sealId)
+record Claim(String name, long token, String backend, boolean shared, long sealId)
     implements Grant {
   /** What this thread's acquisition is sealing. An application's store may pass on a copy of it. */
   private static final ThreadLocal<Claim> SEALING = new ThreadLocal<>();
 
   Claim {
-    if (service == null || service.isEmpty()) {
+    if (backend == null || backend.isEmpty()) {
       throw new IllegalArgumentException(
           Native.about(
               name,
               "a grant needs the lock's "
-                  + "service, such as \"redis\", or Grant.UNKNOWN_SERVICE"));
+                  + "backend, such as \"redis\", or Grant.UNKNOWN_BACKEND"));
     }
   }
 
@@ -52,7 +52,7 @@ record Claim(String name, long token, String service, boolean shared, long sealI
   }
 
   Claim strict(long id) {
-    return new Claim(name, token, service, shared, id);
+    return new Claim(name, token, backend, shared, id);
   }
 
   static IllegalArgumentException sharedError(String name) {
@@ -65,12 +65,12 @@ record Claim(String name, long token, String service, boolean shared, long sealI
 
   @Override
   public String toString() {
-    return "Grant[name=" + name + ", token=" + token + ", service=" + service + "]";
+    return "Grant[name=" + name + ", token=" + token + ", backend=" + backend + "]";
   }
 
   private static Claim exclusive(Grant grant) {
     if (!(grant instanceof Claim claim)) {
-      return new Claim(grant.name(), grant.token(), grant.service(), false, 0);
+      return new Claim(grant.name(), grant.token(), grant.backend(), false, 0);
     }
     if (claim.shared) throw sharedError(claim.name);
     return claim;

@@ -35,7 +35,7 @@ public final class Client implements AutoCloseable {
   private static final LockOptions WAIT = new LockOptions();
 
   final Handle handle;
-  final String service;
+  final String backend;
   final Reporter reporter;
   final Map<Long, Acquisition> acquisitions = new ConcurrentHashMap<>();
 
@@ -78,7 +78,7 @@ public final class Client implements AutoCloseable {
    * @param token the old holder's token, or 0 if it is unknown
    * @param freeInMillis the time until the lock can be acquired again
    */
-  public record Broken(String holder, long token, long freeInMillis) {}
+  public record BreakResult(String holder, long token, long freeInMillis) {}
 
   /** Creates a client with the default options. */
   public Client(String url) {
@@ -104,7 +104,7 @@ public final class Client implements AutoCloseable {
                     options.fenced,
                     first));
     handle = new Handle(pointer, new Threads.Blocking(), this::free, Client::closedError);
-    service = Native.service(pointer);
+    backend = Native.backend(pointer);
     Threads.daemon("pawl-events", () -> dispatchEvents(pointer)).start();
     password.start(options.password, handle);
   }
@@ -417,7 +417,7 @@ public final class Client implements AutoCloseable {
   }
 
   /** Like {@link #breakLock(String, boolean)}, but gives the old holder time to stop. */
-  public Optional<Broken> breakLock(String name) {
+  public Optional<BreakResult> breakLock(String name) {
     return breakLock(name, false);
   }
 
@@ -428,7 +428,7 @@ public final class Client implements AutoCloseable {
    * @param immediate whether Redis and mem: free the lock now instead of after its lease, as
    *     PostgreSQL and etcd always do; only a fence can then stop the old holder's writes
    */
-  public Optional<Broken> breakLock(String name, boolean immediate) {
+  public Optional<BreakResult> breakLock(String name, boolean immediate) {
     return Optional.ofNullable(
         handle.callBlocking(
             client -> Native.breakLock(client, Native.encodeName(name), immediate)));

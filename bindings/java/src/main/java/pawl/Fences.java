@@ -90,10 +90,10 @@ public final class Fences {
     replace(lock, content, file, false);
   }
 
-  /** Like {@link #replace(Grant, byte[], Path)}. If {@code strict}, a token writes only once. */
-  public static void replace(Grant lock, byte[] content, Path file, boolean strict) {
+  /** Like {@link #replace(Grant, byte[], Path)}. If {@code singleUse}, a token writes only once. */
+  public static void replace(Grant lock, byte[] content, Path file, boolean singleUse) {
     try {
-      replace(lock, new ByteArrayInputStream(content), file, strict);
+      replace(lock, new ByteArrayInputStream(content), file, singleUse);
     } catch (IOException impossible) {
       throw new AssertionError(impossible);
     }
@@ -108,7 +108,7 @@ public final class Fences {
   }
 
   /** Like {@link #replace(Grant, byte[], Path, boolean)} for a stream. */
-  public static void replace(Grant lock, InputStream content, Path file, boolean strict)
+  public static void replace(Grant lock, InputStream content, Path file, boolean singleUse)
       throws IOException {
     if (Claim.all(lock).size() > 1) {
       throw new IllegalArgumentException(
@@ -126,8 +126,8 @@ public final class Fences {
                     Native.encode(file),
                     name,
                     lock.token(),
-                    Native.encodeName(lock.service()),
-                    strict));
+                    Native.encodeName(lock.backend()),
+                    singleUse));
     try {
       while (true) {
         byte[] chunk = content.readNBytes(CHUNK_BYTES);
@@ -178,7 +178,7 @@ public final class Fences {
    * @throws WrongLockException if the lock is local, but a server's lock has raised the fence
    * @throws IllegalArgumentException if the lock is shared, or has not sealed this Redis
    */
-  public static <T> T fenceScript(
+  public static <T> T eval(
       Grant lock,
       String script,
       List<String> keys,
@@ -260,7 +260,7 @@ public final class Fences {
         Native.encode(text),
         Native.encodeName(claim.name()),
         claim.token(),
-        Native.encodeName(claim.service()),
+        Native.encodeName(claim.backend()),
         claim.sealId());
   }
 

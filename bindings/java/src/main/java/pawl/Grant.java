@@ -2,8 +2,8 @@ package pawl;
 
 /** A lock name and its fencing token. Every {@link Held} lock is a grant. */
 public interface Grant {
-  /** The service of a token that came from elsewhere, such as an HTTP header. */
-  String UNKNOWN_SERVICE = "unknown";
+  /** The backend of a token that came from elsewhere, such as an HTTP header. */
+  String UNKNOWN_BACKEND = "unknown";
 
   /** Returns the name of the lock. */
   String name();
@@ -12,20 +12,20 @@ public interface Grant {
   long token();
 
   /**
-   * Returns the lock's backend, such as "redis", or {@link #UNKNOWN_SERVICE}. A fence that a
+   * Returns the lock's backend, such as "redis", or {@link #UNKNOWN_BACKEND}. A fence that a
    * server's lock has raised refuses the tokens of "file" and "mem".
    */
-  String service();
+  String backend();
 
   /** Creates a grant, for example from a request's headers. The service must not be empty. */
-  static Grant of(String name, long token, String service) {
-    return new Claim(name, token, service, false, 0);
+  static Grant of(String name, long token, String backend) {
+    return new Claim(name, token, backend, false, 0);
   }
 
   /**
    * Returns the lock of the "pawl run" that started this program.
    *
-   * @throws IllegalStateException if PAWL_NAME, PAWL_TOKEN or PAWL_SERVICE is missing or invalid
+   * @throws IllegalStateException if PAWL_NAME, PAWL_TOKEN or PAWL_BACKEND is missing or invalid
    */
   static Grant fromEnv() {
     return fromEnv(variable("PAWL_NAME"));
@@ -46,7 +46,7 @@ public interface Grant {
     if (!token.matches("[0-9]{1,16}")) {
       throw new IllegalStateException("PAWL_TOKEN" + suffix + " is not a token: " + token);
     }
-    return of(name, Long.parseLong(token), variable("PAWL_SERVICE"));
+    return of(name, Long.parseLong(token), variable("PAWL_BACKEND"));
   }
 
   private static String variable(String name) {

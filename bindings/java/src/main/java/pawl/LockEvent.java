@@ -12,7 +12,7 @@ import java.util.Optional;
  * @param message the text of the log record, which begins with the name
  */
 public record LockEvent(
-    Type type, String name, long token, Optional<LossReason> reason, String message) {
+    Type type, String name, long token, Optional<LostReason> reason, String message) {
 
   /** What happened. */
   public enum Type {

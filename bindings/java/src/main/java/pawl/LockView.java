@@ -43,8 +43,8 @@ public sealed class LockView implements Grant permits Held {
   }
 
   @Override
-  public String service() {
-    return acquisition.client.service;
+  public String backend() {
+    return acquisition.client.backend;
   }
 
   /** Returns the grant for one name of a set. */
@@ -52,7 +52,7 @@ public sealed class LockView implements Grant permits Held {
     int index = acquisition.names.indexOf(member);
     if (index < 0) index = List.of(names).indexOf(member);
     if (index < 0) throw new IllegalArgumentException(member + " is not part of this lock");
-    return new Claim(names[index], tokens[index], service(), acquisition.options.shared, 0);
+    return new Claim(names[index], tokens[index], backend(), acquisition.options.shared, 0);
   }
 
   /** Returns the slot of a semaphore, starting at 1, or 0 for a plain lock. */

@@ -130,7 +130,7 @@ final class Native {
     if (result instanceof PawlException error) {
       if (!name.isEmpty()) error.name = name;
       if (!holder.isEmpty()) error.holder = holder;
-      if (code == ELOST && reason >= 0) error.reason = LossReason.values()[reason];
+      if (code == ELOST && reason >= 0) error.reason = LostReason.values()[reason];
     }
     return result;
   }
@@ -160,11 +160,11 @@ final class Native {
 
   static native Event nextEvent(long client, boolean repeat); // or the last, after a pause
 
-  static native String service(long client);
+  static native String backend(long client);
 
   static native void inspect(long client, byte[] name, List<Entry> entries);
 
-  static native Client.Broken breakLock(long client, byte[] name, boolean immediate);
+  static native Client.BreakResult breakLock(long client, byte[] name, boolean immediate);
 
   static native void simulate(long client, int fault, byte[] name);
 
@@ -220,7 +220,7 @@ final class Native {
   static native void commitPeriod(long lock, byte[] period);
 
   static native long openDraft(
-      byte[] path, byte[] lock, long token, byte[] service, boolean strict);
+      byte[] path, byte[] lock, long token, byte[] backend, boolean singleUse);
 
   static native void writeDraft(long draft, byte[] lock, byte[] content);
 
@@ -230,10 +230,10 @@ final class Native {
 
   // A seal is strict unless its id is 0.
   static native void sealDirectory(
-      byte[] path, byte[] lock, long token, byte[] service, long sealId);
+      byte[] path, byte[] lock, long token, byte[] backend, long sealId);
 
   static native String[] generate(
-      int kind, byte[] dialectOrScript, byte[] lock, long token, byte[] service, long sealId);
+      int kind, byte[] dialectOrScript, byte[] lock, long token, byte[] backend, long sealId);
 
   static native String[] installSql(byte[] dialect);
 

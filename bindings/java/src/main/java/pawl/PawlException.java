@@ -8,7 +8,7 @@ public class PawlException extends RuntimeException {
 
   String name;
   String holder;
-  LossReason reason;
+  LostReason reason;
 
   public PawlException(String message) {
     super(message);
@@ -25,7 +25,7 @@ public class PawlException extends RuntimeException {
   }
 
   /** For a {@link LockLostException}, returns the reason, unless the lock was released. */
-  public Optional<LossReason> reason() {
+  public Optional<LostReason> reason() {
     return Optional.ofNullable(reason);
   }
 }

@@ -16,7 +16,7 @@ final class Reporter {
   static {
     // A class stays unusable if its initializer fails, as it would while the heap is full.
     Type.values();
-    LossReason.values();
+    LostReason.values();
   }
 
   private final Consumer<LockEvent> listener;

@@ -45,7 +45,7 @@ public interface Store {
     return new Stores.Directory(Objects.requireNonNull(directory));
   }
 
-  /** Seals Redis, for {@link Fences#fenceScript}. The evaluator must accept an integer reply. */
+  /** Seals Redis, for {@link Fences#eval}. The evaluator must accept an integer reply. */
   static Store of(Fences.Evaluator<?> redis) {
     return new Stores.Redis(Objects.requireNonNull(redis));
   }

@@ -136,7 +136,7 @@ final class Stores {
                     Native.encode(path),
                     Native.encodeName(claim.name()),
                     claim.token(),
-                    Native.encodeName(claim.service()),
+                    Native.encodeName(claim.backend()),
                     claim.sealId()));
       }
     }

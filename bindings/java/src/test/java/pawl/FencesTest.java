@@ -380,15 +380,15 @@ class FencesTest {
       Grant newer = grant(lock, 2);
       Grant local = Grant.of(lock, 3, "file");
 
-      assertInvalid("withSeal", () -> Fences.fenceScript(older, script, keys, five, eval));
+      assertInvalid("withSeal", () -> Fences.eval(older, script, keys, five, eval));
       Store.of(eval).seal(older);
-      assertEquals(5L, Fences.fenceScript(older, script, keys, five, eval));
+      assertEquals(5L, Fences.eval(older, script, keys, five, eval));
       Store.of(eval).seal(newer);
       assertThrows(
-          StaleTokenException.class, () -> Fences.fenceScript(older, script, keys, five, eval));
+          StaleTokenException.class, () -> Fences.eval(older, script, keys, five, eval));
       assertThrows(
-          WrongLockException.class, () -> Fences.fenceScript(local, script, keys, five, eval));
-      assertEquals(10L, Fences.fenceScript(newer, script, keys, five, eval));
+          WrongLockException.class, () -> Fences.eval(local, script, keys, five, eval));
+      assertEquals(10L, Fences.eval(newer, script, keys, five, eval));
     }
   }
 

@@ -138,7 +138,7 @@ class PackageTest {
 
       Process producer = new ProcessBuilder("head", "-c", "40000000", "/dev/zero").start();
       Fences.replace(Grant.fromEnv("second"), producer.getInputStream(), Path.of(args[0]));
-      System.out.println(Grant.fromEnv().name() + " " + Grant.fromEnv().service());
+      System.out.println(Grant.fromEnv().name() + " " + Grant.fromEnv().backend());
     }
   }
 

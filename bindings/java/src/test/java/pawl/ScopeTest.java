@@ -80,7 +80,7 @@ class ScopeTest {
             LockLostException.class,
             () -> client.runWithLock(name, lock -> Testing.lose(client, name)));
     assertEquals(Optional.of(name), lost.name());
-    assertEquals(Optional.of(LossReason.REVOKED), lost.reason());
+    assertEquals(Optional.of(LostReason.REVOKED), lost.reason());
     assertTrue(lost.getMessage().startsWith("lock \"" + name + "\": "), lost.getMessage());
     assertInstanceOf(
         LockLostException.class,
@@ -314,7 +314,7 @@ class ScopeTest {
       traced.withLock(name, Held::token);
       Held lock = traced.acquire(name);
       Testing.lose(traced, name);
-      var reason = Optional.of(LossReason.REVOKED);
+      var reason = Optional.of(LostReason.REVOKED);
       assertEquals(reason, assertThrows(LockLostException.class, lock::check).reason());
 
       waitUntil(() -> events.size() == 4);

@@ -90,7 +90,7 @@ class SealTest {
   @EnumSource
   void tieReleasesTheLockAndTheNextGrantSealsBeforeItsWork(Form form) throws Exception {
     Store store = Store.of(directory);
-    Store delegate = lock -> store.seal(Grant.of(lock.name(), lock.token(), lock.service()));
+    Store delegate = lock -> store.seal(Grant.of(lock.name(), lock.token(), lock.backend()));
     assertThrows(StaleTokenException.class, () -> lockAndWork(form, twin(store), delegate));
     assertEquals(List.of(), client.inspect());
 
@@ -238,7 +238,7 @@ class SealTest {
 
   @Test
   void grantNeedsItsService() {
-    assertInvalid("UNKNOWN_SERVICE", () -> Grant.of(name, 1, null));
-    assertInvalid("UNKNOWN_SERVICE", () -> Grant.of(name, 1, ""));
+    assertInvalid("UNKNOWN_BACKEND", () -> Grant.of(name, 1, null));
+    assertInvalid("UNKNOWN_BACKEND", () -> Grant.of(name, 1, ""));
   }
 }

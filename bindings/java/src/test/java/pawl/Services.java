@@ -63,7 +63,7 @@ final class Services {
   }
 
   static Grant grant(String name, long token) {
-    return Grant.of(name, token, Grant.UNKNOWN_SERVICE);
+    return Grant.of(name, token, Grant.UNKNOWN_BACKEND);
   }
 
   static LockOptions sealing(Store... stores) {

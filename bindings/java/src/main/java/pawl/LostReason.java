@@ -1,7 +1,7 @@
 package pawl;
 
 /** Why a lock was lost. */
-public enum LossReason {
+public enum LostReason {
   // The order is that of enum pawl_lost_reason.
 
   /** No renewal was confirmed in time, or a fixed lease has ended. */

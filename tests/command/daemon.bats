@@ -25,7 +25,7 @@ socket_dir() {
 @test "release prints the final event with --json, and a message with -v" {
     handle=$(pawl hold -d n)
     run --separate-stderr -0 pawl release --json "$handle"
-    jq -e '.event == "released" and .name == "n" and .proven and (.token | type == "string") and .held_ms >= 0' <<<"$output"
+    jq -e '.event == "released" and .name == "n" and .confirmed and (.token | type == "string") and .held_ms >= 0' <<<"$output"
     handle=$(pawl hold -d n)
     run --separate-stderr -0 pawl release -v "$handle"
     assert_stderr_contains "pawl: n: released: requested by pawl release"
@@ -44,7 +44,7 @@ socket_dir() {
     run -1 pawl who -q n
 }
 
-@test "the background process detaches from the session, stdio and working directory" {
+@test "the background process leaves the session, stdio and working directory" {
     cd "$BATS_TEST_TMPDIR"
     handle=$(pawl hold -d -u file:locks n)
     pid=${handle%-*}
@@ -73,7 +73,7 @@ socket_dir() {
     run -123 env --ignore-signal=CHLD "$PAWL_BIN" hold -d -n n
     run --separate-stderr -124 pawl hold -d -w 100ms -v n
     assert_stderr_contains "waited"
-    [ "$(pawl who --json n | jq -c '[(.holders | length), (.waiting | length)]')" = "[1,0]" ]
+    [ "$(pawl who --json n | jq -c '[(.holders | length), (.waiters | length)]')" = "[1,0]" ]
 }
 
 @test "killing hold -d during the wait cancels the background waiter" {
@@ -109,7 +109,7 @@ socket_dir() {
     kill -TERM "${handle%-*}"
     wait_until 10 has_exited "${handle%-*}"
     run --separate-stderr -122 pawl release --json "$handle"
-    jq -e '.event == "lost" and (.text | test("SIGTERM"))' <<<"$output"
+    jq -e '.event == "lost" and (.message | test("SIGTERM"))' <<<"$output"
     run -125 pawl release "$handle"
 }
 
@@ -189,7 +189,7 @@ socket_dir() {
     [ -S "$directory/$handle.sock" ]
 }
 
-@test "a detached hold outlives the shell that started it" {
+@test "a daemon hold outlives the shell that started it" {
     handle=$(bash -c '"$0" hold -d n' "$PAWL_BIN")
     run -0 pawl who -q n
 }
