@@ -2,7 +2,7 @@
   <modelVersion>4.0.0</modelVersion>
   <groupId>org.example.pawl</groupId>
   <artifactId>pawl</artifactId>
-  <version>0.4.0</version>
+  <version>0.5.0</version>
   <name>pawl</name>
   <description>Distributed locks with fencing tokens</description>
   <url>https://example.org/pawl-source</url>

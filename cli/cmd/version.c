@@ -11,7 +11,7 @@ static const char usage[] =
 
 #define LAYOUT_PREFIX "; layout "
 
-/* `version` has the form "0.4.0 file mem redis; layout 1". */
+/* `version` has the form "0.5.0 file mem redis; layout 1". */
 static void print_json(const char *version) {
     size_t number_length = strcspn(version, " ;");
     json_t *backends = json_array();

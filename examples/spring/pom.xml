@@ -14,7 +14,7 @@
     <dependency>
       <groupId>org.example.pawl</groupId>
       <artifactId>pawl</artifactId>
-      <version>0.4.0</version>
+      <version>0.5.0</version>
     </dependency>
     <dependency>
       <groupId>net.javacrumbs.shedlock</groupId>
