@@ -79,7 +79,7 @@ assert_only_balance() { # CONTENT
     write 7 a --single-use
     seal bank 7
     run -121 write 7 b --single-use
-    assert_output_contains "one write per token"
+    assert_output_contains "writes only once"
     seal bank 8
     write 8 c --single-use
     write 8 d

@@ -21,7 +21,7 @@ teardown() { [ -z "${HOLD_PID:-}" ] || kill "$HOLD_PID" 2>/dev/null || true; }
 @test "stdout contains only JSON lines, even with -v" {
     run --separate-stderr -0 pawl hold -v n < <(:)
     [ "${#lines[@]}" = 2 ]
-    [ "$(jq -r .event <<<"$output" | tr '\n' ' ')" = "held released " ]
+    [ "$(jq -r .event <<<"$output" | tr '\n' ' ')" = "granted released " ]
     assert_stderr_contains "pawl: n: url file:$BATS_TEST_TMPDIR/locks (from PAWL_URL)"
 }
 
@@ -32,7 +32,7 @@ teardown() { [ -z "${HOLD_PID:-}" ] || kill "$HOLD_PID" 2>/dev/null || true; }
         rm -f events
         eval "\"\$PAWL_BIN\" hold n $input >events 3>&- &"
         pid=$! HOLD_PID=$!
-        wait_until 20 grep -q held events
+        wait_until 20 grep -q granted events
         run -124 pawl run -w 0.3 n true
         kill "$pid"
         exits_with 0
@@ -176,12 +176,12 @@ EOF
     run -1 pawl who -q n
 }
 
-@test "the reader may close stdout after the held event" {
+@test "the reader may close stdout after the granted event" {
     mkfifo "$BATS_TEST_TMPDIR/fifo"
     "$PAWL_BIN" hold n 3>&- </dev/null > >(read -r line; exec <&-; echo "$line" >"$BATS_TEST_TMPDIR/fifo") &
     pid=$!
     read -rt 20 line <"$BATS_TEST_TMPDIR/fifo"
-    [ "$(jq -r .event <<<"$line")" = held ]
+    [ "$(jq -r .event <<<"$line")" = granted ]
     kill -TERM "$pid"
     exits_with 0
     run -1 pawl who -q n
@@ -199,7 +199,7 @@ EOF
     run -1 pawl who -q n
 }
 
-@test "a lock that is already lost is not announced as held" {
+@test "a lock that is already lost is not announced as granted" {
     cd "$BATS_TEST_TMPDIR"
     start_hold n
     next_event granted
@@ -211,7 +211,7 @@ EOF
     "$PAWL_BIN" hold --max-hold 100ms n </dev/null >events 3>&- {writer}>&- {reader}<&- &
     waiter=$!
     listed() { pawl who --json n | jq -e "any(.$1[]; .pid == $waiter)"; }
-    wait_until 20 listed waiting
+    wait_until 20 listed waiters
     exec {writer}>&-
     run -124 pawl run -w 0.5 n true
     kill "$pid"

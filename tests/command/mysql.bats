@@ -229,7 +229,7 @@ fails() {
     assert_output_contains "local token"
 
     pawl fence reset "$PAWL_URL" bank --to "$old"
-    [ "$(sql "SELECT token, service FROM pawl_fence WHERE name = 'bank'")" = "$old"$'\tNULL' ]
+    [ "$(sql "SELECT token, backend FROM pawl_fence WHERE name = 'bank'")" = "$old"$'\tNULL' ]
 }
 
 # Guarantees: mysql-1

@@ -365,10 +365,10 @@ refuses() { # TEXT ARGUMENT...
     fails_with "unfenced write" "$owner" "DELETE FROM $table"
 }
 
-@test "a crafted service or writer name is truncated in the fence" {
+@test "a crafted backend or writer name is truncated in the fence" {
     pawl init "$owner"
     sql "$owner" "SELECT pawl.fence_step('l', 1, repeat('s', 999), true, repeat('w', 999))"
-    [ "$(sql "$owner" "SELECT length(service), length(writer) FROM pawl.fences")" = "31|255" ]
+    [ "$(sql "$owner" "SELECT length(backend), length(writer) FROM pawl.fences")" = "31|255" ]
 }
 
 @test "the printed script uses no type from the database's search path" {

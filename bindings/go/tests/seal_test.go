@@ -75,7 +75,7 @@ func testStore(t *testing.T, store pawl.Store, write func(pawl.GrantSource) erro
 	for text, lock := range map[string]pawl.GrantSource{
 		"remove Shared": shared,
 		"shared lock":   shared.Grants()[0],
-		"service":       pawl.Grant{Name: name, Token: shared.Token()},
+		"backend":       pawl.Grant{Name: name, Token: shared.Token()},
 		"lock name":     nil,
 	} {
 		expectText(t, store.Seal(ctx, lock), pawl.ErrInvalid, text)
