@@ -192,10 +192,10 @@ public final class Fences {
       allKeys.add(wrapped[1]);
       allArguments.add(wrapped[2]);
     }
-    return eval(lock, script, allKeys, allArguments, evaluator);
+    return evalWrapped(lock, script, allKeys, allArguments, evaluator);
   }
 
-  static <T> T eval(
+  static <T> T evalWrapped(
       Grant lock,
       String script,
       List<String> keys,

@@ -147,7 +147,8 @@ final class Stores {
     public void seal(Grant lock) {
       for (Claim claim : Claim.all(lock)) {
         String[] call = Fences.generate(Native.SEAL_LUA, "", claim);
-        Object reply = Fences.eval(claim, call[0], List.of(call[1]), List.of(call[2]), evaluator);
+        Object reply =
+            Fences.evalWrapped(claim, call[0], List.of(call[1]), List.of(call[2]), evaluator);
         if (String.valueOf(reply).equals("1")) continue;
 
         throw new IllegalArgumentException(

@@ -384,10 +384,8 @@ class FencesTest {
       Store.of(eval).seal(older);
       assertEquals(5L, Fences.eval(older, script, keys, five, eval));
       Store.of(eval).seal(newer);
-      assertThrows(
-          StaleTokenException.class, () -> Fences.eval(older, script, keys, five, eval));
-      assertThrows(
-          WrongLockException.class, () -> Fences.eval(local, script, keys, five, eval));
+      assertThrows(StaleTokenException.class, () -> Fences.eval(older, script, keys, five, eval));
+      assertThrows(WrongLockException.class, () -> Fences.eval(local, script, keys, five, eval));
       assertEquals(10L, Fences.eval(newer, script, keys, five, eval));
     }
   }
