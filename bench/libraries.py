@@ -23,7 +23,7 @@ class Library:
     name: str
     language: str
     backend: str = "redis"
-    rival: str = ""  # for a pawl binding, the library that it replaces
+    rivals: tuple = ()  # for a pawl binding, the libraries that it replaces
 
 
 LANGUAGES = {
@@ -62,24 +62,27 @@ LANGUAGES = {
 }
 
 LIBRARIES = [
-    Library("pawl-python", "python", rival="redis-py"),
+    Library("pawl-python", "python", rivals=("redis-py",)),
     Library("redis-py", "python"),
-    Library("pawl-asyncio", "python", rival="redis-py-asyncio"),
+    Library("pawl-asyncio", "python", rivals=("redis-py-asyncio",)),
     Library("redis-py-asyncio", "python"),
     Library("redlock", "node"),
     Library("redis-semaphore", "node"),
-    Library("pawl-node", "node", rival="redlock"),
+    Library("pawl-node", "node", rivals=("redlock",)),
     Library("redsync", "go"),
-    Library("pawl-go", "go", rival="redsync"),
+    Library("pawl-go", "go", rivals=("redsync",)),
     Library("redisson", "java"),
-    Library("pawl-java", "java", rival="redisson"),
+    Library("pawl-java", "java", rivals=("redisson",)),
     Library("etcd-mutex", "go", backend="etcd"),
 ]
 
-MYSQL_LIBRARIES = [
-    Library("shedlock", "java", backend="mysql"),
-    Library("pawl-java", "java", backend="mysql", rival="shedlock"),
-]
+
+def sql_libraries(backend):
+    return [
+        Library("shedlock", "java", backend),
+        Library("shedlock-spring", "java", backend),
+        Library("pawl-java", "java", backend, rivals=("shedlock", "shedlock-spring")),
+    ]
 
 
 def build_worker(language):

@@ -56,12 +56,11 @@ def measure(arguments):
         "command": " ".join(["bench/run", *sys.argv[1:]]),
         "date": datetime.date.today().isoformat(),
         "machine": f"{os.cpu_count()} cores, {platform.machine()}, Linux {kernel}",
-        "sections": {},
     }
     with Session(libraries, arguments.quick) as session:
         for name in sections:
-            rows = results["sections"][name] = list(SECTIONS[name](session))
-            RESULTS.write_text(json.dumps(results, indent=1))
+            rows = session.results[name] = list(SECTIONS[name](session))
+            RESULTS.write_text(json.dumps(results | {"sections": session.results}, indent=1))
             print(f"\n## {name}\n\n{page.section_text(name, rows)}\n", flush=True)
 
 

@@ -5,14 +5,14 @@ from contextlib import ExitStack
 from statistics import median
 
 from fence import fence
-from libraries import LANGUAGES, MYSQL_LIBRARIES
+from libraries import LANGUAGES, sql_libraries
 from processes import BACKENDS, pawl_bench, progress, start_worker
 from targets import targets
 
 # Pairs of callers and RTT in milliseconds. The table's points are measured repeatedly.
 TABLE_POINTS = [(1, 0), (100, 1)]
 PLOT_POINTS = [(1, 1), (10, 1), (256, 1), (100, 0), (100, 5), (100, 20)]
-MYSQL_POINTS = [(1, 0), (1, 1), (10, 0), (10, 1), (100, 1)]
+SQL_POINTS = [(1, 0), (1, 1), (10, 0), (10, 1), (100, 1)]
 
 # Triples of backend, slots and clients.
 SEMAPHORE_POINTS = [
@@ -26,7 +26,7 @@ SEMAPHORE_POINTS = [
 
 
 class Session(ExitStack):
-    """The settings of a run, and its warm workers."""
+    """The settings of a run, its warm workers and its results."""
 
     def __init__(self, libraries, quick):
         super().__init__()
@@ -35,6 +35,7 @@ class Session(ExitStack):
         self.seconds = 0.125 if quick else 0.5
         self.tries = 1 if quick else 3
         self.workers = {}
+        self.results = {}  # the rows of each finished section
 
     def backends(self):
         return sorted({library.backend for library in self.libraries}, reverse=True)
@@ -51,7 +52,7 @@ class Session(ExitStack):
 
 def summarize(library, trials, **parameters):
     medians = {key: median(trial[key] for trial in trials) for key in trials[0]}
-    labels = {"library": library.name, "backend": library.backend, "rival": library.rival}
+    labels = {"library": library.name, "backend": library.backend, "rivals": library.rivals}
     return medians | labels | parameters
 
 
@@ -88,9 +89,18 @@ def peers(session):
         yield from compare_libraries(session, session.libraries, callers, rtt_ms, tries)
 
 
+def compare_on_database(session, backend):
+    libraries = sql_libraries(backend)
+    for callers, rtt_ms in SQL_POINTS:
+        yield from compare_libraries(session, libraries, callers, rtt_ms, session.tries)
+
+
 def mysql(session):
-    for callers, rtt_ms in MYSQL_POINTS:
-        yield from compare_libraries(session, MYSQL_LIBRARIES, callers, rtt_ms, session.tries)
+    return compare_on_database(session, "mysql")
+
+
+def leases(session):
+    return compare_on_database(session, "postgresql-leases")
 
 
 def scaling(session):
@@ -232,6 +242,7 @@ SECTIONS = {
         scaling,
         peers,
         mysql,
+        leases,
         contention,
         semaphore,
         burst,
@@ -241,4 +252,4 @@ SECTIONS = {
         targets,
     )
 }
-SECTIONS_WITH_WORKERS = {"peers", "mysql", "contention", "semaphore", "burst", "memory"}
+SECTIONS_WITH_WORKERS = {"peers", "mysql", "leases", "contention", "semaphore", "burst", "memory"}

@@ -48,6 +48,7 @@ TABLES = {
     "scaling": "backend scenario ops_s speedup connections cpu_us server_cpu_us",
     "peers": "library ops_s versus cpu_us server_cpu_us",
     "mysql": "library callers rtt_ms ops_s versus cpu_us server_cpu_us",
+    "leases": "library callers rtt_ms ops_s versus cpu_us server_cpu_us",
     "contention": "library ops_s ratio versus wait_p99_us requests_per_op server_cpu_us",
     "semaphore": "library slots clients busy_percent ops_s wait_max_us server_cpu_us",
     "burst": "library acquire_ms versus",
@@ -93,7 +94,7 @@ def counterpart(peer, rows):
     if peer["library"].startswith("pawl"):
         return None
     rows = [row for row in rows if row["backend"] == peer["backend"] and "error" not in row]
-    matches = [row for row in rows if row.get("rival") == peer["library"]]
+    matches = [row for row in rows if peer["library"] in row.get("rivals", ())]
     matches += [row for row in rows if row["library"] == "pawl"]
     # The C library's rows lack a point in the sections that have only one.
     return min(matches, key=lambda row: point(row) != point(peer), default=None)
@@ -103,7 +104,7 @@ def with_ratios(row, rows):
     row = dict(row)
     pawl = counterpart(row, rows)
     if pawl and "ops_s" in row:
-        row["versus"] = f"{pawl['ops_s'] / row['ops_s']:.2f}{'' if pawl.get('rival') else ' (C)'}"
+        row["versus"] = f"{pawl['ops_s'] / row['ops_s']:.2f}{'' if pawl.get('rivals') else ' (C)'}"
     if row["library"] == "pawl" and row["backend"] != "redis":
         row["library"] = f"pawl ({row['backend']})"
     if "ratio" in row:
@@ -170,9 +171,10 @@ def losses_text(sections):
         rows = [row for row in sections["peers"] if point(row) == measured]
         keys = COMPARED["peers"] if measured in TABLE_POINTS else ("ops_s",)
         cases += [(point_name(*measured), rows, key) for key in keys]
-    for measured in sorted({point(row) for row in sections.get("mysql", [])}):
-        rows = [row for row in sections["mysql"] if point(row) == measured]
-        cases.append((f"MariaDB, {point_name(*measured)}", rows, "ops_s"))
+    for section, database in ("mysql", "MariaDB"), ("leases", "PostgreSQL leases"):
+        for measured in sorted({point(row) for row in sections.get(section, [])}):
+            rows = [row for row in sections[section] if point(row) == measured]
+            cases.append((f"{database}, {point_name(*measured)}", rows, "ops_s"))
     for size in dict.fromkeys(semaphore_size(row) for row in sections.get("semaphore", [])):
         rows = [row for row in sections["semaphore"] if semaphore_size(row) == size]
         cases += [(size, rows, key) for key in COMPARED["semaphore"]]

@@ -23,7 +23,7 @@ def distinct(rows, key):
 
 def line_style(row, peers):
     """pawl has solid lines. A binding has the color of the library that it replaces."""
-    peer = row.get("rival") or row["library"]
+    peer = (row.get("rivals") or [row["library"]])[0]
     color = f"C{peers.index(peer)}" if peer in peers else "black"
     return {"color": color, "linestyle": "--" if row["library"] in peers else "-"}
 

@@ -80,13 +80,18 @@ def start_service(backend, rtt_ms=0):
 
 
 def cpu_seconds(pids):
-    """Reads the CPU clocks, because /proc and psutil count in steps of 10 ms."""
+    """Reads the CPU clocks, because /proc and psutil count in steps of 10 ms.
+
+    The total includes children, because PostgreSQL has one for each connection.
+    """
     total = 0
-    for pid in pids:
-        clock = ctypes.c_int()
-        if ctypes.CDLL(None).clock_getcpuclockid(pid, ctypes.byref(clock)):
-            sys.exit(f"bench: process {pid} has exited")
-        total += time.clock_gettime(clock.value)
+    for parent in map(psutil.Process, pids):
+        times = parent.cpu_times()
+        total += times.children_user + times.children_system  # of those that have exited
+        for process in parent, *parent.children():
+            clock = ctypes.c_int()
+            if ctypes.CDLL(None).clock_getcpuclockid(process.pid, ctypes.byref(clock)) == 0:
+                total += time.clock_gettime(clock.value)
     return total
 
 

@@ -226,7 +226,58 @@ def semaphores(session):
         )["busy_percent"]
 
 
+def callers(count, rtt_ms):
+    return {"callers": count, "rtt_ms": rtt_ms}
+
+
+# The targets against another library use the rows of a section. Each has a description, the point
+# that selects the rows, and a limit for the ratio of pawl's metric to the library's.
+COMPARISONS = {
+    ("mysql", "shedlock"): [
+        ("MariaDB cycles/s, 1 caller", callers(1, 0), "ops_s", "≥", 1),
+        ("MariaDB cycles/s, 10 callers", callers(10, 0), "ops_s", "≥", 1),
+        ("MariaDB cycles/s, 100 callers at 1 ms", callers(100, 1), "ops_s", "≥", 3.5),
+    ],
+    ("leases", "shedlock"): [
+        ("PostgreSQL lease cycles/s, 1 caller", callers(1, 0), "ops_s", "≥", 1),
+        ("PostgreSQL lease cycles/s, 10 callers", callers(10, 0), "ops_s", "≥", 1),
+        ("PostgreSQL lease cycles/s, 100 callers at 1 ms", callers(100, 1), "ops_s", "≥", 2.5),
+    ],
+    ("peers", "etcd-mutex"): [
+        ("etcd cycles/s, 100 callers at 1 ms", callers(100, 1), "ops_s", "≥", 2),
+        ("etcd server CPU, 100 callers at 1 ms", callers(100, 1), "server_cpu_us", "≤", 0.6),
+    ],
+    ("semaphore", "redis-semaphore"): [
+        ("semaphore cycles/s, 128 clients", {"clients": 128}, "ops_s", "≥", 0.95),
+        ("semaphore server CPU, 128 clients", {"clients": 128}, "server_cpu_us", "≤", 2),
+    ],
+}
+
+
+def compare(rows, rival, description, point, key, relation, limit):
+    rows = [row for row in rows if point.items() <= row.items()]
+    theirs = next(row for row in rows if row["library"] == rival)
+    ours = next(
+        row
+        for row in rows
+        if row["library"].startswith("pawl") and row["backend"] == theirs["backend"]
+    )
+
+    result = {"target": f"{description}, ratio to {rival}", "limit": f"{relation} {limit}"}
+    if "error" in ours:
+        return result | {"met": False, "error": ours["error"]}
+    value = ours[key] / theirs[key]
+    return result | {"value": value, "met": RELATIONS[relation](value, limit)}
+
+
 def targets(session):
+    for (section, rival), comparisons in COMPARISONS.items():
+        measured = session.results.get(section, [])
+        if any(row["library"] == rival for row in measured):
+            yield from (compare(measured, rival, *comparison) for comparison in comparisons)
+        else:
+            progress(f"targets: skipping {rival}, which the section {section} has not measured")
+
     for function, declared in MEASUREMENTS:
         progress(f"targets: {function.__name__}")
         rows = [

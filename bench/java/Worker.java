@@ -11,10 +11,15 @@ import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.atomic.AtomicLong;
+import java.util.function.Function;
+import javax.sql.DataSource;
 import net.javacrumbs.shedlock.core.LockConfiguration;
+import net.javacrumbs.shedlock.core.LockProvider;
 import net.javacrumbs.shedlock.provider.jdbc.JdbcLockProvider;
+import net.javacrumbs.shedlock.provider.jdbctemplate.JdbcTemplateLockProvider;
 import org.redisson.Redisson;
 import org.redisson.config.Config;
+import org.springframework.jdbc.core.JdbcTemplate;
 
 /** The benchmark worker for Java libraries. ../README.md describes its commands. */
 public class Worker {
@@ -31,7 +36,8 @@ public class Worker {
     return switch (library) {
       case "pawl-java" -> openPawl(url);
       case "redisson" -> openRedisson(url);
-      case "shedlock" -> openShedLock(URI.create(url));
+      case "shedlock" -> openShedLock(URI.create(url), JdbcLockProvider::new);
+      case "shedlock-spring" -> openShedLock(URI.create(url), Worker::jdbcTemplateProvider);
       default -> throw new IllegalArgumentException("unknown library: " + library);
     };
   }
@@ -61,12 +67,24 @@ public class Worker {
     return new Client(locks, redisson::shutdown);
   }
 
+  /** Has the configuration that ShedLock's README recommends. */
+  static LockProvider jdbcTemplateProvider(DataSource pool) {
+    return new JdbcTemplateLockProvider(
+        JdbcTemplateLockProvider.Configuration.builder()
+            .withJdbcTemplate(new JdbcTemplate(pool))
+            .usingDbTime()
+            .build());
+  }
+
   /** Uses HikariCP's default of ten connections, as Spring Boot does. */
-  static Client openShedLock(URI url) throws Exception {
+  static Client openShedLock(URI url, Function<DataSource, LockProvider> newProvider)
+      throws Exception {
     var pool = new HikariDataSource();
-    pool.setJdbcUrl("jdbc:mariadb://" + url.getHost() + ":" + url.getPort() + url.getPath());
-    pool.setUsername(url.getUserInfo().split(":")[0]);
-    pool.setPassword(url.getUserInfo().split(":")[1]);
+    String driver = url.getScheme().replace("mysql", "mariadb");
+    String[] login = url.getUserInfo().split(":");
+    pool.setJdbcUrl("jdbc:" + driver + "://" + url.getHost() + ":" + url.getPort() + url.getPath());
+    pool.setUsername(login[0]);
+    if (login.length > 1) pool.setPassword(login[1]);
     try (var connection = pool.getConnection()) {
       connection
           .createStatement()
@@ -76,7 +94,7 @@ public class Worker {
                                            locked_at TIMESTAMP(3), locked_by VARCHAR(255))""");
     }
 
-    var provider = new JdbcLockProvider(pool);
+    var provider = newProvider.apply(pool);
     Locks locks =
         name -> {
           var ttl = Duration.ofMillis(TTL_MS);
