@@ -78,7 +78,11 @@ class Channel {
     this.inline = new InlinePolicy(url);
 
     const settings = [ttl, margin, label, maxPending, forCorrectness, fenced];
-    const dispatch = this.#dispatch.bind(this);
+
+    // The addon delivers events in batches, and promise reactions would wait for a batch to end.
+    // They do run after each immediate, so the server works on one caller's next request while this
+    // thread serves the others. Timers and I/O run between two batches.
+    const dispatch = (type, id, detail) => setImmediate(() => this.#dispatch(type, id, detail));
     this.backend = native.open(this, dispatch, url, ...settings, password && Password.PLACEHOLDER);
     if (!password) return;
 
@@ -203,6 +207,8 @@ class Channel {
   }
 
   #dispatch(type, id, detail) {
+    if (this.#freed) return; // DEADLINE is not in libpawl's queue, so it can follow CLOSED
+
     if (type === Event.CLOSED) {
       this.#freed = true;
       clearInterval(this.#passwordTimer);

@@ -31,7 +31,7 @@ const program = (name, code) => `
 const exits = {
   'an empty event loop': ['', 0],
   'process.exit': ['client.acquire(lock.name); client.query(); process.exit(3)', 3],
-  'an uncaught exception': ['throw new Error()', 1],
+  'an uncaught exception': ['setImmediate(() => { throw new Error(); })', 1],
   'a release in an exit listener': ['process.on("exit", () => lock.release().catch(() => {}))', 0],
 };
 for (const [cause, [code, expected]] of Object.entries(exits)) {
@@ -125,6 +125,36 @@ test("a holder learns of an expiry while libpawl's thread hangs", async () => {
       console.log('held');
     });`;
   assert.equal(await run('python3', ['stop_threads.py', ...commandFor(source)]), 'expired\n');
+});
+
+test('a client can close while the event loop is blocked and has events to handle', async () => {
+  const code = `
+    const other = new pawl.Client('${urls.redis}');
+    const steps = [
+      () => other.acquire(lock.name, { ifAvailable: true }),
+      () => other.acquire(lock.name + 'b'), // announces a deadline
+      () => other.close(),
+    ];
+    const results = [];
+    for (const step of steps) {
+      results.push(step().catch(() => {}));
+      for (let i = 0; i < 100; i++) await null; // lets the request start
+      Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 200);
+    }
+    await Promise.all(results);
+    setTimeout(() => console.log('closed'), 10);`;
+  assert.equal(await runProgram(program(unique(), code)), 'closed\n');
+});
+
+test('events arrive while an application has fake timers', async () => {
+  const code = `
+    for (const owner of [globalThis, require('node:timers')]) {
+      owner.setImmediate = owner.setTimeout = () => {};
+    }
+    await lock.release();
+    await client.close();
+    console.log('closed');`;
+  assert.equal(await runProgram(program(unique(), code)), 'closed\n');
 });
 
 test('Windows can install the package, and is then told to use WSL', async () => {
