@@ -44,7 +44,8 @@ LANGUAGES = {
     ),
     # A small young generation keeps garbage out of the memory measurement.
     "java": Language(
-        "rm -rf target && mvn -q -B dependency:copy-dependencies"
+        "rm -rf target ../../bindings/java/target/pawl-*.jar"  # of an older version
+        " && mvn -q -B dependency:copy-dependencies"
         " && mvn -q -B -f ../../bindings/java package"
         " && cp ../../bindings/java/target/pawl-*.jar target/dependency"
         " && javac -cp 'target/dependency/*' Worker.java",
