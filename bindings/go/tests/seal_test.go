@@ -321,7 +321,7 @@ func TestGrantFromEnv(t *testing.T) {
 	expectText(t, errorOf(pawl.GrantFromEnv()), pawl.ErrInvalid, "pawl run")
 
 	for name, value := range map[string]string{
-		"SERVICE": "redis", "NAME": "a", "TOKEN": "7", "NAME_2": "b", "TOKEN_2": "8", "NAME_3": "c",
+		"BACKEND": "redis", "NAME": "a", "TOKEN": "7", "NAME_2": "b", "TOKEN_2": "8", "NAME_3": "c",
 	} {
 		t.Setenv("PAWL_"+name, value)
 	}

@@ -54,7 +54,7 @@ def test_a_directory_accepts_only_the_sealed_token(report, replace):
     replace(b"", report, CURRENT, writer="tester")
     assert report.read_bytes() == b""
     with pytest.raises(pawl.StaleToken, match="written by tester"):
-        replace(b"new", report, CURRENT, strict=True)
+        replace(b"new", report, CURRENT, single_use=True)
 
 
 @pytest.mark.parametrize(
