@@ -36,7 +36,9 @@ static void report_status(struct report *report, const char *id, int level, cons
     report_problem(report, id, level, subject, observed, "", "");
 }
 
-/* Acquires and releases a test lock. Returns false if that fails. */
+/* Acquires and releases a test lock. Returns false if that fails.
+ *
+ * C01: A test lock could not be acquired and released. */
 static bool check_test_lock(pawl_client *client, int64_t wait_ms, struct report *report) {
     char name[32] = DOCTOR_LOCK_NAME;
     unsigned char suffix[8];
@@ -72,6 +74,8 @@ static bool check_test_lock(pawl_client *client, int64_t wait_ms, struct report 
     return code == PAWL_OK;
 }
 
+/* C02: The clocks of the service and this host differ. After a data loss, tokens restart from
+ * the service's clock. */
 static void check_clock_skew(const pawl_tokens *tokens, struct report *report) {
     char observed[200];
     int64_t skew_ms = (tokens->clock_us - clock_wall_us()) / 1000;
@@ -86,6 +90,8 @@ static void check_clock_skew(const pawl_tokens *tokens, struct report *report) {
         report_status(report, "C02", PAWL_CHECK_OK, "clock", observed);
 }
 
+/* C03: The tokens and the clock disagree, so a data loss or a restart could lower tokens or stop
+ * grants. */
 static void check_last_token(const pawl_tokens *tokens, struct report *report) {
     int64_t now_us = tokens->clock_us ? tokens->clock_us : clock_wall_us();
 
@@ -122,6 +128,8 @@ static void check_token_counter(pawl_client *client, int64_t wait_ms, struct rep
     }
 }
 
+/* C08: TLS does not verify the server's certificate or name, as with `tls-verify=off`. Another
+ * host could pose as the server. */
 static void check_tls(const struct url *url, struct report *report) {
     bool accepts_any = url_param(url, "tls-verify");
     if (!accepts_any && !url_param(url, "tls-verify-name")) return;
@@ -134,6 +142,7 @@ static void check_tls(const struct url *url, struct report *report) {
                    "server-name=NAME if that has another name");
 }
 
+/* C04: Information: this backend has no checks of its own. */
 static int check_backend(pawl_client *client, int64_t wait_ms, struct report *report,
                          pawl_error *error) {
     const struct admin_ops *ops = queries_admin_ops(client);

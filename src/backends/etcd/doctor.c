@@ -230,6 +230,7 @@ static void report_status_denied(const struct doctor *doctor, const char *id, co
            "only a user with the root role may read the status of a member", "", "");
 }
 
+/* E01: The members have different versions, or one with a known bug that revokes valid leases. */
 static void check_version(const struct doctor *doctor, const struct health *health) {
     if (!*health->version) {
         report_status_denied(doctor, "E01", "version");
@@ -251,6 +252,7 @@ static void check_version(const struct doctor *doctor, const struct health *heal
                                     : "finish the upgrade");
 }
 
+/* E13: The URL lists members of different clusters, and each cluster can grant the same lock. */
 static void check_single_cluster(const struct doctor *doctor, const struct health *health) {
     char observed[2 * TEXT_SIZE];
     if (doctor->conn->backend->config.n_hosts < 2) return;
@@ -265,6 +267,7 @@ static void check_single_cluster(const struct doctor *doctor, const struct healt
            "IDs");
 }
 
+/* E02: The cluster has one member, or an even number. Run three or five. */
 static void check_members(const struct doctor *doctor, struct deadline deadline,
                           struct health *health) {
     pawl_error error = PAWL_ERROR_INIT;
@@ -293,6 +296,7 @@ static bool no_majority(const struct health *health) {
             health->n_members + health->n_unreachable > health->n_voters / 2);
 }
 
+/* E03: Members are unreachable or have no leader, or the quorum is lost. */
 static void check_quorum(const struct doctor *doctor, const struct health *health) {
     char observed[3 * TEXT_SIZE];
     bool lost = no_majority(health);
@@ -310,6 +314,7 @@ static void check_quorum(const struct doctor *doctor, const struct health *healt
            "restart or replace the failed members; see 'etcdctl endpoint status'");
 }
 
+/* E04: The URL omits voting members, or lists a learner. pawl uses only the listed members. */
 static void check_endpoints(const struct doctor *doctor, const struct health *health) {
     char observed[TEXT_SIZE];
     /* A member that is listed twice counts once. */
@@ -354,7 +359,9 @@ static int largest_group(const struct health *health, int n,
     return largest;
 }
 
-/* Detects endpoints that share a member or a host. pawl cannot detect other shared hardware. */
+/* Detects endpoints that share a member or a host. pawl cannot detect other shared hardware.
+ *
+ * E12: Several members share a host, and would fail together. */
 static void check_independence(const struct doctor *doctor, const struct health *health) {
     char observed[TEXT_SIZE];
     int endpoint = 0;
@@ -379,6 +386,7 @@ static void check_independence(const struct doctor *doctor, const struct health 
            "run each member on its own host, and list it only once");
 }
 
+/* E05: etcd has raised an alarm, as it does when it is full. */
 static void check_alarms(const struct doctor *doctor, const struct health *health) {
     if (!*health->version) {
         report_status_denied(doctor, "E05", "alarms");
@@ -399,6 +407,7 @@ static void report_skipped(const struct doctor *doctor, const char *id, const ch
     report(doctor, id, PAWL_CHECK_SKIPPED, subject, error->message, "", "");
 }
 
+/* E06: The TTL is below etcd's minimum, or too short to outlast an election. */
 static void check_ttl(const struct doctor *doctor, struct deadline deadline) {
     char observed[TEXT_SIZE];
     int64_t requested_ms = doctor->conn->backend->ttl_ms;
@@ -427,6 +436,7 @@ static void check_ttl(const struct doctor *doctor, struct deadline deadline) {
                   : "use a TTL of 5 s or more");
 }
 
+/* E10: The server requires credentials, but the URL has none. */
 static void check_login(const struct doctor *doctor, struct deadline deadline) {
     const struct etcd_config *config = &doctor->conn->backend->config;
     if (config->user || config->tls_options.cert) return;
@@ -441,6 +451,7 @@ static void check_login(const struct doctor *doctor, struct deadline deadline) {
                "use etcd://user:password@host or a client certificate");
 }
 
+/* E08: The URL has `token=revision`, so tokens decrease after a restore. */
 static void check_tokens(const struct doctor *doctor) {
     bool revision_tokens = doctor->conn->backend->config.revision_tokens;
     report(doctor, "E08", level_if(revision_tokens, PAWL_CHECK_WARNING), "tokens",
@@ -466,6 +477,8 @@ static void on_lease_id(struct etcd_task *task, const void *reply) {
     etcd_task_finish(task, OP_OK);
 }
 
+/* E16: pawl cannot read a plausible start time from the member. It needs that to keep tokens
+ * rising after a restore. */
 static void check_start_time(const struct doctor *doctor, struct deadline deadline) {
     if (doctor->conn->backend->config.revision_tokens) return;
 
@@ -502,6 +515,7 @@ static bool record_overdue(const struct lock_record *record, void *data) {
     return true;
 }
 
+/* E15: etcd has not revoked an expired lease, so its locks stay held. */
 static void check_expiry(const struct doctor *doctor, struct deadline deadline) {
     struct overdue_holders overdue = {0};
     pawl_error error = PAWL_ERROR_INIT;
@@ -520,7 +534,9 @@ static void check_expiry(const struct doctor *doctor, struct deadline deadline) 
            "search the leader's log for 'failed to revoke'; 'pawl break NAME' frees one lock");
 }
 
-/* etcd does not report its settings, but only a compaction makes the first revision unreadable. */
+/* etcd does not report its settings, but only a compaction makes the first revision unreadable.
+ *
+ * E17: The history has not been compacted, so etcd will fill up and refuse locks. */
 static void check_compaction(const struct doctor *doctor, struct deadline deadline) {
     char key[INTERNAL_KEY_SIZE];
     struct txn txn;

@@ -21,6 +21,9 @@ static void report_finding(const struct doctor_context *context, const char *id,
     context->report(&finding, context->data);
 }
 
+/* F01: The directory is in memory or in a container's layer, so its token counter does not last.
+ * A layer also hides its locks from other containers.
+ * F05: The file system is unknown, so flock(2) may not exclude all of its users. */
 static void check_file_system(const struct doctor_context *context) {
     struct mount_info mount;
     if (!mount_inspect(context->dir->fd, context->dir->path, &mount)) return;
@@ -46,6 +49,8 @@ static void check_file_system(const struct doctor_context *context) {
     }
 }
 
+/* F02: The directory's owner or mode lets other users remove lock files, or keeps users from
+ * sharing them. */
 static void check_permissions(const struct doctor_context *context) {
     mode_t mode = context->status.st_mode & 07777;
     char observed[64];
@@ -71,6 +76,8 @@ static void check_permissions(const struct doctor_context *context) {
         report_finding(context, "F02", PAWL_CHECK_OK, "permissions", observed, "", "");
 }
 
+/* F04: The directory is temporary. `PrivateTmp=` hides it, and cleanup jobs can remove lock
+ * files. */
 static void check_location(const struct doctor_context *context) {
     static const char *const temporary[] = {"/tmp", "/var/tmp", "/dev/shm"};
     const char *path = context->dir->path;

@@ -6,7 +6,12 @@
     "COALESCE(/*M! NULLIF(@@global.idle_write_transaction_timeout, 0), "                           \
     "NULLIF(@@global.idle_transaction_timeout, 0), */ @@global.wait_timeout, 0)"
 
-/* `observed` and `is_bad` are SQL expressions. A read-only server fails when pawl connects. */
+/* `observed` and `is_bad` are SQL expressions. A read-only server fails when pawl connects.
+ *
+ * M01: The server does not flush each commit, so a crash can forget a held lock.
+ * M02: The binary log is not flushed at each commit, so the server or its replicas can lack a
+ * held lock after a crash.
+ * M03: Idle transactions last so long that a paused holder would block the next seal. */
 static const struct check {
     struct doctor_finding finding;
     const char *is_bad;

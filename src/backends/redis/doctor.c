@@ -26,6 +26,7 @@ struct doctor {
     struct resp_doctor server;
 };
 
+/* R01: Information: the server's version. */
 static void check_version(const struct doctor *doctor) {
     if (!resp_doctor_require(&doctor->server, "redis_version", "R01", "server")) return;
 
@@ -37,6 +38,8 @@ static void check_version(const struct doctor *doctor) {
     resp_doctor_report(&doctor->server, "R01", PAWL_CHECK_OK, "server", observed, "", "");
 }
 
+/* R02: The primary has replicas, but the URL does not follow a failover. A promoted replica can
+ * grant a held lock. */
 static void check_replicas(const struct doctor *doctor) {
     if (!resp_doctor_require(&doctor->server, "connected_slaves", "R02", "replicas")) return;
 
@@ -54,7 +57,9 @@ static void check_replicas(const struct doctor *doctor) {
         "fence");
 }
 
-/* INFO has min_slaves_good_slaves only if min-replicas-to-write is set. */
+/* INFO has min_slaves_good_slaves only if min-replicas-to-write is set.
+ *
+ * R18: `min-replicas-to-write` is set, but this server does not apply it to locks. */
 static void check_min_replicas(const struct doctor *doctor) {
     char text[RESP_INFO_VALUE_SIZE];
     if (!*resp_doctor_text(&doctor->server, "min_slaves_good_slaves", text)) return;
@@ -67,6 +72,7 @@ static void check_min_replicas(const struct doctor *doctor) {
         "upgrade to Redis 7.0 or newer");
 }
 
+/* R05: `appendonly` is off, so a restart forgets held locks. */
 static void check_persistence(const struct doctor *doctor) {
     if (!resp_doctor_require(&doctor->server, "aof_enabled", "R05", "persistence")) return;
 
@@ -93,7 +99,9 @@ static enum op_result run_on_node(const struct doctor *doctor, const char *name,
     return redis_run(doctor->conn, &command, ret);
 }
 
-/* Without the append-only file, R05 already reports that a restart loses all locks. */
+/* Without the append-only file, R05 already reports that a restart loses all locks.
+ *
+ * R10: `appendfsync` lets a crash lose the latest writes. */
 static enum op_result check_appendfsync(const struct doctor *doctor, struct deadline deadline,
                                         pawl_error *error) {
     AUTO_REPLY reply = NULL;
@@ -203,6 +211,8 @@ static void survey_sentinels(const struct doctor *doctor, struct deadline deadli
     }
 }
 
+/* R15: The sentinels are too few, duplicated, unreachable, or all on the primary's host. A
+ * failover may not work. */
 static void check_sentinels(const struct doctor *doctor, struct deadline deadline) {
     char observed[400], duplicates[64] = "";
     struct sentinel_survey survey = {.n_ids = 0};
@@ -238,6 +248,7 @@ static void check_sentinels(const struct doctor *doctor, struct deadline deadlin
                        "sentinels", observed, reason, fix);
 }
 
+/* R19: The address is a proxy, so only one server behind it was checked. */
 static void report_proxy(const struct doctor *doctor) {
     resp_doctor_report(
         &doctor->server, "R19", PAWL_CHECK_WARNING, "proxy",
@@ -247,7 +258,9 @@ static void report_proxy(const struct doctor *doctor) {
         "and run pawl doctor on each server");
 }
 
-/* No single connection shows that a load balancer has several servers behind it. */
+/* No single connection shows that a load balancer has several servers behind it.
+ *
+ * R20: Connections to the address reach different primaries, and each can grant the same lock. */
 static void check_single_server(const struct doctor *doctor, struct deadline deadline) {
     const char *run_id = doctor->node->link.handshake.run_id;
     if (doctor->conn->clustered || doctor->conn->config->master || !*run_id) return;
@@ -300,6 +313,7 @@ enum op_result redis_check_node(struct backend_conn *conn, struct redis_node *no
     return result == OP_OK ? check_permissions(&doctor, deadline, error) : result;
 }
 
+/* R16: Tokens follow the clock rule, so an old primary can issue higher ones than the new one. */
 static void report_clock_rule(const struct doctor *doctor, const struct token_info *counter) {
     const char *observed = "needed because scripts cannot read the server's identity with INFO; "
                            "this user's first lock selects it for all clients of the prefix";

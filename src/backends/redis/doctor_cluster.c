@@ -66,6 +66,8 @@ static int find_open_slot(const char *nodes, int lock_slot) {
     return -1;
 }
 
+/* R17: A node of the cluster has failed, or a slot is being migrated. That slot's free locks are
+ * unavailable meanwhile. */
 static void check_topology(struct survey *survey, struct deadline deadline) {
     const struct redis_command command = {.node = survey->node, .deadline = deadline};
     const char *const argv[] = {"CLUSTER", "NODES", NULL};

@@ -59,6 +59,7 @@ static const char *recovery_advice(const struct doctor *doctor) {
            "that any resource has seen";
 }
 
+/* L01: An instance is unreachable or cannot vote, so the others must form the quorum. */
 static void check_voting(const struct doctor *doctor, int i) {
     const struct redlock_node *node = &doctor->conn->nodes[i];
 
@@ -101,6 +102,7 @@ static void check_voting(const struct doctor *doctor, int i) {
                        reason, fix);
 }
 
+/* L02: An instance has replicas. pawl treats its failover as data loss. */
 static void check_replicas(const struct doctor *doctor, int i) {
     long long replicas = resp_doctor_number(&doctor->instance[i], "connected_slaves");
     char observed[TEXT_SIZE];
@@ -112,6 +114,7 @@ static void check_replicas(const struct doctor *doctor, int i) {
         "run Redlock instances without replicas or failover");
 }
 
+/* L05: The URL has `durable=on`, but an instance can lose writes in a restart. */
 static void check_persistence(const struct doctor *doctor, int i) {
     bool durable = doctor->conn->backend->durable;
     bool appendonly = resp_doctor_number(&doctor->instance[i], "aof_enabled") != 0;
@@ -171,6 +174,7 @@ static void check_permissions(const struct doctor *doctor, struct deadline deadl
     redlock_disconnect(conn, CLOSE_NORMAL);
 }
 
+/* L07: There is no quorum, or one more failure would end it. */
 static void check_quorum(const struct doctor *doctor) {
     const struct backend *backend = doctor->conn->backend;
     int voters = 0;
@@ -191,7 +195,9 @@ static void check_quorum(const struct doctor *doctor) {
         "restore the other instances. If a majority lost its data, run pawl init URL --floor N");
 }
 
-/* Detects instances that share an address. A shared power supply or network is not detectable. */
+/* Detects instances that share an address. A shared power supply or network is not detectable.
+ *
+ * L08: Several instances share a host, and would fail together. */
 static void check_independence(const struct doctor *doctor) {
     const struct backend *backend = doctor->conn->backend;
     char addresses[NODES_MAX][ADDRESS_SIZE] = {""};
@@ -228,7 +234,9 @@ static void check_independence(const struct doctor *doctor) {
 }
 
 /* Each instance read its clock between the request and the reply, which bounds its offset from the
- * local clock. The reported skew is the smallest one that is consistent with those bounds. */
+ * local clock. The reported skew is the smallest one that is consistent with those bounds.
+ *
+ * L09: The instances' clocks differ. A correction in one step would expire locks early or late. */
 static void check_clocks(const struct doctor *doctor) {
     int64_t fastest_offset_us = INT64_MIN;
     int64_t slowest_offset_us = INT64_MAX;
@@ -263,6 +271,7 @@ static void check_clocks(const struct doctor *doctor) {
         "use a time service that adjusts clocks gradually (chrony, systemd-timesyncd)");
 }
 
+/* L10: A long TTL is in use. An instance that loses its data cannot vote for that long. */
 static void check_longest_ttl(const struct doctor *doctor) {
     uint64_t longest_ms = 0;
     for (int i = 0; i < doctor->conn->backend->node_count; i++) {

@@ -52,6 +52,7 @@ bool resp_doctor_require(const struct resp_doctor *doctor, const char *field, co
     return false;
 }
 
+/* R03: The eviction policy lets Redis delete held locks when its memory is full. */
 static void check_eviction(const struct resp_doctor *doctor) {
     if (!resp_doctor_require(doctor, "maxmemory_policy", "R03", "eviction")) return;
 
@@ -69,6 +70,8 @@ static void check_eviction(const struct resp_doctor *doctor) {
         "run CONFIG SET maxmemory-policy noeviction, or use a separate server for locks");
 }
 
+/* R06: The last write to disk failed.
+ * R07: The server is still loading its data, and grants no lock meanwhile. */
 static void check_writes(const struct resp_doctor *doctor) {
     if (!resp_doctor_require(doctor, "rdb_last_bgsave_status", "R06", "last write to disk")) return;
 
@@ -99,6 +102,7 @@ static const char *missing_permissions_reason(const struct resp_acl_report *miss
     return "only pawl ls needs this permission";
 }
 
+/* R12: The user lacks permissions. `pawl doctor --acl URL` prints them. */
 void resp_doctor_report_permissions(const struct resp_doctor *doctor,
                                     const struct resp_acl_report *missing) {
     int level = PAWL_CHECK_OK;
