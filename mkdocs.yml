@@ -1,10 +1,12 @@
-# Build with tools/site.sh. Paths in nav are relative to the repository; see tools/site_hooks.py.
+# Build with tools/site.sh. Paths in nav are relative to the repository; see tools/site/hooks.py.
 site_name: pawl
 site_description: Distributed locks with fencing tokens
 site_dir: build-site/html
 use_directory_urls: false
 strict: true
-hooks: [tools/site_hooks.py]
+hooks: [tools/site/hooks.py]
+
+not_in_nav: /api/*/**/*.md
 
 validation:
   omitted_files: warn
@@ -18,11 +20,35 @@ theme:
   icon: {logo: material/lock}
   features: [content.code.copy, navigation.footer, search.highlight, toc.integrate]
 
+extra_css: [tools/site/style.css]
+
+plugins:
+  - search
+  - mkdocstrings:
+      handlers:
+        python:
+          paths: [bindings/python/src]
+          options:
+            filters: ["!^_"]
+            inherited_members: true
+            members_order: source
+            merge_init_into_class: true
+            docstring_section_style: list
+            separate_signature: true
+            show_bases: false
+            show_if_no_docstring: true
+            show_root_heading: true
+            show_signature_annotations: true
+            show_source: false
+            signature_crossrefs: true
+
 markdown_extensions:
+  - attr_list
+  - md_in_html
   - pymdownx.highlight
   - pymdownx.superfences
   - pymdownx.tasklist
-  - toc: {permalink: true}
+  - toc: {permalink: true, toc_depth: 5}
 
 nav:
   - Overview: README.md
@@ -45,6 +71,13 @@ nav:
       - Node.js: bindings/node/README.md
       - Java: bindings/java/README.md
       - Go: bindings/go/README.md
+  - API reference:
+      - C: api/c/index.html
+      - Python: api/python.md
+      - Node.js: api/node/pawl-lock.md
+      - Node.js testing: api/node/pawl-lock/testing.md
+      - Java: api/java/pawl/package-summary.html
+      - Go: api/go.md
   - Backends:
       - Files: docs/backends/file.md
       - Redis: docs/backends/redis.md

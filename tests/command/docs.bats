@@ -94,11 +94,19 @@ for example in examples:
 EOF
 }
 
-@test "the site builds without broken links, and its search covers bindings and man pages" {
+@test "the site builds without broken links, with its search and its API reference" {
     full_only
     "$top/tools/site.sh" build --site-dir "$BATS_TEST_TMPDIR/site"
     jq -e '[.docs[].location] | index("man/pawl-run.1.html#once-per-period")
         and index("bindings/python/index.html#asyncio")' "$BATS_TEST_TMPDIR/site/search/search_index.json"
+
+    # The API reference has the text of each language's comments.
+    cd "$BATS_TEST_TMPDIR/site/api"
+    grep -q 'Creates a client for' c/group__client.html
+    grep -q 'Wait for a lock, which the caller must release' python.html
+    grep -q 'The connections to one lock service' node/pawl-lock.html
+    grep -q 'A connection to one lock service' java/pawl/Client.html
+    grep -q 'old holder is stale: true' go.html
 }
 
 @test "every subcommand is in pawl(1)" {

@@ -4,7 +4,7 @@
  * Distributed locks with fencing tokens. All durations are in milliseconds. Any call that contacts
  * the service can reject with an UnreachableError, a DeniedError or an UnsafeError. An argument of
  * the wrong type and an unknown option cause a TypeError.
- * @module
+ * @module pawl-lock
  */
 
 /**
@@ -359,7 +359,7 @@ export interface ReplaceOptions extends SealOptions {
 }
 
 /** A path, or a `file:` URL. */
-type Path = string | { href: string; protocol: string };
+export type Path = string | { href: string; protocol: string };
 
 /** Returns the store for an existing directory and its subdirectories. */
 export function directoryStore(directory: Path, options?: SealOptions): Store<Promise<void>>;

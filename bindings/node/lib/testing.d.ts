@@ -1,7 +1,7 @@
 /**
  * Simulates faults on the `mem:` backend, for an application's tests. A fault affects all clients
  * with the same URL. Other backends get an UnsupportedError.
- * @module
+ * @module pawl-lock/testing
  */
 import type { Client } from './index.js';
 

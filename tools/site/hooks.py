@@ -7,7 +7,8 @@ from pathlib import Path
 
 from mkdocs.structure.files import File, Files, InclusionLevel
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
+API = ROOT / "build-site/api"  # written by tools/site.sh
 GUIDES = ("*.md", "docs/**/*.md", "bindings/*/README.md")
 MAN_PAGES = [path for path in ROOT.glob("man/*.[1-9]") if not path.read_bytes().startswith(b".so")]
 RELATIVE_LINK = re.compile(r"(?<=\]\()[\w./-]+(?=[#)])")
@@ -21,7 +22,7 @@ def site_path(path):
     """Returns the location of a file or directory among the site's sources."""
     if path.is_dir():
         return path / "README.md"
-    if path.suffix in (".md", ".png", ".svg"):
+    if path.suffix in (".md", ".png", ".svg", ".css"):
         return path
     # Browsers would download source files instead of showing them.
     return path.with_name(path.name + (".md" if path in MAN_PAGES else ".txt"))
@@ -70,6 +71,8 @@ def render(path, pending):
 
     # Python-Markdown accepts only one word after a code fence.
     text = re.sub(r"^```\w+ .*", "```text", text, flags=re.M)
+    # On a phone, a figure's labels are small. A tap opens it alone.
+    text = re.sub(r"^!\[.*\](\(.*\))$", r"[\g<0>]\1", text, flags=re.M)
     return RELATIVE_LINK.sub(rewrite_link, text)
 
 
@@ -79,9 +82,10 @@ def on_config(config):
 
 
 def on_files(files, config):
-    """Replaces docs/ with the guides, the man pages, and everything that they link to."""
+    """Replaces docs/ with the guides, the man pages, what they link to, and the API reference."""
     site = Files(file for file in files if file.src_dir != config.docs_dir)
     pending = MAN_PAGES + [path for pattern in GUIDES for path in ROOT.glob(pattern)]
+    pending.append(ROOT / "tools/site/style.css")
 
     while pending:
         path = pending.pop()
@@ -93,4 +97,15 @@ def on_files(files, config):
         if path.is_dir() and not site_path(path).exists():
             file.inclusion = InclusionLevel.NOT_IN_NAV
         site.append(file)
+
+    for path in API.rglob("*.*"):
+        uri = path.relative_to(API.parent).as_posix()
+        site.append(File.generated(config, uri, abs_src_path=str(path)))
     return site
+
+
+def on_page_markdown(markdown, page, **_):
+    """A search for StaleToken finds the guides first, because they say what to do."""
+    if page.file.src_uri.startswith("api/"):
+        page.meta["search"] = {"boost": 0.0001}  # A title counts 1,000 times as much as text.
+    return markdown
