@@ -458,6 +458,7 @@ static void read_reply(struct backend_conn *conn, struct message *message) {
     call->remaining_ms = reply->remaining_ms;
     call->busy = reply->busy;
     call->error = reply->error;
+    strcpy(call->warning, reply->warning);
     for (int i = 0; i < reply->n_renewals; i++)
         call->renewals[i] = reply->renewals[i];
     if (reply->request && conn->fault->inner->session)

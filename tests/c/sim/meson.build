@@ -16,6 +16,8 @@ test('sim', executable('sim', 'sim.c', kwargs: sim_options), suite: 'sim', proto
     timeout: 900)
 test('latency', executable('sim-latency', 'latency.c', kwargs: sim_options), suite: 'sim',
     protocol: 'tap', timeout: 60)
+test('stories', executable('sim-stories', 'stories.c', 'transcript.c', kwargs: sim_options),
+    suite: 'sim', protocol: 'tap', timeout: 60)
 
 test('semaphores', executable('sim-semaphores', 'semaphores.c', kwargs: sim_options), suite: 'sim',
     protocol: 'tap', timeout: 120)

@@ -57,10 +57,16 @@ static struct descriptor {
 
 static unsigned preempt_rate;
 static int mutexes_held;
+static bool delays_are_maximal;
 
 void system_start(unsigned preempt_per_mille) {
     memset(descriptors, 0, sizeof descriptors);
     preempt_rate = preempt_per_mille;
+    delays_are_maximal = false;
+}
+
+void system_maximize_delays(void) {
+    delays_are_maximal = true;
 }
 
 /* --- clocks and random numbers --- */
@@ -85,7 +91,7 @@ void __wrap_random_bytes(void *ret, size_t size) {
 }
 
 int64_t __wrap_random_between(int64_t low, int64_t high) {
-    return sched_between(low, high);
+    return delays_are_maximal ? high : sched_between(low, high);
 }
 
 /* --- threads --- */

@@ -8,6 +8,9 @@
  * mutex and after it unlocks one. It never yields while it holds a mutex. */
 void system_start(unsigned preempt_per_mille);
 
+/* Makes random_between return its upper limit, until the next system_start. */
+void system_maximize_delays(void);
+
 bool system_fd_readable(int fd);
 int system_count_fds(void);
 #endif

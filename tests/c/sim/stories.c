@@ -1,0 +1,955 @@
+/* When the core sends each request and reports each event. The random simulation accepts any order
+ * that is safe, so it cannot notice a missing retry, an extra request or a late report.
+ *
+ * See transcript.h for the notation. The TTL is 30 s, and its margin 0.3 s. */
+#include "api/client.h"
+#include "os/clock.h"
+#include "tests/c/sim/transcript.h"
+#include <poll.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#define ALWAYS 1000000
+
+/* --- what the application does --- */
+
+/* As PAWL_ACQUIRE_INIT, but wait_ms is 0 unless it is given. */
+#define OPTIONS(...)                                                                               \
+    (&(pawl_acquire_options){.size = sizeof(pawl_acquire_options), .cancel_fd = -1, __VA_ARGS__})
+#define TRY OPTIONS(.wait_ms = 0)
+#define WAIT OPTIONS(.wait_ms = PAWL_FOREVER)
+#define FIXED OPTIONS(.fixed = 1)
+#define WITH_B .also = (const char *[]){"b"}, .n_also = 1
+
+static void pass_ms(int ms) {
+    poll(NULL, 0, ms);
+}
+
+static void pause_ms(int ms) {
+    client_host.paused_until_ns = clock_after_ms(virtual_true_ns(), ms);
+    pass_ms(ms + 10);
+}
+
+/* Leaves time for a few round trips. */
+static pawl_lock *start(const char *name, const pawl_acquire_options *options) {
+    pawl_lock *lock;
+    if (pawl_acquire_async(recorded, name, options, NULL, &lock, NULL)) abort();
+    pass_ms(10);
+    return lock;
+}
+
+/* Returns a held lock, and leaves its acquisition out of the transcript. */
+static pawl_lock *hold(const char *name, const pawl_acquire_options *options) {
+    pawl_lock *lock = start(name, options);
+    if (pawl_check(lock)) abort();
+    forget_entries();
+    return lock;
+}
+
+static void release(pawl_lock *lock) {
+    if (pawl_release_async(lock, NULL)) abort();
+    pass_ms(10);
+}
+
+static void note_result(int code) {
+    pass_ms(1); /* for the observer */
+    note("returns %s", code_name(code));
+}
+
+static void note_remaining(const pawl_lock *lock) {
+    note("%.1f s remain", (double)pawl_remaining_ms(lock) / 1000);
+}
+
+static void note_message(const char *part) {
+    note("says '%s'", strstr(last_message, part) ? part : last_message);
+}
+
+static pawl_lock *rival_holds(const char *name) {
+    pawl_lock *lock;
+    if (pawl_acquire(rival, name, TRY, &lock, NULL)) abort();
+    return lock;
+}
+
+static void rival_releases(pawl_lock *lock) {
+    if (pawl_release(lock, 1000, NULL)) abort();
+    pass_ms(10);
+}
+
+static void rival_breaks(const char *name) {
+    pawl_break_result result = PAWL_BREAK_RESULT_INIT;
+    if (pawl_break(rival, name, PAWL_BREAK_IMMEDIATE, 0, &result, NULL)) abort();
+}
+
+/* --- what the service does --- */
+
+static int refusal_code = PAWL_EUNREACHABLE;
+
+static void fail(struct call *call, enum op_result result, int code) {
+    error_set(&call->error, code, NULL, "scripted failure");
+    call_complete(call, result);
+}
+
+#define REPLY(name)                                                                                \
+    static void name(__attribute__((unused)) call_submit_fn *serve,                                \
+                     __attribute__((unused)) struct backend_conn *conn, struct call *call)
+
+REPLY(refuse) {
+    fail(call, OP_FAILED, PAWL_EUNREACHABLE);
+}
+
+REPLY(refuse_with_code) {
+    fail(call, OP_FAILED, refusal_code);
+}
+
+REPLY(deny) {
+    fail(call, OP_FAILED, PAWL_EDENIED);
+}
+
+REPLY(reject) {
+    call_complete(call, OP_REJECTED);
+}
+
+/* The request takes effect, but the client cannot tell. */
+REPLY(hide_result) {
+    serve(conn, call);
+    error_set(&call->error, PAWL_EUNREACHABLE, NULL, "scripted failure");
+    call->result = OP_INDETERMINATE;
+}
+
+REPLY(warn) {
+    serve(conn, call);
+    strcpy(call->warning, "scripted warning");
+}
+
+REPLY(grant_expired) {
+    serve(conn, call);
+    call->grant->remaining_ms = 0;
+}
+
+REPLY(skip_first_lease) {
+    serve(conn, call);
+    call->renewals[0].result = OP_INDETERMINATE;
+    call->renewals[0].skipped = true;
+}
+
+REPLY(forget_lease) {
+    call->renewals[0].result = OP_REJECTED;
+    call_complete(call, OP_OK);
+}
+
+REPLY(double_ttl) {
+    struct backend_lease *lease = call->lease ? call->lease : call->renewals->lease;
+    lease->ttl_ms *= 2;
+    serve(conn, call);
+    lease->ttl_ms /= 2;
+}
+
+REPLY(advise_long_wait) {
+    serve(conn, call);
+    call->busy.retry_after_ms = 3600000;
+}
+
+/* --- renewing --- */
+
+static void renewal_schedule(void) {
+    pawl_lock *lock = start("a", TRY);
+    note_remaining(lock);
+    pass_ms(25000);
+    note_remaining(lock);
+    release(lock);
+    pass_ms(60000);
+    expect("0.0: acquire a, a granted, 29.7 s remain", "10.0: renew a, a renewed",
+           "20.0: renew a, a renewed", "25.0: 24.7 s remain, release a, a released");
+}
+
+static void renewal_backoff(void) {
+    hold("a", TRY);
+    script("renew", 5, refuse);
+    pass_ms(11000);
+    note_message("scripted failure");
+    pass_ms(20000);
+    expect("10.0: renew a, a degraded", "10.5: renew a", "11.0: says 'scripted failure'",
+           "11.5: renew a", "13.5: renew a", "16.0: renew a",
+           "18.5: renew a, a recovered, a renewed", "28.5: renew a, a renewed");
+}
+
+static void renewal_deadline(void) {
+    pawl_lock *lock = hold("a", TRY);
+    script("renew", ALWAYS, refuse);
+    pass_ms(25000);
+    forget_entries();
+    pass_ms(35000);
+    release(lock);
+    expect("26.0: renew a", "28.5: renew a", "29.7: a lost (expired)",
+           "60.0: a released (ELOST), release a");
+}
+
+static void renewal_hedge(void) {
+    hold("a", TRY);
+    fault_silence_connections(network);
+    pass_ms(25000);
+    expect("13.8: a degraded, renew a, a recovered, a renewed", "23.8: renew a, a renewed");
+}
+
+static void renewal_after_reset(void) {
+    hold("a", TRY);
+    fault_inject_once(network, FAULT_RENEW, FAULT_RESET);
+    pass_ms(15000);
+    expect("10.0: renew a, a degraded, renew a, a recovered, a renewed");
+
+    fault_reset_connections(network);
+    pass_ms(10000);
+    expect("20.0: renew a, a renewed");
+}
+
+static void renewal_of_broken_lock(void) {
+    hold("a", TRY);
+    hold("b", TRY);
+    rival_breaks("a");
+    pass_ms(25000);
+    expect("10.0: renew a+b, a lost (revoked), b renewed", "20.0: renew b, b renewed");
+}
+
+static void renewal_batches(void) {
+    hold("a", TRY);
+    pass_ms(3500);
+    hold("b", TRY);
+    pass_ms(500);
+    hold("c", TRY);
+    pass_ms(11000);
+    expect("10.0: renew a+b, a renewed, b renewed", "14.0: renew c, c renewed");
+}
+
+static void renewal_batch_limit(void) {
+    recorded->service.caps.renew_batch = 2;
+    hold("a", TRY);
+    hold("b", TRY);
+    hold("c", TRY);
+    pass_ms(11000);
+    expect("10.0: renew a+b, a renewed, b renewed, renew c, c renewed");
+}
+
+static void renewal_skipped(void) {
+    hold("a", TRY);
+    hold("b", TRY);
+    script("renew", 1, skip_first_lease);
+    pass_ms(11000);
+    expect("10.0: renew a+b, b renewed, renew a, a renewed");
+}
+
+static void renewal_after_pause(void) {
+    hold("a", TRY);
+    pause_ms(19000);
+    expect("19.0: renew a, a renewed");
+    pause_ms(21000);
+    expect("40.0: a late, renew a, a renewed");
+    pause_ms(29800);
+    expect("69.8: a lost (expired)");
+}
+
+static void renewal_confirmed_late(void) {
+    hold("a", TRY);
+    rtt_ms = 200;
+    pass_ms(10050);
+    pause_ms(20000);
+    pass_ms(20000);
+    expect("10.1: renew a", "30.1: a lost (expired)");
+}
+
+static void max_hold(void) {
+    pawl_lock *lock = hold("a", OPTIONS(.max_hold_ms = 15000));
+    note_remaining(lock);
+    pass_ms(30000);
+    release(lock);
+    expect("0.0: 15.0 s remain", "10.0: renew a, a renewed", "15.0: a lost (max hold), release a",
+           "30.0: a released (ELOST)");
+}
+
+/* --- acquiring --- */
+
+static void busy_try(void) {
+    rival_holds("a");
+    start("a", TRY);
+    note_message("busy, held by sim-stories");
+    expect("0.0: acquire a, a failed (EBUSY), says 'busy, held by sim-stories'");
+}
+
+static void busy_wait(void) {
+    rival_holds("a");
+    start("a", OPTIONS(.wait_ms = 4000));
+    pass_ms(10000);
+    note_message("(waited 4.00");
+    expect("0.0: acquire a, a waiting, acquire a in queue", "2.8: acquire a in queue",
+           "4.0: a failed (ETIMEOUT), cancel a", "10.0: says '(waited 4.00'");
+}
+
+static void handover(void) {
+    pawl_lock *other = rival_holds("a");
+    pawl_lock *lock = start("a", WAIT);
+    pass_ms(2000);
+    rival_releases(other);
+    note_remaining(lock);
+    expect("0.0: acquire a, a waiting, acquire a in queue",
+           "2.0: acquire a in queue, a granted, 29.7 s remain");
+}
+
+static void acquire_backoff(void) {
+    script("acquire", ALWAYS, refuse);
+    start("a", OPTIONS(.wait_ms = 6000));
+    pass_ms(10000);
+    note_message("scripted failure");
+    expect("0.0: acquire a, a degraded", "0.1: acquire a, a degraded", "0.2: acquire a, a degraded",
+           "0.4: acquire a, a degraded", "0.8: acquire a, a degraded", "1.6: acquire a, a degraded",
+           "3.2: acquire a, a degraded", "5.2: acquire a, a degraded", "5.9: acquire a, a degraded",
+           "6.0: a failed (EUNREACHABLE)", "10.0: says 'scripted failure'");
+}
+
+static void acquire_error_codes(void) {
+    static const int codes[] = {PAWL_EUNREACHABLE, PAWL_EBUSY, PAWL_ETIMEOUT, PAWL_ELOST,
+                                PAWL_EUNSAFE};
+    script("acquire", ALWAYS, refuse_with_code);
+    for (size_t i = 0; i < sizeof codes / sizeof *codes; i++) {
+        refusal_code = codes[i];
+        start("a", TRY);
+        pass_ms(1000);
+    }
+    expect("0.0: acquire a, a failed (EUNREACHABLE)", "1.0: acquire a, a failed (EUNREACHABLE)",
+           "2.0: acquire a, a failed (EUNREACHABLE)", "3.0: acquire a, a failed (EUNREACHABLE)",
+           "4.0: acquire a", "4.1: a failed (EUNSAFE)");
+}
+
+static void wait_through_outage(void) {
+    pawl_lock *other = rival_holds("a");
+    start("a", WAIT);
+    forget_entries();
+    script("acquire", 2, refuse);
+    rival_releases(other);
+    pass_ms(1000);
+    expect("0.0: acquire a in queue, a degraded", "0.1: acquire a in queue, a degraded",
+           "0.2: acquire a in queue, a recovered, a granted");
+
+    script("acquire", 1, refuse);
+    start("b", OPTIONS(.wait_ms = 1000));
+    pass_ms(1000);
+    expect("1.0: acquire b in queue, b degraded",
+           "1.1: acquire b in queue, b recovered, b granted");
+}
+
+static void cancel_after_hidden_grant(void) {
+    script("acquire", 1, hide_result);
+    pawl_lock *lock = start("a", OPTIONS(.wait_ms = PAWL_FOREVER, .ttl_ms = 4000));
+    release(lock);
+    pass_ms(20000);
+    expect("0.0: acquire a, a degraded, a failed (ECANCELLED), cancel a, a released",
+           "0.1: cancel a", "0.2: cancel a", "0.4: cancel a", "0.8: cancel a", "1.6: cancel a",
+           "3.2: cancel a", "4.9: cancel a");
+}
+
+static void late_grants(void) {
+    script("acquire", 4, grant_expired);
+    start("a", TRY);
+    note_message("granted too late: the reply took 2 ms");
+    expect("0.0: acquire a, a failed (EUNREACHABLE), release a, says 'granted too late: the reply "
+           "took 2 ms'");
+
+    start("a", WAIT);
+    pass_ms(100);
+    note_message("the ttl is 30000 ms including a safety margin of 302 ms");
+    expect("0.0: acquire a, release a, acquire a, release a, acquire a, a failed (EUNREACHABLE), "
+           "release a",
+           "0.1: says 'the ttl is 30000 ms including a safety margin of 302 ms'");
+}
+
+static void late_grant_with_failed_release(void) {
+    script("acquire", 1, grant_expired);
+    script("release", 1, refuse);
+    start("a", OPTIONS(.wait_ms = 1000));
+    pass_ms(2000);
+    expect("0.0: acquire a, release a, a degraded",
+           "0.1: release a, acquire a, a recovered, a granted");
+}
+
+static void behind_own_holder(void) {
+    pawl_lock *first = hold("a", TRY);
+    start("a", WAIT);
+    pass_ms(1000);
+    release(first);
+    expect("0.1: acquire a, a waiting, acquire a in queue",
+           "1.0: release a, acquire a in queue, a released, a granted");
+
+    start("a", TRY);
+    note_message("held by this process");
+    start("a", OPTIONS(.wait_ms = 500));
+    pass_ms(1000);
+    expect("1.0: acquire a, a failed (EBUSY), says 'held by this process'",
+           "1.1: acquire a in queue, a waiting", "1.5: a failed (ETIMEOUT), cancel a");
+}
+
+static void behind_own_holder_without_queue(void) {
+    recorded->service.caps.fifo = false;
+    pawl_lock *first = hold("a", TRY);
+    start("a", WAIT);
+    pass_ms(3000);
+    release(first);
+    expect("0.1: verify a", "3.0: release a, a released, acquire a, a granted");
+}
+
+static void behind_own_broken_holder(void) {
+    hold("a", TRY);
+    rival_breaks("a");
+    start("a", TRY);
+    expect("0.0: acquire a, a lost (revoked), a granted");
+}
+
+static void behind_own_waiter(void) {
+    rival_holds("a");
+    start("a", WAIT);
+    forget_entries();
+    start("a", TRY);
+    note_message("held by sim-stories");
+    expect("0.0: a failed (EBUSY), says 'held by sim-stories'");
+
+    pass_ms(3000);
+    start("a", TRY);
+    expect("3.0: acquire a in queue, a failed (EBUSY)");
+}
+
+static void warnings(void) {
+    script("acquire", 1, warn);
+    script("renew", 1, warn);
+    script("release", 1, warn);
+    pawl_lock *lock = start("a", FIXED);
+    note_message("scripted warning");
+    expect("0.0: acquire a, a warned, a granted, says 'scripted warning'");
+
+    lock = hold("b", FIXED);
+    note_result(pawl_extend(lock, TTL_MS, 1000, NULL));
+    expect("0.0: renew b, b renewed, b warned, returns OK");
+
+    release(hold("c", TRY));
+    expect("0.0: release c, c warned, c released");
+}
+
+/* --- releasing --- */
+
+static void release_backoff(void) {
+    pawl_lock *lock = hold("a", OPTIONS(.ttl_ms = 9000));
+    script("release", ALWAYS, refuse);
+    release(lock);
+    pass_ms(30000);
+    expect("0.0: release a, release a, release a", "0.1: release a", "0.2: release a",
+           "0.3: release a", "0.7: release a", "1.3: release a", "2.6: release a", "4.6: release a",
+           "4.9: release a, a released (EUNREACHABLE)", "6.9: release a", "8.9: release a",
+           "10.9: release a");
+}
+
+static void release_denied(void) {
+    pawl_lock *lock = hold("a", TRY);
+    script("release", 1, deny);
+    release(lock);
+    pass_ms(1000);
+    expect("0.0: release a, a released (EDENIED), release a");
+}
+
+static void release_finds_nothing(void) {
+    script("release", 1, hide_result);
+    release(hold("a", TRY));
+    pass_ms(100);
+    expect("0.0: release a, release a, a released");
+
+    pawl_lock *lock = hold("a", TRY);
+    rival_breaks("a");
+    script("release", 1, refuse);
+    release(lock);
+    pass_ms(100);
+    expect("0.1: release a, release a, a released (ELOST)");
+}
+
+static void release_without_reply(void) {
+    pawl_lock *lock = hold("a", TRY);
+    rtt_ms = 1600;
+    note_result(pawl_release(lock, 500, NULL));
+    pass_ms(10000);
+    expect("0.5: a released (EUNREACHABLE), release a, returns EUNREACHABLE", "1.3: release a");
+}
+
+static void shutdown_releases(void) {
+    rival_holds("c");
+    hold("a", TRY);
+    hold("b", FIXED);
+    start("c", WAIT);
+    forget_entries();
+    pawl_shutdown(recorded);
+    expect("0.0: a lost (closed), b lost (closed), c failed (ECLOSED), release a, cancel c");
+}
+
+/* --- fixed leases --- */
+
+static void fixed_lease(void) {
+    pawl_lock *lock = hold("a", FIXED);
+    pass_ms(10000);
+    note_result(pawl_extend(lock, 5000, 1000, NULL));
+    note_remaining(lock);
+    expect("10.0: renew a for 20.0, a renewed, returns OK, 19.8 s remain");
+
+    note_result(pawl_extend(lock, 40000, 1000, NULL));
+    note_remaining(lock);
+    pass_ms(60000);
+    note_message("fixed lease");
+    note_result(pawl_extend(lock, 40000, 1000, NULL));
+    expect("10.0: renew a for 40.0, a renewed, returns OK, 39.6 s remain", "49.6: a lost (expired)",
+           "70.0: says 'fixed lease', returns ELOST");
+}
+
+static void fixed_extension_confirmed_late(void) {
+    pawl_lock *lock = hold("a", FIXED);
+    pass_ms(29600);
+    rtt_ms = 400;
+    note_result(pawl_extend(lock, 40000, 1000, NULL));
+    pass_ms(1000);
+    expect("29.7: a lost (expired)", "29.8: renew a for 40.0", "30.0: returns ELOST");
+}
+
+static void delayed_release(void) {
+    pawl_lock *lock = hold("a", FIXED);
+    script("shorten", 4, refuse);
+    note_result(pawl_release_after(lock, 5000, 1000, NULL));
+    pass_ms(10000);
+    expect("0.0: shorten a for 5.0, shorten a for 5.0, shorten a for 5.0", "0.1: shorten a for 4.9",
+           "0.2: shorten a for 4.8, a released, returns OK");
+}
+
+static void delayed_release_of_broken_lock(void) {
+    pawl_lock *lock = hold("a", FIXED);
+    rival_breaks("a");
+    script("shorten", 1, hide_result);
+    note_result(pawl_release_after(lock, 5000, 1000, NULL));
+    expect("0.0: shorten a for 5.0, shorten a for 5.0, a released (ELOST), returns ELOST");
+}
+
+/* --- tickets --- */
+
+static void ticket(void) {
+    char text[PAWL_TICKET_SIZE];
+    note_result(pawl_detach(hold("a", TRY), 5000, 1000, text, NULL));
+    pawl_lock *lock = start("a", OPTIONS(.wait_ms = PAWL_FOREVER, .ticket = text));
+    note_remaining(lock);
+    expect("0.0: detach a, a released, returns OK, adopt a, a granted, 29.7 s remain");
+
+    start("a", OPTIONS(.wait_ms = PAWL_FOREVER, .ticket = text));
+    expect("0.0: adopt a, a failed (ETICKET)");
+}
+
+static void ticket_granted_late(void) {
+    char text[PAWL_TICKET_SIZE];
+    note_result(pawl_detach(hold("a", TRY), 5000, 1000, text, NULL));
+    script("adopt", 1, grant_expired);
+    start("a", OPTIONS(.wait_ms = PAWL_FOREVER, .ticket = text));
+    expect("0.0: detach a, a released, returns OK, adopt a, a failed (EUNREACHABLE), release a");
+}
+
+static void ticket_after_timeout(void) {
+    char text[PAWL_TICKET_SIZE];
+    pawl_lock *lock = hold("a", TRY);
+    rtt_ms = 400;
+    note_result(pawl_detach(lock, 60000, 100, text, NULL));
+    pass_ms(5000);
+    expect("0.1: a released (EUNREACHABLE), returns EUNREACHABLE", "0.2: detach a",
+           "0.5: release a", "0.9: cancel ticket a");
+}
+
+static void ticket_cancel_outlasts_ttl(void) {
+    char text[PAWL_TICKET_SIZE];
+    pawl_lock *lock = hold("a", OPTIONS(.ttl_ms = 1000));
+    script("detach", ALWAYS, hide_result);
+    script("cancel ticket", ALWAYS, refuse);
+    note_result(pawl_detach(lock, 6000, 100, text, NULL));
+    pass_ms(20000);
+    expect("0.0: detach a, detach a, detach a",
+           "0.1: detach a, a released (EUNREACHABLE), returns EUNREACHABLE",
+           "0.2: release a, cancel ticket a", "0.3: cancel ticket a", "0.7: cancel ticket a",
+           "1.3: cancel ticket a", "2.6: cancel ticket a", "4.6: cancel ticket a",
+           "6.6: cancel ticket a");
+}
+
+/* --- sets --- */
+
+static void free_set(void) {
+    pawl_lock *lock = start("c", OPTIONS(WITH_B));
+    pass_ms(11000);
+    note_remaining(lock);
+    release(lock);
+    expect("0.0: acquire b, acquire c, c granted", "10.0: renew b+c, c renewed",
+           "11.0: 28.7 s remain, release c, release b, c released");
+}
+
+static void set_after_wait(void) {
+    pawl_lock *other = rival_holds("b");
+    start("a", OPTIONS(.wait_ms = PAWL_FOREVER, WITH_B));
+    pass_ms(1000);
+    expect("0.0: acquire a, acquire b, a waiting, acquire b in queue");
+
+    rival_breaks("a");
+    rival_releases(other);
+    pass_ms(1000);
+    expect("1.0: acquire b in queue, verify a, a degraded, release a, release b",
+           "1.1: acquire a in queue, acquire b in queue, verify a, a recovered, a granted");
+}
+
+static void busy_set(void) {
+    rival_holds("b");
+    start("a", OPTIONS(.wait_ms = 500, WITH_B));
+    pass_ms(1000);
+    note_message("'b': busy");
+    expect("0.0: acquire a, acquire b, a waiting, acquire b in queue",
+           "0.5: a failed (ETIMEOUT), cancel b, release a", "1.0: says ''b': busy'");
+}
+
+static void lost_set(void) {
+    hold("a", OPTIONS(WITH_B));
+    rival_breaks("a");
+    pass_ms(60000);
+    expect("10.0: renew a+b, a lost (revoked)", "20.0: renew b", "30.0: renew b",
+           "40.0: renew b, release b, release a");
+}
+
+static void fixed_set(void) {
+    pawl_lock *other = rival_holds("b");
+    pawl_lock *lock = start("a", OPTIONS(.wait_ms = 5000, .ttl_ms = 9000, .fixed = 1, WITH_B));
+    pass_ms(4000);
+    rival_releases(other);
+    note_remaining(lock);
+    expect("0.0: acquire a, acquire b, a waiting, acquire b in queue", "3.0: renew a for 9.0",
+           "3.8: acquire b in queue",
+           "4.0: acquire b in queue, renew a for 9.0, a granted, 8.9 s remain");
+}
+
+static void fixed_set_after_hidden_grant(void) {
+    script("acquire", 1, hide_result);
+    start("a", OPTIONS(.wait_ms = 5000, .ttl_ms = 1000, .fixed = 1, WITH_B));
+    pass_ms(70);
+    expect("0.0: acquire a, a degraded",
+           "0.1: acquire a, a recovered, acquire b, a degraded, release a, release b");
+}
+
+/* --- shared leases --- */
+
+static void shared_lease(void) {
+    script("create", 1, warn);
+    pawl_lock *first = start("a", TRY);
+    pawl_lock *second = start("b", TRY);
+    pass_ms(11000);
+    release(first);
+    release(second);
+    pass_ms(60000);
+    expect("0.0: create lease, a warned, acquire a, a granted, acquire b, b granted",
+           "10.0: renew lease, a renewed, b renewed",
+           "11.0: release a, a released, release b, b released", "20.0: revoke lease");
+}
+
+static void shared_lease_is_watched(void) {
+    records_watches = true;
+    start("a", TRY);
+    pass_ms(11000);
+    expect("0.0: create lease, acquire a, a granted", "10.0: renew lease, a renewed, watch a");
+
+    start("b", FIXED);
+    expect("11.0: acquire b, renew b, watch b, b granted");
+}
+
+static void shared_lease_with_raised_ttl(void) {
+    script("create", 1, double_ttl);
+    script("renew", ALWAYS, double_ttl);
+    note_remaining(hold("a", TRY));
+    pass_ms(21000);
+    expect("0.0: 59.7 s remain", "20.0: renew lease, a renewed");
+}
+
+static void shared_lease_not_created(void) {
+    pawl_lock *lock;
+    script("create", 1, refuse);
+    if (pawl_acquire_async(recorded, "a", TRY, NULL, &lock, NULL)) abort();
+    start("b", TRY);
+    expect("0.0: create lease, a failed (EUNREACHABLE), b failed (EUNREACHABLE)");
+}
+
+static void shared_lease_refused_late(void) {
+    pawl_lock *lock;
+    script("create", 1, refuse);
+    rtt_ms = 400;
+    if (pawl_acquire_async(recorded, "a", OPTIONS(.wait_ms = 100), NULL, &lock, NULL)) abort();
+    start("b", WAIT);
+    pass_ms(2000);
+    expect("0.2: create lease", "0.4: a failed (EUNREACHABLE)", "0.6: create lease",
+           "1.0: acquire b", "1.2: b granted");
+}
+
+static void shared_lease_without_key(void) {
+    hold("a", TRY);
+    hold("b", TRY);
+    rival_breaks("a");
+    pass_ms(21000);
+    expect("10.0: renew lease, b renewed, verify a, a lost (revoked)",
+           "20.0: renew lease, b renewed");
+}
+
+static void shared_lease_with_unverified_key(void) {
+    hold("a", TRY);
+    rival_breaks("a");
+    script("verify", ALWAYS, deny);
+    pass_ms(29660);
+    forget_entries();
+    pass_ms(100);
+    expect("29.7: a lost (expired)");
+}
+
+static void shared_lease_after_hidden_grant(void) {
+    script("acquire", 1, hide_result);
+    start("a", WAIT);
+    pass_ms(11000);
+    expect("0.0: create lease, acquire a, a degraded", "0.1: acquire a, a recovered, a granted",
+           "10.0: renew lease, a renewed, verify a");
+}
+
+static void shared_lease_with_orphans(void) {
+    hold("a", TRY);
+    script("release", 2, reject);
+    release(hold("b", TRY));
+    release(hold("c", TRY));
+    forget_entries();
+    pass_ms(21000);
+    expect("10.0: renew lease, a renewed, sweep, sweep", "20.0: renew lease, a renewed");
+
+    start("d", TRY);
+    expect("21.1: create lease, acquire d, d granted");
+}
+
+static void shared_lease_revoked(void) {
+    rival_holds("b");
+    hold("a", TRY);
+    start("b", WAIT);
+    pass_ms(9000);
+    forget_entries();
+    script("renew", 1, forget_lease);
+    pass_ms(2000);
+    expect("10.0: renew lease, a lost (revoked), cancel b, create lease, acquire b in queue");
+}
+
+static void shared_lease_gone_at_acquire(void) {
+    hold("a", TRY);
+    refusal_code = PAWL_ELOST;
+    script("acquire", 1, refuse_with_code);
+    start("b", TRY);
+    expect("0.0: acquire b, a lost (revoked), create lease, acquire b, b granted");
+}
+
+static void shared_lease_of_paused_waiter(void) {
+    rival_holds("a");
+    start("a", WAIT);
+    pass_ms(10);
+    forget_entries();
+    pause_ms(29800);
+    expect("29.8: renew lease, acquire a in queue");
+
+    pause_ms(31000);
+    pass_ms(100);
+    expect("60.8: renew lease, cancel a, create lease, acquire a in queue");
+}
+
+static void shared_lease_revoked_after_reset(void) {
+    release(hold("a", TRY));
+    forget_entries();
+    fault_inject_once(network, FAULT_LEASE, FAULT_RESET);
+    pass_ms(20000);
+    expect("10.0: revoke lease, revoke lease");
+}
+
+static void shared_lease_left_by_fixed_lock(void) {
+    pawl_lock *lock = start("a", OPTIONS(.fixed = 1, .ttl_ms = 60000));
+    note_remaining(lock);
+    pass_ms(45000);
+    expect("0.0: create lease, acquire a, renew a for 60.0, a granted, 59.4 s remain",
+           "10.0: revoke lease", "20.0: verify a", "40.0: verify a");
+
+    note_result(pawl_release_after(lock, 1000, 1000, NULL));
+    pass_ms(10000);
+    expect("45.0: shorten a for 1.0, a released, returns OK", "46.0: cancel a");
+}
+
+static void shared_lease_at_shutdown(void) {
+    hold("a", TRY);
+    note_result(pawl_release_after(hold("b", FIXED), 5000, 1000, NULL));
+    pawl_shutdown(recorded);
+    expect(
+        "0.0: shorten b for 5.0, b released, returns OK, a lost (closed), release a, revoke lease");
+}
+
+/* --- sessions --- */
+
+static void session_pings(void) {
+    pawl_lock *lock = hold("a", TRY);
+    pass_ms(11000);
+    release(lock);
+    pass_ms(20000);
+    expect("5.0: ping", "10.0: ping", "11.0: release a, a released");
+}
+
+static void session_falls_silent(void) {
+    hold("a", TRY);
+    pass_ms(6000);
+    fault_silence_connections(network);
+    pass_ms(40000);
+    expect("5.0: ping", "15.0: a degraded", "29.7: a lost (session)");
+}
+
+static void session_with_slow_ping(void) {
+    hold("a", TRY);
+    rtt_ms = 8000;
+    pass_ms(10000);
+    rtt_ms = 2;
+    pass_ms(6000);
+    expect("9.0: ping", "10.0: a degraded", "13.0: a recovered, ping");
+}
+
+static void session_waits(void) {
+    script("acquire", ALWAYS, advise_long_wait);
+    pawl_lock *other = rival_holds("a");
+    start("a", WAIT);
+    pass_ms(3000);
+    start("a", TRY);
+    expect("0.0: acquire a, a waiting, acquire a in queue", "3.0: ping, a failed (EBUSY)");
+
+    fault_reset_connections(network);
+    pass_ms(1000);
+    rival_releases(other);
+    pass_ms(6000);
+    expect("3.0: acquire a in queue", "4.0: acquire a in queue, a granted", "9.0: ping");
+}
+
+static void session_waiter_limit(void) {
+    recorded->service.caps.max_waiters = 1;
+    pawl_lock *other = rival_holds("a");
+    rival_holds("b");
+    start("a", WAIT);
+    start("b", WAIT);
+    pass_ms(1500);
+    rival_releases(other);
+    pass_ms(2000);
+    expect("0.0: acquire a, a waiting, acquire a in queue, acquire b, b waiting, acquire b",
+           "1.1: acquire a in queue, acquire b", "1.5: acquire a in queue, a granted",
+           "2.3: acquire b in queue", "3.4: acquire b in queue");
+}
+
+static void session_ends_during_release(void) {
+    pawl_lock *lock = hold("a", TRY);
+    fault_inject_once(network, FAULT_RELEASE, FAULT_RESET);
+    release(lock);
+    pass_ms(1000);
+    expect("0.0: release a, a released (ELOST)");
+}
+
+static void session_fixed_lease(void) {
+    pawl_lock *lock = hold("a", OPTIONS(.fixed = 1, .ttl_ms = 2000));
+    note_result(pawl_extend(lock, 1000, 1000, NULL));
+    note_remaining(lock);
+    note_result(pawl_extend(lock, 3000, 1000, NULL));
+    pass_ms(4000);
+    expect("0.0: verify a, a renewed, returns OK, 2.0 s remain, verify a, a renewed, returns OK",
+           "3.0: a lost (expired), release a");
+
+    note_result(pawl_release_after(hold("b", FIXED), 500, 1000, NULL));
+    pass_ms(2000);
+    expect("4.0: verify b, b released, returns OK", "4.5: release b");
+}
+
+static const struct story stories[] = {
+    {"a lease is renewed after each third of its TTL", OWN_LEASES, renewal_schedule},
+    {"a failed renewal is reported once, and retried with backoff", OWN_LEASES, renewal_backoff},
+    {"renewals are retried until the deadline, and no longer", OWN_LEASES, renewal_deadline},
+    {"a renewal without a reply is repeated on another connection", OWN_LEASES, renewal_hedge},
+    {"a renewal is repeated at once after a reset", OWN_LEASES, renewal_after_reset},
+    {"a rejected renewal loses only its own lock", OWN_LEASES, renewal_of_broken_lock},
+    {"a renewal takes along those due within an eighth of the TTL", OWN_LEASES, renewal_batches},
+    {"a batch of renewals respects the backend's limit", OWN_LEASES, renewal_batch_limit},
+    {"a skipped renewal is repeated at once, without an event", OWN_LEASES, renewal_skipped},
+    {"a pause makes a renewal late, and a long one loses the lock", OWN_LEASES,
+     renewal_after_pause},
+    {"a renewal that is read after the deadline does not count", OWN_LEASES,
+     renewal_confirmed_late},
+    {"the maximum hold time releases the lock", OWN_LEASES, max_hold},
+
+    {"a try of a busy lock takes one request", OWN_LEASES, busy_try},
+    {"a wait checks the service before its timeout, then cancels", OWN_LEASES, busy_wait},
+    {"a release wakes the waiter", OWN_LEASES, handover},
+    {"a refused acquire is retried until just before its timeout", OWN_LEASES, acquire_backoff},
+    {"the error of a request does not describe the lock", OWN_LEASES, acquire_error_codes},
+    {"a waiter reports an outage and its end", OWN_LEASES, wait_through_outage},
+    {"an acquire without a result is cancelled for one TTL", OWN_LEASES, cancel_after_hidden_grant},
+    {"an expired grant is released, and a wait retries twice", OWN_LEASES, late_grants},
+    {"a new attempt waits for the release of the old one", OWN_LEASES,
+     late_grant_with_failed_release},
+    {"a waiter queues behind its client's holder after 0.1 s", OWN_LEASES, behind_own_holder},
+    {"without a queue, it verifies the holder once", OWN_LEASES, behind_own_holder_without_queue},
+    {"a grant ends its client's earlier grant", OWN_LEASES, behind_own_broken_holder},
+    {"a try behind a waiter uses only a recent reply", OWN_LEASES, behind_own_waiter},
+    {"a backend's warnings reach the application", OWN_LEASES, warnings},
+
+    {"a release is retried after its timeout, until the expiry", OWN_LEASES, release_backoff},
+    {"a denied release is reported at once, and retried", OWN_LEASES, release_denied},
+    {"a missing lock is lost unless a release may have run", OWN_LEASES, release_finds_nothing},
+    {"a release that times out still reaches the service", OWN_LEASES, release_without_reply},
+    {"a shutdown ends all but fixed leases", OWN_LEASES, shutdown_releases},
+
+    {"only an extension renews a fixed lease, and none shortens it", OWN_LEASES, fixed_lease},
+    {"an extension after the deadline does not count", OWN_LEASES, fixed_extension_confirmed_late},
+    {"the retry of a delayed release keeps its end", OWN_LEASES, delayed_release},
+    {"a lock that is gone before its delayed release is lost", OWN_LEASES,
+     delayed_release_of_broken_lock},
+
+    {"a ticket works once", OWN_LEASES, ticket},
+    {"an expired adoption is released and not retried", OWN_LEASES, ticket_granted_late},
+    {"a detach that times out cancels its reservation", OWN_LEASES, ticket_after_timeout},
+    {"that cancel is retried while the reservation may last", OWN_LEASES,
+     ticket_cancel_outlasts_ttl},
+
+    {"a set is acquired in order, and released in reverse", OWN_LEASES, free_set},
+    {"a set starts over if it lost a name during its wait", OWN_LEASES, set_after_wait},
+    {"a set that times out releases its names", OWN_LEASES, busy_set},
+    {"a lost set keeps its other names for one TTL", OWN_LEASES, lost_set},
+    {"a fixed set is renewed until its grant, and then extended", OWN_LEASES, fixed_set},
+    {"it starts over after an acquire without a result", OWN_LEASES, fixed_set_after_hidden_grant},
+
+    {"locks share a lease, which is revoked when idle", SHARED_LEASES, shared_lease},
+    {"a holder watches its key after a renewal", SHARED_LEASES, shared_lease_is_watched},
+    {"a lease with a raised TTL is renewed later", SHARED_LEASES, shared_lease_with_raised_ttl},
+    {"all members learn that their lease was refused", SHARED_LEASES, shared_lease_not_created},
+    {"unless the timeout of its creator has passed", SHARED_LEASES, shared_lease_refused_late},
+    {"a holder whose key is missing verifies its lock", SHARED_LEASES, shared_lease_without_key},
+    {"if it cannot, its lock expires", SHARED_LEASES, shared_lease_with_unverified_key},
+    {"so does one whose acquire may be repeated", SHARED_LEASES, shared_lease_after_hidden_grant},
+    {"orphans are deleted, and retire their lease", SHARED_LEASES, shared_lease_with_orphans},
+    {"a revoked lease loses its locks, and restarts its waiters", SHARED_LEASES,
+     shared_lease_revoked},
+    {"so does one that an acquire finds gone", SHARED_LEASES, shared_lease_gone_at_acquire},
+    {"a paused waiter keeps its lease if that still exists", SHARED_LEASES,
+     shared_lease_of_paused_waiter},
+    {"a revocation is repeated after a reset", SHARED_LEASES, shared_lease_revoked_after_reset},
+    {"a fixed lock gets its own lease, and is verified", SHARED_LEASES,
+     shared_lease_left_by_fixed_lock},
+    {"a shutdown revokes the lease, but keeps a delayed release", SHARED_LEASES,
+     shared_lease_at_shutdown},
+
+    {"a session is pinged while it holds a lock", SESSIONS, session_pings},
+    {"a silent session loses its lock before the TTL", SESSIONS, session_falls_silent},
+    {"a slow ping is reported", SESSIONS, session_with_slow_ping},
+    {"a waiter has its own session, and replaces it", SESSIONS, session_waits},
+    {"waiters beyond the limit poll until a session is free", SESSIONS, session_waiter_limit},
+    {"a session that ends during a release counts as a loss", SESSIONS,
+     session_ends_during_release},
+    {"a timer takes the place of a fixed lease", SESSIONS, session_fixed_lease},
+};
+
+int main(void) {
+    return run_stories(stories, sizeof stories / sizeof *stories);
+}
