@@ -23,6 +23,25 @@ foreach name, inputs : cli_unit_tests
        timeout: 30)
 endforeach
 
+if not portable # That build has no supervisor.
+  # The linker redirects these functions to virtual_run.c.
+  supervision_wraps = []
+  foreach name : ['fork', 'kill', 'poll', 'read', 'signalfd', 'sigtimedwait', 'socketpair', 'waitid',
+      'waitpid', '__poll_chk']
+    supervision_wraps += '-Wl,--wrap=' + name
+  endforeach
+  supervision = executable(
+    'test_cli_supervision',
+    'test_supervision.c',
+    'virtual_run.c',
+    objects: pawl.extract_objects('supervisor/deadlines.c', 'supervisor/events.c',
+        'supervisor/frontend.c', 'supervisor/supervisor.c'),
+    link_args: supervision_wraps,
+    dependencies: [base_dep, jansson],
+  )
+  test('cli_supervision', supervision, suite: 'command', protocol: 'tap', timeout: 60)
+endif
+
 executable('deny_syscall', 'deny_syscall.c')
 shared_module('fake_statfs', 'fake_statfs.c')
 executable(
