@@ -1,8 +1,9 @@
 /* Tests that ending a job neither wastes the time before the lock expires nor depends on the job
  * being scheduled. This program replaces libc functions, to observe the order of events and to
- * imitate older kernels. */
+ * imitate other kernels. */
 #include "cli/supervisor/process_tree.h"
 #include "os/clock.h"
+#include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <poll.h>
@@ -11,7 +12,9 @@
 #include <stdarg.h>
 #include <stddef.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
+#include <sys/mman.h>
 #include <sys/pidfd.h>
 #include <sys/prctl.h>
 #include <sys/syscall.h>
@@ -29,7 +32,28 @@ static bool slept_before_killing;
 static bool old_kernel; /* has neither pidfds nor lists of children */
 
 int access(const char *path, int mode) {
-    return old_kernel ? -1 : faccessat(AT_FDCWD, path, mode, 0);
+    if (!strstr(path, "/children")) return faccessat(AT_FDCWD, path, mode, 0);
+    return old_kernel ? -1 : 0;
+}
+
+static int open_list_of_children(pid_t parent) {
+    int fd = memfd_create("children", MFD_CLOEXEC);
+    DIR *proc = opendir("/proc");
+    for (struct dirent *entry; (entry = readdir(proc));) {
+        pid_t pid = atoi(entry->d_name);
+        if (pid > 0 && process_inspect(pid).parent == parent) dprintf(fd, "%d ", (int)pid);
+    }
+
+    closedir(proc);
+    lseek(fd, 0, SEEK_SET);
+    return fd;
+}
+
+/* Emulates the lists of children, if this kernel was built without them. */
+int open(const char *path, int flags, ...) {
+    int fd = openat(AT_FDCWD, path, flags, 0600);
+    if (fd >= 0 || old_kernel || !strstr(path, "/children")) return fd;
+    return open_list_of_children(atoi(path + strlen("/proc/")));
 }
 
 int pidfd_open(pid_t pid, unsigned flags) {
@@ -120,7 +144,6 @@ static void test_sigterm_does_not_delay_sigkill(void **state) {
 
 /* Guarantees: run-3 */
 static void test_sigkill_reaches_every_level_without_waiting(void **state) {
-    if (access("/proc/thread-self/children", F_OK)) skip();
     deepest_fd = pidfd_open(start_chain(21), 0);
     assert_true(deepest_fd >= 0);
 
@@ -233,6 +256,7 @@ int main(void) {
         cmocka_unit_test_teardown(test_description_has_only_whole_entries, kill_all),
         cmocka_unit_test_teardown(test_no_descriptor_stays_open, kill_all),
     };
+    alarm(60); /* kill_all never returns if it cannot find a process */
     prctl(PR_SET_CHILD_SUBREAPER, 1);
     return cmocka_run_group_tests_name("process_tree", tests, NULL, NULL);
 }
