@@ -4,6 +4,7 @@ unit_env = ['CMOCKA_MESSAGE_OUTPUT=TAP']
 subdir('pawl')
 
 unit_tests = {
+  'adapter': {'dependencies': blocking_dep},
   'holder_info': {},
   'backoff': {},
   'client': {'dependencies': internal_dep,

@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import redis
 from faults.redis.common import fails
-from faults.redis.probe import OK, REJECTED, Probe, library
+from faults.redis.probe import OK, REJECTED, Indeterminate, Probe, library
 from harness import process
 from harness.libpawl import Client, Error, Invalid, Lost
 from harness.proxy import Proxy
@@ -242,6 +242,33 @@ def test_readers_keep_their_lock_across_a_migration(cluster, other):
     assert sum(node("PTTL", key) > 2000 * LONG_TTL for key in node("KEYS", "*[:}]n")) == 3
     assert staying.release()
     assert other.cycle() > staying.token
+
+
+def test_renewal_in_steps_is_indeterminate_once_a_step_has_run(cluster):
+    """The first step runs on the target of the migration, and the second on its source."""
+    reader = Probe(cluster.url).hold(shared=True)
+    cluster.begin_migration()
+    process.defer(cluster.finish_migration)
+    for node, outcome in [
+        (cluster.shard.other_primary, Error),
+        (cluster.shard.primary, Indeterminate),
+    ]:
+        node("ACL", "SETUSER", "default", "-pttl")
+        try:
+            with pytest.raises(outcome):
+                reader.renew()
+        finally:
+            node("ACL", "SETUSER", "default", "+pttl")
+
+
+def test_delayed_release_does_not_wait_for_a_migration(cluster, client):
+    lock = client.acquire(fixed=True)
+    cluster.begin_migration()
+    process.defer(cluster.finish_migration)
+    lock.release_after(60)
+
+    refusals = [node.info("errorstat_TRYAGAIN") for node in cluster.nodes]
+    assert [each for each in refusals if each] == ["count=1"]
 
 
 def test_migration_does_not_revive_a_reader(cluster, client):

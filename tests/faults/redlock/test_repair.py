@@ -5,7 +5,8 @@ import time
 
 import pytest
 from faults.redis.common import now_us
-from faults.redlock.common import PATIENT, Client
+from faults.redis.probe import Probe
+from faults.redlock.common import PATIENT, Client, metadata
 from harness.libpawl import Unreachable
 from harness.proxy import Proxy
 from harness.timing import FULL, TTL, wait_until
@@ -69,6 +70,17 @@ def test_lock_reaches_a_contended_instance(redlock):
     await_ceiling(redlock)
     assert lock.token < counter
     assert_held_without_first_instance(redlock, lock)
+
+
+def test_lock_reaches_an_instance_after_its_voting_delay(redlock):
+    """A probe sends no renewal, which would start another repair."""
+    node = redlock.nodes[2]
+    probe = Probe(f"{redlock.url}?{PATIENT}", backend="redlock")
+    fields = metadata(node) | {"votes_at": f"{now_us() // 1000 + 1000:013}"}
+    node("SET", "pawl:%r", " ".join(fields.values()))
+
+    lock = probe.hold()
+    wait_until(lambda: lock.verify() and node("EXISTS", "pawl:n"))
 
 
 # Guarantees: redlock-4

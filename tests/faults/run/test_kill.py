@@ -174,3 +174,16 @@ def test_closed_session_ends_the_job_even_if_the_supervisor_is_stopped(service):
         )
         assert job.frontend.wait(PATIENCE) == LOST
         assert not Path(f"/proc/{job.pids['command']}").exists()
+
+
+def test_descendants_are_ended_only_if_the_status_stands_for_a_signal(directory):
+    last = 128 + signal.SIGRTMAX
+    for status, is_signal in (1, False), (128, False), (129, True), (last, True), (last + 1, False):
+        script = f"sleep 300 & echo $! >pid; exit {status}"
+        frontend = background(PAWL, "run", "-u", f"file:{directory}", "n", "-c", script)
+        assert frontend.wait(PATIENCE) == status
+
+        descendant = int(Path("pid").read_text())
+        assert Path(f"/proc/{descendant}").exists() != is_signal
+        if not is_signal:
+            os.kill(descendant, signal.SIGKILL)

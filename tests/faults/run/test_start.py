@@ -12,6 +12,10 @@ from harness.servers import Redis
 from harness.timing import PATIENCE, wait_until
 
 
+def status_of(process):
+    return Path(f"/proc/{process.pid}/status").read_text()
+
+
 def test_every_descriptor_limit_runs_the_command_or_gives_an_error():
     url = Redis().url
     errors = ""
@@ -77,6 +81,26 @@ def test_waiter_that_is_killed_just_after_its_grant_frees_the_lock():
     assert frontend.wait(PATIENCE) == -signal.SIGKILL
     client.cycle()
     assert not Path("ran").exists()
+
+
+def test_wait_ends_only_for_a_signal_that_asks_pawl_to_exit(directory):
+    url = f"file:{directory}"
+    holder = Client(url)
+    holder.acquire()
+
+    def start_waiter():
+        waiter = background(PAWL, "run", "-u", url, "n", "true")
+        wait_until(lambda: len(holder.inspect("n")) == 2)
+        return waiter
+
+    harmless = "USR1", "USR2", "PIPE", "CHLD", "CONT", "URG", "WINCH", "RTMIN", "RTMAX"
+    for name in "HUP", "QUIT", "ALRM", "VTALRM", "SYS":
+        waiter, fatal = start_waiter(), signal.Signals[f"SIG{name}"]
+        for other in harmless:
+            waiter.send_signal(signal.Signals[f"SIG{other}"])
+        wait_until(lambda: "ShdPnd:\t0000000000000000" in status_of(waiter))
+        waiter.send_signal(fatal)
+        assert waiter.wait(PATIENCE) == 128 + fatal
 
 
 def test_failed_flock_is_not_taken_for_a_grant_or_a_busy_lock():

@@ -1,8 +1,13 @@
-# test_redlock.py runs these programs.
 if 'redlock' not in get_option('backends')
   subdir_done()
 endif
 
+redlock_votes = executable('redlock_votes', 'votes.c', objects: redlock_module.extract_objects('votes.c'),
+    dependencies: [base_dep, resp_dep, cmocka])
+test('redlock-votes', redlock_votes, suite: 'system', protocol: 'tap',
+    env: ['CMOCKA_MESSAGE_OUTPUT=TAP'])
+
+# test_redlock.py runs the remaining programs.
 executable('redlock_pipeline', 'pipeline.c',
     dependencies: [base_dep, resp_dep, test_support_dep, cmocka, dl])
 executable('redlock_adversary', 'adversary.c', dependencies: [base_dep, test_support_dep, dl])
