@@ -33,23 +33,34 @@ NO_TESTS = 5  # an exit status of pytest; a stage can be empty for a backend
 
 # Each stage has a time limit in seconds, and arguments for pytest. The cheapest come first.
 CORE_STAGES = [
-    (90, "tests/c/test_programs.py -m 'sim and not slow'"),
-    (120, "tests/c/test_programs.py -m 'unit or contract'"),
-    (400, "tests/c/contract -k calls[redis]"),
-]
-BACKEND_STAGES = [
-    (200, "tests/c/test_programs.py -m system -k [{0}"),
-    (300, "tests/c/contract -k 'contract[{0}] or contract-{0}'"),
-    (400, "tests/faults/test_batches.py tests/faults/test_races.py -k {0}"),
-    (600, "tests/faults -m 'not slow' -k '{0}/ or lost_replies' --backend {0}"),
-    (600, "tests/c/contract -k 'calls[{0}] or calls-{0}'"),
+    (90, "tests/c/test_programs.py -k stories"),
+    (300, "tests/c/test_programs.py -m 'sim and not slow' -k 'not stories'"),
+    (300, "tests/c/test_programs.py -m 'unit or contract'"),
+    (400, "tests/c/contract -k 'calls-mem or calls-file'"),
+    (600, "tests/c/contract -k calls[redis]"),
 ]
 SUPERVISOR_STAGES = [
     (90, "tests/c/test_programs.py -m command"),
     (300, "tests/faults/run -m 'not slow'"),
-    (300, "tests/command/run.bats"),
+    (400, "tests/command/run.bats"),
     (400, "tests/command/run_redis.bats"),
+    (600, "tests/command/shutdown.bats"),
 ]
+SHARED_TESTS = " ".join(
+    f"tests/faults/test_{name}.py"
+    for name in ["batches", "races", "lost_replies", "lease_rows", "tokens", "waiters"]
+)
+
+
+def backend_stages(directory, backend):
+    """`backend` is the name by which the shared tests know the code in `directory`."""
+    return [
+        (300, f"tests/c/test_programs.py tests/c/system -m 'system and not slow' -k {directory}"),
+        (300, f"tests/c/contract -k 'contract[{backend}] or contract-{backend}'"),
+        (600, f"{SHARED_TESTS} -m 'not slow' -k {directory} --backend {backend}"),
+        (900, f"tests/faults/{directory} -m 'not slow'"),
+        (600, f"tests/c/contract -k 'calls[{backend}] or calls-{backend}'"),
+    ]
 
 
 def stages_of(path):
@@ -57,8 +68,12 @@ def stages_of(path):
         return SUPERVISOR_STAGES
     if path.is_relative_to("cli"):
         return [(3600, "-m 'command and not slow'")]
-    if path.is_relative_to("src/backends"):
-        return [(limit_s, stage.format(path.parts[2])) for limit_s, stage in BACKEND_STAGES]
+    if path.is_relative_to("src/blocking"):
+        return [(90, "tests/c/test_programs.py -k adapter"), *backend_stages("mysql", "mysql")]
+    if path.match("src/backends/postgresql/lease*"):
+        return backend_stages("postgresql", "postgresql-leases")
+    if path.is_relative_to("src/backends") and path.parts[2] != "mem":
+        return backend_stages(path.parts[2], path.parts[2])
     return CORE_STAGES
 
 
@@ -96,24 +111,35 @@ class Tree:
             shutil.copy2(SOURCE / path, self.root / path)
 
     def set_up(self):
-        # CI builds with -Werror too, so a change that causes a warning does not count.
-        options = "-Doptimization=2", "-Ddebug=false", "-Dwerror=true", "-Dtests=all"
+        # The compiler gets the options of ./check, so that ccache already has every object.
+        options = "-Dbuildtype=debugoptimized", "-Dtests=all", "-Dc_link_args=-Wl,--strip-debug"
         self.run("meson", "setup", "build-check", *options)
         if not self.builds():
             sys.exit(f"check: the build fails; see {self.log}")
 
     def run(self, *command):
-        with self.log.open("a") as log:
+        """Return the exit status and the output."""
+        with self.log.open("a+", errors="replace") as log:
+            start = log.tell()
             options = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log}
-            return subprocess.call(command, cwd=self.root, **options)
+            status = subprocess.call(command, cwd=self.root, **options)
+            log.seek(start)
+            return status, log.read()
 
     def builds(self, *targets):
-        return self.run("ninja", "--quiet", "-C", "build-check", *targets) == 0
+        """CI builds with -Werror, so a change that causes a warning does not count."""
+        status, output = self.run("ninja", "--quiet", "-C", "build-check", *targets)
+        return status == 0 and not re.search(r"\d: warning: ", output)
 
     def compile(self, path):
         """Return the machine code of a file, or None after an error."""
         if self.builds(f"../{path}^"):
-            return {file: file.read_bytes() for file in self.root.rglob(f"*{path.name}.o")}
+            return {file: self.strip(file) for file in self.root.rglob(f"*{path.name}.o")}
+
+    def strip(self, file):
+        stripped = self.root / "stripped"
+        subprocess.check_call(["objcopy", "--strip-debug", file, stripped])
+        return stripped.read_bytes()
 
     def plant(self, path, number, replacement):
         """Return a description of the change, or None if it does not build different code."""
@@ -131,11 +157,10 @@ class Tree:
 
     def find_failure(self, limit_s, *arguments):
         """Return the first test that fails or hangs, if any."""
-        start = self.log.stat().st_size
         timeout = "timeout", "--foreground", "-k", "30", str(limit_s)
-        if self.run(*timeout, "tests/harness/run", "-vx", "--slow", *arguments) in (0, NO_TESTS):
+        status, output = self.run(*timeout, "tests/harness/run", "-vx", "--slow", *arguments)
+        if status in (0, NO_TESTS):
             return None
-        output = self.log.read_bytes()[start:].decode(errors="replace")
         started = re.findall(r"^tests/\S+::\w+(?:\[.*?\](?= ))?", output, re.M)
         return started[-1] if started else "pytest"
 
