@@ -2,6 +2,7 @@
 
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack
+from operator import itemgetter
 from statistics import median
 
 from fence import fence
@@ -56,9 +57,20 @@ def summarize(library, trials, **parameters):
     return medians | labels | parameters
 
 
-def compare_libraries(session, libraries, callers, rtt_ms, tries):
-    """Lets the libraries take turns, so that a change in machine speed affects all of them."""
+def median_row(rows):
+    """Returns a failed result of pawl-bench if there is one, and otherwise the median result."""
+    failures = [row for row in rows if "error" in row]
+    return failures[0] if failures else sorted(rows, key=itemgetter("ops_s"))[len(rows) // 2]
+
+
+def compare_libraries(session, libraries, callers, rtt_ms, tries, c_backends=()):
+    """Lets the libraries take turns, so that a change in machine speed affects all of them.
+
+    The C library takes a turn on each of `c_backends`.
+    """
     trials = {session.warm_worker(library): [] for library in libraries}
+    c_trials = {backend: [] for backend in c_backends}
+    c_options = {"callers": callers, "rtt": f"{rtt_ms}ms", "tries": 1, "seconds": session.seconds}
     progress(f"all libraries: {callers} callers, RTT {rtt_ms} ms")
 
     with ExitStack() as connections:
@@ -68,7 +80,10 @@ def compare_libraries(session, libraries, callers, rtt_ms, tries):
         for _ in range(tries):
             for worker, results in trials.items():
                 results.append(worker.run("cycle", callers, session.seconds))
+            for backend in reversed(c_backends):  # etcd's rival has had the last turn
+                c_trials[backend].append(pawl_bench(backend, "threads", **c_options))
 
+    yield from map(median_row, c_trials.values())
     for worker, results in trials.items():
         yield summarize(worker.library, results, callers=callers, rtt_ms=rtt_ms)
 
@@ -77,16 +92,9 @@ def peers(session):
     # The tables come last, when the JIT compilers have had the most time.
     for callers, rtt_ms in PLOT_POINTS + TABLE_POINTS:
         tries = session.tries if (callers, rtt_ms) in TABLE_POINTS else 1
-        for backend in session.backends():
-            yield pawl_bench(
-                backend,
-                "threads",
-                callers=callers,
-                rtt=f"{rtt_ms}ms",
-                tries=tries,
-                seconds=session.seconds,
-            )
-        yield from compare_libraries(session, session.libraries, callers, rtt_ms, tries)
+        yield from compare_libraries(
+            session, session.libraries, callers, rtt_ms, tries, session.backends()
+        )
 
 
 def compare_on_database(session, backend):
