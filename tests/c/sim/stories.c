@@ -20,6 +20,8 @@
 #define TRY OPTIONS(.wait_ms = 0)
 #define WAIT OPTIONS(.wait_ms = PAWL_FOREVER)
 #define FIXED OPTIONS(.fixed = 1)
+#define READ OPTIONS(.wait_ms = PAWL_FOREVER, .shared = 1)
+#define WAIT_FOR_SLOT(n) OPTIONS(.wait_ms = PAWL_FOREVER, .slots = (n))
 #define WITH_B .also = (const char *[]){"b"}, .n_also = 1
 
 static void pass_ms(int ms) {
@@ -37,6 +39,13 @@ static pawl_lock *start(const char *name, const pawl_acquire_options *options) {
     if (pawl_acquire_async(recorded, name, options, NULL, &lock, NULL)) abort();
     pass_ms(10);
     return lock;
+}
+
+static void start_together(const char *name, const pawl_acquire_options *options, int count) {
+    pawl_lock *lock;
+    for (int i = 0; i < count; i++)
+        if (pawl_acquire_async(recorded, name, options, NULL, &lock, NULL)) abort();
+    pass_ms(10);
 }
 
 /* Returns a held lock, and leaves its acquisition out of the transcript. */
@@ -69,6 +78,14 @@ static pawl_lock *rival_holds(const char *name) {
     pawl_lock *lock;
     if (pawl_acquire(rival, name, TRY, &lock, NULL)) abort();
     return lock;
+}
+
+static void rival_holds_slots(int n) {
+    for (int slot = 1; slot <= n; slot++) {
+        char name[20];
+        slot_name("a", slot, name, sizeof name);
+        rival_holds(name);
+    }
 }
 
 static void rival_releases(pawl_lock *lock) {
@@ -148,6 +165,15 @@ REPLY(double_ttl) {
 REPLY(advise_long_wait) {
     serve(conn, call);
     call->busy.retry_after_ms = 3600000;
+}
+
+REPLY(report_tie) {
+    call->busy = (struct lock_busy_info){.tie = true, .retry_after_ms = 200, .wake_fd = -1};
+    call_complete(call, OP_REJECTED);
+}
+
+REPLY(hide_holders) {
+    call_complete(call, OP_OK);
 }
 
 /* --- renewing --- */
@@ -415,6 +441,105 @@ static void behind_own_waiter(void) {
     expect("3.0: acquire a in queue, a failed (EBUSY)");
 }
 
+static void behind_own_waiter_in_outage(void) {
+    script("acquire", ALWAYS, refuse);
+    start("a", OPTIONS(.wait_ms = 300));
+    start("a", TRY);
+    note_message("scripted failure");
+    pass_ms(1000);
+    expect("0.0: acquire a, a degraded, a failed (EUNREACHABLE), says 'scripted failure'",
+           "0.1: acquire a, a degraded", "0.2: acquire a, a degraded, acquire a, a degraded",
+           "0.3: a failed (EUNREACHABLE)");
+}
+
+static void behind_own_slow_request(void) {
+    rival_holds("a");
+    rtt_ms = 1000;
+    start("a", OPTIONS(.wait_ms = 1500));
+    start("a", TRY);
+    start("a", OPTIONS(.wait_ms = 200));
+    pass_ms(5000);
+    expect("0.5: acquire a", "1.0: a failed (EBUSY), a failed (ETIMEOUT), a waiting",
+           "1.5: a failed (ETIMEOUT), acquire a in queue", "2.5: cancel a");
+}
+
+static void behind_own_fixed_lease(void) {
+    hold("a", FIXED);
+    rival_breaks("a");
+    start("a", WAIT);
+    expect("0.0: acquire a, a granted, a lost (revoked)");
+}
+
+static void readers_and_writer(void) {
+    pawl_lock *first = start("a", READ);
+    pawl_lock *second = start("a", READ);
+    pawl_lock *writer = start("a", WAIT);
+    pass_ms(1000);
+    expect("0.0: acquire a, a granted, acquire a, a granted, acquire a, a waiting, acquire a in "
+           "queue");
+
+    start("a", READ);
+    start("a", OPTIONS(.shared = 1));
+    release(first);
+    release(second);
+    pass_ms(1000);
+    release(writer);
+    expect("1.0: a failed (EBUSY)",
+           "1.1: release a, a released, release a, acquire a in queue, a released, a granted",
+           "1.2: acquire a in queue, a waiting",
+           "2.1: release a, acquire a in queue, a released, a granted");
+}
+
+static void own_wait_warning(void) {
+    hold("a", OPTIONS(.ttl_ms = 10 * TTL_MS));
+    start("a", OPTIONS(.wait_ms = PAWL_FOREVER, .ttl_ms = 10 * TTL_MS));
+    pass_ms(25000);
+    note_message("locks are not reentrant");
+    expect("0.1: acquire a, a waiting, acquire a in queue", "10.0: a warned",
+           "25.0: says 'locks are not reentrant'");
+}
+
+static void acquire_ties(void) {
+    script("acquire", 7, report_tie);
+    start("a", TRY);
+    pass_ms(1000);
+    expect("0.0: acquire a", "0.2: acquire a", "0.4: acquire a", "0.6: acquire a",
+           "0.8: acquire a, a failed (EBUSY)");
+
+    start("a", TRY);
+    pass_ms(1000);
+    expect("1.0: acquire a", "1.2: acquire a", "1.4: acquire a, a granted");
+}
+
+static void acquire_without_reply(void) {
+    release(hold("a", TRY));
+    forget_entries();
+    rtt_ms = 100000;
+    start("a", TRY);
+    start("b", OPTIONS(.wait_ms = 1000));
+    start("c", OPTIONS(.wait_ms = 9000));
+    start("d", WAIT);
+    pass_ms(20000);
+    expect("3.0: acquire a, acquire b, acquire c, acquire d",
+           "5.0: a failed (EUNREACHABLE), b failed (EUNREACHABLE)", "5.1: d failed (EUNREACHABLE)",
+           "9.0: c failed (EUNREACHABLE)");
+}
+
+static void wait_through_denial(void) {
+    pawl_lock *other = rival_holds("a");
+    start("a", WAIT);
+    script("acquire", ALWAYS, deny);
+    rival_releases(other);
+    pass_ms(119000);
+    forget_entries();
+    pass_ms(3000);
+    expect("119.4: acquire a in queue, a degraded",
+           "121.4: acquire a in queue, a failed (EDENIED), cancel a");
+
+    start("b", WAIT);
+    expect("122.0: acquire b in queue, b failed (EDENIED)");
+}
+
 static void warnings(void) {
     script("acquire", 1, warn);
     script("renew", 1, warn);
@@ -482,6 +607,32 @@ static void shutdown_releases(void) {
     forget_entries();
     pawl_shutdown(recorded);
     expect("0.0: a lost (closed), b lost (closed), c failed (ECLOSED), release a, cancel c");
+}
+
+static void shut_down(void) {
+    pawl_shutdown(recorded);
+    note("returns");
+}
+
+static void shutdown_without_reply(void) {
+    hold("a", TRY);
+    rtt_ms = 100000;
+    shut_down();
+    expect("0.0: a lost (closed)", "1.0: release a, returns");
+}
+
+static void shutdown_with_failing_release(void) {
+    hold("a", TRY);
+    script("release", ALWAYS, refuse);
+    shut_down();
+    expect("0.0: a lost (closed), release a, returns");
+}
+
+static void lost_lock_with_max_hold(void) {
+    hold("a", OPTIONS(.max_hold_ms = 15000));
+    rival_breaks("a");
+    pass_ms(20000);
+    expect("10.0: renew a, a lost (revoked)", "15.0: release a");
 }
 
 /* --- fixed leases --- */
@@ -631,6 +782,215 @@ static void fixed_set_after_hidden_grant(void) {
     pass_ms(70);
     expect("0.0: acquire a, a degraded",
            "0.1: acquire a, a recovered, acquire b, a degraded, release a, release b");
+}
+
+static void set_in_outage(void) {
+    hold("a", OPTIONS(WITH_B));
+    recorded->service.caps.renew_batch = 1;
+    script("renew", 3, refuse);
+    pass_ms(12000);
+    expect("10.0: renew a, a degraded, renew b, a degraded", "10.5: renew a, renew b, a renewed",
+           "11.5: renew a, a recovered, a renewed");
+}
+
+static void set_with_warnings(void) {
+    script("acquire", 2, warn);
+    start("a", OPTIONS(WITH_B));
+    note_message("scripted warning");
+    expect("0.0: acquire a, a warned, acquire b, a granted, says 'scripted warning'");
+}
+
+static void set_of_slow_names(void) {
+    rtt_ms = 2000;
+    start("a", OPTIONS(.wait_ms = 100, .also = (const char *[]){"b", "c", "d"}, .n_also = 3));
+    pass_ms(20000);
+    note_message("after acquiring 3 of 4 names");
+    expect("1.0: acquire a", "3.0: acquire b", "5.0: acquire c", "6.0: a failed (ETIMEOUT)",
+           "7.0: release c, release b, release a", "20.0: says 'after acquiring 3 of 4 names'");
+}
+
+static void set_with_late_grants(void) {
+    script("acquire", ALWAYS, grant_expired);
+    start("a", OPTIONS(.wait_ms = 5000, WITH_B));
+    pass_ms(1000);
+    note_message("'a': granted too late");
+    expect("0.0: acquire a, release a, acquire a, release a, acquire a, a failed (EUNREACHABLE), "
+           "release a",
+           "1.0: says ''a': granted too late'");
+}
+
+static void set_release_results(void) {
+    pawl_lock *lock = hold("a", OPTIONS(WITH_B));
+    rival_breaks("a");
+    script("release", 1, deny);
+    release(lock);
+    pass_ms(1000);
+    expect("0.0: release b, release a, a released (ELOST), release b");
+
+    lock = hold("a", OPTIONS(WITH_B));
+    script("release", 1, deny);
+    release(lock);
+    pass_ms(1000);
+    expect("1.0: release b, release a, a released (EDENIED), release b");
+}
+
+/* --- semaphores ---
+ *
+ * The slots are a, a#2 and so on, and the turnstile is a#0. A random choice takes the last slot. */
+
+static void free_slot(void) {
+    pawl_lock *other = rival_holds("a#3");
+    release(start("a", OPTIONS(.slots = 3)));
+    expect("0.0: scan, acquire a#2, a#2 granted, release a#2, a#2 released");
+
+    rival_releases(other);
+    start_together("a", OPTIONS(.slots = 3), 4);
+    note_message("busy, all 3 slots are held");
+    expect("0.0: scan, a failed (EBUSY), acquire a#2, acquire a#3, acquire a, a#2 granted, a#3 "
+           "granted, a granted, says 'busy, all 3 slots are held'");
+}
+
+static void slot_after_wait(void) {
+    pawl_lock *first = rival_holds("a");
+    pawl_lock *second = rival_holds("a#2");
+    start("a", WAIT_FOR_SLOT(2));
+    expect("0.0: scan, a waiting, acquire a#0, scan");
+
+    pass_ms(2000);
+    replace_entries_by_count("scan");
+    expect("2.0: 61 times scan");
+
+    pass_ms(1000);
+    replace_entries_by_count("scan");
+    expect("3.0: 10 times scan");
+
+    rival_releases(second);
+    rival_releases(first);
+    pass_ms(1000);
+    expect("3.1: scan, acquire a, a granted, release a#0");
+}
+
+static void slot_of_large_semaphore(void) {
+    rival_holds_slots(257);
+    pawl_lock *lock = start("a", WAIT_FOR_SLOT(256));
+    pass_ms(5000);
+    replace_entries_by_count("scan");
+    expect("5.0: 92 times scan");
+
+    release(lock);
+    start("a", WAIT_FOR_SLOT(257));
+    pass_ms(5000);
+    replace_entries_by_count("scan");
+    expect("10.0: 76 times scan");
+}
+
+static void slot_timeout(void) {
+    rival_holds_slots(2);
+    rival_holds("a#0");
+    start("a", OPTIONS(.wait_ms = 2500, .slots = 2));
+    start("a", OPTIONS(.wait_ms = 3500, .slots = 2));
+    pass_ms(5000);
+    note_message("busy, all 2 slots are held (waited 3.50");
+    expect("0.0: scan, a waiting, acquire a#0, acquire a#0 in queue, scan, a waiting", "1.0: scan",
+           "2.0: scan", "2.5: a failed (ETIMEOUT), cancel a#0, acquire a#0 in queue", "3.0: scan",
+           "3.5: a failed (ETIMEOUT), cancel a#0",
+           "5.0: says 'busy, all 2 slots are held (waited 3.50'");
+}
+
+static void slot_reserved_for_rival(void) {
+    pawl_lock *other = rival_holds("a");
+    rival_holds("a#2");
+    rival_holds("a#0");
+    start("a", WAIT_FOR_SLOT(2));
+    pass_ms(1500);
+    rival_releases(other);
+    pass_ms(3000);
+    expect("0.0: scan, a waiting, acquire a#0, acquire a#0 in queue", "1.0: scan", "2.0: scan",
+           "2.5: scan, acquire a, a granted, cancel a#0");
+}
+
+static void slot_reserved_at_arrival(void) {
+    rival_holds("a#0");
+    start("a", WAIT_FOR_SLOT(2));
+    start("a", WAIT_FOR_SLOT(2));
+    pass_ms(3000);
+    expect(
+        "0.0: scan, acquire a#2, a#2 granted, scan, a waiting, acquire a#0, acquire a#0 in queue",
+        "1.5: scan, acquire a, a granted, cancel a#0");
+}
+
+static void try_of_reserved_slot(void) {
+    rival_holds("a#0");
+    rival_holds("a");
+    pawl_lock *lock = start("a", OPTIONS(.slots = 2));
+    pass_ms(2000);
+    expect("0.0: scan, scan, scan, scan", "0.1: scan, scan", "0.2: scan", "0.3: scan", "0.4: scan",
+           "0.5: scan", "0.6: scan", "0.7: scan", "0.9: scan", "1.0: scan", "1.1: scan",
+           "1.2: scan", "1.3: scan", "1.4: scan", "1.5: scan",
+           "1.6: scan, acquire a#2, a#2 granted");
+
+    release(lock);
+    forget_entries();
+    start("a", OPTIONS(.slots = 2));
+    rival_holds("a#2");
+    pass_ms(1000);
+    expect("2.0: scan, scan, scan, a failed (EBUSY)");
+}
+
+static void slot_lost_to_rival(void) {
+    pawl_lock *other = rival_holds("a");
+    rival_holds("a#2");
+    script("scan", 2, hide_holders);
+    start("a", OPTIONS(.slots = 2));
+    pass_ms(100);
+    expect("0.0: scan, acquire a#2, scan, acquire a, scan, a failed (EBUSY)");
+
+    rival_releases(other);
+    script("scan", 1, hide_holders);
+    start("a", WAIT_FOR_SLOT(2));
+    expect("0.1: scan, acquire a#2, scan, acquire a, a granted");
+}
+
+static void slot_through_outage(void) {
+    script("scan", 2, refuse);
+    script("acquire", 1, refuse);
+    start("a", OPTIONS(.wait_ms = 5000, .slots = 2));
+    pass_ms(1000);
+    expect("0.0: scan", "0.1: scan, scan, acquire a#2, a degraded",
+           "0.2: scan, acquire a#2, a#2 recovered, a#2 granted");
+
+    script("scan", ALWAYS, refuse);
+    start("a", OPTIONS(.wait_ms = 500, .slots = 2));
+    pass_ms(1000);
+    note_message("scripted failure");
+    expect("1.0: scan", "1.1: scan, scan", "1.2: scan, scan, a degraded", "1.3: scan, scan",
+           "1.4: scan, scan", "1.5: scan, a degraded, a failed (EUNREACHABLE)",
+           "2.0: says 'scripted failure'");
+}
+
+static void slot_without_reply(void) {
+    rival_holds_slots(2);
+    rival_holds("a#0");
+    start("a", OPTIONS(.wait_ms = 4000, .slots = 2));
+    rtt_ms = 100000;
+    pass_ms(4100);
+    replace_entries_by_count("a failed (EUNREACHABLE)");
+    expect("4.1: 1 times a failed (EUNREACHABLE)");
+}
+
+static void broken_turnstile(void) {
+    rival_holds_slots(2);
+    start("a", WAIT_FOR_SLOT(2));
+    rival_breaks("a#0");
+    pass_ms(1500);
+    forget_entries();
+    pass_ms(500);
+    replace_entries_by_count("acquire a#0");
+    expect("2.0: 1 times acquire a#0");
+
+    pass_ms(2000);
+    replace_entries_by_count("renew a#0 for 5.0");
+    expect("4.0: 1 times renew a#0 for 5.0");
 }
 
 /* --- shared leases --- */
@@ -785,6 +1145,24 @@ static void shared_lease_at_shutdown(void) {
         "0.0: shorten b for 5.0, b released, returns OK, a lost (closed), release a, revoke lease");
 }
 
+static void shared_lease_of_many_at_shutdown(void) {
+    for (int i = 0; i < 300; i++) {
+        char name[12];
+        snprintf(name, sizeof name, "%d", i);
+        hold(name, TRY);
+    }
+    pawl_shutdown(recorded);
+    replace_entries_by_count("release ");
+    expect("3.3: 256 times release ");
+}
+
+static void shared_lease_at_silent_shutdown(void) {
+    hold("a", TRY);
+    rtt_ms = 100000;
+    shut_down();
+    expect("0.0: a lost (closed)", "1.4: release a, revoke lease, returns");
+}
+
 /* --- sessions --- */
 
 static void session_pings(void) {
@@ -878,6 +1256,7 @@ static const struct story stories[] = {
     {"a renewal that is read after the deadline does not count", OWN_LEASES,
      renewal_confirmed_late},
     {"the maximum hold time releases the lock", OWN_LEASES, max_hold},
+    {"it also cleans up after a loss", OWN_LEASES, lost_lock_with_max_hold},
 
     {"a try of a busy lock takes one request", OWN_LEASES, busy_try},
     {"a wait checks the service before its timeout, then cancels", OWN_LEASES, busy_wait},
@@ -893,6 +1272,14 @@ static const struct story stories[] = {
     {"without a queue, it verifies the holder once", OWN_LEASES, behind_own_holder_without_queue},
     {"a grant ends its client's earlier grant", OWN_LEASES, behind_own_broken_holder},
     {"a try behind a waiter uses only a recent reply", OWN_LEASES, behind_own_waiter},
+    {"it shares that waiter's error", OWN_LEASES, behind_own_waiter_in_outage},
+    {"or awaits its first reply", OWN_LEASES, behind_own_slow_request},
+    {"a waiter behind a fixed lease asks the service at once", OWN_LEASES, behind_own_fixed_lease},
+    {"a client's readers do not overtake its writer", OWN_LEASES, readers_and_writer},
+    {"a wait for the client's own holder gets one warning", OWN_LEASES, own_wait_warning},
+    {"even a try repeats a tie, four times", OWN_LEASES, acquire_ties},
+    {"a first reply has 5 s, unless the wait is longer", OWN_LEASES, acquire_without_reply},
+    {"a waiter tolerates denials for two minutes", OWN_LEASES, wait_through_denial},
     {"a backend's warnings reach the application", OWN_LEASES, warnings},
 
     {"a release is retried after its timeout, until the expiry", OWN_LEASES, release_backoff},
@@ -900,6 +1287,8 @@ static const struct story stories[] = {
     {"a missing lock is lost unless a release may have run", OWN_LEASES, release_finds_nothing},
     {"a release that times out still reaches the service", OWN_LEASES, release_without_reply},
     {"a shutdown ends all but fixed leases", OWN_LEASES, shutdown_releases},
+    {"it waits a second for a silent service", OWN_LEASES, shutdown_without_reply},
+    {"it does not retry a refused release", OWN_LEASES, shutdown_with_failing_release},
 
     {"only an extension renews a fixed lease, and none shortens it", OWN_LEASES, fixed_lease},
     {"an extension after the deadline does not count", OWN_LEASES, fixed_extension_confirmed_late},
@@ -919,6 +1308,25 @@ static const struct story stories[] = {
     {"a lost set keeps its other names for one TTL", OWN_LEASES, lost_set},
     {"a fixed set is renewed until its grant, and then extended", OWN_LEASES, fixed_set},
     {"it starts over after an acquire without a result", OWN_LEASES, fixed_set_after_hidden_grant},
+    {"a set recovers with its last name", OWN_LEASES, set_in_outage},
+    {"a set reports a warning once", OWN_LEASES, set_with_warnings},
+    {"a set can time out without a busy name", OWN_LEASES, set_of_slow_names},
+    {"a set does not retry late grants", OWN_LEASES, set_with_late_grants},
+    {"in the release of a set, a loss outranks other errors", OWN_LEASES, set_release_results},
+
+    {"callers share a scan, and the first prefers the last slot used", OWN_LEASES, free_slot},
+    {"the turnstile's holder scans ever less often, and takes the lowest slot", OWN_LEASES,
+     slot_after_wait},
+    {"it scans a large semaphore less often", OWN_LEASES, slot_of_large_semaphore},
+    {"without the turnstile, a line scans once a second", OWN_LEASES, slot_timeout},
+    {"a reservation lapses 1.5 s after the slot was last seen held", OWN_LEASES,
+     slot_reserved_for_rival},
+    {"or after a newcomer's arrival", OWN_LEASES, slot_reserved_at_arrival},
+    {"a try sees what becomes of a reserved slot", OWN_LEASES, try_of_reserved_slot},
+    {"a slot that was busy is not tried again", OWN_LEASES, slot_lost_to_rival},
+    {"a failed scan or try is repeated", OWN_LEASES, slot_through_outage},
+    {"a silent service is not reported as a busy semaphore", OWN_LEASES, slot_without_reply},
+    {"a lost turnstile is acquired again, with a short TTL", OWN_LEASES, broken_turnstile},
 
     {"locks share a lease, which is revoked when idle", SHARED_LEASES, shared_lease},
     {"a holder watches its key after a renewal", SHARED_LEASES, shared_lease_is_watched},
@@ -939,6 +1347,8 @@ static const struct story stories[] = {
      shared_lease_left_by_fixed_lock},
     {"a shutdown revokes the lease, but keeps a delayed release", SHARED_LEASES,
      shared_lease_at_shutdown},
+    {"it releases only 256 locks one by one", SHARED_LEASES, shared_lease_of_many_at_shutdown},
+    {"it gives a silent revocation 0.4 s", SHARED_LEASES, shared_lease_at_silent_shutdown},
 
     {"a session is pinged while it holds a lock", SESSIONS, session_pings},
     {"a silent session loses its lock before the TTL", SESSIONS, session_falls_silent},

@@ -57,6 +57,15 @@ void forget_entries(void) {
     *transcript = 0;
 }
 
+void replace_entries_by_count(const char *text) {
+    int count = 0;
+    for (const char *found = transcript; (found = strstr(found, text)); found++)
+        count++;
+
+    forget_entries();
+    note("%d times %s", count, text);
+}
+
 void expect_entries(int line, const char *const entries[]) {
     char expected[sizeof transcript] = "";
     for (; *entries && **entries; entries++)
@@ -149,6 +158,10 @@ static void serve_verify(struct backend_conn *conn, struct call *call) {
     serve("verify", call->grant->request->name, server->lock->verify, conn, call);
 }
 
+static void serve_scan(struct backend_conn *conn, struct call *call) {
+    serve("scan", "", server->lock->scan, conn, call);
+}
+
 static void serve_renew(struct backend_conn *conn, struct call *call) {
     char subject[sizeof transcript] = "";
     for (int i = 0; i < call->n_renewals; i++) {
@@ -200,6 +213,7 @@ static const struct backend_ops *make_backend(enum story_service service) {
     lock_ops.cancel = serve_cancel;
     lock_ops.release = serve_release;
     lock_ops.verify = serve_verify;
+    lock_ops.scan = serve_scan;
     recorder.lock = &lock_ops;
 
     if (service == SESSIONS) {

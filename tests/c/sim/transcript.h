@@ -37,6 +37,7 @@ extern char last_message[512]; /* of the latest event that had one */
 void script(const char *request, int count, reply_fn *reply);
 void note(const char *format, ...) __attribute__((format(printf, 1, 2)));
 void forget_entries(void);
+void replace_entries_by_count(const char *text);
 const char *code_name(int code);
 
 /* Fails the story unless the entries since the last call are exactly these. */
