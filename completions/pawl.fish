@@ -57,7 +57,7 @@ complete -c pawl -n '__pawl_using run' -l once-per -x -d 'run only once in each 
 complete -c pawl -n '__pawl_using run' -l period-offset -x -d 'allow for late or early starts'
 complete -c pawl -n '__pawl_using hold' -s d -l daemon -d 'hold the lock in the background'
 complete -c pawl -n '__pawl_using hold' -l detach -x -d 'reserve the lock for this long and print a ticket'
-complete -c pawl -n '__pawl_using run hold release' -l ticket -x -d 'ticket of a lock that was handed over'
+complete -c pawl -n '__pawl_using run hold release' -l ticket -x -d 'ticket of a detached lock'
 complete -c pawl -n '__pawl_using run hold who watch break' -a '(__pawl_locks)' -d lock
 
 complete -c pawl -n '__pawl_using run' -l grace -x -d 'delay between SIGTERM and SIGKILL'
