@@ -11,7 +11,7 @@ test_packages=("${quick_packages[@]}" acl bats curl iproute2 jq mandoc openssl p
     python3-etcd3gw python3-flask strace util-linux
     clang-tidy-19 etcd-client etcd-server mariadb-client-core mariadb-server-core nutcracker
     pgbouncer pgpool2 postgresql redis-sentinel redis-server redis-tools)
-full_packages=("${test_packages[@]}" chromium clang cmake fish galera-4 maven musl-tools
+full_packages=("${test_packages[@]}" chromium clang cmake doxygen fish galera-4 maven musl-tools
     prometheus prometheus-node-exporter runsc spin xz-utils zsh)
 fuzz_packages=("${quick_packages[@]}" clang libclang-rt-dev)
 release_packages=(bison bzip2 curl flex gcc make ninja-build perl pkg-config protobuf-c-compiler

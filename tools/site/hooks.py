@@ -11,6 +11,12 @@ ROOT = Path(__file__).resolve().parents[2]
 API = ROOT / "build-site/api"  # written by tools/site.sh
 GUIDES = ("*.md", "docs/**/*.md", "bindings/*/README.md")
 MAN_PAGES = [path for path in ROOT.glob("man/*.[1-9]") if not path.read_bytes().startswith(b".so")]
+REFERENCES = {
+    "bindings/python/README.md": "python.md",
+    "bindings/node/README.md": "node/pawl-lock.md",
+    "bindings/java/README.md": "java/pawl/package-summary.html",
+    "bindings/go/README.md": "go.md",
+}
 RELATIVE_LINK = re.compile(r"(?<=\]\()[\w./-]+(?=[#)])")
 
 
@@ -105,7 +111,12 @@ def on_files(files, config):
 
 
 def on_page_markdown(markdown, page, **_):
-    """A search for StaleToken finds the guides first, because they say what to do."""
+    # A search for StaleToken finds the guides first, because they say what to do. The factor is so
+    # small because a title counts 1,000 times as much as text.
     if page.file.src_uri.startswith("api/"):
-        page.meta["search"] = {"boost": 0.0001}  # A title counts 1,000 times as much as text.
+        page.meta["search"] = {"boost": 0.0001}
+
+    # The repository has no generated pages, so a guide gets this link only on the site.
+    if reference := REFERENCES.get(page.file.src_uri):
+        return markdown.replace("\n", f"\n\n[API reference](../../api/{reference})\n", 1)
     return markdown
