@@ -535,7 +535,10 @@ export class ClosedError extends PawlError {
   readonly code: 'PAWL_ECLOSED';
 }
 
-/** Another holder has raised the fence, or `singleUse` forbids a repeat. */
+/**
+ * Another holder has raised the fence, or `singleUse` forbids a repeat. Roll back. To try again,
+ * acquire the lock again and read again.
+ */
 export class StaleTokenError extends PawlError {
   readonly code: 'PAWL_GSTALE';
 }

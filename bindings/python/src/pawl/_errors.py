@@ -72,7 +72,10 @@ class Refused(Error):
 
 
 class StaleToken(Refused):
-    """Another holder has sealed the store, or `single_use` forbids a second write."""
+    """Another holder has sealed the store, or `single_use` forbids a second write.
+
+    Roll back. To try again, acquire the lock again and read again.
+    """
 
 
 class WrongLock(Refused):

@@ -196,7 +196,7 @@ public final class Client implements AutoCloseable {
     return acquire(name, WAIT);
   }
 
-  /** Acquires the lock within the timeout, or throws {@link LockBusyException}. */
+  /** Like {@link #acquire(String, LockOptions)} with only a timeout. */
   public Held acquire(String name, Duration timeout) throws InterruptedException {
     return acquire(name, WAIT.withTimeout(timeout));
   }
@@ -206,6 +206,14 @@ public final class Client implements AutoCloseable {
    *
    * @throws LockBusyException if the lock is held and the timeout is zero
    * @throws LockTimeoutException if the lock stays held until the timeout
+   * @throws DeadlockException if the thread would wait for the lock of its own {@code withLock}
+   * @throws UnreachableException if the service is down or too slow
+   * @throws DeniedException if the service denies access
+   * @throws UnsafeException if this setup cannot keep the guarantees
+   * @throws SealException if a store of the options cannot be sealed
+   * @throws StaleTokenException if such a store already has a higher token
+   * @throws OverloadedException if the client has too many pending acquisitions
+   * @throws ClosedException if the client has been closed
    * @throws InterruptedException if the thread is interrupted, which cancels the request
    */
   public Held acquire(String name, LockOptions options) throws InterruptedException {
