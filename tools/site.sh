@@ -32,6 +32,9 @@ MAVEN_OPTS="-XX:TieredStopAtLevel=1 ${MAVEN_OPTS:-}" \
     mvn --batch-mode --quiet --file bindings/java javadoc:javadoc-no-fork \
     -Dbottom='<a href="{@docRoot}/../../bindings/java/index.html">Back to the guide</a>'
 cp -R bindings/java/target/reports/apidocs "$api/java"
+for licence in "$api"/java/legal/*.md; do
+    [ ! -e "$licence" ] || mv "$licence" "${licence%.md}.txt" # or the search would find it
+done
 go run tools/site/go_reference.go bindings/go bindings/go/pawltest >"$api/go.md"
 
 exec mkdocs "${@:-build}"

@@ -52,7 +52,8 @@ bool resp_doctor_require(const struct resp_doctor *doctor, const char *field, co
     return false;
 }
 
-/* R03: The eviction policy lets Redis delete held locks when its memory is full. */
+/* R03: The eviction policy lets Redis delete held locks when its memory is full. Set
+ * `maxmemory-policy noeviction`. */
 static void check_eviction(const struct resp_doctor *doctor) {
     if (!resp_doctor_require(doctor, "maxmemory_policy", "R03", "eviction")) return;
 
