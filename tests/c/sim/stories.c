@@ -412,6 +412,19 @@ static void behind_own_holder(void) {
            "1.1: acquire a in queue, a waiting", "1.5: a failed (ETIMEOUT), cancel a");
 }
 
+/* The waiter needs a lease of its own, so the release overtakes its first request. */
+static void timeout_after_own_holder_left(void) {
+    pawl_lock *first = hold("a", TRY);
+    rtt_ms = 200;
+    start("a", OPTIONS(.wait_ms = 370, .ttl_ms = 20000));
+    pass_ms(100);
+    release(first);
+    pass_ms(270);
+    forget_entries();
+    note_message("(pid ");
+    expect("0.4: says '(pid '");
+}
+
 static void behind_own_holder_without_queue(void) {
     recorded->service.caps.fifo = false;
     pawl_lock *first = hold("a", TRY);
@@ -1269,6 +1282,8 @@ static const struct story stories[] = {
     {"a new attempt waits for the release of the old one", OWN_LEASES,
      late_grant_with_failed_release},
     {"a waiter queues behind its client's holder after 0.1 s", OWN_LEASES, behind_own_holder},
+    {"it names that holder if it times out before a reply", SHARED_LEASES,
+     timeout_after_own_holder_left},
     {"without a queue, it verifies the holder once", OWN_LEASES, behind_own_holder_without_queue},
     {"a grant ends its client's earlier grant", OWN_LEASES, behind_own_broken_holder},
     {"a try behind a waiter uses only a recent reply", OWN_LEASES, behind_own_waiter},
