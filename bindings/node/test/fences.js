@@ -35,10 +35,12 @@ export const databases = {
   },
 
   async mariadb() {
-    const url = process.env.PAWL_TEST_MYSQL;
-    const db = await mysql.createConnection(url);
-    await db.query('DROP TABLE IF EXISTS pawl_fence, counter');
-    return { url, query: async (s) => (await db.query(s))[0], close: () => db.end() };
+    const url = new URL(process.env.PAWL_TEST_MYSQL);
+    const db = await mysql.createConnection(url.href);
+    url.pathname = unique().replace(/\W/g, '_');
+    await db.query(`CREATE DATABASE ${url.pathname.slice(1)}`);
+    await db.query(`USE ${url.pathname.slice(1)}`);
+    return { url: url.href, query: async (s) => (await db.query(s))[0], close: () => db.end() };
   },
 
   async sqlite() {
