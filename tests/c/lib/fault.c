@@ -292,6 +292,7 @@ static void execute(struct backend_conn *conn, struct message *message) {
                            .lease = call->lease,
                            .renewals = call->renewals,
                            .scan = call->scan,
+                           .later_names = call->later_names,
                            .queue = call->queue,
                            .result = OP_FAILED,
                            .error = PAWL_ERROR_INIT};

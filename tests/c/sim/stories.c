@@ -168,8 +168,15 @@ REPLY(advise_long_wait) {
 }
 
 REPLY(report_tie) {
+    for (const char *name = call->later_names; name && *name; name += strlen(name) + 1)
+        note("announces %s", name);
     call->busy = (struct lock_busy_info){.tie = true, .retry_after_ms = 200, .wake_fd = -1};
     call_complete(call, OP_REJECTED);
+}
+
+REPLY(note_ttl) {
+    note("asks for %d ms", (int)call->request->ttl_ms);
+    serve(conn, call);
 }
 
 REPLY(hide_holders) {
@@ -806,6 +813,14 @@ static void set_in_outage(void) {
            "11.5: renew a, a recovered, a renewed");
 }
 
+static void set_after_tie(void) {
+    script("acquire", 2, report_tie);
+    start("a", OPTIONS(.also = (const char *[]){"bb", "c"}, .n_also = 2));
+    pass_ms(1000);
+    expect("0.0: acquire a", "0.2: acquire a, announces bb, announces c",
+           "0.4: acquire a, acquire bb, acquire c, a granted");
+}
+
 static void set_with_warnings(void) {
     script("acquire", 2, warn);
     start("a", OPTIONS(WITH_B));
@@ -995,15 +1010,10 @@ static void broken_turnstile(void) {
     rival_holds_slots(2);
     start("a", WAIT_FOR_SLOT(2));
     rival_breaks("a#0");
-    pass_ms(1500);
-    forget_entries();
-    pass_ms(500);
-    replace_entries_by_count("acquire a#0");
-    expect("2.0: 1 times acquire a#0");
-
+    script("acquire", 1, note_ttl);
     pass_ms(2000);
-    replace_entries_by_count("renew a#0 for 5.0");
-    expect("4.0: 1 times renew a#0 for 5.0");
+    replace_entries_by_count("acquire a#0, asks for 5000 ms");
+    expect("2.0: 1 times acquire a#0, asks for 5000 ms");
 }
 
 /* --- shared leases --- */
@@ -1324,6 +1334,7 @@ static const struct story stories[] = {
     {"a fixed set is renewed until its grant, and then extended", OWN_LEASES, fixed_set},
     {"it starts over after an acquire without a result", OWN_LEASES, fixed_set_after_hidden_grant},
     {"a set recovers with its last name", OWN_LEASES, set_in_outage},
+    {"after a tie, a set announces its later names once", OWN_LEASES, set_after_tie},
     {"a set reports a warning once", OWN_LEASES, set_with_warnings},
     {"a set can time out without a busy name", OWN_LEASES, set_of_slow_names},
     {"a set does not retry late grants", OWN_LEASES, set_with_late_grants},

@@ -211,6 +211,17 @@ def test_fixed_holder_notices_a_deleted_key(etcd):
         lock.release()
 
 
+def test_former_waiter_watches_its_own_key(etcd):
+    holder = Client(etcd.url).acquire()
+    waiter = Client(etcd.url).start(fixed=True)
+    wait_until(etcd.watchers)
+    holder.release()
+    waiter.await_grant()
+
+    etcd.delete()
+    assert waiter.lost_within(20)
+
+
 # Guarantees: etcd-11
 def test_release_cancels_the_watch(etcd):
     client = Client(etcd.url)

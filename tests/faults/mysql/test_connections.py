@@ -125,6 +125,17 @@ def test_each_connection_prepares_the_statements_that_it_repeats(mysql):
         assert count_prepared_runs(mysql) > 0
 
 
+def test_one_new_row_in_61_starts_a_sweep():
+    server = MySQL("--innodb-flush-log-at-trx-commit=2").init()
+    proxy, requests = Proxy(server), []
+    proxy.requests.rewrite = lambda data: requests.append(data) or data
+    probe = Probe(proxy.url, backend="mysql")
+    tokens = [probe.hold(f"n{i}").token for i in range(100)]
+
+    sweeps = b"".join(requests).count(b"SELECT holder FROM pawl_lease")
+    assert sweeps == sum(token % 61 == 0 for token in tokens)
+
+
 def test_locks_work_if_the_server_refuses_to_prepare(mysql):
     mysql("SET GLOBAL max_prepared_stmt_count = 0")
     cycle_three_times(Probe(mysql.url, backend="mysql"))

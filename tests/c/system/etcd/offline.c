@@ -280,7 +280,10 @@ static enum op_result extend_key(int64_t granted_s, bool was_moved, Pb__KeyValue
     if (!fixed.task.finished) reply_with_keys(server, &fixed.task, was_moved, &found, 1);
     enum op_result result = call.result == OP_OK ? renewal.result : call.result;
 
+    /* A rejection ends by revoking the new lease, which cannot have changed the lock. */
     etcd_disconnect(conn, CLOSE_ABORT);
+    if (result == OP_REJECTED) assert_int_equal(call.result, OP_FAILED);
+
     close(server);
     etcd_close(backend, false);
     return result;
@@ -541,6 +544,40 @@ static void test_new_lease_has_the_ttl_that_the_server_confirms(void **state) {
     }
 }
 
+static void test_only_an_unanswered_renewal_makes_its_member_suspect(void **state) {
+    (void)state;
+    for (int is_answered = 0; is_answered <= 1; is_answered++) {
+        struct backend *backend = open_backend("etcd://first,second");
+        int server;
+        struct backend_conn *conn = open_conn(backend, &server);
+        send_frame(server, NGHTTP2_SETTINGS, 0, 0, "", 0);
+
+        struct backend_lease lease = {.priv = &(int64_t){77}};
+        struct lease_renewal renewal = {.lease = &lease};
+        struct call_list completed = {0};
+        struct etcd_task task = {0};
+        struct call call = {.renewals = &renewal,
+                            .n_renewals = 1,
+                            .error = PAWL_ERROR_INIT,
+                            .completed = &completed,
+                            .state = &task};
+        etcd_lease_ops.renew(conn, &call);
+        assert_int_equal(etcd_flush(conn, NULL), CONN_OK);
+        backend->endpoints[0].renewal_sent_ns -= 10 * NS_PER_S;
+
+        if (is_answered) {
+            Pb__LeaseKeepAliveResponse renewed = PB__LEASE_KEEP_ALIVE_RESPONSE__INIT;
+            send_reply(server, &task, &renewed.base);
+            etcd_process(conn, NULL, NULL);
+        }
+        assert_int_equal(etcd_choose_endpoint(backend), is_answered ? 0 : 1);
+
+        etcd_disconnect(conn, CLOSE_ABORT);
+        close(server);
+        etcd_close(backend, false);
+    }
+}
+
 /* The three results of the transaction are the own key, the token base and the blockers. */
 static void test_grant_needs_a_complete_reply_and_a_valid_token(void **state) {
     (void)state;
@@ -612,6 +649,7 @@ int main(void) {
         cmocka_unit_test(test_notifier_resumes_a_blocked_write),
         cmocka_unit_test(test_write_that_exceeds_the_quota_is_indeterminate),
         cmocka_unit_test(test_new_lease_has_the_ttl_that_the_server_confirms),
+        cmocka_unit_test(test_only_an_unanswered_renewal_makes_its_member_suspect),
         cmocka_unit_test(test_grant_needs_a_complete_reply_and_a_valid_token),
     };
     return cmocka_run_group_tests_name("etcd: offline", tests, NULL, NULL);

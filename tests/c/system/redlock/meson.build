@@ -8,7 +8,8 @@ test('redlock-votes', redlock_votes, suite: 'system', protocol: 'tap',
     env: ['CMOCKA_MESSAGE_OUTPUT=TAP'])
 
 # test_redlock.py runs the remaining programs.
-executable('redlock_pipeline', 'pipeline.c',
+executable('redlock_pipeline', 'pipeline.c', link_args: '-Wl,--wrap=malloc,--wrap=calloc',
+    objects: redlock_module.extract_all_objects(recursive: false),
     dependencies: [base_dep, resp_dep, test_support_dep, cmocka, dl])
 executable('redlock_adversary', 'adversary.c', dependencies: [base_dep, test_support_dep, dl])
 

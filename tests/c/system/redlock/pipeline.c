@@ -1,11 +1,10 @@
 /* Drives the backend directly, with many calls in flight on one connection.
  *
- * Usage: redlock_pipeline MODULE. test_redlock.py provides the instances and their proxies. */
+ * test_redlock.py provides the instances and their proxies. */
 #include "backends/redlock/grant.h"
 #include "os/random.h"
 #include "tests/c/lib/blocking.h"
 #include "tests/c/lib/harness.h"
-#include "tests/c/lib/load_backend.h"
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -19,7 +18,9 @@
 #define INSTANCE_COUNT 3
 #define PIPELINE_TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
-static const struct backend_ops *ops;
+extern const struct backend_ops redlock_backend;
+
+static const struct backend_ops *const ops = &redlock_backend;
 static struct url *url;
 static struct backend *backend;
 static struct backend_conn *conn;
@@ -366,7 +367,44 @@ static void test_higher_proposal_of_a_minority_needs_no_commit(void **state) {
         assert_int_equal(blocking_step(ops, conn, deadline, &error), PAWL_OK);
 }
 
-int main(int argc, char **argv) {
+static bool is_out_of_memory;
+static call_submit_fn *operation;
+
+/* The linker redirects these functions here. */
+__typeof__(malloc) __wrap_malloc, __real_malloc;
+__typeof__(calloc) __wrap_calloc, __real_calloc;
+
+void *__wrap_calloc(size_t n, size_t size) {
+    return is_out_of_memory ? NULL : __real_calloc(n, size);
+}
+
+void *__wrap_malloc(size_t size) {
+    return is_out_of_memory ? NULL : __real_malloc(size);
+}
+
+static void submit_without_memory(struct backend_conn *connection, struct call *call) {
+    is_out_of_memory = true;
+    operation(connection, call);
+    is_out_of_memory = false;
+    assert_false(list_is_empty(&call->completed->calls));
+}
+
+static void test_call_without_memory_fails_at_once(void **state) {
+    (void)state;
+    call_submit_fn *operations[] = {ops->lock->acquire, ops->lock->verify, ops->lock->release,
+                                    ops->lock->cancel};
+    for (int i = 0; i < 4; i++) {
+        operation = operations[i];
+        if (operation != ops->lock->acquire)
+            blocking_call(ops, &conn, ops->lock->acquire, &calls[i], within_ms(60000), &error);
+
+        blocking_call(ops, &conn, submit_without_memory, &calls[i], within_ms(60000), &error);
+        assert_int_equal(calls[i].result, OP_FAILED);
+        assert_non_null(strstr(error.message, "out of memory"));
+    }
+}
+
+int main(void) {
     const struct CMUnitTest tests[] = {
         PIPELINE_TEST(test_concurrent_cycles_take_two_requests_each),
         PIPELINE_TEST(test_calls_survive_reset_in_the_middle_of_a_pipeline),
@@ -380,8 +418,7 @@ int main(int argc, char **argv) {
         PIPELINE_TEST(test_late_grant_does_not_hide_a_loss_from_the_release),
         PIPELINE_TEST(test_first_start_does_not_count_votes_across_another_one),
         PIPELINE_TEST(test_higher_proposal_of_a_minority_needs_no_commit),
+        PIPELINE_TEST(test_call_without_memory_fails_at_once),
     };
-    if (argc != 2) return 2;
-    ops = load_backend_file(argv[1]);
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

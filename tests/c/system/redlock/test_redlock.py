@@ -73,7 +73,7 @@ class PipelineFixture:
 
 @pytest.mark.slow
 def test_pipeline(request):
-    run_tap(request.node, HERE / "redlock_pipeline", MODULE, remote=PipelineFixture())
+    run_tap(request.node, HERE / "redlock_pipeline", remote=PipelineFixture())
 
 
 class Adversary:
