@@ -298,6 +298,13 @@ static const struct story frontend_stories[] = {
      "1000: signal 9 to the supervisor, SIGKILL, lost, supervision, held 1000, ended at 1000, has "
      "a survivor, 'the supervisor process (pid 5000002) was killed by signal 9 (Killed)'"},
 
+    {"it forwards a signal from a process",
+     {.exit_ms = 400, .signal = SIGCONT, .signal_ms = 100},
+     "0: fork, start; 100: forward signal 18; 400: ran"},
+    {"but not the terminal's, which the command has got too",
+     {.exit_ms = 400, .signal = SIGCONT, .signal_ms = 100, .is_from_terminal = true},
+     "0: fork, start; 400: ran"},
+
     {"--repeat starts once a second, until a signal",
      {.options.repeat = true, .exit_ms = 400, .signal = SIGTERM, .signal_ms = 1100},
      "0: fork, start; "

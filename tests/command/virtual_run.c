@@ -387,8 +387,9 @@ int __wrap_signalfd(int fd, const sigset_t *set, int flags) {
 ssize_t __wrap_read(int fd, void *buffer, size_t size) {
     if (!pending_signal) return -1;
 
+    int origin = scenario.is_from_terminal ? SI_KERNEL : SI_USER;
     struct signalfd_siginfo info = {.ssi_signo = (unsigned)pending_signal,
-                                    .ssi_code = pending_signal == SIGCHLD ? CLD_STOPPED : SI_USER,
+                                    .ssi_code = pending_signal == SIGCHLD ? CLD_STOPPED : origin,
                                     .ssi_pid = 1};
     pending_signal = 0;
     memcpy(buffer, &info, sizeof info);

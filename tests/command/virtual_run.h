@@ -36,6 +36,7 @@ struct scenario {
     /* A signal to the frontend. */
     int64_t signal_ms;
     int signal;
+    bool is_from_terminal;
 };
 
 /* These write what the process has done and when, and then its result. */

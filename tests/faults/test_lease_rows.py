@@ -136,6 +136,12 @@ def test_older_waiter_takes_over_the_next_turn(database):
     older.await_grant()
 
 
+def test_release_can_be_delayed_by_one_millisecond(database):
+    client = Client(database.url)
+    client.acquire(fixed=True).release_after(0.001)
+    client.cycle()
+
+
 @pytest.mark.slow
 def test_short_wait_behind_a_long_hold_sees_the_release(database):
     holder = Client(database.url).acquire()

@@ -196,6 +196,17 @@ static void renewal_schedule(void) {
            "20.0: renew a, a renewed", "25.0: 24.7 s remain, release a, a released");
 }
 
+/* The worker sleeps until the first lock's renewal, and takes no part in a blocking acquire. */
+static void renewal_after_blocking_acquire(void) {
+    pawl_lock *lock;
+    hold("a", TRY);
+    recorded->options.observe = NULL; /* An event would wake the worker. */
+    pass_ms(9000);
+    note_result(pawl_acquire(recorded, "b", OPTIONS(.ttl_ms = 1500), &lock, NULL));
+    pass_ms(700);
+    expect("9.0: acquire b, returns OK", "9.5: renew b+a for 1.5");
+}
+
 static void renewal_backoff(void) {
     hold("a", TRY);
     script("renew", 5, refuse);
@@ -510,6 +521,14 @@ static void readers_and_writer(void) {
            "2.1: release a, acquire a in queue, a released, a granted");
 }
 
+static void reader_behind_own_try(void) {
+    pawl_lock *lock;
+    if (pawl_acquire(rival, "a", READ, &lock, NULL)) abort();
+    if (pawl_acquire_async(recorded, "a", TRY, NULL, &lock, NULL)) abort();
+    start("a", OPTIONS(.shared = 1));
+    expect("0.0: acquire a, a failed (EBUSY), acquire a, a granted");
+}
+
 static void own_wait_warning(void) {
     hold("a", OPTIONS(.ttl_ms = 10 * TTL_MS));
     start("a", OPTIONS(.wait_ms = PAWL_FOREVER, .ttl_ms = 10 * TTL_MS));
@@ -645,7 +664,8 @@ static void shutdown_with_failing_release(void) {
     hold("a", TRY);
     script("release", ALWAYS, refuse);
     shut_down();
-    expect("0.0: a lost (closed), release a, returns");
+    note_message("the client has been shut down");
+    expect("0.0: a lost (closed), release a, returns, says 'the client has been shut down'");
 }
 
 static void lost_lock_with_max_hold(void) {
@@ -1160,6 +1180,16 @@ static void shared_lease_left_by_fixed_lock(void) {
     expect("45.0: shorten a for 1.0, a released, returns OK", "46.0: cancel a");
 }
 
+static void shared_lease_after_hidden_extension(void) {
+    script("renew", ALWAYS, hide_result);
+    script("release", ALWAYS, refuse);
+    start("a", OPTIONS(.fixed = 1, .ttl_ms = 60000));
+    pass_ms(55000);
+    forget_entries();
+    pass_ms(20000);
+    expect("55.2: release a", "57.2: release a", "59.2: release a", "61.2: release a");
+}
+
 static void shared_lease_at_shutdown(void) {
     hold("a", TRY);
     note_result(pawl_release_after(hold("b", FIXED), 5000, 1000, NULL));
@@ -1168,12 +1198,24 @@ static void shared_lease_at_shutdown(void) {
         "0.0: shorten b for 5.0, b released, returns OK, a lost (closed), release a, revoke lease");
 }
 
-static void shared_lease_of_many_at_shutdown(void) {
+static void hold_many(void) {
     for (int i = 0; i < 300; i++) {
         char name[12];
         snprintf(name, sizeof name, "%d", i);
         hold(name, TRY);
     }
+}
+
+static void shared_lease_of_many_at_silent_shutdown(void) {
+    hold_many();
+    rtt_ms = 100000;
+    shut_down();
+    replace_entries_by_count("returns");
+    expect("5.3: 1 times returns");
+}
+
+static void shared_lease_of_many_at_shutdown(void) {
+    hold_many();
     pawl_shutdown(recorded);
     replace_entries_by_count("release ");
     expect("3.3: 256 times release ");
@@ -1266,6 +1308,7 @@ static void session_fixed_lease(void) {
 
 static const struct story stories[] = {
     {"a lease is renewed after each third of its TTL", OWN_LEASES, renewal_schedule},
+    {"a blocking acquire schedules its renewal too", OWN_LEASES, renewal_after_blocking_acquire},
     {"a failed renewal is reported once, and retried with backoff", OWN_LEASES, renewal_backoff},
     {"renewals are retried until the deadline, and no longer", OWN_LEASES, renewal_deadline},
     {"a renewal without a reply is repeated on another connection", OWN_LEASES, renewal_hedge},
@@ -1301,6 +1344,7 @@ static const struct story stories[] = {
     {"or awaits its first reply", OWN_LEASES, behind_own_slow_request},
     {"a waiter behind a fixed lease asks the service at once", OWN_LEASES, behind_own_fixed_lease},
     {"a client's readers do not overtake its writer", OWN_LEASES, readers_and_writer},
+    {"a writer's failed try says nothing about a reader", OWN_LEASES, reader_behind_own_try},
     {"a wait for the client's own holder gets one warning", OWN_LEASES, own_wait_warning},
     {"even a try repeats a tie, four times", OWN_LEASES, acquire_ties},
     {"a first reply has 5 s, unless the wait is longer", OWN_LEASES, acquire_without_reply},
@@ -1371,10 +1415,14 @@ static const struct story stories[] = {
     {"a revocation is repeated after a reset", SHARED_LEASES, shared_lease_revoked_after_reset},
     {"a fixed lock gets its own lease, and is verified", SHARED_LEASES,
      shared_lease_left_by_fixed_lock},
+    {"its release is retried while an extension may last", SHARED_LEASES,
+     shared_lease_after_hidden_extension},
     {"a shutdown revokes the lease, but keeps a delayed release", SHARED_LEASES,
      shared_lease_at_shutdown},
     {"it releases only 256 locks one by one", SHARED_LEASES, shared_lease_of_many_at_shutdown},
     {"it gives a silent revocation 0.4 s", SHARED_LEASES, shared_lease_at_silent_shutdown},
+    {"or longer, if that revocation frees locks", SHARED_LEASES,
+     shared_lease_of_many_at_silent_shutdown},
 
     {"a session is pinged while it holds a lock", SESSIONS, session_pings},
     {"a silent session loses its lock before the TTL", SESSIONS, session_falls_silent},

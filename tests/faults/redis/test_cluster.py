@@ -6,6 +6,7 @@ The tests of a layout share one cluster.
 
 import contextlib
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -334,9 +335,13 @@ def test_renewals_leave_a_hung_primary(cluster):
     cluster.await_replication()
     cluster.shard.primary.pause()
 
+    def reports_other_nodes_in_time():
+        expiry = time.monotonic() + 2
+        return 0 < renew_batch(locks) < len(locks) and time.monotonic() < expiry
+
     if cluster.spread:  # The other nodes' results are reported after an eighth of the shortest TTL.
         locks[0].set_ttl(2)
-        wait_until(lambda: 0 < renew_batch(locks) < len(locks))
+        wait_until(reports_other_nodes_in_time, within=20)  # Later, other timeouts end the call.
     locks[0].set_ttl(30)
 
     cluster.promote_replica()
