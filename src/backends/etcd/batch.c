@@ -1,4 +1,5 @@
 #include "backends/etcd/batch.h"
+#include "backends/etcd/txn.h"
 #include <assert.h>
 #include <stdlib.h>
 

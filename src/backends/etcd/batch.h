@@ -22,7 +22,10 @@
  * each call by itself, so that it gets its own result and error message. */
 #ifndef PAWL_BACKENDS_ETCD_BATCH_H
 #define PAWL_BACKENDS_ETCD_BATCH_H
-#include "backends/etcd/txn.h"
+#include "backends/etcd/conn.h"
+
+struct lock_keys;
+struct txn;
 
 /* Only calls of the same kind share a batch. */
 struct batch_kind {
