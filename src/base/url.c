@@ -240,7 +240,8 @@ static bool has_no_userinfo(const struct url *url) {
            !memchr(path, ':', (size_t)(at_sign - path));
 }
 
-/* Refuses text such as "host -a password". `hosts` is not decoded yet. */
+/* A pasted command line, such as "host -a password", would send the password to a resolver. `hosts`
+ * is still percent-encoded, so "%" is valid. */
 static bool has_valid_host_characters(const char *hosts, const char *end) {
     for (; hosts < end; hosts++) {
         unsigned char byte = (unsigned char)*hosts;

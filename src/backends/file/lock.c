@@ -32,7 +32,8 @@ static void before_fork(void) {
     atomic_fetch_add(&fork_count, 1);
 }
 
-/* Another thread may have opened a file between before_fork and the fork itself. */
+/* The count rises again, because another thread may have opened a file between before_fork and the
+ * fork itself. The child has inherited that file too. */
 static void after_fork(void) {
     atomic_fetch_add(&fork_count, 1);
     waiter_after_fork();

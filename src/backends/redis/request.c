@@ -170,7 +170,9 @@ static bool retry_in_cluster(struct redis_request *request, redisReply **reply) 
     return true;
 }
 
-/* Returns whether the script needs a counter key that the request has not declared yet. */
+/* The key of the token counter contains the server's run ID, and a request must list its keys. A
+ * script that lacks the right key fails with an error that names the run ID. This stores that ID in
+ * the request, and returns whether it is new, so that sending the request again can succeed. */
 static bool learn_counter(struct redis_request *request, const char *error) {
     const char *code = strstr(error, UNDECLARED_COUNTER " ");
     char run_id[sizeof request->counter_run_id];

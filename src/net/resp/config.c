@@ -86,7 +86,8 @@ static bool copy_settings(const struct url *url, struct resp_config *config, boo
     const char *user = first_nonempty(url->user, url_param(url, "username"));
     const char *password = first_nonempty(url->password, url_param(url, "password"));
 
-    /* Templates produce "redis://:@host" if no password is set. An ACL user may have none. */
+    /* An empty password usually means that none is set, because templates produce "redis://:@host".
+     * With a user name it is kept, because an ACL user without a password must still log in. */
     if (user && !password) password = url->password;
     config->password_source = url->password_source;
 
