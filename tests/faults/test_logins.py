@@ -1,15 +1,18 @@
-"""Passwords, on every backend."""
+"""Passwords and interrupted logins, on every backend."""
 
+import contextlib
 import os
 import re
 import shutil
 from pathlib import Path
 
 import pytest
+from faults.redis.probe import Probe
 from faults.test_waiters import start_waiter
-from harness.command import pawl
-from harness.libpawl import DEGRADED, WAITING, Client, Denied
+from harness.command import make_certificate, pawl
+from harness.libpawl import DEGRADED, WAITING, Client, Denied, Unreachable
 from harness.proxy import Proxy
+from harness.servers import Etcd, MySQL, PostgreSQL, Redis
 from harness.timing import PATIENCE, wait_until
 
 
@@ -88,3 +91,39 @@ def test_wait_outlasts_denied_access(service, directory):
     file.write_text("changed")
     holder.release()
     waiter.await_grant(PATIENCE)
+
+
+def start_with_tls(backend, directory):
+    """Return a proxy, and a URL through it that uses TLS without verifying the server."""
+    make_certificate("ca")
+    certificate, key = make_certificate("server", authority="ca")
+    if backend == "mysql":
+        proxy = Proxy(MySQL(f"--ssl-cert={certificate}", f"--ssl-key={key}"))
+        return proxy, f"{proxy.url}?ssl-mode=required"
+    if backend == "postgresql":
+        server = PostgreSQL().init()
+        server.enable_tls(certificate, key)
+        proxy = Proxy(server)
+        return proxy, f"{proxy.url}?sslmode=require"
+    if backend == "etcd":
+        proxy = Proxy(Etcd(f"--cert-file={certificate}", f"--key-file={key}").port)
+        return proxy, f"etcds://127.0.0.1:{proxy.ports[0]}?tls-verify=off"
+    server = Redis()
+    proxy = Proxy(server.listen_with_tls(directory))
+    server("CONFIG", "SET", "tls-auth-clients", "no")
+    return proxy, f"rediss://127.0.0.1:{proxy.ports[0]}?tls-verify=off"
+
+
+@pytest.mark.backends("mysql", "postgresql", "etcd", "redis")
+def test_interrupted_login_with_tls_is_not_a_refusal(backend, directory):
+    """A waiter gives up after a refusal, but tries again if the service is unreachable."""
+    proxy, url = start_with_tls(backend, directory)
+
+    def connects_within(size):
+        proxy.cut()
+        proxy.replies.received, proxy.replies.close_after = 0, size
+        with contextlib.suppress(Unreachable):
+            return Probe(url, backend=backend)
+
+    # The login ends after more and more of the server's bytes, until it is complete.
+    assert next(filter(connects_within, range(0, 20000, 50))) > 0

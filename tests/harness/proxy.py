@@ -22,6 +22,7 @@ class Direction:
     delay: float = 0
     drop: bool = False
     drop_after: float = math.inf  # sets `drop` once this many further segments have passed
+    close_after: float = math.inf  # closes the connection once `received` exceeds this
     rewrite: typing.Callable = bytes  # replaces each segment; b"" closes the connection
     dropped: int = 0  # segments
     received: int = 0  # bytes
@@ -52,6 +53,9 @@ class _End(asyncio.Protocol):
             self.proxy.last_request = data
         if direction.drop:
             direction.dropped += 1
+        elif direction.received > direction.close_after:
+            self.enqueue(data[: direction.close_after - direction.received])
+            self.enqueue(b"")
         else:
             self.enqueue(direction.rewrite(data))
 

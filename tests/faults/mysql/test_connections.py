@@ -129,11 +129,14 @@ def test_one_new_row_in_61_starts_a_sweep():
     server = MySQL("--innodb-flush-log-at-trx-commit=2").init()
     proxy, requests = Proxy(server), []
     proxy.requests.rewrite = lambda data: requests.append(data) or data
-    probe = Probe(proxy.url, backend="mysql")
-    tokens = [probe.hold(f"n{i}").token for i in range(100)]
+    probe = Probe(f"{proxy.url}?ssl-mode=disabled", backend="mysql")
 
-    sweeps = b"".join(requests).count(b"SELECT holder FROM pawl_lease")
-    assert sweeps == sum(token % 61 == 0 for token in tokens)
+    # The server's clock chooses the tokens. These rows include one that is due, and one that is not.
+    is_due = []
+    while len(set(is_due)) < 2:
+        is_due.append(probe.hold(f"n{len(is_due)}").token % 61 == 0)
+
+    assert b"".join(requests).count(b"SELECT holder FROM pawl_lease") == sum(is_due)
 
 
 def test_locks_work_if_the_server_refuses_to_prepare(mysql):
