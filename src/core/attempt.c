@@ -13,8 +13,8 @@
 #define MAX_TIES 4
 #define MIN_CLEANUP_ATTEMPTS 3
 
-/* With a timeout, an attempt retries until it expires. Without one, it gives up if the service has
- * never replied, so that a wrong address cannot hang the caller. */
+/* With a timeout, an attempt retries until that timeout expires. Without one, the attempt gives up
+ * if the service has never replied, so that a wrong address cannot hang the caller. */
 static bool needs_first_reply(const struct attempt *attempt) {
     return !attempt->saw_busy && attempt->wait_deadline_ns == INT64_MAX;
 }
@@ -103,7 +103,8 @@ bool attempt_retry_failure(struct attempt *attempt, enum attempt_failure failure
     bool is_down = failure == FAILURE_REFUSED || attempt->failures == MAX_ATTEMPTS;
     attempt->health = is_down ? SERVICE_DOWN : SERVICE_FAILING;
 
-    /* Where a try would end, only the caller's wait remains. */
+    /* A try would end here, so the extra time for a first reply no longer applies. The attempt
+     * continues only for as long as the caller waits. */
     if (attempt->saw_busy || is_down) {
         if (needs_first_reply(attempt)) return false;
         attempt->deadline_ns = attempt->wait_deadline_ns;

@@ -21,7 +21,8 @@
 #define MAX_ATTEMPTS 5
 #define MAX_LATE_GRANTS 3 /* after this many, the ttl is reported as too short */
 
-/* If the wait ends during a request that is younger than this, the previous result still stands. */
+/* A request without a reply for this long suggests that the service is silent. If the wait ends
+ * during a younger request, the lock reports the result of the previous one. */
 #define UNRESPONSIVE_MS 1000
 
 enum attempt_phase {

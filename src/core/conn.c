@@ -247,8 +247,8 @@ void conn_exchange(struct conn *conn, int64_t now_ns) {
     end_io(conn);
     conn->has_backlog = conn->wait_set.backlog;
 
-    /* The stall timeout counts from the write. If this process was paused before it, that time says
-     * nothing about the server. */
+    /* The stall timeout counts from the write, and not from when the call was queued. This process
+     * may have been paused in between, which says nothing about the server. */
     if (sends_oldest && conn->wait_set.n_fds > 0) conn->progress_ns = clock_now_ns();
     if (had_input && status == CONN_OK && list_is_empty(&conn->completed.calls))
         conn->input_ns = now_ns;

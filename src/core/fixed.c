@@ -72,7 +72,8 @@ call_submit_fn *fixed_prepare_extension(pawl_lock *part, struct call *call, int6
     const struct validity *validity = &part->member.lease->validity;
     if (!part->member.lease->fixed) return prepare_renewal(part, call, ttl_ms, false);
 
-    /* A backend with shared leases replaces the lease, and cannot compare the durations. */
+    /* An extension must not shorten the lease. A backend with shared leases replaces the lease
+     * without comparing the durations, so ask for at least the time that remains. */
     int64_t remaining_ms = ms_until(validity->valid_until_ns + validity->margin_ns, call);
     return prepare_renewal(part, call, max_i64(ttl_ms, remaining_ms), false);
 }

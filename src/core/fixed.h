@@ -3,8 +3,9 @@
  * An extension never shortens a lease. Otherwise a delayed request could undo a later extension on
  * which the holder relies. Only a delayed release may shorten it, because the hold has ended.
  *
- * With shared leases, a part starts on the lease with the client's ttl, and an extension moves it
- * just before the grant. A waiter that dies thus does not block the queue for a long fixed ttl.
+ * With shared leases, a part starts on the lease with the client's ttl, and an extension moves the
+ * part to a lease of its own just before the group is granted. A waiter that dies thus does not
+ * block the queue for a long fixed ttl.
  *
  * On a backend without leases, the parts remain plain locks, and the fixed lease is a timer in the
  * group. A delayed release gives each part such a timer, and leaves it held without a group. */

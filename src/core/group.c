@@ -85,7 +85,8 @@ void group_handle_failed_part(pawl_lock *lock, pawl_lock **part) {
     else
         group_handle_failure(lock, &error, FAILURE_REFUSED);
 
-    /* The cleanup of a failed group waits for the cleanup of its parts. */
+    /* Only a group that will retry drops the part. A failed group keeps it, because the group's
+     * cleanup must wait for the cleanup of its parts. */
     if (lock->state == LOCK_PENDING) group_drop_part(part);
 }
 

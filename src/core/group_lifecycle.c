@@ -57,8 +57,10 @@ static void restart_because(pawl_lock *lock, const pawl_lock *part, const char *
     restart(lock, &error);
 }
 
-/* During the wait for a later part, an earlier one may have been revoked, or have used up part of
- * its fixed lease. A fixed lease also cannot remain shared with locks that are renewed. */
+/* Returns whether a part needs another request before the group is granted. During the wait for a
+ * later part, an earlier one may have been revoked, so it is verified. A fixed part has used up
+ * some of its lease in that time, so it is extended. A fixed part on a shared lease is always
+ * extended, because that moves it off the lease that is still being renewed. */
 static bool needs_check(const pawl_lock *lock, int index) {
     const struct attempt *attempt = &lock->attempt;
     bool fixed = group_of(lock)->parts[index].lock->request.fixed;
@@ -96,7 +98,8 @@ static bool confirm_parts(pawl_lock *lock) {
         struct group_part *part = &group->parts[i];
         pawl_error error = PAWL_ERROR_INIT;
 
-        /* A delayed copy of the acquire would reset an extended lease to its first ttl. */
+        /* After a lost reply, a delayed copy of the acquire may still arrive. It would reset an
+         * extended lease to its first ttl, so the group starts over with new owner IDs. */
         if (part->lock->request.fixed && part->lock->attempt.indeterminate) {
             restart_because(lock, part->lock, "a reply was lost");
             return false;
@@ -215,7 +218,8 @@ static void step_cleanup(pawl_lock *lock) {
     bool finished = release_part(lock, group->search.turnstile);
 
     /* A set acquires its names in order. If the first name were released first, its next holder
-     * would have to wait again for the others. */
+     * would have to wait again for the others. The names are therefore released in reverse
+     * order. */
     for (int i = group->n_parts - 1; i >= 0; i--) {
         pawl_lock **part = &group->parts[i].lock;
         if (lock->extra->release_at_ns && *part && (*part)->state == LOCK_HELD &&

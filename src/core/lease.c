@@ -68,8 +68,8 @@ void lease_detach(struct leases *leases, struct lease_member *member) {
     if (lease_is_shared(lease)) lease_as_shared(lease)->left_ns = clock_now_ns();
 
     /* An unused shared lease normally ends when its renewal is due, or after a new member has found
-     * it gone. One that is not alive has no timer, and a retired one gets no new member, so it must
-     * end here. */
+     * it gone. A lease that is not alive has no timer, and a retired lease gets no new member. If
+     * both apply, nothing else would end the lease, so it ends here. */
     bool orphaned = lease->retired && lease->state != LEASE_ALIVE && list_is_empty(&lease->members);
     if (!lease_is_shared(lease) || orphaned) lease_end(leases, lease);
     lease_unref(leases, lease);

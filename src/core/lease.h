@@ -1,8 +1,8 @@
 /* Leases, their members and their schedule.
  *
  * A lease is the unit of renewal. On Redis each lock has its own. On etcd, a client's locks with
- * the same ttl share one, so that a single request renews any number of them. File and PostgreSQL
- * locks have none.
+ * the same ttl share one, so that a single request renews any number of them. File locks and
+ * PostgreSQL's advisory locks have none.
  *
  * Sharing has a price: a renewal says nothing about a particular key. It succeeds although the key
  * of a holder was deleted, and it keeps a key alive that no lock refers to. Each renewal of a

@@ -97,7 +97,7 @@ struct lock_extra {
     pawl_lock *parent;           /* the group, until it drops the part */
     struct lease *first_lease;   /* keeps request.lease valid after the part has left that lease */
     unsigned unforwarded_events; /* one bit per type */
-    char *later_names;           /* see set_list_later_names */
+    char *later_names;           /* see list_later_names in acquire.c */
     bool replacing_lease;
 };
 

@@ -3,7 +3,8 @@
 
 #define ANSWER_TIMEOUT_MS 2000
 
-/* The first retry can share a login that began with the old password. */
+/* The first retry can share a login that began with the old password, so a second one is
+ * allowed. */
 #define MAX_RETRIES 2
 
 bool login_report(pawl_client *client, int code) {

@@ -88,7 +88,8 @@ static void notify_waiters(struct notifier *notifier) {
 
 static bool wake_owner(struct waker *waker, const unsigned char owner[OWNER_SIZE], int64_t at_ns) {
     struct notifier *notifier = container_of(waker, struct notifier, waker);
-    assert(notifier->state == CHANNEL_OPEN); /* the connector does not hold the mutex */
+    /* subscribe runs without the mutex, and must not use the waker */
+    assert(notifier->state == CHANNEL_OPEN);
     if (!owner) {
         assert(at_ns == WAKE_NOW);
         notify_waiters(notifier);
@@ -155,7 +156,8 @@ static void process(struct notifier *notifier, const struct wait_set *ready) {
 
 static void process_if_due(struct task *task) {
     struct notifier *notifier = container_of(task, struct notifier, task);
-    int64_t due_ns = notifier->wait_set.wake_at_ns; /* a new set can name a later time */
+    /* read first, because the refresh can postpone it */
+    int64_t due_ns = notifier->wait_set.wake_at_ns;
     refresh_wait_set(notifier);
 
     if (clock_now_ns() >= min_i64(due_ns, notifier->wait_set.wake_at_ns))
@@ -164,7 +166,9 @@ static void process_if_due(struct task *task) {
         scheduler_set_timer(notifier->scheduler, task, notifier->wait_set.wake_at_ns);
 }
 
-/* The set may have changed during the poll. Descriptors that are still ready will be seen again. */
+/* The set may have changed during the poll, so a result counts only if its descriptor is still at
+ * the same position. Nothing is lost, because the next poll reports a descriptor that is still
+ * ready. */
 void notifier_read(struct notifier *notifier, const struct pollfd *fds, size_t n) {
     struct wait_set *set = &notifier->wait_set;
     bool is_ready = false;

@@ -120,7 +120,8 @@ static bool has_too_many_spares(const struct pool *pool) {
 }
 
 /* Without pipelining, one burst opens many connections, and an SQL server allows only a few hundred
- * for all its clients. Requests prefer the oldest connection, so the others can time out. */
+ * for all its clients. All connections but the oldest therefore close after MAX_IDLE_MS without
+ * use. Requests prefer the oldest connection, so that the others do become idle. */
 static int64_t idle_limit_ns(const struct pool *pool, const struct conn *conn) {
     bool is_surplus = pool->service->caps.max_calls_per_conn == 1 && is_spare(conn) &&
                       conn != list_first(&pool->routes.conns);
@@ -326,7 +327,9 @@ static struct stall_plan plan_stall(const struct pool *pool, const struct conn *
         return plan;
     }
 
-    /* A renewal is repeated elsewhere while it stays in flight, so waiting costs nothing. */
+    /* A renewal is repeated elsewhere while it stays in flight. Waiting for its reply thus costs
+     * nothing, and its connection stays open until the lease's deadline. Any other connection is
+     * given up early once a later request has overtaken it. See pool.h. */
     bool overtaken = pool->answered_ns >= clock_after_ms(silent_ns, OVERTAKE_MS);
     int64_t keep_until_ns = 0;
     if (is_renewal)
@@ -550,7 +553,8 @@ static void finish_connect(struct pool *pool, struct conn *conn) {
     }
 
     rtt_record_connect(&pool->rtt, now - conn->progress_ns);
-    if (conn != pool->probe.conn) pool->progress_ns = now; /* only its reply proves anything */
+    /* a probe counts only once it has a reply */
+    if (conn != pool->probe.conn) pool->progress_ns = now;
     conn->progress_ns = now;
     conn->overdue = false;
     conn->state = CONN_STATE_OPEN;

@@ -53,8 +53,9 @@ static bool has_only_waiters(struct lease *lease) {
     return has_waiters;
 }
 
-/* A shared lease may still exist on the server, in which case its waiters keep their positions.
- * They find out by renewing it. Recreating it would be unsafe, because a delayed reply could report
+/* Handles a lease whose deadline has passed. A shared lease may still exist on the server, in which
+ * case its waiters keep their positions. If it has only waiters, it is therefore suspended, and
+ * they find out by renewing it. Recreating it would be unsafe, because a delayed reply could report
  * a grant from before the expiry. */
 static void expire(pawl_client *client, struct lease *lease, const char *cause) {
     if (!lease_is_shared(lease) || !has_only_waiters(lease)) {
@@ -102,7 +103,8 @@ static void extend(pawl_client *client, struct lease *lease, int64_t sent_ns,
         pawl_lock *lock = lock_of(member);
         if (lock->state != LOCK_HELD) continue;
 
-        /* A notified holder verifies its lock. After a lost reply, a listed key may be one that a
+        /* A notification makes the holder verify its lock. That is necessary if its key was not
+         * listed. It is also necessary after a lost reply, because the listed key may be one that a
          * delayed copy of the acquire has created again. */
         bool confirmed = is_confirmed(lock, lease);
         if (!confirmed || (lease_is_shared(lease) && lock->attempt.indeterminate))
@@ -368,7 +370,8 @@ void renew_revoke(pawl_client *client, struct lease *lease) {
     static const struct request_ops ops = {prepare_revocation, complete_revocation};
     assert(lease_is_shared(lease));
 
-    /* The service may have created the lease even if its reply never arrived. */
+    /* The service may have created the lease even if its reply never arrived. So the lease is
+     * revoked if the backend has any state for it, whether or not it was confirmed. */
     bool may_exist = !lease->preparing && lease->backend.priv;
     struct batch *batch = may_exist ? new_batch(client, &lease, 1) : NULL;
     lease_end(&client->leases, lease);

@@ -166,7 +166,8 @@ static int connects_needed(const struct request *request) {
 
 struct route route_request(const struct routes *routes, const struct service *service,
                            const struct request *request, bool direct, int64_t now_ns) {
-    /* Redlock instances propose the same tokens only if they receive acquires in the same order. */
+    /* Redlock instances propose the same tokens only if they receive acquires in the same order. An
+     * acquire therefore joins the existing pipeline, or waits until that has room. */
     if (request->class == CLASS_ACQUIRE && service->caps.single_pipeline) {
         struct conn *conn = find_acquire_pipeline(routes);
         if (conn)

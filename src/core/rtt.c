@@ -17,8 +17,9 @@ static int64_t upper_estimate_ns(const struct rtt *rtt) {
 }
 
 void rtt_record_reply(struct rtt *rtt, int64_t sent_ns, int64_t now_ns) {
-    /* A pause of this process delays every reply in flight, and must not stretch all timeouts. The
-     * limit grows once per round trip, so the estimate still follows a service that stays slow. */
+    /* A pause of this process delays every reply in flight, and must not stretch all timeouts. Each
+     * sample is therefore capped at max_sample_ns. That cap is recomputed once per round trip, so
+     * the estimate still follows a service that stays slow. */
     if (sent_ns >= rtt->round_began_ns) {
         rtt->max_sample_ns = rtt_timeout_ns(rtt, MIN_STALL_MS);
         rtt->round_began_ns = now_ns;

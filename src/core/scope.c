@@ -3,7 +3,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-/* Protects `outer` in all scopes, except that the last reference owns it. */
+/* Protects `outer` in all scopes. The thread that drops the last reference to a scope reads the
+ * field without this mutex, because no other thread can reach that scope. */
 static pthread_mutex_t chains_mutex = PTHREAD_MUTEX_INITIALIZER;
 
 static void lock_chains(void) {

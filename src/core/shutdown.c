@@ -17,7 +17,8 @@
  * one, because those requests are retried until they find a working connection. */
 #define MAX_SINGLE_RELEASES 256
 
-/* The releases that the application has started get this long, because they report a result. */
+/* A release that the application has started reports a result, which a revocation cannot supply. It
+ * therefore gets this long before it too is left to the revocation. */
 #define SINGLE_RELEASES_MS 1000
 
 static void enter_state(pawl_client *client, enum client_state state) {

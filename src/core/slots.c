@@ -6,7 +6,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-/* The holder of the turnstile pauses for a fraction of its wait, so polling adds little to it. */
+/* Between scans, the holder of the turnstile pauses for this fraction of the time that it has
+ * waited. Polling thus adds little to its wait. */
 #define PAUSE_DIVISOR 16
 #define MIN_PAUSE_MS 2
 #define MAX_PAUSE_MS 100
@@ -176,7 +177,8 @@ static void record_busy(pawl_lock *lock, int64_t now_ns) {
         fail_busy(lock, now_ns);
 }
 
-/* A slot is only tried, and the turnstile is awaited without a limit. The group keeps the time. */
+/* A slot is only tried, and the turnstile is awaited without a limit. The group enforces the
+ * caller's timeout. */
 static pawl_lock *start_part(pawl_lock *lock, int slot) {
     char name[SLOT_NAME_SIZE];
     slot_name(lock->name, slot, name, sizeof name);
@@ -217,7 +219,9 @@ static void try_slot(pawl_lock *lock, int slot, const struct slot_set *held, int
     search->slot = slot;
     group_of(lock)->parts[0].lock = start_part(lock, slot);
 
-    /* The holder of the turnstile is already first, and a short wait has no time for the queue. */
+    /* A caller that loses this try avoids the slots that it has seen held, so that it soon queues
+     * (see slots.h). That does not apply to the holder of the turnstile, which is already first, or
+     * to a short wait, which has no time for the queue. */
     if (search->turn_since_ns || gives_up_soon(lock, now_ns)) return;
     for (int other = 1; other <= group_of(lock)->n_slots; other++)
         if (slot_set_has(held, other)) slot_set_add(&search->rejected, other);
@@ -343,7 +347,8 @@ static void handle_failed_try(pawl_lock *lock) {
         return;
     }
 
-    /* A scan can miss a holder. Trying its slot again would never end. */
+    /* A scan can miss a holder, and would then show this slot as free each time. Exclude the slot,
+     * or the caller would try it forever. */
     slot_set_add(&search->rejected, search->slot);
     search->needs_scan = true;
     search->awaited_slot = 0;

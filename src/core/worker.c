@@ -61,7 +61,8 @@ static int add_input(struct poll_set *set, int fd) {
     return add_fds(set, &(struct pollfd){.fd = fd, .events = POLLIN}, 1);
 }
 
-/* Many locks can share one cancel descriptor, and poll(2) limits the size of the set. */
+/* Many locks can share one cancel descriptor, and poll(2) limits the size of the set. Consecutive
+ * watches of the same descriptor therefore share one entry. */
 static void add_watches(struct poll_set *set, struct scheduler *scheduler, int index) {
     int slot = -1;
     list_for_each (watch, &scheduler->watches, link) {
@@ -103,7 +104,8 @@ static void fill_poll_set(pawl_client *client, struct poll_set *set) {
     set->n_notifier_fds = notifier_worker_fds(&client->notifier, set->fds + SLOT_NOTIFIER);
     set->n += set->n_notifier_fds;
 
-    /* If a socket is in the set twice, macOS reports only the last entry: that of its driver. */
+    /* If a socket is in the set twice, macOS reports only the last entry. The sessions therefore
+     * come first, so that the entry for the connection's I/O gets the events. */
     add_sessions(client, set);
     list_for_each (conn, &client->pool.routes.conns, link)
         if (conn->driver == DRIVER_WORKER)
