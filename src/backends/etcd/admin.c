@@ -100,7 +100,8 @@ static enum op_result read_keys(struct key_listing *listing, const char *name) {
     struct lock_keys keys;
     lock_keys_for_name(conn->backend, name, name ? strlen(name) : 0, &keys);
 
-    /* The records of once per period lie between the locks, and can be many. */
+    /* The records of once per period lie between the locks, and can be many. A listing of all locks
+     * therefore reads two ranges, one before the records and one after them. */
     char records_start[INTERNAL_KEY_SIZE];
     char records_end[INTERNAL_KEY_SIZE];
     snprintf(records_start, sizeof records_start, "%s%%once/", conn->backend->config.prefix);
@@ -281,7 +282,9 @@ static void on_holder_deleted(struct etcd_task *task, const void *reply) {
 
 static void delete_holder(struct etcd_task *task) {
     const struct listed_key *holder = task->item;
-    task->no_failover = true; /* A repeated break could hit the next holder. */
+    /* A break that is repeated on another member reads the keys again, and could hit the next
+     * holder. So wait for this reply instead of failing over. */
+    task->no_failover = true;
 
     struct txn txn;
     txn_init(&txn);

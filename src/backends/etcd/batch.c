@@ -34,7 +34,7 @@ static const struct lock_request *request_of(const struct etcd_task *task) {
 
 /* --- replies --- */
 
-/* The batch has had no effect. */
+/* Makes the core repeat the call by itself. Use it only if the batch has had no effect. */
 static void repeat_alone(struct etcd_task *task) {
     task->call->unbatched = true;
     etcd_task_finish(task, OP_FAILED);
@@ -50,7 +50,8 @@ static bool has_found_key(const Pb__TxnResponse *response) {
     return false;
 }
 
-/* If a condition was false, some member must leave the batch, or it would be repeated forever. */
+/* If a condition was false, the reads must have found a key. Otherwise no member would leave the
+ * batch, and the batch would be repeated forever. */
 static bool is_valid(const struct batch *batch, const Pb__TxnResponse *response) {
     size_t n_ops = 0;
     for (int i = 0; i < batch->n; i++)
@@ -91,7 +92,8 @@ static void on_batch_finished(struct etcd_task *task) {
     struct batch *batch = batch_of(task);
 
     /* etcd reports its limits on operations and bytes with this status, and has no call to read
-     * them. Smaller batches are harmless if the status had another cause. */
+     * them. Later batches are therefore half as large. That is harmless if the status had another
+     * cause. */
     if (task->grpc_status == GRPC_INVALID) task->conn->reduced_batch_size = batch->n / 2;
 
     for (int i = 0; i < batch->n && !batch->answered; i++) {

@@ -62,7 +62,8 @@ static enum op_result check_version(struct backend_conn *conn, struct deadline d
     enum verdict verdict = ask(conn, method, on_status, deadline, error);
 
     /* etcd itself denies the status only before 3.2, and in recent releases such as 3.5.28. Only
-     * the recent ones have the health service. A proxy's denial shows nothing about the version. */
+     * the recent ones have the health service, so a health check tells them apart. A proxy's denial
+     * shows nothing about the version, so this applies only if etcd wrote the message. */
     if (verdict == HIDDEN && strstr(error->message, "etcdserver:")) {
         method = &health_check;
         verdict = ask(conn, method, on_health, deadline, error);
@@ -257,7 +258,8 @@ enum op_result etcd_wait(struct etcd_task *task, struct deadline deadline) {
         error_set(&cause, code, node, "%s: the request was cancelled", node);
     if (code != PAWL_OK) etcd_abandon_tasks(conn, &cause);
 
-    /* The caller may find a problem in the reply. */
+    /* Other tasks may have changed the context of error messages. Restore it, because the caller
+     * may still report a problem in this task's reply. */
     http2_set_context(conn->http, task->context.action, task->context.name);
     return task->result;
 }

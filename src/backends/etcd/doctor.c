@@ -592,7 +592,8 @@ enum op_result etcd_doctor(struct backend_conn *conn, doctor_report_fn *callback
 
     if (health.conn) doctor.conn = health.conn;
 
-    /* Without a quorum, requests wait until their deadline. */
+    /* Without a quorum, requests wait until their deadline. If the quorum is in doubt, the checks
+     * therefore get only half of the remaining time. */
     if (!health.conn || 2 * health.n_with_leader <= (int)conn->backend->config.n_hosts)
         deadline.at_ns -= (deadline.at_ns - clock_now_ns()) / 2;
 

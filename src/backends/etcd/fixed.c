@@ -48,7 +48,8 @@ static void on_moved(struct etcd_task *task, const void *reply) {
         etcd_revoke_and_finish(task, state->old_lease);
     } else if (own && own->create_revision == entry->revision &&
                own->mod_revision > state->expected_revision) {
-        /* Another request has moved the key. The core decides whether this one still applies. */
+        /* Another request has moved the key. Store the key's new revision and fail, so that the
+         * core decides whether to repeat this request. */
         entry->moved_revision = own->mod_revision;
         etcd_task_fail(task, OP_FAILED, PAWL_EUNREACHABLE, "an earlier extension arrived late");
     } else {
@@ -68,8 +69,9 @@ static void move_key(struct etcd_task *task) {
     struct txn txn;
     txn_init(&txn);
     txn_if_modified_at(&txn, text_bytes(keys.own), state->expected_revision);
-    txn_get_blocker(&txn, TXN_THEN, &keys, entry->revision); /* A restore can bring one back. */
-    assert(state->new_lease != NO_LEASE);                    /* the key would never expire */
+    /* A restore can bring back an older key, which then holds the lock. So read any blocker. */
+    txn_get_blocker(&txn, TXN_THEN, &keys, entry->revision);
+    assert(state->new_lease != NO_LEASE); /* the key would never expire */
     txn_put_holder(&txn, keys.own, request->holder_info, state->new_lease);
     txn_get(&txn, TXN_ELSE, keys.own);
     task->lock_unchanged = false;
@@ -99,7 +101,8 @@ void etcd_fixed_replace_lease(struct backend_conn *conn, struct call *call) {
     etcd_task_for_call(conn, call, "set the lease of", lease->grant->request->name);
     state->expected_revision = max_i64(entry->revision, entry->moved_revision);
 
-    /* An extension that has read the revision of a delayed release would replace its lease. */
+    /* An extension that follows a delayed release could know the revision that the release has
+     * written. It would then replace the lease of that release, so it is refused. */
     if (call->renewals->may_shorten) {
         entry->releasing = true;
         etcd_notify_cancel_watch(conn->backend, entry);
@@ -108,10 +111,13 @@ void etcd_fixed_replace_lease(struct backend_conn *conn, struct call *call) {
         return;
     }
 
-    /* When the reply arrives, own_lease may already be the lease of a later request. */
+    /* Read the lease to revoke now. When the reply arrives, own_lease may already be the lease of a
+     * later request. */
     state->old_lease = entry->own_lease;
 
-    /* After OP_INDETERMINATE, the core would attribute a missing key to its delayed release. */
+    /* Creating a lease does not change the lock, so an error in this step must be OP_FAILED. After
+     * OP_INDETERMINATE, the core would attribute a missing key to its delayed release, and would
+     * not report the loss. */
     state->task.lock_unchanged = true;
 
     Pb__LeaseGrantRequest request = PB__LEASE_GRANT_REQUEST__INIT;

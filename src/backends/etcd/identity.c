@@ -35,7 +35,8 @@ static bool confirm_other_clusters(struct backend_conn *conn, struct deadline de
     struct backend *backend = conn->backend;
     uint64_t cluster = atomic_load(&backend->endpoints[conn->endpoint].cluster_id);
 
-    /* The connection may be needed for a renewal, which does not depend on the result. */
+    /* The connection may be needed for a renewal, which does not depend on the result. These
+     * queries therefore get at most half of the remaining time. */
     int64_t now = clock_now_ns();
     deadline.at_ns =
         now + min_i64((deadline.at_ns - now) / 2, 2 * etcd_failover_timeout_ns(backend, now));

@@ -45,7 +45,8 @@ static int compare_keys(const void *a, const void *b) {
     return strcmp(((const struct listed_key *)a)->name, ((const struct listed_key *)b)->name);
 }
 
-/* Other programs can attach keys to the lease. The name of a pawl key contains the lease's ID. */
+/* Other programs can attach keys to the lease, and a sweep must not delete those. A key counts as
+ * pawl's only if its name contains the lease's ID. */
 static bool is_lock_key(ProtobufCBinaryData key, const char *id) {
     return key.len > 0 && memmem(key.data, key.len, id, strlen(id)) &&
            !memchr(key.data, 0, key.len);
@@ -76,7 +77,8 @@ static struct lease_keys *copy_lock_keys(const Pb__LeaseTimeToLiveResponse *resp
     return listing;
 }
 
-/* A lease that has just ended has no keys, so its holders verify their locks. */
+/* A lease that has ended since the keepalive needs no special case. Its list is empty, so the core
+ * makes its holders verify their locks. */
 static void on_keys_listed(struct etcd_task *task, const void *reply) {
     struct lease_renewal *renewal = task->call->renewals;
     renewal->keys = copy_lock_keys(reply, lease_id(renewal->lease));
@@ -122,7 +124,8 @@ static void sweep(struct backend_conn *conn, struct call *call) {
         key = &listing->keys[listing->next_to_sweep++];
     } while (key->claimed);
 
-    /* A held key may have moved to a fixed lease since it was listed. */
+    /* A held key may have moved to a fixed lease since it was listed. The key is therefore deleted
+     * only if it is still attached to this lease. */
     struct txn txn;
     txn_init(&txn);
     txn_if_attached_to(&txn, text_bytes(key->name), lease_id(call->renewals->lease));
@@ -157,7 +160,8 @@ static void renew_lease(struct backend_conn *conn, struct call *call) {
 
     struct etcd_task *task = etcd_task_for_call(conn, call, "renew the lease", NULL);
 
-    /* The core repeats a slow renewal on another connection, and uses the first reply. */
+    /* The core repeats a slow renewal on another connection, and uses the first reply. Giving this
+     * request up could only lose that reply. */
     task->no_failover = true;
     task->on_finish = on_renewal_finished;
     atomic_store(&conn->backend->endpoints[conn->endpoint].renewal_address, conn->address.id);

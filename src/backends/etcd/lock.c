@@ -150,7 +150,8 @@ static int64_t watch_predecessor(struct etcd_task *task, int64_t seen_revision) 
                                   predecessor->key_length, seen_revision);
     }
 
-    /* The core clears `queue` while the stream is down. */
+    /* The core clears `queue` while the stream is down. No notification can arrive then, so the
+     * waiter checks more often. */
     return entry->watch_id && task->call->queue ? WATCHED_POLL_MS : STREAM_DOWN_POLL_MS;
 }
 
@@ -210,9 +211,11 @@ static void put_own_key(struct txn *txn, const struct lock_request *request,
     txn_put_holder(txn, keys->own, request->holder_info, lease);
 }
 
-/* An earlier attempt has usually created the key, and its reply was lost. But a restore can also
- * bring back the key of an earlier request, which is ahead of the current holder's. Replacing a key
- * in doubt only costs its queue position. */
+/* Handles a key that exists under the request's name although the request has no entry. Usually an
+ * earlier try of this request has created it, and the reply was lost. The request then adopts the
+ * key. But a restore can also bring back a key that this client has already retired, and that key
+ * is ahead of the current holder's. A key that may be that old is deleted and created again, which
+ * only costs its queue position. */
 static void adopt_or_replace_key(struct etcd_task *task, const Pb__KeyValue *own) {
     const struct lock_request *request = task->call->request;
     if (request->key_slot == 0 ||
@@ -363,8 +366,9 @@ static void on_position_checked(struct etcd_task *task, const void *reply) {
         etcd_token_prepare(task, send_acquire);
 }
 
-/* Preparing a connection costs a read and a lease. If an overloaded member makes all
- * waiters reconnect, those that must keep waiting avoid that cost. */
+/* Checks whether a waiter must keep waiting, on a connection that is not yet prepared to grant
+ * locks. Preparing a connection costs a read and a lease. If an overloaded member makes all waiters
+ * reconnect, those that must keep waiting thus avoid that cost. */
 static void check_position(struct etcd_task *task) {
     const struct queue_entry *entry = task->call->request->priv;
     struct lock_keys keys;
@@ -402,8 +406,9 @@ static void acquire(struct backend_conn *conn, struct call *call) {
  *
  * A higher token needs a new key, which the waiters' keys would precede. A transfer therefore
  * deletes all other keys in the same transaction, and the waiters queue again. Other programs do
- * not expect that: `etcdctl elect` would take it for its turn. So the transaction requires that
- * every key is pawl's. It does not depend on their number, so arriving waiters cannot starve it.
+ * not expect that: `etcdctl elect` would conclude from the deletion that it has been elected. So
+ * the transaction requires that every key is pawl's. That condition does not depend on the number
+ * of keys, so arriving waiters cannot starve the transfer.
  *
  * The key of a reservation has a lease of its own, but the lease ID 0 in its name, so that the
  * ticket is enough to find it. */
@@ -437,7 +442,8 @@ static void replace_keys(struct etcd_task *task, const struct lock_keys *keys,
     txn_if_created_at(&txn, holder->key, holder->create_revision);
     txn_if_no_key_is_foreign(&txn, keys);
 
-    /* etcd refuses a put inside a deleted range. */
+    /* etcd refuses a put inside a deleted range, so delete the keys before and after the new one
+     * separately. */
     txn_delete(&txn, text_bytes(keys->start))->range_end = text_bytes(keys->own);
     txn_delete(&txn, binary_bytes(keys->own, strlen(keys->own) + 1))->range_end =
         text_bytes(keys->end);
@@ -623,7 +629,9 @@ static void verify(struct backend_conn *conn, struct call *call) {
     struct lock_keys keys;
     lock_keys_for_request(conn->backend, request, &keys);
 
-    /* The key alone is no proof. A restore can bring back an older key, or undo an extension. */
+    /* The key alone is no proof, because a restore can bring back an older key, or undo an
+     * extension. So also require that no older key blocks this one, and that the last extension
+     * still applies. */
     struct txn txn;
     txn_init(&txn);
     txn_if_created_at(&txn, text_bytes(keys.own), entry->revision);

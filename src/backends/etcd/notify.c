@@ -239,15 +239,17 @@ static bool handle_response(struct etcd_notifier *notifier, const unsigned char 
         return false;
     }
 
-    /* The server cancels a watch if the login has expired, or if a compaction overtakes it. */
+    /* The server cancels a watch if the login has expired, or if a compaction overtakes it. The
+     * stream then counts as unusable, so that a new subscription requests all watches again. */
     struct watch *watch = find_watch(notifier, response->watch_id);
     bool refused = response->canceled && (watch || response->created || response->watch_id < 0);
     if (refused) {
         error_set(error, PAWL_EUNREACHABLE, http2_node(notifier->conn->http), "%s: %.200s",
                   http2_error_prefix(notifier->conn->http), response->cancel_reason);
     } else if (watch && may_be_deleted(watch, response)) {
-        /* The watch stays while it has an owner. Keys are reused, so a member that lags can report
-         * the deletion of an earlier key with this name. */
+        /* An event does not prove that the watched key is gone. Key names are reused, so a member
+         * that lags can report the deletion of an earlier key with this name. The watch therefore
+         * stays while it has an owner. */
         if (!notifier->waker->wake(notifier->waker, watch->owner, WAKE_NOW))
             remove_watch(notifier, watch);
     }
@@ -343,7 +345,7 @@ enum conn_status etcd_notify_process(struct backend_conn *conn, pawl_error *erro
     read_inbox(notifier);
     start_holder_watches(notifier, now);
 
-    /* http2_flush reports a failed connection. */
+    /* The result of http2_run_io is ignored, because http2_flush reports a failed connection. */
     pawl_error cause = PAWL_ERROR_INIT;
     http2_run_io(conn->http, NULL);
     bool ok = handle_responses(notifier, &cause);
@@ -362,7 +364,8 @@ enum conn_status etcd_notify_process(struct backend_conn *conn, pawl_error *erro
 void etcd_notify_stop(struct backend_conn *conn, bool forked) {
     struct etcd_notifier *notifier = conn->notifier;
 
-    /* In a forked child, a thread that no longer exists may hold the inbox's mutex. */
+    /* In a forked child, a thread that no longer exists may hold the inbox's mutex. The child
+     * therefore leaves the inbox alone. */
     struct watch *next = forked ? NULL : take_inbox(&conn->backend->inbox, false);
     for (struct watch *entry; (entry = next); free(entry))
         next = list_next(entry, link);

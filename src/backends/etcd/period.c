@@ -41,8 +41,8 @@ static enum op_result read_record(struct backend_conn *conn, const char *key,
     return OP_OK;
 }
 
-/* A write renews the record's lease, because a replaced one would stay on the server for days. Sets
- * *lease to a new lease if there is none to renew. */
+/* A write renews the record's lease instead of replacing it, because the old lease would stay on
+ * the server for days. Sets *lease to a new lease if there is none to renew. */
 static enum op_result renew_or_create_lease(struct backend_conn *conn, struct deadline deadline,
                                             int64_t *lease, pawl_error *error) {
     ProtobufCMessage *reply = NULL;

@@ -10,7 +10,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-/* A change of users or roles can invalidate a new token before its first use. */
+/* A change of users or roles can invalidate a new token before its first use, so a request may need
+ * more than one login. */
 #define MAX_LOGIN_RETRIES 3
 
 /* The expected status means that authentication is disabled. */
@@ -111,7 +112,9 @@ static void remove_in_flight(struct etcd_task *task) {
     http2_finish(http_for(task), &task->stream);
 }
 
-/* Without this check, each idle connection to a stalled member would cost another timeout. */
+/* Returns whether another connection has seen this member fail since this one last had a reply, and
+ * an alternative exists. Without this check, each idle connection to a stalled member would cost
+ * another timeout. */
 static bool endpoint_failed_elsewhere(const struct backend_conn *conn) {
     struct backend *backend = conn->backend;
     int64_t failed_ns = atomic_load(&backend->endpoints[conn->endpoint].failed_ns);
@@ -348,7 +351,8 @@ static struct etcd_task *next_to_fail_over(const struct backend_conn *conn) {
 }
 
 /* A paused member never replies. A live member drops the writes that it forwarded to a failed
- * leader, and reports that only after seven seconds. */
+ * leader, and reports that only after seven seconds. So give up each request that is older than the
+ * failover timeout, and let its retry use another member. */
 static void fail_over_stalled_requests(struct backend_conn *conn) {
     for (struct etcd_task *task; (task = next_to_fail_over(conn));) {
         int64_t due_ns = task->sent_ns + conn->failover_timeout_ns;
@@ -402,7 +406,7 @@ enum conn_status etcd_process(struct backend_conn *conn, const struct wait_set *
     (void)ready;
     if (conn->notifier) return etcd_notify_process(conn, error);
 
-    /* etcd_flush reports a failed connection. */
+    /* The result of http2_run_io is ignored, because etcd_flush reports a failed connection. */
     http2_run_io(http_for_conn(conn), NULL);
     handle_closed_streams(conn);
     fail_over_stalled_requests(conn);

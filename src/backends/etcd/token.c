@@ -166,7 +166,9 @@ static void advance_to_client_clock(struct etcd_task *task, int64_t client_us) {
         return;
     }
 
-    /* A counter that is ahead of the clock skips a second. A slow client must not cause that. */
+    /* An advance skips about a million tokens if the counter is ahead of the given time. A client
+     * whose clock is only a little slow must not cause that, so it uses the known time instead of
+     * its own. */
     if (known_us - client_us > SLOW_CLIENT_US)
         raise_base(task, max_i64(client_us, update->start_us));
     else
@@ -178,7 +180,9 @@ static void choose_time(struct etcd_task *task) {
     int64_t client_us = clock_wall_us();
     int64_t now_us = update->start_us;
 
-    /* A counter that starts again cannot decide between two clocks. */
+    /* If the member's start time and the client's clock disagree, the last token normally decides
+     * which one is right. A counter that starts again is no evidence, so the start time must then
+     * be plausible by the client's clock. */
     bool plausible = is_restart(update)
                          ? update->start_us - client_us <= TOKEN_SKEW_US
                          : token_choose_start_time((uint64_t)last_token(update), update->start_us,

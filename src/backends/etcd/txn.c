@@ -188,7 +188,8 @@ bool etcd_check_header(struct etcd_task *task, const Pb__Header *header) {
         return false;
     }
 
-    /* Concurrent requests can complete in any order, so only earlier replies are a lower bound. */
+    /* A lower term or revision reveals a restore. Concurrent requests can complete in any order, so
+     * compare only with the replies that had arrived before this request was sent. */
     const struct etcd_progress *before = &task->progress_at_send;
     bool went_back = header->raft_term < before->term || header->revision < before->revision;
     bool other_cluster = conn->progress.cluster && header->cluster_id != conn->progress.cluster;
@@ -245,7 +246,8 @@ const Pb__RangeResponse *txn_range_at(const Pb__TxnResponse *response, size_t i)
     return op->response_range;
 }
 
-/* pawl's holder info always has a pid field. */
+/* pawl's holder info always has a pid field, so a value with nothing after the mark is foreign
+ * too. */
 bool etcd_is_foreign(const Pb__KeyValue *kv) {
     size_t length = strlen(VALUE_MARK);
     return kv->value.len <= length || memcmp(kv->value.data, VALUE_MARK, length) != 0;
