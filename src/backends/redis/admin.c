@@ -217,7 +217,8 @@ static enum op_result list_node(struct listing *listing, struct redis_node *node
     return OP_OK;
 }
 
-/* If the slot of all locks is migrating, a read of a missing key is redirected to its target. */
+/* If the slot of all locks is migrating, some locks are already on the target node, which must be
+ * scanned too. A read of a missing key is redirected to that node, and so reveals it. */
 static enum op_result include_migration_target(struct listing *listing, pawl_error *error) {
     const struct redis_command command = {
         .n_keys = 1,

@@ -89,7 +89,8 @@ static void redis_check(struct backend_conn *conn, struct call *call) {
         .error = &call->error,
     };
 
-    /* A cluster outlives the node through which it was found. */
+    /* A cluster outlives the node through which it was found, so ask any node whose link is open
+     * and not silent. */
     for (int i = 0; conn->cluster && i < conn->cluster->n_nodes; i++) {
         struct redis_node *node = conn->cluster->nodes[i];
         if (node->link.state != LINK_CLOSED && !redis_cluster_is_silent(node, clock_now_ns()))

@@ -110,7 +110,8 @@ static bool is_common(int part) {
     return part == COMMON_KEYS || part == COMMON_VALUES;
 }
 
-/* The counter key is in the slot of the lock, so a batch never spans cluster slots. */
+/* The common parts include the counter key, which is in the cluster slot of the lock. Requests with
+ * equal common parts are thus in one slot, as a script requires. */
 static bool can_share(const struct member *a, const struct member *b) {
     for (int part = 0; part < N_PARTS; part++)
         if (is_common(part) && (size_of(a, part) != size_of(b, part) ||

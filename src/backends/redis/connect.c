@@ -255,7 +255,8 @@ static enum op_result try_seeds(struct backend *backend, struct seeds *seeds,
         if (backend->proxied && !conn->proxied) {
             try_again = true;
         } else if (conn->cluster && cause.code == PAWL_EUNREACHABLE) {
-            /* A node that was removed from the cluster or restarted empty knows no slots. */
+            /* A node that was removed from the cluster or restarted empty knows no slots, so try
+             * the other seeds. */
             try_again = remove_seed(seeds, &conn->node->address) && seeds->n > 0;
         }
         redis_disconnect(conn, CLOSE_NORMAL);

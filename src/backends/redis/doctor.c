@@ -258,7 +258,8 @@ static void report_proxy(const struct doctor *doctor) {
         "and run pawl doctor on each server");
 }
 
-/* No single connection shows that a load balancer has several servers behind it.
+/* No single connection shows that a load balancer has several servers behind it, so this compares
+ * the run IDs of several.
  *
  * R20: Connections to the address reach different primaries, and each can grant the same lock. */
 static void check_single_server(const struct doctor *doctor, struct deadline deadline) {
@@ -347,7 +348,8 @@ void redis_check_token_rule(struct backend_conn *conn, doctor_report_fn *callbac
     const struct doctor doctor = {.conn = conn, .server = {.callback = callback, .data = data}};
     struct token_info counter = {.server_id = RULE_CLOCK};
 
-    /* The common checks report a counter that cannot be read. */
+    /* If the counter cannot be read, this check reports nothing, because the checks that all
+     * backends share report that. */
     bool has_one_counter = !conn->spread && !redis_may_be_sharded(conn);
     if (has_one_counter && redis_tokens(conn, false, 0, deadline, &counter, NULL) != OP_OK) return;
 

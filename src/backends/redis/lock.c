@@ -350,7 +350,8 @@ static void submit_with_grant(struct backend_conn *conn, enum operation_id id,
     submit(conn, &script.command, handler, call);
 }
 
-/* A migrating slot refuses scripts with several keys, so the lock is freed without a handover. */
+/* A migrating slot refuses a script with TRYAGAIN if it has only some of the script's keys. The
+ * lock is then freed by a script that omits the queue and the counter, and thus the handover. */
 static void on_first_release(struct redis_result *result, void *call) {
     if (resp_reply_has_code(result->reply, "TRYAGAIN"))
         submit_with_grant(result->conn, DELETE, on_release, call);

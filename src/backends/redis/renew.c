@@ -105,7 +105,8 @@ static void on_rescheduled(struct redis_result *result, void *data) {
 }
 
 /* A delayed release notifies the first waiter with a script of its own, because a migrating slot
- * refuses scripts with several keys. */
+ * can refuse a script with several keys. If the renewal declared the queue too, it would fail
+ * during a migration. */
 static void finish_call(struct backend_conn *conn, struct call *call, enum op_result result) {
     const struct lease_renewal *renewal = call->renewals;
     if (result != OP_OK || !renewal->may_shorten || renewal->result != OP_OK) {

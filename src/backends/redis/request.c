@@ -151,8 +151,9 @@ static bool follow_redirect(struct redis_request *request, const char *error) {
     return true;
 }
 
-/* Returns false if the error is final. Only a code at the start of the reply shows that a script
- * has not begun to run. */
+/* Returns false if the error is final. A request may be repeated only if it has not run. Only a
+ * code at the start of the reply shows that a script has not begun, so a code elsewhere in the text
+ * does not count. */
 static bool retry_in_cluster(struct redis_request *request, redisReply **reply) {
     char code[16] = "";
     sscanf((*reply)->str, "%15s", code);
@@ -324,7 +325,8 @@ static void retry(struct redis_request *request) {
     redis_send_request(request);
 }
 
-/* The request stays on its link, but no longer refers to the caller. */
+/* Reports OP_INDETERMINATE without waiting for the reply. A link cannot take back a request, so the
+ * request stays there, but no longer refers to the caller. */
 static void give_up(struct redis_request *request) {
     struct redis_result result = {request->conn, request->node, OP_INDETERMINATE, NULL};
     explain_delay(request, request->command.error);

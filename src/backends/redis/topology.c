@@ -5,7 +5,8 @@
 #include <string.h>
 
 /* A server outside a cluster is identified by its run ID, because its address can stay the same in
- * a failover. A sum does not depend on the order of the nodes. */
+ * a failover. The hashes of the nodes are added, so that the result does not depend on their
+ * order. */
 uint64_t redis_topology_hash(struct redis_node *const nodes[], int n) {
     uint64_t sum = 0;
     for (int i = 0; i < n; i++) {

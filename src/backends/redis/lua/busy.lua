@@ -7,7 +7,8 @@ end
 -- Join the queue, unless the caller is already in it. `position` may become an error reply.
 --
 -- A fractional score marks a waiter that polls. Nothing shows whether it is alive, so a dead one
--- costs a handover. To limit that cost, one does not join directly behind another.
+-- costs a handover. To limit that cost, a waiter that polls does not join directly behind another
+-- one that polls.
 local polls = options:find(OPTION_POLL)
 local position = redis.pcall('ZRANK', queue_key, caller)
 if not position then

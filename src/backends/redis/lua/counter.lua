@@ -68,7 +68,8 @@ local function token_time(counter)
   local now_us, resolution_us = read_clock()
   if math.abs(now_us / US_PER_MS - client_ms) > MAX_CLOCK_SKEW_MS then error('PAWLCLOCK') end
 
-  -- A lost counter may have issued tokens during the current tick.
+  -- A lost counter may have issued tokens during the current tick of the clock, so a new counter
+  -- starts at the end of that tick.
   return counter.last == 0 and now_us + resolution_us - 1 or now_us
 end
 
@@ -91,7 +92,8 @@ local function reseed(counter, identity, floor)
     redis.call('SET', counter_key, format_token(seed))
     if counter.key and counter.key ~= counter_key then redis.call('DEL', counter.key) end
   else
-    -- Without the counter key, the fast paths of other clients stop counting.
+    -- The fast paths of other clients increment the counter key without reading the rule. Deleting
+    -- that key sends them to the slow path, which follows the clock rule.
     if counter.key then redis.call('DEL', counter.key) end
     redis.call('SET', identity_key, string.format(CLOCK_STATE_FORMAT, seed, seed))
   end

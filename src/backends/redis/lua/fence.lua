@@ -16,7 +16,8 @@ if operation == 'remove' then
 end
 
 if operation == 'reset' then
-  -- A migrating slot would not let the script create the key again after a DEL.
+  -- A migrating slot would not let the script create the key again after a DEL. So remove only this
+  -- field; the others are overwritten below.
   redis.call('HDEL', fence_key, 'backend')
 else
   local is_local = {file = true, mem = true}

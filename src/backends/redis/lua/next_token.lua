@@ -56,7 +56,9 @@ local function next_token(own_value)
   if identity then return format_token(next_by_count(counter, identity, candidate)), '' end
   if options:find(OPTION_COUNT) then error('PAWLRULE') end
 
-  -- A replica may be writable. A run ID shows that INFO is allowed and that this is no cluster.
+  -- A writable replica must not issue a token, and read_identity may not have checked the role.
+  -- Check it if the counter key ends with a run ID, which shows that INFO is allowed and that this
+  -- is no cluster.
   if #counter_suffix == RESP_SERVER_ID_LEN then require_primary() end
 
   if counter.rule ~= RULE_CLOCK and options:find(OPTION_KEEP_RULE) then

@@ -11,7 +11,8 @@
 --@include primary.lua
 --@include grant.lua
 
--- A replica may lag, and may be writable.
+-- A replica may lag, and may be writable. It could then confirm a lock that the primary has granted
+-- to another client.
 require_primary()
 
 local results = {}

@@ -20,7 +20,8 @@ if not value then return '0' end
 
 if ttl_ms:sub(1, 1) == '>' then ttl_ms = math.max(tonumber(ttl_ms:sub(2)), remaining_ms) end
 
--- A server that is out of memory refuses ZADD only as the first write of a script.
+-- A server that is out of memory refuses ZADD only as the first write of a script. This ZREM
+-- changes nothing, but counts as a write, so that the renewal succeeds on a full server too.
 redis.call('ZREM', leases_key, '')
 redis.call('ZADD', leases_key, now + ttl_ms, caller:sub(VALUE_OWNER_FIRST))
 save_group(now)
