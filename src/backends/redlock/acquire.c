@@ -12,7 +12,8 @@
 
 #define ATTEMPTS_MAX 4 /* per call, while epochs change or instances are being recovered */
 
-/* Concurrent hints are this far apart, so that they overtake a floor that has moved ahead. */
+/* The hints of concurrent attempts are this far apart. An instance whose floor has moved ahead
+ * ignores lower hints, and these larger steps let the hints pass that floor sooner. */
 #define CONCURRENT_HINT_STEP 4
 
 struct acquisition {
@@ -108,7 +109,8 @@ static void on_late_reply(void *data, int node, redisReply **reply) {
         if (!confirms_token(*reply, grant->token))
             redlock_repair(fanout->conn, &grant, 1, node_set_of(node));
     } else if (released_on != fanout->conn->id || node_set_has(fanout->resent, node)) {
-        /* The release did not follow on the same link, so it may have arrived first. */
+        /* The release did not follow this request on the same link, so it may have arrived first
+         * and found nothing. Release the lock again on this instance. */
         redlock_release_late_grant(fanout->conn, grant, node);
     }
 }

@@ -67,7 +67,8 @@ static bool is_same_owner(const redisReply *left, const redisReply *right) {
                   RESP_OWNER_LEN) == 0;
 }
 
-/* A lock that starts with another proposal ends with a NUL byte and the token. */
+/* A lock value starts with the instance's proposal. If the final token differs from that,
+ * record_token.lua has appended a NUL byte and the token. */
 static uint64_t stored_token(const redisReply *value) {
     size_t suffix_offset = strlen(value->str) + 1;
     bool has_suffix = value->len == suffix_offset + RESP_TOKEN_LEN;
@@ -196,7 +197,8 @@ static void emit_holder(struct listing *listing, const char *name, const struct 
     listing->stopped = !listing->callback(&record, listing->data);
 }
 
-/* The holder stays in the queues of the instances that did not grant its request. */
+/* The holder stays in the queues of the instances that did not grant its request. This recognizes
+ * such an entry, so that the holder is not also listed as a waiter. */
 static bool is_holder(const struct backend *backend, const struct lock_view *view,
                       const redisReply *member) {
     const redisReply *value = view->values[view->leader.node_index];

@@ -25,12 +25,14 @@ static bool is_awaited(const struct backend_conn *conn, int i, int64_t now) {
 }
 
 /* The core replaces a connection on which calls make no progress, but it cannot see a dead link to
- * a minority. A link stays open while a slow reply on it could still decide an operation. */
+ * a minority. This therefore closes a stalled link, and the next request opens a new one. The link
+ * stays open while a slow reply on it could still decide an operation. */
 static void replace_stalled_link(struct backend_conn *conn, int i, int64_t now) {
     struct redlock_node *node = &conn->nodes[i];
     if (now < node_stalled_at_ns(node)) return;
 
-    /* Replies may have arrived while this process was paused. */
+    /* Read once more before giving up, because replies may have arrived while this process was
+     * paused. */
     resp_link_process(&node->link);
     if (now < node_stalled_at_ns(node)) return;
 

@@ -283,7 +283,8 @@ void redlock_explain_stall(const struct redlock_node *node, pawl_error *error) {
 void redlock_explain_failure(const struct fanout *fanout, pawl_error *error) {
     if (fanout->conn->closing) return;
 
-    /* An instance that is not a target of the current request has voted in an earlier one. */
+    /* Each instance counts as a vote unless it has failed or is pending. That includes those that
+     * are not a target of the current request, because they have voted in an earlier one. */
     int votes = 0;
     for (int i = 0; i < fanout->conn->backend->node_count; i++)
         votes += !fanout->errors[i] && !node_set_has(fanout_pending(fanout), i);

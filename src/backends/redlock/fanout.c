@@ -13,7 +13,8 @@
 /* An instance with this much unanswered data receives only releases, up to twice the amount. */
 #define PENDING_BYTES_MAX ((size_t)4 << 20)
 
-/* Redis reads 16 KiB at a time, and discards the rest when it finds the connection closed. */
+/* Redis reads 16 KiB at a time, and discards the rest when it finds the connection closed. A link
+ * with more unanswered data than this therefore reports a backlog, for which a shutdown waits. */
 #define BACKLOG_BYTES 8192
 
 /* A copy of a request. It outlives its fanout until every instance has replied or failed. */
@@ -78,7 +79,8 @@ static void unref_command(struct fanout_command *command) {
     if (--command->refcount == 0) free(command);
 }
 
-/* A release matters even if its reply does not. Without it, the lock would block the instance. */
+/* A release is sent even if nobody waits for its reply. Without it, the lock would stay on the
+ * instance until it expires. */
 static bool is_release(const struct fanout_command *command) {
     return command->wire.script == &redlock_script_release;
 }
@@ -216,7 +218,8 @@ static int64_t compute_end_ns(struct fanout *fanout) {
     return 0;
 }
 
-/* The reconnect backoff must not make a request fail, because the instance may be back. */
+/* An instance is skipped during its reconnect backoff, although it may be back. That must not make
+ * a request fail. So if too few other instances remain, try the skipped ones at once. */
 static void retry_skipped_nodes(struct fanout *fanout) {
     struct backend_conn *conn = fanout->conn;
     node_set possible = fanout->targets & ~(fanout->failed | missing_votes(fanout));

@@ -212,13 +212,15 @@ static void initialize(void *data) {
     }
 }
 
-/* Between two markers, another client can initialize the instances, and one of them can lose that
- * client's locks. They must therefore still be empty when all are marked. */
+/* The instances are not marked at the same moment. Between two markers, another client can
+ * initialize the instances and take locks, which the second instance can then lose. That would be
+ * no first start, so read all instances again. They must still be empty now that all are marked. */
 static void confirm_all_empty(void *data) {
     struct recovery *recovery = data;
     struct step *step = &recovery->step;
 
-    /* The survey may have been old, and STEP_PREPARE also marks instances that have stale data. */
+    /* The survey may have been old, and STEP_PREPARE also marks instances that have stale data. If
+     * a marked instance has metadata, this is no first start, so continue as a recovery. */
     if (step->with_metadata & step->applied)
         trust_restarted(recovery);
     else if (step->applied == redlock_all_nodes(recovery->conn))

@@ -101,8 +101,10 @@ static void finish(struct release *release, enum op_result result) {
     free(release);
 }
 
-/* After a tie, a quorum of replies is not enough. One forgotten vote could block the lock together
- * with the other side's, which may be a key that a release has left on a minority. */
+/* After a tie, a quorum of replies is not enough. A vote that stays behind could block the lock
+ * together with the other side of the tie, which may be a key that a release has left on a
+ * minority. The result is therefore indeterminate, and the core retries, until each instance that
+ * may have voted has replied. */
 static void finish_cancellation(void *data) {
     struct release *release = data;
     struct redlock_request *state = release->state;

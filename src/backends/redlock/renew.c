@@ -129,7 +129,7 @@ static void on_renewal_reply(void *data, int node, redisReply **reply) {
 
 /* A renewal with a short TTL is valid in any epoch, because every recovery already knows that TTL.
  * A long or fixed lease gets a later end, which a recovery between two votes would leave out of its
- * delay. */
+ * delay. Such a renewal therefore names the current epoch. */
 static void send_renewal(void *data) {
     static const struct fanout_handlers handlers = {on_renewal_reply, finish_renewal};
     struct batch *batch = data;

@@ -227,7 +227,8 @@ enum op_result redlock_tokens(struct backend_conn *conn, bool advance, uint64_t 
 
     redlock_set_action(conn, advance ? "advance the token counter" : "read the token counter", "");
     if (advance) {
-        /* The connection may not know yet that an instance is in an old epoch. */
+        /* An instance in an old epoch would refuse STEP_ADVANCE. The connection may not know of
+         * that yet, so read the state first, and let a recovery update the instance. */
         run_step(conn, &step, STEP_READ, redlock_all_nodes(conn), WAIT_INTACT_QUORUM,
                  deadline_share(deadline, 2));
         run_recovery(conn, deadline);

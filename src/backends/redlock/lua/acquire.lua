@@ -50,8 +50,9 @@ if holder then
 
   local position = -1
   if member == CLAIM_TURN then
-    -- A client that releases and asks again is faster than a waiter that polls. Each poll renews
-    -- the claim, so that of a dead waiter ends soon.
+    -- A client that releases and asks again is faster than a waiter that polls, so a starving
+    -- waiter claims the next turn. The claim is short and each poll renews it, so the claim of a
+    -- dead waiter ends soon.
     if not must_yield then redis.call('SET', turn_key, ZERO_TOKEN .. ':' .. value, 'PX', TURN_MS) end
   elseif member then
     redis.call('ZADD', queue_key, 'NX', ARGV[6], member)

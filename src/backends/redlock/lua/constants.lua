@@ -20,7 +20,8 @@
 --@define DAY_MS 24 * 60 * 60 * 1000
 --@define FIXED_MAX_MS 366 * DAY_MS
 
--- The floor replaces an expired counter, at the cost of an occasional commit.
+-- A lock's counter may expire, because the floor is a safe replacement. Floors differ between
+-- instances, so that costs an occasional commit.
 --@define COUNTER_TTL_MS 60000
 
 -- How long a free lock is reserved for one waiter.

@@ -57,7 +57,8 @@ local identity = redis.call('INFO', 'server'):match('run_id:(%x+)') .. ' '
 local marker = redis.call('GET', marker_key)
 if marker and marker:sub(1, #identity) ~= identity then marker = nil end
 
--- The instance's own delay stands for the long leases that it has lost.
+-- Returns the voting delay that covers every lease known to this instance. If the instance is
+-- itself in a delay, it has lost its list of long leases, so the rest of that delay counts too.
 local function required_delay(current_meta)
   if current_meta == '' then return 0 end
 
@@ -129,7 +130,8 @@ elseif step == STEP_RESTORE and not intact
     and marker and expected_markers:find(marker, 1, true) then
   restore_metadata()
 elseif step == STEP_ADVANCE and intact and epoch == new_epoch then
-  -- A recovery between two votes could restore the first voter with the old floor.
+  -- The epoch check makes all votes come from one epoch. Otherwise a recovery between two votes
+  -- could restore the first voter with the old floor.
   advance_floor_and_base()
 elseif step == STEP_FORCE and intact and epoch == new_epoch then
   -- The epoch check prevents a late request from ending the delay of a later recovery.

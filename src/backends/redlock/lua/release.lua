@@ -43,7 +43,9 @@ elseif member and not score then
   redis.call('ZREM', queue_key, member)
 end
 
--- A grant ends the reservation, so a holder has none. A queued waiter takes precedence over a claim.
+-- A grant ends the reservation, so a caller that owned the lock has no turn to give up. Another
+-- client may have claimed the turn, but the first queued waiter takes precedence and overwrites
+-- that claim below.
 local turn = not owned and redis.call('GET', turn_key)
 local had_turn = turn and turn:sub(OWNER_START, OWNER_PREFIX_END) == owner:sub(1, OWNER_PREFIX_LEN)
 if had_turn then redis.call('DEL', turn_key) end
