@@ -2,13 +2,15 @@
 #include "backends/postgresql/lease.h"
 #include "backends/postgresql/postgresql.h"
 
-/* The end of every transaction takes time proportional to the number of locks in its session. */
+/* The end of every transaction takes time proportional to the number of locks in its session.
+ * Further locks therefore go to another session. */
 #define MAX_LOCKS_PER_SESSION 1500
 
 static void start(struct backend *backend, const struct client_info *client) {
     backend->ttl_ms = client->ttl_ms;
 
-    /* A label that does not fit is refused by acquire. Other operations do not need it. */
+    /* The error for a label that does not fit is ignored here. Each acquire reports it, and the
+     * other operations do not need the label. */
     pg_application_format(client->holder_info, backend->application, NULL);
 }
 

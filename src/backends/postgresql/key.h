@@ -1,7 +1,7 @@
 /* Maps lock names to advisory lock keys. pawl.key in sql/lock.sql does the same on the server.
  *
- * The URL parameter `key` selects the mapping, so that pawl can share locks with programs that
- * already use advisory locks. A bigint key never conflicts with a pair of integers. */
+ * The URL parameter `advisory-key` selects the mapping, so that pawl can share locks with programs
+ * that already use advisory locks. A bigint key never conflicts with a pair of integers. */
 #ifndef PAWL_BACKENDS_POSTGRESQL_KEY_H
 #define PAWL_BACKENDS_POSTGRESQL_KEY_H
 #include "backends/postgresql/constants.h"

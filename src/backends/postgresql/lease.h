@@ -1,8 +1,9 @@
 /* Locks as leases (?lease=on): rows that expire, behind the adapter for blocking backends.
  *
  * Each operation is one simple query that calls a function of sql/lease.sql. It needs nothing from
- * the server's session, so it works through any pooler. It contains no SET command either, after
- * which some proxies would stop pooling the connection.
+ * the server's session, so it works through any pooler. Some proxies stop pooling a connection
+ * after a SET command, so the query has one only if the server's default isolation level is too
+ * high.
  *
  * Connections, tokens, periods and administration are those of advisory locks. */
 #ifndef PAWL_BACKENDS_POSTGRESQL_LEASE_H

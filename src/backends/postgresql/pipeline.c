@@ -325,7 +325,8 @@ static void run_handlers(struct backend_conn *conn) {
 enum conn_status pg_pipeline_flush(struct backend_conn *conn, pawl_error *error) {
     check_cancel_progress(conn);
 
-    /* libpq also reads while it sends, if the socket is full. */
+    /* libpq also reads while it sends, if the socket is full. poll(2) would not report those
+     * replies, so collect them here. */
     do {
         run_handlers(conn);
         send_queries(conn);
