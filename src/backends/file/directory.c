@@ -28,7 +28,8 @@ static int check_mount(const struct mount_info *mount, const char *path, enum di
         mount->kind == MOUNT_REMOTE || (mount->kind == MOUNT_SERVER_LOCKS && use == USE_LOCKS);
     if (!refused) return PAWL_OK;
 
-    /* gVisor shows the container's own disk as 9p, and keeps its locks inside the sandbox. */
+    /* gVisor shows the container's own disk as 9p, and keeps its locks inside the sandbox. "A local
+     * file system" would be no useful advice there, so the message names a tmpfs. */
     bool is_9p = strcmp(mount->type, "9p") == 0;
     return error_set(
         error, PAWL_EUNSAFE, path,
@@ -179,7 +180,8 @@ static void set_descriptor(struct file_directory *dir, int fd, const struct stat
         strcpy(dir->counter_file, COUNTER_FILE);
 }
 
-/* A write beyond the limit would raise SIGXFSZ, which ends the program. */
+/* A write beyond RLIMIT_FSIZE would raise SIGXFSZ, which ends the program. So refuse a limit that a
+ * lock file could exceed. */
 static int check_file_size_limit(const char *path, pawl_error *error) {
     struct rlimit limit;
     if (getrlimit(RLIMIT_FSIZE, &limit) != 0 || limit.rlim_cur == RLIM_INFINITY ||
@@ -256,7 +258,8 @@ int directory_refresh(struct file_directory *dir, pawl_error *error) {
         status.st_ino == dir->status.st_ino)
         return PAWL_OK;
 
-    /* After a change of user, the new directory would have the wrong owner. */
+    /* Recreate a default directory only if this process still runs as its owner. After a change of
+     * user, the new directory would have the wrong owner. */
     bool create = dir->is_default && dir->status.st_uid == geteuid();
     int fd;
     int code = create ? create_with_parents(dir->path, error) : PAWL_OK;
@@ -318,7 +321,9 @@ int directory_check_file(const struct file_directory *dir, int fd, const char *f
     struct stat status;
     if (fstat(fd, &status) != 0) return directory_errno(dir, file, "inspect", error);
 
-    /* If the search finds nothing, the creator may just have removed the temporary name. */
+    /* A second link is harmless if it is the temporary name from the file's creation. If the search
+     * for that name finds nothing, the creator may just have removed it, so read the count
+     * again. */
     if (status.st_nlink == 2 && remove_temporary_link(dir, &status))
         status.st_nlink = 1;
     else if (status.st_nlink == 2 && fstat(fd, &status) != 0)

@@ -64,7 +64,8 @@ static void locate_fences(const char *data_path, size_t length, struct fence_dir
     ret->fd = -1;
 }
 
-/* In a public directory, any user could have planted the fences, and could later lower them. */
+/* In a public directory, any user could have planted the fences, and could later lower them. There
+ * they must therefore belong to root, to the directory's owner or to this user. */
 static bool is_trusted(const struct stat *data, const struct stat *fences) {
     uid_t owner = fences->st_uid;
     return S_ISDIR(fences->st_mode) && !fs_is_public(fences) &&
@@ -80,8 +81,8 @@ static bool copy_access(const struct fence_directory *data, int fences_fd) {
            fchmod(fences_fd, (status.st_mode & 0777) | (data->status.st_mode & S_ISGID)) == 0;
 }
 
-/* Otherwise Git would commit the fences with the data, and a checkout would lower them. The fences
- * work without this file, so errors are ignored. */
+/* Writes a .gitignore. Without it, Git would commit the fences with the data, and a checkout would
+ * lower them. The fences work without this file, so errors are ignored. */
 static void hide_from_git(const struct fence_directory *data, int fences_fd) {
     int fd = openat(fences_fd, ".gitignore", O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
     if (fd < 0) return;
@@ -109,7 +110,8 @@ static int open_fences(const struct fence_directory *data, bool create, struct f
                          "share files between users, use a group directory with mode 2770",
                          ret->path);
 
-    /* Another user may just be setting the mode. */
+    /* If the directory is still sticky, another user may just be setting its mode. So wait briefly
+     * before a denial counts. */
     for (int waits = ret->status.st_mode & S_ISVTX ? ACCESS_WAITS : 0;; waits--) {
         ret->fd = fd_move_above_stdio(openat(data->fd, FENCES_NAME, OPEN_DIRECTORY | O_NOFOLLOW));
         if (ret->fd >= 0 || errno != EACCES || waits == 0) break;
@@ -152,7 +154,8 @@ static int lock_above(const char *data_path, size_t length, const char *lock,
         !is_trusted(&above, &fences.status))
         return PAWL_OK;
 
-    /* The fences of a public directory are private, and bind only the user who has made them. */
+    /* The fences of a public directory are private, and bind only the user who has made them. It is
+     * therefore no error if this user cannot inspect them. */
     stpcpy(stpcpy(stpcpy(path, fences.path), "/"), file_of(&fences, lock).name);
     if (lstat(path, &file) != 0)
         return errno == ENOENT || fs_is_public(&above)

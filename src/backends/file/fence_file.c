@@ -156,7 +156,8 @@ static int read_content(struct fence_file *file, pawl_error *error) {
 int fence_file_read(struct fence_file *file, pawl_error *error) {
     int code = open_file(file, O_RDONLY, error);
 
-    /* A read that overlaps a write can see a part of each version. */
+    /* A read that overlaps a write can see a part of each version. The file therefore counts as
+     * damaged only after several reads. */
     for (int reads = 0; !code && file->fd >= 0 && reads < MAX_READS; reads++) {
         if (reads) clock_wait_fd(-1, 0, clock_after_ms(clock_now_ns(), 1), -1);
         code = read_content(file, error);
@@ -234,7 +235,9 @@ static int lock_and_read(struct fence_file *file, int64_t deadline_ns, pawl_erro
 
 static int lock_open_file(struct fence_file *file, const struct fence_lock_request *request,
                           struct waiter *waiter, pawl_error *error) {
-    /* A request that will not raise the fence need not wait for a command, unless it is one. */
+    /* A running command holds TURN. A request that will not raise the fence does not wait for it,
+     * but takes only CHANGE (see fence_file.h). The exception is a second command with the same
+     * token, which must wait for the first. */
     if (request->token && is_command_running(file)) {
         int code = lock_and_read(file, request->deadline_ns, error);
         if (code || request->token < file->fence.token) return code;
@@ -329,12 +332,14 @@ int fence_file_remove(struct fence_file *file, int64_t before_ms, bool *ret_remo
 void fence_file_close(struct fence_file *file) {
     if (file->fd < 0) return;
 
-    /* A request that has stored nothing must not leave a file that no listing shows. */
+    /* A file that has no token yet appears in no listing, so nobody would prune it. A request that
+     * has stored nothing therefore removes it. */
     if (file->is_locked && !file->fence.token && !file->is_damaged &&
         fence_file_verify(file, NULL) == PAWL_OK)
         unlinkat(file->directory->fd, file->name, 0);
 
-    /* Closing is not enough if another process has inherited the descriptor. */
+    /* Unlock explicitly, because closing keeps the locks if another process has inherited the
+     * descriptor. */
     fcntl(file->fd, F_OFD_SETLK, &(struct flock){.l_type = F_UNLCK});
     close(file->fd);
     file->fd = -1;

@@ -86,7 +86,8 @@ static void write_record(struct lockfile *file, const struct lock_request *reque
 static void cache_file(struct backend_conn *conn, struct lockfile *file) {
     if (conn->cached.fd >= 0) lockfile_close(&conn->cached);
     memcpy(&conn->cached, file, lockfile_size(file)); /* *file is not allocated in full */
-    /* Other processes may change the file while it is cached. */
+    /* Other processes may change the file while it is cached, so its header must be checked
+     * again. */
     conn->cached.header_checked = false;
     file->fd = file->lock_fd = -1;
 }
@@ -320,7 +321,9 @@ static int file_grant_fd(const struct lock_grant *grant) {
     return fd;
 }
 
-/* The inode comes first, because the hosts of a network file system have different device IDs. */
+/* The core orders the names of a set by this key, and all clients must use the same order. The
+ * inode comes first, because hosts that share a file system can have different device IDs for
+ * it. */
 static int file_identify(struct backend *backend, const char *name, struct lock_identity *ret,
                          pawl_error *error) {
     if (backend->path || !fs_is_path(name)) return PAWL_OK;
@@ -334,7 +337,8 @@ static int file_identify(struct backend *backend, const char *name, struct lock_
     return PAWL_OK;
 }
 
-/* Misses a holder that is not a pawl process. An acquire reports any error with a lock file. */
+/* The scan misses a holder that is not a pawl process, and treats a file that it cannot open as
+ * free. Both are safe, because the acquire of that slot then finds it busy or reports the error. */
 static void file_scan(struct backend_conn *conn, struct call *call) {
     struct slot_scan *scan = call->scan;
     if (file_open_directory(conn, scan->name, &call->error) ||
@@ -357,8 +361,9 @@ static void file_scan(struct backend_conn *conn, struct call *call) {
     call_complete(call, OP_OK);
 }
 
-/* A suffix is enough, because the other program may not have created its file yet. An existing file
- * alone is not, because `pawl run backup ./backup` must work. */
+/* Returns whether a name was probably meant as the path of another program's lock file. A typical
+ * suffix is enough, because that program may not have created its file yet. The mere existence of a
+ * file with that name is not enough, because `pawl run backup ./backup` must work. */
 static bool looks_like_lock_file(const char *name) {
     const char *suffix = strchr(name, '.') ? strrchr(name, '.') : "";
     bool is_dots = strcmp(name, ".") == 0 || strcmp(name, "..") == 0;
@@ -393,7 +398,8 @@ static bool file_resolve_name(const struct lock_grant *grant, char ret[PATH_MAX]
     return held->file.by_path && fs_resolve(held->file.path, ret);
 }
 
-/* The record of a path is beside the file, where all users and all symbolic links find it. */
+/* The record of once per period for a path lock is beside the resolved file. Clients thus find the
+ * same record, whichever user they are and whichever symbolic link they use. */
 static int file_locate_record(const struct lock_grant *grant, struct record_location *location,
                               pawl_error *error) {
     const struct file_grant *held = grant->priv;

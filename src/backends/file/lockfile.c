@@ -65,7 +65,9 @@ static bool is_range_locked(int fd, int64_t offset, int64_t length) {
 }
 
 /* Sets the lock itself to F_WRLCK, F_RDLCK or F_UNLCK, without blocking. Returns 0 on success, 1 if
- * it is busy, or -1 with errno set. The file of a path lock has no queue that flock could cover. */
+ * it is busy, or -1 with errno set. Where flock conflicts with byte locks, byte 0 stands for the
+ * lock (see lockfile.h). A path lock still uses flock there, because its queue is in another
+ * file. */
 static int set_lock(int fd, bool by_path, short type) {
     int operation = LOCK_UN;
     if (type == F_WRLCK) operation = LOCK_EX | LOCK_NB;
@@ -99,7 +101,8 @@ bool lockfile_remove_if_unused(const struct file_directory *dir, const char *fil
                   byte_lock(fd, F_OFD_SETLK, F_WRLCK, REMOVAL_BYTE, 1) == 0 &&
                   set_lock(fd, false, F_WRLCK) == 0;
 
-    /* Another sweep may have removed the file, and the path may now be another client's lock. */
+    /* Another sweep may have removed the file, and the path may now be another client's lock. So
+     * unlink the path only if it still refers to the locked file. */
     bool removed = locked && fstat(fd, &opened) == 0 &&
                    fstatat(dir->fd, file, &at_path, AT_SYMLINK_NOFOLLOW) == 0 &&
                    opened.st_ino == at_path.st_ino && is_removable(dir, &at_path) &&
@@ -150,7 +153,8 @@ static void format_header(const char *name, size_t length, char ret[HEADER_SIZE]
 }
 
 /* The shell idiom `flock 9 9>FILE` empties the file before it locks it. If pawl is about to write a
- * record at that moment, the record ends up behind a hole. The next holder restores the header. */
+ * record at that moment, the record ends up behind a hole. Both states are accepted as a lock file,
+ * and the next holder restores the header. */
 static bool was_truncated(int fd) {
     static const char hole[TAIL_OFFSET];
     char start[TAIL_OFFSET];
@@ -193,7 +197,8 @@ int lockfile_check_name(const struct file_directory *dir, const char *name, pawl
 
     if (fstatat(dir->fd, name, &status, AT_SYMLINK_NOFOLLOW) != 0) return PAWL_OK;
 
-    /* Where case is ignored, "Job" finds the file that pawl created for "job". */
+    /* Where case is ignored, "Job" finds the file that pawl created for "job". That is no conflict,
+     * so a file with pawl's mark is accepted. */
     if (S_ISREG(status.st_mode) && (status.st_mode & REMOVABLE_MODE)) return PAWL_OK;
 
     return error_set(error, PAWL_EUNSAFE, dir->path,
@@ -274,7 +279,8 @@ bool lockfile_is_intact(const struct lockfile *file) {
         return found.st_dev == file->dev && found.st_ino == file->ino;
     if (errno == ENOENT || errno == ENOTDIR || errno == ELOOP) return false;
 
-    /* A process that has dropped its privileges cannot see the path, but still holds the lock. */
+    /* A process that has dropped its privileges cannot see the path, but still holds the lock. It
+     * can only check that the open file has not been deleted. */
     return fd_is_linked(file->lock_fd);
 }
 
@@ -363,7 +369,8 @@ static int await_byte(int fd, int64_t offset) {
     int old_type;
 
     do {
-        /* In musl, F_OFD_SETLKW is not a cancellation point. */
+        /* In musl, F_OFD_SETLKW is not a cancellation point, so allow asynchronous cancellation for
+         * this call only. */
         pthread_setcanceltype(PTHREAD_CANCEL_ASYNCHRONOUS, &old_type);
         result = byte_lock(fd, F_OFD_SETLKW, F_WRLCK, offset, 1);
         pthread_setcanceltype(PTHREAD_CANCEL_DEFERRED, &old_type);
@@ -547,8 +554,9 @@ bool lockfile_holder(int fd, struct slot *ret) {
     return false;
 }
 
-/* The trial uses its own descriptor, because a thread may be acquiring the lock through that of
- * `file`. It must happen only while a waiter is ahead, when others cannot expect a free lock. */
+/* Tests the lock by taking it for a moment. The trial uses its own descriptor, because a thread may
+ * be acquiring the lock through that of `file`. A trial could make another client's try fail. So
+ * call this only while a waiter is ahead, when others cannot expect a free lock. */
 static bool is_unlocked(const struct lockfile *file) {
     char buffer[PATH_MAX];
     int flags = file->by_path ? O_RDONLY : O_RDWR | O_NOFOLLOW;

@@ -91,7 +91,9 @@ enum op_result path_issue_token(struct file_directory *dir, struct deadline dead
     pawl_error failure = PAWL_ERROR_INIT;
     if (dir && counter_next_token(dir, deadline, ret, &failure) == OP_OK) return OP_OK;
 
-    /* flock(1) works without a home directory and on a full disk, so a path lock must too. */
+    /* flock(1) works without a home directory and on a full disk, so a path lock must too. Those
+     * cases give PAWL_EDENIED, after which the token comes from the clock. Any other error is
+     * reported. */
     if (dir && failure.code != PAWL_EDENIED) {
         error_copy(error, &failure);
         return OP_FAILED;

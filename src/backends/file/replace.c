@@ -80,7 +80,8 @@ static int create_temporary(pawl_draft *draft, mode_t mode) {
         if (fd < 0 && errno != EEXIST) return system_error(draft, "create a file beside");
         if (fd < 0) continue;
 
-        /* Another writer can take the file for an abandoned one before it is locked. */
+        /* Before the file is locked, another writer can mistake it for an abandoned one and remove
+         * it. So check that the name still refers to it, and otherwise try the next number. */
         if ((flock(fd, LOCK_EX | LOCK_NB) == 0 || errno != EWOULDBLOCK) &&
             is_temporary(draft, fd)) {
             draft->temporary_fd = fd;

@@ -292,7 +292,8 @@ static int check_clock_is_set(const struct file_directory *dir, int64_t now_us, 
 }
 
 /* Returns false for a new counter, and for one that was copied from a backup. A sandbox can hide
- * the creation time from some of the processes, which must not reseed the counter in turns. */
+ * the creation time from some of the processes. An unknown time therefore matches any other, or
+ * those processes and the rest would reseed the counter in turns. */
 static bool is_same_file(const struct file_directory *dir, const struct counter_state *state) {
     if (state->ino != dir->counter.ino) return false;
     return !state->birth_ns || !dir->counter.birth_ns || state->birth_ns == dir->counter.birth_ns;
@@ -404,7 +405,8 @@ enum op_result counter_get_or_advance(struct file_directory *dir, bool advance, 
                                       struct deadline deadline, struct token_info *ret,
                                       pawl_error *error) {
     struct counter_state state;
-    dir->counter.path_checked_ns = 0; /* an advance of a renamed counter would be lost */
+    /* Force a check of the path, because an advance of a renamed counter would be lost. */
+    dir->counter.path_checked_ns = 0;
     if (lock_and_read(dir, deadline, &state, error)) return OP_FAILED;
 
     int code = advance ? advance_to(dir, &state, to, deadline, error) : PAWL_OK;
