@@ -110,7 +110,8 @@ static int refuse_stale(const struct fence *stored, const struct fence *claim, c
             claim->token, origin,
             claim->is_strict_seal ? FENCE_TIE_ADVICE : "a single-use token writes only once");
 
-    /* An old primary, or another server of the same kind, looks like a later holder. */
+    /* A different backend shows that the lock has moved. With the same backend, a token from an old
+     * primary or another server looks like that of a later holder, so the advice is conditional. */
     if (*claim->backend && *stored->backend && strcmp(claim->backend, stored->backend) != 0)
         snprintf(advice, sizeof advice,
                  " The lock moved from another service (%s: to %s:). On the new service, run "

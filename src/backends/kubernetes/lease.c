@@ -86,7 +86,9 @@ static void decode_foreign_holder(const char *identity, struct kube_lease *lease
     for (const char *byte = identity; *byte; byte++)
         if (!url_escape(lease->holder_info, sizeof lease->holder_info, byte, 1, "-_.")) break;
 
-    /* The server's time is rounded down. The durations that pawl writes already allow for that. */
+    /* The server's time is rounded down, so a Lease could seem to expire up to a second early. The
+     * durations that pawl writes already allow for that, but a foreign one needs the extra
+     * second. */
     lease->duration_s++;
 }
 
@@ -170,7 +172,8 @@ bool kube_lease_set_holder(json_t *object, const struct lease_record *holder, in
                             "pawl/waiter", "")));
 }
 
-/* The server's time has whole seconds, so the microseconds of renewTime can count the writes. */
+/* The server ignores a write that changes nothing, which two writes within a second could be. Its
+ * time has whole seconds, so the microseconds of renewTime are free to count the writes. */
 bool kube_lease_set_duration(json_t *object, int64_t duration_s, int64_t now_s) {
     const char *fraction = strchr(kube_text(member(object, "spec"), "renewTime"), '.');
     unsigned writes = fraction ? (unsigned)strtoul(fraction + 1, NULL, 10) : 0;

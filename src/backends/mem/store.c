@@ -128,7 +128,8 @@ static void expire_holders(struct store_lock *lock, int64_t now) {
         if (holder->expires_ns <= now) remove_entry(&lock->holders, holder);
 }
 
-/* Nobody releases an unused ticket or a delay, and its name may never be requested again. */
+/* Nobody releases an unused ticket or a delayed release, and its name may never be requested again.
+ * Such entries would accumulate, so each acquire removes the expired ones of its whole bucket. */
 static void drop_expired(struct store *store, store_lock_list *locks, int64_t now) {
     list_for_each_safe (lock, locks, link) {
         expire_holders(lock, now);
@@ -314,7 +315,8 @@ enum op_result store_acquire(struct store *store, const struct lock_request *req
     return result;
 }
 
-/* The retry tells the first waiter when the lock now expires. */
+/* Call this when the lock's expiry has changed. The first waiter retries, and learns the new time
+ * from the reply. */
 static void wake_first_waiter(const struct store_lock *lock, store_wake *wake) {
     const struct store_entry *waiter = list_first(&lock->waiters);
     if (waiter && waiter->listener) wake(waiter->listener, waiter->owner);
