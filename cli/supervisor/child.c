@@ -21,7 +21,8 @@ static int compare_fds(const void *a, const void *b) {
     return *(const int *)a - *(const int *)b;
 }
 
-/* close_range needs Linux 5.9, and older seccomp profiles deny it. */
+/* close_range needs Linux 5.9, and older seccomp profiles deny it. The fallback closes the
+ * descriptors that /proc lists. */
 static void close_fd_range(unsigned first, unsigned last) {
     if (close_range(first, last, 0) == 0) return;
 
@@ -76,8 +77,9 @@ static ino_t pidfd_inode(pid_t pid) {
     return inode;
 }
 
-/* A service manager addresses sockets and watchdog settings to the process that it started.
- * The command ignores them unless the variables name the command. Returns 0 or an errno. */
+/* A service manager addresses sockets and watchdog settings to the process that it started. The
+ * command ignores them unless the variables name the command, so this replaces the frontend's ID in
+ * them with that of this process. Returns 0 or an errno. */
 static int readdress_environment(pid_t frontend) {
     static const char *const names[] = {"LISTEN_PID", "WATCHDOG_PID", "SYSTEMD_EXEC_PID"};
     for (size_t i = 0; i < sizeof names / sizeof *names; i++)
@@ -171,8 +173,9 @@ int child_fork(struct run *run, struct child *ret) {
     *ret = (struct child){.pid = pid, .start_fd = go_pipe[1], .exec_fd = exec_pipe[0]};
     ret->group = run->terminal ? getpgrp() : pid;
 
-    /* The child could be killed before it moves itself. Its exit from the caller's process group
-     * could orphan that group, and the kernel would then send SIGHUP if a member is stopped. */
+    /* The parent moves the child to its own process group, because the child could be killed before
+     * it did so itself. Its exit from the caller's process group could orphan that group, and the
+     * kernel would then send SIGHUP if a member is stopped. */
     if (pid > 0 && !run->terminal) setpgid(pid, pid);
     return pid < 0 ? error : 0;
 }

@@ -93,7 +93,8 @@ static bool reached_command(const struct frontend *frontend, const struct signal
     pid_t group = getpgid(atomic_load(&frontend->shared->command_pid));
     if (group > 0 && group != getpgrp()) return false;
 
-    /* On a hangup the kernel signals only the session leader. */
+    /* On a hangup the kernel signals only the session leader. If that is this process, the command
+     * has not received the signal. */
     if (sig == SIGHUP || sig == SIGCONT) return getsid(0) != getpid();
     return sig == SIGINT || sig == SIGQUIT || sig == SIGWINCH || is_stop_signal(sig);
 }
@@ -170,8 +171,10 @@ static void schedule_resume(struct frontend *frontend) {
             clock_after_ms(clock_now_ns(), frontend->run->options.common.ttl_ms / 3);
 }
 
-/* The command can install a handler for a signal that it inherited as ignored, such as SIGINT in a
- * background job. The terminal's signal may have ended it already, which matters for --once-per. */
+/* Returns whether a signal that pawl inherited as ignored may still affect the command. The command
+ * can install a handler for such a signal, for example for SIGINT in a background job. The
+ * terminal's signal may even have ended the command already. That matters for --once-per, because
+ * an exit with 0 after a signal must not complete the period. */
 static bool command_may_handle(const struct frontend *frontend, int sig) {
     int current = phase(frontend);
     if (current == PHASE_HELD)

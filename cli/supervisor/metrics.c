@@ -153,7 +153,8 @@ static void add_run(struct metrics_file *metrics, const struct run_result *resul
 
     double now = (double)(clock_wall_us() / 1000) / 1000;
     if (result->outcome == OUTCOME_DONE) {
-        /* Otherwise every host that does not run the job would raise an alert. */
+        /* A period that is already done counts as a success. Otherwise every host that does not run
+         * the job would raise an alert. */
         metrics->has_run = true;
         metrics->gauge[LAST_SUCCESS] = now;
     }

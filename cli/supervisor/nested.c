@@ -264,7 +264,8 @@ bool nested_conflict(const struct run_options *options, int64_t *ret_token) {
     return false;
 }
 
-/* A nested reader queues behind a waiting writer, and that writer waits for the outer reader. */
+/* A nested reader queues behind a waiting writer, and that writer waits for the outer reader. An
+ * unlimited wait could thus deadlock, so it is limited to one ttl. */
 static void limit_wait_of_reader(struct run_options *options) {
     struct run_options as_writer = *options;
     int64_t token;

@@ -45,7 +45,7 @@ struct process_info process_inspect(pid_t pid) {
     snprintf(path, sizeof path, "/proc/%d/stat", (int)pid);
     if (read_file(path, text, sizeof text) <= 0) return info;
 
-    /* the name may contain ')' */
+    /* The name may contain ')', so it ends at the last one. */
     char *name = strchr(text, '('), *end = strrchr(text, ')');
     if (!name || !end ||
         sscanf(
@@ -59,8 +59,8 @@ struct process_info process_inspect(pid_t pid) {
     return info;
 }
 
-/* A stopped supervisor can collect thousands of zombies. A pidfd skips them much faster than
- * reading /proc. */
+/* A stopped supervisor can collect thousands of zombies. The pidfd of a zombie is readable, so
+ * polling it skips them much faster than reading /proc. */
 bool process_open(pid_t pid, struct process *ret) {
     *ret = (struct process){.pid = pid, .fd = pidfd_open(pid, 0)};
     if (ret->fd < 0) return process_inspect(pid).state != 0;
@@ -218,7 +218,8 @@ bool process_ignores_signal(pid_t pid, int sig) {
 }
 
 /* The supervisor of a nested pawl must outlive its job, or the inner lock would be free too early.
- * It kills that job itself once its frontend is dead, so it only needs to be running. */
+ * It kills that job itself once its frontend is dead. While it has children, it therefore gets
+ * SIGCONT instead of SIGKILL, in case it is stopped. */
 static int kill_signal_for(pid_t pid) {
     struct process_info info = process_inspect(pid);
     if (strcmp(info.name, SUPERVISOR_NAME) != 0) return SIGKILL;
@@ -310,7 +311,9 @@ bool tree_kill(pid_t leader, struct tree_kill_result *ret) {
     for (int round = 0; round < KILL_ROUNDS; round++) {
         if (round > 0) sigtimedwait(&chld, NULL, &(struct timespec){.tv_nsec = 1000000});
 
-        /* The walk is too slow if it has to scan /proc for every process. */
+        /* Without the kernel's lists of children, the walk would scan /proc for every process,
+         * which is too slow. The round then kills only the direct children, whose own children
+         * become direct ones. */
         if (!survivor && kernel_lists_children()) kill_descendants();
         if (reap_children(leader, ret)) return true;
 

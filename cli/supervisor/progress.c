@@ -47,7 +47,8 @@ static void collect_entry(struct progress *progress, const pawl_entry *entry) {
     if (!entry->held && entry->pid == progress->own_pid && entry->position)
         progress->position = entry->position;
 
-    /* A set holds its earlier names while it waits. */
+    /* A set holds its earlier names while it waits. This process must not be shown as the holder
+     * that it is waiting for. */
     if (progress->options->also.count && entry->pid == progress->own_pid) return;
     if (entry->position || progress->holders++) return;
 
@@ -180,7 +181,8 @@ void progress_describe_successor(pawl_client *client, const struct run *run) {
     struct run_result *result = &run->shared->result;
     char buffer[PATH_MAX];
 
-    /* This process may still hold the first name of a set. */
+    /* A set is skipped, because the lost name may be a later one. This process may then still hold
+     * the first name, which is the one inspected here. */
     if (result->lost_reason == PAWL_LOST_REVOKED && !run->options.also.count)
         pawl_inspect(client, grant_name(&run->options, result->slot, 0, buffer), INSPECT_TIMEOUT_MS,
                      append_successor, result, NULL);

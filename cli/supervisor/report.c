@@ -120,8 +120,8 @@ static const char *command_name(const struct run *run) {
     return slash && slash[1] ? slash + 1 : run->options.command[0];
 }
 
-/* Cron would mail every run that -n skips. With --once-per, a conflict can mean that nobody runs
- * the job. */
+/* Without a terminal, a busy lock is not reported, because cron would mail every run that -n skips.
+ * With --once-per it is reported, because a conflict can then mean that nobody runs the job. */
 bool report_prints_conflict(const struct run *run, int code) {
     if (log_settings.verbose) return true;
     if (log_settings.quiet) return false;

@@ -264,7 +264,8 @@ int64_t deadlines_poll_ms(const struct run *run, int64_t remaining_ns);
 
 /* --- report.c --- */
 
-/* Logs the result and returns the exit code. This is the only report function that may block. */
+/* Logs the result and returns the exit code. It may block on stderr, so call it only after the job
+ * has ended. */
 int report_result(const struct run *run, const struct run_result *result);
 
 /* For --repeat, whose exit status does not show that a run has failed. */

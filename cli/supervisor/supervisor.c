@@ -162,8 +162,8 @@ static int64_t release_timeout_ms(const struct supervisor *self) {
 }
 
 /* Acquires the lock. If the user stopped pawl during the wait, the lock would be held with nothing
- * running. It is therefore released, and requested again when pawl continues. A ticket would not
- * work again. */
+ * running. It is therefore released, and requested again when pawl continues. A lock that was
+ * acquired with a ticket is kept, because the ticket would not work again. */
 static int acquire_lock(struct supervisor *self, pawl_acquire_options *acquire_options,
                         pawl_error *error) {
     int64_t deadline = clock_after_ms(clock_now_ns(), acquire_options->wait_ms);
@@ -190,7 +190,8 @@ static int confirm_session(const struct supervisor *self, pawl_error *error) {
     return pawl_verify(self->lock, 0, error);
 }
 
-/* The library's advice is to use --seal, which is impossible with a shared lock. */
+/* The library's advice is to use --seal, which is impossible with a shared lock. This appends
+ * advice that works. */
 static void explain_missing_seal(const struct run_options *options, pawl_error *error) {
     if (error->code != PAWL_EUNSAFE || !options->common.for_correctness || !options->shared) return;
 
@@ -207,7 +208,9 @@ static int begin_period(struct supervisor *self, pawl_acquire_options *acquire_o
                                 &self->shared->result.period, error);
     acquire_options->wait_ms = min_i64(options->wait_ms, options->period_ms);
 
-    /* A limited wait retries until it ends, which would hide a wrong URL for a whole period. */
+    /* An unlimited wait fails at once if the service has never replied, but this one is now
+     * limited. A limited wait retries until it ends, which would hide a wrong URL for a whole
+     * period. So check the connection first. */
     if (!code && options->wait_ms == PAWL_FOREVER) code = pawl_connect(self->client, 0, error);
     return code;
 }
@@ -627,7 +630,8 @@ static int interrupting_signal(struct supervisor *self) {
     return !sig && shutting_down(self) ? SIGTERM : sig;
 }
 
-/* Many programs exit with 0 after a graceful shutdown, although their work is unfinished. */
+/* Many programs exit with 0 after a graceful shutdown, although their work is unfinished. The
+ * period is therefore recorded only if no signal has asked the job to end. */
 static void commit_period(struct supervisor *self) {
     struct run_result *result = &self->shared->result;
     result->interrupting_signal = interrupting_signal(self);
@@ -720,7 +724,8 @@ static void determine_outcome(struct supervisor *self) {
         /* The frontend terminated the job while the supervisor was stopped. */
         set_lost(self, PAWL_LOST_EXPIRED, "no renewal was confirmed in time");
     } else if (!still_held(self)) {
-        /* Both processes were stopped, or the machine was suspended. */
+        /* The lock was lost without a shutdown of the job. That happens if both processes were
+         * stopped, or if the machine was suspended. */
         set_lost(self, PAWL_LOST_EXPIRED,
                  "the command ran past the lock's last confirmed deadline");
     } else {
