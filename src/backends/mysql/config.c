@@ -64,7 +64,8 @@ int sql_parse_url(const struct url *url, struct blocking_config *config, pawl_er
         .socket = param_or(url, "socket", *host == '/' ? host : NULL),
         .user = param_or(url, "user", url->user),
         .password = param_or(url, "password", url->password ? url->password : ""),
-        /* sslcert is the client's certificate in Rails, but the server's in Prisma. */
+        /* sslcert is the client's certificate in Rails, but the server's in Prisma. A client's
+         * certificate needs a key, so the presence of a key decides. */
         .ssl_ca = param_or(url, "ssl-ca", key ? NULL : url_param(url, "sslcert")),
         .ssl_cert = param_or(url, "ssl-cert", key ? url_param(url, "sslcert") : NULL),
         .ssl_key = key,

@@ -31,7 +31,9 @@ static int change(struct fence_store *store, const char *text, const struct fenc
     char *sql = sql_fence_expand(text, claim);
     if (!sql) return error_set(&store->error, PAWL_EINTERNAL, NULL, "out of memory");
 
-    /* Each timeout lets further transactions pass the fence. */
+    /* A statement that times out loses its place in the queue for the row, which lets further
+     * transactions pass the fence. So use the server's timeout instead of pawl's short one, and
+     * retry until the deadline. */
     struct blocking_session *session = blocking_session_of(store->conn);
     session->row_wait = ROW_WAIT_DEFAULT;
     int code;
@@ -82,8 +84,9 @@ static int list(struct fence_store *store, struct fence_page *page) {
     return code;
 }
 
-/* A DELETE would wait for a row in use while it keeps the others locked. LIMIT makes the server run
- * the inner query first, and the hints keep it from locking rows that it only scans. */
+/* A plain DELETE would wait for a row in use while it keeps the others locked. The inner query
+ * therefore selects the rows with SKIP LOCKED. LIMIT makes the server run the inner query first,
+ * and the hints keep it from locking rows that it only scans. */
 static int remove_old(struct fence_store *store, const struct fence_page *page, int64_t before_ms,
                       int64_t *count) {
     char *names = malloc((size_t)page->n * (2 * FENCE_NAME_MAX + sizeof ",X''")), *end = names;

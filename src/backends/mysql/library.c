@@ -53,7 +53,8 @@ static void load(void) {
         }
     }
 
-    /* The initialization makes the whole process ignore SIGPIPE, which children would inherit. */
+    /* The initialization makes the whole process ignore SIGPIPE, which children would inherit. So
+     * restore the previous action afterwards. */
     struct sigaction action;
     sigaction(SIGPIPE, NULL, &action);
     if (mariadb.mysql_server_init(0, NULL, NULL) != 0) fail_to_load("its initialization failed");
