@@ -22,7 +22,8 @@ static bool poll_set(struct wait_set *set, struct deadline deadline) {
     }
     if (errno == EINTR) return true;
 
-    /* The kernel is out of memory, or the set exceeds RLIMIT_NOFILE. */
+    /* The poll failed because the kernel is out of memory or the set exceeds RLIMIT_NOFILE. Report
+     * every descriptor as ready, and sleep briefly to avoid a busy loop. */
     for (int i = 0; i < n; i++)
         set->fds[i].revents = set->fds[i].events;
     until_ns = clock_after_ms(clock_now_ns(), UNPOLLED_INTERVAL_MS);

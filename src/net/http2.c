@@ -176,7 +176,8 @@ static int on_close(nghttp2_session *session, int32_t id, uint32_t code, void *d
 
 static void on_ping(struct http2 *http, const uint8_t ping[8]) {
     int64_t now = clock_now_ns();
-    /* A second ping, or one on an idle connection, is a liveness check. */
+    /* A second ping, or one on an idle connection, is a liveness check, and is therefore
+     * acknowledged at once. */
     if (http->pinged_ns || now - http->sent_ns > PING_ACK_DELAY_NS) {
         nghttp2_submit_ping(http->session, NGHTTP2_FLAG_ACK, ping);
         return;
@@ -471,7 +472,8 @@ enum op_result http2_flush(struct http2 *http, pawl_error *error) {
     bool progressed;
     if (!http->failure && send_all(http, &progressed) >= 0) return OP_OK;
 
-    /* The server may have sent replies, or its reason for closing. */
+    /* The send has failed. Read once more, because the server may already have sent replies or its
+     * reason for closing. */
     int send_errno = errno;
     if (!http->failure) receive_all(http, &progressed);
     errno = send_errno;

@@ -112,7 +112,8 @@ enum op_result resp_acl_check(const struct resp_config *config, int service, str
         record_probe_result(config, reply, &permissions[i], report);
     }
 
-    /* The Redlock scripts fail without the commands for the queue. */
+    /* The Redlock scripts fail without the commands for the queue, so a missing permission for
+     * waiting also prevents locking. */
     if (service == RESP_ACL_REDLOCK && report->affects_waiting) report->affects_locking = true;
     if (replied) return OP_OK;
 

@@ -132,7 +132,8 @@ static enum op_result check_routing(const struct resp_conn *conn, const char *in
     resp_info_field(info, "run_id", run_id, sizeof run_id);
     bool same = !*handshake->run_id || strcmp(run_id, handshake->run_id) == 0;
 
-    /* A later command may reach another server, or the same one after a restart. */
+    /* Forget the run ID after the last probe. A later command may legitimately reach another
+     * server, or the same one after a restart. */
     if (++handshake->n_probes == ROUTING_PROBES) *handshake->run_id = 0;
     if (same) return OP_REJECTED;
 
@@ -171,7 +172,8 @@ static enum op_result check_hello(const struct resp_conn *conn, const redisReply
         check_mode(conn, hello_field(reply, "mode"), handshake, error) == OP_FAILED)
         return OP_FAILED;
 
-    /* A proxy that answers under its own name does not report the server's version. */
+    /* A proxy that answers under its own name does not report the server's version, so the check
+     * applies only to the name "redis". */
     if (strcmp(hello_field(reply, "server"), "redis") == 0 &&
         server_version_check(conn->node, "Redis", hello_field(reply, "version"), MIN_REDIS, error))
         return OP_FAILED;

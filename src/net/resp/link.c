@@ -40,7 +40,8 @@ void resp_link_close(struct resp_link *link, enum close_mode mode) {
         setsockopt(link->resp.fd, SOL_SOCKET, SO_LINGER, &discard, sizeof discard);
     }
 
-    /* A thread of the parent may have held one of OpenSSL's locks. */
+    /* A forked child leaks the TLS state. Freeing it could deadlock, because a thread of the parent
+     * may have held one of OpenSSL's locks during the fork. */
     if (mode == CLOSE_FORKED) link->resp.tls = NULL;
 
     /* Detach the pending commands first, because a handler may reopen the link. */
@@ -319,7 +320,8 @@ static void dispatch_reply(struct resp_link *link, redisReply *reply) {
     resp_free_reply(&outcome.reply);
 }
 
-/* Some proxies close the connection at a command that they do not support. */
+/* Some proxies close the connection at a command that they do not support. This records a hang-up
+ * early in the handshake, and adds the likely command to the error. */
 static void note_hang_up(struct resp_link *link) {
     struct resp_handshake *handshake = &link->handshake;
     if (link->state != LINK_HANDSHAKE || handshake->role == RESP_SENTINEL) return;

@@ -63,7 +63,8 @@ static struct copies *find_or_add_copies(struct resp_subscriber *subscriber, uin
     return copies;
 }
 
-/* A script can publish the same text again. The link that was first then delivers it again. */
+/* A message is a copy only if another link delivered its text first. A repetition on the first link
+ * is a new message, because a script can publish the same text again. */
 static bool is_forwarded_copy(struct resp_subscriber *subscriber, const struct resp_link *link,
                               const char *text) {
     if (subscriber->n_links == 1) return false;
