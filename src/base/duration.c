@@ -59,7 +59,8 @@ bool duration_parse(const char *text, int64_t default_unit_ms, int64_t *ret_ms) 
         cursor = read_decimal(cursor, &number);
         if (!cursor) return false;
 
-        /* In "1h30", the default unit would not be what the writer means. */
+        /* The default unit applies only to a lone number. In "1h30", it would not be the unit that
+         * the writer means. */
         int64_t unit_ms = is_first && !*cursor ? default_unit_ms : read_unit(&cursor);
         if (!unit_ms || number.whole > TEN_YEARS_MS / unit_ms) return false;
 

@@ -16,7 +16,7 @@ struct map {
     size_t n_slots; /* a power of two, or 0 */
 };
 
-uint64_t map_hash(const void *key, size_t size); /* FNV-1a, 64 bit */
+uint64_t map_hash(const void *key, size_t size); /* based on 64-bit FNV-1a */
 /* Reserves capacity for one more node. Returns false if memory is exhausted. */
 bool map_reserve(struct map *map);
 void map_add(struct map *map, struct map_node *node, uint64_t hash);

@@ -14,7 +14,8 @@ bool password_is_read_once(const char *path) {
 }
 
 bool password_needs_embedding(const struct url *url) {
-    /* url_param would modify the URL, which threads share. */
+    /* Search the parameters directly. url_param would mark one as read, and so write to a URL that
+     * threads share. */
     for (size_t i = 0; url->authority && i < url->n_params; i++)
         if (strcmp(url->params[i].key, "password-file") == 0)
             return password_is_read_once(url->params[i].value);

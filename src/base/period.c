@@ -35,7 +35,8 @@ static bool is_zone_rule(const char *zone) {
 }
 
 /* For a value such as PST8PDT, glibc reads the file of that name. musl takes it for a rule without
- * dates, and applies summer time all year. */
+ * dates, and applies summer time all year. Such a value is refused, because clients would disagree
+ * about the period. */
 static bool lacks_summer_dates(const char *zone) {
     char summer[2];
     return sscanf(zone, "%*[A-Za-z]%*[-+0-9:]%1[A-Za-z]", summer) == 1 && !strchr(zone, ',');

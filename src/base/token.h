@@ -23,7 +23,7 @@
 #define TOKEN_RESEED_GAP (UINT64_C(1) << 20)
 #define TOKEN_HOUR_US (INT64_C(3600) * 1000000)
 #define TOKEN_DAY_US (24 * TOKEN_HOUR_US)
-/* The clock error that file and etcd tolerate: half of the day that fences allow. */
+/* The clock error that file, etcd and MySQL tolerate: half of the day that fences allow. */
 #define TOKEN_SKEW_US (12 * TOKEN_HOUR_US)
 
 struct token_state {

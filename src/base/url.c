@@ -250,7 +250,8 @@ static bool has_valid_host_characters(const char *hosts, const char *end) {
     return true;
 }
 
-/* Fields other than the password are sent to resolvers and servers, and appear in messages. */
+/* Fields other than the password are sent to resolvers and servers, and appear in messages. A
+ * secret in one of them would leak, so such a URL is refused. */
 static bool has_misplaced_secret(const struct url *url) {
     if (url->user && redact_is_misplaced("", url->user)) return true;
     for (size_t i = 0; i < url->n_hosts; i++)
