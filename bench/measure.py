@@ -7,7 +7,7 @@ from statistics import median
 
 from fence import fence
 from libraries import LANGUAGES, sql_libraries
-from processes import BACKENDS, pawl_bench, progress, start_worker
+from processes import BACKENDS, pawl_bench, progress, start_service, start_worker
 from targets import targets
 
 # Pairs of callers and RTT in milliseconds. The table's points are measured repeatedly.
@@ -66,22 +66,31 @@ def median_row(rows):
 def compare_libraries(session, libraries, callers, rtt_ms, tries, c_backends=()):
     """Lets the libraries take turns, so that a change in machine speed affects all of them.
 
-    The C library takes a turn on each of `c_backends`.
+    The C library takes a turn on each of `c_backends`. Each library warms its own server up.
     """
     trials = {session.warm_worker(library): [] for library in libraries}
     c_trials = {backend: [] for backend in c_backends}
-    c_options = {"callers": callers, "rtt": f"{rtt_ms}ms", "tries": 1, "seconds": session.seconds}
+    c_options = {"callers": callers, "rtt": f"{rtt_ms}ms", "tries": 1}
+    services = {}
     progress(f"all libraries: {callers} callers, RTT {rtt_ms} ms")
+
+    def run_c(backend, seconds):
+        service = services[backend]
+        return pawl_bench(backend, "threads", service=service, seconds=seconds, **c_options)
 
     with ExitStack() as connections:
         for worker in trials:
             connections.enter_context(worker.connected(rtt_ms))
             worker.run("cycle", callers, session.seconds / 2)
+        for backend in c_backends:
+            services[backend] = connections.enter_context(start_service(backend))
+            run_c(backend, session.seconds / 2)
+
         for _ in range(tries):
             for worker, results in trials.items():
                 results.append(worker.run("cycle", callers, session.seconds))
             for backend in reversed(c_backends):  # etcd's rival has had the last turn
-                c_trials[backend].append(pawl_bench(backend, "threads", **c_options))
+                c_trials[backend].append(run_c(backend, session.seconds))
 
     yield from map(median_row, c_trials.values())
     for worker, results in trials.items():

@@ -27,15 +27,18 @@ def progress(text):
     sys.stderr.write(f"[{time.monotonic() - STARTED:4.0f} s] {text}\n")
 
 
-def pawl_bench(backend, scenario, *flags, **options):
-    """Returns the result of pawl-bench. If the measurement failed, it has the key "error"."""
+def pawl_bench(backend, scenario, *flags, service=None, **options):
+    """Returns the result of pawl-bench. If the measurement failed, it has the key "error".
+
+    Without a `service` from start_service, the measurement gets a new one.
+    """
     arguments = [f"--scenario={scenario}", *flags]
     arguments += [f"--{name}={value}" for name, value in options.items()]
     progress(" ".join([f"{backend}: pawl-bench", *arguments]))
 
     with ExitStack() as stack:
-        if backend != "file" and "url" not in options:
-            service = stack.enter_context(start_service(backend))
+        if backend != "file":
+            service = service or stack.enter_context(start_service(backend))
             arguments += ["-u", service["url"], *(f"--server={pid}" for pid in service["pids"])]
         done = subprocess.run([PAWL_BENCH, *arguments], capture_output=True, text=True)
     if not done.stdout:

@@ -115,23 +115,23 @@ def run_overhead(_):
 )
 def postgresql_locks(session):
     with start_service("postgresql") as service:
-        url = service["url"]
-        yield bench("postgresql", "cycle", "--raw", url=url, tries=5, seconds=session.seconds)[
-            "ratio"
-        ]
+        row = bench(
+            "postgresql", "cycle", "--raw", service=service, tries=5, seconds=session.seconds
+        )
+        yield row["ratio"]
 
         row = bench(
             "postgresql",
             "relay",
             "--raw",
-            url=url,
+            service=service,
             clients=32,
             tries=session.tries,
             seconds=4 * session.seconds,
         )
         yield row["ratio"]
         yield row["grants_max"] / row["grants_min"]
-        yield probe("slowdown", url)
+        yield probe("slowdown", service["url"])
 
 
 @target(
