@@ -131,7 +131,7 @@ def test_one_new_row_in_61_starts_a_sweep():
     proxy.requests.rewrite = lambda data: requests.append(data) or data
     probe = Probe(f"{proxy.url}?ssl-mode=disabled", backend="mysql")
 
-    # The server's clock chooses the tokens. These rows include one that is due, and one that is not.
+    # The server's clock chooses the tokens. One row must be due, and one must not.
     is_due = []
     while len(set(is_due)) < 2:
         is_due.append(probe.hold(f"n{len(is_due)}").token % 61 == 0)
