@@ -162,42 +162,46 @@ def contention(session):
         yield summarize(library, [trial], ops_s=trial["n"] / seconds)
 
 
-def semaphore(session):
-    hold_ms = 50
+def compare_semaphores(session, libraries, backend, slots, clients, tries):
+    """Lets the C library and the others take turns, as compare_libraries does."""
+    hold_ms, rtt_ms = 50, 2
     seconds = 10 * session.seconds
-    peers = [library for library in session.libraries if library.name == "redis-semaphore"]
+    callers = 2 * slots
+    trials = {session.warm_worker(library): [] for library in libraries}
+    c_trials = []
+    c_options = {
+        "slots": slots,
+        "clients": clients,
+        "callers": callers // clients,
+        "hold": f"{hold_ms}ms",
+        "rtt": f"{rtt_ms}ms",
+        "tries": 1,
+        "seconds": seconds,
+    }
 
-    for backend, slots, clients in SEMAPHORE_POINTS:
-        callers = 2 * slots
-        row = pawl_bench(
-            backend,
-            "slots",
-            slots=slots,
-            clients=clients,
-            callers=callers // clients,
-            hold=f"{hold_ms}ms",
-            rtt="2ms",
-            tries=1,
-            seconds=seconds,
-        )
-        yield row
-
-        for library in peers if backend == "redis" else []:
-            worker = session.warm_worker(library)
-            with worker.connected(rtt_ms=2, clients=clients):
+    for _ in range(tries):
+        c_trials.append(pawl_bench(backend, "slots", **c_options))
+        for worker, results in trials.items():
+            with worker.connected(rtt_ms, clients):
                 worker.run("cycle", clients, 0.1)
                 trial = worker.run("slots", callers, seconds)
 
             # The callers that are still waiting at the end release their slots at once.
             ops_s = (trial["n"] - (callers - slots)) / seconds
-            yield summarize(
-                library,
-                [trial],
-                slots=slots,
-                clients=clients,
-                ops_s=ops_s,
-                busy_percent=min(100, 100 * ops_s * hold_ms / 1000 / slots),
-            )
+            busy_percent = min(100, 100 * ops_s * hold_ms / 1000 / slots)
+            results.append(trial | {"ops_s": ops_s, "busy_percent": busy_percent})
+
+    yield median_row(c_trials)
+    for worker, results in trials.items():
+        yield summarize(worker.library, results, slots=slots, clients=clients)
+
+
+def semaphore(session):
+    peers = [library for library in session.libraries if library.name == "redis-semaphore"]
+    for backend, slots, clients in SEMAPHORE_POINTS:
+        libraries = peers if backend == "redis" else []
+        tries = session.tries if clients == 128 else 1  # This point has a target.
+        yield from compare_semaphores(session, libraries, backend, slots, clients, tries)
 
 
 def burst(session):
