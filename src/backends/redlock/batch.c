@@ -45,6 +45,8 @@ static struct entry_args *prepare_request(struct batch *batch, const struct resp
 
     struct entry_args *args = malloc((size_t)batch->n * sizeof *args);
     if (!args) {
+        for (int i = 0; i < backend->node_count; i++)
+            redlock_out_of_memory(fanout_error(&batch->fanout, i));
         fanout_sleep(&batch->fanout, 0, handlers);
         return NULL;
     }
