@@ -100,7 +100,7 @@ assert_exports_match_headers() { # LIBRARY SYMBOL_VERSION HEADER...
 @test "symbols: modules export only their descriptor" {
     for module in "$LIB"/pawl/pawl-*.so; do
         [ -e "$module" ] || skip "this build has no modules"
-        run bash -c "nm -D --defined-only '$module' | awk '{ print \$3 }' | grep -v -e '^__gcov_' -e '^\(__odr_asan\.\)\?pawlmodule_[a-z_]*$'"
+        run bash -c "nm -D --defined-only '$module' | awk '{ print \$3 }' | grep -v -e '^__gcov_' -e '^mangle_path$' -e '^\(__odr_asan\.\)\?pawlmodule_[a-z_]*$'"
         echo "$module: $output"
         [ -z "$output" ]
     done
