@@ -30,6 +30,7 @@ subdir('c/fuzz')
 if get_option('tests') == 'quick'
   subdir_done()
 endif
+subdir('c/dialogues')
 subdir('c/system')
 subdir('faults/run')
 subdir('command')

@@ -55,6 +55,7 @@ SHARED_TESTS = " ".join(
 def backend_stages(directory, backend):
     """`backend` is the name by which the shared tests know the code in `directory`."""
     return [
+        (90, f"tests/c/test_programs.py -k dialogues-{directory}"),
         (300, f"tests/c/test_programs.py tests/c/system -m 'system and not slow' -k {directory}"),
         (300, f"tests/c/contract -k 'contract[{backend}] or contract-{backend}'"),
         (600, f"{SHARED_TESTS} -m 'not slow' -k {directory} --backend {backend}"),
