@@ -17,8 +17,7 @@ struct story {
 static const struct story supervisor_stories[] = {
     {"a job that outlasts the TTL is left alone",
      {.exit_ms = 40000, .status = EXIT(3)},
-     "0: try, start; "
-     "40000: release within 5000, close, ran, status 0x300, held 40000"},
+     "0: try, start; 40000: release within 5000, close, ran, status 0x300, held 40000"},
     {"without renewals, the job is dead before the expiry",
      {.renewals_fail_ms = 1},
      "0: try, start; "
@@ -105,13 +104,14 @@ static const struct story supervisor_stories[] = {
     {"a descendant outlives a normal exit",
      {.exit_ms = 1000, .has_descendant = true},
      "0: try, start; "
-     "1000: leave the descendant, release within 5000, close, ran, held 1000"},
+     "1000: signal 18 to the frontend, leave the descendant, release within 5000, close, ran, held "
+     "1000"},
     {"but not a fatal signal",
      {.exit_ms = 1000, .status = SIGSEGV, .has_descendant = true},
      "0: try, start; "
-     "1000: SIGTERM before 14748; "
-     "3000: SIGKILL, warn 'killed descendants that did not end in time; see --grace', release "
-     "within 5000, close, ran, status 0xb, held 3000"},
+     "1000: signal 18 to the frontend, SIGTERM before 14748; "
+     "3000: SIGKILL, warn 'killed descendants that did not end in time; "
+     "see --grace', release within 5000, close, ran, status 0xb, held 3000"},
     {"it gets the signal that has ended the command",
      {.signal = SIGINT,
       .signal_ms = 100,
@@ -119,7 +119,7 @@ static const struct story supervisor_stories[] = {
       .has_descendant = true,
       .cleanup_ms = 300},
      "0: try, start; "
-     "9000: SIGINT before 19748; "
+     "9000: signal 18 to the frontend, SIGINT before 19748; "
      "9300: release within 5000, close, ran, held 9300"},
     {"a reload counts if the command exits within the grace",
      {.signal = SIGUSR1,
@@ -128,12 +128,13 @@ static const struct story supervisor_stories[] = {
       .has_descendant = true,
       .cleanup_ms = 300},
      "0: try, start; "
-     "2099: SIGTERM before 14748; "
+     "2099: signal 18 to the frontend, SIGTERM before 14748; "
      "2399: release within 5000, close, ran, held 2399"},
     {"and not afterwards",
      {.signal = SIGUSR1, .signal_ms = 100, .exit_ms = 2100, .has_descendant = true},
      "0: try, start; "
-     "2100: leave the descendant, release within 5000, close, ran, held 2100"},
+     "2100: signal 18 to the frontend, leave the descendant, release within 5000, close, ran, held "
+     "2100"},
 
     {"a failed acquire starts nothing",
      {.acquire_code = PAWL_EBUSY, .reply_ms = 100},
@@ -143,8 +144,9 @@ static const struct story supervisor_stories[] = {
      {.reply_ms = 12748, .renewals_fail_ms = 1},
      "0: try; "
      "12748: signal 9 to the command, release within 5000, close, not acquired, code 5, waited "
-     "12748, 'granted too late: only 2100 ms of the 15000 ms ttl remain, which is too short to run "
-     "and stop the command; use a larger ttl'"},
+     "12748, was granted, 'granted too late: only 2100 ms of the 15000 ms ttl remain, which is too "
+     "short to run and stop the command; "
+     "use a larger ttl'"},
     {"nor one that is already lost",
      {.reply_ms = 100, .revoked_ms = 100},
      "0: try; "
@@ -197,8 +199,7 @@ static const struct story supervisor_stories[] = {
      "1000: release within 5000, close, ran, held 1000"},
     {"or the command could not be run",
      {.options.hold_at_least_ms = 9000, .exit_ms = 1, .exec_errno = ENOENT},
-     "0: try, start; "
-     "1: release within 5000, close, cannot exec, held 1"},
+     "0: try, start; 1: release within 5000, close, cannot exec, held 1, was granted"},
     {"without a lease, the supervisor waits",
      {.kind = SESSION, .options.hold_at_least_ms = 9000, .exit_ms = 1000},
      "0: try, start; "
@@ -218,12 +219,106 @@ static const struct story supervisor_stories[] = {
      "2000: release within 5000, close, ran, code 4, held 2000, 'failed on purpose'"},
     {"--once-per waits for one period, and records a success",
      {.options = {.period_ms = 60000, .wait_ms = PAWL_FOREVER}, .exit_ms = 1000},
-     "0: acquire within 60000, start; "
-     "1000: record the period, release within 5000, close, ran, held 1000"},
+     "0: connect within 0, acquire within 60000, check the period within 5000, start; "
+     "1000: signal 18 to the frontend, record the period, release within 5000, close, ran, held "
+     "1000, recorded"},
     {"but not an interrupted job",
      {.options.period_ms = 60000, .exit_ms = 1000, .signal = SIGINT, .signal_ms = 100},
+     "0: try, check the period within 5000, start; "
+     "1000: signal 18 to the frontend, release within 5000, close, ran, held 1000, interrupted by "
+     "2"},
+    {"nor a failed one",
+     {.options.period_ms = 60000, .exit_ms = 1000, .status = EXIT(1)},
+     "0: try, check the period within 5000, start; "
+     "1000: release within 5000, close, ran, status 0x100, held 1000"},
+    {"a failure to record it is reported",
+     {.options.period_ms = 60000, .exit_ms = 1000, .commit_code = PAWL_EDENIED},
+     "0: try, check the period within 5000, start; "
+     "1000: signal 18 to the frontend, record the period, release within 5000, close, ran, held "
+     "1000, not recorded"},
+    {"a period that is done starts nothing",
+     {.options.period_ms = 60000, .period_is_done = true},
+     "0: try, check the period within 5000, signal 9 to the command, release within 5000, close, "
+     "done, was granted"},
+    {"nor does one that was skipped",
+     {.options.period_ms = 60000, .period_code = PAWL_ESKIPPED},
+     "0: try, check the period within 5000, signal 9 to the command, release within 5000, close, "
+     "not acquired, code 14, was granted, 'failed on purpose'"},
+    {"nor one that cannot be checked",
+     {.options.period_ms = 60000, .period_code = PAWL_EDENIED},
+     "0: try, check the period within 5000, signal 9 to the command, release within 5000, close, "
+     "not acquired, code 6, 'failed on purpose'"},
+    {"--rerun clears the period first",
+     {.options = {.period_ms = 60000, .rerun = true}, .exit_ms = 1},
+     "0: try, clear the period within 5000, check the period within 5000, start; "
+     "1: signal 18 to the frontend, record the period, release within 5000, close, ran, held 1, "
+     "recorded"},
+    {"and stops if it cannot",
+     {.options = {.period_ms = 60000, .rerun = true}, .period_code = PAWL_EDENIED},
+     "0: try, clear the period within 5000, signal 9 to the command, release within 5000, close, "
+     "not acquired, code 6, 'failed on purpose'"},
+
+    {"a stale seal starts nothing",
+     {.seal_code = PAWL_GSTALE, .reply_ms = 1, .revoked_ms = 1},
+     "0: try; "
+     "1: signal 9 to the command, release within 5000, close, not acquired, code 101, waited 1, "
+     "'failed on purpose'"},
+    {"with --repeat, it counts as a loss if the lock has passed on",
+     {.options.repeat = true, .seal_code = PAWL_GSTALE, .reply_ms = 1, .revoked_ms = 1},
+     "0: try; "
+     "1: verify, signal 9 to the command, release within 5000, close, not acquired, code 4, waited "
+     "1, 'failed on purpose'"},
+    {"but not otherwise",
+     {.options.repeat = true, .seal_code = PAWL_GSTALE},
+     "0: try, verify, signal 9 to the command, release within 5000, close, not acquired, code 101, "
+     "'failed on purpose'"},
+    {"another failure of a seal needs no verification",
+     {.options.repeat = true, .seal_code = PAWL_EDENIED},
+     "0: try, signal 9 to the command, release within 5000, close, not acquired, code 6, 'failed "
+     "on purpose'"},
+    {"a lock from a ticket is kept for a stopped frontend",
+     {.options.ticket = "ticket", .peer_stopped_until_ms = 250, .exit_ms = 1},
+     "0: try, start; 1: release within 5000, close, ran, held 1"},
+    {"the frontend gets the descriptors of the lock",
+     {.kind = SESSION, .n_session_fds = FDS_PER_MESSAGE, .exit_ms = 1},
+     "0: try, start, pass 128 descriptors; 1: release within 5000, close, ran, held 1"},
+    {"in several messages if necessary",
+     {.kind = SESSION, .n_session_fds = FDS_PER_MESSAGE + 1, .exit_ms = 1},
+     "0: try, start, pass 128 descriptors, pass 1 descriptors; "
+     "1: release within 5000, close, ran, held 1"},
+    {"a stop and a continuation of the command reach the frontend",
+     {.stops_ms = 100, .continues_ms = 200, .exit_ms = 300},
      "0: try, start; "
-     "1000: release within 5000, close, ran, held 1000"},
+     "100: report signal 20; "
+     "200: signal 18 to the frontend; "
+     "300: release within 5000, close, ran, held 300"},
+    {"a frontend that is about to stop is woken repeatedly",
+     {.has_terminal = true, .stops_ms = 100, .continues_ms = 200, .exit_ms = 300},
+     "0: try, start; "
+     "100: signal 18 to the frontend, report signal 20; "
+     "200: signal 18 to the frontend; "
+     "210: signal 18 to the frontend; "
+     "300: release within 5000, close, ran, held 300"},
+    {"an exit status above 128 counts as a signal",
+     {.exit_ms = 1, .status = EXIT(129), .has_descendant = true, .cleanup_ms = 1},
+     "0: try, start; "
+     "1: signal 18 to the frontend, SIGTERM before 14748; "
+     "2: release within 5000, close, ran, status 0x8100, held 2"},
+    {"up to that of the last signal",
+     {.exit_ms = 1, .status = EXIT(192), .has_descendant = true, .cleanup_ms = 1},
+     "0: try, start; "
+     "1: signal 18 to the frontend, SIGTERM before 14748; "
+     "2: release within 5000, close, ran, status 0xc000, held 2"},
+    {"128 does not",
+     {.exit_ms = 1, .status = EXIT(128), .has_descendant = true},
+     "0: try, start; "
+     "1: signal 18 to the frontend, leave the descendant, release within 5000, close, ran, status "
+     "0x8000, held 1"},
+    {"nor does 193",
+     {.exit_ms = 1, .status = EXIT(193), .has_descendant = true},
+     "0: try, start; "
+     "1: signal 18 to the frontend, leave the descendant, release within 5000, close, ran, status "
+     "0xc100, held 1"},
 };
 
 static const struct story frontend_stories[] = {
@@ -304,6 +399,152 @@ static const struct story frontend_stories[] = {
     {"but not the terminal's, which the command has got too",
      {.exit_ms = 400, .signal = SIGCONT, .signal_ms = 100, .is_from_terminal = true},
      "0: fork, start; 400: ran"},
+    {"the terminal's interrupt is recorded for the group",
+     {.exit_ms = 400, .signal_ms = 100, .signal = SIGINT, .is_from_terminal = true},
+     "0: fork, start; 400: ran, signalled at 100, group ended by 2"},
+    {"so is its hangup",
+     {.exit_ms = 400, .signal_ms = 100, .signal = SIGHUP, .is_from_terminal = true},
+     "0: fork, start; 400: ran, signalled at 100, group ended by 1"},
+    {"and its quit",
+     {.exit_ms = 400, .signal_ms = 100, .signal = SIGQUIT, .is_from_terminal = true},
+     "0: fork, start; 400: ran, signalled at 100, group ended by 3"},
+    {"a new window size ends nothing",
+     {.exit_ms = 400, .signal_ms = 100, .signal = SIGWINCH, .is_from_terminal = true},
+     "0: fork, start; 400: ran"},
+    {"nor does Ctrl-Z",
+     {.exit_ms = 400, .signal_ms = 100, .signal = SIGTSTP, .is_from_terminal = true},
+     "0: fork, start; 400: ran"},
+    {"another signal from the kernel is forwarded",
+     {.exit_ms = 400, .signal_ms = 100, .signal = SIGXCPU, .is_from_terminal = true},
+     "0: fork, start; 100: forward signal 24; 400: ran, signalled at 100"},
+    {"a queued signal keeps its value",
+     {.exit_ms = 400, .signal_ms = 100, .signal = SIGUSR1, .is_queued = true},
+     "0: fork, start; "
+     "100: forward signal 10 with its value; "
+     "400: ran, signalled at 100"},
+    {"on a terminal, only a stopped frontend forwards SIGCONT",
+     {.exit_ms = 400, .signal_ms = 100, .signal = SIGCONT, .has_terminal = true},
+     "0: fork, start; 400: ran"},
+    {"the command may handle a signal that pawl ignores",
+     {.exit_ms = 400, .signal_ms = 100, .signal = SIGINT, .is_ignored = true},
+     "0: fork, start; 100: forward signal 2; 400: ran, signalled at 100, ended by 2"},
+    {"unless it ignores it too",
+     {.exit_ms = 400,
+      .signal_ms = 100,
+      .signal = SIGINT,
+      .is_ignored = true,
+      .command_ignores_signal = true},
+     "0: fork, start; 100: forward signal 2; 400: ran, signalled at 100"},
+    {"a flush is confirmed after the pending signals",
+     {.exit_ms = 400, .signal_ms = 100, .signal = SIGTERM, .flush_ms = 100},
+     "0: fork, start; "
+     "100: forward signal 15, confirm the flush; "
+     "400: ran, signalled at 100, ended by 15"},
+
+    {"a signal cancels a wait",
+     {.reply_ms = 200, .exit_ms = 1, .signal_ms = 100, .signal = SIGALRM},
+     "0: fork; 100: cancelled, status 0xe"},
+    {"after SIGINT, the frontend dies of that signal",
+     {.reply_ms = 200, .exit_ms = 1, .signal_ms = 100, .signal = SIGINT},
+     "0: fork; "
+     "100: cancelled, status 0x2, ended by 2, signal 2 to the frontend, exit status 0x8200"},
+    {"so it does if SIGINT has killed the command",
+     {.exit_ms = 1, .status = SIGINT},
+     "0: fork, start; 1: ran, status 0x2, signal 2 to the frontend, exit status 0x8200"},
+    {"but not for the exit status 130",
+     {.exit_ms = 1, .status = EXIT(130)},
+     "0: fork, start; 1: ran, status 0x8200, exit status 0x8200"},
+    {"an ignored signal cancels nothing",
+     {.reply_ms = 200, .exit_ms = 1, .signal_ms = 100, .signal = SIGHUP, .is_ignored = true},
+     "0: fork; 200: start; 201: ran"},
+    {"nor does SIGUSR1",
+     {.reply_ms = 200, .exit_ms = 1, .signal_ms = 100, .signal = SIGUSR1},
+     "0: fork; 200: start; 201: ran"},
+    {"nor does SIGUSR2",
+     {.reply_ms = 200, .exit_ms = 1, .signal_ms = 100, .signal = SIGUSR2},
+     "0: fork; 200: start; 201: ran"},
+    {"nor does SIGPIPE",
+     {.reply_ms = 200, .exit_ms = 1, .signal_ms = 100, .signal = SIGPIPE},
+     "0: fork; 200: start; 201: ran"},
+    {"nor does SIGURG",
+     {.reply_ms = 200, .exit_ms = 1, .signal_ms = 100, .signal = SIGURG},
+     "0: fork; 200: start; 201: ran"},
+    {"nor does SIGWINCH",
+     {.reply_ms = 200, .exit_ms = 1, .signal_ms = 100, .signal = SIGWINCH},
+     "0: fork; 200: start; 201: ran"},
+    {"nor does SIGCONT",
+     {.reply_ms = 200, .exit_ms = 1, .signal_ms = 100, .signal = SIGCONT},
+     "0: fork; 200: start; 201: ran"},
+    {"Ctrl-Z stops a waiting frontend",
+     {.reply_ms = 200, .exit_ms = 1, .signal_ms = 100, .signal = SIGTSTP},
+     "0: fork; 100: signal 20 to the frontend; 200: start; 201: ran"},
+    {"so does a read in the background",
+     {.reply_ms = 200, .exit_ms = 1, .signal_ms = 100, .signal = SIGTTIN},
+     "0: fork; 100: signal 21 to the frontend; 200: start; 201: ran"},
+    {"and a write",
+     {.reply_ms = 200, .exit_ms = 1, .signal_ms = 100, .signal = SIGTTOU},
+     "0: fork; 100: signal 22 to the frontend; 200: start; 201: ran"},
+    {"unless it ignores the signal",
+     {.reply_ms = 200, .exit_ms = 1, .signal_ms = 100, .signal = SIGTTOU, .is_ignored = true},
+     "0: fork; 200: start; 201: ran"},
+
+    {"on a terminal, it stops with the command, and continues it",
+     {.has_terminal = true, .stops_ms = 100, .exit_ms = 400},
+     "0: fork, start; 100: signal 20 to the frontend, forward signal 18; 400: ran"},
+    {"with SIGSTOP, if it ignores the command's signal",
+     {.has_terminal = true,
+      .stops_ms = 100,
+      .exit_ms = 400,
+      .signal = SIGTSTP,
+      .signal_ms = 900,
+      .is_ignored = true},
+     "0: fork, start; 100: signal 19 to the frontend, forward signal 18; 400: ran"},
+    {"the supervisor's SIGCONT is not passed back",
+     {.has_terminal = true, .stops_ms = 100, .continues_ms = 200, .exit_ms = 400},
+     "0: fork, start; 100: signal 20 to the frontend; 400: ran"},
+    {"an outdated report of a stop is ignored",
+     {.has_terminal = true, .stops_ms = 100, .continues_ms = 100, .exit_ms = 400},
+     "0: fork, start; 400: ran"},
+    {"so is any without a terminal", {.stops_ms = 100, .exit_ms = 400}, "0: fork, start; 400: ran"},
+
+    {"a status line appears after 2 s, and is erased at the grant",
+     {.status_kind = STATUS_LINE, .status_text_ms = 2500, .reply_ms = 4500, .exit_ms = 2000},
+     "0: fork; "
+     "2000: show '' after 2000; "
+     "3000: show 'held by a rival' after 3000; "
+     "4000: show 'held by a rival' after 4000; "
+     "4500: start, erase the status, confirm that; "
+     "6500: ran"},
+    {"or at the end of the wait",
+     {.status_kind = STATUS_LINE, .reply_ms = 9000, .signal = SIGTERM, .signal_ms = 2500},
+     "0: fork; "
+     "2000: show '' after 2000; "
+     "2500: erase the status, cancelled, status 0xf, ended by 15"},
+    {"a log gets each text once",
+     {.status_kind = STATUS_LOG, .status_text_ms = 2250, .reply_ms = 5000, .exit_ms = 1},
+     "0: fork; "
+     "2300: show 'held by a rival' after 2300; "
+     "5000: start, erase the status, confirm that; "
+     "5001: ran"},
+    {"a short wait shows nothing",
+     {.status_kind = STATUS_LINE, .reply_ms = 1999, .exit_ms = 2000},
+     "0: fork; 1999: start; 3999: ran"},
+
+    {"the exit of the supervisor is described",
+     {.peer_dies_ms = 100, .peer_status = EXIT(7)},
+     "0: fork, start; "
+     "100: signal 9 to the supervisor, SIGKILL, lost, supervision, status 0x9, held 100, ended at "
+     "100, 'the supervisor process (pid 5000002) exited with status 7'"},
+    {"so is a seccomp filter",
+     {.peer_dies_ms = 100, .peer_status = SIGSYS},
+     "0: fork, start; "
+     "100: signal 9 to the supervisor, SIGKILL, lost, supervision, status 0x9, held 100, ended at "
+     "100, 'the supervisor process (pid 5000002) was killed by signal 31 (Bad system call); "
+     "a seccomp filter, such as systemd's SystemCallFilter=, forbids a call that pawl needs'"},
+    {"a failed fork is an error",
+     {.cannot_fork = true},
+     "0: fork, error 'cannot start the supervisor: Resource temporarily unavailable', exit status "
+     "0x7d00"},
 
     {"--repeat starts once a second, until a signal",
      {.options.repeat = true, .exit_ms = 400, .signal = SIGTERM, .signal_ms = 1100},
@@ -311,7 +552,7 @@ static const struct story frontend_stories[] = {
      "400: ran; "
      "1000: fork, start; "
      "1100: forward signal 15; "
-     "1400: ran"},
+     "1400: ran, signalled at 1100, ended by 15"},
     {"it pauses after a failure",
      {.options.repeat = true,
       .exit_ms = 400,
@@ -345,6 +586,12 @@ static const struct story frontend_stories[] = {
      {.options.repeat = true, .acquire_code = PAWL_ETIMEOUT, .signal = SIGTERM, .signal_ms = 1500},
      "0: fork, not acquired, code 2; "
      "1000: fork, not acquired, code 2"},
+    {"and a busy lock",
+     {.options.repeat = true, .acquire_code = PAWL_EBUSY, .signal = SIGTERM, .signal_ms = 1500},
+     "0: fork, not acquired, code 1; 1000: fork, not acquired, code 1"},
+    {"and a lost one",
+     {.options.repeat = true, .acquire_code = PAWL_ELOST, .signal = SIGTERM, .signal_ms = 1500},
+     "0: fork, not acquired, code 4; 1000: fork, not acquired, code 4"},
     {"but not a first denial",
      {.options.repeat = true, .acquire_code = PAWL_EDENIED},
      "0: fork, not acquired, code 6"},

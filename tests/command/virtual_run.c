@@ -61,7 +61,8 @@ static int64_t asked_ms; /* when the lock was last requested or verified */
 static int64_t command_ends_ms = NEVER, descendant_ends_ms;
 static int command_status;
 static bool command_is_reaped, job_end_is_seen, peer_is_dead, peer_is_reaped, peer_is_stopped;
-static int pending_signal;
+static bool command_is_stopped;
+static int pending_signal, cancelling_signal;
 
 /* --- time --- */
 
@@ -200,13 +201,51 @@ void pawl_close(pawl_client *client) {
 int pawl_once_commit(pawl_lock *lock, const pawl_period *period, int64_t wait_ms,
                      pawl_error *error) {
     note("record the period");
+    return result(scenario.commit_code, error);
+}
+
+int pawl_once_clear(pawl_lock *lock, const pawl_period *period, int64_t wait_ms,
+                    pawl_error *error) {
+    note("clear the period within %d", (int)wait_ms);
+    return result(scenario.period_code, error);
+}
+
+int pawl_once_check_schedule(pawl_lock *lock, const pawl_period *period, int64_t wait_ms,
+                             int *ret_done, pawl_error *error) {
+    note("check the period within %d", (int)wait_ms);
+    *ret_done = scenario.period_is_done;
+    return result(scenario.period_code, error);
+}
+
+int pawl_connect(pawl_client *client, int64_t wait_ms, pawl_error *error) {
+    note("connect within %d", (int)wait_ms);
     return PAWL_OK;
+}
+
+int pawl_holding_fds(pawl_lock *lock, int *ret_fds, int max) {
+    for (int i = 0; i < scenario.n_session_fds; i++)
+        ret_fds[i] = peer_fd;
+    return scenario.n_session_fds;
+}
+
+int seal_apply(struct seal *seal, const pawl_lock *lock, pid_t worker, const char *command,
+               int cancel_fd, pawl_error *error) {
+    return result(scenario.seal_code, error);
+}
+
+void grant_record(const struct run_options *options, const pawl_lock *lock,
+                  struct run_result *ret) {
+    ret->granted = true;
 }
 
 /* --- the job --- */
 
 static bool job_has_ended(void) {
     return now_ms >= command_ends_ms && now_ms >= descendant_ends_ms;
+}
+
+static bool command_should_be_stopped(void) {
+    return has_passed(scenario.stops_ms) && !has_passed(scenario.continues_ms);
 }
 
 static void end_job_at(int64_t ms, int sig) {
@@ -267,7 +306,12 @@ void tree_describe(pid_t root, char *ret, size_t size) {
 
 struct process_info process_inspect(pid_t pid) {
     bool is_stopped = pid == the_run.frontend && now_ms < scenario.peer_stopped_until_ms;
+    if (pid == COMMAND_PID) is_stopped = command_should_be_stopped();
     return (struct process_info){.state = is_stopped ? 'T' : 'S'};
+}
+
+bool process_ignores_signal(pid_t pid, int sig) {
+    return scenario.command_ignores_signal;
 }
 
 bool process_open(pid_t pid, struct process *ret) {
@@ -275,7 +319,7 @@ bool process_open(pid_t pid, struct process *ret) {
 }
 
 void process_signal(struct process process, int sig, siginfo_t *queued) {
-    note("forward signal %d", sig);
+    note("forward signal %d%s", sig, queued ? " with its value" : "");
 }
 
 /* --- the other process --- */
@@ -284,9 +328,31 @@ static bool peer_is_zombie(void) {
     return peer_is_dead && !peer_is_reaped;
 }
 
+/* Returns the next message to the frontend, or 0. */
+static char receive_message(void) {
+    union {
+        struct cmsghdr header;
+        char space[CMSG_SPACE(MAX_LOCK_FDS * sizeof(int))];
+    } control;
+    char type;
+    struct msghdr message = {.msg_iov = &(struct iovec){&type, 1},
+                             .msg_iovlen = 1,
+                             .msg_control = &control,
+                             .msg_controllen = sizeof control};
+    if (recvmsg(peer_fd, &message, MSG_DONTWAIT) != 1) return 0;
+
+    if (message.msg_controllen)
+        note("pass %d descriptors", (int)((control.header.cmsg_len - CMSG_LEN(0)) / sizeof(int)));
+    return type;
+}
+
 static void emulate_frontend(struct run_shared *shared) {
-    char message;
-    while (recv(peer_fd, &message, 1, MSG_DONTWAIT) == 1) {
+    if (scenario.has_terminal && command_should_be_stopped()) shared->frontend_stopping = 1;
+    if (has_passed(scenario.continues_ms) && now_ms >= scenario.continues_ms + 20)
+        shared->frontend_stopping = 0;
+
+    for (char message; (message = receive_message());) {
+        if (message == MESSAGE_STOPPED) note("report signal %d", shared->stop_signal);
         if (message != MESSAGE_FLUSH) continue;
         shared->signals_flushed = 1;
         send(peer_fd, &message, 1, 0);
@@ -301,6 +367,28 @@ static void emulate_frontend(struct run_shared *shared) {
     }
 }
 
+static void exchange_messages(struct run_shared *shared) {
+    for (char message[2]; recv(peer_fd, message, 2, MSG_DONTWAIT) > 0;) {
+        if (*message == MESSAGE_CLEARED) note("confirm that");
+        if (*message == MESSAGE_FLUSH && shared->signals_flushed) note("confirm the flush");
+        if (*message == MESSAGE_CANCEL) cancelling_signal = message[1];
+    }
+
+    if (has_passed(scenario.flush_ms)) {
+        send(peer_fd, &(char){MESSAGE_FLUSH}, 1, 0);
+        scenario.flush_ms = 0;
+    }
+    if (has_passed(scenario.stops_ms) && !command_is_stopped) {
+        command_is_stopped = true;
+        shared->stop_signal = SIGTSTP;
+        send(peer_fd, &(char){MESSAGE_STOPPED}, 1, 0);
+    }
+    if (has_passed(scenario.status_text_ms)) {
+        strcpy(shared->status_text, "held by a rival");
+        shared->status_version = 2;
+    }
+}
+
 static void emulate_supervisor(struct run_shared *shared) {
     if (now_ms == scenario.signal_ms && scenario.signal) {
         pending_signal = scenario.signal;
@@ -308,11 +396,13 @@ static void emulate_supervisor(struct run_shared *shared) {
     }
     if (peer_is_dead || peer_is_stopped) return;
 
+    exchange_messages(shared);
     if (shared->phase == PHASE_WAITING && now_ms >= asked_ms + scenario.reply_ms &&
         !scenario.acquire_code) {
         shared->command_pid = COMMAND_PID;
         shared->phase = PHASE_HELD;
         child_start(NULL);
+        send(peer_fd, &(char){MESSAGE_HELD}, 1, 0);
     }
     int64_t safe_ms = assured_until_ms();
     shared->safe_ns = safe_ms == NEVER ? INT64_MAX : START_NS + safe_ms * NS_PER_MS;
@@ -320,10 +410,11 @@ static void emulate_supervisor(struct run_shared *shared) {
     if (has_passed(scenario.peer_stops_ms)) {
         peer_is_stopped = true;
         pending_signal = SIGCHLD;
-    } else if (now_ms >= command_ends_ms || scenario.acquire_code) {
+    } else if (now_ms >= command_ends_ms || scenario.acquire_code || cancelling_signal) {
         shared->result.outcome = scenario.acquire_code ? OUTCOME_NOT_ACQUIRED : OUTCOME_RAN;
         shared->result.code = scenario.acquire_code;
-        shared->result.status = command_status;
+        shared->result.status = cancelling_signal ? cancelling_signal : command_status;
+        if (cancelling_signal) shared->result.outcome = OUTCOME_CANCELLED;
         shared->phase = PHASE_DONE;
         peer_is_dead = true;
         pending_signal = SIGCHLD;
@@ -367,6 +458,10 @@ static void send_session(void) {
 
 pid_t __wrap_fork(void) {
     note("fork");
+    errno = EAGAIN;
+    if (scenario.cannot_fork) return -1;
+
+    the_run.terminal = scenario.has_terminal;
     asked_ms = now_ms;
     command_ends_ms = NEVER;
     peer_is_dead = peer_is_reaped = false;
@@ -387,7 +482,7 @@ int __wrap_signalfd(int fd, const sigset_t *set, int flags) {
 ssize_t __wrap_read(int fd, void *buffer, size_t size) {
     if (!pending_signal) return -1;
 
-    int origin = scenario.is_from_terminal ? SI_KERNEL : SI_USER;
+    int origin = scenario.is_from_terminal ? SI_KERNEL : scenario.is_queued ? SI_QUEUE : SI_USER;
     struct signalfd_siginfo info = {.ssi_signo = (unsigned)pending_signal,
                                     .ssi_code = pending_signal == SIGCHLD ? CLD_STOPPED : origin,
                                     .ssi_pid = 1};
@@ -399,24 +494,43 @@ ssize_t __wrap_read(int fd, void *buffer, size_t size) {
 int __wrap_kill(pid_t pid, int sig) {
     if (pid == COMMAND_PID) note("signal %d to the command", sig);
     if (pid == SUPERVISOR_PID) note("signal %d to the supervisor", sig);
+    if (pid == the_run.frontend) note("signal %d to the frontend", sig);
+    if (pid == getpid() && sig != SIGINT && !the_run.shared->frontend_stopping)
+        note("the supervisor would not wake it");
     return 0;
 }
 
+/* The shell continues a frontend that has stopped itself, unless the command does so first. */
 int __wrap_sigtimedwait(const sigset_t *set, siginfo_t *info, const struct timespec *timeout) {
+    static bool was_continued;
+    if (tests_frontend && sigismember(set, SIGCONT) && !was_continued) {
+        was_continued = true;
+        info->si_pid = scenario.continues_ms ? SUPERVISOR_PID : 1;
+        return SIGCONT;
+    }
+
     now_ms += timeout->tv_nsec / NS_PER_MS;
     return -1;
+}
+
+static void describe_status(int status, siginfo_t *ret) {
+    ret->si_code = WIFEXITED(status) ? CLD_EXITED : CLD_KILLED;
+    ret->si_status = WIFEXITED(status) ? WEXITSTATUS(status) : status;
 }
 
 int __wrap_waitid(idtype_t type, id_t id, siginfo_t *info, int options) {
     bool exits = options & WEXITED;
     if (tests_frontend) {
         info->si_pid = (exits ? peer_is_zombie() : peer_is_stopped) ? SUPERVISOR_PID : 0;
-        info->si_code = CLD_KILLED;
-        info->si_status = SIGKILL;
+        describe_status(scenario.peer_status ? scenario.peer_status : SIGKILL, info);
+    } else if (!exits && command_is_stopped != command_should_be_stopped()) {
+        command_is_stopped = !command_is_stopped;
+        info->si_pid = COMMAND_PID;
+        info->si_code = command_is_stopped ? CLD_STOPPED : CLD_CONTINUED;
+        info->si_status = command_is_stopped ? SIGTSTP : SIGCONT;
     } else if (exits && now_ms >= command_ends_ms && !command_is_reaped) {
         info->si_pid = COMMAND_PID;
-        info->si_code = WIFEXITED(command_status) ? CLD_EXITED : CLD_KILLED;
-        info->si_status = WIFEXITED(command_status) ? WEXITSTATUS(command_status) : command_status;
+        describe_status(command_status, info);
     } else if (exits && job_has_ended()) {
         job_end_is_seen = true;
         errno = ECHILD;
@@ -437,6 +551,7 @@ static bool is_readable(struct pollfd *entry) {
     if (entry->fd == lost_fd) return is_lost();
     if (entry->fd != signal_fd) return __real_poll(entry, 1, 0) == 1;
     if (tests_frontend) return pending_signal || peer_is_zombie();
+    if (command_is_stopped != command_should_be_stopped()) return true;
     return (now_ms >= command_ends_ms && !command_is_reaped) ||
            (job_has_ended() && !job_end_is_seen);
 }
@@ -455,6 +570,9 @@ static int64_t next_event_ms(int64_t timeout_at_ms) {
         scenario.peer_dies_ms,
         scenario.peer_stops_ms,
         scenario.peer_terminates_ms,
+        scenario.stops_ms,
+        scenario.continues_ms,
+        scenario.flush_ms,
     };
 
     int64_t next_ms = (now_ms / RENEWAL_MS + 1) * RENEWAL_MS;
@@ -511,15 +629,54 @@ static void note_result(const struct run_result *result) {
     if (result->ended_wall_ms) note("ended at %d", (int)result->ended_wall_ms);
     if (result->survivor_pid) note("has a survivor");
     if (result->unconfirmed) note("unconfirmed");
+    if (result->period_recorded) note("recorded");
+    if (result->period_error.code) note("not recorded");
+    if (result->interrupting_signal) note("interrupted by %d", result->interrupting_signal);
+    if (result->granted && result->outcome != OUTCOME_RAN && result->outcome != OUTCOME_LOST)
+        note("was granted");
     if (*result->text) note("'%s'", result->text);
 }
 
 int report_result(const struct run *run, const struct run_result *result) {
-    if (tests_frontend)
-        note_result(result);
-    else
+    const struct run_shared *shared = run->shared;
+    if (!tests_frontend) {
         note("report");
-    return 0;
+        return 0;
+    }
+
+    note_result(result);
+    if (shared->signalled_ns) note("signalled at %d", (int)to_ms(shared->signalled_ns));
+    if (shared->termination_signal)
+        note("%s by %d", shared->group_signalled ? "group ended" : "ended",
+             shared->termination_signal);
+    if (shared->frontend_stopping) note("still stopping");
+    if (peer_is_zombie()) note("leave a zombie");
+    return result->status == SIGINT || result->status == (128 + SIGINT) << 8 ? 128 + SIGINT : 0;
+}
+
+void report_status(const struct run *run, int64_t waited_ms, const char *text) {
+    if (text)
+        note("show '%s' after %d", text, (int)waited_ms);
+    else
+        note("erase the status");
+}
+
+int report_status_interval_ms(const struct run *run) {
+    return scenario.status_kind == NO_STATUS ? 0 : 1000;
+}
+
+bool report_uses_status_line(const struct run *run) {
+    return scenario.status_kind == STATUS_LINE;
+}
+
+int log_error(int code, const char *name, const char *format, ...) {
+    char text[200];
+    va_list arguments;
+    va_start(arguments, format);
+    vsnprintf(text, sizeof text, format, arguments);
+    va_end(arguments);
+    note("error '%s'", text);
+    return code;
 }
 
 void report_survivor(const struct run *run, pid_t pid) {
@@ -540,19 +697,12 @@ void report_failed_run(const struct run *run, const struct run_result *result, i
 void close_fds_except(int *keep, size_t n) {}
 void silence_stdio(void) {}
 void format_duration_option(int64_t ms, char *ret, size_t size) {}
-void grant_record(const struct run_options *options, const pawl_lock *lock, struct run_result *ret) {}
-void grant_set_acquire_options(const struct run_options *options, pawl_acquire_options *ret) { ret->wait_ms = options->wait_ms; }
-int log_error(int code, const char *name, const char *format, ...) { abort(); }
+void grant_set_acquire_options(const struct run_options *options, pawl_acquire_options *ret) { *ret = (pawl_acquire_options){.wait_ms = options->wait_ms, .ticket = options->ticket}; }
 void make_client_options(const struct common_options *common, pawl_options *ret) { *ret = (pawl_options){0}; }
-int pawl_connect(pawl_client *client, int64_t wait_ms, pawl_error *error) { return PAWL_OK; }
-int pawl_holding_fds(pawl_lock *lock, int *ret_fds, int max) { return 0; }
 void pawl_lock_unref(pawl_lock *lock) {}
-int pawl_once_check_schedule(pawl_lock *lock, const pawl_period *period, int64_t wait_ms, int *ret_done, pawl_error *error) { return PAWL_OK; }
-int pawl_once_clear(pawl_lock *lock, const pawl_period *period, int64_t wait_ms, pawl_error *error) { return PAWL_OK; }
 int pawl_once_period(pawl_client *client, int64_t period_ms, int64_t offset_ms, pawl_period *ret, pawl_error *error) { return PAWL_OK; }
 const char *pawl_strerror(int code) { return ""; }
 void process_close(struct process process) {}
-bool process_ignores_signal(pid_t pid, int sig) { return false; }
 void progress_describe_holder(pawl_client *client, const struct run_options *options, struct run_result *result) {}
 void progress_describe_successor(pawl_client *client, const struct run *run) {}
 struct progress *progress_start(pawl_client *client, struct run *run) { return NULL; }
@@ -560,10 +710,6 @@ void progress_stop(struct progress *progress) {}
 void record_outcome(const struct run *run, const struct run_result *result, int exit_code) {}
 bool report_prints_conflict(const struct run *run, int code) { return false; }
 void report_progress(const struct run *run, const char *format, ...) {}
-void report_status(const struct run *run, int64_t waited_ms, const char *text) {}
-int report_status_interval_ms(const struct run *run) { return 0; }
-bool report_uses_status_line(const struct run *run) { return false; }
-int seal_apply(struct seal *seal, const pawl_lock *lock, pid_t worker, const char *command, int cancel_fd, pawl_error *error) { return PAWL_OK; }
 bool tree_visible(void) { return true; }
 /* clang-format on */
 
@@ -580,7 +726,8 @@ static _Noreturn void run_process(void) {
     deadlines_init(&the_run);
 
     if (tests_frontend) {
-        signal(scenario.signal, SIG_DFL);
+        signal(SIGTSTP, SIG_DFL);
+        signal(scenario.signal, scenario.is_ignored ? SIG_IGN : SIG_DFL);
         _exit(frontend_run(&the_run));
     }
 
