@@ -34,12 +34,13 @@ NO_TESTS = 5  # an exit status of pytest; a stage can be empty for a backend
 # Each stage has a time limit in seconds, and arguments for pytest. The cheapest come first.
 CORE_STAGES = [
     (90, "tests/c/test_programs.py -k stories"),
-    (300, "tests/c/test_programs.py -m 'sim and not slow' -k 'not stories'"),
     (300, "tests/c/test_programs.py -m 'unit or contract'"),
+    (300, "tests/c/test_programs.py -m 'sim and not slow' -k 'not stories'"),
     (400, "tests/c/contract -k 'calls-mem or calls-file'"),
     (600, "tests/c/contract -k calls[redis]"),
 ]
 SUPERVISOR_STAGES = [
+    (90, "tests/c/test_programs.py -k 'cli_supervision or cli_process_tree'"),
     (90, "tests/c/test_programs.py -m command"),
     (300, "tests/faults/run -m 'not slow'"),
     (400, "tests/command/run.bats"),
@@ -76,6 +77,19 @@ def stages_of(path):
     if path.is_relative_to("src/backends") and path.parts[2] != "mem":
         return backend_stages(path.parts[2], path.parts[2])
     return CORE_STAGES
+
+
+def first_targets(path):
+    """Return what the first stage runs, if that is known. Linking everything takes much longer."""
+    if path.is_relative_to("src/core"):
+        return ["tests/c/sim/sim-stories"]
+    if path.is_relative_to("src/blocking"):
+        return ["tests/c/unit/test_adapter"]
+    if path.is_relative_to("cli/supervisor"):
+        return ["tests/command/test_cli_supervision", "tests/command/test_cli_process_tree"]
+    backend = path.parent.name
+    has_dialogues = (SOURCE / f"tests/c/dialogues/{backend}.txt").exists()
+    return [f"tests/c/dialogues/dialogues-{backend}"] if has_dialogues else []
 
 
 def list_files(*arguments):
@@ -149,7 +163,7 @@ class Tree:
         lines = self.original.splitlines(keepends=True)
         old, lines[number - 1] = lines[number - 1], replacement
         (self.root / path).write_text("".join(lines))
-        if self.compile(path) not in (None, code) and self.builds():
+        if self.compile(path) not in (None, code) and self.builds(*first_targets(path)):
             return f"{path}:{number}\n  - {old.strip()}\n  + {' '.join(replacement.split())}"
         self.restore()
 
@@ -165,19 +179,23 @@ class Tree:
         started = re.findall(r"^tests/\S+::\w+(?:\[.*?\](?= ))?", output, re.M)
         return started[-1] if started else "pytest"
 
-    def confirms(self, limit_s, test):
+    def confirms(self, limit_s, test, targets):
         if self.find_failure(limit_s, test) != test:
             return False
         if test not in self.passing:
             self.restore()
-            if self.builds() and not self.find_failure(limit_s, test):
+            if self.builds(*targets) and not self.find_failure(limit_s, test):
                 self.passing.add(test)
         return test in self.passing
 
     def judge(self):
-        for limit_s, stage in stages_of(self.path):
+        for number, (limit_s, stage) in enumerate(stages_of(self.path)):
+            targets = first_targets(self.path) if number == 0 else []
+            if not self.builds(*targets):
+                return "unclear in the build"
             if test := self.find_failure(limit_s, *shlex.split(stage)):
-                return f"caught by {test}" if self.confirms(limit_s, test) else f"unclear in {test}"
+                is_caught = self.confirms(limit_s, test, targets)
+                return f"caught by {test}" if is_caught else f"unclear in {test}"
         return "survived"
 
 

@@ -225,6 +225,41 @@ static void test_description_has_only_whole_entries(void **state) {
     assert_true(strlen(text) < sizeof text - 1);
 }
 
+static void test_queued_signal_keeps_its_value_on_any_kernel(void **state) {
+    sigset_t set;
+    (void)state;
+    sigemptyset(&set);
+    sigaddset(&set, SIGUSR1);
+    sigprocmask(SIG_BLOCK, &set, NULL);
+
+    for (int is_old = 0; is_old <= 1; is_old++) {
+        siginfo_t sent = {.si_signo = SIGUSR1, .si_code = SI_QUEUE}, received;
+        struct process self;
+        old_kernel = is_old;
+        sent.si_value.sival_int = 7;
+        assert_true(process_open(getpid(), &self));
+        process_signal(self, SIGUSR1, &sent);
+        process_close(self);
+
+        assert_int_equal(sigtimedwait(&set, &received, &(struct timespec){0}), SIGUSR1);
+        assert_int_equal(received.si_value.sival_int, 7);
+        assert_int_equal(sigtimedwait(&set, &received, &(struct timespec){0}), -1);
+    }
+}
+
+static void test_reaped_process_is_not_found_on_any_kernel(void **state) {
+    struct process process;
+    pid_t pid = start_child();
+    assert_true(process_inspect(pid).start_ticks > 0);
+    kill_all(state);
+
+    for (int is_old = 0; is_old <= 1; is_old++) {
+        old_kernel = is_old;
+        assert_false(process_open(pid, &process));
+    }
+    assert_false(process_ignores_signal(pid, SIGHUP));
+}
+
 static int count_fds(void) {
     int count = 0;
     for (int fd = 0; fd < 1024; fd++)
@@ -254,6 +289,8 @@ int main(void) {
         cmocka_unit_test_teardown(test_group_gets_its_signal_once_and_others_get_sigterm, kill_all),
         cmocka_unit_test_teardown(test_kill_reports_the_status_of_the_leader, kill_all),
         cmocka_unit_test_teardown(test_description_has_only_whole_entries, kill_all),
+        cmocka_unit_test_teardown(test_queued_signal_keeps_its_value_on_any_kernel, kill_all),
+        cmocka_unit_test_teardown(test_reaped_process_is_not_found_on_any_kernel, kill_all),
         cmocka_unit_test_teardown(test_no_descriptor_stays_open, kill_all),
     };
     alarm(60); /* kill_all never returns if it cannot find a process */

@@ -121,6 +121,15 @@ static const struct story supervisor_stories[] = {
      "0: try, start; "
      "9000: signal 18 to the frontend, SIGINT before 19748; "
      "9300: release within 5000, close, ran, held 9300"},
+    {"even if the frontend has yet to read it",
+     {.signal = SIGINT,
+      .is_unread = true,
+      .exit_ms = 100,
+      .has_descendant = true,
+      .cleanup_ms = 300},
+     "0: try, start; "
+     "100: signal 18 to the frontend, SIGINT before 14748; "
+     "400: release within 5000, close, ran, held 400"},
     {"a reload counts if the command exits within the grace",
      {.signal = SIGUSR1,
       .signal_ms = 100,

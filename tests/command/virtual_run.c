@@ -354,11 +354,12 @@ static void emulate_frontend(struct run_shared *shared) {
     for (char message; (message = receive_message());) {
         if (message == MESSAGE_STOPPED) note("report signal %d", shared->stop_signal);
         if (message != MESSAGE_FLUSH) continue;
+        if (scenario.is_unread) shared->termination_signal = scenario.signal;
         shared->signals_flushed = 1;
         send(peer_fd, &message, 1, 0);
     }
 
-    if (now_ms == scenario.signal_ms && scenario.signal) {
+    if (now_ms == scenario.signal_ms && scenario.signal && !scenario.is_unread) {
         if (scenario.signal != SIGUSR1) shared->termination_signal = scenario.signal;
         shared->signalled_ns = clock_now_ns();
         if (shared->phase != PHASE_HELD)

@@ -41,6 +41,7 @@ struct scenario {
     int64_t peer_stops_ms;         /* the supervisor, for good */
     int64_t peer_terminates_ms;    /* it sends SIGTERM to the job */
     int peer_status;               /* the wait status of a dead supervisor; 0 stands for SIGKILL */
+    bool is_unread;                /* the frontend reads the signal only when it is asked to */
     int64_t flush_ms;              /* the supervisor asks the frontend to handle its signals */
     bool cannot_fork;
 

@@ -183,6 +183,90 @@ REPLY(hide_holders) {
     call_complete(call, OP_OK);
 }
 
+REPLY(defer_holder) {
+    serve(conn, call);
+    call->busy.holder_deferred = true;
+    *call->busy.holder = 0;
+}
+
+REPLY(omit_holder) {
+    serve(conn, call);
+    *call->busy.holder = 0;
+}
+
+/* --- what the client's backend does --- */
+
+static void note_time(const char *what, int64_t at_ns, const struct call *call) {
+    if (at_ns != INT64_MAX) note("%s in %.2f", what, (double)(at_ns - call->sent_ns) / NS_PER_S);
+}
+
+REPLY(note_deadline) {
+    note_time("due", call->deadline.at_ns, call);
+    serve(conn, call);
+}
+
+REPLY(note_wait) {
+    if (call->request->will_wait) note("will wait");
+    if (call->waited_ms) note("waited %d ms", (int)call->waited_ms);
+    if (call->check_at_ns > call->sent_ns && call->check_at_ns < call->sent_ns + 9 * NS_PER_S)
+        note_time("check", call->check_at_ns, call);
+    serve(conn, call);
+}
+
+REPLY(note_batching) {
+    if (call->may_batch) note("may batch");
+    serve(conn, call);
+}
+
+REPLY(note_key_slot) {
+    note("slot %d", call->request->key_slot);
+    serve(conn, call);
+}
+
+REPLY(note_request) {
+    const struct lock_request *request = call->request;
+    note("%zu bytes%s%s%s", request->name_len, request->shared ? ", shared" : "",
+         request->may_delay ? ", may delay" : "",
+         strstr(request->holder_info, "my-label") ? ", labelled" : "");
+    serve(conn, call);
+}
+
+REPLY(unbatch) {
+    note("unbatched");
+    call->unbatched = true;
+    call_complete(call, OP_FAILED);
+}
+
+REPLY(unbatch_without_result) {
+    note("unbatched");
+    call->unbatched = true;
+    call_complete(call, OP_INDETERMINATE);
+}
+
+/* The key of "k21" is {2, 1}, and that of "e21" is an estimate of it. */
+static int identify(struct backend *backend, const char *name, struct lock_identity *ret,
+                    pawl_error *error) {
+    (void)backend;
+    if (*name == 'x') return error_set(error, PAWL_EDENIED, NULL, "scripted failure");
+    if (*name == 'k' || *name == 'e')
+        *ret = (struct lock_identity){true, *name == 'e', {(uint8_t)name[1], (uint8_t)name[2]}};
+    return PAWL_OK;
+}
+
+static bool b_is_removed;
+
+static bool is_intact(const struct lock_grant *grant) {
+    note("check %s", grant->request->name);
+    return !b_is_removed || strcmp(grant->request->name, "b") != 0;
+}
+
+static int n_checks;
+
+static bool count_check(const struct lock_grant *grant) {
+    (void)grant;
+    return ++n_checks;
+}
+
 /* --- renewing --- */
 
 static void renewal_schedule(void) {
@@ -308,6 +392,44 @@ static void max_hold(void) {
     release(lock);
     expect("0.0: 15.0 s remain", "10.0: renew a, a renewed", "15.0: a lost (max hold), release a",
            "30.0: a released (ELOST)");
+}
+
+static void renewal_batch_deadline(void) {
+    hold("a", TRY);
+    pass_ms(2000);
+    hold("b", TRY);
+    script("send renew", 1, note_deadline);
+    pass_ms(9000);
+    expect("10.0: due in 21.71, renew a+b, a renewed, b renewed");
+}
+
+static void renewal_overtaken(void) {
+    pawl_lock *lock = hold("a", TRY);
+    rtt_ms = 12000;
+    pass_ms(10100);
+    rtt_ms = 2;
+    pass_ms(12000);
+    note_remaining(lock);
+    expect("13.8: a degraded, renew a, a recovered, a renewed", "16.0: renew a",
+           "22.1: 21.3 s remain");
+}
+
+static void file_checks(void) {
+    client_ops.is_intact = is_intact;
+    b_is_removed = false;
+    pawl_lock *first = hold("a", TRY);
+    pawl_lock *second = hold("b", FIXED);
+    pass_ms(110);
+    expect("0.1: check a, check b, check a, check b");
+
+    b_is_removed = true;
+    pass_ms(100);
+    note_message("the lock file was removed");
+    release(first);
+    release(second);
+    pass_ms(1000);
+    expect("0.2: check a, check b, b lost (revoked), check a, says 'the lock file was removed', "
+           "release a, a released, b released (ELOST), release b");
 }
 
 /* --- acquiring --- */
@@ -595,6 +717,103 @@ static void warnings(void) {
     expect("0.0: release c, c warned, c released");
 }
 
+static void arguments_of_wait(void) {
+    rival_holds("a");
+    script("send acquire", ALWAYS, note_wait);
+    start("a", TRY);
+    start("a", OPTIONS(.wait_ms = 2000));
+    pass_ms(3000);
+    expect("0.0: acquire a, a failed (EBUSY), check in 0.75, acquire a, a waiting, waited 3 ms, "
+           "check in 0.74, acquire a in queue",
+           "0.8: waited 749 ms, acquire a in queue", "2.0: a failed (ETIMEOUT), cancel a");
+
+    start("a", OPTIONS(.wait_ms = 2001));
+    pass_ms(3000);
+    expect("3.0: will wait, check in 0.75, acquire a in queue, a waiting",
+           "3.8: waited 750 ms, acquire a in queue", "5.0: a failed (ETIMEOUT), cancel a");
+}
+
+static void deadlines_of_calls(void) {
+    script("send acquire", ALWAYS, note_deadline);
+    script("send release", ALWAYS, note_deadline);
+    release(start("a", TRY));
+    start("a", WAIT);
+    note_result(pawl_release(start("b", OPTIONS(.wait_ms = 9000)), 700, NULL));
+    expect("0.0: due in 5.00, acquire a, a granted, due in 5.00, release a, a released, due in "
+           "5.00, acquire a, a granted, due in 5.00, acquire b, b granted, due in 0.70, release b, "
+           "b released, returns OK");
+}
+
+static void arguments_of_request(void) {
+    script("send acquire", ALWAYS, note_request);
+    start("a", OPTIONS(.label = "my-label"));
+    start("bb", OPTIONS(.shared = 1));
+    recorded->options.flags |= PAWL_DELAYS_RELEASES;
+    start("c", OPTIONS(.label = "my-label", .shared = 1, WITH_B));
+    expect("0.0: 1 bytes, labelled, acquire a, a granted, 2 bytes, shared, acquire bb, bb granted, "
+           "1 bytes, shared, may delay, labelled, acquire b, 1 bytes, shared, may delay, labelled, "
+           "acquire c, c granted");
+}
+
+static void batching(void) {
+    script("send acquire", 1, unbatch);
+    script("send acquire", ALWAYS, note_batching);
+    script("send release", 1, unbatch);
+    script("send release", ALWAYS, note_batching);
+    release(start("a", TRY));
+    expect("0.0: unbatched, acquire a, a granted, unbatched, release a, a released");
+
+    release(start("a", TRY));
+    expect("0.0: may batch, acquire a, a granted, may batch, release a, a released");
+
+    rival_holds("a");
+    start("a", WAIT);
+    expect("0.0: may batch, acquire a, a waiting, may batch", "0.1: acquire a in queue");
+}
+
+static void batch_without_result(void) {
+    script("send acquire", 1, unbatch_without_result);
+    rival_holds("a");
+    start("a", TRY);
+    pass_ms(1000);
+    expect("0.0: unbatched, acquire a, a failed (EBUSY), cancel a");
+}
+
+static void deferred_holder(void) {
+    rival_holds("a");
+    script("acquire", 1, defer_holder);
+    script("acquire", 1, warn);
+    script("acquire", ALWAYS, omit_holder);
+    start("a", OPTIONS(.wait_ms = 2000));
+    pass_ms(3000);
+    note_message("held by sim-stories");
+    expect("0.0: acquire a, acquire a in queue, a warned, a waiting", "0.8: acquire a in queue",
+           "2.0: a failed (ETIMEOUT), cancel a", "3.0: says 'held by sim-stories'");
+}
+
+static void tries_behind_own_grant(void) {
+    rtt_ms = 1000;
+    start("a", TRY);
+    start("a", TRY);
+    start("a", OPTIONS(.wait_ms = 1400));
+    start("a", TRY);
+    pass_ms(5000);
+    expect("0.5: acquire a", "1.0: a granted, a failed (EBUSY)", "1.4: a failed (ETIMEOUT)",
+           "1.5: acquire a", "2.0: a failed (EBUSY)");
+}
+
+static void behind_own_silent_waiter(void) {
+    rival_holds("a");
+    script("acquire", ALWAYS, advise_long_wait);
+    start("a", WAIT);
+    pass_ms(8000);
+    forget_entries();
+    rtt_ms = 100000;
+    start("a", TRY);
+    pass_ms(8500);
+    expect("11.0: acquire a in queue", "16.0: a failed (EUNREACHABLE)");
+}
+
 /* --- releasing --- */
 
 static void release_backoff(void) {
@@ -673,6 +892,38 @@ static void lost_lock_with_max_hold(void) {
     rival_breaks("a");
     pass_ms(20000);
     expect("10.0: renew a, a lost (revoked)", "15.0: release a");
+}
+
+static void release_denied_during_rotation(void) {
+    pawl_lock *lock = hold("a", TRY);
+    char *file = (char *)recorded->service.url->password_source.file;
+    strcpy(file, "/dev/null");
+    script("release", 1, deny);
+    release(lock);
+    pass_ms(1000);
+    *file = 0;
+    expect("0.0: release a, release a, a released");
+}
+
+static void release_after_expiry(void) {
+    pawl_lock *lock = hold("a", OPTIONS(.ttl_ms = 1000));
+    script("release", ALWAYS, refuse);
+    rtt_ms = 4000;
+    note_result(pawl_release(lock, 100, NULL));
+    pass_ms(30000);
+    expect("0.1: a released (EUNREACHABLE), returns EUNREACHABLE", "0.3: release a",
+           "2.3: release a", "5.3: release a", "9.3: release a");
+}
+
+static void acquire_during_release_retries(void) {
+    pawl_lock *lock = hold("a", TRY);
+    script("release", 6, refuse);
+    release(lock);
+    forget_entries();
+    start("a", TRY);
+    pass_ms(2000);
+    expect("0.0: acquire a, a failed (EBUSY), release a, release a", "0.1: release a",
+           "0.2: release a", "0.3: release a", "0.7: release a, a released");
 }
 
 /* --- fixed leases --- */
@@ -882,6 +1133,60 @@ static void set_release_results(void) {
     expect("1.0: release b, release a, a released (EDENIED), release b");
 }
 
+static void loss_messages(void) {
+    hold("a", OPTIONS(WITH_B));
+    rival_breaks("b");
+    pass_ms(11000);
+    forget_entries();
+    note("%.11s", last_message);
+    expect("11.0: 'b': the se");
+
+    hold("c", OPTIONS(.slots = 2));
+    rival_breaks("c#2");
+    pass_ms(11000);
+    forget_entries();
+    note("%.11s", last_message);
+    expect("22.0: the service");
+}
+
+static void set_order(void) {
+    client_ops.identify = identify;
+    start("k21",
+          OPTIONS(.also = (const char *[]){"z", "k13", "k12", "k21 again", "y"}, .n_also = 5));
+    pass_ms(10);
+    expect("0.0: acquire y, acquire z, acquire k12, acquire k13, acquire k21, k21 granted");
+}
+
+static void set_without_order(void) {
+    pawl_lock *lock;
+    client_ops.identify = identify;
+    note_result(pawl_acquire(
+        recorded, "e11", OPTIONS(.also = (const char *[]){"e11 too"}, .n_also = 1), &lock, NULL));
+    note_result(pawl_acquire(recorded, "x", OPTIONS(WITH_B), &lock, NULL));
+    expect("0.0: returns EINVALID, returns EDENIED");
+
+    start("e11", OPTIONS(.also = (const char *[]){"e11"}, .n_also = 1));
+    start("x", FIXED);
+    expect("0.0: acquire e11, e11 granted, acquire x, x granted");
+}
+
+static void set_behind_own_holder(void) {
+    pawl_lock *holder = hold("b", TRY);
+    start("a", OPTIONS(.wait_ms = PAWL_FOREVER, WITH_B));
+    release(holder);
+    expect("0.0: acquire a, release b, b released, acquire b, verify a, a granted");
+}
+
+static void set_after_unreported_wait(void) {
+    pawl_lock *other = rival_holds("b");
+    script("acquire", ALWAYS, defer_holder);
+    start("a", OPTIONS(.wait_ms = PAWL_FOREVER, WITH_B));
+    pass_ms(100);
+    rival_releases(other);
+    expect("0.0: acquire a, acquire b, acquire b in queue",
+           "0.1: acquire b in queue, verify a, a granted");
+}
+
 /* --- semaphores ---
  *
  * The slots are a, a#2 and so on, and the turnstile is a#0. A random choice takes the last slot. */
@@ -1034,6 +1339,22 @@ static void broken_turnstile(void) {
     pass_ms(2000);
     replace_entries_by_count("acquire a#0, asks for 5000 ms");
     expect("2.0: 1 times acquire a#0, asks for 5000 ms");
+}
+
+static void own_slots_warning(void) {
+    hold("a#2", TRY);
+    pawl_lock *other = rival_holds("a");
+    start("a", OPTIONS(.wait_ms = 10100, .slots = 2));
+    pass_ms(11000);
+    replace_entries_by_count("a warned");
+    expect("11.0: 0 times a warned");
+
+    rival_releases(other);
+    hold("a", TRY);
+    start("a", OPTIONS(.wait_ms = 10100, .slots = 2));
+    pass_ms(11000);
+    replace_entries_by_count("a warned");
+    expect("22.1: 1 times a warned");
 }
 
 /* --- shared leases --- */
@@ -1228,6 +1549,47 @@ static void shared_lease_at_silent_shutdown(void) {
     expect("0.0: a lost (closed)", "1.4: release a, revoke lease, returns");
 }
 
+static void key_slots(void) {
+    script("send acquire", ALWAYS, note_key_slot);
+    pawl_lock *first = start("a", READ);
+    start("a", READ);
+    release(first);
+    start("a", READ);
+    start("b", FIXED);
+    expect("0.0: create lease, slot 1, acquire a, a granted, slot 2, acquire a, a granted, release "
+           "a, a released, slot 1, acquire a, a granted, slot 0, acquire b, renew b, b granted");
+}
+
+static void key_slot_after_restart(void) {
+    hold("a", TRY);
+    refusal_code = PAWL_ELOST;
+    script("acquire", 1, refuse_with_code);
+    script("send acquire", ALWAYS, note_key_slot);
+    start("b", TRY);
+    expect("0.0: slot 1, acquire b, a lost (revoked), create lease, slot 0, acquire b, b granted");
+}
+
+static void shared_lease_of_paused_holder(void) {
+    rival_holds("a");
+    start("a", WAIT);
+    hold("b", TRY);
+    pause_ms(29800);
+    pass_ms(100);
+    expect("29.8: b lost (expired), cancel a, create lease, acquire a in queue");
+}
+
+static void many_file_checks(void) {
+    hold_many();
+    client_ops.is_intact = count_check;
+    n_checks = 0;
+    hold("a", TRY);
+    for (int i = 0; i < 3; i++) {
+        pass_ms(50);
+        note("%d checks", n_checks);
+    }
+    expect("3.4: 256 checks, 301 checks", "3.5: 557 checks");
+}
+
 /* --- sessions --- */
 
 static void session_pings(void) {
@@ -1306,6 +1668,24 @@ static void session_fixed_lease(void) {
     expect("4.0: verify b, b released, returns OK", "4.5: release b");
 }
 
+static void session_ping_deadline(void) {
+    hold("a", TRY);
+    script("send ping", ALWAYS, note_deadline);
+    pass_ms(6000);
+    expect("5.0: due in 19.70, ping");
+}
+
+static void session_try_with_failed_ping(void) {
+    script("acquire", ALWAYS, advise_long_wait);
+    rival_holds("a");
+    start("a", WAIT);
+    pass_ms(3000);
+    forget_entries();
+    script("ping", 1, deny);
+    start("a", TRY);
+    expect("3.0: ping, a failed (EDENIED)");
+}
+
 static const struct story stories[] = {
     {"a lease is renewed after each third of its TTL", OWN_LEASES, renewal_schedule},
     {"a blocking acquire schedules its renewal too", OWN_LEASES, renewal_after_blocking_acquire},
@@ -1321,8 +1701,12 @@ static const struct story stories[] = {
      renewal_after_pause},
     {"a renewal that is read after the deadline does not count", OWN_LEASES,
      renewal_confirmed_late},
+    {"a batch is useful until its last lease ends", OWN_LEASES, renewal_batch_deadline},
+    {"an overtaken reply does not move the deadline back", OWN_LEASES, renewal_overtaken},
     {"the maximum hold time releases the lock", OWN_LEASES, max_hold},
     {"it also cleans up after a loss", OWN_LEASES, lost_lock_with_max_hold},
+    {"a lock file is checked every 50 ms while it is held", OWN_LEASES, file_checks},
+    {"at most 256 of them at a time", OWN_LEASES, many_file_checks},
 
     {"a try of a busy lock takes one request", OWN_LEASES, busy_try},
     {"a wait checks the service before its timeout, then cancels", OWN_LEASES, busy_wait},
@@ -1342,6 +1726,9 @@ static const struct story stories[] = {
     {"a try behind a waiter uses only a recent reply", OWN_LEASES, behind_own_waiter},
     {"it shares that waiter's error", OWN_LEASES, behind_own_waiter_in_outage},
     {"or awaits its first reply", OWN_LEASES, behind_own_slow_request},
+    {"a grant admits the next try, and fails the later ones", OWN_LEASES, tries_behind_own_grant},
+    {"a try behind a waiter ends even if the service falls silent", OWN_LEASES,
+     behind_own_silent_waiter},
     {"a waiter behind a fixed lease asks the service at once", OWN_LEASES, behind_own_fixed_lease},
     {"a client's readers do not overtake its writer", OWN_LEASES, readers_and_writer},
     {"a writer's failed try says nothing about a reader", OWN_LEASES, reader_behind_own_try},
@@ -1353,6 +1740,10 @@ static const struct story stories[] = {
 
     {"a release is retried after its timeout, until the expiry", OWN_LEASES, release_backoff},
     {"a denied release is reported at once, and retried", OWN_LEASES, release_denied},
+    {"unless the password may be about to change", OWN_LEASES, release_denied_during_rotation},
+    {"an expired lock still gets three attempts", OWN_LEASES, release_after_expiry},
+    {"the next lock does not wait for the retries of a release", OWN_LEASES,
+     acquire_during_release_retries},
     {"a missing lock is lost unless a release may have run", OWN_LEASES, release_finds_nothing},
     {"a release that times out still reaches the service", OWN_LEASES, release_without_reply},
     {"a shutdown ends all but fixed leases", OWN_LEASES, shutdown_releases},
@@ -1372,7 +1763,12 @@ static const struct story stories[] = {
      ticket_cancel_outlasts_ttl},
 
     {"a set is acquired in order, and released in reverse", OWN_LEASES, free_set},
+    {"names with keys come last, in their order, and once each", OWN_LEASES, set_order},
+    {"different names must not have the same estimate", OWN_LEASES, set_without_order},
     {"a set starts over if it lost a name during its wait", OWN_LEASES, set_after_wait},
+    {"it also verifies its names after a wait for the client's own holder", OWN_LEASES,
+     set_behind_own_holder},
+    {"and after a wait whose holder was never named", OWN_LEASES, set_after_unreported_wait},
     {"a set that times out releases its names", OWN_LEASES, busy_set},
     {"a lost set keeps its other names for one TTL", OWN_LEASES, lost_set},
     {"a fixed set is renewed until its grant, and then extended", OWN_LEASES, fixed_set},
@@ -1380,9 +1776,16 @@ static const struct story stories[] = {
     {"a set recovers with its last name", OWN_LEASES, set_in_outage},
     {"after a tie, a set announces its later names once", OWN_LEASES, set_after_tie},
     {"a set reports a warning once", OWN_LEASES, set_with_warnings},
+    {"a backend learns whether and how long the caller waits", OWN_LEASES, arguments_of_wait},
+    {"it learns the deadline of an acquire and of a release", OWN_LEASES, deadlines_of_calls},
+    {"it learns the options of the lock and of the client", OWN_LEASES, arguments_of_request},
+    {"a first request may join a batch, and its repetition may not", OWN_LEASES, batching},
+    {"an acquire whose batch has no result is cancelled once", OWN_LEASES, batch_without_result},
+    {"a wait is reported when its holder is known", OWN_LEASES, deferred_holder},
     {"a set can time out without a busy name", OWN_LEASES, set_of_slow_names},
     {"a set does not retry late grants", OWN_LEASES, set_with_late_grants},
     {"in the release of a set, a loss outranks other errors", OWN_LEASES, set_release_results},
+    {"only the loss of a set names the lost lock", OWN_LEASES, loss_messages},
 
     {"callers share a scan, and the first prefers the last slot used", OWN_LEASES, free_slot},
     {"the turnstile's holder scans ever less often, and takes the lowest slot", OWN_LEASES,
@@ -1397,9 +1800,12 @@ static const struct story stories[] = {
     {"a failed scan or try is repeated", OWN_LEASES, slot_through_outage},
     {"a silent service is not reported as a busy semaphore", OWN_LEASES, slot_without_reply},
     {"a lost turnstile is acquired again, with a short TTL", OWN_LEASES, broken_turnstile},
+    {"a wait gets a warning only if its client holds all slots", OWN_LEASES, own_slots_warning},
 
     {"locks share a lease, which is revoked when idle", SHARED_LEASES, shared_lease},
     {"a holder watches its key after a renewal", SHARED_LEASES, shared_lease_is_watched},
+    {"the key slot of a finished lock is used again", SHARED_LEASES, key_slots},
+    {"but not by a new attempt", SHARED_LEASES, key_slot_after_restart},
     {"a lease with a raised TTL is renewed later", SHARED_LEASES, shared_lease_with_raised_ttl},
     {"all members learn that their lease was refused", SHARED_LEASES, shared_lease_not_created},
     {"unless the timeout of its creator has passed", SHARED_LEASES, shared_lease_refused_late},
@@ -1412,6 +1818,7 @@ static const struct story stories[] = {
     {"so does one that an acquire finds gone", SHARED_LEASES, shared_lease_gone_at_acquire},
     {"a paused waiter keeps its lease if that still exists", SHARED_LEASES,
      shared_lease_of_paused_waiter},
+    {"but not if it shares that lease with a holder", SHARED_LEASES, shared_lease_of_paused_holder},
     {"a revocation is repeated after a reset", SHARED_LEASES, shared_lease_revoked_after_reset},
     {"a fixed lock gets its own lease, and is verified", SHARED_LEASES,
      shared_lease_left_by_fixed_lock},
@@ -1427,7 +1834,9 @@ static const struct story stories[] = {
     {"a session is pinged while it holds a lock", SESSIONS, session_pings},
     {"a silent session loses its lock before the TTL", SESSIONS, session_falls_silent},
     {"a slow ping is reported", SESSIONS, session_with_slow_ping},
+    {"a ping must return a sixth of the TTL before its end", SESSIONS, session_ping_deadline},
     {"a waiter has its own session, and replaces it", SESSIONS, session_waits},
+    {"a try behind it gets the error of its ping", SESSIONS, session_try_with_failed_ping},
     {"waiters beyond the limit poll until a session is free", SESSIONS, session_waiter_limit},
     {"a session that ends during a release counts as a loss", SESSIONS,
      session_ends_during_release},

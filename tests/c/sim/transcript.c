@@ -22,6 +22,7 @@ pawl_client *recorded;
 pawl_client *rival;
 struct host client_host;
 struct fault *network;
+struct lock_ops client_ops;
 int64_t rtt_ms;
 bool records_watches;
 char last_message[512];
@@ -122,9 +123,8 @@ void script(const char *request, int count, reply_fn *reply) {
     scripts[n_scripts++].reply = reply;
 }
 
-static void serve(const char *request, const char *subject, call_submit_fn *usual,
-                  struct backend_conn *conn, struct call *call) {
-    note("%s%s%s", request, *subject ? " " : "", subject);
+static void follow_script(const char *request, call_submit_fn *usual, struct backend_conn *conn,
+                          struct call *call) {
     for (int i = 0; i < n_scripts; i++) {
         if (scripts[i].count == 0 || strcmp(scripts[i].request, request) != 0) continue;
         scripts[i].count--;
@@ -132,6 +132,12 @@ static void serve(const char *request, const char *subject, call_submit_fn *usua
         return;
     }
     usual(conn, call);
+}
+
+static void serve(const char *request, const char *subject, call_submit_fn *usual,
+                  struct backend_conn *conn, struct call *call) {
+    note("%s%s%s", request, *subject ? " " : "", subject);
+    follow_script(request, usual, conn, call);
 }
 
 static void serve_acquire(struct backend_conn *conn, struct call *call) {
@@ -193,6 +199,26 @@ static void serve_ping(struct backend_conn *conn, struct call *call) {
     serve("ping", "", server->session->ping, conn, call);
 }
 
+/* --- the client's backend --- */
+
+static const struct backend_ops *sender;
+
+static void send_acquire(struct backend_conn *conn, struct call *call) {
+    follow_script("send acquire", sender->lock->acquire, conn, call);
+}
+
+static void send_release(struct backend_conn *conn, struct call *call) {
+    follow_script("send release", sender->lock->release, conn, call);
+}
+
+static void send_renew(struct backend_conn *conn, struct call *call) {
+    follow_script("send renew", sender->lease->renew, conn, call);
+}
+
+static void send_ping(struct backend_conn *conn, struct call *call) {
+    follow_script("send ping", sender->session->ping, conn, call);
+}
+
 static void record_watch(struct backend *backend, const struct lock_grant *grant) {
     (void)backend;
     if (records_watches) note("watch %s", grant->request->name);
@@ -202,8 +228,9 @@ static void record_watch(struct backend *backend, const struct lock_grant *grant
 static const struct backend_ops *make_backend(enum story_service service) {
     static const struct session_ops session_ops = {.ping = serve_ping};
     static struct backend_ops recorder, remote;
-    static struct lock_ops lock_ops, remote_lock_ops;
-    static struct lease_ops lease_ops;
+    static struct lock_ops lock_ops;
+    static struct lease_ops lease_ops, remote_lease_ops;
+    static struct session_ops remote_session_ops;
 
     server =
         (const struct backend_ops *[]){&mem_backend, lease_backend(), session_server()}[service];
@@ -228,10 +255,23 @@ static const struct backend_ops *make_backend(enum story_service service) {
         recorder.lease = &lease_ops;
     }
 
-    remote = *fault_backend(network, &recorder);
-    remote_lock_ops = *remote.lock;
-    if (service == SHARED_LEASES) remote_lock_ops.watch = record_watch;
-    remote.lock = &remote_lock_ops;
+    sender = fault_backend(network, &recorder);
+    remote = *sender;
+    client_ops = *sender->lock;
+    client_ops.acquire = send_acquire;
+    client_ops.release = send_release;
+    if (service == SHARED_LEASES) client_ops.watch = record_watch;
+    remote.lock = &client_ops;
+
+    if (service == SESSIONS) {
+        remote_session_ops = *sender->session;
+        remote_session_ops.ping = send_ping;
+        remote.session = &remote_session_ops;
+    } else {
+        remote_lease_ops = *sender->lease;
+        remote_lease_ops.renew = send_renew;
+        remote.lease = &remote_lease_ops;
+    }
     return &remote;
 }
 

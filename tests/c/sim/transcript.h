@@ -29,11 +29,13 @@ extern pawl_client *recorded;
 extern pawl_client *rival; /* Has no network in between, and is not recorded. */
 extern struct host client_host;
 extern struct fault *network;
+extern struct lock_ops client_ops; /* of `recorded`; a story may add optional operations */
 extern int64_t rtt_ms;
 extern bool records_watches;
 extern char last_message[512]; /* of the latest event that had one */
 
-/* Makes `reply` handle the next `count` requests of a kind, such as "renew". */
+/* Makes `reply` handle the next `count` requests of a kind, such as "renew". For "send acquire",
+ * "send release", "send renew" and "send ping", it does so before they leave the client. */
 void script(const char *request, int count, reply_fn *reply);
 void note(const char *format, ...) __attribute__((format(printf, 1, 2)));
 void forget_entries(void);

@@ -1,4 +1,5 @@
 /* The adapter for blocking backends, on a backend whose results each test chooses. */
+#include "base/holder_info.h"
 #include "blocking/blocking.h"
 #include "tests/c/lib/blocking.h"
 #include <setjmp.h>
@@ -20,6 +21,10 @@ static int error_code;
 static struct lease_record holder; /* what a rejected acquire reports */
 static struct lock_busy_info busy_info;
 static int64_t batch_ttls_ms[CALLS_MAX]; /* what an operation on several leases reports */
+static struct lease_record received;     /* by the last acquire or release of one lease */
+static bool has_successor;
+static int n_rejected_releases;
+static bool lock_changes_hands; /* at each rejected release */
 
 static enum op_result run(const char *operation, const char *subject, pawl_error *error) {
     size_t length = strlen(operations);
@@ -43,6 +48,7 @@ static enum op_result run_all(const char *operation, struct lease_record leases[
 static enum op_result fake_acquire(struct blocking_session *session, struct lease_record *lease,
                                    struct lock_busy_info *busy, struct deadline deadline,
                                    pawl_error *error) {
+    received = *lease;
     lease->held_ms = holder.held_ms;
     lease->left_ms = holder.left_ms;
     *busy = busy_info;
@@ -73,7 +79,14 @@ static enum op_result fake_release(struct blocking_session *session,
                                    const struct lease_record *lease,
                                    const struct lease_record *successor, struct deadline deadline,
                                    pawl_error *error) {
-    return run(lease->token ? "release" : "cancel", lease->name, error);
+    enum op_result usual = run(lease->token ? "release" : "cancel", lease->name, error);
+    received = *lease;
+    has_successor = successor != NULL;
+    if (n_rejected_releases == 0) return usual;
+
+    n_rejected_releases--;
+    holder.token += lock_changes_hands;
+    return OP_REJECTED;
 }
 
 static enum op_result fake_acquire_all(struct blocking_session *session,
@@ -100,7 +113,7 @@ static enum op_result fake_list(struct blocking_session *session, const char *na
 
 static enum op_result open_config(const struct url *url, struct blocking_config **ret,
                                   pawl_error *error) {
-    return OP_OK;
+    return result;
 }
 
 static void close_config(struct blocking_config *config) {
@@ -109,7 +122,7 @@ static void close_config(struct blocking_config *config) {
 static enum op_result fake_connect(struct blocking_config *config, struct deadline deadline,
                                    struct blocking_session **ret, pawl_error *error) {
     *ret = NULL;
-    return OP_OK;
+    return deadline.at_ns < 0 ? OP_FAILED : OP_OK;
 }
 
 static const struct blocking_ops ops = {
@@ -124,12 +137,14 @@ static const struct blocking_ops ops = {
     .acquire_all = fake_acquire_all,
     .release_all = fake_release_all,
     .list = fake_list,
+    .timeout_advice = "; some advice",
 };
 
 BLOCKING_BACKEND_DEFINE(fake, "fake", ops, 1, .doctor = NULL);
 
 /* --- calls --- */
 
+static struct url url;
 static struct backend *backend;
 static struct backend_conn *conn;
 static struct call calls[CALLS_MAX];
@@ -335,6 +350,128 @@ static void test_scan_finds_only_the_slots_of_its_semaphore(void **state) {
     test_free(scan);
 }
 
+static void test_acquire_passes_on_its_request(void **state) {
+    reset(OP_OK);
+    requests[0] = (struct lock_request){
+        .name = "z", .holder_info = "me", .owner = {0xab}, .ttl_ms = 9, .shared = 1, .fixed = 1};
+    calls[0].later_names = "later";
+    calls[0].waited_ms = 5;
+    send_calls(fake.lock->acquire, 1);
+
+    assert_string_equal(received.holder_info, "me");
+    assert_string_equal(received.owner, "ab000000000000000000000000000000");
+    assert_string_equal(received.later_names, "later");
+    assert_true(received.token == 0 && received.ttl_ms == 9 && received.waited_ms == 5);
+    assert_true(received.shared && received.fixed);
+    assert_int_equal(grants[0].remaining_ms, 9);
+}
+
+static void test_check_of_a_connection_accepts_a_free_lock(void **state) {
+    for (int fails = 0; fails <= 1; fails++) {
+        reset(fails ? OP_FAILED : OP_OK);
+        send_calls(adapter_check, 1);
+        assert_string_equal(operations, "list " DOCTOR_LOCK_NAME "; ");
+        assert_int_equal(calls[0].result, result);
+    }
+}
+
+static enum op_result break_lock(bool immediate, struct break_result *ret, pawl_error *error) {
+    return adapter_break(conn, &requests[0], immediate, (struct deadline){0}, ret, error);
+}
+
+static void test_break_leaves_a_successor_unless_nobody_must_stop(void **state) {
+    for (int kind = 0; kind < 3; kind++) {
+        const char *info = kind == 2 ? HOLDER_INFO_DETACHED "pid=1" : "pid=1";
+        struct break_result broken = {0};
+        reset(OP_OK);
+        holder = (struct lease_record){.name = "z", .holder_info = info, .token = 8, .ttl_ms = 70};
+
+        assert_int_equal(break_lock(kind == 1, &broken, NULL), OP_OK);
+        assert_string_equal(operations, "list z; release z; ");
+        assert_int_equal(has_successor, kind == 0);
+        assert_int_equal(broken.free_in_ms, kind == 0 ? 70 : 0);
+        assert_true(broken.token == 8 && received.token == 8);
+        assert_string_equal(broken.holder, info);
+    }
+}
+
+static void test_break_is_repeated_only_for_a_new_holder(void **state) {
+    struct break_result broken;
+    pawl_error error = PAWL_ERROR_INIT;
+    reset(OP_OK);
+    assert_int_equal(break_lock(true, &broken, NULL), OP_REJECTED);
+    assert_string_equal(operations, "list z; ");
+
+    for (int changes = 0; changes <= 1; changes++) {
+        reset(OP_OK);
+        holder = (struct lease_record){.name = "z", .holder_info = "", .token = 8};
+        n_rejected_releases = 1;
+        lock_changes_hands = changes;
+        assert_int_equal(break_lock(true, &broken, &error), changes ? OP_OK : OP_FAILED);
+    }
+    assert_int_equal(broken.token, 9);
+    assert_int_equal(error.code, PAWL_EUNSUPPORTED);
+    assert_non_null(strstr(error.message, "another program"));
+}
+
+static bool keep_record(const struct lock_record *record, void *data) {
+    *(struct lock_record *)data = *record;
+    return strcmp(record->name, "s#3") != 0;
+}
+
+static void test_listing_converts_records_until_it_is_stopped(void **state) {
+    struct lock_record record;
+    reset(OP_OK);
+    adapter_list(conn, NULL, keep_record, &record, (struct deadline){0}, NULL);
+    assert_string_equal(record.name, "s#3");
+
+    holder = (struct lease_record){
+        .name = "z", .holder_info = "me", .token = 8, .since_ms = 5, .ttl_ms = 70};
+    adapter_list(conn, "z", keep_record, &record, (struct deadline){0}, NULL);
+    assert_string_equal(record.holder_info, "me");
+    assert_true(record.token == 8 && record.since_ms == 5 && record.remaining_ms == 70);
+    assert_string_equal(operations, "list ; list z; ");
+}
+
+static void test_timeout_names_the_server(void **state) {
+    static const char *const nodes[] = {"fake:", "host", "host:7"};
+    reset(OP_OK);
+    for (int i = 0; i < 3; i++) {
+        pawl_error error = PAWL_ERROR_INIT;
+        char expected[100];
+        struct url_host host = {"host", i == 1 ? 0 : 7};
+        url = (struct url){.redacted = "fake:", .n_hosts = i > 0, .hosts = &host};
+        adapter_explain_timeout(conn, NULL, &error);
+
+        snprintf(expected, sizeof expected, "timed out waiting for a reply from %s; some advice",
+                 nodes[i]);
+        assert_string_equal(error.message, expected);
+        assert_int_equal(error.code, PAWL_EUNREACHABLE);
+    }
+}
+
+static void test_failure_to_open_or_connect_is_passed_on(void **state) {
+    struct backend *other;
+    struct backend_conn *other_conn;
+    reset(OP_FAILED);
+    assert_int_equal(adapter_open(&ops, &url, &other, NULL), OP_FAILED);
+    assert_int_equal(adapter_connect(backend, (struct deadline){-1}, &other_conn, NULL), OP_FAILED);
+}
+
+static void test_closing_fails_the_calls_that_were_not_sent(void **state) {
+    struct call_list completed = {0};
+    void *job;
+    reset(OP_OK);
+    calls[0].completed = &completed;
+    calls[0].state = &job;
+    fake.lock->acquire(conn, &calls[0]);
+    blocking_disconnect(&fake, &conn);
+
+    assert_ptr_equal(list_first(&completed.calls), &calls[0]);
+    assert_int_equal(calls[0].result, OP_FAILED);
+    assert_string_equal(operations, "");
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_poll_interval_follows_the_hold),
@@ -347,8 +484,16 @@ int main(void) {
         cmocka_unit_test(test_extension_and_delayed_release_wait_for_their_row),
         cmocka_unit_test(test_verification_compares_the_owner_and_the_token),
         cmocka_unit_test(test_scan_finds_only_the_slots_of_its_semaphore),
+        cmocka_unit_test(test_acquire_passes_on_its_request),
+        cmocka_unit_test(test_check_of_a_connection_accepts_a_free_lock),
+        cmocka_unit_test(test_break_leaves_a_successor_unless_nobody_must_stop),
+        cmocka_unit_test(test_break_is_repeated_only_for_a_new_holder),
+        cmocka_unit_test(test_listing_converts_records_until_it_is_stopped),
+        cmocka_unit_test(test_timeout_names_the_server),
+        cmocka_unit_test(test_failure_to_open_or_connect_is_passed_on),
+        cmocka_unit_test(test_closing_fails_the_calls_that_were_not_sent),
     };
-    if (blocking_open(&fake, NULL, &backend, NULL) != OP_OK) return 1;
+    if (blocking_open(&fake, &url, &backend, NULL) != OP_OK) return 1;
     int failures = cmocka_run_group_tests_name("adapter", tests, NULL, NULL);
 
     blocking_disconnect(&fake, &conn);
