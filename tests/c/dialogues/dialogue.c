@@ -351,7 +351,7 @@ static void submit_renewal(struct lock *const chosen[], int n, const char *optio
     struct submission *submission = new_submission("renew", names, options);
     struct call *call = &submission->call;
     call->renewals = option(options, "extend") ? &call->renewal : submission->renewals;
-    call->n_renewals = max_i64(n, 1);
+    call->n_renewals = (int)max_i64(n, 1);
     for (int i = 0; i < call->n_renewals; i++)
         call->renewals[i] = (struct lease_renewal){.lease = n ? &chosen[i]->lease : &shared_lease,
                                                    .may_shorten = option(options, "shorten"),
