@@ -8,6 +8,7 @@
 #include <time.h>
 
 #define LOCKS_MAX 100
+#define SCAN_SLOTS 3
 #define CALLS_MAX 300
 #define OWNER_MARK_BYTES 14 /* Redlock counts its attempts in the other two. */
 #define START_NS (1000 * NS_PER_S)
@@ -200,7 +201,7 @@ static void describe_error(const pawl_error *error, char *line) {
     static const char *const codes[] = {"OK",       "EBUSY",        "ETIMEOUT", "ECANCELLED",
                                         "ELOST",    "EUNREACHABLE", "EDENIED",  "EUNSAFE",
                                         "EINVALID", "EUNSUPPORTED", "EINTERNAL"};
-    if (error->code) append(line, ", %s (%.100s)", codes[error->code], error->message);
+    if (error->code) append(line, ", %s (%s)", codes[error->code], error->message);
 }
 
 static void describe_acquire(const struct call *call, char *line) {
@@ -237,9 +238,11 @@ static void report_result(struct submission *submission) {
     if (call->request && call->grant) describe_acquire(call, line);
     for (int i = 0; i < call->n_renewals && call->result == OP_OK; i++)
         describe_renewal(&call->renewals[i], line);
+    for (int slot = 0; call->scan && slot <= SCAN_SLOTS; slot++)
+        if (slot_set_has(&call->scan->held, slot)) append(line, ", slot %d", slot);
     if (call->remaining_ms) append(line, ", for %lld ms", (long long)call->remaining_ms);
     if (call->unbatched) append(line, ", unbatched");
-    if (*call->warning) append(line, ", warns (%.70s)", call->warning);
+    if (*call->warning) append(line, ", warns (%s)", call->warning);
     describe_error(&call->error, line);
     say("= %s: %s%s", submission->title, result_names[call->result], line);
 }
@@ -248,6 +251,7 @@ static void report_results(bool is_silent) {
     list_for_each (call, &completed.calls, link) {
         if (!is_silent) report_result((struct submission *)call);
         free(call->state);
+        free(call->scan);
         n_pending--;
     }
     list_reset(&completed.calls);
@@ -409,6 +413,29 @@ static bool is_one_of(const char *word, const char *words) {
     return strstr(words, padded);
 }
 
+/* A break blocks, so it works only where the backend reads its replies itself. */
+static void break_lock(const struct lock *lock, bool immediate) {
+    struct break_result broken = {0};
+    pawl_error error = PAWL_ERROR_INIT;
+    char line[LINE_SIZE] = "";
+    enum op_result result = ops->admin->break_lock(
+        conn, &lock->request, immediate, (struct deadline){INT64_MAX, -1}, &broken, &error);
+
+    if (result == OP_OK)
+        append(line, ", token %d of %s, free in %d ms", (int)broken.token, broken.holder,
+               (int)broken.free_in_ms);
+    describe_error(&error, line);
+    say("= break %s: %s%s", lock->label, result_names[result], line);
+}
+
+static void submit_scan(const struct lock *lock) {
+    struct call *call = &new_submission("scan", lock->label, "")->call;
+    call->scan = __real_calloc(1, sizeof *call->scan + sizeof lock->label);
+    call->scan->n_slots = SCAN_SLOTS;
+    strcpy(call->scan->name, lock->label);
+    ops->lock->scan(conn, call);
+}
+
 static void run_operation(const char *operation, char *arguments) {
     struct lock *chosen[LOCKS_MAX];
     int n = 0;
@@ -432,6 +459,10 @@ static void run_operation(const char *operation, char *arguments) {
         submit_renewal(chosen, n, arguments);
     else if (is_word(operation, "watch"))
         ops->lock->watch(backend, &chosen[0]->grant);
+    else if (is_word(operation, "break"))
+        break_lock(chosen[0], option(arguments, "immediate"));
+    else if (is_word(operation, "scan"))
+        submit_scan(chosen[0]);
     else if (n == 0)
         submit_for_connection(operation, arguments);
     else if (!is_word(operation, "set"))
@@ -466,7 +497,7 @@ static void run_input(char *line) {
     else if (is_word(word, "close"))
         disconnect(false);
     else if (is_one_of(word, " set acquire cancel release verify watch renew ") ||
-             is_one_of(word, " create revoke sweep ping "))
+             is_one_of(word, " create revoke sweep ping break scan "))
         run_operation(word, rest);
     else
         server.reply(line);
