@@ -62,13 +62,14 @@ watch() {
     [ -e next ]
 }
 
-@test "break reports a free lock, deletes a foreign key and refuses a file lock" {
+@test "break reports a free lock, and refuses a foreign key and a file lock" {
     run -1 pawl break n
     [ "$output" = "n is free" ]
-    redis-cli -p "$PAWL_TEST_REDIS_PORT" SET pawl:n something
-    run -0 pawl break n
-    [ "$output" = "n: revoked from another program; free now" ]
-    run -1 pawl who n
+    redis-cli -p "$PAWL_TEST_REDIS_PORT" SET pawl:n something EX 600
+    run -119 pawl break n
+    run -119 pawl break --immediate n
+    assert_output_contains "the key 'pawl:n' was not written by pawl"
+    [ "$(redis-cli -p "$PAWL_TEST_REDIS_PORT" GETDEL pawl:n)" = something ]
     mkdir locks
     start -u file:locks n sh -c 'touch up; exec sleep 600'
     run --separate-stderr -119 pawl break -u file:locks n

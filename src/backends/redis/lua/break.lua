@@ -30,6 +30,9 @@ if not value then
   return 0
 end
 
+-- Another client's lock looks like any other string, so this key may hold an application's data.
+if not value:find(GRANT_PATTERN) then error('PAWLFOREIGN') end
+
 local detached = value:find(HOLDER_INFO_DETACHED, 1, true) == RESP_VALUE_INFO_OFFSET + 1
 if immediate or detached or remaining_ms < 0 then
   redis.call('DEL', lock_key)

@@ -14,6 +14,9 @@
 --@define REQUEST_INFO_FIRST REQUEST_TIME_LAST + 1
 --@define MEMBER_INFO_FIRST RESP_OWNER_LEN + 1
 
+-- Matches the grant at the start of every lock value.
+--@define GRANT_PATTERN '^' + '%d' * RESP_TOKEN_LEN + ':' + '%x' * RESP_OWNER_LEN
+
 -- Extracts the prefix from the name of the counter key.
 --@define PREFIX_PATTERN '^(.*)%' + IDENTITY_TAG
 
