@@ -754,6 +754,7 @@ static _Noreturn void finish(struct supervisor *self) {
 /* Kills and reaps a child that was never started, so that it does not outlive pawl. */
 static void discard_child(const struct supervisor *self) {
     assert(self->child.pid > 0); /* kill(2) would signal other processes */
+    atomic_store(&self->shared->command_gone, 1);
     kill(self->child.pid, SIGKILL);
     waitpid(self->child.pid, NULL, 0);
 }
