@@ -267,6 +267,63 @@ static const struct story supervisor_stories[] = {
      "0: try, clear the period within 5000, signal 9 to the command, release within 5000, close, "
      "not acquired, code 6, 'failed on purpose'"},
 
+    {"the command starts when the status is erased",
+     {.status_erased_ms = 100, .exit_ms = 1},
+     "0: try; 100: start; 101: release within 5000, close, ran, held 101"},
+    {"or after 0.3 s",
+     {.status_erased_ms = 5000, .exit_ms = 1},
+     "0: try; 300: start; 301: release within 5000, close, ran, held 301"},
+    {"a signal in that time cancels the start",
+     {.status_erased_ms = 5000, .signal = SIGINT, .signal_ms = 100},
+     "0: try; "
+     "100: signal 9 to the command, release within 5000, close, cancelled, status 0x2, held 100, "
+     "was granted"},
+    {"even if it follows the confirmation",
+     {.status_erased_ms = 100, .signal = SIGINT, .signal_ms = 100},
+     "0: try; "
+     "100: signal 9 to the command, release within 5000, close, cancelled, status 0x2, held 100, "
+     "was granted"},
+    {"a wait has a status, and a conflict names the holder",
+     {.status_kind = STATUS_LOG, .acquire_code = PAWL_EBUSY},
+     "0: start the progress, try, stop the progress, look up the holder, signal 9 to the command, "
+     "close, not acquired, code 1, 'failed on purpose'"},
+    {"so does a timeout",
+     {.status_kind = STATUS_LOG, .acquire_code = PAWL_ETIMEOUT},
+     "0: start the progress, try, stop the progress, look up the holder, signal 9 to the command, "
+     "close, not acquired, code 2, 'failed on purpose'"},
+    {"but no other failure",
+     {.status_kind = STATUS_LOG, .acquire_code = PAWL_EDENIED},
+     "0: start the progress, try, stop the progress, signal 9 to the command, close, not acquired, "
+     "code 6, 'failed on purpose'"},
+    {"the grant is reported, and a loss names the successor",
+     {.notes_reports = true, .reply_ms = 100, .revoked_ms = 6000, .cleanup_ms = 1},
+     "0: try; "
+     "100: say 'held, token 0, after 100 ms', start; "
+     "6000: SIGTERM before 19748; "
+     "6001: look up the successor, release within 200, close, lost, revoked, status 0xf, waited "
+     "100, held 5901, terminated at 6000, ended at 6001, at least 12248 remained, 'the library "
+     "says so'"},
+    {"an orphan records the outcome itself",
+     {.notes_reports = true, .peer_dies_ms = 100},
+     "0: try, say 'held, token 0, after 0 ms', start; "
+     "100: SIGKILL, look up the successor, release within 200, close, report, record the outcome, "
+     "lost, supervision, status 0x9, held 100, ended at 100, at least 14748 remained, 'the main "
+     "pawl process was killed'"},
+    {"a release gets at least 2 s",
+     {.options.common.ttl_ms = 3000, .exit_ms = 1},
+     "0: try, start; 1: release within 2000, close, ran, held 1"},
+    {"and not much longer with a long TTL",
+     {.options.common.ttl_ms = 600000, .exit_ms = 1},
+     "0: try, start; 1: release within 10000, close, ran, held 1"},
+    {"a start needs spare descriptors",
+     {.kind = LOCAL_FILE, .n_free_fds = 1, .exit_ms = 1},
+     "0: try, signal 9 to the command, release within 5000, close, not acquired, code 10, was "
+     "granted, 'too few file descriptors remain to supervise the command; "
+     "raise ulimit -n'"},
+    {"and a process for the command",
+     {.cannot_fork = true},
+     "0: no outcome, 'cannot fork: Resource temporarily unavailable'"},
+
     {"a stale seal starts nothing",
      {.seal_code = PAWL_GSTALE, .reply_ms = 1, .revoked_ms = 1},
      "0: try; "
@@ -550,6 +607,9 @@ static const struct story frontend_stories[] = {
      "100: signal 9 to the supervisor, SIGKILL, lost, supervision, status 0x9, held 100, ended at "
      "100, 'the supervisor process (pid 5000002) was killed by signal 31 (Bad system call); "
      "a seccomp filter, such as systemd's SystemCallFilter=, forbids a call that pawl needs'"},
+    {"the frontend records the outcome of each run",
+     {.notes_reports = true, .exit_ms = 1},
+     "0: fork, start; 1: ran, record the outcome"},
     {"a failed fork is an error",
      {.cannot_fork = true},
      "0: fork, error 'cannot start the supervisor: Resource temporarily unavailable', exit status "

@@ -32,7 +32,7 @@
 #define VALID_MS (TTL_MS - 152)
 
 /* These are above the kernel's limit for pids. */
-enum { COMMAND_PID = 5000001, SUPERVISOR_PID, SURVIVOR_PID };
+enum { COMMAND_PID = 5000001, SUPERVISOR_PID, SURVIVOR_PID, COMMAND_GROUP };
 
 /* Declares the replacement of a function, and the original. */
 #define WRAP(name) __typeof__(name) __wrap_##name, __real_##name
@@ -61,7 +61,7 @@ static int64_t asked_ms; /* when the lock was last requested or verified */
 static int64_t command_ends_ms = NEVER, descendant_ends_ms;
 static int command_status;
 static bool command_is_reaped, job_end_is_seen, peer_is_dead, peer_is_reaped, peer_is_stopped;
-static bool command_is_stopped;
+static bool command_is_stopped, stdio_is_silenced, fds_are_closed;
 static int pending_signal, cancelling_signal;
 
 /* --- time --- */
@@ -135,8 +135,17 @@ int pawl_open(const char *url, const pawl_options *options, pawl_client **ret, p
         !(options->flags & PAWL_DELAYS_RELEASES) != !scenario.options.hold_at_least_ms ||
         (options->flags & PAWL_FENCED))
         note("wrong options");
+    if (!stdio_is_silenced || !fds_are_closed) note("keep the caller's descriptors");
     *ret = (pawl_client *)&scenario;
     return PAWL_OK;
+}
+
+static void leave_free_fds(int count) {
+    setrlimit(RLIMIT_NOFILE, &(struct rlimit){100, 100});
+    while (dup(peer_fd) >= 0)
+        continue;
+    for (int i = 1; i <= count; i++)
+        close(100 - i);
 }
 
 int pawl_acquire(pawl_client *client, const char *name, const pawl_acquire_options *options,
@@ -145,8 +154,10 @@ int pawl_acquire(pawl_client *client, const char *name, const pawl_acquire_optio
         note("acquire within %lld", (long long)options->wait_ms);
     else
         note("try");
+    if (options->cancel_fd <= STDERR_FILENO) note("cannot be cancelled");
     asked_ms = now_ms;
     now_ms += scenario.reply_ms;
+    if (scenario.n_free_fds) leave_free_fds(scenario.n_free_fds);
     if (!scenario.acquire_code) *ret = (pawl_lock *)&scenario;
     return result(scenario.acquire_code, error);
 }
@@ -186,6 +197,7 @@ void pawl_guarantees(pawl_client *client, pawl_backend_info *ret) {
 
 int pawl_release(pawl_lock *lock, int64_t wait_ms, pawl_error *error) {
     note("release within %d", (int)wait_ms);
+    if (command_is_reaped && !the_run.shared->command_gone) note("leave a stale pid");
     return result(is_lost() ? PAWL_ELOST : scenario.release_code, error);
 }
 
@@ -254,10 +266,20 @@ static void end_job_at(int64_t ms, int sig) {
     descendant_ends_ms = min_i64(descendant_ends_ms, ms);
 }
 
+void silence_stdio(void) {
+    stdio_is_silenced = true;
+}
+
+void close_fds_except(int *keep, size_t n) {
+    fds_are_closed = true;
+    if (n > 8) note("keep too many descriptors");
+}
+
 int child_fork(struct run *run, struct child *ret) {
-    *ret = (struct child){.pid = COMMAND_PID, .start_fd = -1, .exec_fd = -1};
+    *ret =
+        (struct child){.pid = COMMAND_PID, .group = COMMAND_GROUP, .start_fd = -1, .exec_fd = -1};
     if (scenario.exec_errno) ret->exec_fd = open("/dev/null", O_RDONLY);
-    return 0;
+    return scenario.cannot_fork ? EAGAIN : 0;
 }
 
 void child_start(struct child *child) {
@@ -277,11 +299,13 @@ int64_t tree_pass_signal(pid_t root, struct job_signal job, int64_t deadline_ns)
     if (to_ms(deadline_ns) < END_MS)
         snprintf(limit, sizeof limit, " before %d", (int)to_ms(deadline_ns));
     note("%s%s", job.number == SIGINT ? "SIGINT" : "SIGTERM", limit);
+    if (job.number && job.group != COMMAND_GROUP) note("to the wrong group");
     if (scenario.cleanup_ms) end_job_at(now_ms + scenario.cleanup_ms, SIGTERM);
     return scenario.kill_duration_ms * NS_PER_MS;
 }
 
 int64_t tree_terminate(pid_t root, int64_t deadline_ns) {
+    if (!the_run.shared->terminated) note("hide that from the other process");
     return tree_pass_signal(root, (struct job_signal){0}, deadline_ns);
 }
 
@@ -347,6 +371,10 @@ static char receive_message(void) {
 }
 
 static void emulate_frontend(struct run_shared *shared) {
+    if (shared->status_shown && has_passed(scenario.status_erased_ms)) {
+        shared->status_shown = 0;
+        send(peer_fd, &(char){MESSAGE_CLEARED}, 1, 0);
+    }
     if (scenario.has_terminal && command_should_be_stopped()) shared->frontend_stopping = 1;
     if (has_passed(scenario.continues_ms) && now_ms >= scenario.continues_ms + 20)
         shared->frontend_stopping = 0;
@@ -362,7 +390,7 @@ static void emulate_frontend(struct run_shared *shared) {
     if (now_ms == scenario.signal_ms && scenario.signal && !scenario.is_unread) {
         if (scenario.signal != SIGUSR1) shared->termination_signal = scenario.signal;
         shared->signalled_ns = clock_now_ns();
-        if (shared->phase != PHASE_HELD)
+        if (shared->phase != PHASE_HELD || scenario.status_erased_ms)
             send(peer_fd, (char[]){MESSAGE_CANCEL, (char)scenario.signal}, 2, 0);
         scenario.signal = 0;
     }
@@ -574,6 +602,7 @@ static int64_t next_event_ms(int64_t timeout_at_ms) {
         scenario.stops_ms,
         scenario.continues_ms,
         scenario.flush_ms,
+        scenario.status_erased_ms,
     };
 
     int64_t next_ms = (now_ms / RENEWAL_MS + 1) * RENEWAL_MS;
@@ -628,6 +657,8 @@ static void note_result(const struct run_result *result) {
     if (result->held_ms) note("held %d", (int)result->held_ms);
     if (result->sigterm_wall_ms) note("terminated at %d", (int)result->sigterm_wall_ms);
     if (result->ended_wall_ms) note("ended at %d", (int)result->ended_wall_ms);
+    if (scenario.notes_reports && result->granted)
+        note("at least %d remained", (int)result->min_remaining_ms);
     if (result->survivor_pid) note("has a survivor");
     if (result->unconfirmed) note("unconfirmed");
     if (result->period_recorded) note("recorded");
@@ -692,11 +723,44 @@ void report_failed_run(const struct run *run, const struct run_result *result, i
     note("report the failure");
 }
 
+void report_progress(const struct run *run, const char *format, ...) {
+    char text[200];
+    va_list arguments;
+    va_start(arguments, format);
+    vsnprintf(text, sizeof text, format, arguments);
+    va_end(arguments);
+    if (scenario.notes_reports) note("say '%s'", text);
+}
+
+bool report_prints_conflict(const struct run *run, int code) {
+    return scenario.status_kind != NO_STATUS;
+}
+
+void record_outcome(const struct run *run, const struct run_result *result, int exit_code) {
+    if (scenario.notes_reports) note("record the outcome");
+}
+
+struct progress *progress_start(pawl_client *client, struct run *run) {
+    note("start the progress");
+    return (struct progress *)&scenario;
+}
+
+void progress_stop(struct progress *progress) {
+    if (progress) note("stop the progress");
+}
+
+void progress_describe_holder(pawl_client *client, const struct run_options *options,
+                              struct run_result *result) {
+    note("look up the holder");
+}
+
+void progress_describe_successor(pawl_client *client, const struct run *run) {
+    if (scenario.notes_reports) note("look up the successor");
+}
+
 /* --- the remaining functions do nothing --- */
 
 /* clang-format off */
-void close_fds_except(int *keep, size_t n) {}
-void silence_stdio(void) {}
 void format_duration_option(int64_t ms, char *ret, size_t size) {}
 void grant_set_acquire_options(const struct run_options *options, pawl_acquire_options *ret) { *ret = (pawl_acquire_options){.wait_ms = options->wait_ms, .ticket = options->ticket}; }
 void make_client_options(const struct common_options *common, pawl_options *ret) { *ret = (pawl_options){0}; }
@@ -704,13 +768,6 @@ void pawl_lock_unref(pawl_lock *lock) {}
 int pawl_once_period(pawl_client *client, int64_t period_ms, int64_t offset_ms, pawl_period *ret, pawl_error *error) { return PAWL_OK; }
 const char *pawl_strerror(int code) { return ""; }
 void process_close(struct process process) {}
-void progress_describe_holder(pawl_client *client, const struct run_options *options, struct run_result *result) {}
-void progress_describe_successor(pawl_client *client, const struct run *run) {}
-struct progress *progress_start(pawl_client *client, struct run *run) { return NULL; }
-void progress_stop(struct progress *progress) {}
-void record_outcome(const struct run *run, const struct run_result *result, int exit_code) {}
-bool report_prints_conflict(const struct run *run, int code) { return false; }
-void report_progress(const struct run *run, const char *format, ...) {}
 bool tree_visible(void) { return true; }
 /* clang-format on */
 
@@ -721,7 +778,7 @@ static _Noreturn void run_process(void) {
 
     the_run = (struct run){.options = scenario.options, .receipt_fd = -1};
     the_run.options.common.url = scenario.kind == LOCAL_FILE ? "file:" : "redis:";
-    the_run.options.common.ttl_ms = TTL_MS;
+    if (!the_run.options.common.ttl_ms) the_run.options.common.ttl_ms = TTL_MS;
     the_run.options.command = (char *[]){(char *)"job", NULL};
     if (!the_run.options.grace_ms) the_run.options.grace_ms = -1;
     deadlines_init(&the_run);
@@ -738,6 +795,7 @@ static _Noreturn void run_process(void) {
     the_run.frontend = getppid();
     the_run.shared = &mapping->shared;
     the_run.shared->result.status = -1;
+    the_run.shared->status_shown = scenario.status_erased_ms != 0;
     supervisor_main(&the_run, ends[0]);
 }
 
@@ -752,7 +810,7 @@ static void run_in_child(const struct scenario *given, char ret[TRANSCRIPT_SIZE]
     if (pid == 0) run_process();
     if (__real_waitpid(pid, &status, 0) != pid) abort();
 
-    noted_ms = now_ms;
+    noted_ms = *mapping->transcript ? now_ms : -1;
     if (status) note("exit status 0x%x", status);
     if (mapping->shared.phase == PHASE_DONE) note_result(&mapping->shared.result);
     noted_ms = -1;

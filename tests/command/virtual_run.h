@@ -44,11 +44,14 @@ struct scenario {
     bool is_unread;                /* the frontend reads the signal only when it is asked to */
     int64_t flush_ms;              /* the supervisor asks the frontend to handle its signals */
     bool cannot_fork;
+    int n_free_fds; /* after the acquire; 0 stands for many */
 
     /* The user's terminal, and the status of a wait. */
     bool has_terminal;
     enum { NO_STATUS, STATUS_LINE, STATUS_LOG } status_kind;
-    int64_t status_text_ms; /* when the supervisor publishes its text */
+    int64_t status_text_ms;   /* when the supervisor publishes its text */
+    int64_t status_erased_ms; /* the frontend shows the status from the start until then */
+    bool notes_reports;       /* the transcript includes progress messages and lookups of holders */
 
     /* A signal to the frontend. */
     int64_t signal_ms;

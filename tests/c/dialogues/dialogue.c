@@ -413,7 +413,8 @@ static bool is_one_of(const char *word, const char *words) {
     return strstr(words, padded);
 }
 
-/* A break blocks, so it works only where the backend reads its replies itself. */
+/* A break and an initialization block, so they work only where the backend reads its replies
+ * itself. */
 static void break_lock(const struct lock *lock, bool immediate) {
     struct break_result broken = {0};
     pawl_error error = PAWL_ERROR_INIT;
@@ -426,6 +427,15 @@ static void break_lock(const struct lock *lock, bool immediate) {
                (int)broken.free_in_ms);
     describe_error(&error, line);
     say("= break %s: %s%s", lock->label, result_names[result], line);
+}
+
+static void initialize(uint64_t floor) {
+    pawl_error error = PAWL_ERROR_INIT;
+    char line[LINE_SIZE] = "";
+    enum op_result result =
+        ops->admin->init(backend, floor, (struct deadline){INT64_MAX, -1}, &error);
+    describe_error(&error, line);
+    say("= init: %s%s", result_names[result], line);
 }
 
 static void submit_scan(const struct lock *lock) {
@@ -494,6 +504,8 @@ static void run_input(char *line) {
         pass_time(atoll(rest));
     else if (is_word(word, "allocation"))
         allocations_until_failure = atoi(rest);
+    else if (is_word(word, "init"))
+        initialize(strtoull(rest, NULL, 10));
     else if (is_word(word, "close"))
         disconnect(false);
     else if (is_one_of(word, " set acquire cancel release verify watch renew ") ||

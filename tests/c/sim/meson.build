@@ -16,8 +16,9 @@ test('sim', executable('sim', 'sim.c', kwargs: sim_options), suite: 'sim', proto
     timeout: 900)
 test('latency', executable('sim-latency', 'latency.c', kwargs: sim_options), suite: 'sim',
     protocol: 'tap', timeout: 60)
+# As a unit test, it also runs under CI's sanitizers.
 test('stories', executable('sim-stories', 'stories.c', 'transcript.c', kwargs: sim_options),
-    suite: 'sim', protocol: 'tap', timeout: 60)
+    suite: ['sim', 'unit'], protocol: 'tap', timeout: 60)
 
 test('semaphores', executable('sim-semaphores', 'semaphores.c', kwargs: sim_options), suite: 'sim',
     protocol: 'tap', timeout: 120)

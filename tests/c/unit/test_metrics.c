@@ -189,6 +189,34 @@ static void test_lock_operations_update_the_metrics(void **state) {
     assert_int_equal(strlen(small_buffer), 7);
 }
 
+/* Returns the gauges of the class "forked" as two decimal digits. */
+static int held_and_waiting(void) {
+    return (int)(10 * sample_value("pawl_locks_held{class=\"forked\"} ") +
+                 sample_value("pawl_lock_waiters{class=\"forked\"} "));
+}
+
+static void test_forked_child_neither_holds_nor_waits(void **state) {
+    (void)state;
+    pawl_client *client;
+    pawl_lock *lock;
+    int status;
+    assert_int_equal(pawl_open("mem:", NULL, &client, NULL), PAWL_OK);
+    assert_int_equal(pawl_acquire(client, "forked", NULL, &lock, NULL), PAWL_OK);
+    assert_int_equal(pawl_acquire_async(client, "forked", NULL, NULL, &lock, NULL), PAWL_OK);
+    for (int i = 0; i < 20000 && held_and_waiting() != 11; i++)
+        usleep(1000);
+
+    pid_t child = fork();
+    if (child == 0) {
+        pawl_close(client);
+        _exit(held_and_waiting());
+    }
+    assert_int_equal(waitpid(child, &status, 0), child);
+    assert_int_equal(status, 0);
+    assert_int_equal(held_and_waiting(), 11);
+    pawl_close(client);
+}
+
 static void test_decimal_separator_ignores_the_locale(void **state) {
     (void)state;
     static const char *const comma_locales[] = {"de_DE.UTF-8", "de_DE.utf8", "fr_FR.UTF-8",
@@ -268,6 +296,7 @@ int main(void) {
         cmocka_unit_test(test_losses_are_counted_by_reason),
         cmocka_unit_test(test_decimal_separator_ignores_the_locale),
         cmocka_unit_test(test_fork_does_not_deadlock_on_the_metrics_mutex),
+        cmocka_unit_test(test_forked_child_neither_holds_nor_waits),
         cmocka_unit_test(test_lock_operations_update_the_metrics)};
     return cmocka_run_group_tests_name("metrics", tests, NULL, NULL);
 }
