@@ -2,6 +2,7 @@
 #include "base/metrics.h"
 #include "pawl.h"
 #include <locale.h>
+#include <poll.h>
 #include <semaphore.h>
 #include <setjmp.h>
 #include <stdarg.h>
@@ -204,7 +205,7 @@ static void test_forked_child_neither_holds_nor_waits(void **state) {
     assert_int_equal(pawl_acquire(client, "forked", NULL, &lock, NULL), PAWL_OK);
     assert_int_equal(pawl_acquire_async(client, "forked", NULL, NULL, &lock, NULL), PAWL_OK);
     for (int i = 0; i < 20000 && held_and_waiting() != 11; i++)
-        usleep(1000);
+        poll(NULL, 0, 1);
 
     pid_t child = fork();
     if (child == 0) {
