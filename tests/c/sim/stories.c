@@ -167,6 +167,11 @@ REPLY(advise_long_wait) {
     call->busy.retry_after_ms = 3600000;
 }
 
+REPLY(advise_no_wait) {
+    serve(conn, call);
+    call->busy.retry_after_ms = 0;
+}
+
 REPLY(report_tie) {
     for (const char *name = call->later_names; name && *name; name += strlen(name) + 1)
         note("announces %s", name);
@@ -448,6 +453,15 @@ static void busy_wait(void) {
     note_message("(waited 4.00");
     expect("0.0: acquire a, a waiting, acquire a in queue", "2.8: acquire a in queue",
            "4.0: a failed (ETIMEOUT), cancel a", "10.0: says '(waited 4.00'");
+}
+
+static void busy_without_delay(void) {
+    rival_holds("a");
+    script("acquire", ALWAYS, advise_no_wait);
+    start("a", OPTIONS(.wait_ms = 300));
+    pass_ms(400);
+    replace_entries_by_count("acquire a");
+    expect("0.4: 75 times acquire a");
 }
 
 static void handover(void) {
@@ -1710,6 +1724,7 @@ static const struct story stories[] = {
 
     {"a try of a busy lock takes one request", OWN_LEASES, busy_try},
     {"a wait checks the service before its timeout, then cancels", OWN_LEASES, busy_wait},
+    {"it pauses for at least 1 ms between its requests", OWN_LEASES, busy_without_delay},
     {"a release wakes the waiter", OWN_LEASES, handover},
     {"a refused acquire is retried until just before its timeout", OWN_LEASES, acquire_backoff},
     {"the error of a request does not describe the lock", OWN_LEASES, acquire_error_codes},
