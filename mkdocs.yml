@@ -101,6 +101,7 @@ nav:
       - docs/internals/guarantee-index.md
       - docs/internals/publishing.md
       - tests/c/sim/README.md
+      - tests/c/dialogues/README.md
       - models/README.md
       - bench/README.md
       - docs/internals/bibliography.md
