@@ -463,7 +463,8 @@ static int parse_components(struct url *url, const char *text, pawl_error *error
         from = slash < query ? slash + 1 : query;
     }
 
-    /* Keywords can include the password, so they are only in `rest`. */
+    /* libpq's keywords, as in "host=db password=secret", can include the password. They are
+     * therefore kept only in `rest`, and the path stays empty. */
     url->path = has_keywords(url) ? strdup("") : decode_range(from, query);
     if (!url->path) return decode_error("the path", error);
     int code = query < end ? url_parse_params(query + 1, &url->params, &url->n_params) : PAWL_OK;

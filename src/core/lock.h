@@ -65,7 +65,7 @@ enum __attribute__((packed)) handle_state {
 enum __attribute__((packed)) outage_state {
     OUTAGE_NONE,
     OUTAGE_STARTED,
-    OUTAGE_REPORTED /* its start was within the quota of PAWL_PROBLEM_EVENTS */
+    OUTAGE_REPORTED /* its start was reported, so its end must be reported too */
 };
 
 enum lock_text { TEXT_HOLDER, TEXT_DEGRADED, TEXT_WARNING, TEXT_LOSS, N_TEXTS };

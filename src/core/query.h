@@ -47,7 +47,8 @@ int query_start(pawl_client *client, enum query_type type, pawl_lock *lock, int6
 int query_start_scan(pawl_client *client, const char *name, int n_slots, int64_t deadline_ns,
                      struct query **ret, pawl_error *error);
 
-/* Frees the query as soon as it has finished and its request has completed. */
+/* Gives up the caller's use of the query. Its request may still be in flight, so the query is freed
+ * later, once it has finished and that request has completed. */
 void query_dispose(struct query *query);
 void query_free_memory(struct query *query);
 bool query_is_finished(const struct task *task);
