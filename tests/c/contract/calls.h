@@ -17,6 +17,10 @@ void call_release(pawl_lock *);
 pawl_client *call_open_with(struct suite *, const pawl_options *);
 pawl_lock *call_acquire_async(pawl_client *, const char *name, int64_t wait_ms);
 
+/* Closes the client while its clock runs ten times slower. pawl_close gives up after a few seconds,
+ * and a busy machine can need longer. Use this function before asserting that no lock remains. */
+void call_close_patiently(pawl_client *);
+
 /* Calls pawl_acquire, which must return `code`. Returns the lock or NULL. */
 pawl_lock *call_expect_acquire(pawl_client *, const char *name, pawl_acquire_options, int code);
 

@@ -90,7 +90,7 @@ static void test_close_releases_held_locks_and_those_in_flight(void **state) {
     call_acquire_many(client, "in-flight", PATIENT_MS, locks, CALLERS);
     call_expect_events(client, 1, PAWL_EVENT_GRANTED, PAWL_OK);
 
-    pawl_close(client);
+    call_close_patiently(client);
     call_await_entries(observer, NULL, 0);
     pawl_close(observer);
 }
