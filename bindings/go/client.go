@@ -112,9 +112,10 @@ func (c *Client) Connect(ctx context.Context) error {
 	})
 }
 
-// Break revokes the lock name from its holder, whichever process that is (see pawl-break(1)). On
-// Redis and mem:, the lock then stays unavailable for the rest of its TTL, so that the holder has time
-// to stop, unless immediate is set. Files and Redlock fail with [ErrUnsupported].
+// Break revokes the lock name from its holder, whichever process that is (see pawl-break(1)).
+// Most backends then keep the lock unavailable for the rest of its TTL, so that the holder has time
+// to stop, unless immediate is set. Files and Redlock fail with [ErrUnsupported], and so does a key
+// that another program has written on Redis or etcd.
 func (c *Client) Break(ctx context.Context, name string, immediate bool) (BreakResult, error) {
 	result := C.pawl_break_result{size: C.sizeof_pawl_break_result}
 	flags := C.uint(cBool(immediate) * C.PAWL_BREAK_IMMEDIATE)

@@ -300,10 +300,11 @@ export class Client implements AsyncDisposable {
   ): AsyncGenerator<LockInfo | null, void>;
 
   /**
-   * Revokes a lock and describes its old holder. Returns null if the lock was free. On Redis and
-   * `mem:`, the lock stays unavailable for the rest of its TTL (`freeIn`), unless `immediate` is
-   * set. Without that delay, only a fence stops the old holder's writes. See pawl-break(1).
-   * @throws {UnsupportedError} The backend is `file:` or Redlock.
+   * Revokes a lock and describes its old holder. Returns null if the lock was free. Most backends
+   * keep the lock unavailable for the rest of its TTL (`freeIn`), unless `immediate` is set.
+   * Without that delay, only a fence stops the old holder's writes. See pawl-break(1).
+   * @throws {UnsupportedError} The backend is `file:` or Redlock, or another program has written
+   *   the key on Redis or etcd.
    */
   breakLock(
     name: string,

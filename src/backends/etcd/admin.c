@@ -9,6 +9,9 @@
 /* Each lookup costs one request, so a listing limits their number. */
 #define MAX_HISTORY_LOOKUPS 64
 
+/* A message shows only the start of a long key, so that its advice still fits. */
+#define SHOWN_KEY_BYTES 80
+
 /* The positions of the reads in this file's transactions. */
 enum { LOCK_KEYS, TOKEN_BASE, KEYS_AFTER_RECORDS };
 
@@ -293,11 +296,30 @@ static void delete_holder(struct etcd_task *task) {
     txn_send(task, &txn, on_holder_deleted);
 }
 
+/* Every key below a lock's prefix counts as a holder or a waiter. The key of `etcdctl lock` looks
+ * like an application's data, so a break must not delete any key that pawl did not write. */
+static enum op_result refuse_foreign_key(const struct key_listing *listing,
+                                         const Pb__KeyValue *kv) {
+    char key[3 * SHOWN_KEY_BYTES + 1] = "";
+    bool is_cut = kv->key.len > SHOWN_KEY_BYTES;
+    url_escape(key, sizeof key, (const char *)kv->key.data, is_cut ? SHOWN_KEY_BYTES : kv->key.len,
+               " !#%&()*+,-./:;<=>?@[]^_{|}~");
+
+    struct http2 *http = listing->conn->http;
+    error_set(listing->error, PAWL_EUNSUPPORTED, http2_node(http),
+              "%s: the key '%s%s' is not a lock of pawl; if it is another program's lock, stop "
+              "that program and delete the key",
+              http2_error_prefix(http), key, is_cut ? "..." : "");
+    return OP_FAILED;
+}
+
 /* Returns OP_REJECTED if all holders have left since they were listed. */
 static enum op_result delete_holders(struct key_listing *listing) {
     size_t n = 0;
-    while (n < listing->n_keys && listing->keys[n].position == 0)
-        n++;
+    for (; n < listing->n_keys && listing->keys[n].position == 0; n++) {
+        const Pb__KeyValue *kv = listing->keys[n].kv;
+        if (etcd_is_foreign(kv)) return refuse_foreign_key(listing, kv);
+    }
 
     enum op_result result = etcd_for_each(listing->conn, listing->keys, n, sizeof *listing->keys,
                                           delete_holder, listing->deadline, listing->error);

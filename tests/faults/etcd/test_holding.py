@@ -286,7 +286,7 @@ def test_late_reply_to_an_extension_does_not_end_a_delayed_release(etcd, proxy):
     assert stays(etcd.keys, 1.5)
 
 
-def test_foreign_keys_are_listed_and_can_be_broken(etcd):
+def test_foreign_keys_are_listed(etcd):
     """Any key under the prefix of a lock blocks it. Listings skip keys that belong to no lock."""
     client = Client(etcd.url)
 
@@ -299,11 +299,9 @@ def test_foreign_keys_are_listed_and_can_be_broken(etcd):
         etcd.put(f"/locks/nightly/{rest}")
         assert client.is_busy("nightly")
         assert listing("nightly") == listing() == [("nightly", True)]
-        assert client.break_lock("nightly").was_held
+        etcd.delete("/locks/nightly/")
         assert not client.is_busy("nightly")
 
     for key in "n/sub/x", "n!a/x", "n/a", "!first/x":
         etcd.put(f"/locks/{key}")
     assert listing() == [("!first", True), ("n", True), ("n", False), ("n!a", True)]
-    assert client.break_lock().was_held
-    assert etcd.keys() == ["/locks/n/a"]

@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from faults.test_waiters import serve
+from harness.command import pawl
 from harness.libpawl import Busy, Client, Lost, Unsafe, shim_variable
 from harness.process import background, defer
 from harness.proxy import Proxy
@@ -384,6 +385,54 @@ def test_break_ends_all_holding_readers_but_no_waiter(etcd):
         assert lock.token < writer.token
         with pytest.raises(Lost):
             lock.verify()
+
+
+def put_data(etcd, directory):
+    etcd.put("/locks/n/database", "secret")
+
+
+def put_data_behind_a_reader(etcd, directory):
+    """A key that starts with the readers' mark joins the readers before it."""
+    Client(etcd.url).acquire(shared=True)
+    etcd.put("/locks/n/~alice", "secret")
+
+
+def put_a_long_key(etcd, directory):
+    etcd.put("/locks/n/\033" + "k" * 3000)
+
+
+def use_a_nested_prefix(etcd, directory):
+    Client(f"{etcd.url}n/").cycle()
+
+
+def hold_with_etcdctl(etcd, directory):
+    start_etcdctl(etcd, directory / "held")
+    wait_until((directory / "held").exists)
+
+
+@pytest.mark.parametrize(
+    "write",
+    [put_data, put_data_behind_a_reader, put_a_long_key, use_a_nested_prefix, hold_with_etcdctl],
+)
+def test_break_deletes_nothing_if_a_holder_is_foreign(etcd, directory, write):
+    write(etcd, directory)
+    pairs = etcd.get()
+    assert pairs
+
+    message = pawl("break", "-u", etcd.url, "n", status=119)
+    assert "the key '/locks/n/" in message and "delete the key" in message
+    assert "secret" not in message and "\033" not in message
+    assert etcd.get() == pairs
+
+
+def test_break_passes_the_lock_to_a_foreign_waiter(etcd, directory):
+    client = Client(etcd.url)
+    client.acquire()
+    start_etcdctl(etcd, directory / "held")
+    etcd.await_keys(2)
+
+    assert client.break_lock().was_held
+    wait_until((directory / "held").exists)
 
 
 def test_reader_whose_reply_is_lost_keeps_its_key(etcd, proxy):

@@ -224,10 +224,11 @@ class Client(BaseClient):
     def break_lock(self, name: Name, *, immediate: bool = False) -> BreakResult | None:
         """Revoke a lock, or return None if it is free. See pawl-break(1).
 
-        On Redis, the lock stays unavailable for the rest of its TTL, unless `immediate` is set.
+        Most backends keep the lock unavailable for the rest of its TTL, unless `immediate` is set.
 
         Raises:
-            Unsupported: The backend is file: or Redlock.
+            Unsupported: The backend is file: or Redlock, or another program has written the key
+                on Redis or etcd.
         """
         fields = call(_native.break_lock, self._session().handle, self._name(name), immediate)
         return BreakResult(*fields) if fields else None

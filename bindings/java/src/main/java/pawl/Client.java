@@ -430,11 +430,12 @@ public final class Client implements AutoCloseable {
   }
 
   /**
-   * Revokes the lock, and describes its holder if it had one. File and Redlock locks cannot be
-   * broken. See pawl-break(1).
+   * Revokes the lock, and describes its holder if it had one. See pawl-break(1).
    *
-   * @param immediate whether Redis and mem: free the lock now instead of after its lease, as
-   *     PostgreSQL and etcd always do; only a fence can then stop the old holder's writes
+   * @param immediate whether to free the lock now instead of after its lease, which always happens
+   *     on etcd and for an advisory lock; only a fence can then stop the old holder's writes
+   * @throws UnsupportedOperationException on file: and Redlock, and if another program has written
+   *     the key on Redis or etcd
    */
   public Optional<BreakResult> breakLock(String name, boolean immediate) {
     return Optional.ofNullable(
