@@ -257,9 +257,16 @@ static int report_no_quorum(const struct fanout *fanout, int votes, pawl_error *
     snprintf(summary, sizeof summary, *name ? "cannot %s '%s'" : "cannot %s%s", fanout->action,
              name);
     size_t used = strlen(summary);
-    used += (size_t)snprintf(summary + used, sizeof summary - used,
-                             ": no quorum: %d of %d instances %s, %d are needed", votes,
-                             backend->node_count, describe_votes(&counts), backend->quorum);
+
+    /* A quorum of replies is not enough if they disagree, or if the request needs every voter. */
+    if (votes >= backend->quorum)
+        used += (size_t)snprintf(summary + used, sizeof summary - used,
+                                 ": %d of %d instances %s, but the result depends on the rest",
+                                 votes, backend->node_count, describe_votes(&counts));
+    else
+        used += (size_t)snprintf(summary + used, sizeof summary - used,
+                                 ": no quorum: %d of %d instances %s, %d are needed", votes,
+                                 backend->node_count, describe_votes(&counts), backend->quorum);
 
     char details[sizeof error->message];
     size_t available = sizeof error->message - used - strlen(": ") - strlen(advice);
