@@ -9,8 +9,9 @@ DECLARE
   caller_search_path pg_catalog.text := pg_catalog.current_setting('search_path');
 BEGIN
 
--- PL/pgSQL resolves the types of all variables before it runs a block. The inner DO delays that
--- until the search path is safe.
+-- Another role could put a type or function of its own on the caller's search path, so the script
+-- sets a safe path first. PL/pgSQL resolves the types of all variables before it runs a block. The
+-- inner DO delays that until the path has been set.
 PERFORM pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true);
 
 IF current_setting('server_version_num')::integer < 120000 THEN
@@ -40,7 +41,9 @@ BEGIN
   SELECT oid, nspowner INTO schema_id, schema_owner FROM pg_namespace WHERE nspname = 'pawl';
   schema_is_new := NOT FOUND;
 
-  -- SET ROLE shows that the caller trusts that role, unless the database's owner imposed it.
+  -- The installation can run code that the schema's owner controls, so the caller must trust that
+  -- role. A caller shows this with SET ROLE. But the database's owner can impose a role on every
+  -- session with ALTER DATABASE, and then only the role that has logged in counts.
   IF EXISTS (SELECT FROM pg_db_role_setting s JOIN pg_database d ON d.oid = s.setdatabase,
                          unnest(s.setconfig) setting
              WHERE d.datname = current_database() AND s.setrole = 0 AND setting ILIKE 'role=%') THEN
@@ -51,6 +54,7 @@ BEGIN
                       WHERE caller.rolname = installer AND owner.oid = schema_owner
                         AND (caller.oid = owner.oid OR caller.rolsuper AND owner.rolsuper));
 
+  -- A caller that cannot repair the schema is done if the schema is current and it may use fences.
   -- This reads only system catalogs, because the schema's own objects could run its owner's code.
   -- If PUBLIC may use fences, a restore has lost the privileges, and the schema needs a repair.
   IF (has_snapshot OR NOT is_owner) AND obj_description(schema_id, 'pg_namespace') = layout_comment
@@ -77,7 +81,8 @@ BEGIN
       USING ERRCODE = @SQLSTATE_UNTRUSTED_SCHEMA@,
         HINT = 'Connect as its owner. If you do not trust that role, drop or rename the schema.';
   ELSIF has_snapshot THEN
-    -- An older snapshot could hide a trigger from the checks.
+    -- ownership.sql looks for other roles' triggers. It would miss one that was created after the
+    -- transaction's snapshot, although that trigger would still fire.
     RAISE EXCEPTION 'pawl: installing into an existing schema requires READ COMMITTED'
       USING ERRCODE = @SQLSTATE_WRONG_ISOLATION@, HINT = 'Use BEGIN ISOLATION LEVEL READ COMMITTED.';
   END IF;

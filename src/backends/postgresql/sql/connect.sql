@@ -1,6 +1,6 @@
 -- Runs on each new connection before it uses the schema (schema.c). The schema's owner can replace
 -- any function at any time, so an administrator must not call those of a less privileged role.
--- Input: expected_owner, the URL's owner parameter, or ''.
+-- Input: expected_owner, the URL's parameter schema-owner, or ''.
 DECLARE
   installed_layout integer;
   schema_id oid;
@@ -14,10 +14,11 @@ BEGIN
 
   IF expected_owner NOT IN ('', pg_get_userbyid(schema_owner)::text) THEN
     RAISE EXCEPTION 'pawl: schema pawl is owned by role %, not by %', schema_owner, expected_owner
-      USING ERRCODE = @SQLSTATE_UNTRUSTED_SCHEMA@, HINT = 'Check the owner parameter of the URL.';
+      USING ERRCODE = @SQLSTATE_UNTRUSTED_SCHEMA@, HINT = 'Check schema-owner in the URL.';
   END IF;
 
-  -- session_user, because any function can undo SET ROLE.
+  -- The check is for the role that has logged in. The owner's code could undo a SET ROLE, and would
+  -- then have that role's privileges.
   IF expected_owner <> '' OR EXISTS (
     SELECT FROM pg_roles
     WHERE (rolsuper OR rolcreaterole OR rolreplication OR rolbypassrls OR rolname IN (

@@ -23,7 +23,7 @@
 -- The setting pawl.fenced lists the locks whose fences the transaction has passed. A rollback to a
 -- savepoint undoes an entry together with its advisory lock. Every write to a protected table
 -- searches that list, so it is kept short: further entries go to pawl.fenced_XX, where XX is the
--- end of the entry.
+-- last two digits of the entry.
 --
 -- Functions without a SET clause, here and in protect.sql, are on the path of every write.
 -- They qualify all names, unless their only callers have set search_path. They also assign unused
@@ -37,7 +37,8 @@ CREATE TABLE IF NOT EXISTS pawl.fences (
   raised_in bigint NOT NULL -- transaction ID
 ) WITH (fillfactor = 70);
 
--- The key of a fence's advisory lock. Its fixed prefix lets `pawl ls` hide it.
+-- The key of a fence's advisory lock. It has a fixed prefix, so that `pawl ls` can tell it from a
+-- user's lock and omit it.
 CREATE OR REPLACE FUNCTION pawl.fence_key(lock text) RETURNS bigint LANGUAGE sql IMMUTABLE AS $$
   SELECT (@FENCE_KEY_PREFIX@::bigint OPERATOR(pg_catalog.<<) @FENCE_KEY_HASH_BITS@) OPERATOR(pg_catalog.|)
     (pg_catalog.hashtextextended(lock COLLATE pg_catalog."C", 0)
@@ -152,12 +153,14 @@ BEGIN
   END IF;
 
   IF current_setting('transaction_isolation') NOT LIKE 'read%' THEN
-    -- Fails with 40001 if the row has changed since the snapshot. FOR SHARE would too, but it
-    -- writes to the row and uses up MultiXact IDs. The row is inserted only if it has been removed,
-    -- and the caller's error then undoes that.
+    -- The SELECT above has read the snapshot, which can miss a later holder's seal. This INSERT
+    -- fails with 40001 if the row has changed since then. FOR SHARE would too, but it writes to the
+    -- row and uses up MultiXact IDs. The row is inserted only if it has been removed, and the
+    -- caller's error then undoes that.
     INSERT INTO pawl.fences VALUES (fence.*) ON CONFLICT DO NOTHING;
 
-    -- A transaction sees its own seal, although its snapshot is older.
+    -- A transaction sees its own seal, although its snapshot is older and can miss the previous
+    -- holder's writes. Such a seal therefore does not count.
     IF FOUND OR fence.raised_in = txid_current() THEN
       RETURN 'unsealed';
     END IF;
@@ -316,7 +319,8 @@ BEGIN
     USING ERRCODE = @SQLSTATE_OPEN_TRANSACTION@;
 END $$;
 
--- Every role may ask this, so that pawl.lock can fail for a role that may not raise the fence.
+-- pawl.lock must raise an existing fence, or fail if its caller may not. So every role may ask
+-- whether a fence exists, although not every role may read the table.
 CREATE OR REPLACE FUNCTION pawl.has_fence(name text) RETURNS boolean
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off
 AS $$

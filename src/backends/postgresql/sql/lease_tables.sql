@@ -4,7 +4,8 @@
 --   1. A lease is granted under that advisory lock, which lasts until the grant is visible.
 --   2. Whoever acquires the advisory lock then calls pawl.is_leased, which takes a new snapshot.
 --   3. Whoever prolongs a lease first locks its row, and then reads the clock.
--- Tokens come from pawl.token, under the same advisory lock. So a free row can always be deleted.
+-- Both kinds take their tokens from the sequence pawl.token, under that advisory lock. A row does
+-- not have to remember the last token, so a free row can always be deleted.
 
 -- No indexed column ever changes, so an update stays in its page and needs no VACUUM.
 CREATE TABLE IF NOT EXISTS pawl.leases (

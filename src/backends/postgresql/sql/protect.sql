@@ -36,13 +36,14 @@ BEGIN
   token := split_part(split_part(current_setting('pawl.locked', true), tag || '=', 2), ' ', 1);
   IF token <> '' THEN
     IF pawl.may_fence() THEN
-      -- Any role can forge the setting, and a cascade runs this with the table owner's grant.
+      -- Any role can forge the setting, and a cascade runs this with the table owner's grant. So
+      -- the token is limited to the last one that this session has really received.
       ignored := pawl.fence(lock, least(token::bigint, currval('pawl.token')), 'postgresql');
       RETURN false;
     END IF;
   END IF;
 
-  -- A WHEN clause cannot pass a value to its trigger.
+  -- A WHEN clause cannot pass a value to its trigger, so pawl.refuse_write finds the reason here.
   ignored := set_config('pawl.unfenced', CASE
     WHEN lock IS NULL THEN 'the row has no lock name'
     WHEN token <> '' THEN format('pawl.lock fences only for a role with a grant; as the owner of '
