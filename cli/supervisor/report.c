@@ -206,8 +206,10 @@ static int report_ran(const struct run *run, const struct run_result *result) {
                          "%s exited with 0 after a signal, so the period %s is not recorded and "
                          "the job may run again",
                          command_name(run), result->period.id);
+
+    /* The status of the error itself, such as 120, would tell a script that the job has not run. */
     if (result->period_error.code)
-        return log_error(exit_code(result->period_error.code), run->options.name,
+        return log_error(EXIT_LOST, run->options.name,
                          "%s ran and succeeded, but may run again: %s", command_name(run),
                          result->period_error.message);
 

@@ -345,7 +345,7 @@ EOF
     daily rotated sh -c "$set_user resetpass '>second'; sed -i s/first/second/ $PAWL_CONFIG"
     daily rotated false
 
-    run -125 --separate-stderr daily --receipt receipt unrecorded $set_user resetkeys '~pawl:[^%]*' '~pawl:%[^o]*'
+    run -122 --separate-stderr daily --receipt receipt unrecorded $set_user resetkeys '~pawl:[^%]*' '~pawl:%[^o]*'
     assert_stderr_contains "ran and succeeded, but may run again"
     jq -e '.outcome == "ran" and .status == 0 and .recorded == false' receipt
 }
