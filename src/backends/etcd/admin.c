@@ -2,6 +2,7 @@
 #include "backends/etcd/lease.h"
 #include "backends/etcd/token.h"
 #include "backends/etcd/txn.h"
+#include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -225,15 +226,25 @@ static enum op_result describe_holder(struct key_listing *listing, const struct 
     return find_token(listing, holder, record->name, &record->token);
 }
 
-/* The value of another program, such as `etcdctl elect`, becomes its label. The caller frees the
- * result. */
-static char *copy_holder_info(const Pb__KeyValue *kv) {
+/* Returns whether the key is one of etcd's own locks and elections, which end their keys with the
+ * ID of the lease in hexadecimal. */
+static bool is_named_after_lease(const struct listed_key *key) {
+    char id[sizeof "ffffffffffffffff"];
+    size_t length = (size_t)snprintf(id, sizeof id, "%" PRIx64, (uint64_t)key->kv->lease);
+    return key->kv->lease != NO_LEASE && key->kv->key.len == key->lock_length + length &&
+           memcmp(key->kv->key.data + key->lock_length, id, length) == 0;
+}
+
+/* The value of a candidate, as in `etcdctl elect`, becomes its label. The value of any other
+ * foreign key is omitted, because it may be an application's secret. The caller frees the result.
+ */
+static char *copy_holder_info(const struct listed_key *key) {
+    const Pb__KeyValue *kv = key->kv;
     const char *value = (const char *)kv->value.data;
-    if (kv->value.len == 0) return strdup("");
 
     char holder[HOLDER_INFO_SIZE];
     etcd_read_holder(kv, holder);
-    if (*holder) return strdup(holder);
+    if (*holder || kv->value.len == 0 || !is_named_after_lease(key)) return strdup(holder);
 
     size_t size = sizeof "label=" + 3 * kv->value.len;
     char *info = malloc(size);
@@ -248,7 +259,7 @@ static enum op_result emit_record(struct key_listing *listing, const struct list
     char name[NAME_BYTES + 1];
     if (!etcd_name_from_key(config, key->kv->key.data, key->kv->key.len, name)) return OP_OK;
 
-    char *holder_info = copy_holder_info(key->kv);
+    char *holder_info = copy_holder_info(key);
     if (!holder_info) return etcd_out_of_memory(listing->error);
 
     struct lock_record record = {
@@ -307,8 +318,8 @@ static enum op_result refuse_foreign_key(const struct key_listing *listing,
 
     struct http2 *http = listing->conn->http;
     error_set(listing->error, PAWL_EUNSUPPORTED, http2_node(http),
-              "%s: the key '%s%s' is not a lock of pawl; if it is another program's lock, stop "
-              "that program and delete the key",
+              "%s: the key '%s%s' is not a lock of pawl; check the name, or if this is another "
+              "program's lock, stop that program and delete the key",
               http2_error_prefix(http), key, is_cut ? "..." : "");
     return OP_FAILED;
 }

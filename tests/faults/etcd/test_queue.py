@@ -425,6 +425,20 @@ def test_break_deletes_nothing_if_a_holder_is_foreign(etcd, directory, write):
     assert etcd.get() == pairs
 
 
+@pytest.mark.parametrize("has_lease", [False, True])
+def test_value_of_an_application_is_never_shown(etcd, has_lease):
+    lease = etcd.call("lease/grant", TTL=600)["ID"] if has_lease else "0"
+    etcd.put("/locks/n/0", "secret", lease=lease)
+
+    outputs = [
+        pawl("run", "-u", etcd.url, "-w", "0.1", "n", "true", status=None),
+        pawl("who", "-u", etcd.url, "n"),
+        pawl("ls", "-u", etcd.url, "--json"),
+    ]
+    assert "another program" in outputs[1]
+    assert "secret" not in "".join(outputs)
+
+
 def test_break_passes_the_lock_to_a_foreign_waiter(etcd, directory):
     client = Client(etcd.url)
     client.acquire()
