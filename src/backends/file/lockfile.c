@@ -138,11 +138,10 @@ static int foreign_content_error(const struct file_directory *dir, int fd, const
                          "is in another file",
                          dir->path, file);
 
-    return error_set(
-        error, PAWL_EUNSAFE, file,
-        "%s/%s is not a lock file: it has content that pawl did not write; nothing was changed. "
-        "To lock it as flock(1) does, write -u file: %s/%s",
-        dir->path, file, dir->path, file);
+    return error_set(error, PAWL_EUNSAFE, file,
+                     "%s/%s is not a lock file: pawl did not write it; nothing was changed. "
+                     "To lock it as flock(1) does, write -u file: %s/%s",
+                     dir->path, file, dir->path, file);
 }
 
 static void format_header(const char *name, size_t length, char ret[HEADER_SIZE]) {
@@ -182,7 +181,9 @@ static int validate(const struct file_directory *dir, struct lockfile *file, paw
     if (file->has_header) return PAWL_OK;
 
     if (errno) return directory_errno(dir, file->file, "read the lock file", error);
-    if (status.st_size == 0 || was_truncated(file->fd)) return PAWL_OK;
+
+    /* A holder restores the header. So even an empty file must be one that pawl has created. */
+    if ((status.st_mode & REMOVABLE_MODE) && was_truncated(file->fd)) return PAWL_OK;
     return foreign_content_error(dir, file->fd, file->file, error);
 }
 

@@ -84,8 +84,8 @@ static inline bool slot_is_waiter(const struct slot *slot) {
     return slot->kind == SLOT_EXCLUSIVE_WAITER || slot->kind == SLOT_SHARED_WAITER;
 }
 
-/* Opens or creates the file of a lock. Returns PAWL_EUNSAFE if the file is untrusted or has
- * content that pawl did not write. */
+/* Opens or creates the file of a lock. Returns PAWL_EUNSAFE if the file is untrusted, or if
+ * another program has created or overwritten it. */
 int lockfile_open(struct file_directory *dir, const char *name, size_t length, struct lockfile *ret,
                   pawl_error *error);
 

@@ -11,7 +11,7 @@ from harness.process import Child, run
 from harness.timing import PATIENCE, wait_until
 
 NOBODY = 65534
-FOREIGN = "content that pawl did not write"
+FOREIGN = "pawl did not write it"
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 
 
@@ -63,13 +63,14 @@ def test_creator_killed_before_removing_the_temporary_name_blocks_nobody():
     assert_refused("more than one link")
 
 
-def test_file_with_foreign_content_is_refused_unchanged():
+@pytest.mark.parametrize("content", ["#!/bin/sh\necho important\n", ""], ids=["script", "empty"])
+def test_foreign_file_is_refused_unchanged(content):
     def state():
         status = script.stat()
         return script.read_text(), status.st_mode, status.st_mtime_ns, status.st_ctime_ns
 
     script = Path("job.sh")
-    script.write_text("#!/bin/sh\necho important\n")
+    script.write_text(content)
     script.chmod(0o755)
     before = state()
     assert_refused("job.sh", "job.sh")
@@ -80,6 +81,7 @@ def test_file_with_foreign_content_is_refused_unchanged():
 
 
 def test_content_written_during_a_wait_is_preserved():
+    cycle()
     waiting = []
     client = Client("file:.", observe=waiting.append)
     with open("n", "w") as file:
@@ -111,7 +113,8 @@ def test_overwritten_lock_file_is_refused(operation):
 
 @needs_root
 def test_file_of_another_user_is_trusted_only_in_a_private_directory(directory):
-    run("install", "-m600", f"-o{NOBODY}", "/dev/null", "n")
+    cycle()
+    os.chown("n", NOBODY, -1)
     directory.chmod(0o1777)
     assert_refused(f"was made by user {NOBODY}")
     directory.chmod(0o700)

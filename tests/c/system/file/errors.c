@@ -60,7 +60,7 @@ static void test_lock_file_stays_usable_if_truncated_before_a_write(void **state
 
     /* Other files can start with zeros too. */
     write_file(in_dir("image"), (char[4096]){[3584] = 'x'}, 4096);
-    assert_refused("image", PAWL_EUNSAFE, "content that pawl did not write");
+    assert_refused("image", PAWL_EUNSAFE, "pawl did not write it");
 }
 
 /* Returns the result of directory_open. An error message must contain `fragment`. */

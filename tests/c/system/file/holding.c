@@ -204,14 +204,12 @@ static void test_lock_is_lost_when_its_file_is_removed(void **state) {
     struct contender contender, other;
     struct lock_grant *grant = &contender.grant;
 
-    static const char *const commands[] = {"rm %s/x", "mv %s/x %s/y", "touch %s/z && mv %s/z %s/x"};
+    static const char *const commands[] = {"rm x", "mv x y", "cp -p x z && mv z x"};
     for (size_t i = 0; i < 3; i++) {
         contender_open(&contender, dir, "x");
         contender_open(&other, dir, "x");
         assert_int_equal(contender_acquire(&contender, false), OP_OK);
-        char command[300];
-        snprintf(command, sizeof command, commands[i], dir, dir, dir);
-        assert_int_equal(shell("%s", command), 0);
+        assert_int_equal(shell("cd %s && %s", dir, commands[i]), 0);
         assert_int_equal(blocking_verify(&file_backend, &contender.conn, &contender.grant,
                                          default_deadline(), &contender.error),
                          OP_REJECTED);
@@ -362,9 +360,7 @@ static void test_one_off_names_do_not_fill_the_directory(void **state) {
 
     write_file(in_dir("data"), "content", 7);
     write_file(in_dir("by-flock"), "", 0);
-    contender_open(&client, dir, "by-flock");
-    assert_int_equal(contender_acquire(&client, false), OP_OK);
-    contender_release(&client);
+    contender_open(&client, dir, "first");
     contender_open(&holder, dir, "held");
     assert_int_equal(contender_acquire(&holder, false), OP_OK);
     contender_open(&waiter, dir, "held");

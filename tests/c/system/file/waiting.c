@@ -452,7 +452,9 @@ static void test_flock_conflicts_by_mode_in_either_order(void **state) {
     (void)state;
     struct contender contender;
     contender_open(&contender, dir, "x");
-    int fd = open(in_dir("x"), O_RDWR | O_CREAT | O_CLOEXEC, 0600);
+    assert_int_equal(contender_acquire(&contender, false), OP_OK);
+    contender_release(&contender);
+    int fd = open(in_dir("x"), O_RDWR | O_CLOEXEC);
 
     for (int modes = 0; modes < 4; modes++) {
         int operation = (modes & 1 ? LOCK_SH : LOCK_EX) | LOCK_NB;
