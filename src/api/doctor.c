@@ -128,8 +128,8 @@ static void check_token_counter(pawl_client *client, int64_t wait_ms, struct rep
     }
 }
 
-/* C08: TLS does not verify the server's certificate or name, as with `tls-verify=off`. Another
- * host could pose as the server. */
+/* C08: The URL has `tls-verify=off`, `tls-verify-name=off` or another client's spelling of these.
+ * Another host could pose as the server. */
 static void check_tls(const struct url *url, struct report *report) {
     bool accepts_any = url_param(url, "tls-verify");
     if (!accepts_any && !url_param(url, "tls-verify-name")) return;

@@ -34,9 +34,22 @@ static const struct check {
      IDLE_LIMIT_S " > 600"},
 };
 
+/* M04: The URL asks for TLS, but does not verify the server's name. Another host could pose as the
+ * server. */
+static const struct doctor_finding unverified_server = {
+    .id = "M04",
+    .level = PAWL_CHECK_WARNING,
+    .subject = "TLS",
+    .observed = "the server's identity is not verified",
+    .reason = "another host can pose as the server and grant locks",
+    .fix = "set ssl-mode=verify-identity, and name the server's authority with ssl-ca=FILE",
+};
+
 enum op_result sql_doctor(struct backend_conn *conn, doctor_report_fn *report, void *data,
                           struct deadline deadline, pawl_error *error) {
     struct blocking_session *session = blocking_session_of(conn);
+    if (session->config->ssl_mode == SSL_REQUIRED || session->config->ssl_mode == SSL_VERIFY_CA)
+        report(&unverified_server, data);
 
     for (size_t i = 0; i < sizeof checks / sizeof *checks; i++) {
         struct doctor_finding finding = checks[i].finding;

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 from faults.redis.probe import Probe
-from harness.command import make_certificate, pawl, skewed_environment
+from harness.command import doctor_problems, make_certificate, pawl, skewed_environment
 from harness.libpawl import Client
 from harness.process import run
 from harness.proxy import Proxy
@@ -46,6 +46,10 @@ def test_tls_verifies_the_server_unless_the_url_says_otherwise(mysql):
     ]:
         works(url + query)
     works(f"{url}?ssl=true", env=os.environ | {"SSL_CERT_FILE": "server.crt"})
+
+    assert "M04 warning" not in doctor_problems(f"{url}?ssl-ca=server.crt")
+    assert "M04 warning" in doctor_problems(f"{url}?ssl-mode=required")
+    assert "M04 warning" in doctor_problems(f"{url}?ssl-mode=verify-ca&ssl-ca=server.crt")
 
     for query in [
         "ssl=true",

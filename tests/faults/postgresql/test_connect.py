@@ -2,7 +2,7 @@
 
 import pytest
 from faults.postgresql.common import connect_fails, next_token, raises, replace_builtin
-from harness.command import make_certificate
+from harness.command import doctor_problems, make_certificate
 from harness.libpawl import Client, Denied, Error, Invalid, Lost, Unreachable, Unsafe
 from harness.proxy import Proxy
 from harness.servers import PgBouncer, PostgreSQL
@@ -101,6 +101,10 @@ def test_server_certificate_is_verified(monkeypatch):
     connect_fails(f"{full}{other}", Denied, "certificate verify failed")
     connect_fails(f"{full}{trusted}&host=localhost", Denied, "does not match")
     next_token(f"{server.url}?host=localhost&sslmode=verify-ca&sslrootcert={trusted}")
+
+    assert "P21 warning" not in doctor_problems(f"{full}{trusted}")
+    assert "P21 warning" in doctor_problems(f"{server.url}?sslmode=require")
+    assert "P21 warning" in doctor_problems(f"{server.url}?sslmode=verify-ca&sslrootcert={trusted}")
 
     connect_fails(f"{full}system", Denied, "verify failed")
     monkeypatch.setenv("SSL_CERT_FILE", str(trusted))
