@@ -56,6 +56,8 @@ stop_all() {
 }
 
 @test "a slot whose holder a scan cannot see is skipped" {
+    # pawl must create the files of both slots, because it would refuse those of flock.
+    pawl run -u file:locks --slots 2 encode env -u PAWL_ENCLOSING pawl run -u file:locks --slots 2 encode true
     flock locks/encode pawl run -u file:locks -n --slots 2 encode printenv PAWL_SLOT | grep -x 2
     run -123 flock locks/encode flock locks/encode%232 pawl run -u file:locks -n --slots 2 encode true
 }
