@@ -14,8 +14,7 @@ install_artifact() {
     local jdk
     jdk=$(dirname "$(realpath "$(command -v javac)")")/..
     env -C "$root" jar -xf "$dist/$jar" "pawl/libpawl-$target.so"
-    javac -h "$work/jni" -d "$work/jni" -sourcepath bindings/java/src/main/java \
-        bindings/java/src/main/java/pawl/Native.java
+    javac -h "$work/jni" -d "$work/jni" -cp "$dist/$jar" bindings/java/src/main/java/pawl/Native.java
     "build-release/$target/bin/cc" -dynamic -I"$jdk"/include{,/linux} -I"$work/jni" \
         bindings/java/smoke.c -o "$root/smoke"
 }
