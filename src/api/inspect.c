@@ -7,7 +7,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-/* The entries of one lock are delivered in this order. */
+/* Where an entry comes from: the service's listing, or this client's own locks, which that listing
+ * can omit. The caller receives the entries of one lock in the order of these values. */
 enum origin {
     OWN_LISTED, /* supplies only the name */
     SERVICE_HOLDER,

@@ -24,7 +24,8 @@ void connector_start(struct connector *connector, struct scheduler *scheduler,
                      connector_fn *connect, int64_t deadline_ns);
 void connector_cancel(struct connector *connector);
 
-/* Unlocks the mutex until the thread has ended. Returns whether it has connected. */
+/* Waits for the connector's thread to end, and returns whether it has connected. The caller must
+ * hold the scheduler's mutex, which this function unlocks while it waits. */
 bool connector_join(struct connector *connector);
 void connector_close_after_fork(struct connector *connector);
 #endif

@@ -42,7 +42,9 @@ struct backend {
     int64_t probe_timeout_ns; /* Only the subscription uses this, but it outlasts a reconnect. */
     struct etcd_watch_inbox inbox;
 
-    /* The highest create revision of a released or cancelled key, by hash of name and key slot. */
+    /* A restore can bring back a key that this client has released or cancelled, and a later
+     * request must not adopt it (adopt_or_replace_key in lock.c). So each bucket has the highest
+     * create revision of such keys. A hash of the name and the key slot selects the bucket. */
     atomic_llong retired_revisions[RETIRED_BUCKETS];
 };
 
