@@ -75,7 +75,7 @@ refuses() { # TEXT ARGUMENT...
 @test "an uninitialised database is reported with the command that fixes it" {
     message="database \"$database\" is not initialised for pawl"
     refuses "$message" run -u "$app" l true
-    assert_stderr_contains "pawl init URL"
+    assert_stderr_contains "pawl init URL, or call your binding's install"
     refuses "$message" fence show "$app"
 }
 

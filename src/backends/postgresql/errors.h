@@ -12,7 +12,8 @@
 #define SQLSTATE_ADMIN_SHUTDOWN "57P01"
 
 #define MESSAGE_PREFIX "pawl: " /* starts the messages of pawl's SQL */
-#define NOT_INSTALLED_ADVICE "schema pawl is missing or outdated, so run pawl init URL"
+#define NOT_INSTALLED_ADVICE                                                                       \
+    "schema pawl is missing or outdated, so run pawl init URL, or call your binding's install"
 #define SHARED_SESSION_MESSAGE                                                                     \
     "the pooler shares sessions, and their locks, between clients; add lease=on to the "           \
     "URL, or use the server's direct endpoint"

@@ -175,7 +175,7 @@ def test_tokens_are_flushed_without_wal_functions(bare):
         "ALTER FUNCTION pg_current_wal_flush_lsn RENAME TO flushed;"
         "REVOKE EXECUTE ON FUNCTION pg_control_system FROM PUBLIC"
     )
-    with raises(Error, "pawl init URL again, or add ?token=off"):
+    with raises(Error, "binding's install again, or add ?token=off"):
         next_token(url)
 
     Client(url).init()

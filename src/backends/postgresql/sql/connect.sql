@@ -9,7 +9,8 @@ BEGIN
   SELECT oid, nspowner INTO schema_id, schema_owner FROM pg_namespace WHERE nspname = 'pawl';
   IF NOT FOUND THEN
     RAISE EXCEPTION 'pawl: database "%" is not initialised for pawl', current_database()
-      USING ERRCODE = @SQLSTATE_WRONG_LAYOUT@, HINT = 'Run: pawl init URL';
+      USING ERRCODE = @SQLSTATE_WRONG_LAYOUT@,
+        HINT = 'Run pawl init URL, or call your binding''s install.';
   END IF;
 
   IF expected_owner NOT IN ('', pg_get_userbyid(schema_owner)::text) THEN
@@ -43,7 +44,8 @@ BEGIN
 
   IF installed_layout IS NULL THEN
     RAISE EXCEPTION 'pawl: database "%" is not initialised for pawl', current_database()
-      USING ERRCODE = @SQLSTATE_WRONG_LAYOUT@, HINT = 'Run: pawl init URL';
+      USING ERRCODE = @SQLSTATE_WRONG_LAYOUT@,
+        HINT = 'Run pawl init URL, or call your binding''s install.';
   END IF;
 
   -- include layout.sql

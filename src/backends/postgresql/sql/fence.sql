@@ -228,7 +228,7 @@ BEGIN
     RAISE EXCEPTION 'pawl: bad %: it must be 1 to 2^53-1, and at most a day ahead of the fence or '
       'the server''s clock', subject
       USING ERRCODE = @SQLSTATE_BAD_TOKEN@,
-        HINT = 'If the token came with the lock, a clock is wrong. See pawl token show.';
+        HINT = 'If the token came with the lock, check the clocks of both servers.';
   ELSIF answer = 'unsealed' THEN
     RAISE EXCEPTION 'pawl: unsealed %: name this store in the seal option of the lock (seal=, '
       'withSeal, pawl.Seal or --seal), and lock before the transaction begins; if the fence was '
