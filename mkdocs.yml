@@ -62,6 +62,7 @@ nav:
       - docs/installing.md
       - docs/fencing.md
       - docs/recipes.md
+      - docs/serverless.md
       - docs/migrating.md
       - docs/troubleshooting.md
       - ops/README.md

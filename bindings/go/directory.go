@@ -98,6 +98,8 @@ func (d directory) Seal(ctx context.Context, lock GrantSource) error {
 	})
 }
 
+func newSealID() int64 { return int64(C.pawl_new_seal_id()) }
+
 func (f Files) native(ctx context.Context, grant Grant, args *arguments) (*C.pawl_grant, *C.pawl_fence_options) {
 	cGrant := C.pawl_grant{
 		size:    C.sizeof_pawl_grant,

@@ -2,11 +2,8 @@ package pawl
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
-	"math"
-	"math/big"
 	"sync"
 	"time"
 )
@@ -92,11 +89,11 @@ func (g Grant) isStrict() bool {
 }
 
 func sealStrictly(ctx context.Context, lock *Lock, stores []Store) error {
-	// An application can seed math/rand, and two processes would then draw the same number.
-	random, err := rand.Int(rand.Reader, big.NewInt(math.MaxInt64))
+	id := newSealID()
+	var err error
 	for i := 0; err == nil && i < len(stores); i++ {
 		err = forEachGrant(lock, func(grant Grant) error {
-			grant.sealID = random.Int64() + 1
+			grant.sealID = id
 			sealing.Store(&grant, nil)
 			defer sealing.Delete(&grant)
 			return stores[i].Seal(ctx, grant)

@@ -63,6 +63,8 @@ func (l *Lock) Unlock() error                                       { return uns
 
 func (l *Lock) warn(string) {}
 
+func newSealID() int64 { panic(unsupported()) } // Only a held Lock seals strictly.
+
 func (l *Lock) Done() <-chan struct{} { return l.Context(context.Background()).Done() }
 
 func (l *Lock) Context(parent context.Context) context.Context {

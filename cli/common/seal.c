@@ -3,7 +3,6 @@
 #include "cli/common/open.h"
 #include "os/clock.h"
 #include "os/poller.h"
-#include "os/random.h"
 #include <limits.h>
 #include <poll.h>
 #include <pthread.h>
@@ -117,8 +116,7 @@ int seal_apply(struct seal *seal, const pawl_lock *lock, pid_t worker, const cha
 
     struct seal_request *request = &seal->request;
     describe_process(worker, command, request->writer, sizeof request->writer);
-    random_bytes(&request->seal_id, sizeof request->seal_id);
-    request->seal_id = (request->seal_id & INT64_MAX) | 1;
+    request->seal_id = pawl_new_seal_id();
 
     for (int store = 0; store < seal->n_stores; store++) {
         for (size_t i = 0; pawl_name_at(lock, i); i++) {

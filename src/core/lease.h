@@ -14,7 +14,11 @@
  *
  * Key names are reused, so deleting an orphan could hit the key of a later member. A lease that may
  * have orphans is therefore retired first. It takes no new members, and is revoked when its last
- * member has left. */
+ * member has left.
+ *
+ * The keys of a lease belong to one process. A snapshot of a client with an unused shared lease
+ * breaks that rule, so pawl.h forbids it. The client cannot detect a restore, and a new lease for
+ * each lock would cost a further replicated write. */
 #ifndef PAWL_CORE_LEASE_H
 #define PAWL_CORE_LEASE_H
 #include "base/heap.h"

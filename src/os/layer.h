@@ -2,12 +2,10 @@
 #ifndef PAWL_OS_LAYER_H
 #define PAWL_OS_LAYER_H
 #include <stddef.h>
-#include <stdint.h>
 #include <sys/types.h>
 
 struct process_cache {
     _Atomic pid_t pid;
-    _Atomic uint64_t nonce;
 };
 
 /* Returns zeroed memory that is zeroed again in a forked child, or NULL. Called only once. */

@@ -1,44 +1,38 @@
 #include "os/random.h"
-#include "os/process.h"
-#include <string.h>
+#include <fcntl.h>
+#include <sys/random.h>
+#include <unistd.h>
 
-/* Buffers the kernel's output, to avoid a system call for each owner ID. */
+#define GETENTROPY_LIMIT 256
+
+/* For a seccomp profile that denies getrandom. */
+static ssize_t read_urandom(void *ret, size_t size) {
+    int fd = open("/dev/urandom", O_RDONLY | O_CLOEXEC);
+    if (fd < 0) return -1;
+
+    ssize_t n = read(fd, ret, size);
+    close(fd);
+    return n;
+}
+
 void random_bytes(void *ret, size_t size) {
-    static _Thread_local unsigned char buffer[512];
-    static _Thread_local size_t available;
-    /* A forked child must not reuse its parent's buffer. */
-    static _Thread_local uint64_t buffer_nonce;
-    if (size > sizeof buffer) {
-        process_read_entropy(ret, size);
-        return;
-    }
+    unsigned char *cursor = ret;
+    while (size > 0) {
+        size_t wanted = size < GETENTROPY_LIMIT ? size : GETENTROPY_LIMIT;
+        ssize_t n = getentropy(cursor, wanted) == 0 ? (ssize_t)wanted : read_urandom(cursor, size);
+        if (n <= 0) continue;
 
-    if (available < size || buffer_nonce != process_nonce()) {
-        process_read_entropy(buffer, sizeof buffer);
-        available = sizeof buffer;
-        buffer_nonce = process_nonce();
+        cursor += n;
+        size -= (size_t)n;
     }
-
-    available -= size;
-    memcpy(ret, buffer + available, size);
-    explicit_bzero(buffer + available, size);
 }
 
 int64_t random_between(int64_t low, int64_t high) {
-    static _Thread_local uint64_t state; /* xorshift64*, Vigna 2014 */
-    static _Thread_local uint64_t state_nonce;
-    if (state_nonce != process_nonce()) {
-        do
-            random_bytes(&state, sizeof state);
-        while (state == 0);
-        state_nonce = process_nonce();
-    }
-
     if (high <= low) return low;
-    state ^= state >> 12;
-    state ^= state << 25;
-    state ^= state >> 27;
-    return low + (int64_t)((state * UINT64_C(2685821657736338717)) % ((uint64_t)(high - low) + 1));
+
+    uint64_t number;
+    random_bytes(&number, sizeof number);
+    return low + (int64_t)(number % ((uint64_t)(high - low) + 1));
 }
 
 void hex_encode(const unsigned char *bytes, size_t size, char *ret) {

@@ -1,5 +1,4 @@
 'use strict';
-const { randomInt } = require('node:crypto');
 const { clearTimeout, setTimeout } = require('node:timers');
 const { Channel, Event, Target, abortable } = require('./channel.js');
 const { lead, watchLeader } = require('./election.js');
@@ -56,7 +55,7 @@ const SLOW_SEAL =
 
 // Applies the option `seal`. After an error, the caller must release the lock.
 async function sealStores(target, lock, { seal, signal }) {
-  const sealId = randomInt(1, 2 ** 48);
+  const sealId = native.newSealId();
 
   // Some pools wait without a limit, even if all their connections belong to callers that are sealing.
   const warn = () => target.report('warning', `${describeLock(lock.name)}: ${SLOW_SEAL}`);

@@ -189,7 +189,13 @@ static int discard_draft(struct call *call) {
     return job_start(&job->job, call);
 }
 
+static int new_seal_id(struct call *call) {
+    call->result = new_integer(call->env, pawl_new_seal_id());
+    return PAWL_OK;
+}
+
 const struct method fence_methods[] = {
+    {"newSealId", new_seal_id, false},
     {"sealDirectory", seal_directory, false},
     {"writeDraft", write_draft, false},
     {"discardDraft", discard_draft, false},

@@ -167,7 +167,12 @@ static PyObject *draft_publish(PyObject *module, PyObject *args) {
     return none_or_raise(code, name, &error);
 }
 
+static PyObject *new_seal_id(PyObject *module, PyObject *unused) {
+    return PyLong_FromLongLong(pawl_new_seal_id());
+}
+
 PyMethodDef fence_functions[] = {
+    {"new_seal_id", new_seal_id, METH_NOARGS, NULL},
     {"seal_directory", seal_directory, METH_VARARGS, NULL},
     {"draft_open", draft_open, METH_VARARGS, NULL},
     {"draft_write", draft_write, METH_VARARGS, NULL},

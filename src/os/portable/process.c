@@ -8,7 +8,6 @@ static struct process_cache cache;
 
 static void reset_in_child(void) {
     cache.pid = 0;
-    cache.nonce = 0;
 }
 
 struct process_cache *process_new_cache(void) {

@@ -5,8 +5,6 @@
 #include <stdbool.h>
 #include <stddef.h>
 #include <string.h>
-#include <sys/wait.h>
-#include <unistd.h>
 #include <cmocka.h>
 
 static void test_bytes_fill_the_whole_buffer(void **data) {
@@ -47,31 +45,6 @@ static void test_range_is_inclusive_and_uniform(void **data) {
         assert_true(random_between(0, INT64_MAX) >= 0);
 }
 
-static void test_forked_child_gets_a_different_sequence(void **data) {
-    (void)data;
-    int64_t parent_values[8];
-    int64_t child_values[8];
-    int pipe_fds[2];
-    random_between(0, 1); /* initializes the generator before the fork */
-    assert_int_equal(pipe(pipe_fds), 0);
-
-    pid_t child = fork();
-    if (child == 0) {
-        for (int i = 0; i < 8; i++)
-            child_values[i] = random_between(0, INT64_MAX);
-        _exit(write(pipe_fds[1], child_values, sizeof child_values) == sizeof child_values ? 0 : 1);
-    }
-
-    for (int i = 0; i < 8; i++)
-        parent_values[i] = random_between(0, INT64_MAX);
-    assert_int_equal(read(pipe_fds[0], child_values, sizeof child_values), sizeof child_values);
-    assert_memory_not_equal(parent_values, child_values, sizeof child_values);
-    assert_int_equal(waitpid(child, NULL, 0), child);
-
-    close(pipe_fds[0]);
-    close(pipe_fds[1]);
-}
-
 static void test_hex_uses_two_lowercase_digits_per_byte(void **data) {
     (void)data;
     char text[7];
@@ -85,7 +58,6 @@ int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_bytes_fill_the_whole_buffer),
         cmocka_unit_test(test_range_is_inclusive_and_uniform),
-        cmocka_unit_test(test_forked_child_gets_a_different_sequence),
         cmocka_unit_test(test_hex_uses_two_lowercase_digits_per_byte),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

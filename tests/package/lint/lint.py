@@ -425,7 +425,7 @@ def one_version(root):
     places = [
         ("include/pawl.h", r"#define PAWL_VERSION (\w+)", number),
         ("include/pawl.h", r"version of this header, (\S+)\.", version),
-        ("CHANGELOG.md", r"\n## (\S+)", version),
+        ("CHANGELOG.md", r"\n## (\d\S+)", version),
         ("debian/changelog", r"pawl \((.+?)\)", version),
         ("docs/installing.md", r"dist/pawl-([\d.]+)-", version),
         ("bindings/java/pom.xml", r"<version>(.+?)<", version),

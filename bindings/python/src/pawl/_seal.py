@@ -1,7 +1,6 @@
 """Seals, which raise a store's fence: the lock option, and the manual call."""
 
 import os
-import random
 from collections.abc import Sequence
 from typing import Any
 
@@ -12,7 +11,7 @@ from ._fence import open_blocks, refusals, refusals_of, root_cause
 from ._libraries import Adapter, Link, Store
 from ._scheduler import call, call_async
 from ._steps import invoke, needs_await, roll_back, run_and_commit, run_steps, run_steps_async
-from ._types import FOREVER, UNKNOWN_BACKEND, GrantLike, Grant, LockOptions, Path, absolute_path
+from ._types import UNKNOWN_BACKEND, GrantLike, Grant, LockOptions, Path, absolute_path
 
 _PATHS = (str, bytes, os.PathLike)
 _REPEATABLE = 0  # in place of an acquisition's seal ID
@@ -77,13 +76,13 @@ class Seals:
 
     def apply(self, lock: BaseLock) -> None:
         """Seal strictly. After a failure, the caller must release the lock."""
-        seal_id = _new_seal_id()
+        seal_id = _native.new_seal_id()
         for store in self._stores:
             _seal_store(store, lock, seal_id)
             lock.check()
 
     async def apply_async(self, lock: BaseLock) -> None:
-        seal_id = _new_seal_id()
+        seal_id = _native.new_seal_id()
         for store in self._stores:
             await _seal_store_async(store, lock, seal_id)
             lock.check()
@@ -96,10 +95,6 @@ class Seals:
     async def reset_async(self) -> None:
         for db in self._databases:
             await run_steps_async(roll_back, db)
-
-
-def _new_seal_id() -> int:
-    return random.SystemRandom().randint(1, FOREVER)  # has no state that a fork could copy
 
 
 def _seal_store(store: Any, lock: GrantLike, seal_id: int) -> None:

@@ -68,6 +68,10 @@ void NATIVE(classify, jbyteArray messages, jbyteArray lock) {
     check(env, code, read_name(env, lock, buffer), &error);
 }
 
+jlong JNICALL Java_pawl_Native_newSealId(JNIEnv *env, jclass native) {
+    return pawl_new_seal_id();
+}
+
 void NATIVE(sealDirectory, jbyteArray path, jbyteArray lock, jlong token, jbyteArray backend,
             jlong seal_id) {
     name_buffer lock_buffer, backend_buffer;

@@ -228,6 +228,8 @@ final class Native {
 
   static native void closeDraft(long draft);
 
+  static native long newSealId();
+
   // A seal is strict unless its id is 0.
   static native void sealDirectory(
       byte[] path, byte[] lock, long token, byte[] backend, long sealId);

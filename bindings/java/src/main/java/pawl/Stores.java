@@ -4,7 +4,6 @@ import java.nio.file.Path;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.util.List;
-import java.util.UUID;
 import javax.sql.DataSource;
 
 /** Implements {@link LockOptions#withSeal} and the built-in stores. */
@@ -24,8 +23,7 @@ final class Stores {
     boolean hasConnection = stores.stream().anyMatch(Jdbc.class::isInstance);
     if (hasConnection && !Spring.poolsOfJpaSessions().isEmpty()) throw jpaSessionError(lock);
 
-    // ThreadLocalRandom is seeded from the clock, so two hosts could draw the same number.
-    long sealId = UUID.randomUUID().getMostSignificantBits() >>> 1;
+    long sealId = Native.newSealId();
     try {
       for (Store store : stores) {
         for (Claim claim : Claim.all(lock)) claim.sealStrictly(store, sealId);
