@@ -38,6 +38,11 @@ void pg_pipeline_fail(struct backend_conn *conn, const char *reason) {
     error_set(&conn->failure, PAWL_EUNREACHABLE, conn->node, "%s: %s", conn->node, reason);
 }
 
+void pg_pipeline_refuse_reply(struct backend_conn *conn) {
+    pg_pipeline_fail(conn, "the server sent an unexpected reply; check that it is PostgreSQL, and "
+                           "that schema pawl is as pawl init creates it");
+}
+
 static void fail_with_libpq_error(struct backend_conn *conn, const char *summary) {
     if (pg_is_broken(conn)) return;
 
@@ -219,7 +224,43 @@ static struct pg_query *query_being_read(const struct pg_pipeline *pipeline) {
     return pipeline->last_read->ends_batch ? NULL : list_next(pipeline->last_read, link);
 }
 
-static void end_batch(struct pg_pipeline *pipeline) {
+static bool has_shape(const PGresult *result, const char *shape) {
+    int n_rows = PQntuples(result);
+    int n_columns = PQnfields(result);
+    if (!shape_admits_size(shape, (size_t)n_rows, (size_t)n_columns)) return false;
+
+    for (int row = 0; row < n_rows; row++) {
+        for (int column = 0; column < n_columns; column++) {
+            bool is_null = PQgetisnull(result, row, column);
+            const char *value = is_null ? NULL : PQgetvalue(result, row, column);
+            if (!shape_admits_value(shape, (size_t)column, value)) return false;
+        }
+    }
+    return true;
+}
+
+static bool has_valid_reply(const struct backend_conn *conn, const struct pg_query *query) {
+    if (!pg_query_succeeded(query)) return query->result && conn->pipeline.rolled_back;
+
+    const char *shape =
+        query->sql ? query->shape : pg_statement_shape(conn->backend, query->statement);
+    return shape == SHAPE_IGNORED || has_shape(query->result, shape);
+}
+
+static bool batch_has_valid_replies(const struct backend_conn *conn) {
+    const struct pg_query *query = first_query(&conn->pipeline.sent);
+    for (; has_valid_reply(conn, query); query = list_next(query, link))
+        if (query->ends_batch) return true;
+    return false;
+}
+
+static void end_batch(struct backend_conn *conn) {
+    if (!batch_has_valid_replies(conn)) {
+        pg_pipeline_refuse_reply(conn);
+        return;
+    }
+
+    struct pg_pipeline *pipeline = &conn->pipeline;
     struct pg_query *query;
     do {
         query = first_query(&pipeline->sent);
@@ -235,9 +276,10 @@ static void end_batch(struct pg_pipeline *pipeline) {
     pipeline->interrupted = false;
 }
 
-static void end_command(struct pg_pipeline *pipeline, struct pg_query *query) {
+static void end_command(struct backend_conn *conn, struct pg_query *query) {
+    struct pg_pipeline *pipeline = &conn->pipeline;
     if (query->sql) {
-        end_batch(pipeline);
+        end_batch(conn);
     } else if (query->preparing) {
         query->preparing = false;
         pipeline->preparing &= ~(1u << query->statement);
@@ -254,7 +296,13 @@ static bool supersedes(const PGresult *result, const struct pg_query *query) {
 
 /* `query` is NULL for an error during the commit. */
 static void store_result(struct backend_conn *conn, struct pg_query *query, PGresult *result) {
-    if (PQresultStatus(result) == PGRES_FATAL_ERROR) {
+    ExecStatusType status = PQresultStatus(result);
+
+    /* libpq would return the start of a COPY again and again. */
+    if (status == PGRES_COPY_IN || status == PGRES_COPY_OUT || status == PGRES_COPY_BOTH)
+        pg_pipeline_refuse_reply(conn);
+
+    if (status == PGRES_FATAL_ERROR) {
         conn->pipeline.rolled_back = true;
         conn->pipeline.interrupted = pg_error_has_state(result, SQLSTATE_QUERY_CANCELED);
         pg_error_check_session(result, conn->node, &conn->failure);
@@ -283,11 +331,11 @@ static bool collect_results(struct backend_conn *conn) {
 
         if (PQresultStatus(result) == PGRES_PIPELINE_SYNC) {
             PQclear(result);
-            end_batch(pipeline);
+            end_batch(conn);
         } else if (result) {
             store_result(conn, query, result);
         } else if (query) {
-            end_command(pipeline, query);
+            end_command(conn, query);
         }
 
         if (consecutive_nulls > 1 || PQstatus(conn->pq) != CONNECTION_OK)

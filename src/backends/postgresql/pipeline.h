@@ -17,12 +17,16 @@
  * A cancellation can arrive late (cancel.h), so the handler of every lock statement must expect
  * one.
  *
+ * No handler sees a reply of the wrong shape. Such a reply leaves the session's locks unknown, so
+ * it breaks the connection.
+ *
  * A query moves from `unsent` or `unsent_tokens` to `sent`, and with its whole batch to `answered`.
  * It must stay valid until its handler runs or the connection is closed. */
 #ifndef PAWL_BACKENDS_POSTGRESQL_PIPELINE_H
 #define PAWL_BACKENDS_POSTGRESQL_PIPELINE_H
 #include "backend.h"
 #include "backends/postgresql/statement.h"
+#include "base/shape.h"
 #include <libpq-fe.h>
 
 struct pg_query;
@@ -39,6 +43,7 @@ struct pg_query {
     const char *sql;
     const char *const *values;
     int n_values;
+    const char *shape; /* of the last result that has columns; see base/shape.h */
 
     pg_reply_fn *on_reply; /* may be NULL, and may submit or free the query */
 
@@ -98,6 +103,9 @@ void pg_pipeline_detach_cancel(struct backend_conn *conn);
 
 /* Marks the connection as broken, unless it already is. */
 void pg_pipeline_fail(struct backend_conn *conn, const char *reason);
+
+/* Likewise, for a reply that the statement cannot have produced. */
+void pg_pipeline_refuse_reply(struct backend_conn *conn);
 
 bool pg_query_succeeded(const struct pg_query *query);
 

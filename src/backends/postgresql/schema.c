@@ -36,7 +36,8 @@ enum op_result pg_schema_check(struct backend_conn *conn, bool for_tokens, struc
     }
 
     AUTO_RESULT result = NULL;
-    enum op_result status = pg_query_simple(conn, script, 0, NULL, deadline, &result, error);
+    const char *shape = for_tokens ? "1bS" : SHAPE_IGNORED;
+    enum op_result status = pg_query_simple(conn, script, shape, 0, NULL, deadline, &result, error);
     free(script);
     if (!for_tokens) return status;
 

@@ -40,6 +40,7 @@ enum { GRANT_TOKEN, GRANT_KEY };
 
 /* Every query for holders returns these columns first. STATEMENT_HOLDER adds one. */
 enum { HOLDER_APPLICATION, HOLDER_PID, HOLDER_USER, HOLDER_ADDRESS, HOLDER_COLUMN_COUNT };
+#define HOLDER_SHAPE "SNSS"
 enum { HOLDER_IS_READER = HOLDER_COLUMN_COUNT };
 
 /* Starts each query that could be load-balanced, and makes Pgpool-II send it to the primary. */
@@ -78,4 +79,7 @@ struct backend;
 /* Fills both sets of statements. Returns false if out of memory. */
 bool pg_statements_build(struct backend *backend);
 void pg_statements_free(struct backend *backend);
+
+/* Returns what the statement must return, in the notation of base/shape.h. */
+const char *pg_statement_shape(const struct backend *backend, enum statement statement);
 #endif

@@ -135,12 +135,12 @@ int64_t __wrap_socket_keepalive_silence_ms(int fd) {
     return silence_ms;
 }
 
-enum op_result __wrap_pg_query_simple(struct backend_conn *conn, const char *sql, int n,
-                                      const char *const values[], struct deadline deadline,
+enum op_result __wrap_pg_query_simple(struct backend_conn *conn, const char *sql, const char *shape,
+                                      int n, const char *const values[], struct deadline deadline,
                                       PGresult **ret, pawl_error *error) {
     char text[LINE_SIZE] = "";
     const char *function = strstr(sql, "pawl.");
-    (void)conn, (void)deadline;
+    (void)conn, (void)shape, (void)deadline;
     for (int i = 0; i < n; i++)
         append(text, "%s%s", i ? ", " : "", values[i]);
     say("%s%.*s(%s)", strstr(sql, READ_COMMITTED_SQL) ? "read committed; " : "",
